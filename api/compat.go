@@ -23,74 +23,74 @@ type Appender interface {
 // AppendJSON implements Appender.
 //
 // Deprecated: Use Append.
-func (m Message) AppendJSON(b []byte) []byte { return mustAppend(b, m) }
+func (m Message) AppendJSON(b []byte) []byte { return mustAppendJSON(b, m) }
 
 // AppendJSON implements Appender.
 //
 // Deprecated: Use Append.
-func (r PublishRequest) AppendJSON(b []byte) []byte { return mustAppend(b, r) }
+func (r PublishRequest) AppendJSON(b []byte) []byte { return mustAppendJSON(b, r) }
 
 // AppendJSON implements Appender.
 //
 // Deprecated: Use Append.
-func (d Delivery) AppendJSON(b []byte) []byte { return mustAppend(b, d) }
+func (d Delivery) AppendJSON(b []byte) []byte { return mustAppendJSON(b, d) }
 
 // AppendJSON implements Appender.
 //
 // Deprecated: Use Append.
-func (r PollResult) AppendJSON(b []byte) []byte { return mustAppend(b, r) }
+func (r PollResult) AppendJSON(b []byte) []byte { return mustAppendJSON(b, r) }
 
 // AppendJSON implements Appender.
 //
 // Deprecated: Use Append.
-func (m StoredMessage) AppendJSON(b []byte) []byte { return mustAppend(b, m) }
+func (m StoredMessage) AppendJSON(b []byte) []byte { return mustAppendJSON(b, m) }
 
 // AppendJSON implements Appender.
 //
 // Deprecated: Use Append.
-func (p MessagePage) AppendJSON(b []byte) []byte { return mustAppend(b, p) }
+func (p MessagePage) AppendJSON(b []byte) []byte { return mustAppendJSON(b, p) }
 
 // AppendJSON implements Appender.
 //
 // Deprecated: Use Append.
-func (p DeadLetterPage) AppendJSON(b []byte) []byte { return mustAppend(b, p) }
+func (p DeadLetterPage) AppendJSON(b []byte) []byte { return mustAppendJSON(b, p) }
 
 // AppendJSON implements Appender.
 //
 // Deprecated: Use Append.
-func (p EventPage) AppendJSON(b []byte) []byte { return mustAppend(b, p) }
+func (p EventPage) AppendJSON(b []byte) []byte { return mustAppendJSON(b, p) }
 
 // AppendJSON implements Appender.
 //
 // Deprecated: Use Append.
-func (h History) AppendJSON(b []byte) []byte { return mustAppend(b, h) }
+func (h History) AppendJSON(b []byte) []byte { return mustAppendJSON(b, h) }
 
 // AppendJSON implements Appender.
 //
 // Deprecated: Use Append.
-func (l Lineage) AppendJSON(b []byte) []byte { return mustAppend(b, l) }
+func (l Lineage) AppendJSON(b []byte) []byte { return mustAppendJSON(b, l) }
 
 // AppendJSON implements Appender.
 //
 // Deprecated: Use Append.
-func (m LineageMessage) AppendJSON(b []byte) []byte { return mustAppend(b, m) }
+func (m LineageMessage) AppendJSON(b []byte) []byte { return mustAppendJSON(b, m) }
 
 // AppendJSON implements Appender.
 //
 // Deprecated: Use Append.
-func (f MessagesFrame) AppendJSON(b []byte) []byte { return mustAppend(b, f) }
+func (f MessagesFrame) AppendJSON(b []byte) []byte { return mustAppendJSON(b, f) }
 
 // AppendJSON implements Appender.
 //
 // Deprecated: Use Append.
-func (f DeliveriesFrame) AppendJSON(b []byte) []byte { return mustAppend(b, f) }
+func (f DeliveriesFrame) AppendJSON(b []byte) []byte { return mustAppendJSON(b, f) }
 
 // AppendJSON implements Appender.
 //
 // Deprecated: Use Append.
-func (m StreamMessage) AppendJSON(b []byte) []byte { return mustAppend(b, m) }
+func (m StreamMessage) AppendJSON(b []byte) []byte { return mustAppendJSON(b, m) }
 
 // AppendJSON implements Appender.
 //
 // Deprecated: Use Append.
-func (p StreamPage) AppendJSON(b []byte) []byte { return mustAppend(b, p) }
+func (p StreamPage) AppendJSON(b []byte) []byte { return mustAppendJSON(b, p) }

@@ -52,4 +52,4 @@ func Marshal(v any) ([]byte, error) { return Append(nil, v) }
 // Append appends the JSON encoding of v, a type of this package, to b. Payloads are preserved byte for byte.
 func Append(b []byte, v any) ([]byte, error) { return wire.Append(b, v) }
 
-func mustAppend(b []byte, v any) []byte { return wire.MustAppend(b, v) }
+func mustAppendJSON(b []byte, v any) []byte { return wire.MustAppend(b, v) }

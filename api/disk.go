@@ -20,12 +20,12 @@ type Disk struct {
 // String describes the space in a sentence.
 func (d Disk) String() string {
 	var text strings.Builder
-	fmt.Fprintf(&text, "the log has %s", byteText(d.LogBytes))
+	fmt.Fprintf(&text, "the log has %s", formatByteSize(d.LogBytes))
 	if d.LogBytesPerDay > 0 {
-		fmt.Fprintf(&text, " and grows by %s a day", byteText(d.LogBytesPerDay))
+		fmt.Fprintf(&text, " and grows by %s a day", formatByteSize(d.LogBytesPerDay))
 	}
 	if d.TotalBytes > 0 {
-		fmt.Fprintf(&text, "; %s of %s are free", byteText(d.FreeBytes), byteText(d.TotalBytes))
+		fmt.Fprintf(&text, "; %s of %s are free", formatByteSize(d.FreeBytes), formatByteSize(d.TotalBytes))
 	}
 	if d.FullAt != nil {
 		fmt.Fprintf(&text, ", which is enough until %s", d.FullAt.Format(time.DateOnly))
@@ -33,14 +33,14 @@ func (d Disk) String() string {
 	if d.Low {
 		text.WriteString("; publishes are refused")
 		if d.ReserveBytes > 0 {
-			fmt.Fprintf(&text, " until %s are free", byteText(d.ReserveBytes))
+			fmt.Fprintf(&text, " until %s are free", formatByteSize(d.ReserveBytes))
 		}
 	}
 	return text.String()
 }
 
-// byteText formats a human-readable size, such as 1.5 GB.
-func byteText(size int64) string {
+// formatByteSize formats a human-readable size, such as 1.5 GB.
+func formatByteSize(size int64) string {
 	value, unit := float64(size), "bytes"
 	for _, next := range []string{"kB", "MB", "GB", "TB"} {
 		if value < 1000 {

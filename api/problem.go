@@ -63,8 +63,8 @@ type CodeStatus struct {
 	Title  string
 }
 
-// statuses has the HTTP status of every code.
-var statuses = map[domain.Code]CodeStatus{
+// statusByCode has the HTTP status of every code.
+var statusByCode = map[domain.Code]CodeStatus{
 	domain.InvalidRequest:      {http.StatusBadRequest, "The request is malformed"},
 	domain.UnknownField:        {http.StatusBadRequest, "The request has an unknown field"},
 	domain.InvalidField:        {http.StatusUnprocessableEntity, "A value is not allowed"},
@@ -146,12 +146,12 @@ var statuses = map[domain.Code]CodeStatus{
 }
 
 // Codes returns all codes with their HTTP status.
-func Codes() map[domain.Code]CodeStatus { return maps.Clone(statuses) }
+func Codes() map[domain.Code]CodeStatus { return maps.Clone(statusByCode) }
 
 // StatusOf returns the status and the title of a code. An unknown code is an error in the
 // broker, and has status 500.
 func StatusOf(code domain.Code) CodeStatus {
-	if s, ok := statuses[code]; ok {
+	if s, ok := statusByCode[code]; ok {
 		return s
 	}
 	return CodeStatus{http.StatusInternalServerError, string(code)}

@@ -7,14 +7,14 @@ import (
 	"leat/eventstore/domain"
 )
 
-// noHeaders is the JSON of a message's headers if it has none.
-var noHeaders = []byte(`{}`)
+// emptyHeadersJSON is the JSON of a message's headers if it has none.
+var emptyHeadersJSON = []byte(`{}`)
 
 // StreamMessageOf makes the JSON type of a message.
 func StreamMessageOf(m *domain.StreamMessage) StreamMessage {
 	headers := m.Headers
 	if headers == nil {
-		headers = noHeaders
+		headers = emptyHeadersJSON
 	}
 	return StreamMessage{
 		Offset:          m.Offset,
@@ -31,7 +31,7 @@ func StreamMessageOf(m *domain.StreamMessage) StreamMessage {
 // EncodeStreamMessage returns the JSON of a message. It is the encoder to pass to domain.StreamMessage.Encoded.
 func EncodeStreamMessage(m *domain.StreamMessage) []byte {
 	wire := StreamMessageOf(m)
-	return mustAppend(make([]byte, 0, len(m.Payload)+len(m.Headers)+len(m.RoutingKey)+200), &wire)
+	return mustAppendJSON(make([]byte, 0, len(m.Payload)+len(m.Headers)+len(m.RoutingKey)+200), &wire)
 }
 
 // appendWithLease appends the JSON of a message with the lease as its first member.
@@ -47,7 +47,7 @@ func AppendStreamLine(b []byte, m *domain.StreamMessage, lease domain.Lease) []b
 	if !isSingleLine(encoded) {
 		wire := StreamMessageOf(m)
 		wire.Payload, wire.PayloadBase64 = nil, &m.Payload
-		encoded = mustAppend(nil, &wire)
+		encoded = mustAppendJSON(nil, &wire)
 	}
 	if lease != (domain.Lease{}) {
 		return appendWithLease(b, lease, encoded)

@@ -33,7 +33,7 @@ func (g *Guard) Note(r *http.Request, err error, id Identity, actor string, d De
 	if g.denialLimiter.take(Address(r)) > 0 || g.globalDenialLimiter.take("") > 0 {
 		return
 	}
-	d.Code, d.User, d.Token, d.Remote = refusal.Code, id.User, id.login, r.RemoteAddr
+	d.Code, d.User, d.Token, d.Remote = refusal.Code, id.User, id.loginID, r.RemoteAddr
 	if !eventstore.IsLabel(d.Channel) { // the name comes from the URL path, so it may be invalid
 		d.Channel = ""
 	}
@@ -47,9 +47,9 @@ func (g *Guard) Note(r *http.Request, err error, id Identity, actor string, d De
 	}
 }
 
-// noteDenials appends access.denied events in the background, so that requests do not block. When ctx ends, it flushes
+// recordDenialsLoop appends access.denied events in the background, so that requests do not block. When ctx ends, it flushes
 // the remaining events.
-func (g *Guard) noteDenials(ctx context.Context) {
+func (g *Guard) recordDenialsLoop(ctx context.Context) {
 	for {
 		var batch []commands.Denial
 		select {

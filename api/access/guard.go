@@ -40,10 +40,10 @@ type Config struct {
 
 // Guard authenticates and authorizes requests from an in-memory copy of all users and tokens. Create it with New.
 type Guard struct {
-	config Config
-	state  atomic.Pointer[state]
-	began  time.Time
-	clock  atomic.Int64 // the database's time when the guard was created, in Unix nanoseconds
+	config           Config
+	snapshot         atomic.Pointer[accessSnapshot]
+	createdAt        time.Time
+	dbCreatedAtNanos atomic.Int64 // the database's time when the guard was created, in Unix nanoseconds
 
 	refreshMu   sync.Mutex // held during a refresh; protects the next two fields
 	lastRefresh time.Time  // start of the last refresh
@@ -60,17 +60,17 @@ type Guard struct {
 	watchedAccesses map[*watchedAccess]struct{}
 }
 
-// state is an immutable snapshot of the users and tokens in the database.
-type state struct {
-	version string
-	users   map[string]*user
-	claims  map[string][]*user // users that are not disabled, by claim
-	logins  map[string]*login
-	vhosts  map[string]rabbitmq.VHost
+// accessSnapshot is an immutable snapshot of the users and tokens in the database.
+type accessSnapshot struct {
+	version      string
+	users        map[string]*user
+	usersByClaim map[string][]*user // users that are not disabled, by claim
+	logins       map[string]*tokenOrSession
+	vhosts       map[string]rabbitmq.VHost
 }
 
-// login is a token or a session.
-type login struct {
+// tokenOrSession is a token or a session.
+type tokenOrSession struct {
 	queries.Token
 	lastUsed *atomic.Int64 // last use at this broker, in Unix seconds; shared between snapshots
 }
@@ -82,22 +82,24 @@ func New(config Config) *Guard {
 	}
 	g := &Guard{
 		task:   supervise.Task{Name: "users and tokens", Logger: config.Logger},
-		config: config, began: time.Now(), passwords: newPasswordChecker(), watchedAccesses: map[*watchedAccess]struct{}{},
+		config: config, createdAt: time.Now(), passwords: newPasswordChecker(), watchedAccesses: map[*watchedAccess]struct{}{},
 		denials: make(chan commands.Denial, 100), denialLimiter: newLimiter(5, 10*time.Second), globalDenialLimiter: newLimiter(20, time.Second),
 	}
-	g.issuer = newIssuer(config.Issuer, g.now)
-	g.state.Store(&state{})
+	g.issuer = newIssuer(config.Issuer, g.databaseNow)
+	g.snapshot.Store(&accessSnapshot{})
 	return g
 }
 
 // Open reports whether requests need no credentials, because there are no users.
-func (g *Guard) Open() bool { return !g.config.Closed && len(g.state.Load().users) == 0 }
+func (g *Guard) Open() bool { return !g.config.Closed && len(g.snapshot.Load().users) == 0 }
 
 // HasUsers reports whether there are users.
-func (g *Guard) HasUsers() bool { return len(g.state.Load().users) > 0 }
+func (g *Guard) HasUsers() bool { return len(g.snapshot.Load().users) > 0 }
 
-// now returns the time of the database. It does not jump with the clock of this machine.
-func (g *Guard) now() time.Time { return time.Unix(0, g.clock.Load()).Add(time.Since(g.began)) }
+// databaseNow returns the time of the database. It does not jump with the clock of this machine.
+func (g *Guard) databaseNow() time.Time {
+	return time.Unix(0, g.dbCreatedAtNanos.Load()).Add(time.Since(g.createdAt))
+}
 
 // Refresh reads users and tokens if they have changed. Then it ends the connections of users that have lost their rights.
 func (g *Guard) Refresh(ctx context.Context) error {
@@ -110,7 +112,7 @@ func (g *Guard) Refresh(ctx context.Context) error {
 // last snapshot. The caller holds the g.looking mutex.
 func (g *Guard) refresh(ctx context.Context) error {
 	g.lastRefresh = time.Now()
-	err := g.read(ctx)
+	err := g.loadSnapshot(ctx)
 	if !errors.Is(ctx.Err(), context.Canceled) {
 		g.task.Report(err)
 	}
@@ -118,13 +120,13 @@ func (g *Guard) refresh(ctx context.Context) error {
 	return err
 }
 
-func (g *Guard) read(ctx context.Context) error {
+func (g *Guard) loadSnapshot(ctx context.Context) error {
 	version, now, err := g.config.Queries.AccessVersion(ctx)
 	if err != nil {
 		return err
 	}
-	g.clock.Store(now.Add(-time.Since(g.began)).UnixNano())
-	old := g.state.Load()
+	g.dbCreatedAtNanos.Store(now.Add(-time.Since(g.createdAt)).UnixNano())
+	old := g.snapshot.Load()
 	if version == old.version {
 		return nil
 	}
@@ -132,30 +134,30 @@ func (g *Guard) read(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	fresh := &state{
-		version: version, users: make(map[string]*user, len(a.Users)), claims: map[string][]*user{}, logins: make(map[string]*login, len(a.Tokens)),
-		vhosts: vhostsOf(a.VHosts),
+	fresh := &accessSnapshot{
+		version: version, users: make(map[string]*user, len(a.Users)), usersByClaim: map[string][]*user{}, logins: make(map[string]*tokenOrSession, len(a.Tokens)),
+		vhosts: compileVHosts(a.VHosts),
 	}
 	for _, u := range a.Users {
-		made, err := userOf(u)
+		made, err := compileUser(u)
 		if err != nil {
 			return err
 		}
 		fresh.users[u.Name] = made
 		for _, claim := range u.Claims {
 			if !u.Disabled {
-				fresh.claims[claim] = append(fresh.claims[claim], made)
+				fresh.usersByClaim[claim] = append(fresh.usersByClaim[claim], made)
 			}
 		}
 	}
 	for _, t := range a.Tokens {
-		l := &login{Token: t, lastUsed: new(atomic.Int64)}
+		l := &tokenOrSession{Token: t, lastUsed: new(atomic.Int64)}
 		if before := old.logins[t.ID]; before != nil {
 			l.lastUsed = before.lastUsed
 		}
 		fresh.logins[t.ID] = l
 	}
-	g.state.Store(fresh)
+	g.snapshot.Store(fresh)
 	g.cancelUnauthorized()
 	return nil
 }
@@ -178,17 +180,17 @@ func (g *Guard) refreshThrottled(ctx context.Context) error {
 // Run polls for changes to users and tokens, made by any broker, until ctx ends.
 func (g *Guard) Run(ctx context.Context) error {
 	var parts errgroup.Group
-	parts.Go(func() error { g.watch(ctx); return nil })
-	parts.Go(func() error { g.expire(ctx); return nil })
-	parts.Go(func() error { g.noteDenials(ctx); return nil })
+	parts.Go(func() error { g.refreshLoop(ctx); return nil })
+	parts.Go(func() error { g.cancelExpiredLoop(ctx); return nil })
+	parts.Go(func() error { g.recordDenialsLoop(ctx); return nil })
 	parts.Go(func() error { g.probeIssuer(ctx); return nil })
 	return parts.Wait()
 }
 
-func (g *Guard) watch(ctx context.Context) {
+func (g *Guard) refreshLoop(ctx context.Context) {
 	look := time.NewTicker(refreshInterval)
 	defer look.Stop()
-	noted := g.now()
+	noted := g.databaseNow()
 	for {
 		select {
 		case <-ctx.Done():
@@ -199,15 +201,15 @@ func (g *Guard) watch(ctx context.Context) {
 		bounded, cancel := context.WithTimeout(ctx, refreshTimeout)
 		_ = g.Refresh(bounded) // Refresh logs the error
 		cancel()
-		if now := g.now(); now.Sub(noted) >= tokenUseInterval {
+		if now := g.databaseNow(); now.Sub(noted) >= tokenUseInterval {
 			g.recordTokenUse(ctx, noted)
 			noted = now
 		}
 	}
 }
 
-// expire ends connections whose tokens have expired. It does not wait for the database.
-func (g *Guard) expire(ctx context.Context) {
+// cancelExpiredLoop ends connections whose tokens have expired. It does not wait for the database.
+func (g *Guard) cancelExpiredLoop(ctx context.Context) {
 	for {
 		select {
 		case <-ctx.Done():
@@ -221,7 +223,7 @@ func (g *Guard) expire(ctx context.Context) {
 // recordTokenUse stores the last-used time of the tokens that were used since the given time.
 func (g *Guard) recordTokenUse(ctx context.Context, since time.Time) {
 	var used []string
-	for id, l := range g.state.Load().logins {
+	for id, l := range g.snapshot.Load().logins {
 		if l.lastUsed.Load() >= since.Unix() {
 			used = append(used, id)
 		}
@@ -238,15 +240,15 @@ func (g *Guard) recordTokenUse(ctx context.Context, since time.Time) {
 
 // Identity is an authenticated user. The zero value stands for a client of a broker without users.
 type Identity struct {
-	User      string    // user name, or the subject of an OIDC token
-	claims    []string  // OIDC claims that mapped to users at login; nil for a local user
-	login     string    // id of the token or session; "" for other credentials
-	password  string    // hash of the password; "" for other credentials
-	expiresAt time.Time // expiry of the certificate or OIDC token; zero for other credentials
+	User         string    // user name, or the subject of an OIDC token
+	claims       []string  // OIDC claims that mapped to users at login; nil for a local user
+	loginID      string    // id of the token or session; "" for other credentials
+	passwordHash string    // hash of the password; "" for other credentials
+	expiresAt    time.Time // expiry of the certificate or OIDC token; zero for other credentials
 }
 
 // Login returns the id of the token or session, or "" for other credentials.
-func (i Identity) Login() string { return i.login }
+func (i Identity) Login() string { return i.loginID }
 
 // Check returns an error if the identity has none of the rights on the channel, or is not valid any more.
 // The channel "" stands for all channels.
@@ -254,8 +256,8 @@ func (g *Guard) Check(id Identity, need Right, channel string) error {
 	if need&Everyone != 0 || g.Open() {
 		return nil
 	}
-	s := g.state.Load()
-	u, err := s.valid(id, g.now())
+	s := g.snapshot.Load()
+	u, err := s.authenticatedUser(id, g.databaseNow())
 	switch {
 	case err != nil:
 		return err
@@ -275,7 +277,7 @@ func (g *Guard) Scope(id Identity) string {
 	if g.Open() {
 		return "open"
 	}
-	u := g.state.Load().user(id)
+	u := g.snapshot.Load().user(id)
 	if u == nil { // the user was just deleted
 		return id.User
 	}
@@ -285,7 +287,7 @@ func (g *Guard) Scope(id Identity) string {
 // Session returns the spec of a new login session for the identity. The session will not outlive the identity's
 // credentials.
 func (i Identity) Session(secret commands.Secret) commands.SessionSpec {
-	spec := commands.SessionSpec{User: i.User, Claims: i.claims, Login: i.login, Secret: secret}
+	spec := commands.SessionSpec{User: i.User, Claims: i.claims, Login: i.loginID, Secret: secret}
 	if !i.expiresAt.IsZero() {
 		spec.Until = &i.expiresAt
 	}
@@ -294,7 +296,7 @@ func (i Identity) Session(secret commands.Secret) commands.SessionSpec {
 
 // User returns the user of an identity.
 func (g *Guard) User(id Identity) (queries.User, bool) {
-	u := g.state.Load().user(id)
+	u := g.snapshot.Load().user(id)
 	if u == nil {
 		return queries.User{}, false
 	}
@@ -318,13 +320,13 @@ var errNoCredentials = unauthenticated("The broker needs credentials: send Autho
 
 // user returns the user of an identity, or nil. An OIDC identity has the combined rights of all users that its claims
 // map to.
-func (s *state) user(id Identity) *user {
+func (s *accessSnapshot) user(id Identity) *user {
 	if id.claims == nil {
 		return s.users[id.User]
 	}
 	var all []*user
 	for _, claim := range id.claims {
-		for _, u := range s.claims[claim] {
+		for _, u := range s.usersByClaim[claim] {
 			if !slices.Contains(all, u) {
 				all = append(all, u)
 			}
@@ -333,13 +335,13 @@ func (s *state) user(id Identity) *user {
 	return mergeUsers(id.User, all)
 }
 
-// valid returns the user of an identity whose credentials are still valid.
-func (s *state) valid(id Identity, now time.Time) (*user, error) {
+// authenticatedUser returns the user of an identity whose credentials are still valid.
+func (s *accessSnapshot) authenticatedUser(id Identity, now time.Time) (*user, error) {
 	if id.User == "" {
 		return nil, errNoCredentials
 	}
-	if id.login != "" {
-		if err := s.logins[id.login].valid(now); err != nil {
+	if id.loginID != "" {
+		if err := s.logins[id.loginID].checkActive(now); err != nil {
 			return nil, err
 		}
 	}
@@ -351,7 +353,7 @@ func (s *state) valid(id Identity, now time.Time) (*user, error) {
 		return nil, unauthenticated("The user %s was deleted.", id.User)
 	case u.Disabled:
 		return nil, unauthenticated("The user %s is disabled.", id.User)
-	case id.password != "" && id.password != u.Password:
+	case id.passwordHash != "" && id.passwordHash != u.Password:
 		return nil, unauthenticated("The password of the user %s was changed.", id.User)
 	case !id.expiresAt.IsZero() && now.After(id.expiresAt):
 		return nil, expiredError("The client's certificate, or its token, has expired.")
@@ -359,8 +361,8 @@ func (s *state) valid(id Identity, now time.Time) (*user, error) {
 	return u, nil
 }
 
-// valid returns an error if the token or session has ended.
-func (l *login) valid(now time.Time) error {
+// checkActive returns an error if the token or session has ended.
+func (l *tokenOrSession) checkActive(now time.Time) error {
 	switch {
 	case l == nil:
 		return unauthenticated("The token or session does not exist any more.")
@@ -375,7 +377,7 @@ func (l *login) valid(now time.Time) error {
 }
 
 // lastUse returns when the token or session was last used, on this broker or any other.
-func (l *login) lastUse() time.Time {
+func (l *tokenOrSession) lastUse() time.Time {
 	here := time.Unix(l.lastUsed.Load(), 0)
 	if l.LastUsedAt != nil && l.LastUsedAt.After(here) {
 		return *l.LastUsedAt

@@ -35,15 +35,15 @@ func (g *Guard) CookieName(r *http.Request) string {
 	return strings.TrimSuffix(Cookie+"_"+string(g.config.LogID)+"_"+(&url.URL{Host: r.Host}).Port(), "_")
 }
 
-// byCookie finds the session of a request. found is false if it has neither of the two session cookies.
-func (g *Guard) byCookie(r *http.Request) (identity Identity, found bool, err error) {
+// identifyByCookie finds the session of a request. found is false if it has neither of the two session cookies.
+func (g *Guard) identifyByCookie(r *http.Request) (identity Identity, found bool, err error) {
 	for _, name := range []string{g.CookieName(r), Cookie} {
 		cookie, missing := r.Cookie(name)
 		if missing != nil {
 			continue
 		}
 		found = true
-		if identity, err = g.bySecret(r.Context(), cookie.Value); err == nil {
+		if identity, err = g.identifyBySecret(r.Context(), cookie.Value); err == nil {
 			break
 		}
 	}
@@ -63,50 +63,50 @@ func (g *Guard) Identify(r *http.Request, ticket string) (Identity, error) {
 		case err != nil:
 			return Identity{}, err
 		case c.user != "":
-			return g.byPassword(r.Context(), c.user, c.secret, Address(r))
+			return g.identifyByPassword(r.Context(), c.user, c.secret, Address(r))
 		case g.issuer != nil && strings.Count(c.secret, ".") == 2: // a JWT; tokens of Leat have no dots
-			return g.byIssuer(r.Context(), c.secret)
+			return g.identifyByOIDCToken(r.Context(), c.secret)
 		default:
-			return g.bySecret(r.Context(), c.secret)
+			return g.identifyBySecret(r.Context(), c.secret)
 		}
 	}
 	if ticket != "" {
-		return g.byTicket(r.Context(), ticket)
+		return g.identifyByTicket(r.Context(), ticket)
 	}
-	if identity, found, err := g.byCookie(r); found {
+	if identity, found, err := g.identifyByCookie(r); found {
 		return identity, err
 	}
 	if r.TLS != nil && len(r.TLS.VerifiedChains) > 0 {
-		return g.byCertificate(r.TLS.VerifiedChains[0][0])
+		return g.identifyByCertificate(r.TLS.VerifiedChains[0][0])
 	}
 	return Identity{}, errNoCredentials
 }
 
-// byCertificate finds the user with the common name of the certificate. Other names do not count: with several
+// identifyByCertificate finds the user with the common name of the certificate. Other names do not count: with several
 // names, the certificate of a deleted user could become that of another one.
-func (g *Guard) byCertificate(c *x509.Certificate) (Identity, error) {
-	s, name := g.state.Load(), c.Subject.CommonName
+func (g *Guard) identifyByCertificate(c *x509.Certificate) (Identity, error) {
+	s, name := g.snapshot.Load(), c.Subject.CommonName
 	if s.users[name] == nil {
 		return Identity{}, unauthenticated("There is no user with the common name of the client's certificate.")
 	}
 	identity := Identity{User: name, expiresAt: c.NotAfter}
-	_, err := s.valid(identity, g.now())
+	_, err := s.authenticatedUser(identity, g.databaseNow())
 	return identity, err
 }
 
 // credentials are a user with a password, or a token without a user.
 type credentials struct{ user, secret string }
 
-// maxAuthorization is the maximum length of the Authorization header. It fits a token with 200 groups.
-const maxAuthorization = 16 << 10
+// maxAuthHeaderBytes is the maximum length of the Authorization header. It fits a token with 200 groups.
+const maxAuthHeaderBytes = 16 << 10
 
 // parseAuthorization reads the header Authorization. Its errors do not contain the header.
 func parseAuthorization(values []string) (credentials, error) {
 	if len(values) != 1 {
 		return credentials{}, unauthenticated("The header Authorization must be given once.")
 	}
-	if len(values[0]) > maxAuthorization {
-		return credentials{}, unauthenticated("The header Authorization has more than %d bytes.", maxAuthorization)
+	if len(values[0]) > maxAuthHeaderBytes {
+		return credentials{}, unauthenticated("The header Authorization has more than %d bytes.", maxAuthHeaderBytes)
 	}
 	scheme, rest, _ := strings.Cut(strings.TrimSpace(values[0]), " ")
 	rest = strings.TrimSpace(rest)
@@ -126,26 +126,26 @@ func parseAuthorization(values []string) (credentials, error) {
 
 var errWrongToken = unauthenticated("The token is wrong, or its user was deleted.")
 
-// bySecret finds the token or session with a secret.
-func (g *Guard) bySecret(ctx context.Context, text string) (Identity, error) {
+// identifyBySecret finds the token or session with a secret.
+func (g *Guard) identifyBySecret(ctx context.Context, text string) (Identity, error) {
 	id, digest, ok := commands.ParseSecret(text)
 	if !ok {
 		return Identity{}, unauthenticated("This is not a token of Leat.")
 	}
-	s := g.state.Load()
+	s := g.snapshot.Load()
 	if s.logins[id] == nil {
 		if err := g.refreshThrottled(ctx); err != nil {
 			return Identity{}, err
 		}
-		s = g.state.Load()
+		s = g.snapshot.Load()
 	}
 	l := s.logins[id]
 	if l == nil || subtle.ConstantTimeCompare(l.Digest, digest[:]) != 1 {
 		return Identity{}, errWrongToken
 	}
-	now := g.now()
-	identity := Identity{User: l.User, claims: l.Claims, login: id}
-	if _, err := s.valid(identity, now); err != nil {
+	now := g.databaseNow()
+	identity := Identity{User: l.User, claims: l.Claims, loginID: id}
+	if _, err := s.authenticatedUser(identity, now); err != nil {
 		return identity, err
 	}
 	if second := now.Unix(); l.lastUsed.Load() != second {
@@ -154,20 +154,20 @@ func (g *Guard) bySecret(ctx context.Context, text string) (Identity, error) {
 	return identity, nil
 }
 
-// byIssuer authenticates a token from the OIDC issuer.
-func (g *Guard) byIssuer(ctx context.Context, token string) (Identity, error) {
+// identifyByOIDCToken authenticates a token from the OIDC issuer.
+func (g *Guard) identifyByOIDCToken(ctx context.Context, token string) (Identity, error) {
 	who, err := g.issuer.subjectOf(ctx, token)
 	if err != nil {
 		return Identity{}, err
 	}
-	return g.state.Load().admit(who)
+	return g.snapshot.Load().identityOfSubject(who)
 }
 
-// admit returns the identity of an OIDC subject. At least one of its claims must map to a user of the broker.
-func (s *state) admit(who oidcSubject) (Identity, error) {
+// identityOfSubject returns the identity of an OIDC subject. At least one of its claims must map to a user of the broker.
+func (s *accessSnapshot) identityOfSubject(who oidcSubject) (Identity, error) {
 	identity := Identity{User: who.name, claims: []string{}, expiresAt: who.expiresAt}
 	for _, claim := range who.claims {
-		if len(s.claims[claim]) > 0 {
+		if len(s.usersByClaim[claim]) > 0 {
 			identity.claims = append(identity.claims, claim)
 		}
 	}
@@ -177,7 +177,7 @@ func (s *state) admit(who oidcSubject) (Identity, error) {
 	near := []string{} // near misses: claims that would map to a user if they had another value
 	for _, claim := range who.claims {
 		name, _, _ := strings.Cut(claim, "=")
-		for known := range s.claims {
+		for known := range s.usersByClaim {
 			if strings.HasPrefix(known, name+"=") {
 				near = append(near, claim)
 				break
@@ -188,8 +188,8 @@ func (s *state) admit(who oidcSubject) (Identity, error) {
 		"No user of the broker has a claim of %s. Of the claims that users have, the token has only: %.300s.", who.name, cmp.Or(strings.Join(near, ", "), "none"))
 }
 
-// byTicket redeems a single-use ticket.
-func (g *Guard) byTicket(ctx context.Context, text string) (Identity, error) {
+// identifyByTicket redeems a single-use ticket.
+func (g *Guard) identifyByTicket(ctx context.Context, text string) (Identity, error) {
 	_, digest, ok := commands.ParseSecret(text)
 	if !ok {
 		return Identity{}, unauthenticated("This is not a ticket of Leat.")
@@ -204,13 +204,13 @@ func (g *Guard) byTicket(ctx context.Context, text string) (Identity, error) {
 	if err := g.refreshThrottled(ctx); err != nil { // another broker may have made the session a moment ago
 		return Identity{}, err
 	}
-	s, identity := g.state.Load(), Identity{User: user, login: login}
+	s, identity := g.snapshot.Load(), Identity{User: user, loginID: login}
 	if l := s.logins[login]; l != nil {
 		identity.claims = l.Claims
 	} else if u := s.users[user]; u != nil && login == "" {
-		identity.password = u.Password
+		identity.passwordHash = u.Password
 	}
-	_, err = s.valid(identity, g.now())
+	_, err = s.authenticatedUser(identity, g.databaseNow())
 	return identity, err
 }
 
@@ -218,10 +218,10 @@ const passwordCacheTTL = 5 * time.Minute
 
 // passwordChecker caches verified passwords for a few minutes, because verifying one takes 30 ms.
 type passwordChecker struct {
-	key       []byte // secret that makes the cache keys useless outside this process
-	checks    singleflight.Group
-	byAddress *limiter
-	byUser    *limiter
+	cacheKeySecret []byte // secret that makes the cache keys useless outside this process
+	inFlightChecks singleflight.Group
+	addressLimiter *limiter
+	userLimiter    *limiter
 
 	mu    sync.Mutex
 	cache map[[sha256.Size]byte]time.Time // expiry of each cache entry
@@ -231,14 +231,14 @@ type passwordChecker struct {
 // higher, so that a single attacker cannot lock the user out.
 func newPasswordChecker() passwordChecker {
 	return passwordChecker{
-		key: []byte(rand.Text()), byAddress: newLimiter(10, 6*time.Second), byUser: newLimiter(100, time.Second),
+		cacheKeySecret: []byte(rand.Text()), addressLimiter: newLimiter(10, 6*time.Second), userLimiter: newLimiter(100, time.Second),
 		cache: map[[sha256.Size]byte]time.Time{},
 	}
 }
 
-// keyOf returns the cache key of a user's password. The key changes with the user's stored hash.
-func (p *passwordChecker) keyOf(name, hash, password string) (key [sha256.Size]byte) {
-	mac := hmac.New(sha256.New, p.key)
+// cacheKey returns the cache key of a user's password. The key changes with the user's stored hash.
+func (p *passwordChecker) cacheKey(name, hash, password string) (key [sha256.Size]byte) {
+	mac := hmac.New(sha256.New, p.cacheKeySecret)
 	for _, part := range []string{name, hash, password} {
 		_, _ = mac.Write([]byte(part + "\x00"))
 	}
@@ -251,12 +251,12 @@ func (p *passwordChecker) isCached(key [sha256.Size]byte) bool {
 	return time.Now().Before(p.cache[key])
 }
 
-func (p *passwordChecker) remember(key [sha256.Size]byte, name, address string) {
-	p.byAddress.refund(address)
-	p.byUser.refund(name)
+func (p *passwordChecker) recordSuccess(key [sha256.Size]byte, name, address string) {
+	p.addressLimiter.refund(address)
+	p.userLimiter.refund(name)
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if len(p.cache) >= maxKeys {
+	if len(p.cache) >= maxLimiterKeys {
 		clear(p.cache)
 	}
 	p.cache[key] = time.Now().Add(passwordCacheTTL)
@@ -264,26 +264,26 @@ func (p *passwordChecker) remember(key [sha256.Size]byte, name, address string) 
 
 var errWrongPassword = unauthenticated("The name or the password is wrong.")
 
-// byPassword verifies a password. An unknown user gets the same result and timing as a wrong password.
-func (g *Guard) byPassword(ctx context.Context, name, password, address string) (Identity, error) {
-	id := g.identityByName(name)
-	if key := g.passwords.keyOf(name, id.password, password); !g.passwords.isCached(key) {
+// identifyByPassword verifies a password. An unknown user gets the same result and timing as a wrong password.
+func (g *Guard) identifyByPassword(ctx context.Context, name, password, address string) (Identity, error) {
+	id := g.unverifiedIdentity(name)
+	if key := g.passwords.cacheKey(name, id.passwordHash, password); !g.passwords.isCached(key) {
 		// Concurrent requests with the same credentials share one password verification.
-		checked, err, _ := g.passwords.checks.Do(string(key[:]), func() (any, error) { return g.checkPassword(ctx, name, password, address) })
+		checked, err, _ := g.passwords.inFlightChecks.Do(string(key[:]), func() (any, error) { return g.checkPassword(ctx, name, password, address) })
 		id, _ = checked.(Identity)
 		if err != nil {
 			return id, err
 		}
 	}
-	_, err := g.state.Load().valid(id, g.now())
+	_, err := g.snapshot.Load().authenticatedUser(id, g.databaseNow())
 	return id, err
 }
 
-// identityByName returns the identity to check a password against. For an unknown user the identity has no name, because the
+// unverifiedIdentity returns the identity to check a password against. For an unknown user the identity has no name, because the
 // given name may be a password typed into the wrong field.
-func (g *Guard) identityByName(name string) Identity {
-	if u := g.state.Load().users[name]; u != nil {
-		return Identity{User: name, password: u.Password}
+func (g *Guard) unverifiedIdentity(name string) Identity {
+	if u := g.snapshot.Load().users[name]; u != nil {
+		return Identity{User: name, passwordHash: u.Password}
 	}
 	return Identity{}
 }
@@ -291,23 +291,23 @@ func (g *Guard) identityByName(name string) Identity {
 func (g *Guard) checkPassword(ctx context.Context, name, password, address string) (Identity, error) {
 	p := &g.passwords
 	if err := p.chargeAttempt(name, address); err != nil {
-		return g.identityByName(name), err
+		return g.unverifiedIdentity(name), err
 	}
 	looked := g.refreshThrottled(ctx) // reload users even if this one is known, so that timing does not reveal who exists
-	id := g.identityByName(name)
-	if !commands.CheckPassword(id.password, password) {
+	id := g.unverifiedIdentity(name)
+	if !commands.CheckPassword(id.passwordHash, password) {
 		return id, cmp.Or(looked, errWrongPassword)
 	}
-	p.remember(p.keyOf(name, id.password, password), name, address)
+	p.recordSuccess(p.cacheKey(name, id.passwordHash, password), name, address)
 	return id, nil
 }
 
 // chargeAttempt charges a login attempt to the per-address and per-user rate limits before the password is checked. The charge
 // is refunded if the password turns out to be correct.
 func (p *passwordChecker) chargeAttempt(name, address string) error {
-	wait := p.byAddress.take(address)
+	wait := p.addressLimiter.take(address)
 	if wait == 0 {
-		wait = p.byUser.take(name)
+		wait = p.userLimiter.take(name)
 	}
 	if wait == 0 {
 		return nil

@@ -34,25 +34,25 @@ type Issuer struct {
 }
 
 const (
-	issuerTimeout = 5 * time.Second
-	maxTokens     = 1000             // capacity of the cache of verified tokens
-	leeway        = 30 * time.Second // tolerated clock skew
+	issuerTimeout   = 5 * time.Second
+	maxCachedTokens = 1000             // capacity of the cache of verified tokens
+	maxClockSkew    = 30 * time.Second // tolerated clock skew
 	// ssoSessionLifetime is the lifetime of a single sign-on session, after which the browser must authenticate again.
 	ssoSessionLifetime = time.Hour
 )
 
-// algorithms lists only asymmetric signature algorithms. With a symmetric one, the public key could forge tokens.
-var algorithms = []string{
+// signingAlgorithms lists only asymmetric signature algorithms. With a symmetric one, the public key could forge tokens.
+var signingAlgorithms = []string{
 	oidc.RS256, oidc.RS384, oidc.RS512, oidc.ES256, oidc.ES384, oidc.ES512, oidc.PS256, oidc.PS384, oidc.PS512, oidc.EdDSA,
 }
 
 // issuer checks the tokens of an Issuer.
 type issuer struct {
 	Issuer
-	now         func() time.Time
-	http        *http.Client
-	discovering singleflight.Group
-	discoveries sync.Map // cached *discovery results, by issuer URL
+	now                 func() time.Time
+	http                *http.Client
+	inFlightDiscoveries singleflight.Group
+	discoveryCache      sync.Map // cached *discovery results, by issuer URL
 
 	mu         sync.Mutex
 	tokenCache map[[sha256.Size]byte]oidcSubject // cache by token digest, because verifying takes 0.5 ms
@@ -60,10 +60,10 @@ type issuer struct {
 
 // discovery holds the results of OIDC discovery.
 type discovery struct {
-	name     string // the iss claim of the issuer's tokens
-	endpoint oauth2.Endpoint
-	scopes   []string
-	keys     oidc.KeySet
+	issuerClaim string // the iss claim of the issuer's tokens
+	endpoint    oauth2.Endpoint
+	scopes      []string
+	keys        oidc.KeySet
 }
 
 // oidcSubject is the subject of an OIDC token.
@@ -77,16 +77,16 @@ func newIssuer(config Issuer, now func() time.Time) *issuer {
 	if config.URL == "" {
 		return nil
 	}
-	client := &http.Client{Timeout: issuerTimeout, Transport: keyTransport{config, newLimiter(5, time.Second)}}
+	client := &http.Client{Timeout: issuerTimeout, Transport: keyFetchTransport{config, newLimiter(5, time.Second)}}
 	return &issuer{Issuer: config, now: now, http: client, tokenCache: map[[sha256.Size]byte]oidcSubject{}}
 }
 
 // discover fetches the issuer's discovery document, and caches it after the first success.
 func (i *issuer) discover(url string) (*discovery, error) {
-	if told, ok := i.discoveries.Load(url); ok {
+	if told, ok := i.discoveryCache.Load(url); ok {
 		return told.(*discovery), nil
 	}
-	told, err, _ := i.discovering.Do(url, func() (any, error) {
+	told, err, _ := i.inFlightDiscoveries.Do(url, func() (any, error) {
 		ctx := oidc.ClientContext(context.Background(), i.http)
 		if url != i.URL { // allow an issuer mismatch: Microsoft Entra's v1.0 discovery names another host
 			ctx = oidc.InsecureIssuerURLContext(ctx, url)
@@ -103,13 +103,13 @@ func (i *issuer) discover(url string) (*discovery, error) {
 		if err := provider.Claims(&more); err != nil {
 			return nil, err
 		}
-		told := &discovery{name: more.Issuer, endpoint: provider.Endpoint(), scopes: []string{oidc.ScopeOpenID}, keys: oidc.NewRemoteKeySet(ctx, more.Keys)}
+		told := &discovery{issuerClaim: more.Issuer, endpoint: provider.Endpoint(), scopes: []string{oidc.ScopeOpenID}, keys: oidc.NewRemoteKeySet(ctx, more.Keys)}
 		for _, scope := range []string{oidc.ScopeProfile, oidc.ScopeEmail, "groups"} {
 			if slices.Contains(more.Scopes, scope) {
 				told.scopes = append(told.scopes, scope)
 			}
 		}
-		i.discoveries.Store(url, told)
+		i.discoveryCache.Store(url, told)
 		return told, nil
 	})
 	if err != nil {
@@ -126,7 +126,7 @@ func (g *Guard) probeIssuer(ctx context.Context) {
 	if strings.HasPrefix(g.issuer.URL, "http:") {
 		g.config.Logger.WarnContext(ctx, "the connection to the issuer has no TLS: an attacker who can change its traffic can log in as any person", "issuer", g.issuer.URL)
 	}
-	if _, err := g.client(""); err != nil {
+	if _, err := g.oauthConfig(""); err != nil {
 		g.config.Logger.WarnContext(ctx, "logins with the issuer fail until this is fixed", "issuer", g.issuer.URL, "error", errors.Unwrap(err))
 	}
 }
@@ -137,14 +137,14 @@ func issuerUnavailable(cause error) error {
 	return e
 }
 
-// keySet records whether fetching the issuer's keys failed, which the verifier's error does not reveal.
-type keySet struct {
+// errorRecordingKeySet records whether fetching the issuer's keys failed, which the verifier's error does not reveal.
+type errorRecordingKeySet struct {
 	oidc.KeySet
 	fetchErr error
 }
 
 // VerifySignature checks a signature.
-func (k *keySet) VerifySignature(ctx context.Context, token string) ([]byte, error) {
+func (k *errorRecordingKeySet) VerifySignature(ctx context.Context, token string) ([]byte, error) {
 	payload, err := k.KeySet.VerifySignature(ctx, token)
 	if errors.Unwrap(err) != nil { // fetching the keys failed; the error for a bad signature wraps nothing
 		k.fetchErr = err
@@ -154,7 +154,7 @@ func (k *keySet) VerifySignature(ctx context.Context, token string) ([]byte, err
 
 // verify checks a token.
 func (i *issuer) verify(ctx context.Context, text string) (*oidc.IDToken, error) {
-	token, err := i.verifyIssued(ctx, text)
+	token, err := i.verifyExceptAudience(ctx, text)
 	if err != nil {
 		return nil, err
 	}
@@ -165,15 +165,15 @@ func (i *issuer) verify(ctx context.Context, text string) (*oidc.IDToken, error)
 	return token, nil
 }
 
-// verifyIssued verifies an OIDC token, except for its audience claim.
-func (i *issuer) verifyIssued(ctx context.Context, text string) (*oidc.IDToken, error) {
-	told, err := i.discover(cmp.Or(i.entraV1(parseUnverifiedClaims(text)), i.URL))
+// verifyExceptAudience verifies an OIDC token, except for its audience claim.
+func (i *issuer) verifyExceptAudience(ctx context.Context, text string) (*oidc.IDToken, error) {
+	told, err := i.discover(cmp.Or(i.entraV1IssuerURL(parseUnverifiedClaims(text)), i.URL))
 	if err != nil {
 		return nil, err
 	}
-	keys := &keySet{KeySet: told.keys}
-	token, err := oidc.NewVerifier(told.name, keys, &oidc.Config{
-		SkipClientIDCheck: true, SupportedSigningAlgs: algorithms, Now: func() time.Time { return i.now().Add(-leeway) },
+	keys := &errorRecordingKeySet{KeySet: told.keys}
+	token, err := oidc.NewVerifier(told.issuerClaim, keys, &oidc.Config{
+		SkipClientIDCheck: true, SupportedSigningAlgs: signingAlgorithms, Now: func() time.Time { return i.now().Add(-maxClockSkew) },
 	}).Verify(ctx, text)
 	switch {
 	case keys.fetchErr != nil:
@@ -202,7 +202,7 @@ func (i *issuer) subjectOf(ctx context.Context, text string) (oidcSubject, error
 	}
 	i.mu.Lock()
 	defer i.mu.Unlock()
-	if len(i.tokenCache) >= maxTokens {
+	if len(i.tokenCache) >= maxCachedTokens {
 		clear(i.tokenCache)
 	}
 	i.tokenCache[key] = who
@@ -223,10 +223,10 @@ func (i *issuer) subjectFromClaims(token *oidc.IDToken) (oidcSubject, error) {
 	if err = errors.Join(err, decoder.Decode(&claims)); err != nil {
 		return oidcSubject{}, err
 	}
-	if unverifiedEmail(claims) {
+	if isEmailUnverified(claims) {
 		delete(claims, "email")
 	}
-	name := cmp.Or(i.nameOf(claims), token.Subject)
+	name := cmp.Or(i.usernameFromClaims(claims), token.Subject)
 	// The colon rules out a clash with a user name. Slashes are escaped because actors have the form user/client.
 	name = "oidc:" + strings.NewReplacer("%", "%25", "/", "%2F").Replace(name)
 	if token.Subject == "" || len(name) > maxSubjectName || !eventstore.IsLabel(name) {
@@ -234,7 +234,7 @@ func (i *issuer) subjectFromClaims(token *oidc.IDToken) (oidcSubject, error) {
 	}
 	list := flattenClaims("", claims, nil)
 	slices.Sort(list)
-	return oidcSubject{name: name, claims: slices.Compact(list), expiresAt: token.Expiry.Add(leeway)}, nil
+	return oidcSubject{name: name, claims: slices.Compact(list), expiresAt: token.Expiry.Add(maxClockSkew)}, nil
 }
 
 // flattenClaims lists claims as name=value. An array yields one entry per item, and nested claims get dotted names.

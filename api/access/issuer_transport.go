@@ -16,7 +16,7 @@ import (
 func (i Issuer) Check() error {
 	_, err := i.transport()
 	if err == nil {
-		_, err = i.bearer()
+		_, err = i.readBearerToken()
 	}
 	return err
 }
@@ -42,7 +42,7 @@ func (i Issuer) transport() (http.RoundTripper, error) {
 	}, nil
 }
 
-func (i Issuer) bearer() (string, error) {
+func (i Issuer) readBearerToken() (string, error) {
 	if i.TokenFile == "" {
 		return "", nil
 	}
@@ -53,15 +53,15 @@ func (i Issuer) bearer() (string, error) {
 	return strings.TrimSpace(string(literal.Text(token))), nil
 }
 
-// keyTransport fetches the discovery document and the keys. It is rate-limited, because each wrong token causes a
+// keyFetchTransport fetches the discovery document and the keys. It is rate-limited, because each wrong token causes a
 // request. It reads its files each time, because Kubernetes rotates them.
-type keyTransport struct {
+type keyFetchTransport struct {
 	issuer  Issuer
 	limiter *limiter
 }
 
 // RoundTrip waits for the rate limiter and sends the request.
-func (t keyTransport) RoundTrip(r *http.Request) (*http.Response, error) {
+func (t keyFetchTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	for wait := t.limiter.take(""); wait > 0; wait = t.limiter.take("") {
 		<-time.After(wait)
 	}
@@ -69,7 +69,7 @@ func (t keyTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	if err != nil {
 		return nil, err
 	}
-	token, err := t.issuer.bearer()
+	token, err := t.issuer.readBearerToken()
 	if err != nil {
 		return nil, err
 	}

@@ -30,10 +30,10 @@ func parseUnverifiedClaims(token string) (h unverifiedClaims) {
 	return h
 }
 
-// entraV1 returns the URL to use for OIDC discovery if the token is a v1.0 token of the configured Microsoft Entra
+// entraV1IssuerURL returns the URL to use for OIDC discovery if the token is a v1.0 token of the configured Microsoft Entra
 // tenant, and "" otherwise. By default, even Entra's v2.0 endpoint issues v1.0 access tokens, whose issuer is
 // https://sts.windows.net/TENANT/.
-func (i *issuer) entraV1(h unverifiedClaims) string {
+func (i *issuer) entraV1IssuerURL(h unverifiedClaims) string {
 	tenant, v2 := strings.CutSuffix(i.URL, "/v2.0")
 	if !v2 || h.Version != "1.0" {
 		return ""
@@ -53,14 +53,14 @@ func (i *issuer) keycloakRoles(ctx context.Context, access string, id *oidc.IDTo
 	if h.Party != i.Client || (h.RealmRoles == nil && h.ClientRoles == nil) {
 		return nil
 	}
-	if token, err := i.verifyIssued(ctx, access); err != nil || token.Subject != id.Subject {
+	if token, err := i.verifyExceptAudience(ctx, access); err != nil || token.Subject != id.Subject {
 		return nil
 	}
 	return flattenClaims("resource_access", h.ClientRoles, flattenClaims("realm_access", h.RealmRoles, nil))
 }
 
-// nameOf returns the first of the configured claims that a token has, or "".
-func (i *issuer) nameOf(claims map[string]any) string {
+// usernameFromClaims returns the first of the configured claims that a token has, or "".
+func (i *issuer) usernameFromClaims(claims map[string]any) string {
 	names := strings.Split(i.Name, ",")
 	// Microsoft Entra omits email for accounts without a mailbox, and sets preferred_username only in v2.0 tokens. So
 	// fall back to preferred_username, and then to upn.
@@ -75,8 +75,8 @@ func (i *issuer) nameOf(claims map[string]any) string {
 	return ""
 }
 
-// unverifiedEmail reports whether the issuer says that it has not checked the address. Entra says so in xms_edov.
-func unverifiedEmail(claims map[string]any) bool {
+// isEmailUnverified reports whether the issuer says that it has not checked the address. Entra says so in xms_edov.
+func isEmailUnverified(claims map[string]any) bool {
 	verified, given := claims["email_verified"]
 	return given && fmt.Sprint(verified) != "true" || slices.Contains([]string{"false", "0"}, fmt.Sprint(claims["xms_edov"]))
 }

@@ -14,8 +14,8 @@ type limiter struct {
 	refilledAt map[string]time.Time // when each key has its full burst again
 }
 
-// maxKeys bounds the memory of a limiter. An attacker with more addresses than this is not stopped here.
-const maxKeys = 10_000
+// maxLimiterKeys bounds the memory of a limiter. An attacker with more addresses than this is not stopped here.
+const maxLimiterKeys = 10_000
 
 func newLimiter(burst int, every time.Duration) *limiter {
 	return &limiter{burst: burst, refillInterval: every, refilledAt: map[string]time.Time{}}
@@ -26,13 +26,13 @@ func (l *limiter) take(key string) time.Duration {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	now := time.Now()
-	if len(l.refilledAt) >= maxKeys {
+	if len(l.refilledAt) >= maxLimiterKeys {
 		for old, free := range l.refilledAt {
 			if free.Before(now) {
 				delete(l.refilledAt, old)
 			}
 		}
-		if len(l.refilledAt) >= maxKeys {
+		if len(l.refilledAt) >= maxLimiterKeys {
 			clear(l.refilledAt)
 		}
 	}

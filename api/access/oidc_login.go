@@ -31,7 +31,7 @@ func (g *Guard) IssuerPage(back string) (page string, l LogIn, err error) {
 // scopes. This is needed when an issuer advertises a scope that only other clients may request. back is the redirect
 // URI.
 func (g *Guard) IssuerPageWithout(back, scope string) (page string, l LogIn, err error) {
-	client, err := g.client(back)
+	client, err := g.oauthConfig(back)
 	if err != nil {
 		return "", l, err
 	}
@@ -46,7 +46,7 @@ func (g *Guard) IssuerPageWithout(back, scope string) (page string, l LogIn, err
 
 // ByCode completes an OIDC login by redeeming the authorization code.
 func (g *Guard) ByCode(ctx context.Context, back, code string, l LogIn) (Identity, error) {
-	client, err := g.client(back)
+	client, err := g.oauthConfig(back)
 	if err != nil {
 		return Identity{}, err
 	}
@@ -77,12 +77,12 @@ func (g *Guard) ByCode(ctx context.Context, back, code string, l LogIn) (Identit
 		return Identity{}, err
 	}
 	who.claims = slices.Compact(slices.Sorted(slices.Values(append(who.claims, g.issuer.keycloakRoles(ctx, response.AccessToken, token)...))))
-	who.expiresAt = g.now().Add(ssoSessionLifetime)
-	return g.state.Load().admit(who)
+	who.expiresAt = g.databaseNow().Add(ssoSessionLifetime)
+	return g.snapshot.Load().identityOfSubject(who)
 }
 
-// client returns the broker's OAuth client configuration.
-func (g *Guard) client(back string) (*oauth2.Config, error) {
+// oauthConfig returns the broker's OAuth client configuration.
+func (g *Guard) oauthConfig(back string) (*oauth2.Config, error) {
 	if g.issuer == nil {
 		return nil, eventstore.NewError(eventstore.NotFound, "The broker has no single sign-on. To have it, start the broker with --oidc-issuer.")
 	}

@@ -68,8 +68,8 @@ var roleRights = map[string]Right{
 // user is a user with its rights.
 type user struct {
 	queries.User
-	role        Right        // rights that apply everywhere
-	permissions []permission // rights on matching channels
+	globalRights Right        // rights that apply everywhere
+	permissions  []permission // rights on matching channels
 }
 
 type permission struct {
@@ -78,8 +78,8 @@ type permission struct {
 	rights     Right
 }
 
-func userOf(u queries.User) (*user, error) {
-	made := &user{User: u, role: roleRights[u.Role]}
+func compileUser(u queries.User) (*user, error) {
+	made := &user{User: u, globalRights: roleRights[u.Role]}
 	for _, p := range u.Permissions {
 		pattern, err := eventstore.ParsePattern(p.Channels)
 		if err != nil {
@@ -105,8 +105,8 @@ func mergeUsers(name string, users []*user) *user {
 	}
 	sum := &user{User: queries.User{Name: name}}
 	for _, u := range users {
-		if u.role > sum.role { // keep the highest role, which includes the rights of all lower ones
-			sum.role, sum.Role = u.role, u.Role
+		if u.globalRights > sum.globalRights { // keep the highest role, which includes the rights of all lower ones
+			sum.globalRights, sum.Role = u.globalRights, u.Role
 		}
 		sum.permissions = append(sum.permissions, u.permissions...)
 		sum.Permissions = append(sum.Permissions, u.Permissions...)
@@ -119,7 +119,7 @@ func (u *user) hasRight(need Right, channel string) bool {
 	if need == OnChannel {
 		need |= Cancel // the value of the exported constant cannot change
 	}
-	if u.role&need != 0 {
+	if u.globalRights&need != 0 {
 		return true
 	}
 	for i := range u.permissions {

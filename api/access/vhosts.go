@@ -8,7 +8,7 @@ import (
 	"leat/queries"
 )
 
-func vhostsOf(list []queries.VHost) map[string]rabbitmq.VHost {
+func compileVHosts(list []queries.VHost) map[string]rabbitmq.VHost {
 	vhosts := make(map[string]rabbitmq.VHost, len(list))
 	for _, v := range list {
 		compiled, _ := rabbitmq.NewVHost(v.Name, v.VHostSpec) // validated when stored; an invalid pattern would permit nothing
@@ -19,36 +19,36 @@ func vhostsOf(list []queries.VHost) map[string]rabbitmq.VHost {
 }
 
 // VHost returns a virtual host as of the last refresh.
-func (g *Guard) VHost(name string) rabbitmq.VHost { return g.state.Load().vhosts[name] }
+func (g *Guard) VHost(name string) rabbitmq.VHost { return g.snapshot.Load().vhosts[name] }
 
 // Home returns the virtual host whose permissions apply to a channel that has no recorded virtual host.
 func (g *Guard) Home(channel string) string {
-	return rabbitmq.Home(channel, maps.Keys(g.state.Load().vhosts))
+	return rabbitmq.Home(channel, maps.Keys(g.snapshot.Load().vhosts))
 }
 
 // Member reports whether the identity is valid and has a permission in a virtual host.
 func (g *Guard) Member(id Identity, vhost string) bool {
-	return g.inVHost(id, vhost, rabbitmq.VHost.Admits)
+	return g.hasVHostPermission(id, vhost, rabbitmq.VHost.Admits)
 }
 
 // Permits reports whether the identity is valid and its permission in a virtual host allows an operation.
 func (g *Guard) Permits(id Identity, op rabbitmq.Operation, at rabbitmq.Address) bool {
-	return g.inVHost(id, at.VHost, func(v rabbitmq.VHost, user string) bool { return v.Permits(user, op, at.Name) })
+	return g.hasVHostPermission(id, at.VHost, func(v rabbitmq.VHost, user string) bool { return v.Permits(user, op, at.Name) })
 }
 
-func (g *Guard) inVHost(id Identity, vhost string, holds func(v rabbitmq.VHost, user string) bool) bool {
-	s := g.state.Load()
+func (g *Guard) hasVHostPermission(id Identity, vhost string, holds func(v rabbitmq.VHost, user string) bool) bool {
+	s := g.snapshot.Load()
 	v, declared := s.vhosts[vhost]
 	if !declared {
 		return false
 	}
-	if _, err := s.valid(id, g.now()); err != nil {
+	if _, err := s.authenticatedUser(id, g.databaseNow()); err != nil {
 		return false
 	}
 	if id.claims == nil {
 		return holds(v, id.User)
 	}
 	return slices.ContainsFunc(id.claims, func(claim string) bool {
-		return slices.ContainsFunc(s.claims[claim], func(u *user) bool { return holds(v, u.Name) })
+		return slices.ContainsFunc(s.usersByClaim[claim], func(u *user) bool { return holds(v, u.Name) })
 	})
 }

@@ -46,12 +46,12 @@ func (g *Guard) SeesFrom(id Identity, from, vhost, channel string) bool {
 // Excluded reports whether the identity may not even enter a virtual host: it has no permission there, and no right on a
 // name with its prefix. While no virtual host is declared, every user can connect.
 func (g *Guard) Excluded(id Identity, vhost string) bool {
-	s := g.state.Load()
+	s := g.snapshot.Load()
 	if len(s.vhosts) == 0 || g.Open() || g.Member(id, vhost) {
 		return false
 	}
 	u := s.user(id)
-	return u == nil || u.role&OnChannel == 0 && !slices.ContainsFunc(u.permissions, func(p permission) bool {
+	return u == nil || u.globalRights&OnChannel == 0 && !slices.ContainsFunc(u.permissions, func(p permission) bool {
 		return matchesUnderPrefix(p.pattern.String(), rabbitmq.Prefix(vhost))
 	})
 }
@@ -77,8 +77,8 @@ func (g *Guard) SeesAllMetrics(id Identity) bool {
 	if g.Check(id, OnChannel, "") == nil {
 		return true
 	}
-	s := g.state.Load()
-	if u, err := s.valid(id, g.now()); err != nil || len(u.permissions) > 0 {
+	s := g.snapshot.Load()
+	if u, err := s.authenticatedUser(id, g.databaseNow()); err != nil || len(u.permissions) > 0 {
 		return false
 	}
 	for vhost := range s.vhosts {

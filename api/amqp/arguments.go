@@ -11,9 +11,9 @@ import (
 	"leat/commands/rabbitmq"
 )
 
-// attributes holds the parameters with which a client declared a queue or exchange. They are stored with the channel,
+// declareAttributes holds the parameters with which a client declared a queue or exchange. They are stored with the channel,
 // because a redeclaration must be equivalent.
-type attributes struct {
+type declareAttributes struct {
 	VHost      string         `json:"vhost,omitempty"`
 	Durable    bool           `json:"durable"`
 	Exclusive  bool           `json:"exclusive,omitempty"`
@@ -30,23 +30,23 @@ type attributes struct {
 	Connection      string          `json:"connection,omitempty"` // id of the owning connection
 }
 
-// attributesOf parses the AMQP attributes stored with a channel. A channel that was not declared over AMQP has none,
+// parseAttributes parses the AMQP attributes stored with a channel. A channel that was not declared over AMQP has none,
 // and is treated as durable.
-func attributesOf(text json.RawMessage) (a attributes) {
+func parseAttributes(text json.RawMessage) (a declareAttributes) {
 	if text == nil {
-		return attributes{Durable: true}
+		return declareAttributes{Durable: true}
 	}
 	_ = json.Unmarshal(text, &a) // cannot fail: this package wrote the JSON
 	return a
 }
 
-func (a attributes) json() json.RawMessage {
+func (a declareAttributes) json() json.RawMessage {
 	text, _ := json.Marshal(a) // all values can be marshaled
 	return text
 }
 
-// argumentsOf converts the arguments of a declaration, so that they can be compared with stored ones.
-func argumentsOf(t codec.Table) map[string]any {
+// comparableArguments converts the arguments of a declaration, so that they can be compared with stored ones.
+func comparableArguments(t codec.Table) map[string]any {
 	if len(t) == 0 {
 		return nil
 	}
@@ -55,16 +55,16 @@ func argumentsOf(t codec.Table) map[string]any {
 	return rabbitmq.ParseArguments(text)
 }
 
-// differs returns an AMQP error if a redeclaration is not equivalent to the original.
-func (a attributes) differs(declared attributes, what rabbitmq.Address) error {
+// checkEquivalent returns an AMQP error if a redeclaration is not equivalent to the original.
+func (a declareAttributes) checkEquivalent(declared declareAttributes, what rabbitmq.Address) error {
 	flag := func(name string, received, current bool) error {
 		if received == current {
 			return nil
 		}
-		return refuse(preconditionFailed, "inequivalent arg '%s' for %s: received '%t' but current is '%t'", name, what, received, current)
+		return newFault(preconditionFailed, "inequivalent arg '%s' for %s: received '%t' but current is '%t'", name, what, received, current)
 	}
 	if a.Exclusive != declared.Exclusive {
-		return refuse(resourceLocked, "cannot obtain exclusive access to %s: it was declared with exclusive=%t", what, declared.Exclusive)
+		return newFault(resourceLocked, "cannot obtain exclusive access to %s: it was declared with exclusive=%t", what, declared.Exclusive)
 	}
 	for _, err := range []error{
 		flag("durable", a.Durable && !a.Exclusive, declared.Durable && !declared.Exclusive), flag("auto_delete", a.AutoDelete, declared.AutoDelete),
@@ -74,8 +74,8 @@ func (a attributes) differs(declared attributes, what rabbitmq.Address) error {
 			return err
 		}
 	}
-	if name := rabbitmq.Inequivalent(what.Exchange, attributesOf(a.json()).Arguments, declared.Arguments); name != "" {
-		return refuse(preconditionFailed, "inequivalent arg '%s' for %s: received %s but current is %s",
+	if name := rabbitmq.Inequivalent(what.Exchange, parseAttributes(a.json()).Arguments, declared.Arguments); name != "" {
+		return newFault(preconditionFailed, "inequivalent arg '%s' for %s: received %s but current is %s",
 			name, what, formatArgument(a.Arguments[name]), formatArgument(declared.Arguments[name]))
 	}
 	return nil
@@ -126,8 +126,8 @@ func normalizeBindingArguments(arguments codec.Table) codec.Table {
 	return values
 }
 
-// matchOf converts a binding's key and arguments to the match rule of a link.
-func matchOf(source commands.Declared, key string, arguments codec.Table) (commands.Match, error) {
+// bindingMatchRule converts a binding's key and arguments to the match rule of a link.
+func bindingMatchRule(source commands.Declared, key string, arguments codec.Table) (commands.Match, error) {
 	var values map[string]json.RawMessage
 	table, _ := toJSON(arguments)
 	text, err := json.Marshal(table)
@@ -139,7 +139,7 @@ func matchOf(source commands.Declared, key string, arguments codec.Table) (comma
 	}
 	match, err := rabbitmq.Match(source.Type, key, values)
 	if err != nil {
-		err = refuse(preconditionFailed, "%v", err)
+		err = newFault(preconditionFailed, "%v", err)
 	}
-	return commands.Match(rabbitmq.Keyed(match, attributesOf(source.AMQP).VHost, key)), err
+	return commands.Match(rabbitmq.Keyed(match, parseAttributes(source.AMQP).VHost, key)), err
 }

@@ -8,11 +8,11 @@ import (
 )
 
 const (
-	copyCost            = 8 << 10         // memory charged per CC or BCC key, which may need a goroutine
-	maxCachedProperties = 2 << 10         // maximum size of the properties that a channel caches, in bytes
-	maxConsumers        = 10_000          // maximum consumers per connection
-	budgetWaitTimeout   = 5 * time.Second // how long a connection that holds memory waits for more
-	bodyFrameTimeout    = time.Minute     // timeout between the frames of a message
+	memoryPerCCKey         = 8 << 10         // memory charged per CC or BCC key, which may need a goroutine
+	maxCachedPropertyBytes = 2 << 10         // maximum size of the properties that a channel caches, in bytes
+	maxConsumers           = 10_000          // maximum consumers per connection
+	budgetWaitTimeout      = 5 * time.Second // how long a connection that holds memory waits for more
+	bodyFrameTimeout       = time.Minute     // timeout between the frames of a message
 )
 
 // reserveMemory reserves memory for a message when its header arrives, before its body is read.
@@ -20,31 +20,31 @@ const (
 // If the broker's memory budget is exhausted, the connection is blocked. A connection that holds no memory waits
 // indefinitely. Connections with a transaction or another incomplete message could deadlock each other, so they time
 // out and free the channel's memory.
-func (ch *channel) reserveMemory(p *publishing) error {
+func (ch *channel) reserveMemory(p *incomingMessage) error {
 	c, share := ch.connection, ch.connection.server.Budget.Share()
-	cost := int64(p.size + len(p.properties) + len(p.message.Headers) + len(p.exchange) + len(p.key) + len(p.copies)*copyCost + budget.Message)
-	if c.account.Held()+cost <= share && ch.charge(cost) == nil {
+	cost := int64(p.bodySize + len(p.properties) + len(p.message.Headers) + len(p.exchange) + len(p.key) + len(p.ccKeys)*memoryPerCCKey + budget.Message)
+	if c.memoryAccount.Held()+cost <= share && ch.chargeMemory(cost) == nil {
 		return nil
 	}
-	c.flush()
-	if c.account.Held()+cost > share {
-		return refuse(preconditionFailed, "uncommitted and unfinished messages exceed the limit of %d bytes per connection; commit more often", share)
+	c.flushPublishes()
+	if c.memoryAccount.Held()+cost > share {
+		return newFault(preconditionFailed, "uncommitted and unfinished messages exceed the limit of %d bytes per connection; commit more often", share)
 	}
 	began := time.Now()
 	return c.retryWhileUnavailable(func(context.Context) error {
-		err := ch.charge(cost)
-		if err != nil && (c.account.Held() > 0 || ch.tx != nil) && time.Since(began) > budgetWaitTimeout {
-			return refuse(contentTooLarge, "the broker has no room for more uncommitted or unfinished messages; try again")
+		err := ch.chargeMemory(cost)
+		if err != nil && (c.memoryAccount.Held() > 0 || ch.tx != nil) && time.Since(began) > budgetWaitTimeout {
+			return newFault(contentTooLarge, "the broker has no room for more uncommitted or unfinished messages; try again")
 		}
 		return err
 	})
 }
 
-func (ch *channel) charge(cost int64) (err error) {
+func (ch *channel) chargeMemory(cost int64) (err error) {
 	if ch.tx != nil {
-		err = ch.connection.account.TakeBulk(cost)
+		err = ch.connection.memoryAccount.TakeBulk(cost)
 	} else {
-		err = ch.connection.account.Take(cost)
+		err = ch.connection.memoryAccount.Take(cost)
 	}
 	if err == nil {
 		ch.chargedBytes += cost
@@ -57,8 +57,8 @@ func (ch *channel) releaseMemory() {
 	if ch.tx != nil {
 		ch.tx.published = nil
 	}
-	ch.connection.account.Release(ch.chargedBytes)
-	ch.content, ch.chargedBytes = nil, 0
+	ch.connection.memoryAccount.Release(ch.chargedBytes)
+	ch.partialMessage, ch.chargedBytes = nil, 0
 	ch.bodyIdleTicks.Store(noBodyPending)
 }
 
@@ -69,9 +69,9 @@ const (
 	bodyInProgress = 1
 )
 
-// stalled reports whether the client has abandoned a message. It is called every second in which the broker waits
+// checkBodyStalled reports whether the client has abandoned a message. It is called every second in which the broker waits
 // for the client.
-func (c *connection) stalled() bool {
+func (c *connection) checkBodyStalled() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, ch := range c.channels {
@@ -82,8 +82,8 @@ func (c *connection) stalled() bool {
 	return false
 }
 
-// admitConsumer refuses a consumer beyond the limit of the connection.
-func (c *connection) admitConsumer() error {
+// checkConsumerLimit refuses a consumer beyond the limit of the connection.
+func (c *connection) checkConsumerLimit() error {
 	n := 0
 	for _, ch := range c.channels {
 		ch.mu.Lock()
@@ -91,7 +91,7 @@ func (c *connection) admitConsumer() error {
 		ch.mu.Unlock()
 	}
 	if n >= maxConsumers {
-		return refuse(preconditionFailed, "the connection has reached its limit of %d consumers", maxConsumers)
+		return newFault(preconditionFailed, "the connection has reached its limit of %d consumers", maxConsumers)
 	}
 	return nil
 }

@@ -13,22 +13,22 @@ import (
 )
 
 const (
-	// causesArgument is the consumer argument that turns on cause tracking: deliveries carry their message id in a
+	// causeTrackingArgument is the consumer argument that turns on cause tracking: deliveries carry their message id in a
 	// header, and a transaction that acks exactly one delivery records it as the cause of its publishes. RabbitMQ does
 	// neither, so both are off by default.
-	causesArgument  = "leat-causes"
-	messageIDHeader = "leat-message-id"
+	causeTrackingArgument = "leat-causes"
+	messageIDHeader       = "leat-message-id"
 )
 
-// takeCauses removes the headers about causes, and returns the causes that belong to this log. A forwarder copies the
+// extractLocalCauses removes the headers about causes, and returns the causes that belong to this log. A forwarder copies the
 // headers of a delivery from another log, whose causes then stay in the properties as foreign ones.
-func takeCauses(p *codec.Properties, own eventstore.LogID) ([]eventstore.MessageID, error) {
+func extractLocalCauses(p *codec.Properties, own eventstore.LogID) ([]eventstore.MessageID, error) {
 	text, _ := p.Headers.Get(api.CauseLogHeader).(string)
 	named, err := domain.ParseLogID(text)
 	if err == nil && (p.Headers.Get(api.CausedByHeader) != nil || p.Headers.Get(messageIDHeader) != nil) {
 		p.Headers.Delete(api.CauseLogHeader) // with another value, or without IDs beside it, it is an ordinary header
 	}
-	ids, err := takeCauseIDs(p)
+	ids, err := extractCauseIDs(p)
 	if len(ids) == 0 || !own.Foreign(named) {
 		return ids, err
 	}
@@ -36,8 +36,8 @@ func takeCauses(p *codec.Properties, own eventstore.LogID) ([]eventstore.Message
 	return nil, nil
 }
 
-// takeCauseIDs removes the causes header and returns its ids. The header is a string, an integer, or an array of either.
-func takeCauseIDs(p *codec.Properties) ([]eventstore.MessageID, error) {
+// extractCauseIDs removes the causes header and returns its ids. The header is a string, an integer, or an array of either.
+func extractCauseIDs(p *codec.Properties) ([]eventstore.MessageID, error) {
 	value := p.Headers.Get(api.CausedByHeader)
 	if value == nil {
 		return nil, nil
@@ -57,32 +57,32 @@ func takeCauseIDs(p *codec.Properties) ([]eventstore.MessageID, error) {
 		} else if s, ok := item.(string); ok {
 			text = append(text, s...)
 		} else {
-			return nil, refuse(preconditionFailed, "invalid header '%s': it must have message ids as text or integers", api.CausedByHeader)
+			return nil, newFault(preconditionFailed, "invalid header '%s': it must have message ids as text or integers", api.CausedByHeader)
 		}
 	}
 	ids, err := api.ParseCauses(string(text))
 	if err != nil {
-		return nil, refuse(preconditionFailed, "invalid header '%s': it %v", api.CausedByHeader, err)
+		return nil, newFault(preconditionFailed, "invalid header '%s': it %v", api.CausedByHeader, err)
 	}
 	return ids, nil
 }
 
-// addCauses adds headers with the ids of the messages that caused this one and, if the consumer opted in, with its own
+// addCauseHeaders adds headers with the ids of the messages that caused this one and, if the consumer opted in, with its own
 // id. Another header names their log.
-func (m *outgoingMessage) addCauses(log eventstore.LogID) {
-	if log != "" && (m.causedBy != nil || m.from.causes) {
+func (m *outgoingMessage) addCauseHeaders(log eventstore.LogID) {
+	if log != "" && (m.causedBy != nil || m.from.tracksCauses) {
 		m.addedHeaders = append(m.addedHeaders, codec.Field{Name: api.CauseLogHeader, Value: string(log)})
 	}
 	if m.causedBy != nil {
 		m.addedHeaders = append(m.addedHeaders, codec.Field{Name: api.CausedByHeader, Value: api.FormatCauses(m.causedBy)})
 	}
-	if m.from.causes {
+	if m.from.tracksCauses {
 		m.addedHeaders = append(m.addedHeaders, codec.Field{Name: messageIDHeader, Value: int64(m.id)})
 	}
 }
 
-// causeGuard returns the AllowCause callback, which authorizes the causes that a publish names.
-func (c *connection) causeGuard() func(channel string) error {
+// causeAuthorizer returns the AllowCause callback, which authorizes the causes that a publish names.
+func (c *connection) causeAuthorizer() func(channel string) error {
 	guard, user := c.server.Access, c.user()
 	if guard.Check(user, access.NameCause, "") == nil {
 		return nil
@@ -92,17 +92,17 @@ func (c *connection) causeGuard() func(channel string) error {
 		if !errors.Is(err, &eventstore.Error{Code: api.Forbidden}) {
 			return err
 		}
-		if channel != "" && guard.Home(channel) == c.vhost && guard.Permits(user, rabbitmq.Read, c.queueAt(c.queueName(channel))) {
+		if channel != "" && guard.Home(channel) == c.vhost && guard.Permits(user, rabbitmq.Read, c.queueAddress(c.queueName(channel))) {
 			return nil
 		}
 		return access.ForeignCause(user)
 	}
 }
 
-// recordsCause reports whether all acks of a transaction come from consumers that opted in to cause tracking.
-func recordsCause(list []txSettlement) bool {
+// allAcksTrackCauses reports whether all acks of a transaction come from consumers that opted in to cause tracking.
+func allAcksTrackCauses(list []txSettlement) bool {
 	for _, s := range list {
-		if s.kind == acked && (!s.from.causes || !s.acksInQueue()) {
+		if s.kind == acked && (!s.from.tracksCauses || !s.isQueueAck()) {
 			return false
 		}
 	}

@@ -14,40 +14,40 @@ import (
 // channel is an AMQP channel, a session within a connection. The fields declared before the mutex belong to the
 // goroutine that reads the connection.
 type channel struct {
-	connection    *connection
-	id            uint16
-	confirming    bool
-	published     uint64       // number of publishes since confirm.select
-	tx            *transaction // nil unless in transaction mode
-	prefetch      int          // prefetch limit for new consumers; 0: no limit
-	queue         string       // last declared queue, the default for an empty name
-	replies       string       // queue for direct replies, if the client has one
-	content       *publishing  // message whose content is being received
-	lastContent   lastContent
-	chargedBytes  int64        // bytes of the memory budget held by the incomplete message and the open transaction
-	bodyIdleTicks atomic.Int32 // detects a stalled message body: 0 if idle, else 1 + seconds since the last frame
+	connection        *connection
+	id                uint16
+	confirmMode       bool
+	publishSeq        uint64           // number of publishes since confirm.select
+	tx                *transaction     // nil unless in transaction mode
+	prefetch          int              // prefetch limit for new consumers; 0: no limit
+	lastDeclaredQueue string           // last declared queue, the default for an empty name
+	replyQueue        string           // queue for direct replies, if the client has one
+	partialMessage    *incomingMessage // message whose content is being received
+	lastProperties    propertiesCache
+	chargedBytes      int64        // bytes of the memory budget held by the incomplete message and the open transaction
+	bodyIdleTicks     atomic.Int32 // detects a stalled message body: 0 if idle, else 1 + seconds since the last frame
 
-	mu             sync.Mutex
-	closing        bool                 // channel.close was sent, and close-ok is pending
-	globalPrefetch int                  // global prefetch, shared by all consumers; 0: no limit
-	consumers      map[string]*consumer // active consumers by consumer tag
-	cancelled      []*consumer          // cancelled consumers that still have unacked messages
-	getSources     map[string]*source   // queues from which basic.get has taken messages
-	tag            uint64               // last delivery tag
-	minUnackedTag  uint64               // lower bound of the tags in unacked
-	unacked        map[uint64]delivered
-	uncommitted    int // deliveries settled in the open transaction, over all consumers and basic.get
+	mu                 sync.Mutex
+	closing            bool                       // channel.close was sent, and close-ok is pending
+	globalPrefetch     int                        // global prefetch, shared by all consumers; 0: no limit
+	consumers          map[string]*consumer       // active consumers by consumer tag
+	cancelledConsumers []*consumer                // cancelled consumers that still have unacked messages
+	basicGetSources    map[string]*deliverySource // queues from which basic.get has taken messages
+	lastDeliveryTag    uint64                     // last delivery tag
+	minUnackedTag      uint64                     // lower bound of the tags in unacked
+	unacked            map[uint64]unackedDelivery
+	settledInTx        int // deliveries settled in the open transaction, over all consumers and basic.get
 }
 
 // transaction buffers publishes and settlements until tx.commit.
 type transaction struct {
-	published []*publishing
+	published []*incomingMessage
 	settled   []txSettlement
 }
 
 func newChannel(c *connection, id uint16) *channel {
 	return &channel{
-		connection: c, id: id, minUnackedTag: 1, consumers: map[string]*consumer{}, getSources: map[string]*source{}, unacked: map[uint64]delivered{},
+		connection: c, id: id, minUnackedTag: 1, consumers: map[string]*consumer{}, basicGetSources: map[string]*deliverySource{}, unacked: map[uint64]unackedDelivery{},
 	}
 }
 
@@ -61,7 +61,7 @@ func (ch *channel) isClosing() bool {
 func (ch *channel) handleMethod(m codec.Method) error { //nolint:cyclop // one case for each method
 	switch m := m.(type) {
 	case *codec.BasicPublish:
-		return ch.publish(m)
+		return ch.beginPublish(m)
 	case *codec.BasicAck:
 		return ch.settle(m.DeliveryTag, m.Multiple, acked)
 	case *codec.BasicNack:
@@ -71,31 +71,31 @@ func (ch *channel) handleMethod(m codec.Method) error { //nolint:cyclop // one c
 	case *codec.BasicQos:
 		return ch.qos(m)
 	case *codec.ChannelOpen:
-		return refuse(channelError, "second 'channel.open' seen")
+		return newFault(channelError, "second 'channel.open' seen")
 	case *codec.ConfirmSelect:
 		if ch.tx != nil {
-			return refuse(preconditionFailed, "cannot switch from tx to confirm mode")
+			return newFault(preconditionFailed, "cannot switch from tx to confirm mode")
 		}
-		ch.confirming = true
+		ch.confirmMode = true
 		return ch.reply(m.NoWait, &codec.ConfirmSelectOK{})
 	case *codec.ChannelFlow:
 		if !m.Active {
-			return refuse(notImplemented, "active=false")
+			return newFault(notImplemented, "active=false")
 		}
 		return ch.reply(false, &codec.ChannelFlowOK{Active: true})
 	case *codec.ChannelFlowOK:
 		return nil
 	}
-	ch.finish() // store earlier publishes and acks first, since this method may depend on them
+	ch.flushAndWait() // store earlier publishes and acks first, since this method may depend on them
 	if ch.isClosing() {
-		return ch.ignore(m)
+		return ch.handleWhileClosing(m)
 	}
-	return ch.doInOrder(m)
+	return ch.handleAfterFlush(m)
 }
 
-// doInOrder handles a method after the publishes and settlements before it have finished.
-func (ch *channel) doInOrder(m codec.Method) error {
-	stripNames(m)
+// handleAfterFlush handles a method after the publishes and settlements before it have finished.
+func (ch *channel) handleAfterFlush(m codec.Method) error {
+	stripNameLineBreaks(m)
 	switch m := m.(type) {
 	case *codec.ExchangeDeclare:
 		return ch.declareExchange(m)
@@ -106,7 +106,7 @@ func (ch *channel) doInOrder(m codec.Method) error {
 	case *codec.ExchangeUnbind:
 		return ch.unbind(m.Source, m.Destination, true, m.RoutingKey, m.Arguments, m.NoWait, &codec.ExchangeUnbindOK{})
 	case *codec.QueueDeclare:
-		if err := ch.connection.allowDeadLetters(m); err != nil {
+		if err := ch.connection.authorizeDeadLettering(m); err != nil {
 			return err
 		}
 		return ch.declareQueue(m)
@@ -119,21 +119,21 @@ func (ch *channel) doInOrder(m codec.Method) error {
 	case *codec.QueueUnbind:
 		return ch.unbind(m.Exchange, m.Queue, false, m.RoutingKey, m.Arguments, false, &codec.QueueUnbindOK{})
 	case *codec.BasicConsume:
-		if err := ch.connection.admitConsumer(); err != nil {
+		if err := ch.connection.checkConsumerLimit(); err != nil {
 			return err
 		}
 		return ch.consume(m)
 	case *codec.BasicCancel:
-		return ch.cancel(m)
+		return ch.cancelConsumer(m)
 	case *codec.BasicGet:
-		return ch.get(m)
+		return ch.handleBasicGet(m)
 	case *codec.BasicRecover:
-		return ch.recover(m.Requeue, &codec.BasicRecoverOK{})
+		return ch.handleBasicRecover(m.Requeue, &codec.BasicRecoverOK{})
 	case *codec.BasicRecoverAsync:
-		return ch.recover(m.Requeue, nil)
+		return ch.handleBasicRecover(m.Requeue, nil)
 	case *codec.TxSelect:
-		if ch.confirming {
-			return refuse(preconditionFailed, "cannot switch from confirm to tx mode")
+		if ch.confirmMode {
+			return newFault(preconditionFailed, "cannot switch from confirm to tx mode")
 		}
 		if ch.tx == nil {
 			ch.beginTransaction()
@@ -142,13 +142,13 @@ func (ch *channel) doInOrder(m codec.Method) error {
 	case *codec.TxCommit:
 		return ch.commit()
 	case *codec.TxRollback:
-		return ch.rollback()
+		return ch.handleTxRollback()
 	case *codec.ChannelClose:
-		ch.connection.forget(ch)
-		ch.release()
+		ch.connection.removeChannel(ch)
+		ch.stopAndRequeue()
 		return ch.reply(false, &codec.ChannelCloseOK{})
 	default:
-		return refuse(commandInvalid, "clients cannot send this method on a channel")
+		return newFault(commandInvalid, "clients cannot send this method on a channel")
 	}
 }
 
@@ -160,31 +160,31 @@ func (ch *channel) reply(noWait bool, m codec.Method) error {
 	return nil
 }
 
-// finish waits until earlier publishes and settlements have been stored.
-func (ch *channel) finish() {
-	ch.connection.flush()
+// flushAndWait waits until earlier publishes and settlements have been stored.
+func (ch *channel) flushAndWait() {
+	ch.connection.flushPublishes()
 	for _, s := range ch.sources() {
-		s.finish()
+		s.flushAndWait()
 	}
 }
 
-func (ch *channel) sources() (all []*source) {
+func (ch *channel) sources() (all []*deliverySource) {
 	ch.mu.Lock()
 	defer ch.mu.Unlock()
 	for _, c := range ch.consumers {
-		all = append(all, &c.source)
+		all = append(all, &c.deliverySource)
 	}
-	for _, c := range ch.cancelled {
-		all = append(all, &c.source)
+	for _, c := range ch.cancelledConsumers {
+		all = append(all, &c.deliverySource)
 	}
-	for _, s := range ch.getSources {
+	for _, s := range ch.basicGetSources {
 		all = append(all, s)
 	}
 	return all
 }
 
-// fail closes the channel with an error. The client must reply with close-ok.
-func (ch *channel) fail(f *fault) {
+// closeWithFault closes the channel with an error. The client must reply with close-ok.
+func (ch *channel) closeWithFault(f *fault) {
 	ch.releaseMemory()
 	ch.mu.Lock()
 	closing := ch.closing
@@ -192,13 +192,13 @@ func (ch *channel) fail(f *fault) {
 	ch.mu.Unlock()
 	if !closing {
 		ch.connection.reply(ch.id, &codec.ChannelClose{ReplyCode: f.code, ReplyText: f.Error(), ClassID: f.method.Class, MethodID: f.method.Method})
-		ch.release()
+		ch.stopAndRequeue()
 	}
 }
 
-// timeOut closes the channel because a consumer has exceeded the processing timeout, as RabbitMQ does. A hung client
+// closeOnAckTimeout closes the channel because a consumer has exceeded the processing timeout, as RabbitMQ does. A hung client
 // may never send close-ok, so its messages are requeued now. Unlike fail, it may be called from any goroutine.
-func (ch *channel) timeOut(timeout time.Duration) {
+func (ch *channel) closeOnAckTimeout(timeout time.Duration) {
 	ch.mu.Lock()
 	closing, consumers := ch.closing, slices.Collect(maps.Values(ch.consumers))
 	ch.closing = true
@@ -206,7 +206,7 @@ func (ch *channel) timeOut(timeout time.Duration) {
 	if closing {
 		return
 	}
-	f := refuse(preconditionFailed, "delivery acknowledgement on channel %d timed out. Timeout value used: %d ms", ch.id, timeout.Milliseconds())
+	f := newFault(preconditionFailed, "delivery acknowledgement on channel %d timed out. Timeout value used: %d ms", ch.id, timeout.Milliseconds())
 	for _, c := range consumers {
 		c.stop()
 		<-c.ended
@@ -215,25 +215,25 @@ func (ch *channel) timeOut(timeout time.Duration) {
 	ch.requeueUnsettled()
 }
 
-// ignore discards the methods that arrive on a channel that the broker has closed. The client may be closing it at the
+// handleWhileClosing discards the methods that arrive on a channel that the broker has closed. The client may be closing it at the
 // same time.
-func (ch *channel) ignore(m codec.Method) error {
+func (ch *channel) handleWhileClosing(m codec.Method) error {
 	switch m.(type) {
 	case *codec.ChannelCloseOK:
-		ch.connection.forget(ch)
-		ch.release() // finish the cleanup of a channel that was closed for a processing timeout
+		ch.connection.removeChannel(ch)
+		ch.stopAndRequeue() // finish the cleanup of a channel that was closed for a processing timeout
 	case *codec.ChannelClose:
 		return ch.reply(false, &codec.ChannelCloseOK{})
 	}
 	return nil
 }
 
-// release stops the channel's consumers and requeues its unsettled messages.
-func (ch *channel) release() {
+// stopAndRequeue stops the channel's consumers and requeues its unsettled messages.
+func (ch *channel) stopAndRequeue() {
 	ch.mu.Lock()
-	consumers := append(slices.Collect(maps.Values(ch.consumers)), ch.cancelled...)
+	consumers := append(slices.Collect(maps.Values(ch.consumers)), ch.cancelledConsumers...)
 	ch.closing = true
-	ch.signal()
+	ch.wakeConsumers()
 	ch.mu.Unlock()
 	for _, c := range consumers {
 		c.stop()
@@ -242,7 +242,7 @@ func (ch *channel) release() {
 		<-c.ended
 	}
 	for _, s := range ch.sources() {
-		s.finish()
+		s.flushAndWait()
 	}
 	if ch.tx != nil {
 		ch.rollbackTransaction()
@@ -253,13 +253,13 @@ func (ch *channel) release() {
 	}
 	ch.mu.Lock()
 	clear(ch.consumers)
-	ch.cancelled = nil
+	ch.cancelledConsumers = nil
 	ch.mu.Unlock()
 }
 
 func (ch *channel) qos(m *codec.BasicQos) error {
 	if m.PrefetchSize != 0 {
-		return refuse(notImplemented, "prefetch_size!=0 (%d)", m.PrefetchSize)
+		return newFault(notImplemented, "prefetch_size!=0 (%d)", m.PrefetchSize)
 	}
 	shared := 0 // a per-consumer prefetch clears the global one, as in RabbitMQ
 	if m.Global {
@@ -269,14 +269,14 @@ func (ch *channel) qos(m *codec.BasicQos) error {
 	}
 	ch.mu.Lock()
 	ch.globalPrefetch = shared
-	ch.signal()
+	ch.wakeConsumers()
 	ch.mu.Unlock()
 	return ch.reply(false, &codec.BasicQosOK{})
 }
 
-func (ch *channel) rollback() error {
+func (ch *channel) handleTxRollback() error {
 	if ch.tx == nil {
-		return refuse(preconditionFailed, "channel is not transactional")
+		return newFault(preconditionFailed, "channel is not transactional")
 	}
 	ch.releaseMemory()
 	ch.rollbackTransaction()
@@ -286,19 +286,19 @@ func (ch *channel) rollback() error {
 // rollbackTransaction rolls back the transaction. The deliveries settled in it become unacked again.
 func (ch *channel) rollbackTransaction() {
 	ch.mu.Lock()
-	ch.endUncommitted(ch.tx.settled)
+	ch.releaseTxPrefetch(ch.tx.settled)
 	for _, s := range ch.tx.settled {
-		ch.trackUnacked(s.tag, s.delivered)
+		ch.trackUnacked(s.tag, s.unackedDelivery)
 		ch.minUnackedTag = min(ch.minUnackedTag, s.tag)
 	}
 	ch.mu.Unlock()
 	ch.beginTransaction()
 }
 
-// recover handles basic.recover by requeuing all unsettled messages.
-func (ch *channel) recover(requeue bool, resp codec.Method) error {
+// handleBasicRecover handles basic.recover by requeuing all unsettled messages.
+func (ch *channel) handleBasicRecover(requeue bool, resp codec.Method) error {
 	if !requeue {
-		return refuse(notImplemented, "requeue=false")
+		return newFault(notImplemented, "requeue=false")
 	}
 	ch.requeueUnsettled()
 	return ch.reply(resp == nil, resp)

@@ -26,63 +26,63 @@ const (
 	openTimeout         = 10 * time.Second
 	closeTimeout        = 2 * time.Second  // timeout for close-ok
 	drainTimeout        = 30 * time.Second // timeout for finishing a disconnected client's requests
-	extendInterval      = 10 * time.Second
-	lease               = 30 * time.Second // lease of deliveries, extended until they are settled
+	leaseExtendInterval = 10 * time.Second
+	leaseDuration       = 30 * time.Second // lease of deliveries, extended until they are settled
 	minBackoff          = 50 * time.Millisecond
 	maxBackoff          = time.Second
 	maxUnsentReplyBytes = 16 << 20 // unsent bytes at which the broker reads no more requests
-	protocolBytes       = "AMQP\x00\x00\x09\x01"
+	protocolHeader      = "AMQP\x00\x00\x09\x01"
 )
 
 // connection is one client's AMQP connection. A single goroutine reads its frames. Only that goroutine may access the
 // fields, unless their comments say otherwise.
 type connection struct {
-	id           string
-	server       *Server
-	conn         net.Conn
-	out          *output
-	reader       codec.Reader
-	methodBuffer codec.Method
-	channels     map[uint16]*channel // written under mu, because the periodic lease extension reads it
-	pending      pending
-	account      budget.Account // memory of pending, uncommitted and incomplete messages
+	id               string
+	server           *Server
+	conn             net.Conn
+	out              *frameWriter
+	reader           codec.Reader
+	methodBuffer     codec.Method
+	channels         map[uint16]*channel // written under mu, because the periodic lease extension reads it
+	pendingPublishes publishBuffer
+	memoryAccount    budget.Account // memory of pending, uncommitted and incomplete messages
 
 	// These are set before the first channel opens.
-	name        string // client and server address, in RabbitMQ's format
-	connectedAt time.Time
-	client      string // name that the client has given itself
-	actor       string
-	vhost       string
-	identity    access.Identity // changes under mu, because consumers read it
-	properties  codec.Table     // client properties from the handshake
-	frameMax    int
-	heartbeat   time.Duration // heartbeat interval; 0: no heartbeats
-	failFast    bool          // fail instead of retrying while the database is unavailable; for HTTP requests
+	name             string // client and server address, in RabbitMQ's format
+	connectedAt      time.Time
+	clientName       string // name that the client has given itself
+	actor            string
+	vhost            string
+	identity         access.Identity // changes under mu, because consumers read it
+	clientProperties codec.Table     // client properties from the handshake
+	frameMax         int
+	heartbeat        time.Duration // heartbeat interval; 0: no heartbeats
+	failFast         bool          // fail instead of retrying while the database is unavailable; for HTTP requests
 
-	sessionCtx       context.Context //nolint:containedctx // of the session, not of a call
-	cancelSession    context.CancelCauseFunc
-	workCtx          context.Context //nolint:containedctx // lasts longer than sessionCtx, for what the client has sent before
-	cancelWork       context.CancelFunc
-	release          func() // stops watching for revocation of the user's access
-	lastReceived     atomic.Int64
-	leasesExtendedAt atomic.Int64 // time of the last lease extension, in Unix nanoseconds
-	closing          sync.Once
+	sessionCtx          context.Context //nolint:containedctx // of the session, not of a call
+	cancelSession       context.CancelCauseFunc
+	workCtx             context.Context //nolint:containedctx // lasts longer than sessionCtx, for what the client has sent before
+	cancelWork          context.CancelFunc
+	stopRevocationWatch func() // stops watching for revocation of the user's access
+	lastReceived        atomic.Int64
+	leasesExtendedAt    atomic.Int64 // time of the last lease extension, in Unix nanoseconds
+	closeOnce           sync.Once
 
 	evicted   atomic.Bool // an operator has closed the connection
 	declareMu sync.Mutex  // held while creating a queue or exchange
 
-	mu                sync.Mutex
-	blockedOperations int                       // number of operations waiting for the database
-	exclusive         map[string]exclusiveQueue // exclusive queues, deleted when the connection closes
-	targets           map[target]string         // cache of Leat's channel name for each exchange or queue published to
+	mu                  sync.Mutex
+	blockedOperations   int                       // number of operations waiting for the database
+	exclusiveQueues     map[string]exclusiveQueue // exclusive queues, deleted when the connection closes
+	channelNameByTarget map[publishTarget]string  // cache of Leat's channel name for each exchange or queue published to
 }
 
 func newConnection(s *Server, conn net.Conn) *connection {
 	c := &connection{
-		server: s, conn: conn, out: newOutput(conn), channels: map[uint16]*channel{}, targets: map[target]string{}, frameMax: maxFrameSize,
-		name: fmt.Sprintf("%v -> %v", conn.RemoteAddr(), conn.LocalAddr()), exclusive: map[string]exclusiveQueue{}, id: rand.Text(), release: func() {},
+		server: s, conn: conn, out: newFrameWriter(conn), channels: map[uint16]*channel{}, channelNameByTarget: map[publishTarget]string{}, frameMax: maxFrameSize,
+		name: fmt.Sprintf("%v -> %v", conn.RemoteAddr(), conn.LocalAddr()), exclusiveQueues: map[string]exclusiveQueue{}, id: rand.Text(), stopRevocationWatch: func() {},
 	}
-	c.account, c.connectedAt = s.Budget.Account(), time.Now()
+	c.memoryAccount, c.connectedAt = s.Budget.Account(), time.Now()
 	c.reader = codec.Reader{Source: conn, FrameMax: maxFrameSize}
 	c.sessionCtx, c.cancelSession = context.WithCancelCause(context.Background())
 	c.workCtx, c.cancelWork = context.WithCancel(context.Background())
@@ -92,10 +92,10 @@ func newConnection(s *Server, conn net.Conn) *connection {
 // serve runs the session.
 func (c *connection) serve() {
 	log := c.server.Logger.With("client", c.conn.RemoteAddr().String())
-	err := recoverPanic(c.open)
+	err := recoverPanic(c.handshake)
 	if err == nil {
-		log.Debug("AMQP connection opened", "user", c.identity.User, "name", c.client, "vhost", c.vhost)
-		err = recoverPanic(c.read)
+		log.Debug("AMQP connection opened", "user", c.identity.User, "name", c.clientName, "vhost", c.vhost)
+		err = recoverPanic(c.readLoop)
 	}
 	if !errors.Is(err, io.EOF) && !errors.Is(err, errClosed) {
 		f, known := faultOf(err)
@@ -111,11 +111,11 @@ func (c *connection) serve() {
 	}
 	c.cancelSession(err)
 	timeout := time.AfterFunc(drainTimeout, c.cancelWork)
-	c.finish()
-	c.account.Close()
+	c.cleanUp()
+	c.memoryAccount.Close()
 	timeout.Stop()
 	c.cancelWork()
-	c.release()
+	c.stopRevocationWatch()
 	c.out.close()
 	_ = c.conn.Close()
 	c.reader.Close()
@@ -135,10 +135,10 @@ func recoverPanic(work func() error) (err error) {
 // errClosed says that both sides have agreed to close the connection.
 var errClosed = errors.New("closed")
 
-// read handles frames until the end of the connection.
-func (c *connection) read() error {
+// readLoop handles frames until the end of the connection.
+func (c *connection) readLoop() error {
 	for {
-		frame, err := c.next()
+		frame, err := c.nextFrame()
 		if err != nil {
 			return err
 		}
@@ -146,9 +146,9 @@ func (c *connection) read() error {
 			continue
 		}
 		if frame.Channel == 0 {
-			err = c.control(frame)
+			err = c.handleConnectionFrame(frame)
 		} else {
-			err = c.handle(frame)
+			err = c.handleChannelFrame(frame)
 		}
 		if err != nil {
 			return err
@@ -156,51 +156,51 @@ func (c *connection) read() error {
 	}
 }
 
-// next reads a frame. It flushes deferred work before blocking on the socket. The heartbeat timeout is suspended while
+// nextFrame reads a frame. It flushes deferred work before blocking on the socket. The heartbeat timeout is suspended while
 // the broker works on the client's requests.
-func (c *connection) next() (codec.Frame, error) {
-	if len(c.pending.published) > 0 && c.reader.CutShort() && c.hasUnread() {
+func (c *connection) nextFrame() (codec.Frame, error) {
+	if len(c.pendingPublishes.published) > 0 && c.reader.CutShort() && c.hasUnread() {
 		c.reader.ReadOnce() // read more of a burst before flushing, so that its messages share a transaction
 	}
-	if waiting := c.reader.Waiting(); waiting || c.pending.isLarge() {
-		c.flush()
+	if waiting := c.reader.Waiting(); waiting || c.pendingPublishes.shouldFlush() {
+		c.flushPublishes()
 		if waiting {
 			c.lastReceived.Store(time.Now().UnixNano())
 		}
 	}
 	frame, err := c.reader.Next()
 	if broken, ok := errors.AsType[*codec.FrameError](err); ok {
-		return frame, refuse(frameError, "%v", broken)
+		return frame, newFault(frameError, "%v", broken)
 	}
 	c.lastReceived.Store(0)
 	return frame, err
 }
 
-// method reads the method of a frame.
-func (c *connection) method(frame codec.Frame) (codec.Method, error) {
+// decodeMethod reads the method of a frame.
+func (c *connection) decodeMethod(frame codec.Frame) (codec.Method, error) {
 	if frame.Type != codec.FrameMethod {
-		return nil, refuse(unexpectedFrame, "expected a method frame, got a frame of type %d", frame.Type)
+		return nil, newFault(unexpectedFrame, "expected a method frame, got a frame of type %d", frame.Type)
 	}
 	m, err := codec.Read(frame.Payload, c.methodBuffer)
 	switch {
 	case errors.Is(err, codec.ErrUnknown):
-		return nil, refuse(notImplemented, "%v", err)
+		return nil, newFault(notImplemented, "%v", err)
 	case err != nil:
-		return nil, refuse(syntaxError, "%v", err)
+		return nil, newFault(syntaxError, "%v", err)
 	}
 	c.methodBuffer = m
 	return m, nil
 }
 
-// control handles a connection-level method.
-func (c *connection) control(frame codec.Frame) error {
-	m, err := c.method(frame)
+// handleConnectionFrame handles a connection-level method.
+func (c *connection) handleConnectionFrame(frame codec.Frame) error {
+	m, err := c.decodeMethod(frame)
 	if err != nil {
 		return err
 	}
 	switch m := m.(type) {
 	case *codec.ConnectionClose:
-		c.finish()
+		c.cleanUp()
 		c.reply(0, &codec.ConnectionCloseOK{})
 		// Let the client close the socket. Some libraries hang if the broker closes it first.
 		_ = c.conn.SetReadDeadline(time.Now().Add(closeTimeout))
@@ -211,17 +211,17 @@ func (c *connection) control(frame codec.Frame) error {
 	case *codec.ConnectionUpdateSecret:
 		return c.updateSecret(string(m.NewSecret))
 	default:
-		return refuse(commandInvalid, "the method cannot be used on channel 0")
+		return newFault(commandInvalid, "the method cannot be used on channel 0")
 	}
 }
 
-// handle handles a frame of a channel.
-func (c *connection) handle(frame codec.Frame) error {
+// handleChannelFrame handles a frame of a channel.
+func (c *connection) handleChannelFrame(frame codec.Frame) error {
 	ch := c.channels[frame.Channel]
-	if ch != nil && ch.content != nil && frame.Type != codec.FrameMethod {
-		return c.handleError(ch, (*codec.BasicPublish)(nil), ch.receive(frame))
+	if ch != nil && ch.partialMessage != nil && frame.Type != codec.FrameMethod {
+		return c.handleError(ch, (*codec.BasicPublish)(nil), ch.receiveContentFrame(frame))
 	}
-	m, err := c.method(frame)
+	m, err := c.decodeMethod(frame)
 	if err != nil {
 		if ch != nil && ch.isClosing() { // discard frames that were already in transit
 			return nil
@@ -235,10 +235,10 @@ func (c *connection) handle(frame codec.Frame) error {
 			c.reply(frame.Channel, &codec.ChannelCloseOK{})
 			return nil
 		default:
-			return refuse(channelError, "expected 'channel.open'")
+			return newFault(channelError, "expected 'channel.open'")
 		}
 		if len(c.channels) >= maxChannels {
-			return refuse(notAllowed, "number of channels opened (%d) has reached the negotiated channel_max", len(c.channels))
+			return newFault(notAllowed, "number of channels opened (%d) has reached the negotiated channel_max", len(c.channels))
 		}
 		c.mu.Lock()
 		c.channels[frame.Channel] = newChannel(c, frame.Channel)
@@ -246,11 +246,11 @@ func (c *connection) handle(frame codec.Frame) error {
 		c.reply(frame.Channel, &codec.ChannelOpenOK{})
 		return nil
 	}
-	if ch.content != nil {
-		return refuse(unexpectedFrame, "expected the content of a message, got a method frame")
+	if ch.partialMessage != nil {
+		return newFault(unexpectedFrame, "expected the content of a message, got a method frame")
 	}
 	if ch.isClosing() {
-		return ch.ignore(m)
+		return ch.handleWhileClosing(m)
 	}
 	return c.handleError(ch, m, ch.handleMethod(m))
 }
@@ -264,11 +264,11 @@ func (c *connection) handleError(ch *channel, cause codec.Method, err error) err
 	if !known {
 		c.server.Logger.Error("an AMQP method failed", "client", c.name, "error", err)
 	}
-	if f = f.causedBy(cause); f.endsConnection() {
+	if f = f.withMethod(cause); f.endsConnection() {
 		return f
 	}
-	c.flush()
-	ch.fail(f)
+	c.flushPublishes()
+	ch.closeWithFault(f)
 	return nil
 }
 
@@ -287,15 +287,15 @@ func appendMethod(b []byte, channel uint16, m codec.Method) []byte {
 
 // close sends connection.close with the reason. The client replies with close-ok.
 func (c *connection) close(f *fault) {
-	c.closing.Do(func() {
-		time.AfterFunc(closeTimeout, c.interrupt) // disconnect even if the client never reads or replies
+	c.closeOnce.Do(func() {
+		time.AfterFunc(closeTimeout, c.interruptIO) // disconnect even if the client never reads or replies
 		time.AfterFunc(drainTimeout, c.cancelWork)
 		c.reply(0, &codec.ConnectionClose{ReplyCode: f.code, ReplyText: f.Error(), ClassID: f.method.Class, MethodID: f.method.Method})
 	})
 }
 
 // errEvicted is the fault of a connection that an operator has closed.
-var errEvicted = refuse(connectionForced, "an operator has closed the connection")
+var errEvicted = newFault(connectionForced, "an operator has closed the connection")
 
 // evict closes the connection and stops serving it immediately, unlike a shutdown, which still processes acks and
 // publishes in transit. After evict returns, the connection creates no more queues or exchanges.
@@ -327,25 +327,25 @@ func isCloseOK(m codec.Method) bool {
 	return ok
 }
 
-// interrupt interrupts all reads and writes.
-func (c *connection) interrupt() { _ = c.conn.SetDeadline(time.Unix(1, 0)) }
+// interruptIO interrupts all reads and writes.
+func (c *connection) interruptIO() { _ = c.conn.SetDeadline(time.Unix(1, 0)) }
 
-// pending buffers publishes that arrive together, so that they share database transactions.
-type pending struct {
-	published []*publishing
+// publishBuffer buffers publishes that arrive together, so that they share database transactions.
+type publishBuffer struct {
+	published []*incomingMessage
 	bytes     int64 // bytes charged to the memory budget
 }
 
-func (p *pending) isLarge() bool { return len(p.published) >= 2000 || p.bytes >= 4<<20 }
+func (p *publishBuffer) shouldFlush() bool { return len(p.published) >= 2000 || p.bytes >= 4<<20 }
 
-// flush stores the buffered publishes.
-func (c *connection) flush() {
-	published := c.pending.published
+// flushPublishes stores the buffered publishes.
+func (c *connection) flushPublishes() {
+	published := c.pendingPublishes.published
 	if len(published) == 0 {
 		return
 	}
-	defer c.account.Release(c.pending.bytes)
-	c.pending = pending{}
+	defer c.memoryAccount.Release(c.pendingPublishes.bytes)
+	c.pendingPublishes = publishBuffer{}
 	c.publish(published)
 	for _, p := range published {
 		if p.fault != nil {
@@ -354,8 +354,8 @@ func (c *connection) flush() {
 	}
 }
 
-// check does the connection's periodic work, such as heartbeats and lease extensions.
-func (c *connection) check(now time.Time) {
+// runPeriodicTasks does the connection's periodic work, such as heartbeats and lease extensions.
+func (c *connection) runPeriodicTasks(now time.Time) {
 	if c.leasesExtendedAt.Load() == 0 {
 		return // the handshake has its own deadline
 	}
@@ -366,13 +366,13 @@ func (c *connection) check(now time.Time) {
 		}
 		if heard := c.lastReceived.Load(); heard != 0 && since(heard) > 2*c.heartbeat {
 			c.server.Logger.Info("an AMQP client has missed its heartbeats", "client", c.name, "interval", c.heartbeat)
-			c.interrupt()
+			c.interruptIO()
 		}
 	}
-	if c.lastReceived.Load() != 0 && c.stalled() {
-		go c.close(refuse(connectionForced, "no frame of an unfinished message has arrived for %v", bodyFrameTimeout))
+	if c.lastReceived.Load() != 0 && c.checkBodyStalled() {
+		go c.close(newFault(connectionForced, "no frame of an unfinished message has arrived for %v", bodyFrameTimeout))
 	}
-	if since(c.leasesExtendedAt.Load()) > extendInterval {
+	if since(c.leasesExtendedAt.Load()) > leaseExtendInterval {
 		c.leasesExtendedAt.Store(now.UnixNano())
 		go c.extendLeases()
 	}
@@ -383,7 +383,7 @@ func (c *connection) retryWhileUnavailable(do func(context.Context) error) error
 	told := false
 	defer func() {
 		if told {
-			c.countBlocked(-1, "")
+			c.adjustBlockedCount(-1, "")
 		}
 	}()
 	backoff := supervise.Backoff{Min: minBackoff, Max: maxBackoff}
@@ -394,7 +394,7 @@ func (c *connection) retryWhileUnavailable(do func(context.Context) error) error
 		}
 		if !told {
 			f, _ := faultOf(err)
-			c.countBlocked(1, f.text)
+			c.adjustBlockedCount(1, f.text)
 			told = true
 		}
 		if !supervise.Sleep(c.workCtx, pause) {
@@ -403,9 +403,9 @@ func (c *connection) retryWhileUnavailable(do func(context.Context) error) error
 	}
 }
 
-// countBlocked counts the operations that wait for the database. It sends connection.blockedOperations for the first, and
+// adjustBlockedCount counts the operations that wait for the database. It sends connection.blockedOperations for the first, and
 // connection.unblocked after the last.
-func (c *connection) countBlocked(change int, reason string) {
+func (c *connection) adjustBlockedCount(change int, reason string) {
 	c.mu.Lock()
 	before := c.blockedOperations
 	c.blockedOperations += change
@@ -421,21 +421,21 @@ func (c *connection) countBlocked(change int, reason string) {
 
 // hasCapability reports whether the client has a capability.
 func (c *connection) hasCapability(capability string) bool {
-	capabilities, _ := c.properties.Get("capabilities").(codec.Table)
+	capabilities, _ := c.clientProperties.Get("capabilities").(codec.Table)
 	able, _ := capabilities.Get(capability).(bool)
 	return able
 }
 
-// finish cleans up the connection's resources. It sets a write deadline first, because consumers may be blocked writing
+// cleanUp cleans up the connection's resources. It sets a write deadline first, because consumers may be blocked writing
 // to a client that has stopped reading.
-func (c *connection) finish() {
+func (c *connection) cleanUp() {
 	_ = c.conn.SetWriteDeadline(time.Now().Add(drainTimeout)) // the next write reports any error
-	c.flush()
+	c.flushPublishes()
 	c.closeChannels()
-	c.deleteExclusive()
+	c.deleteExclusiveQueues()
 }
 
-func (c *connection) forget(ch *channel) {
+func (c *connection) removeChannel(ch *channel) {
 	ch.releaseMemory()
 	c.mu.Lock()
 	delete(c.channels, ch.id)
@@ -445,7 +445,7 @@ func (c *connection) forget(ch *channel) {
 func (c *connection) closeChannels() {
 	var all sync.WaitGroup
 	for _, ch := range c.channels {
-		all.Go(ch.release)
+		all.Go(ch.stopAndRequeue)
 	}
 	all.Wait()
 	c.mu.Lock()

@@ -13,53 +13,53 @@ import (
 	"leat/eventstore"
 )
 
-// directReplies is the pseudo-queue of RabbitMQ's direct reply-to.
-const directReplies = "amq.rabbitmq.reply-to"
+// directReplyQueue is the pseudo-queue of RabbitMQ's direct reply-to.
+const directReplyQueue = "amq.rabbitmq.reply-to"
 
 // consumer pushes the messages of a queue or stream to a client.
 type consumer struct {
-	source
-	channel   *channel
-	tag       string
-	noAck     bool
-	exclusive bool
-	arguments codec.Table
-	quorum    bool
-	window    int           // prefetch limit
-	settled   chan struct{} // signaled when the client settles messages
-	queueID   eventstore.ChannelID
-	vhost     string          // virtual host recorded with the queue
-	temporary bool            // the queue is auto-delete
-	ctx       context.Context //nolint:containedctx // of the consumer, not of a call
-	stop      context.CancelFunc
-	ended     chan struct{}
+	deliverySource
+	channel       *channel
+	tag           string
+	noAck         bool
+	exclusive     bool
+	arguments     codec.Table
+	onQuorumQueue bool
+	prefetch      int           // prefetch limit
+	settleSignal  chan struct{} // signaled when the client settles messages
+	queueID       eventstore.ChannelID
+	vhost         string          // virtual host recorded with the queue
+	autoDelete    bool            // the queue is auto-delete
+	ctx           context.Context //nolint:containedctx // of the consumer, not of a call
+	stop          context.CancelFunc
+	ended         chan struct{}
 }
 
 func (ch *channel) consume(m *codec.BasicConsume) error {
-	if m.Queue == directReplies {
+	if m.Queue == directReplyQueue {
 		return ch.consumeReplies(m)
 	}
 	ch.mu.Lock()
 	known := ch.consumers[m.ConsumerTag] != nil
 	ch.mu.Unlock()
 	if known {
-		return refuse(notAllowed, "attempt to reuse consumer tag '%s'", m.ConsumerTag)
+		return newFault(notAllowed, "attempt to reuse consumer tag '%s'", m.ConsumerTag)
 	}
 	found, err := ch.queueToConsume(m.Queue)
 	if err != nil {
 		return err
 	}
 	c := &consumer{
-		source: source{connection: ch.connection, queue: found.Name}, channel: ch, tag: m.ConsumerTag, noAck: m.NoAck,
-		queueID: found.ID, vhost: attributesOf(found.AMQP).VHost, temporary: found.Kind == commands.Queue && attributesOf(found.AMQP).AutoDelete,
-		exclusive: m.Exclusive, arguments: m.Arguments, quorum: isQuorum(found), ended: make(chan struct{}), settled: make(chan struct{}, 1),
+		deliverySource: deliverySource{connection: ch.connection, queue: found.Name}, channel: ch, tag: m.ConsumerTag, noAck: m.NoAck,
+		queueID: found.ID, vhost: parseAttributes(found.AMQP).VHost, autoDelete: found.Kind == commands.Queue && parseAttributes(found.AMQP).AutoDelete,
+		exclusive: m.Exclusive, arguments: m.Arguments, onQuorumQueue: isQuorum(found), ended: make(chan struct{}), settleSignal: make(chan struct{}, 1),
 	}
-	c.causes = m.Arguments.Get(causesArgument) == true
+	c.tracksCauses = m.Arguments.Get(causeTrackingArgument) == true
 	if c.tag == "" {
 		c.tag = "amq.ctag-" + rand.Text()
 	}
 	c.ctx, c.stop = context.WithCancel(ch.connection.sessionCtx)
-	run, err := c.begin(m, found)
+	run, err := c.prepareDeliveryLoop(m, found)
 	if err != nil {
 		c.stop()
 		return err
@@ -79,7 +79,7 @@ func (ch *channel) consume(m *codec.BasicConsume) error {
 
 // queueToConsume finds the queue that a method names, and checks that the client may take its messages.
 func (ch *channel) queueToConsume(queue string) (found commands.Declared, err error) {
-	name, err := ch.queueOf(queue)
+	name, err := ch.queueNameOrDefault(queue)
 	if err != nil {
 		return found, err
 	}
@@ -87,7 +87,7 @@ func (ch *channel) queueToConsume(queue string) (found commands.Declared, err er
 		if found, err = ch.findQueue(ctx, name); err != nil {
 			return err
 		}
-		if err := ch.connection.allowConsume(found.Name); err != nil {
+		if err := ch.connection.authorizeConsume(found.Name); err != nil {
 			return err
 		}
 		return ch.auditRead(ctx, "amqp", found.Name)
@@ -95,26 +95,26 @@ func (ch *channel) queueToConsume(queue string) (found commands.Declared, err er
 	return found, err
 }
 
-// begin returns the function that runs the consumer.
-func (c *consumer) begin(m *codec.BasicConsume, found commands.Declared) (run func() error, err error) {
-	if c.window = c.channel.prefetch; c.window == 0 || m.NoAck {
-		c.window = maxUnacked
+// prepareDeliveryLoop returns the function that runs the consumer.
+func (c *consumer) prepareDeliveryLoop(m *codec.BasicConsume, found commands.Declared) (run func() error, err error) {
+	if c.prefetch = c.channel.prefetch; c.prefetch == 0 || m.NoAck {
+		c.prefetch = maxUnacked
 	}
 	if found.Kind == commands.Stream {
-		return c.subscribe(m, c.window)
+		return c.subscribe(m, c.prefetch)
 	}
 	priority, _ := integerOf(m.Arguments.Get("x-priority"))
-	single := attributesOf(found.AMQP).Arguments["x-single-active-consumer"] == true
+	single := parseAttributes(found.AMQP).Arguments["x-single-active-consumer"] == true
 	if single && m.Exclusive {
-		return nil, refuse(accessRefused, "queue '%s' in vhost '%s' has a single active consumer, so none can be exclusive", m.Queue, c.connection.vhost)
+		return nil, newFault(accessRefused, "queue '%s' in vhost '%s' has a single active consumer, so none can be exclusive", m.Queue, c.connection.vhost)
 	}
-	prefetch := c.window
+	prefetch := c.prefetch
 	if shared := c.channel.globalPrefetch; shared > 0 && !m.NoAck {
 		prefetch = min(prefetch, shared)
 	}
 	request := commands.ConsumeRequest{
 		Queue: found.Name, Consumer: c.connection.actor, Client: c.connection.conn.RemoteAddr().String(),
-		Prefetch: prefetch, Lease: lease, Exclusive: m.Exclusive, Priority: int(priority), Single: single,
+		Prefetch: prefetch, Lease: leaseDuration, Exclusive: m.Exclusive, Priority: int(priority), Single: single,
 	}
 	var opened *commands.Consumer
 	err = c.connection.retryWhileUnavailable(func(ctx context.Context) error {
@@ -122,7 +122,7 @@ func (c *consumer) begin(m *codec.BasicConsume, found commands.Declared) (run fu
 		return err
 	})
 	if isCode(err, eventstore.QueueInUse) {
-		err = refuse(accessRefused, "queue '%s' in vhost '%s' in exclusive use", m.Queue, c.connection.vhost)
+		err = newFault(accessRefused, "queue '%s' in vhost '%s' in exclusive use", m.Queue, c.connection.vhost)
 	}
 	if err != nil {
 		return nil, err
@@ -130,16 +130,16 @@ func (c *consumer) begin(m *codec.BasicConsume, found commands.Declared) (run fu
 	c.handle = queueHandle{opened}
 	opened.OnRevoke(func(r commands.Revocation) {
 		if r.TimedOut {
-			go c.channel.timeOut(opened.ProcessingTimeout())
+			go c.channel.closeOnAckTimeout(opened.ProcessingTimeout())
 		}
 	})
 	opened.OnTimeoutChange(func() { _ = opened.Hold(c.connection.workCtx) }) // ignore an error: the periodic lease extension retries and logs it
 	if opened.Independent() {
-		c.linger = prefetch / 4
+		c.maxBufferedAcks = prefetch / 4
 	}
 	return func() error {
 		defer opened.Stop()
-		return c.push(opened)
+		return c.deliverLoop(opened)
 	}, nil
 }
 
@@ -148,25 +148,25 @@ const maxUnacked = 65_535
 
 const idleWait = time.Hour
 
-// push delivers messages until the consumer ends. For a fast client it reads ahead: beyond the prefetch limit, it
+// deliverLoop delivers messages until the consumer ends. For a fast client it reads ahead: beyond the prefetch limit, it
 // leases as many messages as the client settles in a short interval (readAheadWindow), and sends them as the prefetch window
 // allows. These extra messages are released to other consumers if the client slows down or requeues an earlier message.
-func (c *consumer) push(from *commands.Consumer) error {
+func (c *consumer) deliverLoop(from *commands.Consumer) error {
 	var (
 		last  time.Time // time of the last batch
 		count int       // size of the last batch
 		ahead int       // messages to lease beyond the prefetch limit
 	)
 	for {
-		if c.takeReturned() {
-			c.finish()
+		if c.takeRequeuedFlag() {
+			c.flushAndWait()
 		}
-		limit, room := c.limit()
+		limit, room := c.prefetchAndFreeSlots()
 		prefetch, wait := limit+ahead, idleWait
 		// Wait here if the prefetch window is full for a reason that the underlying queue consumer cannot see: the AMQP
 		// channel's global prefetch, or unacked messages whose leases were revoked.
-		if room == 0 && (limit < c.window || ahead == 0 && len(from.Outstanding()) < limit) {
-			found, err := c.awaitRoom()
+		if room == 0 && (limit < c.prefetch || ahead == 0 && len(from.Outstanding()) < limit) {
+			found, err := c.awaitSlotOrCheckQueue()
 			if err != nil || c.ctx.Err() != nil {
 				return err
 			}
@@ -181,7 +181,7 @@ func (c *consumer) push(from *commands.Consumer) error {
 			continue // no busy loop: Next backs off before it returns the same error again
 		}
 		if err == nil {
-			err = c.connection.allowConsume(c.queue) // check again, because the right to consume may have been revoked
+			err = c.connection.authorizeConsume(c.queue) // check again, because the right to consume may have been revoked
 		}
 		if err != nil {
 			return err
@@ -225,7 +225,7 @@ func (c *consumer) endWithError(err error) {
 	// attempt.
 	holds := c.unsettled > 0 && !isCode(err, eventstore.ChannelNotFound)
 	if holds {
-		ch.cancelled = append(ch.cancelled, c)
+		ch.cancelledConsumers = append(ch.cancelledConsumers, c)
 	}
 	ch.mu.Unlock()
 	if c.connection.hasCapability("consumer_cancel_notify") {
@@ -238,18 +238,18 @@ func (c *consumer) endWithError(err error) {
 
 func (c *consumer) close() {
 	c.handle.close()
-	c.leave()
+	c.autoDeleteQueueIfLast()
 }
 
-// leave deletes an auto-delete queue if this was its last consumer.
-func (c *consumer) leave() {
-	if c.temporary {
-		c.temporary = false
-		c.connection.deleteAutoDelete(c.queue, c.queueID)
+// autoDeleteQueueIfLast deletes an auto-delete queue if this was its last consumer.
+func (c *consumer) autoDeleteQueueIfLast() {
+	if c.autoDelete {
+		c.autoDelete = false
+		c.connection.autoDeleteQueue(c.queue, c.queueID)
 	}
 }
 
-func (ch *channel) cancel(m *codec.BasicCancel) error {
+func (ch *channel) cancelConsumer(m *codec.BasicCancel) error {
 	ch.mu.Lock()
 	c := ch.consumers[m.ConsumerTag]
 	ch.mu.Unlock()
@@ -258,12 +258,12 @@ func (ch *channel) cancel(m *codec.BasicCancel) error {
 		<-c.ended
 		ch.mu.Lock()
 		delete(ch.consumers, c.tag)
-		ch.cancelled = append(ch.cancelled, c)
+		ch.cancelledConsumers = append(ch.cancelledConsumers, c)
 		ch.mu.Unlock()
 		ch.closeDrainedConsumers()
-		c.leave()
-		if ch.connection.queueName(c.queue) == ch.replies {
-			ch.replies, ch.lastContent = "", lastContent{}
+		c.autoDeleteQueueIfLast()
+		if ch.connection.queueName(c.queue) == ch.replyQueue {
+			ch.replyQueue, ch.lastProperties = "", propertiesCache{}
 		}
 	}
 	return ch.reply(m.NoWait, &codec.BasicCancelOK{ConsumerTag: m.ConsumerTag})
@@ -276,7 +276,7 @@ func (ch *channel) closeDrainedConsumers() {
 	}
 	var done []*consumer
 	ch.mu.Lock()
-	ch.cancelled = slices.DeleteFunc(ch.cancelled, func(c *consumer) bool {
+	ch.cancelledConsumers = slices.DeleteFunc(ch.cancelledConsumers, func(c *consumer) bool {
 		if c.unsettled == 0 {
 			done = append(done, c)
 		}

@@ -10,19 +10,19 @@ import (
 	"leat/commands/rabbitmq"
 )
 
-// deathsHeader has the history of a dead letter, newest first.
-const deathsHeader = "leat-deaths"
+// deathHistoryHeader has the history of a dead letter, newest first.
+const deathHistoryHeader = "leat-deaths"
 
-// deathReasons maps Leat's dead-letter reasons to RabbitMQ's.
-var deathReasons = map[string]string{"expired": "expired", "queue_full": "maxlen", "retries_exhausted": "delivery_limit"}
+// xDeathReasons maps Leat's dead-letter reasons to RabbitMQ's.
+var xDeathReasons = map[string]string{"expired": "expired", "queue_full": "maxlen", "retries_exhausted": "delivery_limit"}
 
 // reasonRejected is the x-death reason for all dead-letter reasons that have no RabbitMQ equivalent of their own.
 const reasonRejected = "rejected"
 
-// addDeaths adds RabbitMQ's x-death headers to a dead letter. The delivery then names the exchange that last received
+// addXDeathHeaders adds RabbitMQ's x-death headers to a dead letter. The delivery then names the exchange that last received
 // the message.
-func (c *connection) addDeaths(p *codec.Properties, headers codec.Table, m *outgoingMessage) {
-	deaths, _ := headers.Get(deathsHeader).([]any)
+func (c *connection) addXDeathHeaders(p *codec.Properties, headers codec.Table, m *outgoingMessage) {
+	deaths, _ := headers.Get(deathHistoryHeader).([]any)
 	if len(deaths) == 0 {
 		return
 	}
@@ -31,10 +31,10 @@ func (c *connection) addDeaths(p *codec.Properties, headers codec.Table, m *outg
 		death, _ := one.(codec.Table)
 		queue, _ := death.Get("queue").(string)
 		if from, again := death.Get("from").(string); again {
-			list[i] = c.deathOf(death, queue, c.exchangeOf(from, queue))
+			list[i] = c.xDeathEntry(death, queue, c.sourceExchangeName(from, queue))
 			continue
 		}
-		first = c.deathOf(death, queue, c.exchangeOf(m.publishedTo, queue))
+		first = c.xDeathEntry(death, queue, c.sourceExchangeName(m.publishedTo, queue))
 		if p.Expiration != "" {
 			first = append(first, codec.Field{Name: "original-expiration", Value: p.Expiration})
 		}
@@ -42,7 +42,7 @@ func (c *connection) addDeaths(p *codec.Properties, headers codec.Table, m *outg
 	}
 	last, _ := deaths[0].(codec.Table)
 	to, _ := last.Get("to").(string)
-	m.exchange = c.exchangeOf(to, m.from.queue)
+	m.exchange = c.sourceExchangeName(to, m.from.queue)
 	newest, _ := list[0].(codec.Table)
 	p.Headers.Set("x-death", list) // as in RabbitMQ 4, replace any x-death that the publisher sent
 	for _, name := range []string{"exchange", "queue", "reason"} {
@@ -51,7 +51,7 @@ func (c *connection) addDeaths(p *codec.Properties, headers codec.Table, m *outg
 	}
 	if from, repeated := last.Get("lastFrom").(string); repeated {
 		queue, _ := last.Get("queue").(string)
-		p.Headers.Set("x-last-death-exchange", c.exchangeOf(from, queue))
+		p.Headers.Set("x-last-death-exchange", c.sourceExchangeName(from, queue))
 	}
 	p.Expiration = ""             // the TTL must not apply again
 	if headers.Get("CC") == nil { // drop a null CC, which is how earlier releases marked the header as removed
@@ -59,12 +59,12 @@ func (c *connection) addDeaths(p *codec.Properties, headers codec.Table, m *outg
 	}
 }
 
-func (c *connection) deathOf(death codec.Table, queue, exchange string) codec.Table {
+func (c *connection) xDeathEntry(death codec.Table, queue, exchange string) codec.Table {
 	text, _ := death.Get("at").(string)
 	at, _ := time.Parse(time.RFC3339, text) // cannot fail: Leat wrote this timestamp
 	return codec.Table{
 		{Name: "count", Value: deathCount(death)},
-		{Name: "reason", Value: reasonOf(death)},
+		{Name: "reason", Value: xDeathReasonOf(death)},
 		{Name: "queue", Value: c.queueName(queue)},
 		{Name: "time", Value: codec.Timestamp(at.Unix())},
 		{Name: "exchange", Value: exchange},
@@ -72,9 +72,9 @@ func (c *connection) deathOf(death codec.Table, queue, exchange string) codec.Ta
 	}
 }
 
-func reasonOf(death codec.Table) string {
+func xDeathReasonOf(death codec.Table) string {
 	reason, _ := death.Get("reason").(string)
-	return cmp.Or(deathReasons[reason], reasonRejected)
+	return cmp.Or(xDeathReasons[reason], reasonRejected)
 }
 
 func deathCount(death codec.Table) int64 {
@@ -85,7 +85,7 @@ func deathCount(death codec.Table) int64 {
 }
 
 func isQuorum(queue commands.Declared) bool {
-	return attributesOf(queue.AMQP).Arguments["x-queue-type"] == "quorum"
+	return parseAttributes(queue.AMQP).Arguments["x-queue-type"] == "quorum"
 }
 
 // addDeliveryCount adds the x-delivery-count header of RabbitMQ's quorum queues, which counts earlier deliveries. On
@@ -103,20 +103,20 @@ func addDeliveryCount(p *codec.Properties, headers codec.Table, m *outgoingMessa
 }
 
 func quorumRejections(headers codec.Table) (count int64) {
-	deaths, _ := headers.Get(deathsHeader).([]any)
+	deaths, _ := headers.Get(deathHistoryHeader).([]any)
 	for _, one := range deaths {
-		if death, _ := one.(codec.Table); death.Get("quorum") == true && reasonOf(death) == reasonRejected {
+		if death, _ := one.(codec.Table); death.Get("quorum") == true && xDeathReasonOf(death) == reasonRejected {
 			count += deathCount(death)
 		}
 	}
 	return count
 }
 
-// allowDeadLetters checks the rights to declare a queue whose dead letters can be routed to any other queue.
-func (c *connection) allowDeadLetters(m *codec.QueueDeclare) error {
-	if m.Passive || !rabbitmq.DeadLettersByKey(argumentsOf(m.Arguments)) {
+// authorizeDeadLettering checks the rights to declare a queue whose dead letters can be routed to any other queue.
+func (c *connection) authorizeDeadLettering(m *codec.QueueDeclare) error {
+	if m.Passive || !rabbitmq.DeadLettersByKey(comparableArguments(m.Arguments)) {
 		return nil
 	}
-	return cmp.Or(c.permit(access.Configure, "", rabbitmq.Read, c.queueAt(cmp.Or(m.Queue, "amq.gen-"))),
-		c.permit(access.Configure, "", rabbitmq.Write, c.exchangeAt("")))
+	return cmp.Or(c.authorize(access.Configure, "", rabbitmq.Read, c.queueAddress(cmp.Or(m.Queue, "amq.gen-"))),
+		c.authorize(access.Configure, "", rabbitmq.Write, c.exchangeAddress("")))
 }

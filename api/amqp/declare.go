@@ -13,17 +13,17 @@ import (
 // declaration is a queue or an exchange that does not exist yet.
 type declaration struct {
 	rabbitmq.Declaration
-	attributes   attributes
+	attributes   declareAttributes
 	channel      string
 	exchangeType string
 	vhost        rabbitmq.VHost
 }
 
-// allowDeclaration checks the rights to declare a queue or exchange, and to publish to its dead-letter or alternate
+// authorizeDeclaration checks the rights to declare a queue or exchange, and to publish to its dead-letter or alternate
 // exchange.
-func (c *connection) allowDeclaration(ctx context.Context, d declaration) error {
+func (c *connection) authorizeDeclaration(ctx context.Context, d declaration) error {
 	to := rabbitmq.VHost{}.Translate(d.Declaration).Fallback
-	if err := c.permit(access.Configure, d.channel, rabbitmq.Configure, d.Address); err != nil || to.Name == "" {
+	if err := c.authorize(access.Configure, d.channel, rabbitmq.Configure, d.Address); err != nil || to.Name == "" {
 		return err
 	}
 	fallback, err := c.resolve(ctx, to)
@@ -31,14 +31,14 @@ func (c *connection) allowDeclaration(ctx context.Context, d declaration) error 
 		return err
 	}
 	if !to.Exchange {
-		to = c.exchangeAt("")
+		to = c.exchangeAddress("")
 	}
-	return cmp.Or(c.permit(access.Configure, d.channel, rabbitmq.Read, d.Address), c.permit(access.Configure, fallback.Name, rabbitmq.Write, to))
+	return cmp.Or(c.authorize(access.Configure, d.channel, rabbitmq.Read, d.Address), c.authorize(access.Configure, fallback.Name, rabbitmq.Write, to))
 }
 
-// create declares a channel under the policies of the virtual host. If another client took the name or changed the
+// createQueueOrExchange declares a channel under the policies of the virtual host. If another client took the name or changed the
 // policies meanwhile, created is false, and the caller starts over.
-func (c *connection) create(ctx context.Context, actor string, d declaration) (made commands.Declared, created bool, err error) {
+func (c *connection) createQueueOrExchange(ctx context.Context, actor string, d declaration) (made commands.Declared, created bool, err error) {
 	c.declareMu.Lock()
 	defer c.declareMu.Unlock()
 	if c.evicted.Load() {
@@ -58,14 +58,14 @@ func (c *connection) create(ctx context.Context, actor string, d declaration) (m
 	})
 	switch {
 	case err == nil && changed[1].Created:
-		return declaredOf(changed[1].Channel), true, nil
+		return channelToDeclared(changed[1].Channel), true, nil
 	case isCode(err, eventstore.Busy) && c.server.Access.Refresh(ctx) == nil && c.server.Access.VHost(c.vhost).Revision != d.vhost.Revision:
 		return made, false, nil
 	case err != nil && !isCode(err, eventstore.ChannelConflict):
 		return made, false, err
 	}
 	if now, err := c.resolve(ctx, d.Address); isFault(err, notFound) && now.Name == d.channel && d.channel == d.Qualified() {
-		return made, false, refuse(preconditionFailed, "cannot declare %s: the channel name '%s' is taken", d.Address, d.channel)
+		return made, false, newFault(preconditionFailed, "cannot declare %s: the channel name '%s' is taken", d.Address, d.channel)
 	}
 	return made, false, nil
 }

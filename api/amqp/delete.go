@@ -14,34 +14,34 @@ import (
 
 func (ch *channel) deleteQueue(m *codec.QueueDelete) error {
 	c := ch.connection
-	name, err := ch.queueOf(m.Queue)
+	name, err := ch.queueNameOrDefault(m.Queue)
 	if err != nil {
 		return err
 	}
 	var ready uint32
-	found, err := c.deletable(func(ctx context.Context) (found commands.Declared, err error) {
+	found, err := c.findForDeletion(func(ctx context.Context) (found commands.Declared, err error) {
 		if found, err = ch.findQueue(ctx, name); err == nil {
-			ready, err = c.depth(found.Name)
+			ready, err = c.queueDepth(found.Name)
 		}
 		return found, err
 	})
 	if err == nil {
 		err = c.deleteChannel(found.Name, commands.Precondition{ID: found.ID, Empty: m.IfEmpty, Unused: m.IfUnused})
 	}
-	if err := c.deleteFault(err, "queue", name); err != nil {
+	if err := c.translateDeleteError(err, "queue", name); err != nil {
 		return err
 	}
 	return ch.reply(m.NoWait, &codec.QueueDeleteOK{MessageCount: ready})
 }
 
-// expiryTimeout limits the wait for a queue's expired messages to be removed, which could last forever while more keep
+// expirySweepTimeout limits the wait for a queue's expired messages to be removed, which could last forever while more keep
 // expiring.
-const expiryTimeout = 5 * time.Second
+const expirySweepTimeout = 5 * time.Second
 
-// awaitExpiry waits for the sweep of a queue's expired messages. They must not count for if-empty, and their dead letters
+// awaitExpirySweep waits for the sweep of a queue's expired messages. They must not count for if-empty, and their dead letters
 // must not be deleted with the queue.
-func (c *connection) awaitExpiry(only commands.Precondition) {
-	ctx, cancel := context.WithTimeout(c.workCtx, expiryTimeout)
+func (c *connection) awaitExpirySweep(only commands.Precondition) {
+	ctx, cancel := context.WithTimeout(c.workCtx, expirySweepTimeout)
 	defer cancel()
 	for {
 		if expiring, err := c.server.Commands.Expiring(ctx, only.ID, only.Empty); err != nil || !expiring {
@@ -58,39 +58,39 @@ func (c *connection) awaitExpiry(only commands.Precondition) {
 func (ch *channel) deleteExchange(m *codec.ExchangeDelete) error {
 	c := ch.connection
 	if m.Exchange == "" || strings.HasPrefix(m.Exchange, "amq.") {
-		return refuse(accessRefused, "operation not permitted on the exchange '%s'", m.Exchange)
+		return newFault(accessRefused, "operation not permitted on the exchange '%s'", m.Exchange)
 	}
-	found, err := c.deletable(func(ctx context.Context) (commands.Declared, error) { return c.exchange(ctx, m.Exchange) })
+	found, err := c.findForDeletion(func(ctx context.Context) (commands.Declared, error) { return c.findExchange(ctx, m.Exchange) })
 	if err == nil {
-		c.forgetExchange(m.Exchange)
+		c.uncacheExchange(m.Exchange)
 		err = c.deleteChannel(found.Name, commands.Precondition{ID: found.ID, Unlinked: m.IfUnused})
 	}
-	if err := c.deleteFault(err, "exchange", m.Exchange); err != nil {
+	if err := c.translateDeleteError(err, "exchange", m.Exchange); err != nil {
 		return err
 	}
 	return ch.reply(m.NoWait, &codec.ExchangeDeleteOK{})
 }
 
-// deletable finds a channel, and checks that the client may delete it.
-func (c *connection) deletable(find func(context.Context) (commands.Declared, error)) (found commands.Declared, err error) {
+// findForDeletion finds a channel, and checks that the client may delete it.
+func (c *connection) findForDeletion(find func(context.Context) (commands.Declared, error)) (found commands.Declared, err error) {
 	err = c.retryWhileUnavailable(func(ctx context.Context) error {
 		if found, err = find(ctx); err != nil {
 			return err
 		}
-		return c.allowChange(rabbitmq.Configure, found)
+		return c.authorizeChange(rabbitmq.Configure, found)
 	})
 	return found, err
 }
 
-// deleteFault translates the error of a deletion. As in RabbitMQ, deleting what does not exist succeeds.
-func (c *connection) deleteFault(err error, noun, name string) error {
+// translateDeleteError translates the error of a deletion. As in RabbitMQ, deleting what does not exist succeeds.
+func (c *connection) translateDeleteError(err error, noun, name string) error {
 	switch {
 	case isFault(err, notFound):
 		return nil
 	case isCode(err, eventstore.ChannelNotEmpty):
-		return refuse(preconditionFailed, "%s '%s' in vhost '%s' not empty", noun, name, c.vhost)
+		return newFault(preconditionFailed, "%s '%s' in vhost '%s' not empty", noun, name, c.vhost)
 	case isCode(err, eventstore.ChannelInUse):
-		return refuse(preconditionFailed, "%s '%s' in vhost '%s' in use", noun, name, c.vhost)
+		return newFault(preconditionFailed, "%s '%s' in vhost '%s' in use", noun, name, c.vhost)
 	default:
 		return err
 	}
@@ -99,10 +99,10 @@ func (c *connection) deleteFault(err error, noun, name string) error {
 // deleteChannel deletes a channel, and then the auto-delete exchanges that lost their last binding. The precondition
 // has the channel's id, so a retry never hits a new channel of the same name.
 func (c *connection) deleteChannel(name string, only commands.Precondition) error {
-	c.awaitExpiry(only)
+	c.awaitExpirySweep(only)
 	var sources []commands.Declared
 	err := c.retryWhileUnavailable(func(ctx context.Context) (err error) {
-		sources, err = c.sourcesOf(ctx, name)
+		sources, err = c.bindingSourcesOf(ctx, name)
 		return err
 	})
 	if err == nil {
@@ -114,17 +114,17 @@ func (c *connection) deleteChannel(name string, only commands.Precondition) erro
 	if err != nil && !isCode(err, eventstore.ChannelNotFound) {
 		return err
 	}
-	c.forgetExclusive(name, only.ID)
+	c.untrackExclusiveQueue(name, only.ID)
 	for _, source := range sources {
-		if err := c.endExchange(source); err != nil {
+		if err := c.autoDeleteExchange(source); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// sourcesOf returns the channels that are bound to a channel.
-func (c *connection) sourcesOf(ctx context.Context, name string) (sources []commands.Declared, err error) {
+// bindingSourcesOf returns the channels that are bound to a channel.
+func (c *connection) bindingSourcesOf(ctx context.Context, name string) (sources []commands.Declared, err error) {
 	links, _, err := c.server.Queries.Links(ctx, queries.LinksFilter{Target: name, Limit: queries.MaxLimit})
 	for _, l := range links {
 		if l.Match.Type == commands.MatchUnmatched {
@@ -148,25 +148,25 @@ func (c *connection) deleteUnlessUsed(name string, only commands.Precondition) e
 	return nil
 }
 
-// endExchange deletes an auto-delete exchange that has no bindings left.
-func (c *connection) endExchange(found commands.Declared) error {
-	if found.Kind != commands.Exchange || !attributesOf(found.AMQP).AutoDelete {
+// autoDeleteExchange deletes an auto-delete exchange that has no bindings left.
+func (c *connection) autoDeleteExchange(found commands.Declared) error {
+	if found.Kind != commands.Exchange || !parseAttributes(found.AMQP).AutoDelete {
 		return nil
 	}
 	return c.deleteUnlessUsed(found.Name, commands.Precondition{ID: found.ID, Unlinked: true})
 }
 
-// deleteAutoDelete deletes an auto-delete queue that nobody uses any more.
-func (c *connection) deleteAutoDelete(name string, id eventstore.ChannelID) {
+// autoDeleteQueue deletes an auto-delete queue that nobody uses any more.
+func (c *connection) autoDeleteQueue(name string, id eventstore.ChannelID) {
 	if err := c.deleteUnlessUsed(name, commands.Precondition{ID: id, Unused: true}); err != nil {
 		c.server.Logger.Warn("delete an auto-delete queue: it will expire instead", "queue", name, "error", err)
 	}
 }
 
-// awaitRoom waits for room in the prefetch window. The wait is limited, because a consumer that fetches nothing would
+// awaitSlotOrCheckQueue waits for room in the prefetch window. The wait is limited, because a consumer that fetches nothing would
 // not notice the deletion of its queue.
-func (c *consumer) awaitRoom() (bool, error) {
-	if c.await(time.Now().Add(2*time.Second)) > 0 {
+func (c *consumer) awaitSlotOrCheckQueue() (bool, error) {
+	if c.awaitFreeSlots(time.Now().Add(2*time.Second)) > 0 {
 		return true, nil
 	}
 	found, err := c.connection.server.Commands.Declared(c.ctx, c.queue)
@@ -176,11 +176,11 @@ func (c *consumer) awaitRoom() (bool, error) {
 	return false, nil
 }
 
-// deleteExclusive deletes the queues that still belong to the connection.
-func (c *connection) deleteExclusive() {
+// deleteExclusiveQueues deletes the queues that still belong to the connection.
+func (c *connection) deleteExclusiveQueues() {
 	c.mu.Lock()
-	queues := c.exclusive
-	c.exclusive = map[string]exclusiveQueue{}
+	queues := c.exclusiveQueues
+	c.exclusiveQueues = map[string]exclusiveQueue{}
 	c.mu.Unlock()
 	for name := range queues {
 		var found commands.Declared
@@ -188,7 +188,7 @@ func (c *connection) deleteExclusive() {
 			found, err = c.server.Commands.Declared(ctx, name) // look up by name, because channel ids can be reused after a point-in-time recovery
 			return err
 		})
-		if err == nil && attributesOf(found.AMQP).Connection == c.id {
+		if err == nil && parseAttributes(found.AMQP).Connection == c.id {
 			err = c.deleteChannel(name, commands.Precondition{ID: found.ID})
 		}
 		if err != nil && !isCode(err, eventstore.ChannelNotFound) {

@@ -14,9 +14,9 @@ func (c *consumer) toOutgoing(deliveries []commands.Delivery) []outgoingMessage 
 	for i := range deliveries {
 		d := &deliveries[i]
 		list[i] = outgoingMessage{
-			delivered: delivered{from: &c.source, receipt: d.Receipt}, contentType: d.ContentType, headers: d.Headers,
+			unackedDelivery: unackedDelivery{from: &c.deliverySource, receipt: d.Receipt}, contentType: d.ContentType, headers: d.Headers,
 			priority: d.Priority, redelivered: d.Redelivered, publishedTo: d.PublishedTo, key: d.RoutingKey, payload: d.Payload,
-			quorum: c.quorum, attempt: d.Attempt, id: d.MessageID, causedBy: d.CausedBy,
+			fromQuorumQueue: c.onQuorumQueue, attempt: d.Attempt, id: d.MessageID, causedBy: d.CausedBy,
 		}
 	}
 	return list
@@ -24,47 +24,47 @@ func (c *consumer) toOutgoing(deliveries []commands.Delivery) []outgoingMessage 
 
 // outgoingMessage is a message on its way to a client.
 type outgoingMessage struct {
-	delivered
-	id            eventstore.MessageID
-	causedBy      []eventstore.MessageID
-	contentType   string
-	headers       json.RawMessage
-	priority      int
-	redelivered   bool // the redelivered flag; propertiesOf may set it
-	quorum        bool // the queue is a quorum queue
-	attempt       int
-	publishedTo   string // the Leat channel that the message was published to
-	exchange, key string // exchange and routing key; propertiesOf sets the exchange
-	payload       []byte
-	addedHeaders  []codec.Field // headers that the broker adds
+	unackedDelivery
+	id              eventstore.MessageID
+	causedBy        []eventstore.MessageID
+	contentType     string
+	headers         json.RawMessage
+	priority        int
+	redelivered     bool // the redelivered flag; propertiesOf may set it
+	fromQuorumQueue bool // the queue is a quorum queue
+	attempt         int
+	publishedTo     string // the Leat channel that the message was published to
+	exchange, key   string // exchange and routing key; propertiesOf sets the exchange
+	payload         []byte
+	addedHeaders    []codec.Field // headers that the broker adds
 }
 
-// maxWriteBytes is roughly how many bytes a consumer writes before it yields the connection to other consumers.
-const maxWriteBytes = 128 << 10
+// maxBytesBeforeYield is roughly how many bytes a consumer writes before it yields the connection to other consumers.
+const maxBytesBeforeYield = 128 << 10
 
 // deliver sends messages as the prefetch window allows. It returns the unsent messages if the consumer ends or the
 // window stays full until the timeout.
 func (c *consumer) deliver(list []outgoingMessage, timeout time.Duration) (unsent []outgoingMessage) {
 	until := time.Now().Add(timeout)
 	for len(list) > 0 {
-		room := c.await(until)
-		if room <= 0 || c.hasReturned() {
+		room := c.awaitFreeSlots(until)
+		if room <= 0 || c.peekRequeuedFlag() {
 			return list
 		}
 		n, size := 0, 0
-		for n < len(list) && n < room && size < maxWriteBytes {
+		for n < len(list) && n < room && size < maxBytesBeforeYield {
 			size += len(list[n].payload) + 100
 			n++
 		}
 		if n = c.send(list[:n]); n < 0 {
-			c.connection.interrupt()
+			c.connection.interruptIO()
 			<-c.ctx.Done()
 			return list
 		}
 		if c.noAck {
 			done := make([]settlement, n)
 			for i := range done {
-				done[i] = settlement{list[i].delivered, acked}
+				done[i] = settlement{list[i].unackedDelivery, acked}
 			}
 			c.settle(done)
 		}
@@ -73,17 +73,17 @@ func (c *consumer) deliver(list []outgoingMessage, timeout time.Duration) (unsen
 	return nil
 }
 
-// await waits for room in the prefetch window, and returns the number of free slots.
-func (c *consumer) await(until time.Time) int {
-	if _, room := c.limit(); room > 0 && c.ctx.Err() == nil {
+// awaitFreeSlots waits for room in the prefetch window, and returns the number of free slots.
+func (c *consumer) awaitFreeSlots(until time.Time) int {
+	if _, room := c.prefetchAndFreeSlots(); room > 0 && c.ctx.Err() == nil {
 		return room
 	}
 	end := time.NewTimer(time.Until(until))
 	defer end.Stop()
 	for {
 		select {
-		case <-c.settled:
-			if _, room := c.limit(); room > 0 {
+		case <-c.settleSignal:
+			if _, room := c.prefetchAndFreeSlots(); room > 0 {
 				return room
 			}
 		case <-end.C:
@@ -94,14 +94,14 @@ func (c *consumer) await(until time.Time) int {
 	}
 }
 
-// hasReturned reports whether the client has requeued a message since takeReturned.
-func (c *consumer) hasReturned() bool {
+// peekRequeuedFlag reports whether the client has requeued a message since takeRequeuedFlag.
+func (c *consumer) peekRequeuedFlag() bool {
 	c.channel.mu.Lock()
 	defer c.channel.mu.Unlock()
 	return c.hasRequeued
 }
 
-func (c *consumer) takeReturned() bool {
+func (c *consumer) takeRequeuedFlag() bool {
 	c.channel.mu.Lock()
 	defer c.channel.mu.Unlock()
 	returned := c.hasRequeued
@@ -109,32 +109,32 @@ func (c *consumer) takeReturned() bool {
 	return returned
 }
 
-// limit returns the consumer's effective prefetch limit, and the number of free slots.
-func (c *consumer) limit() (limit, room int) {
+// prefetchAndFreeSlots returns the consumer's effective prefetch limit, and the number of free slots.
+func (c *consumer) prefetchAndFreeSlots() (limit, room int) {
 	c.channel.mu.Lock()
 	defer c.channel.mu.Unlock()
-	room = c.freeSlots()
-	return c.unsettled + c.uncommitted + room, room
+	room = c.freeSlotCount()
+	return c.unsettled + c.settledInTx + room, room
 }
 
-// freeSlots returns the number of free slots in the prefetch window. The caller holds the channel's mu.
-func (c *consumer) freeSlots() int {
-	room := c.window - c.unsettled - c.uncommitted
+// freeSlotCount returns the number of free slots in the prefetch window. The caller holds the channel's mu.
+func (c *consumer) freeSlotCount() int {
+	room := c.prefetch - c.unsettled - c.settledInTx
 	if ch := c.channel; ch.globalPrefetch > 0 && !c.noAck {
-		shared := ch.globalPrefetch - len(ch.unacked) - ch.uncommitted
-		for _, got := range ch.getSources { // messages from basic.get do not count against prefetch
-			shared += got.unsettled + got.uncommitted
+		shared := ch.globalPrefetch - len(ch.unacked) - ch.settledInTx
+		for _, got := range ch.basicGetSources { // messages from basic.get do not count against prefetch
+			shared += got.unsettled + got.settledInTx
 		}
 		room = min(room, shared)
 	}
 	return max(room, 0)
 }
 
-// signal wakes the consumers after prefetch slots were freed. The caller holds mu.
-func (ch *channel) signal() {
+// wakeConsumers wakes the consumers after prefetch slots were freed. The caller holds mu.
+func (ch *channel) wakeConsumers() {
 	for _, c := range ch.consumers {
 		select {
-		case c.settled <- struct{}{}:
+		case c.settleSignal <- struct{}{}:
 		default:
 		}
 	}
@@ -148,13 +148,13 @@ func (c *consumer) send(list []outgoingMessage) (sent int) {
 		properties[i] = c.connection.propertiesOf(&list[i])
 	}
 	ch := c.channel
-	c.connection.out.send(maxUnsent, func(b []byte) []byte {
+	c.connection.out.send(maxUnsentBytes, func(b []byte) []byte {
 		ch.mu.Lock()
 		defer ch.mu.Unlock()
-		for sent = 0; sent < len(list) && c.freeSlots() > 0; sent++ {
+		for sent = 0; sent < len(list) && c.freeSlotCount() > 0; sent++ {
 			m := &list[sent]
 			b = appendMethod(b, ch.id, &codec.BasicDeliver{
-				ConsumerTag: c.tag, DeliveryTag: ch.assignTag(m.delivered, c.noAck), Redelivered: m.redelivered, Exchange: m.exchange, RoutingKey: m.key,
+				ConsumerTag: c.tag, DeliveryTag: ch.assignTag(m.unackedDelivery, c.noAck), Redelivered: m.redelivered, Exchange: m.exchange, RoutingKey: m.key,
 			})
 			b = codec.AppendContent(b, ch.id, properties[sent], m.payload, c.connection.frameMax)
 		}
@@ -164,18 +164,18 @@ func (c *consumer) send(list []outgoingMessage) (sent int) {
 }
 
 // assignTag gives a delivery its tag. The caller holds mu.
-func (ch *channel) assignTag(d delivered, noAck bool) uint64 {
-	ch.tag++
+func (ch *channel) assignTag(d unackedDelivery, noAck bool) uint64 {
+	ch.lastDeliveryTag++
 	if !noAck {
-		ch.trackUnacked(ch.tag, d)
+		ch.trackUnacked(ch.lastDeliveryTag, d)
 	}
-	return ch.tag
+	return ch.lastDeliveryTag
 }
 
 // propertiesOf returns the properties of a message. It also finds the exchange from which the message came.
 func (c *connection) propertiesOf(m *outgoingMessage) []byte {
-	m.exchange = c.exchangeOf(m.publishedTo, m.from.queue)
-	m.addCauses(c.server.LogID)
+	m.exchange = c.sourceExchangeName(m.publishedTo, m.from.queue)
+	m.addCauseHeaders(c.server.LogID)
 	list, err := c.encodeProperties(m)
 	if err != nil { // AMQP cannot express the publisher's headers, so deliver without them
 		c.server.Logger.Warn("send a message without its headers, which AMQP cannot express", "message", m.receipt.Message, "error", err)

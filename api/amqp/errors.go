@@ -30,7 +30,7 @@ const (
 	internalError      = 541
 )
 
-var codeNames = map[uint16]string{
+var replyCodeNames = map[uint16]string{
 	noRoute: "NO_ROUTE", connectionForced: "CONNECTION_FORCED", invalidPath: "INVALID_PATH", accessRefused: "ACCESS_REFUSED",
 	notFound: "NOT_FOUND", resourceLocked: "RESOURCE_LOCKED", preconditionFailed: "PRECONDITION_FAILED",
 	frameError: "FRAME_ERROR", syntaxError: "SYNTAX_ERROR", commandInvalid: "COMMAND_INVALID", channelError: "CHANNEL_ERROR",
@@ -45,15 +45,15 @@ type fault struct {
 	method codec.ID // the method that failed; zero for none
 }
 
-func (f *fault) causedBy(m codec.Method) *fault { return &fault{f.code, f.text, codec.IDOf(m)} }
+func (f *fault) withMethod(m codec.Method) *fault { return &fault{f.code, f.text, codec.IDOf(m)} }
 
-func refuse(code uint16, format string, args ...any) *fault {
+func newFault(code uint16, format string, args ...any) *fault {
 	return &fault{code: code, text: fmt.Sprintf(format, args...)}
 }
 
 // Error returns the text in the form of RabbitMQ, because programs look for the name of the code.
 func (f *fault) Error() string {
-	text := codeNames[f.code] + " - " + f.text
+	text := replyCodeNames[f.code] + " - " + f.text
 	return text[:min(len(text), 255)]
 }
 
@@ -62,8 +62,8 @@ func (f *fault) endsConnection() bool {
 	return f.code == connectionForced || f.code == invalidPath || f.code >= frameError
 }
 
-// codeOf has the reply codes for errors of Leat. All others are internal errors.
-var codeOf = map[eventstore.Code]uint16{
+// replyCodeByErrorCode has the reply codes for errors of Leat. All others are internal errors.
+var replyCodeByErrorCode = map[eventstore.Code]uint16{
 	eventstore.ChannelNotFound: notFound,
 	eventstore.LinkNotFound:    notFound,
 	eventstore.ShuttingDown:    connectionForced,
@@ -91,11 +91,11 @@ func faultOf(err error) (f *fault, known bool) {
 	if f, ok := errors.AsType[*fault](err); ok {
 		return f, true
 	}
-	if e, ok := errors.AsType[*eventstore.Error](eventstore.FromPg(err)); ok && codeOf[e.Code] != 0 {
+	if e, ok := errors.AsType[*eventstore.Error](eventstore.FromPg(err)); ok && replyCodeByErrorCode[e.Code] != 0 {
 		problem, _ := api.ProblemOf(e)
-		return &fault{code: codeOf[e.Code], text: problem.Detail}, true
+		return &fault{code: replyCodeByErrorCode[e.Code], text: problem.Detail}, true
 	}
-	return refuse(internalError, "the broker failed; its log tells why"), false
+	return newFault(internalError, "the broker failed; its log tells why"), false
 }
 
 // isTemporary reports whether an error is transient.

@@ -14,9 +14,9 @@ import (
 	"leat/queries"
 )
 
-// exchange looks up an exchange, which need not have been declared over AMQP.
-func (c *connection) exchange(ctx context.Context, name string) (found commands.Declared, err error) {
-	found, err = c.resolve(ctx, c.exchangeAt(name))
+// findExchange looks up an exchange, which need not have been declared over AMQP.
+func (c *connection) findExchange(ctx context.Context, name string) (found commands.Declared, err error) {
+	found, err = c.resolve(ctx, c.exchangeAddress(name))
 	if !isFault(err, notFound) || rabbitmq.BuiltIn(name) == "" {
 		return found, err
 	}
@@ -25,93 +25,93 @@ func (c *connection) exchange(ctx context.Context, name string) (found commands.
 			return found, err
 		}
 	}
-	made, created, err := c.create(ctx, "leat", c.exchangeDeclaration(name, rabbitmq.BuiltIn(name), attributes{Durable: true}, found))
+	made, created, err := c.createQueueOrExchange(ctx, "leat", c.exchangeDeclaration(name, rabbitmq.BuiltIn(name), declareAttributes{Durable: true}, found))
 	if err == nil && !created {
-		return c.exchange(ctx, name)
+		return c.findExchange(ctx, name)
 	}
 	return made, err
 }
 
-func (c *connection) exchangeDeclaration(name, exchangeType string, a attributes, free commands.Declared) declaration {
+func (c *connection) exchangeDeclaration(name, exchangeType string, a declareAttributes, free commands.Declared) declaration {
 	return declaration{
-		Declaration: rabbitmq.Declaration{Address: c.exchangeAt(name), Arguments: a.Arguments},
+		Declaration: rabbitmq.Declaration{Address: c.exchangeAddress(name), Arguments: a.Arguments},
 		attributes:  a, channel: free.Name, exchangeType: exchangeType, vhost: c.server.Access.VHost(c.vhost),
 	}
 }
 
-func declaredOf(c commands.Channel) commands.Declared {
+func channelToDeclared(c commands.Channel) commands.Declared {
 	return commands.Declared{ID: c.ID, Name: c.Name, Kind: c.Kind, Type: c.Type, AMQP: c.AMQP}
 }
 
 func (ch *channel) declareExchange(m *codec.ExchangeDeclare) error {
 	c := ch.connection
 	if m.Exchange == "" {
-		return refuse(accessRefused, "operation not permitted on the default exchange")
+		return newFault(accessRefused, "operation not permitted on the default exchange")
 	}
 	if m.Passive {
-		err := c.retryWhileUnavailable(func(ctx context.Context) error { _, err := c.exchange(ctx, m.Exchange); return err })
+		err := c.retryWhileUnavailable(func(ctx context.Context) error { _, err := c.findExchange(ctx, m.Exchange); return err })
 		if err != nil {
 			return err
 		}
 		return ch.reply(m.NoWait, &codec.ExchangeDeclareOK{})
 	}
-	a := attributes{Durable: m.Durable, AutoDelete: m.AutoDelete, Internal: m.Internal, Arguments: argumentsOf(m.Arguments)}
-	err := c.retryWhileUnavailable(func(ctx context.Context) error { return c.makeExchange(ctx, m, a) })
+	a := declareAttributes{Durable: m.Durable, AutoDelete: m.AutoDelete, Internal: m.Internal, Arguments: comparableArguments(m.Arguments)}
+	err := c.retryWhileUnavailable(func(ctx context.Context) error { return c.ensureExchange(ctx, m, a) })
 	if err != nil {
 		return err
 	}
 	return ch.reply(m.NoWait, &codec.ExchangeDeclareOK{})
 }
 
-// makeExchange declares an exchange, unless it exists and is the same.
-func (c *connection) makeExchange(ctx context.Context, m *codec.ExchangeDeclare, a attributes) error {
+// ensureExchange declares an exchange, unless it exists and is the same.
+func (c *connection) ensureExchange(ctx context.Context, m *codec.ExchangeDeclare, a declareAttributes) error {
 	routing := rabbitmq.ExchangeType(m.Type, a.Arguments)
 	if routing == m.Type {
 		delete(a.Arguments, "x-delayed-type") // only delayed exchanges may have this argument
 	}
 	if routing == "" && m.Type == "x-delayed-message" {
-		return refuse(preconditionFailed, "Invalid argument, 'x-delayed-type' must be an existing exchange type")
+		return newFault(preconditionFailed, "Invalid argument, 'x-delayed-type' must be an existing exchange type")
 	} else if routing == "" {
-		return refuse(preconditionFailed, "unknown exchange type '%s'", m.Type)
+		return newFault(preconditionFailed, "unknown exchange type '%s'", m.Type)
 	}
-	found, err := c.exchange(ctx, m.Exchange)
+	found, err := c.findExchange(ctx, m.Exchange)
 	if err != nil && !isFault(err, notFound) {
 		return err
 	}
 	if err == nil {
-		what := c.exchangeAt(m.Exchange)
+		what := c.exchangeAddress(m.Exchange)
 		if found.Type != routing {
-			return refuse(preconditionFailed, "inequivalent arg 'type' for %s: received '%s' but current is '%s'", what, m.Type, found.Type)
+			return newFault(preconditionFailed, "inequivalent arg 'type' for %s: received '%s' but current is '%s'", what, m.Type, found.Type)
 		}
-		if err := a.differs(attributesOf(found.AMQP), what); err != nil {
+		if err := a.checkEquivalent(parseAttributes(found.AMQP), what); err != nil {
 			return err
 		}
-		return c.restoreAlternate(ctx, found)
+		return c.relinkAlternateExchange(ctx, found)
 	}
 	if strings.HasPrefix(m.Exchange, "amq.") {
-		return refuse(accessRefused, "exchange name '%s' contains reserved prefix 'amq.*'", m.Exchange)
+		return newFault(accessRefused, "exchange name '%s' contains reserved prefix 'amq.*'", m.Exchange)
 	}
 	d := c.exchangeDeclaration(m.Exchange, routing, a, found)
-	if err := c.allowDeclaration(ctx, d); err != nil {
+	if err := c.authorizeDeclaration(ctx, d); err != nil {
 		return err
 	}
-	_, created, err := c.create(ctx, c.actor, d)
+	_, created, err := c.createQueueOrExchange(ctx, c.actor, d)
 	if err == nil && !created { // another client declared it first, perhaps with other arguments
-		return c.makeExchange(ctx, m, a)
+		return c.ensureExchange(ctx, m, a)
 	}
 	if created && a.Internal { // clear the caches, where a non-internal exchange of this name may remain
-		for _, other := range c.server.list() {
-			other.forgetExchange(m.Exchange)
+		for _, other := range c.server.listConnections() {
+			other.uncacheExchange(m.Exchange)
 		}
 	}
 	return err
 }
 
-// restoreAlternate links an existing exchange to its alternate exchange. The link is missing if the alternate exchange
+// relinkAlternateExchange links an existing exchange to its alternate exchange. The link is missing if the alternate exchange
 // was not declared over AMQP, or if an earlier Leat release was interrupted between declaring the exchange and linking
 // it.
-func (c *connection) restoreAlternate(ctx context.Context, exchange commands.Declared) error {
-	alternate := attributesOf(exchange.AMQP).Fallback
+func (c *connection) relinkAlternateExchange(ctx context.Context, exchange commands.Declared) error {
+	alternate := parseAttributes(exchange.AMQP).Fallback
 	may := func(channel string) bool { return c.server.Access.Check(c.user(), access.Configure, channel) == nil }
 	if alternate == "" || !may(exchange.Name) || !may(alternate) {
 		return nil
@@ -133,16 +133,16 @@ type binding struct {
 	legacyMatch commands.Match // the link's match rule as earlier releases stored it, with plain JSON values
 }
 
-// binding resolves the source and destination of a binding, and checks the rights on both. If the queue is exclusive to
+// resolveBinding resolves the source and destination of a binding, and checks the rights on both. If the queue is exclusive to
 // another connection, it returns both the binding and the error.
-func (ch *channel) binding(ctx context.Context, from, to string, toExchange bool, key string, arguments codec.Table) (b binding, err error) {
+func (ch *channel) resolveBinding(ctx context.Context, from, to string, toExchange bool, key string, arguments codec.Table) (b binding, err error) {
 	c := ch.connection
 	if from == "" || toExchange && to == "" {
-		return b, refuse(accessRefused, "operation not permitted on the default exchange")
+		return b, newFault(accessRefused, "operation not permitted on the default exchange")
 	}
 	var target commands.Declared
 	if toExchange {
-		target, err = c.exchange(ctx, to)
+		target, err = c.findExchange(ctx, to)
 	} else {
 		target, err = ch.findQueue(ctx, to)
 	}
@@ -151,20 +151,20 @@ func (ch *channel) binding(ctx context.Context, from, to string, toExchange bool
 		locked, err = err, nil
 	}
 	if err == nil {
-		b.source, err = c.exchange(ctx, from)
+		b.source, err = c.findExchange(ctx, from)
 	}
 	if err == nil {
-		err = c.allowChange(rabbitmq.Write, target)
+		err = c.authorizeChange(rabbitmq.Write, target)
 	}
 	if err == nil {
-		err = c.allowChange(rabbitmq.Read, b.source)
+		err = c.authorizeChange(rabbitmq.Read, b.source)
 	}
 	if err != nil {
 		return b, err
 	}
 	b.target, b.spec = target.ID, commands.LinkSpec{Source: b.source.Name, Target: target.Name}
-	if b.spec.Match, err = matchOf(b.source, key, normalizeBindingArguments(arguments)); err == nil {
-		b.legacyMatch, err = matchOf(b.source, key, arguments)
+	if b.spec.Match, err = bindingMatchRule(b.source, key, normalizeBindingArguments(arguments)); err == nil {
+		b.legacyMatch, err = bindingMatchRule(b.source, key, arguments)
 	}
 	return b, cmp.Or(err, locked)
 }
@@ -176,7 +176,7 @@ func (ch *channel) bind(from, to string, toExchange bool, key string, arguments 
 	}
 	c := ch.connection
 	err = c.retryWhileUnavailable(func(ctx context.Context) error {
-		b, err := ch.binding(ctx, from, to, toExchange, key, arguments)
+		b, err := ch.resolveBinding(ctx, from, to, toExchange, key, arguments)
 		if err == nil {
 			_, err = c.server.Commands.Change(ctx, c.actor, commands.DeclareLink{Spec: b.spec, SourceID: b.source.ID, TargetID: b.target})
 		}
@@ -193,7 +193,7 @@ func (ch *channel) bindingDefaults(to string, toExchange bool, key string) (stri
 	if toExchange || to != "" {
 		return to, key, nil
 	}
-	name, err := ch.queueOf(to)
+	name, err := ch.queueNameOrDefault(to)
 	if key == "" {
 		key = name
 	}
@@ -207,14 +207,14 @@ func (ch *channel) unbind(from, to string, toExchange bool, key string, argument
 	}
 	c := ch.connection
 	err = c.retryWhileUnavailable(func(ctx context.Context) error {
-		b, err := ch.binding(ctx, from, to, toExchange, key, arguments)
+		b, err := ch.resolveBinding(ctx, from, to, toExchange, key, arguments)
 		if isFault(err, notFound, preconditionFailed) {
 			return nil // such a binding cannot exist, so there is nothing to unbind
 		}
 		if err != nil && !isFault(err, resourceLocked) {
 			return err
 		}
-		ids, failed := c.links(ctx, b)
+		ids, failed := c.linkIDsOfBinding(ctx, b)
 		if failed != nil || ids == nil {
 			return failed
 		}
@@ -227,7 +227,7 @@ func (ch *channel) unbind(from, to string, toExchange bool, key string, argument
 				return err
 			}
 		}
-		return c.endExchange(b.source)
+		return c.autoDeleteExchange(b.source)
 	})
 	if err != nil {
 		return err
@@ -235,11 +235,11 @@ func (ch *channel) unbind(from, to string, toExchange bool, key string, argument
 	return ch.reply(noWait, resp)
 }
 
-// links finds the Leat links that represent an AMQP binding, including those that earlier releases stored, perhaps
+// linkIDsOfBinding finds the Leat links that represent an AMQP binding, including those that earlier releases stored, perhaps
 // without the routing key.
-func (c *connection) links(ctx context.Context, b binding) (ids []eventstore.LinkID, err error) {
+func (c *connection) linkIDsOfBinding(ctx context.Context, b binding) (ids []eventstore.LinkID, err error) {
 	filter, earlier := queries.LinksFilter{Source: b.spec.Source, Target: b.spec.Target, Limit: queries.MaxLimit}, b.legacyMatch
-	if b.source.Type == commands.Headers && !attributesOf(b.source.AMQP).Keyed {
+	if b.source.Type == commands.Headers && !parseAttributes(b.source.AMQP).Keyed {
 		earlier.Pattern = nil
 	}
 	for {
@@ -248,7 +248,7 @@ func (c *connection) links(ctx context.Context, b binding) (ids []eventstore.Lin
 			return nil, nil
 		}
 		for _, l := range page {
-			if sameMatch(l.Match, b.spec.Match) || sameMatch(l.Match, b.legacyMatch) || sameMatch(l.Match, earlier) {
+			if sameMatchRule(l.Match, b.spec.Match) || sameMatchRule(l.Match, b.legacyMatch) || sameMatchRule(l.Match, earlier) {
 				ids = append(ids, l.ID)
 			}
 		}
@@ -259,7 +259,7 @@ func (c *connection) links(ctx context.Context, b binding) (ids []eventstore.Lin
 	}
 }
 
-func sameMatch(l queries.Match, m commands.Match) bool {
+func sameMatchRule(l queries.Match, m commands.Match) bool {
 	if l.Type != m.Type || l.Mode != m.Mode || (l.Pattern == nil) != (m.Pattern == nil) || l.Pattern != nil && *l.Pattern != *m.Pattern {
 		return false
 	}

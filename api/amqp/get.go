@@ -7,18 +7,18 @@ import (
 	"leat/commands"
 )
 
-func (ch *channel) get(m *codec.BasicGet) error {
+func (ch *channel) handleBasicGet(m *codec.BasicGet) error {
 	found, err := ch.queueToConsume(m.Queue)
 	if err != nil {
 		return err
 	}
 	if found.Kind != commands.Queue {
-		return refuse(notImplemented, "basic.get not supported by stream queue '%s' in vhost '%s'", m.Queue, ch.connection.vhost)
+		return newFault(notImplemented, "basic.get not supported by stream queue '%s' in vhost '%s'", m.Queue, ch.connection.vhost)
 	}
 	broker, c := ch.connection.server.Commands, ch.connection
 	var deliveries []commands.Delivery
 	err = c.retryWhileUnavailable(func(ctx context.Context) error {
-		deliveries, err = broker.Poll(ctx, commands.PollRequest{Queue: found.Name, Consumer: c.actor, Max: 1, Lease: lease})
+		deliveries, err = broker.Poll(ctx, commands.PollRequest{Queue: found.Name, Consumer: c.actor, Max: 1, Lease: leaseDuration})
 		return err
 	})
 	if err != nil {
@@ -37,27 +37,27 @@ func (ch *channel) get(m *codec.BasicGet) error {
 			return err
 		}
 	}
-	left, err := c.depth(found.Name)
+	left, err := c.queueDepth(found.Name)
 	if err != nil {
 		return err
 	}
-	from := ch.getSources[found.Name]
+	from := ch.basicGetSources[found.Name]
 	if from == nil {
-		from = &source{connection: c, queue: found.Name}
+		from = &deliverySource{connection: c, queue: found.Name}
 		ch.mu.Lock()
-		ch.getSources[found.Name] = from
+		ch.basicGetSources[found.Name] = from
 		ch.mu.Unlock()
 	}
 	message := outgoingMessage{
-		delivered: delivered{from: from, receipt: d.Receipt}, contentType: d.ContentType, headers: d.Headers, priority: d.Priority,
-		publishedTo: d.PublishedTo, redelivered: d.Redelivered, quorum: isQuorum(found), attempt: d.Attempt, causedBy: d.CausedBy,
+		unackedDelivery: unackedDelivery{from: from, receipt: d.Receipt}, contentType: d.ContentType, headers: d.Headers, priority: d.Priority,
+		publishedTo: d.PublishedTo, redelivered: d.Redelivered, fromQuorumQueue: isQuorum(found), attempt: d.Attempt, causedBy: d.CausedBy,
 	}
 	properties := c.propertiesOf(&message)
 	c.out.send(maxUnsentReplyBytes, func(b []byte) []byte {
 		ch.mu.Lock()
 		defer ch.mu.Unlock()
 		b = appendMethod(b, ch.id, &codec.BasicGetOK{
-			DeliveryTag: ch.assignTag(message.delivered, m.NoAck), Redelivered: message.redelivered,
+			DeliveryTag: ch.assignTag(message.unackedDelivery, m.NoAck), Redelivered: message.redelivered,
 			Exchange: message.exchange, RoutingKey: d.RoutingKey, MessageCount: left,
 		})
 		return codec.AppendContent(b, ch.id, properties, d.Payload, c.frameMax)

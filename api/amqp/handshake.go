@@ -40,41 +40,41 @@ func (s *Server) properties() codec.Table {
 	}
 }
 
-// open performs the connection handshake.
-func (c *connection) open() error {
+// handshake performs the connection handshake.
+func (c *connection) handshake() error {
 	_ = c.conn.SetDeadline(time.Now().Add(openTimeout)) // the next read reports any error
-	var header [len(protocolBytes)]byte
+	var header [len(protocolHeader)]byte
 	if _, err := io.ReadFull(c.conn, header[:]); err != nil {
 		return err
 	}
-	if string(header[:]) != protocolBytes {
-		_, _ = c.conn.Write([]byte(protocolBytes)) // tell the client which version is supported
+	if string(header[:]) != protocolHeader {
+		_, _ = c.conn.Write([]byte(protocolHeader)) // tell the client which version is supported
 		return errClosed
 	}
 	c.reply(0, &codec.ConnectionStart{
 		VersionMinor: 9, ServerProperties: c.server.properties(), Mechanisms: "PLAIN AMQPLAIN EXTERNAL", Locales: "en_US",
 	})
-	start, err := expect[codec.ConnectionStartOK](c)
+	start, err := expectMethod[codec.ConnectionStartOK](c)
 	if err != nil {
 		return err
 	}
-	c.properties = start.ClientProperties
-	c.client, _ = c.properties.Get("connection_name").(string)
+	c.clientProperties = start.ClientProperties
+	c.clientName, _ = c.clientProperties.Get("connection_name").(string)
 	if err := c.logIn(start.Mechanism, string(start.Response)); err != nil {
 		return err
 	}
 	c.reply(0, &codec.ConnectionTune{ChannelMax: maxChannels, FrameMax: maxFrameSize, Heartbeat: uint16(heartbeatInterval / time.Second)})
-	tune, err := expect[codec.ConnectionTuneOK](c)
+	tune, err := expectMethod[codec.ConnectionTuneOK](c)
 	if err != nil {
 		return err
 	}
 	if size := int(tune.FrameMax); size != 0 {
 		if size < minFrameSize || size > maxFrameSize {
-			return refuse(notAllowed, "frame_max=%d is not from %d to %d", size, minFrameSize, maxFrameSize)
+			return newFault(notAllowed, "frame_max=%d is not from %d to %d", size, minFrameSize, maxFrameSize)
 		}
 		c.frameMax, c.reader.FrameMax = size, size
 	}
-	open, err := expect[codec.ConnectionOpen](c)
+	open, err := expectMethod[codec.ConnectionOpen](c)
 	if err != nil {
 		return err
 	}
@@ -91,9 +91,9 @@ func (c *connection) open() error {
 	return nil
 }
 
-// expect reads the next method, which must be of type M.
-func expect[M any](c *connection) (m *M, err error) {
-	frame, err := c.next()
+// expectMethod reads the next method, which must be of type M.
+func expectMethod[M any](c *connection) (m *M, err error) {
+	frame, err := c.nextFrame()
 	if err != nil {
 		return nil, err
 	}
@@ -104,7 +104,7 @@ func expect[M any](c *connection) (m *M, err error) {
 	}
 	m, ok := read.(*M)
 	if err != nil || !ok || frame.Type != codec.FrameMethod || frame.Channel != 0 {
-		return nil, refuse(commandInvalid, "the connection has not been opened yet")
+		return nil, newFault(commandInvalid, "the connection has not been opened yet")
 	}
 	return m, nil
 }
@@ -117,13 +117,13 @@ func (c *connection) logIn(mechanism, response string) error {
 	case "PLAIN":
 		parts := strings.SplitN(response, "\x00", 3)
 		if len(parts) != 3 {
-			return refuse(syntaxError, "the response of PLAIN must have a name and a password")
+			return newFault(syntaxError, "the response of PLAIN must have a name and a password")
 		}
 		name, password = parts[1], parts[2]
 	case "AMQPLAIN":
 		fields, err := codec.ReadFields([]byte(response))
 		if err != nil {
-			return refuse(syntaxError, "%v", err)
+			return newFault(syntaxError, "%v", err)
 		}
 		name, _ = fields.Get("LOGIN").(string)
 		password, _ = fields.Get("PASSWORD").(string)
@@ -132,7 +132,7 @@ func (c *connection) logIn(mechanism, response string) error {
 			request.TLS = new(secure.ConnectionState())
 		}
 	default:
-		return refuse(accessRefused, "the broker has no mechanism %q; use PLAIN, AMQPLAIN or EXTERNAL", mechanism)
+		return newFault(accessRefused, "the broker has no mechanism %q; use PLAIN, AMQPLAIN or EXTERNAL", mechanism)
 	}
 	if _, _, token := commands.ParseSecret(password); token {
 		request.Header.Set("Authorization", "Bearer "+password)
@@ -141,7 +141,7 @@ func (c *connection) logIn(mechanism, response string) error {
 	}
 	identity, err := c.server.Access.Identify(request, "")
 	if c.actor == "" { // set only once, because other goroutines read it later
-		c.actor = actorOf(identity.User, c.client, c.conn)
+		c.actor = actorOf(identity.User, c.clientName, c.conn)
 	}
 	if err == nil {
 		err = c.server.Access.Check(identity, access.SignedIn, "")
@@ -149,7 +149,7 @@ func (c *connection) logIn(mechanism, response string) error {
 	if err != nil {
 		c.server.Access.Note(request, err, identity, c.actor, access.Denied{Route: "AMQP connection"})
 		f, _ := faultOf(err)
-		return refuse(accessRefused, "%s", f.text)
+		return newFault(accessRefused, "%s", f.text)
 	}
 	c.mu.Lock()
 	c.identity = identity
@@ -160,9 +160,9 @@ func (c *connection) logIn(mechanism, response string) error {
 			return // the connection ended; access was not revoked
 		}
 		f, _ := faultOf(context.Cause(life))
-		c.close(refuse(connectionForced, "%s", f.text))
+		c.close(newFault(connectionForced, "%s", f.text))
 	})
-	c.release = func() { stop(); release() }
+	c.stopRevocationWatch = func() { stop(); release() }
 	return nil
 }
 
@@ -184,12 +184,12 @@ func actorOf(user, client string, conn net.Conn) string {
 // updateSecret takes new credentials before the old ones expire.
 func (c *connection) updateSecret(secret string) error {
 	user := c.identity.User
-	c.release()
+	c.stopRevocationWatch()
 	if err := c.logIn("PLAIN", "\x00"+user+"\x00"+secret); err != nil {
 		return err
 	}
 	if c.identity.User != user {
-		return refuse(notAllowed, "the new secret belongs to another user")
+		return newFault(notAllowed, "the new secret belongs to another user")
 	}
 	c.reply(0, &codec.ConnectionUpdateSecretOK{})
 	return nil

@@ -14,7 +14,7 @@ import (
 func (s *Server) Management() http.Handler {
 	return management.New(management.Config{
 		Commands: s.Commands, Queries: s.Queries, Access: s.Access, Logger: s.Logger, Budget: s.Budget, Readiness: s.Readiness,
-		Node: "leat@" + s.ID, Version: s.Version, Compatible: rabbitMQVersion, Connections: s.describeConnections, Listener: s.address, Direct: s.direct,
+		Node: "leat@" + s.ID, Version: s.Version, Compatible: rabbitMQVersion, Connections: s.describeConnections, Listener: s.address, Direct: s.newLocalChannel,
 	})
 }
 
@@ -30,7 +30,7 @@ func (s *Server) address() string {
 
 // describeConnections describes the connections that are open.
 func (s *Server) describeConnections() (list []management.Connection) {
-	for _, c := range s.list() {
+	for _, c := range s.listConnections() {
 		if c.leasesExtendedAt.Load() == 0 {
 			continue // skip a connection whose client has not logged in yet
 		}
@@ -48,13 +48,13 @@ func (s *Server) describeConnections() (list []management.Connection) {
 		one.Host, one.Port = management.SplitAddress(c.conn.LocalAddr().String())
 		one.PeerHost, one.PeerPort = management.SplitAddress(c.conn.RemoteAddr().String())
 		_, one.TLS = c.conn.(*tls.Conn)
-		one.Properties, _ = toJSON(c.properties)
+		one.Properties, _ = toJSON(c.clientProperties)
 		for _, ch := range channels {
 			ch.mu.Lock()
 			for _, k := range ch.consumers {
 				arguments, _ := toJSON(k.arguments)
 				one.Consumers = append(one.Consumers, management.Consumer{
-					Tag: k.tag, Channel: k.queue, VHost: k.vhost, Number: ch.id, Ack: !k.noAck, Prefetch: k.window % maxUnacked,
+					Tag: k.tag, Channel: k.queue, VHost: k.vhost, Number: ch.id, Ack: !k.noAck, Prefetch: k.prefetch % maxUnacked,
 					Exclusive: k.exclusive, Arguments: arguments,
 				})
 			}

@@ -23,7 +23,7 @@ import (
 // send a reply.
 type localChannel struct{ *channel }
 
-func (s *Server) direct(ctx context.Context, user access.Identity, actor, vhost string) management.Topology {
+func (s *Server) newLocalChannel(ctx context.Context, user access.Identity, actor, vhost string) management.Topology {
 	c := &connection{id: rand.Text(), server: s, identity: user, actor: actor, vhost: vhost, workCtx: ctx, failFast: true}
 	return localChannel{newChannel(c, 1)}
 }
@@ -33,28 +33,28 @@ func (d localChannel) find(at rabbitmq.Address) (commands.Declared, error) {
 	c := d.connection
 	switch {
 	case len(at.Name) > eventstore.MaxLabel || at.Name == "" && !at.Exchange:
-		return commands.Declared{}, refuse(preconditionFailed, "a name has 1 to %d bytes", eventstore.MaxLabel)
+		return commands.Declared{}, newFault(preconditionFailed, "a name has 1 to %d bytes", eventstore.MaxLabel)
 	case !at.Exchange:
 		return d.findQueue(c.workCtx, at.Name)
 	case at.Name == "":
-		return commands.Declared{}, refuse(accessRefused, "operation not permitted on the default exchange")
+		return commands.Declared{}, newFault(accessRefused, "operation not permitted on the default exchange")
 	}
-	return c.exchange(c.workCtx, at.Name)
+	return c.findExchange(c.workCtx, at.Name)
 }
 
 // Declare implements management.Topology.
 func (d localChannel) Declare(at rabbitmq.Address, r rabbitmq.Resource) (created bool, err error) {
-	arguments, err := argumentsFrom(r.Arguments)
+	arguments, err := argumentsFromJSON(r.Arguments)
 	if err != nil {
 		return false, err
 	}
 	at.Name = rabbitmq.StripName(at.Name) // look up the same name that the declaration will use
 	found, err := d.find(at)
 	if created = isFault(err, notFound); err == nil {
-		err = d.connection.allowChange(rabbitmq.Configure, found) // unlike over AMQP, the right is required even for a no-op
+		err = d.connection.authorizeChange(rabbitmq.Configure, found) // unlike over AMQP, the right is required even for a no-op
 	}
 	if err != nil && !created {
-		return false, requestError(err)
+		return false, toManagementError(err)
 	}
 	var m codec.Method = &codec.QueueDeclare{Queue: at.Name, Durable: *r.Durable, AutoDelete: r.AutoDelete, Arguments: arguments, NoWait: true}
 	if at.Exchange {
@@ -62,24 +62,24 @@ func (d localChannel) Declare(at rabbitmq.Address, r rabbitmq.Resource) (created
 			Exchange: at.Name, Type: r.Type, Durable: *r.Durable, AutoDelete: r.AutoDelete, Internal: r.Internal, Arguments: arguments, NoWait: true,
 		}
 	}
-	return created, requestError(d.doInOrder(m))
+	return created, toManagementError(d.handleAfterFlush(m))
 }
 
 // Delete implements management.Topology.
 func (d localChannel) Delete(at rabbitmq.Address, ifUnused, ifEmpty bool) error {
 	at.Name = rabbitmq.StripName(at.Name)
 	if _, err := d.find(at); err != nil { // check existence first, because AMQP's delete succeeds for a missing queue or exchange
-		return requestError(err)
+		return toManagementError(err)
 	}
 	if at.Exchange {
-		return requestError(d.doInOrder(&codec.ExchangeDelete{Exchange: at.Name, IfUnused: ifUnused, NoWait: true}))
+		return toManagementError(d.handleAfterFlush(&codec.ExchangeDelete{Exchange: at.Name, IfUnused: ifUnused, NoWait: true}))
 	}
-	return requestError(d.doInOrder(&codec.QueueDelete{Queue: at.Name, IfUnused: ifUnused, IfEmpty: ifEmpty, NoWait: true}))
+	return toManagementError(d.handleAfterFlush(&codec.QueueDelete{Queue: at.Name, IfUnused: ifUnused, IfEmpty: ifEmpty, NoWait: true}))
 }
 
 // Purge implements management.Topology.
 func (d localChannel) Purge(queue string) error {
-	return requestError(d.doInOrder(&codec.QueuePurge{Queue: queue, NoWait: true}))
+	return toManagementError(d.handleAfterFlush(&codec.QueuePurge{Queue: queue, NoWait: true}))
 }
 
 // Bind implements management.Topology.
@@ -89,13 +89,13 @@ func (d localChannel) Bind(b rabbitmq.Binding) (rabbitmq.Binding, error) {
 		return b, err
 	}
 	c, toExchange := d.connection, b.DestinationType == commands.Exchange
-	link, err := d.binding(c.workCtx, b.Source, b.Destination, toExchange, b.RoutingKey, arguments)
+	link, err := d.resolveBinding(c.workCtx, b.Source, b.Destination, toExchange, b.RoutingKey, arguments)
 	if err == nil {
 		err = d.bind(b.Source, b.Destination, toExchange, b.RoutingKey, arguments, true, nil)
 	}
 	to := rabbitmq.Address{VHost: c.vhost, Name: b.Destination, Exchange: toExchange}
-	stored, _ := rabbitmq.BindingOf(spec.LinkSpec{Match: spec.Match(link.spec.Match)}, c.exchangeAt(b.Source), to)
-	return stored, requestError(err)
+	stored, _ := rabbitmq.BindingOf(spec.LinkSpec{Match: spec.Match(link.spec.Match)}, c.exchangeAddress(b.Source), to)
+	return stored, toManagementError(err)
 }
 
 // Unbind implements management.Topology.
@@ -104,17 +104,17 @@ func (d localChannel) Unbind(b rabbitmq.Binding) error {
 	if err != nil {
 		return err
 	}
-	return requestError(d.unbind(b.Source, b.Destination, b.DestinationType == commands.Exchange, b.RoutingKey, arguments, true, nil))
+	return toManagementError(d.unbind(b.Source, b.Destination, b.DestinationType == commands.Exchange, b.RoutingKey, arguments, true, nil))
 }
 
 func bindingArguments(b rabbitmq.Binding) (codec.Table, error) {
 	text, _ := json.Marshal(b.Arguments) // cannot fail: the arguments came from JSON
-	return argumentsFrom(text)
+	return argumentsFromJSON(text)
 }
 
-// argumentsFrom converts a JSON object, or null, to an AMQP argument table. It rejects input larger than the maximum
+// argumentsFromJSON converts a JSON object, or null, to an AMQP argument table. It rejects input larger than the maximum
 // frame size.
-func argumentsFrom(text []byte) (codec.Table, error) {
+func argumentsFromJSON(text []byte) (codec.Table, error) {
 	if len(text) > maxFrameSize {
 		return nil, eventstore.NewError(eventstore.InvalidRequest, "The arguments have more than %d bytes.", maxFrameSize)
 	}
@@ -126,8 +126,8 @@ func argumentsFrom(text []byte) (codec.Table, error) {
 	return table, nil
 }
 
-// requestError maps an AMQP error to RabbitMQ's HTTP status: 401, 404, or else 400.
-func requestError(err error) error {
+// toManagementError maps an AMQP error to RabbitMQ's HTTP status: 401, 404, or else 400.
+func toManagementError(err error) error {
 	f, known := faultOf(err)
 	switch {
 	case err == nil || !known || isTemporary(err):

@@ -21,55 +21,55 @@ import (
 
 // Leat headers that store AMQP properties.
 const (
-	rawHeader       = "amqp-properties" // all properties in base64, if JSON would be lossy
-	keysHeader      = "amqp-keys"       // additional routing keys from CC and BCC
-	valuesHeader    = "amqp-values"     // values for headers exchanges to match, if they differ from the JSON form
-	timestampHeader = "amqp-timestamp"
-	priorityHeader  = "amqp-priority"      // the published priority; a queue may apply a lower one
-	modeHeader      = "amqp-delivery-mode" // omitted for persistent messages
-	flagsHeader     = "amqp-flags"         // which properties were sent, if one was empty or one with a default was omitted
+	rawPropertiesHeader = "amqp-properties" // all properties in base64, if JSON would be lossy
+	ccKeysHeader        = "amqp-keys"       // additional routing keys from CC and BCC
+	matchValuesHeader   = "amqp-values"     // values for headers exchanges to match, if they differ from the JSON form
+	timestampHeader     = "amqp-timestamp"
+	priorityHeader      = "amqp-priority"      // the published priority; a queue may apply a lower one
+	deliveryModeHeader  = "amqp-delivery-mode" // omitted for persistent messages
+	propertyFlagsHeader = "amqp-flags"         // which properties were sent, if one was empty or one with a default was omitted
 )
 
-// textHeaders names the Leat headers that store AMQP's string properties, in the order of textProperties.
-var textHeaders = [...]string{
+// stringPropertyHeaders names the Leat headers that store AMQP's string properties, in the order of stringProperties.
+var stringPropertyHeaders = [...]string{
 	"amqp-content-encoding", "amqp-correlation-id", "amqp-reply-to", "amqp-expiration", "amqp-message-id", "amqp-type",
 	"amqp-user-id", "amqp-app-id", "amqp-cluster-id",
 }
 
-func textProperties(p *codec.Properties) [len(textHeaders)]*string {
+func stringProperties(p *codec.Properties) [len(stringPropertyHeaders)]*string {
 	return [...]*string{&p.ContentEncoding, &p.CorrelationID, &p.ReplyTo, &p.Expiration, &p.MessageID, &p.Type, &p.UserID, &p.AppID, &p.ClusterID}
 }
 
 // isReservedHeader reports whether the broker gives a header its own meaning.
 func isReservedHeader(name string) bool {
 	switch name {
-	case rawHeader, keysHeader, valuesHeader, timestampHeader, priorityHeader, modeHeader, flagsHeader, deathsHeader:
+	case rawPropertiesHeader, ccKeysHeader, matchValuesHeader, timestampHeader, priorityHeader, deliveryModeHeader, propertyFlagsHeader, deathHistoryHeader:
 		return true
 	}
-	return slices.Contains(textHeaders[:], name)
+	return slices.Contains(stringPropertyHeaders[:], name)
 }
 
-// persistent is the delivery mode of messages that were not published over AMQP.
-const persistent = 2
+// deliveryModePersistent is the delivery mode of messages that were not published over AMQP.
+const deliveryModePersistent = 2
 
-// maxExpiration is ten years in milliseconds.
-const maxExpiration = 315_360_000_000
+// maxExpirationMillis is ten years in milliseconds.
+const maxExpirationMillis = 315_360_000_000
 
-// noContentType is what other protocols show for a message without a content type.
-const noContentType = "application/octet-stream"
+// defaultContentType is what other protocols show for a message without a content type.
+const defaultContentType = "application/octet-stream"
 
-// messageOf builds a message from AMQP properties. keys are its CC and BCC routing keys.
-func messageOf(p *codec.Properties, keys []string, log eventstore.LogID) (m commands.Message, err error) {
+// messageFromProperties builds a message from AMQP properties. keys are its CC and BCC routing keys.
+func messageFromProperties(p *codec.Properties, keys []string, log eventstore.LogID) (m commands.Message, err error) {
 	m.Priority = int(p.Priority)
 	if p.Expiration != "" {
 		ms, err := strconv.ParseInt(p.Expiration, 10, 64)
-		if err != nil || ms < 0 || ms > maxExpiration {
-			return m, refuse(preconditionFailed, "invalid expiration '%s': it must be a number of milliseconds up to ten years", p.Expiration)
+		if err != nil || ms < 0 || ms > maxExpirationMillis {
+			return m, newFault(preconditionFailed, "invalid expiration '%s': it must be a number of milliseconds up to ten years", p.Expiration)
 		}
 		m.TTL = max(time.Duration(ms)*time.Millisecond, time.Millisecond)
 		p.Expiration = strconv.FormatInt(ms, 10) // normalize the number, as RabbitMQ does
 	}
-	if m.CausedBy, err = takeCauses(p, log); err != nil {
+	if m.CausedBy, err = extractLocalCauses(p, log); err != nil {
 		return m, err
 	}
 	var o jsonObject
@@ -81,7 +81,7 @@ func messageOf(p *codec.Properties, keys []string, log eventstore.LogID) (m comm
 		if err != nil {
 			return m, err
 		}
-		o.add(rawHeader, base64.StdEncoding.EncodeToString(raw))
+		o.add(rawPropertiesHeader, base64.StdEncoding.EncodeToString(raw))
 	}
 	m.Headers, err = o.end()
 	return m, err
@@ -89,10 +89,10 @@ func messageOf(p *codec.Properties, keys []string, log eventstore.LogID) (m comm
 
 // contentTypeOf returns the content type to store, and whether the conversion is lossy.
 func contentTypeOf(p *codec.Properties) (contentType string, lossy bool) {
-	if storable(p.ContentType) != p.ContentType {
-		return noContentType, true
+	if sanitizeForPostgres(p.ContentType) != p.ContentType {
+		return defaultContentType, true
 	}
-	return cmp.Or(p.ContentType, noContentType), false
+	return cmp.Or(p.ContentType, defaultContentType), false
 }
 
 // addHeaders adds AMQP headers to the JSON object. It skips repeated and reserved names, which survive only in the
@@ -103,9 +103,9 @@ func (o *jsonObject) addHeaders(headers codec.Table, keys []string) {
 	var compared codec.Table
 	for i, f := range sorted {
 		repeated := i > 0 && sorted[i-1].Name == f.Name
-		unfit := repeated || isReservedHeader(f.Name) || storable(f.Name) != f.Name
+		unfit := repeated || isReservedHeader(f.Name) || sanitizeForPostgres(f.Name) != f.Name
 		o.lossy = o.lossy || unfit
-		if !unfit || !repeated && f.Name == keysHeader && keys == nil {
+		if !unfit || !repeated && f.Name == ccKeysHeader && keys == nil {
 			o.add(f.Name, f.Value)
 		}
 		if value, differs := normalizeForMatch(f.Value); differs && !unfit {
@@ -113,7 +113,7 @@ func (o *jsonObject) addHeaders(headers codec.Table, keys []string) {
 		}
 	}
 	if compared != nil {
-		o.add(valuesHeader, compared)
+		o.add(matchValuesHeader, compared)
 		o.lossy = true
 	}
 	if keys != nil {
@@ -121,29 +121,29 @@ func (o *jsonObject) addHeaders(headers codec.Table, keys []string) {
 		for i, key := range keys {
 			list[i] = key
 		}
-		o.add(keysHeader, list)
+		o.add(ccKeysHeader, list)
 	}
 }
 
 func (o *jsonObject) addProperties(p *codec.Properties) {
-	for i, text := range textProperties(p) {
+	for i, text := range stringProperties(p) {
 		if *text != "" {
-			o.name(textHeaders[i])
-			o.quote(*text)
+			o.writeKey(stringPropertyHeaders[i])
+			o.writeString(*text)
 		}
 	}
 	if p.Timestamp != 0 {
-		o.number(timestampHeader, p.Timestamp)
+		o.addNumber(timestampHeader, p.Timestamp)
 	}
 	if p.Priority != 0 {
-		o.number(priorityHeader, uint64(p.Priority))
+		o.addNumber(priorityHeader, uint64(p.Priority))
 	}
 	flags := p.Flags()
-	if flags&codec.HasDeliveryMode != 0 && p.DeliveryMode != persistent {
-		o.number(modeHeader, uint64(p.DeliveryMode))
+	if flags&codec.HasDeliveryMode != 0 && p.DeliveryMode != deliveryModePersistent {
+		o.addNumber(deliveryModeHeader, uint64(p.DeliveryMode))
 	}
 	if p.Empty != 0 || p.ContentType == "" || p.DeliveryMode == 0 {
-		o.number(flagsHeader, uint64(flags))
+		o.addNumber(propertyFlagsHeader, uint64(flags))
 	}
 	o.lossy = o.lossy || p.Empty&codec.HasContentType != 0
 }
@@ -168,8 +168,8 @@ func delayOf(headers codec.Table) time.Duration {
 	return time.Duration(ms) * time.Millisecond
 }
 
-// carbonCopies returns the other routing keys, which are in the headers CC and BCC. It removes BCC, which consumers must not see.
-func carbonCopies(p *codec.Properties) (keys []string) {
+// extractCCKeys returns the other routing keys, which are in the headers CC and BCC. It removes BCC, which consumers must not see.
+func extractCCKeys(p *codec.Properties) (keys []string) {
 	for _, name := range []string{"CC", "BCC"} {
 		list, _ := p.Headers.Get(name).([]any)
 		for _, key := range list {
@@ -184,8 +184,8 @@ func carbonCopies(p *codec.Properties) (keys []string) {
 
 var decoders = sync.Pool{New: func() any { return new(jsontext.Decoder) }}
 
-// storedHeaders reads the headers of a message.
-func storedHeaders(text []byte) (codec.Table, error) {
+// decodeStoredHeaders reads the headers of a message.
+func decodeStoredHeaders(text []byte) (codec.Table, error) {
 	if len(text) <= len("{}") {
 		return nil, nil
 	}
@@ -199,14 +199,14 @@ func storedHeaders(text []byte) (codec.Table, error) {
 
 // encodeProperties returns the properties of a message that a consumer gets.
 func (c *connection) encodeProperties(m *outgoingMessage) ([]byte, error) {
-	table, err := storedHeaders(m.headers)
+	table, err := decodeStoredHeaders(m.headers)
 	if err != nil {
 		return nil, err
 	}
 	p := decodeProperties(m, table)
 	p.Headers.Delete(api.CausedByHeader) // a user's header of this name must not be mistaken for recorded causes
-	c.addDeaths(&p, table, m)
-	if m.quorum {
+	c.addXDeathHeaders(&p, table, m)
+	if m.fromQuorumQueue {
 		addDeliveryCount(&p, table, m)
 	}
 	for _, f := range m.addedHeaders {
@@ -215,31 +215,31 @@ func (c *connection) encodeProperties(m *outgoingMessage) ([]byte, error) {
 	return p.Append(make([]byte, 0, len(m.headers)+len(m.contentType)+16))
 }
 
-// shownProperties maps a message's JSON headers back to AMQP properties.
-func shownProperties(contentType string, priority uint8, table codec.Table) codec.Properties {
-	p := codec.Properties{ContentType: contentType, DeliveryMode: persistent, Priority: priority}
+// propertiesFromHeaders maps a message's JSON headers back to AMQP properties.
+func propertiesFromHeaders(contentType string, priority uint8, table codec.Table) codec.Properties {
+	p := codec.Properties{ContentType: contentType, DeliveryMode: deliveryModePersistent, Priority: priority}
 	var present uint16
 	for _, f := range table {
 		text, isText := f.Value.(string)
 		n, isNumber := f.Value.(int32)
-		switch i := slices.Index(textHeaders[:], f.Name); {
+		switch i := slices.Index(stringPropertyHeaders[:], f.Name); {
 		case i >= 0 && isText && len(text) <= math.MaxUint8:
-			*textProperties(&p)[i] = text
+			*stringProperties(&p)[i] = text
 		case f.Name == timestampHeader:
-			p.Timestamp = secondsOf(f.Value)
+			p.Timestamp = timestampSeconds(f.Value)
 		case f.Name == priorityHeader && isNumber:
 			p.Priority = uint8(n)
-		case f.Name == modeHeader && isNumber:
+		case f.Name == deliveryModeHeader && isNumber:
 			p.DeliveryMode = uint8(n)
-		case f.Name == flagsHeader && isNumber:
+		case f.Name == propertyFlagsHeader && isNumber:
 			present = uint16(n)
-			if present&codec.HasContentType == 0 && p.ContentType == noContentType {
+			if present&codec.HasContentType == 0 && p.ContentType == defaultContentType {
 				p.ContentType = ""
 			}
 			if present&codec.HasDeliveryMode == 0 {
 				p.DeliveryMode = 0
 			}
-		case f.Name == rawHeader || f.Name == valuesHeader || f.Name == keysHeader || f.Name == deathsHeader || len(f.Name) > math.MaxUint8:
+		case f.Name == rawPropertiesHeader || f.Name == matchValuesHeader || f.Name == ccKeysHeader || f.Name == deathHistoryHeader || len(f.Name) > math.MaxUint8:
 		default:
 			p.Headers = append(p.Headers, f)
 		}
@@ -248,7 +248,7 @@ func shownProperties(contentType string, priority uint8, table codec.Table) code
 	return p
 }
 
-func secondsOf(value any) uint64 {
+func timestampSeconds(value any) uint64 {
 	switch n := value.(type) {
 	case int32:
 		return uint64(n)

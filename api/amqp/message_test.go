@@ -15,7 +15,7 @@ import (
 
 func TestPropertiesRoundTrip(t *testing.T) {
 	t.Parallel()
-	text := rapid.SampledFrom([]string{"", "", "a", "é\"\n", noContentType, "\x00\xfe"})
+	text := rapid.SampledFrom([]string{"", "", "a", "é\"\n", defaultContentType, "\x00\xfe"})
 	value := rapid.SampledFrom([]any{nil, true, "a", "\xff", int32(7), int64(7), 1.5, []byte{1}, []any{"a"}})
 	rapid.Check(t, func(t *rapid.T) {
 		p := codec.Properties{
@@ -23,7 +23,7 @@ func TestPropertiesRoundTrip(t *testing.T) {
 			DeliveryMode: rapid.Uint8Max(3).Draw(t, "mode"), Priority: rapid.Uint8().Draw(t, "priority"),
 			Timestamp: rapid.SampledFrom([]uint64{0, 1, 1 << 40, math.MaxUint64}).Draw(t, "timestamp"),
 		}
-		for _, name := range []string{"a", "a", "amqp-correlation-id", flagsHeader, keysHeader, rawHeader, "b", deathsHeader, "\xff"} {
+		for _, name := range []string{"a", "a", "amqp-correlation-id", propertyFlagsHeader, ccKeysHeader, rawPropertiesHeader, "b", deathHistoryHeader, "\xff"} {
 			if rapid.IntRange(0, 9).Draw(t, "has") == 9 {
 				p.Headers = append(p.Headers, codec.Field{Name: name, Value: value.Draw(t, "value")})
 			}
@@ -32,7 +32,7 @@ func TestPropertiesRoundTrip(t *testing.T) {
 		require.NoError(t, err)
 		p, err = codec.ReadProperties(sent)
 		require.NoError(t, err)
-		m, err := messageOf(&p, nil, "")
+		m, err := messageFromProperties(&p, nil, "")
 		require.NoError(t, err)
 		require.True(t, m.Headers == nil || jsontext.Value(m.Headers).IsValid(), "%s", m.Headers)
 		got, err := new(connection).encodeProperties(&outgoingMessage{contentType: m.ContentType, headers: m.Headers})
@@ -43,13 +43,13 @@ func TestPropertiesRoundTrip(t *testing.T) {
 
 func BenchmarkProperties(b *testing.B) {
 	p := codec.Properties{
-		ContentType: "application/json", DeliveryMode: persistent, MessageID: "0b0e5a6c-5f0f-4c3e-9d55-0d5c3f1b7a11", Timestamp: 1.7e9,
+		ContentType: "application/json", DeliveryMode: deliveryModePersistent, MessageID: "0b0e5a6c-5f0f-4c3e-9d55-0d5c3f1b7a11", Timestamp: 1.7e9,
 		Headers: codec.Table{{Name: "tenant", Value: "shop"}, {Name: "retries", Value: int32(0)}},
 	}
 	var c connection
 	b.ReportAllocs()
 	for b.Loop() {
-		m, err := messageOf(&p, nil, "")
+		m, err := messageFromProperties(&p, nil, "")
 		if err == nil {
 			_, err = c.encodeProperties(&outgoingMessage{contentType: m.ContentType, headers: m.Headers})
 		}
@@ -71,7 +71,7 @@ func TestChangedHeaders(t *testing.T) {
 	p := codec.Properties{ContentType: "text/plain", CorrelationID: "old", AppID: "shop", Type: "order", Headers: append(codec.Table{
 		{Name: "country", Value: []byte("XX")}, {Name: "secret", Value: nil}, {Name: "serial", Value: int64(1700000000123456789)},
 	}, kept...)}
-	m, err := messageOf(&p, nil, "")
+	m, err := messageFromProperties(&p, nil, "")
 	require.NoError(t, err)
 	var headers map[string]any // numbers become doubles, as in JavaScript
 	require.NoError(t, json.Unmarshal(m.Headers, &headers))
@@ -92,6 +92,6 @@ func TestChangedHeaders(t *testing.T) {
 		{Name: "country", Value: "DE"}, {Name: "serial", Value: int64(1700000000123456790)}, {Name: "tenant", Value: nil},
 	})}, deliver())
 
-	headers[rawHeader] = "damaged"
+	headers[rawPropertiesHeader] = "damaged"
 	require.Equal(t, int32(7), deliver().Headers.Get("placed"))
 }

@@ -12,15 +12,15 @@ import (
 )
 
 const (
-	missingQueue = ".."   // stands for a missing queue; no channel can have this name
-	maxTargets   = 10_000 // maximum number of publish targets (exchanges and queues) that a connection caches
+	missingQueueSentinel = ".."   // stands for a missing queue; no channel can have this name
+	maxCachedTargets     = 10_000 // maximum number of publish targets (exchanges and queues) that a connection caches
 )
 
-func (c *connection) queueAt(name string) rabbitmq.Address {
+func (c *connection) queueAddress(name string) rabbitmq.Address {
 	return rabbitmq.Address{VHost: c.vhost, Name: name}
 }
 
-func (c *connection) exchangeAt(name string) rabbitmq.Address {
+func (c *connection) exchangeAddress(name string) rabbitmq.Address {
 	return rabbitmq.Address{VHost: c.vhost, Name: name, Exchange: true}
 }
 
@@ -29,58 +29,58 @@ func (c *connection) exchangeAt(name string) rabbitmq.Address {
 // not it exists, so that its existence is not revealed.
 func (c *connection) resolve(ctx context.Context, at rabbitmq.Address) (found commands.Declared, err error) {
 	found, err = c.server.Commands.Resolve(ctx, at)
-	vhost := attributesOf(found.AMQP).VHost
+	vhost := parseAttributes(found.AMQP).VHost
 	if isCode(err, eventstore.ChannelNotFound) {
-		vhost, err = c.vhost, refuse(notFound, "no %s", at)
+		vhost, err = c.vhost, newFault(notFound, "no %s", at)
 	} else if err != nil {
 		return found, err
 	}
 	if user := c.user(); !c.server.Access.SeesFrom(user, c.vhost, vhost, found.Name) {
-		return commands.Declared{}, refuse(accessRefused, "access to %s refused for user '%s'", at, user.User)
+		return commands.Declared{}, newFault(accessRefused, "access to %s refused for user '%s'", at, user.User)
 	}
 	return found, err
 }
 
-// channelOf returns Leat's channel name for the exchange or queue that a message is published to.
-func (c *connection) channelOf(ctx context.Context, t target) (name string, err error) {
+// targetChannelName returns Leat's channel name for the exchange or queue that a message is published to.
+func (c *connection) targetChannelName(ctx context.Context, t publishTarget) (name string, err error) {
 	if t.exchange != "" {
 		t.queue = ""
 	}
 	c.mu.Lock()
-	name = c.targets[t]
+	name = c.channelNameByTarget[t]
 	c.mu.Unlock()
 	if name != "" {
 		return name, nil
 	}
 	var found commands.Declared
 	if t.exchange != "" {
-		found, err = c.exchange(ctx, t.exchange)
-	} else if found, err = c.resolve(ctx, c.queueAt(t.queue)); isFault(err, notFound) {
-		return missingQueue, c.allowPublish(t, found.Name)
+		found, err = c.findExchange(ctx, t.exchange)
+	} else if found, err = c.resolve(ctx, c.queueAddress(t.queue)); isFault(err, notFound) {
+		return missingQueueSentinel, c.authorizePublish(t, found.Name)
 	}
 	if err != nil {
 		return "", err
 	}
-	if attributesOf(found.AMQP).Internal {
-		return "", refuse(accessRefused, "cannot publish to internal %s", c.exchangeAt(t.exchange))
+	if parseAttributes(found.AMQP).Internal {
+		return "", newFault(accessRefused, "cannot publish to internal %s", c.exchangeAddress(t.exchange))
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if len(c.targets) >= maxTargets {
-		clear(c.targets)
+	if len(c.channelNameByTarget) >= maxCachedTargets {
+		clear(c.channelNameByTarget)
 	}
-	c.targets[t] = found.Name
+	c.channelNameByTarget[t] = found.Name
 	return found.Name, nil
 }
 
-func (c *connection) forgetExchange(name string) { c.forgetTarget(target{exchange: name}) }
+func (c *connection) uncacheExchange(name string) { c.uncacheTarget(publishTarget{exchange: name}) }
 
-// forgetTarget drops the cached channel name of an exchange or queue, and reports whether there was one.
-func (c *connection) forgetTarget(t target) bool {
+// uncacheTarget drops the cached channel name of an exchange or queue, and reports whether there was one.
+func (c *connection) uncacheTarget(t publishTarget) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	_, cached := c.targets[t]
-	delete(c.targets, t)
+	_, cached := c.channelNameByTarget[t]
+	delete(c.channelNameByTarget, t)
 	return cached
 }
 
@@ -89,8 +89,8 @@ func (c *connection) queueName(channel string) string {
 	return rabbitmq.AddressOf(c.vhost, channel, false).Name
 }
 
-// exchangeOf returns the name of the exchange through which a queue got a message, or "" for the default exchange.
-func (c *connection) exchangeOf(channel, queue string) string {
+// sourceExchangeName returns the name of the exchange through which a queue got a message, or "" for the default exchange.
+func (c *connection) sourceExchangeName(channel, queue string) string {
 	if channel == queue {
 		return ""
 	}
@@ -101,8 +101,8 @@ func (c *connection) exchangeOf(channel, queue string) string {
 	return name
 }
 
-// stripNames removes line breaks from names, in the same methods as RabbitMQ.
-func stripNames(m codec.Method) {
+// stripNameLineBreaks removes line breaks from names, in the same methods as RabbitMQ.
+func stripNameLineBreaks(m codec.Method) {
 	var names []*string
 	switch m := m.(type) {
 	case *codec.ExchangeDeclare:

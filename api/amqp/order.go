@@ -9,16 +9,16 @@ import (
 )
 
 // publishStage is a part of a publish batch, grouped by target exchange or queue. Its groups can be stored concurrently.
-type publishStage map[target][]*publishing
+type publishStage map[publishTarget][]*incomingMessage
 
 // targets returns where a message goes. At the default exchange, CC and BCC name more queues.
-func (p *publishing) targets(list []target) []target {
+func (p *incomingMessage) targets(list []publishTarget) []publishTarget {
 	if p.exchange != "" {
-		return append(list[:0], target{exchange: p.exchange})
+		return append(list[:0], publishTarget{exchange: p.exchange})
 	}
-	list = append(list[:0], target{queue: p.key})
-	for _, queue := range p.copies {
-		if t := (target{queue: queue}); !slices.Contains(list, t) {
+	list = append(list[:0], publishTarget{queue: p.key})
+	for _, queue := range p.ccKeys {
+		if t := (publishTarget{queue: queue}); !slices.Contains(list, t) {
 			list = append(list, t)
 		}
 	}
@@ -28,7 +28,7 @@ func (p *publishing) targets(list []target) []target {
 // splitIntoStages splits a batch into sequential stages, so that each queue gets an AMQP channel's
 // messages in order. A channel starts a new stage when it switches exchanges. The apart map lists the publish targets
 // that need no new stage, because they share no queue with any other target.
-func splitIntoStages(batch []*publishing, apart map[target]bool) []publishStage {
+func splitIntoStages(batch []*incomingMessage, apart map[publishTarget]bool) []publishStage {
 	type place struct {
 		stage    int
 		exchange string
@@ -36,7 +36,7 @@ func splitIntoStages(batch []*publishing, apart map[target]bool) []publishStage 
 	var (
 		stages  = []publishStage{{}}
 		places  = map[*channel]place{}
-		targets []target
+		targets []publishTarget
 	)
 	for _, p := range batch {
 		targets = p.targets(targets)
@@ -65,19 +65,19 @@ func splitIntoStages(batch []*publishing, apart map[target]bool) []publishStage 
 // this many or fewer, writing them separately is cheaper than querying the bindings to see which can be merged.
 const stageMergeThreshold = 2
 
-// plan splits a batch of publishes into stages that are stored one after another, so that messages for the same
+// planPublishStages splits a batch of publishes into stages that are stored one after another, so that messages for the same
 // queue stay in order. If the bindings cannot be read, it assumes that any two exchanges may route to the same queue.
-func (c *connection) plan(batch []*publishing) []publishStage {
+func (c *connection) planPublishStages(batch []*incomingMessage) []publishStage {
 	stages := splitIntoStages(batch, nil)
 	if len(stages) <= stageMergeThreshold {
 		return stages
 	}
 	ctx, cancel := context.WithTimeout(c.workCtx, drainTimeout)
 	defer cancel()
-	channels := map[target]string{}
+	channels := map[publishTarget]string{}
 	for _, w := range stages {
 		for t := range w {
-			channel, err := c.channelOf(ctx, t)
+			channel, err := c.targetChannelName(ctx, t)
 			if err != nil {
 				return stages
 			}
@@ -88,7 +88,7 @@ func (c *connection) plan(batch []*publishing) []publishStage {
 	if err != nil {
 		return stages
 	}
-	apart := map[target]bool{}
+	apart := map[publishTarget]bool{}
 	for t, channel := range channels {
 		apart[t] = !slices.Contains(converging, channel)
 	}
@@ -96,9 +96,9 @@ func (c *connection) plan(batch []*publishing) []publishStage {
 }
 
 // publish stores messages, and confirms them.
-func (c *connection) publish(batch []*publishing) {
-	stages := c.plan(batch)
-	originals := map[*publishing]*publishing{} // maps each CC or BCC copy, which has its own outcome, to its original
+func (c *connection) publish(batch []*incomingMessage) {
+	stages := c.planPublishStages(batch)
+	originals := map[*incomingMessage]*incomingMessage{} // maps each CC or BCC copy, which has its own outcome, to its original
 	for _, w := range stages {
 		for t, group := range w {
 			for i, p := range group {
@@ -113,15 +113,15 @@ func (c *connection) publish(batch []*publishing) {
 		var all sync.WaitGroup
 		for t, group := range w {
 			if len(w) == 1 {
-				c.store(t, group)
+				c.storeMessages(t, group)
 			} else {
-				all.Go(func() { c.store(t, group) })
+				all.Go(func() { c.storeMessages(t, group) })
 			}
 		}
 		all.Wait()
 	}
 	for more, p := range originals {
-		p.unrouted, p.refused, p.fault = p.unrouted && more.unrouted, p.refused || more.refused, cmp.Or(p.fault, more.fault)
+		p.unrouted, p.queueFull, p.fault = p.unrouted && more.unrouted, p.queueFull || more.queueFull, cmp.Or(p.fault, more.fault)
 	}
-	c.respond(batch)
+	c.sendConfirmsAndReturns(batch)
 }

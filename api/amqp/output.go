@@ -9,43 +9,43 @@ import (
 	"leat/api/amqp/internal/codec"
 )
 
-// output writes frames to a client. Frames queued during a write are coalesced into the next, so a busy connection
+// frameWriter writes frames to a client. Frames queued during a write are coalesced into the next, so a busy connection
 // needs few system calls and an idle one needs no goroutine.
-type output struct {
+type frameWriter struct {
 	conn        net.Conn
 	lastWriteAt atomic.Int64 // time of the last write
 
 	mu             sync.Mutex
 	spaceAvailable sync.Cond
-	next           []byte // frames for the next write
+	queuedFrames   []byte // frames for the next write
 	spareBuffer    []byte
 	writing        bool
 	closed         bool
 }
 
 const (
-	maxUnsent          = 1 << 20  // maximum bytes buffered for a slow client
+	maxUnsentBytes     = 1 << 20  // maximum bytes buffered for a slow client
 	maxIdleBufferBytes = 16 << 10 // capacity of a buffer that an idle connection keeps
 )
 
-func newOutput(conn net.Conn) *output {
-	o := &output{conn: conn}
+func newFrameWriter(conn net.Conn) *frameWriter {
+	o := &frameWriter{conn: conn}
 	o.spaceAvailable.L = &o.mu
 	return o
 }
 
 // send queues frames for writing. It blocks while the number of unsent bytes exceeds the given limit.
-func (o *output) send(most int, frames func(b []byte) []byte) {
+func (o *frameWriter) send(most int, frames func(b []byte) []byte) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	for len(o.next) > most && !o.closed {
+	for len(o.queuedFrames) > most && !o.closed {
 		o.spaceAvailable.Wait()
 	}
 	if o.closed {
 		return
 	}
-	o.next = frames(o.next)
-	if o.writing || len(o.next) == 0 {
+	o.queuedFrames = frames(o.queuedFrames)
+	if o.writing || len(o.queuedFrames) == 0 {
 		return
 	}
 	o.writing = true
@@ -56,7 +56,7 @@ func (o *output) send(most int, frames func(b []byte) []byte) {
 
 // drain writes the frames that were queued during a sender's write. It may never run out of frames, so it has its own
 // goroutine.
-func (o *output) drain() {
+func (o *frameWriter) drain() {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	for o.write() {
@@ -64,9 +64,9 @@ func (o *output) drain() {
 }
 
 // write writes the queued frames, and reports whether more were queued meanwhile. The caller holds mu.
-func (o *output) write() (more bool) {
-	b := o.next
-	o.next, o.spareBuffer = o.spareBuffer[:0], nil
+func (o *frameWriter) write() (more bool) {
+	b := o.queuedFrames
+	o.queuedFrames, o.spareBuffer = o.spareBuffer[:0], nil
 	o.mu.Unlock()
 	_, err := o.conn.Write(b)
 	o.lastWriteAt.Store(time.Now().UnixNano())
@@ -75,29 +75,29 @@ func (o *output) write() (more bool) {
 		o.spareBuffer = b
 	}
 	o.spaceAvailable.Broadcast()
-	if len(o.next) > 0 && !o.closed {
+	if len(o.queuedFrames) > 0 && !o.closed {
 		return true
 	}
 	o.writing = false
-	if cap(o.next) > maxIdleBufferBytes {
-		o.next = nil
+	if cap(o.queuedFrames) > maxIdleBufferBytes {
+		o.queuedFrames = nil
 	}
 	return false
 }
 
 // sendHeartbeat sends a heartbeat, unless earlier output is still unsent.
-func (o *output) sendHeartbeat() {
+func (o *frameWriter) sendHeartbeat() {
 	if o.mu.TryLock() {
 		idle := !o.writing && !o.closed
 		o.mu.Unlock()
 		if idle {
-			go o.send(maxUnsent, func(b []byte) []byte { return append(b, codec.Heartbeat...) })
+			go o.send(maxUnsentBytes, func(b []byte) []byte { return append(b, codec.Heartbeat...) })
 		}
 	}
 }
 
 // close wakes the senders that wait for room.
-func (o *output) close() {
+func (o *frameWriter) close() {
 	o.mu.Lock()
 	o.closed = true
 	o.spaceAvailable.Broadcast()

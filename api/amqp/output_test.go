@@ -12,13 +12,13 @@ import (
 // busy is a connection for which more frames are queued during every write.
 type busy struct {
 	net.Conn
-	out  *output
+	out  *frameWriter
 	ends atomic.Bool
 }
 
 func (b *busy) Write(p []byte) (int, error) {
 	if !b.ends.Load() {
-		b.out.send(maxUnsent, func(next []byte) []byte { return append(next, 'x') })
+		b.out.send(maxUnsentBytes, func(next []byte) []byte { return append(next, 'x') })
 	}
 	return len(p), nil
 }
@@ -27,11 +27,11 @@ func (b *busy) Write(p []byte) (int, error) {
 func TestSendReturns(t *testing.T) {
 	t.Parallel()
 	conn := &busy{}
-	conn.out = newOutput(conn)
+	conn.out = newFrameWriter(conn)
 	defer conn.ends.Store(true)
 	sent := make(chan struct{})
 	go func() {
-		conn.out.send(maxUnsent, func(b []byte) []byte { return append(b, 'x') })
+		conn.out.send(maxUnsentBytes, func(b []byte) []byte { return append(b, 'x') })
 		close(sent)
 	}()
 	select {

@@ -15,9 +15,9 @@ func (c *connection) user() access.Identity {
 	return c.identity
 }
 
-// permit authorizes an operation if the user has either Leat's right on the channel, or the virtual host permission
+// authorize authorizes an operation if the user has either Leat's right on the channel, or the virtual host permission
 // that RabbitMQ would require.
-func (c *connection) permit(need access.Right, channel string, op rabbitmq.Operation, at rabbitmq.Address) error {
+func (c *connection) authorize(need access.Right, channel string, op rabbitmq.Operation, at rabbitmq.Address) error {
 	guard, user := c.server.Access, c.user()
 	if guard.Permits(user, op, at) {
 		return nil
@@ -26,35 +26,35 @@ func (c *connection) permit(need access.Right, channel string, op rabbitmq.Opera
 	switch {
 	case err == nil || !guard.Member(user, c.vhost):
 		return err
-	case !at.Exchange && strings.HasPrefix(at.Name, directReplies+"."): // direct reply-to needs no permission, as it has no queue in RabbitMQ
+	case !at.Exchange && strings.HasPrefix(at.Name, directReplyQueue+"."): // direct reply-to needs no permission, as it has no queue in RabbitMQ
 		return nil
 	}
 	at.Name = cmp.Or(at.Name, "amq.default")
-	return refuse(accessRefused, "%s access to %s refused for user '%s'", op, at, user.User)
+	return newFault(accessRefused, "%s access to %s refused for user '%s'", op, at, user.User)
 }
 
-// allowConsume checks that the client may take the messages of a queue.
-func (c *connection) allowConsume(channel string) error {
-	return c.permit(access.Consume, channel, rabbitmq.Read, c.queueAt(c.queueName(channel)))
+// authorizeConsume checks that the client may take the messages of a queue.
+func (c *connection) authorizeConsume(channel string) error {
+	return c.authorize(access.Consume, channel, rabbitmq.Read, c.queueAddress(c.queueName(channel)))
 }
 
-func (c *connection) allowPublish(t target, channel string) error {
-	if channel == missingQueue { // the queue does not exist, and its lookup has already checked access
+func (c *connection) authorizePublish(t publishTarget, channel string) error {
+	if channel == missingQueueSentinel { // the queue does not exist, and its lookup has already checked access
 		return nil
 	}
-	return c.permit(access.Publish, channel, rabbitmq.Write, c.exchangeAt(t.exchange))
+	return c.authorize(access.Publish, channel, rabbitmq.Write, c.exchangeAddress(t.exchange))
 }
 
-// allowChange authorizes a change to a queue or exchange. It needs Leat's configure right, or RabbitMQ's permission for
+// authorizeChange authorizes a change to a queue or exchange. It needs Leat's configure right, or RabbitMQ's permission for
 // op.
-func (c *connection) allowChange(op rabbitmq.Operation, found commands.Declared) error {
-	return c.permit(access.Configure, found.Name, op, rabbitmq.AddressOf(c.vhost, found.Name, found.Kind == commands.Exchange))
+func (c *connection) authorizeChange(op rabbitmq.Operation, found commands.Declared) error {
+	return c.authorize(access.Configure, found.Name, op, rabbitmq.AddressOf(c.vhost, found.Name, found.Kind == commands.Exchange))
 }
 
 // checkVHostAccess checks that the user has access to the virtual host.
 func (c *connection) checkVHostAccess() error {
 	if user := c.user(); c.server.Access.Excluded(user, c.vhost) {
-		return refuse(notAllowed, "access to vhost '%s' refused for user '%s'", c.vhost, user.User)
+		return newFault(notAllowed, "access to vhost '%s' refused for user '%s'", c.vhost, user.User)
 	}
 	return nil
 }

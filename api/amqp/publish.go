@@ -19,90 +19,90 @@ const (
 	maxBatchMessages = 10_000 // maximum messages per publish request
 )
 
-// publishing is a message on its way from a client.
-type publishing struct {
-	channel       *channel
-	tag           uint64 // publisher confirm tag; 0 without confirms
-	exchange, key string
-	mandatory     bool
-	message       commands.Message
-	properties    []byte        // encoded properties, as received
-	copies        []string      // additional routing keys from CC and BCC
-	delay         time.Duration // x-delay, which only a delayed exchange heeds
-	size          int           // body size in bytes
-	hasHeader     bool          // the content header has arrived
+// incomingMessage is a message on its way from a client.
+type incomingMessage struct {
+	channel          *channel
+	confirmTag       uint64 // publisher confirm tag; 0 without confirms
+	exchange, key    string
+	mandatory        bool
+	message          commands.Message
+	properties       []byte        // encoded properties, as received
+	ccKeys           []string      // additional routing keys from CC and BCC
+	delay            time.Duration // x-delay, which only a delayed exchange heeds
+	bodySize         int           // body size in bytes
+	hasContentHeader bool          // the content header has arrived
 
-	done     bool // the message was stored or rejected
-	unrouted bool
-	refused  bool // rejected by a full queue
-	fault    error
+	done      bool // the message was stored or rejected
+	unrouted  bool
+	queueFull bool // rejected by a full queue
+	fault     error
 }
 
-// bytes returns what the message counts towards the size of a request.
-func (p *publishing) bytes() int { return p.size + len(p.message.Headers) + len(p.key) }
+// requestBytes returns what the message counts towards the size of a request.
+func (p *incomingMessage) requestBytes() int { return p.bodySize + len(p.message.Headers) + len(p.key) }
 
-// lastContent caches the decoded properties, in case the next message has the same.
-type lastContent struct {
+// propertiesCache caches the decoded properties, in case the next message has the same.
+type propertiesCache struct {
 	properties []byte
 	message    commands.Message
-	copies     []string
+	ccKeys     []string
 	delay      time.Duration
 }
 
-func (ch *channel) publish(m *codec.BasicPublish) error {
+func (ch *channel) beginPublish(m *codec.BasicPublish) error {
 	if m.Immediate {
-		return refuse(notImplemented, "immediate=true")
+		return newFault(notImplemented, "immediate=true")
 	}
-	ch.content = &publishing{channel: ch, exchange: m.Exchange, key: m.RoutingKey, mandatory: m.Mandatory}
+	ch.partialMessage = &incomingMessage{channel: ch, exchange: m.Exchange, key: m.RoutingKey, mandatory: m.Mandatory}
 	return nil
 }
 
-// receive takes a frame of the content of a message.
-func (ch *channel) receive(frame codec.Frame) error {
-	p := ch.content
+// receiveContentFrame takes a frame of the content of a message.
+func (ch *channel) receiveContentFrame(frame codec.Frame) error {
+	p := ch.partialMessage
 	switch {
-	case frame.Type == codec.FrameHeader && !p.hasHeader:
+	case frame.Type == codec.FrameHeader && !p.hasContentHeader:
 		size, list, err := codec.ReadHeader(frame.Payload)
 		if err != nil {
-			return refuse(syntaxError, "%v", err)
+			return newFault(syntaxError, "%v", err)
 		}
 		if size > maxBodyBytes {
-			ch.content = nil
-			return refuse(preconditionFailed, "message size %d is larger than configured max size %d", size, maxBodyBytes)
+			ch.partialMessage = nil
+			return newFault(preconditionFailed, "message size %d is larger than configured max size %d", size, maxBodyBytes)
 		}
-		p.hasHeader, p.size = true, int(size)
+		p.hasContentHeader, p.bodySize = true, int(size)
 		if err := ch.readProperties(p, list); err != nil {
-			ch.content = nil
+			ch.partialMessage = nil
 			return err
 		}
-		if err := ch.reserveMemory(p); err != nil || ch.content == nil { // an earlier message may have closed the channel meanwhile
+		if err := ch.reserveMemory(p); err != nil || ch.partialMessage == nil { // an earlier message may have closed the channel meanwhile
 			ch.releaseMemory()
 			return err
 		}
-	case frame.Type == codec.FrameBody && p.hasHeader && len(p.message.Payload)+len(frame.Payload) <= p.size:
+	case frame.Type == codec.FrameBody && p.hasContentHeader && len(p.message.Payload)+len(frame.Payload) <= p.bodySize:
 		if p.message.Payload == nil {
-			p.message.Payload = make([]byte, 0, p.size)
+			p.message.Payload = make([]byte, 0, p.bodySize)
 		}
 		p.message.Payload = append(p.message.Payload, frame.Payload...)
 	default:
-		return refuse(unexpectedFrame, "a frame of type %d came at the wrong place of a message", frame.Type)
+		return newFault(unexpectedFrame, "a frame of type %d came at the wrong place of a message", frame.Type)
 	}
-	if len(p.message.Payload) < p.size {
+	if len(p.message.Payload) < p.bodySize {
 		ch.bodyIdleTicks.Store(bodyInProgress)
 		return nil
 	}
 	ch.bodyIdleTicks.Store(noBodyPending)
-	ch.content = nil
-	if ch.confirming {
-		ch.published++
-		p.tag = ch.published
+	ch.partialMessage = nil
+	if ch.confirmMode {
+		ch.publishSeq++
+		p.confirmTag = ch.publishSeq
 	}
 	if ch.tx != nil {
 		if n := len(ch.tx.published); n == 0 || ch.tx.published[n-1].exchange != p.exchange {
-			ch.connection.forgetExchange(p.exchange) // a missing exchange closes the channel now, not at tx.commit
+			ch.connection.uncacheExchange(p.exchange) // a missing exchange closes the channel now, not at tx.commit
 		}
 		err := ch.connection.retryWhileUnavailable(func(ctx context.Context) error {
-			_, err := ch.connection.channelOf(ctx, target{p.exchange, p.key})
+			_, err := ch.connection.targetChannelName(ctx, publishTarget{p.exchange, p.key})
 			return err
 		})
 		if err != nil {
@@ -110,58 +110,58 @@ func (ch *channel) receive(frame codec.Frame) error {
 		}
 		ch.tx.published = append(ch.tx.published, p)
 	} else {
-		ch.connection.pending.published = append(ch.connection.pending.published, p)
-		ch.connection.pending.bytes += ch.chargedBytes
+		ch.connection.pendingPublishes.published = append(ch.connection.pendingPublishes.published, p)
+		ch.connection.pendingPublishes.bytes += ch.chargedBytes
 		ch.chargedBytes = 0
 	}
 	return nil
 }
 
 // readProperties reads the properties of a message.
-func (ch *channel) readProperties(p *publishing, list []byte) error {
-	if !bytes.Equal(list, ch.lastContent.properties) || ch.lastContent.properties == nil {
+func (ch *channel) readProperties(p *incomingMessage, list []byte) error {
+	if !bytes.Equal(list, ch.lastProperties.properties) || ch.lastProperties.properties == nil {
 		properties, err := codec.ReadProperties(list)
 		if err != nil {
-			return refuse(syntaxError, "%v", err)
+			return newFault(syntaxError, "%v", err)
 		}
 		user := ch.connection.identity.User
 		if properties.UserID != "" && user != "" && properties.UserID != user {
-			return refuse(preconditionFailed, "user_id property set to '%s' but authenticated user was '%s'", properties.UserID, user)
+			return newFault(preconditionFailed, "user_id property set to '%s' but authenticated user was '%s'", properties.UserID, user)
 		}
-		if properties.ReplyTo == directReplies {
-			if ch.replies == "" {
-				return refuse(preconditionFailed, "fast reply consumer does not exist")
+		if properties.ReplyTo == directReplyQueue {
+			if ch.replyQueue == "" {
+				return newFault(preconditionFailed, "fast reply consumer does not exist")
 			}
-			properties.ReplyTo = ch.replies
+			properties.ReplyTo = ch.replyQueue
 		}
-		copies := carbonCopies(&properties)
-		message, err := messageOf(&properties, copies, ch.connection.server.LogID)
+		copies := extractCCKeys(&properties)
+		message, err := messageFromProperties(&properties, copies, ch.connection.server.LogID)
 		if err != nil {
 			return err
 		}
-		ch.lastContent = lastContent{bytes.Clone(list), message, copies, delayOf(properties.Headers)}
+		ch.lastProperties = propertiesCache{bytes.Clone(list), message, copies, delayOf(properties.Headers)}
 	}
-	p.message, p.properties, p.copies = ch.lastContent.message, ch.lastContent.properties, ch.lastContent.copies
-	p.message.RoutingKey, p.delay = p.key, ch.lastContent.delay
-	if len(list)+len(p.message.Headers) > maxCachedProperties {
-		ch.lastContent = lastContent{}
+	p.message, p.properties, p.ccKeys = ch.lastProperties.message, ch.lastProperties.properties, ch.lastProperties.ccKeys
+	p.message.RoutingKey, p.delay = p.key, ch.lastProperties.delay
+	if len(list)+len(p.message.Headers) > maxCachedPropertyBytes {
+		ch.lastProperties = propertiesCache{}
 	}
 	return nil
 }
 
-// target is where messages go: an exchange, or a queue if they go to the default exchange.
-type target struct{ exchange, queue string }
+// publishTarget is where messages go: an exchange, or a queue if they go to the default exchange.
+type publishTarget struct{ exchange, queue string }
 
-// store stores messages published to one exchange or queue, and marks each with its outcome.
-func (c *connection) store(t target, group []*publishing) {
+// storeMessages stores messages published to one exchange or queue, and marks each with its outcome.
+func (c *connection) storeMessages(t publishTarget, group []*incomingMessage) {
 	for len(group) > 0 {
 		n, size := 0, 0
-		for n < len(group) && n < maxBatchMessages && (n == 0 || size+group[n].bytes() <= maxBatchBytes) {
-			size += group[n].bytes()
+		for n < len(group) && n < maxBatchMessages && (n == 0 || size+group[n].requestBytes() <= maxBatchBytes) {
+			size += group[n].requestBytes()
 			n++
 		}
 		part := group[:n]
-		err := c.retryWhileUnavailable(func(ctx context.Context) error { return c.storeOnce(ctx, t, part) })
+		err := c.retryWhileUnavailable(func(ctx context.Context) error { return c.tryStoreMessages(ctx, t, part) })
 		for _, p := range part {
 			if err != nil && !p.done {
 				p.fault = err
@@ -172,20 +172,20 @@ func (c *connection) store(t target, group []*publishing) {
 }
 
 // requestOf returns the request that publishes messages to a target, if the client may do so.
-func (c *connection) requestOf(ctx context.Context, t target, group []*publishing) (commands.PublishRequest, error) {
-	channel, err := c.channelOf(ctx, t)
+func (c *connection) requestOf(ctx context.Context, t publishTarget, group []*incomingMessage) (commands.PublishRequest, error) {
+	channel, err := c.targetChannelName(ctx, t)
 	if err == nil {
-		err = c.allowPublish(t, channel)
+		err = c.authorizePublish(t, channel)
 	}
 	delayed := false
-	if err == nil && t.exchange != "" && slices.ContainsFunc(group, func(p *publishing) bool { return p.delay > 0 }) {
+	if err == nil && t.exchange != "" && slices.ContainsFunc(group, func(p *incomingMessage) bool { return p.delay > 0 }) {
 		var found commands.Declared
-		found, err = c.exchange(ctx, t.exchange)
-		delayed = attributesOf(found.AMQP).Arguments["x-delayed-type"] != nil
+		found, err = c.findExchange(ctx, t.exchange)
+		delayed = parseAttributes(found.AMQP).Arguments["x-delayed-type"] != nil
 	}
 	request := commands.PublishRequest{Channel: channel, Actor: c.actor, Messages: make([]commands.Message, len(group)), MaxPayload: maxBodyBytes, AMQP: true}
-	if slices.ContainsFunc(group, func(p *publishing) bool { return p.message.CausedBy != nil }) {
-		request.AllowCause = c.causeGuard()
+	if slices.ContainsFunc(group, func(p *incomingMessage) bool { return p.message.CausedBy != nil }) {
+		request.AllowCause = c.causeAuthorizer()
 	}
 	for i, p := range group {
 		m := &request.Messages[i]
@@ -198,9 +198,9 @@ func (c *connection) requestOf(ctx context.Context, t target, group []*publishin
 	return request, err
 }
 
-// storeOnce tries to store the messages that have no outcome. If some of them have to wait, it returns a temporary error.
-func (c *connection) storeOnce(ctx context.Context, t target, group []*publishing) error {
-	left := slices.DeleteFunc(slices.Clone(group), func(p *publishing) bool { return p.done })
+// tryStoreMessages tries to store the messages that have no outcome. If some of them have to wait, it returns a temporary error.
+func (c *connection) tryStoreMessages(ctx context.Context, t publishTarget, group []*incomingMessage) error {
+	left := slices.DeleteFunc(slices.Clone(group), func(p *incomingMessage) bool { return p.done })
 	request, err := c.requestOf(ctx, t, left)
 	if err != nil {
 		return err
@@ -220,7 +220,7 @@ func (c *connection) storeOnce(ctx context.Context, t target, group []*publishin
 		case outcome.Err == nil:
 			p.done, p.unrouted = true, t.exchange != "" && len(outcome.RoutedTo) == 0
 		case outcome.Err.Code == eventstore.QueueFull:
-			p.done, p.refused = true, true
+			p.done, p.queueFull = true, true
 		case isTemporary(outcome.Err):
 			if err := c.handleUnknownOutcome(outcome.Err, left[i:i+1]); err != nil {
 				wait = err
@@ -234,14 +234,14 @@ func (c *connection) storeOnce(ctx context.Context, t target, group []*publishin
 
 // handleUnknownOutcome handles messages whose outcome is unknown because the database did not respond. In confirm mode the
 // client is told and decides. Otherwise the publish is retried, since a duplicate is better than a loss.
-func (c *connection) handleUnknownOutcome(err error, left []*publishing) error {
+func (c *connection) handleUnknownOutcome(err error, left []*incomingMessage) error {
 	if e, ok := errors.AsType[*eventstore.Error](err); !ok || !e.Uncertain {
 		return err
 	}
 	open := false
 	for _, p := range left {
-		if p.tag != 0 {
-			p.done, p.refused = true, true
+		if p.confirmTag != 0 {
+			p.done, p.queueFull = true, true
 		}
 		open = open || !p.done
 	}
@@ -252,15 +252,15 @@ func (c *connection) handleUnknownOutcome(err error, left []*publishing) error {
 }
 
 // handleMissingTarget handles messages whose target does not exist. A queue that is missing is no error: the messages go nowhere.
-func (c *connection) handleMissingTarget(ctx context.Context, t target, left []*publishing) error {
+func (c *connection) handleMissingTarget(ctx context.Context, t publishTarget, left []*incomingMessage) error {
 	if t.exchange != "" {
-		c.forgetExchange(t.exchange) // the exchange may have been redeclared under another channel name
-		if _, err := c.channelOf(ctx, t); err != nil {
+		c.uncacheExchange(t.exchange) // the exchange may have been redeclared under another channel name
+		if _, err := c.targetChannelName(ctx, t); err != nil {
 			return err
 		}
 		return eventstore.NewError(eventstore.Busy, "The exchange %s was declared again a moment ago.", t.exchange)
 	}
-	if c.forgetTarget(target{queue: t.queue}) {
+	if c.uncacheTarget(publishTarget{queue: t.queue}) {
 		return eventstore.NewError(eventstore.Busy, "The queue %s may have been declared again as another channel.", t.queue)
 	}
 	for _, p := range left {
@@ -269,31 +269,31 @@ func (c *connection) handleMissingTarget(ctx context.Context, t target, left []*
 	return nil
 }
 
-// respond returns unroutable messages and sends publisher confirms. One cumulative ack covers a channel's messages in
+// sendConfirmsAndReturns returns unroutable messages and sends publisher confirms. One cumulative ack covers a channel's messages in
 // the batch and all earlier ones. It must not cover a rejected message, which some clients would then consider stored.
-func (c *connection) respond(batch []*publishing) {
-	last := map[*channel]*publishing{} // last message to confirm on each channel
+func (c *connection) sendConfirmsAndReturns(batch []*incomingMessage) {
+	last := map[*channel]*incomingMessage{} // last message to confirm on each channel
 	count := map[*channel]int{}
 	failed := map[*channel]bool{} // channels with a rejected message, which a cumulative ack would wrongly confirm
 	confirm := func(b []byte, ch *channel) []byte {
 		if count[ch] == 0 {
 			return b
 		}
-		b = appendMethod(b, ch.id, &codec.BasicAck{DeliveryTag: last[ch].tag, Multiple: count[ch] > 1})
+		b = appendMethod(b, ch.id, &codec.BasicAck{DeliveryTag: last[ch].confirmTag, Multiple: count[ch] > 1})
 		count[ch] = 0
 		return b
 	}
 	c.out.send(maxUnsentReplyBytes, func(b []byte) []byte {
 		for _, p := range batch {
 			if p.unrouted && p.mandatory {
-				b = appendMethod(b, p.channel.id, &codec.BasicReturn{ReplyCode: noRoute, ReplyText: codeNames[noRoute], Exchange: p.exchange, RoutingKey: p.key})
+				b = appendMethod(b, p.channel.id, &codec.BasicReturn{ReplyCode: noRoute, ReplyText: replyCodeNames[noRoute], Exchange: p.exchange, RoutingKey: p.key})
 				b = codec.AppendContent(b, p.channel.id, p.properties, p.message.Payload, c.frameMax)
 			}
 			failed[p.channel] = failed[p.channel] || p.fault != nil
 			switch {
-			case p.tag == 0 || failed[p.channel]:
-			case p.refused:
-				b = appendMethod(confirm(b, p.channel), p.channel.id, &codec.BasicNack{DeliveryTag: p.tag})
+			case p.confirmTag == 0 || failed[p.channel]:
+			case p.queueFull:
+				b = appendMethod(confirm(b, p.channel), p.channel.id, &codec.BasicNack{DeliveryTag: p.confirmTag})
 			default:
 				last[p.channel] = p
 				count[p.channel]++
@@ -306,14 +306,14 @@ func (c *connection) respond(batch []*publishing) {
 	})
 }
 
-func (c *connection) failPublish(p *publishing) {
+func (c *connection) failPublish(p *incomingMessage) {
 	f, known := faultOf(p.fault)
 	if !known && !errors.Is(p.fault, context.Canceled) {
 		c.server.Logger.Error("an AMQP publish failed", "client", c.name, "error", p.fault)
 	}
-	if f = f.causedBy(&codec.BasicPublish{}); f.endsConnection() {
+	if f = f.withMethod(&codec.BasicPublish{}); f.endsConnection() {
 		c.close(f)
 	} else {
-		p.channel.fail(f)
+		p.channel.closeWithFault(f)
 	}
 }

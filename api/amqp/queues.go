@@ -15,21 +15,21 @@ import (
 
 func deepEqual(a, b any) bool { return reflect.DeepEqual(a, b) }
 
-// queueOf returns the queue that a method names, or the one that the channel has declared last.
-func (ch *channel) queueOf(name string) (string, error) {
+// queueNameOrDefault returns the queue that a method names, or the one that the channel has declared last.
+func (ch *channel) queueNameOrDefault(name string) (string, error) {
 	if name != "" {
 		return name, nil
 	}
-	if ch.queue == "" {
-		return "", refuse(notFound, "no previously declared queue")
+	if ch.lastDeclaredQueue == "" {
+		return "", newFault(notFound, "no previously declared queue")
 	}
-	return ch.queue, nil
+	return ch.lastDeclaredQueue, nil
 }
 
 // findQueue finds a queue or stream that this connection may use.
 func (ch *channel) findQueue(ctx context.Context, name string) (found commands.Declared, err error) {
 	c := ch.connection
-	found, err = c.resolve(ctx, c.queueAt(name))
+	found, err = c.resolve(ctx, c.queueAddress(name))
 	if err == nil && found.Orphan {
 		// Delete an exclusive queue whose owner's broker is gone. If that broker comes back first, the deletion fails
 		// and the queue stays locked.
@@ -39,8 +39,8 @@ func (ch *channel) findQueue(ctx context.Context, name string) (found commands.D
 			return found, err
 		}
 	}
-	if err == nil && attributesOf(found.AMQP).Exclusive && !c.ownsExclusive(found) {
-		return found, refuse(resourceLocked, "cannot obtain exclusive access to locked queue '%s' in vhost '%s'", name, c.vhost)
+	if err == nil && parseAttributes(found.AMQP).Exclusive && !c.ownsExclusive(found) {
+		return found, newFault(resourceLocked, "cannot obtain exclusive access to locked queue '%s' in vhost '%s'", name, c.vhost)
 	}
 	return found, err
 }
@@ -49,13 +49,13 @@ func (ch *channel) findQueue(ctx context.Context, name string) (found commands.D
 // the connection closes. It reads the owner from the queue's stored attributes, because the database's response to the
 // declaration may have been lost.
 func (c *connection) ownsExclusive(queue commands.Declared) bool {
-	a := attributesOf(queue.AMQP)
+	a := parseAttributes(queue.AMQP)
 	if a.Connection != c.id {
 		return false
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.exclusive[queue.Name] = exclusiveQueue{queue.ID, a.Arguments}
+	c.exclusiveQueues[queue.Name] = exclusiveQueue{queue.ID, a.Arguments}
 	return true
 }
 
@@ -65,26 +65,26 @@ type exclusiveQueue struct {
 	arguments map[string]any
 }
 
-// keepExclusive marks an exclusive queue as used, so that it lives as long as the connection. A queue with x-expires is
+// keepExclusiveAlive marks an exclusive queue as used, so that it lives as long as the connection. A queue with x-expires is
 // left alone, because only the client's own use may keep it alive. Once such a queue has expired, the connection stops
 // tracking it.
-func (c *connection) keepExclusive(channel string, queue exclusiveQueue) error {
-	d := rabbitmq.Declaration{Address: c.queueAt(c.queueName(channel)), Arguments: queue.arguments}
+func (c *connection) keepExclusiveAlive(channel string, queue exclusiveQueue) error {
+	d := rabbitmq.Declaration{Address: c.queueAddress(c.queueName(channel)), Arguments: queue.arguments}
 	if d.Arguments["x-expires"] == nil && c.server.Access.VHost(c.vhost).Definition(d)["expires"] == nil {
 		return c.server.Commands.Touch(c.workCtx, channel, 0)
 	}
 	_, err := c.server.Commands.Declared(c.workCtx, channel)
 	if isCode(err, eventstore.ChannelNotFound) {
-		c.forgetExclusive(channel, queue.id)
+		c.untrackExclusiveQueue(channel, queue.id)
 	}
 	return err
 }
 
-func (c *connection) forgetExclusive(channel string, id eventstore.ChannelID) {
+func (c *connection) untrackExclusiveQueue(channel string, id eventstore.ChannelID) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.exclusive[channel].id == id {
-		delete(c.exclusive, channel)
+	if c.exclusiveQueues[channel].id == id {
+		delete(c.exclusiveQueues, channel)
 	}
 }
 
@@ -92,15 +92,15 @@ func (ch *channel) declareQueue(m *codec.QueueDeclare) error {
 	name := m.Queue
 	if name == "" {
 		if m.Passive {
-			name = ch.queue
+			name = ch.lastDeclaredQueue
 		} else {
 			name = "amq.gen-" + rand.Text()
 		}
 	}
 	c := ch.connection
 	resp := &codec.QueueDeclareOK{Queue: name}
-	if name == directReplies || strings.HasPrefix(name, directReplies+".") {
-		if err := c.findRequester(name); err != nil {
+	if name == directReplyQueue || strings.HasPrefix(name, directReplyQueue+".") {
+		if err := c.checkReplyAddress(name); err != nil {
 			return err
 		}
 		resp.ConsumerCount = 1
@@ -108,7 +108,7 @@ func (ch *channel) declareQueue(m *codec.QueueDeclare) error {
 	}
 	err := c.retryWhileUnavailable(func(ctx context.Context) error {
 		// Mark the queue as used first, so that it cannot expire between the lookup and the response.
-		found, err := c.resolve(ctx, c.queueAt(name))
+		found, err := c.resolve(ctx, c.queueAddress(name))
 		if err == nil {
 			err = c.server.Commands.Touch(ctx, found.Name, 0)
 		}
@@ -117,12 +117,12 @@ func (ch *channel) declareQueue(m *codec.QueueDeclare) error {
 		case m.Passive:
 			found, err = ch.findQueue(ctx, name)
 		default:
-			found, err = ch.makeQueue(ctx, name, m)
+			found, err = ch.ensureQueue(ctx, name, m)
 		}
 		if err != nil {
 			return err
 		}
-		if resp.MessageCount, err = c.depth(found.Name); err != nil {
+		if resp.MessageCount, err = c.queueDepth(found.Name); err != nil {
 			return err
 		}
 		consumers, err := c.server.Commands.Consumers(ctx, found.Name)
@@ -135,27 +135,27 @@ func (ch *channel) declareQueue(m *codec.QueueDeclare) error {
 	if err != nil {
 		return err
 	}
-	ch.queue = name
+	ch.lastDeclaredQueue = name
 	return ch.reply(m.NoWait, resp)
 }
 
-// findRequester checks that the client behind a direct reply-to address is still waiting. RPC servers test this by
+// checkReplyAddress checks that the client behind a direct reply-to address is still waiting. RPC servers test this by
 // declaring the address.
-func (c *connection) findRequester(address string) error {
-	if address == directReplies {
+func (c *connection) checkReplyAddress(address string) error {
+	if address == directReplyQueue {
 		return nil
 	}
 	return c.retryWhileUnavailable(func(ctx context.Context) error {
-		found, err := c.resolve(ctx, c.queueAt(address))
+		found, err := c.resolve(ctx, c.queueAddress(address))
 		if err == nil && found.Orphan {
-			return refuse(notFound, "no %s", c.queueAt(address))
+			return newFault(notFound, "no %s", c.queueAddress(address))
 		}
 		return err
 	})
 }
 
-// makeQueue declares a queue, unless it exists and is the same.
-func (ch *channel) makeQueue(ctx context.Context, name string, m *codec.QueueDeclare) (commands.Declared, error) {
+// ensureQueue declares a queue, unless it exists and is the same.
+func (ch *channel) ensureQueue(ctx context.Context, name string, m *codec.QueueDeclare) (commands.Declared, error) {
 	c := ch.connection
 	found, err := ch.findQueue(ctx, name)
 	if err != nil && !isFault(err, notFound) {
@@ -163,20 +163,20 @@ func (ch *channel) makeQueue(ctx context.Context, name string, m *codec.QueueDec
 	}
 	d := c.queueDeclaration(name, m, found)
 	if err == nil {
-		return found, d.attributes.differs(attributesOf(found.AMQP), d.Address)
+		return found, d.attributes.checkEquivalent(parseAttributes(found.AMQP), d.Address)
 	}
 	if strings.HasPrefix(m.Queue, "amq.") {
-		return found, refuse(accessRefused, "queue name '%s' contains reserved prefix 'amq.*'", name)
+		return found, newFault(accessRefused, "queue name '%s' contains reserved prefix 'amq.*'", name)
 	}
-	if err := c.allowDeclaration(ctx, d); err != nil {
+	if err := c.authorizeDeclaration(ctx, d); err != nil {
 		return found, err
 	}
 	if _, _, invalid := rabbitmq.Queue(c.vhost, d.Arguments); invalid != nil {
-		return found, refuse(preconditionFailed, "invalid arg '%s' for %s: %s", invalid.Name, d.Address, invalid.Rule)
+		return found, newFault(preconditionFailed, "invalid arg '%s' for %s: %s", invalid.Name, d.Address, invalid.Rule)
 	}
-	made, created, err := c.create(ctx, c.actor, d)
+	made, created, err := c.createQueueOrExchange(ctx, c.actor, d)
 	if err == nil && !created {
-		return ch.makeQueue(ctx, name, m)
+		return ch.ensureQueue(ctx, name, m)
 	}
 	c.ownsExclusive(made)
 	return made, err
@@ -186,26 +186,26 @@ func (ch *channel) makeQueue(ctx context.Context, name string, m *codec.QueueDec
 func (c *connection) queueDeclaration(name string, m *codec.QueueDeclare, found commands.Declared) declaration {
 	d, arguments := declaration{channel: found.Name, vhost: c.server.Access.VHost(c.vhost)}, m.Arguments
 	if kind := d.vhost.QueueType(); kind != "classic" && m.Durable && !m.Exclusive && !m.AutoDelete && arguments.Get("x-queue-type") == nil &&
-		(found.ID == 0 || rabbitmq.QueueType(attributesOf(found.AMQP).Arguments) == kind) {
+		(found.ID == 0 || rabbitmq.QueueType(parseAttributes(found.AMQP).Arguments) == kind) {
 		arguments = append(codec.Table{{Name: "x-queue-type", Value: kind}}, arguments...)
 	}
-	d.Declaration = rabbitmq.Declaration{Address: c.queueAt(name), Arguments: rabbitMQArguments(arguments), AutoDelete: m.AutoDelete, Exclusive: m.Exclusive}
-	d.attributes = attributes{Durable: m.Durable, Exclusive: m.Exclusive, AutoDelete: m.AutoDelete, Arguments: argumentsOf(arguments)}
+	d.Declaration = rabbitmq.Declaration{Address: c.queueAddress(name), Arguments: rabbitMQArguments(arguments), AutoDelete: m.AutoDelete, Exclusive: m.Exclusive}
+	d.attributes = declareAttributes{Durable: m.Durable, Exclusive: m.Exclusive, AutoDelete: m.AutoDelete, Arguments: comparableArguments(arguments)}
 	if m.Exclusive {
 		d.attributes.Owner, d.attributes.Connection = c.server.ID, c.id
 	}
 	return d
 }
 
-// depth counts the messages that a queue could deliver now, or that a stream has.
-func (c *connection) depth(channel string) (uint32, error) {
+// queueDepth counts the messages that a queue could deliver now, or that a stream has.
+func (c *connection) queueDepth(channel string) (uint32, error) {
 	n, err := c.server.Commands.Ready(c.workCtx, channel)
 	return uint32(min(n, math.MaxUint32)), err
 }
 
 func (ch *channel) purgeQueue(m *codec.QueuePurge) error {
 	c := ch.connection
-	name, err := ch.queueOf(m.Queue)
+	name, err := ch.queueNameOrDefault(m.Queue)
 	if err != nil {
 		return err
 	}
@@ -213,13 +213,13 @@ func (ch *channel) purgeQueue(m *codec.QueuePurge) error {
 	err = c.retryWhileUnavailable(func(ctx context.Context) error {
 		found, err := ch.findQueue(ctx, name)
 		if err == nil {
-			err = c.allowConsume(found.Name)
+			err = c.authorizeConsume(found.Name)
 		}
 		if err != nil {
 			return err
 		}
 		if found.Kind == commands.Stream {
-			return refuse(notImplemented, "queue.purge not supported by stream %s", c.queueAt(name))
+			return newFault(notImplemented, "queue.purge not supported by stream %s", c.queueAddress(name))
 		}
 		purged, err := c.server.Commands.Purge(ctx, c.actor, found.Name)
 		resp.MessageCount = uint32(min(purged, math.MaxUint32))
@@ -235,20 +235,20 @@ func (ch *channel) purgeQueue(m *codec.QueuePurge) error {
 // replies that have no consumer.
 func (ch *channel) consumeReplies(m *codec.BasicConsume) error {
 	if !m.NoAck {
-		return refuse(preconditionFailed, "reply consumer cannot acknowledge")
+		return newFault(preconditionFailed, "reply consumer cannot acknowledge")
 	}
-	if ch.replies != "" {
-		return refuse(preconditionFailed, "reply consumer already set")
+	if ch.replyQueue != "" {
+		return newFault(preconditionFailed, "reply consumer already set")
 	}
-	name, last := directReplies+"."+rand.Text(), ch.queue
+	name, last := directReplyQueue+"."+rand.Text(), ch.lastDeclaredQueue
 	err := ch.connection.retryWhileUnavailable(func(ctx context.Context) error {
-		_, err := ch.makeQueue(ctx, name, &codec.QueueDeclare{Exclusive: true, AutoDelete: true})
+		_, err := ch.ensureQueue(ctx, name, &codec.QueueDeclare{Exclusive: true, AutoDelete: true})
 		return err
 	})
 	if err != nil {
 		return err
 	}
-	ch.replies, ch.queue = name, last
+	ch.replyQueue, ch.lastDeclaredQueue = name, last
 	replies := *m
 	replies.Queue = name
 	return ch.consume(&replies)

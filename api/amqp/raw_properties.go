@@ -9,37 +9,37 @@ import (
 )
 
 // decodeProperties returns the AMQP properties of a stored message. The message may carry its original encoded
-// properties in a header (rawHeader), but a correction or a non-AMQP client may have changed the message since without
+// properties in a header (rawPropertiesHeader), but a correction or a non-AMQP client may have changed the message since without
 // updating that header. So the JSON headers and content type are authoritative, and the original only supplies the
 // exact AMQP form of unchanged values.
 func decodeProperties(m *outgoingMessage, table codec.Table) codec.Properties {
-	exact, original, ok := readRaw(table)
+	exact, original, ok := decodeRawProperties(table)
 	if !ok {
-		return shownProperties(m.contentType, uint8(m.priority), table)
+		return propertiesFromHeaders(m.contentType, uint8(m.priority), table)
 	}
-	for _, name := range []string{flagsHeader, modeHeader} { // restore these two headers for messages from release 1.0.0, which did not store them
+	for _, name := range []string{propertyFlagsHeader, deliveryModeHeader} { // restore these two headers for messages from release 1.0.0, which did not store them
 		if value := original.Get(name); value != nil && table.Get(name) == nil {
 			table = append(slices.Clip(table), codec.Field{Name: name, Value: value})
 		}
 	}
 	contentType, _ := contentTypeOf(&exact)
-	then, now := shownProperties(contentType, exact.Priority, original), shownProperties(m.contentType, uint8(m.priority), table)
+	then, now := propertiesFromHeaders(contentType, exact.Priority, original), propertiesFromHeaders(m.contentType, uint8(m.priority), table)
 	applyPropertyEdit(&exact.ContentType, then.ContentType, now.ContentType)
 	applyPropertyEdit(&exact.DeliveryMode, then.DeliveryMode, now.DeliveryMode)
 	applyPropertyEdit(&exact.Priority, then.Priority, now.Priority)
 	applyPropertyEdit(&exact.Timestamp, then.Timestamp, now.Timestamp)
-	was, is := textProperties(&then), textProperties(&now)
-	for i, text := range textProperties(&exact) {
+	was, is := stringProperties(&then), stringProperties(&now)
+	for i, text := range stringProperties(&exact) {
 		applyPropertyEdit(text, *was[i], *is[i])
 	}
 	exact.Headers = applyHeaderEdits(exact.Headers, then.Headers, now.Headers)
 	return exact
 }
 
-// readRaw decodes the original AMQP properties from the amqp-properties header. It also returns their JSON header form,
+// decodeRawProperties decodes the original AMQP properties from the amqp-properties header. It also returns their JSON header form,
 // as stored at publish time. ok is false if that header is absent or invalid.
-func readRaw(table codec.Table) (p codec.Properties, original codec.Table, ok bool) {
-	raw, ok := table.Get(rawHeader).(string)
+func decodeRawProperties(table codec.Table) (p codec.Properties, original codec.Table, ok bool) {
+	raw, ok := table.Get(rawPropertiesHeader).(string)
 	if !ok {
 		return p, nil, false
 	}
@@ -55,7 +55,7 @@ func readRaw(table codec.Table) (p codec.Properties, original codec.Table, ok bo
 	o.addProperties(&p)
 	text, err := o.end()
 	if err == nil {
-		original, err = storedHeaders(text)
+		original, err = decodeStoredHeaders(text)
 	}
 	return p, original, err == nil
 }
@@ -109,7 +109,7 @@ func sameJSON(then, now any) bool {
 	case int64:
 		return now == then || sameJSON(float64(was), now)
 	case float64:
-		return now == then || now == numberOf(strconv.FormatFloat(was, 'f', -1, 64))
+		return now == then || now == parseJSONNumber(strconv.FormatFloat(was, 'f', -1, 64))
 	default:
 		return now == then
 	}

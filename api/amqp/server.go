@@ -66,12 +66,12 @@ func (s *Server) Serve(listener net.Listener) error {
 	}
 	ended := make(chan struct{})
 	defer close(ended)
-	go s.watch(ended)
+	go s.heartbeatLoop(ended)
 	for {
 		conn, err := listener.Accept()
 		switch {
 		case err == nil:
-			s.start(conn)
+			s.startConnection(conn)
 		case errors.Is(err, net.ErrClosed):
 			return nil
 		default: // too many open files, for example
@@ -81,7 +81,7 @@ func (s *Server) Serve(listener net.Listener) error {
 	}
 }
 
-func (s *Server) start(conn net.Conn) {
+func (s *Server) startConnection(conn net.Conn) {
 	c := newConnection(s, conn)
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -98,8 +98,8 @@ func (s *Server) start(conn net.Conn) {
 	})
 }
 
-// list returns a snapshot of the open connections.
-func (s *Server) list() []*connection {
+// listConnections returns a snapshot of the open connections.
+func (s *Server) listConnections() []*connection {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	list := make([]*connection, 0, len(s.connections))
@@ -109,15 +109,15 @@ func (s *Server) list() []*connection {
 	return list
 }
 
-// watch sends heartbeats and closes connections that miss theirs. One goroutine serves all connections.
-func (s *Server) watch(ended <-chan struct{}) {
+// heartbeatLoop sends heartbeats and closes connections that miss theirs. One goroutine serves all connections.
+func (s *Server) heartbeatLoop(ended <-chan struct{}) {
 	ticks := time.NewTicker(time.Second)
 	defer ticks.Stop()
 	for {
 		select {
 		case now := <-ticks.C:
-			for _, c := range s.list() {
-				c.check(now)
+			for _, c := range s.listConnections() {
+				c.runPeriodicTasks(now)
 			}
 		case <-ended:
 			return
@@ -134,8 +134,8 @@ func (s *Server) Shutdown(ctx context.Context) error {
 	if listener != nil {
 		_ = listener.Close()
 	}
-	for _, c := range s.list() {
-		go c.close(refuse(connectionForced, "the broker stops; connect again"))
+	for _, c := range s.listConnections() {
+		go c.close(newFault(connectionForced, "the broker stops; connect again"))
 	}
 	gone := make(chan struct{})
 	go func() {
@@ -146,8 +146,8 @@ func (s *Server) Shutdown(ctx context.Context) error {
 	case <-gone:
 		return nil
 	case <-ctx.Done():
-		for _, c := range s.list() {
-			c.interrupt()
+		for _, c := range s.listConnections() {
+			c.interruptIO()
 			c.cancelWork()
 		}
 		return ctx.Err()

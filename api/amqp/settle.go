@@ -28,16 +28,16 @@ func settlementKindOf(requeue bool) settlementKind {
 	return rejected
 }
 
-// delivered is a message that the client has not settled yet.
-type delivered struct {
-	from    *source
+// unackedDelivery is a message that the client has not settled yet.
+type unackedDelivery struct {
+	from    *deliverySource
 	receipt eventstore.Receipt
 	offset  eventstore.Offset // only for stream messages
 }
 
 // settlement is a settlement of a delivery.
 type settlement struct {
-	delivered
+	unackedDelivery
 	kind settlementKind
 }
 
@@ -47,37 +47,37 @@ type txSettlement struct {
 	tag uint64
 }
 
-// source supplies a channel with messages: a consumer, or basic.get on a queue. It stores their settlements in the
+// deliverySource supplies a channel with messages: a consumer, or basic.get on a queue. It stores their settlements in the
 // background, in batches.
-type source struct {
-	connection *connection
-	queue      string // Leat's channel name for the queue
-	handle     handle // the underlying queue consumer or stream subscription; nil for basic.get
-	causes     bool   // the consumer opted in to cause tracking with the leat-causes argument
+type deliverySource struct {
+	connection   *connection
+	queue        string         // Leat's channel name for the queue
+	handle       consumerHandle // the underlying queue consumer or stream subscription; nil for basic.get
+	tracksCauses bool           // the consumer opted in to cause tracking with the leat-causes argument
 
 	// The channel's mu guards these fields.
 	unsettled   int  // unacked messages
-	uncommitted int  // messages settled in an open transaction, which still count against prefetch
+	settledInTx int  // messages settled in an open transaction, which still count against prefetch
 	hasRequeued bool // the client requeued a message, which must precede the read-ahead messages
 
-	mu       sync.Mutex
-	pending  []settlement
-	flushed  chan struct{} // closed when all pending settlements are stored; nil while idle
-	linger   int           // how many acks may be held back for batching
-	flushNow chan struct{} // closed to flush held-back acks; nil if there are none
+	mu              sync.Mutex
+	pending         []settlement
+	flushed         chan struct{} // closed when all pending settlements are stored; nil while idle
+	maxBufferedAcks int           // how many acks may be held back for batching
+	flushNow        chan struct{} // closed to flush held-back acks; nil if there are none
 }
 
-// handle is the broker-side object through which deliveries are settled: a queue consumer or a stream subscription.
-type handle interface {
-	freeSlots(d delivered) // frees a prefetch slot
+// consumerHandle is the broker-side object through which deliveries are settled: a queue consumer or a stream subscription.
+type consumerHandle interface {
+	freeSlots(d unackedDelivery) // frees a prefetch slot
 	settle(ctx context.Context, how settlementKind, list []settlement) error
 	extendLeases(ctx context.Context) error
 	close()
 }
 
-func (s *source) add(one settlement) {
+func (s *deliverySource) enqueueSettlement(one settlement) {
 	if s.handle != nil {
-		s.handle.freeSlots(one.delivered)
+		s.handle.freeSlots(one.unackedDelivery)
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -85,28 +85,28 @@ func (s *source) add(one settlement) {
 	if s.flushed == nil {
 		s.flushed = make(chan struct{})
 		s.flushNow = make(chan struct{})
-		s.connection.server.Commands.Go(s.work)
+		s.connection.server.Commands.Go(s.storeSettlementsLoop)
 	}
-	if one.kind != acked || len(s.pending) > s.linger {
+	if one.kind != acked || len(s.pending) > s.maxBufferedAcks {
 		s.flushAcks()
 	}
 }
 
-// ackTick is how often the acks held back for batching are stored. All connections flush at the same instants, so their
+// ackFlushInterval is how often the acks held back for batching are stored. All connections flush at the same instants, so their
 // acks share a transaction.
-const ackTick = 20 * time.Millisecond
+const ackFlushInterval = 20 * time.Millisecond
 
 // flushAcks flushes the held-back acks without waiting for the next tick. The caller holds mu.
-func (s *source) flushAcks() {
+func (s *deliverySource) flushAcks() {
 	if s.flushNow != nil {
 		close(s.flushNow)
 		s.flushNow = nil
 	}
 }
 
-// gather waits for more acks to batch. That does not delay the client: acks have no response, and their prefetch slots
+// awaitAckBatch waits for more acks to batch. That does not delay the client: acks have no response, and their prefetch slots
 // are already free. The caller holds mu.
-func (s *source) gather() {
+func (s *deliverySource) awaitAckBatch() {
 	hurry := s.flushNow
 	if hurry == nil {
 		return
@@ -114,16 +114,16 @@ func (s *source) gather() {
 	s.mu.Unlock()
 	select {
 	case <-hurry:
-	case <-time.After(time.Until(time.Now().Truncate(ackTick).Add(ackTick))):
+	case <-time.After(time.Until(time.Now().Truncate(ackFlushInterval).Add(ackFlushInterval))):
 	}
 	s.mu.Lock()
 	s.flushNow = nil
 }
 
-func (s *source) work() {
+func (s *deliverySource) storeSettlementsLoop() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.gather()
+	s.awaitAckBatch()
 	for len(s.pending) > 0 {
 		all := s.pending
 		s.pending = nil
@@ -137,8 +137,8 @@ func (s *source) work() {
 	s.flushed = nil
 }
 
-// finish waits until all pending settlements have been stored.
-func (s *source) finish() {
+// flushAndWait waits until all pending settlements have been stored.
+func (s *deliverySource) flushAndWait() {
 	s.mu.Lock()
 	working := s.flushed
 	s.flushAcks()
@@ -149,13 +149,13 @@ func (s *source) finish() {
 }
 
 // trackUnacked records a delivery as unacked. The caller holds mu.
-func (ch *channel) trackUnacked(tag uint64, d delivered) {
+func (ch *channel) trackUnacked(tag uint64, d unackedDelivery) {
 	ch.unacked[tag] = d
 	d.from.unsettled++
 }
 
 // removeUnacked removes a delivery from unacked and returns it. The caller holds mu.
-func (ch *channel) removeUnacked(tag uint64) delivered {
+func (ch *channel) removeUnacked(tag uint64) unackedDelivery {
 	d := ch.unacked[tag]
 	delete(ch.unacked, tag)
 	d.from.unsettled--
@@ -187,9 +187,9 @@ func (ch *channel) settle(tag uint64, multiple bool, how settlementKind) error {
 	ch.mu.Lock()
 	defer ch.mu.Unlock()
 	if multiple && tag == 0 {
-		tag = ch.tag
+		tag = ch.lastDeliveryTag
 	} else if _, known := ch.unacked[tag]; !known {
-		return refuse(preconditionFailed, "unknown delivery tag %d", tag)
+		return newFault(preconditionFailed, "unknown delivery tag %d", tag)
 	}
 	tags := []uint64{tag}
 	if multiple {
@@ -199,34 +199,34 @@ func (ch *channel) settle(tag uint64, multiple bool, how settlementKind) error {
 		s := txSettlement{settlement{ch.removeUnacked(tag), how}, tag}
 		if ch.tx != nil {
 			ch.tx.settled = append(ch.tx.settled, s)
-			s.from.uncommitted++
-			ch.uncommitted++
+			s.from.settledInTx++
+			ch.settledInTx++
 			continue
 		}
-		s.from.add(s.settlement)
+		s.from.enqueueSettlement(s.settlement)
 		if _, queue := s.from.handle.(queueHandle); queue && how == requeued {
 			s.from.hasRequeued = true
 		}
 	}
-	ch.signal()
+	ch.wakeConsumers()
 	return nil
 }
 
-// takeAll returns what the client has not settled, in the order of the deliveries.
-func (ch *channel) takeAll() (list []delivered) {
+// takeAllUnacked returns what the client has not settled, in the order of the deliveries.
+func (ch *channel) takeAllUnacked() (list []unackedDelivery) {
 	ch.mu.Lock()
 	defer ch.mu.Unlock()
-	for _, tag := range ch.unackedUpTo(ch.tag) {
+	for _, tag := range ch.unackedUpTo(ch.lastDeliveryTag) {
 		list = append(list, ch.removeUnacked(tag))
 	}
-	ch.signal()
+	ch.wakeConsumers()
 	return list
 }
 
 // requeueUnsettled requeues the client's unsettled messages.
 func (ch *channel) requeueUnsettled() {
-	by := map[*source][]settlement{}
-	for _, d := range ch.takeAll() {
+	by := map[*deliverySource][]settlement{}
+	for _, d := range ch.takeAllUnacked() {
 		by[d.from] = append(by[d.from], settlement{d, requeued})
 	}
 	for from, list := range by {
@@ -234,11 +234,11 @@ func (ch *channel) requeueUnsettled() {
 	}
 }
 
-// maxReceipts is how many receipts a request may have.
-const maxReceipts = 10_000
+// maxReceiptsPerRequest is how many receipts a request may have.
+const maxReceiptsPerRequest = 10_000
 
 // settle stores settlements, batched by kind.
-func (s *source) settle(all []settlement) {
+func (s *deliverySource) settle(all []settlement) {
 	by := map[settlementKind][]settlement{}
 	for _, one := range all {
 		by[one.kind] = append(by[one.kind], one)
@@ -250,8 +250,8 @@ func (s *source) settle(all []settlement) {
 			retry = s.connection.retryWhileUnavailable
 		}
 		for len(list) > 0 {
-			n := min(len(list), maxReceipts)
-			err := retry(func(ctx context.Context) error { return s.apply(ctx, how, list[:n]) })
+			n := min(len(list), maxReceiptsPerRequest)
+			err := retry(func(ctx context.Context) error { return s.storeSettlements(ctx, how, list[:n]) })
 			if err != nil && !isCode(err, eventstore.ChannelNotFound) { // if the queue was deleted, there is nothing left to settle
 				s.connection.server.Logger.Warn("settle deliveries of an AMQP client: they are delivered again when their lease ends",
 					"queue", s.queue, "messages", n, "error", err)
@@ -271,7 +271,7 @@ func (c *connection) retrySettle(settle func(context.Context) error) error {
 	})
 }
 
-func (s *source) apply(ctx context.Context, how settlementKind, list []settlement) error {
+func (s *deliverySource) storeSettlements(ctx context.Context, how settlementKind, list []settlement) error {
 	if s.handle != nil {
 		return s.handle.settle(ctx, how, list)
 	}
@@ -314,7 +314,7 @@ func (h queueHandle) settle(ctx context.Context, how settlementKind, list []sett
 	return err
 }
 
-func (h queueHandle) freeSlots(d delivered)                  { h.Free(d.receipt) }
+func (h queueHandle) freeSlots(d unackedDelivery)            { h.Free(d.receipt) }
 func (h queueHandle) extendLeases(ctx context.Context) error { return h.Hold(ctx) }
 func (h queueHandle) close()                                 { h.Close() }
 
@@ -322,12 +322,12 @@ func (h queueHandle) close()                                 { h.Close() }
 // which a client of another broker may have redeclared as internal.
 func (c *connection) extendLeases() {
 	c.mu.Lock()
-	maps.DeleteFunc(c.targets, func(t target, _ string) bool { return t.exchange != "" })
+	maps.DeleteFunc(c.channelNameByTarget, func(t publishTarget, _ string) bool { return t.exchange != "" })
 	channels := slices.Collect(maps.Values(c.channels))
-	queues := maps.Clone(c.exclusive)
+	queues := maps.Clone(c.exclusiveQueues)
 	c.mu.Unlock()
 	for name, queue := range queues {
-		if err := c.keepExclusive(name, queue); err != nil && !isTemporary(err) && !isCode(err, eventstore.ChannelNotFound) {
+		if err := c.keepExclusiveAlive(name, queue); err != nil && !isTemporary(err) && !isCode(err, eventstore.ChannelNotFound) {
 			c.server.Logger.Warn("note that an AMQP client uses its queue", "queue", name, "error", err)
 		}
 	}
@@ -336,9 +336,9 @@ func (c *connection) extendLeases() {
 			var err error
 			if s.handle != nil {
 				err = s.handle.extendLeases(c.workCtx)
-			} else if list := ch.unsettledGets(s); len(list) > 0 {
+			} else if list := ch.unsettledBasicGets(s); len(list) > 0 {
 				_, _, err = c.server.Commands.Extend(c.workCtx, commands.ExtendRequest{
-					SettleRequest: commands.SettleRequest{Queue: s.queue, Actor: c.actor, Receipts: receiptStrings(list)}, Lease: lease,
+					SettleRequest: commands.SettleRequest{Queue: s.queue, Actor: c.actor, Receipts: receiptStrings(list)}, Lease: leaseDuration,
 				})
 			}
 			if err != nil && !isTemporary(err) && c.workCtx.Err() == nil {
@@ -348,17 +348,17 @@ func (c *connection) extendLeases() {
 	}
 }
 
-// unsettledGets returns the basic.get deliveries that are unsettled, or settled only in an open transaction.
-func (ch *channel) unsettledGets(from *source) (list []settlement) {
+// unsettledBasicGets returns the basic.get deliveries that are unsettled, or settled only in an open transaction.
+func (ch *channel) unsettledBasicGets(from *deliverySource) (list []settlement) {
 	ch.mu.Lock()
 	defer ch.mu.Unlock()
 	for _, d := range ch.unacked {
-		if d.from == from && len(list) < maxReceipts {
-			list = append(list, settlement{delivered: d})
+		if d.from == from && len(list) < maxReceiptsPerRequest {
+			list = append(list, settlement{unackedDelivery: d})
 		}
 	}
 	for _, s := range cmp.Or(ch.tx, &transaction{}).settled {
-		if s.from == from && len(list) < maxReceipts {
+		if s.from == from && len(list) < maxReceiptsPerRequest {
 			list = append(list, s.settlement)
 		}
 	}

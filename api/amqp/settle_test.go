@@ -8,8 +8,8 @@ import (
 
 func TestUncommittedAcksKeepTheirLeases(t *testing.T) {
 	t.Parallel()
-	ch, from := newChannel(nil, 1), &source{}
+	ch, from := newChannel(nil, 1), &deliverySource{}
 	ch.beginTransaction()
-	require.NoError(t, ch.settle(ch.assignTag(delivered{from: from}, false), false, acked))
-	require.Len(t, ch.unsettledGets(from), 1)
+	require.NoError(t, ch.settle(ch.assignTag(unackedDelivery{from: from}, false), false, acked))
+	require.Len(t, ch.unsettledBasicGets(from), 1)
 }

@@ -14,19 +14,19 @@ import (
 
 // subscribe starts a stream consumer. Its acks only serve flow control.
 func (c *consumer) subscribe(m *codec.BasicConsume, window int) (run func() error, err error) {
-	start, err := startOf(m.Arguments.Get("x-stream-offset"))
-	switch at := c.connection.queueAt(m.Queue); {
+	start, err := parseStreamOffset(m.Arguments.Get("x-stream-offset"))
+	switch at := c.connection.queueAddress(m.Queue); {
 	case err != nil:
 		return nil, err
 	case c.channel.prefetch == 0:
-		return nil, refuse(preconditionFailed, "consumer prefetch count is not set for stream %s", at)
+		return nil, newFault(preconditionFailed, "consumer prefetch count is not set for stream %s", at)
 	case m.NoAck:
-		return nil, refuse(notImplemented, "automatic acknowledgement not supported by stream %s", at)
+		return nil, newFault(notImplemented, "automatic acknowledgement not supported by stream %s", at)
 	}
 	s := &streamHandle{connection: c.connection, request: eventstore.SubscribeRequest{
 		Stream: c.queue, Start: start, Window: window, Actor: c.connection.actor,
 	}}
-	if err := s.begin(); err != nil {
+	if err := s.openFirstSubscription(); err != nil {
 		return nil, err
 	}
 	c.handle = s
@@ -34,19 +34,19 @@ func (c *consumer) subscribe(m *codec.BasicConsume, window int) (run func() erro
 		for {
 			batch, err := s.next(c.ctx)
 			if err == nil {
-				err = c.connection.allowConsume(c.queue)
+				err = c.connection.authorizeConsume(c.queue)
 			}
 			if err != nil {
 				return err
 			}
-			sources, err := c.sourcesOf(batch.Messages)
+			sources, err := c.originChannelsOf(batch.Messages)
 			if err != nil {
 				return err
 			}
 			list := make([]outgoingMessage, len(batch.Messages))
 			for i, message := range batch.Messages {
 				list[i] = outgoingMessage{
-					delivered: delivered{from: &c.source, offset: message.Offset}, contentType: message.ContentType,
+					unackedDelivery: unackedDelivery{from: &c.deliverySource, offset: message.Offset}, contentType: message.ContentType,
 					headers: message.Headers, key: message.RoutingKey, payload: message.Payload, id: message.MessageID, causedBy: message.CausedBy,
 					publishedTo:  cmp.Or(sources[message.OriginMessageID], c.queue),
 					addedHeaders: []codec.Field{{Name: "x-stream-offset", Value: int64(message.Offset)}},
@@ -59,8 +59,8 @@ func (c *consumer) subscribe(m *codec.BasicConsume, window int) (run func() erro
 	}, nil
 }
 
-// sourcesOf returns the channels to which routed copies were originally published.
-func (c *consumer) sourcesOf(messages []*eventstore.StreamMessage) (sources map[eventstore.MessageID]string, err error) {
+// originChannelsOf returns the channels to which routed copies were originally published.
+func (c *consumer) originChannelsOf(messages []*eventstore.StreamMessage) (sources map[eventstore.MessageID]string, err error) {
 	var origins []eventstore.MessageID
 	for _, m := range messages {
 		if m.OriginMessageID != m.MessageID {
@@ -76,11 +76,11 @@ func (c *consumer) sourcesOf(messages []*eventstore.StreamMessage) (sources map[
 	return sources, err
 }
 
-// lastOffset stands for the offset of the newest message.
-const lastOffset = -1
+// newestOffsetSentinel stands for the offset of the newest message.
+const newestOffsetSentinel = -1
 
-// startOf reads x-stream-offset.
-func startOf(value any) (eventstore.Start, error) {
+// parseStreamOffset reads x-stream-offset.
+func parseStreamOffset(value any) (eventstore.Start, error) {
 	if offset, ok := integerOf(value); ok && offset >= 0 {
 		return eventstore.Start{Kind: eventstore.StartOffset, Offset: eventstore.Offset(offset)}, nil
 	}
@@ -94,7 +94,7 @@ func startOf(value any) (eventstore.Start, error) {
 		case "first":
 			return eventstore.Start{Kind: eventstore.StartEarliest}, nil
 		case "last": // RabbitMQ starts at the last chunk, which in Leat is one message
-			return eventstore.Start{Kind: eventstore.StartOffset, Offset: lastOffset}, nil
+			return eventstore.Start{Kind: eventstore.StartOffset, Offset: newestOffsetSentinel}, nil
 		case "next":
 			return eventstore.Start{}, nil
 		}
@@ -102,7 +102,7 @@ func startOf(value any) (eventstore.Start, error) {
 			return eventstore.Start{Kind: eventstore.StartTime, Time: time.Now().Add(-age)}, nil
 		}
 	}
-	return eventstore.Start{}, refuse(preconditionFailed, "x-stream-offset must be first, last, next, an offset, a timestamp, or an age such as 10m")
+	return eventstore.Start{}, newFault(preconditionFailed, "x-stream-offset must be first, last, next, an offset, a timestamp, or an age such as 10m")
 }
 
 // streamHandle is a subscription to a stream.
@@ -115,8 +115,8 @@ type streamHandle struct {
 	closed  bool
 }
 
-// begin opens the first subscription. As in RabbitMQ, an offset out of range is clamped to the stream.
-func (h *streamHandle) begin() error {
+// openFirstSubscription opens the first subscription. As in RabbitMQ, an offset out of range is clamped to the stream.
+func (h *streamHandle) openFirstSubscription() error {
 	wanted := h.request.Start
 	if wanted.Kind != eventstore.StartOffset {
 		return h.subscribe()
@@ -127,7 +127,7 @@ func (h *streamHandle) begin() error {
 	}
 	bounds := h.current.Subscribed()
 	h.current.Close()
-	if wanted.Offset == lastOffset {
+	if wanted.Offset == newestOffsetSentinel {
 		wanted.Offset = bounds.End - 1
 	}
 	if h.request.Start.Offset = min(wanted.Offset, bounds.End); wanted.Offset <= bounds.First {
@@ -168,7 +168,7 @@ func (h *streamHandle) next(ctx context.Context) (eventstore.StreamBatch, error)
 	return batch, err
 }
 
-func (h *streamHandle) freeSlots(d delivered) {
+func (h *streamHandle) freeSlots(d unackedDelivery) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	_ = h.current.Ack(eventstore.Lease{}, d.offset) // the ack only grants flow-control credit, which a closed subscription does not need

@@ -24,20 +24,20 @@ func (ch *channel) beginTransaction() {
 // commit stores the publishes and acks of the transaction atomically, and applies its rejections afterwards.
 func (ch *channel) commit() error {
 	if ch.tx == nil {
-		return refuse(preconditionFailed, "channel is not transactional")
+		return newFault(preconditionFailed, "channel is not transactional")
 	}
 	done, c := *ch.tx, ch.connection
 	defer ch.releaseMemory()
-	u := atomicBatch{parts: c.partsOf(done.published), acks: c.acksOf(done.settled), autoCause: recordsCause(done.settled)}
-	switch err := c.retryWhileUnavailable(func(ctx context.Context) error { return c.transact(ctx, &u) }); {
+	u := atomicBatch{publishGroups: c.groupTxPublishes(done.published), acks: c.acksOf(done.settled), recordAckAsCause: allAcksTrackCauses(done.settled)}
+	switch err := c.retryWhileUnavailable(func(ctx context.Context) error { return c.commitAtomicBatch(ctx, &u) }); {
 	case isCode(err, eventstore.QueueFull):
-		return refuse(preconditionFailed, "transaction rolled back: a full queue has refused a message")
+		return newFault(preconditionFailed, "transaction rolled back: a full queue has refused a message")
 	case isCode(err, eventstore.LeaseLost), isCode(err, eventstore.AlreadySettled):
-		return refuse(preconditionFailed, "transaction rolled back: an acknowledged delivery no longer belongs to this channel")
+		return newFault(preconditionFailed, "transaction rolled back: an acknowledged delivery no longer belongs to this channel")
 	case err != nil:
 		return err
 	}
-	c.respond(done.published)
+	c.sendConfirmsAndReturns(done.published)
 	ch.beginTransaction()
 	ch.settleCommitted(done.settled)
 	return ch.reply(false, &codec.TxCommitOK{})
@@ -48,23 +48,23 @@ func (ch *channel) commit() error {
 func (ch *channel) settleCommitted(list []txSettlement) {
 	var dead []settlement
 	ch.mu.Lock()
-	ch.endUncommitted(list)
-	ch.markReturned(list)
+	ch.releaseTxPrefetch(list)
+	ch.markRequeued(list)
 	for _, s := range list {
-		if !s.acksInQueue() && s.kind != rejected {
-			s.from.add(s.settlement)
+		if !s.isQueueAck() && s.kind != rejected {
+			s.from.enqueueSettlement(s.settlement)
 			continue
 		}
 		if s.kind == rejected {
 			dead = append(dead, s.settlement)
 		}
 		if s.from.handle != nil {
-			s.from.handle.freeSlots(s.delivered)
+			s.from.handle.freeSlots(s.unackedDelivery)
 		}
 	}
-	ch.signal()
+	ch.wakeConsumers()
 	ch.mu.Unlock()
-	ch.finish()
+	ch.flushAndWait()
 	for len(dead) > 0 { // dead-letter in the client's order, because several queues may share a dead-letter queue
 		n := 1
 		for n < len(dead) && dead[n].from == dead[0].from {
@@ -75,27 +75,27 @@ func (ch *channel) settleCommitted(list []txSettlement) {
 	}
 }
 
-// endUncommitted stops counting the messages settled in a finished transaction against the prefetch limit. The caller
+// releaseTxPrefetch stops counting the messages settled in a finished transaction against the prefetch limit. The caller
 // holds mu.
-func (ch *channel) endUncommitted(list []txSettlement) {
+func (ch *channel) releaseTxPrefetch(list []txSettlement) {
 	for _, s := range list {
-		s.from.uncommitted--
+		s.from.settledInTx--
 	}
-	ch.uncommitted -= len(list)
+	ch.settledInTx -= len(list)
 }
 
-// markReturned flags the consumers that must get a requeued message before any other waiting message. These are the
+// markRequeued flags the consumers that must get a requeued message before any other waiting message. These are the
 // queue consumers whose first settlement in the list is a requeue, and whose prefetch window was full before it. The
 // caller holds mu.
-func (ch *channel) markReturned(list []txSettlement) {
-	first, count := map[*source]settlementKind{}, map[*source]int{}
+func (ch *channel) markRequeued(list []txSettlement) {
+	first, count := map[*deliverySource]settlementKind{}, map[*deliverySource]int{}
 	for _, s := range list {
 		if count[s.from]++; count[s.from] == 1 {
 			first[s.from] = s.kind
 		}
 	}
 	for _, c := range ch.consumers {
-		if _, queue := c.handle.(queueHandle); queue && first[&c.source] == requeued && c.freeSlots() <= count[&c.source] {
+		if _, queue := c.handle.(queueHandle); queue && first[&c.deliverySource] == requeued && c.freeSlotCount() <= count[&c.deliverySource] {
 			c.hasRequeued = true
 		}
 	}
@@ -103,75 +103,75 @@ func (ch *channel) markReturned(list []txSettlement) {
 
 // atomicBatch holds the publishes and acks that an AMQP transaction stores atomically.
 type atomicBatch struct {
-	parts     []*txPart
-	acks      []commands.SettleRequest
-	autoCause bool
+	publishGroups    []*txPublishGroup
+	acks             []commands.SettleRequest
+	recordAckAsCause bool
 }
 
-// txPart holds a transaction's messages for one exchange or queue, as many as fit into one publish request.
-type txPart struct {
-	target
-	messages []*publishing
+// txPublishGroup holds a transaction's messages for one exchange or queue, as many as fit into one publish request.
+type txPublishGroup struct {
+	publishTarget
+	messages []*incomingMessage
 	bytes    int
 }
 
-func (c *connection) partsOf(published []*publishing) (parts []*txPart) {
-	for _, w := range c.plan(published) {
-		byName := func(a, b target) int {
+func (c *connection) groupTxPublishes(published []*incomingMessage) (parts []*txPublishGroup) {
+	for _, w := range c.planPublishStages(published) {
+		byName := func(a, b publishTarget) int {
 			return cmp.Or(cmp.Compare(a.exchange, b.exchange), cmp.Compare(a.queue, b.queue))
 		}
 		for _, t := range slices.SortedFunc(maps.Keys(w), byName) { // keep the lock order consistent where possible
-			var part *txPart
+			var part *txPublishGroup
 			for _, p := range w[t] {
 				p.unrouted = true // cleared once one of its targets routes the message
-				if part == nil || len(part.messages) == maxBatchMessages || part.bytes+p.bytes() > maxBatchBytes {
-					part = &txPart{target: t}
+				if part == nil || len(part.messages) == maxBatchMessages || part.bytes+p.requestBytes() > maxBatchBytes {
+					part = &txPublishGroup{publishTarget: t}
 					parts = append(parts, part)
 				}
-				part.messages, part.bytes = append(part.messages, p), part.bytes+p.bytes()
+				part.messages, part.bytes = append(part.messages, p), part.bytes+p.requestBytes()
 			}
 		}
 	}
 	return parts
 }
 
-// acksInQueue reports whether this is the ack of a queue's message. The ack of a stream's message only grants
+// isQueueAck reports whether this is the ack of a queue's message. The ack of a stream's message only grants
 // flow-control credit.
-func (s settlement) acksInQueue() bool { return s.kind == acked && s.receipt != eventstore.Receipt{} }
+func (s settlement) isQueueAck() bool { return s.kind == acked && s.receipt != eventstore.Receipt{} }
 
 func (c *connection) acksOf(list []txSettlement) (acks []commands.SettleRequest) {
-	by := map[*source][]settlement{}
+	by := map[*deliverySource][]settlement{}
 	for _, s := range list {
-		if s.acksInQueue() {
+		if s.isQueueAck() {
 			by[s.from] = append(by[s.from], s.settlement)
 		}
 	}
 	for from, all := range by {
-		for some := range slices.Chunk(all, maxReceipts) {
+		for some := range slices.Chunk(all, maxReceiptsPerRequest) {
 			acks = append(acks, commands.SettleRequest{Queue: from.queue, Actor: c.actor, Receipts: receiptStrings(some)})
 		}
 	}
 	return acks
 }
 
-// transact stores a transaction's publishes and acks atomically. It drops those whose queue is gone, which is not an
+// commitAtomicBatch stores a transaction's publishes and acks atomically. It drops those whose queue is gone, which is not an
 // error in AMQP.
-func (c *connection) transact(ctx context.Context, u *atomicBatch) error {
-	for len(u.parts)+len(u.acks) > 0 {
-		requests, err := c.requestsOf(ctx, u.parts)
+func (c *connection) commitAtomicBatch(ctx context.Context, u *atomicBatch) error {
+	for len(u.publishGroups)+len(u.acks) > 0 {
+		requests, err := c.requestsOf(ctx, u.publishGroups)
 		if err != nil {
 			return err
 		}
-		result, err := c.server.Commands.Transact(ctx, commands.Transaction{Publish: requests, Ack: u.acks, NoAutoCause: !u.autoCause})
-		if i, gone := partWithDeletedChannel(err, "ack"); gone {
+		result, err := c.server.Commands.Transact(ctx, commands.Transaction{Publish: requests, Ack: u.acks, NoAutoCause: !u.recordAckAsCause})
+		if i, gone := deletedChannelIndex(err, "ack"); gone {
 			u.acks = slices.Delete(u.acks, i, i+1)
 			continue
 		}
-		if i, gone := partWithDeletedChannel(err, "publish"); gone {
-			if err := c.handleMissingTarget(ctx, u.parts[i].target, nil); err != nil {
+		if i, gone := deletedChannelIndex(err, "publish"); gone {
+			if err := c.handleMissingTarget(ctx, u.publishGroups[i].publishTarget, nil); err != nil {
 				return err
 			}
-			u.parts = slices.Delete(u.parts, i, i+1)
+			u.publishGroups = slices.Delete(u.publishGroups, i, i+1)
 			continue
 		}
 		if err == nil {
@@ -183,27 +183,27 @@ func (c *connection) transact(ctx context.Context, u *atomicBatch) error {
 }
 
 func (u *atomicBatch) markRouted(result commands.TransactionResult) {
-	for i, part := range u.parts {
+	for i, part := range u.publishGroups {
 		for n, p := range part.messages {
 			p.unrouted = !result.Duplicate && part.exchange != "" && len(result.Publish[i].Messages[n].RoutedTo) == 0
 		}
 	}
 }
 
-func (c *connection) requestsOf(ctx context.Context, parts []*txPart) ([]commands.PublishRequest, error) {
+func (c *connection) requestsOf(ctx context.Context, parts []*txPublishGroup) ([]commands.PublishRequest, error) {
 	requests := make([]commands.PublishRequest, len(parts))
 	for i, part := range parts {
 		var err error
-		if requests[i], err = c.requestOf(ctx, part.target, part.messages); err != nil {
+		if requests[i], err = c.requestOf(ctx, part.publishTarget, part.messages); err != nil {
 			return nil, err
 		}
 	}
 	return requests, nil
 }
 
-// partWithDeletedChannel reports whether err means that a channel used by a transaction was deleted or redeclared. It also returns
+// deletedChannelIndex reports whether err means that a channel used by a transaction was deleted or redeclared. It also returns
 // the index of the affected entry, parsed from the error's field path. list names the request's array in that path.
-func partWithDeletedChannel(err error, list string) (i int, gone bool) {
+func deletedChannelIndex(err error, list string) (i int, gone bool) {
 	e, ok := errors.AsType[*eventstore.Error](err)
 	if !ok || e.Code != eventstore.ChannelNotFound && e.Code != eventstore.ReceiptUnknown {
 		return 0, false

@@ -19,33 +19,33 @@ type jsonObject struct {
 	err   error
 }
 
-func (o *jsonObject) name(name string) {
+func (o *jsonObject) writeKey(name string) {
 	if o.text == nil {
 		o.text = append(make([]byte, 0, 128), '{')
 	} else {
 		o.text = append(o.text, ',')
 	}
-	o.quote(name)
+	o.writeString(name)
 	o.text = append(o.text, ':')
 }
 
-func (o *jsonObject) quote(text string) {
-	valid := storable(text)
+func (o *jsonObject) writeString(text string) {
+	valid := sanitizeForPostgres(text)
 	o.lossy = o.lossy || valid != text
 	o.text, _ = jsontext.AppendQuote(o.text, valid) // only invalid UTF-8 fails
 }
 
-func (o *jsonObject) number(name string, n uint64) {
-	o.name(name)
+func (o *jsonObject) addNumber(name string, n uint64) {
+	o.writeKey(name)
 	o.text = strconv.AppendUint(o.text, n, 10)
 	o.lossy = o.lossy || n > math.MaxInt64
 }
 
 func (o *jsonObject) add(name string, value any) {
-	o.name(name)
+	o.writeKey(name)
 	switch v := value.(type) {
 	case string:
-		o.quote(v)
+		o.writeString(v)
 	case int32:
 		o.text = strconv.AppendInt(o.text, int64(v), 10)
 	case bool:
@@ -70,8 +70,8 @@ func (o *jsonObject) end() ([]byte, error) {
 	return append(o.text, '}'), o.err
 }
 
-// storable replaces what PostgreSQL cannot store as text.
-func storable(s string) string {
+// sanitizeForPostgres replaces what PostgreSQL cannot store as text.
+func sanitizeForPostgres(s string) string {
 	if utf8.ValidString(s) && strings.IndexByte(s, 0) < 0 {
 		return s
 	}
@@ -86,7 +86,7 @@ func toJSON(value any) (as any, same bool) {
 	case int64:
 		return v, v != int64(int32(v))
 	case string:
-		return storable(v), storable(v) == v
+		return sanitizeForPostgres(v), sanitizeForPostgres(v) == v
 	case float64:
 		if size := math.Abs(v); size != 0 && !(size > 1e-15 && size < 1e15) { // very small or large floats, infinity and NaN become strings
 			return strconv.FormatFloat(v, 'g', -1, 64), false
@@ -116,8 +116,8 @@ func toJSON(value any) (as any, same bool) {
 		same = true
 		for _, f := range v {
 			one, also := toJSON(f.Value)
-			fields[storable(f.Name)] = one
-			same = same && also && storable(f.Name) == f.Name
+			fields[sanitizeForPostgres(f.Name)] = one
+			same = same && also && sanitizeForPostgres(f.Name) == f.Name
 		}
 		return fields, same && len(fields) == len(v)
 	default: // smaller and unsigned integers, and bytes, which become base64
@@ -130,11 +130,11 @@ func toJSON(value any) (as any, same bool) {
 func normalizeForMatch(value any) (as any, differs bool) {
 	switch v := value.(type) {
 	case []byte:
-		if text := string(v); len(v) <= maxComparedBytes && storable(text) == text {
+		if text := string(v); len(v) <= maxMatchValueBytes && sanitizeForPostgres(text) == text {
 			return text, true
 		}
 	case string:
-		if len(v) <= maxComparedBytes && storable(v) != v {
+		if len(v) <= maxMatchValueBytes && sanitizeForPostgres(v) != v {
 			return []byte(v), true
 		}
 	case float32:
@@ -143,9 +143,9 @@ func normalizeForMatch(value any) (as any, differs bool) {
 	return value, false
 }
 
-// maxComparedBytes is the maximum size of a binary header value that is also stored in a normalized form, so that headers
+// maxMatchValueBytes is the maximum size of a binary header value that is also stored in a normalized form, so that headers
 // exchanges can treat bytes and strings alike. A larger value matches only a binding value of the same type.
-const maxComparedBytes = 4 << 10
+const maxMatchValueBytes = 4 << 10
 
 // fromJSON decodes the next JSON value as a value for an AMQP field table.
 func fromJSON(d *jsontext.Decoder) (any, error) {
@@ -181,7 +181,7 @@ func fromJSON(d *jsontext.Decoder) (any, error) {
 		_, err = d.ReadToken()
 		return list, err
 	case jsontext.KindNumber:
-		return numberOf(token.String()), nil
+		return parseJSONNumber(token.String()), nil
 	case jsontext.KindString:
 		return token.String(), nil
 	case jsontext.KindNull:
@@ -191,7 +191,7 @@ func fromJSON(d *jsontext.Decoder) (any, error) {
 	}
 }
 
-func numberOf(text string) any {
+func parseJSONNumber(text string) any {
 	n, err := strconv.ParseInt(text, 10, 64)
 	switch {
 	case err != nil:

@@ -17,8 +17,8 @@ import (
 	"leat/eventstore/supervise"
 )
 
-// lineBuffer is the buffer size of CopyEvents. A longer line makes the buffer grow.
-const lineBuffer = 256 << 10
+// lineBufferSize is the buffer size of CopyEvents. A longer line makes the buffer grow.
+const lineBufferSize = 256 << 10
 
 // requestEvents requests all selected events.
 func (c *Client) requestEvents(ctx context.Context, f EventsFilter) (*http.Response, error) {
@@ -87,7 +87,7 @@ func (c *Client) CopyEvents(ctx context.Context, w io.Writer, f EventsFilter, co
 		if copied.lastPosition > 0 {
 			f.From, f.Cursor = copied.lastPosition+1, ""
 		}
-		if err == nil || !f.Follow || ctx.Err() != nil || copied.broken || !canResume(err, resumed) {
+		if err == nil || !f.Follow || ctx.Err() != nil || copied.writeFailed || !canResume(err, resumed) {
 			return copied.lastPosition, err
 		}
 		if f.Limit > 0 {
@@ -127,15 +127,15 @@ type eventCopier struct {
 	buffer       []byte
 	lastPosition domain.Position // position of the last event copied
 	lines        int
-	broken       bool // the writer has failed
+	writeFailed  bool // the writer has failed
 }
 
 // copyBody copies a whole response body.
 func (l *eventCopier) copyBody(from io.Reader) error {
 	rest := 0 // length of an incomplete line
 	for {
-		if len(l.buffer)-rest < lineBuffer/2 {
-			l.buffer = append(l.buffer, make([]byte, max(lineBuffer, len(l.buffer)))...)
+		if len(l.buffer)-rest < lineBufferSize/2 {
+			l.buffer = append(l.buffer, make([]byte, max(lineBufferSize, len(l.buffer)))...)
 		}
 		n, err := from.Read(l.buffer[rest:])
 		filled := l.buffer[:rest+n]
@@ -166,14 +166,14 @@ func (l *eventCopier) write(text []byte) error {
 		text = withoutEmptyLines(text)
 	}
 	begin := bytes.LastIndexByte(text[:max(len(text)-1, 0)], '\n') + 1
-	reason := endOfResponse(text[begin:])
+	reason := parseErrorLine(text[begin:])
 	if reason != nil {
 		text = text[:begin]
 		begin = bytes.LastIndexByte(text[:max(len(text)-1, 0)], '\n') + 1
 	}
 	if len(text) > 0 {
 		if _, err := l.to.Write(text); err != nil {
-			l.broken = true
+			l.writeFailed = true
 			return fmt.Errorf("write events: %w", err)
 		}
 		l.lines += bytes.Count(text, []byte{'\n'})
@@ -191,9 +191,9 @@ func withoutEmptyLines(text []byte) (kept []byte) {
 	return kept
 }
 
-// endOfResponse returns the error that the server reported in the last line of a response, or nil if the line is an
+// parseErrorLine returns the error that the server reported in the last line of a response, or nil if the line is an
 // event.
-func endOfResponse(line []byte) error {
+func parseErrorLine(line []byte) error {
 	if !bytes.HasPrefix(line, []byte(`{"error":`)) {
 		return nil
 	}

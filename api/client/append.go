@@ -31,7 +31,7 @@ func (c *Client) Append(ctx context.Context, stream, key string, expected int64,
 // the same way as Append.
 func (c *Client) AppendIf(ctx context.Context, stream, key string, expected int64, others map[string]int64, messages ...api.Message,
 ) (api.PublishResult, error) {
-	if err := wellFormed(messages...); err != nil {
+	if err := validateMessageJSON(messages...); err != nil {
 		return api.PublishResult{}, err
 	}
 	body, id := api.PublishRequest{Messages: append([]api.Message{}, c.withCauses(ctx, messages)...), ExpectedVersions: others}, rand.Text()
@@ -52,18 +52,18 @@ func (c *Client) AppendIf(ctx context.Context, stream, key string, expected int6
 		return api.PublishResult{}, fmt.Errorf("append to %s: %w", stream, err)
 	}
 	began := time.Now()
-	result, lost, err := retryUntilKnown(ctx, func() (api.PublishResult, error) {
-		return c.publishWithRetries(ctx, request{raw: data, contentType: api.ContentJSON}, stream, appendAttemptTimeout)
+	result, lost, err := retryUnknownOutcome(ctx, func() (api.PublishResult, error) {
+		return c.publishWithRetries(ctx, request{rawBody: data, contentType: api.ContentJSON}, stream, appendAttemptTimeout)
 	})
 	switch {
-	case err == nil || lost == nil || len(messages) == 0 || refusedWith(err, domain.DedupConflict):
+	case err == nil || lost == nil || len(messages) == 0 || hasErrorCode(err, domain.DedupConflict):
 		return result, err
-	case !refusedWith(err, domain.VersionConflict):
+	case !hasErrorCode(err, domain.VersionConflict):
 		return result, &UnansweredError{err}
 	}
 	// If the stream's dedup window has passed, the version conflict may come from our own earlier attempt, whose
 	// response was lost. In that case, report the outcome as unknown.
-	ch, _, failed := retryUntilKnown(ctx, func() (api.Channel, error) { return c.Channel(ctx, stream) })
+	ch, _, failed := retryUnknownOutcome(ctx, func() (api.Channel, error) { return c.Channel(ctx, stream) })
 	if failed != nil || ch.Policy == nil || time.Since(began) >= time.Duration(ch.Policy.DedupWindow) {
 		return result, &UnansweredError{lost}
 	}
@@ -75,9 +75,9 @@ const (
 	appendRetryTimeout   = time.Minute
 )
 
-// retryUntilKnown makes an idempotent call. If the outcome is unknown, it retries until the call succeeds or fails
+// retryUnknownOutcome makes an idempotent call. If the outcome is unknown, it retries until the call succeeds or fails
 // permanently. lost is the error that left the outcome unknown.
-func retryUntilKnown[T any](ctx context.Context, call func() (T, error)) (result T, lost, err error) {
+func retryUnknownOutcome[T any](ctx context.Context, call func() (T, error)) (result T, lost, err error) {
 	if err := ctx.Err(); err != nil {
 		return result, nil, err
 	}
@@ -85,8 +85,8 @@ func retryUntilKnown[T any](ctx context.Context, call func() (T, error)) (result
 		if result, err = call(); err == nil {
 			return result, lost, nil
 		}
-		outcome := outcomeOf(err)
-		if outcome.maybeStored && lost == nil && !wasNeverSent(err) {
+		outcome := classifyPublishError(err)
+		if outcome.maybeStored && lost == nil && !isFileOrCertError(err) {
 			lost = err
 		}
 		if lost == nil || !outcome.temporary || ctx.Err() != nil || time.Since(began) > appendRetryTimeout {
@@ -95,8 +95,8 @@ func retryUntilKnown[T any](ctx context.Context, call func() (T, error)) (result
 	}
 }
 
-// wasNeverSent reports whether a request was never sent because the client's options, token file or CAs are wrong.
-func wasNeverSent(err error) bool {
+// isFileOrCertError reports whether a request was never sent because the client's options, token file or CAs are wrong.
+func isFileOrCertError(err error) bool {
 	return errors.As(err, new(*fs.PathError)) || errors.As(err, new(*tls.CertificateVerificationError))
 }
 
@@ -142,7 +142,9 @@ func (c *Client) UpdateWith(ctx context.Context, stream, key string, config Upda
 	retries := supervise.Backoff{Min: 2 * time.Millisecond, Max: 200 * time.Millisecond}
 	var conflict error
 	for pause := time.Duration(0); ; {
-		history, _, err := retryUntilKnown(ctx, func() (KeyHistory, error) { return c.loadAfter(ctx, stream, key, config.Snapshot, config.DedupID) })
+		history, _, err := retryUnknownOutcome(ctx, func() (KeyHistory, error) {
+			return c.loadKeyAfterSnapshot(ctx, stream, key, config.Snapshot, config.DedupID)
+		})
 		if err != nil {
 			return api.PublishResult{}, err
 		}
@@ -160,7 +162,7 @@ func (c *Client) UpdateWith(ctx context.Context, stream, key string, config Upda
 			return api.PublishResult{}, err
 		}
 		result, err := c.Append(ctx, stream, key, history.Version, config.withDedupIDs(messages)...)
-		if config.DedupID != "" && refusedWith(err, domain.DedupConflict) {
+		if config.DedupID != "" && hasErrorCode(err, domain.DedupConflict) {
 			conflict = err // a concurrent call may have stored this command, so look it up once more
 			continue
 		}

@@ -13,10 +13,10 @@ import (
 	"leat/eventstore/domain"
 )
 
-// identity is a broker's URL and the credentials for it. The message being handled is automatically recorded as the
+// brokerCredentials is a broker's URL and the credentials for it. The message being handled is automatically recorded as the
 // cause of a publish only if both clients have the same identity: message ids are per broker, and another user may lack
 // the right to name that message as a cause.
-type identity struct {
+type brokerCredentials struct {
 	url, token, tokenFile string
 	tls                   *tls.Config
 	http                  *http.Client
@@ -27,7 +27,7 @@ type causesKey struct{}
 // contextCauses holds the message ids to record as the causes of messages published with a context.
 type contextCauses struct {
 	ids        []domain.MessageID
-	receivedBy *identity // the client whose handler got the causing message; nil if set by WithCauses
+	receivedBy *brokerCredentials // the client whose handler got the causing message; nil if set by WithCauses
 }
 
 // WithCauses returns a context that sets the given ids as the causes of messages published with it, unless they have
@@ -55,7 +55,7 @@ func WithCausesFrom(ctx context.Context, log domain.LogID, ids ...domain.Message
 // same URL and credentials, and that the broker records causes.
 func (c *Client) Causes(ctx context.Context) []domain.MessageID {
 	causes, _ := ctx.Value(causesKey{}).(contextCauses)
-	if causes.receivedBy != nil && (c.options.NoAutoCause || *causes.receivedBy != c.identity) {
+	if causes.receivedBy != nil && (c.options.NoAutoCause || *causes.receivedBy != c.credentials) {
 		return nil
 	}
 	return slices.Clone(causes.ids)
@@ -66,7 +66,7 @@ func (c *Client) handlerContext(ctx context.Context, id domain.MessageID) contex
 	if c.options.NoAutoCause || !c.recordsCauses.Load() {
 		return ctx
 	}
-	return context.WithValue(ctx, causesKey{}, contextCauses{[]domain.MessageID{id}, &c.identity})
+	return context.WithValue(ctx, causesKey{}, contextCauses{[]domain.MessageID{id}, &c.credentials})
 }
 
 // withoutAutoCause removes a handler's automatic cause from ctx, but keeps the ids from WithCauses.

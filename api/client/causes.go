@@ -21,8 +21,8 @@ type FlowFilter struct {
 // then its ancestors, its descendants, and other relatives. Each page is in the order of ids.
 func (c *Client) Flow(ctx context.Context, id domain.MessageID, f FlowFilter) (api.Flow, error) {
 	v := url.Values{}
-	set(v, "scope", f.Scope)
-	set(v, "cursor", f.Cursor)
+	setIfNotEmpty(v, "scope", f.Scope)
+	setIfNotEmpty(v, "cursor", f.Cursor)
 	setNumber(v, "limit", int64(f.Limit))
 	return call[api.Flow](ctx, c, request{method: http.MethodGet, path: []string{"v1", "messages", id.String(), "flow"}, query: v})
 }
@@ -36,7 +36,7 @@ type ObservedFlowsFilter struct {
 // ObservedFlows returns the pairs of channels that are connected by message causes.
 func (c *Client) ObservedFlows(ctx context.Context, f ObservedFlowsFilter) (api.ObservedFlows, error) {
 	v := url.Values{}
-	set(v, "channel", f.Channel)
+	setIfNotEmpty(v, "channel", f.Channel)
 	setTime(v, "since", f.Since)
 	return call[api.ObservedFlows](ctx, c, request{method: http.MethodGet, path: []string{"v1", "flows"}, query: v})
 }

@@ -27,10 +27,10 @@ type ChannelsFilter struct {
 // the zero filter it returns all channels.
 func (c *Client) ChannelPage(ctx context.Context, f ChannelsFilter) (api.ChannelList, error) {
 	query := url.Values{}
-	set(query, "search", f.Search)
-	set(query, "kind", f.Kind)
-	set(query, "sort", f.Sort)
-	set(query, "cursor", f.Cursor)
+	setIfNotEmpty(query, "search", f.Search)
+	setIfNotEmpty(query, "kind", f.Kind)
+	setIfNotEmpty(query, "sort", f.Sort)
+	setIfNotEmpty(query, "cursor", f.Cursor)
 	setNumber(query, "limit", int64(f.Limit))
 	return call[api.ChannelList](ctx, c, request{method: http.MethodGet, path: []string{"v1", "channels"}, query: query})
 }

@@ -21,10 +21,10 @@ type CircuitsFilter struct {
 // key.
 func (c *Client) Circuits(ctx context.Context, f CircuitsFilter) (api.CircuitPage, error) {
 	query := url.Values{}
-	set(query, "channel", f.Channel)
+	setIfNotEmpty(query, "channel", f.Channel)
 	setIfNotNil(query, "routingKey", f.RoutingKey)
-	set(query, "state", f.State)
-	set(query, "cursor", f.Cursor)
+	setIfNotEmpty(query, "state", f.State)
+	setIfNotEmpty(query, "cursor", f.Cursor)
 	setNumber(query, "limit", int64(f.Limit))
 	return call[api.CircuitPage](ctx, c, request{method: http.MethodGet, path: []string{"v1", "circuits"}, query: query})
 }

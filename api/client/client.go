@@ -53,17 +53,17 @@ type Options struct {
 
 // Client calls one server. Goroutines may use it concurrently.
 type Client struct {
-	base              *url.URL
-	options           Options
-	http              *http.Client
-	asOf              string
-	log               domain.LogID // the log to which the IDs and offsets of requests belong, if known
-	maxAge            time.Duration
-	onDamage          *func(*api.Problem) // a pointer keeps the struct comparable
-	replies           *sync.Map           // the reply queues that this client has declared
-	separateAcksUntil *atomic.Int64       // Unix time until which acks are sent separately from polls, for an older broker
+	base                *url.URL
+	options             Options
+	http                *http.Client
+	asOf                string
+	logID               domain.LogID // the log to which the IDs and offsets of requests belong, if known
+	maxAge              time.Duration
+	onDamagedData       *func(*api.Problem) // a pointer keeps the struct comparable
+	declaredReplyQueues *sync.Map           // the reply queues that this client has declared
+	noAcksInPollUntil   *atomic.Int64       // Unix time until which acks are sent separately from polls, for an older broker
 
-	identity      identity
+	credentials   brokerCredentials
 	recordsCauses *atomic.Bool // whether the broker records causes, as of the last consumer or subscription handshake
 }
 
@@ -87,13 +87,13 @@ func New(baseURL string, options Options) (*Client, error) {
 	if options.MaxConnections == 0 {
 		options.MaxConnections = 256
 	}
-	who := identity{strings.TrimSuffix(baseURL, "/"), options.Token, options.TokenFile, options.TLS, options.HTTP}
+	who := brokerCredentials{strings.TrimSuffix(baseURL, "/"), options.Token, options.TokenFile, options.TLS, options.HTTP}
 	if options.HTTP == nil {
 		options.HTTP = &http.Client{Transport: transport(options, socket)}
 	}
 	return &Client{
-		base: base, options: options, http: options.HTTP, replies: &sync.Map{}, separateAcksUntil: &atomic.Int64{},
-		identity: who, recordsCauses: &atomic.Bool{},
+		base: base, options: options, http: options.HTTP, declaredReplyQueues: &sync.Map{}, noAcksInPollUntil: &atomic.Int64{},
+		credentials: who, recordsCauses: &atomic.Bool{},
 	}, nil
 }
 
@@ -143,7 +143,7 @@ func (c *Client) MaxAge(age time.Duration) *Client {
 // result or error may then be wrong, because it ignores the events of these files.
 func (c *Client) SkipDamaged(report func(*api.Problem)) *Client {
 	other := *c
-	other.onDamage = &report
+	other.onDamagedData = &report
 	return &other
 }
 
@@ -162,7 +162,7 @@ type request struct {
 	path               []string // path segments, not escaped
 	query              url.Values
 	body               any // a wire type, or nil for no body
-	raw                []byte
+	rawBody            []byte
 	contentType        string // content type of the raw body
 	headers            http.Header
 	accept             string
@@ -181,23 +181,23 @@ func call[T any](ctx context.Context, c *Client, r request) (T, error) {
 		return reply, nil
 	}
 	if err := decodeResponse(response, &reply); err != nil {
-		return reply, fmt.Errorf("read response of %s: %w", r.name(), err)
+		return reply, fmt.Errorf("read response of %s: %w", r.methodAndPath(), err)
 	}
-	setLog(&reply, domain.LogID(response.Header.Get(api.LogHeader)))
+	setMessageLogIDs(&reply, domain.LogID(response.Header.Get(api.LogHeader)))
 	return reply, nil
 }
 
-func (r request) name() string { return r.method + " /" + strings.Join(r.path, "/") }
+func (r request) methodAndPath() string { return r.method + " /" + strings.Join(r.path, "/") }
 
 // send sends the request. It returns an error response as an error.
 func (c *Client) send(ctx context.Context, r request) (*http.Response, error) {
-	body, contentType, err := r.content()
+	body, contentType, err := r.encodeBody()
 	if err != nil {
-		return nil, fmt.Errorf("write body of %s: %w", r.name(), err)
+		return nil, fmt.Errorf("write body of %s: %w", r.methodAndPath(), err)
 	}
 	req, err := http.NewRequestWithContext(ctx, r.method, c.url(r), body)
 	if err != nil {
-		return nil, fmt.Errorf("make request %s: %w", r.name(), err)
+		return nil, fmt.Errorf("make request %s: %w", r.methodAndPath(), err)
 	}
 	maps.Copy(req.Header, r.headers)
 	if contentType != "" {
@@ -209,7 +209,7 @@ func (c *Client) send(ctx context.Context, r request) (*http.Response, error) {
 	if c.maxAge >= time.Second {
 		req.Header.Set("Cache-Control", "max-age="+strconv.Itoa(int(c.maxAge.Seconds())))
 	}
-	if c.onDamage != nil {
+	if c.onDamagedData != nil {
 		req.Header.Set("Leat-Skip-Damaged", "true")
 	}
 	if err := c.authenticate(req.Header); err != nil {
@@ -217,14 +217,14 @@ func (c *Client) send(ctx context.Context, r request) (*http.Response, error) {
 	}
 	response, err := c.http.Do(req)
 	if err != nil {
-		return nil, fmt.Errorf("call %s: %w", r.name(), err)
+		return nil, fmt.Errorf("call %s: %w", r.methodAndPath(), err)
 	}
-	if detail, err := strconv.Unquote(response.Header.Get("Leat-Damaged")); err == nil && c.onDamage != nil {
-		(*c.onDamage)(api.NewProblem(domain.ArchiveDamaged, detail))
+	if detail, err := strconv.Unquote(response.Header.Get("Leat-Damaged")); err == nil && c.onDamagedData != nil {
+		(*c.onDamagedData)(api.NewProblem(domain.ArchiveDamaged, detail))
 	}
 	if response.StatusCode >= http.StatusMultipleChoices && response.StatusCode != r.extraSuccessStatus {
 		defer drain(response)
-		return nil, problem(response)
+		return nil, decodeErrorResponse(response)
 	}
 	return response, nil
 }
@@ -234,8 +234,8 @@ func (c *Client) authenticate(header http.Header) error {
 	if c.options.Client != "" {
 		header.Set("Leat-Client", c.options.Client)
 	}
-	if c.log != "" {
-		header.Set(api.LogHeader, string(c.log))
+	if c.logID != "" {
+		header.Set(api.LogHeader, string(c.logID))
 	}
 	token := c.options.Token
 	if token == "" && c.options.TokenFile != "" {
@@ -253,9 +253,9 @@ func (c *Client) authenticate(header http.Header) error {
 	return nil
 }
 
-func (r request) content() (io.Reader, string, error) {
+func (r request) encodeBody() (io.Reader, string, error) {
 	if r.contentType != "" {
-		return bytes.NewReader(r.raw), r.contentType, nil
+		return bytes.NewReader(r.rawBody), r.contentType, nil
 	}
 	if r.body == nil {
 		return http.NoBody, "", nil
@@ -289,8 +289,8 @@ func (c *Client) url(r request) string {
 // maxProblemBytes is the maximum number of bytes read from an error response.
 const maxProblemBytes = 1 << 20
 
-// problem decodes an error response, which may come from a proxy in another format.
-func problem(response *http.Response) error {
+// decodeErrorResponse decodes an error response, which may come from a proxy in another format.
+func decodeErrorResponse(response *http.Response) error {
 	data, err := io.ReadAll(io.LimitReader(response.Body, maxProblemBytes))
 	if err != nil {
 		return fmt.Errorf("read error response: %w", err)

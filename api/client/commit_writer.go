@@ -10,13 +10,13 @@ import (
 )
 
 const (
-	// settleTimeout is the timeout for outstanding responses at shutdown.
-	settleTimeout = 5 * time.Second
+	// shutdownDrainTimeout is the timeout for outstanding responses at shutdown.
+	shutdownDrainTimeout = 5 * time.Second
 	// commitRetryDelay is the delay before retrying a commit that failed on the server.
 	commitRetryDelay = 500 * time.Millisecond
-	// A busy subscription commits when the wall clock passes a multiple of commitTick. So the commits of many
+	// A busy subscription commits when the wall clock passes a multiple of commitBatchInterval. So the commits of many
 	// subscriptions reach the server together, and share a transaction.
-	commitTick = 25 * time.Millisecond
+	commitBatchInterval = 25 * time.Millisecond
 	// minAckInterval is the minimum interval between acks in auto-commit mode, so that a busy subscription sends one ack for
 	// many messages.
 	minAckInterval = 5 * time.Millisecond
@@ -24,8 +24,8 @@ const (
 	idleTimerDuration = time.Hour
 )
 
-// offsets maps each partition lease of a consumer group to an offset. Without a group, the only key is the zero lease.
-type offsets = map[domain.Lease]domain.Offset
+// offsetsByLease maps each partition lease of a consumer group to an offset. Without a group, the only key is the zero lease.
+type offsetsByLease = map[domain.Lease]domain.Offset
 
 // commitWriter writes the acks and commits of a subscription to one connection. New commits gather
 // while earlier ones wait for a response.
@@ -33,20 +33,20 @@ type commitWriter struct {
 	subscription *subscription
 	sock         *socket
 	disconnected chan struct{} // closed when the connection has ended
-	auto         bool          // auto-commit: acks count as commits, so only the final commit needs a frame
+	autoCommit   bool          // auto-commit: acks count as commits, so only the final commit needs a frame
 
 	// The subscription's mu protects these fields.
-	receivedEnd         domain.Offset // offset after the last message received on this connection
-	frames              []any         // frames to write
-	unconfirmed         offsets       // commits that wait for a response
-	committed           offsets
-	acked               offsets // last acked offset of each lease
+	receivedEnd         domain.Offset  // offset after the last message received on this connection
+	frames              []any          // frames to write
+	unconfirmed         offsetsByLease // commits that wait for a response
+	committed           offsetsByLease
+	acked               offsetsByLease // last acked offset of each lease
 	ackedAt             time.Time
 	handledAtLastCommit int       // number of handled messages at the last commit
 	lastCommitAt        time.Time // time of the last commit
-	busy                bool      // the last commit covered several messages
+	lastCommitWasBatch  bool      // the last commit covered several messages
 	mustRetry           bool      // a rejected commit must be retried
-	notBefore           time.Time // earliest time of the retry
+	retryAt             time.Time // earliest time of the retry
 }
 
 func newCommitWriter(s *subscription, sock *socket, frame *api.SubscribedFrame) *commitWriter {
@@ -54,13 +54,13 @@ func newCommitWriter(s *subscription, sock *socket, frame *api.SubscribedFrame) 
 	defer s.mu.Unlock()
 	p := &commitWriter{
 		subscription: s, sock: sock, disconnected: make(chan struct{}), receivedEnd: frame.Next, lastCommitAt: time.Now(),
-		unconfirmed: offsets{}, committed: offsets{}, acked: offsets{}, handledAtLastCommit: s.handled,
+		unconfirmed: offsetsByLease{}, committed: offsetsByLease{}, acked: offsetsByLease{}, handledAtLastCommit: s.handledCount,
 	}
-	s.reportedCount = s.handled
-	if p.auto = frame.AutoCommit && s.commits() && s.config.CommitEvery == 0 && s.config.CommitInterval == 0; p.auto {
+	s.handledAtLastAck = s.handledCount
+	if p.autoCommit = frame.AutoCommit && s.commitsEnabled() && s.config.CommitEvery == 0 && s.config.CommitInterval == 0; p.autoCommit {
 		p.frames = append(p.frames, api.AutoCommitFrame{Type: api.FrameAutoCommit})
 	}
-	if !s.group {
+	if !s.inGroup {
 		// Treat everything before the offset at which this connection starts as already acked and committed.
 		p.committed[domain.Lease{}], p.acked[domain.Lease{}] = frame.Next, frame.Next
 	}
@@ -79,10 +79,10 @@ func (p *commitWriter) run(running context.Context) {
 		last     bool
 	)
 	for {
-		frame, wait := p.write(last)
+		frame, wait := p.nextFrame(last)
 		if frame != nil {
 			if err := p.sock.write(frame); err != nil {
-				p.sock.drop() // the reading goroutine reports the error
+				p.sock.closeNow() // the reading goroutine reports the error
 				return
 			}
 			continue
@@ -95,41 +95,41 @@ func (p *commitWriter) run(running context.Context) {
 		select {
 		case <-p.disconnected:
 			return
-		case <-p.subscription.changed:
+		case <-p.subscription.wakeWriter:
 		case <-timer.C:
 		case <-ending:
 			ending, idle = nil, p.subscription.handlersDone
 		case <-idle:
-			idle, last, deadline = nil, true, time.After(settleTimeout)
+			idle, last, deadline = nil, true, time.After(shutdownDrainTimeout)
 		case <-deadline:
-			p.sock.drop()
+			p.sock.closeNow()
 			return
 		}
 	}
 }
 
-// write returns the next frame, or how long to wait for one.
-func (p *commitWriter) write(last bool) (frame any, wait time.Duration) {
+// nextFrame returns the next frame, or how long to wait for one.
+func (p *commitWriter) nextFrame(last bool) (frame any, wait time.Duration) {
 	p.subscription.mu.Lock()
 	defer p.subscription.mu.Unlock()
 	wait = idleTimerDuration
 	p.frames = p.subscription.appendHandovers(p.frames)
-	ack := p.subscription.owesAck()
-	if p.auto && !last {
+	ack := p.subscription.isAckDue()
+	if p.autoCommit && !last {
 		if rest := minAckInterval - time.Since(p.ackedAt); rest > 0 {
 			wait = rest
 		} else {
 			ack = true
 		}
 	} else if len(p.frames) == 0 {
-		wait = p.commit(last)
+		wait = p.queueDueCommits(last)
 	}
 	if len(p.frames) == 0 && ack {
-		for by, next := range p.uncommitted(p.acked) {
+		for by, next := range p.handledOffsetsBeyond(p.acked) {
 			p.acked[by], p.ackedAt = next, time.Now()
 			p.frames = append(p.frames, api.AckFrame{Type: api.FrameAck, Lease: by, Offset: next - 1})
 		}
-		p.subscription.reportedCount = p.subscription.handled
+		p.subscription.handledAtLastAck = p.subscription.handledCount
 	}
 	if len(p.frames) == 0 {
 		return nil, wait
@@ -138,13 +138,13 @@ func (p *commitWriter) write(last bool) (frame any, wait time.Duration) {
 	return frame, 0
 }
 
-// commit queues frames for the offset commits that are due, unless earlier commits still await a response. It returns
+// queueDueCommits queues frames for the offset commits that are due, unless earlier commits still await a response. It returns
 // how long to wait before trying again.
-func (p *commitWriter) commit(last bool) (wait time.Duration) {
-	if !p.subscription.commits() || len(p.unconfirmed) > 0 {
+func (p *commitWriter) queueDueCommits(last bool) (wait time.Duration) {
+	if !p.subscription.commitsEnabled() || len(p.unconfirmed) > 0 {
 		return idleTimerDuration
 	}
-	for by, next := range p.uncommitted(p.committed) {
+	for by, next := range p.handledOffsetsBeyond(p.committed) {
 		if wait = p.untilNextCommit(last); wait > 0 {
 			return wait
 		}
@@ -152,18 +152,18 @@ func (p *commitWriter) commit(last bool) (wait time.Duration) {
 		p.frames = append(p.frames, api.CommitFrame{Type: api.FrameCommit, Lease: by, Offset: next - 1, Epoch: p.subscription.epoch})
 	}
 	if len(p.unconfirmed) > 0 {
-		p.busy = p.subscription.handled-p.handledAtLastCommit > 1
-		p.handledAtLastCommit, p.subscription.reportedCount, p.lastCommitAt, p.mustRetry = p.subscription.handled, p.subscription.handled, time.Now(), false
+		p.lastCommitWasBatch = p.subscription.handledCount-p.handledAtLastCommit > 1
+		p.handledAtLastCommit, p.subscription.handledAtLastAck, p.lastCommitAt, p.mustRetry = p.subscription.handledCount, p.subscription.handledCount, time.Now(), false
 	}
 	return idleTimerDuration
 }
 
-// uncommitted yields each partition lease whose handled messages extend past its offset in the given map, together with the
+// handledOffsetsBeyond yields each partition lease whose handled messages extend past its offset in the given map, together with the
 // offset that follows those messages.
-func (p *commitWriter) uncommitted(others offsets) iter.Seq2[domain.Lease, domain.Offset] {
+func (p *commitWriter) handledOffsetsBeyond(others offsetsByLease) iter.Seq2[domain.Lease, domain.Offset] {
 	return func(yield func(domain.Lease, domain.Offset) bool) {
 		for by, next := range p.subscription.handledBelow {
-			if !p.subscription.group {
+			if !p.subscription.inGroup {
 				next = min(next, p.receivedEnd)
 			}
 			if next > others[by] && !yield(by, next) {
@@ -176,16 +176,16 @@ func (p *commitWriter) uncommitted(others offsets) iter.Seq2[domain.Lease, domai
 // untilNextCommit returns the time until the next offset commit should be sent.
 func (p *commitWriter) untilNextCommit(last bool) time.Duration {
 	config := &p.subscription.config
-	refused := time.Until(p.notBefore)
+	refused := time.Until(p.retryAt)
 	switch {
-	case last, p.mustRetry, config.CommitEvery > 0 && p.subscription.handled-p.handledAtLastCommit >= config.CommitEvery:
+	case last, p.mustRetry, config.CommitEvery > 0 && p.subscription.handledCount-p.handledAtLastCommit >= config.CommitEvery:
 		return refused
 	case config.CommitInterval != 0:
 		return max(refused, time.Until(p.lastCommitAt.Add(config.CommitInterval)))
 	case config.CommitEvery != 0:
 		return idleTimerDuration
-	case p.busy:
-		untilTick := commitTick - p.lastCommitAt.Sub(p.lastCommitAt.Truncate(commitTick))
+	case p.lastCommitWasBatch:
+		untilTick := commitBatchInterval - p.lastCommitAt.Sub(p.lastCommitAt.Truncate(commitBatchInterval))
 		return max(refused, time.Until(p.lastCommitAt.Add(untilTick))) // unlike Truncate, Add keeps the monotonic clock reading
 	default:
 		return refused
@@ -196,21 +196,21 @@ func (p *commitWriter) untilNextCommit(last bool) time.Duration {
 func (p *commitWriter) allConfirmed() bool {
 	p.subscription.mu.Lock()
 	defer p.subscription.mu.Unlock()
-	if !p.subscription.commits() {
+	if !p.subscription.commitsEnabled() {
 		return true
 	}
-	for range p.uncommitted(p.committed) {
+	for range p.handledOffsetsBeyond(p.committed) {
 		return false
 	}
 	return len(p.unconfirmed) == 0
 }
 
-// noteReceived records the offset that follows a received frame.
-func (p *commitWriter) noteReceived(next domain.Offset) {
+// setReceivedEnd records the offset that follows a received frame.
+func (p *commitWriter) setReceivedEnd(next domain.Offset) {
 	p.subscription.mu.Lock()
 	defer p.subscription.mu.Unlock()
 	if p.subscription.handledBelow[domain.Lease{}] > p.receivedEnd { // these messages were handled before a reconnect, so they can be committed now
-		signal(p.subscription.changed)
+		signal(p.subscription.wakeWriter)
 	}
 	p.receivedEnd = next
 }
@@ -226,11 +226,11 @@ func (p *commitWriter) onCommitted(by domain.Lease, offset domain.Offset, err er
 	delete(p.unconfirmed, by)
 	if err == nil {
 		p.committed[by] = next
-		p.subscription.confirmed = next
+		p.subscription.confirmedOffset = next
 	} else {
-		p.mustRetry, p.notBefore = true, time.Now().Add(commitRetryDelay)
+		p.mustRetry, p.retryAt = true, time.Now().Add(commitRetryDelay)
 	}
-	signal(p.subscription.changed)
+	signal(p.subscription.wakeWriter)
 }
 
 // onRefused handles a refused commit. It returns an error if the commit would fail each time.
@@ -245,6 +245,6 @@ func (p *commitWriter) onRefused(by domain.Lease, offset domain.Offset, problem 
 		p.onCommitted(by, offset, problem)
 		return nil
 	default:
-		return &finalError{problem}
+		return &permanentError{problem}
 	}
 }

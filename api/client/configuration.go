@@ -33,32 +33,32 @@ type RevisionsFilter struct {
 // ConfigurationHistory returns who changed what, newest first. Only administrators get users and tokens.
 func (c *Client) ConfigurationHistory(ctx context.Context, f RevisionsFilter) (api.RevisionPage, error) {
 	query := url.Values{}
-	set(query, "channel", f.Channel)
-	set(query, "kind", f.Kind)
-	set(query, "actor", f.Actor)
-	set(query, "cursor", f.Cursor)
+	setIfNotEmpty(query, "channel", f.Channel)
+	setIfNotEmpty(query, "kind", f.Kind)
+	setIfNotEmpty(query, "actor", f.Actor)
+	setIfNotEmpty(query, "cursor", f.Cursor)
 	setNumber(query, "limit", int64(f.Limit))
 	return call[api.RevisionPage](ctx, c, request{method: http.MethodGet, path: []string{"v1", "config", "history"}, query: query})
 }
 
 // PlanConfiguration returns what ApplyConfiguration would do.
 func (c *Client) PlanConfiguration(ctx context.Context, file []byte, options ConfigurationOptions) (api.Plan, error) {
-	return c.configure(ctx, "plan", file, options)
+	return c.postConfigAction(ctx, "plan", file, options)
 }
 
 // ApplyConfiguration applies a configuration atomically, declaring, altering and deleting as needed. file is an
 // api.Configuration in YAML or JSON. If it is nil, the last applied configuration is used.
 func (c *Client) ApplyConfiguration(ctx context.Context, file []byte, options ConfigurationOptions) (api.Plan, error) {
-	return c.configure(ctx, "apply", file, options)
+	return c.postConfigAction(ctx, "apply", file, options)
 }
 
-func (c *Client) configure(ctx context.Context, what string, file []byte, options ConfigurationOptions) (api.Plan, error) {
+func (c *Client) postConfigAction(ctx context.Context, what string, file []byte, options ConfigurationOptions) (api.Plan, error) {
 	r := request{
 		method: http.MethodPost, path: []string{"v1", "config", what},
 		query: url.Values{"prune": {strconv.FormatBool(options.Prune)}, "force": {strconv.FormatBool(options.Force)}},
 	}
 	if file != nil {
-		r.raw, r.contentType = file, api.ContentYAML
+		r.rawBody, r.contentType = file, api.ContentYAML
 	}
 	return call[api.Plan](ctx, c, r)
 }

@@ -143,32 +143,32 @@ func (c *Client) ConsumeBatches(ctx context.Context, queue string, config Consum
 	defer stop(nil)
 	workers := k.startHandlers(working, stop)
 	ended := context.AfterFunc(running, func() {
-		k.lanes.close()
+		k.dispatchQueue.close()
 		_ = supervise.Sleep(working, config.Grace)
 		cancel(context.Cause(running))
 	})
 	defer ended()
 
 	err := c.keepConnected(running, reconnectSpec{
-		request: k.request, failFast: config.FailFast, idleTimeout: config.Silence, onDisconnect: config.OnLost, logger: config.Logger.With("queue", queue),
-		session: func(sock *socket) (bool, error) { return k.session(running, sock) },
+		request: k.connectRequest, failFast: config.FailFast, idleTimeout: config.Silence, onDisconnect: config.OnLost, logger: config.Logger.With("queue", queue),
+		runSession: func(sock *socket) (bool, error) { return k.runSession(running, sock) },
 	})
 	if err != nil {
 		cancel(err)
 	}
 	stop(nil)
-	k.lanes.close()
+	k.dispatchQueue.close()
 	workers.Wait()
 	return err
 }
 
-func (k *consumer) request() request {
+func (k *consumer) connectRequest() request {
 	query := url.Values{"routingKeys": k.config.RoutingKeys}
 	setNumber(query, "prefetch", int64(k.config.Prefetch))
 	if k.config.Lease > 0 {
 		query.Set("lease", k.config.Lease.String())
 	}
-	set(query, "consumer", k.config.Consumer)
+	setIfNotEmpty(query, "consumer", k.config.Consumer)
 	setNumber(query, "priority", int64(k.config.Priority))
 	for name, is := range map[string]bool{"exclusive": k.config.Exclusive, "single": k.config.Single} {
 		if is {

@@ -17,47 +17,47 @@ import (
 // consumer keeps the state that all its connections share: the messages that it has taken,
 // and the handlers that process them.
 type consumer struct {
-	queue  string
-	config ConsumeConfig
-	handle func(context.Context, []api.Delivery) error
-	lanes  *keyedQueue[*heldMessage]
+	queue         string
+	config        ConsumeConfig
+	handle        func(context.Context, []api.Delivery) error
+	dispatchQueue *keyedQueue[*heldMessage]
 	// recordsCauses says whether the broker records message causes. It is shared with the Client.
 	recordsCauses *atomic.Bool
-	// changed is signaled when there are new settlements.
-	changed      chan struct{}
+	// wakeWriter is signaled when there are new settlements.
+	wakeWriter   chan struct{}
 	handlersDone chan struct{} // closed after all handlers have ended
 	stall        *stallDetector
 	// mustExtendNow says that a lease has to be extended before the next tick.
 	mustExtendNow atomic.Bool
-	// exclusiveMu is read-locked by running handlers, and write-locked for a message that must be handled alone.
-	exclusiveMu sync.RWMutex
+	// soloHandlerMu is read-locked by running handlers, and write-locked for a message that must be handled alone.
+	soloHandlerMu sync.RWMutex
 	// reportMu serializes the frames that tell the server which messages are in handlers. Lock it before mu.
 	reportMu sync.Mutex
 
-	mu       sync.Mutex
-	sessions int
-	log      domain.LogID            // of the latest connection
-	fifo     bool                    // the queue keeps the order of each routing key
-	held     map[string]*heldMessage // unsettled messages, by receipt
-	outbox   []settlement            // settlements that the client has not sent yet
-	reports  reports
+	mu                sync.Mutex
+	sessionCount      int
+	logID             domain.LogID            // of the latest connection
+	fifo              bool                    // the queue keeps the order of each routing key
+	heldByReceipt     map[string]*heldMessage // unsettled messages, by receipt
+	unsentSettlements []settlement            // settlements that the client has not sent yet
+	reporter          workingReporter
 	// failedKeys holds the FIFO routing keys that had a failure in the latest delivery. Later frames of that delivery
 	// may bring more messages with these keys.
 	failedKeys      map[string]bool
-	delivery        string
+	lastDeliveryID  string
 	pendingReleases int // unconfirmed releases of prefetched messages that waited too long for a handler
 }
 
 // heldMessage is a message that the consumer has taken and not settled.
 type heldMessage struct {
-	delivery  api.Delivery
-	session   int
-	leaseLost bool // the lease is lost, so another consumer may have the message
-	reported  bool // the server knows that a handler has the message
-	waiting   bool // no handler has started on it yet
-	returned  bool // released because it waited too long for a handler; counted in consumer.pendingReleases
-	received  time.Time
-	renewed   time.Time
+	delivery        api.Delivery
+	session         int
+	leaseLost       bool // the lease is lost, so another consumer may have the message
+	startReported   bool // the server knows that a handler has the message
+	awaitingHandler bool // no handler has started on it yet
+	releasedAsStale bool // released because it waited too long for a handler; counted in consumer.pendingReleases
+	receivedAt      time.Time
+	leaseRenewedAt  time.Time
 	// leaseDeadline is the earliest time at which the lease may expire. It is wall-clock time in Unix nanoseconds, because the
 	// monotonic clock stops while a machine is suspended. Once it has passed, a handler starts only after the broker
 	// confirms a lease extension, so a wrong clock costs just that round trip.
@@ -76,10 +76,10 @@ type settlement struct {
 	delay   time.Duration  // for a release, how long redelivery is delayed (a snooze)
 }
 
-func (s settlement) ack() bool { return s.nack == nil && !s.release }
+func (s settlement) isAck() bool { return s.nack == nil && !s.release }
 
-// asRetry converts a snooze to a delayed retry, for brokers that do not support snoozing. The retry counts an attempt.
-func (s settlement) asRetry() settlement {
+// snoozeAsRetry converts a snooze to a delayed retry, for brokers that do not support snoozing. The retry counts an attempt.
+func (s settlement) snoozeAsRetry() settlement {
 	nack := nackOf(RetryAfter(s.delay, Snooze(s.delay)))
 	nack.Stack = ""
 	return settlement{held: s.held, nack: &nack}
@@ -95,13 +95,13 @@ func (s settlement) receipts() []string {
 
 func newConsumer(queue string, config ConsumeConfig, handle func(context.Context, []api.Delivery) error) *consumer {
 	k := &consumer{
-		queue: queue, config: config, handle: handle, lanes: newKeyedQueue[*heldMessage](),
-		changed: make(chan struct{}, 1), handlersDone: make(chan struct{}), held: map[string]*heldMessage{},
+		queue: queue, config: config, handle: handle, dispatchQueue: newKeyedQueue[*heldMessage](),
+		wakeWriter: make(chan struct{}, 1), handlersDone: make(chan struct{}), heldByReceipt: map[string]*heldMessage{},
 		failedKeys: map[string]bool{},
 	}
-	k.stall = newStallDetector(config.Concurrency, k.changed)
-	k.lanes.needsOwnBatch = func(h *heldMessage) bool { return h.delivery.Alone }
-	k.lanes.mustWait = (*heldMessage).mayHaveExpired
+	k.stall = newStallDetector(config.Concurrency, k.wakeWriter)
+	k.dispatchQueue.needsOwnBatch = func(h *heldMessage) bool { return h.delivery.Alone }
+	k.dispatchQueue.mustWait = (*heldMessage).mayHaveExpired
 	return k
 }
 
@@ -109,14 +109,14 @@ func newConsumer(queue string, config ConsumeConfig, handle func(context.Context
 func (k *consumer) startHandlers(ctx context.Context, stop context.CancelCauseFunc) *sync.WaitGroup {
 	var workers sync.WaitGroup
 	for range k.config.Concurrency {
-		keepRunning(&workers, func() {
+		goRestartOnGoexit(&workers, func() {
 			for {
-				batch := k.lanes.next(k.config.MaxBatch)
+				batch := k.dispatchQueue.next(k.config.MaxBatch)
 				if len(batch) == 0 {
 					return
 				}
-				if errors.Is(k.call(ctx, batch), ErrStop) {
-					k.lanes.close()
+				if errors.Is(k.runHandler(ctx, batch), ErrStop) {
+					k.dispatchQueue.close()
 					stop(ErrStop)
 				}
 			}
@@ -129,10 +129,10 @@ func (k *consumer) startHandlers(ctx context.Context, stop context.CancelCauseFu
 	return &workers
 }
 
-// call runs the handler for a batch, and settles its messages.
-func (k *consumer) call(ctx context.Context, batch []*heldMessage) error {
-	k.stall.enter()
-	defer k.stall.leave()
+// runHandler runs the handler for a batch, and settles its messages.
+func (k *consumer) runHandler(ctx context.Context, batch []*heldMessage) error {
+	k.stall.handlerStarted()
+	defer k.stall.handlerReturned()
 	mine, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	keys := map[string]struct{}{}
@@ -141,12 +141,12 @@ func (k *consumer) call(ctx context.Context, batch []*heldMessage) error {
 	}
 	defer func() {
 		for key := range keys {
-			k.lanes.finish(key)
+			k.dispatchQueue.finishKey(key)
 		}
 	}()
-	stage := k.exclusiveMu.RLocker()
+	stage := k.soloHandlerMu.RLocker()
 	if batch[0].delivery.Alone {
-		stage = &k.exclusiveMu
+		stage = &k.soloHandlerMu
 	}
 	stage.Lock()
 	defer stage.Unlock()
@@ -154,16 +154,16 @@ func (k *consumer) call(ctx context.Context, batch []*heldMessage) error {
 		k.settleBatch(batch, ErrRelease, false)
 		return nil
 	}
-	batch, deliveries, due := k.stillLeased(batch, cancel)
+	batch, deliveries, due := k.startLeasedMessages(batch, cancel)
 	if len(batch) == 0 {
 		return nil
 	}
 	if due {
-		k.report(batch)
+		k.reportHandlerStart(batch)
 	}
 	err := errGoexit
 	defer func() { k.settleBatch(batch, err, ctx.Err() != nil) }()
-	err = recoverPanic(func() error { return k.handle(handled.With(mine, deliveries, identifyDelivery), deliveries) })
+	err = recoverPanic(func() error { return k.handle(handled.With(mine, deliveries, deliveryIdentity), deliveries) })
 	// The results in a BatchError may be as broken as the error itself.
 	if each := slices.Clone(verdictOf(err).perMessage); len(each) > 0 {
 		for i := range each {
@@ -196,21 +196,21 @@ func (k *consumer) settleBatch(batch []*heldMessage, err error, ending bool) {
 	}
 }
 
-// stillLeased returns the messages of a batch that are still leased, and whether the server must be told that their handler is
+// startLeasedMessages returns the messages of a batch that are still leased, and whether the server must be told that their handler is
 // starting. cancel is called if any of their leases is lost.
-func (k *consumer) stillLeased(batch []*heldMessage, cancel context.CancelCauseFunc) (ours []*heldMessage, deliveries []api.Delivery, due bool) {
+func (k *consumer) startLeasedMessages(batch []*heldMessage, cancel context.CancelCauseFunc) (ours []*heldMessage, deliveries []api.Delivery, due bool) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	for _, h := range batch {
 		if h.leaseLost {
-			k.forget(h)
+			k.removeHeld(h)
 			continue
 		}
-		h.cancel, h.waiting = cancel, false
+		h.cancel, h.awaitingHandler = cancel, false
 		ours = append(ours, h)
 		deliveries = append(deliveries, h.delivery)
 	}
-	return ours, deliveries, k.reportDue(ours)
+	return ours, deliveries, k.isWorkingReportDue(ours)
 }
 
 // settle queues an ack, nack or release for sending, according to the handler's result. If a handler fails after the
@@ -218,18 +218,18 @@ func (k *consumer) stillLeased(batch []*heldMessage, cancel context.CancelCauseF
 func (k *consumer) settle(h *heldMessage, err error, ending bool) (nacked bool) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	h.cancel, h.waiting = nil, false
-	k.reports.finish(h)
+	h.cancel, h.awaitingHandler = nil, false
+	k.reporter.recordHandlerDone(h)
 	s := settlement{held: []*heldMessage{h}}
 	switch v := verdictOf(err); {
-	case logsDiffer(h.delivery.Log, k.log): // in the present log, its receipt may name another message
+	case logsDiffer(h.delivery.Log, k.logID): // in the present log, its receipt may name another message
 		return false
 	case v.kind == verdictAck || v.kind == verdictStop: // ack even if the lease seems lost: only the server knows whether it is too late
-		k.outbox = append(k.outbox, s)
-		signal(k.changed)
+		k.unsentSettlements = append(k.unsentSettlements, s)
+		signal(k.wakeWriter)
 		return false
-	case h.leaseLost || h.session != k.sessions:
-		k.forget(h) // the server has already requeued the message
+	case h.leaseLost || h.session != k.sessionCount:
+		k.removeHeld(h) // the server has already requeued the message
 		return false
 	case ending || v.kind == verdictRelease:
 		s.release, s.delay = true, v.delay
@@ -237,151 +237,151 @@ func (k *consumer) settle(h *heldMessage, err error, ending bool) (nacked bool) 
 		frame := nackOf(err)
 		s.nack = &frame
 	}
-	k.outbox = append(k.outbox, s)
+	k.unsentSettlements = append(k.unsentSettlements, s)
 	if k.fifo {
-		k.releaseKey(h.delivery.RoutingKey)
-		k.blockKey(h)
+		k.releaseWaitingForKey(h.delivery.RoutingKey)
+		k.markKeyFailed(h)
 	}
-	signal(k.changed)
+	signal(k.wakeWriter)
 	return s.nack != nil
 }
 
-// releaseKey releases the waiting messages of a routing key, so that they do not overtake an earlier message that will be
+// releaseWaitingForKey releases the waiting messages of a routing key, so that they do not overtake an earlier message that will be
 // redelivered. The caller holds mu.
-func (k *consumer) releaseKey(key string) {
-	waiting := k.lanes.drop(func(h *heldMessage) bool { return h.delivery.RoutingKey == key })
+func (k *consumer) releaseWaitingForKey(key string) {
+	waiting := k.dispatchQueue.drop(func(h *heldMessage) bool { return h.delivery.RoutingKey == key })
 	for _, h := range waiting {
-		h.waiting = false
+		h.awaitingHandler = false
 	}
 	if len(waiting) > 0 {
-		k.outbox = append(k.outbox, settlement{held: waiting, release: true})
+		k.unsentSettlements = append(k.unsentSettlements, settlement{held: waiting, release: true})
 	}
 }
 
-// forget removes a message that is settled or lost. The caller holds mu.
-func (k *consumer) forget(h *heldMessage) {
-	if k.held[h.delivery.Receipt] == h {
-		delete(k.held, h.delivery.Receipt)
+// removeHeld removes a message that is settled or lost. The caller holds mu.
+func (k *consumer) removeHeld(h *heldMessage) {
+	if k.heldByReceipt[h.delivery.Receipt] == h {
+		delete(k.heldByReceipt, h.delivery.Receipt)
 	}
-	if h.returned {
-		h.returned = false
+	if h.releasedAsStale {
+		h.releasedAsStale = false
 		k.pendingReleases--
 	}
 }
 
-// begin adopts a new connection. Unsent acks and the leases that survived the previous connection carry over to it,
+// beginSession adopts a new connection. Unsent acks and the leases that survived the previous connection carry over to it,
 // because the server may still accept them.
-func (k *consumer) begin(sock *socket, frame *api.ConsumingFrame) int {
+func (k *consumer) beginSession(sock *socket, frame *api.ConsumingFrame) int {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	if logsDiffer(k.log, frame.Log) {
-		for _, h := range k.held {
-			k.cancelLost(h)
-			k.forget(h)
+	if logsDiffer(k.logID, frame.Log) {
+		for _, h := range k.heldByReceipt {
+			k.cancelOnLeaseLost(h)
+			k.removeHeld(h)
 		}
-		k.outbox = nil
+		k.unsentSettlements = nil
 	}
-	k.log = frame.Log
-	k.sessions++
+	k.logID = frame.Log
+	k.sessionCount++
 	k.fifo = frame.Mode == modeFIFO
 	clear(k.failedKeys)
 	if frame.Working {
-		k.reports.sock, k.reports.credit, k.reports.finished = sock, reportBurst, nil
+		k.reporter.sock, k.reporter.rateLimitTokens, k.reporter.finishedReceipts = sock, workingReportBurst, nil
 	}
-	for _, h := range k.held {
+	for _, h := range k.heldByReceipt {
 		if !h.leaseLost {
-			h.session, h.renewed, h.reported = k.sessions, time.Time{}, false
-			k.watch()
+			h.session, h.leaseRenewedAt, h.startReported = k.sessionCount, time.Time{}, false
+			k.scheduleWorkingReport()
 		}
 	}
-	return k.sessions
+	return k.sessionCount
 }
 
 // endSession cleans up after a closed connection. The server releases that connection's messages, with one exception: if it
 // announced the close, messages that were reported as being handled keep their leases until those expire.
 func (k *consumer) endSession(announced bool, lease time.Duration) {
-	waiting := k.lanes.drop(func(*heldMessage) bool { return true })
+	waiting := k.dispatchQueue.drop(func(*heldMessage) bool { return true })
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	k.reports.sock = nil
+	k.reporter.sock = nil
 	for _, h := range waiting {
-		k.forget(h)
+		k.removeHeld(h)
 	}
-	for _, h := range k.held {
-		if announced && h.reported {
+	for _, h := range k.heldByReceipt {
+		if announced && h.startReported {
 			k.keepAfterDisconnect(h, lease)
 		} else {
-			k.cancelLost(h)
+			k.cancelOnLeaseLost(h)
 		}
 	}
-	kept := k.outbox[:0]
-	for _, s := range k.outbox {
-		if s.ack() {
+	kept := k.unsentSettlements[:0]
+	for _, s := range k.unsentSettlements {
+		if s.isAck() {
 			kept = append(kept, s)
 			continue
 		}
 		for _, h := range s.held {
-			k.forget(h)
+			k.removeHeld(h)
 		}
 	}
-	k.outbox = kept
+	k.unsentSettlements = kept
 }
 
 // keepAfterDisconnect lets a handler keep its message after a disconnect. The message is marked as lost when its lease expires,
 // unless a new connection has taken it over. The caller holds mu.
 func (k *consumer) keepAfterDisconnect(h *heldMessage, lease time.Duration) {
 	session := h.session
-	time.AfterFunc(time.Until(h.renewed.Add(lease)), func() {
+	time.AfterFunc(time.Until(h.leaseRenewedAt.Add(lease)), func() {
 		k.mu.Lock()
 		defer k.mu.Unlock()
 		if h.session == session {
-			k.cancelLost(h)
+			k.cancelOnLeaseLost(h)
 		}
 	})
 }
 
-// cancelLost tells the handler that the lease of its message is lost. The caller holds mu.
-func (k *consumer) cancelLost(h *heldMessage) {
+// cancelOnLeaseLost tells the handler that the lease of its message is lost. The caller holds mu.
+func (k *consumer) cancelOnLeaseLost(h *heldMessage) {
 	h.leaseLost = true
 	if h.cancel != nil {
 		h.cancel(ErrLeaseLost)
 	}
 }
 
-// accept adds new messages.
-func (k *consumer) accept(deliveries []api.Delivery, session int, lease time.Duration) {
+// enqueueDeliveries adds new messages.
+func (k *consumer) enqueueDeliveries(deliveries []api.Delivery, session int, lease time.Duration) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	setLog(deliveries, k.log)
+	setMessageLogIDs(deliveries, k.logID)
 	now := time.Now()
 	for i := range deliveries {
-		h := &heldMessage{delivery: deliveries[i], session: session, received: now, renewed: now}
+		h := &heldMessage{delivery: deliveries[i], session: session, receivedAt: now, leaseRenewedAt: now}
 		left := lease
 		if !h.delivery.LeaseUntil.IsZero() { // a slow network or a suspended process may have used up part of the lease
 			left = min(left, h.delivery.LeaseUntil.Sub(now))
 		}
 		if h.leaseDeadline.Store(now.Add(left).UnixNano()); left < lease/2 {
-			h.renewed = time.Time{}
+			h.leaseRenewedAt = time.Time{}
 			k.mustExtendNow.Store(true)
-			signal(k.changed)
+			signal(k.wakeWriter)
 		}
-		k.held[h.delivery.Receipt] = h
-		if k.fifo && deliveryOf(h) != k.delivery {
-			k.delivery = deliveryOf(h)
+		k.heldByReceipt[h.delivery.Receipt] = h
+		if k.fifo && deliveryIDOf(h) != k.lastDeliveryID {
+			k.lastDeliveryID = deliveryIDOf(h)
 			clear(k.failedKeys)
 		}
 		if k.failedKeys[h.delivery.RoutingKey] || k.pendingReleases > 0 {
-			k.blockKey(h)
-			k.outbox = append(k.outbox, settlement{held: []*heldMessage{h}, release: true})
-			signal(k.changed)
+			k.markKeyFailed(h)
+			k.unsentSettlements = append(k.unsentSettlements, settlement{held: []*heldMessage{h}, release: true})
+			signal(k.wakeWriter)
 			continue
 		}
-		h.waiting = true
-		k.lanes.push(h.delivery.RoutingKey, k.fifo, h)
+		h.awaitingHandler = true
+		k.dispatchQueue.push(h.delivery.RoutingKey, k.fifo, h)
 	}
 }
 
-func deliveryOf(h *heldMessage) string {
+func deliveryIDOf(h *heldMessage) string {
 	delivery, _, _ := strings.Cut(h.delivery.Receipt, ":")
 	return delivery
 }
@@ -391,9 +391,9 @@ func (k *consumer) takeDueForRenewal(session int, age time.Duration) (list []*he
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	now := time.Now()
-	for _, h := range k.held {
-		if h.session == session && !h.leaseLost && now.Sub(h.renewed) >= age {
-			h.renewed = now
+	for _, h := range k.heldByReceipt {
+		if h.session == session && !h.leaseLost && now.Sub(h.leaseRenewedAt) >= age {
+			h.leaseRenewedAt = now
 			list = append(list, h)
 		}
 	}
@@ -404,16 +404,16 @@ func (k *consumer) takeDueForRenewal(session int, age time.Duration) (list []*he
 func (k *consumer) handleRejected(failed []api.FailedReceipt, settling bool) {
 	var lost []string
 	for _, f := range failed {
-		h := k.held[f.Receipt]
+		h := k.heldByReceipt[f.Receipt]
 		if h == nil {
 			continue
 		}
 		if settling {
 			k.config.Logger.Warn("handled, but not settled: the message comes again", "queue", k.queue,
 				"message", h.delivery.MessageID, "receipt", f.Receipt, "code", f.Code)
-		} else if f.Code != domain.AlreadySettled || h.waiting { // AlreadySettled is not a lost lease if the handler may have settled the message itself
+		} else if f.Code != domain.AlreadySettled || h.awaitingHandler { // AlreadySettled is not a lost lease if the handler may have settled the message itself
 			lost = append(lost, f.Receipt)
 		}
 	}
-	k.revoke(lost)
+	k.handleLostLeases(lost)
 }

@@ -10,9 +10,9 @@ import (
 // modeFIFO is the mode of queues that keep the order of each routing key.
 const modeFIFO = "fifo"
 
-// session serves one connection until it ends.
-func (k *consumer) session(running context.Context, sock *socket) (began bool, err error) {
-	stop := context.AfterFunc(running, sock.drop)
+// runSession serves one connection until it ends.
+func (k *consumer) runSession(running context.Context, sock *socket) (began bool, err error) {
+	stop := context.AfterFunc(running, sock.closeNow)
 	data, err := sock.readFirstFrame(api.FrameConsuming)
 	if !stop() && err == nil {
 		err = context.Cause(running)
@@ -25,27 +25,27 @@ func (k *consumer) session(running context.Context, sock *socket) (began bool, e
 		return false, err
 	}
 	k.recordsCauses.Store(frame.Causes)
-	session := k.begin(sock, &frame)
+	session := k.beginSession(sock, &frame)
 	defer func() { k.endSession(sock.serverError != nil, time.Duration(frame.Lease)) }()
 	if k.config.OnConsuming != nil {
 		k.config.OnConsuming(frame)
 	}
 	c := newSettlementWriter(k, sock, session, time.Duration(frame.Lease))
-	c.supportsFlowControl, c.snooze, c.stacks = frame.Flow, frame.Snooze, frame.Stacks
+	c.supportsFlowControl, c.supportsSnooze, c.supportsStackTraces = frame.Flow, frame.Snooze, frame.Stacks
 	written := make(chan struct{})
 	go func() {
 		defer close(written)
 		c.run(running)
 	}()
-	err = k.listen(sock, c)
+	err = k.readLoop(sock, c)
 	close(c.disconnected)
 	<-written
-	c.abandon()
+	c.requeueUnconfirmedAcks()
 	return true, err
 }
 
-// listen handles frames until the connection ends.
-func (k *consumer) listen(sock *socket, c *settlementWriter) error {
+// readLoop handles frames until the connection ends.
+func (k *consumer) readLoop(sock *socket, c *settlementWriter) error {
 	for {
 		data, err := sock.read()
 		if err != nil {
@@ -61,7 +61,7 @@ func (k *consumer) listen(sock *socket, c *settlementWriter) error {
 			if err != nil {
 				return err
 			}
-			k.accept(frame.Deliveries, c.session, c.lease)
+			k.enqueueDeliveries(frame.Deliveries, c.session, c.lease)
 		case api.FrameSettled:
 			frame, err := decode[api.SettledFrame](data)
 			if err != nil {
@@ -74,10 +74,10 @@ func (k *consumer) listen(sock *socket, c *settlementWriter) error {
 				return err
 			}
 			k.mu.Lock()
-			k.revoke(frame.Receipts)
+			k.handleLostLeases(frame.Receipts)
 			k.mu.Unlock()
 		case api.FrameError:
-			frame, err := sock.problemFrame(data)
+			frame, err := sock.decodeErrorFrame(data)
 			if err != nil {
 				return err
 			}

@@ -18,9 +18,9 @@ func TestNoHandlerBeginsAfterItsLease(t *testing.T) {
 		t.Error("the handler began")
 		return nil
 	})
-	k.accept([]api.Delivery{{Receipt: "2:1"}}, k.sessions, time.Hour)
-	batch := k.lanes.next(1)
+	k.enqueueDeliveries([]api.Delivery{{Receipt: "2:1"}}, k.sessionCount, time.Hour)
+	batch := k.dispatchQueue.next(1)
 	batch[0].leaseDeadline.Store(time.Now().UnixNano())
-	require.NoError(t, k.call(t.Context(), batch))
-	require.Equal(t, []settlement{{held: batch, release: true}}, k.outbox)
+	require.NoError(t, k.runHandler(t.Context(), batch))
+	require.Equal(t, []settlement{{held: batch, release: true}}, k.unsentSettlements)
 }

@@ -52,7 +52,7 @@ type DeadLetterGroupsFilter struct {
 // groups first.
 func (c *Client) DeadLetterGroups(ctx context.Context, f DeadLetterGroupsFilter) (api.DeadLetterGroups, error) {
 	query := f.values()
-	set(query, "channel", f.Queue)
+	setIfNotEmpty(query, "channel", f.Queue)
 	if f.ByClass {
 		query.Set("by", "errorClass")
 	}
@@ -67,12 +67,12 @@ func (c *Client) DeadLetterGroups(ctx context.Context, f DeadLetterGroupsFilter)
 func (c *Client) Recover(
 	ctx context.Context, queue string, r api.RecoverRequest, progress func(api.RecoverResult),
 ) (api.RecoverResult, error) {
-	return callWithProgress(ctx, c, deadLetters(queue, "recover", r), progress)
+	return callWithProgress(ctx, c, deadLettersRequest(queue, "recover", r), progress)
 }
 
 // Correct replaces a dead letter with a corrected message. The log keeps both, and their lineage joins them.
 func (c *Client) Correct(ctx context.Context, queue string, id domain.MessageID, r api.CorrectRequest) (api.CorrectResult, error) {
-	if err := wellFormed(api.Message{Payload: r.Payload, Headers: r.Headers}); err != nil {
+	if err := validateMessageJSON(api.Message{Payload: r.Payload, Headers: r.Headers}); err != nil {
 		return api.CorrectResult{}, err
 	}
 	path := []string{"v1", "queues", queue, "dead-letters", id.String(), "correct"}
@@ -84,10 +84,10 @@ func (c *Client) Correct(ctx context.Context, queue string, id domain.MessageID,
 func (c *Client) PurgeDeadLetters(
 	ctx context.Context, queue string, r api.PurgeDeadLettersRequest, progress func(api.PurgeDeadLettersResult),
 ) (api.PurgeDeadLettersResult, error) {
-	return callWithProgress(ctx, c, deadLetters(queue, "purge", r), progress)
+	return callWithProgress(ctx, c, deadLettersRequest(queue, "purge", r), progress)
 }
 
-func deadLetters(queue, verb string, body any) request {
+func deadLettersRequest(queue, verb string, body any) request {
 	return request{method: http.MethodPost, path: []string{"v1", "queues", queue, "dead-letters", verb}, body: body}
 }
 
@@ -113,15 +113,15 @@ func callWithProgress[T any](ctx context.Context, c *Client, r request, progress
 		if errors.Is(err, io.EOF) {
 			return result, nil
 		}
-		if c.onDamage != nil && json.Unmarshal(line, &last) == nil && last.Error != nil {
-			(*c.onDamage)(last.Error)
+		if c.onDamagedData != nil && json.Unmarshal(line, &last) == nil && last.Error != nil {
+			(*c.onDamagedData)(last.Error)
 			continue
 		}
 		if err == nil {
 			err = json.Unmarshal(line, &step)
 		}
 		if err != nil {
-			return result, fmt.Errorf("read response of %s: %w", r.name(), err)
+			return result, fmt.Errorf("read response of %s: %w", r.methodAndPath(), err)
 		}
 		result = step
 		progress(step)

@@ -40,7 +40,7 @@ func (c *Client) History(ctx context.Context, id domain.MessageID) ([]api.Event,
 // returns the message with further copies.
 func (c *Client) Lineage(ctx context.Context, id domain.MessageID, cursor string, limit int) (api.Lineage, error) {
 	query := url.Values{}
-	set(query, "cursor", cursor)
+	setIfNotEmpty(query, "cursor", cursor)
 	setNumber(query, "limit", int64(limit))
 	return call[api.Lineage](ctx, c, request{method: http.MethodGet, path: []string{"v1", "messages", id.String(), "lineage"}, query: query})
 }
@@ -69,16 +69,16 @@ func (f EventsFilter) values() url.Values {
 	setNumber(v, "to", int64(f.To))
 	setTime(v, "since", f.Since)
 	setTime(v, "until", f.Until)
-	set(v, "channel", f.Channel)
+	setIfNotEmpty(v, "channel", f.Channel)
 	kinds := make([]string, len(f.Kinds))
 	for i, k := range f.Kinds {
 		kinds[i] = string(k)
 	}
-	set(v, "kind", strings.Join(kinds, ","))
+	setIfNotEmpty(v, "kind", strings.Join(kinds, ","))
 	setNumber(v, "messageId", int64(f.MessageID))
-	set(v, "actor", f.Actor)
+	setIfNotEmpty(v, "actor", f.Actor)
 	setIfNotNil(v, "routingKey", f.RoutingKey)
-	set(v, "dedupId", f.DedupID)
+	setIfNotEmpty(v, "dedupId", f.DedupID)
 	if f.Kept {
 		v.Set("kept", "true")
 	}
@@ -91,7 +91,7 @@ func (f EventsFilter) values() url.Values {
 	if f.Follow {
 		v.Set("follow", "true")
 	}
-	set(v, "cursor", f.Cursor)
+	setIfNotEmpty(v, "cursor", f.Cursor)
 	setNumber(v, "limit", int64(f.Limit))
 	return v
 }

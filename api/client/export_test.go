@@ -13,7 +13,7 @@ var DecodeMessages = decodeMessages
 // ReadsByHand reports whether DecodeMessages reads a frame without encoding/json.
 func ReadsByHand(data []byte) bool {
 	s := scanner{rest: data}
-	_, ok := s.frame()
+	_, ok := s.readMessagesFrame()
 	return ok
 }
 
@@ -23,6 +23,6 @@ var DecodeKeyPage = decodeKeyPage
 // ScansKeyPage reports whether DecodeKeyPage reads a page on its fast path.
 func ScansKeyPage(data []byte) bool {
 	s := scanner{rest: data}
-	_, ok := s.keyPage()
+	_, ok := s.readKeyPage()
 	return ok
 }

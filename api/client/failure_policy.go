@@ -13,7 +13,7 @@ import (
 	"leat/eventstore/domain"
 )
 
-var errNoFailurePolicy = errors.New("ReportFailures needs a point, commits, and a Concurrency of 1")
+var errReportFailuresConfig = errors.New("ReportFailures needs a point, commits, and a Concurrency of 1")
 
 // errAssignmentLost means that a message is no longer assigned to this reader: the replication point was reset, or
 // another group member has its partition. The client can safely treat the message as handled, because the server would
@@ -29,8 +29,8 @@ var errAssignmentLost = errors.New("the message was withdrawn")
 func (c *Client) ReportFailure(ctx context.Context, stream, point string, m Message, reason string) (api.PointOutcome, error) {
 	c = c.withLogID(m.Log)
 	id := 1 + int64(rand.Int32())
-	result, _, err := retryUntilKnown(ctx, func() (api.PointOutcome, error) { return c.sendFailure(ctx, stream, point, m, reason, id) })
-	if refusedWith(err, domain.UnknownField) { // an older broker cannot deduplicate failure reports, so send one without retries
+	result, _, err := retryUnknownOutcome(ctx, func() (api.PointOutcome, error) { return c.sendFailure(ctx, stream, point, m, reason, id) })
+	if hasErrorCode(err, domain.UnknownField) { // an older broker cannot deduplicate failure reports, so send one without retries
 		return c.sendFailure(ctx, stream, point, m, reason, 0)
 	}
 	return result, err
@@ -40,7 +40,7 @@ func (c *Client) sendFailure(ctx context.Context, stream, point string, m Messag
 	if m.Offset > 0 { // commit earlier messages first: only the first uncommitted one can be reported as failed
 		commit := m.PointCommit()
 		commit.Offset = new(m.Offset - 1)
-		if _, err := c.CommitPoint(ctx, stream, point, commit); err != nil && !refusedWith(err, domain.CommitBehind) {
+		if _, err := c.CommitPoint(ctx, stream, point, commit); err != nil && !hasErrorCode(err, domain.CommitBehind) {
 			return api.PointOutcome{}, err
 		}
 	}
@@ -56,7 +56,7 @@ func (c *Client) sendFailure(ctx context.Context, stream, point string, m Messag
 type failurePolicy struct {
 	subscription *subscription
 	handle       batchHandler
-	ending       <-chan struct{}
+	stopping     <-chan struct{}
 	// revoked holds the partitions or replication points that, according to the server, are no longer assigned to this
 	// reader. Their buffered messages are dropped, so that they do not overtake an earlier message whose handler
 	// failed.
@@ -69,9 +69,9 @@ type assignment struct {
 	generation domain.Position
 }
 
-// batch calls the handler for a batch. If that fails, it retries message by message to find the one at fault.
-func (p failurePolicy) batch(ctx context.Context, batch []Message) error {
-	withdrawn := p.subscription.obsoleteSignal()
+// handleBatch calls the handler for a batch. If that fails, it retries message by message to find the one at fault.
+func (p failurePolicy) handleBatch(ctx context.Context, batch []Message) error {
+	withdrawn := p.subscription.invalidatedSignal()
 	defer delete(p.revoked, assignment{}) // older servers do not identify assignments, so a revocation lasts one batch
 	if len(p.revoked) > 0 {
 		batch = slices.DeleteFunc(slices.Clone(batch), p.isRevoked)
@@ -113,7 +113,7 @@ func (p failurePolicy) retryMessage(ctx context.Context, m Message, withdrawn <-
 			return failure
 		}
 		select {
-		case <-p.ending: // do not report the failure, because the shutdown may have caused it
+		case <-p.stopping: // do not report the failure, because the shutdown may have caused it
 			return failure
 		default:
 		}
@@ -121,10 +121,10 @@ func (p failurePolicy) retryMessage(ctx context.Context, m Message, withdrawn <-
 		switch {
 		case result.Outcome == "parked":
 			return nil
-		case refusedWith(err, domain.PointTaken) && m.Lease != domain.Lease{}, refusedWith(err, domain.PointMoved):
+		case hasErrorCode(err, domain.PointTaken) && m.Lease != domain.Lease{}, hasErrorCode(err, domain.PointMoved):
 			p.revoked[assignment{m.Lease, m.Generation}] = true
 			return errAssignmentLost
-		case err != nil && !outcomeOf(err).temporary:
+		case err != nil && !classifyPublishError(err).temporary:
 			return errors.Join(failure, err)
 		case result.Outcome == "stopped":
 			return failure
@@ -132,7 +132,7 @@ func (p failurePolicy) retryMessage(ctx context.Context, m Message, withdrawn <-
 		select {
 		case <-time.After(cmp.Or(result.RetryAfterSeconds.Duration(), wait.next())):
 		case <-withdrawn:
-		case <-p.ending:
+		case <-p.stopping:
 			return failure
 		}
 	}

@@ -7,48 +7,50 @@ import (
 	"leat/api"
 )
 
-// stallAfter is how long all handlers have to be busy before the consumer pauses its deliveries. Handlers that
+// handlerStallThreshold is how long all handlers have to be busy before the consumer pauses its deliveries. Handlers that
 // return sooner benefit from prefetching.
-const stallAfter = 100 * time.Millisecond
+const handlerStallThreshold = 100 * time.Millisecond
 
 // stallDetector notices when all handlers of a consumer are busy, and none returns.
 type stallDetector struct {
-	handlers int32
-	changed  chan struct{}
-	timer    *time.Timer
-	busy     atomic.Int32
-	overdue  atomic.Bool // all handlers were busy until the stall timer fired, and none has returned since
+	handlerCount int32
+	wakeWriter   chan struct{}
+	timer        *time.Timer
+	busyHandlers atomic.Int32
+	timerFired   atomic.Bool // all handlers were busy until the stall timer fired, and none has returned since
 }
 
 func newStallDetector(handlers int, changed chan struct{}) *stallDetector {
-	s := &stallDetector{handlers: int32(handlers), changed: changed}
+	s := &stallDetector{handlerCount: int32(handlers), wakeWriter: changed}
 	s.timer = time.AfterFunc(idleTimerDuration, func() {
-		s.overdue.Store(true)
+		s.timerFired.Store(true)
 		signal(changed)
 	})
 	s.timer.Stop()
 	return s
 }
 
-func (s *stallDetector) enter() {
-	if s.busy.Add(1) == s.handlers {
-		s.overdue.Store(false)
-		s.timer.Reset(stallAfter)
+func (s *stallDetector) handlerStarted() {
+	if s.busyHandlers.Add(1) == s.handlerCount {
+		s.timerFired.Store(false)
+		s.timer.Reset(handlerStallThreshold)
 	}
 }
 
-func (s *stallDetector) leave() {
-	s.busy.Add(-1)
-	if s.overdue.Swap(false) {
-		signal(s.changed)
+func (s *stallDetector) handlerReturned() {
+	s.busyHandlers.Add(-1)
+	if s.timerFired.Swap(false) {
+		signal(s.wakeWriter)
 	}
 }
 
-func (s *stallDetector) stalled() bool { return s.overdue.Load() && s.busy.Load() == s.handlers }
+func (s *stallDetector) stalled() bool {
+	return s.timerFired.Load() && s.busyHandlers.Load() == s.handlerCount
+}
 
-// flowFrame returns the frame that pauses or resumes deliveries, or nil if the server is up to date. The caller holds
+// flowControlFrame returns the frame that pauses or resumes deliveries, or nil if the server is up to date. The caller holds
 // mu.
-func (c *settlementWriter) flowFrame() any {
+func (c *settlementWriter) flowControlFrame() any {
 	paused := c.consumer.stall.stalled() || c.consumer.pendingReleases > 0
 	if !c.supportsFlowControl || c.paused != nil && *c.paused == paused {
 		return nil
@@ -57,61 +59,61 @@ func (c *settlementWriter) flowFrame() any {
 	return api.FlowFrame{Type: api.FrameFlow, Paused: paused}
 }
 
-// returnWaiting releases the prefetched messages if one has waited for a handler this long, so that other consumers
+// releaseStalePrefetched releases the prefetched messages if one has waited for a handler this long, so that other consumers
 // can have them. It releases all, and pauses until they are back in the queue, so that none overtakes another.
-func (k *consumer) returnWaiting(timeout time.Duration) {
+func (k *consumer) releaseStalePrefetched(timeout time.Duration) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	var (
 		waiting []*heldMessage
 		overdue bool
 	)
-	for _, h := range k.held {
-		if h.waiting && !h.leaseLost {
-			waiting, overdue = append(waiting, h), overdue || time.Since(h.received) >= timeout
+	for _, h := range k.heldByReceipt {
+		if h.awaitingHandler && !h.leaseLost {
+			waiting, overdue = append(waiting, h), overdue || time.Since(h.receivedAt) >= timeout
 		}
 	}
 	if !overdue {
 		return
 	}
 	for _, h := range waiting {
-		h.waiting, h.leaseLost, h.returned = false, true, true // setting lost also stops a worker that is about to handle the message
-		k.blockKey(h)
+		h.awaitingHandler, h.leaseLost, h.releasedAsStale = false, true, true // setting lost also stops a worker that is about to handle the message
+		k.markKeyFailed(h)
 	}
 	k.pendingReleases += len(waiting)
-	k.lanes.drop(func(h *heldMessage) bool { return h.returned })
-	k.outbox = append(k.outbox, settlement{held: waiting, release: true})
+	k.dispatchQueue.drop(func(h *heldMessage) bool { return h.releasedAsStale })
+	k.unsentSettlements = append(k.unsentSettlements, settlement{held: waiting, release: true})
 }
 
-// revoke handles messages whose leases were lost. They will be redelivered, so in a FIFO queue it releases the messages
+// handleLostLeases handles messages whose leases were lost. They will be redelivered, so in a FIFO queue it releases the messages
 // waiting behind them. The caller holds mu.
-func (k *consumer) revoke(receipts []string) {
+func (k *consumer) handleLostLeases(receipts []string) {
 	type lane struct{ delivery, key string }
 	broken := map[lane]bool{}
 	for _, receipt := range receipts {
-		if h := k.held[receipt]; h != nil && !h.leaseLost {
-			k.cancelLost(h)
-			k.blockKey(h)
-			broken[lane{deliveryOf(h), h.delivery.RoutingKey}] = k.fifo
+		if h := k.heldByReceipt[receipt]; h != nil && !h.leaseLost {
+			k.cancelOnLeaseLost(h)
+			k.markKeyFailed(h)
+			broken[lane{deliveryIDOf(h), h.delivery.RoutingKey}] = k.fifo
 		}
 	}
 	if len(broken) == 0 {
 		return
 	}
-	for _, h := range k.lanes.drop(func(h *heldMessage) bool { return h.leaseLost || broken[lane{deliveryOf(h), h.delivery.RoutingKey}] }) {
-		if h.waiting = false; h.leaseLost {
-			k.forget(h)
+	for _, h := range k.dispatchQueue.drop(func(h *heldMessage) bool { return h.leaseLost || broken[lane{deliveryIDOf(h), h.delivery.RoutingKey}] }) {
+		if h.awaitingHandler = false; h.leaseLost {
+			k.removeHeld(h)
 		} else {
-			k.outbox = append(k.outbox, settlement{held: []*heldMessage{h}, release: true})
+			k.unsentSettlements = append(k.unsentSettlements, settlement{held: []*heldMessage{h}, release: true})
 		}
 	}
-	signal(k.changed)
+	signal(k.wakeWriter)
 }
 
-// blockKey marks the routing key of a FIFO message that will be redelivered as failed. A delivery can span several
+// markKeyFailed marks the routing key of a FIFO message that will be redelivered as failed. A delivery can span several
 // frames, and messages with that key in its later frames must not overtake this one. The caller holds mu.
-func (k *consumer) blockKey(h *heldMessage) {
-	if k.fifo && deliveryOf(h) == k.delivery {
+func (k *consumer) markKeyFailed(h *heldMessage) {
+	if k.fifo && deliveryIDOf(h) == k.lastDeliveryID {
 		k.failedKeys[h.delivery.RoutingKey] = true
 	}
 }

@@ -32,14 +32,14 @@ func recoverPanic(do func() error) (err error) {
 	return err
 }
 
-// keepRunning runs loop in a goroutine, and restarts it in a new one if a handler ends that goroutine with
+// goRestartOnGoexit runs loop in a goroutine, and restarts it in a new one if a handler ends that goroutine with
 // runtime.Goexit.
-func keepRunning(workers *sync.WaitGroup, loop func()) {
+func goRestartOnGoexit(workers *sync.WaitGroup, loop func()) {
 	workers.Go(func() {
 		returned := false
 		defer func() {
 			if !returned {
-				keepRunning(workers, loop)
+				goRestartOnGoexit(workers, loop)
 			}
 		}()
 		loop()
@@ -48,8 +48,8 @@ func keepRunning(workers *sync.WaitGroup, loop func()) {
 }
 
 const (
-	maxStack  = 8 << 10 // maximum size of a stack trace that the broker stores, in bytes
-	maxCauses = 20
+	maxStackBytes  = 8 << 10 // maximum size of a stack trace that the broker stores, in bytes
+	maxErrorCauses = 20
 )
 
 // stackOf describes where an error came from: by the stack of a panic, or by its chain of causes. It is empty if that
@@ -57,9 +57,9 @@ const (
 func stackOf(err error) string {
 	var lines []string
 	detailed := false
-	for todo := []error{err}; len(todo) > 0 && len(lines) < maxCauses; {
+	for todo := []error{err}; len(todo) > 0 && len(lines) < maxErrorCauses; {
 		cause := todo[0]
-		todo = append(causesOf(cause), todo[1:]...)
+		todo = append(unwrapErrors(cause), todo[1:]...)
 		switch cause := cause.(type) { //nolint:errorlint // this loop unwraps the chain itself
 		case nil, *NackError: // left out of the trace: a NackError only says how to settle the message
 		case *panicError:
@@ -72,11 +72,11 @@ func stackOf(err error) string {
 	if len(lines) < 2 && !detailed {
 		return ""
 	}
-	return shortStack(strings.Join(lines, "\ncaused by "))
+	return truncateStack(strings.Join(lines, "\ncaused by "))
 }
 
-// causesOf returns the errors that err wraps directly.
-func causesOf(err error) (causes []error) {
+// unwrapErrors returns the errors that err wraps directly.
+func unwrapErrors(err error) (causes []error) {
 	defer func() { _ = recover() }() // Unwrap may panic if err is a typed nil pointer
 	switch err := err.(type) {       //nolint:errorlint // one step of the chain
 	case interface{ Unwrap() error }:
@@ -87,12 +87,12 @@ func causesOf(err error) (causes []error) {
 	return nil
 }
 
-// shortStack cuts the middle of a long stack, because its ends have the error and its first cause.
-func shortStack(text string) string {
+// truncateStack cuts the middle of a long stack, because its ends have the error and its first cause.
+func truncateStack(text string) string {
 	const gap = "\n…\n"
-	if text = strings.ToValidUTF8(text, "\uFFFD"); len(text) <= maxStack {
+	if text = strings.ToValidUTF8(text, "\uFFFD"); len(text) <= maxStackBytes {
 		return text
 	}
-	half := (maxStack - len(gap)) / 2
+	half := (maxStackBytes - len(gap)) / 2
 	return strings.ToValidUTF8(text[:half]+gap+text[len(text)-half:], "")
 }

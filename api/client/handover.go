@@ -8,15 +8,15 @@ import (
 	"leat/eventstore/domain"
 )
 
-// assign updates the partitions of a group's member. It removes the waiting messages of
+// setAssignedLeases updates the partitions of a group's member. It removes the waiting messages of
 // lost partitions, because another member gets them.
-func (s *subscription) assign(leases []domain.Lease) {
+func (s *subscription) setAssignedLeases(leases []domain.Lease) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	before, dropped := s.leases, offsets{}
+	before, dropped := s.leases, offsetsByLease{}
 	s.leases = leases
-	s.order.assign(leases)
-	s.forget(func(e *entry) bool {
+	s.offsetChecker.retainLeases(leases)
+	s.dropWaitingEntries(func(e *bufferEntry) bool {
 		by := e.message.Lease
 		if slices.Contains(leases, by) {
 			return false
@@ -27,15 +27,15 @@ func (s *subscription) assign(leases []domain.Lease) {
 		return true
 	})
 	for _, by := range before {
-		if !s.handover || slices.Contains(leases, by) {
+		if !s.handoverEnabled || slices.Contains(leases, by) {
 			continue
 		}
 		next, ok := dropped[by]
 		if !ok {
 			next = s.dispatchedEnd(by)
 		}
-		s.handovers[by] = next
-		signal(s.changed)
+		s.pendingHandovers[by] = next
+		signal(s.wakeWriter)
 	}
 	maps.DeleteFunc(s.handledBelow, func(by domain.Lease, _ domain.Offset) bool { return !slices.Contains(leases, by) })
 }
@@ -44,7 +44,7 @@ func (s *subscription) assign(leases []domain.Lease) {
 func (s *subscription) dispatchedEnd(by domain.Lease) domain.Offset {
 	for _, e := range slices.Backward(s.entries) {
 		if !e.progressOnly && e.message.Lease == by {
-			return e.next
+			return e.nextOffset
 		}
 	}
 	return s.handledBelow[by]
@@ -53,28 +53,28 @@ func (s *subscription) dispatchedEnd(by domain.Lease) domain.Offset {
 // appendHandovers adds a handover frame for each revoked partition that has no running handler. The frame tells the
 // server that another group member can now take over the partition. The caller holds mu.
 func (s *subscription) appendHandovers(frames []any) []any {
-	for by, next := range s.handovers {
-		if slices.ContainsFunc(s.entries, func(e entry) bool {
+	for by, next := range s.pendingHandovers {
+		if slices.ContainsFunc(s.entries, func(e bufferEntry) bool {
 			return !e.done && e.message.Lease.Partition == by.Partition && e.message.Lease.Generation <= by.Generation
 		}) {
 			continue
 		}
 		frame := api.HandoverFrame{Type: api.FrameHandover, Lease: by}
-		if s.commits() && next > 0 {
+		if s.commitsEnabled() && next > 0 {
 			frame.Offset = new(next - 1)
 		}
 		frames = append(frames, frame)
-		delete(s.handovers, by)
+		delete(s.pendingHandovers, by)
 	}
 	return frames
 }
 
-// withoutHandover stops requesting graceful partition handover, which older servers do not support. It reports whether
+// disableHandover stops requesting graceful partition handover, which older servers do not support. It reports whether
 // it was being requested.
-func (s *subscription) withoutHandover() (changed bool) {
+func (s *subscription) disableHandover() (changed bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	changed, s.handover = s.handover, false
+	changed, s.handoverEnabled = s.handoverEnabled, false
 	return changed
 }
 

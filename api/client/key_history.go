@@ -38,18 +38,18 @@ func (c *Client) Load(ctx context.Context, stream, key string) (api.KeyPage, err
 // LoadFrom returns the retained messages of a key from a version on. The result has no Basis, the token that validates
 // a snapshot.
 func (c *Client) LoadFrom(ctx context.Context, stream, key string, version int64) (api.KeyPage, error) {
-	return c.loadPages(ctx, stream, key, version, nil, "")
+	return c.loadKeyPages(ctx, stream, key, version, nil, "")
 }
 
-// loadPages fetches a routing key's history, from a version or after a snapshot, and merges the pages. It stops early
+// loadKeyPages fetches a routing key's history, from a version or after a snapshot, and merges the pages. It stops early
 // if the broker reports that an append with the given dedup ID is already stored.
-func (c *Client) loadPages(ctx context.Context, stream, key string, version int64, snapshot *Snapshot, dedupID string) (all api.KeyPage, err error) {
+func (c *Client) loadKeyPages(ctx context.Context, stream, key string, version int64, snapshot *Snapshot, dedupID string) (all api.KeyPage, err error) {
 	for from := version; ; {
 		first, v := from == version, url.Values{"limit": {"1000"}}
-		set(v, "dedupId", dedupID)
+		setIfNotEmpty(v, "dedupId", dedupID)
 		if first && snapshot != nil {
 			v.Set("snapshot", strconv.FormatInt(snapshot.Version, 10))
-			set(v, "basis", snapshot.Basis)
+			setIfNotEmpty(v, "basis", snapshot.Basis)
 		} else {
 			setNumber(v, "from", from)
 		}
@@ -97,12 +97,12 @@ func inferGaps(page api.KeyPage, from int64) (gaps []api.KeyGap) {
 // LoadAfter returns the messages of a key that follow a snapshot, which may be nil. It ignores a snapshot that is ahead of
 // the key, or that an erasure, a restore or the deletion of the stream has outdated.
 func (c *Client) LoadAfter(ctx context.Context, stream, key string, snapshot *Snapshot) (KeyHistory, error) {
-	return c.loadAfter(ctx, stream, key, snapshot, "")
+	return c.loadKeyAfterSnapshot(ctx, stream, key, snapshot, "")
 }
 
-func (c *Client) loadAfter(ctx context.Context, stream, key string, snapshot *Snapshot, dedupID string) (KeyHistory, error) {
-	page, err := c.loadPages(ctx, stream, key, 1, cmp.Or(snapshot, &Snapshot{}), dedupID)
-	if refusedWith(err, domain.UnknownField) {
+func (c *Client) loadKeyAfterSnapshot(ctx context.Context, stream, key string, snapshot *Snapshot, dedupID string) (KeyHistory, error) {
+	page, err := c.loadKeyPages(ctx, stream, key, 1, cmp.Or(snapshot, &Snapshot{}), dedupID)
+	if hasErrorCode(err, domain.UnknownField) {
 		return c.loadFromOlderBroker(ctx, stream, key, snapshot)
 	}
 	if !page.SnapshotValid {

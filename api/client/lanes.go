@@ -10,7 +10,7 @@ import (
 type keyedQueue[T any] struct {
 	mu            sync.Mutex
 	itemAdded     sync.Cond // uses mu; signaled on a new item and on close
-	ready         []lane[T]
+	ready         []keyedItem[T]
 	waitingByKey  map[string][]T // waiting items by key; a key exists while one of its items is ready or in process
 	closed        bool
 	needsOwnBatch func(T) bool // reports whether an item needs a batch of its own; may be nil
@@ -19,7 +19,7 @@ type keyedQueue[T any] struct {
 	mustWait func(T) bool
 }
 
-type lane[T any] struct {
+type keyedItem[T any] struct {
 	item  T
 	key   string
 	keyed bool
@@ -42,7 +42,7 @@ func (l *keyedQueue[T]) push(key string, keyed bool, item T) {
 		}
 		l.waitingByKey[key] = nil
 	}
-	l.ready = append(l.ready, lane[T]{item, key, keyed})
+	l.ready = append(l.ready, keyedItem[T]{item, key, keyed})
 	l.itemAdded.Signal()
 }
 
@@ -51,13 +51,13 @@ func (l *keyedQueue[T]) push(key string, keyed bool, item T) {
 func (l *keyedQueue[T]) next(most int) (items []T) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	for !l.available() && !l.closed {
+	for !l.hasReadyItem() && !l.closed {
 		l.itemAdded.Wait()
 	}
 	if l.closed {
 		return nil
 	}
-	for more := true; more && len(items) < most; more = l.available() {
+	for more := true; more && len(items) < most; more = l.hasReadyItem() {
 		first := l.ready[0]
 		if l.needsOwnBatch != nil && l.needsOwnBatch(first.item) {
 			most = 1
@@ -65,7 +65,7 @@ func (l *keyedQueue[T]) next(most int) (items []T) {
 				break
 			}
 		}
-		l.ready[0] = lane[T]{}
+		l.ready[0] = keyedItem[T]{}
 		l.ready = l.ready[1:]
 		items = append(items, first.item)
 		if behind := l.waitingByKey[first.key]; first.keyed && len(behind) > 0 {
@@ -87,8 +87,8 @@ func (l *keyedQueue[T]) next(most int) (items []T) {
 	return items
 }
 
-// available reports whether a worker may take the first item. The caller holds mu.
-func (l *keyedQueue[T]) available() bool {
+// hasReadyItem reports whether a worker may take the first item. The caller holds mu.
+func (l *keyedQueue[T]) hasReadyItem() bool {
 	return len(l.ready) > 0 && (l.mustWait == nil || !l.mustWait(l.ready[0].item))
 }
 
@@ -99,8 +99,8 @@ func (l *keyedQueue[T]) wake() {
 	l.itemAdded.Broadcast()
 }
 
-// finish ends the processing of a key's item, so that the next item of the key is ready.
-func (l *keyedQueue[T]) finish(key string) {
+// finishKey ends the processing of a key's item, so that the next item of the key is ready.
+func (l *keyedQueue[T]) finishKey(key string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.promoteNext(key)
@@ -114,7 +114,7 @@ func (l *keyedQueue[T]) promoteNext(key string) {
 		return
 	}
 	l.waitingByKey[key] = behind[1:]
-	l.ready = append(l.ready, lane[T]{behind[0], key, true})
+	l.ready = append(l.ready, keyedItem[T]{behind[0], key, true})
 	l.itemAdded.Signal()
 }
 

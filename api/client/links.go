@@ -20,9 +20,9 @@ type LinksFilter struct {
 // Links returns a page of links, ordered by id.
 func (c *Client) Links(ctx context.Context, f LinksFilter) (api.LinkPage, error) {
 	query := url.Values{}
-	set(query, "source", f.Source)
-	set(query, "target", f.Target)
-	set(query, "cursor", f.Cursor)
+	setIfNotEmpty(query, "source", f.Source)
+	setIfNotEmpty(query, "target", f.Target)
+	setIfNotEmpty(query, "cursor", f.Cursor)
 	setNumber(query, "limit", int64(f.Limit))
 	return call[api.LinkPage](ctx, c, request{method: http.MethodGet, path: []string{"v1", "links"}, query: query})
 }

@@ -92,18 +92,18 @@ func (c *Client) LogSegments(ctx context.Context, from, to domain.Position) (api
 // withLogID returns a client whose requests say that their IDs and offsets belong to a log.
 func (c *Client) withLogID(log domain.LogID) *Client {
 	other := *c
-	other.log = log
+	other.logID = log
 	return &other
 }
 
 // logsDiffer reports whether two logs are known to be different. An older broker has no log ID.
 func logsDiffer(a, b domain.LogID) bool { return a != "" && b != "" && a != b }
 
-// setLog gives the messages of a response or frame their log, which the broker says only once.
-func setLog(reply any, log domain.LogID) {
+// setMessageLogIDs gives the messages of a response or frame their log, which the broker says only once.
+func setMessageLogIDs(reply any, log domain.LogID) {
 	switch r := reply.(type) {
 	case *api.PollResult:
-		setLog(r.Deliveries, log)
+		setMessageLogIDs(r.Deliveries, log)
 	case []api.Delivery:
 		for i := range r {
 			r[i].Log = log
@@ -115,10 +115,10 @@ func setLog(reply any, log domain.LogID) {
 	}
 }
 
-func identifyDelivery(d *api.Delivery) handled.Message {
+func deliveryIdentity(d *api.Delivery) handled.Message {
 	return handled.Message{Log: d.Log, ID: d.MessageID, Origin: d.OriginMessageID, Headers: d.Headers}
 }
 
-func identifyMessage(m *Message) handled.Message {
+func messageIdentity(m *Message) handled.Message {
 	return handled.Message{Log: m.Log, ID: m.MessageID, Origin: m.OriginMessageID, Headers: m.Headers}
 }

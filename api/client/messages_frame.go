@@ -18,7 +18,7 @@ import (
 // the server normally writes, and falls back to encoding/json. The returned messages share memory with data.
 func decodeMessages(data []byte) (api.MessagesFrame, error) {
 	s := scanner{rest: data}
-	if frame, ok := s.frame(); ok {
+	if frame, ok := s.readMessagesFrame(); ok {
 		return frame, nil
 	}
 	return decode[api.MessagesFrame](data)
@@ -27,7 +27,7 @@ func decodeMessages(data []byte) (api.MessagesFrame, error) {
 // decodeKeyPage is decodeMessages for the page of a key, with which each command on an entity begins.
 func decodeKeyPage(data []byte) (api.KeyPage, error) {
 	s := scanner{rest: data}
-	if page, ok := s.keyPage(); ok {
+	if page, ok := s.readKeyPage(); ok {
 		return page, nil
 	}
 	var page api.KeyPage
@@ -55,126 +55,126 @@ func decodeResponse(response *http.Response, reply any) error {
 // scanner is a fast parser for JSON with a fixed, known layout. It fails on any other layout.
 type scanner struct{ rest []byte }
 
-func (s *scanner) frame() (frame api.MessagesFrame, ok bool) {
+func (s *scanner) readMessagesFrame() (frame api.MessagesFrame, ok bool) {
 	frame.Type = api.FrameMessages
-	if frame.Messages, ok = s.messages(`{"type":"messages","messages":[`); !ok {
+	if frame.Messages, ok = s.readMessages(`{"type":"messages","messages":[`); !ok {
 		return frame, false
 	}
-	next, ok := s.number(`,"next":`)
+	next, ok := s.readNumber(`,"next":`)
 	frame.Next = domain.Offset(next)
 	return frame, ok && string(s.rest) == `}`
 }
 
-// keyPage reads the page of a key that has no gaps.
-func (s *scanner) keyPage() (page api.KeyPage, ok bool) {
-	if page.Version, ok = s.number(`{"version":`); ok {
-		page.First, ok = s.number(`,"first":`)
+// readKeyPage reads the page of a key that has no gaps.
+func (s *scanner) readKeyPage() (page api.KeyPage, ok bool) {
+	if page.Version, ok = s.readNumber(`{"version":`); ok {
+		page.First, ok = s.readNumber(`,"first":`)
 	}
 	if ok {
-		page.Messages, ok = s.messages(`,"messages":[`)
+		page.Messages, ok = s.readMessages(`,"messages":[`)
 	}
-	if ok && s.literal(`,"next":`) {
-		page.Next, ok = s.number("")
+	if ok && s.skipLiteral(`,"next":`) {
+		page.Next, ok = s.readNumber("")
 	}
-	if ok && s.literal(`,"basis":`) {
+	if ok && s.skipLiteral(`,"basis":`) {
 		var basis []byte
-		basis, ok = s.text(`"`)
-		page.Basis, page.SnapshotValid = string(basis), s.literal(`,"snapshotValid":true`)
+		basis, ok = s.readString(`"`)
+		page.Basis, page.SnapshotValid = string(basis), s.skipLiteral(`,"snapshotValid":true`)
 	}
 	return page, ok && string(s.rest) == "}\n"
 }
 
-func (s *scanner) messages(before string) (list []api.StreamMessage, ok bool) {
-	if !s.literal(before) {
+func (s *scanner) readMessages(before string) (list []api.StreamMessage, ok bool) {
+	if !s.skipLiteral(before) {
 		return nil, false
 	}
 	list = []api.StreamMessage{}
 	began := len(s.rest)
-	for n := 0; !s.literal(`]`); n++ {
-		if n > 0 && !s.literal(`,`) {
+	for n := 0; !s.skipLiteral(`]`); n++ {
+		if n > 0 && !s.skipLiteral(`,`) {
 			return nil, false
 		}
 		if n == 1 { // estimate the count from the first message's size
 			list = slices.Grow(list, len(s.rest)/(began-len(s.rest))+1)
 		}
-		if list = append(list, api.StreamMessage{}); !s.message(&list[n]) {
+		if list = append(list, api.StreamMessage{}); !s.readMessage(&list[n]) {
 			return nil, false
 		}
 	}
 	return list, true
 }
 
-func (s *scanner) message(m *api.StreamMessage) bool {
+func (s *scanner) readMessage(m *api.StreamMessage) bool {
 	first := `{"offset":`
-	if lease, ok := s.text(`{"lease":"`); ok {
+	if lease, ok := s.readString(`{"lease":"`); ok {
 		if m.Lease.UnmarshalText(lease) != nil {
 			return false
 		}
 		first = `,"offset":`
 	}
-	offset, ok1 := s.number(first)
-	id, ok2 := s.number(`,"messageId":`)
-	origin, ok3 := s.number(`,"originMessageId":`)
-	key, ok4 := s.text(`,"routingKey":"`)
+	offset, ok1 := s.readNumber(first)
+	id, ok2 := s.readNumber(`,"messageId":`)
+	origin, ok3 := s.readNumber(`,"originMessageId":`)
+	key, ok4 := s.readString(`,"routingKey":"`)
 	if !ok1 || !ok2 || !ok3 || !ok4 {
 		return false
 	}
 	m.Offset, m.MessageID, m.OriginMessageID = domain.Offset(offset), domain.MessageID(id), domain.MessageID(origin)
 	m.RoutingKey = string(key)
-	if s.literal(`,"payload":`) {
-		if m.Payload, ok1 = s.value(); !ok1 {
+	if s.skipLiteral(`,"payload":`) {
+		if m.Payload, ok1 = s.readRawValue(); !ok1 {
 			return false
 		}
 	}
-	if text, ok := s.text(`,"payloadBase64":"`); ok {
+	if text, ok := s.readString(`,"payloadBase64":"`); ok {
 		payload, err := base64.StdEncoding.AppendDecode([]byte{}, text)
 		if err != nil {
 			return false
 		}
 		m.PayloadBase64 = &payload
 	}
-	if contentType, ok := s.text(`,"contentType":"`); ok {
-		m.ContentType = knownType(contentType)
+	if contentType, ok := s.readString(`,"contentType":"`); ok {
+		m.ContentType = internContentType(contentType)
 	}
-	if s.literal(`,"headers":`) {
-		if m.Headers, ok1 = s.value(); !ok1 {
+	if s.skipLiteral(`,"headers":`) {
+		if m.Headers, ok1 = s.readRawValue(); !ok1 {
 			return false
 		}
 	}
-	at, ok := s.text(`,"publishedAt":"`)
+	at, ok := s.readString(`,"publishedAt":"`)
 	if ok && bytes.HasPrefix(s.rest, []byte(`,"v`)) {
-		m.Version, ok = s.number(`,"version":`)
+		m.Version, ok = s.readNumber(`,"version":`)
 	}
 	if ok && bytes.HasPrefix(s.rest, []byte(",")) {
-		m.CausedBy, ok = s.causes()
+		m.CausedBy, ok = s.readCauseIDs()
 	}
-	if !ok || !s.literal(`}`) {
+	if !ok || !s.skipLiteral(`}`) {
 		return false
 	}
 	return m.PublishedAt.UnmarshalText(at) == nil
 }
 
-func (s *scanner) causes() (ids []domain.MessageID, ok bool) {
+func (s *scanner) readCauseIDs() (ids []domain.MessageID, ok bool) {
 	for before := `,"causedBy":[`; ; before = `,` {
-		id, ok := s.number(before)
+		id, ok := s.readNumber(before)
 		if !ok {
 			return nil, false
 		}
-		if ids = append(ids, domain.MessageID(id)); s.literal(`]`) {
+		if ids = append(ids, domain.MessageID(id)); s.skipLiteral(`]`) {
 			return ids, true
 		}
 	}
 }
 
-// knownType converts a content type to a string, without allocating in the most common case, JSON.
-func knownType(text []byte) string {
+// internContentType converts a content type to a string, without allocating in the most common case, JSON.
+func internContentType(text []byte) string {
 	if string(text) == api.ContentJSON {
 		return api.ContentJSON
 	}
 	return string(text)
 }
 
-func (s *scanner) literal(text string) bool {
+func (s *scanner) skipLiteral(text string) bool {
 	if len(s.rest) < len(text) || string(s.rest[:len(text)]) != text {
 		return false
 	}
@@ -182,8 +182,8 @@ func (s *scanner) literal(text string) bool {
 	return true
 }
 
-func (s *scanner) number(before string) (int64, bool) {
-	if !s.literal(before) {
+func (s *scanner) readNumber(before string) (int64, bool) {
+	if !s.skipLiteral(before) {
 		return 0, false
 	}
 	n := 0
@@ -195,9 +195,9 @@ func (s *scanner) number(before string) (int64, bool) {
 	return number, err == nil
 }
 
-// text reads a string without escapes, after its opening quote.
-func (s *scanner) text(before string) ([]byte, bool) {
-	if !s.literal(before) {
+// readString reads a string without escapes, after its opening quote.
+func (s *scanner) readString(before string) ([]byte, bool) {
+	if !s.skipLiteral(before) {
 		return nil, false
 	}
 	end := bytes.IndexByte(s.rest, '"')
@@ -209,14 +209,14 @@ func (s *scanner) text(before string) ([]byte, bool) {
 	return text, true
 }
 
-// value reads any JSON value. It does not validate the value, because the server has done
+// readRawValue reads any JSON value. It does not validate the value, because the server has done
 // so.
-func (s *scanner) value() ([]byte, bool) {
+func (s *scanner) readRawValue() ([]byte, bool) {
 	depth := 0
 	for i := 0; i < len(s.rest); i++ {
 		switch s.rest[i] {
 		case '"':
-			end := stringEnd(s.rest[i+1:])
+			end := closingQuoteIndex(s.rest[i+1:])
 			if end < 0 {
 				return nil, false
 			}
@@ -228,30 +228,30 @@ func (s *scanner) value() ([]byte, bool) {
 			depth--
 		case ',':
 			if depth == 0 { // end of a number or literal
-				return s.cut(i)
+				return s.readBytes(i)
 			}
 			continue
 		default:
 			continue
 		}
 		if depth == 0 {
-			return s.cut(i + 1)
+			return s.readBytes(i + 1)
 		}
 		if depth < 0 {
-			return s.cut(i)
+			return s.readBytes(i)
 		}
 	}
 	return nil, false
 }
 
-func (s *scanner) cut(n int) ([]byte, bool) {
+func (s *scanner) readBytes(n int) ([]byte, bool) {
 	value := s.rest[:n:n]
 	s.rest = s.rest[n:]
 	return value, n > 0
 }
 
-// stringEnd returns the index of the closing quote, or -1.
-func stringEnd(text []byte) int {
+// closingQuoteIndex returns the index of the closing quote, or -1.
+func closingQuoteIndex(text []byte) int {
 	for from := 0; ; {
 		end := bytes.IndexByte(text[from:], '"')
 		if end < 0 {

@@ -44,35 +44,35 @@ func (e *NackError) action() string {
 
 // RetryAfter retries the message after this delay.
 func RetryAfter(delay time.Duration, err error) error {
-	nack := nackError(err)
+	nack := toNackError(err)
 	nack.Action, nack.Delay = "retry", &delay
 	return nack
 }
 
 // DeadLetter makes the message a dead letter at once.
 func DeadLetter(err error) error {
-	nack := nackError(err)
+	nack := toNackError(err)
 	nack.Action, nack.Delay = "deadLetter", nil
 	return nack
 }
 
 // Discard deletes the message.
 func Discard(err error) error {
-	nack := nackError(err)
+	nack := toNackError(err)
 	nack.Action, nack.Delay = "discard", nil
 	return nack
 }
 
 // WithClass adds an error class, for the queue's nonRetryable list.
 func WithClass(class string, err error) error {
-	nack := nackError(err)
+	nack := toNackError(err)
 	nack.Class = class
 	return nack
 }
 
-// nackError returns a copy of the NackError in err, or a new one that wraps err. This lets helpers such as WithClass
+// toNackError returns a copy of the NackError in err, or a new one that wraps err. This lets helpers such as WithClass
 // and Discard be nested in any order.
-func nackError(err error) *NackError {
+func toNackError(err error) *NackError {
 	if inner := verdictOf(err).nack; inner != nil {
 		nack := *inner
 		return &nack
@@ -80,9 +80,9 @@ func nackError(err error) *NackError {
 	return &NackError{Err: err}
 }
 
-// maxReason limits the length of a nack's reason in a request. The broker truncates it further, and marks the
+// maxReasonBytes limits the length of a nack's reason in a request. The broker truncates it further, and marks the
 // truncation.
-const maxReason = 16 << 10
+const maxReasonBytes = 16 << 10
 
 // nackOf returns the frame for a handler's error.
 func nackOf(err error) api.NackFrame {
@@ -97,10 +97,10 @@ func nackOf(err error) api.NackFrame {
 
 // reasonOf returns the text of an error, or else its type.
 func reasonOf(err error) string {
-	return cmp.Or(shortReason(err.Error()), fmt.Sprintf("%T", err))
+	return cmp.Or(truncateReason(err.Error()), fmt.Sprintf("%T", err))
 }
 
-// shortReason cuts a reason that is too long for a request.
-func shortReason(text string) string {
-	return strings.ToValidUTF8(text[:min(len(text), maxReason)], "\uFFFD")
+// truncateReason cuts a reason that is too long for a request.
+func truncateReason(text string) string {
+	return strings.ToValidUTF8(text[:min(len(text), maxReasonBytes)], "\uFFFD")
 }

@@ -10,13 +10,13 @@ import (
 // offsetChecker checks the order of stream offsets on a connection. Without a routing key filter, every offset must arrive.
 // With a filter or in a consumer group, the offsets of each partition lease must ascend.
 type offsetChecker struct {
-	sparse bool // some offsets may be missing
-	group  bool
-	next   map[domain.Lease]domain.Offset
+	allowGaps bool // some offsets may be missing
+	inGroup   bool
+	next      map[domain.Lease]domain.Offset
 }
 
 func newOffsetChecker(sparse, group bool, next domain.Offset) offsetChecker {
-	o := offsetChecker{sparse: sparse || group, group: group, next: map[domain.Lease]domain.Offset{}}
+	o := offsetChecker{allowGaps: sparse || group, inGroup: group, next: map[domain.Lease]domain.Offset{}}
 	if !group {
 		o.next[domain.Lease{}] = next
 	}
@@ -24,7 +24,7 @@ func newOffsetChecker(sparse, group bool, next domain.Offset) offsetChecker {
 }
 
 func (o *offsetChecker) check(m *api.StreamMessage) error {
-	if next := o.next[m.Lease]; m.Offset < next || (m.Offset > next && !o.sparse) {
+	if next := o.next[m.Lease]; m.Offset < next || (m.Offset > next && !o.allowGaps) {
 		return &GapError{Want: next, Got: m.Offset}
 	}
 	o.next[m.Lease] = m.Offset + 1
@@ -34,18 +34,18 @@ func (o *offsetChecker) check(m *api.StreamMessage) error {
 // checkNextOffset checks the next offset that a frame announces. Without a routing key filter, it must directly follow the last
 // message.
 func (o *offsetChecker) checkNextOffset(next domain.Offset) error {
-	if o.group {
+	if o.inGroup {
 		return nil // the offset may go back when the member is assigned another partition
 	}
-	if want := o.next[domain.Lease{}]; next < want || (next > want && !o.sparse) {
+	if want := o.next[domain.Lease{}]; next < want || (next > want && !o.allowGaps) {
 		return &GapError{Want: want, Got: next}
 	}
 	o.next[domain.Lease{}] = next
 	return nil
 }
 
-// assign stops tracking the partition leases that this group member has lost.
-func (o *offsetChecker) assign(leases []domain.Lease) {
+// retainLeases stops tracking the partition leases that this group member has lost.
+func (o *offsetChecker) retainLeases(leases []domain.Lease) {
 	for by := range o.next {
 		if !slices.Contains(leases, by) {
 			delete(o.next, by)

@@ -16,8 +16,8 @@ import (
 	"leat/eventstore/wire"
 )
 
-// textHeader marks a payload that was a string, although its content type is not JSON.
-const textHeader = "leat-text"
+// stringPayloadHeader marks a payload that was a string, although its content type is not JSON.
+const stringPayloadHeader = "leat-text"
 
 // Encode returns a message with a value as its payload. A []byte is stored as it is, and so is a string if the
 // content type is not JSON. Anything else becomes JSON, as with encoding/json. An empty content type is the default.
@@ -31,7 +31,7 @@ func Encode(value any, contentType string) (api.Message, error) {
 		if !utf8.ValidString(text) {
 			return api.Message{}, errors.New("encode payload: the text is not UTF-8")
 		}
-		m.PayloadBase64, m.Headers = append([]byte{}, text...), []byte(`{"`+textHeader+`":true}`)
+		m.PayloadBase64, m.Headers = append([]byte{}, text...), []byte(`{"`+stringPayloadHeader+`":true}`)
 		return m, nil
 	}
 	data, err := jsonv2.Marshal(value, jsonv1.DefaultOptionsV1(), jsontext.AllowInvalidUTF8(false), jsontext.EscapeForHTML(false))
@@ -60,7 +60,7 @@ func Decode(content api.Content, into any) error {
 		}
 	case *any:
 		if !isJSON || !wire.Valid(text) {
-			if *target = raw; headerOf(content, textHeader) != nil && utf8.Valid(raw) {
+			if *target = raw; headerOf(content, stringPayloadHeader) != nil && utf8.Valid(raw) {
 				*target = string(raw)
 			}
 			return nil

@@ -34,7 +34,7 @@ func (c *Client) CommitPoint(ctx context.Context, stream, point string, commit a
 // was delivered before a reset of the replication point. The error is point_taken if another reader has taken over.
 func (c *Client) Commit(ctx context.Context, stream, point string, m Message) error {
 	_, err := c.withLogID(m.Log).CommitPoint(ctx, stream, point, m.PointCommit())
-	if refusedWith(err, domain.CommitBehind) || refusedWith(err, domain.PointMoved) {
+	if hasErrorCode(err, domain.CommitBehind) || hasErrorCode(err, domain.PointMoved) {
 		return nil
 	}
 	return err

@@ -42,15 +42,15 @@ type Batch struct {
 // as long as the context has a deadline that leaves time for it. Without a deadline, it returns the
 // refusal at once.
 func (c *Client) PublishBatch(ctx context.Context, channel string, batch Batch) (api.PublishResult, error) {
-	if err := wellFormed(batch.Messages...); err != nil {
+	if err := validateMessageJSON(batch.Messages...); err != nil {
 		return api.PublishResult{}, err
 	}
 	return c.publishBatch(ctx, channel, batch, nil)
 }
 
-// wellFormed refuses a payload or headers that are not one JSON value. Their bytes go into the request as they are, where
+// validateMessageJSON refuses a payload or headers that are not one JSON value. Their bytes go into the request as they are, where
 // text such as 1,"priority":9 would become a field of the message.
-func wellFormed(messages ...api.Message) error {
+func validateMessageJSON(messages ...api.Message) error {
 	for i := range messages {
 		m := &messages[i]
 		if len(m.Payload) > 0 && !wire.Valid(m.Payload) {
@@ -66,7 +66,7 @@ func wellFormed(messages ...api.Message) error {
 func (c *Client) publishBatch(ctx context.Context, channel string, batch Batch, headers http.Header) (api.PublishResult, error) {
 	r := request{headers: headers}
 	if batch.Lines != nil {
-		r.raw, r.contentType = c.linesWithCauses(ctx, batch.Lines), "application/x-ndjson"
+		r.rawBody, r.contentType = c.linesWithCauses(ctx, batch.Lines), "application/x-ndjson"
 		c = c.withLogID(handled.LogOf(ctx, c.Causes(ctx)))
 	} else {
 		r.body = api.PublishRequest{Messages: c.withCauses(ctx, batch.Messages)}
@@ -100,8 +100,8 @@ func (c *Client) publishWithRetries(ctx context.Context, r request, channel stri
 	}
 }
 
-// refusedWith reports whether err is a server error with this code.
-func refusedWith(err error, code domain.Code) bool {
+// hasErrorCode reports whether err is a server error with this code.
+func hasErrorCode(err error, code domain.Code) bool {
 	problem, ok := errors.AsType[*api.Problem](err)
 	return ok && problem.Code == code
 }
@@ -132,6 +132,6 @@ func (c *Client) PublishRaw(ctx context.Context, channel string, payload []byte,
 	}
 	return call[api.PublishResult](ctx, c, request{
 		method: http.MethodPost, path: []string{"v1", "channels", channel, "messages"},
-		raw: payload, contentType: contentType, query: fields, headers: headers,
+		rawBody: payload, contentType: contentType, query: fields, headers: headers,
 	})
 }

@@ -77,58 +77,58 @@ func (e *UnansweredError) Unwrap() error { return e.Err }
 // The messages of a routing key are stored in the order of the calls. A key that waits for a full queue or an open
 // transaction does not block other keys.
 type Publisher struct {
-	client       *Client
-	channel      string
-	config       PublisherConfig
-	pendingLimit *semaphore.Weighted                                         // enforces PendingBytes
-	startSender  func()                                                      // starts a goroutine that sends batches
-	stop         context.CancelFunc                                          // cancels all requests
-	joinContext  func(context.Context) (context.Context, context.CancelFunc) // derives a context that is also cancelled when the publisher stops
-	requests     sync.WaitGroup
+	client           *Client
+	channel          string
+	config           PublisherConfig
+	pendingLimit     *semaphore.Weighted                                         // enforces PendingBytes
+	startSender      func()                                                      // starts a goroutine that sends batches
+	stop             context.CancelFunc                                          // cancels all requests
+	withCancelOnStop func(context.Context) (context.Context, context.CancelFunc) // derives a context that is also cancelled when the publisher stops
+	requests         sync.WaitGroup
 
-	mu       sync.Mutex
-	queue    []*publication
-	bytes    int // total size of the queued messages
-	running  int
-	closed   bool
-	inFlight map[string]*inFlightBatch // the in-flight batch of each routing key
-	paused   map[string]bool           // routing keys that are backing off before a retry
-	pause    time.Duration             // current backoff of the paused keys; reset when one makes progress
+	mu             sync.Mutex
+	queue          []*pendingPublish
+	queuedBytes    int // total size of the queued messages
+	runningSenders int
+	closed         bool
+	inFlight       map[string]*inFlightBatch // the in-flight batch of each routing key
+	pausedKeys     map[string]bool           // routing keys that are backing off before a retry
+	keyBackoff     time.Duration             // current backoff of the paused keys; reset when one makes progress
 }
 
-// publication is a message that has no result yet.
-type publication struct {
+// pendingPublish is a message that has no result yet.
+type pendingPublish struct {
 	message       api.Message
-	weight        int64     // bytes counted against PendingBytes
+	reservedBytes int64     // bytes counted against PendingBytes
 	retryDeadline time.Time // retry deadline
 	ordered       bool      // must not be in flight concurrently with another request for its key
 
 	// The publisher's mu protects these fields until done is closed.
-	state       publicationState
-	maybeStored bool // an earlier attempt may have stored the message
-	paused      bool // this message caused its routing key to back off
-	done        chan struct{}
-	result      api.Published
-	err         error
+	state          publishState
+	maybeStored    bool // an earlier attempt may have stored the message
+	causedKeyPause bool // this message caused its routing key to back off
+	done           chan struct{}
+	result         api.Published
+	err            error
 }
 
-type publicationState int
+type publishState int
 
 const (
-	waiting   publicationState = iota // queued, or waiting for a retry
-	sent                              // part of an in-flight request
-	withdrawn                         // cancelled by its caller
+	publishQueued    publishState = iota // queued, or waiting for a retry
+	publishInFlight                      // part of an in-flight request
+	publishCancelled                     // cancelled by its caller
 )
 
 // NewPublisher returns a publisher for one channel. Its owner must call Close.
 func NewPublisher(c *Client, channel string, config PublisherConfig) *Publisher {
 	config = config.withDefaults()
 	p := &Publisher{client: c, channel: channel, config: config, pendingLimit: semaphore.NewWeighted(int64(config.PendingBytes))}
-	p.inFlight, p.paused = map[string]*inFlightBatch{}, map[string]bool{}
+	p.inFlight, p.pausedKeys = map[string]*inFlightBatch{}, map[string]bool{}
 	ctx, stop := context.WithCancel(context.Background())
 	p.stop = stop
 	p.startSender = func() { p.requests.Go(func() { p.sendBatches(ctx) }) }
-	p.joinContext = func(of context.Context) (context.Context, context.CancelFunc) {
+	p.withCancelOnStop = func(of context.Context) (context.Context, context.CancelFunc) {
 		of, cancel := context.WithCancel(of)
 		unhook := context.AfterFunc(ctx, cancel)
 		return of, func() {
@@ -164,38 +164,38 @@ func (p *Publisher) PublishAsync(ctx context.Context, m api.Message) (wait func(
 	return sync.OnceValues(func() (api.Published, error) { return p.await(ctx, mine) })
 }
 
-func (p *Publisher) submit(ctx context.Context, m api.Message, ordered bool) (*publication, error) {
-	if err := sendable(&m); err != nil {
+func (p *Publisher) submit(ctx context.Context, m api.Message, ordered bool) (*pendingPublish, error) {
+	if err := validateMessage(&m); err != nil {
 		return nil, err
 	}
 	handled.Cause(ctx, &m, p.client.Causes(ctx))
-	mine := &publication{message: m, ordered: ordered, done: make(chan struct{}), retryDeadline: time.Now().Add(p.config.RetryFor)}
-	mine.weight = min(int64(sizeOf(&m)+publicationOverhead), int64(p.config.PendingBytes))
-	if err := p.pendingLimit.Acquire(ctx, mine.weight); err != nil {
+	mine := &pendingPublish{message: m, ordered: ordered, done: make(chan struct{}), retryDeadline: time.Now().Add(p.config.RetryFor)}
+	mine.reservedBytes = min(int64(sizeOf(&m)+messageOverheadBytes), int64(p.config.PendingBytes))
+	if err := p.pendingLimit.Acquire(ctx, mine.reservedBytes); err != nil {
 		return nil, fmt.Errorf("publish: nothing was sent: %w", err)
 	}
 	return mine, p.enqueue(mine)
 }
 
-func (p *Publisher) await(ctx context.Context, mine *publication) (api.Published, error) {
+func (p *Publisher) await(ctx context.Context, mine *pendingPublish) (api.Published, error) {
 	select {
 	case <-mine.done:
 	case <-ctx.Done():
-		p.abandon(ctx, mine)
+		p.cancelPublish(ctx, mine)
 	}
 	return mine.result, mine.err
 }
 
-// publicationOverhead is the approximate memory of a message without its content.
-const publicationOverhead = 512
+// messageOverheadBytes is the approximate memory of a message without its content.
+const messageOverheadBytes = 512
 
 func sizeOf(m *api.Message) int {
 	return len(m.Payload) + len(m.PayloadBase64) + len(m.Headers) + len(m.RoutingKey) + len(m.DedupID)
 }
 
-// sendable refuses a message that would make the whole request invalid, or that the server
+// validateMessage refuses a message that would make the whole request invalid, or that the server
 // would read as a different message.
-func sendable(m *api.Message) error {
+func validateMessage(m *api.Message) error {
 	var bad string
 	switch {
 	case m.Payload != nil && !wire.Valid(m.Payload):
@@ -214,47 +214,47 @@ func sendable(m *api.Message) error {
 	return api.NewProblem(domain.InvalidField, bad)
 }
 
-func (p *Publisher) enqueue(mine *publication) error {
+func (p *Publisher) enqueue(mine *pendingPublish) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.closed {
-		p.pendingLimit.Release(mine.weight)
+		p.pendingLimit.Release(mine.reservedBytes)
 		return ErrClosed
 	}
 	p.queue = append(p.queue, mine)
-	p.bytes += sizeOf(&mine.message)
-	full := len(p.queue) >= p.config.BatchMessages || p.bytes >= p.config.BatchBytes
-	free := !p.paused[mine.message.RoutingKey] && (!mine.ordered || p.inFlight[mine.message.RoutingKey] == nil)
-	if free && (p.running == 0 || (full && p.running < p.config.Flights)) {
-		p.running++
+	p.queuedBytes += sizeOf(&mine.message)
+	full := len(p.queue) >= p.config.BatchMessages || p.queuedBytes >= p.config.BatchBytes
+	free := !p.pausedKeys[mine.message.RoutingKey] && (!mine.ordered || p.inFlight[mine.message.RoutingKey] == nil)
+	if free && (p.runningSenders == 0 || (full && p.runningSenders < p.config.Flights)) {
+		p.runningSenders++
 		p.startSender()
 	}
 	return nil
 }
 
-// abandon stops waiting for a message's result after its caller's context has ended.
-func (p *Publisher) abandon(ctx context.Context, mine *publication) {
+// cancelPublish stops waiting for a message's result after its caller's context has ended.
+func (p *Publisher) cancelPublish(ctx context.Context, mine *pendingPublish) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if mine.ended() {
+	if mine.isDone() {
 		return // the result arrived just as the caller's context ended
 	}
 	if i := slices.Index(p.queue, mine); i >= 0 {
 		p.queue = slices.Delete(p.queue, i, i+1)
-		p.bytes -= sizeOf(&mine.message)
+		p.queuedBytes -= sizeOf(&mine.message)
 	}
-	if mine.state == sent || mine.maybeStored {
+	if mine.state == publishInFlight || mine.maybeStored {
 		mine.err = &UnansweredError{ctx.Err()}
 	} else {
 		mine.err = fmt.Errorf("publish: nothing was sent: %w", ctx.Err())
 	}
-	if mine.state == waiting {
-		p.pendingLimit.Release(mine.weight)
+	if mine.state == publishQueued {
+		p.pendingLimit.Release(mine.reservedBytes)
 	}
-	mine.state = withdrawn
+	mine.state = publishCancelled
 }
 
-func (m *publication) ended() bool {
+func (m *pendingPublish) isDone() bool {
 	select {
 	case <-m.done:
 		return true
@@ -264,12 +264,12 @@ func (m *publication) ended() bool {
 }
 
 // complete gives the result to the caller. The caller holds the publisher's mu.
-func (p *Publisher) complete(m *publication, result api.Published, err error) {
-	p.pendingLimit.Release(m.weight)
-	if m.paused {
-		p.pause = 0
+func (p *Publisher) complete(m *pendingPublish, result api.Published, err error) {
+	p.pendingLimit.Release(m.reservedBytes)
+	if m.causedKeyPause {
+		p.keyBackoff = 0
 	}
-	if m.state == withdrawn {
+	if m.state == publishCancelled {
 		return
 	}
 	m.result, m.err = result, err

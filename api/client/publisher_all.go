@@ -15,10 +15,10 @@ import (
 func (p *Publisher) PublishAll(ctx context.Context, messages []api.Message) ([]api.Published, error) {
 	weight, deduplicated := int64(0), true
 	for i := range messages {
-		if err := sendable(&messages[i]); err != nil {
+		if err := validateMessage(&messages[i]); err != nil {
 			return nil, fmt.Errorf("message %d: %w", i, err)
 		}
-		weight += int64(sizeOf(&messages[i]) + publicationOverhead)
+		weight += int64(sizeOf(&messages[i]) + messageOverheadBytes)
 		deduplicated = deduplicated && messages[i].DedupID != ""
 	}
 	weight = min(weight, int64(p.config.PendingBytes))
@@ -30,9 +30,9 @@ func (p *Publisher) PublishAll(ctx context.Context, messages []api.Message) ([]a
 		return nil, ErrClosed
 	}
 	defer p.requests.Done()
-	ctx, cancel := p.joinContext(ctx)
+	ctx, cancel := p.withCancelOnStop(ctx)
 	defer cancel()
-	return p.repeat(ctx, messages, deduplicated)
+	return p.publishAllWithRetries(ctx, messages, deduplicated)
 }
 
 // beginRequest registers an in-flight request. It returns false after Close.
@@ -45,7 +45,7 @@ func (p *Publisher) beginRequest() bool {
 	return !p.closed
 }
 
-func (p *Publisher) repeat(ctx context.Context, messages []api.Message, deduplicated bool) ([]api.Published, error) {
+func (p *Publisher) publishAllWithRetries(ctx context.Context, messages []api.Message, deduplicated bool) ([]api.Published, error) {
 	until := time.Now().Add(p.config.RetryFor)
 	unsure := false
 	var wait backoff
@@ -54,7 +54,7 @@ func (p *Publisher) repeat(ctx context.Context, messages []api.Message, deduplic
 		if err == nil {
 			return result.Messages, nil
 		}
-		f := outcomeOf(err)
+		f := classifyPublishError(err)
 		unsure = unsure || f.maybeStored
 		after := wait.next()
 		if problem, ok := errors.AsType[*api.Problem](err); ok {

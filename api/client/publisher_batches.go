@@ -13,11 +13,11 @@ import (
 	"leat/eventstore/supervise"
 )
 
-// deliver retries a batch until each message has a result or is postponed while its key backs off.
-func (p *Publisher) deliver(ctx context.Context, f *inFlightBatch, batch []*publication, partial bool) {
+// sendWithRetries retries a batch until each message has a result or is postponed while its key backs off.
+func (p *Publisher) sendWithRetries(ctx context.Context, f *inFlightBatch, batch []*pendingPublish, partial bool) {
 	var wait backoff
 	for {
-		if batch = p.begin(ctx, f, batch); len(batch) == 0 {
+		if batch = p.markInFlight(ctx, f, batch); len(batch) == 0 {
 			return
 		}
 		err := p.send(ctx, f, batch, partial)
@@ -27,7 +27,7 @@ func (p *Publisher) deliver(ctx context.Context, f *inFlightBatch, batch []*publ
 		if batch = p.failNonRetryable(batch, err); len(batch) == 0 {
 			return
 		}
-		if concernsKey(err) {
+		if mayBeKeySpecific(err) {
 			f.postpone(batch)
 			return
 		}
@@ -39,15 +39,15 @@ func (p *Publisher) deliver(ctx context.Context, f *inFlightBatch, batch []*publ
 	}
 }
 
-// begin marks the messages of a batch as sent. It removes messages whose callers have given
+// markInFlight marks the messages of a batch as sent. It removes messages whose callers have given
 // up, and those that would overtake a postponed one.
-func (p *Publisher) begin(ctx context.Context, f *inFlightBatch, batch []*publication) []*publication {
+func (p *Publisher) markInFlight(ctx context.Context, f *inFlightBatch, batch []*pendingPublish) []*pendingPublish {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	ready := make([]*publication, 0, len(batch))
+	ready := make([]*pendingPublish, 0, len(batch))
 	for _, m := range batch {
 		switch {
-		case m.state == withdrawn: // its caller has given up, and its memory is already released
+		case m.state == publishCancelled: // its caller has given up, and its memory is already released
 		case ctx.Err() != nil && m.maybeStored:
 			p.complete(m, api.Published{}, &UnansweredError{ErrClosed})
 		case ctx.Err() != nil:
@@ -55,7 +55,7 @@ func (p *Publisher) begin(ctx context.Context, f *inFlightBatch, batch []*public
 		case f.blockedKeys[m.message.RoutingKey]:
 			f.postponed = append(f.postponed, m)
 		default:
-			m.state = sent
+			m.state = publishInFlight
 			ready = append(ready, m)
 		}
 	}
@@ -65,7 +65,7 @@ func (p *Publisher) begin(ctx context.Context, f *inFlightBatch, batch []*public
 // send publishes a batch and passes each message's result to its caller. If it returns an error, no caller has received
 // a result. If the server rejects the batch, none of it was stored, so send repeats the request with partial=true to
 // let each message succeed or fail separately.
-func (p *Publisher) send(ctx context.Context, f *inFlightBatch, batch []*publication, partial bool) error {
+func (p *Publisher) send(ctx context.Context, f *inFlightBatch, batch []*pendingPublish, partial bool) error {
 	request := Batch{Messages: make([]api.Message, len(batch)), Partial: partial}
 	for i, m := range batch {
 		request.Messages[i] = m.message
@@ -80,13 +80,13 @@ func (p *Publisher) send(ctx context.Context, f *inFlightBatch, batch []*publica
 	}
 	switch {
 	case err == nil:
-		p.respond(f, batch, result.Messages)
+		p.dispatchResults(f, batch, result.Messages)
 		return nil
-	case len(batch) == 1 || !mayConcernOneMessage(err):
+	case len(batch) == 1 || !mayBeMessageSpecific(err):
 		return err
 	case !partial:
 		return p.send(ctx, f, batch, true)
-	case concernsKey(err):
+	case mayBeKeySpecific(err):
 		return err // none of the messages can be stored now
 	default:
 		p.sendHalves(ctx, f, batch)
@@ -94,35 +94,35 @@ func (p *Publisher) send(ctx context.Context, f *inFlightBatch, batch []*publica
 	}
 }
 
-// concernsKey reports whether a temporary error may affect only some routing keys.
-func concernsKey(err error) bool {
-	return refusedWith(err, domain.QueueFull) || refusedWith(err, domain.Busy)
+// mayBeKeySpecific reports whether a temporary error may affect only some routing keys.
+func mayBeKeySpecific(err error) bool {
+	return hasErrorCode(err, domain.QueueFull) || hasErrorCode(err, domain.Busy)
 }
 
 // sendHalves sends the halves of a batch separately. This is necessary if the server rejects the batch as a whole, even with
 // partial=true.
-func (p *Publisher) sendHalves(ctx context.Context, f *inFlightBatch, batch []*publication) {
+func (p *Publisher) sendHalves(ctx context.Context, f *inFlightBatch, batch []*pendingPublish) {
 	p.mu.Lock()
 	for _, m := range batch {
-		if m.state == withdrawn {
-			p.pendingLimit.Release(m.weight)
+		if m.state == publishCancelled {
+			p.pendingLimit.Release(m.reservedBytes)
 		} else {
-			m.state = waiting
+			m.state = publishQueued
 		}
 	}
 	p.mu.Unlock()
-	p.deliver(ctx, f, batch[:len(batch)/2], true)
-	p.deliver(ctx, f, batch[len(batch)/2:], true)
+	p.sendWithRetries(ctx, f, batch[:len(batch)/2], true)
+	p.sendWithRetries(ctx, f, batch[len(batch)/2:], true)
 }
 
-// mayConcernOneMessage reports whether one message may be the reason for the refusal of a whole
+// mayBeMessageSpecific reports whether one message may be the reason for the refusal of a whole
 // request.
-func mayConcernOneMessage(err error) bool {
+func mayBeMessageSpecific(err error) bool {
 	problem, ok := errors.AsType[*api.Problem](err)
 	if !ok {
 		return false
 	}
-	if concernsKey(err) {
+	if mayBeKeySpecific(err) {
 		return true
 	}
 	switch problem.Status {
@@ -133,8 +133,8 @@ func mayConcernOneMessage(err error) bool {
 	}
 }
 
-// respond passes the results to the callers, and postpones the messages that failed with a temporary error.
-func (p *Publisher) respond(f *inFlightBatch, batch []*publication, results []api.Published) {
+// dispatchResults passes the results to the callers, and postpones the messages that failed with a temporary error.
+func (p *Publisher) dispatchResults(f *inFlightBatch, batch []*pendingPublish, results []api.Published) {
 	p.mu.Lock()
 	for i, m := range batch {
 		if results[i].Error == nil {
@@ -157,17 +157,17 @@ func itemError(item *api.ProblemItem) error {
 }
 
 // failNonRetryable fails the messages that must not be retried, and returns the others.
-func (p *Publisher) failNonRetryable(batch []*publication, err error) (again []*publication) {
-	f := outcomeOf(err)
+func (p *Publisher) failNonRetryable(batch []*pendingPublish, err error) (again []*pendingPublish) {
+	f := classifyPublishError(err)
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, m := range batch {
 		m.maybeStored = m.maybeStored || f.maybeStored
 		switch {
-		case m.state == withdrawn:
-			p.pendingLimit.Release(m.weight)
+		case m.state == publishCancelled:
+			p.pendingLimit.Release(m.reservedBytes)
 		case f.temporary && (!f.maybeStored || m.message.DedupID != "") && time.Now().Before(m.retryDeadline):
-			m.state = waiting
+			m.state = publishQueued
 			again = append(again, m)
 		case m.maybeStored:
 			p.complete(m, api.Published{}, &UnansweredError{err})
@@ -178,33 +178,33 @@ func (p *Publisher) failNonRetryable(batch []*publication, err error) (again []*
 	return again
 }
 
-// outcome describes an error of a publish.
-type outcome struct {
+// publishErrorClass describes an error of a publish.
+type publishErrorClass struct {
 	temporary   bool // the same request may succeed later
 	maybeStored bool // the server may have stored the messages
 }
 
-func outcomeOf(err error) outcome {
+func classifyPublishError(err error) publishErrorClass {
 	if problem, ok := errors.AsType[*api.Problem](err); ok {
-		return outcomeOfProblem(problem)
+		return classifyProblem(problem)
 	}
 	if dial, ok := errors.AsType[*net.OpError](err); ok && dial.Op == "dial" {
-		return outcome{temporary: true}
+		return publishErrorClass{temporary: true}
 	}
-	return outcome{temporary: true, maybeStored: true}
+	return publishErrorClass{temporary: true, maybeStored: true}
 }
 
-func outcomeOfProblem(problem *api.Problem) outcome {
+func classifyProblem(problem *api.Problem) publishErrorClass {
 	switch {
 	case problem.Status == http.StatusTooManyRequests:
-		return outcome{temporary: true}
+		return publishErrorClass{temporary: true}
 	case problem.Status == http.StatusServiceUnavailable && problem.Code != "":
-		return outcome{temporary: true, maybeStored: problem.Uncertain}
+		return publishErrorClass{temporary: true, maybeStored: problem.Uncertain}
 	case problem.Code == domain.Internal:
-		return outcome{maybeStored: true}
+		return publishErrorClass{maybeStored: true}
 	case problem.Status >= http.StatusInternalServerError: // any other 5xx status comes from a proxy, not from the broker
-		return outcome{temporary: true, maybeStored: true}
+		return publishErrorClass{temporary: true, maybeStored: true}
 	default:
-		return outcome{}
+		return publishErrorClass{}
 	}
 }

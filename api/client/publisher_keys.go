@@ -11,13 +11,13 @@ import (
 // inFlightBatch is an in-flight batch. To preserve order, no other batch may contain the routing keys of its ordered messages
 // until it completes.
 type inFlightBatch struct {
-	batch       []*publication
-	postponed   []*publication  // requeued when the batch completes
-	blockedKeys map[string]bool // routing keys of the messages set aside for a retry
+	batch       []*pendingPublish
+	postponed   []*pendingPublish // requeued when the batch completes
+	blockedKeys map[string]bool   // routing keys of the messages set aside for a retry
 }
 
 // postpone sets messages aside for a retry after a backoff, during which other keys proceed.
-func (f *inFlightBatch) postpone(batch []*publication) {
+func (f *inFlightBatch) postpone(batch []*pendingPublish) {
 	for _, m := range batch {
 		if f.blockedKeys == nil {
 			f.blockedKeys = map[string]bool{}
@@ -30,7 +30,7 @@ func (f *inFlightBatch) postpone(batch []*publication) {
 // sendBatches sends batches until the queue has nothing to send.
 func (p *Publisher) sendBatches(ctx context.Context) {
 	for f := p.takeBatch(); f != nil; f = p.takeBatch() {
-		p.deliver(ctx, f, f.batch, false)
+		p.sendWithRetries(ctx, f, f.batch, false)
 		p.completeBatch(ctx, f)
 	}
 }
@@ -42,14 +42,14 @@ func (p *Publisher) takeBatch() *inFlightBatch {
 	defer p.mu.Unlock()
 	f := &inFlightBatch{}
 	var (
-		skipped []*publication
+		skipped []*pendingPublish
 		bytes   int
 		seen    int
 	)
 	for ; seen < len(p.queue) && len(f.batch) < p.config.BatchMessages; seen++ {
 		m := p.queue[seen]
 		key, size := m.message.RoutingKey, sizeOf(&m.message)
-		if other := p.inFlight[key]; p.paused[key] || (m.ordered && other != nil && other != f) {
+		if other := p.inFlight[key]; p.pausedKeys[key] || (m.ordered && other != nil && other != f) {
 			skipped = append(skipped, m)
 			continue
 		}
@@ -62,13 +62,13 @@ func (p *Publisher) takeBatch() *inFlightBatch {
 		f.batch, bytes = append(f.batch, m), bytes+size
 	}
 	if len(f.batch) == 0 {
-		p.running--
+		p.runningSenders--
 		return nil
 	}
 	clear(p.queue[:seen])
 	p.queue = p.queue[len(f.batch):]
 	copy(p.queue, skipped)
-	p.bytes -= bytes
+	p.queuedBytes -= bytes
 	return f
 }
 
@@ -81,32 +81,32 @@ func (p *Publisher) completeBatch(ctx context.Context, f *inFlightBatch) {
 			delete(p.inFlight, m.message.RoutingKey)
 		}
 	}
-	back := slices.DeleteFunc(f.postponed, func(m *publication) bool { return m.state == withdrawn })
+	back := slices.DeleteFunc(f.postponed, func(m *pendingPublish) bool { return m.state == publishCancelled })
 	if len(back) == 0 {
 		return
 	}
-	if len(p.paused) == 0 {
-		p.pause = supervise.Backoff{Min: minBackoff, Max: domain.RetryFull}.Next(p.pause)
-		pause := supervise.Jitter(p.pause)
+	if len(p.pausedKeys) == 0 {
+		p.keyBackoff = supervise.Backoff{Min: minBackoff, Max: domain.RetryFull}.Next(p.keyBackoff)
+		pause := supervise.Jitter(p.keyBackoff)
 		p.requests.Go(func() {
 			supervise.Sleep(ctx, pause)
-			p.resume()
+			p.resumePausedKeys()
 		})
 	}
 	for _, m := range back {
-		m.paused, p.paused[m.message.RoutingKey] = true, true
-		p.bytes += sizeOf(&m.message)
+		m.causedKeyPause, p.pausedKeys[m.message.RoutingKey] = true, true
+		p.queuedBytes += sizeOf(&m.message)
 	}
 	p.queue = append(back, p.queue...)
 }
 
-// resume ends the retry backoff of all routing keys.
-func (p *Publisher) resume() {
+// resumePausedKeys ends the retry backoff of all routing keys.
+func (p *Publisher) resumePausedKeys() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	clear(p.paused)
-	if p.running == 0 {
-		p.running++
+	clear(p.pausedKeys)
+	if p.runningSenders == 0 {
+		p.runningSenders++
 		p.startSender()
 	}
 }

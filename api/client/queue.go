@@ -16,28 +16,28 @@ import (
 
 // Ack confirms that messages were processed.
 func (c *Client) Ack(ctx context.Context, queue string, receipts ...string) (api.SettleResult, error) {
-	return call[api.SettleResult](ctx, c, post(queue, "ack", api.SettleRequest{Receipts: receipts}))
+	return call[api.SettleResult](ctx, c, queueActionRequest(queue, "ack", api.SettleRequest{Receipts: receipts}))
 }
 
 // Nack reports that messages were not processed.
 func (c *Client) Nack(ctx context.Context, queue string, r api.NackRequest) (api.SettleResult, error) {
-	r.Reason, r.Stack = shortReason(r.Reason), shortStack(r.Stack)
-	return call[api.SettleResult](ctx, c, post(queue, "nack", r))
+	r.Reason, r.Stack = truncateReason(r.Reason), truncateStack(r.Stack)
+	return call[api.SettleResult](ctx, c, queueActionRequest(queue, "nack", r))
 }
 
 // Extend extends leases.
 func (c *Client) Extend(ctx context.Context, queue string, r api.ExtendRequest) (api.SettleResult, error) {
-	return call[api.SettleResult](ctx, c, post(queue, "extend", r))
+	return call[api.SettleResult](ctx, c, queueActionRequest(queue, "extend", r))
 }
 
 // Release returns messages to the queue. The attempt does not count.
 func (c *Client) Release(ctx context.Context, queue string, receipts ...string) (api.SettleResult, error) {
-	return call[api.SettleResult](ctx, c, post(queue, "release", api.SettleRequest{Receipts: receipts}))
+	return call[api.SettleResult](ctx, c, queueActionRequest(queue, "release", api.SettleRequest{Receipts: receipts}))
 }
 
 // Snooze releases messages, and keeps them from being delivered until the delay is over. The attempt does not count.
 func (c *Client) Snooze(ctx context.Context, queue string, delay time.Duration, receipts ...string) (api.SettleResult, error) {
-	return call[api.SettleResult](ctx, c, post(queue, "release", api.ReleaseRequest{Receipts: receipts, Delay: api.Duration(delay)}))
+	return call[api.SettleResult](ctx, c, queueActionRequest(queue, "release", api.ReleaseRequest{Receipts: receipts, Delay: api.Duration(delay)}))
 }
 
 // ReleaseConsumer releases all messages of a consumer, so that other consumers get them.
@@ -56,7 +56,7 @@ func (c *Client) postConsumerAction(ctx context.Context, queue, verb string, r a
 
 // Purge deletes the ready and delayed messages, and returns their number.
 func (c *Client) Purge(ctx context.Context, queue string) (int64, error) {
-	result, err := call[api.PurgeResult](ctx, c, post(queue, "purge", nil))
+	result, err := call[api.PurgeResult](ctx, c, queueActionRequest(queue, "purge", nil))
 	return result.Purged, err
 }
 
@@ -74,7 +74,7 @@ func (c *Client) CancelMessage(ctx context.Context, queue string, id domain.Mess
 // Cancel removes the ready and delayed messages of a routing key, and returns their number, which may be 0. Messages in
 // flight and dead letters stay. See also Replace.
 func (c *Client) Cancel(ctx context.Context, queue, key string) (int64, error) {
-	result, err := call[api.CancelResult](ctx, c, post(queue, "cancel", api.CancelRequest{RoutingKey: key}))
+	result, err := call[api.CancelResult](ctx, c, queueActionRequest(queue, "cancel", api.CancelRequest{RoutingKey: key}))
 	return result.Cancelled, err
 }
 
@@ -90,7 +90,7 @@ func (c *Client) Replace(ctx context.Context, queue string, message api.Message)
 		Cancel:  []api.TransactionCancel{{Queue: queue, RoutingKey: message.RoutingKey}},
 		Publish: []api.TransactionPublish{{Channel: queue, PublishRequest: api.PublishRequest{Messages: []api.Message{message}}}},
 	}
-	result, lost, err := retryUntilKnown(ctx, func() (api.TransactionResult, error) {
+	result, lost, err := retryUnknownOutcome(ctx, func() (api.TransactionResult, error) {
 		ctx, cancel := context.WithTimeout(ctx, appendAttemptTimeout)
 		defer cancel()
 		return c.Transact(ctx, t)
@@ -109,7 +109,7 @@ func messagePath(queue string, id domain.MessageID) []string {
 	return []string{"v1", "queues", queue, "messages", id.String()}
 }
 
-func post(queue, verb string, body any) request {
+func queueActionRequest(queue, verb string, body any) request {
 	return request{method: http.MethodPost, path: []string{"v1", "queues", queue, verb}, body: body}
 }
 
@@ -126,10 +126,10 @@ type MessagesFilter struct {
 
 func (f MessagesFilter) values() url.Values {
 	v := url.Values{}
-	set(v, "state", f.State)
-	set(v, "reason", f.Reason)
+	setIfNotEmpty(v, "state", f.State)
+	setIfNotEmpty(v, "reason", f.Reason)
 	setIfNotNil(v, "routingKey", f.RoutingKey)
-	set(v, "cursor", f.Cursor)
+	setIfNotEmpty(v, "cursor", f.Cursor)
 	setNumber(v, "limit", int64(f.Limit))
 	if f.NoPayload {
 		v.Set("payload", "false")
@@ -144,8 +144,8 @@ func (c *Client) Messages(ctx context.Context, queue string, f MessagesFilter) (
 	})
 }
 
-// set sets a query parameter, unless the value is empty.
-func set(v url.Values, name, value string) {
+// setIfNotEmpty sets a query parameter, unless the value is empty.
+func setIfNotEmpty(v url.Values, name, value string) {
 	if value != "" {
 		v.Set(name, value)
 	}
@@ -176,12 +176,12 @@ func (c *Client) Poll(ctx context.Context, queue string, r api.PollRequest) ([]a
 // If the poll fails after the acks, the result has Acked in spite of the error. After any other error, send the
 // receipts again.
 func (c *Client) AckAndPoll(ctx context.Context, queue string, r api.PollRequest) (api.PollResult, error) {
-	if len(r.Ack) > 0 && time.Now().Unix() < c.separateAcksUntil.Load() {
+	if len(r.Ack) > 0 && time.Now().Unix() < c.noAcksInPollUntil.Load() {
 		return c.ackThenPoll(ctx, queue, r)
 	}
-	result, err := call[api.PollResult](ctx, c, post(queue, "poll", r))
-	if len(r.Ack) > 0 && refusedWith(err, domain.UnknownField) {
-		c.separateAcksUntil.Store(time.Now().Add(time.Minute).Unix()) // send acks separately for a minute only, since the broker may be upgraded
+	result, err := call[api.PollResult](ctx, c, queueActionRequest(queue, "poll", r))
+	if len(r.Ack) > 0 && hasErrorCode(err, domain.UnknownField) {
+		c.noAcksInPollUntil.Store(time.Now().Add(time.Minute).Unix()) // send acks separately for a minute only, since the broker may be upgraded
 		return c.ackThenPoll(ctx, queue, r)
 	}
 	if p, ok := errors.AsType[*api.Problem](err); ok {
@@ -196,7 +196,7 @@ func (c *Client) ackThenPoll(ctx context.Context, queue string, r api.PollReques
 		return api.PollResult{}, err
 	}
 	r.Ack = nil
-	result, err := call[api.PollResult](ctx, c, post(queue, "poll", r))
+	result, err := call[api.PollResult](ctx, c, queueActionRequest(queue, "poll", r))
 	result.Acked = &acked
 	return result, err
 }

@@ -47,10 +47,10 @@ func (c *Client) Request(ctx context.Context, channel string, m api.Message, con
 	if m.TTL == 0 && m.ExpiresAt == nil {
 		m.TTL = api.Duration(max(time.Until(deadline), time.Millisecond))
 	}
-	if err := sendable(&m); err != nil {
+	if err := validateMessage(&m); err != nil {
 		return api.Delivery{}, err
 	}
-	if err := retryTemporary(ctx, func() error { return c.declareReplies(ctx, queue) }); err != nil {
+	if err := retryTemporary(ctx, func() error { return c.declareReplyQueue(ctx, queue) }); err != nil {
 		return api.Delivery{}, err
 	}
 	err = retryTemporary(ctx, func() error {
@@ -63,16 +63,16 @@ func (c *Client) Request(ctx context.Context, channel string, m api.Message, con
 	return c.awaitReply(ctx, queue, id)
 }
 
-// declareReplies declares a reply queue, once per client. It ignores a permission error, because a user who may not
+// declareReplyQueue declares a reply queue, once per client. It ignores a permission error, because a user who may not
 // declare the queue may still use an existing one.
-func (c *Client) declareReplies(ctx context.Context, queue string) error {
-	if _, known := c.replies.Load(queue); known {
+func (c *Client) declareReplyQueue(ctx context.Context, queue string) error {
+	if _, known := c.declaredReplyQueues.Load(queue); known {
 		return nil
 	}
-	if _, err := c.DeclareChannel(ctx, queue, api.ChannelSpec{}); err != nil && !refusedWith(err, api.Forbidden) {
+	if _, err := c.DeclareChannel(ctx, queue, api.ChannelSpec{}); err != nil && !hasErrorCode(err, api.Forbidden) {
 		return err
 	}
-	c.replies.Store(queue, true)
+	c.declaredReplyQueues.Store(queue, true)
 	return nil
 }
 
@@ -84,8 +84,8 @@ func (c *Client) awaitReply(ctx context.Context, queue, id string) (api.Delivery
 			replies, err = c.Poll(ctx, queue, poll)
 			return err
 		})
-		if refusedWith(err, domain.ChannelNotFound) {
-			c.replies.Delete(queue)
+		if hasErrorCode(err, domain.ChannelNotFound) {
+			c.declaredReplyQueues.Delete(queue)
 		}
 		if err != nil {
 			return api.Delivery{}, err
@@ -103,13 +103,13 @@ func (c *Client) Reply(ctx context.Context, request api.Delivery, m api.Message)
 		return errors.New("reply: the message is not a request: it lacks the header reply-to or correlation-id")
 	}
 	m.RoutingKey, m.DedupID, m.TTL = id, id, api.Duration(replyTTL)
-	if err := sendable(&m); err != nil {
+	if err := validateMessage(&m); err != nil {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
 	return retryTemporary(ctx, func() error {
-		if _, err := c.Publish(ctx, queue, m); !refusedWith(err, domain.DedupConflict) {
+		if _, err := c.Publish(ctx, queue, m); !hasErrorCode(err, domain.DedupConflict) {
 			return err
 		}
 		return nil
@@ -120,7 +120,7 @@ func (c *Client) Reply(ctx context.Context, request api.Delivery, m api.Message)
 func retryTemporary(ctx context.Context, call func() error) error {
 	for wait := (backoff{}); ; {
 		err := call()
-		if err == nil || !outcomeOf(err).temporary {
+		if err == nil || !classifyPublishError(err).temporary {
 			return err
 		}
 		if !supervise.Sleep(ctx, wait.next()) {

@@ -10,8 +10,8 @@ import (
 )
 
 const (
-	// maxReceipts is the maximum number of receipts per frame.
-	maxReceipts = 500
+	// maxReceiptsPerFrame is the maximum number of receipts per frame.
+	maxReceiptsPerFrame = 500
 	// maxUnconfirmed is the maximum number of settlements that await a response.
 	maxUnconfirmed = 8
 	// settleRetryDelay is the delay before retrying a settlement that failed on the server.
@@ -27,20 +27,20 @@ type settlementWriter struct {
 	session             int
 	lease               time.Duration
 	supportsFlowControl bool          // the server accepts FlowFrames, which pause and resume deliveries
-	snooze              bool          // the server accepts a delay in a release
-	stacks              bool          // the server accepts a stack trace in a nack
+	supportsSnooze      bool          // the server accepts a delay in a release
+	supportsStackTraces bool          // the server accepts a stack trace in a nack
 	disconnected        chan struct{} // closed when the connection has ended
 
 	// The consumer's mu protects these fields.
-	lastFrameID int64                // id of the last frame
-	unconfirmed map[int64]settlement // waiting for a response, by frame id
-	extensions  map[int64]extension  // waiting for a response, by frame id
-	notBefore   time.Time            // earliest retry of a rejected settlement
-	paused      *bool                // last state requested: true to pause deliveries, false to resume; nil if none yet
+	lastFrameID       int64                    // id of the last frame
+	unconfirmed       map[int64]settlement     // waiting for a response, by frame id
+	pendingExtensions map[int64]leaseExtension // waiting for a response, by frame id
+	retryAt           time.Time                // earliest retry of a rejected settlement
+	paused            *bool                    // last state requested: true to pause deliveries, false to resume; nil if none yet
 }
 
-// extension is a pending request to extend leases, with their earliest expiry if the server grants it.
-type extension struct {
+// leaseExtension is a pending request to extend leases, with their earliest expiry if the server grants it.
+type leaseExtension struct {
 	held  []*heldMessage
 	until time.Time
 }
@@ -48,7 +48,7 @@ type extension struct {
 func newSettlementWriter(k *consumer, sock *socket, session int, lease time.Duration) *settlementWriter {
 	return &settlementWriter{
 		consumer: k, sock: sock, session: session, lease: positiveOr(lease, 30*time.Second),
-		disconnected: make(chan struct{}), unconfirmed: map[int64]settlement{}, extensions: map[int64]extension{},
+		disconnected: make(chan struct{}), unconfirmed: map[int64]settlement{}, pendingExtensions: map[int64]leaseExtension{},
 	}
 }
 
@@ -67,48 +67,48 @@ func (c *settlementWriter) run(running context.Context) {
 	)
 	// An empty WorkingFrame tells the server to start the processing timeout only when a handler starts. Then extend
 	// the leases of messages carried over from the previous connection.
-	if c.supportsFlowControl && c.sock.write(api.WorkingFrame{Type: api.FrameWorking}) != nil || !c.extend() {
-		c.sock.drop()
+	if c.supportsFlowControl && c.sock.write(api.WorkingFrame{Type: api.FrameWorking}) != nil || !c.extendLeases() {
+		c.sock.closeNow()
 		return
 	}
 	for {
-		if c.consumer.mustExtendNow.Swap(false) && !c.extend() || !c.write() {
-			c.sock.drop() // the reading goroutine reports the error
+		if c.consumer.mustExtendNow.Swap(false) && !c.extendLeases() || !c.writePendingFrames() {
+			c.sock.closeNow() // the reading goroutine reports the error
 			return
 		}
 		if last && c.allConfirmed() {
 			c.sock.close()
 			return
 		}
-		again.Reset(c.wait())
+		again.Reset(c.retryDelay())
 		select {
 		case <-c.disconnected:
 			return
-		case <-c.consumer.changed:
+		case <-c.consumer.wakeWriter:
 		case <-again.C:
 		case <-renew.C:
 			if c.supportsFlowControl {
-				c.consumer.returnWaiting(c.lease)
+				c.consumer.releaseStalePrefetched(c.lease)
 			}
-			if !c.extend() {
-				c.sock.drop()
+			if !c.extendLeases() {
+				c.sock.closeNow()
 				return
 			}
 		case <-ending:
 			ending, idle = nil, c.consumer.handlersDone
 		case <-idle:
-			idle, last, deadline = nil, true, time.After(settleTimeout)
+			idle, last, deadline = nil, true, time.After(shutdownDrainTimeout)
 		case <-deadline:
-			c.sock.drop()
+			c.sock.closeNow()
 			return
 		}
 	}
 }
 
-// write sends the waiting settlements.
-func (c *settlementWriter) write() bool {
+// writePendingFrames sends the waiting settlements.
+func (c *settlementWriter) writePendingFrames() bool {
 	for {
-		frame := c.next()
+		frame := c.nextFrame()
 		if frame == nil {
 			return true
 		}
@@ -118,19 +118,19 @@ func (c *settlementWriter) write() bool {
 	}
 }
 
-// next returns the next frame. One frame has all waiting acks.
-func (c *settlementWriter) next() any {
+// nextFrame returns the next frame. One frame has all waiting acks.
+func (c *settlementWriter) nextFrame() any {
 	c.consumer.mu.Lock()
 	defer c.consumer.mu.Unlock()
-	if frame := c.flowFrame(); frame != nil {
+	if frame := c.flowControlFrame(); frame != nil {
 		return frame
 	}
-	if len(c.unconfirmed) >= maxUnconfirmed || len(c.consumer.outbox) == 0 || time.Now().Before(c.notBefore) {
+	if len(c.unconfirmed) >= maxUnconfirmed || len(c.consumer.unsentSettlements) == 0 || time.Now().Before(c.retryAt) {
 		return nil
 	}
-	s := c.gather()
-	if s.delay > 0 && !c.snooze {
-		s = s.asRetry()
+	s := c.takeSettlementBatch()
+	if s.delay > 0 && !c.supportsSnooze {
+		s = s.snoozeAsRetry()
 	}
 	c.lastFrameID++
 	c.unconfirmed[c.lastFrameID] = s
@@ -138,7 +138,7 @@ func (c *settlementWriter) next() any {
 	case s.nack != nil:
 		frame := *s.nack
 		frame.ID, frame.Receipts = c.lastFrameID, s.receipts()
-		if !c.stacks {
+		if !c.supportsStackTraces {
 			frame.Stack = ""
 		}
 		return frame
@@ -149,18 +149,18 @@ func (c *settlementWriter) next() any {
 	}
 }
 
-// gather takes the first settlement from the outbox, together with later ones of the same kind, until the frame is
+// takeSettlementBatch takes the first settlement from the outbox, together with later ones of the same kind, until the frame is
 // full. The caller holds mu.
-func (c *settlementWriter) gather() settlement {
-	first := c.consumer.outbox[0]
+func (c *settlementWriter) takeSettlementBatch() settlement {
+	first := c.consumer.unsentSettlements[0]
 	if first.nack != nil {
-		c.consumer.outbox = c.consumer.outbox[1:]
+		c.consumer.unsentSettlements = c.consumer.unsentSettlements[1:]
 		return first
 	}
 	all := settlement{release: first.release, delay: first.delay}
-	rest := make([]settlement, 0, len(c.consumer.outbox))
-	for _, s := range c.consumer.outbox {
-		room := maxReceipts - len(all.held)
+	rest := make([]settlement, 0, len(c.consumer.unsentSettlements))
+	for _, s := range c.consumer.unsentSettlements {
+		room := maxReceiptsPerFrame - len(all.held)
 		if s.nack != nil || s.release != all.release || s.delay != all.delay || room == 0 {
 			rest = append(rest, s)
 			continue
@@ -172,18 +172,18 @@ func (c *settlementWriter) gather() settlement {
 			rest = append(rest, s)
 		}
 	}
-	c.consumer.outbox = rest
+	c.consumer.unsentSettlements = rest
 	return all
 }
 
-// extend renews leases after a third of their time. So there are two more chances if a
+// extendLeases renews leases after a third of their time. So there are two more chances if a
 // frame is lost or the server is late.
-func (c *settlementWriter) extend() bool {
-	for part := range slices.Chunk(c.consumer.takeDueForRenewal(c.session, c.lease/3), maxReceipts) {
+func (c *settlementWriter) extendLeases() bool {
+	for part := range slices.Chunk(c.consumer.takeDueForRenewal(c.session, c.lease/3), maxReceiptsPerFrame) {
 		c.consumer.mu.Lock()
 		c.lastFrameID++
 		id := c.lastFrameID
-		c.extensions[id] = extension{part, time.Now().Add(c.lease)}
+		c.pendingExtensions[id] = leaseExtension{part, time.Now().Add(c.lease)}
 		c.consumer.mu.Unlock()
 		if err := c.sock.write(api.ExtendFrame{Type: api.FrameExtend, ID: id, Receipts: settlement{held: part}.receipts()}); err != nil {
 			return false
@@ -192,21 +192,21 @@ func (c *settlementWriter) extend() bool {
 	return true
 }
 
-// wait returns the pause before a refused settlement is repeated.
-func (c *settlementWriter) wait() time.Duration {
+// retryDelay returns the pause before a refused settlement is repeated.
+func (c *settlementWriter) retryDelay() time.Duration {
 	c.consumer.mu.Lock()
 	defer c.consumer.mu.Unlock()
-	if len(c.consumer.outbox) == 0 || len(c.unconfirmed) >= maxUnconfirmed {
+	if len(c.consumer.unsentSettlements) == 0 || len(c.unconfirmed) >= maxUnconfirmed {
 		return idleTimerDuration
 	}
-	return max(time.Until(c.notBefore), time.Millisecond)
+	return max(time.Until(c.retryAt), time.Millisecond)
 }
 
 // allConfirmed reports whether the server has responded to all settlements.
 func (c *settlementWriter) allConfirmed() bool {
 	c.consumer.mu.Lock()
 	defer c.consumer.mu.Unlock()
-	return len(c.consumer.outbox) == 0 && len(c.unconfirmed) == 0
+	return len(c.consumer.unsentSettlements) == 0 && len(c.unconfirmed) == 0
 }
 
 // onSettled handles the response to a settlement or an extension.
@@ -216,17 +216,17 @@ func (c *settlementWriter) onSettled(frame api.SettledFrame) {
 	s, settling := c.unconfirmed[frame.ID]
 	delete(c.unconfirmed, frame.ID)
 	c.consumer.handleRejected(frame.Failed, settling)
-	if e, ok := c.extensions[frame.ID]; ok {
-		delete(c.extensions, frame.ID)
+	if e, ok := c.pendingExtensions[frame.ID]; ok {
+		delete(c.pendingExtensions, frame.ID)
 		for _, h := range e.held { // messages whose lease extension failed were already marked as lost
 			h.leaseDeadline.Store(e.until.UnixNano())
 		}
-		c.consumer.lanes.wake()
+		c.consumer.dispatchQueue.wake()
 	}
 	for _, h := range s.held {
-		c.consumer.forget(h)
+		c.consumer.removeHeld(h)
 	}
-	signal(c.consumer.changed)
+	signal(c.consumer.wakeWriter)
 }
 
 // onRefused handles a settlement that the server refused. After a temporary error, the client
@@ -236,40 +236,40 @@ func (c *settlementWriter) onRefused(id int64, problem *api.Problem) {
 	defer c.consumer.mu.Unlock()
 	s, settling := c.unconfirmed[id]
 	delete(c.unconfirmed, id)
-	delete(c.extensions, id)
+	delete(c.pendingExtensions, id)
 	if !settling {
 		return // a lease extension failed; the next tick retries it
 	}
 	switch code := problem.Code; {
 	case code.Temporary(), code == domain.ShuttingDown, code == domain.Internal:
-		c.notBefore = time.Now().Add(settleRetryDelay)
-		c.consumer.outbox = append(c.consumer.outbox, s)
+		c.retryAt = time.Now().Add(settleRetryDelay)
+		c.consumer.unsentSettlements = append(c.consumer.unsentSettlements, s)
 	case s.delay > 0: // resend a rejected snooze as a delayed nack; the next case handles a rejection of that
-		c.consumer.outbox = append(c.consumer.outbox, s.asRetry())
+		c.consumer.unsentSettlements = append(c.consumer.unsentSettlements, s.snoozeAsRetry())
 	case s.nack != nil && (s.nack.Action != "retry" || s.nack.Delay != nil): // the handler's NackError is invalid
 		s.nack.Action, s.nack.Delay, s.nack.Reason = "retry", nil, s.nack.Reason+" ("+problem.Error()+")"
-		c.consumer.outbox = append(c.consumer.outbox, s)
+		c.consumer.unsentSettlements = append(c.consumer.unsentSettlements, s)
 	default:
 		c.consumer.config.Logger.Warn("the server refused a settlement: the messages come again",
 			"queue", c.consumer.queue, "receipts", s.receipts(), "problem", problem.Error())
 		for _, h := range s.held {
-			c.consumer.forget(h)
+			c.consumer.removeHeld(h)
 		}
 	}
-	signal(c.consumer.changed)
+	signal(c.consumer.wakeWriter)
 }
 
-// abandon keeps the unconfirmed acks for the next connection.
-func (c *settlementWriter) abandon() {
+// requeueUnconfirmedAcks keeps the unconfirmed acks for the next connection.
+func (c *settlementWriter) requeueUnconfirmedAcks() {
 	c.consumer.mu.Lock()
 	defer c.consumer.mu.Unlock()
 	for _, s := range c.unconfirmed {
-		if s.ack() {
-			c.consumer.outbox = append(c.consumer.outbox, s)
+		if s.isAck() {
+			c.consumer.unsentSettlements = append(c.consumer.unsentSettlements, s)
 			continue
 		}
 		for _, h := range s.held {
-			c.consumer.forget(h)
+			c.consumer.removeHeld(h)
 		}
 	}
 }

@@ -37,7 +37,7 @@ func UpdateState[S any](
 	if snapshots.Stream == "" || snapshots.Stream == stream || snapshots.Fold == nil || config.Snapshot != nil {
 		return api.PublishResult{}, errors.New("update state: it needs Snapshots with a Fold and a Stream of their own, and no config.Snapshot")
 	}
-	latest, _, err := retryUntilKnown(ctx, func() (api.KeyPage, error) {
+	latest, _, err := retryUnknownOutcome(ctx, func() (api.KeyPage, error) {
 		return c.ReadKey(ctx, snapshots.Stream, key, KeyFilter{Backwards: true, Limit: 1})
 	})
 	if err != nil {
@@ -74,7 +74,7 @@ func UpdateState[S any](
 		defer cancel()
 		_, unstored = c.Publish(storing, snapshots.Stream, fresh)
 	}
-	if unstored != nil && !refusedWith(unstored, domain.VersionConflict) { // after a conflict, a concurrent update has stored one
+	if unstored != nil && !hasErrorCode(unstored, domain.VersionConflict) { // after a conflict, a concurrent update has stored one
 		slog.WarnContext(ctx, "the snapshot was not stored", "stream", snapshots.Stream, "error", unstored)
 	}
 	return result, err

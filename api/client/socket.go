@@ -29,10 +29,10 @@ const (
 	maxFrame = 256 << 20
 )
 
-// finalError is an error after which the same request cannot succeed.
-type finalError struct{ error }
+// permanentError is an error after which the same request cannot succeed.
+type permanentError struct{ error }
 
-func (e *finalError) Unwrap() error { return e.error }
+func (e *permanentError) Unwrap() error { return e.error }
 
 // socket is a WebSocket connection. One goroutine reads, and one goroutine writes.
 type socket struct {
@@ -40,7 +40,7 @@ type socket struct {
 	idleTimer   *time.Timer // ends the connection if no frame arrives in time
 	idleTimeout time.Duration
 	serverError *api.Problem // the error that the server sent before closing
-	frame       bytes.Buffer // buffer for the next frame
+	readBuffer  bytes.Buffer // buffer for the next frame
 }
 
 // maxReusedBufferBytes is the largest read buffer that a socket reuses for its next frame.
@@ -79,14 +79,14 @@ func (c *Client) dial(ctx context.Context, r request, silence time.Duration) (*s
 // dialError returns why the connection failed.
 func dialError(r request, response *http.Response, err error) error {
 	if response == nil || response.StatusCode == http.StatusSwitchingProtocols {
-		return fmt.Errorf("connect to %s: %w", r.name(), err)
+		return fmt.Errorf("connect to %s: %w", r.methodAndPath(), err)
 	}
-	refusal := problem(response)
+	refusal := decodeErrorResponse(response)
 	switch status := response.StatusCode; {
 	case status == http.StatusTooManyRequests, status == http.StatusRequestTimeout, status >= http.StatusInternalServerError:
 		return refusal
 	default:
-		return &finalError{refusal}
+		return &permanentError{refusal}
 	}
 }
 
@@ -98,13 +98,13 @@ func (s *socket) read() ([]byte, error) {
 	if err != nil {
 		return nil, s.closeError(err)
 	}
-	if _, err := s.frame.ReadFrom(reader); err != nil {
+	if _, err := s.readBuffer.ReadFrom(reader); err != nil {
 		return nil, s.closeError(err)
 	}
 	s.idleTimer.Reset(s.idleTimeout)
-	data := bytes.Clone(s.frame.Bytes())
-	if s.frame.Reset(); s.frame.Cap() > maxReusedBufferBytes {
-		s.frame = bytes.Buffer{}
+	data := bytes.Clone(s.readBuffer.Bytes())
+	if s.readBuffer.Reset(); s.readBuffer.Cap() > maxReusedBufferBytes {
+		s.readBuffer = bytes.Buffer{}
 	}
 	return data, nil
 }
@@ -114,7 +114,7 @@ func (s *socket) closeError(err error) error {
 	var closed websocket.CloseError
 	if !errors.As(err, &closed) {
 		if errors.Is(err, websocket.ErrMessageTooBig) {
-			return &finalError{err}
+			return &permanentError{err}
 		}
 		return fmt.Errorf("connection lost: %w", err)
 	}
@@ -126,7 +126,7 @@ func (s *socket) closeError(err error) error {
 	if code.Reconnect() || closed.Code == websocket.StatusNormalClosure {
 		return end
 	}
-	return &finalError{end}
+	return &permanentError{end}
 }
 
 // write sends a frame.
@@ -146,11 +146,11 @@ func (s *socket) write(frame any) error {
 // close closes the connection in an orderly way.
 func (s *socket) close() {
 	_ = s.conn.Close(websocket.StatusNormalClosure, "") // the connection is over in any case
-	s.drop()
+	s.closeNow()
 }
 
-// drop closes the connection without a close frame.
-func (s *socket) drop() {
+// closeNow closes the connection without a close frame.
+func (s *socket) closeNow() {
 	s.idleTimer.Stop()
 	_ = s.conn.CloseNow()
 }
@@ -172,9 +172,9 @@ func frameType(data []byte) (string, error) {
 	return frame.Type, err
 }
 
-// problemFrame decodes an error frame. It keeps the problem if the server closes the
+// decodeErrorFrame decodes an error frame. It keeps the problem if the server closes the
 // connection because of it.
-func (s *socket) problemFrame(data []byte) (api.ErrorFrame, error) {
+func (s *socket) decodeErrorFrame(data []byte) (api.ErrorFrame, error) {
 	frame, err := decode[api.ErrorFrame](data)
 	if err != nil {
 		return frame, err
@@ -203,7 +203,7 @@ func (s *socket) readFirstFrame(want string) ([]byte, error) {
 		case want:
 			return data, nil
 		case api.FrameError:
-			frame, err := s.problemFrame(data)
+			frame, err := s.decodeErrorFrame(data)
 			if err != nil {
 				return nil, err
 			}
@@ -218,9 +218,9 @@ type reconnectSpec struct {
 	request     func() request // returns the request for the next connection
 	failFast    bool
 	idleTimeout time.Duration
-	// session serves a connection until it ends, and reports whether the server accepted
+	// runSession serves a connection until it ends, and reports whether the server accepted
 	// the request.
-	session      func(s *socket) (began bool, err error)
+	runSession   func(s *socket) (began bool, err error)
 	onDisconnect func(err error, retryIn time.Duration)
 	logger       *slog.Logger // logs disconnects if the lost callback is nil
 }
@@ -233,13 +233,13 @@ func (c *Client) keepConnected(ctx context.Context, l reconnectSpec) error {
 		began := false
 		s, err := c.dial(ctx, l.request(), l.idleTimeout)
 		if err == nil {
-			began, err = l.session(s)
-			s.drop()
+			began, err = l.runSession(s)
+			s.closeNow()
 		}
 		if ctx.Err() != nil {
 			return nil //nolint:nilerr // the end was asked for
 		}
-		if final, ok := errors.AsType[*finalError](err); ok {
+		if final, ok := errors.AsType[*permanentError](err); ok {
 			return final.error
 		}
 		first = first && !began

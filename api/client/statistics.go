@@ -22,7 +22,7 @@ type StatisticsFilter struct {
 // Statistics returns counts and rates of channels.
 func (c *Client) Statistics(ctx context.Context, f StatisticsFilter) (api.StatisticsList, error) {
 	query := url.Values{}
-	set(query, "channel", f.Channel)
+	setIfNotEmpty(query, "channel", f.Channel)
 	for name, at := range map[string]time.Time{"from": f.From, "to": f.To} {
 		if !at.IsZero() {
 			query.Set(name, at.UTC().Format(time.RFC3339Nano))
@@ -48,7 +48,7 @@ type ActivityFilter struct {
 
 func (f ActivityFilter) query() url.Values {
 	query := url.Values{}
-	set(query, "channel", f.Channel)
+	setIfNotEmpty(query, "channel", f.Channel)
 	setNumber(query, "limit", int64(f.Limit))
 	setNumber(query, "minPosition", int64(f.MinPosition))
 	return query

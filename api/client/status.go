@@ -66,8 +66,8 @@ type TopologyOptions struct {
 // Topology returns the selected channels, with those upstream and downstream of them.
 func (c *Client) Topology(ctx context.Context, options TopologyOptions) (api.Topology, error) {
 	query := url.Values{}
-	set(query, "search", options.Search)
-	set(query, "around", options.Around)
+	setIfNotEmpty(query, "search", options.Search)
+	setIfNotEmpty(query, "around", options.Around)
 	setNumber(query, "limit", int64(options.Limit))
 	return call[api.Topology](ctx, c, request{method: http.MethodGet, path: []string{"v1", "topology"}, query: query})
 }

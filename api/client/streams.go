@@ -22,9 +22,9 @@ type StreamFilter struct {
 // start of the following page.
 func (c *Client) ReadStream(ctx context.Context, stream string, f StreamFilter) (api.StreamPage, error) {
 	v := url.Values{}
-	set(v, "from", f.From)
+	setIfNotEmpty(v, "from", f.From)
 	setNumber(v, "epoch", int64(f.Epoch))
-	set(v, "key", f.Key)
+	setIfNotEmpty(v, "key", f.Key)
 	setNumber(v, "limit", int64(f.Limit))
 	return call[api.StreamPage](ctx, c, request{
 		method: http.MethodGet, path: []string{"v1", "streams", stream, "messages"}, query: v,

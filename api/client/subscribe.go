@@ -160,7 +160,7 @@ func (c *Client) SubscribeBatches(ctx context.Context, stream string, config Sub
 
 func (c *Client) subscribe(ctx context.Context, stream string, config SubscribeConfig, handle batchHandler) error {
 	if config.ReportFailures && (config.Point == "" || config.NoCommit || config.Concurrency > 1) {
-		return errNoFailurePolicy
+		return errReportFailuresConfig
 	}
 	s := newSubscription(c, stream, config.withDefaults(), handle)
 	// Handlers may continue for a while after ctx has ended.
@@ -169,7 +169,7 @@ func (c *Client) subscribe(ctx context.Context, stream string, config SubscribeC
 	running, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
 	if config.ReportFailures {
-		s.handle = failurePolicy{s, handle, running.Done(), map[assignment]bool{}}.batch
+		s.handle = failurePolicy{s, handle, running.Done(), map[assignment]bool{}}.handleBatch
 	}
 	workers := s.startHandlers(working, stop)
 	ended := context.AfterFunc(running, func() {
@@ -180,11 +180,11 @@ func (c *Client) subscribe(ctx context.Context, stream string, config SubscribeC
 	defer ended()
 
 	l := reconnectSpec{
-		request: s.request, failFast: s.config.FailFast, idleTimeout: s.config.Silence, onDisconnect: s.config.OnLost, logger: slog.With("stream", s.stream),
-		session: func(sock *socket) (bool, error) { return s.session(running, sock) },
+		request: s.connectRequest, failFast: s.config.FailFast, idleTimeout: s.config.Silence, onDisconnect: s.config.OnLost, logger: slog.With("stream", s.stream),
+		runSession: func(sock *socket) (bool, error) { return s.runSession(running, sock) },
 	}
 	err := c.keepConnected(running, l)
-	if refusedWith(err, domain.UnknownField) && s.withoutHandover() {
+	if hasErrorCode(err, domain.UnknownField) && s.disableHandover() {
 		err = c.keepConnected(running, l)
 	}
 	if err != nil {
@@ -194,33 +194,33 @@ func (c *Client) subscribe(ctx context.Context, stream string, config SubscribeC
 	stop(nil)
 	s.close()
 	workers.Wait()
-	if failure := s.failure(); failure != nil {
+	if failure := s.handlerError(); failure != nil {
 		return failure
 	}
 	return err
 }
 
-// request returns the request for the next connection. It continues after the received
+// connectRequest returns the request for the next connection. It continues after the received
 // messages.
-func (s *subscription) request() request {
+func (s *subscription) connectRequest() request {
 	query := url.Values{}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	set(query, "from", s.config.From)
+	setIfNotEmpty(query, "from", s.config.From)
 	setNumber(query, "epoch", int64(s.config.Epoch))
 	if s.epoch != 0 {
 		setNumber(query, "epoch", int64(s.epoch))
 		query.Set("from", s.receivedEnd.String()) // resume offset; with a point, used only to detect messages lost in a restore
 	}
-	set(query, "log", string(s.log)) // a broker of another log refuses to resume
-	set(query, "point", s.config.Point)
+	setIfNotEmpty(query, "log", string(s.logID)) // a broker of another log refuses to resume
+	setIfNotEmpty(query, "point", s.config.Point)
 	setNumber(query, "partitions", int64(s.config.Partitions))
-	set(query, "member", s.member)
-	set(query, "key", s.config.Key)
+	setIfNotEmpty(query, "member", s.member)
+	setIfNotEmpty(query, "key", s.config.Key)
 	if s.reader.Subscription != 0 {
 		query.Set("reader", s.reader.String())
 	}
-	if s.handover {
+	if s.handoverEnabled {
 		query.Set("handover", "true")
 	}
 	setNumber(query, "window", int64(s.config.Window))

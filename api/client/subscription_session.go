@@ -11,9 +11,9 @@ import (
 	"leat/eventstore/domain"
 )
 
-// session serves one connection until it ends.
-func (s *subscription) session(running context.Context, sock *socket) (began bool, err error) {
-	stop := context.AfterFunc(running, sock.drop)
+// runSession serves one connection until it ends.
+func (s *subscription) runSession(running context.Context, sock *socket) (began bool, err error) {
+	stop := context.AfterFunc(running, sock.closeNow)
 	data, err := sock.readFirstFrame(api.FrameSubscribed)
 	if !stop() && err == nil {
 		err = context.Cause(running)
@@ -26,7 +26,7 @@ func (s *subscription) session(running context.Context, sock *socket) (began boo
 		return false, err
 	}
 	s.client.recordsCauses.Store(frame.Causes)
-	if err := s.begin(&frame); err != nil {
+	if err := s.beginSession(&frame); err != nil {
 		return false, err
 	}
 	if s.config.OnSubscribed != nil {
@@ -35,20 +35,20 @@ func (s *subscription) session(running context.Context, sock *socket) (began boo
 	if s.config.OnAssigned != nil && frame.Leases != nil {
 		s.config.OnAssigned(partitionsOf(frame.Leases))
 	}
-	s.notePause(frame.Paused)
+	s.reportPauseReason(frame.Paused)
 	p := newCommitWriter(s, sock, &frame)
 	written := make(chan struct{})
 	go func() {
 		defer close(written)
 		p.run(running)
 	}()
-	err = s.listen(sock, p)
+	err = s.readLoop(sock, p)
 	if problem, ok := errors.AsType[*api.Problem](err); ok {
 		switch {
 		case problem.Code == domain.PointMoved:
 			s.notePointReset()
 		case problem.Code == domain.PointTaken && s.displacedByOwnConnection(running):
-			err = problem // not a finalError, so the client reconnects
+			err = problem // not a permanentError, so the client reconnects
 		}
 	}
 	close(p.disconnected)
@@ -66,10 +66,10 @@ func (s *subscription) displacedByOwnConnection(ctx context.Context) bool {
 	return err == nil && !slices.ContainsFunc(point.Members, func(m api.PointMember) bool { return m.Member != s.member })
 }
 
-// notePause tells the program why it gets no messages.
-func (s *subscription) notePause(reason string) {
+// reportPauseReason tells the program why it gets no messages.
+func (s *subscription) reportPauseReason(reason string) {
 	switch {
-	case reason == s.paused:
+	case reason == s.pauseReason:
 	case s.config.OnPaused != nil:
 		s.config.OnPaused(reason)
 	case reason != "":
@@ -77,7 +77,7 @@ func (s *subscription) notePause(reason string) {
 	default:
 		slog.Info("the replication point was resumed", "stream", s.stream, "point", s.config.Point)
 	}
-	s.paused = reason
+	s.pauseReason = reason
 }
 
 // notePointReset records that the replication point was reset, so that the next connection starts at the point's new offset.
@@ -87,18 +87,18 @@ func (s *subscription) notePointReset() {
 	s.pointMoved = true
 }
 
-// messagesPrefix is the beginning of the most frequent frames.
-var messagesPrefix = []byte(`{"type":"messages",`)
+// messagesFramePrefix is the beginning of the most frequent frames.
+var messagesFramePrefix = []byte(`{"type":"messages",`)
 
-// listen handles frames until the connection ends.
-func (s *subscription) listen(sock *socket, p *commitWriter) error {
+// readLoop handles frames until the connection ends.
+func (s *subscription) readLoop(sock *socket, p *commitWriter) error {
 	for {
 		data, err := sock.read()
 		if err != nil {
 			return err
 		}
 		kind := api.FrameMessages
-		if !bytes.HasPrefix(data, messagesPrefix) {
+		if !bytes.HasPrefix(data, messagesFramePrefix) {
 			if kind, err = frameType(data); err != nil {
 				return err
 			}
@@ -116,16 +116,16 @@ func (s *subscription) handleFrame(sock *socket, p *commitWriter, kind string, d
 		if err != nil {
 			return err
 		}
-		p.noteReceived(frame.Next)
-		return s.accept(frame.Messages, frame.Next)
+		p.setReceivedEnd(frame.Next)
+		return s.enqueueMessages(frame.Messages, frame.Next)
 	case api.FrameHeartbeat:
 		frame, err := decode[api.HeartbeatFrame](data)
 		if err != nil || frame.Next == nil {
 			return err
 		}
-		s.notePause(frame.Paused)
-		p.noteReceived(*frame.Next)
-		return s.accept(nil, *frame.Next)
+		s.reportPauseReason(frame.Paused)
+		p.setReceivedEnd(*frame.Next)
+		return s.enqueueMessages(nil, *frame.Next)
 	case api.FrameCommitted:
 		frame, err := decode[api.CommittedFrame](data)
 		if err != nil {
@@ -137,12 +137,12 @@ func (s *subscription) handleFrame(sock *socket, p *commitWriter, kind string, d
 		if err != nil {
 			return err
 		}
-		s.assign(frame.Leases)
+		s.setAssignedLeases(frame.Leases)
 		if s.config.OnAssigned != nil {
 			s.config.OnAssigned(partitionsOf(frame.Leases))
 		}
 	case api.FrameError:
-		frame, err := sock.problemFrame(data)
+		frame, err := sock.decodeErrorFrame(data)
 		if err != nil {
 			return err
 		}

@@ -15,7 +15,7 @@ type verdictKind int
 const (
 	verdictAck verdictKind = iota
 	verdictStop
-	verdictBatch
+	verdictPerMessage
 	verdictDiscard
 	verdictFailure // an ordinary error
 	verdictRelease
@@ -31,8 +31,8 @@ type verdict struct {
 	perMessage BatchError
 }
 
-// maxWrapped limits the number of errors that verdictOf visits, because an error may wrap itself.
-const maxWrapped = 1 << 16
+// maxUnwrapSteps limits the number of errors that verdictOf visits, because an error may wrap itself.
+const maxUnwrapSteps = 1 << 16
 
 // multiWrapErrorType is the type of an error from fmt.Errorf with several %w. That is one error with an explanation, not a group.
 var multiWrapErrorType = reflect.TypeOf(fmt.Errorf("%w%w", errGoexit, errGoexit))
@@ -42,7 +42,7 @@ func verdictOf(err error) verdict {
 	if err == nil {
 		return verdict{}
 	}
-	return findVerdict(err, new(maxWrapped))
+	return findVerdict(err, new(maxUnwrapSteps))
 }
 
 // isCleanStop reports whether a result is ErrStop without a failure beside it, so that the message counts as handled.
@@ -55,12 +55,12 @@ func findVerdict(err error, budget *int) verdict {
 	if *budget--; *budget < 0 {
 		panic("the handler's error wraps itself")
 	}
-	own := ownVerdict(err)
+	own := verdictWithoutUnwrap(err)
 	if onlyClass := own.nack != nil && own.nack.Action == "" && own.nack.Delay == nil; own.kind != verdictFailure && !onlyClass {
 		return own
 	}
 	var inner verdict
-	for _, cause := range causesOf(err) {
+	for _, cause := range unwrapErrors(err) {
 		if cause == nil {
 			continue
 		}
@@ -79,15 +79,15 @@ func findVerdict(err error, budget *int) verdict {
 	return inner
 }
 
-// ownVerdict returns what an error means without those that it wraps.
+// verdictWithoutUnwrap returns what an error means without those that it wraps.
 //
 //nolint:errorlint // judge unwraps
-func ownVerdict(err error) verdict {
+func verdictWithoutUnwrap(err error) verdict {
 	switch e := err.(type) {
 	case snoozeError:
 		return verdict{kind: verdictRelease, delay: time.Duration(e)}
 	case BatchError:
-		return verdict{kind: verdictBatch, perMessage: e}
+		return verdict{kind: verdictPerMessage, perMessage: e}
 	}
 	_, group := err.(interface{ Unwrap() []error }) // its Is and As would answer for any one member
 	is := func(target error) bool {

@@ -34,7 +34,7 @@ func TestVerdicts(t *testing.T) {
 		{WithClass("db", Snooze(time.Hour)), verdictRelease},
 		{WithClass("db", errors.Join(Discard(failure), failure)), verdictRetry},
 		{releasingError{}, verdictRelease},
-		{fmt.Errorf("batch: %w", BatchError{nil}), verdictBatch},
+		{fmt.Errorf("batch: %w", BatchError{nil}), verdictPerMessage},
 		{errors.Join(BatchError{nil}, failure), verdictFailure},
 		{loopError{}, verdictFailure},
 	} {

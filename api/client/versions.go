@@ -38,7 +38,7 @@ func (c *Client) keyPage(ctx context.Context, stream, key string, v url.Values) 
 // Keys returns a page of the routing keys of a versioned stream. A limit of 0 is the server's default.
 func (c *Client) Keys(ctx context.Context, stream, cursor string, limit int) (api.KeyHeadPage, error) {
 	v := url.Values{}
-	set(v, "cursor", cursor)
+	setIfNotEmpty(v, "cursor", cursor)
 	setNumber(v, "limit", int64(limit))
 	return call[api.KeyHeadPage](ctx, c, request{method: http.MethodGet, path: []string{"v1", "streams", stream, "keys"}, query: v})
 }
@@ -51,7 +51,7 @@ func (c *Client) Transact(ctx context.Context, t api.Transaction) (api.Transacti
 	}
 	t.Publish = slices.Clone(t.Publish)
 	for i, part := range t.Publish {
-		if err := wellFormed(part.Messages...); err != nil {
+		if err := validateMessageJSON(part.Messages...); err != nil {
 			return api.TransactionResult{}, err
 		}
 		t.Publish[i].Messages = c.withCauses(ctx, part.Messages)

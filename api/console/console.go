@@ -22,8 +22,8 @@ import (
 //go:embed dist
 var dist embed.FS
 
-// policy is the Content-Security-Policy: no cross-origin resources, and only the console's own scripts.
-const policy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; " +
+// contentSecurityPolicy is the Content-Security-Policy: no cross-origin resources, and only the console's own scripts.
+const contentSecurityPolicy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; " +
 	"base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
 
 // Wants reports whether a request is a browser navigation or asks for an asset of the console.
@@ -54,7 +54,7 @@ func handler(built fs.FS) http.Handler {
 	page = bytes.ReplaceAll(page, []byte(`"./assets/`), []byte(`"`+assets))
 	return gzhttp.GzipHandler(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		header := w.Header()
-		header.Set("Content-Security-Policy", policy)
+		header.Set("Content-Security-Policy", contentSecurityPolicy)
 		header.Set("Referrer-Policy", "same-origin")
 		header.Set("X-Content-Type-Options", "nosniff")
 		header.Set("ETag", `W/"`+version+`"`) // weak, because the response may be compressed

@@ -15,9 +15,9 @@ func (s *Server) append(w http.ResponseWriter, r *Request) error {
 		Stream: r.Name, Actor: r.Actor, MaxPayload: maxPayload, Close: closesStream(r), StreamSeq: r.Header.Get(headerSeq),
 	}
 	if !eventstore.IsLabel(request.StreamSeq) {
-		return refuse(headerSeq, eventstore.LabelRule)
+		return invalidFieldError(headerSeq, eventstore.LabelRule)
 	}
-	if err := readProducer(r, &request); err != nil {
+	if err := parseProducerHeaders(r, &request); err != nil {
 		return err
 	}
 	state, err := s.config.Queries.DurableStream(r.Context(), r.Name)
@@ -27,8 +27,8 @@ func (s *Server) append(w http.ResponseWriter, r *Request) error {
 	if len(r.Body) > 0 && !state.Closed {
 		switch given := r.Header.Get("Content-Type"); {
 		case given == "":
-			return refuse("Content-Type", "is missing: the stream has %s", state.ContentType)
-		case !sameType(given, state.ContentType):
+			return invalidFieldError("Content-Type", "is missing: the stream has %s", state.ContentType)
+		case !sameMediaType(given, state.ContentType):
 			return eventstore.NewError(eventstore.ChannelConflict, "The stream has the content type %s, not %s.", state.ContentType, given)
 		}
 	}
@@ -36,12 +36,12 @@ func (s *Server) append(w http.ResponseWriter, r *Request) error {
 		return err
 	}
 	if len(request.Messages) == 0 && (!request.Close || len(r.Body) > 0) {
-		return refuse("", "The request has no messages. Only a request with %s: true may be empty.", headerClosed)
+		return invalidFieldError("", "The request has no messages. Only a request with %s: true may be empty.", headerClosed)
 	}
 	if !request.Close && request.Producer == "" && request.StreamSeq == "" {
 		return s.publish(w, r, &state, request.Messages)
 	}
-	return s.appendNumbered(w, r, &state, request)
+	return s.appendWithSeqOrClose(w, r, &state, request)
 }
 
 // publish appends messages through Leat's ordinary publish command.
@@ -62,16 +62,16 @@ func (s *Server) publish(w http.ResponseWriter, r *Request, state *queries.Durab
 	return nil
 }
 
-// appendNumbered handles an append with a sequence number, which prevents duplicates, or one that closes the stream.
-func (s *Server) appendNumbered(w http.ResponseWriter, r *Request, state *queries.DurableStream, request commands.DurableAppend) error {
+// appendWithSeqOrClose handles an append with a sequence number, which prevents duplicates, or one that closes the stream.
+func (s *Server) appendWithSeqOrClose(w http.ResponseWriter, r *Request, state *queries.DurableStream, request commands.DurableAppend) error {
 	done, err := s.config.Commands.AppendDurable(r.Context(), request)
 	header := w.Header()
 	switch {
 	case isCode(err, eventstore.ProducerRefused) && done.Epoch > request.Epoch:
-		header.Set(headerEpoch, strconv.FormatInt(done.Epoch, 10))
+		header.Set(headerProducerEpoch, strconv.FormatInt(done.Epoch, 10))
 	case isCode(err, eventstore.SequenceConflict) && request.Producer != "" && request.Seq != done.Seq+1:
-		header.Set(headerExpected, strconv.FormatInt(done.Seq+1, 10))
-		header.Set(headerReceived, strconv.FormatInt(request.Seq, 10))
+		header.Set(headerExpectedSeq, strconv.FormatInt(done.Seq+1, 10))
+		header.Set(headerReceivedSeq, strconv.FormatInt(request.Seq, 10))
 	case isCode(err, eventstore.StreamIsClosed):
 		s.setOffsetHeaders(header, state, done.End, true)
 	}
@@ -84,8 +84,8 @@ func (s *Server) appendNumbered(w http.ResponseWriter, r *Request, state *querie
 	}
 	status := http.StatusNoContent
 	if request.Producer != "" {
-		header.Set(headerEpoch, strconv.FormatInt(done.Epoch, 10))
-		header.Set(headerNumber, strconv.FormatInt(done.Seq, 10))
+		header.Set(headerProducerEpoch, strconv.FormatInt(done.Epoch, 10))
+		header.Set(headerProducerSeq, strconv.FormatInt(done.Seq, 10))
 		if len(request.Messages) > 0 && !done.Duplicate {
 			status = http.StatusOK
 		}
@@ -94,25 +94,25 @@ func (s *Server) appendNumbered(w http.ResponseWriter, r *Request, state *querie
 	return nil
 }
 
-var wholeNumber = regexp.MustCompile(`\A(0|[1-9][0-9]{0,15})\z`)
+var wholeNumberPattern = regexp.MustCompile(`\A(0|[1-9][0-9]{0,15})\z`)
 
-// maxNumber is JavaScript's Number.MAX_SAFE_INTEGER.
-const maxNumber = 1<<53 - 1
+// maxSafeInteger is JavaScript's Number.MAX_SAFE_INTEGER.
+const maxSafeInteger = 1<<53 - 1
 
-// numberOf parses a header as a non-negative integer.
-func numberOf(r *Request, name string) (int64, error) {
+// parseIntHeader parses a header as a non-negative integer.
+func parseIntHeader(r *Request, name string) (int64, error) {
 	text := r.Header.Get(name)
 	n, err := strconv.ParseInt(text, 10, 64)
-	if err != nil || !wholeNumber.MatchString(text) || n > maxNumber {
-		return 0, refuse(name, "must be a whole number from 0 to %d, not %.100q", maxNumber, text)
+	if err != nil || !wholeNumberPattern.MatchString(text) || n > maxSafeInteger {
+		return 0, invalidFieldError(name, "must be a whole number from 0 to %d, not %.100q", maxSafeInteger, text)
 	}
 	return n, nil
 }
 
-// readProducer reads the producer id, epoch and sequence headers. A request must have all three or none.
-func readProducer(r *Request, into *commands.DurableAppend) (err error) {
+// parseProducerHeaders reads the producer id, epoch and sequence headers. A request must have all three or none.
+func parseProducerHeaders(r *Request, into *commands.DurableAppend) (err error) {
 	given := 0
-	for _, name := range []string{headerProducer, headerEpoch, headerNumber} {
+	for _, name := range []string{headerProducerID, headerProducerEpoch, headerProducerSeq} {
 		if len(r.Header.Values(name)) > 0 {
 			given++
 		}
@@ -120,12 +120,12 @@ func readProducer(r *Request, into *commands.DurableAppend) (err error) {
 	if given == 0 {
 		return nil
 	}
-	into.Producer = r.Header.Get(headerProducer)
+	into.Producer = r.Header.Get(headerProducerID)
 	if given < 3 || into.Producer == "" || !eventstore.IsLabel(into.Producer) {
-		return refuse(headerProducer, "must come with %s and %s, and have 1 to %d bytes", headerEpoch, headerNumber, eventstore.MaxLabel)
+		return invalidFieldError(headerProducerID, "must come with %s and %s, and have 1 to %d bytes", headerProducerEpoch, headerProducerSeq, eventstore.MaxLabel)
 	}
-	if into.Epoch, err = numberOf(r, headerEpoch); err == nil {
-		into.Seq, err = numberOf(r, headerNumber)
+	if into.Epoch, err = parseIntHeader(r, headerProducerEpoch); err == nil {
+		into.Seq, err = parseIntHeader(r, headerProducerSeq)
 	}
 	return err
 }

@@ -9,12 +9,12 @@ import (
 	"leat/queries"
 )
 
-// defaultType is the content type of a stream whose client gives none.
-const defaultType = "application/octet-stream"
+// defaultContentType is the content type of a stream whose client gives none.
+const defaultContentType = "application/octet-stream"
 
 // create creates a stream. If the stream already exists, the requested settings must match its current ones.
 func (s *Server) create(w http.ResponseWriter, r *Request) error {
-	spec, err := s.specOf(r)
+	spec, err := s.parseStreamSpec(r)
 	if err != nil {
 		return err
 	}
@@ -25,12 +25,12 @@ func (s *Server) create(w http.ResponseWriter, r *Request) error {
 		return eventstore.NewError(eventstore.ChannelConflict, "The stream %q was deleted, and its name is free again when its forks are deleted, too.", r.Name)
 	case isCode(err, eventstore.ChannelNotFound):
 		if spec.Stream.Fork != nil {
-			if err := s.fork(r, &spec); err != nil {
+			if err := s.resolveForkPoint(r, &spec); err != nil {
 				return err
 			}
 		}
 		if spec.Stream.ContentType == "" {
-			spec.Stream.ContentType = defaultType
+			spec.Stream.ContentType = defaultContentType
 		}
 		if spec.Messages, err = messagesOf(r.Body, spec.Stream.ContentType); err != nil {
 			return err
@@ -47,31 +47,31 @@ func (s *Server) create(w http.ResponseWriter, r *Request) error {
 	status := http.StatusCreated
 	if !created {
 		status = http.StatusOK
-		if err := spec.compare(&state); err != nil {
+		if err := spec.checkSameSettings(&state); err != nil {
 			return err
 		}
 	} else {
-		w.Header().Set("Location", addressOf(r))
+		w.Header().Set("Location", requestURL(r))
 	}
-	s.describe(w.Header(), &state)
+	s.setMetadataHeaders(w.Header(), &state)
 	w.WriteHeader(status)
 	return nil
 }
 
-// describe sets the stream metadata headers of a HEAD response.
-func (s *Server) describe(header http.Header, state *queries.DurableStream) {
+// setMetadataHeaders sets the stream metadata headers of a HEAD response.
+func (s *Server) setMetadataHeaders(header http.Header, state *queries.DurableStream) {
 	s.setOffsetHeaders(header, state, state.End, state.Closed)
 	header.Set("Content-Type", state.ContentType)
 	if state.DeleteAfter > 0 {
-		header.Set(headerTTL, seconds(state.DeleteAfter))
+		header.Set(headerTTL, formatTTL(state.DeleteAfter))
 	}
 	if state.ExpiresAt != nil {
 		header.Set(headerExpiresAt, state.ExpiresAt.UTC().Format(time.RFC3339Nano))
 	}
 }
 
-// addressOf returns the whole URL of the request.
-func addressOf(r *Request) string {
+// requestURL returns the whole URL of the request.
+func requestURL(r *Request) string {
 	scheme := "http"
 	if r.TLS != nil || r.Header.Get("X-Forwarded-Proto") == "https" {
 		scheme = "https"
@@ -79,46 +79,46 @@ func addressOf(r *Request) string {
 	return scheme + "://" + r.Host + r.URL.EscapedPath()
 }
 
-// specification holds the requested settings of a new stream.
-type specification struct {
+// streamSpec holds the requested settings of a new stream.
+type streamSpec struct {
 	commands.DurableSpec
-	from            eventstore.Start // fork point in the source stream; StartLatest is its end
+	forkPoint       eventstore.Start // fork point in the source stream; StartLatest is its end
 	initialMessages []commands.Message
 }
 
-// specOf parses the settings of a new stream from the request headers.
-func (s *Server) specOf(r *Request) (spec specification, err error) {
+// parseStreamSpec parses the settings of a new stream from the request headers.
+func (s *Server) parseStreamSpec(r *Request) (spec streamSpec, err error) {
 	spec.DurableSpec = commands.DurableSpec{
 		Name: r.Name, MaxPayload: maxPayload, Closed: closesStream(r), Stream: eventstore.DurableStream{ContentType: r.Header.Get("Content-Type")},
 	}
 	if !eventstore.IsLabel(spec.Stream.ContentType) { // the content type is stored with every message, so it must be a valid label
-		return spec, refuse("Content-Type", eventstore.LabelRule)
+		return spec, invalidFieldError("Content-Type", eventstore.LabelRule)
 	}
 	ttl, expires := r.Header.Get(headerTTL), r.Header.Get(headerExpiresAt)
 	switch {
 	case ttl != "" && expires != "":
-		return spec, refuse(headerTTL, "and %s cannot be given together", headerExpiresAt)
+		return spec, invalidFieldError(headerTTL, "and %s cannot be given together", headerExpiresAt)
 	case ttl != "":
-		n, err := numberOf(r, headerTTL)
+		n, err := parseIntHeader(r, headerTTL)
 		if err != nil || n > maxTTL {
-			return spec, refuse(headerTTL, "must be a whole number of seconds from 0 to %d, not %.100q", maxTTL, ttl)
+			return spec, invalidFieldError(headerTTL, "must be a whole number of seconds from 0 to %d, not %.100q", maxTTL, ttl)
 		}
 		spec.DeleteAfter = new(max(time.Duration(n)*time.Second, time.Microsecond)) // 0 would mean no expiry
 	case expires != "":
 		at, err := time.Parse(time.RFC3339Nano, expires)
 		if at = at.UTC(); err != nil || at.Year() < 1 || at.Year() > 9999 { // keep it within what PostgreSQL can parse
-			return spec, refuse(headerExpiresAt, "must be a time as in RFC 3339, not %.100q", expires)
+			return spec, invalidFieldError(headerExpiresAt, "must be a time as in RFC 3339, not %.100q", expires)
 		}
 		spec.Stream.ExpiresAt = &at
 	}
-	return spec, s.readFork(r, &spec)
+	return spec, s.parseForkHeaders(r, &spec)
 }
 
 // maxTTL is the longest time to live of a stream, in seconds: ten years.
 const maxTTL = 10 * 365 * 24 * 60 * 60
 
-// compare returns an error if a stream that exists has other settings.
-func (spec *specification) compare(state *queries.DurableStream) error {
+// checkSameSettings returns an error if a stream that exists has other settings.
+func (spec *streamSpec) checkSameSettings(state *queries.DurableStream) error {
 	differs := func(what, have, want string) error {
 		return eventstore.NewError(eventstore.ChannelConflict, "The stream %q exists with %s %s, not %s.", spec.Name, what, have, want)
 	}
@@ -126,25 +126,25 @@ func (spec *specification) compare(state *queries.DurableStream) error {
 	inherits := want != nil && spec.DeleteAfter == nil && spec.Stream.ExpiresAt == nil
 	contentType := spec.Stream.ContentType
 	if contentType == "" && want == nil {
-		contentType = defaultType
+		contentType = defaultContentType
 	}
 	switch {
-	case contentType != "" && !sameType(contentType, state.ContentType):
+	case contentType != "" && !sameMediaType(contentType, state.ContentType):
 		return differs("the content type", state.ContentType, contentType)
-	case !inherits && seconds(valueOr(spec.DeleteAfter)) != seconds(state.DeleteAfter):
-		return differs(headerTTL, seconds(state.DeleteAfter), seconds(valueOr(spec.DeleteAfter)))
-	case !inherits && !valueOr(spec.Stream.ExpiresAt).Equal(valueOr(state.ExpiresAt)):
-		return differs(headerExpiresAt, valueOr(state.ExpiresAt).String(), valueOr(spec.Stream.ExpiresAt).String())
+	case !inherits && formatTTL(valueOrZero(spec.DeleteAfter)) != formatTTL(state.DeleteAfter):
+		return differs(headerTTL, formatTTL(state.DeleteAfter), formatTTL(valueOrZero(spec.DeleteAfter)))
+	case !inherits && !valueOrZero(spec.Stream.ExpiresAt).Equal(valueOrZero(state.ExpiresAt)):
+		return differs(headerExpiresAt, valueOrZero(state.ExpiresAt).String(), valueOrZero(spec.Stream.ExpiresAt).String())
 	case spec.Closed != state.Closed:
 		return eventstore.NewError(eventstore.ChannelConflict, "The stream %q exists, and one of the two is closed.", spec.Name)
 	case (want == nil) != (have == nil) || want != nil && (want.Source != have.Source || want.SubOffset != have.SubOffset ||
-		spec.from.Kind != eventstore.StartLatest && want.Offset != have.Offset):
+		spec.forkPoint.Kind != eventstore.StartLatest && want.Offset != have.Offset):
 		return eventstore.NewError(eventstore.ChannelConflict, "The stream %q exists, and is not this fork.", spec.Name)
 	}
 	return nil
 }
 
-func valueOr[T any](p *T) (value T) {
+func valueOrZero[T any](p *T) (value T) {
 	if p != nil {
 		value = *p
 	}

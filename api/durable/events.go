@@ -9,15 +9,15 @@ import (
 	"leat/eventstore"
 )
 
-// control is the SSE event that follows each data event.
-type control struct {
+// controlEvent is the SSE event that follows each data event.
+type controlEvent struct {
 	Next     string `json:"streamNextOffset"`
 	Cursor   string `json:"streamCursor,omitempty"`
 	UpToDate bool   `json:"upToDate,omitempty"`
 	Closed   bool   `json:"streamClosed,omitempty"`
 }
 
-func appendControl(b []byte, c *control) []byte {
+func appendControlEvent(b []byte, c *controlEvent) []byte {
 	if c.Closed {
 		c.Cursor = "" // the client will not reconnect
 	}
@@ -30,10 +30,10 @@ func appendControl(b []byte, c *control) []byte {
 
 // isText reports whether SSE events can carry this content type without base64.
 func isText(contentType string) bool {
-	return isJSON(contentType) || strings.HasPrefix(mediaOf(contentType), "text/")
+	return isJSON(contentType) || strings.HasPrefix(mediaTypeOf(contentType), "text/")
 }
 
-func appendData(b []byte, messages []*eventstore.StreamMessage, contentType string) []byte {
+func appendDataEvent(b []byte, messages []*eventstore.StreamMessage, contentType string) []byte {
 	body := bodyOf(messages, contentType)
 	if !isText(contentType) {
 		body = base64.StdEncoding.AppendEncode(nil, body)
@@ -41,14 +41,14 @@ func appendData(b []byte, messages []*eventstore.StreamMessage, contentType stri
 	return appendEvent(b, "data", body)
 }
 
-var lineEnds = strings.NewReplacer("\r\n", "\n", "\r", "\n")
+var newlineNormalizer = strings.NewReplacer("\r\n", "\n", "\r", "\n")
 
 // appendEvent writes an event. A line of its data may end with CR, LF or both, and the client gets LF.
 func appendEvent(b []byte, kind string, data []byte) []byte {
 	b = append(b, "event: "...)
 	b = append(b, kind...)
 	if bytes.IndexByte(data, '\r') >= 0 {
-		data = []byte(lineEnds.Replace(string(data)))
+		data = []byte(newlineNormalizer.Replace(string(data)))
 	}
 	for line := range bytes.SplitSeq(data, []byte("\n")) {
 		b = append(b, "\ndata:"...)

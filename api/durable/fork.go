@@ -10,41 +10,41 @@ import (
 	"leat/queries"
 )
 
-// seconds formats a time to live. "none" stands for 0, which is forever.
-func seconds(d time.Duration) string {
+// formatTTL formats a time to live. "none" stands for 0, which is forever.
+func formatTTL(d time.Duration) string {
 	if d == 0 {
 		return "none"
 	}
 	return strconv.FormatInt(int64(d/time.Second), 10)
 }
 
-// readFork reads the headers about a fork.
-func (s *Server) readFork(r *Request, spec *specification) (err error) {
+// parseForkHeaders reads the headers about a fork.
+func (s *Server) parseForkHeaders(r *Request, spec *streamSpec) (err error) {
 	source := Source(r.Request)
-	given := r.Header.Get(headerFork)
+	given := r.Header.Get(headerForkOffset)
 	sub := int64(0)
 	if len(r.Header.Values(headerSubOffset)) > 0 {
-		if sub, err = numberOf(r, headerSubOffset); err != nil {
+		if sub, err = parseIntHeader(r, headerSubOffset); err != nil {
 			return err
 		}
 	}
 	if source == "" {
 		if given != "" || len(r.Header.Values(headerSubOffset)) > 0 {
-			return refuse(headerSource, "is missing, and the request has another header about a fork")
+			return invalidFieldError(headerForkedFrom, "is missing, and the request has another header about a fork")
 		}
 		return nil
 	}
 	if given != "" {
-		if spec.from, err = s.startOf(headerFork, given); err != nil {
+		if spec.forkPoint, err = s.parseStartOffset(headerForkOffset, given); err != nil {
 			return err
 		}
 	}
-	spec.Stream.Fork = &eventstore.Fork{Source: source, Offset: spec.from.Offset, SubOffset: sub}
+	spec.Stream.Fork = &eventstore.Fork{Source: source, Offset: spec.forkPoint.Offset, SubOffset: sub}
 	return nil
 }
 
-// fork determines which messages a fork inherits from its source.
-func (s *Server) fork(r *Request, spec *specification) error {
+// resolveForkPoint determines which messages a fork inherits from its source.
+func (s *Server) resolveForkPoint(r *Request, spec *streamSpec) error {
 	fork := spec.Stream.Fork
 	source, err := s.config.Queries.DurableStream(r.Context(), fork.Source)
 	if isCode(err, eventstore.OffsetGone) {
@@ -53,7 +53,7 @@ func (s *Server) fork(r *Request, spec *specification) error {
 	if err != nil {
 		return err
 	}
-	if given := spec.Stream.ContentType; given != "" && !sameType(given, source.ContentType) {
+	if given := spec.Stream.ContentType; given != "" && !sameMediaType(given, source.ContentType) {
 		return eventstore.NewError(eventstore.ChannelConflict, "The stream %q has the content type %s, not %s.", fork.Source, source.ContentType, given)
 	}
 	spec.Stream.ContentType = source.ContentType
@@ -65,9 +65,9 @@ func (s *Server) fork(r *Request, spec *specification) error {
 	}
 	// Read the source's message at the fork point, because the fork may inherit its first bytes (the protocol's
 	// sub-offset).
-	page, err := s.config.Queries.StreamMessages(r.Context(), fork.Source, queries.StreamFilter{Start: spec.from, Limit: 1})
+	page, err := s.config.Queries.StreamMessages(r.Context(), fork.Source, queries.StreamFilter{Start: spec.forkPoint, Limit: 1})
 	if isCode(err, eventstore.EpochChanged) || isCode(err, eventstore.OffsetAhead) || isCode(err, eventstore.OffsetGone) {
-		return refuse(headerFork, "is no offset of the stream %q: %s", fork.Source, r.Header.Get(headerFork))
+		return invalidFieldError(headerForkOffset, "is no offset of the stream %q: %s", fork.Source, r.Header.Get(headerForkOffset))
 	}
 	if err != nil {
 		return err
@@ -81,13 +81,13 @@ func (s *Server) fork(r *Request, spec *specification) error {
 	if source.Fork != nil {
 		fork.Ancestors = append(fork.Ancestors, source.Fork.Ancestors...)
 	}
-	fork.Epochs = epochsOf(&source, spec.End)
+	fork.Epochs = forkEpochOffsets(&source, spec.End)
 	return nil
 }
 
 // applySubOffset moves the fork point past the requested offset by the protocol's sub-offset. For a JSON stream, the sub-offset is
 // a number of further messages to inherit. Otherwise it is a number of bytes of the next message.
-func (spec *specification) applySubOffset(page *queries.StreamPage, contentType string) error {
+func (spec *streamSpec) applySubOffset(page *queries.StreamPage, contentType string) error {
 	sub := spec.Stream.Fork.SubOffset
 	switch {
 	case sub == 0:
@@ -97,14 +97,14 @@ func (spec *specification) applySubOffset(page *queries.StreamPage, contentType 
 		m := page.Messages[0]
 		spec.initialMessages = []commands.Message{{Payload: m.Payload[:sub], ContentType: m.ContentType, RoutingKey: m.RoutingKey}}
 	default:
-		return refuse(headerSubOffset, "goes beyond the next message: %d", sub)
+		return invalidFieldError(headerSubOffset, "goes beyond the next message: %d", sub)
 	}
 	return nil
 }
 
-// epochsOf returns the epochs (generations of a stream's history) of a fork that branches off the source stream at the
+// forkEpochOffsets returns the epochs (generations of a stream's history) of a fork that branches off the source stream at the
 // given offset. It maps each epoch to its first offset.
-func epochsOf(source *queries.DurableStream, end eventstore.Offset) map[eventstore.Position]eventstore.Offset {
+func forkEpochOffsets(source *queries.DurableStream, end eventstore.Offset) map[eventstore.Position]eventstore.Offset {
 	epochs := map[eventstore.Position]eventstore.Offset{}
 	for i, epoch := range source.Epochs {
 		epochs[epoch] = source.Began[i]

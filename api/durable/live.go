@@ -17,16 +17,16 @@ const (
 	// longPollTimeout is the long-poll timeout. The protocol's conformance suite waits only 5 seconds for a response.
 	longPollTimeout = 4 * time.Second
 	// sseDuration is the duration of an SSE response, after which the client reconnects.
-	sseDuration = time.Minute
-	heartbeat   = 15 * time.Second
+	sseDuration       = time.Minute
+	heartbeatInterval = 15 * time.Second
 )
 
 func (s *Server) subscribe(ctx context.Context, r *Request, start eventstore.Start) (api.Subscription, error) {
 	return s.config.Streams.Subscribe(ctx, eventstore.SubscribeRequest{Stream: r.Name, Start: start, Actor: r.Actor})
 }
 
-// poll serves a long poll, responding as soon as there are messages.
-func (s *Server) poll(w http.ResponseWriter, r *Request, state *queries.DurableStream, start eventstore.Start) error {
+// serveLongPoll serves a long poll, responding as soon as there are messages.
+func (s *Server) serveLongPoll(w http.ResponseWriter, r *Request, state *queries.DurableStream, start eventstore.Start) error {
 	subscription, err := s.subscribe(r.Context(), r, start)
 	if err != nil {
 		return err
@@ -54,7 +54,7 @@ func (s *Server) poll(w http.ResponseWriter, r *Request, state *queries.DurableS
 		header.Set(headerUpToDate, trueValue)
 	}
 	if !closed {
-		header.Set(headerCursor, cursorAfter(r.URL.Query().Get("cursor")))
+		header.Set(headerCursor, nextCacheCursor(r.URL.Query().Get("cursor")))
 	}
 	if len(batch.Messages) == 0 {
 		w.WriteHeader(http.StatusNoContent)
@@ -64,9 +64,9 @@ func (s *Server) poll(w http.ResponseWriter, r *Request, state *queries.DurableS
 	return nil
 }
 
-// follow streams messages as Server-Sent Events for a limited time. It returns an error only if it has sent nothing.
+// serveSSE streams messages as Server-Sent Events for a limited time. It returns an error only if it has sent nothing.
 // Otherwise the client learns of the error when it reconnects.
-func (s *Server) follow(w http.ResponseWriter, r *Request, state *queries.DurableStream, start eventstore.Start) error {
+func (s *Server) serveSSE(w http.ResponseWriter, r *Request, state *queries.DurableStream, start eventstore.Start) error {
 	ctx, cancel := context.WithTimeout(r.Context(), sseDuration)
 	defer cancel()
 	subscription, err := s.subscribe(ctx, r, start)
@@ -95,11 +95,11 @@ func (s *Server) follow(w http.ResponseWriter, r *Request, state *queries.Durabl
 		case err != nil && !closed:
 			return nil
 		case len(batch.Messages) > 0:
-			out = appendData(out[:0], batch.Messages, state.ContentType)
+			out = appendDataEvent(out[:0], batch.Messages, state.ContentType)
 			fallthrough
 		case closed, first && batch.Next.Offset >= batch.End:
-			out = appendControl(out, &control{
-				Next: s.formatOffset(state.Place(batch.Next.Offset)), Cursor: cursorAfter(cursor), UpToDate: batch.Next.Offset >= batch.End, Closed: closed,
+			out = appendControlEvent(out, &controlEvent{
+				Next: s.formatOffset(state.Place(batch.Next.Offset)), Cursor: nextCacheCursor(cursor), UpToDate: batch.Next.Offset >= batch.End, Closed: closed,
 			})
 		case !first:
 			out = append(out[:0], ": heartbeat\n\n"...)
@@ -108,19 +108,19 @@ func (s *Server) follow(w http.ResponseWriter, r *Request, state *queries.Durabl
 			return nil
 		}
 		next := batch.Next
-		if batch, err = subscription.Next(ctx, heartbeat); err != nil {
+		if batch, err = subscription.Next(ctx, heartbeatInterval); err != nil {
 			batch = eventstore.StreamBatch{Next: next, End: next.Offset}
 		}
 		out = out[:0]
 	}
 }
 
-// cursorAfter returns a cache-busting cursor: the number of the current 20-second interval. It always differs from the
+// nextCacheCursor returns a cache-busting cursor: the number of the current 20-second interval. It always differs from the
 // client's cursor, so that an HTTP cache cannot serve the same response forever.
-func cursorAfter(given string) string {
+func nextCacheCursor(given string) string {
 	const length = 20 * time.Second
 	n := int64(time.Since(time.Date(2024, time.October, 9, 0, 0, 0, 0, time.UTC)) / length)
-	if sent, err := strconv.ParseInt(given, 10, 64); err == nil && sent >= n && sent < maxNumber {
+	if sent, err := strconv.ParseInt(given, 10, 64); err == nil && sent >= n && sent < maxSafeInteger {
 		n = sent + 1 + rand.Int64N(int64(time.Hour/length))
 	}
 	return strconv.FormatInt(n, 10)

@@ -23,7 +23,7 @@ func messagesOf(body []byte, contentType string) ([]commands.Message, error) {
 	if !isJSON(contentType) {
 		return []commands.Message{{Payload: body, ContentType: contentType}}, nil
 	}
-	refusal := refuse("", "The body must be JSON, because the stream has the content type %s.", contentType)
+	refusal := invalidFieldError("", "The body must be JSON, because the stream has the content type %s.", contentType)
 	body = bytes.Trim(literal.Text(body), " \t\r\n")
 	elements := []json.RawMessage{body}
 	if bytes.HasPrefix(body, []byte("[")) {
@@ -75,14 +75,14 @@ func bodyOf(messages []*eventstore.StreamMessage, contentType string) (b []byte)
 		if i > 0 {
 			b = append(b, ',')
 		}
-		b = append(b, valueOf(m)...)
+		b = append(b, payloadAsJSON(m)...)
 	}
 	return append(b, ']')
 }
 
-// valueOf returns a message as JSON. Other clients may have published non-JSON payloads: text becomes a string, binary
+// payloadAsJSON returns a message as JSON. Other clients may have published non-JSON payloads: text becomes a string, binary
 // data a base64 string, and an empty or erased payload null.
-func valueOf(m *eventstore.StreamMessage) []byte {
+func payloadAsJSON(m *eventstore.StreamMessage) []byte {
 	var value any
 	switch content := api.ResponseContent(m.Payload, m.ContentType, nil); {
 	case content.Payload != nil:

@@ -12,12 +12,12 @@ import (
 	"leat/queries"
 )
 
-func (s *Server) head(w http.ResponseWriter, r *Request) error {
+func (s *Server) serveHead(w http.ResponseWriter, r *Request) error {
 	state, err := s.config.Queries.DurableStream(r.Context(), r.Name)
 	if err != nil {
 		return err
 	}
-	s.describe(w.Header(), &state)
+	s.setMetadataHeaders(w.Header(), &state)
 	w.WriteHeader(http.StatusOK)
 	return nil
 }
@@ -26,15 +26,15 @@ func (s *Server) read(w http.ResponseWriter, r *Request) error {
 	query := r.URL.Query()
 	offsets, live := query["offset"], query.Get("live")
 	if len(offsets) > 1 {
-		return refuse("offset", "is given twice")
+		return invalidFieldError("offset", "is given twice")
 	}
 	if len(offsets) == 0 {
 		if live != "" {
-			return refuse("offset", "is missing: live needs it")
+			return invalidFieldError("offset", "is missing: live needs it")
 		}
 		offsets = []string{offsetBeginning}
 	}
-	start, err := s.startOf("offset", offsets[0])
+	start, err := s.parseStartOffset("offset", offsets[0])
 	if err != nil {
 		return err
 	}
@@ -50,11 +50,11 @@ func (s *Server) read(w http.ResponseWriter, r *Request) error {
 		}
 		err = s.readPage(w, r, &state, start)
 	case "long-poll":
-		err = s.poll(w, r, &state, start)
+		err = s.serveLongPoll(w, r, &state, start)
 	case "sse":
-		err = s.follow(w, r, &state, start)
+		err = s.serveSSE(w, r, &state, start)
 	default:
-		err = refuse("live", "must be long-poll or sse, not %.100q", live)
+		err = invalidFieldError("live", "must be long-poll or sse, not %.100q", live)
 	}
 	if isCode(err, eventstore.EpochChanged) { // report a replaced stream as gone: the protocol has no other status for it
 		return eventstore.NewError(eventstore.OffsetGone, "The stream %q has other messages now than when it gave the offset %s.", r.Name, offsets[0])
@@ -135,8 +135,8 @@ func (s *Server) formatOffset(p eventstore.StreamPosition) string {
 // offsetPattern matches the epoch, the offset and the log. The offsets of earlier releases name no log.
 var offsetPattern = regexp.MustCompile(`\A(\d{16})_(\d{16})(?:_([0-9a-f]{16}))?\z`)
 
-// startOf parses a protocol offset. The all-zero value means offset 0 in any stream.
-func (s *Server) startOf(field, name string) (eventstore.Start, error) {
+// parseStartOffset parses a protocol offset. The all-zero value means offset 0 in any stream.
+func (s *Server) parseStartOffset(field, name string) (eventstore.Start, error) {
 	switch name {
 	case offsetBeginning:
 		return eventstore.Start{Kind: eventstore.StartEarliest}, nil
@@ -145,7 +145,7 @@ func (s *Server) startOf(field, name string) (eventstore.Start, error) {
 	}
 	parts := offsetPattern.FindStringSubmatch(name)
 	if parts == nil {
-		return eventstore.Start{}, refuse(field, "must be -1, now, or an offset that the broker gave, not %.100q", name)
+		return eventstore.Start{}, invalidFieldError(field, "must be -1, now, or an offset that the broker gave, not %.100q", name)
 	}
 	if err := s.config.LogID.Check("The offset", eventstore.LogID(parts[3])); err != nil {
 		return eventstore.Start{}, err
@@ -153,7 +153,7 @@ func (s *Server) startOf(field, name string) (eventstore.Start, error) {
 	epoch, _ := strconv.ParseInt(parts[1], 10, 64) // cannot fail: 16 digits fit into an int64
 	offset, _ := strconv.ParseInt(parts[2], 10, 64)
 	if epoch == 0 && offset != 0 {
-		return eventstore.Start{}, refuse(field, "is no offset that the broker gave: %s", name)
+		return eventstore.Start{}, invalidFieldError(field, "is no offset that the broker gave: %s", name)
 	}
 	return eventstore.Start{Kind: eventstore.StartOffset, Offset: eventstore.Offset(offset), Epoch: eventstore.Position(epoch)}, nil
 }

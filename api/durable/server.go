@@ -17,29 +17,29 @@ import (
 
 // Headers of the protocol.
 const (
-	headerNext      = "Stream-Next-Offset"
-	headerUpToDate  = "Stream-Up-To-Date"
-	headerClosed    = "Stream-Closed"
-	headerCursor    = "Stream-Cursor"
-	headerSeq       = "Stream-Seq"
-	headerTTL       = "Stream-TTL"
-	headerExpiresAt = "Stream-Expires-At"
-	headerSource    = "Stream-Forked-From"
-	headerFork      = "Stream-Fork-Offset"
-	headerSubOffset = "Stream-Fork-Sub-Offset"
-	headerEncoding  = "Stream-SSE-Data-Encoding"
+	headerNextOffset = "Stream-Next-Offset"
+	headerUpToDate   = "Stream-Up-To-Date"
+	headerClosed     = "Stream-Closed"
+	headerCursor     = "Stream-Cursor"
+	headerSeq        = "Stream-Seq"
+	headerTTL        = "Stream-TTL"
+	headerExpiresAt  = "Stream-Expires-At"
+	headerForkedFrom = "Stream-Forked-From"
+	headerForkOffset = "Stream-Fork-Offset"
+	headerSubOffset  = "Stream-Fork-Sub-Offset"
+	headerEncoding   = "Stream-SSE-Data-Encoding"
 
-	headerProducer = "Producer-Id"
-	headerEpoch    = "Producer-Epoch"
-	headerNumber   = "Producer-Seq"
-	headerExpected = "Producer-Expected-Seq"
-	headerReceived = "Producer-Received-Seq"
+	headerProducerID    = "Producer-Id"
+	headerProducerEpoch = "Producer-Epoch"
+	headerProducerSeq   = "Producer-Seq"
+	headerExpectedSeq   = "Producer-Expected-Seq"
+	headerReceivedSeq   = "Producer-Received-Seq"
 )
 
 // exposedHeaders lists the response headers that CORS exposes to other origins.
 var exposedHeaders = strings.Join([]string{
-	headerNext, headerUpToDate, headerClosed, headerCursor, headerTTL, headerExpiresAt, headerEncoding,
-	headerEpoch, headerNumber, headerExpected, headerReceived, "ETag", "Location", "Retry-After", "X-Request-Id", api.LogHeader,
+	headerNextOffset, headerUpToDate, headerClosed, headerCursor, headerTTL, headerExpiresAt, headerEncoding,
+	headerProducerEpoch, headerProducerSeq, headerExpectedSeq, headerReceivedSeq, "ETag", "Location", "Retry-After", "X-Request-Id", api.LogHeader,
 }, ", ")
 
 const trueValue = "true"
@@ -91,15 +91,15 @@ func (s *Server) Serve(w http.ResponseWriter, r *Request) error {
 	case http.MethodPost:
 		return s.append(w, r)
 	case http.MethodDelete:
-		return s.remove(w, r)
+		return s.deleteStream(w, r)
 	case http.MethodHead:
-		return s.head(w, r)
+		return s.serveHead(w, r)
 	default:
 		return s.read(w, r)
 	}
 }
 
-func (s *Server) remove(w http.ResponseWriter, r *Request) error {
+func (s *Server) deleteStream(w http.ResponseWriter, r *Request) error {
 	if _, err := s.config.Queries.DurableStream(r.Context(), r.Name); err != nil {
 		return err
 	}
@@ -115,7 +115,7 @@ func closesStream(r *Request) bool { return strings.EqualFold(r.Header.Get(heade
 
 // setOffsetHeaders sets the response headers for the next offset and for a closed stream.
 func (s *Server) setOffsetHeaders(header http.Header, state *queries.DurableStream, next eventstore.Offset, closed bool) {
-	header.Set(headerNext, s.formatOffset(state.Place(next)))
+	header.Set(headerNextOffset, s.formatOffset(state.Place(next)))
 	if closed {
 		header.Set(headerClosed, trueValue)
 	}
@@ -123,7 +123,7 @@ func (s *Server) setOffsetHeaders(header http.Header, state *queries.DurableStre
 
 // Source returns the stream that the request forks, or "". The path in the header may omit Root.
 func Source(r *http.Request) string {
-	path := r.Header.Get(headerSource)
+	path := r.Header.Get(headerForkedFrom)
 	if inner, ok := strings.CutPrefix(path, Root); ok {
 		path = inner
 	}
@@ -134,8 +134,8 @@ func Source(r *http.Request) string {
 	return name
 }
 
-// refuse returns a validation error, for a request that is invalid regardless of the stream.
-func refuse(field, format string, args ...any) error {
+// invalidFieldError returns a validation error, for a request that is invalid regardless of the stream.
+func invalidFieldError(field, format string, args ...any) error {
 	e := eventstore.NewError(eventstore.InvalidRequest, format, args...)
 	e.Field = field
 	return e
@@ -145,10 +145,10 @@ func isCode(err error, code eventstore.Code) bool {
 	return errors.Is(err, &eventstore.Error{Code: code})
 }
 
-// sameType compares content types without their parameters.
-func sameType(a, b string) bool { return mediaOf(a) == mediaOf(b) }
+// sameMediaType compares content types without their parameters.
+func sameMediaType(a, b string) bool { return mediaTypeOf(a) == mediaTypeOf(b) }
 
-func mediaOf(contentType string) string {
+func mediaTypeOf(contentType string) string {
 	media, _, err := mime.ParseMediaType(contentType)
 	if err != nil {
 		return strings.ToLower(strings.TrimSpace(contentType))
@@ -157,4 +157,4 @@ func mediaOf(contentType string) string {
 }
 
 // isJSON reports whether a stream has JSON messages, and not just bytes.
-func isJSON(contentType string) bool { return mediaOf(contentType) == api.ContentJSON }
+func isJSON(contentType string) bool { return mediaTypeOf(contentType) == api.ContentJSON }

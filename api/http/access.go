@@ -14,8 +14,8 @@ import (
 // ticketParameter is for requests of browsers that cannot set headers.
 var ticketParameter = query[string]("ticket", "for browsers, which cannot set headers here: a ticket of POST /v1/tickets")
 
-// admit authenticates the caller of a route, reads the parameters that all routes have, and checks the right.
-func (s *server) admit(c *call, r route) (err error) {
+// authorizeRequest authenticates the caller of a route, reads the parameters that all routes have, and checks the right.
+func (s *server) authorizeRequest(c *call, r route) (err error) {
 	if c.query, err = readQuery(c.r.URL.RawQuery, c.op); err != nil {
 		return err
 	}
@@ -25,10 +25,10 @@ func (s *server) admit(c *call, r route) (err error) {
 		}
 		infoOf(c.r).user = c.identity.User
 	}
-	if err := c.checkLog(); err != nil {
+	if err := c.checkLogID(); err != nil {
 		return err
 	}
-	client, err := clientOf(c.r)
+	client, err := clientNameOf(c.r)
 	if err != nil {
 		return err
 	}
@@ -45,19 +45,19 @@ func (s *server) admit(c *call, r route) (err error) {
 // channel returns the channel that a request is about: from its path or its query. "" stands for all channels.
 func (r route) channel(c *call) string {
 	if strings.HasPrefix(r.path, durable.Root) {
-		return c.name()
+		return c.nameParam()
 	}
 	for _, noun := range confusableSegments {
 		if strings.HasPrefix(r.path, "/v1/"+noun+"/{name}") {
-			return c.name()
+			return c.nameParam()
 		}
 	}
 	return c.query.text("channel")
 }
 
-// allow checks that the caller has one of the rights on each of the channels. Handlers call it for channels
+// authorize checks that the caller has one of the rights on each of the channels. Handlers call it for channels
 // that are not in the path.
-func (s *server) allow(c *call, need access.Right, channels ...string) error {
+func (s *server) authorize(c *call, need access.Right, channels ...string) error {
 	for _, channel := range channels {
 		if err := s.Access.Check(c.identity, need, channel); err != nil {
 			c.channel = channel
@@ -67,10 +67,10 @@ func (s *server) allow(c *call, need access.Right, channels ...string) error {
 	return nil
 }
 
-// allowResolvedChannels checks the caller's rights on channels that were looked up, not named in the request. The error omits
+// authorizeHidingNames checks the caller's rights on channels that were looked up, not named in the request. The error omits
 // their names, so that the caller cannot learn them by trying ids.
-func (s *server) allowResolvedChannels(c *call, need access.Right, channels ...string) error {
-	err := s.allow(c, need, channels...)
+func (s *server) authorizeHidingNames(c *call, need access.Right, channels ...string) error {
+	err := s.authorize(c, need, channels...)
 	if errors.Is(err, &eventstore.Error{Code: api.Forbidden}) {
 		return eventstore.NewError(api.Forbidden, "The user %s needs the right %s on another channel; the access.denied event in the log names it.",
 			c.identity.User, need)
@@ -92,7 +92,7 @@ func (s *server) streamingContext(c *call, hurry func()) (context.Context, func(
 		defer close(hurried)
 		hurry()
 	})
-	ctx, forget := s.open.context(held, hurry)
+	ctx, forget := s.openResponses.register(held, hurry)
 	return ctx, func() {
 		if !stop() {
 			<-hurried // wait for the cancellation callback: it must not use the ResponseWriter after the request
@@ -102,9 +102,9 @@ func (s *server) streamingContext(c *call, hurry func()) (context.Context, func(
 	}
 }
 
-// consumer returns the actor name under which a consumer's events are recorded. If name is empty, it is the caller's
+// consumerActor returns the actor name under which a consumer's events are recorded. If name is empty, it is the caller's
 // own.
-func (c *call) consumer(name string) (string, error) {
+func (c *call) consumerActor(name string) (string, error) {
 	if name == "" {
 		return c.actor, nil
 	}

@@ -33,17 +33,17 @@ func (sse) event(b []byte, e api.Event) []byte {
 
 func (sse) heartbeat(b []byte) []byte { return append(b, ": heartbeat\n\n"...) }
 
-// chunksAhead is how many chunks are read ahead of the one being written, so that a slow client holds no database
+// readAheadChunks is how many chunks are read ahead of the one being written, so that a slow client holds no database
 // resources.
-const chunksAhead = 2
+const readAheadChunks = 2
 
-// allEvents streams all events that match the filter. It opens the log before it writes any headers, so that a failure
+// streamAllEvents streams all events that match the filter. It opens the log before it writes any headers, so that a failure
 // to open it still gets an HTTP error status.
-func (s *server) allEvents(c *call, f eventFraming, filter queries.EventsFilter) error {
+func (s *server) streamAllEvents(c *call, f eventFraming, filter queries.EventsFilter) error {
 	control := http.NewResponseController(c.w)
 	ctx, release := s.streamingContext(c, func() {
 		// A client that does not read must not delay shutdown.
-		_ = control.SetWriteDeadline(time.Now().Add(endTimeout))
+		_ = control.SetWriteDeadline(time.Now().Add(finalWriteTimeout))
 	})
 	defer release()
 	log, err := s.Queries.ReadLog(ctx, filter)
@@ -57,24 +57,24 @@ func (s *server) allEvents(c *call, f eventFraming, filter queries.EventsFilter)
 		return nil
 	}
 	w := lineWriter{call: c, control: control, timeout: s.Stuck}
-	err = w.write(ctx, nil)
+	err = w.writeAndFlush(ctx, nil)
 	if err == nil {
-		r := &eventWriter{LogReader: log, framing: f, head: s.Head, follow: filter.Follow, omitPayloads: filter.WithoutPayload, heartbeat: s.Heartbeat}
-		err = r.copy(ctx, &w)
+		r := &eventWriter{LogReader: log, framing: f, logHead: s.Head, follow: filter.Follow, omitPayloads: filter.WithoutPayload, heartbeat: s.Heartbeat}
+		err = r.streamTo(ctx, &w)
 	}
 	info := infoOf(c.r)
-	info.messages, info.endReason = w.messages, "complete"
+	info.messagesSent, info.endReason = w.messagesSent, "complete"
 	if err == nil {
 		return nil
 	}
-	info.endReason = clientClosed
-	if err = endCause(ctx, err); w.broken || errors.Is(err, context.Canceled) {
+	info.endReason = reasonClientClosed
+	if err = contextCauseOr(ctx, err); w.writeFailed || errors.Is(err, context.Canceled) {
 		return nil
 	}
 	// The status was sent already, so the problem comes after the events.
-	p, _ := s.problem(c, err)
+	p, _ := s.logAndBuildProblem(c, err)
 	info.endReason = string(p.Code)
-	_ = w.write(ctx, f.end(nil, p))
+	_ = w.writeAndFlush(ctx, f.end(nil, p))
 	return nil
 }
 
@@ -82,50 +82,50 @@ func (s *server) allEvents(c *call, f eventFraming, filter queries.EventsFilter)
 type eventWriter struct {
 	*queries.LogReader
 	framing      eventFraming
-	head         *eventstore.Head
+	logHead      *eventstore.Head
 	follow       bool
 	omitPayloads bool // omit payloads
 	heartbeat    time.Duration
-	free         chan []byte
+	freeBuffers  chan []byte
 	lastSent     time.Time // when a chunk was last sent
 }
 
 // eventChunk is a chunk of encoded events.
 type eventChunk struct {
-	text   []byte
-	events int64
+	text       []byte
+	eventCount int64
 }
 
-// copy reads events in another goroutine while it writes.
-func (r *eventWriter) copy(ctx context.Context, w *lineWriter) error {
+// streamTo reads events in another goroutine while it writes.
+func (r *eventWriter) streamTo(ctx context.Context, w *lineWriter) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	pieces := make(chan eventChunk)
-	r.free = make(chan []byte, chunksAhead)
-	for range chunksAhead {
-		r.free <- nil
+	r.freeBuffers = make(chan []byte, readAheadChunks)
+	for range readAheadChunks {
+		r.freeBuffers <- nil
 	}
 	failed := make(chan error, 1)
 	go func() {
 		defer close(pieces)
-		failed <- r.read(ctx, pieces)
+		failed <- r.readChunks(ctx, pieces)
 	}()
 	for p := range pieces {
-		if err := w.write(ctx, p.text); err != nil {
+		if err := w.writeAndFlush(ctx, p.text); err != nil {
 			cancel()
 			for range pieces {
 				continue // drain the channel until the reader exits
 			}
 			return err
 		}
-		w.messages += p.events
-		r.free <- p.text
+		w.messagesSent += p.eventCount
+		r.freeBuffers <- p.text
 	}
 	return <-failed
 }
 
-// read sends chunks until all events are read. With follow, it waits for new events.
-func (r *eventWriter) read(ctx context.Context, to chan<- eventChunk) error {
+// readChunks sends chunks until all events are read. With follow, it waits for new events.
+func (r *eventWriter) readChunks(ctx context.Context, to chan<- eventChunk) error {
 	r.lastSent = time.Now()
 	for {
 		for !r.Done() {
@@ -136,7 +136,7 @@ func (r *eventWriter) read(ctx context.Context, to chan<- eventChunk) error {
 		if !r.follow || r.Complete() {
 			return nil
 		}
-		if err := r.wait(ctx, to); err != nil {
+		if err := r.waitForEvents(ctx, to); err != nil {
 			return err
 		}
 	}
@@ -146,7 +146,7 @@ func (r *eventWriter) read(ctx context.Context, to chan<- eventChunk) error {
 func (r *eventWriter) sendNext(ctx context.Context, to chan<- eventChunk) error {
 	var p eventChunk
 	select {
-	case p.text = <-r.free:
+	case p.text = <-r.freeBuffers:
 	case <-ctx.Done():
 		return ctx.Err()
 	}
@@ -157,16 +157,16 @@ func (r *eventWriter) sendNext(ctx context.Context, to chan<- eventChunk) error 
 			event.Payload, event.PayloadBase64 = nil, nil
 		}
 		p.text = r.framing.event(p.text, event)
-		p.events++
+		p.eventCount++
 	})
 	if err != nil {
 		return err
 	}
-	if p.events == 0 && time.Since(r.lastSent) >= r.heartbeat {
+	if p.eventCount == 0 && time.Since(r.lastSent) >= r.heartbeat {
 		p.text = r.framing.heartbeat(p.text)
 	}
 	if len(p.text) == 0 {
-		r.free <- p.text
+		r.freeBuffers <- p.text
 		return nil
 	}
 	return r.send(ctx, to, p)
@@ -182,16 +182,16 @@ func (r *eventWriter) send(ctx context.Context, to chan<- eventChunk, p eventChu
 	}
 }
 
-// wait waits for new events in the log, and sends heartbeats meanwhile.
-func (r *eventWriter) wait(ctx context.Context, to chan<- eventChunk) error {
+// waitForEvents waits for new events in the log, and sends heartbeats meanwhile.
+func (r *eventWriter) waitForEvents(ctx context.Context, to chan<- eventChunk) error {
 	waiting, cancel := context.WithTimeout(ctx, r.heartbeat)
 	defer cancel()
-	settled, err := r.head.Wait(waiting, r.Settled())
+	settled, err := r.logHead.Wait(waiting, r.Settled())
 	switch {
 	case ctx.Err() != nil:
 		return ctx.Err()
 	case errors.Is(err, context.DeadlineExceeded):
-		return r.send(ctx, to, eventChunk{text: r.framing.heartbeat((<-r.free)[:0])})
+		return r.send(ctx, to, eventChunk{text: r.framing.heartbeat((<-r.freeBuffers)[:0])})
 	case err != nil:
 		return err
 	}

@@ -29,20 +29,20 @@ const (
 	headerDamaged     = "Leat-Damaged"
 )
 
-// skipDamaged applies headerSkipDamaged, except to a response that other requests may share.
-func (c *call) skipDamaged() {
+// applySkipDamagedHeader applies headerSkipDamaged, except to a response that other requests may share.
+func (c *call) applySkipDamagedHeader() {
 	if c.r.Header.Get(headerSkipDamaged) == "true" && !c.op.cacheable {
 		ctx, skipped := archive.SkipDamaged(c.ctx())
-		c.r, c.skippedDamage = c.r.WithContext(ctx), skipped
+		c.r, c.skippedFilesError = c.r.WithContext(ctx), skipped
 	}
 }
 
-// damage returns the problem that describes the files that the request has skipped, or nil.
-func (c *call) damage() *api.Problem {
-	if c.skippedDamage == nil || c.skippedDamage() == nil {
+// skippedFilesProblem returns the problem that describes the files that the request has skipped, or nil.
+func (c *call) skippedFilesProblem() *api.Problem {
+	if c.skippedFilesError == nil || c.skippedFilesError() == nil {
 		return nil
 	}
-	p, _ := api.ProblemOf(c.skippedDamage())
+	p, _ := api.ProblemOf(c.skippedFilesError())
 	return p
 }
 

@@ -11,7 +11,7 @@ import (
 // headerAsOf carries the log position at which a point-in-time query was evaluated.
 const headerAsOf = "Leat-As-Of"
 
-// asOfParameter describes the asOf parameter of point-in-time queries.
+// asOfParameter describes the resolveAsOf parameter of point-in-time queries.
 func asOfParameter() parameter {
 	return query[string]("asOf", "a position of the log, or a time (RFC 3339): look at the state of that moment. The header "+headerAsOf+
 		" of the response has the position. The response takes longer, because the broker computes it from the log")
@@ -22,9 +22,9 @@ const asOfDescription = "With asOf, you get what this query would have returned 
 	"A moment in the future is refused as position_ahead. If an open transaction may still publish before the moment, " +
 	"the response waits for it. After 5 seconds it is busy, and names the session."
 
-// asOf resolves the asOf query parameter, a log position or a time, to a moment in the log. It returns nil if the
+// resolveAsOf resolves the resolveAsOf query parameter, a log position or a time, to a moment in the log. It returns nil if the
 // parameter is absent, which means now.
-func (s *server) asOf(c *call) (*queries.Moment, error) {
+func (s *server) resolveAsOf(c *call) (*queries.Moment, error) {
 	if !c.query.has("asOf") {
 		return nil, nil
 	}
@@ -36,7 +36,7 @@ func (s *server) asOf(c *call) (*queries.Moment, error) {
 	} else {
 		at, bad := literal.Time(text, time.UTC)
 		if bad != nil {
-			return nil, invalid("asOf", "is not a position of the log, so it %v%s", bad, unescapedPlusHint(text))
+			return nil, invalidFieldError("asOf", "is not a position of the log, so it %v%s", bad, unescapedPlusHint(text))
 		}
 		m, err = s.Queries.MomentOf(c.ctx(), at)
 	}

@@ -13,9 +13,9 @@ import (
 	"leat/eventstore"
 )
 
-// read reads the whole body, up to limit bytes. It counts against the broker's memory budget until the response is
+// readBody reads the whole body, up to limit bytes. It counts against the broker's memory budget until the response is
 // sent.
-func (c *call) read(limit int64) ([]byte, error) {
+func (c *call) readBody(limit int64) ([]byte, error) {
 	if c.r.Body == http.NoBody {
 		return []byte{}, nil
 	}
@@ -27,7 +27,7 @@ func (c *call) read(limit int64) ([]byte, error) {
 		err  error
 	)
 	if c.r.ContentLength <= limit {
-		data, err = c.account.ReadAll(&bodyReader{from: http.MaxBytesReader(c.w, c.r.Body, limit), call: c}, c.r.ContentLength)
+		data, err = c.memoryAccount.ReadAll(&bodyReader{from: http.MaxBytesReader(c.w, c.r.Body, limit), call: c}, c.r.ContentLength)
 	}
 	switch _, tooLarge := errors.AsType[*http.MaxBytesError](err); {
 	case tooLarge, c.r.ContentLength > limit:
@@ -53,8 +53,8 @@ const discardTimeout = 500 * time.Millisecond
 // discardBody skips a refused body. A client that is still writing would otherwise see a connection reset instead of
 // the error, and could not tell that nothing was stored.
 func (c *call) discardBody() {
-	unsent := c.account.Held() == 0 && c.r.Header.Get("Expect") != ""
-	c.account.Close()
+	unsent := c.memoryAccount.Held() == 0 && c.r.Header.Get("Expect") != ""
+	c.memoryAccount.Close()
 	c.w.Header().Set("Connection", "close") // the read deadline may leave the connection unusable
 	if !unsent && http.NewResponseController(c.w).SetReadDeadline(time.Now().Add(discardTimeout)) == nil {
 		_, _ = io.Copy(io.Discard, c.r.Body)

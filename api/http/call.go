@@ -22,23 +22,23 @@ import (
 
 // call holds the request and response writer that a handler works with.
 type call struct {
-	w                http.ResponseWriter
-	r                *http.Request
-	params           gin.Params
-	op               operation
-	query            queryValues
-	account          budget.Account    // memory of the body, and of what is decoded from it
-	identity         access.Identity   // the user whose credentials were checked; handlers run only if they are valid
-	requiredRight    access.Right      // the right that the request needs on its channel
-	channel          string            // "" stands for all channels
-	actor            string            // user/client, where client is the Leat-Client header or else the remote host
-	idleTimeout      time.Duration     // idle timeout for a client that neither sends nor reads
-	deadlineSetAt    time.Time         // when the read deadline was last set
-	log              eventstore.LogID  // the log that the broker serves
-	namedLog         eventstore.LogID  // the log that the request says its numbers belong to; "" if it names none
-	mayHaveCommitted bool              // a command may have committed, so an outage from now on leaves the outcome uncertain
-	acked            *api.SettleResult // a poll's committed acks, which an error response reports too
-	skippedDamage    func() error      // the damaged files of the archive that were skipped; nil unless the request allows that
+	w                 http.ResponseWriter
+	r                 *http.Request
+	params            gin.Params
+	op                operation
+	query             queryValues
+	memoryAccount     budget.Account    // memory of the body, and of what is decoded from it
+	identity          access.Identity   // the user whose credentials were checked; handlers run only if they are valid
+	requiredRight     access.Right      // the right that the request needs on its channel
+	channel           string            // "" stands for all channels
+	actor             string            // user/client, where client is the Leat-Client header or else the remote host
+	idleTimeout       time.Duration     // idle timeout for a client that neither sends nor reads
+	deadlineSetAt     time.Time         // when the read deadline was last set
+	logID             eventstore.LogID  // the log that the broker serves
+	requestedLogID    eventstore.LogID  // the log that the request says its numbers belong to; "" if it names none
+	mayHaveCommitted  bool              // a command may have committed, so an outage from now on leaves the outcome uncertain
+	ackResult         *api.SettleResult // a poll's committed acks, which an error response reports too
+	skippedFilesError func() error      // the damaged files of the archive that were skipped; nil unless the request allows that
 }
 
 // actorFor returns the actor name, user/client, for a client or consumer name. field names the input in errors.
@@ -48,15 +48,15 @@ func (c *call) actorFor(field, name string) (string, error) {
 	}
 	full := c.identity.User + "/" + name
 	if len(full) > eventstore.MaxLabel {
-		return "", invalid(field, "must be shorter: with the user before it, it has more than %d bytes", eventstore.MaxLabel)
+		return "", invalidFieldError(field, "must be shorter: with the user before it, it has more than %d bytes", eventstore.MaxLabel)
 	}
 	return full, nil
 }
 
 func (c *call) ctx() context.Context { return c.r.Context() }
 
-// name returns the {name} of the path, unescaped.
-func (c *call) name() string { return c.param("name") }
+// nameParam returns the {name} of the path, unescaped.
+func (c *call) nameParam() string { return c.param("name") }
 
 func (c *call) param(key string) string {
 	raw := strings.TrimPrefix(c.params.ByName(key), "/") // only catch-all parameters start with a slash
@@ -67,8 +67,8 @@ func (c *call) param(key string) string {
 	return text
 }
 
-// clientOf returns the Leat-Client header, or else the remote host.
-func clientOf(r *http.Request) (string, error) {
+// clientNameOf returns the Leat-Client header, or else the remote host.
+func clientNameOf(r *http.Request) (string, error) {
 	client := r.Header.Get("Leat-Client")
 	if client == "" {
 		// An address without a port has no host part. Then the name is the whole address.
@@ -78,7 +78,7 @@ func clientOf(r *http.Request) (string, error) {
 		return r.RemoteAddr, nil
 	}
 	if !eventstore.IsLabel(client) {
-		return "", invalid("Leat-Client", eventstore.LabelRule)
+		return "", invalidFieldError("Leat-Client", eventstore.LabelRule)
 	}
 	return client, nil
 }
@@ -93,14 +93,14 @@ func (b *bodyReader) Read(p []byte) (int, error) {
 	// Extend the read deadline only once a tenth of the idle timeout has passed. Doing so on every read would be
 	// expensive.
 	if time.Since(b.call.deadlineSetAt) > b.call.idleTimeout/10 {
-		b.call.expectBody()
+		b.call.extendReadDeadline()
 	}
 	return b.from.Read(p)
 }
 
-// expectBody sets the read deadline for the next bytes of the body. It also applies when net/http drains what the
+// extendReadDeadline sets the read deadline for the next bytes of the body. It also applies when net/http drains what the
 // handler has not read.
-func (c *call) expectBody() {
+func (c *call) extendReadDeadline() {
 	if c.r.Body == http.NoBody {
 		return
 	}
@@ -113,7 +113,7 @@ func (c *call) decode(into any) error { return c.decodeUpTo(maxNonPublishBodyByt
 
 // decodeUpTo decodes the JSON request body, and rejects one that exceeds the given size in bytes.
 func (c *call) decodeUpTo(most int64, into any) error {
-	data, err := c.read(most)
+	data, err := c.readBody(most)
 	if err != nil {
 		return err
 	}
@@ -123,7 +123,7 @@ func (c *call) decodeUpTo(most int64, into any) error {
 		}
 		return eventstore.NewError(eventstore.InvalidRequest, "The request needs a JSON body.")
 	}
-	if err := c.account.Take(strict.Cost(data)); err != nil {
+	if err := c.memoryAccount.Take(strict.Cost(data)); err != nil {
 		return err
 	}
 	return strict.Decode(data, into)
@@ -144,7 +144,7 @@ func (c *call) respond(status int, v any) error {
 }
 
 func (c *call) write(status int, contentType string, data []byte) {
-	if p := c.damage(); p != nil {
+	if p := c.skippedFilesProblem(); p != nil {
 		c.w.Header().Set(headerDamaged, strconv.QuoteToASCII(p.Detail))
 	}
 	c.w.Header().Set("Content-Type", contentType)
@@ -175,7 +175,7 @@ func (c *call) flush() error {
 	}
 }
 
-func invalid(field, format string, args ...any) *eventstore.Error {
+func invalidFieldError(field, format string, args ...any) *eventstore.Error {
 	e := eventstore.NewError(eventstore.InvalidField, format, args...)
 	e.Field = field
 	return e

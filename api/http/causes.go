@@ -12,14 +12,14 @@ import (
 	"leat/queries"
 )
 
-// causeGuard returns the AllowCause callback of a publish. It gives the same error for a forbidden message and an
+// causeAuthorizer returns the AllowCause callback of a publish. It gives the same error for a forbidden message and an
 // unknown one, so that the caller learns nothing by probing ids.
-func (s *server) causeGuard(c *call, messages []commands.Message) func(channel string) error {
+func (s *server) causeAuthorizer(c *call, messages []commands.Message) func(channel string) error {
 	if !slices.ContainsFunc(messages, func(m commands.Message) bool { return len(m.CausedBy) > 0 }) || s.hasRight(c, access.NameCause, "") {
 		return nil
 	}
 	return func(channel string) error {
-		err := s.allow(c, access.NameCause, channel)
+		err := s.authorize(c, access.NameCause, channel)
 		if errors.Is(err, &eventstore.Error{Code: api.Forbidden}) {
 			return access.ForeignCause(c.identity)
 		}
@@ -34,7 +34,7 @@ var getFlowDoc = operation{
 	query: withPagingParameters(query[string]("scope",
 		"ancestors or descendants of the message, or direct for both; default all: its ancestors, and everything that descends from them"),
 		query[string]("wait", "wait up to this long, at most 30s, until the message and its descendants are finished or one has failed, whatever the scope; the response has the outcome")),
-	responses: ok[api.Flow]("A page of the flow."),
+	responses: okResponses[api.Flow]("A page of the flow."),
 }
 
 func (s *server) getFlow(c *call) error {
@@ -44,7 +44,7 @@ func (s *server) getFlow(c *call) error {
 	}
 	q := &c.query
 	filter := queries.FlowFilter{Scope: q.keyword("scope", queries.FlowScopes()...), Cursor: q.text("cursor"), Limit: q.limit(queries.MaxLimit)}
-	wait := s.flowWait(q)
+	wait := s.parseFlowWait(q)
 	if q.err != nil {
 		return q.err
 	}
@@ -54,7 +54,7 @@ func (s *server) getFlow(c *call) error {
 			return err
 		}
 	}
-	filter.Allow = func(channel string) error { return s.allowResolvedChannels(c, access.Read, channel) }
+	filter.Allow = func(channel string) error { return s.authorizeHidingNames(c, access.Read, channel) }
 	if !s.hasRight(c, access.Read, "") {
 		filter.Visible = func(channel string) bool { return s.hasRight(c, access.Read, channel) }
 	}
@@ -62,7 +62,7 @@ func (s *server) getFlow(c *call) error {
 	if err != nil {
 		return err
 	}
-	response.NextCursor, response.Truncated, response.Behind = c.cursor(flow.Next), flow.Truncated, flow.Behind
+	response.NextCursor, response.Truncated, response.Behind = c.cursorWithLogID(flow.Next), flow.Truncated, flow.Behind
 	var channels []string
 	for _, step := range response.Unfinished {
 		channels = append(channels, step.Channel)
@@ -71,7 +71,7 @@ func (s *server) getFlow(c *call) error {
 		m := &flow.Messages[i]
 		response.Messages, channels = append(response.Messages, flowMessageOf(m)), append(channels, m.Channel)
 	}
-	if err := s.allowRead(c, id, channels...); err != nil {
+	if err := s.authorizeAndAuditRead(c, id, channels...); err != nil {
 		return err
 	}
 	return c.respond(http.StatusOK, response)
@@ -82,11 +82,11 @@ func flowMessageOf(m *queries.FlowMessage) api.FlowMessage {
 		MessageID:       m.ID,
 		OriginMessageID: m.OriginID,
 		ParentMessageID: m.ParentID,
-		Via:             causeOf(m.Cause),
+		Via:             copyCauseName(m.Cause),
 		CausedBy:        m.CausedBy,
 		Channel:         m.Channel,
 		RoutingKey:      m.RoutingKey,
-		State:           stateOf(m.State),
+		State:           stateName(m.State),
 		Attempts:        m.Attempts,
 		PublishedAt:     m.PublishedAt.UTC(),
 		DeliveredAt:     utc(m.DeliveredAt),
@@ -108,11 +108,11 @@ var listFlowsDoc = operation{
 		query[string]("channel", "only flows from or to this channel"),
 		query[string]("since", "count from the beginning of this day in UTC; default: 7 days ago"),
 	},
-	responses: ok[api.ObservedFlows]("The flows."),
+	responses: okResponses[api.ObservedFlows]("The flows."),
 }
 
 func (s *server) listFlows(c *call) (err error) {
-	filter := queries.ObservedFlowsFilter{Channel: c.query.filter("channel"), Since: c.query.time("since")}
+	filter := queries.ObservedFlowsFilter{Channel: c.query.nonEmptyText("channel"), Since: c.query.time("since")}
 	if c.query.err != nil {
 		return c.query.err
 	}

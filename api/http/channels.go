@@ -19,17 +19,17 @@ var listChannelsDoc = operation{
 		query[string]("search", "only channels with this text in their name, in any case"),
 		query[string]("kind", "only channels of this kind: queue, stream or exchange"),
 		query[string]("sort", "name (the default); dead: most dead letters first; ready: most ready messages first; oldest: oldest ready message first")),
-	responses: ok[api.ChannelList]("All channels on which the user has any right, or a page of them."),
+	responses: okResponses[api.ChannelList]("All channels on which the user has any right, or a page of them."),
 }
 
 func (s *server) listChannels(c *call) error {
 	q := &c.query
 	filter := queries.ChannelsFilter{
-		Search: q.filter("search"), Cursor: q.text("cursor"), Limit: q.limit(queries.MaxLimit),
+		Search: q.nonEmptyText("search"), Cursor: q.text("cursor"), Limit: q.limit(queries.MaxLimit),
 		Kind: q.keyword("kind", "queue", "stream", "exchange"), Sort: q.keyword("sort", "name", "dead", "ready", "oldest"),
 	}
-	paged := len(q.given) > 0 && !q.has("asOf")
-	if q.has("asOf") && len(q.given) > 1 {
+	paged := len(q.raw) > 0 && !q.has("asOf")
+	if q.has("asOf") && len(q.raw) > 1 {
 		q.addError("asOf", "must be the only parameter: the past has no pages")
 	}
 	if q.err != nil {
@@ -38,7 +38,7 @@ func (s *server) listChannels(c *call) error {
 	if paged && filter.Limit == 0 {
 		filter.Limit = queries.DefaultLimit
 	}
-	moment, err := s.asOf(c)
+	moment, err := s.resolveAsOf(c)
 	if err != nil {
 		return err
 	}
@@ -51,7 +51,7 @@ func (s *server) listChannels(c *call) error {
 	if err != nil {
 		return err
 	}
-	list := api.ChannelList{Channels: make([]api.Channel, 0, len(page.Channels)), NextCursor: c.cursor(page.Next)}
+	list := api.ChannelList{Channels: make([]api.Channel, 0, len(page.Channels)), NextCursor: c.cursorWithLogID(page.Next)}
 	for _, channel := range page.Channels {
 		if s.Access.Check(c.identity, access.OnChannel, channel.Name) == nil {
 			list.Channels = append(list.Channels, channelWithCounts(channel))
@@ -77,15 +77,15 @@ func (s *server) declareChannel(c *call) error {
 	if err := c.decode(&spec); err != nil {
 		return err
 	}
-	if err := s.allowPolicy(c, &spec.Policy); err != nil {
+	if err := s.authorizePolicyPatch(c, &spec.Policy); err != nil {
 		return err
 	}
-	wanted, err := commands.ChannelSpecOf(c.name(), spec)
+	wanted, err := commands.ChannelSpecOf(c.nameParam(), spec)
 	if err != nil {
 		return err
 	}
 	if spec.AMQP != nil && spec.AMQP.Fallback != "" {
-		if err := s.allow(c, access.Configure, spec.AMQP.Fallback); err != nil {
+		if err := s.authorize(c, access.Configure, spec.AMQP.Fallback); err != nil {
 			return err
 		}
 	}
@@ -108,19 +108,19 @@ func (s *server) declareChannel(c *call) error {
 var getChannelDoc = operation{
 	id: "getChannel", cacheable: true, summary: "Get a channel, with counts", description: asOfDescription,
 	query:     []parameter{asOfParameter()},
-	responses: ok[api.Channel]("The channel."),
+	responses: okResponses[api.Channel]("The channel."),
 }
 
 func (s *server) getChannel(c *call) error {
-	moment, err := s.asOf(c)
+	moment, err := s.resolveAsOf(c)
 	if err != nil {
 		return err
 	}
 	var channel queries.ChannelStatus
 	if moment != nil {
-		channel, err = s.Queries.ChannelAsOf(c.ctx(), c.name(), *moment)
+		channel, err = s.Queries.ChannelAsOf(c.ctx(), c.nameParam(), *moment)
 	} else {
-		channel, err = s.Queries.Channel(c.ctx(), c.name())
+		channel, err = s.Queries.Channel(c.ctx(), c.nameParam())
 	}
 	if err != nil {
 		return err
@@ -131,7 +131,7 @@ func (s *server) getChannel(c *call) error {
 var alterChannelDoc = operation{
 	id: "alterChannel", summary: "Change settings of a channel's policy",
 	bodies:    jsonBody[api.ChannelPatch](),
-	responses: ok[api.Channel]("The channel as it is now."),
+	responses: okResponses[api.Channel]("The channel as it is now."),
 }
 
 func (s *server) alterChannel(c *call) error {
@@ -139,10 +139,10 @@ func (s *server) alterChannel(c *call) error {
 	if err := c.decode(&patch); err != nil {
 		return err
 	}
-	if err := s.allowPolicy(c, &patch.Policy); err != nil {
+	if err := s.authorizePolicyPatch(c, &patch.Policy); err != nil {
 		return err
 	}
-	changed, err := s.Commands.Change(c.ctx(), c.actor, commands.AlterChannel{Name: c.name(), Patch: commands.PolicyPatchOf(patch.Policy)})
+	changed, err := s.Commands.Change(c.ctx(), c.actor, commands.AlterChannel{Name: c.nameParam(), Patch: commands.PolicyPatchOf(patch.Policy)})
 	if err != nil {
 		return commands.InPolicy(err)
 	}
@@ -162,25 +162,25 @@ func (s *server) deleteChannel(c *call) error {
 	if c.query.err != nil {
 		return c.query.err
 	}
-	if err := s.Commands.DeleteChannel(c.ctx(), c.actor, c.name(), force); err != nil {
+	if err := s.Commands.DeleteChannel(c.ctx(), c.actor, c.nameParam(), force); err != nil {
 		return err
 	}
 	c.w.WriteHeader(http.StatusNoContent)
 	return nil
 }
 
-// allowPolicy checks the extra rights that two policy settings need: the operate right to change auditing, and the
+// authorizePolicyPatch checks the extra rights that two policy settings need: the operate right to change auditing, and the
 // configure right on the dead-letter target.
-func (s *server) allowPolicy(c *call, p *api.PolicyPatch) error {
+func (s *server) authorizePolicyPatch(c *call, p *api.PolicyPatch) error {
 	if p.Audited != nil {
-		if err := s.allow(c, access.Operate, ""); err != nil {
+		if err := s.authorize(c, access.Operate, ""); err != nil {
 			return err
 		}
 	}
 	if p.DeadLetterTo == nil || *p.DeadLetterTo == "" {
 		return nil
 	}
-	return s.allow(c, access.Configure, *p.DeadLetterTo)
+	return s.authorize(c, access.Configure, *p.DeadLetterTo)
 }
 
 func channelOf(c commands.Channel) api.Channel {
@@ -193,13 +193,13 @@ func channelOf(c commands.Channel) api.Channel {
 	return channel
 }
 
-// storedChannel converts a channel from a query result to its API representation.
-func storedChannel(c queries.Channel) api.Channel {
+// channelFromQuery converts a channel from a query result to its API representation.
+func channelFromQuery(c queries.Channel) api.Channel {
 	return api.Channel{Name: c.Name, Kind: c.Kind, Mode: c.Mode, Type: c.Type, Policy: c.Policy(), DeclaredAt: c.DeclaredAt.UTC(), Epoch: c.Epoch}
 }
 
 func channelWithCounts(c queries.ChannelStatus) api.Channel {
-	channel := storedChannel(c.Channel)
+	channel := channelFromQuery(c.Channel)
 	switch c.Kind {
 	case commands.Stream:
 		channel.Stream = &api.StreamStatus{
@@ -221,8 +221,8 @@ func countsOf(c queries.ChannelStatus) *api.Counts {
 	}
 }
 
-// notNil replaces nil by an empty list, so that the JSON has [] and not null.
-func notNil[T any](list []T) []T {
+// emptyIfNil replaces nil by an empty list, so that the JSON has [] and not null.
+func emptyIfNil[T any](list []T) []T {
 	if list == nil {
 		return []T{}
 	}

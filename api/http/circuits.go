@@ -17,7 +17,7 @@ var listCircuitsDoc = operation{
 		query[string]("channel", "only circuits of this queue"),
 		query[string]("routingKey", "only circuits of this key"),
 		query[string]("state", "only circuits in this state: open, halfOpen or closing")),
-	responses: ok[api.CircuitPage]("A page of circuits."),
+	responses: okResponses[api.CircuitPage]("A page of circuits."),
 }
 
 // circuitStates maps the names that clients use to states.
@@ -28,7 +28,7 @@ var circuitStates = map[string]string{
 func (s *server) listCircuits(c *call) error {
 	q := &c.query
 	filter := queries.CircuitsFilter{
-		Channel: q.filter("channel"), RoutingKey: q.optional("routingKey"),
+		Channel: q.nonEmptyText("channel"), RoutingKey: q.optional("routingKey"),
 		Cursor: q.text("cursor"), Limit: q.limit(queries.MaxLimit),
 	}
 	if q.has("state") {
@@ -40,14 +40,14 @@ func (s *server) listCircuits(c *call) error {
 		return q.err
 	}
 	var err error
-	if filter.AsOf, err = s.asOf(c); err != nil {
+	if filter.AsOf, err = s.resolveAsOf(c); err != nil {
 		return err
 	}
 	circuits, next, err := s.Queries.Circuits(c.ctx(), filter)
 	if err != nil {
 		return err
 	}
-	page := api.CircuitPage{Circuits: make([]api.KeyCircuit, len(circuits)), NextCursor: c.cursor(next)}
+	page := api.CircuitPage{Circuits: make([]api.KeyCircuit, len(circuits)), NextCursor: c.cursorWithLogID(next)}
 	for i, circuit := range circuits {
 		page.Circuits[i] = circuitOf(circuit)
 	}
@@ -70,30 +70,30 @@ func circuitOf(q queries.Circuit) api.KeyCircuit {
 }
 
 const (
-	openSummary           = "Open a circuit breaker: dead-letter all waiting and new messages of the routing key"
-	closeSummary          = "Close a circuit, and recover the dead letters of the routing key if asked to"
-	circuitActionResponse = "The circuit is in this state now."
+	openCircuitSummary  = "Open a circuit breaker: dead-letter all waiting and new messages of the routing key"
+	closeCircuitSummary = "Close a circuit, and recover the dead letters of the routing key if asked to"
+	circuitResponseDoc  = "The circuit is in this state now."
 )
 
 // A path cannot contain an empty key. So there are also routes that take the key from the query.
-var circuitKey = []parameter{query[string]("routingKey", "routing key of the circuit; it may be empty, but must be given")}
+var circuitKeyParameters = []parameter{query[string]("routingKey", "routing key of the circuit; it may be empty, but must be given")}
 
 var (
 	openCircuitDoc = operation{
-		id: "openCircuit", summary: openSummary, query: circuitKey,
-		bodies: optionalJSONBody[struct{}](), responses: ok[api.CircuitResult](circuitActionResponse),
+		id: "openCircuit", summary: openCircuitSummary, query: circuitKeyParameters,
+		bodies: optionalJSONBody[struct{}](), responses: okResponses[api.CircuitResult](circuitResponseDoc),
 	}
-	openCircuitOfDoc = operation{
-		id: "openCircuitOf", summary: openSummary,
-		bodies: optionalJSONBody[struct{}](), responses: ok[api.CircuitResult](circuitActionResponse),
+	openCircuitByPathDoc = operation{
+		id: "openCircuitOf", summary: openCircuitSummary,
+		bodies: optionalJSONBody[struct{}](), responses: okResponses[api.CircuitResult](circuitResponseDoc),
 	}
 	closeCircuitDoc = operation{
-		id: "closeCircuit", summary: closeSummary, query: circuitKey,
-		bodies: optionalJSONBody[api.CloseCircuitRequest](), responses: ok[api.CircuitResult](circuitActionResponse),
+		id: "closeCircuit", summary: closeCircuitSummary, query: circuitKeyParameters,
+		bodies: optionalJSONBody[api.CloseCircuitRequest](), responses: okResponses[api.CircuitResult](circuitResponseDoc),
 	}
-	closeCircuitOfDoc = operation{
-		id: "closeCircuitOf", summary: closeSummary,
-		bodies: optionalJSONBody[api.CloseCircuitRequest](), responses: ok[api.CircuitResult](circuitActionResponse),
+	closeCircuitByPathDoc = operation{
+		id: "closeCircuitOf", summary: closeCircuitSummary,
+		bodies: optionalJSONBody[api.CloseCircuitRequest](), responses: okResponses[api.CircuitResult](circuitResponseDoc),
 	}
 )
 
@@ -131,10 +131,10 @@ func (s *server) closeCircuit(c *call) error {
 
 // circuitRequest reads the routing key from the path or from the query.
 func circuitRequest(c *call) (commands.CircuitRequest, error) {
-	request := commands.CircuitRequest{Queue: c.name(), RoutingKey: c.param("routingKey"), Actor: c.actor}
+	request := commands.CircuitRequest{Queue: c.nameParam(), RoutingKey: c.param("routingKey"), Actor: c.actor}
 	if len(c.op.query) > 0 {
 		if !c.query.has("routingKey") {
-			return request, invalid("routingKey", "must be given as a query parameter, even if it is empty")
+			return request, invalidFieldError("routingKey", "must be given as a query parameter, even if it is empty")
 		}
 		request.RoutingKey = c.query.text("routingKey")
 	}

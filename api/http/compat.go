@@ -47,7 +47,7 @@ func (s *server) withAliases(routes []route) []route {
 		return r
 	}
 	list := alias("listReplays", get, "/v1/replays", "/v1/republishes")
-	list.run, list.op.responses = s.listReplays, ok[api.ReplayPage]("A page of republishes.")
+	list.handler, list.op.responses = s.listReplays, okResponses[api.ReplayPage]("A page of republishes.")
 	return append(routes, list,
 		alias("replay", post, "/v1/replays", "/v1/republishes"),
 		alias("getReplay", get, "/v1/replays/{id}", "/v1/republishes/{id}"),
@@ -66,10 +66,10 @@ func (s *server) listReplays(c *call) error {
 	return c.respond(http.StatusOK, api.ReplayPage{Replays: page.Republishes, NextCursor: page.NextCursor})
 }
 
-// fillBrokerTails fills in the legacy status fields brokers[].tail and brokers[].reason, which say how each broker
+// fillLegacyTailFields fills in the legacy status fields brokers[].tail and brokers[].reason, which say how each broker
 // learns of new messages. Brokers do not store that mode, so it is known only if this is the only broker. Otherwise all
 // are reported as using LISTEN.
-func fillBrokerTails(status *api.Status) {
+func fillLegacyTailFields(status *api.Status) {
 	tail := status.Tail
 	if len(status.Brokers) > 1 {
 		tail = api.Tail{Mode: "notify", Reason: "every broker uses LISTEN; its own status shows whether it also reads the WAL"}
@@ -79,9 +79,9 @@ func fillBrokerTails(status *api.Status) {
 	}
 }
 
-// keepFormerCode rewrites republish_* error codes to their old names, replay_not_found and replay_taken, for requests
+// useLegacyErrorCode rewrites republish_* error codes to their old names, replay_not_found and replay_taken, for requests
 // to the deprecated /v1/replays routes.
-func keepFormerCode(path string, p *api.Problem) {
+func useLegacyErrorCode(path string, p *api.Problem) {
 	if strings.HasPrefix(path, "/v1/replays") {
 		p.Code = eventstore.Code(strings.Replace(string(p.Code), "republish_", "replay_", 1))
 		p.Type = strings.Replace(p.Type, "republish", "replay", 1)

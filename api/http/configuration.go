@@ -14,8 +14,8 @@ import (
 	"leat/queries"
 )
 
-// configurationBody is the greatest size of a configuration. It is enough for 10,000 channels.
-const configurationBody = 8 << 20
+// maxConfigurationBytes is the greatest size of a configuration. It is enough for 10,000 channels.
+const maxConfigurationBytes = 8 << 20
 
 // ParseConfiguration reads a configuration in YAML or JSON. The error lists all faults, each with its line.
 func ParseConfiguration(data []byte) (api.Configuration, error) {
@@ -30,12 +30,12 @@ var getConfigurationDoc = operation{
 	id: "getConfiguration", summary: "Get a configuration that declares everything as it is now, or as it was",
 	description: "Settings that have their defaults are left out. Users and virtual hosts are there for administrators only, and replication points only without asOf.",
 	query:       []parameter{asOfParameter()},
-	responses:   ok[api.Configuration]("The configuration."),
+	responses:   okResponses[api.Configuration]("The configuration."),
 }
 
 func (s *server) getConfiguration(c *call) error {
 	var declared queries.Declared
-	moment, err := s.asOf(c)
+	moment, err := s.resolveAsOf(c)
 	if moment != nil {
 		declared, err = s.Queries.DeclaredAsOf(c.ctx(), *moment)
 	} else if err == nil {
@@ -59,12 +59,12 @@ var configurationQuery = []parameter{
 }
 
 var planConfigurationDoc = operation{
-	id: "planConfiguration", summary: "Compare a configuration with what is declared now", safe: true,
+	id: "planConfiguration", summary: "Compare a configuration with what is declared now", readOnly: true,
 	description: "Without a body, this is the configuration that was applied last: so the plan shows what was changed by hand since. " +
 		"Who may configure channels may plan changes of them and of their links, without prune.",
 	bodies:    configurationBodies,
 	query:     configurationQuery,
-	responses: ok[api.Plan]("What POST /v1/config/apply would do. Nothing has changed."),
+	responses: okResponses[api.Plan]("What POST /v1/config/apply would do. Nothing has changed."),
 }
 
 var applyConfigurationDoc = operation{
@@ -72,7 +72,7 @@ var applyConfigurationDoc = operation{
 	description: "Without a body, this is the configuration that was applied last. A configuration with users or virtual hosts needs an administrator.",
 	bodies:      configurationBodies,
 	query:       configurationQuery,
-	responses:   ok[api.Plan]("What was done."),
+	responses:   okResponses[api.Plan]("What was done."),
 }
 
 func (s *server) planConfiguration(c *call) error { return s.respondWithPlan(c, false) }
@@ -86,14 +86,14 @@ func (s *server) respondWithPlan(c *call, apply bool) error {
 	if c.query.err != nil {
 		return c.query.err
 	}
-	data, err := c.read(configurationBody)
+	data, err := c.readBody(maxConfigurationBytes)
 	if err != nil {
 		return err
 	}
 	forbidden := s.Access.Check(c.identity, access.Administer, "")
 	how.Users = forbidden == nil
 	if len(data) > 0 || c.r.Header.Get("Content-Type") != "" { // only a request without a file reapplies the last one; an empty file does not
-		if err := c.account.Take(strict.YAMLCost(data)); err != nil {
+		if err := c.memoryAccount.Take(strict.YAMLCost(data)); err != nil {
 			return err
 		}
 		file, err := ParseConfiguration(data)
@@ -108,7 +108,7 @@ func (s *server) respondWithPlan(c *call, apply bool) error {
 		}
 		how.File = &file
 	}
-	if err := s.allowPlan(c, how); err != nil {
+	if err := s.authorizePlan(c, how); err != nil {
 		return err
 	}
 	plan, _, err := s.Commands.Configure(c.ctx(), how)
@@ -124,9 +124,9 @@ func (s *server) respondWithPlan(c *call, apply bool) error {
 	return c.respond(http.StatusOK, plan)
 }
 
-// allowPlan lets operators plan any configuration, and other users only the resources that they could declare directly.
-func (s *server) allowPlan(c *call, how commands.ConfigureRequest) error {
-	operator := s.allow(c, access.Operate, "")
+// authorizePlan lets operators plan any configuration, and other users only the resources that they could declare directly.
+func (s *server) authorizePlan(c *call, how commands.ConfigureRequest) error {
+	operator := s.authorize(c, access.Operate, "")
 	if operator == nil || how.Prune || how.File == nil || how.File.Points != nil || how.File.Relays != nil || how.File.Mirrors != nil || how.File.Schedules != nil || how.File.Users != nil {
 		return operator
 	}
@@ -143,7 +143,7 @@ func (s *server) allowPlan(c *call, how commands.ConfigureRequest) error {
 	for _, link := range how.File.Links {
 		channels = append(channels, link.Source, link.Target)
 	}
-	return s.allow(c, access.Configure, channels...)
+	return s.authorize(c, access.Configure, channels...)
 }
 
 // ApplyOnce applies a broker's configuration file at startup, unless the file was applied before. In that case it
@@ -160,9 +160,9 @@ func (h *Handler) ApplyOnce(ctx context.Context, actor string, file api.Configur
 	return plan, instead, err
 }
 
-// drift describes the configuration that was applied last, and counts what differs from it. It returns nil if none
+// configurationDrift describes the configuration that was applied last, and counts what differs from it. It returns nil if none
 // was applied.
-func (s *server) drift(ctx context.Context) (*api.Applied, error) {
+func (s *server) configurationDrift(ctx context.Context) (*api.Applied, error) {
 	if applied, err := s.Queries.Configured(ctx); err != nil || !applied {
 		return nil, err
 	}

@@ -12,7 +12,7 @@ import (
 )
 
 var consumeDoc = operation{
-	id: "consume", summary: "Consume a queue: the broker pushes its messages over a WebSocket", socket: true, description: consumeDescription,
+	id: "consume", summary: "Consume a queue: the broker pushes its messages over a WebSocket", servesWebSocket: true, description: consumeDescription,
 	query: []parameter{
 		query[int]("prefetch", "how many deliveries may be outstanding, 1 to 65535; default 100"),
 		query[string]("lease", "lease of each delivery, such as 30s; default: the lease of the queue's policy"),
@@ -24,7 +24,7 @@ var consumeDoc = operation{
 		ticketParameter,
 	},
 	responses: []response{{http.StatusSwitchingProtocols, "A WebSocket that carries frames.", nil, ""}},
-	frames: []reflect.Type{
+	webSocketFrameTypes: []reflect.Type{
 		reflect.TypeFor[api.ConsumingFrame](), reflect.TypeFor[api.DeliveriesFrame](), reflect.TypeFor[api.SettledFrame](),
 		reflect.TypeFor[api.HeartbeatFrame](), reflect.TypeFor[api.ErrorFrame](), reflect.TypeFor[api.RevokedFrame](), reflect.TypeFor[api.FlowFrame](),
 		reflect.TypeFor[api.SettleFrame](), reflect.TypeFor[api.NackFrame](), reflect.TypeFor[api.ExtendFrame](), reflect.TypeFor[api.WorkingFrame](),
@@ -43,7 +43,7 @@ var consumeDescription = "Every frame is a JSON object in a text message. The br
 	"are the exception: they fail with the error class ConsumerLost, or keep their leases if the broker has ended the connection. Consumers of a queue at one broker get " +
 	"equal shares of the messages.\n\n" +
 	"If the broker refuses the request, it sends an ErrorFrame and closes the connection. Only a page of a forbidden origin gets " +
-	"the status 403 instead.\n\n" + closeCodes()
+	"the status 403 instead.\n\n" + describeCloseCodes()
 
 // defaultPrefetch is how many deliveries may be outstanding if the request does not say.
 const defaultPrefetch = 100
@@ -52,8 +52,8 @@ const defaultPrefetch = 100
 func (s *server) consume(c *call) error {
 	q := &c.query
 	request := commands.ConsumeRequest{
-		Queue: c.name(), Consumer: q.filter("consumer"), Client: c.r.RemoteAddr, Prefetch: defaultPrefetch,
-		Lease: q.duration("lease"), RoutingKeys: q.given["routingKeys"],
+		Queue: c.nameParam(), Consumer: q.nonEmptyText("consumer"), Client: c.r.RemoteAddr, Prefetch: defaultPrefetch,
+		Lease: q.duration("lease"), RoutingKeys: q.raw["routingKeys"],
 		Exclusive: q.flag("exclusive", false), Single: q.flag("single", false), Priority: int(q.number("priority")),
 	}
 	if q.has("prefetch") {
@@ -63,13 +63,13 @@ func (s *server) consume(c *call) error {
 		return q.err
 	}
 	var err error
-	if request.Consumer, err = c.consumer(request.Consumer); err != nil {
+	if request.Consumer, err = c.consumerActor(request.Consumer); err != nil {
 		return err
 	}
 	if !ws.IsUpgrade(c.r) {
 		return eventstore.NewError(eventstore.InvalidRequest, "This address serves WebSockets only. To take messages without one, POST to %s.", "/v1/queues/{name}/poll")
 	}
-	return s.session(c, func(life context.Context, done func(ws.Summary)) error {
+	return s.serveWebSocket(c, func(life context.Context, done func(ws.Summary)) error {
 		return s.sockets.Consume(life, c.w, c.r, request, done)
 	})
 }
@@ -80,13 +80,13 @@ const releaseConsumerDescription = "The consumer may be connected to any broker.
 var releaseConsumerDoc = operation{
 	id: "releaseConsumer", summary: "Release all messages of a consumer, so that other consumers get them",
 	description: releaseConsumerDescription + "The consumer gets no messages for 10 s, unless it acks one.",
-	bodies:      jsonBody[api.RelieveRequest](), responses: ok[api.RelieveResult]("What the consumer had."),
+	bodies:      jsonBody[api.RelieveRequest](), responses: okResponses[api.RelieveResult]("What the consumer had."),
 }
 
 var disconnectConsumerDoc = operation{
 	id: "disconnectConsumer", summary: "Disconnect a consumer, and release all its messages",
 	description: releaseConsumerDescription + "A WebSocket ends with consumer_disconnected, after which clients do not reconnect. An AMQP consumer is cancelled.",
-	bodies:      jsonBody[api.RelieveRequest](), responses: ok[api.RelieveResult]("What the consumer had."),
+	bodies:      jsonBody[api.RelieveRequest](), responses: okResponses[api.RelieveResult]("What the consumer had."),
 }
 
 func (s *server) releaseConsumer(c *call) error { return s.releaseOrDisconnect(c, false) }
@@ -99,7 +99,7 @@ func (s *server) releaseOrDisconnect(c *call, disconnect bool) error {
 		return err
 	}
 	result, err := s.Commands.Relieve(c.ctx(), commands.RelieveRequest{
-		Queue: c.name(), Actor: c.actor, Consumer: body.Consumer, Address: body.Address, Disconnect: disconnect,
+		Queue: c.nameParam(), Actor: c.actor, Consumer: body.Consumer, Address: body.Address, Disconnect: disconnect,
 	})
 	if err != nil {
 		return err

@@ -10,8 +10,8 @@ import (
 	"leat/queries"
 )
 
-// deathReasons are the reasons of dead letters. Each has a series from the start, because rate() misses the first sample.
-var deathReasons = [...]string{"rejected", "non_retryable", "retries_exhausted", "expired", "queue_full", "circuit_open"}
+// deadLetterReasons are the reasons of dead letters. Each has a series from the start, because rate() misses the first sample.
+var deadLetterReasons = [...]string{"rejected", "non_retryable", "retries_exhausted", "expired", "queue_full", "circuit_open"}
 
 // processingBuckets are the histogram buckets of processing time, in seconds. Each must also be a bucket bound of
 // queries.Totals.
@@ -19,33 +19,33 @@ var processingBuckets = [...]float64{.005, .01, .025, .05, .1, .25, .5, 1, 2.5, 
 
 // Indexes into tally, the array of a channel's counter values.
 const (
-	tallyPublished = iota
-	tallyDelivered
-	tallyAcked
-	tallyExpired
-	tallyRemoved
-	tallyProcessed
-	tallySeconds
-	tallyDeaths                                    // first of the dead-letter counters, one per entry of deathReasons
-	tallyBuckets = tallyDeaths + len(deathReasons) // first of the processing-time histogram buckets
+	indexPublished = iota
+	indexDelivered
+	indexAcked
+	indexExpired
+	indexRemoved
+	indexProcessed
+	indexProcessingSeconds
+	indexFirstDeadLetter                                                 // first of the dead-letter counters, one per entry of deadLetterReasons
+	indexFirstBucket     = indexFirstDeadLetter + len(deadLetterReasons) // first of the processing-time histogram buckets
 )
 
-// tally has the values of all series of a channel.
-type tally [tallyBuckets + len(processingBuckets)]float64
+// counterValues has the values of all series of a channel.
+type counterValues [indexFirstBucket + len(processingBuckets)]float64
 
-func tallyOf(c *queries.ChannelStatus, t queries.Totals) tally {
-	n := tally{
-		tallyPublished: float64(t.Published), tallyDelivered: float64(t.Delivered), tallyAcked: float64(t.Acked), tallyExpired: float64(t.Expired),
-		tallyRemoved: float64(t.Outlived) + float64(c.Stream.First), tallySeconds: t.ProcessingSeconds,
+func counterValuesOf(c *queries.ChannelStatus, t queries.Totals) counterValues {
+	n := counterValues{
+		indexPublished: float64(t.Published), indexDelivered: float64(t.Delivered), indexAcked: float64(t.Acked), indexExpired: float64(t.Expired),
+		indexRemoved: float64(t.Outlived) + float64(c.Stream.First), indexProcessingSeconds: t.ProcessingSeconds,
 	}
-	for i, reason := range deathReasons {
-		n[tallyDeaths+i] = float64(t.DeadLettered[reason])
+	for i, reason := range deadLetterReasons {
+		n[indexFirstDeadLetter+i] = float64(t.DeadLettered[reason])
 	}
 	for bound, count := range t.Processed {
-		n[tallyProcessed] += float64(count)
+		n[indexProcessed] += float64(count)
 		for i, bucket := range processingBuckets {
 			if bound.Milliseconds() <= int64(bucket*1000) {
-				n[tallyBuckets+i] += float64(count)
+				n[indexFirstBucket+i] += float64(count)
 			}
 		}
 	}
@@ -64,8 +64,8 @@ func (s *server) addStreamDeliveries(channels []queries.ChannelStatus, totals ma
 	}
 }
 
-// addGrowth adds the difference between two readings, unless a rebuild of the statistics has lowered a value.
-func (n *tally) addGrowth(before, now *tally) {
+// addIncrease adds the difference between two readings, unless a rebuild of the statistics has lowered a value.
+func (n *counterValues) addIncrease(before, now *counterValues) {
 	sum := *n
 	for i := range sum {
 		if now[i] < before[i] {
@@ -76,34 +76,34 @@ func (n *tally) addGrowth(before, now *tally) {
 	*n = sum
 }
 
-// counter is a per-channel metric for one kind of channel. The kind is also the name of its label.
-type counter struct {
+// channelCounterDesc is a per-channel metric for one kind of channel. The kind is also the name of its label.
+type channelCounterDesc struct {
 	desc       *prometheus.Desc
-	tallyIndex int
+	valueIndex int
 }
 
-func newCounter(kind, name, help string, place int) counter {
-	return counter{prometheus.NewDesc("leat_"+kind+"_"+name+"_total", help, []string{kind}, nil), place}
+func newCounter(kind, name, help string, place int) channelCounterDesc {
+	return channelCounterDesc{prometheus.NewDesc("leat_"+kind+"_"+name+"_total", help, []string{kind}, nil), place}
 }
 
 var (
-	countersOf = map[string][]counter{
+	countersByChannelKind = map[string][]channelCounterDesc{
 		commands.Queue: {
-			newCounter(commands.Queue, "published", "Messages that were published or routed to the queue.", tallyPublished),
-			newCounter(commands.Queue, "delivered", "Deliveries from the queue, including redeliveries.", tallyDelivered),
-			newCounter(commands.Queue, "acked", "Messages of the queue that were acked.", tallyAcked),
-			newCounter(commands.Queue, "expired", "Messages whose TTL expired, including those that then became dead letters.", tallyExpired),
-			newCounter(commands.Queue, "retention_removed", "Dead letters that deadLetterRetention has removed.", tallyRemoved),
+			newCounter(commands.Queue, "published", "Messages that were published or routed to the queue.", indexPublished),
+			newCounter(commands.Queue, "delivered", "Deliveries from the queue, including redeliveries.", indexDelivered),
+			newCounter(commands.Queue, "acked", "Messages of the queue that were acked.", indexAcked),
+			newCounter(commands.Queue, "expired", "Messages whose TTL expired, including those that then became dead letters.", indexExpired),
+			newCounter(commands.Queue, "retention_removed", "Dead letters that deadLetterRetention has removed.", indexRemoved),
 		},
 		commands.Stream: {
-			newCounter(commands.Stream, "published", "Messages that were published or routed to the stream.", tallyPublished),
-			newCounter(commands.Stream, "delivered", "Messages of the stream that this broker's subscribers got.", tallyDelivered),
-			newCounter(commands.Stream, "retention_removed", "Messages that retention has removed from the stream.", tallyRemoved),
+			newCounter(commands.Stream, "published", "Messages that were published or routed to the stream.", indexPublished),
+			newCounter(commands.Stream, "delivered", "Messages of the stream that this broker's subscribers got.", indexDelivered),
+			newCounter(commands.Stream, "retention_removed", "Messages that retention has removed from the stream.", indexRemoved),
 		},
-		commands.Exchange: {newCounter(commands.Exchange, "published", "Messages that were published to the exchange.", tallyPublished)},
+		commands.Exchange: {newCounter(commands.Exchange, "published", "Messages that were published to the exchange.", indexPublished)},
 	}
-	deathsDesc     = prometheus.NewDesc("leat_queue_dead_lettered_total", "Messages that became dead letters.", []string{commands.Queue, "reason"}, nil)
-	processingDesc = prometheus.NewDesc("leat_queue_processing_duration_seconds",
+	deadLetteredDesc       = prometheus.NewDesc("leat_queue_dead_lettered_total", "Messages that became dead letters.", []string{commands.Queue, "reason"}, nil)
+	processingDurationDesc = prometheus.NewDesc("leat_queue_processing_duration_seconds",
 		"Time from a delivery to its ack, including the wait in the consumer's prefetch buffer.", []string{commands.Queue}, nil)
 )
 
@@ -114,51 +114,51 @@ var (
 // the broker started.
 type counters struct {
 	started        time.Time
-	previousTotals map[eventstore.ChannelID]tally // previous totals of the channels beyond the cardinality limit
-	overflowTotals map[string]*tally              // sums for the channels beyond the cardinality limit, by channel kind
+	previousTotals map[eventstore.ChannelID]counterValues // previous totals of the channels beyond the cardinality limit
+	overflowTotals map[string]*counterValues              // sums for the channels beyond the cardinality limit, by channel kind
 }
 
 func newCounters() *counters {
-	return &counters{started: time.Now(), overflowTotals: map[string]*tally{commands.Queue: {}, commands.Stream: {}, commands.Exchange: {}}}
+	return &counters{started: time.Now(), overflowTotals: map[string]*counterValues{commands.Queue: {}, commands.Stream: {}, commands.Exchange: {}}}
 }
 
 // metrics returns the Prometheus counters of the channels, which must be sorted by id.
 func (k *counters) metrics(channels []queries.ChannelStatus, totals map[eventstore.ChannelID]queries.Totals) (list []prometheus.Metric) {
-	count, beyond := map[string]int{}, map[eventstore.ChannelID]tally{}
+	count, beyond := map[string]int{}, map[eventstore.ChannelID]counterValues{}
 	for i := range channels {
 		c := &channels[i]
-		now := tallyOf(c, totals[c.ID])
-		if count[c.Kind]++; count[c.Kind] <= maxLabels {
+		now := counterValuesOf(c, totals[c.ID])
+		if count[c.Kind]++; count[c.Kind] <= maxSeriesPerMetric {
 			list = now.appendMetrics(list, c.Kind, c.Name)
 			continue
 		}
 		if before, known := k.previousTotals[c.ID]; known || c.DeclaredAt.After(k.started) {
-			k.overflowTotals[c.Kind].addGrowth(&before, &now)
+			k.overflowTotals[c.Kind].addIncrease(&before, &now)
 		}
 		beyond[c.ID] = now
 	}
 	k.previousTotals = beyond
 	for kind, rest := range k.overflowTotals {
-		if count[kind] > maxLabels {
+		if count[kind] > maxSeriesPerMetric {
 			list = rest.appendMetrics(list, kind, overflowLabel)
 		}
 	}
 	return list
 }
 
-func (n *tally) appendMetrics(list []prometheus.Metric, kind, name string) []prometheus.Metric {
-	for _, c := range countersOf[kind] {
-		list = append(list, prometheus.MustNewConstMetric(c.desc, prometheus.CounterValue, n[c.tallyIndex], name))
+func (n *counterValues) appendMetrics(list []prometheus.Metric, kind, name string) []prometheus.Metric {
+	for _, c := range countersByChannelKind[kind] {
+		list = append(list, prometheus.MustNewConstMetric(c.desc, prometheus.CounterValue, n[c.valueIndex], name))
 	}
 	if kind != commands.Queue {
 		return list
 	}
-	for i, reason := range deathReasons {
-		list = append(list, prometheus.MustNewConstMetric(deathsDesc, prometheus.CounterValue, n[tallyDeaths+i], name, reason))
+	for i, reason := range deadLetterReasons {
+		list = append(list, prometheus.MustNewConstMetric(deadLetteredDesc, prometheus.CounterValue, n[indexFirstDeadLetter+i], name, reason))
 	}
 	buckets := make(map[float64]uint64, len(processingBuckets))
 	for i, bucket := range processingBuckets {
-		buckets[bucket] = uint64(n[tallyBuckets+i])
+		buckets[bucket] = uint64(n[indexFirstBucket+i])
 	}
-	return append(list, prometheus.MustNewConstHistogram(processingDesc, uint64(n[tallyProcessed]), n[tallySeconds], buckets, name))
+	return append(list, prometheus.MustNewConstHistogram(processingDurationDesc, uint64(n[indexProcessed]), n[indexProcessingSeconds], buckets, name))
 }

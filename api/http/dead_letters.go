@@ -32,7 +32,7 @@ func deadLetterParameters(more ...parameter) []parameter {
 	}, more...)
 }
 
-func (v *queryValues) deadLetters() queries.DeadLettersFilter {
+func (v *queryValues) deadLettersFilter() queries.DeadLettersFilter {
 	return queries.DeadLettersFilter{
 		RoutingKey: v.optional("routingKey"),
 		Reason:     v.keyword("reason", eventstore.DeathReasons()...),
@@ -51,12 +51,12 @@ var groupDeadLettersDoc = operation{
 		query[string]("channel", "only dead letters of this queue; default: of all queues whose dead letters the user may see"),
 		query[string]("by", "reason (the default); errorClass: ignores the details; routingKey: divides the groups by routing key, too"),
 		query[int]("limit", "maximum number of groups, 1 to 1000; default 100")),
-	responses: ok[api.DeadLetterGroups]("The groups."),
+	responses: okResponses[api.DeadLetterGroups]("The groups."),
 }
 
 func (s *server) groupDeadLetters(c *call) (err error) {
 	q := &c.query
-	filter := queries.DeadLetterGroupsFilter{DeadLettersFilter: q.deadLetters(), Queue: q.filter("channel")}
+	filter := queries.DeadLetterGroupsFilter{DeadLettersFilter: q.deadLettersFilter(), Queue: q.nonEmptyText("channel")}
 	switch literal.Keyword(q.text("by"), "reason", "errorClass", "routingKey") {
 	case "errorClass":
 		filter.ByClass = true
@@ -70,7 +70,7 @@ func (s *server) groupDeadLetters(c *call) (err error) {
 		return q.err
 	}
 	if filter.Queue != "" {
-		err = s.allow(c, access.Recover|access.Read, filter.Queue)
+		err = s.authorize(c, access.Recover|access.Read, filter.Queue)
 	} else {
 		filter.Channels, _, err = s.permittedChannels(c, access.Recover|access.Read, "")
 	}
@@ -94,35 +94,35 @@ func (s *server) groupDeadLetters(c *call) (err error) {
 var listDeadLettersDoc = operation{
 	id: "listDeadLetters", summary: "List the dead letters of a queue, by message id", description: asOfDescription, readsMessages: true,
 	query:     withPagingParameters(deadLetterParameters(asOfParameter(), payloadParameter, payloadLimitParameter)...),
-	responses: ok[api.DeadLetterPage]("A page of dead letters."),
+	responses: okResponses[api.DeadLetterPage]("A page of dead letters."),
 }
 
 func (s *server) listDeadLetters(c *call) error {
 	q := &c.query
-	filter := q.deadLetters()
-	filter.Cursor, filter.Payload = q.text("cursor"), q.payload()
+	filter := q.deadLettersFilter()
+	filter.Cursor, filter.Payload = q.text("cursor"), q.payloadLimit()
 	if q.err != nil {
 		return q.err
 	}
 	var err error
-	if filter.AsOf, err = s.asOf(c); err != nil {
+	if filter.AsOf, err = s.resolveAsOf(c); err != nil {
 		return err
 	}
-	messages, next, err := s.Queries.DeadLetters(c.ctx(), c.name(), filter)
+	messages, next, err := s.Queries.DeadLetters(c.ctx(), c.nameParam(), filter)
 	if err != nil {
 		return err
 	}
-	return c.respond(http.StatusOK, api.DeadLetterPage{DeadLetters: storedMessages(messages, filter.Payload > 0), NextCursor: c.cursor(next)})
+	return c.respond(http.StatusOK, api.DeadLetterPage{DeadLetters: storedMessages(messages, filter.Payload > 0), NextCursor: c.cursorWithLogID(next)})
 }
 
-const progressResponse = "If Accept asks for NDJSON: a line with the results so far after each step. The last line is the response."
+const progressResponseDoc = "If Accept asks for NDJSON: a line with the results so far after each step. The last line is the response."
 
-var recoverDoc = operation{
+var recoverDeadLettersDoc = operation{
 	id: "recoverDeadLetters", summary: "Recover or redrive dead letters, in batches of about 100,000",
 	bodies: jsonBody[api.RecoverRequest](),
 	responses: []response{
 		jsonResponse[api.RecoverResult](http.StatusOK, "The result for all selected dead letters. If the request ends earlier, the steps before its end stay done."),
-		{http.StatusOK, progressResponse, nil, ndjsonType},
+		{http.StatusOK, progressResponseDoc, nil, ndjsonType},
 	},
 }
 
@@ -131,16 +131,16 @@ func (s *server) recoverDeadLetters(c *call) error {
 	if err := c.decode(&wire); err != nil {
 		return err
 	}
-	chosen, err := c.deadLetters(wire.IDs, wire.Filter, wire.All)
+	chosen, err := c.deadLetterSelection(wire.IDs, wire.Filter, wire.All)
 	if err != nil {
 		return err
 	}
 	req := commands.RecoverRequest{DeadLetters: chosen, TTL: time.Duration(wire.TTL)}
 	if wire.To != nil {
 		if *wire.To == "" {
-			return invalid("to", "must not be empty: leave it out to recover into the queue itself")
+			return invalidFieldError("to", "must not be empty: leave it out to recover into the queue itself")
 		}
-		if err := s.allow(c, access.Publish, *wire.To); err != nil {
+		if err := s.authorize(c, access.Publish, *wire.To); err != nil {
 			return err
 		}
 		req.To = *wire.To
@@ -151,7 +151,7 @@ func (s *server) recoverDeadLetters(c *call) error {
 	})
 }
 
-var correctDoc = operation{
+var correctDeadLetterDoc = operation{
 	id: "correctDeadLetter", summary: "Replace a dead letter with a corrected message; the log keeps both",
 	description: "The caller also needs the right publish on the channel that gets the correction. A repeated request gets message_not_dead, and publishes nothing.",
 	bodies:      jsonBody[api.CorrectRequest](),
@@ -168,21 +168,21 @@ func (s *server) correctDeadLetter(c *call) error {
 		return err
 	}
 	req := commands.CorrectRequest{
-		Queue: c.name(), ID: id, Actor: c.actor, To: *cmp.Or(wire.To, new(c.name())), TTL: time.Duration(wire.TTL),
-		ContentType: wire.ContentType, Headers: notNull(wire.Headers), RoutingKey: wire.RoutingKey,
+		Queue: c.nameParam(), ID: id, Actor: c.actor, To: *cmp.Or(wire.To, new(c.nameParam())), TTL: time.Duration(wire.TTL),
+		ContentType: wire.ContentType, Headers: nilIfJSONNull(wire.Headers), RoutingKey: wire.RoutingKey,
 	}
 	if req.To == "" {
-		return invalid("to", "must not be empty: leave it out to send the correction to the queue itself")
+		return invalidFieldError("to", "must not be empty: leave it out to send the correction to the queue itself")
 	}
 	if wire.Payload != nil || wire.PayloadBase64 != nil {
 		if req.Payload, _, err = spec.Payload(wire.Payload, wire.PayloadBase64, ""); err != nil {
 			return err
 		}
 	}
-	if err := s.allow(c, access.Publish, req.To); err != nil {
+	if err := s.authorize(c, access.Publish, req.To); err != nil {
 		return err
 	}
-	if req.ContentType, err = s.correctedType(c, &req); err != nil {
+	if req.ContentType, err = s.correctionContentType(c, &req); err != nil {
 		return err
 	}
 	r, err := s.Commands.Correct(c.ctx(), req)
@@ -194,9 +194,9 @@ func (s *server) correctDeadLetter(c *call) error {
 	})
 }
 
-// correctedType keeps a non-JSON payload from inheriting the dead letter's JSON content type. It gets the default type
+// correctionContentType keeps a non-JSON payload from inheriting the dead letter's JSON content type. It gets the default type
 // of a publish instead.
-func (s *server) correctedType(c *call, req *commands.CorrectRequest) (string, error) {
+func (s *server) correctionContentType(c *call, req *commands.CorrectRequest) (string, error) {
 	if req.ContentType != "" || req.Payload == nil || strict.Valid(req.Payload) {
 		return req.ContentType, nil
 	}
@@ -217,7 +217,7 @@ var purgeDeadLettersDoc = operation{
 	bodies: jsonBody[api.PurgeDeadLettersRequest](),
 	responses: []response{
 		jsonResponse[api.PurgeDeadLettersResult](http.StatusOK, "The result for all selected dead letters."),
-		{http.StatusOK, progressResponse, nil, ndjsonType},
+		{http.StatusOK, progressResponseDoc, nil, ndjsonType},
 	},
 }
 
@@ -226,7 +226,7 @@ func (s *server) purgeDeadLetters(c *call) error {
 	if err := c.decode(&wire); err != nil {
 		return err
 	}
-	req, err := c.deadLetters(wire.IDs, wire.Filter, wire.All)
+	req, err := c.deadLetterSelection(wire.IDs, wire.Filter, wire.All)
 	if err != nil {
 		return err
 	}
@@ -236,10 +236,10 @@ func (s *server) purgeDeadLetters(c *call) error {
 	})
 }
 
-// deadLetters builds the dead-letter selection from a request's ids, filter or "all" flag. It rejects a filter whose
+// deadLetterSelection builds the dead-letter selection from a request's ids, filter or "all" flag. It rejects a filter whose
 // reason is present but empty, which would select more than the caller meant.
-func (c *call) deadLetters(ids []eventstore.MessageID, filter *api.DeadLettersFilter, all bool) (commands.DeadLetters, error) {
-	d := commands.DeadLetters{Queue: c.name(), Actor: c.actor, IDs: ids, All: all}
+func (c *call) deadLetterSelection(ids []eventstore.MessageID, filter *api.DeadLettersFilter, all bool) (commands.DeadLetters, error) {
+	d := commands.DeadLetters{Queue: c.nameParam(), Actor: c.actor, IDs: ids, All: all}
 	if filter != nil {
 		d.Filter = &commands.DeadLettersFilter{
 			RoutingKey: filter.RoutingKey, WithoutKey: filter.WithoutKey, Detail: filter.Detail, ErrorClass: filter.ErrorClass,
@@ -247,7 +247,7 @@ func (c *call) deadLetters(ids []eventstore.MessageID, filter *api.DeadLettersFi
 		}
 		if filter.Reason != nil {
 			if *filter.Reason == "" {
-				return d, invalid("filter.reason", "must not be empty")
+				return d, invalidFieldError("filter.reason", "must not be empty")
 			}
 			d.Filter.Reason = *filter.Reason
 		}
@@ -294,7 +294,7 @@ func runWithProgress[R, T any](c *call, wire func(R) T, run func(progress func(R
 	if err == nil {
 		err = line(result)
 	}
-	if p := c.damage(); p != nil && began && err == nil {
+	if p := c.skippedFilesProblem(); p != nil && began && err == nil {
 		err = json.NewEncoder(c.w).Encode(map[string]*api.Problem{"error": p})
 	}
 	if err != nil && began {

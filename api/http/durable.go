@@ -16,7 +16,7 @@ import (
 // the OpenAPI document, because OpenAPI cannot describe a path parameter that contains slashes, as stream names do.
 func (s *server) durableRoutes() []route {
 	of := func(method string, need access.Right, op operation) route {
-		op.anyQuery = true
+		op.ignoresUnknownQuery = true
 		return route{method, durable.Root + "{name}", need, s.serveDurable, op}
 	}
 	routes := []route{
@@ -27,12 +27,12 @@ func (s *server) durableRoutes() []route {
 		of(remove, access.Configure, operation{}),
 		of(http.MethodOptions, access.Everyone, operation{}),
 	}
-	routes[len(routes)-1].run = allowHeaders
+	routes[len(routes)-1].handler = serveCORSPreflight
 	return routes
 }
 
-// allowHeaders handles CORS preflight requests. allowOrigin decides whether the origin is allowed at all.
-func allowHeaders(c *call) error {
+// serveCORSPreflight handles CORS preflight requests. setCORSHeaders decides whether the origin is allowed at all.
+func serveCORSPreflight(c *call) error {
 	header := c.w.Header()
 	header.Set("Access-Control-Allow-Methods", "GET, HEAD")
 	header.Set("Access-Control-Allow-Headers", "Authorization, If-None-Match, Leat-Client, Leat-Log")
@@ -42,20 +42,20 @@ func allowHeaders(c *call) error {
 }
 
 func (s *server) serveDurable(c *call) error {
-	request := &durable.Request{Request: c.r, Name: c.name(), Actor: c.actor}
+	request := &durable.Request{Request: c.r, Name: c.nameParam(), Actor: c.actor}
 	if c.r.Body != http.NoBody {
 		var err error
-		if request.Body, err = c.read(s.PublishBody); err != nil {
+		if request.Body, err = c.readBody(s.PublishBody); err != nil {
 			return err
 		}
 	}
 	if api.IsJSON(c.r.Header.Get("Content-Type")) { // each JSON array element becomes a message, so reserve memory for each
-		if err := c.account.Take(budget.Message * int64(min(bytes.Count(request.Body, []byte{','}), strict.MaxMessages))); err != nil {
+		if err := c.memoryAccount.Take(budget.Message * int64(min(bytes.Count(request.Body, []byte{','}), strict.MaxMessages))); err != nil {
 			return err
 		}
 	}
 	if c.r.Method == put {
-		if err := s.allowContent(c, len(request.Body) > 0); err != nil {
+		if err := s.authorizeInitialContent(c, len(request.Body) > 0); err != nil {
 			return err
 		}
 	}
@@ -65,7 +65,7 @@ func (s *server) serveDurable(c *call) error {
 	control := http.NewResponseController(c.w)
 	ctx, release := s.streamingContext(c, func() {
 		// A client that does not read must not delay shutdown.
-		_ = control.SetWriteDeadline(time.Now().Add(endTimeout))
+		_ = control.SetWriteDeadline(time.Now().Add(finalWriteTimeout))
 	})
 	defer func() {
 		release()
@@ -73,20 +73,20 @@ func (s *server) serveDurable(c *call) error {
 	}()
 	request.Request = c.r.WithContext(ctx)
 	if err := s.durable.Serve(c.w, request); err != nil {
-		return endCause(ctx, err)
+		return contextCauseOr(ctx, err)
 	}
 	return nil
 }
 
-// allowContent checks the rights needed for the initial content of a new stream.
-func (s *server) allowContent(c *call, publishes bool) error {
+// authorizeInitialContent checks the rights needed for the initial content of a new stream.
+func (s *server) authorizeInitialContent(c *call, publishes bool) error {
 	if publishes {
-		if err := s.allow(c, access.Publish, c.name()); err != nil {
+		if err := s.authorize(c, access.Publish, c.nameParam()); err != nil {
 			return err
 		}
 	}
 	if source := durable.Source(c.r); source != "" {
-		return s.allow(c, access.Consume|access.Read, source)
+		return s.authorize(c, access.Consume|access.Read, source)
 	}
 	return nil
 }

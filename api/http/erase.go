@@ -25,20 +25,20 @@ var eraseDoc = operation{
 	},
 }
 
-// eraseBody is the body size limit of an erase request. It fits the 100,000 archived messages that leat erase sends at
+// maxEraseBodyBytes is the body size limit of an erase request. It fits the 100,000 archived messages that leat erase sends at
 // most.
-const eraseBody = 32 << 20
+const maxEraseBodyBytes = 32 << 20
 
 func (s *server) erase(c *call) error {
 	var wire struct {
 		api.EraseRequest
 		Channel *string `json:"channel"` // distinguishes an empty name from an absent one
 	}
-	if err := c.decodeUpTo(eraseBody, &wire); err != nil {
+	if err := c.decodeUpTo(maxEraseBodyBytes, &wire); err != nil {
 		return err
 	}
 	if wire.Channel != nil && *wire.Channel == "" {
-		return invalid("channel", "must not be empty: leave it out to erase in all channels")
+		return invalidFieldError("channel", "must not be empty: leave it out to erase in all channels")
 	}
 	req := commands.EraseRequest{
 		IDs: wire.MessageIDs, Channel: *cmp.Or(wire.Channel, new("")), RoutingKey: wire.RoutingKey, WithoutKey: wire.WithoutKey,
@@ -59,7 +59,7 @@ func (s *server) erase(c *call) error {
 		found, truncated, unread, err = s.findArchived(ctx, &req, &damage)
 		return found, truncated, err
 	}
-	c.op.safe = req.DryRun
+	c.op.readOnly = req.DryRun
 	return runWithProgress(c, erasureOf, func(progress func(commands.Erasure)) (commands.Erasure, error) {
 		req.Progress = progress
 		result, err := s.Commands.Erase(c.ctx(), req)

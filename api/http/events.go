@@ -35,7 +35,7 @@ var listEventsDoc = operation{
 		query[bool]("acrossGaps", "read on where positions are missing from the log, as after a restore without a damaged file, instead of events_gone"),
 		query[bool]("follow", "do not wait for open transactions, but come back for their events. NDJSON continues with new events, without an end, or up to the position to. A page has the settledPosition, after which the next request begins"),
 		payloadParameter,
-		logParameter,
+		logIDParameter,
 		ticketParameter),
 	headers: []parameter{header[string]("Last-Event-ID", "Server-Sent Events only: continue after this position, instead of from; browsers send it")},
 	responses: []response{
@@ -63,7 +63,7 @@ func (s *server) listEvents(c *call) error {
 		return err
 	}
 	if f != nil {
-		return s.allEvents(c, f, filter)
+		return s.streamAllEvents(c, f, filter)
 	}
 	var settled eventstore.Position
 	if filter.Follow {
@@ -84,7 +84,7 @@ func (s *server) listEvents(c *call) error {
 			page[i].Payload, page[i].PayloadBase64 = nil, nil
 		}
 	}
-	return c.respond(http.StatusOK, api.EventPage{Events: page, NextCursor: c.cursor(next), SettledPosition: settled})
+	return c.respond(http.StatusOK, api.EventPage{Events: page, NextCursor: c.cursorWithLogID(next), SettledPosition: settled})
 }
 
 func eventsFilter(c *call, f eventFraming, most int64) (filter queries.EventsFilter, err error) {
@@ -94,15 +94,15 @@ func eventsFilter(c *call, f eventFraming, most int64) (filter queries.EventsFil
 		To:         q.position("to"),
 		Since:      q.time("since"),
 		Until:      q.time("until"),
-		Channel:    q.filter("channel"),
-		Kinds:      kinds(q),
+		Channel:    q.nonEmptyText("channel"),
+		Kinds:      parseEventKinds(q),
 		MessageID:  eventstore.MessageID(q.position("messageId")),
-		Actor:      q.filter("actor"),
+		Actor:      q.nonEmptyText("actor"),
 		RoutingKey: q.optional("routingKey"),
-		DedupID:    q.filter("dedupId"),
+		DedupID:    q.nonEmptyText("dedupId"),
 		Kept:       q.flag("kept", false),
 		AcrossGaps: q.flag("acrossGaps", false),
-		Backwards:  backwards(q),
+		Backwards:  isDescendingOrder(q),
 		Follow:     q.flag("follow", f == sse{}),
 		Cursor:     q.text("cursor"),
 		Limit:      q.limit(most),
@@ -117,13 +117,13 @@ func eventsFilter(c *call, f eventFraming, most int64) (filter queries.EventsFil
 		filter.From = last + 1
 	}
 	if filter.Follow && f != nil {
-		checkFollow(q, &filter)
+		checkFollowParameters(q, &filter)
 	}
 	return filter, q.err
 }
 
-// checkFollow rejects parameters that cannot be combined with follow.
-func checkFollow(q *queryValues, filter *queries.EventsFilter) {
+// checkFollowParameters rejects parameters that cannot be combined with follow.
+func checkFollowParameters(q *queryValues, filter *queries.EventsFilter) {
 	switch {
 	case filter.Backwards:
 		q.addError("order", "must be asc with follow=true")
@@ -132,7 +132,7 @@ func checkFollow(q *queryValues, filter *queries.EventsFilter) {
 	}
 }
 
-func backwards(q *queryValues) bool {
+func isDescendingOrder(q *queryValues) bool {
 	switch text := literal.Keyword(q.text("order"), "asc", "desc"); {
 	case !q.has("order") || text == "asc":
 		return false
@@ -151,7 +151,7 @@ func kindNames() string {
 	return strings.Join(names, ", ")
 }
 
-func kinds(q *queryValues) (list []eventstore.Kind) {
+func parseEventKinds(q *queryValues) (list []eventstore.Kind) {
 	if !q.has("kind") {
 		return nil
 	}
@@ -178,8 +178,8 @@ func eventsOf(events []queries.Event) []api.Event {
 	return list
 }
 
-// plainEvent makes the JSON type of an event, without the fields that only message.published has.
-func plainEvent(e *queries.Event) api.Event {
+// eventWithoutContent makes the JSON type of an event, without the fields that only message.published has.
+func eventWithoutContent(e *queries.Event) api.Event {
 	event := api.Event{
 		Position:   e.Position,
 		At:         e.At.UTC(),
@@ -208,7 +208,7 @@ func plainEvent(e *queries.Event) api.Event {
 
 // EventOf returns an event as the API shows it.
 func EventOf(e *queries.Event) api.Event {
-	event := plainEvent(e)
+	event := eventWithoutContent(e)
 	if e.Kind != eventstore.MessagePublished {
 		event.Headers = e.Headers // on a copy event, these override the original message's headers
 	} else {

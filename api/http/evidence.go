@@ -12,7 +12,7 @@ var sinceParameter = query[int64]("since", "size of an older checkpoint; the res
 var getCheckpointDoc = operation{
 	id: "getCheckpoint", summary: "Get the last signed checkpoint of the log, and the broker's public keys",
 	query:     []parameter{sinceParameter},
-	responses: ok[api.LogCheckpoint]("The checkpoint of the last seal."),
+	responses: okResponses[api.LogCheckpoint]("The checkpoint of the last seal."),
 }
 
 func (s *server) getCheckpoint(c *call) error {
@@ -37,12 +37,12 @@ var getProofDoc = operation{
 	description: "The broker seals the log if necessary. Events of channels that the caller may not read are left out, " +
 		"and the routing keys of other messages are withheld.",
 	query:     []parameter{sinceParameter},
-	responses: ok[api.Proof]("The proof."),
+	responses: okResponses[api.Proof]("The proof."),
 }
 
-// proofEvents limits the number of events in a cryptographic proof of a message's history. The first events of each
+// maxProofEvents limits the number of events in a cryptographic proof of a message's history. The first events of each
 // message do not count toward it.
-const proofEvents = 10_000
+const maxProofEvents = 10_000
 
 func (s *server) getProof(c *call) error {
 	id, err := messageID(c)
@@ -53,12 +53,12 @@ func (s *server) getProof(c *call) error {
 	if c.query.err != nil {
 		return c.query.err
 	}
-	family, err := s.Queries.FamilyHistory(c.ctx(), id, proofEvents)
+	family, err := s.Queries.FamilyHistory(c.ctx(), id, maxProofEvents)
 	if err != nil {
 		return err
 	}
-	s.hideForeignMembers(c, &family)
-	if err := s.allowRead(c, id, channelsOf(&family)...); err != nil {
+	s.hideUnreadableMessages(c, &family)
+	if err := s.authorizeAndAuditRead(c, id, channelsOf(&family)...); err != nil {
 		return err
 	}
 	for _, m := range family.Members {
@@ -77,16 +77,16 @@ func (s *server) getProof(c *call) error {
 	return c.respond(http.StatusOK, proof)
 }
 
-var logSegmentsDoc = operation{
+var listLogSegmentsDoc = operation{
 	id: "listLogSegments", summary: "List the hashes and salts of the seals in a range of the log; leat archive stores them",
 	query: []parameter{
 		query[eventstore.Position]("from", "first position; required"),
 		query[eventstore.Position]("to", "last position; required"),
 	},
-	responses: ok[api.LogSegments]("The first segments of the range. Continue after the last one until the list is empty."),
+	responses: okResponses[api.LogSegments]("The first segments of the range. Continue after the last one until the list is empty."),
 }
 
-func (s *server) logSegments(c *call) error {
+func (s *server) listLogSegments(c *call) error {
 	from, to, err := positionRange(c)
 	if err != nil {
 		return err

@@ -10,14 +10,14 @@ import (
 )
 
 // MostLabels is how many queues have metrics of their own.
-const MostLabels = maxLabels
+const MostLabels = maxSeriesPerMetric
 
 // GinRoutes returns the routes that gin really has.
-func GinRoutes() gin.RoutesInfo { return (&server{}).engine().Routes() }
+func GinRoutes() gin.RoutesInfo { return (&server{}).newRouter().Routes() }
 
 // NewGauges returns a Prometheus collector that gets its metrics from the given function.
 func NewGauges(read func(context.Context) []prometheus.Metric) prometheus.Collector {
-	return &gauges{read: read}
+	return &gaugeCollector{read: read}
 }
 
 // Needs returns the right that each route needs, by method and path.

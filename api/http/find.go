@@ -9,8 +9,8 @@ import (
 	"leat/queries"
 )
 
-var findDoc = operation{
-	id: "findMessages", summary: "Find messages by any text, or by their routing key, dedupId, headers or payload, the newest first", safe: true,
+var findMessagesDoc = operation{
+	id: "findMessages", summary: "Find messages by any text, or by their routing key, dedupId, headers or payload, the newest first", readOnly: true,
 	description: "A search by routingKey or dedupId uses an index, and covers the whole log. Any other scans the log from its end, where a million messages take some seconds.",
 	bodies:      jsonBody[api.FindRequest](),
 	responses: []response{
@@ -19,7 +19,7 @@ var findDoc = operation{
 	},
 }
 
-func (s *server) find(c *call) error {
+func (s *server) findMessages(c *call) error {
 	var wire api.FindRequest
 	if err := c.decode(&wire); err != nil {
 		return err
@@ -47,17 +47,17 @@ func (s *server) find(c *call) error {
 		}
 		return eventstore.NewError(eventstore.ChannelNotFound, "No channel that you may read has a name that matches %q.", wire.Channels)
 	}
-	if err := s.noteRead(c, 0, names...); err != nil {
+	if err := s.auditRead(c, 0, names...); err != nil {
 		return err
 	}
 	ctx, release := s.streamingContext(c, func() {})
 	defer release()
-	return runWithProgress(c, foundOf, func(progress func(queries.Found)) (queries.Found, error) {
+	return runWithProgress(c, searchResultOf, func(progress func(queries.Found)) (queries.Found, error) {
 		found, err := s.Queries.Find(ctx, filter, progress)
 		if progress != nil {
 			found.Messages = nil // the matches were already streamed in the NDJSON progress lines
 		}
-		return found, endCause(ctx, err)
+		return found, contextCauseOr(ctx, err)
 	})
 }
 
@@ -86,7 +86,7 @@ func (s *server) permittedChannels(c *call, need access.Right, text string) (ids
 	return ids, names, nil
 }
 
-func foundOf(f queries.Found) api.Found {
+func searchResultOf(f queries.Found) api.Found {
 	found := api.Found{
 		Messages: storedMessages(f.Messages, false), From: f.From, To: f.To, Searched: f.Searched, BeforeID: f.BeforeID, Complete: f.Complete,
 	}

@@ -13,17 +13,17 @@ import (
 )
 
 const (
-	maxUnfinished = 100
-	// flowPauseRatio is the minimum ratio of the pause between checks to the duration of a check, so that waiting for a large
+	maxUnfinishedSteps = 100
+	// flowPollBackoffFactor is the minimum ratio of the pause between checks to the duration of a check, so that waiting for a large
 	// flow does not monopolize a database connection.
-	flowPauseRatio = 2
+	flowPollBackoffFactor = 2
 )
 
 // awaitFlow waits until the descendants of a message are finished or one has failed, and fills in the result.
 func (s *server) awaitFlow(c *call, wait time.Duration, flow *api.Flow) error {
-	ctx, release := s.open.context(c.ctx(), func() {})
+	ctx, release := s.openResponses.register(c.ctx(), func() {})
 	defer release()
-	allow := func(channel string) error { return s.allowResolvedChannels(c, access.Read, channel) }
+	allow := func(channel string) error { return s.authorizeHidingNames(c, access.Read, channel) }
 	backoff := supervise.Backoff{Min: 2 * time.Millisecond, Max: 100 * time.Millisecond}
 	for deadline, pause := time.Now().Add(wait), time.Duration(0); ; {
 		began := time.Now()
@@ -31,21 +31,21 @@ func (s *server) awaitFlow(c *call, wait time.Duration, flow *api.Flow) error {
 		if err != nil {
 			return err
 		}
-		if s.flowOutcome(c, progress, flow); flow.Outcome != api.FlowPending {
+		if s.setFlowOutcome(c, progress, flow); flow.Outcome != api.FlowPending {
 			return nil
 		}
-		if s.flushPoints(c.ctx(), progress.Steps); time.Now().After(deadline) { // flush auto-commits even on timeout, for the next poll
+		if s.flushPointCommits(c.ctx(), progress.Steps); time.Now().After(deadline) { // flush auto-commits even on timeout, for the next poll
 			return nil
 		}
 		pause = backoff.Next(pause)
-		if !supervise.Sleep(ctx, min(max(pause, flowPauseRatio*time.Since(began)), time.Until(deadline))) {
+		if !supervise.Sleep(ctx, min(max(pause, flowPollBackoffFactor*time.Since(began)), time.Until(deadline))) {
 			return context.Cause(ctx)
 		}
 	}
 }
 
-// flushPoints writes the pending auto-commits of the replication points that the given steps are waiting for.
-func (s *server) flushPoints(ctx context.Context, steps []queries.FlowStep) {
+// flushPointCommits writes the pending auto-commits of the replication points that the given steps are waiting for.
+func (s *server) flushPointCommits(ctx context.Context, steps []queries.FlowStep) {
 	flushed := map[[2]string]bool{}
 	for _, step := range steps {
 		if point := [2]string{step.Channel, step.Point}; step.Point != "" && !flushed[point] {
@@ -55,9 +55,9 @@ func (s *server) flushPoints(ctx context.Context, steps []queries.FlowStep) {
 	}
 }
 
-// flowOutcome decides whether a flow (a message and all that it caused) is finished, failed or pending. Messages in
+// setFlowOutcome decides whether a flow (a message and all that it caused) is finished, failed or pending. Messages in
 // channels that the caller may not read count, but are not named.
-func (s *server) flowOutcome(c *call, progress queries.FlowProgress, flow *api.Flow) {
+func (s *server) setFlowOutcome(c *call, progress queries.FlowProgress, flow *api.Flow) {
 	flow.Unfinished = nil
 	hidden := map[string]bool{}
 	for _, status := range []string{queries.StepFailed, queries.StepPending, queries.StepDelayed} {
@@ -66,7 +66,7 @@ func (s *server) flowOutcome(c *call, progress queries.FlowProgress, flow *api.F
 			case step.Status != status:
 			case !s.hasRight(c, access.Read, step.Channel):
 				hidden[status] = true
-			case len(flow.Unfinished) < maxUnfinished:
+			case len(flow.Unfinished) < maxUnfinishedSteps:
 				flow.Unfinished = append(flow.Unfinished, flowStepOf(step))
 			}
 		}
@@ -95,7 +95,7 @@ func (s *server) flowOutcome(c *call, progress queries.FlowProgress, flow *api.F
 
 func flowStepOf(step queries.FlowStep) api.FlowStep {
 	return api.FlowStep{
-		MessageID: step.ID, Channel: step.Channel, Point: step.Point, Status: step.Status, State: stateOf(step.State), Error: step.Error,
+		MessageID: step.ID, Channel: step.Channel, Point: step.Point, Status: step.Status, State: stateName(step.State), Error: step.Error,
 		Behind: step.Behind, BehindUntil: utc(step.BehindUntil), Paused: step.Paused,
 	}
 }
@@ -110,7 +110,7 @@ func stepSummary(step api.FlowStep) string {
 		return fmt.Sprintf("%s waits for point %s, which is %s", message, step.Point, step.Error)
 	case step.Point != "":
 		return fmt.Sprintf("%s waits for point %s.", message, step.Point)
-	case failed && step.State != stateOf(queries.Dead):
+	case failed && step.State != stateName(queries.Dead):
 		return fmt.Sprintf("%s was a dead letter until its retention ended: %s", message, step.Error)
 	case failed:
 		return fmt.Sprintf("%s is a dead letter: %s", message, step.Error)
@@ -120,9 +120,9 @@ func stepSummary(step api.FlowStep) string {
 		message += fmt.Sprintf(" waits behind message %d of its key, which is in flight.", step.Behind)
 	case step.Paused != "":
 		message += fmt.Sprintf(" waits because its queue is paused (%s).", step.Paused)
-	case step.State == stateOf(queries.Ready):
+	case step.State == stateName(queries.Ready):
 		message += " waits for a consumer."
-	case step.State == stateOf(queries.InFlight):
+	case step.State == stateName(queries.InFlight):
 		message += " is in flight."
 	default:
 		message += " has failed, and waits for its next attempt."
@@ -133,8 +133,8 @@ func stepSummary(step api.FlowStep) string {
 	return message
 }
 
-// flowWait returns the parameter wait, or 0.
-func (s *server) flowWait(q *queryValues) time.Duration {
+// parseFlowWait returns the parameter wait, or 0.
+func (s *server) parseFlowWait(q *queryValues) time.Duration {
 	wait := q.duration("wait")
 	if wait > maxPointWait {
 		q.addError("wait", "must be at most %v: repeat the request while the outcome is pending", maxPointWait)

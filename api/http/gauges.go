@@ -22,13 +22,13 @@ import (
 
 // Limits on collecting gauges, so that scrapes do not slow down the database.
 const (
-	gaugesTTL         = 5 * time.Second // how long a reading is cached
-	gaugesPauseFactor = 20              // spend at most 1/20 of the time on collecting
-	gaugesTimeout     = 5 * time.Second // timeout of one reading
-	maxLabels         = 500             // how many queues, streams, points, relays, mirrors and schedules have gauges of their own
+	gaugesTTL           = 5 * time.Second // how long a reading is cached
+	gaugesBackoffFactor = 20              // spend at most 1/20 of the time on collecting
+	gaugesTimeout       = 5 * time.Second // timeout of one reading
+	maxSeriesPerMetric  = 500             // how many queues, streams, points, relays, mirrors and schedules have gauges of their own
 )
 
-// overflowLabel is the label of all queues, streams, points, relays, mirrors or schedules beyond maxLabels. No channel can have
+// overflowLabel is the label of all queues, streams, points, relays, mirrors or schedules beyond maxSeriesPerMetric. No channel can have
 // this name.
 const overflowLabel = "(others)"
 
@@ -49,7 +49,7 @@ var queueGauges = []gauge[queries.ChannelStatus]{
 	{"queue_paused", "1: the queue is paused.", func(c *queries.ChannelStatus) float64 { return boolToFloat(c.Paused != "") }},
 	{"queue_open_circuits", "Routing keys whose circuit breaker is not closed.", func(c *queries.ChannelStatus) float64 { return float64(c.OpenCircuits) }},
 	{"queue_consumers", "Consumers that are connected to any broker. Polls do not count.", func(c *queries.ChannelStatus) float64 { return float64(*c.Consumers) }},
-	{"queue_limit_used_ratio", "Queue utilization as a fraction of its limit. 1: full.", limitUsed},
+	{"queue_limit_used_ratio", "Queue utilization as a fraction of its limit. 1: full.", limitUsedRatio},
 }
 
 var backlogGauges = []gauge[queries.Backlog]{
@@ -113,30 +113,30 @@ var archiveGauges = []gauge[queries.Archive]{
 	{"archive_damaged_files", "Files of the archive that are missing or damaged, and have not been repaired.", func(a *queries.Archive) float64 { return float64(a.DamagedFiles) }},
 }
 
-// database is the state of the database, as this broker sees it.
-type database struct {
+// databaseStatus is the state of the database, as this broker sees it.
+type databaseStatus struct {
 	queries.Status
 	disk    api.Disk
 	tailLag int64
 }
 
-var databaseGauges = []gauge[database]{
-	{"log_last_position", "Last allocated log position.", func(d *database) float64 { return float64(d.LastPosition) }},
-	{"log_settled_position", "Watermark up to which every event has committed or rolled back.", func(d *database) float64 { return float64(d.SettledPosition) }},
-	{"log_settled_held_seconds", "How long an open transaction has held back the settled position.", func(d *database) float64 { return heldSeconds(d, d.SettledHolder) }},
-	{"log_bytes", "Size of the log on the disk, with its indexes.", func(d *database) float64 { return float64(d.disk.LogBytes) }},
-	{"log_growth_bytes_per_second", "Log growth rate, measured over its last day or longer.", func(d *database) float64 { return float64(d.disk.LogBytesPerDay) / 86400 }},
-	{"disk_bytes", "Size of the disk of an embedded PostgreSQL, or --disk-budget.", func(d *database) float64 { return ifDiskSizeKnown(d, float64(d.disk.TotalBytes)) }},
-	{"disk_free_bytes", "Free bytes of leat_disk_bytes.", func(d *database) float64 { return ifDiskSizeKnown(d, float64(d.disk.FreeBytes)) }},
-	{"disk_full_timestamp_seconds", "Forecast of when the disk fills at the log's current growth rate. +Inf: not within ten years, or not known yet.", diskFull},
-	{"disk_low", "1: the broker refuses publishes, because the disk is almost full.", func(d *database) float64 { return boolToFloat(d.disk.Low) }},
-	{"database_horizon_held_seconds", "How long a session has held back vacuum.", func(d *database) float64 { return heldSeconds(d, d.Horizon) }},
-	{"queue_views_complete", "0: the queue views are being rebuilt from the log.", func(d *database) float64 { return boolToFloat(d.ViewsAlive) }},
-	{"tail_lag_bytes", "Replication lag: WAL bytes that this broker has not read yet.", func(d *database) float64 { return float64(d.tailLag) }},
-	{"brokers", "Brokers of the database that are alive.", func(d *database) float64 { return float64(len(d.Brokers)) }},
+var databaseGauges = []gauge[databaseStatus]{
+	{"log_last_position", "Last allocated log position.", func(d *databaseStatus) float64 { return float64(d.LastPosition) }},
+	{"log_settled_position", "Watermark up to which every event has committed or rolled back.", func(d *databaseStatus) float64 { return float64(d.SettledPosition) }},
+	{"log_settled_held_seconds", "How long an open transaction has held back the settled position.", func(d *databaseStatus) float64 { return blockingSeconds(d, d.SettledHolder) }},
+	{"log_bytes", "Size of the log on the disk, with its indexes.", func(d *databaseStatus) float64 { return float64(d.disk.LogBytes) }},
+	{"log_growth_bytes_per_second", "Log growth rate, measured over its last day or longer.", func(d *databaseStatus) float64 { return float64(d.disk.LogBytesPerDay) / 86400 }},
+	{"disk_bytes", "Size of the disk of an embedded PostgreSQL, or --disk-budget.", func(d *databaseStatus) float64 { return ifDiskSizeKnown(d, float64(d.disk.TotalBytes)) }},
+	{"disk_free_bytes", "Free bytes of leat_disk_bytes.", func(d *databaseStatus) float64 { return ifDiskSizeKnown(d, float64(d.disk.FreeBytes)) }},
+	{"disk_full_timestamp_seconds", "Forecast of when the disk fills at the log's current growth rate. +Inf: not within ten years, or not known yet.", diskFullTimestamp},
+	{"disk_low", "1: the broker refuses publishes, because the disk is almost full.", func(d *databaseStatus) float64 { return boolToFloat(d.disk.Low) }},
+	{"database_horizon_held_seconds", "How long a session has held back vacuum.", func(d *databaseStatus) float64 { return blockingSeconds(d, d.Horizon) }},
+	{"queue_views_complete", "0: the queue views are being rebuilt from the log.", func(d *databaseStatus) float64 { return boolToFloat(d.ViewsAlive) }},
+	{"tail_lag_bytes", "Replication lag: WAL bytes that this broker has not read yet.", func(d *databaseStatus) float64 { return float64(d.tailLag) }},
+	{"brokers", "Brokers of the database that are alive.", func(d *databaseStatus) float64 { return float64(len(d.Brokers)) }},
 }
 
-func limitUsed(c *queries.ChannelStatus) float64 {
+func limitUsedRatio(c *queries.ChannelStatus) float64 {
 	if c.Full == nil {
 		return math.NaN()
 	}
@@ -151,23 +151,23 @@ func boolToFloat(on bool) float64 {
 }
 
 // ifDiskSizeKnown returns value, or NaN (no sample) if the disk size is unknown.
-func ifDiskSizeKnown(d *database, value float64) float64 {
+func ifDiskSizeKnown(d *databaseStatus, value float64) float64 {
 	if d.disk.TotalBytes == 0 {
 		return math.NaN()
 	}
 	return value
 }
 
-func diskFull(d *database) float64 {
+func diskFullTimestamp(d *databaseStatus) float64 {
 	if d.disk.FullAt == nil {
 		return ifDiskSizeKnown(d, math.Inf(1))
 	}
 	return float64(d.disk.FullAt.Unix())
 }
 
-// heldSeconds returns how long a database session has been blocking. It is NaN if the broker's role may not see the
+// blockingSeconds returns how long a database session has been blocking. It is NaN if the broker's role may not see the
 // session.
-func heldSeconds(d *database, h *eventstore.Holder) float64 {
+func blockingSeconds(d *databaseStatus, h *eventstore.Holder) float64 {
 	switch {
 	case h == nil:
 		return 0
@@ -178,31 +178,31 @@ func heldSeconds(d *database, h *eventstore.Holder) float64 {
 	}
 }
 
-// gauges collects metrics from the database, and caches them across scrapes.
-type gauges struct {
+// gaugeCollector collects metrics from the database, and caches them across scrapes.
+type gaugeCollector struct {
 	read func(ctx context.Context) []prometheus.Metric
 
-	mu   sync.Mutex
-	last []prometheus.Metric
-	next time.Time // when to read again
+	mu        sync.Mutex
+	cached    []prometheus.Metric
+	refreshAt time.Time // when to read again
 }
 
 // Describe sends no descriptors, which makes this an unchecked Prometheus collector. The set of metrics depends on the
 // broker's state, so it is not known in advance.
-func (g *gauges) Describe(chan<- *prometheus.Desc) {}
+func (g *gaugeCollector) Describe(chan<- *prometheus.Desc) {}
 
 // Collect sends the last reading, or a new one.
-func (g *gauges) Collect(to chan<- prometheus.Metric) {
+func (g *gaugeCollector) Collect(to chan<- prometheus.Metric) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if began := time.Now(); !began.Before(g.next) {
+	if began := time.Now(); !began.Before(g.refreshAt) {
 		ctx, cancel := context.WithTimeout(context.Background(), gaugesTimeout)
 		defer cancel()
-		g.last = g.read(ctx)
+		g.cached = g.read(ctx)
 		ended := time.Now()
-		g.next = ended.Add(max(gaugesTTL, gaugesPauseFactor*ended.Sub(began)))
+		g.refreshAt = ended.Add(max(gaugesTTL, gaugesBackoffFactor*ended.Sub(began)))
 	}
-	for _, metric := range g.last {
+	for _, metric := range g.cached {
 		to <- metric
 	}
 }
@@ -212,7 +212,7 @@ func (s *server) readGauges(ctx context.Context) []prometheus.Metric {
 	r := &gaugeSamples{logger: s.Logger}
 	var now time.Time
 	var archives []queries.Archive
-	read(r, databaseGauges, nil, func() ([]database, error) {
+	collectGauges(r, databaseGauges, nil, func() ([]databaseStatus, error) {
 		status, err := s.Queries.Status(ctx)
 		if err != nil {
 			return nil, err
@@ -221,20 +221,20 @@ func (s *server) readGauges(ctx context.Context) []prometheus.Metric {
 			archives = append(archives, *status.Archive)
 		}
 		disk, err := s.Disk(ctx)
-		return []database{{status, disk, s.Tail(status.WALEnd).LagBytes}}, err
-	}, func(*database) []string { return nil })
+		return []databaseStatus{{status, disk, s.Tail(status.WALEnd).LagBytes}}, err
+	}, func(*databaseStatus) []string { return nil })
 	up := len(r.metrics) > 0
-	read(r, []gauge[bool]{{"database_up", "1: the broker can read its database.", func(up *bool) float64 { return boolToFloat(*up) }}}, nil,
+	collectGauges(r, []gauge[bool]{{"database_up", "1: the broker can read its database.", func(up *bool) float64 { return boolToFloat(*up) }}}, nil,
 		func() ([]bool, error) { return []bool{up}, nil }, func(*bool) []string { return nil })
-	read(r, taskGauges, []string{"task"}, func() ([]eventstore.Task, error) { return s.Tasks.List(), nil },
+	collectGauges(r, taskGauges, []string{"task"}, func() ([]eventstore.Task, error) { return s.Tasks.List(), nil },
 		func(t *eventstore.Task) []string { return []string{t.Name} })
 	if !up {
 		return r.metrics // skip the other queries, which would fail too
 	}
-	read(r, archiveGauges, nil, func() ([]queries.Archive, error) { return archives, nil }, func(*queries.Archive) []string { return nil })
+	collectGauges(r, archiveGauges, nil, func() ([]queries.Archive, error) { return archives, nil }, func(*queries.Archive) []string { return nil })
 	page, err := s.Queries.Channels(ctx, queries.ChannelsFilter{})
 	channels := page.Channels
-	s.metrics.vhosts.Store(new(vhostsOf(channels)))
+	s.metrics.vhostByChannel.Store(new(vhostsOf(channels)))
 	of := func(kind string) func() ([]queries.ChannelStatus, error) {
 		return func() ([]queries.ChannelStatus, error) {
 			return slices.DeleteFunc(slices.Clone(channels), func(c queries.ChannelStatus) bool { return c.Kind != kind }), err
@@ -242,33 +242,33 @@ func (s *server) readGauges(ctx context.Context) []prometheus.Metric {
 	}
 	slices.SortFunc(channels, func(a, b queries.ChannelStatus) int { return cmp.Compare(a.ID, b.ID) }) // oldest first, so that only the newest fall beyond the cardinality limit
 	name := func(c *queries.ChannelStatus) []string { return []string{c.Name} }
-	read(r, queueGauges, []string{"queue"}, of(commands.Queue), name)
-	read(r, backlogGauges, []string{"queue"}, func() ([]queries.Backlog, error) { return s.Queries.Backlogs(ctx, alerts.NewDeadLetter) },
+	collectGauges(r, queueGauges, []string{"queue"}, of(commands.Queue), name)
+	collectGauges(r, backlogGauges, []string{"queue"}, func() ([]queries.Backlog, error) { return s.Queries.Backlogs(ctx, alerts.NewDeadLetter) },
 		func(b *queries.Backlog) []string { return []string{b.Queue} })
-	read(r, streamGauges, []string{"stream"}, of(commands.Stream), name)
+	collectGauges(r, streamGauges, []string{"stream"}, of(commands.Stream), name)
 	if err == nil {
 		totals, err := s.Queries.Totals(ctx, "")
-		if r.succeeded(err) {
+		if r.succeededOrLog(err) {
 			s.addStreamDeliveries(channels, totals)
 			r.metrics = append(r.metrics, s.metrics.counters.metrics(channels, totals)...)
 		}
 	}
-	read(r, pointGauges(now), []string{"stream", "point"}, func() ([]eventstore.Point, error) { return s.Queries.AllPoints(ctx) },
+	collectGauges(r, pointGauges(now), []string{"stream", "point"}, func() ([]eventstore.Point, error) { return s.Queries.AllPoints(ctx) },
 		func(p *eventstore.Point) []string { return []string{p.Stream, p.Name} })
-	read(r, relayGauges, []string{"relay"}, func() ([]queries.Relay, error) { return s.Queries.Relays(ctx) },
+	collectGauges(r, relayGauges, []string{"relay"}, func() ([]queries.Relay, error) { return s.Queries.Relays(ctx) },
 		func(r *queries.Relay) []string { return []string{r.Name} })
-	read(r, mirrorGauges, []string{"mirror"}, func() ([]queries.Mirror, error) { return s.Queries.Mirrors(ctx) },
+	collectGauges(r, mirrorGauges, []string{"mirror"}, func() ([]queries.Mirror, error) { return s.Queries.Mirrors(ctx) },
 		func(m *queries.Mirror) []string { return []string{m.Name} })
-	read(r, configurationGauges, nil, func() ([]api.Applied, error) {
-		applied, err := s.drift(ctx)
+	collectGauges(r, configurationGauges, nil, func() ([]api.Applied, error) {
+		applied, err := s.configurationDrift(ctx)
 		if applied == nil {
 			return nil, err
 		}
 		return []api.Applied{*applied}, err
 	}, func(*api.Applied) []string { return nil })
-	read(r, scheduleGauges, []string{"schedule"}, func() ([]queries.Schedule, error) { return s.Queries.Schedules(ctx) },
+	collectGauges(r, scheduleGauges, []string{"schedule"}, func() ([]queries.Schedule, error) { return s.Queries.Schedules(ctx) },
 		func(s *queries.Schedule) []string { return []string{s.Name} })
-	read(r, projectionGauges, []string{"projection"}, func() ([]queries.Projection, error) {
+	collectGauges(r, projectionGauges, []string{"projection"}, func() ([]queries.Projection, error) {
 		all, err := s.Queries.Projections(ctx)
 		return slices.DeleteFunc(all, func(p queries.Projection) bool { return p.State != "live" }), err
 	}, func(p *queries.Projection) []string { return []string{p.Name} })
@@ -281,20 +281,20 @@ type gaugeSamples struct {
 	metrics []prometheus.Metric
 }
 
-// succeeded reports whether a query's error is nil. It logs any error except the expected one during a rebuild of the
+// succeededOrLog reports whether a query's error is nil. It logs any error except the expected one during a rebuild of the
 // views.
-func (r *gaugeSamples) succeeded(err error) bool {
+func (r *gaugeSamples) succeededOrLog(err error) bool {
 	if err != nil && !errors.Is(err, &eventstore.Error{Code: eventstore.ViewsRebuilding}) {
 		r.logger.Warn("read metrics from the database", "error", err)
 	}
 	return err == nil
 }
 
-// read loads a list of items, such as queues, and adds a sample of each gauge for each item to r. Items beyond the
-// cardinality limit (maxLabels) share one series: the maximum for ages and ratios, the sum otherwise.
-func read[T any](r *gaugeSamples, gauges []gauge[T], labels []string, items func() ([]T, error), label func(*T) []string) {
+// collectGauges loads a list of items, such as queues, and adds a sample of each gauge for each item to r. Items beyond the
+// cardinality limit (maxSeriesPerMetric) share one series: the maximum for ages and ratios, the sum otherwise.
+func collectGauges[T any](r *gaugeSamples, gauges []gauge[T], labels []string, items func() ([]T, error), label func(*T) []string) {
 	list, err := items()
-	if !r.succeeded(err) {
+	if !r.succeededOrLog(err) {
 		return
 	}
 	for _, g := range gauges {
@@ -304,15 +304,15 @@ func read[T any](r *gaugeSamples, gauges []gauge[T], labels []string, items func
 				r.metrics = append(r.metrics, prometheus.MustNewConstMetric(desc, prometheus.GaugeValue, value, labels...))
 			}
 		}
-		for i := range list[:min(len(list), maxLabels)] {
+		for i := range list[:min(len(list), maxSeriesPerMetric)] {
 			add(g.value(&list[i]), label(&list[i])...)
 		}
-		if len(list) <= maxLabels {
+		if len(list) <= maxSeriesPerMetric {
 			continue
 		}
 		rest := 0.0
-		for i := range list[maxLabels:] {
-			switch value := g.value(&list[maxLabels+i]); {
+		for i := range list[maxSeriesPerMetric:] {
+			switch value := g.value(&list[maxSeriesPerMetric+i]); {
 			case math.IsNaN(value):
 			case strings.HasSuffix(g.name, "_seconds"), strings.HasSuffix(g.name, "_ratio"):
 				rest = max(rest, value)

@@ -10,15 +10,15 @@ import (
 func healthDoc(id string) operation {
 	return operation{
 		id: id, summary: "Check liveness", highTraffic: true,
-		responses: ok[api.Readiness]("The process is alive."),
+		responses: okResponses[api.Readiness]("The process is alive."),
 	}
 }
 
-func (s *server) live(c *call) error {
+func (s *server) getLiveness(c *call) error {
 	return c.respond(http.StatusOK, api.Readiness{Status: "ok"})
 }
 
-var readyDoc = operation{
+var getReadinessDoc = operation{
 	id: "readyz", summary: "Check readiness; fails while the database is unavailable, its disk is full, or the queue views are rebuilt", highTraffic: true,
 	query: []parameter{
 		query[bool]("verbose", "list all checks; default false"),
@@ -30,7 +30,7 @@ var readyDoc = operation{
 	},
 }
 
-func (s *server) ready(c *call) error {
+func (s *server) getReadiness(c *call) error {
 	verbose, views := c.query.flag("verbose", false), c.query.flag("views", true)
 	if c.query.err != nil {
 		return c.query.err

@@ -11,7 +11,7 @@ import (
 var getHistoryDoc = operation{
 	id: "getHistory", summary: "List a message's events in order, with its lineage",
 	query:     withPagingParameters(query[bool]("lineage", "whether the first page also has the family of the message; default true")),
-	responses: ok[api.History]("A page of the message's history."),
+	responses: okResponses[api.History]("A page of the message's history."),
 }
 
 func (s *server) getHistory(c *call) error {
@@ -32,7 +32,7 @@ func (s *server) getHistory(c *call) error {
 	if visible := s.visibleEvents(c, history.Events); len(visible) > 0 { // if none is visible, keep them all, so that the check below denies access
 		history.Events = visible
 	}
-	response := api.History{MessageID: id, OriginMessageID: history.OriginID, Events: eventsOf(history.Events), NextCursor: c.cursor(next)}
+	response := api.History{MessageID: id, OriginMessageID: history.OriginID, Events: eventsOf(history.Events), NextCursor: c.cursorWithLogID(next)}
 	var channels []string
 	for i := range history.Events {
 		channels = append(channels, history.Events[i].Channel) // an event without a channel needs the right on all channels
@@ -42,12 +42,12 @@ func (s *server) getHistory(c *call) error {
 		if err != nil {
 			return err
 		}
-		s.hideForeignMembers(c, &family)
+		s.hideUnreadableMessages(c, &family)
 		channels = append(channels, channelsOf(&family)...)
 		lineage := lineageOf(&family)
 		response.Lineage = &lineage
 	}
-	if err := s.allowRead(c, id, channels...); err != nil {
+	if err := s.authorizeAndAuditRead(c, id, channels...); err != nil {
 		return err
 	}
 	return c.respond(http.StatusOK, response)
@@ -59,7 +59,7 @@ var getLineageDoc = operation{
 		query[string]("cursor", "nextCopies of the message. Then the response has the message, its next copies, and their copies"),
 		query[int]("limit", "how many messages, 1 to 1000; default 100. Messages between the origin and this message do not count"),
 	},
-	responses: ok[api.Lineage]("The family. It is the same for each of its messages. For a large family, the response has the messages that are closest to the path from the origin to the message."),
+	responses: okResponses[api.Lineage]("The family. It is the same for each of its messages. For a large family, the response has the messages that are closest to the path from the origin to the message."),
 }
 
 func (s *server) getLineage(c *call) error {
@@ -75,14 +75,14 @@ func (s *server) getLineage(c *call) error {
 	if err != nil {
 		return err
 	}
-	s.hideForeignMembers(c, &family)
-	if err := s.allowRead(c, id, channelsOf(&family)...); err != nil {
+	s.hideUnreadableMessages(c, &family)
+	if err := s.authorizeAndAuditRead(c, id, channelsOf(&family)...); err != nil {
 		return err
 	}
 	lineage := lineageOf(&family)
 	for _, step := range family.PointFailures {
 		shown := func(m queries.Member) bool { return m.ID == step.ID }
-		if len(lineage.PointFailures) < maxUnfinished && slices.ContainsFunc(family.Members, shown) {
+		if len(lineage.PointFailures) < maxUnfinishedSteps && slices.ContainsFunc(family.Members, shown) {
 			lineage.PointFailures = append(lineage.PointFailures, flowStepOf(step))
 		}
 	}
@@ -113,11 +113,11 @@ func lineageOf(l *queries.Lineage) api.Lineage {
 			OriginMessageID: m.OriginID,
 			ParentMessageID: m.ParentID,
 			Depth:           m.Depth,
-			Cause:           causeOf(m.Cause),
+			Cause:           copyCauseName(m.Cause),
 			Channel:         m.Channel,
 			RoutingKey:      m.RoutingKey,
-			State:           stateOf(m.State),
-			Events:          memberEvents(m.Events),
+			State:           stateName(m.State),
+			Events:          eventsWithoutPayloads(m.Events),
 			NextEvents:      m.NextEvents,
 			NextCopies:      m.NextCopies,
 		}
@@ -125,19 +125,19 @@ func lineageOf(l *queries.Lineage) api.Lineage {
 	return family
 }
 
-// causeOf converts the reason why a message was copied to the API's camelCase spelling.
-func causeOf(cause string) string {
+// copyCauseName converts the reason why a message was copied to the API's camelCase spelling.
+func copyCauseName(cause string) string {
 	if cause == queries.CauseDeadLetter {
 		return "deadLetter"
 	}
 	return cause
 }
 
-// memberEvents converts events to their API representation, with headers but without payloads.
-func memberEvents(events []queries.Event) []api.Event {
+// eventsWithoutPayloads converts events to their API representation, with headers but without payloads.
+func eventsWithoutPayloads(events []queries.Event) []api.Event {
 	list := make([]api.Event, len(events))
 	for i := range events {
-		list[i] = plainEvent(&events[i])
+		list[i] = eventWithoutContent(&events[i])
 		list[i].Headers = events[i].Headers
 	}
 	return list

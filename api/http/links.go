@@ -25,7 +25,7 @@ func (s *server) declareLink(c *call) error {
 	if err := c.decode(&spec); err != nil {
 		return err
 	}
-	if err := s.allow(c, access.Configure, spec.Source, spec.Target); err != nil {
+	if err := s.authorize(c, access.Configure, spec.Source, spec.Target); err != nil {
 		return err
 	}
 	link, created, err := s.Commands.DeclareLink(c.ctx(), c.actor, commands.LinkSpecOf(spec))
@@ -39,8 +39,8 @@ func (s *server) declareLink(c *call) error {
 	return c.respond(status, linkOf(link))
 }
 
-// notNull returns nil for null. So null means the same as a missing field.
-func notNull(raw []byte) []byte {
+// nilIfJSONNull returns nil for null. So null means the same as a missing field.
+func nilIfJSONNull(raw []byte) []byte {
 	if string(raw) == "null" {
 		return nil
 	}
@@ -52,13 +52,13 @@ var listLinksDoc = operation{
 	query: withPagingParameters(
 		query[string]("source", "only links that lead from this channel"),
 		query[string]("target", "only links that lead to this channel")),
-	responses: ok[api.LinkPage]("A page of links."),
+	responses: okResponses[api.LinkPage]("A page of links."),
 }
 
 func (s *server) listLinks(c *call) error {
 	q := &c.query
 	filter := queries.LinksFilter{
-		Source: q.filter("source"), Target: q.filter("target"), Cursor: q.text("cursor"), Limit: q.limit(queries.MaxLimit),
+		Source: q.nonEmptyText("source"), Target: q.nonEmptyText("target"), Cursor: q.text("cursor"), Limit: q.limit(queries.MaxLimit),
 	}
 	if q.err != nil {
 		return q.err
@@ -67,34 +67,34 @@ func (s *server) listLinks(c *call) error {
 	if err != nil {
 		return err
 	}
-	page := api.LinkPage{Links: make([]api.Link, len(links)), NextCursor: c.cursor(next)}
+	page := api.LinkPage{Links: make([]api.Link, len(links)), NextCursor: c.cursorWithLogID(next)}
 	for i, link := range links {
-		page.Links[i] = storedLink(link)
+		page.Links[i] = linkFromQuery(link)
 	}
 	return c.respond(http.StatusOK, page)
 }
 
 var getLinkDoc = operation{
 	id: "getLink", summary: "Get a link",
-	responses: ok[api.Link]("The link."),
+	responses: okResponses[api.Link]("The link."),
 }
 
 func (s *server) getLink(c *call) error {
-	link, err := s.linkFor(c, access.Configure|access.Read)
+	link, err := s.authorizedLink(c, access.Configure|access.Read)
 	if err != nil {
 		return err
 	}
-	return c.respond(http.StatusOK, storedLink(link))
+	return c.respond(http.StatusOK, linkFromQuery(link))
 }
 
 var alterLinkDoc = operation{
 	id: "alterLink", summary: "Enable or disable a link, or change the routing key of its copies",
 	bodies:    jsonBody[api.LinkPatch](),
-	responses: ok[api.Link]("The link as it is now."),
+	responses: okResponses[api.Link]("The link as it is now."),
 }
 
 func (s *server) alterLink(c *call) error {
-	declared, err := s.linkFor(c, access.Configure)
+	declared, err := s.authorizedLink(c, access.Configure)
 	if err != nil {
 		return err
 	}
@@ -105,7 +105,7 @@ func (s *server) alterLink(c *call) error {
 	patch := commands.LinkPatch{Enabled: wire.Enabled}
 	switch {
 	case wire.RewriteKey == nil:
-	case notNull(wire.RewriteKey) == nil:
+	case nilIfJSONNull(wire.RewriteKey) == nil:
 		patch.KeepKey = true
 	default:
 		var in struct {
@@ -130,7 +130,7 @@ var deleteLinkDoc = operation{
 }
 
 func (s *server) deleteLink(c *call) error {
-	declared, err := s.linkFor(c, access.Configure)
+	declared, err := s.authorizedLink(c, access.Configure)
 	if err != nil {
 		return err
 	}
@@ -141,8 +141,8 @@ func (s *server) deleteLink(c *call) error {
 	return nil
 }
 
-// linkFor returns the link in the path, if the caller has one of the rights on both of its channels.
-func (s *server) linkFor(c *call, need access.Right) (queries.Link, error) {
+// authorizedLink returns the link in the path, if the caller has one of the rights on both of its channels.
+func (s *server) authorizedLink(c *call, need access.Right) (queries.Link, error) {
 	id, err := linkID(c)
 	if err != nil {
 		return queries.Link{}, err
@@ -151,7 +151,7 @@ func (s *server) linkFor(c *call, need access.Right) (queries.Link, error) {
 	if err != nil {
 		return link, err
 	}
-	return link, s.allowResolvedChannels(c, need, link.Source, link.Target)
+	return link, s.authorizeHidingNames(c, need, link.Source, link.Target)
 }
 
 // linkID reads the {id} of the path. For text that is not an id, the error is link_not_found.
@@ -178,7 +178,7 @@ func linkOf(l commands.Link) api.Link {
 	}
 }
 
-func storedLink(l queries.Link) api.Link {
+func linkFromQuery(l queries.Link) api.Link {
 	return linkOf(commands.Link{
 		ID: l.ID, Source: l.Source, Target: l.Target, Match: commands.Match(l.Match),
 		RewriteKey: l.RewriteKey, Enabled: l.Enabled, DeclaredAt: l.DeclaredAt,

@@ -10,7 +10,7 @@ import (
 
 var getLogDoc = operation{
 	id: "getLog", cacheable: true, summary: "List the partitions of the log, and what keeps each from being dropped",
-	responses: ok[api.Log]("The log. Partitions before begin are compacted: they hold only the events of needed messages."),
+	responses: okResponses[api.Log]("The log. Partitions before begin are compacted: they hold only the events of needed messages."),
 }
 
 func (s *server) getLog(c *call) error {
@@ -27,15 +27,15 @@ func (s *server) getLog(c *call) error {
 	return c.respond(http.StatusOK, log)
 }
 
-var sealDoc = operation{
+var sealLogDoc = operation{
 	id: "sealLog", summary: "Seal the log up to its settled position, now",
 	description: "A seal is a log.sealed event. It has a digest of all events since the seal before, and of the digest of that seal.",
 	bodies:      optionalJSONBody[struct{}](),
-	responses: ok[api.SealResult](
+	responses: okResponses[api.SealResult](
 		"The last seal. It is an older one if there are no new events, or if another broker is sealing the log."),
 }
 
-func (s *server) seal(c *call) error {
+func (s *server) sealLog(c *call) error {
 	var none struct{}
 	if err := c.decode(&none); err != nil {
 		return err
@@ -51,7 +51,7 @@ func (s *server) seal(c *call) error {
 }
 
 var verifyLogDoc = operation{
-	id: "verifyLog", summary: "Compare the log with its seals, in pages", safe: true,
+	id: "verifyLog", summary: "Compare the log with its seals, in pages", readOnly: true,
 	description: "Each page checks that every seal continues the seal before, and that the events are those that were sealed. " +
 		"Follow nextCursor to the end of the chain.",
 	bodies: optionalJSONBody[struct{}](),
@@ -59,7 +59,7 @@ var verifyLogDoc = operation{
 		query[string]("cursor", "nextCursor of the page before; default: the beginning of the log"),
 		query[string]("expect", "a digest that a seal of the chain must have; met says whether this page has it"),
 	},
-	responses: ok[api.ChainPage]("The result for this page."),
+	responses: okResponses[api.ChainPage]("The result for this page."),
 }
 
 func (s *server) verifyLog(c *call) error {
@@ -70,14 +70,14 @@ func (s *server) verifyLog(c *call) error {
 	if c.query.has("expect") {
 		digest, err := eventstore.ParseDigest(c.query.text("expect"))
 		if err != nil {
-			return invalid("expect", "must be a digest of 64 hexadecimal digits")
+			return invalidFieldError("expect", "must be a digest of 64 hexadecimal digits")
 		}
 		expect = &digest
 	}
 	if err := c.decode(&none); err != nil {
 		return err
 	}
-	after, err := s.chainPoint(c)
+	after, err := s.chainPointFromCursor(c)
 	if err != nil {
 		return err
 	}
@@ -88,39 +88,39 @@ func (s *server) verifyLog(c *call) error {
 	return c.respond(http.StatusOK, api.ChainPageOf(page))
 }
 
-func (s *server) chainPoint(c *call) (eventstore.ChainPoint, error) {
+func (s *server) chainPointFromCursor(c *call) (eventstore.ChainPoint, error) {
 	if !c.query.has("cursor") {
 		return s.Log.Store.ChainStart(c.ctx())
 	}
 	point, err := eventstore.ParseChainPoint(c.query.text("cursor"))
 	if err != nil {
-		return point, invalid("cursor", "must be the nextCursor of a page")
+		return point, invalidFieldError("cursor", "must be the nextCursor of a page")
 	}
 	return point, nil
 }
 
-var logTransactionsDoc = operation{
+var listLogTransactionsDoc = operation{
 	id: "listLogTransactions", summary: "List the spans of transactions in a range of the log; leat archive stores them",
 	query: []parameter{
 		query[eventstore.Position]("from", "first position; required"),
 		query[eventstore.Position]("to", "last position; required"),
 	},
-	responses: ok[api.LogTransactions]("The spans."),
+	responses: okResponses[api.LogTransactions]("The spans."),
 }
 
 // positionRange reads the required parameters from and to.
 func positionRange(c *call) (from, to eventstore.Position, err error) {
 	from, to = c.query.position("from"), c.query.position("to")
 	if from == 0 {
-		return 0, 0, invalid("from", "must be a position of the log")
+		return 0, 0, invalidFieldError("from", "must be a position of the log")
 	}
 	if to < from {
-		return 0, 0, invalid("to", "must be a position of the log, and not before from")
+		return 0, 0, invalidFieldError("to", "must be a position of the log, and not before from")
 	}
 	return from, to, nil
 }
 
-func (s *server) logTransactions(c *call) error {
+func (s *server) listLogTransactions(c *call) error {
 	from, to, err := positionRange(c)
 	if err != nil {
 		return err
@@ -136,7 +136,7 @@ var noteArchiveDoc = operation{
 	id: "noteArchive", summary: "Record that an archive has a range of the log; leat archive does this",
 	description: "This appends a log.archived event, and is idempotent.",
 	bodies:      jsonBody[api.ArchivedRange](),
-	responses:   ok[api.ArchiveResult]("The log has the event."),
+	responses:   okResponses[api.ArchiveResult]("The log has the event."),
 }
 
 func (s *server) noteArchive(c *call) error {
@@ -146,20 +146,20 @@ func (s *server) noteArchive(c *call) error {
 	}
 	file, err := eventstore.ParseDigest(r.SHA256)
 	if err != nil {
-		return invalid("sha256", "must be 64 hexadecimal digits")
+		return invalidFieldError("sha256", "must be 64 hexadecimal digits")
 	}
 	digest, err := eventstore.ParseDigest(r.Digest)
 	if err != nil {
-		return invalid("digest", "must be 64 hexadecimal digits")
+		return invalidFieldError("digest", "must be 64 hexadecimal digits")
 	}
 	if r.Erased < 0 {
-		return invalid("erased", "must not be negative")
+		return invalidFieldError("erased", "must not be negative")
 	}
 	if r.From < 1 || r.To < r.From || r.Events < 0 {
-		return invalid("to", "must not be less than from, nor from less than 1")
+		return invalidFieldError("to", "must not be less than from, nor from less than 1")
 	}
 	if r.File == "" || len(r.File) > 255 || strings.ContainsRune(r.File, 0) {
-		return invalid("file", "must have 1 to 255 bytes, without NUL")
+		return invalidFieldError("file", "must have 1 to 255 bytes, without NUL")
 	}
 	position, err := s.Log.Store.NoteArchive(c.ctx(), c.actor, eventstore.ArchivedRange{
 		From: r.From, To: r.To, Events: r.Events, File: r.File, SHA256: file, Digest: digest, Erased: r.Erased,

@@ -11,7 +11,7 @@ import (
 
 var getLogIdentityDoc = operation{
 	id: "getLogIdentity", cacheable: true, summary: "Get the ID and the name of the log, and whether the database is a copy",
-	responses: ok[api.LogIdentity]("The identity of the log."),
+	responses: okResponses[api.LogIdentity]("The identity of the log."),
 }
 
 func (s *server) getLogIdentity(c *call) error {
@@ -25,7 +25,7 @@ func (s *server) getLogIdentity(c *call) error {
 var nameLogDoc = operation{
 	id: "nameLog", summary: "Give the log a name, such as production",
 	bodies:    jsonBody[api.LogName](),
-	responses: ok[api.LogIdentity]("The identity of the log."),
+	responses: okResponses[api.LogIdentity]("The identity of the log."),
 }
 
 func (s *server) nameLog(c *call) error {
@@ -39,18 +39,18 @@ func (s *server) nameLog(c *call) error {
 	return s.getLogIdentity(c)
 }
 
-// logParameter stands in for the header Leat-Log, which a browser cannot send with a WebSocket or an EventSource.
-var logParameter = query[string]("log", "ID of the log that the offset or position belongs to; if the broker serves another log, the response is wrong_log")
+// logIDParameter stands in for the header Leat-Log, which a browser cannot send with a WebSocket or an EventSource.
+var logIDParameter = query[string]("log", "ID of the log that the offset or position belongs to; if the broker serves another log, the response is wrong_log")
 
-// checkLog refuses a request whose receipts, offsets or cursor belong to another log. A publish is exempt, because
+// checkLogID refuses a request whose receipts, offsets or cursor belong to another log. A publish is exempt, because
 // its causes may.
-func (c *call) checkLog() (err error) {
+func (c *call) checkLogID() (err error) {
 	text := c.r.Header.Get(api.LogHeader)
-	if !c.op.anyQuery && c.query.has(logParameter.name) {
-		text = c.query.filter(logParameter.name)
+	if !c.op.ignoresUnknownQuery && c.query.has(logIDParameter.name) {
+		text = c.query.nonEmptyText(logIDParameter.name)
 	}
 	if text != "" {
-		if c.namedLog, err = domain.ParseLogID(text); err != nil {
+		if c.requestedLogID, err = domain.ParseLogID(text); err != nil {
 			return eventstore.NewError(eventstore.InvalidRequest, "The log of the request %v.", err)
 		}
 	}
@@ -58,26 +58,26 @@ func (c *call) checkLog() (err error) {
 		return nil
 	}
 	if c.query.has("cursor") {
-		if c.query.given["cursor"][0], err = c.readCursor(c.query.text("cursor")); err != nil {
+		if c.query.raw["cursor"][0], err = c.readCursor(c.query.text("cursor")); err != nil {
 			return err
 		}
 	}
-	return c.log.Check("The request", c.namedLog)
+	return c.logID.Check("The request", c.requestedLogID)
 }
 
-// cursor ties the cursor of a query to this log.
-func (c *call) cursor(next string) string {
-	if next == "" || c.log == "" {
+// cursorWithLogID ties the cursor of a query to this log.
+func (c *call) cursorWithLogID(next string) string {
+	if next == "" || c.logID == "" {
 		return next
 	}
-	return next + "@" + string(c.log)
+	return next + "@" + string(c.logID)
 }
 
 // readCursor undoes cursor. The cursors of earlier releases name no log.
 func (c *call) readCursor(text string) (string, error) {
 	next, suffix, _ := strings.Cut(text, "@")
 	if log, err := domain.ParseLogID(suffix); err == nil && next != "" {
-		return next, c.log.Check("The cursor", log)
+		return next, c.logID.Check("The cursor", log)
 	}
 	return text, nil
 }

@@ -20,36 +20,36 @@ var peekDoc = operation{
 		query[string]("state", "only messages in this state: ready, delayed, inFlight or dead; default: all"),
 		query[string]("routingKey", "only messages with this routing key"),
 		payloadParameter, payloadLimitParameter),
-	responses: ok[api.MessagePage]("A page of messages."),
+	responses: okResponses[api.MessagePage]("A page of messages."),
 }
 
 func (s *server) peek(c *call) error {
 	q := &c.query
 	filter := queries.MessagesFilter{
-		State:      stateFrom(q.keyword("state", "ready", "delayed", inFlight, "dead")),
+		State:      parseState(q.keyword("state", "ready", "delayed", inFlight, "dead")),
 		RoutingKey: q.optional("routingKey"),
 		Cursor:     q.text("cursor"),
 		Limit:      q.limit(queries.MaxLimit),
-		Payload:    q.payload(),
+		Payload:    q.payloadLimit(),
 	}
 	if q.err != nil {
 		return q.err
 	}
 	var err error
-	if filter.AsOf, err = s.asOf(c); err != nil {
+	if filter.AsOf, err = s.resolveAsOf(c); err != nil {
 		return err
 	}
-	messages, next, err := s.Queries.Messages(c.ctx(), c.name(), filter)
+	messages, next, err := s.Queries.Messages(c.ctx(), c.nameParam(), filter)
 	if err != nil {
 		return err
 	}
-	return c.respond(http.StatusOK, api.MessagePage{Messages: storedMessages(messages, filter.Payload > 0), NextCursor: c.cursor(next)})
+	return c.respond(http.StatusOK, api.MessagePage{Messages: storedMessages(messages, filter.Payload > 0), NextCursor: c.cursorWithLogID(next)})
 }
 
 var alterMessageDoc = operation{
 	id: "alterMessage", summary: "Reschedule a ready or delayed message, or change its priority",
 	description: "A message of a FIFO queue keeps its place: until it is due, the rest of its routing key waits behind it.",
-	bodies:      jsonBody[api.MessagePatch](), responses: ok[api.WaitingMessage]("The message as it waits now."),
+	bodies:      jsonBody[api.MessagePatch](), responses: okResponses[api.WaitingMessage]("The message as it waits now."),
 }
 
 func (s *server) alterMessage(c *call) error {
@@ -62,9 +62,9 @@ func (s *server) alterMessage(c *call) error {
 		return err
 	}
 	if patch == (api.MessagePatch{}) {
-		return invalid("priority", "must be given, or delay, or deliverAt")
+		return invalidFieldError("priority", "must be given, or delay, or deliverAt")
 	}
-	m, err := s.Commands.AlterMessage(c.ctx(), c.actor, c.name(), id, commands.MessagePatch{
+	m, err := s.Commands.AlterMessage(c.ctx(), c.actor, c.nameParam(), id, commands.MessagePatch{
 		Delay: (*time.Duration)(patch.Delay), DeliverAt: patch.DeliverAt, Priority: patch.Priority,
 	})
 	if err != nil {
@@ -83,24 +83,24 @@ func (s *server) cancelMessage(c *call) error {
 	if err != nil {
 		return err
 	}
-	if err := s.Commands.CancelMessage(c.ctx(), c.actor, c.name(), id); err != nil {
+	if err := s.Commands.CancelMessage(c.ctx(), c.actor, c.nameParam(), id); err != nil {
 		return s.explainNotWaiting(c, id, err)
 	}
 	c.w.WriteHeader(http.StatusNoContent)
 	return nil
 }
 
-var cancelDoc = operation{
+var cancelMessagesDoc = operation{
 	id: "cancel", summary: "Cancel the ready and delayed messages of a routing key; messages in flight and dead letters stay",
-	bodies: jsonBody[api.CancelRequest](), responses: ok[api.CancelResult]("The number of cancelled messages."),
+	bodies: jsonBody[api.CancelRequest](), responses: okResponses[api.CancelResult]("The number of cancelled messages."),
 }
 
-func (s *server) cancel(c *call) error {
+func (s *server) cancelMessages(c *call) error {
 	var req api.CancelRequest
 	if err := c.decode(&req); err != nil {
 		return err
 	}
-	cancelled, err := s.Commands.Cancel(c.ctx(), commands.CancelRequest{Queue: c.name(), Actor: c.actor, RoutingKey: req.RoutingKey})
+	cancelled, err := s.Commands.Cancel(c.ctx(), commands.CancelRequest{Queue: c.nameParam(), Actor: c.actor, RoutingKey: req.RoutingKey})
 	if err != nil {
 		return err
 	}
@@ -117,17 +117,17 @@ func (s *server) explainNotWaiting(c *call, id eventstore.MessageID, err error) 
 	switch {
 	case err != nil:
 		return err
-	case m.Channel != c.name():
-		return eventstore.NewError(eventstore.MessageNotFound, "Queue %s has no message %d.", c.name(), id)
+	case m.Channel != c.nameParam():
+		return eventstore.NewError(eventstore.MessageNotFound, "Queue %s has no message %d.", c.nameParam(), id)
 	default:
-		return eventstore.NewError(eventstore.MessageNotWaiting, "Message %d does not wait: its state is %s.", id, stateOf(m.State))
+		return eventstore.NewError(eventstore.MessageNotWaiting, "Message %d does not wait: its state is %s.", id, stateName(m.State))
 	}
 }
 
 var getMessageDoc = operation{
 	id: "getMessage", summary: "Get a message and its state, even after it has left its queue", description: asOfDescription,
 	query:     []parameter{asOfParameter(), payloadParameter},
-	responses: ok[api.StoredMessage]("The message."),
+	responses: okResponses[api.StoredMessage]("The message."),
 }
 
 func (s *server) getMessage(c *call) error {
@@ -139,7 +139,7 @@ func (s *server) getMessage(c *call) error {
 	if c.query.err != nil {
 		return c.query.err
 	}
-	moment, err := s.asOf(c)
+	moment, err := s.resolveAsOf(c)
 	if err != nil {
 		return err
 	}
@@ -152,38 +152,38 @@ func (s *server) getMessage(c *call) error {
 	if err != nil {
 		return err
 	}
-	if err := s.allowRead(c, id, m.Channel); err != nil {
+	if err := s.authorizeAndAuditRead(c, id, m.Channel); err != nil {
 		return err
 	}
 	return c.respond(http.StatusOK, storedMessage(&m, withPayload))
 }
 
-// allowRead checks that the caller may read the channels of a message, and records the read in the log for those that
+// authorizeAndAuditRead checks that the caller may read the channels of a message, and records the read in the log for those that
 // are audited.
-func (s *server) allowRead(c *call, id eventstore.MessageID, channels ...string) error {
-	if err := s.allowResolvedChannels(c, access.Read, channels...); err != nil {
+func (s *server) authorizeAndAuditRead(c *call, id eventstore.MessageID, channels ...string) error {
+	if err := s.authorizeHidingNames(c, access.Read, channels...); err != nil {
 		return err
 	}
-	return s.noteRead(c, id, channels...)
+	return s.auditRead(c, id, channels...)
 }
 
-// noteRead records a read of audited channels in the log. It does nothing on a server that has only an archive, and so
+// auditRead records a read of audited channels in the log. It does nothing on a server that has only an archive, and so
 // no log.
-func (s *server) noteRead(c *call, id eventstore.MessageID, channels ...string) error {
+func (s *server) auditRead(c *call, id eventstore.MessageID, channels ...string) error {
 	if s.Commands == nil {
 		return nil
 	}
 	return s.Commands.NoteRead(c.ctx(), c.actor, c.op.id, id, channels...)
 }
 
-// notePage records the read of a page whose own query has found out whether the channel is audited, which saves other
+// auditPageRead records the read of a page whose own query has found out whether the channel is audited, which saves other
 // channels a round trip. A read that failed with readErr has not, so the attempt is checked and recorded as usual. The
-// page may be sent only if notePage returns nil.
-func (s *server) notePage(c *call, audited bool, readErr error) error {
+// page may be sent only if auditPageRead returns nil.
+func (s *server) auditPageRead(c *call, audited bool, readErr error) error {
 	if !audited && readErr == nil {
 		return nil
 	}
-	return cmp.Or(readErr, s.noteRead(c, 0, c.channel))
+	return cmp.Or(readErr, s.auditRead(c, 0, c.channel))
 }
 
 // messageID reads the {id} of the path. For text that is not an id, the error is message_not_found.
@@ -199,14 +199,14 @@ func messageID(c *call) (eventstore.MessageID, error) {
 // inFlight is the name of queries.InFlight in JSON, where names are in camelCase.
 const inFlight = "inFlight"
 
-func stateFrom(text string) queries.State {
+func parseState(text string) queries.State {
 	if text == inFlight {
 		return queries.InFlight
 	}
 	return queries.State(text)
 }
 
-func stateOf(s queries.State) string {
+func stateName(s queries.State) string {
 	if s == queries.InFlight {
 		return inFlight
 	}
@@ -218,8 +218,8 @@ var (
 	payloadLimitParameter = query[int]("payloadLimit", "bytes after which payloads are cut; default: they are whole")
 )
 
-// payload returns how many bytes of each payload the response has.
-func (v *queryValues) payload() int {
+// payloadLimit returns how many bytes of each payload the response has.
+func (v *queryValues) payloadLimit() int {
 	switch most := int(v.numberUpTo("payloadLimit", queries.WholePayload)); {
 	case !v.flag("payload", true):
 		return 0
@@ -256,7 +256,7 @@ func storedMessage(m *queries.Message, withPayload bool) api.StoredMessage {
 		Excerpt:         m.Excerpt,
 		Priority:        m.Priority,
 		Offset:          m.Offset,
-		State:           stateOf(m.State),
+		State:           stateName(m.State),
 		Attempts:        m.Attempts,
 		PublishedAt:     m.PublishedAt.UTC(),
 		DueAt:           utc(m.DueAt),

@@ -20,10 +20,10 @@ var metricsDoc = operation{
 
 // metrics has what the server measures itself, and the handler for all metrics.
 type metrics struct {
-	requests *prometheus.HistogramVec
-	counters *counters
-	handler  http.Handler
-	vhosts   atomic.Pointer[map[string]string] // virtual host by channel, as of the last reading of the gauges
+	requestDuration *prometheus.HistogramVec
+	counters        *counters
+	handler         http.Handler
+	vhostByChannel  atomic.Pointer[map[string]string] // virtual host by channel, as of the last reading of the gauges
 }
 
 // Metrics returns the handler of GET /metrics alone. It asks for no credentials.
@@ -34,9 +34,9 @@ func (s *server) newMetrics() *metrics {
 		Name: "leat_http_request_duration_seconds", Buckets: []float64{.001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10, 60},
 		Help: "Request latency, including long polling. Excludes WebSockets and subscriptions.",
 	}, []string{"method", "route", "status"})
-	s.Metrics.MustRegister(requests, &gauges{read: s.readGauges},
+	s.Metrics.MustRegister(requests, &gaugeCollector{read: s.readGauges},
 		collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
-	return &metrics{requests: requests, counters: newCounters(), handler: promhttp.HandlerFor(s.Metrics, promhttp.HandlerOpts{
+	return &metrics{requestDuration: requests, counters: newCounters(), handler: promhttp.HandlerFor(s.Metrics, promhttp.HandlerOpts{
 		ErrorLog: slog.NewLogLogger(s.Logger.Handler(), slog.LevelWarn), ErrorHandling: promhttp.ContinueOnError,
 	})}
 }
@@ -56,5 +56,5 @@ func (s *server) getMetrics(c *call) error {
 // observeRequest records the metrics of a completed request. It labels by route, because raw paths have unbounded
 // cardinality.
 func (m *metrics) observeRequest(info *requestInfo, status int, took time.Duration) {
-	m.requests.WithLabelValues(info.method, info.route, strconv.Itoa(status)).Observe(took.Seconds())
+	m.requestDuration.WithLabelValues(info.method, info.route, strconv.Itoa(status)).Observe(took.Seconds())
 }

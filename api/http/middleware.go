@@ -25,8 +25,8 @@ type requestInfo struct {
 	method, route string
 
 	// These fields are for subscriptions that have ended.
-	endReason string // why the subscription ended; "" for other requests
-	messages  int64  // number of messages that were sent
+	endReason    string // why the subscription ended; "" for other requests
+	messagesSent int64  // number of messages that were sent
 }
 
 type requestInfoKey struct{}
@@ -45,24 +45,24 @@ func requestID(r *http.Request) string { return infoOf(r).id }
 func (s *server) middleware(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		started := time.Now()
-		info := &requestInfo{id: chooseID(r.Header.Get("X-Request-Id"))}
+		info := &requestInfo{id: requestIDOrRandom(r.Header.Get("X-Request-Id"))}
 		w.Header().Set("X-Request-Id", info.id)
 		if s.LogID != "" {
 			w.Header().Set(api.LogHeader, string(s.LogID))
 		}
 		r = r.WithContext(context.WithValue(r.Context(), requestInfoKey{}, info))
-		recorder := &recorder{ResponseWriter: w}
-		defer s.finish(recorder, r, started)
-		if err := s.checkBrowser(r); err != nil {
-			s.refuse(&call{w: recorder, r: r}, err)
+		recorder := &responseRecorder{ResponseWriter: w}
+		defer s.recoverAndLogRequest(recorder, r, started)
+		if err := s.checkHostAndCSRF(r); err != nil {
+			s.respondWithError(&call{w: recorder, r: r}, err)
 			return
 		}
 		next.ServeHTTP(recorder, r)
 	})
 }
 
-// finish logs the request, and sends an error response if the handler panicked.
-func (s *server) finish(w *recorder, r *http.Request, started time.Time) {
+// recoverAndLogRequest logs the request, and sends an error response if the handler panicked.
+func (s *server) recoverAndLogRequest(w *responseRecorder, r *http.Request, started time.Time) {
 	fault := recover()
 	if fault == http.ErrAbortHandler { //nolint:errorlint // net/http compares so too
 		panic(fault)
@@ -83,14 +83,14 @@ func (s *server) finish(w *recorder, r *http.Request, started time.Time) {
 	if !w.hijacked && info.endReason == "" {
 		s.metrics.observeRequest(info, w.status, time.Since(started))
 	}
-	if w.hijacked || !s.Logger.Enabled(r.Context(), levelOf(r)) { // WebSockets are logged when they close; see logLater
+	if w.hijacked || !s.Logger.Enabled(r.Context(), levelOf(r)) { // WebSockets are logged when they close; see deferAccessLog
 		return
 	}
 	var more []slog.Attr
 	if info.endReason != "" {
-		more = []slog.Attr{slog.String("end", info.endReason), slog.Int64("messages", info.messages)}
+		more = []slog.Attr{slog.String("end", info.endReason), slog.Int64("messages", info.messagesSent)}
 	}
-	s.entryOf(r, started).log(w.status, w.bytes, more...)
+	s.newAccessLogEntry(r, started).log(w.status, w.bytes, more...)
 }
 
 // accessLogEntry is a pending access log line. Its log method adds the attributes that are known only when the request ends, and
@@ -102,7 +102,7 @@ type accessLogEntry struct {
 	attrs   []slog.Attr
 }
 
-func (s *server) entryOf(r *http.Request, started time.Time) accessLogEntry {
+func (s *server) newAccessLogEntry(r *http.Request, started time.Time) accessLogEntry {
 	return accessLogEntry{s.Logger, levelOf(r), started, append([]slog.Attr{
 		slog.String("request", requestID(r)), slog.String("path", r.URL.EscapedPath()),
 	}, callerAttrs(r)...)}
@@ -126,29 +126,29 @@ func (e accessLogEntry) log(status int, bytes int64, more ...slog.Attr) {
 	e.logger.LogAttrs(context.Background(), e.level, "request", attrs...)
 }
 
-// logLater is for a request whose connection outlives it. It returns a function that logs the
+// deferAccessLog is for a request whose connection outlives it. It returns a function that logs the
 // request, to be called when the connection ends.
-func (s *server) logLater(r *http.Request) func(bytes int64, more ...slog.Attr) {
-	e := s.entryOf(r, time.Now())
+func (s *server) deferAccessLog(r *http.Request) func(bytes int64, more ...slog.Attr) {
+	e := s.newAccessLogEntry(r, time.Now())
 	return func(bytes int64, more ...slog.Attr) { e.log(http.StatusSwitchingProtocols, bytes, more...) }
 }
 
-// recorder notes the status and the size of a response.
-type recorder struct {
+// responseRecorder notes the status and the size of a response.
+type responseRecorder struct {
 	http.ResponseWriter
 	status   int
 	bytes    int64
 	hijacked bool
 }
 
-func (w *recorder) WriteHeader(status int) {
+func (w *responseRecorder) WriteHeader(status int) {
 	if w.status == 0 {
 		w.status = status
 	}
 	w.ResponseWriter.WriteHeader(status)
 }
 
-func (w *recorder) Write(data []byte) (int, error) {
+func (w *responseRecorder) Write(data []byte) (int, error) {
 	if w.status == 0 {
 		w.status = http.StatusOK
 	}
@@ -158,17 +158,17 @@ func (w *recorder) Write(data []byte) (int, error) {
 }
 
 // Unwrap lets http.ResponseController find Flush and deadlines.
-func (w *recorder) Unwrap() http.ResponseWriter { return w.ResponseWriter }
+func (w *responseRecorder) Unwrap() http.ResponseWriter { return w.ResponseWriter }
 
 // Flush sends the bytes that were written. gin requires this method.
-func (w *recorder) Flush() {
+func (w *responseRecorder) Flush() {
 	if f, ok := w.ResponseWriter.(http.Flusher); ok {
 		f.Flush()
 	}
 }
 
 // Hijack gives a WebSocket its connection. gin requires this method.
-func (w *recorder) Hijack() (net.Conn, *bufio.ReadWriter, error) {
+func (w *responseRecorder) Hijack() (net.Conn, *bufio.ReadWriter, error) {
 	w.hijacked = true
 	return http.NewResponseController(w.ResponseWriter).Hijack()
 }
@@ -182,8 +182,8 @@ func levelOf(r *http.Request) slog.Level {
 	return slog.LevelInfo
 }
 
-// chooseID returns the caller's id if it is safe in a log, and a random id otherwise.
-func chooseID(given string) string {
+// requestIDOrRandom returns the caller's id if it is safe in a log, and a random id otherwise.
+func requestIDOrRandom(given string) string {
 	if given == "" || len(given) > 128 {
 		return rand.Text()[:16]
 	}

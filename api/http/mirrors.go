@@ -10,7 +10,7 @@ import (
 
 var listMirrorsDoc = operation{
 	id: "listMirrors", cacheable: true, summary: "List mirrors by name, with their lag",
-	responses: ok[api.MirrorList]("All mirrors."),
+	responses: okResponses[api.MirrorList]("All mirrors."),
 }
 
 func (s *server) listMirrors(c *call) error {
@@ -39,7 +39,7 @@ func (s *server) declareMirror(c *call) error {
 	if err := c.decode(&spec); err != nil {
 		return err
 	}
-	wanted, err := commands.MirrorSpecOf(c.name(), spec)
+	wanted, err := commands.MirrorSpecOf(c.nameParam(), spec)
 	if err != nil {
 		return err
 	}
@@ -56,14 +56,14 @@ func (s *server) declareMirror(c *call) error {
 
 var getMirrorDoc = operation{
 	id: "getMirror", summary: "Get a mirror",
-	responses: ok[api.Mirror]("The mirror."),
+	responses: okResponses[api.Mirror]("The mirror."),
 }
 
 func (s *server) getMirror(c *call) error { return s.respondWithMirror(c, http.StatusOK) }
 
 func (s *server) respondWithMirror(c *call, status int) error {
 	c.mayHaveCommitted = true
-	mirror, err := s.Queries.Mirror(c.ctx(), c.name())
+	mirror, err := s.Queries.Mirror(c.ctx(), c.nameParam())
 	if err != nil {
 		return err
 	}
@@ -76,7 +76,7 @@ var deleteMirrorDoc = operation{
 }
 
 func (s *server) deleteMirror(c *call) error {
-	if err := s.Commands.DeleteMirror(c.ctx(), c.actor, c.name()); err != nil {
+	if err := s.Commands.DeleteMirror(c.ctx(), c.actor, c.nameParam()); err != nil {
 		return err
 	}
 	c.w.WriteHeader(http.StatusNoContent)
@@ -86,7 +86,7 @@ func (s *server) deleteMirror(c *call) error {
 var skipMirrorDoc = operation{
 	id: "skipMirror", summary: "Skip the next message if the target rejects it",
 	bodies:    jsonBody[api.MirrorSkip](),
-	responses: ok[api.Mirror]("The mirror as it is now."),
+	responses: okResponses[api.Mirror]("The mirror as it is now."),
 }
 
 func (s *server) skipMirror(c *call) error {
@@ -94,7 +94,7 @@ func (s *server) skipMirror(c *call) error {
 	if err := c.decode(&skip); err != nil {
 		return err
 	}
-	if err := s.Commands.SkipMirror(c.ctx(), c.actor, c.name(), skip.Offset); err != nil {
+	if err := s.Commands.SkipMirror(c.ctx(), c.actor, c.nameParam(), skip.Offset); err != nil {
 		return err
 	}
 	return s.respondWithMirror(c, http.StatusOK)

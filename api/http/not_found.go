@@ -22,7 +22,7 @@ func (s *server) noMethod(c *call) error {
 	path, method := c.r.URL.EscapedPath(), c.r.Method
 	suggestedRoute := s.suggestedRoute(method, path)
 	if method == http.MethodPost && !strings.HasPrefix(suggestedRoute, method) {
-		suggestedRoute = s.declaration(path)
+		suggestedRoute = s.putRouteForCollection(path)
 	}
 	if suggestedRoute == "" || strings.HasSuffix(suggestedRoute, " "+path) {
 		return eventstore.NewError(eventstore.MethodNotAllowed, "%.300s takes %s, not %s.", path, c.w.Header().Get("Allow"), method)
@@ -50,7 +50,7 @@ func (s *server) suggestedRoute(method, path string) (found string) {
 	for _, noun := range tries {
 		words[1] = noun
 		for _, r := range s.routes() {
-			if !matches(r.path, words) {
+			if !matchesPathTemplate(r.path, words) {
 				continue
 			}
 			address := r.method + " /" + strings.Join(words, "/")
@@ -65,17 +65,17 @@ func (s *server) suggestedRoute(method, path string) (found string) {
 	return found
 }
 
-// matches reports whether an OpenAPI path template matches these path segments.
-func matches(path string, words []string) bool {
+// matchesPathTemplate reports whether an OpenAPI path template matches these path segments.
+func matchesPathTemplate(path string, words []string) bool {
 	parts := strings.Split(path[1:], "/")
 	return slices.EqualFunc(parts, words, func(part, word string) bool {
 		return part == word || part[0] == '{' && word != ""
 	})
 }
 
-// declaration returns the PUT route that creates an item under a collection path, such as "PUT /v1/channels/{name}" for
+// putRouteForCollection returns the PUT route that creates an item under a collection path, such as "PUT /v1/channels/{name}" for
 // /v1/channels, or "" if there is none.
-func (s *server) declaration(list string) string {
+func (s *server) putRouteForCollection(list string) string {
 	for _, r := range s.routes() {
 		if item, ok := strings.CutPrefix(r.path, list+"/{"); ok && r.method == http.MethodPut && !strings.Contains(item, "/") {
 			return r.method + " " + r.path

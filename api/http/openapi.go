@@ -20,11 +20,11 @@ import (
 
 var openAPIDoc = operation{
 	id: "openapi", summary: "Get this document",
-	responses: ok[map[string]any]("The document, in OpenAPI 3.1."),
+	responses: okResponses[map[string]any]("The document, in OpenAPI 3.1."),
 }
 
 func (s *server) openAPI(c *call) error {
-	c.write(http.StatusOK, jsonType, s.document())
+	c.write(http.StatusOK, jsonType, s.openAPIDocument())
 	return nil
 }
 
@@ -51,9 +51,9 @@ func Document(version string) []byte {
 		Security: []map[string][]string{{"token": {}}, {"password": {}}, {"session": {}}, {"certificate": {}}, {}},
 	}
 	for _, r := range new(server).routes() {
-		doc.AddOperation(r.document(registry))
+		doc.AddOperation(r.openAPIOperation(registry))
 	}
-	describePolicy(registry)
+	annotatePolicySchema(registry)
 	data, err := doc.MarshalJSON()
 	if err != nil {
 		panic(fmt.Errorf("write the OpenAPI document: %w", err)) // the routes are constant, so a test finds this error
@@ -61,9 +61,9 @@ func Document(version string) []byte {
 	return data
 }
 
-// describePolicy annotates each policy field in the OpenAPI schema with its category (x-topic) and the kinds of channel
+// annotatePolicySchema annotates each policy field in the OpenAPI schema with its category (x-topic) and the kinds of channel
 // to which it applies (x-channels). The console uses them for its forms.
-func describePolicy(registry huma.Registry) {
+func annotatePolicySchema(registry huma.Registry) {
 	for _, field := range spec.PolicyFields() {
 		schema := registry.Schema(reflect.TypeFor[api.PolicyPatch](), true, "")
 		for name := range strings.SplitSeq(field.Path, ".") {
@@ -73,7 +73,7 @@ func describePolicy(registry huma.Registry) {
 	}
 }
 
-func (r route) document(registry huma.Registry) *huma.Operation {
+func (r route) openAPIOperation(registry huma.Registry) *huma.Operation {
 	op := &huma.Operation{
 		OperationID: r.op.id,
 		Method:      r.method,
@@ -91,7 +91,7 @@ func (r route) document(registry huma.Registry) *huma.Operation {
 	if len(r.op.bodies) > 0 {
 		op.RequestBody = &huma.RequestBody{Required: !r.op.bodies[0].optional, Content: map[string]*huma.MediaType{}}
 	}
-	for _, frame := range r.op.frames {
+	for _, frame := range r.op.webSocketFrameTypes {
 		registry.Schema(frame, true, "") // registers the frame's schema, to which the route's description refers
 	}
 	for _, b := range r.op.bodies {
@@ -109,7 +109,7 @@ func (r route) document(registry huma.Registry) *huma.Operation {
 		}
 	}
 	op.Responses["default"] = &huma.Response{
-		Description: "The broker refused the request. The code says why: " + strings.Join(codes(), ", ") + ".",
+		Description: "The broker refused the request. The code says why: " + strings.Join(errorCodeNames(), ", ") + ".",
 		Content:     map[string]*huma.MediaType{api.ContentProblem: {Schema: schemaOf(registry, reflect.TypeFor[api.Problem]())}},
 	}
 	return op
@@ -124,10 +124,10 @@ func tagOf(path string) string {
 	return "server"
 }
 
-var pathParameter = regexp.MustCompile(`\{(\w+)\}`)
+var pathParameterPattern = regexp.MustCompile(`\{(\w+)\}`)
 
 func (r route) parameters(registry huma.Registry) (list []*huma.Param) {
-	for _, match := range pathParameter.FindAllStringSubmatch(r.path, -1) {
+	for _, match := range pathParameterPattern.FindAllStringSubmatch(r.path, -1) {
 		of := reflect.TypeFor[string]()
 		if match[1] == "id" {
 			of = reflect.TypeFor[int64]()
@@ -135,20 +135,20 @@ func (r route) parameters(registry huma.Registry) (list []*huma.Param) {
 		list = append(list, &huma.Param{Name: match[1], In: "path", Required: true, Schema: schemaOf(registry, of)})
 	}
 	for _, p := range r.op.query {
-		list = append(list, p.document(registry, "query"))
+		list = append(list, p.openAPIParam(registry, "query"))
 	}
 	if r.op.cacheable {
 		list = append(list, parameter{"Cache-Control", reflect.TypeFor[string](), "max-age=5 accepts a response that the broker cached in the last 5 seconds; max-stale=60 accepts a costly one that is up to a minute older; the header Age tells its age"}.
-			document(registry, "header"))
+			openAPIParam(registry, "header"))
 	}
 	for _, p := range r.op.headers {
-		list = append(list, p.document(registry, "header"))
+		list = append(list, p.openAPIParam(registry, "header"))
 	}
 	return append(list, parameter{"Leat-Client", reflect.TypeFor[string](), "name of the client in the log, after the name of the user; default: the remote host"}.
-		document(registry, "header"))
+		openAPIParam(registry, "header"))
 }
 
-func (p parameter) document(registry huma.Registry, in string) *huma.Param {
+func (p parameter) openAPIParam(registry huma.Registry, in string) *huma.Param {
 	return &huma.Param{Name: p.name, In: in, Description: p.doc, Schema: schemaOf(registry, p.goType)}
 }
 
@@ -160,7 +160,7 @@ func schemaOf(registry huma.Registry, of reflect.Type) *huma.Schema {
 	return registry.Schema(of, true, "Empty")
 }
 
-func codes() (list []string) {
+func errorCodeNames() (list []string) {
 	for _, code := range slices.Sorted(maps.Keys(api.Codes())) {
 		list = append(list, string(code))
 	}

@@ -27,9 +27,9 @@ import (
 //     point from other clients. Only same-origin pages and allowed origins may open them
 //     (checkOrigin).
 
-// checkBrowser applies the browser protections common to all routes: it rejects unknown Host headers and cross-origin
+// checkHostAndCSRF applies the browser protections common to all routes: it rejects unknown Host headers and cross-origin
 // writes.
-func (s *server) checkBrowser(r *http.Request) error {
+func (s *server) checkHostAndCSRF(r *http.Request) error {
 	if err := s.checkHost(r); err != nil {
 		return err
 	}
@@ -94,19 +94,19 @@ type Origins = origin.Origins
 // allows every origin.
 func ParseOrigins(patterns []string) (Origins, error) { return origin.Parse(patterns) }
 
-// readable reports whether pages of allowed origins may read the responses of a route.
-func (r route) readable() bool {
+// allowsCrossOriginRead reports whether pages of allowed origins may read the responses of a route.
+func (r route) allowsCrossOriginRead() bool {
 	return r.method == http.MethodGet && strings.HasPrefix(r.path, "/v1/streams/") ||
 		slices.Contains([]string{http.MethodGet, http.MethodHead, http.MethodOptions}, r.method) && strings.HasPrefix(r.path, durable.Root)
 }
 
-// allowOrigin sets the CORS headers if the origin is allowed. These requests carry no cookies, and need no preflight.
-func (s *server) allowOrigin(w http.ResponseWriter, r *http.Request) {
+// setCORSHeaders sets the CORS headers if the origin is allowed. These requests carry no cookies, and need no preflight.
+func (s *server) setCORSHeaders(w http.ResponseWriter, r *http.Request) {
 	w.Header().Add("Vary", "Origin")
 	origin := r.Header.Get("Origin")
 	if origin == "" || !s.Origins.Match(origin) {
 		return
 	}
 	w.Header().Set("Access-Control-Allow-Origin", origin)
-	w.Header().Set("Access-Control-Expose-Headers", headerEpoch+", "+headerNext+", X-Request-Id, Retry-After, "+headerGeneration+", "+headerReader+", "+api.LogHeader)
+	w.Header().Set("Access-Control-Expose-Headers", headerEpoch+", "+headerNextOffset+", X-Request-Id, Retry-After, "+headerGeneration+", "+headerReader+", "+api.LogHeader)
 }

@@ -12,12 +12,12 @@ import (
 	"leat/queries"
 )
 
-const overviewRows = 10
+const maxOverviewRows = 10
 
 var getOverviewDoc = operation{
 	id: "getOverview", cacheable: true, summary: "Get what is stuck: firing alerts, the longest backlogs and consumer lag",
 	description: "A user who may not read all channels gets only what concerns their own.",
-	responses:   ok[api.Overview]("The overview."),
+	responses:   okResponses[api.Overview]("The overview."),
 }
 
 func (s *server) getOverview(c *call) error {
@@ -43,7 +43,7 @@ func (s *server) getOverview(c *call) error {
 	}
 	overview.Alerts, overview.Queues = state.Firing(""), len(state.Queues)
 	backlogs, lags := longestBacklogs(state.Queues), greatestLags(state)
-	overview.Backlogs, overview.Lags = backlogs[:min(len(backlogs), overviewRows)], lags[:min(len(lags), overviewRows)]
+	overview.Backlogs, overview.Lags = backlogs[:min(len(backlogs), maxOverviewRows)], lags[:min(len(lags), maxOverviewRows)]
 	overview.AlertBacklogs, overview.AlertLags = filterByAlerts(overview.Alerts, backlogs, lags)
 	for _, b := range state.Queues {
 		overview.Ready += b.Ready

@@ -30,14 +30,14 @@ func (s *server) awaitPoint(c *call) error {
 	}
 	backoff := supervise.Backoff{Min: 2 * time.Millisecond, Max: 100 * time.Millisecond}
 	for deadline, pause := time.Now().Add(wait), time.Duration(0); ; {
-		outcome, err := s.Queries.PointOutcome(c.ctx(), c.name(), c.param("point"), offset)
+		outcome, err := s.Queries.PointOutcome(c.ctx(), c.nameParam(), c.param("point"), offset)
 		if err != nil {
 			return err
 		}
 		if outcome != "pending" || time.Now().After(deadline) {
 			return s.respondWithOutcome(c, offset, outcome)
 		}
-		s.Points.Flush(c.ctx(), c.name(), c.param("point"))
+		s.Points.Flush(c.ctx(), c.nameParam(), c.param("point"))
 		supervise.Sleep(c.ctx(), pause) // no pause the first time: flushing pending commits may have been enough
 		pause = backoff.Next(pause)
 	}
@@ -45,7 +45,7 @@ func (s *server) awaitPoint(c *call) error {
 
 // respondWithOutcome responds with the outcome of waiting for an offset.
 func (s *server) respondWithOutcome(c *call, offset eventstore.Offset, outcome string) error {
-	point, err := s.Queries.Point(c.ctx(), c.name(), c.param("point"))
+	point, err := s.Queries.Point(c.ctx(), c.nameParam(), c.param("point"))
 	if err != nil {
 		return err
 	}
@@ -66,32 +66,32 @@ func (s *server) respondWithOutcome(c *call, offset eventstore.Offset, outcome s
 // to publish to it.
 func (s *server) patchPoint(c *call, patch api.PointPatch) error {
 	if patch == (api.PointPatch{}) {
-		return invalid("paused", "must be given, or match, maxAttempts, parkIn or retry")
+		return invalidFieldError("paused", "must be given, or match, maxAttempts, parkIn or retry")
 	}
 	if patch.Paused != nil && !eventstore.IsLabel(*patch.Paused) {
-		return invalid("paused", eventstore.LabelRule)
+		return invalidFieldError("paused", eventstore.LabelRule)
 	}
 	if patch.ParkIn != nil && *patch.ParkIn != "" {
-		if err := s.allow(c, access.Publish, *patch.ParkIn); err != nil {
+		if err := s.authorize(c, access.Publish, *patch.ParkIn); err != nil {
 			return err
 		}
 	}
 	settings := commands.PointPatch{Match: patch.Match, MaxAttempts: patch.MaxAttempts, ParkIn: patch.ParkIn, Retry: patch.Retry}
 	if settings != (commands.PointPatch{}) {
-		s.Points.Flush(c.ctx(), c.name(), c.param("point")) // store pending commits first: a new filter ends the readers' leases
-		err := s.Commands.AlterPoint(c.ctx(), c.actor, c.name(), c.param("point"), settings)
+		s.Points.Flush(c.ctx(), c.nameParam(), c.param("point")) // store pending commits first: a new filter ends the readers' leases
+		err := s.Commands.AlterPoint(c.ctx(), c.actor, c.nameParam(), c.param("point"), settings)
 		s.Points.Changed()
 		if err != nil || patch.Paused == nil {
 			return err
 		}
 		c.mayHaveCommitted = true
 	}
-	return s.Points.Pause(c.ctx(), c.actor, c.name(), c.param("point"), *patch.Paused)
+	return s.Points.Pause(c.ctx(), c.actor, c.nameParam(), c.param("point"), *patch.Paused)
 }
 
 var failPointDoc = operation{
 	id: "failPoint", summary: "Count a failed attempt at the next message of a point, and apply its failure policy",
-	bodies: jsonBody[api.PointFailure](), responses: ok[api.PointOutcome]("What became of the message."),
+	bodies: jsonBody[api.PointFailure](), responses: okResponses[api.PointOutcome]("What became of the message."),
 }
 
 func (s *server) failPoint(c *call) error {
@@ -100,11 +100,11 @@ func (s *server) failPoint(c *call) error {
 		return err
 	}
 	if failure.Offset == nil {
-		return invalid("offset", "must be given: that of the message that failed")
+		return invalidFieldError("offset", "must be given: that of the message that failed")
 	}
-	s.Points.Flush(c.ctx(), c.name(), c.param("point"))
+	s.Points.Flush(c.ctx(), c.nameParam(), c.param("point"))
 	outcome, delay, err := s.Commands.ReportFailure(c.ctx(), commands.PointFailure{
-		Stream: c.name(), Point: c.param("point"), Actor: c.actor, Offset: *failure.Offset, Reason: failure.Reason,
+		Stream: c.nameParam(), Point: c.param("point"), Actor: c.actor, Offset: *failure.Offset, Reason: failure.Reason,
 		Lease: failure.Lease, Generation: failure.Generation, Reader: failure.Reader, ReportID: failure.ReportID,
 	})
 	if err != nil {
@@ -115,7 +115,7 @@ func (s *server) failPoint(c *call) error {
 
 var skipPointDoc = operation{
 	id: "skipPoint", summary: "Skip the next message of a point, and resume the point if it has stopped at that message",
-	bodies: jsonBody[api.PointSkip](), responses: ok[api.Point]("The point as it is now."),
+	bodies: jsonBody[api.PointSkip](), responses: okResponses[api.Point]("The point as it is now."),
 }
 
 func (s *server) skipPoint(c *call) error {
@@ -124,10 +124,10 @@ func (s *server) skipPoint(c *call) error {
 		return err
 	}
 	if skip.Offset == nil {
-		return invalid("offset", "must be given: that of the message to skip")
+		return invalidFieldError("offset", "must be given: that of the message to skip")
 	}
-	s.Points.Flush(c.ctx(), c.name(), c.param("point"))
-	if err := s.Commands.SkipPoint(c.ctx(), c.actor, c.name(), c.param("point"), *skip.Offset, skip.Reason); err != nil {
+	s.Points.Flush(c.ctx(), c.nameParam(), c.param("point"))
+	if err := s.Commands.SkipPoint(c.ctx(), c.actor, c.nameParam(), c.param("point"), *skip.Offset, skip.Reason); err != nil {
 		return err
 	}
 	s.Points.Changed()

@@ -10,11 +10,11 @@ import (
 
 var listPointsDoc = operation{
 	id: "listPoints", cacheable: true, summary: "List the replication points of a stream by name, with lag and readers",
-	responses: ok[api.PointPage]("All points of the stream."),
+	responses: okResponses[api.PointPage]("All points of the stream."),
 }
 
 func (s *server) listPoints(c *call) error {
-	points, err := s.Queries.Points(c.ctx(), c.name())
+	points, err := s.Queries.Points(c.ctx(), c.nameParam())
 	if err != nil {
 		return err
 	}
@@ -39,11 +39,11 @@ func (s *server) declarePoint(c *call) error {
 	if err := c.decode(&spec); err != nil {
 		return err
 	}
-	start, err := startOf(spec.From, spec.Epoch)
+	start, err := parseStreamStart(spec.From, spec.Epoch)
 	if err != nil {
 		return err
 	}
-	created, err := s.Points.DeclareMatching(c.ctx(), c.actor, c.name(), c.param("point"), spec.Partitions, start, spec.Match)
+	created, err := s.Points.DeclareMatching(c.ctx(), c.actor, c.nameParam(), c.param("point"), spec.Partitions, start, spec.Match)
 	if err != nil {
 		return err
 	}
@@ -56,7 +56,7 @@ func (s *server) declarePoint(c *call) error {
 var getPointDoc = operation{
 	id: "getPoint", summary: "Get a replication point, with lag and readers",
 	query:     waitParameters,
-	responses: ok[api.Point]("The point."),
+	responses: okResponses[api.Point]("The point."),
 }
 
 func (s *server) getPoint(c *call) error {
@@ -69,7 +69,7 @@ func (s *server) getPoint(c *call) error {
 var alterPointDoc = operation{
 	id: "alterPoint", summary: "Pause or resume a replication point, or change its filter or failure policy",
 	bodies:    jsonBody[api.PointPatch](),
-	responses: ok[api.Point]("The point as it is now."),
+	responses: okResponses[api.Point]("The point as it is now."),
 }
 
 func (s *server) alterPoint(c *call) error {
@@ -89,7 +89,7 @@ var deletePointDoc = operation{
 }
 
 func (s *server) deletePoint(c *call) error {
-	if err := s.Points.Delete(c.ctx(), c.actor, c.name(), c.param("point")); err != nil {
+	if err := s.Points.Delete(c.ctx(), c.actor, c.nameParam(), c.param("point")); err != nil {
 		return err
 	}
 	c.w.WriteHeader(http.StatusNoContent)
@@ -100,7 +100,7 @@ var commitPointDoc = operation{
 	id:        "commitPoint",
 	summary:   "Commit an offset: all messages up to it are processed, in all partitions or in the partition of a lease",
 	bodies:    jsonBody[api.PointCommit](),
-	responses: ok[api.Point]("The point as it is now."),
+	responses: okResponses[api.Point]("The point as it is now."),
 }
 
 func (s *server) commitPoint(c *call) error {
@@ -109,10 +109,10 @@ func (s *server) commitPoint(c *call) error {
 		return err
 	}
 	if commit.Offset == nil {
-		return invalid("offset", "must be given: the last one that was processed")
+		return invalidFieldError("offset", "must be given: the last one that was processed")
 	}
 	last := eventstore.StreamPosition{Epoch: commit.Epoch, Offset: *commit.Offset}
-	if err := s.Points.CommitAs(c.ctx(), c.actor, c.name(), c.param("point"), commit.Reader, commit.Generation, commit.Lease, last); err != nil {
+	if err := s.Points.CommitAs(c.ctx(), c.actor, c.nameParam(), c.param("point"), commit.Reader, commit.Generation, commit.Lease, last); err != nil {
 		return err
 	}
 	return s.respondWithPoint(c, http.StatusOK)
@@ -122,7 +122,7 @@ var resetPointDoc = operation{
 	id:        "resetPoint",
 	summary:   "Reset a replication point to any offset; its consumers are disconnected and resume there",
 	bodies:    jsonBody[api.PointStart](),
-	responses: ok[api.Point]("The point as it is now."),
+	responses: okResponses[api.Point]("The point as it is now."),
 }
 
 func (s *server) resetPoint(c *call) error {
@@ -131,13 +131,13 @@ func (s *server) resetPoint(c *call) error {
 		return err
 	}
 	if to.From == "" {
-		return invalid("from", "must be given: earliest, latest, an offset, or a time")
+		return invalidFieldError("from", "must be given: earliest, latest, an offset, or a time")
 	}
-	start, err := startOf(to.From, to.Epoch)
+	start, err := parseStreamStart(to.From, to.Epoch)
 	if err != nil {
 		return err
 	}
-	if err := s.Points.Reset(c.ctx(), c.actor, c.name(), c.param("point"), start); err != nil {
+	if err := s.Points.Reset(c.ctx(), c.actor, c.nameParam(), c.param("point"), start); err != nil {
 		return err
 	}
 	return s.respondWithPoint(c, http.StatusOK)
@@ -147,7 +147,7 @@ var alignPointDoc = operation{
 	id: "alignPoint", summary: "Compare a point with the offsets that its read model has stored, and reset it if messages are missing",
 	description: "The projectors of the clients call this every few seconds, before the first batch of each connection or lease, and when " +
 		"the stored offsets are not those that they wrote last.",
-	bodies: jsonBody[domain.AlignRequest](), responses: ok[domain.Alignment]("How the projector continues."),
+	bodies: jsonBody[domain.AlignRequest](), responses: okResponses[domain.Alignment]("How the projector continues."),
 }
 
 func (s *server) alignPoint(c *call) error {
@@ -155,9 +155,9 @@ func (s *server) alignPoint(c *call) error {
 	if err := c.decode(&request); err != nil {
 		return err
 	}
-	alignment, err := s.Queries.PointAlignment(c.ctx(), c.name(), c.param("point"), request)
+	alignment, err := s.Queries.PointAlignment(c.ctx(), c.nameParam(), c.param("point"), request)
 	if err == nil && alignment.ResetTo != nil {
-		err = s.Points.Align(c.ctx(), c.actor, c.name(), c.param("point"), alignment.Generation, *alignment.ResetTo)
+		err = s.Points.Align(c.ctx(), c.actor, c.nameParam(), c.param("point"), alignment.Generation, *alignment.ResetTo)
 	}
 	if err != nil {
 		return err
@@ -168,7 +168,7 @@ func (s *server) alignPoint(c *call) error {
 // respondWithPoint responds with the current state of the point in the path.
 func (s *server) respondWithPoint(c *call, status int) error {
 	c.mayHaveCommitted = true
-	point, err := s.Queries.Point(c.ctx(), c.name(), c.param("point"))
+	point, err := s.Queries.Point(c.ctx(), c.nameParam(), c.param("point"))
 	if err != nil {
 		return err
 	}

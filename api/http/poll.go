@@ -13,26 +13,26 @@ import (
 var pollDoc = operation{
 	id: "poll", summary: "Poll a queue and lease its messages, with optional long polling", highTraffic: true,
 	bodies:    optionalJSONBody[api.PollRequest](),
-	responses: ok[api.PollResult]("The messages. The list is empty if no message came in time."),
+	responses: okResponses[api.PollResult]("The messages. The list is empty if no message came in time."),
 }
 
-// defaultMax is how many messages a poll takes at most, unless the request says.
-const defaultMax = 10
+// defaultPollMessages is how many messages a poll takes at most, unless the request says.
+const defaultPollMessages = 10
 
 func (s *server) poll(c *call) error {
-	body := api.PollRequest{Max: defaultMax, Lease: wire.NoLease}
+	body := api.PollRequest{Max: defaultPollMessages, Lease: wire.NoLease}
 	if err := c.decode(&body); err != nil {
 		return err
 	}
 	request := commands.PollRequest{
-		Queue: c.name(), Consumer: body.Consumer, Max: body.Max,
+		Queue: c.nameParam(), Consumer: body.Consumer, Max: body.Max,
 		Wait: time.Duration(body.Wait), RoutingKeys: body.RoutingKeys,
 	}
 	if body.Max < 1 {
-		return invalid("max", "must be at least 1")
+		return invalidFieldError("max", "must be at least 1")
 	}
 	var err error
-	if request.Consumer, err = c.consumer(request.Consumer); err != nil {
+	if request.Consumer, err = c.consumerActor(request.Consumer); err != nil {
 		return err
 	}
 	if request.Lease, err = wire.Lease(body.Lease); err != nil {
@@ -46,11 +46,11 @@ func (s *server) poll(c *call) error {
 	}
 	deliveries, err := s.ackAndPoll(ctx, c, body.Ack, request)
 	if err != nil {
-		return endCause(ctx, err)
+		return contextCauseOr(ctx, err)
 	}
 	err = context.Cause(ctx)
 	if err == nil {
-		err = c.respond(http.StatusOK, api.PollResult{Deliveries: wire.Deliveries(deliveries), Acked: c.acked})
+		err = c.respond(http.StatusOK, api.PollResult{Deliveries: wire.Deliveries(deliveries), Acked: c.ackResult})
 	}
 	if len(deliveries) == 0 || err == nil && c.flush() == nil {
 		return err
@@ -66,8 +66,8 @@ func (s *server) ackAndPoll(ctx context.Context, c *call, receipts []string, req
 	}
 	result, err := s.Commands.AckAndPoll(ctx, receipts, request)
 	if result.Acked != nil {
-		c.acked = new(wire.Settled(*result.Acked))
-		s.refusedReceipts(c, c.acked.Failed)
+		c.ackResult = new(wire.Settled(*result.Acked))
+		s.logRejectedReceipts(c, c.ackResult.Failed)
 	}
 	return result.Deliveries, err
 }

@@ -11,7 +11,7 @@ import (
 
 var listProjectionsDoc = operation{
 	id: "listProjections", cacheable: true, summary: "List the projections, with their lag",
-	responses: ok[api.ProjectionList]("The projections."),
+	responses: okResponses[api.ProjectionList]("The projections."),
 }
 
 func (s *server) listProjections(c *call) error {
@@ -43,14 +43,14 @@ func projectionOf(p *queries.Projection) api.Projection {
 }
 
 func projectionActionDoc(id, summary string) operation {
-	return operation{id: id, summary: summary, bodies: optionalJSONBody[struct{}](), responses: ok[api.ProjectionResult]("The response says whether anything changed.")}
+	return operation{id: id, summary: summary, bodies: optionalJSONBody[struct{}](), responses: okResponses[api.ProjectionResult]("The response says whether anything changed.")}
 }
 
 var (
-	stopProjectionDoc  = projectionActionDoc("stopProjection", "Stop a projection, at all brokers, until it is started again")
-	startProjectionDoc = projectionActionDoc("startProjection", "Start a projection that was stopped")
-	retryProjectionDoc = projectionActionDoc("retryProjection", "Retry the event at which a projection failed")
-	skipProjectionDoc  = projectionActionDoc("skipProjection", "Skip the event at which a projection failed")
+	stopProjectionDoc      = projectionActionDoc("stopProjection", "Stop a projection, at all brokers, until it is started again")
+	startProjectionDoc     = projectionActionDoc("startProjection", "Start a projection that was stopped")
+	retryProjectionDoc     = projectionActionDoc("retryProjection", "Retry the event at which a projection failed")
+	skipProjectionEventDoc = projectionActionDoc("skipProjection", "Skip the event at which a projection failed")
 )
 
 var rebuildProjectionDoc = operation{
@@ -60,7 +60,7 @@ var rebuildProjectionDoc = operation{
 	query: []parameter{
 		query[bool]("force", "rebuild the projection even if the log has lost its beginning, and lose what the old projection has of these events; default false"),
 	},
-	responses: ok[api.ProjectionResult]("The response says whether anything changed."),
+	responses: okResponses[api.ProjectionResult]("The response says whether anything changed."),
 }
 
 func (s *server) rebuildProjection(c *call) error {
@@ -80,7 +80,7 @@ func (s *server) projectionHandler(do func(*async.Service, context.Context, stri
 		if err := c.decode(&none); err != nil {
 			return err
 		}
-		changed, err := do(s.Async, c.ctx(), c.name(), c.actor)
+		changed, err := do(s.Async, c.ctx(), c.nameParam(), c.actor)
 		if err != nil {
 			return err
 		}

@@ -23,11 +23,11 @@ var publishDoc = operation{
 	id: "publish", summary: "Publish messages atomically; with partial=true, all valid ones", highTraffic: true,
 	query: append([]parameter{
 		query[bool]("partial", "store the valid messages even if others are rejected, and return a result for each; default false"),
-	}, rawQuery...),
+	}, rawQueryParameters...),
 	headers: append([]parameter{
 		header[string]("Prefer", "wait=0: do not wait for an open transaction that holds a routing key or the stream; its messages get busy"),
 		header[string](api.LogHeader, "ID of the log that the causes belong to; those of another log are kept in the header leat-foreign-causes"),
-	}, rawHeaders...),
+	}, rawHeaderParameters...),
 	bodies: []body{
 		{jsonType, reflect.TypeFor[api.PublishRequest](), false},
 		{ndjsonType, nil, false},
@@ -37,25 +37,25 @@ var publishDoc = operation{
 		"The messages are stored. With partial=true, the response says for each message whether it is stored, or why not. If none is, the response is a problem.")},
 }
 
-// maxFaults is the maximum number of invalid items listed in one response.
-const maxFaults = 100
+// maxItemErrors is the maximum number of invalid items listed in one response.
+const maxItemErrors = 100
 
 // publishBody is a parsed publish request: its valid messages, and the errors of the invalid ones.
 type publishBody struct {
-	messages []commands.Message
-	indexes  []int // index of each message in the request
-	faults   []eventstore.Error
-	size     int // number of messages in the request, bad ones included
-	versions map[string]*int64
+	messages         []commands.Message
+	originalIndexes  []int // index of each message in the request
+	itemErrors       []eventstore.Error
+	totalMessages    int // number of messages in the request, bad ones included
+	expectedVersions map[string]*int64
 }
 
 // add adds the next message, or its validation error.
 func (p *publishBody) add(m commands.Message, err error) error {
-	index := p.size
-	p.size++
+	index := p.totalMessages
+	p.totalMessages++
 	if err == nil {
 		p.messages = append(p.messages, m)
-		p.indexes = append(p.indexes, index)
+		p.originalIndexes = append(p.originalIndexes, index)
 		return nil
 	}
 	e, ok := errors.AsType[*eventstore.Error](err)
@@ -64,7 +64,7 @@ func (p *publishBody) add(m commands.Message, err error) error {
 	}
 	fault := *e
 	fault.Index = index
-	p.faults = append(p.faults, fault)
+	p.itemErrors = append(p.itemErrors, fault)
 	return nil
 }
 
@@ -73,33 +73,33 @@ func (s *server) publish(c *call) error {
 	if c.query.err != nil {
 		return c.query.err
 	}
-	p, err := s.unpack(c)
+	p, err := s.parsePublishBody(c)
 	if err != nil {
 		return err
 	}
-	if len(p.faults) > 0 && (!partial || len(p.messages) == 0) {
-		return refusal(p.faults)
+	if len(p.itemErrors) > 0 && (!partial || len(p.messages) == 0) {
+		return combineItemErrors(p.itemErrors)
 	}
 	result, err := s.Messages.Publish(c.ctx(), commands.PublishRequest{
-		Channel: c.name(), Actor: c.actor, Messages: p.messages, Partial: partial, ExpectedVersions: expectedVersions(p.versions).given(),
-		Impatient: c.r.Header.Get("Prefer") == api.PreferNoWait, AllowCause: s.causeGuard(c, p.messages), CauseLog: c.namedLog,
+		Channel: c.nameParam(), Actor: c.actor, Messages: p.messages, Partial: partial, ExpectedVersions: expectedVersions(p.expectedVersions).withoutNulls(),
+		Impatient: c.r.Header.Get("Prefer") == api.PreferNoWait, AllowCause: s.causeAuthorizer(c, p.messages), CauseLog: c.requestedLogID,
 	})
 	if err != nil {
-		return p.reindex(err)
+		return p.remapErrorIndexes(err)
 	}
-	wire, err := p.respond(result)
+	wire, err := p.buildResponse(result)
 	if err != nil {
 		return err
 	}
-	if len(p.faults) > 0 {
-		first, _ := api.ProblemOf(&p.faults[0])
-		s.refusedItems(c, len(p.faults), first.Code, first.Detail)
+	if len(p.itemErrors) > 0 {
+		first, _ := api.ProblemOf(&p.itemErrors[0])
+		s.logRejectedItems(c, len(p.itemErrors), first.Code, first.Detail)
 	}
 	return c.respond(http.StatusCreated, wire)
 }
 
-// unpack reads the messages of a request, in any of the accepted content types.
-func (s *server) unpack(c *call) (*publishBody, error) {
+// parsePublishBody reads the messages of a request, in any of the accepted content types.
+func (s *server) parsePublishBody(c *call) (*publishBody, error) {
 	given := c.r.Header.Get("Content-Type")
 	media, _, err := mime.ParseMediaType(given)
 	if given != "" && err != nil {
@@ -112,22 +112,22 @@ func (s *server) unpack(c *call) (*publishBody, error) {
 		return nil, eventstore.NewError(api.UnsupportedMediaType,
 			"The Content-Type says that the body is a form, as curl -d does by default. Add the header Content-Type: application/json, or the content type of the payload.")
 	}
-	data, err := c.read(s.PublishBody)
+	data, err := c.readBody(s.PublishBody)
 	if err != nil {
 		return nil, err
 	}
 	switch media {
 	case jsonType:
-		return unpackJSON(c, data)
+		return parseJSONBody(c, data)
 	case ndjsonType, "application/ndjson", "application/jsonl":
-		return unpackLines(c, data)
+		return parseNDJSONBody(c, data)
 	case "", "text/plain":
 		if looksLikePublishRequest(data) {
 			return nil, eventstore.NewError(api.UnsupportedMediaType, "The body has messages as JSON, but no Content-Type that says so. "+
 				"Send Content-Type: application/json, or application/octet-stream to publish the body itself.")
 		}
 	}
-	return unpackRaw(c, data, given)
+	return parseRawBody(c, data, given)
 }
 
 // looksLikePublishRequest reports whether a body looks like a PublishRequest. Some clients, such as fetch, send JSON as text/plain.
@@ -146,7 +146,7 @@ func looksLikePublishRequest(data []byte) bool {
 // rejectRawParameters rejects every query parameter of a publish except "partial". The others apply only when the body is a raw
 // payload.
 func rejectRawParameters(c *call) error {
-	for name := range c.query.given {
+	for name := range c.query.raw {
 		if name != "partial" {
 			e := eventstore.NewError(eventstore.UnknownField, "is a query parameter for raw bodies only: put it into each message of the JSON")
 			e.Field = name
@@ -156,16 +156,16 @@ func rejectRawParameters(c *call) error {
 	return nil
 }
 
-func unpackJSON(c *call, data []byte) (*publishBody, error) {
+func parseJSONBody(c *call, data []byte) (*publishBody, error) {
 	if err := rejectRawParameters(c); err != nil {
 		return nil, err
 	}
 	if len(data) == 0 {
 		return nil, eventstore.NewError(eventstore.InvalidRequest, `The request needs a body, such as {"messages":[{"payload":{"order":1}}]}.`)
 	}
-	p, err := unpackEach(c, data, messageOf)
+	p, err := parseMessagesAs(c, data, messageOf)
 	if isMalformed(err) { // decode the messages one by one, to find the invalid ones
-		p, err = unpackEach(c, data, func(item *json.RawMessage) (commands.Message, error) { return messageFrom(*item) })
+		p, err = parseMessagesAs(c, data, func(item *json.RawMessage) (commands.Message, error) { return decodeMessage(*item) })
 	}
 	if isMalformed(err) {
 		err = addBodyExample(err)
@@ -177,27 +177,27 @@ func isMalformed(err error) bool {
 	return err != nil && !errors.Is(err, strict.ErrTooManyMessages) && !errors.Is(err, budget.ErrExhausted)
 }
 
-func unpackEach[T any](c *call, data []byte, convert func(*T) (commands.Message, error)) (*publishBody, error) {
+func parseMessagesAs[T any](c *call, data []byte, convert func(*T) (commands.Message, error)) (*publishBody, error) {
 	p := &publishBody{}
-	return p, strict.DecodeMessages(data, &p.versions, func(item *T) error {
-		if err := p.admit(c); err != nil {
+	return p, strict.DecodeMessages(data, &p.expectedVersions, func(item *T) error {
+		if err := p.checkMessageLimits(c); err != nil {
 			return err
 		}
 		return p.add(convert(item))
 	})
 }
 
-// chargeEvery is the number of messages whose overhead is charged to the memory budget at once. Requests with fewer are
+// messagesPerBudgetCharge is the number of messages whose overhead is charged to the memory budget at once. Requests with fewer are
 // charged only for their bytes.
-const chargeEvery = 64
+const messagesPerBudgetCharge = 64
 
-// admit checks that the request may have one more message.
-func (p *publishBody) admit(c *call) error {
+// checkMessageLimits checks that the request may have one more message.
+func (p *publishBody) checkMessageLimits(c *call) error {
 	switch {
-	case p.size == strict.MaxMessages:
+	case p.totalMessages == strict.MaxMessages:
 		return strict.ErrTooManyMessages
-	case (p.size+1)%chargeEvery == 0:
-		return c.account.Take(chargeEvery * budget.Message)
+	case (p.totalMessages+1)%messagesPerBudgetCharge == 0:
+		return c.memoryAccount.Take(messagesPerBudgetCharge * budget.Message)
 	default:
 		return nil
 	}
@@ -214,8 +214,8 @@ func addBodyExample(err error) error {
 	return &shown
 }
 
-// messageFrom reads one message.
-func messageFrom(item []byte) (commands.Message, error) {
+// decodeMessage reads one message.
+func decodeMessage(item []byte) (commands.Message, error) {
 	var wire api.Message
 	if err := strict.DecodeMessage(item, &wire); err != nil {
 		return commands.Message{}, err
@@ -231,18 +231,18 @@ func messageOf(m *api.Message) (commands.Message, error) {
 		return commands.Message{}, err
 	}
 	if len(m.CausedBy) > domain.MaxCauses { // check early: a long list takes more memory once decoded than as JSON
-		return commands.Message{}, invalid("causedBy", "must have at most %d message ids", domain.MaxCauses)
+		return commands.Message{}, invalidFieldError("causedBy", "must have at most %d message ids", domain.MaxCauses)
 	}
 	return commands.Message{
 		RoutingKey:  m.RoutingKey,
 		Payload:     payload,
 		ContentType: contentType,
-		Headers:     notNull(m.Headers),
+		Headers:     nilIfJSONNull(m.Headers),
 		Priority:    m.Priority,
 		Delay:       time.Duration(m.Delay),
-		DeliverAt:   timeOf(m.DeliverAt),
+		DeliverAt:   timeOrZero(m.DeliverAt),
 		TTL:         time.Duration(m.TTL),
-		ExpiresAt:   timeOf(m.ExpiresAt),
+		ExpiresAt:   timeOrZero(m.ExpiresAt),
 		DedupID:     m.DedupID,
 
 		ExpectedVersion: m.ExpectedVersion,
@@ -250,27 +250,27 @@ func messageOf(m *api.Message) (commands.Message, error) {
 	}, nil
 }
 
-func timeOf(t *time.Time) time.Time {
+func timeOrZero(t *time.Time) time.Time {
 	if t == nil {
 		return time.Time{}
 	}
 	return *t
 }
 
-// refusal combines the errors of several messages into one.
-func refusal(faults []eventstore.Error) error {
+// combineItemErrors combines the errors of several messages into one.
+func combineItemErrors(faults []eventstore.Error) error {
 	e := faults[0]
 	if len(faults) > 1 {
-		e.Errors = slices.Clone(faults[:min(len(faults), maxFaults)])
+		e.Errors = slices.Clone(faults[:min(len(faults), maxItemErrors)])
 	}
 	return &e
 }
 
-// reindex translates the message indexes in an error from indexes among the valid messages to indexes in the original
+// remapErrorIndexes translates the message indexes in an error from indexes among the valid messages to indexes in the original
 // request. The two differ only if the request has invalid messages.
-func (p *publishBody) reindex(err error) error {
+func (p *publishBody) remapErrorIndexes(err error) error {
 	e, ok := errors.AsType[*eventstore.Error](err)
-	if !ok || len(p.faults) == 0 {
+	if !ok || len(p.itemErrors) == 0 {
 		return err
 	}
 	moved := *e
@@ -283,20 +283,20 @@ func (p *publishBody) reindex(err error) error {
 }
 
 func (p *publishBody) originalIndex(index int) int {
-	if index < 0 || index >= len(p.indexes) {
+	if index < 0 || index >= len(p.originalIndexes) {
 		return index
 	}
-	return p.indexes[index]
+	return p.originalIndexes[index]
 }
 
-// respond builds the response, with the results in request order. If no message was stored, it returns an error.
-func (p *publishBody) respond(result commands.PublishResult) (api.PublishResult, error) {
-	wire := api.PublishResult{Messages: make([]api.Published, p.size), Position: result.Position}
+// buildResponse builds the response, with the results in request order. If no message was stored, it returns an error.
+func (p *publishBody) buildResponse(result commands.PublishResult) (api.PublishResult, error) {
+	wire := api.PublishResult{Messages: make([]api.Published, p.totalMessages), Position: result.Position}
 	for i := range wire.Messages {
 		wire.Messages[i].RoutedTo = []string{}
 	}
 	for i, m := range result.Messages {
-		at := p.indexes[i]
+		at := p.originalIndexes[i]
 		if m.Err != nil {
 			fault := *m.Err
 			if fault.Uncertain { // fail the whole request: a per-message result cannot express an unknown outcome
@@ -304,18 +304,18 @@ func (p *publishBody) respond(result commands.PublishResult) (api.PublishResult,
 				return wire, &fault
 			}
 			fault.Index = at
-			p.faults = append(p.faults, fault)
+			p.itemErrors = append(p.itemErrors, fault)
 			continue
 		}
 		wire.Messages[at] = publishedOf(m)
 	}
-	slices.SortFunc(p.faults, func(a, b eventstore.Error) int { return a.Index - b.Index })
-	if len(p.faults) == p.size && p.size > 0 {
-		return wire, refusal(p.faults)
+	slices.SortFunc(p.itemErrors, func(a, b eventstore.Error) int { return a.Index - b.Index })
+	if len(p.itemErrors) == p.totalMessages && p.totalMessages > 0 {
+		return wire, combineItemErrors(p.itemErrors)
 	}
-	for i := range p.faults {
-		item := api.ProblemItemOf(&p.faults[i])
-		wire.Messages[p.faults[i].Index].Error = &item
+	for i := range p.itemErrors {
+		item := api.ProblemItemOf(&p.itemErrors[i])
+		wire.Messages[p.itemErrors[i].Index].Error = &item
 	}
 	return wire, nil
 }

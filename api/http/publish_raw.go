@@ -69,7 +69,7 @@ func setTime(to **time.Time, text string) error {
 	return nil
 }
 
-var rawQuery, rawHeaders = rawParameters()
+var rawQueryParameters, rawHeaderParameters = rawParameters()
 
 func rawParameters() (inQuery, inHeaders []parameter) {
 	for _, f := range rawFields {
@@ -79,8 +79,8 @@ func rawParameters() (inQuery, inHeaders []parameter) {
 	return inQuery, inHeaders
 }
 
-// unpackRaw makes one message, whose payload is the whole body.
-func unpackRaw(c *call, data []byte, contentType string) (*publishBody, error) {
+// parseRawBody makes one message, whose payload is the whole body.
+func parseRawBody(c *call, data []byte, contentType string) (*publishBody, error) {
 	if contentType == "" {
 		contentType = bytesType
 	}
@@ -107,12 +107,12 @@ func setRawFields(c *call, m *api.Message) error {
 		case len(list) == 0:
 			continue
 		case len(list) > 1:
-			return invalid(f.field, "is given twice; %s says the same", f.header)
+			return invalidFieldError(f.field, "is given twice; %s says the same", f.header)
 		case !utf8.ValidString(list[0]):
-			return invalid(f.field, "must be UTF-8")
+			return invalidFieldError(f.field, "must be UTF-8")
 		}
 		if err := f.set(m, list[0]); err != nil {
-			return invalid(f.field, "%v", err)
+			return invalidFieldError(f.field, "%v", err)
 		}
 	}
 	return nil
@@ -142,10 +142,10 @@ func messageHeaders(given http.Header) (json.RawMessage, error) {
 			value = cloudEventAttribute(value)
 		}
 		if !utf8.ValidString(value) {
-			return nil, invalid(name, "must be UTF-8")
+			return nil, invalidFieldError(name, "must be UTF-8")
 		}
 		if _, twice := headers[key]; twice {
-			return nil, invalid(name, "is given twice")
+			return nil, invalidFieldError(name, "is given twice")
 		}
 		headers[key] = value
 	}
@@ -164,8 +164,8 @@ func knownHeader(lower string) bool {
 	return lower == "leat-client" || lower == "leat-log"
 }
 
-// unpackLines reads NDJSON, with one message in each line. It skips blank lines.
-func unpackLines(c *call, data []byte) (*publishBody, error) {
+// parseNDJSONBody reads NDJSON, with one message in each line. It skips blank lines.
+func parseNDJSONBody(c *call, data []byte) (*publishBody, error) {
 	if err := rejectRawParameters(c); err != nil {
 		return nil, err
 	}
@@ -175,10 +175,10 @@ func unpackLines(c *call, data []byte) (*publishBody, error) {
 		if len(line) == 0 {
 			continue
 		}
-		if err := p.admit(c); err != nil {
+		if err := p.checkMessageLimits(c); err != nil {
 			return nil, err
 		}
-		if err := p.add(messageFrom(line)); err != nil {
+		if err := p.add(decodeMessage(line)); err != nil {
 			return nil, err
 		}
 	}
@@ -192,15 +192,15 @@ func isCloudEvent(h http.Header) bool {
 }
 
 var (
-	quotedString = regexp.MustCompile(`\A"(?:[^"\\]|\\.)*"\z`)
-	quotedPair   = regexp.MustCompile(`\\(.)`)
+	quotedStringPattern    = regexp.MustCompile(`\A"(?:[^"\\]|\\.)*"\z`)
+	backslashEscapePattern = regexp.MustCompile(`\\(.)`)
 )
 
 // cloudEventAttribute decodes a ce- header, as in section 3.1.3.2 of the HTTP binding. Some SDKs do not encode
 // values, so one with a stray % stays as it is.
 func cloudEventAttribute(value string) string {
-	if strings.HasPrefix(value, `"`) && quotedString.MatchString(value) {
-		value = quotedPair.ReplaceAllString(value[1:len(value)-1], "$1")
+	if strings.HasPrefix(value, `"`) && quotedStringPattern.MatchString(value) {
+		value = backslashEscapePattern.ReplaceAllString(value[1:len(value)-1], "$1")
 	}
 	if decoded, err := url.PathUnescape(value); err == nil {
 		return decoded

@@ -16,8 +16,8 @@ import (
 // queryValues holds a request's query parameters, already checked for unknown names and for repeats of non-list parameters.
 // Its methods record parse errors in the err field instead of returning them.
 type queryValues struct {
-	given url.Values
-	err   error
+	raw url.Values
+	err error
 }
 
 // parameterNames lists the parameters in an error message.
@@ -39,7 +39,7 @@ func readQuery(raw string, op operation) (queryValues, error) {
 	}
 	for name, list := range given {
 		i := slices.IndexFunc(op.query, func(p parameter) bool { return p.name == name })
-		if i < 0 && op.anyQuery {
+		if i < 0 && op.ignoresUnknownQuery {
 			continue
 		}
 		if i < 0 {
@@ -48,19 +48,19 @@ func readQuery(raw string, op operation) (queryValues, error) {
 			return queryValues{}, e
 		}
 		if len(list) > 1 && op.query[i].goType.Kind() != reflect.Slice {
-			return queryValues{}, invalid(name, "is given twice")
+			return queryValues{}, invalidFieldError(name, "is given twice")
 		}
 	}
-	return queryValues{given: given}, nil
+	return queryValues{raw: given}, nil
 }
 
 // has reports whether the request has the parameter, even if it is empty.
-func (v *queryValues) has(name string) bool { return v.given.Has(name) }
+func (v *queryValues) has(name string) bool { return v.raw.Has(name) }
 
-func (v *queryValues) text(name string) string { return v.given.Get(name) }
+func (v *queryValues) text(name string) string { return v.raw.Get(name) }
 
-// filter returns the value of a filter parameter. It rejects an empty value as ambiguous.
-func (v *queryValues) filter(name string) string {
+// nonEmptyText returns the value of a filter parameter. It rejects an empty value as ambiguous.
+func (v *queryValues) nonEmptyText(name string) string {
 	text := v.text(name)
 	if v.has(name) && text == "" {
 		v.addError(name, "must not be empty")
@@ -71,7 +71,7 @@ func (v *queryValues) filter(name string) string {
 // keyword returns a query parameter that has fixed choices, with its spelling normalized, or "" if it is absent. An
 // empty value is recorded as an error.
 func (v *queryValues) keyword(name string, choices ...string) string {
-	return literal.Keyword(v.filter(name), choices...)
+	return literal.Keyword(v.nonEmptyText(name), choices...)
 }
 
 // optional returns nil if the request does not have the parameter. The empty text is a value, such as a routing key.
@@ -84,11 +84,11 @@ func (v *queryValues) optional(name string) *string {
 }
 
 func (v *queryValues) addError(name, format string, args ...any) {
-	v.err = errors.Join(v.err, invalid(name, format, args...))
+	v.err = errors.Join(v.err, invalidFieldError(name, format, args...))
 }
 
-// refuse records a parse error in v.err, attributing it to the named query parameter.
-func (v *queryValues) refuse(name string, err error) {
+// addParseError records a parse error in v.err, attributing it to the named query parameter.
+func (v *queryValues) addParseError(name string, err error) {
 	if e, ok := errors.AsType[*eventstore.Error](err); ok {
 		named := *e
 		named.Field = name
@@ -171,8 +171,8 @@ func (v *queryValues) time(name string) time.Time {
 	return t
 }
 
-// startOf parses a start position in a stream: earliest, latest, an offset or a time. "" means latest.
-func startOf(from string, epoch eventstore.Position) (eventstore.Start, error) {
+// parseStreamStart parses a start position in a stream: earliest, latest, an offset or a time. "" means latest.
+func parseStreamStart(from string, epoch eventstore.Position) (eventstore.Start, error) {
 	start := eventstore.Start{Epoch: epoch}
 	switch literal.Keyword(from, "earliest", "latest") {
 	case "", "latest":
@@ -187,7 +187,7 @@ func startOf(from string, epoch eventstore.Position) (eventstore.Start, error) {
 	}
 	at, err := literal.Time(from, time.UTC)
 	if err != nil {
-		return start, invalid("from", "is neither earliest, latest nor an offset, so it %v%s", err, unescapedPlusHint(from))
+		return start, invalidFieldError("from", "is neither earliest, latest nor an offset, so it %v%s", err, unescapedPlusHint(from))
 	}
 	start.Kind, start.Time = eventstore.StartTime, at
 	return start, nil

@@ -12,11 +12,11 @@ import (
 )
 
 var reconcileDoc = operation{
-	id: "reconcile", summary: "Check that each message of one channel has caused exactly one message in another", safe: true,
+	id: "reconcile", summary: "Check that each message of one channel has caused exactly one message in another", readOnly: true,
 	description: "The user needs the right read on the channels that the request names. Other channels on the way are followed too, " +
 		"but a message that has stopped in one that the user may not read is only counted as undecided.",
 	bodies:    jsonBody[api.ReconcileRequest](),
-	responses: ok[api.Reconciliation]("A page of the result."),
+	responses: okResponses[api.Reconciliation]("A page of the result."),
 }
 
 func (s *server) reconcile(c *call) error {
@@ -36,22 +36,22 @@ func (s *server) reconcile(c *call) error {
 	}
 	switch {
 	case wire.Direct && len(wire.Via) > 0:
-		return invalid("direct", "cannot be combined with via")
+		return invalidFieldError("direct", "cannot be combined with via")
 	case wire.Direct || len(wire.Via) > 0:
 		filter.Via = append([]string{}, wire.Via...)
 	}
 	named := slices.DeleteFunc(append([]string{wire.Source, wire.Target}, wire.Via...), func(name string) bool { return name == "" })
-	if err := s.allow(c, access.Read, named...); err != nil {
+	if err := s.authorize(c, access.Read, named...); err != nil {
 		return err
 	}
 	page, err := s.Queries.Reconcile(c.ctx(), filter)
 	if err != nil {
 		return err
 	}
-	if err := s.noteRead(c, 0, wire.Source, wire.Target); err != nil {
+	if err := s.auditRead(c, 0, wire.Source, wire.Target); err != nil {
 		return err
 	}
-	page.Next = c.cursor(page.Next)
+	page.Next = c.cursorWithLogID(page.Next)
 	return c.respond(http.StatusOK, reconciliationOf(&page))
 }
 
@@ -77,7 +77,7 @@ func reconciledMessages(list []queries.ReconciledMessage) []api.ReconciledMessag
 	messages := make([]api.ReconciledMessage, len(list))
 	for i, m := range list {
 		messages[i] = api.ReconciledMessage{
-			MessageID: m.ID, PublishedAt: m.At.UTC(), State: stateOf(m.State), Effects: m.Effects, Took: api.Duration(m.Took),
+			MessageID: m.ID, PublishedAt: m.At.UTC(), State: stateName(m.State), Effects: m.Effects, Took: api.Duration(m.Took),
 		}
 	}
 	return messages

@@ -10,7 +10,7 @@ import (
 
 var listRelaysDoc = operation{
 	id: "listRelays", cacheable: true, summary: "List relays by name, with the numbers of moved and waiting rows",
-	responses: ok[api.RelayList]("All relays."),
+	responses: okResponses[api.RelayList]("All relays."),
 }
 
 func (s *server) listRelays(c *call) error {
@@ -39,7 +39,7 @@ func (s *server) declareRelay(c *call) error {
 	if err := c.decode(&spec); err != nil {
 		return err
 	}
-	wanted, err := commands.RelaySpecOf(c.name(), spec)
+	wanted, err := commands.RelaySpecOf(c.nameParam(), spec)
 	if err != nil {
 		return err
 	}
@@ -56,14 +56,14 @@ func (s *server) declareRelay(c *call) error {
 
 var getRelayDoc = operation{
 	id: "getRelay", summary: "Get a relay",
-	responses: ok[api.Relay]("The relay."),
+	responses: okResponses[api.Relay]("The relay."),
 }
 
 func (s *server) getRelay(c *call) error { return s.respondWithRelay(c, http.StatusOK) }
 
 func (s *server) respondWithRelay(c *call, status int) error {
 	c.mayHaveCommitted = true
-	relay, err := s.Queries.Relay(c.ctx(), c.name())
+	relay, err := s.Queries.Relay(c.ctx(), c.nameParam())
 	if err != nil {
 		return err
 	}
@@ -76,7 +76,7 @@ var deleteRelayDoc = operation{
 }
 
 func (s *server) deleteRelay(c *call) error {
-	if err := s.Commands.DeleteRelay(c.ctx(), c.actor, c.name()); err != nil {
+	if err := s.Commands.DeleteRelay(c.ctx(), c.actor, c.nameParam()); err != nil {
 		return err
 	}
 	c.w.WriteHeader(http.StatusNoContent)
@@ -86,7 +86,7 @@ func (s *server) deleteRelay(c *call) error {
 var skipRelayDoc = operation{
 	id: "skipRelay", summary: "Skip the next row if its channel rejects it; a relay that deletes rows also deletes this one",
 	bodies:    jsonBody[api.RelaySkip](),
-	responses: ok[api.Relay]("The relay as it is now."),
+	responses: okResponses[api.Relay]("The relay as it is now."),
 }
 
 func (s *server) skipRelay(c *call) error {
@@ -94,7 +94,7 @@ func (s *server) skipRelay(c *call) error {
 	if err := c.decode(&skip); err != nil {
 		return err
 	}
-	if err := s.Commands.SkipRelay(c.ctx(), c.actor, c.name(), skip.Offset); err != nil {
+	if err := s.Commands.SkipRelay(c.ctx(), c.actor, c.nameParam(), skip.Offset); err != nil {
 		return err
 	}
 	return s.respondWithRelay(c, http.StatusOK)

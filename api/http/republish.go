@@ -35,8 +35,8 @@ func (s *server) republish(c *call) error {
 	if err := c.decode(&wire); err != nil {
 		return err
 	}
-	c.op.safe = wire.DryRun
-	if err := s.allowRepublish(c, s.allow, wire.Source, wire.Target); err != nil {
+	c.op.readOnly = wire.DryRun
+	if err := s.authorizeRepublish(c, s.authorize, wire.Source, wire.Target); err != nil {
 		return err
 	}
 	req := commands.RepublishRequest{
@@ -46,11 +46,11 @@ func (s *server) republish(c *call) error {
 	}
 	switch {
 	case wire.IDs == nil: // many encoders write an empty list as null, which must not select all messages
-		return invalid("ids", "must not be null: an empty list selects no message, and without the field all are selected")
+		return invalidFieldError("ids", "must not be null: an empty list selects no message, and without the field all are selected")
 	case wire.AckedBy != nil && req.AckedBy == "":
-		return invalid("ackedBy", "must not be empty")
-	case wire.Limit < 0 || wire.Limit > maxPreview:
-		return invalid("limit", "must be from 1 to %d", maxPreview)
+		return invalidFieldError("ackedBy", "must not be empty")
+	case wire.Limit < 0 || wire.Limit > maxPreviewLimit:
+		return invalidFieldError("limit", "must be from 1 to %d", maxPreviewLimit)
 	}
 	req.IDs = *wire.IDs
 	if wire.Since != nil {
@@ -67,7 +67,7 @@ func (s *server) republish(c *call) error {
 		req.Pattern = pattern
 	}
 	if req.DryRun && (req.AckedBy != "" || req.IDs != nil || req.Again) {
-		return s.previewRecall(c, req, cmp.Or(wire.Limit, defaultPreview))
+		return s.previewRecall(c, req, cmp.Or(wire.Limit, defaultPreviewLimit))
 	}
 	return runWithProgress(c, republishOf, func(progress func(eventstore.Republish)) (eventstore.Republish, error) {
 		req.Progress = progress
@@ -75,9 +75,9 @@ func (s *server) republish(c *call) error {
 	})
 }
 
-// allowRepublish checks the rights to start or resume a republish. Putting messages back into their own channel is a
+// authorizeRepublish checks the rights to start or resume a republish. Putting messages back into their own channel is a
 // kind of recovery, which needs no right to publish.
-func (s *server) allowRepublish(c *call, allow func(*call, access.Right, ...string) error, source, target string) error {
+func (s *server) authorizeRepublish(c *call, allow func(*call, access.Right, ...string) error, source, target string) error {
 	err := allow(c, access.Recover, source)
 	if err == nil {
 		err = allow(c, access.Read, source)
@@ -90,13 +90,13 @@ func (s *server) allowRepublish(c *call, allow func(*call, access.Right, ...stri
 
 // The default and the maximum number of messages that the preview of a recall lists.
 const (
-	defaultPreview = 1000
-	maxPreview     = 100_000
+	defaultPreviewLimit = 1000
+	maxPreviewLimit     = 100_000
 )
 
 // previewRecall answers the dry run of a recall.
 func (s *server) previewRecall(c *call, req commands.RepublishRequest, limit int) error {
-	if err := s.noteRead(c, 0, req.Source); err != nil {
+	if err := s.auditRead(c, 0, req.Source); err != nil {
 		return err
 	}
 	preview, effects := &api.RecallPreview{Messages: []api.RecalledMessage{}, Effects: []api.ChannelEffects{}}, s.Queries.CountEffects()
@@ -147,7 +147,7 @@ var resumeRepublishDoc = operation{
 func (s *server) resumeRepublish(c *call) error {
 	republish, err := s.findRepublish(c)
 	if err == nil {
-		err = s.allowRepublish(c, s.allowResolvedChannels, republish.Source, republish.Target)
+		err = s.authorizeRepublish(c, s.authorizeHidingNames, republish.Source, republish.Target)
 	}
 	if err != nil {
 		return err
@@ -160,7 +160,7 @@ func (s *server) resumeRepublish(c *call) error {
 var listRepublishesDoc = operation{
 	id: "listRepublishes", cacheable: true, summary: "List republishes, the newest first",
 	query:     withPagingParameters(),
-	responses: ok[api.RepublishPage]("A page of republishes."),
+	responses: okResponses[api.RepublishPage]("A page of republishes."),
 }
 
 func (s *server) listRepublishes(c *call) error {
@@ -181,7 +181,7 @@ func (s *server) republishPage(c *call) (api.RepublishPage, error) {
 	if err != nil {
 		return api.RepublishPage{}, err
 	}
-	page := api.RepublishPage{Republishes: make([]api.Republish, len(republishes)), NextCursor: c.cursor(next)}
+	page := api.RepublishPage{Republishes: make([]api.Republish, len(republishes)), NextCursor: c.cursorWithLogID(next)}
 	for i := range republishes {
 		page.Republishes[i] = republishOf(republishes[i])
 	}
@@ -190,16 +190,16 @@ func (s *server) republishPage(c *call) (api.RepublishPage, error) {
 
 var getRepublishDoc = operation{
 	id: "getRepublish", summary: "Get a republish and its progress",
-	responses: ok[api.Republish]("The republish."),
+	responses: okResponses[api.Republish]("The republish."),
 }
 
 func (s *server) getRepublish(c *call) error {
 	republish, err := s.findRepublish(c)
 	if err == nil {
-		err = s.allowResolvedChannels(c, access.Read, republish.Source)
+		err = s.authorizeHidingNames(c, access.Read, republish.Source)
 	}
 	if err == nil {
-		err = s.allowResolvedChannels(c, access.OnChannel, republish.Target)
+		err = s.authorizeHidingNames(c, access.OnChannel, republish.Target)
 	}
 	if err != nil {
 		return err

@@ -15,9 +15,9 @@ import (
 
 // Limits of the response cache.
 const (
-	cacheTTL       = time.Minute // lifetime of an entry; longer for expensive responses
-	cacheMaxBytes  = 64 << 20    // total bytes of cached bodies
-	cacheAgeFactor = 50          // maximum age, as a multiple of the time to compute the response
+	cacheTTL             = time.Minute // lifetime of an entry; longer for expensive responses
+	cacheMaxBytes        = 64 << 20    // total bytes of cached bodies
+	maxAgePerComputeTime = 50          // maximum age, as a multiple of the time to compute the response
 )
 
 // responseCache caches responses about the broker's state for requests that accept slightly stale data, so that many
@@ -25,18 +25,18 @@ const (
 type responseCache struct {
 	running singleflight.Group // concurrent identical requests share one execution
 
-	mu      sync.Mutex
-	entries map[string]*cachedResponse
-	size    int
+	mu         sync.Mutex
+	entries    map[string]*cachedResponse
+	totalBytes int
 }
 
 // cachedResponse is an http.ResponseWriter that records a response for the cache.
 type cachedResponse struct {
-	began  time.Time // the response reflects everything before this time
-	took   time.Duration
-	header http.Header
-	status int
-	body   bytes.Buffer
+	began       time.Time // the response reflects everything before this time
+	computeTime time.Duration
+	header      http.Header
+	status      int
+	body        bytes.Buffer
 }
 
 func (a *cachedResponse) Header() http.Header            { return a.header }
@@ -48,26 +48,26 @@ func (a *cachedResponse) Write(data []byte) (int, error) { return a.body.Write(d
 func (s *responseCache) find(key string, age, stale time.Duration) *cachedResponse {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if a := s.entries[key]; a != nil && time.Since(a.began) <= age+min(stale, cacheAgeFactor*a.took) {
+	if a := s.entries[key]; a != nil && time.Since(a.began) <= age+min(stale, maxAgePerComputeTime*a.computeTime) {
 		return a
 	}
 	return nil
 }
 
-// keep caches a response and evicts expired entries.
-func (s *responseCache) keep(key string, response *cachedResponse) {
+// put caches a response and evicts expired entries.
+func (s *responseCache) put(key string, response *cachedResponse) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.entries == nil || s.size+response.body.Len() > cacheMaxBytes {
-		s.entries, s.size = map[string]*cachedResponse{}, 0
+	if s.entries == nil || s.totalBytes+response.body.Len() > cacheMaxBytes {
+		s.entries, s.totalBytes = map[string]*cachedResponse{}, 0
 	}
 	s.entries[key] = response
-	s.size = 0
+	s.totalBytes = 0
 	for key, a := range s.entries {
-		if time.Since(a.began) > max(cacheTTL, cacheAgeFactor*a.took) {
+		if time.Since(a.began) > max(cacheTTL, maxAgePerComputeTime*a.computeTime) {
 			delete(s.entries, key)
 		} else {
-			s.size += a.body.Len()
+			s.totalBytes += a.body.Len()
 		}
 	}
 }
@@ -82,7 +82,7 @@ func (s *server) serveCached(c *call, run func(*call) error) error {
 	if age == 0 {
 		return run(c)
 	}
-	key := s.Access.Scope(c.identity) + " " + c.r.URL.EscapedPath() + "?" + c.query.given.Encode()
+	key := s.Access.Scope(c.identity) + " " + c.r.URL.EscapedPath() + "?" + c.query.raw.Encode()
 	response := s.responseCache.find(key, age, stale)
 	if response == nil {
 		first := false
@@ -113,8 +113,8 @@ func (s *responseCache) runAndCache(key string, c *call, run func(*call) error) 
 	if err := run(c); err != nil {
 		return nil, err
 	}
-	response.took = time.Since(response.began)
-	s.keep(key, response)
+	response.computeTime = time.Since(response.began)
+	s.put(key, response)
 	return response, nil
 }
 

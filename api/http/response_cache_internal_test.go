@@ -14,8 +14,8 @@ func TestCostlyResponsesStayLonger(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		var shared responseCache
-		shared.keep("cheap", &cachedResponse{began: time.Now(), took: time.Millisecond})
-		shared.keep("costly", &cachedResponse{began: time.Now(), took: time.Second})
+		shared.put("cheap", &cachedResponse{began: time.Now(), computeTime: time.Millisecond})
+		shared.put("costly", &cachedResponse{began: time.Now(), computeTime: time.Second})
 		served := func(key, control string) bool {
 			age, stale := maxAge(http.Header{"Cache-Control": {control}})
 			return shared.find(key, age, stale) != nil

@@ -17,39 +17,39 @@ var configurationHistoryDoc = operation{
 		query[string]("kind", "only this kind: channel, link, relay, mirror, schedule, user, vhost, token or config"),
 		query[string]("actor", "only changes by this user or client"),
 		asOfParameter()),
-	responses: ok[api.RevisionPage]("A page of changes, as far back as the log reaches."),
+	responses: okResponses[api.RevisionPage]("A page of changes, as far back as the log reaches."),
 }
 
 func (s *server) configurationHistory(c *call) error {
 	q := &c.query
-	filter := queries.RevisionsFilter{Channel: q.filter("channel"), Actor: q.filter("actor"), Cursor: q.text("cursor"), Limit: q.limit(queries.MaxLimit)}
+	filter := queries.RevisionsFilter{Channel: q.nonEmptyText("channel"), Actor: q.nonEmptyText("actor"), Cursor: q.text("cursor"), Limit: q.limit(queries.MaxLimit)}
 	kind := q.keyword("kind", "channel", "link", "relay", "mirror", "schedule", "user", "vhost", "token", "config")
 	if q.err != nil {
 		return q.err
 	}
 	var err error
-	if filter.Kinds, err = s.allowRevisions(c, kind, filter.Channel); err != nil {
+	if filter.Kinds, err = s.permittedRevisionKinds(c, kind, filter.Channel); err != nil {
 		return err
 	}
-	if filter.Until, err = s.asOf(c); err != nil {
+	if filter.Until, err = s.resolveAsOf(c); err != nil {
 		return err
 	}
 	page, err := s.Queries.Revisions(c.ctx(), filter)
 	if err != nil {
 		return err
 	}
-	page.NextCursor = c.cursor(page.NextCursor)
+	page.NextCursor = c.cursorWithLogID(page.NextCursor)
 	return c.respond(http.StatusOK, page)
 }
 
-// allowRevisions returns the requested kinds of objects whose configuration history the caller may see, or nil for all.
-func (s *server) allowRevisions(c *call, kind, channel string) ([]string, error) {
+// permittedRevisionKinds returns the requested kinds of objects whose configuration history the caller may see, or nil for all.
+func (s *server) permittedRevisionKinds(c *call, kind, channel string) ([]string, error) {
 	notAdmin, notReader := s.Access.Check(c.identity, access.Administer, ""), s.Access.Check(c.identity, access.Read, "")
 	switch {
 	case kind == "user", kind == "vhost", kind == "token":
 		return []string{kind}, notAdmin
 	case notReader != nil && channel != "" && (kind == "" || kind == "channel"):
-		return []string{"channel"}, s.allow(c, access.OnChannel, channel)
+		return []string{"channel"}, s.authorize(c, access.OnChannel, channel)
 	case kind != "":
 		return []string{kind}, notReader
 	case notAdmin != nil:

@@ -13,7 +13,7 @@ type route struct {
 	method        string
 	path          string // as in OpenAPI: /v1/channels/{name}
 	requiredRight access.Right
-	run           func(*call) error
+	handler       func(*call) error
 	op            operation
 }
 
@@ -25,20 +25,20 @@ func ginPath(path string) string {
 // operation describes a route in the OpenAPI document. The server refuses query parameters that are
 // not in the description.
 type operation struct {
-	id            string
-	summary       string
-	description   string // further text after the summary
-	highTraffic   bool   // requests are logged at debug level
-	readsMessages bool   // the route returns messages without consuming them, and leaves the audit to server.admit
-	safe          bool   // the request changes nothing, although its method is POST
-	cacheable     bool   // responses depend only on the user's rights, and may be cached (server.serveCached)
-	socket        bool   // the route serves WebSockets, and also sends refusals over them
-	query         []parameter
-	anyQuery      bool // other query parameters are ignored, instead of refused
-	headers       []parameter
-	bodies        []body // one for each content type
-	responses     []response
-	frames        []reflect.Type // WebSocket frame types to list in the OpenAPI document
+	id                  string
+	summary             string
+	description         string // further text after the summary
+	highTraffic         bool   // requests are logged at debug level
+	readsMessages       bool   // the route returns messages without consuming them, and leaves the audit to server.authorizeRequest
+	readOnly            bool   // the request changes nothing, although its method is POST
+	cacheable           bool   // responses depend only on the user's rights, and may be cached (server.serveCached)
+	servesWebSocket     bool   // the route serves WebSockets, and also sends refusals over them
+	query               []parameter
+	ignoresUnknownQuery bool // other query parameters are ignored, instead of refused
+	headers             []parameter
+	bodies              []body // one for each content type
+	responses           []response
+	webSocketFrameTypes []reflect.Type // WebSocket frame types to list in the OpenAPI document
 
 	deprecated bool // an alias for clients of an earlier release
 }
@@ -80,8 +80,10 @@ func jsonResponse[T any](status int, doc string) response {
 	return response{status, doc, reflect.TypeFor[T](), jsonType}
 }
 
-// ok describes a JSON response with status 200, for routes that have no other response.
-func ok[T any](doc string) []response { return []response{jsonResponse[T](http.StatusOK, doc)} }
+// okResponses describes a JSON response with status 200, for routes that have no other response.
+func okResponses[T any](doc string) []response {
+	return []response{jsonResponse[T](http.StatusOK, doc)}
+}
 
 const (
 	jsonType   = "application/json"

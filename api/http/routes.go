@@ -45,15 +45,15 @@ func (s *server) routes() []route { //nolint:funlen // a table is long, not comp
 		{post, "/v1/queues/{name}/release", access.Consume, s.release, releaseDoc},
 		{post, "/v1/queues/{name}/consumers/release", access.Recover, s.releaseConsumer, releaseConsumerDoc},
 		{post, "/v1/queues/{name}/consumers/disconnect", access.Recover, s.disconnectConsumer, disconnectConsumerDoc},
-		{post, "/v1/queues/{name}/cancel", access.Recover | access.Cancel, s.cancel, cancelDoc},
+		{post, "/v1/queues/{name}/cancel", access.Recover | access.Cancel, s.cancelMessages, cancelMessagesDoc},
 		{post, "/v1/queues/{name}/purge", access.Recover, s.purge, purgeDoc},
 		{get, "/v1/queues/{name}/messages", access.Read, s.peek, peekDoc},
 		{patch, "/v1/queues/{name}/messages/{id}", access.Recover, s.alterMessage, alterMessageDoc},
 		{remove, "/v1/queues/{name}/messages/{id}", access.Recover | access.Cancel, s.cancelMessage, cancelMessageDoc},
 		{get, "/v1/dead-letters", access.SignedIn, s.groupDeadLetters, groupDeadLettersDoc},
 		{get, "/v1/queues/{name}/dead-letters", access.Recover | access.Read, s.listDeadLetters, listDeadLettersDoc},
-		{post, "/v1/queues/{name}/dead-letters/recover", access.Recover, s.recoverDeadLetters, recoverDoc},
-		{post, "/v1/queues/{name}/dead-letters/{id}/correct", access.Recover, s.correctDeadLetter, correctDoc},
+		{post, "/v1/queues/{name}/dead-letters/recover", access.Recover, s.recoverDeadLetters, recoverDeadLettersDoc},
+		{post, "/v1/queues/{name}/dead-letters/{id}/correct", access.Recover, s.correctDeadLetter, correctDeadLetterDoc},
 		{post, "/v1/queues/{name}/dead-letters/purge", access.Recover, s.purgeDeadLetters, purgeDeadLettersDoc},
 
 		{get, "/v1/streams/{name}/messages", access.Consume | access.Read, s.readStream, readStreamDoc},
@@ -92,8 +92,8 @@ func (s *server) routes() []route { //nolint:funlen // a table is long, not comp
 		{get, "/v1/circuits", access.Recover | access.Read, s.listCircuits, listCircuitsDoc},
 		{post, "/v1/queues/{name}/circuits/open", access.Recover, s.openCircuit, openCircuitDoc},
 		{post, "/v1/queues/{name}/circuits/close", access.Recover, s.closeCircuit, closeCircuitDoc},
-		{post, "/v1/queues/{name}/circuits/{routingKey}/open", access.Recover, s.openCircuit, openCircuitOfDoc},
-		{post, "/v1/queues/{name}/circuits/{routingKey}/close", access.Recover, s.closeCircuit, closeCircuitOfDoc},
+		{post, "/v1/queues/{name}/circuits/{routingKey}/open", access.Recover, s.openCircuit, openCircuitByPathDoc},
+		{post, "/v1/queues/{name}/circuits/{routingKey}/close", access.Recover, s.closeCircuit, closeCircuitByPathDoc},
 
 		{get, "/v1/messages/{id}", access.SignedIn, s.getMessage, getMessageDoc},
 		{get, "/v1/messages/{id}/history", access.SignedIn, s.getHistory, getHistoryDoc},
@@ -101,7 +101,7 @@ func (s *server) routes() []route { //nolint:funlen // a table is long, not comp
 		{get, "/v1/messages/{id}/flow", access.SignedIn, s.getFlow, getFlowDoc},
 		{get, "/v1/messages/{id}/proof", access.SignedIn, s.getProof, getProofDoc},
 		{get, "/v1/events", access.Read, s.listEvents, listEventsDoc},
-		{post, "/v1/find", access.SignedIn, s.find, findDoc},
+		{post, "/v1/find", access.SignedIn, s.findMessages, findMessagesDoc},
 		{post, "/v1/reconcile", access.SignedIn, s.reconcile, reconcileDoc},
 
 		{post, "/v1/erase", access.Operate, s.erase, eraseDoc},
@@ -114,9 +114,9 @@ func (s *server) routes() []route { //nolint:funlen // a table is long, not comp
 		{get, "/v1/log", access.Read, s.getLog, getLogDoc},
 		{get, "/v1/log/identity", access.SignedIn, s.getLogIdentity, getLogIdentityDoc},
 		{patch, "/v1/log/identity", access.Operate, s.nameLog, nameLogDoc},
-		{post, "/v1/log/seal", access.Operate, s.seal, sealDoc},
-		{get, "/v1/log/transactions", access.Operate, s.logTransactions, logTransactionsDoc},
-		{get, "/v1/log/segments", access.Operate, s.logSegments, logSegmentsDoc},
+		{post, "/v1/log/seal", access.Operate, s.sealLog, sealLogDoc},
+		{get, "/v1/log/transactions", access.Operate, s.listLogTransactions, listLogTransactionsDoc},
+		{get, "/v1/log/segments", access.Operate, s.listLogSegments, listLogSegmentsDoc},
 		{get, "/v1/log/checkpoint", access.SignedIn, s.getCheckpoint, getCheckpointDoc},
 		{post, "/v1/log/archived", access.Operate, s.noteArchive, noteArchiveDoc},
 		{post, "/v1/log/archive/takeover", access.Operate, s.takeOverArchive, takeOverArchiveDoc},
@@ -130,12 +130,12 @@ func (s *server) routes() []route { //nolint:funlen // a table is long, not comp
 		{post, "/v1/projections/{name}/start", access.Operate, s.projectionHandler((*async.Service).Start), startProjectionDoc},
 		{post, "/v1/projections/{name}/rebuild", access.Operate, s.rebuildProjection, rebuildProjectionDoc},
 		{post, "/v1/projections/{name}/retry", access.Operate, s.projectionHandler((*async.Service).Retry), retryProjectionDoc},
-		{post, "/v1/projections/{name}/skip", access.Operate, s.projectionHandler((*async.Service).Skip), skipProjectionDoc},
-	}, s.ownRoutes()...))
+		{post, "/v1/projections/{name}/skip", access.Operate, s.projectionHandler((*async.Service).Skip), skipProjectionEventDoc},
+	}, s.userAndBrokerRoutes()...))
 }
 
-// ownRoutes returns the routes about users, and about the broker itself.
-func (s *server) ownRoutes() []route {
+// userAndBrokerRoutes returns the routes about users, and about the broker itself.
+func (s *server) userAndBrokerRoutes() []route {
 	return []route{
 		{get, "/v1/users", access.Administer, s.listUsers, listUsersDoc},
 		{post, "/v1/users", access.Administer, s.createUser, createUserDoc},
@@ -160,11 +160,11 @@ func (s *server) ownRoutes() []route {
 		{get, "/v1/status", access.Read, s.getStatus, getStatusDoc},
 		{get, "/v1/overview", access.SignedIn, s.getOverview, getOverviewDoc},
 		{get, "/v1/doctor", access.Read, s.getDoctor, getDoctorDoc},
-		{post, "/v1/views/verify", access.Read, s.verify, verifyDoc},
-		{post, "/v1/views/rebuild", access.Operate, s.rebuild, rebuildDoc},
+		{post, "/v1/views/verify", access.Read, s.verifyViews, verifyViewsDoc},
+		{post, "/v1/views/rebuild", access.Operate, s.rebuildViews, rebuildViewsDoc},
 
-		{get, "/livez", access.Everyone, s.live, healthDoc("livez")},
-		{get, "/readyz", access.Everyone, s.ready, readyDoc},
+		{get, "/livez", access.Everyone, s.getLiveness, healthDoc("livez")},
+		{get, "/readyz", access.Everyone, s.getReadiness, getReadinessDoc},
 		{get, "/metrics", access.SignedIn, s.getMetrics, metricsDoc},
 		{get, "/openapi.json", access.SignedIn, s.openAPI, openAPIDoc},
 	}

@@ -14,7 +14,7 @@ import (
 
 var listSchedulesDoc = operation{
 	id: "listSchedules", cacheable: true, summary: "List schedules by name, with their next run times",
-	responses: ok[api.ScheduleList]("The schedules of all channels that the user may publish to, or read."),
+	responses: okResponses[api.ScheduleList]("The schedules of all channels that the user may publish to, or read."),
 }
 
 func (s *server) listSchedules(c *call) error {
@@ -46,10 +46,10 @@ func (s *server) declareSchedule(c *call) error {
 	if err := c.decode(&spec); err != nil {
 		return err
 	}
-	if err := s.allow(c, access.Publish, spec.Channel); err != nil {
+	if err := s.authorize(c, access.Publish, spec.Channel); err != nil {
 		return err
 	}
-	if _, err := s.scheduleFor(c, access.Publish); err != nil && !errors.Is(err, &eventstore.Error{Code: eventstore.ScheduleNotFound}) {
+	if _, err := s.authorizedSchedule(c, access.Publish); err != nil && !errors.Is(err, &eventstore.Error{Code: eventstore.ScheduleNotFound}) {
 		return err
 	}
 	wanted, err := commands.ScheduleSpecOf(c.param("schedule"), spec)
@@ -65,7 +65,7 @@ func (s *server) declareSchedule(c *call) error {
 	if created {
 		status = http.StatusCreated
 	}
-	schedule, err := s.scheduleFor(c, access.Publish)
+	schedule, err := s.authorizedSchedule(c, access.Publish)
 	if err != nil {
 		return err
 	}
@@ -74,11 +74,11 @@ func (s *server) declareSchedule(c *call) error {
 
 var getScheduleDoc = operation{
 	id: "getSchedule", summary: "Get a schedule, with its next run times",
-	responses: ok[api.Schedule]("The schedule."),
+	responses: okResponses[api.Schedule]("The schedule."),
 }
 
 func (s *server) getSchedule(c *call) error {
-	schedule, err := s.scheduleFor(c, access.Publish|access.Read)
+	schedule, err := s.authorizedSchedule(c, access.Publish|access.Read)
 	if err != nil {
 		return err
 	}
@@ -91,7 +91,7 @@ var deleteScheduleDoc = operation{
 }
 
 func (s *server) deleteSchedule(c *call) error {
-	if _, err := s.scheduleFor(c, access.Publish); err != nil {
+	if _, err := s.authorizedSchedule(c, access.Publish); err != nil {
 		return err
 	}
 	if err := s.Commands.DeleteSchedule(c.ctx(), c.actor, c.param("schedule")); err != nil {
@@ -108,7 +108,7 @@ var runScheduleDoc = operation{
 }
 
 func (s *server) runSchedule(c *call) error {
-	if _, err := s.scheduleFor(c, access.Publish); err != nil {
+	if _, err := s.authorizedSchedule(c, access.Publish); err != nil {
 		return err
 	}
 	published, err := s.Commands.RunSchedule(c.ctx(), c.actor, c.param("schedule"))
@@ -118,20 +118,20 @@ func (s *server) runSchedule(c *call) error {
 	return c.respond(http.StatusCreated, publishedOf(published))
 }
 
-// scheduleFor returns the schedule of the path, if the user has the right on its channel.
-func (s *server) scheduleFor(c *call, need access.Right) (queries.Schedule, error) {
+// authorizedSchedule returns the schedule of the path, if the user has the right on its channel.
+func (s *server) authorizedSchedule(c *call, need access.Right) (queries.Schedule, error) {
 	schedule, err := s.Queries.Schedule(c.ctx(), c.param("schedule"))
 	if err == nil {
-		err = s.allowResolvedChannels(c, need, schedule.Channel)
+		err = s.authorizeHidingNames(c, need, schedule.Channel)
 	}
 	return schedule, err
 }
 
-// nextRuns is the number of upcoming run times in a response.
-const nextRuns = 5
+// upcomingRunCount is the number of upcoming run times in a response.
+const upcomingRunCount = 5
 
 func scheduleOf(s *queries.Schedule) api.Schedule {
-	next, err := commands.NextRuns(s.Cron, s.Zone, s.NextAt, nextRuns)
+	next, err := commands.NextRuns(s.Cron, s.Zone, s.NextAt, upcomingRunCount)
 	if err != nil { // declared by a newer release with unknown syntax; show only the stored next run
 		next = []time.Time{s.NextAt.UTC()}
 	}

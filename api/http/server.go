@@ -82,15 +82,15 @@ const maxNonPublishBodyBytes = 1 << 20
 
 type server struct {
 	Config
-	sockets       *ws.Server
-	durable       *durable.Server
-	crossOrigin   *http.CrossOriginProtection
-	refusals      *refusals.Log
-	open          streamingResponses
-	responseCache responseCache
-	started       time.Time
-	document      func() []byte // returns the OpenAPI document
-	metrics       *metrics
+	sockets         *ws.Server
+	durable         *durable.Server
+	crossOrigin     *http.CrossOriginProtection
+	refusalLog      *refusals.Log
+	openResponses   streamingResponses
+	responseCache   responseCache
+	started         time.Time
+	openAPIDocument func() []byte // returns the OpenAPI document
+	metrics         *metrics
 }
 
 // Handler serves the whole API.
@@ -143,7 +143,7 @@ func New(cfg Config) *Handler {
 	if cfg.Stuck == 0 {
 		cfg.Stuck = time.Minute
 	}
-	s := &server{Config: cfg, started: time.Now().UTC(), crossOrigin: http.NewCrossOriginProtection(), refusals: refusals.New(cfg.Logger)}
+	s := &server{Config: cfg, started: time.Now().UTC(), crossOrigin: http.NewCrossOriginProtection(), refusalLog: refusals.New(cfg.Logger)}
 	s.sockets = ws.New(ws.Config{
 		Streams: cfg.Streams, Queues: cfg.Commands, LogID: cfg.LogID, Logger: cfg.Logger, Heartbeat: cfg.Heartbeat, Stuck: cfg.Stuck, Budget: cfg.Budget,
 	})
@@ -151,19 +151,19 @@ func New(cfg Config) *Handler {
 		Commands: cfg.Commands, Queries: cfg.Queries, Streams: cfg.Streams, Closed: cfg.Closed, LogID: cfg.LogID, Stuck: cfg.Stuck,
 	})
 	s.metrics = s.newMetrics()
-	s.document = sync.OnceValue(func() []byte { return Document(cfg.Version) })
-	return &Handler{s.middleware(s.engine()), s}
+	s.openAPIDocument = sync.OnceValue(func() []byte { return Document(cfg.Version) })
+	return &Handler{s.middleware(s.newRouter()), s}
 }
 
 // Shutdown ends subscriptions and WebSockets, because http.Server.Shutdown does not end them. It
 // returns when the last WebSocket is closed. When ctx ends, it closes the remaining ones by force.
 func (h *Handler) Shutdown(ctx context.Context) error {
-	h.server.open.stop()
+	h.server.openResponses.stop()
 	return h.server.sockets.Shutdown(ctx)
 }
 
-// engine makes the router.
-func (s *server) engine() *gin.Engine {
+// newRouter makes the router.
+func (s *server) newRouter() *gin.Engine {
 	gin.SetMode(gin.ReleaseMode)
 	engine := gin.New()
 	// Names may contain an escaped slash (%2F). The handlers unescape them, because gin would read
@@ -184,8 +184,8 @@ func (s *server) engine() *gin.Engine {
 	if s.RabbitMQ != nil {
 		engine.Any("/api/*path", gin.WrapH(s.RabbitMQ))
 	}
-	engine.NoRoute(showConsole(), s.handle(route{requiredRight: access.SignedIn, run: s.noRoute}))
-	engine.NoMethod(s.handle(route{requiredRight: access.SignedIn, run: s.noMethod}))
+	engine.NoRoute(showConsole(), s.handle(route{requiredRight: access.SignedIn, handler: s.noRoute}))
+	engine.NoMethod(s.handle(route{requiredRight: access.SignedIn, handler: s.noMethod}))
 	return engine
 }
 
@@ -206,35 +206,35 @@ func (s *server) handle(r route) gin.HandlerFunc {
 	return func(c *gin.Context) {
 		info := infoOf(c.Request)
 		info.highTraffic, info.method, info.route = r.op.highTraffic, r.method, r.path
-		call := &call{w: c.Writer, r: c.Request, params: c.Params, op: r.op, log: s.LogID, idleTimeout: s.Stuck, account: s.Budget.Account()}
-		defer call.account.Close()
-		call.expectBody()
-		call.skipDamaged()
-		if r.readable() {
-			s.allowOrigin(c.Writer, c.Request)
+		call := &call{w: c.Writer, r: c.Request, params: c.Params, op: r.op, logID: s.LogID, idleTimeout: s.Stuck, memoryAccount: s.Budget.Account()}
+		defer call.memoryAccount.Close()
+		call.extendReadDeadline()
+		call.applySkipDamagedHeader()
+		if r.allowsCrossOriginRead() {
+			s.setCORSHeaders(c.Writer, c.Request)
 		}
-		if r.op.socket {
+		if r.op.servesWebSocket {
 			if err := s.checkOrigin(c.Request); err != nil {
-				s.refuse(call, err)
+				s.respondWithError(call, err)
 				return
 			}
 		}
-		err := s.admit(call, r)
+		err := s.authorizeRequest(call, r)
 		if err == nil {
-			err = s.serveCached(call, r.run)
+			err = s.serveCached(call, r.handler)
 		}
 		if err != nil {
 			s.recordDenial(call, r, err)
 		}
-		if err != nil && r.op.socket && ws.IsUpgrade(c.Request) {
+		if err != nil && r.op.servesWebSocket && ws.IsUpgrade(c.Request) {
 			refusal := err
 			call.requiredRight = access.Everyone
-			err = s.session(call, func(life context.Context, done func(ws.Summary)) error {
+			err = s.serveWebSocket(call, func(life context.Context, done func(ws.Summary)) error {
 				return s.sockets.Refuse(life, c.Writer, c.Request, refusal, done)
 			})
 		}
 		if err != nil {
-			s.refuse(call, err)
+			s.respondWithError(call, err)
 		}
 	}
 }

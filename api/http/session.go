@@ -11,7 +11,7 @@ import (
 
 var getSessionDoc = operation{
 	id: "getSession", summary: "Get the authenticated user",
-	responses: ok[api.Session]("The user."),
+	responses: okResponses[api.Session]("The user."),
 }
 
 func (s *server) getSession(c *call) error { return c.respond(http.StatusOK, s.sessionOf(c)) }

@@ -9,11 +9,11 @@ import (
 	"leat/commands"
 )
 
-const settleResponse = "The result for all receipts. Receipts in failed changed nothing."
+const settleResponseDoc = "The result for all receipts. Receipts in failed changed nothing."
 
 var ackDoc = operation{
 	id: "ack", summary: "Acknowledge messages as processed", highTraffic: true,
-	bodies: jsonBody[api.SettleRequest](), responses: ok[api.SettleResult](settleResponse),
+	bodies: jsonBody[api.SettleRequest](), responses: okResponses[api.SettleResult](settleResponseDoc),
 }
 
 func (s *server) ack(c *call) error {
@@ -30,7 +30,7 @@ func (s *server) ack(c *call) error {
 
 var nackDoc = operation{
 	id: "nack", summary: "Negatively acknowledge messages: retry, dead-letter or discard them", highTraffic: true,
-	bodies: jsonBody[api.NackRequest](), responses: ok[api.SettleResult](settleResponse),
+	bodies: jsonBody[api.NackRequest](), responses: okResponses[api.SettleResult](settleResponseDoc),
 }
 
 func (s *server) nack(c *call) error {
@@ -57,7 +57,7 @@ func (s *server) nack(c *call) error {
 
 var extendDoc = operation{
 	id: "extend", summary: "Extend the leases of messages", highTraffic: true,
-	bodies: jsonBody[api.ExtendRequest](), responses: ok[api.SettleResult](settleResponse),
+	bodies: jsonBody[api.ExtendRequest](), responses: okResponses[api.SettleResult](settleResponseDoc),
 }
 
 func (s *server) extend(c *call) error {
@@ -80,7 +80,7 @@ func (s *server) extend(c *call) error {
 
 var releaseDoc = operation{
 	id: "release", summary: "Release messages without counting the attempt, at once or after a delay", highTraffic: true,
-	bodies: jsonBody[api.ReleaseRequest](), responses: ok[api.SettleResult](settleResponse),
+	bodies: jsonBody[api.ReleaseRequest](), responses: okResponses[api.SettleResult](settleResponseDoc),
 }
 
 func (s *server) release(c *call) (err error) {
@@ -102,7 +102,7 @@ func (s *server) release(c *call) (err error) {
 
 var purgeDoc = operation{
 	id: "purge", summary: "Remove all ready and delayed messages; messages in flight and dead letters stay",
-	bodies: optionalJSONBody[struct{}](), responses: ok[api.PurgeResult]("The number of removed messages."),
+	bodies: optionalJSONBody[struct{}](), responses: okResponses[api.PurgeResult]("The number of removed messages."),
 }
 
 func (s *server) purge(c *call) error {
@@ -110,7 +110,7 @@ func (s *server) purge(c *call) error {
 	if err := c.decode(&none); err != nil {
 		return err
 	}
-	purged, err := s.Commands.Purge(c.ctx(), c.actor, c.name())
+	purged, err := s.Commands.Purge(c.ctx(), c.actor, c.nameParam())
 	if err != nil {
 		return err
 	}
@@ -119,16 +119,16 @@ func (s *server) purge(c *call) error {
 
 // respondWithSettlement responds with the result of a settlement, and logs rejected receipts.
 func (s *server) respondWithSettlement(c *call, result api.SettleResult) error {
-	s.refusedReceipts(c, result.Failed)
+	s.logRejectedReceipts(c, result.Failed)
 	return c.respond(http.StatusOK, result)
 }
 
-func (s *server) refusedReceipts(c *call, failed []api.FailedReceipt) {
+func (s *server) logRejectedReceipts(c *call, failed []api.FailedReceipt) {
 	if len(failed) > 0 {
-		s.refusedItems(c, len(failed), failed[0].Code, failed[0].Detail)
+		s.logRejectedItems(c, len(failed), failed[0].Code, failed[0].Detail)
 	}
 }
 
 func (c *call) settleRequest(receipts []string) commands.SettleRequest {
-	return commands.SettleRequest{Queue: c.name(), Actor: c.actor, Receipts: receipts}
+	return commands.SettleRequest{Queue: c.nameParam(), Actor: c.actor, Receipts: receipts}
 }

@@ -22,7 +22,7 @@ var singleSignOnDoc = operation{
 		query[string]("next", "path of the page that the browser opens after the login; default /"),
 		query[string]("state", "from the issuer"), query[string]("code", "from the issuer"), query[string]("error", "from the issuer"),
 	},
-	anyQuery: true,
+	ignoresUnknownQuery: true,
 	responses: []response{
 		{status: http.StatusFound, doc: "The page of the issuer."},
 		{status: http.StatusOK, doc: "The session has begun, and the header Refresh leads to the next page."},
@@ -44,7 +44,7 @@ func (s *server) singleSignOn(c *call) error {
 	case c.query.has("error"):
 		return eventstore.NewError(api.Unauthenticated, "The issuer refused the login: %.300q.", c.query.text("error"))
 	case c.query.has("state"):
-		return s.endLogIn(c, back)
+		return s.completeLogIn(c, back)
 	default:
 		return s.beginLogIn(c, back, c.query.text("next"), "")
 	}
@@ -57,7 +57,7 @@ func (s *server) beginLogIn(c *call, back, next, without string) error {
 		next = "/"
 	}
 	if !isLocalPath(next) {
-		return invalid("next", "must be a path on this broker, such as /console")
+		return invalidFieldError("next", "must be a path on this broker, such as /console")
 	}
 	page, try, err := s.Access.IssuerPageWithout(back, without)
 	if err != nil {
@@ -84,8 +84,8 @@ func isLocalPath(link string) bool {
 	return err == nil && strings.HasPrefix(link, "/") && !strings.HasPrefix(link, "//") && !strings.Contains(link, `\`)
 }
 
-// pendingLogIn returns the login state that beginLogIn stored, and deletes its cookie.
-func pendingLogIn(c *call) (url.Values, error) {
+// takeLogInState returns the login state that beginLogIn stored, and deletes its cookie.
+func takeLogInState(c *call) (url.Values, error) {
 	state := c.query.text("state")
 	cookie, err := c.r.Cookie("leat_login_" + state)
 	if err != nil {
@@ -103,15 +103,15 @@ func pendingLogIn(c *call) (url.Values, error) {
 // retryLogIn retries an OIDC login once, without the "groups" scope. This is needed because Keycloak advertises all
 // scopes of a realm, but rejects those that are not assigned to the client.
 func (s *server) retryLogIn(c *call, back string) error {
-	if kept, err := pendingLogIn(c); err == nil && kept.Get("without") == "" {
+	if kept, err := takeLogInState(c); err == nil && kept.Get("without") == "" {
 		return s.beginLogIn(c, back, kept.Get("next"), "groups")
 	}
 	return eventstore.NewError(api.Unauthenticated, `The issuer refused the login: "invalid_scope". Choose other scopes with leat serve --oidc-scopes.`)
 }
 
-// endLogIn handles the OIDC callback and starts a session.
-func (s *server) endLogIn(c *call, back string) error {
-	kept, err := pendingLogIn(c)
+// completeLogIn handles the OIDC callback and starts a session.
+func (s *server) completeLogIn(c *call, back string) error {
+	kept, err := takeLogInState(c)
 	if err != nil {
 		return err
 	}

@@ -10,8 +10,8 @@ import (
 )
 
 const (
-	defaultArrival = 5 * time.Second
-	maxArrival     = time.Minute
+	defaultPositionWait = 5 * time.Second
+	maxPositionWait     = time.Minute
 )
 
 // minPositionParameters adds the read-your-writes parameters, minPosition and wait, that all projection queries accept.
@@ -25,14 +25,14 @@ func minPositionParameters(more ...parameter) []parameter {
 func (s *server) awaitMinPosition(c *call, projection string) (eventstore.Position, error) {
 	q := &c.query
 	at, timeout := q.position("minPosition"), q.duration("wait")
-	if timeout > maxArrival {
+	if timeout > maxPositionWait {
 		q.addError("wait", "must be at most 1m")
 	}
 	if q.err != nil {
 		return 0, q.err
 	}
 	if timeout == 0 {
-		timeout = defaultArrival
+		timeout = defaultPositionWait
 	}
 	if at > 0 {
 		s.Async.Wake()
@@ -49,12 +49,12 @@ var getStatisticsDoc = operation{
 		query[time.Time]("to", "end of the statistics; default: now"),
 		query[api.Duration]("step", "length of each interval, in whole minutes; default: one interval for the whole time"),
 		query[bool]("total", "whether each interval has one row, for all selected channels together; such rows have no latencies; default false")),
-	responses: ok[api.StatisticsList]("The statistics."),
+	responses: okResponses[api.StatisticsList]("The statistics."),
 }
 
 func (s *server) getStatistics(c *call) error {
 	q := &c.query
-	f := queries.StatisticsFilter{Channel: q.filter("channel"), From: q.time("from"), To: q.time("to"), Step: q.duration("step"), Total: q.flag("total", false)}
+	f := queries.StatisticsFilter{Channel: q.nonEmptyText("channel"), From: q.time("from"), To: q.time("to"), Step: q.duration("step"), Total: q.flag("total", false)}
 	position, err := s.awaitMinPosition(c, "statistics")
 	if err != nil {
 		return err
@@ -91,11 +91,11 @@ var listConsumersDoc = operation{
 	query: minPositionParameters(
 		query[string]("channel", "only this channel"),
 		query[int]("limit", "maximum number of items, 1 to 1000; default 100")),
-	responses: ok[api.ConsumerList]("The consumers."),
+	responses: okResponses[api.ConsumerList]("The consumers."),
 }
 
 func (s *server) listConsumers(c *call) error {
-	channel, limit := c.query.filter("channel"), c.query.limit(queries.MaxLimit)
+	channel, limit := c.query.nonEmptyText("channel"), c.query.limit(queries.MaxLimit)
 	position, err := s.awaitMinPosition(c, "consumers")
 	if err != nil {
 		return err
@@ -121,11 +121,11 @@ var listFailuresDoc = operation{
 	query: minPositionParameters(
 		query[string]("channel", "only this channel"),
 		query[int]("limit", "maximum number of items, 1 to 1000; default 100")),
-	responses: ok[api.FailureList]("The failures."),
+	responses: okResponses[api.FailureList]("The failures."),
 }
 
 func (s *server) listFailures(c *call) error {
-	channel, limit := c.query.filter("channel"), c.query.limit(queries.MaxLimit)
+	channel, limit := c.query.nonEmptyText("channel"), c.query.limit(queries.MaxLimit)
 	position, err := s.awaitMinPosition(c, "failures")
 	if err != nil {
 		return err

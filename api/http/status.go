@@ -11,7 +11,7 @@ import (
 
 var getStatusDoc = operation{
 	id: "getStatus", cacheable: true, summary: "Get the state of the broker and its database",
-	responses: ok[api.Status]("The status."),
+	responses: okResponses[api.Status]("The status."),
 }
 
 func (s *server) getStatus(c *call) error {
@@ -50,7 +50,7 @@ func (s *server) getStatus(c *call) error {
 	if wire.Disk, err = s.Disk(c.ctx()); err != nil {
 		return err
 	}
-	if wire.Configuration, err = s.drift(c.ctx()); err != nil {
+	if wire.Configuration, err = s.configurationDrift(c.ctx()); err != nil {
 		return err
 	}
 	if a := status.Archive; a != nil {
@@ -80,7 +80,7 @@ func (s *server) getStatus(c *call) error {
 	for i, b := range status.Brokers {
 		wire.Brokers[i] = api.Broker{ID: b.ID, Since: b.Since.UTC()}
 	}
-	fillBrokerTails(&wire)
+	fillLegacyTailFields(&wire)
 	for i, n := range status.Sessions {
 		wire.Sessions[i] = api.Sessions{Application: n.Application, Count: n.Count}
 	}
@@ -89,7 +89,7 @@ func (s *server) getStatus(c *call) error {
 
 var getDoctorDoc = operation{
 	id: "getDoctor", cacheable: true, summary: "Diagnose database problems and suggest fixes",
-	responses: ok[api.Examination]("The examination. Its status is 200 even if something is wrong."),
+	responses: okResponses[api.Examination]("The examination. Its status is 200 even if something is wrong."),
 }
 
 func (s *server) getDoctor(c *call) error { return c.respond(http.StatusOK, s.Examine(c.ctx())) }
@@ -114,17 +114,17 @@ func holderOf(h *eventstore.Holder) *api.Holder {
 	return &holder
 }
 
-var verifyDoc = operation{
-	id: "verifyProjections", summary: "Compare the queue views with the log, message by message", safe: true,
+var verifyViewsDoc = operation{
+	id: "verifyProjections", summary: "Compare the queue views with the log, message by message", readOnly: true,
 	bodies: optionalJSONBody[struct{}](),
 	query: []parameter{
 		query[bool]("fromCheckpoint", "compare only the events since the last checkpoint of the queue views; default false"),
 		query[int]("limit", "maximum number of differences, 1 to 1000; default 100"),
 	},
-	responses: ok[api.VerifyResult]("The differences."),
+	responses: okResponses[api.VerifyResult]("The differences."),
 }
 
-func (s *server) verify(c *call) error {
+func (s *server) verifyViews(c *call) error {
 	fromCheckpoint := c.query.flag("fromCheckpoint", false)
 	limit := c.query.limit(1000)
 	if c.query.err != nil {
@@ -153,17 +153,17 @@ func Verified(found []projections.Difference) api.VerifyResult {
 	return result
 }
 
-var rebuildDoc = operation{
+var rebuildViewsDoc = operation{
 	id: "rebuildProjections", summary: "Rebuild the queue views from the log; polls and settlements wait meanwhile",
 	description: "The rebuild begins when no open transaction uses the views. Until then, other requests continue.",
 	bodies:      optionalJSONBody[struct{}](),
 	query: []parameter{
 		query[api.Duration]("wait", "how long to wait for open transactions that use the views; default 5s. After that the response is busy, and names the session"),
 	},
-	responses: ok[api.RebuildResult]("The queue views are complete again."),
+	responses: okResponses[api.RebuildResult]("The queue views are complete again."),
 }
 
-func (s *server) rebuild(c *call) error {
+func (s *server) rebuildViews(c *call) error {
 	wait := c.query.duration("wait")
 	if c.query.err != nil {
 		return c.query.err

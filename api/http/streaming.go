@@ -14,13 +14,13 @@ import (
 	"leat/eventstore"
 )
 
-// subscribeLines streams a subscription as NDJSON or Server-Sent Events, until the client disconnects or the
+// streamSubscription streams a subscription as NDJSON or Server-Sent Events, until the client disconnects or the
 // subscription ends.
-func (s *server) subscribeLines(c *call, f framing, request eventstore.SubscribeRequest) error {
+func (s *server) streamSubscription(c *call, f framing, request eventstore.SubscribeRequest) error {
 	control := http.NewResponseController(c.w)
 	ctx, release := s.streamingContext(c, func() {
 		// A client that does not read must not delay shutdown.
-		_ = control.SetWriteDeadline(time.Now().Add(endTimeout))
+		_ = control.SetWriteDeadline(time.Now().Add(finalWriteTimeout))
 	})
 	defer func() {
 		release()
@@ -31,7 +31,7 @@ func (s *server) subscribeLines(c *call, f framing, request eventstore.Subscribe
 	}
 	subscription, err := s.Streams.Subscribe(ctx, request)
 	if err != nil {
-		return endCause(ctx, err)
+		return contextCauseOr(ctx, err)
 	}
 	defer subscription.Close()
 	at := subscription.Subscribed()
@@ -40,7 +40,7 @@ func (s *server) subscribeLines(c *call, f framing, request eventstore.Subscribe
 	header.Set("Cache-Control", "no-store")
 	header.Set("X-Accel-Buffering", "no") // a proxy with a buffer would delay messages
 	header.Set(headerEpoch, at.Next.Epoch.String())
-	header.Set(headerNext, at.Next.Offset.String())
+	header.Set(headerNextOffset, at.Next.Offset.String())
 	if at.Generation != 0 {
 		header.Set(headerGeneration, at.Generation.String())
 	}
@@ -50,27 +50,27 @@ func (s *server) subscribeLines(c *call, f framing, request eventstore.Subscribe
 	c.w.WriteHeader(http.StatusOK)
 
 	w := lineWriter{call: c, control: control, timeout: s.Stuck}
-	err = w.write(ctx, f.begin(nil, at, s.LogID))
+	err = w.writeAndFlush(ctx, f.begin(nil, at, s.LogID))
 	for err == nil {
-		err = w.next(ctx, f, subscription, s.Heartbeat)
+		err = w.writeNextBatch(ctx, f, subscription, s.Heartbeat)
 	}
 	info := infoOf(c.r)
-	info.messages, info.endReason = w.messages, clientClosed
-	if err = endCause(ctx, err); w.broken || errors.Is(err, context.Canceled) {
+	info.messagesSent, info.endReason = w.messagesSent, reasonClientClosed
+	if err = contextCauseOr(ctx, err); w.writeFailed || errors.Is(err, context.Canceled) {
 		return nil
 	}
 	// The status was sent already, so the problem comes after the messages.
-	p, _ := s.problem(c, err)
+	p, _ := s.logAndBuildProblem(c, err)
 	info.endReason = string(p.Code)
-	_ = w.write(ctx, f.end(nil, p))
+	_ = w.writeAndFlush(ctx, f.end(nil, p))
 	return nil
 }
 
-// endTimeout is the timeout for writing the final error of a streaming response.
-const endTimeout = 2 * time.Second
+// finalWriteTimeout is the timeout for writing the final error of a streaming response.
+const finalWriteTimeout = 2 * time.Second
 
-// endCause returns why the context ended, or err if the context has not ended.
-func endCause(ctx context.Context, err error) error {
+// contextCauseOr returns why the context ended, or err if the context has not ended.
+func contextCauseOr(ctx context.Context, err error) error {
 	if cause := context.Cause(ctx); cause != nil {
 		return cause
 	}
@@ -79,12 +79,12 @@ func endCause(ctx context.Context, err error) error {
 
 // lineWriter writes a streaming response in chunks, each with its own deadline.
 type lineWriter struct {
-	call     *call
-	control  *http.ResponseController
-	timeout  time.Duration
-	buffer   []byte
-	messages int64
-	broken   bool
+	call         *call
+	control      *http.ResponseController
+	timeout      time.Duration
+	buffer       []byte
+	messagesSent int64
+	writeFailed  bool
 }
 
 // chunkBytes is the approximate size of a response chunk in bytes.
@@ -93,8 +93,8 @@ const chunkBytes = 256 << 10
 // minReadBytesPerSecond is the minimum throughput, in bytes per second, at which a client must read large chunks.
 const minReadBytesPerSecond = 64 << 10
 
-// next writes the next messages of a subscription, or a heartbeat.
-func (w *lineWriter) next(ctx context.Context, f framing, from api.Subscription, heartbeat time.Duration) error {
+// writeNextBatch writes the next messages of a subscription, or a heartbeat.
+func (w *lineWriter) writeNextBatch(ctx context.Context, f framing, from api.Subscription, heartbeat time.Duration) error {
 	batch, err := from.Next(ctx, heartbeat)
 	if err != nil {
 		return err
@@ -109,45 +109,45 @@ func (w *lineWriter) next(ctx context.Context, f framing, from api.Subscription,
 			lease = batch.Leases[i]
 		}
 		if out = f.message(out, m, lease); len(out) >= chunkBytes {
-			if err := w.put(ctx, out); err != nil {
+			if err := w.writeWithDeadline(ctx, out); err != nil {
 				return err
 			}
 			out = out[:0]
 		}
 	}
-	if err := w.write(ctx, out); err != nil {
+	if err := w.writeAndFlush(ctx, out); err != nil {
 		return err
 	}
-	w.messages += int64(len(batch.Messages))
+	w.messagesSent += int64(len(batch.Messages))
 	if w.buffer = out; cap(out) > 2*chunkBytes || len(batch.Messages) == 0 {
 		w.buffer = nil // an idle subscriber needs no memory for a buffer
 	}
 	return nil
 }
 
-// write writes and flushes a chunk.
-func (w *lineWriter) write(ctx context.Context, data []byte) error {
-	if err := w.put(ctx, data); err != nil {
+// writeAndFlush writes and flushes a chunk.
+func (w *lineWriter) writeAndFlush(ctx context.Context, data []byte) error {
+	if err := w.writeWithDeadline(ctx, data); err != nil {
 		return err
 	}
 	if err := w.control.Flush(); err != nil {
-		w.broken = true
+		w.writeFailed = true
 		return err
 	}
 	return nil
 }
 
-func (w *lineWriter) put(ctx context.Context, data []byte) error {
+func (w *lineWriter) writeWithDeadline(ctx context.Context, data []byte) error {
 	timeout := w.timeout + time.Duration(len(data)/minReadBytesPerSecond)*time.Second
 	err := w.control.SetWriteDeadline(time.Now().Add(timeout))
 	// If the response is being shut down, restore the short write deadline, which the call above may have overwritten.
 	if err == nil && ctx.Err() != nil {
-		err = w.control.SetWriteDeadline(time.Now().Add(endTimeout))
+		err = w.control.SetWriteDeadline(time.Now().Add(finalWriteTimeout))
 	}
 	if err == nil {
 		_, err = w.call.w.Write(data)
 	}
-	w.broken = err != nil
+	w.writeFailed = err != nil
 	return err
 }
 
@@ -161,9 +161,9 @@ type streamingResponses struct {
 
 var errShuttingDown = eventstore.NewError(eventstore.ShuttingDown, "The broker stops; connect again.")
 
-// context returns a context that is canceled with its parent or at broker shutdown. Shutdown also runs the hurry
+// register returns a context that is canceled with its parent or at broker shutdown. Shutdown also runs the hurry
 // callback, which should unblock pending writes. The caller must call release when the response ends.
-func (o *streamingResponses) context(parent context.Context, hurry func()) (ctx context.Context, release func()) {
+func (o *streamingResponses) register(parent context.Context, hurry func()) (ctx context.Context, release func()) {
 	ctx, cancel := context.WithCancelCause(parent)
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -199,8 +199,8 @@ func (o *streamingResponses) stop() {
 
 // Headers of streaming responses.
 const (
-	headerEpoch = "Leat-Stream-Epoch"
-	headerNext  = "Leat-Stream-Next"
+	headerEpoch      = "Leat-Stream-Epoch"
+	headerNextOffset = "Leat-Stream-Next"
 
 	headerGeneration = "Leat-Point-Generation"
 	headerReader     = "Leat-Point-Reader"
@@ -243,10 +243,10 @@ type sse struct {
 }
 
 const (
-	// retryMillis is how long a browser waits before it reconnects to an SSE stream. neverMillis, a very long delay, is
+	// retryMillis is how long a browser waits before it reconnects to an SSE stream. neverRetryMillis, a very long delay, is
 	// sent instead after a permanent error, because an SSE stream cannot tell the browser to stop reconnecting.
-	retryMillis = 2000
-	neverMillis = 24 * 60 * 60 * 1000
+	retryMillis      = 2000
+	neverRetryMillis = 24 * 60 * 60 * 1000
 )
 
 func (sse) contentType() string { return sseType }
@@ -261,13 +261,13 @@ func (f *sse) begin(b []byte, at eventstore.Subscribed, log eventstore.LogID) []
 }
 
 func (f *sse) message(b []byte, m *eventstore.StreamMessage, lease eventstore.Lease) []byte {
-	b = f.id(b, m.Offset)
+	b = f.appendEventID(b, m.Offset)
 	b = append(b, "event: message\ndata: "...)
 	return append(api.AppendStreamLine(b, m, lease), "\n\n"...)
 }
 
-// id writes the epoch and the offset after which a browser resumes.
-func (f *sse) id(b []byte, last eventstore.Offset) []byte {
+// appendEventID writes the epoch and the offset after which a browser resumes.
+func (f *sse) appendEventID(b []byte, last eventstore.Offset) []byte {
 	b = append(b, "id: "...)
 	b = append(strconv.AppendInt(b, int64(f.epoch), 10), ':')
 	return append(strconv.AppendInt(b, int64(last), 10), '\n')
@@ -281,7 +281,7 @@ func (f *sse) status(b []byte, batch *eventstore.StreamBatch) []byte {
 	}
 	b = append(b, ": heartbeat\n"...)
 	if f.filtered && batch.Next.Offset > 0 {
-		b = f.id(b, batch.Next.Offset-1)
+		b = f.appendEventID(b, batch.Next.Offset-1)
 	}
 	return append(b, '\n')
 }
@@ -289,7 +289,7 @@ func (f *sse) status(b []byte, batch *eventstore.StreamBatch) []byte {
 func (sse) end(b []byte, p *api.Problem) []byte {
 	retry := retryMillis
 	if !api.CloseCodeOf(p.Code).Reconnect() {
-		retry = neverMillis
+		retry = neverRetryMillis
 	}
 	b = append(appendRetry(b, retry), "event: error\ndata: "...)
 	return append(appendJSON(b, p), "\n\n"...)

@@ -17,31 +17,31 @@ var readStreamDoc = operation{
 		query[string]("key", "pattern of routing keys: words with dots between them, where * is one word and # is any number of words"),
 		query[int]("limit", "maximum number of messages, 1 to 1000; default 100"),
 	},
-	responses: ok[api.StreamPage]("A page of messages. With a key, a page searches a bounded part of the stream, so it may be empty. There may be more messages as long as next is below end."),
+	responses: okResponses[api.StreamPage]("A page of messages. With a key, a page searches a bounded part of the stream, so it may be empty. There may be more messages as long as next is below end."),
 }
 
 func (s *server) readStream(c *call) error {
 	q := &c.query
 	epoch := q.position("epoch")
-	from := q.filter("from")
+	from := q.nonEmptyText("from")
 	if !q.has("from") {
 		from = "earliest"
 	}
-	start, err := startOf(from, epoch)
-	pattern, patternErr := patternOf(q)
+	start, err := parseStreamStart(from, epoch)
+	pattern, patternErr := routingKeyPatternOf(q)
 	limit := q.limit(queries.MaxLimit)
 	if err := errors.Join(q.err, err, patternErr); err != nil {
-		return s.notePage(c, false, err)
+		return s.auditPageRead(c, false, err)
 	}
-	if err := s.Commands.Touch(c.ctx(), c.name(), 0); err != nil {
-		return s.notePage(c, false, err)
+	if err := s.Commands.Touch(c.ctx(), c.nameParam(), 0); err != nil {
+		return s.auditPageRead(c, false, err)
 	}
-	page, err := s.Queries.StreamMessages(c.ctx(), c.name(), queries.StreamFilter{Start: start, Pattern: pattern, Limit: limit})
-	if err := s.notePage(c, page.Audited, err); err != nil {
+	page, err := s.Queries.StreamMessages(c.ctx(), c.nameParam(), queries.StreamFilter{Start: start, Pattern: pattern, Limit: limit})
+	if err := s.auditPageRead(c, page.Audited, err); err != nil {
 		return err
 	}
 	wire := api.StreamPage{
-		Stream: c.name(), Epoch: page.Epoch, First: page.First, End: page.End, Next: page.Next,
+		Stream: c.nameParam(), Epoch: page.Epoch, First: page.First, End: page.End, Next: page.Next,
 		Messages: make([]api.StreamMessage, len(page.Messages)),
 	}
 	for i, m := range page.Messages {
@@ -50,8 +50,8 @@ func (s *server) readStream(c *call) error {
 	return c.respond(http.StatusOK, wire)
 }
 
-// patternOf reads the parameter key. Without it, the pattern matches all routing keys.
-func patternOf(q *queryValues) (eventstore.Pattern, error) {
+// routingKeyPatternOf reads the parameter key. Without it, the pattern matches all routing keys.
+func routingKeyPatternOf(q *queryValues) (eventstore.Pattern, error) {
 	if !q.has("key") {
 		return eventstore.Pattern{}, nil
 	}

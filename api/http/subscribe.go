@@ -16,12 +16,12 @@ import (
 )
 
 var subscribeDoc = operation{
-	id: "subscribe", summary: "Subscribe to a stream over a WebSocket, or as Server-Sent Events or NDJSON", socket: true,
+	id: "subscribe", summary: "Subscribe to a stream over a WebSocket, or as Server-Sent Events or NDJSON", servesWebSocket: true,
 	description: subscribeDescription,
 	query: []parameter{
 		query[string]("from", "where to begin: earliest, latest (the default: messages that are published from now on), an offset, or a time (RFC 3339): the first message that was published then or later. A time in the future means latest"),
 		query[int64]("epoch", "epoch of the offset; if the stream has another epoch now, the response is epoch_changed"),
-		logParameter,
+		logIDParameter,
 		query[string]("point", "replication point to resume from. If it exists, from does not count. Otherwise it is created at from"),
 		query[int]("partitions", "2 to 64 partitions make a consumer group, whose members share the stream by routing key; default: the partitions that the point has, or 1 for a new point"),
 		query[string]("member", "name of the subscriber that reads with the point; a new subscriber with the same name takes over; default: a random name"),
@@ -37,7 +37,7 @@ var subscribeDoc = operation{
 		{http.StatusOK, "A streaming response, in the format that Accept asks for. The default is NDJSON.", nil, ndjsonType},
 		{http.StatusOK, "", nil, sseType},
 	},
-	frames: []reflect.Type{
+	webSocketFrameTypes: []reflect.Type{
 		reflect.TypeFor[api.SubscribedFrame](), reflect.TypeFor[api.MessagesFrame](), reflect.TypeFor[api.HeartbeatFrame](),
 		reflect.TypeFor[api.CommittedFrame](), reflect.TypeFor[api.AssignedFrame](), reflect.TypeFor[api.ErrorFrame](),
 		reflect.TypeFor[api.AckFrame](), reflect.TypeFor[api.CommitFrame](), reflect.TypeFor[api.HandoverFrame](), reflect.TypeFor[api.AutoCommitFrame](),
@@ -50,18 +50,18 @@ var subscribeDescription = "With Upgrade: websocket, the response is a WebSocket
 	"messages that do not match key. A CommittedFrame confirms commits, an AssignedFrame tells a member of a group its new partitions, and an " +
 	"ErrorFrame reports a problem. The client sends AckFrame and CommitFrame, and may send HeartbeatFrame. After an AutoCommitFrame, its acks count as commits. " +
 	"Its frames have at most 1 MiB. If the broker refuses the request, it sends an ErrorFrame and closes the connection. " +
-	"Only a page of a forbidden origin gets the status 403 instead.\n\n" + closeCodes() + "\n\n" +
+	"Only a page of a forbidden origin gets the status 403 instead.\n\n" + describeCloseCodes() + "\n\n" +
 	"With Accept: text/event-stream, the response has Server-Sent Events. Each message is an event of the type message, with the id epoch:offset. " +
 	"A browser resumes after this id. If the stream has another epoch by then, the response is epoch_changed. The first event has the type " +
 	"subscribed, with a SubscribedFrame. Members of a group get events of the type assigned. The last event has the type error, with a Problem.\n\n" +
 	"Otherwise the response is NDJSON, with one message in each line. An empty line comes after 15 s without messages, and the last line is " +
 	"{\"error\": Problem}.\n\n" +
-	"In both forms, the headers " + headerEpoch + " and " + headerNext + " say where the subscription begins. " +
+	"In both forms, the headers " + headerEpoch + " and " + headerNextOffset + " say where the subscription begins. " +
 	"It holds its replication point as a WebSocket does. POST .../points/{point}/commit moves the point, with the generation from the header " +
 	headerGeneration + ", and with the reader from " + headerReader + " or, in a group, the lease of the message."
 
-// closeCodes lists the close codes of WebSockets.
-func closeCodes() string {
+// describeCloseCodes lists the close codes of WebSockets.
+func describeCloseCodes() string {
 	var b strings.Builder
 	b.WriteString("The broker closes a WebSocket with one of these codes, and with the code of the problem as the reason. After these codes, connect again and resume:")
 	told := false
@@ -82,13 +82,13 @@ func (s *server) subscribe(c *call) error {
 		return err
 	}
 	if request.Point != "" { // needs the consume right, because it displaces the point's current reader
-		if err := s.allow(c, access.Consume, request.Stream); err != nil {
+		if err := s.authorize(c, access.Consume, request.Stream); err != nil {
 			return err
 		}
 		c.requiredRight = access.Consume
 	}
 	if ws.IsUpgrade(c.r) {
-		return s.session(c, func(life context.Context, done func(ws.Summary)) error {
+		return s.serveWebSocket(c, func(life context.Context, done func(ws.Summary)) error {
 			return s.sockets.Subscribe(life, c.w, c.r, request, done)
 		})
 	}
@@ -97,27 +97,27 @@ func (s *server) subscribe(c *call) error {
 		return err
 	}
 	if request.Window > 0 {
-		return invalid("window", "is only for WebSockets, where clients acknowledge messages")
+		return invalidFieldError("window", "is only for WebSockets, where clients acknowledge messages")
 	}
 	if request.Handover {
-		return invalid("handover", "is only for WebSockets, where clients send frames")
+		return invalidFieldError("handover", "is only for WebSockets, where clients send frames")
 	}
 	if id := c.r.Header.Get("Last-Event-ID"); id != "" {
 		last, err := eventstore.ParseStreamPosition(id)
 		if err != nil || last.Epoch == 0 {
-			return invalid("Last-Event-ID", "must be the id of an event: the epoch of the stream and an offset, such as 17:100")
+			return invalidFieldError("Last-Event-ID", "must be the id of an event: the epoch of the stream and an offset, such as 17:100")
 		}
 		request.Start = eventstore.Start{Kind: eventstore.StartOffset, Epoch: last.Epoch, Offset: last.Offset + 1}
 	}
 	if c.r.Method == http.MethodHead {
-		return s.headOfSubscribe(c, f, request)
+		return s.serveSubscribeHead(c, f, request)
 	}
-	return s.subscribeLines(c, f, request)
+	return s.streamSubscription(c, f, request)
 }
 
-// headOfSubscribe responds to HEAD with the headers of GET. It does not subscribe, so the current reader keeps the
+// serveSubscribeHead responds to HEAD with the headers of GET. It does not subscribe, so the current reader keeps the
 // replication point.
-func (s *server) headOfSubscribe(c *call, f framing, request eventstore.SubscribeRequest) error {
+func (s *server) serveSubscribeHead(c *call, f framing, request eventstore.SubscribeRequest) error {
 	if request.Point != "" { // a point overrides the from parameter
 		request.Start = eventstore.Start{Kind: eventstore.StartEarliest, Epoch: request.Start.Epoch}
 	}
@@ -129,16 +129,16 @@ func (s *server) headOfSubscribe(c *call, f framing, request eventstore.Subscrib
 	return nil
 }
 
-// session serves a WebSocket, and logs the request when it closes. The life context is cancelled if the caller's access
+// serveWebSocket serves a WebSocket, and logs the request when it closes. The life context is cancelled if the caller's access
 // is revoked.
-func (s *server) session(c *call, serve func(life context.Context, done func(ws.Summary)) error) error {
-	log := s.logLater(c.r)
+func (s *server) serveWebSocket(c *call, serve func(life context.Context, done func(ws.Summary)) error) error {
+	log := s.deferAccessLog(c.r)
 	life, release := s.Access.Hold(context.Background(), c.identity, c.requiredRight, c.channel)
 	err := serve(life, func(summary ws.Summary) {
 		release()
 		end := summary.Reason
 		if summary.Close == 0 {
-			end = clientClosed
+			end = reasonClientClosed
 		}
 		log(summary.Bytes, slog.String("end", end), slog.Int64("messages", summary.Messages), slog.Int64("received", summary.Received))
 	})
@@ -148,33 +148,33 @@ func (s *server) session(c *call, serve func(life context.Context, done func(ws.
 	return err
 }
 
-// clientClosed is the logged reason for a subscription that the client closed.
-const clientClosed = "client went"
+// reasonClientClosed is the logged reason for a subscription that the client closed.
+const reasonClientClosed = "client went"
 
-// maxWindow is the largest flow-control window of a subscriber, in messages.
-const maxWindow = 1_000_000
+// maxFlowControlWindow is the largest flow-control window of a subscriber, in messages.
+const maxFlowControlWindow = 1_000_000
 
 // subscribeRequest reads the parameters. They are the same for WebSockets, Server-Sent Events and
 // NDJSON.
 func subscribeRequest(c *call) (eventstore.SubscribeRequest, error) {
 	q := &c.query
 	request := eventstore.SubscribeRequest{
-		Stream:     c.name(),
-		Point:      q.filter("point"),
+		Stream:     c.nameParam(),
+		Point:      q.nonEmptyText("point"),
 		Partitions: int(q.numberUpTo("partitions", 64)),
-		Member:     q.filter("member"),
-		Pattern:    q.filter("key"),
-		Window:     int(q.numberUpTo("window", maxWindow)),
+		Member:     q.nonEmptyText("member"),
+		Pattern:    q.nonEmptyText("key"),
+		Window:     int(q.numberUpTo("window", maxFlowControlWindow)),
 		Actor:      c.actor,
 		Handover:   q.flag("handover", false),
 	}
 	if _, err := eventstore.ParsePattern(request.Pattern); err != nil {
-		q.refuse("key", err)
+		q.addParseError("key", err)
 	}
 	if !eventstore.IsLabel(request.Member) {
 		q.addError("member", eventstore.LabelRule)
 	}
-	if reader := q.filter("reader"); reader != "" {
+	if reader := q.nonEmptyText("reader"); reader != "" {
 		if err := request.Reader.UnmarshalText([]byte(reader)); err != nil {
 			q.addError("reader", "%v", err)
 		}
@@ -184,7 +184,7 @@ func subscribeRequest(c *call) (eventstore.SubscribeRequest, error) {
 			q.addError(name, "needs a point")
 		}
 	}
-	start, err := startOf(q.filter("from"), q.position("epoch"))
+	start, err := parseStreamStart(q.nonEmptyText("from"), q.position("epoch"))
 	if err != nil {
 		return request, err
 	}

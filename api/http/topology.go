@@ -17,12 +17,12 @@ var getTopologyDoc = operation{
 		query[string]("around", "select the channel with this name"),
 		query[int]("limit", "maximum number of channels, 1 to 1000; default 100"),
 	},
-	responses: ok[api.Topology]("The graph."),
+	responses: okResponses[api.Topology]("The graph."),
 }
 
 func (s *server) getTopology(c *call) (err error) {
 	q := &c.query
-	filter := queries.TopologyFilter{Search: q.filter("search"), Around: q.filter("around"), Limit: q.limit(queries.MaxLimit)}
+	filter := queries.TopologyFilter{Search: q.nonEmptyText("search"), Around: q.nonEmptyText("around"), Limit: q.limit(queries.MaxLimit)}
 	if q.err != nil {
 		return q.err
 	}

@@ -21,7 +21,7 @@ var transactDoc = operation{
 	id: "transact", summary: "Publish, ack, cancel and commit replication points atomically", highTraffic: true,
 	description: "Each part needs the right that its own route needs. A transaction with an ack or a commit is idempotent; " +
 		"any other is idempotent if it has messages, all with a dedupId.",
-	bodies: jsonBody[api.Transaction](), responses: ok[api.TransactionResult]("The transaction is committed."),
+	bodies: jsonBody[api.Transaction](), responses: okResponses[api.TransactionResult]("The transaction is committed."),
 }
 
 // transactionBody mirrors api.Transaction, but keeps the messages as raw JSON, so that they can be decoded one by one
@@ -42,9 +42,9 @@ type transactionBody struct {
 // expectedVersions has pointers, so that null is not read as version 0.
 type expectedVersions map[string]*int64
 
-// given returns the expected versions by routing key, without the null entries. As in a message's expectedVersion
+// withoutNulls returns the expected versions by routing key, without the null entries. As in a message's expectedVersion
 // field, null means no version check.
-func (e expectedVersions) given() map[string]int64 {
+func (e expectedVersions) withoutNulls() map[string]int64 {
 	if len(e) == 0 {
 		return nil
 	}
@@ -58,9 +58,9 @@ func (e expectedVersions) given() map[string]int64 {
 }
 
 func (s *server) transact(c *call) error {
-	data, err := c.read(s.PublishBody)
+	data, err := c.readBody(s.PublishBody)
 	if err == nil {
-		err = c.account.Take(strict.Cost(data))
+		err = c.memoryAccount.Take(strict.Cost(data))
 	}
 	var body transactionBody
 	if err == nil {
@@ -72,14 +72,14 @@ func (s *server) transact(c *call) error {
 	if len(body.Publish)+len(body.Ack)+len(body.Commit)+len(body.Cancel) > maxTransactionParts {
 		return eventstore.NewError(eventstore.BatchTooLarge, "A transaction has at most %d parts.", maxTransactionParts)
 	}
-	t, err := s.inputsOf(c, body)
+	t, err := s.transactionWithAcks(c, body)
 	if err != nil {
 		return err
 	}
-	if t.Cancel, err = s.cancelsOf(c, body); err != nil {
+	if t.Cancel, err = s.cancelRequestsOf(c, body); err != nil {
 		return err
 	}
-	if t.Publish, err = s.publishesOf(c, body); err != nil {
+	if t.Publish, err = s.publishRequestsOf(c, body); err != nil {
 		return err
 	}
 	result, err := s.Commands.Transact(c.ctx(), t)
@@ -99,20 +99,20 @@ func (s *server) transact(c *call) error {
 	return c.respond(http.StatusOK, wire)
 }
 
-func (s *server) inputsOf(c *call, body transactionBody) (t commands.Transaction, err error) {
+func (s *server) transactionWithAcks(c *call, body transactionBody) (t commands.Transaction, err error) {
 	t.NoAutoCause = body.NoAutoCause
 	for _, ack := range body.Ack {
-		if err := s.allow(c, access.Consume, ack.Queue); err != nil {
+		if err := s.authorize(c, access.Consume, ack.Queue); err != nil {
 			return t, err
 		}
 		t.Ack = append(t.Ack, commands.SettleRequest{Queue: ack.Queue, Actor: c.actor, Receipts: ack.Receipts})
 	}
 	for i, commit := range body.Commit {
-		if err := s.allow(c, access.Consume, commit.Stream); err != nil {
+		if err := s.authorize(c, access.Consume, commit.Stream); err != nil {
 			return t, err
 		}
 		if commit.Offset == nil {
-			return t, invalid(fmt.Sprintf("commit[%d].offset", i), "must be given: the last one that was processed")
+			return t, invalidFieldError(fmt.Sprintf("commit[%d].offset", i), "must be given: the last one that was processed")
 		}
 		t.Commit = append(t.Commit, commands.PointCommit{
 			Stream: commit.Stream, Point: commit.Point, Actor: c.actor, From: *cmp.Or(commit.From, commit.Offset),
@@ -123,9 +123,9 @@ func (s *server) inputsOf(c *call, body transactionBody) (t commands.Transaction
 	return t, nil
 }
 
-func (s *server) cancelsOf(c *call, body transactionBody) (requests []commands.CancelRequest, err error) {
+func (s *server) cancelRequestsOf(c *call, body transactionBody) (requests []commands.CancelRequest, err error) {
 	for _, part := range body.Cancel {
-		if err := s.allow(c, access.Recover|access.Cancel, part.Queue); err != nil {
+		if err := s.authorize(c, access.Recover|access.Cancel, part.Queue); err != nil {
 			return nil, err
 		}
 		requests = append(requests, commands.CancelRequest{Queue: part.Queue, Actor: c.actor, RoutingKey: part.RoutingKey})
@@ -133,26 +133,26 @@ func (s *server) cancelsOf(c *call, body transactionBody) (requests []commands.C
 	return requests, nil
 }
 
-func (s *server) publishesOf(c *call, body transactionBody) (requests []commands.PublishRequest, err error) {
+func (s *server) publishRequestsOf(c *call, body transactionBody) (requests []commands.PublishRequest, err error) {
 	var all publishBody // all publishes of a transaction share the limits of one publish request
 	for i, part := range body.Publish {
-		if err := s.allow(c, access.Publish, part.Channel); err != nil {
+		if err := s.authorize(c, access.Publish, part.Channel); err != nil {
 			return nil, err
 		}
-		before := all.size
+		before := all.totalMessages
 		for n, item := range part.Messages {
-			if err := errors.Join(all.admit(c), all.add(messageFrom(item))); err != nil {
+			if err := errors.Join(all.checkMessageLimits(c), all.add(decodeMessage(item))); err != nil {
 				return nil, err
 			}
-			if len(all.faults) > 0 {
-				e := &all.faults[0]
+			if len(all.itemErrors) > 0 {
+				e := &all.itemErrors[0]
 				e.Index, e.Field = n, strings.TrimSuffix(fmt.Sprintf("publish[%d].%s", i, e.Field), ".")
 				return nil, e
 			}
 		}
 		requests = append(requests, commands.PublishRequest{
-			Channel: part.Channel, Actor: c.actor, Messages: all.messages[before:], ExpectedVersions: part.ExpectedVersions.given(),
-			AllowCause: s.causeGuard(c, all.messages[before:]),
+			Channel: part.Channel, Actor: c.actor, Messages: all.messages[before:], ExpectedVersions: part.ExpectedVersions.withoutNulls(),
+			AllowCause: s.causeAuthorizer(c, all.messages[before:]),
 		})
 	}
 	return requests, nil

@@ -12,7 +12,7 @@ import (
 
 var listUsersDoc = operation{
 	id: "listUsers", summary: "List users by name",
-	responses: ok[api.UserList]("All users."),
+	responses: okResponses[api.UserList]("All users."),
 }
 
 func (s *server) listUsers(c *call) error {
@@ -30,7 +30,7 @@ func (s *server) listUsers(c *call) error {
 func userOf(u *queries.User) api.User {
 	return api.User{
 		Name: u.Name, Role: u.Role, Disabled: u.Disabled, Password: u.Password != "",
-		Permissions: permissionsOf(u.Permissions), Claims: notNil(u.Claims), CreatedAt: u.CreatedAt.UTC(),
+		Permissions: permissionsOf(u.Permissions), Claims: emptyIfNil(u.Claims), CreatedAt: u.CreatedAt.UTC(),
 	}
 }
 
@@ -70,7 +70,7 @@ func (s *server) createUser(c *call) error {
 	// Build the response without another query, which could fail: this is the only chance to return the token.
 	return c.respond(http.StatusCreated, api.User{
 		Name: wire.Name, Role: cmp.Or(wire.Role, commands.RoleApplication), Password: wire.Password != "",
-		Permissions: notNil(wire.Permissions), Claims: notNil(wire.Claims), CreatedAt: created.UTC(), Token: token,
+		Permissions: emptyIfNil(wire.Permissions), Claims: emptyIfNil(wire.Claims), CreatedAt: created.UTC(), Token: token,
 	})
 }
 
@@ -84,7 +84,7 @@ func (s *server) refreshAccess(c *call) {
 
 var getUserDoc = operation{
 	id: "getUser", summary: "Get a user",
-	responses: ok[api.User]("The user."),
+	responses: okResponses[api.User]("The user."),
 }
 
 func (s *server) getUser(c *call) error {
@@ -98,7 +98,7 @@ func (s *server) getUser(c *call) error {
 var alterUserDoc = operation{
 	id: "alterUser", summary: "Change the role, the password, the permissions or the claims of a user, or disable it",
 	bodies:    jsonBody[api.UserPatch](),
-	responses: ok[api.User]("The user as it is now."),
+	responses: okResponses[api.User]("The user as it is now."),
 }
 
 func (s *server) alterUser(c *call) error {
@@ -163,11 +163,11 @@ func (s *server) createToken(c *call) error {
 var listTokensDoc = operation{
 	id: "listTokens", summary: "List tokens by user and age, without their secrets",
 	query:     []parameter{query[string]("user", "only tokens of this user")},
-	responses: ok[api.TokenList]("The tokens. Revoked and expired ones are there, too."),
+	responses: okResponses[api.TokenList]("The tokens. Revoked and expired ones are there, too."),
 }
 
 func (s *server) listTokens(c *call) error {
-	user := c.query.filter("user")
+	user := c.query.nonEmptyText("user")
 	if c.query.err != nil {
 		return c.query.err
 	}

@@ -11,19 +11,19 @@ import (
 
 var listKeysDoc = operation{
 	id: "listKeys", summary: "List the routing keys of a versioned stream, each with its version and last message", readsMessages: true,
-	query: withPagingParameters(), responses: ok[api.KeyHeadPage]("A page of keys, in byte order."),
+	query: withPagingParameters(), responses: okResponses[api.KeyHeadPage]("A page of keys, in byte order."),
 }
 
 func (s *server) listKeys(c *call) error {
 	limit := c.query.limit(queries.MaxLimit)
-	if err := s.beginRead(c); err != nil {
+	if err := s.checkQueryAndTouch(c); err != nil {
 		return err
 	}
-	keys, next, err := s.Queries.Keys(c.ctx(), c.name(), c.query.text("cursor"), limit)
+	keys, next, err := s.Queries.Keys(c.ctx(), c.nameParam(), c.query.text("cursor"), limit)
 	if err != nil {
 		return err
 	}
-	page := api.KeyHeadPage{Keys: make([]api.KeyHead, len(keys)), NextCursor: c.cursor(next)}
+	page := api.KeyHeadPage{Keys: make([]api.KeyHead, len(keys)), NextCursor: c.cursorWithLogID(next)}
 	for i, k := range keys {
 		page.Keys[i].KeyVersion = k.KeyVersion
 		if k.Message != nil {
@@ -44,7 +44,7 @@ var readKeyDoc = operation{
 		query[string]("basis", "the basis that was stored with the snapshot"),
 		query[string]("dedupId", "looks up an append whose messages have this dedupId, followed by /0, /1 and so on"),
 	},
-	responses: ok[api.KeyPage]("A page from one snapshot. A key without messages has version 0."),
+	responses: okResponses[api.KeyPage]("A page from one snapshot. A key without messages has version 0."),
 }
 
 func (s *server) readKey(c *call) error {
@@ -57,11 +57,11 @@ func (s *server) readKey(c *call) error {
 		filter.Snapshot = new(q.number("snapshot"))
 	}
 	dedupID := q.text("dedupId")
-	if err := s.beginRead(c); err != nil {
-		return s.notePage(c, false, err)
+	if err := s.checkQueryAndTouch(c); err != nil {
+		return s.auditPageRead(c, false, err)
 	}
-	page, err := s.Queries.Key(c.ctx(), c.name(), key, filter)
-	if err := s.notePage(c, page.Audited, err); err != nil {
+	page, err := s.Queries.Key(c.ctx(), c.nameParam(), key, filter)
+	if err := s.auditPageRead(c, page.Audited, err); err != nil {
 		return err
 	}
 	wire := api.KeyPage{Version: page.Version, First: page.First, Next: page.Next, Gaps: page.Gaps, Messages: make([]api.StreamMessage, len(page.Messages))}
@@ -70,20 +70,20 @@ func (s *server) readKey(c *call) error {
 	}
 	wire.Basis, wire.SnapshotValid = page.Basis, page.SnapshotValid
 	if dedupID != "" { // look up the dedup id after reading the page, so that no append in the page is missed
-		if wire.Appended, err = s.earlierResults(c, key, dedupID); err != nil {
+		if wire.Appended, err = s.resultsForDedupID(c, key, dedupID); err != nil {
 			return err
 		}
 	}
 	return c.respond(http.StatusOK, wire)
 }
 
-// earlierResults returns the results of the earlier publish with this dedup id, as a retry would get them. Only a user who
+// resultsForDedupID returns the results of the earlier publish with this dedup id, as a retry would get them. Only a user who
 // may publish learns where copies were routed.
-func (s *server) earlierResults(c *call, key, dedupID string) (results []api.Published, err error) {
-	found, err := s.Queries.Appended(c.ctx(), c.name(), key, dedupID)
+func (s *server) resultsForDedupID(c *call, key, dedupID string) (results []api.Published, err error) {
+	found, err := s.Queries.Appended(c.ctx(), c.nameParam(), key, dedupID)
 	for _, m := range found {
 		result := commands.Published{MessageID: m.MessageID, OriginMessageID: m.MessageID, Offset: &m.Offset, Version: m.Version, Duplicate: true}
-		if s.hasRight(c, access.Publish, c.name()) {
+		if s.hasRight(c, access.Publish, c.nameParam()) {
 			result.RoutedTo, result.DeadLetteredIn = m.RoutedTo, m.DeadLetteredIn
 		}
 		results = append(results, publishedOf(result))
@@ -91,11 +91,11 @@ func (s *server) earlierResults(c *call, key, dedupID string) (results []api.Pub
 	return results, err
 }
 
-// beginRead returns the error from parsing the query parameters, if any. Otherwise it marks the stream as recently
+// checkQueryAndTouch returns the error from parsing the query parameters, if any. Otherwise it marks the stream as recently
 // used.
-func (s *server) beginRead(c *call) error {
+func (s *server) checkQueryAndTouch(c *call) error {
 	if c.query.err != nil {
 		return c.query.err
 	}
-	return s.Commands.Touch(c.ctx(), c.name(), 0)
+	return s.Commands.Touch(c.ctx(), c.nameParam(), 0)
 }

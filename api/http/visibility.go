@@ -16,9 +16,9 @@ func (s *server) hasRight(c *call, need access.Right, channel string) bool {
 	return s.Access.Check(c.identity, need, channel) == nil
 }
 
-// hideForeignMembers removes the messages that the caller may not read from a lineage. The requested message stays, so
+// hideUnreadableMessages removes the messages that the caller may not read from a lineage. The requested message stays, so
 // that the later access check fails if it is unreadable.
-func (s *server) hideForeignMembers(c *call, family *queries.Lineage) {
+func (s *server) hideUnreadableMessages(c *call, family *queries.Lineage) {
 	hidden := map[eventstore.MessageID]int{} // for each message, the number of hidden ones among it and its ancestors
 	var kept []queries.Member
 	for _, m := range family.Members {
@@ -65,7 +65,7 @@ func vhostsOf(channels []queries.ChannelStatus) map[string]string {
 // visibleMetrics keeps the series whose labels are all in publicLabels or name a channel that the caller can see. That
 // excludes relays, mirrors and schedules, whose labels do not identify their channel.
 func (s *server) visibleMetrics(c *call, families []*dto.MetricFamily) []*dto.MetricFamily {
-	vhosts := *cmp.Or(s.metrics.vhosts.Load(), new(map[string]string))
+	vhosts := *cmp.Or(s.metrics.vhostByChannel.Load(), new(map[string]string))
 	foreign := func(label *dto.LabelPair) bool {
 		switch label.GetName() {
 		case "queue", "stream", "exchange", "channel":

@@ -30,7 +30,7 @@ type Mirrors struct {
 // Run works until the context ends. While the database is unavailable, it tries again.
 func (m *Mirrors) Run(ctx context.Context) error {
 	runner := mirrors.Runner{
-		Pool: m.Queries.Pool(), Logger: m.Logger, LogID: m.LogID, Assigned: m.assigned, Resolve: resolve,
+		Pool: m.Queries.Pool(), Logger: m.Logger, LogID: m.LogID, Assigned: m.listAssigned, Resolve: resolveTarget,
 		Subscribe: func(ctx context.Context, request eventstore.SubscribeRequest) (mirrors.Subscription, error) {
 			return m.Streams.Subscribe(ctx, request)
 		},
@@ -42,7 +42,7 @@ func (m *Mirrors) Run(ctx context.Context) error {
 	return runner.Run(ctx)
 }
 
-func (m *Mirrors) assigned(ctx context.Context) (list []mirrors.Mirror, err error) {
+func (m *Mirrors) listAssigned(ctx context.Context) (list []mirrors.Mirror, err error) {
 	mine, err := m.Queries.MirrorsOf(ctx, m.Broker)
 	for _, one := range mine {
 		list = append(list, mirrors.Mirror{Name: one.Name, Stream: one.Stream, Target: one.Target, DeclaredAt: one.DeclaredAt.UTC()})
@@ -50,7 +50,7 @@ func (m *Mirrors) assigned(ctx context.Context) (list []mirrors.Mirror, err erro
 	return list, err
 }
 
-func resolve(url string) (mirrors.Address, error) {
+func resolveTarget(url string) (mirrors.Address, error) {
 	t, err := commands.ParseMirrorTarget(url)
 	address := mirrors.Address{
 		Kafka: t.Kafka, TLS: t.TLS, User: t.User, Password: os.Getenv(t.Variable), Mechanism: t.Mechanism, Hosts: t.Hosts, Name: t.Name,

@@ -66,7 +66,7 @@ func (b *Inbox) entryOf(msg *message.Message) (entry apptx.Entry, err error) {
 	switch {
 	case ok && b.id == nil && (id == "" || id == own && !bytes.Contains(received.Headers, []byte(`"`+UUIDHeader+`"`))):
 		// Check the delivered copy's id as well as the original's, because older releases recorded only the former.
-		entry.Kind, entry.Log, entry.Keys = apptx.MessageID, received.Log, slices.Compact([]string{sharedID(msg.Context(), received), own})
+		entry.Kind, entry.Log, entry.Keys = apptx.MessageID, received.Log, slices.Compact([]string{originScopedID(msg.Context(), received), own})
 	case ok && b.id != nil && (id == own || id == received.OriginMessageID.String()):
 		entry.Log = received.Log // without a kind, because a business key may equal the id by chance
 	case ok && b.id == nil:
@@ -77,16 +77,16 @@ func (b *Inbox) entryOf(msg *message.Message) (entry apptx.Entry, err error) {
 	return entry, nil
 }
 
-// copiedToKey is the context key for the queue of a message that was first published to another channel.
-type copiedToKey struct{}
+// copyQueueContextKey is the context key for the queue of a message that was first published to another channel.
+type copyQueueContextKey struct{}
 
-// sharedID returns the id that a message shares with the copies of its origin in the same channel.
-func sharedID(ctx context.Context, received Received) string {
+// originScopedID returns the id that a message shares with the copies of its origin in the same channel.
+func originScopedID(ctx context.Context, received Received) string {
 	origin := received.OriginMessageID.String()
 	if received.Position != nil {
 		return origin + "@" + received.Topic
 	}
-	if queue, ok := ctx.Value(copiedToKey{}).(string); ok {
+	if queue, ok := ctx.Value(copyQueueContextKey{}).(string); ok {
 		return origin + "@" + queue
 	}
 	return origin

@@ -52,7 +52,7 @@ func (m DefaultMarshaler) Marshal(topic string, msg *message.Message) (api.Messa
 	if out.CausedBy, err = causesOf(msg.Metadata); err != nil {
 		return api.Message{}, err
 	}
-	m.content(&out, msg.Payload)
+	m.setPayload(&out, msg.Payload)
 	if m.RoutingKey != nil {
 		if out.RoutingKey, err = m.RoutingKey(topic, msg); err != nil {
 			return api.Message{}, fmt.Errorf("choose the routing key: %w", err)
@@ -64,9 +64,9 @@ func (m DefaultMarshaler) Marshal(topic string, msg *message.Message) (api.Messa
 	return out, setDelay(&out, msg.Metadata)
 }
 
-// content stores the payload in out.Payload if it is JSON that can be embedded byte for byte, and otherwise in
+// setPayload stores the payload in out.Payload if it is JSON that can be embedded byte for byte, and otherwise in
 // out.PayloadBase64.
-func (m DefaultMarshaler) content(out *api.Message, payload []byte) {
+func (m DefaultMarshaler) setPayload(out *api.Message, payload []byte) {
 	content := api.NewContent(payload, m.ContentType, nil)
 	out.ContentType = m.ContentType
 	if out.Payload = content.Payload; out.Payload != nil {
@@ -81,7 +81,7 @@ func (m DefaultMarshaler) content(out *api.Message, payload []byte) {
 // Unmarshal returns the Watermill message.
 func (DefaultMarshaler) Unmarshal(received Received) (*message.Message, error) {
 	msg := message.NewMessage(received.MessageID.String(), received.Bytes())
-	defer showCauses(msg.Metadata, received.CausedBy) // deferred, so that the causes override a header of the same name
+	defer setCausesMetadata(msg.Metadata, received.CausedBy) // deferred, so that the causes override a header of the same name
 	if len(received.Headers) == 0 {
 		return msg, nil
 	}
@@ -100,6 +100,6 @@ func (DefaultMarshaler) Unmarshal(received Received) (*message.Message, error) {
 			msg.Metadata[name] = text
 		}
 	}
-	restoreBytes(msg.Metadata)
+	restoreBinaryMetadata(msg.Metadata)
 	return msg, nil
 }

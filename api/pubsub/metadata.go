@@ -16,9 +16,9 @@ import (
 	"leat/api"
 )
 
-// bytesHeader has the metadata that a header cannot carry, because it is not UTF-8 or contains NUL, encoded as a query
+// binaryMetadataHeader has the metadata that a header cannot carry, because it is not UTF-8 or contains NUL, encoded as a query
 // string. Other clients find a readable version of each value under its own name.
-const bytesHeader = "_watermill_metadata_bytes"
+const binaryMetadataHeader = "_watermill_metadata_bytes"
 
 // Metadata keys that Watermill's components set. They are copied here, because importing those packages would add their
 // dependencies for all users.
@@ -29,8 +29,8 @@ const (
 )
 
 const (
-	maxHeaders   = 31 << 10 // the broker takes 32 KiB, and may add its trace context
-	maxErrorText = 2 << 10  // limit on a handler's error text, so that two escaped copies fit in the headers
+	maxHeaderBytes = 31 << 10 // the broker takes 32 KiB, and may add its trace context
+	maxErrorText   = 2 << 10  // limit on a handler's error text, so that two escaped copies fit in the headers
 )
 
 // headersOf encodes a message's UUID and metadata as Leat headers. If they are too large, it truncates the handler
@@ -44,7 +44,7 @@ func headersOf(msg *message.Message) (json.RawMessage, error) {
 		return nil, fmt.Errorf("UUID %q is not UTF-8", msg.UUID)
 	}
 	headers, err := encodeHeaders(msg.UUID, msg.Metadata)
-	if len(headers) <= maxHeaders {
+	if len(headers) <= maxHeaderBytes {
 		return headers, err
 	}
 	shorter := maps.Clone(msg.Metadata)
@@ -59,10 +59,10 @@ func headersOf(msg *message.Message) (json.RawMessage, error) {
 func encodeHeaders(uuid string, metadata message.Metadata) (json.RawMessage, error) {
 	headers, exact := make(map[string]string, len(metadata)+1), url.Values{}
 	for name, value := range metadata {
-		if name == CausedByHeader || name == receivedCauses { // causes are not stored as headers
+		if name == CausedByHeader || name == receivedCausesKey { // causes are not stored as headers
 			continue
 		}
-		text, named := readable(value), readable(name) == name
+		text, named := sanitizeUTF8(value), sanitizeUTF8(name) == name
 		if named {
 			headers[name] = text
 		}
@@ -71,19 +71,19 @@ func encodeHeaders(uuid string, metadata message.Metadata) (json.RawMessage, err
 		}
 	}
 	if len(exact) > 0 {
-		headers[bytesHeader] = exact.Encode()
+		headers[binaryMetadataHeader] = exact.Encode()
 	}
 	headers[UUIDHeader] = uuid
 	return json.Marshal(headers)
 }
 
-func readable(text string) string {
+func sanitizeUTF8(text string) string {
 	return strings.ReplaceAll(strings.ToValidUTF8(text, "\uFFFD"), "\x00", "\uFFFD")
 }
 
-// restoreBytes undoes the encoding of encodeHeaders, except for headers that another client has changed since.
-func restoreBytes(metadata message.Metadata) {
-	encoded, found := metadata[bytesHeader]
+// restoreBinaryMetadata undoes the encoding of encodeHeaders, except for headers that another client has changed since.
+func restoreBinaryMetadata(metadata message.Metadata) {
+	encoded, found := metadata[binaryMetadataHeader]
 	if !found {
 		return
 	}
@@ -91,9 +91,9 @@ func restoreBytes(metadata message.Metadata) {
 	if err != nil {
 		return
 	}
-	delete(metadata, bytesHeader)
+	delete(metadata, binaryMetadataHeader)
 	for name := range exact {
-		if value := exact.Get(name); readable(name) != name || metadata[name] == readable(value) {
+		if value := exact.Get(name); sanitizeUTF8(name) != name || metadata[name] == sanitizeUTF8(value) {
 			metadata[name] = value
 		}
 	}
@@ -102,7 +102,7 @@ func restoreBytes(metadata message.Metadata) {
 // dedupID returns the message's UUID, or a hash of its headers if PoisonQueue or the requeuer is republishing it. They
 // reuse the UUID with new metadata, which must not count as a duplicate.
 func dedupID(msg *message.Message, headers json.RawMessage) string {
-	if msg.UUID == "" || !poisoned(msg) && msg.Metadata[requeuedKey] == "" {
+	if msg.UUID == "" || !isPoisoned(msg) && msg.Metadata[requeuedKey] == "" {
 		return msg.UUID
 	}
 	hash := fnv.New128a()
@@ -110,7 +110,7 @@ func dedupID(msg *message.Message, headers json.RawMessage) string {
 	return fmt.Sprintf("%x", hash.Sum(nil))
 }
 
-func poisoned(msg *message.Message) bool {
+func isPoisoned(msg *message.Message) bool {
 	_, found := msg.Metadata[poisonedKey]
 	return found
 }

@@ -41,10 +41,10 @@ type Publisher struct {
 	config PublisherConfig
 	logger watermill.LoggerAdapter
 
-	mu        sync.Mutex
-	closed    bool
-	calls     sync.WaitGroup
-	gatherers map[string]*client.Publisher // one batching publisher per topic
+	mu              sync.Mutex
+	closed          bool
+	calls           sync.WaitGroup
+	batchersByTopic map[string]*client.Publisher // one batching publisher per topic
 }
 
 var _ message.Publisher = (*Publisher)(nil)
@@ -67,7 +67,7 @@ func NewPublisher(leat *client.Client, config PublisherConfig, logger watermill.
 	if logger == nil {
 		logger = watermill.NopLogger{}
 	}
-	return &Publisher{leat: leat, config: config, logger: logger, gatherers: map[string]*client.Publisher{}}, nil
+	return &Publisher{leat: leat, config: config, logger: logger, batchersByTopic: map[string]*client.Publisher{}}, nil
 }
 
 // Publish stores the messages atomically and in order, and returns once they are stored. Only a call with more than
@@ -81,7 +81,7 @@ func (p *Publisher) Publish(topic string, messages ...*message.Message) error {
 	if len(messages) == 0 {
 		return nil
 	}
-	gatherer, err := p.begin(topic)
+	gatherer, err := p.beginPublish(topic)
 	if err != nil {
 		return err
 	}
@@ -97,7 +97,7 @@ func (p *Publisher) Publish(topic string, messages ...*message.Message) error {
 			return err
 		})
 	} else {
-		err = p.publishParts(ctx, gatherer, topic, batch)
+		err = p.publishInChunks(ctx, gatherer, topic, batch)
 	}
 	if err != nil {
 		return fmt.Errorf("publish to %s: %w", topic, err)
@@ -115,17 +115,17 @@ func publishContext(ctx context.Context) context.Context {
 	return ctx
 }
 
-// begin registers an in-flight call, and returns the client's publisher for the topic.
-func (p *Publisher) begin(topic string) (*client.Publisher, error) {
+// beginPublish registers an in-flight call, and returns the client's publisher for the topic.
+func (p *Publisher) beginPublish(topic string) (*client.Publisher, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.closed {
 		return nil, fmt.Errorf("publish to %s: %w", topic, ErrClosed)
 	}
-	gatherer := p.gatherers[topic]
+	gatherer := p.batchersByTopic[topic]
 	if gatherer == nil {
 		gatherer = client.NewPublisher(p.leat, topic, p.config.Gather)
-		p.gatherers[topic] = gatherer
+		p.batchersByTopic[topic] = gatherer
 	}
 	p.calls.Add(1)
 	return gatherer, nil
@@ -143,7 +143,7 @@ func (p *Publisher) marshal(topic string, messages []*message.Message) ([]api.Me
 			causes = p.leat.Causes(msg.Context())
 		}
 		handled.Cause(msg.Context(), &batch[i], causes)
-		if p.config.Topics.Kind == Streams && poisoned(msg) { // drop the delay that DelayOnError set: streams reject delays
+		if p.config.Topics.Kind == Streams && isPoisoned(msg) { // drop the delay that DelayOnError set: streams reject delays
 			batch[i].Delay, batch[i].DeliverAt = 0, nil
 		}
 	}
@@ -167,11 +167,11 @@ func (p *Publisher) withAutoDeclare(ctx context.Context, topic string, publish f
 
 // Size limits of a publish request. The server accepts 10,000 messages and 16 MiB.
 const (
-	partMessages = 10_000
-	partBytes    = 8 << 20
+	maxRequestMessages = 10_000
+	maxRequestBytes    = 8 << 20
 )
 
-func (p *Publisher) publishParts(ctx context.Context, gatherer *client.Publisher, topic string, batch []api.Message) error {
+func (p *Publisher) publishInChunks(ctx context.Context, gatherer *client.Publisher, topic string, batch []api.Message) error {
 	for len(batch) > 0 {
 		n := messagesPerRequest(batch)
 		err := p.withAutoDeclare(ctx, topic, func() error {
@@ -191,7 +191,7 @@ func messagesPerRequest(batch []api.Message) int {
 	bytes := 0
 	for i := range batch {
 		bytes += len(batch[i].Payload) + len(batch[i].PayloadBase64) + len(batch[i].Headers)
-		if i > 0 && (i == partMessages || bytes > partBytes) {
+		if i > 0 && (i == maxRequestMessages || bytes > maxRequestBytes) {
 			return i
 		}
 	}
@@ -211,7 +211,7 @@ func (p *Publisher) Close() error {
 	ctx, cancel := context.WithTimeout(context.Background(), p.config.CloseTimeout)
 	defer cancel()
 	errs := []error{}
-	for topic, gatherer := range p.gatherers {
+	for topic, gatherer := range p.batchersByTopic {
 		if err := gatherer.Close(ctx); err != nil {
 			errs = append(errs, fmt.Errorf("close publisher to %s: %w", topic, err))
 		}

@@ -87,8 +87,8 @@ type Subscriber struct {
 	config SubscriberConfig
 	logger watermill.LoggerAdapter
 
-	stop        context.CancelFunc                                          // ends all subscriptions
-	joinContext func(context.Context) (context.Context, context.CancelFunc) // derives a context that is also canceled when the subscriber stops
+	stop             context.CancelFunc                                          // ends all subscriptions
+	withCancelOnStop func(context.Context) (context.Context, context.CancelFunc) // derives a context that is also canceled when the subscriber stops
 
 	mu            sync.Mutex
 	closed        bool
@@ -121,7 +121,7 @@ func NewSubscriber(leat *client.Client, config SubscriberConfig, logger watermil
 			cancel()
 		}
 	}
-	return &Subscriber{leat: leat, config: config.withDefaults(), logger: logger, stop: stop, joinContext: joined}, nil
+	return &Subscriber{leat: leat, config: config.withDefaults(), logger: logger, stop: stop, withCancelOnStop: joined}, nil
 }
 
 // initializeTimeout is the timeout of declarations for which the caller passes no context.
@@ -149,9 +149,9 @@ func (s *Subscriber) initialize(ctx context.Context, topic string) (partitions i
 	}
 	switch {
 	case topics.Kind == Exchanges && !topics.MustExist:
-		return 0, bind(ctx, s.leat, topics, topic, s.config.Group)
+		return 0, bindGroupQueue(ctx, s.leat, topics, topic, s.config.Group)
 	case topics.Kind == Streams && s.config.Group != "":
-		return s.point(ctx, topic)
+		return s.ensurePoint(ctx, topic)
 	default:
 		return 0, nil
 	}
@@ -161,8 +161,8 @@ func (s *Subscriber) initialize(ctx context.Context, topic string) (partitions i
 // each gets a partition.
 const defaultPartitions = 16
 
-// point creates the group's replication point if it does not exist.
-func (s *Subscriber) point(ctx context.Context, topic string) (partitions int, err error) {
+// ensurePoint creates the group's replication point if it does not exist.
+func (s *Subscriber) ensurePoint(ctx context.Context, topic string) (partitions int, err error) {
 	spec := api.PointSpec{From: s.config.From, Partitions: s.config.Partitions}
 	point, err := s.leat.Point(ctx, topic, s.config.Group)
 	if codeOf(err) == domain.PointNotFound || (err == nil && spec.Partitions != 0) {
@@ -184,12 +184,12 @@ func (s *Subscriber) point(ctx context.Context, topic string) (partitions int, e
 // the context has ended, after Close, or when the subscription cannot continue. In the last
 // case, the logger gets an error.
 func (s *Subscriber) Subscribe(ctx context.Context, topic string) (<-chan *message.Message, error) {
-	if err := s.begin(); err != nil {
+	if err := s.beginSubscription(); err != nil {
 		return nil, fmt.Errorf("subscribe to %s: %w", topic, err)
 	}
-	running, stop := s.joinContext(ctx)
+	running, stop := s.withCancelOnStop(ctx)
 	one := &subscription{
-		subscriber: s, topic: topic, callerDone: ctx.Done(), running: running.Done(),
+		subscriber: s, topic: topic, callerDone: ctx.Done(), stopping: running.Done(),
 		out: make(chan *message.Message), ready: make(chan struct{}),
 		logger: s.logger.With(watermill.LogFields{"topic": topic, "group": s.config.Group}),
 	}
@@ -205,7 +205,7 @@ func (s *Subscriber) Subscribe(ctx context.Context, topic string) (<-chan *messa
 	ended := make(chan error, 1)
 	go func() {
 		err := one.run(running, partitions)
-		one.report(err)
+		one.logUnexpectedEnd(err)
 		close(one.out)
 		ended <- err
 		end()
@@ -221,7 +221,7 @@ func (s *Subscriber) Subscribe(ctx context.Context, topic string) (<-chan *messa
 	}
 }
 
-func (s *Subscriber) begin() error {
+func (s *Subscriber) beginSubscription() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.closed {

@@ -20,7 +20,7 @@ type subscription struct {
 	subscriber *Subscriber
 	topic      string
 	callerDone <-chan struct{} // closed when the caller's context ends
-	running    <-chan struct{} // closed when the subscription must stop delivering messages
+	stopping   <-chan struct{} // closed when the subscription must stop delivering messages
 	out        chan *message.Message
 	ready      chan struct{} // closed after the first connection
 	once       sync.Once
@@ -41,8 +41,8 @@ func (s *subscription) logDisconnect(err error, retryIn time.Duration) {
 	s.logger.Info("the connection is lost, and tried again", watermill.LogFields{"err": err, "in": retryIn})
 }
 
-// report logs that the subscription ended unexpectedly.
-func (s *subscription) report(err error) {
+// logUnexpectedEnd logs that the subscription ended unexpectedly.
+func (s *subscription) logUnexpectedEnd(err error) {
 	if err != nil && !s.isStopping() {
 		s.logger.Error("the subscription has ended", err, nil)
 	}
@@ -50,7 +50,7 @@ func (s *subscription) report(err error) {
 
 func (s *subscription) isStopping() bool {
 	select {
-	case <-s.running:
+	case <-s.stopping:
 		return true
 	default:
 		return false
@@ -70,7 +70,7 @@ func (s *subscription) consume(ctx context.Context) error {
 		Logger: slog.New(slog.DiscardHandler), // silenced, because Watermill already logs handler failures
 	}, func(ctx context.Context, d api.Delivery) error {
 		if d.PublishedTo != "" {
-			ctx = context.WithValue(ctx, copiedToKey{}, queue)
+			ctx = context.WithValue(ctx, copyQueueContextKey{}, queue)
 		}
 		acked, err := s.deliver(ctx, Received{
 			Topic: s.topic, RoutingKey: d.RoutingKey, Content: d.Content, MessageID: d.MessageID, CausedBy: d.CausedBy,
@@ -111,7 +111,7 @@ func (s *subscription) subscribe(ctx context.Context, partitions int) error {
 			case err != nil || acked:
 				return err
 			}
-			s.pause(ctx, config.NackDelay)
+			s.sleep(ctx, config.NackDelay)
 		}
 	})
 }
@@ -136,17 +136,17 @@ func (s *subscription) deliver(ctx context.Context, received Received) (acked bo
 	}
 	select {
 	case s.out <- msg:
-		return s.await(ctx, msg, cancel)
-	case <-s.running:
+		return s.awaitAckOrNack(ctx, msg, cancel)
+	case <-s.stopping:
 		return false, errNoResponse
 	case <-ctx.Done():
 		return false, errNoResponse
 	}
 }
 
-// await waits for the message's ack or nack. If the context passed to Subscribe ends, it cancels the message's context
+// awaitAckOrNack waits for the message's ack or nack. If the context passed to Subscribe ends, it cancels the message's context
 // but keeps waiting, because the handler may still ack.
-func (s *subscription) await(ctx context.Context, msg *message.Message, cancel context.CancelFunc) (acked bool, err error) {
+func (s *subscription) awaitAckOrNack(ctx context.Context, msg *message.Message, cancel context.CancelFunc) (acked bool, err error) {
 	given := s.callerDone
 	for {
 		select {
@@ -163,7 +163,7 @@ func (s *subscription) await(ctx context.Context, msg *message.Message, cancel c
 	}
 }
 
-func (*subscription) pause(ctx context.Context, d time.Duration) {
+func (*subscription) sleep(ctx context.Context, d time.Duration) {
 	timer := time.NewTimer(d)
 	defer timer.Stop()
 	select {

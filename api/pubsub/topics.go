@@ -85,7 +85,7 @@ func (t Topics) spec() api.ChannelSpec {
 	case Streams:
 		return api.ChannelSpec{Kind: "stream", Policy: t.Policy}
 	default:
-		return t.queue()
+		return t.queueSpec()
 	}
 }
 
@@ -97,7 +97,7 @@ const (
 	maxDelay      = api.Duration(5 * time.Second)
 )
 
-func (t Topics) queue() api.ChannelSpec {
+func (t Topics) queueSpec() api.ChannelSpec {
 	spec := api.ChannelSpec{Kind: "queue", Policy: t.Policy}
 	if t.FIFO {
 		spec.Mode = "fifo"
@@ -151,11 +151,11 @@ func codeOf(err error) domain.Code {
 	return ""
 }
 
-// bind creates a consumer group's queue and links the exchange to it. An existing link between the two is left as it
+// bindGroupQueue creates a consumer group's queue and links the exchange to it. An existing link between the two is left as it
 // is, because its match rule decides which messages the group gets.
-func bind(ctx context.Context, leat *client.Client, topics Topics, topic, group string) error {
+func bindGroupQueue(ctx context.Context, leat *client.Client, topics Topics, topic, group string) error {
 	queue := topics.groupQueue(topic, group)
-	if err := declare(ctx, leat, queue, topics.queue()); err != nil {
+	if err := declare(ctx, leat, queue, topics.queueSpec()); err != nil {
 		return err
 	}
 	page, err := leat.Links(ctx, client.LinksFilter{Source: topic, Target: queue, Limit: 1})

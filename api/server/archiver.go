@@ -25,7 +25,7 @@ func (c *Config) checkArchive() (err error) {
 	case c.ArchiveInterval < 0:
 		return errors.New("--archive-interval must not be negative")
 	case strings.EqualFold(c.Archive, ArchiveOff):
-		c.Archive, c.unarchive = "", true
+		c.Archive, c.disableArchiving = "", true
 	case c.Archive != "":
 		if c.Archive, err = archive.Locate(c.Archive); err != nil {
 			return fmt.Errorf("--archive: %w", err)
@@ -37,7 +37,7 @@ func (c *Config) checkArchive() (err error) {
 // prepareArchive records in the database the archive to which events must be written before retention may drop them. If
 // Config.Archive is unset, the previously recorded archive is kept.
 func (b *broker) prepareArchive(ctx context.Context, config Config) error {
-	if config.unarchive {
+	if config.disableArchiving {
 		erasures, err := archive.Unfollow(ctx, b.pool)
 		if erasures > 0 {
 			b.logger.Warn("some erasures have not reached the archive: repeat them with leat erase --archive", "erasures", erasures)
@@ -80,15 +80,15 @@ type archiver struct {
 	ranAt     time.Time
 	lastState queries.Archive // state at the previous poll
 
-	// failure is the error of the last archiver run. Retries back off, because each has to list the whole archive.
-	failure error
-	pause   time.Duration
-	retryAt time.Time
+	// lastErr is the error of the last archiver run. Retries back off, because each has to list the whole archive.
+	lastErr    error
+	retryDelay time.Duration
+	retryAt    time.Time
 }
 
 const (
-	archiverInterval = 5 * time.Second
-	damageInterval   = 10 * time.Minute // interval of checking whether damaged files were repaired
+	archiverInterval      = 5 * time.Second
+	damageRecheckInterval = 10 * time.Minute // interval of checking whether damaged files were repaired
 )
 
 func (a *archiver) run(ctx context.Context) error {
@@ -108,20 +108,20 @@ func (a *archiver) run(ctx context.Context) error {
 		a.retryAt = time.Time{}
 	}
 	a.lastState = *state
-	due := state.Due || a.previousLocation != "" || state.DamagedFiles > 0 && time.Since(a.ranAt) > min(damageInterval, 10*state.Interval)
+	due := state.Due || a.previousLocation != "" || state.DamagedFiles > 0 && time.Since(a.ranAt) > min(damageRecheckInterval, 10*state.Interval)
 	if !due {
-		a.failure, a.pause = nil, 0
-	} else if a.failure == nil || !time.Now().Before(a.retryAt) {
+		a.lastErr, a.retryDelay = nil, 0
+	} else if a.lastErr == nil || !time.Now().Before(a.retryAt) {
 		if err := a.store.NoticeRestore(ctx, false); err != nil { // before archiving, detect whether this database is a restored copy
 			return err
 		}
-		if a.failure, a.ranAt = opaqueArchiveError(a.follower.Run(ctx)), time.Now(); a.failure != nil {
-			a.pause = supervise.Backoff{Min: a.pollInterval, Max: 24 * a.pollInterval}.Next(a.pause)
-			a.retryAt = time.Now().Add(a.pause)
+		if a.lastErr, a.ranAt = opaqueArchiveError(a.follower.Run(ctx)), time.Now(); a.lastErr != nil {
+			a.retryDelay = supervise.Backoff{Min: a.pollInterval, Max: 24 * a.pollInterval}.Next(a.retryDelay)
+			a.retryAt = time.Now().Add(a.retryDelay)
 		}
 	}
 	_, err = a.follower.Check(ctx)
-	return cmp.Or(a.failure, opaqueArchiveError(err))
+	return cmp.Or(a.lastErr, opaqueArchiveError(err))
 }
 
 // opaqueArchiveError hides the wrapped cause of an archive error, so that a timeout or truncated file is not mistaken for a

@@ -34,7 +34,7 @@ func TestArchiverErasesEffects(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, evidence.Keys{key}.Create(b.store.KeyFile))
 	require.NoError(t, b.prepareArchive(ctx, Config{Archive: dir, ArchiveInterval: time.Microsecond}))
-	require.NoError(t, b.continueIntoArchive(ctx, dir))
+	require.NoError(t, b.enableArchiveFallback(ctx, dir))
 	publish := func(payload, key, dedupID string, causes ...eventstore.MessageID) (id eventstore.MessageID) {
 		const sql = `select leat.publish('q', to_json($1::text), $2, dedup_id => nullif($3, ''), caused_by => $4)`
 		require.NoError(t, pool.QueryRow(ctx, sql, payload, key, dedupID, causes).Scan(&id))

@@ -52,8 +52,8 @@ func (s *tiers) start(pool *pgxpool.Pool, dir string) {
 	s.store.Logger = logger
 	config := Config{Archive: dir, ArchiveInterval: time.Microsecond}
 	require.NoError(s, config.checkArchive())
-	require.NoError(s, s.continueIntoArchive(s.Context(), config.Archive))
-	require.NoError(s, s.prepare(s.Context(), config))
+	require.NoError(s, s.enableArchiveFallback(s.Context(), config.Archive))
+	require.NoError(s, s.prepareDatabase(s.Context(), config))
 }
 
 func (s *tiers) exec(sql string) { execute(s.T, s.pool, sql) }

@@ -123,8 +123,8 @@ func (s logSource) NoteRewrites(ctx context.Context, rewrites json.RawMessage) e
 	return s.store.NoteRewrites(ctx, rewrites)
 }
 
-// continueIntoArchive makes message queries and proofs fall back to the archive for events that retention has dropped.
-func (b *broker) continueIntoArchive(ctx context.Context, location string) error {
+// enableArchiveFallback makes message queries and proofs fall back to the archive for events that retention has dropped.
+func (b *broker) enableArchiveFallback(ctx context.Context, location string) error {
 	if location == "" || location == ArchiveOff {
 		return nil
 	}

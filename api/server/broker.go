@@ -32,32 +32,32 @@ import (
 
 // broker holds the components of a running broker.
 type broker struct {
-	logger    *slog.Logger
-	version   string
-	pool      *pgxpool.Pool
-	store     *eventstore.Store
-	queries   *queries.Queries
-	tasks     *eventstore.Tasks
-	retention *eventstore.Retention
-	archiver  *archiver // nil: this broker does not archive
-	disk      *disk
-	head      *eventstore.Head
-	views     *projections.Views
-	replica   *eventstore.Replica // nil without a read replica
-	commands  *commands.Broker
-	hub       *replication.Hub
-	tail      *replication.Tail
-	notifier  *eventstore.Notifier
-	access    *access.Guard
-	api       *httpapi.Handler
-	amqp      *amqp.Server
-	points    *replication.Points
-	mirrors   *mirrors.Mirrors
-	async     *async.Service
-	server    *http.Server
-	setIdle   func(tasks []string) // tells background tasks that they have no work
-	scheme    string               // http or https
-	cancel    context.CancelFunc   // cancels all running requests and batches
+	logger       *slog.Logger
+	version      string
+	pool         *pgxpool.Pool
+	store        *eventstore.Store
+	queries      *queries.Queries
+	tasks        *eventstore.Tasks
+	retention    *eventstore.Retention
+	archiver     *archiver // nil: this broker does not archive
+	disk         *diskMonitor
+	head         *eventstore.Head
+	views        *projections.Views
+	replica      *eventstore.Replica // nil without a read replica
+	commands     *commands.Broker
+	hub          *replication.Hub
+	tail         *replication.Tail
+	notifier     *eventstore.Notifier
+	access       *access.Guard
+	api          *httpapi.Handler
+	amqp         *amqp.Server
+	points       *replication.Points
+	mirrors      *mirrors.Mirrors
+	async        *async.Service
+	server       *http.Server
+	setIdleTasks func(tasks []string) // tells background tasks that they have no work
+	scheme       string               // http or https
+	cancel       context.CancelFunc   // cancels all running requests and batches
 }
 
 func newBroker(pool *pgxpool.Pool, replica *eventstore.Replica, config Config, private *pgserver.Server, telemetry *telemetry) *broker {
@@ -98,15 +98,15 @@ func newBroker(pool *pgxpool.Pool, replica *eventstore.Replica, config Config, p
 		reader.ReadFrom(replica)
 	}
 	b.access = access.New(access.Config{
-		Commands: b.commands, Queries: reader, Logger: logger, Closed: config.isClosed(), Issuer: config.Issuer, LogID: config.logID,
+		Commands: b.commands, Queries: reader, Logger: logger, Closed: config.requiresAuth(), Issuer: config.Issuer, LogID: config.logID,
 	})
-	subscriptions := streams{b.hub, b.commands, telemetry.traces}
+	subscriptions := streamsAdapter{b.hub, b.commands, telemetry.traces}
 	b.mirrors = &mirrors.Mirrors{
 		Commands: b.commands, Queries: reader, Streams: subscriptions, Head: b.head, Event: httpapi.EventOf, Broker: id, Logger: logger,
 		LogID: config.logID,
 	}
 	input := budget.New(config.InputBudget)
-	telemetry.metrics.MustRegister(inputGauge(input))
+	telemetry.metrics.MustRegister(inputBytesGauge(input))
 	b.amqp = amqp.New(amqp.Config{
 		Commands: b.commands, Queries: reader, Access: b.access, Streams: subscriptions, Logger: logger, ID: id, Version: config.Version, Budget: input,
 		Readiness: ready, LogID: config.logID,
@@ -122,9 +122,9 @@ func newBroker(pool *pgxpool.Pool, replica *eventstore.Replica, config Config, p
 		Readiness:   ready,
 		Disk:        b.disk.State,
 		Tasks:       b.tasks,
-		Examine:     doctor{pool: pool, store: b.store, views: b.views, queries: reader, disk: b.disk, replica: replica, tasks: b.tasks, retentionConfig: b.retention}.examine,
+		Examine:     doctor{pool: pool, store: b.store, views: b.views, queries: reader, disk: b.disk, replica: replica, tasks: b.tasks, retentionConfig: b.retention}.runChecks,
 		Head:        b.head,
-		Tail:        func(walEnd uint64) api.Tail { return tailOf(b.tail.State(), walEnd) },
+		Tail:        func(walEnd uint64) api.Tail { return tailStatusOf(b.tail.State(), walEnd) },
 		Streams:     subscriptions,
 		Closed:      b.hub.Closed,
 		Delivered:   b.hub.DeliveredFrom,
@@ -146,10 +146,10 @@ func newBroker(pool *pgxpool.Pool, replica *eventstore.Replica, config Config, p
 
 // watchDisk sets up the disk monitor, and returns the readiness check that consults it.
 func (b *broker) watchDisk(config Config, private *pgserver.Server) readiness {
-	b.disk = &disk{store: b.store, views: b.views, logger: b.logger, budget: config.DiskBudget, reserve: config.DiskReserve}
+	b.disk = &diskMonitor{store: b.store, views: b.views, logger: b.logger, budget: config.DiskBudget, reservePercent: config.DiskReserve}
 	ready := readiness{views: b.views, disk: &diskCheck{check: b.store.CheckDisk}}
 	if private != nil {
-		b.disk.measureSpace, ready.failure = private.Space, private.Failure
+		b.disk.measureSpace, ready.postgresErr = private.Space, private.Failure
 	}
 	if b.disk.isSpaceKnown() {
 		ready.disk.state = b.disk.State
@@ -173,7 +173,7 @@ func (b *broker) run(ctx context.Context, config Config, maintenance []task) err
 	defer b.cancel()
 	parts, stopParts := context.WithCancel(context.WithoutCancel(ctx))
 	defer stopParts()
-	parts, b.setIdle = supervise.WithIdle(parts, idleTTL)
+	parts, b.setIdleTasks = supervise.WithIdle(parts, idleTTL)
 	group, failed := errgroup.WithContext(parts)
 	for _, task := range maintenance {
 		group.Go(func() error { return b.tasks.Every(failed, task.every, task.name, task.run) })
@@ -260,8 +260,8 @@ func (b *broker) endSessions(ctx context.Context) {
 	}
 }
 
-// prepare makes the database ready for the first request.
-func (b *broker) prepare(ctx context.Context, config Config) error {
+// prepareDatabase makes the database ready for the first request.
+func (b *broker) prepareDatabase(ctx context.Context, config Config) error {
 	if durable := config.Durable; durable != nil && !*durable {
 		b.logger.Warn("--durable-views=false has no effect: the queue views always survive a crash of PostgreSQL")
 	}
@@ -285,15 +285,15 @@ func (b *broker) prepare(ctx context.Context, config Config) error {
 	return err
 }
 
-// streams adapts the subscription hub (replication.Hub) to api.Streams, and records subscriptions to audited streams.
-type streams struct {
+// streamsAdapter adapts the subscription hub (replication.Hub) to api.Streams, and records subscriptions to audited streams.
+type streamsAdapter struct {
 	hub      *replication.Hub
 	commands *commands.Broker
 	traces   *commands.Traces
 }
 
 // Subscribe begins a subscription.
-func (s streams) Subscribe(ctx context.Context, request eventstore.SubscribeRequest) (api.Subscription, error) {
+func (s streamsAdapter) Subscribe(ctx context.Context, request eventstore.SubscribeRequest) (api.Subscription, error) {
 	if err := s.commands.NoteRead(ctx, request.Actor, "subscribe", 0, request.Stream); err != nil {
 		return nil, err
 	}
@@ -301,21 +301,21 @@ func (s streams) Subscribe(ctx context.Context, request eventstore.SubscribeRequ
 	if err != nil {
 		return nil, err
 	}
-	used := &usedSubscription{Subscription: subscription, release: s.commands.Use(ctx, request.Stream)}
+	used := &usageTrackedSubscription{Subscription: subscription, release: s.commands.Use(ctx, request.Stream)}
 	if s.traces != nil {
 		return tracedSubscription{used, s.traces, request.Stream}, nil
 	}
 	return used, nil
 }
 
-// usedSubscription marks its stream as in use while it is open.
-type usedSubscription struct {
+// usageTrackedSubscription marks its stream as in use while it is open.
+type usageTrackedSubscription struct {
 	api.Subscription
 	release func()
 }
 
 // Close closes the subscription and stops marking the stream as in use.
-func (s *usedSubscription) Close() {
+func (s *usageTrackedSubscription) Close() {
 	s.release()
 	s.Subscription.Close()
 }

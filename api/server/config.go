@@ -61,10 +61,10 @@ type Config struct {
 	Logger          *slog.Logger    // default slog.Default()
 	Version         string          // version in the status; default dev
 
-	file      *api.Configuration // the parsed Configuration file, or nil
-	unarchive bool               // continuous archiving is to be turned off (Archive was set to ArchiveOff)
-	logID     eventstore.LogID   // the log that the database holds
-	upgraded  bool               // this start upgraded the schema, locking out older brokers
+	parsedConfigFile *api.Configuration // the parsed Configuration file, or nil
+	disableArchiving bool               // continuous archiving is to be turned off (Archive was set to ArchiveOff)
+	logID            eventstore.LogID   // the log that the database holds
+	schemaUpgraded   bool               // this start upgraded the schema, locking out older brokers
 
 	metricsListener net.Listener // listens on MetricsListen
 }

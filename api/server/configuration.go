@@ -22,13 +22,13 @@ func readConfiguration(name string) (*api.Configuration, error) {
 	}
 	file, err := httpapi.ParseConfiguration(data)
 	if err != nil {
-		return nil, fmt.Errorf("read the configuration %s: %w", name, listProblems(err))
+		return nil, fmt.Errorf("read the configuration %s: %w", name, withProblemList(err))
 	}
 	return &file, nil
 }
 
-// listProblems expands an error to list each of its problems on its own line.
-func listProblems(err error) error {
+// withProblemList expands an error to list each of its problems on its own line.
+func withProblemList(err error) error {
 	e, ok := errors.AsType[*eventstore.Error](err)
 	if !ok || len(e.Errors) < 2 {
 		return err
@@ -43,22 +43,22 @@ func listProblems(err error) error {
 // configure applies the file of --config, unless it was applied before. So a file has its effect once, however many
 // brokers start with it, and a restart undoes no later change.
 func (b *broker) configure(ctx context.Context, config Config) error {
-	if config.file == nil {
+	if config.parsedConfigFile == nil {
 		return nil
 	}
 	for {
-		plan, instead, err := b.api.ApplyOnce(ctx, configuringActor(), *config.file)
+		plan, instead, err := b.api.ApplyOnce(ctx, configuringActor(), *config.parsedConfigFile)
 		if err == nil {
 			b.logConfigured(config.Configuration, plan, instead)
 			return b.access.Refresh(ctx)
 		}
-		if !temporary(err) {
-			if !config.upgraded || ctx.Err() != nil {
-				return fmt.Errorf("apply the configuration %s: %w", config.Configuration, listProblems(err))
+		if !isTemporary(err) {
+			if !config.schemaUpgraded || ctx.Err() != nil {
+				return fmt.Errorf("apply the configuration %s: %w", config.Configuration, withProblemList(err))
 			}
 			// The configuration passed its dry run before the schema upgrade, but the database has changed since. Keep
 			// serving, because the upgrade has locked out all older brokers.
-			b.logger.Error("the configuration is refused, and the broker serves without it, because it has upgraded the database", "file", config.Configuration, "error", listProblems(err))
+			b.logger.Error("the configuration is refused, and the broker serves without it, because it has upgraded the database", "file", config.Configuration, "error", withProblemList(err))
 			return nil
 		}
 		b.logger.Warn("the start waits until the configuration can be applied", "file", config.Configuration, "error", err)
@@ -77,7 +77,7 @@ func configuringActor() string {
 	return "leat@" + host
 }
 
-func temporary(err error) bool {
+func isTemporary(err error) bool {
 	e, ok := errors.AsType[*eventstore.Error](err)
 	return ok && e.Code.Temporary()
 }

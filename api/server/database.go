@@ -79,9 +79,9 @@ func poolConfig(ctx context.Context, config Config, gate *restoreGate) (*pgxpool
 	return database.Pool, nil
 }
 
-// upgrade brings the schema to the version of this binary, unless the broker could not serve afterwards. It reports
+// upgradeSchema brings the schema to the version of this binary, unless the broker could not serve afterwards. It reports
 // whether it has shut out the brokers of an earlier release.
-func upgrade(ctx context.Context, config Config) (alone bool, err error) {
+func upgradeSchema(ctx context.Context, config Config) (alone bool, err error) {
 	logger := config.Logger
 	pool, err := Connect(ctx, config.DirectURL)
 	if err != nil {
@@ -91,8 +91,8 @@ func upgrade(ctx context.Context, config Config) (alone bool, err error) {
 	if err := archive.CheckFinished(ctx, pool); err != nil {
 		return false, err
 	}
-	mismatch := compareURLs(ctx, config, pool)
-	result, err := migrateIf(ctx, pool, logger, func(ctx context.Context, tx pgx.Tx) error { return rehearseStart(ctx, config, pool, tx, mismatch) })
+	mismatch := checkSameDatabase(ctx, config, pool)
+	result, err := migrateIf(ctx, pool, logger, func(ctx context.Context, tx pgx.Tx) error { return dryRunStartup(ctx, config, pool, tx, mismatch) })
 	if err != nil {
 		return false, err
 	}

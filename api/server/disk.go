@@ -12,32 +12,32 @@ import (
 )
 
 const (
-	diskInterval   = time.Second
-	budgetInterval = 5 * time.Second // less frequent: measuring the database size makes PostgreSQL stat every file
+	diskInterval      = time.Second
+	sizeCheckInterval = 5 * time.Second // less frequent: measuring the database size makes PostgreSQL stat every file
 	// Bounds on the disk space that is kept free. The lower bound leaves room for a private PostgreSQL's WAL and for
 	// growth between two checks. On a very small disk, a quarter of the disk is the lower bound instead.
 	minReserve = 1 << 30
 	maxReserve = 4 << 30
 )
 
-// disk monitors the free space of the database. While space is low, it makes all brokers and SQL callers reject
+// diskMonitor monitors the free space of the database. While space is low, it makes all brokers and SQL callers reject
 // publishes, which leaves room for acks and for PostgreSQL itself.
-type disk struct {
-	store        *eventstore.Store
-	views        *projections.Views
-	logger       *slog.Logger
-	budget       int64                                 // size limit of the database in bytes; 0: the whole disk
-	reserve      int                                   // percentage of the space to keep free
-	measureSpace func() (total, free int64, err error) // measures the disk of a private PostgreSQL; nil for another server
+type diskMonitor struct {
+	store          *eventstore.Store
+	views          *projections.Views
+	logger         *slog.Logger
+	budget         int64                                 // size limit of the database in bytes; 0: the whole disk
+	reservePercent int                                   // percentage of the space to keep free
+	measureSpace   func() (total, free int64, err error) // measures the disk of a private PostgreSQL; nil for another server
 
-	low bool // space was low at the last check
+	lowOnSpace bool // space was low at the last check
 }
 
 // isSpaceKnown reports whether the broker can tell how much space is left.
-func (d *disk) isSpaceKnown() bool { return d.budget > 0 || d.measureSpace != nil }
+func (d *diskMonitor) isSpaceKnown() bool { return d.budget > 0 || d.measureSpace != nil }
 
 // State returns the size of the log, and the space that is left.
-func (d *disk) State(ctx context.Context) (state api.Disk, err error) {
+func (d *diskMonitor) State(ctx context.Context) (state api.Disk, err error) {
 	size, err := d.store.Size(ctx)
 	if err != nil {
 		return state, err
@@ -62,7 +62,7 @@ func (d *disk) State(ctx context.Context) (state api.Disk, err error) {
 
 // capacity returns the space for the database, and how much of it is free. used is the size of the
 // database.
-func (d *disk) capacity(used int64) (total, free int64, err error) {
+func (d *diskMonitor) capacity(used int64) (total, free int64, err error) {
 	if d.measureSpace != nil {
 		if total, free, err = d.measureSpace(); err != nil {
 			return 0, 0, err
@@ -79,8 +79,8 @@ func (d *disk) capacity(used int64) (total, free int64, err error) {
 }
 
 // minFree returns how much of the space must be free for publishes.
-func (d *disk) minFree(total int64) int64 {
-	reserve := min(total/100*int64(d.reserve), maxReserve)
+func (d *diskMonitor) minFree(total int64) int64 {
+	reserve := min(total/100*int64(d.reservePercent), maxReserve)
 	if d.measureSpace != nil && d.budget == 0 {
 		reserve = max(reserve, min(minReserve, total/4))
 	}
@@ -88,16 +88,16 @@ func (d *disk) minFree(total int64) int64 {
 }
 
 // checkInterval returns how often to check the disk.
-func (d *disk) checkInterval() time.Duration {
+func (d *diskMonitor) checkInterval() time.Duration {
 	if d.measureSpace == nil || d.budget > 0 {
-		return budgetInterval
+		return sizeCheckInterval
 	}
 	return diskInterval
 }
 
 // check blocks publishes on all brokers if space is low. The block expires after three check intervals unless it is
 // renewed.
-func (d *disk) check(ctx context.Context) error {
+func (d *diskMonitor) check(ctx context.Context) error {
 	span := 3 * d.checkInterval()
 	var used int64
 	if d.budget > 0 {
@@ -112,7 +112,7 @@ func (d *disk) check(ctx context.Context) error {
 	}
 	low := free < d.minFree(total)
 	if !low {
-		if !d.low && supervise.Idle(ctx, "disk block") { // there is no block to clear
+		if !d.lowOnSpace && supervise.Idle(ctx, "disk block") { // there is no block to clear
 			return nil
 		}
 		span = 0
@@ -121,11 +121,11 @@ func (d *disk) check(ctx context.Context) error {
 		return err
 	}
 	switch {
-	case low && !d.low:
+	case low && !d.lowOnSpace:
 		d.logger.Error("the disk of the database is almost full: publishes are refused until it has more room", "freeBytes", free, "neededBytes", d.minFree(total), "totalBytes", total)
-	case d.low && !low:
+	case d.lowOnSpace && !low:
 		d.logger.Info("the disk of the database has room again: publishes go on", "freeBytes", free, "totalBytes", total)
 	}
-	d.low = low
+	d.lowOnSpace = low
 	return nil
 }

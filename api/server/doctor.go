@@ -24,18 +24,18 @@ import (
 	"leat/queries"
 )
 
-const clockSlack = time.Second // tolerated clock skew
+const maxClockSkew = time.Second // tolerated clock skew
 
 // doctor diagnoses a database and suggests fixes.
 type doctor struct {
-	pool     *pgxpool.Pool
-	store    *eventstore.Store
-	views    *projections.Views
-	queries  *queries.Queries
-	disk     *disk
-	replica  *eventstore.Replica // nil without a read replica
-	tasks    *eventstore.Tasks
-	extraAge time.Duration // tests add this to the age of open transactions
+	pool               *pgxpool.Pool
+	store              *eventstore.Store
+	views              *projections.Views
+	queries            *queries.Queries
+	disk               *diskMonitor
+	replica            *eventstore.Replica // nil without a read replica
+	tasks              *eventstore.Tasks
+	extraTxAgeForTests time.Duration // tests add this to the age of open transactions
 
 	retentionConfig *eventstore.Retention // the broker's retention settings; nil if unknown
 
@@ -49,28 +49,28 @@ type doctor struct {
 func Examine(ctx context.Context, pool *pgxpool.Pool) api.Examination {
 	store, views := eventstore.New(pool), projections.New(pool, slog.New(slog.DiscardHandler))
 	d := doctor{
-		pool: pool, store: store, views: views, queries: queries.New(pool), disk: &disk{store: store, views: views},
+		pool: pool, store: store, views: views, queries: queries.New(pool), disk: &diskMonitor{store: store, views: views},
 		tasks: &eventstore.Tasks{},
 	}
-	return d.examine(ctx)
+	return d.runChecks(ctx)
 }
 
-// examine runs the checks, and stops early at a problem that would only cause follow-up errors. Problems should be
+// runChecks runs the checks, and stops early at a problem that would only cause follow-up errors. Problems should be
 // fixed in the order of the result.
-func (d doctor) examine(ctx context.Context) api.Examination {
+func (d doctor) runChecks(ctx context.Context) api.Examination {
 	if d.checkConnection(ctx) && d.checkSchema(ctx) {
-		d.observe(ctx)
+		d.loadAlertState(ctx)
 		d.checkDatabase(ctx)
-		d.checkHosting(ctx)
+		d.checkDeniedFeatures(ctx)
 		d.checkQueueViews(ctx)
 		d.checkConsumers()
-		d.checkFlows(ctx)
+		d.checkMessageLoops(ctx)
 		d.checkDiskSpace(ctx)
 		d.checkMemory(ctx)
 		d.checkRetention(ctx)
 		d.checkTakeover()
 		d.checkArchive()
-		d.checkEvidence(ctx)
+		d.checkLogSigning(ctx)
 		d.checkStandby(ctx)
 		d.checkMaintenance()
 	}
@@ -120,7 +120,7 @@ func (d *doctor) checkConnection(ctx context.Context) bool {
 	default:
 		d.ok("connection", "PostgreSQL %s", version)
 	}
-	if off := max(before.Sub(now), now.Sub(after)); off > clockSlack {
+	if off := max(before.Sub(now), now.Sub(after)); off > maxClockSkew {
 		d.fail("clock", "", "the clock of this machine and that of PostgreSQL differ by %s: times that clients send, such as deliverAt, mean another moment. "+
 			"Synchronize both by NTP", off.Round(time.Millisecond))
 	} else {
@@ -198,7 +198,7 @@ func (d *doctor) checkDiskSpace(ctx context.Context) {
 	}
 }
 
-const cancelsQueriesSQL = `-- server.cancelsQueries
+const standbyFeedbackSQL = `-- server.cancelsQueries
 select pg_is_in_recovery() and not current_setting('hot_standby_feedback')::boolean,
        leat_core.setting_advice('hot_standby_feedback', 'on')`
 
@@ -211,7 +211,7 @@ func (d *doctor) checkStandby(ctx context.Context) {
 		advice  string
 	)
 	switch {
-	case d.replica == nil || d.replica.Pool().QueryRow(ctx, cancelsQueriesSQL).Scan(&cancels, &advice) != nil:
+	case d.replica == nil || d.replica.Pool().QueryRow(ctx, standbyFeedbackSQL).Scan(&cancels, &advice) != nil:
 	case cancels:
 		d.fail("replica", advice+" -- on the standby",
 			"hot_standby_feedback is off: the standby cancels long audit queries, which then run again on the primary")
@@ -257,8 +257,8 @@ func (d *doctor) checkDatabase(ctx context.Context) {
 	}
 }
 
-// checkFlows detects message loops, in which handlers trigger each other endlessly.
-func (d *doctor) checkFlows(ctx context.Context) {
+// checkMessageLoops detects message loops, in which handlers trigger each other endlessly.
+func (d *doctor) checkMessageLoops(ctx context.Context) {
 	switch chain, err := d.queries.Runaway(ctx); {
 	case err != nil:
 		d.fail("flows", "", "%v", err)
@@ -271,7 +271,7 @@ func (d *doctor) checkFlows(ctx context.Context) {
 	}
 }
 
-const refusedFeaturesSQL = `-- server.refusedFeatures
+const deniedFeaturesSQL = `-- server.refusedFeatures
 select string_agg(f.feature, ' and ' order by f.feature) || ', so ' || f.loss
 from (values
     ('pg_control_system', 'a dump that is restored on another server may pass for its original'),
@@ -286,10 +286,10 @@ where leat_core.if_available(f.feature, 'refused'::text) = 'refused'
 group by f.loss
 order by 1`
 
-// checkHosting says what is lost because the server refuses a function or a view. That is no fault, since the user of a hosted
+// checkDeniedFeatures says what is lost because the server refuses a function or a view. That is no fault, since the user of a hosted
 // service cannot change it.
-func (d *doctor) checkHosting(ctx context.Context) {
-	rows, _ := d.pool.Query(ctx, refusedFeaturesSQL) // CollectRows returns the error
+func (d *doctor) checkDeniedFeatures(ctx context.Context) {
+	rows, _ := d.pool.Query(ctx, deniedFeaturesSQL) // CollectRows returns the error
 	switch losses, err := pgx.CollectRows(rows, pgx.RowTo[string]); {
 	case err != nil:
 		d.fail("hosting", "", "%v", err)

@@ -8,22 +8,22 @@ import (
 	"leat/api/internal/alerts"
 )
 
-// scannedBytes is the combined size of the queue and dedup tables up to which the doctor scans them fully. Its cost
+// maxFullScanBytes is the combined size of the queue and dedup tables up to which the doctor scans them fully. Its cost
 // must not grow with the backlog.
-const scannedBytes = 1 << 20
+const maxFullScanBytes = 1 << 20
 
 const backlogBytesSQL = `-- server.backlogBytes
 select pg_relation_size('leat.queue_runs') + pg_relation_size('leat.dedup')`
 
-// observe reads the input of the alert rules, except for disk usage.
-func (d *doctor) observe(ctx context.Context) {
+// loadAlertState reads the input of the alert rules, except for disk usage.
+func (d *doctor) loadAlertState(ctx context.Context) {
 	var (
 		bytes int64
 		state *alerts.State
 	)
 	err := d.pool.QueryRow(ctx, backlogBytesSQL).Scan(&bytes)
 	if err == nil {
-		state, err = alerts.Read(ctx, d.queries, bytes > scannedBytes)
+		state, err = alerts.Read(ctx, d.queries, bytes > maxFullScanBytes)
 	}
 	if err != nil {
 		d.fail("alerts", "", "the alert rules cannot be evaluated: %v", err)
@@ -31,7 +31,7 @@ func (d *doctor) observe(ctx context.Context) {
 	}
 	d.state, d.hasAlertState = *state, true
 	d.state.Tasks = d.tasks.List()
-	d.state.Status.Now = d.state.Status.Now.Add(d.extraAge)
+	d.state.Status.Now = d.state.Status.Now.Add(d.extraTxAgeForTests)
 }
 
 // reportAlerts adds the named check's firing alerts to the doctor's report, and reports whether there were any.

@@ -60,7 +60,7 @@ func (d *doctor) checkMemory(ctx context.Context) {
 		metrics.Read(live)
 		use.heap, use.heapLimit = int64(live[0].Value.Uint64()), limit
 	}
-	d.judgeMemory(use)
+	d.reportMemoryUse(use)
 }
 
 // serverMemory returns the lower limit of /proc/meminfo and a cgroup's memory.max, or 0.
@@ -75,7 +75,7 @@ func serverMemory(meminfo, cgroup string) (limit int64) {
 	return limit
 }
 
-func (d *doctor) judgeMemory(use memoryUse) {
+func (d *doctor) reportMemoryUse(use memoryUse) {
 	need := use.sharedBuffers + use.sessions*(sessionBytes+use.partitions*partitionBytes)
 	needs := fmt.Sprintf("PostgreSQL needs about %d MiB for shared_buffers, %d sessions and %d partitions", need>>20, use.sessions, use.partitions)
 	checks := len(d.checks)

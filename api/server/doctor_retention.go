@@ -38,16 +38,16 @@ func (d *doctor) checkRetention(ctx context.Context) {
 	if kept != "" {
 		notes = append(notes, "kept beyond retention: "+kept)
 	}
-	notes = append(notes, oldestPins(state.Partitions)...)
+	notes = append(notes, describeRetentionPins(state.Partitions)...)
 	if d.state.Partial {
 		notes = append(notes, "leat log partitions shows what messages and dedup IDs hold")
 	}
 	d.ok("retention", "%s", strings.Join(notes, "; "))
 }
 
-// oldestPins describes the pins (reasons to keep events) in complete log partitions: all that block retention, and the
+// describeRetentionPins describes the pins (reasons to keep events) in complete log partitions: all that block retention, and the
 // five oldest others.
-func oldestPins(partitions []eventstore.LogPartition) (notes []string) {
+func describeRetentionPins(partitions []eventstore.LogPartition) (notes []string) {
 	seen, others := map[string]bool{"young": true, "checkpoint": true}, 0
 	for _, p := range partitions {
 		for _, pin := range p.Pins {

@@ -30,9 +30,9 @@ func examined(t *testing.T, url string) api.Examination {
 	defer pool.Close()
 	store, views := eventstore.New(pool), projections.New(pool, slog.New(slog.DiscardHandler))
 	return doctor{
-		pool: pool, store: store, views: views, queries: queries.New(pool), disk: &disk{store: store, views: views}, tasks: &eventstore.Tasks{},
-		extraAge: time.Hour,
-	}.examine(t.Context())
+		pool: pool, store: store, views: views, queries: queries.New(pool), disk: &diskMonitor{store: store, views: views}, tasks: &eventstore.Tasks{},
+		extraTxAgeForTests: time.Hour,
+	}.runChecks(t.Context())
 }
 
 func execute(t *testing.T, pool *pgxpool.Pool, sql string) {
@@ -227,7 +227,7 @@ func TestDoctorWarnsOfARunawayChain(t *testing.T) {
 	t.Parallel()
 	pool := dbtest.New(t)
 	d := doctor{queries: queries.New(pool)}
-	d.checkFlows(t.Context())
+	d.checkMessageLoops(t.Context())
 	execute(t, pool, `
 		select leat_core.declare_channel(c, 'queue', 'standard', '{}', 'test') from unnest('{ping,pong}'::text[]) c;
 		insert into leat.projections (name, generation, version, state) values ('causes', 1, 1, 'live');
@@ -236,7 +236,7 @@ func TestDoctorWarnsOfARunawayChain(t *testing.T) {
 		    union all
 		    select leat.publish(('{pong,ping}'::text[])[n % 2 + 1], 'x', caused_by => array[id]), n + 1 from chain where n < 100)
 		insert into leat.channel_flows select 50, now(), max(id), 1, now() at time zone 'UTC', 1, 2 from chain`)
-	d.checkFlows(t.Context())
+	d.checkMessageLoops(t.Context())
 	require.True(t, d.checks[0].OK)
 	require.False(t, d.checks[1].OK)
 	require.Regexp(t, `runs away: it has grown by 100 messages in .*, through ping, pong\.`, d.checks[1].Detail)
@@ -261,7 +261,7 @@ func TestDoctorWarnsBeforeMemoryRunsOut(t *testing.T) {
 		"holds 90 MiB of":      {memoryUse{heap: 90 << 20, heapLimit: 100 << 20}, false},
 	} {
 		var d doctor
-		d.judgeMemory(c.use)
+		d.reportMemoryUse(c.use)
 		require.Len(t, d.checks, 1)
 		require.Contains(t, d.checks[0].Detail, detail)
 		require.Equal(t, c.ok, d.checks[0].OK, detail)

@@ -37,8 +37,8 @@ func (b *broker) prepareAccess(ctx context.Context, config Config) error {
 	return b.access.Refresh(ctx)
 }
 
-// draftTokenFile creates a file with mode 0600, which can be renamed to the token file.
-func draftTokenFile(file string) (*os.File, error) {
+// createTempTokenFile creates a file with mode 0600, which can be renamed to the token file.
+func createTempTokenFile(file string) (*os.File, error) {
 	if info, err := os.Stat(file); err == nil && info.IsDir() {
 		return nil, fmt.Errorf("the token file %s is a directory", file)
 	}
@@ -52,7 +52,7 @@ func draftTokenFile(file string) (*os.File, error) {
 // the user exists, so that it does not overwrite the file of another broker that wins the race.
 func (b *broker) makeAdmin(ctx context.Context, file string) (made bool, err error) {
 	secret := commands.NewSecret()
-	draft, err := draftTokenFile(file)
+	draft, err := createTempTokenFile(file)
 	if err != nil {
 		return false, err
 	}

@@ -72,7 +72,7 @@ func TestFrozenBrokerReleasesItsLocks(t *testing.T) {
 				require.NoError(t, err)
 				_, published = message.(*pgproto3.DataRow)
 			}
-			watch := frozenSessions{pool: pool, logger: slog.New(slog.DiscardHandler)}
+			watch := stalledSessionReaper{pool: pool, logger: slog.New(slog.DiscardHandler)}
 			require.Eventually(t, func() bool {
 				_, err := pool.Exec(t.Context(), `set local lock_timeout = '50ms'; select leat.publish('s', 'other')`)
 				return watch.check(t.Context()) == nil && err == nil

@@ -55,11 +55,11 @@ func TestIdleCheckFindsWork(t *testing.T) {
 			require.NoError(t, err)
 			defer func() { require.NoError(t, tx.Rollback(ctx)) }()
 			var idle []string
-			require.NoError(t, tx.QueryRow(ctx, idleSQL).Scan(&idle))
+			require.NoError(t, tx.QueryRow(ctx, idleTasksSQL).Scan(&idle))
 			require.Contains(t, idle, c[0])
 			_, err = tx.Exec(ctx, c[1])
 			require.NoError(t, err)
-			require.NoError(t, tx.QueryRow(ctx, idleSQL).Scan(&idle))
+			require.NoError(t, tx.QueryRow(ctx, idleTasksSQL).Scan(&idle))
 			require.NotContains(t, idle, c[0], c[1])
 		})
 	}
@@ -83,7 +83,7 @@ func (statementFeed) TraceQueryEnd(context.Context, *pgx.Conn, pgx.TraceQueryEnd
 func (statementFeed) TraceBatchQuery(context.Context, *pgx.Conn, pgx.TraceBatchQueryData) {}
 func (statementFeed) TraceBatchEnd(context.Context, *pgx.Conn, pgx.TraceBatchEndData)     {}
 
-// An idle broker comes to repeat only five statements each second. A new task that polls as often belongs in idleSQL.
+// An idle broker comes to repeat only five statements each second. A new task that polls as often belongs in idleTasksSQL.
 func TestIdleBrokerRepeatsFewStatements(t *testing.T) {
 	t.Parallel()
 	ctx, plain, feed := t.Context(), dbtest.New(t), make(statementFeed, 10_000)
@@ -99,9 +99,9 @@ func TestIdleBrokerRepeatsFewStatements(t *testing.T) {
 	require.NoError(t, err)
 	b := newBroker(pool, nil, config, nil, telemetry)
 	b.disk.measureSpace = func() (total, free int64, err error) { return 1 << 40, 1 << 40, nil }
-	require.NoError(t, b.prepare(ctx, config))
+	require.NoError(t, b.prepareDatabase(ctx, config))
 	ended := make(chan error, 1)
-	go func() { ended <- b.run(ctx, config, b.maintenance(config)) }()
+	go func() { ended <- b.run(ctx, config, b.maintenanceTasks(config)) }()
 
 	want := []string{"commands.reportService", "commands.sweep", "eventstore.noticeRestore", "queries.AccessVersion", "server.idle"}
 	for repeated, timeout := []string(nil), time.After(2*time.Minute); !slices.Equal(want, repeated); {

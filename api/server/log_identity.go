@@ -12,29 +12,29 @@ import (
 	"leat/eventstore"
 )
 
-const openLogSQL = `-- server.openLog
+const ensureLogIDSQL = `-- server.openLog
 select leat_core.open_log()`
 
-// openLog returns the ID of the database's log. A new log gets its ID now.
-func openLog(ctx context.Context, pool *pgxpool.Pool) (id eventstore.LogID, err error) {
-	if err := pool.QueryRow(ctx, openLogSQL).Scan(&id); err != nil {
+// ensureLogID returns the ID of the database's log. A new log gets its ID now.
+func ensureLogID(ctx context.Context, pool *pgxpool.Pool) (id eventstore.LogID, err error) {
+	if err := pool.QueryRow(ctx, ensureLogIDSQL).Scan(&id); err != nil {
 		return "", fmt.Errorf("read the ID of the log: %w", eventstore.FromPg(err))
 	}
 	return id, nil
 }
 
-var errOtherLog = errors.New("the database URL now leads to another log: start the broker again to serve that one")
+var errLogIDMismatch = errors.New("the database URL now leads to another log: start the broker again to serve that one")
 
 const logIDSQL = `-- server.logID
 select leat.log_id()`
 
-// checkLog stops the broker if a new connection has reached another log, as after a change of DNS. The broker would
+// checkLogID stops the broker if a new connection has reached another log, as after a change of DNS. The broker would
 // otherwise label that log's messages with the wrong ID. A database that cannot tell, such as one in the middle of a
 // restore, passes.
-func (g *restoreGate) checkLog(ctx context.Context, conn *pgx.Conn) error {
+func (g *restoreGate) checkLogID(ctx context.Context, conn *pgx.Conn) error {
 	var found eventstore.LogID
 	if conn.QueryRow(ctx, logIDSQL).Scan(&found) == nil && g.log.Foreign(found) {
-		g.stop(fmt.Errorf("%w (%s instead of %s)", errOtherLog, found, g.log))
+		g.stop(fmt.Errorf("%w (%s instead of %s)", errLogIDMismatch, found, g.log))
 		return &pgconn.PgError{Severity: "FATAL", Code: "57P03", Message: "the database holds another log"}
 	}
 	return nil

@@ -15,15 +15,15 @@ type task struct {
 	run   func(context.Context) error
 }
 
-// maintenance returns the tasks of this broker. commands.Sweeper has more of them. All brokers of a
+// maintenanceTasks returns the tasks of this broker. commands.Sweeper has more of them. All brokers of a
 // database have the same tasks, and do not disturb each other. docs/operations/monitoring.md describes each task.
-func (b *broker) maintenance(config Config) []task {
+func (b *broker) maintenanceTasks(config Config) []task {
 	tasks := []task{
-		{"idle check", idleInterval, b.checkIdle},
+		{"idle check", idleCheckInterval, b.findIdleTasks},
 		{"partitions", 10 * time.Second, b.store.Maintain},
 		{"restores", time.Second, func(ctx context.Context) error { return b.store.NoticeRestore(ctx, false) }},
 		{"durability", 5 * time.Second, pgsession.FollowDurability(b.pool)},
-		{"frozen sessions", 3 * time.Second, (&frozenSessions{pool: b.pool, logger: b.logger, timeout: pgsession.IdleTimeout}).check},
+		{"frozen sessions", 3 * time.Second, (&stalledSessionReaper{pool: b.pool, logger: b.logger, timeout: pgsession.IdleTimeout}).check},
 		{"disk", b.disk.checkInterval(), b.disk.check},
 		{"views", time.Second, b.views.Keep},
 		{"checkpoints", time.Minute, func(ctx context.Context) error {
@@ -61,13 +61,13 @@ func (b *broker) maintenance(config Config) []task {
 }
 
 const (
-	idleInterval = time.Second // no longer than the interval of any task in idleSQL, so that their work is looked for as often
-	idleTTL      = idleInterval + 250*time.Millisecond
+	idleCheckInterval = time.Second // no longer than the interval of any task in idleTasksSQL, so that their work is looked for as often
+	idleTTL           = idleCheckInterval + 250*time.Millisecond
 )
 
-// idleSQL names the background tasks, or parts of them, that have no work. A condition may be true without need, but must
+// idleTasksSQL names the background tasks, or parts of them, that have no work. A condition may be true without need, but must
 // be true whenever its task has work. leat.channels and leat.views_alive come first, in the order in which an upgrade locks them.
-const idleSQL = `-- server.idle
+const idleTasksSQL = `-- server.idle
 select array_agg(t.name)
 from (values
     ('streams', exists (
@@ -93,13 +93,13 @@ from (values
 ) t (name, has_work)
 where not t.has_work`
 
-// checkIdle asks in one statement what many tasks would each ask in a transaction of their own. It reads tables instead
+// findIdleTasks asks in one statement what many tasks would each ask in a transaction of their own. It reads tables instead
 // of relying on notifications, so it also finds the work that SQL callers and other brokers have made.
-func (b *broker) checkIdle(ctx context.Context) error {
+func (b *broker) findIdleTasks(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, 30*time.Second) // the connection may hang without an error
 	defer cancel()
 	var idle []string
-	err := b.pool.QueryRow(ctx, idleSQL).Scan(&idle)
-	b.setIdle(idle)
+	err := b.pool.QueryRow(ctx, idleTasksSQL).Scan(&idle)
+	b.setIdleTasks(idle)
 	return err
 }

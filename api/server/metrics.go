@@ -49,7 +49,7 @@ func (b *broker) serveMetrics(ctx context.Context, listener net.Listener) error 
 	return nil
 }
 
-func inputGauge(input *budget.Pool) prometheus.Collector {
+func inputBytesGauge(input *budget.Pool) prometheus.Collector {
 	return prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 		Name: "leat_input_bytes", Help: "Input that is being read or stored, as charged to --input-budget.",
 	}, func() float64 { return float64(input.Used()) })

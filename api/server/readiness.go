@@ -24,15 +24,15 @@ type readiness struct {
 	disk         *diskCheck
 	tail         *replication.Tail
 	tailRequired bool         // readiness fails unless the stream tail (change feed) reads the WAL
-	failure      func() error // for the private PostgreSQL: why it is down; nil for another server
+	postgresErr  func() error // for the private PostgreSQL: why it is down; nil for another server
 }
 
 // Ready checks the database, the queue views and the disk. If a setting requires it, it also checks that the tail (the
 // feed of new stream messages) reads the WAL.
 func (r readiness) Ready(ctx context.Context) []api.Check {
 	checks := append(viewsReady(ctx, r.views), r.disk.Ready(ctx))
-	if r.failure != nil && !checks[0].OK {
-		if err := r.failure(); err != nil {
+	if r.postgresErr != nil && !checks[0].OK {
+		if err := r.postgresErr(); err != nil {
 			checks[0].Detail = err.Error() // report the root cause, such as a full disk, instead of the connection error
 		}
 	}

@@ -46,7 +46,7 @@ func Restore(ctx context.Context, config Config, from archive.RestoreConfig) (re
 			// Discard the rebuild's log output: it warns about every read model that differs from the event log, and
 			// after a restore they all do.
 			if _, err = projections.New(pool, slog.New(slog.DiscardHandler)).Rebuild(ctx, time.Hour); err == nil {
-				admin, err = admitAdmin(ctx, pool, config)
+				admin, err = issueAdminToken(ctx, pool, config)
 			}
 			return err
 		})
@@ -61,8 +61,8 @@ func Restore(ctx context.Context, config Config, from archive.RestoreConfig) (re
 const oldestAdminSQL = `-- server.oldestAdmin
 select u.name from leat.users u where u.role = 'admin' and not u.disabled order by u.created_at limit 1`
 
-// admitAdmin gives the oldest administrator a token, and returns the name; "" if there are no users.
-func admitAdmin(ctx context.Context, pool *pgxpool.Pool, config Config) (name string, err error) {
+// issueAdminToken gives the oldest administrator a token, and returns the name; "" if there are no users.
+func issueAdminToken(ctx context.Context, pool *pgxpool.Pool, config Config) (name string, err error) {
 	if err := pool.QueryRow(ctx, oldestAdminSQL).Scan(&name); errors.Is(err, pgx.ErrNoRows) {
 		return "", nil
 	} else if err != nil {
@@ -118,7 +118,7 @@ func (g *restoreGate) check(ctx context.Context, conn *pgx.Conn) error {
 	if recovering {
 		return &pgconn.PgError{Severity: "FATAL", Code: "57P03", Message: "the server is a standby, or still in recovery"}
 	}
-	if err := g.checkLog(ctx, conn); err != nil {
+	if err := g.checkLogID(ctx, conn); err != nil {
 		return err
 	}
 	if err := store.NoticeRestoreOn(ctx, conn); conn.IsClosed() {

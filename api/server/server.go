@@ -44,7 +44,7 @@ func Run(ctx context.Context, config Config) error {
 		debug.SetMemoryLimit(heapLimit(os.DirFS("/")))
 	}
 	config = config.withDefaults()
-	if err := errors.Join(config.Issuer.Check(), config.checkKey(), config.checkArchive(), config.checkDatabases()); err != nil {
+	if err := errors.Join(config.Issuer.Check(), config.checkSigningKey(), config.checkArchive(), config.checkDatabases()); err != nil {
 		return err
 	}
 	if config.Configuration != "" {
@@ -52,7 +52,7 @@ func Run(ctx context.Context, config Config) error {
 		if err != nil {
 			return err
 		}
-		config.file = file
+		config.parsedConfigFile = file
 	}
 	// Bind the address first, so that a second broker on the same address fails before it starts a database.
 	if config.Listener == nil {
@@ -99,7 +99,7 @@ func listen(ctx context.Context, flag, address string) (net.Listener, error) {
 	network := "tcp"
 	if path, found := strings.CutPrefix(address, "unix:"); found {
 		network, address = "unix", path
-		removeStale(ctx, path)
+		removeStaleSocket(ctx, path)
 	} else if _, _, err := net.SplitHostPort(address); err != nil {
 		return nil, fmt.Errorf("parse listen address: %w", err)
 	}
@@ -113,8 +113,8 @@ func listen(ctx context.Context, flag, address string) (net.Listener, error) {
 	return listener, nil
 }
 
-// removeStale removes the socket of a broker that was killed.
-func removeStale(ctx context.Context, path string) {
+// removeStaleSocket removes the socket of a broker that was killed.
+func removeStaleSocket(ctx context.Context, path string) {
 	info, err := os.Lstat(path)
 	if err != nil || info.Mode()&os.ModeSocket == 0 {
 		return
@@ -134,8 +134,8 @@ func (c *Config) scheme() string {
 	return "http"
 }
 
-// isClosed reports whether the broker must require credentials, which is the case if other machines can reach it.
-func (c *Config) isClosed() bool {
+// requiresAuth reports whether the broker must require credentials, which is the case if other machines can reach it.
+func (c *Config) requiresAuth() bool {
 	return !isLocal(c.Listener.Addr()) || c.AMQPListener != nil && !isLocal(c.AMQPListener.Addr())
 }
 
@@ -167,7 +167,7 @@ func withDatabase(ctx context.Context, config Config, run func(context.Context, 
 		}
 	}()
 	config.Logger.Info("embedded PostgreSQL started", "version", database.Version(), "data", data)
-	if err := config.useKeyOf(data, fresh); err != nil {
+	if err := config.useDataDirSigningKey(data, fresh); err != nil {
 		return err
 	}
 	watching, stopWatching := context.WithCancel(ctx)
@@ -199,7 +199,7 @@ func runWithStopTimeout(ctx context.Context, config Config, private *pgserver.Se
 }
 
 // runBroker starts and runs the broker. An upgrade permanently locks out brokers of earlier releases, so every startup step
-// that can fail must come before it or be part of rehearseStart.
+// that can fail must come before it or be part of dryRunStartup.
 func runBroker(ctx context.Context, config Config, private *pgserver.Server) error {
 	telemetry, err := newTelemetry(ctx, config)
 	if err != nil {
@@ -210,9 +210,9 @@ func runBroker(ctx context.Context, config Config, private *pgserver.Server) err
 		gate     restoreGate
 		database *pgxpool.Config
 	)
-	err = startStep(ctx, config, "migrate the schema", func() (err error) {
+	err = runStartupStep(ctx, config, "migrate the schema", func() (err error) {
 		if database, err = poolConfig(ctx, config, &gate); err == nil {
-			config.upgraded, err = upgrade(ctx, config)
+			config.schemaUpgraded, err = upgradeSchema(ctx, config)
 		}
 		return err
 	})
@@ -231,7 +231,7 @@ func runBroker(ctx context.Context, config Config, private *pgserver.Server) err
 		}
 		defer replica.Close()
 	}
-	if config.logID, err = openLog(ctx, pool); err != nil {
+	if config.logID, err = ensureLogID(ctx, pool); err != nil {
 		return err
 	}
 	ctx, gate.stop = context.WithCancelCause(ctx)
@@ -239,18 +239,18 @@ func runBroker(ctx context.Context, config Config, private *pgserver.Server) err
 	gate.log = config.logID
 	b := newBroker(pool, replica, config, private, telemetry)
 	b.tasks.Manual = manualtasks.From(ctx)
-	if err := b.continueIntoArchive(ctx, config.Archive); err != nil {
+	if err := b.enableArchiveFallback(ctx, config.Archive); err != nil {
 		return err
 	}
-	if err := startStep(ctx, config, "prepare the log and the views", func() error { return b.prepare(ctx, config) }); err != nil {
+	if err := runStartupStep(ctx, config, "prepare the log and the views", func() error { return b.prepareDatabase(ctx, config) }); err != nil {
 		return err
 	}
 	gate.store.Store(b.store)
-	if err := startStep(ctx, config, "load users and tokens", func() error { return b.prepareAccess(ctx, config) }); err != nil {
+	if err := runStartupStep(ctx, config, "load users and tokens", func() error { return b.prepareAccess(ctx, config) }); err != nil {
 		return err
 	}
-	err = b.run(ctx, config, b.maintenance(config))
-	if cause := context.Cause(ctx); errors.Is(cause, errOtherLog) {
+	err = b.run(ctx, config, b.maintenanceTasks(config))
+	if cause := context.Cause(ctx); errors.Is(cause, errLogIDMismatch) {
 		return cause
 	}
 	return err

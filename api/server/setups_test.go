@@ -37,7 +37,7 @@ func TestDatabaseSetups_System(t *testing.T) {
 		require.NoError(t, frozen.Frontend().Flush())
 		_, err = frozen.ReceiveMessage(t.Context())
 		require.NoError(t, err)
-		watch := frozenSessions{pool: pool, logger: slog.New(slog.DiscardHandler)}
+		watch := stalledSessionReaper{pool: pool, logger: slog.New(slog.DiscardHandler)}
 		require.Eventually(t, func() bool {
 			var gone bool
 			return watch.check(t.Context()) == nil &&
@@ -60,7 +60,7 @@ func TestDatabaseSetups_System(t *testing.T) {
 		require.NoError(t, err)
 		require.EqualValues(t, open.Conn().PgConn().PID(), status.SettledHolder.PID)
 		require.ErrorContains(t, eventstore.AwaitUnused(t.Context(), pool, 0), "An open transaction uses leat.")
-		require.NoError(t, (&frozenSessions{pool: pool}).check(t.Context()))
+		require.NoError(t, (&stalledSessionReaper{pool: pool}).check(t.Context()))
 		var fixes []string
 		for _, check := range examined(t, url+"&user=rotated").Checks {
 			fixes = append(fixes, check.Mend)

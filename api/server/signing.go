@@ -12,7 +12,7 @@ import (
 	"leat/eventstore/evidence"
 )
 
-const defaultSeal = time.Minute // how often new events are hashed and signed, if there is a signing key
+const defaultSealInterval = time.Minute // how often new events are hashed and signed, if there is a signing key
 
 // isNewInstallation reports whether a data folder has no database yet.
 func isNewInstallation(data string) bool {
@@ -20,9 +20,9 @@ func isNewInstallation(data string) bool {
 	return errors.Is(err, fs.ErrNotExist)
 }
 
-// useKeyOf takes the signing key from the data folder, unless another one is set. With create, it
+// useDataDirSigningKey takes the signing key from the data folder, unless another one is set. With create, it
 // makes one if there is none.
-func (c *Config) useKeyOf(data string, create bool) error {
+func (c *Config) useDataDirSigningKey(data string, create bool) error {
 	if c.SigningKey != "" {
 		return nil
 	}
@@ -40,24 +40,24 @@ func (c *Config) useKeyOf(data string, create bool) error {
 		}
 	}
 	c.SigningKey = path
-	return c.checkKey()
+	return c.checkSigningKey()
 }
 
-// checkKey reads the signing key, if there is one. With a key, sealing (periodic hashing and signing of the log) is on
+// checkSigningKey reads the signing key, if there is one. With a key, sealing (periodic hashing and signing of the log) is on
 // by default.
-func (c *Config) checkKey() error {
+func (c *Config) checkSigningKey() error {
 	if c.SigningKey == "" {
 		return nil
 	}
 	if c.Seal == 0 && !c.NoSeal {
-		c.Seal = defaultSeal
+		c.Seal = defaultSealInterval
 	}
 	_, err := evidence.ReadKeys(c.SigningKey)
 	return err
 }
 
-// checkEvidence reports whether the log is signed, and how to enable signing. An unsigned log is not an error.
-func (d *doctor) checkEvidence(ctx context.Context) {
+// checkLogSigning reports whether the log is signed, and how to enable signing. An unsigned log is not an error.
+func (d *doctor) checkLogSigning(ctx context.Context) {
 	signed, err := d.store.SignedTo(ctx)
 	switch {
 	case err != nil:

@@ -9,9 +9,9 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 )
 
-// frozenSessions ends sessions whose broker stopped in the middle of a request or a response. PostgreSQL counts them as
+// stalledSessionReaper ends sessions whose broker stopped in the middle of a request or a response. PostgreSQL counts them as
 // active, so idle_in_transaction_session_timeout does not release their locks.
-type frozenSessions struct {
+type stalledSessionReaper struct {
 	pool    *pgxpool.Pool
 	logger  *slog.Logger
 	timeout time.Duration
@@ -24,9 +24,9 @@ type stalledStatement struct {
 	Start time.Time
 }
 
-// stalledSQL finds sessions that are waiting for their client in the middle of a statement. It considers only those
+// stalledSessionsSQL finds sessions that are waiting for their client in the middle of a statement. It considers only those
 // with this broker's role and application name that hold write locks on Leat's tables.
-const stalledSQL = `-- server.stalled
+const stalledSessionsSQL = `-- server.stalled
 select a.pid, a.query_start
 from leat_core.activity() a
 where case
@@ -42,8 +42,8 @@ where case
 const endStalledSQL = `-- server.endStalled
 select leat_core.end_session($1, $2)`
 
-func (f *frozenSessions) check(ctx context.Context) error {
-	rows, err := f.pool.Query(ctx, stalledSQL)
+func (f *stalledSessionReaper) check(ctx context.Context) error {
+	rows, err := f.pool.Query(ctx, stalledSessionsSQL)
 	if err != nil {
 		return err
 	}

@@ -14,23 +14,23 @@ import (
 	"leat/eventstore/supervise"
 )
 
-// startNotices is the backoff between log lines about a slow startup step.
-var startNotices = supervise.Backoff{Min: 3 * time.Second, Max: time.Minute}
+// slowStartLogBackoff is the backoff between log lines about a slow startup step.
+var slowStartLogBackoff = supervise.Backoff{Min: 3 * time.Second, Max: time.Minute}
 
-const noObstacle = "the server responds, and no session blocks the step"
+const noBlockerText = "the server responds, and no session blocks the step"
 
-// startStep runs a step of the start. While it takes long, the log names it and the session that blocks it.
-func startStep(ctx context.Context, config Config, name string, run func() error) error {
+// runStartupStep runs a step of the start. While it takes long, the log names it and the session that blocks it.
+func runStartupStep(ctx context.Context, config Config, name string, run func() error) error {
 	var watcher sync.WaitGroup
 	defer watcher.Wait()
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
 	watcher.Go(func() {
 		began := time.Now()
-		for pause := startNotices.Min; supervise.Sleep(ctx, pause); pause = startNotices.Next(pause) {
-			if cause := startObstacle(ctx, config.DirectURL); ctx.Err() == nil {
+		for pause := slowStartLogBackoff.Min; supervise.Sleep(ctx, pause); pause = slowStartLogBackoff.Next(pause) {
+			if cause := findStartupBlocker(ctx, config.DirectURL); ctx.Err() == nil {
 				level := slog.LevelWarn
-				if cause == noObstacle {
+				if cause == noBlockerText {
 					level = slog.LevelInfo
 				}
 				config.Logger.Log(ctx, level, "the start waits for the database", "step", name, "cause", cause, "after", time.Since(began).Round(time.Second))
@@ -40,9 +40,9 @@ func startStep(ctx context.Context, config Config, name string, run func() error
 	return run()
 }
 
-// startObstacleSQL finds the session that blocks a broker's startup. Brokers poll for the migration lock, so PostgreSQL
+// startupBlockerSQL finds the session that blocks a broker's startup. Brokers poll for the migration lock, so PostgreSQL
 // does not list them as waiting for it. The lock's key is "leat.mig" in ASCII.
-const startObstacleSQL = `-- server.startObstacle
+const startupBlockerSQL = `-- server.startObstacle
 select b.pid, coalesce(h.usename, ''), coalesce(h.application_name, ''), coalesce(h.state, ''), h.xact_start
 from pg_catalog.pg_stat_activity w
 left join lateral (
@@ -58,8 +58,8 @@ where w.datname = current_database() and w.application_name = $1 and (b.pid is n
 order by w.backend_start desc
 limit 1`
 
-// startObstacle asks over a new connection what the sessions of brokers wait for.
-func startObstacle(ctx context.Context, url string) string {
+// findStartupBlocker asks over a new connection what the sessions of brokers wait for.
+func findStartupBlocker(ctx context.Context, url string) string {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	config, err := pgsession.Parse(url)
@@ -79,12 +79,12 @@ func startObstacle(ctx context.Context, url string) string {
 		if _, err := tx.Exec(ctx, `set local role none`); err != nil { // only the login role can see its sessions' waits
 			return err
 		}
-		return tx.QueryRow(ctx, startObstacleSQL, config.Pool.ConnConfig.RuntimeParams["application_name"]).
+		return tx.QueryRow(ctx, startupBlockerSQL, config.Pool.ConnConfig.RuntimeParams["application_name"]).
 			Scan(&pid, &h.User, &h.Application, &h.State, &h.Since)
 	})
 	switch {
 	case errors.Is(err, pgx.ErrNoRows):
-		return noObstacle
+		return noBlockerText
 	case err != nil:
 		return err.Error()
 	case pid == nil:

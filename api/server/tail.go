@@ -5,8 +5,8 @@ import (
 	"leat/replication"
 )
 
-// tailOf converts the state of the tail (the feed of new stream messages) to its API type.
-func tailOf(s replication.State, walEnd uint64) api.Tail {
+// tailStatusOf converts the state of the tail (the feed of new stream messages) to its API type.
+func tailStatusOf(s replication.State, walEnd uint64) api.Tail {
 	tail := api.Tail{
 		Mode:       string(s.Mode),
 		Since:      s.Since.UTC(),

@@ -27,9 +27,9 @@ const telemetryTimeout = time.Second
 
 // telemetry has the metrics and traces of the broker. The standard variables OTEL_… say whether it also exports them.
 type telemetry struct {
-	metrics *prometheus.Registry
-	traces  *commands.Traces // nil if traces are not exported
-	stops   []func(context.Context) error
+	metrics       *prometheus.Registry
+	traces        *commands.Traces // nil if traces are not exported
+	shutdownFuncs []func(context.Context) error
 }
 
 func newTelemetry(ctx context.Context, config Config) (*telemetry, error) {
@@ -38,14 +38,14 @@ func newTelemetry(ctx context.Context, config Config) (*telemetry, error) {
 	if env.value("OTEL_SDK_DISABLED", "true", "false") == "true" {
 		return t, nil
 	}
-	env.diagnose()
+	env.setUpDiagnostics()
 	traces, metrics := env.exporters("TRACES"), env.exporters("METRICS", "prometheus")
 	if len(traces)+len(metrics) == 0 {
 		return t, nil
 	}
 	about, err := resource.New(ctx, resource.WithAttributes(
 		attribute.String("service.name", "leat"), attribute.String("service.version", config.Version),
-		attribute.String("service.instance.id", instance(config.Listener.Addr())),
+		attribute.String("service.instance.id", instanceName(config.Listener.Addr())),
 	), resource.WithTelemetrySDK(), resource.WithFromEnv())
 	if errors.Is(err, resource.ErrPartialResource) {
 		config.Logger.Warn("a part of OTEL_RESOURCE_ATTRIBUTES is ignored", "error", err)
@@ -60,9 +60,9 @@ func newTelemetry(ctx context.Context, config Config) (*telemetry, error) {
 		if err != nil {
 			return nil, fmt.Errorf("export metrics: %w", err)
 		}
-		reader := metric.NewPeriodicReader(&loggedMetrics{exporter, exportLog{task: supervise.Task{Name: "OTLP metrics", Logger: config.Logger}}},
+		reader := metric.NewPeriodicReader(&loggingMetricExporter{exporter, exportFailureLogger{task: supervise.Task{Name: "OTLP metrics", Logger: config.Logger}}},
 			metric.WithProducer(bridge.NewMetricProducer(bridge.WithGatherer(t.metrics))))
-		t.stops = append(t.stops, metric.NewMeterProvider(metric.WithResource(about), metric.WithReader(reader)).Shutdown)
+		t.shutdownFuncs = append(t.shutdownFuncs, metric.NewMeterProvider(metric.WithResource(about), metric.WithReader(reader)).Shutdown)
 	}
 	return t, nil
 }
@@ -77,17 +77,17 @@ func (t *telemetry) exportTraces(ctx context.Context, env otelEnv, about *resour
 		if err != nil {
 			return err
 		}
-		options = append(options, trace.WithBatcher(&loggedSpans{exporter, exportLog{task: supervise.Task{Name: "OTLP traces", Logger: env.logger}}}))
+		options = append(options, trace.WithBatcher(&loggingSpanExporter{exporter, exportFailureLogger{task: supervise.Task{Name: "OTLP traces", Logger: env.logger}}}))
 	}
 	provider := trace.NewTracerProvider(options...)
-	t.stops = append(t.stops, provider.Shutdown)
+	t.shutdownFuncs = append(t.shutdownFuncs, provider.Shutdown)
 	t.traces = commands.NewTraces(provider.Tracer("leat"))
 	t.traces.Propagator, err = env.propagator()
 	return err
 }
 
-// instance names the broker as Prometheus does when it scrapes: by its host and port.
-func instance(address net.Addr) string {
+// instanceName names the broker as Prometheus does when it scrapes: by its host and port.
+func instanceName(address net.Addr) string {
 	host, _ := os.Hostname() // on error, only the port is used
 	if tcp, ok := address.(*net.TCPAddr); ok {
 		return net.JoinHostPort(host, strconv.Itoa(tcp.Port))
@@ -99,20 +99,20 @@ func instance(address net.Addr) string {
 func (t *telemetry) stop(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, telemetryTimeout)
 	defer cancel()
-	for _, stop := range t.stops {
-		_ = stop(ctx) // exportLog has logged the error
+	for _, stop := range t.shutdownFuncs {
+		_ = stop(ctx) // exportFailureLogger has logged the error
 	}
 }
 
-// exportLog logs when the export of a signal begins to fail, and when it works again.
-type exportLog struct {
+// exportFailureLogger logs when the export of a signal begins to fail, and when it works again.
+type exportFailureLogger struct {
 	mu   sync.Mutex
 	task supervise.Task
 }
 
 // recordResult records the outcome of an export for logging. It always returns nil, because OpenTelemetry would write an error
 // to stderr.
-func (l *exportLog) recordResult(err error) error {
+func (l *exportFailureLogger) recordResult(err error) error {
 	if errors.Is(err, context.Canceled) {
 		return nil // shutting down; a final export follows
 	}
@@ -122,22 +122,22 @@ func (l *exportLog) recordResult(err error) error {
 	return nil
 }
 
-type loggedSpans struct {
+type loggingSpanExporter struct {
 	trace.SpanExporter
-	exportLog
+	exportFailureLogger
 }
 
 // ExportSpans exports spans.
-func (e *loggedSpans) ExportSpans(ctx context.Context, spans []trace.ReadOnlySpan) error {
+func (e *loggingSpanExporter) ExportSpans(ctx context.Context, spans []trace.ReadOnlySpan) error {
 	return e.recordResult(e.SpanExporter.ExportSpans(ctx, spans))
 }
 
-type loggedMetrics struct {
+type loggingMetricExporter struct {
 	metric.Exporter
-	exportLog
+	exportFailureLogger
 }
 
 // Export exports metrics.
-func (e *loggedMetrics) Export(ctx context.Context, metrics *metricdata.ResourceMetrics) error {
+func (e *loggingMetricExporter) Export(ctx context.Context, metrics *metricdata.ResourceMetrics) error {
 	return e.recordResult(e.Exporter.Export(ctx, metrics))
 }

@@ -109,9 +109,9 @@ func (e otelEnv) propagator() (propagation.TextMapPropagator, error) {
 	return autoprop.TextMapPropagator(names...)
 }
 
-// diagnose warns of settings that the broker cannot follow. With OTEL_LOG_LEVEL, it also takes over the SDK's logger,
+// setUpDiagnostics warns of settings that the broker cannot follow. With OTEL_LOG_LEVEL, it also takes over the SDK's logger,
 // which is global.
-func (e otelEnv) diagnose() {
+func (e otelEnv) setUpDiagnostics() {
 	e.values("OTEL_LOGS_EXPORTER", "none", "console")
 	e.values("OTEL_EXPORTER_OTLP_METRICS_TEMPORALITY_PREFERENCE", "cumulative")
 	e.values("OTEL_EXPORTER_OTLP_METRICS_DEFAULT_HISTOGRAM_AGGREGATION", "explicit_bucket_histogram")

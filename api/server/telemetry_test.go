@@ -70,7 +70,7 @@ func TestOpenTelemetryVariables(t *testing.T) {
 				joined = trace.SpanContextFromContext(r.Context()).IsValid()
 				telemetry.traces.Settle(r.Context(), "ack", "q", time.Now(), nil, nil)
 			})).ServeHTTP(httptest.NewRecorder(), request)
-			for _, stop := range telemetry.stops {
+			for _, stop := range telemetry.shutdownFuncs {
 				require.NoError(t, stop(context.WithoutCancel(t.Context())))
 			}
 			mu.Lock()

@@ -117,7 +117,7 @@ func (t *tour) startBroker() {
 	ctx := context.WithValue(t.Context(), inLoop{}, true)
 	telemetry, err := newTelemetry(ctx, t.config)
 	require.NoError(t, err)
-	t.config.logID, err = openLog(ctx, t.plain)
+	t.config.logID, err = ensureLogID(ctx, t.plain)
 	require.NoError(t, err)
 	b := newBroker(pool, nil, t.config, nil, telemetry)
 	t.broker = b
@@ -127,14 +127,14 @@ func (t *tour) startBroker() {
 	b.replica, err = eventstore.NewReplica(ctx, pool, t.plain.Config(), t.config.Logger)
 	require.NoError(t, err)
 	t.Cleanup(b.replica.Close)
-	require.NoError(t, b.continueIntoArchive(ctx, t.config.Archive))
-	require.NoError(t, b.prepare(ctx, t.config))
+	require.NoError(t, b.enableArchiveFallback(ctx, t.config.Archive))
+	require.NoError(t, b.prepareDatabase(ctx, t.config))
 	require.NoError(t, b.prepareAccess(ctx, t.config))
 	// Give the background loop that refreshes permissions its own access guard. A guard holds a mutex while it
 	// refreshes, so with a shared one, pausing the loop would block requests.
 	b.access = access.New(access.Config{Commands: b.commands, Queries: b.queries, Logger: t.config.Logger})
 	ended := make(chan error, 1)
-	go func() { ended <- b.run(ctx, t.config, b.maintenance(t.config)) }()
+	go func() { ended <- b.run(ctx, t.config, b.maintenanceTasks(t.config)) }()
 	t.Cleanup(func() {
 		t.meter.resumeLoops()
 		require.NoError(t, <-ended)

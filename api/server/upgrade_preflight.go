@@ -14,13 +14,13 @@ import (
 	"leat/queries"
 )
 
-// rehearseStart does a trial run of the startup steps that depend on the new schema, inside the upgrade's transaction.
+// dryRunStartup does a trial run of the startup steps that depend on the new schema, inside the upgrade's transaction.
 // If one fails, the upgrade rolls back, and the running brokers can keep using the database. mismatch is the error, if
 // any, from checking that --database-url and --direct-url reach the same database.
-func rehearseStart(ctx context.Context, config Config, pool *pgxpool.Pool, tx pgx.Tx, mismatch error) error {
-	err := cmp.Or(mismatch, rehearseFirstAdmin(ctx, config, tx))
+func dryRunStartup(ctx context.Context, config Config, pool *pgxpool.Pool, tx pgx.Tx, mismatch error) error {
+	err := cmp.Or(mismatch, dryRunFirstAdmin(ctx, config, tx))
 	if err == nil {
-		err = rehearseConfiguration(ctx, config, pool, tx)
+		err = dryRunConfiguration(ctx, config, pool, tx)
 	}
 	if err != nil {
 		return fmt.Errorf("the upgrade is rolled back, because this broker could not serve: %w", err)
@@ -28,14 +28,14 @@ func rehearseStart(ctx context.Context, config Config, pool *pgxpool.Pool, tx pg
 	return nil
 }
 
-const destinationSQL = `-- server.destination
+const databaseIdentitySQL = `-- server.destination
 select current_database() || ' ' || extract(epoch from pg_postmaster_start_time()),
        coalesce(has_schema_privilege(to_regnamespace('leat')::oid, 'usage'), false)`
 
-// compareURLs checks that --database-url gives access to the same database that is upgraded through --direct-url. It
+// checkSameDatabase checks that --database-url gives access to the same database that is upgraded through --direct-url. It
 // must run before the upgrade locks the tables, because blocked brokers may then occupy all sessions of a connection
 // pooler.
-func compareURLs(ctx context.Context, config Config, direct *pgxpool.Pool) error {
+func checkSameDatabase(ctx context.Context, config Config, direct *pgxpool.Pool) error {
 	if config.DatabaseURL == config.DirectURL {
 		return nil
 	}
@@ -48,7 +48,7 @@ func compareURLs(ctx context.Context, config Config, direct *pgxpool.Pool) error
 		upgraded, served string
 		allowed          bool
 	)
-	switch err := errors.Join(direct.QueryRow(ctx, destinationSQL).Scan(&upgraded, nil), pool.QueryRow(ctx, destinationSQL).Scan(&served, &allowed)); {
+	switch err := errors.Join(direct.QueryRow(ctx, databaseIdentitySQL).Scan(&upgraded, nil), pool.QueryRow(ctx, databaseIdentitySQL).Scan(&served, &allowed)); {
 	case err != nil:
 		return fmt.Errorf("compare --database-url with --direct-url: %w", err)
 	case served != upgraded:
@@ -62,30 +62,30 @@ func compareURLs(ctx context.Context, config Config, direct *pgxpool.Pool) error
 const anyUserSQL = `-- server.anyUser
 select exists (select from leat.users)`
 
-func rehearseFirstAdmin(ctx context.Context, config Config, tx pgx.Tx) error {
-	if !config.isClosed() {
+func dryRunFirstAdmin(ctx context.Context, config Config, tx pgx.Tx) error {
+	if !config.requiresAuth() {
 		return nil
 	}
 	var users bool
 	if err := tx.QueryRow(ctx, anyUserSQL).Scan(&users); err != nil || users {
 		return err
 	}
-	draft, err := draftTokenFile(config.TokenFile)
+	draft, err := createTempTokenFile(config.TokenFile)
 	if err != nil {
 		return fmt.Errorf("make the first administrator: %w", err)
 	}
 	return errors.Join(draft.Close(), os.Remove(draft.Name()))
 }
 
-func rehearseConfiguration(ctx context.Context, config Config, pool *pgxpool.Pool, tx pgx.Tx) error {
-	if config.file == nil {
+func dryRunConfiguration(ctx context.Context, config Config, pool *pgxpool.Pool, tx pgx.Tx) error {
+	if config.parsedConfigFile == nil {
 		return nil
 	}
 	_, _, err := commands.New(commands.Config{Pool: pool, Logger: config.Logger}).ConfigureTx(ctx, tx, commands.ConfigureRequest{
-		Reader: queries.New(pool), Actor: configuringActor(), File: config.file, Apply: true, Once: true, Users: true,
+		Reader: queries.New(pool), Actor: configuringActor(), File: config.parsedConfigFile, Apply: true, Once: true, Users: true,
 	})
-	if err == nil || temporary(err) { // the real startup retries temporary errors
+	if err == nil || isTemporary(err) { // the real startup retries temporary errors
 		return nil
 	}
-	return fmt.Errorf("apply the configuration %s: %w", config.Configuration, listProblems(err))
+	return fmt.Errorf("apply the configuration %s: %w", config.Configuration, withProblemList(err))
 }

@@ -18,10 +18,10 @@ import (
 
 // IsUpgrade reports whether the client requests a WebSocket.
 func IsUpgrade(r *http.Request) bool {
-	return hasToken(r, "Upgrade", "websocket")
+	return headerHasToken(r, "Upgrade", "websocket")
 }
 
-func hasToken(r *http.Request, header, want string) bool {
+func headerHasToken(r *http.Request, header, want string) bool {
 	for _, value := range r.Header.Values(header) {
 		for token := range strings.SplitSeq(value, ",") {
 			if strings.EqualFold(strings.TrimSpace(token), want) {
@@ -33,7 +33,7 @@ func hasToken(r *http.Request, header, want string) bool {
 }
 
 // accept upgrades the connection of a session. If it fails before the client got a response,
-// it returns a plain error; otherwise, the error is errGone.
+// it returns a plain error; otherwise, the error is errConnectionGone.
 func (s *session) accept(w http.ResponseWriter, r *http.Request) error {
 	if err := checkHandshake(r); err != nil {
 		return err
@@ -46,7 +46,7 @@ func (s *session) accept(w http.ResponseWriter, r *http.Request) error {
 	})
 	if err != nil {
 		// The library has already sent an error to the client.
-		return fmt.Errorf("%w: %w", errGone, err)
+		return fmt.Errorf("%w: %w", errConnectionGone, err)
 	}
 	conn.SetReadLimit(-1) // readFrame has its own limit, with an error for the client
 	s.conn, s.raw = conn, lean.conn
@@ -65,7 +65,7 @@ func checkHandshake(r *http.Request) error {
 		return refuse("A WebSocket begins with GET, not %s.", r.Method)
 	case r.ProtoMajor != 1 || r.ProtoMinor < 1:
 		return refuse("A WebSocket begins with HTTP/1.1, not %s.", r.Proto)
-	case !hasToken(r, "Connection", "upgrade"):
+	case !headerHasToken(r, "Connection", "upgrade"):
 		return refuse("The header Connection must have the token Upgrade.")
 	case r.Header.Get("Sec-WebSocket-Version") != "13":
 		return refuse("Sec-WebSocket-Version must be 13.")

@@ -11,32 +11,32 @@ import (
 // committer commits the offsets of a subscription. Commits for a lease that arrive during a running commit are
 // coalesced, since the last one covers the others.
 type committer struct {
-	mu      sync.Mutex
-	waiting map[eventstore.Lease][]eventstore.StreamPosition // queued commits by lease; an entry exists while its commit goroutine runs
+	mu             sync.Mutex
+	pendingByLease map[eventstore.Lease][]eventstore.StreamPosition // queued commits by lease; an entry exists while its commit goroutine runs
 }
 
-// maxWaiting limits the queued offset commits per lease. Beyond the limit, a new commit replaces the last queued one if
+// maxPendingCommits limits the queued offset commits per lease. Beyond the limit, a new commit replaces the last queued one if
 // it makes that one redundant.
-const maxWaiting = 1000
+const maxPendingCommits = 1000
 
 // add queues an offset commit. It never blocks, because the goroutine that reads frames must also read pongs.
 func (c *committer) add(ctx context.Context, s *session, to api.Subscription, by eventstore.Lease, p eventstore.StreamPosition) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	waiting, working := c.waiting[by]
-	if n := len(waiting); n < maxWaiting {
+	waiting, working := c.pendingByLease[by]
+	if n := len(waiting); n < maxPendingCommits {
 		waiting = append(waiting, p)
 	} else if includesCommit(p, waiting[n-1]) {
 		waiting[n-1] = p
 	} else {
 		return eventstore.NewError(eventstore.InvalidRequest, "%d commits wait already, and this one does not include the last of them.", n)
 	}
-	if c.waiting == nil {
-		c.waiting = map[eventstore.Lease][]eventstore.StreamPosition{}
+	if c.pendingByLease == nil {
+		c.pendingByLease = map[eventstore.Lease][]eventstore.StreamPosition{}
 	}
-	c.waiting[by] = waiting
+	c.pendingByLease[by] = waiting
 	if !working {
-		s.goroutines.Go(func() { c.work(ctx, s, to, by) })
+		s.goroutines.Go(func() { c.commitLoop(ctx, s, to, by) })
 	}
 	return nil
 }
@@ -46,41 +46,41 @@ func includesCommit(p, earlier eventstore.StreamPosition) bool {
 	return p.Epoch == earlier.Epoch && p.Offset >= earlier.Offset
 }
 
-// work executes a lease's queued offset commits until none are left.
-func (c *committer) work(ctx context.Context, s *session, to api.Subscription, by eventstore.Lease) {
+// commitLoop executes a lease's queued offset commits until none are left.
+func (c *committer) commitLoop(ctx context.Context, s *session, to api.Subscription, by eventstore.Lease) {
 	for {
-		run := c.take(by)
+		run := c.takePending(by)
 		if run == nil {
 			return
 		}
-		if err := recoverPanic(func() error { return commitRun(ctx, s, to, by, run) }); err != nil {
+		if err := recoverPanic(func() error { return commitCoalesced(ctx, s, to, by, run) }); err != nil {
 			s.end(err)
 			return
 		}
 	}
 }
 
-// take dequeues the longest prefix of a lease's queued commits in which each supersedes the previous one, so that they
+// takePending dequeues the longest prefix of a lease's queued commits in which each supersedes the previous one, so that they
 // can be coalesced.
-func (c *committer) take(by eventstore.Lease) []eventstore.StreamPosition {
+func (c *committer) takePending(by eventstore.Lease) []eventstore.StreamPosition {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	waiting := c.waiting[by]
+	waiting := c.pendingByLease[by]
 	if len(waiting) == 0 {
-		delete(c.waiting, by)
+		delete(c.pendingByLease, by)
 		return nil
 	}
 	n := 1
 	for n < len(waiting) && includesCommit(waiting[n], waiting[n-1]) {
 		n++
 	}
-	c.waiting[by] = waiting[n:]
+	c.pendingByLease[by] = waiting[n:]
 	return waiting[:n:n]
 }
 
-// commitRun coalesces a series of offset commits by committing only the last, which covers the others. If that is
+// commitCoalesced coalesces a series of offset commits by committing only the last, which covers the others. If that is
 // rejected, it tries the others one by one, so that the valid ones still take effect.
-func commitRun(ctx context.Context, s *session, to api.Subscription, by eventstore.Lease, run []eventstore.StreamPosition) error {
+func commitCoalesced(ctx context.Context, s *session, to api.Subscription, by eventstore.Lease, run []eventstore.StreamPosition) error {
 	last := run[len(run)-1]
 	err := to.Commit(ctx, by, last)
 	if err == nil {
@@ -90,9 +90,9 @@ func commitRun(ctx context.Context, s *session, to api.Subscription, by eventsto
 		return context.Cause(ctx)
 	}
 	for _, p := range run[:len(run)-1] {
-		if err := commitRun(ctx, s, to, by, []eventstore.StreamPosition{p}); err != nil {
+		if err := commitCoalesced(ctx, s, to, by, []eventstore.StreamPosition{p}); err != nil {
 			return err
 		}
 	}
-	return refuse(ctx, s, by, last.Offset, err)
+	return sendOffsetRejection(ctx, s, by, last.Offset, err)
 }

@@ -37,16 +37,16 @@ type leaseTracker struct {
 	mu                sync.Mutex
 	clientSendsLeases bool              // the client sends leases itself, so no tracking is needed
 	sent              []sentMessage     // not yet committed, in delivery order
-	dropped           int               // number of entries already removed from the front of sent
-	acked             int               // number of acked deliveries, including those removed from sent
-	committed         eventstore.Offset // the highest committed offset plus one
+	compactedCount    int               // number of entries already removed from the front of sent
+	ackedCount        int               // number of acked deliveries, including those removed from sent
+	firstUncommitted  eventstore.Offset // the highest committed offset plus one
 }
 
 // sentMessage is a delivered message, or a heartbeat if the lease is zero.
 type sentMessage struct {
-	lease  eventstore.Lease
-	offset eventstore.Offset
-	end    eventstore.Offset // also acks this message; for the last in a batch, the batch's next offset - 1
+	lease             eventstore.Lease
+	offset            eventstore.Offset
+	lastCoveredOffset eventstore.Offset // also acks this message; for the last in a batch, the batch's next offset - 1
 }
 
 // withOptionalLeases wraps a consumer group subscription so that acks and commits may omit the partition lease. It
@@ -71,9 +71,9 @@ func (l *leaseTracker) Next(ctx context.Context, idle time.Duration) (eventstore
 	end, n := batch.Next.Offset-1, len(l.sent)
 	switch {
 	case len(batch.Leases) > 0:
-		l.sent[n-1].end = end
-	case !batch.Assigned && (n == 0 || l.sent[n-1].end != end):
-		l.sent = append(l.sent, sentMessage{offset: end, end: end})
+		l.sent[n-1].lastCoveredOffset = end
+	case !batch.Assigned && (n == 0 || l.sent[n-1].lastCoveredOffset != end):
+		l.sent = append(l.sent, sentMessage{offset: end, lastCoveredOffset: end})
 	}
 	if n > maxTrackedDeliveries {
 		l.compact(n / 2)
@@ -90,7 +90,7 @@ func (l *leaseTracker) compact(n int) {
 		return !ok || offset != s.offset
 	})
 	l.sent = slices.Concat(kept, l.sent[n:])
-	l.dropped += before - len(l.sent)
+	l.compactedCount += before - len(l.sent)
 }
 
 func (l *leaseTracker) Ack(by eventstore.Lease, offset eventstore.Offset) error {
@@ -99,13 +99,13 @@ func (l *leaseTracker) Ack(by eventstore.Lease, offset eventstore.Offset) error 
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	covered, through, known := l.offsetsByLease(l.acked, offset)
+	covered, through, known := l.offsetsByLease(l.ackedCount, offset)
 	if !known {
 		return l.Subscription.Ack(by, offset) // returns the error for the missing lease
 	}
-	l.acked = through
+	l.ackedCount = through
 	for lease, last := range covered {
-		if err := l.Subscription.Ack(lease, last); err != nil && !isTaken(err) {
+		if err := l.Subscription.Ack(lease, last); err != nil && !isPointTaken(err) {
 			return err
 		}
 	}
@@ -129,7 +129,7 @@ func (l *leaseTracker) Commit(ctx context.Context, by eventstore.Lease, last eve
 	for lease, offset := range covered {
 		commits.Go(func() error {
 			err := l.Subscription.Commit(ctx, lease, eventstore.StreamPosition{Epoch: last.Epoch, Offset: offset})
-			if isTaken(err) {
+			if isPointTaken(err) {
 				taken <- err
 				return nil
 			}
@@ -141,8 +141,8 @@ func (l *leaseTracker) Commit(ctx context.Context, by eventstore.Lease, last eve
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	n := min(max(through-l.dropped, 0), len(l.sent))
-	l.sent, l.dropped, l.committed = l.sent[n:], l.dropped+n, max(l.committed, last.Offset+1)
+	n := min(max(through-l.compactedCount, 0), len(l.sent))
+	l.sent, l.compactedCount, l.firstUncommitted = l.sent[n:], l.compactedCount+n, max(l.firstUncommitted, last.Offset+1)
 	close(taken)
 	return <-taken
 }
@@ -162,11 +162,11 @@ func (l *leaseTracker) hasSeenLease(by eventstore.Lease) bool {
 // recorded deliveries, starting at the given index and stopping after the first match. An offset that was already acked
 // or committed includes nothing. The caller holds mu.
 func (l *leaseTracker) offsetsByLease(from int, offset eventstore.Offset) (last map[eventstore.Lease]eventstore.Offset, through int, known bool) {
-	identifies := func(s sentMessage) bool { return s.offset == offset || s.end == offset }
-	skip := min(max(from-l.dropped, 0), len(l.sent))
+	identifies := func(s sentMessage) bool { return s.offset == offset || s.lastCoveredOffset == offset }
+	skip := min(max(from-l.compactedCount, 0), len(l.sent))
 	n := slices.IndexFunc(l.sent[skip:], identifies) + 1
-	known = n > 0 || offset < l.committed || slices.ContainsFunc(l.sent[:skip], identifies)
-	return lastOffsets(l.sent[skip : skip+n]), l.dropped + skip + n, known
+	known = n > 0 || offset < l.firstUncommitted || slices.ContainsFunc(l.sent[:skip], identifies)
+	return lastOffsets(l.sent[skip : skip+n]), l.compactedCount + skip + n, known
 }
 
 func lastOffsets(entries []sentMessage) map[eventstore.Lease]eventstore.Offset {
@@ -178,4 +178,6 @@ func lastOffsets(entries []sentMessage) map[eventstore.Lease]eventstore.Offset {
 	return last
 }
 
-func isTaken(err error) bool { return errors.Is(err, &eventstore.Error{Code: eventstore.PointTaken}) }
+func isPointTaken(err error) bool {
+	return errors.Is(err, &eventstore.Error{Code: eventstore.PointTaken})
+}

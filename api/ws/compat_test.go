@@ -41,7 +41,7 @@ func (m *groupMember) record(to offsetsByLease, by eventstore.Lease, offset even
 	defer m.mu.Unlock()
 	switch by {
 	case eventstore.Lease{}:
-		return invalid("lease", "is missing")
+		return invalidFieldError("lease", "is missing")
 	case m.lost:
 		return eventstore.NewError(eventstore.PointTaken, "Taken.")
 	}
@@ -80,7 +80,7 @@ func TestGroupWithoutLeases(t *testing.T) {
 
 	deliver(a, 7, 6)
 	member.lost = a
-	require.True(t, isTaken(commit(6)))
+	require.True(t, isPointTaken(commit(6)))
 	require.Equal(t, offsetsByLease{a: 4, b: 5}, member.committed)
 	require.NoError(t, commit(6))
 

@@ -24,11 +24,11 @@ type Queues interface {
 func (s *Server) Consume(
 	life context.Context, w http.ResponseWriter, r *http.Request, request commands.ConsumeRequest, done func(Summary),
 ) error {
-	return s.serve(life, w, r, &pusher{queues: s.config.Queues, request: request}, done)
+	return s.serve(life, w, r, &consumeHandler{queues: s.config.Queues, request: request}, done)
 }
 
-// pusher sends messages to a consumer and settles them.
-type pusher struct {
+// consumeHandler sends messages to a consumer and settles them.
+type consumeHandler struct {
 	queues   Queues
 	request  commands.ConsumeRequest
 	consumer atomic.Pointer[consumer] // nil until the session sends the consuming frame
@@ -40,7 +40,7 @@ type consumer struct {
 	*commands.Consumer
 	acks, nacks, extends, releases *settler
 	cancelSettlements              context.CancelFunc // cancels the settlements
-	inProgress                     inProgress
+	inProgress                     inProgressDeliveries
 	usesFlowControl                atomic.Bool // the client has sent a FlowFrame, so it understands RevokedFrames
 }
 
@@ -59,7 +59,7 @@ func (c *consumer) close(s *session, cause error) {
 	for _, line := range []*settler{c.acks, c.nacks, c.extends, c.releases} {
 		line.finish()
 	}
-	c.abandon(c.nacks.context, s, cause)
+	c.abandonInProgress(c.nacks.context, s, cause)
 	timeout.Stop()
 	c.cancelSettlements()
 	c.Close()
@@ -69,7 +69,7 @@ func (c *consumer) close(s *session, cause error) {
 // released.
 const settleTimeout = 5 * time.Second
 
-func (h *pusher) run(ctx context.Context, s *session) (err error) {
+func (h *consumeHandler) run(ctx context.Context, s *session) (err error) {
 	opened, err := h.queues.Consume(ctx, h.request)
 	if err != nil {
 		return err
@@ -87,9 +87,9 @@ func (h *pusher) run(ctx context.Context, s *session) (err error) {
 		deliveries, err := c.Next(ctx, s.server.config.Heartbeat)
 		switch {
 		case err != nil:
-			err = h.reportTemporary(ctx, s, err)
+			err = h.sendIfTemporaryError(ctx, s, err)
 		case api.Duration(c.Lease()) < first.Lease, c.usesFlowControl.Load() && c.LeaseOutdated():
-			err = errShorterLease
+			err = errLeaseShortened
 		case len(deliveries) == 0:
 			err = s.send(ctx, api.HeartbeatFrame{Type: api.FrameHeartbeat})
 		default:
@@ -108,10 +108,10 @@ func (c *consumer) awaitPong(s *session) {
 	c.Heard()
 }
 
-// errShorterLease makes a client reconnect after the queue's lease was shortened, because clients take their extension
+// errLeaseShortened makes a client reconnect after the queue's lease was shortened, because clients take their extension
 // interval from the first frame. A client that has sent no FlowFrame might not reconnect, so it keeps its old lease
 // unless the processing timeout forbids that.
-var errShorterLease = eventstore.NewError(eventstore.Busy, "The policy of the queue has shortened the lease; connect again.")
+var errLeaseShortened = eventstore.NewError(eventstore.Busy, "The policy of the queue has shortened the lease; connect again.")
 
 func (c *consumer) sendRevoked(ctx context.Context, s *session, r commands.Revocation) {
 	if !c.usesFlowControl.Load() {
@@ -126,7 +126,7 @@ func (c *consumer) sendRevoked(ctx context.Context, s *session, r commands.Revoc
 	}
 }
 
-func (h *pusher) consumingFrame(c *consumer, log eventstore.LogID) api.ConsumingFrame {
+func (h *consumeHandler) consumingFrame(c *consumer, log eventstore.LogID) api.ConsumingFrame {
 	mode := commands.Standard
 	if c.FIFO() {
 		mode = commands.FIFO
@@ -137,8 +137,8 @@ func (h *pusher) consumingFrame(c *consumer, log eventstore.LogID) api.Consuming
 	}
 }
 
-// reportTemporary sends a temporary error to the client, and returns any other error.
-func (h *pusher) reportTemporary(ctx context.Context, s *session, err error) error {
+// sendIfTemporaryError sends a temporary error to the client, and returns any other error.
+func (h *consumeHandler) sendIfTemporaryError(ctx context.Context, s *session, err error) error {
 	p, _ := api.ProblemOf(err)
 	if ctx.Err() != nil || api.CloseCodeOf(p.Code) != api.CloseNotReady {
 		return err
@@ -155,7 +155,7 @@ func (c *consumer) sendDeliveries(ctx context.Context, s *session, deliveries []
 			n++
 		}
 		list := wire.Deliveries(deliveries[:n])
-		s.server.poisonSuspects.mark(list, c.MaxDeliveries())
+		s.server.poisonSuspects.flagDeliveries(list, c.MaxDeliveries())
 		buffer := wire.TakeBuffer()
 		frame, err := api.Append(*buffer, &api.DeliveriesFrame{Type: api.FrameDeliveries, Deliveries: list})
 		if err == nil {
@@ -174,7 +174,7 @@ func (c *consumer) sendDeliveries(ctx context.Context, s *session, deliveries []
 // deliveryOverhead is the approximate size of a delivery without its payload.
 const deliveryOverhead = 300
 
-func (h *pusher) receive(ctx context.Context, s *session, kind string, data []byte) error {
+func (h *consumeHandler) receive(ctx context.Context, s *session, kind string, data []byte) error {
 	c := h.consumer.Load()
 	if c == nil {
 		return eventstore.NewError(eventstore.InvalidRequest, "The frame came before the consumer began.")
@@ -191,7 +191,7 @@ func (h *pusher) receive(ctx context.Context, s *session, kind string, data []by
 			return err
 		}
 		if f.Delay != 0 {
-			return invalid("delay", "goes with a release only")
+			return invalidFieldError("delay", "goes with a release only")
 		}
 		c.inProgress.finish(f.Receipts)
 		return c.acks.add(ctx, s, settlement{f.ID, len(f.Receipts), func(ctx context.Context) (api.SettleResult, error) {
@@ -223,7 +223,7 @@ func (h *pusher) receive(ctx context.Context, s *session, kind string, data []by
 		c.Pause(f.Paused)
 		return nil
 	default:
-		return unknownType(kind, api.FrameAck, api.FrameNack, api.FrameExtend, api.FrameRelease, api.FrameWorking, api.FrameFlow, api.FrameHeartbeat)
+		return unknownFrameTypeError(kind, api.FrameAck, api.FrameNack, api.FrameExtend, api.FrameRelease, api.FrameWorking, api.FrameFlow, api.FrameHeartbeat)
 	}
 }
 
@@ -257,7 +257,7 @@ func (c *consumer) extend(ctx context.Context, s *session, data []byte) error {
 		if err != nil {
 			return api.SettleResult{}, err
 		}
-		result, until, err := c.ExtendPrefetched(ctx, f.Receipts, lease, c.inProgress.running())
+		result, until, err := c.ExtendPrefetched(ctx, f.Receipts, lease, c.inProgress.handlingTimeFunc())
 		return wire.Extended(result, until), err
 	}})
 }

@@ -12,8 +12,8 @@ import (
 
 // pinger periodically checks that the client still responds. It uses a timer, which needs less memory than a goroutine.
 type pinger struct {
-	busy        atomic.Bool // the session has sent messages since the last ping
-	sawActivity atomic.Bool // the client has sent or read data, other than the pong, since the last ping
+	sentSinceLastPing atomic.Bool // the session has sent messages since the last ping
+	sawActivity       atomic.Bool // the client has sent or read data, other than the pong, since the last ping
 
 	mu      sync.Mutex
 	timer   *time.Timer
@@ -52,7 +52,7 @@ func (p *pinger) ping(s *session) bool {
 	if len(s.writeLock) > 0 {
 		return true // skip the ping: it would queue behind a blocked write, which has its own timeout
 	}
-	behind := p.busy.Swap(false)
+	behind := p.sentSinceLastPing.Swap(false)
 	p.sawActivity.Store(false)
 	// Ping returns by itself when the connection closes. ctx only limits the wait for the pong.
 	config := s.server.config
@@ -61,7 +61,7 @@ func (p *pinger) ping(s *session) bool {
 	defer time.AfterFunc(config.Pong, func() {
 		// Allow more time for the pong if messages were sent before the ping, because the client processes those first.
 		// A concurrent write may also have got ahead of the ping.
-		if !behind && !p.busy.Load() && len(s.writeLock) == 0 {
+		if !behind && !p.sentSinceLastPing.Load() && len(s.writeLock) == 0 {
 			cancel()
 		}
 	}).Stop()

@@ -36,9 +36,9 @@ func (s *poisonSuspects) add(receipts []eventstore.Receipt, handled bool) {
 	}
 }
 
-// mark sets Suspect on deliveries of possible poison messages, and Alone on those that the client must process with no
+// flagDeliveries sets Suspect on deliveries of possible poison messages, and Alone on those that the client must process with no
 // other handler running.
-func (s *poisonSuspects) mark(deliveries []api.Delivery, maxDeliveries int) {
+func (s *poisonSuspects) flagDeliveries(deliveries []api.Delivery, maxDeliveries int) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	if s.current == nil {

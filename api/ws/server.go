@@ -33,10 +33,10 @@ type Server struct {
 	refusals       *refusals.Log
 	poisonSuspects poisonSuspects
 
-	mu       sync.Mutex
-	sessions map[*session]struct{}
-	stopping bool
-	empty    sync.Cond // uses mu; signals the end of the last session
+	mu         sync.Mutex
+	sessions   map[*session]struct{}
+	stopping   bool
+	noSessions sync.Cond // uses mu; signals the end of the last session
 }
 
 // New returns a server.
@@ -61,7 +61,7 @@ func New(config Config) *Server {
 		}
 	}
 	s := &Server{config: config, refusals: refusals.New(config.Logger), sessions: map[*session]struct{}{}}
-	s.empty.L = &s.mu
+	s.noSessions.L = &s.mu
 	return s
 }
 
@@ -82,7 +82,7 @@ func (s *Server) Shutdown(ctx context.Context) error {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		for len(s.sessions) > 0 {
-			s.empty.Wait()
+			s.noSessions.Wait()
 		}
 		close(gone)
 	}()
@@ -115,7 +115,7 @@ func (s *Server) remove(session *session) {
 	defer s.mu.Unlock()
 	delete(s.sessions, session)
 	if len(s.sessions) == 0 {
-		s.empty.Broadcast()
+		s.noSessions.Broadcast()
 	}
 }
 

@@ -47,27 +47,27 @@ type Summary struct {
 // session is one connection. One goroutine reads frames, and only one goroutine at a time writes. If several causes end
 // it, the first one wins.
 type session struct {
-	server *Server
-	conn   *websocket.Conn
-	raw    net.Conn
-	path   string // URL path of the request
-	id     string // request id, for error frames
+	server    *Server
+	conn      *websocket.Conn
+	raw       net.Conn
+	path      string // URL path of the request
+	requestID string // request id, for error frames
 
-	cancel       context.CancelCauseFunc
-	endOnce      sync.Once
-	goroutines   sync.WaitGroup
-	writeLock    chan struct{} // write lock: a semaphore of size one
-	writeTimeout *time.Timer   // write timeout of the current frame; guarded by the write lock
-	pings        pinger
-	account      budget.Account // memory reserved for the frame being read
+	cancel        context.CancelCauseFunc
+	endOnce       sync.Once
+	goroutines    sync.WaitGroup
+	writeLock     chan struct{} // write lock: a semaphore of size one
+	writeTimeout  *time.Timer   // write timeout of the current frame; guarded by the write lock
+	pings         pinger
+	memoryAccount budget.Account // memory reserved for the frame being read
 
-	messages, bytes, received atomic.Int64
-	closed                    api.CloseCode // the close code that close has sent
-	reason                    string
+	messagesSent, bytesSent, framesReceived atomic.Int64
+	closeCode                               api.CloseCode // the close code that close has sent
+	closeReason                             string
 }
 
-// errGone is the reason if the client closed the connection, or the connection broke.
-var errGone = errors.New("connection is gone")
+// errConnectionGone is the reason if the client closed the connection, or the connection broke.
+var errConnectionGone = errors.New("connection is gone")
 
 // serve upgrades the connection, and starts a goroutine that serves it. serve then returns,
 // because net/http needs more memory for a running request than an idle session needs. At
@@ -77,16 +77,16 @@ var errGone = errors.New("connection is gone")
 func (s *Server) serve(life context.Context, w http.ResponseWriter, r *http.Request, h handler, done func(Summary)) error {
 	ctx, cancel := context.WithCancelCause(context.Background())
 	session := &session{
-		server:    s,
-		path:      r.URL.EscapedPath(),
-		id:        w.Header().Get("X-Request-Id"),
-		cancel:    cancel,
-		account:   s.config.Budget.Account(),
-		writeLock: make(chan struct{}, 1),
+		server:        s,
+		path:          r.URL.EscapedPath(),
+		requestID:     w.Header().Get("X-Request-Id"),
+		cancel:        cancel,
+		memoryAccount: s.config.Budget.Account(),
+		writeLock:     make(chan struct{}, 1),
 	}
 	err := session.accept(w, r)
 	switch {
-	case errors.Is(err, errGone):
+	case errors.Is(err, errConnectionGone):
 		cancel(nil)
 		done(Summary{})
 	case err != nil:
@@ -106,17 +106,17 @@ func (s *Server) serve(life context.Context, w http.ResponseWriter, r *http.Requ
 // run serves the connection until it ends.
 func (s *session) run(ctx context.Context, h handler, done func(Summary)) {
 	defer s.server.remove(s)
-	s.goroutines.Go(func() { s.read(ctx, h) })
+	s.goroutines.Go(func() { s.readLoop(ctx, h) })
 	s.pings.start(s)
 	s.end(recoverPanic(func() error { return h.run(ctx, s) }))
 	s.pings.stop(s)
 	s.goroutines.Wait()
 	done(Summary{
-		Messages: s.messages.Load(),
-		Bytes:    s.bytes.Load(),
-		Received: s.received.Load(),
-		Close:    s.closed,
-		Reason:   s.reason,
+		Messages: s.messagesSent.Load(),
+		Bytes:    s.bytesSent.Load(),
+		Received: s.framesReceived.Load(),
+		Close:    s.closeCode,
+		Reason:   s.closeReason,
 	})
 }
 
@@ -147,28 +147,30 @@ const closeTimeout = 2 * time.Second
 // close sends the reason to the client, and closes the connection. It takes a few seconds
 // at most.
 func (s *session) close(cause error) {
-	if errors.Is(cause, errGone) {
+	if errors.Is(cause, errConnectionGone) {
 		_ = s.conn.CloseNow()
 		return
 	}
 	p := s.problem(cause)
-	s.closed, s.reason = api.CloseCodeOf(p.Code), string(p.Code)
-	if s.closed != api.CloseNoPong && s.closed != api.CloseTooSlow {
-		s.writeLast(api.ErrorFrame{Type: api.FrameError, Problem: p, Close: s.closed})
+	s.closeCode, s.closeReason = api.CloseCodeOf(p.Code), string(p.Code)
+	if s.closeCode != api.CloseNoPong && s.closeCode != api.CloseTooSlow {
+		s.writeFinalFrame(api.ErrorFrame{Type: api.FrameError, Problem: p, Close: s.closeCode})
 	}
-	_ = s.conn.Close(websocket.StatusCode(s.closed), s.reason)
+	_ = s.conn.Close(websocket.StatusCode(s.closeCode), s.closeReason)
 }
 
 // problem returns an error as the client sees it, and logs it.
 func (s *session) problem(err error) *api.Problem {
-	p, _ := s.server.refusals.Problem(err, s.path, s.id, s.remote())
+	p, _ := s.server.refusals.Problem(err, s.path, s.requestID, s.remoteAddrAttr())
 	return p
 }
 
-func (s *session) remote() slog.Attr { return slog.String("remote", s.raw.RemoteAddr().String()) }
+func (s *session) remoteAddrAttr() slog.Attr {
+	return slog.String("remote", s.raw.RemoteAddr().String())
+}
 
-// writeLast writes a frame, but gives up soon if the client does not take it.
-func (s *session) writeLast(frame any) {
+// writeFinalFrame writes a frame, but gives up soon if the client does not take it.
+func (s *session) writeFinalFrame(frame any) {
 	ctx, cancel := context.WithTimeout(context.Background(), closeTimeout)
 	defer cancel()
 	data, err := api.Marshal(frame)
@@ -200,8 +202,8 @@ func (s *session) sendMessages(ctx context.Context, frame []byte, n int) error {
 	if err := s.write(ctx, frame); err != nil {
 		return err
 	}
-	s.pings.busy.Store(true)
-	s.messages.Add(int64(n))
+	s.pings.sentSinceLastPing.Store(true)
+	s.messagesSent.Add(int64(n))
 	return nil
 }
 
@@ -230,9 +232,9 @@ func (s *session) write(ctx context.Context, frame []byte) error {
 	// Write without a cancellable context: on cancellation, the WebSocket library would close the connection without a
 	// close code. Use s.end to end the session instead.
 	if err := s.conn.Write(context.Background(), websocket.MessageText, frame); err != nil {
-		return fmt.Errorf("%w: %w", errGone, err)
+		return fmt.Errorf("%w: %w", errConnectionGone, err)
 	}
-	s.bytes.Add(int64(len(frame)))
+	s.bytesSent.Add(int64(len(frame)))
 	if time.Since(began) > blockedWriteThreshold {
 		s.pings.sawActivity.Store(true)
 	}
@@ -246,17 +248,17 @@ const blockedWriteThreshold = 50 * time.Millisecond
 // minBytesPerSecond is the lowest accepted rate for large frames, in bytes per second.
 const minBytesPerSecond = 64 << 10
 
-// read handles frames until the connection ends.
-func (s *session) read(ctx context.Context, h handler) {
+// readLoop handles frames until the connection ends.
+func (s *session) readLoop(ctx context.Context, h handler) {
 	for {
 		// Do not pass ctx: on cancellation, the WebSocket library would close the connection without a close code.
 		kind, frame, err := s.readFrame(context.Background())
 		if err == nil {
 			s.pings.sawActivity.Store(true)
-			s.received.Add(1)
+			s.framesReceived.Add(1)
 			err = recoverPanic(func() error { return h.receive(ctx, s, kind, frame) })
 		}
-		s.account.Close()
+		s.memoryAccount.Close()
 		if err != nil {
 			s.end(err)
 			return
@@ -267,20 +269,20 @@ func (s *session) read(ctx context.Context, h handler) {
 func (s *session) readFrame(ctx context.Context) (kind string, frame []byte, err error) {
 	messageType, reader, err := s.conn.Reader(ctx)
 	if err != nil {
-		return "", nil, fmt.Errorf("%w: %w", errGone, err)
+		return "", nil, fmt.Errorf("%w: %w", errConnectionGone, err)
 	}
 	if messageType != websocket.MessageText {
 		return "", nil, eventstore.NewError(eventstore.InvalidRequest, "Frames are text, not binary.")
 	}
-	data, err := s.account.ReadAll(io.LimitReader(reader, api.MaxClientFrame+1), -1)
+	data, err := s.memoryAccount.ReadAll(io.LimitReader(reader, api.MaxClientFrame+1), -1)
 	if err == nil && len(data) > budget.Small/16 {
-		err = s.account.Take(strict.Cost(data))
+		err = s.memoryAccount.Take(strict.Cost(data))
 	}
 	if errors.Is(err, budget.ErrExhausted) {
 		return "", nil, err
 	}
 	if err != nil {
-		return "", nil, fmt.Errorf("%w: %w", errGone, err)
+		return "", nil, fmt.Errorf("%w: %w", errConnectionGone, err)
 	}
 	if len(data) > api.MaxClientFrame {
 		return "", nil, eventstore.NewError(eventstore.PayloadTooLarge, "A frame may have %d bytes.", api.MaxClientFrame)
@@ -302,11 +304,11 @@ func typeOf(frame []byte) (string, error) {
 	_, noString := errors.AsType[*json.SemanticError](err)
 	switch {
 	case noString:
-		return "", invalid("type", "must be a string")
+		return "", invalidFieldError("type", "must be a string")
 	case err != nil:
 		return "", strict.NotJSON(frame)
 	case head.Type == nil:
-		return "", invalid("type", "is missing")
+		return "", invalidFieldError("type", "is missing")
 	default:
 		return *head.Type, nil
 	}
@@ -315,12 +317,12 @@ func typeOf(frame []byte) (string, error) {
 // decode reads a frame into a wire type, strictly.
 func decode(frame []byte, into any) error { return strict.Decode(frame, into) }
 
-// unknownType returns the error for a frame of another type.
-func unknownType(kind string, known ...string) error {
+// unknownFrameTypeError returns the error for a frame of another type.
+func unknownFrameTypeError(kind string, known ...string) error {
 	last := len(known) - 1
-	return invalid("type", "must be %s or %s, not %.40q", strings.Join(known[:last], ", "), known[last], kind)
+	return invalidFieldError("type", "must be %s or %s, not %.40q", strings.Join(known[:last], ", "), known[last], kind)
 }
 
-func invalid(field, format string, args ...any) *eventstore.Error {
+func invalidFieldError(field, format string, args ...any) *eventstore.Error {
 	return &eventstore.Error{Code: eventstore.InvalidField, Field: field, Index: -1, Message: fmt.Sprintf(format, args...)}
 }

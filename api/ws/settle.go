@@ -11,9 +11,9 @@ import (
 
 // settlement is a settlement that a frame requests.
 type settlement struct {
-	id       int64
-	receipts int
-	do       func(ctx context.Context) (api.SettleResult, error)
+	id           int64
+	receiptCount int
+	do           func(ctx context.Context) (api.SettleResult, error)
 }
 
 // settler runs the settlements of one frame type, and responds to them in order.
@@ -21,12 +21,12 @@ type settler struct {
 	context     context.Context //nolint:containedctx // for the settlements, which may continue for a moment after the session
 	concurrency int             // number of settlements that run at the same time
 
-	mu         sync.Mutex
-	waiting    []settlement
-	receipts   int // number of receipts in the queued settlements
-	working    bool
-	finished   bool
-	workerDone sync.WaitGroup // waits for the worker goroutine
+	mu              sync.Mutex
+	pending         []settlement
+	pendingReceipts int // number of receipts in the queued settlements
+	workerRunning   bool
+	finished        bool
+	workerDone      sync.WaitGroup // waits for the worker goroutine
 }
 
 // maxReceipts limits the total number of receipts in queued settlements.
@@ -39,14 +39,14 @@ func (q *settler) add(ctx context.Context, s *session, one settlement) error {
 	if q.finished {
 		return context.Cause(ctx)
 	}
-	if q.receipts+one.receipts+len(q.waiting) > maxReceipts {
-		return eventstore.NewError(eventstore.Busy, "%d settlements wait for the database.", len(q.waiting))
+	if q.pendingReceipts+one.receiptCount+len(q.pending) > maxReceipts {
+		return eventstore.NewError(eventstore.Busy, "%d settlements wait for the database.", len(q.pending))
 	}
-	q.waiting = append(q.waiting, one)
-	q.receipts += one.receipts
-	if !q.working {
-		q.working = true
-		q.workerDone.Go(func() { q.work(ctx, s) })
+	q.pending = append(q.pending, one)
+	q.pendingReceipts += one.receiptCount
+	if !q.workerRunning {
+		q.workerRunning = true
+		q.workerDone.Go(func() { q.settleLoop(ctx, s) })
 	}
 	return nil
 }
@@ -59,19 +59,19 @@ func (q *settler) finish() {
 	q.workerDone.Wait()
 }
 
-func (q *settler) take() []settlement {
+func (q *settler) takePending() []settlement {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	n := min(len(q.waiting), q.concurrency)
+	n := min(len(q.pending), q.concurrency)
 	if n == 0 {
-		q.working = false
-		q.waiting = nil
+		q.workerRunning = false
+		q.pending = nil
 		return nil
 	}
-	batch := q.waiting[:n:n]
-	q.waiting = q.waiting[n:]
+	batch := q.pending[:n:n]
+	q.pending = q.pending[n:]
 	for _, one := range batch {
-		q.receipts -= one.receipts
+		q.pendingReceipts -= one.receiptCount
 	}
 	return batch
 }
@@ -82,10 +82,10 @@ type outcome struct {
 	err    error
 }
 
-// work settles until no settlement waits. It runs the waiting settlements at the same time,
+// settleLoop settles until no settlement waits. It runs the waiting settlements at the same time,
 // so that the broker can combine them in one transaction.
-func (q *settler) work(ctx context.Context, s *session) {
-	for batch := q.take(); batch != nil; batch = q.take() {
+func (q *settler) settleLoop(ctx context.Context, s *session) {
+	for batch := q.takePending(); batch != nil; batch = q.takePending() {
 		outcomes := make([]outcome, len(batch))
 		var all sync.WaitGroup
 		for i, one := range batch[1:] {
@@ -107,7 +107,7 @@ func respond(ctx context.Context, s *session, id int64, o *outcome) error {
 	if o.err == nil {
 		r := &o.result
 		if len(r.Failed) > 0 {
-			s.server.refusals.Items(len(r.Failed), r.Failed[0].Code, r.Failed[0].Detail, s.path, s.id, s.remote())
+			s.server.refusals.Items(len(r.Failed), r.Failed[0].Code, r.Failed[0].Detail, s.path, s.requestID, s.remoteAddrAttr())
 		}
 		return s.send(ctx, api.SettledFrame{
 			Type: api.FrameSettled, ID: id, Settled: r.Settled, AlreadySettled: r.AlreadySettled, Failed: r.Failed,

@@ -17,10 +17,10 @@ import (
 func (s *Server) Subscribe(
 	life context.Context, w http.ResponseWriter, r *http.Request, request eventstore.SubscribeRequest, done func(Summary),
 ) error {
-	return s.serve(life, w, r, &subscriber{streams: s.config.Streams, request: request}, done)
+	return s.serve(life, w, r, &subscribeHandler{streams: s.config.Streams, request: request}, done)
 }
 
-type subscriber struct {
+type subscribeHandler struct {
 	streams   api.Streams
 	request   eventstore.SubscribeRequest
 	active    atomic.Pointer[activeSubscription] // nil until the session sends the subscribed frame
@@ -34,7 +34,7 @@ type activeSubscription struct {
 	epoch eventstore.Position
 }
 
-func (h *subscriber) run(ctx context.Context, s *session) error {
+func (h *subscribeHandler) run(ctx context.Context, s *session) error {
 	subscription, err := h.streams.Subscribe(ctx, h.request)
 	if err != nil {
 		return err
@@ -108,7 +108,7 @@ func sendFrame(ctx context.Context, s *session, messages []*eventstore.StreamMes
 	return s.sendMessages(ctx, *buffer, len(messages))
 }
 
-func (h *subscriber) receive(ctx context.Context, s *session, kind string, frame []byte) error {
+func (h *subscribeHandler) receive(ctx context.Context, s *session, kind string, frame []byte) error {
 	switch kind {
 	case api.FrameHeartbeat:
 		return decode(frame, &struct {
@@ -123,7 +123,7 @@ func (h *subscriber) receive(ctx context.Context, s *session, kind string, frame
 		if err := decode(frame, &ack); err != nil {
 			return err
 		}
-		offset, err := offsetOf(ack.Offset)
+		offset, err := requireOffset(ack.Offset)
 		if err != nil {
 			return err
 		}
@@ -138,7 +138,7 @@ func (h *subscriber) receive(ctx context.Context, s *session, kind string, frame
 		if err := decode(frame, &commit); err != nil {
 			return err
 		}
-		offset, err := offsetOf(commit.Offset)
+		offset, err := requireOffset(commit.Offset)
 		if err != nil {
 			return err
 		}
@@ -148,13 +148,13 @@ func (h *subscriber) receive(ctx context.Context, s *session, kind string, frame
 	case api.FrameHandover:
 		return h.handOver(ctx, s, frame)
 	default:
-		return unknownType(kind, api.FrameAck, api.FrameCommit, api.FrameAutoCommit, api.FrameHandover, api.FrameHeartbeat)
+		return unknownFrameTypeError(kind, api.FrameAck, api.FrameCommit, api.FrameAutoCommit, api.FrameHandover, api.FrameHeartbeat)
 	}
 }
 
 var errNotSubscribedYet = eventstore.NewError(eventstore.InvalidRequest, "The frame came before the subscription began.")
 
-func (h *subscriber) autoCommit(frame []byte) error {
+func (h *subscribeHandler) autoCommit(frame []byte) error {
 	if err := decode(frame, &api.AutoCommitFrame{}); err != nil {
 		return err
 	}
@@ -170,18 +170,18 @@ func (h *subscriber) autoCommit(frame []byte) error {
 	return nil
 }
 
-func (h *subscriber) ack(ctx context.Context, s *session, by eventstore.Lease, offset eventstore.Offset) error {
+func (h *subscribeHandler) ack(ctx context.Context, s *session, by eventstore.Lease, offset eventstore.Offset) error {
 	subscription := h.active.Load()
 	if subscription == nil {
 		return errNotSubscribedYet
 	}
 	if err := subscription.Ack(by, offset); err != nil {
-		return refuse(ctx, s, by, offset, err)
+		return sendOffsetRejection(ctx, s, by, offset, err)
 	}
 	return nil
 }
 
-func (h *subscriber) commit(ctx context.Context, s *session, by eventstore.Lease, offset eventstore.Offset, epoch *eventstore.Position) error {
+func (h *subscribeHandler) commit(ctx context.Context, s *session, by eventstore.Lease, offset eventstore.Offset, epoch *eventstore.Position) error {
 	subscription := h.active.Load()
 	if subscription == nil {
 		return errNotSubscribedYet
@@ -191,25 +191,25 @@ func (h *subscriber) commit(ctx context.Context, s *session, by eventstore.Lease
 		last.Epoch = *epoch
 	}
 	if last.Epoch <= 0 {
-		return invalid("epoch", "must be greater than 0")
+		return invalidFieldError("epoch", "must be greater than 0")
 	}
 	return h.commits.add(ctx, s, subscription, by, last)
 }
 
-// offsetOf checks the offset in a frame.
-func offsetOf(given *eventstore.Offset) (eventstore.Offset, error) {
+// requireOffset checks the offset in a frame.
+func requireOffset(given *eventstore.Offset) (eventstore.Offset, error) {
 	switch {
 	case given == nil:
-		return 0, invalid("offset", "is missing")
+		return 0, invalidFieldError("offset", "is missing")
 	case *given < 0:
-		return 0, invalid("offset", "must not be negative")
+		return 0, invalidFieldError("offset", "must not be negative")
 	}
 	return *given, nil
 }
 
-// refuse tells the client that an ack or commit was rejected, and keeps the connection open. Any other kind of error
+// sendOffsetRejection tells the client that an ack or commit was rejected, and keeps the connection open. Any other kind of error
 // closes it.
-func refuse(ctx context.Context, s *session, by eventstore.Lease, offset eventstore.Offset, err error) error {
+func sendOffsetRejection(ctx context.Context, s *session, by eventstore.Lease, offset eventstore.Offset, err error) error {
 	if _, ok := errors.AsType[*eventstore.Error](eventstore.FromPg(err)); !ok {
 		return err
 	}
@@ -221,7 +221,7 @@ const maxHandovers = 1000
 
 // handOver passes a revoked partition to the next member. It does not block, because the goroutine that reads frames
 // must also read pongs.
-func (h *subscriber) handOver(ctx context.Context, s *session, frame []byte) error {
+func (h *subscribeHandler) handOver(ctx context.Context, s *session, frame []byte) error {
 	var f api.HandoverFrame
 	if err := decode(frame, &f); err != nil {
 		return err
@@ -235,9 +235,9 @@ func (h *subscriber) handOver(ctx context.Context, s *session, frame []byte) err
 	case handOver == nil:
 		return nil // this subscription does not use handovers
 	case f.Lease == eventstore.Lease{}:
-		return invalid("lease", "is missing")
+		return invalidFieldError("lease", "is missing")
 	case f.Offset != nil && *f.Offset < 0:
-		return invalid("offset", "must not be negative")
+		return invalidFieldError("offset", "must not be negative")
 	case h.handovers.Add(1) > maxHandovers:
 		return eventstore.NewError(eventstore.Busy, "%d handovers wait for the database.", maxHandovers)
 	}

@@ -21,12 +21,12 @@ const (
 	// maxNackReceipts is the maximum number of receipts per nack.
 	maxNackReceipts = 1000
 
-	lostClass  = "ConsumerLost"
-	lostReason = "the consumer crashed or lost its connection while it handled the message"
+	consumerLostClass  = "ConsumerLost"
+	consumerLostReason = "the consumer crashed or lost its connection while it handled the message"
 )
 
-// inProgress has the messages that are in a consumer's handlers, as far as it has reported them.
-type inProgress struct {
+// inProgressDeliveries has the messages that are in a consumer's handlers, as far as it has reported them.
+type inProgressDeliveries struct {
 	mu       sync.Mutex
 	receipts map[string]startedDelivery // nil until the consumer first reports which messages it is processing
 }
@@ -36,8 +36,8 @@ type startedDelivery struct {
 	at      time.Time
 }
 
-// running returns a function that says how long a handler has had a message. It is nil if the client does not report that.
-func (w *inProgress) running() func(eventstore.Receipt) time.Duration {
+// handlingTimeFunc returns a function that says how long a handler has had a message. It is nil if the client does not report that.
+func (w *inProgressDeliveries) handlingTimeFunc() func(eventstore.Receipt) time.Duration {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.receipts == nil {
@@ -54,7 +54,7 @@ func (w *inProgress) running() func(eventstore.Receipt) time.Duration {
 }
 
 // applyFrame decodes a WorkingFrame, and records which messages the consumer has started and finished processing.
-func (w *inProgress) applyFrame(data []byte) error {
+func (w *inProgressDeliveries) applyFrame(data []byte) error {
 	var f api.WorkingFrame
 	if err := decode(data, &f); err != nil {
 		return err
@@ -66,7 +66,7 @@ func (w *inProgress) applyFrame(data []byte) error {
 		w.receipts = map[string]startedDelivery{}
 	}
 	if len(w.receipts)+len(f.Started) > maxInProgress {
-		return invalid("started", "would make more than %d messages in handlers", maxInProgress)
+		return invalidFieldError("started", "would make more than %d messages in handlers", maxInProgress)
 	}
 	now := time.Now()
 	for _, text := range f.Started {
@@ -81,7 +81,7 @@ func (w *inProgress) applyFrame(data []byte) error {
 	return nil
 }
 
-func (w *inProgress) finish(receipts []string) {
+func (w *inProgressDeliveries) finish(receipts []string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if len(w.receipts) == 0 {
@@ -92,14 +92,14 @@ func (w *inProgress) finish(receipts []string) {
 	}
 }
 
-// abandon deals with the messages in handlers at the end of a connection. If the client is gone, they have failed.
+// abandonInProgress deals with the messages in handlers at the end of a connection. If the client is gone, they have failed.
 // If the broker has ended the connection, the handlers may be alive. Then the messages keep their leases, which
 // the client can extend and settle on its next connection.
-func (c *consumer) abandon(ctx context.Context, s *session, cause error) {
+func (c *consumer) abandonInProgress(ctx context.Context, s *session, cause error) {
 	c.inProgress.mu.Lock()
 	busy := maps.Clone(c.inProgress.receipts)
 	c.inProgress.mu.Unlock()
-	gone := errors.Is(cause, errGone)
+	gone := errors.Is(cause, errConnectionGone)
 	if gone && busy != nil && websocket.CloseStatus(cause) == -1 {
 		s.server.poisonSuspects.add(c.Outstanding(), false)
 	}
@@ -113,7 +113,7 @@ func (c *consumer) abandon(ctx context.Context, s *session, cause error) {
 	}
 	s.server.poisonSuspects.add(handled, true)
 	for receipts := range slices.Chunk(slices.Collect(maps.Keys(busy)), maxNackReceipts) {
-		nack := commands.NackRequest{SettleRequest: commands.SettleRequest{Receipts: receipts}, Reason: lostReason, ErrorClass: lostClass}
+		nack := commands.NackRequest{SettleRequest: commands.SettleRequest{Receipts: receipts}, Reason: consumerLostReason, ErrorClass: consumerLostClass}
 		if _, err := c.Nack(ctx, nack); err != nil {
 			s.server.config.Logger.Warn("fail the messages of a lost consumer: they fail when their leases end", "path", s.path, "error", err)
 			return

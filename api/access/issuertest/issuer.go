@@ -34,19 +34,19 @@ type Issuer struct {
 	Away   atomic.Bool  // simulates an outage: all requests fail
 	Page   atomic.Bool  // send the browser back through an HTML page instead of a redirect
 
-	server *httptest.Server
-	mu     sync.Mutex
-	key    *ecdsa.PrivateKey
-	public oidctest.Server
-	codes  map[string]url.Values // authorization requests by code
+	server             *httptest.Server
+	mu                 sync.Mutex
+	key                *ecdsa.PrivateKey
+	discoveryServer    oidctest.Server
+	authRequestsByCode map[string]url.Values // authorization requests by code
 }
 
 // New starts an issuer.
 func New() *Issuer {
-	i := &Issuer{codes: map[string]url.Values{}}
+	i := &Issuer{authRequestsByCode: map[string]url.Values{}}
 	i.server = httptest.NewServer(i)
 	i.URL = strings.Replace(i.server.URL, "127.0.0.1", "localhost", 1)
-	i.public.SetIssuer(i.URL)
+	i.discoveryServer.SetIssuer(i.URL)
 	i.Rotate()
 	return i
 }
@@ -59,7 +59,7 @@ func (i *Issuer) Rotate() {
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	i.key, _ = ecdsa.GenerateKey(elliptic.P256(), rand.Reader) // key generation cannot fail
-	i.public.PublicKeys = []oidctest.PublicKey{{PublicKey: i.key.Public(), KeyID: rand.Text(), Algorithm: oidc.ES256}}
+	i.discoveryServer.PublicKeys = []oidctest.PublicKey{{PublicKey: i.key.Public(), KeyID: rand.Text(), Algorithm: oidc.ES256}}
 }
 
 // Token signs a token that is valid for an hour. The given claims override the defaults.
@@ -72,7 +72,7 @@ func (i *Issuer) Token(claims Claims) string {
 	}
 	i.mu.Lock()
 	defer i.mu.Unlock()
-	return oidctest.SignIDToken(i.key, i.public.PublicKeys[0].KeyID, oidc.ES256, string(data))
+	return oidctest.SignIDToken(i.key, i.discoveryServer.PublicKeys[0].KeyID, oidc.ES256, string(data))
 }
 
 // ServeHTTP serves the OIDC endpoints for brokers and browsers.
@@ -81,21 +81,21 @@ func (i *Issuer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	case i.Away.Load():
 		http.Error(w, "away", http.StatusBadGateway)
 	case r.URL.Path == "/auth":
-		i.logIn(w, r)
+		i.handleAuthorize(w, r)
 	case r.URL.Path == "/token":
-		i.exchange(w, r)
+		i.handleTokenExchange(w, r)
 	default:
 		if r.URL.Path == "/keys" {
 			i.Asked.Add(1)
 		}
 		i.mu.Lock()
 		defer i.mu.Unlock()
-		i.public.ServeHTTP(w, r)
+		i.discoveryServer.ServeHTTP(w, r)
 	}
 }
 
-// logIn redirects the browser back with an authorization code and some vendor-specific parameters.
-func (i *Issuer) logIn(w http.ResponseWriter, r *http.Request) {
+// handleAuthorize redirects the browser back with an authorization code and some vendor-specific parameters.
+func (i *Issuer) handleAuthorize(w http.ResponseWriter, r *http.Request) {
 	asked := r.URL.Query()
 	if asked.Get("client_id") != "leat" || asked.Get("response_type") != "code" || asked.Get("code_challenge_method") != "S256" {
 		http.Error(w, "wrong client", http.StatusBadRequest)
@@ -103,7 +103,7 @@ func (i *Issuer) logIn(w http.ResponseWriter, r *http.Request) {
 	}
 	code := rand.Text()
 	i.mu.Lock()
-	i.codes[code] = asked
+	i.authRequestsByCode[code] = asked
 	i.mu.Unlock()
 	back := url.Values{"code": {code}, "state": asked["state"], "session_state": {"x"}, "iss": {i.URL}}
 	address := asked.Get("redirect_uri") + "?" + back.Encode()
@@ -115,12 +115,12 @@ func (i *Issuer) logIn(w http.ResponseWriter, r *http.Request) {
 	http.Redirect(w, r, address, http.StatusFound) //nolint:gosec // the same
 }
 
-// exchange redeems a single-use authorization code for a token.
-func (i *Issuer) exchange(w http.ResponseWriter, r *http.Request) {
+// handleTokenExchange redeems a single-use authorization code for a token.
+func (i *Issuer) handleTokenExchange(w http.ResponseWriter, r *http.Request) {
 	code := r.PostFormValue("code")
 	i.mu.Lock()
-	asked, found := i.codes[code]
-	delete(i.codes, code)
+	asked, found := i.authRequestsByCode[code]
+	delete(i.authRequestsByCode, code)
 	i.mu.Unlock()
 	_, secret, _ := r.BasicAuth()
 	w.Header().Set("Content-Type", "application/json")

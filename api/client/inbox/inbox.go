@@ -24,7 +24,7 @@ type DB interface {
 
 // Inbox remembers the messages that one consumer has processed.
 type Inbox struct {
-	rows *apptx.Inbox
+	store *apptx.Inbox
 }
 
 // New returns an inbox. Handlers that each process the same messages need different consumer names, but may share a
@@ -38,7 +38,7 @@ func New(consumer, table string) (*Inbox, error) {
 }
 
 // Create creates the table if it does not exist.
-func (b *Inbox) Create(ctx context.Context, db DB) error { return b.rows.Create(ctx, db) }
+func (b *Inbox) Create(ctx context.Context, db DB) error { return b.store.Create(ctx, db) }
 
 // Once runs the effect callback in a transaction and commits it, unless the id was processed before. It reports whether
 // this call committed the effect. An error other than client.ErrStop rolls the transaction back. The effect must not
@@ -51,7 +51,7 @@ func (b *Inbox) Create(ctx context.Context, db DB) error { return b.rows.Create(
 // Pass the handler's context: Once finds the message there, and with it the log to which its id belongs. After a poll,
 // or for a business key that is a number, use OnceDelivery.
 func (b *Inbox) Once(ctx context.Context, db DB, id string, effect func(pgx.Tx) error) (first bool, err error) {
-	return b.once(ctx, db, entryIn(ctx, id), effect)
+	return b.applyOnce(ctx, db, entryForID(ctx, id), effect)
 }
 
 // OnceDelivery is Once for a given message of a queue. A key other than "" is a business key that is recorded instead of
@@ -62,13 +62,13 @@ func (b *Inbox) OnceDelivery(ctx context.Context, db DB, d api.Delivery, key str
 	if key == "" {
 		entry.Kind, entry.Log, entry.Keys[0] = apptx.MessageID, d.Log, d.OriginMessageID.String()
 	}
-	return b.once(ctx, db, entry, effect)
+	return b.applyOnce(ctx, db, entry, effect)
 }
 
-// once commits an effect that returns client.ErrStop too, because its message is acked.
-func (b *Inbox) once(ctx context.Context, db DB, entry apptx.Entry, effect func(pgx.Tx) error) (bool, error) {
+// applyOnce commits an effect that returns client.ErrStop too, because its message is acked.
+func (b *Inbox) applyOnce(ctx context.Context, db DB, entry apptx.Entry, effect func(pgx.Tx) error) (bool, error) {
 	var stop error
-	first, err := b.rows.Once(ctx, db, entry, func(tx pgx.Tx) error {
+	first, err := b.store.Once(ctx, db, entry, func(tx pgx.Tx) error {
 		err := effect(tx)
 		if handled.Stops(err) {
 			stop, err = err, nil
@@ -78,9 +78,9 @@ func (b *Inbox) once(ctx context.Context, db DB, entry apptx.Entry, effect func(
 	return first, cmp.Or(err, stop)
 }
 
-// entryIn returns the entry for an id, which may be that of a message of the running handler. It has no kind, because a
+// entryForID returns the entry for an id, which may be that of a message of the running handler. It has no kind, because a
 // business key may equal that id by chance, and must still match its duplicates.
-func entryIn(ctx context.Context, id string) apptx.Entry {
+func entryForID(ctx context.Context, id string) apptx.Entry {
 	entry := apptx.Entry{Keys: []string{id}}
 	// A batch may have a message and its recalled copy. The copy is the later one, and must not be skipped.
 	for _, m := range slices.Backward(handled.In(ctx)) {
@@ -95,11 +95,11 @@ func entryIn(ctx context.Context, id string) apptx.Entry {
 // Enter records an id in the caller's transaction, and reports whether this is the first time. If another
 // transaction is recording the same id, Enter waits for its end.
 func (b *Inbox) Enter(ctx context.Context, tx pgx.Tx, id string) (first bool, err error) {
-	return b.rows.Enter(ctx, tx, entryIn(ctx, id))
+	return b.store.Enter(ctx, tx, entryForID(ctx, id))
 }
 
 // Prune forgets the ids that are older than age, and returns their number. Age must be longer than the longest
 // time between two deliveries of a message.
 func (b *Inbox) Prune(ctx context.Context, db DB, age time.Duration) (int64, error) {
-	return b.rows.Prune(ctx, db, age)
+	return b.store.Prune(ctx, db, age)
 }

@@ -37,10 +37,10 @@ type Broker struct {
 	Timeout time.Duration
 
 	t              testing.TB
-	control        string
+	controlURL     string
 	hasSkippedTime atomic.Bool              // the test has skipped time
 	workerCtx      context.Context          //nolint:containedctx // it lasts as long as the test, or until a worker fails
-	fail           *context.CancelCauseFunc // a pointer keeps the struct comparable
+	cancelWorkers  *context.CancelCauseFunc // a pointer keeps the struct comparable
 }
 
 // New returns an empty broker, which is deleted at the end of the test. It applies the configuration file, unless the name is
@@ -49,21 +49,21 @@ func New(t testing.TB, configurationFile string) *Broker {
 	t.Helper()
 	b := &Broker{t: t, Timeout: 30 * time.Second}
 	working, fail := context.WithCancelCause(t.Context())
-	b.workerCtx, b.fail = working, &fail
+	b.workerCtx, b.cancelWorkers = working, &fail
 	var configuration []byte
 	if configurationFile != "" {
 		var err error
 		configuration, err = os.ReadFile(configurationFile)
-		b.check(err)
+		b.failOnError(err)
 	}
 	// Detach from the test's context, which is cancelled before the cleanups run. They may still need the broker.
 	ctx, end := context.WithCancel(context.WithoutCancel(t.Context()))
 	t.Cleanup(end)
 	l, err := requestBroker(ctx, configuration)
-	b.check(err)
-	b.DatabaseURL, b.control = l.DatabaseURL, l.ControlURL
+	b.failOnError(err)
+	b.DatabaseURL, b.controlURL = l.DatabaseURL, l.ControlURL
 	b.Client, err = client.New(l.URL, client.Options{Client: "test"})
-	b.check(err)
+	b.failOnError(err)
 	t.Cleanup(b.Client.Close)
 	return b
 }
@@ -74,7 +74,7 @@ func (b *Broker) Publish(channel, routingKey string, payload any) domain.Message
 	m := encode(b.t, payload)
 	m.RoutingKey = routingKey
 	published, err := b.Client.Publish(b.t.Context(), channel, m)
-	b.check(err)
+	b.failOnError(err)
 	return published.MessageID
 }
 
@@ -82,7 +82,7 @@ func (b *Broker) Publish(channel, routingKey string, payload any) domain.Message
 func (b *Broker) RunSchedule(name string) domain.MessageID {
 	b.t.Helper()
 	published, err := b.Client.RunSchedule(b.t.Context(), name)
-	b.check(err)
+	b.failOnError(err)
 	return published.MessageID
 }
 
@@ -95,7 +95,7 @@ func (b *Broker) Drain(queue string, handle func(context.Context, api.Delivery) 
 	if b.hasSkippedTime.Load() { // messages that were due days apart must not be in flight together, or one could not cancel the next
 		config.Prefetch = 1
 	}
-	b.runUntil("drain", command{Channel: queue}, func(ctx context.Context) error {
+	b.runWorkerUntil("drain", controlRequest{Channel: queue}, func(ctx context.Context) error {
 		return b.Client.Consume(ctx, queue, config, func(ctx context.Context, d api.Delivery) error {
 			calls.Add(1)
 			return handle(ctx, d)
@@ -122,11 +122,11 @@ func (b *Broker) DrainStream(stream, point string, handle func(context.Context, 
 // shortens the point's backoff meanwhile. The test fails if the worker returns an error or the point stops.
 func (b *Broker) DrainPoint(stream, point string, worker func(ctx context.Context) error) {
 	b.t.Helper()
-	b.runUntil("drain-point", command{Channel: stream, Point: point}, worker)
+	b.runWorkerUntil("drain-point", controlRequest{Channel: stream, Point: point}, worker)
 }
 
-// runUntil runs a worker until an action of the sandbox returns.
-func (b *Broker) runUntil(action string, c command, worker func(ctx context.Context) error) {
+// runWorkerUntil runs a worker until an action of the sandbox returns.
+func (b *Broker) runWorkerUntil(action string, c controlRequest, worker func(ctx context.Context) error) {
 	b.t.Helper()
 	ctx, stop := context.WithCancel(b.t.Context())
 	defer stop()
@@ -139,12 +139,12 @@ func (b *Broker) runUntil(action string, c command, worker func(ctx context.Cont
 			err = nil
 		}
 	}()
-	_, err := b.call(ctx, action, c)
+	_, err := b.callControl(ctx, action, c)
 	if ctx.Err() != nil {
 		err = nil
 	}
 	stop()
-	b.check(cmp.Or(<-ended, err))
+	b.failOnError(cmp.Or(<-ended, err))
 }
 
 // Go runs a worker in the background. Its context ends with the test, which fails if the worker returns an error.
@@ -155,7 +155,7 @@ func (b *Broker) Go(worker func(ctx context.Context) error) {
 		defer close(ended)
 		if err := worker(ctx); !errors.Is(err, ctx.Err()) {
 			failure = err
-			(*b.fail)(fmt.Errorf("a worker failed: %w", err))
+			(*b.cancelWorkers)(fmt.Errorf("a worker failed: %w", err))
 		}
 	}()
 	b.t.Cleanup(func() {
@@ -174,9 +174,9 @@ func (b *Broker) Go(worker func(ctx context.Context) error) {
 // letter or a stopped replication point in the flow fails the test at once, and so does a worker that has returned an error.
 func (b *Broker) Wait(id domain.MessageID) {
 	b.t.Helper()
-	_, err := b.call(b.workerCtx, "wait", command{MessageID: id})
+	_, err := b.callControl(b.workerCtx, "wait", controlRequest{MessageID: id})
 	if err != nil {
-		b.check(cmp.Or(context.Cause(b.workerCtx), err))
+		b.failOnError(cmp.Or(context.Cause(b.workerCtx), err))
 	}
 }
 
@@ -185,7 +185,7 @@ func (b *Broker) Wait(id domain.MessageID) {
 func (b *Broker) SkipDelays() int {
 	b.t.Helper()
 	b.hasSkippedTime.Store(true)
-	return b.do("skip-delays", command{}).Skipped
+	return b.mustCallControl("skip-delays", controlRequest{}).Skipped
 }
 
 // SkipDelaysBy lets some time pass for the delayed messages of all queues. It returns how many have become due, as with
@@ -193,14 +193,14 @@ func (b *Broker) SkipDelays() int {
 func (b *Broker) SkipDelaysBy(by time.Duration) int {
 	b.t.Helper()
 	b.hasSkippedTime.Store(true)
-	return b.do("skip-time", command{By: api.Duration(by)}).Skipped
+	return b.mustCallControl("skip-time", controlRequest{By: api.Duration(by)}).Skipped
 }
 
 // Published returns the messages that a channel has received, in order and with their current states. They include copies
 // from links, and messages that have been consumed.
 func (b *Broker) Published(channel string) []api.StoredMessage {
 	b.t.Helper()
-	return b.do("published", command{Channel: channel}).Messages
+	return b.mustCallControl("published", controlRequest{Channel: channel}).Messages
 }
 
 // Expected takes the place of a payload in AssertPublished, to check more of a message. Zero fields other than Payload are not
@@ -216,16 +216,16 @@ type Expected struct {
 // more fields than the expected one. Without payloads, it asserts that the channel has received nothing. See also Expected.
 func (b *Broker) AssertPublished(channel string, payloads ...any) {
 	b.t.Helper()
-	b.assert("assert", command{Channel: channel}, payloads)
+	b.assertPayloads("assert", controlRequest{Channel: channel}, payloads)
 }
 
 // AssertUncancelled is AssertPublished without the messages that were cancelled or replaced.
 func (b *Broker) AssertUncancelled(channel string, payloads ...any) {
 	b.t.Helper()
-	b.assert("assert-messages", command{Channel: channel, WithoutCancelled: true}, payloads)
+	b.assertPayloads("assert-messages", controlRequest{Channel: channel, WithoutCancelled: true}, payloads)
 }
 
-func (b *Broker) assert(action string, c command, payloads []any) {
+func (b *Broker) assertPayloads(action string, c controlRequest, payloads []any) {
 	b.t.Helper()
 	for _, payload := range payloads {
 		e := Expected{Payload: payload}
@@ -235,32 +235,32 @@ func (b *Broker) assert(action string, c command, payloads []any) {
 		m := encode(b.t, e.Payload)
 		c.Expected = append(c.Expected, expectation{m.Payload, m.PayloadBase64, e.Key, e.Headers, (*api.Duration)(e.Delay)})
 	}
-	b.do(action, c)
+	b.mustCallControl(action, c)
 }
 
 // Delivery returns a message of a queue with this payload, for calling a handler without a broker.
 func Delivery(t testing.TB, payload any) api.Delivery {
 	t.Helper()
-	id, now := nextID(), time.Now()
+	id, now := nextMessageID(), time.Now()
 	return api.Delivery{
-		MessageID: id, OriginMessageID: id, Content: content(t, payload), Attempt: 1, PublishedAt: now, LeaseUntil: now.Add(time.Hour),
+		MessageID: id, OriginMessageID: id, Content: encodeContent(t, payload), Attempt: 1, PublishedAt: now, LeaseUntil: now.Add(time.Hour),
 	}
 }
 
 // StreamMessage returns a message of a stream with this payload, for calling a handler without a broker.
 func StreamMessage(t testing.TB, payload any) client.Message {
 	t.Helper()
-	id := nextID()
-	return client.Message{StreamMessage: api.StreamMessage{MessageID: id, OriginMessageID: id, Content: content(t, payload), PublishedAt: time.Now()}}
+	id := nextMessageID()
+	return client.Message{StreamMessage: api.StreamMessage{MessageID: id, OriginMessageID: id, Content: encodeContent(t, payload), PublishedAt: time.Now()}}
 }
 
-// lastID is the counter that gives each fake message a unique id. A handler that deduplicates with an inbox would treat
+// lastMessageID is the counter that gives each fake message a unique id. A handler that deduplicates with an inbox would treat
 // a repeated id as a redelivery.
-var lastID atomic.Int64
+var lastMessageID atomic.Int64
 
-func nextID() domain.MessageID { return domain.MessageID(lastID.Add(1)) }
+func nextMessageID() domain.MessageID { return domain.MessageID(lastMessageID.Add(1)) }
 
-func content(t testing.TB, payload any) api.Content {
+func encodeContent(t testing.TB, payload any) api.Content {
 	t.Helper()
 	m := encode(t, payload)
 	if m.PayloadBase64 != nil {
@@ -281,7 +281,7 @@ func encode(t testing.TB, payload any) api.Message {
 // command and result are the JSON request and response bodies of the control API of leat sandbox, the process that runs
 // the test brokers.
 type (
-	command struct {
+	controlRequest struct {
 		Channel   string           `json:"channel"`
 		Point     string           `json:"point"`
 		MessageID domain.MessageID `json:"messageId,omitzero"`
@@ -298,26 +298,26 @@ type (
 		Headers       map[string]any  `json:"headers,omitempty"`
 		Delay         *api.Duration   `json:"delay,omitempty"`
 	}
-	result struct {
+	controlResponse struct {
 		Skipped  int
 		Messages []api.StoredMessage
 	}
 )
 
-func (b *Broker) do(action string, c command) result {
+func (b *Broker) mustCallControl(action string, c controlRequest) controlResponse {
 	b.t.Helper()
-	r, err := b.call(b.t.Context(), action, c)
-	b.check(err)
+	r, err := b.callControl(b.t.Context(), action, c)
+	b.failOnError(err)
 	return r
 }
 
-func (b *Broker) call(ctx context.Context, action string, c command) (r result, err error) {
+func (b *Broker) callControl(ctx context.Context, action string, c controlRequest) (r controlResponse, err error) {
 	c.Timeout = b.Timeout.Seconds()
 	data, err := api.Marshal(c)
 	if err != nil {
 		return r, err
 	}
-	body, err := post(ctx, b.control+"/"+action, data)
+	body, err := post(ctx, b.controlURL+"/"+action, data)
 	if err != nil {
 		return r, err
 	}
@@ -326,7 +326,7 @@ func (b *Broker) call(ctx context.Context, action string, c command) (r result, 
 	return r, err
 }
 
-func (b *Broker) check(err error) {
+func (b *Broker) failOnError(err error) {
 	b.t.Helper()
 	if err != nil {
 		b.t.Fatalf("leattest: %v", err)

@@ -22,9 +22,9 @@ import (
 const installAdvice = "Install leat (docs/operations/install.md in its repository) into the PATH, set LEAT_PROGRAM to its path, " +
 	"or set LEAT_SANDBOX_URL to the URL that a running leat sandbox has printed"
 
-// ownSandbox starts the sandbox of this test binary, and returns its URL. The sandbox stops when this process ends and
+// startSandboxOnce starts the sandbox of this test binary, and returns its URL. The sandbox stops when this process ends and
 // thereby closes its stdin.
-var ownSandbox = sync.OnceValues(func() (string, error) {
+var startSandboxOnce = sync.OnceValues(func() (string, error) {
 	program, err := exec.LookPath(cmp.Or(os.Getenv("LEAT_PROGRAM"), "leat"))
 	if err == nil {
 		program, err = filepath.Abs(program)
@@ -61,7 +61,7 @@ type brokerURLs struct{ URL, DatabaseURL, ControlURL string }
 func requestBroker(ctx context.Context, configuration []byte) (l brokerURLs, err error) {
 	url := strings.TrimSuffix(os.Getenv("LEAT_SANDBOX_URL"), "/")
 	if url == "" {
-		if url, err = ownSandbox(); err != nil {
+		if url, err = startSandboxOnce(); err != nil {
 			return l, err
 		}
 	}

@@ -67,7 +67,7 @@ select leat.publish($1::text, decode($2::text, 'base64'), $3::text, $4::text::js
 from set_config('leat.client', $13::text, true)`
 
 func publish(ctx context.Context, leat *client.Client, channel string, m api.Message, query func(args ...any) pgx.Row) (domain.MessageID, error) {
-	if err := check(&m); err != nil {
+	if err := checkSupportedFields(&m); err != nil {
 		return 0, fmt.Errorf("publish to %s: %w", channel, err)
 	}
 	if len(m.Payload) == 0 {
@@ -88,8 +88,8 @@ func publish(ctx context.Context, leat *client.Client, channel string, m api.Mes
 	return domain.MessageID(id), nil
 }
 
-// check rejects a message that the SQL publish statement cannot express. The database does all other validation.
-func check(m *api.Message) error {
+// checkSupportedFields rejects a message that the SQL publish statement cannot express. The database does all other validation.
+func checkSupportedFields(m *api.Message) error {
 	switch {
 	case len(m.Payload) > 0 && !wire.Valid(m.Payload):
 		return errors.New("the Payload is not JSON: put other bytes in PayloadBase64")

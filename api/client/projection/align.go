@@ -17,51 +17,53 @@ import (
 )
 
 const (
-	watchInterval = 5 * time.Second
-	alignTimeout  = 15 * time.Second
+	offsetCheckInterval = 5 * time.Second
+	alignTimeout        = 15 * time.Second
 )
 
-// source identifies the connection on which a message arrived. Within one connection and partition lease, the broker
+// connectionID identifies the connection on which a message arrived. Within one connection and partition lease, the broker
 // skips no message.
-type source struct {
+type connectionID struct {
 	epoch, generation domain.Position
 	reader            domain.Reader
 }
 
-func sourceOf(m client.Message) source { return source{m.Epoch, m.Generation, m.Reader} }
+func connectionIDOf(m client.Message) connectionID {
+	return connectionID{m.Epoch, m.Generation, m.Reader}
+}
 
 // partitionState is a partition's state after the last batch: its connection, lease and stored offset. While it is unchanged,
 // the next batch can be applied without having the broker check the offsets.
 type partitionState struct {
-	source     source
-	lease      domain.Lease
-	applied    domain.StoredOffset
-	partitions domain.MessageID
+	connection     connectionID
+	lease          domain.Lease
+	appliedOffset  domain.StoredOffset
+	partitionCount domain.MessageID
 }
 
-func partitionStateOf(m client.Message, stored rows) partitionState {
-	return partitionState{sourceOf(m), m.Lease, stored[m.Lease.Partition], stored[-1].MessageID}
+func partitionStateOf(m client.Message, stored offsetRows) partitionState {
+	return partitionState{connectionIDOf(m), m.Lease, stored[m.Lease.Partition], stored[-1].MessageID}
 }
 
-// mismatchError is the broker's reason for ErrOffsetMismatch.
-type mismatchError string
+// offsetMismatchError is the broker's reason for ErrOffsetMismatch.
+type offsetMismatchError string
 
-func (e mismatchError) Error() string { return string(e) }
-func (mismatchError) Unwrap() error   { return ErrOffsetMismatch }
+func (e offsetMismatchError) Error() string { return string(e) }
+func (offsetMismatchError) Unwrap() error   { return ErrOffsetMismatch }
 
-// watch checks the stored offsets periodically, to detect that the read model was restored from a backup even if no
+// checkOffsetsLoop checks the stored offsets periodically, to detect that the read model was restored from a backup even if no
 // message arrives.
-func (r *runner) watch(ctx context.Context) error {
+func (r *runner) checkOffsetsLoop(ctx context.Context) error {
 	for {
-		if _, err := r.align(ctx, ctx, nil); err != nil || !supervise.Sleep(ctx, watchInterval) {
+		if _, err := r.alignOffsets(ctx, ctx, nil); err != nil || !supervise.Sleep(ctx, offsetCheckInterval) {
 			return err
 		}
 	}
 }
 
-// align asks the broker to verify the offsets stored in the read model, and that firsts, the next message of each
+// alignOffsets asks the broker to verify the offsets stored in the read model, and that firsts, the next message of each
 // partition, continues from them. It returns the verified offset rows, or nil if the messages must be discarded.
-func (r *runner) align(running, working context.Context, firsts map[int]client.Message) (stored rows, err error) {
+func (r *runner) alignOffsets(running, working context.Context, firsts map[int]client.Message) (stored offsetRows, err error) {
 	var request domain.AlignRequest
 	for partition, m := range firsts {
 		request.Generation = m.Generation
@@ -72,7 +74,7 @@ func (r *runner) align(running, working context.Context, firsts map[int]client.M
 		err := r.transactWithRetry(running, working, request.Locked, func(tx pgx.Tx) error {
 			held, err := r.offsets.lock(running, tx, request.Locked)
 			if err == nil {
-				err = r.bind(running, tx, firsts)
+				err = r.bindOffsetsToLog(running, tx, firsts)
 			}
 			if err != nil {
 				return err
@@ -93,7 +95,7 @@ func (r *runner) align(running, working context.Context, firsts map[int]client.M
 		case err != nil || result.Discard:
 			return nil, err
 		case result.Mismatch != "":
-			return nil, mismatchError(result.Mismatch)
+			return nil, offsetMismatchError(result.Mismatch)
 		case len(result.Lock) == 0:
 			return stored, nil
 		}
@@ -101,10 +103,10 @@ func (r *runner) align(running, working context.Context, firsts map[int]client.M
 	}
 }
 
-// bind records to which log the offsets belong: that of the messages or, without any, that of the broker.
-func (r *runner) bind(ctx context.Context, tx pgx.Tx, firsts map[int]client.Message) error {
+// bindOffsetsToLog records to which log the offsets belong: that of the messages or, without any, that of the broker.
+func (r *runner) bindOffsetsToLog(ctx context.Context, tx pgx.Tx, firsts map[int]client.Message) error {
 	for _, m := range firsts {
-		return r.offsets.bind(ctx, tx, m.Log)
+		return r.offsets.bindToLog(ctx, tx, m.Log)
 	}
 	limited, cancel := context.WithTimeout(ctx, alignTimeout)
 	defer cancel()
@@ -112,7 +114,7 @@ func (r *runner) bind(ctx context.Context, tx pgx.Tx, firsts map[int]client.Mess
 	if problem, ok := errors.AsType[*api.Problem](err); err != nil && (!ok || problem.Status != http.StatusNotFound) {
 		return &outageError{"the broker to check the stored offsets", err}
 	}
-	return r.offsets.bind(ctx, tx, log.ID)
+	return r.offsets.bindToLog(ctx, tx, log.ID)
 }
 
 func (r *runner) requestAlignment(ctx context.Context, request domain.AlignRequest) (domain.Alignment, error) {

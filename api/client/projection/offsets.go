@@ -12,28 +12,28 @@ import (
 	"leat/eventstore/domain"
 )
 
-// rows holds a replication point's rows of the offsets table. Key n has the last applied message of partition n. The
+// offsetRows holds a replication point's rows of the offsets table. Key n has the last applied message of partition n. The
 // negative key -1-n has a bookkeeping row, which records the broker's last check of that partition's stored offset.
-type rows map[int]domain.StoredOffset
+type offsetRows map[int]domain.StoredOffset
 
 // lockedRows holds a replication point's rows of the offsets table, and says which of them the transaction has locked.
 type lockedRows struct {
-	rows   rows
-	locked []int
+	rows       offsetRows
+	lockedKeys []int
 }
 
-// offsets accesses one point's rows in the offsets table.
-type offsets struct {
+// offsetStore accesses one point's rows in the offsets table.
+type offsetStore struct {
 	table         string // quoted identifier
 	stream, point string
 }
 
-const missingSQL = `-- projection.missing
+const isTableMissingSQL = `-- projection.missing
 select to_regclass($1) is null`
 
-// create creates the offsets table if it is missing, and checks that it can be used.
-func (c offsets) create(ctx context.Context, tx pgx.Tx) error {
-	if err := apptx.CreateTable(ctx, tx, c.table, missingSQL, "leat_offsets", `stream text not null, point text not null, partition integer not null,
+// ensureTable creates the offsets table if it is missing, and checks that it can be used.
+func (c offsetStore) ensureTable(ctx context.Context, tx pgx.Tx) error {
+	if err := apptx.CreateTable(ctx, tx, c.table, isTableMissingSQL, "leat_offsets", `stream text not null, point text not null, partition integer not null,
 		stream_offset bigint not null, message_id bigint not null, primary key (stream, point, partition)`); err != nil {
 		return err
 	}
@@ -46,7 +46,7 @@ func (c offsets) create(ctx context.Context, tx pgx.Tx) error {
 
 // checkPrivileges fails if the role cannot use the offsets table. It runs only at the start. Later a missing privilege
 // counts as an outage, because a restore grants them last.
-func (c offsets) checkPrivileges(ctx context.Context, tx pgx.Tx) error {
+func (c offsetStore) checkPrivileges(ctx context.Context, tx pgx.Tx) error {
 	var denied *string
 	if err := tx.QueryRow(ctx, `-- projection.denied
 		select string_agg(p, ', ') from unnest(array['SELECT', 'INSERT', 'UPDATE']) p
@@ -56,17 +56,17 @@ func (c offsets) checkPrivileges(ctx context.Context, tx pgx.Tx) error {
 	return fmt.Errorf("the database role needs %s on the offsets table", *denied)
 }
 
-// advisoryKey is the advisory lock key of a replication point. The locks are shared and block nobody: they only mark
+// advisoryLockKeySQL is the advisory lock key of a replication point. The locks are shared and block nobody: they only mark
 // the projectors' sessions, so that frozen ones can be found and terminated.
-const advisoryKey = `hashtext(concat_ws('/', to_regclass($4)::oid, $1::text, $2::text))`
+const advisoryLockKeySQL = `hashtext(concat_ws('/', to_regclass($4)::oid, $1::text, $2::text))`
 
 // lock locks offset rows against other projectors until the transaction ends. A failure to lock does not count as a
 // failure of a message.
-func (c offsets) lock(ctx context.Context, tx pgx.Tx, locked []int) (lockedRows, error) {
-	h := lockedRows{rows: rows{}, locked: locked}
+func (c offsetStore) lock(ctx context.Context, tx pgx.Tx, locked []int) (lockedRows, error) {
+	h := lockedRows{rows: offsetRows{}, lockedKeys: locked}
 	_, err := tx.Exec(ctx, `-- projection.announce
 		select set_config('lock_timeout', coalesce(nullif(current_setting('lock_timeout'), '0'), '5s'), true),
-			count(pg_advisory_xact_lock_shared(`+advisoryKey+`, p))
+			count(pg_advisory_xact_lock_shared(`+advisoryLockKeySQL+`, p))
 		from unnest($3::integer[]) p`, c.stream, c.point, locked, c.table)
 	if err == nil && len(locked) > 0 {
 		_, err = tx.Exec(ctx, `-- projection.lock
@@ -74,11 +74,11 @@ func (c offsets) lock(ctx context.Context, tx pgx.Tx, locked []int) (lockedRows,
 			on conflict (stream, point, partition) do update set stream_offset = c.stream_offset`, c.stream, c.point, locked)
 	}
 	if err != nil {
-		return h, unavailable(err)
+		return h, newDatabaseOutage(err)
 	}
 	stored, err := c.read(ctx, tx)
 	if err != nil {
-		return h, unavailable(err)
+		return h, newDatabaseOutage(err)
 	}
 	for _, row := range stored {
 		h.rows[row.Partition] = row
@@ -86,14 +86,14 @@ func (c offsets) lock(ctx context.Context, tx pgx.Tx, locked []int) (lockedRows,
 	return h, nil
 }
 
-func (c offsets) read(ctx context.Context, tx pgx.Tx) ([]domain.StoredOffset, error) {
+func (c offsetStore) read(ctx context.Context, tx pgx.Tx) ([]domain.StoredOffset, error) {
 	result, _ := tx.Query(ctx, `-- projection.read
 		select partition, stream_offset, message_id from `+c.table+` where stream = $1 and point = $2`, c.stream, c.point)
 	return pgx.CollectRows(result, pgx.RowToStructByPos[domain.StoredOffset])
 }
 
-// bind records the log of the offsets, and fails if they belong to another. An older broker has no log ID.
-func (c offsets) bind(ctx context.Context, tx pgx.Tx, log domain.LogID) error {
+// bindToLog records the log of the offsets, and fails if they belong to another. An older broker has no log ID.
+func (c offsetStore) bindToLog(ctx context.Context, tx pgx.Tx, log domain.LogID) error {
 	if log == "" {
 		return nil
 	}
@@ -104,7 +104,7 @@ func (c offsets) bind(ctx context.Context, tx pgx.Tx, log domain.LogID) error {
 		  and exists (select from `+c.table+` where stream = $1 and point = $2 and stream_offset >= 0)`,
 		c.stream, c.point, string(log)).Scan(&other)
 	if err == nil {
-		return mismatchError(fmt.Sprintf("The offsets of point %s in %s belong to log %s, but this broker has log %s. If the stream has "+
+		return offsetMismatchError(fmt.Sprintf("The offsets of point %s in %s belong to log %s, but this broker has log %s. If the stream has "+
 			"moved, and the read model has all of its earlier messages, delete these offsets and start again.", c.point, c.table, other, log))
 	}
 	if errors.Is(err, pgx.ErrNoRows) {
@@ -114,32 +114,32 @@ func (c offsets) bind(ctx context.Context, tx pgx.Tx, log domain.LogID) error {
 			on conflict (stream, point, partition) do update set message_id = excluded.message_id`, c.stream, c.point, string(log))
 	}
 	if err != nil {
-		return unavailable(err)
+		return newDatabaseOutage(err)
 	}
 	return nil
 }
 
 // save writes the new offsets to the locked rows of the offsets table.
-func (c offsets) save(ctx context.Context, tx pgx.Tx, h lockedRows) error {
-	if len(h.locked) == 0 {
+func (c offsetStore) save(ctx context.Context, tx pgx.Tx, h lockedRows) error {
+	if len(h.lockedKeys) == 0 {
 		return nil
 	}
 	var streamOffsets, ids []int64
-	for _, n := range h.locked {
+	for _, n := range h.lockedKeys {
 		streamOffsets, ids = append(streamOffsets, int64(h.rows[n].Offset)), append(ids, int64(h.rows[n].MessageID))
 	}
 	_, err := tx.Exec(ctx, `-- projection.save
 		update `+c.table+` c set stream_offset = n.stream_offset, message_id = n.message_id
 		from unnest($3::integer[], $4::bigint[], $5::bigint[]) n (partition, stream_offset, message_id)
 		where c.stream = $1 and c.point = $2 and c.partition = n.partition`,
-		c.stream, c.point, h.locked, streamOffsets, ids)
+		c.stream, c.point, h.lockedKeys, streamOffsets, ids)
 	if err != nil {
 		return fmt.Errorf("save offsets %s: %w", c.table, err)
 	}
 	return nil
 }
 
-func (c offsets) evict(ctx context.Context, tx pgx.Tx, locked []int, idle time.Duration) (ended bool, err error) {
+func (c offsetStore) terminateIdleLockers(ctx context.Context, tx pgx.Tx, locked []int, idle time.Duration) (ended bool, err error) {
 	tag, err := tx.Exec(ctx, `-- projection.evict
 		select pg_terminate_backend(a.pid)
 		from pg_stat_activity a
@@ -147,7 +147,7 @@ func (c offsets) evict(ctx context.Context, tx pgx.Tx, locked []int, idle time.D
 		  and a.state_change < clock_timestamp() - make_interval(secs => $5)
 		  and a.pid in (
 			select l.pid from pg_locks l
-			where l.locktype = 'advisory' and l.objsubid = 2 and l.classid = `+advisoryKey+`::oid and l.objid::integer = any ($3::integer[]))`,
+			where l.locktype = 'advisory' and l.objsubid = 2 and l.classid = `+advisoryLockKeySQL+`::oid and l.objid::integer = any ($3::integer[]))`,
 		c.stream, c.point, locked, c.table, idle.Seconds())
 	return tag.RowsAffected() > 0, err
 }

@@ -66,15 +66,15 @@ func Run(ctx context.Context, leat *client.Client, db DB, config Config, handle 
 	running, stop := context.WithCancel(ctx)
 	defer stop()
 	r := &runner{
-		leat: leat, db: db, handle: handle, stop: stop, partitionStates: map[int]partitionState{},
-		offsets: offsets{
+		leat: leat, db: db, handle: handle, stopSubscription: stop, partitionStates: map[int]partitionState{},
+		offsets: offsetStore{
 			table:  apptx.Quote(cmp.Or(config.Table, "leat_offsets")),
 			stream: config.Stream, point: config.Point,
 		},
 		log: cmp.Or(config.Logger, slog.Default()).With("stream", config.Stream, "point", config.Point),
 	}
 	err := r.run(running, config)
-	if failure := r.failure.Load(); failure != nil {
+	if failure := r.fatalErr.Load(); failure != nil {
 		return *failure
 	}
 	if !errors.Is(err, errInterrupted) {
@@ -84,18 +84,18 @@ func Run(ctx context.Context, leat *client.Client, db DB, config Config, handle 
 }
 
 type runner struct {
-	leat    *client.Client
-	db      DB
-	busy    sync.Mutex // held during a transaction, because db may be a single connection
-	offsets offsets
-	handle  Handler
-	log     *slog.Logger
-	stop    func()                // ends the subscription, so that an error is not reported as a message's failure
-	failure atomic.Pointer[error] // the error that ended the projector, unless it was a message's failure
+	leat             *client.Client
+	db               DB
+	txMu             sync.Mutex // held during a transaction, because db may be a single connection
+	offsets          offsetStore
+	handle           Handler
+	log              *slog.Logger
+	stopSubscription func()                // ends the subscription, so that an error is not reported as a message's failure
+	fatalErr         atomic.Pointer[error] // the error that ended the projector, unless it was a message's failure
 
 	// busy guards these fields.
-	connected     bool        // a transaction has begun since the start
-	shutdownGrace func() bool // lets the running transaction finish during a shutdown
+	hasConnected       bool        // a transaction has begun since the start
+	grantShutdownGrace func() bool // lets the running transaction finish during a shutdown
 
 	// Only the subscription's handler uses these fields.
 	partitionStates map[int]partitionState // each partition's connection, lease and offset after its last batch
@@ -107,28 +107,28 @@ var errInterrupted = errors.New("the runner ended while it waited")
 func (r *runner) run(running context.Context, config Config) error {
 	// Reach the database before subscribing, so that a projector that cannot connect does not take the replication
 	// point from a working one.
-	if err := r.transactWithRetry(running, running, nil, func(tx pgx.Tx) error { return r.offsets.create(running, tx) }); err != nil {
+	if err := r.transactWithRetry(running, running, nil, func(tx pgx.Tx) error { return r.offsets.ensureTable(running, tx) }); err != nil {
 		return fmt.Errorf("prepare offsets %s: %w", r.offsets.table, err)
 	}
 	var watching sync.WaitGroup
-	watching.Go(func() { r.fail(r.watch(running)) })
+	watching.Go(func() { r.stopWithError(r.checkOffsetsLoop(running)) })
 	subscription := client.SubscribeConfig{
 		Point: config.Point, From: "earliest", Partitions: config.Partitions, MaxBatch: config.MaxBatch, ReportFailures: true,
 	}
 	err := r.leat.SubscribeBatches(running, config.Stream, subscription, func(working context.Context, batch []client.Message) error {
 		return r.handleBatch(running, working, batch)
 	})
-	r.stop()
+	r.stopSubscription()
 	watching.Wait()
 	return err
 }
 
-// fail ends the runner.
-func (r *runner) fail(err error) {
+// stopWithError ends the runner.
+func (r *runner) stopWithError(err error) {
 	if err != nil && !errors.Is(err, errInterrupted) {
-		r.failure.CompareAndSwap(nil, &err)
+		r.fatalErr.CompareAndSwap(nil, &err)
 	}
-	r.stop()
+	r.stopSubscription()
 }
 
 // handleBatch applies a batch to the read model. Messages that arrived on different broker connections get separate
@@ -136,12 +136,12 @@ func (r *runner) fail(err error) {
 // period.
 func (r *runner) handleBatch(running, working context.Context, batch []client.Message) error {
 	r.stopping = false
-	for batch = slices.DeleteFunc(slices.Clone(batch), erased); len(batch) > 0; {
+	for batch = slices.DeleteFunc(slices.Clone(batch), isErased); len(batch) > 0; {
 		n := 1
-		for n < len(batch) && sourceOf(batch[n]) == sourceOf(batch[0]) {
+		for n < len(batch) && connectionIDOf(batch[n]) == connectionIDOf(batch[0]) {
 			n++
 		}
-		if err := r.project(running, working, batch[:n]); errors.Is(err, errInterrupted) && working.Err() != nil {
+		if err := r.alignAndApply(running, working, batch[:n]); errors.Is(err, errInterrupted) && working.Err() != nil {
 			return working.Err() // the subscription has ended, and reports the real cause itself
 		} else if err != nil {
 			return err
@@ -154,9 +154,9 @@ func (r *runner) handleBatch(running, working context.Context, batch []client.Me
 	return nil
 }
 
-// project applies messages that arrived on one connection. If they might not continue from the stored offsets, it has
+// alignAndApply applies messages that arrived on one connection. If they might not continue from the stored offsets, it has
 // the broker check that first.
-func (r *runner) project(running, working context.Context, batch []client.Message) error {
+func (r *runner) alignAndApply(running, working context.Context, batch []client.Message) error {
 	firsts := map[int]client.Message{}
 	for _, m := range slices.Backward(batch) {
 		firsts[m.Lease.Partition] = m
@@ -177,8 +177,8 @@ func (r *runner) project(running, working context.Context, batch []client.Messag
 			return err
 		}
 		if !follows {
-			if h.rows, err = r.align(running, working, firsts); err != nil {
-				r.fail(err)
+			if h.rows, err = r.alignOffsets(running, working, firsts); err != nil {
+				r.stopWithError(err)
 				return err
 			} else if h.rows == nil {
 				clear(r.partitionStates)
@@ -194,13 +194,13 @@ func (r *runner) project(running, working context.Context, batch []client.Messag
 
 // apply calls the handler for the messages that are new to the read model, and stores their offsets.
 func (r *runner) apply(ctx context.Context, tx pgx.Tx, batch []client.Message, h lockedRows) error {
-	r.shutdownGrace()
+	r.grantShutdownGrace()
 	passed := 0
 	for _, m := range batch {
 		partition := m.Lease.Partition
 		if m.Offset <= h.rows[partition].Offset {
 			if m.MessageID > h.rows[partition].MessageID { // a newer id at an applied offset means that the stream was replaced
-				r.fail(ErrOffsetMismatch)
+				r.stopWithError(ErrOffsetMismatch)
 				return ErrOffsetMismatch
 			}
 			passed++
@@ -222,6 +222,6 @@ func (r *runner) apply(ctx context.Context, tx pgx.Tx, batch []client.Message, h
 	return r.offsets.save(ctx, tx, h)
 }
 
-func erased(m client.Message) bool {
+func isErased(m client.Message) bool {
 	return len(m.Bytes()) == 0 && bytes.Contains(m.Headers, []byte(`"leat-erased"`))
 }

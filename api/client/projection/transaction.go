@@ -19,9 +19,9 @@ const idleLockTimeout = 10 * time.Second
 
 const lockNotAvailable = "55P03"
 
-// temporaryState matches the SQLSTATEs for which no message is to blame: a lost connection, a deadlock or serialization failure,
+// transientStatePattern matches the SQLSTATEs for which no message is to blame: a lost connection, a deadlock or serialization failure,
 // a lack of resources, a shutdown, a lock timeout, and a primary that has become read-only.
-var temporaryState = regexp.MustCompile(`^(08|40|53|57P|55P03|25006)`)
+var transientStatePattern = regexp.MustCompile(`^(08|40|53|57P|55P03|25006)`)
 
 // Waiting cannot fix these failures to connect. misconfigurationPattern ends only a projector that has never connected, because a
 // restore drops the database. The text decides, since some have no SQLSTATE, and others share theirs with an outage.
@@ -39,9 +39,9 @@ type outageError struct {
 func (e *outageError) Error() string { return e.err.Error() }
 func (e *outageError) Unwrap() error { return e.err }
 
-func unavailable(err error) error { return &outageError{"the database of the read model", err} }
+func newDatabaseOutage(err error) error { return &outageError{"the database of the read model", err} }
 
-func stateOf(err error) string {
+func sqlStateOf(err error) string {
 	if e, ok := errors.AsType[*pgconn.PgError](err); ok {
 		return e.Code
 	}
@@ -62,7 +62,7 @@ func (r *runner) transactWithRetry(running, working context.Context, rows []int,
 			return errInterrupted
 		}
 		r.log.Warn("waiting for "+outage.component, "error", err)
-		if stateOf(err) == lockNotAvailable && r.evict(running, rows, idle) {
+		if sqlStateOf(err) == lockNotAvailable && r.terminateIdleLockers(running, rows, idle) {
 			idle *= 2 // wait longer next time, or two slow projectors could kill each other's sessions forever
 		}
 		if pause = backoff.Next(pause); !supervise.Sleep(running, supervise.Jitter(pause)) {
@@ -74,15 +74,15 @@ func (r *runner) transactWithRetry(running, working context.Context, rows []int,
 // transact runs one transaction, and tells an outage from a failure of the work. A shutdown interrupts it at once,
 // unless it has called the handler: the database may be silent.
 func (r *runner) transact(running, working context.Context, work func(pgx.Tx) error) error {
-	r.busy.Lock()
-	defer r.busy.Unlock()
+	r.txMu.Lock()
+	defer r.txMu.Unlock()
 	ctx, cancel := context.WithCancel(working)
 	defer cancel()
-	r.shutdownGrace = context.AfterFunc(running, cancel)
-	defer r.shutdownGrace()
+	r.grantShutdownGrace = context.AfterFunc(running, cancel)
+	defer r.grantShutdownGrace()
 	began := false
 	lost, err := apptx.Run(ctx, r.db, func(tx pgx.Tx) error {
-		began, r.connected = true, true
+		began, r.hasConnected = true, true
 		return work(tx)
 	})
 	conn, single := r.db.(*pgx.Conn)
@@ -90,20 +90,20 @@ func (r *runner) transact(running, working context.Context, work func(pgx.Tx) er
 	case err == nil:
 		return nil
 	case errors.Is(err, apptx.ErrPartialCommit), single && conn.IsClosed() && running.Err() == nil,
-		!began && (permanentFailurePattern.MatchString(err.Error()) || !r.connected && misconfigurationPattern.MatchString(err.Error())):
-		r.fail(err)
+		!began && (permanentFailurePattern.MatchString(err.Error()) || !r.hasConnected && misconfigurationPattern.MatchString(err.Error())):
+		r.stopWithError(err)
 		return errInterrupted
-	case lost || !began || ctx.Err() != nil || temporaryState.MatchString(stateOf(err)):
-		return unavailable(err)
+	case lost || !began || ctx.Err() != nil || transientStatePattern.MatchString(sqlStateOf(err)):
+		return newDatabaseOutage(err)
 	}
 	return err
 }
 
-// evict terminates the database sessions of frozen projectors that have locked any of these offset rows, and reports
+// terminateIdleLockers terminates the database sessions of frozen projectors that have locked any of these offset rows, and reports
 // whether there were any.
-func (r *runner) evict(ctx context.Context, rows []int, idle time.Duration) (ended bool) {
+func (r *runner) terminateIdleLockers(ctx context.Context, rows []int, idle time.Duration) (ended bool) {
 	err := r.transact(ctx, ctx, func(tx pgx.Tx) (err error) {
-		ended, err = r.offsets.evict(ctx, tx, rows, idle)
+		ended, err = r.offsets.terminateIdleLockers(ctx, tx, rows, idle)
 		return err
 	})
 	if err != nil {

@@ -14,7 +14,7 @@ import (
 // MoreSpace is the fix for a full disk.
 const MoreSpace = "leat serve --log-retention 2160h -- or give the disk more space"
 
-const takeover = "leat archive --takeover"
+const takeoverCommand = "leat archive --takeover"
 
 // QueueUnattended returns how long a queue has had a ready message and no consumer. A polling consumer has no
 // connection, so the time restarts whenever it takes or settles a message.
@@ -44,24 +44,24 @@ func PointUnattended(p *eventstore.Point, now time.Time) time.Duration {
 
 func unattendedQueues(s *State) (found []finding) {
 	for _, b := range s.Queues {
-		if d := QueueUnattended(&b); d > unattendedFor {
+		if d := QueueUnattended(&b); d > unattendedThreshold {
 			found = append(found, finding{
-				queueLabels(&b), d.Seconds(), fmt.Sprintf("queue %s has %s, and has had no consumer for %s", b.Queue, s.messages(b.Ready, "ready message"), formatDuration(d)),
-				command("consumers", b.Queue),
+				queueLabels(&b), d.Seconds(), fmt.Sprintf("queue %s has %s, and has had no consumer for %s", b.Queue, s.formatMessageCount(b.Ready, "ready message"), formatDuration(d)),
+				shellCommand("consumers", b.Queue),
 			})
 		}
 	}
 	return found
 }
 
-func longWaits(s *State) (found []finding) {
+func longWaitQueues(s *State) (found []finding) {
 	for _, b := range s.Queues {
 		if b.Wait <= longWaitThreshold {
 			continue
 		}
-		f := finding{queueLabels(&b), b.Wait.Seconds(), fmt.Sprintf("a message in queue %s has waited for %s", b.Queue, formatDuration(b.Wait)), command("trace", b.Oldest.String())}
+		f := finding{queueLabels(&b), b.Wait.Seconds(), fmt.Sprintf("a message in queue %s has waited for %s", b.Queue, formatDuration(b.Wait)), shellCommand("trace", b.Oldest.String())}
 		if b.Paused {
-			f.detail, f.fix = f.detail+", because the queue is paused", command("resume", b.Queue)
+			f.detail, f.fix = f.detail+", because the queue is paused", shellCommand("resume", b.Queue)
 		}
 		found = append(found, f)
 	}
@@ -73,7 +73,7 @@ func longInFlightQueues(s *State) (found []finding) {
 		if b.InFlightFor > b.ProcessingTimeout+inFlightGrace {
 			found = append(found, finding{
 				queueLabels(&b), b.InFlightFor.Seconds(), fmt.Sprintf("a consumer of queue %s has held a message for %s", b.Queue, formatDuration(b.InFlightFor)),
-				command("consumers", b.Queue),
+				shellCommand("consumers", b.Queue),
 			})
 		}
 	}
@@ -82,9 +82,9 @@ func longInFlightQueues(s *State) (found []finding) {
 
 func fullQueues(s *State) (found []finding) {
 	for _, b := range s.Queues {
-		if b.Full != nil && *b.Full > almostFull {
+		if b.Full != nil && *b.Full > almostFullRatio {
 			found = append(found, finding{
-				queueLabels(&b), *b.Full, fmt.Sprintf("queue %s has used %.0f%% of its limit", b.Queue, *b.Full*100), command("channel show", b.Queue),
+				queueLabels(&b), *b.Full, fmt.Sprintf("queue %s has used %.0f%% of its limit", b.Queue, *b.Full*100), shellCommand("channel show", b.Queue),
 			})
 		}
 	}
@@ -95,8 +95,8 @@ func newDeadLetters(s *State) (found []finding) {
 	for _, b := range s.Queues {
 		if b.NewDead > 0 {
 			found = append(found, finding{
-				queueLabels(&b), float64(b.NewDead), fmt.Sprintf("queue %s has %s from the last %s", b.Queue, s.messages(b.NewDead, "dead letter"), formatDuration(NewDeadLetter)),
-				command("dead-letters count", b.Queue),
+				queueLabels(&b), float64(b.NewDead), fmt.Sprintf("queue %s has %s from the last %s", b.Queue, s.formatMessageCount(b.NewDead, "dead letter"), formatDuration(NewDeadLetter)),
+				shellCommand("dead-letters count", b.Queue),
 			})
 		}
 	}
@@ -108,7 +108,7 @@ func openCircuits(s *State) (found []finding) {
 		if b.OpenCircuits > 0 {
 			found = append(found, finding{
 				queueLabels(&b), float64(b.OpenCircuits), fmt.Sprintf("queue %s has %s", b.Queue, pluralize(b.OpenCircuits, "blocked routing key")),
-				command("circuit list --queue=" + literal.ShellWord(b.Queue)),
+				shellCommand("circuit list --queue=" + literal.ShellWord(b.Queue)),
 			})
 		}
 	}
@@ -117,11 +117,11 @@ func openCircuits(s *State) (found []finding) {
 
 func unattendedPoints(s *State) (found []finding) {
 	for _, p := range s.Points {
-		if d := PointUnattended(&p, s.Status.Now); d > unattendedFor {
+		if d := PointUnattended(&p, s.Status.Now); d > unattendedThreshold {
 			found = append(found, finding{
 				pointLabels(&p), d.Seconds(),
 				fmt.Sprintf("point %s of stream %s is %s behind, and has had no reader for %s", p.Name, p.Stream, pluralize(p.Lag, "message"), formatDuration(d)),
-				command("point show", p.Stream, p.Name),
+				shellCommand("point show", p.Stream, p.Name),
 			})
 		}
 	}
@@ -133,7 +133,7 @@ func laggingPoints(s *State) (found []finding) {
 		if p.Age > longWaitThreshold {
 			found = append(found, finding{
 				pointLabels(&p), p.Age.Seconds(), fmt.Sprintf("point %s of stream %s is %s behind", p.Name, p.Stream, formatDuration(p.Age)),
-				command("point show", p.Stream, p.Name),
+				shellCommand("point show", p.Stream, p.Name),
 			})
 		}
 	}
@@ -144,7 +144,7 @@ func laggingMirrors(s *State) (found []finding) {
 	for _, m := range s.Mirrors {
 		if m.Age > longWaitThreshold {
 			found = append(found, finding{
-				map[string]string{"mirror": m.Name}, m.Age.Seconds(), fmt.Sprintf("mirror %s is %s behind", m.Name, formatDuration(m.Age)), command("mirror show", m.Name),
+				map[string]string{"mirror": m.Name}, m.Age.Seconds(), fmt.Sprintf("mirror %s is %s behind", m.Name, formatDuration(m.Age)), shellCommand("mirror show", m.Name),
 			})
 		}
 	}
@@ -164,7 +164,7 @@ func lostMessages(s *State) (found []finding) {
 	for _, m := range s.Mirrors {
 		if m.Lost > 0 {
 			found = append(found, finding{
-				labels: map[string]string{"mirror": m.Name}, size: float64(m.Lost),
+				labels: map[string]string{"mirror": m.Name}, magnitude: float64(m.Lost),
 				detail: fmt.Sprintf("retention has removed %s that the target of mirror %s lacks: stop and declare the mirror to accept the gap", pluralize(m.Lost, "message"), m.Name),
 			})
 		}
@@ -177,7 +177,7 @@ func stoppedPoints(s *State) (found []finding) {
 		if offset, stopped := p.StoppedAt(); stopped {
 			found = append(found, finding{
 				pointLabels(&p), p.Age.Seconds(), fmt.Sprintf("point %s of stream %s has stopped: %s", p.Name, p.Stream, p.Paused),
-				command("resume", p.Stream, p.Name) + " -- once its handler is fixed; or " + command("point skip", p.Stream, p.Name, offset.String()),
+				shellCommand("resume", p.Stream, p.Name) + " -- once its handler is fixed; or " + shellCommand("point skip", p.Stream, p.Name, offset.String()),
 			})
 		}
 	}
@@ -188,7 +188,7 @@ func stoppedReaders(s *State) (found []finding) {
 	add := func(kind, name, failure, verb string) {
 		if failure != "" {
 			found = append(found, finding{
-				labels: map[string]string{kind: name}, detail: fmt.Sprintf("%s %s has stopped: %s", kind, name, failure), fix: command(kind+" "+verb, name),
+				labels: map[string]string{kind: name}, detail: fmt.Sprintf("%s %s has stopped: %s", kind, name, failure), fix: shellCommand(kind+" "+verb, name),
 			})
 		}
 	}
@@ -206,8 +206,8 @@ func stoppedReaders(s *State) (found []finding) {
 	}
 	for _, m := range s.Mirrors {
 		add("mirror", m.Name, m.Failure, "show")
-		if which := s.Status.Copy; which != nil && which.NeedsTakeover && strings.Contains(m.Failure, takeover) {
-			found[len(found)-1].fix = takeover + " -- only if this database replaces the original; otherwise " + command("mirror stop", m.Name)
+		if which := s.Status.Copy; which != nil && which.NeedsTakeover && strings.Contains(m.Failure, takeoverCommand) {
+			found[len(found)-1].fix = takeoverCommand + " -- only if this database replaces the original; otherwise " + shellCommand("mirror stop", m.Name)
 		}
 	}
 	for _, schedule := range s.Schedules {
@@ -234,11 +234,11 @@ func laggingArchive(s *State) []finding {
 	if a == nil || a.Failure == "" && a.Lag <= a.Interval+archiveLagGrace {
 		return nil
 	}
-	f := finding{size: a.Lag.Seconds(), detail: fmt.Sprintf("the archive %s is %s behind, and retention waits for it", a.Location, formatDuration(a.Lag))}
+	f := finding{magnitude: a.Lag.Seconds(), detail: fmt.Sprintf("the archive %s is %s behind, and retention waits for it", a.Location, formatDuration(a.Lag))}
 	switch {
 	case a.NeedsTakeover:
 		f.detail = fmt.Sprintf("this database is a copy, and does not write to the archive %s of its original; retention and erasures wait", a.Location)
-		f.fix = takeover + " -- only if this database replaces the original; otherwise use another --archive, or --archive off"
+		f.fix = takeoverCommand + " -- only if this database replaces the original; otherwise use another --archive, or --archive off"
 	case a.Failure != "":
 		f.detail += ": " + a.Failure
 	default:
@@ -253,7 +253,7 @@ func damagedArchive(s *State) []finding {
 		return nil
 	}
 	return []finding{{
-		size: float64(a.DamagedFiles),
+		magnitude: float64(a.DamagedFiles),
 		detail: fmt.Sprintf("the archive %s has missing or damaged files (%d, the first is %s); what the log still has of their events stays, "+
 			"and erasures that need them wait", a.Location, a.DamagedFiles, a.FirstDamaged),
 		fix: "leat verify --archive " + literal.ShellWord(a.Location) + " -- and put the files back from a backup or an earlier object version",
@@ -262,9 +262,9 @@ func damagedArchive(s *State) []finding {
 
 func overdueTasks(s *State) (found []finding) {
 	for _, t := range s.Tasks {
-		if d := time.Since(t.SucceededAt); d > taskOverdue && t.Name != "archive" {
+		if d := time.Since(t.SucceededAt); d > taskOverdueThreshold && t.Name != "archive" {
 			found = append(found, finding{
-				map[string]string{"task": t.Name}, d.Seconds(), fmt.Sprintf("the maintenance task %s has not succeeded for %s", t.Name, formatDuration(d)), command("status"),
+				map[string]string{"task": t.Name}, d.Seconds(), fmt.Sprintf("the maintenance task %s has not succeeded for %s", t.Name, formatDuration(d)), shellCommand("status"),
 			})
 		}
 	}
@@ -275,7 +275,7 @@ func fullDisk(s *State) []finding {
 	switch {
 	case s.Disk.Low:
 		return []finding{{detail: "publishes are refused, because the disk is almost full: " + s.Disk.String(), fix: MoreSpace}}
-	case s.Disk.FullAt != nil && time.Until(*s.Disk.FullAt) < diskWarning:
+	case s.Disk.FullAt != nil && time.Until(*s.Disk.FullAt) < diskTimeLeftThreshold:
 		return []finding{{detail: "publishes will be refused soon: " + s.Disk.String(), fix: MoreSpace}}
 	default:
 		return nil
@@ -288,7 +288,7 @@ func pointLabels(p *eventstore.Point) map[string]string {
 	return map[string]string{"stream": p.Stream, "point": p.Name}
 }
 
-func command(name string, arguments ...string) string {
+func shellCommand(name string, arguments ...string) string {
 	return literal.ShellCommand("leat "+name, arguments)
 }
 

@@ -10,15 +10,15 @@ const (
 	// NewDeadLetter is how long a dead letter counts as new.
 	NewDeadLetter = 10 * time.Minute
 
-	unattendedFor       = time.Minute
-	longWaitThreshold   = 5 * time.Minute
-	inFlightGrace       = 15 * time.Minute // how long a message may stay in flight beyond the queue's processing timeout
-	almostFull          = 0.9
-	logHeldThreshold    = time.Minute
-	vacuumHeldThreshold = 10 * time.Minute
-	taskOverdue         = 10 * time.Minute
-	archiveLagGrace     = 30 * time.Minute // tolerated archive lag beyond the archive interval
-	diskWarning         = 3 * 24 * time.Hour
+	unattendedThreshold   = time.Minute
+	longWaitThreshold     = 5 * time.Minute
+	inFlightGrace         = 15 * time.Minute // how long a message may stay in flight beyond the queue's processing timeout
+	almostFullRatio       = 0.9
+	logHeldThreshold      = time.Minute
+	vacuumHeldThreshold   = 10 * time.Minute
+	taskOverdueThreshold  = 10 * time.Minute
+	archiveLagGrace       = 30 * time.Minute // tolerated archive lag beyond the archive interval
+	diskTimeLeftThreshold = 3 * 24 * time.Hour
 )
 
 // Rule is an alert rule.
@@ -29,10 +29,10 @@ type Rule struct {
 	For      time.Duration // how long Prometheus waits before it fires
 	Summary  string        // a Prometheus annotation template
 
-	title  string
-	check  string // name of the corresponding check of leat doctor
-	notice bool   // informational: does not fail leat doctor
-	find   func(*State) []finding
+	title         string
+	doctorCheck   string // name of the corresponding check of leat doctor
+	informational bool   // informational: does not fail leat doctor
+	find          func(*State) []finding
 }
 
 // exceedsExpr returns the PromQL condition that a gauge in seconds exceeds limit.
@@ -60,114 +60,114 @@ var Rules = []Rule{
 	},
 	{
 		Name: "LeatNoConsumers", For: 5 * time.Minute,
-		Expr:    exceedsExpr("queue", "queue_unattended_seconds", unattendedFor),
+		Expr:    exceedsExpr("queue", "queue_unattended_seconds", unattendedThreshold),
 		Summary: "The queue {{ $labels.queue }} has had messages and no consumer for {{ $value | humanizeDuration }}.",
-		title:   "Queues without consumers", check: "queues", find: unattendedQueues,
+		title:   "Queues without consumers", doctorCheck: "queues", find: unattendedQueues,
 	},
 	{
 		Name: "LeatMessagesWait", For: 5 * time.Minute,
 		Expr:    exceedsExpr("queue", "queue_longest_wait_seconds", longWaitThreshold),
 		Summary: "A message in the queue {{ $labels.queue }} has waited for {{ $value | humanizeDuration }}.",
-		title:   "Messages wait too long", check: "queues", find: longWaits,
+		title:   "Messages wait too long", doctorCheck: "queues", find: longWaitQueues,
 	},
 	{
 		Name: "LeatMessagesStayInFlight", For: 5 * time.Minute,
 		Expr: "max by (queue) (leat_queue_oldest_unacked_seconds)" +
 			fmt.Sprintf("\n> max by (queue) (leat_queue_processing_timeout_seconds) + %.0f", inFlightGrace.Seconds()),
 		Summary: "A consumer of the queue {{ $labels.queue }} has held a message for {{ $value | humanizeDuration }}.",
-		title:   "Messages stay in flight", check: "queues", find: longInFlightQueues,
+		title:   "Messages stay in flight", doctorCheck: "queues", find: longInFlightQueues,
 	},
 	{
 		Name: "LeatQueueAlmostFull", For: 5 * time.Minute,
-		Expr:    fmt.Sprint("max by (queue) (leat_queue_limit_used_ratio) > ", almostFull),
+		Expr:    fmt.Sprint("max by (queue) (leat_queue_limit_used_ratio) > ", almostFullRatio),
 		Summary: "The queue {{ $labels.queue }} has used {{ $value | humanizePercentage }} of its limit.",
-		title:   "Queues almost full", check: "queues", find: fullQueues,
+		title:   "Queues almost full", doctorCheck: "queues", find: fullQueues,
 	},
 	{
 		Name: "LeatNoReaders", For: 5 * time.Minute,
-		Expr:    exceedsExpr("stream, point", "stream_point_unattended_seconds", unattendedFor),
+		Expr:    exceedsExpr("stream, point", "stream_point_unattended_seconds", unattendedThreshold),
 		Summary: "The point {{ $labels.point }} of the stream {{ $labels.stream }} has had messages and no reader for {{ $value | humanizeDuration }}.",
-		title:   "Replication points without readers", check: "readers", find: unattendedPoints,
+		title:   "Replication points without readers", doctorCheck: "readers", find: unattendedPoints,
 	},
 	{
 		Name: "LeatStreamLag", For: 5 * time.Minute,
 		Expr:    exceedsExpr("stream, point", "stream_point_lag_seconds", longWaitThreshold),
 		Summary: "The point {{ $labels.point }} of the stream {{ $labels.stream }} is {{ $value | humanizeDuration }} behind.",
-		title:   "Replication points lag", check: "readers", find: laggingPoints,
+		title:   "Replication points lag", doctorCheck: "readers", find: laggingPoints,
 	},
 	{
 		Name: "LeatMirrorLag", For: 5 * time.Minute,
 		Expr:    exceedsExpr("mirror", "mirror_lag_seconds", longWaitThreshold),
 		Summary: "The mirror {{ $labels.mirror }} is {{ $value | humanizeDuration }} behind.",
-		title:   "Mirrors lag", check: "readers", find: laggingMirrors,
+		title:   "Mirrors lag", doctorCheck: "readers", find: laggingMirrors,
 	},
 	{
 		Name:    "LeatReaderLostMessages",
 		Expr:    "max by (stream, point) (leat_stream_point_lost_messages) > 0\nor max by (mirror) (leat_mirror_lost_messages) > 0",
 		Summary: "The point or mirror {{ $labels.point }}{{ $labels.mirror }} has lost {{ $value }} messages to retention.",
-		title:   "Messages lost to retention", check: "readers", find: lostMessages,
+		title:   "Messages lost to retention", doctorCheck: "readers", find: lostMessages,
 	},
 	{
 		Name:    "LeatPointStopped", // fires without delay: a stopped point stays stopped until an operator acts
 		Expr:    "max by (stream, point) (leat_stream_point_stopped) > 0",
 		Summary: "The point {{ $labels.point }} of the stream {{ $labels.stream }} has stopped at a poison message.",
-		title:   "Replication points stopped", check: "readers", find: stoppedPoints,
+		title:   "Replication points stopped", doctorCheck: "readers", find: stoppedPoints,
 	},
 	{
 		Name: "LeatReaderStopped", For: 5 * time.Minute,
 		Expr: "max by (projection) (leat_projection_failed + leat_projection_stopped) > 0" +
 			"\nor max by (relay) (leat_relay_failed) > 0\nor max by (mirror) (leat_mirror_failed) > 0\nor max by (schedule) (leat_schedule_failed) > 0",
 		Summary: "The projection, relay, mirror or schedule {{ $labels.projection }}{{ $labels.relay }}{{ $labels.mirror }}{{ $labels.schedule }} has stopped.",
-		title:   "Stopped", check: "readers", find: stoppedReaders,
+		title:   "Stopped", doctorCheck: "readers", find: stoppedReaders,
 	},
 	{
 		Name:    "LeatLogHeldBack",
 		Expr:    fmt.Sprintf("max(leat_log_settled_held_seconds) > %.0f", logHeldThreshold.Seconds()),
 		Summary: "An open transaction has held back the readers of the log for {{ $value | humanizeDuration }}.",
-		title:   "The log is held back", check: "log", find: longTransactionCondition("log"),
+		title:   "The log is held back", doctorCheck: "log", find: longTransactionCondition("log"),
 	},
 	{
 		Name:    "LeatVacuumHeldBack",
 		Expr:    fmt.Sprintf("max(leat_database_horizon_held_seconds) > %.0f", vacuumHeldThreshold.Seconds()),
 		Summary: "A session has held back vacuum for {{ $value | humanizeDuration }}.",
-		title:   "Vacuum is held back", check: "horizon", find: longTransactionCondition("horizon"),
+		title:   "Vacuum is held back", doctorCheck: "horizon", find: longTransactionCondition("horizon"),
 	},
 	{
 		Name: "LeatArchiveLag", For: 5 * time.Minute,
 		Expr: fmt.Sprintf("max(leat_archive_lag_seconds) > max(leat_archive_interval_seconds) + %.0f"+
 			"\nor max(leat_archive_lag_seconds) and max(leat_archive_failed) > 0", archiveLagGrace.Seconds()),
 		Summary: "The archive is {{ $value | humanizeDuration }} behind, and retention waits for it.",
-		title:   "The archive lags", check: "archive", find: laggingArchive,
+		title:   "The archive lags", doctorCheck: "archive", find: laggingArchive,
 	},
 	{
 		Name: "LeatArchiveDamaged", Critical: true, For: 5 * time.Minute,
 		Expr:    "max(leat_archive_damaged_files) > 0",
 		Summary: "The archive has {{ $value }} missing or damaged files that the broker has not repaired.",
-		title:   "The archive is damaged", check: "archive", find: damagedArchive,
+		title:   "The archive is damaged", doctorCheck: "archive", find: damagedArchive,
 	},
 	{
 		Name:    "LeatTaskFails", // excludes the archiver, which may run for hours and has its own rules
-		Expr:    fmt.Sprintf(`time() - leat_task_last_success_timestamp_seconds{task!="archive"} > %.0f`, taskOverdue.Seconds()),
+		Expr:    fmt.Sprintf(`time() - leat_task_last_success_timestamp_seconds{task!="archive"} > %.0f`, taskOverdueThreshold.Seconds()),
 		Summary: "The maintenance task {{ $labels.task }} of {{ $labels.instance }} has not succeeded for {{ $value | humanizeDuration }}.",
-		title:   "Maintenance tasks fail", check: "tasks", find: overdueTasks,
+		title:   "Maintenance tasks fail", doctorCheck: "tasks", find: overdueTasks,
 	},
 	{
 		Name: "LeatDiskFillsUp", For: 5 * time.Minute,
 		Expr: fmt.Sprintf("leat_disk_low == 1\nor leat_disk_full_timestamp_seconds - time() < %[1]d"+
-			"\nor predict_linear(leat_disk_free_bytes[6h], %[1]d) < 0 and leat_disk_free_bytes offset 6h", int(diskWarning.Seconds())),
+			"\nor predict_linear(leat_disk_free_bytes[6h], %[1]d) < 0 and leat_disk_free_bytes offset 6h", int(diskTimeLeftThreshold.Seconds())),
 		Summary: "The disk of {{ $labels.instance }} is almost full, or will be within three days.",
-		title:   "The disk fills up", check: "disk", find: fullDisk,
+		title:   "The disk fills up", doctorCheck: "disk", find: fullDisk,
 	},
 	{
 		Name:    "LeatDeadLetters",
 		Expr:    "max by (queue) (leat_queue_new_dead_letters) > 0",
 		Summary: "The queue {{ $labels.queue }} has new dead letters.",
-		title:   "New dead letters", check: "queues", notice: true, find: newDeadLetters,
+		title:   "New dead letters", doctorCheck: "queues", informational: true, find: newDeadLetters,
 	},
 	{
 		Name: "LeatCircuitOpen", For: 5 * time.Minute,
 		Expr:    "max by (queue) (leat_queue_open_circuits) > 0",
 		Summary: "Circuit breakers block {{ $value }} routing keys of the queue {{ $labels.queue }}.",
-		title:   "Open circuit breakers", check: "queues", notice: true, find: openCircuits,
+		title:   "Open circuit breakers", doctorCheck: "queues", informational: true, find: openCircuits,
 	},
 }

@@ -54,8 +54,8 @@ func Read(ctx context.Context, q *queries.Queries, partial bool) (*State, error)
 	return &s, cmp.Or(errs[:]...)
 }
 
-// messages formats a queue's message count with a noun. It prefixes "at least" if the queues were only partly counted.
-func (s *State) messages(n int64, noun string) string {
+// formatMessageCount formats a queue's message count with a noun. It prefixes "at least" if the queues were only partly counted.
+func (s *State) formatMessageCount(n int64, noun string) string {
 	if s.Partial {
 		return "at least " + pluralize(n, noun)
 	}
@@ -65,7 +65,7 @@ func (s *State) messages(n int64, noun string) string {
 // finding is one instance of a firing alert, such as a stuck queue.
 type finding struct {
 	labels      map[string]string
-	size        float64 // for ranking; higher is worse
+	magnitude   float64 // for ranking; higher is worse
 	detail, fix string
 }
 
@@ -73,17 +73,17 @@ type finding struct {
 func (s *State) Firing(check string) []api.Alert {
 	firing := []api.Alert{}
 	for _, rule := range Rules {
-		if rule.find == nil || check != "" && check != rule.check {
+		if rule.find == nil || check != "" && check != rule.doctorCheck {
 			continue
 		}
 		found := rule.find(s)
 		if len(found) == 0 {
 			continue
 		}
-		slices.SortStableFunc(found, func(a, b finding) int { return cmp.Compare(b.size, a.size) })
-		alert := api.Alert{Name: rule.Name, Title: rule.title, Notice: rule.notice, Count: len(found)}
+		slices.SortStableFunc(found, func(a, b finding) int { return cmp.Compare(b.magnitude, a.magnitude) })
+		alert := api.Alert{Name: rule.Name, Title: rule.title, Notice: rule.informational, Count: len(found)}
 		for _, f := range found[:min(len(found), maxFindings)] {
-			alert.Findings = append(alert.Findings, api.Finding{Labels: f.labels, Detail: f.detail, Value: f.size, Fix: f.fix})
+			alert.Findings = append(alert.Findings, api.Finding{Labels: f.labels, Detail: f.detail, Value: f.magnitude, Fix: f.fix})
 		}
 		firing = append(firing, alert)
 	}

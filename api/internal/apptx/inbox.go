@@ -43,7 +43,7 @@ type Inbox struct {
 	table                         string // quoted identifier
 	consumer, bookkeepingConsumer string // notes is the consumer name of the bookkeeping rows
 	readable                      atomic.Bool
-	warning                       sync.Once
+	warnOnce                      sync.Once
 }
 
 // NewInbox returns the inbox of a consumer. The table defaults to leat_inbox.
@@ -55,13 +55,13 @@ func NewInbox(consumer, table string) (*Inbox, error) {
 }
 
 // A table of this name in a later schema of the search path is another inbox.
-const missingSQL = `-- inbox.missing
+const tableMissingSQL = `-- inbox.missing
 select to_regclass(case when strpos($1, '"."') = 0 then quote_ident(current_schema()) || '.' else '' end || $1) is null`
 
 // Create creates the table if it does not exist.
 func (b *Inbox) Create(ctx context.Context, db DB) error {
 	_, err := Run(ctx, db, func(tx pgx.Tx) error {
-		return CreateTable(ctx, tx, b.table, missingSQL, "leat_inbox", `consumer text not null, message text not null,
+		return CreateTable(ctx, tx, b.table, tableMissingSQL, "leat_inbox", `consumer text not null, message text not null,
 			at timestamptz not null default clock_timestamp(), primary key (consumer, message)`)
 	})
 	return b.wrapError("create", err)
@@ -90,30 +90,30 @@ func (b *Inbox) Once(ctx context.Context, db DB, e Entry, effect func(pgx.Tx) er
 
 // Enter records an entry, and reports whether it is new.
 func (b *Inbox) Enter(ctx context.Context, tx pgx.Tx, e Entry) (first bool, err error) {
-	first, err = b.enter(ctx, tx, e)
+	first, err = b.recordEntry(ctx, tx, e)
 	return first && err == nil, b.wrapError("enter", err)
 }
 
-func (b *Inbox) enter(ctx context.Context, tx pgx.Tx, e Entry) (first bool, err error) {
+func (b *Inbox) recordEntry(ctx context.Context, tx pgx.Tx, e Entry) (first bool, err error) {
 	if e.Keys[0] == "" { // all messages that lack their key would count as one
 		return false, errors.New("the id is empty")
 	}
 	if err := b.checkReadable(ctx, tx); err != nil {
 		return false, err
 	}
-	prefix, err := b.prefix(ctx, tx, e)
+	prefix, err := b.messageIDPrefix(ctx, tx, e)
 	if err != nil {
 		return false, err
 	}
 	if mark := api.RecallOf(e.Message.Headers); mark != "" {
-		if first, err = b.add(ctx, tx, e.Kind, prefix+e.Keys[0]+"#"+mark); err == nil {
-			_, err = b.add(ctx, tx, e.Kind, prefix+e.Keys[0])
+		if first, err = b.insertKey(ctx, tx, e.Kind, prefix+e.Keys[0]+"#"+mark); err == nil {
+			_, err = b.insertKey(ctx, tx, e.Kind, prefix+e.Keys[0])
 		}
 		return first, err
 	}
 	first, added := true, false
 	for _, key := range e.Keys {
-		if added, err = b.add(ctx, tx, e.Kind, prefix+key); err != nil {
+		if added, err = b.insertKey(ctx, tx, e.Kind, prefix+key); err != nil {
 			return false, err
 		}
 		first = first && added
@@ -135,15 +135,15 @@ func (b *Inbox) checkReadable(ctx context.Context, tx pgx.Tx) error {
 	if readable {
 		b.readable.Store(true)
 	} else if err == nil {
-		b.warning.Do(func() {
+		b.warnOnce.Do(func() {
 			slog.WarnContext(ctx, "without SELECT on its table, the inbox cannot tell logs apart", "table", b.table)
 		})
 	}
 	return err
 }
 
-// prefix returns what precedes the message IDs of a log. The first log that the consumer meets has no prefix.
-func (b *Inbox) prefix(ctx context.Context, tx pgx.Tx, e Entry) (string, error) {
+// messageIDPrefix returns what precedes the message IDs of a log. The first log that the consumer meets has no prefix.
+func (b *Inbox) messageIDPrefix(ctx context.Context, tx pgx.Tx, e Entry) (string, error) {
 	if e.Log == "" || !b.readable.Load() {
 		return "", nil
 	}
@@ -168,8 +168,8 @@ func (b *Inbox) prefix(ctx context.Context, tx pgx.Tx, e Entry) (string, error) 
 	return string(e.Log) + ":", err
 }
 
-// add reports whether a key is new. A tag says whether a number is a message ID or a business key.
-func (b *Inbox) add(ctx context.Context, tx pgx.Tx, kind, key string) (added bool, err error) {
+// insertKey reports whether a key is new. A tag says whether a number is a message ID or a business key.
+func (b *Inbox) insertKey(ctx context.Context, tx pgx.Tx, kind, key string) (added bool, err error) {
 	tag, other := "", MessageID
 	if kind != "" && key != "" && strings.Trim(key, "0123456789") == "" {
 		tag = kind + ":" + key

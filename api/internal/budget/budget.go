@@ -76,7 +76,7 @@ func (a *Account) take(n int64, bulk bool) error {
 	} else if bulk {
 		ceiling -= ceiling / 4
 	}
-	for charge := a.charge(n); charge > 0; {
+	for charge := a.poolUsageDelta(n); charge > 0; {
 		used := a.pool.used.Load()
 		if used+charge > ceiling {
 			return ErrExhausted
@@ -89,15 +89,15 @@ func (a *Account) take(n int64, bulk bool) error {
 	return nil
 }
 
-// charge returns how much the pool's usage changes when the account changes by n bytes.
-func (a *Account) charge(n int64) int64 {
+// poolUsageDelta returns how much the pool's usage changes when the account changes by n bytes.
+func (a *Account) poolUsageDelta(n int64) int64 {
 	return min(a.held+n, a.pool.Share()) - min(a.held, a.pool.Share())
 }
 
 // Release returns n bytes to the pool.
 func (a *Account) Release(n int64) {
 	if n > 0 {
-		a.pool.used.Add(a.charge(-n))
+		a.pool.used.Add(a.poolUsageDelta(-n))
 		a.held -= n
 	}
 }

@@ -19,23 +19,23 @@ import (
 )
 
 const (
-	window   = 10 * time.Second
-	maxLines = 20 // greatest number of lines of one kind in a window
+	rateLimitWindow = 10 * time.Second
+	maxLines        = 20 // greatest number of lines of one kind in a window
 )
 
 // Log logs error responses. Create it with New.
 type Log struct {
 	logger                       *slog.Logger
-	refused, unavailable, failed budget
+	refused, unavailable, failed rateLimitedLogger
 }
 
 // New returns a Log that writes error responses to logger.
 func New(logger *slog.Logger) *Log {
 	return &Log{
 		logger:      logger,
-		refused:     budget{logger: logger, level: slog.LevelInfo, message: "request refused"},
-		unavailable: budget{logger: logger, level: slog.LevelError, message: "request failed"},
-		failed:      budget{logger: logger, level: slog.LevelError, message: "request failed"},
+		refused:     rateLimitedLogger{logger: logger, level: slog.LevelInfo, message: "request refused"},
+		unavailable: rateLimitedLogger{logger: logger, level: slog.LevelError, message: "request failed"},
+		failed:      rateLimitedLogger{logger: logger, level: slog.LevelError, message: "request failed"},
 	}
 }
 
@@ -71,19 +71,19 @@ func withCause(err error) error {
 	return err
 }
 
-// budget rate-limits one category of log lines.
-type budget struct {
+// rateLimitedLogger rate-limits one category of log lines.
+type rateLimitedLogger struct {
 	logger  *slog.Logger
 	level   slog.Level
 	message string
 
-	mu   sync.Mutex
-	used int // lines in this window, which begins with the first line
+	mu            sync.Mutex
+	linesInWindow int // lines in this window, which begins with the first line
 }
 
-func (b *budget) log(p *api.Problem, more []slog.Attr) {
+func (b *rateLimitedLogger) log(p *api.Problem, more []slog.Attr) {
 	level := b.level
-	if !b.take() {
+	if !b.allowLine() {
 		level = slog.LevelDebug
 	}
 	attrs := []slog.Attr{
@@ -93,22 +93,22 @@ func (b *budget) log(p *api.Problem, more []slog.Attr) {
 	b.logger.LogAttrs(context.Background(), level, b.message, append(attrs, more...)...)
 }
 
-// take counts a log line, and reports whether it is within the rate limit of the current time window.
-func (b *budget) take() bool {
+// allowLine counts a log line, and reports whether it is within the rate limit of the current time window.
+func (b *rateLimitedLogger) allowLine() bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.used == 0 {
-		time.AfterFunc(window, b.endWindow)
+	if b.linesInWindow == 0 {
+		time.AfterFunc(rateLimitWindow, b.endWindow)
 	}
-	b.used++
-	return b.used <= maxLines
+	b.linesInWindow++
+	return b.linesInWindow <= maxLines
 }
 
 // endWindow ends the window, and logs how many lines were left out.
-func (b *budget) endWindow() {
+func (b *rateLimitedLogger) endWindow() {
 	b.mu.Lock()
-	leftOut := b.used - maxLines
-	b.used = 0
+	leftOut := b.linesInWindow - maxLines
+	b.linesInWindow = 0
 	b.mu.Unlock()
 	if leftOut > 0 {
 		b.logger.LogAttrs(context.Background(), b.level, b.message+": more were left out of the log",

@@ -97,21 +97,21 @@ func (b *Broker) RunTask(name string) {
 }
 
 var (
-	periodic       sync.Map // the names of tests that have called Periodic
-	alwaysPeriodic = regexp.MustCompile(`^(Benchmark|Example)|G[1-9]|_System$`)
+	periodicTests       sync.Map // the names of tests that have called Periodic
+	periodicTestPattern = regexp.MustCompile(`^(Benchmark|Example)|G[1-9]|_System$`)
 )
 
 // Periodic makes the brokers that a test and its subtests start from now on repeat their tasks. It is for tests of what
 // happens as time passes.
 func Periodic(t testing.TB) {
 	t.Helper()
-	periodic.Store(topLevelTestName(t), true)
+	periodicTests.Store(topLevelTestName(t), true)
 }
 
 func isPeriodic(t testing.TB) bool {
 	t.Helper()
-	_, asked := periodic.Load(topLevelTestName(t))
-	return asked || alwaysPeriodic.MatchString(topLevelTestName(t))
+	_, asked := periodicTests.Load(topLevelTestName(t))
+	return asked || periodicTestPattern.MatchString(topLevelTestName(t))
 }
 
 func topLevelTestName(t testing.TB) string {

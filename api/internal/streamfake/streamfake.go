@@ -15,22 +15,22 @@ import (
 type Stream struct {
 	api.Streams // nil; embedded only to name the interface that Subscribe implements
 
-	mu        sync.Mutex
-	name      string
-	epoch     eventstore.Position
-	messages  []*eventstore.StreamMessage
-	points    map[string]eventstore.Offset // next offset of each point
-	holders   map[string]*Subscription
-	subs      map[*Subscription]struct{}
-	changed   chan struct{}
-	commitErr error // error of all commits; nil if they succeed
-	commits   int
+	mu            sync.Mutex
+	name          string
+	epoch         eventstore.Position
+	messages      []*eventstore.StreamMessage
+	points        map[string]eventstore.Offset // next offset of each point
+	holderByPoint map[string]*Subscription
+	subs          map[*Subscription]struct{}
+	changed       chan struct{}
+	commitErr     error // error of all commits; nil if they succeed
+	commits       int
 }
 
 // New makes a stream.
 func New(name string, epoch eventstore.Position) *Stream {
 	return &Stream{
-		name: name, epoch: epoch, points: map[string]eventstore.Offset{}, holders: map[string]*Subscription{},
+		name: name, epoch: epoch, points: map[string]eventstore.Offset{}, holderByPoint: map[string]*Subscription{},
 		subs: map[*Subscription]struct{}{}, changed: make(chan struct{}),
 	}
 }
@@ -129,17 +129,17 @@ func (s *Stream) Subscribe(_ context.Context, r eventstore.SubscribeRequest) (ap
 			sub.next, at.Resumed = next, true
 		}
 		s.points[r.Point] = sub.next
-		if old := s.holders[r.Point]; old != nil {
+		if old := s.holderByPoint[r.Point]; old != nil {
 			old.endErr = eventstore.NewError(eventstore.PointTaken, "Another consumer reads with point %q now.", r.Point)
 			s.wake()
 		}
-		s.holders[r.Point] = sub
+		s.holderByPoint[r.Point] = sub
 		if at.Member == "" {
 			at.Member = "somebody"
 		}
 	}
 	at.Next = eventstore.StreamPosition{Epoch: s.epoch, Offset: sub.next}
-	sub.acked = sub.next
+	sub.firstUnacked = sub.next
 	sub.subscribed = at
 	s.subs[sub] = struct{}{}
 	return sub, nil
@@ -147,15 +147,15 @@ func (s *Stream) Subscribe(_ context.Context, r eventstore.SubscribeRequest) (ap
 
 // Subscription is an api.Subscription.
 type Subscription struct {
-	stream     *Stream
-	request    eventstore.SubscribeRequest
-	pattern    string
-	subscribed eventstore.Subscribed
-	next       eventstore.Offset
-	acked      eventstore.Offset // first offset that is not acknowledged
-	endErr     error
-	assigned   bool
-	leases     []eventstore.Lease
+	stream       *Stream
+	request      eventstore.SubscribeRequest
+	pattern      string
+	subscribed   eventstore.Subscribed
+	next         eventstore.Offset
+	firstUnacked eventstore.Offset // first offset that is not acknowledged
+	endErr       error
+	assigned     bool
+	leases       []eventstore.Lease
 }
 
 // Subscribed says where the subscription began.
@@ -166,7 +166,7 @@ func (u *Subscription) Next(ctx context.Context, idle time.Duration) (eventstore
 	timer := time.NewTimer(idle)
 	defer timer.Stop()
 	for {
-		batch, ready, changed := u.take()
+		batch, ready, changed := u.takeBatch()
 		if u.endReason() != nil {
 			return eventstore.StreamBatch{}, u.endReason()
 		}
@@ -189,13 +189,13 @@ func (u *Subscription) endReason() error {
 	return u.endErr
 }
 
-func (u *Subscription) take() (batch eventstore.StreamBatch, ready bool, changed chan struct{}) {
+func (u *Subscription) takeBatch() (batch eventstore.StreamBatch, ready bool, changed chan struct{}) {
 	u.stream.mu.Lock()
 	defer u.stream.mu.Unlock()
 	end := eventstore.Offset(len(u.stream.messages))
 	upto := min(end, u.next+1000)
 	if u.request.Window > 0 {
-		upto = min(upto, u.acked+eventstore.Offset(u.request.Window))
+		upto = min(upto, u.firstUnacked+eventstore.Offset(u.request.Window))
 	}
 	for ; u.next < upto; u.next++ {
 		batch.Messages = append(batch.Messages, u.stream.messages[u.next])
@@ -219,7 +219,7 @@ func (u *Subscription) Ack(_ eventstore.Lease, offset eventstore.Offset) error {
 			Resume: &eventstore.StreamPosition{Epoch: u.stream.epoch, Offset: u.next},
 		}
 	}
-	u.acked = max(u.acked, offset+1)
+	u.firstUnacked = max(u.firstUnacked, offset+1)
 	u.stream.wake()
 	return nil
 }
@@ -257,8 +257,8 @@ func (u *Subscription) Close() {
 	u.stream.mu.Lock()
 	defer u.stream.mu.Unlock()
 	delete(u.stream.subs, u)
-	if u.stream.holders[u.request.Point] == u {
-		delete(u.stream.holders, u.request.Point)
+	if u.stream.holderByPoint[u.request.Point] == u {
+		delete(u.stream.holderByPoint, u.request.Point)
 	}
 }
 

@@ -18,11 +18,11 @@ var unrestrictedIfBlank = []struct {
 	harms   func(parent []member, blank member) bool // reports whether this blank value is an error; nil means always
 }{
 	{strings.Fields("links * match"), "the link would copy every message", nil},
-	{strings.Fields("links * match *"), "the link would not select messages by it", selectsNothingElse},
-	{strings.Fields("links * match headers *"), "the link would accept any value", cutByComment},
+	{strings.Fields("links * match *"), "the link would not select messages by it", isOnlyMatchCriterion},
+	{strings.Fields("links * match headers *"), "the link would accept any value", isValueReadAsComment},
 	{strings.Fields("points * match"), "the point would take every message", nil},
-	{strings.Fields("points * match *"), "the point would not select messages by it", selectsNothingElse},
-	{strings.Fields("points * match headers *"), "the point would accept any value", cutByComment},
+	{strings.Fields("points * match *"), "the point would not select messages by it", isOnlyMatchCriterion},
+	{strings.Fields("points * match headers *"), "the point would accept any value", isValueReadAsComment},
 	{strings.Fields("channels * policy producers"), "everybody could publish", nil},
 	{strings.Fields("channels * amqp vhost"), "other virtual hosts could find the channel", nil},
 	{strings.Fields("users * permissions * channels"), "the permission names no channels", nil},
@@ -30,11 +30,11 @@ var unrestrictedIfBlank = []struct {
 	{strings.Fields("vhosts * policies * applyTo"), "the policy would apply to all queues and exchanges", nil},
 }
 
-// selectsNothingElse reports whether the blank field is a match rule's only criterion. A rule with a type or headers
+// isOnlyMatchCriterion reports whether the blank field is a match rule's only criterion. A rule with a type or headers
 // may have a blank pattern, as templates often produce.
-func selectsNothingElse(match []member, blank member) bool {
+func isOnlyMatchCriterion(match []member, blank member) bool {
 	return !slices.ContainsFunc(match, func(m member) bool {
-		value := resolved(m.value)
+		value := resolveAlias(m.value)
 		switch ofPattern := keyOf(blank.key) == "pattern"; {
 		case value.ShortTag() == "!!null":
 			return false
@@ -49,15 +49,15 @@ func selectsNothingElse(match []member, blank member) bool {
 	})
 }
 
-// cutByComment distinguishes "color: #fff", whose value YAML reads as a comment, from a header that is left blank to
+// isValueReadAsComment distinguishes "color: #fff", whose value YAML reads as a comment, from a header that is left blank to
 // match any value.
-func cutByComment(_ []member, blank member) bool {
+func isValueReadAsComment(_ []member, blank member) bool {
 	comment := blank.key.LineComment + blank.value.LineComment
 	return comment != "" && !strings.HasPrefix(comment, "# ")
 }
 
-// resolved returns what an alias stands for, or else the node itself.
-func resolved(n *yaml.Node) *yaml.Node {
+// resolveAlias returns what an alias stands for, or else the node itself.
+func resolveAlias(n *yaml.Node) *yaml.Node {
 	if n.Kind == yaml.AliasNode {
 		return n.Alias
 	}
@@ -65,17 +65,17 @@ func resolved(n *yaml.Node) *yaml.Node {
 }
 
 func isBlank(n *yaml.Node) bool {
-	n = resolved(n)
+	n = resolveAlias(n)
 	return n.Kind == yaml.ScalarNode && n.Value == "" && n.ShortTag() == "!!null"
 }
 
-// blanks returns an error for each blank YAML value that would lift a restriction, such as a link's filter.
-func blanks(root *yaml.Node) (faults []eventstore.Error) {
+// blankValueErrors returns an error for each blank YAML value that would lift a restriction, such as a link's filter.
+func blankValueErrors(root *yaml.Node) (faults []eventstore.Error) {
 	for _, rule := range unrestrictedIfBlank {
-		(&translation{}).visit(root, rule.path, nil, func(names []string, parent []member, m member) {
-			if len(faults) < maxFaults && isBlank(m.value) && (rule.harms == nil || rule.harms(parent, m)) {
+		(&yamlConverter{}).visit(root, rule.path, nil, func(names []string, parent []member, m member) {
+			if len(faults) < maxReportedErrors && isBlank(m.value) && (rule.harms == nil || rule.harms(parent, m)) {
 				faults = append(faults, eventstore.Error{
-					Code: eventstore.InvalidField, Index: -1, Line: m.key.Line, Field: shorten(strings.Join(names, ".")),
+					Code: eventstore.InvalidField, Index: -1, Line: m.key.Line, Field: truncateName(strings.Join(names, ".")),
 					Message: "is blank, so " + rule.meaning + `. Give it a value or remove it. A value that begins with # needs quotes, as in "#.paid"`,
 				})
 			}
@@ -86,8 +86,8 @@ func blanks(root *yaml.Node) (faults []eventstore.Error) {
 
 // visit runs the callback for each YAML mapping entry under n that matches path, where * is a wildcard. The names
 // parameter holds the keys leading from the root to n.
-func (t *translation) visit(n *yaml.Node, path, names []string, do func(names []string, parent []member, m member)) {
-	n = resolved(n)
+func (t *yamlConverter) visit(n *yaml.Node, path, names []string, do func(names []string, parent []member, m member)) {
+	n = resolveAlias(n)
 	if n.Kind == yaml.SequenceNode && path[0] == "*" && len(path) > 1 {
 		for _, item := range n.Content {
 			t.visit(item, path[1:], names, do)
@@ -96,7 +96,7 @@ func (t *translation) visit(n *yaml.Node, path, names []string, do func(names []
 	if n.Kind != yaml.MappingNode {
 		return
 	}
-	members := t.members(nil, n, map[string]bool{}, 0)
+	members := t.appendMembers(nil, n, map[string]bool{}, 0)
 	for _, m := range members {
 		switch name := keyOf(m.key); {
 		case path[0] != "*" && path[0] != name:

@@ -15,22 +15,22 @@ import (
 )
 
 var (
-	options     = optionsWith(requestHooks)
-	longOptions = optionsWith(requestHooks, json.UnmarshalFromFunc(countItems))
-	fileOptions = optionsWith(requestHooks, json.UnmarshalFromFunc(countItems), fileSpellings)
+	options          = optionsWith(requestHooks)
+	itemLimitOptions = optionsWith(requestHooks, json.UnmarshalFromFunc(checkItemLimit))
+	fileOptions      = optionsWith(requestHooks, json.UnmarshalFromFunc(checkItemLimit), configFileUnmarshalers)
 
 	// A message has no list of strings and no policy, so its strings need not pay for requestHooks.
 	messageOptions = optionsWith()
-	requestHooks   = json.JoinUnmarshalers(json.UnmarshalFromFunc(notNull[string]), policySpellings)
+	requestHooks   = json.JoinUnmarshalers(json.UnmarshalFromFunc(rejectNullItem[string]), policyUnmarshalers)
 )
 
 func optionsWith(more ...*json.Unmarshalers) json.Options {
 	return json.JoinOptions(
 		json.RejectUnknownMembers(true),
 		json.WithUnmarshalers(json.JoinUnmarshalers(
-			json.UnmarshalFromFunc(raw),
-			json.UnmarshalFromFunc(messageID),
-			timeSpellings,
+			json.UnmarshalFromFunc(unmarshalRawMessage),
+			json.UnmarshalFromFunc(unmarshalMessageID),
+			timeUnmarshalers,
 			json.JoinUnmarshalers(more...),
 		)),
 	)
@@ -40,11 +40,11 @@ func optionsWith(more ...*json.Unmarshalers) json.Options {
 // *eventstore.Error.
 func Decode(data []byte, v any) error {
 	with := options
-	if len(data) > maxItems && commas(data) >= maxItems { // count items only if needed: it is slow
-		with = optionsWith(requestHooks, json.UnmarshalFromFunc(countValues()))
+	if len(data) > maxItems && countCommas(data) >= maxItems { // count items only if needed: it is slow
+		with = optionsWith(requestHooks, json.UnmarshalFromFunc(newValueLimitHook()))
 	}
 	_, err := decode(data, v, with)
-	respell(reflect.ValueOf(v), "")
+	normalizeEnums(reflect.ValueOf(v), "")
 	return err
 }
 
@@ -63,10 +63,10 @@ func decode(data []byte, v any, with json.Options) (at jsontext.Pointer, err err
 	}
 	err = json.Unmarshal(data, v, with)
 	if syntax, ok := errors.AsType[*jsontext.SyntacticError](err); ok {
-		return syntax.JSONPointer, malformed(data, syntax)
+		return syntax.JSONPointer, malformedJSONError(data, syntax)
 	}
 	if kind := jsontext.Value(data).Kind(); kind != jsontext.KindBeginObject {
-		return "", eventstore.NewError(eventstore.InvalidField, "A JSON object is needed, not %s.", kindOf(kind))
+		return "", eventstore.NewError(eventstore.InvalidField, "A JSON object is needed, not %s.", describeKind(kind))
 	}
 	if fault, ok := errors.AsType[*json.SemanticError](err); ok {
 		return fault.JSONPointer, typeMismatchError(data, fault)
@@ -74,27 +74,27 @@ func decode(data []byte, v any, with json.Options) (at jsontext.Pointer, err err
 	return "", err
 }
 
-func raw(from *jsontext.Decoder, into *stdjson.RawMessage) error {
+func unmarshalRawMessage(from *jsontext.Decoder, into *stdjson.RawMessage) error {
 	return json.UnmarshalDecode(from, (*jsontext.Value)(into), Any)
 }
 
 var errNull = errors.New("must not contain null")
 
-// notNull refuses null in a list, because the library would read it as the zero value.
-func notNull[T any](from *jsontext.Decoder, _ *T) error {
+// rejectNullItem refuses null in a list, because the library would read it as the zero value.
+func rejectNullItem[T any](from *jsontext.Decoder, _ *T) error {
 	if in, _ := from.StackIndex(from.StackDepth()); in == jsontext.KindBeginArray && from.PeekKind() == jsontext.KindNull {
 		return errNull
 	}
 	return errors.ErrUnsupported // makes the library fall back to its default decoding
 }
 
-// messageID is an unmarshal hook for message ids. It limits the length of id lists even where other list limits are
+// unmarshalMessageID is an unmarshal hook for message ids. It limits the length of id lists even where other list limits are
 // off, as when decoding a single message.
-func messageID(from *jsontext.Decoder, into *eventstore.MessageID) error {
+func unmarshalMessageID(from *jsontext.Decoder, into *eventstore.MessageID) error {
 	if _, n := from.StackIndex(from.StackDepth()); n >= maxItems {
 		return errTooManyItems
 	}
-	return notNull(from, into)
+	return rejectNullItem(from, into)
 }
 
 // Valid reports whether data is valid JSON; see wire.Valid.

@@ -16,8 +16,8 @@ import (
 	"leat/eventstore/literal"
 )
 
-// fault builds a validation error, deriving its field path and list index from the JSON pointer.
-func fault(code eventstore.Code, at jsontext.Pointer, message string) *eventstore.Error {
+// validationError builds a validation error, deriving its field path and list index from the JSON pointer.
+func validationError(code eventstore.Code, at jsontext.Pointer, message string) *eventstore.Error {
 	e := &eventstore.Error{Code: code, Index: -1, Message: message}
 	var names []string
 	for token := range at.Tokens() {
@@ -27,18 +27,18 @@ func fault(code eventstore.Code, at jsontext.Pointer, message string) *eventstor
 			names = append(names, token)
 		}
 	}
-	e.Field = shorten(strings.Join(names, "."))
+	e.Field = truncateName(strings.Join(names, "."))
 	return e
 }
 
-// malformed makes the error for text that is not JSON, or that is JSON with a fault such as a repeated
+// malformedJSONError makes the error for text that is not JSON, or that is JSON with a fault such as a repeated
 // name.
-func malformed(data []byte, syntax *jsontext.SyntacticError) error {
+func malformedJSONError(data []byte, syntax *jsontext.SyntacticError) error {
 	switch {
 	case errors.Is(syntax, jsontext.ErrDuplicateName):
-		return fault(eventstore.InvalidRequest, syntax.JSONPointer, "is given twice")
+		return validationError(eventstore.InvalidRequest, syntax.JSONPointer, "is given twice")
 	case Valid(data):
-		return fault(eventstore.InvalidField, syntax.JSONPointer, `has an escape of half a character: \uD800 to \uDFFF come in pairs`)
+		return validationError(eventstore.InvalidField, syntax.JSONPointer, `has an escape of half a character: \uD800 to \uDFFF come in pairs`)
 	default:
 		return NotJSON(data)
 	}
@@ -59,26 +59,26 @@ func NotJSON(data []byte) error {
 // typeMismatchError makes the error for JSON that does not fit the Go type.
 func typeMismatchError(data []byte, err *json.SemanticError) error {
 	if errors.Is(err, errTooManyItems) {
-		return fault(eventstore.BatchTooLarge, err.JSONPointer.Parent(), errTooManyItems.Error())
+		return validationError(eventstore.BatchTooLarge, err.JSONPointer.Parent(), errTooManyItems.Error())
 	}
 	if errors.Is(err, errTooManyValues) {
 		return errTooManyValues
 	}
-	if broken, ok := errors.AsType[ruleError](err); ok {
-		return fault(eventstore.InvalidField, err.JSONPointer, broken.Error())
+	if broken, ok := errors.AsType[userFacingError](err); ok {
+		return validationError(eventstore.InvalidField, err.JSONPointer, broken.Error())
 	}
 	if errors.Is(err, json.ErrUnknownName) {
-		name := shorten(err.JSONPointer.LastToken())
-		e := fault(eventstore.UnknownField, err.JSONPointer.Parent(), "is not a field here"+suggestFields(name, err.GoType))
-		e.Field = shorten(strings.TrimPrefix(e.Field+"."+name, "."))
+		name := truncateName(err.JSONPointer.LastToken())
+		e := validationError(eventstore.UnknownField, err.JSONPointer.Parent(), "is not a field here"+suggestFields(name, err.GoType))
+		e.Field = truncateName(strings.TrimPrefix(e.Field+"."+name, "."))
 		return e
 	}
-	return fault(eventstore.InvalidField, err.JSONPointer, acceptedValues(data, err))
+	return validationError(eventstore.InvalidField, err.JSONPointer, acceptedValues(data, err))
 }
 
 // acceptedValues describes the values that a field accepts, for an error message.
 func acceptedValues(data []byte, err *json.SemanticError) string {
-	kind := kindOf(err.JSONKind)
+	kind := describeKind(err.JSONKind)
 	into := reflect.New(err.GoType).Interface()
 	if errors.Is(err, errNull) {
 		return errNull.Error()
@@ -133,7 +133,7 @@ func suggestFields(name string, t reflect.Type) string {
 			continue
 		}
 		names = append(names, known)
-		if d := distance(strings.ToLower(name), strings.ToLower(known)); d <= least {
+		if d := editDistance(strings.ToLower(name), strings.ToLower(known)); d <= least {
 			nearest, least = known, d-1
 		}
 	}
@@ -147,8 +147,8 @@ func suggestFields(name string, t reflect.Type) string {
 	}
 }
 
-// distance returns the Levenshtein distance between a and b.
-func distance(a, b string) int {
+// editDistance returns the Levenshtein distance between a and b.
+func editDistance(a, b string) int {
 	row := make([]int, len(b)+1) // distances from the current prefix of a to each prefix of b
 	for j := range row {
 		row[j] = j
@@ -168,16 +168,16 @@ func distance(a, b string) int {
 	return row[len(b)]
 }
 
-// shorten cuts a long unknown name, so that it does not fill responses and logs.
-func shorten(name string) string {
+// truncateName cuts a long unknown name, so that it does not fill responses and logs.
+func truncateName(name string) string {
 	if len(name) <= 100 {
 		return name
 	}
 	return strings.ToValidUTF8(name[:100], "") + "..."
 }
 
-// kindOf names the kind of a value in an error message.
-func kindOf(kind jsontext.Kind) string {
+// describeKind names the kind of a value in an error message.
+func describeKind(kind jsontext.Kind) string {
 	switch kind {
 	case jsontext.KindBeginObject:
 		return "an object"

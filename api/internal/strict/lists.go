@@ -27,8 +27,8 @@ var (
 	errTooManyValues = eventstore.NewError(eventstore.BatchTooLarge, "The request has more than %d values. Send several requests.", maxValues)
 )
 
-// countItems stops the decoder at the first item beyond the limit.
-func countItems(from *jsontext.Decoder, _ any) error {
+// checkItemLimit stops the decoder at the first item beyond the limit.
+func checkItemLimit(from *jsontext.Decoder, _ any) error {
 	kind, n := from.StackIndex(from.StackDepth())
 	if kind == jsontext.KindBeginObject {
 		n /= 2 // the decoder counts names and values separately
@@ -39,15 +39,15 @@ func countItems(from *jsontext.Decoder, _ any) error {
 	return errors.ErrUnsupported
 }
 
-// countValues returns an unmarshal hook for one request. It limits both the length of each list and the total number of
+// newValueLimitHook returns an unmarshal hook for one request. It limits both the length of each list and the total number of
 // values in the request.
-func countValues() func(*jsontext.Decoder, any) error {
+func newValueLimitHook() func(*jsontext.Decoder, any) error {
 	values := 0
 	return func(from *jsontext.Decoder, into any) error {
 		if values++; values > maxValues {
 			return errTooManyValues
 		}
-		return countItems(from, into)
+		return checkItemLimit(from, into)
 	}
 }
 
@@ -55,13 +55,13 @@ func countValues() func(*jsontext.Decoder, any) error {
 type limitedValue[T any] struct{ value T }
 
 func (c *limitedValue[T]) UnmarshalJSONFrom(from *jsontext.Decoder) error {
-	return json.UnmarshalDecode(from, &c.value, longOptions)
+	return json.UnmarshalDecode(from, &c.value, itemLimitOptions)
 }
 
 // Cost estimates the memory that Decode needs for the structure of data.
-func Cost(data []byte) int64 { return 32 * int64(commas(data)) }
+func Cost(data []byte) int64 { return 32 * int64(countCommas(data)) }
 
-func commas(data []byte) int { return bytes.Count(data, []byte{','}) }
+func countCommas(data []byte) int { return bytes.Count(data, []byte{','}) }
 
 // DecodeMessages decodes {"messages":[...]} and passes one message at a time to the callback, which can stop it early
 // by returning an error. The message pointer is valid only during the callback. The request's expectedVersions field is
@@ -71,20 +71,20 @@ func DecodeMessages[T any](data []byte, versions *map[string]*int64, each func(*
 		Messages         streamedArray[T]                `json:"messages"`
 		ExpectedVersions limitedValue[map[string]*int64] `json:"expectedVersions"`
 	}
-	request.Messages.each = each
+	request.Messages.onItem = each
 	_, err := decode(data, &request, messageOptions)
 	*versions = request.ExpectedVersions.value
-	if request.Messages.stopped != nil {
-		return request.Messages.stopped
+	if request.Messages.callbackErr != nil {
+		return request.Messages.callbackErr
 	}
 	return err
 }
 
 // streamedArray is an array that is never held as a whole.
 type streamedArray[T any] struct {
-	each    func(*T) error
-	item    T
-	stopped error // the error that the callback returned
+	onItem      func(*T) error
+	item        T
+	callbackErr error // the error that the callback returned
 }
 
 func (s *streamedArray[T]) UnmarshalJSONFrom(from *jsontext.Decoder) error {
@@ -97,8 +97,8 @@ func (s *streamedArray[T]) UnmarshalJSONFrom(from *jsontext.Decoder) error {
 		if err := json.UnmarshalDecode(from, &s.item); err != nil {
 			return err
 		}
-		s.stopped = s.each(&s.item)
-		return s.stopped
+		s.callbackErr = s.onItem(&s.item)
+		return s.callbackErr
 	})
 }
 

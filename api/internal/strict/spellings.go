@@ -19,13 +19,13 @@ import (
 // These unmarshalers read the alternative notations that all input may use, such as a byte size written as a string.
 // Otherwise, JSON types are strict.
 var (
-	timeSpellings   = scalarUnmarshaler(`"`, "", func(text string) (time.Time, error) { return literal.Time(text, time.UTC) })
-	policySpellings = json.JoinUnmarshalers(scalarUnmarshaler(`"`, "bytes", literal.Size), scalarUnmarshaler("tf", "paused", reason))
+	timeUnmarshalers   = scalarUnmarshaler(`"`, "", func(text string) (time.Time, error) { return literal.Time(text, time.UTC) })
+	policyUnmarshalers = json.JoinUnmarshalers(scalarUnmarshaler(`"`, "bytes", literal.Size), scalarUnmarshaler("tf", "paused", parsePauseReason))
 )
 
-// fileSpellings are lenient unmarshalers for configuration files. They convert a scalar to the type of its field,
+// configFileUnmarshalers are lenient unmarshalers for configuration files. They convert a scalar to the type of its field,
 // whether or not it is quoted.
-var fileSpellings = json.JoinUnmarshalers(
+var configFileUnmarshalers = json.JoinUnmarshalers(
 	scalarUnmarshaler(`"0`, "", parseInteger[int64]),
 	scalarUnmarshaler(`"0`, "", parseInteger[int]),
 	scalarUnmarshaler(`"`, "", literal.Float),
@@ -34,14 +34,14 @@ var fileSpellings = json.JoinUnmarshalers(
 		d, err := literal.Duration(text)
 		return spec.Duration(d), err
 	}),
-	scalarUnmarshaler(`"0`, "paused", reason),
+	scalarUnmarshaler(`"0`, "paused", parsePauseReason),
 	scalarUnmarshaler("0", "", func(text string) (string, error) { return text, nil }),
 	scalarUnmarshaler(`"`, "claims", func(text string) ([]string, error) { return []string{text}, nil }), // not split: a claim may contain commas
 	scalarUnmarshaler(`"`, "", func(text string) ([]string, error) { return append([]string{}, literal.List(text)...), nil }),
-	json.UnmarshalFromFunc(namedList),
+	json.UnmarshalFromFunc(unmarshalListAsMap),
 )
 
-func reason(text string) (string, error) { return literal.Reason(text), nil }
+func parsePauseReason(text string) (string, error) { return literal.Reason(text), nil }
 
 // parseInteger parses an integer. It accepts 12.0, which templates produce, but not 12.000, which could mean twelve thousand.
 func parseInteger[T int | int64](text string) (T, error) {
@@ -49,8 +49,8 @@ func parseInteger[T int | int64](text string) (T, error) {
 	return T(n), err
 }
 
-// ruleError is an error whose text is ready for the user.
-type ruleError struct{ error }
+// userFacingError is an error whose text is ready for the user.
+type userFacingError struct{ error }
 
 // scalarUnmarshaler returns an unmarshaler that parses a T from scalars of the given JSON kinds, in the named field or, for "",
 // in all fields.
@@ -64,7 +64,7 @@ func scalarUnmarshaler[T any](kinds, field string, parse func(string) (T, error)
 			return err
 		}
 		if *into, err = parse(token.String()); err != nil {
-			return ruleError{err}
+			return userFacingError{err}
 		}
 		return nil
 	})
@@ -76,10 +76,10 @@ func atField(from *jsontext.Decoder, name string) bool {
 	return kind == jsontext.KindBeginObject && n%2 == 1 && from.StackPointer().LastToken() == name
 }
 
-// namedList decodes a JSON array of objects into a map of structs, keyed by each object's "name" field.
-func namedList(from *jsontext.Decoder, into any) error {
+// unmarshalListAsMap decodes a JSON array of objects into a map of structs, keyed by each object's "name" field.
+func unmarshalListAsMap(from *jsontext.Decoder, into any) error {
 	byName := reflect.ValueOf(into).Elem()
-	if byName.Kind() != reflect.Map || !isSection(byName.Type()) || from.PeekKind() != jsontext.KindBeginArray {
+	if byName.Kind() != reflect.Map || !isStructCollection(byName.Type()) || from.PeekKind() != jsontext.KindBeginArray {
 		return errors.ErrUnsupported
 	}
 	fields := slices.Collect(byName.Type().Elem().Fields())
@@ -92,10 +92,10 @@ func namedList(from *jsontext.Decoder, into any) error {
 		}
 		name := item.Field(len(fields))
 		if name.IsZero() {
-			return &json.SemanticError{JSONPointer: from.StackPointer(), Err: ruleError{errors.New("has an item without a name")}}
+			return &json.SemanticError{JSONPointer: from.StackPointer(), Err: userFacingError{errors.New("has an item without a name")}}
 		}
 		if byName.MapIndex(name).IsValid() {
-			return &json.SemanticError{JSONPointer: from.StackPointer(), Err: ruleError{fmt.Errorf("has the name %.100q twice", name.String())}}
+			return &json.SemanticError{JSONPointer: from.StackPointer(), Err: userFacingError{fmt.Errorf("has the name %.100q twice", name.String())}}
 		}
 		for i := range fields {
 			value.Field(i).Set(item.Field(i))
@@ -105,16 +105,16 @@ func namedList(from *jsontext.Decoder, into any) error {
 	})
 }
 
-// isSection reports whether t is a map or list of structs.
-func isSection(t reflect.Type) bool {
+// isStructCollection reports whether t is a map or list of structs.
+func isStructCollection(t reflect.Type) bool {
 	return (t.Kind() == reflect.Map || t.Kind() == reflect.Slice) && t.Elem().Kind() == reflect.Struct
 }
 
-// respell normalizes the spelling of all enum strings within v. tag is v's struct tag.
-func respell(v reflect.Value, tag reflect.StructTag) {
+// normalizeEnums normalizes the spelling of all enum strings within v. tag is v's struct tag.
+func normalizeEnums(v reflect.Value, tag reflect.StructTag) {
 	switch kind := v.Kind(); {
 	case kind == reflect.Pointer && !v.IsNil():
-		respell(v.Elem(), tag)
+		normalizeEnums(v.Elem(), tag)
 	case kind == reflect.String:
 		if choices := strings.Split(keywordsOf(tag), ","); choices[0] != "" && !slices.Contains(choices, v.String()) {
 			v.SetString(literal.Keyword(v.String(), choices...))
@@ -122,18 +122,18 @@ func respell(v reflect.Value, tag reflect.StructTag) {
 	case kind == reflect.Struct:
 		for i := range v.NumField() {
 			if field := v.Field(i); field.CanSet() && !field.IsZero() {
-				respell(field, v.Type().Field(i).Tag)
+				normalizeEnums(field, v.Type().Field(i).Tag)
 			}
 		}
-	case kind == reflect.Slice && (isSection(v.Type()) || keywordsOf(tag) != ""):
+	case kind == reflect.Slice && (isStructCollection(v.Type()) || keywordsOf(tag) != ""):
 		for i := range v.Len() {
-			respell(v.Index(i), tag)
+			normalizeEnums(v.Index(i), tag)
 		}
-	case kind == reflect.Map && isSection(v.Type()):
+	case kind == reflect.Map && isStructCollection(v.Type()):
 		value := reflect.New(v.Type().Elem()).Elem()
 		for entry := v.MapRange(); entry.Next(); {
 			value.SetIterValue(entry)
-			respell(value, "")
+			normalizeEnums(value, "")
 			v.SetMapIndex(entry.Key(), value)
 		}
 	}

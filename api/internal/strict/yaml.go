@@ -18,12 +18,12 @@ import (
 
 // Limits of a YAML file. Aliases let a short file expand enormously.
 const (
-	maxFaults      = 100 // problems listed in one error
-	maxLevels      = 100 // nesting depth
-	maxSteps       = 2_000_000
-	maxText        = 16 << 20 // size as JSON in bytes, with aliases expanded
-	maxPunctuation = 300_000  // limit on structural characters, such as : and [, which bounds the node count
-	markCost       = 1 << 10  // estimated memory for parsing and planning, per structural character
+	maxReportedErrors    = 100 // problems listed in one error
+	maxNestingDepth      = 100 // nesting depth
+	maxConversionSteps   = 2_000_000
+	maxJSONBytes         = 16 << 20 // size as JSON in bytes, with aliases expanded
+	maxPunctuation       = 300_000  // limit on structural characters, such as : and [, which bounds the node count
+	memoryPerPunctuation = 1 << 10  // estimated memory for parsing and planning, per structural character
 )
 
 // countPunctuation counts the punctuation characters that can begin a YAML value or comment. The count bounds the number of nodes
@@ -39,9 +39,9 @@ func countPunctuation(data []byte) (n int) {
 
 // YAMLCost estimates the memory for decoding and using a file.
 func YAMLCost(data []byte) int64 {
-	cost := int64(4*len(data)) + int64(countPunctuation(data))*markCost
+	cost := int64(4*len(data)) + int64(countPunctuation(data))*memoryPerPunctuation
 	if bytes.ContainsRune(data, '&') && bytes.ContainsRune(data, '*') { // YAML aliases can expand a small file to the maximum size
-		cost += 3 * maxText
+		cost += 3 * maxJSONBytes
 	}
 	return cost
 }
@@ -50,8 +50,8 @@ func YAMLCost(data []byte) int64 {
 // its line. If the file is very large, it has only the first ones.
 func DecodeYAML[T any](data []byte) (v T, err error) {
 	data = literal.Text(data)
-	defer func() { respell(reflect.ValueOf(&v), "") }()
-	if Valid(data) && commas(data) <= 2*maxPunctuation { // try the JSON parser first: YAML does not support all JSON escapes
+	defer func() { normalizeEnums(reflect.ValueOf(&v), "") }()
+	if Valid(data) && countCommas(data) <= 2*maxPunctuation { // try the JSON parser first: YAML does not support all JSON escapes
 		if _, err = decode(data, &v, fileOptions); err == nil || countPunctuation(data) > maxPunctuation {
 			return v, err
 		}
@@ -61,22 +61,22 @@ func DecodeYAML[T any](data []byte) (v T, err error) {
 	}
 	var file yaml.Node
 	if err := yaml.Load(data, &file); err != nil {
-		return v, notYAML(data, err)
+		return v, yamlSyntaxError(data, err)
 	}
-	fillSections(file.Content[0], reflect.TypeFor[T]())
+	fillBlankSections(file.Content[0], reflect.TypeFor[T]())
 	return decodeNodes[T](&file)
 }
 
-// fillSections turns each blank top-level section, such as one whose only entry is commented out, into an empty list.
+// fillBlankSections turns each blank top-level section, such as one whose only entry is commented out, into an empty list.
 // An explicit null still means that the section is absent. If all sections are blank, it changes nothing, because the
 // file may have been truncated.
-func fillSections(root *yaml.Node, t reflect.Type) {
+func fillBlankSections(root *yaml.Node, t reflect.Type) {
 	if !slices.ContainsFunc(root.Content, func(n *yaml.Node) bool { return n.Kind != yaml.ScalarNode }) {
 		return
 	}
 	for field := range t.Fields() {
 		name, _, _ := strings.Cut(field.Tag.Get("json"), ",")
-		for i := 1; root.Kind == yaml.MappingNode && isSection(field.Type) && i < len(root.Content); i += 2 {
+		for i := 1; root.Kind == yaml.MappingNode && isStructCollection(field.Type) && i < len(root.Content); i += 2 {
 			if n := root.Content[i]; root.Content[i-1].Value == name && n.Value == "" && n.ShortTag() == "!!null" {
 				n.Kind = yaml.SequenceNode
 			}
@@ -85,17 +85,17 @@ func fillSections(root *yaml.Node, t reflect.Type) {
 }
 
 func decodeNodes[T any](file *yaml.Node) (v T, err error) {
-	t := translation{invalid: map[*yaml.Node]bool{}}
+	t := yamlConverter{invalid: map[*yaml.Node]bool{}}
 	var faults []eventstore.Error
-	for total := 0; len(faults) < maxFaults && total < maxSteps; total += t.steps + len(t.text)/16 {
-		t.text, t.steps = t.text[:0], 0
+	for total := 0; len(faults) < maxReportedErrors && total < maxConversionSteps; total += t.steps + len(t.output)/16 {
+		t.output, t.steps = t.output[:0], 0
 		t.write(file.Content[0], 0)
 		if t.exceedsLimits() {
 			return v, eventstore.NewError(eventstore.InvalidRequest,
-				"With its aliases expanded, the file exceeds %d levels, %d nodes or %d MiB.", maxLevels, maxSteps, maxText>>20)
+				"With its aliases expanded, the file exceeds %d levels, %d nodes or %d MiB.", maxNestingDepth, maxConversionSteps, maxJSONBytes>>20)
 		}
 		var fresh T
-		at, err := decode(t.text, &fresh, fileOptions)
+		at, err := decode(t.output, &fresh, fileOptions)
 		fault, ok := errors.AsType[*eventstore.Error](err)
 		if !ok {
 			v = fresh
@@ -104,19 +104,19 @@ func decodeNodes[T any](file *yaml.Node) (v T, err error) {
 		if fault.Code == eventstore.BatchTooLarge {
 			return v, fault
 		}
-		found := t.find(file.Content[0], at)
-		fault.Index, fault.Line, fault.Field = -1, found.line, shorten(strings.Join(found.names, "."))
+		found := t.locatePointer(file.Content[0], at)
+		fault.Index, fault.Line, fault.Field = -1, found.line, truncateName(strings.Join(found.names, "."))
 		faults = append(faults, *fault)
 		if at == "" {
 			break
 		}
 		t.invalid[found.value] = true // retry without this value to find the next error
 	}
-	faults = append(faults, blanks(file.Content[0])...)
+	faults = append(faults, blankValueErrors(file.Content[0])...)
 	if len(faults) == 0 {
 		return v, nil
 	}
-	faults = faults[:min(len(faults), maxFaults)]
+	faults = faults[:min(len(faults), maxReportedErrors)]
 	first := faults[0]
 	if len(faults) > 1 {
 		first.Errors = faults
@@ -124,19 +124,21 @@ func decodeNodes[T any](file *yaml.Node) (v T, err error) {
 	return v, &first
 }
 
-// translation converts YAML to JSON, omitting the values that are marked as invalid.
-type translation struct {
-	text    []byte
+// yamlConverter converts YAML to JSON, omitting the values that are marked as invalid.
+type yamlConverter struct {
+	output  []byte
 	invalid map[*yaml.Node]bool
 	steps   int
 }
 
-func (t *translation) exceedsLimits() bool { return t.steps > maxSteps || len(t.text) > maxText }
+func (t *yamlConverter) exceedsLimits() bool {
+	return t.steps > maxConversionSteps || len(t.output) > maxJSONBytes
+}
 
-func (t *translation) write(n *yaml.Node, level int) {
+func (t *yamlConverter) write(n *yaml.Node, level int) {
 	t.steps++
-	if level > maxLevels {
-		t.steps = maxSteps + 1
+	if level > maxNestingDepth {
+		t.steps = maxConversionSteps + 1
 	}
 	if t.exceedsLimits() {
 		return
@@ -145,30 +147,30 @@ func (t *translation) write(n *yaml.Node, level int) {
 	case yaml.AliasNode:
 		t.write(n.Alias, level+1)
 	case yaml.MappingNode:
-		t.text = append(t.text, '{')
-		for _, m := range t.members(nil, n, map[string]bool{}, level) {
+		t.output = append(t.output, '{')
+		for _, m := range t.appendMembers(nil, n, map[string]bool{}, level) {
 			if t.exceedsLimits() {
 				return
 			}
-			t.text = append(quoted(t.text, keyOf(m.key)), ':')
+			t.output = append(appendQuoted(t.output, keyOf(m.key)), ':')
 			t.write(m.value, level+1)
-			t.text = append(t.text, ',')
+			t.output = append(t.output, ',')
 		}
-		t.close('}')
+		t.closeBracket('}')
 	case yaml.SequenceNode:
-		t.text = append(t.text, '[')
+		t.output = append(t.output, '[')
 		for _, item := range t.validItems(n) {
 			t.write(item, level+1)
-			t.text = append(t.text, ',')
+			t.output = append(t.output, ',')
 		}
-		t.close(']')
+		t.closeBracket(']')
 	default:
-		t.text = append(t.text, scalar(n)...)
+		t.output = append(t.output, scalarToJSON(n)...)
 	}
 }
 
 // validItems returns the list items that are not marked as invalid.
-func (t *translation) validItems(list *yaml.Node) []*yaml.Node {
+func (t *yamlConverter) validItems(list *yaml.Node) []*yaml.Node {
 	return slices.DeleteFunc(slices.Clone(list.Content), func(n *yaml.Node) bool { return t.invalid[n] })
 }
 
@@ -179,8 +181,8 @@ type sourceLocation struct {
 	names []string
 }
 
-// find maps a JSON pointer to its location in the YAML source.
-func (t *translation) find(n *yaml.Node, at jsontext.Pointer) sourceLocation {
+// locatePointer maps a JSON pointer to its location in the YAML source.
+func (t *yamlConverter) locatePointer(n *yaml.Node, at jsontext.Pointer) sourceLocation {
 	found := sourceLocation{value: n, line: n.Line}
 	tokens := slices.Collect(at.Tokens())
 	for depth, token := range tokens {
@@ -193,7 +195,7 @@ func (t *translation) find(n *yaml.Node, at jsontext.Pointer) sourceLocation {
 			found.line = found.value.Line
 			continue
 		}
-		for _, m := range t.members(nil, found.value, map[string]bool{}, 0) {
+		for _, m := range t.appendMembers(nil, found.value, map[string]bool{}, 0) {
 			if keyOf(m.key) == token {
 				found.value, found.line = m.value, m.key.Line
 				if depth < len(tokens)-1 {
@@ -206,12 +208,12 @@ func (t *translation) find(n *yaml.Node, at jsontext.Pointer) sourceLocation {
 	return found
 }
 
-// close appends the closing bracket of a JSON object or array, dropping any trailing comma.
-func (t *translation) close(end byte) {
-	if last := len(t.text) - 1; t.text[last] == ',' {
-		t.text = t.text[:last]
+// closeBracket appends the closing bracket of a JSON object or array, dropping any trailing comma.
+func (t *yamlConverter) closeBracket(end byte) {
+	if last := len(t.output) - 1; t.output[last] == ',' {
+		t.output = t.output[:last]
 	}
-	t.text = append(t.text, end)
+	t.output = append(t.output, end)
 }
 
 // keyOf returns the text of a key, which may be an alias.
@@ -219,19 +221,19 @@ func keyOf(key *yaml.Node) string { return cmp.Or(key.Alias, key).Value }
 
 type member struct{ key, value *yaml.Node }
 
-// members appends the members of a mapping to list, followed by those from merge keys (<<) that it does not override.
-func (t *translation) members(list []member, n *yaml.Node, has map[string]bool, level int) []member {
+// appendMembers appends the members of a mapping to list, followed by those from merge keys (<<) that it does not override.
+func (t *yamlConverter) appendMembers(list []member, n *yaml.Node, has map[string]bool, level int) []member {
 	t.steps += 1 + len(n.Content)
-	if level > maxLevels || t.exceedsLimits() {
-		t.steps = maxSteps + 1
+	if level > maxNestingDepth || t.exceedsLimits() {
+		t.steps = maxConversionSteps + 1
 		return nil
 	}
 	switch n.Kind {
 	case yaml.AliasNode:
-		return t.members(list, n.Alias, has, level+1)
+		return t.appendMembers(list, n.Alias, has, level+1)
 	case yaml.SequenceNode:
 		for _, item := range n.Content {
-			list = t.members(list, item, has, level+1)
+			list = t.appendMembers(list, item, has, level+1)
 		}
 		return list
 	}
@@ -253,13 +255,13 @@ func (t *translation) members(list []member, n *yaml.Node, has map[string]bool, 
 		has[keyOf(m.key)] = true
 	}
 	for _, value := range merged {
-		list = t.members(list, value, has, level+1)
+		list = t.appendMembers(list, value, has, level+1)
 	}
 	return list
 }
 
-// scalar returns a value in JSON. Numbers that JSON cannot write, such as 0x10, become text.
-func scalar(n *yaml.Node) []byte {
+// scalarToJSON returns a value in JSON. Numbers that JSON cannot write, such as 0x10, become text.
+func scalarToJSON(n *yaml.Node) []byte {
 	switch n.ShortTag() {
 	case "!!null":
 		return []byte("null")
@@ -270,10 +272,10 @@ func scalar(n *yaml.Node) []byte {
 			return number
 		}
 	}
-	return quoted(nil, n.Value)
+	return appendQuoted(nil, n.Value)
 }
 
-func quoted(to []byte, text string) []byte {
+func appendQuoted(to []byte, text string) []byte {
 	to, _ = jsontext.AppendQuote(to, text) // cannot fail: the YAML parser has validated the text
 	return to
 }

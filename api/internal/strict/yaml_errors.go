@@ -12,8 +12,8 @@ import (
 	"leat/eventstore"
 )
 
-// parserWords maps prefixes of common YAML parser errors to clearer messages.
-var parserWords = [][2]string{
+// parserErrorRewrites maps prefixes of common YAML parser errors to clearer messages.
+var parserErrorRewrites = [][2]string{
 	{"did not find expected key", "the indentation does not fit the lines above, or text follows a closing quote"},
 	{"did not find expected '-'", "the indentation does not fit the list above"},
 	{"mapping values are not allowed", "the line is indented too far, or a value has a colon and needs quotes"},
@@ -29,14 +29,14 @@ var parserWords = [][2]string{
 	{"expected single document", "the file has several documents; join them, without the line ---"},
 }
 
-// notYAML makes the error for text that is not YAML.
-func notYAML(data []byte, err error) error {
+// yamlSyntaxError makes the error for text that is not YAML.
+func yamlSyntaxError(data []byte, err error) error {
 	text, line := err.Error(), 0
 	if at, ok := errors.AsType[*yaml.LoadError](err); ok {
 		text, line = at.Message, at.Mark.Line
 	}
 	text = strings.TrimPrefix(text, "yaml: ")
-	for _, words := range parserWords {
+	for _, words := range parserErrorRewrites {
 		if strings.HasPrefix(text, words[0]) {
 			text = words[1]
 		}
@@ -47,9 +47,9 @@ func notYAML(data []byte, err error) error {
 }
 
 var (
-	// reservedStart matches an unquoted value that starts with a character reserved by YAML, such as *.paid or @daily.
+	// leadingReservedChar matches an unquoted value that starts with a character reserved by YAML, such as *.paid or @daily.
 	// It does not match a valid alias such as *usual.
-	reservedStart = regexp.MustCompile(`(?:^-|[:,\[])\s*([@%]|\*(?:\W|$))`)
+	leadingReservedChar = regexp.MustCompile(`(?:^-|[:,\[])\s*([@%]|\*(?:\W|$))`)
 	// commentInBrackets matches an unquoted value such as #.paid inside brackets. YAML reads it as a comment, which
 	// swallows the closing bracket.
 	commentInBrackets = regexp.MustCompile(`[:,\[]\s+#[^\s].*[}\]]|[:,\[]\s+#\s*[,}\]]|\[#`)
@@ -75,8 +75,8 @@ func likelyCause(data []byte, last int) (cause string) {
 		case bytes.HasPrefix(line, []byte("#")):
 		case commentInBrackets.Match(line):
 			cause = fmt.Sprintf(` Line %d has a value that begins with #, which starts a comment: put it in quotes, as in "#.paid".`, n)
-		case n == last && reservedStart.Match(line):
-			cause = fmt.Sprintf(" Line %d has a value that begins with %c: put it in quotes.", n, reservedStart.FindSubmatch(line)[1][0])
+		case n == last && leadingReservedChar.Match(line):
+			cause = fmt.Sprintf(" Line %d has a value that begins with %c: put it in quotes.", n, leadingReservedChar.FindSubmatch(line)[1][0])
 		}
 	}
 	return cause

@@ -34,14 +34,14 @@ type Reader struct {
 	Source   io.Reader
 	FrameMax int // maximum frame size in bytes
 
-	small      [1 << 10]byte
-	buffer     []byte
-	begin, end int
+	inlineBuffer [1 << 10]byte
+	buffer       []byte
+	begin, end   int
 }
 
-const largeBuffer = 64 << 10
+const largeBufferSize = 64 << 10
 
-var largeBuffers = sync.Pool{New: func() any { return new([largeBuffer]byte) }}
+var largeBuffers = sync.Pool{New: func() any { return new([largeBufferSize]byte) }}
 
 // FrameError says that the bytes are not a frame.
 type FrameError struct{ text string }
@@ -51,7 +51,7 @@ func (e *FrameError) Error() string { return e.text }
 // Next reads a frame. After a FrameError, nothing more can be read.
 func (r *Reader) Next() (f Frame, err error) {
 	for {
-		size, err := r.size()
+		size, err := r.nextFrameSize()
 		if err != nil {
 			return f, err
 		}
@@ -70,25 +70,25 @@ func (r *Reader) Next() (f Frame, err error) {
 
 // Waiting reports whether Next has to wait for the client.
 func (r *Reader) Waiting() bool {
-	size, err := r.size()
+	size, err := r.nextFrameSize()
 	return err == nil && (size == 0 || r.end-r.begin < size)
 }
 
 // CutShort reports whether the next frame is incomplete and the last read filled the small buffer used during low
 // traffic. If so, more data may already be waiting.
 func (r *Reader) CutShort() bool {
-	return r.end == len(r.small) && len(r.buffer) == len(r.small) && r.Waiting()
+	return r.end == len(r.inlineBuffer) && len(r.buffer) == len(r.inlineBuffer) && r.Waiting()
 }
 
 // ReadOnce reads from the source once, whether or not that completes a frame. Next reports any error.
 func (r *Reader) ReadOnce() {
-	if size, err := r.size(); err == nil {
+	if size, err := r.nextFrameSize(); err == nil {
 		_ = r.fill(size) // a broken connection fails the next read too
 	}
 }
 
-// size returns the size of the next frame, or 0 if its head is not there yet.
-func (r *Reader) size() (int, error) {
+// nextFrameSize returns the size of the next frame, or 0 if its head is not there yet.
+func (r *Reader) nextFrameSize() (int, error) {
 	have := r.buffer[r.begin:r.end]
 	if len(have) < frameHeaderSize {
 		return 0, nil
@@ -105,13 +105,13 @@ func (r *Reader) fill(size int) error {
 	rest := r.buffer[r.begin:r.end]
 	full := r.end == len(r.buffer) && r.end > 0 // the last read filled the buffer, so more data may be waiting
 	switch {
-	case size > largeBuffer && size > len(r.buffer):
-		r.replace(make([]byte, size), rest)
-	case (full || size > len(r.small)) && len(r.buffer) < largeBuffer:
-		large := largeBuffers.Get().(*[largeBuffer]byte) //nolint:forcetypeassert // the pool has nothing else
-		r.replace(large[:], rest)
-	case len(rest) == 0 && !full && len(r.buffer) != len(r.small):
-		r.replace(r.small[:], nil)
+	case size > largeBufferSize && size > len(r.buffer):
+		r.switchBuffer(make([]byte, size), rest)
+	case (full || size > len(r.inlineBuffer)) && len(r.buffer) < largeBufferSize:
+		large := largeBuffers.Get().(*[largeBufferSize]byte) //nolint:forcetypeassert // the pool has nothing else
+		r.switchBuffer(large[:], rest)
+	case len(rest) == 0 && !full && len(r.buffer) != len(r.inlineBuffer):
+		r.switchBuffer(r.inlineBuffer[:], nil)
 	case r.begin > 0:
 		r.end = copy(r.buffer, rest)
 		r.begin = 0
@@ -124,17 +124,17 @@ func (r *Reader) fill(size int) error {
 	return err
 }
 
-// replace switches to another buffer, keeping the unread bytes.
-func (r *Reader) replace(buffer, rest []byte) {
+// switchBuffer switches to another buffer, keeping the unread bytes.
+func (r *Reader) switchBuffer(buffer, rest []byte) {
 	old := r.buffer
 	r.begin, r.end, r.buffer = 0, copy(buffer, rest), buffer
-	if len(old) == largeBuffer {
-		largeBuffers.Put((*[largeBuffer]byte)(old))
+	if len(old) == largeBufferSize {
+		largeBuffers.Put((*[largeBufferSize]byte)(old))
 	}
 }
 
 // Close returns the buffer to the pool.
-func (r *Reader) Close() { r.replace(nil, nil) }
+func (r *Reader) Close() { r.switchBuffer(nil, nil) }
 
 func beginFrame(b []byte, kind uint8, channel uint16) []byte {
 	b = binary.BigEndian.AppendUint16(append(b, kind), channel)
@@ -151,7 +151,7 @@ func endFrame(b []byte, place int) []byte {
 func AppendMethod(b []byte, channel uint16, m Method) ([]byte, error) {
 	place := len(b)
 	c := coder{data: beginFrame(b, FrameMethod, channel), writing: true}
-	id := idOf[reflect.TypeOf(m).Elem()]
+	id := methodIDByType[reflect.TypeOf(m).Elem()]
 	c.short(&id.Class)
 	c.short(&id.Method)
 	c.method(m)

@@ -16,7 +16,7 @@ type Long string
 type ID struct{ Class, Method uint16 }
 
 // IDOf returns the ID of a method.
-func IDOf(m Method) ID { return idOf[reflect.TypeOf(m).Elem()] }
+func IDOf(m Method) ID { return methodIDByType[reflect.TypeOf(m).Elem()] }
 
 // The methods of the specification, with their fields in wire order. Blank fields are reserved.
 type (
@@ -209,7 +209,7 @@ type (
 	ConfirmSelectOK struct{}
 )
 
-var methods = map[ID]any{
+var methodsByID = map[ID]any{
 	{10, 10}:  ConnectionStart{},
 	{10, 11}:  ConnectionStartOK{},
 	{10, 20}:  ConnectionSecure{},
@@ -276,9 +276,9 @@ var methods = map[ID]any{
 	{85, 11}:  ConfirmSelectOK{},
 }
 
-var idOf = func() map[reflect.Type]ID {
-	ids := make(map[reflect.Type]ID, len(methods))
-	for id, method := range methods {
+var methodIDByType = func() map[reflect.Type]ID {
+	ids := make(map[reflect.Type]ID, len(methodsByID))
+	for id, method := range methodsByID {
 		ids[reflect.TypeOf(method)] = id
 	}
 	return ids
@@ -301,7 +301,7 @@ func Read(payload []byte, reuse Method) (Method, error) {
 	if err != nil {
 		return nil, err
 	}
-	known, ok := methods[id]
+	known, ok := methodsByID[id]
 	if !ok {
 		return nil, fmt.Errorf("%w: class %d, method %d", ErrUnknown, id.Class, id.Method)
 	}

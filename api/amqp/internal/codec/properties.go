@@ -21,9 +21,9 @@ const (
 	allFlags        uint16 = 0xfffc
 )
 
-// fields encodes or decodes the properties in wire order, skipping those that the has callback reports as absent. The
+// encodeOrDecode encodes or decodes the properties in wire order, skipping those that the has callback reports as absent. The
 // callback is told whether the property has a value, which may decide its presence when encoding.
-func (p *Properties) fields(c *coder, has func(set bool) bool) {
+func (p *Properties) encodeOrDecode(c *coder, has func(set bool) bool) {
 	text := func(v *string) {
 		if has(*v != "") {
 			c.shortstr(v)
@@ -60,7 +60,7 @@ func ReadProperties(list []byte) (p Properties, err error) {
 	var flags uint16
 	c.short(&flags)
 	present := flags
-	p.fields(&c, func(bool) bool {
+	p.encodeOrDecode(&c, func(bool) bool {
 		has := flags&(1<<15) != 0
 		flags <<= 1
 		return has
@@ -75,7 +75,7 @@ func ReadProperties(list []byte) (p Properties, err error) {
 // Flags returns a bit for each property that is present.
 func (p *Properties) Flags() uint16 {
 	flags, bit := p.Empty&allFlags, HasContentType
-	p.fields(nil, func(set bool) bool {
+	p.encodeOrDecode(nil, func(set bool) bool {
 		if set {
 			flags |= bit
 		}
@@ -90,7 +90,7 @@ func (p *Properties) Append(b []byte) ([]byte, error) {
 	flags := p.Flags()
 	c := coder{data: b, writing: true}
 	c.short(&flags)
-	p.fields(&c, func(bool) bool {
+	p.encodeOrDecode(&c, func(bool) bool {
 		has := flags&(1<<15) != 0
 		flags <<= 1
 		return has

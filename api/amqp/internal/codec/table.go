@@ -49,8 +49,8 @@ func (t *Table) Set(name string, value any) {
 }
 
 const (
-	maxDepth = 32
-	maxArray = 8192
+	maxDepth       = 32
+	maxArrayLength = 8192
 )
 
 var (
@@ -99,7 +99,7 @@ func (c *coder) readField(depth int) (f Field) {
 func (c *coder) readLengthPrefixed(entry func()) {
 	var size uint32
 	c.long(&size)
-	all := c.take(int(size))
+	all := c.readBytes(int(size))
 	rest := c.data
 	c.data = all
 	for c.err == nil && len(c.data) > 0 {
@@ -120,7 +120,7 @@ func (c *coder) readArray(depth int) any {
 	}
 	array := []any{}
 	c.readLengthPrefixed(func() {
-		if len(array) == maxArray {
+		if len(array) == maxArrayLength {
 			c.fail(errArrayTooLong)
 			return
 		}

@@ -20,16 +20,16 @@ func propertiesKey(b rabbitmq.Binding) string {
 	if len(b.Arguments) == 0 {
 		return cmp.Or(escapeKey(b.RoutingKey), "~")
 	}
-	text, _ := json.Marshal(withFields(b.Arguments, object{})) // canonical JSON, so that the hash is the same before and after the binding is stored
+	text, _ := json.Marshal(mergeStructFields(b.Arguments, object{})) // canonical JSON, so that the hash is the same before and after the binding is stored
 	hash := sha256.Sum256(text)
 	return escapeKey(b.RoutingKey) + "~" + base64.RawURLEncoding.EncodeToString(hash[:9])
 }
 
 func escapeKey(key string) string { return strings.ReplaceAll(url.QueryEscape(key), "~", "%7E") }
 
-// hasKey reports whether text is the binding's properties_key, its id in URLs. It accepts the key escaped or not,
+// matchesPropertiesKey reports whether text is the binding's properties_key, its id in URLs. It accepts the key escaped or not,
 // because many tools do not escape it again for the path.
-func hasKey(b rabbitmq.Binding, text string) bool {
+func matchesPropertiesKey(b rabbitmq.Binding, text string) bool {
 	key, hash, hashed := strings.Cut(text, "~")
 	if plain, err := url.QueryUnescape(key); err == nil {
 		key = plain
@@ -42,7 +42,7 @@ func hasKey(b rabbitmq.Binding, text string) bool {
 
 // selectBindings returns the bindings that the path selects, including those of the default exchange.
 func (c *call) selectBindings() ([]rabbitmq.Binding, error) {
-	d, err := c.topology(false)
+	d, err := c.visibleDefinitions(false)
 	if err != nil {
 		return nil, err
 	}
@@ -51,10 +51,10 @@ func (c *call) selectBindings() ([]rabbitmq.Binding, error) {
 			VHost: q.VHost, Destination: q.Name, DestinationType: commands.Queue, RoutingKey: q.Name, Arguments: map[string]json.RawMessage{},
 		})
 	}
-	source, anywhere, key := c.path("source"), c.path("queue")+c.path("exchange") == "", c.path("key")
+	source, anywhere, key := c.pathValue("source"), c.pathValue("queue")+c.pathValue("exchange") == "", c.pathValue("key")
 	list := slices.DeleteFunc(d.Bindings, func(b rabbitmq.Binding) bool {
-		return source != "" && source != cmp.Or(b.Source, "amq.default") || !anywhere && c.path(b.DestinationType) != b.Destination ||
-			key != "" && !hasKey(b, key)
+		return source != "" && source != cmp.Or(b.Source, "amq.default") || !anywhere && c.pathValue(b.DestinationType) != b.Destination ||
+			key != "" && !matchesPropertiesKey(b, key)
 	})
 	if key != "" && len(list) == 0 {
 		return nil, notFoundError(key)
@@ -69,12 +69,12 @@ func (c *call) bindings() (any, error) {
 	}
 	var items []object
 	for _, b := range list {
-		items = append(items, withFields(b, object{"properties_key": propertiesKey(b)}))
+		items = append(items, mergeStructFields(b, object{"properties_key": propertiesKey(b)}))
 	}
-	if c.path("key") != "" {
-		return c.columns(items)[0], nil
+	if c.pathValue("key") != "" {
+		return c.selectColumns(items)[0], nil
 	}
-	return c.list(items, "source")
+	return c.listResponse(items, "source")
 }
 
 func (c *call) bind() (any, error) {
@@ -82,15 +82,15 @@ func (c *call) bind() (any, error) {
 		RoutingKey string `json:"routing_key"`
 		Arguments  arguments
 	}
-	if err := c.decode(&r); err != nil {
+	if err := c.decodeBody(&r); err != nil {
 		return nil, err
 	}
-	to := c.address()
-	b := rabbitmq.Binding{Source: c.exchange("source"), Destination: to.Name, DestinationType: commands.Queue, RoutingKey: r.RoutingKey, Arguments: r.Arguments}
+	to := c.addressFromPath()
+	b := rabbitmq.Binding{Source: c.exchangeFromPath("source"), Destination: to.Name, DestinationType: commands.Queue, RoutingKey: r.RoutingKey, Arguments: r.Arguments}
 	if to.Exchange {
 		b.DestinationType = commands.Exchange
 	}
-	b, err := c.change().Bind(b)
+	b, err := c.topologyEditor().Bind(b)
 	if err == nil {
 		c.status = http.StatusCreated
 		c.w.Header().Set("Location", strings.ReplaceAll(url.QueryEscape(to.Name), "+", "%20")+"/"+url.QueryEscape(propertiesKey(b)))
@@ -103,5 +103,5 @@ func (c *call) unbind() (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	return nil, c.change().Unbind(list[0])
+	return nil, c.topologyEditor().Unbind(list[0])
 }

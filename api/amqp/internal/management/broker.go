@@ -59,15 +59,15 @@ type Consumer struct {
 // visibleConnections returns the user's own connections, or all connections if the user may read every channel.
 func (c *call) visibleConnections() []Connection {
 	all := c.Access.Check(c.identity, access.Read, "") == nil
-	return slices.DeleteFunc(c.Connections(), func(k Connection) bool { return !c.selects(k.VHost) || !all && k.User != c.identity.User })
+	return slices.DeleteFunc(c.Connections(), func(k Connection) bool { return !c.matchesVHost(k.VHost) || !all && k.User != c.identity.User })
 }
 
 func (c *call) connections() (any, error) {
 	var items []object
 	for _, k := range c.visibleConnections() {
-		items = append(items, withFields(k, object{"node": c.Node, "type": "network", "protocol": "AMQP 0-9-1"}))
+		items = append(items, mergeStructFields(k, object{"node": c.Node, "type": "network", "protocol": "AMQP 0-9-1"}))
 	}
-	return c.list(items, "name")
+	return c.listResponse(items, "name")
 }
 
 func (c *call) closeConnection() (any, error) {
@@ -80,17 +80,17 @@ func (c *call) closeConnection() (any, error) {
 	return nil, notFoundError(c.name)
 }
 
-func (c *call) consumers() (any, error) { return c.list(c.consumersOf(""), "consumer_tag") }
+func (c *call) consumers() (any, error) { return c.listResponse(c.consumersOf(""), "consumer_tag") }
 
 // consumersOf describes the consumers of a channel, or all for "".
 func (c *call) consumersOf(channel string) []object {
 	items := []object{}
 	for _, k := range c.Connections() {
 		for _, one := range k.Consumers {
-			if !c.selects(k.VHost) || !c.Access.Sees(c.identity, one.VHost, one.Channel) || channel != "" && channel != one.Channel {
+			if !c.matchesVHost(k.VHost) || !c.Access.Sees(c.identity, one.VHost, one.Channel) || channel != "" && channel != one.Channel {
 				continue
 			}
-			items = append(items, withFields(one, object{
+			items = append(items, mergeStructFields(one, object{
 				"queue": object{"name": rabbitmq.AddressOf(k.VHost, one.Channel, false).Name, "vhost": k.VHost},
 				"channel_details": object{
 					"name": fmt.Sprintf("%s (%d)", k.Name, one.Number), "number": one.Number, "connection_name": k.Name, "user": k.User, "node": c.Node,
@@ -103,12 +103,12 @@ func (c *call) consumersOf(channel string) []object {
 }
 
 func (c *call) overview() (any, error) {
-	d, err := c.topology(false)
+	d, err := c.visibleDefinitions(false)
 	if err != nil {
 		return nil, err
 	}
 	queues, err := c.readQueues("")
-	var sum counts
+	var sum queueStats
 	for i := range queues {
 		sum.add(queues[i].counts)
 	}
@@ -119,7 +119,7 @@ func (c *call) overview() (any, error) {
 	return object{
 		"product_name": "Leat", "product_version": c.Version, "rabbitmq_version": c.Compatible, "management_version": c.Compatible,
 		"exchange_types": exchangeTypes(), "listeners": c.listeners(), "disable_stats": false,
-		"cluster_name": clusterName, "node": c.Node, "rates_mode": "basic", "message_stats": sum.stats(), "queue_totals": sum.writeTo(object{}),
+		"cluster_name": clusterName, "node": c.Node, "rates_mode": "basic", "message_stats": sum.messageStats(), "queue_totals": sum.writeTo(object{}),
 		"object_totals": object{
 			"queues": len(queues), "exchanges": len(allExchanges(d)), "consumers": sum.consumers, "connections": len(connections), "channels": channels,
 		},
@@ -139,7 +139,7 @@ func (c *call) featureFlags() (any, error) {
 	} {
 		items = append(items, object{"name": name, "desc": about, "doc_url": "", "state": "enabled", "stability": "required", "provided_by": "rabbit"})
 	}
-	return c.list(items, "name")
+	return c.listResponse(items, "name")
 }
 
 func exchangeTypes() (types []object) {
@@ -162,13 +162,13 @@ func (c *call) whoami() (any, error) {
 	if c.Access.Open() {
 		user.Role = commands.RoleAdmin
 	}
-	return object{"name": c.identity.User, "tags": tagsOf(user.Role)}, nil
+	return object{"name": c.identity.User, "tags": userTagsOfRole(user.Role)}, nil
 }
 
 // health responds with the readiness of the broker, or with the state of its listener.
 func (c *call) health() (any, error) {
 	reason, passed := "", object{"status": "ok"}
-	switch _, port := SplitAddress(c.Listener()); c.path("check") {
+	switch _, port := SplitAddress(c.Listener()); c.pathValue("check") {
 	case "node-is-quorum-critical", "node-is-mirror-sync-critical": // these checks always pass, because no queue depends on a single broker
 	case "port-listener":
 		if passed["port"] = port; port == 0 || strconv.Itoa(port) != c.name {
@@ -188,7 +188,7 @@ func (c *call) health() (any, error) {
 			}
 		}
 	default:
-		return nil, notFoundError(c.path("check"))
+		return nil, notFoundError(c.pathValue("check"))
 	}
 	if reason != "" {
 		c.status = http.StatusServiceUnavailable

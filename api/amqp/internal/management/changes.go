@@ -23,13 +23,13 @@ const (
 	readTimeout = time.Minute
 )
 
-// read returns the request body, which counts against the broker's memory budget until the request ends.
-func (c *call) read() ([]byte, error) {
+// readBody returns the request body, which counts against the broker's memory budget until the request ends.
+func (c *call) readBody() ([]byte, error) {
 	size := c.r.ContentLength
 	if size < 0 || size > maxBody {
 		size = maxBody
 	}
-	if err := c.account.Take(size); err != nil {
+	if err := c.memoryAccount.Take(size); err != nil {
 		return nil, err
 	}
 	control := http.NewResponseController(c.w)
@@ -37,24 +37,24 @@ func (c *call) read() ([]byte, error) {
 	body, err := io.ReadAll(io.LimitReader(c.r.Body, maxBody+1))
 	_ = control.SetReadDeadline(time.Time{})
 	if err != nil {
-		return nil, invalid("The body is incomplete: %v.", err)
+		return nil, invalidRequestError("The body is incomplete: %v.", err)
 	} else if len(body) > maxBody {
 		return nil, eventstore.NewError(eventstore.PayloadTooLarge, "The body has more than %d MiB.", maxBody>>20)
 	}
-	return body, c.account.Take(strict.YAMLCost(body))
+	return body, c.memoryAccount.Take(strict.YAMLCost(body))
 }
 
-// decode reads the body, if there is one. As in RabbitMQ, unknown fields are ignored.
-func (c *call) decode(request any) error {
-	body, err := c.read()
+// decodeBody reads the body, if there is one. As in RabbitMQ, unknown fields are ignored.
+func (c *call) decodeBody(request any) error {
+	body, err := c.readBody()
 	if err != nil || len(body) == 0 {
 		return err
 	}
 	if err := json.Unmarshal(body, request); err != nil {
 		if line, fault := literal.JSONFault(body); fault != "" {
-			return invalid("Line %d of the body is not JSON: %s.", line, fault)
+			return invalidRequestError("Line %d of the body is not JSON: %s.", line, fault)
 		}
-		return invalid("The body is invalid: %v.", err)
+		return invalidRequestError("The body is invalid: %v.", err)
 	}
 	return nil
 }
@@ -63,22 +63,22 @@ func (c *call) configureRequest() commands.ConfigureRequest {
 	return commands.ConfigureRequest{Reader: c.Queries, Actor: c.actor(), Force: c.r.URL.Query().Get("force") == "true"}
 }
 
-// refresh makes a change to users or virtual hosts take effect on this broker immediately.
-func (c *call) refresh() { _ = c.Access.Refresh(c.r.Context()) } // Refresh logs the error, and is retried
+// refreshAccess makes a change to users or virtual hosts take effect on this broker immediately.
+func (c *call) refreshAccess() { _ = c.Access.Refresh(c.r.Context()) } // Refresh logs the error, and is retried
 
-// amend passes the current configuration to the edit callback and applies the changes that it returns, in one
+// editConfiguration passes the current configuration to the edit callback and applies the changes that it returns, in one
 // transaction.
-func (c *call) amend(edit func(current spec.Configuration) (spec.Configuration, error)) error {
-	defer c.refresh()
+func (c *call) editConfiguration(edit func(current spec.Configuration) (spec.Configuration, error)) error {
+	defer c.refreshAccess()
 	return c.Commands.Amend(c.r.Context(), c.configureRequest(), edit)
 }
 
-// amendVHost decodes the request body, and then applies edit to the virtual host named in the URL path.
-func (c *call) amendVHost(request any, edit func(v *spec.VHostSpec) error) error {
-	if err := c.decode(request); err != nil {
+// editVHost decodes the request body, and then applies edit to the virtual host named in the URL path.
+func (c *call) editVHost(request any, edit func(v *spec.VHostSpec) error) error {
+	if err := c.decodeBody(request); err != nil {
 		return err
 	}
-	return c.amend(func(current spec.Configuration) (spec.Configuration, error) {
+	return c.editConfiguration(func(current spec.Configuration) (spec.Configuration, error) {
 		v := current.VHosts[c.vhost].Clone()
 		err := edit(&v)
 		return spec.Configuration{VHosts: map[string]spec.VHostSpec{c.vhost: v}}, err
@@ -86,7 +86,7 @@ func (c *call) amendVHost(request any, edit func(v *spec.VHostSpec) error) error
 }
 
 func (c *call) deleteVHost() (any, error) {
-	defer c.refresh()
+	defer c.refreshAccess()
 	if err := c.Commands.DeleteVHost(c.r.Context(), c.configureRequest(), c.vhost); err != nil {
 		return nil, err
 	}
@@ -108,7 +108,7 @@ func (c *call) deleteVHost() (any, error) {
 
 func (c *call) putVHost() (any, error) {
 	var request rabbitmq.VHostDefinition
-	return nil, c.amendVHost(&request, func(v *spec.VHostSpec) error {
+	return nil, c.editVHost(&request, func(v *spec.VHostSpec) error {
 		v.DefaultQueueType = cmp.Or(strings.TrimPrefix(request.DefaultQueueType, "undefined"), v.DefaultQueueType)
 		return nil
 	})
@@ -119,9 +119,9 @@ func (c *call) putPolicy() (any, error) {
 		rabbitmq.PolicyDefinition
 		Pattern *string `json:"pattern"`
 	}
-	return nil, c.amendVHost(&p, func(v *spec.VHostSpec) error {
+	return nil, c.editVHost(&p, func(v *spec.VHostSpec) error {
 		if p.Pattern == nil {
-			return invalid("A policy needs a pattern.")
+			return invalidRequestError("A policy needs a pattern.")
 		}
 		v.Policies[c.name] = spec.VHostPolicy{Pattern: *p.Pattern, ApplyTo: p.ApplyTo, Priority: p.Priority, Definition: p.Definition}
 		return nil
@@ -130,9 +130,9 @@ func (c *call) putPolicy() (any, error) {
 
 func (c *call) putPermission() (any, error) {
 	var p struct{ Configure, Write, Read *string }
-	return nil, c.amendVHost(&p, func(v *spec.VHostSpec) error {
+	return nil, c.editVHost(&p, func(v *spec.VHostSpec) error {
 		if p.Configure == nil || p.Write == nil || p.Read == nil {
-			return invalid("A permission needs configure, write and read.")
+			return invalidRequestError("A permission needs configure, write and read.")
 		}
 		v.Permissions[c.name] = spec.VHostPermission{Configure: *p.Configure, Write: *p.Write, Read: *p.Read}
 		return nil
@@ -140,14 +140,14 @@ func (c *call) putPermission() (any, error) {
 }
 
 func (c *call) deletePolicy() (any, error) {
-	return nil, c.amendVHost(new(any), func(v *spec.VHostSpec) error { return remove(v.Policies, c.name) })
+	return nil, c.editVHost(new(any), func(v *spec.VHostSpec) error { return deleteOrNotFound(v.Policies, c.name) })
 }
 
 func (c *call) deletePermission() (any, error) {
-	return nil, c.amendVHost(new(any), func(v *spec.VHostSpec) error { return remove(v.Permissions, c.name) })
+	return nil, c.editVHost(new(any), func(v *spec.VHostSpec) error { return deleteOrNotFound(v.Permissions, c.name) })
 }
 
-func remove[T any](from map[string]T, name string) error {
+func deleteOrNotFound[T any](from map[string]T, name string) error {
 	if _, ok := from[name]; !ok {
 		return notFoundError(name)
 	}
@@ -157,14 +157,14 @@ func remove[T any](from map[string]T, name string) error {
 
 // importDefinitions imports RabbitMQ definitions, and responds with notes on any differences.
 func (c *call) importDefinitions() (any, error) {
-	body, err := c.read()
+	body, err := c.readBody()
 	if err != nil {
 		return nil, err
 	}
 	var notes []string
-	err = c.amend(func(current spec.Configuration) (to spec.Configuration, err error) {
+	err = c.editConfiguration(func(current spec.Configuration) (to spec.Configuration, err error) {
 		if to, notes, err = rabbitmq.Import(body, c.vhost, current); err != nil {
-			return to, invalid("Cannot %v.", err)
+			return to, invalidRequestError("Cannot %v.", err)
 		}
 		return to, nil
 	})

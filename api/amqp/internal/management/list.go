@@ -13,15 +13,15 @@ import (
 
 const maxPageSize = 500
 
-// list responds with the items that the query string selects. If the URL path ends in a name, it instead responds with
+// listResponse responds with the items that the query string selects. If the URL path ends in a name, it instead responds with
 // the one item that has this name in the field given by key.
-func (c *call) list(items []object, key string) (any, error) {
+func (c *call) listResponse(items []object, key string) (any, error) {
 	if c.name != "" {
 		i := slices.IndexFunc(items, func(o object) bool { return cmp.Or(asString(o[key]), "amq.default") == c.name })
 		if i < 0 {
 			return nil, notFoundError(c.name)
 		}
-		return c.columns(items[i : i+1])[0], nil
+		return c.selectColumns(items[i : i+1])[0], nil
 	}
 	query := c.r.URL.Query()
 	slices.SortStableFunc(items, func(a, b object) int {
@@ -35,9 +35,9 @@ func (c *call) list(items []object, key string) (any, error) {
 		slices.Reverse(items)
 	}
 	if query.Has("page") {
-		return c.page(items, key)
+		return c.paginate(items, key)
 	}
-	return c.columns(items), nil
+	return c.selectColumns(items), nil
 }
 
 func asString(value any) string {
@@ -45,13 +45,13 @@ func asString(value any) string {
 	return s
 }
 
-// page filters by name, ignoring case, and returns one page.
-func (c *call) page(items []object, key string) (any, error) {
+// paginate filters by name, ignoring case, and returns one page.
+func (c *call) paginate(items []object, key string) (any, error) {
 	query, total := c.r.URL.Query(), len(items)
 	page, _ := strconv.Atoi(query.Get("page")) // an invalid number becomes 0
 	size, _ := strconv.Atoi(cmp.Or(query.Get("page_size"), "100"))
 	if page < 1 || size < 1 || size > maxPageSize {
-		return nil, invalid("page must be at least 1, and page_size from 1 to %d.", maxPageSize)
+		return nil, invalidRequestError("page must be at least 1, and page_size from 1 to %d.", maxPageSize)
 	}
 	name := query.Get("name")
 	if query.Get("use_regex") != "true" {
@@ -59,22 +59,22 @@ func (c *call) page(items []object, key string) (any, error) {
 	}
 	matches, err := rabbitmq.Compile("(?i)" + name)
 	if err != nil {
-		return nil, invalid("name %v.", err)
+		return nil, invalidRequestError("name %v.", err)
 	}
 	items = slices.DeleteFunc(items, func(o object) bool { return c.r.Context().Err() != nil || !matches(asString(o[key])) })
 	pages := (len(items) + size - 1) / size
 	if page > max(pages, 1) {
-		return nil, invalid("page is out of range: there are %d pages.", pages)
+		return nil, invalidRequestError("page is out of range: there are %d pages.", pages)
 	}
-	shown := c.columns(items[(page-1)*size : min(page*size, len(items))])
+	shown := c.selectColumns(items[(page-1)*size : min(page*size, len(items))])
 	return object{
 		"items": shown, "item_count": len(shown), "filtered_count": len(items), "total_count": total,
 		"page": page, "page_count": pages, "page_size": size,
 	}, c.r.Context().Err()
 }
 
-// columns keeps the fields that the query lists. A nested column keeps its whole parent.
-func (c *call) columns(items []object) []object {
+// selectColumns keeps the fields that the query lists. A nested column keeps its whole parent.
+func (c *call) selectColumns(items []object) []object {
 	if list := c.r.URL.Query().Get("columns"); list != "" {
 		wanted := map[string]bool{}
 		for column := range strings.SplitSeq(list, ",") {

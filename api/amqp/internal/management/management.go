@@ -80,17 +80,17 @@ type object = map[string]any
 // call is an authenticated request.
 type call struct {
 	*Config
-	w           http.ResponseWriter
-	r           *http.Request
-	identity    access.Identity
-	vhost, name string         // from the path; "" selects all
-	account     budget.Account // memory reserved for the request body
-	status      int
+	w             http.ResponseWriter
+	r             *http.Request
+	identity      access.Identity
+	vhost, name   string         // from the path; "" selects all
+	memoryAccount budget.Account // memory reserved for the request body
+	status        int
 }
 
 type route struct {
 	method, paths string
-	need          access.Right
+	requiredRight access.Right
 	run           func(*call) (any, error) // a nil result means 204, unless run sets a status
 }
 
@@ -131,9 +131,9 @@ var routes = []route{
 }
 
 // Routes lists the routes, such as "GET /api/queues/{vhost}".
-func Routes() []string { return slices.Sorted(maps.Keys(patterns())) }
+func Routes() []string { return slices.Sorted(maps.Keys(routesByPattern())) }
 
-func patterns() map[string]route {
+func routesByPattern() map[string]route {
 	all := map[string]route{}
 	for _, r := range routes {
 		for path := range strings.FieldsSeq(r.paths) {
@@ -143,21 +143,21 @@ func patterns() map[string]route {
 	return all
 }
 
-// defaultVHost stands in for the path segment %2F (the virtual host "/"), which http.ServeMux would mistake for a
+// slashVHostPlaceholder stands in for the path segment %2F (the virtual host "/"), which http.ServeMux would mistake for a
 // trailing slash. It is longer than any valid name, so it cannot collide with one.
-var defaultVHost = strings.Repeat("~", eventstore.MaxLabel+1)
+var slashVHostPlaceholder = strings.Repeat("~", eventstore.MaxLabel+1)
 
 // New returns the handler.
 func New(config Config) http.Handler {
 	mux := http.NewServeMux()
-	for pattern, r := range patterns() {
+	for pattern, r := range routesByPattern() {
 		mux.Handle(pattern, config.handle(r))
 	}
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		segments := strings.Split(strings.TrimSuffix(r.URL.EscapedPath(), "/"), "/")
 		for i, segment := range segments {
 			if strings.EqualFold(segment, "%2F") {
-				segments[i] = defaultVHost
+				segments[i] = slashVHostPlaceholder
 			}
 		}
 		r = r.Clone(r.Context())
@@ -169,18 +169,18 @@ func New(config Config) http.Handler {
 
 func (config *Config) handle(to route) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
-		c := &call{Config: config, w: w, r: r, account: config.Budget.Account()}
-		defer c.account.Close()
-		c.vhost, c.name = c.path("vhost"), c.path("name")
+		c := &call{Config: config, w: w, r: r, memoryAccount: config.Budget.Account()}
+		defer c.memoryAccount.Close()
+		c.vhost, c.name = c.pathValue("vhost"), c.pathValue("name")
 		var response any
-		err := c.authorize(to.need)
+		err := c.authorize(to.requiredRight)
 		if err == nil {
 			response, err = to.run(c)
 		}
 		w.Header().Set("Content-Type", "application/json")
 		if err != nil {
 			c.Access.Note(r, err, c.identity, c.identity.User, access.Denied{Route: r.Pattern})
-			response = c.failure(err)
+			response = c.errorResponse(err)
 		} else if response == nil {
 			w.WriteHeader(cmp.Or(c.status, http.StatusNoContent))
 			return
@@ -190,8 +190,8 @@ func (config *Config) handle(to route) http.HandlerFunc {
 	}
 }
 
-func (c *call) path(name string) string {
-	if value := c.r.PathValue(name); value != defaultVHost {
+func (c *call) pathValue(name string) string {
+	if value := c.r.PathValue(name); value != slashVHostPlaceholder {
 		return value
 	}
 	return "/"
@@ -210,8 +210,8 @@ func (c *call) authorize(need access.Right) (err error) {
 
 func (c *call) actor() string { return cmp.Or(c.identity.User, "management") }
 
-// failure converts an error to a problem details object that also has RabbitMQ's error fields.
-func (c *call) failure(err error) object {
+// errorResponse converts an error to a problem details object that also has RabbitMQ's error fields.
+func (c *call) errorResponse(err error) object {
 	problem, _ := api.ProblemOf(err)
 	if c.status = problem.Status; c.status == http.StatusInternalServerError && c.r.Context().Err() == nil {
 		c.Logger.ErrorContext(c.r.Context(), "a management request failed", "route", c.r.Pattern, "error", err)
@@ -224,11 +224,11 @@ func (c *call) failure(err error) object {
 	case http.StatusUnauthorized: // some tools send their password only after a challenge
 		c.w.Header().Set("WWW-Authenticate", `Basic realm="Leat"`)
 	}
-	return withFields(problem, object{"error": name, "reason": problem.Detail})
+	return mergeStructFields(problem, object{"error": name, "reason": problem.Detail})
 }
 
-// withFields adds the fields of a struct to an object.
-func withFields(fields any, o object) object {
+// mergeStructFields adds the fields of a struct to an object.
+func mergeStructFields(fields any, o object) object {
 	text, _ := json.Marshal(fields) // all callers pass structs with a JSON form
 	_ = json.Unmarshal(text, &o)
 	return o
@@ -238,8 +238,8 @@ func notFoundError(name string) error {
 	return eventstore.NewError(eventstore.NotFound, "There is no %.300q.", name)
 }
 
-func invalid(format string, args ...any) error {
+func invalidRequestError(format string, args ...any) error {
 	return eventstore.NewError(eventstore.InvalidRequest, format, args...)
 }
 
-func (c *call) selects(vhost string) bool { return c.vhost == "" || c.vhost == vhost }
+func (c *call) matchesVHost(vhost string) bool { return c.vhost == "" || c.vhost == vhost }

@@ -14,8 +14,8 @@ import (
 	"leat/queries"
 )
 
-// counts holds the statistics of one or more queues.
-type counts struct {
+// queueStats holds the statistics of one or more queues.
+type queueStats struct {
 	ready, unacked, consumers int64
 	publish, deliver, ack     countAndRate
 }
@@ -30,16 +30,16 @@ func (f countAndRate) plus(g countAndRate) countAndRate {
 	return countAndRate{f.total + g.total, f.rate + g.rate}
 }
 
-func (n *counts) add(m counts) {
-	*n = counts{n.ready + m.ready, n.unacked + m.unacked, n.consumers + m.consumers, n.publish.plus(m.publish), n.deliver.plus(m.deliver), n.ack.plus(m.ack)}
+func (n *queueStats) add(m queueStats) {
+	*n = queueStats{n.ready + m.ready, n.unacked + m.unacked, n.consumers + m.consumers, n.publish.plus(m.publish), n.deliver.plus(m.deliver), n.ack.plus(m.ack)}
 }
 
-func (n *counts) writeTo(o object) object {
+func (n *queueStats) writeTo(o object) object {
 	o["messages"], o["messages_ready"], o["messages_unacknowledged"] = n.ready+n.unacked, n.ready, n.unacked
 	return o
 }
 
-func (n *counts) stats() object {
+func (n *queueStats) messageStats() object {
 	o := object{}
 	for name, f := range map[string]countAndRate{"publish": n.publish, "deliver_get": n.deliver, "ack": n.ack} {
 		o[name], o[name+"_details"] = f.total, object{"rate": f.rate}
@@ -49,7 +49,7 @@ func (n *counts) stats() object {
 
 type queue struct {
 	rabbitmq.Resource
-	counts     counts
+	counts     queueStats
 	channel    string
 	Exclusive  bool           `json:"exclusive"`
 	Policy     string         `json:"policy,omitempty"`
@@ -76,13 +76,13 @@ func (c *call) queues() (any, error) {
 	}
 	var items []object
 	for _, q := range list {
-		item := q.counts.writeTo(object{"node": c.Node, "state": "running", "consumers": q.counts.consumers, "message_stats": q.counts.stats()})
+		item := q.counts.writeTo(object{"node": c.Node, "state": "running", "consumers": q.counts.consumers, "message_stats": q.counts.messageStats()})
 		if c.name != "" {
 			item["consumer_details"] = c.consumersOf(q.channel)
 		}
-		items = append(items, withFields(q, item))
+		items = append(items, mergeStructFields(q, item))
 	}
-	return c.list(items, "name")
+	return c.listResponse(items, "name")
 }
 
 // readQueues returns the queues and streams that the user sees, or only the one with this name.
@@ -104,7 +104,7 @@ func (c *call) readQueues(name string) (list []queue, err error) {
 		}
 		_ = json.Unmarshal(ch.AMQP, &a) // ch.AMQP is empty unless an AMQP client declared the channel
 		vhost := cmp.Or(a.VHost, c.Access.Home(ch.Name))
-		if ch.Kind == commands.Exchange || !c.Access.Sees(c.identity, vhost, ch.Name) || name == "" && !c.selects(vhost) {
+		if ch.Kind == commands.Exchange || !c.Access.Sees(c.identity, vhost, ch.Name) || name == "" && !c.matchesVHost(vhost) {
 			continue
 		}
 		s := spec.ChannelSpec{Kind: ch.Kind, AMQP: &a.AMQPSpec}
@@ -114,7 +114,7 @@ func (c *call) readQueues(name string) (list []queue, err error) {
 		q.channel, q.Policy, q.Definition = ch.Name, governed.Policy, map[string]any{}
 		q.Limit = deliveryLimit(ch, q.Type)
 		maps.Copy(q.Definition, rules.Definition(declared))
-		q.counts.add(counts{ready: ch.Ready + int64(ch.Stream.End-ch.Stream.First), unacked: ch.InFlight, consumers: *cmp.Or(ch.Consumers, new(int64))})
+		q.counts.add(queueStats{ready: ch.Ready + int64(ch.Stream.End-ch.Stream.First), unacked: ch.InFlight, consumers: *cmp.Or(ch.Consumers, new(int64))})
 		t := totals[ch.ID]
 		q.counts.publish.total, q.counts.deliver.total, q.counts.ack.total = t.Published, t.Delivered, t.Acked
 		list = append(list, q)
@@ -140,13 +140,13 @@ func (c *call) readChannels(name string) (channels []queries.ChannelStatus, only
 }
 
 // readRates returns message rates, averaged over the previous and the current minute.
-func (c *call) readRates(channel string) (map[string]counts, error) {
+func (c *call) readRates(channel string) (map[string]queueStats, error) {
 	now := time.Now()
 	list, span, err := c.Queries.Statistics(c.r.Context(), queries.StatisticsFilter{Channel: channel, From: now.Add(-time.Minute), To: now})
-	rates, seconds := map[string]counts{}, now.Sub(span.From).Seconds()
+	rates, seconds := map[string]queueStats{}, now.Sub(span.From).Seconds()
 	rate := func(n int64) countAndRate { return countAndRate{rate: float64(n) / seconds} }
 	for _, s := range list {
-		rates[s.Channel] = counts{publish: rate(s.Published + s.Copied), deliver: rate(s.Delivered), ack: rate(s.Acked)}
+		rates[s.Channel] = queueStats{publish: rate(s.Published + s.Copied), deliver: rate(s.Delivered), ack: rate(s.Acked)}
 	}
 	return rates, err
 }

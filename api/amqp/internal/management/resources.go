@@ -21,9 +21,9 @@ type Topology interface {
 	Unbind(b rabbitmq.Binding) error
 }
 
-// change returns the Topology through which the request modifies queues, exchanges and bindings. A modification can
+// topologyEditor returns the Topology through which the request modifies queues, exchanges and bindings. A modification can
 // take several commands, so it is not cancelled if the client disconnects.
-func (c *call) change() Topology {
+func (c *call) topologyEditor() Topology {
 	return c.Direct(context.WithoutCancel(c.r.Context()), c.identity, c.actor(), c.vhost)
 }
 
@@ -54,17 +54,17 @@ func (a *arguments) UnmarshalJSON(text []byte) error {
 	return json.Unmarshal(text, (*map[string]json.RawMessage)(a))
 }
 
-// address returns the queue or exchange that the request's URL path names.
-func (c *call) address() rabbitmq.Address {
-	if queue := c.path("queue"); queue != "" {
+// addressFromPath returns the queue or exchange that the request's URL path names.
+func (c *call) addressFromPath() rabbitmq.Address {
+	if queue := c.pathValue("queue"); queue != "" {
 		return rabbitmq.Address{VHost: c.vhost, Name: queue}
 	}
-	return rabbitmq.Address{VHost: c.vhost, Name: c.exchange("exchange"), Exchange: true}
+	return rabbitmq.Address{VHost: c.vhost, Name: c.exchangeFromPath("exchange"), Exchange: true}
 }
 
-// exchange returns the name of an exchange in the path, where the default one is called amq.default.
-func (c *call) exchange(parameter string) string {
-	if name := c.path(parameter); name != "amq.default" {
+// exchangeFromPath returns the name of an exchange in the path, where the default one is called amq.default.
+func (c *call) exchangeFromPath(parameter string) string {
+	if name := c.pathValue(parameter); name != "amq.default" {
 		return name
 	}
 	return ""
@@ -77,11 +77,11 @@ func (c *call) declare() (any, error) {
 		AutoDelete        lenientBool `json:"auto_delete"`
 		Arguments         arguments
 	}
-	if err := c.decode(&r); err != nil {
+	if err := c.decodeBody(&r); err != nil {
 		return nil, err
 	}
 	text, _ := json.Marshal(r.Arguments) // cannot fail: the arguments came from JSON
-	created, err := c.change().Declare(c.address(), rabbitmq.Resource{
+	created, err := c.topologyEditor().Declare(c.addressFromPath(), rabbitmq.Resource{
 		Type: cmp.Or(r.Type, "direct"), Durable: new(bool(r.Durable)), AutoDelete: bool(r.AutoDelete), Internal: bool(r.Internal), Arguments: text,
 	})
 	if created {
@@ -92,7 +92,7 @@ func (c *call) declare() (any, error) {
 
 func (c *call) deleteResource() (any, error) {
 	query := c.r.URL.Query()
-	return nil, c.change().Delete(c.address(), query.Get("if-unused") == "true", query.Get("if-empty") == "true")
+	return nil, c.topologyEditor().Delete(c.addressFromPath(), query.Get("if-unused") == "true", query.Get("if-empty") == "true")
 }
 
-func (c *call) purge() (any, error) { return nil, c.change().Purge(c.path("queue")) }
+func (c *call) purge() (any, error) { return nil, c.topologyEditor().Purge(c.pathValue("queue")) }

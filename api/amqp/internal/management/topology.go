@@ -11,8 +11,8 @@ import (
 	"leat/eventstore/spec"
 )
 
-// topology returns what the user sees of the selected virtual hosts. An export omits exclusive queues.
-func (c *call) topology(export bool) (d rabbitmq.Definitions, err error) {
+// visibleDefinitions returns what the user sees of the selected virtual hosts. An export omits exclusive queues.
+func (c *call) visibleDefinitions(export bool) (d rabbitmq.Definitions, err error) {
 	declared, err := c.Queries.Declared(c.r.Context())
 	if err != nil {
 		return d, err
@@ -23,7 +23,7 @@ func (c *call) topology(export bool) (d rabbitmq.Definitions, err error) {
 	for _, name := range slices.Sorted(maps.Keys(all.Channels)) {
 		s := all.Channels[name]
 		vhost := cmp.Or(cmp.Or(s.AMQP, &spec.AMQPSpec{}).VHost, c.Access.Home(name))
-		if !c.selects(vhost) || !c.Access.Sees(c.identity, vhost, name) || export && all.Exclusive[name] {
+		if !c.matchesVHost(vhost) || !c.Access.Sees(c.identity, vhost, name) || export && all.Exclusive[name] {
 			continue
 		}
 		vhosts[vhost], seen[name] = true, rabbitmq.AddressOf(vhost, name, s.Kind == commands.Exchange)
@@ -39,7 +39,7 @@ func (c *call) topology(export bool) (d rabbitmq.Definitions, err error) {
 		}
 	}
 	for _, name := range append(slices.Collect(maps.Keys(all.VHosts)), "/") {
-		if c.selects(name) && c.Access.SeesAll(c.identity, name) {
+		if c.matchesVHost(name) && c.Access.SeesAll(c.identity, name) {
 			vhosts[name] = true
 		}
 	}
@@ -48,7 +48,7 @@ func (c *call) topology(export bool) (d rabbitmq.Definitions, err error) {
 		addVHost(&d, name, all.VHosts[name])
 	}
 	for _, u := range declared.Users {
-		d.Users = append(d.Users, rabbitmq.UserDefinition{Name: u.Name, Tags: tagsOf(u.Role)})
+		d.Users = append(d.Users, rabbitmq.UserDefinition{Name: u.Name, Tags: userTagsOfRole(u.Role)})
 	}
 	if c.vhost != "" && len(vhosts) == 0 {
 		return d, notFoundError(c.vhost)
@@ -72,7 +72,7 @@ func addVHost(d *rabbitmq.Definitions, vhost string, s spec.VHostSpec) {
 	}
 }
 
-func tagsOf(role string) []string {
+func userTagsOfRole(role string) []string {
 	switch role {
 	case commands.RoleAdmin:
 		return []string{"administrator"}
@@ -82,9 +82,9 @@ func tagsOf(role string) []string {
 	return []string{}
 }
 
-func objects[T any](list []T) (items []object) {
+func toJSONObjects[T any](list []T) (items []object) {
 	for _, one := range list {
-		items = append(items, withFields(one, object{}))
+		items = append(items, mergeStructFields(one, object{}))
 	}
 	return items
 }
@@ -102,15 +102,15 @@ func allExchanges(d rabbitmq.Definitions) []rabbitmq.Resource {
 }
 
 func (c *call) exchanges() (any, error) {
-	d, err := c.topology(false)
+	d, err := c.visibleDefinitions(false)
 	if err != nil {
 		return nil, err
 	}
-	return c.list(objects(allExchanges(d)), "name")
+	return c.listResponse(toJSONObjects(allExchanges(d)), "name")
 }
 
 func (c *call) vhosts() (any, error) {
-	d, err := c.topology(false)
+	d, err := c.visibleDefinitions(false)
 	if err != nil {
 		return nil, err
 	}
@@ -120,42 +120,42 @@ func (c *call) vhosts() (any, error) {
 	}
 	var items []object
 	for _, v := range d.VHosts {
-		var sum counts
+		var sum queueStats
 		for i := range queues {
 			if queues[i].VHost == v.Name {
 				sum.add(queues[i].counts)
 			}
 		}
-		items = append(items, withFields(v, sum.writeTo(object{"description": "", "tags": []string{}, "tracing": false, "cluster_state": object{c.Node: "running"}})))
+		items = append(items, mergeStructFields(v, sum.writeTo(object{"description": "", "tags": []string{}, "tracing": false, "cluster_state": object{c.Node: "running"}})))
 	}
-	return c.list(items, "name")
+	return c.listResponse(items, "name")
 }
 
 func (c *call) policies() (any, error) {
-	d, err := c.topology(false)
+	d, err := c.visibleDefinitions(false)
 	if err != nil {
 		return nil, err
 	}
 	foreign := func(p rabbitmq.PolicyDefinition) bool { return !c.Access.SeesAll(c.identity, p.VHost) }
-	return c.list(objects(slices.DeleteFunc(d.Policies, foreign)), "name")
+	return c.listResponse(toJSONObjects(slices.DeleteFunc(d.Policies, foreign)), "name")
 }
 
 func (c *call) permissions() (any, error) {
-	d, err := c.topology(false)
+	d, err := c.visibleDefinitions(false)
 	if err != nil {
 		return nil, err
 	}
-	if user := c.path("user"); user != "" {
+	if user := c.pathValue("user"); user != "" {
 		if !slices.ContainsFunc(d.Users, func(u rabbitmq.UserDefinition) bool { return u.Name == user }) {
 			return nil, notFoundError(user)
 		}
 		d.Permissions = slices.DeleteFunc(d.Permissions, func(p rabbitmq.PermissionDefinition) bool { return p.User != user })
 	}
-	return c.list(objects(d.Permissions), "user")
+	return c.listResponse(toJSONObjects(d.Permissions), "user")
 }
 
 func (c *call) exportDefinitions() (any, error) {
-	d, err := c.topology(true)
+	d, err := c.visibleDefinitions(true)
 	if c.vhost != "" {
 		d.VHosts, d.Users, d.Permissions = nil, nil, nil
 	}

@@ -20,9 +20,9 @@ func (c *call) users() (any, error) {
 	}
 	var items []object
 	for _, u := range users {
-		items = append(items, withFields(rabbitmq.UserDefinition{Name: u.Name, Tags: tagsOf(u.Role)}, object{}))
+		items = append(items, mergeStructFields(rabbitmq.UserDefinition{Name: u.Name, Tags: userTagsOfRole(u.Role)}, object{}))
 	}
-	return c.list(items, "name")
+	return c.listResponse(items, "name")
 }
 
 // putUser creates or updates a user. It sets the password, or removes it if the request body has none. Of RabbitMQ's
@@ -33,18 +33,18 @@ func (c *call) putUser() (any, error) {
 		rabbitmq.UserDefinition
 		Password string
 	}
-	if err := c.decode(&r); err != nil {
+	if err := c.decodeBody(&r); err != nil {
 		return nil, err
 	} else if r.PasswordHash != "" {
-		return nil, invalid("RabbitMQ's password hashes are not supported: send the password.")
+		return nil, invalidRequestError("RabbitMQ's password hashes are not supported: send the password.")
 	} else if r.Tags == nil {
-		return nil, invalid("A user needs tags, which may be empty.")
+		return nil, invalidRequestError("A user needs tags, which may be empty.")
 	}
 	ctx, role := c.r.Context(), commands.RoleApplication
 	if slices.Contains(strings.FieldsFunc(fmt.Sprint(r.Tags), func(r rune) bool { return strings.ContainsRune("[], ", r) }), "administrator") {
 		role = commands.RoleAdmin
 	}
-	defer c.refresh()
+	defer c.refreshAccess()
 	user, err := c.Queries.User(ctx, c.name)
 	if errors.Is(err, &eventstore.Error{Code: eventstore.UserNotFound}) {
 		c.status = http.StatusCreated
@@ -70,12 +70,12 @@ func (c *call) putUser() (any, error) {
 func badRequest(err error) error {
 	if errors.Is(err, &eventstore.Error{Code: eventstore.InvalidField}) {
 		problem, _ := api.ProblemOf(err)
-		return invalid("%s", problem.Detail)
+		return invalidRequestError("%s", problem.Detail)
 	}
 	return err
 }
 
 func (c *call) deleteUser() (any, error) {
-	defer c.refresh()
+	defer c.refreshAccess()
 	return nil, c.Commands.DeleteUser(c.r.Context(), c.actor(), c.name)
 }

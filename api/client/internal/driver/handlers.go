@@ -25,7 +25,7 @@ func (j *job) consume(ctx context.Context) error {
 		return j.leat.Consume(ctx, j.Channel, config, j.handle)
 	}
 	return j.leat.ConsumeBatches(ctx, j.Channel, config, func(ctx context.Context, batch []api.Delivery) error {
-		emit("batch", fields{"size": len(batch)})
+		emit("batch", eventFields{"size": len(batch)})
 		var results client.BatchError
 		for _, d := range batch {
 			results = append(results, j.handle(ctx, d))
@@ -50,7 +50,7 @@ func (j *job) subscribe(ctx context.Context) error {
 		return j.leat.Subscribe(ctx, j.Channel, config, handle)
 	}
 	return j.leat.SubscribeBatches(ctx, j.Channel, config, func(ctx context.Context, batch []client.Message) error {
-		emit("batch", fields{"size": len(batch)})
+		emit("batch", eventFields{"size": len(batch)})
 		for _, m := range batch {
 			if err := handle(ctx, m); err != nil {
 				return err
@@ -60,15 +60,15 @@ func (j *job) subscribe(ctx context.Context) error {
 	})
 }
 
-// instruction holds the instructions that a test message's headers give its handler.
-type instruction struct {
+// handlerInstruction holds the instructions that a test message's headers give its handler.
+type handlerInstruction struct {
 	Do, Until, Gate, Business string
 	Explicit                  bool
 	Odd                       int
 	Error                     any
 }
 
-func instructionOf(content api.Content) (o instruction) {
+func instructionOf(content api.Content) (o handlerInstruction) {
 	_ = json.Unmarshal(content.Headers, &o)
 	return o
 }
@@ -78,21 +78,21 @@ func (j *job) handle(ctx context.Context, d api.Delivery) error {
 	if err := client.Decode(d.Content, &value); err != nil {
 		return err
 	}
-	emit("begin", fields{"id": d.MessageID, "key": d.RoutingKey, "attempt": d.Attempt})
+	emit("begin", eventFields{"id": d.MessageID, "key": d.RoutingKey, "attempt": d.Attempt})
 	o := instructionOf(d.Content)
 	for _, err := os.Stat(o.Until); o.Until != "" && err != nil; _, err = os.Stat(o.Until) {
 		<-time.After(10 * time.Millisecond) // not in a select: this handler ignores the end of its context
 	}
-	if err := j.execute(ctx, d, o); err != nil {
+	if err := j.runInstruction(ctx, d, o); err != nil {
 		return err
 	}
 	_, binary := value.([]byte)
 	text, err := json.Marshal(value)
-	emit("end", fields{"id": d.MessageID, "key": d.RoutingKey, "raw": d.Bytes(), "binary": binary, "json": string(text)})
+	emit("end", eventFields{"id": d.MessageID, "key": d.RoutingKey, "raw": d.Bytes(), "binary": binary, "json": string(text)})
 	return err
 }
 
-func (j *job) execute(ctx context.Context, d api.Delivery, o instruction) error {
+func (j *job) runInstruction(ctx context.Context, d api.Delivery, o handlerInstruction) error {
 	switch o.Do {
 	case "throw":
 		return client.WithClass("NoSuchOrder", errors.New("no order 7"))
@@ -105,8 +105,8 @@ func (j *job) execute(ctx context.Context, d api.Delivery, o instruction) error 
 	case "odd":
 		return unusualFailures[o.Odd%len(unusualFailures)]()
 	case "compose":
-		if o.Error != "overdue" || overdue.Add(1) <= 3 {
-			return compose(o.Error)
+		if o.Error != "overdue" || overdueAttempts.Add(1) <= 3 {
+			return buildError(o.Error)
 		}
 	case "crash":
 		os.Exit(137)
@@ -114,26 +114,26 @@ func (j *job) execute(ctx context.Context, d api.Delivery, o instruction) error 
 		<-time.After(300 * time.Millisecond)
 	case "hang":
 		<-ctx.Done()
-		emit("cancelled", fields{"id": d.MessageID})
+		emit("cancelled", eventFields{"id": d.MessageID})
 		return ctx.Err()
 	case "reply":
 		return j.leat.Reply(ctx, d, api.Message{Payload: []byte("[" + string(d.Payload) + "]")})
 	case "cause":
-		return j.cause(ctx, d.MessageID)
+		return j.publishWithCauses(ctx, d.MessageID)
 	case "inbox":
-		return j.once(ctx, d)
+		return j.failAroundInboxCommit(ctx, d)
 	case "apply":
-		return j.apply(ctx, d, o)
+		return j.applyViaInboxThenFail(ctx, d, o)
 	case "forward":
-		return j.forward(ctx)
+		return j.publishInTransaction(ctx)
 	}
 	return nil
 }
 
-var overdue atomic.Int32
+var overdueAttempts atomic.Int32
 
-// compose builds an error from a name, or from a list of "wrap" or "join" and further errors.
-func compose(shape any) error {
+// buildError builds an error from a name, or from a list of "wrap" or "join" and further errors.
+func buildError(shape any) error {
 	list, nested := shape.([]any)
 	if !nested {
 		failure := errors.New("no order 7")
@@ -144,7 +144,7 @@ func compose(shape any) error {
 	}
 	var members []error
 	for _, member := range list[1:] {
-		members = append(members, compose(member))
+		members = append(members, buildError(member))
 	}
 	if list[0] == "wrap" {
 		return fmt.Errorf("wrapped: %w", members[0])
@@ -163,9 +163,9 @@ var unusualFailures = []func() error{
 	func() error { return client.RetryAfter(-time.Second, errors.New("yesterday")) },
 }
 
-// once is a test handler that uses the inbox for exactly-once processing. It deliberately fails inside the inbox
+// failAroundInboxCommit is a test handler that uses the inbox for exactly-once processing. It deliberately fails inside the inbox
 // transaction on the first attempt, and after the commit on the second.
-func (j *job) once(ctx context.Context, d api.Delivery) error {
+func (j *job) failAroundInboxCommit(ctx context.Context, d api.Delivery) error {
 	conn, err := pgx.Connect(ctx, j.Database)
 	if err != nil {
 		return err
@@ -191,8 +191,8 @@ func (j *job) once(ctx context.Context, d api.Delivery) error {
 	return err
 }
 
-// cause tests cause tracking: it publishes from a handler in several ways, each with its own routing key.
-func (j *job) cause(ctx context.Context, id domain.MessageID) error {
+// publishWithCauses tests cause tracking: it publishes from a handler in several ways, each with its own routing key.
+func (j *job) publishWithCauses(ctx context.Context, id domain.MessageID) error {
 	out := j.Channel + ".out"
 	effect := func(way string) api.Message {
 		return api.Message{Payload: []byte("1"), RoutingKey: way + "-" + id.String()}
@@ -206,12 +206,12 @@ func (j *job) cause(ctx context.Context, id domain.MessageID) error {
 	part := api.TransactionPublish{Channel: out, PublishRequest: api.PublishRequest{Messages: []api.Message{effect("transact")}}}
 	publisher := client.NewPublisher(j.leat, out, client.PublisherConfig{})
 	err = errors.Join(
-		failure(publisher.Publish(ctx, effect("publish"))),
-		failure(j.leat.Append(ctx, out, effect("append").RoutingKey, 0, effect("append"))),
-		failure(j.leat.Transact(ctx, api.Transaction{Publish: []api.TransactionPublish{part}})),
-		failure(j.leat.Publish(ctx, out, named)),
-		failure(j.leat.Publish(client.WithCauses(ctx), out, effect("none"))),
-		failure(stranger.Publish(ctx, out, effect("stranger"))),
+		errorOnly(publisher.Publish(ctx, effect("publish"))),
+		errorOnly(j.leat.Append(ctx, out, effect("append").RoutingKey, 0, effect("append"))),
+		errorOnly(j.leat.Transact(ctx, api.Transaction{Publish: []api.TransactionPublish{part}})),
+		errorOnly(j.leat.Publish(ctx, out, named)),
+		errorOnly(j.leat.Publish(client.WithCauses(ctx), out, effect("none"))),
+		errorOnly(stranger.Publish(ctx, out, effect("stranger"))),
 		publisher.Close(ctx),
 	)
 	if err != nil {
@@ -222,8 +222,8 @@ func (j *job) cause(ctx context.Context, id domain.MessageID) error {
 	for _, m := range flow.Messages {
 		ids = append(ids, m.MessageID)
 	}
-	emit("flow", fields{"ids": ids})
+	emit("flow", eventFields{"ids": ids})
 	return err
 }
 
-func failure[T any](_ T, err error) error { return err }
+func errorOnly[T any](_ T, err error) error { return err }

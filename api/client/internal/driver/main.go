@@ -35,7 +35,7 @@ type job struct {
 	leat *client.Client
 }
 
-type fields = map[string]any
+type eventFields = map[string]any
 
 func main() {
 	if err := run(); err != nil {
@@ -54,15 +54,15 @@ func run() (err error) {
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
 	defer stop()
 	jobs := map[string]func(context.Context) error{
-		"consume": j.consume, "subscribe": j.subscribe, "publish": j.publish, "request": j.request, "ledger": j.ledger,
-		"keys": j.keys, "project": j.project, "replace": j.replace, "triage": j.triage, "transactions": j.transactions,
+		"consume": j.consume, "subscribe": j.subscribe, "publish": j.publish, "request": j.sendRequests, "ledger": j.runLedgerScenario,
+		"keys": j.runKeyCalls, "project": j.runProjector, "replace": j.replaceMessages, "triage": j.triageDeadLetters, "transactions": j.runTxScenarios,
 	}
 	return jobs[j.Do](ctx)
 }
 
 var outputMu sync.Mutex
 
-func emit(event string, more fields) {
+func emit(event string, more eventFields) {
 	outputMu.Lock()
 	defer outputMu.Unlock()
 	more["event"], more["at"] = event, float64(time.Now().UnixMicro())/1e6
@@ -84,43 +84,43 @@ func (j *job) publish(ctx context.Context) error {
 	var calls sync.WaitGroup
 	for n, given := range j.Messages {
 		integer, _ := new(big.Int).SetString(given.Value, 10)
-		values := fields{
+		values := eventFields{
 			"text": given.Value, "bytes": given.Bytes, "integer": integer, "json": json.RawMessage(given.Value), "unsendable": func() {},
 		}
 		m, err := client.Encode(values[given.Kind], given.ContentType)
 		if err != nil {
-			emit("refused", fields{"n": n})
+			emit("refused", eventFields{"n": n})
 			continue
 		}
 		m.RoutingKey = given.Key
 		wait := publisher.PublishAsync(ctx, m)
 		calls.Go(func() {
 			_, err := wait()
-			emit(map[bool]string{true: "stored", false: "refused"}[err == nil], fields{"n": n})
+			emit(map[bool]string{true: "stored", false: "refused"}[err == nil], eventFields{"n": n})
 		})
 	}
 	calls.Wait()
 	return publisher.Close(ctx)
 }
 
-func (j *job) request(ctx context.Context) error {
+func (j *job) sendRequests(ctx context.Context) error {
 	var calls sync.WaitGroup
 	for n, given := range j.Messages {
 		calls.Go(func() {
 			m := api.Message{Payload: []byte(given.Value), Headers: []byte(`{"do":"reply"}`)}
 			reply, err := j.leat.Request(ctx, j.Channel, m, client.RequestConfig{Timeout: time.Duration(j.Timeout * float64(time.Second))})
 			if err != nil {
-				emit("failed", fields{"n": n, "code": errorCode(err)})
+				emit("failed", eventFields{"n": n, "code": errorCode(err)})
 				return
 			}
-			emit("reply", fields{"n": n, "value": reply.Payload})
+			emit("reply", eventFields{"n": n, "value": reply.Payload})
 		})
 	}
 	calls.Wait()
 	return nil
 }
 
-func (j *job) ledger(ctx context.Context) error {
+func (j *job) runLedgerScenario(ctx context.Context) error {
 	opening := api.Message{Payload: []byte("1000")}
 	if _, err := j.leat.Append(ctx, j.Channel, "ann", 0, opening); err != nil {
 		return err
@@ -129,7 +129,7 @@ func (j *job) ledger(ctx context.Context) error {
 	failures := make([]error, 4)
 	var calls sync.WaitGroup
 	for n := range failures {
-		calls.Go(func() { _, failures[n] = j.leat.Update(ctx, j.Channel, "ann", withdraw) })
+		calls.Go(func() { _, failures[n] = j.leat.Update(ctx, j.Channel, "ann", decideWithdrawal) })
 	}
 	calls.Wait()
 	history, err := j.leat.Load(ctx, j.Channel, "ann")
@@ -150,24 +150,24 @@ func (j *job) ledger(ctx context.Context) error {
 		duplicates = append(duplicates, result.Duplicate)
 	}
 	point, err := j.leat.WaitForPoint(ctx, j.Channel, j.Point, 0, time.Second)
-	emit("ledger", fields{"seen": []any{errorCode(conflict), history.Version, errorCode(behind), duplicates, point.Next}})
+	emit("ledger", eventFields{"seen": []any{errorCode(conflict), history.Version, errorCode(behind), duplicates, point.Next}})
 	return err
 }
 
-func (j *job) replace(ctx context.Context) error {
+func (j *job) replaceMessages(ctx context.Context) error {
 	for _, given := range j.Messages {
 		stored, err := j.leat.Replace(ctx, j.Channel, api.Message{RoutingKey: given.Key, Payload: []byte(given.Value), Delay: api.Duration(time.Hour)})
 		if err != nil {
-			emit("replaced", fields{"result": errorCode(err)})
+			emit("replaced", eventFields{"result": errorCode(err)})
 			continue
 		}
-		emit("replaced", fields{"result": stored.MessageID})
+		emit("replaced", eventFields{"result": stored.MessageID})
 	}
 	return nil
 }
 
-// triage lists the dead letters of ann, recovers the first of them, and purges those of bob.
-func (j *job) triage(ctx context.Context) error {
+// triageDeadLetters lists the dead letters of ann, recovers the first of them, and purges those of bob.
+func (j *job) triageDeadLetters(ctx context.Context) error {
 	page, err := j.leat.DeadLetters(ctx, j.Channel, client.DeadLettersFilter{MessagesFilter: client.MessagesFilter{RoutingKey: new("ann")}})
 	if err != nil {
 		return err
@@ -178,11 +178,11 @@ func (j *job) triage(ctx context.Context) error {
 		return err
 	}
 	purged, err := j.leat.PurgeDeadLetters(ctx, j.Channel, api.PurgeDeadLettersRequest{Filter: &api.DeadLettersFilter{RoutingKey: new("bob")}}, nil)
-	emit("triage", fields{"seen": []any{len(page.DeadLetters), first.Payload, first.Detail, recovered.Recovered, purged.Purged}})
+	emit("triage", eventFields{"seen": []any{len(page.DeadLetters), first.Payload, first.Detail, recovered.Recovered, purged.Purged}})
 	return err
 }
 
-func withdraw(history api.KeyPage) ([]api.Message, error) {
+func decideWithdrawal(history api.KeyPage) ([]api.Message, error) {
 	balance := 0
 	for _, m := range history.Messages {
 		var amount int

@@ -25,10 +25,10 @@ type keyCall struct {
 	Every          int
 }
 
-func (j *job) keys(ctx context.Context) error {
+func (j *job) runKeyCalls(ctx context.Context) error {
 	for _, c := range j.Calls {
-		seen := fields{}
-		result, err := j.callKey(ctx, c, seen)
+		seen := eventFields{}
+		result, err := j.runKeyCall(ctx, c, seen)
 		switch {
 		case errors.As(err, new(*client.UnansweredError)):
 			seen["error"] = "uncertain"
@@ -43,12 +43,12 @@ func (j *job) keys(ctx context.Context) error {
 			}
 			seen["stored"] = versions
 		}
-		emit("called", fields{"seen": seen})
+		emit("called", eventFields{"seen": seen})
 	}
 	return nil
 }
 
-func (j *job) callKey(ctx context.Context, c keyCall, seen fields) (api.PublishResult, error) {
+func (j *job) runKeyCall(ctx context.Context, c keyCall, seen eventFields) (api.PublishResult, error) {
 	decide := func(h client.KeyHistory) ([]api.Message, error) {
 		events := []any{}
 		for _, m := range h.Messages {
@@ -89,13 +89,13 @@ func (j *job) callKey(ctx context.Context, c keyCall, seen fields) (api.PublishR
 	}
 }
 
-func (j *job) project(ctx context.Context) error {
+func (j *job) runProjector(ctx context.Context) error {
 	pool, err := pgxpool.New(ctx, j.Database)
 	if err != nil {
 		return err
 	}
 	defer pool.Close()
-	defer emit("returned", fields{})
+	defer emit("returned", eventFields{})
 	config := projection.Config{Stream: j.Channel, Point: j.Point, Partitions: j.Partitions, MaxBatch: j.Batch}
 	return projection.Run(ctx, j.leat, pool, config, func(ctx context.Context, tx pgx.Tx, m client.Message) error {
 		if _, err := tx.Exec(ctx, "insert into applied values ($1)", m.MessageID); err != nil {

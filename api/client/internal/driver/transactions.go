@@ -26,9 +26,9 @@ type scenario struct {
 	Attempts [][]string
 }
 
-type effect = func(pgx.Tx) error
+type txFunc = func(pgx.Tx) error
 
-func (j *job) transactions(ctx context.Context) error {
+func (j *job) runTxScenarios(ctx context.Context) error {
 	pool, err := pgxpool.New(ctx, j.Database)
 	if err != nil {
 		return err
@@ -49,7 +49,7 @@ func (j *job) transactions(ctx context.Context) error {
 				}
 				cancel()
 			}
-			emit("inbox", fields{"result": []any{entry, results}})
+			emit("inbox", eventFields{"result": []any{entry, results}})
 		}
 	}
 	config, attempts := projection.Config{Stream: j.Channel, Point: "p", MaxBatch: 1}, map[int]int{}
@@ -60,12 +60,12 @@ func (j *job) transactions(ctx context.Context) error {
 		attempts[n]++
 		return j.runSteps(ctx, cancel, tx, "projector/"+j.Scenarios[n].Name, j.Scenarios[n].Attempts[min(attempts[n], 2)-1])
 	})
-	emit("projector", fields{"result": []any{"projector", errorCode(err)}})
+	emit("projector", eventFields{"result": []any{"projector", errorCode(err)}})
 	return nil
 }
 
 // inboxModes returns the ways to reach an inbox, by name.
-func (j *job) inboxModes(ctx context.Context, pool *pgxpool.Pool) (map[string]func(context.Context, string, effect) (bool, error), error) {
+func (j *job) inboxModes(ctx context.Context, pool *pgxpool.Pool) (map[string]func(context.Context, string, txFunc) (bool, error), error) {
 	box, err := inbox.New("billing", "")
 	if err != nil {
 		return nil, err
@@ -74,9 +74,9 @@ func (j *job) inboxModes(ctx context.Context, pool *pgxpool.Pool) (map[string]fu
 	if err != nil {
 		return nil, err
 	}
-	single := func(mode pgx.QueryExecMode, nested bool) func(context.Context, string, effect) (bool, error) {
+	single := func(mode pgx.QueryExecMode, nested bool) func(context.Context, string, txFunc) (bool, error) {
 		var conn *pgx.Conn
-		return func(attempt context.Context, entry string, do effect) (first bool, err error) {
+		return func(attempt context.Context, entry string, do txFunc) (first bool, err error) {
 			if conn == nil || conn.IsClosed() {
 				config := pool.Config().ConnConfig
 				config.DefaultQueryExecMode = mode
@@ -95,17 +95,17 @@ func (j *job) inboxModes(ctx context.Context, pool *pgxpool.Pool) (map[string]fu
 		}
 	}
 	db := stdlib.OpenDB(*pool.Config().ConnConfig)
-	return map[string]func(context.Context, string, effect) (bool, error){
-		"pool": func(ctx context.Context, entry string, do effect) (bool, error) {
+	return map[string]func(context.Context, string, txFunc) (bool, error){
+		"pool": func(ctx context.Context, entry string, do txFunc) (bool, error) {
 			return box.Once(ctx, pool, entry, do)
 		},
 		"connection": single(pgx.QueryExecModeCacheStatement, false),
 		"simple":     single(pgx.QueryExecModeSimpleProtocol, false),
 		"savepoint":  single(pgx.QueryExecModeExec, true),
-		"sql": func(ctx context.Context, entry string, do effect) (bool, error) {
-			return onceInSQL(ctx, box, db, entry, do)
+		"sql": func(ctx context.Context, entry string, do txFunc) (bool, error) {
+			return applyOnceViaStdlib(ctx, box, db, entry, do)
 		},
-		"watermill": func(ctx context.Context, entry string, do effect) (first bool, err error) {
+		"watermill": func(ctx context.Context, entry string, do txFunc) (first bool, err error) {
 			msg := message.NewMessage(entry, nil)
 			msg.SetContext(ctx)
 			err = watermill.Handler(func(_ *message.Message, tx pgx.Tx) error { first = true; return do(tx) })(msg)
@@ -114,7 +114,7 @@ func (j *job) inboxModes(ctx context.Context, pool *pgxpool.Pool) (map[string]fu
 	}, box.Create(ctx, pool)
 }
 
-func onceInSQL(ctx context.Context, box *inbox.Inbox, db *sql.DB, entry string, do effect) (first bool, err error) {
+func applyOnceViaStdlib(ctx context.Context, box *inbox.Inbox, db *sql.DB, entry string, do txFunc) (first bool, err error) {
 	conn, err := db.Conn(ctx)
 	if err != nil {
 		return false, err
@@ -158,8 +158,8 @@ func (j *job) runSteps(ctx context.Context, cancel func(), tx pgx.Tx, entry stri
 	return nil
 }
 
-// apply records a message through an inbox, and then fails once, so that the message comes again.
-func (j *job) apply(ctx context.Context, d api.Delivery, o instruction) error {
+// applyViaInboxThenFail records a message through an inbox, and then fails once, so that the message comes again.
+func (j *job) applyViaInboxThenFail(ctx context.Context, d api.Delivery, o handlerInstruction) error {
 	conn, err := pgx.Connect(ctx, j.Database)
 	if err != nil {
 		return err
@@ -188,8 +188,8 @@ func (j *job) apply(ctx context.Context, d api.Delivery, o instruction) error {
 	return err
 }
 
-// forward publishes in a transaction of the job's database.
-func (j *job) forward(ctx context.Context) error {
+// publishInTransaction publishes in a transaction of the job's database.
+func (j *job) publishInTransaction(ctx context.Context) error {
 	db, err := sql.Open("pgx", j.Database)
 	if err != nil {
 		return err

@@ -11,8 +11,8 @@ import (
 )
 
 const (
-	timeout    = 30 * time.Second
-	pointMoved = "LE037"
+	timeout        = 30 * time.Second
+	pointMovedCode = "LE037"
 )
 
 // balances is a read model: a table, and a replication point of the same name.
@@ -21,10 +21,10 @@ type balances struct {
 	name string
 }
 
-func (b balances) sql() string { return pgx.Identifier{"public", b.name}.Sanitize() }
+func (b balances) quotedTable() string { return pgx.Identifier{"public", b.name}.Sanitize() }
 
 func (b balances) create(ctx context.Context) error {
-	_, err := b.db.Exec(ctx, "create table if not exists "+b.sql()+" (account text primary key, balance bigint not null)")
+	_, err := b.db.Exec(ctx, "create table if not exists "+b.quotedTable()+" (account text primary key, balance bigint not null)")
 	if err == nil {
 		_, err = b.db.Exec(ctx, "select leat.create_point($1, $2)", stream, b.name)
 	}
@@ -49,7 +49,7 @@ func (b balances) catchUp(ctx context.Context) error {
 			more, err = b.apply(ctx, tx)
 			return err
 		})
-		if e, ok := errors.AsType[*pgconn.PgError](err); err != nil && (!ok || e.Code != pointMoved) {
+		if e, ok := errors.AsType[*pgconn.PgError](err); err != nil && (!ok || e.Code != pointMovedCode) {
 			return err
 		}
 	}
@@ -73,7 +73,7 @@ func (b balances) apply(ctx context.Context, tx pgx.Tx) (found bool, err error) 
 	var batch pgx.Batch
 	batch.Queue("select leat.commit_point($1, $2, $3, $4)", stream, b.name, events[0].Offset, events[len(events)-1].Offset)
 	for _, e := range events {
-		batch.Queue("insert into "+b.sql()+" as b values ($1, $2) on conflict (account) do update set balance = b.balance + $2", e.Account, e.Entry.Amount)
+		batch.Queue("insert into "+b.quotedTable()+" as b values ($1, $2) on conflict (account) do update set balance = b.balance + $2", e.Account, e.Entry.Amount)
 	}
 	return true, tx.SendBatch(ctx, &batch).Close()
 }

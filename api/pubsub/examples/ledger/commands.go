@@ -54,8 +54,8 @@ func handle(ctx context.Context, leat *client.Client, command *Book) error {
 	return err
 }
 
-// commandSide connects a command bus to the handler through a queue, which provides retries and dead letters.
-func commandSide(leat *client.Client) (*cqrs.CommandBus, *message.Router, error) {
+// newCommandBus connects a command bus to the handler through a queue, which provides retries and dead letters.
+func newCommandBus(leat *client.Client) (*cqrs.CommandBus, *message.Router, error) {
 	logger := watermill.NopLogger{}
 	publisher, err := pubsub.NewPublisher(leat, pubsub.PublisherConfig{}, logger)
 	if err != nil {

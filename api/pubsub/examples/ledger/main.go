@@ -54,7 +54,7 @@ func run(broker, database string) error {
 	if _, err := leat.DeclareChannel(ctx, stream, api.ChannelSpec{Kind: "stream", Policy: api.PolicyPatch{Versioned: new(true)}}); err != nil {
 		return err
 	}
-	bus, router, err := commandSide(leat)
+	bus, router, err := newCommandBus(leat)
 	if err := errors.Join(err, live.create(ctx)); err != nil {
 		return err
 	}
@@ -97,7 +97,7 @@ func demonstrate(ctx context.Context, leat *client.Client, bus *cqrs.CommandBus,
 			return err
 		}
 		var balance int64
-		query := "select balance from " + table.sql() + " where account = $1"
+		query := "select balance from " + table.quotedTable() + " where account = $1"
 		if err := table.db.QueryRow(ctx, query, account).Scan(&balance); err != nil {
 			return err
 		}
