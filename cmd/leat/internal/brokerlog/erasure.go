@@ -15,8 +15,8 @@ import (
 	"leat/eventstore/supervise"
 )
 
-// sentMessages is the maximum number of archived messages per request, to stay within the broker's size limit.
-const sentMessages = 100_000
+// maxMessagesPerRequest is the maximum number of archived messages per request, to stay within the broker's size limit.
+const maxMessagesPerRequest = 100_000
 
 // Erasure erases messages from both the log and an archive. Its dry run and its real run send the broker the same plan.
 type Erasure struct {
@@ -67,7 +67,7 @@ func (a *Erasure) Close() { a.eraser.Close() }
 func (a *Erasure) Run(ctx context.Context, request api.EraseRequest) (result api.Erasure, err error) {
 	values := erasure.Selection{RoutingKey: request.RoutingKey, Headers: erasure.ParseHeaders(request.Headers)}
 	reason := values.Conceal(request.Reason)
-	result, err = a.eraseInLog(ctx, request, reason, sentMessages)
+	result, err = a.eraseInLog(ctx, request, reason, maxMessagesPerRequest)
 	if hasCode(err, eventstore.UnknownField) { // an older broker rejects the request's newer fields
 		result, err = a.eraseInLog(ctx, request, reason, 0)
 	}
@@ -94,7 +94,7 @@ func (a *Erasure) Run(ctx context.Context, request api.EraseRequest) (result api
 	} else if err != nil {
 		return result, err
 	}
-	result.Remains.Places = append(result.Remains.Places, a.remains(ctx, left)...)
+	result.Remains.Places = append(result.Remains.Places, a.archiveRemnants(ctx, left)...)
 	return result, nil
 }
 
@@ -146,8 +146,8 @@ func (a *Erasure) eraseInLog(ctx context.Context, request api.EraseRequest, reas
 	return result, err
 }
 
-// remains lists what the erasure has left in the archive.
-func (a *Erasure) remains(ctx context.Context, left archive.Leftovers) (places []api.Remnant) {
+// archiveRemnants lists what the erasure has left in the archive.
+func (a *Erasure) archiveRemnants(ctx context.Context, left archive.Leftovers) (places []api.Remnant) {
 	if left.Unsigned {
 		places = append(places, api.Remnant{Kind: "seal", Name: "receipts", Detail: "The broker has no signing key, so the archive " +
 			"no longer verifies against one. Start it with the key, and repeat the command."})
@@ -183,9 +183,9 @@ func (a *Erasure) awaitBroker(ctx context.Context, end eventstore.Position) erro
 	return err
 }
 
-// failingTimeout is how long an erasure tolerates an archiver error that predates it, and so may be stale. It is longer
+// archiverErrorGrace is how long an erasure tolerates an archiver error that predates it, and so may be stale. It is longer
 // than the archiver's retry backoff.
-const failingTimeout = 3 * time.Minute
+const archiverErrorGrace = 3 * time.Minute
 
 func (a *Erasure) awaitArchiver(ctx context.Context, end eventstore.Position) error {
 	defer a.Waiting()()
@@ -200,7 +200,7 @@ func (a *Erasure) awaitArchiver(ctx context.Context, end eventstore.Position) er
 			return nil
 		case own.NeedsTakeover:
 			return fmt.Errorf("the broker's database is a copy of the one that writes %s: if it replaces the original, run leat archive --takeover", own.Location)
-		case own.Failure != "" && (own.Failure != a.brokerArchive.Failure || time.Since(began) > failingTimeout):
+		case own.Failure != "" && (own.Failure != a.brokerArchive.Failure || time.Since(began) > archiverErrorGrace):
 			return fmt.Errorf("%s. The broker tries again", own.Failure)
 		}
 	}

@@ -82,7 +82,7 @@ func (l Log) Copy(ctx context.Context, w io.Writer, from, to eventstore.Position
 // Transactions implements archive.Source.
 func (l Log) Transactions(ctx context.Context, from, to eventstore.Position) ([][2]eventstore.Position, error) {
 	got, err := l.Broker.LogTransactions(ctx, from, to)
-	if lacksRoute(err) {
+	if isOldBrokerError(err) {
 		return nil, nil
 	}
 	return got.Spans, err
@@ -91,7 +91,7 @@ func (l Log) Transactions(ctx context.Context, from, to eventstore.Position) ([]
 // Segments returns the parts of the log's Merkle tree in a range, or nil if the broker has none.
 func (l Log) Segments(ctx context.Context, after, to eventstore.Position) ([]json.RawMessage, error) {
 	got, err := l.Broker.LogSegments(ctx, after+1, to)
-	if lacksRoute(err) {
+	if isOldBrokerError(err) {
 		return nil, nil
 	}
 	return got.Segments, err
@@ -144,7 +144,7 @@ func (l Log) EraseResidues(ctx context.Context, _, reason string, residues []era
 		request.Residues = append(request.Residues, api.Residue(r))
 	}
 	_, err := l.Broker.Erase(ctx, request, func(api.Erasure) {})
-	if lacksRoute(err) {
+	if isOldBrokerError(err) {
 		return errors.ErrUnsupported
 	}
 	return err
@@ -190,8 +190,8 @@ func hasCode(err error, code eventstore.Code) bool {
 	return ok && p.Code == code
 }
 
-// lacksRoute reports whether the broker is too old for a request.
-func lacksRoute(err error) bool {
+// isOldBrokerError reports whether the broker is too old for a request.
+func isOldBrokerError(err error) bool {
 	p, ok := errors.AsType[*api.Problem](err)
 	return ok && (p.Status == http.StatusNotFound || p.Code == eventstore.UnknownField)
 }

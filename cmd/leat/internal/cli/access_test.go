@@ -88,7 +88,7 @@ func TestUsersOnTheCommandLine(t *testing.T) {
 	broker.Leat(as(admin, "token", "revoke", tokens[0].ID)...)
 	broker.Exits(exitFailed, "", as(shop, "user", "show")...)
 	broker.Leat(as(admin, "user", "delete", "shop")...)
-	require.Equal(t, exitNothing, broker.Exits(exitNothing, "", as(admin, "user", "show", "shop")...).Code)
+	require.Equal(t, exitNoResult, broker.Exits(exitNoResult, "", as(admin, "user", "show", "shop")...).Code)
 }
 
 // Tokens and passwords never leak into the broker's log, events, responses or the status.

@@ -20,8 +20,8 @@ import (
 	"leat/eventstore/spec"
 )
 
-// fieldFlags maps API fields to flags whose names differ by more than spelling. It does not cover policy fields.
-var fieldFlags = map[string]string{
+// flagByAPIField maps API fields to flags whose names differ by more than spelling. It does not cover policy fields.
+var flagByAPIField = map[string]string{
 	"routingKey": "key", "routingKeys": "key", "channel": "to", "target": "to", "rights": "allow", "channels": "allow", "claims": "claim",
 	"match.type": "match", "match.pattern": "pattern", "match.headers": "headers", "match.mode": "headers-mode",
 	"filter.routingKey": "key", "filter.diedAfter": "after", "filter.diedBefore": "before", "messageIds": "id", "ids": "id",
@@ -40,7 +40,7 @@ func flagFor(cmd *cobra.Command, field string) (found *pflag.Flag) {
 		}
 	})
 	if found == nil {
-		found = cmd.Flags().Lookup(fieldFlags[field])
+		found = cmd.Flags().Lookup(flagByAPIField[field])
 	}
 	return found
 }
@@ -62,8 +62,8 @@ func detailWithFlagNames(cmd *cobra.Command, p *api.Problem) string {
 	return detail
 }
 
-// nextSteps says what to do about a problem, whichever command has met it.
-var nextSteps = map[eventstore.Code]string{
+// adviceByErrorCode says what to do about a problem, whichever command has met it.
+var adviceByErrorCode = map[eventstore.Code]string{
 	eventstore.ChannelNotFound:    "see leat channel list, or make one with leat channel declare",
 	eventstore.ChannelNotEmpty:    "leat peek shows the messages; --force removes them",
 	eventstore.LinkNotFound:       "see leat link list",
@@ -88,8 +88,8 @@ var nextSteps = map[eventstore.Code]string{
 		"or save it with leat context save --token-stdin",
 }
 
-// nextStep returns what the user can do about a problem, or "".
-func (c *cli) nextStep(cmd *cobra.Command, p *api.Problem) string {
+// adviceFor returns what the user can do about a problem, or "".
+func (c *cli) adviceFor(cmd *cobra.Command, p *api.Problem) string {
 	command, field, first := currentName(cmd), "", cmd.Flags().Arg(0)
 	if len(p.Errors) > 0 {
 		field = p.Errors[0].Field
@@ -124,7 +124,7 @@ func (c *cli) nextStep(cmd *cobra.Command, p *api.Problem) string {
 	case p.Code == eventstore.NotFound && (command == "config plan" || command == "config apply"):
 		return "name a file; leat config export prints one for what is declared now"
 	}
-	return nextSteps[p.Code]
+	return adviceByErrorCode[p.Code]
 }
 
 func hasPath(broker string) bool {
@@ -159,14 +159,14 @@ func flagArguments(flag *pflag.Flag) (words []string) {
 	return words
 }
 
-// connectionFault describes why the TLS connection to a broker has failed, and what to do; "" for other errors.
-func connectionFault(err error) (fault, next string) {
+// explainTLSError describes why the TLS connection to a broker has failed, and what to do; "" for other errors.
+func explainTLSError(err error) (fault, next string) {
 	if _, ofBroker := errors.AsType[*url.Error](err); !ofBroker {
 		return "", ""
 	}
 	if bad, ok := errors.AsType[*tls.CertificateVerificationError](err); ok {
 		return "has a certificate that is not trusted (" + strings.TrimPrefix(bad.Err.Error(), "x509: ") + ")",
-			"use a host name that the certificate has; name its CA in " + authorityVariable + ", or with leat context save --ca-file"
+			"use a host name that the certificate has; name its CA in " + caFileVariable + ", or with leat context save --ca-file"
 	}
 	if errors.Is(err, http.ErrSchemeMismatch) {
 		return "does not use TLS", "write http:// in its URL"
@@ -174,8 +174,8 @@ func connectionFault(err error) (fault, next string) {
 	return "", ""
 }
 
-// databaseFault describes a failed connection to PostgreSQL, whose error repeats itself for each address and TLS mode.
-func databaseFault(err error) (fault, next string) {
+// explainDatabaseError describes a failed connection to PostgreSQL, whose error repeats itself for each address and TLS mode.
+func explainDatabaseError(err error) (fault, next string) {
 	failed, ok := errors.AsType[*pgconn.ConnectError](err)
 	if !ok {
 		return "", ""

@@ -35,15 +35,15 @@ func archiveCommand(c *cli) *cobra.Command {
 	index := cmd.Flags().Bool("index", false, "only add the indexes that files of earlier releases lack; needs no broker")
 	repair := cmd.Flags().Bool("repair", false, "read all files, and write the damaged ones again if the log still has their events")
 	takeover := cmd.Flags().Bool("takeover", false, "only declare that the broker's restored database replaces its original, and takes over its mirrors and archives; with --to, take over just that archive")
-	cmd.RunE = c.remote(func(c *call) error {
+	cmd.RunE = c.withBroker(func(c *call) error {
 		if *takeover {
 			return c.takeOverArchive(*to)
 		}
 		if *to == "" {
-			return wrongUsage(cmd, "name the folder of the archive with --to")
+			return usageErrorf(cmd, "name the folder of the archive with --to")
 		}
 		if *repair && (*index || cmd.Flags().Changed("format")) {
-			return wrongUsage(cmd, "--repair takes no --index or --format: it repairs indexes too, and keeps the format of each file")
+			return usageErrorf(cmd, "--repair takes no --index or --format: it repairs indexes too, and keeps the format of each file")
 		} else if *repair {
 			return c.repairArchive(*to)
 		}
@@ -83,7 +83,7 @@ func (c *call) log() brokerlog.Log { return brokerlog.Log{Broker: c.broker} }
 
 func (c *call) takeOverArchive(dir string) error {
 	if slices.ContainsFunc([]string{"format", "index", "repair"}, c.cmd.Flags().Changed) || dir == "" && c.cmd.Flags().Changed("to") {
-		return wrongUsage(c.cmd, "--takeover takes no --format, --index or empty --to, and no --repair")
+		return usageErrorf(c.cmd, "--takeover takes no --format, --index or empty --to, and no --repair")
 	}
 	if dir != "" {
 		if err := archive.TakeOver(c.ctx(), c.log(), dir); err != nil {
@@ -105,7 +105,7 @@ func archiveFormat(cmd *cobra.Command, name string) (archive.Format, error) {
 	}
 	format, err := archive.ParseFormat(literal.Keyword(name, string(archive.NDJSON), string(archive.Parquet)))
 	if err != nil {
-		return "", wrongUsage(cmd, "--format must be %s or %s", archive.NDJSON, archive.Parquet)
+		return "", usageErrorf(cmd, "--format must be %s or %s", archive.NDJSON, archive.Parquet)
 	}
 	return format, nil
 }

@@ -14,15 +14,15 @@ import (
 	"leat/eventstore/archive"
 )
 
-const checkCredentials = "check AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_SESSION_TOKEN, or the profile in AWS_PROFILE"
+const s3CredentialsAdvice = "check AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_SESSION_TOKEN, or the profile in AWS_PROFILE"
 
 // s3ErrorAdvice says what to do about the error codes of S3.
 var s3ErrorAdvice = map[string]string{
 	"NoSuchBucket":          "create the bucket, or check its name and AWS_ENDPOINT_URL",
 	"AccessDenied":          "reading needs s3:GetObject and s3:ListBucket; writing also needs s3:PutObject and s3:DeleteObject",
-	"InvalidAccessKeyId":    checkCredentials,
-	"SignatureDoesNotMatch": checkCredentials,
-	"ExpiredToken":          checkCredentials,
+	"InvalidAccessKeyId":    s3CredentialsAdvice,
+	"SignatureDoesNotMatch": s3CredentialsAdvice,
+	"ExpiredToken":          s3CredentialsAdvice,
 }
 
 // archiveAdvice returns what to do if the storage of an archive has failed, and "" for other errors.
@@ -30,9 +30,9 @@ func archiveAdvice(cmd *cobra.Command, err error) string {
 	if errors.Is(err, syscall.ENOTDIR) && (cmd.Flags().Changed("archive") || currentName(cmd) == "archive") {
 		return "an archive is a whole directory, not one of its files"
 	}
-	if isDamage(err) && currentName(cmd) == "restore" {
+	if isArchiveDamaged(err) && currentName(cmd) == "restore" {
 		return "or put the file back from a backup"
-	} else if isDamage(err) {
+	} else if isArchiveDamaged(err) {
 		return "put the file back from a backup; if the log still has its events, leat archive --to ARCHIVE --repair writes it again"
 	}
 	if !errors.Is(err, archive.ErrUnavailable) {
@@ -52,7 +52,7 @@ func archiveAdvice(cmd *cobra.Command, err error) string {
 	return "docs/reference/settings.md lists the settings of object storage"
 }
 
-func isDamage(err error) bool {
+func isArchiveDamaged(err error) bool {
 	p, ok := errors.AsType[*api.Problem](err)
 	return ok && p.Code == eventstore.ArchiveDamaged || errors.Is(err, &eventstore.Error{Code: eventstore.ArchiveDamaged})
 }

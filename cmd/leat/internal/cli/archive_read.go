@@ -20,14 +20,14 @@ import (
 	"leat/eventstore/archive"
 )
 
-// remoteOrArchive is like remote, for commands that also accept --archive. With that flag, the API's handlers serve the
+// withBrokerOrArchive is like remote, for commands that also accept --archive. With that flag, the API's handlers serve the
 // archive in this process, so the command cannot tell it from a broker.
-func (c *cli) remoteOrArchive(cmd *cobra.Command, do func(c *call) error) func(*cobra.Command, []string) error {
+func (c *cli) withBrokerOrArchive(cmd *cobra.Command, do func(c *call) error) func(*cobra.Command, []string) error {
 	location := cmd.Flags().String("archive", "", "read this archive, a directory or s3://bucket/prefix, without a broker")
-	do = skippingDamage(do)
+	do = skipDamagedFiles(do)
 	return func(cmd *cobra.Command, args []string) error {
 		if !cmd.Flags().Changed("archive") {
-			return c.remote(do)(cmd, args)
+			return c.withBroker(do)(cmd, args)
 		}
 		reader, err := openReader(cmd, *location, (*archive.Reader).Pin)
 		if err != nil {
@@ -51,9 +51,9 @@ func (c *cli) remoteOrArchive(cmd *cobra.Command, do func(c *call) error) func(*
 	}
 }
 
-// skippingDamage makes a command go on without the damaged files of an archive, and then fail with archive_damaged. That
+// skipDamagedFiles makes a command go on without the damaged files of an archive, and then fail with archive_damaged. That
 // replaces its own verdict, such as "no message was found", which those files might have changed.
-func skippingDamage(do func(c *call) error) func(c *call) error {
+func skipDamagedFiles(do func(c *call) error) func(c *call) error {
 	return func(c *call) error {
 		var details []string
 		c.broker = c.broker.SkipDamaged(func(p *api.Problem) {
@@ -65,7 +65,7 @@ func skippingDamage(do func(c *call) error) func(c *call) error {
 		if len(details) == 0 || c.ctx().Err() != nil {
 			return err
 		}
-		if err != nil && exitCode(err) != exitNothing {
+		if err != nil && exitCode(err) != exitNoResult {
 			c.cmd.PrintErrln("leat: without the damaged files:", terminalSafe(err.Error()))
 		}
 		return api.NewProblem(eventstore.ArchiveDamaged, strings.Join(details, " ")+" The result leaves out what happened there.")
@@ -74,7 +74,7 @@ func skippingDamage(do func(c *call) error) func(c *call) error {
 
 func openReader(cmd *cobra.Command, location string, check func(*archive.Reader, context.Context) error) (*archive.Reader, error) {
 	if location == "" {
-		return nil, wrongUsage(cmd, "--archive needs a directory or s3://bucket/prefix")
+		return nil, usageErrorf(cmd, "--archive needs a directory or s3://bucket/prefix")
 	}
 	reader, err := archive.NewReader(cmd.Context(), location)
 	if err != nil {
@@ -85,7 +85,7 @@ func openReader(cmd *cobra.Command, location string, check func(*archive.Reader,
 
 func (c *call) addIndexes(location string) error {
 	if c.cmd.Flags().Changed("format") {
-		return wrongUsage(c.cmd, "--index takes no --format: it writes no events")
+		return usageErrorf(c.cmd, "--index takes no --format: it writes no events")
 	}
 	show, hide := showProgressBar("indexing")
 	manifest, added, err := archive.AddIndexes(c.ctx(), location, func(done, end eventstore.Position) { show(int64(done), int64(end)) })
@@ -98,7 +98,7 @@ func (c *call) addIndexes(location string) error {
 func (c *call) repairArchive(location string) error {
 	done := showSpinner("checking files")
 	manifest, repaired, err := archive.Repair(c.ctx(), c.log(), location)
-	if done(); err != nil && !isDamage(err) {
+	if done(); err != nil && !isArchiveDamaged(err) {
 		return err
 	}
 	return cmp.Or(c.show(manifest, func(t *table) { t.row(fmt.Sprintf("repaired %d of %d files", repaired, len(manifest.Files))) }), err)

@@ -148,7 +148,7 @@ func TestArchiveAnswersAsTheLog(t *testing.T) {
 	require.Contains(t, a.Leat("archive", "--to", lines, "--index"), "indexed 1 of")
 	require.Contains(t, a.Leat("archive", "--to", lines, "--index"), "indexed 0 of")
 
-	require.Contains(t, a.Exits(exitNothing, "", "trace", "99999999999", "--archive", lines).Errs, "in the archive, which ends at position")
+	require.Contains(t, a.Exits(exitNoResult, "", "trace", "99999999999", "--archive", lines).Errs, "in the archive, which ends at position")
 	require.Contains(t, a.Exits(exitFailed, "", "trace", "1", "--archive", a.dir).Errs, "there is no archive in")
 }
 
@@ -367,5 +367,5 @@ func checkRepublish(t *testing.T, a *audited, dir string) {
 	first := clitest.Value[api.MessagePage](a.Process, "peek", "again-0-1").Messages[0].MessageID.String()
 	require.Equal(t, a.ada+"\n", a.Leat("message", first, "--field", "causedBy"))
 	require.Contains(t, a.Leat("republish", "start", "orders", "again-0-0", "--archive", dir, "--dry-run"), "7 messages")
-	require.Contains(t, a.Exits(exitNothing, "", "republish", "start", "nothing", "again-0-0", "--archive", dir).Errs, "no channel")
+	require.Contains(t, a.Exits(exitNoResult, "", "republish", "start", "nothing", "again-0-0", "--archive", dir).Errs, "no channel")
 }

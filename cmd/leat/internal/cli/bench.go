@@ -22,29 +22,29 @@ const (
 
 // benchConfig describes the load.
 type benchConfig struct {
-	subcommand  string        // name of the subcommand
-	workers     int           // number of publishers, of consumers, or of each
-	batch       int           // messages per request
-	size        int           // payload size in bytes
-	count       int           // messages to publish; 0 is no limit
-	duration    time.Duration // time limit of the run; 0 is no limit
-	rate        int           // messages published per second; 0 is no limit
-	push        bool          // consume by WebSocket
-	payloadOnly bool          // messages have only a payload
-	subscribers int           // number of stream subscribers
-	mode        string        // of a queue; "" is standard
-	keys        int           // number of routing keys, used round-robin; 0 is none
-	prefetch    int           // prefetch limit of a push consumer; 0 derives it from batch
-	points      bool          // each subscriber commits to a replication point
+	subcommand     string        // name of the subcommand
+	workers        int           // number of publishers, of consumers, or of each
+	batch          int           // messages per request
+	size           int           // payload size in bytes
+	count          int           // messages to publish; 0 is no limit
+	duration       time.Duration // time limit of the run; 0 is no limit
+	rate           int           // messages published per second; 0 is no limit
+	push           bool          // consume by WebSocket
+	payloadOnly    bool          // messages have only a payload
+	subscribers    int           // number of stream subscribers
+	mode           string        // of a queue; "" is standard
+	keys           int           // number of routing keys, used round-robin; 0 is none
+	prefetch       int           // prefetch limit of a push consumer; 0 derives it from batch
+	commitToPoints bool          // each subscriber commits to a replication point
 }
 
 const (
-	benchMinSize      = 32 // large enough for the publish timestamp
-	benchMaxSize      = 1 << 20
-	benchMaxWorkers   = 256 // the size of the client's connection pool
-	benchMaxBatch     = 1000
-	benchMaxRequest   = 16 << 20
-	benchMaxListeners = 1000
+	benchMinSize         = 32 // large enough for the publish timestamp
+	benchMaxSize         = 1 << 20
+	benchMaxWorkers      = 256 // the size of the client's connection pool
+	benchMaxBatch        = 1000
+	benchMaxRequestBytes = 16 << 20
+	benchMaxSubscribers  = 1000
 )
 
 func benchCommand(c *cli) *cobra.Command {
@@ -60,24 +60,24 @@ func benchCommand(c *cli) *cobra.Command {
 			"the events of these messages, as it keeps all others.",
 	}
 	cmd.AddCommand(
-		benchWork(c, benchPublish, "Publish into a queue", "The latency is the time from a request to its response."),
-		benchWork(c, benchConsume, "Consume messages from a full queue",
+		benchSubcommand(c, benchPublish, "Publish into a queue", "The latency is the time from a request to its response."),
+		benchSubcommand(c, benchConsume, "Consume messages from a full queue",
 			"It publishes --count messages first, and then measures how fast they are polled and acked.\n"+
 				"The latency is the time from a poll to the response of its ack; with --push there is none."),
-		benchWork(c, benchBoth, "Publish and consume at the same time",
+		benchSubcommand(c, benchBoth, "Publish and consume at the same time",
 			"--workers publish and as many consume. Publishers wait while 1,000 messages, or two requests of each\n"+
 				"publisher, are not consumed. The latency of consumers is the time from the publish to the delivery."),
-		benchWork(c, benchLatency, "Measure the time from publish to delivery at a steady rate",
+		benchSubcommand(c, benchLatency, "Measure the time from publish to delivery at a steady rate",
 			"Consumers take messages by WebSocket. The time counts from when a message was due to be published,\n"+
 				"so it includes delays of the publisher."),
-		benchWork(c, benchStream, "Publish into a stream that has many subscribers",
+		benchSubcommand(c, benchStream, "Publish into a stream that has many subscribers",
 			"Each subscriber gets all messages, and consumer throughput counts all of these deliveries.\n"+
 				"The latency of consumers is the time from the publish to the delivery."),
 	)
 	return cmd
 }
 
-func benchWork(c *cli, work, short, long string) *cobra.Command {
+func benchSubcommand(c *cli, work, short, long string) *cobra.Command {
 	cmd := &cobra.Command{Use: work, Short: short, Long: short + ".\n\n" + long}
 	config := benchConfig{subcommand: work, batch: 1, push: work == benchLatency}
 	flags := cmd.Flags()
@@ -103,7 +103,7 @@ func benchWork(c *cli, work, short, long string) *cobra.Command {
 		flags.BoolVar(&config.push, "push", false, "consume by WebSocket instead of polls; each consumer holds up to --batch messages, and at least 20")
 	}
 	if work == benchStream {
-		flags.IntVar(&config.subscribers, "subscribers", 10, fmt.Sprintf("subscribers, 1 to %d", benchMaxListeners))
+		flags.IntVar(&config.subscribers, "subscribers", 10, fmt.Sprintf("subscribers, 1 to %d", benchMaxSubscribers))
 	}
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		if err := config.check(cmd); err != nil {
@@ -118,21 +118,21 @@ func (b *benchConfig) check(cmd *cobra.Command) error {
 	changed := cmd.Flags().Changed
 	switch {
 	case b.workers < 1 || b.workers > benchMaxWorkers:
-		return wrongUsage(cmd, "--workers must be from 1 to %d", benchMaxWorkers)
+		return usageErrorf(cmd, "--workers must be from 1 to %d", benchMaxWorkers)
 	case b.batch < 1 || b.batch > benchMaxBatch:
-		return wrongUsage(cmd, "--batch must be from 1 to %d", benchMaxBatch)
+		return usageErrorf(cmd, "--batch must be from 1 to %d", benchMaxBatch)
 	case b.size < benchMinSize || b.size > benchMaxSize:
-		return wrongUsage(cmd, "--size must be from %d to %d", benchMinSize, benchMaxSize)
-	case b.batch*b.size > benchMaxRequest:
-		return wrongUsage(cmd, "--batch times --size must be at most %d bytes", benchMaxRequest)
+		return usageErrorf(cmd, "--size must be from %d to %d", benchMinSize, benchMaxSize)
+	case b.batch*b.size > benchMaxRequestBytes:
+		return usageErrorf(cmd, "--batch times --size must be at most %d bytes", benchMaxRequestBytes)
 	case changed("count") && b.count < 1:
-		return wrongUsage(cmd, "--count must be at least 1")
+		return usageErrorf(cmd, "--count must be at least 1")
 	case changed("duration") && b.duration <= 0:
-		return wrongUsage(cmd, "--duration must be more than 0")
+		return usageErrorf(cmd, "--duration must be more than 0")
 	case changed("rate") && b.rate < 1:
-		return wrongUsage(cmd, "--rate must be at least 1")
-	case b.subcommand == benchStream && (b.subscribers < 1 || b.subscribers > benchMaxListeners):
-		return wrongUsage(cmd, "--subscribers must be from 1 to %d", benchMaxListeners)
+		return usageErrorf(cmd, "--rate must be at least 1")
+	case b.subcommand == benchStream && (b.subscribers < 1 || b.subscribers > benchMaxSubscribers):
+		return usageErrorf(cmd, "--subscribers must be from 1 to %d", benchMaxSubscribers)
 	}
 	if b.count == 0 && b.duration == 0 {
 		b.duration = 5 * time.Second
@@ -153,13 +153,13 @@ func (c *cli) bench(cmd *cobra.Command, config benchConfig) (err error) {
 		return err
 	}
 	defer broker.Close()
-	l := newLoad(config, broker)
+	l := newBenchRun(config, broker)
 	if err := l.measure(ctx); err != nil {
 		return err
 	}
 	report := benchReport{
 		Broker: withoutPassword(c.url), Started: own, Work: config.subcommand,
-		Workers: config.workers, Batch: config.batch, Size: config.size, Sides: l.figures(),
+		Workers: config.workers, Batch: config.batch, Size: config.size, Sides: l.stats(),
 	}
 	if err := c.printer(cmd).show(report, report.table); err != nil {
 		return err
@@ -172,17 +172,17 @@ func (c *cli) bench(cmd *cobra.Command, config benchConfig) (err error) {
 
 // benchReport is the result of a measurement.
 type benchReport struct {
-	Broker  string        `json:"broker"`
-	Started bool          `json:"started"` // whether this command has started the broker
-	Work    string        `json:"work"`
-	Workers int           `json:"workers"`
-	Batch   int           `json:"batch"`
-	Size    int           `json:"size"`
-	Sides   []benchFigure `json:"sides"`
+	Broker  string       `json:"broker"`
+	Started bool         `json:"started"` // whether this command has started the broker
+	Work    string       `json:"work"`
+	Workers int          `json:"workers"`
+	Batch   int          `json:"batch"`
+	Size    int          `json:"size"`
+	Sides   []benchStats `json:"sides"`
 }
 
-// benchFigure holds the combined results of all publishers, or of all consumers.
-type benchFigure struct {
+// benchStats holds the combined results of all publishers, or of all consumers.
+type benchStats struct {
 	Side               string        `json:"side"` // publish or consume
 	Messages           int64         `json:"messages"`
 	Seconds            api.Seconds   `json:"seconds"`
@@ -200,6 +200,6 @@ func (r benchReport) table(t *table) {
 	for _, f := range r.Sides {
 		l := f.Latency
 		t.row(f.Side, f.Messages, fmt.Sprintf("%.0f", f.PerSecond), fmt.Sprintf("%.1f", f.MegabytesPerSecond),
-			percentile(l, l.P50), percentile(l, l.P90), percentile(l, l.P99), percentile(l, l.Max), orNone(f.LatencyFrom), f.Errors)
+			percentileText(l, l.P50), percentileText(l, l.P90), percentileText(l, l.P99), percentileText(l, l.Max), orNone(f.LatencyFrom), f.Errors)
 	}
 }

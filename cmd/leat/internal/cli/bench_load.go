@@ -20,25 +20,25 @@ import (
 )
 
 const (
-	benchPrefix     = "leat-bench-"          // name prefix of benchmark channels
-	benchAhead      = 1000                   // publishers may always be at least this many messages ahead of consumers
-	benchIdle       = 10 * time.Second       // after this time without a message, the other messages count as lost
-	benchPause      = 100 * time.Millisecond // backoff after an error
-	benchAckWait    = 10 * time.Millisecond  // timeout of a poll that also acks; short, as its acks count only once it returns
-	benchDeleteTime = 30 * time.Second       // timeout for deleting the channel
+	benchPrefix          = "leat-bench-"          // name prefix of benchmark channels
+	benchMinBacklogLimit = 1000                   // publishers may always be at least this many messages ahead of consumers
+	benchIdleTimeout     = 10 * time.Second       // after this time without a message, the other messages count as lost
+	benchErrorBackoff    = 100 * time.Millisecond // backoff after an error
+	benchAckWait         = 10 * time.Millisecond  // timeout of a poll that also acks; short, as its acks count only once it returns
+	benchDeleteTimeout   = 30 * time.Second       // timeout for deleting the channel
 )
 
-// load is one benchmark run.
-type load struct {
+// benchRun is one benchmark run.
+type benchRun struct {
 	benchConfig
-	broker       *client.Client
-	channel      string
-	began        time.Time
-	next         atomic.Int64  // number of the next message
-	backlogSlots chan struct{} // semaphore that limits the unconsumed messages; nil: no limit
-	publish      *benchCounter
-	consume      *benchCounter
-	expected     int64 // number of deliveries to wait for
+	broker             *client.Client
+	channel            string
+	began              time.Time
+	nextMessageNumber  atomic.Int64  // number of the next message
+	backlogSlots       chan struct{} // semaphore that limits the unconsumed messages; nil: no limit
+	publish            *benchCounter
+	consume            *benchCounter
+	expectedDeliveries int64 // number of deliveries to wait for
 
 	// The comparison benchmark (make compare) replaces these functions, to put the same load on other protocols and
 	// servers.
@@ -49,40 +49,40 @@ type load struct {
 // sender publishes messages, and returns when they are stored.
 type sender func(ctx context.Context, messages []api.Message) error
 
-func newLoad(config benchConfig, broker *client.Client) *load {
-	l := &load{
+func newBenchRun(config benchConfig, broker *client.Client) *benchRun {
+	l := &benchRun{
 		benchConfig: config, broker: broker, channel: benchPrefix + strings.ToLower(rand.Text()),
 		publish: newBenchCounter("publish", "publish to response"), consume: newBenchCounter("consume", "publish to delivery"),
 	}
 	switch {
 	case config.subcommand == benchConsume && config.push:
-		l.consume.from = "" // report no latency: it is measured from the poll, and push consumers do not poll
+		l.consume.latencyLabel = "" // report no latency: it is measured from the poll, and push consumers do not poll
 	case config.subcommand == benchConsume:
-		l.consume.from = "poll to ack"
+		l.consume.latencyLabel = "poll to ack"
 	}
 	l.send, l.consumer = l.publishBatch, l.poll
 	switch {
 	case config.subcommand == benchStream:
 		l.consumer = l.subscribe
 	case config.push:
-		l.consumer = l.takePushed
+		l.consumer = l.consumePushed
 	}
 	if config.subcommand == benchBoth || config.subcommand == benchLatency {
-		l.backlogSlots = make(chan struct{}, max(benchAhead, 2*config.workers*config.batch))
+		l.backlogSlots = make(chan struct{}, max(benchMinBacklogLimit, 2*config.workers*config.batch))
 	}
 	return l
 }
 
 // measure declares a channel, puts the load on it, and deletes the channel in any case. An
 // interruption only ends the measurement.
-func (l *load) measure(ctx context.Context) (err error) {
+func (l *benchRun) measure(ctx context.Context) (err error) {
 	kind := commands.Queue
 	if l.subcommand == benchStream {
 		kind = commands.Stream
 	}
 	// Delete the channel even if its declaration failed: it may exist if only the response was lost.
 	defer func() {
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), benchDeleteTime)
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), benchDeleteTimeout)
 		defer cancel()
 		deleted := l.broker.DeleteChannel(ctx, l.channel, true)
 		if p, ok := errors.AsType[*api.Problem](deleted); deleted != nil && (!ok || p.Code != eventstore.ChannelNotFound) {
@@ -102,17 +102,17 @@ func (l *load) measure(ctx context.Context) (err error) {
 }
 
 // fill publishes the backlog that the benchmark's consumers will then drain.
-func (l *load) fill(ctx context.Context) error {
-	filling := newLoad(l.benchConfig, l.broker)
+func (l *benchRun) fill(ctx context.Context) error {
+	filling := newBenchRun(l.benchConfig, l.broker)
 	filling.send, filling.duration = l.send, 0
-	filling.batch = min(benchMaxBatch, benchMaxRequest/l.size)
+	filling.batch = min(benchMaxBatch, benchMaxRequestBytes/l.size)
 	filling.publishAll(ctx)
-	l.expected = filling.publish.count()
+	l.expectedDeliveries = filling.publish.count()
 	return filling.failure()
 }
 
 // drain measures consumers that empty a filled queue.
-func (l *load) drain(ctx context.Context) error {
+func (l *benchRun) drain(ctx context.Context) error {
 	if l.duration > 0 {
 		limited, cancel := context.WithTimeout(ctx, l.duration)
 		defer cancel()
@@ -121,13 +121,13 @@ func (l *load) drain(ctx context.Context) error {
 	l.began = time.Now()
 	defer pollProgress(ctx, "consume", l.progress(l.consume))()
 	stop := l.startConsumers(ctx)
-	l.await(ctx)
+	l.awaitDeliveries(ctx)
 	stop()
 	return nil
 }
 
 // measureThroughput measures publishers. If the load has consumers, it measures them at the same time.
-func (l *load) measureThroughput(ctx context.Context) error {
+func (l *benchRun) measureThroughput(ctx context.Context) error {
 	if l.subcommand == benchPublish {
 		l.publishAll(ctx)
 		return nil
@@ -135,13 +135,13 @@ func (l *load) measureThroughput(ctx context.Context) error {
 	stop := l.startConsumers(ctx)
 	defer stop()
 	l.publishAll(ctx)
-	l.expected = l.publish.count() * int64(max(1, l.subscribers))
-	l.await(ctx)
+	l.expectedDeliveries = l.publish.count() * int64(max(1, l.subscribers))
+	l.awaitDeliveries(ctx)
 	return nil
 }
 
 // publishAll publishes with all workers until the count or the duration is reached.
-func (l *load) publishAll(ctx context.Context) {
+func (l *benchRun) publishAll(ctx context.Context) {
 	until, cancel := context.WithCancel(ctx)
 	if l.duration > 0 {
 		until, cancel = context.WithTimeout(ctx, l.duration)
@@ -151,16 +151,16 @@ func (l *load) publishAll(ctx context.Context) {
 	defer pollProgress(until, "publish", l.progress(l.publish))()
 	var publishers sync.WaitGroup
 	for range l.workers {
-		publishers.Go(func() { l.publishSome(ctx, until) })
+		publishers.Go(func() { l.publishLoop(ctx, until) })
 	}
 	publishers.Wait()
 }
 
-// publishSome runs one publisher's loop. It stops when the second context ends, but lets a request in progress finish.
-func (l *load) publishSome(ctx, until context.Context) {
+// publishLoop runs one publisher's loop. It stops when the second context ends, but lets a request in progress finish.
+func (l *benchRun) publishLoop(ctx, until context.Context) {
 	for {
 		n := l.batch
-		first := int(l.next.Add(int64(n))) - n
+		first := int(l.nextMessageNumber.Add(int64(n))) - n
 		if l.count > 0 {
 			n = min(n, l.count-first)
 		}
@@ -168,7 +168,7 @@ func (l *load) publishSome(ctx, until context.Context) {
 		if l.rate > 0 {
 			due = l.began.Add(time.Duration(float64(first) / float64(l.rate) * float64(time.Second)))
 		}
-		if n <= 0 || !wait(until, time.Until(due)) || !l.reserve(until, n) {
+		if n <= 0 || !wait(until, time.Until(due)) || !l.reserveBacklog(until, n) {
 			return
 		}
 		if l.rate == 0 {
@@ -178,7 +178,7 @@ func (l *load) publishSome(ctx, until context.Context) {
 		payload := benchPayload(due, l.size)
 		for i := range messages {
 			if !l.payloadOnly {
-				messages[i] = everydayMessage()
+				messages[i] = typicalMessage()
 			}
 			messages[i].Payload = payload
 			if l.keys > 0 {
@@ -186,8 +186,8 @@ func (l *load) publishSome(ctx, until context.Context) {
 			}
 		}
 		if err := l.send(ctx, messages); err != nil {
-			l.release(n)
-			if l.publish.fail(ctx, err) {
+			l.releaseBacklog(n)
+			if l.publish.recordFailure(ctx, err) {
 				return
 			}
 			continue
@@ -196,7 +196,7 @@ func (l *load) publishSome(ctx, until context.Context) {
 	}
 }
 
-func (l *load) publishBatch(ctx context.Context, messages []api.Message) error {
+func (l *benchRun) publishBatch(ctx context.Context, messages []api.Message) error {
 	_, err := l.broker.PublishBatch(ctx, l.channel, client.Batch{Messages: messages})
 	return err
 }
@@ -216,9 +216,9 @@ func messageAge(c api.Content) time.Duration {
 	return time.Since(time.Unix(0, at))
 }
 
-// reserve waits until n more messages may be published. It gives up if no message is
+// reserveBacklog waits until n more messages may be published. It gives up if no message is
 // consumed for a long time.
-func (l *load) reserve(ctx context.Context, n int) bool {
+func (l *benchRun) reserveBacklog(ctx context.Context, n int) bool {
 	for range n {
 		if l.backlogSlots == nil {
 			break
@@ -230,7 +230,7 @@ func (l *load) reserve(ctx context.Context, n int) bool {
 		}
 		select {
 		case l.backlogSlots <- struct{}{}:
-		case <-time.After(benchIdle):
+		case <-time.After(benchIdleTimeout):
 			return false
 		case <-ctx.Done():
 			return false
@@ -239,9 +239,9 @@ func (l *load) reserve(ctx context.Context, n int) bool {
 	return ctx.Err() == nil
 }
 
-// release frees n slots in the limit on how far publishers may run ahead of consumers. It never blocks, because
+// releaseBacklog frees n slots in the limit on how far publishers may run ahead of consumers. It never blocks, because
 // redeliveries can free more slots than were taken.
-func (l *load) release(n int) {
+func (l *benchRun) releaseBacklog(n int) {
 	for range n {
 		select {
 		case <-l.backlogSlots:
@@ -251,7 +251,7 @@ func (l *load) release(n int) {
 }
 
 // startConsumers starts all consumers, and returns when they are connected. stop ends them.
-func (l *load) startConsumers(ctx context.Context) (stop func()) {
+func (l *benchRun) startConsumers(ctx context.Context) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	n := l.workers
 	if l.subcommand == benchStream {
@@ -274,7 +274,7 @@ func (l *load) startConsumers(ctx context.Context) (stop func()) {
 }
 
 // poll is a consumer whose polls carry the acks of the previous ones.
-func (l *load) poll(ctx context.Context, connected func()) {
+func (l *benchRun) poll(ctx context.Context, connected func()) {
 	connected()
 	var (
 		receipts []string
@@ -294,11 +294,11 @@ func (l *load) poll(ctx context.Context, connected func()) {
 				ages = []time.Duration{time.Since(polled)}
 			}
 		}
-		if l.release(acked); err == nil || acked > 0 {
+		if l.releaseBacklog(acked); err == nil || acked > 0 {
 			l.consume.recordSuccess(acked, ages...)
 		}
 		if err != nil {
-			if l.consume.fail(ctx, err) {
+			if l.consume.recordFailure(ctx, err) {
 				return
 			}
 			continue
@@ -310,15 +310,15 @@ func (l *load) poll(ctx context.Context, connected func()) {
 	}
 }
 
-// takePushed is a consumer by WebSocket.
-func (l *load) takePushed(ctx context.Context, connected func()) {
+// consumePushed is a consumer by WebSocket.
+func (l *benchRun) consumePushed(ctx context.Context, connected func()) {
 	config := client.ConsumeConfig{OnConsuming: func(api.ConsumingFrame) { connected() }, FailFast: true, Prefetch: l.prefetch}
 	config.Logger = slog.New(slog.DiscardHandler)
 	if l.batch > 20 {
 		config.Prefetch = l.batch
 	}
-	l.consume.fail(ctx, l.broker.Consume(ctx, l.channel, config, func(_ context.Context, d api.Delivery) error {
-		l.release(1)
+	l.consume.recordFailure(ctx, l.broker.Consume(ctx, l.channel, config, func(_ context.Context, d api.Delivery) error {
+		l.releaseBacklog(1)
 		if l.subcommand == benchConsume {
 			l.consume.recordSuccess(1)
 		} else {
@@ -329,12 +329,12 @@ func (l *load) takePushed(ctx context.Context, connected func()) {
 }
 
 // subscribe is a subscriber of a stream.
-func (l *load) subscribe(ctx context.Context, connected func()) {
+func (l *benchRun) subscribe(ctx context.Context, connected func()) {
 	config := client.SubscribeConfig{From: "earliest", OnSubscribed: func(api.SubscribedFrame) { connected() }, FailFast: true}
-	if l.points {
+	if l.commitToPoints {
 		config.Point = rand.Text()
 	}
-	l.consume.fail(ctx, l.broker.SubscribeBatches(ctx, l.channel, config, func(_ context.Context, batch []client.Message) error {
+	l.consume.recordFailure(ctx, l.broker.SubscribeBatches(ctx, l.channel, config, func(_ context.Context, batch []client.Message) error {
 		ages := make([]time.Duration, len(batch))
 		for i := range batch {
 			ages[i] = messageAge(batch[i].Content)
@@ -344,20 +344,20 @@ func (l *load) subscribe(ctx context.Context, connected func()) {
 	}))
 }
 
-// await waits until all expected messages have arrived. It gives up if none arrives for a
+// awaitDeliveries waits until all expected messages have arrived. It gives up if none arrives for a
 // long time.
-func (l *load) await(ctx context.Context) {
+func (l *benchRun) awaitDeliveries(ctx context.Context) {
 	seen, since := int64(-1), time.Now()
-	for time.Since(since) < benchIdle {
+	for time.Since(since) < benchIdleTimeout {
 		count := l.consume.count()
-		if count >= l.expected || !wait(ctx, 10*time.Millisecond) {
+		if count >= l.expectedDeliveries || !wait(ctx, 10*time.Millisecond) {
 			return
 		}
 		if count != seen {
 			seen, since = count, time.Now()
 		}
 	}
-	l.consume.fail(ctx, fmt.Errorf("%d of %d messages did not come", l.expected-l.consume.count(), l.expected))
+	l.consume.recordFailure(ctx, fmt.Errorf("%d of %d messages did not come", l.expectedDeliveries-l.consume.count(), l.expectedDeliveries))
 }
 
 // wait waits, and reports whether ctx is still valid.
@@ -372,7 +372,7 @@ func wait(ctx context.Context, long time.Duration) bool {
 }
 
 // progress returns the progress bar's callback for the publishers or the consumers.
-func (l *load) progress(s *benchCounter) func(context.Context) (done, total int64, err error) {
+func (l *benchRun) progress(s *benchCounter) func(context.Context) (done, total int64, err error) {
 	return func(context.Context) (done, total int64, err error) {
 		if l.count > 0 {
 			return s.count(), int64(l.count), nil

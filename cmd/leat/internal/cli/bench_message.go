@@ -9,8 +9,8 @@ import (
 
 const benchKeys = 10_000
 
-// everydayMessage returns a message with typical application metadata.
-func everydayMessage() api.Message {
+// typicalMessage returns a message with typical application metadata.
+func typicalMessage() api.Message {
 	id := fmt.Sprintf("%016x%016x", rand.Uint64(), rand.Uint64())
 	return api.Message{
 		RoutingKey: fmt.Sprint("order.placed.", rand.IntN(benchKeys)),

@@ -13,20 +13,20 @@ import (
 	"leat/api"
 )
 
-// figures returns the results of the publishers and of the consumers, omitting an idle side.
-func (l *load) figures() []benchFigure {
-	figures := []benchFigure{}
+// stats returns the results of the publishers and of the consumers, omitting an idle side.
+func (l *benchRun) stats() []benchStats {
+	figures := []benchStats{}
 	if l.subcommand != benchConsume {
-		figures = append(figures, l.publish.figure(l.began, l.size))
+		figures = append(figures, l.publish.stats(l.began, l.size))
 	}
 	if l.subcommand != benchPublish {
-		figures = append(figures, l.consume.figure(l.began, l.size))
+		figures = append(figures, l.consume.stats(l.began, l.size))
 	}
 	return figures
 }
 
 // failure returns an error if any request has failed.
-func (l *load) failure() error {
+func (l *benchRun) failure() error {
 	for _, s := range []*benchCounter{l.publish, l.consume} {
 		if s.errors > 0 {
 			return fmt.Errorf("%s: %d errors, the first one: %w", s.name, s.errors, s.firstErr)
@@ -37,7 +37,7 @@ func (l *load) failure() error {
 
 // benchCounter counts the work of all publishers, or of all consumers.
 type benchCounter struct {
-	name, from string
+	name, latencyLabel string
 
 	mu            sync.Mutex
 	messages      int64
@@ -45,19 +45,19 @@ type benchCounter struct {
 	latencies     *ddsketch.DDSketch // latencies in microseconds
 	errors        int
 	firstErr      error
-	failing       time.Time // time of the first error since the last success; zero if the last request succeeded
+	failingSince  time.Time // time of the first error since the last success; zero if the last request succeeded
 }
 
 func newBenchCounter(name, from string) *benchCounter {
 	took, _ := ddsketch.NewDefaultDDSketch(0.001) // fails only for a relative accuracy outside (0, 1)
-	return &benchCounter{name: name, from: from, latencies: took}
+	return &benchCounter{name: name, latencyLabel: from, latencies: took}
 }
 
 // recordSuccess counts the messages of a successful request or delivery.
 func (s *benchCounter) recordSuccess(messages int, took ...time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.failing = time.Time{}
+	s.failingSince = time.Time{}
 	if messages == 0 {
 		return
 	}
@@ -68,10 +68,10 @@ func (s *benchCounter) recordSuccess(messages int, took ...time.Duration) {
 	}
 }
 
-// fail counts an error. It returns true if the worker has to end: because ctx has ended,
+// recordFailure counts an error. It returns true if the worker has to end: because ctx has ended,
 // the broker refuses the request, or no request has succeeded for a long time. Otherwise it
 // waits a moment.
-func (s *benchCounter) fail(ctx context.Context, err error) (end bool) {
+func (s *benchCounter) recordFailure(ctx context.Context, err error) (end bool) {
 	if err == nil || ctx.Err() != nil {
 		return true
 	}
@@ -79,13 +79,13 @@ func (s *benchCounter) fail(ctx context.Context, err error) (end bool) {
 	if s.errors++; s.firstErr == nil {
 		s.firstErr = err
 	}
-	if s.failing.IsZero() {
-		s.failing = time.Now()
+	if s.failingSince.IsZero() {
+		s.failingSince = time.Now()
 	}
-	long := time.Since(s.failing) > benchIdle
+	long := time.Since(s.failingSince) > benchIdleTimeout
 	s.mu.Unlock()
 	p, refused := errors.AsType[*api.Problem](err)
-	return long || refused && p.Status < http.StatusInternalServerError || !wait(ctx, benchPause)
+	return long || refused && p.Status < http.StatusInternalServerError || !wait(ctx, benchErrorBackoff)
 }
 
 func (s *benchCounter) count() int64 {
@@ -94,8 +94,8 @@ func (s *benchCounter) count() int64 {
 	return s.messages
 }
 
-func (s *benchCounter) figure(began time.Time, size int) benchFigure {
-	f := benchFigure{Side: s.name, Messages: s.messages, LatencyFrom: s.from, Errors: s.errors}
+func (s *benchCounter) stats(began time.Time, size int) benchStats {
+	f := benchStats{Side: s.name, Messages: s.messages, LatencyFrom: s.latencyLabel, Errors: s.errors}
 	if s.messages > 0 {
 		took := s.lastMessageAt.Sub(began)
 		f.Seconds = api.SecondsOf(took)

@@ -80,7 +80,7 @@ func TestBenchEndsEarly(t *testing.T) {
 
 	l, channel := begin("publish", "--duration", "1h", "--rate", "100")
 	broker.Leat("channel", "delete", channel, "--force")
-	require.Equal(t, exitNothing, l.Wait())
+	require.Equal(t, exitNoResult, l.Wait())
 	require.Contains(t, l.Log(), "channel_not_found")
 }
 

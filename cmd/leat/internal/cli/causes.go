@@ -14,9 +14,9 @@ import (
 	"leat/eventstore/domain"
 )
 
-// causeVariable passes the automatic cause to the child process of consume --exec. Its value is a message id, an @, and
+// autoCauseVariable passes the automatic cause to the child process of consume --exec. Its value is a message id, an @, and
 // the fingerprint of the broker and credentials that received the message.
-const causeVariable = "LEAT_AUTO_CAUSE"
+const autoCauseVariable = "LEAT_AUTO_CAUSE"
 
 // fingerprint identifies a broker and its credentials without revealing them.
 func fingerprint(url string, options client.Options, certificate string) string {
@@ -29,24 +29,24 @@ func fingerprint(url string, options client.Options, certificate string) string 
 // from an outer leat consume.
 func (e *consumer) causeEnvironment(d api.Delivery) string {
 	if e.noAutoCause || !e.recordsCauses.Load() {
-		return causeVariable + "="
+		return autoCauseVariable + "="
 	}
-	return fmt.Sprintf("%s=%d@%s", causeVariable, d.MessageID, e.identity)
+	return fmt.Sprintf("%s=%d@%s", autoCauseVariable, d.MessageID, e.connFingerprint)
 }
 
 // inheritCause applies when leat runs under consume --exec: the message being handled becomes the cause of what this
 // command publishes. The broker and credentials must match, because ids are local to a broker, and another user may not
 // be allowed to name the message.
 func (c *call) inheritCause() {
-	text, identity, _ := strings.Cut(os.Getenv(causeVariable), "@")
-	if id, err := eventstore.ParseMessageID(text); err == nil && identity == c.identity {
-		c.cmd.SetContext(client.WithCausesFrom(c.ctx(), handledLog(id), id))
+	text, identity, _ := strings.Cut(os.Getenv(autoCauseVariable), "@")
+	if id, err := eventstore.ParseMessageID(text); err == nil && identity == c.connFingerprint {
+		c.cmd.SetContext(client.WithCausesFrom(c.ctx(), logOfHandledMessage(id), id))
 	}
 }
 
-// handledLog returns the log of the message that consume --exec has passed to this command, if that is one of the ids.
+// logOfHandledMessage returns the log of the message that consume --exec has passed to this command, if that is one of the ids.
 // A script may name it as a cause at another broker.
-func handledLog(ids ...eventstore.MessageID) eventstore.LogID {
+func logOfHandledMessage(ids ...eventstore.MessageID) eventstore.LogID {
 	if id, err := eventstore.ParseMessageID(os.Getenv("LEAT_MESSAGE_ID")); err != nil || !slices.Contains(ids, id) {
 		return ""
 	}
@@ -57,8 +57,8 @@ func handledLog(ids ...eventstore.MessageID) eventstore.LogID {
 // noCause is the value of --caused-by that turns the automatic cause off.
 const noCause = "none"
 
-// nameCauses applies the values of --caused-by.
-func (c *call) nameCauses(values []string) error {
+// applyCausedByFlag applies the values of --caused-by.
+func (c *call) applyCausedByFlag(values []string) error {
 	if len(values) == 0 {
 		c.inheritCause()
 		return nil
@@ -75,10 +75,10 @@ func (c *call) nameCauses(values []string) error {
 		named, ok := parseMessageIDs(list)
 		of, err := domain.ParseLogID(strings.TrimSpace(suffix))
 		if !ok || qualified && err != nil {
-			return wrongUsage(c.cmd, "--caused-by takes message ids, such as 17,18 or 17,18@LOG_ID, or %s; not %q", noCause, value)
+			return usageErrorf(c.cmd, "--caused-by takes message ids, such as 17,18 or 17,18@LOG_ID, or %s; not %q", noCause, value)
 		}
 		if i > 0 && of != log {
-			return wrongUsage(c.cmd, "--caused-by: all causes have to belong to the same log")
+			return usageErrorf(c.cmd, "--caused-by: all causes have to belong to the same log")
 		}
 		ids, log = append(ids, named...), of
 	}
@@ -87,7 +87,7 @@ func (c *call) nameCauses(values []string) error {
 			return err
 		}
 	}
-	c.cmd.SetContext(client.WithCausesFrom(c.ctx(), cmp.Or(log, handledLog(ids...)), ids...))
+	c.cmd.SetContext(client.WithCausesFrom(c.ctx(), cmp.Or(log, logOfHandledMessage(ids...)), ids...))
 	return nil
 }
 

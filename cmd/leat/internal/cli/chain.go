@@ -25,7 +25,7 @@ type chainResult struct {
 	Faults   []api.ChainFault `json:"faults"`
 	Unsealed int64            `json:"unsealedPositions"`
 	Took     api.Seconds      `json:"tookSeconds"`
-	Signed   *signedPart      `json:"signed,omitempty"`
+	Signed   *signedLogRange  `json:"signed,omitempty"`
 
 	Missing [][2]eventstore.Position `json:"missing,omitempty"`
 
@@ -34,8 +34,8 @@ type chainResult struct {
 	erasures      []eventstore.Position
 }
 
-// signedPart is the part of the log that a verified checkpoint covers.
-type signedPart struct {
+// signedLogRange is the part of the log that a verified checkpoint covers.
+type signedLogRange struct {
 	Checkpoint         evidence.Checkpoint `json:"checkpoint"`
 	To                 eventstore.Position `json:"to"`
 	trust              trustAnchors
@@ -43,7 +43,7 @@ type signedPart struct {
 }
 
 // verifyChain verifies the log's hash chain page by page.
-func verifyChain(ctx context.Context, k viewMaintainer, p printer, expect string, limit int, signed *signedPart) error {
+func verifyChain(ctx context.Context, k viewMaintainer, p printer, expect string, limit int, signed *signedLogRange) error {
 	var at, end atomic.Int64
 	done := pollProgress(ctx, "verifying", func(context.Context) (int64, int64, error) { return at.Load(), end.Load(), nil })
 	began := time.Now()
@@ -119,7 +119,7 @@ func chainTable(t *table, r chainResult) {
 	}
 	if r.Signed != nil && r.Intact && *r.Expected {
 		t.row("signed", fmt.Sprintf("positions up to %d", r.Signed.To))
-		r.Signed.trust.rows(t, &r.Signed.Checkpoint, r.ErasuresSince)
+		r.Signed.trust.addCheckpointRows(t, &r.Signed.Checkpoint, r.ErasuresSince)
 	}
 	if len(r.Faults) > 0 {
 		t.row("")

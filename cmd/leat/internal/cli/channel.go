@@ -33,14 +33,14 @@ func channelListCommand(c *cli) *cobra.Command {
 	flags.StringVar(&filter.Cursor, "cursor", "", "continue after the previous page")
 	flags.IntVarP(&filter.Limit, "limit", "n", 0, "show at most this many, 1 to 1000 (default all, or 100 with another of these flags)")
 	past := addAsOf(cmd)
-	cmd.RunE = c.remote(func(c *call) error {
+	cmd.RunE = c.withBroker(func(c *call) error {
 		past.apply(c)
 		list, err := c.broker.ChannelPage(c.ctx(), filter)
 		if err != nil {
 			return err
 		}
 		return c.show(list, func(t *table) {
-			t.list("channels", "CHANNEL", "KIND", "READY", "DELAYED", "IN FLIGHT", "DEAD", "CIRCUITS", "OLDEST", "FULL")
+			t.startList("channels", "CHANNEL", "KIND", "READY", "DELAYED", "IN FLIGHT", "DEAD", "CIRCUITS", "OLDEST", "FULL")
 			for _, channel := range list.Channels {
 				if s := channel.Stream; s != nil {
 					t.row(channel.Name, kindOf(channel), s.Messages, emptyCell, emptyCell, emptyCell, emptyCell, emptyCell, emptyCell)
@@ -51,7 +51,7 @@ func channelListCommand(c *cli) *cobra.Command {
 					continue
 				}
 				n := channel.Counts
-				t.row(channel.Name, kindOf(channel), n.Ready, delayedText(n), n.InFlight, n.Dead, openCircuits(channel), formatAge(n.OldestReadySeconds), limitUsageText(*n))
+				t.row(channel.Name, kindOf(channel), n.Ready, delayedText(n), n.InFlight, n.Dead, openCircuitsText(channel), formatAge(n.OldestReadySeconds), limitUsageText(*n))
 			}
 			addNextPageHint(t, list.NextCursor)
 		})
@@ -65,7 +65,7 @@ func channelShowCommand(c *cli) *cobra.Command {
 		Short: "Show a channel, with its policy and message counts",
 	}
 	past := addAsOf(cmd)
-	cmd.RunE = c.remote(func(c *call) error {
+	cmd.RunE = c.withBroker(func(c *call) error {
 		past.apply(c)
 		channel, err := c.broker.Channel(c.ctx(), c.args[0])
 		if err != nil {
@@ -85,7 +85,7 @@ func channelDeclareCommand(c *cli) *cobra.Command {
 	mode := cmd.Flags().String("mode", "", "mode of a queue: standard (the default), or fifo, which keeps the order of each routing key")
 	rule := cmd.Flags().String("type", "", "type of an exchange, which fixes the match type of its links: direct, fanout, topic or headers")
 	policy := addPolicyFlags(cmd)
-	cmd.RunE = c.remote(func(c *call) error {
+	cmd.RunE = c.withBroker(func(c *call) error {
 		spec := api.ChannelSpec{Kind: *kind, Mode: *mode, Type: *rule, Policy: policy()}
 		channel, err := c.broker.DeclareChannel(c.ctx(), c.args[0], spec)
 		if err != nil {
@@ -103,10 +103,10 @@ func channelAlterCommand(c *cli) *cobra.Command {
 		Short: "Change the given settings of a channel",
 	}
 	policy := addPolicyFlags(cmd)
-	cmd.RunE = c.remote(func(c *call) error {
+	cmd.RunE = c.withBroker(func(c *call) error {
 		patch := api.ChannelPatch{Policy: policy()}
 		if patch == (api.ChannelPatch{}) {
-			return wrongUsage(cmd, "nothing to alter: give at least one setting")
+			return usageErrorf(cmd, "nothing to alter: give at least one setting")
 		}
 		channel, err := c.broker.AlterChannel(c.ctx(), c.args[0], patch)
 		if err != nil {
@@ -116,7 +116,7 @@ func channelAlterCommand(c *cli) *cobra.Command {
 		return c.show(channel, func(t *table) {
 			channelTable(t, channel)
 			if channel.Dropped > 0 {
-				t.row("dropped", quantity(channel.Dropped, "message"))
+				t.row("dropped", pluralize(channel.Dropped, "message"))
 			}
 		})
 	})
@@ -136,7 +136,7 @@ func channelDeleteCommand(c *cli) *cobra.Command {
 		Short: "Delete a channel and its links; its history stays in the log",
 	}
 	force := cmd.Flags().Bool("force", false, "delete the channel even if it holds messages, or takes the dead letters of queues")
-	cmd.RunE = c.remote(func(c *call) error {
+	cmd.RunE = c.withBroker(func(c *call) error {
 		if err := c.broker.DeleteChannel(c.ctx(), c.args[0], *force); err != nil {
 			return err
 		}
@@ -154,7 +154,7 @@ func channelTable(t *table, c api.Channel) {
 	if c.Type != "" {
 		t.row("type", c.Type)
 	}
-	if reason := pausedFor(c); reason != "" {
+	if reason := pauseReason(c); reason != "" {
 		t.row("paused", terminalSafe(reason))
 	}
 	t.row("declared at", c.DeclaredAt)
@@ -165,7 +165,7 @@ func channelTable(t *table, c api.Channel) {
 		t.row("delayed", delayedText(&n))
 		t.row("in flight", n.InFlight)
 		t.row("dead", n.Dead)
-		if shown := openCircuits(c); shown != emptyCell {
+		if shown := openCircuitsText(c); shown != emptyCell {
 			t.row("open circuits", shown)
 		}
 		t.row("oldest ready", formatAge(n.OldestReadySeconds))
@@ -203,16 +203,16 @@ func countsOf(c api.Channel) api.Counts {
 	return *c.Counts
 }
 
-// openCircuits shows the number of open circuits, for a channel that can have circuits.
-func openCircuits(c api.Channel) string {
+// openCircuitsText shows the number of open circuits, for a channel that can have circuits.
+func openCircuitsText(c api.Channel) string {
 	if c.Policy == nil || c.Policy.QueuePolicy == nil || c.Policy.Circuit == nil {
 		return emptyCell
 	}
 	return strconv.FormatInt(countsOf(c).OpenCircuits, 10)
 }
 
-// pausedFor returns why a queue is paused, or "".
-func pausedFor(c api.Channel) string {
+// pauseReason returns why a queue is paused, or "".
+func pauseReason(c api.Channel) string {
 	if c.Policy == nil || c.Policy.QueuePolicy == nil {
 		return ""
 	}
@@ -221,7 +221,7 @@ func pausedFor(c api.Channel) string {
 
 // kindOf describes the kind of a channel in some words.
 func kindOf(c api.Channel) string {
-	if pausedFor(c) != "" {
+	if pauseReason(c) != "" {
 		return "paused " + c.Mode + " " + c.Kind
 	}
 	if c.Type != "" {

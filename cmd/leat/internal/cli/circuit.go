@@ -31,10 +31,10 @@ func circuitListCommand(c *cli) *cobra.Command {
 	flags.IntVarP(&filter.Limit, "limit", "n", 100, "show at most this many, 1 to 1000")
 	flags.StringVar(&filter.Cursor, "cursor", "", "continue after the previous page")
 	past := addAsOf(cmd)
-	cmd.RunE = c.remote(func(c *call) error {
+	cmd.RunE = c.withBroker(func(c *call) error {
 		past.apply(c)
 		if filter.Limit < 1 || filter.Limit > 1000 {
-			return wrongUsage(cmd, "--limit must be from 1 to 1000")
+			return usageErrorf(cmd, "--limit must be from 1 to 1000")
 		}
 		filter.RoutingKey = flagIfSet(cmd, "key", key)
 		page, err := c.broker.Circuits(c.ctx(), filter)
@@ -42,7 +42,7 @@ func circuitListCommand(c *cli) *cobra.Command {
 			return err
 		}
 		return c.show(page, func(t *table) {
-			t.list("open circuits", "QUEUE", "KEY", "STATE", "MESSAGE", "REASON", "DEAD LETTERS", "SINCE", "NEXT TRY")
+			t.startList("open circuits", "QUEUE", "KEY", "STATE", "MESSAGE", "REASON", "DEAD LETTERS", "SINCE", "NEXT TRY")
 			for _, k := range page.Circuits {
 				message := emptyCell
 				if k.MessageID != 0 {
@@ -66,7 +66,7 @@ func circuitOpenCommand(c *cli) *cobra.Command {
 		Short: "Open a circuit breaker: dead-letter all waiting and new messages of the routing key",
 		Long: "Open a circuit breaker: dead-letter all waiting and new messages of the routing key. A circuit that was\n" +
 			"opened by hand stays open until it is closed by hand.",
-		RunE: c.remote(func(c *call) error {
+		RunE: c.withBroker(func(c *call) error {
 			result, err := c.broker.OpenCircuit(c.ctx(), c.args[0], c.args[1])
 			if err != nil {
 				return err
@@ -74,7 +74,7 @@ func circuitOpenCommand(c *cli) *cobra.Command {
 			if !result.Changed {
 				return c.printResult(result, "it was open before")
 			}
-			return c.printResult(result, "open; %s dead-lettered", quantity(result.Messages, "message"))
+			return c.printResult(result, "open; %s dead-lettered", pluralize(result.Messages, "message"))
 		}),
 	}
 }
@@ -85,14 +85,14 @@ func circuitCloseCommand(c *cli) *cobra.Command {
 		Short: "Close a circuit breaker: resume delivery for the routing key",
 	}
 	recoverDead := cmd.Flags().Bool("recover", false, "also recover the dead letters of the key, in order and before newer messages")
-	cmd.RunE = c.remote(func(c *call) error {
+	cmd.RunE = c.withBroker(func(c *call) error {
 		result, err := c.broker.CloseCircuit(c.ctx(), c.args[0], c.args[1], api.CloseCircuitRequest{Recover: *recoverDead})
 		if err != nil {
 			return err
 		}
 		text := "it was closed before"
 		if result.Changed {
-			text = fmt.Sprintf("closed; %s recovered", quantity(result.Messages, "message"))
+			text = fmt.Sprintf("closed; %s recovered", pluralize(result.Messages, "message"))
 		}
 		if result.Remaining > 0 {
 			text += fmt.Sprintf("\n%d dead letters of the key remain, and newer messages overtake them. Recover them with:\n"+

@@ -18,25 +18,25 @@ import (
 // cli has the flags that all commands share.
 type cli struct {
 	url          string        // URL of the broker
-	client       string        // name of this client in the log
-	tokens       string        // file with the token
-	context      string        // name of a saved context
+	clientName   string        // name of this client in the log
+	tokenFile    string        // file with the token
+	contextName  string        // name of a saved context
 	savedContext *savedContext // the loaded context; nil until the first connect
 	flags        *pflag.FlagSet
 	output       outputFormat
-	field        *selection // nil without --field
-	log          io.Writer  // for the log of leat serve
+	field        *fieldSelection // nil without --field
+	log          io.Writer       // for the log of leat serve
 
-	identity string // fingerprint of the broker URL and credentials that connect last used
+	connFingerprint string // fingerprint of the broker URL and credentials that connect last used
 }
 
 func (c *cli) addFlags(cmd *cobra.Command) {
 	flags := cmd.PersistentFlags()
 	flags.StringVar(&c.url, "url", "http://127.0.0.1:8080", "URL of the broker")
-	flags.StringVar(&c.client, "client", userName(), "actor name recorded in the log")
-	flags.StringVar(&c.tokens, "token-file", "", "file with your token, which may be replaced before it expires; "+tokenVariable+" can have the token itself")
-	flags.StringVar(&c.context, "context", "", "saved context with the URL and credentials, instead of the current one")
-	fromEnvironment(flags, "url", "client", "token-file", "context")
+	flags.StringVar(&c.clientName, "client", userName(), "actor name recorded in the log")
+	flags.StringVar(&c.tokenFile, "token-file", "", "file with your token, which may be replaced before it expires; "+tokenVariable+" can have the token itself")
+	flags.StringVar(&c.contextName, "context", "", "saved context with the URL and credentials, instead of the current one")
+	bindFlagsToEnv(flags, "url", "client", "token-file", "context")
 	c.flags = flags
 	c.output = tableOutput
 	flags.VarP(&c.output, "output", "o", "output format: table, or json with the fields of the HTTP API")
@@ -79,7 +79,7 @@ func (c *cli) connect() (*client.Client, error) {
 	if err != nil {
 		return nil, err
 	}
-	options := client.Options{Client: c.client, Token: strings.TrimSpace(os.Getenv(tokenVariable)), TokenFile: c.tokens, TLS: secure}
+	options := client.Options{Client: c.clientName, Token: strings.TrimSpace(os.Getenv(tokenVariable)), TokenFile: c.tokenFile, TLS: secure}
 	if options.Token == "" && options.TokenFile == "" {
 		options.Token, options.TokenFile = c.savedContext.Token, c.savedContext.TokenFile
 	}
@@ -87,7 +87,7 @@ func (c *cli) connect() (*client.Client, error) {
 	if err != nil {
 		return nil, &usageError{err: errNoURL}
 	}
-	c.identity = fingerprint(c.url, options, cmp.Or(os.Getenv(certVariable), c.savedContext.ClientCert))
+	c.connFingerprint = fingerprint(c.url, options, cmp.Or(os.Getenv(certVariable), c.savedContext.ClientCert))
 	return broker, nil
 }
 
@@ -98,23 +98,23 @@ type call struct {
 	args   []string
 	broker *client.Client
 
-	identity string // fingerprint of the broker and the credentials
+	connFingerprint string // fingerprint of the broker and the credentials
 }
 
 func (c *call) ctx() context.Context { return c.cmd.Context() }
 
-// remote adapts a command that uses a broker to cobra's RunE.
-func (c *cli) remote(do func(c *call) error) func(*cobra.Command, []string) error {
+// withBroker adapts a command that uses a broker to cobra's RunE.
+func (c *cli) withBroker(do func(c *call) error) func(*cobra.Command, []string) error {
 	return func(cmd *cobra.Command, args []string) error {
 		broker, err := c.connect()
 		if err != nil {
 			return err
 		}
 		defer broker.Close()
-		call := &call{printer: c.printer(cmd), cmd: cmd, args: args, broker: broker, identity: c.identity}
+		call := &call{printer: c.printer(cmd), cmd: cmd, args: args, broker: broker, connFingerprint: c.connFingerprint}
 		if err := call.resolveRelativeTimes(); err != nil {
 			return err
 		}
-		return call.blameOldBroker(do(call))
+		return call.wrapIfOldBroker(do(call))
 	}
 }

@@ -176,7 +176,7 @@ func TestCommands(t *testing.T) {
 	})
 	t.Run("not a broker", func(t *testing.T) {
 		got := command(t.Context(), "", "status", "--url", broker.URL+"/elsewhere")
-		require.Equal(t, exitNothing, got.Code)
+		require.Equal(t, exitNoResult, got.Code)
 		require.Contains(t, got.Errs, "not_found")
 	})
 }
@@ -210,8 +210,8 @@ func checkPublishLines(t *testing.T, p *clitest.Process) {
 	require.Contains(t, refused.Errs, "after 1000 messages were published")
 	require.Contains(t, refused.Errs, "Line 1001")
 	require.Contains(t, p.Leat("purge", "jobs", "-y"), "2006 messages removed")
-	p.Exits(exitNothing, "", "poll", "jobs")
-	require.JSONEq(t, `{"deliveries":[]}`, p.Exits(exitNothing, "", "poll", "jobs", "-o", "json").Out)
+	p.Exits(exitNoResult, "", "poll", "jobs")
+	require.JSONEq(t, `{"deliveries":[]}`, p.Exits(exitNoResult, "", "poll", "jobs", "-o", "json").Out)
 }
 
 // checkTasks checks that maintenance tasks fail while a SQL function is missing, and that the manual describes them
@@ -257,7 +257,7 @@ func checkNumbers(t *testing.T, p *clitest.Process) {
 	require.NotEmpty(t, clitest.Value[api.ConsumerList](p, "consumers", "-n", "1").Consumers)
 	require.Contains(t, p.Leat("consumers", "jobs"), "LAST SEEN")
 	require.Contains(t, p.Leat("failures", "jobs"), "no stock")
-	require.Contains(t, p.Exits(exitNothing, "", "stats", "nope").Errs, "channel_not_found")
+	require.Contains(t, p.Exits(exitNoResult, "", "stats", "nope").Errs, "channel_not_found")
 	require.Contains(t, p.Leat("projection", "stop", "consumers"), "stopped")
 	require.Contains(t, p.Leat("projection", "stop", "consumers"), "it was stopped before")
 	require.Contains(t, p.Leat("status"), "consumers live: stopped")
@@ -269,7 +269,7 @@ func checkNumbers(t *testing.T, p *clitest.Process) {
 		list := clitest.Value[api.ProjectionList](p, "projection", "list").Projections
 		return len(list) == 4 && list[1].Name == "consumers" && list[1].Generation == 2 && list[1].State == "live"
 	}, timeout, 50*time.Millisecond)
-	require.Contains(t, p.Exits(exitNothing, "", "projection", "stop", "nope").Errs, "projection_not_found")
+	require.Contains(t, p.Exits(exitNoResult, "", "projection", "stop", "nope").Errs, "projection_not_found")
 	p.Exits(exitUsage, "", "stats", "--step", "90s")
 	p.Exits(exitUsage, "", "consumers", "-n", "0")
 }
@@ -302,7 +302,7 @@ func checkLog(t *testing.T, p *clitest.Process) {
 	p.Leat("publish", "jobs", "x", "--key", "read again")
 	require.Equal(t, 1, strings.Count(p.Leat("log", "--key", "read again"), "\n"))
 	require.NotContains(t, p.Exits(exitFailed, "", "log", "--cursor", "x").Errs, "go on with")
-	require.Contains(t, p.Exits(exitNothing, "", "log", "--channel", "none").Errs, "channel_not_found")
+	require.Contains(t, p.Exits(exitNoResult, "", "log", "--channel", "none").Errs, "channel_not_found")
 }
 
 // checkAsOf queries a queue as of before and after a publish.
@@ -321,7 +321,7 @@ func checkAsOf(t *testing.T, p *clitest.Process) {
 	require.Contains(t, p.Leat("dead-letters", "list", "past", "--as-of", time.Now().Format(time.RFC3339Nano)), "gone")
 	require.Empty(t, clitest.Value[api.CircuitPage](p, "circuit", "list", "--queue", "past", "--as-of", id).Circuits)
 	require.Len(t, clitest.Value[api.CircuitPage](p, "circuit", "list", "--queue", "past", "--as-of", "1us").Circuits, 1)
-	require.Contains(t, p.Exits(exitNothing, "", "peek", "past", "--as-of", "24h").Errs, "channel_not_found")
+	require.Contains(t, p.Exits(exitNoResult, "", "peek", "past", "--as-of", "24h").Errs, "channel_not_found")
 	require.Contains(t, p.Exits(exitUsage, "", "peek", "past", "--as-of", "then").Errs, "nor an age")
 	require.Contains(t, p.Exits(exitUsage, "", "peek", "past", "--as-of", "1", "--from", "1").Errs, "--from")
 	require.Contains(t, p.Exits(exitFailed, "", "channel", "list", "--as-of", "99999999").Errs, "position_ahead")

@@ -20,7 +20,7 @@ import (
 
 // prepare creates a benchmark's queue or stream on one of the compared systems. The contender argument names the system
 // and its variant, such as "amqp" or "fifo-release".
-func (a *arena) prepare(l *load, workload, contender string) (on *contestant, remove func()) {
+func (a *arena) prepare(l *benchRun, workload, contender string) (on *contestant, remove func()) {
 	way, on := strings.TrimSuffix(contender, "-release"), a.serverOf(workload, contender)
 	switch way {
 	case "postgresql":
@@ -62,7 +62,7 @@ func stamped(send sender) sender {
 
 // overHTTP prepares the load of leat bench. The variants all-standard and all-fifo enable the other features of such a
 // queue: a topic exchange, a limit, a TTL, and in a standard queue priorities and a delay.
-func (a *arena) overHTTP(l *load, on *contestant, way, workload string) (remove func()) {
+func (a *arena) overHTTP(l *benchRun, on *contestant, way, workload string) (remove func()) {
 	ctx, queue := a.b.Context(), l.channel
 	l.broker, l.payloadOnly = on.http, way == "bare"
 	channel := api.ChannelSpec{}
@@ -105,7 +105,7 @@ func (a *arena) overHTTP(l *load, on *contestant, way, workload string) (remove 
 }
 
 // overHeadersExchange publishes to an exchange that links five queues by the header "type". One link matches.
-func (a *arena) overHeadersExchange(l *load, on *contestant) (remove func()) {
+func (a *arena) overHeadersExchange(l *benchRun, on *contestant) (remove func()) {
 	ctx, channels := a.b.Context(), []string{l.channel}
 	l.broker = on.http
 	_, err := l.broker.DeclareChannel(ctx, l.channel, api.ChannelSpec{Kind: commands.Exchange, Type: commands.Headers})
@@ -131,7 +131,7 @@ const everydayPattern = "order.*.#"
 
 // polledAtOnce returns a sender that follows each publish with a poll and an ack. If carried is true, the ack is
 // piggybacked on the next poll.
-func polledAtOnce(l *load, carried bool) sender {
+func polledAtOnce(l *benchRun, carried bool) sender {
 	var held []string
 	return func(ctx context.Context, messages []api.Message) error {
 		if err := l.publishBatch(ctx, messages); err != nil {
@@ -152,7 +152,7 @@ func polledAtOnce(l *load, carried bool) sender {
 
 // overAMQP publishes persistent messages through a topic exchange into a quorum queue, and waits for their confirms.
 // Each producer and consumer has its own connection.
-func (a *arena) overAMQP(l *load, on *contestant) (remove func()) {
+func (a *arena) overAMQP(l *benchRun, on *contestant) (remove func()) {
 	var connections []*amqp.Connection
 	dial := func() *amqp.Channel {
 		connection, err := amqp.Dial(on.amqp)
@@ -183,7 +183,7 @@ func (a *arena) overAMQP(l *load, on *contestant) (remove func()) {
 		return publishConfirmed(ctx, ch, exchange, messages)
 	}
 	l.consumer = func(ctx context.Context, connected func()) {
-		l.consume.fail(ctx, ackEach(ctx, l, <-consumers, connected))
+		l.consume.recordFailure(ctx, ackEach(ctx, l, <-consumers, connected))
 	}
 	return func() {
 		for _, connection := range connections[1:] {
@@ -218,7 +218,7 @@ func publishConfirmed(ctx context.Context, ch *amqp.Channel, exchange string, me
 	return nil
 }
 
-func ackEach(ctx context.Context, l *load, ch *amqp.Channel, connected func()) error {
+func ackEach(ctx context.Context, l *benchRun, ch *amqp.Channel, connected func()) error {
 	deliveries, err := ch.Consume(l.channel, "", false, false, false, false, nil)
 	for connected(); err == nil; {
 		select {
@@ -228,7 +228,7 @@ func ackEach(ctx context.Context, l *load, ch *amqp.Channel, connected func()) e
 			if !open {
 				return amqp.ErrClosed
 			}
-			l.release(1)
+			l.releaseBacklog(1)
 			l.consume.recordSuccess(1, messageAge(api.Content{Payload: d.Body}))
 			err = d.Ack(false)
 		}
@@ -238,7 +238,7 @@ func ackEach(ctx context.Context, l *load, ch *amqp.Channel, connected func()) e
 
 // overSQL is the least that PostgreSQL needs for a queue: a table of payloads. Consumers lease rows and delete
 // them, in two durable commits.
-func (a *arena) overSQL(l *load, on *contestant) (remove func()) {
+func (a *arena) overSQL(l *benchRun, on *contestant) (remove func()) {
 	table := pgx.Identifier{l.channel}.Sanitize()
 	exec := func(ctx context.Context, sql string, args ...any) error {
 		_, err := on.pool.Exec(ctx, fmt.Sprintf(sql, table), args...)
@@ -271,7 +271,7 @@ func (a *arena) overSQL(l *load, on *contestant) (remove func()) {
 				err = exec(context.WithoutCancel(ctx), `delete from %s where id = any ($1)`, ids)
 			}
 			if err != nil {
-				l.consume.fail(ctx, err)
+				l.consume.recordFailure(ctx, err)
 				return
 			}
 			if l.consume.recordSuccess(len(ids)); len(ids) == 0 {

@@ -57,8 +57,8 @@ var workloads = []workload{
 	{"load-closed", "load a key from a closed partition", benchConfig{subcommand: benchPublish, workers: 1, batch: 1}},
 	{"command-8", "a command on an entity, 8 writers", benchConfig{subcommand: benchPublish, workers: 8, batch: 1}},
 	{"command-64", "a command on an entity, 64 writers", benchConfig{subcommand: benchPublish, workers: 64, batch: 1}},
-	{"stream-1", "stream with 10 points, singly", benchConfig{subcommand: benchStream, workers: 1, batch: 1, subscribers: 10, points: true}},
-	{"stream-100", "stream with 10 points, by 100", benchConfig{subcommand: benchStream, workers: 1, batch: 100, subscribers: 10, points: true}},
+	{"stream-1", "stream with 10 points, singly", benchConfig{subcommand: benchStream, workers: 1, batch: 1, subscribers: 10, commitToPoints: true}},
+	{"stream-100", "stream with 10 points, by 100", benchConfig{subcommand: benchStream, workers: 1, batch: 100, subscribers: 10, commitToPoints: true}},
 	{"history", "view snapshots and key index", benchConfig{subcommand: benchLatency, workers: 4, batch: 100, rate: 5000}},
 	{"idle", "an idle broker", benchConfig{}},
 	{"audit-queue", "a queue at a past moment", benchConfig{subcommand: benchPublish, workers: 1, batch: 1}},
@@ -286,7 +286,7 @@ func (a *arena) turn(workload, name string) (got figures, ok bool) {
 		default:
 			for messages := int64(0); messages == 0; length *= 2 {
 				got, messages = a.measureLoad(w, name, length)
-				require.True(a.b, messages > 0 || length < benchIdle, "no message gets through")
+				require.True(a.b, messages > 0 || length < benchIdleTimeout, "no message gets through")
 			}
 		}
 		fmt.Fprintf(os.Stderr, "%8.1f/s %7.2f ms %7.1f µs of CPU\n", got[throughput]+got[transactions], got[latency], got[cpu])
@@ -302,7 +302,7 @@ func (a *arena) measureLoad(w workload, name string, length time.Duration) (got 
 		length *= 2 // run rate-limited loads longer, to get enough samples for a median
 	}
 	config.size, config.duration, config.count = 256, length, int(math.Ceil(float64(config.count)*length.Seconds()))
-	l := newLoad(config, nil)
+	l := newBenchRun(config, nil)
 	on, remove := a.prepare(l, w.name, name)
 	defer remove()
 	ctx, cancel := context.WithTimeout(b.Context(), length+turnTimeout)
@@ -323,7 +323,7 @@ func (a *arena) measureLoad(w workload, name string, length time.Duration) (got 
 	require.NoError(b, run(ctx))
 	require.NoError(b, cmp.Or(l.failure(), ctx.Err()))
 	a.settle() // wait for the servers' deferred background work, so that it is measured too
-	f := measured.figure(l.began, l.size)
+	f := measured.stats(l.began, l.size)
 	got[throughput], got[latency] = f.PerSecond, f.Latency.P50.Duration().Seconds()*1000
 	got[cpu] = float64((cpuTime(b, on.pid) - before).Microseconds()) / float64(f.Messages)
 	return got, f.Messages

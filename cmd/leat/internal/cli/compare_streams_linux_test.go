@@ -50,7 +50,7 @@ func (a *arena) startNATS() *contestant {
 
 // overJetStream publishes to a stream on disk, with the routing key in the subject. Each subscriber has a connection and a
 // durable consumer. A batch is pipelined.
-func (a *arena) overJetStream(l *load, on *contestant) (remove func()) {
+func (a *arena) overJetStream(l *benchRun, on *contestant) (remove func()) {
 	ctx := a.b.Context()
 	connections := make([]jetstream.JetStream, 1+l.subscribers)
 	for i := range connections {
@@ -76,11 +76,11 @@ func (a *arena) overJetStream(l *load, on *contestant) (remove func()) {
 		consuming, err := (<-consumers).Consume(func(m jetstream.Msg) {
 			if l.consume.recordSuccess(1, messageAge(api.Content{Payload: m.Data()})); time.Since(committed) > peerCommitInterval {
 				committed = time.Now()
-				l.consume.fail(ctx, m.Ack())
+				l.consume.recordFailure(ctx, m.Ack())
 			}
 		})
 		if connected(); err != nil {
-			l.consume.fail(ctx, err)
+			l.consume.recordFailure(ctx, err)
 			return
 		}
 		<-ctx.Done()
@@ -139,7 +139,7 @@ func (a *arena) startMessageDB() *contestant {
 
 // overMessageDB writes each routing key to a stream of one category, and a batch in one transaction. Subscribers poll the
 // category, every 5 ms when idle.
-func (a *arena) overMessageDB(l *load, on *contestant, workload string) (remove func()) {
+func (a *arena) overMessageDB(l *benchRun, on *contestant, workload string) (remove func()) {
 	const writeSQL = `select write_message($1, $2, 'OrderPlaced', $3, $4, $5::bigint - 1)` // subtract 1, because Message DB counts versions from 0
 	l.send = func(ctx context.Context, messages []api.Message) error {
 		var batch pgx.Batch
@@ -161,10 +161,10 @@ func (a *arena) overMessageDB(l *load, on *contestant, workload string) (remove 
 			read, err := pgx.ForEachRow(rows, []any{&position, &payload, &headers}, func() error { return nil })
 			if err == nil && position > 0 && time.Since(committed) > peerCommitInterval {
 				committed = time.Now()
-				_, err = on.pool.Exec(uncancelled, writeSQL, everydayMessage().DedupID, point, strconv.FormatInt(position, 10), nil, nil)
+				_, err = on.pool.Exec(uncancelled, writeSQL, typicalMessage().DedupID, point, strconv.FormatInt(position, 10), nil, nil)
 			}
 			if err != nil {
-				l.consume.fail(ctx, err)
+				l.consume.recordFailure(ctx, err)
 				return
 			}
 			if l.consume.recordSuccess(int(read.RowsAffected())); read.RowsAffected() == 0 {
@@ -218,7 +218,7 @@ func loadOverHTTP(broker *client.Client, stream string) keyLoader {
 
 // withStoredEntities makes the load generator load keys, which are in a closed partition if old is true. All turns share
 // them, so that the background work that follows their publishing does not count.
-func (a *arena) withStoredEntities(l *load, on *contestant, old bool) {
+func (a *arena) withStoredEntities(l *benchRun, on *contestant, old bool) {
 	if on.loadKey != nil {
 		l.send = on.loadKey
 		return
@@ -242,13 +242,13 @@ func (a *arena) withStoredEntities(l *load, on *contestant, old bool) {
 
 // withEntities sets up an event-sourcing workload, and does nothing for others. It fills the stream. Instead of
 // publishing, the load generator then loads a key's events, appends with an expected version, or for a command does both.
-func (a *arena) withEntities(l *load, workload string, loadKey keyLoader) {
+func (a *arena) withEntities(l *benchRun, workload string, loadKey keyLoader) {
 	if !eventSourced(workload) {
 		return
 	}
 	send, events := l.send, make([]api.Message, entityKeys*entityEvents)
 	for i := range events {
-		events[i] = everydayMessage()
+		events[i] = typicalMessage()
 		events[i].RoutingKey, events[i].Payload = strconv.Itoa(i%entityKeys), benchPayload(time.Now(), l.size)
 	}
 	for batch := range slices.Chunk(events, benchMaxBatch) {

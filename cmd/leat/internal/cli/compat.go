@@ -25,9 +25,9 @@ func addAliases(c *cli, root *cobra.Command) {
 	replay := logCommand(c)
 	replay.ResetCommands()
 	root.AddCommand(alias("replay", "log", replay), alias("dlq", "dead-letters", deadLettersCommand(c)))
-	child(root, "log").AddCommand(alias("show", "log partitions", logPartitionsCommand(c)))
-	child(root, "channel").AddCommand(alias("get", "channel show", channelShowCommand(c)))
-	addBenchCases(c, child(root, "bench"))
+	findSubcommand(root, "log").AddCommand(alias("show", "log partitions", logPartitionsCommand(c)))
+	findSubcommand(root, "channel").AddCommand(alias("get", "channel show", channelShowCommand(c)))
+	addBenchCases(c, findSubcommand(root, "bench"))
 }
 
 const successorAnnotation = "successor"
@@ -41,7 +41,7 @@ func currentName(cmd *cobra.Command) string {
 	return cmp.Or(cmd.Annotations[successorAnnotation], strings.TrimSpace(currentName(cmd.Parent())+" "+cmd.Name()))
 }
 
-func child(parent *cobra.Command, name string) *cobra.Command {
+func findSubcommand(parent *cobra.Command, name string) *cobra.Command {
 	children := parent.Commands()
 	return children[slices.IndexFunc(children, func(cmd *cobra.Command) bool { return cmd.Name() == name })]
 }
@@ -52,15 +52,15 @@ var benchCases = map[string]string{
 	"depth": "", "rebuild": "", "fanout": "", "failure": "", "audit": "",
 }
 
-const goBenchmarks = "run the Go benchmarks with make bench in a source checkout"
+const goBenchmarksHint = "run the Go benchmarks with make bench in a source checkout"
 
 // benchSuite holds the flags of the deprecated syntax of leat bench, which takes benchmark cases as arguments.
 type benchSuite struct {
-	flags                           *pflag.FlagSet
-	only, via                       []string
-	mode, tempDir                   string
-	keys, payload, messages, rounds int
-	quick                           bool
+	flags                               *pflag.FlagSet
+	only, via                           []string
+	mode, tempDir                       string
+	keys, payloadSize, messages, rounds int
+	quick                               bool
 }
 
 // addBenchCases keeps the deprecated syntax of leat bench working: a case argument, such as drain/8x100, or one of the
@@ -72,7 +72,7 @@ func addBenchCases(c *cli, bench *cobra.Command) {
 	s.flags.StringVar(&s.mode, "mode", commands.Standard, "")
 	s.flags.StringVar(&s.tempDir, "temp-dir", "", "")
 	s.flags.IntVar(&s.keys, "keys", 0, "")
-	s.flags.IntVar(&s.payload, "payload", 256, "")
+	s.flags.IntVar(&s.payloadSize, "payload", 256, "")
 	s.flags.IntVar(&s.messages, "messages", 0, "")
 	s.flags.IntVar(&s.rounds, "rounds", 1, "")
 	s.flags.BoolVar(&s.quick, "quick", false, "")
@@ -85,7 +85,7 @@ func addBenchCases(c *cli, bench *cobra.Command) {
 	bench.RunE = func(cmd *cobra.Command, _ []string) error { return cmd.Help() }
 	for _, cmd := range append([]*cobra.Command{bench}, bench.Commands()...) {
 		run := cmd.RunE
-		cmd.Args = benchArguments
+		cmd.Args = checkBenchArguments
 		cmd.RunE = func(cmd *cobra.Command, cases []string) error {
 			former := len(cases) > 0
 			s.flags.VisitAll(func(f *pflag.Flag) { former = former || f.Changed })
@@ -100,16 +100,16 @@ func addBenchCases(c *cli, bench *cobra.Command) {
 	}
 }
 
-func benchArguments(cmd *cobra.Command, args []string) error {
+func checkBenchArguments(cmd *cobra.Command, args []string) error {
 	others := slices.DeleteFunc(slices.Clone(args), func(arg string) bool {
 		name, _, _ := strings.Cut(arg, "/")
 		_, known := benchCases[name]
 		return known
 	})
 	if cmd.HasSubCommands() {
-		return subcommand(cmd, others)
+		return rejectUnknownSubcommand(cmd, others)
 	}
-	return positional(cmd, others)
+	return checkPositionalArgs(cmd, others)
 }
 
 // run starts a private broker and runs the given benchmark cases on it. It never puts load on the broker at --url.
@@ -122,7 +122,7 @@ func (s *benchSuite) run(c *cli, cmd *cobra.Command, cases []string) (err error)
 	}
 	loads := make([]benchConfig, len(cases))
 	for i, name := range cases {
-		if loads[i], err = s.load(cmd, name); err != nil {
+		if loads[i], err = s.parseCase(cmd, name); err != nil {
 			return err
 		}
 	}
@@ -146,33 +146,33 @@ func (s *benchSuite) check(cmd *cobra.Command) error {
 	changed := cmd.Flags().Changed
 	switch {
 	case slices.ContainsFunc([]string{"workers", "size", "count", "rate", "batch", "push", "subscribers"}, changed):
-		return wrongUsage(cmd, "deprecated cases and flags cannot be combined with the flags of %s", cmd.CommandPath())
+		return usageErrorf(cmd, "deprecated cases and flags cannot be combined with the flags of %s", cmd.CommandPath())
 	case changed("database-url"):
-		return wrongUsage(cmd, "--database-url is gone: start leat serve --database-url on a scratch database, and run leat bench both --url")
+		return usageErrorf(cmd, "--database-url is gone: start leat serve --database-url on a scratch database, and run leat bench both --url")
 	case changed("events"), changed("fill"), !slices.Equal(s.via, []string{"http"}):
-		return wrongUsage(cmd, "the workloads of --events, --fill and --via commands are gone: %s", goBenchmarks)
+		return usageErrorf(cmd, "the workloads of --events, --fill and --via commands are gone: %s", goBenchmarksHint)
 	case s.mode != commands.Standard && s.mode != commands.FIFO:
-		return wrongUsage(cmd, "--mode must be standard or fifo")
+		return usageErrorf(cmd, "--mode must be standard or fifo")
 	case min(s.keys, s.messages, s.rounds) < 0:
-		return wrongUsage(cmd, "--keys, --messages and --rounds must not be negative")
+		return usageErrorf(cmd, "--keys, --messages and --rounds must not be negative")
 	}
 	return nil
 }
 
-// load converts a benchmark case in the deprecated syntax, such as drain or drain/8x100 (8 workers, batches of 100), to
+// parseCase converts a benchmark case in the deprecated syntax, such as drain or drain/8x100 (8 workers, batches of 100), to
 // a benchConfig.
-func (s *benchSuite) load(cmd *cobra.Command, text string) (config benchConfig, err error) {
+func (s *benchSuite) parseCase(cmd *cobra.Command, text string) (config benchConfig, err error) {
 	name, shape, shaped := strings.Cut(text, "/")
 	work, known := benchCases[name]
 	if !known {
-		return config, wrongUsage(cmd, "the deprecated flags have no case %q", name)
+		return config, usageErrorf(cmd, "the deprecated flags have no case %q", name)
 	}
-	config = benchConfig{subcommand: work, workers: 8, batch: 1, size: s.payload, count: s.messages, mode: s.mode, keys: s.keys}
+	config = benchConfig{subcommand: work, workers: 8, batch: 1, size: s.payloadSize, count: s.messages, mode: s.mode, keys: s.keys}
 	if shaped {
 		_, err = fmt.Sscanf(shape+"\n", "%dx%d\n", &config.workers, &config.batch)
 	}
 	if work == "" || err != nil {
-		return config, wrongUsage(cmd, "the workload %s is gone: %s", text, goBenchmarks)
+		return config, usageErrorf(cmd, "the workload %s is gone: %s", text, goBenchmarksHint)
 	}
 	if s.quick {
 		config.count = cmp.Or(config.count, 100)

@@ -16,8 +16,8 @@ import (
 	"leat/eventstore/spec"
 )
 
-// channelArguments maps the arguments (as named in Use) and flags that take a channel to the required kind of channel.
-var channelArguments = map[string]string{
+// channelKindByArgument maps the arguments (as named in Use) and flags that take a channel to the required kind of channel.
+var channelKindByArgument = map[string]string{
 	"channel": "", "channels": "", "source": "", "target": "", "queue": "queue", "stream": "stream", "to": "", "dead-letter-to": "", "park-in": "queue",
 	"via": "",
 }
@@ -98,10 +98,10 @@ func (c *cli) completeFlag(cmd *cobra.Command, args []string, flag *pflag.Flag) 
 
 // fieldNames returns the top-level field names for completing --field.
 func fieldNames(cmd *cobra.Command) (names []string) {
-	for _, r := range results[currentName(cmd)] {
+	for _, r := range resultTypesByCommand[currentName(cmd)] {
 		fields := fieldsOf(r.goType)
-		if r.items != "" {
-			maps.Copy(fields, fieldsOf(element(fields[r.items])))
+		if r.itemsField != "" {
+			maps.Copy(fields, fieldsOf(elementType(fields[r.itemsField])))
 		}
 		names = slices.AppendSeq(names, maps.Keys(fields))
 	}
@@ -151,7 +151,7 @@ type lister func(ctx context.Context, broker *client.Client) (names []string, er
 // listerOf returns the function that fetches shell completions for an argument or flag, or nil. It lists consumers and
 // replication points for the channel in args[0].
 func listerOf(name string, args []string) lister {
-	kind, isChannel := channelArguments[name]
+	kind, isChannel := channelKindByArgument[name]
 	switch {
 	case isChannel:
 		return channelNames(kind)

@@ -46,7 +46,7 @@ func configPlanCommand(c *cli) *cobra.Command {
 			"not list it, and apply restores it if it is missing.",
 	}
 	options := addConfigFlags(cmd)
-	cmd.RunE = c.remote(func(c *call) error {
+	cmd.RunE = c.withBroker(func(c *call) error {
 		plan, err := c.configure(c.broker.PlanConfiguration, *options)
 		if err != nil {
 			return err
@@ -72,7 +72,7 @@ func configApplyCommand(c *cli) *cobra.Command {
 			"undo what was changed since a file was applied.",
 	}
 	options := addConfigFlags(cmd)
-	cmd.RunE = c.remote(func(c *call) error {
+	cmd.RunE = c.withBroker(func(c *call) error {
 		_, err := c.configure(c.broker.ApplyConfiguration, *options)
 		return err
 	})
@@ -96,7 +96,7 @@ func (c *call) configure(send func(context.Context, []byte, client.Configuration
 		}
 	}
 	if sintropy.Is(file) {
-		return api.Plan{}, wrongUsage(c.cmd, "this is a file of Sintropy Engine; convert it with: %s", shellCommand("leat config import", c.args[0]))
+		return api.Plan{}, usageErrorf(c.cmd, "this is a file of Sintropy Engine; convert it with: %s", shellCommand("leat config import", c.args[0]))
 	}
 	plan, err := send(c.ctx(), file, options)
 	if err != nil {
@@ -142,7 +142,7 @@ func changeText(c *api.Change) string {
 		texts[i] += valueText(s.To)
 	}
 	if c.Dropped > 0 {
-		texts = slices.Concat(texts, []string{"drops " + quantity(c.Dropped, "message")})
+		texts = slices.Concat(texts, []string{"drops " + pluralize(c.Dropped, "message")})
 	}
 	return strings.Join(texts, ", ")
 }
@@ -157,13 +157,13 @@ func valueText(value json.RawMessage) string {
 func configExportCommand(c *cli) *cobra.Command {
 	cmd := &cobra.Command{Use: "export", Short: "Export the current or a past configuration"}
 	past := addAsOf(cmd)
-	cmd.RunE = c.remote(func(c *call) error {
+	cmd.RunE = c.withBroker(func(c *call) error {
 		past.apply(c)
 		all, err := c.broker.Configuration(c.ctx())
 		if err != nil {
 			return err
 		}
-		return c.configuration(all)
+		return c.printConfiguration(all)
 	})
 	return cmd
 }
@@ -183,7 +183,7 @@ func configHistoryCommand(c *cli) *cobra.Command {
 	flags.IntVar(&filter.Limit, "limit", 100, "maximum number of changes, up to 1000")
 	flags.StringVar(&filter.Cursor, "cursor", "", "continue after the previous page")
 	past := addAsOf(cmd)
-	cmd.RunE = c.remote(func(c *call) error {
+	cmd.RunE = c.withBroker(func(c *call) error {
 		past.apply(c)
 		if len(c.args) > 0 {
 			filter.Channel = c.args[0]
@@ -193,7 +193,7 @@ func configHistoryCommand(c *cli) *cobra.Command {
 			return err
 		}
 		return c.show(page, func(t *table) {
-			t.list("changes", "POSITION", "AT", "ACTOR", "ACTION", "KIND", "NAME", "SETTINGS")
+			t.startList("changes", "POSITION", "AT", "ACTOR", "ACTION", "KIND", "NAME", "SETTINGS")
 			for _, r := range page.Revisions {
 				settings := cmp.Or(changeText(&api.Change{Action: r.Action, Settings: r.Settings}), emptyCell)
 				t.row(r.Position, r.At, orNone(r.Actor), r.Action, r.Kind, terminalSafe(r.Name), settings)
@@ -204,8 +204,8 @@ func configHistoryCommand(c *cli) *cobra.Command {
 	return cmd
 }
 
-// configuration prints a configuration as YAML, or with -o json as JSON.
-func (p printer) configuration(all api.Configuration) error {
+// printConfiguration prints a configuration as YAML, or with -o json as JSON.
+func (p printer) printConfiguration(all api.Configuration) error {
 	if p.json {
 		return p.show(all, nil)
 	}
@@ -217,7 +217,7 @@ func (p printer) configuration(all api.Configuration) error {
 	if err := yaml.Load(text, &file); err != nil {
 		return err
 	}
-	plainStyle(&file)
+	setPlainYAMLStyle(&file)
 	if text, err = yaml.Dump(&file); err != nil {
 		return err
 	}
@@ -225,14 +225,14 @@ func (p printer) configuration(all api.Configuration) error {
 	return err
 }
 
-// plainStyle restyles parsed JSON as readable YAML.
-func plainStyle(n *yaml.Node) {
+// setPlainYAMLStyle restyles parsed JSON as readable YAML.
+func setPlainYAMLStyle(n *yaml.Node) {
 	n.Style = 0
 	if strings.ContainsFunc(n.Value, unicode.IsControl) {
 		n.Style = yaml.DoubleQuotedStyle
 	}
 	for _, below := range n.Content {
-		plainStyle(below)
+		setPlainYAMLStyle(below)
 	}
 }
 
@@ -256,27 +256,27 @@ func configImportCommand(c *cli) *cobra.Command {
 		convert := rabbitmq.Convert
 		switch {
 		case *vhost != "" && sintropy.Is(data):
-			return wrongUsage(cmd, "--vhost is only for the definitions of RabbitMQ")
+			return usageErrorf(cmd, "--vhost is only for the definitions of RabbitMQ")
 		case cmd.Flags().Changed("vhost") && !eventstore.IsName(*vhost):
-			return wrongUsage(cmd, "--vhost: %q is not a valid name", *vhost)
+			return usageErrorf(cmd, "--vhost: %q is not a valid name", *vhost)
 		case *vhost != "":
-			convert = func(data []byte) (api.Configuration, []string, error) { return importInto(*vhost, data) }
+			convert = func(data []byte) (api.Configuration, []string, error) { return importRabbitMQVHost(*vhost, data) }
 		case sintropy.Is(data):
 			convert = sintropy.Convert
 		}
 		made, notes, err := convert(data)
 		if err != nil {
-			return jsonFault(data, err)
+			return explainJSONError(data, err)
 		}
 		for _, note := range notes {
 			fmt.Fprintln(cmd.ErrOrStderr(), note)
 		}
-		return c.printer(cmd).configuration(made)
+		return c.printer(cmd).printConfiguration(made)
 	}
 	return cmd
 }
 
-func importInto(vhost string, definitions []byte) (api.Configuration, []string, error) {
+func importRabbitMQVHost(vhost string, definitions []byte) (api.Configuration, []string, error) {
 	made, notes, err := rabbitmq.Import(definitions, vhost, api.Configuration{})
 	if v := made.VHosts[vhost]; v.DefaultQueueType == "" && len(v.Policies) == 0 {
 		made.VHosts = nil // omit an empty section, which only an administrator could apply

@@ -61,7 +61,7 @@ func consumeCommand(c *cli) *cobra.Command {
 	flags.BoolVar(&f.Single, "single", false, "single active consumer: receive only after all earlier consumers with this flag have left")
 	flags.IntVar(&f.Priority, "priority", 0, "the waiting consumers with the highest priority get messages first")
 	flags.StringArrayVarP(&f.RoutingKeys, "key", "k", nil, "only messages with this routing key (repeatable)")
-	cmd.RunE = c.remote(func(c *call) error {
+	cmd.RunE = c.withBroker(func(c *call) error {
 		if err := f.check(cmd); err != nil {
 			return err
 		}
@@ -74,25 +74,25 @@ func (f *consumeFlags) check(cmd *cobra.Command) error {
 	changed := cmd.Flags().Changed
 	switch {
 	case f.noAck && f.command != "":
-		return wrongUsage(cmd, "--no-ack cannot be given with --exec")
+		return usageErrorf(cmd, "--no-ack cannot be given with --exec")
 	case changed("field") && f.command != "":
-		return wrongUsage(cmd, "--field cannot be given with --exec, whose command prints the output")
+		return usageErrorf(cmd, "--field cannot be given with --exec, whose command prints the output")
 	case changed("concurrency") && f.command == "":
-		return wrongUsage(cmd, "--concurrency needs --exec")
+		return usageErrorf(cmd, "--concurrency needs --exec")
 	case f.noAutoCause && f.command == "":
-		return wrongUsage(cmd, "--no-auto-cause needs --exec")
+		return usageErrorf(cmd, "--no-auto-cause needs --exec")
 	case changed("snooze") && (f.command == "" || f.snooze <= 0):
-		return wrongUsage(cmd, "--snooze needs --exec, and must be more than 0")
+		return usageErrorf(cmd, "--snooze needs --exec, and must be more than 0")
 	case f.Concurrency < 1 || f.Concurrency > 1000:
-		return wrongUsage(cmd, "--concurrency must be from 1 to 1000")
+		return usageErrorf(cmd, "--concurrency must be from 1 to 1000")
 	case changed("prefetch") && (f.Prefetch < 1 || f.Prefetch > 1000):
-		return wrongUsage(cmd, "--prefetch must be from 1 to 1000")
+		return usageErrorf(cmd, "--prefetch must be from 1 to 1000")
 	case changed("count") && f.count < 1:
-		return wrongUsage(cmd, "--count must be at least 1")
+		return usageErrorf(cmd, "--count must be at least 1")
 	case f.noAck && f.count > cmp.Or(f.Prefetch, 1000):
-		return wrongUsage(cmd, "--no-ack holds every message, so --count must not exceed the prefetch of %d", cmp.Or(f.Prefetch, 1000))
+		return usageErrorf(cmd, "--no-ack holds every message, so --count must not exceed the prefetch of %d", cmp.Or(f.Prefetch, 1000))
 	case changed("lease") && f.Lease <= 0:
-		return wrongUsage(cmd, "--lease must be more than 0")
+		return usageErrorf(cmd, "--lease must be more than 0")
 	}
 	if f.noAck { // each printed message occupies a handler until the command exits
 		if f.Prefetch == 0 {
@@ -113,20 +113,20 @@ type consumer struct {
 
 	recordsCauses atomic.Bool // the broker can record which message caused another
 
-	mu           sync.Mutex
-	begun, ended int
+	mu                          sync.Mutex
+	startedCount, finishedCount int
 }
 
 func consume(c *call, f consumeFlags) error {
 	n := &connectionNotices{to: c.cmd.ErrOrStderr()}
 	f.FailFast = true
-	f.OnLost = n.lost
+	f.OnLost = n.reportDisconnected
 	f.Logger = slog.New(slog.DiscardHandler) // the handlers report their own failures
 	ctx, enough := context.WithCancel(c.ctx())
 	defer enough()
 	e := &consumer{call: c, consumeFlags: f, stop: enough}
 	f.OnConsuming = func(frame api.ConsumingFrame) {
-		n.connected("at " + c.args[0])
+		n.reportConnected("at " + c.args[0])
 		e.fifo.Store(frame.Mode == "fifo")
 		e.recordsCauses.Store(frame.Causes)
 	}
@@ -140,7 +140,7 @@ func consume(c *call, f consumeFlags) error {
 	}
 	var failed error
 	err := c.broker.Consume(ctx, c.args[0], f.ConsumeConfig, func(handling context.Context, d api.Delivery) error {
-		if !e.tryBegin() {
+		if !e.tryStartMessage() {
 			<-ctx.Done()
 			return client.ErrRelease
 		}
@@ -153,7 +153,7 @@ func consume(c *call, f consumeFlags) error {
 			<-ctx.Done()
 			return client.ErrRelease
 		}
-		e.finish()
+		e.finishMessage()
 		return err
 	})
 	if e.blockedByHeldKeys.Load() {
@@ -162,22 +162,22 @@ func consume(c *call, f consumeFlags) error {
 	if failed != nil {
 		err = failed
 	}
-	return endOfStream(c.ctx(), err, f.count > 0 && e.ended >= f.count)
+	return streamExitError(c.ctx(), err, f.count > 0 && e.finishedCount >= f.count)
 }
 
-// tryBegin reports whether the handler of one more message may begin.
-func (e *consumer) tryBegin() bool {
+// tryStartMessage reports whether the handler of one more message may begin.
+func (e *consumer) tryStartMessage() bool {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	e.begun++
-	return e.count == 0 || e.begun <= e.count
+	e.startedCount++
+	return e.count == 0 || e.startedCount <= e.count
 }
 
-func (e *consumer) finish() {
+func (e *consumer) finishMessage() {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	e.ended++
-	if e.ended == e.count {
+	e.finishedCount++
+	if e.finishedCount == e.count {
 		e.stop()
 	}
 }
@@ -205,9 +205,9 @@ func (p printer) deliveryLine(d api.Delivery) ([]byte, error) {
 		return p.field.append(nil, &d)
 	}
 	if !p.json {
-		return fmt.Appendf(nil, "%d  %s  %d  %s\n", d.MessageID, orNone(d.RoutingKey), d.Attempt, wholePayload(d.Content)), nil
+		return fmt.Appendf(nil, "%d  %s  %d  %s\n", d.MessageID, orNone(d.RoutingKey), d.Attempt, fullPayloadText(d.Content)), nil
 	}
-	d.Content = inOneLine(d.Content)
+	d.Content = singleLineContent(d.Content)
 	text, err := api.Marshal(&d)
 	return append(text, '\n'), err
 }
@@ -218,26 +218,26 @@ func (e *consumer) printWithoutAck(ctx context.Context, d api.Delivery) error {
 	if err := e.print(ctx, d); err != nil {
 		return err
 	}
-	e.finish()
+	e.finishMessage()
 	if e.fifo.Load() && e.count > 0 {
-		e.awaitNext(ctx)
+		e.stopIfKeysBlocked(ctx)
 	}
 	<-ctx.Done()
 	return client.ErrRelease
 }
 
-// fifoTimeout is how long consume --no-ack --count waits for the next FIFO message before giving up, since the unacked
+// blockedKeysTimeout is how long consume --no-ack --count waits for the next FIFO message before giving up, since the unacked
 // messages block their routing keys.
-const fifoTimeout = 1500 * time.Millisecond
+const blockedKeysTimeout = 1500 * time.Millisecond
 
-// awaitNext ends the command if no further message arrives, because the held ones block their keys.
-func (e *consumer) awaitNext(ctx context.Context) {
+// stopIfKeysBlocked ends the command if no further message arrives, because the held ones block their keys.
+func (e *consumer) stopIfKeysBlocked(ctx context.Context) {
 	begun := func() int {
 		e.mu.Lock()
 		defer e.mu.Unlock()
-		return e.begun
+		return e.startedCount
 	}
-	if before := begun(); supervise.Sleep(ctx, fifoTimeout) && begun() == before && before < e.count {
+	if before := begun(); supervise.Sleep(ctx, blockedKeysTimeout) && begun() == before && before < e.count {
 		e.blockedByHeldKeys.Store(true)
 		e.stop()
 	}
@@ -261,11 +261,11 @@ func messageEnvironment(d api.Delivery) []string {
 func (e *consumer) execute(ctx context.Context, d api.Delivery) error {
 	cmd := exec.CommandContext(ctx, "sh", "-c", e.command)
 	cmd.Env = append(append(os.Environ(), messageEnvironment(d)...), e.causeEnvironment(d))
-	stderr, err := newStderrTail(unescaped(e.cmd.ErrOrStderr()))
+	stderr, err := newStderrTail(unwrapEscaper(e.cmd.ErrOrStderr()))
 	if err != nil {
 		return fmt.Errorf("run command: %w", err)
 	}
-	cmd.Stdout, cmd.Stderr = unescaped(e.out), stderr.pipe
+	cmd.Stdout, cmd.Stderr = unwrapEscaper(e.out), stderr.pipe
 	// Ctrl-C in a terminal must only reach leat, so that the command can finish.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGTERM) }

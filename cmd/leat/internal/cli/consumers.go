@@ -10,7 +10,7 @@ func consumersCommand(c *cli) *cobra.Command {
 	cmd := &cobra.Command{Use: "consumers [queue]", Short: "List consumers: the connected ones, and then all that took or settled messages; the most recent first"}
 	limit := cmd.Flags().IntP("limit", "n", 100, "show at most this many, 1 to 1000")
 	connections := cmd.Flags().Bool("connections", false, "show a row for each connection, with the messages that it has had for some seconds")
-	cmd.RunE = c.remote(func(c *call) error {
+	cmd.RunE = c.withBroker(func(c *call) error {
 		f, err := activityFilter(cmd, c.args, *limit)
 		if err != nil {
 			return err
@@ -28,7 +28,7 @@ func consumersCommand(c *cli) *cobra.Command {
 }
 
 func consumerRows(t *table, list api.ConsumerList) {
-	t.list("consumers", "CHANNEL", "CONSUMER", "CONNECTIONS", "LAST SEEN", "IN FLIGHT", "SINCE", "OLDEST", "DELIVERED", "ACKED", "FAILED", "RELEASED")
+	t.startList("consumers", "CHANNEL", "CONSUMER", "CONNECTIONS", "LAST SEEN", "IN FLIGHT", "SINCE", "OLDEST", "DELIVERED", "ACKED", "FAILED", "RELEASED")
 	for _, a := range list.Consumers {
 		oldest := emptyCell
 		if a.OldestMessageID != 0 {
@@ -39,7 +39,7 @@ func consumerRows(t *table, list api.ConsumerList) {
 }
 
 func connectionRows(t *table, list api.ConsumerList) {
-	t.list("connections", "CHANNEL", "CONSUMER", "ADDRESS", "CONNECTED", "PREFETCH", "IN FLIGHT", "SINCE")
+	t.startList("connections", "CHANNEL", "CONSUMER", "ADDRESS", "CONNECTED", "PREFETCH", "IN FLIGHT", "SINCE")
 	for _, a := range list.Consumers {
 		for _, k := range a.Connections {
 			var inFlight any = emptyCell
@@ -53,7 +53,7 @@ func connectionRows(t *table, list api.ConsumerList) {
 
 func addressFlag(cmd *cobra.Command, whose *api.RelieveRequest) {
 	cmd.Flags().StringVar(&whose.Address, "address", "", "only the consumer's connection from this address, as leat consumers --connections shows it")
-	selectors(cmd, "address")
+	rejectRepeatedOrEmpty(cmd, "address")
 }
 
 func releaseConsumer(c *call, whose api.RelieveRequest) error {
@@ -76,7 +76,7 @@ func disconnectCommand(c *cli) *cobra.Command {
 	}
 	var whose api.RelieveRequest
 	addressFlag(cmd, &whose)
-	cmd.RunE = c.remote(func(c *call) error {
+	cmd.RunE = c.withBroker(func(c *call) error {
 		whose.Consumer = c.args[1]
 		result, err := c.broker.DisconnectConsumer(c.ctx(), c.args[0], whose)
 		if err != nil {

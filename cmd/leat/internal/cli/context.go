@@ -32,7 +32,7 @@ func contextCommand(c *cli) *cobra.Command {
 // isSet reports whether the command line or the environment has a flag that all commands share.
 func (c *cli) isSet(name string) bool {
 	flag := c.flags.Lookup(name)
-	return flag.Changed || os.Getenv(flag.Annotations[variable][0]) != ""
+	return flag.Changed || os.Getenv(flag.Annotations[envVarAnnotation][0]) != ""
 }
 
 // applyContext fills in the settings that flags and the environment leave unset from the saved context, once.
@@ -41,25 +41,25 @@ func (c *cli) applyContext() error {
 		return nil
 	}
 	c.savedContext = &savedContext{}
-	if c.context == "" && c.isSet("url") {
+	if c.contextName == "" && c.isSet("url") {
 		return nil
 	}
 	f, err := readContexts(contextPath())
-	if c.context = cmp.Or(c.context, f.Current); err != nil || c.context == "" {
+	if c.contextName = cmp.Or(c.contextName, f.Current); err != nil || c.contextName == "" {
 		return err
 	}
-	saved, err := f.get(c.context)
+	saved, err := f.get(c.contextName)
 	if err != nil {
 		return &exitError{exitUsage, err.Error()} // a usage error, because scripts would read exit code 4 as "queue is empty"
 	}
 	if c.isSet("url") && strings.TrimRight(c.url, "/") != strings.TrimRight(saved.URL, "/") {
-		fmt.Fprintf(c.log, "leat: the context %s is not used, because --url or LEAT_URL names another broker\n", terminalSafe(c.context))
-		c.context = ""
+		fmt.Fprintf(c.log, "leat: the context %s is not used, because --url or LEAT_URL names another broker\n", terminalSafe(c.contextName))
+		c.contextName = ""
 		return nil
 	}
 	c.savedContext, c.url = &saved, saved.URL
 	if !c.isSet("client") {
-		c.client = cmp.Or(saved.Client, c.client)
+		c.clientName = cmp.Or(saved.Client, c.clientName)
 	}
 	return nil
 }
@@ -121,15 +121,15 @@ func contextSaveCommand(c *cli) *cobra.Command {
 		name, token := args[0], ""
 		switch {
 		case terminalSafe(name) != name || strings.ContainsRune(name, ' '):
-			return wrongUsage(cmd, "the name of a context is one word, such as prod")
+			return usageErrorf(cmd, "the name of a context is one word, such as prod")
 		case *askToken && flags.Changed("token-file"):
-			return wrongUsage(cmd, "give --token-stdin or --token-file, not both")
+			return usageErrorf(cmd, "give --token-stdin or --token-file, not both")
 		case *askToken:
 			if token, err = readSecret(cmd, "token"); err != nil {
 				return err
 			}
 			if token = strings.TrimSpace(token); token == "" {
-				return wrongUsage(cmd, "--token-stdin: there is no token on stdin")
+				return usageErrorf(cmd, "--token-stdin: there is no token on stdin")
 			}
 		}
 		var info contextInfo
@@ -177,10 +177,10 @@ func (s *savedContext) set(cmd *cobra.Command, token string) (err error) {
 		s.Token = ""
 	}
 	if (s.ClientCert == "") != (s.ClientKey == "") {
-		return wrongUsage(cmd, "give --client-cert and --client-key together")
+		return usageErrorf(cmd, "give --client-cert and --client-key together")
 	}
 	if s.URL == "" {
-		return wrongUsage(cmd, "a context needs --url, such as --url http://127.0.0.1:8080")
+		return usageErrorf(cmd, "a context needs --url, such as --url http://127.0.0.1:8080")
 	}
 	broker, err := client.New(s.URL, client.Options{})
 	if err != nil {
@@ -242,7 +242,7 @@ func contextListCommand(c *cli) *cobra.Command {
 				all.Contexts = append(all.Contexts, f.info(name))
 			}
 			return c.printer(cmd).show(all, func(t *table) {
-				t.list("contexts", "CONTEXT", "CURRENT", "URL", "CREDENTIALS")
+				t.startList("contexts", "CONTEXT", "CURRENT", "URL", "CREDENTIALS")
 				for _, info := range all.Contexts {
 					t.row(terminalSafe(info.Name), formatBool(info.Current), info.URL, info.credentials())
 				}
@@ -260,9 +260,9 @@ func contextShowCommand(c *cli) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			name := cmp.Or(append(args, c.context, f.Current)...)
+			name := cmp.Or(append(args, c.contextName, f.Current)...)
 			if name == "" {
-				return &exitError{exitNothing, "there is no current context: see leat context list, and choose one with leat context use"}
+				return &exitError{exitNoResult, "there is no current context: see leat context list, and choose one with leat context use"}
 			}
 			if _, err := f.get(name); err != nil {
 				return err

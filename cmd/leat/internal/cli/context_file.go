@@ -81,9 +81,9 @@ func (f *contextFile) get(name string) (savedContext, error) {
 	case ok:
 		return saved, nil
 	case len(f.Contexts) == 0:
-		return saved, &exitError{exitNothing, fmt.Sprintf("there is no context %q: make one with leat context save", name)}
+		return saved, &exitError{exitNoResult, fmt.Sprintf("there is no context %q: make one with leat context save", name)}
 	default:
-		return saved, &exitError{exitNothing, fmt.Sprintf("there is no context %q; the contexts are %s", name, strings.Join(f.names(), ", "))}
+		return saved, &exitError{exitNoResult, fmt.Sprintf("there is no context %q; the contexts are %s", name, strings.Join(f.names(), ", "))}
 	}
 }
 

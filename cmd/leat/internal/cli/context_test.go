@@ -93,7 +93,7 @@ func TestContextPrecedence(t *testing.T) {
 
 func TestContextFile(t *testing.T) {
 	path, exits := ownContexts(t)
-	exits(exitNothing, "", "context show")
+	exits(exitNoResult, "", "context show")
 	exits(exitUsage, "", "context save a")
 	exits(exitUsage, "", "context save a --url leat.example")
 	exits(exitUsage, "", "context save a --url https://leat.example --token-stdin")
@@ -117,13 +117,13 @@ func TestContextFile(t *testing.T) {
 		require.Equal(t, mode, info.Mode().Perm())
 	}
 
-	exits(exitNothing, "", "context use nope")
+	exits(exitNoResult, "", "context use nope")
 	require.Equal(t, "c1\n", exits(exitOK, "", "context show --field name").Out)
 	exits(exitOK, "", "context delete c1")
-	exits(exitNothing, "", "context show")
+	exits(exitNoResult, "", "context show")
 	exits(exitOK, "", "context use c2")
 	exits(exitOK, "", "context unset")
-	exits(exitNothing, "", "context show")
+	exits(exitNoResult, "", "context show")
 
 	require.NoError(t, os.Chmod(path, 0o644))
 	require.Contains(t, exits(exitFailed, "", "context list").Errs, "chmod 600")

@@ -21,26 +21,26 @@ func deadLettersCommand(c *cli) *cobra.Command {
 	return cmd
 }
 
-// deadFlags are the filters on dead letters.
-type deadFlags struct {
-	reason, detail, class string
-	before, after         timeFlag
+// deadLetterFlags are the filters on dead letters.
+type deadLetterFlags struct {
+	reason, detail, errorClass string
+	before, after              timeFlag
 }
 
-func (f *deadFlags) add(cmd *cobra.Command) {
+func (f *deadLetterFlags) add(cmd *cobra.Command) {
 	flags := cmd.Flags()
 	flags.StringVar(&f.reason, "reason", "", "only dead letters with this reason: "+strings.Join(eventstore.DeathReasons(), ", "))
 	flags.StringVar(&f.detail, "detail", "", "only dead letters whose last consumer gave this reason, or one of the group that count shows so; empty: it gave none")
-	flags.StringVar(&f.class, "error-class", "", "only dead letters whose last consumer gave this error class; empty: it gave none")
+	flags.StringVar(&f.errorClass, "error-class", "", "only dead letters whose last consumer gave this error class; empty: it gave none")
 	flags.Var(&f.after, "after", "only messages dead-lettered at this time or later, or at most this long ago")
 	flags.Var(&f.before, "before", "only messages dead-lettered before this time, or longer ago")
 }
 
 // read adds the flags to a filter that already has the routing key and paging options.
-func (f *deadFlags) read(cmd *cobra.Command, filter client.MessagesFilter) client.DeadLettersFilter {
+func (f *deadLetterFlags) read(cmd *cobra.Command, filter client.MessagesFilter) client.DeadLettersFilter {
 	filter.Reason = f.reason
 	return client.DeadLettersFilter{
-		MessagesFilter: filter, Detail: flagIfSet(cmd, "detail", &f.detail), ErrorClass: flagIfSet(cmd, "error-class", &f.class),
+		MessagesFilter: filter, Detail: flagIfSet(cmd, "detail", &f.detail), ErrorClass: flagIfSet(cmd, "error-class", &f.errorClass),
 		DiedAfter: f.after.Time, DiedBefore: f.before.Time,
 	}
 }
@@ -55,14 +55,14 @@ func deadLettersCountCommand(c *cli) *cobra.Command {
 	limit := flags.IntP("limit", "n", 100, "show at most this many groups, 1 to 1000")
 	byKey := flags.Bool("by-key", false, "also group by routing key")
 	byClass := flags.Bool("by-class", false, "group by error class, whatever the detail")
-	var dead deadFlags
+	var dead deadLetterFlags
 	dead.add(cmd)
-	cmd.RunE = c.remote(func(c *call) error {
+	cmd.RunE = c.withBroker(func(c *call) error {
 		if *byKey && *byClass {
-			return wrongUsage(cmd, "--by-key and --by-class exclude each other")
+			return usageErrorf(cmd, "--by-key and --by-class exclude each other")
 		}
 		if *limit < 1 || *limit > 1000 {
-			return wrongUsage(cmd, "--limit must be from 1 to 1000")
+			return usageErrorf(cmd, "--limit must be from 1 to 1000")
 		}
 		filter := client.DeadLetterGroupsFilter{ByKey: *byKey, ByClass: *byClass}
 		filter.DeadLettersFilter = dead.read(cmd, client.MessagesFilter{RoutingKey: flagIfSet(cmd, "key", key), Limit: *limit})
@@ -74,7 +74,7 @@ func deadLettersCountCommand(c *cli) *cobra.Command {
 			return err
 		}
 		return c.show(found, func(t *table) {
-			t.list("dead letters", "QUEUE", "MESSAGES", "KEY", "LAST DIED AT", "LAST MESSAGE", "REASON")
+			t.startList("dead letters", "QUEUE", "MESSAGES", "KEY", "LAST DIED AT", "LAST MESSAGE", "REASON")
 			for _, g := range found.Groups {
 				key := emptyCell
 				if g.RoutingKey != nil {
@@ -96,10 +96,10 @@ func deadLettersListCommand(c *cli) *cobra.Command {
 		Short: "List the dead letters of a queue, with their reasons",
 	}
 	page := addPageFlags(cmd)
-	var dead deadFlags
+	var dead deadLetterFlags
 	dead.add(cmd)
 	past := addAsOf(cmd)
-	cmd.RunE = c.remote(func(c *call) error {
+	cmd.RunE = c.withBroker(func(c *call) error {
 		past.apply(c)
 		filter, err := page.read(cmd)
 		if err != nil {
@@ -110,7 +110,7 @@ func deadLettersListCommand(c *cli) *cobra.Command {
 			return err
 		}
 		return c.show(found, func(t *table) {
-			t.list("dead letters", "MESSAGE", "KEY", "ATTEMPTS", "DIED AT", "REASON", "PAYLOAD")
+			t.startList("dead letters", "MESSAGE", "KEY", "ATTEMPTS", "DIED AT", "REASON", "PAYLOAD")
 			for _, m := range found.DeadLetters {
 				t.row(m.MessageID, terminalSafe(m.RoutingKey), m.Attempts, m.DiedAt, briefReason(m.Reason, m.Detail, m.ErrorClass), preview(m.Content))
 			}
@@ -149,7 +149,7 @@ func (m *messageIDs) Type() string { return "message-id" }
 
 // selectionFlags select the dead letters for a command: by id, by a filter, or all.
 type selectionFlags struct {
-	deadFlags
+	deadLetterFlags
 	key             string
 	ids             messageIDs
 	all, withoutKey bool
@@ -163,8 +163,8 @@ func addSelectionFlags(cmd *cobra.Command) *selectionFlags {
 	flags.BoolVar(&f.all, "all", false, "all dead letters of the queue")
 	flags.BoolVar(&f.withoutKey, "without-key", false, "only dead letters that have no routing key")
 	f.add(cmd)
-	selectOnce(cmd, "key", "detail", "error-class")
-	selectors(cmd, "reason", "before", "after")
+	rejectRepeatedFlags(cmd, "key", "detail", "error-class")
+	rejectRepeatedOrEmpty(cmd, "reason", "before", "after")
 	return f
 }
 
@@ -181,12 +181,12 @@ func (f *selectionFlags) read(cmd *cobra.Command) (ids []eventstore.MessageID, f
 		}
 	}
 	if ways != 1 {
-		return nil, nil, wrongUsage(cmd, "say which dead letters: by --id, by --key, --without-key, --reason, --detail, --error-class, --before and --after, or --all")
+		return nil, nil, usageErrorf(cmd, "say which dead letters: by --id, by --key, --without-key, --reason, --detail, --error-class, --before and --after, or --all")
 	}
 	if filtered {
 		filter = &api.DeadLettersFilter{
 			RoutingKey: flagIfSet(cmd, "key", &f.key), Reason: flagIfSet(cmd, "reason", &f.reason), Detail: flagIfSet(cmd, "detail", &f.detail),
-			ErrorClass: flagIfSet(cmd, "error-class", &f.class), DiedAfter: orNil(f.after.Time), DiedBefore: orNil(f.before.Time), WithoutKey: f.withoutKey,
+			ErrorClass: flagIfSet(cmd, "error-class", &f.errorClass), DiedAfter: orNil(f.after.Time), DiedBefore: orNil(f.before.Time), WithoutKey: f.withoutKey,
 		}
 	}
 	return f.ids, filter, nil
@@ -199,7 +199,7 @@ func orNil(t time.Time) *time.Time {
 	return &t
 }
 
-const selectionHelp = "\nExit code 5: some of the ids were refused; the command has processed the others."
+const someRefusedExitHelp = "\nExit code 5: some of the ids were refused; the command has processed the others."
 
 func deadLettersRecoverCommand(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
@@ -208,7 +208,7 @@ func deadLettersRecoverCommand(c *cli) *cobra.Command {
 		Long: "Recover dead letters into their queue, with the same ids and before all newer messages of their\n" +
 			"routing key. With --to, they become new messages of another channel. Dead letters that you select by\n" +
 			"a filter or by --all stay dead letters while the circuit of their key is not closed. If you interrupt\n" +
-			"the command, recovered messages stay recovered, and you can run it again." + selectionHelp,
+			"the command, recovered messages stay recovered, and you can run it again." + someRefusedExitHelp,
 		Example: "  leat dead-letters recover orders --id 4711\n" +
 			"  leat dead-letters recover orders --reason retries_exhausted --after 2h\n" +
 			"  leat dead-letters recover orders --all --ttl 1h",
@@ -216,14 +216,14 @@ func deadLettersRecoverCommand(c *cli) *cobra.Command {
 	choice := addSelectionFlags(cmd)
 	ttl := cmd.Flags().Duration("ttl", 0, "time from now after which the messages expire (default: what the queue says)")
 	to := cmd.Flags().String("to", "", "redrive to this channel instead of the queue")
-	selectOnce(cmd, "to")
-	cmd.RunE = c.remote(func(c *call) error {
+	rejectRepeatedFlags(cmd, "to")
+	cmd.RunE = c.withBroker(func(c *call) error {
 		ids, filter, err := choice.read(cmd)
 		if err != nil {
 			return err
 		}
 		if *ttl < 0 {
-			return wrongUsage(cmd, "--ttl must not be negative")
+			return usageErrorf(cmd, "--ttl must not be negative")
 		}
 		progress, done := showCounter("recover", progressbar.OptionShowIts())
 		shown := int64(0)
@@ -252,7 +252,7 @@ func deadLettersRecoverCommand(c *cli) *cobra.Command {
 			if result.CircuitOpen > 0 {
 				t.row(circuitAdvice(c.args[0], flagIfSet(cmd, "key", &choice.key), *to == ""))
 			}
-			failedMessages(t, result.Failed)
+			failedMessageRows(t, result.Failed)
 		})
 		return errorIfAnyFailed(err, result.Failed)
 	})
@@ -278,12 +278,12 @@ func deadLettersPurgeCommand(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "purge <queue>",
 		Short: "Purge the dead letters of a queue; the log keeps them",
-		Long:  "Purge the dead letters of a queue; the log keeps them. The command asks first. Without a terminal it needs --yes." + selectionHelp,
+		Long:  "Purge the dead letters of a queue; the log keeps them. The command asks first. Without a terminal it needs --yes." + someRefusedExitHelp,
 	}
 	choice := addSelectionFlags(cmd)
-	selectors(cmd, "key")
+	rejectRepeatedOrEmpty(cmd, "key")
 	yes := cmd.Flags().BoolP("yes", "y", false, "do not ask before removing them")
-	cmd.RunE = c.remote(func(c *call) error {
+	cmd.RunE = c.withBroker(func(c *call) error {
 		ids, filter, err := choice.read(cmd)
 		if err != nil {
 			return err
@@ -311,7 +311,7 @@ func deadLettersPurgeCommand(c *cli) *cobra.Command {
 				text += ": " + c.whyNoDeadLetter()
 			}
 			t.row(text)
-			failedMessages(t, result.Failed)
+			failedMessageRows(t, result.Failed)
 		})
 		return errorIfAnyFailed(err, result.Failed)
 	})
@@ -326,7 +326,7 @@ func withProcessedCount(err error, n int64, verb string) error {
 	return fmt.Errorf("%d %s before: %w", n, verb, err)
 }
 
-func failedMessages(t *table, failed []api.FailedMessage) {
+func failedMessageRows(t *table, failed []api.FailedMessage) {
 	for _, f := range failed {
 		t.row(f.ID, f.Code, f.Detail)
 	}

@@ -36,7 +36,7 @@ func deadLettersCorrectCommand(c *cli) *cobra.Command {
 	flags.StringVarP(&f.key, "key", "k", "", "new routing key")
 	flags.DurationVar(&f.ttl, "ttl", 0, "time from now after which the correction expires (default: what the channel says)")
 	to := flags.String("to", "", "send the correction to this channel instead of the queue")
-	cmd.RunE = c.remote(func(c *call) error {
+	cmd.RunE = c.withBroker(func(c *call) error {
 		id, err := eventstore.ParseMessageID(c.args[1])
 		if err != nil {
 			return &usageError{cmd, err}
@@ -52,7 +52,7 @@ func deadLettersCorrectCommand(c *cli) *cobra.Command {
 			// A non-JSON correction of a JSON dead letter needs a new content type. If the user may not read the dead
 			// letter, the broker chooses the type instead, although it cannot tell text from binary data.
 			if dead, unread := c.broker.Message(c.ctx(), id); unread == nil && api.IsJSON(dead.ContentType) {
-				req.ContentType = typeOf(req.PayloadBase64)
+				req.ContentType = detectContentType(req.PayloadBase64)
 			}
 		}
 		result, err := c.broker.Correct(c.ctx(), c.args[0], id, req)
@@ -80,7 +80,7 @@ func deadLettersCorrectCommand(c *cli) *cobra.Command {
 func correctedPayload(c *call, f *publishFlags) ([]byte, error) {
 	switch argument := len(c.args) > 2; {
 	case argument && f.file != "":
-		return nil, wrongUsage(c.cmd, "the payload is given twice: as an argument and with --file")
+		return nil, usageErrorf(c.cmd, "the payload is given twice: as an argument and with --file")
 	case argument && c.args[2] != "-":
 		return []byte(c.args[2]), nil
 	case !argument && f.file == "":
@@ -97,7 +97,7 @@ func correctedPayload(c *call, f *publishFlags) ([]byte, error) {
 		return nil, fmt.Errorf("read payload: %w", err)
 	}
 	if len(payload) == 0 { // empty input probably means that an earlier command in the shell pipeline failed
-		return nil, wrongUsage(c.cmd, "the file or standard input is empty; for an empty payload, give '' as the argument")
+		return nil, usageErrorf(c.cmd, "the file or standard input is empty; for an empty payload, give '' as the argument")
 	}
 	if text := literal.Text(payload); json.Valid(text) {
 		return text, nil // the JSON without any byte order mark

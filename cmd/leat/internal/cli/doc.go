@@ -7,8 +7,8 @@
 // migrate and restore use a database instead, as verify, rebuild and doctor can. Some commands can read an
 // archive. bench starts its own broker if none responds.
 //
-//	root.go ─▶ cobra ─▶ cli.remote ─▶ api/client ─▶ HTTP ─▶ api/server
-//	                 └▶ onViews, migrate ─▶ projections, migrations ─▶ the database
+//	root.go ─▶ cobra ─▶ cli.withBroker ─▶ api/client ─▶ HTTP ─▶ api/server
+//	                 └▶ runWithViewMaintainer, migrate ─▶ projections, migrations ─▶ the database
 //
 // # Guarantees
 //

@@ -30,23 +30,23 @@ func (c *call) whyNoMessage(byKey bool) error {
 	}
 	var why string
 	switch n := countsOf(channel); {
-	case pausedFor(channel) != "":
-		why = fmt.Sprintf("the queue is paused (%s); run %s", terminalSafe(pausedFor(channel)), shellCommand("leat resume", channel.Name))
+	case pauseReason(channel) != "":
+		why = fmt.Sprintf("the queue is paused (%s); run %s", terminalSafe(pauseReason(channel)), shellCommand("leat resume", channel.Name))
 	case n.Ready > 0 && byKey:
 		why = "no message with this key can be delivered now; see " + shellCommand("leat peek", channel.Name)
 	case n.Ready > 0:
 		why = fmt.Sprintf("%d are ready, but wait for an earlier message of their key, a limit of the queue, or another consumer; see %s",
 			n.Ready, shellCommand("leat peek", channel.Name))
 	case n.Delayed+n.InFlight+n.Dead > 0:
-		why = "none is ready; " + notReady(channel)
+		why = "none is ready; " + notReadyCountsText(channel)
 	default:
 		why = "the queue is empty; --wait 30s waits for a message"
 	}
-	return &exitError{exitNothing, errNoMessage.text + ": " + why}
+	return &exitError{exitNoResult, errNoMessage.text + ": " + why}
 }
 
-// notReady summarizes a queue's messages that are not ready for delivery.
-func notReady(channel api.Channel) string {
+// notReadyCountsText summarizes a queue's messages that are not ready for delivery.
+func notReadyCountsText(channel api.Channel) string {
 	n := countsOf(channel)
 	var parts []string
 	if n.Delayed > 0 {
@@ -65,7 +65,7 @@ func notReady(channel api.Channel) string {
 func (c *call) whyNotPurged() string {
 	channel, _ := c.fetchChannelForHint()
 	if n := countsOf(channel); n.InFlight+n.Dead > 0 {
-		return "purge removes only ready and delayed messages, and " + notReady(channel)
+		return "purge removes only ready and delayed messages, and " + notReadyCountsText(channel)
 	}
 	return "none was ready or delayed"
 }
@@ -78,9 +78,9 @@ func (c *call) whyNoDeadLetter() string {
 	return "no dead letter matches; see " + shellCommand("leat dead-letters count", c.args[0])
 }
 
-// staysOnlyInQueue reports whether a published message was neither copied nor stored in a stream, so that it is
+// mayBeUnroutable reports whether a published message was neither copied nor stored in a stream, so that it is
 // unroutable unless its channel is a queue.
-func staysOnlyInQueue(m api.Published) bool {
+func mayBeUnroutable(m api.Published) bool {
 	return m.Error == nil && !m.Duplicate && m.Offset == nil && len(m.RoutedTo) == 0
 }
 

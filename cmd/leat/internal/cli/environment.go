@@ -18,18 +18,18 @@ import (
 // variablePrefix begins the names of all environment variables of leat.
 const variablePrefix = "LEAT_"
 
-// variable is the annotation for flags that an environment variable can set.
-const variable = "environment variable"
+// envVarAnnotation is the annotation for flags that an environment variable can set.
+const envVarAnnotation = "environment variable"
 
-// fromEnvironment allows environment variables for the named flags, for example
+// bindFlagsToEnv allows environment variables for the named flags, for example
 // LEAT_DATABASE_URL for --database-url. They are read only when the command runs. So --help
 // does not show a database URL, which has a password.
-func fromEnvironment(flags *pflag.FlagSet, names ...string) {
+func bindFlagsToEnv(flags *pflag.FlagSet, names ...string) {
 	for _, name := range names {
 		flag := flags.Lookup(name)
 		variableName := variablePrefix + strings.ToUpper(strings.ReplaceAll(name, "-", "_"))
 		flag.Usage += " (" + variableName + ")"
-		flag.Annotations = map[string][]string{variable: {variableName}}
+		flag.Annotations = map[string][]string{envVarAnnotation: {variableName}}
 	}
 }
 
@@ -37,17 +37,17 @@ func fromEnvironment(flags *pflag.FlagSet, names ...string) {
 // does not count.
 func readEnvironment(cmd *cobra.Command) (err error) {
 	cmd.Flags().VisitAll(func(flag *pflag.Flag) {
-		if err != nil || flag.Changed || flag.Annotations[variable] == nil {
+		if err != nil || flag.Changed || flag.Annotations[envVarAnnotation] == nil {
 			return
 		}
-		name := flag.Annotations[variable][0]
+		name := flag.Annotations[envVarAnnotation][0]
 		value := os.Getenv(name)
 		if value == "" {
 			return
 		}
 		bad := flag.Value.Set(value)
 		if bad != nil {
-			err = wrongUsage(cmd, "%s=%q: %w", name, value, bad)
+			err = usageErrorf(cmd, "%s=%q: %w", name, value, bad)
 		}
 	})
 	return err
@@ -72,16 +72,16 @@ func unknownVariables(root *cobra.Command, environment []string) (unknown []stri
 // knownVariables returns the variables of all flags, the variable of package pgserver, the
 // variables of credentials and of the test kits, and the variables that consume sets for its commands.
 func knownVariables(root *cobra.Command) []string {
-	known := []string{pgserver.BinEnv, tokenVariable, authorityVariable, certVariable, keyVariable, contextFileVariable, causeVariable}
-	known = append(known, kitVariables...)
+	known := []string{pgserver.BinEnv, tokenVariable, caFileVariable, certVariable, keyVariable, contextFileVariable, autoCauseVariable}
+	known = append(known, testKitVariables...)
 	for _, entry := range messageEnvironment(api.Delivery{}) {
 		name, _, _ := strings.Cut(entry, "=")
 		known = append(known, name)
 	}
 	var add func(cmd *cobra.Command)
 	add = func(cmd *cobra.Command) {
-		cmd.Flags().VisitAll(func(flag *pflag.Flag) { known = append(known, flag.Annotations[variable]...) })
-		cmd.PersistentFlags().VisitAll(func(flag *pflag.Flag) { known = append(known, flag.Annotations[variable]...) })
+		cmd.Flags().VisitAll(func(flag *pflag.Flag) { known = append(known, flag.Annotations[envVarAnnotation]...) })
+		cmd.PersistentFlags().VisitAll(func(flag *pflag.Flag) { known = append(known, flag.Annotations[envVarAnnotation]...) })
 		for _, below := range cmd.Commands() {
 			add(below)
 		}

@@ -47,8 +47,8 @@ func eraseCommand(c *cli) *cobra.Command {
 	flags.BoolVar(&request.WithEffects, "with-effects", false, "also erase the messages that they caused, directly or not")
 	dir := flags.String("archive", "", "archive in which to erase the messages too: a directory, or s3://bucket/prefix")
 	yes := flags.BoolP("yes", "y", false, "do not ask before erasing them")
-	selectors(cmd, "key", "headers", "channel", "archive")
-	cmd.RunE = c.remote(func(c *call) error {
+	rejectRepeatedOrEmpty(cmd, "key", "headers", "channel", "archive")
+	cmd.RunE = c.withBroker(func(c *call) error {
 		request.RoutingKey = flagIfSet(cmd, "key", key)
 		var err error
 		if request.Headers, err = headers.headersJSON(); err != nil {
@@ -56,10 +56,10 @@ func eraseCommand(c *cli) *cobra.Command {
 		}
 		others := request.RoutingKey != nil || request.WithoutKey || request.Headers != nil
 		if *dir != "" && !others && request.MessageIDs == nil && request.Channel == "" && !request.WithEffects {
-			return c.eraseAgain(request, *dir, *yes)
+			return c.replayErasures(request, *dir, *yes)
 		}
 		if (request.MessageIDs == nil) != others || (request.MessageIDs != nil && request.Channel != "") {
-			return wrongUsage(cmd, "select messages by --id, or by --key and --header with or without --channel")
+			return usageErrorf(cmd, "select messages by --id, or by --key and --header with or without --channel")
 		}
 		return c.erase(request, *dir, *yes)
 	})
@@ -71,7 +71,7 @@ func eraseCommand(c *cli) *cobra.Command {
 func (c *call) erase(request api.EraseRequest, dir string, yes bool) error {
 	ask := !yes && !request.DryRun
 	if ask {
-		if err := c.onTerminal(); err != nil {
+		if err := c.requireTerminal(); err != nil {
 			return err
 		}
 	}
@@ -92,8 +92,8 @@ func (c *call) erase(request api.EraseRequest, dir string, yes bool) error {
 		counting.DryRun = true
 		n, err := run(counting)
 		if err == nil {
-			what := quantity(n.Messages+n.Archived, "message")
-			if location := uncountedArchive(&n); location != "" {
+			what := pluralize(n.Messages+n.Archived, "message")
+			if location := uncountedArchivePath(&n); location != "" {
 				what += ", and those that only " + location + " has"
 			}
 			err = c.confirm("Permanently erase " + what + "?")
@@ -109,10 +109,10 @@ func (c *call) erase(request api.EraseRequest, dir string, yes bool) error {
 	return c.showErasure(result, request, "No message matches, or those that did were erased before. leat find searches the log.")
 }
 
-// eraseAgain repeats the erasures that an archive records.
-func (c *call) eraseAgain(request api.EraseRequest, dir string, yes bool) error {
+// replayErasures repeats the erasures that an archive records.
+func (c *call) replayErasures(request api.EraseRequest, dir string, yes bool) error {
 	found, damage := archive.FindRevived(c.ctx(), c.log(), dir)
-	if damage != nil && !isDamage(damage) {
+	if damage != nil && !isArchiveDamaged(damage) {
 		return damage
 	}
 	const nothing = "The log has none of the messages that the archive records as erased. To erase others, select them by --id, --key or --header."
@@ -120,7 +120,7 @@ func (c *call) eraseAgain(request api.EraseRequest, dir string, yes bool) error 
 		return errors.Join(c.showErasure(api.Erasure{Messages: found.Intact, Finished: true}, request, nothing), damage)
 	}
 	if !yes && found.Intact > 0 {
-		if err := c.onTerminal(); err != nil {
+		if err := c.requireTerminal(); err != nil {
 			return err
 		}
 		if err := c.confirm(fmt.Sprintf("Erase %d messages again that the archive records as erased?", found.Intact)); err != nil {
@@ -138,11 +138,11 @@ func (c *call) eraseAgain(request api.EraseRequest, dir string, yes bool) error 
 func (c *call) showErasure(result api.Erasure, request api.EraseRequest, nothing string) error {
 	return c.show(result, func(t *table) {
 		if request.DryRun {
-			t.row(quantity(result.Messages, "message") + " would be erased")
+			t.row(pluralize(result.Messages, "message") + " would be erased")
 		} else {
-			t.row(fmt.Sprintf("%s erased, %d removed from queues", quantity(result.Messages, "message"), result.Purged))
+			t.row(fmt.Sprintf("%s erased, %d removed from queues", pluralize(result.Messages, "message"), result.Purged))
 		}
-		if result.Messages == 0 && result.Archived == 0 && uncountedArchive(&result) == "" {
+		if result.Messages == 0 && result.Archived == 0 && uncountedArchivePath(&result) == "" {
 			t.row(nothing)
 		}
 		if result.Archived > 0 {
@@ -159,9 +159,9 @@ func (c *call) showErasure(result api.Erasure, request api.EraseRequest, nothing
 	})
 }
 
-// uncountedArchive returns the location of the broker's continuous archive if the erasure also affects messages there
+// uncountedArchivePath returns the location of the broker's continuous archive if the erasure also affects messages there
 // that the result's counts leave out. Otherwise it returns "".
-func uncountedArchive(result *api.Erasure) string {
+func uncountedArchivePath(result *api.Erasure) string {
 	if result.Remains != nil {
 		for _, place := range result.Remains.Places {
 			if place.Kind == "archive" {

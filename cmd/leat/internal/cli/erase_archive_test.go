@@ -110,7 +110,7 @@ func TestEraseByReceipts(t *testing.T) {
 
 	require.NotContains(t, a.verify(exitOK, "", "--archive", dir), "receipt")
 	require.Contains(t, a.Leat("verify", "--archive", dir), "only a receipt confirms")
-	require.Contains(t, a.Exits(exitNothing, "", "verify", "--archive", dir, "--checkpoint", a.older, "-o", "json").Out, "uncheckedReceipts")
+	require.Contains(t, a.Exits(exitNoResult, "", "verify", "--archive", dir, "--checkpoint", a.older, "-o", "json").Out, "uncheckedReceipts")
 
 	// Without its erasure receipt, the rewritten archive must fail verification. That the log has recorded the
 	// archive's files does not replace a message.erased event, even after retention.

@@ -17,7 +17,7 @@ import (
 	"leat/eventstore/evidence"
 )
 
-var errNoCheckpoint = &exitError{exitNothing, "the log has no checkpoint yet, because it has no new event to seal"}
+var errNoCheckpoint = &exitError{exitNoResult, "the log has no checkpoint yet, because it has no new event to seal"}
 
 // trustAnchors holds the trust anchors for a verification: public keys and an older checkpoint. Either may be nil.
 type trustAnchors struct {
@@ -25,19 +25,19 @@ type trustAnchors struct {
 	olderCheckpoint *evidence.Checkpoint
 }
 
-// readTrust loads the trust anchors for a verification: public keys, each given literally or as a file name, and an
+// readTrustAnchors loads the trust anchors for a verification: public keys, each given literally or as a file name, and an
 // older checkpoint from a file.
-func readTrust(cmd *cobra.Command, keys []string, checkpoint string) (t trustAnchors, err error) {
+func readTrustAnchors(cmd *cobra.Command, keys []string, checkpoint string) (t trustAnchors, err error) {
 	for i, key := range keys {
 		if text, err := readInput(cmd, key); err == nil {
 			keys[i] = string(text)
 		} else if strings.Count(key, "+") < 2 {
-			return t, wrongUsage(cmd, "--key takes a public key, or a file with one: %v", err)
+			return t, usageErrorf(cmd, "--key takes a public key, or a file with one: %v", err)
 		}
 	}
 	if len(keys) > 0 {
 		if t.keys, err = evidence.Trust(keys...); err != nil {
-			return t, wrongUsage(cmd, "--key: %v", err)
+			return t, usageErrorf(cmd, "--key: %v", err)
 		}
 	}
 	if !cmd.Flags().Changed("checkpoint") {
@@ -45,7 +45,7 @@ func readTrust(cmd *cobra.Command, keys []string, checkpoint string) (t trustAnc
 	}
 	text, err := readInput(cmd, checkpoint)
 	if err != nil {
-		return t, wrongUsage(cmd, "--checkpoint: %v", err)
+		return t, usageErrorf(cmd, "--checkpoint: %v", err)
 	}
 	var holder struct { // the checkpoint may be embedded in a JSON proof or API response
 		Checkpoint         string
@@ -58,7 +58,7 @@ func readTrust(cmd *cobra.Command, keys []string, checkpoint string) (t trustAnc
 	}
 	older, err := evidence.ParseCheckpoint(holder.Checkpoint)
 	if err != nil {
-		return t, wrongUsage(cmd, "--checkpoint: %v", err)
+		return t, usageErrorf(cmd, "--checkpoint: %v", err)
 	}
 	if t.keys != nil { // accept an unknown key, which may be retired, but not a bad signature of a trusted one
 		if _, err := t.keys.Open(holder.Checkpoint); err != nil && !errors.Is(err, evidence.ErrUnknownKey) {
@@ -81,9 +81,9 @@ func verificationFailure(err error) error {
 	return &exitError{exitDifferent, terminalSafe(err.Error())}
 }
 
-// notAProof describes a proof's parse error without mentioning Go types.
-func notAProof(text []byte, err error) error {
-	if fault := jsonFault(text, err); !errors.Is(fault, err) {
+// proofParseError describes a proof's parse error without mentioning Go types.
+func proofParseError(text []byte, err error) error {
+	if fault := explainJSONError(text, err); !errors.Is(fault, err) {
 		err = fmt.Errorf("this is not a proof of leat trace --proof: %w", fault)
 	}
 	return verificationFailure(err)
@@ -91,7 +91,7 @@ func notAProof(text []byte, err error) error {
 
 // writeProof prints the proof of a message, or writes it to a file.
 func (c *call) writeProof(id eventstore.MessageID, checkpoint string) error {
-	t, err := c.proofTrust(checkpoint)
+	t, err := c.readProofAnchors(checkpoint)
 	if err != nil {
 		return err
 	}
@@ -105,13 +105,13 @@ func (c *call) writeProof(id eventstore.MessageID, checkpoint string) error {
 	return c.saveProof(proof, countWithheld(proof))
 }
 
-// proofTrust reads the file with an earlier checkpoint that a new proof must be consistent with. It rejects --field,
+// readProofAnchors reads the file with an earlier checkpoint that a new proof must be consistent with. It rejects --field,
 // since a proof is valid only as a whole.
-func (c *call) proofTrust(checkpoint string) (trustAnchors, error) {
+func (c *call) readProofAnchors(checkpoint string) (trustAnchors, error) {
 	if c.field != nil {
-		return trustAnchors{}, wrongUsage(c.cmd, "--field cannot be given with --proof: a proof is only valid as a whole")
+		return trustAnchors{}, usageErrorf(c.cmd, "--field cannot be given with --proof: a proof is only valid as a whole")
 	}
-	return readTrust(c.cmd, nil, checkpoint)
+	return readTrustAnchors(c.cmd, nil, checkpoint)
 }
 
 // saveProof prints a proof, or writes it to a file. withheld is the number of events of which it withholds fields.
@@ -145,7 +145,7 @@ func countWithheld(proof api.Proof) (n int) {
 
 func verifyProof(cmd *cobra.Command, p printer, file string, t trustAnchors) error {
 	if t.keys == nil {
-		return wrongUsage(cmd, "--proof needs --key, the public key that leat log key prints")
+		return usageErrorf(cmd, "--proof needs --key, the public key that leat log key prints")
 	}
 	text, err := readInput(cmd, file)
 	if err != nil {
@@ -156,7 +156,7 @@ func verifyProof(cmd *cobra.Command, p printer, file string, t trustAnchors) err
 	}
 	proof, err := evidence.ParseProof(text)
 	if err != nil {
-		return notAProof(text, err)
+		return proofParseError(text, err)
 	}
 	v, err := proof.Verify(t.keys, t.olderCheckpoint)
 	if err != nil {
@@ -167,21 +167,21 @@ func verifyProof(cmd *cobra.Command, p printer, file string, t trustAnchors) err
 		if v.Truncated {
 			table.row("it is truncated: it lacks some events of the message's lineage")
 		}
-		t.rows(table, &v.Checkpoint, v.ErasuresSince)
+		t.addCheckpointRows(table, &v.Checkpoint, v.ErasuresSince)
 		table.row("")
-		provenEvents(table, v.Events)
+		verifiedEventRows(table, v.Events)
 	})
 }
 
-func provenEvents(t *table, events []evidence.VerifiedEvent) {
+func verifiedEventRows(t *table, events []evidence.VerifiedEvent) {
 	t.row("POSITION", "TIME", "EVENT", "CHANNEL", "MESSAGES", "CLIENT", "DETAIL")
 	for i := range events {
 		e := &events[i]
-		t.row(e.Position, e.At, terminalSafe(e.Kind), orNone(e.Channel), provenMessages(e), orNone(e.Actor), provenDetail(e))
+		t.row(e.Position, e.At, terminalSafe(e.Kind), orNone(e.Channel), verifiedMessagesText(e), orNone(e.Actor), verifiedDetailText(e))
 	}
 }
 
-func provenMessages(e *evidence.VerifiedEvent) string {
+func verifiedMessagesText(e *evidence.VerifiedEvent) string {
 	switch {
 	case len(e.Ranges) > 0 || len(e.Messages) > 3:
 		return "a batch"
@@ -191,7 +191,7 @@ func provenMessages(e *evidence.VerifiedEvent) string {
 	return strings.Trim(fmt.Sprint(e.Messages), "[]")
 }
 
-func provenDetail(e *evidence.VerifiedEvent) string {
+func verifiedDetailText(e *evidence.VerifiedEvent) string {
 	switch {
 	case len(e.Erased) > 0 && len(e.Withheld) > 0:
 		return "erased: " + strings.Join(e.Erased, ", ") + "; withheld: " + strings.Join(e.Withheld, ", ")
@@ -208,8 +208,8 @@ func provenDetail(e *evidence.VerifiedEvent) string {
 	return eventReason(e.Event)
 }
 
-// rows adds table rows that say which signed checkpoints the verification relied on.
-func (t trustAnchors) rows(table *table, c *evidence.Checkpoint, erasures *int) {
+// addCheckpointRows adds table rows that say which signed checkpoints the verification relied on.
+func (t trustAnchors) addCheckpointRows(table *table, c *evidence.Checkpoint, erasures *int) {
 	if c != nil {
 		table.row(fmt.Sprintf("checkpoint: %s, %d events", terminalSafe(c.Origin), c.Size))
 		if c.Previous != "" {
@@ -237,7 +237,7 @@ func verifyArchive(ctx context.Context, p printer, dir string, t trustAnchors) e
 		if ctx.Err() != nil || errors.Is(err, archive.ErrUnavailable) { // a cancellation or an outage is no evidence of tampering
 			return err
 		}
-		if _, only := err.(*eventstore.Error); only && isDamage(err) { //nolint:errorlint // joined with another error, it has ended the check early
+		if _, only := err.(*eventstore.Error); only && isArchiveDamaged(err) { //nolint:errorlint // joined with another error, it has ended the check early
 			err = fmt.Errorf("%w The %d events of the other files match their Merkle trees; the seals and erasures in between are unchecked. "+
 				"Put the file back, or run leat archive --repair if the log still has its events", err, v.Events)
 		}
@@ -254,16 +254,16 @@ func verifyArchive(ctx context.Context, p printer, dir string, t trustAnchors) e
 		for _, name := range v.Unindexed {
 			table.row("the index of " + name + " is missing or damaged, which slows lookups: run leat archive --index")
 		}
-		t.rows(table, v.Checkpoint, v.ErasuresSince)
+		t.addCheckpointRows(table, v.Checkpoint, v.ErasuresSince)
 		for _, name := range v.UncheckedReceipts {
 			table.row("only a receipt confirms the erasures in " + name + ", and it was not checked: give --key")
 		}
 	})
 	if err == nil && t.olderCheckpoint != nil && len(v.UncheckedReceipts) > 0 {
-		return &exitError{exitNothing, "a checkpoint cannot confirm the erasures in " + strings.Join(v.UncheckedReceipts, ", ") + ": give --key too"}
+		return &exitError{exitNoResult, "a checkpoint cannot confirm the erasures in " + strings.Join(v.UncheckedReceipts, ", ") + ": give --key too"}
 	}
 	if err == nil && len(v.Unproven) > 0 {
-		return &exitError{exitNothing, "an earlier release has erased messages in " + strings.Join(v.Unproven, ", ") +
+		return &exitError{exitNoResult, "an earlier release has erased messages in " + strings.Join(v.Unproven, ", ") +
 			", and the archive has no digest of the result yet: run leat archive again"}
 	}
 	return err

@@ -24,12 +24,12 @@ const (
 	exitFailed      = 1
 	exitUsage       = 2
 	exitDifferent   = 3
-	exitNothing     = 4
+	exitNoResult    = 4
 	exitRefused     = 5
 	exitInterrupted = 130 // as in a shell after SIGINT
 )
 
-const exitCodes = `Exit codes:
+const exitCodesHelp = `Exit codes:
   0    done
   1    failed; the reason is on stderr, with the code of the HTTP API
   2    wrong usage; nothing was tried
@@ -47,17 +47,17 @@ type exitError struct {
 func (e *exitError) Error() string { return e.text }
 
 var (
-	errViewsDiffer       = &exitError{exitDifferent, "the queue views differ from the log: run leat rebuild"}
-	errChainBroken       = &exitError{exitDifferent, "the log differs from its seals"}
-	errUnsealed          = &exitError{exitNothing, "nothing of the log is sealed: leat serve --seal 1m seals it regularly, and leat log seal seals it now"}
-	errNotReady          = &exitError{exitFailed, "the broker cannot serve now"}
-	errNotFound          = &exitError{exitNothing, "no message was found"}
-	errNoMessage         = &exitError{exitNothing, "no message came"}
-	errSomeRefused       = &exitError{exitRefused, "some receipts were refused"}
-	errSomeUnchanged     = &exitError{exitRefused, "some messages stay as they were"}
-	errChangesPending    = &exitError{exitDifferent, "there are changes: leat config apply makes them"}
-	errImpossibleChanges = &exitError{exitRefused, "some changes are impossible, so leat config apply would make none"}
-	errSomeRejected      = &exitError{exitRefused, "some messages were refused"}
+	errViewsDiffer         = &exitError{exitDifferent, "the queue views differ from the log: run leat rebuild"}
+	errChainBroken         = &exitError{exitDifferent, "the log differs from its seals"}
+	errUnsealed            = &exitError{exitNoResult, "nothing of the log is sealed: leat serve --seal 1m seals it regularly, and leat log seal seals it now"}
+	errNotReady            = &exitError{exitFailed, "the broker cannot serve now"}
+	errNoMessageFound      = &exitError{exitNoResult, "no message was found"}
+	errNoMessage           = &exitError{exitNoResult, "no message came"}
+	errSomeReceiptsRefused = &exitError{exitRefused, "some receipts were refused"}
+	errSomeUnchanged       = &exitError{exitRefused, "some messages stay as they were"}
+	errChangesPending      = &exitError{exitDifferent, "there are changes: leat config apply makes them"}
+	errImpossibleChanges   = &exitError{exitRefused, "some changes are impossible, so leat config apply would make none"}
+	errSomeMessagesRefused = &exitError{exitRefused, "some messages were refused"}
 )
 
 func exitCode(err error) int {
@@ -71,7 +71,7 @@ func exitCode(err error) int {
 		return exitFailed
 	}
 	if p, ok := errors.AsType[*api.Problem](err); ok && p.Status == http.StatusNotFound {
-		return exitNothing
+		return exitNoResult
 	}
 	return exitFailed
 }
@@ -91,8 +91,8 @@ func (c *cli) printError(w io.Writer, cmd *cobra.Command, err error) {
 		}
 	}
 	old, tooOld := errors.AsType[*oldBrokerError](err)
-	if tooOld && old.what != "" {
-		fmt.Fprintf(w, "leat: the broker is too old for %s: %s\n", old.what, old.versions())
+	if tooOld && old.feature != "" {
+		fmt.Fprintf(w, "leat: the broker is too old for %s: %s\n", old.feature, old.versions())
 		fmt.Fprintln(w, "  upgrade the broker; docs/operations/upgrade.md says how")
 		return
 	}
@@ -102,17 +102,17 @@ func (c *cli) printError(w io.Writer, cmd *cobra.Command, err error) {
 	}
 	if dial, ok := unreachableError(err); ok {
 		fmt.Fprintf(w, "leat: no broker responds at %s (%v)\n", withoutPassword(c.url), dial.Err)
-		if c.context != "" {
-			fmt.Fprintf(w, "  that is the URL of the context %s; see leat context list\n", terminalSafe(c.context))
+		if c.contextName != "" {
+			fmt.Fprintf(w, "  that is the URL of the context %s; see leat context list\n", terminalSafe(c.contextName))
 		}
 		fmt.Fprintln(w, "  start one with: leat serve; or name another with --url or LEAT_URL")
 		return
 	}
-	if fault, next := connectionFault(err); fault != "" && c.savedContext != nil {
+	if fault, next := explainTLSError(err); fault != "" && c.savedContext != nil {
 		fmt.Fprintf(w, "leat: the broker at %s %s\n  %s\n", withoutPassword(c.url), fault, next)
 		return
 	}
-	if fault, next := databaseFault(err); fault != "" {
+	if fault, next := explainDatabaseError(err); fault != "" {
 		fmt.Fprintf(w, "leat: %s\n  %s\n", fault, next)
 		return
 	}
@@ -126,7 +126,7 @@ func (c *cli) printError(w io.Writer, cmd *cobra.Command, err error) {
 	fmt.Fprintln(w, "leat:", maskPasswords(text))
 	if refused {
 		_, lines := errors.AsType[*linesError](err)
-		explain(w, problem, lines, maskPasswords(c.nextStep(cmd, problem)))
+		printProblemItems(w, problem, lines, maskPasswords(c.adviceFor(cmd, problem)))
 	}
 	if tooOld {
 		fmt.Fprintf(w, "  the broker may be too old for this: %s\n", old.versions())
@@ -173,9 +173,9 @@ func unreachableError(err error) (*net.OpError, bool) {
 	return dial, ok && dial.Op == "dial"
 }
 
-// explain prints the invalid items of a rejected request. It skips a single item, which the error message has already
+// printProblemItems prints the invalid items of a rejected request. It skips a single item, which the error message has already
 // described. Line numbers start at 1, as in editors.
-func explain(w io.Writer, p *api.Problem, lines bool, next string) {
+func printProblemItems(w io.Writer, p *api.Problem, lines bool, next string) {
 	for _, item := range p.Errors {
 		if len(p.Errors) == 1 {
 			break

@@ -16,18 +16,18 @@ import (
 	"leat/eventstore/literal"
 )
 
-// selection is the field that --field picks from the result of a command.
-type selection struct {
+// fieldSelection is the field that --field picks from the result of a command.
+type fieldSelection struct {
 	cmd     *cobra.Command
-	name    string   // the field name as the user typed it
-	results []result // what the command may print
+	name    string       // the field name as the user typed it
+	results []resultType // what the command may print
 }
 
 // selectField refuses a field that no result of the command has. It runs before the command, so nothing has changed yet.
-func selectField(cmd *cobra.Command, name string) (*selection, error) {
-	s := &selection{cmd: cmd, name: name, results: results[currentName(cmd)]}
+func selectField(cmd *cobra.Command, name string) (*fieldSelection, error) {
+	s := &fieldSelection{cmd: cmd, name: name, results: resultTypesByCommand[currentName(cmd)]}
 	if len(s.results) == 0 {
-		return nil, wrongUsage(cmd, "the output of %s has no fields: leave out --field", cmd.CommandPath())
+		return nil, usageErrorf(cmd, "the output of %s has no fields: leave out --field", cmd.CommandPath())
 	}
 	var first error
 	for _, r := range s.results {
@@ -44,7 +44,7 @@ func selectField(cmd *cobra.Command, name string) (*selection, error) {
 
 // check returns an error if --field names a field that value's type does not have. It is for commands whose result type
 // depends on their arguments.
-func (s *selection) check(value any) error {
+func (s *fieldSelection) check(value any) error {
 	if s == nil {
 		return nil
 	}
@@ -54,18 +54,18 @@ func (s *selection) check(value any) error {
 
 // path resolves --field to a path of JSON names in a result of type t. For a list result, the items' fields take
 // precedence over top-level fields, unless the name begins with a dot.
-func (s *selection) path(t reflect.Type) ([]string, error) {
-	t = element(t)
+func (s *fieldSelection) path(t reflect.Type) ([]string, error) {
+	t = elementType(t)
 	name, fromTop := strings.CutPrefix(s.name, ".")
 	path := strings.Split(name, ".")
 	known := fieldsOf(t)
 	for _, r := range s.results {
-		if r.goType != t || r.items == "" || fromTop {
+		if r.goType != t || r.itemsField == "" || fromTop {
 			continue
 		}
-		ofItems := fieldsOf(element(known[r.items]))
+		ofItems := fieldsOf(elementType(known[r.itemsField]))
 		if _, ok := lookUp(ofItems, path[0]); ok {
-			path = slices.Insert(path, 0, r.items)
+			path = slices.Insert(path, 0, r.itemsField)
 		} else {
 			maps.Copy(known, ofItems) // the error lists the fields of both the list and its items
 		}
@@ -77,12 +77,12 @@ func (s *selection) path(t reflect.Type) ([]string, error) {
 		found, ok := lookUp(known, step)
 		switch {
 		case ok:
-			path[i], t = found, element(known[found])
+			path[i], t = found, elementType(known[found])
 			known = fieldsOf(t)
 		case len(known) == 0:
-			return nil, wrongUsage(s.cmd, "--field %s: %s has no fields", s.name, path[i-1])
+			return nil, usageErrorf(s.cmd, "--field %s: %s has no fields", s.name, path[i-1])
 		default:
-			return nil, wrongUsage(s.cmd, "--field: there is no field %q; the fields are %s", step, fieldList(known))
+			return nil, usageErrorf(s.cmd, "--field: there is no field %q; the fields are %s", step, fieldList(known))
 		}
 	}
 	return path, nil
@@ -99,8 +99,8 @@ func lookUp(fields map[string]reflect.Type, name string) (string, bool) {
 	return name, ok
 }
 
-// element returns the type behind pointers and lists.
-func element(t reflect.Type) reflect.Type {
+// elementType returns the type behind pointers and lists.
+func elementType(t reflect.Type) reflect.Type {
 	for t.Kind() == reflect.Pointer || t.Kind() == reflect.Slice && t.Elem().Kind() != reflect.Uint8 {
 		t = t.Elem()
 	}
@@ -117,7 +117,7 @@ func fieldsOf(t reflect.Type) map[string]reflect.Type {
 		name, _, _ := strings.Cut(f.Tag.Get("json"), ",")
 		switch {
 		case f.Anonymous && name == "":
-			maps.Copy(fields, fieldsOf(element(f.Type)))
+			maps.Copy(fields, fieldsOf(elementType(f.Type)))
 		case f.IsExported() && name == "":
 			fields[f.Name] = f.Type
 		case f.IsExported() && name != "-":
@@ -128,7 +128,7 @@ func fieldsOf(t reflect.Type) map[string]reflect.Type {
 }
 
 // append appends the field of a result, with a line for each of its values.
-func (s *selection) append(text []byte, result any) ([]byte, error) {
+func (s *fieldSelection) append(text []byte, result any) ([]byte, error) {
 	path, err := s.path(reflect.TypeOf(result))
 	if err != nil {
 		return nil, err

@@ -26,12 +26,12 @@ func TestEveryCommandDeclaresItsResult(t *testing.T) {
 	for _, cmd := range runnable(root(&cli{})) {
 		names[currentName(cmd)] = true
 	}
-	require.Equal(t, slices.Sorted(maps.Keys(names)), slices.Sorted(maps.Keys(results)), "results.go lists every command")
-	for name, declared := range results {
+	require.Equal(t, slices.Sorted(maps.Keys(names)), slices.Sorted(maps.Keys(resultTypesByCommand)), "results.go lists every command")
+	for name, declared := range resultTypesByCommand {
 		for _, r := range declared {
 			require.NotEmpty(t, fieldsOf(r.goType), name)
-			if r.items != "" {
-				require.Contains(t, fieldsOf(r.goType), r.items, name)
+			if r.itemsField != "" {
+				require.Contains(t, fieldsOf(r.goType), r.itemsField, name)
 			}
 		}
 	}

@@ -43,7 +43,7 @@ func findCommand(c *cli) *cobra.Command {
 	flags.Int64Var(&to, "to", 0, "last position of the log to search")
 	flags.Int64Var((*int64)(&request.BeforeID), "before-id", 0, "with --to: continue a search that reached its limit within a batch of copies")
 	flags.IntVarP(&request.Limit, "limit", "n", 20, "show at most this many messages, 1 to 1000")
-	cmd.RunE = c.remoteOrArchive(cmd, func(c *call) error {
+	cmd.RunE = c.withBrokerOrArchive(cmd, func(c *call) error {
 		if err := checkPositive(cmd, "from", "to", "before-id", "limit"); err != nil {
 			return err
 		}
@@ -66,7 +66,7 @@ func (c *call) find(request api.FindRequest) error {
 		hide()
 		for _, m := range f.Messages {
 			if !c.json && failed == nil {
-				_, failed = io.WriteString(c.out, foundText(m))
+				_, failed = io.WriteString(c.out, foundMessageText(m))
 			}
 		}
 		if !f.Complete {
@@ -80,15 +80,15 @@ func (c *call) find(request api.FindRequest) error {
 	if c.json {
 		err = c.show(found, nil)
 	} else {
-		err = c.show(found, func(t *table) { t.row(searchedText(found)) })
+		err = c.show(found, func(t *table) { t.row(searchedRangeText(found)) })
 	}
 	if err == nil && len(found.Messages) == 0 {
-		err = errNotFound
+		err = errNoMessageFound
 	}
 	return err
 }
 
-func foundText(m api.StoredMessage) string {
+func foundMessageText(m api.StoredMessage) string {
 	text := fmt.Sprintf("%d  %s  %s", m.MessageID, cellText(m.PublishedAt), m.Channel)
 	if m.RoutingKey != "" {
 		text += ", key " + terminalSafe(m.RoutingKey)
@@ -108,8 +108,8 @@ func foundText(m api.StoredMessage) string {
 	return text + "\n"
 }
 
-// searchedText says which part of the log was searched, and how to continue the search.
-func searchedText(f api.Found) string {
+// searchedRangeText says which part of the log was searched, and how to continue the search.
+func searchedRangeText(f api.Found) string {
 	if f.From > f.To {
 		return "the log has no events of that time"
 	}

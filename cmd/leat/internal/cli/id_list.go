@@ -27,7 +27,7 @@ func readIDs(cmd *cobra.Command, values []string) ([]eventstore.MessageID, error
 	all := []eventstore.MessageID{}
 	for _, value := range values {
 		if strings.TrimSpace(value) == "" {
-			return nil, wrongUsage(cmd, "--id must not be empty")
+			return nil, usageErrorf(cmd, "--id must not be empty")
 		}
 		ids, err := parseIDList(value)
 		path, marked := strings.CutPrefix(value, "@")
@@ -35,12 +35,12 @@ func readIDs(cmd *cobra.Command, values []string) ([]eventstore.MessageID, error
 			ids, err = readIDFile(cmd.InOrStdin(), path)
 		}
 		if err != nil {
-			return nil, wrongUsage(cmd, "--id %.100s: %v", value, err)
+			return nil, usageErrorf(cmd, "--id %.100s: %v", value, err)
 		}
 		all = append(all, ids...)
 	}
 	if len(all) > maxIDs {
-		return nil, wrongUsage(cmd, "--id has %d ids, and a republish takes at most %d: split the list", len(all), maxIDs)
+		return nil, usageErrorf(cmd, "--id has %d ids, and a republish takes at most %d: split the list", len(all), maxIDs)
 	}
 	return all, nil
 }

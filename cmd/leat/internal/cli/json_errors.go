@@ -17,12 +17,12 @@ import (
 	"leat/eventstore/literal"
 )
 
-// jsonFault describes an error of a JSON decoder by the line or the field of the input, without Go's types.
-func jsonFault(data []byte, err error) error {
+// explainJSONError describes an error of a JSON decoder by the line or the field of the input, without Go's types.
+func explainJSONError(data []byte, err error) error {
 	wrongType := func(field string, want reflect.Type) error {
 		return fmt.Errorf("%s must be %s", orElse(field, "the input"), jsonKind(want))
 	}
-	if fault := syntaxFault(data); fault != nil {
+	if fault := jsonSyntaxError(data); fault != nil {
 		return fault
 	}
 	if e, ok := errors.AsType[*jsontext.SyntacticError](err); ok {
@@ -51,8 +51,8 @@ func jsonFault(data []byte, err error) error {
 	return wrongType(field, e.GoType)
 }
 
-// syntaxFault says where data stops being JSON, or returns nil.
-func syntaxFault(data []byte) error {
+// jsonSyntaxError says where data stops being JSON, or returns nil.
+func jsonSyntaxError(data []byte) error {
 	switch line, fault := literal.JSONFault(data); {
 	case fault == "":
 		return nil

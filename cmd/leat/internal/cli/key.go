@@ -18,13 +18,13 @@ func keyListCommand(c *cli) *cobra.Command {
 	cmd := &cobra.Command{Use: "list <stream>", Short: "List the keys of a stream, each with its version and last message"}
 	limit := cmd.Flags().Int("limit", 100, "maximum number of keys, 1 to 1000")
 	cursor := cmd.Flags().String("cursor", "", "continue after an earlier page")
-	cmd.RunE = c.remote(func(c *call) error {
+	cmd.RunE = c.withBroker(func(c *call) error {
 		page, err := c.broker.Keys(c.ctx(), c.args[0], *cursor, *limit)
 		if err != nil {
 			return err
 		}
 		return c.show(page, func(t *table) {
-			t.list("keys", "KEY", "VERSION", "PUBLISHED", "PAYLOAD", "HEADERS")
+			t.startList("keys", "KEY", "VERSION", "PUBLISHED", "PAYLOAD", "HEADERS")
 			for _, k := range page.Keys {
 				if k.Message == nil {
 					t.row(orNone(k.RoutingKey), k.Version, "-", "-", "-")
@@ -46,7 +46,7 @@ func keyShowCommand(c *cli) *cobra.Command {
 	cmd.Flags().Int64Var(&f.From, "from", 0, "version of the first message")
 	cmd.Flags().BoolVar(&f.Backwards, "backwards", false, "show the newest messages first")
 	cmd.Flags().IntVar(&f.Limit, "limit", 100, "maximum number of messages, 1 to 1000")
-	cmd.RunE = c.remote(func(c *call) error {
+	cmd.RunE = c.withBroker(func(c *call) error {
 		page, err := c.broker.ReadKey(c.ctx(), c.args[0], c.args[1], f)
 		if err != nil {
 			return err

@@ -34,14 +34,14 @@ func linkDeclareCommand(c *cli) *cobra.Command {
 	mode := flags.String("headers-mode", "", "headers: a message needs all of them (the default), or any one")
 	rewrite := flags.String("rewrite-key", "", "routing key of the copies (default: the key of the message)")
 	disabled := flags.Bool("disabled", false, "create a disabled link, which copies nothing until you enable it")
-	cmd.RunE = c.remote(func(c *call) error {
+	cmd.RunE = c.withBroker(func(c *call) error {
 		spec := api.LinkSpec{
 			Source: c.args[0], Target: c.args[1], RewriteKey: flagIfSet(cmd, "rewrite-key", rewrite),
 			Match: api.Match{Type: *match, Pattern: flagIfSet(cmd, "pattern", pattern), Mode: *mode},
 		}
 		if cmd.Flags().Changed("headers") {
 			if !json.Valid([]byte(*headers)) {
-				return wrongUsage(cmd, "--headers must be a JSON object")
+				return usageErrorf(cmd, "--headers must be a JSON object")
 			}
 			spec.Match.Headers = json.RawMessage(*headers)
 		}
@@ -49,7 +49,7 @@ func linkDeclareCommand(c *cli) *cobra.Command {
 			spec.Enabled = new(!*disabled)
 		}
 		link, err := c.broker.DeclareLink(c.ctx(), spec)
-		return c.link(link, err)
+		return c.printLink(link, err)
 	})
 	return cmd
 }
@@ -62,16 +62,16 @@ func linkListCommand(c *cli) *cobra.Command {
 	flags.StringVar(&filter.Target, "target", "", "only links that lead to this channel")
 	flags.IntVarP(&filter.Limit, "limit", "n", 100, "show at most this many, 1 to 1000")
 	flags.StringVar(&filter.Cursor, "cursor", "", "continue after the previous page")
-	cmd.RunE = c.remote(func(c *call) error {
+	cmd.RunE = c.withBroker(func(c *call) error {
 		if filter.Limit < 1 || filter.Limit > 1000 {
-			return wrongUsage(cmd, "--limit must be from 1 to 1000")
+			return usageErrorf(cmd, "--limit must be from 1 to 1000")
 		}
 		page, err := c.broker.Links(c.ctx(), filter)
 		if err != nil {
 			return err
 		}
 		return c.show(page, func(t *table) {
-			t.list("links", "LINK", "SOURCE", "TARGET", "MATCH", "REWRITE KEY", "ENABLED")
+			t.startList("links", "LINK", "SOURCE", "TARGET", "MATCH", "REWRITE KEY", "ENABLED")
 			for _, l := range page.Links {
 				t.row(l.ID, l.Source, l.Target, matchText(l.Match), rewriteText(l), l.Enabled)
 			}
@@ -85,13 +85,13 @@ func linkShowCommand(c *cli) *cobra.Command {
 	return &cobra.Command{
 		Use:   "show <link>",
 		Short: "Show a link",
-		RunE: c.remote(func(c *call) error {
+		RunE: c.withBroker(func(c *call) error {
 			id, err := c.linkID()
 			if err != nil {
 				return err
 			}
 			link, err := c.broker.Link(c.ctx(), id)
-			return c.link(link, err)
+			return c.printLink(link, err)
 		}),
 	}
 }
@@ -101,13 +101,13 @@ func linkSwitchCommand(c *cli, on bool) *cobra.Command {
 	if !on {
 		cmd.Use, cmd.Short = "disable <link>", "Disable a link"
 	}
-	cmd.RunE = c.remote(func(c *call) error {
+	cmd.RunE = c.withBroker(func(c *call) error {
 		id, err := c.linkID()
 		if err != nil {
 			return err
 		}
 		link, err := c.broker.AlterLink(c.ctx(), id, api.LinkPatch{Enabled: &on})
-		return c.link(link, err)
+		return c.printLink(link, err)
 	})
 	return cmd
 }
@@ -119,13 +119,13 @@ func linkAlterCommand(c *cli) *cobra.Command {
 	}
 	rewrite := cmd.Flags().String("rewrite-key", "", "routing key of the copies")
 	keep := cmd.Flags().Bool("keep-key", false, "copies keep the routing key of the message")
-	cmd.RunE = c.remote(func(c *call) error {
+	cmd.RunE = c.withBroker(func(c *call) error {
 		id, err := c.linkID()
 		if err != nil {
 			return err
 		}
 		if *keep == cmd.Flags().Changed("rewrite-key") {
-			return wrongUsage(cmd, "give either --rewrite-key or --keep-key")
+			return usageErrorf(cmd, "give either --rewrite-key or --keep-key")
 		}
 		patch := api.LinkPatch{RewriteKey: json.RawMessage("null")}
 		if !*keep {
@@ -134,7 +134,7 @@ func linkAlterCommand(c *cli) *cobra.Command {
 			}
 		}
 		link, err := c.broker.AlterLink(c.ctx(), id, patch)
-		return c.link(link, err)
+		return c.printLink(link, err)
 	})
 	return cmd
 }
@@ -143,7 +143,7 @@ func linkDeleteCommand(c *cli) *cobra.Command {
 	return &cobra.Command{
 		Use:   "delete <link>",
 		Short: "Delete a link; the copies that it has made stay",
-		RunE: c.remote(func(c *call) error {
+		RunE: c.withBroker(func(c *call) error {
 			id, err := c.linkID()
 			if err != nil {
 				return err
@@ -160,13 +160,13 @@ func linkDeleteCommand(c *cli) *cobra.Command {
 func (c *call) linkID() (eventstore.LinkID, error) {
 	id, err := eventstore.ParseLinkID(c.args[0])
 	if err != nil {
-		return 0, wrongUsage(c.cmd, "%q is not the id of a link: leat link list shows them", c.args[0])
+		return 0, usageErrorf(c.cmd, "%q is not the id of a link: leat link list shows them", c.args[0])
 	}
 	return id, nil
 }
 
-// link shows a link, unless there was an error.
-func (c *call) link(l api.Link, err error) error {
+// printLink shows a link, unless there was an error.
+func (c *call) printLink(l api.Link, err error) error {
 	if err != nil {
 		return err
 	}

@@ -25,7 +25,7 @@ type logFlags struct {
 	limit             int
 	cursor            string
 	reverse, follow   bool
-	kept              bool
+	includeKept       bool
 }
 
 func logCommand(c *cli) *cobra.Command {
@@ -54,11 +54,11 @@ func logCommand(c *cli) *cobra.Command {
 	flags.StringVar(&f.actor, "actor", "", "only events that this client, or this user with any client, caused; * stands for any text")
 	flags.IntVarP(&f.limit, "limit", "n", 0, "print at most this many events (default: all)")
 	flags.BoolVarP(&f.reverse, "reverse", "r", false, "print the last event first")
-	flags.BoolVar(&f.kept, "kept", false, "include the events that retention has kept before the beginning of the log")
+	flags.BoolVar(&f.includeKept, "kept", false, "include the events that retention has kept before the beginning of the log")
 	flags.BoolVarP(&f.follow, "follow", "f", false, "then print new events as they are appended")
 	flags.StringVar(&f.cursor, "cursor", "", "continue after an earlier response")
 	dir := flags.String("archive", "", "read the archive in this directory, or at s3://bucket/prefix, instead of the broker's log")
-	cmd.RunE = c.remote(func(c *call) error {
+	cmd.RunE = c.withBroker(func(c *call) error {
 		filter, err := f.filter(cmd)
 		if err != nil {
 			return err
@@ -66,7 +66,7 @@ func logCommand(c *cli) *cobra.Command {
 		lines := c.field == nil && (c.json || !cmd.Flags().Changed("output"))
 		if *dir != "" {
 			if f.reverse || f.follow || f.cursor != "" {
-				return wrongUsage(cmd, "--archive does not go with --reverse, --follow and --cursor: an archive is read forwards, from --from on")
+				return usageErrorf(cmd, "--archive does not go with --reverse, --follow and --cursor: an archive is read forwards, from --from on")
 			}
 			return readArchive(c, *dir, filter, lines)
 		}
@@ -88,7 +88,7 @@ func (f *logFlags) filter(cmd *cobra.Command) (client.EventsFilter, error) {
 			kind, err = eventstore.ParseKind(literal.Keyword("message."+name, known...))
 		}
 		if err != nil {
-			return client.EventsFilter{}, wrongUsage(cmd, "--kind: there is no kind of event %q; the kinds are %s", name, kindNames())
+			return client.EventsFilter{}, usageErrorf(cmd, "--kind: there is no kind of event %q; the kinds are %s", name, kindNames())
 		}
 		kinds[i] = kind
 	}
@@ -96,7 +96,7 @@ func (f *logFlags) filter(cmd *cobra.Command) (client.EventsFilter, error) {
 		From: eventstore.Position(f.from), To: eventstore.Position(f.to),
 		Since: f.since.Time, Until: f.until.Time,
 		Channel: f.channel, Kinds: kinds, MessageID: eventstore.MessageID(f.message), Actor: f.actor,
-		RoutingKey: flagIfSet(cmd, "key", &f.key), DedupID: f.dedupID, Backwards: f.reverse, Follow: f.follow, Kept: f.kept, Cursor: f.cursor, Limit: f.limit,
+		RoutingKey: flagIfSet(cmd, "key", &f.key), DedupID: f.dedupID, Backwards: f.reverse, Follow: f.follow, Kept: f.includeKept, Cursor: f.cursor, Limit: f.limit,
 	}, nil
 }
 
@@ -114,8 +114,8 @@ func readLog(c *call, filter client.EventsFilter, lines bool) (err error) {
 	if lines {
 		n := &connectionNotices{to: c.cmd.ErrOrStderr()}
 		last, err = c.broker.CopyEvents(c.ctx(), c.out, filter, client.CopyConfig{
-			OnLost:    n.lost,
-			OnResumed: func(from eventstore.Position) { n.connected(fmt.Sprintf("at position %d", from)) },
+			OnLost:    n.reportDisconnected,
+			OnResumed: func(from eventstore.Position) { n.reportConnected(fmt.Sprintf("at position %d", from)) },
 		})
 	} else {
 		last, err = c.printEvents(filter)

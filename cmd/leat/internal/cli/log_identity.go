@@ -17,7 +17,7 @@ func logNameCommand(c *cli) *cobra.Command {
 		Long: "Show the ID and the name of the log, or give it a name such as production. leat status, the console and every\n" +
 			"confirmation show both. The name \"\" removes it. The ID never changes, and a restore keeps both.",
 		Example: "  leat log name production\n  leat log name --field id",
-		RunE: c.remote(func(c *call) (err error) {
+		RunE: c.withBroker(func(c *call) (err error) {
 			var log api.LogIdentity
 			if len(c.args) > 0 {
 				log, err = c.broker.NameLog(c.ctx(), c.args[0])
@@ -32,8 +32,8 @@ func logNameCommand(c *cli) *cobra.Command {
 	}
 }
 
-// announceLog says on stderr which log a destructive command is about to change. An older broker cannot tell.
-func (c *call) announceLog() {
+// printLogIdentity says on stderr which log a destructive command is about to change. An older broker cannot tell.
+func (c *call) printLogIdentity() {
 	if log, err := c.broker.LogIdentity(c.ctx()); err == nil {
 		fmt.Fprintf(c.cmd.ErrOrStderr(), "Log: %s\n", terminalSafe(log.String()))
 	}

@@ -15,7 +15,7 @@ func logPartitionsCommand(c *cli) *cobra.Command {
 		Short: "List the partitions of the log, and what keeps each from being dropped",
 		Long: "List the partitions of the log, and what keeps each from being dropped. leat serve --log-retention drops\n" +
 			"partitions oldest first. Those before the beginning of the log are compacted: they hold only needed messages.",
-		RunE: c.remote(func(c *call) error {
+		RunE: c.withBroker(func(c *call) error {
 			log, err := c.broker.Log(c.ctx())
 			if err != nil {
 				return err
@@ -41,7 +41,7 @@ func logTable(t *table, log api.Log) {
 			events = fmt.Sprint(p.Events)
 		}
 		t.row(fmt.Sprintf("%d-%d", p.From, p.To), events, p.Bytes, cellText(p.FirstAt), cellText(p.LastAt),
-			formatBool(p.Sealed), formatBool(p.Archived), pinsText(p.Pins))
+			formatBool(p.Sealed), formatBool(p.Archived), retentionPinsText(p.Pins))
 	}
 }
 
@@ -52,7 +52,7 @@ func formatBool(is bool) string {
 	return "no"
 }
 
-func pinsText(pins []api.LogPin) string {
+func retentionPinsText(pins []api.LogPin) string {
 	if len(pins) == 0 {
 		return emptyCell
 	}
@@ -72,7 +72,7 @@ func logSealCommand(c *cli) *cobra.Command {
 		Short: "Seal the events that are not sealed yet, and print the last digest",
 		Long: "Seal the events that are not sealed yet, and print the last digest, which covers the whole log.\n" +
 			"Keep it in another system. Later it proves that nobody has changed the log: leat verify --chain --expect <digest>.",
-		RunE: c.remote(func(c *call) error {
+		RunE: c.withBroker(func(c *call) error {
 			result, err := c.broker.SealLog(c.ctx())
 			if err != nil {
 				return err

@@ -20,7 +20,7 @@ func TestChain(t *testing.T) {
 	t.Parallel()
 	pool, database := dbtest.NewURL(t)
 	broker := clitest.Serve(t, "--database-url", database, "--seal", "50ms")
-	broker.Exits(exitNothing, "", "verify", "--chain")
+	broker.Exits(exitNoResult, "", "verify", "--chain")
 	broker.Leat("channel", "declare", "orders")
 	broker.Leat("publish", "orders", `{"order":4711}`)
 	require.Eventually(t, func() bool {

@@ -34,7 +34,7 @@ func addPageFlags(cmd *cobra.Command) *pageFlags {
 
 func (p *pageFlags) read(cmd *cobra.Command) (client.MessagesFilter, error) {
 	if p.filter.Limit < 1 || p.filter.Limit > 1000 {
-		return p.filter, wrongUsage(cmd, "--limit must be from 1 to 1000")
+		return p.filter, usageErrorf(cmd, "--limit must be from 1 to 1000")
 	}
 	p.filter.RoutingKey = flagIfSet(cmd, "key", &p.key)
 	return p.filter, nil
@@ -56,13 +56,13 @@ func peekCommand(c *cli) *cobra.Command {
 	cmd.Flags().StringVar(&page.filter.State, "state", "", "only messages in this state: ready, delayed, inFlight or dead")
 	past := addAsOf(cmd)
 	from := cmd.Flags().String("from", "", "first message of a stream to show: earliest (the default), an offset, or a time; --key is a pattern then")
-	cmd.RunE = c.remote(func(c *call) error {
+	cmd.RunE = c.withBroker(func(c *call) error {
 		filter, err := page.read(cmd)
 		if err != nil {
 			return err
 		}
 		if *from != "" && past.String() != "" {
-			return wrongUsage(cmd, "--as-of is for queues: read a stream --from a time")
+			return usageErrorf(cmd, "--as-of is for queues: read a stream --from a time")
 		}
 		past.apply(c)
 		if *from != "" {
@@ -79,7 +79,7 @@ func peekCommand(c *cli) *cobra.Command {
 			return err
 		}
 		return c.show(found, func(t *table) {
-			t.list("messages", "MESSAGE", "KEY", "PRIORITY", "STATE", "ATTEMPTS", "WHEN", "PAYLOAD")
+			t.startList("messages", "MESSAGE", "KEY", "PRIORITY", "STATE", "ATTEMPTS", "WHEN", "PAYLOAD")
 			for _, m := range found.Messages {
 				t.row(m.MessageID, terminalSafe(m.RoutingKey), m.Priority, m.State, m.Attempts, stateTimeText(m), preview(m.Content))
 			}
@@ -92,14 +92,14 @@ func peekCommand(c *cli) *cobra.Command {
 // peekStream shows a page of a stream.
 func (c *call) peekStream(from, key string, filter client.MessagesFilter) error {
 	if filter.State != "" || filter.Cursor != "" || filter.NoPayload {
-		return wrongUsage(c.cmd, "--state, --cursor and --no-payload are for queues, --from is for streams")
+		return usageErrorf(c.cmd, "--state, --cursor and --no-payload are for queues, --from is for streams")
 	}
 	found, err := c.broker.ReadStream(c.ctx(), c.args[0], client.StreamFilter{From: from, Key: key, Limit: filter.Limit})
 	if err != nil {
 		return err
 	}
 	return c.show(found, func(t *table) {
-		t.list("messages", "OFFSET", "MESSAGE", "KEY", "PUBLISHED", "PAYLOAD", "HEADERS")
+		t.startList("messages", "OFFSET", "MESSAGE", "KEY", "PUBLISHED", "PAYLOAD", "HEADERS")
 		for _, m := range found.Messages {
 			t.row(m.Offset, m.MessageID, terminalSafe(m.RoutingKey), m.PublishedAt, preview(m.Content), headersInLine(m.Content))
 		}
@@ -162,14 +162,14 @@ func reasonText(reason, detail, class string) string {
 	return text
 }
 
-// errorComesLast matches the reasons that end with the line that names the error: the stderr of consume --exec, and Python's
+// trailingErrorPattern matches the reasons that end with the line that names the error: the stderr of consume --exec, and Python's
 // tracebacks. Other stack traces begin with it.
-var errorComesLast = regexp.MustCompile(`(?s)(?:^exit status |Traceback \(most recent call last\)).*\n(\S[^\n]*)\s*$`)
+var trailingErrorPattern = regexp.MustCompile(`(?s)(?:^exit status |Traceback \(most recent call last\)).*\n(\S[^\n]*)\s*$`)
 
 // briefReason returns a message's failure reason, shortened for a table cell. Of a command's stderr or a Python
 // traceback, it keeps only the last line.
 func briefReason(reason, detail, class string) string {
-	if last := errorComesLast.FindStringSubmatch(detail); last != nil {
+	if last := trailingErrorPattern.FindStringSubmatch(detail); last != nil {
 		detail = "… " + strings.TrimSpace(last[1])
 	}
 	return truncateText(reasonText(reason, detail, class))

@@ -11,10 +11,10 @@ import (
 	"leat/migrations"
 )
 
-// database adds the flag for commands that use the database directly.
-func database(cmd *cobra.Command, otherwise string) *string {
+// addDatabaseURLFlag adds the flag for commands that use the database directly.
+func addDatabaseURLFlag(cmd *cobra.Command, otherwise string) *string {
 	url := cmd.Flags().String("database-url", "", "URL of the broker's database, to use it without a broker"+otherwise)
-	fromEnvironment(cmd.Flags(), "database-url")
+	bindFlagsToEnv(cmd.Flags(), "database-url")
 	return url
 }
 
@@ -46,7 +46,7 @@ func migrateCommand(c *cli) *cobra.Command {
 		Long: "Bring the schema of a database to the version of this program. leat serve does the same when it starts.\n\n" +
 			"--dry-run lists the pending migrations, the tables that they read, and the locks. It does not hold up running brokers.",
 	}
-	url := database(cmd, "")
+	url := addDatabaseURLFlag(cmd, "")
 	prefix := cmd.Flags().String("role-prefix", "", "move the database's privileges to the roles with this prefix, such as leat_shop for leat_shop_publisher")
 	dryRun := cmd.Flags().Bool("dry-run", false, "only say what would change and what would be locked")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
@@ -71,7 +71,7 @@ func migrateCommand(c *cli) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return c.printer(cmd).show(planned, planned.describe)
+			return c.printer(cmd).show(planned, planned.describeDryRun)
 		}
 		result, err := server.Migrate(cmd.Context(), pool, newLogger(os.Stderr, slog.LevelInfo))
 		if err == nil && *prefix != "" {

@@ -36,8 +36,8 @@ func planMigration(ctx context.Context, pool *pgxpool.Pool) (migration, error) {
 	return m, err
 }
 
-// describe explains the result of a dry run.
-func (m migration) describe(t *table) {
+// describeDryRun explains the result of a dry run.
+func (m migration) describeDryRun(t *table) {
 	if m.From == m.To {
 		t.row(fmt.Sprintf("the schema is at version %d already", m.To))
 	} else {
@@ -61,7 +61,7 @@ func (m migration) describe(t *table) {
 		t.row("no table would be locked")
 		return
 	}
-	t.row(fmt.Sprintf("%s would be locked against reads and writes until the commit:", quantity(len(m.Locks), "table")))
+	t.row(fmt.Sprintf("%s would be locked against reads and writes until the commit:", pluralize(len(m.Locks), "table")))
 	for tables := range slices.Chunk(slices.Sorted(slices.Values(m.Locks)), 5) {
 		t.row("    " + strings.Join(tables, " "))
 	}
@@ -71,7 +71,7 @@ func (m migration) describe(t *table) {
 		t.row("the pause grows with these tables, which may be read or rewritten:")
 	}
 	for _, name := range slices.Sorted(maps.Keys(reads)) {
-		t.row("    "+name, quantity(reads[name], "byte"))
+		t.row("    "+name, pluralize(reads[name], "byte"))
 	}
 	t.row("brokers of earlier releases could no longer use the database")
 	if m.WaitsFor != "" {

@@ -33,12 +33,12 @@ func mirrorDeclareCommand(c *cli) *cobra.Command {
 		"instead of a password, it has the name of a variable in the environment of the broker: nats://user:LEAT_MIRROR_PASSWORD@host:4222/STREAM; "+
 		"for Kafka, ?sasl=scram-sha-256, scram-sha-512 or plain chooses the login. Not tried against a real Kafka")
 	flags.StringVar(&spec.From, "from", "", "earliest, which also refills an emptied target, or latest, which leaves out what exists already (default: after the last copy, or earliest)")
-	cmd.RunE = c.remote(func(c *call) error {
+	cmd.RunE = c.withBroker(func(c *call) error {
 		if spec.Log == (spec.Stream != "") || spec.Target == "" {
-			return wrongUsage(cmd, "give --stream or --log, and --to")
+			return usageErrorf(cmd, "give --stream or --log, and --to")
 		}
 		mirror, err := c.broker.DeclareMirror(c.ctx(), c.args[0], spec)
-		return c.mirror(&mirror, err)
+		return c.printMirror(&mirror, err)
 	})
 	return cmd
 }
@@ -47,16 +47,16 @@ func mirrorListCommand(c *cli) *cobra.Command {
 	return &cobra.Command{
 		Use:   "list",
 		Short: "List mirrors, with their lag",
-		RunE: c.remote(func(c *call) error {
+		RunE: c.withBroker(func(c *call) error {
 			mirrors, err := c.broker.Mirrors(c.ctx())
 			if err != nil {
 				return err
 			}
 			return c.show(api.MirrorList{Mirrors: mirrors}, func(t *table) {
-				t.list("mirrors", "MIRROR", "SOURCE", "TARGET", "NEXT", "LAG", "FAILURE")
+				t.startList("mirrors", "MIRROR", "SOURCE", "TARGET", "NEXT", "LAG", "FAILURE")
 				for i := range mirrors {
 					m := &mirrors[i]
-					t.row(m.Mirror, mirrorSourceText(m), terminalSafe(m.Target), m.Next, lagOf(m.Lag, m.Lost), orNone(m.Failure))
+					t.row(m.Mirror, mirrorSourceText(m), terminalSafe(m.Target), m.Next, lagCell(m.Lag, m.Lost), orNone(m.Failure))
 				}
 			})
 		}),
@@ -67,9 +67,9 @@ func mirrorShowCommand(c *cli) *cobra.Command {
 	return &cobra.Command{
 		Use:   "show <mirror>",
 		Short: "Show a mirror",
-		RunE: c.remote(func(c *call) error {
+		RunE: c.withBroker(func(c *call) error {
 			mirror, err := c.broker.Mirror(c.ctx(), c.args[0])
-			return c.mirror(&mirror, err)
+			return c.printMirror(&mirror, err)
 		}),
 	}
 }
@@ -79,13 +79,13 @@ func mirrorSkipCommand(c *cli) *cobra.Command {
 		Use:   "skip <mirror> <offset>",
 		Short: "Skip the next message if the target rejects it",
 		Long:  "Skip the next message if the target rejects it. The mirror stops at such a message, and its failure names\nthe offset.",
-		RunE: c.remote(func(c *call) error {
+		RunE: c.withBroker(func(c *call) error {
 			offset, err := c.offset(1)
 			if err != nil {
 				return err
 			}
 			mirror, err := c.broker.SkipMirror(c.ctx(), c.args[0], int64(offset))
-			return c.mirror(&mirror, err)
+			return c.printMirror(&mirror, err)
 		}),
 	}
 }
@@ -94,7 +94,7 @@ func mirrorStopCommand(c *cli) *cobra.Command {
 	return &cobra.Command{
 		Use:   "stop <mirror>",
 		Short: "Delete a mirror; copied messages stay at the target",
-		RunE: c.remote(func(c *call) error {
+		RunE: c.withBroker(func(c *call) error {
 			if err := c.broker.DeleteMirror(c.ctx(), c.args[0]); err != nil {
 				return err
 			}
@@ -110,8 +110,8 @@ func mirrorSourceText(m *api.Mirror) string {
 	return m.Stream
 }
 
-// mirror shows a mirror, unless there was an error.
-func (c *call) mirror(m *api.Mirror, err error) error {
+// printMirror shows a mirror, unless there was an error.
+func (c *call) printMirror(m *api.Mirror, err error) error {
 	if err != nil {
 		return err
 	}
@@ -120,7 +120,7 @@ func (c *call) mirror(m *api.Mirror, err error) error {
 		t.row("source", mirrorSourceText(m))
 		t.row("target", terminalSafe(m.Target))
 		t.row("next", m.Next)
-		t.row("lag", lagOf(m.Lag, m.Lost))
+		t.row("lag", lagCell(m.Lag, m.Lost))
 		t.row("failure", orNone(m.Failure))
 		t.row("declared at", m.DeclaredAt)
 	})

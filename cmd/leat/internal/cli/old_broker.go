@@ -18,7 +18,7 @@ import (
 
 // oldBrokerError says that the broker lacks what a command has asked for.
 type oldBrokerError struct {
-	what    string // the command or flag; "" if the request was the user's own text, which may also be misspelt
+	feature string // the command or flag; "" if the request was the user's own text, which may also be misspelt
 	version string // of the broker; "" if the user may not read it
 	err     error
 }
@@ -34,8 +34,8 @@ func (e *oldBrokerError) versions() string {
 	return fmt.Sprintf("it runs %s, and this program is %s", terminalSafe(e.version), version)
 }
 
-// blameOldBroker returns an *oldBrokerError if a broker of an earlier release did not know a route, a field or a scope, and otherwise err.
-func (c *call) blameOldBroker(err error) error {
+// wrapIfOldBroker returns an *oldBrokerError if a broker of an earlier release did not know a route, a field or a scope, and otherwise err.
+func (c *call) wrapIfOldBroker(err error) error {
 	p, ok := errors.AsType[*api.Problem](err)
 	if !ok {
 		return err
@@ -45,9 +45,9 @@ func (c *call) blameOldBroker(err error) error {
 	noRoute := p.Code == eventstore.MethodNotAllowed ||
 		p.Code == eventstore.NotFound && strings.HasPrefix(p.Detail, "There is nothing at ") ||
 		p.Code == eventstore.UnknownField && strings.HasSuffix(p.Detail, "it takes none")
-	if c.refusesDirectScope(p) {
+	if c.isDirectScopeRejected(p) {
 		status, _ := c.broker.Status(c.ctx()) // best effort: the user may not be allowed to read the status
-		return &oldBrokerError{what: "--scope direct", version: status.Version, err: err}
+		return &oldBrokerError{feature: "--scope direct", version: status.Version, err: err}
 	}
 	if !noRoute && p.Code != eventstore.UnknownField {
 		return err
@@ -55,16 +55,16 @@ func (c *call) blameOldBroker(err error) error {
 	if noRoute && slices.Contains(c.args, "") {
 		return err // an empty argument makes the URL path invalid for any broker version
 	}
-	old := &oldBrokerError{what: c.invocation(), err: err}
+	old := &oldBrokerError{feature: c.invocation(), err: err}
 	if !noRoute && len(p.Errors) > 0 {
 		if flag := flagFor(c.cmd, p.Errors[0].Field); flag != nil && flag.Changed {
-			old.what = "--" + flag.Name
+			old.feature = "--" + flag.Name
 		} else if c.cmd.Flags().Changed("ndjson") || slices.Contains([]string{"config plan", "config apply"}, currentName(c.cmd)) {
-			old.what = ""
+			old.feature = ""
 		}
 	}
 	status, statusErr := c.broker.Status(c.ctx())
-	if refusal, ok := errors.AsType[*api.Problem](statusErr); ok && refusal.Status == http.StatusForbidden && old.what != "" {
+	if refusal, ok := errors.AsType[*api.Problem](statusErr); ok && refusal.Status == http.StatusForbidden && old.feature != "" {
 		return old // the user may not read the version, but only an old broker rejects this request
 	}
 	if statusErr != nil || !isOlder(status.Version, version) {
@@ -74,8 +74,8 @@ func (c *call) blameOldBroker(err error) error {
 	return old
 }
 
-// refusesDirectScope reports whether a broker before 1.4.0 has rejected leat trace --scope direct.
-func (c *call) refusesDirectScope(p *api.Problem) bool {
+// isDirectScopeRejected reports whether a broker before 1.4.0 has rejected leat trace --scope direct.
+func (c *call) isDirectScopeRejected(p *api.Problem) bool {
 	scope := c.cmd.Flags().Lookup("scope")
 	return scope != nil && literal.Keyword(scope.Value.String(), queries.FlowDirect) == queries.FlowDirect &&
 		p.Code == eventstore.InvalidField && len(p.Errors) > 0 && p.Errors[0].Field == "scope"

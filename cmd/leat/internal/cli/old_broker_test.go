@@ -63,8 +63,8 @@ func TestAnOldBrokerIsNamedAsTheCause(t *testing.T) {
 		{"dead-letters recover q --without-key", old, unknown("filter.withoutKey", noField), exitFailed, `too old for --without-key:`},
 		{"config plan -", old, unknown("points", noField), exitFailed, `points is not a field.*\n  the broker may be too old`},
 		{"config plan -", "", unknown("points", noField), exitFailed, `points is not a field.*\n$`},
-		{"disconnect q bob", version, noRoute, exitNothing, `^leat: not_found: There is nothing at`},
-		{"disconnect q bob", old, api.NewProblem(eventstore.NotFound, `No consumer "bob" is connected.`), exitNothing, `^leat: not_found: No consumer`},
+		{"disconnect q bob", version, noRoute, exitNoResult, `^leat: not_found: There is nothing at`},
+		{"disconnect q bob", old, api.NewProblem(eventstore.NotFound, `No consumer "bob" is connected.`), exitNoResult, `^leat: not_found: No consumer`},
 	} {
 		got := command(t.Context(), "points: []", append(strings.Fields(c.args), "--url", refusingBroker(t, c.reported, c.problem))...)
 		require.Regexp(t, c.want, got.Errs, c.args)
@@ -79,7 +79,7 @@ func TestAnEmptyNameIsNotBlamedOnTheBroker(t *testing.T) {
 	noRoute := api.NewProblem(eventstore.NotFound, "There is nothing at /v1/channels/. Use /v1/channels.")
 	for _, reported := range []string{"", "dev", version} {
 		got := command(t.Context(), "", "channel", "show", "", "--url", refusingBroker(t, reported, noRoute))
-		require.Equal(t, exitNothing, got.Code, reported)
+		require.Equal(t, exitNoResult, got.Code, reported)
 		require.Contains(t, got.Errs, "an argument is empty", reported)
 		require.NotContains(t, got.Errs, "too old", reported)
 	}

@@ -45,12 +45,12 @@ type printer struct {
 	out   io.Writer
 	errs  io.Writer
 	json  bool // the output is for programs: JSON, or a field of it
-	field *selection
+	field *fieldSelection
 }
 
 func (c *cli) printer(cmd *cobra.Command) printer {
 	if c.field != nil {
-		return printer{out: verbatim(cmd.OutOrStdout()), errs: cmd.ErrOrStderr(), json: true, field: c.field}
+		return printer{out: rawUnlessTerminal(cmd.OutOrStdout()), errs: cmd.ErrOrStderr(), json: true, field: c.field}
 	}
 	return printer{out: cmd.OutOrStdout(), errs: cmd.ErrOrStderr(), json: c.output == jsonOutput}
 }
@@ -102,8 +102,8 @@ type table struct {
 	emptyNoun string // noun for the "found no …" note on an empty list; cleared by the first row
 }
 
-// list writes the header of a list of items. If no row follows, the user is told that there are none.
-func (t *table) list(items string, header ...any) {
+// startList writes the header of a list of items. If no row follows, the user is told that there are none.
+func (t *table) startList(items string, header ...any) {
 	t.row(header...)
 	t.emptyNoun = items
 }
@@ -187,8 +187,8 @@ func truncateText(text string) string {
 	return terminalSafe(text)
 }
 
-// quantity returns a number with its noun, as in "1 message" and "2 messages".
-func quantity[N int | int64](n N, noun string) string {
+// pluralize returns a number with its noun, as in "1 message" and "2 messages".
+func pluralize[N int | int64](n N, noun string) string {
 	if n != 1 {
 		noun += "s"
 	}

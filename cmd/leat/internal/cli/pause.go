@@ -16,8 +16,8 @@ func pauseCommand(c *cli) *cobra.Command {
 			"stay connected, and can settle or commit what they have. Publishes go on.",
 	}
 	reason := cmd.Flags().String("reason", "", "reason for the pause (default: who paused it)")
-	cmd.RunE = c.remote(func(call *call) error {
-		return call.pause(cmp.Or(*reason, "by "+cmp.Or(c.client, "an unknown client")))
+	cmd.RunE = c.withBroker(func(call *call) error {
+		return call.pause(cmp.Or(*reason, "by "+cmp.Or(c.clientName, "an unknown client")))
 	})
 	return cmd
 }
@@ -26,7 +26,7 @@ func resumeCommand(c *cli) *cobra.Command {
 	return &cobra.Command{
 		Use:   "resume <channel> [point]",
 		Short: "Resume a paused queue, or a paused replication point of a stream",
-		RunE:  c.remote(func(call *call) error { return call.pause("") }),
+		RunE:  c.withBroker(func(call *call) error { return call.pause("") }),
 	}
 }
 
@@ -37,16 +37,16 @@ func (c *call) pause(reason string) error {
 			return err
 		}
 		point, err := c.broker.AlterPoint(c.ctx(), c.args[0], c.args[1], api.PointPatch{Paused: &reason})
-		return c.point(&point, err)
+		return c.printPoint(&point, err)
 	}
 	if err := c.field.check(api.Channel{}); err != nil {
 		return err
 	}
 	switch before, _ := c.fetchChannelForHint(); {
-	case reason == "" && before.Kind == "queue" && pausedFor(before) == "":
+	case reason == "" && before.Kind == "queue" && pauseReason(before) == "":
 		c.printNote("%s was not paused", before.Name)
-	case reason != "" && before.Kind == "queue" && pausedFor(before) != "":
-		c.printNote("%s was paused already (%s)", before.Name, terminalSafe(pausedFor(before)))
+	case reason != "" && before.Kind == "queue" && pauseReason(before) != "":
+		c.printNote("%s was paused already (%s)", before.Name, terminalSafe(pauseReason(before)))
 	}
 	channel, err := c.broker.AlterChannel(c.ctx(), c.args[0], api.ChannelPatch{Policy: api.PolicyPatch{Paused: &reason}})
 	if err != nil {

@@ -30,16 +30,16 @@ func pointListCommand(c *cli) *cobra.Command {
 	return &cobra.Command{
 		Use:   "list <stream>",
 		Short: "List the points of a stream, with their lag",
-		RunE: c.remote(func(c *call) error {
+		RunE: c.withBroker(func(c *call) error {
 			page, err := c.broker.Points(c.ctx(), c.args[0])
 			if err != nil {
 				return err
 			}
 			return c.show(page, func(t *table) {
-				t.list("points", "POINT", "NEXT", "LAG", "AGE", "PARTITIONS", "READERS", "STATE")
+				t.startList("points", "POINT", "NEXT", "LAG", "AGE", "PARTITIONS", "READERS", "STATE")
 				for i := range page.Points {
 					p := &page.Points[i]
-					t.row(p.Point, p.Next, lagOf(p.Lag, p.Lost), formatAge(p.LagSeconds), max(1, len(p.Partitions)), len(p.Members), pointState(p))
+					t.row(p.Point, p.Next, lagCell(p.Lag, p.Lost), formatAge(p.LagSeconds), max(1, len(p.Partitions)), len(p.Members), pointState(p))
 				}
 			})
 		}),
@@ -50,9 +50,9 @@ func pointShowCommand(c *cli) *cobra.Command {
 	return &cobra.Command{
 		Use:   "show <stream> <point>",
 		Short: "Show a point and its readers",
-		RunE: c.remote(func(c *call) error {
+		RunE: c.withBroker(func(c *call) error {
 			point, err := c.broker.Point(c.ctx(), c.args[0], c.args[1])
-			return c.point(&point, err)
+			return c.printPoint(&point, err)
 		}),
 	}
 }
@@ -62,17 +62,17 @@ func pointCreateCommand(c *cli) *cobra.Command {
 		Use:   "create <stream> <point>",
 		Short: "Create a point; an existing point does not move",
 	}
-	start := startFlags(cmd, "latest")
+	start := addPointStartFlags(cmd, "latest")
 	partitions := cmd.Flags().Int("partitions", 0, "2 to 64 partitions make a consumer group, whose members share the stream by routing key (default: the partitions that the point has, or 1 for a new point)")
-	filter := filterFlags(cmd)
-	cmd.RunE = c.remote(func(c *call) error {
+	filter := addFilterFlags(cmd)
+	cmd.RunE = c.withBroker(func(c *call) error {
 		match, err := filter()
 		if err != nil {
 			return err
 		}
 		spec := api.PointSpec{From: start.From, Epoch: start.Epoch, Partitions: *partitions, Match: match}
 		point, err := c.broker.DeclarePoint(c.ctx(), c.args[0], c.args[1], spec)
-		return c.point(&point, err)
+		return c.printPoint(&point, err)
 	})
 	return cmd
 }
@@ -85,13 +85,13 @@ func pointCommitCommand(c *cli) *cobra.Command {
 			"reads with the point. A commit never moves the point back; leat point reset does.",
 	}
 	epoch := cmd.Flags().Int64("epoch", 0, "refuse the commit if the stream has another epoch now")
-	cmd.RunE = c.remote(func(c *call) error {
+	cmd.RunE = c.withBroker(func(c *call) error {
 		offset, err := c.offset(2)
 		if err != nil {
 			return err
 		}
 		point, err := c.broker.CommitPoint(c.ctx(), c.args[0], c.args[1], api.PointCommit{Epoch: eventstore.Position(*epoch), Offset: &offset})
-		return c.point(&point, err)
+		return c.printPoint(&point, err)
 	})
 	return cmd
 }
@@ -103,14 +103,14 @@ func pointResetCommand(c *cli) *cobra.Command {
 		Long: "Reset a replication point to any offset, earlier or later. Its readers are disconnected, and resume there when\n" +
 			"they connect again.",
 	}
-	start := startFlags(cmd, "")
-	selectOnce(cmd, "from", "epoch")
-	cmd.RunE = c.remote(func(c *call) error {
+	start := addPointStartFlags(cmd, "")
+	rejectRepeatedFlags(cmd, "from", "epoch")
+	cmd.RunE = c.withBroker(func(c *call) error {
 		if start.From == "" {
-			return wrongUsage(cmd, "name the new offset: --from earliest, latest, an offset, or a time")
+			return usageErrorf(cmd, "name the new offset: --from earliest, latest, an offset, or a time")
 		}
 		point, err := c.broker.ResetPoint(c.ctx(), c.args[0], c.args[1], *start)
-		return c.point(&point, err)
+		return c.printPoint(&point, err)
 	})
 	return cmd
 }
@@ -119,7 +119,7 @@ func pointDeleteCommand(c *cli) *cobra.Command {
 	return &cobra.Command{
 		Use:   "delete <stream> <point>",
 		Short: "Delete a point, and end the subscriptions that read with it",
-		RunE: c.remote(func(c *call) error {
+		RunE: c.withBroker(func(c *call) error {
 			if err := c.broker.DeletePoint(c.ctx(), c.args[0], c.args[1]); err != nil {
 				return err
 			}
@@ -128,16 +128,16 @@ func pointDeleteCommand(c *cli) *cobra.Command {
 	}
 }
 
-// startFlags adds the flags for a position in a stream.
-func startFlags(cmd *cobra.Command, otherwise string) *api.PointStart {
+// addPointStartFlags adds the flags for a position in a stream.
+func addPointStartFlags(cmd *cobra.Command, otherwise string) *api.PointStart {
 	var start api.PointStart
 	cmd.Flags().StringVar(&start.From, "from", otherwise, "start offset: earliest, latest, an offset, or a time such as 2006-01-02T15:04:05Z")
 	cmd.Flags().Int64Var((*int64)(&start.Epoch), "epoch", 0, "epoch of the offset: refuse the request if the stream has another epoch now")
 	return &start
 }
 
-// filterFlags adds the flags for the filter of a point. The function returns nil if none of them was given.
-func filterFlags(cmd *cobra.Command) func() (*api.Match, error) {
+// addFilterFlags adds the flags for the filter of a point. The function returns nil if none of them was given.
+func addFilterFlags(cmd *cobra.Command) func() (*api.Match, error) {
 	flags := cmd.Flags()
 	kind := flags.String("match", "", "filter for all readers: exact, topic, headers, or all for no filter (default: topic with --pattern, headers with --headers)")
 	pattern := flags.String("pattern", "", "exact: the routing key; topic: words with dots between them, where * is one word and # is any number of words")
@@ -150,23 +150,23 @@ func filterFlags(cmd *cobra.Command) func() (*api.Match, error) {
 		match := api.Match{Type: *kind, Pattern: flagIfSet(cmd, "pattern", pattern), Mode: *mode}
 		if flags.Changed("headers") {
 			if match.Headers = json.RawMessage(*headers); !json.Valid(match.Headers) {
-				return nil, wrongUsage(cmd, "--headers must be a JSON object")
+				return nil, usageErrorf(cmd, "--headers must be a JSON object")
 			}
 		}
 		return &match, nil
 	}
 }
 
-// lagOf shows the lag of a point or mirror, with the messages that it has lost to retention.
-func lagOf(lag, lost int64) any {
+// lagCell shows the lag of a point or mirror, with the messages that it has lost to retention.
+func lagCell(lag, lost int64) any {
 	if lost == 0 {
 		return lag
 	}
 	return fmt.Sprintf("%d (%d lost)", lag, lost)
 }
 
-// haltText tells a point that has stopped at a poison message from one that somebody has paused.
-func haltText(p *api.Point) string {
+// stoppedOrPausedText tells a point that has stopped at a poison message from one that somebody has paused.
+func stoppedOrPausedText(p *api.Point) string {
 	if _, stopped := (eventstore.Point{Paused: p.Paused}).StoppedAt(); stopped {
 		return "stopped"
 	}
@@ -177,11 +177,11 @@ func pointState(p *api.Point) string {
 	if p.Paused == "" {
 		return emptyCell
 	}
-	return haltText(p) + ": " + terminalSafe(p.Paused)
+	return stoppedOrPausedText(p) + ": " + terminalSafe(p.Paused)
 }
 
-// point shows a point, unless there was an error.
-func (c *call) point(p *api.Point, err error) error {
+// printPoint shows a point, unless there was an error.
+func (c *call) printPoint(p *api.Point, err error) error {
 	if err != nil {
 		return err
 	}
@@ -191,7 +191,7 @@ func (c *call) point(p *api.Point, err error) error {
 		t.row("epoch", p.Epoch)
 		t.row("next", p.Next)
 		t.row("end", p.End)
-		t.row("lag", lagOf(p.Lag, p.Lost))
+		t.row("lag", lagCell(p.Lag, p.Lost))
 		t.row("age", formatAge(p.LagSeconds))
 		if p.Outcome != "" {
 			t.row("outcome", p.Outcome)
@@ -200,7 +200,7 @@ func (c *call) point(p *api.Point, err error) error {
 			t.row("match", matchText(*p.Match))
 		}
 		if p.Paused != "" {
-			t.row(haltText(p), terminalSafe(p.Paused))
+			t.row(stoppedOrPausedText(p), terminalSafe(p.Paused))
 		}
 		if p.ParkIn != "" {
 			t.row("parks in", fmt.Sprintf("%s, after %d attempts", p.ParkIn, p.MaxAttempts))

@@ -22,8 +22,8 @@ func pointAlterCommand(c *cli) *cobra.Command {
 	baseDelay := flags.Duration("base-delay", 0, "backoff before the first retry; 1s for a new point")
 	maxDelay := flags.Duration("max-delay", 0, "maximum backoff before a retry; 30s for a new point")
 	jitter := flags.Float64("jitter", 0, "fraction of the backoff that is random, from 0 to 1; 0.2 for a new point")
-	filter := filterFlags(cmd)
-	cmd.RunE = c.remote(func(c *call) error {
+	filter := addFilterFlags(cmd)
+	cmd.RunE = c.withBroker(func(c *call) error {
 		match, err := filter()
 		if err != nil {
 			return err
@@ -37,13 +37,13 @@ func pointAlterCommand(c *cli) *cobra.Command {
 			patch.Retry = &retry
 		}
 		if patch == (api.PointPatch{}) {
-			return wrongUsage(cmd, "give --max-attempts or --park-in, a flag of the backoff, or a filter")
+			return usageErrorf(cmd, "give --max-attempts or --park-in, a flag of the backoff, or a filter")
 		}
 		point, err := c.broker.AlterPoint(c.ctx(), c.args[0], c.args[1], patch)
 		if r := point.Retry; err == nil && r != nil {
 			c.warn(point.Point, (&api.RetryPatch{BaseDelay: &r.BaseDelay, MaxDelay: &r.MaxDelay}).Warning())
 		}
-		return c.point(&point, err)
+		return c.printPoint(&point, err)
 	})
 	return cmd
 }
@@ -51,13 +51,13 @@ func pointAlterCommand(c *cli) *cobra.Command {
 func pointWaitCommand(c *cli) *cobra.Command {
 	cmd := &cobra.Command{Use: "wait <stream> <point> <offset>", Short: "Wait until a point has passed an offset, and show whether it parked or skipped that message"}
 	wait := cmd.Flags().Duration("wait", 5*time.Second, "how long to wait, at most 30s")
-	cmd.RunE = c.remote(func(c *call) error {
+	cmd.RunE = c.withBroker(func(c *call) error {
 		offset, err := c.offset(2)
 		if err != nil {
 			return err
 		}
 		point, err := c.broker.WaitForPoint(c.ctx(), c.args[0], c.args[1], offset, *wait)
-		return c.point(&point, err)
+		return c.printPoint(&point, err)
 	})
 	return cmd
 }
@@ -65,7 +65,7 @@ func pointWaitCommand(c *cli) *cobra.Command {
 func pointFailCommand(c *cli) *cobra.Command {
 	cmd := &cobra.Command{Use: "fail <stream> <point> <offset>", Short: "Report a failed attempt at the next message of a point"}
 	reason := cmd.Flags().String("reason", "", "why the message failed")
-	cmd.RunE = c.remote(func(c *call) error {
+	cmd.RunE = c.withBroker(func(c *call) error {
 		offset, err := c.offset(2)
 		if err != nil {
 			return err
@@ -87,13 +87,13 @@ func pointSkipCommand(c *cli) *cobra.Command {
 			"stopped at that message, it is resumed.",
 	}
 	reason := cmd.Flags().String("reason", "", "why the message is skipped")
-	cmd.RunE = c.remote(func(c *call) error {
+	cmd.RunE = c.withBroker(func(c *call) error {
 		offset, err := c.offset(2)
 		if err != nil {
 			return err
 		}
 		point, err := c.broker.SkipPoint(c.ctx(), c.args[0], c.args[1], api.PointSkip{Offset: &offset, Reason: *reason})
-		return c.point(&point, err)
+		return c.printPoint(&point, err)
 	})
 	return cmd
 }

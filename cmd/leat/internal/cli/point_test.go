@@ -38,8 +38,8 @@ func checkPoints(t *testing.T, p *clitest.Process) {
 	require.Regexp(t, `outcome +skipped\n`, p.Leat("point", "wait", "flow", "some", "0"))
 
 	require.Contains(t, p.Leat("point", "delete", "flow", "billing"), "deleted")
-	require.Contains(t, p.Exits(exitNothing, "", "point", "show", "flow", "billing").Errs, "point_not_found")
-	require.Contains(t, p.Exits(exitNothing, "", "point", "list", "none").Errs, "channel_not_found")
+	require.Contains(t, p.Exits(exitNoResult, "", "point", "show", "flow", "billing").Errs, "point_not_found")
+	require.Contains(t, p.Exits(exitNoResult, "", "point", "list", "none").Errs, "channel_not_found")
 	require.Contains(t, p.Leat("log", "--kind", string(eventstore.PointReset), "-o", "table"), "point.reset flow")
 	p.Leat("channel", "delete", "flow", "--force")
 }

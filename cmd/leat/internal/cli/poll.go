@@ -18,7 +18,7 @@ func pollCommand(c *cli) *cobra.Command {
 	wait := flags.Duration("wait", 0, "long polling: how long to wait for the first message, at most 1m")
 	lease := flags.Duration("lease", 0, "lease of the messages (default: the lease of the queue's policy)")
 	keys := flags.StringArrayP("key", "k", nil, "only messages with this routing key (repeatable)")
-	cmd.RunE = c.remote(func(c *call) error {
+	cmd.RunE = c.withBroker(func(c *call) error {
 		if err := checkPositive(cmd, "max", "lease"); err != nil {
 			return err
 		}

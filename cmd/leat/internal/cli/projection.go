@@ -22,7 +22,7 @@ func projectionCommand(c *cli) *cobra.Command {
 	turn := func(verb, short, done, same string, do func(*client.Client, context.Context, string) (api.ProjectionResult, error)) *cobra.Command {
 		verbs := &cobra.Command{
 			Use: verb + " <projection>", Short: short,
-			RunE: c.remote(func(c *call) error {
+			RunE: c.withBroker(func(c *call) error {
 				result, err := do(c.broker, c.ctx(), c.args[0])
 				if err != nil {
 					return err
@@ -56,13 +56,13 @@ func projectionListCommand(c *cli) *cobra.Command {
 	return &cobra.Command{
 		Use:   "list",
 		Short: "List the projections with their lag",
-		RunE: c.remote(func(c *call) error {
+		RunE: c.withBroker(func(c *call) error {
 			list, err := c.broker.Projections(c.ctx())
 			if err != nil {
 				return err
 			}
 			return c.show(list, func(t *table) {
-				t.list("projections", "PROJECTION", "GENERATION", "STATE", "POSITION", "MOVED", "LAG")
+				t.startList("projections", "PROJECTION", "GENERATION", "STATE", "POSITION", "MOVED", "LAG")
 				for i := range list.Projections {
 					p := &list.Projections[i]
 					t.row(p.Name, p.Generation, p.State, p.Position, p.MovedAt, lagText(p))

@@ -22,22 +22,22 @@ import (
 
 // publishFlags are the fields of a message, and the source of its payload.
 type publishFlags struct {
-	key         string
-	keyField    string
-	header      keyValueFlag
-	headers     string
-	priority    int
-	delay, ttl  time.Duration
-	deliverAt   timestampFlag
-	expiresAt   timestampFlag
-	dedupID     string
-	causedBy    []string
-	expected    int64
-	contentType string
-	file        string
-	ndjson      bool
-	lines       bool
-	partial     bool
+	key             string
+	keyField        string
+	header          keyValueFlag
+	headers         string
+	priority        int
+	delay, ttl      time.Duration
+	deliverAt       timestampFlag
+	expiresAt       timestampFlag
+	dedupID         string
+	causedBy        []string
+	expectedVersion int64
+	contentType     string
+	file            string
+	ndjson          bool
+	lines           bool
+	partial         bool
 }
 
 const publishHelp = `Publish a message. Its payload is the argument, the file of --file, or stdin, and
@@ -66,26 +66,26 @@ func publishCommand(c *cli) *cobra.Command {
 	}
 	f := &publishFlags{}
 	flags := cmd.Flags()
-	f.addContent(flags)
+	f.addContentFlags(flags)
 	flags.DurationVar(&f.delay, "delay", 0, "time from now before which the message is not delivered")
 	flags.Var(&f.deliverAt, "deliver-at", "time before which the message is not delivered")
 	flags.Var(&f.expiresAt, "expires-at", "time at which the message expires")
 	flags.StringVar(&f.dedupID, "dedup-id", "", "idempotency key: a repeated publish is deduplicated")
 	flags.StringArrayVar(&f.causedBy, "caused-by", nil, "ids of the messages that caused this one, with @ and the log ID if they are in another database, or none (default: under consume --exec, its message)")
-	flags.Int64Var(&f.expected, "expected-version", 0, "version that the key must have in a versioned stream; 0 for a new key")
+	flags.Int64Var(&f.expectedVersion, "expected-version", 0, "version that the key must have in a versioned stream; 0 for a new key")
 	flags.BoolVar(&f.lines, "lines", false, "publish many messages: each line, also of --file, is a JSON payload")
 	flags.StringVar(&f.keyField, "key-field", "", "with --lines: the field of each payload that has its routing key, such as customer.id")
-	selectors(cmd, "key-field")
+	rejectRepeatedOrEmpty(cmd, "key-field")
 	flags.BoolVar(&f.ndjson, "ndjson", false, "publish many messages: each line, also of --file, is a JSON object with the fields of a message")
 	flags.BoolVar(&f.partial, "partial", false, "with --lines or --ndjson: store the valid messages even if others are rejected")
-	cmd.RunE = c.remote(func(c *call) error {
+	cmd.RunE = c.withBroker(func(c *call) error {
 		if err := f.check(c); err != nil {
 			return err
 		}
-		if err := c.nameCauses(f.causedBy); err != nil {
+		if err := c.applyCausedByFlag(f.causedBy); err != nil {
 			return err
 		}
-		in, err := f.open(c)
+		in, err := f.openInput(c)
 		if err != nil {
 			return err
 		}
@@ -94,7 +94,7 @@ func publishCommand(c *cli) *cobra.Command {
 		case f.ndjson:
 			return publishLines(c, in, f.partial, func(line []byte) ([]byte, string) { return line, "" })
 		case f.lines:
-			envelope, err := f.envelope()
+			envelope, err := f.newLineEncoder()
 			if err != nil {
 				return &usageError{cmd, err}
 			}
@@ -106,8 +106,8 @@ func publishCommand(c *cli) *cobra.Command {
 	return cmd
 }
 
-// addContent adds the flags for the message fields that do not depend on when it is published.
-func (f *publishFlags) addContent(flags *pflag.FlagSet) {
+// addContentFlags adds the flags for the message fields that do not depend on when it is published.
+func (f *publishFlags) addContentFlags(flags *pflag.FlagSet) {
 	flags.StringVarP(&f.key, "key", "k", "", "routing key, up to 255 bytes")
 	flags.VarP(&f.header, "header", "H", "header as name=value (repeatable)")
 	flags.StringVar(&f.headers, "headers", "", "all headers as a JSON object")
@@ -125,41 +125,41 @@ var flagsExcludedByNDJSON = []string{
 func (f *publishFlags) check(c *call) error {
 	changed := c.cmd.Flags().Changed
 	if len(c.args) > 1 && (f.file != "" || f.ndjson && c.args[1] != "-") {
-		return wrongUsage(c.cmd, "the payload is given twice: as an argument and with --file or --ndjson")
+		return usageErrorf(c.cmd, "the payload is given twice: as an argument and with --file or --ndjson")
 	}
 	if len(c.args) < 2 && f.file == "" && c.inputIsTerminal() {
-		return wrongUsage(c.cmd, "there is no payload: give it as an argument, with --file, or - to type it")
+		return usageErrorf(c.cmd, "there is no payload: give it as an argument, with --file, or - to type it")
 	}
 	if f.lines && len(c.args) > 1 && c.args[1] != "-" && !json.Valid([]byte(c.args[1])) {
 		if _, err := os.Stat(c.args[1]); err == nil {
-			return wrongUsage(c.cmd, "the argument is the payload itself: to publish the lines of a file, give --file %s", literal.ShellWord(c.args[1]))
+			return usageErrorf(c.cmd, "the argument is the payload itself: to publish the lines of a file, give --file %s", literal.ShellWord(c.args[1]))
 		}
 	}
 	if f.lines && f.ndjson {
-		return wrongUsage(c.cmd, "give --lines for payloads or --ndjson for whole messages, not both")
+		return usageErrorf(c.cmd, "give --lines for payloads or --ndjson for whole messages, not both")
 	}
 	if f.lines && (changed("dedup-id") || changed("expected-version")) {
-		return wrongUsage(c.cmd, "--dedup-id and --expected-version are for one message: give each line its own with --ndjson")
+		return usageErrorf(c.cmd, "--dedup-id and --expected-version are for one message: give each line its own with --ndjson")
 	}
 	if f.keyField != "" && (!f.lines || changed("key")) {
-		return wrongUsage(c.cmd, "--key-field needs --lines, and takes the place of --key")
+		return usageErrorf(c.cmd, "--key-field needs --lines, and takes the place of --key")
 	}
 	if f.partial && !f.ndjson && !f.lines {
-		return wrongUsage(c.cmd, "--partial needs --lines or --ndjson")
+		return usageErrorf(c.cmd, "--partial needs --lines or --ndjson")
 	}
 	if f.headers != "" && len(f.header) > 0 {
-		return wrongUsage(c.cmd, "give --header or --headers, not both")
+		return usageErrorf(c.cmd, "give --header or --headers, not both")
 	}
 	for _, name := range flagsExcludedByNDJSON {
 		if f.ndjson && changed(name) {
-			return wrongUsage(c.cmd, "--%s does not go with --ndjson: write it into the lines", name)
+			return usageErrorf(c.cmd, "--%s does not go with --ndjson: write it into the lines", name)
 		}
 	}
 	return nil
 }
 
-// open opens the source of the payload, or of the lines.
-func (f *publishFlags) open(c *call) (io.ReadCloser, error) {
+// openInput opens the source of the payload, or of the lines.
+func (f *publishFlags) openInput(c *call) (io.ReadCloser, error) {
 	switch {
 	case f.file != "" && f.file != "-":
 		file, err := os.Open(f.file)
@@ -184,7 +184,7 @@ func (f *publishFlags) publish(c *call, in io.Reader) error {
 		return &usageError{c.cmd, err}
 	}
 	if c.cmd.Flags().Changed("expected-version") {
-		message.ExpectedVersion = &f.expected
+		message.ExpectedVersion = &f.expectedVersion
 	}
 	result, err := c.broker.PublishBatch(c.ctx(), c.args[0], client.Batch{Messages: []api.Message{message}})
 	if err != nil {
@@ -193,7 +193,7 @@ func (f *publishFlags) publish(c *call, in io.Reader) error {
 	if err := c.show(result, func(t *table) { publishedRows(t, result) }); err != nil {
 		return err
 	}
-	if slices.ContainsFunc(result.Messages, staysOnlyInQueue) {
+	if slices.ContainsFunc(result.Messages, mayBeUnroutable) {
 		c.noteUnroutable(1)
 	}
 	if !c.json && f.contentType == "" && isJSONLines(payload) {
@@ -235,7 +235,7 @@ func (f *publishFlags) message(payload []byte) (api.Message, error) {
 		payload = text // the JSON without any byte order mark
 	}
 	if contentType == "" {
-		contentType = typeOf(payload)
+		contentType = detectContentType(payload)
 	}
 	m := api.Message{
 		RoutingKey:  f.key,
@@ -255,7 +255,7 @@ func (f *publishFlags) message(payload []byte) (api.Message, error) {
 	return m, nil
 }
 
-func typeOf(payload []byte) string {
+func detectContentType(payload []byte) string {
 	switch {
 	case json.Valid(payload):
 		return api.ContentJSON

@@ -30,24 +30,24 @@ const (
 
 // batch is several lines that are published together.
 type batch struct {
-	text   []byte
-	lines  []int          // line number of each message in the input, from 1
-	faults map[int]string // by index in the batch: why the broker will refuse a payload of --lines, or ""
+	text         []byte
+	lineNumbers  []int          // line number of each message in the input, from 1
+	errorByIndex map[int]string // by index in the batch: why the broker will refuse a payload of --lines, or ""
 }
 
-// lineFormat converts an input line to a message's JSON. For a line that is not a valid payload, it returns text that
+// lineEncoder converts an input line to a message's JSON. For a line that is not a valid payload, it returns text that
 // the broker will reject, and the reason.
-type lineFormat func(line []byte) (message []byte, fault string)
+type lineEncoder func(line []byte) (message []byte, fault string)
 
 // publishTotals adds up the results of all batches.
 type publishTotals struct {
 	published, duplicates, refused int
-	uncopied                       int // messages neither copied nor stored in a stream, and so possibly unroutable
+	maybeUnroutable                int // messages neither copied nor stored in a stream, and so possibly unroutable
 	position                       eventstore.Position
 }
 
 // publishLines publishes the lines of in, batch by batch.
-func publishLines(c *call, in io.Reader, partial bool, format lineFormat) error {
+func publishLines(c *call, in io.Reader, partial bool, format lineEncoder) error {
 	reader := bufio.NewReaderSize(literal.TextReader(in), 1<<16)
 	began := time.Now()
 	add, done := showCounter("publishing", progressbar.OptionShowCount(), progressbar.OptionShowIts())
@@ -58,14 +58,14 @@ func publishLines(c *call, in io.Reader, partial bool, format lineFormat) error 
 		if err != nil {
 			return fmt.Errorf("read lines: %w", err)
 		}
-		if len(b.lines) == 0 {
+		if len(b.lineNumbers) == 0 {
 			break
 		}
 		if err := publishBatch(c, b, partial, &sum); err != nil {
 			return fmt.Errorf("publish lines %d to %d, after %d messages were published%s: %w",
-				b.lines[0], b.lines[len(b.lines)-1], sum.published, b.likelyCause(), err)
+				b.lineNumbers[0], b.lineNumbers[len(b.lineNumbers)-1], sum.published, b.likelyCause(), err)
 		}
-		add(len(b.lines))
+		add(len(b.lineNumbers))
 	}
 	done()
 	if sum == (publishTotals{}) {
@@ -73,32 +73,32 @@ func publishLines(c *call, in io.Reader, partial bool, format lineFormat) error 
 	}
 	if !c.json {
 		err := c.printResult(nil, "published %s in %s, %d of them duplicates, up to position %d",
-			quantity(sum.published, "message"), time.Since(began).Round(time.Millisecond), sum.duplicates, sum.position)
+			pluralize(sum.published, "message"), time.Since(began).Round(time.Millisecond), sum.duplicates, sum.position)
 		if err != nil {
 			return err
 		}
 	}
-	c.noteUnroutable(sum.uncopied)
+	c.noteUnroutable(sum.maybeUnroutable)
 	if sum.refused > 0 {
-		return errSomeRejected
+		return errSomeMessagesRefused
 	}
 	return nil
 }
 
 // readBatch reads the next lines. An empty batch means the end of the input. Blank lines
 // are skipped.
-func readBatch(r *bufio.Reader, line *int, format lineFormat) (batch, error) {
-	b := batch{faults: map[int]string{}}
-	for len(b.lines) < batchLines && len(b.text) < batchBytes {
+func readBatch(r *bufio.Reader, line *int, format lineEncoder) (batch, error) {
+	b := batch{errorByIndex: map[int]string{}}
+	for len(b.lineNumbers) < batchLines && len(b.text) < batchBytes {
 		text, err := r.ReadBytes('\n')
 		if len(text) > 0 {
 			*line++
 		}
 		if text = bytes.TrimSpace(text); len(text) > 0 {
 			message, fault := format(text)
-			b.faults[len(b.lines)] = fault
+			b.errorByIndex[len(b.lineNumbers)] = fault
 			b.text = append(append(b.text, message...), '\n')
-			b.lines = append(b.lines, *line)
+			b.lineNumbers = append(b.lineNumbers, *line)
 		}
 		if errors.Is(err, io.EOF) {
 			return b, nil
@@ -110,8 +110,8 @@ func readBatch(r *bufio.Reader, line *int, format lineFormat) (batch, error) {
 	return b, nil
 }
 
-// envelope returns a function that makes a message of a payload and the flags.
-func (f *publishFlags) envelope() (lineFormat, error) {
+// newLineEncoder returns a function that makes a message of a payload and the flags.
+func (f *publishFlags) newLineEncoder() (lineEncoder, error) {
 	m, err := f.message([]byte("0"))
 	if err != nil {
 		return nil, err
@@ -161,7 +161,7 @@ func isJSONLines(payload []byte) bool {
 // likelyCause returns a hint if the input does not seem to have one message per line.
 func (b batch) likelyCause() string {
 	switch {
-	case b.lines[0] == 1 && b.text[0] == '[':
+	case b.lineNumbers[0] == 1 && b.text[0] == '[':
 		return " (the input is a JSON array, which jq -c '.[]' turns into lines)"
 	case bytes.Contains(b.text, []byte("}\r{")):
 		return " (the lines end with a carriage return alone)"
@@ -173,13 +173,13 @@ func (b batch) likelyCause() string {
 func publishBatch(c *call, b batch, partial bool, sum *publishTotals) error {
 	result, err := c.broker.PublishBatch(c.ctx(), c.args[0], client.Batch{Lines: b.text, Partial: partial})
 	if problem, ok := errors.AsType[*api.Problem](err); ok {
-		return b.locate(problem)
+		return b.withLineIndexes(problem)
 	}
 	if err != nil {
 		return err
 	}
 	for i, m := range result.Messages {
-		b.reword(m.Error, i)
+		b.rewriteItemError(m.Error, i)
 	}
 	sum.add(result)
 	if c.json {
@@ -189,30 +189,30 @@ func publishBatch(c *call, b batch, partial bool, sum *publishTotals) error {
 	}
 	for i, m := range result.Messages {
 		if m.Error != nil {
-			fmt.Fprintf(c.cmd.ErrOrStderr(), "line %d: %s: %s: %s\n", b.lines[i], orNone(m.Error.Field), m.Error.Code, m.Error.Detail)
+			fmt.Fprintf(c.cmd.ErrOrStderr(), "line %d: %s: %s: %s\n", b.lineNumbers[i], orNone(m.Error.Field), m.Error.Code, m.Error.Detail)
 		}
 	}
 	return nil
 }
 
-// reword replaces the broker's error for an invalid input line with the CLI's own diagnosis, because the broker parsed
+// rewriteItemError replaces the broker's error for an invalid input line with the CLI's own diagnosis, because the broker parsed
 // the line as a whole message instead of as a payload.
-func (b batch) reword(item *api.ProblemItem, index int) {
-	if item != nil && b.faults[index] != "" {
-		item.Field, item.Code, item.Detail = "", eventstore.InvalidRequest, b.faults[index]
+func (b batch) rewriteItemError(item *api.ProblemItem, index int) {
+	if item != nil && b.errorByIndex[index] != "" {
+		item.Field, item.Code, item.Detail = "", eventstore.InvalidRequest, b.errorByIndex[index]
 	} else if item != nil {
-		item.Detail = parserText.ReplaceAllString(item.Detail, "$1, from byte $2.")
+		item.Detail = legacyJSONErrorPattern.ReplaceAllString(item.Detail, "$1, from byte $2.")
 	}
 }
 
-// parserText matches the invalid-JSON error of brokers up to 1.2.0, so that the CLI can strip the raw parser message
+// legacyJSONErrorPattern matches the invalid-JSON error of brokers up to 1.2.0, so that the CLI can strip the raw parser message
 // from it.
-var parserText = regexp.MustCompile(`^(This is not JSON): .*, at byte (\d+)\.$`)
+var legacyJSONErrorPattern = regexp.MustCompile(`^(This is not JSON): .*, at byte (\d+)\.$`)
 
 func (t *publishTotals) add(result api.PublishResult) {
 	for _, m := range result.Messages {
-		if staysOnlyInQueue(m) {
-			t.uncopied++
+		if mayBeUnroutable(m) {
+			t.maybeUnroutable++
 		}
 		switch {
 		case m.Error != nil:
@@ -232,22 +232,22 @@ type linesError struct{ *api.Problem }
 
 func (e *linesError) Unwrap() error { return e.Problem }
 
-// locate rewrites the item indexes in an API error to refer to lines of the whole input instead of this batch. They
+// withLineIndexes rewrites the item indexes in an API error to refer to lines of the whole input instead of this batch. They
 // stay zero-based, as in all API errors.
-func (b batch) locate(p *api.Problem) error {
+func (b batch) withLineIndexes(p *api.Problem) error {
 	moved := *p
 	moved.Errors = make([]api.ProblemItem, len(p.Errors))
 	for i, item := range p.Errors {
-		if item.Index != nil && *item.Index < len(b.lines) {
-			b.reword(&item, *item.Index)
-			at := b.lines[*item.Index] - 1
+		if item.Index != nil && *item.Index < len(b.lineNumbers) {
+			b.rewriteItemError(&item, *item.Index)
+			at := b.lineNumbers[*item.Index] - 1
 			item.Index = &at
 		}
 		moved.Errors[i] = item
 	}
 	if len(moved.Errors) > 0 && moved.Errors[0].Index != nil {
 		first := moved.Errors[0]
-		if b.faults[*p.Errors[0].Index] != "" {
+		if b.errorByIndex[*p.Errors[0].Index] != "" {
 			moved.Code = first.Code
 		}
 		moved.Detail = fmt.Sprintf("Line %d: %s", *first.Index+1, strings.TrimSpace(first.Field+" "+first.Detail))

@@ -21,7 +21,7 @@ func purgeCommand(c *cli) *cobra.Command {
 		Long:  "Remove all ready and delayed messages of a queue. Messages in flight and dead letters stay, and the log\nkeeps every message. The command asks first. Without a terminal it needs --yes.",
 	}
 	yes := cmd.Flags().BoolP("yes", "y", false, "do not ask before removing them")
-	cmd.RunE = c.remote(func(c *call) error {
+	cmd.RunE = c.withBroker(func(c *call) error {
 		if !*yes {
 			if err := c.confirmPurge(); err != nil {
 				return err
@@ -34,7 +34,7 @@ func purgeCommand(c *cli) *cobra.Command {
 		if purged == 0 {
 			return c.printResult(api.PurgeResult{}, "0 messages removed: %s", c.whyNotPurged())
 		}
-		return c.printResult(api.PurgeResult{Purged: purged}, "%s removed", quantity(purged, "message"))
+		return c.printResult(api.PurgeResult{Purged: purged}, "%s removed", pluralize(purged, "message"))
 	})
 	return cmd
 }
@@ -42,7 +42,7 @@ func purgeCommand(c *cli) *cobra.Command {
 var errNotPurged = errors.New("nothing was removed")
 
 func (c *call) confirmPurge() error {
-	if err := c.onTerminal(); err != nil {
+	if err := c.requireTerminal(); err != nil {
 		return err
 	}
 	channel, err := c.broker.Channel(c.ctx(), c.args[0])
@@ -59,20 +59,20 @@ func (c *call) inputIsTerminal() bool {
 	return ok && term.IsTerminal(int(file.Fd()))
 }
 
-// onTerminal returns a usage error if stdin is not a terminal, which a confirmation prompt needs.
-func (c *call) onTerminal() error {
+// requireTerminal returns a usage error if stdin is not a terminal, which a confirmation prompt needs.
+func (c *call) requireTerminal() error {
 	if !c.inputIsTerminal() {
-		return wrongUsage(c.cmd, "%s asks before it removes anything, which needs a terminal: give --yes", c.cmd.Name())
+		return usageErrorf(c.cmd, "%s asks before it removes anything, which needs a terminal: give --yes", c.cmd.Name())
 	}
 	return nil
 }
 
 // confirm names the log, and asks a question on a terminal.
 func (c *call) confirm(question string) error {
-	if err := c.onTerminal(); err != nil {
+	if err := c.requireTerminal(); err != nil {
 		return err
 	}
-	c.announceLog()
+	c.printLogIdentity()
 	fmt.Fprintf(c.cmd.ErrOrStderr(), "%s [y/N] ", question)
 	response, err := bufio.NewReader(c.cmd.InOrStdin()).ReadString('\n')
 	if err != nil && !errors.Is(err, io.EOF) {

@@ -63,9 +63,9 @@ func reconcileCommand(c *cli) *cobra.Command {
 	flags.BoolVar(&request.AtLeastOne, "at-least-one", false, "more than one effect is no difference")
 	flags.StringArrayVar(&request.Via, "via", nil, "follow only this channel between source and target (repeatable; default: all)")
 	flags.BoolVar(&request.Direct, "direct", false, "follow no channel between source and target")
-	filter := filterFlags(cmd)
+	filter := addFilterFlags(cmd)
 	flags.Lookup("match").Usage = "filter for the messages of the source: exact, topic, headers, or all for no filter (default: topic with --pattern, headers with --headers)"
-	run := c.remoteOrArchive(cmd, func(c *call) error {
+	run := c.withBrokerOrArchive(cmd, func(c *call) error {
 		request.Source, request.Target = c.args[0], c.args[1]
 		request.Since, request.Until = flagIfSet(cmd, "since", &since.Time), flagIfSet(cmd, "until", &until.Time)
 		request.From, request.To = eventstore.Position(*from), eventstore.Position(*to)
@@ -77,11 +77,11 @@ func reconcileCommand(c *cli) *cobra.Command {
 		case err != nil:
 			return err
 		case args[0] == args[1]:
-			return wrongUsage(cmd, "the target must be another channel than the source")
+			return usageErrorf(cmd, "the target must be another channel than the source")
 		case *within < 0:
-			return wrongUsage(cmd, "--within must not be negative")
+			return usageErrorf(cmd, "--within must not be negative")
 		case request.Direct && len(request.Via) > 0:
-			return wrongUsage(cmd, "give either --via or --direct")
+			return usageErrorf(cmd, "give either --via or --direct")
 		}
 		if err := checkPositive(cmd, "from", "to"); err != nil {
 			return err
@@ -106,7 +106,7 @@ func (c *call) reconcile(request api.ReconcileRequest) error {
 		if hide(); err != nil {
 			return err
 		}
-		if err := out.page(&page); err != nil {
+		if err := out.writePage(&page); err != nil {
 			return err
 		}
 		request.Cursor = page.NextCursor
@@ -203,8 +203,8 @@ func (t *reconcileTotal) table(out *table) {
 	out.row("as of", fmt.Sprintf("%s, position %d", cellText(t.AsOf), t.AsOfPosition))
 }
 
-// behindReasons explains why a response does not cover the newest events.
-var behindReasons = map[string]string{
+// lagExplanations explains why a response does not cover the newest events.
+var lagExplanations = map[string]string{
 	"transaction": "a transaction that has published is still open; see leat doctor",
 	"projection":  "the projection causes is behind; see leat projection list",
 }
@@ -216,7 +216,7 @@ func (t *reconcileTotal) warn(w io.Writer, request *api.ReconcileRequest) {
 		fmt.Fprintf(w, "leat: messages before position %d are not checked: retention has dropped them\n", t.From)
 	}
 	if t.Behind != "" {
-		fmt.Fprintf(w, "leat: events after position %d are not judged: %s\n", t.AsOfPosition, behindReasons[t.Behind])
+		fmt.Fprintf(w, "leat: events after position %d are not judged: %s\n", t.AsOfPosition, lagExplanations[t.Behind])
 	}
 	if t.Messages == 0 {
 		fmt.Fprintf(w, "leat: nothing was checked: %s has no such message up to %s\n", request.Source, cellText(t.AsOf))

@@ -34,14 +34,14 @@ func (c *call) reconcileOutput() (*reconcileOutput, error) {
 	return out, nil
 }
 
-func (o *reconcileOutput) page(page *api.Reconciliation) error {
+func (o *reconcileOutput) writePage(page *api.Reconciliation) error {
 	switch {
 	case o.selectsFromList:
 		return o.show(page, nil)
 	case o.field != nil:
 		return nil
 	case !o.json:
-		return o.rows(page)
+		return o.printRows(page)
 	}
 	for i, list := range differencesOf(page) {
 		if len(list) == 0 {
@@ -61,8 +61,8 @@ func (o *reconcileOutput) page(page *api.Reconciliation) error {
 	return nil
 }
 
-// rows prints one page as table rows. Column widths are fixed, because later pages are not known yet.
-func (o *reconcileOutput) rows(page *api.Reconciliation) error {
+// printRows prints one page as table rows. Column widths are fixed, because later pages are not known yet.
+func (o *reconcileOutput) printRows(page *api.Reconciliation) error {
 	var text bytes.Buffer
 	row := func(cells ...any) {
 		fmt.Fprintf(&text, "%-*v  %-*v  %-10v  %-10v  %v\n", max(7, len(page.To.String())), cells[0], len(cellText(page.AsOf)), cells[1], cells[2], cells[3], cells[4])
@@ -119,15 +119,15 @@ const spoolMemory = 1 << 20
 
 // spool is a buffer that spills to a temporary file.
 type spool struct {
-	file   *os.File
-	size   int64  // bytes written to the file
-	recent []byte // buffered bytes that follow the file's content
+	file     *os.File
+	size     int64  // bytes written to the file
+	buffered []byte // buffered bytes that follow the file's content
 }
 
-func (s *spool) empty() bool { return s.size == 0 && len(s.recent) == 0 }
+func (s *spool) empty() bool { return s.size == 0 && len(s.buffered) == 0 }
 
 func (s *spool) write(text []byte) (err error) {
-	if s.recent = append(s.recent, text...); len(s.recent) < spoolMemory {
+	if s.buffered = append(s.buffered, text...); len(s.buffered) < spoolMemory {
 		return nil
 	}
 	if s.file == nil {
@@ -136,16 +136,16 @@ func (s *spool) write(text []byte) (err error) {
 		}
 		_ = os.Remove(s.file.Name()) // unlink now, so that a kill leaves no file; if that fails, close removes it
 	}
-	n, err := s.file.Write(s.recent)
-	s.size, s.recent = s.size+int64(n), s.recent[:0]
+	n, err := s.file.Write(s.buffered)
+	s.size, s.buffered = s.size+int64(n), s.buffered[:0]
 	return err
 }
 
 func (s *spool) reader() io.Reader {
 	if s.file == nil {
-		return bytes.NewReader(s.recent)
+		return bytes.NewReader(s.buffered)
 	}
-	return io.MultiReader(io.NewSectionReader(s.file, 0, s.size), bytes.NewReader(s.recent))
+	return io.MultiReader(io.NewSectionReader(s.file, 0, s.size), bytes.NewReader(s.buffered))
 }
 
 func (s *spool) close() {

@@ -33,12 +33,12 @@ func relayDeclareCommand(c *cli) *cobra.Command {
 	flags.BoolVar(&spec.Delete, "delete", false, "delete the rows that were moved; then no long transaction holds the relay back")
 	flags.DurationVar((*time.Duration)(&spec.Every), "every", 0, "polling interval of the table (default 1s)")
 	flags.StringVar(&spec.From, "from", "earliest", "earliest, or latest, which skips the rows that are in the table already")
-	cmd.RunE = c.remote(func(c *call) error {
+	cmd.RunE = c.withBroker(func(c *call) error {
 		if (spec.Topic == "") == (spec.Table == "") || spec.Channel == "" {
-			return wrongUsage(cmd, "give --topic or --table, and --to")
+			return usageErrorf(cmd, "give --topic or --table, and --to")
 		}
 		relay, err := c.broker.DeclareRelay(c.ctx(), c.args[0], spec)
-		return c.relay(relay, err)
+		return c.printRelay(relay, err)
 	})
 	return cmd
 }
@@ -47,13 +47,13 @@ func relayListCommand(c *cli) *cobra.Command {
 	return &cobra.Command{
 		Use:   "list",
 		Short: "List relays, with the numbers of moved and waiting rows",
-		RunE: c.remote(func(c *call) error {
+		RunE: c.withBroker(func(c *call) error {
 			relays, err := c.broker.Relays(c.ctx())
 			if err != nil {
 				return err
 			}
 			return c.show(api.RelayList{Relays: relays}, func(t *table) {
-				t.list("relays", "RELAY", "TABLE", "CHANNEL", "MOVED", "LAG", "FAILURE")
+				t.startList("relays", "RELAY", "TABLE", "CHANNEL", "MOVED", "LAG", "FAILURE")
 				for i := range relays {
 					r := &relays[i]
 					t.row(r.Relay, terminalSafe(r.Table), r.Channel, r.Moved, r.Lag, failureText(r))
@@ -67,9 +67,9 @@ func relayShowCommand(c *cli) *cobra.Command {
 	return &cobra.Command{
 		Use:   "show <relay>",
 		Short: "Show a relay",
-		RunE: c.remote(func(c *call) error {
+		RunE: c.withBroker(func(c *call) error {
 			relay, err := c.broker.Relay(c.ctx(), c.args[0])
-			return c.relay(relay, err)
+			return c.printRelay(relay, err)
 		}),
 	}
 }
@@ -80,13 +80,13 @@ func relaySkipCommand(c *cli) *cobra.Command {
 		Short: "Skip the next row if its channel rejects it",
 		Long: "Skip the next row if its channel rejects it. The relay stops at such a row, and its failure names the\n" +
 			"offset. A relay that deletes rows also deletes this one.",
-		RunE: c.remote(func(c *call) error {
+		RunE: c.withBroker(func(c *call) error {
 			offset, err := c.offset(1)
 			if err != nil {
 				return err
 			}
 			relay, err := c.broker.SkipRelay(c.ctx(), c.args[0], int64(offset))
-			return c.relay(relay, err)
+			return c.printRelay(relay, err)
 		}),
 	}
 }
@@ -95,7 +95,7 @@ func relayDeleteCommand(c *cli) *cobra.Command {
 	return &cobra.Command{
 		Use:   "delete <relay>",
 		Short: "Delete a relay and its offset; the table and the channel stay",
-		RunE: c.remote(func(c *call) error {
+		RunE: c.withBroker(func(c *call) error {
 			if err := c.broker.DeleteRelay(c.ctx(), c.args[0]); err != nil {
 				return err
 			}
@@ -111,8 +111,8 @@ func failureText(r *api.Relay) string {
 	return terminalSafe(r.Failure)
 }
 
-// relay shows a relay, unless there was an error.
-func (c *call) relay(r api.Relay, err error) error {
+// printRelay shows a relay, unless there was an error.
+func (c *call) printRelay(r api.Relay, err error) error {
 	if err != nil {
 		return err
 	}

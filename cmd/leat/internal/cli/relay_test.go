@@ -37,5 +37,5 @@ func checkRelays(t *testing.T, p *clitest.Process, pool *pgxpool.Pool) {
 	require.Regexp(t, `lag +0\nfailure +-\n`, p.Leat("relay", "skip", "orders", "4"))
 	require.Regexp(t, `c +.*"order": 1`, p.Leat("peek", "relayed"))
 	require.Contains(t, p.Leat("relay", "delete", "orders"), "relay orders is deleted")
-	require.Contains(t, p.Exits(exitNothing, "", "relay", "show", "orders").Errs, "relay_not_found")
+	require.Contains(t, p.Exits(exitNoResult, "", "relay", "show", "orders").Errs, "relay_not_found")
 }

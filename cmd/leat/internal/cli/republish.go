@@ -34,7 +34,7 @@ type republishFlags struct {
 	wait                 time.Duration
 	ackedBy              string
 	ids                  []string
-	again                bool
+	reprocess            bool
 	limit                int
 }
 
@@ -74,15 +74,15 @@ func republishStartCommand(c *cli) *cobra.Command {
 	flags.StringVarP(&f.key, "key", "k", "", "pattern of routing keys: words with dots between them, where * is one word and # is any number of words")
 	flags.StringVar(&f.ackedBy, "acked-by", "", "only messages that this user or client has acked, where * is any text; times and positions are then those of the acks")
 	flags.StringArrayVar(&f.ids, "id", nil, "only these messages: ids separated by commas, @FILE with one on each line, or - for stdin (repeatable)")
-	flags.BoolVar(&f.again, "again", false, "mark the copies, so that inboxes process them once more")
+	flags.BoolVar(&f.reprocess, "again", false, "mark the copies, so that inboxes process them once more")
 	flags.IntVarP(&f.limit, "limit", "n", 0, "list at most this many messages in the dry run of a recall, up to 100000 (default 1000)")
 	flags.IntVar(&f.rate, "rate", 0, "messages per second (default: no limit)")
 	flags.BoolVar(&f.dryRun, "dry-run", false, "only count the messages, and publish nothing; for a recall, also list them and count their effects")
 	flags.DurationVar(&f.wait, "wait", 0, "how long to wait for open transactions that have published, at most 1h; then the error names the session (default 5s)")
 	location := flags.String("archive", "", "take the messages from this archive, a directory or s3://bucket/prefix, instead of the broker's log")
-	selectOnce(cmd, "from", "to", "from-offset", "to-offset", "since", "until", "key")
-	selectors(cmd, "acked-by")
-	cmd.RunE = c.remote(func(c *call) error {
+	rejectRepeatedFlags(cmd, "from", "to", "from-offset", "to-offset", "since", "until", "key")
+	rejectRepeatedOrEmpty(cmd, "acked-by")
+	cmd.RunE = c.withBroker(func(c *call) error {
 		request, err := f.request(cmd, c.args[0], c.args[1])
 		if err != nil {
 			return err
@@ -100,17 +100,17 @@ func republishStartCommand(c *cli) *cobra.Command {
 func (f *republishFlags) request(cmd *cobra.Command, source, target string) (api.RepublishRequest, error) {
 	for name, number := range map[string]int64{"from": f.from, "to": f.to, "rate": int64(f.rate), "limit": int64(f.limit)} {
 		if cmd.Flags().Changed(name) && number < 1 {
-			return api.RepublishRequest{}, wrongUsage(cmd, "--%s must be at least 1", name)
+			return api.RepublishRequest{}, usageErrorf(cmd, "--%s must be at least 1", name)
 		}
 	}
 	if f.fromOffset < 0 || f.toOffset < 0 {
-		return api.RepublishRequest{}, wrongUsage(cmd, "--from-offset and --to-offset must not be negative")
+		return api.RepublishRequest{}, usageErrorf(cmd, "--from-offset and --to-offset must not be negative")
 	}
-	if cmd.Flags().Changed("archive") && (f.ackedBy != "" || f.ids != nil || f.again) {
-		return api.RepublishRequest{}, wrongUsage(cmd, "--acked-by, --id and --again need the messages in the broker's log, so they do not go with --archive")
+	if cmd.Flags().Changed("archive") && (f.ackedBy != "" || f.ids != nil || f.reprocess) {
+		return api.RepublishRequest{}, usageErrorf(cmd, "--acked-by, --id and --again need the messages in the broker's log, so they do not go with --archive")
 	}
 	if f.limit > 0 && !f.dryRun {
-		return api.RepublishRequest{}, wrongUsage(cmd, "--limit only shortens the list of a --dry-run")
+		return api.RepublishRequest{}, usageErrorf(cmd, "--limit only shortens the list of a --dry-run")
 	}
 	ids, err := readIDs(cmd, f.ids)
 	return api.RepublishRequest{
@@ -118,7 +118,7 @@ func (f *republishFlags) request(cmd *cobra.Command, source, target string) (api
 		FromOffset: (*eventstore.Offset)(flagIfSet(cmd, "from-offset", &f.fromOffset)),
 		ToOffset:   (*eventstore.Offset)(flagIfSet(cmd, "to-offset", &f.toOffset)),
 		Since:      orNil(f.since.Time), Until: orNil(f.until.Time), Key: flagIfSet(cmd, "key", &f.key), Rate: f.rate, DryRun: f.dryRun,
-		Wait: api.Duration(f.wait), AckedBy: flagIfSet(cmd, "acked-by", &f.ackedBy), IDs: flagIfSet(cmd, "id", &ids), Again: f.again, Limit: f.limit,
+		Wait: api.Duration(f.wait), AckedBy: flagIfSet(cmd, "acked-by", &f.ackedBy), IDs: flagIfSet(cmd, "id", &ids), Again: f.reprocess, Limit: f.limit,
 	}, err
 }
 
@@ -126,10 +126,10 @@ func republishResumeCommand(c *cli) *cobra.Command {
 	return &cobra.Command{
 		Use:   "resume <republish-id>",
 		Short: "Resume a republish where it stopped; another client that still runs it has to stop",
-		RunE: c.remote(func(c *call) error {
+		RunE: c.withBroker(func(c *call) error {
 			id, err := eventstore.ParsePosition(c.args[0])
 			if err != nil {
-				return wrongUsage(c.cmd, "%q is not the id of a republish: leat republish list shows them", c.args[0])
+				return usageErrorf(c.cmd, "%q is not the id of a republish: leat republish list shows them", c.args[0])
 			}
 			return c.republish(func(progress func(api.Republish)) (api.Republish, error) {
 				return c.broker.ResumeRepublish(c.ctx(), id, progress)
@@ -161,7 +161,7 @@ func (c *call) republish(run func(progress func(api.Republish)) (api.Republish, 
 		fmt.Fprintf(c.errs, "leat: only the first %d messages are listed; --limit lists more\n", len(p.Messages))
 	}
 	if p := republish.Preview; p != nil && p.Behind != "" {
-		fmt.Fprintln(c.errs, "leat: the newest effects are not counted:", behindReasons[p.Behind])
+		fmt.Fprintln(c.errs, "leat: the newest effects are not counted:", lagExplanations[p.Behind])
 	}
 	if err == nil && republish.ID != 0 && republish.Gone > 0 {
 		return errSomeUnchanged
@@ -196,9 +196,9 @@ func previewTable(t *table, p *api.RecallPreview) {
 
 // republishText describes the result of a republish or of a dry run.
 func republishText(r api.Republish) string {
-	text := fmt.Sprintf("%s of %s republished into %s (republish %d)", quantity(r.Messages, "message"), terminalSafe(r.Source), terminalSafe(r.Target), r.ID)
+	text := fmt.Sprintf("%s of %s republished into %s (republish %d)", pluralize(r.Messages, "message"), terminalSafe(r.Source), terminalSafe(r.Target), r.ID)
 	if r.ID == 0 {
-		text = fmt.Sprintf("%s, %d bytes, would be republished into %s", quantity(r.Messages, "message"), r.Bytes, terminalSafe(r.Target))
+		text = fmt.Sprintf("%s, %d bytes, would be republished into %s", pluralize(r.Messages, "message"), r.Bytes, terminalSafe(r.Target))
 	}
 	return text + countsText(r)
 }
@@ -230,16 +230,16 @@ func republishListCommand(c *cli) *cobra.Command {
 	flags := cmd.Flags()
 	limit := flags.IntP("limit", "n", 100, "show at most this many, 1 to 1000")
 	cursor := flags.String("cursor", "", "continue after the previous page")
-	cmd.RunE = c.remote(func(c *call) error {
+	cmd.RunE = c.withBroker(func(c *call) error {
 		if *limit < 1 || *limit > 1000 {
-			return wrongUsage(cmd, "--limit must be from 1 to 1000")
+			return usageErrorf(cmd, "--limit must be from 1 to 1000")
 		}
 		page, err := c.broker.Republishes(c.ctx(), *cursor, *limit)
 		if err != nil {
 			return err
 		}
 		return c.show(page, func(t *table) {
-			t.list("republishes", "REPUBLISH", "SOURCE", "TARGET", "STARTED", "CHANGED", "MESSAGES", "DONE")
+			t.startList("republishes", "REPUBLISH", "SOURCE", "TARGET", "STARTED", "CHANGED", "MESSAGES", "DONE")
 			for _, r := range page.Republishes {
 				t.row(r.ID, terminalSafe(r.Source), terminalSafe(r.Target), r.StartedAt, r.ChangedAt, r.Messages, fmt.Sprintf("%.0f %%", 100*r.Done))
 			}

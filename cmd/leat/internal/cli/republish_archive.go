@@ -20,31 +20,31 @@ import (
 
 // Limits on the messages and bytes in one publish request. The last message may take the batch over the byte limit.
 const (
-	archivedBatch      = 1000
-	archivedBatchBytes = 1 << 20
+	archivedBatchMessages = 1000
+	archivedBatchBytes    = 1 << 20
 )
 
 // archivedRepublish republishes messages from an archive. They are published as new messages rather than as copies,
 // because a copy requires its original to be in the log.
 type archivedRepublish struct {
 	*call
-	request      *api.RepublishRequest
-	result       api.Republish
-	target       api.Channel
-	log          archive.Comparison
-	recordsCause bool             // each new message records the archived original as its cause
-	foreign      eventstore.LogID // the log of the archive, if that is known and is not the broker's
-	count        func(int)
+	request       *api.RepublishRequest
+	result        api.Republish
+	target        api.Channel
+	logComparison archive.Comparison
+	recordsCause  bool             // each new message records the archived original as its cause
+	foreignLogID  eventstore.LogID // the log of the archive, if that is known and is not the broker's
+	addProgress   func(int)
 
-	batch []api.Message
-	bytes int
-	next  eventstore.Position // log position of the batch's first message
+	batch         []api.Message
+	bytes         int
+	batchPosition eventstore.Position // log position of the batch's first message
 }
 
 func (c *call) republishArchived(location string, request *api.RepublishRequest) error {
-	filter, err := pastFilter(request)
+	filter, err := archivedMessageFilter(request)
 	if err != nil {
-		return wrongUsage(c.cmd, "--key: %v", err)
+		return usageErrorf(c.cmd, "--key: %v", err)
 	}
 	reader, err := openReader(c.cmd, location, (*archive.Reader).Check)
 	if err != nil {
@@ -54,11 +54,11 @@ func (c *call) republishArchived(location string, request *api.RepublishRequest)
 	if r.target, err = c.broker.Channel(c.ctx(), request.Target); err != nil {
 		return err
 	}
-	if r.log, err = reader.Compare(c.ctx(), c.log()); err != nil {
+	if r.logComparison, err = reader.Compare(c.ctx(), c.log()); err != nil {
 		return err
 	}
-	if !r.log.Same {
-		if r.foreign, err = reader.LogID(c.ctx()); err != nil {
+	if !r.logComparison.Same {
+		if r.foreignLogID, err = reader.LogID(c.ctx()); err != nil {
 			return err
 		}
 	}
@@ -66,10 +66,10 @@ func (c *call) republishArchived(location string, request *api.RepublishRequest)
 	if err != nil {
 		return err
 	}
-	r.recordsCause = r.log.Same && slices.Contains(session.Features, api.FeatureCauses)
+	r.recordsCause = r.logComparison.Same && slices.Contains(session.Features, api.FeatureCauses)
 	r.result = api.Republish{Source: request.Source, Target: request.Target, Rate: request.Rate, StartedAt: time.Now().UTC()}
 	var done func()
-	r.count, done = showCounter("republish", progressbar.OptionShowIts())
+	r.addProgress, done = showCounter("republish", progressbar.OptionShowIts())
 	ctx, skipped := archive.SkipDamaged(c.ctx())
 	if r.result.From, r.result.To, err = queries.OfArchive(reader).PastMessages(ctx, filter, r.add); err == nil {
 		err = r.flush()
@@ -78,8 +78,8 @@ func (c *call) republishArchived(location string, request *api.RepublishRequest)
 	if refusal, ok := errors.AsType[*eventstore.Error](err); ok { // convert the error to the API problem that a broker would return
 		err = api.NewProblem(refusal.Code, strings.TrimSpace(refusal.Field+" "+refusal.Message))
 	}
-	if err != nil && r.next > 0 && !request.DryRun {
-		return fmt.Errorf("%d messages done (go on with --from %d, which may repeat some): %w", r.result.Messages, r.next, err)
+	if err != nil && r.batchPosition > 0 && !request.DryRun {
+		return fmt.Errorf("%d messages done (go on with --from %d, which may repeat some): %w", r.result.Messages, r.batchPosition, err)
 	} else if err != nil {
 		return cmp.Or(skipped(), err)
 	}
@@ -89,7 +89,7 @@ func (c *call) republishArchived(location string, request *api.RepublishRequest)
 	return err
 }
 
-func pastFilter(r *api.RepublishRequest) (f queries.PastFilter, err error) {
+func archivedMessageFilter(r *api.RepublishRequest) (f queries.PastFilter, err error) {
 	f = queries.PastFilter{Channel: r.Source, From: r.From, To: r.To, FromOffset: r.FromOffset, ToOffset: r.ToOffset}
 	if r.Since != nil {
 		f.Since = *r.Since
@@ -104,7 +104,7 @@ func pastFilter(r *api.RepublishRequest) (f queries.PastFilter, err error) {
 }
 
 func (r *archivedRepublish) add(m *queries.PastMessage) error {
-	if m.Gone || r.log.Erased[m.OriginID] {
+	if m.Gone || r.logComparison.Erased[m.OriginID] {
 		r.result.Gone++
 		return nil
 	}
@@ -119,14 +119,14 @@ func (r *archivedRepublish) add(m *queries.PastMessage) error {
 	}
 	if r.recordsCause {
 		message.CausedBy = []eventstore.MessageID{m.ID}
-	} else if r.foreign != "" {
-		message.Headers = withForeignCause(m.Headers, r.foreign, m.ID)
+	} else if r.foreignLogID != "" {
+		message.Headers = withForeignCause(m.Headers, r.foreignLogID, m.ID)
 	}
 	if len(r.batch) == 0 {
-		r.next = m.Position
+		r.batchPosition = m.Position
 	}
 	r.batch, r.bytes = append(r.batch, message), r.bytes+len(m.Payload)+len(m.Headers)
-	if rate := r.request.Rate; len(r.batch) == archivedBatch || rate > 0 && len(r.batch) >= rate/10 {
+	if rate := r.request.Rate; len(r.batch) == archivedBatchMessages || rate > 0 && len(r.batch) >= rate/10 {
 		return r.flush()
 	}
 	return nil
@@ -167,7 +167,7 @@ func (r *archivedRepublish) flush() (err error) {
 			r.result.Dead++
 		}
 	}
-	r.count(len(r.batch))
+	r.addProgress(len(r.batch))
 	r.batch, r.bytes = r.batch[:0], 0
 	return nil
 }

@@ -50,9 +50,9 @@ func restoreCommand(c *cli) *cobra.Command {
 	flags.StringVar(&config.TokenFile, "new-token-file", "", "file for a new token of an administrator, if there are users (default: admin.token in --data, or in the current folder)")
 	flags.Var(newParsedFlag(&from.PseudonymKey, "", readPseudonymKey), "pseudonym-key",
 		"file with the pseudonym key of the original database, so that erased keys keep their versions")
-	selectors(cmd, "archive", "until")
-	selectOnce(cmd, "database-url", "data")
-	fromEnvironment(flags, "database-url", "data")
+	rejectRepeatedOrEmpty(cmd, "archive", "until")
+	rejectRepeatedFlags(cmd, "database-url", "data")
+	bindFlagsToEnv(flags, "database-url", "data")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		if config.DatabaseURL != "" && config.Data != "" { // a flag wins over the environment
 			if config.Data == os.Getenv("LEAT_DATA") {
@@ -63,9 +63,9 @@ func restoreCommand(c *cli) *cobra.Command {
 		}
 		switch {
 		case from.Dir == "":
-			return wrongUsage(cmd, "name the folder of the archive with --archive")
+			return usageErrorf(cmd, "name the folder of the archive with --archive")
 		case (config.DatabaseURL == "") == (config.Data == ""):
-			return wrongUsage(cmd, "give either --database-url (LEAT_DATABASE_URL) or --data (LEAT_DATA)")
+			return usageErrorf(cmd, "give either --database-url (LEAT_DATABASE_URL) or --data (LEAT_DATA)")
 		case config.TokenFile == "":
 			config.TokenFile = filepath.Join(config.Data, "admin.token")
 		}

@@ -8,20 +8,20 @@ import (
 	"leat/eventstore/evidence"
 )
 
-// result is a type that a command prints with -o json.
-type result struct {
-	goType reflect.Type
-	items  string // for a list result, the field that holds the items
+// resultType is a type that a command prints with -o json.
+type resultType struct {
+	goType     reflect.Type
+	itemsField string // for a list result, the field that holds the items
 }
 
-func objectOf[T any]() []result { return listOf[T]("") }
+func objectResult[T any]() []resultType { return listResult[T]("") }
 
-func listOf[T any](items string) []result { return []result{{reflect.TypeFor[T](), items}} }
+func listResult[T any](items string) []resultType { return []resultType{{reflect.TypeFor[T](), items}} }
 
-// results has what each command prints, so that --field can be checked before the command runs. nil: the output has no fields.
-var results = func() map[string][]result {
-	all := map[string][]result{}
-	add := func(r []result, commands ...string) {
+// resultTypesByCommand has what each command prints, so that --field can be checked before the command runs. nil: the output has no fields.
+var resultTypesByCommand = func() map[string][]resultType {
+	all := map[string][]resultType{}
+	add := func(r []resultType, commands ...string) {
 		for _, name := range commands {
 			all[name] = append(all[name], r...)
 		}
@@ -30,89 +30,89 @@ var results = func() map[string][]result {
 		"user delete", "token revoke", "config schema", "log checkpoint", "log key",
 		"signing-key create", "signing-key show", "signing-key rotate", "signing-key retire", "sandbox")
 
-	add(listOf[api.PublishResult]("messages"), "publish")
-	add(listOf[api.PollResult]("deliveries"), "poll")
-	add(objectOf[api.Delivery](), "consume")
-	add(objectOf[api.StreamMessage](), "tail")
-	add(objectOf[api.SettleResult](), "ack", "nack", "extend", "release")
-	add(objectOf[api.RelieveResult](), "release", "disconnect")
-	add(objectOf[api.TransactionResult](), "transact")
-	add(objectOf[api.WaitingMessage](), "alter")
-	add(objectOf[api.CancelResult](), "cancel")
-	add(objectOf[api.PurgeResult](), "purge")
+	add(listResult[api.PublishResult]("messages"), "publish")
+	add(listResult[api.PollResult]("deliveries"), "poll")
+	add(objectResult[api.Delivery](), "consume")
+	add(objectResult[api.StreamMessage](), "tail")
+	add(objectResult[api.SettleResult](), "ack", "nack", "extend", "release")
+	add(objectResult[api.RelieveResult](), "release", "disconnect")
+	add(objectResult[api.TransactionResult](), "transact")
+	add(objectResult[api.WaitingMessage](), "alter")
+	add(objectResult[api.CancelResult](), "cancel")
+	add(objectResult[api.PurgeResult](), "purge")
 
-	add(objectOf[api.Channel](), "channel show", "channel declare", "channel alter", "pause", "resume")
-	add(listOf[api.ChannelList]("channels"), "channel list")
-	add(objectOf[api.Link](), "link declare", "link show", "link alter", "link enable", "link disable")
-	add(listOf[api.LinkPage]("links"), "link list")
-	add(objectOf[api.Point](), "point show", "point create", "point commit", "point reset", "point skip", "point alter", "point wait", "pause", "resume")
-	add(listOf[api.PointPage]("points"), "point list")
-	add(objectOf[api.PointOutcome](), "point fail")
-	add(objectOf[api.Relay](), "relay declare", "relay show", "relay skip")
-	add(listOf[api.RelayList]("relays"), "relay list")
-	add(objectOf[api.Mirror](), "mirror declare", "mirror show", "mirror skip")
-	add(listOf[api.MirrorList]("mirrors"), "mirror list")
-	add(objectOf[api.Schedule](), "schedule declare", "schedule show")
-	add(objectOf[api.Published](), "schedule run")
-	add(listOf[api.ScheduleList]("schedules"), "schedule list")
-	add(listOf[api.Plan]("changes"), "config plan", "config apply")
-	add(objectOf[api.Configuration](), "config export", "config import")
-	add(listOf[api.RevisionPage]("revisions"), "config history")
+	add(objectResult[api.Channel](), "channel show", "channel declare", "channel alter", "pause", "resume")
+	add(listResult[api.ChannelList]("channels"), "channel list")
+	add(objectResult[api.Link](), "link declare", "link show", "link alter", "link enable", "link disable")
+	add(listResult[api.LinkPage]("links"), "link list")
+	add(objectResult[api.Point](), "point show", "point create", "point commit", "point reset", "point skip", "point alter", "point wait", "pause", "resume")
+	add(listResult[api.PointPage]("points"), "point list")
+	add(objectResult[api.PointOutcome](), "point fail")
+	add(objectResult[api.Relay](), "relay declare", "relay show", "relay skip")
+	add(listResult[api.RelayList]("relays"), "relay list")
+	add(objectResult[api.Mirror](), "mirror declare", "mirror show", "mirror skip")
+	add(listResult[api.MirrorList]("mirrors"), "mirror list")
+	add(objectResult[api.Schedule](), "schedule declare", "schedule show")
+	add(objectResult[api.Published](), "schedule run")
+	add(listResult[api.ScheduleList]("schedules"), "schedule list")
+	add(listResult[api.Plan]("changes"), "config plan", "config apply")
+	add(objectResult[api.Configuration](), "config export", "config import")
+	add(listResult[api.RevisionPage]("revisions"), "config history")
 
-	add(listOf[api.MessagePage]("messages"), "peek")
-	add(listOf[api.StreamPage]("messages"), "peek")
-	add(objectOf[api.StoredMessage](), "message")
-	add(listOf[api.Found]("messages"), "find")
-	add(listOf[api.Lineage]("messages"), "trace")
-	add(listOf[api.Flow]("messages"), "trace")
-	add(listOf[api.KeyHeadPage]("keys"), "key list")
-	add(objectOf[api.KeyPage](), "key show")
-	add(objectOf[api.Event](), "log")
-	add(listOf[api.StatisticsList]("statistics"), "stats")
-	add(listOf[api.ConsumerList]("consumers"), "consumers")
-	add(listOf[api.FailureList]("failures"), "failures")
+	add(listResult[api.MessagePage]("messages"), "peek")
+	add(listResult[api.StreamPage]("messages"), "peek")
+	add(objectResult[api.StoredMessage](), "message")
+	add(listResult[api.Found]("messages"), "find")
+	add(listResult[api.Lineage]("messages"), "trace")
+	add(listResult[api.Flow]("messages"), "trace")
+	add(listResult[api.KeyHeadPage]("keys"), "key list")
+	add(objectResult[api.KeyPage](), "key show")
+	add(objectResult[api.Event](), "log")
+	add(listResult[api.StatisticsList]("statistics"), "stats")
+	add(listResult[api.ConsumerList]("consumers"), "consumers")
+	add(listResult[api.FailureList]("failures"), "failures")
 
-	add(listOf[api.DeadLetterGroups]("groups"), "dead-letters count")
-	add(listOf[api.DeadLetterPage]("deadLetters"), "dead-letters list")
-	add(objectOf[api.RecoverResult](), "dead-letters recover")
-	add(objectOf[api.CorrectResult](), "dead-letters correct")
-	add(objectOf[api.PurgeDeadLettersResult](), "dead-letters purge")
-	add(listOf[api.CircuitPage]("circuits"), "circuit list")
-	add(objectOf[api.CircuitResult](), "circuit open", "circuit close")
-	add(objectOf[api.Republish](), "republish start", "republish resume")
-	add(listOf[api.RepublishPage]("republishes"), "republish list")
+	add(listResult[api.DeadLetterGroups]("groups"), "dead-letters count")
+	add(listResult[api.DeadLetterPage]("deadLetters"), "dead-letters list")
+	add(objectResult[api.RecoverResult](), "dead-letters recover")
+	add(objectResult[api.CorrectResult](), "dead-letters correct")
+	add(objectResult[api.PurgeDeadLettersResult](), "dead-letters purge")
+	add(listResult[api.CircuitPage]("circuits"), "circuit list")
+	add(objectResult[api.CircuitResult](), "circuit open", "circuit close")
+	add(objectResult[api.Republish](), "republish start", "republish resume")
+	add(listResult[api.RepublishPage]("republishes"), "republish list")
 
-	add(objectOf[api.User](), "user create", "user alter", "user show")
-	add(objectOf[api.Session](), "user show")
-	add(listOf[api.UserList]("users"), "user list")
-	add(objectOf[api.Token](), "token create")
-	add(listOf[api.TokenList]("tokens"), "token list")
+	add(objectResult[api.User](), "user create", "user alter", "user show")
+	add(objectResult[api.Session](), "user show")
+	add(listResult[api.UserList]("users"), "user list")
+	add(objectResult[api.Token](), "token create")
+	add(listResult[api.TokenList]("tokens"), "token list")
 
 	add(nil, "context unset", "context delete")
-	add(objectOf[contextInfo](), "context save", "context use", "context show")
-	add(listOf[contextList]("contexts"), "context list")
+	add(objectResult[contextInfo](), "context save", "context use", "context show")
+	add(listResult[contextList]("contexts"), "context list")
 
-	add(objectOf[api.Status](), "status")
-	add(objectOf[versionResult](), "version")
-	add(objectOf[api.Readiness](), "ready")
-	add(objectOf[api.Examination](), "doctor")
-	add(objectOf[migration](), "migrate")
-	add(objectOf[api.RebuildResult](), "rebuild")
-	add(listOf[api.ProjectionList]("projections"), "projection list")
-	add(objectOf[api.ProjectionResult](), "projection stop", "projection start", "projection rebuild", "projection retry", "projection skip")
-	add(objectOf[benchReport](), "bench", "bench publish", "bench consume", "bench both", "bench latency", "bench stream")
+	add(objectResult[api.Status](), "status")
+	add(objectResult[versionResult](), "version")
+	add(objectResult[api.Readiness](), "ready")
+	add(objectResult[api.Examination](), "doctor")
+	add(objectResult[migration](), "migrate")
+	add(objectResult[api.RebuildResult](), "rebuild")
+	add(listResult[api.ProjectionList]("projections"), "projection list")
+	add(objectResult[api.ProjectionResult](), "projection stop", "projection start", "projection rebuild", "projection retry", "projection skip")
+	add(objectResult[benchReport](), "bench", "bench publish", "bench consume", "bench both", "bench latency", "bench stream")
 
-	add(listOf[api.Log]("partitions"), "log partitions")
-	add(objectOf[api.LogIdentity](), "log name")
-	add(objectOf[api.SealResult](), "log seal")
-	add(objectOf[archive.Manifest](), "archive")
-	add(objectOf[archive.Restored](), "restore")
-	add(objectOf[api.Erasure](), "erase")
-	add(objectOf[api.Reconciliation](), "reconcile")
-	add(objectOf[api.VerifyResult](), "verify")
-	add(objectOf[chainResult](), "verify")
-	add(objectOf[evidence.Verified](), "verify")
-	add(objectOf[evidence.VerifiedFlow](), "verify")
-	add(objectOf[archive.Verified](), "verify")
+	add(listResult[api.Log]("partitions"), "log partitions")
+	add(objectResult[api.LogIdentity](), "log name")
+	add(objectResult[api.SealResult](), "log seal")
+	add(objectResult[archive.Manifest](), "archive")
+	add(objectResult[archive.Restored](), "restore")
+	add(objectResult[api.Erasure](), "erase")
+	add(objectResult[api.Reconciliation](), "reconcile")
+	add(objectResult[api.VerifyResult](), "verify")
+	add(objectResult[chainResult](), "verify")
+	add(objectResult[evidence.Verified](), "verify")
+	add(objectResult[evidence.VerifiedFlow](), "verify")
+	add(objectResult[archive.Verified](), "verify")
 	return all
 }()

@@ -32,7 +32,7 @@ func Main(buildVersion string) int {
 func Run(ctx context.Context, args []string, in io.Reader, out, errs io.Writer) int {
 	c := &cli{log: errs}
 	cmd := root(c)
-	acceptSpellings(cmd, args)
+	allowLenientFlagValues(cmd, args)
 	out, errs = &escaper{to: out}, &escaper{to: errs}
 	cmd.SetArgs(args)
 	cmd.SetIn(in)
@@ -79,8 +79,8 @@ func root(c *cli) *cobra.Command {
 	c.addFlags(cmd)
 	addCommands(c, cmd)
 	addAliases(c, cmd)
-	c.checkUsage(cmd)
-	cmd.AddCommand(&cobra.Command{Use: "exit-codes", Short: "What each exit code means, for scripts", Long: exitCodes}) // a help topic
+	c.installUsageChecks(cmd)
+	cmd.AddCommand(&cobra.Command{Use: "exit-codes", Short: "What each exit code means, for scripts", Long: exitCodesHelp}) // a help topic
 	return cmd
 }
 

@@ -14,8 +14,8 @@ import (
 	"leat/cmd/leat/internal/sandbox"
 )
 
-// kitVariables are read by the clients' test kits, which pass their environment on to leat sandbox.
-var kitVariables = []string{"LEAT_PROGRAM", "LEAT_SANDBOX_URL"}
+// testKitVariables are read by the clients' test kits, which pass their environment on to leat sandbox.
+var testKitVariables = []string{"LEAT_PROGRAM", "LEAT_SANDBOX_URL"}
 
 func sandboxCommand(c *cli) *cobra.Command {
 	cmd := &cobra.Command{

@@ -37,15 +37,15 @@ func scheduleDeclareCommand(c *cli) *cobra.Command {
 	flags.StringVar(&spec.Cron, "cron", "", "minute, hour, day of month, month and day of week; six fields begin with the second")
 	flags.StringVar(&spec.Zone, "zone", "", "time zone of --cron, such as Europe/Berlin (default UTC)")
 	flags.StringVar(&spec.Channel, "to", "", "channel that gets the messages")
-	f.addContent(flags)
-	cmd.RunE = c.remote(func(c *call) error {
+	f.addContentFlags(flags)
+	cmd.RunE = c.withBroker(func(c *call) error {
 		if spec.Cron == "" || spec.Channel == "" {
-			return wrongUsage(cmd, "give --cron and --to")
+			return usageErrorf(cmd, "give --cron and --to")
 		}
 		if err := f.check(c); err != nil {
 			return err
 		}
-		in, err := f.open(c)
+		in, err := f.openInput(c)
 		if err != nil {
 			return err
 		}
@@ -61,7 +61,7 @@ func scheduleDeclareCommand(c *cli) *cobra.Command {
 		spec.RoutingKey, spec.Payload, spec.PayloadBase64, spec.ContentType = m.RoutingKey, m.Payload, m.PayloadBase64, m.ContentType
 		spec.Headers, spec.Priority, spec.TTL = m.Headers, m.Priority, m.TTL
 		schedule, err := c.broker.DeclareSchedule(c.ctx(), c.args[0], spec)
-		return c.schedule(&schedule, err)
+		return c.printSchedule(&schedule, err)
 	})
 	return cmd
 }
@@ -70,16 +70,16 @@ func scheduleListCommand(c *cli) *cobra.Command {
 	return &cobra.Command{
 		Use:   "list",
 		Short: "List schedules, with their next run time",
-		RunE: c.remote(func(c *call) error {
+		RunE: c.withBroker(func(c *call) error {
 			schedules, err := c.broker.Schedules(c.ctx())
 			if err != nil {
 				return err
 			}
 			return c.show(api.ScheduleList{Schedules: schedules}, func(t *table) {
-				t.list("schedules", "SCHEDULE", "CHANNEL", "CRON", "ZONE", "NEXT", "LAST MESSAGE", "FAILURE")
+				t.startList("schedules", "SCHEDULE", "CHANNEL", "CRON", "ZONE", "NEXT", "LAST MESSAGE", "FAILURE")
 				for i := range schedules {
 					s := &schedules[i]
-					t.row(s.Schedule, s.Channel, terminalSafe(s.Cron), s.Zone, s.Next[0], lastMessage(s), orNone(s.Failure))
+					t.row(s.Schedule, s.Channel, terminalSafe(s.Cron), s.Zone, s.Next[0], lastMessageText(s), orNone(s.Failure))
 				}
 			})
 		}),
@@ -90,9 +90,9 @@ func scheduleShowCommand(c *cli) *cobra.Command {
 	return &cobra.Command{
 		Use:   "show <schedule>",
 		Short: "Show a schedule, with its next run times",
-		RunE: c.remote(func(c *call) error {
+		RunE: c.withBroker(func(c *call) error {
 			schedule, err := c.broker.Schedule(c.ctx(), c.args[0])
-			return c.schedule(&schedule, err)
+			return c.printSchedule(&schedule, err)
 		}),
 	}
 }
@@ -101,7 +101,7 @@ func scheduleRunCommand(c *cli) *cobra.Command {
 	return &cobra.Command{
 		Use:   "run <schedule>",
 		Short: "Publish a schedule's message now; its regular times stay as they are",
-		RunE: c.remote(func(c *call) error {
+		RunE: c.withBroker(func(c *call) error {
 			published, err := c.broker.RunSchedule(c.ctx(), c.args[0])
 			if err != nil {
 				return err
@@ -115,7 +115,7 @@ func scheduleDeleteCommand(c *cli) *cobra.Command {
 	return &cobra.Command{
 		Use:   "delete <schedule>",
 		Short: "Delete a schedule; its messages stay",
-		RunE: c.remote(func(c *call) error {
+		RunE: c.withBroker(func(c *call) error {
 			if err := c.broker.DeleteSchedule(c.ctx(), c.args[0]); err != nil {
 				return err
 			}
@@ -124,15 +124,15 @@ func scheduleDeleteCommand(c *cli) *cobra.Command {
 	}
 }
 
-func lastMessage(s *api.Schedule) string {
+func lastMessageText(s *api.Schedule) string {
 	if s.MessageID == 0 {
 		return emptyCell
 	}
 	return s.MessageID.String()
 }
 
-// schedule shows a schedule, unless there was an error.
-func (c *call) schedule(s *api.Schedule, err error) error {
+// printSchedule shows a schedule, unless there was an error.
+func (c *call) printSchedule(s *api.Schedule, err error) error {
 	if err != nil {
 		return err
 	}
@@ -149,7 +149,7 @@ func (c *call) schedule(s *api.Schedule, err error) error {
 			t.row("next", next.Format(time.RFC3339))
 		}
 		t.row("last due", s.DueAt)
-		t.row("last message", lastMessage(s))
+		t.row("last message", lastMessageText(s))
 		t.row("failure", orNone(s.Failure))
 		t.row("client", terminalSafe(s.Actor))
 		t.row("declared at", s.DeclaredAt)

@@ -8,20 +8,20 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// selector is a single-valued flag that selects what a command removes or moves. With a plain flag, a second value
+// singleValueFlag is a single-valued flag that selects what a command removes or moves. With a plain flag, a second value
 // would replace the first, and an empty value would be taken as no filter.
-type selector struct {
+type singleValueFlag struct {
 	pflag.Value
 
-	empty error // error for an empty value; nil if that is allowed
-	given *string
+	errIfEmpty error // error for an empty value; nil if that is allowed
+	given      *string
 }
 
 // Set parses the value.
-func (s *selector) Set(text string) error {
+func (s *singleValueFlag) Set(text string) error {
 	switch {
-	case text == "" && s.empty != nil:
-		return s.empty
+	case text == "" && s.errIfEmpty != nil:
+		return s.errIfEmpty
 	case s.given != nil && *s.given != text:
 		return errors.New("must not be given twice: run the command once for each value")
 	}
@@ -29,34 +29,34 @@ func (s *selector) Set(text string) error {
 	return s.Value.Set(text)
 }
 
-// selectOnce makes flags refuse a second value.
-func selectOnce(cmd *cobra.Command, names ...string) {
+// rejectRepeatedFlags makes flags refuse a second value.
+func rejectRepeatedFlags(cmd *cobra.Command, names ...string) {
 	for _, name := range names {
 		flag := cmd.Flags().Lookup(name)
-		if _, done := flag.Value.(*selector); !done {
-			flag.Value = &selector{Value: flag.Value}
+		if _, done := flag.Value.(*singleValueFlag); !done {
+			flag.Value = &singleValueFlag{Value: flag.Value}
 		}
 	}
 }
 
-// selectors makes the named flags reject a repeated or empty value. An empty value usually comes from an unset shell
+// rejectRepeatedOrEmpty makes the named flags reject a repeated or empty value. An empty value usually comes from an unset shell
 // variable.
-func selectors(cmd *cobra.Command, names ...string) {
-	selectOnce(cmd, names...)
+func rejectRepeatedOrEmpty(cmd *cobra.Command, names ...string) {
+	rejectRepeatedFlags(cmd, names...)
 	for _, name := range names {
 		text := "must not be empty"
 		if other := cmd.Flags().Lookup("without-" + name); other != nil {
 			text += "; --" + other.Name + " selects " + strings.TrimPrefix(other.Usage, "only ")
 		}
-		if s, ok := cmd.Flags().Lookup(name).Value.(*selector); ok {
-			s.empty = errors.New(text)
+		if s, ok := cmd.Flags().Lookup(name).Value.(*singleValueFlag); ok {
+			s.errIfEmpty = errors.New(text)
 		}
 	}
 }
 
-// valueOf returns a flag's underlying value, without wrappers.
-func valueOf(flag *pflag.Flag) pflag.Value {
-	if s, ok := flag.Value.(*selector); ok {
+// unwrapFlagValue returns a flag's underlying value, without wrappers.
+func unwrapFlagValue(flag *pflag.Flag) pflag.Value {
+	if s, ok := flag.Value.(*singleValueFlag); ok {
 		return s.Value
 	}
 	return flag.Value

@@ -80,7 +80,7 @@ func serveCommand(c *cli) *cobra.Command {
 	flags.Var(newParsedFlag(&config.ArchiveInterval, "1h", parseAge), "archive-interval", "with --archive: how long an event waits for the archive at most; each run adds a file")
 	var level slog.Level
 	flags.Var(newParsedFlag(&level, "info", parseLevel), "log-level", "log level: debug, info, warn or error; debug includes every request")
-	fromEnvironment(flags, "config", "listen", "amqp", "metrics-listen", "token-file", "tls-cert", "tls-key", "tls-client-ca", "oidc-issuer", "oidc-client", "oidc-secret-file", "oidc-name", "oidc-scopes", "oidc-ca", "oidc-token-file",
+	bindFlagsToEnv(flags, "config", "listen", "amqp", "metrics-listen", "token-file", "tls-cert", "tls-key", "tls-client-ca", "oidc-issuer", "oidc-client", "oidc-secret-file", "oidc-name", "oidc-scopes", "oidc-ca", "oidc-token-file",
 		"data", "database-url", "direct-url", "replica-url", "tail", "decoder", "projections", "allow-origin", "allow-host",
 		"seal", "signing-key", "log-retention", "log-partition-age", "input-budget", "disk-budget", "disk-reserve", "log-retention-archived", "archive", "archive-interval", "log-level")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {

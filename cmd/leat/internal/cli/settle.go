@@ -82,25 +82,25 @@ func releaseCommand(c *cli) *cobra.Command {
 	var whose api.RelieveRequest
 	cmd.Flags().StringVar(&whose.Consumer, "consumer", "", "release all messages of this consumer, as leat consumers names it; needs the right recover")
 	delay := cmd.Flags().Duration("delay", 0, "snooze the messages: do not deliver them for this time")
-	selectors(cmd, "consumer")
+	rejectRepeatedOrEmpty(cmd, "consumer")
 	addressFlag(cmd, &whose)
 	cmd.Args = func(cmd *cobra.Command, args []string) error {
 		switch changed := cmd.Flags().Changed; {
 		case changed("address") && !changed("consumer"):
-			return wrongUsage(cmd, "--address needs --consumer")
+			return usageErrorf(cmd, "--address needs --consumer")
 		case changed("consumer") && changed("delay"):
-			return wrongUsage(cmd, "--consumer cannot be given with --delay")
+			return usageErrorf(cmd, "--consumer cannot be given with --delay")
 		case changed("consumer") && len(args) > 1:
-			return wrongUsage(cmd, "--consumer cannot be given with receipts")
+			return usageErrorf(cmd, "--consumer cannot be given with receipts")
 		case changed("consumer") && len(args) == 1:
 			return nil
 		}
-		return positional(cmd, args)
+		return checkPositionalArgs(cmd, args)
 	}
 	byReceipts := c.settle(func(c *call, receipts []string) (api.SettleResult, error) {
 		return c.broker.Snooze(c.ctx(), c.args[0], *delay, receipts...)
 	})
-	byConsumer := c.remote(func(c *call) error { return releaseConsumer(c, whose) })
+	byConsumer := c.withBroker(func(c *call) error { return releaseConsumer(c, whose) })
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if cmd.Flags().Changed("consumer") {
 			return byConsumer(cmd, args)
@@ -112,7 +112,7 @@ func releaseCommand(c *cli) *cobra.Command {
 
 // settle adapts a command that settles messages to cobra's RunE. It collects the receipts, and shows the results.
 func (c *cli) settle(do func(c *call, receipts []string) (api.SettleResult, error)) func(*cobra.Command, []string) error {
-	return c.remote(func(c *call) error {
+	return c.withBroker(func(c *call) error {
 		receipts, err := c.receipts()
 		if err != nil {
 			return err
@@ -132,7 +132,7 @@ func (c *cli) settle(do func(c *call, receipts []string) (api.SettleResult, erro
 			return err
 		}
 		if len(result.Failed) > 0 {
-			return errSomeRefused
+			return errSomeReceiptsRefused
 		}
 		return nil
 	})

@@ -26,7 +26,7 @@ func signingKeyCommand(c *cli) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return c.printer(cmd).publicKeys(keys.Public())
+			return c.printer(cmd).printPublicKeys(keys.Public())
 		}}
 		cmd.AddCommand(sub)
 		return sub
@@ -71,8 +71,8 @@ func rotateKey(path string) (evidence.Keys, error) {
 	return keys, keys.Replace(path)
 }
 
-// publicKeys prints a key on each line, also into a pipe, so that the output is a file for --key.
-func (p printer) publicKeys(keys []string) error {
+// printPublicKeys prints a key on each line, also into a pipe, so that the output is a file for --key.
+func (p printer) printPublicKeys(keys []string) error {
 	_, err := io.WriteString(p.out, strings.Join(keys, "\n")+"\n")
 	return err
 }
@@ -83,7 +83,7 @@ func logCheckpointCommand(c *cli) *cobra.Command {
 		Short: "Print the last signed checkpoint",
 		Long: "Print the last signed checkpoint, in the format of c2sp.org/tlog-checkpoint. Keep it where the operator cannot\n" +
 			"change it, and give it to leat verify --checkpoint later. leat log seal makes a new one now.",
-		RunE: c.remote(func(c *call) error {
+		RunE: c.withBroker(func(c *call) error {
 			last, err := c.broker.Checkpoint(c.ctx(), 0)
 			if err != nil {
 				return err
@@ -102,30 +102,30 @@ func logKeyCommand(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "key",
 		Short: "Print the public keys that the broker signs checkpoints with",
-		RunE: c.remote(func(c *call) error {
+		RunE: c.withBroker(func(c *call) error {
 			last, err := c.broker.Checkpoint(c.ctx(), 0)
 			if err != nil {
 				return err
 			}
 			if len(last.Keys) == 0 {
-				return &exitError{exitNothing, "this broker has no signing key: see leat serve --signing-key"}
+				return &exitError{exitNoResult, "this broker has no signing key: see leat serve --signing-key"}
 			}
-			keys := keysNamed(&last, origin)
+			keys := distinctPublicKeys(&last, origin)
 			if len(keys) == 0 {
-				return &exitError{exitNothing, "the broker has signed no checkpoint under the name of its log yet: " +
+				return &exitError{exitNoResult, "the broker has signed no checkpoint under the name of its log yet: " +
 					"run leat log seal; a broker before 1.3.0 is too old for --origin"}
 			}
-			return c.publicKeys(keys)
+			return c.printPublicKeys(keys)
 		}),
 	}
 	cmd.Flags().BoolVar(&origin, "origin", false, "print them under the name of the log, as witnesses and other C2SP verifiers expect")
 	return cmd
 }
 
-// keysNamed returns each public key once, although the broker may list it under two names. If origin is true, it picks
+// distinctPublicKeys returns each public key once, although the broker may list it under two names. If origin is true, it picks
 // the entry named after the log (the checkpoint's origin line). Otherwise it picks the first entry, which has the name
 // from the key file.
-func keysNamed(last *api.LogCheckpoint, origin bool) (keys []string) {
+func distinctPublicKeys(last *api.LogCheckpoint, origin bool) (keys []string) {
 	log, _, _ := strings.Cut(last.Checkpoint, "\n")
 	seen := map[string]bool{}
 	for _, key := range last.Keys {

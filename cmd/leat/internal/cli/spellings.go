@@ -36,9 +36,9 @@ func translator[T any](parse func(string) (T, error)) func(string) (string, erro
 	}
 }
 
-// acceptSpellings makes the flags of cmd and its subcommands, and their environment variables, accept the alternative
+// allowLenientFlagValues makes the flags of cmd and its subcommands, and their environment variables, accept the alternative
 // notations that package literal parses, such as those for durations.
-func acceptSpellings(cmd *cobra.Command, args []string) {
+func allowLenientFlagValues(cmd *cobra.Command, args []string) {
 	wrap := func(flag *pflag.Flag) {
 		if translate := translatorOf(cmd, flag, args); translate != nil {
 			flag.Value = &translatedFlag{flag.Value, translate}
@@ -50,7 +50,7 @@ func acceptSpellings(cmd *cobra.Command, args []string) {
 	cmd.Flags().VisitAll(wrap)
 	cmd.PersistentFlags().VisitAll(wrap)
 	for _, below := range cmd.Commands() {
-		acceptSpellings(below, args)
+		allowLenientFlagValues(below, args)
 	}
 }
 
@@ -83,7 +83,7 @@ func translatorOf(cmd *cobra.Command, flag *pflag.Flag, args []string) func(stri
 func (c *call) offset(argument int) (eventstore.Offset, error) {
 	n, err := literal.Int(c.args[argument])
 	if err != nil || n < 0 {
-		return 0, wrongUsage(c.cmd, "%q is not an offset", c.args[argument])
+		return 0, usageErrorf(c.cmd, "%q is not an offset", c.args[argument])
 	}
 	return eventstore.Offset(n), nil
 }

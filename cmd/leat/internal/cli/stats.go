@@ -24,9 +24,9 @@ func statsCommand(c *cli) *cobra.Command {
 	flags.Var(&until, "until", "end of the statistics (default: now)")
 	step := flags.Duration("step", 0, "length of each interval, in whole minutes (default: one interval for the whole time)")
 	total := flags.Bool("total", false, "show one row for each interval, for all channels together")
-	cmd.RunE = c.remote(func(c *call) error {
+	cmd.RunE = c.withBroker(func(c *call) error {
 		if *step < 0 || *step%time.Minute != 0 {
-			return wrongUsage(cmd, "--step must be whole minutes")
+			return usageErrorf(cmd, "--step must be whole minutes")
 		}
 		f := client.StatisticsFilter{From: since.Time, To: until.Time, Step: *step, Total: *total}
 		if len(c.args) > 0 {
@@ -37,18 +37,18 @@ func statsCommand(c *cli) *cobra.Command {
 			return err
 		}
 		return c.show(list, func(t *table) {
-			t.list("statistics", "CHANNEL", "FROM", "PUBLISHED", "COPIED", "DELIVERED", "ACKED", "RETRIED", "DEAD-LETTERED", "WAITING", "DEAD", "FIRST DELIVERY P50", "P99", "ACK P50", "P99")
+			t.startList("statistics", "CHANNEL", "FROM", "PUBLISHED", "COPIED", "DELIVERED", "ACKED", "RETRIED", "DEAD-LETTERED", "WAITING", "DEAD", "FIRST DELIVERY P50", "P99", "ACK P50", "P99")
 			for _, s := range list.Statistics {
 				t.row(orElse(s.Channel, "all"), s.From, s.Published, s.Copied, s.Delivered, s.Acked, s.Retried+s.LeaseExpired, s.DeadLettered, s.Waiting, s.Dead,
-					percentile(s.FirstDelivery, s.FirstDelivery.P50), percentile(s.FirstDelivery, s.FirstDelivery.P99),
-					percentile(s.Ack, s.Ack.P50), percentile(s.Ack, s.Ack.P99))
+					percentileText(s.FirstDelivery, s.FirstDelivery.P50), percentileText(s.FirstDelivery, s.FirstDelivery.P99),
+					percentileText(s.Ack, s.Ack.P50), percentileText(s.Ack, s.Ack.P99))
 			}
 		})
 	})
 	return cmd
 }
 
-func percentile(l api.Latencies, s api.Seconds) string {
+func percentileText(l api.Latencies, s api.Seconds) string {
 	if l.Count == 0 {
 		return emptyCell
 	}
@@ -58,7 +58,7 @@ func percentile(l api.Latencies, s api.Seconds) string {
 func failuresCommand(c *cli) *cobra.Command {
 	cmd := &cobra.Command{Use: "failures [queue]", Short: "List the routing keys whose messages failed, with the reasons; most failures first"}
 	limit := cmd.Flags().IntP("limit", "n", 100, "show at most this many, 1 to 1000")
-	cmd.RunE = c.remote(func(c *call) error {
+	cmd.RunE = c.withBroker(func(c *call) error {
 		f, err := activityFilter(cmd, c.args, *limit)
 		if err != nil {
 			return err
@@ -68,7 +68,7 @@ func failuresCommand(c *cli) *cobra.Command {
 			return err
 		}
 		return c.show(list, func(t *table) {
-			t.list("failures", "CHANNEL", "KEY", "REASON", "FAILURES", "DEAD", "LAST", "LAST MESSAGE")
+			t.startList("failures", "CHANNEL", "KEY", "REASON", "FAILURES", "DEAD", "LAST", "LAST MESSAGE")
 			for _, f := range list.Failures {
 				t.row(f.Channel, terminalSafe(f.RoutingKey), briefReason("", f.Reason, ""), f.Failures, f.Dead, f.LastAt, f.LastMessage)
 			}
@@ -79,7 +79,7 @@ func failuresCommand(c *cli) *cobra.Command {
 
 func activityFilter(cmd *cobra.Command, args []string, limit int) (f client.ActivityFilter, err error) {
 	if limit < 1 || limit > 1000 {
-		return f, wrongUsage(cmd, "--limit must be from 1 to 1000")
+		return f, usageErrorf(cmd, "--limit must be from 1 to 1000")
 	}
 	f.Limit = limit
 	if len(args) > 0 {

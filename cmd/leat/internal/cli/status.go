@@ -20,7 +20,7 @@ func statusCommand(c *cli) *cobra.Command {
 			"embedded PostgreSQL names a socket, which needs no password for the user that runs leat serve.\n\n" +
 			"The line 'view checkpoint' is about the recent copy of the queues at which a rebuild would start. It does not limit\n" +
 			"how far back --as-of can go.",
-		RunE: c.remote(func(c *call) error {
+		RunE: c.withBroker(func(c *call) error {
 			status, err := c.broker.Status(c.ctx())
 			if err != nil {
 				return err
@@ -35,10 +35,10 @@ func readyCommand(c *cli) *cobra.Command {
 		Use:   "ready",
 		Short: "Check readiness, for example as a container health check",
 		// Ignore the token file: the readiness check needs no token, and a new container has none yet.
-		PreRun: func(*cobra.Command, []string) { c.tokens = "" },
+		PreRun: func(*cobra.Command, []string) { c.tokenFile = "" },
 	}
 	timeout := cmd.Flags().Duration("wait", 0, "how long to wait for readiness")
-	cmd.RunE = c.remote(func(c *call) error {
+	cmd.RunE = c.withBroker(func(c *call) error {
 		until := time.Now().Add(*timeout)
 		ready, err := c.broker.Ready(c.ctx())
 		for (err != nil || ready.Status != "ok") && time.Now().Before(until) && wait(c.ctx(), 100*time.Millisecond) {
@@ -75,7 +75,7 @@ func statusTable(t *table, s api.Status) {
 		terminalSafe(s.Database.Name), s.Database.ServerVersion, cellText(s.Database.StartedAt)))
 	t.row("database URL", orNone(s.DatabaseURL))
 	t.row("last position", fmt.Sprintf("%d, with partitions up to %d", s.LastPosition, s.PartitionedTo))
-	t.row("settled position", settledText(s))
+	t.row("settled position", settledPositionText(s))
 	t.row("view checkpoint", viewCheckpointText(s))
 	if s.Restored != nil {
 		t.row("restored", fmt.Sprintf("noticed %s, at position %d: this database is another one than before", cellText(&s.Restored.At), s.Restored.Position))
@@ -93,9 +93,9 @@ func statusTable(t *table, s api.Status) {
 		t.row("backfill", fmt.Sprintf("%s: %d %%, %d of %d positions", terminalSafe(b.Name), 100*b.Done/max(b.Total, 1), b.Done, b.Total))
 	}
 	t.row("paused or stopped", orNone(strings.Join(s.Paused, ", ")))
-	t.row("open circuits", countText(s.OpenCircuits, "leat circuit list"))
-	t.row("full queues", countText(s.FullQueues, "leat channel list"))
-	t.row("vacuum horizon", holderText(s.Horizon))
+	t.row("open circuits", countWithHint(s.OpenCircuits, "leat circuit list"))
+	t.row("full queues", countWithHint(s.FullQueues, "leat channel list"))
+	t.row("vacuum horizon", holdingSessionText(s.Horizon))
 	t.row("tail", tailText(s.Tail))
 	t.row("brokers", strconv.Itoa(len(s.Brokers)))
 	t.row("projections", projectionsText(s.Projections))
@@ -119,11 +119,11 @@ func archiveText(a *api.Archive) string {
 	return text
 }
 
-func settledText(s api.Status) string {
+func settledPositionText(s api.Status) string {
 	if s.SettledHolder == nil {
 		return s.SettledPosition.String()
 	}
-	return fmt.Sprintf("%d, %s", s.SettledPosition, holderText(s.SettledHolder))
+	return fmt.Sprintf("%d, %s", s.SettledPosition, holdingSessionText(s.SettledHolder))
 }
 
 func viewCheckpointText(s api.Status) string {
@@ -155,15 +155,15 @@ func configurationText(a *api.Applied) string {
 	return text
 }
 
-// countText formats a count of items, with a hint that names the command that lists them.
-func countText(n int64, command string) string {
+// countWithHint formats a count of items, with a hint that names the command that lists them.
+func countWithHint(n int64, command string) string {
 	if n == 0 {
 		return emptyCell
 	}
 	return fmt.Sprintf("%d: %s shows them", n, command)
 }
 
-func holderText(h *api.Holder) string {
+func holdingSessionText(h *api.Holder) string {
 	if h == nil {
 		return "held by no session"
 	}

@@ -38,7 +38,7 @@ func tailCommand(c *cli) *cobra.Command {
 	flags.StringVarP(&config.Key, "key", "k", "", "pattern of routing keys: words with dots between them, where * is one word and # is any number of words")
 	commit := flags.Bool("commit", true, "commit printed messages to the point")
 	count := flags.IntP("count", "n", 0, "end after this many messages")
-	cmd.RunE = c.remote(func(c *call) error {
+	cmd.RunE = c.withBroker(func(c *call) error {
 		config.NoCommit = !*commit
 		if err := checkTailFlags(cmd, &config, *count); err != nil {
 			return err
@@ -58,14 +58,14 @@ func tailCommand(c *cli) *cobra.Command {
 func checkTailFlags(cmd *cobra.Command, config *client.SubscribeConfig, count int) error {
 	for _, name := range []string{"commit", "partitions", "member"} {
 		if cmd.Flags().Changed(name) && config.Point == "" {
-			return wrongUsage(cmd, "--%s needs --point", name)
+			return usageErrorf(cmd, "--%s needs --point", name)
 		}
 	}
 	if cmd.Flags().Changed("partitions") && (config.Partitions < 2 || config.Partitions > 64) {
-		return wrongUsage(cmd, "--partitions must be from 2 to 64")
+		return usageErrorf(cmd, "--partitions must be from 2 to 64")
 	}
 	if cmd.Flags().Changed("count") && count < 1 {
-		return wrongUsage(cmd, "--count must be at least 1")
+		return usageErrorf(cmd, "--count must be at least 1")
 	}
 	return nil
 }
@@ -73,8 +73,8 @@ func checkTailFlags(cmd *cobra.Command, config *client.SubscribeConfig, count in
 func tail(c *call, config client.SubscribeConfig, count int) error {
 	n := &connectionNotices{to: c.cmd.ErrOrStderr()}
 	config.FailFast = true
-	config.OnLost = n.lost
-	config.OnSubscribed = func(f api.SubscribedFrame) { n.connected(fmt.Sprintf("at offset %d", f.Next)) }
+	config.OnLost = n.reportDisconnected
+	config.OnSubscribed = func(f api.SubscribedFrame) { n.reportConnected(fmt.Sprintf("at offset %d", f.Next)) }
 	config.OnPaused = func(reason string) {
 		if reason == "" {
 			n.printf("point %s was resumed", config.Point)
@@ -107,12 +107,12 @@ func tail(c *call, config client.SubscribeConfig, count int) error {
 		config.MaxBatch = 1 // with larger batches, the command could print and commit too many messages
 	}
 	err := c.broker.SubscribeBatches(c.ctx(), c.args[0], config, handle)
-	return endOfStream(c.ctx(), err, count > 0 && printed >= count)
+	return streamExitError(c.ctx(), err, count > 0 && printed >= count)
 }
 
-// endOfStream decides which error a command reports when it stops following a stream or queue. A closed output pipe is
+// streamExitError decides which error a command reports when it stops following a stream or queue. A closed output pipe is
 // not an error, but cancellation before the command is complete is.
-func endOfStream(ctx context.Context, err error, complete bool) error {
+func streamExitError(ctx context.Context, err error, complete bool) error {
 	switch {
 	case errors.Is(err, syscall.EPIPE), errors.Is(err, io.ErrClosedPipe):
 		return nil // the reader of the output has closed it
@@ -129,20 +129,20 @@ func (p printer) appendStreamMessage(text []byte, m *api.StreamMessage) ([]byte,
 		return p.field.append(text, m)
 	}
 	if !p.json {
-		text = fmt.Appendf(text, "%d  %s  %s  %s", m.Offset, cellText(m.PublishedAt), orNone(m.RoutingKey), wholePayload(m.Content))
+		text = fmt.Appendf(text, "%d  %s  %s  %s", m.Offset, cellText(m.PublishedAt), orNone(m.RoutingKey), fullPayloadText(m.Content))
 		if headers := headersInLine(m.Content); headers != emptyCell {
 			text = append(text, "  "+headers...)
 		}
 		return append(text, '\n'), nil
 	}
 	line := *m
-	line.Content = inOneLine(m.Content)
+	line.Content = singleLineContent(m.Content)
 	text, err := api.Append(text, &line)
 	return append(text, '\n'), err
 }
 
-// inOneLine returns the content in a form whose JSON has no line breaks.
-func inOneLine(c api.Content) api.Content {
+// singleLineContent returns the content in a form whose JSON has no line breaks.
+func singleLineContent(c api.Content) api.Content {
 	if bytes.ContainsAny(c.Payload, "\r\n") {
 		payload := []byte(c.Payload)
 		c.Payload, c.PayloadBase64 = nil, &payload
@@ -150,8 +150,8 @@ func inOneLine(c api.Content) api.Content {
 	return c
 }
 
-// wholePayload returns a payload in a form that is safe for a terminal.
-func wholePayload(c api.Content) string {
+// fullPayloadText returns a payload in a form that is safe for a terminal.
+func fullPayloadText(c api.Content) string {
 	payload := c.Bytes()
 	if len(payload) == 0 {
 		return emptyCell
@@ -172,15 +172,15 @@ func (n *connectionNotices) printf(format string, args ...any) {
 	fmt.Fprintf(n.to, "leat: "+format+"\n", args...)
 }
 
-// lost reports a lost connection once, and not after each try to connect.
-func (n *connectionNotices) lost(err error, _ time.Duration) {
+// reportDisconnected reports a lost connection once, and not after each try to connect.
+func (n *connectionNotices) reportDisconnected(err error, _ time.Duration) {
 	if !n.disconnected {
 		n.printf("%v; connecting again", err)
 	}
 	n.disconnected = true
 }
 
-func (n *connectionNotices) connected(where string) {
+func (n *connectionNotices) reportConnected(where string) {
 	if n.disconnected {
 		n.printf("connected again, %s", where)
 	}

@@ -32,7 +32,7 @@ func TestTail(t *testing.T) {
 	require.NoError(t, json.Unmarshal([]byte(one), &message))
 	require.EqualValues(t, 2, message.Offset)
 	require.JSONEq(t, `{"n":2}`, string(message.Payload))
-	require.Contains(t, broker.Exits(exitNothing, "", "tail", "none").Errs, "channel_not_found")
+	require.Contains(t, broker.Exits(exitNoResult, "", "tail", "none").Errs, "channel_not_found")
 	require.Contains(t, broker.Exits(exitFailed, "", "tail", "prices", "--from", "99").Errs, "offset 3 of epoch")
 
 	// With a point, the next run continues. Messages that were not printed are not
@@ -89,5 +89,5 @@ func TestConsumeCommand(t *testing.T) {
 	lines := clitest.ReadFile(t, made)
 	require.Contains(t, lines, `jobs k1 1 {"a": "b"} "good"`)
 	require.Contains(t, lines, `jobs  2 {} "bad"`)
-	require.Contains(t, broker.Exits(exitNothing, "", "consume", "none").Errs, "channel_not_found")
+	require.Contains(t, broker.Exits(exitNoResult, "", "consume", "none").Errs, "channel_not_found")
 }

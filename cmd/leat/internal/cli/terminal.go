@@ -56,21 +56,21 @@ func (e *escaper) escape(text []byte) []byte {
 	return safe
 }
 
-// unescaped returns w without the wrapper that escapes control characters, so that output from the user's own programs
+// unwrapEscaper returns w without the wrapper that escapes control characters, so that output from the user's own programs
 // passes through unchanged.
-func unescaped(w io.Writer) io.Writer {
+func unwrapEscaper(w io.Writer) io.Writer {
 	if e, ok := w.(*escaper); ok {
 		return e.to
 	}
 	return w
 }
 
-// verbatim returns a writer that keeps every byte, unless w is a terminal.
-func verbatim(w io.Writer) io.Writer {
-	if file, ok := unescaped(w).(*os.File); ok && term.IsTerminal(int(file.Fd())) {
+// rawUnlessTerminal returns a writer that keeps every byte, unless w is a terminal.
+func rawUnlessTerminal(w io.Writer) io.Writer {
+	if file, ok := unwrapEscaper(w).(*os.File); ok && term.IsTerminal(int(file.Fd())) {
 		return w
 	}
-	return unescaped(w)
+	return unwrapEscaper(w)
 }
 
 // shellCommand returns a command line that can be pasted into a shell.

@@ -30,7 +30,7 @@ func (m *timeFlag) resolveRelative(now time.Time) { m.Time = now.Add(-m.ago) }
 func (c *call) resolveRelativeTimes() (err error) {
 	var now time.Time
 	c.cmd.Flags().Visit(func(f *pflag.Flag) {
-		m, ok := valueOf(f).(interface {
+		m, ok := unwrapFlagValue(f).(interface {
 			age() time.Duration
 			resolveRelative(now time.Time)
 		})

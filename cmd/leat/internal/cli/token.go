@@ -28,7 +28,7 @@ func tokenCreateCommand(c *cli) *cobra.Command {
 	}
 	cmd.Flags().StringVar(&spec.Label, "label", "", "description of the token's purpose")
 	cmd.Flags().DurationVar((*time.Duration)(&spec.TTL), "ttl", 0, "how long the token is valid, such as 2160h (default: no expiry)")
-	cmd.RunE = c.remote(func(c *call) error {
+	cmd.RunE = c.withBroker(func(c *call) error {
 		if err := checkPositive(cmd, "ttl"); err != nil {
 			return err
 		}
@@ -45,7 +45,7 @@ func tokenRevokeCommand(c *cli) *cobra.Command {
 	return &cobra.Command{
 		Use:   "revoke <id>",
 		Short: "Revoke a token; connections that use it end",
-		RunE: c.remote(func(c *call) error {
+		RunE: c.withBroker(func(c *call) error {
 			if err := c.broker.RevokeToken(c.ctx(), c.args[0]); err != nil {
 				return err
 			}
@@ -58,7 +58,7 @@ func tokenListCommand(c *cli) *cobra.Command {
 	return &cobra.Command{
 		Use:   "list [user]",
 		Short: "List tokens, with their last use",
-		RunE: c.remote(func(c *call) error {
+		RunE: c.withBroker(func(c *call) error {
 			user := ""
 			if len(c.args) > 0 {
 				user = c.args[0]
@@ -68,7 +68,7 @@ func tokenListCommand(c *cli) *cobra.Command {
 				return err
 			}
 			return c.show(api.TokenList{Tokens: tokens}, func(t *table) {
-				t.list("tokens", "TOKEN", "USER", "LABEL", "CREATED", "LAST USED", "EXPIRES", "REVOKED")
+				t.startList("tokens", "TOKEN", "USER", "LABEL", "CREATED", "LAST USED", "EXPIRES", "REVOKED")
 				for _, k := range tokens {
 					t.row(k.ID, k.User, orNone(k.Label), k.CreatedAt, k.LastUsedAt, k.ExpiresAt, k.RevokedAt)
 				}

@@ -45,28 +45,28 @@ func traceCommand(c *cli) *cobra.Command {
 	wait := cmd.Flags().Duration("wait", 0, "with --flow: wait up to this long until the message and its descendants are finished")
 	proof := cmd.Flags().Bool("proof", false, "write a proof for leat verify --proof")
 	checkpoint := cmd.Flags().String("checkpoint", "", "with --proof: file with an older checkpoint; also prove that the log has only grown since")
-	cmd.RunE = c.remoteOrArchive(cmd, func(c *call) error {
+	cmd.RunE = c.withBrokerOrArchive(cmd, func(c *call) error {
 		id, err := c.messageID()
 		switch {
 		case err != nil:
 			return err
 		case *proof && (cursor != "" || cmd.Flags().Changed("limit")):
-			return wrongUsage(cmd, "--proof takes neither --cursor nor --limit")
+			return usageErrorf(cmd, "--proof takes neither --cursor nor --limit")
 		case cmd.Flags().Changed("scope") && !*flow:
-			return wrongUsage(cmd, "--scope needs --flow")
+			return usageErrorf(cmd, "--scope needs --flow")
 		case cmd.Flags().Changed("wait") && (!*flow || *proof || *wait <= 0):
-			return wrongUsage(cmd, "--wait takes a duration such as 30s, and needs --flow without --proof")
+			return usageErrorf(cmd, "--wait takes a duration such as 30s, and needs --flow without --proof")
 		case *proof && *flow:
 			return c.writeFlowProof(id, *scope, *checkpoint)
 		case *proof:
 			return c.writeProof(id, *checkpoint)
 		case len(c.args) > 1:
-			return wrongUsage(cmd, "%s does not take %q without --proof", cmd.CommandPath(), c.args[1])
+			return usageErrorf(cmd, "%s does not take %q without --proof", cmd.CommandPath(), c.args[1])
 		case *checkpoint != "":
-			return wrongUsage(cmd, "--checkpoint needs --proof")
+			return usageErrorf(cmd, "--checkpoint needs --proof")
 		}
 		if limit < 1 || limit > 1000 {
-			return wrongUsage(cmd, "--limit must be from 1 to 1000")
+			return usageErrorf(cmd, "--limit must be from 1 to 1000")
 		}
 		if *flow {
 			return c.showFlow(id, client.FlowFilter{Scope: *scope, Cursor: cursor, Limit: limit}, *wait)
@@ -76,7 +76,7 @@ func traceCommand(c *cli) *cobra.Command {
 			return err
 		}
 		incomplete := c.completeHistories(&family)
-		return cmp.Or(c.show(family, func(t *table) { familyTable(t, family) }), incomplete)
+		return cmp.Or(c.show(family, func(t *table) { lineageTable(t, family) }), incomplete)
 	})
 	return cmd
 }
@@ -127,7 +127,7 @@ func isRepeatedExtension(a, b api.Event) bool {
 	return a.Kind == string(eventstore.MessageExtended) && b.Kind == a.Kind && b.Actor == a.Actor
 }
 
-func familyTable(t *table, family api.Lineage) {
+func lineageTable(t *table, family api.Lineage) {
 	t.row("MESSAGE", "TIME", "EVENT", "CHANNEL", "CLIENT", "REASON")
 	for _, m := range family.Messages {
 		name := strings.Repeat("  ", m.Depth) + m.MessageID.String()
@@ -163,12 +163,12 @@ func familyTable(t *table, family api.Lineage) {
 		t.row(fmt.Sprintf("point %s of %s has not processed message %d: %s", step.Point, step.Channel, step.MessageID, terminalSafe(step.Error)))
 	}
 	for _, m := range family.Messages {
-		lastStack(t, m)
+		lastStackTraceRows(t, m)
 	}
 }
 
-// lastStack shows the latest stack that a consumer has sent for a message. JSON output has those of all attempts.
-func lastStack(t *table, m api.LineageMessage) {
+// lastStackTraceRows shows the latest stack that a consumer has sent for a message. JSON output has those of all attempts.
+func lastStackTraceRows(t *table, m api.LineageMessage) {
 	for _, e := range slices.Backward(m.Events) {
 		if data, _ := dataOf(e); data.Stack != "" {
 			t.row("")
@@ -348,7 +348,7 @@ func messageCommand(c *cli) *cobra.Command {
 		Short: "Show a message and its present state",
 	}
 	past := addAsOf(cmd)
-	cmd.RunE = c.remote(func(c *call) error {
+	cmd.RunE = c.withBroker(func(c *call) error {
 		past.apply(c)
 		id, err := c.messageID()
 		if err != nil {

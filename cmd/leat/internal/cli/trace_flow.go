@@ -63,7 +63,7 @@ func (c *call) showFlow(id eventstore.MessageID, f client.FlowFilter, wait time.
 			t.row("there are more distant messages: run the command again with --cursor " + flow.NextCursor)
 		}
 		if flow.Behind != "" {
-			t.row("the newest messages of the flow may be missing: " + behindReasons[flow.Behind])
+			t.row("the newest messages of the flow may be missing: " + lagExplanations[flow.Behind])
 		} else if flow.Truncated {
 			t.row("the flow is too large to follow to all its ends: trace one of its outer messages")
 		}
@@ -153,8 +153,8 @@ type treeLine struct {
 	text  string
 }
 
-// deepestBranch is the level from which a tree is not indented further, so that a long chain stays readable.
-const deepestBranch = 12
+// maxTreeIndentDepth is the level from which a tree is not indented further, so that a long chain stays readable.
+const maxTreeIndentDepth = 12
 
 // drawTree puts each node below its parent, or else below its latest cause. The nodes are in the order of their ids.
 func drawTree(nodes []flowNode) (lines []treeLine) {
@@ -176,7 +176,7 @@ func drawTree(nodes []flowNode) (lines []treeLine) {
 			switch {
 			case above == top:
 				branch, trunk = "", ""
-			case depth > deepestBranch:
+			case depth > maxTreeIndentDepth:
 				branch, trunk = "…  ", ""
 			case n == len(below[above])-1:
 				branch, trunk = "└─ ", "   "

@@ -12,17 +12,17 @@ import (
 	"leat/eventstore/evidence"
 )
 
-// provenFlowMessages is the maximum number of messages in the proof of a flow (messages connected by causes and
+// maxFlowProofMessages is the maximum number of messages in the proof of a flow (messages connected by causes and
 // copies). Each original message with its copies costs one request.
-const provenFlowMessages = 1000
+const maxFlowProofMessages = 1000
 
 // writeFlowProof prints or saves the proof of a message's flow: the messages connected to it by causes and copies.
 func (c *call) writeFlowProof(id eventstore.MessageID, scope, checkpoint string) error {
-	t, err := c.proofTrust(checkpoint)
+	t, err := c.readProofAnchors(checkpoint)
 	if err != nil {
 		return err
 	}
-	flow, err := c.readFlow(id, client.FlowFilter{Scope: scope, Limit: provenFlowMessages})
+	flow, err := c.readFlow(id, client.FlowFilter{Scope: scope, Limit: maxFlowProofMessages})
 	if err != nil {
 		return err
 	}
@@ -53,7 +53,7 @@ func (c *call) writeFlowProof(id eventstore.MessageID, scope, checkpoint string)
 		return err
 	}
 	if relatives > 0 {
-		c.cmd.PrintErrf("leat: the proof discloses %s; --scope direct leaves those out\n", otherMessages(relatives, id))
+		c.cmd.PrintErrf("leat: the proof discloses %s; --scope direct leaves those out\n", nonCausalMessagesText(relatives, id))
 	}
 	withheld := 0
 	for _, part := range proof.Proofs {
@@ -62,18 +62,18 @@ func (c *call) writeFlowProof(id eventstore.MessageID, scope, checkpoint string)
 	return c.saveProof(proof, withheld)
 }
 
-// otherMessages returns the phrase for n related messages that are neither causes nor effects of the given message.
-func otherMessages(n int, of eventstore.MessageID) string {
-	return fmt.Sprintf("%s that neither led to message %d nor followed from it", quantity(n, "other message"), of)
+// nonCausalMessagesText returns the phrase for n related messages that are neither causes nor effects of the given message.
+func nonCausalMessagesText(n int, of eventstore.MessageID) string {
+	return fmt.Sprintf("%s that neither led to message %d nor followed from it", pluralize(n, "other message"), of)
 }
 
-// shownCauses is the maximum number of missing causes that the verifier lists in a table.
-const shownCauses = 10
+// maxShownCauses is the maximum number of missing causes that the verifier lists in a table.
+const maxShownCauses = 10
 
 func verifyFlowProof(p printer, text []byte, t trustAnchors) error {
 	proof, err := evidence.ParseFlowProof(text)
 	if err != nil {
-		return notAProof(text, err)
+		return proofParseError(text, err)
 	}
 	v, err := proof.Verify(t.keys, t.olderCheckpoint)
 	if err != nil {
@@ -84,24 +84,24 @@ func verifyFlowProof(p printer, text []byte, t trustAnchors) error {
 		if v.Truncated {
 			table.row("it is truncated: it lacks a part of the flow")
 		}
-		if n := len(v.MissingCauses); n > shownCauses {
-			table.row(fmt.Sprintf("it lacks messages that led to this one: %s and %d more", idList(v.MissingCauses[:shownCauses]), n-shownCauses))
+		if n := len(v.MissingCauses); n > maxShownCauses {
+			table.row(fmt.Sprintf("it lacks messages that led to this one: %s and %d more", idList(v.MissingCauses[:maxShownCauses]), n-maxShownCauses))
 		} else if n > 0 {
 			table.row("it lacks messages that led to this one: " + idList(v.MissingCauses))
 		}
 		if v.Relatives > 0 {
-			table.row("it discloses " + otherMessages(v.Relatives, v.MessageID))
+			table.row("it discloses " + nonCausalMessagesText(v.Relatives, v.MessageID))
 		}
-		t.rows(table, &v.Checkpoint, v.ErasuresSince)
+		t.addCheckpointRows(table, &v.Checkpoint, v.ErasuresSince)
 		table.row("it cannot show that the flow has no further messages")
 		table.row("")
-		provenTree(table, v.Messages)
+		verifiedTreeRows(table, v.Messages)
 		table.row("")
-		provenEvents(table, eventsOf(v.Proofs))
+		verifiedEventRows(table, eventsOf(v.Proofs))
 	})
 }
 
-func provenTree(t *table, messages []evidence.VerifiedMessage) {
+func verifiedTreeRows(t *table, messages []evidence.VerifiedMessage) {
 	nodes := make([]flowNode, len(messages))
 	for i, m := range messages {
 		nodes[i] = flowNode{m.MessageID, cmp.Or(m.CopyOf, m.Corrects), m.CausedBy}

@@ -36,7 +36,7 @@ func TestDrawTree(t *testing.T) {
 	for id := range eventstore.MessageID(1000) {
 		chain = append(chain, flowNode{id + 1, id, nil})
 	}
-	require.Equal(t, strings.Repeat("   ", deepestBranch)+"…  1000", draw(chain...)[999])
+	require.Equal(t, strings.Repeat("   ", maxTreeIndentDepth)+"…  1000", draw(chain...)[999])
 }
 
 func TestFlowAndItsProof(t *testing.T) {
@@ -212,8 +212,8 @@ func TestExecCausesWhatItsCommandPublishes(t *testing.T) {
 	a := newAudited(t, "")
 	a.Sendf("PUT /v1/channels/effects", `{}`)
 	inherited := func(flags ...string) {
-		args := append([]string{"consume", "orders", "-n", "1", "--exec", `printf %s "$` + causeVariable + `"`}, flags...)
-		t.Setenv(causeVariable, a.Exits(0, "", args...).Out)
+		args := append([]string{"consume", "orders", "-n", "1", "--exec", `printf %s "$` + autoCauseVariable + `"`}, flags...)
+		t.Setenv(autoCauseVariable, a.Exits(0, "", args...).Out)
 	}
 	causes := func(stdin string, args ...string) string {
 		a.Exits(0, stdin, args...)

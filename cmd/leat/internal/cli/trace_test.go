@@ -43,7 +43,7 @@ func TestG6Trace(t *testing.T) {
 		}},
 	}}
 	var text bytes.Buffer
-	require.NoError(t, printer{out: &text}.show(family, func(t *table) { familyTable(t, family) }))
+	require.NoError(t, printer{out: &text}.show(family, func(t *table) { lineageTable(t, family) }))
 	when := cellText(at)
 	var lines []string
 	for line := range strings.Lines(text.String()) {

@@ -16,14 +16,14 @@ func transactCommand(c *cli) *cobra.Command {
 		Example: `  echo '{"publish": [{"channel": "invoices", "messages": [{"payload": 1}]}],
          "ack": [{"queue": "orders", "receipts": ["57:12"]}]}' | leat transact -`,
 	}
-	cmd.RunE = c.remote(func(c *call) error {
+	cmd.RunE = c.withBroker(func(c *call) error {
 		data, err := readInput(cmd, c.args[0])
 		if err != nil {
 			return err
 		}
 		var transaction api.Transaction
 		if err := json.Unmarshal(data, &transaction, wire.Any, json.RejectUnknownMembers(true)); err != nil {
-			return wrongUsage(cmd, "the input is not a transaction: %v", jsonFault(data, err))
+			return usageErrorf(cmd, "the input is not a transaction: %v", explainJSONError(data, err))
 		}
 		c.inheritCause()
 		result, err := c.broker.Transact(c.ctx(), transaction)
@@ -36,7 +36,7 @@ func transactCommand(c *cli) *cobra.Command {
 				return
 			}
 			for i, part := range result.Cancel {
-				t.row("cancelled " + quantity(part.Cancelled, "message") + " in " + transaction.Cancel[i].Queue)
+				t.row("cancelled " + pluralize(part.Cancelled, "message") + " in " + transaction.Cancel[i].Queue)
 			}
 			for i, published := range result.Publish {
 				t.row("in " + transaction.Publish[i].Channel + ":")

@@ -34,7 +34,7 @@ func (e *usageError) hint(w io.Writer) {
 	fmt.Fprintf(w, "  see %s --help\n", e.cmd.CommandPath())
 }
 
-func wrongUsage(cmd *cobra.Command, format string, args ...any) error {
+func usageErrorf(cmd *cobra.Command, format string, args ...any) error {
 	return &usageError{cmd, fmt.Errorf(format, args...)}
 }
 
@@ -43,19 +43,19 @@ func checkPositive(cmd *cobra.Command, names ...string) error {
 	for _, name := range names {
 		value := cmd.Flags().Lookup(name).Value.String()
 		if cmd.Flags().Changed(name) && (value == "0" || value == "0s" || value[0] == '-') {
-			return wrongUsage(cmd, "--%s must be greater than 0", name)
+			return usageErrorf(cmd, "--%s must be greater than 0", name)
 		}
 	}
 	return nil
 }
 
-// checkUsage makes wrong usage of a command, and of its subcommands, a *usageError. It also lets shells complete
+// installUsageChecks makes wrong usage of a command, and of its subcommands, a *usageError. It also lets shells complete
 // their arguments.
-func (c *cli) checkUsage(cmd *cobra.Command) {
-	cmd.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error { return &usageError{cmd, flagFault(cmd, err)} })
-	args := positional
+func (c *cli) installUsageChecks(cmd *cobra.Command) {
+	cmd.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error { return &usageError{cmd, explainFlagError(cmd, err)} })
+	args := checkPositionalArgs
 	if cmd.HasSubCommands() {
-		args = subcommand
+		args = rejectUnknownSubcommand
 		if cmd.RunE == nil {
 			cmd.RunE = func(cmd *cobra.Command, _ []string) error { return cmd.Help() }
 		}
@@ -66,7 +66,7 @@ func (c *cli) checkUsage(cmd *cobra.Command) {
 		cmd.Args = args
 	}
 	for _, below := range cmd.Commands() {
-		c.checkUsage(below)
+		c.installUsageChecks(below)
 	}
 }
 
@@ -87,8 +87,8 @@ var flagSynonyms = map[string]string{
 // argumentFlags maps a command to the flag whose value users tend to pass as a positional argument.
 var argumentFlags = map[string]string{"archive": "to", "restore": "archive", "erase": "id", "dead-letters recover": "id", "dead-letters purge": "id"}
 
-// flagFault words an error of package pflag, and adds what the user may have meant.
-func flagFault(cmd *cobra.Command, err error) error {
+// explainFlagError words an error of package pflag, and adds what the user may have meant.
+func explainFlagError(cmd *cobra.Command, err error) error {
 	if bad, ok := errors.AsType[*pflag.InvalidValueError](err); ok {
 		if cause := bad.Unwrap().Error(); strings.HasPrefix(cause, "must ") {
 			return fmt.Errorf("--%s %s", bad.GetFlag().Name, cause)
@@ -123,8 +123,8 @@ func flagFault(cmd *cobra.Command, err error) error {
 	return fmt.Errorf("%w, do you mean %s?", err, strings.Join(near, " or "))
 }
 
-// subcommand refuses arguments of a command that has subcommands.
-func subcommand(cmd *cobra.Command, args []string) error {
+// rejectUnknownSubcommand refuses arguments of a command that has subcommands.
+func rejectUnknownSubcommand(cmd *cobra.Command, args []string) error {
 	if len(args) == 0 {
 		return nil
 	}
@@ -142,27 +142,27 @@ func subcommand(cmd *cobra.Command, args []string) error {
 	return &usageError{cmd, errors.New(text)}
 }
 
-// positional compares the arguments with their names in Use. <name> is required, and [name]
+// checkPositionalArgs compares the arguments with their names in Use. <name> is required, and [name]
 // is optional. After three dots there may be more arguments.
-func positional(cmd *cobra.Command, args []string) error {
+func checkPositionalArgs(cmd *cobra.Command, args []string) error {
 	names := strings.Fields(cmd.Use)[1:]
 	for i, name := range names {
 		if strings.HasPrefix(name, "<") && i >= len(args) {
-			return wrongUsage(cmd, "%s needs %s", cmd.CommandPath(), strings.TrimSuffix(name, "..."))
+			return usageErrorf(cmd, "%s needs %s", cmd.CommandPath(), strings.TrimSuffix(name, "..."))
 		}
 	}
 	more := len(names) > 0 && strings.HasSuffix(names[len(names)-1], "...")
 	if len(args) > len(names) && !more {
 		if extra := args[len(names)]; extra == "true" || extra == "false" {
-			return wrongUsage(cmd, "%s does not take %q: the value of a switch follows an equals sign, as in --flag=%[2]s", cmd.CommandPath(), extra)
+			return usageErrorf(cmd, "%s does not take %q: the value of a switch follows an equals sign, as in --flag=%[2]s", cmd.CommandPath(), extra)
 		}
 		if len(names) > 0 && names[len(names)-1] == "[payload|-]" {
-			return wrongUsage(cmd, "%s does not take %q: put a payload with spaces in quotes", cmd.CommandPath(), args[len(names)])
+			return usageErrorf(cmd, "%s does not take %q: put a payload with spaces in quotes", cmd.CommandPath(), args[len(names)])
 		}
 		if flag := argumentFlags[currentName(cmd)]; flag != "" {
-			return wrongUsage(cmd, "%s does not take %q as an argument: do you mean --%s?", cmd.CommandPath(), args[len(names)], flag)
+			return usageErrorf(cmd, "%s does not take %q as an argument: do you mean --%s?", cmd.CommandPath(), args[len(names)], flag)
 		}
-		return wrongUsage(cmd, "%s does not take %q", cmd.CommandPath(), args[len(names)])
+		return usageErrorf(cmd, "%s does not take %q", cmd.CommandPath(), args[len(names)])
 	}
 	return nil
 }

@@ -32,10 +32,10 @@ func userCommand(c *cli) *cobra.Command {
 }
 
 const (
-	roleUsage     = "admin, operator, auditor or application"
-	allowUsage    = "rights and a pattern of channels, such as 'publish,consume:orders.#'; repeat it for more. The rights are configure, publish, consume, cancel, recover and read"
-	claimUsage    = "claim of a token of the OIDC issuer, such as groups=platform: its owner has the rights of the user; repeat it for more"
-	passwordUsage = "read a password from the terminal or from stdin"
+	roleFlagUsage     = "admin, operator, auditor or application"
+	allowFlagUsage    = "rights and a pattern of channels, such as 'publish,consume:orders.#'; repeat it for more. The rights are configure, publish, consume, cancel, recover and read"
+	claimFlagUsage    = "claim of a token of the OIDC issuer, such as groups=platform: its owner has the rights of the user; repeat it for more"
+	passwordFlagUsage = "read a password from the terminal or from stdin"
 )
 
 func userCreateCommand(c *cli) *cobra.Command {
@@ -50,14 +50,14 @@ func userCreateCommand(c *cli) *cobra.Command {
   leat user create platform --role operator --claim groups=platform`,
 	}
 	flags := cmd.Flags()
-	flags.StringVar(&spec.Role, "role", "application", roleUsage)
-	allow := flags.StringArray("allow", nil, allowUsage)
-	flags.StringArrayVar(&spec.Claims, "claim", nil, claimUsage)
-	password := flags.Bool("password", false, passwordUsage)
+	flags.StringVar(&spec.Role, "role", "application", roleFlagUsage)
+	allow := flags.StringArray("allow", nil, allowFlagUsage)
+	flags.StringArrayVar(&spec.Claims, "claim", nil, claimFlagUsage)
+	password := flags.Bool("password", false, passwordFlagUsage)
 	flags.BoolVar(&spec.Token, "token", false, "also create a token, and print it")
-	cmd.RunE = c.remote(func(c *call) (err error) {
+	cmd.RunE = c.withBroker(func(c *call) (err error) {
 		spec.Name = c.args[0]
-		if spec.Permissions, err = parseAllow(cmd, *allow); err != nil {
+		if spec.Permissions, err = parsePermissions(cmd, *allow); err != nil {
 			return err
 		}
 		if *password {
@@ -65,7 +65,7 @@ func userCreateCommand(c *cli) *cobra.Command {
 				return err
 			}
 			if spec.Password == "" {
-				return wrongUsage(cmd, "--password: there is no password on stdin")
+				return usageErrorf(cmd, "--password: there is no password on stdin")
 			}
 		}
 		user, err := c.broker.CreateUser(c.ctx(), spec)
@@ -87,15 +87,15 @@ func userAlterCommand(c *cli) *cobra.Command {
 		Example: `  leat user alter shop --allow 'publish,consume:orders.#'`,
 	}
 	flags := cmd.Flags()
-	role := flags.String("role", "", roleUsage)
-	allow := flags.StringArray("allow", nil, allowUsage+". They replace all permissions; '' leaves none")
-	claims := flags.StringArray("claim", nil, claimUsage+". They replace all claims; '' leaves none")
-	password := flags.Bool("password", false, passwordUsage+"; an empty one removes the password")
+	role := flags.String("role", "", roleFlagUsage)
+	allow := flags.StringArray("allow", nil, allowFlagUsage+". They replace all permissions; '' leaves none")
+	claims := flags.StringArray("claim", nil, claimFlagUsage+". They replace all claims; '' leaves none")
+	password := flags.Bool("password", false, passwordFlagUsage+"; an empty one removes the password")
 	disable := flags.Bool("disabled", false, "the user can do nothing, until --disabled=false")
-	cmd.RunE = c.remote(func(c *call) error {
+	cmd.RunE = c.withBroker(func(c *call) error {
 		patch := api.UserPatch{Role: flagIfSet(cmd, "role", role), Disabled: flagIfSet(cmd, "disabled", disable)}
 		if cmd.Flags().Changed("allow") {
-			permissions, err := parseAllow(cmd, *allow)
+			permissions, err := parsePermissions(cmd, *allow)
 			if err != nil {
 				return err
 			}
@@ -112,10 +112,10 @@ func userAlterCommand(c *cli) *cobra.Command {
 			patch.Password = &text
 		}
 		if patch == (api.UserPatch{}) {
-			return wrongUsage(cmd, "say what to change: --role, --allow, --claim, --password or --disabled")
+			return usageErrorf(cmd, "say what to change: --role, --allow, --claim, --password or --disabled")
 		}
 		user, err := c.broker.AlterUser(c.ctx(), c.args[0], patch)
-		return c.user(user, err)
+		return c.printUser(user, err)
 	})
 	return cmd
 }
@@ -124,7 +124,7 @@ func userDeleteCommand(c *cli) *cobra.Command {
 	return &cobra.Command{
 		Use:   "delete <user>",
 		Short: "Delete a user with its tokens; its connections end",
-		RunE: c.remote(func(c *call) error {
+		RunE: c.withBroker(func(c *call) error {
 			if err := c.broker.DeleteUser(c.ctx(), c.args[0]); err != nil {
 				return err
 			}
@@ -137,15 +137,15 @@ func userListCommand(c *cli) *cobra.Command {
 	return &cobra.Command{
 		Use:   "list",
 		Short: "List users with their permissions",
-		RunE: c.remote(func(c *call) error {
+		RunE: c.withBroker(func(c *call) error {
 			users, err := c.broker.Users(c.ctx())
 			if err != nil {
 				return err
 			}
 			return c.show(api.UserList{Users: users}, func(t *table) {
-				t.list("users", "USER", "ROLE", "DISABLED", "PASSWORD", "ALLOWED", "CLAIMS")
+				t.startList("users", "USER", "ROLE", "DISABLED", "PASSWORD", "ALLOWED", "CLAIMS")
 				for _, u := range users {
-					t.row(u.Name, u.Role, u.Disabled, u.Password, allowText(u.Permissions), orNone(strings.Join(u.Claims, " ")))
+					t.row(u.Name, u.Role, u.Disabled, u.Password, permissionsText(u.Permissions), orNone(strings.Join(u.Claims, " ")))
 				}
 			})
 		}),
@@ -156,10 +156,10 @@ func userShowCommand(c *cli) *cobra.Command {
 	return &cobra.Command{
 		Use:   "show [user]",
 		Short: "Show a user; without a name, the authenticated user",
-		RunE: c.remote(func(c *call) error {
+		RunE: c.withBroker(func(c *call) error {
 			if len(c.args) > 0 {
 				user, err := c.broker.User(c.ctx(), c.args[0])
-				return c.user(user, err)
+				return c.printUser(user, err)
 			}
 			self, err := c.broker.Session(c.ctx())
 			if err != nil {
@@ -168,14 +168,14 @@ func userShowCommand(c *cli) *cobra.Command {
 			return c.show(self, func(t *table) {
 				t.row("user", orNone(self.User))
 				t.row("role", self.Role)
-				t.row("allowed", allowText(self.Permissions))
+				t.row("allowed", permissionsText(self.Permissions))
 			})
 		}),
 	}
 }
 
-// user shows a user, unless there was an error.
-func (c *call) user(u api.User, err error) error {
+// printUser shows a user, unless there was an error.
+func (c *call) printUser(u api.User, err error) error {
 	if err != nil {
 		return err
 	}
@@ -184,13 +184,13 @@ func (c *call) user(u api.User, err error) error {
 		t.row("role", u.Role)
 		t.row("disabled", u.Disabled)
 		t.row("password", u.Password)
-		t.row("allowed", allowText(u.Permissions))
+		t.row("allowed", permissionsText(u.Permissions))
 		t.row("claims", orNone(strings.Join(u.Claims, " ")))
 		t.row("created at", u.CreatedAt)
 	})
 }
 
-func allowText(permissions []api.Permission) string {
+func permissionsText(permissions []api.Permission) string {
 	texts := make([]string, len(permissions))
 	for i, p := range permissions {
 		texts[i] = strings.Join(p.Rights, ",") + ":" + p.Channels
@@ -198,8 +198,8 @@ func allowText(permissions []api.Permission) string {
 	return orNone(strings.Join(texts, " "))
 }
 
-// parseAllow reads permissions such as publish,consume:orders.#.
-func parseAllow(cmd *cobra.Command, texts []string) ([]api.Permission, error) {
+// parsePermissions reads permissions such as publish,consume:orders.#.
+func parsePermissions(cmd *cobra.Command, texts []string) ([]api.Permission, error) {
 	permissions := []api.Permission{}
 	for _, text := range texts {
 		if text == "" {
@@ -207,7 +207,7 @@ func parseAllow(cmd *cobra.Command, texts []string) ([]api.Permission, error) {
 		}
 		rights, channels, found := strings.Cut(text, ":")
 		if !found || channels == "" {
-			return nil, wrongUsage(cmd, "--allow %q: must be rights and a pattern of channels, such as publish,consume:orders.#", text)
+			return nil, usageErrorf(cmd, "--allow %q: must be rights and a pattern of channels, such as publish,consume:orders.#", text)
 		}
 		permissions = append(permissions, api.Permission{Channels: strings.TrimSpace(channels), Rights: literal.List(rights)})
 	}

@@ -27,23 +27,23 @@ func verifyCommand(c *cli) *cobra.Command {
   leat verify --proof proof.json --key leat.pub
   leat verify --archive /backup/leat --key leat.pub --checkpoint january.txt`,
 	}
-	var v verification
+	var v verifyFlags
 	flags := cmd.Flags()
 	flags.IntVar(&v.limit, "limit", 100, "show at most this many differences, 1 to 1000")
 	flags.BoolVar(&v.fromCheckpoint, "from-checkpoint", false, "compare only the queues, and only from the recent copy of them at which a rebuild would start")
 	flags.BoolVar(&v.chain, "chain", false, "compare the log with its seals")
-	flags.StringVar(&v.expect, "expect", "", "with --chain: a digest that a seal must have")
+	flags.StringVar(&v.expectedDigest, "expect", "", "with --chain: a digest that a seal must have")
 	flags.StringVar(&v.proof, "proof", "", "verify this file of leat trace --proof; - is standard input")
 	flags.StringVar(&v.archive, "archive", "", "verify the archive in this directory, or at s3://bucket/prefix")
 	flags.StringArrayVar(&v.keys, "key", nil, "a public key that must have signed the checkpoint, or a file with keys; may be repeated")
 	flags.StringVar(&v.checkpoint, "checkpoint", "", "file with an older checkpoint; verify that the log has only grown since")
-	c.onViews(cmd, v.online)
+	c.runWithViewMaintainer(cmd, v.verifyOnline)
 	online := cmd.RunE
 	cmd.RunE = func(cmd *cobra.Command, args []string) (err error) {
 		if err := v.check(cmd); err != nil {
 			return err
 		}
-		switch v.trust, err = readTrust(cmd, v.keys, v.checkpoint); {
+		switch v.trust, err = readTrustAnchors(cmd, v.keys, v.checkpoint); {
 		case err != nil:
 			return err
 		case flags.Changed("proof"):
@@ -56,32 +56,32 @@ func verifyCommand(c *cli) *cobra.Command {
 	return cmd
 }
 
-// verification has the flags of leat verify.
-type verification struct {
-	limit                              int
-	fromCheckpoint, chain              bool
-	expect, proof, archive, checkpoint string
-	keys                               []string
-	trust                              trustAnchors
+// verifyFlags has the flags of leat verify.
+type verifyFlags struct {
+	limit                                      int
+	fromCheckpoint, chain                      bool
+	expectedDigest, proof, archive, checkpoint string
+	keys                                       []string
+	trust                                      trustAnchors
 }
 
-func (v *verification) check(cmd *cobra.Command) error {
+func (v *verifyFlags) check(cmd *cobra.Command) error {
 	given := cmd.Flags().Changed
-	_, bad := eventstore.ParseDigest(v.expect)
+	_, bad := eventstore.ParseDigest(v.expectedDigest)
 	switch {
 	case v.limit < 1 || v.limit > 1000:
-		return wrongUsage(cmd, "--limit must be from 1 to 1000")
-	case v.expect != "" && (bad != nil || !v.chain):
-		return wrongUsage(cmd, "--expect takes a digest of 64 hexadecimal digits, with --chain")
-	case v.expect != "" && (given("proof") || given("archive") || given("key") || given("checkpoint")):
-		return wrongUsage(cmd, "--expect does not go with --proof, --archive, --key or --checkpoint")
+		return usageErrorf(cmd, "--limit must be from 1 to 1000")
+	case v.expectedDigest != "" && (bad != nil || !v.chain):
+		return usageErrorf(cmd, "--expect takes a digest of 64 hexadecimal digits, with --chain")
+	case v.expectedDigest != "" && (given("proof") || given("archive") || given("key") || given("checkpoint")):
+		return usageErrorf(cmd, "--expect does not go with --proof, --archive, --key or --checkpoint")
 	case given("proof") && given("archive"):
-		return wrongUsage(cmd, "give --proof or --archive, not both")
+		return usageErrorf(cmd, "give --proof or --archive, not both")
 	}
 	return nil
 }
 
-func (v *verification) online(ctx context.Context, k viewMaintainer, p printer) error {
+func (v *verifyFlags) verifyOnline(ctx context.Context, k viewMaintainer, p printer) error {
 	switch {
 	case v.trust != trustAnchors{}:
 		c, last, err := verifyCheckpoint(ctx, k, v.trust)
@@ -89,19 +89,19 @@ func (v *verification) online(ctx context.Context, k viewMaintainer, p printer) 
 			return err
 		}
 		if last.Digest == "" {
-			return refuteCheckpoint(ctx, k, v.trust)
+			return checkpointMismatchError(ctx, k, v.trust)
 		}
-		return verifyChain(ctx, k, p, last.Digest, v.limit, &signedPart{c, last.To, v.trust, last.SinceTo})
+		return verifyChain(ctx, k, p, last.Digest, v.limit, &signedLogRange{c, last.To, v.trust, last.SinceTo})
 	case v.chain:
-		return verifyChain(ctx, k, p, v.expect, v.limit, nil)
+		return verifyChain(ctx, k, p, v.expectedDigest, v.limit, nil)
 	}
 	return verifyViews(ctx, k, p, v.fromCheckpoint, v.limit)
 }
 
-// refuteCheckpoint returns the error for a signed checkpoint whose root hash matches none of the log's seals (stored
+// checkpointMismatchError returns the error for a signed checkpoint whose root hash matches none of the log's seals (stored
 // hashes). That normally means tampering. If the log has no seals and no older checkpoint was given, it is only
 // reported as unsealed, because release 1.2.0 signed the retained events of such logs.
-func refuteCheckpoint(ctx context.Context, k viewMaintainer, t trustAnchors) error {
+func checkpointMismatchError(ctx context.Context, k viewMaintainer, t trustAnchors) error {
 	page, err := k.VerifyLog(ctx, "", "")
 	switch {
 	case err != nil:
@@ -119,7 +119,7 @@ func verifyViews(ctx context.Context, k viewMaintainer, p printer, fromCheckpoin
 	if err != nil {
 		return err
 	}
-	if err := p.show(result, func(t *table) { differences(t, result) }); err != nil {
+	if err := p.show(result, func(t *table) { differenceRows(t, result) }); err != nil {
 		return err
 	}
 	if !result.Equal {
@@ -128,7 +128,7 @@ func verifyViews(ctx context.Context, k viewMaintainer, p printer, fromCheckpoin
 	return nil
 }
 
-func differences(t *table, result api.VerifyResult) {
+func differenceRows(t *table, result api.VerifyResult) {
 	if result.Equal {
 		t.row("the queue views match the log")
 		return

@@ -110,9 +110,9 @@ func (d directMaintainer) Examine(ctx context.Context) (api.Examination, error) 
 // Close closes the connections.
 func (d directMaintainer) Close() { d.pool.Close() }
 
-// onViews adds the --database-url flag to a command, and adapts it to cobra's RunE.
-func (c *cli) onViews(cmd *cobra.Command, do func(ctx context.Context, k viewMaintainer, p printer) error) {
-	url := database(cmd, "; without it, the command uses the broker")
+// runWithViewMaintainer adds the --database-url flag to a command, and adapts it to cobra's RunE.
+func (c *cli) runWithViewMaintainer(cmd *cobra.Command, do func(ctx context.Context, k viewMaintainer, p printer) error) {
+	url := addDatabaseURLFlag(cmd, "; without it, the command uses the broker")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		k, err := c.viewMaintainer(cmd, *url)
 		if err != nil {
@@ -128,7 +128,7 @@ func (c *cli) onViews(cmd *cobra.Command, do func(ctx context.Context, k viewMai
 func (c *cli) viewMaintainer(cmd *cobra.Command, url string) (viewMaintainer, error) {
 	askBroker, askDatabase := cmd.Flags().Changed("url"), cmd.Flags().Changed("database-url")
 	if askBroker && askDatabase {
-		return nil, wrongUsage(cmd, "give --url or --database-url, not both")
+		return nil, usageErrorf(cmd, "give --url or --database-url, not both")
 	}
 	if url == "" || askBroker || cmd.Flags().Changed("context") && !askDatabase {
 		broker, err := c.connect()
@@ -150,14 +150,14 @@ func rebuildCommand(c *cli) *cobra.Command {
 			"The rebuild begins when no open transaction uses the views. Until then, other requests continue.",
 	}
 	wait := cmd.Flags().Duration("wait", 5*time.Second, "how long to wait for open transactions that use the views; then the error names the session")
-	c.onViews(cmd, func(ctx context.Context, k viewMaintainer, p printer) error {
+	c.runWithViewMaintainer(cmd, func(ctx context.Context, k viewMaintainer, p printer) error {
 		done := pollProgress(ctx, "rebuilding", k.Progress)
 		result, err := k.Rebuild(ctx, *wait)
 		done()
 		if err != nil {
 			return err
 		}
-		return p.printResult(result, "%s rebuilt in %s", quantity(result.Messages, "message"), result.TookSeconds.Duration().Round(time.Millisecond))
+		return p.printResult(result, "%s rebuilt in %s", pluralize(result.Messages, "message"), result.TookSeconds.Duration().Round(time.Millisecond))
 	})
 	return cmd
 }

@@ -24,8 +24,8 @@ func alterCommand(c *cli) *cobra.Command {
 	cmd.Flags().Var(&at, "deliver-at", "time before which the message is not delivered")
 	cmd.Flags().DurationVar(&delay, "delay", 0, "time from now before which the message is not delivered; 0: deliver it now")
 	cmd.Flags().IntVar(&priority, "priority", 0, "0 to 9; messages with a higher priority are delivered first; a FIFO queue accepts 0 only")
-	cmd.RunE = c.remote(func(c *call) error {
-		id, err := c.messageOfQueue()
+	cmd.RunE = c.withBroker(func(c *call) error {
+		id, err := c.secondArgMessageID()
 		if err != nil {
 			return err
 		}
@@ -33,7 +33,7 @@ func alterCommand(c *cli) *cobra.Command {
 			DeliverAt: at.optional(), Delay: (*api.Duration)(flagIfSet(cmd, "delay", &delay)), Priority: flagIfSet(cmd, "priority", &priority),
 		}
 		if patch == (api.MessagePatch{}) {
-			return wrongUsage(cmd, "nothing to alter: give --deliver-at, --delay or --priority")
+			return usageErrorf(cmd, "nothing to alter: give --deliver-at, --delay or --priority")
 		}
 		m, err := c.broker.AlterMessage(c.ctx(), c.args[0], id, patch)
 		if err != nil {
@@ -54,19 +54,19 @@ func cancelCommand(c *cli) *cobra.Command {
   leat cancel reminders --key order-4711`,
 	}
 	key := cmd.Flags().StringP("key", "k", "", "cancel the waiting messages with this routing key")
-	selectors(cmd, "key")
-	cmd.RunE = c.remote(func(c *call) error {
+	rejectRepeatedOrEmpty(cmd, "key")
+	cmd.RunE = c.withBroker(func(c *call) error {
 		if (*key == "") == (len(c.args) == 1) {
-			return wrongUsage(cmd, "give either a message id or --key")
+			return usageErrorf(cmd, "give either a message id or --key")
 		}
 		if *key != "" {
 			cancelled, err := c.broker.Cancel(c.ctx(), c.args[0], *key)
 			if err != nil {
 				return err
 			}
-			return c.printResult(api.CancelResult{Cancelled: cancelled}, "cancelled %s", quantity(cancelled, "message"))
+			return c.printResult(api.CancelResult{Cancelled: cancelled}, "cancelled %s", pluralize(cancelled, "message"))
 		}
-		id, err := c.messageOfQueue()
+		id, err := c.secondArgMessageID()
 		if err != nil {
 			return err
 		}
@@ -78,8 +78,8 @@ func cancelCommand(c *cli) *cobra.Command {
 	return cmd
 }
 
-// messageOfQueue parses the second positional argument as a message id.
-func (c *call) messageOfQueue() (eventstore.MessageID, error) {
+// secondArgMessageID parses the second positional argument as a message id.
+func (c *call) secondArgMessageID() (eventstore.MessageID, error) {
 	id, err := eventstore.ParseMessageID(c.args[1])
 	if err != nil {
 		return 0, &usageError{c.cmd, err}

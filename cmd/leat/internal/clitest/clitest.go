@@ -35,7 +35,7 @@ func Main(m *testing.M, cli RunFunc) int {
 	// A developer's own settings must not reach the tests.
 	for _, entry := range os.Environ() {
 		name, _, _ := strings.Cut(entry, "=")
-		if strings.HasPrefix(name, "LEAT_") && name != pgserver.BinEnv && !isTestVariable(name) || name == programVariable {
+		if strings.HasPrefix(name, "LEAT_") && name != pgserver.BinEnv && !isTestEnvVar(name) || name == binaryPathEnvVar {
 			_ = os.Unsetenv(name) // it fails only for an invalid name
 		}
 	}
@@ -45,21 +45,21 @@ func Main(m *testing.M, cli RunFunc) int {
 		return 1
 	}
 	code := dbtest.Main(m, server.Functions()...)
-	if err := removeProgram(); err != nil {
+	if err := removeBinary(); err != nil {
 		fmt.Fprintln(os.Stderr, "clitest:", err)
 		return 1
 	}
 	return code
 }
 
-func isTestVariable(variable string) bool {
+func isTestEnvVar(variable string) bool {
 	return strings.HasPrefix(variable, "LEAT_TEST_") || strings.HasPrefix(variable, "LEAT_RELEASES")
 }
 
 // Environ returns the environment for a leat child process: the test's own, minus the test-only variables, plus the
 // given NAME=value entries.
 func Environ(more ...string) []string {
-	return append(slices.DeleteFunc(os.Environ(), isTestVariable), more...)
+	return append(slices.DeleteFunc(os.Environ(), isTestEnvVar), more...)
 }
 
 // Result is the exit code and the output of a command.

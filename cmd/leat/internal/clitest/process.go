@@ -23,24 +23,24 @@ type Process struct {
 	Cmd  *exec.Cmd     // nil if the command runs in the test's own process
 	Done chan struct{} // closed when the command has ended
 
-	out, errs output
-	exitCode  int                // exit code, valid once Done is closed
-	interrupt context.CancelFunc // cancels an in-process command; set only if Cmd is nil
+	stdout, stderr syncBuffer
+	exitCode       int                // exit code, valid once Done is closed
+	interrupt      context.CancelFunc // cancels an in-process command; set only if Cmd is nil
 }
 
-// output is a buffer that one goroutine writes while another reads.
-type output struct {
+// syncBuffer is a buffer that one goroutine writes while another reads.
+type syncBuffer struct {
 	mu   sync.Mutex
 	text bytes.Buffer
 }
 
-func (o *output) Write(p []byte) (int, error) {
+func (o *syncBuffer) Write(p []byte) (int, error) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	return o.text.Write(p)
 }
 
-func (o *output) String() string {
+func (o *syncBuffer) String() string {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	return o.text.String()
@@ -53,9 +53,9 @@ func Go(t *testing.T, args ...string) *Process {
 	p := &Process{T: t, Done: make(chan struct{}), interrupt: cancel}
 	go func() {
 		defer close(p.Done)
-		p.exitCode = run(ctx, args, strings.NewReader(""), &p.out, &p.errs)
+		p.exitCode = run(ctx, args, strings.NewReader(""), &p.stdout, &p.stderr)
 	}()
-	p.endWithTest(args)
+	p.waitOnCleanup(args)
 	return p
 }
 
@@ -64,7 +64,7 @@ func Start(t *testing.T, program string, environment []string, args ...string) *
 	t.Helper()
 	p := &Process{T: t, Cmd: exec.CommandContext(t.Context(), program, args...), Done: make(chan struct{})}
 	p.Cmd.Env, p.Cmd.Dir = environment, "/"
-	p.Cmd.Stdout, p.Cmd.Stderr = &p.out, &p.errs
+	p.Cmd.Stdout, p.Cmd.Stderr = &p.stdout, &p.stderr
 	p.Cmd.Cancel = func() error { return p.Cmd.Process.Signal(syscall.SIGTERM) }
 	p.Cmd.WaitDelay = Timeout
 	require.NoError(t, p.Cmd.Start())
@@ -73,13 +73,13 @@ func Start(t *testing.T, program string, environment []string, args ...string) *
 		_ = p.Cmd.Wait() // the exit code is read from ProcessState
 		p.exitCode = p.Cmd.ProcessState.ExitCode()
 	}()
-	p.endWithTest(args)
+	p.waitOnCleanup(args)
 	return p
 }
 
-// endWithTest waits for the command after the test, whose context has ended it by then. A data race in another process
+// waitOnCleanup waits for the command after the test, whose context has ended it by then. A data race in another process
 // fails the test too.
-func (p *Process) endWithTest(args []string) {
+func (p *Process) waitOnCleanup(args []string) {
 	t := p.T
 	t.Cleanup(func() {
 		p.Wait()
@@ -93,10 +93,10 @@ func (p *Process) endWithTest(args []string) {
 }
 
 // Output returns what the command has written to stdout so far.
-func (p *Process) Output() string { return p.out.String() }
+func (p *Process) Output() string { return p.stdout.String() }
 
 // Log returns what the command has written to stderr so far.
-func (p *Process) Log() string { return p.errs.String() }
+func (p *Process) Log() string { return p.stderr.String() }
 
 // Line returns the first line of the log with this message, or nil.
 func (p *Process) Line(message string) map[string]any {

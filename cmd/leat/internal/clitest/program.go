@@ -16,34 +16,34 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// programDir holds the program, once it is built.
-var programDir string
+// binaryDir holds the program, once it is built.
+var binaryDir string
 
-// programVariable names a leat that was just built from this checkout. make check and CI set it, so that they link it once.
-const programVariable = "LEAT_TEST_PROGRAM"
+// binaryPathEnvVar names a leat that was just built from this checkout. make check and CI set it, so that they link it once.
+const binaryPathEnvVar = "LEAT_TEST_PROGRAM"
 
-// builtProgram is read before Main removes the variable, of which leat would warn.
-var builtProgram = os.Getenv(programVariable)
+// prebuiltBinaryPath is read before Main removes the variable, of which leat would warn.
+var prebuiltBinaryPath = os.Getenv(binaryPathEnvVar)
 
 // Program returns the path of leat, built from this checkout once for all tests of the binary. It has the race detector
 // if the tests have it.
 func Program(t testing.TB) string {
 	t.Helper()
-	path, err := buildProgram()
+	path, err := buildBinary()
 	require.NoError(t, err)
 	return path
 }
 
-var buildProgram = sync.OnceValues(func() (path string, err error) {
+var buildBinary = sync.OnceValues(func() (path string, err error) {
 	info, _ := debug.ReadBuildInfo()
 	race := slices.Contains(info.Settings, debug.BuildSetting{Key: "-race", Value: "true"})
-	if builtProgram != "" && !race {
-		return builtProgram, nil
+	if prebuiltBinaryPath != "" && !race {
+		return prebuiltBinaryPath, nil
 	}
-	if programDir, err = os.MkdirTemp("", "leat-program-"); err != nil {
+	if binaryDir, err = os.MkdirTemp("", "leat-program-"); err != nil {
 		return "", err
 	}
-	path = filepath.Join(programDir, "leat")
+	path = filepath.Join(binaryDir, "leat")
 	build := exec.CommandContext(context.Background(), "go", "build", "-race="+strconv.FormatBool(race), "-ldflags=-w", "-o", path,
 		info.Main.Path+"/cmd/leat")
 	if out, err := build.CombinedOutput(); err != nil {
@@ -52,4 +52,4 @@ var buildProgram = sync.OnceValues(func() (path string, err error) {
 	return path, nil
 })
 
-func removeProgram() error { return os.RemoveAll(programDir) }
+func removeBinary() error { return os.RemoveAll(binaryDir) }

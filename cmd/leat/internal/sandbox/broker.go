@@ -19,7 +19,7 @@ import (
 // broker is the broker of one test.
 type broker struct {
 	*client.Client
-	skipped *timeline
+	heldMessages *heldMessages
 }
 
 // brokerURLs holds the URLs of a test's broker.
@@ -32,11 +32,11 @@ type brokerURLs struct {
 // serveBroker runs a broker on a new database for as long as the request lasts.
 func (s *sandbox) serveBroker(w http.ResponseWriter, r *http.Request, configuration []byte) error {
 	ctx, name := r.Context(), "sandbox_"+strconv.FormatInt(s.lastBrokerID.Add(1), 10)
-	if err := s.createDatabase(ctx, name, template); err != nil {
+	if err := s.createDatabase(ctx, name, templateDatabase); err != nil {
 		return fmt.Errorf("create a database: %w", err)
 	}
 	defer s.dropDatabase(context.WithoutCancel(ctx), name)
-	address, stop, err := s.start(ctx, name)
+	address, stop, err := s.startBroker(ctx, name)
 	if err != nil {
 		return fmt.Errorf("start a broker: %w", err)
 	}
@@ -46,7 +46,7 @@ func (s *sandbox) serveBroker(w http.ResponseWriter, r *http.Request, configurat
 		return err
 	}
 	defer leat.Close()
-	b := broker{leat, &timeline{}}
+	b := broker{leat, &heldMessages{}}
 	if err := b.configure(ctx, configuration); err != nil {
 		return fmt.Errorf("apply the configuration: %w", err)
 	}
@@ -54,8 +54,8 @@ func (s *sandbox) serveBroker(w http.ResponseWriter, r *http.Request, configurat
 	defer s.brokers.Delete(name)
 	w.Header().Set("Content-Type", "application/x-ndjson")
 	w.WriteHeader(http.StatusCreated)
-	if writeLine(w, brokerURLs{address, s.databaseURL(name), s.url + "/brokers/" + name}) == nil && http.NewResponseController(w).Flush() == nil {
-		b.keepReleasing(ctx, s.Logger)
+	if writeJSONLine(w, brokerURLs{address, s.databaseURL(name), s.url + "/brokers/" + name}) == nil && http.NewResponseController(w).Flush() == nil {
+		b.releaseHeldLoop(ctx, s.Logger)
 	}
 	return nil
 }
@@ -69,8 +69,8 @@ func (s *sandbox) dropDatabase(ctx context.Context, name string) {
 	}
 }
 
-// start runs a broker, and returns when it serves.
-func (s *sandbox) start(ctx context.Context, database string) (url string, stop func(), err error) {
+// startBroker runs a broker, and returns when it serves.
+func (s *sandbox) startBroker(ctx context.Context, database string) (url string, stop func(), err error) {
 	listener, err := listen(ctx, 0)
 	if err != nil {
 		return "", nil, err
@@ -124,50 +124,50 @@ func (b broker) configure(ctx context.Context, file []byte) error {
 	return err
 }
 
-// command is the request body shared by all actions on a test's broker. Each action uses only the fields that it needs.
-type command struct {
-	Channel   string           `json:"channel"`
-	Point     string           `json:"point"`
-	MessageID domain.MessageID `json:"messageId"`
-	Timeout   float64          `json:"timeout"` // in seconds
-	By        api.Duration     `json:"by"`
-	Expected  []expectation    `json:"expected"`
+// actionRequest is the request body shared by all actions on a test's broker. Each action uses only the fields that it needs.
+type actionRequest struct {
+	Channel   string            `json:"channel"`
+	Point     string            `json:"point"`
+	MessageID domain.MessageID  `json:"messageId"`
+	Timeout   float64           `json:"timeout"` // in seconds
+	By        api.Duration      `json:"by"`
+	Expected  []expectedMessage `json:"expected"`
 
 	WithoutCancelled bool `json:"withoutCancelled"`
 }
 
-// result is the response body shared by all actions on a test's broker.
-type result struct {
-	Skipped  int       `json:"skipped"`
-	Messages []arrival `json:"messages"`
+// actionResponse is the response body shared by all actions on a test's broker.
+type actionResponse struct {
+	Skipped  int               `json:"skipped"`
+	Messages []receivedMessage `json:"messages"`
 }
 
-func (s *sandbox) control(w http.ResponseWriter, r *http.Request, body []byte) (err error) {
+func (s *sandbox) handleAction(w http.ResponseWriter, r *http.Request, body []byte) (err error) {
 	found, _ := s.brokers.Load(r.PathValue("name"))
 	b, ok := found.(broker)
 	if !ok {
 		return fmt.Errorf("the broker %s is gone: its test has ended", r.PathValue("name"))
 	}
-	var c command
+	var c actionRequest
 	if err := json.Unmarshal(body, &c); err != nil {
 		return fmt.Errorf("read the command: %w", err)
 	}
-	ctx, timeout, done := r.Context(), time.Duration(c.Timeout*float64(time.Second)), result{Messages: []arrival{}}
+	ctx, timeout, done := r.Context(), time.Duration(c.Timeout*float64(time.Second)), actionResponse{Messages: []receivedMessage{}}
 	switch action := r.PathValue("action"); action {
 	case "drain":
-		err = b.drain(ctx, c.Channel, timeout)
+		err = b.awaitQueueDrained(ctx, c.Channel, timeout)
 	case "drain-point":
-		err = b.drainPoint(ctx, c.Channel, c.Point, timeout)
+		err = b.awaitPointCaughtUp(ctx, c.Channel, c.Point, timeout)
 	case "wait":
-		err = b.wait(ctx, c.MessageID, timeout)
+		err = b.awaitFlow(ctx, c.MessageID, timeout)
 	case "skip-delays":
-		done.Skipped, err = b.skip(ctx, math.MaxInt64)
+		done.Skipped, err = b.advanceTime(ctx, math.MaxInt64)
 	case "skip-time":
-		done.Skipped, err = b.skip(ctx, time.Duration(c.By))
+		done.Skipped, err = b.advanceTime(ctx, time.Duration(c.By))
 	case "published":
-		done.Messages, err = b.published(ctx, c.Channel)
+		done.Messages, err = b.receivedMessages(ctx, c.Channel)
 	case "assert", "assert-messages":
-		err = b.assert(ctx, c.Channel, c.Expected, c.WithoutCancelled)
+		err = b.assertReceived(ctx, c.Channel, c.Expected, c.WithoutCancelled)
 	default:
 		err = fmt.Errorf("leat %s has no action %q: use a program that is as new as the client", s.Version, action)
 	}
@@ -175,5 +175,5 @@ func (s *sandbox) control(w http.ResponseWriter, r *http.Request, body []byte) (
 		return err
 	}
 	w.Header().Set("Content-Type", api.ContentJSON)
-	return writeLine(w, done)
+	return writeJSONLine(w, done)
 }

@@ -17,14 +17,14 @@ import (
 	"leat/eventstore/domain"
 )
 
-// arrival is a message that a channel has received.
-type arrival struct {
+// receivedMessage is a message that a channel has received.
+type receivedMessage struct {
 	api.StoredMessage
 	delay time.Duration // that it was published with, whatever was skipped since
 }
 
-// expectation describes a message. Only the payload is required.
-type expectation struct {
+// expectedMessage describes a message. Only the payload is required.
+type expectedMessage struct {
 	Payload       json.RawMessage `json:"payload"`
 	PayloadBase64 []byte          `json:"payloadBase64"`
 	Key           *string         `json:"key"`
@@ -32,13 +32,13 @@ type expectation struct {
 	Delay         *api.Duration   `json:"delay"`
 }
 
-// published returns all that a channel has received, copies included, in order. It reads the log, which also has the
+// receivedMessages returns all that a channel has received, copies included, in order. It reads the log, which also has the
 // messages that were consumed.
-func (b broker) published(ctx context.Context, channel string) ([]arrival, error) {
+func (b broker) receivedMessages(ctx context.Context, channel string) ([]receivedMessage, error) {
 	if _, err := b.Channel(ctx, channel); err != nil { // a misspelled name must not look like an empty channel
 		return nil, err
 	}
-	all := []arrival{}
+	all := []receivedMessage{}
 	filter := client.EventsFilter{Channel: channel, Kinds: []domain.Kind{"message.published", "message.copied"}, Limit: 1000}
 	for {
 		page, err := b.Events(ctx, filter)
@@ -55,7 +55,7 @@ func (b broker) published(ctx context.Context, channel string) ([]arrival, error
 				if err != nil {
 					return nil, err
 				}
-				all = append(all, arrival{m, delay})
+				all = append(all, receivedMessage{m, delay})
 			}
 		}
 		if filter.Cursor = page.NextCursor; filter.Cursor == "" {
@@ -77,32 +77,32 @@ func idsOf(e *api.Event) []domain.MessageID {
 	return ids
 }
 
-// assert fails unless a channel has received exactly the expected messages, in this order.
-func (b broker) assert(ctx context.Context, channel string, expected []expectation, withoutCancelled bool) error {
-	got, err := b.published(ctx, channel)
-	got = slices.DeleteFunc(got, func(m arrival) bool { return withoutCancelled && m.Cancelled })
+// assertReceived fails unless a channel has received exactly the expected messages, in this order.
+func (b broker) assertReceived(ctx context.Context, channel string, expected []expectedMessage, withoutCancelled bool) error {
+	got, err := b.receivedMessages(ctx, channel)
+	got = slices.DeleteFunc(got, func(m receivedMessage) bool { return withoutCancelled && m.Cancelled })
 	if err != nil || slices.EqualFunc(expected, got, matches) {
 		return err
 	}
 	var text strings.Builder
-	fmt.Fprintf(&text, "expected %s in %s", formatCount(len(expected)), channel)
+	fmt.Fprintf(&text, "expected %s in %s", formatMessageCount(len(expected)), channel)
 	for _, e := range expected {
-		fmt.Fprintf(&text, "\n  %s", show(slices.Concat([]byte(e.Payload), e.PayloadBase64)))
+		fmt.Fprintf(&text, "\n  %s", formatPayload(slices.Concat([]byte(e.Payload), e.PayloadBase64)))
 		if e.Key != nil {
 			fmt.Fprintf(&text, ", key %q", *e.Key)
 		}
-		text.WriteString(details(e.Headers, e.Delay))
+		text.WriteString(formatHeadersAndDelay(e.Headers, e.Delay))
 	}
-	fmt.Fprintf(&text, "\nbut it got %s%s", formatCount(len(got)), formatList(got, func(m *arrival) string {
+	fmt.Fprintf(&text, "\nbut it got %s%s", formatMessageCount(len(got)), formatList(got, func(m *receivedMessage) string {
 		if m.delay == 0 {
-			return formatMessage(&m.StoredMessage) + details(m.Headers, nil)
+			return formatMessage(&m.StoredMessage) + formatHeadersAndDelay(m.Headers, nil)
 		}
-		return formatMessage(&m.StoredMessage) + details(m.Headers, new(api.Duration(m.delay.Round(100*time.Millisecond))))
+		return formatMessage(&m.StoredMessage) + formatHeadersAndDelay(m.Headers, new(api.Duration(m.delay.Round(100*time.Millisecond))))
 	}))
 	// List the dead letters too, because a failed handler is the usual reason for a missing message.
 	dead, err := b.deadLetters(ctx)
 	if len(dead) > 0 {
-		fmt.Fprintf(&text, "\ndead letters:%s", describe(dead))
+		fmt.Fprintf(&text, "\ndead letters:%s", formatMessages(dead))
 	}
 	return errors.Join(errors.New(text.String()), err)
 }
@@ -121,17 +121,17 @@ func (b broker) deadLetters(ctx context.Context) (all []api.StoredMessage, err e
 	return all, err
 }
 
-// maxDelayError is how much a delay may differ from the expected one, because a publisher may compute a due time before the
+// delayTolerance is how much a delay may differ from the expected one, because a publisher may compute a due time before the
 // message is stored. For short delays, the limit is a tenth.
-const maxDelayError = 5 * time.Second
+const delayTolerance = 5 * time.Second
 
 // matches compares JSON by value, and other payloads byte for byte. Expected text also matches a payload that is this text
 // rather than a JSON string.
-func matches(want expectation, got arrival) bool {
+func matches(want expectedMessage, got receivedMessage) bool {
 	switch {
 	case want.Key != nil && *want.Key != got.RoutingKey:
 		return false
-	case want.Delay != nil && (got.delay-time.Duration(*want.Delay)).Abs() > min(time.Duration(*want.Delay)/10, maxDelayError):
+	case want.Delay != nil && (got.delay-time.Duration(*want.Delay)).Abs() > min(time.Duration(*want.Delay)/10, delayTolerance):
 		return false
 	case hasHeaders(want.Headers) && !containsJSON(api.Content{Payload: got.Headers}, want.Headers):
 		return false
@@ -148,23 +148,23 @@ func hasHeaders(headers json.RawMessage) bool {
 
 func containsJSON(got api.Content, expected json.RawMessage) bool {
 	var want, have any
-	return client.Decode(api.Content{Payload: expected}, &want) == nil && client.Decode(got, &have) == nil && contains(have, want)
+	return client.Decode(api.Content{Payload: expected}, &want) == nil && client.Decode(got, &have) == nil && containsJSONValue(have, want)
 }
 
-// contains reports whether two decoded values are equal, ignoring extra object fields in have.
-func contains(have, want any) bool {
+// containsJSONValue reports whether two decoded values are equal, ignoring extra object fields in have.
+func containsJSONValue(have, want any) bool {
 	switch want := want.(type) {
 	case map[string]any:
 		object, ok := have.(map[string]any)
 		for name, value := range want {
-			if member, found := object[name]; !found || !contains(member, value) {
+			if member, found := object[name]; !found || !containsJSONValue(member, value) {
 				return false
 			}
 		}
 		return ok
 	case []any:
 		list, ok := have.([]any)
-		return ok && slices.EqualFunc(list, want, contains)
+		return ok && slices.EqualFunc(list, want, containsJSONValue)
 	case json.Number: // 30 equals 30.0, and large integers keep all their digits
 		number, _ := have.(json.Number)
 		x, okX := new(big.Rat).SetString(string(number))
@@ -178,7 +178,7 @@ func contains(have, want any) bool {
 	}
 }
 
-func formatCount(n int) string {
+func formatMessageCount(n int) string {
 	if n == 1 {
 		return "1 message"
 	}
@@ -187,20 +187,20 @@ func formatCount(n int) string {
 
 // Size limits of an assertion's failure message.
 const (
-	maxListed = 20
-	maxShown  = 1000 // payloads are truncated to this many bytes
+	maxListedMessages    = 20
+	maxShownPayloadBytes = 1000 // payloads are truncated to this many bytes
 )
 
-// describe returns a line for each message.
-func describe(messages []api.StoredMessage) string { return formatList(messages, formatMessage) }
+// formatMessages returns a line for each message.
+func formatMessages(messages []api.StoredMessage) string { return formatList(messages, formatMessage) }
 
 func formatList[T any](items []T, format func(*T) string) string {
 	var text strings.Builder
-	for i := range items[:min(len(items), maxListed)] {
+	for i := range items[:min(len(items), maxListedMessages)] {
 		text.WriteString("\n  " + format(&items[i]))
 	}
-	if len(items) > maxListed {
-		fmt.Fprintf(&text, "\n  and %d more", len(items)-maxListed)
+	if len(items) > maxListedMessages {
+		fmt.Fprintf(&text, "\n  and %d more", len(items)-maxListedMessages)
 	}
 	return text.String()
 }
@@ -216,12 +216,12 @@ func formatMessage(m *api.StoredMessage) string {
 	if m.Detail != "" {
 		state += ": " + m.Detail
 	}
-	return fmt.Sprintf("%s (message %d in %s, key %q, %s)", show(m.Bytes()), m.MessageID, m.Channel, m.RoutingKey, state)
+	return fmt.Sprintf("%s (message %d in %s, key %q, %s)", formatPayload(m.Bytes()), m.MessageID, m.Channel, m.RoutingKey, state)
 }
 
-func details(headers json.RawMessage, delay *api.Duration) (text string) {
+func formatHeadersAndDelay(headers json.RawMessage, delay *api.Duration) (text string) {
 	if hasHeaders(headers) {
-		text += ", headers " + show(headers)
+		text += ", headers " + formatPayload(headers)
 	}
 	if delay != nil {
 		text += ", delay " + time.Duration(*delay).String()
@@ -229,10 +229,10 @@ func details(headers json.RawMessage, delay *api.Duration) (text string) {
 	return text
 }
 
-func show(payload []byte) string {
+func formatPayload(payload []byte) string {
 	start, more := payload, ""
-	if len(payload) > maxShown {
-		start, more = payload[:maxShown], "…"
+	if len(payload) > maxShownPayloadBytes {
+		start, more = payload[:maxShownPayloadBytes], "…"
 	}
 	if !utf8.Valid(payload) {
 		return fmt.Sprintf("%q%s", start, more)

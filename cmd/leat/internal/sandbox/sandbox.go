@@ -32,14 +32,14 @@ type Config struct {
 }
 
 const (
-	stopTimeout = 30 * time.Second
-	maxBody     = 32 << 20
-	template    = "sandbox_template"
+	stopTimeout      = 30 * time.Second
+	maxBody          = 32 << 20
+	templateDatabase = "sandbox_template"
 )
 
-// settings turn off durability, which tests do not need. They also set the search path, whose default would put an
+// postgresSettings turn off durability, which tests do not need. They also set the search path, whose default would put an
 // application's tables into the schema leat, the name of the user.
-var settings = map[string]string{
+var postgresSettings = map[string]string{
 	"fsync": "off", "full_page_writes": "off", "max_wal_size": "256MB", "min_wal_size": "32MB",
 	"max_connections": "500", "search_path": "public",
 }
@@ -66,7 +66,7 @@ func Run(ctx context.Context, config Config) (err error) {
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
 	s := &sandbox{Config: config, url: "http://" + listener.Addr().String()}
-	if s.postgres, err = pgserver.Start(ctx, pgserver.Config{DataDir: dir, Settings: settings, Logger: config.Logger}); err != nil {
+	if s.postgres, err = pgserver.Start(ctx, pgserver.Config{DataDir: dir, Settings: postgresSettings, Logger: config.Logger}); err != nil {
 		return fmt.Errorf("start PostgreSQL: %w", err)
 	}
 	defer func() {
@@ -89,10 +89,10 @@ func listen(ctx context.Context, port uint16) (net.Listener, error) {
 }
 
 func (s *sandbox) createTemplate(ctx context.Context) error {
-	if err := s.createDatabase(ctx, template, "template0"); err != nil {
+	if err := s.createDatabase(ctx, templateDatabase, "template0"); err != nil {
 		return err
 	}
-	pool, err := server.Connect(ctx, s.databaseURL(template))
+	pool, err := server.Connect(ctx, s.databaseURL(templateDatabase))
 	if err != nil {
 		return err
 	}
@@ -116,7 +116,7 @@ func (s *sandbox) databaseURL(name string) string {
 func (s *sandbox) serve(ctx context.Context, listener net.Listener) error {
 	routes := http.NewServeMux()
 	routes.Handle("POST /brokers", handler(s.serveBroker))
-	routes.Handle("POST /brokers/{name}/{action}", handler(s.control))
+	routes.Handle("POST /brokers/{name}/{action}", handler(s.handleAction))
 	web := &http.Server{Handler: routes, ReadHeaderTimeout: 10 * time.Second, BaseContext: func(net.Listener) context.Context { return ctx }}
 	failed := make(chan error, 1)
 	go func() { failed <- web.Serve(listener) }()
@@ -147,15 +147,15 @@ func (h handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		if err == nil {
 			return
 		}
-		problem.Detail = explain(err)
+		problem.Detail = formatError(err)
 	}
 	w.Header().Set("Content-Type", api.ContentProblem)
 	w.WriteHeader(problem.Status)
-	_ = writeLine(w, problem) // the caller may be gone
+	_ = writeJSONLine(w, problem) // the caller may be gone
 }
 
-// explain returns the text of an error, with the individual faults if the broker has listed several.
-func explain(err error) string {
+// formatError returns the text of an error, with the individual faults if the broker has listed several.
+func formatError(err error) string {
 	lines := []string{err.Error()}
 	if p, ok := errors.AsType[*api.Problem](err); ok {
 		for _, item := range p.Errors {
@@ -167,7 +167,7 @@ func explain(err error) string {
 	return strings.Join(lines, "\n")
 }
 
-func writeLine(w http.ResponseWriter, value any) error {
+func writeJSONLine(w http.ResponseWriter, value any) error {
 	data, err := api.Marshal(value)
 	if err == nil {
 		_, err = w.Write(append(data, '\n'))

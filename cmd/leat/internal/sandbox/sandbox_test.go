@@ -336,7 +336,7 @@ func TestMatches(t *testing.T) {
 	} {
 		got := api.StoredMessage{Content: leattest.Delivery(t, []byte(c.got)).Content}
 		got.ContentType = api.ContentJSON
-		assert.Equal(t, c.matches, matches(expectation{Payload: []byte(c.expected)}, arrival{StoredMessage: got}), "%s and %s", c.expected, c.got)
+		assert.Equal(t, c.matches, matches(expectedMessage{Payload: []byte(c.expected)}, receivedMessage{StoredMessage: got}), "%s and %s", c.expected, c.got)
 	}
 }
 

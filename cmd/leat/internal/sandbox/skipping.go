@@ -18,18 +18,18 @@ import (
 // are that close, and would be handled side by side in production too.
 const dueTimeTolerance = 10 * time.Second
 
-// timeline has the messages whose delays were skipped, in the order in which they were due, until they have been handled.
+// heldMessages has the messages whose delays were skipped, in the order in which they were due, until they have been handled.
 //
 // A queue delivers its ready messages by priority and ID, and different queues have no common order. So making all of them due at
 // once would lose the order of their times. A message is therefore held, which means that it stays delayed, for as long as it
 // could overtake an earlier one.
-type timeline struct {
-	mu        sync.Mutex
-	entries   []entry
-	dueGroups int
+type heldMessages struct {
+	mu            sync.Mutex
+	entries       []heldMessage
+	dueGroupCount int
 }
 
-type entry struct {
+type heldMessage struct {
 	api.StoredMessage
 	dueGroup int // the same for messages that were due simultaneously
 	held     bool
@@ -37,7 +37,7 @@ type entry struct {
 
 // waitsFor reports whether the message has to be held until an earlier one is finished. served says that the earlier one's queue
 // has workers. Without any, only the order within that queue matters, or a drain of another queue would never end.
-func (e *entry) waitsFor(earlier *entry, served bool) bool {
+func (e *heldMessage) waitsFor(earlier *heldMessage, served bool) bool {
 	later := e.dueGroup > earlier.dueGroup
 	switch {
 	case later && served:
@@ -52,7 +52,7 @@ func (e *entry) waitsFor(earlier *entry, served bool) bool {
 }
 
 // notYetDue returns the messages that were skipped, but are not due yet.
-func (t *timeline) notYetDue() map[domain.MessageID]bool {
+func (t *heldMessages) notYetDue() map[domain.MessageID]bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	ids := map[domain.MessageID]bool{}
@@ -64,17 +64,17 @@ func (t *timeline) notYetDue() map[domain.MessageID]bool {
 	return ids
 }
 
-// skip lets time pass for the delayed messages of all queues, and returns how many become due. The others are due that much sooner.
-func (b broker) skip(ctx context.Context, by time.Duration) (due int, err error) {
+// advanceTime lets time pass for the delayed messages of all queues, and returns how many become due. The others are due that much sooner.
+func (b broker) advanceTime(ctx context.Context, by time.Duration) (due int, err error) {
 	if by < 0 {
 		return 0, errors.New("the time to skip must not be negative")
 	}
-	t := b.skipped
+	t := b.heldMessages
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	// List all delayed messages before making any due. Otherwise, delayed messages that their handlers publish might be
 	// skipped too, depending on timing.
-	delayed, err := b.delayed(ctx)
+	delayed, err := b.delayedMessages(ctx)
 	if err != nil {
 		return 0, err
 	}
@@ -82,56 +82,56 @@ func (b broker) skip(ctx context.Context, by time.Duration) (due int, err error)
 	now, last := time.Now(), time.Time{}
 	for i := range delayed {
 		switch m := &delayed[i]; {
-		case slices.ContainsFunc(t.entries, func(e entry) bool { return e.held && e.MessageID == m.MessageID }):
+		case slices.ContainsFunc(t.entries, func(e heldMessage) bool { return e.held && e.MessageID == m.MessageID }):
 		case m.DueAt.Sub(now) <= by:
 			if m.DueAt.Sub(last) > dueTimeTolerance {
-				t.dueGroups, last = t.dueGroups+1, *m.DueAt
+				t.dueGroupCount, last = t.dueGroupCount+1, *m.DueAt
 			}
-			t.entries, due = append(t.entries, entry{*m, t.dueGroups, true}), due+1
-		case m.State != backoff: // a new time would turn a backoff into a deliberate delay, which drain does not skip
+			t.entries, due = append(t.entries, heldMessage{*m, t.dueGroupCount, true}), due+1
+		case m.State != stateBackoff: // a new time would turn a backoff into a deliberate delay, which drain does not skip
 			if err := b.reschedule(ctx, m, api.MessagePatch{DeliverAt: new(m.DueAt.Add(-by))}); err != nil {
 				return 0, err
 			}
 		}
 	}
-	return due, b.release(ctx)
+	return due, b.releaseHeld(ctx)
 }
 
-// keepReleasing makes held messages due when their turn comes, until the context ends.
-func (b broker) keepReleasing(ctx context.Context, log *slog.Logger) {
+// releaseHeldLoop makes held messages due when their turn comes, until the context ends.
+func (b broker) releaseHeldLoop(ctx context.Context, log *slog.Logger) {
 	for supervise.Sleep(ctx, pollInterval) {
 		var err error
-		b.skipped.mu.Lock()
-		if slices.ContainsFunc(b.skipped.entries, func(e entry) bool { return e.held }) {
-			err = b.release(ctx)
+		b.heldMessages.mu.Lock()
+		if slices.ContainsFunc(b.heldMessages.entries, func(e heldMessage) bool { return e.held }) {
+			err = b.releaseHeld(ctx)
 		}
-		b.skipped.mu.Unlock()
+		b.heldMessages.mu.Unlock()
 		if err != nil && ctx.Err() == nil {
 			log.Warn("release skipped messages", "error", err)
 		}
 	}
 }
 
-// release makes those held messages due that cannot overtake an earlier one. The caller has locked the timeline.
-func (b broker) release(ctx context.Context) error {
-	t := b.skipped
-	open, served, err := b.progress(ctx)
+// releaseHeld makes those held messages due that cannot overtake an earlier one. The caller has locked the timeline.
+func (b broker) releaseHeld(ctx context.Context) error {
+	t := b.heldMessages
+	open, served, err := b.unfinishedAndHeld(ctx)
 	if err != nil {
 		return err
 	}
-	t.entries = slices.DeleteFunc(t.entries, func(e entry) bool { return open[e.MessageID] == nil })
+	t.entries = slices.DeleteFunc(t.entries, func(e heldMessage) bool { return open[e.MessageID] == nil })
 	for i := range t.entries {
 		e := &t.entries[i]
 		if e.held = e.held && sameDelay(open[e.MessageID], &e.StoredMessage); !e.held {
 			continue
 		}
-		obstacle := slices.IndexFunc(t.entries[:i], func(earlier entry) bool {
+		obstacle := slices.IndexFunc(t.entries[:i], func(earlier heldMessage) bool {
 			return e.waitsFor(&earlier, served[earlier.Channel])
 		})
 		if obstacle < 0 {
 			err = b.reschedule(ctx, &e.StoredMessage, dueNow)
 			e.held = err != nil
-		} else if earlier := &t.entries[obstacle]; !earlier.held && open[earlier.MessageID].State == backoff {
+		} else if earlier := &t.entries[obstacle]; !earlier.held && open[earlier.MessageID].State == stateBackoff {
 			err = b.reschedule(ctx, &earlier.StoredMessage, dueNow) // its retry falls into the skipped time too
 			open[earlier.MessageID].State = "ready"
 		}
@@ -147,12 +147,12 @@ func sameDelay(now, then *api.StoredMessage) bool {
 	return now.DueAt != nil && now.DueAt.Equal(*then.DueAt)
 }
 
-// progress returns the unfinished and the held messages of the timeline's queues, and says which of those queues have workers.
-func (b broker) progress(ctx context.Context) (open map[domain.MessageID]*api.StoredMessage, served map[string]bool, err error) {
+// unfinishedAndHeld returns the unfinished and the held messages of the timeline's queues, and says which of those queues have workers.
+func (b broker) unfinishedAndHeld(ctx context.Context) (open map[domain.MessageID]*api.StoredMessage, served map[string]bool, err error) {
 	open, served = map[domain.MessageID]*api.StoredMessage{}, map[string]bool{}
 	all := map[domain.MessageID]*api.StoredMessage{}
-	for i := range b.skipped.entries {
-		e := &b.skipped.entries[i]
+	for i := range b.heldMessages.entries {
+		e := &b.heldMessages.entries[i]
 		if _, listed := served[e.Channel]; !listed {
 			c, err := b.Channel(ctx, e.Channel)
 			messages, unlisted := b.messages(ctx, e.Channel, "")
@@ -163,7 +163,7 @@ func (b broker) progress(ctx context.Context) (open map[domain.MessageID]*api.St
 			for n := range messages {
 				all[messages[n].MessageID] = &messages[n]
 			}
-			for _, m := range unfinished(messages, c.Mode == "fifo") {
+			for _, m := range unfinishedMessages(messages, c.Mode == "fifo") {
 				open[m.MessageID] = &m
 			}
 		}

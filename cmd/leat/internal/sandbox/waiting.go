@@ -18,23 +18,23 @@ import (
 // pollInterval is the pause between two checks of a queue. The broker has no notification for an idle one.
 const pollInterval = 20 * time.Millisecond
 
-// backoff is the state that broker.messages gives to a message that is delayed because it has failed.
-const backoff = "backoff"
+// stateBackoff is the state that broker.messages gives to a message that is delayed because it has failed.
+const stateBackoff = "backoff"
 
-// drain waits until a queue has only dead letters, and messages that are delayed on purpose. It skips backoffs: they are
+// awaitQueueDrained waits until a queue has only dead letters, and messages that are delayed on purpose. It skips backoffs: they are
 // random, so the number of attempts within a drain would otherwise depend on chance.
-func (b broker) drain(ctx context.Context, queue string, timeout time.Duration) error {
+func (b broker) awaitQueueDrained(ctx context.Context, queue string, timeout time.Duration) error {
 	channel, err := b.Channel(ctx, queue)
 	if err != nil {
 		return err
 	}
 	for deadline := time.Now().Add(timeout); ; supervise.Sleep(ctx, pollInterval) {
-		held := b.skipped.notYetDue() // before the listing, so that a message released meanwhile is in one of the two
+		held := b.heldMessages.notYetDue() // before the listing, so that a message released meanwhile is in one of the two
 		messages, err := b.messages(ctx, queue, "")
 		if err != nil {
 			return err
 		}
-		open := unfinished(messages, channel.Mode == "fifo")
+		open := unfinishedMessages(messages, channel.Mode == "fifo")
 		if len(open) == 0 {
 			open = slices.DeleteFunc(messages, func(m api.StoredMessage) bool { return !held[m.MessageID] })
 		}
@@ -42,7 +42,7 @@ func (b broker) drain(ctx context.Context, queue string, timeout time.Duration) 
 			return nil
 		}
 		if time.Now().After(deadline) {
-			return fmt.Errorf("%s was not drained within %v. It still has:%s", queue, timeout, describe(open))
+			return fmt.Errorf("%s was not drained within %v. It still has:%s", queue, timeout, formatMessages(open))
 		}
 		if err := b.skipBackoffs(ctx, open); err != nil {
 			return err
@@ -50,9 +50,9 @@ func (b broker) drain(ctx context.Context, queue string, timeout time.Duration) 
 	}
 }
 
-// drainPoint waits until a replication point has passed all messages of its stream. The reader may still have to create
+// awaitPointCaughtUp waits until a replication point has passed all messages of its stream. The reader may still have to create
 // the point. Readers wait out a backoff by themselves, so it cannot be skipped: the point has a short one meanwhile.
-func (b broker) drainPoint(ctx context.Context, stream, name string, timeout time.Duration) error {
+func (b broker) awaitPointCaughtUp(ctx context.Context, stream, name string, timeout time.Duration) error {
 	var usual api.Duration // the point's maxDelay, once it is shortened
 	setMaxDelay := func(delay api.Duration) error {
 		_, err := b.AlterPoint(context.WithoutCancel(ctx), stream, name, api.PointPatch{Retry: &api.RetryPatch{MaxDelay: &delay}})
@@ -83,8 +83,8 @@ func (b broker) drainPoint(ctx context.Context, stream, name string, timeout tim
 	}
 }
 
-// unfinished returns the messages that are in flight, or will be delivered without waiting for an intentional delay.
-func unfinished(messages []api.StoredMessage, fifo bool) (open []api.StoredMessage) {
+// unfinishedMessages returns the messages that are in flight, or will be delivered without waiting for an intentional delay.
+func unfinishedMessages(messages []api.StoredMessage, fifo bool) (open []api.StoredMessage) {
 	blocked := map[string]bool{} // in a FIFO queue, the rest of a key waits behind a delayed message
 	for i := range messages {
 		switch m := &messages[i]; {
@@ -98,12 +98,12 @@ func unfinished(messages []api.StoredMessage, fifo bool) (open []api.StoredMessa
 	return open
 }
 
-// wait waits until a message's flow (the messages connected by causes and copies) has finished. Meanwhile, it skips the
+// awaitFlow waits until a message's flow (the messages connected by causes and copies) has finished. Meanwhile, it skips the
 // retry backoffs of all queues. It fails early if all that is left waits behind delays that outlast the timeout.
-func (b broker) wait(ctx context.Context, id domain.MessageID, timeout time.Duration) error {
+func (b broker) awaitFlow(ctx context.Context, id domain.MessageID, timeout time.Duration) error {
 	var before []api.FlowStep
 	for deadline := time.Now().Add(timeout); ; {
-		held := b.skipped.notYetDue()
+		held := b.heldMessages.notYetDue()
 		flow, err := b.WaitForFlow(ctx, id, 2*pollInterval)
 		if i := slices.IndexFunc(flow.Messages, func(m api.FlowMessage) bool { return held[m.MessageID] }); err == nil && i >= 0 {
 			err = fmt.Errorf("message %d in %s waits for skipped messages that were due before it", flow.Messages[i].MessageID, flow.Messages[i].Channel)
@@ -120,7 +120,7 @@ func (b broker) wait(ctx context.Context, id domain.MessageID, timeout time.Dura
 			return fmt.Errorf("the flow of message %d cannot finish unless the test skips time. %s", id, flow.Summary)
 		}
 		before = blocked
-		delayed, err := b.delayed(ctx)
+		delayed, err := b.delayedMessages(ctx)
 		if err = cmp.Or(err, b.skipBackoffs(ctx, delayed)); err != nil {
 			return err
 		}
@@ -143,8 +143,8 @@ func blockedSteps(steps []api.FlowStep, held map[domain.MessageID]bool, deadline
 	return blocked
 }
 
-// delayed returns the delayed messages of all queues.
-func (b broker) delayed(ctx context.Context) (all []api.StoredMessage, err error) {
+// delayedMessages returns the delayed messages of all queues.
+func (b broker) delayedMessages(ctx context.Context) (all []api.StoredMessage, err error) {
 	channels, err := b.Channels(ctx)
 	for i := range channels {
 		if c := &channels[i]; c.Counts != nil && c.Counts.Delayed > 0 {
@@ -160,7 +160,7 @@ func (b broker) delayed(ctx context.Context) (all []api.StoredMessage, err error
 
 func (b broker) skipBackoffs(ctx context.Context, messages []api.StoredMessage) error {
 	for i := range messages {
-		if m := &messages[i]; m.State == backoff {
+		if m := &messages[i]; m.State == stateBackoff {
 			if err := b.reschedule(ctx, m, dueNow); err != nil {
 				return err
 			}
@@ -218,7 +218,7 @@ func (b broker) markBackoff(ctx context.Context, m *api.StoredMessage) error {
 		return e.Kind == "message.altered" && e.DueAt != nil && m.DueAt != nil && e.DueAt.Equal(*m.DueAt)
 	})
 	if !intended {
-		m.State = backoff
+		m.State = stateBackoff
 	}
 	return err
 }

@@ -11,7 +11,7 @@ import (
 	"leat/eventstore/spec"
 )
 
-type file struct {
+type configFile struct {
 	Channels []struct {
 		Name            string         `json:"name"`
 		ChannelType     string         `json:"channelType"`
@@ -31,23 +31,23 @@ type file struct {
 	} `json:"channelLinks"`
 }
 
-// lenient makes the JSON v2 decoder accept the same input as encoding/json. The v2 decoder is used because its errors
+// lenientJSONOptions makes the JSON v2 decoder accept the same input as encoding/json. The v2 decoder is used because its errors
 // include the path of the invalid field.
-var lenient = json.JoinOptions(json.MatchCaseInsensitiveNames(true), jsontext.AllowDuplicateNames(true), jsontext.AllowInvalidUTF8(true))
+var lenientJSONOptions = json.JoinOptions(json.MatchCaseInsensitiveNames(true), jsontext.AllowDuplicateNames(true), jsontext.AllowInvalidUTF8(true))
 
 // Is reports whether data looks like Sintropy's configuration file, init.json.
 func Is(data []byte) bool {
 	var f struct {
 		Channels []struct{ ChannelType string }
 	}
-	return json.Unmarshal(data, &f, lenient) == nil && len(f.Channels) > 0 && f.Channels[0].ChannelType != ""
+	return json.Unmarshal(data, &f, lenientJSONOptions) == nil && len(f.Channels) > 0 && f.Channels[0].ChannelType != ""
 }
 
 // Convert translates Sintropy's init.json into a Leat configuration. The returned notes describe the settings that Leat
 // has no equivalent for.
 func Convert(data []byte) (c spec.Configuration, notes []string, err error) {
-	var f file
-	if err := json.Unmarshal(data, &f, lenient, json.RejectUnknownMembers(true)); err != nil {
+	var f configFile
+	if err := json.Unmarshal(data, &f, lenientJSONOptions, json.RejectUnknownMembers(true)); err != nil {
 		return c, nil, fmt.Errorf("read the init file: %w", err)
 	}
 	c.Channels = map[string]spec.ChannelSpec{}
