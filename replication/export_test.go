@@ -32,3 +32,6 @@ func ReadPages(
 
 // Held returns the memory of a hub's rings and pages, in bytes.
 func (h *Hub) Held() (rings, pages int64) { return h.ringsBytes.Load(), h.pagesBytes.Load() }
+
+// CloseTimeout exports closeTimeout.
+const CloseTimeout = closeTimeout

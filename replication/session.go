@@ -119,8 +119,11 @@ func (s *session) stream(ctx context.Context) error {
 	watching.Go(func() { s.watchServerConfig(ctx, end) })
 	s.stopReason = func() error { return context.Cause(ctx) }
 	s.lastReceived, s.walLastNeededAt = time.Now(), time.Now()
-	// This ends a read that waits for data.
-	defer context.AfterFunc(ctx, func() { _ = s.conn.Conn().SetReadDeadline(time.Unix(1, 0)) })()
+	// This ends a read that waits for data. It has to finish before close sets a deadline of its own.
+	watching.Go(func() {
+		<-ctx.Done()
+		_ = s.conn.Conn().SetReadDeadline(time.Unix(1, 0))
+	})
 	if err := s.sendStandbyStatus(false); err != nil {
 		return err
 	}

@@ -114,7 +114,11 @@ func TestTailStops(t *testing.T) {
 	tl.live(t, 1)
 	const slots = `select count(*) from pg_replication_slots where database = current_database()`
 	require.Equal(t, 1, ask[int](t, pool, slots))
+	began := time.Now()
 	tl.stop()
+	if time.Since(began) >= replication.CloseTimeout { // the tail does not wait longer for a busy server
+		require.Eventually(t, func() bool { return ask[int](t, pool, slots) == 0 }, time.Minute, 10*time.Millisecond)
+	}
 	require.Equal(t, 0, ask[int](t, pool, slots))
 	require.False(t, tl.sink.live)
 }
