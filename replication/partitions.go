@@ -170,7 +170,7 @@ func (s *Subscription) Commit(ctx context.Context, by eventstore.Lease, last eve
 	if s.member == nil {
 		return eventstore.NewError(eventstore.PointNotFound, "The subscription has no replication point to commit to.")
 	}
-	if err := s.awaitRingSynced(ctx); err != nil {
+	if err := s.awaitRingVerified(ctx); err != nil {
 		return err
 	}
 	sh, err := s.assignedPartitionOf(by)

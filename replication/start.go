@@ -74,9 +74,9 @@ func (s *Subscription) checkNotAhead(offset eventstore.Offset) error {
 	return nil
 }
 
-// awaitRingSynced waits until the hub has verified that the log still has the delivered messages. After a restore or a promotion,
+// awaitRingVerified waits until the hub has verified that the log still has the delivered messages. After a restore or a promotion,
 // a commit could otherwise skip different messages that now have these offsets.
-func (s *Subscription) awaitRingSynced(ctx context.Context) error {
+func (s *Subscription) awaitRingVerified(ctx context.Context) error {
 	backoff := supervise.Backoff{Min: visibilityBackoff.Min, Max: retryBackoff.Max}
 	for pause := backoff.Min; ; pause = backoff.Next(pause) {
 		if err := s.ring.endError(); endedByDataLoss(err) {

@@ -98,7 +98,7 @@ type smallBufferWriter struct {
 	conn net.Conn
 }
 
-const smallBufferSize = 512
+const connBufferSize = 512
 
 // WriteHeaderNow is a method of gin's writer that websocket.Accept calls.
 func (w *smallBufferWriter) WriteHeaderNow() {
@@ -115,9 +115,9 @@ func (w *smallBufferWriter) Hijack() (net.Conn, *bufio.ReadWriter, error) {
 	}
 	w.conn = conn
 	if buffers.Reader.Buffered() == 0 {
-		buffers.Reader = bufio.NewReaderSize(conn, smallBufferSize)
+		buffers.Reader = bufio.NewReaderSize(conn, connBufferSize)
 	}
-	return conn, bufio.NewReadWriter(buffers.Reader, bufio.NewWriterSize(&frameWriter{conn: conn}, smallBufferSize)), nil
+	return conn, bufio.NewReadWriter(buffers.Reader, bufio.NewWriterSize(&frameWriter{conn: conn}, connBufferSize)), nil
 }
 
 // frameWriter sends each frame with one system call. The library writes a full buffer and

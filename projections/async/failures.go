@@ -36,7 +36,7 @@ set failures = k.failures + excluded.failures,
 const failingKeysSQL = failingKeysHeadSQL + failingKeysTailSQL
 
 // Callers may insert another condition on the event e between the head and the tail of this query.
-const failingKeysHeadSQL = failingKeysSelect + `leat.events e` + failingKeysWhere
+const failingKeysHeadSQL = failingKeysSelect + `leat.events e` + failingKeysJoinSQL
 
 // failingKeysChunkedHeadSQL is the first part of a query for failures by routing key. Unlike failingKeysHeadSQL, it reads the log
 // piece by piece, so it suits a range of any length.
@@ -46,7 +46,7 @@ const failingKeysChunkedHeadSQL = failingKeysSelect + `leat_core.walk($q$
           and e.kind in ('message.retried', 'message.lease_expired', 'message.dead_lettered')
     $q$, leat_core.parts($2::bigint, $3::bigint))
         e (position bigint, channel_id integer, at timestamptz, kind leat.event_kind, actor text, data jsonb, message_ids bigint[], message_ranges int8multirange)` +
-	failingKeysWhere
+	failingKeysJoinSQL
 
 const failingKeysSelect = `
 select $1::integer,
@@ -102,7 +102,7 @@ from (
     from `
 
 // kinds: fails
-const failingKeysWhere = `
+const failingKeysJoinSQL = `
     cross join lateral (
         select unnest(e.message_ids)
         union all

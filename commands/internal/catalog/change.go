@@ -97,9 +97,9 @@ type Changed struct {
 	Channel  Channel // set by DeclareChannel, AlterChannel and RequireChannel
 	Link     Link    // set by DeclareLink, AlterLink and DeleteLink
 
-	position  eventstore.Position
-	createdAt time.Time
-	expiresAt *time.Time
+	position             eventstore.Position
+	userOrTokenCreatedAt time.Time
+	expiresAt            *time.Time
 }
 
 // scanTargets returns the scan destinations for changeSQL. Columns that do not apply to the change are skipped.
@@ -114,7 +114,7 @@ func (r *Changed) scanTargets(change Change) []any {
 		clear(link)
 		clear(channel)
 	}
-	return slices.Concat([]any{&r.Created, &r.Messages, &r.position, &r.createdAt, &r.expiresAt}, channel, link)
+	return slices.Concat([]any{&r.Created, &r.Messages, &r.position, &r.userOrTokenCreatedAt, &r.expiresAt}, channel, link)
 }
 
 const changeSQL = `-- commands.changeCatalog

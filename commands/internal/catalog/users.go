@@ -72,7 +72,7 @@ func (d Declarations) CreateUser(ctx context.Context, actor string, spec UserSpe
 		changes = append(changes, createToken{User: spec.Name, Secret: *spec.Token})
 	}
 	r, err := firstResult(d.applyChanges(ctx, &f, actor, changes...))
-	return r.createdAt, err
+	return r.userOrTokenCreatedAt, err
 }
 
 // AlterUser changes a user. A new password ends the sessions and tickets of the user.
@@ -177,7 +177,7 @@ func (c createToken) encode(f *check.Faults) request {
 // CreateToken makes a token for a user. It returns when the token was made, and when it expires.
 func (d Declarations) CreateToken(ctx context.Context, actor string, spec TokenSpec) (created time.Time, expires *time.Time, err error) {
 	r, err := firstResult(d.Change(ctx, actor, createToken(spec)))
-	return r.createdAt, r.expiresAt, err
+	return r.userOrTokenCreatedAt, r.expiresAt, err
 }
 
 // RevokeToken revokes a token, and ends its sessions. It is idempotent.

@@ -148,7 +148,7 @@ func (c *cli) bench(cmd *cobra.Command, config benchConfig) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, stop()) }()
-	broker, err := c.connect()
+	broker, err := c.newClient()
 	if err != nil {
 		return err
 	}

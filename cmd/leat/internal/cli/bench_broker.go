@@ -29,7 +29,7 @@ func (c *cli) brokerToBench(cmd *cobra.Command) (started bool, stop func() error
 
 // awaitLive waits until the broker responds.
 func (c *cli) awaitLive(ctx context.Context) error {
-	broker, err := c.connect()
+	broker, err := c.newClient()
 	if err != nil {
 		return err
 	}

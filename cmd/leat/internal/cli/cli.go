@@ -70,8 +70,8 @@ func userName() string {
 // errNoURL does not quote the URL, which may have a password.
 var errNoURL = errors.New("--url must be of the form http://host:port, such as http://127.0.0.1:8080, or unix:/path")
 
-// connect makes a client for the broker. It does not connect yet.
-func (c *cli) connect() (*client.Client, error) {
+// newClient makes a client for the broker. It does not connect yet.
+func (c *cli) newClient() (*client.Client, error) {
 	if err := c.applyContext(); err != nil {
 		return nil, err
 	}
@@ -106,7 +106,7 @@ func (c *call) ctx() context.Context { return c.cmd.Context() }
 // withBroker adapts a command that uses a broker to cobra's RunE.
 func (c *cli) withBroker(do func(c *call) error) func(*cobra.Command, []string) error {
 	return func(cmd *cobra.Command, args []string) error {
-		broker, err := c.connect()
+		broker, err := c.newClient()
 		if err != nil {
 			return err
 		}

@@ -130,7 +130,7 @@ func (c *cli) completeName(cmd *cobra.Command, args []string, name string) ([]st
 	case list == nil:
 		return nil, cobra.ShellCompDirectiveNoFileComp
 	}
-	broker, err := c.connect()
+	broker, err := c.newClient()
 	if err != nil {
 		return nil, cobra.ShellCompDirectiveError
 	}

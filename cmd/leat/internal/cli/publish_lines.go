@@ -179,7 +179,7 @@ func publishBatch(c *call, b batch, partial bool, sum *publishTotals) error {
 		return err
 	}
 	for i, m := range result.Messages {
-		b.rewriteItemError(m.Error, i)
+		b.withLocalDiagnosis(m.Error, i)
 	}
 	sum.add(result)
 	if c.json {
@@ -195,9 +195,9 @@ func publishBatch(c *call, b batch, partial bool, sum *publishTotals) error {
 	return nil
 }
 
-// rewriteItemError replaces the broker's error for an invalid input line with the CLI's own diagnosis, because the broker parsed
+// withLocalDiagnosis replaces the broker's error for an invalid input line with the CLI's own diagnosis, because the broker parsed
 // the line as a whole message instead of as a payload.
-func (b batch) rewriteItemError(item *api.ProblemItem, index int) {
+func (b batch) withLocalDiagnosis(item *api.ProblemItem, index int) {
 	if item != nil && b.errorByIndex[index] != "" {
 		item.Field, item.Code, item.Detail = "", eventstore.InvalidRequest, b.errorByIndex[index]
 	} else if item != nil {
@@ -239,7 +239,7 @@ func (b batch) withLineIndexes(p *api.Problem) error {
 	moved.Errors = make([]api.ProblemItem, len(p.Errors))
 	for i, item := range p.Errors {
 		if item.Index != nil && *item.Index < len(b.lineNumbers) {
-			b.rewriteItemError(&item, *item.Index)
+			b.withLocalDiagnosis(&item, *item.Index)
 			at := b.lineNumbers[*item.Index] - 1
 			item.Index = &at
 		}

@@ -131,7 +131,7 @@ func (c *cli) viewMaintainer(cmd *cobra.Command, url string) (viewMaintainer, er
 		return nil, usageErrorf(cmd, "give --url or --database-url, not both")
 	}
 	if url == "" || askBroker || cmd.Flags().Changed("context") && !askDatabase {
-		broker, err := c.connect()
+		broker, err := c.newClient()
 		return remoteMaintainer{broker}, err
 	}
 	pool, err := server.Connect(cmd.Context(), url)
