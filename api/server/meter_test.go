@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
@@ -80,6 +81,8 @@ type (
 // meter is a pgx tracer that measures the pages read and locks held by each test step's statements. PostgreSQL counts
 // page reads per session, so other sessions do not affect the result.
 type meter struct {
+	countsPlans atomic.Bool
+
 	mu        sync.Mutex
 	step      *step // nil: the meter is off
 	scope     rehearsalScope
@@ -246,7 +249,9 @@ func (m *meter) before(ctx context.Context, conn *pgx.Conn, batch []*pgx.QueuedQ
 	if s.counted == nil {
 		s.counted, _ = p.read()
 	}
-	p.exec(reportPlansSQL)
+	if m.countsPlans.Load() {
+		p.exec(reportPlansSQL)
+	}
 	s.cost.trips, s.running = []string{s.statement}, true
 	m.check(p)
 }

@@ -363,6 +363,7 @@ func (t *tour) measure(line tourLine, dimension string, before costs) costs {
 func (t *tour) run(line tourLine, scope rehearsalScope) costs {
 	rest, expected := t.expand(line.rest), t.expand(line.expected)
 	t.orderSessions()
+	t.meter.countsPlans.Store(t.round == 1 || line.trips > 0) // checkOverhead looks at no others
 	t.meter.begin(&line.step, scope)
 	response := t.do(line.verb, rest, line.status)
 	t.await(line.line+" does not end", t.idle)
