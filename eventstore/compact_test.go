@@ -169,6 +169,31 @@ func TestCompactionAndTampering(t *testing.T) {
 	require.Equal(t, []eventstore.FaultKind{eventstore.FaultRemoved}, kinds)
 }
 
+// On a log without seals, only the Merkle tree covers the events that retention kept. A change of one stops the next
+// compaction before it stores anything, so retention continues once the change is undone.
+func TestCompactionAndTamperingWithoutSeals(t *testing.T) {
+	t.Parallel()
+	c := newSmallLog(t)
+	c.exec(`select leat.publish_batch('q', array['a', 'b', 'c', 'd']::bytea[])`)
+	changed := c.number(`select position from leat.events where payload = 'd'`)
+	endPartition := func() {
+		c.exec(`select leat.ack('q', array(select receipt from leat.poll('q', 1)))`)
+		c.exec(endPartitionSQL)
+		c.exec(`select leat_core.append('access.denied', null, 'test')`)
+	}
+	endPartition()
+	require.NotZero(t, c.drop())
+
+	endPartition()
+	c.tamper(`update leat.events set payload = 'D' where payload = 'd'`)
+	_, err := c.retention().Drop(t.Context())
+	require.Regexp(t, fmt.Sprintf(`at the positions \[[\d ]*\b%d\b[\d ]*\] was changed`, changed), err)
+	c.tamper(`update leat.events set payload = 'd' where payload = 'D'`)
+	require.NotZero(t, c.drop())
+	endPartition()
+	require.NotZero(t, c.drop())
+}
+
 // A compacted partition with few unneeded events is not copied again, and the acked and erased messages left in it do
 // no harm.
 func TestCompactionLeavesLittleWaste(t *testing.T) {

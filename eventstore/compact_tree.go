@@ -2,6 +2,7 @@ package eventstore
 
 import (
 	"context"
+	"fmt"
 	"slices"
 
 	"github.com/jackc/pgx/v5"
@@ -86,7 +87,10 @@ func (c *compaction) pruneSegment(ctx context.Context, s *tree.Segment) error {
 	if err := hashLeafGroups(ctx, c.tx, s, leaves); err != nil {
 		return err
 	}
-	return s.Prune(kept)
+	if err := s.Prune(kept); err != nil {
+		return fmt.Errorf("positions %d to %d have needed events, but differ from their Merkle tree: %w", s.From, s.To, err)
+	}
+	return nil
 }
 
 // reappendErasures appends the records of erasures again, because their events may be among the dropped ones.

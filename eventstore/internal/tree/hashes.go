@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"encoding/binary"
 	"errors"
+	"fmt"
 	"iter"
 	"maps"
 	"math/bits"
@@ -148,6 +149,26 @@ func (s *Segment) Check() error {
 func (s *Segment) checkRoot() error {
 	if root, err := s.RootAt(s.Size); err != nil || root != s.Root {
 		return ErrDamaged
+	}
+	return nil
+}
+
+// changedEvents returns an error that names the first events whose leaves do not give their stored hash, or nil. One hash
+// covers up to 16 events, so it cannot tell which of them has changed.
+func (s *Segment) changedEvents(leaves []leaf) error {
+	for _, l := range leaves {
+		for level := range leafGroupLevel + 1 {
+			n := l.index >> level
+			stored, found := s.subtreeHashes[tlog.StoredHashIndex(level, n)]
+			if !found {
+				continue
+			}
+			if hash, err := s.nodeHash(level, n, leaves); err != nil || hash != stored {
+				positions := slices.DeleteFunc(s.Group(l.index), func(p domain.Position) bool { i, _ := s.Index(p); return i>>level != n })
+				return fmt.Errorf("at least one event at the positions %d was changed or removed after it was hashed", positions)
+			}
+			break
+		}
 	}
 	return nil
 }

@@ -237,8 +237,13 @@ func (s *Segment) fieldCommitments(index int64, e *wire.Event) (c Commitments) {
 }
 
 // Prune reduces the segment to the data needed to prove the kept events and the events of later segments. The caller
-// must first call Hash for every event in the same leaf group (see Group) as a kept event.
+// must first call Hash for every event in the same leaf group (see Group) as a kept event. If the remaining hashes would
+// no longer give the segment's root, it fails, and the segment must not be stored.
 func (s *Segment) Prune(keep []domain.Position) error {
+	leaves := s.leaves
+	s.leaves = nil
+	whole, changed := s.checkRoot() == nil, s.changedEvents(leaves)
+	s.leaves = leaves
 	var offsets []int64
 	kept := Segment{}
 	for _, position := range keep {
@@ -249,9 +254,12 @@ func (s *Segment) Prune(keep []domain.Position) error {
 	}
 	nodes, err := s.nodesToKeepFor(offsets)
 	if err != nil {
-		return err
+		return cmp.Or(changed, err)
 	}
 	s.positionRuns, s.subtreeHashes, s.leaves = kept.positionRuns, nodes, nil
+	if whole && s.checkRoot() != nil { // a segment that has already lost its root must not stop retention for good
+		return cmp.Or(changed, ErrDamaged)
+	}
 	s.salts.keepOnly(offsets)
 	s.Rewrites = slices.DeleteFunc(s.Rewrites, func(r Rewrite) bool { _, member := s.Index(r.Position); return !member })
 	if len(offsets) == 0 {
