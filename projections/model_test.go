@@ -134,7 +134,8 @@ func (m *model) enter(queue, key string, id, origin int64, mortal bool) {
 	m.messages[id] = one
 }
 
-// age ends every time to live, as if an hour had passed.
+// age ends every time to live, as if an hour had passed. It edits events for that, so if retention has hashed one of
+// them, it also removes the Merkle tree. The log is then like one of a release that had none.
 func (m *model) age(t *rapid.T) {
 	ctx := context.Background()
 	tx, err := m.pool.Begin(ctx)
@@ -142,6 +143,8 @@ func (m *model) age(t *rapid.T) {
 	defer func() { _ = tx.Rollback(ctx) }() // always free the connection, because rapid reruns a failed case many times
 	_, err = tx.Exec(ctx, `
 		set local session_replication_role = replica;
+		delete from leat.tree_segments
+		where exists (select from leat.events where expires_at > now() and position < (select first_position from leat.log_begin));
 		update leat.events set expires_at = now() where expires_at > now();
 		update leat.queue_runs set expires_at = now() where expires_at > now();
 		update leat.checkpoint_runs set expires_at = now() where expires_at > now()`)
