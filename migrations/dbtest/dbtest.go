@@ -10,6 +10,7 @@ import (
 	"io/fs"
 	"net/url"
 	"os"
+	"strconv"
 	"strings"
 	"sync"
 	"testing"
@@ -61,7 +62,11 @@ func MainIgnoring(m *testing.M, goroutines []goleak.Option, functions ...fs.FS) 
 	if err := flag.Set("test.short", "true"); err != nil {
 		panic(err)
 	}
+	seed := fixRapidSeed()
 	code := m.Run()
+	if code != 0 && seed != "" {
+		fmt.Fprintf(os.Stderr, "dbtest: to repeat a failed property test from its first case, pass -rapid.seed=%s\n", seed)
+	}
 	err := sharedEnv.close()
 	if err == nil && code == 0 {
 		err = goleak.Find(goroutines...)
@@ -71,6 +76,21 @@ func MainIgnoring(m *testing.M, goroutines []goleak.Option, functions ...fs.FS) 
 		return 1
 	}
 	return code
+}
+
+// fixRapidSeed chooses the seed of the first case of each property test, unless a flag has. It returns "" if the tests do
+// not use rapid. The seed that rapid prints is that of the failed case, which does not fail alone if it needs what earlier
+// cases have left in the database.
+func fixRapidSeed() string {
+	flag.Parse()
+	seed := flag.Lookup("rapid.seed")
+	if seed == nil {
+		return ""
+	}
+	if seed.Value.String() == "0" {
+		_ = seed.Value.Set(strconv.FormatInt(time.Now().UnixNano(), 10)) // cannot fail for a positive number
+	}
+	return seed.Value.String()
 }
 
 // Rounds returns how often a test repeats its work: short in CI, and full with
