@@ -62,6 +62,7 @@ func (d doctor) runChecks(ctx context.Context) api.Examination {
 		d.loadAlertState(ctx)
 		d.checkDatabase(ctx)
 		d.checkDeniedFeatures(ctx)
+		d.reportForeignTables(ctx)
 		d.checkQueueViews(ctx)
 		d.checkConsumers()
 		d.checkMessageLoops(ctx)
@@ -295,6 +296,28 @@ func (d *doctor) checkDeniedFeatures(ctx context.Context) {
 		d.fail("hosting", "", "%v", err)
 	case len(losses) > 0:
 		d.pass("hosting", "the server refuses %s", strings.Join(losses, "; and "))
+	}
+}
+
+// Leat's own tables have their class in their comment, or the trigger of the log's partitions.
+const foreignTablesSQL = `-- server.foreignTables
+select format('%I.%I', c.relnamespace::regnamespace, c.relname)
+from pg_class c
+where c.relnamespace in ('leat'::regnamespace, 'leat_core'::regnamespace) and c.relkind in ('r', 'p') and not c.relispartition
+  and coalesce(obj_description(c.oid, 'pg_class'), '') !~ '^(log|read model|secret|ephemeral): '
+  and not exists (select from pg_trigger t where t.tgrelid = c.oid and t.tgname = 'append_only_truncate')
+order by 1`
+
+// reportForeignTables names an application's tables in Leat's schemas. They work, so this is no fault. But an ORM that
+// finds them by its search path also finds Leat's tables, and may take those for its own.
+func (d *doctor) reportForeignTables(ctx context.Context) {
+	rows, _ := d.pool.Query(ctx, foreignTablesSQL) // CollectRows returns the error
+	switch tables, err := pgx.CollectRows(rows, pgx.RowTo[string]); {
+	case err != nil:
+		d.fail("tables", "", "%v", err)
+	case len(tables) > 0:
+		d.pass("tables", "an application keeps %s among Leat's tables, which an ORM's migration could then change or drop; "+
+			"move each with: alter table %s set schema public", strings.Join(tables, ", "), tables[0])
 	}
 }
 

@@ -223,6 +223,19 @@ func TestDoctorOfALargeBacklog(t *testing.T) {
 	require.Contains(t, large, "the queue views differ from the log")
 }
 
+func TestDoctorNamesTheTablesOfAnApplication(t *testing.T) {
+	t.Parallel()
+	d := doctor{pool: dbtest.New(t)}
+	execute(t, d.pool, `create table public.orders (); select leat_core.make_event_table('staged')`)
+	d.reportForeignTables(t.Context())
+	require.Empty(t, d.checks)
+	execute(t, d.pool, `create table leat.leat_inbox (); create table leat_core."Order Lines" ()`)
+	d.reportForeignTables(t.Context())
+	require.Len(t, d.checks, 1)
+	require.True(t, d.checks[0].OK)
+	require.Contains(t, d.checks[0].Detail, `keeps leat.leat_inbox, leat_core."Order Lines" among`)
+}
+
 func TestDoctorWarnsOfARunawayChain(t *testing.T) {
 	t.Parallel()
 	pool := dbtest.New(t)

@@ -37,6 +37,7 @@ func doctorCommand(c *cli) *cobra.Command {
 			"  streams      missing settings for logical replication\n" +
 			"  slots        abandoned or lagging replication slots\n" +
 			"  hosting      functions and views that the server refuses, and what is lost, for information\n" +
+			"  tables       tables of an application in Leat's schemas, for information\n" +
 			"  views        queue views that are lost, or differ from the log\n" +
 			"  queues       alerts about queues; dead letters and open circuits are only notices\n" +
 			"  readers      alerts about points, projections, relays, mirrors and schedules\n" +
