@@ -167,6 +167,9 @@ func withDatabase(ctx context.Context, config Config, run func(context.Context, 
 		}
 	}()
 	config.Logger.Info("embedded PostgreSQL started", "version", database.Version(), "data", data)
+	if _, err := database.AdmitApplications(ctx); err != nil { // the broker itself does not need that URL
+		config.Logger.Warn("the URL for applications in application.url may not work", "error", err)
+	}
 	if err := config.useDataDirSigningKey(data, fresh); err != nil {
 		return err
 	}

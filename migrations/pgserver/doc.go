@@ -18,12 +18,13 @@
 //
 // # How it works
 //
-//	DataDir/lock        flock of the owner, with its pid
-//	DataDir/port        port of the last start
-//	DataDir/password    of role leat, for the loopback port, mode 0600
-//	DataDir/pgdata      the cluster that initdb made
-//	  postgresql.conf   made once, includes leat.conf: edit it to tune the server
-//	  leat.conf         Leat's defaults, written at every start
+//	DataDir/lock             flock of the owner, with its pid
+//	DataDir/port             port of the last start
+//	DataDir/password         of role leat, for the loopback port, mode 0600
+//	DataDir/application.url  the URL for applications, with their password, mode 0600
+//	DataDir/pgdata           the cluster that initdb made
+//	  postgresql.conf        made once, includes leat.conf: edit it to tune the server
+//	  leat.conf              Leat's defaults, written at every start
 //
 // The server is a direct child process in a session of its own. So Ctrl-C in a terminal reaches
 // only the broker, which stops the server last. Fixed settings, such as port, socket folder and

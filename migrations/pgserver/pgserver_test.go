@@ -112,6 +112,49 @@ func TestAccess(t *testing.T) {
 	require.False(t, alive(s.PID()))
 }
 
+func TestApplicationsStayOutOfTheSchemaLeat_System(t *testing.T) {
+	t.Parallel()
+	s := start(t, config(tempDir(t)))
+	answer := func(url, query string) string {
+		t.Helper()
+		text, err := ask(t.Context(), url, query)
+		require.NoError(t, err)
+		return text
+	}
+	run := func(statements string) {
+		t.Helper()
+		conn, err := pgx.Connect(t.Context(), s.URL())
+		require.NoError(t, err)
+		_, err = conn.Exec(t.Context(), statements)
+		require.NoError(t, errors.Join(err, conn.Close(t.Context())))
+	}
+	const pathSQL = `select current_user || ' ' || current_schemas(false)::text`
+
+	run(`create schema leat`) // as in the folder of an earlier release
+	application, err := s.AdmitApplications(t.Context())
+	require.NoError(t, err)
+	require.Equal(t, "leat {leat,public}", answer(s.URL(), pathSQL), "existing tables stay reachable")
+	require.Equal(t, "leat {public}", answer(application, pathSQL))
+	file := filepath.Join(s.DataDir(), "application.url")
+	info, err := os.Stat(file)
+	require.NoError(t, err)
+	require.Equal(t, fs.FileMode(0o600), info.Mode().Perm())
+
+	run(`drop schema leat`) // as in a new folder
+	again, err := s.AdmitApplications(t.Context())
+	require.NoError(t, err)
+	require.Equal(t, application, again)
+	run(`create schema leat`)
+	require.Equal(t, "leat {public}", answer(s.URL(), pathSQL))
+
+	require.NoError(t, os.Remove(file))
+	rotated, err := s.AdmitApplications(t.Context())
+	require.NoError(t, err)
+	require.Equal(t, "leat {public}", answer(rotated, pathSQL))
+	_, err = ask(t.Context(), application, pathSQL)
+	require.ErrorContains(t, err, "password authentication failed")
+}
+
 func TestDataAndOwnSettingsSurvive_System(t *testing.T) {
 	t.Parallel()
 	dir := tempDir(t)

@@ -38,6 +38,7 @@ type Broker struct {
 
 	t              testing.TB
 	controlURL     string
+	urlFile        string                   // holds the application URL
 	hasSkippedTime atomic.Bool              // the test has skipped time
 	workerCtx      context.Context          //nolint:containedctx // it lasts as long as the test, or until a worker fails
 	cancelWorkers  *context.CancelCauseFunc // a pointer keeps the struct comparable
@@ -61,11 +62,20 @@ func New(t testing.TB, configurationFile string) *Broker {
 	t.Cleanup(end)
 	l, err := requestBroker(ctx, configuration)
 	b.failOnError(err)
-	b.DatabaseURL, b.controlURL = l.DatabaseURL, l.ControlURL
+	b.DatabaseURL, b.controlURL, b.urlFile = l.DatabaseURL, l.ControlURL, l.ApplicationURLFile
 	b.Client, err = client.New(l.URL, client.Options{Client: "test"})
 	b.failOnError(err)
 	t.Cleanup(b.Client.Close)
 	return b
+}
+
+// ApplicationURL returns a URL of the same database as DatabaseURL, with a port and a password instead of a Unix socket.
+// Every driver and ORM parses that form.
+func (b *Broker) ApplicationURL() string {
+	b.t.Helper()
+	text, err := os.ReadFile(b.urlFile)
+	b.failOnError(err)
+	return string(text)
 }
 
 // Publish publishes a payload, as client.Encode encodes it.

@@ -55,7 +55,7 @@ var startSandboxOnce = sync.OnceValues(func() (string, error) {
 })
 
 // brokerURLs holds the URLs of the broker that the sandbox created for a test.
-type brokerURLs struct{ URL, DatabaseURL, ControlURL string }
+type brokerURLs struct{ URL, DatabaseURL, ControlURL, ApplicationURLFile string }
 
 // requestBroker gets a broker, which the sandbox deletes when ctx ends.
 func requestBroker(ctx context.Context, configuration []byte) (l brokerURLs, err error) {

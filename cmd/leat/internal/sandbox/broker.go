@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"math"
 	"net/http"
+	"os"
+	"path/filepath"
 	"strconv"
 	"time"
 
@@ -27,6 +29,8 @@ type brokerURLs struct {
 	URL         string `json:"url"`
 	DatabaseURL string `json:"databaseUrl"`
 	ControlURL  string `json:"controlUrl"`
+	// That URL has a password, and every user of the machine can ask for a broker. Only the sandbox's own can read the file.
+	ApplicationURLFile string `json:"applicationUrlFile"`
 }
 
 // serveBroker runs a broker on a new database for as long as the request lasts.
@@ -36,6 +40,11 @@ func (s *sandbox) serveBroker(w http.ResponseWriter, r *http.Request, configurat
 		return fmt.Errorf("create a database: %w", err)
 	}
 	defer s.dropDatabase(context.WithoutCancel(ctx), name)
+	urlFile := filepath.Join(s.postgres.DataDir(), name+".url")
+	if err := os.WriteFile(urlFile, []byte(withDatabase(s.application, name)), 0o600); err != nil {
+		return err
+	}
+	defer os.Remove(urlFile)
 	address, stop, err := s.startBroker(ctx, name)
 	if err != nil {
 		return fmt.Errorf("start a broker: %w", err)
@@ -54,7 +63,7 @@ func (s *sandbox) serveBroker(w http.ResponseWriter, r *http.Request, configurat
 	defer s.brokers.Delete(name)
 	w.Header().Set("Content-Type", "application/x-ndjson")
 	w.WriteHeader(http.StatusCreated)
-	if writeJSONLine(w, brokerURLs{address, s.databaseURL(name), s.url + "/brokers/" + name}) == nil && http.NewResponseController(w).Flush() == nil {
+	if writeJSONLine(w, brokerURLs{address, s.databaseURL(name), s.url + "/brokers/" + name, urlFile}) == nil && http.NewResponseController(w).Flush() == nil {
 		b.releaseHeldLoop(ctx, s.Logger)
 	}
 	return nil

@@ -7,8 +7,9 @@
 //
 // # Protocol
 //
-// POST /brokers takes a configuration file, or an empty body. The first line of the response is JSON with url, databaseUrl
-// and controlUrl. The response then stays open, and the broker is deleted when the caller disconnects, also by crashing.
+// POST /brokers takes a configuration file, or an empty body. The first line of the response is JSON with url, databaseUrl,
+// controlUrl and applicationUrlFile. The response then stays open, and the broker is deleted when the caller disconnects, also
+// by crashing.
 //
 // A POST to the controlUrl, followed by the name of an action, takes a command and returns a result:
 //

@@ -37,17 +37,17 @@ const (
 	templateDatabase = "sandbox_template"
 )
 
-// postgresSettings turn off durability, which tests do not need. They also set the search path, whose default would put an
-// application's tables into the schema leat, the name of the user.
+// postgresSettings turn off durability, which tests do not need.
 var postgresSettings = map[string]string{
 	"fsync": "off", "full_page_writes": "off", "max_wal_size": "256MB", "min_wal_size": "32MB",
-	"max_connections": "500", "search_path": "public",
+	"max_connections": "500",
 }
 
 type sandbox struct {
 	Config
 	url          string
 	postgres     *pgserver.Server
+	application  string // URL for applications, of the server's default database
 	adminPool    *pgxpool.Pool
 	lastBrokerID atomic.Int64 // number of the latest broker
 	brokers      sync.Map     // running brokers, by database name
@@ -74,6 +74,9 @@ func Run(ctx context.Context, config Config) (err error) {
 		defer cancel()
 		err = errors.Join(err, s.postgres.Stop(stopping))
 	}()
+	if s.application, err = s.postgres.AdmitApplications(ctx); err != nil {
+		return err
+	}
 	if s.adminPool, err = pgxpool.New(ctx, s.postgres.URL()); err != nil {
 		return err
 	}
@@ -107,8 +110,10 @@ func (s *sandbox) createDatabase(ctx context.Context, name, from string) error {
 	return err
 }
 
-func (s *sandbox) databaseURL(name string) string {
-	address, _ := url.Parse(s.postgres.URL()) // cannot fail: pgserver built the URL
+func (s *sandbox) databaseURL(name string) string { return withDatabase(s.postgres.URL(), name) }
+
+func withDatabase(server, name string) string {
+	address, _ := url.Parse(server) // cannot fail: pgserver built the URL
 	address.Path = "/" + name
 	return address.String()
 }

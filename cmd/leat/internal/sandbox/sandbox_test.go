@@ -292,6 +292,10 @@ func TestKit_System(t *testing.T) {
 		db, err := pgx.Connect(t.Context(), b.DatabaseURL)
 		require.NoError(t, err)
 		defer db.Close(t.Context())
+		application, err := pgx.Connect(t.Context(), b.ApplicationURL())
+		require.NoError(t, err)
+		defer application.Close(t.Context())
+		require.Equal(t, db.Config().Database, application.Config().Database)
 		require.Eventually(t, func() bool {
 			var n int
 			return db.QueryRow(t.Context(), `select count(*) from pg_database where datname ~ '^sandbox_\d'`).Scan(&n) == nil && n == 1
