@@ -122,6 +122,7 @@ type ConsumeRequest = deliver.ConsumeRequest
 //	Release(ctx context.Context, receipts []string) (SettleResult, error)
 //	SetPrefetch(n int)
 //	Snooze(ctx context.Context, receipts []string, delay time.Duration) (SettleResult, error)
+//	Started(receipts []eventstore.Receipt)
 //	Stop()
 type Consumer = deliver.Consumer
 

@@ -213,7 +213,7 @@ func (h *consumeHandler) receive(ctx context.Context, s *session, kind string, d
 	case api.FrameExtend:
 		return c.extend(ctx, s, data)
 	case api.FrameWorking:
-		return c.inProgress.applyFrame(data)
+		return c.working(data)
 	case api.FrameFlow:
 		var f api.FlowFrame
 		if err := decode(data, &f); err != nil {

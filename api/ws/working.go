@@ -53,29 +53,38 @@ func (w *inProgressDeliveries) handlingTimeFunc() func(eventstore.Receipt) time.
 	}
 }
 
-// applyFrame decodes a WorkingFrame, and records which messages the consumer has started and finished processing.
-func (w *inProgressDeliveries) applyFrame(data []byte) error {
+// working decodes a WorkingFrame, and records which messages the consumer has started and finished processing.
+func (c *consumer) working(data []byte) error {
 	var f api.WorkingFrame
 	if err := decode(data, &f); err != nil {
 		return err
 	}
-	w.finish(f.Finished)
+	started := make([]eventstore.Receipt, len(f.Started))
+	for i, text := range f.Started {
+		var err error
+		if started[i], err = eventstore.ParseReceipt(text); err != nil {
+			return err
+		}
+	}
+	c.Started(started)
+	c.inProgress.finish(f.Finished)
+	return c.inProgress.start(f.Started, started)
+}
+
+// start adds messages, whose receipts it gets both as text and parsed.
+func (w *inProgressDeliveries) start(texts []string, receipts []eventstore.Receipt) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.byReceipt == nil {
 		w.byReceipt = map[string]startedDelivery{}
 	}
-	if len(w.byReceipt)+len(f.Started) > maxInProgress {
+	if len(w.byReceipt)+len(texts) > maxInProgress {
 		return invalidFieldError("started", "would make more than %d messages in handlers", maxInProgress)
 	}
 	now := time.Now()
-	for _, text := range f.Started {
-		receipt, err := eventstore.ParseReceipt(text)
-		if err != nil {
-			return err
-		}
+	for i, text := range texts {
 		if _, known := w.byReceipt[text]; !known {
-			w.byReceipt[text] = startedDelivery{receipt, now}
+			w.byReceipt[text] = startedDelivery{receipts[i], now}
 		}
 	}
 	return nil

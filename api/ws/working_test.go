@@ -2,6 +2,7 @@ package ws_test
 
 import (
 	"fmt"
+	"strings"
 	"testing"
 	"time"
 
@@ -62,4 +63,45 @@ func TestShutdownSparesHandlers(t *testing.T) {
 	p.closed(api.CloseGoingAway, eventstore.ShuttingDown)
 	require.Equal(t, []string{"prefetched"}, payloads(other.take(1)))
 	require.Equal(t, 1, other.settle("ack", "", running...).Settled)
+}
+
+// A consumer that falls silent costs only the message in its handler an attempt. It learns that it has lost the others.
+func TestStalledConsumer(t *testing.T) {
+	t.Parallel()
+	f := newFarm(t, dbtest.New(t), ws.Config{})
+	f.declare("q", commands.Standard, commands.PolicyPatch{Lease: new(time.Hour), MaxDeliveries: new(1)})
+	f.publish("q", "running", "prefetched")
+	p := f.consume("/q?lease=5s")
+	p.send(`{"type":"flow","paused":false}`)
+	held := p.take(2)
+	p.work(held[:1], nil)
+	p.send(`{"type":"flow","paused":true}`)
+	require.Equal(t, []string{held[1].Receipt}, p.expect(api.FrameRevoked).Receipts)
+	require.False(t, time.Now().Before(held[1].LeaseUntil), "the client may start a handler until the lease ends")
+	f.waitStates("dead:1 ready:1")
+	require.Len(t, p.settle("extend", "", held[1]).Failed, 1)
+}
+
+// Deliveries pause while 16 MiB wait for a handler, whatever the prefetch. Messages in handlers do not count.
+func TestPrefetchIsBoundedByBytes(t *testing.T) {
+	t.Parallel()
+	f := newFarm(t, dbtest.New(t), ws.Config{Heartbeat: 100 * time.Millisecond})
+	f.declare("q", commands.Standard, commands.PolicyPatch{Lease: new(time.Hour)})
+	p := f.consume("/q")
+	p.conn.SetReadLimit(-1)
+	p.send(`{"type":"working"}`)
+	f.publish("q", "small")
+	p.settle("ack", "", p.take(1)...) // the response shows that the broker has read the working frame
+	large := strings.Repeat("x", 1<<20)
+	var held []api.Delivery
+	for range 16 {
+		f.publish("q", large)
+		held = append(held, p.take(1)...)
+	}
+	f.publish("q", large, large, large)
+	p.expect(api.FrameHeartbeat)
+	p.work(held[:2], nil)
+	p.take(2)
+	p.expect(api.FrameHeartbeat)
+	require.Equal(t, "in_flight:18 ready:1", f.states())
 }

@@ -66,6 +66,9 @@ type Consumer struct {
 	onRevoke       func(Revocation)
 	onUnresponsive func()
 
+	// extensionMu keeps the client from extending a lease that checkPrefetched is about to release. Lock it before mu.
+	extensionMu sync.Mutex
+
 	mu                 sync.Mutex
 	outstanding        outstandingDeliveries
 	closed             bool
@@ -74,6 +77,8 @@ type Consumer struct {
 	operatorReleasing  bool         // an operator is still releasing this consumer's messages, so deliveries stay paused
 	liveness           liveness
 	longHeld           longHeldDeliveries
+	reportsStarts      bool          // Started has been called
+	prefetchCheck      *time.Timer   // runs checkPrefetched; nil while there is nothing to check
 	waitingInNext      bool          // Next is running
 	ackFlushSignal     chan struct{} // closed when Next returns, to flush delayed acks; nil if there are none
 }
@@ -248,7 +253,7 @@ func (c *Consumer) freeSlots() (room int, next <-chan time.Time) {
 	if away || c.liveness != livenessActive || c.paused.Load() || c.request.Single && !c.deliverer.registry.isActive(c) {
 		return 0, next
 	}
-	return min(c.request.Prefetch-c.outstanding.len(), check.MaxPoll), next
+	return min(c.request.Prefetch-c.outstanding.len(), c.slotsByBytes()), next
 }
 
 // joinWaiters adds the consumer to the queue's waiting polls, or updates its existing entry. room is the maximum number
@@ -290,7 +295,8 @@ func (c *Consumer) acceptDeliveries(w *waiter) bool {
 	}
 	timeout := c.ProcessingTimeout()
 	end := leaseEnd{at: w.leaseEnd, isProcessingTimeout: timeout > 0 && timeout <= w.req.Lease}
-	c.outstanding.add(receiptsOf(w.deliveries), end, func(i int) int { return w.deliveries[i].Attempt })
+	c.outstanding.addDeliveries(w.deliveries, end)
+	c.schedulePrefetchCheck()
 	return true
 }
 
@@ -385,6 +391,9 @@ func (c *Consumer) Close() {
 	receipts := c.outstanding.all()
 	closed := c.closed
 	c.closed = true
+	if c.prefetchCheck != nil {
+		c.prefetchCheck.Stop()
+	}
 	c.mu.Unlock()
 	if closed {
 		return

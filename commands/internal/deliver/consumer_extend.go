@@ -35,6 +35,16 @@ func (c *Consumer) ExtendPrefetched(
 	if !span.Valid {
 		span = stmt.Interval(c.nextLease())
 	}
+	c.extensionMu.Lock()
+	defer c.extensionMu.Unlock()
+	e, err := c.extend(ctx, s, span, running)
+	return e.SettleResult, e.earliestLeaseEnd, err
+}
+
+// extend extends leases, and records their new deadlines. The caller holds extensionMu.
+func (c *Consumer) extend(
+	ctx context.Context, s settlement, span pgtype.Interval, running func(eventstore.Receipt) time.Duration,
+) (extendResult, error) {
 	mine := c.attemptsByReceipt(s.receipts)
 	var times []pgtype.Interval
 	if running != nil {
@@ -51,7 +61,7 @@ func (c *Consumer) ExtendPrefetched(
 	if err == nil {
 		c.recordExtension(e, mine)
 	}
-	return e.SettleResult, e.earliestLeaseEnd, err
+	return e, err
 }
 
 // Hold extends the lease of each unsettled delivery that has less than half of the consumer's lease duration left.

@@ -32,10 +32,17 @@ func (c *Consumer) expireLeases(now time.Time) time.Time {
 	before := c.outstanding.len()
 	next, timedOut := c.outstanding.expire(now)
 	c.recordRevocation(timedOut, true)
-	if c.outstanding.len() < before && c.onUnresponsive != nil && c.liveness == livenessActive {
-		c.liveness = livenessUnresponsive
+	if c.outstanding.len() < before {
+		c.suspectSilence()
 	}
 	return next
+}
+
+// suspectSilence suspends deliveries until the client shows a sign of life. The caller holds mu.
+func (c *Consumer) suspectSilence() {
+	if c.onUnresponsive != nil && c.liveness == livenessActive {
+		c.liveness = livenessUnresponsive
+	}
 }
 
 func (c *Consumer) notifyUnresponsive() {

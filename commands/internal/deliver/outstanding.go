@@ -12,6 +12,9 @@ import (
 type outstandingDeliveries struct {
 	groups    leaseHeap
 	byMessage map[eventstore.MessageID]heldDelivery
+
+	prefetchedBytes int // sum of heldDelivery.prefetchedBytes
+	latestMeanSize  int // of the messages in the latest call of addDeliveries, in bytes
 }
 
 // heldDelivery is the outstanding delivery of a message.
@@ -19,6 +22,10 @@ type heldDelivery struct {
 	delivery eventstore.Position
 	attempt  int
 	group    *leaseGroup
+
+	prefetched      bool      // no handler is known to have begun the message
+	prefetchedBytes int       // size of the payload and headers while prefetched is set
+	clientDeadline  time.Time // end of the lease as the client knows it, if the broker has extended it silently
 }
 
 // leaseEnd says when a lease ends.
@@ -47,13 +54,50 @@ func (o *outstandingDeliveries) find(r eventstore.Receipt) heldDelivery {
 	return heldDelivery{}
 }
 
+// addDeliveries records new deliveries as prefetched.
+func (o *outstandingDeliveries) addDeliveries(deliveries []Delivery, end leaseEnd) {
+	o.add(receiptsOf(deliveries), end, func(i int) int { return deliveries[i].Attempt })
+	total := 0
+	for i := range deliveries {
+		d := &deliveries[i]
+		h := o.byMessage[d.MessageID]
+		h.prefetched, h.prefetchedBytes = true, len(d.Payload)+len(d.Headers)
+		o.byMessage[d.MessageID] = h
+		total += h.prefetchedBytes
+	}
+	o.prefetchedBytes += total
+	o.latestMeanSize = total / max(len(deliveries), 1)
+}
+
+// start notes that handlers have begun these deliveries.
+func (o *outstandingDeliveries) start(receipts []eventstore.Receipt) {
+	for _, r := range receipts {
+		if h := o.find(r); h.prefetched {
+			o.prefetchedBytes -= h.prefetchedBytes
+			o.byMessage[r.Message] = heldDelivery{delivery: h.delivery, attempt: h.attempt, group: h.group}
+		}
+	}
+}
+
+// forget removes a message, but leaves its group to the caller.
+func (o *outstandingDeliveries) forget(id eventstore.MessageID) {
+	o.prefetchedBytes -= o.byMessage[id].prefetchedBytes
+	delete(o.byMessage, id)
+}
+
 // add records receipts with their lease deadline, replacing any earlier deadline. attempt returns the attempt number of
 // the i-th receipt.
 func (o *outstandingDeliveries) add(receipts []eventstore.Receipt, end leaseEnd, attempt func(int) int) {
 	group := &leaseGroup{end: end, receipts: receipts, remaining: len(receipts)}
 	for i, r := range receipts {
-		o.decrementGroup(o.byMessage[r.Message].group)
-		o.byMessage[r.Message] = heldDelivery{r.Delivery, attempt(i), group}
+		h := o.byMessage[r.Message]
+		o.decrementGroup(h.group)
+		if h.delivery != r.Delivery {
+			o.prefetchedBytes -= h.prefetchedBytes
+			h = heldDelivery{delivery: r.Delivery}
+		}
+		h.attempt, h.group, h.clientDeadline = attempt(i), group, time.Time{}
+		o.byMessage[r.Message] = h
 	}
 	if group.remaining > 0 {
 		heap.Push(&o.groups, group)
@@ -65,7 +109,7 @@ func (o *outstandingDeliveries) remove(receipts []eventstore.Receipt) (n int) {
 	for _, r := range receipts {
 		if group := o.find(r).group; group != nil {
 			n++
-			delete(o.byMessage, r.Message)
+			o.forget(r.Message)
 			o.decrementGroup(group)
 		}
 	}
@@ -95,7 +139,7 @@ func (o *outstandingDeliveries) expire(now time.Time) (next time.Time, timedOut 
 			if o.find(r).group != group {
 				continue
 			}
-			delete(o.byMessage, r.Message)
+			o.forget(r.Message)
 			if group.end.isProcessingTimeout {
 				timedOut = append(timedOut, r)
 			}

@@ -1,0 +1,121 @@
+package deliver
+
+import (
+	"slices"
+	"time"
+
+	"leat/commands/internal/check"
+	"leat/commands/internal/stmt"
+	"leat/eventstore"
+)
+
+// maxPrefetchedBytes is the size of prefetched messages at which deliveries pause. Messages in handlers do not count.
+const maxPrefetchedBytes = 16 << 20
+
+// Started notes that handlers have begun these deliveries. From its first call on, even with no receipts, the other
+// deliveries count as prefetched, which has two effects:
+//
+//   - While 16 MiB of them wait, the consumer gets no more.
+//   - If their lease runs out, they are released, so that a stalled client costs them no attempt.
+func (c *Consumer) Started(receipts []eventstore.Receipt) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.reportsStarts = true
+	before := c.slotsByBytes()
+	c.outstanding.start(receipts)
+	if c.slotsByBytes() > before {
+		c.signalWindowChanged()
+	}
+	c.schedulePrefetchCheck()
+}
+
+// slotsByBytes estimates from the latest deliveries how many more messages reach maxPrefetchedBytes. The caller holds mu.
+func (c *Consumer) slotsByBytes() int {
+	if !c.reportsStarts {
+		return check.MaxPoll
+	}
+	size := max(c.outstanding.latestMeanSize, 1)
+	return min(max(maxPrefetchedBytes-c.outstanding.prefetchedBytes+size-1, 0)/size, check.MaxPoll)
+}
+
+// schedulePrefetchCheck starts the timer of checkPrefetched, if there is anything to check. It is not left to Next,
+// whose caller may be blocked in a write to the stalled client. The caller holds mu.
+func (c *Consumer) schedulePrefetchCheck() {
+	if c.reportsStarts && c.prefetchCheck == nil && !c.closed && c.outstanding.len() > 0 {
+		c.prefetchCheck = time.AfterFunc(c.Lease()/10, c.checkPrefetched)
+	}
+}
+
+// checkPrefetched keeps the leases of prefetched messages from expiring, which would count as an attempt.
+//
+// It cannot simply release them early: until the deadline that the client knows, the client may start a handler. So it
+// extends each such lease without telling the client, and releases the message at that deadline.
+func (c *Consumer) checkPrefetched() {
+	c.extensionMu.Lock()
+	defer c.extensionMu.Unlock()
+	overdue, ending := c.takeOverduePrefetched()
+	c.deliverer.releaseWithRetry(c.channel, c.request.Consumer, overdue)
+	for part := range slices.Chunk(ending, check.MaxReceipts) {
+		if err := c.extendSilently(part); err != nil {
+			c.deliverer.env.Logger.Debug("extend the leases of a silent consumer", "queue", c.channel.Name, "error", err)
+		}
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.prefetchCheck = nil
+	c.schedulePrefetchCheck()
+}
+
+// takeOverduePrefetched revokes and returns the prefetched messages that are past the client's deadline. It also
+// returns those that the client should have extended by now: the client libraries do so before half a lease is over.
+func (c *Consumer) takeOverduePrefetched() (overdue, ending []eventstore.Receipt) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.closed {
+		return nil, nil
+	}
+	now := time.Now()
+	soon := now.Add(c.Lease() * 2 / 5)
+	for id, h := range c.outstanding.byMessage {
+		switch r := (eventstore.Receipt{Delivery: h.delivery, Message: id}); {
+		case !h.prefetched:
+		case !h.clientDeadline.IsZero() && !now.Before(h.clientDeadline):
+			overdue = append(overdue, r)
+		case h.clientDeadline.IsZero() && h.group.end.at.Before(soon):
+			ending = append(ending, r)
+		}
+	}
+	if len(overdue) > 0 {
+		c.outstanding.remove(overdue)
+		c.recordRevocation(overdue, false)
+		c.suspectSilence()
+		c.signalWindowChanged()
+	}
+	return overdue, ending
+}
+
+// extendSilently extends the leases of prefetched messages, and notes the deadlines that the client still goes by.
+func (c *Consumer) extendSilently(receipts []eventstore.Receipt) error {
+	deadlines := make(map[eventstore.Receipt]time.Time, len(receipts))
+	c.mu.Lock()
+	for _, r := range receipts {
+		if h := c.outstanding.find(r); h.group != nil {
+			deadlines[r] = h.group.end.at
+		}
+	}
+	c.mu.Unlock()
+	notRunning := func(eventstore.Receipt) time.Duration { return 0 }
+	s := settlement{channel: c.channel, actor: "leat", receipts: receipts}
+	if _, err := c.extend(c.deliverer.env.Work, s, stmt.Interval(c.nextLease()), notRunning); err != nil {
+		return err
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for r, deadline := range deadlines {
+		if h := c.outstanding.find(r); h.group != nil {
+			h.clientDeadline = deadline
+			c.outstanding.byMessage[r.Message] = h
+		}
+	}
+	return nil
+}
