@@ -85,6 +85,8 @@ type HeartbeatFrame struct {
 	End  *domain.Offset `json:"end,omitempty" doc:"streams: offset that the next published message will get"`
 
 	Paused string `json:"paused,omitempty" doc:"streams: why the point delivers no messages now; a heartbeat follows each change at once"`
+
+	WindowFull bool `json:"windowFull,omitzero" doc:"streams: true the first time that unacknowledged messages reach windowBytes; from then on, acknowledge each message when it is processed"`
 }
 
 // CommittedFrame confirms that a commit is durable. Commits in quick succession share one frame, with the offset of the
@@ -177,7 +179,7 @@ type HandoverFrame struct {
 }
 
 // WorkingFrame is sent by a push consumer before it calls a handler, and gets no response. If the connection breaks,
-// the broker counts a failed attempt for each message that was being handled.
+// or a lease runs out, the broker counts a failed attempt only for messages that were being handled.
 type WorkingFrame struct {
 	Type     string   `json:"type" enum:"working"`
 	Started  []string `json:"started,omitempty" nullable:"false" doc:"receipts of messages that a handler has from now on"`

@@ -147,9 +147,22 @@ func (p *Points) releasePartitions(ctx context.Context, members, leaving []*memb
 type unackedOffsets struct {
 	runs  []offsetRun
 	count int
+	sizes []offsetSize // of each message, if the window has a limit in bytes
+	bytes int          // sum of sizes
 }
 
 type offsetRun struct{ first, last eventstore.Offset }
+
+type offsetSize struct {
+	offset eventstore.Offset
+	bytes  int
+}
+
+// addSize counts the bytes of a delivered message.
+func (b *unackedOffsets) addSize(offset eventstore.Offset, bytes int) {
+	b.sizes = append(b.sizes, offsetSize{offset, bytes})
+	b.bytes += bytes
+}
 
 // add adds a delivered message.
 func (b *unackedOffsets) add(offset eventstore.Offset) {
@@ -163,6 +176,10 @@ func (b *unackedOffsets) add(offset eventstore.Offset) {
 
 // ack removes all offsets up to and including offset. It reports whether there were any.
 func (b *unackedOffsets) ack(offset eventstore.Offset) bool {
+	for len(b.sizes) > 0 && b.sizes[0].offset <= offset {
+		b.bytes -= b.sizes[0].bytes
+		b.sizes = b.sizes[1:]
+	}
 	before := b.count
 	done := 0
 	for ; done < len(b.runs) && b.runs[done].last <= offset; done++ {
@@ -170,7 +187,7 @@ func (b *unackedOffsets) ack(offset eventstore.Offset) bool {
 	}
 	b.runs = b.runs[done:]
 	if len(b.runs) == 0 {
-		b.runs = nil // release the memory after a burst
+		b.runs, b.sizes = nil, nil // release the memory after a burst
 	} else if r := &b.runs[0]; r.first <= offset {
 		b.count -= int(offset - r.first + 1)
 		r.first = offset + 1

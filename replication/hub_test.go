@@ -176,6 +176,27 @@ func TestSubscriptionWindow(t *testing.T) {
 	r.until(8)
 }
 
+// A window in bytes lets any first message through, says once that it is full, and opens when all is acked.
+func TestSubscriptionWindowInBytes(t *testing.T) {
+	t.Parallel()
+	hub, s := hubOn(t)
+	hub.Live()
+	sub := s.subscribe(hub, eventstore.SubscribeRequest{WindowBytes: 1})
+	r := read(t, sub)
+	s.tell(hub, 0, 2)
+	r.until(2)
+	s.tell(hub, 2, 1)
+	for _, first := range []bool{true, false} {
+		batch, err := sub.Next(ctx, soon)
+		require.NoError(t, err)
+		require.Empty(t, batch.Messages)
+		require.Equal(t, first, batch.WindowFull)
+		require.NoError(t, sub.Ack(none, 0))
+	}
+	require.NoError(t, sub.Ack(none, 1))
+	r.until(3)
+}
+
 // Next waits until its context or the subscription ends.
 func TestSubscriptionEnds(t *testing.T) {
 	t.Parallel()

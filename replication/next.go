@@ -1,7 +1,9 @@
 package replication
 
 import (
+	"cmp"
 	"context"
+	"math"
 	"slices"
 	"time"
 
@@ -91,8 +93,13 @@ func (s *Subscription) tryNextBatch() (batch eventstore.StreamBatch, w waitCondi
 		return s.newBatch(nil, nil), waitCondition{hasResult: true}, nil
 	}
 	s.mu.Lock()
-	room := s.freeWindowSlots()
+	room, bytes := s.freeWindowSlots(), s.freeWindowBytes()
 	s.mu.Unlock()
+	if bytes <= 0 && !s.reportedFullWindow {
+		batch = s.newBatch(nil, nil)
+		s.reportedFullWindow, batch.WindowFull = true, true
+		return batch, waitCondition{hasResult: true}, nil
+	}
 	if room == 0 || s.isSuspended() {
 		s.err = s.translateRingError(s.ring.endError())
 		return batch, w, s.err
@@ -138,6 +145,9 @@ func (s *Subscription) assignmentChanged() (bool, error) {
 
 // freeWindowSlots returns how many messages the subscription may deliver now. The caller holds mu.
 func (s *Subscription) freeWindowSlots() int {
+	if s.freeWindowBytes() <= 0 {
+		return 0
+	}
 	if s.request.Window == 0 {
 		return maxBatchMessages
 	}
@@ -146,6 +156,16 @@ func (s *Subscription) freeWindowSlots() int {
 		outstanding += sh.unacked.count
 	}
 	return min(maxBatchMessages, max(0, s.request.Window-outstanding))
+}
+
+// freeWindowBytes returns by how many bytes the unacked messages are below the limit. A batch begins if that is positive,
+// so the limit may be exceeded by one batch. The caller holds mu.
+func (s *Subscription) freeWindowBytes() int {
+	free := cmp.Or(s.request.WindowBytes, math.MaxInt)
+	for _, sh := range s.partitions {
+		free -= sh.unacked.bytes
+	}
+	return free
 }
 
 // nextMessages returns the next messages, if the ring or a page has them.
@@ -245,8 +265,11 @@ func (s *Subscription) advanceAndFilter(messages []*eventstore.StreamMessage) ([
 			return true // filtered out by the key pattern; a later commit covers it
 		}
 		sh.sentUpTo = m.Offset + 1
-		if s.request.Window > 0 {
+		if s.request.Window > 0 || s.request.WindowBytes > 0 {
 			sh.unacked.add(m.Offset)
+		}
+		if s.request.WindowBytes > 0 {
+			sh.unacked.addSize(m.Offset, len(m.Payload)+len(m.Headers))
 		}
 		if partitions > 1 {
 			leases = append(leases, eventstore.Lease{Partition: partition, Generation: sh.leaseID})

@@ -46,6 +46,7 @@ type Subscription struct {
 	pageReadRunning     bool
 	membershipChanged   bool   // the membership has changed
 	reportedPauseReason string // the pause reason last reported to the subscriber
+	reportedFullWindow  bool   // a batch has had WindowFull
 	err                 error  // why the subscription ended
 
 	mu             sync.Mutex

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"math"
 	"net/http"
 	"reflect"
 	"strings"
@@ -28,6 +29,7 @@ var subscribeDoc = operation{
 		queryParameter[string]("reader", "reader of the last connection of this subscriber, so that it can still commit the messages that it got there"),
 		queryParameter[string]("key", "pattern of routing keys: words with dots between them, where * is one word and # is any number of words; default: all messages. The members of a group must agree on it"),
 		queryParameter[int]("window", "WebSocket only: how many messages may be sent and not acknowledged, 1 to 1000000; default: no limit"),
+		queryParameter[int]("windowBytes", "WebSocket only: no more is sent while unacknowledged messages have this many bytes of payloads and headers; default: no limit"),
 		queryParameter[bool]("handover", "WebSocket only: whether a member of a group keeps each partition that it loses until it sends a HandoverFrame"),
 		ticketParameter,
 	},
@@ -99,6 +101,9 @@ func (s *server) subscribe(c *call) error {
 	if request.Window > 0 {
 		return invalidFieldError("window", "is only for WebSockets, where clients acknowledge messages")
 	}
+	if request.WindowBytes > 0 {
+		return invalidFieldError("windowBytes", "is only for WebSockets, where clients acknowledge messages")
+	}
 	if request.Handover {
 		return invalidFieldError("handover", "is only for WebSockets, where clients send frames")
 	}
@@ -167,6 +172,8 @@ func subscribeRequest(c *call) (eventstore.SubscribeRequest, error) {
 		Window:     int(q.numberUpTo("window", maxFlowControlWindow)),
 		Actor:      c.actor,
 		Handover:   q.boolean("handover", false),
+
+		WindowBytes: int(q.numberUpTo("windowBytes", math.MaxInt32)),
 	}
 	if _, err := eventstore.ParsePattern(request.Pattern); err != nil {
 		q.addParseError("key", err)

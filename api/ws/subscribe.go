@@ -68,7 +68,7 @@ func sendBatch(ctx context.Context, s *session, batch *eventstore.StreamBatch) e
 		}
 	}
 	if len(batch.Messages) == 0 && !batch.Assigned {
-		return s.send(ctx, api.HeartbeatFrame{Type: api.FrameHeartbeat, Next: &batch.Next.Offset, End: &batch.End, Paused: batch.Paused})
+		return s.send(ctx, api.HeartbeatFrame{Type: api.FrameHeartbeat, Next: &batch.Next.Offset, End: &batch.End, Paused: batch.Paused, WindowFull: batch.WindowFull})
 	}
 	leases := batch.Leases
 	for rest := batch.Messages; len(rest) > 0; {

@@ -185,7 +185,10 @@ type SubscribeRequest struct {
 	Pattern string
 	// Window is how many messages may be delivered and not acknowledged. 0 means no limit.
 	Window int
-	Actor  string // name of the subscriber, for the log
+	// WindowBytes pauses deliveries while unacknowledged messages have this many bytes of payloads and headers. 0 means no
+	// limit.
+	WindowBytes int
+	Actor       string // name of the subscriber, for the log
 	// Handover delays reassigning a partition that this group member loses, until it calls Subscribed.HandOver or
 	// leaves.
 	Handover bool
@@ -243,6 +246,9 @@ type StreamBatch struct {
 	Partitions []int // partition numbers of the leases in Held
 
 	Paused string // why the point delivers no messages now
+	// WindowFull is set in one heartbeat, when SubscribeRequest.WindowBytes is first reached. A subscriber that acks only
+	// after a number of messages may never get that many, so it has to ack at once from then on.
+	WindowFull bool
 }
 
 // KeyGap is a range of versions of a routing key that have no message.

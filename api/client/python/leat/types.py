@@ -984,6 +984,8 @@ class HeartbeatFrame(TypedDict):
     paused: NotRequired[str]
     """streams: why the point delivers no messages now; a heartbeat follows each change at once"""
     type: Literal["heartbeat"]
+    windowFull: NotRequired[bool]
+    """streams: true the first time that unacknowledged messages reach windowBytes; from then on, acknowledge each message when it is processed"""
 
 
 class History(TypedDict):
