@@ -20,7 +20,7 @@ from functools import cache
 from pathlib import Path, PurePosixPath
 
 ROOT = Path(__file__).resolve().parents[1]
-WALK = "cmd/leat"  # its one test follows a message through the real binary
+WALK = "cmd/leat"  # its tests follow a message through the real binary, and through a crash
 REPOCHECK = "cmd/leat/internal/repocheck"  # layering, links and generated pages
 SYSTEM = "cmd/leat/internal/system"  # takes minutes, so only its changed tests run
 CLIENTS = {"api/client/python/": "python", "api/client/typescript/": "typescript", "api/client/": "go"}

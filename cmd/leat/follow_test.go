@@ -19,7 +19,7 @@ import (
 func TestMain(m *testing.M) { os.Exit(clitest.Main(m, cli.Run)) }
 
 // The exit codes that leat help exit-codes promises.
-const exitOK, exitFailed, exitDifferent, exitRefused = 0, 1, 3, 5
+const exitOK, exitFailed, exitDifferent, exitNothing, exitRefused = 0, 1, 3, 4, 5
 
 // Messages follow the path that docs/internals/architecture.md describes.
 func TestFollowOneMessage(t *testing.T) {

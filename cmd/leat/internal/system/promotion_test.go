@@ -24,6 +24,7 @@ import (
 
 	"leat/api"
 	"leat/api/client"
+	"leat/cmd/leat/internal/clitest"
 	"leat/migrations/dbtest"
 	"leat/migrations/pgserver"
 )
@@ -178,7 +179,7 @@ func (t *torture) hang(server *pgserver.Server) {
 	}
 	postmaster, _, _ := strings.Cut(string(file), "\n")
 	stop(postmaster) // suspend the postmaster first, so that it forks no more processes
-	for _, pid := range left(data) {
+	for _, pid := range clitest.ProcessesIn(data) {
 		stop(pid)
 	}
 }

@@ -4,8 +4,6 @@ import (
 	"context"
 	"os"
 	"os/exec"
-	"path/filepath"
-	"strings"
 	"testing"
 	"time"
 
@@ -68,15 +66,3 @@ func pauseFor(ctx context.Context, d time.Duration) {
 type sight func() string
 
 func (s sight) String() string { return s() }
-
-// left lists the processes whose working directory is in dir, on systems that expose it.
-func left(dir string) []string {
-	links, _ := filepath.Glob("/proc/[0-9]*/cwd")
-	var found []string
-	for _, link := range links {
-		if cwd, err := os.Readlink(link); err == nil && strings.HasPrefix(cwd, dir) {
-			found = append(found, filepath.Base(filepath.Dir(link)))
-		}
-	}
-	return found
-}

@@ -24,7 +24,7 @@ func TestUpgradeCrashedDataFolder(t *testing.T) {
 		logsProgress := old.SQL(`select to_regclass('leat.archive_restore')`) != "" // formats 1 and 2 do not log relay progress
 		last, hasHome := old.SQL(`select max(position) from leat.events`), old.SQL(`select to_regclass('leat.home')`) != ""
 		unlogged := old.SQL(`select relpersistence from pg_class where oid = 'leat.queue_runs'::regclass`) == "u"
-		killEverything(t, old.Process, folder)
+		clitest.KillEverything(t, old.Process, folder)
 
 		restored, notes := restoreArchive(t, data.archive)
 		require.Equal(t, !logsProgress, strings.Contains(notes, "These relays start again at the first row"), notes)

@@ -1,0 +1,54 @@
+package main
+
+import (
+	"net/url"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"leat/api"
+	"leat/cmd/leat/internal/clitest"
+	"leat/eventstore"
+)
+
+// G2: the broker and PostgreSQL are killed while a delivery is in flight. After the next
+// start, all confirmed operations are there, and no others.
+func TestG2KillEverything(t *testing.T) {
+	t.Parallel()
+	data := clitest.DataFolder(t)
+	broker := clitest.ServeProgram(t, "--data", data)
+	broker.Leat("channel", "declare", "orders", "--base-delay", "0s", "--max-delay", "0s")
+	broker.Exits(exitOK, "{\"payload\":1}\n{\"payload\":2}\n{\"payload\":3}\n{\"payload\":4}\n", "publish", "orders", "--ndjson")
+	taken := clitest.Value[api.PollResult](broker, "poll", "orders", "-n", "3", "--lease", "2s").Deliveries
+	require.Len(t, taken, 3)
+	dead, acked, flying := taken[0], taken[1], taken[2]
+	broker.Leat("nack", "orders", dead.Receipt, "--action", "deadLetter", "--reason", "no such customer")
+	broker.Leat("ack", "orders", acked.Receipt)
+
+	socket := func() string { // the port may change, if another test has taken it meanwhile
+		address, err := url.Parse(clitest.Value[api.Status](broker, "status").DatabaseURL)
+		require.NoError(t, err)
+		return address.Query().Get("host")
+	}
+	before := socket()
+	clitest.KillEverything(t, broker, data)
+	broker = clitest.ServeProgram(t, "--data", data)
+	require.Equal(t, before, socket(), "no socket folder is left over")
+	require.NotContains(t, broker.Log(), "queue views are lost", "the views survive the crash")
+
+	letters := clitest.Value[api.DeadLetterPage](broker, "dead-letters", "list", "orders").DeadLetters
+	require.Len(t, letters, 1)
+	require.Equal(t, dead.MessageID, letters[0].MessageID)
+	require.Equal(t, "no such customer", letters[0].Detail)
+	require.Equal(t, "acked", clitest.Value[api.StoredMessage](broker, "message", acked.MessageID.String()).State)
+	attempts := map[eventstore.MessageID]int{}
+	for range 2 {
+		came := broker.Take("orders")
+		attempts[came.MessageID] = came.Attempt
+		broker.Leat("ack", "orders", came.Receipt)
+	}
+	require.Equal(t, map[eventstore.MessageID]int{flying.MessageID: 2, flying.MessageID + 1: 1}, attempts)
+	broker.Exits(exitNothing, "", "poll", "orders")
+	broker.Exits(exitRefused, "", "ack", "orders", flying.Receipt)
+	broker.Leat("verify")
+}
