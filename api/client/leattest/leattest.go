@@ -288,7 +288,7 @@ func encodeMessage(t testing.TB, payload any) api.Message {
 	return m
 }
 
-// command and result are the JSON request and response bodies of the control API of leat sandbox, the process that runs
+// The JSON request and response bodies of the control API of leat sandbox, the process that runs
 // the test brokers.
 type (
 	controlRequest struct {
