@@ -48,8 +48,8 @@
 // The public may call no function. rights.sql has the roles of Leat and their rights
 // (commands.TestRights). Functions that a role calls without any right on tables are security
 // definer. If the role of the pool may not create roles, Result.Missing names them. A database
-// that was restored without its rights gets them again (TestRightsAfterRestore). Each database of a
-// server has its own roles (roles.go, TestEachDatabaseHasItsOwnRoles).
+// that was restored without its rights gets them again (TestRightsAfterRestore_System). Each database of a
+// server has its own roles (roles.go, TestEachDatabaseHasItsOwnRoles_System).
 //
 // A role that does not own the schema can use it if its version is right
 // (TestRunWithoutOwnership).

@@ -15,8 +15,8 @@
 //     TestSnapshotsFollowRetention).
 //   - G1: the catalog equals a fold of the log, and a rebuild restores it from empty tables
 //     (TestG1CatalogModel, TestG1TheLogWins, TestCatalogOutlivesRetention).
-//   - G2: the views survive a crash of PostgreSQL, and so does each delivery (TestDurableViewsSurviveACrash,
-//     commands.TestG2DeliveriesSurviveACrash).
+//   - G2: the views survive a crash of PostgreSQL, and so does each delivery (TestDurableViewsSurviveACrash_System,
+//     commands.TestG2DeliveriesSurviveACrash_System).
 //
 // # Publishes and lanes
 //

@@ -16,9 +16,9 @@
 // rows of queues.
 //
 // While the tail has no slot, State gives the reason. The server may refuse one, and the tail then tries again, but only
-// every 30 s if an operator has to solve the problem (TestTailRefused, TestTailRights). PostgreSQL also makes a slot only
+// every 30 s if an operator has to solve the problem (TestTailRefused_System, TestTailRights). PostgreSQL also makes a slot only
 // after all transactions that write at that moment have ended; State names the one that it waits for
-// (TestTailWaitsForTransaction).
+// (TestTailWaitsForTransaction_System).
 //
 // On PostgreSQL 15, with payloads of 256 bytes, decoding a queue's message takes 4 to 5 us of CPU if it was published in
 // a batch of 100, and 60 us if it was published alone. Publishing it takes 19 us and 500 us. Decoding a stream's message
@@ -87,7 +87,7 @@
 // heartbeat of its broker, which is one row for all of them (TestIdleLeases). A member stops delivering 4 s before the
 // end of its lease, or when a look fails, until its broker has looked again (TestG7GroupSilence).
 // A broker that was suspended, or whose database crashed, continues with the partitions that no other member has
-// taken (TestSleepingBroker, TestMembersComeBackAfterCrash).
+// taken (TestSleepingBroker, TestMembersComeBackAfterCrash_System).
 //
 // Offsets count the messages of all partitions. So the cursor of a partition without new
 // messages falls behind, although its member has read everything. If all messages of the
@@ -99,7 +99,7 @@
 //
 // # When things fail
 //
-// Subscriptions wait while the database is unavailable, and then continue (TestSubscribersOutlastDatabaseOutage).
+// Subscriptions wait while the database is unavailable, and then continue (TestSubscribersOutlastDatabaseOutage_System).
 //
 // After a restore of the database, streams have another epoch (eventstore.NoticeRestore). Subscriptions
 // that had lost messages end with epoch_changed, and the others with a retryable error (restored.go).
@@ -111,7 +111,7 @@
 //
 //   - If other messages have these offsets, the subscriptions of the stream end with
 //     offset_ahead, which gives the first such offset. A commit of a lost message ends in the
-//     same way (TestReplacedCommitsAreDetected, TestEarlierCopyIsDetected).
+//     same way (TestReplacedCommitsAreDetected, TestEarlierCopyIsDetected_System).
 //   - If the stream ends before the mark for 10 s, and no running publish explains that, the
 //     subscriptions end with offset_ahead, too, which gives the end of the stream
 //     (TestLostCommitsEndSubscriptions, TestNothingLostYet).

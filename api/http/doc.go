@@ -21,7 +21,7 @@
 //     append (TestFollowEvents). It is told when the broker stops (TestFollowEndsWithTheBroker).
 //     A slow client holds no snapshot.
 //   - Pages of other hosts may only read streams and consume queues, and only if the operator allows
-//     their origin (TestSubscribeOrigins, TestBrowser). The broker refuses requests for a host name
+//     their origin (TestSubscribeOrigins, TestBrowser_System). The broker refuses requests for a host name
 //     that is not its own, whatever the name resolves to (TestRebinding). origin.go has all rules.
 //
 // # How it works

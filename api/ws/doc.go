@@ -9,7 +9,7 @@
 //     affect the others (TestCommits).
 //   - If the broker ends the connection of a push consumer, messages that the client reported in handlers keep their
 //     leases (TestShutdownSparesHandlers).
-//   - An idle connection stays open and needs about 30 KB (TestIdleSubscribersAreCheap). The
+//   - An idle connection stays open and needs about 30 KB (TestIdleSubscribersAreCheap_System). The
 //     server notices a dead connection (TestPings, TestHalfOpenConnectionIsClosed).
 //
 // # How it works

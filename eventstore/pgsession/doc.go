@@ -5,9 +5,9 @@
 //
 //   - Transactions are read committed unless they ask for another level, and text formats, timeouts and planner settings
 //     are those of settings.go (TestSettingsArePinned).
-//   - synchronous_commit is the server's value, except that off becomes on (TestSynchronousCommitIsNeverLowered).
-//   - Both hold through a transaction pooler, whose other clients are unaffected (TestThroughPgBouncer).
-//   - A pool fits the connection limits that it finds when it opens (TestPoolFitsConnectionLimits).
+//   - synchronous_commit is the server's value, except that off becomes on (TestSynchronousCommitIsNeverLowered_System).
+//   - Both hold through a transaction pooler, whose other clients are unaffected (TestThroughPgBouncer_System).
+//   - A pool fits the connection limits that it finds when it opens (TestPoolFitsConnectionLimits_System).
 //   - A request that is lost on its way fails, also without a deadline: usually within 30 s, and after 10 minutes if the
 //     server cannot be asked about it (TestSilentConnectionsFail, TestSilenceInOtherSetups_System). Long statements, slow
 //     uploads and listeners are unaffected (TestQuietConnectionsStay, TestSlowUploadStays).

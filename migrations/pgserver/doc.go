@@ -4,14 +4,14 @@
 // # Guarantees
 //
 //   - A folder has one owner. A second Start on the folder fails with a *LockedError that names
-//     the owner (TestSecondOwnerRefused).
+//     the owner (TestSecondOwnerRefused_System).
 //   - No server stays behind. If this process is killed, the kernel asks the server to shut
-//     down (TestParentKilled, on Linux).
-//   - A folder of another major version is never changed (TestOtherMajor).
+//     down (TestParentKilled_System, on Linux).
+//   - A folder of another major version is never changed (TestOtherMajor_System).
 //   - If initdb is interrupted, no incomplete cluster remains: it works in a temporary folder,
 //     which is renamed at the end.
 //   - The URL stays the same after a restart, unless another program has taken the port
-//     (TestAddressIsKept).
+//     (TestAddressIsKept_System).
 //   - Only this user, and users that can read the password file, can connect. The socket needs
 //     no password, but its folder has mode 0700. The loopback port needs the password
 //     (TestAccess).
@@ -33,7 +33,7 @@
 //
 // PostgreSQL refuses to run as root. If this process is root, the server runs as the owner of
 // the folder, or else as user postgres, or else as nobody. If this user cannot enter a parent
-// of the folder (/root), the server gets the folder as an open handle (TestClosedParent).
+// of the folder (/root), the server gets the folder as an open handle (TestClosedParent_System).
 //
 // # When things fail
 //
@@ -43,7 +43,7 @@
 //
 // If an owner was killed, its server may still run. It is stopped before a new server starts.
 // The start waits up to half a minute for the rest of a killed server
-// (TestKilledServerIsStillListed).
+// (TestKilledServerIsStillListed_System).
 //
 // # What it does not do
 //

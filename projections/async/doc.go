@@ -10,7 +10,7 @@
 //   - The projections equal a fold of the log, message by message (TestStatisticsEqualTheLog).
 //   - When Stop returns, no batch is running (TestStopAndStart).
 //   - After a restore from a dump, or a crash of the server, projections continue where they
-//     were (TestRestoredAndKilled).
+//     were (TestRestoredAndKilled_System).
 //   - No event that commits late is missed, because a batch ends at the settled position
 //     (TestProjectionSeesLateCommits).
 //

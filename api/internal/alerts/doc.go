@@ -5,7 +5,7 @@
 //
 //   - docs/monitoring/alerts.yml is generated from Rules (TestShippedRules).
 //   - On the metrics of a broker, Prometheus fires the alerts that the overview and the doctor report, with the same
-//     labels (TestSameRulesEverywhere).
+//     labels (TestSameRulesEverywhere_System).
 //
 // # How it works
 //

@@ -16,7 +16,7 @@ import (
 )
 
 var (
-	testName    = regexp.MustCompile(`\bTest[A-Z]\w+`)
+	testName    = regexp.MustCompile(`\b(Test[A-Z]\w+)(…|\.\*)?`)
 	faultNumber = regexp.MustCompile(`[a-z\d]FS?\d`)
 	linkTarget  = regexp.MustCompile(`\]\(([^)\s]+)\)`)
 	heading     = regexp.MustCompile(`(?m)^#+ (.+)$`)
@@ -101,10 +101,13 @@ func TestDocsNameTests(t *testing.T) {
 	}
 	named := 0
 	for page, text := range texts {
-		for _, name := range testName.FindAllString(text, -1) {
-			// A page may name tests by a prefix: TestG9… matches every test whose name starts that way.
-			example := strings.Contains(text, "\nfunc "+name+"(") // the test is an example that the page itself defines
-			found := example || tests[name] || slices.ContainsFunc(slices.Collect(maps.Keys(tests)), func(test string) bool { return strings.HasPrefix(test, name) })
+		for _, m := range testName.FindAllStringSubmatch(text, -1) {
+			// A name has to be whole, as ONLY= needs it, unless it is marked as a prefix: TestG9… or TestG9.*
+			name, isPrefix := m[1], m[2] != ""
+			example := strings.Contains(text, "\nfunc "+name+"(")   // the test is an example that the page itself defines
+			isType := name == "TestBroker" || name == "TestContext" // of the TypeScript test kit
+			found := example || isType || tests[name] ||
+				isPrefix && slices.ContainsFunc(slices.Collect(maps.Keys(tests)), func(test string) bool { return strings.HasPrefix(test, name) })
 			require.True(t, found, "%s: there is no %s", page, name)
 			named++
 		}
