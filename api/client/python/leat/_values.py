@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import json
 import math
 import re
 from datetime import date, datetime, time, timedelta
@@ -93,6 +94,11 @@ def jsonable(value: Any) -> Any:
             return f"-PT{length}S" if value < timedelta() else f"PT{length}S"
         case Enum():
             return value.value
+    # pydantic 2 and 1. Aliases are the names that a model reads.
+    if hasattr(type(value), "model_dump"):
+        return value.model_dump(mode="json", by_alias=True)
+    if hasattr(type(value), "__fields__") and hasattr(type(value), "json"):
+        return json.loads(value.json(by_alias=True))
     raise TypeError(f"a {type(value).__name__} cannot be sent as JSON: convert it to a dict, a list, a str or a number")
 
 
