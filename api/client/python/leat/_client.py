@@ -6,20 +6,22 @@ import ssl
 import uuid
 from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime
-from typing import Any, Literal, Self, TypedDict, Unpack
+from typing import Any, Literal, Self, TypedDict, Unpack, cast
 
 from leat._causes import Causes, causes_of, id_of
 from leat._consumer import Consumer
 from leat._dead_letters import DeadLetters
+from leat._decoders import Decoder, with_decoder
 from leat._errors import Error
 from leat._flows import await_flow, complete, page_of
 from leat._history import key_of
 from leat._message import BatchHandler, Handler, Message, dumps
 from leat._payload import encode
 from leat._projection import Projection
-from leat._publisher import Publisher
-from leat._reader import Work, readers
+from leat._publisher import Publication, TaskPublisher
+from leat._reader import Work
 from leat._requests import CORRELATION, REPLY_TO, REPLY_TTL, await_reply, persist
+from leat._signals import readers
 from leat._subscription import Subscription
 from leat._tx import TxOptions, cancel_statement, execute_async, publish_statement
 from leat._values import Duration, Key, duration, moment, seconds
@@ -49,6 +51,7 @@ class SubscribeOptions(TypedDict, total=False):
     member: str | None
     auto_commit: bool
     report_failures: bool
+    window_bytes: int | None
 
 
 class AsyncClient(EventStore, DeadLetters):
@@ -62,6 +65,7 @@ class AsyncClient(EventStore, DeadLetters):
         name: str | None = None,
         ssl: ssl.SSLContext | None = None,
         auto_cause: bool = True,
+        trust_env: bool = False,
     ) -> None:
         """
         :param url: such as http://127.0.0.1:8080, or unix:/path for a broker that listens on a Unix socket.
@@ -69,9 +73,10 @@ class AsyncClient(EventStore, DeadLetters):
         :param name: the name of this program in the log. Default: its network address.
         :param ssl: authorities and certificates for https. Default: the authorities of the system.
         :param auto_cause: False keeps the message of a handler from becoming the cause of what the handler publishes.
+        :param trust_env: use the proxy in HTTP_PROXY or HTTPS_PROXY, except for the hosts in NO_PROXY.
         """
-        super().__init__(url, token, name, ssl, auto_cause)
-        self._publishers: dict[str, Publisher] = {}
+        super().__init__(url, token, name, ssl, auto_cause, trust_env)
+        self._publishers: dict[str, TaskPublisher] = {}
         self._reply_queues: set[str] = set()
 
     async def __aenter__(self) -> Self:
@@ -131,7 +136,8 @@ class AsyncClient(EventStore, DeadLetters):
         client retries for a minute, and the message is still stored only once.
 
         :param payload: a JSON value, or bytes. A str with a content type other than JSON is stored as that text.
-            Dataclasses become objects; UUIDs, decimals, datetimes and timedeltas become strings; enums their values.
+            Dataclasses and pydantic models become objects; UUIDs, decimals, datetimes and timedeltas become strings;
+            enums their values.
         :param key: the routing key.
         :param delay: how long the message is not delivered; deliver_at is a time instead. Every duration may be a
             number of seconds, a timedelta, or text such as "5m".
@@ -154,10 +160,13 @@ class AsyncClient(EventStore, DeadLetters):
             dedup_id=dedup_id,
             caused_by=caused_by,
         )
-        line = dumps(message).encode()
+        publication = Publication(dumps(message).encode(), message.get("routingKey", ""), repeatable=dedup_id != "")
+        return await self._publish(channel, publication)
+
+    async def _publish(self, channel: str, publication: Publication) -> Published:
         if channel not in self._publishers:
-            self._publishers[channel] = Publisher(self, channel, on_idle=self._publishers.pop)
-        return await self._publishers[channel].publish(line, message.get("routingKey", ""), repeatable=dedup_id != "")
+            self._publishers[channel] = TaskPublisher(self, channel, on_idle=self._publishers.pop)
+        return await self._publishers[channel].publish(publication)
 
     async def replace(self, queue: str, payload: Any, **options: Unpack[TxOptions]) -> Published:
         """Cancels the waiting messages of a key and publishes a new one, atomically. With a delay, that debounces.
@@ -173,7 +182,7 @@ class AsyncClient(EventStore, DeadLetters):
         send = functools.partial(self._send, "POST", "/v1/transactions", {}, body, silence=45)
         lost: list[Error] = []
         try:
-            result: TransactionResult = await (retry_until_known(send, lost) if "dedupId" in message else send())
+            result: TransactionResult = await (retry_until_known(self, send, lost) if "dedupId" in message else send())
         except Error as error:
             error.uncertain |= bool(lost)
             raise
@@ -283,7 +292,7 @@ class AsyncClient(EventStore, DeadLetters):
         queue, correlation = reply_to or f"{channel}.replies", uuid.uuid4().hex
         headers = {**(headers or {}), REPLY_TO: queue, CORRELATION: correlation}
         try:
-            async with asyncio.timeout(timeout):
+            async with self._timeout(timeout):
                 await self._declare_replies(queue)
                 await self.publish(
                     channel,
@@ -304,7 +313,7 @@ class AsyncClient(EventStore, DeadLetters):
     async def _declare_replies(self, queue: str) -> None:
         if queue not in self._reply_queues:
             try:
-                await persist(lambda: self.declare(queue))
+                await persist(self, lambda: self.declare(queue))
             except Error as error:
                 if error.code != "forbidden":  # a user who may not declare the queue may still use an existing one
                     raise
@@ -350,6 +359,7 @@ class AsyncClient(EventStore, DeadLetters):
         exclusive: bool = False,
         single: bool = False,
         priority: int = 0,
+        decode: Decoder | None = None,
     ) -> None:
         """Calls handle for each message of a queue.
 
@@ -369,8 +379,12 @@ class AsyncClient(EventStore, DeadLetters):
         :param exclusive: keep all other consumers away.
         :param single: get messages only when all single consumers that came earlier have left.
         :param priority: consumers with a higher one get messages first.
+        :param decode: makes the payload that handle gets: a pydantic model or TypeAdapter, a dataclass, or a function
+            that takes the payload. If it raises anything but a Nack, the message becomes a dead letter at once, with
+            the error class PayloadError.
         """
-        await self._consume(queue, Work(handle, concurrency), prefetch, lease, keys, exclusive, single, priority)
+        work = Work(handle, concurrency, decode=decode)
+        await self._consume(queue, work, prefetch, lease, keys, exclusive, single, priority)
 
     async def consume_batches(
         self,
@@ -379,13 +393,14 @@ class AsyncClient(EventStore, DeadLetters):
         *,
         max_batch: int = 100,
         concurrency: int = 1,
+        decode: Decoder | None = None,
         **options: Unpack[ConsumeOptions],
     ) -> None:
         """Does the same as consume, but handle gets a list of the available messages, those of a FIFO key in order.
 
-        An exception applies to the whole batch, unless it is a BatchError.
+        An exception applies to the whole batch, unless it is a BatchError. Messages that decode refuses are left out.
         """
-        await self._consume(queue, Work(handle, concurrency, max_batch), **options)
+        await self._consume(queue, Work(handle, concurrency, max_batch, decode), **options)
 
     async def _consume(
         self,
@@ -423,6 +438,8 @@ class AsyncClient(EventStore, DeadLetters):
         member: str | None = None,
         auto_commit: bool = True,
         report_failures: bool = False,
+        window_bytes: int | None = None,
+        decode: Decoder | None = None,
     ) -> None:
         """Calls handle for each message of a stream, in order, and once for each while the program runs.
 
@@ -444,9 +461,15 @@ class AsyncClient(EventStore, DeadLetters):
         :param auto_commit: False leaves it to commit to move the point.
         :param report_failures: apply the failure policy of the point to exceptions: handle gets the message again
             after a backoff, until the point parks it or stops. Only the latter ends the subscription.
+        :param window_bytes: bounds the size of the messages that the client has received, but not handled. One message
+            always fits. Default: 8 MiB, or 2 MiB times the concurrency.
+        :param decode: as in consume, but its PayloadError counts as an exception of handle. Erased messages are
+            skipped.
         """
-        work = Work(handle, concurrency)
-        await self._subscribe(stream, work, point, start, epoch, key, partitions, member, auto_commit, report_failures)
+        work = Work(handle, concurrency, decode=decode)
+        await self._subscribe(
+            stream, work, point, start, epoch, key, partitions, member, auto_commit, report_failures, window_bytes
+        )
 
     async def subscribe_batches(
         self,
@@ -455,10 +478,11 @@ class AsyncClient(EventStore, DeadLetters):
         *,
         max_batch: int = 100,
         concurrency: int = 1,
+        decode: Decoder | None = None,
         **options: Unpack[SubscribeOptions],
     ) -> None:
         """Does the same as subscribe, but handle gets a list of the available messages."""
-        await self._subscribe(stream, Work(handle, concurrency, max_batch), **options)
+        await self._subscribe(stream, Work(handle, concurrency, max_batch, decode), **options)
 
     async def project(
         self,
@@ -470,6 +494,7 @@ class AsyncClient(EventStore, DeadLetters):
         table: str = "leat_offsets",
         partitions: int | None = None,
         max_batch: int = 100,
+        decode: Decoder | None = None,
     ) -> None:
         """Applies a point's messages to a read model in PostgreSQL, each exactly once. It skips erased messages.
 
@@ -484,7 +509,11 @@ class AsyncClient(EventStore, DeadLetters):
         :param table: has the offsets, and is created if it is missing. It may have a schema.
         :param partitions: more than 1 lets several runners share the point as a consumer group.
         :param max_batch: the most messages in one transaction.
+        :param decode: as in subscribe.
         """
+        if decode is not None:
+            Work(cast(Any, handle), 1)  # raises if the handler is invalid
+            handle = with_decoder(handle, decode)
         parameters = {"name": stream, "point": point, "from": "earliest", "partitions": partitions}
         await Projection(self, parameters | {"key": None, "member": None}, handle, connect, table, max_batch).run()
 
@@ -500,6 +529,7 @@ class AsyncClient(EventStore, DeadLetters):
         member: str | None = None,
         auto_commit: bool = True,
         report_failures: bool = False,
+        window_bytes: int | None = None,
     ) -> None:
         parameters = {
             "name": stream,
@@ -509,5 +539,6 @@ class AsyncClient(EventStore, DeadLetters):
             "key": key,
             "partitions": partitions,
             "member": member,
+            "windowBytes": window_bytes,
         }
         await Subscription(self, work, parameters, auto_commit, report_failures).run()

@@ -3,19 +3,21 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from datetime import datetime
-from typing import Any
-
-import aiohttp
+from typing import TYPE_CHECKING, Any
 
 from leat._errors import BatchError, Error, Nack, Snooze, Stop, decisive, reason, refusal, stack
-from leat._message import dumps, read
+from leat._message import Message, read
+from leat._payload import PayloadError
 from leat._reader import Item, Reader, Work
 from leat._transport import Transport
 from leat._values import duration, seconds
 from leat.types import ConsumingFrame, DeliveriesFrame
+
+if TYPE_CHECKING:
+    from leat._sessions import Socket
 
 log = logging.getLogger("leat")
 
@@ -86,16 +88,16 @@ class Consumer(Reader):
             self.expiry.cancel()
             self.expiry = None
 
-    async def _serve(self, socket: aiohttp.ClientWebSocketResponse) -> None:
+    async def _serve(self, socket: Socket) -> None:
         keeping = asyncio.create_task(self._keep_leases(socket))
         try:
             await super()._serve(socket)
         finally:
             keeping.cancel()
 
-    async def _keep_leases(self, socket: aiohttp.ClientWebSocketResponse) -> None:
+    async def _keep_leases(self, socket: Socket) -> None:
         """Extends leases independently of settlements, which a busy consumer always has pending."""
-        with suppress(OSError, aiohttp.ClientError):  # the listener notices a broken connection
+        with suppress(Error):  # the listener notices a broken connection
             while True:
                 with suppress(TimeoutError):
                     async with asyncio.timeout_at(self.extend_at):
@@ -204,21 +206,40 @@ class Consumer(Reader):
         await self._tell_working([item.message.fields["receipt"] for item in batch])
         return await super().handle(batch)
 
+    def decoded(self, batch: list[Item], decode: Callable[[Message], Message]) -> list[Message]:
+        messages, failed_lanes = [], set()
+        for item in batch:
+            if item.lane in failed_lanes:  # the queue decides whether it may follow the failed message of its FIFO key
+                item.verdict = Nack(action="release")
+                continue
+            try:
+                if item.undecodable:
+                    raise item.undecodable
+                messages.append(decode(item.message))
+                continue
+            except Nack as nack:
+                item.verdict = nack
+            except PayloadError as error:
+                log.warning("%s: message %d becomes a dead letter: %s", self.name(), item.message.id, error)
+                item.verdict = Nack(str(error), action="deadLetter", error_class="PayloadError")
+            failed_lanes.add(item.lane)
+        return messages
+
     async def _tell_working(self, started: list[str]) -> None:
         """Reports the messages in handlers, so that a crash counts an attempt only for them."""
         if self.working and self.socket:
             frame, self.finished = {"type": "working", "started": started, "finished": self.finished}, []
-            with suppress(OSError, aiohttp.ClientError):  # the listener notices a broken connection
-                await self.socket.send_str(dumps(frame))
+            with suppress(Error):  # the listener notices a broken connection
+                await self.socket.send(frame)
 
     def finish(self, batch: list[Item], error: BaseException | None) -> None:
         if self.stall:
             self.stall.cancel()
         self.stall, self.stalled = None, False
         found = None if error is None else decisive(error)
-        results = found.results if isinstance(found, BatchError) else ()
-        for i, item in enumerate(batch):
-            self._finish(item, results[i] if i < len(results) else error)
+        results = iter(found.results if isinstance(found, BatchError) else ())
+        for item in batch:
+            self._finish(item, next(results, error) if item.verdict is None else item.verdict)
 
     def _finish(self, item: Item, raised: BaseException | None) -> None:
         receipt, error = item.message.fields["receipt"], None if raised is None else decisive(raised)
@@ -250,7 +271,7 @@ class Consumer(Reader):
             return {**how, "type": "nack", "reason": "snoozed"} if "delay" in how and not self.snooze else how
         return {field: value for field, value in how.items() if field != "stack" or self.stacks}
 
-    async def report(self, socket: aiohttp.ClientWebSocketResponse) -> bool:
+    async def report(self, socket: Socket) -> bool:
         self.returning = self.returning and RELEASE in self.settlements.values()
         if self.flow and self.paused != (paused := self.stalled or self.returning):
             if self.paused is None:
@@ -258,7 +279,7 @@ class Consumer(Reader):
                     []
                 )  # tells the broker to start the processing timeout only when a handler starts
             self.paused = paused
-            await socket.send_str(dumps({"type": "flow", "paused": paused}))
+            await socket.send({"type": "flow", "paused": paused})
         elif spared := [receipt for receipt in self.spared if receipt in self.held and receipt not in self.settlements]:
             await self._tell_working(spared)
             await self._extend(socket, spared)
@@ -270,9 +291,7 @@ class Consumer(Reader):
             return False
         return True
 
-    async def _settle(
-        self, socket: aiohttp.ClientWebSocketResponse, how: Mapping[str, Any], receipts: list[str]
-    ) -> None:
+    async def _settle(self, socket: Socket, how: Mapping[str, Any], receipts: list[str]) -> None:
         self.sent = receipts = receipts[:MOST_RECEIPTS]
         response = await self._ask(socket, {**how, "receipts": receipts})
         self.sent = []
@@ -293,16 +312,16 @@ class Consumer(Reader):
             self.settlements.pop(receipt)
             self.held.pop(receipt, None)
 
-    async def _extend(self, socket: aiohttp.ClientWebSocketResponse, receipts: list[str]) -> None:
+    async def _extend(self, socket: Socket, receipts: list[str]) -> None:
         """Asks for new leases, and does not wait for the responses."""
         for start in range(0, len(receipts), MOST_RECEIPTS):
             part = receipts[start : start + MOST_RECEIPTS]
             items = [self.held[receipt] for receipt in part if receipt in self.held]
             self.frames += 1
             self.extensions[self.frames] = items, time.time() + 3 * self.extend_every
-            await socket.send_str(dumps({"type": "extend", "id": self.frames, "receipts": part}))
+            await socket.send({"type": "extend", "id": self.frames, "receipts": part})
 
-    async def _ask(self, socket: aiohttp.ClientWebSocketResponse, frame: Mapping[str, Any]) -> Any:
+    async def _ask(self, socket: Socket, frame: Mapping[str, Any]) -> Any:
         self.frames += 1
         return await self.ask(socket, self.frames, {**frame, "id": self.frames})
 

@@ -9,7 +9,6 @@ from typing import Any, TypedDict, Unpack
 from leat._causes import id_of
 from leat._history import key_of
 from leat._message import Message, read
-from leat._payload import parse
 from leat._transport import Transport
 from leat._values import Duration, Key, duration, moment
 from leat.types import PurgeDeadLettersResult, RecoverResult
@@ -62,8 +61,7 @@ class DeadLetters(Transport):
         query: dict[str, Any] = {"name": queue, **fields_of(filter)}
         while limit is None or len(letters) < limit:
             query["limit"] = 1000 if limit is None else min(limit - len(letters), 1000)
-            response = await self._fetch("GET", "/v1/queues/{name}/dead-letters", query, None, 300)
-            page = parse(response.decode(), "deadLetters")
+            page = await self._fetch("GET", "/v1/queues/{name}/dead-letters", query, None, 300, "deadLetters")
             letters += (read(fields)[0] for fields in page["deadLetters"])  # an undecodable payload stays bytes
             if "nextCursor" not in page:
                 break

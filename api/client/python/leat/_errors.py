@@ -2,11 +2,9 @@ from __future__ import annotations
 
 import dataclasses
 import traceback
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Sequence
+from contextlib import suppress
 from typing import Literal
-
-import aiohttp
 
 from leat._values import Duration, seconds
 from leat.types import Problem
@@ -56,18 +54,6 @@ def refusal(problem: Problem, retry_after: float = 0) -> Error:
         status=status,
         problem=problem,
     )
-
-
-@contextmanager
-def network_errors() -> Iterator[None]:
-    """Converts network errors to Error."""
-    try:
-        yield
-    except aiohttp.ClientConnectorError as error:
-        raise Error("unreachable", str(error), retryable=True) from error
-    except (aiohttp.ClientError, OSError) as error:
-        detail = str(error) or type(error).__name__
-        raise Error("connection_lost", detail, retryable=True, uncertain=True) from error
 
 
 class Stop(Exception):

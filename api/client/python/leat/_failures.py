@@ -8,6 +8,7 @@ from typing import Any
 
 from leat._errors import Error, Stop, decisive, reason
 from leat._message import Message, pauses
+from leat._transport import is_transient
 from leat._versions import EventStore
 
 NEEDS = "report_failures needs a point, auto_commit, and a concurrency of 1"
@@ -38,10 +39,11 @@ async def until_given_up(
         found = decisive(failure)
         try:
             result = await client.report_failure(stream, point, message, f"{type(found).__name__}: {reason(found)}")
-        except Error as error:
-            if error.code == "point_moved" or (error.code == "point_taken" and "lease" in message.fields):
+        except Exception as error:
+            code = error.code if isinstance(error, Error) else ""
+            if code == "point_moved" or (code == "point_taken" and "lease" in message.fields):
                 break
-            if not error.retryable:
+            if not is_transient(error):
                 error.__context__ = failure
                 return error
             result = {"outcome": "retry"}

@@ -10,7 +10,6 @@ from typing import Any, Literal
 
 from leat._errors import Error
 from leat._message import Message
-from leat._payload import parse
 from leat._transport import Transport
 from leat._values import OMIT_NONE, Key, jsonable
 from leat.types import KeyGap, KeyPage, Published
@@ -101,8 +100,7 @@ async def load_pages(
             query |= {"snapshot": snapshot.version, "basis": snapshot.basis}
         else:
             query["from"] = start
-        response = await client._fetch("GET", "/v1/streams/{name}/keys/-", query, None, 300)
-        page: KeyPage = parse(response.decode(), "messages")
+        page: KeyPage = await client._fetch("GET", "/v1/streams/{name}/keys/-", query, None, 300, "messages")
         if start == version:
             first, basis, valid = page["first"], page.get("basis"), snapshot if page.get("snapshotValid") else None
         elif not page["first"] <= start <= page["version"]:  # retention or erasure invalidated the earlier pages

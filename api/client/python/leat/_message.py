@@ -4,18 +4,28 @@ import base64
 import random
 from collections.abc import Awaitable, Callable, Iterator
 from dataclasses import dataclass, field
-from typing import Any
+from typing import TYPE_CHECKING, Any, Generic
 
 from leat._payload import Embedded, PayloadError, decode
 from leat._payload import dumps as dumps
 
+if TYPE_CHECKING:  # type checkers know this module, whose TypeVar has a default before Python 3.13
+    from typing_extensions import TypeVar
+
+    Payload = TypeVar("Payload", default=Any, covariant=True)
+else:
+    from typing import TypeVar
+
+    Payload = TypeVar("Payload")
+
 
 @dataclass(frozen=True, slots=True)
-class Message:
-    """A message that a handler gets."""
+class Message(Generic[Payload]):
+    """A message that a handler gets. With a decoder, annotate it with the payload's type: `Message[Order]`."""
 
-    payload: Any
-    """the JSON value; a str, if one was published with another content type; otherwise bytes"""
+    payload: Payload
+    """the JSON value; a str, if one was published with another content type; otherwise bytes. With a decoder, what
+    that has returned"""
     key: str
     """the routing key"""
     headers: dict[str, Any]

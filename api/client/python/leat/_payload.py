@@ -26,7 +26,7 @@ def dumps(value: Any) -> str:
 
 
 class PayloadError(ValueError):
-    """Python cannot decode the JSON of a message, for example because it is nested too deeply."""
+    """A handler's decoder has refused a payload, or Python cannot decode its JSON, as when it is nested too deeply."""
 
 
 class Embedded:

@@ -3,6 +3,8 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 import logging
+import time
+from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Callable
 
@@ -30,23 +32,40 @@ class Publication:
     key: str
     repeatable: bool
     """whether it has a dedupId, which makes retries idempotent"""
-    until: float
-    response: asyncio.Future[Published]
+    until: float = dataclasses.field(default_factory=lambda: time.monotonic() + RETRY_FOR)
+    outcome: Published | Exception | None = None
+    abandoned: bool = False
+    """whether the caller has given up"""
+    waiter: asyncio.Future[None] | None = None
+    """of a caller in an event loop"""
     uncertain: bool = False
     """whether an earlier attempt may have stored it"""
     paused: bool = False
     """whether it made its routing key back off"""
 
+    def is_done(self) -> bool:
+        return self.outcome is not None or self.abandoned or (self.waiter is not None and self.waiter.done())
 
-class Publisher:
+    def resolve(self, outcome: Published | Exception) -> None:
+        self.outcome = outcome
+        if self.waiter:
+            self.waiter.set_result(None)
+
+    def result(self) -> Published:
+        if isinstance(self.outcome, Exception):
+            raise self.outcome
+        assert self.outcome is not None
+        return self.outcome
+
+
+class Publisher(ABC):
     """Sends the messages of one channel, those of each routing key in the order of the calls.
 
     While a request is on its way, new messages gather, and the next request has them all. A key that meets a full queue
     or an open transaction pauses, and the others go on.
     """
 
-    def __init__(self, client: Transport, channel: str, on_idle: Callable[[str], object]) -> None:
-        self.on_idle = on_idle
+    def __init__(self, client: Transport, channel: str) -> None:
         self.client = client
         self.channel = channel
         self.waiting: deque[Publication] = deque()
@@ -54,39 +73,13 @@ class Publisher:
         self.postponed: list[Publication] = []
         """the messages of paused keys, in order"""
         self.backoff = pauses(longest=1)
-        self.due = False
-        """whether the pause is over"""
-        self.more = asyncio.Event()
-        self.task: asyncio.Task[None] | None = None
 
-    async def publish(self, message: bytes, key: str, repeatable: bool) -> Published:
-        loop = asyncio.get_running_loop()
-        publication = Publication(message, key, repeatable, loop.time() + RETRY_FOR, loop.create_future())
+    @abstractmethod
+    def _wake_in(self, pause: float) -> None:
+        """Arranges a call of _resume after a pause."""
+
+    def enqueue(self, publication: Publication) -> None:
         self.waiting.append(publication)
-        self.more.set()
-        if self.task is None:
-            self.task = asyncio.create_task(self._send())
-        return await publication.response
-
-    async def _send(self) -> None:
-        batch: list[Publication] = []
-        failure: Exception | None = None
-        try:
-            while self.waiting or self.postponed:
-                if self.due:
-                    self._resume()
-                if batch := self._take():
-                    await self._deliver(batch)
-                elif self.postponed:
-                    self.more.clear()
-                    await self.more.wait()
-        except Exception as error:  # unexpected, such as an error raised by the user's token callback
-            failure = error
-        finally:
-            self.on_idle(self.channel)
-            for publication in (*batch, *self.postponed, *self.waiting):
-                if not publication.response.done():
-                    publication.response.set_exception(failure) if failure else publication.response.cancel()
 
     def _take(self) -> list[Publication]:
         batch: list[Publication] = []
@@ -105,26 +98,22 @@ class Publisher:
         if not self.paused:
             pause = next(self.backoff)
             log.warning("publish to %s: %s; trying again in %.2f s", self.channel, error, pause)
-            asyncio.get_running_loop().call_later(pause, self._wake)
+            self._wake_in(pause)
         publication.paused = True
         self.paused.add(publication.key)
         self.postponed.append(publication)
 
-    def _wake(self) -> None:
-        self.due = True
-        self.more.set()
-
     def _resume(self) -> None:
         """Ends the pause. Call it between batches, or the rest of a batch could overtake the postponed messages."""
         self.waiting.extendleft(reversed(self.postponed))
-        self.postponed, self.paused, self.due = [], set(), False
+        self.postponed, self.paused = [], set()
 
     async def _deliver(self, batch: list[Publication]) -> None:
         """Sends messages until each has a result or is postponed."""
         self.postponed += (publication for publication in batch if publication.key in self.paused)
         batch = [publication for publication in batch if publication.key not in self.paused]
         for pause in pauses():
-            batch = [publication for publication in batch if not publication.response.done()]
+            batch = [publication for publication in batch if not publication.is_done()]
             if not batch:
                 return
             try:
@@ -139,7 +128,7 @@ class Publisher:
                     if batch := [publication for publication in batch if self._settle(publication, error)]:
                         pause = max(pause, error.retry_after)
                         log.warning("publish to %s: %s; trying again in %.2f s", self.channel, error, pause)
-                        await asyncio.sleep(pause)
+                        await self.client._sleep(pause)
                     continue
                 responses = [error] * len(batch)
             for publication, response in zip(batch, responses, strict=True):
@@ -161,16 +150,65 @@ class Publisher:
 
     def _settle(self, publication: Publication, response: Published | Error) -> Error | None:
         """Passes the result to the caller, or returns the error if the message has to be retried."""
-        if publication.response.done():  # the caller has given up
+        if publication.is_done():
             return None
         if not isinstance(response, Error):
-            publication.response.set_result(response)
+            publication.resolve(response)
             if publication.paused:
                 self.backoff = pauses(longest=1)
             return None
         publication.uncertain |= response.uncertain
         safe = publication.repeatable or not response.uncertain
-        if response.retryable and safe and asyncio.get_running_loop().time() < publication.until:
+        if response.retryable and safe and time.monotonic() < publication.until:
             return response
-        publication.response.set_exception(dataclasses.replace(response, uncertain=publication.uncertain))
+        publication.resolve(dataclasses.replace(response, uncertain=publication.uncertain))
         return None
+
+
+class TaskPublisher(Publisher):
+    """Sends in a task, which ends when nothing is left."""
+
+    def __init__(self, client: Transport, channel: str, on_idle: Callable[[str], object]) -> None:
+        super().__init__(client, channel)
+        self.on_idle = on_idle
+        self.due = False
+        """whether the pause is over"""
+        self.more = asyncio.Event()
+        self.task: asyncio.Task[None] | None = None
+
+    async def publish(self, publication: Publication) -> Published:
+        publication.waiter = asyncio.get_running_loop().create_future()
+        self.enqueue(publication)
+        self.more.set()
+        if self.task is None:
+            self.task = asyncio.create_task(self._send())
+        await publication.waiter
+        return publication.result()
+
+    async def _send(self) -> None:
+        batch: list[Publication] = []
+        failure: Exception | None = None
+        try:
+            while self.waiting or self.postponed:
+                if self.due:
+                    self.due = False
+                    self._resume()
+                if batch := self._take():
+                    await self._deliver(batch)
+                elif self.postponed:
+                    self.more.clear()
+                    await self.more.wait()
+        except Exception as error:  # unexpected, such as an error raised by the user's token callback
+            failure = error
+        finally:
+            self.on_idle(self.channel)
+            for publication in (*batch, *self.postponed, *self.waiting):
+                if publication.waiter and not publication.is_done():
+                    publication.resolve(failure) if failure else publication.waiter.cancel()
+
+    def _wake_in(self, pause: float) -> None:
+        asyncio.get_running_loop().call_later(pause, self._wake)
+
+    def _wake(self) -> None:
+        self.due = True
+        self.more.set()

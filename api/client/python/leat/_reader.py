@@ -1,36 +1,34 @@
 from __future__ import annotations
 
 import asyncio
-import contextvars
 import functools
 import inspect
 import itertools
 import logging
 import math
-import signal
-import threading
 import time
 from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
-from typing import Any
-
-import aiohttp
+from typing import TYPE_CHECKING, Any
 
 from leat._causes import handling
-from leat._errors import Error, Stop, decisive, network_errors, refusal
-from leat._message import Message, dumps, pauses
-from leat._payload import parse
-from leat._transport import Transport
+from leat._decoders import Decoder, decoding
+from leat._errors import Error, Stop, decisive
+from leat._http import connection_lost, unreachable
+from leat._message import Message, pauses
+from leat._signals import readers, standby, stop_at_sigterm
+from leat._threads import Threads
+from leat._transport import Transport, is_from_token
+
+if TYPE_CHECKING:
+    from leat._sessions import Socket
 
 log = logging.getLogger("leat")
 
 HANDSHAKE = 10.0
 """how long a new connection may take, in seconds"""
-SILENCE = 45.0
-"""how long the broker may be silent. It sends a ping every 20 s"""
 GRACE = 10.0
 """how long async handlers may go on after the end was asked for"""
 
@@ -46,6 +44,8 @@ class Item:
     alone: bool = False
     """whether no other handler may run beside its own"""
     done: bool = False
+    verdict: Exception | None = None
+    """why it was kept from the handler. It takes the place of the handler's result"""
     in_thread: bool = False
     """whether a thread has it, which nothing can cancel"""
     cancelled: bool = False
@@ -64,6 +64,7 @@ class Work:
     concurrency: int
     max_batch: int | None = None
     """None: the handler takes single messages"""
+    decode: Decoder | None = None
 
     def __post_init__(self) -> None:
         for name, value in ("concurrency", self.concurrency), ("max_batch", self.max_batch):
@@ -98,9 +99,13 @@ class Reader(ABC):
         """set when there may be something to report"""
         self.question: tuple[Any, asyncio.Future[Any]] | None = None
         self.listening: asyncio.Task[None] | None = None
-        self.socket: aiohttp.ClientWebSocketResponse | None = None
+        self.socket: Socket | None = None
         self.log = ""
         """the ID of the log at the latest connection"""
+        self.connected = False
+        """whether the address has led to the broker at least once"""
+        self.token_refused = False
+        """whether the broker has refused the token since the latest connection began"""
         self.causes = False
         """whether the message of a handler is the cause of what it publishes"""
 
@@ -113,7 +118,8 @@ class Reader(ABC):
         handle = work.handle
         call = getattr(handle, "__call__", None)  # noqa: B004  of an object with an async __call__
         plain = not inspect.iscoroutinefunction(handle) and not inspect.iscoroutinefunction(call)
-        self.threads = ThreadPoolExecutor(work.concurrency, "leat") if plain else None
+        self.threads = Threads(work.concurrency) if plain else None
+        self.decode = None if work.decode is None else decoding(work.decode)
 
     # Hooks that consumers and subscriptions override.
 
@@ -130,16 +136,28 @@ class Reader(ABC):
         """Processes the result of a handler."""
 
     @abstractmethod
-    async def report(self, socket: aiohttp.ClientWebSocketResponse) -> bool:
+    async def report(self, socket: Socket) -> bool:
         """Reports what was handled, and returns whether there was anything."""
 
     @abstractmethod
     def lose(self, error: Error) -> None:
         """Handles the loss of a connection."""
 
+    @abstractmethod
+    def decoded(self, batch: list[Item], decode: Callable[[Message], Message]) -> list[Message]:
+        """Returns the messages for a handler that has a decoder. It runs in the handler's thread."""
+
     async def is_final(self, error: Error) -> bool:
-        """Returns whether connecting again cannot help."""
-        return not error.retryable and not error.uncertain
+        """Returns whether connecting again cannot help, by the table in docs/reference/client-contract.md."""
+        if error.retryable or error.uncertain:
+            return False
+        if error.code == "unauthenticated":  # the token may have a successor by now
+            final, self.token_refused = self.token_refused or not self.connected, True
+            return final
+        return error.code != "unexpected_answer" or not self.connected
+
+    async def await_room(self) -> None:  # noqa: B027  optional
+        """Returns when the client can take the messages of a new connection."""
 
     # Connection management.
 
@@ -147,6 +165,8 @@ class Reader(ABC):
         """Reads until stop, an error or a cancellation. Then running handlers may finish."""
         stop_at_sigterm()
         readers.add(self)
+        if standby.fired:
+            self.stop()
         reading = asyncio.create_task(self._read())
         try:
             await asyncio.shield(reading)
@@ -161,7 +181,7 @@ class Reader(ABC):
             if self.running:
                 await asyncio.wait(self.running.values())
             if self.threads:
-                self.threads.shutdown(wait=False, cancel_futures=True)
+                self.threads.close()
             self.ended.set()
 
     def stop(self) -> None:
@@ -187,8 +207,7 @@ class Reader(ABC):
         while not self.stopped.done():
             began = self.loop.time()
             try:
-                with network_errors():
-                    await self._connect()
+                await self._connect()
             except Error as error:
                 if await self.is_final(error):
                     raise
@@ -199,6 +218,7 @@ class Reader(ABC):
                     wait = max(next(pause), error.retry_after)
                     log.warning("%s: %s; connecting again in %.2f s", self.name(), error, wait)
                     await asyncio.wait({self.stopped}, timeout=wait)
+                    await self.await_room()
         if self.running:
             await asyncio.wait(self.running.values())
         if self.failure is not None:
@@ -219,16 +239,16 @@ class Reader(ABC):
             return
         socket, frame = opening.result()
         try:
-            self.socket = socket
+            self.socket, self.connected, self.token_refused = socket, True, False
             self.causes = frame.get("causes", False) and self.client._auto_cause
             self.begin(frame)
             self.log = frame.get("log", "")
             await self._serve(socket)
         finally:
             self.socket = None
-            await close(socket)
+            await socket.close()
 
-    async def _serve(self, socket: aiohttp.ClientWebSocketResponse) -> None:
+    async def _serve(self, socket: Socket) -> None:
         self.listening = asyncio.create_task(self._listen(socket))
         reporting = asyncio.create_task(self._report(socket))
         try:
@@ -242,20 +262,27 @@ class Reader(ABC):
             reporting.cancel()
             await asyncio.gather(self.listening, reporting, return_exceptions=True)
 
-    async def _open(self) -> tuple[aiohttp.ClientWebSocketResponse, Any]:
-        async with asyncio.timeout(HANDSHAKE):
-            socket = await self.client._open(self.path, self.parameters)
-            try:
-                return socket, await receive(socket, self.listed)
-            except BaseException:
-                await close(socket)
-                raise
+    async def _open(self) -> tuple[Socket, Any]:
+        try:
+            async with asyncio.timeout(HANDSHAKE):
+                socket = await self.client._open(self.path, self.parameters)
+                try:
+                    return socket, await socket.receive(self.listed)
+                except BaseException:
+                    await socket.close()
+                    raise
+        except Exception as error:
+            if is_from_token(error):
+                raise unreachable(f"the token function failed: {error!r}") from error
+            if isinstance(error, TimeoutError):
+                raise connection_lost(error) from error
+            raise
 
-    async def _listen(self, socket: aiohttp.ClientWebSocketResponse) -> None:
+    async def _listen(self, socket: Socket) -> None:
         while True:
-            self.hear(await receive(socket, self.listed))
+            self.hear(await socket.receive(self.listed))
 
-    async def _report(self, socket: aiohttp.ClientWebSocketResponse) -> None:
+    async def _report(self, socket: Socket) -> None:
         while True:
             self.changed.clear()
             if await self.report(socket):
@@ -264,11 +291,11 @@ class Reader(ABC):
                 return
             await self.changed.wait()
 
-    async def ask(self, socket: aiohttp.ClientWebSocketResponse, key: Any, frame: Mapping[str, Any]) -> Any:
+    async def ask(self, socket: Socket, key: Any, frame: Mapping[str, Any]) -> Any:
         """Sends a frame, and returns the response frame."""
         response = self.loop.create_future()
         self.question = key, response
-        await socket.send_str(dumps(frame))
+        await socket.send(frame)
         return await response
 
     def respond(self, key: Any, frame: Any) -> None:
@@ -335,35 +362,43 @@ class Reader(ABC):
 
     async def handle(self, batch: list[Item]) -> BaseException | None:
         """Calls the handler, and returns what it raises."""
-        if batch[0].undecodable:
+        if batch[0].undecodable and not self.decode:
             return batch[0].undecodable
-        argument = [item.message for item in batch] if self.work.max_batch else batch[0].message
         try:
             cause = batch[0].message.id if self.causes and not self.work.max_batch else None
             with handling(self.client, cause, batch[0].message.log):
                 if self.threads:
-                    result, error = await self._in_thread(batch, argument)
+                    result, error = await self._in_thread(self.threads, batch)
                     if error is not None:
                         return stop_or(error)
                 else:
-                    result = self.work.handle(argument)
+                    result = self._call(batch)
                 if inspect.isawaitable(result):
                     await result
         except BaseException as error:
             return stop_or(error)
         return None
 
-    async def _in_thread(self, batch: list[Item], argument: object) -> tuple[object, BaseException | None]:
+    def _call(self, batch: list[Item]) -> object:
+        messages = self.decoded(batch, self.decode) if self.decode else [item.message for item in batch]
+        return self.work.handle(messages if self.work.max_batch else messages[0]) if messages else None
+
+    async def _in_thread(self, threads: Threads, batch: list[Item]) -> tuple[object, BaseException | None]:
         def call() -> tuple[object, BaseException | None]:
             try:
-                return self.work.handle(argument), None
+                return self._call(batch), None
             except BaseException as error:  # return the exception, since a future cannot raise StopIteration
                 return None, error
 
         for item in batch:
             item.in_thread = True
         try:
-            return await self.loop.run_in_executor(self.threads, contextvars.copy_context().run, call)
+            return await threads.run(call)
+        except RuntimeError as error:  # there is no thread, for which the messages are not to blame
+            for item in batch:
+                item.cancelled = True
+            self.fail(error)
+            raise
         finally:
             for item in batch:
                 item.in_thread = False
@@ -392,46 +427,3 @@ def stop_or(error: BaseException) -> BaseException:
     """Returns the Stop that an exception stands for, or else the exception."""
     found = decisive(error)
     return found if isinstance(found, Stop) else error
-
-
-async def receive(socket: aiohttp.ClientWebSocketResponse, listed: str) -> Any:
-    """Returns the next frame, or raises why the connection has ended."""
-    message = await socket.receive(timeout=SILENCE)
-    if message.type is aiohttp.WSMsgType.TEXT:
-        frame = parse(message.data, listed)
-        if frame["type"] == "error" and "close" in frame:
-            raise ended(frame["close"], refusal(frame["problem"]))
-        return frame
-    code = socket.close_code or 1006
-    raise ended(code, Error("connection_lost", f"the connection ended with the code {code}"))
-
-
-def ended(code: int, error: Error) -> Error:
-    """Records whether reconnecting may help. Close codes from 4500 on are permanent."""
-    error.retryable, error.uncertain = code < 4500, False
-    return error
-
-
-async def close(socket: aiohttp.ClientWebSocketResponse) -> None:
-    try:
-        async with asyncio.timeout(1):
-            await socket.close()
-    except (OSError, aiohttp.ClientError):
-        pass  # the socket is closed even after an error
-
-
-readers: set[Reader] = set()
-
-
-def stop_at_sigterm() -> None:
-    """Lets SIGTERM stop all readers, unless the program handles the signal itself."""
-    if threading.current_thread() is threading.main_thread() and signal.getsignal(signal.SIGTERM) is signal.SIG_DFL:
-        signal.signal(signal.SIGTERM, _terminate)
-
-
-def _terminate(*_: object) -> None:
-    signal.signal(signal.SIGTERM, signal.SIG_DFL)  # a second SIGTERM kills the process
-    if not readers:
-        signal.raise_signal(signal.SIGTERM)
-    for reader in tuple(readers):
-        reader.loop.call_soon_threadsafe(reader.stop)

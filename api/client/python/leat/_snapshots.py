@@ -10,6 +10,7 @@ from contextlib import suppress
 from dataclasses import KW_ONLY, dataclass, fields, is_dataclass, replace
 from typing import Any
 
+from leat._decoders import Decoder, converter
 from leat._errors import Error
 from leat._history import History, Snapshot
 from leat._message import Message
@@ -32,8 +33,8 @@ class Snapshots:
     """the state before the first event"""
     every: int = 100
     """the number of events after which a new snapshot is stored"""
-    decode: Callable[[Any], Any] | None = None
-    """rebuilds a state from its JSON, if it is more than dicts, lists, strings and numbers"""
+    decode: Decoder | None = None
+    """rebuilds a state from its JSON, if it is more than dicts, lists, strings and numbers. See decode of consume"""
 
     def __post_init__(self) -> None:
         if self.every < 1:
@@ -90,7 +91,8 @@ class Folding:
                 log.warning("%s: the snapshot was not stored: %s", self.snapshots.stream, error)
 
     def _decode(self, state: Any) -> Any:
-        return self.snapshots.decode(state) if self.snapshots.decode else state
+        decode = self.snapshots.decode
+        return converter(decode)(state, dumps(state).encode()) if decode else state
 
 
 def survives(value: Any, decoded: Any) -> bool:

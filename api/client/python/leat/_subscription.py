@@ -4,22 +4,26 @@ import asyncio
 import functools
 import uuid
 from collections import deque
-from collections.abc import Mapping
-from typing import Any
-
-import aiohttp
+from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING, Any
 
 from leat._errors import Error, Stop, refusal
 from leat._failures import NEEDS, Withdrawn, until_given_up
-from leat._message import dumps, read
+from leat._message import Message, read
 from leat._reader import Item, Reader, Work, log
+from leat._transport import is_transient
 from leat._versions import EventStore
 from leat.types import StreamMessage, SubscribedFrame
+
+if TYPE_CHECKING:
+    from leat._sessions import Socket
 
 WINDOW = 1000
 """the maximum number of received but unhandled messages"""
 ACK_GAP = 0.005
 """the least time between acks that count as commits, so that a busy subscription sends one for many messages"""
+OPTIONAL = "windowBytes", "handover"
+"""the parameters that older brokers lack, the newest first"""
 
 
 def tenure(item: Item) -> tuple[str | None, int]:
@@ -48,6 +52,12 @@ class Subscription(Reader):
         self.leaving: set[str] = set()
         """lost leases whose partitions wait for this member's handlers"""
         self.parameters["window"] = WINDOW
+        if (window_bytes := self.parameters.get("windowBytes")) is None:
+            self.parameters["windowBytes"] = max(8, 2 * work.concurrency) << 20
+        elif window_bytes < 1:
+            raise ValueError("window_bytes must be at least 1")
+        self.window_full = False
+        """whether bytes have filled the window of this connection, so that the broker waits for each ack"""
         self.point = self.parameters["point"]
         self.named = self.parameters["member"] is not None
         if self.point and not self.named:
@@ -98,6 +108,7 @@ class Subscription(Reader):
         self.group = leases is not None
         self.seen = frame["next"]
         self.leaving.clear()
+        self.window_full = False
         self.told = {} if self.group else {"": self.seen}
         self.began, self.auto, self.offered = dict(self.told), False, self.commits and frame.get("autoCommit", False)
         if first or self.group or self.moved or self.seen < self.committed:
@@ -124,8 +135,8 @@ class Subscription(Reader):
             self.parameters["from"] = self.received
 
     async def is_final(self, error: Error) -> bool:
-        if error.code == "unknown_field" and self.parameters.pop("handover", None):
-            return False  # retry without the handover parameter, which older brokers reject
+        if error.code == "unknown_field" and any(self.parameters.pop(name, None) for name in OPTIONAL):
+            return False  # retry without the newest parameter, which older brokers reject
         if error.code != "point_taken" or self.named:
             return await super().is_final(error)
         # Our own earlier, dropped connection may have reached the broker late and taken over the
@@ -134,14 +145,21 @@ class Subscription(Reader):
             point = await self.client.call(
                 "GET", "/v1/streams/{name}/points/{point}", name=self.parameters["name"], point=self.point
             )
-        except Error as refused:
-            return not refused.retryable
+        except Exception as refused:
+            return not is_transient(refused)
         return any(reader["member"] != self.parameters["member"] for reader in point["members"])
+
+    async def await_room(self) -> None:
+        # Without a point, a new connection continues after the buffered messages, and would add a window to them.
+        while not self.point and (self.ready or any(self.behind.values())) and not self.stopped.done():
+            self.changed.clear()
+            await self.changed.wait()
 
     def hear(self, frame: Any) -> None:
         match frame["type"]:
             case "messages" | "heartbeat" if "next" in frame:
                 self._note_pause(frame.get("paused", ""))
+                self.window_full |= frame.get("windowFull", False)
                 self._accept(frame.get("messages", []), frame["next"])
             case "assigned":
                 self._assign(frame["leases"])
@@ -190,6 +208,12 @@ class Subscription(Reader):
         self.progress |= {lease: deque() for lease in leases if lease not in self.progress}
         self.changed.set()
 
+    def decoded(self, batch: list[Item], decode: Callable[[Message], Message]) -> list[Message]:
+        if batch[0].undecodable:
+            raise batch[0].undecodable
+        # An erased message has no payload, and would stop the subscription for good.
+        return [decode(item.message) for item in batch if item.message.raw or "leat-erased" not in item.message.headers]
+
     async def handle(self, batch: list[Item]) -> BaseException | None:
         handle = super().handle
         if not self.report_failures:
@@ -227,7 +251,7 @@ class Subscription(Reader):
         elif not batch[0].cancelled or isinstance(error, Exception):
             self.fail(error)
 
-    async def _hand_over(self, socket: aiohttp.ClientWebSocketResponse) -> bool:
+    async def _hand_over(self, socket: Socket) -> bool:
         """Gives up a lost partition on which no handler works, and returns whether there was one."""
         busy = {item.message.fields["lease"].partition(":")[0] for item in self.running}
         for lease in self.leaving:
@@ -239,19 +263,19 @@ class Subscription(Reader):
             self.leaving.remove(lease)
             del self.progress[lease]
             if self.parameters.get("handover"):
-                await socket.send_str(dumps(frame))
+                await socket.send(frame)
             return True
         return False
 
-    async def report(self, socket: aiohttp.ClientWebSocketResponse) -> bool:
+    async def report(self, socket: Socket) -> bool:
         if self.leaving and await self._hand_over(socket):
             return True
         if self.offered:
             self.auto, self.offered = True, False
-            await socket.send_str(dumps({"type": "autoCommit"}))
+            await socket.send({"type": "autoCommit"})
         if self.auto and self.stopped.done():  # make the last commit explicit, to get it confirmed
             self.auto, self.told = False, self.began
-        acked = False
+        acked, eager = False, self.auto or self.window_full
         for lease, next in list(self.handled.items()):
             if not self.group:
                 next = min(next, self.seen)
@@ -261,15 +285,15 @@ class Subscription(Reader):
             if self.commits and not self.auto:
                 await self._commit(socket, lease, next)
                 return True
-            if self.auto or unreported >= WINDOW // 4 // len(self.handled):  # acks also refill the flow-control window
+            if eager or unreported >= WINDOW // 4 // len(self.handled):  # acks also refill the flow-control window
                 self.told[lease], acked = next, True
                 frame = {"type": "ack", "offset": next - 1}
-                await socket.send_str(dumps(frame | {"lease": lease} if lease else frame))
-        if acked and self.auto:
+                await socket.send(frame | {"lease": lease} if lease else frame)
+        if acked and eager:
             await asyncio.sleep(ACK_GAP)
         return acked
 
-    async def _commit(self, socket: aiohttp.ClientWebSocketResponse, lease: str, next: int) -> None:
+    async def _commit(self, socket: Socket, lease: str, next: int) -> None:
         frame = {"type": "commit", "offset": next - 1, "epoch": self.epoch}
         if lease:
             frame["lease"] = lease

@@ -1,47 +1,69 @@
 from __future__ import annotations
 
-import asyncio
-import concurrent.futures
 import functools
 import os
 import ssl
 import threading
 import weakref
 from collections.abc import Callable, Coroutine
-from contextlib import suppress
 from typing import Any, Concatenate, ParamSpec, Self, TypeVar, Unpack
 
+from leat._blocking import BlockingClient
 from leat._client import AsyncClient
-from leat._reader import stop_at_sigterm
+from leat._http import Route
+from leat._signals import omit_traceback, stop_at_sigterm
+from leat._transaction import to_its_end
 from leat._tx import TxOptions, cancel_statement, execute, publish_statement
 from leat._values import Key
 
 P = ParamSpec("P")
 R = TypeVar("R")
 
-CALL = "leat call"
-"""the name of a task that a thread is waiting for"""
 BLOCKS_ITSELF = "an async handler would block its own client: make it a plain one, or use AsyncClient"
 
 
-def waiting(
-    method: Callable[Concatenate[AsyncClient, P], Coroutine[Any, Any, R]], reads: bool = False
+def blocking(
+    method: Callable[Concatenate[AsyncClient, P], Coroutine[Any, Any, R]],
 ) -> Callable[Concatenate[Client, P], R]:
-    """Wraps a method of AsyncClient as a blocking method."""
+    """Wraps a method of AsyncClient as one that makes its requests on the caller's thread."""
 
     @functools.wraps(method)
-    def wait(self: Client, /, *args: P.args, **kwargs: P.kwargs) -> R:
-        if reads:
-            stop_at_sigterm()  # only the main thread can install signal handlers
-        return self._run(lambda client: method(client, *args, **kwargs))
+    def call(self: Client, /, *args: P.args, **kwargs: P.kwargs) -> R:
+        client, me = self._usable(), threading.get_ident()
+        client.callers.append(me)
+        try:
+            if client is not self._current():  # a close has missed this call
+                return call(self, *args, **kwargs)
+            return to_its_end(lambda: method(client, *args, **kwargs))
+        finally:
+            client.callers.remove(me)
 
-    return wait
+    return call
+
+
+def reading(
+    method: Callable[Concatenate[AsyncClient, P], Coroutine[Any, Any, R]],
+) -> Callable[Concatenate[Client, P], R]:
+    """Wraps a method of AsyncClient as one that runs in the client's event loop, while the caller waits."""
+
+    @functools.wraps(method)
+    def call(self: Client, /, *args: P.args, **kwargs: P.kwargs) -> R:
+        stop_at_sigterm()
+        try:
+            return self._usable().in_loop(lambda client: method(client, *args, **kwargs))
+        except KeyboardInterrupt as interrupt:
+            omit_traceback(interrupt)
+            raise
+
+    return call
 
 
 class Client:
-    """Calls a broker without asyncio. Threads may share it: what they publish at the same time shares a request.
+    """Calls a broker without asyncio. It has the methods of AsyncClient.
 
-    It has the methods of AsyncClient, and does the work in a thread of its own.
+    Requests run on the caller's thread. Threads and greenlets may share a client: what they publish at the same time
+    shares a request. A forked child may use it too, and gets its own connections. Only consumers and subscriptions
+    start threads: one for their connections, and others for their handlers.
     """
 
     def __init__(
@@ -52,14 +74,16 @@ class Client:
         name: str | None = None,
         ssl: ssl.SSLContext | None = None,
         auto_cause: bool = True,
+        trust_env: bool = False,
     ) -> None:
         """See AsyncClient."""
-        self._make = functools.partial(AsyncClient, url, token=token, name=name, ssl=ssl, auto_cause=auto_cause)
-        self._make()  # raises if the URL is wrong
-        self._lock = threading.Lock()
-        self._closing = threading.Lock()
-        self._process = 0
-        self._end: Callable[[], object] = lambda: None
+        Route(url, ssl, trust_env)  # raises if the URL is wrong
+        self._make = functools.partial(
+            BlockingClient, url, token=token, name=name, ssl=ssl, auto_cause=auto_cause, trust_env=trust_env
+        )
+        self._by_process: dict[int, BlockingClient] = {}
+        """a forked child must touch neither the connections nor the locks of its parent"""
+        weakref.finalize(self, close, self._by_process)
 
     def __enter__(self) -> Self:
         return self
@@ -68,107 +92,64 @@ class Client:
         self.close()
 
     def close(self) -> None:
-        """Stops consume and subscribe in other threads, waits for pending publishes, and disconnects."""
-        with self._closing:
-            with self._lock:
-                self._process, finish = 0, self._end
-            finish()  # outside _lock, because it waits for handlers, which may call this client and so reconnect
+        """Stops consume and subscribe in other threads, waits for pending publishes, and disconnects.
+
+        Other calls have a second to finish. Then they fail with connection_lost, or with asyncio.CancelledError if they
+        would retry. A later call connects again.
+        """
+        close(self._by_process)
 
     def publish_tx(self, tx: Any, channel: str, payload: Any, **options: Unpack[TxOptions]) -> int:
         """See AsyncClient.publish_tx."""
-        # Run in the calling thread: it owns the connection, and a lock wait must not block the
-        # client's event loop.
-        return execute(tx, publish_statement(self._make(), channel, payload, **options))
+        return execute(tx, publish_statement(self._current(), channel, payload, **options))
 
     def cancel_tx(self, tx: Any, queue: str, key: Key) -> int:
         """See AsyncClient.cancel_tx."""
         return execute(tx, cancel_statement(queue, key))
 
-    declare = waiting(AsyncClient.declare)
-    publish = waiting(AsyncClient.publish)
-    replace = waiting(AsyncClient.replace)
-    cancel = waiting(AsyncClient.cancel)
-    dead_letters = waiting(AsyncClient.dead_letters)
-    recover = waiting(AsyncClient.recover)
-    purge_dead_letters = waiting(AsyncClient.purge_dead_letters)
-    consume = waiting(AsyncClient.consume, reads=True)
-    subscribe = waiting(AsyncClient.subscribe, reads=True)
-    consume_batches = waiting(AsyncClient.consume_batches, reads=True)
-    subscribe_batches = waiting(AsyncClient.subscribe_batches, reads=True)
-    project = waiting(AsyncClient.project, reads=True)
-    commit = waiting(AsyncClient.commit)
-    request = waiting(AsyncClient.request)
-    reply = waiting(AsyncClient.reply)
-    flow = waiting(AsyncClient.flow)
-    wait_for_flow = waiting(AsyncClient.wait_for_flow)
-    load = waiting(AsyncClient.load)
-    append = waiting(AsyncClient.append)
-    update = waiting(AsyncClient.update)
-    transact = waiting(AsyncClient.transact)
-    wait_for_point = waiting(AsyncClient.wait_for_point)
-    report_failure = waiting(AsyncClient.report_failure)
-    fail_point = waiting(AsyncClient.fail_point)
-    call = waiting(AsyncClient.call)
+    declare = blocking(AsyncClient.declare)
+    publish = blocking(AsyncClient.publish)
+    replace = blocking(AsyncClient.replace)
+    cancel = blocking(AsyncClient.cancel)
+    dead_letters = blocking(AsyncClient.dead_letters)
+    recover = blocking(AsyncClient.recover)
+    purge_dead_letters = blocking(AsyncClient.purge_dead_letters)
+    consume = reading(AsyncClient.consume)
+    subscribe = reading(AsyncClient.subscribe)
+    consume_batches = reading(AsyncClient.consume_batches)
+    subscribe_batches = reading(AsyncClient.subscribe_batches)
+    project = reading(AsyncClient.project)
+    commit = blocking(AsyncClient.commit)
+    request = blocking(AsyncClient.request)
+    reply = blocking(AsyncClient.reply)
+    flow = blocking(AsyncClient.flow)
+    wait_for_flow = blocking(AsyncClient.wait_for_flow)
+    load = blocking(AsyncClient.load)
+    append = blocking(AsyncClient.append)
+    update = blocking(AsyncClient.update)
+    transact = blocking(AsyncClient.transact)
+    wait_for_point = blocking(AsyncClient.wait_for_point)
+    report_failure = blocking(AsyncClient.report_failure)
+    fail_point = blocking(AsyncClient.fail_point)
+    call = blocking(AsyncClient.call)
 
-    def _start(self) -> None:
-        """Starts the thread, at the first call and after a fork. The caller holds _lock."""
-        if self._process != os.getpid():
-            self._process = os.getpid()
-            self._client = self._make()
-            self._loop = asyncio.new_event_loop()
-            thread = self._thread = threading.Thread(target=self._loop.run_forever, name="leat", daemon=True)
-            thread.start()
-            self._end = weakref.finalize(self, end, self._client, self._loop, thread, self._process)
+    def _current(self) -> BlockingClient:
+        # Go by the process ID, because hosts such as uWSGI fork without telling Python.
+        process = os.getpid()
+        return self._by_process.get(process) or self._by_process.setdefault(process, self._make())
 
-    def _run(self, call: Callable[[AsyncClient], Coroutine[Any, Any, R]]) -> R:
-        result: concurrent.futures.Future[R] = concurrent.futures.Future()
-
-        async def work(client: AsyncClient) -> None:
-            if task := asyncio.current_task():
-                task.set_name(CALL)
-            try:
-                result.set_result(await call(client))
-            except BaseException as error:  # catch SystemExit too, which would stop the event loop
-                result.set_exception(error)
-
-        with self._lock:  # otherwise close could stop the event loop before it has got this call
-            self._start()
-            if threading.current_thread() is self._thread:
-                raise RuntimeError(BLOCKS_ITSELF)
-            task = asyncio.run_coroutine_threadsafe(work(self._client), self._loop)
-        try:
-            # Wake up periodically: only the main thread runs signal handlers, and a signal
-            # delivered to another thread does not wake it.
-            while not result.done():
-                with suppress(TimeoutError):
-                    result.exception(timeout=0.5)
-            return result.result()
-        except BaseException:
-            if not result.done():  # the wait was interrupted, as by Ctrl-C
-                task.cancel()
-                concurrent.futures.wait([result])
-            raise
+    def _usable(self) -> BlockingClient:
+        client = self._current()
+        if (loop := client.loop) and loop.is_current():
+            raise RuntimeError(BLOCKS_ITSELF)
+        return client
 
 
-def end(client: AsyncClient, loop: asyncio.AbstractEventLoop, thread: threading.Thread, process: int) -> None:
-    """Ends the thread of a client, if it is of this process."""
-    if process != os.getpid():
-        return
-
-    async def close() -> None:
-        await client.close()
-        # Wait for unfinished calls, such as a projector that is closing its database connection
-        # after its subscription has ended. If the event loop stopped first, the calling thread
-        # would hang.
-        if calls := [task for task in asyncio.all_tasks() if task.get_name() == CALL]:
-            _, late = await asyncio.wait(calls, timeout=1)
-            for task in late:
-                task.cancel()
-            await asyncio.wait(calls)
-            await client.close()
-        loop.stop()
-
-    asyncio.run_coroutine_threadsafe(close(), loop)
-    if threading.current_thread() is not thread:
-        thread.join()
-        loop.close()
+def close(by_process: dict[int, BlockingClient]) -> None:
+    process = os.getpid()
+    if client := by_process.get(process):
+        with client.close_lock:
+            client.close_loop()  # first, because the running handlers may still make requests
+            if by_process.get(process) is client:
+                del by_process[process]
+            client.disconnect()

@@ -1,19 +1,29 @@
 from __future__ import annotations
 
+import asyncio
+import inspect
 import json
+import os
 import re
 import ssl
 from collections.abc import Callable, Mapping
+from contextlib import AbstractAsyncContextManager, suppress
 from datetime import datetime, timedelta
-from typing import Any
-from urllib.parse import quote
+from functools import cache, cached_property
+from typing import TYPE_CHECKING, Any
+from urllib.parse import quote, urlencode
 
-import aiohttp
-from yarl import URL
-
-from leat._errors import Error, network_errors, refusal
-from leat._message import dumps
+from leat._errors import Error
+from leat._http import Request, Response, Route, Stale, connection_lost, redirected, unexpected
+from leat._payload import dumps, parse
 from leat._values import jsonable
+
+if TYPE_CHECKING:
+    from leat._sessions import Sessions, Socket
+
+MOST_REDIRECTS = 10
+FROM_TOKEN = "raised by the token function of Leat's client"
+"""the note on such an exception"""
 
 
 class Transport:
@@ -26,31 +36,51 @@ class Transport:
         name: str | None,
         ssl: ssl.SSLContext | None,
         auto_cause: bool = True,
+        trust_env: bool = False,
     ) -> None:
-        if not re.match(r"https?://[^/]|unix:/", url):
-            raise ValueError("the URL must be like http://127.0.0.1:8080")  # omit the URL: it may contain a password
-        self._url = url.rstrip("/")
+        self._route = Route(url, ssl, trust_env)
         self._token = token
         self._name = name
-        self._ssl = ssl
-        self._identity = self._url, token, ssl
+        self._identity = url.rstrip("/"), token, ssl
         self._auto_cause = auto_cause
         self._log = ""
         """the log ID in the latest response"""
-        self._session: aiohttp.ClientSession | None = None
 
     async def close(self) -> None:
         """Closes the connections."""
-        if self._session:
-            await self._session.close()
-            self._session = None
+        await self._sessions.close()
 
     async def call(self, method: str, path: str, body: Any = None, /, **parameters: Any) -> Any:
-        """Calls any route of the HTTP API, without retries, and returns the JSON response.
+        """Calls any route of the HTTP API, and returns the JSON response.
 
         The parameters fill the path, as in `call("GET", "/v1/channels/{name}", name="orders")`. Others are the query.
+        There are no retries, except for a GET that meets a stale connection.
         """
         return await self._send(method, path, parameters, None if body is None else dumps(body).encode(), silence=300)
+
+    # Calls wait only in these methods. BlockingClient replaces them, so that the same coroutines need no event loop.
+
+    async def _exchange(self, request: Request, fresh: bool = False) -> Response:
+        """Makes one request, with fresh on a new connection. Raises Error or Stale."""
+        return await self._sessions.exchange(request, fresh)
+
+    async def _sleep(self, seconds: float) -> None:
+        await asyncio.sleep(seconds)
+
+    def _timeout(self, seconds: float) -> AbstractAsyncContextManager[object]:
+        return asyncio.timeout(seconds)
+
+    async def _decide(self, decide: Callable[[], Any]) -> Any:
+        """Calls a function of the application, which may block or return an awaitable."""
+        decided = await asyncio.to_thread(decide)
+        return await decided if inspect.isawaitable(decided) else decided
+
+    async def _ask_token(self, token: Callable[[], str]) -> str:
+        return token()
+
+    @cached_property
+    def _sessions(self) -> Sessions:
+        return sessions_class()(self._route)
 
     async def _send(
         self,
@@ -61,14 +91,27 @@ class Transport:
         silence: float,
         headers: Mapping[str, str] | None = None,
     ) -> Any:
-        data = await self._fetch(method, path, parameters, body, silence, headers)
-        result: Any = json.loads(data) if data else None
+        response = await self._request(method, path, parameters, body, silence, headers)
+        try:
+            result: Any = json.loads(response.body) if response.body else None
+        except json.JSONDecodeError as error:
+            raise unexpected(self._route.base, response, ", but not with JSON") from error
         if self._log and method == "POST" and path.endswith("/poll"):  # so that Message.of knows the log
             for delivery in (result or {}).get("deliveries", ()):
                 delivery["log"] = self._log
         return result
 
     async def _fetch(
+        self, method: str, path: str, parameters: Mapping[str, Any], body: bytes | None, silence: float, listed: str
+    ) -> Any:
+        """Like _send, for a response with messages in the field listed. See parse."""
+        response = await self._request(method, path, parameters, body, silence)
+        try:
+            return parse(response.body.decode(), listed)
+        except json.JSONDecodeError as error:
+            raise unexpected(self._route.base, response, ", but not with JSON") from error
+
+    async def _request(
         self,
         method: str,
         path: str,
@@ -76,49 +119,45 @@ class Transport:
         body: bytes | None,
         silence: float,
         headers: Mapping[str, str] | None = None,
-    ) -> bytes:
-        timeout = aiohttp.ClientTimeout(total=None, sock_connect=10, sock_read=silence)
-        headers = {**self._headers(), **(headers or {})}
+    ) -> Response:
+        """Returns a successful response, or raises Error."""
+        headers = {**await self._headers(), **(headers or {})}
         if body is not None:
             headers["Content-Type"] = "application/json"
-        with network_errors():
-            async with self._connections().request(
-                method,
-                self._address(path, parameters),
-                data=body,
-                headers=headers,
-                timeout=timeout,
-                raise_for_status=False,  # check the status ourselves: Debian 12's aiohttp ignores a callback here
-            ) as response:
-                await _check(response)
-                data = await response.read()
+        request, redirects = Request(method.upper(), self._address(path, parameters), headers, body, silence), 0
+        while not 200 <= (response := await self._respond(request)).status < 300:
+            request, redirects = redirected(request, response, last=redirects == MOST_REDIRECTS), redirects + 1
         self._log = response.headers.get("Leat-Log", "")
-        return data
+        return response
 
-    async def _open(self, path: str, parameters: Mapping[str, Any]) -> aiohttp.ClientWebSocketResponse:
-        return await self._connections().ws_connect(
-            self._address(path, parameters), headers=self._headers(), max_msg_size=0
-        )
+    async def _respond(self, request: Request, fresh: bool = False) -> Response:
+        try:
+            return await self._exchange(request, fresh)
+        except Stale as stale:
+            if fresh or request.method not in ("GET", "HEAD"):
+                raise connection_lost(stale.__cause__) from stale.__cause__
+        return await self._respond(request, fresh=True)
 
-    def _connections(self) -> aiohttp.ClientSession:
-        if self._session is None:
-            connector = (
-                aiohttp.UnixConnector(self._url.removeprefix("unix:"), limit=0)
-                if self._url.startswith("unix:")
-                else aiohttp.TCPConnector(limit=0, ssl=self._ssl or True)
-            )
-            self._session = aiohttp.ClientSession(connector=connector, raise_for_status=_check)
-        return self._session
+    async def _open(self, path: str, parameters: Mapping[str, Any]) -> Socket:
+        return await self._sessions.open(self._address(path, parameters), await self._headers())
 
-    def _headers(self) -> dict[str, str]:
+    async def _headers(self) -> dict[str, str]:
         headers = {}
         if self._name:
             headers["Leat-Client"] = self._name
-        if self._token:
-            headers["Authorization"] = f"Bearer {self._token() if callable(self._token) else self._token}"
+        if callable(self._token):
+            try:
+                headers["Authorization"] = f"Bearer {await self._ask_token(self._token)}"
+            except Exception as error:
+                if not is_from_token(error):
+                    with suppress(AttributeError):  # it may be frozen
+                        error.add_note(FROM_TOKEN)
+                raise
+        elif self._token or self._route.credentials:
+            headers["Authorization"] = f"Bearer {self._token}" if self._token else self._route.credentials
         return headers
 
-    def _address(self, path: str, parameters: Mapping[str, Any]) -> URL:
+    def _address(self, path: str, parameters: Mapping[str, Any]) -> str:
         """Fills the names in the path. The other parameters are the query."""
         names = re.findall(r"{(\w+)}", path)
         path = path.format_map({name: quote(str(parameters[name]), safe="") for name in names})
@@ -128,8 +167,36 @@ class Transport:
             if name not in names and given is not None
             for value in (given if isinstance(given, list) else [given])
         ]
-        base = "http://localhost" if self._url.startswith("unix:") else self._url
-        return URL(base + path, encoded=True).with_query(query)
+        url = self._route.base + quote(path, safe="%/?:@!$&'()*+,;=")
+        return f"{url}{'&' if '?' in path else '?'}{urlencode(query)}" if query else url
+
+
+@cache
+def sessions_class() -> type[Sessions]:
+    """Imports aiohttp. A fork waits for that, because its child would inherit a half-imported module and its lock."""
+
+    def load() -> type[Sessions]:
+        from leat._sessions import Sessions
+
+        return Sessions
+
+    if hasattr(os, "register_at_fork"):
+        os.register_at_fork(before=load)
+    return load()
+
+
+def is_from_token(error: BaseException) -> bool:
+    return FROM_TOKEN in getattr(error, "__notes__", ())
+
+
+def is_transient(error: BaseException) -> bool:
+    """Returns whether a request may succeed later, given that its address has led to the broker before.
+
+    Only the broker's own refusal is permanent then. A proxy may have lost its route, and a token's issuer may be down.
+    """
+    if is_from_token(error):
+        return True
+    return isinstance(error, Error) and (error.retryable or error.status >= 500 or error.code == "unexpected_answer")
 
 
 def log_header(log: str) -> dict[str, str]:
@@ -141,22 +208,3 @@ def _query_value(value: Any) -> str:
     if isinstance(value, bool):
         return str(value).lower()
     return str(jsonable(value) if isinstance(value, datetime | timedelta) else value)
-
-
-async def _check(response: aiohttp.ClientResponse) -> None:
-    """Raises an Error for an error response."""
-    if response.status < 400:
-        return
-    data = await response.read()
-    after = response.headers.get("Retry-After", "")
-    retry_after = float(after) if after.isdecimal() else 0
-    if response.content_type == "application/problem+json":
-        raise refusal(json.loads(data), retry_after)
-    raise Error(  # the response came from a proxy, not the broker
-        "unexpected_answer",
-        f"{response.url.host} responded with {response.status} {response.reason}",
-        retryable=response.status in (408, 429) or response.status >= 500,
-        uncertain=response.status >= 500,
-        retry_after=retry_after,
-        status=response.status,
-    )

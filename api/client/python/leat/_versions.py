@@ -1,13 +1,12 @@
 from __future__ import annotations
 
-import asyncio
 import dataclasses
-import inspect
 import logging
 import secrets
 import time
 import uuid
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from functools import partial
 from typing import Any, TypeVar
 
 from leat._causes import Causes, causes_of
@@ -31,7 +30,7 @@ LIST_AS_PAYLOAD = (
 )
 
 
-async def retry_until_known(call: Callable[[], Awaitable[T]], lost: list[Error]) -> T:
+async def retry_until_known(client: Transport, call: Callable[[], Awaitable[T]], lost: list[Error]) -> T:
     """Makes an idempotent call. Once its outcome is unknown, it repeats the call until that succeeds or fails for good.
 
     :param lost: gets the errors of the attempts with an unknown outcome.
@@ -45,7 +44,7 @@ async def retry_until_known(call: Callable[[], Awaitable[T]], lost: list[Error])
                 lost.append(error)
             if not lost or not error.retryable or time.monotonic() > until:
                 raise
-            await asyncio.sleep(max(next(backoff), error.retry_after))
+            await client._sleep(max(next(backoff), error.retry_after))
 
 
 def event_of(payload: Any) -> EventData:
@@ -124,7 +123,7 @@ class EventStore(Transport):
         lost: list[Error] = []
         began = time.monotonic()
         try:
-            return await (retry_until_known(send, lost) if name else send())
+            return await (retry_until_known(self, send, lost) if name else send())
         except Error as error:
             if not (lost and payloads) or error.code == "dedup_conflict":
                 raise
@@ -135,7 +134,7 @@ class EventStore(Transport):
     async def _remembers(self, stream: str, since: float) -> bool:
         """Returns whether a stream still knows dedup ids of that time. If not, a retry conflicts with its original."""
         try:
-            channel = await retry_until_known(lambda: self.call("GET", "/v1/channels/{name}", name=stream), [])
+            channel = await retry_until_known(self, lambda: self.call("GET", "/v1/channels/{name}", name=stream), [])
         except Error:
             return False
         return time.monotonic() - since < seconds("dedupWindow", channel["policy"]["dedupWindow"])
@@ -156,7 +155,8 @@ class EventStore(Transport):
 
         Calling it again is safe after any Error that is retryable.
 
-        :param decide: an async function, or a plain one, which runs in a thread. It must have no side effects.
+        :param decide: an async function, or a plain one. It must have no side effects. Client calls a plain one in the
+            caller's thread, and AsyncClient in another.
         :param snapshots: gives decide the key's state in History.state. The client folds only the events after the
             latest snapshot, and stores new snapshots. If it cannot, it logs that, and the update still succeeds.
         :param snapshot: one that you keep yourself, instead of snapshots; see load.
@@ -173,7 +173,7 @@ class EventStore(Transport):
                 stream,
                 key,
                 lambda history: decide(folding.fold(history)),
-                snapshot=await retry_until_known(folding.load, []),
+                snapshot=await retry_until_known(self, folding.load, []),
                 allow_trimmed=allow_trimmed,
                 dedup_id=dedup_id,
                 caused_by=caused_by,
@@ -184,7 +184,7 @@ class EventStore(Transport):
         conflict: Error | None = None
         while True:
             history, appended = await retry_until_known(
-                lambda: load_after(self, stream, key_of(key), snapshot, dedup_id), []
+                self, lambda: load_after(self, stream, key_of(key), snapshot, dedup_id), []
             )
             if appended:
                 return appended
@@ -192,8 +192,7 @@ class EventStore(Transport):
                 raise conflict
             if not allow_trimmed and any(gap["cause"] == "retention" for gap in history.gaps):
                 raise Error("history_trimmed", f"retention has removed a part of the history of {key} in {stream}")
-            decided = await asyncio.to_thread(decide, history)
-            payloads = await decided if inspect.isawaitable(decided) else decided
+            payloads = await self._decide(partial(decide, history))
             if not isinstance(payloads, list | tuple):
                 raise TypeError("decide must return a list of payloads")
             if not payloads:
@@ -213,7 +212,7 @@ class EventStore(Transport):
                     conflict = error  # a concurrent call may have stored this command, so look it up once more
                 elif not current or current["version"] == history.version:
                     raise
-            await asyncio.sleep(next(backoff))
+            await self._sleep(next(backoff))
 
     async def transact(self, transaction: Transaction) -> TransactionResult:
         """Publishes, acks and commits points atomically. With an ack or a commit, the call is idempotent."""
@@ -259,7 +258,7 @@ class EventStore(Transport):
         """
         report = {"reason": reason, "reportId": 1 + secrets.randbits(31)}
         try:
-            return await retry_until_known(lambda: self._send_failure(stream, point, message, report), [])
+            return await retry_until_known(self, lambda: self._send_failure(stream, point, message, report), [])
         except Error as error:
             if error.code != "unknown_field":  # unknown_field: an older broker, which cannot deduplicate retries
                 raise

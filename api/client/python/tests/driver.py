@@ -214,18 +214,18 @@ def read() -> Any:
     return getattr(client, method)(channel, plain(handler) if SYNC else handler, **options)
 
 
-enqueue = Publisher.publish
+enqueue = Publisher.enqueue
 queued = 0
 
 
-async def count_and_enqueue(*arguments: Any, **named: Any) -> Any:
+def enqueue_and_count(*arguments: Any) -> None:
     """Counts the messages that have their place in the client's order."""
     global queued
+    enqueue(*arguments)
     queued += 1
-    return await enqueue(*arguments, **named)
 
 
-cast(Any, Publisher).publish = count_and_enqueue
+cast(Any, Publisher).enqueue = enqueue_and_count
 
 
 async def publish(n: int, given: dict[str, str]) -> None:

@@ -356,6 +356,8 @@ def test_signals_let_a_handler_finish(broker: Broker, name: str, program: str, n
                 process.kill()  # leaving the block waits for the process
         if number == signal.SIGTERM:
             assert (process.returncode, output, errors) == (0, "ended\nleft\n", "")
+        elif program.endswith(SYNC):
+            assert (process.returncode, output, errors) == (-signal.SIGINT, "ended\n", "")
         else:
             assert output == "ended\n" and errors.endswith("KeyboardInterrupt\n")
         deadline = time.monotonic() + 10  # the broker releases the second message long before its lease ends
@@ -371,7 +373,7 @@ def test_a_handler_can_publish_while_its_client_closes(broker: Broker, name: str
 
     def handle(_: Message) -> None:
         closing.start()
-        while client._process:  # until the close has begun
+        while client._current().loop:  # until the close has begun
             time.sleep(0.01)
         client.publish(name, "effect", delay="1h")
 

@@ -1,0 +1,203 @@
+"""Runs the calls of AsyncClient on the caller's thread. Here they never suspend, so they need no event loop."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import math
+import threading
+import time
+from collections import deque
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from contextvars import ContextVar
+from typing import Any, TypeVar
+
+from leat._client import AsyncClient
+from leat._errors import Error
+from leat._http import Request, Response, connection_lost
+from leat._loop import LINGER, LoopThread
+from leat._pool import Pool
+from leat._publisher import Publication, Publisher
+from leat._transport import is_from_token
+from leat.types import Published
+
+T = TypeVar("T")
+
+deadline: ContextVar[float] = ContextVar("leat.deadline", default=math.inf)
+
+
+def at_most(seconds: float) -> float:
+    """Shortens a wait to the deadline of the call. Raises TimeoutError if that has passed."""
+    if (left := deadline.get() - time.monotonic()) <= 0:
+        raise TimeoutError
+    return min(seconds, left)
+
+
+@asynccontextmanager
+async def timeout(seconds: float) -> AsyncIterator[None]:
+    before = deadline.set(time.monotonic() + seconds)
+    try:
+        yield
+    finally:
+        deadline.reset(before)
+
+
+class BlockingClient(AsyncClient):
+    """What a Client has in one process, until it is closed. Threads may share it."""
+
+    def __init__(self, url: str, **options: Any) -> None:
+        super().__init__(url, **options)
+        self.url, self.options = url, options
+        self.pool = Pool(self._route)
+        self.callers: list[int] = []
+        """the thread of each running call"""
+        self.closed = threading.Event()
+        self.loop: LoopThread | None = None
+        # The locks are reentrant, because a signal handler may call the client.
+        self.loop_lock, self.token_lock, self.publish_lock, self.close_lock = (threading.RLock() for _ in range(4))
+        self.shared: dict[str, SharedPublisher] = {}
+        """by channel"""
+
+    def in_loop(self, call: Callable[[AsyncClient], Awaitable[T]]) -> T:
+        """Makes a call that needs an event loop, and waits for it."""
+        with self.loop_lock:  # otherwise close_loop could stop the loop before it has got this call
+            self.loop = self.loop or LoopThread(LoopClient(self))
+            wait = self.loop.submit(call)
+        return wait()
+
+    def close_loop(self) -> None:
+        with self.loop_lock:
+            loop, self.loop = self.loop, None
+        if loop:
+            loop.close()  # outside the lock, because it waits for handlers, which may call this client
+
+    def disconnect(self) -> None:
+        """Waits for pending publishes, and briefly for other calls. Then it ends them."""
+        self.close_loop()
+        if threading.get_ident() in self.callers:  # a signal handler cannot wait for the call that it has interrupted
+            threading.Thread(target=self.disconnect, name="leat", daemon=True).start()
+            return
+        until = time.monotonic() + LINGER
+        while self.shared or (self.callers and time.monotonic() < until):
+            time.sleep(0.005)
+        self.closed.set()
+        self.pool.close()
+
+    async def _exchange(self, request: Request, fresh: bool = False) -> Response:
+        if self.closed.is_set():
+            raise asyncio.CancelledError
+        try:
+            return self.pool.exchange(request._replace(silence=at_most(request.silence)), fresh)
+        except Error:
+            at_most(0)
+            raise
+
+    async def _sleep(self, seconds: float) -> None:
+        if self.closed.wait(at_most(seconds)):
+            raise asyncio.CancelledError
+
+    def _timeout(self, seconds: float) -> AbstractAsyncContextManager[object]:
+        return timeout(seconds)
+
+    async def _decide(self, decide: Callable[[], Any]) -> Any:
+        if asyncio._get_running_loop():  # as in a notebook, where Django and asyncio.run refuse to work
+            return self.in_loop(lambda client: client._decide(decide))
+        decided = decide()
+        return self.in_loop(lambda _: decided) if inspect.isawaitable(decided) else decided
+
+    async def _ask_token(self, token: Callable[[], str]) -> str:
+        return self.ask_token(token)
+
+    def ask_token(self, token: Callable[[], str]) -> str:
+        with self.token_lock:  # so that a function which renews its token need not be thread-safe
+            return token()
+
+    async def _publish(self, channel: str, publication: Publication) -> Published:
+        # A nested call, as from a signal handler, must not wait for the one that it has interrupted.
+        nested = self.callers.count(threading.get_ident()) > 1
+        shared, lock = ({}, threading.RLock()) if nested else (self.shared, self.publish_lock)
+        publisher = None
+        try:
+            with lock:
+                publisher = shared[channel] = shared.get(channel) or SharedPublisher(self, channel, lock)
+                publisher.enqueue(publication)
+            while batch := publisher.await_turn(publication):
+                await publisher.send(batch)
+        finally:
+            with lock:
+                if publisher and publisher.leave(publication):
+                    shared.pop(channel, None)
+        return publication.result()
+
+
+class LoopClient(AsyncClient):
+    """The part of a Client that runs in its event loop."""
+
+    def __init__(self, owner: BlockingClient) -> None:
+        super().__init__(owner.url, **owner.options)
+        self.owner = owner
+        self._sessions  # noqa: B018  imports aiohttp now, and not while the loop has other work
+
+    async def _ask_token(self, token: Callable[[], str]) -> str:
+        return await asyncio.to_thread(self.owner.ask_token, token)
+
+
+class SharedPublisher(Publisher):
+    """One of the waiting callers sends the messages of all. When it has its result, the next one takes over."""
+
+    def __init__(self, client: BlockingClient, channel: str, lock: threading.RLock) -> None:
+        super().__init__(client, channel)
+        self.changed = threading.Condition(lock)
+        self.pending: dict[Publication, None] = {}
+        """those whose callers have not left, in order"""
+        self.sender: Publication | None = None
+        """that of the caller who has the turn. Only this caller uses the backoff and the paused keys meanwhile"""
+        self.resume_at = 0.0
+
+    def enqueue(self, publication: Publication) -> None:
+        self.pending[publication] = None
+        super().enqueue(publication)
+
+    def await_turn(self, mine: Publication) -> list[Publication]:
+        """Returns a batch that the caller has to send, or nothing when it has its result."""
+        with self.changed:
+            while not mine.is_done():
+                pause = self.resume_at - time.monotonic()
+                if self.sender is None:
+                    self.sender = mine
+                    if self.paused and pause <= 0:
+                        self._resume()
+                    if batch := self._take():
+                        return batch
+                    self.sender = None
+                self.changed.wait(at_most(pause if self.paused and pause > 0 else 1))
+        return []
+
+    async def send(self, batch: list[Publication]) -> None:
+        await self._deliver(batch)
+        with self.changed:
+            self.sender = None
+            self.changed.notify_all()
+
+    def leave(self, mine: Publication) -> bool:
+        """Returns whether the caller was the last one. It holds the lock."""
+        mine.abandoned = True
+        self.pending.pop(mine, None)
+        if self.sender is mine:  # an exception has ended its turn, so the next caller starts over
+            self.waiting, self.postponed, self.paused, self.sender = deque(self.pending), [], set(), None
+            self.changed.notify_all()
+        return not self.pending
+
+    async def _post(self, batch: list[Publication]) -> list[Published | Error]:
+        try:
+            return await super()._post(batch)
+        except BaseException as error:
+            # Ctrl-C or a timeout concerns only the sender. For the others, the response is lost.
+            if not isinstance(error, Error) and not is_from_token(error):
+                for publication in batch:
+                    self._settle(publication, connection_lost(error))
+            raise
+
+    def _wake_in(self, pause: float) -> None:
+        self.resume_at = time.monotonic() + pause

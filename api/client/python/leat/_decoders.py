@@ -1,0 +1,62 @@
+"""Turns payloads into the application's own types."""
+
+from __future__ import annotations
+
+import codecs
+import dataclasses
+import inspect
+from collections.abc import Callable
+from typing import Any, Protocol
+
+from leat._errors import Nack, reason
+from leat._message import Message
+from leat._payload import PayloadError
+
+
+class TypeAdapter(Protocol):
+    """That of pydantic."""
+
+    def validate_json(self, data: bytes, /) -> Any: ...
+
+
+Decoder = Callable[..., Any] | TypeAdapter
+"""a pydantic model or TypeAdapter, a dataclass, or a function of the payload"""
+
+
+def converter(decode: Decoder) -> Callable[[Any, bytes], Any]:
+    """Returns a function of a value and its JSON that applies a decoder. Raises TypeError if decode is none."""
+    # pydantic gets the JSON, because a strict model takes a string for a time or a UUID only from there.
+    for method in "model_validate_json", "validate_json", "parse_raw":  # the last one is of pydantic 1
+        if validate := getattr(decode, method, None):
+            return lambda _, text: validate(text.removeprefix(codecs.BOM_UTF8))
+    if not callable(decode) or inspect.iscoroutinefunction(decode):
+        raise TypeError("decode must be a pydantic model, a dataclass, or a plain function that takes the payload")
+    if isinstance(decode, type) and dataclasses.is_dataclass(decode):
+        return lambda value, _: decode(**value)
+    return lambda value, _: decode(value)
+
+
+def decoding(decode: Decoder) -> Callable[[Message], Message]:
+    """Returns a function that decodes the payload of a message. It raises PayloadError, or the decoder's own Nack."""
+    convert = converter(decode)
+
+    def decoded(message: Message) -> Message:
+        try:
+            return dataclasses.replace(message, payload=convert(message.payload, message.raw))
+        except Nack:
+            raise
+        except Exception as error:
+            text = f"missing {error}" if isinstance(error, KeyError) else reason(error) or type(error).__name__
+            raise PayloadError(f"decode payload: {text}") from error
+
+    return decoded
+
+
+def with_decoder(handle: Callable[[Any, Message], Any], decode: Decoder) -> Callable[[Any, Message], Any]:
+    """Returns the handler of a projector that decodes each message first."""
+    decoded = decoding(decode)
+
+    async def awaiting(tx: Any, message: Message) -> Any:
+        return await handle(tx, decoded(message))
+
+    return awaiting if inspect.iscoroutinefunction(handle) else lambda tx, message: handle(tx, decoded(message))

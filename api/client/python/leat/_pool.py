@@ -1,0 +1,169 @@
+"""Requests that block the calling thread."""
+
+from __future__ import annotations
+
+import encodings.idna  # noqa: F401  otherwise the first connection imports it, and a fork meanwhile inherits its lock
+import http.client
+import select
+import socket
+import ssl
+import threading
+import time
+from _thread import get_native_id
+from contextlib import suppress
+from functools import cached_property
+from typing import Any
+from urllib.parse import urlsplit
+
+from leat._http import (
+    CONNECT_TIMEOUT,
+    Request,
+    Response,
+    Route,
+    Stale,
+    basic_credentials,
+    connection_lost,
+    origin,
+    unreachable,
+)
+
+IDLE_FOR = 15.0
+"""how long an idle connection is reused, in seconds. Firewalls drop older ones without notice"""
+BROKEN = ConnectionError, ssl.SSLEOFError, ssl.SSLZeroReturnError
+
+
+class Connection(http.client.HTTPConnection):
+    """One connection over TCP or a Unix socket, perhaps with TLS or through a proxy."""
+
+    auto_open = False
+
+    def __init__(self, route: Route, url: str, place: object) -> None:
+        scheme, host, port = origin(urlsplit(url))
+        self.default_port = 443 if scheme == "https" else 80
+        self.place = place
+        """only requests with the same one may use the connection"""
+        self.used = 0.0
+        """by the wall clock, which goes on while a machine is suspended"""
+        self.route, self.tls_host = route, host if scheme == "https" else ""
+        self.proxy_headers: dict[str, str] | None = None
+        """set if each request goes to a proxy"""
+        if proxy := route.proxy(url):
+            parts = urlsplit(proxy)
+            super().__init__(*origin(parts)[1:])
+            headers = {"Proxy-Authorization": credentials} if (credentials := basic_credentials(parts)) else {}
+            if self.tls_host:
+                self.set_tunnel(host, port, headers)
+            else:
+                self.proxy_headers = headers
+        else:
+            super().__init__(host, port)
+
+    def open(self, timeout: float, context: ssl.SSLContext | None) -> None:
+        self.timeout = timeout
+        try:
+            if self.route.socket:
+                self.sock = socket.socket(socket.AF_UNIX)
+                self.sock.settimeout(timeout)
+                self.sock.connect(self.route.socket)
+            else:
+                self.connect()
+            if context:
+                self.sock = context.wrap_socket(self.sock, server_hostname=self.tls_host)
+        except (OSError, http.client.HTTPException) as error:
+            address = self.route.socket or f"{self.host}:{self.port}"
+            raise unreachable(f"Cannot connect to {address}: {error}") from error
+
+    def exchange(self, request: Request) -> Response:
+        target = request.url
+        if self.proxy_headers is None:
+            parts = urlsplit(target)
+            target = f"{parts.path}?{parts.query}" if parts.query else parts.path
+        headers = {"User-Agent": "leat-python", **request.headers, **(self.proxy_headers or {})}
+        self.sock.settimeout(request.silence)
+        try:
+            with suppress(*BROKEN):  # a server may refuse a large body, and respond without reading it
+                self.request(request.method, target, request.body, {k: v.encode() for k, v in headers.items()})
+            response = self.getresponse()
+        except BROKEN as error:
+            raise Stale from error
+        with response:
+            return Response(response.status, response.reason, response.headers, response.read())
+
+    def is_stale(self) -> bool:
+        """An idle connection is readable only if the other side has closed it."""
+        if not hasattr(select, "poll"):
+            return bool(select.select([self.sock], [], [], 0)[0])
+        poll = select.poll()  # select refuses large file descriptors
+        poll.register(self.sock, select.POLLIN)
+        return bool(poll.poll(0))
+
+
+class Pool:
+    """The connections of a Client in one process. Threads may share it."""
+
+    def __init__(self, route: Route) -> None:
+        self.route = route
+        self.lock = threading.RLock()  # reentrant, because a signal handler may make a request
+        self.idle: list[Connection] = []
+        """the one that was used last is at the end"""
+        self.busy: set[socket.socket] = set()
+        self.closed = False
+
+    def close(self) -> None:
+        """Closes the idle connections, and makes the requests on the others fail."""
+        with self.lock:
+            self.closed, idle, self.idle, busy = True, self.idle, [], [*self.busy]
+        for connection in idle:
+            connection.close()
+        for each in busy:
+            with suppress(OSError):  # below TLS, whose own shutdown would pull its state from under the other thread
+                plain: Any = super(ssl.SSLSocket, each) if isinstance(each, ssl.SSLSocket) else each
+                plain.shutdown(socket.SHUT_RDWR)
+
+    def exchange(self, request: Request, fresh: bool) -> Response:
+        # gevent's sockets work only in the thread that has made them.
+        place = urlsplit(request.url)[:2], socket.socket.__module__ != "socket" and get_native_id()
+        connection = (None if fresh else self._borrow(place)) or Connection(self.route, request.url, place)
+        sock, reusable = connection.sock, False
+        try:
+            if sock is None:
+                connection.open(min(CONNECT_TIMEOUT, request.silence), self._context if connection.tls_host else None)
+                sock = connection.sock
+            with self.lock:
+                if self.closed:
+                    raise ConnectionAbortedError("the client was closed")
+                self.busy.add(sock)
+            response = connection.exchange(request)
+            reusable = connection.sock is not None
+            return response
+        except (OSError, http.client.HTTPException, Stale) as error:
+            if self.closed:
+                raise connection_lost(ConnectionAbortedError("the client was closed")) from None
+            if isinstance(error, Stale):
+                raise
+            raise connection_lost(error) from error
+        finally:
+            with self.lock:
+                self.busy.discard(sock)
+                if reusable := reusable and not self.closed:
+                    connection.used = time.time()
+                    self.idle.append(connection)
+            if not reusable:
+                connection.close()
+
+    @cached_property
+    def _context(self) -> ssl.SSLContext:
+        return self.route.ssl or ssl.create_default_context()
+
+    def _borrow(self, place: object) -> Connection | None:
+        while True:
+            with self.lock:
+                while self.idle and abs(time.time() - self.idle[0].used) > IDLE_FOR:
+                    self.idle.pop(0).close()
+                connection = next((idle for idle in reversed(self.idle) if idle.place == place), None)
+                if connection is None:
+                    return None
+                self.idle.remove(connection)
+            if not connection.is_stale():
+                return connection
+            connection.close()

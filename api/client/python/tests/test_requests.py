@@ -1,0 +1,254 @@
+"""How requests reach the broker, and what happens to the threads that wait for them."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import json
+import signal
+import socketserver
+import ssl
+import subprocess
+import threading
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+from typing import Any
+from urllib.parse import urlsplit
+
+import pytest
+from conftest import Broker
+
+import leat
+
+
+class Stub(BaseHTTPRequestHandler):
+    """Passes each request to the function of its server, which returns the status, headers and body of a response."""
+
+    protocol_version = "HTTP/1.1"
+    server: Any
+
+    def respond(self) -> None:
+        self.body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
+        status, headers, body = self.server.respond(self)
+        with suppress(OSError):  # the client may have left
+            self.send_response(status)
+            for name, value in {**headers, "Content-Length": str(len(body))}.items():
+                self.send_header(name, value)
+            self.end_headers()
+            self.wfile.write(body)
+
+    do_GET = do_POST = do_PUT = do_DELETE = respond
+
+
+@contextmanager
+def serving(respond: Callable[[Stub], Any], server: Any = None) -> Iterator[str]:
+    with server or ThreadingHTTPServer(("127.0.0.1", 0), Stub) as server:
+        server.respond, server.daemon_threads = respond, True
+        threading.Thread(target=server.serve_forever, args=[0.01]).start()
+        try:
+            yield f"http://127.0.0.1:{server.server_address[1]}"
+        finally:
+            server.shutdown()
+
+
+def echo(request: Stub) -> Any:
+    seen = [request.command, request.path, request.body.decode(), request.headers["Authorization"]]
+    return 200, {}, json.dumps(seen).encode()
+
+
+@pytest.fixture(params=[leat.Client, leat.AsyncClient])
+def call(request: pytest.FixtureRequest) -> Callable[..., Any]:
+    """Makes one call with a new client of each kind."""
+
+    def call(url: str, method: str, path: str, body: object = None, **options: Any) -> Any:
+        async def settled(result: Any) -> Any:
+            return await result if inspect.isawaitable(result) else result
+
+        async def main() -> Any:
+            client = request.param(url, **options)
+            try:
+                return await settled(client.call(method, path, body))
+            finally:
+                await settled(client.close())
+
+        return asyncio.run(main())
+
+    return call
+
+
+def test_tls_and_unix_sockets(call: Callable[..., Any], tmp_path: Path) -> None:
+    certificate = tmp_path / "certificate.pem"
+    command = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=localhost".split()
+    command += "-addext", "subjectAltName=DNS:localhost", "-keyout", f"{tmp_path}/key.pem", "-out", str(certificate)
+    subprocess.run(command, check=True, capture_output=True)
+    context, server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), ThreadingHTTPServer(("127.0.0.1", 0), Stub)
+    context.load_cert_chain(certificate, tmp_path / "key.pem")
+    server.socket = context.wrap_socket(server.socket, server_side=True)
+    with serving(echo, server):
+        url, trusting = f"https://localhost:{server.server_port}", ssl.create_default_context(cafile=certificate)
+        assert call(url + "/below", "GET", "/ü", ssl=trusting, token="t") == ["GET", "/below/%C3%BC", "", "Bearer t"]
+        for wrong, options in (url, {}), (url.replace("localhost", "127.0.0.1"), {"ssl": trusting}):
+            with pytest.raises(leat.Error, match="unreachable: .*CERTIFICATE_VERIFY_FAILED"):
+                call(wrong, "GET", "/", **options)
+
+    class Unix(Stub):
+        def log_message(self, *_: Any) -> None:
+            """It would need the client's network address."""
+
+    with serving(echo, socketserver.ThreadingUnixStreamServer(f"{tmp_path}/s", Unix)):
+        assert call(f"unix:{tmp_path}/s", "post", "/a?b=1", 7) == ["POST", "/a?b=1", "7", None]
+
+
+def test_redirects_keep_the_method_or_fail(call: Callable[..., Any]) -> None:
+    def redirect(request: Stub) -> Any:
+        status, _, location = request.path[1:].partition("/")
+        return (int(status), {"Location": location or request.path}, b"") if status.isdigit() else echo(request)
+
+    with serving(redirect) as url, serving(echo) as other:
+        for method, statuses in {"GET": (301, 303), "PUT": (301, 302, 307), "POST": (307, 308)}.items():
+            for status in statuses:
+                assert call(url, method, f"/{status}//new", 1, token="t") == [method, "/new", "1", "Bearer t"]
+        assert call(url, "POST", f"/308/{other}/new", 1, token="t") == ["POST", "/new", "1", None]
+        for method, status in ("POST", 301), ("POST", 302), ("POST", 303), ("DELETE", 303):
+            with pytest.raises(leat.Error, match=f"unexpected_answer: .* the new address is {url}/new") as refused:
+                call(url, method, f"/{status}//new")
+            assert (refused.value.status, refused.value.retryable, refused.value.uncertain) == (status, False, False)
+        with pytest.raises(leat.Error, match="unexpected_answer: .* 307"):
+            call(url, "GET", "/307/")  # redirects to itself
+        assert call(other.replace("//", "//ann:p%40ss@"), "GET", "/")[3] == "Basic YW5uOnBAc3M="
+
+
+def test_a_response_of_a_proxy_is_not_taken_for_the_brokers(call: Callable[..., Any]) -> None:
+    for response in (200, {}, b"<html>"), (404, {"Content-Type": "application/problem+json"}, b'{"title":"no route"}'):
+        with serving(lambda _, r=response: r) as url, pytest.raises(leat.Error, match="unexpected_answer"):  # type: ignore[misc]
+            call(url, "GET", "/")
+
+
+def test_proxies_are_used_on_request(call: Callable[..., Any], monkeypatch: pytest.MonkeyPatch) -> None:
+    def credentials(request: Stub) -> Any:
+        return 200, {}, json.dumps(request.headers["Proxy-Authorization"]).encode()
+
+    with serving(echo) as url, serving(credentials) as proxy:
+        monkeypatch.setenv("http_proxy", f"ann:p%40ss@{urlsplit(proxy).netloc}")
+        monkeypatch.setenv("no_proxy", "")
+        assert call(url, "GET", "/")[0] == "GET"
+        assert call(url, "GET", "/", trust_env=True) == "Basic YW5uOnBAc3M="
+        monkeypatch.setenv("no_proxy", "127.0.0.1")
+        assert call(url, "GET", "/", trust_env=True)[0] == "GET"
+
+
+def until(condition: Callable[[], object]) -> None:
+    deadline = time.monotonic() + 60
+    while not condition():
+        assert time.monotonic() < deadline
+        time.sleep(0.005)
+
+
+class Gate:
+    """A broker that keeps each publish waiting until the test lets it pass."""
+
+    def __init__(self) -> None:
+        self.batches: list[list[Any]] = []
+        self.passes = threading.Semaphore(0)
+
+    def __call__(self, request: Stub) -> Any:
+        payloads = [message["payload"] for message in json.loads(request.body)["messages"]]
+        self.batches.append(payloads)
+        if "signal" not in payloads:
+            assert self.passes.acquire(timeout=60)
+        return 200, {}, json.dumps({"messages": [{"messageId": payload} for payload in payloads]}).encode()
+
+
+def waiting(client: leat.Client) -> int:
+    return sum(len(publisher.pending) for publisher in [*client._current().shared.values()])
+
+
+def test_threads_share_a_request_and_close_waits_for_it() -> None:
+    gate = Gate()
+    with serving(gate) as url, leat.Client(url) as client, ThreadPoolExecutor(11) as threads:
+        published = [threads.submit(client.publish, "q", 0)]
+        until(lambda: gate.batches)
+        published += [threads.submit(client.publish, "q", n) for n in range(1, 10)]
+        until(lambda: waiting(client) == 10)
+        closing = threads.submit(client.close)
+        until(lambda: not client._by_process)
+        gate.passes.release(2)
+        closing.result()
+        assert [each.result()["messageId"] for each in published] == list(range(10))
+    assert [sorted(batch) for batch in gate.batches] == [[0], list(range(1, 10))]
+
+
+def test_an_interrupted_sender_fails_alone() -> None:
+    """The signal's handler publishes too, while its thread has the turn."""
+
+    def interrupt(*_: object) -> None:
+        client.publish("q", "signal")
+        raise LookupError("a time limit")
+
+    def publish_behind() -> Any:
+        until(lambda: gate.batches)
+        return client.publish("q", 2)["messageId"]
+
+    def send_signal() -> None:
+        until(lambda: waiting(client) == 2)
+        signal.pthread_kill(main, signal.SIGUSR1)
+
+    gate, main, before = Gate(), threading.get_ident(), signal.signal(signal.SIGUSR1, interrupt)
+    with serving(gate) as url, leat.Client(url) as client, ThreadPoolExecutor(2) as threads:
+        behind, _ = threads.submit(publish_behind), threads.submit(send_signal)
+        with pytest.raises(LookupError, match="a time limit"):
+            client.publish("q", 1)
+        signal.signal(signal.SIGUSR1, before)
+        gate.passes.release(2)
+        assert behind.result() == 2
+    assert gate.batches == [[1], ["signal"], [2]]
+
+
+def test_close_ends_the_calls_of_other_threads(broker: Broker, name: str) -> None:
+    with leat.Client(broker.url) as client, ThreadPoolExecutor(2) as threads:
+        client.declare(name)
+        client.declare(name + ".idle")
+        poll = threads.submit(client.call, "POST", "/v1/queues/{name}/poll", {"wait": "30s"}, name=name + ".idle")
+        request = threads.submit(client.request, name, 1, timeout="1h")
+        until(lambda: client.call("GET", "/v1/channels/{name}", name=name)["counts"]["ready"])
+        until(lambda: len(client._current().pool.busy) == 2)
+        client.close()
+        with pytest.raises(leat.Error, match="connection_lost: the client was closed"):
+            poll.result()
+        with pytest.raises(asyncio.CancelledError):
+            request.result()
+        with pytest.raises(leat.Error, match="timeout: no reply"):  # and the client connects again
+            client.request(name, 2, timeout=0.1)
+
+
+def test_the_programs_functions_run_outside_the_event_loop(broker: Broker, name: str) -> None:
+    places: set[tuple[str, bool, bool]] = set()
+
+    def note(kind: str) -> list[str]:
+        places.add((kind, threading.current_thread() is threading.main_thread(), bool(asyncio._get_running_loop())))
+        return [kind]
+
+    async def later(kind: str) -> list[str]:
+        await asyncio.sleep(0.001)
+        return [kind]
+
+    def stop(_: leat.Message) -> None:
+        raise leat.Stop
+
+    def refuse(_: Stub) -> Any:
+        return 404, {}, b""
+
+    with leat.Client(broker.url) as client:
+        client.declare(name, kind="stream", policy={"versioned": True})
+        client.update(name, "k", lambda _: note("decide"))
+        client.update(name, "k", lambda _: later("awaitable"))
+        assert [message.payload for message in client.load(name, "k").messages] == ["decide", "awaitable"]
+    with serving(refuse) as url, leat.Client(url, token=lambda: note("token")[0]) as client:
+        for refused in lambda: client.declare(name), lambda: client.consume(name, stop):
+            with pytest.raises(leat.Error, match="404"):
+                refused()
+    assert places == {("decide", True, False), ("token", True, False), ("token", False, False)}
