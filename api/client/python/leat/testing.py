@@ -30,6 +30,7 @@ from urllib.parse import urlsplit
 
 from leat._causes import id_of
 from leat._client import AsyncClient
+from leat._decoders import Decoder, decoding
 from leat._errors import Error
 from leat._history import key_of
 from leat._message import Message
@@ -53,6 +54,7 @@ class DrainOptions(TypedDict, total=False):
     point: str
     connect: Callable[[], Any]
     table: str
+    decode: Decoder
 
 
 @dataclass(frozen=True)
@@ -88,7 +90,16 @@ class Broker:
         self.url: str = loan["url"]
         self.database_url: str = loan["databaseUrl"]
         """of the broker's database, where the application may create its tables"""
+        self._application_url_file: str | None = loan.get("applicationUrlFile")
         self.client = Client(self.url, name="test")
+
+    @property
+    def application_url(self) -> str:
+        """of the same database as database_url, with a port and a password instead of a Unix socket. Every driver and
+        ORM parses that form"""
+        if not self._application_url_file:
+            raise RuntimeError("application_url needs a leat sandbox of version 1.6.0 or later")
+        return Path(self._application_url_file).read_text().strip()
 
     def __enter__(self) -> Self:
         return self
@@ -127,6 +138,7 @@ class Broker:
         :param queue: the name of a queue or a stream.
         :param options: for a stream, the replication point in point. The handler then runs as in subscribe, from the
             earliest message, so its exception is raised. With connect, and perhaps table, it runs as in project.
+            decode is the handler's decoder, as in consume.
         """
         return asyncio.run(self.drain_async(queue, handle, **options))
 
@@ -160,13 +172,14 @@ class Broker:
 
         async with AsyncClient(self.url, name="test") as client:
             counted = awaiting if inspect.iscoroutinefunction(handle) else plain
-            if not options:
-                work = client.consume(queue, counted, prefetch=self._prefetch)
-            elif options.keys() == {"point"}:
-                work = client.subscribe(queue, counted, point=options["point"], start="earliest")
+            of_stream, decode = options.keys() - {"decode"}, options.get("decode")
+            if not of_stream:
+                work = client.consume(queue, counted, prefetch=self._prefetch, decode=decode)
+            elif of_stream == {"point"}:
+                work = client.subscribe(queue, counted, point=options["point"], start="earliest", decode=decode)
             else:
                 work = client.project(queue, handle=counted, **options)
-            action = "drain-point" if options else "drain"
+            action = "drain-point" if of_stream else "drain"
             consuming = asyncio.create_task(work)
             drained = asyncio.create_task(self._call_async(action, channel=queue, point=options.get("point")))
             try:
@@ -288,12 +301,17 @@ def message(
     headers: Mapping[str, Any] | None = None,
     content_type: str | None = None,
     attempt: int = 1,
+    decode: Decoder | None = None,
 ) -> Message:
-    """Returns the message that a handler would get for this payload, for calling the handler without a broker."""
+    """Returns the message that a handler would get for this payload, for calling the handler without a broker.
+
+    :param decode: the handler's decoder. If it refuses the payload, this raises PayloadError.
+    """
     id, content = next(_ids), json.loads(dumps(encode(payload, content_type, headers)))
     content.setdefault("contentType", "application/json" if "payload" in content else "application/octet-stream")
     fields = {"messageId": id, "originMessageId": id, "routingKey": str(key), "attempt": attempt}
-    return Message.of(content | fields | {"publishedAt": datetime.now(UTC).isoformat()})
+    made = Message.of(content | fields | {"publishedAt": datetime.now(UTC).isoformat()})
+    return made if decode is None else decoding(decode)(made)
 
 
 _starting = threading.Lock()

@@ -1,0 +1,133 @@
+"""Typed payloads: publishing pydantic models, and the decoders of handlers."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from decimal import Decimal
+from typing import Any
+
+import psycopg
+import pydantic.v1
+import pytest
+from conftest import LEAT
+
+import leat
+from leat.testing import Broker, message
+
+
+class Order(pydantic.BaseModel, strict=True):
+    total: Decimal
+    placed_at: datetime = pydantic.Field(alias="placedAt")
+
+
+ORDER = Order(total=Decimal("30.10"), placedAt=datetime(2030, 1, 2, tzinfo=UTC))
+JSON = {"total": "30.10", "placedAt": "2030-01-02T00:00:00Z"}
+
+
+@pytest.fixture(scope="module")
+def kit() -> Any:
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("LEAT_PROGRAM", str(LEAT))
+        with Broker() as broker:
+            yield broker
+
+
+def test_kinds_of_decoders() -> None:
+    @dataclass
+    class Point:
+        x: int
+
+    class Old(pydantic.v1.BaseModel):
+        at: datetime
+
+    assert message(ORDER).payload == JSON
+    assert message({"orders": [ORDER]}).payload == {"orders": [JSON]}
+    assert message(ORDER, decode=Order).payload == ORDER
+    assert message([ORDER], decode=pydantic.TypeAdapter(list[Order])).payload == [ORDER]
+    assert message(Old(at=ORDER.placed_at), decode=Old).payload == Old(at=ORDER.placed_at)
+    assert message(Point(1), decode=Point).payload == Point(1)
+    assert message(b"\xff", decode=bytes.hex).payload == "ff"
+    with pytest.raises(leat.PayloadError, match="decode payload: missing 'total'"):
+        message({}, decode=lambda order: order["total"])
+    for wrong in "Order", asyncio.sleep:
+        with pytest.raises(TypeError, match="decode must be"):
+            message({}, decode=wrong)  # type: ignore[arg-type]
+
+
+def test_a_model_is_a_payload_everywhere(kit: Broker, name: str) -> None:
+    client, stream = kit.client, name + ".stream"
+    client.declare(name)
+    client.publish(name, ORDER)
+    client.replace(name, ORDER, key="ann")
+    client.transact({"publish": [{"channel": name, "messages": [{"payload": ORDER}]}]})
+    with psycopg.connect(kit.database_url) as connection:
+        client.publish_tx(connection, name, ORDER)
+    kit.assert_published(name, JSON, JSON, ORDER, ORDER)
+
+    for each in stream, stream + ".snapshots":
+        client.declare(each, kind="stream", policy={"versioned": True})
+    client.append(stream, "ann", ORDER, expected_version=0)
+    snapshots = leat.Snapshots(stream + ".snapshots", every=1, fold=lambda *_: ORDER, decode=Order)
+    client.update(stream, "ann", lambda history: [history.state], snapshots=snapshots)
+    kit.assert_published(stream, JSON, JSON)
+    kit.assert_published(stream + ".snapshots", {"state": JSON})
+
+
+@pytest.mark.parametrize("asynchronous", [False, True])
+def test_what_does_not_decode_is_a_dead_letter_at_once(kit: Broker, name: str, asynchronous: bool) -> None:
+    orders: list[Order] = []
+
+    def bill(order: leat.Message[Order]) -> None:
+        orders.append(order.payload)
+
+    async def bill_async(order: leat.Message[Order]) -> None:
+        bill(order)
+
+    kit.client.declare(name)
+    for payload in {"total": "much"}, ORDER, b"\xff":
+        kit.publish(name, payload)
+    assert kit.drain(name, bill_async if asynchronous else bill, decode=Order) == 1
+    assert orders == [ORDER]
+    letters = [letter.fields for letter in kit.client.dead_letters(name)]
+    assert [(letter["errorClass"], letter["attempts"]) for letter in letters] == [("PayloadError", 1)] * 2
+    assert letters[0]["detail"].startswith("decode payload: 2 validation errors for Order\ntotal\n")
+
+
+@pytest.mark.parametrize("mode", ["standard", "fifo"])
+def test_a_batch_lacks_what_does_not_decode(kit: Broker, name: str, mode: Any) -> None:
+    handled: list[int] = []
+
+    def decode(payload: str) -> int:
+        if payload == "obsolete":
+            raise leat.Nack(action="discard")
+        return int(payload)
+
+    def handle(batch: list[leat.Message[int]]) -> None:
+        handled.extend(each.payload for each in batch)
+        results = {2: leat.Nack("two", action="deadLetter"), 3: leat.Stop()}
+        raise leat.BatchError([results.get(each.payload) for each in batch])
+
+    kit.client.declare(name, mode=mode, policy={"circuit": {"enabled": False}} if mode == "fifo" else None)
+    for payload in "1", "one", "obsolete", "2", "3":
+        kit.publish(name, payload, key="ann")
+    kit.client.consume_batches(name, handle, decode=decode)
+    assert handled == [1, 2, 3]
+    assert [letter.payload for letter in kit.client.dead_letters(name)] == ["one", "2"]
+
+
+def test_in_a_stream_it_is_a_failure_of_the_handler(kit: Broker, name: str) -> None:
+    handled: list[Order] = []
+    kit.client.declare(name, kind="stream")
+    kit.client.call("POST", "/v1/erase", {"messageIds": [kit.publish(name, ORDER)]})
+    kit.publish(name, ORDER)
+
+    def apply(_: Any, order: leat.Message[Order]) -> None:
+        handled.append(order.payload)
+
+    kit.drain(name, apply, point="table", connect=lambda: psycopg.connect(kit.database_url), decode=Order)
+    kit.publish(name, "no order")
+    with pytest.raises(leat.PayloadError, match="decode payload: 1 validation error"):
+        kit.drain(name, lambda order: apply(None, order), point="p", decode=Order)
+    assert handled == [ORDER, ORDER]
