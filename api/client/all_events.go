@@ -73,11 +73,15 @@ type CopyConfig struct {
 // one. With Follow, it reconnects after a lost connection, and continues after this position.
 func (c *Client) CopyEvents(ctx context.Context, w io.Writer, f EventsFilter, config CopyConfig) (last domain.Position, err error) {
 	copied := &eventCopier{to: w}
-	var wait backoff
+	var (
+		wait    backoff
+		history connectionHistory
+	)
 	for resumed := false; ; resumed = true {
 		response, err := c.requestEvents(ctx, f)
 		if err == nil {
 			wait.reset()
+			history = connectionHistory{accepted: true}
 			if resumed && config.OnResumed != nil {
 				config.OnResumed(f.From)
 			}
@@ -87,7 +91,7 @@ func (c *Client) CopyEvents(ctx context.Context, w io.Writer, f EventsFilter, co
 		if copied.lastPosition > 0 {
 			f.From, f.Cursor = copied.lastPosition+1, ""
 		}
-		if err == nil || !f.Follow || ctx.Err() != nil || copied.writeFailed || !canResume(err, resumed) {
+		if err == nil || !f.Follow || ctx.Err() != nil || copied.writeFailed || !canResume(err, resumed) && !history.mayPass(err) {
 			return copied.lastPosition, err
 		}
 		if f.Limit > 0 {

@@ -36,13 +36,14 @@ type Options struct {
 	// same. Default: none, for a broker without users.
 	Token string
 	// TokenFile is the path of a file that contains the token, as an alternative to Token. The client reads it again
-	// for each request and connection, so that another program can replace a token before it expires.
+	// for each request and connection, so that another program can replace a token before it expires or is revoked.
 	TokenFile string
 	// TLS configures the default HTTP client for https: the trusted CAs and the client certificate. Default: the
 	// system's CAs.
 	TLS *tls.Config
-	// HTTP sends the requests. By default, the client makes its own http.Client, which has
-	// no timeout: only the context of a call ends it.
+	// HTTP sends the requests. By default, the client makes its own http.Client, which uses the proxy in HTTP_PROXY,
+	// HTTPS_PROXY and NO_PROXY, and has no timeout: only the context of a call ends it. With any client, a redirect that
+	// would change the method of a request is an error.
 	HTTP *http.Client
 	// MaxConnections limits the idle connections that the default HTTP client keeps. Default: 256.
 	MaxConnections int
@@ -215,7 +216,10 @@ func (c *Client) send(ctx context.Context, r request) (*http.Response, error) {
 	if err := c.setIdentityHeaders(req.Header); err != nil {
 		return nil, err
 	}
-	response, err := c.http.Do(req)
+	response, err := c.httpClient().Do(req)
+	if r.method == http.MethodGet && ctx.Err() == nil && isConnectionBroken(err) {
+		response, err = c.httpClient().Do(req) // net/http repeats a read by itself only on an idle HTTP/1 connection
+	}
 	if err != nil {
 		return nil, fmt.Errorf("call %s: %w", r.methodAndPath(), err)
 	}
@@ -227,6 +231,35 @@ func (c *Client) send(ctx context.Context, r request) (*http.Response, error) {
 		return nil, decodeErrorResponse(response)
 	}
 	return response, nil
+}
+
+// isConnectionBroken reports whether the peer has closed or reset an open connection, as a proxy does with idle ones.
+func isConnectionBroken(err error) bool {
+	if failure, ok := errors.AsType[*net.OpError](err); ok {
+		return (failure.Op == "read" || failure.Op == "write") && !failure.Timeout()
+	}
+	return errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF)
+}
+
+// maxRedirects is the limit of net/http's default policy, which a CheckRedirect replaces.
+const maxRedirects = 10
+
+// httpClient returns the HTTP client, except that it follows no redirect that changes the method. After a 301, 302 or 303,
+// net/http would repeat a write as a GET, whose success would pass for that of the write.
+func (c *Client) httpClient() *http.Client {
+	guarded := *c.http
+	guarded.CheckRedirect = func(next *http.Request, via []*http.Request) (err error) {
+		if c.http.CheckRedirect != nil {
+			err = c.http.CheckRedirect(next, via)
+		} else if len(via) >= maxRedirects {
+			err = fmt.Errorf("stopped after %d redirects", maxRedirects)
+		}
+		if err == nil && next.Method != via[0].Method {
+			return http.ErrUseLastResponse
+		}
+		return err
+	}
+	return &guarded
 }
 
 // setIdentityHeaders adds the headers that name and authenticate the client.
@@ -298,15 +331,20 @@ func decodeErrorResponse(response *http.Response) error {
 	media, _, err := mime.ParseMediaType(response.Header.Get("Content-Type"))
 	if err == nil && media == api.ContentProblem {
 		p := &api.Problem{}
-		if err := json.Unmarshal(data, p, wire.Any); err == nil {
+		if err := json.Unmarshal(data, p, wire.Any); err == nil && p.Code != "" {
 			p.RetryAfter = retryAfter(response.Header)
 			return p
 		}
 	}
+	detail := "the server responded with " + response.Status
+	if moved, err := response.Location(); err == nil {
+		moved.User = nil // a relative location inherits the name and password of the request's URL
+		detail += ": the new address is " + moved.String()
+	}
 	return &api.Problem{
 		Title:      http.StatusText(response.StatusCode),
 		Status:     response.StatusCode,
-		Detail:     fmt.Sprintf("the server responded with %s", response.Status),
+		Detail:     detail,
 		RetryAfter: retryAfter(response.Header),
 	}
 }

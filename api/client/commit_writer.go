@@ -17,8 +17,8 @@ const (
 	// A busy subscription commits when the wall clock passes a multiple of commitBatchInterval. So the commits of many
 	// subscriptions reach the server together, and share a transaction.
 	commitBatchInterval = 25 * time.Millisecond
-	// minAckInterval is the minimum interval between acks in auto-commit mode, so that a busy subscription sends one ack for
-	// many messages.
+	// minAckInterval is the minimum interval between acks that are sent at once, so that a busy subscription sends one ack
+	// for many messages.
 	minAckInterval = 5 * time.Millisecond
 	// idleTimerDuration is the duration given to an idle timer.
 	idleTimerDuration = time.Hour
@@ -57,6 +57,8 @@ func newCommitWriter(s *subscription, sock *socket, frame *api.SubscribedFrame) 
 		unconfirmed: offsetsByLease{}, committed: offsetsByLease{}, acked: offsetsByLease{}, handledAtLastCommit: s.handledCount,
 	}
 	s.handledAtLastAck = s.handledCount
+	// Messages that come again take room in the window too, although no handler gets them.
+	s.acksAtOnce = !s.inGroup && s.nextReceiveOffset-frame.Next > domain.Offset(s.config.Window/2)
 	if p.autoCommit = frame.AutoCommit && s.commitsEnabled() && s.config.CommitEvery == 0 && s.config.CommitInterval == 0; p.autoCommit {
 		p.pendingFrames = append(p.pendingFrames, api.AutoCommitFrame{Type: api.FrameAutoCommit})
 	}
@@ -115,14 +117,15 @@ func (p *commitWriter) nextFrame(last bool) (frame any, wait time.Duration) {
 	wait = idleTimerDuration
 	p.pendingFrames = p.subscription.appendHandovers(p.pendingFrames)
 	ack := p.subscription.isAckDue()
-	if p.autoCommit && !last {
+	if (p.autoCommit || p.subscription.acksAtOnce) && !last {
 		if rest := minAckInterval - time.Since(p.ackedAt); rest > 0 {
 			wait = rest
 		} else {
 			ack = true
 		}
-	} else if len(p.pendingFrames) == 0 {
-		wait = p.queueDueCommits(last)
+	}
+	if (!p.autoCommit || last) && len(p.pendingFrames) == 0 {
+		wait = min(wait, p.queueDueCommits(last))
 	}
 	if len(p.pendingFrames) == 0 && ack {
 		for by, next := range p.handledOffsetsBeyond(p.acked) {
@@ -213,6 +216,14 @@ func (p *commitWriter) setNextReceiveOffset(next domain.Offset) {
 		notifyNonBlocking(p.subscription.wakeWriter)
 	}
 	p.nextReceiveOffset = next
+}
+
+// onWindowFull handles the broker's notice that large messages have filled the window.
+func (p *commitWriter) onWindowFull() {
+	p.subscription.mu.Lock()
+	defer p.subscription.mu.Unlock()
+	p.subscription.acksAtOnce = true
+	notifyNonBlocking(p.subscription.wakeWriter)
 }
 
 // onCommitted handles the response to a commit.

@@ -22,7 +22,8 @@ type ConsumeConfig struct {
 	// Default: 1.
 	Concurrency int
 	// Prefetch limits the consumer's unsettled messages, 1 to 1,000. Messages that wait for a handler longer than a
-	// lease go back to the queue. Default: twice as many as the handlers can process at once, and at least 20.
+	// lease go back to the queue, and the broker sends no more while 16 MiB wait.
+	// Default: twice as many as the handlers can process at once, and at least 20.
 	Prefetch int
 	// MaxBatch is the maximum batch size of ConsumeBatches. Default: 100.
 	MaxBatch int

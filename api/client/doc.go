@@ -13,7 +13,8 @@
 // # Errors and retries
 //
 // A refusal by the server is an *api.Problem. Those with status 503 are temporary, and Problem.Uncertain says whether
-// the server may have executed the request. Any other error means that the request or the response was lost.
+// the server may have executed the request. A response from a proxy, such as a redirect that would turn a write into
+// a GET, is a Problem without a Code. Any other error means that the request or the response was lost.
 //
 // The method of a route does not repeat a request that the server may have executed, because only the caller knows
 // whether this is safe. These retry:
@@ -21,6 +22,7 @@
 //   - Publish and PublishBatch, after queue_full and rate_exceeded, if the context has a deadline that leaves time.
 //   - A Publisher, within RetryFor, if the server has not stored the message or it has a dedupId (TestPublisherRetries).
 //   - Append and Update, for a minute after a lost response.
+//   - A read, once, if its connection breaks before the response begins.
 //   - Subscribe, Consume, and CopyEvents with Follow, which reconnect.
 //
 // # Guarantees beyond the manual
@@ -47,9 +49,9 @@
 //
 // The state of a subscription is independent of its WebSocket connections:
 //
-//	Subscribe -> hold: connects, again after each loss -> session
-//	                                             |- listen: frames -> subscription -> handlers
-//	                                             '- commitWriter: acks, commits <--------'
+//	Subscribe -> keepConnected: again after each loss -> session
+//	                                             |- readLoop: frames -> subscription -> handlers
+//	                                             '- commitWriter: acks, commits <----------'
 //
 // The subscription knows the handled messages, and the commitWriter of each connection reports
 // them to the server. A new connection begins after the received messages, and drops messages
@@ -58,13 +60,8 @@
 // contexts of their handlers. Only if the broker has announced the close, as at a restart, do running
 // handlers keep their messages.
 //
-// # What it does not do
-//
-// The client does not bound the size of messages that wait for a handler, only their number
-// (Window and Prefetch).
-//
 // Reading order: client.go, then the file of any resource; publisher.go, publisher_all.go,
-// publisher_keys.go, publisher_batches.go; subscribe.go, socket.go, subscription.go, subscription_session.go,
+// publisher_keys.go, publisher_batches.go; subscribe.go, socket.go, reconnect.go, subscription.go, subscription_session.go,
 // commit_writer.go, handover.go, order.go, lanes.go, messages_frame.go; consume.go, consumer.go,
 // consumer_session.go, settlement_writer.go, reports.go, nack.go.
 package client

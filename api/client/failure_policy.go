@@ -126,7 +126,7 @@ func (p failureReporter) retryMessage(ctx context.Context, m Message, withdrawn 
 		case hasErrorCode(err, domain.PointTaken) && m.Lease != domain.Lease{}, hasErrorCode(err, domain.PointMoved):
 			p.revoked[assignment{m.Lease, m.Generation}] = true
 			return errAssignmentLost
-		case err != nil && !classifyPublishError(err).temporary:
+		case err != nil && !classifyPublishError(err).temporary && !isForeignResponse(err):
 			return errors.Join(failure, err)
 		case result.Outcome == "stopped":
 			return failure

@@ -69,15 +69,6 @@ func (s *subscription) appendHandovers(frames []any) []any {
 	return frames
 }
 
-// disableHandover stops requesting graceful partition handover, which older servers do not support. It reports whether
-// it was being requested.
-func (s *subscription) disableHandover() (changed bool) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	changed, s.handoverEnabled = s.handoverEnabled, false
-	return changed
-}
-
 // partitionsOf returns the partition numbers of the leases.
 func partitionsOf(leases []domain.Lease) []int {
 	partitions := make([]int, len(leases))

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
 	"net/http"
 	"time"
 
@@ -13,7 +12,6 @@ import (
 	"github.com/go-json-experiment/json"
 
 	"leat/api"
-	"leat/eventstore/supervise"
 	"leat/eventstore/wire"
 )
 
@@ -28,11 +26,6 @@ const (
 	// maxFrameBytes is the size limit of a received frame. It exceeds the largest message in base64.
 	maxFrameBytes = 256 << 20
 )
-
-// permanentError is an error after which the same request cannot succeed.
-type permanentError struct{ error }
-
-func (e *permanentError) Unwrap() error { return e.error }
 
 // socket is a WebSocket connection. One goroutine reads, and one goroutine writes.
 type socket struct {
@@ -59,7 +52,7 @@ func (c *Client) dial(ctx context.Context, r request, silence time.Duration) (*s
 	}
 	//nolint:bodyclose // the package closes it, and leaves the beginning of what it read
 	conn, response, err := websocket.Dial(ctx, c.url(r), &websocket.DialOptions{
-		HTTPClient: c.http, HTTPHeader: header,
+		HTTPClient: c.httpClient(), HTTPHeader: header,
 		OnPingReceived: func(context.Context, []byte) bool {
 			<-alive
 			s.idleTimer.Reset(s.idleTimeout)
@@ -212,75 +205,3 @@ func (s *socket) readFirstFrame(want string) ([]byte, error) {
 		}
 	}
 }
-
-// reconnectSpec describes a connection that Client.keepConnected keeps open by reconnecting.
-type reconnectSpec struct {
-	nextRequest func() request // returns the request for the next connection
-	failFast    bool
-	idleTimeout time.Duration
-	// runSession serves a connection until it ends, and reports whether the server accepted
-	// the request.
-	runSession   func(s *socket) (began bool, err error)
-	onDisconnect func(err error, retryIn time.Duration)
-	logger       *slog.Logger // logs disconnects if the lost callback is nil
-}
-
-// keepConnected reconnects after each lost connection. It returns nil when the context ends, or a non-retryable error.
-func (c *Client) keepConnected(ctx context.Context, l reconnectSpec) error {
-	var wait backoff
-	for first := true; ; {
-		dialled := time.Now()
-		began := false
-		s, err := c.dial(ctx, l.nextRequest(), l.idleTimeout)
-		if err == nil {
-			began, err = l.runSession(s)
-			s.closeNow()
-		}
-		if ctx.Err() != nil {
-			return nil //nolint:nilerr // the end was asked for
-		}
-		if final, ok := errors.AsType[*permanentError](err); ok {
-			return final.error
-		}
-		first = first && !began
-		if first && l.failFast {
-			return err
-		}
-		// The connection was stable, so reset the backoff.
-		if began && time.Since(dialled) > wait.lastDelay {
-			wait.reset()
-		}
-		after := wait.next()
-		if problem, ok := errors.AsType[*api.Problem](err); ok {
-			after = max(after, problem.RetryAfter)
-		}
-		if l.onDisconnect != nil {
-			l.onDisconnect(err, after)
-		} else {
-			l.logger.Warn("no connection to the broker: connecting again", "error", err, "in", after)
-		}
-		if !supervise.Sleep(ctx, after) {
-			return nil
-		}
-	}
-}
-
-// minBackoff and maxBackoff are the initial and the maximum retry backoff.
-const (
-	minBackoff = 50 * time.Millisecond
-	maxBackoff = 10 * time.Second
-)
-
-// backoff computes exponential backoff with jitter, so that clients that were disconnected together do not all
-// reconnect together.
-type backoff struct {
-	lastDelay time.Duration
-}
-
-// next returns a random delay between half of the current backoff and all of it. The backoff doubles each time.
-func (b *backoff) next() time.Duration {
-	b.lastDelay = supervise.Backoff{Min: minBackoff, Max: maxBackoff}.Next(b.lastDelay)
-	return supervise.Jitter(b.lastDelay)
-}
-
-func (b *backoff) reset() { b.lastDelay = 0 }

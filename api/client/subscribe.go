@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"math"
 	"net/http"
 	"net/url"
 	"time"
@@ -51,6 +52,9 @@ type SubscribeConfig struct {
 	Key string
 	// Window is the flow-control window: the maximum number of received but unhandled messages. Default: 1,000.
 	Window int
+	// WindowBytes limits the size of their payloads and headers. A larger message still arrives, and a broker before 1.6.0
+	// ignores the limit. Default: 2 MiB for each handler, and at least 8 MiB.
+	WindowBytes int
 	// MaxBatch is the maximum batch size of SubscribeBatches. Default: 100.
 	MaxBatch int
 	// Concurrency is the number of messages that handlers process at the same time.
@@ -88,6 +92,7 @@ func (c SubscribeConfig) withDefaults() SubscribeConfig {
 	c.Window = positiveOr(c.Window, 1000)
 	c.MaxBatch = positiveOr(c.MaxBatch, 100)
 	c.Concurrency = positiveOr(c.Concurrency, 1)
+	c.WindowBytes = min(positiveOr(c.WindowBytes, max(8, 2*min(c.Concurrency, 500))<<20), math.MaxInt32)
 	c.Grace = positiveOr(c.Grace, 10*time.Second)
 	return c
 }
@@ -179,14 +184,11 @@ func (c *Client) subscribe(ctx context.Context, stream string, config SubscribeC
 	})
 	defer ended()
 
-	l := reconnectSpec{
+	err := c.keepConnected(running, reconnectSpec{
 		nextRequest: s.connectRequest, failFast: s.config.FailFast, idleTimeout: s.config.Silence, onDisconnect: s.config.OnLost, logger: slog.With("stream", s.stream),
+		prepare: s.awaitEmptyBuffer, downgrade: s.omitNewestParameter,
 		runSession: func(sock *socket) (bool, error) { return s.runSession(running, sock) },
-	}
-	err := c.keepConnected(running, l)
-	if hasErrorCode(err, domain.UnknownField) && s.disableHandover() {
-		err = c.keepConnected(running, l)
-	}
+	})
 	if err != nil {
 		// Cancel the running handlers, because another subscriber may already be processing their messages.
 		cancel(err)
@@ -198,6 +200,40 @@ func (c *Client) subscribe(ctx context.Context, stream string, config SubscribeC
 		return failure
 	}
 	return err
+}
+
+// awaitEmptyBuffer waits until no message waits for a handler, unless the subscription has a point. Without one, the next
+// connection begins after the received messages, and would add another window to them.
+func (s *subscription) awaitEmptyBuffer(ctx context.Context) {
+	for s.config.Point == "" {
+		s.mu.Lock()
+		buffered := len(s.entries)
+		s.acksAtOnce = true // makes the handlers signal wakeWriter
+		s.mu.Unlock()
+		if buffered <= s.config.Concurrency {
+			return
+		}
+		select {
+		case <-s.wakeWriter:
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// omitNewestParameter stops sending a parameter that older brokers refuse, and reports whether there was one left.
+func (s *subscription) omitNewestParameter() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	switch {
+	case !s.omitWindowBytes:
+		s.omitWindowBytes = true
+	case s.handoverEnabled:
+		s.handoverEnabled = false
+	default:
+		return false
+	}
+	return true
 }
 
 // connectRequest returns the request for the next connection. It continues after the received
@@ -224,5 +260,8 @@ func (s *subscription) connectRequest() request {
 		query.Set("handover", "true")
 	}
 	setIfNotZero(query, "window", int64(s.config.Window))
+	if !s.omitWindowBytes {
+		setIfNotZero(query, "windowBytes", int64(s.config.WindowBytes))
+	}
 	return request{method: http.MethodGet, path: []string{"v1", "streams", s.stream, "subscribe"}, query: query}
 }

@@ -41,10 +41,14 @@ type subscription struct {
 	memberName      string
 	leases          []domain.Lease // partitions assigned to this group member
 	// handoverEnabled is set if the server expects a HandoverFrame, by which a group member gives up a partition whose lease
-	// was revoked. handovers maps each such lease to the offset that its partition will reach once the running handlers
-	// return.
+	// was revoked. pendingHandovers maps each such lease to the offset that its partition will reach once the running
+	// handlers return.
 	handoverEnabled  bool
 	pendingHandovers offsetsByLease
+	omitWindowBytes  bool // the broker does not know that parameter
+	// acksAtOnce is set while the window may be full before a quarter of Window is handled, so that acks must not wait
+	// for that.
+	acksAtOnce bool
 
 	// entries holds the received messages in arrival order, each identified by a running sequence number.
 	// firstEntrySeq is that of entries[0], and nextDispatchSeq that of the first entry still waiting for a handler.
@@ -235,7 +239,7 @@ func (s *subscription) trimHandledEntries() {
 	s.entries = s.entries[n:]
 	s.firstEntrySeq += n
 	s.nextDispatchSeq = max(s.nextDispatchSeq, s.firstEntrySeq)
-	if n > 0 && (s.commitsEnabled() || s.isAckDue()) {
+	if n > 0 && (s.commitsEnabled() || s.acksAtOnce || s.isAckDue()) {
 		notifyNonBlocking(s.wakeWriter)
 	}
 }

@@ -124,6 +124,9 @@ func (s *subscription) handleFrame(sock *socket, p *commitWriter, kind string, d
 			return err
 		}
 		s.reportPauseReason(frame.Paused)
+		if frame.WindowFull {
+			p.onWindowFull()
+		}
 		p.setNextReceiveOffset(*frame.Next)
 		return s.enqueueMessages(nil, *frame.Next)
 	case api.FrameCommitted:

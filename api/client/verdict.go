@@ -37,7 +37,7 @@ const maxUnwrapSteps = 1 << 16
 // multiWrapErrorType is the type of an error from fmt.Errorf with several %w. That is one error with an explanation, not a group.
 var multiWrapErrorType = reflect.TypeOf(fmt.Errorf("%w%w", errGoexit, errGoexit))
 
-// verdictOf panics if the error's methods do, or if it wraps itself. safely turns such an error into an ordinary one.
+// verdictOf panics if the error's methods do, or if it wraps itself. recoverPanic turns such an error into an ordinary one.
 func verdictOf(err error) verdict {
 	if err == nil {
 		return verdict{}
@@ -81,7 +81,7 @@ func findVerdict(err error, budget *int) verdict {
 
 // verdictWithoutUnwrap returns what an error means without those that it wraps.
 //
-//nolint:errorlint // judge unwraps
+//nolint:errorlint // findVerdict unwraps
 func verdictWithoutUnwrap(err error) verdict {
 	switch e := err.(type) {
 	case snoozeError:
