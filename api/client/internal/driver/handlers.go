@@ -78,6 +78,12 @@ func (j *job) handle(ctx context.Context, d api.Delivery) error {
 	if err := client.Decode(d.Content, &value); err != nil {
 		return err
 	}
+	if j.Typed {
+		var order struct{ Total int }
+		if err := client.Decode(d.Content, &order); err != nil {
+			return client.DeadLetter(err)
+		}
+	}
 	emit("begin", eventFields{"id": d.MessageID, "key": d.RoutingKey, "attempt": d.Attempt})
 	o := instructionOf(d.Content)
 	for _, err := os.Stat(o.Until); o.Until != "" && err != nil; _, err = os.Stat(o.Until) {
@@ -85,6 +91,10 @@ func (j *job) handle(ctx context.Context, d api.Delivery) error {
 	}
 	if err := j.runInstruction(ctx, d, o); err != nil {
 		return err
+	}
+	if j.Brief {
+		emit("end", eventFields{"id": d.MessageID, "key": d.RoutingKey})
+		return nil
 	}
 	_, binary := value.([]byte)
 	text, err := json.Marshal(value)

@@ -24,6 +24,9 @@ type job struct {
 	Do, URL, Database, Channel, Point string
 	Concurrency, Batch, Partitions    int
 	Manual, Report, NoAutoCause       bool
+	Typed, Brief                      bool
+	TokenFile                         string
+	Steps                             []struct{ Method string }
 	Timeout                           float64
 	Messages                          []struct {
 		Key, Kind, Value, ContentType string
@@ -48,7 +51,7 @@ func run() (err error) {
 	if err := json.Unmarshal([]byte(os.Args[1]), &j); err != nil {
 		return err
 	}
-	if j.leat, err = client.New(j.URL, client.Options{NoAutoCause: j.NoAutoCause}); err != nil {
+	if j.leat, err = client.New(j.URL, client.Options{NoAutoCause: j.NoAutoCause, TokenFile: j.TokenFile}); err != nil {
 		return err
 	}
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
@@ -56,6 +59,7 @@ func run() (err error) {
 	jobs := map[string]func(context.Context) error{
 		"consume": j.consume, "subscribe": j.subscribe, "publish": j.publish, "request": j.sendRequests, "ledger": j.runLedgerScenario,
 		"keys": j.runKeyCalls, "project": j.runProjector, "replace": j.replaceMessages, "triage": j.triageDeadLetters, "transactions": j.runTxScenarios,
+		"calls": j.makeCalls,
 	}
 	return jobs[j.Do](ctx)
 }
@@ -101,6 +105,23 @@ func (j *job) publish(ctx context.Context) error {
 	}
 	calls.Wait()
 	return publisher.Close(ctx)
+}
+
+// makeCalls runs the steps of the job, and reports the error of each.
+func (j *job) makeCalls(ctx context.Context) error {
+	calls := map[string]func() error{
+		"get":     func() error { return errorOnly(j.leat.Channel(ctx, j.Channel)) },
+		"publish": func() error { return errorOnly(j.leat.Publish(ctx, j.Channel, api.Message{Payload: []byte("1")})) },
+		"delete":  func() error { return j.leat.DeleteChannel(ctx, j.Channel, false) },
+	}
+	for _, step := range j.Steps {
+		text := ""
+		if err := calls[step.Method](); err != nil {
+			text = err.Error()
+		}
+		emit("call", eventFields{"error": text})
+	}
+	return nil
 }
 
 func (j *job) sendRequests(ctx context.Context) error {

@@ -19,9 +19,24 @@ from leat._publisher import Publisher
 SYNC = sys.argv[1] == "sync"
 job = json.loads(sys.argv[2])
 channel, point = job["channel"], job.get("point")
-Client: Any = leat.Client if SYNC else leat.AsyncClient
-client = Client(job["url"], auto_cause=not job.get("noAutoCause"))
 INSERT = "insert into public.effects values (%s, %s)"
+
+
+def token() -> str:
+    try:
+        with open(job["tokenFile"]) as file:
+            return file.read().strip()
+    except OSError as error:  # an issuer's library has errors of its own
+        raise LookupError(str(error)) from None
+
+
+Client: Any = leat.Client if SYNC else leat.AsyncClient
+client = Client(
+    job["url"],
+    auto_cause=not job.get("noAutoCause"),
+    token=token if "tokenFile" in job else None,
+    trust_env=job.get("trustEnv", False),
+)
 
 
 async def call(method: str, *arguments: Any, **named: Any) -> Any:
@@ -128,6 +143,9 @@ async def handle(message: leat.Message) -> None:
             await getattr(driver_transactions, message.headers["do"])(SYNC, job, message)
         case "inbox" if once(message) if SYNC else await once_async(message):
             raise RuntimeError("after the effect")
+    if job.get("brief"):
+        say("end", id=message.id, key=message.key)
+        return
     binary = isinstance(message.payload, bytes)
     raw = base64.b64encode(message.raw).decode()
     say("end", id=message.id, key=message.key, raw=raw, binary=binary, json=binary or json.dumps(message.payload))
@@ -201,12 +219,20 @@ def plain(handler: Callable[[Any], Awaitable[None]]) -> Callable[[Any], None]:
     return in_thread
 
 
+def order(payload: Any) -> Any:
+    if not isinstance(payload["total"], int):
+        raise TypeError("total must be an integer")
+    return payload
+
+
 def read() -> Any:
     """Consumes or subscribes. The asyncio client returns an awaitable."""
     options: dict[str, Any] = {"concurrency": job.get("concurrency", 1)}
     if job["do"] == "subscribe":
-        options |= {"point": point, "start": "earliest", "partitions": job.get("partitions")}
+        options |= {"point": point or None, "start": "earliest", "partitions": job.get("partitions")}
         options |= {"auto_commit": not job.get("manual"), "report_failures": job.get("report", False)}
+    if job.get("typed"):
+        options["decode"] = order
     handler: Any = handle
     method = job["do"]
     if "batch" in job:
@@ -377,6 +403,18 @@ def project() -> Any:
     return client.project(channel, point, apply if SYNC else apply_async, **options)
 
 
+async def step(method: str) -> None:
+    try:
+        if method == "publish":
+            await call("publish", channel, 1)
+        else:
+            await call("call", method.upper(), "/v1/channels/{name}", name=channel)
+    except leat.Error as error:
+        say("call", error=str(error))
+    else:
+        say("call", error="")
+
+
 async def main() -> None:
     match job["do"]:
         case "publish" | "request":
@@ -391,6 +429,9 @@ async def main() -> None:
         case "keys":
             for given in job["calls"]:
                 await call_key(given)
+        case "calls":
+            for given in job["steps"]:
+                await step(**given)
         case "replace":
             await replace()
         case "triage":

@@ -22,6 +22,11 @@ SILENCE = 0.6
 """in seconds, at most: the shortest lease of a scenario has to outlast it"""
 
 
+def response(status: int, body: bytes = b"", *headers: str) -> bytes:
+    lines = [f"HTTP/1.1 {status} From The Proxy", f"Content-Length: {len(body)}", "Connection: close", *headers]
+    return "\r\n".join(lines).encode() + b"\r\n\r\n" + body
+
+
 class Network:
     """Without a seed, it has only the faults that a scenario orders."""
 
@@ -35,6 +40,10 @@ class Network:
         """whether a request or its response may be lost"""
         self.loses_response: Callable[[bytes], bool] = lambda _: False
         self.rewrite: Callable[[bytes], bytes] = lambda request: request
+        self.respond: Callable[[bytes], bytes | None] = lambda _: None
+        """the proxy's own response to a request, if any"""
+        self.received = 0
+        """bytes from the broker"""
         self.faults: Counter[str] = Counter()
         self.open = Event()
         """while this is clear, all data waits"""
@@ -92,6 +101,8 @@ class Connection:
         with suppress(OSError), source.makefile("rb") as stream:
             while data := self._request(stream) if upstream and not self.websocket else stream.read1(1 << 20):
                 self.network.open.wait()
+                if not upstream:
+                    self.network.received += len(data)
                 if self.loses_response and not upstream:
                     break
                 if not self.forgotten:
@@ -108,6 +119,12 @@ class Connection:
         self.websocket = b"upgrade: websocket" in request.lower()
         if length := re.search(rb"(?i)content-length: (\d+)", request):
             request += stream.read(int(length[1]))
+        if request.startswith(b"CONNECT "):  # as a forward proxy
+            self.ends[0].sendall(b"HTTP/1.1 200 OK\r\n\r\n")
+            return self._request(stream)
+        if own := request and self.network.respond(request):
+            self.ends[0].sendall(own)
+            return b""
         self.may_cut = self.network.may_cut(request)
         self.loses_response = bool(request) and self.network.loses_response(request)
         return self.network.rewrite(request)

@@ -66,10 +66,10 @@ def is_retried(job: dict[str, Any], request: bytes) -> bool:
 class Driver:
     """A running job."""
 
-    def __init__(self, command: list[str | Path], log: Path) -> None:
+    def __init__(self, command: list[str | Path], log: Path, environment: dict[str, str]) -> None:
         self.out, self.err = log.with_suffix(".out"), log.with_suffix(".err")
         with self.out.open("w") as out, self.err.open("w") as err:
-            self.process = subprocess.Popen(command, stdout=out, stderr=err)
+            self.process = subprocess.Popen(command, stdout=out, stderr=err, env=os.environ | environment)
 
     def said(self, event: str, field: str) -> list[Any]:
         lines = map(json.loads, self.out.read_text().split("\n")[:-1])
@@ -88,6 +88,9 @@ class Driver:
         self.process.send_signal(signal.SIGSTOP)
         os.waitpid(self.process.pid, os.WUNTRACED)
 
+    def thaw(self) -> None:
+        self.process.send_signal(signal.SIGCONT)
+
     def stop(self) -> None:
         self.process.terminate()
         assert self.process.wait(60) == 0
@@ -103,6 +106,8 @@ class Stage:
         self.gate = folder / f"{client}.gate"
         self.drivers: list[Driver] = []
         self.networks: list[Network] = []
+        self.environment: dict[str, str] = {}
+        """additional variables for the drivers"""
         self.scenario = ""
         self.closing = ExitStack()
 
@@ -117,7 +122,7 @@ class Stage:
             network.may_cut = lambda request: is_retried(job | options, request)
             job["url"] = network.url
         command = [*DRIVERS[self.client], json.dumps(job | options)]
-        self.drivers.append(Driver(command, self.folder / f"{self.client}-{len(self.drivers)}"))
+        self.drivers.append(Driver(command, self.folder / f"{self.client}-{len(self.drivers)}", self.environment))
         return self.drivers[-1]
 
     def heal(self) -> None:
@@ -204,6 +209,19 @@ def an_undecodable_payload_fails_alone(s: Stage) -> None:
     assert len(dead) + len(worker.said("end", "id")) == 4 and good in worker.said("end", "id")
     assert all(letter["detail"] for letter in dead)
     worker.stop()
+
+
+def a_payload_that_the_decoder_refuses_is_not_retried(s: Stage) -> None:
+    """With the option "typed", the handler's decoder demands an object with an integer "total"."""
+    s.declare(maxDeliveries=5)
+    for options in {}, {"batch": 10}:
+        payloads = [{"total": 1}, {"total": "many"}, {"total": 2}]
+        first, bad, last = (s.api.publish(s.channel, payload)["messageId"] for payload in payloads)
+        worker = s.start("consume", typed=True, **options)
+        dead = s.dead_letters()[-1]
+        assert (dead["messageId"], dead["attempts"], dead["errorClass"]) == (bad, 1, "PayloadError")
+        assert dead["detail"].startswith("decode payload: ") and worker.said("begin", "id") == [first, last]
+        worker.stop()
 
 
 def a_crash_counts_only_for_its_message(s: Stage) -> None:
@@ -335,7 +353,7 @@ def a_thawed_worker_begins_nothing_that_it_has_lost(s: Stage) -> None:
         eventually(lambda: s.api.call("GET", f"/v1/messages/{last}")["attempts"])
         eventually(lambda: not s.call("GET", "channels/{name}")["counts"]["inFlight"])
         s.gate.touch()
-        worker.process.send_signal(signal.SIGCONT)
+        worker.thaw()
         assert not s.dead_letters() and worker.said("begin", "id").count(last) == 1
 
     s.declare(lease="3s")
@@ -583,6 +601,7 @@ def a_ledger_is_not_overdrawn(s: Stage) -> None:
 SCENARIOS = [
     any_failure_becomes_a_dead_letter,
     an_undecodable_payload_fails_alone,
+    a_payload_that_the_decoder_refuses_is_not_retried,
     a_crash_counts_only_for_its_message,
     a_crash_spares_concurrent_and_fast_handlers,
     nothing_overtakes_a_failure_of_its_key,
