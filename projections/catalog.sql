@@ -209,8 +209,11 @@ declare
     change   record;
 begin
     select e.* into strict event from leat_core.event(appended) e;
+    -- Removals come first, from the referencing tables up. Then each row is written after the rows that it references.
     for change in
-        select x.* from leat_core.catalog_effects(kind, appended, event.at, channel, event.actor, event.data) x order by x.effect <> 'remove'
+        select x.*
+        from leat_core.catalog_effects(kind, appended, event.at, channel, event.actor, event.data) x
+        order by array_position(array(select t.name from leat_core.catalog_tables() t), x.subject) * case x.effect when 'remove' then -1 else 1 end
     loop
         if change.effect = 'remove' then
             perform leat_core.remove_catalog(change.subject, change.state);
