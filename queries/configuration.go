@@ -46,10 +46,7 @@ func (d Declared) Catalog() spec.Catalog {
 	}
 	c.Relays, c.Mirrors = specsByName(d.Relays, relaySpec), specsByName(d.Mirrors, mirrorSpec)
 	c.Schedules, c.Users = specsByName(d.Schedules, scheduleSpec), specsByName(d.Users, userSpec)
-	c.VHosts = specsByName(d.VHosts, vhostSpec)
-	if len(d.Points) > 0 {
-		c.Points = d.Points
-	}
+	c.VHosts, c.Points = specsByName(d.VHosts, vhostSpec), d.Points
 	if a := d.Applied; a != nil {
 		c.Applied, c.AppliedData = &spec.Applied{Position: a.Position, At: a.At.UTC(), Actor: a.Actor}, a.Data
 	}

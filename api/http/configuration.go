@@ -28,9 +28,10 @@ func ParseConfiguration(data []byte) (api.Configuration, error) {
 
 var getConfigurationDoc = operation{
 	id: "getConfiguration", summary: "Get a configuration that declares everything as it is now, or as it was",
-	description: "Settings that have their defaults are left out. Users and virtual hosts are there for administrators only, and replication points only without asOf.",
-	query:       []parameter{asOfParameter()},
-	responses:   okResponses[api.Configuration]("The configuration."),
+	description: "Settings that have their defaults are left out. Sections other than users are there even if they are empty. " +
+		"Users and virtual hosts are there for administrators only, and replication points only without asOf.",
+	query:     []parameter{asOfParameter()},
+	responses: okResponses[api.Configuration]("The configuration."),
 }
 
 func (s *server) getConfiguration(c *call) error {
@@ -103,7 +104,7 @@ func (s *server) respondWithPlan(c *call, apply bool) error {
 		if forbidden != nil && !how.Prune { // without pruning, an empty section of the file is a no-op and needs no right
 			file = file.WithoutEmptySections()
 		}
-		if (file.Users != nil || file.VHosts != nil) && forbidden != nil {
+		if (file.Users != nil || len(file.VHosts) > 0) && forbidden != nil { // exports have an empty vhosts section, which is ignored
 			return forbidden
 		}
 		how.File = &file

@@ -42,10 +42,10 @@ func TestConfigurationAsOf(t *testing.T) {
 	require.Len(t, exports, 4)
 	auditor := s.user("audrey", "auditor")
 	for position, then := range exports {
-		require.JSONEq(t, then, string(s.must(200, "GET", "/v1/config?asOf="+position, "").body))
+		require.JSONEq(t, strings.Replace(then, `,"points":[]`, "", 1), s.export("?asOf="+position))
 		require.Nil(t, read[api.Configuration](auditor.must(200, "GET", "/v1/config?asOf="+position, "")).Users)
 	}
-	require.JSONEq(t, `{"channels": {}}`, string(s.must(200, "GET", "/v1/config?asOf=2001-01-01T00:00:00Z", "").body))
+	require.JSONEq(t, `{"channels":{},"links":[],"relays":{},"mirrors":{},"schedules":{},"vhosts":{}}`, string(s.must(200, "GET", "/v1/config?asOf=2001-01-01T00:00:00Z", "").body))
 	s.must(422, "GET", "/v1/config?asOf=yesterday", "")
 }
 

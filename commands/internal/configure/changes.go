@@ -14,6 +14,7 @@ import (
 	"leat/commands/internal/policy"
 	"leat/commands/internal/stmt"
 	"leat/eventstore"
+	"leat/eventstore/literal"
 	"leat/eventstore/spec"
 )
 
@@ -77,14 +78,18 @@ type step struct {
 	change *spec.Change
 }
 
-// sortKey is a step's sort key. Links are deleted first, because they may conflict with new ones. New administrators are
-// created before old ones are deleted.
+// actionDetach is a step that precedes the deletion of a queue, and clears its deadLetterTo. Channels can then be deleted
+// in any order, even if they take each other's dead letters.
+const actionDetach = "detach"
+
+// sortKey is a step's sort key. Links and dead-letter routes that go away are removed first, because they may conflict
+// with new ones. New administrators are created before old ones are deleted.
 func (s step) sortKey() int {
 	kind := kindIndex(s.change.Kind)
 	switch {
 	case slices.ContainsFunc(s.change.Settings, func(c spec.SettingChange) bool { return c.Setting == "role" && string(c.To) == `"admin"` }):
 		return 2 * kind
-	case s.action == spec.ActionDelete && s.change.Kind == kindLink:
+	case s.action == spec.ActionDelete && s.change.Kind == kindLink, s.action == actionDetach:
 		return -1
 	case s.action == spec.ActionDelete:
 		return 3*len(appliersByKind) - kind
@@ -104,8 +109,12 @@ func (c *planExecutor) applyChanges(ctx context.Context, changes []spec.Change) 
 			continue
 		}
 		steps = append(steps, step{change.Action, change})
-		if s := c.desired.Channels[change.Name]; change.Action == spec.ActionCreate && change.Kind == kindChannel && s.Policy.DeadLetterTo != nil {
+		switch {
+		case change.Kind != kindChannel:
+		case change.Action == spec.ActionCreate && c.desired.Channels[change.Name].Policy.DeadLetterTo != nil:
 			steps = append(steps, step{spec.ActionChange, change})
+		case change.Action == spec.ActionDelete && c.current.Channels[change.Name].Policy.DeadLetterTo != nil:
+			steps = append(steps, step{actionDetach, change})
 		}
 	}
 	slices.SortStableFunc(steps, func(a, b step) int { return cmp.Compare(a.sortKey(), b.sortKey()) })
@@ -168,6 +177,9 @@ func (c *planExecutor) applyChannel(ctx context.Context, action string, change *
 	s := c.desired.Channels[name]
 	change.Warning = s.Policy.Warning()
 	switch action {
+	case actionDetach:
+		_, err := c.AlterChannel(ctx, c.actor, name, policy.Patch{DeadLetterTo: new("")})
+		return err
 	case spec.ActionDelete:
 		return c.applyDestructive(ctx, change, catalog.DeleteChannel{Name: name, Force: c.force})
 	case spec.ActionCreate:
@@ -213,6 +225,7 @@ func (c *planExecutor) applyDestructive(ctx context.Context, change *spec.Change
 func (c *planExecutor) applyLink(ctx context.Context, action string, change *spec.Change) error {
 	name := change.Name
 	s := c.desiredLinks[name]
+	change.Warning = patternWarning(s.Match)
 	switch action {
 	case spec.ActionDelete:
 		return c.DeleteLink(ctx, c.actor, c.existingLinks[name])
@@ -225,6 +238,19 @@ func (c *planExecutor) applyLink(ctx context.Context, action string, change *spe
 		RewriteKey: s.RewriteKey, KeepKey: s.RewriteKey == nil, Enabled: &enabled,
 	})
 	return err
+}
+
+// patternWarning points out characters that YAML keeps in a pattern, but that probably came from pasting it.
+func patternWarning(m spec.Match) string {
+	pattern := *cmp.Or(m.Pattern, new(""))
+	found := literal.UnusualSpace(pattern)
+	if strings.ContainsAny(pattern, "“”„") {
+		found = "a typographic quote"
+	}
+	if found == "" {
+		return ""
+	}
+	return "The pattern has " + found + ", so it matches only routing keys that have it too."
 }
 
 // applyRelay applies a planned change to a relay. Like DeclareRelay, it rejects new settings for an existing one.

@@ -142,7 +142,7 @@ func (c *planExecutor) applyPoint(ctx context.Context, action string, change *sp
 	if action == spec.ActionDelete {
 		return points.Delete(ctx, c.db, c.actor, s.Stream, s.Point)
 	}
-	change.Warning = s.Retry.Warning()
+	change.Warning = cmp.Or(patternWarning(*s.Match), s.Retry.Warning())
 	patch := points.Patch{Match: s.Match}
 	if action == spec.ActionChange {
 		s.Match = nil // Alter sets the filter; Declare rejects a changed filter or partition count

@@ -46,11 +46,15 @@ func (a appliedConfig) afterApplying(c spec.Configuration, file string, changes 
 			next.Unlisted = append(next.Unlisted, it)
 		}
 	}
+	deleted := map[itemKey]bool{}
 	for _, change := range changes {
-		if change.Action == spec.ActionKeep {
-			next.Unlisted = append(next.Unlisted, itemKey{change.Kind, change.Name})
+		it := itemKey{change.Kind, change.Name}
+		if deleted[it] = change.Action == spec.ActionDelete; change.Action == spec.ActionKeep {
+			next.Unlisted = append(next.Unlisted, it)
 		}
 	}
+	// The sections that c omits are inherited, except for what was deleted together with a pruned channel.
+	a.Configuration = withoutDependents(a.Configuration, func(channel string) bool { return deleted[itemKey{kindChannel, channel}] })
 	if c.Channels == nil {
 		next.Configuration.Channels = a.Configuration.Channels
 	}
@@ -102,9 +106,7 @@ func (d currentCatalog) plan(before appliedConfig, c spec.Configuration, prune b
 				from = blanks[s]
 			}
 		}
-		change.Settings = slices.DeleteFunc(from.Until(to), func(s spec.SettingChange) bool {
-			return s.Setting == pausedSetting && (len(s.To) == 0 || len(s.From) == 0 && string(s.To) == `""`)
-		})
+		change.Settings = slices.DeleteFunc(from.Until(to), func(s spec.SettingChange) bool { return d.isNoChange(s, c) })
 		if exists && (from["kind"] != to["kind"] || from["mode"] != to["mode"]) { // this change will fail, and the settings are not comparable
 			change.Settings = slices.DeleteFunc(change.Settings, func(s spec.SettingChange) bool { return strings.HasPrefix(s.Setting, "policy.") })
 		}
@@ -130,6 +132,19 @@ func (d currentCatalog) plan(before appliedConfig, c spec.Configuration, prune b
 		return cmp.Or(cmp.Compare(kindIndex(a.Kind), kindIndex(b.Kind)), cmp.Compare(a.Name, b.Name))
 	})
 	return changes, governed
+}
+
+// isNoChange reports whether a difference from the configuration c is not worth a change.
+func (d currentCatalog) isNoChange(s spec.SettingChange, c spec.Configuration) bool {
+	switch s.Setting {
+	case pausedSetting:
+		return len(s.To) == 0 || len(s.From) == 0 && string(s.To) == `""`
+	case "parkIn": // a point whose parking queue was deleted stops like one that has none, and is exported as such
+		var queue string
+		return len(s.To) == 0 && json.Unmarshal(s.From, &queue) == nil && !hasQueue(d.Configuration, queue) && !hasQueue(c, queue)
+	default:
+		return false
+	}
 }
 
 // unmanagedLinks returns the links between the channels of c that neither a configuration nor Leat itself declared, and

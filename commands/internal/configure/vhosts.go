@@ -148,36 +148,6 @@ func (g policyResolver) switchPolicies(name string, s spec.ChannelSpec, from, to
 	return s
 }
 
-// Export returns the catalog as a configuration, without exclusive queues. If access is true, it includes users and
-// virtual hosts, and omits channel settings that come from their policies.
-func Export(c spec.Catalog, access bool) spec.Configuration {
-	all := c.Configuration
-	if !access {
-		all.Users, all.VHosts = nil, nil
-	}
-	g, implied := currentCatalog{c}.newPolicyResolver(), map[string]string{} // implied holds the alternate exchanges set by policies
-	all.Channels = maps.Clone(c.Channels)
-	for name, s := range c.Channels {
-		if vhost := vhostOf(s); c.Exclusive[name] {
-			delete(all.Channels, name)
-		} else if len(all.VHosts[vhost].Policies) > 0 {
-			bare := g.switchPolicies(name, s, g.currentVHosts[vhost], rabbitmq.VHost{})
-			bare.Policy = bare.Policy.Without(g.withChannelDefaults(spec.ChannelSpec{Kind: s.Kind, Mode: s.Mode}).Policy)
-			if all.Channels[name] = bare; bare.AMQP.Fallback != s.AMQP.Fallback {
-				implied[name] = s.AMQP.Fallback
-			}
-		}
-		if s := all.Channels[name]; s.Policy.DeadLetterTo != nil && c.Exclusive[*s.Policy.DeadLetterTo] {
-			s.Policy.DeadLetterTo = nil
-			all.Channels[name] = s
-		}
-	}
-	all.Links = slices.DeleteFunc(slices.Clone(c.Links), func(l spec.LinkSpec) bool {
-		return c.Exclusive[l.Source] || c.Exclusive[l.Target] || l.Match.Type == catalog.MatchUnmatched && implied[l.Source] == l.Target
-	})
-	return all
-}
-
 func (c *planExecutor) applyVHost(ctx context.Context, action string, change *spec.Change) error {
 	command := catalog.DeleteVHost(change.Name)
 	if s := c.desired.VHosts[change.Name]; action != spec.ActionDelete {
