@@ -2,7 +2,9 @@ package httpapi
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"net/http"
 	"net/url"
@@ -12,6 +14,7 @@ import (
 	"unicode/utf8"
 
 	"leat/api"
+	"leat/commands"
 	"leat/eventstore"
 	"leat/eventstore/literal"
 )
@@ -25,7 +28,7 @@ var rawMessageFields = []struct {
 		m.RoutingKey = text
 		return nil
 	}},
-	{"priority", "Leat-Priority", "priority, 0 to 9", func(m *api.Message, text string) error {
+	{"priority", "Leat-Priority", "priority, 0 to 9 or the queue's maxPriority", func(m *api.Message, text string) error {
 		n, err := literal.Int(text)
 		if err != nil || int64(int(n)) != n {
 			return fmt.Errorf("must be a whole number from 0 to 9, not %.100q", text)
@@ -171,18 +174,29 @@ func parseNDJSONBody(c *call, data []byte) (*publishBody, error) {
 	}
 	p := &publishBody{}
 	for line := range bytes.Lines(literal.Text(data)) {
-		line = bytes.Trim(line, " \t\r\n")
+		line = bytes.TrimSpace(line)
 		if len(line) == 0 {
 			continue
 		}
 		if err := p.checkMessageLimits(c); err != nil {
 			return nil, err
 		}
-		if err := p.add(decodeMessage(line)); err != nil {
+		if err := p.add(decodeLine(line)); err != nil {
 			return nil, err
 		}
 	}
 	return p, nil
+}
+
+// decodeLine reads one message of NDJSON. If the body is JSON in another layout, the error says so.
+func decodeLine(line []byte) (commands.Message, error) {
+	m, err := decodeMessage(line)
+	if e, ok := errors.AsType[*eventstore.Error](err); ok && e.Field == "" {
+		explained := *e
+		explained.Message = cmp.Or(literal.JSONLineFault(line), e.Message)
+		return m, &explained
+	}
+	return m, err
 }
 
 // isCloudEvent reports whether a request has the required attributes of a CloudEvent as headers. In this binary

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"unicode"
 	"unicode/utf8"
 )
 
@@ -46,6 +47,9 @@ func JSONFault(data []byte) (line int, fault string) {
 	if strings.Contains(e.Error(), "max depth") {
 		return line, fmt.Sprintf("it is nested too deeply in column %d", column)
 	}
+	if cause := pastedCause(found, data[len(before):], strings.Contains(e.Error(), "in string literal")); cause != "" {
+		return line, fmt.Sprintf("column %d has %s", column, cause)
+	}
 	fault = fmt.Sprintf("unexpected %q in column %d", string(found), column)
 	for _, x := range expectedInputByError {
 		if strings.Contains(e.Error(), x[0]) {
@@ -53,4 +57,53 @@ func JSONFault(data []byte) (line int, fault string) {
 		}
 	}
 	return line, fault
+}
+
+// pastedCause explains an unexpected character that comes with text from a document or a chat. rest begins with it.
+func pastedCause(found rune, rest []byte, inString bool) string {
+	switch space := UnusualSpace(string(found)); {
+	case found == '\t' && inString:
+		return `a tab inside a string; write it as \t`
+	case space != "":
+		return space + "; use an ordinary space"
+	case bytes.HasPrefix(rest, []byte("```")):
+		return "a Markdown fence; remove the lines with ```"
+	case strings.ContainsRune("“”„‘’", found):
+		return `a typographic quote; use "`
+	default:
+		return ""
+	}
+}
+
+// UnusualSpace names the first character in text that looks like an ordinary space or like nothing, such as "a no-break
+// space". It returns "" if there is none.
+func UnusualSpace(text string) string {
+	for _, r := range text {
+		switch {
+		case strings.ContainsRune("\u00a0\u2007\u202f", r):
+			return "a no-break space"
+		case strings.ContainsRune("\u200b\u2060\ufeff", r):
+			return "a zero-width space"
+		case r != ' ' && unicode.Is(unicode.Zs, r):
+			return fmt.Sprintf("the Unicode space %U", r)
+		}
+	}
+	return ""
+}
+
+// JSONLineFault explains a rejected line of JSON Lines whose file does not have one value on each line. It returns ""
+// for other faults. The line has no white space at its ends.
+func JSONLineFault(line []byte) string {
+	switch item, isArray := bytes.CutPrefix(line, []byte("[")); {
+	case isArray && (len(item) == 0 || bytes.HasPrefix(bytes.TrimSpace(item), []byte("{"))):
+		return "This is one JSON array instead of a line for each message; jq -c '.[]' converts it."
+	case string(line) == "{":
+		return "This JSON object has several lines, but a message must be on one; jq -c . converts it."
+	case bytes.Contains(line, []byte("}\r{")):
+		return "The lines end with a carriage return alone; they need a line feed."
+	case bytes.HasSuffix(line, []byte(",")) && json.Valid(line[:len(line)-1]):
+		return "This is not JSON: remove the comma at the end of the line."
+	default:
+		return ""
+	}
 }

@@ -43,7 +43,7 @@ var separatorRemover = strings.NewReplacer("-", "", "_", "", " ", "")
 // Keyword returns the choice that text spells, ignoring case and word separators: FIFO is fifo, and drop-oldest is
 // dropOldest. Other text is returned unchanged, for validation to refuse.
 func Keyword(text string, choices ...string) string {
-	bare := separatorRemover.Replace(text)
+	bare := separatorRemover.Replace(strings.TrimSpace(text))
 	for _, choice := range choices {
 		if strings.EqualFold(bare, separatorRemover.Replace(choice)) {
 			return choice

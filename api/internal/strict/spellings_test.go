@@ -57,7 +57,17 @@ func TestFaultsOfNamedLists(t *testing.T) {
 
 func TestInvisibleMistakesAreNamed(t *testing.T) {
 	t.Parallel()
-	for file, cause := range map[string]string{"channels:\n\ta: {}": "Line 2 is indented with a tab", "links:\u00a0x\nusers: {}": "Line 1 has a no-break space"} {
+	for file, cause := range map[string]string{
+		"channels:\n\ta: {}":                      "This is not YAML. Line 2 is indented with a tab",
+		"links:\u00a0x\nusers: {}":                "Line 1 has a no-break space",
+		"channels:\n\u00a0\u00a0a: {}":            "line 2 has a no-break space",
+		"channels:\n  a:\n    mode:\u202ffifo":    "line 3 has a no-break space",
+		"\u200bchannels: {}":                      "line 1 has a zero-width space",
+		"```yaml\nchannels: {}\n```":              "This is not YAML. Line 1 is a Markdown fence",
+		"Save this\n~~~\nchannels: {}\n~~~":       "Line 2 is a Markdown fence",
+		"{\n\t\"channels\": {}\n\t\"links\": []}": "a comma or a closing bracket is missing",
+		"channels: {\"a\u00a0b\": {} {}}":         "a comma or a closing bracket is missing",
+	} {
 		_, err := strict.DecodeYAML[api.Configuration]([]byte(file))
 		require.ErrorContains(t, err, cause)
 	}

@@ -106,6 +106,7 @@ func decodeNodes[T any](file *yaml.Node) (v T, err error) {
 		}
 		found := t.locatePointer(file.Content[0], at)
 		fault.Index, fault.Line, fault.Field = -1, found.line, truncateName(strings.Join(found.fieldPath, "."))
+		fault.Message = withSpaceHint(fault.Message, at.LastToken(), found)
 		faults = append(faults, *fault)
 		if at == "" {
 			break

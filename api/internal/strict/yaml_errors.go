@@ -10,6 +10,7 @@ import (
 	yaml "go.yaml.in/yaml/v4"
 
 	"leat/eventstore"
+	"leat/eventstore/literal"
 )
 
 // parserErrorRewrites maps prefixes of common YAML parser errors to clearer messages.
@@ -25,6 +26,8 @@ var parserErrorRewrites = [][2]string{
 	{"found character that cannot start any token", "a name or value begins with a character that is not allowed there"},
 	{"did not find expected alphabetic or numeric character", "* or & is not followed by the name of an anchor"},
 	{"unknown anchor", "* refers to an anchor that the file does not define"},
+	{"found a tab character", "the indentation is wrong"},
+	{"did not find expected <document start>", "text follows the end of the document"},
 	{"no documents", "the file is empty"},
 	{"expected single document", "the file has several documents; join them, without the line ---"},
 }
@@ -41,7 +44,12 @@ func yamlSyntaxError(data []byte, err error) error {
 			text = words[1]
 		}
 	}
-	refusal := eventstore.NewError(eventstore.InvalidRequest, "This is not YAML: %s.%s", text, syntaxErrorHint(data, line))
+	refusal := eventstore.NewError(eventstore.InvalidRequest, "This is not YAML: %s.", text)
+	if at, hint := syntaxErrorHint(data, line); hint != "" && at == line { // the parser describes only the consequence
+		refusal.Message = fmt.Sprintf("This is not YAML. Line %d %s.", at, hint)
+	} else if hint != "" {
+		refusal.Message += fmt.Sprintf(" Line %d %s.", at, hint)
+	}
 	refusal.Line = line
 	return refusal
 }
@@ -53,31 +61,47 @@ var (
 	// commentInBrackets matches an unquoted value such as #.paid inside brackets. YAML reads it as a comment, which
 	// swallows the closing bracket.
 	commentInBrackets = regexp.MustCompile(`[:,\[]\s+#[^\s].*[}\]]|[:,\[]\s+#\s*[,}\]]|\[#`)
+	// quotedText matches a value in quotes, where any space is harmless.
+	quotedText = regexp.MustCompile(`"[^"]*"|'[^']*'`)
 )
 
 // syntaxErrorHint scans the file up to the given line number for common mistakes that the YAML parser does not explain,
-// including invisible characters.
-func syntaxErrorHint(data []byte, last int) (cause string) {
-	n := 0
+// including invisible characters. It returns the last one, with its line.
+func syntaxErrorHint(data []byte, last int) (at int, hint string) {
+	n, isJSON := 0, bytes.HasPrefix(bytes.TrimSpace(data), []byte("{")) // JSON may be indented with tabs
 	for line := range bytes.Lines(data) {
 		n++
-		switch line = bytes.TrimLeft(line, " "); {
+		line = bytes.TrimLeft(line, " ")
+		switch space := literal.UnusualSpace(string(quotedText.ReplaceAll(line, nil))); {
 		case n > last:
-			return cause
-		case bytes.HasPrefix(line, []byte("\t")):
-			cause = fmt.Sprintf(" Line %d is indented with a tab; use spaces.", n)
-		case bytes.ContainsRune(line, '\u00a0'):
-			cause = fmt.Sprintf(" Line %d has a no-break space.", n)
-		case bytes.HasPrefix(line, []byte("//")):
-			cause = fmt.Sprintf(" Line %d begins with //, but comments begin with #.", n)
-		case bytes.HasPrefix(line, []byte("```")):
-			cause = fmt.Sprintf(" Line %d is a Markdown fence.", n)
+			return at, hint
 		case bytes.HasPrefix(line, []byte("#")):
+		case bytes.HasPrefix(line, []byte("\t")) && !isJSON:
+			at, hint = n, "is indented with a tab; use spaces"
+		case space != "":
+			at, hint = n, "has "+space+"; use an ordinary space"
+		case bytes.HasPrefix(line, []byte("//")):
+			at, hint = n, "begins with //, but comments begin with #"
+		case bytes.HasPrefix(line, []byte("```")), bytes.HasPrefix(line, []byte("~~~")):
+			at, hint = n, "is a Markdown fence; remove it"
 		case commentInBrackets.Match(line):
-			cause = fmt.Sprintf(` Line %d has a value that begins with #, which starts a comment: put it in quotes, as in "#.paid".`, n)
+			at, hint = n, `has a value that begins with #, which starts a comment: put it in quotes, as in "#.paid"`
 		case n == last && leadingReservedChar.Match(line):
-			cause = fmt.Sprintf(" Line %d has a value that begins with %c: put it in quotes.", n, leadingReservedChar.FindSubmatch(line)[1][0])
+			at, hint = n, fmt.Sprintf("has a value that begins with %c: put it in quotes", leadingReservedChar.FindSubmatch(line)[1][0])
 		}
 	}
-	return cause
+	return at, hint
+}
+
+// withSpaceHint adds the cause to the error of a name or value that has an unusual space. YAML takes such a character for
+// text, so a line that is indented with it is valid, but has another meaning.
+func withSpaceHint(message, name string, at sourceLocation) string {
+	line, space := at.line, literal.UnusualSpace(name)
+	if space == "" {
+		line, space = at.value.Line, literal.UnusualSpace(at.value.Value)
+	}
+	if space == "" {
+		return message
+	}
+	return fmt.Sprintf("%s (line %d has %s; use an ordinary space)", strings.TrimSuffix(message, "."), line, space)
 }

@@ -6,12 +6,15 @@ import (
 	"unicode/utf8"
 
 	"leat/eventstore"
+	"leat/eventstore/literal"
 )
 
 // Name checks the name of a channel, a relay or a schedule.
 func (f *Faults) Name(field, s string) {
 	if s == "" {
 		f.Invalid(-1, field, "is missing")
+	} else if space := literal.UnusualSpace(s); space != "" {
+		f.Invalid(-1, field, "has %s, but %s", space, eventstore.NameRule)
 	} else if !eventstore.IsName(s) {
 		f.Invalid(-1, field, eventstore.NameRule)
 	}

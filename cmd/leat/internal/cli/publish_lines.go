@@ -3,6 +3,7 @@ package cli
 import (
 	"bufio"
 	"bytes"
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -32,6 +33,7 @@ const (
 type lineBatch struct {
 	text         []byte
 	lineNumbers  []int          // line number of each message in the input, from 1
+	firstLine    []byte         // as it was read
 	errorByIndex map[int]string // by index in the batch: why the broker will refuse a payload of --lines, or ""
 }
 
@@ -53,6 +55,7 @@ func publishLines(c *call, in io.Reader, partial bool, format lineEncoder) error
 	add, done := showCounter("publishing", progressbar.OptionShowCount(), progressbar.OptionShowIts())
 	defer done()
 	var sum publishTotals
+	isOneArray := false // an array on one line is a valid payload, but seldom meant as one
 	for line := 0; ; {
 		b, err := readBatch(reader, &line, format)
 		if err != nil {
@@ -62,14 +65,18 @@ func publishLines(c *call, in io.Reader, partial bool, format lineEncoder) error
 			break
 		}
 		if err := publishBatch(c, b, partial, &sum); err != nil {
-			return fmt.Errorf("publish lines %d to %d, after %d messages were published%s: %w",
-				b.lineNumbers[0], b.lineNumbers[len(b.lineNumbers)-1], sum.published, b.inputFormatHint(), err)
+			return fmt.Errorf("publish lines %d to %d, after %d messages were published: %w",
+				b.lineNumbers[0], b.lineNumbers[len(b.lineNumbers)-1], sum.published, err)
 		}
 		add(len(b.lineNumbers))
+		isOneArray = sum.published+sum.refused == 1 && literal.JSONLineFault(b.firstLine) != ""
 	}
 	done()
 	if sum == (publishTotals{}) {
 		c.printNote("the input has no lines")
+	}
+	if isOneArray && sum.published == 1 {
+		c.printNote("the input is one JSON array, and became one message; jq -c '.[]' makes a line of each item")
 	}
 	if !c.machineReadable {
 		err := c.printResult(nil, "published %s in %s, %d of them duplicates, up to position %d",
@@ -95,6 +102,9 @@ func readBatch(r *bufio.Reader, line *int, format lineEncoder) (lineBatch, error
 			*line++
 		}
 		if text = bytes.TrimSpace(text); len(text) > 0 {
+			if b.firstLine == nil {
+				b.firstLine = text
+			}
 			message, fault := format(text)
 			b.errorByIndex[len(b.lineNumbers)] = fault
 			b.text = append(append(b.text, message...), '\n')
@@ -127,21 +137,17 @@ func (f *publishFlags) newLineEncoder() (lineEncoder, error) {
 	// Replace line breaks from --headers with spaces, because each message must fit on one NDJSON line. The JSON's
 	// meaning stays the same.
 	begin := []byte(strings.NewReplacer("\n", " ", "\r", " ").Replace(string(fields[:len(fields)-1])) + `,"payload":`)
-	const notJSON = "This is not JSON."
-	refused := []byte{0xff}
+	refused := []byte{0xff} // takes the place of an invalid line, so that the broker rejects it with its index in the batch
 	return func(payload []byte) ([]byte, string) {
-		// Send a line that is not JSON unwrapped, so that the broker rejects it with its index in the batch.
 		switch payload = bytes.TrimLeft(payload, "\ufeff"); {
-		case len(payload) == 0 || !utf8.Valid(payload):
-			return refused, notJSON
-		case !wire.Valid(payload):
-			return payload, notJSON
+		case !utf8.Valid(payload) || !wire.Valid(payload):
+			return refused, whyNotJSON(payload)
 		case f.routingKeyField == "":
 			return slices.Concat(begin, payload, []byte("}")), ""
 		}
 		key, fault := keyInField(payload, f.routingKeyField)
 		if fault != "" {
-			return refused, fault
+			return refused, cmp.Or(literal.JSONLineFault(payload), fault)
 		}
 		return slices.Concat(begin, payload, []byte(`,"routingKey":`), key, []byte("}")), ""
 	}, nil
@@ -158,16 +164,10 @@ func isJSONLines(payload []byte) bool {
 	return n > 1
 }
 
-// inputFormatHint returns a hint if the input does not seem to have one message per line.
-func (b lineBatch) inputFormatHint() string {
-	switch {
-	case b.lineNumbers[0] == 1 && b.text[0] == '[':
-		return " (the input is a JSON array, which jq -c '.[]' turns into lines)"
-	case bytes.Contains(b.text, []byte("}\r{")):
-		return " (the lines end with a carriage return alone)"
-	default:
-		return ""
-	}
+// whyNotJSON says what is wrong with a line that is not JSON.
+func whyNotJSON(line []byte) string {
+	_, fault := literal.JSONFault(line)
+	return cmp.Or(literal.JSONLineFault(line), "This is not JSON: "+cmp.Or(fault, "it is not UTF-8")+".")
 }
 
 func publishBatch(c *call, b lineBatch, partial bool, sum *publishTotals) error {
