@@ -304,3 +304,93 @@ func TestChangesSayHowManyMessagesTheyDrop(t *testing.T) {
 		}
 	}
 }
+
+func TestUserWithManyPermissions(t *testing.T) {
+	t.Parallel()
+	s := setupUsers(t)
+	var permissions []api.Permission
+	for i := range 100 {
+		permissions = append(permissions, may(fmt.Sprintf("team%02d.#", i), "read"))
+		if name := fmt.Sprint("user", i); i == 3 || i == 99 {
+			s.user(name, "application", permissions...)
+			require.Equal(t, permissions, read[api.User](s.must(200, "GET", "/v1/users/"+name, "")).Permissions)
+		}
+	}
+}
+
+// Queues are pruned together with those that take their dead letters, whatever their names.
+func TestPruningDeadLetterQueues(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	const kept = `events: {kind: exchange, type: fanout}, ledger: {mode: fifo}`
+	s.apply(`channels: {` + kept + `, orders: {policy: {deadLetterTo: failed}}, failed: {}, old: {policy: {deadLetterTo: events}},
+		ping: {policy: {deadLetterTo: pong}}, pong: {policy: {deadLetterTo: ping}}}`)
+	s.declare("by-hand", `{"policy":{"deadLetterTo":"failed"}}`)
+	const file = `{channels: {` + kept + `}, links: [{source: events, target: ledger}]}` // no dead letters reach ledger any more
+	require.Contains(t, s.must(409, "POST", "/v1/config/apply?prune=true", file).problem().Detail, "takes the dead letters of by-hand.")
+	s.must(204, "DELETE", "/v1/channels/by-hand", "")
+	s.converge(file)
+	require.Len(t, read[api.ChannelList](s.must(200, "GET", "/v1/channels", "")).Channels, 2)
+}
+
+// An export has its empty sections, so that a rollback removes the first object of a kind. Others can still apply it.
+func TestExportOfEmptySections(t *testing.T) {
+	t.Parallel()
+	open := setup(t)
+	export := open.export("")
+	require.JSONEq(t, `{"channels":{},"links":[],"points":[],"relays":{},"mirrors":{},"schedules":{},"vhosts":{}}`, export)
+
+	s := setupUsers(t)
+	s.apply(`{channels: {a: {}, b: {}}, links: [{source: a, target: b}], users: {shop: {}}, vhosts: {shop: {}}}`)
+	require.Equal(t, "delete channel a\ndelete channel b\ndelete link a -> b\n", s.user("olga", "operator").apply(export, "prune=true"))
+	require.Equal(t, "delete vhost shop\n", s.apply(export, "prune=true"))
+}
+
+// A point and a relay outlive the queue that they name. An export leaves that out, and so still applies.
+func TestExportAfterDeletingAQueue(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	s.outbox()
+	const points = `points: [{stream: sales, point: revenue, parkIn: parked}]`
+	s.apply(`{channels: {sales: {kind: stream}, parked: {}}, relays: {outbox: {topic: out, channel: parked}}, ` + points + `}`)
+	s.must(204, "DELETE", "/v1/channels/parked", "")
+	export := read[api.Configuration](s.must(200, "GET", "/v1/config", ""))
+	require.Empty(t, export.Relays)
+	require.Empty(t, export.Points[0].ParkIn)
+	require.Empty(t, s.plan(points), "an export of an earlier release still names the queue")
+
+	const without = `points: [{stream: sales, point: revenue}]`
+	require.Empty(t, s.plan(without))
+	require.Contains(t, s.plan("channels: {parked: {}}\n"+without), `parkIn:"parked">`, "the point would park there again")
+	s.declare("parked", `{}`)
+	require.Contains(t, s.export(""), `"parkIn":"parked"`)
+}
+
+// Text from a web page or a chat is read if it is unambiguous. Otherwise the response names the cause.
+func TestPastedFiles(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	s.apply("channels: {a: {}, q: {mode: fifo\u00a0}}")
+	for file, cause := range map[string]string{
+		"channels: {\u00a0b: {}}":                                    "has a no-break space",
+		"channels: {b: {policy: {deadLetterTo: a\u00a0}}}":           "has a no-break space",
+		"links: [{source: q, target: a, match: {pattern: a\u00a0}}]": "The pattern has a no-break space",
+		"links: [{source: q, target: a, match: {pattern: “a.*”}}]":   "The pattern has a typographic quote",
+	} {
+		require.Contains(t, string(s.must(200, "POST", "/v1/config/plan", file).body), cause, file)
+	}
+	lines := header{"Content-Type": "application/x-ndjson"}
+	s.must(201, "POST", "/v1/channels/q/messages", "\u00a0{\"payload\":1}\u00a0\r\n\u00a0\n", lines)
+	for body, cause := range map[string]string{
+		`[{"payload":1},{"payload":2}]`:     "one JSON array",
+		"[\n  {\"payload\":1}\n]":           "one JSON array",
+		"{\n  \"payload\":1\n}":             "has several lines",
+		"{\"payload\":1},\n{\"payload\":2}": "the comma at the end",
+		"{\"payload\":1}\r{\"payload\":2}":  "carriage return",
+		"```jsonl\n{\"payload\":1}\n```":    "Markdown fence",
+		"{\"payload\":\u00a01}":             "no-break space",
+		"{\"payload\":\"name\tprice\"}":     "a tab",
+	} {
+		require.Contains(t, s.call("POST", "/v1/channels/q/messages", body, lines).problem().Detail, cause, body)
+	}
+}
