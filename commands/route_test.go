@@ -355,14 +355,16 @@ func naive(kinds map[string]string, links []commands.Link, l letter) []copied {
 	seen := map[string]bool{}
 	front := []copied{{l.channel, l.key}}
 	found := []copied{}
+	rewritten := map[string]bool{} // channels that the message reaches with a replaced key
 	for len(front) > 0 {
 		var next []copied
 		for _, link := range links {
 			for _, at := range front {
-				if link.Source != at.target || seen[link.Target] || !takes(links, link, at, l.headers) {
+				if link.Source != at.target || seen[link.Target] || !takes(links, link, at, l.headers, rewritten[at.target]) {
 					continue
 				}
 				seen[link.Target] = true
+				rewritten[link.Target] = rewritten[at.target] || link.RewriteKey != nil
 				key := at.key
 				if link.RewriteKey != nil {
 					key = *link.RewriteKey
@@ -382,10 +384,10 @@ func naive(kinds map[string]string, links []commands.Link, l letter) []copied {
 }
 
 // takes reports whether a link matches a message that has reached the link's source channel.
-func takes(links []commands.Link, link commands.Link, at copied, headers string) bool {
+func takes(links []commands.Link, link commands.Link, at copied, headers string, rewritten bool) bool {
 	if link.Enabled && link.Match.Type == commands.MatchUnmatched {
 		return !slices.ContainsFunc(links, func(l commands.Link) bool {
-			return l.Source == link.Source && l.Match.Type != commands.MatchUnmatched && takes(links, l, at, headers)
+			return l.Source == link.Source && l.Match.Type != commands.MatchUnmatched && takes(links, l, at, headers, rewritten)
 		})
 	}
 	have := map[string]any{}
@@ -395,7 +397,9 @@ func takes(links []commands.Link, link commands.Link, at copied, headers string)
 	keys := []string{at.key}
 	more, _ := have["amqp-keys"].([]any)
 	for _, key := range more {
-		keys = append(keys, key.(string))
+		if !rewritten {
+			keys = append(keys, key.(string))
+		}
 	}
 	return link.Enabled && slices.ContainsFunc(keys, func(key string) bool { return admits(link.Match, key, have) })
 }

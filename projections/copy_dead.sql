@@ -65,10 +65,10 @@ begin
                 from jsonb_array_elements(r.headers -> 'leat-deaths') with ordinality d (death, n)
             ) d
             cross join lateral unnest(r.ids, r.origins) i (id, origin)
-            left join lateral ( -- AMQP messages with extra routing keys, which are dropped once a dead_letter_key applies
+            left join lateral ( -- messages with extra routing keys, which are dropped once a dead_letter_key applies
                 select e.headers
                 from leat_core.event(coalesce(i.origin, i.id)) e
-                where channel.amqp is not null and e.headers ? 'amqp-keys'
+                where (channel.amqp is not null or channel.dead_letter_key is not null) and e.headers ? 'amqp-keys'
                   and (r.headers ? 'amqp-keys') is not true
             ) o on true
             where r.ctid = any (runs)

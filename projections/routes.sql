@@ -59,7 +59,8 @@ $$;
 -- link may give the copy another key.
 --
 -- The header amqp-keys has more routing keys. They count like the message's own key, which the
--- copies keep.
+-- copies keep. A link that gives a copy another key replaces them too, so that the publisher cannot
+-- choose the way from there on.
 --
 -- The function is stable, so that all its statements use one snapshot. The caller holds shared
 -- locks of the channels (leat_core.lock_class('channel')). So leat_core.delete_channel deletes no
@@ -77,6 +78,7 @@ declare
     at_channels integer[];
     at_keys     text[];
     own_keys    text[];  -- the keys that copies keep
+    rewritten   boolean[]; -- a link has replaced the key
     keyed       boolean; -- some message has the header amqp-keys
     -- The links that messages follow in this step of the search. found_at holds indexes into the frontier arrays, such
     -- as at_indexes.
@@ -106,14 +108,16 @@ begin
     while at_indexes is not null loop
         at_keys := own_keys;
         if keyed then
-            select array_agg(k.n), array_agg(k.channel), array_agg(k.key), array_agg(k.own)
-            into at_indexes, at_channels, at_keys, own_keys
+            select array_agg(k.n), array_agg(k.channel), array_agg(k.key), array_agg(k.own), array_agg(k.rewritten)
+            into at_indexes, at_channels, at_keys, own_keys, rewritten
             from (
-                select a.n, a.channel, a.own as key, a.own from unnest(at_indexes, at_channels, own_keys) a (n, channel, own)
+                select a.n, a.channel, a.own as key, a.own, a.rewritten
+                from unnest(at_indexes, at_channels, own_keys, rewritten) a (n, channel, own, rewritten)
                 union all
-                select a.n, a.channel, k.key #>> '{}', a.own
-                from unnest(at_indexes, at_channels, own_keys) a (n, channel, own)
+                select a.n, a.channel, k.key #>> '{}', a.own, a.rewritten
+                from unnest(at_indexes, at_channels, own_keys, rewritten) a (n, channel, own, rewritten)
                 cross join lateral jsonb_path_query(routes_of.headers[a.n], '$."amqp-keys"[*] ? (@.type() == "string")') k (key)
+                where a.rewritten is not true
             ) k;
         end if;
 
@@ -239,11 +243,12 @@ begin
             where (a.n, a.channel) not in (select at_indexes[f.i], at_channels[f.i] from unnest(found_at) f (i));
         end if;
 
-        select array_agg(m.n) as msg_indexes, array_agg(m.target_id) as targets, array_agg(m.key) as keys,
+        select array_agg(m.n) as msg_indexes, array_agg(m.target_id) as targets, array_agg(m.key) as keys, array_agg(m.rewritten) as rewritten,
             array_agg(c.kind <> 'exchange') as keeps, array_agg(c.linked) as linked, bool_or(c.linked) as goes_on
         into hit
         from (
-            select distinct on (f.n, f.target_id) f.n, f.target_id, coalesce(f.rewrite_key, own_keys[f.i]) as key
+            select distinct on (f.n, f.target_id) f.n, f.target_id, coalesce(f.rewrite_key, own_keys[f.i]) as key,
+                f.rewrite_key is not null or rewritten[f.i] as rewritten
             from (
                 select at_indexes[f.i] as n, f.*
                 from unnest(found_at, found_links, found_ends, found_keys) f (i, id, target_id, rewrite_key)
@@ -261,9 +266,9 @@ begin
 
         seen_indexes := seen_indexes || hit.msg_indexes;
         seen := seen || hit.targets;
-        select array_agg(h.n), array_agg(h.target), array_agg(h.key)
-        into at_indexes, at_channels, own_keys
-        from unnest(hit.msg_indexes, hit.targets, hit.keys, hit.linked) h (n, target, key, linked)
+        select array_agg(h.n), array_agg(h.target), array_agg(h.key), array_agg(h.rewritten)
+        into at_indexes, at_channels, own_keys, rewritten
+        from unnest(hit.msg_indexes, hit.targets, hit.keys, hit.rewritten, hit.linked) h (n, target, key, rewritten, linked)
         where h.linked;
     end loop;
 end

@@ -54,10 +54,11 @@ type headerLink struct {
 	rule matching.Rule
 }
 
-// hop is a link that a message follows, with the message's routing key before the link.
+// hop is a link that a message follows, with the message's routing keys before the link.
 type hop struct {
 	*link
-	key string
+	key      string
+	moreKeys []string // from the header amqp-keys
 }
 
 // Router routes messages by a Table, and reuses its buffers. It is not safe for concurrent use.
@@ -81,7 +82,7 @@ func (r *Router) Route(key string, headers []byte) []Route {
 	}
 	clear(r.reached)
 	r.routes, r.nextHops = r.routes[:0], r.nextHops[:0]
-	r.followLinks(r.Table.source, key, h)
+	r.followLinks(r.Table.source, key, h.Keys, h)
 	for len(r.nextHops) > 0 {
 		r.hops, r.nextHops = r.nextHops, r.hops[:0]
 		slices.SortFunc(r.hops, func(a, b hop) int { return cmp.Compare(a.id, b.id) })
@@ -91,13 +92,13 @@ func (r *Router) Route(key string, headers []byte) []Route {
 			}
 			r.reached[hop.target] = true
 			if hop.rewriteKey != nil {
-				hop.key = *hop.rewriteKey
+				hop.key, hop.moreKeys = *hop.rewriteKey, nil
 			}
 			if hop.target.storesMessages {
 				r.routes = append(r.routes, Route{hop.target.id, hop.key})
 			}
 			if hop.target.hasLinks {
-				r.followLinks(hop.target, hop.key, h)
+				r.followLinks(hop.target, hop.key, hop.moreKeys, h)
 			}
 		}
 	}
@@ -105,9 +106,9 @@ func (r *Router) Route(key string, headers []byte) []Route {
 }
 
 // followLinks adds the links of a channel that match a message to the next hops.
-func (r *Router) followLinks(from *node, key string, h matching.Headers) {
+func (r *Router) followLinks(from *node, key string, moreKeys []string, h matching.Headers) {
 	matched := from.appendKeyMatches(append(r.matched[:0], from.matchAllLinks...), key)
-	for _, more := range h.Keys {
+	for _, more := range moreKeys {
 		matched = from.appendKeyMatches(matched, more)
 	}
 	for _, l := range from.headerLinks {
@@ -119,7 +120,7 @@ func (r *Router) followLinks(from *node, key string, h matching.Headers) {
 		matched = append(matched, from.fallbackLinks...)
 	}
 	for _, l := range matched {
-		r.nextHops = append(r.nextHops, hop{l, key})
+		r.nextHops = append(r.nextHops, hop{l, key, moreKeys})
 	}
 	r.matched = matched
 }
