@@ -14,7 +14,7 @@ type Message struct {
 	PayloadBase64 []byte          `json:"payloadBase64,omitzero" doc:"any bytes, in base64"`
 	ContentType   string          `json:"contentType,omitempty" doc:"default application/json for payload, and application/octet-stream for payloadBase64"`
 	Headers       json.RawMessage `json:"headers,omitempty" doc:"a JSON object with at most 32 KiB and 32 levels; the broker keeps the names exactly"`
-	Priority      int             `json:"priority,omitempty" minimum:"0" maximum:"9" doc:"messages with a higher priority are delivered first; a FIFO queue and a stream accept 0 only"`
+	Priority      int             `json:"priority,omitempty" minimum:"0" maximum:"255" doc:"messages with a higher priority are delivered first; at most 9, or the queue's maxPriority if that is higher; a FIFO queue and a stream accept 0 only"`
 	Delay         Duration        `json:"delay,omitempty" doc:"time from now before which the message is not delivered. A stream accepts neither delay, deliverAt, ttl nor expiresAt"`
 	DeliverAt     *time.Time      `json:"deliverAt,omitempty" doc:"time before which the message is not delivered; instead of delay"`
 	TTL           Duration        `json:"ttl,omitempty" doc:"time from now after which the message expires; default 0s: never"`

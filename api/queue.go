@@ -11,7 +11,7 @@ type PollRequest struct {
 	Max         int      `json:"max,omitempty" minimum:"1" maximum:"1000" doc:"maximum number of messages; default 10; large payloads make it fewer"`
 	Wait        Duration `json:"wait,omitempty" doc:"long polling: how long to wait for the first message, at most 60s; default 0s"`
 	Lease       Duration `json:"lease,omitempty" doc:"lease of the messages; default: the lease of the queue's policy"`
-	RoutingKeys []string `json:"routingKeys,omitempty" nullable:"false" doc:"only messages with these routing keys"`
+	RoutingKeys []string `json:"routingKeys,omitempty" nullable:"false" doc:"only messages with these routing keys; an empty list takes any message"`
 	Consumer    string   `json:"consumer,omitempty" maxLength:"255" doc:"name of the consumer in the log; default: the Leat-Client header, or else the remote host"`
 	Ack         []string `json:"ack,omitempty" nullable:"false" maxItems:"10000" doc:"receipts to acknowledge first, such as those of the previous poll; they never wait for a message"`
 }
@@ -93,7 +93,7 @@ type FailedReceipt struct {
 type MessagePatch struct {
 	Delay     *Duration  `json:"delay,omitempty" doc:"time from now before which the message is not delivered; 0s: deliver it now"`
 	DeliverAt *time.Time `json:"deliverAt,omitempty" doc:"time before which the message is not delivered"`
-	Priority  *int       `json:"priority,omitempty" minimum:"0" maximum:"9" doc:"messages with a higher priority are delivered first; a FIFO queue accepts 0 only"`
+	Priority  *int       `json:"priority,omitempty" minimum:"0" maximum:"255" doc:"messages with a higher priority are delivered first; at most 9, or the queue's maxPriority if that is higher; a FIFO queue accepts 0 only"`
 }
 
 // WaitingMessage says when a message is delivered.

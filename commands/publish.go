@@ -46,7 +46,7 @@ type PublishRequest = publish.PublishRequest
 //	Payload     []byte          // any bytes; delivered as they were published
 //	ContentType string          // default JSON
 //	Headers     json.RawMessage // a JSON object; keeps names and values, but not their order and number format
-//	Priority    int             // 0 to 9, higher first; 0 in a FIFO queue and in a stream
+//	Priority    int             // 0 to 9 or the queue's maxPriority, higher first; 0 in a FIFO queue and in a stream
 //	Delay       time.Duration   // deliver the message after this time; not in a stream
 //	DeliverAt   time.Time       // deliver the message from then on; at most 24 h ago; not in a stream
 //	TTL         time.Duration   // do not deliver the message after this time; 0: no limit; not in a stream

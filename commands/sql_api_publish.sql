@@ -24,8 +24,8 @@ $$;
 
 -- Returns what is wrong with a message, beginning with the name of the field, or null.
 create function leat_core.message_fault(
-    mode text, payload bytea, key text, headers jsonb, content_type text, priority smallint, deliver_at timestamptz, expires_at timestamptz,
-    dedup_id text
+    mode text, max_priority smallint, payload bytea, key text, headers jsonb, content_type text, priority smallint, deliver_at timestamptz,
+    expires_at timestamptz, dedup_id text
 ) returns text
 language plpgsql as $$ -- no SET clause: inherits the planner settings and search path of its caller
 declare
@@ -45,8 +45,10 @@ begin
             end);
     end if;
     if priority <> 0 or coalesce(deliver_at, expires_at) is not null then
+        -- An exchange passes any priority on, and each queue behind it caps its own copy.
+        max_priority := case when mode = 'standard' then greatest(max_priority, 9) when mode in ('fifo', 'stream') then 9 else 255 end;
         fault := coalesce(fault, case
-            when priority not between 0 and 9 then 'priority must be from 0 to 9'
+            when priority not between 0 and max_priority then 'priority must be from 0 to ' || max_priority
             when deliver_at not between clock_timestamp() - interval '24 hours' and clock_timestamp() + interval '10 years'
                 then 'deliverAt must be at most 24 h ago and at most 10 years ahead'
             when expires_at not between clock_timestamp() and clock_timestamp() + interval '10 years'
@@ -194,7 +196,8 @@ begin
             when u.n > count then 'payloads has fewer elements than another array'
             when u.given is null then 'payload must not be null'
             when u.payload is null then 'payload is text, but written like a bytea, as hex digits: cast it, as in $1::bytea'
-            else leat_core.message_fault(entry.mode, u.payload, u.key, u.header, u.content_type, u.priority, u.deliver_at, u.expires_at, u.dedup_id)
+            else leat_core.message_fault(entry.mode, entry.max_priority, u.payload, u.key, u.header, u.content_type, u.priority, u.deliver_at,
+                u.expires_at, u.dedup_id)
             end as fault
         from unnest(payloads, bytes, routing_keys, headers, content_types, priorities, deliver_ats, expires_ats, dedup_ids)
             with ordinality u (given, payload, key, header, content_type, priority, deliver_at, expires_at, dedup_id, n)
@@ -269,8 +272,8 @@ begin
     -- own type would run with the rights of the owner.
     if pg_typeof(payload) = any ('{text,json}'::regtype[]) and not starts_with(payload::text, E'\\x') then
         bytes := convert_to(payload::text, 'UTF8');
-        select c.id, c.mode into entry from leat.channels c where c.name = channel and c.deleted_at is null;
-        if found and leat_core.message_fault(entry.mode, bytes, routing_key, headers, content_type, priority, deliver_at, expires_at, dedup_id) is null then
+        select c.id, c.mode, c.max_priority into entry from leat.channels c where c.name = channel and c.deleted_at is null;
+        if found and leat_core.message_fault(entry.mode, entry.max_priority, bytes, routing_key, headers, content_type, priority, deliver_at, expires_at, dedup_id) is null then
             if caused_by is not null then
                 select c.headers, c.data into headers, data from leat_core.place_causes(caused_by, publish.headers) c;
             end if;

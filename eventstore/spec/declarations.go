@@ -83,7 +83,7 @@ type ScheduleSpec struct {
 	PayloadBase64 []byte          `json:"payloadBase64,omitzero" doc:"any bytes, in base64"`
 	ContentType   string          `json:"contentType,omitempty" doc:"default application/json for payload, and application/octet-stream for payloadBase64"`
 	Headers       json.RawMessage `json:"headers,omitempty" doc:"a JSON object; the broker adds leat-schedule and leat-due-at"`
-	Priority      int             `json:"priority,omitempty" minimum:"0" maximum:"9"`
+	Priority      int             `json:"priority,omitempty" minimum:"0" maximum:"255"`
 	TTL           Duration        `json:"ttl,omitempty" doc:"time after which a message expires; default 0s: never"`
 }
 

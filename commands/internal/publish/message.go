@@ -21,7 +21,7 @@ type Message struct {
 	Payload     []byte          // any bytes; delivered as they were published
 	ContentType string          // default JSON
 	Headers     json.RawMessage // a JSON object; keeps names and values, but not their order and number format
-	Priority    int             // 0 to 9, higher first; 0 in a FIFO queue and in a stream
+	Priority    int             // 0 to 9 or the queue's maxPriority, higher first; 0 in a FIFO queue and in a stream
 	Delay       time.Duration   // deliver the message after this time; not in a stream
 	DeliverAt   time.Time       // deliver the message from then on; at most 24 h ago; not in a stream
 	TTL         time.Duration   // do not deliver the message after this time; 0: no limit; not in a stream
@@ -81,8 +81,8 @@ func (m *Message) check(f *check.Faults, i int, ch core.Channel, now time.Time, 
 	} else if err := check.Headers(m.Headers); err != nil {
 		f.Invalid(i, "headers", "%v", err)
 	}
-	if m.Priority < 0 || m.Priority > most.maxPriority {
-		f.Invalid(i, "priority", "must be from 0 to %d", most.maxPriority)
+	if highest := max(most.maxPriority, highestPriority(ch)); m.Priority < 0 || m.Priority > highest {
+		f.Invalid(i, "priority", "must be from 0 to %d", highest)
 	}
 	if m.ExpectedVersion != nil && *m.ExpectedVersion < 0 {
 		f.Invalid(i, "expectedVersion", "must not be negative")
@@ -90,6 +90,18 @@ func (m *Message) check(f *check.Faults, i int, ch core.Channel, now time.Time, 
 	m.checkCauses(f, i)
 	m.checkTimes(f, i, now)
 	m.checkAllowedFields(f, i, ch)
+}
+
+// highestPriority returns the highest priority that a channel can use. An exchange passes any on, and each queue behind it caps
+// its own copy. leat_core.message_fault has the same rule.
+func highestPriority(ch core.Channel) int {
+	switch {
+	case ch.Exchange:
+		return check.AMQPPriority
+	case ch.FIFO || ch.Stream:
+		return 0
+	}
+	return ch.MaxPriority
 }
 
 // checkAllowedFields records an error for fields that the channel does not allow.

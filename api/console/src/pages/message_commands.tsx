@@ -81,8 +81,8 @@ function Change({ of, over }: Props) {
       <Field name="Deliver it in" hint="Such as 30s, 10m or 2h. Leave it empty to keep the time.">
         <input value={delay} onInput={(e) => setDelay(e.currentTarget.value.trim())} />
       </Field>
-      <Field name="Priority" hint="0 to 9. Higher ones are delivered first. A FIFO queue has 0 only.">
-        <input type="number" min="0" max="9" required value={priority} onInput={(e) => setPriority(e.currentTarget.value)} />
+      <Field name="Priority" hint="0 to 9, or to maxPriority. Higher ones are delivered first. A FIFO queue has 0 only.">
+        <input type="number" min="0" max="255" required value={priority} onInput={(e) => setPriority(e.currentTarget.value)} />
       </Field>
     </Command>
   )

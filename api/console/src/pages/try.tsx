@@ -140,7 +140,7 @@ function Publish({ channel, secured }: { channel: Channel; secured: boolean }) {
           )}
           {channel.kind !== 'stream' && channel.mode !== 'fifo' && (
             <Field name="Priority">
-              <input {...field('priority')} type="number" min="0" max="9" placeholder="0" />
+              <input {...field('priority')} type="number" min="0" max="255" placeholder="0" />
             </Field>
           )}
         </div>

@@ -111,7 +111,7 @@ func (f *publishFlags) addContentFlags(flags *pflag.FlagSet) {
 	flags.StringVarP(&f.routingKey, "key", "k", "", "routing key, up to 255 bytes")
 	flags.VarP(&f.headerPairs, "header", "H", "header as name=value (repeatable)")
 	flags.StringVar(&f.headers, "headers", "", "all headers as a JSON object")
-	flags.IntVar(&f.priority, "priority", 0, "0 to 9; messages with a higher priority are delivered first; a FIFO queue accepts 0 only")
+	flags.IntVar(&f.priority, "priority", 0, "0 to 9, or to the queue's higher --max-priority; messages with a higher priority are delivered first; a FIFO queue accepts 0 only")
 	flags.DurationVar(&f.ttl, "ttl", 0, "time from the publish after which the message expires; 0: never")
 	flags.StringVar(&f.contentType, "content-type", "", "content type of the payload")
 	flags.StringVarP(&f.file, "file", "f", "", "file with the payload")

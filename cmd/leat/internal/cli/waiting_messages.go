@@ -23,7 +23,7 @@ func alterCommand(c *cli) *cobra.Command {
 	}
 	cmd.Flags().Var(&at, "deliver-at", "time before which the message is not delivered")
 	cmd.Flags().DurationVar(&delay, "delay", 0, "time from now before which the message is not delivered; 0: deliver it now")
-	cmd.Flags().IntVar(&priority, "priority", 0, "0 to 9; messages with a higher priority are delivered first; a FIFO queue accepts 0 only")
+	cmd.Flags().IntVar(&priority, "priority", 0, "0 to 9, or to the queue's higher --max-priority; messages with a higher priority are delivered first; a FIFO queue accepts 0 only")
 	cmd.RunE = c.withBroker(func(c *call) error {
 		id, err := c.secondArgMessageID()
 		if err != nil {
