@@ -56,6 +56,9 @@ func (b Broker) Ack(ctx context.Context, req SettleRequest) (SettleResult, error
 //	Reason     string         // stored in the log and the dead letter, truncated to 1,024 bytes
 //	ErrorClass string         // a class in the queue's NonRetryable list dead-letters the message at once
 //	Stack      string         // stack trace and chain of causes, of which the log keeps 8 KiB
+//	// Requeue is for AMQP: "failed" or "returned", as in RabbitMQ's x-delayed-retry-type. If the queue delays such
+//	// retries, that overrides Delay.
+//	Requeue string
 type NackRequest = deliver.NackRequest
 
 // Actions of a nack.

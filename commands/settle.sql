@@ -19,6 +19,7 @@ create function leat_core.settle(
     error_class text default null,
     running     interval[] default null, -- per receipt, how long a handler has had the message; null: since delivery
     stack       text default null,
+    requeue     text default null,       -- see leat_core.fail_runs
     out statuses    smallint[], -- for each receipt: 0 settled, 1 not in flight
     out lease_until timestamptz,
     out lease_ends  timestamptz[] -- each receipt's lease deadline, if the queue has a processing timeout
@@ -53,7 +54,7 @@ begin
     statuses := held.statuses;
     case action
         when 'retry' then
-            perform leat_core.fail_runs(channel, now_, 'message.retried', actor, span, details, held.runs);
+            perform leat_core.fail_runs(channel, now_, 'message.retried', actor, span, details, held.runs, requeue);
         when 'deadLetter' then
             perform leat_core.dead_letter_runs(channel, now_, actor, 'rejected', details, held.runs);
         when 'non_retryable' then

@@ -10,6 +10,21 @@ language sql immutable as $$
     select coalesce(amqp -> 'policyArguments' ->> name, amqp -> 'arguments' ->> name)
 $$;
 
+-- Returns how long a queue's x-delayed-retry-* arguments hold back a message that is requeued after this many attempts,
+-- or null if they do not apply. As in RabbitMQ, only failures make the delay grow, and an invalid value counts as absent.
+create function leat_core.delayed_retry(amqp jsonb, failed boolean, attempts integer) returns interval
+language plpgsql immutable as $$
+declare
+    shortest bigint := substring(leat_core.amqp_argument(amqp, 'x-delayed-retry-min') from '^[1-9][0-9]{0,11}$');
+    longest  bigint := substring(leat_core.amqp_argument(amqp, 'x-delayed-retry-max') from '^[1-9][0-9]{0,11}$');
+begin
+    if shortest is null or (leat_core.amqp_argument(amqp, 'x-delayed-retry-type') in ('all', case when failed then 'failed' else 'returned' end)) is not true then
+        return null;
+    end if;
+    return least(shortest::float8 * case when failed then greatest(attempts, 1) else 1 end, coalesce(longest, shortest)) * interval '1 ms';
+end
+$$;
+
 -- Returns how many more messages the connected consumers of a queue can take.
 create function leat_core.consumer_room(queue leat.channels) returns bigint
 language plpgsql stable as $$
@@ -20,10 +35,10 @@ begin
     if queue.amqp is null or queue.paused <> '' then
         return 0;
     end if;
-    select case when bool_or(u.single_since is not null) then (array_agg(c.prefetch order by u.single_since))[1] else sum(c.prefetch) end
+    select case when bool_or(u.single_since is not null) then (array_agg(c.prefetch order by u.single_since, c.n))[1] else sum(c.prefetch) end
     into prefetch
     from leat.queue_uses u
-    cross join lateral jsonb_to_recordset(u.connected) c (prefetch integer)
+    cross join lateral rows from (jsonb_to_recordset(u.connected) as (prefetch integer)) with ordinality c (prefetch, n)
     where u.channel_id = queue.id and u.consumers > 0;
     if prefetch is null then
         return 0;

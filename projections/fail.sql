@@ -8,13 +8,15 @@ create function leat_core.fail_runs(
     actor   text,
     delay   interval,
     data    jsonb,
-    runs    tid[]
+    runs    tid[],
+    requeue text default null -- failed or returned: an AMQP client requeues the messages, and delayed retry overrides delay
 ) returns void
 language plpgsql as $$ -- runs under its callers' settings
 declare
-    attempt record;
-    due     timestamptz;
-    final   boolean := coalesce(data ->> 'errorClass' = any (channel.non_retryable), false);
+    attempt   record;
+    held_back interval;
+    due       timestamptz;
+    final     boolean := coalesce(data ->> 'errorClass' = any (channel.non_retryable), false);
 begin
     for attempt in
         select r.deliveries as count, r.fifo and coalesce((
@@ -27,8 +29,11 @@ begin
         group by 1, 2
         order by 1, 2
     loop
+        if channel.amqp is not null and (requeue is not null or delay is null) then
+            held_back := leat_core.delayed_retry(channel.amqp, requeue is distinct from 'returned', attempt.count);
+        end if;
         -- The jitter only shortens the delay, so max_delay stays the upper bound.
-        due := now_ + coalesce(delay, (1 - channel.jitter * random()) * least(channel.max_delay, channel.base_delay
+        due := now_ + coalesce(held_back, delay, (1 - channel.jitter * random()) * least(channel.max_delay, channel.base_delay
             * case when channel.retry_strategy = 'fixed' then 1 else power(2, least(attempt.count, 40) - 1) end));
         if not final and not attempt.probe and (channel.max_deliveries = 0 or attempt.count < channel.max_deliveries) then
             perform leat_core.move_runs(now_, kind, channel.id, actor, attempt.runs, due, data => data);

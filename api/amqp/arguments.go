@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"reflect"
 	"slices"
+	"strings"
 
 	"leat/api/amqp/internal/codec"
 	"leat/commands"
@@ -79,6 +80,35 @@ func (a declareAttributes) checkEquivalent(declared declareAttributes, what rabb
 			name, what, formatArgument(a.Arguments[name]), formatArgument(declared.Arguments[name]))
 	}
 	return nil
+}
+
+// warnAboutArguments logs the arguments that have no effect. AMQP has no way to tell the client.
+func (c *connection) warnAboutArguments(channel string, warnings []string) {
+	if len(warnings) > 0 {
+		c.server.Logger.Warn("AMQP arguments are ignored", "channel", channel, "actor", c.actor, "warnings", warnings)
+	}
+}
+
+// redeclarationWarnings names the delayed retry arguments that a redeclaration tries to change. RabbitMQ refuses that, but
+// programs rely on Leat's accepting it.
+func (a declareAttributes) redeclarationWarnings(declared declareAttributes) (warnings []string) {
+	for name, value := range parseAttributes(a.json()).Arguments {
+		if strings.HasPrefix(name, "x-delayed-retry-") && !deepEqual(value, declared.Arguments[name]) {
+			warnings = append(warnings, name+" has no effect: the queue exists with "+formatArgument(declared.Arguments[name]))
+		}
+	}
+	return warnings
+}
+
+// consumerWarnings is rabbitmq.Warnings for the arguments of basic.consume. Leat has no mirrored queues, so there is no
+// failover on which to cancel.
+func consumerWarnings(arguments codec.Table) (warnings []string) {
+	for _, f := range arguments {
+		if strings.HasPrefix(f.Name, "x-") && !slices.Contains([]string{"x-priority", "x-stream-offset", "x-cancel-on-ha-failover"}, f.Name) {
+			warnings = append(warnings, f.Name+" has no equivalent")
+		}
+	}
+	return warnings
 }
 
 func formatArgument(value any) string {

@@ -65,9 +65,9 @@ func (ch *channel) handleMethod(m codec.Method) error { //nolint:cyclop // one c
 	case *codec.BasicAck:
 		return ch.settle(m.DeliveryTag, m.Multiple, acked)
 	case *codec.BasicNack:
-		return ch.settle(m.DeliveryTag, m.Multiple, settlementKindOf(m.Requeue))
+		return ch.settle(m.DeliveryTag, m.Multiple, returned.orRejected(m.Requeue))
 	case *codec.BasicReject:
-		return ch.settle(m.DeliveryTag, false, settlementKindOf(m.Requeue))
+		return ch.settle(m.DeliveryTag, false, failed.orRejected(m.Requeue))
 	case *codec.BasicQos:
 		return ch.handleBasicQos(m)
 	case *codec.ChannelOpen:
@@ -212,7 +212,7 @@ func (ch *channel) closeOnAckTimeout(timeout time.Duration) {
 		<-c.ended
 	}
 	ch.connection.sendMethod(ch.id, &codec.ChannelClose{ReplyCode: f.code, ReplyText: f.Error()})
-	ch.requeueUnsettled()
+	ch.requeueUnsettled(failed)
 }
 
 // handleWhileClosing discards the methods that arrive on a channel that the broker has closed. The client may be closing it at the
@@ -247,7 +247,7 @@ func (ch *channel) stopAndRequeue() {
 	if ch.tx != nil {
 		ch.rollbackTransaction()
 	}
-	ch.requeueUnsettled()
+	ch.requeueUnsettled(failed)
 	for _, c := range consumers {
 		c.close()
 	}
@@ -300,7 +300,7 @@ func (ch *channel) handleBasicRecover(requeue bool, resp codec.Method) error {
 	if !requeue {
 		return newFault(notImplemented, "requeue=false")
 	}
-	ch.requeueUnsettled()
+	ch.requeueUnsettled(returned)
 	return ch.reply(resp == nil, resp)
 }
 

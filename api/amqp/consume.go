@@ -54,6 +54,7 @@ func (ch *channel) consume(m *codec.BasicConsume) error {
 		queueID: found.ID, vhost: parseAttributes(found.AMQP).VHost, onAutoDeleteQueue: found.Kind == commands.Queue && parseAttributes(found.AMQP).AutoDelete,
 		exclusive: m.Exclusive, arguments: m.Arguments, onQuorumQueue: isQuorum(found), ended: make(chan struct{}), settleSignal: make(chan struct{}, 1),
 	}
+	ch.connection.warnAboutArguments(found.Name, consumerWarnings(m.Arguments))
 	c.tracksCauses = m.Arguments.Get(causeTrackingArgument) == true
 	if c.tag == "" {
 		c.tag = "amq.ctag-" + rand.Text()

@@ -163,7 +163,9 @@ func (ch *channel) ensureQueue(ctx context.Context, name string, m *codec.QueueD
 	}
 	d := c.queueDeclaration(name, m, found)
 	if err == nil {
-		return found, d.attributes.checkEquivalent(parseAttributes(found.AMQP), d.Address)
+		declared := parseAttributes(found.AMQP)
+		c.warnAboutArguments(found.Name, d.attributes.redeclarationWarnings(declared))
+		return found, d.attributes.checkEquivalent(declared, d.Address)
 	}
 	if strings.HasPrefix(m.Queue, "amq.") {
 		return found, newFault(accessRefused, "queue name '%s' contains reserved prefix 'amq.*'", name)

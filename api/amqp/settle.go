@@ -17,13 +17,17 @@ type settlementKind int
 
 const (
 	acked    settlementKind = iota
-	requeued                // requeued at its original position; the attempt counts
+	returned                // requeued at its original position, by basic.nack or basic.recover; the attempt counts
+	failed                  // likewise, by basic.reject or the end of the channel; only delayed retry tells the two apart
 	rejected                // the message becomes a dead letter
 )
 
-func settlementKindOf(requeue bool) settlementKind {
+func (k settlementKind) requeues() bool { return k == returned || k == failed }
+
+// orRejected returns the kind if the client asks to requeue, and otherwise rejected.
+func (k settlementKind) orRejected(requeue bool) settlementKind {
 	if requeue {
-		return requeued
+		return k
 	}
 	return rejected
 }
@@ -204,7 +208,7 @@ func (ch *channel) settle(tag uint64, multiple bool, how settlementKind) error {
 			continue
 		}
 		s.source.enqueueSettlement(s.settlement)
-		if _, queue := s.source.handle.(queueHandle); queue && how == requeued {
+		if _, queue := s.source.handle.(queueHandle); queue && how.requeues() {
 			s.source.hasRequeued = true
 		}
 	}
@@ -224,10 +228,10 @@ func (ch *channel) takeAllUnacked() (list []unackedDelivery) {
 }
 
 // requeueUnsettled requeues the client's unsettled messages.
-func (ch *channel) requeueUnsettled() {
+func (ch *channel) requeueUnsettled(how settlementKind) {
 	by := map[*deliverySource][]settlement{}
 	for _, d := range ch.takeAllUnacked() {
-		by[d.source] = append(by[d.source], settlement{d, requeued})
+		by[d.source] = append(by[d.source], settlement{d, how})
 	}
 	for from, list := range by {
 		from.storeByKind(list)
@@ -243,7 +247,7 @@ func (s *deliverySource) storeByKind(all []settlement) {
 	for _, one := range all {
 		by[one.kind] = append(by[one.kind], one)
 	}
-	for _, how := range []settlementKind{requeued, acked, rejected} { // rejects last: a dead letter routed back to the queue must follow requeued messages
+	for _, how := range []settlementKind{returned, failed, acked, rejected} { // rejects last: a dead letter routed back to the queue must follow requeued messages
 		list := by[how]
 		retry := s.connection.retrySettle
 		if how == acked { // acks need no per-attempt timeout here, because their batch has its own deadline
@@ -285,10 +289,14 @@ func (s *deliverySource) storeSettlements(ctx context.Context, how settlementKin
 }
 
 func nackRequestOf(how settlementKind, request commands.SettleRequest) commands.NackRequest {
-	if how == requeued {
-		return commands.NackRequest{SettleRequest: request, Action: commands.RetryAction, Delay: new(time.Duration)}
+	if how == rejected {
+		return commands.NackRequest{SettleRequest: request, Action: commands.DeadLetterAction}
 	}
-	return commands.NackRequest{SettleRequest: request, Action: commands.DeadLetterAction}
+	nack := commands.NackRequest{SettleRequest: request, Action: commands.RetryAction, Delay: new(time.Duration), Requeue: "failed"}
+	if how == returned {
+		nack.Requeue = "returned"
+	}
+	return nack
 }
 
 func receiptStrings(list []settlement) []string {

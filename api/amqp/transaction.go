@@ -95,7 +95,7 @@ func (ch *channel) markRequeued(list []txSettlement) {
 		}
 	}
 	for _, c := range ch.consumers {
-		if _, queue := c.handle.(queueHandle); queue && first[&c.deliverySource] == requeued && c.freeSlotCount() <= count[&c.deliverySource] {
+		if _, queue := c.handle.(queueHandle); queue && first[&c.deliverySource].requeues() && c.freeSlotCount() <= count[&c.deliverySource] {
 			c.hasRequeued = true
 		}
 	}

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"math"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -32,6 +33,27 @@ func Queue(vhost string, arguments map[string]any) (channel spec.ChannelSpec, fa
 		invalid = &s.invalid[0]
 	}
 	return channel, fallback, invalid
+}
+
+// Warnings describes the arguments of a queue or an exchange that Leat accepts but that have no effect, in order of their names. It
+// leaves out those about RabbitMQ's storage, and those without the prefix x-, which applications use for their own notes.
+func Warnings(exchange bool, arguments map[string]any) (warnings []string) {
+	s := argumentParser{arguments: maps.Clone(arguments)}
+	if exchange {
+		delete(s.arguments, delayedTypeKey)
+	} else {
+		s.translateQueue("/")
+	}
+	for _, e := range s.ineffective {
+		warnings = append(warnings, e.Name+" has no effect: it "+e.Rule)
+	}
+	for name := range s.arguments {
+		if key, ok := strings.CutPrefix(name, "x-"); ok && !slices.Contains(ignoredKeys, key) {
+			warnings = append(warnings, name+" has no equivalent")
+		}
+	}
+	slices.Sort(warnings)
+	return warnings
 }
 
 // Match translates the routing key and arguments of a binding to an exchange of this type.
@@ -86,8 +108,9 @@ const (
 
 // argumentParser consumes the arguments of a queue. An invalid argument is recorded and counts as absent.
 type argumentParser struct {
-	arguments map[string]any // the arguments not yet translated
-	invalid   []ArgumentError
+	arguments   map[string]any // the arguments not yet translated
+	invalid     []ArgumentError
+	ineffective []ArgumentError // invalid too, but RabbitMQ does not refuse them
 }
 
 func (s *argumentParser) fail(name, rule string) {
@@ -142,6 +165,15 @@ func (s *argumentParser) takeTimeout(name string) *spec.Duration {
 	return new(spec.Duration(max(time.Duration(n)*time.Millisecond, check.MinLease)))
 }
 
+func (s *argumentParser) takeDelayedRetry() {
+	if fault := delayedRetryFault(s.arguments); fault != nil {
+		s.ineffective = append(s.ineffective, *fault)
+	}
+	for _, name := range delayedRetryArguments {
+		delete(s.arguments, name)
+	}
+}
+
 // takeLengthLimit reads a queue length limit. In Leat 0 means unlimited, so a limit of 0 is stored as 1, and leat_core.excess
 // checks the original argument.
 func (s *argumentParser) takeLengthLimit(name string) *int64 {
@@ -185,6 +217,7 @@ func (s *argumentParser) translatePolicy(p *spec.PolicyPatch, kind string) {
 	p.MessageTTL = s.takeMilliseconds("x-message-ttl", 0)
 	p.DeleteAfter = s.takeMilliseconds("x-expires", 1)
 	p.ProcessingTimeout = s.takeTimeout("x-consumer-timeout")
+	s.takeDelayedRetry()
 	p.DeadLetterRetention = new(deadLetterRetention)
 	p.Limit.Messages, p.Limit.Bytes = s.takeLengthLimit("x-max-length"), s.takeLengthLimit("x-max-length-bytes")
 	if p.Limit.Messages != nil || p.Limit.Bytes != nil {

@@ -21,6 +21,19 @@ func DeclarationOf(vhost, channel string, c spec.ChannelSpec) Declaration {
 	return d
 }
 
+// Warning describes what is valid in a channel's declaration but probably unintended, including its AMQP arguments, or returns "".
+func Warning(c spec.ChannelSpec) string {
+	warning := c.Policy.Warning()
+	if c.AMQP == nil {
+		return warning
+	}
+	d := DeclarationOf("/", "", c)
+	for _, text := range Warnings(d.Exchange, d.Arguments) {
+		warning += " The argument " + text + "."
+	}
+	return strings.TrimSpace(warning)
+}
+
 // ResourceOf describes a channel as a queue or an exchange.
 func ResourceOf(vhost, channel string, c spec.ChannelSpec) Resource {
 	a, d := cmp.Or(c.AMQP, &spec.AMQPSpec{}), DeclarationOf(vhost, channel, c)

@@ -182,8 +182,8 @@ func (c *converter) importQueue(q Resource) {
 	for _, invalid := range s.invalid {
 		c.warn(invalid.Name+" was left out: "+invalid.Rule, at.warningLabel())
 	}
-	for name := range s.arguments {
-		if name = strings.TrimPrefix(name, "x-"); !slices.Contains(ignoredKeys, name) {
+	for name := range s.arguments { // addChannel warns about those with the prefix
+		if !strings.HasPrefix(name, "x-") && !slices.Contains(ignoredKeys, name) {
 			c.warn(name+" has no equivalent", at.warningLabel())
 		}
 	}
@@ -204,6 +204,9 @@ func (c *converter) addChannel(at Address, r Resource, arguments map[string]any)
 		c.warn("is the channel "+name+", because a channel cannot have its usual name", at.warningLabel())
 	case name == at.Qualified():
 		c.warn("is the channel "+name+", because its usual name is taken", at.warningLabel())
+	}
+	for _, warning := range Warnings(at.Exchange, arguments) {
+		c.warn(strings.TrimPrefix(warning, "x-"), at.warningLabel())
 	}
 	t := VHost{}.Translate(Declaration{Address: at, Arguments: arguments, AutoDelete: r.AutoDelete})
 	made := spec.ChannelSpec{Kind: t.Kind, Type: r.Type, Policy: t.Settings}

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"maps"
 	"math"
+	"reflect"
 	"slices"
 	"strconv"
 	"strings"
@@ -15,13 +16,13 @@ import (
 
 // policyKeys are the keys of a RabbitMQ policy definition that Leat implements.
 var policyKeys = strings.Fields(`alternate-exchange consumer-timeout dead-letter-exchange dead-letter-routing-key delivery-limit expires
-	max-age max-length max-length-bytes message-ttl overflow`)
+	delayed-retry-type delayed-retry-min delayed-retry-max max-age max-length max-length-bytes message-ttl overflow`)
 
 // ignoredKeys are arguments and policy keys about how RabbitMQ stores and replicates a queue.
 var ignoredKeys = strings.Fields(`queue-mode queue-version queue-master-locator queue-leader-locator quorum-initial-group-size
 	quorum-target-group-size target-group-size initial-cluster-size stream-max-segment-size-bytes stream-filter-size-bytes
 	max-in-memory-length max-in-memory-bytes ha-mode ha-params ha-sync-mode ha-sync-batch-size ha-promote-on-shutdown
-	ha-promote-on-failure dead-letter-strategy`)
+	ha-promote-on-failure dead-letter-strategy member-placement-tag`)
 
 type policy struct {
 	name, applyTo string
@@ -61,6 +62,10 @@ func policyEntryError(key string, value any) string {
 		if n, ok := value.(int64); !ok || n < 0 {
 			return "must be a number of milliseconds"
 		}
+	case strings.HasPrefix("x-"+key, delayedRetryPrefix): // the queue's own arguments may supply the other keys
+		arguments = map[string]any{delayedRetryType: "all", delayedRetryMin: 1}
+		arguments["x-"+key] = value
+		return cmp.Or(delayedRetryFault(arguments), &ArgumentError{}).Rule
 	case key == "max-age":
 		arguments[queueTypeKey] = stream
 	case key == alternateExchangeKey:
@@ -107,16 +112,20 @@ func (v VHost) policyOf(at Address, kind string) policy {
 }
 
 // merge combines a queue's declared arguments with the policy. Where both set a value, the policy wins for streams and
-// for the overflow setting of quorum queues. In other cases the lower value wins if both are numbers, and the declared
-// argument wins if not.
+// for the overflow and the delayed retry type of quorum queues. In other cases the lower value wins if both are numbers,
+// and the declared argument wins if not.
 func (p policy) merge(arguments map[string]any, kind string) map[string]any {
 	merged := map[string]any{}
 	maps.Copy(merged, arguments)
 	for key, value := range p.definition {
+		if kind != quorum && strings.HasPrefix("x-"+key, delayedRetryPrefix) {
+			continue
+		}
+		policyWins := kind == stream || kind == quorum && key == "overflow" || "x-"+key == delayedRetryType
 		own, isNumber := merged["x-"+key].(int64)
 		limit, _ := value.(int64)
 		lower := isNumber && uint64(limit) < uint64(own) // compared as unsigned, so that a negative (unlimited) value is the highest
-		if value != nil && (merged["x-"+key] == nil || lower || kind == stream || kind == quorum && key == "overflow") {
+		if value != nil && (merged["x-"+key] == nil || lower || policyWins) {
 			merged["x-"+key] = value
 		}
 	}
@@ -135,6 +144,11 @@ func policyArguments(declared, merged map[string]any) json.RawMessage {
 	changed := map[string]any{}
 	for name, value := range special {
 		if (declared[name] == value) != (merged[name] == value) {
+			changed[name] = merged[name]
+		}
+	}
+	for _, name := range delayedRetryArguments {
+		if !reflect.DeepEqual(declared[name], merged[name]) {
 			changed[name] = merged[name]
 		}
 	}

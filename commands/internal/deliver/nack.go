@@ -26,6 +26,9 @@ type NackRequest struct {
 	Reason     string         // stored in the log and the dead letter, truncated to 1,024 bytes
 	ErrorClass string         // a class in the queue's NonRetryable list dead-letters the message at once
 	Stack      string         // stack trace and chain of causes, of which the log keeps 8 KiB
+	// Requeue is for AMQP: "failed" or "returned", as in RabbitMQ's x-delayed-retry-type. If the queue delays such
+	// retries, that overrides Delay.
+	Requeue string
 }
 
 // nackOutcomes are the possible outcomes of each action. For example, a retry dead-letters
@@ -38,7 +41,7 @@ var nackOutcomes = map[string][]string{
 
 const nackSQL = `-- commands.nack
 select s.statuses, (select p.last_value from leat.position_seq p)
-from leat_core.settle($1, $2, $3, $4, nullif($8, ''), $5, nullif($6, ''), nullif($7, ''), stack => $9) s`
+from leat_core.settle($1, $2, $3, $4, nullif($8, ''), $5, nullif($6, ''), nullif($7, ''), stack => $9, requeue => nullif($10, '')) s`
 
 // Nack implements commands.Broker.Nack.
 func (dl *Deliverer) Nack(ctx context.Context, req NackRequest) (SettleResult, error) {
@@ -66,7 +69,7 @@ func (dl *Deliverer) nackSettlement(ctx context.Context, s settlement, req NackR
 	}
 	began := time.Now()
 	result, err := dl.settle(ctx, s, nackOutcomes[req.Action], nackSQL, s.channel.ID, deliveries, messages,
-		req.Action, delay, req.Reason, req.ErrorClass, s.actor, req.Stack)
+		req.Action, delay, req.Reason, req.ErrorClass, s.actor, req.Stack, req.Requeue)
 	dl.env.Traces.Settle(ctx, "nack", s.channel.Name, began, s.receipts, err)
 	dl.env.Metrics.Nacked[req.Action].Add(float64(result.Settled))
 	if err == nil && result.Settled > 0 {
