@@ -61,9 +61,10 @@ type Republish struct {
 	StartedAt  time.Time       `json:"startedAt"`
 	ChangedAt  time.Time       `json:"changedAt" doc:"when the republish last made progress"`
 
-	AckedBy string         `json:"ackedBy,omitempty"`
-	Again   bool           `json:"again,omitempty"`
-	Preview *RecallPreview `json:"preview,omitempty" doc:"only at the end of a dry run with ackedBy, ids or again"`
+	AckedBy   string         `json:"ackedBy,omitempty"`
+	Again     bool           `json:"again,omitempty"`
+	SkipLinks bool           `json:"skipLinks,omitempty" doc:"the copies stay in the target and follow none of its links, because the user may not publish to it"`
+	Preview   *RecallPreview `json:"preview,omitempty" doc:"only at the end of a dry run with ackedBy, ids or again"`
 }
 
 // RecallPreview shows which messages a recall would republish, and what they have caused.

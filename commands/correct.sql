@@ -56,9 +56,8 @@ begin
         array[coalesce(content_type, origin.content_type)],
         case when dead.priority > 0 and (entry.kind = 'exchange' or entry.mode = 'standard') then array[dead.priority] end,
         ttls => case when ttl is not null then array[ttl] end,
-        -- When correcting into the same queue, skip its links, which have already copied the original. Passing the
-        -- current routing version with no routes does that.
-        version => (select v.version from leat.route_versions v where v.channel_id = queue and entry.id = queue and entry.linked),
+        -- When correcting into the same queue, skip its links, which have already copied the original.
+        channels => case when entry.id = queue then '{}'::integer[] end,
         extras => array[jsonb_strip_nulls(jsonb_build_object('corrects', message_id, 'correctedOrigin', dead.origin, 'causedBy', origin.causes))]);
     id := (leat_core.confirm(w, target, actor))[1];
     routed := entry.kind <> 'exchange' or coalesce(cardinality(w.copies || w.channels::bigint[]), 0) > 0;

@@ -36,6 +36,8 @@ type RepublishRequest struct {
 	IDs     []eventstore.MessageID // up to 50,000 messages of the source; nil does not limit the range, and an empty list selects none
 	Again   bool                   // mark the copies with the header leat-recall, so that inboxes process them again
 
+	SkipLinks bool // keep the copies in the target, so that they follow none of its links
+
 	DryRun bool // count messages, and write nothing
 	// Selected gets each page of a dry run: the ids of all its messages, and a description of those that are among the first
 	// Describe messages of the dry run. An error ends the dry run. Default: none.
@@ -74,17 +76,18 @@ type republishState struct {
 const republishColumns = eventstore.RepublishColumns + `,
        coalesce(r.acked_by, ''),
        r.again is true,
+       r.skip_links is true,
        r.run,
        case when r.by_offset then 0 else r.last end,
        r::text`
 
 func (r *republishState) scanTargets() []any {
-	return append(r.Columns(), &r.AckedBy, &r.Again, &r.generation, &r.endPosition, &r.rowText)
+	return append(r.Columns(), &r.AckedBy, &r.Again, &r.SkipLinks, &r.generation, &r.endPosition, &r.rowText)
 }
 
 const planRepublishSQL = `-- commands.planRepublish
 select ` + republishColumns + `
-from leat_core.plan_republish($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, nullif($11, ''), nullif($12, ''), $13, $14) r`
+from leat_core.plan_republish($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, nullif($11, ''), nullif($12, ''), $13, $14, $15) r`
 
 const startRepublishSQL = `-- commands.startRepublish
 select ` + republishColumns + `
@@ -124,7 +127,7 @@ const (
 
 // Republish publishes again the messages that a channel had in a range of the past. The new
 // messages have the payloads, origins, headers, keys and priorities of the old ones, but
-// not their times. They come in the old order, and follow the links of the target. Nothing
+// not their times. They come in the old order, and follow the links of the target, unless SkipLinks is set. Nothing
 // detects duplicates: a range that is published twice is in the target twice. But with Again, of several selected copies
 // of one origin only the last is published. With AckedBy, the order is that of the acks.
 //
@@ -231,7 +234,7 @@ func (req *RepublishRequest) args(ids []eventstore.MessageID) []any {
 		pgtype.Int8{Int64: int64(req.From), Valid: req.From != 0},
 		pgtype.Int8{Int64: int64(req.To), Valid: req.To != 0},
 		req.FromOffset, req.ToOffset, stmt.Time(req.Since), stmt.Time(req.Until), pattern, req.Rate, req.Actor,
-		req.AckedBy, ids, req.Again,
+		req.AckedBy, ids, req.Again, req.SkipLinks,
 	}
 }
 

@@ -5,7 +5,7 @@
 -- Plans a republish without starting it, and returns the plan with id 0. source names a channel, or a deleted one if no
 -- current channel has that name. Null bounds do not limit the range. The range ends no later than the last event
 -- visible now, so that a republish never reads its own copies. Open transactions may still add events within the range,
--- so the caller must wait for them before starting. The last three parameters make it a recall; ids must be ascending.
+-- so the caller must wait for them before starting. acked_by, ids and again make it a recall; ids must be ascending.
 create function leat_core.plan_republish(
     source        text,
     target        text,
@@ -20,7 +20,8 @@ create function leat_core.plan_republish(
     actor         text,
     acked_by      text default null,
     ids           bigint[] default null,
-    again         boolean default false
+    again         boolean default false,
+    skip_links    boolean default false
 ) returns leat.republishes
 language plpgsql set search_path = '' set enable_seqscan = off set enable_bitmapscan = off as $$
 declare
@@ -53,7 +54,7 @@ begin
     plan := row(0, channel.id, (leat_core.live_channel(target, 'target')).id, coalesce(from_position, (select b.first_position from leat.log_begin b), 1),
         least(to_position, (select e.position from leat_core.events_before(null, 1) e)), since, until, pattern, rate, actor,
         clock_timestamp(), 1, channel.kind = 'stream' and ids is null, 0, 0, 0, 0,
-        0, 0, 0, 0, 0, 0, clock_timestamp(), false, acked_by, cardinality(ids), nullif(again, false));
+        0, 0, 0, 0, 0, 0, clock_timestamp(), false, acked_by, cardinality(ids), nullif(again, false), nullif(skip_links, false));
     if ids <> '{}' then
         unknown := (select unnest(ids) except select a.id from leat_core.arrivals(channel.id, ids[:width_bucket(last_assigned, ids)]) a order by 1 limit 1);
         if unknown < (select b.first_position from leat.log_begin b) then
@@ -163,7 +164,7 @@ begin
     select count(*) as many, count(m.bytes) as kept, count(*) filter (where m.wanted and m.bytes is null) as gone, max(array[m.place, m.id]) as last,
         coalesce(array_agg(row(m.n, 1, entry.id, entry.mode, null, null, r.source_id, m.id, m.origin, null, null, m.priority, m.key,
             null, null, r.actor, nullif(coalesce(m.headers - 'leat-recall' || recall_header, recall_header), '{}'))::leat.arrival)
-            filter (where m.bytes is not null and (timeout_ms is not null or entry.linked)), '{}') as messages,
+            filter (where m.bytes is not null and (timeout_ms is not null or entry.linked and r.skip_links is null)), '{}') as messages,
         array_agg(m.bytes) filter (where m.bytes is not null) as sizes,
         array_agg(m.id) filter (where m.bytes is not null and listing is not null) as selected,
         jsonb_agg(jsonb_build_object('id', m.id, 'routingKey', m.key, 'ackedBy', m.acked_by, 'ackedAt', m.acked_at))
@@ -196,7 +197,7 @@ begin
     else
         select coalesce(array_agg(i.n) filter (where i.status = 'stored'), '{}'), count(*) filter (where i.dead), bool_or(i.status = 'busy')
         into page_indexes, dead, busy
-        from leat_core.write_copies(page.messages, 'republish', false, timeout_ms) i;
+        from leat_core.write_copies(page.messages, 'republish', false, timeout_ms, r.skip_links) i;
         if busy then
             raise exception 'somebody publishes to where messages from % on go', page.messages[1].parent_id using errcode = '55P03';
         end if;

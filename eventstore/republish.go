@@ -21,10 +21,11 @@ type Republish struct {
 	ChangedAt  time.Time // time of the last page or resume
 	AckedBy    string    // name or pattern of the consumers whose acks select the messages; "" if none
 	Again      bool      // the copies are marked, so that inboxes process them again
+	SkipLinks  bool      // the copies stay in the target, and follow none of its links
 }
 
 // RepublishColumns is the SQL select list for a row of leat.republishes, aliased as r. Scan it into Republish.Columns.
-// It lacks AckedBy and Again, because the value of an exported constant must not change.
+// It lacks AckedBy, Again and SkipLinks, because the value of an exported constant must not change.
 const RepublishColumns = `r.id,
        (select c.name from leat.channels c where c.id = r.source_id),
        (select c.name from leat.channels c where c.id = r.target_id),

@@ -13,7 +13,8 @@
 --
 -- A broker passes the routes that it has computed, sorted by channel and message, with their version in
 -- leat.route_versions. If that version is missing or stale, the routes are computed here. If an exchange sends every
--- message to the same channel with its key unchanged, the broker passes only single_target.
+-- message to the same channel with its key unchanged, the broker passes only single_target. An empty array of channels
+-- without a version keeps the messages from following links.
 --
 -- A broker may also name a waiting consumer, for direct delivery (leat_core.deliver_parcel).
 create function leat_core.write_messages(
@@ -322,7 +323,7 @@ $$;
 
 -- Writes copies of messages that share their source and their channel. Returns a row for each copy that reaches a
 -- channel, and one for each message that was not stored.
-create function leat_core.write_copies(messages leat.arrival[], cause text, wait boolean, timeout_ms integer default 0)
+create function leat_core.write_copies(messages leat.arrival[], cause text, wait boolean, timeout_ms integer default 0, skip_links boolean default false)
 returns table (n integer, status leat.write_status, dead boolean)
 language plpgsql set search_path = '' as $$
 declare
@@ -331,7 +332,8 @@ begin
     w := (
         select leat_core.write_messages(messages[1].channel_id, wait, array_agg(m.routing_key), null, array_agg(m.actor), array_agg(m.headers),
             priorities => array_agg(m.priority), expires_ats => array_agg(m.expires_at), requests => array_agg(m.request), timeout_ms => timeout_ms,
-            cause => cause, source => messages[1].source_id, parents => array_agg(m.parent_id), origins => array_agg(m.origin_id))
+            cause => cause, source => messages[1].source_id, parents => array_agg(m.parent_id), origins => array_agg(m.origin_id),
+            channels => case when skip_links then '{}'::integer[] end)
         from unnest(messages) m
         having count(*) > 0);
     return query

@@ -46,7 +46,7 @@ begin
     end if;
     if target.id = single_target then
         targets := array[target];
-    elsif entry.linked or version is not null then
+    elsif entry.linked and channels is null or version is not null then
         select array(select c from leat.channels c where c.id = any (channels) order by c.id) into targets
         from leat.route_versions v
         where v.channel_id = entry.id and v.version = version;

@@ -15,7 +15,7 @@ type RepublishesFilter struct {
 	Limit  int    // 1 to MaxLimit; 0 is DefaultLimit
 }
 
-const republishColumns = eventstore.RepublishColumns + `, coalesce(r.acked_by, ''), r.again is true`
+const republishColumns = eventstore.RepublishColumns + `, coalesce(r.acked_by, ''), r.again is true, r.skip_links is true`
 
 const republishesSQL = `-- queries.Republishes
 select ` + republishColumns + `
@@ -61,5 +61,5 @@ func (q *Queries) Republish(ctx context.Context, id eventstore.Position) (events
 }
 
 func scanRepublish(row pgx.CollectableRow) (r eventstore.Republish, err error) {
-	return r, row.Scan(append(r.Columns(), &r.AckedBy, &r.Again)...)
+	return r, row.Scan(append(r.Columns(), &r.AckedBy, &r.Again, &r.SkipLinks)...)
 }

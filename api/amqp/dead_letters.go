@@ -6,6 +6,7 @@ import (
 
 	"leat/api/access"
 	"leat/api/amqp/internal/codec"
+	"leat/api/internal/entry"
 	"leat/commands"
 	"leat/commands/rabbitmq"
 )
@@ -118,5 +119,5 @@ func (c *connection) authorizeDeadLettering(m *codec.QueueDeclare) error {
 		return nil
 	}
 	return cmp.Or(c.authorize(access.Configure, "", rabbitmq.Read, c.queueAddress(cmp.Or(m.Queue, "amq.gen-"))),
-		c.authorize(access.Configure, "", rabbitmq.Write, c.exchangeAddress("")))
+		c.authorize(entry.DeadLetter.Target(), "", rabbitmq.Write, c.exchangeAddress("")))
 }

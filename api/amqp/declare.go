@@ -5,6 +5,7 @@ import (
 	"context"
 
 	"leat/api/access"
+	"leat/api/internal/entry"
 	"leat/commands"
 	"leat/commands/rabbitmq"
 	"leat/eventstore"
@@ -33,7 +34,7 @@ func (c *connection) authorizeDeclaration(ctx context.Context, d declaration) er
 	if !to.Exchange {
 		to = c.exchangeAddress("")
 	}
-	return cmp.Or(c.authorize(access.Configure, d.channelName, rabbitmq.Read, d.Address), c.authorize(access.Configure, fallback.Name, rabbitmq.Write, to))
+	return cmp.Or(c.authorize(access.Configure, d.channelName, rabbitmq.Read, d.Address), c.authorize(entry.DeadLetter.Target(), fallback.Name, rabbitmq.Write, to))
 }
 
 // createQueueOrExchange declares a channel under the policies of the virtual host. If another client took the name or changed the
@@ -58,6 +59,7 @@ func (c *connection) createQueueOrExchange(ctx context.Context, actor string, d 
 	})
 	switch {
 	case err == nil && changed[1].Created:
+		c.warnAboutArguments(d.channelName, rabbitmq.Warnings(d.Exchange, d.Arguments))
 		return channelToDeclared(changed[1].Channel), true, nil
 	case hasCode(err, eventstore.Busy) && c.server.Access.Refresh(ctx) == nil && c.server.Access.VHost(c.vhost).Revision != d.vhost.Revision:
 		return made, false, nil

@@ -8,6 +8,7 @@ import (
 
 	"leat/api/access"
 	"leat/api/amqp/internal/codec"
+	"leat/api/internal/entry"
 	"leat/commands"
 	"leat/commands/rabbitmq"
 	"leat/eventstore"
@@ -112,10 +113,10 @@ func (c *connection) ensureExchange(ctx context.Context, m *codec.ExchangeDeclar
 // it.
 func (c *connection) relinkAlternateExchange(ctx context.Context, exchange commands.Declared) error {
 	alternate := parseAttributes(exchange.AMQP).Fallback
-	may := func(channel string) bool {
-		return c.server.Access.Check(c.currentIdentity(), access.Configure, channel) == nil
+	allow := func(need access.Right, channel string) error {
+		return c.server.Access.Check(c.currentIdentity(), need, channel)
 	}
-	if alternate == "" || !may(exchange.Name) || !may(alternate) {
+	if permitted := entry.Link.Check(allow, exchange.Name, alternate) == nil; alternate == "" || !permitted {
 		return nil
 	}
 	_, err := c.server.Commands.Change(ctx, c.actor, commands.DeclareLink{
@@ -156,10 +157,10 @@ func (ch *channel) resolveBinding(ctx context.Context, from, to string, toExchan
 		b.source, err = c.findExchange(ctx, from)
 	}
 	if err == nil {
-		err = c.authorizeChange(rabbitmq.Write, target)
+		err = c.authorizeBindingEnd(rabbitmq.Write, target)
 	}
 	if err == nil {
-		err = c.authorizeChange(rabbitmq.Read, b.source)
+		err = c.authorizeBindingEnd(rabbitmq.Read, b.source)
 	}
 	if err != nil {
 		return b, err

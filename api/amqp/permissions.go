@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"leat/api/access"
+	"leat/api/internal/entry"
 	"leat/commands"
 	"leat/commands/rabbitmq"
 )
@@ -42,13 +43,18 @@ func (c *connection) authorizePublish(t publishTarget, channel string) error {
 	if channel == missingQueueSentinel { // the queue does not exist, and its lookup has already checked access
 		return nil
 	}
-	return c.authorize(access.Publish, channel, rabbitmq.Write, c.exchangeAddress(t.exchange))
+	return c.authorize(entry.Publish.Target(), channel, rabbitmq.Write, c.exchangeAddress(t.exchange))
 }
 
 // authorizeChange authorizes a change to a queue or exchange. It needs Leat's configure right, or RabbitMQ's permission for
 // op.
 func (c *connection) authorizeChange(op rabbitmq.Operation, found commands.Declared) error {
 	return c.authorize(access.Configure, found.Name, op, rabbitmq.AddressOf(c.vhost, found.Name, found.Kind == commands.Exchange))
+}
+
+// authorizeBindingEnd authorizes a binding at its source or destination.
+func (c *connection) authorizeBindingEnd(op rabbitmq.Operation, end commands.Declared) error {
+	return c.authorize(entry.Link.Target(), end.Name, op, rabbitmq.AddressOf(c.vhost, end.Name, end.Kind == commands.Exchange))
 }
 
 // checkVHostAccess checks that the user has access to the virtual host.

@@ -2,9 +2,11 @@ package httpapi
 
 import (
 	"net/http"
+	"strings"
 
 	"leat/api"
 	"leat/api/access"
+	"leat/api/internal/entry"
 	"leat/commands"
 	"leat/commands/rabbitmq"
 	"leat/queries"
@@ -84,15 +86,8 @@ func (s *server) declareChannel(c *call) error {
 	if err != nil {
 		return err
 	}
-	if spec.AMQP != nil && spec.AMQP.Fallback != "" {
-		if err := s.authorize(c, access.Configure, spec.AMQP.Fallback); err != nil {
-			return err
-		}
-	}
-	if spec.AMQP != nil && (len(spec.AMQP.PolicyArguments) > 0 || rabbitmq.DeadLettersByKey(rabbitmq.ParseArguments(spec.AMQP.Arguments))) {
-		if err := s.Access.Check(c.identity, access.Configure, ""); err != nil {
-			return err
-		}
+	if err := s.authorizeFallback(c, spec.AMQP); err != nil {
+		return err
 	}
 	channel, created, err := s.Commands.DeclareChannel(c.ctx(), c.actor, wanted)
 	if err != nil {
@@ -102,7 +97,9 @@ func (s *server) declareChannel(c *call) error {
 	if created {
 		status = http.StatusCreated
 	}
-	return c.respond(status, channelOf(channel))
+	declared := channelOf(channel)
+	declared.Warning = strings.TrimSpace(declared.Warning + " " + rabbitmq.Warning(api.ChannelSpec{Kind: channel.Kind, AMQP: spec.AMQP}))
+	return c.respond(status, declared)
 }
 
 var getChannelDoc = operation{
@@ -140,6 +137,9 @@ func (s *server) alterChannel(c *call) error {
 		return err
 	}
 	if err := s.authorizePolicyPatch(c, &patch.Policy); err != nil {
+		return err
+	}
+	if err := s.authorizeDeadLetterKey(c, &patch.Policy); err != nil {
 		return err
 	}
 	changed, err := s.Commands.Change(c.ctx(), c.actor, commands.AlterChannel{Name: c.nameParam(), Patch: commands.PolicyPatchOf(patch.Policy)})
@@ -180,7 +180,7 @@ func (s *server) authorizePolicyPatch(c *call, p *api.PolicyPatch) error {
 	if p.DeadLetterTo == nil || *p.DeadLetterTo == "" {
 		return nil
 	}
-	return s.authorize(c, access.Configure, *p.DeadLetterTo)
+	return s.authorizeEntry(c, entry.DeadLetter, c.nameParam(), *p.DeadLetterTo)
 }
 
 func channelOf(c commands.Channel) api.Channel {

@@ -11,6 +11,7 @@ import (
 
 	"leat/api"
 	"leat/api/access"
+	"leat/api/internal/entry"
 	"leat/api/internal/strict"
 	"leat/commands"
 	"leat/eventstore"
@@ -140,7 +141,7 @@ func (s *server) recoverDeadLetters(c *call) error {
 		if *wire.To == "" {
 			return invalidFieldError("to", "must not be empty: leave it out to recover into the queue itself")
 		}
-		if err := s.authorize(c, access.Publish, *wire.To); err != nil {
+		if err := s.authorizeEntry(c, entry.Redrive, chosen.Queue, *wire.To); err != nil {
 			return err
 		}
 		req.To = *wire.To
@@ -179,7 +180,7 @@ func (s *server) correctDeadLetter(c *call) error {
 			return err
 		}
 	}
-	if err := s.authorize(c, access.Publish, req.To); err != nil {
+	if err := s.authorizeEntry(c, entry.Redrive, req.Queue, req.To); err != nil {
 		return err
 	}
 	if req.ContentType, err = s.correctionContentType(c, &req); err != nil {

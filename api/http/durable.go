@@ -9,6 +9,7 @@ import (
 	"leat/api/access"
 	"leat/api/durable"
 	"leat/api/internal/budget"
+	"leat/api/internal/entry"
 	"leat/api/internal/strict"
 )
 
@@ -21,7 +22,7 @@ func (s *server) durableRoutes() []route {
 	}
 	routes := []route{
 		of(put, access.Configure, operation{}),
-		of(post, access.Publish, operation{highTraffic: true}),
+		of(post, entry.Publish.Target(), operation{highTraffic: true}),
 		of(get, access.Consume|access.Read, operation{id: "readDurableStream", highTraffic: true, readsMessages: true}),
 		of(http.MethodHead, access.Consume|access.Read, operation{highTraffic: true}),
 		of(methodDelete, access.Configure, operation{}),
@@ -81,12 +82,12 @@ func (s *server) serveDurable(c *call) error {
 // authorizeInitialContent checks the rights needed for the initial content of a new stream.
 func (s *server) authorizeInitialContent(c *call, publishes bool) error {
 	if publishes {
-		if err := s.authorize(c, access.Publish, c.nameParam()); err != nil {
+		if err := s.authorizeEntry(c, entry.Publish, "", c.nameParam()); err != nil {
 			return err
 		}
 	}
 	if source := durable.Source(c.r); source != "" {
-		return s.authorize(c, access.Consume|access.Read, source)
+		return s.authorizeEntry(c, entry.Fork, source, c.nameParam())
 	}
 	return nil
 }

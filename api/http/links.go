@@ -5,6 +5,7 @@ import (
 
 	"leat/api"
 	"leat/api/access"
+	"leat/api/internal/entry"
 	"leat/api/internal/strict"
 	"leat/commands"
 	"leat/eventstore"
@@ -25,7 +26,7 @@ func (s *server) declareLink(c *call) error {
 	if err := c.decodeBody(&spec); err != nil {
 		return err
 	}
-	if err := s.authorize(c, access.Configure, spec.Source, spec.Target); err != nil {
+	if err := s.authorizeEntry(c, entry.Link, spec.Source, spec.Target); err != nil {
 		return err
 	}
 	link, created, err := s.Commands.DeclareLink(c.ctx(), c.actor, commands.LinkSpecOf(spec))
@@ -94,7 +95,7 @@ var alterLinkDoc = operation{
 }
 
 func (s *server) alterLink(c *call) error {
-	declared, err := s.authorizedLink(c, access.Configure)
+	declared, err := s.authorizedLink(c, entry.Link.Target())
 	if err != nil {
 		return err
 	}

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"leat/api"
-	"leat/api/access"
+	"leat/api/internal/entry"
 	"leat/commands"
 	"leat/eventstore"
 	"leat/eventstore/supervise"
@@ -72,7 +72,7 @@ func (s *server) patchPoint(c *call, patch api.PointPatch) error {
 		return invalidFieldError("paused", eventstore.LabelRule)
 	}
 	if patch.ParkIn != nil && *patch.ParkIn != "" {
-		if err := s.authorize(c, access.Publish, *patch.ParkIn); err != nil {
+		if err := s.authorizeEntry(c, entry.Park, c.nameParam(), *patch.ParkIn); err != nil {
 			return err
 		}
 	}

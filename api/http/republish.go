@@ -22,7 +22,8 @@ var republishDoc = operation{
 	description: "The target gets new messages in the old order. They have the payloads, origins, headers, keys and priorities of the old ones, " +
 		"but not their times, and they follow the links of the target. The request ends when the whole range is published. If it ends " +
 		"earlier, the new messages stay, and you can resume the republish. Then no message is missed or repeated. " +
-		"The user needs the rights read and recover on the source, and publish on the target if that is another channel.",
+		"The user needs the rights read and recover on the source, and publish on the target. Without publish, a queue can still be " +
+		"republished into itself, but the copies follow no links.",
 	bodies: jsonBody[api.RepublishRequest](),
 	responses: []responseSpec{
 		jsonResponse[api.Republish](http.StatusOK, "The finished republish."),
@@ -36,13 +37,14 @@ func (s *server) republish(c *call) error {
 		return err
 	}
 	c.op.readOnly = wire.DryRun
-	if err := s.authorizeRepublish(c, s.authorize, wire.Source, wire.Target); err != nil {
+	skipLinks, err := s.authorizeRepublish(c, wire.Source, wire.Target)
+	if err != nil {
 		return err
 	}
 	req := commands.RepublishRequest{
 		Source: wire.Source, Target: wire.Target, Actor: c.actor, From: wire.From, To: wire.To, FromOffset: wire.FromOffset,
 		ToOffset: wire.ToOffset, Rate: wire.Rate, DryRun: wire.DryRun, Wait: time.Duration(wire.Wait),
-		AckedBy: *cmp.Or(wire.AckedBy, new(string)), Again: wire.Again,
+		AckedBy: *cmp.Or(wire.AckedBy, new(string)), Again: wire.Again, SkipLinks: skipLinks,
 	}
 	switch {
 	case wire.IDs == nil: // many encoders write an empty list as null, which must not select all messages
@@ -73,19 +75,6 @@ func (s *server) republish(c *call) error {
 		req.Progress = progress
 		return s.Commands.Republish(c.ctx(), req)
 	})
-}
-
-// authorizeRepublish checks the rights to start or resume a republish. Putting messages back into their own channel is a
-// kind of recovery, which needs no right to publish.
-func (s *server) authorizeRepublish(c *call, allow func(*call, access.Right, ...string) error, source, target string) error {
-	err := allow(c, access.Recover, source)
-	if err == nil {
-		err = allow(c, access.Read, source)
-	}
-	if err == nil && target != source {
-		err = allow(c, access.Publish, target)
-	}
-	return err
 }
 
 // The default and the maximum number of messages that the preview of a recall lists.
@@ -147,7 +136,7 @@ var resumeRepublishDoc = operation{
 func (s *server) resumeRepublish(c *call) error {
 	republish, err := s.findRepublish(c)
 	if err == nil {
-		err = s.authorizeRepublish(c, s.authorizeHidingNames, republish.Source, republish.Target)
+		err = s.authorizeResume(c, &republish)
 	}
 	if err != nil {
 		return err
@@ -221,6 +210,6 @@ func republishOf(r eventstore.Republish) api.Republish {
 	return api.Republish{
 		ID: r.ID, Source: r.Source, Target: r.Target, From: r.From, To: r.To, Rate: r.Rate, Messages: r.Messages, Bytes: r.Bytes,
 		Copies: r.Copies, Dead: r.Dead, Unroutable: r.Unroutable, Gone: r.Gone, Done: r.Done, Finished: r.Finished,
-		StartedAt: r.StartedAt.UTC(), ChangedAt: r.ChangedAt.UTC(), AckedBy: r.AckedBy, Again: r.Again,
+		StartedAt: r.StartedAt.UTC(), ChangedAt: r.ChangedAt.UTC(), AckedBy: r.AckedBy, Again: r.Again, SkipLinks: r.SkipLinks,
 	}
 }

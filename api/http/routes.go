@@ -4,6 +4,7 @@ import (
 	"net/http"
 
 	"leat/api/access"
+	"leat/api/internal/entry"
 	"leat/projections/async"
 )
 
@@ -34,7 +35,7 @@ func (s *server) routes() []route { //nolint:funlen // a table is long, not comp
 		{patch, "/v1/links/{id}", access.SignedIn, s.alterLink, alterLinkDoc},
 		{methodDelete, "/v1/links/{id}", access.SignedIn, s.deleteLink, deleteLinkDoc},
 
-		{post, "/v1/channels/{name}/messages", access.Publish, s.publish, publishDoc},
+		{post, "/v1/channels/{name}/messages", entry.Publish.Target(), s.publish, publishDoc},
 		{post, "/v1/transactions", access.SignedIn, s.transact, transactDoc},
 
 		{post, "/v1/queues/{name}/poll", access.Consume, s.poll, pollDoc},

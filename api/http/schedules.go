@@ -7,6 +7,7 @@ import (
 
 	"leat/api"
 	"leat/api/access"
+	"leat/api/internal/entry"
 	"leat/commands"
 	"leat/eventstore"
 	"leat/queries"
@@ -46,7 +47,7 @@ func (s *server) declareSchedule(c *call) error {
 	if err := c.decodeBody(&spec); err != nil {
 		return err
 	}
-	if err := s.authorize(c, access.Publish, spec.Channel); err != nil {
+	if err := s.authorizeEntry(c, entry.Publish, "", spec.Channel); err != nil {
 		return err
 	}
 	if _, err := s.authorizedSchedule(c, access.Publish); err != nil && !errors.Is(err, &eventstore.Error{Code: eventstore.ScheduleNotFound}) {
@@ -108,7 +109,7 @@ var runScheduleDoc = operation{
 }
 
 func (s *server) runSchedule(c *call) error {
-	if _, err := s.authorizedSchedule(c, access.Publish); err != nil {
+	if _, err := s.authorizedSchedule(c, entry.Publish.Target()); err != nil {
 		return err
 	}
 	published, err := s.Commands.RunSchedule(c.ctx(), c.actor, c.pathParam("schedule"))

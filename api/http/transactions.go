@@ -10,6 +10,7 @@ import (
 
 	"leat/api"
 	"leat/api/access"
+	"leat/api/internal/entry"
 	"leat/api/internal/strict"
 	"leat/commands"
 	"leat/eventstore"
@@ -136,7 +137,7 @@ func (s *server) cancelRequestsOf(c *call, body transactionBody) (requests []com
 func (s *server) publishRequestsOf(c *call, body transactionBody) (requests []commands.PublishRequest, err error) {
 	var all publishBody // all publishes of a transaction share the limits of one publish request
 	for i, part := range body.Publish {
-		if err := s.authorize(c, access.Publish, part.Channel); err != nil {
+		if err := s.authorizeEntry(c, entry.Publish, "", part.Channel); err != nil {
 			return nil, err
 		}
 		before := all.totalMessages

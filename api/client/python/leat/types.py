@@ -1300,7 +1300,7 @@ class Message(TypedDict):
     payloadBase64: NotRequired[str]
     """any bytes, in base64"""
     priority: NotRequired[int]
-    """messages with a higher priority are delivered first; a FIFO queue and a stream accept 0 only"""
+    """messages with a higher priority are delivered first; at most 9, or the queue's maxPriority if that is higher; a FIFO queue and a stream accept 0 only"""
     routingKey: NotRequired[str]
     """at most 255 bytes; FIFO queues keep the order of each key, and links and readers select messages by it"""
     ttl: NotRequired[str]
@@ -1319,7 +1319,7 @@ class MessagePatch(TypedDict):
     deliverAt: NotRequired[str]
     """time before which the message is not delivered"""
     priority: NotRequired[int]
-    """messages with a higher priority are delivered first; a FIFO queue accepts 0 only"""
+    """messages with a higher priority are delivered first; at most 9, or the queue's maxPriority if that is higher; a FIFO queue accepts 0 only"""
 
 
 class MessagesFrame(TypedDict):
@@ -1730,7 +1730,7 @@ class PollRequest(TypedDict):
     max: NotRequired[int]
     """maximum number of messages; default 10; large payloads make it fewer"""
     routingKeys: NotRequired[list[str]]
-    """only messages with these routing keys"""
+    """only messages with these routing keys; an empty list takes any message"""
     wait: NotRequired[str]
     """long polling: how long to wait for the first message, at most 60s; default 0s"""
 
@@ -2205,6 +2205,8 @@ Republish = TypedDict(
         "preview": "NotRequired[RecallPreview]",
         # messages per second; 0: no limit
         "rate": "int",
+        # the copies stay in the target and follow none of its links, because the user may not publish to it
+        "skipLinks": "NotRequired[bool]",
         "source": "str",
         "startedAt": "str",
         "target": "str",

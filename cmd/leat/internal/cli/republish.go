@@ -219,6 +219,9 @@ func republishCountsText(r api.Republish) (text string) {
 			text += fmt.Sprintf(", %d %s", part.n, part.text)
 		}
 	}
+	if r.SkipLinks {
+		text += ", without following links, which needs the right publish"
+	}
 	if r.Messages+r.Dead+r.Unroutable+r.Gone == 0 {
 		text += ": the source has no message that the flags select"
 	}

@@ -1,0 +1,91 @@
+package httpapi
+
+import (
+	"leat/api"
+	"leat/api/access"
+	"leat/api/internal/entry"
+	"leat/commands"
+	"leat/commands/rabbitmq"
+	"leat/eventstore"
+)
+
+// authorizeEntry checks that the caller may make messages of source enter target in this way.
+func (s *server) authorizeEntry(c *call, way entry.Way, source, target string) error {
+	return way.Check(func(need access.Right, channel string) error { return s.authorize(c, need, channel) }, source, target)
+}
+
+// authorizeEntryHidingNames is authorizeEntry for channels that were looked up, not named in the request.
+func (s *server) authorizeEntryHidingNames(c *call, way entry.Way, source, target string) error {
+	return way.Check(func(need access.Right, channel string) error { return s.authorizeHidingNames(c, need, channel) }, source, target)
+}
+
+// authorizeRepublish checks the rights to start a republish. A caller who may not publish to a queue can still recall its
+// messages, but then the copies must not follow its links. That does not hold for a stream, where a copy is a new fact
+// for every reader, or for an exchange, which has nothing but links.
+func (s *server) authorizeRepublish(c *call, source, target string) (skipLinks bool, err error) {
+	refusal := s.authorizeEntry(c, entry.Republish, source, target)
+	if refusal == nil || source != target || !eventstore.IsName(target) {
+		return false, refusal
+	}
+	if err := s.authorizeEntry(c, entry.Recall, source, target); err != nil {
+		return false, err
+	}
+	found, err := s.Commands.Declared(c.ctx(), target)
+	if err == nil && found.Kind != commands.Queue {
+		err = refusal
+	}
+	return true, err
+}
+
+// authorizeResume checks the rights to continue a republish, whose copies go where they went before.
+func (s *server) authorizeResume(c *call, r *eventstore.Republish) error {
+	way := entry.Republish
+	if r.SkipLinks && r.Source == r.Target {
+		way = entry.Recall
+	}
+	return s.authorizeEntryHidingNames(c, way, r.Source, r.Target)
+}
+
+// authorizeDeadLetterKey checks a change of the routing key of a queue's dead letters. The key selects the links of their target,
+// so it needs the same right as choosing the target.
+func (s *server) authorizeDeadLetterKey(c *call, p *api.PolicyPatch) error {
+	if p.DeadLetterKey == nil || s.hasRight(c, entry.DeadLetter.Target(), "") {
+		return nil
+	}
+	queue, err := s.Queries.Channel(c.ctx(), c.nameParam())
+	if err != nil || queue.DeadLetterKey == *p.DeadLetterKey {
+		return err
+	}
+	// A dead-letter exchange counts even while it is not connected, because declaring it connects it.
+	fallback, _ := rabbitmq.ParseArguments(queue.AMQP)["fallback"].(string)
+	targets := []string{fallback}
+	if p.DeadLetterTo == nil {
+		targets = append(targets, queue.DeadLetterTo)
+	}
+	for _, target := range targets {
+		if target != "" && err == nil {
+			err = s.authorizeEntry(c, entry.DeadLetter, queue.Name, target)
+		}
+	}
+	return err
+}
+
+// authorizeFallback checks the AMQP attributes that say where a new channel's dead letters or unroutable messages go.
+func (s *server) authorizeFallback(c *call, a *api.AMQPSpec) error {
+	if a == nil {
+		return nil
+	}
+	if a.Fallback != "" {
+		if err := s.authorizeEntry(c, entry.DeadLetter, c.nameParam(), a.Fallback); err != nil {
+			return err
+		}
+	}
+	// Without an exchange, the routing key would apply to whichever exchange a policy names later.
+	arguments := rabbitmq.ParseArguments(a.Arguments)
+	_, hasExchange := arguments["x-dead-letter-exchange"].(string)
+	loneKey := arguments["x-dead-letter-routing-key"] != nil && !hasExchange
+	if loneKey || len(a.PolicyArguments) > 0 || rabbitmq.DeadLettersByKey(arguments) {
+		return s.authorizeEntry(c, entry.DeadLetter, c.nameParam(), "")
+	}
+	return nil
+}
