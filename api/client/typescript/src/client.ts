@@ -1,3 +1,4 @@
+import type { Database, Orm, TransactionOf } from './adapter.js'
 import { type CauseOptions, causesOf, handling, withLog, withoutCause } from './causes.js'
 import { atLeastOne, type BatchOptions, type ConsumeOptions, Consumer, type Delivery } from './consumer.js'
 import { LeatError } from './error.js'
@@ -9,7 +10,6 @@ import { Projection, type ProjectOptions } from './projection.js'
 import { Publisher, randomId, responseTimeout } from './publisher.js'
 import { awaitReply, correlationHeader, persist, type RequestOptions, replyToHeader, replyTtl, within } from './requests.js'
 import { type StreamMessage, type SubscribeOptions, subscribe } from './subscription.js'
-import type { Database } from './transaction.js'
 import { cancelTx, publishTx } from './tx.js'
 import type { Published, Schemas } from './types.js'
 import { EventStore, retryUntilKnown } from './versions.js'
@@ -73,10 +73,11 @@ export class Client extends EventStore {
    * The options are those of publish, but there is no dedupId by default. If the message is refused, the driver throws its own
    * error, with one of Leat's SQLSTATEs, and the transaction is aborted.
    *
-   * @param tx a client of node-postgres, connected to the broker's database with the role leat_publisher.
+   * @param tx a transaction of Drizzle, Kysely, Knex or Prisma, a client of node-postgres, or an Adapter. It is connected to the
+   * broker's database, with the role leat_publisher.
    */
   publishTx(
-    tx: Database,
+    tx: Database | Orm,
     channel: string,
     payload: unknown,
     options: Omit<PublishOptions, 'expectedVersion'> = {},
@@ -123,7 +124,7 @@ export class Client extends EventStore {
    *
    * @param tx as for publishTx. It has to be read committed, and needs the right to call leat.cancel.
    */
-  cancelTx(tx: Database, queue: string, key: string): Promise<number> {
+  cancelTx(tx: Database | Orm, queue: string, key: string): Promise<number> {
     return cancelTx(tx, queue, key)
   }
 
@@ -323,17 +324,31 @@ export class Client extends EventStore {
    * Applies a point's messages to a read model in PostgreSQL, each exactly once. It skips erased messages.
    *
    * A message that fails is tried alone, as the failure policy of the point says. While the database is unavailable, the runner
-   * waits, which counts no attempts. It ends as subscribe does with reportFailures, with the driver's error after a wrong
-   * password, or with the error offset_mismatch if the stream cannot continue the read model. Messages that it loses in a restore come again.
+   * waits, which counts no attempts. It ends as subscribe does with reportFailures, with the driver's error if its first
+   * login has a wrong password, or with the error offset_mismatch if the stream cannot continue the read model. Messages that it
+   * loses in a restore come again.
    *
    * @param point a new one starts at the earliest message.
    * @param handler it must not end the transaction, or have effects outside it.
    */
-  async project<T = unknown>(
+  project<T = unknown>(
     stream: string,
     point: string,
     handler: (tx: Database, message: StreamMessage<T>) => unknown,
     options: ProjectOptions,
+  ): Promise<void>
+  /** Does the same with the database of an ORM as the pool, and calls the handler with a transaction of that ORM. */
+  project<T, D extends Orm>(
+    stream: string,
+    point: string,
+    handler: (tx: TransactionOf<D>, message: StreamMessage<T>) => unknown,
+    options: Omit<ProjectOptions, 'pool'> & { pool: D },
+  ): Promise<void>
+  async project<T>(
+    stream: string,
+    point: string,
+    handler: (tx: never, message: StreamMessage<T>) => unknown,
+    options: Omit<ProjectOptions, 'pool'> & { pool: unknown },
   ): Promise<void> {
     return new Projection(this, stream, point, handler, options).run()
   }

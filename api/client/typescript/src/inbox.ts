@@ -1,6 +1,9 @@
 // api/internal/apptx/doc.go explains the rows of an inbox.
 
-import { createTable, type Database, expect, guard, quoted, transact } from './transaction.js'
+import { type BuiltIn, type Database, type Orm, type Row, type Sql, sqlOf, type TransactionOf } from './adapter.js'
+import { adapt } from './adapters/index.js'
+import { guard } from './adapters/node-postgres.js'
+import { createTable, disconnected, expect, expectName, quoted, stateOf, transact } from './transaction.js'
 import type { Schemas } from './types.js'
 
 type Message = Partial<Omit<Schemas['Delivery'], 'headers'>> & {
@@ -12,8 +15,20 @@ type Message = Partial<Omit<Schemas['Delivery'], 'headers'>> & {
 const columns = `consumer text not null, message text not null, at timestamptz not null default clock_timestamp(),
   primary key (consumer, message)`
 // A table of this name in a later schema of the search path is another inbox.
-const missing = `select where to_regclass(
+const missing = `select 1 where to_regclass(
   case when strpos($1, '"."') = 0 then quote_ident(current_schema()) || '.' else '' end || $1) is null`
+
+const serializable = `current_setting('transaction_isolation') = 'serializable'`
+const serializationFailure = '40001'
+
+/** Returns the adapter for a database, whose connection may then break without ending the process. */
+function open(database: unknown): BuiltIn {
+  const adapter = adapt(database)
+  if (adapter.single) {
+    guard(adapter.single)
+  }
+  return adapter
+}
 
 /** Returns the id that a message shares with the copies of its origin in the same channel. */
 function sharedId(message: Message): string {
@@ -42,14 +57,14 @@ export class Inbox {
     private readonly consumer: string,
     table = 'leat_inbox',
   ) {
-    expect('The consumer of an inbox', consumer, 'string')
+    expectName('The consumer of an inbox', consumer)
     this.notes = `leat:${consumer}`
     this.table = quoted(table)
   }
 
   /** Creates the table if it does not exist. */
-  async create(database: Database): Promise<void> {
-    await createTable(guard(database), this.table, missing, 'leat_inbox', columns)
+  async create(database: Database | Orm): Promise<void> {
+    await createTable(sqlOf(open(database)), this.table, missing, 'leat_inbox', columns)
   }
 
   /**
@@ -61,101 +76,160 @@ export class Inbox {
    * recalled with --again.
    * @param options key is a business key to record instead of the message's id, so that a recall still repeats the effect.
    */
-  async once(
+  once(
     database: Database,
     message: { messageId: number } | string,
     effect: (tx: Database) => unknown,
+    options?: { key?: string },
+  ): Promise<boolean>
+  /**
+   * Does the same with an ORM, and calls effect with a transaction of that ORM.
+   *
+   * @param database if it is a transaction, the effect runs in a savepoint, and the commit is left to its owner.
+   */
+  once<D extends Orm>(
+    database: D,
+    message: { messageId: number } | string,
+    effect: (tx: TransactionOf<D>) => unknown,
+    options?: { key?: string },
+  ): Promise<boolean>
+  async once(
+    database: Database | Orm,
+    message: { messageId: number } | string,
+    effect: (tx: never) => unknown,
     options: { key?: string } = {},
   ): Promise<boolean> {
-    const given = typeof message === 'object' && /^\d+$/.test(String(message?.messageId)) ? message : undefined
+    const id: unknown = typeof message === 'object' ? message?.messageId : undefined
+    const given = (id && typeof id !== 'object') || id === 0 ? (message as Message) : undefined
     const key = given ? options.key : (message as string)
     if (!given || 'key' in options) {
       expect('A key of the inbox, unless it is a message,', key, 'string')
     }
     expect('effect', effect, 'function')
-    return transact(database, async (tx) => {
-      const first = await this.enter(tx, given ?? {}, key)
-      if (first) {
-        await effect(tx)
+    const source = open(database)
+    for (let tries = 1; ; tries++) {
+      let final = tries === 3 || source.inTransaction
+      try {
+        return await transact(database, source, async (tx) => {
+          final ||= tx.joined
+          const { first, id } = await this.enter(tx.sql, given ?? {}, key)
+          final = true
+          if (first) {
+            await effect((await tx.share(id)) as never)
+          }
+          return first
+        })
+      } catch (error) {
+        // Above read committed, entering fails if another transaction commits the same row meanwhile. A new snapshot sees it.
+        // And a pool can hand out a connection whose end it has not noticed yet.
+        if (final || !(stateOf(error) === serializationFailure || (disconnected(error) && !source.single))) {
+          throw error
+        }
       }
-      return first
-    })
+    }
   }
 
   /** Forgets the ids that are older than age, such as '7 days', which must exceed any time between two deliveries. */
-  async prune(database: Database, age: string): Promise<number> {
+  async prune(database: Database | Orm, age: string): Promise<number> {
     expect('age', age, 'string')
     const cutoff = 'clock_timestamp() - $3::interval'
     // Keep a number that a message's id and a business key share until both are old.
-    const prune = `with notes as (delete from ${this.table} where consumer = $2 and at < ${cutoff})
-      delete from ${this.table} entry where consumer = $1 and at < ${cutoff} and not exists (
+    const prune = `with notes as (delete from ${this.table} where consumer = $2 and at < ${cutoff}),
+      pruned as (delete from ${this.table} entry where consumer = $1 and at < ${cutoff} and not exists (
         select from ${this.table} tag where tag.consumer = $2 and tag.message in ('id:' || entry.message, 'key:' || entry.message)
-          and tag.at >= ${cutoff})`
-    return (await guard(database).query(prune, [this.consumer, this.notes, age])).rowCount ?? 0
+          and tag.at >= ${cutoff}) returning 1)
+      select count(*)::text as count from pruned`
+    return Number((await sqlOf(open(database))(prune, [this.consumer, this.notes, age]))[0]?.count)
   }
 
-  /** Records a message or its business key, and resolves to whether it is new. */
-  private async enter(tx: Database, message: Message, key?: string): Promise<boolean> {
+  /** Records a message or its business key. Resolves to whether it is new, and to the ID of the transaction. */
+  private async enter(sql: Sql, message: Message, key?: string): Promise<{ first: boolean; id: unknown }> {
     if (!this.readable) {
-      const { rowCount } = await tx.query(`select where has_table_privilege($1::text, 'select')`, [this.table])
-      if (!rowCount && this.readable === undefined) {
+      const readable = (await sql(`select 1 where has_table_privilege($1::text, 'select')`, [this.table])).length > 0
+      if (!readable && this.readable === undefined) {
         console.warn(`leat: inbox ${this.consumer}: without SELECT on ${this.table}, it cannot tell logs apart`)
       }
-      this.readable = Boolean(rowCount)
+      this.readable = readable
     }
-    const prefix = key ? '' : await this.prefix(tx, message.log)
-    const shared = key ?? sharedId(message)
-    const add = (entry: string) => this.add(tx, key ? 'key' : 'id', prefix + entry)
-    const mark = message.headers?.['leat-recall']
-    if (mark && typeof mark === 'string') {
-      const first = await add(`${shared}#${mark}`)
-      await add(shared)
-      return first
-    }
-    const first = await add(shared)
-    const own = key || shared === String(message.messageId) ? first : await add(String(message.messageId))
     const { messageId, originMessageId = messageId } = message
+    const shared = key ?? sharedId(message)
+    const mark = message.headers?.['leat-recall']
+    const recalled = mark && typeof mark === 'string'
+    const entries = recalled ? [`${shared}#${mark}`, shared] : [...new Set([shared, key ?? String(messageId)])]
+    const { added, id } = await this.add(sql, key ? 'key' : 'id', entries, key || !this.readable ? undefined : message.log)
+    const [first = false, own = first] = added
+    if (recalled) {
+      return { first, id }
+    }
     if (!first && (own || (key && originMessageId !== messageId))) {
       const skipped = `skipped message ${messageId}, a copy of a processed one`
       console.warn(`leat: inbox ${this.consumer}: ${skipped}; to process it, republish it with --again`)
     }
-    return first && own
+    return { first: first && own, id }
   }
 
-  /** Resolves to what precedes the ids of a log. The first log that the consumer meets has no prefix. */
-  private async prefix(tx: Database, log?: string): Promise<string> {
-    if (!log || !this.readable) {
-      return ''
+  /** Adds one or two entries of a log, and resolves to which are new. A tag says whether a number is an id or a business key. */
+  private async add(sql: Sql, kind: 'id' | 'key', entries: string[], log?: string): Promise<{ added: boolean[]; id: unknown }> {
+    const tags = entries.map((entry) => (/^\d+$/.test(entry) ? `${kind}:${entry}` : ''))
+    const insert = async (lookUp: boolean, logOrPrefix: string) => {
+      const values = [this.consumer, this.notes, logOrPrefix, entries[0], entries[1] ?? '', tags[0], tags[1] ?? '']
+      return (await sql(insertion(this.table, lookUp), values))[0] as Row
     }
-    const values = [this.notes, `log:${log}`]
-    const home = `select from ${this.table} where consumer = $1 and message in ('adopted', $2)`
-    let { rowCount } = await tx.query(home, values)
-    if (!rowCount) {
-      const insert = `insert into ${this.table} (consumer, message, at)`
-      await tx.query(
-        `with claim as (${insert} values ($1, 'adopted', '9999-01-01') on conflict do nothing returning 1)
-        ${insert} select $1, $2, '9999-01-01' from claim on conflict do nothing`,
-        values,
-      )
-      rowCount = (await tx.query(home, values)).rowCount
+    let row = await insert(Boolean(log), log || '')
+    const has = (note: string) => this.has(sql, note, row.serializable === 'true')
+    if (row.prefix === null) {
+      row = await insert(false, (await has(`log:${log}`)) ? '' : `${log}:`)
     }
-    return rowCount === 2 ? '' : `${log}:`
+    const added = [row.a, row.b].slice(0, entries.length).map((value) => value === 'true')
+    for (const [n, tag] of tags.entries()) {
+      if (!added[n] && tag && row.prefix === '' && this.readable) {
+        added[n] = (await has(`${kind === 'id' ? 'key' : 'id'}:${entries[n]}`)) && (await this.note(sql, tag))
+      }
+    }
+    return { added, id: row.id }
   }
 
-  /** Resolves to whether an entry is new. A tag says whether a number is an id or a business key. */
-  private async add(tx: Database, kind: 'id' | 'key', entry: string): Promise<boolean> {
-    const insert = `insert into ${this.table} (consumer, message)`
-    const tag = /^\d+$/.test(entry) ? `${kind}:${entry}` : ''
-    const { rowCount } = await tx.query(
-      `with entry as (${insert} values ($1, $2) on conflict do nothing returning 1),
-      tag as (${insert} select $3::text, $4::text from entry where $4::text <> '' on conflict do nothing)
-      select from entry`,
-      [this.consumer, entry, this.notes, tag],
-    )
-    if (rowCount || !tag || !this.readable) {
-      return Boolean(rowCount)
-    }
-    const share = `${insert} select consumer, $2 from ${this.table} where consumer = $1 and message = $3 on conflict do nothing`
-    return Boolean((await tx.query(share, [this.notes, tag, `${kind === 'id' ? 'key' : 'id'}:${entry}`])).rowCount)
+  /** Adds a bookkeeping row, and resolves to whether it is new. */
+  private async note(sql: Sql, note: string): Promise<boolean> {
+    const insert = `insert into ${this.table} (consumer, message) values ($1, $2) on conflict do nothing returning 1`
+    return (await sql(insert, [this.notes, note])).length > 0
   }
+
+  /**
+   * Resolves to whether a bookkeeping row exists. In a serializable transaction, a read would conflict with the inserts of all
+   * other handlers. An insert that is undone does not.
+   */
+  private async has(sql: Sql, note: string, isSerializable: boolean): Promise<boolean> {
+    if (!isSerializable) {
+      return (await sql(`select 1 from ${this.table} where consumer = $1 and message = $2`, [this.notes, note])).length > 0
+    }
+    await sql('savepoint leat_probe')
+    const added = await this.note(sql, note)
+    await sql('rollback to savepoint leat_probe')
+    await sql('release savepoint leat_probe')
+    return !added
+  }
+}
+
+/**
+ * Returns the statement that adds the entries $4 and $5 with their tags $6 and $7. The ids of a log get a prefix, unless it is the
+ * first log of the consumer. $3 is that prefix, or with lookUp the log. If the prefix remains unknown, the statement only tries to
+ * make that log the first.
+ */
+function insertion(table: string, lookUp: boolean): string {
+  const found = `case when not ${serializable} then (
+    select case count(*) when 2 then '' when 1 then $3::text || ':' end from ${table}
+    where consumer = $2::text and message in ('adopted', 'log:' || $3::text)) end`
+  const insert = `insert into ${table} (consumer, message)`
+  const keep = `insert into ${table} (consumer, message, at)`
+  return `with place as (select ${lookUp ? found : '$3::text'} as prefix),
+    claim as (${keep} select $2::text, 'adopted', '9999-01-01' from place where prefix is null on conflict do nothing returning 1),
+    home as (${keep} select $2::text, 'log:' || $3::text, '9999-01-01' from claim on conflict do nothing),
+    a as (${insert} select $1::text, prefix || $4::text from place where prefix is not null on conflict do nothing returning 1),
+    b as (${insert} select $1::text, prefix || $5::text from place where prefix is not null and $5::text <> ''
+      on conflict do nothing returning 1),
+    tags as (${insert} select $2::text, tag from place, (select $6::text from a union all select $7::text from b) added (tag)
+      where prefix = '' and tag <> '' on conflict do nothing)
+    select prefix, exists (select from a)::text as a, exists (select from b)::text as b, (${serializable})::text as serializable,
+      txid_current()::text as id from place`
 }

@@ -1,20 +1,18 @@
 // Keeps a read model in a PostgreSQL database up to date.
 
+import type { BuiltIn } from './adapter.js'
+import { accepted, adaptOrm } from './adapters/index.js'
+import { fromPool, type Pool } from './adapters/node-postgres.js'
 import type { BatchOptions } from './consumer.js'
 import { LeatError } from './error.js'
 import { type Held, Offsets, Outage, type Rows } from './offsets.js'
 import { abortable, pauses, sleep } from './pauses.js'
 import type { StreamMessage, SubscribeOptions } from './subscription.js'
-import { type Database, type Emitter, expect, guard, PartialCommit, Transaction } from './transaction.js'
+import { chainOf, expect, expectName, PartialCommit, stateOf, Transaction } from './transaction.js'
 import type { Transport } from './transport.js'
 import type { Schemas } from './types.js'
 
-/** A Pool of node-postgres. */
-export interface Pool extends Emitter {
-  connect(): Promise<Connection>
-}
-
-type Connection = Database & Emitter & { release(destroy?: boolean): void }
+export type { Pool }
 
 export interface ProjectOptions extends BatchOptions, Pick<SubscribeOptions, 'signal' | 'partitions'> {
   /** The database with the read model. */
@@ -37,7 +35,7 @@ interface Subscriber extends Pick<Transport, 'call'> {
 type Firsts = Map<number, StreamMessage<unknown>>
 
 /** The work of a transaction. It calls spare before the handler, so that a shutdown lets it finish. */
-type Work<R> = (tx: Database, spare: () => void) => Promise<R>
+type Work<R> = (tx: Transaction, spare: () => void) => Promise<R>
 
 const watchEvery = 5000
 const alignTimeout = 15_000
@@ -52,14 +50,15 @@ const lockNotAvailable = '55P03'
  */
 const temporary = /^(08(?!P01)|40|53|57P|55P03|25006)/
 
-// Waiting cannot fix these failures to connect. wrongTarget ends only a runner that has never connected, because a restore drops
-// the database. The text decides, since some have no SQLSTATE, and others share theirs with an outage.
-const refused = /^28P01|SASL|after calling end/
-const wrongTarget = /^(3D000|42501)|role .* does not exist|no pg_hba.conf entry|Invalid URL/
+// Waiting cannot fix these failures to connect. The text decides, since some have no SQLSTATE. A wrong password ends only a runner
+// that has never connected, because later it may be in the middle of a rotation.
+const closed = /after calling end|driver has already been destroyed|Unable to acquire a connection|No transactions support/
+const wrongPassword = /^28P01|SASL/
 
 /** Applies each batch of a subscription in one transaction, together with its last offset. */
 export class Projection<T> {
   private readonly offsets: Offsets
+  private readonly database: BuiltIn
   private readonly stop = new AbortController()
   private readonly signal: AbortSignal
   /** By partition: what its next message follows. While that stays the same, a batch needs no check. */
@@ -72,13 +71,14 @@ export class Projection<T> {
     private readonly client: Subscriber,
     private readonly stream: string,
     private readonly point: string,
-    private readonly handler: (tx: Database, message: StreamMessage<T>) => unknown,
-    private readonly options: ProjectOptions,
+    private readonly handler: (tx: never, message: StreamMessage<T>) => unknown,
+    private readonly options: Omit<ProjectOptions, 'pool'> & { pool: unknown },
   ) {
-    if (!point || typeof options.pool?.connect !== 'function') {
+    if (!point || !options.pool) {
       throw new TypeError('A projection needs a point and a pool.')
     }
-    expect('stream', stream, 'string')
+    this.database = poolOf(options.pool)
+    expectName('stream', stream)
     expect('handler', handler, 'function')
     this.offsets = new Offsets(options.table ?? 'leat_offsets', stream, point)
     this.signal = AbortSignal.any([this.stop.signal, options.signal ?? this.stop.signal])
@@ -86,13 +86,12 @@ export class Projection<T> {
 
   async run(): Promise<void> {
     const { stream, point, signal } = this
-    const { pool, partitions, maxBatch } = this.options
+    const { partitions, maxBatch } = this.options
     let watching: Promise<unknown> | undefined
-    guard(pool)
     try {
       // Reach the database before subscribing, so that a projector that cannot connect does not take the replication
       // point from a healthy one.
-      await this.persist([], (tx) => this.offsets.create(tx))
+      await this.persist([], (tx) => this.offsets.create(tx.sql))
       watching = this.watch().catch((error) => this.fail(error))
       const onError = (error: unknown) => this.fail(error) // ends a batch that is waiting out an outage
       const options = { point, from: 'earliest', partitions, maxBatch, signal, reportFailures: true, onError }
@@ -149,30 +148,13 @@ export class Projection<T> {
   }
 
   private evict(rows: number[], idle: number): Promise<unknown> {
-    const ended = this.transact((tx) => this.offsets.evict(tx, rows, idle))
+    const ended = this.transact((tx) => this.offsets.evict(tx.sql, rows, idle))
     return ended.catch((error) => this.warn('looking for a frozen runner', error))
-  }
-
-  /** Takes a connection from the pool. A shutdown does not wait for one, because by default the pool has no timeout. */
-  private async connect(): Promise<Connection> {
-    const connecting = this.options.pool.connect()
-    try {
-      const connection = await abortable(connecting, this.signal)
-      this.connected = true
-      return connection
-    } catch (error) {
-      connecting.then((late) => late.release()).catch(() => {})
-      const text = `${stateOf(error)} ${error}`
-      if (refused.test(text) || (!this.connected && wrongTarget.test(text))) {
-        this.fail(error)
-      }
-      throw this.signal.aborted ? interrupted : new Outage(error)
-    }
   }
 
   /** Runs a transaction, and tells an Outage from a failure of the work. A shutdown ends it: the database may be silent. */
   private async transact<R>(work: Work<R>): Promise<R> {
-    const transaction = new Transaction(await this.connect(), true)
+    const transaction = new Transaction(this.database)
     const cut = new AbortController()
     let patience = 0
     let timer: ReturnType<typeof setTimeout> | undefined
@@ -186,17 +168,23 @@ export class Projection<T> {
     try {
       return await transaction.run((tx) => work(tx, spare), cut.signal)
     } catch (error) {
-      if (error instanceof PartialCommit) {
+      if (error instanceof PartialCommit || (!transaction.begun && this.isHopeless(error))) {
         this.fail(error)
       }
-      if (error instanceof Outage || !(transaction.lost || temporary.test(stateOf(error)))) {
+      if (error instanceof Outage || (transaction.begun && !transaction.lost && !temporary.test(stateOf(error)))) {
         throw error
       }
       throw this.signal.aborted ? interrupted : new Outage(error)
     } finally {
+      this.connected ||= transaction.begun
       this.signal.removeEventListener('abort', stop)
       clearTimeout(timer)
     }
+  }
+
+  private isHopeless(error: unknown): boolean {
+    const text = [stateOf(error), ...chainOf(error).map(({ message }) => message)].join(' ')
+    return closed.test(text) || (!this.connected && wrongPassword.test(text))
   }
 
   /**
@@ -206,16 +194,16 @@ export class Projection<T> {
   private async align(firsts: Firsts): Promise<Rows | undefined> {
     for (let locked: number[] = []; ; ) {
       const { rows, warning, mismatch, discard, lock } = await this.persist(locked, async (tx) => {
-        const held = await this.offsets.lock(tx, locked)
+        const held = await this.offsets.lock(tx.sql, locked)
         const log = firsts.size > 0 ? [...firsts.values()][0]?.log : await this.logOfBroker()
         if (log) {
-          await this.offsets.bind(tx, log)
+          await this.offsets.bind(tx.sql, log)
         }
         const result = await this.ask(held, firsts)
         for (const row of result.store ?? []) {
           held.rows.set(row.partition, row)
         }
-        await this.offsets.save(tx, held)
+        await this.offsets.save(tx.sql, held)
         return { ...result, rows: held.rows }
       })
       if (warning) {
@@ -272,14 +260,15 @@ export class Projection<T> {
   private async project(batch: StreamMessage<T>[]): Promise<void> {
     const firsts: Firsts = new Map([...batch].reverse().map((message) => [partitionOf(message), message]))
     const partitions = [...firsts.keys()]
-    for (let applied: Rows | undefined; !applied; ) {
-      applied = await this.persist(partitions, async (tx, spare) => {
-        const held = await this.offsets.lock(tx, partitions)
+    for (let rest = batch; rest.length > 0; ) {
+      const applied = await this.persist(partitions, async (tx, spare) => {
+        const held = await this.offsets.lock(tx.sql, partitions)
         const follows = [...firsts].every(([n, message]) => this.bases.get(n) === basisOf(message, held.rows))
         spare()
-        return follows ? this.apply(tx, batch, held) : undefined
+        return follows ? this.apply(tx, rest, held) : undefined
       })
-      const rows = applied ?? (await this.align(firsts).catch((error) => Promise.reject(this.fail(error))))
+      rest = applied?.rest ?? rest
+      const rows = applied?.rows ?? (await this.align(firsts).catch((error) => Promise.reject(this.fail(error))))
       if (!rows) {
         this.bases.clear()
         return
@@ -290,15 +279,21 @@ export class Projection<T> {
     }
   }
 
-  /** Calls the handler for the messages that are new to the read model, and stores their offsets. */
-  private async apply(tx: Database, batch: StreamMessage<T>[], held: Held): Promise<Rows> {
+  /**
+   * Calls the handler for the messages that are new to the read model, and stores their offsets. If a handler has committed, it
+   * leaves the rest to a new transaction, where a failure cannot cost the offsets of what is already stored.
+   */
+  private async apply(tx: Transaction, batch: StreamMessage<T>[], held: Held): Promise<{ rows: Rows; rest: StreamMessage<T>[] }> {
+    const shared = (await tx.share()) as never
+    const rest = [...batch]
     let passed = 0
-    for (const message of batch) {
+    while (rest.length > 0 && !tx.committed) {
+      const message = rest.shift() as StreamMessage<T>
       const { offset, messageId } = message
       const partition = partitionOf(message)
       const stored = held.rows.get(partition)
       if (!stored || offset > stored.offset) {
-        await this.handler(tx, message)
+        await this.handler(shared, message)
         held.rows.set(partition, { partition, offset, messageId })
       } else if (messageId <= stored.messageId) {
         passed++ // already applied: neither the offset nor the id is newer
@@ -307,22 +302,24 @@ export class Projection<T> {
         throw this.fail(new LeatError('offset_mismatch', detail))
       }
     }
-    await this.offsets.save(tx, held)
+    await this.offsets.save(tx.sql, held)
     if (passed > 0) {
       this.warn(`passed ${passed} messages that were applied before; to rebuild, delete its offsets in ${this.offsets.table}`)
     }
-    return held.rows
+    return { rows: held.rows, rest }
   }
 }
 
 const interrupted = Symbol('The runner ended while it waited.')
 
-/** Returns the SQLSTATE of an error of node-postgres, which may be the cause of this one. */
-function stateOf(error: unknown, depth = 10): string {
-  if (!(error instanceof Error) || depth === 0) {
-    return ''
+/** A projector runs several transactions at a time, and needs a new connection after an outage. */
+function poolOf(given: unknown): BuiltIn {
+  const pool = Object(given)
+  const adapter = adaptOrm(pool) ?? (typeof pool.connect === 'function' && !pool.connectionParameters && fromPool(pool))
+  if (!adapter || adapter.inTransaction || adapter.single) {
+    throw new TypeError(`A projection needs a pool, not a transaction or one connection: a Pool of node-postgres, ${accepted}.`)
   }
-  return 'severity' in error && 'code' in error ? String(error.code) : stateOf(error.cause, depth - 1)
+  return adapter
 }
 
 function partitionOf({ lease = '0' }: StreamMessage<unknown>): number {

@@ -2,6 +2,7 @@
 
 import { AssertionError } from 'node:assert'
 import { readFile } from 'node:fs/promises'
+import type { Database, Orm, TransactionOf } from './adapter.js'
 import { Client, type PublishOptions } from './client.js'
 import type { Delivery } from './consumer.js'
 import { LeatError } from './error.js'
@@ -10,7 +11,6 @@ import { type ContentOptions, encode, type Received, received } from './payload.
 import type { ProjectOptions } from './projection.js'
 import { borrow, type Loan } from './sandbox.js'
 import type { StreamMessage } from './subscription.js'
-import type { Database } from './transaction.js'
 import type { Schemas } from './types.js'
 
 /** Runs a function after a test: the context of node:test, or that of Vitest. */
@@ -99,10 +99,16 @@ export class TestBroker {
     handler: (tx: Database, message: StreamMessage<T>) => unknown,
     options: { point: string } & Omit<ProjectOptions, 'signal'>,
   ): Promise<number>
+  /** Does the same with the database of an ORM as the pool. */
+  drain<T, D extends Orm>(
+    stream: string,
+    handler: (tx: TransactionOf<D>, message: StreamMessage<T>) => unknown,
+    options: { point: string; pool: D } & Omit<ProjectOptions, 'signal' | 'pool'>,
+  ): Promise<number>
   async drain(
     channel: string,
     handler: (...given: never[]) => unknown,
-    options?: { point: string } & Partial<ProjectOptions>,
+    options?: { point: string; pool?: unknown } & Omit<ProjectOptions, 'pool'>,
   ): Promise<number> {
     let calls = 0
     const stop = new AbortController()
@@ -126,7 +132,7 @@ export class TestBroker {
       }
       const { point, pool, ...others } = options
       return pool
-        ? this.client.project(channel, point, counted, { ...others, pool, signal })
+        ? this.client.project(channel, point, counted, { ...others, pool: pool as Orm, signal })
         : this.client.subscribe(channel, counted, { point, from: 'earliest', signal })
     }
     const both = [work(), this.call(options ? 'drain-point' : 'drain', { channel, point: options?.point }, signal)]

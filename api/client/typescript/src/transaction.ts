@@ -1,20 +1,9 @@
-// A transaction of node-postgres that the client shares with the application's code. The inbox and the projector use it.
+// A transaction that the client shares with the application's code. The inbox and the projector use it.
 
+import { type BuiltIn, ignore, type Sql, sqlOf } from './adapter.js'
 import { asyncStorage } from './causes.js'
 import { Nack } from './failure.js'
 import { abortable } from './pauses.js'
-
-/** A Client or a Pool of node-postgres. Nothing else may use a Client during a call of the inbox. */
-export interface Database {
-  query(text: string, values?: unknown[]): Promise<{ command: string; rowCount: number | null; rows: Record<string, unknown>[] }>
-}
-
-export interface Emitter {
-  on(event: 'error', listener: () => void): unknown
-  off(event: 'error', listener: () => void): unknown
-}
-
-type Connection = Database & { release?(destroy?: boolean): void; end?(): Promise<void> }
 
 /** A retry cannot repair this failure: it would skip the rest of the effect, or repeat its beginning. */
 export class PartialCommit extends Nack {
@@ -24,22 +13,6 @@ export class PartialCommit extends Nack {
   }
 }
 
-/** Without a listener, node-postgres ends the process when a connection breaks. The next query fails anyway. */
-function ignore(): void {}
-
-const guarded = new WeakSet<object>()
-
-/** Adds that listener for good, because a connection can also break between two messages. */
-export function guard<T extends object>(database: T): T {
-  if (!guarded.has(database)) {
-    guarded.add(database)
-    const emitter = database as { on?(event: string, listener: (client: object) => unknown): unknown }
-    emitter.on?.('error', ignore)
-    emitter.on?.('acquire', guard) // a pool's connection can break before the promise of connect resolves
-  }
-  return database
-}
-
 /** Throws unless an argument has the right type, since not every caller has a compiler. An empty string is missing. */
 export function expect(name: string, value: unknown, type: 'string' | 'function'): void {
   if (typeof value !== type || value === '') {
@@ -47,142 +20,239 @@ export function expect(name: string, value: unknown, type: 'string' | 'function'
   }
 }
 
-/** Throws for what cannot be of node-postgres, and returns whether it is a pool. */
-export function isPool(database: Database): boolean {
-  if (typeof database?.query !== 'function') {
-    throw new TypeError('The database must be a Client or a Pool of node-postgres.')
-  }
-  return 'totalCount' in database
+/** Throws unless an argument can be a name. A number stands for its digits. */
+export function expectName(name: string, value: unknown): void {
+  expect(name, Number.isFinite(value) ? String(value) : value, 'string')
 }
 
-/** By Client: its latest transaction. Concurrent handlers that share a Client take turns. */
-const turns = new WeakMap<Database, Promise<unknown>>()
-
-/** The transaction on a Client in which the current code runs. It has no tx after its end. */
-const enclosing = asyncStorage<{ client: Database; tx?: Database }>()
-
-/** Runs a transaction on a Client, or on a connection of a Pool. Inside another on the same Client, it joins that one. */
-export async function transact<R>(database: Database, work: (tx: Database) => Promise<R>): Promise<R> {
-  if (isPool(database)) {
-    return new Transaction(await guard(database as Database & { connect(): Promise<Connection> }).connect(), true).run(work)
+/** Returns an error and its causes, among which an ORM keeps the error of its driver. */
+export function chainOf(error: unknown, depth = 10): Record<string, unknown>[] {
+  if (typeof error !== 'object' || !error || depth === 0) {
+    return []
   }
-  const outer = enclosing?.getStore()
-  const connection = (outer?.client === database && outer.tx) || database
-  const enclosed = async (tx: Database) => {
-    const scope: { client: Database; tx?: Database } = { client: database, tx }
+  const { cause, meta } = error as { cause?: unknown; meta?: { driverAdapterError?: unknown } }
+  return [error as Record<string, unknown>, ...chainOf(cause ?? meta?.driverAdapterError, depth - 1)]
+}
+
+/** Returns the SQLSTATE of an error from PostgreSQL, or ''. Prisma calls it originalCode. */
+export function stateOf(error: unknown): string {
+  const found = chainOf(error).find((link) => link.originalCode || ('severity' in link && link.code))
+  return String(found?.originalCode ?? found?.code ?? '')
+}
+
+function mentions(error: unknown, text: string): boolean {
+  return chainOf(error).some(({ message }) => String(message).includes(text))
+}
+
+/** Whether node-postgres has stopped waiting for a statement, which may or may not run. */
+export function timedOut(error: unknown): boolean {
+  return mentions(error, 'Query read timeout')
+}
+
+/** Whether the server has closed the connection. */
+export function disconnected(error: unknown): boolean {
+  const texts = ['Connection terminated unexpectedly', 'not queryable', 'ECONNRESET', 'EPIPE']
+  return stateOf(error) === '57P01' || texts.some((text) => mentions(error, text))
+}
+
+/** A transaction in which the current code runs, and the object that it has taken. It has no tx after its end. */
+interface Scope {
+  taken: object
+  tx?: BuiltIn
+}
+
+const enclosing = asyncStorage<Scope[]>()
+
+/** By connection or transaction: the latest call on it. Concurrent calls take turns. */
+const turns = new WeakMap<object, Promise<unknown>>()
+
+/**
+ * Runs work in a transaction of a database, or in a savepoint of a transaction. Inside other work on the same connection, it joins
+ * that transaction.
+ *
+ * @param given the application's object, for which source is the adapter.
+ */
+export async function transact<R>(given: object, source: BuiltIn, work: (tx: Transaction) => Promise<R>): Promise<R> {
+  const taken = source.inTransaction ? given : source.single
+  if (!taken) {
+    return new Transaction(source).run(work)
+  }
+  const scopes = enclosing?.getStore() ?? []
+  const outer = scopes.find((scope) => scope.taken === taken && scope.tx)
+  if (outer?.tx) {
+    return transact(outer, outer.tx, work)
+  }
+  const enclosed = async (tx: Transaction) => {
+    const scope: Scope = { taken, tx: tx.adapter }
     try {
-      return await (enclosing ? enclosing.run(scope, () => work(tx)) : work(tx))
+      return await (enclosing ? enclosing.run([...scopes, scope], () => work(tx)) : work(tx))
     } finally {
       scope.tx = undefined
     }
   }
-  const result = Promise.resolve(turns.get(connection)).then(() => new Transaction(connection, false).run(enclosed))
-  turns.set(connection, result.catch(ignore))
+  const result = Promise.resolve(turns.get(taken)).then(() => new Transaction(source).run(enclosed))
+  turns.set(taken, result.catch(ignore))
   return result
 }
 
+async function savepoint<R>(tx: BuiltIn, work: (tx: BuiltIn) => Promise<R>): Promise<R> {
+  const sql = sqlOf(tx)
+  await sql('savepoint leat')
+  try {
+    const result = await work({ inTransaction: true, sql, execute: sql, share: (watch) => tx.share(watch) })
+    await sql('release savepoint leat')
+    return result
+  } catch (error) {
+    await sql('rollback to savepoint leat')
+    await sql('release savepoint leat')
+    throw error
+  }
+}
+
 const commitStatement = /^\s*(commit|end)(\s+(work|transaction))?[\s;]*$/i
+/** A false match only costs a round trip. */
+const mayEnd = /(^|;|\*\/|--.*\n)\s*(commit|end|rollback|abort)\b/i
+const rolledBack = 'The handler rolled back the transaction that it was given; use a savepoint instead.'
+const inFailedTransaction = '25P02'
 
 /** Commits the client's own record and the application's changes together, or fails. */
 export class Transaction {
+  /** Whether the database has granted the transaction. */
+  begun = false
   /** Whether the connection has failed, so that its state is unknown. */
   lost = false
-  /** PostgreSQL's ID of the transaction, until the commit is sent. */
-  private id?: unknown
-  private open = true
   /** Whether the application is known to have committed by itself. */
-  private committed = false
+  committed = false
+  adapter: BuiltIn
+  readonly sql: Sql = (text, values) => sqlOf(this.adapter)(text, values)
+  /** PostgreSQL's ID of the transaction, once the application has a share in it. */
+  private id?: string
+  private open = true
+  private committing = false
   /** The error of a statement whose outcome is unknown. */
   private doubt?: unknown
+  /** Why the work failed. A library whose rollback fails too would report that instead. */
+  private failure?: { error: unknown }
 
-  constructor(
-    private readonly connection: Connection,
-    private readonly borrowed: boolean,
-  ) {
-    guard(connection)
+  constructor(private readonly source: BuiltIn) {
+    this.adapter = source
   }
 
-  /** Runs work, and gives the connection back. The signal stops waiting for the database, and closes the connection. */
-  async run<R>(work: (tx: Database) => Promise<R>, signal?: AbortSignal): Promise<R> {
-    let failed = true
+  /** Whether it is a savepoint in a transaction of the application. */
+  get joined(): boolean {
+    return this.source.inTransaction
+  }
+
+  /** Runs work and commits. The signal stops waiting for the database. */
+  async run<R>(work: (tx: Transaction) => Promise<R>, signal?: AbortSignal): Promise<R> {
+    const { source } = this
+    const attempt = (tx: BuiltIn) => this.attempt(tx, work, signal)
     try {
-      const result = await abortable(this.commit(work), signal)
-      failed = false
+      return await abortable(source.transaction ? source.transaction(attempt, signal) : savepoint(source, attempt), signal)
+    } catch (thrown) {
+      this.open = false
+      this.lost ||= !this.failure && !stateOf(thrown)
+      const { error } = this.failure ?? { error: thrown }
+      throw this.committed ? new PartialCommit(error) : error
+    }
+  }
+
+  /**
+   * Returns the transaction as the application gets it: it defers a commit, and takes no statement after the end.
+   *
+   * @param id the result of txid_current, if the caller has it already.
+   */
+  async share(id?: unknown): Promise<unknown> {
+    this.id = String(id ?? (await this.sql('select txid_current()::text as id'))[0]?.id)
+    return this.adapter.share((text, send) => this.watch(text, send))
+  }
+
+  private async attempt<R>(tx: BuiltIn, work: (tx: Transaction) => Promise<R>, signal?: AbortSignal): Promise<R> {
+    signal?.throwIfAborted()
+    this.adapter = tx
+    this.begun = true
+    try {
+      const result = await abortable(work(this), signal)
+      this.open = false
+      await this.finish()
       return result
     } catch (error) {
       this.open = false
-      this.lost = true
-      if (!signal?.aborted) {
-        await abortable(this.rollback(), signal).catch(ignore)
+      this.failure = { error }
+      if (!this.joined) {
+        // After a commit without a response, a committed transaction proves nothing against the handler.
+        this.lost = signal?.aborted || (this.committing && !stateOf(error)) || !(await this.examine(signal))
+        if (this.lost) {
+          tx.close?.()
+        }
       }
-      throw this.committed ? new PartialCommit(error) : error
-    } finally {
-      if (this.borrowed) {
-        this.connection.release?.(failed)
-      } else if (this.lost) {
-        this.connection.end?.().catch(ignore) // the driver may have dropped the rollback, as it does after a query_timeout
-      }
+      throw error
     }
   }
 
-  private async commit<R>(work: (tx: Database) => Promise<R>): Promise<R> {
-    const { connection } = this
-    await connection.query('begin')
-    this.id = (await connection.query('select txid_current()::text as id')).rows[0]?.id
-    const result = await work(this.shared())
-    this.open = false
-    // This also fails if the application has swallowed the error of a statement.
-    const intact = `select txid_current()::text as id where txid_current() = $1 or txid_status($1) = 'committed'`
-    const [current] = (await connection.query(intact, [this.id])).rows
-    if (!current) {
-      throw new Error('The handler rolled back the transaction that it was given; use a savepoint instead.')
-    }
-    this.committed = current.id !== this.id
+  /** Fails unless the application has left the transaction intact. It also fails after a swallowed error of a statement. */
+  private async finish(): Promise<void> {
     if (this.doubt) {
       throw this.doubt
     }
-    this.id = undefined
-    if ((await connection.query('commit')).command === 'ROLLBACK') {
-      throw new Error('A statement of the handler failed, so its transaction was rolled back.')
+    if (!this.id) {
+      return
     }
-    return result
-  }
-
-  private async rollback(): Promise<void> {
-    await this.connection.query('rollback')
-    this.lost = false
-    this.committed ||= Boolean((await this.connection.query(`select where txid_status($1) = 'committed'`, [this.id])).rowCount)
-  }
-
-  /** Returns the connection as the application gets it: it defers a commit, and takes no statement after the end. */
-  private shared(): Database {
-    const query = (...given: Parameters<Database['query']>) => {
-      const [statement] = given as [string | { text?: string }, unknown?]
-      if (!this.open) {
-        return Promise.reject(new Error('The transaction of this handler has ended.'))
-      }
-      if (commitStatement.test(typeof statement === 'string' ? statement : (statement?.text ?? ''))) {
-        given[0] = 'select'
-      }
-      const result = this.connection.query(...given)
-      return typeof result?.then === 'function' ? this.watch(result) : result // a callback or a cursor has no promise
+    const id = BigInt(this.id)
+    const intact = `txid_current() = ${id} or txid_status(${id}) = 'committed'`
+    if (this.adapter.commitAfter) {
+      this.committing = true
+      const marker = 'rolled back by the handler: ' // the cast fails, and its error repeats this text in any language
+      await this.adapter.commitAfter(`select ('${marker}' || txid_current())::integer where not (${intact})`).catch((error) => {
+        throw mentions(error, marker) ? new Error(rolledBack) : error
+      })
+      return
     }
-    const own: Record<string | symbol, unknown> = { query, release: ignore }
-    return new Proxy(this.connection, {
-      get: (target, name) => (Object.hasOwn(own, name) ? own[name] : Reflect.get(target, name)),
-    })
+    const [current] = await this.sql(`select txid_current()::text as id where ${intact}`)
+    if (!current) {
+      throw new Error(rolledBack)
+    }
+    this.committed = current.id !== this.id
   }
 
-  /** Begins a new transaction if a statement has ended this one, so that later statements can be rolled back. */
-  private async watch(running: ReturnType<Database['query']>): ReturnType<Database['query']> {
-    const result = await running.catch((error) => {
-      this.doubt ??= error?.message === 'Query read timeout' ? error : undefined
+  /** After a failure, finds out whether the application has committed, and resolves to whether the connection works. */
+  private async examine(signal?: AbortSignal): Promise<boolean> {
+    const ask = async () => {
+      // A failed transaction answers no question. The new one catches stray statements, and is the library's to roll back.
+      await this.sql('rollback and chain').catch(ignore)
+      await this.noteCommit()
+    }
+    return abortable(ask(), signal).then(
+      () => true,
+      (error) => stateOf(error) === inFailedTransaction,
+    )
+  }
+
+  private async noteCommit(): Promise<void> {
+    const [row] = await this.sql('select txid_status($1::bigint) as status', [this.id])
+    this.committed ||= row?.status === 'committed'
+  }
+
+  /** Sends a statement of the application. If that ends the transaction, another begins, so that the rest can be rolled back. */
+  private async watch<R>(text: string, send: (text: string) => Promise<R>): Promise<R> {
+    if (!this.open) {
+      throw new Error('The transaction of this handler has ended.')
+    }
+    if (commitStatement.test(text)) {
+      return send('select 1')
+    }
+    let result: R
+    try {
+      result = await send(text)
+    } catch (error) {
+      this.doubt ??= timedOut(error) ? error : undefined
       throw error
-    })
-    const commands = [result].flat().map(({ command }) => command)
-    this.committed ||= commands.includes('COMMIT') // note it now, because a lost connection cannot be asked
-    if (this.open && (commands.includes('COMMIT') || commands.includes('ROLLBACK'))) {
-      await this.connection.query('begin') // after a rollback to a savepoint, this does nothing
+    }
+    if (this.open && mayEnd.test(text)) {
+      // Note a commit now, because a lost connection cannot be asked.
+      this.committed ||= [result].flat().some((one) => Object(one).command === 'COMMIT')
+      await this.sql('begin') // after a rollback to a savepoint, this does nothing
+      await this.noteCommit()
     }
     return result
   }
@@ -198,9 +268,12 @@ export function quoted(table: string): string {
 }
 
 /** Creates a table if the query missing has a row. Otherwise the role needs no right to create tables. */
-export async function createTable(tx: Database, table: string, missing: string, lock: string, columns: string): Promise<void> {
-  if ((await tx.query(missing, [table])).rowCount) {
+export async function createTable(sql: Sql, table: string, missing: string, lock: string, columns: string): Promise<void> {
+  if ((await sql(missing, [table])).length > 0) {
     // Take a lock, because "create table if not exists" can fail when workers run it concurrently.
-    await tx.query(`select pg_advisory_xact_lock(hashtext('${lock}')); create table if not exists ${table} (${columns})`)
+    await sql(`do $leat$ begin
+      perform pg_advisory_xact_lock(hashtext('${lock}'));
+      create table if not exists ${table} (${columns});
+    end $leat$`)
   }
 }

@@ -1,9 +1,11 @@
 // Publishing and cancelling inside a database transaction of the application.
 
+import { type Sql, sqlOf } from './adapter.js'
+import { adapt } from './adapters/index.js'
 import type { PublishOptions } from './client.js'
 import { stringify } from './json.js'
 import { encode, toBase64 } from './payload.js'
-import { type Database, expect, isPool } from './transaction.js'
+import { expectName } from './transaction.js'
 
 // The id comes as text, because the application may have changed how the driver parses a bigint. leat.publish takes the client's
 // name from a setting, which older brokers ignore.
@@ -15,7 +17,7 @@ const statement = `select leat.publish($1::text, decode($2::text, 'base64'), $3:
 
 /** Stores the same message as publish would, and returns its id. */
 export async function publishTx(
-  tx: Database,
+  tx: unknown,
   channel: string,
   payload: unknown,
   options: PublishOptions,
@@ -23,8 +25,8 @@ export async function publishTx(
 ): Promise<number> {
   const { routingKey } = options as { routingKey?: string }
   const { key = routingKey, priority = 0, delay, deliverAt, ttl, expiresAt, dedupId, causedBy } = options
-  refusePool(tx)
-  expect('channel', channel, 'string')
+  const sql = within(tx)
+  expectName('channel', channel)
   refuseObject('key', key)
   refuseObject('dedupId', dedupId)
   if ((delay && deliverAt) || (ttl && expiresAt)) {
@@ -34,7 +36,7 @@ export async function publishTx(
     throw new TypeError('An expectedVersion needs the SQL function leat.append_message.')
   }
   const content = await encode(payload, options)
-  const { rows } = await tx.query(statement, [
+  const rows = await sql(statement, [
     channel,
     content.payloadBase64 ?? toBase64(new TextEncoder().encode(stringify(content.payload))),
     key ?? '',
@@ -53,23 +55,28 @@ export async function publishTx(
 }
 
 /** Cancels the waiting messages of a key, and returns their number. */
-export async function cancelTx(tx: Database, queue: string, key: string): Promise<number> {
-  refusePool(tx)
-  expect('queue', queue, 'string')
+export async function cancelTx(tx: unknown, queue: string, key: string): Promise<number> {
+  const sql = within(tx)
+  expectName('queue', queue)
   refuseObject('key', key)
-  const { rows } = await tx.query('select leat.cancel($1::text, $2::text)::text as cancelled', [queue, key])
+  const rows = await sql('select leat.cancel($1::text, $2::text)::text as cancelled', [queue, key])
   return Number(rows[0]?.cancelled)
 }
 
-function refusePool(tx: Database): void {
-  if (isPool(tx)) {
-    throw new TypeError('A pool would work outside your transaction: pass the client that has begun it.')
+/** Only the application knows whether a Client of node-postgres is in a transaction. */
+function within(tx: unknown): Sql {
+  const adapter = adapt(tx)
+  if (!adapter.inTransaction && adapter.single !== tx) {
+    const instead = "pass the ORM's transaction, or the client that has begun it"
+    throw new TypeError(`A pool or a database object would work outside your transaction: ${instead}.`)
   }
+  return sqlOf(adapter)
 }
 
-/** The driver would turn an object into JSON, and so into a key that nothing else has. */
+/** The driver would turn an object into JSON, and so into a key that nothing else has. It has a spelling for a few classes. */
 function refuseObject(name: string, value: unknown): void {
-  if (value === Object(value) || Number.isNaN(value)) {
+  const spelled = value instanceof Date || ArrayBuffer.isView(value) || Object(value).toPostgres
+  if ((value === Object(value) && !spelled) || Number.isNaN(value)) {
     throw new TypeError(`${name} must be a string.`)
   }
 }

@@ -2,7 +2,7 @@ import assert from 'node:assert/strict'
 import { createServer } from 'node:net'
 import { test } from 'node:test'
 import pg from 'pg'
-import { Inbox } from '../index.js'
+import { type Database, Inbox } from '../index.js'
 import { broker, listen, quiet, until } from './broker.js'
 
 test('an inbox outlasts a connection that breaks in an effect or in the pool', async (t) => {
@@ -104,4 +104,68 @@ test('a call inside an effect on the same client joins its transaction', async (
   assert.equal((await database.query('select from public.nested_inbox')).rowCount, 0, 'both are rolled back')
   assert.equal(await nest(() => {}), true)
   assert.equal(await inbox.once(database, 'inner', () => {}), false)
+})
+
+test('an inbox adds no conflicts in a serializable database', async (t) => {
+  const { databaseUrl: connectionString } = await quiet().call('get', '/v1/status', {})
+  const pool = new pg.Pool({ connectionString, options: '-c default_transaction_isolation=serializable' })
+  t.after(() => pool.end())
+  const inbox = new Inbox('orders', 'public.serializable_inbox')
+  await inbox.create(pool)
+  const level = (tx: Database) => tx.query('show transaction_isolation')
+  await inbox.once(pool, { messageId: 9, log: 'aa' } as never, async (tx) => {
+    assert.deepEqual((await level(tx)).rows, [{ transaction_isolation: 'serializable' }])
+  })
+  const messages = [1, 2, 3, 4, 5, 6].map((messageId) => ({ messageId, log: 'aa' }))
+  let entered = 0
+  const overlap = () => {
+    entered++
+    return until(() => entered >= messages.length)
+  }
+  const all = (effect: () => unknown) => Promise.all(messages.map((message) => inbox.once(pool, message, effect)))
+  assert.deepEqual(await all(overlap), Array(6).fill(true))
+  assert.deepEqual(await all(assert.fail), Array(6).fill(false))
+  const others = [{ messageId: 1, log: 'bb' }, '1']
+  for (const expected of [true, false]) {
+    for (const other of others) {
+      assert.equal(await inbox.once(pool, other, () => {}), expected, 'another log, and a business key')
+    }
+  }
+})
+
+test('an inbox with one statement takes four round trips', async (t) => {
+  const database = new pg.Client((await quiet().call('get', '/v1/status', {})).databaseUrl)
+  await database.connect()
+  t.after(() => database.end())
+  const inbox = new Inbox('orders', 'public.counted_inbox')
+  await inbox.create(database)
+  const delivery = (messageId: number) => ({ messageId, log: 'aa', stream: 'orders' })
+  await inbox.once(database, delivery(1), () => {})
+  const query = t.mock.method(database, 'query')
+  await inbox.once(database, delivery(2), (tx) => tx.query('select'))
+  assert.equal(query.mock.callCount(), 4)
+})
+
+test('an inbox takes what worked with 1.4.0', async (t) => {
+  const database = new pg.Client((await quiet().call('get', '/v1/status', {})).databaseUrl)
+  await database.connect()
+  t.after(() => database.end())
+  const inbox = new Inbox(7 as never, 'public.lenient_inbox')
+  await inbox.create(database)
+  const foreign = { messageId: 'c0ffee' as never }
+  let kept: Database | undefined
+  const keep = (tx: Database) => {
+    kept = tx
+  }
+  assert.deepEqual([await inbox.once(database, foreign, keep), await inbox.once(database, foreign, keep)], [true, false])
+  assert.equal((await kept?.query('select'))?.rowCount, 1, "the application's own connection stays usable")
+
+  class Wrapper {
+    readonly #inner: Database = database
+    query = (text: string, values?: unknown[]) => this.#inner.query(text, values)
+    ping() {
+      return this.#inner.query('select')
+    }
+  }
+  assert.equal(await inbox.once(new Wrapper(), 'wrapped', (tx) => (tx as Wrapper).ping()), true)
 })

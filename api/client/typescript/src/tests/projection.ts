@@ -1,6 +1,7 @@
 import assert from 'node:assert/strict'
 import { type TestContext, test } from 'node:test'
 import pg from 'pg'
+import type { Database } from '../index.js'
 import { quiet, until } from './broker.js'
 
 /** Declares a stream with one message, and a point p that stops at the first failure. */
@@ -50,4 +51,27 @@ test('a projector stops while its failure report gets no response', bounded, asy
   t.mock.method(globalThis, 'fetch', (url: string, init: RequestInit) => (url.endsWith('/fail') ? silent : send)(url, init))
   const running = client.project('unreported', 'p', () => Promise.reject(new Error('no order 7')), options)
   await assert.rejects(running, /no order 7/)
+})
+
+test('a projector keeps the offset of a handler that has committed, if the next one fails', bounded, async (t) => {
+  const { client, options } = await setup(t, 'committing')
+  await client.publish('committing', 2)
+  await options.pool.query('create table public.committed (n integer)')
+  const apply = (tx: Database, { payload }: { payload: unknown }) =>
+    payload === 2 ? Promise.reject(new Error('no order 7')) : tx.query('begin; insert into public.committed values (1); commit')
+  await assert.rejects(client.project('committing', 'p', apply, options), /^Error: no order 7/)
+  assert.equal((await options.pool.query('table public.committed')).rowCount, 1)
+})
+
+test('a projector waits for its database, and outlives a refused login once it has connected', bounded, async (t) => {
+  const { client, stop, options } = await setup(t, 'rotated')
+  const { pool } = options
+  const connect = pool.connect.bind(pool)
+  const states = ['3D000', '', '28P01', '28P01']
+  t.mock.method(pool, 'connect', () => {
+    const code = states.shift()
+    return code ? Promise.reject(Object.assign(new Error('refused'), { severity: 'FATAL', code })) : connect()
+  })
+  await client.project('rotated', 'p', () => stop.abort(), options)
+  assert.deepEqual(states, [])
 })
