@@ -9,6 +9,7 @@
 //     affect the others (TestCommits).
 //   - If the broker ends the connection of a push consumer, messages that the client reported in handlers keep their
 //     leases (TestShutdownSparesHandlers).
+//   - A push consumer that falls silent costs its prefetched messages no attempt (TestStalledConsumer).
 //   - An idle connection stays open and needs about 30 KB (TestIdleSubscribersAreCheap_System). The
 //     server notices a dead connection (TestPings, TestHalfOpenConnectionIsClosed).
 //
