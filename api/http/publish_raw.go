@@ -31,7 +31,7 @@ var rawMessageFields = []struct {
 	{"priority", "Leat-Priority", "priority, 0 to 9 or the queue's maxPriority", func(m *api.Message, text string) error {
 		n, err := literal.Int(text)
 		if err != nil || int64(int(n)) != n {
-			return fmt.Errorf("must be a whole number from 0 to 9, not %.100q", text)
+			return fmt.Errorf("must be a whole number, not %.100q", text)
 		}
 		m.Priority = int(n)
 		return nil
