@@ -103,5 +103,6 @@ func TestIneffectiveArgumentsAreReported(t *testing.T) {
 		require.Contains(t, string(must(os.ReadFile(log.Name()))), warning)
 	}
 	require.Contains(t, u.expect(201, "PUT /v1/channels/native", `{"amqp":{"arguments":{"x-new":1}}}`), "The argument x-new has no equivalent.")
+	require.Contains(t, u.expect(200, "POST /v1/config/plan", `{"channels":{"p":{"amqp":{"arguments":{"x-new":1}}}}}`), "The argument x-new has")
 	require.Contains(t, u.expect(200, "POST /api/definitions", `{"exchanges":[{"name":"i","type":"topic","arguments":{"x-new":1}}]}`), "exchange i: new has no equivalent")
 }

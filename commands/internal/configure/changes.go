@@ -13,6 +13,7 @@ import (
 	"leat/commands/internal/catalog"
 	"leat/commands/internal/policy"
 	"leat/commands/internal/stmt"
+	"leat/commands/rabbitmq"
 	"leat/eventstore"
 	"leat/eventstore/literal"
 	"leat/eventstore/spec"
@@ -175,7 +176,7 @@ func (c *planExecutor) recordApplied(ctx context.Context, before, after appliedC
 func (c *planExecutor) applyChannel(ctx context.Context, action string, change *spec.Change) error {
 	name := change.Name
 	s := c.desired.Channels[name]
-	change.Warning = s.Policy.Warning()
+	change.Warning = rabbitmq.Warning(s)
 	switch action {
 	case actionDetach:
 		_, err := c.AlterChannel(ctx, c.actor, name, policy.Patch{DeadLetterTo: new("")})
