@@ -33,7 +33,7 @@ type InboxConfig struct {
 // Inbox makes a handler's writes to a PostgreSQL database happen exactly once per message. It stores the message's id
 // in the same transaction as those writes.
 type Inbox struct {
-	pool   *pgxpool.Pool
+	db     apptx.DB
 	inbox  *apptx.Inbox
 	idFunc func(*message.Message) (string, error)
 }
@@ -47,7 +47,7 @@ func NewInbox(pool *pgxpool.Pool, config InboxConfig) (*Inbox, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Inbox{pool: pool, inbox: ids, idFunc: config.ID}, nil
+	return &Inbox{db: apptx.Pgx(pool), inbox: ids, idFunc: config.ID}, nil
 }
 
 // entryOf returns what the inbox records for a message.
@@ -94,7 +94,7 @@ func originScopedID(ctx context.Context, received Received) string {
 
 // Create creates the table if it does not exist.
 func (b *Inbox) Create(ctx context.Context) error {
-	return b.inbox.Create(ctx, b.pool)
+	return b.inbox.Create(ctx, b.db)
 }
 
 // Handler returns a handler for Watermill's router. It calls handle with a transaction,
@@ -104,7 +104,7 @@ func (b *Inbox) Handler(handle func(msg *message.Message, tx pgx.Tx) error) mess
 	return func(msg *message.Message) error {
 		entry, err := b.entryOf(msg)
 		if err == nil {
-			_, err = b.inbox.Once(msg.Context(), b.pool, entry, func(tx pgx.Tx) error { return handle(msg, tx) })
+			_, err = apptx.Once(msg.Context(), b.inbox, b.db, entry, func(tx pgx.Tx) error { return handle(msg, tx) })
 		}
 		return err
 	}
@@ -118,12 +118,12 @@ func (b *Inbox) EnterTx(ctx context.Context, tx pgx.Tx, msg *message.Message) (f
 	if err != nil {
 		return false, err
 	}
-	return b.inbox.Enter(ctx, tx, entry)
+	return b.inbox.Enter(ctx, apptx.PgxQuery(tx), entry)
 }
 
 // Prune deletes this consumer's records of processed messages that are older than the given age, and returns how many
 // it deleted. A pruned message would be processed again if redelivered, so the age must exceed the longest possible
 // time between two deliveries of a message.
 func (b *Inbox) Prune(ctx context.Context, age time.Duration) (int64, error) {
-	return b.inbox.Prune(ctx, b.pool, age)
+	return b.inbox.Prune(ctx, b.db, age)
 }

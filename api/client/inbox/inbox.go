@@ -1,5 +1,7 @@
 // Package inbox makes the effects of a message in a PostgreSQL database happen exactly once. It stores the
 // message's id in the same transaction as the effects. The Python and TypeScript clients use the same table.
+//
+// Inbox works with pgx, and SQL with database/sql and the ORMs on top of it.
 package inbox
 
 import (
@@ -38,7 +40,7 @@ func New(consumer, table string) (*Inbox, error) {
 }
 
 // Create creates the table if it does not exist.
-func (b *Inbox) Create(ctx context.Context, db DB) error { return b.store.Create(ctx, db) }
+func (b *Inbox) Create(ctx context.Context, db DB) error { return b.store.Create(ctx, apptx.Pgx(db)) }
 
 // Once runs the effect callback in a transaction and commits it, unless the id was processed before. It reports whether
 // this call committed the effect. An error other than client.ErrStop rolls the transaction back. The effect must not
@@ -51,24 +53,28 @@ func (b *Inbox) Create(ctx context.Context, db DB) error { return b.store.Create
 // Pass the handler's context: Once finds the message there, and with it the log to which its id belongs. After a poll,
 // or for a business key that is a number, use OnceDelivery.
 func (b *Inbox) Once(ctx context.Context, db DB, id string, effect func(pgx.Tx) error) (first bool, err error) {
-	return b.applyOnce(ctx, db, entryForID(ctx, id), effect)
+	return applyOnce(ctx, b.store, apptx.Pgx(db), entryForID(ctx, id), effect)
 }
 
 // OnceDelivery is Once for a given message of a queue. A key other than "" is a business key that is recorded instead of
 // the message's id, so that a recall still repeats the effect.
 func (b *Inbox) OnceDelivery(ctx context.Context, db DB, d api.Delivery, key string, effect func(pgx.Tx) error) (first bool, err error) {
+	return applyOnce(ctx, b.store, apptx.Pgx(db), entryForDelivery(d, key), effect)
+}
+
+func entryForDelivery(d api.Delivery, key string) apptx.Entry {
 	message := handled.Message{ID: d.MessageID, Origin: d.OriginMessageID, Headers: d.Headers}
 	entry := apptx.Entry{Kind: apptx.BusinessKey, Keys: []string{key}, Message: message}
 	if key == "" {
 		entry.Kind, entry.Log, entry.Keys[0] = apptx.MessageID, d.Log, d.OriginMessageID.String()
 	}
-	return b.applyOnce(ctx, db, entry, effect)
+	return entry
 }
 
 // applyOnce commits an effect that returns client.ErrStop too, because its message is acked.
-func (b *Inbox) applyOnce(ctx context.Context, db DB, entry apptx.Entry, effect func(pgx.Tx) error) (bool, error) {
+func applyOnce[T any](ctx context.Context, store *apptx.Inbox, db apptx.DB, entry apptx.Entry, effect func(T) error) (bool, error) {
 	var stop error
-	first, err := b.store.Once(ctx, db, entry, func(tx pgx.Tx) error {
+	first, err := apptx.Once(ctx, store, db, entry, func(tx T) error {
 		err := effect(tx)
 		if handled.Stops(err) {
 			stop, err = err, nil
@@ -95,11 +101,11 @@ func entryForID(ctx context.Context, id string) apptx.Entry {
 // Enter records an id in the caller's transaction, and reports whether this is the first time. If another
 // transaction is recording the same id, Enter waits for its end.
 func (b *Inbox) Enter(ctx context.Context, tx pgx.Tx, id string) (first bool, err error) {
-	return b.store.Enter(ctx, tx, entryForID(ctx, id))
+	return b.store.Enter(ctx, apptx.PgxQuery(tx), entryForID(ctx, id))
 }
 
 // Prune forgets the ids that are older than age, and returns their number. Age must be longer than the longest
 // time between two deliveries of a message.
 func (b *Inbox) Prune(ctx context.Context, db DB, age time.Duration) (int64, error) {
-	return b.store.Prune(ctx, db, age)
+	return b.store.Prune(ctx, apptx.Pgx(db), age)
 }

@@ -1,6 +1,8 @@
 // Package pgtx publishes and cancels messages inside the application's own PostgreSQL transaction, so that these
 // actions commit or roll back with the application's data. The transaction must run in the broker's database, with the
 // role leat_publisher to publish, or leat_operator to cancel.
+//
+// It also has the Adapter through which inboxes and projectors use database/sql and ORMs.
 package pgtx
 
 import (
@@ -16,6 +18,7 @@ import (
 
 	"leat/api"
 	"leat/api/client"
+	"leat/api/internal/apptx"
 	"leat/api/internal/handled"
 	"leat/eventstore/domain"
 	"leat/eventstore/spec"
@@ -36,6 +39,15 @@ func PublishSQL(ctx context.Context, leat *client.Client, tx *sql.Tx, channel st
 	return publish(ctx, leat, channel, message, func(args ...any) pgx.Row { return tx.QueryRowContext(ctx, publishSQL, args...) })
 }
 
+// PublishIn is Publish for the transaction of an ORM. With GORM, pass tx.Statement.ConnPool.
+func PublishIn(ctx context.Context, leat *client.Client, tx Tx, channel string, message api.Message) (domain.MessageID, error) {
+	query, err := apptx.SQLQuery(tx)
+	if err != nil {
+		return 0, fmt.Errorf("publish to %s: %w", channel, err)
+	}
+	return publish(ctx, leat, channel, message, func(args ...any) pgx.Row { return query.Row(ctx, publishSQL, args...) })
+}
+
 // Cancel removes the ready and delayed messages of a routing key in a transaction of pgx, and returns their number. A
 // Publish after it replaces them. The transaction has to be read committed, and needs the right to call leat.cancel.
 func Cancel(ctx context.Context, tx pgx.Tx, queue, key string) (int64, error) {
@@ -45,6 +57,15 @@ func Cancel(ctx context.Context, tx pgx.Tx, queue, key string) (int64, error) {
 // CancelSQL is Cancel for a transaction of database/sql.
 func CancelSQL(ctx context.Context, tx *sql.Tx, queue, key string) (int64, error) {
 	return scanCancelCount(queue, tx.QueryRowContext(ctx, cancelSQL, queue, key))
+}
+
+// CancelIn is Cancel for the transaction of an ORM.
+func CancelIn(ctx context.Context, tx Tx, queue, key string) (int64, error) {
+	query, err := apptx.SQLQuery(tx)
+	if err != nil {
+		return 0, fmt.Errorf("cancel in %s: %w", queue, err)
+	}
+	return scanCancelCount(queue, query.Row(ctx, cancelSQL, queue, key))
 }
 
 const cancelSQL = `-- pgtx.cancel

@@ -2,6 +2,7 @@ package pgtx_test
 
 import (
 	"context"
+	"database/sql"
 	"os"
 	"testing"
 	"time"
@@ -20,6 +21,17 @@ import (
 )
 
 func TestMain(m *testing.M) { os.Exit(dbtest.Main(m, server.Functions()...)) }
+
+// Outside a transaction, the message would be stored whatever becomes of the application's data.
+func TestAPoolIsRefused(t *testing.T) {
+	t.Parallel()
+	for _, wrong := range []pgtx.Tx{new(sql.DB), new(sql.Conn), (*sql.Tx)(nil), nil} {
+		_, err := pgtx.PublishIn(t.Context(), nil, wrong, "q", api.Message{})
+		require.ErrorContains(t, err, "pass a transaction")
+		_, err = pgtx.CancelIn(t.Context(), wrong, "q", "key")
+		require.ErrorContains(t, err, "pass a transaction")
+	}
+}
 
 func TestPublishInTransaction(t *testing.T) {
 	t.Parallel()

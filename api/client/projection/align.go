@@ -8,10 +8,9 @@ import (
 	"slices"
 	"time"
 
-	"github.com/jackc/pgx/v5"
-
 	"leat/api"
 	"leat/api/client"
+	"leat/api/internal/apptx"
 	"leat/eventstore/domain"
 	"leat/eventstore/supervise"
 )
@@ -71,7 +70,7 @@ func (r *projector) alignOffsets(running, working context.Context, firsts map[in
 	}
 	for {
 		var result domain.Alignment
-		err := r.transactWithRetry(running, working, request.Locked, func(tx pgx.Tx) error {
+		err := r.transactWithRetry(running, working, request.Locked, func(tx *apptx.Tx) error {
 			held, err := r.offsets.lock(running, tx, request.Locked)
 			if err == nil {
 				err = r.bindOffsetsToLog(running, tx, firsts)
@@ -104,7 +103,7 @@ func (r *projector) alignOffsets(running, working context.Context, firsts map[in
 }
 
 // bindOffsetsToLog records to which log the offsets belong: that of the messages or, without any, that of the broker.
-func (r *projector) bindOffsetsToLog(ctx context.Context, tx pgx.Tx, firsts map[int]client.Message) error {
+func (r *projector) bindOffsetsToLog(ctx context.Context, tx *apptx.Tx, firsts map[int]client.Message) error {
 	for _, m := range firsts {
 		return r.offsets.bindToLog(ctx, tx, m.Log)
 	}

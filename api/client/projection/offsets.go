@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -32,8 +33,8 @@ const isTableMissingSQL = `-- projection.isTableMissing
 select to_regclass($1) is null`
 
 // ensureTable creates the offsets table if it is missing, and checks that it can be used.
-func (c offsetStore) ensureTable(ctx context.Context, tx pgx.Tx) error {
-	if err := apptx.CreateTable(ctx, tx, c.table, isTableMissingSQL, "leat_offsets", `stream text not null, point text not null, partition integer not null,
+func (c offsetStore) ensureTable(ctx context.Context, tx *apptx.Tx) error {
+	if err := tx.CreateTable(ctx, c.table, isTableMissingSQL, "leat_offsets", `stream text not null, point text not null, partition integer not null,
 		stream_offset bigint not null, message_id bigint not null, primary key (stream, point, partition)`); err != nil {
 		return err
 	}
@@ -46,9 +47,9 @@ func (c offsetStore) ensureTable(ctx context.Context, tx pgx.Tx) error {
 
 // checkPrivileges fails if the role cannot use the offsets table. It runs only at the start. Later a missing privilege
 // counts as an outage, because a restore grants them last.
-func (c offsetStore) checkPrivileges(ctx context.Context, tx pgx.Tx) error {
+func (c offsetStore) checkPrivileges(ctx context.Context, tx *apptx.Tx) error {
 	var denied *string
-	if err := tx.QueryRow(ctx, `-- projection.denied
+	if err := tx.Row(ctx, `-- projection.denied
 		select string_agg(p, ', ') from unnest(array['SELECT', 'INSERT', 'UPDATE']) p
 		where not has_any_column_privilege($1::text, p)`, c.table).Scan(&denied); err != nil || denied == nil {
 		return err
@@ -62,16 +63,16 @@ const advisoryLockKeySQL = `hashtext(concat_ws('/', to_regclass($4)::oid, $1::te
 
 // lock locks offset rows against other projectors until the transaction ends. A failure to lock does not count as a
 // failure of a message.
-func (c offsetStore) lock(ctx context.Context, tx pgx.Tx, locked []int) (lockedRows, error) {
+func (c offsetStore) lock(ctx context.Context, tx *apptx.Tx, locked []int) (lockedRows, error) {
 	h := lockedRows{rows: offsetRows{}, lockedKeys: locked}
-	_, err := tx.Exec(ctx, `-- projection.announce
+	err := tx.Exec(ctx, `-- projection.announce
 		select set_config('lock_timeout', coalesce(nullif(current_setting('lock_timeout'), '0'), '5s'), true),
 			count(pg_advisory_xact_lock_shared(`+advisoryLockKeySQL+`, p))
-		from unnest($3::integer[]) p`, c.stream, c.point, locked, c.table)
+		from unnest($3::text::integer[]) p`, c.stream, c.point, arrayText(locked), c.table)
 	if err == nil && len(locked) > 0 {
-		_, err = tx.Exec(ctx, `-- projection.lock
-			insert into `+c.table+` as c select $1::text, $2::text, p, -1, 0 from unnest($3::integer[]) p order by p
-			on conflict (stream, point, partition) do update set stream_offset = c.stream_offset`, c.stream, c.point, locked)
+		err = tx.Exec(ctx, `-- projection.lock
+			insert into `+c.table+` as c select $1::text, $2::text, p, -1, 0 from unnest($3::text::integer[]) p order by p
+			on conflict (stream, point, partition) do update set stream_offset = c.stream_offset`, c.stream, c.point, arrayText(locked))
 	}
 	if err != nil {
 		return h, newDatabaseOutage(err)
@@ -86,19 +87,30 @@ func (c offsetStore) lock(ctx context.Context, tx pgx.Tx, locked []int) (lockedR
 	return h, nil
 }
 
-func (c offsetStore) read(ctx context.Context, tx pgx.Tx) ([]domain.StoredOffset, error) {
-	result, _ := tx.Query(ctx, `-- projection.read
+func (c offsetStore) read(ctx context.Context, tx *apptx.Tx) (stored []domain.StoredOffset, err error) {
+	collect := func(row pgx.Row) error {
+		var o domain.StoredOffset
+		err := row.Scan(&o.Partition, &o.Offset, &o.MessageID)
+		stored = append(stored, o)
+		return err
+	}
+	err = tx.Query(ctx, collect, `-- projection.read
 		select partition, stream_offset, message_id from `+c.table+` where stream = $1 and point = $2`, c.stream, c.point)
-	return pgx.CollectRows(result, pgx.RowToStructByPos[domain.StoredOffset])
+	return stored, err
+}
+
+// arrayText returns numbers as the text of an array, because not every driver can send a slice.
+func arrayText[N int | int64](numbers []N) string {
+	return "{" + strings.Join(strings.Fields(strings.Trim(fmt.Sprint(numbers), "[]")), ",") + "}"
 }
 
 // bindToLog records the log of the offsets, and fails if they belong to another. An older broker has no log ID.
-func (c offsetStore) bindToLog(ctx context.Context, tx pgx.Tx, log domain.LogID) error {
+func (c offsetStore) bindToLog(ctx context.Context, tx *apptx.Tx, log domain.LogID) error {
 	if log == "" {
 		return nil
 	}
 	var other string
-	err := tx.QueryRow(ctx, `-- projection.other_log
+	err := tx.Row(ctx, `-- projection.other_log
 		select lpad(to_hex(message_id), 16, '0') from `+c.table+`
 		where stream = $1 and point = 'leat:' || $2 and message_id <> ('x' || $3)::bit(64)::bigint
 		  and exists (select from `+c.table+` where stream = $1 and point = $2 and stream_offset >= 0)`,
@@ -108,7 +120,7 @@ func (c offsetStore) bindToLog(ctx context.Context, tx pgx.Tx, log domain.LogID)
 			"moved, and the read model has all of its earlier messages, delete these offsets and start again.", c.point, c.table, other, log))
 	}
 	if errors.Is(err, pgx.ErrNoRows) {
-		_, err = tx.Exec(ctx, `-- projection.adopt
+		err = tx.Exec(ctx, `-- projection.adopt
 			insert into `+c.table+` select $1::text, 'leat:' || $2, -1, -1, id from (select ('x' || $3)::bit(64)::bigint) log (id)
 			where not exists (select from `+c.table+` where stream = $1 and point = 'leat:' || $2 and message_id = id)
 			on conflict (stream, point, partition) do update set message_id = excluded.message_id`, c.stream, c.point, string(log))
@@ -120,7 +132,7 @@ func (c offsetStore) bindToLog(ctx context.Context, tx pgx.Tx, log domain.LogID)
 }
 
 // save writes the new offsets to the locked rows of the offsets table.
-func (c offsetStore) save(ctx context.Context, tx pgx.Tx, h lockedRows) error {
+func (c offsetStore) save(ctx context.Context, tx *apptx.Tx, h lockedRows) error {
 	if len(h.lockedKeys) == 0 {
 		return nil
 	}
@@ -128,26 +140,26 @@ func (c offsetStore) save(ctx context.Context, tx pgx.Tx, h lockedRows) error {
 	for _, n := range h.lockedKeys {
 		streamOffsets, ids = append(streamOffsets, int64(h.rows[n].Offset)), append(ids, int64(h.rows[n].MessageID))
 	}
-	_, err := tx.Exec(ctx, `-- projection.save
+	err := tx.Exec(ctx, `-- projection.save
 		update `+c.table+` c set stream_offset = n.stream_offset, message_id = n.message_id
-		from unnest($3::integer[], $4::bigint[], $5::bigint[]) n (partition, stream_offset, message_id)
+		from unnest($3::text::integer[], $4::text::bigint[], $5::text::bigint[]) n (partition, stream_offset, message_id)
 		where c.stream = $1 and c.point = $2 and c.partition = n.partition`,
-		c.stream, c.point, h.lockedKeys, streamOffsets, ids)
+		c.stream, c.point, arrayText(h.lockedKeys), arrayText(streamOffsets), arrayText(ids))
 	if err != nil {
 		return fmt.Errorf("save offsets %s: %w", c.table, err)
 	}
 	return nil
 }
 
-func (c offsetStore) terminateIdleLockers(ctx context.Context, tx pgx.Tx, locked []int, idle time.Duration) (ended bool, err error) {
-	tag, err := tx.Exec(ctx, `-- projection.evict
-		select pg_terminate_backend(a.pid)
+func (c offsetStore) terminateIdleLockers(ctx context.Context, tx *apptx.Tx, locked []int, idle time.Duration) (ended bool, err error) {
+	err = tx.Row(ctx, `-- projection.evict
+		select count(pg_terminate_backend(a.pid)) > 0
 		from pg_stat_activity a
 		where a.datname = current_database() and a.wait_event_type = 'Client'
 		  and a.state_change < clock_timestamp() - make_interval(secs => $5)
 		  and a.pid in (
 			select l.pid from pg_locks l
-			where l.locktype = 'advisory' and l.objsubid = 2 and l.classid = `+advisoryLockKeySQL+`::oid and l.objid::integer = any ($3::integer[]))`,
-		c.stream, c.point, locked, c.table, idle.Seconds())
-	return tag.RowsAffected() > 0, err
+			where l.locktype = 'advisory' and l.objsubid = 2 and l.classid = `+advisoryLockKeySQL+`::oid and l.objid::integer = any ($3::text::integer[]))`,
+		c.stream, c.point, arrayText(locked), c.table, idle.Seconds()).Scan(&ended)
+	return ended, err
 }

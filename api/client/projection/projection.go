@@ -18,6 +18,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"leat/api/client"
+	"leat/api/client/pgtx"
 	"leat/api/internal/apptx"
 	"leat/api/internal/handled"
 	"leat/eventstore/domain"
@@ -58,21 +59,41 @@ var ErrOffsetMismatch = errors.New("the stream has other messages than those tha
 //
 // Run returns nil when the context ends or the handler returns client.ErrStop. It returns the handler's error if that
 // stops the point. Its other errors are ErrOffsetMismatch, those of client.Subscribe, a failure to create or access
-// the offsets table, and a failure to connect that waiting cannot fix, such as a wrong password.
+// the offsets table, a closed pool, and a wrong password at the first connection.
 func Run(ctx context.Context, leat *client.Client, db DB, config Config, handle Handler) error {
+	conn, _ := db.(*pgx.Conn)
+	return project(ctx, &projector{leat: leat, db: apptx.Pgx(db), conn: conn, handle: sharing(handle)}, config)
+}
+
+// RunSQL is Run for database/sql or an ORM, through an adapter that pgtx.SQL or pgtx.Adapt returns. The handler gets the
+// adapter's kind of transaction, such as a *sql.Tx or a *gorm.DB. If it commits that, RunSQL ends with an error.
+func RunSQL[T any](ctx context.Context, leat *client.Client, db pgtx.Adapter[T], config Config,
+	handle func(ctx context.Context, tx T, m client.Message) error,
+) error {
+	if db == nil {
+		return errors.New("run projection: there is no database")
+	}
+	return project(ctx, &projector{leat: leat, db: apptx.Adapted(db.Begin), handle: sharing(handle)}, config)
+}
+
+// handler is the application's handler, whatever its kind of transaction.
+type handler func(context.Context, *apptx.Tx, client.Message) error
+
+func sharing[T any](handle func(context.Context, T, client.Message) error) handler {
+	return func(ctx context.Context, tx *apptx.Tx, m client.Message) error {
+		return apptx.Share(ctx, tx, func(own T) error { return handle(ctx, own, m) })
+	}
+}
+
+func project(ctx context.Context, r *projector, config Config) error {
 	if config.Stream == "" || config.Point == "" {
 		return errors.New("run projection: it needs a stream and a point")
 	}
 	running, stop := context.WithCancel(ctx)
 	defer stop()
-	r := &projector{
-		leat: leat, db: db, handle: handle, stopSubscription: stop, partitionStates: map[int]partitionState{},
-		offsets: offsetStore{
-			table:  apptx.Quote(cmp.Or(config.Table, "leat_offsets")),
-			stream: config.Stream, point: config.Point,
-		},
-		log: cmp.Or(config.Logger, slog.Default()).With("stream", config.Stream, "point", config.Point),
-	}
+	r.stopSubscription, r.partitionStates = stop, map[int]partitionState{}
+	r.offsets = offsetStore{table: apptx.Quote(cmp.Or(config.Table, "leat_offsets")), stream: config.Stream, point: config.Point}
+	r.log = cmp.Or(config.Logger, slog.Default()).With("stream", config.Stream, "point", config.Point)
 	err := r.run(running, config)
 	if failure := r.fatalErr.Load(); failure != nil {
 		return *failure
@@ -85,15 +106,16 @@ func Run(ctx context.Context, leat *client.Client, db DB, config Config, handle 
 
 type projector struct {
 	leat             *client.Client
-	db               DB
+	db               apptx.DB
+	conn             *pgx.Conn  // set if db is this single connection
 	txMu             sync.Mutex // held during a transaction, because db may be a single connection
 	offsets          offsetStore
-	handle           Handler
+	handle           handler
 	log              *slog.Logger
 	stopSubscription func()                // ends the subscription, so that an error is not reported as a message's failure
 	fatalErr         atomic.Pointer[error] // the error that ended the projector, unless it was a message's failure
 
-	// busy guards these fields.
+	// txMu guards these fields.
 	hasConnected       bool        // a transaction has begun since the start
 	grantShutdownGrace func() bool // lets the running transaction finish during a shutdown
 
@@ -107,7 +129,7 @@ var errInterrupted = errors.New("the runner ended while it waited")
 func (r *projector) run(running context.Context, config Config) error {
 	// Reach the database before subscribing, so that a projector that cannot connect does not take the replication
 	// point from a working one.
-	if err := r.transactWithRetry(running, running, nil, func(tx pgx.Tx) error { return r.offsets.ensureTable(running, tx) }); err != nil {
+	if err := r.transactWithRetry(running, running, nil, func(tx *apptx.Tx) error { return r.offsets.ensureTable(running, tx) }); err != nil {
 		return fmt.Errorf("prepare offsets %s: %w", r.offsets.table, err)
 	}
 	var watching sync.WaitGroup
@@ -141,7 +163,8 @@ func (r *projector) handleBatch(running, working context.Context, batch []client
 		for n < len(batch) && connectionIDOf(batch[n]) == connectionIDOf(batch[0]) {
 			n++
 		}
-		if err := r.alignAndApply(running, working, batch[:n]); errors.Is(err, errInterrupted) && working.Err() != nil {
+		n, err := r.alignAndApply(running, working, batch[:n])
+		if errors.Is(err, errInterrupted) && working.Err() != nil {
 			return working.Err() // the subscription has ended, and reports the real cause itself
 		} else if err != nil {
 			return err
@@ -155,8 +178,8 @@ func (r *projector) handleBatch(running, working context.Context, batch []client
 }
 
 // alignAndApply applies messages that arrived on one connection. If they might not continue from the stored offsets, it has
-// the broker check that first.
-func (r *projector) alignAndApply(running, working context.Context, batch []client.Message) error {
+// the broker check that first. It returns how many messages it is done with.
+func (r *projector) alignAndApply(running, working context.Context, batch []client.Message) (done int, err error) {
 	firsts := map[int]client.Message{}
 	for _, m := range slices.Backward(batch) {
 		firsts[m.Lease.Partition] = m
@@ -164,62 +187,68 @@ func (r *projector) alignAndApply(running, working context.Context, batch []clie
 	partitions := slices.Collect(maps.Keys(firsts))
 	for follows := false; !follows; {
 		var h lockedRows
-		err := r.transactWithRetry(running, working, partitions, func(tx pgx.Tx) (err error) {
+		err := r.transactWithRetry(running, working, partitions, func(tx *apptx.Tx) (err error) {
 			if h, err = r.offsets.lock(running, tx, partitions); err != nil {
 				return err
 			}
 			if follows = !slices.ContainsFunc(partitions, func(n int) bool { return r.partitionStates[n] != partitionStateOf(firsts[n], h.rows) }); !follows {
 				return nil
 			}
-			return r.apply(working, tx, batch, h)
+			done, err = r.apply(working, tx, batch, h)
+			return err
 		})
 		if err != nil {
-			return err
+			return 0, err
 		}
 		if !follows {
 			if h.rows, err = r.alignOffsets(running, working, firsts); err != nil {
 				r.stopWithError(err)
-				return err
+				return 0, err
 			} else if h.rows == nil {
 				clear(r.partitionStates)
-				return nil
+				return len(batch), nil
 			}
 		}
 		for partition, m := range firsts {
 			r.partitionStates[partition] = partitionStateOf(m, h.rows)
 		}
 	}
-	return nil
+	return done, nil
 }
 
-// apply calls the handler for the messages that are new to the read model, and stores their offsets.
-func (r *projector) apply(ctx context.Context, tx pgx.Tx, batch []client.Message, h lockedRows) error {
+// apply calls the handler for the messages that are new to the read model, and stores their offsets. It stops early if a
+// handler has committed, so that the offset of its message is stored before another message can fail.
+func (r *projector) apply(ctx context.Context, tx *apptx.Tx, batch []client.Message, h lockedRows) (done int, err error) {
 	r.grantShutdownGrace()
 	passed := 0
 	for _, m := range batch {
+		done++
 		partition := m.Lease.Partition
 		if m.Offset <= h.rows[partition].Offset {
 			if m.MessageID > h.rows[partition].MessageID { // a newer id at an applied offset means that the stream was replaced
 				r.stopWithError(ErrOffsetMismatch)
-				return ErrOffsetMismatch
+				return 0, ErrOffsetMismatch
 			}
 			passed++
 			continue
 		}
-		err := r.handle(ctx, apptx.ForHandler(tx), m)
+		err := r.handle(ctx, tx, m)
 		if handled.Stops(err) {
 			r.stopping, err = true, nil // the whole batch counts as handled, so finish it before stopping
 		}
 		if err != nil {
-			return err
+			return 0, err
 		}
 		h.rows[partition] = domain.StoredOffset{Partition: partition, Offset: m.Offset, MessageID: m.MessageID}
+		if tx.Interrupted(ctx) {
+			break
+		}
 	}
 	if passed > 0 {
 		r.log.Warn("passed messages that were applied before; to rebuild the read model, delete its offsets",
 			"messages", passed, "table", r.offsets.table)
 	}
-	return r.offsets.save(ctx, tx, h)
+	return done, r.offsets.save(ctx, tx, h)
 }
 
 func isErased(m client.Message) bool {

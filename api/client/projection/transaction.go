@@ -6,9 +6,6 @@ import (
 	"regexp"
 	"time"
 
-	"github.com/jackc/pgx/v5"
-	"github.com/jackc/pgx/v5/pgconn"
-
 	"leat/api/internal/apptx"
 	"leat/eventstore/supervise"
 )
@@ -17,17 +14,19 @@ import (
 // terminated.
 const idleLockTimeout = 10 * time.Second
 
-const lockNotAvailable = "55P03"
+const (
+	lockNotAvailable = "55P03"
+	invalidPassword  = "28P01"
+)
 
 // transientStatePattern matches the SQLSTATEs for which no message is to blame: a lost connection, a deadlock or serialization failure,
 // a lack of resources, a shutdown, a lock timeout, and a primary that has become read-only.
 var transientStatePattern = regexp.MustCompile(`^(08|40|53|57P|55P03|25006)`)
 
-// Waiting cannot fix these failures to connect. misconfigurationPattern ends only a projector that has never connected, because a
-// restore drops the database. The text decides, since some have no SQLSTATE, and others share theirs with an outage.
+// These match failures to connect by their text, since some have no SQLSTATE.
 var (
-	permanentFailurePattern = regexp.MustCompile(`SQLSTATE 28P01|SASL authentication failed|closed pool`)
-	misconfigurationPattern = regexp.MustCompile(`SQLSTATE (3D000|42501)|role .* does not exist|no pg_hba.conf entry`)
+	closedPattern        = regexp.MustCompile(`closed pool|sql: database is closed`)
+	wrongPasswordPattern = regexp.MustCompile(`SASL authentication failed`)
 )
 
 // outageError marks a temporary outage, after which the projector waits and retries the transaction.
@@ -41,16 +40,9 @@ func (e *outageError) Unwrap() error { return e.err }
 
 func newDatabaseOutage(err error) error { return &outageError{"the database of the read model", err} }
 
-func sqlStateOf(err error) string {
-	if e, ok := errors.AsType[*pgconn.PgError](err); ok {
-		return e.Code
-	}
-	return ""
-}
-
 // transactWithRetry runs work in a transaction, and retries it after each outage until the projector stops. rows identifies the
 // rows of the offsets table that the transaction locks.
-func (r *projector) transactWithRetry(running, working context.Context, rows []int, work func(pgx.Tx) error) error {
+func (r *projector) transactWithRetry(running, working context.Context, rows []int, work func(*apptx.Tx) error) error {
 	backoff := supervise.Backoff{Min: 50 * time.Millisecond, Max: 10 * time.Second}
 	for pause, idle := time.Duration(0), idleLockTimeout; ; {
 		err := r.transact(running, working, work)
@@ -62,7 +54,7 @@ func (r *projector) transactWithRetry(running, working context.Context, rows []i
 			return errInterrupted
 		}
 		r.log.Warn("waiting for "+outage.component, "error", err)
-		if sqlStateOf(err) == lockNotAvailable && r.terminateIdleLockers(running, rows, idle) {
+		if apptx.SQLState(err) == lockNotAvailable && r.terminateIdleLockers(running, rows, idle) {
 			idle *= 2 // wait longer next time, or two slow projectors could kill each other's sessions forever
 		}
 		if pause = backoff.Next(pause); !supervise.Sleep(running, supervise.Jitter(pause)) {
@@ -73,7 +65,7 @@ func (r *projector) transactWithRetry(running, working context.Context, rows []i
 
 // transact runs one transaction, and tells an outage from a failure of the work. A shutdown interrupts it at once,
 // unless it has called the handler: the database may be silent.
-func (r *projector) transact(running, working context.Context, work func(pgx.Tx) error) error {
+func (r *projector) transact(running, working context.Context, work func(*apptx.Tx) error) error {
 	r.txMu.Lock()
 	defer r.txMu.Unlock()
 	ctx, cancel := context.WithCancel(working)
@@ -81,28 +73,33 @@ func (r *projector) transact(running, working context.Context, work func(pgx.Tx)
 	r.grantShutdownGrace = context.AfterFunc(running, cancel)
 	defer r.grantShutdownGrace()
 	began := false
-	lost, err := apptx.Run(ctx, r.db, func(tx pgx.Tx) error {
+	lost, err := apptx.Run(ctx, r.db, func(tx *apptx.Tx) error {
 		began, r.hasConnected = true, true
 		return work(tx)
 	})
-	conn, single := r.db.(*pgx.Conn)
 	switch {
 	case err == nil:
 		return nil
-	case errors.Is(err, apptx.ErrPartialCommit), single && conn.IsClosed() && running.Err() == nil,
-		!began && (permanentFailurePattern.MatchString(err.Error()) || !r.hasConnected && misconfigurationPattern.MatchString(err.Error())):
+	case errors.Is(err, apptx.ErrPartialCommit), r.conn != nil && r.conn.IsClosed() && running.Err() == nil, !began && r.cannotConnect(err):
 		r.stopWithError(err)
 		return errInterrupted
-	case lost || !began || ctx.Err() != nil || transientStatePattern.MatchString(sqlStateOf(err)):
+	case lost || !began || ctx.Err() != nil || transientStatePattern.MatchString(apptx.SQLState(err)):
 		return newDatabaseOutage(err)
 	}
 	return err
 }
 
+// cannotConnect reports whether waiting cannot fix a failure to begin a transaction. A wrong password is sure to be a mistake
+// only at the start: later it may be in the middle of its rotation. A missing database may be about to be created.
+func (r *projector) cannotConnect(err error) bool {
+	wrongPassword := apptx.SQLState(err) == invalidPassword || wrongPasswordPattern.MatchString(err.Error())
+	return wrongPassword && !r.hasConnected || closedPattern.MatchString(err.Error()) || errors.Is(err, apptx.ErrNoTransaction)
+}
+
 // terminateIdleLockers terminates the database sessions of frozen projectors that have locked any of these offset rows, and reports
 // whether there were any.
 func (r *projector) terminateIdleLockers(ctx context.Context, rows []int, idle time.Duration) (ended bool) {
-	err := r.transact(ctx, ctx, func(tx pgx.Tx) (err error) {
+	err := r.transact(ctx, ctx, func(tx *apptx.Tx) (err error) {
 		ended, err = r.offsets.terminateIdleLockers(ctx, tx, rows, idle)
 		return err
 	})

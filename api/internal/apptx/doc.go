@@ -9,7 +9,8 @@
 //
 // Each client has one routine for a shared transaction. It notes PostgreSQL's transaction ID at the start, and commits only
 // if that transaction is still the current one, or has committed. If the application ends it, the routine begins another,
-// so that later statements can be rolled back too. A connection whose rollback fails is closed.
+// so that later statements can be rolled back too. A connection whose rollback fails is closed. In Go, Run is that routine,
+// and pgx.go and sql.go have what differs between pgx and database/sql.
 //
 // api/client/python/tests/test_transactions.py runs one list of scenarios in every client, with every driver and mode.
 //
@@ -25,6 +26,10 @@
 //
 // The primary key lets only one log claim the row adopted. Both rows of the first log are dated 9999, so that pruning never
 // removes them. A row 17 with neither id:17 nor key:17 stands for both, and pruning keeps it as long as it keeps either.
+//
+// In a serializable transaction, an inbox never reads its table. A read would take a predicate lock on a page into which all
+// handlers insert, and so make them fail each other. An insert takes none, so the inbox finds out whether a row exists by
+// inserting it in a savepoint that it rolls back. It remembers no rows, because it may meet another database at any time.
 //
 // # Offset rows
 //

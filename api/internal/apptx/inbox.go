@@ -6,14 +6,9 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
-
-	"github.com/jackc/pgx/v5"
-	"github.com/jackc/pgx/v5/pgconn"
-	"github.com/jackc/pgx/v5/pgtype"
 
 	"leat/api"
 	"leat/api/client"
@@ -30,7 +25,7 @@ const (
 // Entry is what an inbox records for a message.
 type Entry struct {
 	Kind string
-	// Keys have to be new, all of them. The message shares the first with its copies.
+	// Keys are one or two, which both have to be new. The message shares the first with its copies.
 	Keys []string
 	// Log is the log to which the keys belong if they are message IDs, or else "".
 	Log domain.LogID
@@ -60,8 +55,8 @@ select to_regclass(case when strpos($1, '"."') = 0 then quote_ident(current_sche
 
 // Create creates the table if it does not exist.
 func (b *Inbox) Create(ctx context.Context, db DB) error {
-	_, err := Run(ctx, db, func(tx pgx.Tx) error {
-		return CreateTable(ctx, tx, b.table, tableMissingSQL, "leat_inbox", `consumer text not null, message text not null,
+	_, err := Run(ctx, db, func(tx *Tx) error {
+		return tx.CreateTable(ctx, b.table, tableMissingSQL, "leat_inbox", `consumer text not null, message text not null,
 			at timestamptz not null default clock_timestamp(), primary key (consumer, message)`)
 	})
 	return b.wrapError("create", err)
@@ -75,62 +70,63 @@ func (b *Inbox) wrapError(action string, err error) error {
 }
 
 // Once commits an entry together with its effect, unless it was recorded before. It reports whether it did.
-func (b *Inbox) Once(ctx context.Context, db DB, e Entry, effect func(pgx.Tx) error) (first bool, err error) {
-	_, err = Run(ctx, db, func(tx pgx.Tx) (err error) {
-		if first, err = b.Enter(ctx, tx, e); err != nil || !first {
-			return err
-		}
-		return effect(tx)
-	})
+func Once[T any](ctx context.Context, b *Inbox, db DB, e Entry, effect func(T) error) (first bool, err error) {
+	const serializationFailure, maxTries = "40001", 3
+	for try, again := 1, true; again; try++ {
+		again = false
+		_, err = Run(ctx, db, func(tx *Tx) (err error) {
+			if first, tx.id, err = b.record(ctx, tx.Query, e); err != nil || !first {
+				// Another transaction has committed the same row after this one's snapshot. A new snapshot shows that row.
+				again = tx.fresh && try < maxTries && SQLState(err) == serializationFailure
+				return b.wrapError("enter", err)
+			}
+			return Share(ctx, tx, effect)
+		})
+	}
 	if errors.Is(err, ErrPartialCommit) {
 		err = &client.NackError{Action: "deadLetter", Class: "PartialCommit", Err: err}
 	}
 	return first && err == nil, err
 }
 
-// Enter records an entry, and reports whether it is new.
-func (b *Inbox) Enter(ctx context.Context, tx pgx.Tx, e Entry) (first bool, err error) {
-	first, err = b.recordEntry(ctx, tx, e)
-	return first && err == nil, b.wrapError("enter", err)
+// Enter records an entry in the application's own transaction, and reports whether it is new.
+func (b *Inbox) Enter(ctx context.Context, q Query, e Entry) (first bool, err error) {
+	first, _, err = b.record(ctx, q, e)
+	return first, b.wrapError("enter", err)
 }
 
-func (b *Inbox) recordEntry(ctx context.Context, tx pgx.Tx, e Entry) (first bool, err error) {
+// record also returns the ID of the transaction.
+func (b *Inbox) record(ctx context.Context, q Query, e Entry) (first bool, txID int64, err error) {
 	if e.Keys[0] == "" { // all messages that lack their key would count as one
-		return false, errors.New("the id is empty")
+		return false, 0, errors.New("the id is empty")
 	}
-	if err := b.checkReadable(ctx, tx); err != nil {
-		return false, err
+	if err := b.checkReadable(ctx, q); err != nil {
+		return false, 0, err
 	}
-	prefix, err := b.messageIDPrefix(ctx, tx, e)
-	if err != nil {
-		return false, err
+	in := insertion{inbox: b, query: q, kind: e.Kind}
+	copy(in.keys[:], e.Keys)
+	mark := api.RecallOf(e.Message.Headers)
+	if mark != "" {
+		in.keys = [2]string{e.Keys[0] + "#" + mark, e.Keys[0]}
 	}
-	if mark := api.RecallOf(e.Message.Headers); mark != "" {
-		if first, err = b.insertKey(ctx, tx, e.Kind, prefix+e.Keys[0]+"#"+mark); err == nil {
-			_, err = b.insertKey(ctx, tx, e.Kind, prefix+e.Keys[0])
-		}
-		return first, err
+	if err := in.run(ctx, e.Log); err != nil {
+		return false, 0, err
 	}
-	first, added := true, false
-	for _, key := range e.Keys {
-		if added, err = b.insertKey(ctx, tx, e.Kind, prefix+key); err != nil {
-			return false, err
-		}
-		first = first && added
-	}
-	if !first && e.Message.ID != e.Message.Origin && (added || len(e.Keys) == 1) {
+	single := in.keys[1] == ""
+	first = in.added[0] && (in.added[1] || single || mark != "")
+	if !first && mark == "" && e.Message.ID != e.Message.Origin && (in.added[1] || single) {
 		slog.WarnContext(ctx, "the inbox skipped a copy of a processed message; to process it, republish it with --again",
 			"consumer", b.consumer, "message", e.Message.ID)
 	}
-	return first, nil
+	return first, in.txID, nil
 }
 
-func (b *Inbox) checkReadable(ctx context.Context, tx pgx.Tx) error {
+func (b *Inbox) checkReadable(ctx context.Context, q Query) error {
 	if b.hasSelectPrivilege.Load() {
 		return nil
 	}
 	var readable bool
-	err := tx.QueryRow(ctx, `-- inbox.readable
+	err := q.Row(ctx, `-- inbox.readable
 		select has_table_privilege($1::text, 'select')`, b.table).Scan(&readable)
 	if readable {
 		b.hasSelectPrivilege.Store(true)
@@ -142,67 +138,19 @@ func (b *Inbox) checkReadable(ctx context.Context, tx pgx.Tx) error {
 	return err
 }
 
-// messageIDPrefix returns what precedes the message IDs of a log. The first log that the consumer meets has no prefix.
-func (b *Inbox) messageIDPrefix(ctx context.Context, tx pgx.Tx, e Entry) (string, error) {
-	if e.Log == "" || !b.hasSelectPrivilege.Load() {
-		return "", nil
-	}
-	log, rows := "log:"+string(e.Log), 0
-	count := func() error {
-		return tx.QueryRow(ctx, `-- inbox.home
-			select count(*) from `+b.table+` where consumer = $1 and message in ('adopted', $2)`, b.bookkeepingConsumer, log).Scan(&rows)
-	}
-	err := count()
-	if err == nil && rows == 0 {
-		if _, err = tx.Exec(ctx, `-- inbox.adopt
-			with claim as (
-				insert into `+b.table+` (consumer, message, at) values ($1, 'adopted', '9999-01-01') on conflict do nothing returning 1
-			)
-			insert into `+b.table+` (consumer, message, at) select $1, $2, '9999-01-01' from claim on conflict do nothing`, b.bookkeepingConsumer, log); err == nil {
-			err = count()
-		}
-	}
-	if rows == 2 {
-		return "", err
-	}
-	return string(e.Log) + ":", err
-}
-
-// insertKey reports whether a key is new. A tag says whether a number is a message ID or a business key.
-func (b *Inbox) insertKey(ctx context.Context, tx pgx.Tx, kind, key string) (added bool, err error) {
-	tag, other := "", MessageID
-	if kind != "" && key != "" && strings.Trim(key, "0123456789") == "" {
-		tag = kind + ":" + key
-	}
-	err = tx.QueryRow(ctx, `-- inbox.enter
-		with entry as (insert into `+b.table+` (consumer, message) values ($1, $2) on conflict do nothing returning 1),
-		tag as (insert into `+b.table+` (consumer, message) select $3::text, $4::text from entry where $4::text <> '' on conflict do nothing)
-		select exists (select from entry)`, b.consumer, key, b.bookkeepingConsumer, tag).Scan(&added)
-	if err != nil || added || tag == "" || !b.hasSelectPrivilege.Load() {
-		return added, err
-	}
-	if kind == MessageID {
-		other = BusinessKey
-	}
-	result, err := tx.Exec(ctx, `-- inbox.share
-		insert into `+b.table+` (consumer, message) select consumer, $2 from `+b.table+` where consumer = $1 and message = $3
-		on conflict do nothing`, b.bookkeepingConsumer, tag, other+":"+key)
-	return result.RowsAffected() == 1, err
-}
-
-// Execer is a pool, a connection or a transaction.
-type Execer interface {
-	Exec(ctx context.Context, sql string, args ...any) (pgconn.CommandTag, error)
-}
-
 // Prune forgets the entries that are older than age, and returns their number. It keeps a number that a message ID and a
 // business key share until both are that old.
-func (b *Inbox) Prune(ctx context.Context, db Execer, age time.Duration) (int64, error) {
-	tag, err := db.Exec(ctx, `-- inbox.prune
-		with notes as (delete from `+b.table+` where consumer = $2 and at < clock_timestamp() - $3::interval)
-		delete from `+b.table+` entry where consumer = $1 and at < clock_timestamp() - $3::interval and not exists (
-			select from `+b.table+` tag where tag.consumer = $2 and tag.message in ('id:' || entry.message, 'key:' || entry.message)
-			  and tag.at >= clock_timestamp() - $3::interval)`,
-		b.consumer, b.bookkeepingConsumer, pgtype.Interval{Microseconds: age.Microseconds(), Valid: true})
-	return tag.RowsAffected(), b.wrapError("prune", err)
+func (b *Inbox) Prune(ctx context.Context, db DB, age time.Duration) (count int64, err error) {
+	_, err = Run(ctx, db, func(tx *Tx) error {
+		return tx.Row(ctx, `-- inbox.prune
+			with notes as (delete from `+b.table+` where consumer = $2 and at < clock_timestamp() - $3::text::interval),
+			pruned as (delete from `+b.table+` entry where consumer = $1 and at < clock_timestamp() - $3::text::interval and not exists (
+				select from `+b.table+` tag where tag.consumer = $2 and tag.message in ('id:' || entry.message, 'key:' || entry.message)
+				  and tag.at >= clock_timestamp() - $3::text::interval) returning 1)
+			select count(*) from pruned`, b.consumer, b.bookkeepingConsumer, fmt.Sprintf("%d microseconds", age.Microseconds())).Scan(&count)
+	})
+	if err != nil {
+		return 0, b.wrapError("prune", err)
+	}
+	return count, nil
 }
