@@ -1,4 +1,4 @@
-"""Reads the examples of the manual. "Examples" in AGENTS.md describes how pages write them."""
+"""Reads the examples of the manual. "Examples" in docs/internals/developing.md describes how pages write them."""
 
 import re
 from dataclasses import dataclass, field
