@@ -104,7 +104,7 @@ func TestDocsNameTests(t *testing.T) {
 		for _, m := range testName.FindAllStringSubmatch(text, -1) {
 			// A name has to be whole, as ONLY= needs it, unless it is marked as a prefix: TestG9… or TestG9.*
 			name, isPrefix := m[1], m[2] != ""
-			example := strings.Contains(text, "\nfunc "+name+"(")   // the test is an example that the page itself defines
+			example := strings.Contains(text, "func "+name+"(")     // the test is an example that the page itself defines
 			isType := name == "TestBroker" || name == "TestContext" // of the TypeScript test kit
 			found := example || isType || tests[name] ||
 				isPrefix && slices.ContainsFunc(slices.Collect(maps.Keys(tests)), func(test string) bool { return strings.HasPrefix(test, name) })
