@@ -12,6 +12,7 @@ import (
 	"leat/commands/internal/core"
 	"leat/commands/internal/stmt"
 	"leat/eventstore"
+	"leat/eventstore/supervise"
 )
 
 // Use marks a queue or stream as in use, which suspends its DeleteAfter until release is called. release is idempotent.
@@ -86,6 +87,10 @@ func (b Broker) deleteUnused(ctx context.Context, actor, queue string, expired b
 
 // idleDeletionRetryDelay is the backoff after an error in deleting idle queues. It is long because a deletion blocks declarations.
 const idleDeletionRetryDelay = 30 * time.Second
+
+var autoDeleteTask = supervise.DeclareWork("unused queues", `
+    exists (select from leat.channels c where c.deleted_at is null and c.delete_after > '0')
+    or exists (select from leat.channels c where c.deleted_at is null and c.durable_stream ? 'expiresAt')`)
 
 // deleteIdleChannels deletes the queues and streams whose idle timeout has passed.
 func (b Broker) deleteIdleChannels(ctx context.Context) (pause time.Duration, err error) {

@@ -113,9 +113,9 @@ func (b Broker) Run(ctx context.Context) error {
 	var parts errgroup.Group
 	parts.Go(func() error { return sweeper.Run(ctx) })
 	parts.Go(func() error { return relayer.Run(ctx) })
-	parts.Go(func() error { return b.env.Tasks.Run(ctx, "schedules", b.runSchedules) })
+	parts.Go(func() error { return b.env.Tasks.Run(ctx, schedulesTask, b.runSchedules) })
 	parts.Go(func() error { return b.deliverer.Run(ctx) })
-	parts.Go(func() error { return b.env.Tasks.Run(ctx, "unused queues", b.deleteIdleChannels) })
+	parts.Go(func() error { return b.env.Tasks.Run(ctx, autoDeleteTask, b.deleteIdleChannels) })
 	if err := parts.Wait(); err != nil {
 		return err
 	}

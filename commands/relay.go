@@ -47,9 +47,11 @@ type relayTask struct {
 	pollInterval time.Duration
 }
 
+var relaysTask = supervise.DeclareWork("relays", `exists (select from leat.relays)`)
+
 // Run works until the context ends. While the database is unavailable, it tries again.
 func (r *Relayer) Run(ctx context.Context) error {
-	supervise.Each(ctx, &supervise.Task{Name: "relays", Logger: r.Logger}, relayDiscoveryInterval, r.loadTasks, r.moveRows)
+	supervise.Each(ctx, &supervise.Task{Name: relaysTask, Logger: r.Logger}, relayDiscoveryInterval, r.loadTasks, r.moveRows)
 	return nil
 }
 

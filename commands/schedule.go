@@ -16,6 +16,7 @@ import (
 	"leat/commands/internal/schedule"
 	"leat/commands/internal/stmt"
 	"leat/eventstore"
+	"leat/eventstore/supervise"
 )
 
 // Scheduler intervals.
@@ -51,6 +52,10 @@ func (b Broker) dueSchedules(ctx context.Context) ([]dueSchedule, error) {
 	}
 	return pgx.CollectRows(rows, pgx.RowToStructByPos[dueSchedule])
 }
+
+// The condition looks beyond the next idle check, so that the task can set its timer to the exact time.
+var schedulesTask = supervise.DeclareWork("schedules",
+	`exists (select from leat.schedules s where s.next_at < (select clock_timestamp() + '3 s'))`)
 
 // runSchedules publishes the messages of schedules that are due. Every broker does this.
 func (b Broker) runSchedules(ctx context.Context) (pause time.Duration, err error) {

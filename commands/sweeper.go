@@ -12,6 +12,7 @@ import (
 	"leat/commands/internal/core"
 	"leat/commands/internal/stmt"
 	"leat/eventstore"
+	"leat/eventstore/supervise"
 )
 
 // Sweeper intervals and limits.
@@ -50,12 +51,16 @@ func (s *Sweeper) Run(ctx context.Context) error {
 	}
 	var parts errgroup.Group
 	parts.Go(func() error { return s.Tasks.RunOrWake(ctx, "sweep", s.alarm.Rings(), s.sweep) })
-	parts.Go(func() error { return s.Tasks.Run(ctx, "streams", s.trimStreams) })
+	parts.Go(func() error { return s.Tasks.Run(ctx, trimStreamsTask, s.trimStreams) })
 	return parts.Wait()
 }
 
 const trimStreamsSQL = `-- commands.trimStreams
 select leat_core.trim_streams($1::integer)`
+
+var trimStreamsTask = supervise.DeclareWork("streams", `exists (
+    select from leat.channels c
+    where c.deleted_at is null and (c.retention_messages > 0 or c.retention_bytes > 0 or c.retention_age > '0'))`)
 
 // trimStreams removes messages that exceed the retention of their streams, a page at a time.
 func (s *Sweeper) trimStreams(ctx context.Context) (pause time.Duration, err error) {

@@ -23,6 +23,7 @@ func Watch(ctx context.Context, pool *pgxpool.Pool) error {
 	if err != nil {
 		return err
 	}
+	task := supervise.DeclareWork("schema", fmt.Sprintf(`(select max(v.version_id) from leat.schema_versions v) <> %d`, want.version))
 	for {
 		select {
 		case <-ctx.Done():
@@ -30,7 +31,7 @@ func Watch(ctx context.Context, pool *pgxpool.Pool) error {
 		case <-time.After(versionCheckInterval):
 		}
 		for idle := true; idle; {
-			idle = supervise.SleepIfIdle(ctx, fmt.Sprint("schema ", want.version), nil)
+			idle = supervise.SleepIfIdle(ctx, task, nil)
 		}
 		// Errors are ignored here, because the readiness check reports a database outage.
 		var version int64

@@ -8,6 +8,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"leat/eventstore"
+	"leat/eventstore/supervise"
 )
 
 const indexKeysSQL = `-- projections.indexKeys
@@ -15,6 +16,13 @@ select leat_core.index_keys() or leat_core.find_wide_runs()`
 
 // maxIndexStepsPerCall limits one call of IndexKeys to a few seconds, so that a backfill pauses regularly.
 const maxIndexStepsPerCall = 64
+
+// The condition of the task that calls IndexKeys. Its 1,024 positions are the least that leat_core.index_keys indexes.
+var _ = supervise.DeclareWork("key index", `
+    exists (select from leat.wide_runs w where w.channel_id = 0)
+    or exists (select from leat.log_begin b join leat.key_spans k on k.low < b.first_position and k.pruned_at < b.event)
+    or (select s.last_value + 1 from leat.position_seq s)
+        - coalesce((select k.high from leat.key_spans k order by k.low desc limit 1), 1) >= 1024`)
 
 // IndexKeys adds committed events that no open transaction can precede to the key index, up to 4 million of them, and
 // removes those that retention has dropped. Call it every second. It returns at once while another broker does this, or

@@ -13,6 +13,7 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"leat/eventstore"
+	"leat/eventstore/supervise"
 	"leat/projections/async"
 )
 
@@ -290,6 +291,9 @@ func (v *Views) reportLogGaps(ctx context.Context) error {
 	}
 	return err
 }
+
+// The condition of the task that calls Keep.
+var _ = supervise.DeclareWork("views", `not exists (select from leat.views_alive)`)
 
 // Keep rebuilds the views if they are lost: a rebuild was interrupted, or PostgreSQL crashed before the upgrade from
 // a release with unlogged views. Call it every second.

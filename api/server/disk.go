@@ -95,6 +95,8 @@ func (d *diskMonitor) checkInterval() time.Duration {
 	return diskCheckInterval
 }
 
+var clearBlockTask = supervise.DeclareWork("disk block", `exists (select from leat.views_alive v where v.low_until is not null)`)
+
 // check blocks publishes on all brokers if space is low. The block expires after three check intervals unless it is
 // renewed.
 func (d *diskMonitor) check(ctx context.Context) error {
@@ -112,7 +114,7 @@ func (d *diskMonitor) check(ctx context.Context) error {
 	}
 	low := free < d.minFree(total)
 	if !low {
-		if !d.lowOnSpace && supervise.Idle(ctx, "disk block") { // there is no block to clear
+		if !d.lowOnSpace && supervise.Idle(ctx, clearBlockTask) { // there is no block to clear
 			return nil
 		}
 		span = 0

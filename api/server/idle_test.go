@@ -14,6 +14,7 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/stretchr/testify/require"
 
+	"leat/eventstore/supervise"
 	"leat/migrations"
 	"leat/migrations/dbtest"
 )
@@ -31,6 +32,8 @@ func TestIdleCheckFindsWork(t *testing.T) {
 		insert into leat.projections (name, generation, version, state, actor, position)
 		select 'p', 1, 1, 'live', 'test', last_value from leat.position_seq`)
 	require.NoError(t, err)
+	untested := supervise.DeclaredWork()
+	delete(untested, "schema") // declared while a broker runs, and tried by TestIdleBrokerRepeatsFewStatements
 	for _, c := range [][2]string{
 		{"views", `delete from leat.views_alive`},
 		{"disk block", `update leat.views_alive set low_until = now()`},
@@ -50,19 +53,21 @@ func TestIdleCheckFindsWork(t *testing.T) {
 		{"key index", `insert into leat.wide_runs (channel_id, first_id, last_id) values (0, 0, 0)`},
 		{"key index", `select leat.publish_batch('s', array_fill('x'::text, array[512])) from generate_series(1, 2)`},
 	} {
+		delete(untested, c[0])
 		t.Run(c[0], func(t *testing.T) {
 			tx, err := pool.Begin(ctx)
 			require.NoError(t, err)
 			defer func() { require.NoError(t, tx.Rollback(ctx)) }()
 			var idle []string
-			require.NoError(t, tx.QueryRow(ctx, idleTasksSQL).Scan(&idle))
+			require.NoError(t, tx.QueryRow(ctx, idleTasksStatement()).Scan(&idle))
 			require.Contains(t, idle, c[0])
 			_, err = tx.Exec(ctx, c[1])
 			require.NoError(t, err)
-			require.NoError(t, tx.QueryRow(ctx, idleTasksSQL).Scan(&idle))
+			require.NoError(t, tx.QueryRow(ctx, idleTasksStatement()).Scan(&idle))
 			require.NotContains(t, idle, c[0], c[1])
 		})
 	}
+	require.Empty(t, untested, "each condition needs a case for every kind of its work")
 }
 
 // statementFeed is a pgx tracer that passes on the names of statements. Of a batch, it passes the last.
@@ -83,7 +88,7 @@ func (statementFeed) TraceQueryEnd(context.Context, *pgx.Conn, pgx.TraceQueryEnd
 func (statementFeed) TraceBatchQuery(context.Context, *pgx.Conn, pgx.TraceBatchQueryData) {}
 func (statementFeed) TraceBatchEnd(context.Context, *pgx.Conn, pgx.TraceBatchEndData)     {}
 
-// An idle broker comes to repeat only five statements each second. A new task that polls as often belongs in idleTasksSQL.
+// An idle broker comes to repeat only five statements each second. A new task that polls as often needs supervise.DeclareWork.
 func TestIdleBrokerRepeatsFewStatements(t *testing.T) {
 	t.Parallel()
 	ctx, plain, feed := t.Context(), dbtest.New(t), make(statementFeed, 10_000)

@@ -3,9 +3,14 @@ package server
 import (
 	"context"
 	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
 	"time"
 
 	"leat/eventstore/pgsession"
+	"leat/eventstore/supervise"
 )
 
 // task is a maintenance task with a constant pause between its runs.
@@ -61,37 +66,21 @@ func (b *broker) maintenanceTasks(config Config) []task {
 }
 
 const (
-	idleTasksCheckInterval = time.Second // no longer than the interval of any task in idleTasksSQL, so that their work is looked for as often
+	idleTasksCheckInterval = time.Second // no longer than the interval of any task with a condition, so that their work is looked for as often
 	idleTasksTTL           = idleTasksCheckInterval + 250*time.Millisecond
 )
 
-// idleTasksSQL names the background tasks, or parts of them, that have no work. A condition may be true without need, but must
-// be true whenever its task has work. leat.channels and leat.views_alive come first, in the order in which an upgrade locks them.
-const idleTasksSQL = `-- server.idleTasks
-select array_agg(t.name)
-from (values
-    ('streams', exists (
-        select from leat.channels c
-        where c.deleted_at is null and (c.retention_messages > 0 or c.retention_bytes > 0 or c.retention_age > '0'))),
-    ('unused queues', exists (select from leat.channels c where c.deleted_at is null and c.delete_after > '0')
-        or exists (select from leat.channels c where c.deleted_at is null and c.durable_stream ? 'expiresAt')),
-    ('views', not exists (select from leat.views_alive)),
-    ('disk block', exists (select from leat.views_alive v where v.low_until is not null)),
-    ('consumer registry', exists (select from leat.queue_uses)),
-    -- Look beyond the next check, so that the task can set its timer to the exact time.
-    ('schedules', exists (select from leat.schedules s where s.next_at < (select clock_timestamp() + '3 s'))),
-    ('relays', exists (select from leat.relays)),
-    ('mirrors', exists (select from leat.mirrors)),
-    ('live projections', exists (select from leat.projections p, leat.position_seq s where p.position < s.last_value)),
-    ('building projections', exists (select from leat.projections p where p.state <> 'live')),
-    ('key index', exists (select from leat.wide_runs w where w.channel_id = 0)
-        or exists (select from leat.log_begin b join leat.key_spans k on k.low < b.first_position and k.pruned_at < b.event)
-        or (select s.last_value + 1 from leat.position_seq s)
-            - coalesce((select k.high from leat.key_spans k order by k.low desc limit 1), 1) >= 1024), -- as in leat_core.index_keys
-    -- migrations.Watch is named after the version that it expects.
-    ('schema ' || (select max(v.version_id) from leat.schema_versions v), false)
-) t (name, has_work)
-where not t.has_work`
+// idleTasksStatement returns a statement that names the tasks whose conditions (see supervise.DeclareWork) are false. Its
+// first row only locks two tables in the order in which an upgrade locks them.
+func idleTasksStatement() string {
+	rows := []string{"('', not exists (select from leat.channels, leat.views_alive where false))"}
+	conditions := supervise.DeclaredWork()
+	for _, task := range slices.Sorted(maps.Keys(conditions)) {
+		rows = append(rows, fmt.Sprintf("('%s', %s)", task, conditions[task]))
+	}
+	return `-- server.idleTasks
+select array_agg(t.name) from (values ` + strings.Join(rows, ",\n") + `) t (name, has_work) where not t.has_work`
+}
 
 // findIdleTasks asks in one statement what many tasks would each ask in a transaction of their own. It reads tables instead
 // of relying on notifications, so it also finds the work that SQL callers and other brokers have made.
@@ -99,7 +88,7 @@ func (b *broker) findIdleTasks(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, 30*time.Second) // the connection may hang without an error
 	defer cancel()
 	var idle []string
-	err := b.pool.QueryRow(ctx, idleTasksSQL).Scan(&idle)
+	err := b.pool.QueryRow(ctx, idleTasksStatement()).Scan(&idle)
 	b.setIdleTasks(idle)
 	return err
 }

@@ -2,10 +2,34 @@ package supervise
 
 import (
 	"context"
+	"maps"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 )
+
+var (
+	workMu         sync.Mutex
+	workConditions = map[string]string{} // by task
+)
+
+// DeclareWork gives a task an SQL condition that is true whenever the task has work, and returns the task's name. The
+// condition may also be true without need. While a broker finds it false, the task is [Idle]. A task without a condition
+// is never idle.
+func DeclareWork(task, condition string) string {
+	workMu.Lock()
+	defer workMu.Unlock()
+	workConditions[task] = condition
+	return task
+}
+
+// DeclaredWork returns the conditions of all tasks, by name.
+func DeclaredWork() map[string]string {
+	workMu.Lock()
+	defer workMu.Unlock()
+	return maps.Clone(workConditions)
+}
 
 type idleContextKey struct{}
 

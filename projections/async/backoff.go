@@ -25,6 +25,12 @@ type backoff struct {
 	errorDelay time.Duration // pause after the last error; zero after a success
 }
 
+// The conditions of the two runners, whose tasks are named after the state of their generations.
+var (
+	_ = supervise.DeclareWork("live projections", `exists (select from leat.projections p, leat.position_seq s where p.position < s.last_value)`)
+	_ = supervise.DeclareWork("building projections", `exists (select from leat.projections p where p.state <> 'live')`)
+)
+
 // supervisedTask returns the supervisor for one part of the service.
 func (c Config) supervisedTask(name string) *supervise.Task {
 	return &supervise.Task{Name: name, Logger: c.Logger, Backoff: supervise.Backoff{Min: minBackoff, Max: c.maxBackoff}}

@@ -34,9 +34,11 @@ type Mirror struct {
 	DeclaredAt time.Time
 }
 
+var mirrorsTask = supervise.DeclareWork("mirrors", `exists (select from leat.mirrors)`)
+
 // Run works until the context ends, and retries while the database or a target is unavailable.
 func (r *Runner) Run(ctx context.Context) error {
-	supervise.Each(ctx, &supervise.Task{Name: "mirrors", Logger: r.Logger}, retryInterval, r.Assigned, func(ctx context.Context, m Mirror) {
+	supervise.Each(ctx, &supervise.Task{Name: mirrorsTask, Logger: r.Logger}, retryInterval, r.Assigned, func(ctx context.Context, m Mirror) {
 		w := worker{Runner: r, Mirror: m, task: supervise.Task{Name: "mirror " + m.Name, Logger: r.Logger}, batchByteLimit: maxBatchBytes}
 		w.task.Repeat(ctx, w.runOnce)
 	})

@@ -289,6 +289,8 @@ type registrationRow struct {
 	Ordered   bool          // leat.consumer_orders asks this broker to release a consumer's messages
 }
 
+var registryTask = supervise.DeclareWork("consumer registry", `exists (select from leat.queue_uses)`)
+
 // reconcileConsumers deregisters the consumers of dead brokers, processes leat.consumer_orders, and activates Single consumers
 // whose turn has come. It also reconciles leat.queue_uses with this broker's consumers: a crash may have lost rows, or
 // another broker may have taken this one for dead.
@@ -309,7 +311,7 @@ func (dl *Deliverer) reconcileConsumers(ctx context.Context) error {
 	}
 	if queues, consumers, steady := dl.registry.counts(); !steady {
 		dl.registryScan.Reset()
-	} else if queues == 0 && supervise.Idle(ctx, "consumer registry") {
+	} else if queues == 0 && supervise.Idle(ctx, registryTask) {
 		return nil
 	} else if !dl.registryScan.Due(ctx, dl.env.Pool, queues) { // the log is idle, so no policy has changed
 		if err := tidyAnd(stmt.OneRow(registryUnchangedSQL, []any{broker, consumers}, &same)); err != nil || same {
