@@ -1,6 +1,7 @@
 """Publishes to Leat, consumes its queues and follows its streams, with asyncio or without."""
 
 from leat import types
+from leat._adapter import Adapter
 from leat._client import AsyncClient
 from leat._errors import BatchError, Error, Nack, Snooze, Stop
 from leat._history import EventData, History, Snapshot
@@ -11,6 +12,7 @@ from leat._snapshots import Snapshots
 from leat._sync import Client
 
 __all__ = [
+    "Adapter",
     "AsyncClient",
     "AsyncInbox",
     "BatchError",

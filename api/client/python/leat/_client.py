@@ -224,8 +224,9 @@ class AsyncClient(EventStore, DeadLetters):
         The options are those of publish, but there is no dedup_id by default. If the message is refused, the driver
         raises its own error, with one of Leat's SQLSTATEs, and the transaction is aborted.
 
-        :param tx: a connection or cursor of psycopg 2 or 3, to the broker's database, with the role leat_publisher.
-            Only AsyncClient takes an asynchronous one.
+        :param tx: a connection to the broker's database, with the role leat_publisher: one of psycopg 2 or 3 (or its
+            cursor), asyncpg or Django, a session or connection of SQLAlchemy, or an Adapter. Only AsyncClient takes an
+            asynchronous one.
         """
         return await execute_async(tx, publish_statement(self, channel, payload, **options))
 
@@ -500,12 +501,14 @@ class AsyncClient(EventStore, DeadLetters):
 
         A message that fails is tried alone, as the failure policy of the point says. While the database is unavailable,
         the runner waits, which counts no attempts. It ends as subscribe does with report_failures, with the driver's
-        error after a wrong password, or with the Error offset_mismatch if the stream cannot continue the read model.
-        Messages that it loses in a restore come again.
+        error if the password is wrong at the start, or with the Error offset_mismatch if the stream cannot continue the
+        read model. Messages that it loses in a restore come again.
 
         :param point: a new one starts at the earliest message.
-        :param handle: gets a cursor and a message. It must not end the transaction, or have effects outside it.
-        :param connect: returns a new connection of psycopg 2 or 3. With an AsyncConnection, handle must be async.
+        :param handle: gets what an effect of Inbox.once gets, and a message. It must not end the transaction, or have
+            effects outside it.
+        :param connect: returns a new connection or session of a kind that Inbox or AsyncInbox takes, or Django's
+            connection. With an asynchronous one, handle must be async.
         :param table: has the offsets, and is created if it is missing. It may have a schema.
         :param partitions: more than 1 lets several runners share the point as a consumer group.
         :param max_batch: the most messages in one transaction.

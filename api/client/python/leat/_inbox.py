@@ -10,10 +10,11 @@ from functools import partial
 from typing import Any
 from uuid import UUID
 
-from leat._errors import Stop, decisive
+from leat._adapter import to_its_end
+from leat._drivers import adapt
 from leat._message import Message
 from leat._reader import log
-from leat._transaction import Table, Transaction, to_its_end
+from leat._transaction import Table, Transaction, state_of
 from leat._values import Duration, Key, seconds
 
 COLUMNS = """consumer text not null, message text not null, at timestamptz not null default clock_timestamp(),
@@ -22,20 +23,32 @@ MISSING = """select 1 where to_regclass(
     case when strpos(%(table)s, '"."') = 0 then quote_ident(current_schema()) || '.' else '' end || %(table)s) is null"""
 """a table of this name in a later schema of the search path is another inbox"""
 READABLE = "select 1 where has_table_privilege(%(table)s::text, 'select')"
-HOME = "select 1 from {0} where consumer = %(notes)s and message in ('adopted', %(log)s)"
-ADOPT = """with claim as (insert into {0} (consumer, message, at) values (%(notes)s, 'adopted', '9999-01-01')
-        on conflict do nothing returning 1),
-    home as (insert into {0} (consumer, message, at) select %(notes)s, %(log)s, '9999-01-01' from claim
-        on conflict do nothing)
-    select 1"""
-ENTER = """with entry as (insert into {0} (consumer, message) values (%(consumer)s, %(entry)s)
-        on conflict do nothing returning 1),
-    tag as (insert into {0} (consumer, message) select %(notes)s, %(tag)s::text from entry where %(tag)s::text <> ''
-        on conflict do nothing)
-    select 1 from entry"""
-SHARE = """with tag as (insert into {0} (consumer, message) select %(notes)s, %(tag)s
-        from {0} where consumer = %(notes)s and message = %(other)s on conflict do nothing returning 1)
-    select 1 from tag"""
+ENTER = """with place as (select PREFIX as prefix, %(consumer)s::text as consumer, %(notes)s::text as notes),
+    claim as (insert into {0} (consumer, message, at) select notes, 'adopted', '9999-01-01' from place
+        where prefix is null on conflict do nothing returning 1),
+    home as (insert into {0} (consumer, message, at) select notes, 'log:' || %(log)s::text, '9999-01-01'
+        from place, claim on conflict do nothing),
+    a as (insert into {0} (consumer, message) select consumer, prefix || %(a)s::text from place
+        where prefix is not null on conflict do nothing returning 1),
+    b as (insert into {0} (consumer, message) select consumer, prefix || %(b)s::text from place
+        where prefix is not null and %(b)s::text <> '' on conflict do nothing returning 1),
+    tags as (insert into {0} (consumer, message) select notes, tag
+        from place, (select %(tag_a)s::text from a union all select %(tag_b)s::text from b) added (tag)
+        where prefix = '' and tag <> '' on conflict do nothing)
+    select prefix, exists (select from a) as a, exists (select from b) as b,
+        current_setting('transaction_isolation') = 'serializable' as serializable, txid_current()::text as id
+    from place"""
+"""records one or two entries. If the prefix of their log is unknown, it tries to make that the first log instead"""
+ENTER_WITH_PREFIX = ENTER.replace("PREFIX", "%(prefix)s::text")
+ENTER_IN_LOG = ENTER.replace(
+    "PREFIX",
+    """case when current_setting('transaction_isolation') <> 'serializable' then (
+        select case count(*) when 2 then '' when 1 then %(log)s::text || ':' end from {0}
+        where consumer = %(notes)s::text and message in ('adopted', 'log:' || %(log)s::text)) end""",
+)
+HAS_NOTE = "select 1 from {0} where consumer = %(notes)s and message = %(note)s"
+ADD_NOTE = """with note as (insert into {0} (consumer, message) values (%(notes)s, %(note)s)
+    on conflict do nothing returning 1) select 1 from note"""
 PRUNE = """with pruned as (delete from {0} entry where consumer in (%(consumer)s, %(notes)s)
         and at < clock_timestamp() - make_interval(secs => %(age)s) and not exists (
             select from {0} tag where tag.consumer = %(notes)s
@@ -44,6 +57,7 @@ PRUNE = """with pruned as (delete from {0} entry where consumer in (%(consumer)s
         returning consumer)
     select count(*) from pruned where consumer = %(consumer)s"""
 """keeps a number that a message's id and a business key share until both are old"""
+SERIALIZATION_FAILURE = "40001"
 
 
 def ids_of(message: Message) -> list[str]:
@@ -73,7 +87,7 @@ class Statements:
         self._readable: bool | None = None
 
     def _transaction(self, connection: Any) -> Transaction:
-        tx = Transaction(connection)
+        tx = Transaction(adapt(connection))
         if tx.asynchronous != self._asynchronous:
             raise TypeError("an asynchronous connection needs an AsyncInbox, and a plain one an Inbox")
         return tx
@@ -89,77 +103,91 @@ class Statements:
         tx = self._transaction(connection)
         return int((await tx.run(partial(self._query, tx, PRUNE, age=seconds("age", age))))[0][0])
 
-    async def _once(self, connection: Any, message: Message | Key, effect: Callable[[Any], object], key: Any) -> bool:
-        if not isinstance(message, Message):
-            key = message
+    async def _once(self, connection: Any, message: Any, effect: Callable[[Any], object], key: Any) -> bool:
+        if not hasattr(message, "fields") or isinstance(message, UUID):
+            message, key = None, message
         if (key is not None or message is None) and (not isinstance(key, str | UUID) or key == ""):
             raise TypeError(f"an inbox needs a Message, or a key that is a UUID or a non-empty str, not {key!r}")
-        tx, stops = self._transaction(connection), list[BaseException]()
+        tx, called, retries = self._transaction(connection), False, 2
 
         async def work() -> bool:
-            first = await self._enter(tx, message if isinstance(message, Message) else None, key)
-            try:
-                if first:
-                    await tx.call(effect)
-            except BaseException as error:
-                if not isinstance(decisive(error), Stop):
-                    raise
-                stops.append(error)  # the message counts as handled, so its effect has to commit
-            return first
+            nonlocal called
+            called, id = await self._enter(tx, message, key)
+            if called:
+                tx.id = id
+                await tx.call(effect)
+            return called
 
-        first = await tx.run(work)
-        if stops:
-            raise stops[0]
+        while True:
+            try:
+                first = await tx.run(work)
+                break
+            except Exception as error:
+                # Another transaction has just committed the same row, as handlers do that meet the first log together.
+                if called or state_of(error) != SERIALIZATION_FAILURE or not (retries and tx.adapter._repeatable):
+                    raise
+                retries -= 1
+        if tx.stop:
+            raise tx.stop
         return first
 
-    async def _enter(self, tx: Transaction, message: Message | None, key: Key | None) -> bool:
-        """Records a message or its business key, and returns whether it is new."""
+    async def _enter(self, tx: Transaction, message: Message | None, key: Key | None) -> tuple[bool, int]:
+        """Records a message or its business key. Returns whether it is new, and the ID of the transaction."""
         if not self._readable:
             known, self._readable = self._readable is not None, bool(await self._query(tx, READABLE))
             if not self._readable and not known:
                 log.warning(
                     "inbox %s: without SELECT on %s, it cannot tell logs apart", self._consumer, self._table.name
                 )
-        kind, entries = "key", [str(key)]
+        kind, entries, log_id = "key", [str(key)], ""
         if message and key is None:
-            prefix = await self._prefix(tx, message.log)
-            kind, entries = "id", [prefix + id for id in ids_of(message)]
-        mark = message and message.headers.get("leat-recall")
+            kind, entries, log_id = "id", ids_of(message), getattr(message, "log", "") if self._readable else ""
+        mark = getattr(message, "headers", {}).get("leat-recall")
         if mark and isinstance(mark, str):
-            first = await self._add(tx, kind, f"{entries[0]}#{mark}")
-            await self._add(tx, kind, entries[0])
-            return first
-        new = [await self._add(tx, kind, entry) for entry in entries]
+            new, id = await self._add(tx, log_id, kind, [f"{entries[0]}#{mark}", entries[0]])
+            return new[0], id
+        new, id = await self._add(tx, log_id, kind, entries)
         origin = message and (message.fields or {}).get("originMessageId")
         if message and not new[0] and (new[-1] or (key and origin not in (None, message.id))):
             text = "inbox %s: skipped message %d, a copy of a processed one; to process it, republish it with --again"
             log.warning(text, self._consumer, message.id)
-        return all(new)
+        return all(new), id
 
-    async def _prefix(self, tx: Transaction, log_id: str) -> str:
-        """Returns what precedes the ids of a log. The first log that the consumer meets has no prefix."""
-        if not log_id or not self._readable:
-            return ""
-        query = partial(self._query, tx, log=f"log:{log_id}")
-        if not (rows := await query(HOME)):
-            await query(ADOPT)
-            rows = await query(HOME)
-        return "" if len(rows) == 2 else f"{log_id}:"
+    async def _add(self, tx: Transaction, log_id: str, kind: str, entries: list[str]) -> tuple[list[bool], int]:
+        """Returns whether each of one or two entries is new, and the ID of the transaction.
 
-    async def _add(self, tx: Transaction, kind: str, entry: str) -> bool:
-        """Returns whether an entry is new. A tag says whether a number is an id or a business key."""
-        tag = f"{kind}:{entry}" if entry.isascii() and entry.isdigit() else ""
-        if await self._query(tx, ENTER, entry=entry, tag=tag):
-            return True
-        other = f"{'key' if kind == 'id' else 'id'}:{entry}"
-        return bool(tag and self._readable and await self._query(tx, SHARE, tag=tag, other=other))
+        The ids of the consumer's first log have no prefix. A tag says whether such a number is an id or a business key.
+        """
+        a, b = [*entries, ""][:2]
+        tags = [f"{kind}:{entry}" if entry.isascii() and entry.isdigit() else "" for entry in (a, b)]
+        enter = partial(self._query, tx, log=log_id, a=a, b=b, tag_a=tags[0], tag_b=tags[1])
+        [[prefix, *new, serializable, id]] = await enter(ENTER_IN_LOG if log_id else ENTER_WITH_PREFIX, prefix="")
+        if prefix is None:
+            prefix = "" if await self._has(tx, f"log:{log_id}", serializable) else f"{log_id}:"
+            [[_, *new, _, _]] = await enter(ENTER_WITH_PREFIX, prefix=prefix)
+        for n, entry in enumerate(entries):
+            if not new[n] and tags[n] and not prefix and self._readable:
+                shared = await self._has(tx, f"{'key' if kind == 'id' else 'id'}:{entry}", serializable)
+                new[n] = shared and bool(await self._query(tx, ADD_NOTE, note=tags[n]))
+        return new[: len(entries)], int(id)
+
+    async def _has(self, tx: Transaction, note: str, serializable: bool) -> bool:
+        if not serializable:
+            return bool(await self._query(tx, HAS_NOTE, note=note))
+        # A read would take a predicate lock on a page into which all handlers insert. An insert takes none.
+        await tx.rows("savepoint leat_probe")
+        missing = await self._query(tx, ADD_NOTE, note=note)
+        await tx.rows("rollback to savepoint leat_probe")
+        await tx.rows("release savepoint leat_probe")
+        return not missing
 
 
 class Inbox(Statements):
     """Stores the id of a message in the same transaction as its effects.
 
-    Its methods take a connection of psycopg 2 or 3 that no other thread uses meanwhile, and commit. They close a
-    connection that cannot roll back.
+    Its methods take a connection of psycopg 2 or 3, Django's connection, a session or connection of SQLAlchemy, or an
+    Adapter. No other thread may use it meanwhile. They commit, unless an effect or a transaction block of the ORM
+    encloses the call: then they commit with that. They close a connection that cannot roll back.
     """
 
     def create(self, connection: Any) -> None:
@@ -169,12 +197,13 @@ class Inbox(Statements):
     def once(
         self, connection: Any, message: Message | Key, effect: Callable[[Any], object], *, key: Key | None = None
     ) -> bool:
-        """Calls effect with a cursor and commits, unless the message was processed before. Returns whether it did.
+        """Calls effect and commits, unless the message was processed before. Returns whether it did.
 
         An exception rolls back, so the effect runs again at the next attempt. The effect must not end the transaction.
 
         :param message: or a business key. A message that is republished to the same channel counts as processed,
             unless it was recalled with --again.
+        :param effect: gets the session or connection, or a cursor if that is of psycopg. With Django it can use both.
         :param key: a business key to record instead of the message's id, so that a recall still repeats the effect.
         """
         return to_its_end(self._once, connection, message, effect, key)
@@ -185,7 +214,7 @@ class Inbox(Statements):
 
 
 class AsyncInbox(Statements):
-    """An Inbox for psycopg's AsyncConnection."""
+    """An Inbox for the asynchronous connections of psycopg, asyncpg and SQLAlchemy, and for an AsyncSession."""
 
     _asynchronous = True
 

@@ -9,13 +9,14 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, TypeVar, cast
 
-from leat._database import Database, Interrupted, Outage, Refused, state_of
-from leat._errors import Error, Stop, decisive
+from leat._database import Database, Interrupted, Outage, Refused
+from leat._errors import Error, Stop
 from leat._message import Message, dumps, pauses
 from leat._offsets import Offsets, Rows
 from leat._reader import GRACE, Work, log
 from leat._subscription import Subscription
-from leat._transaction import PartialCommit, WrongHandler
+from leat._transaction import PartialCommit, WrongHandler, state_of
+from leat._transport import is_transient
 from leat._versions import EventStore
 from leat.types import Alignment
 
@@ -65,7 +66,7 @@ class Projection(Subscription):
             await super().run()
         finally:
             await self.database.disconnect()
-            self.database.calls.put(None)
+            self.database.thread.close()
 
     def stop(self) -> None:
         if not self.stopped.done():  # only a handler is worth waiting for, since the database may be silent
@@ -164,12 +165,11 @@ class Projection(Subscription):
         path, names = "/v1/streams/{name}/points/{point}/align", {"name": self.parameters["name"], "point": self.point}
         try:
             result: Alignment = await self.client._send("POST", path, names, dumps(body).encode(), ALIGN_TIMEOUT)
-        except Error as error:
-            if error.status != 404:
-                raise Outage(error, "the broker to check the stored offsets") from error
+        except Exception as error:
+            code = code_of_404(error)
             # A 404 is not an error here: either an older broker lacks this endpoint, or the
             # replication point or stream is missing, which the subscription handles.
-            result = {"discard": error.code in ("point_not_found", "channel_not_found")}
+            result = {"discard": code in ("point_not_found", "channel_not_found")}
         held.rows |= {row["partition"]: (row["offset"], row["messageId"]) for row in result.get("store", [])}
         await self.database.run(self.offsets.save, held)
         return held.rows, result
@@ -178,10 +178,9 @@ class Projection(Subscription):
         """Returns the ID of the broker's log, or "" if the broker is too old to have one."""
         try:
             identity = await self.client._send("GET", "/v1/log/identity", {}, None, ALIGN_TIMEOUT)
-        except Error as error:
-            if error.status == 404:
-                return ""
-            raise Outage(error, "the broker to check the stored offsets") from error
+        except Exception as error:
+            code_of_404(error)
+            return ""
         return str(identity["id"])
 
     async def handle_batch(self, batch: list[Message]) -> None:
@@ -223,23 +222,30 @@ class Projection(Subscription):
                     raise Fatal(Error("offset_mismatch", detail))
                 passed += 1
                 continue
-            try:
-                self.applying = True
-                await tx.call(self.handler, message)
-            except BaseException as error:
-                if not isinstance(decisive(error), Stop):
-                    raise
-                self.stopping = True  # the whole batch counts as handled, so finish it before stopping
+            self.applying = True
+            await tx.call(self.handler, message)
+            if tx.stop:  # the whole batch counts as handled, so finish it before stopping
+                self.stopping, tx.stop = True, None
             held.rows[partition_of(message)] = message.offset, message.id
-            if tx.ended():  # the handler committed (save offsets) or rolled back (fail)
+            if await tx.ended():  # the handler has committed, so its offset has to follow
                 await self.offsets.save(held)
                 await tx.commit()
-                await tx.begin()
+                await tx.begin_with_id()
         await self.offsets.save(held)
         if passed:
             text = "point %s: passed %d messages that were applied before; to rebuild, delete its offsets in %s"
             log.warning(text, self.point, passed, self.offsets.table.name)
         return held.rows
+
+
+def code_of_404(error: Exception) -> str:
+    """Returns the code of the broker's own 404. Any other failure of a request is an Outage, also a proxy's 404."""
+    if not is_transient(error):
+        if not isinstance(error, Error):
+            raise error
+        if error.status == 404:
+            return error.code
+    raise Outage(error, "the broker to check the stored offsets") from error
 
 
 def partition_of(message: Message) -> int:

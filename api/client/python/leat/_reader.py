@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any
 
 from leat._causes import handling
 from leat._decoders import Decoder, decoding
+from leat._django import renew_after, renewed_connections
 from leat._errors import Error, Stop, decisive
 from leat._http import connection_lost, unreachable
 from leat._message import Message, pauses
@@ -376,6 +377,7 @@ class Reader(ABC):
                 if inspect.isawaitable(result):
                     await result
         except BaseException as error:
+            await renew_after(error)
             return stop_or(error)
         return None
 
@@ -386,7 +388,8 @@ class Reader(ABC):
     async def _in_thread(self, threads: Threads, batch: list[Item]) -> tuple[object, BaseException | None]:
         def call() -> tuple[object, BaseException | None]:
             try:
-                return self._call(batch), None
+                with renewed_connections():
+                    return self._call(batch), None
             except BaseException as error:  # return the exception, since a future cannot raise StopIteration
                 return None, error
 

@@ -7,10 +7,12 @@ from collections.abc import Mapping
 from datetime import datetime
 from typing import Any, TypedDict
 
+from leat._adapter import settled
 from leat._causes import Causes, causes_of
+from leat._drivers import adapter_for
 from leat._history import key_of
 from leat._payload import dumps, encode
-from leat._transaction import is_async
+from leat._psycopg import is_async
 from leat._transport import Transport
 from leat._values import Duration, Key, duration, moment, seconds
 
@@ -90,9 +92,12 @@ def cancel_statement(queue: str, key: Key) -> Statement:
 
 
 def execute(tx: Any, statement: Statement) -> int:
-    """Runs a statement on a connection or a cursor, and returns the number in its column id."""
-    if is_async(tx):
+    """Runs a statement in the application's transaction, and returns the number in its column id."""
+    adapter = adapter_for(tx)
+    if adapter._asynchronous if adapter else is_async(tx):
         raise TypeError("an asynchronous connection needs an AsyncClient")
+    if adapter:
+        return id_in(adapter.query(*statement)[0])
     if not hasattr(tx, "fetchone"):
         with tx.cursor() as cursor:
             return execute(cursor, statement)
@@ -101,6 +106,8 @@ def execute(tx: Any, statement: Statement) -> int:
 
 
 async def execute_async(tx: Any, statement: Statement) -> int:
+    if adapter := adapter_for(tx):
+        return id_in((await settled(adapter.query(*statement)))[0])
     if not is_async(tx):
         return execute(tx, statement)
     cursor = await tx.execute(*statement)

@@ -4,117 +4,106 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Coroutine
-from contextlib import ExitStack, closing
+from contextlib import closing
 from functools import partial
 from typing import Any
 
 import psycopg
 import psycopg2
-from psycopg.rows import dict_row, scalar_row
-from psycopg2.extras import RealDictCursor
+from libraries import ASYNCHRONOUS, PLAIN, Mode
 
 import leat
-from leat._transaction import settled, to_its_end
+from leat._adapter import settled, to_its_end
 
 
-def psycopg2_in_autocommit(url: str) -> Any:
-    connection = psycopg2.connect(url, cursor_factory=RealDictCursor)
-    connection.autocommit = True
-    return connection
-
-
-def modes_of(kind: Any) -> dict[str, Callable[[str], Any]]:
-    return {
-        "psycopg": partial(kind.connect, row_factory=scalar_row, prepare_threshold=0),
-        "autocommit": partial(kind.connect, autocommit=True, row_factory=dict_row),
-        "pipeline": kind.connect,
-    }
-
-
-PLAIN = modes_of(psycopg.Connection) | {"psycopg2": psycopg2.connect, "psycopg2-autocommit": psycopg2_in_autocommit}
-
-
-async def play(client: Any, channel: str, entry: str, steps: list[str], cursor: Any) -> None:
-    connection = cursor.connection
+async def play(client: Any, mode: Mode, channel: str, entry: str, steps: list[str], tx: Any) -> None:
     for given in steps:
         try:
             match step := given.removeprefix("try "):
                 case "publish":
-                    await settled(client.publish_tx(cursor, channel + ".parked", 1, key=entry))
+                    await settled(client.publish_tx(tx, channel + ".parked", 1, key=entry))
                 case "throw":
                     raise psycopg.Rollback
                 case "commit()" | "rollback()":
-                    await settled(getattr(connection, step[:-2])())
+                    await mode.call(tx, step[:-2])
                 case "close the cursor":
-                    await settled(cursor.close())
-                    cursor = connection.cursor()
+                    tx = await mode.new_cursor(tx)
                 case "close the connection":
-                    await settled(connection.close())
-                case "time out" if isinstance(connection, psycopg.AsyncConnection):
+                    await mode.call(tx, "close")
+                case "time out" if isinstance(client, leat.AsyncClient):
                     async with asyncio.timeout(0.02):
-                        await (await cursor.execute("select pg_sleep(10)")).fetchall()
+                        await mode.execute(tx, "select pg_sleep(10)")
                 case "time out":
-                    cursor.execute("set local statement_timeout = 20")
-                    cursor.execute("select pg_sleep(10)")
+                    await mode.execute(tx, "set local statement_timeout = 20")
+                    await mode.execute(tx, "select pg_sleep(10)")
                 case "cancel":
                     raise asyncio.CancelledError
                 case _:
-                    await settled(cursor.execute(step.replace("ENTRY", entry)))
+                    await mode.execute(tx, step.replace("ENTRY", entry))
         except Exception:
             if step == given:
                 raise
 
 
 async def run(sync: bool, job: dict[str, Any], client: Any, say: Callable[..., None]) -> None:
+    for name, mode in (PLAIN if sync else ASYNCHRONOUS).items():
+        arguments = job, client, name, mode, say
+        # Django refuses to work in the thread of an event loop.
+        await (asyncio.to_thread(partial(to_its_end, in_inbox, *arguments)) if sync else in_inbox(*arguments))
+        if not mode.block:
+            await in_projector(*arguments)
+
+
+def effect(client: Any, *arguments: Any) -> Coroutine[Any, Any, None] | None:
+    return to_its_end(play, client, *arguments) if isinstance(client, leat.Client) else play(client, *arguments)
+
+
+async def in_inbox(job: dict[str, Any], client: Any, name: str, mode: Mode, say: Callable[..., None]) -> None:
+    sync = isinstance(client, leat.Client)
     inbox: Any = (leat.Inbox if sync else leat.AsyncInbox)("billing")
 
-    def effect(entry: str, steps: list[str], cursor: Any) -> Coroutine[Any, Any, None] | None:
-        arguments = client, job["channel"], entry, steps, cursor
-        return to_its_end(play, *arguments) if sync else play(*arguments)
-
-    async def attempt(mode: str, connection: Any, entry: str, steps: list[str]) -> object:
-        once = partial(inbox.once, connection, entry, partial(effect, entry, steps))
+    async def attempt(entry: str, steps: list[str]) -> object:
+        once = partial(inbox.once, connection, entry, partial(effect, client, mode, job["channel"], entry, steps))
         try:
-            if mode == "pipeline" and not sync:
-                async with connection.pipeline():
-                    return await once()
-            with ExitStack() as stack:
-                if mode == "pipeline":
-                    stack.enter_context(connection.pipeline())
-                return await settled(once())
+            if sync:
+                with mode.entered(connection):
+                    return once()
+            async with mode.entered(connection):
+                return await once()
         except (Exception, asyncio.CancelledError) as error:
             return repr(error)
 
-    for mode, connect in (PLAIN if sync else modes_of(psycopg.AsyncConnection)).items():
-        connection = await settled(connect(job["database"]))
-        await settled(inbox.create(connection))
-        scenarios = [s for s in job["scenarios"] if not (mode.startswith("psycopg2") and s["deferred"])]
-        for scenario in scenarios:
-            entry, results = f"{mode}/{scenario['name']}", []
+    connection = await settled(mode.connect(job["database"]))
+    await settled(inbox.create(connection))
+    autocommit = getattr(connection, "autocommit", None)
+    for scenario in job["scenarios"]:
+        if not scenario["name"].startswith(mode.skips):
+            entry, results = f"{name}/{scenario['name']}", []
             for steps in scenario["attempts"]:
-                if connection.closed:
-                    connection = await settled(connect(job["database"]))
-                results.append(await attempt(mode, connection, entry, steps))
-                assert connection.closed or connection.autocommit == mode.endswith("autocommit")
+                if mode.closed(connection):
+                    connection = await settled(mode.connect(job["database"]))
+                results.append(await attempt(entry, steps))
+                assert type(mode) is not Mode or connection.closed or connection.autocommit == autocommit
             say("inbox", result=[entry, results])
-        if mode == "pipeline":
-            continue
-        seen: set[int] = set()
+    await settled(connection.close())
 
-        def apply(cursor: Any, message: leat.Message, mode: str = mode, seen: set[int] = seen) -> object:
-            scenario = job["scenarios"][message.offset]
-            steps = scenario["attempts"][
-                message.offset in seen or (mode.startswith("psycopg2") and scenario["deferred"])
-            ]
-            seen.add(message.offset)
-            return effect(f"projector-{mode}/{scenario['name']}", steps, cursor)
 
-        try:
-            await settled(
-                client.project(job["channel"], mode, apply, connect=partial(connect, job["database"]), max_batch=1)
-            )
-        except Exception as error:
-            say("projector", result=[f"projector-{mode}", repr(error)])
+async def in_projector(job: dict[str, Any], client: Any, name: str, mode: Mode, say: Callable[..., None]) -> None:
+    seen: set[int] = set()
+
+    def apply(tx: Any, message: leat.Message) -> object:
+        scenario = job["scenarios"][message.offset]
+        steps = scenario["attempts"][message.offset in seen or scenario["name"].startswith(mode.skips)]
+        seen.add(message.offset)
+        return effect(client, mode, job["channel"], f"projector-{name}/{scenario['name']}", steps, tx)
+
+    for method, body in ("PUT", {"from": "earliest"}), ("PATCH", {"retry": {"baseDelay": "1ms", "maxDelay": "1ms"}}):
+        await settled(client.call(method, "/v1/streams/{name}/points/" + name, body, name=job["channel"]))
+    connect = partial(mode.connect, job["database"])
+    try:
+        await settled(client.project(job["channel"], name, apply, connect=connect, max_batch=1))
+    except Exception as error:
+        say("projector", result=[f"projector-{name}", repr(error)])
 
 
 async def apply(sync: bool, job: dict[str, Any], message: leat.Message) -> None:

@@ -9,22 +9,22 @@ from __future__ import annotations
 
 import json
 import socket
-import sys
 from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from threading import Event, Thread
 from typing import Any
-from urllib.parse import urlsplit
 
 import psycopg
 import psycopg2
 import pytest
 from conftest import Broker
 from psycopg.conninfo import conninfo_to_dict
-from test_contract import CLIENTS, QUICK, Stage, eventually, together
+from test_contract import CLIENTS, QUICK, Driver, Stage, eventually, together
 from test_projections import ReadModel
+from test_read_models import KILL
+from test_two_logs import INBOX, beside
 
 import leat
 
@@ -63,7 +63,6 @@ PROJECTED = [*SCENARIOS][: [want for _, want in SCENARIOS.values()].index(PARTIA
 """a partial commit ends a projector"""
 DEFERRED = "commits and fails"
 """needs a driver whose commit the client can defer, which psycopg 2 is not"""
-POINTS = ["p", "psycopg", "autocommit", "psycopg2", "psycopg2-autocommit"]
 TABLE = """grant leat_publisher to {0};
     create table {0}.effects (entry text, part text);
     alter table {0}.effects owner to {0};
@@ -115,9 +114,8 @@ def an_effect_happens_once_and_whole(s: Stage) -> None:
     model = ReadModel(s)
     model.sql(TABLE)
     s.publish(*[""] * len(SCENARIOS))
-    for point in POINTS:
-        s.call("PUT", "streams/{name}/points/" + point, {"from": "earliest"})
-        s.call("PATCH", "streams/{name}/points/" + point, {"retry": QUICK})
+    s.call("PUT", "streams/{name}/points/p", {"from": "earliest"})
+    s.call("PATCH", "streams/{name}/points/p", {"retry": QUICK})
     whole = [FIRST, "publish", SECOND]
     scenarios = [
         {
@@ -143,13 +141,45 @@ def an_effect_happens_once_and_whole(s: Stage) -> None:
     assert (found - expected, expected - found) == ({}, {})
 
 
-def a_projector_ends_if_waiting_cannot_help(s: Stage) -> None:
-    model = ReadModel(s)
+def an_inbox_causes_no_conflict_in_a_serializable_database(s: Stage) -> None:
+    """Four transactions overlap: first while the inbox adopts the log, and then when it knows it."""
+    model, ids = ReadModel(s), []
+    model.sql(INBOX + "; alter role {0} set default_transaction_isolation = serializable")
+    queue = beside(s, s.broker, ".q")
+    queue.declare(maxDeliveries=2)  # the order "apply" uses one attempt itself
+    queue.start("consume", database=model.url, concurrency=4)
+    waiting = "select count(*) from pg_stat_activity where usename = '{0}' and wait_event_type = 'Lock'"
+    for _ in range(2):
+        with psycopg.connect(s.database) as gate:
+            gate.execute(f"lock {model.role}.applied")
+            ids += queue.publish(*["apply"] * 4, explicit=True)
+            eventually(lambda: model.sql(waiting) == [4])
+        assert not queue.dead_letters()
+    assert model.sql("select id from {0}.applied order by id") == ids
+
+
+def only_a_wrong_password_at_the_start_ends_a_projector(s: Stage) -> None:
+    def waits(runner: Driver, error: str) -> None:
+        eventually(lambda: runner.ended() or runner.err.read_text().count("waiting for the database") > 1)
+        eventually(lambda: runner.ended() or error in runner.err.read_text())
+        assert not runner.ended()
+
+    model = ReadModel(s, maxAttempts=1)
     given = conninfo_to_dict(model.url)
     url = f"postgres://{model.role}:%s@127.0.0.1:{given['port']}/%s"  # only TCP asks for a password
-    for wrong, error in (url % ("wrong", given["dbname"]), "password"), (url % ("secret", "no"), "does not exist"):
-        runner = s.start("project", database=wrong)
-        assert runner.process.wait(60) != 0 and error in runner.err.read_text()
+    logins = ("wrong", given["dbname"]), ("secret", "not_created_yet"), ("secret", given["dbname"])
+    wrong, early, runner = (s.start("project", database=url % login) for login in logins)
+    assert wrong.process.wait(60) != 0 and "password" in wrong.err.read_text()
+    waits(early, "does not exist")
+
+    ids = s.publish("")
+    assert model.applied() == ids
+    model.sql("alter role {0} password 'rotated'")
+    model.sql(KILL)
+    ids += s.publish("")
+    waits(runner, "password")
+    model.sql("alter role {0} password 'secret'")  # stands for the program learning the new one
+    assert model.applied() == ids and not model.parked()
 
 
 def a_silent_database_does_not_delay_a_shutdown(s: Stage) -> None:
@@ -178,7 +208,8 @@ def a_silent_database_does_not_delay_a_shutdown(s: Stage) -> None:
     "scenario",
     [
         an_effect_happens_once_and_whole,
-        a_projector_ends_if_waiting_cannot_help,
+        an_inbox_causes_no_conflict_in_a_serializable_database,
+        only_a_wrong_password_at_the_start_ends_a_projector,
         a_silent_database_does_not_delay_a_shutdown,
     ],
 )
@@ -203,8 +234,6 @@ def test_an_inbox_refuses_what_would_lose_an_effect(broker: Broker, name: str) -
         for wrong in 4711, None, "", {"id": 1}:
             with pytest.raises(TypeError, match="needs a Message"):
                 inbox.once(db, wrong, print)
-        with pytest.raises(RuntimeError, match="another transaction"):
-            inbox.once(db, "outer", lambda _: inbox.once(db, "inner", print))
         with pytest.raises(RuntimeError, match="rolled back"):
             inbox.once(db, "other", start_over)
         with pytest.raises(leat.Stop):  # its message is acked, so it has to commit
@@ -232,44 +261,3 @@ def test_an_inbox_notices_a_commit_before_a_lost_connection(broker: Broker, name
     inbox.create(db)
     with pytest.raises(leat.Nack, match="a part of its changes"):
         inbox.once(db, "transfer", effect)
-
-
-def test_sqlalchemy_and_django_share_the_transaction(broker: Broker, name: str, tmp_path: Path) -> None:
-    """The recipes of docs/reference/client-contract.md."""
-    import django.db.transaction
-    import sqlalchemy
-    from django.conf import settings
-
-    def scenario(s: Stage) -> None:
-        model = ReadModel(s)
-        model.sql("grant leat_publisher to {0}")
-        inbox, url = leat.Inbox("billing"), urlsplit(model.url)
-
-        def check(n: int, raw: Any, execute: Callable[[str], object]) -> None:
-            def effect(cursor: Any) -> None:
-                execute(f"insert into applied values ({n})")
-                s.api.publish_tx(cursor, s.channel + ".parked", n)
-
-            inbox.create(raw)
-            with pytest.raises(SystemExit):
-                inbox.once(raw, str(n), lambda cursor: sys.exit(effect(cursor)))  # type: ignore[func-returns-value]
-            assert [inbox.once(raw, str(n), effect) for _ in range(2)] == [True, False]
-
-        for n, driver in enumerate(["psycopg", "psycopg2"]):
-            engine = sqlalchemy.create_engine(url._replace(scheme=f"postgresql+{driver}").geturl())
-            with engine.connect() as connection:
-                check(n, connection.connection.driver_connection, connection.exec_driver_sql)
-            engine.dispose()
-        given = conninfo_to_dict(model.url)
-        names = {
-            "NAME": given["dbname"],
-            **{name.upper(): given[name] for name in ("user", "password", "host", "port")},
-        }
-        settings.configure(DATABASES={"default": {"ENGINE": "django.db.backends.postgresql", **names}})
-        django.setup()
-        atomic = django.db.transaction.atomic
-        atomic()(check)(2, django.db.connection, atomic()(django.db.connection.cursor().execute))
-        django.db.connection.close()
-        assert model.sql("select id from {0}.applied order by n") == [0, 1, 2] and len(model.parked()) == 3
-
-    Stage("python", broker, name, tmp_path).play(scenario)
