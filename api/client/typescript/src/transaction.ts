@@ -204,7 +204,8 @@ export class Transaction {
       this.committing = true
       const marker = 'rolled back by the handler: ' // the cast fails, and its error repeats this text in any language
       await this.adapter.commitAfter(`select ('${marker}' || txid_current())::integer where not (${intact})`).catch((error) => {
-        throw mentions(error, marker) ? new Error(rolledBack) : error
+        this.committing = !mentions(error, marker)
+        throw this.committing ? error : new Error(rolledBack)
       })
       return
     }
