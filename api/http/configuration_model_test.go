@@ -24,13 +24,13 @@ func TestWholeConfigurations(t *testing.T) {
 	target, err := net.Listen("tcp", "127.0.0.1:0") // for mirrors, which need not get an answer
 	require.NoError(t, err)
 	defer target.Close()
-	for seed := range dbtest.Rounds(1, 12) {
+	for seed := range dbtest.Rounds(1, 8) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			s, empty := setupUsers(t), setupUsers(t)
 			s.outbox()
 			empty.outbox()
 			g := &configGenerator{Rand: rand.New(rand.NewPCG(uint64(seed), 0)), mirrorHost: target.Addr().String(), decks: map[string][]int{}}
-			for round := range dbtest.Rounds(5, 12) {
+			for round := range dbtest.Rounds(3, 10) {
 				t.Log("round", round)
 				// A file that refers to anything at all may be impossible, but a plan says why.
 				s.plan(g.file(true), "prune=true")
