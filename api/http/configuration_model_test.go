@@ -104,13 +104,17 @@ func requireSameConfiguration(t testing.TB, want, got string, except ...string) 
 
 type object = map[string]any
 
+// dlx is the shape of a dead-letter exchange, named as an AMQP client's would be. With any other name, a plan after its deletion
+// rightly points the queues of a policy to this one.
+const dlx = "dlx.exchange"
+
 // channelShapes has the kinds of channels by the word that their names end with. A name always has the same shape, because a
 // channel cannot change it. Likewise, the names of relays and points tell their immutable settings.
 var channelShapes = map[string]object{
 	"queue": {}, "amqp": {}, "fifo": {"mode": "fifo"}, "stream": {"kind": "stream"},
 	"topic": {"kind": "exchange", "type": "topic"}, "direct": {"kind": "exchange", "type": "direct"},
 	"fanout": {"kind": "exchange", "type": "fanout"}, "headers": {"kind": "exchange", "type": "headers"},
-	"dlx": {"kind": "exchange", "type": "fanout"},
+	dlx: {"kind": "exchange", "type": "fanout"},
 }
 
 // configGenerator draws configurations from a small supply of names, so that each one keeps, changes and drops objects
@@ -166,7 +170,7 @@ func (g *configGenerator) some(fields object) object {
 func shapeOf(channel string) string { return channel[strings.LastIndexByte(channel, '-')+1:] }
 
 func channelName(n int) string {
-	shapes := []string{"queue", "stream", "queue", "topic", "fifo", "amqp", "dlx", "direct", "stream", "amqp", "fanout", "headers"}
+	shapes := []string{"queue", "stream", "queue", "topic", "fifo", "amqp", dlx, "direct", "stream", "amqp", "fanout", "headers"}
 	return fmt.Sprintf("shop.%d-%s", n, shapes[n%len(shapes)])
 }
 
@@ -203,7 +207,7 @@ func (g *configGenerator) file(careless bool) string {
 	for _, i := range g.Perm(n + 2)[:n] {
 		name := channelName(i)
 		g.channels = append(g.channels, name)
-		g.ordered[name] = shaped("fifo", "stream")(name) || !shaped("queue", "amqp", "dlx")(name) && g.IntN(2) == 0
+		g.ordered[name] = shaped("fifo", "stream")(name) || !shaped("queue", "amqp", dlx)(name) && g.IntN(2) == 0
 	}
 	channels, users := object{}, object{"ann": object{"role": "admin"}}
 	for _, name := range g.channels {
@@ -230,8 +234,8 @@ func (g *configGenerator) channelSpec(name string) object {
 	case "stream":
 		policy["retention"] = object{"messages": 1 + g.IntN(9)}
 	case "amqp":
-		s["amqp"] = object{"vhost": "shop", "fallback": oneOf(g, "", channelName(6), g.channel(shaped("dlx")))}
-	case "dlx":
+		s["amqp"] = object{"vhost": "shop", "fallback": oneOf(g, "", channelName(6), g.channel(shaped(dlx)))}
+	case dlx:
 		s["amqp"] = object{"vhost": "shop"}
 	}
 	s["policy"] = g.some(policy)
@@ -243,7 +247,7 @@ func (g *configGenerator) channelSpec(name string) object {
 
 func (g *configGenerator) match(shape string) object {
 	switch shape {
-	case "fanout", "dlx":
+	case "fanout", dlx:
 		return object{}
 	case "headers":
 		headers := object{}
