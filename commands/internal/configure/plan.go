@@ -54,30 +54,30 @@ func (a appliedConfig) afterApplying(c spec.Configuration, file string, changes 
 		}
 	}
 	// The sections that c omits are inherited, except for what was deleted together with a pruned channel.
-	a.Configuration = withoutDependents(a.Configuration, func(channel string) bool { return deleted[itemKey{kindChannel, channel}] })
+	inherited := withoutDependents(a.Configuration, func(channel string) bool { return deleted[itemKey{kindChannel, channel}] })
 	if c.Channels == nil {
-		next.Configuration.Channels = a.Configuration.Channels
+		next.Configuration.Channels = inherited.Channels
 	}
 	if c.Links == nil {
-		next.Configuration.Links = a.Configuration.Links
+		next.Configuration.Links = inherited.Links
 	}
 	if c.Points == nil {
-		next.Configuration.Points = a.Configuration.Points
+		next.Configuration.Points = inherited.Points
 	}
 	if c.Relays == nil {
-		next.Configuration.Relays = a.Configuration.Relays
+		next.Configuration.Relays = inherited.Relays
 	}
 	if c.Mirrors == nil {
-		next.Configuration.Mirrors = a.Configuration.Mirrors
+		next.Configuration.Mirrors = inherited.Mirrors
 	}
 	if c.Schedules == nil {
-		next.Configuration.Schedules = a.Configuration.Schedules
+		next.Configuration.Schedules = inherited.Schedules
 	}
 	if c.Users == nil {
-		next.Configuration.Users = a.Configuration.Users
+		next.Configuration.Users = inherited.Users
 	}
 	if c.VHosts == nil {
-		next.Configuration.VHosts = a.Configuration.VHosts
+		next.Configuration.VHosts = inherited.VHosts
 	}
 	next.Files = append(slices.DeleteFunc(slices.Clone(a.Files), func(f string) bool { return f == file }), file)
 	next.Files = next.Files[max(0, len(next.Files)-maxAppliedFiles):]
