@@ -82,6 +82,20 @@ func TestStalledConsumer(t *testing.T) {
 	require.Len(t, p.settle("extend", "", held[1]).Failed, 1)
 }
 
+// A consumer that wakes up just after its leases have ended cannot keep the messages behind the expired one of a FIFO key.
+func TestLateExtensionOfPrefetchedMessages(t *testing.T) {
+	t.Parallel()
+	f := newFarm(t, dbtest.New(t), ws.Config{})
+	f.declare("q", commands.FIFO, commands.PolicyPatch{Lease: new(time.Hour)})
+	f.publish("q", "running", "behind")
+	p := f.consume("/q?lease=3s")
+	held := p.take(2)
+	leasesEnded := time.After(3 * time.Second)
+	p.work(held[:1], nil)
+	<-leasesEnded
+	require.Len(t, p.settle("extend", "", held[1]).Failed, 1)
+}
+
 // Deliveries pause while 16 MiB wait for a handler, whatever the prefetch. Messages in handlers do not count.
 func TestPrefetchIsBoundedByBytes(t *testing.T) {
 	t.Parallel()

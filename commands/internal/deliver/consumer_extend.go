@@ -37,6 +37,9 @@ func (c *Consumer) ExtendPrefetched(
 	}
 	c.extensionMu.Lock()
 	defer c.extensionMu.Unlock()
+	// A late extension must fail, as if the leases had expired. Otherwise the messages behind a FIFO key's expired one
+	// would overtake its redelivery.
+	c.releaseOverduePrefetched()
 	e, err := c.extend(ctx, s, span, running)
 	return e.SettleResult, e.earliestLeaseEnd, err
 }

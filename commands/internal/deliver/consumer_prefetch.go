@@ -53,9 +53,8 @@ func (c *Consumer) schedulePrefetchCheck() {
 func (c *Consumer) checkPrefetched() {
 	c.extensionMu.Lock()
 	defer c.extensionMu.Unlock()
-	overdue, ending := c.takeOverduePrefetched()
-	c.deliverer.releaseWithRetry(c.channel, c.request.Consumer, overdue)
-	for part := range slices.Chunk(ending, check.MaxReceipts) {
+	c.releaseOverduePrefetched()
+	for part := range slices.Chunk(c.unextendedPrefetched(), check.MaxReceipts) {
 		if err := c.extendSilently(part); err != nil {
 			c.deliverer.env.Logger.Debug("extend the leases of a silent consumer", "queue", c.channel.Name, "error", err)
 		}
@@ -66,32 +65,39 @@ func (c *Consumer) checkPrefetched() {
 	c.schedulePrefetchCheck()
 }
 
-// takeOverduePrefetched revokes and returns the prefetched messages that are past the client's deadline. It also
-// returns those that the client should have extended by now: the client libraries do so before half a lease is over.
-func (c *Consumer) takeOverduePrefetched() (overdue, ending []eventstore.Receipt) {
+// releaseOverduePrefetched revokes and releases the prefetched messages that are past the client's deadline. The caller
+// holds extensionMu.
+func (c *Consumer) releaseOverduePrefetched() {
 	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.closed {
-		return nil, nil
-	}
 	now := time.Now()
-	soon := now.Add(c.Lease() * 2 / 5)
-	for id, h := range c.outstanding.byMessage {
-		switch r := (eventstore.Receipt{Delivery: h.delivery, Message: id}); {
-		case !h.prefetched:
-		case !h.clientDeadline.IsZero() && !now.Before(h.clientDeadline):
-			overdue = append(overdue, r)
-		case h.clientDeadline.IsZero() && h.group.end.at.Before(soon):
-			ending = append(ending, r)
-		}
-	}
+	overdue := c.prefetched(func(h heldDelivery) bool { return !h.clientDeadline.IsZero() && !now.Before(h.clientDeadline) })
 	if len(overdue) > 0 {
 		c.outstanding.remove(overdue)
 		c.recordRevocation(overdue, false)
 		c.suspectSilence()
 		c.signalWindowChanged()
 	}
-	return overdue, ending
+	c.mu.Unlock()
+	c.deliverer.releaseWithRetry(c.channel, c.request.Consumer, overdue)
+}
+
+// unextendedPrefetched returns the prefetched messages that the client should have extended by now. The client libraries
+// do so before half a lease is over.
+func (c *Consumer) unextendedPrefetched() []eventstore.Receipt {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	soon := time.Now().Add(c.Lease() * 2 / 5)
+	return c.prefetched(func(h heldDelivery) bool { return h.clientDeadline.IsZero() && h.group.end.at.Before(soon) })
+}
+
+// prefetched returns the prefetched messages that match, or none once Close is releasing them. The caller holds mu.
+func (c *Consumer) prefetched(match func(heldDelivery) bool) (receipts []eventstore.Receipt) {
+	for id, h := range c.outstanding.byMessage {
+		if h.prefetched && !c.closed && match(h) {
+			receipts = append(receipts, eventstore.Receipt{Delivery: h.delivery, Message: id})
+		}
+	}
+	return receipts
 }
 
 // extendSilently extends the leases of prefetched messages, and notes the deadlines that the client still goes by.
