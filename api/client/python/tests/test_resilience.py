@@ -142,8 +142,8 @@ def a_read_is_repeated_on_a_new_connection(s: Stage) -> None:
 
 def a_redirect_never_changes_the_method(s: Stage) -> None:
     def redirecting(status: int) -> Network:
-        network = s.network()
-        network.respond = lambda request: response(status, b"", f"Location: {s.broker.url}{request.split()[1].decode()}")
+        network, moved = s.network(), f"Location: {s.broker.url}"
+        network.respond = lambda request: response(status, b"", moved + request.split()[1].decode())
         return network
 
     s.declare()
@@ -219,12 +219,9 @@ def test_readers_follow_a_rotated_token(name: str, tmp_path: Path, request: pyte
         assert_reading(s, started, "issued")
 
         last = issue()
-        connections = [len(network.connections) for network in s.networks]
+        before = {network: len(network.connections) for network in s.networks}
         s.api.call("DELETE", old)
-        eventually(
-            lambda: any(reader.ended() for reader in started.values())
-            or all(len(network.connections) > before for network, before in zip(s.networks, connections, strict=True))
-        )
+        eventually(lambda: all(len(network.connections) > n for network, n in before.items()))
         assert_reading(s, started, "rotated")
 
         s.api.call("DELETE", last)
