@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any
 from leat._causes import handling
 from leat._decoders import Decoder, decoding
 from leat._django import renew_after, renewed_connections
-from leat._errors import Error, Stop, decisive
+from leat._errors import Error, Stop, decisive, reason
 from leat._http import connection_lost, unreachable
 from leat._message import Message, pauses
 from leat._signals import readers, standby, stop_at_sigterm
@@ -274,7 +274,7 @@ class Reader(ABC):
                     raise
         except Exception as error:
             if is_from_token(error):
-                raise unreachable(f"the token function failed: {error!r}") from error
+                raise unreachable(f"the token function failed: {type(error).__name__}: {reason(error)}") from error
             if isinstance(error, TimeoutError):
                 raise connection_lost(error) from error
             raise

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
+from functools import partial
 from typing import Any
 
 import aiohttp
@@ -23,6 +25,7 @@ from leat._http import (
     unreachable,
 )
 from leat._payload import dumps, parse
+from leat._threads import in_thread
 
 SILENCE = 45.0
 """how long the broker may be silent on a WebSocket. It sends a ping every 20 s"""
@@ -71,10 +74,22 @@ class Sessions:
             connector = (
                 aiohttp.UnixConnector(self.route.socket, limit=0, force_close=fresh)
                 if self.route.socket
-                else aiohttp.TCPConnector(limit=0, ssl=self.route.ssl or True, force_close=fresh)
+                else aiohttp.TCPConnector(limit=0, ssl=self.route.ssl or True, force_close=fresh, resolver=Resolver())
             )
             self.sessions[fresh] = aiohttp.ClientSession(connector=connector, raise_for_status=check_handshake)
         return self.sessions[fresh]
+
+
+class Resolver(aiohttp.ThreadedResolver):
+    async def resolve(self, host: str, port: int = 0, family: socket.AddressFamily = socket.AF_INET) -> list[Any]:
+        try:
+            return await super().resolve(host, port, family)
+        except RuntimeError:  # the loop's executor refuses work once the main thread has ended
+            found = await in_thread(partial(socket.getaddrinfo, host, port, family, socket.SOCK_STREAM))
+        return [
+            {"hostname": host, "host": address[0], "port": address[1], "family": kind, "proto": proto, "flags": 0}
+            for kind, _, proto, _, address in found
+        ]
 
 
 class Socket:

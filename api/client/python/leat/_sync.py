@@ -11,7 +11,7 @@ from typing import Any, Concatenate, ParamSpec, Self, TypeVar, Unpack
 from leat._blocking import BlockingClient
 from leat._client import AsyncClient
 from leat._http import Route
-from leat._signals import omit_traceback, stop_at_sigterm
+from leat._signals import omit_traceback, standby, stop_at_sigterm
 from leat._transaction import to_its_end
 from leat._tx import TxOptions, cancel_statement, execute, publish_statement
 from leat._values import Key
@@ -84,6 +84,7 @@ class Client:
         self._by_process: dict[int, BlockingClient] = {}
         """a forked child must touch neither the connections nor the locks of its parent"""
         weakref.finalize(self, close, self._by_process)
+        standby.register()  # in case another thread has imported the package
 
     def __enter__(self) -> Self:
         return self

@@ -96,6 +96,17 @@ class Threads:
             self.loop.call_soon_threadsafe(resolve, future, result, error)
 
 
+async def in_thread(call: Callable[[], T]) -> T:
+    """Does the same as asyncio.to_thread, also after the main thread has ended."""
+    try:
+        future = asyncio.get_running_loop().run_in_executor(None, contextvars.copy_context().run, call)
+    except RuntimeError:
+        threads = Threads(1)
+        future = threads.run(call)
+        threads.close()
+    return await future
+
+
 def resolve(future: asyncio.Future[Any], result: object, error: BaseException | None) -> None:
     if future.cancelled():
         return

@@ -16,6 +16,7 @@ from urllib.parse import quote, urlencode
 from leat._errors import Error
 from leat._http import Request, Response, Route, Stale, connection_lost, redirected, unexpected
 from leat._payload import dumps, parse
+from leat._threads import in_thread
 from leat._values import jsonable
 
 if TYPE_CHECKING:
@@ -72,7 +73,7 @@ class Transport:
 
     async def _decide(self, decide: Callable[[], Any]) -> Any:
         """Calls a function of the application, which may block or return an awaitable."""
-        decided = await asyncio.to_thread(decide)
+        decided = await in_thread(decide)
         return await decided if inspect.isawaitable(decided) else decided
 
     async def _ask_token(self, token: Callable[[], str]) -> str:

@@ -124,6 +124,28 @@ def test_a_worker_in_a_thread_finishes_its_handler_at_sigterm(
     assert counts["ready"] == counts["inFlight"] == counts["dead"] == 0
 
 
+def test_an_async_worker_outlives_the_main_thread(start: Start, client: leat.Client, name: str) -> None:
+    client.publish(name, 1)
+    client.declare(name + ".stream", kind="stream", policy={"versioned": True})
+    program = start("""
+        import asyncio
+
+        async def work():
+            while threading.main_thread().is_alive():
+                time.sleep(0.01)
+            async with leat.AsyncClient(URL.replace("127.0.0.1", "localhost")) as client:
+                await client.update(QUEUE + ".stream", "key", lambda _: [1])
+                await client.consume(QUEUE, handle)
+
+        def handle(message):
+            say(message.attempt)
+            raise leat.Stop
+
+        threading.Thread(target=asyncio.run, args=[work()]).start()
+    """)
+    assert program.end() == (0, ["1"], "")
+
+
 def test_sigterm_ends_a_program_that_does_more_than_consume(start: Start, client: leat.Client, name: str) -> None:
     client.publish(name, 1)
     program = start("""
