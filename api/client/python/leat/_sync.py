@@ -6,15 +6,17 @@ import ssl
 import threading
 import weakref
 from collections.abc import Callable, Coroutine
-from typing import Any, Concatenate, ParamSpec, Self, TypeVar, Unpack
+from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Self, TypeVar, Unpack
 
-from leat._blocking import BlockingClient
 from leat._client import AsyncClient
 from leat._http import Route
 from leat._signals import omit_traceback, standby, stop_at_sigterm
 from leat._transaction import to_its_end
 from leat._tx import TxOptions, cancel_statement, execute, publish_statement
 from leat._values import Key
+
+if TYPE_CHECKING:
+    from leat._blocking import BlockingClient
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -77,6 +79,8 @@ class Client:
         trust_env: bool = False,
     ) -> None:
         """See AsyncClient."""
+        from leat._blocking import BlockingClient  # with http.client, which AsyncClient does not need
+
         Route(url, ssl, trust_env)  # raises if the URL is wrong
         self._make = functools.partial(
             BlockingClient, url, token=token, name=name, ssl=ssl, auto_cause=auto_cause, trust_env=trust_env

@@ -2,7 +2,7 @@ from __future__ import annotations
 
 import dataclasses
 import logging
-import secrets
+import random
 import time
 import uuid
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -256,7 +256,7 @@ class EventStore(Transport):
 
         If the response is lost, it repeats the report for up to a minute, and the attempt counts once.
         """
-        report = {"reason": reason, "reportId": 1 + secrets.randbits(31)}
+        report = {"reason": reason, "reportId": 1 + random.SystemRandom().getrandbits(31)}
         try:
             return await retry_until_known(self, lambda: self._send_failure(stream, point, message, report), [])
         except Error as error:

@@ -25,6 +25,7 @@ began = time.process_time()
 import leat
 imported = time.process_time() - began
 client, queue = leat.Client(sys.argv[1]), uuid.uuid4().hex
+constructed = time.process_time() - began
 
 def publish(threads, each):
     def work():
@@ -54,6 +55,7 @@ def consume(count):
 """
 ROWS = {
     "import": "imported",
+    "import and Client()": "constructed",
     "publish": "publish(1, 200)",
     "publish, 16 threads": "publish(16, 50)",
     "consume": "consume(500)",
