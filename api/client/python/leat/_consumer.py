@@ -239,7 +239,10 @@ class Consumer(Reader):
         found = None if error is None else decisive(error)
         results = iter(found.results if isinstance(found, BatchError) else ())
         for item in batch:
-            self._finish(item, next(results, error) if item.verdict is None else item.verdict)
+            result: object = next(results, error) if item.verdict is None else item.verdict
+            if result is not None and not isinstance(result, BaseException):
+                result = TypeError(f"no exception: {result!r}")
+            self._finish(item, result)
 
     def _finish(self, item: Item, raised: BaseException | None) -> None:
         receipt, error = item.message.fields["receipt"], None if raised is None else decisive(raised)

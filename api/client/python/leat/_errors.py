@@ -110,10 +110,7 @@ class BatchError(Exception):
     def __init__(self, results: Sequence[BaseException | None]) -> None:
         """:param results: for each message None to ack it, or what a handler of single messages would raise."""
         super().__init__(results)
-        self.results = [
-            result if result is None or isinstance(result, BaseException) else TypeError(f"no exception: {result!r}")
-            for result in results
-        ]
+        self.results = results if isinstance(results, Sequence) else list(results)  # the handler may still fill it
 
 
 def decisive(error: BaseException, depth: int = 0) -> BaseException:

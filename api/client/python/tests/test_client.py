@@ -148,6 +148,24 @@ def test_what_a_handler_raises_decides(broker: Broker, name: str) -> None:
     asyncio.run(main())
 
 
+def test_the_results_of_a_batch_error_count_as_they_are_at_the_end(broker: Broker, name: str) -> None:
+    def handle(batch: list[Message]) -> None:
+        results: list[Any] = [None] * len(batch)
+        error = leat.BatchError(results)
+        results[:] = [{"fine": None, "odd": "text", "last": leat.Stop()}[message.payload] for message in batch]
+        if any(results):
+            raise error
+
+    with leat.Client(broker.url) as client:
+        client.declare(name, policy={"maxDeliveries": 1})
+        for payload in "fine", "odd", "last":
+            client.publish(name, payload)
+        client.consume_batches(name, handle)
+        assert [(dead.payload, dead.fields["detail"]) for dead in client.dead_letters(name)] == [
+            ("odd", "no exception: 'text'")
+        ]
+
+
 def test_leases_are_extended(broker: Broker, name: str) -> None:
     async def main() -> None:
         async with AsyncClient(broker.url) as client:
