@@ -64,6 +64,8 @@ class BlockingClient(AsyncClient):
         with self.loop_lock:  # otherwise close_loop could stop the loop before it has got this call
             self.loop = self.loop or LoopThread(LoopClient(self))
             wait = self.loop.submit(call)
+        if self.closed.is_set():  # the close has missed this loop, and no later one would find it
+            self.close_loop()
         return wait()
 
     def close_loop(self) -> None:
@@ -74,7 +76,6 @@ class BlockingClient(AsyncClient):
 
     def disconnect(self) -> None:
         """Waits for pending publishes, and briefly for other calls. Then it ends them."""
-        self.close_loop()
         if threading.get_ident() in self.callers:  # a signal handler cannot wait for the call that it has interrupted
             threading.Thread(target=self.disconnect, name="leat", daemon=True).start()
             return
@@ -83,6 +84,7 @@ class BlockingClient(AsyncClient):
             time.sleep(0.005)
         self.closed.set()
         self.pool.close()
+        self.close_loop()
 
     async def _exchange(self, request: Request, fresh: bool = False) -> Response:
         if self.closed.is_set():
