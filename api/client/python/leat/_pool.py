@@ -136,12 +136,12 @@ class Pool:
             response = connection.exchange(request)
             reusable = connection.sock is not None
             return response
-        except (OSError, http.client.HTTPException, Stale) as error:
+        except Exception as error:
             if self.closed:
                 raise connection_lost(ConnectionAbortedError("the client was closed")) from None
-            if isinstance(error, Stale):
-                raise
-            raise connection_lost(error) from error
+            if isinstance(error, OSError | http.client.HTTPException):
+                raise connection_lost(error) from error
+            raise
         finally:
             with self.lock:
                 self.busy.discard(sock)
