@@ -71,10 +71,12 @@ class Sessions:
 
     def _session(self, fresh: bool) -> aiohttp.ClientSession:
         if fresh not in self.sessions:
+            # Leave out the default: to older versions of aiohttp, ssl=True means not to verify certificates.
+            tls: dict[str, Any] = {"ssl": self.route.ssl} if self.route.ssl else {}
             connector = (
                 aiohttp.UnixConnector(self.route.socket, limit=0, force_close=fresh)
                 if self.route.socket
-                else aiohttp.TCPConnector(limit=0, ssl=self.route.ssl or True, force_close=fresh, resolver=Resolver())
+                else aiohttp.TCPConnector(limit=0, force_close=fresh, resolver=Resolver(), **tls)
             )
             self.sessions[fresh] = aiohttp.ClientSession(connector=connector, raise_for_status=check_handshake)
         return self.sessions[fresh]
