@@ -67,7 +67,13 @@ class Sessions:
     async def open(self, url: str, headers: Mapping[str, str]) -> Socket:
         with network_errors():
             address, proxy = URL(url, encoded=True), self.route.proxy(url)
-            return Socket(await self._session(False).ws_connect(address, headers=headers, proxy=proxy, max_msg_size=0))
+            try:
+                opened = await self._session(False).ws_connect(address, headers=headers, proxy=proxy, max_msg_size=0)
+            except aiohttp.ClientResponseError as error:  # Debian 12's aiohttp raises it in place of check_handshake
+                if isinstance(error, aiohttp.ClientHttpProxyError):
+                    raise
+                raise unexpected(url, Response(error.status, "instead of a WebSocket", {}, b"")) from error
+        return Socket(opened)
 
     def _session(self, fresh: bool) -> aiohttp.ClientSession:
         if fresh not in self.sessions:
@@ -149,9 +155,6 @@ def network_errors() -> Iterator[None]:
         yield
     except aiohttp.ClientConnectorError as error:
         raise unreachable(str(error)) from error
-    except (aiohttp.WSServerHandshakeError, aiohttp.TooManyRedirects) as error:
-        response = Response(error.status, "instead of a WebSocket", {}, b"")
-        raise unexpected(str(error.request_info.url), response) from error
     except aiohttp.ClientHttpProxyError as error:  # leave out its text, whose URL may contain a password
         raise unreachable(f"the proxy responded with {error.status} {error.message}") from None
     except (aiohttp.ClientError, OSError) as error:
