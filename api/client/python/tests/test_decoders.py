@@ -62,7 +62,7 @@ def test_a_model_is_a_payload_everywhere(kit: Broker, name: str) -> None:
     client.publish(name, ORDER)
     client.replace(name, ORDER, key="ann")
     client.transact({"publish": [{"channel": name, "messages": [{"payload": ORDER}]}]})
-    with psycopg.connect(kit.database_url) as connection:
+    with psycopg.connect(kit.application_url) as connection:
         client.publish_tx(connection, name, ORDER)
     kit.assert_published(name, JSON, JSON, ORDER, ORDER)
 
