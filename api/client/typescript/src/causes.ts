@@ -1,5 +1,6 @@
 // Tracks the message being handled, so that it is recorded as the cause of the messages that its handler publishes.
 
+import { shared } from './copies.js'
 import type { Transport } from './transport.js'
 
 export interface CauseOptions {
@@ -36,7 +37,7 @@ export function asyncStorage<T>(): Storage<T> | undefined {
   return hooks && new hooks.AsyncLocalStorage<T>()
 }
 
-const storage = asyncStorage<Handling>()
+const storage = hooks && shared(hooks.AsyncLocalStorage, 'causes', asyncStorage<Handling>)
 
 /** Calls the handler of a message, which is meanwhile the automatic cause of what the handler publishes. */
 export async function handling(

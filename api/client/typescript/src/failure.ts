@@ -1,5 +1,6 @@
 // The errors that a handler can throw, and how each one settles its message.
 
+import { shareClass } from './copies.js'
 import { milliseconds } from './duration.js'
 import type { Schemas } from './types.js'
 
@@ -21,6 +22,10 @@ export class Nack extends Error {
     super(reason, options)
     this.how = how
   }
+
+  static {
+    shareClass(Nack, 'Nack')
+  }
 }
 
 /**
@@ -32,6 +37,10 @@ export class Snooze extends Nack {
   constructor(delay: string) {
     super('snoozed', { action: 'release', delay })
   }
+
+  static {
+    shareClass(Snooze, 'Snooze')
+  }
 }
 
 /** A batch handler of a queue throws it to decide about each message separately. */
@@ -41,6 +50,10 @@ export class BatchError extends Error {
   /** @param results for each message undefined to ack it, or what a handler of single messages would throw. */
   constructor(readonly results: readonly unknown[]) {
     super('some messages of the batch were not handled')
+  }
+
+  static {
+    shareClass(BatchError, 'BatchError')
   }
 }
 

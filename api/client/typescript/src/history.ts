@@ -1,5 +1,6 @@
 // The messages of a routing key in a versioned stream.
 
+import { shareClass } from './copies.js'
 import { LeatError } from './error.js'
 import { type ContentOptions, type Received, received } from './payload.js'
 import type { Transport } from './transport.js'
@@ -11,6 +12,10 @@ export class EventData<T = unknown> {
     readonly payload: T,
     readonly options: ContentOptions = {},
   ) {}
+
+  static {
+    shareClass(EventData, 'EventData')
+  }
 }
 
 /** The state of a key at a version, which the application has derived and stored. */

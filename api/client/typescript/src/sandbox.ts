@@ -5,6 +5,7 @@ import { request } from 'node:http'
 import type { Socket } from 'node:net'
 import { tmpdir } from 'node:os'
 import { resolve as absolute, basename } from 'node:path'
+import { shared } from './copies.js'
 
 const advice =
   'Install leat (docs/operations/install.md in its repository) into the PATH, set LEAT_PROGRAM to its path, ' +
@@ -14,12 +15,14 @@ const advice =
 export interface Loan {
   url: string
   databaseUrl: string
+  /** Absent if the sandbox is older than 1.6.0. */
+  applicationUrlFile?: string
   controlUrl: string
   /** Deletes the broker. */
   end(): void
 }
 
-const started = new Map<string, Promise<string>>()
+const started = shared(spawn, 'sandboxes', () => new Map<string, Promise<string>>())
 
 /** Returns the URL of the sandbox. One that this process starts stops when the process ends and thereby closes its stdin. */
 async function sandbox(): Promise<string> {
