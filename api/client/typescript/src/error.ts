@@ -1,3 +1,4 @@
+import { shareClass } from './copies.js'
 import type { Schemas } from './types.js'
 
 /** The broker refused a call, or could not be reached. */
@@ -37,6 +38,10 @@ export class LeatError extends Error {
     this.status = more.status ?? 0
     this.problem = more.problem
   }
+
+  static {
+    shareClass(LeatError, 'LeatError')
+  }
 }
 
 /** Converts the broker's error response to a LeatError. */
@@ -53,20 +58,50 @@ export function refusal(problem: Schemas['Problem'], more: Partial<LeatError> = 
   })
 }
 
-/** Returns the error for an unsuccessful response. */
-export function refused(response: Response, text: string): LeatError {
-  const { status } = response
-  const retryAfter = 1000 * (Number(response.headers.get('Retry-After')) || 0)
-  if (response.headers.get('Content-Type')?.startsWith('application/problem+json')) {
-    return refusal(JSON.parse(text), { retryAfter })
+/** Returns the error for a response that is unsuccessful, or that is not the broker's. */
+export function refused(response: Response, text: string, requested: string): LeatError {
+  const { status, statusText, headers } = response
+  const retryAfter = 1000 * (Number(headers.get('Retry-After')) || 0)
+  const problem = headers.get('Content-Type')?.startsWith('application/problem+json') && problemOf(text)
+  if (problem) {
+    return refusal(problem, { retryAfter })
   }
   // The response came from a proxy, not the broker.
-  return new LeatError('unexpected_answer', `${new URL(response.url).host} responded with ${status} ${response.statusText}`, {
-    retryable: temporary(status),
-    uncertain: status >= 500,
+  const url = response.url || requested
+  const target = targetOf(response, url)
+  const more = target ? `: the new address is ${target}` : response.ok ? ', but not as a broker does' : ''
+  return new LeatError('unexpected_answer', `${new URL(url).host} responded with ${`${status} ${statusText}`.trim()}${more}`, {
+    retryable: temporary(status) || status >= 500,
+    uncertain: response.ok || status >= 500,
     retryAfter,
     status,
   })
+}
+
+/** Returns a problem document if it is Leat's. Some proxies send their own. */
+function problemOf(text: string): Schemas['Problem'] | undefined {
+  try {
+    const problem = JSON.parse(text)
+    return (problem.type === undefined ? problem.code : problem.type.startsWith('urn:leat:problem:')) ? problem : undefined
+  } catch {
+    return undefined
+  }
+}
+
+/** Returns the absolute address to which a response redirects. */
+export function targetOf({ status, headers }: Response, url: string): string | undefined {
+  const location = status >= 300 && status < 400 && headers.get('Location')
+  const target = location && URL.canParse(location, url) ? new URL(location, url).href : ''
+  return target.startsWith('http') ? target : undefined
+}
+
+/**
+ * Whether a consumer or subscription goes on after this error of one of its HTTP requests.
+ *
+ * @param established whether it was connected before. Then the URL is right, and only the broker's own refusal is permanent.
+ */
+export function outlasts({ retryable, status, code }: LeatError, established: boolean): boolean {
+  return retryable || status >= 500 || (established && code === 'unexpected_answer')
 }
 
 function temporary(status: number): boolean {
@@ -75,10 +110,17 @@ function temporary(status: number): boolean {
 
 const neverConnected = /^(ECONNREFUSED|ENOTFOUND|EAI_AGAIN|EHOSTUNREACH|ENETUNREACH|UND_ERR_CONNECT_TIMEOUT)$/
 
-/** Returns the error for a request that got no response. Node.js says why; browsers do not. */
+/** Returns why fetch has failed, such as ECONNRESET. Node.js says why; browsers do not. */
+export function reasonCode(error: unknown): string {
+  const { cause = error } = Object(error)
+  return String(cause?.code ?? '')
+}
+
+/** Returns the error for a request that got no response. */
 export function noResponse(error: unknown): LeatError {
   const { cause = error, message } = error as Error
-  const { code = '', message: reason } = cause as Error & { code?: string }
+  const { message: reason } = cause as Error
+  const code = reasonCode(error)
   const never = neverConnected.test(code)
   return new LeatError(never ? 'unreachable' : 'connection_lost', reason || code || message, {
     retryable: true,

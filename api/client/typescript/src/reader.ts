@@ -1,6 +1,6 @@
-import { LeatError, refusal } from './error.js'
+import { LeatError, outlasts, refusal } from './error.js'
 import { parseMessages } from './json.js'
-import { pauses, sleep } from './pauses.js'
+import { abortable, pauses, sleep } from './pauses.js'
 import { type Address, stamped, type Transport } from './transport.js'
 import type { Schemas } from './types.js'
 
@@ -19,6 +19,10 @@ export abstract class Reader<First extends { type: string }, Frame extends { typ
   /** Whether a report awaits its response. */
   private asked = false
   private ending = false
+  /** Whether there has been a connection, which proves the URL right. */
+  private established = false
+  /** Whether a refused token is asked for again. It is once after each connection, because it may have been rotated. */
+  private reauthenticate = false
   private readonly closed = new AbortController()
   /** The ID of the log at the latest connection. */
   protected log?: string
@@ -56,13 +60,18 @@ export abstract class Reader<First extends { type: string }, Frame extends { typ
     return false
   }
 
+  /** Returns a promise if the next connection has to wait for it. */
+  protected ready(): Promise<void> | undefined {
+    return
+  }
+
   /** Keeps a connection open until end. It throws an error after which connecting again would not help. */
   protected async connect(): Promise<void> {
     const { signal } = this.closed
     let pause = pauses()
     for (let wait = 0; !signal.aborted; await sleep(wait, signal)) {
       const since = Date.now()
-      const error = await this.session(signal).catch((error) => error)
+      const error = await this.session(signal).catch((error) => this.judged(error))
       if (this.send && Date.now() - since > wait) {
         pause = pauses() // the connection was stable, so reset the backoff
       }
@@ -71,7 +80,7 @@ export abstract class Reader<First extends { type: string }, Frame extends { typ
       if (signal.aborted) {
         return
       }
-      if (!(error instanceof LeatError && (error.retryable || this.adapt(error)))) {
+      if (!(error instanceof LeatError && (error.retryable || this.adapt(error) || this.rotated(error)))) {
         this.closed.abort()
         throw error
       }
@@ -81,7 +90,20 @@ export abstract class Reader<First extends { type: string }, Frame extends { typ
       }
       wait = Math.max(pause(), error.retryAfter)
       this.client.warn(`${this.name}: ${error.message} (connecting again in ${Math.ceil(wait)} ms)`)
+      await abortable(Promise.resolve(this.ready()), signal).catch(() => {})
     }
+  }
+
+  /** Makes the error of an HTTP request retryable if it does not end a reader. For a WebSocket, the close code decides. */
+  private judged(error: unknown): unknown {
+    return error instanceof LeatError ? Object.assign(error, { retryable: outlasts(error, this.established) }) : error
+  }
+
+  /** Whether the broker has refused a token that may have a successor. */
+  private rotated({ code }: LeatError): boolean {
+    const again = this.reauthenticate && code === 'unauthenticated'
+    this.reauthenticate = false
+    return again
   }
 
   /** Sends pending reports, unless an earlier one awaits its response. */
@@ -122,10 +144,9 @@ export abstract class Reader<First extends { type: string }, Frame extends { typ
     this.tell()
   }
 
-  /** Serves a connection until it ends, and returns why. */
+  /** Serves a connection until it ends, and returns why. It throws the error of an HTTP request. */
   private async session(signal: AbortSignal): Promise<unknown> {
-    const address = await this.client.socket(this.path, { path: { name: this.name }, query: this.query() }, soon(signal))
-    const socket = new WebSocket(address)
+    const socket = await this.client.socket(this.path, { path: { name: this.name }, query: this.query() }, soon(signal))
     let timer: ReturnType<typeof setInterval> | undefined
     let stop = () => {}
     try {
@@ -170,6 +191,7 @@ export abstract class Reader<First extends { type: string }, Frame extends { typ
         this.changeLog()
       }
       this.log = log
+      this.established = this.reauthenticate = true
       this.send = (report) => socket.send(JSON.stringify(report))
       this.client.recordsCauses = 'causes' in frame && frame.causes === true
       this.begin(frame as First)
@@ -179,7 +201,7 @@ export abstract class Reader<First extends { type: string }, Frame extends { typ
 
   /** Finds out why a WebSocket failed to open, which the WebSocket API does not reveal. */
   private async unopened(signal: AbortSignal): Promise<LeatError> {
-    await this.client.call('get', '/livez', {}, { signal: soon(signal) })
+    await this.client.probe(soon(signal))
     return ended(1006, 'The broker responds, but no WebSocket opens.')
   }
 }

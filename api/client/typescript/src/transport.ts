@@ -1,5 +1,8 @@
-import { noResponse, refused } from './error.js'
+import { LeatError, noResponse, refused } from './error.js'
+import { exchange } from './exchange.js'
+import { describe } from './failure.js'
 import { parseMessages, stringify } from './json.js'
+import { abortable } from './pauses.js'
 import type { Input, Method, Output, PathOf } from './types.js'
 
 export interface ClientOptions {
@@ -18,6 +21,11 @@ export interface ClientOptions {
   bigints?: boolean
   /** false keeps the message of a handler from becoming the cause of what the handler publishes. */
   autoCause?: boolean
+  /**
+   * In Node.js, a dispatcher of the package undici for all requests and WebSockets. With new EnvHttpProxyAgent(), the client uses
+   * HTTP_PROXY, HTTPS_PROXY and NO_PROXY.
+   */
+  dispatcher?: object
 }
 
 interface Sending {
@@ -26,6 +34,9 @@ interface Sending {
   headers?: Record<string, string>
   /** Whether the response contains messages, whose payloads must keep their exact JSON text. */
   messages?: boolean
+  redirect?: 'manual'
+  /** The token, if the caller has already asked for it. */
+  token?: string
 }
 
 /** The HTTP requests and WebSocket addresses of a client. */
@@ -60,13 +71,15 @@ export class Transport {
   }
 
   /** @internal */
-  async send<T>(method: string, path: string, input: Address, { headers, messages, ...options }: Sending): Promise<T> {
-    const { name } = this.options
-    const token = await this.token()
+  async send<T>(method: string, path: string, input: Address, { headers, messages, token, ...options }: Sending): Promise<T> {
+    const { name, dispatcher } = this.options
+    token ??= await this.token()
+    let url = this.base
     let response: Response
     let text: string
     try {
-      response = await fetch(this.address(path, input), {
+      url = this.address(path, input)
+      response = await exchange(url, {
         method: method.toUpperCase(),
         headers: {
           ...headers,
@@ -74,31 +87,49 @@ export class Transport {
           ...(token && { Authorization: `Bearer ${token}` }),
           ...(options.body !== undefined && { 'Content-Type': 'application/json' }),
         },
+        ...(dispatcher && { dispatcher }),
         ...options,
       })
       text = await response.text()
     } catch (error) {
-      throw options.signal?.aborted && options.signal.reason?.name !== 'TimeoutError' ? error : noResponse(error)
+      const aborted = options.signal?.aborted && options.signal.reason?.name !== 'TimeoutError'
+      throw aborted || error instanceof LeatError ? error : noResponse(error)
     }
-    if (!response.ok) {
-      throw refused(response, text)
+    const type = response.headers.get('Content-Type') ?? ''
+    const log = response.headers.get('Leat-Log') ?? undefined
+    // A web page with the status 200 is a proxy's, such as its login form.
+    if (!response.ok || (type.startsWith('text/html') && !log)) {
+      throw refused(response, text, url)
     }
-    const json = response.headers.get('Content-Type')?.startsWith('application/json')
-    const result = messages ? parseMessages(text) : json ? JSON.parse(text) : text
-    return stamped(result, response.headers.get('Leat-Log') ?? undefined, messages)
+    try {
+      return stamped(
+        messages ? parseMessages(text) : type.startsWith('application/json') ? JSON.parse(text) : text,
+        log,
+        messages,
+      )
+    } catch {
+      throw refused(response, text, url)
+    }
   }
 
-  /** @internal Returns the address of a new WebSocket. Browsers cannot set headers for it, so it has a ticket. */
-  async socket(path: string, input: Address, signal: AbortSignal): Promise<string> {
-    const { ticket: own } = this.options
-    const ticket = own
-      ? await Promise.resolve()
-          .then(own)
-          .catch((error) => {
-            throw noResponse(error)
-          })
-      : this.options.token && (await this.call('post', '/v1/tickets', {}, { signal })).ticket
-    return this.address(path, { ...input, query: { ...input.query, ticket } }).replace('http', 'ws')
+  /** @internal Opens a WebSocket. Browsers cannot set headers for it, so its address has a ticket. */
+  async socket(path: string, input: Address, signal: AbortSignal): Promise<WebSocket> {
+    const { ticket: own, token, dispatcher } = this.options
+    const ticket = own ? (await credential('ticket', own, signal)) || undefined : token && (await this.ticket(signal))
+    const address = this.address(path, { ...input, query: { ...input.query, ticket } }).replace('http', 'ws')
+    return dispatcher ? new WebSocket(address, { dispatcher } as never) : new WebSocket(address)
+  }
+
+  /** @internal */
+  private async ticket(signal: AbortSignal): Promise<string> {
+    const token = await credential('token', () => this.token(), signal)
+    return (await this.send<{ ticket: string }>('post', '/v1/tickets', {}, { signal, token })).ticket
+  }
+
+  /** @internal Throws unless a broker responds at the URL itself. A WebSocket follows no redirect, so neither does this. */
+  async probe(signal: AbortSignal): Promise<void> {
+    const token = await credential('token', () => this.token(), signal)
+    await this.send('get', '/livez', {}, { signal, token, redirect: 'manual' })
   }
 
   /** @internal Whether another client has the same broker and credentials. */
@@ -117,7 +148,7 @@ export class Transport {
     }
   }
 
-  private token(): ClientOptions['token'] | Promise<string> {
+  private token(): string | undefined | Promise<string> {
     const { token } = this.options
     return typeof token === 'function' ? token() : token
   }
@@ -128,6 +159,15 @@ export class Transport {
       .flatMap(([name, value]) => (Array.isArray(value) ? value : [value]).map((one) => [name, one]))
       .filter(([, value]) => value !== undefined)
     return `${this.base}${filled}${parameters.length > 0 ? `?${new URLSearchParams(parameters)}` : ''}`
+  }
+}
+
+/** Gets a token or ticket for a connection. Its issuer may be down for a while, so any failure is temporary. */
+async function credential(kind: string, get: () => string | undefined | Promise<string>, signal: AbortSignal): Promise<string> {
+  try {
+    return (await abortable(Promise.resolve().then(get), signal)) ?? ''
+  } catch (cause) {
+    throw new LeatError('connection_lost', `The ${kind} function failed: ${describe(cause).reason}`, { retryable: true, cause })
   }
 }
 
