@@ -1,9 +1,10 @@
 // The failure policy of a replication point, applied to a handler.
 
-import { LeatError } from './error.js'
+import { LeatError, outlasts } from './error.js'
 import { decisive, describe } from './failure.js'
 import { pauses, sleep } from './pauses.js'
 import type { StreamMessage, SubscribeOptions } from './subscription.js'
+import { turn } from './turns.js'
 import type { Schemas } from './types.js'
 import type { EventStore } from './versions.js'
 
@@ -56,6 +57,9 @@ export class FailurePolicy<T> {
       // Retry the messages one by one, to find the one that fails.
     }
     for (const message of messages) {
+      if (messages.length > 1) {
+        await turn()
+      }
       if (!this.revoked.has(tenure(message)) && !(await this.one(message, withdrawn)) && !withdrawn.aborted) {
         this.revoked.add(tenure(message)) // this reader lost the partition and cannot commit, so skip its other messages
       }
@@ -99,10 +103,15 @@ export class FailurePolicy<T> {
       if (error instanceof LeatError && (error.code === 'point_moved' || (error.code === 'point_taken' && message.lease))) {
         return undefined
       }
-      if (this.signal?.aborted || (error instanceof LeatError && error.retryable)) {
+      if (this.signal?.aborted) {
         return { outcome: 'retry' }
       }
-      throw error
+      // An error that is no LeatError is that of the token function.
+      if (error instanceof LeatError && !outlasts(error, true)) {
+        throw error
+      }
+      this.client.warn(`${this.stream}: the failure of message ${message.messageId} was not reported:`, error)
+      return { outcome: 'retry' }
     }
   }
 }

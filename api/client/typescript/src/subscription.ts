@@ -1,7 +1,9 @@
+import { atLeastOne } from './consumer.js'
 import { LeatError, refusal } from './error.js'
 import { type Received, received } from './payload.js'
 import { Reader } from './reader.js'
 import type { Transport } from './transport.js'
+import { turn } from './turns.js'
 import type { Schemas } from './types.js'
 
 /**
@@ -37,12 +39,15 @@ export interface SubscribeOptions {
    * parks it or stops. Only the latter ends the subscription.
    */
   reportFailures?: boolean
+  /** The broker sends no more while this many bytes of messages wait for the handler. One message always fits. Default: 8 MiB. */
+  windowBytes?: number
   /** @internal Gets the error that ends the subscription at once, even while the handler is running. */
   onError?: (error: unknown) => void
 }
 
 const window = 1000 // maximum of received but unhandled messages
-const ackGap = 5 // minimum ms between auto-commit acks, so that a busy subscription sends one for many messages
+const defaultWindowBytes = 8 << 20
+const ackGap = 5 // minimum ms between acks, so that a busy subscription sends one for many messages
 
 /** A received message, or an offset that marks progress past filtered-out messages. */
 interface Item<T> {
@@ -85,7 +90,13 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
   /** Whether the broker waits for a handover of each lost lease. leaving has these leases. */
   private handover: boolean
   private leaving: string[] = []
+  /** Undefined for a broker that does not know it. */
+  private windowBytes?: number
+  /** Whether bytes have filled the window of this connection, so that acks cannot wait for a number of messages. */
+  private windowFull = false
   private wake = () => {}
+  /** Called when the buffer is empty. */
+  private drained = () => {}
   private finished = false
   private left = false
   private era = 0
@@ -103,8 +114,8 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
   private told = new Map<string, number>()
   /** Set while auto-commit is on: the value of this.told when the connection began. */
   private auto?: Map<string, number>
-  /** The timer that throttles acks. */
-  private resting?: ReturnType<typeof setTimeout>
+  /** Throttles acks. Unlike setTimeout, it also ends under the fake timers of a test. */
+  private resting?: AbortSignal
   private reported = { lease: '', next: 0 }
   /** The offset after the last received message, without a group. */
   private received = 0
@@ -123,6 +134,8 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
     super(client, '/v1/streams/{name}/subscribe', stream, 'subscribed')
     this.member = options.member
     this.handover = Boolean(options.point)
+    this.windowBytes = options.windowBytes ?? defaultWindowBytes
+    atLeastOne('windowBytes', this.windowBytes)
   }
 
   async run(): Promise<void> {
@@ -140,18 +153,22 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
 
   /** Returns the next messages, or none at the end. */
   async next(most: number): Promise<Item<T>[]> {
-    while (!this.finished && !this.options.signal?.aborted) {
+    for (let admitted = false; !this.finished && !this.options.signal?.aborted; ) {
       let n = 0
       while (n < most && this.items[n]?.message) {
         n++
       }
-      if (n > 0) {
+      const wait: Promise<void> | undefined = n > 0 && !admitted ? turn() : undefined
+      admitted = wait !== undefined
+      if (wait) {
+        await wait // the buffer may change meanwhile, so look again
+      } else if (n > 0) {
         this.running = this.items.splice(0, n)
         return this.running
-      }
-      if (this.items.length > 0) {
+      } else if (this.items.length > 0) {
         this.handled(this.items.splice(0, 1))
       } else {
+        this.drained()
         await new Promise<void>((resolve) => {
           this.wake = resolve
         })
@@ -171,7 +188,7 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
   }
 
   leave(): void {
-    clearTimeout(this.resting)
+    this.resting = undefined
     this.told = this.auto ?? this.told // resend the last auto-commit as an explicit commit, which the broker confirms
     this.auto = undefined
     this.left = true
@@ -183,7 +200,18 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
     // On reconnect, resume after the last received message. A replication point overrides that offset, which then only
     // lets the broker detect messages lost in a database restore.
     const place = this.epoch ? { epoch: this.epoch, from: this.received, reader: this.reader, log: this.log } : { epoch, from }
-    return { point, key, partitions, member: this.member, window, handover: this.handover || undefined, ...place }
+    const { member, windowBytes } = this
+    return { point, key, partitions, member, window, windowBytes, handover: this.handover || undefined, ...place }
+  }
+
+  /** Without a point, a new connection continues after the buffer, so each one would add a window to it. */
+  protected override ready(): Promise<void> | undefined {
+    if (this.options.point || this.items.length === 0) {
+      return
+    }
+    return new Promise((resolve) => {
+      this.drained = resolve
+    })
   }
 
   protected override begin(frame: Schemas['SubscribedFrame']): void {
@@ -204,6 +232,7 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
     this.leases = leases ?? undefined
     this.seen = next
     this.told.clear()
+    this.windowFull = false
     this.leaving = []
     if (first || this.leases || this.moved || next < this.committed) {
       // The buffered messages are obsolete: reassigned, skipped by the reset, or about to be redelivered.
@@ -232,11 +261,14 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
     this.paused = reason
   }
 
-  /** A broker of an earlier release knows no handover. */
+  /** Leaves out the parameters that brokers of earlier releases do not know, the newest first. */
   protected override adapt({ code }: LeatError): boolean {
-    const adapted = this.handover && code === 'unknown_field'
-    this.handover = false
-    return adapted
+    if (code !== 'unknown_field' || !(this.windowBytes || this.handover)) {
+      return false
+    }
+    this.handover &&= this.windowBytes !== undefined
+    this.windowBytes = undefined
+    return true
   }
 
   protected override lose(error: LeatError): void {
@@ -249,6 +281,7 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
         this.accept(frame.messages, frame.next)
         break
       case 'heartbeat':
+        this.windowFull ||= frame.windowFull ?? false
         this.notePause(frame.paused)
         this.accept([], frame.next as number)
         break
@@ -316,7 +349,8 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
     if (handover) {
       return { frame: handover, responded: false }
     }
-    if (this.auto && this.resting) {
+    const eager = this.auto || (this.windowFull && !this.commits)
+    if (eager && this.resting) {
       return
     }
     let acked = false
@@ -327,7 +361,7 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
       const next = this.leases ? handled : Math.min(handled, this.seen)
       const unreported = next - (this.told.get(lease) ?? 0)
       const place = { lease: lease || undefined, offset: next - 1 }
-      if (this.auto && unreported > 0) {
+      if (eager && unreported > 0) {
         this.told.set(lease, next)
         this.write({ type: 'ack', ...place })
         acked = true
@@ -335,16 +369,17 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
         this.reported = { lease, next }
         return { frame: { type: 'commit', ...place, epoch: this.epoch }, responded: true }
       }
-      if (!this.commits && unreported >= window / 4 / this.done.size) {
+      if (!eager && !this.commits && unreported >= window / 4 / this.done.size) {
         this.told.set(lease, next)
         return { frame: { type: 'ack', ...place }, responded: false } // reopens the flow-control window
       }
     }
     if (acked) {
-      this.resting = setTimeout(() => {
+      this.resting = AbortSignal.timeout(ackGap)
+      this.resting.onabort = () => {
         this.resting = undefined
         this.tell()
-      }, ackGap)
+      }
     }
     return
   }
