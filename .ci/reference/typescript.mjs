@@ -50,7 +50,7 @@ function entries(symbol) {
   const [declaration] = symbol.declarations
   const parts = [`### ${symbol.name}`, ...documentation(declaration)]
   if (ts.isFunctionDeclaration(declaration)) {
-    return [[symbol.name, parts.toSpliced(1, 0, code(declaration.getText()))]]
+    return [[symbol.name, [parts[0], ...symbol.declarations.flatMap((one) => [code(one.getText()), ...documentation(one)])]]]
   }
   const type = checker.getDeclaredTypeOfSymbol(symbol)
   // The definition of a type that is computed from its parameters would not help a reader.

@@ -1,6 +1,7 @@
 import type { Database, Orm, TransactionOf } from './adapter.js'
 import { type CauseOptions, causesOf, handling, withLog, withoutCause } from './causes.js'
 import { atLeastOne, type BatchOptions, type ConsumeOptions, Consumer, type Delivery } from './consumer.js'
+import { type Decode, type DecodeOptions, decoding, erased } from './decode.js'
 import { LeatError } from './error.js'
 import { awaitFlow, complete, pageOf, type WaitForFlowOptions } from './flows.js'
 import { stringify } from './json.js'
@@ -10,6 +11,8 @@ import { Projection, type ProjectOptions } from './projection.js'
 import { Publisher, randomId, responseTimeout } from './publisher.js'
 import { awaitReply, correlationHeader, persist, type RequestOptions, replyToHeader, replyTtl, within } from './requests.js'
 import { type StreamMessage, type SubscribeOptions, subscribe } from './subscription.js'
+import { expect } from './transaction.js'
+import { turn } from './turns.js'
 import { cancelTx, publishTx } from './tx.js'
 import type { Published, Schemas } from './types.js'
 import { EventStore, retryUntilKnown } from './versions.js'
@@ -264,7 +267,7 @@ export class Client extends EventStore {
   async consume<T = unknown>(
     queue: string,
     handler: (message: Delivery<T>, signal: AbortSignal) => unknown,
-    options: ConsumeOptions = {},
+    options: ConsumeOptions & DecodeOptions<T> = {},
   ): Promise<void> {
     const handle = (message: Delivery<T>, signal: AbortSignal) => handling(this, message, () => handler(message, signal))
     return new Consumer<T>(this, queue, ([message], signal) => handle(message as Delivery<T>, signal), options, 1).run()
@@ -277,7 +280,7 @@ export class Client extends EventStore {
   async consumeBatches<T = unknown>(
     queue: string,
     handler: (messages: Delivery<T>[], signal: AbortSignal) => unknown,
-    { maxBatch = 100, ...options }: ConsumeOptions & BatchOptions = {},
+    { maxBatch = 100, ...options }: ConsumeOptions & BatchOptions & DecodeOptions<T> = {},
   ): Promise<void> {
     return new Consumer<T>(
       this,
@@ -292,17 +295,20 @@ export class Client extends EventStore {
    * Reads a stream in order, each message once, also after lost connections. A message counts as handled when the loop asks
    * for the next one. The message at which the loop is left comes again; to end after it, use the signal of the options.
    */
-  subscribe<T = unknown>(stream: string, options?: SubscribeOptions): AsyncGenerator<StreamMessage<T>, void, void>
+  subscribe<T = unknown>(
+    stream: string,
+    options?: SubscribeOptions & DecodeOptions<T>,
+  ): AsyncGenerator<StreamMessage<T>, void, void>
   /** Does the same with a function. A message counts as handled when the function has returned. An exception ends it. */
   subscribe<T = unknown>(
     stream: string,
     handler: (message: StreamMessage<T>) => unknown,
-    options?: SubscribeOptions,
+    options?: SubscribeOptions & DecodeOptions<T>,
   ): Promise<void>
   subscribe<T>(
     stream: string,
-    handler: SubscribeOptions | ((message: StreamMessage<T>) => unknown) = {},
-    options: SubscribeOptions = {},
+    handler: (SubscribeOptions & DecodeOptions<T>) | ((message: StreamMessage<T>) => unknown) = {},
+    options: SubscribeOptions & DecodeOptions<T> = {},
   ): AsyncGenerator<StreamMessage<T>, void, void> | Promise<void> {
     if (typeof handler !== 'function') {
       return this.iterate(stream, handler)
@@ -311,12 +317,16 @@ export class Client extends EventStore {
     return this.subscribeBatches<T>(stream, ([message]) => handle(message as StreamMessage<T>), { ...options, maxBatch: 1 })
   }
 
-  private async *iterate<T>(stream: string, options: SubscribeOptions): AsyncGenerator<StreamMessage<T>, void, void> {
+  private async *iterate<T>(
+    stream: string,
+    options: SubscribeOptions & DecodeOptions<T>,
+  ): AsyncGenerator<StreamMessage<T>, void, void> {
     if (options.reportFailures) {
       throw new TypeError(needs)
     }
+    const decode = decoding(options.decode)
     for await (const messages of subscribe<T>(this, stream, options, 1)) {
-      yield* messages
+      yield* decode ? await decodeAll(messages, decode) : messages
     }
   }
 
@@ -335,36 +345,57 @@ export class Client extends EventStore {
     stream: string,
     point: string,
     handler: (tx: Database, message: StreamMessage<T>) => unknown,
-    options: ProjectOptions,
+    options: ProjectOptions & DecodeOptions<T>,
   ): Promise<void>
   /** Does the same with the database of an ORM as the pool, and calls the handler with a transaction of that ORM. */
   project<T, D extends Orm>(
     stream: string,
     point: string,
     handler: (tx: TransactionOf<D>, message: StreamMessage<T>) => unknown,
-    options: Omit<ProjectOptions, 'pool'> & { pool: D },
+    options: Omit<ProjectOptions, 'pool'> & { pool: D } & DecodeOptions<T>,
   ): Promise<void>
   async project<T>(
     stream: string,
     point: string,
     handler: (tx: never, message: StreamMessage<T>) => unknown,
-    options: Omit<ProjectOptions, 'pool'> & { pool: unknown },
+    options: Omit<ProjectOptions, 'pool'> & { pool: unknown } & DecodeOptions<T>,
   ): Promise<void> {
-    return new Projection(this, stream, point, handler, options).run()
+    expect('handler', handler, 'function')
+    const decode = decoding(options.decode)
+    const apply: typeof handler = async (tx, message) => {
+      await turn()
+      return handler(tx, decode ? await decode(message) : message)
+    }
+    return new Projection(this, stream, point, apply, options).run()
   }
 
   /** Does the same as subscribe, but the handler gets the available messages at once. */
   async subscribeBatches<T = unknown>(
     stream: string,
     handler: (messages: StreamMessage<T>[]) => unknown,
-    { maxBatch = 100, ...options }: SubscribeOptions & BatchOptions = {},
+    { maxBatch = 100, ...options }: SubscribeOptions & BatchOptions & DecodeOptions<T> = {},
   ): Promise<void> {
     atLeastOne('maxBatch', maxBatch)
-    const policy = options.reportFailures ? new FailurePolicy(this, stream, handler, options) : undefined
+    const decode = decoding(options.decode)
+    const handle = decode
+      ? (messages: StreamMessage<T>[]) => decodeAll(messages, decode).then((decoded) => decoded.length > 0 && handler(decoded))
+      : handler
+    const policy = options.reportFailures ? new FailurePolicy(this, stream, handle, options) : undefined
     for await (const messages of subscribe<T>(this, stream, options, maxBatch, () => policy?.withdraw())) {
-      await withoutCause(() => (policy ? policy.handle(messages) : handler(messages)))
+      await withoutCause(() => (policy ? policy.handle(messages) : handle(messages)))
     }
   }
+}
+
+/** Decodes the messages of a stream. It leaves out erased ones, which have no payload and would stop every reader. */
+async function decodeAll<T>(messages: StreamMessage<T>[], decode: Decode): Promise<StreamMessage<T>[]> {
+  const decoded: StreamMessage<T>[] = []
+  for (const message of messages) {
+    if (!erased(message)) {
+      decoded.push(await decode(message))
+    }
+  }
+  return decoded
 }
 
 /** Refuses a field that is undefined, because leaving it out would select more dead letters than were meant. */

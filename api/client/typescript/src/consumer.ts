@@ -1,3 +1,4 @@
+import { type Decode, type DecodeOptions, decoding } from './decode.js'
 import { milliseconds } from './duration.js'
 import { type LeatError, refusal } from './error.js'
 import {
@@ -16,6 +17,7 @@ import { deliveryOf, type Held } from './held.js'
 import { type Received, received } from './payload.js'
 import { Reader } from './reader.js'
 import type { Transport } from './transport.js'
+import { turn } from './turns.js'
 import type { Schemas } from './types.js'
 
 /** A message of a queue. */
@@ -73,7 +75,9 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
   private lastId = settling
   /** Whether the broker accepts a delay in a release, and a stack in a nack. */
   private accepts = { snooze: false, stacks: false }
+  private readonly decode?: Decode
   private handlers = 0
+  private dispatching = false
   /** Whether the last handler that began needs to run alone. */
   private alone = false
   /** Whether the broker wants to know which messages are in handlers. */
@@ -103,12 +107,13 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
     client: Transport,
     queue: string,
     private readonly handler: (messages: Delivery<T>[], signal: AbortSignal) => unknown,
-    private readonly options: ConsumeOptions,
+    private readonly options: ConsumeOptions & DecodeOptions<T>,
     private readonly maxBatch: number,
   ) {
     super(client, '/v1/queues/{name}/consume', queue, 'consuming')
     atLeastOne('concurrency', options.concurrency ?? 1)
     atLeastOne('maxBatch', maxBatch)
+    this.decode = decoding(options.decode)
   }
 
   async run(): Promise<void> {
@@ -138,7 +143,7 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
   }
 
   protected override query() {
-    const { signal: _, concurrency = 1, keys, ...others } = this.options
+    const { signal: _, decode: __, concurrency = 1, keys, ...others } = this.options
     const { prefetch = Math.min(Math.max(20, 2 * concurrency * this.maxBatch), 1000) } = others
     return { consumer: this.client.options.name, routingKeys: keys, ...others, prefetch }
   }
@@ -278,19 +283,29 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
     }
   }
 
-  /** Dispatches waiting messages to the handler, up to the concurrency limit. */
   private start(): void {
-    while (!this.stopped && !this.full()) {
-      const batch = this.nextBatch()
+    if (!this.dispatching) {
+      void this.dispatch()
+    }
+  }
+
+  /** Dispatches waiting messages to the handler, up to the concurrency limit. */
+  private async dispatch(): Promise<void> {
+    this.dispatching = true
+    while (this.waiting.length > 0 && !this.stopped && !this.full()) {
+      await turn()
+      const batch = this.stopped ? [] : this.nextBatch()
       if (batch.length === 0) {
-        return
+        break
       }
       this.handlers++
       const handled = this.handle(batch)
       for (const held of batch) {
         this.running.set(held, handled)
       }
+      await undefined // let the handler begin, so that its time counts for the next turn
     }
+    this.dispatching = false
     if (this.full()) {
       this.stall ??= setTimeout(() => {
         this.stalled = true
@@ -333,24 +348,32 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
     for (const held of batch) {
       held.lost = lost
     }
-    let outcomes: Settlement[] = []
+    const outcomes = new Map<Held<T>, Settlement>()
+    let given = batch
     try {
-      await undefined // yield, so that start() returns before the handler runs
+      await undefined // yield, so that the batch counts as running before the handler does
       this.tellWorking(batch)
-      await this.handler(
-        batch.map(({ message }) => message),
-        lost.signal,
-      )
+      if (this.decode) {
+        given = await this.decodeAll(batch, this.decode, outcomes)
+      }
+      if (given.length > 0) {
+        await this.handler(
+          given.map(({ message }) => message),
+          lost.signal,
+        )
+      }
     } catch (error) {
-      outcomes = batch.map((held, i) => this.outcome(held, error, i))
+      for (const [i, held] of given.entries()) {
+        outcomes.set(held, this.outcome(held, error, i))
+      }
     }
     this.handlers--
     clearTimeout(this.stall)
     this.stall = undefined
     this.stalled = false
-    for (const [i, held] of batch.entries()) {
+    for (const held of batch) {
       this.running.delete(held)
-      this.settle(held, outcomes[i] ?? ack)
+      this.settle(held, outcomes.get(held) ?? ack)
       if (this.working) {
         this.finished.push(held.message.receipt)
       }
@@ -360,6 +383,31 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
       this.end()
     }
     this.start()
+  }
+
+  /** Decodes the payloads of a batch, and returns the messages for the handler. The others get their outcomes. */
+  private async decodeAll(batch: Held<T>[], decode: Decode, outcomes: Map<Held<T>, Settlement>): Promise<Held<T>[]> {
+    const failedKeys = new Set<string>()
+    for (const held of batch) {
+      const { key, messageId } = held.message
+      if (this.fifo && failedKeys.has(key)) {
+        outcomes.set(held, release) // it must not overtake the refused one
+        continue
+      }
+      try {
+        held.message = await decode(held.message)
+      } catch (error) {
+        const how = settlementOf(error)
+        if (error instanceof Nack) {
+          outcomes.set(held, how)
+        } else {
+          this.client.warn(`${this.name}: message ${messageId} becomes a dead letter: ${how.reason}`)
+          outcomes.set(held, { ...how, action: 'deadLetter' })
+        }
+        failedKeys.add(key)
+      }
+    }
+    return batch.filter((held) => !outcomes.has(held))
   }
 
   /** Reports the messages in handlers, so that a crash counts an attempt only for them. */

@@ -1,7 +1,11 @@
+// The declarations need these types also in a project that keeps the default target of tsc.
+/// <reference lib="es2022" preserve="true" />
+
 export type { Adapter, Database, Orm, TransactionOf } from './adapter.js'
 export type { CauseOptions } from './causes.js'
 export { Client, type DeadLetterFilter, type DeadLetterSelection, type PublishOptions } from './client.js'
 export type { BatchOptions, ConsumeOptions, Delivery } from './consumer.js'
+export { type DecodeOptions, type Decoder, PayloadError } from './decode.js'
 export { LeatError } from './error.js'
 export { BatchError, Nack, Snooze } from './failure.js'
 export type { WaitForFlowOptions } from './flows.js'

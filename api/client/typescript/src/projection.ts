@@ -4,6 +4,7 @@ import type { BuiltIn } from './adapter.js'
 import { accepted, adaptOrm } from './adapters/index.js'
 import { fromPool, type Pool } from './adapters/node-postgres.js'
 import type { BatchOptions } from './consumer.js'
+import { erased } from './decode.js'
 import { LeatError } from './error.js'
 import { type Held, Offsets, Outage, type Rows } from './offsets.js'
 import { abortable, pauses, sleep } from './pauses.js'
@@ -250,7 +251,7 @@ export class Projection<T> {
   }
 
   private async handle(messages: StreamMessage<T>[]): Promise<void> {
-    const batch = messages.filter((message) => !('leat-erased' in message.headers && message.raw.length === 0))
+    const batch = messages.filter((message) => !erased(message))
     for (const source of new Set(batch.map(sourceOf))) {
       await this.project(batch.filter((message) => sourceOf(message) === source))
     }

@@ -1,10 +1,13 @@
 // The entry point leat-client/testing: tests an application on a real broker, in Node.js. See docs/guides/testing.md.
 
 import { AssertionError } from 'node:assert'
+import { readFileSync } from 'node:fs'
 import { readFile } from 'node:fs/promises'
 import type { Database, Orm, TransactionOf } from './adapter.js'
 import { Client, type PublishOptions } from './client.js'
 import type { Delivery } from './consumer.js'
+import { shareClass } from './copies.js'
+import { type DecodeOptions, type Decoder, decoding } from './decode.js'
 import { LeatError } from './error.js'
 import { parseMessages, stringify } from './json.js'
 import { type ContentOptions, encode, type Received, received } from './payload.js'
@@ -23,6 +26,10 @@ export class Expected {
     readonly payload: unknown,
     readonly checks: { key?: string; headers?: Record<string, unknown>; delay?: string },
   ) {}
+
+  static {
+    shareClass(Expected, 'Expected')
+  }
 }
 
 /** An empty broker for one test. A failed check throws an AssertionError. */
@@ -45,6 +52,17 @@ export class TestBroker {
     this.url = loan.url
     this.databaseUrl = loan.databaseUrl
     this.client = new Client(loan.url, { name: 'test' })
+  }
+
+  /**
+   * A URL of the same database as databaseUrl, with a port and a password instead of a Unix socket. Every driver and ORM parses
+   * that form.
+   */
+  get applicationUrl(): string {
+    if (!this.loan.applicationUrlFile) {
+      throw new Error('applicationUrl needs a leat sandbox of version 1.6.0 or later.')
+    }
+    return readFileSync(this.loan.applicationUrlFile, 'utf8').trim()
   }
 
   /**
@@ -90,25 +108,38 @@ export class TestBroker {
    * Consumes a queue until only dead letters and deliberately delayed messages are left. A message that fails is retried without
    * its backoff. Resolves to how often it has called the handler, or rejects with its first failed assertion.
    */
-  drain<T = unknown>(queue: string, handler: (message: Delivery<T>, signal: AbortSignal) => unknown): Promise<number>
+  drain<T = unknown>(
+    queue: string,
+    handler: (message: Delivery<T>, signal: AbortSignal) => unknown,
+    options?: { point?: undefined } & DecodeOptions<T>,
+  ): Promise<number>
   /** Runs a handler as subscribe does, from the earliest message, until the replication point has caught up. Rejects with its error. */
-  drain<T = unknown>(stream: string, handler: (message: StreamMessage<T>) => unknown, options: { point: string }): Promise<number>
+  drain<T = unknown>(
+    stream: string,
+    handler: (message: StreamMessage<T>) => unknown,
+    options: { point: string; pool?: undefined } & DecodeOptions<T>,
+  ): Promise<number>
   /** Runs a projector as project does, until its point has caught up or has stopped. The point's backoff is short meanwhile. */
   drain<T = unknown>(
     stream: string,
     handler: (tx: Database, message: StreamMessage<T>) => unknown,
-    options: { point: string } & Omit<ProjectOptions, 'signal'>,
+    options: { point: string } & Omit<ProjectOptions, 'signal'> & DecodeOptions<T>,
   ): Promise<number>
   /** Does the same with the database of an ORM as the pool. */
   drain<T, D extends Orm>(
     stream: string,
     handler: (tx: TransactionOf<D>, message: StreamMessage<T>) => unknown,
-    options: { point: string; pool: D } & Omit<ProjectOptions, 'signal' | 'pool'>,
+    options: { point: string; pool: D } & Omit<ProjectOptions, 'signal' | 'pool'> & DecodeOptions<T>,
   ): Promise<number>
   async drain(
     channel: string,
     handler: (...given: never[]) => unknown,
-    options?: { point: string; pool?: unknown } & Omit<ProjectOptions, 'pool'>,
+    {
+      point,
+      pool,
+      decode,
+      ...others
+    }: { point?: string; pool?: unknown } & Omit<ProjectOptions, 'pool'> & DecodeOptions<unknown> = {},
   ): Promise<number> {
     let calls = 0
     const stop = new AbortController()
@@ -127,15 +158,14 @@ export class TestBroker {
       }
     }
     const work = () => {
-      if (!options) {
-        return this.client.consume(channel, counted, { signal, prefetch: this.prefetch })
+      if (point === undefined && !pool) {
+        return this.client.consume(channel, counted, { signal, decode, prefetch: this.prefetch })
       }
-      const { point, pool, ...others } = options
       return pool
-        ? this.client.project(channel, point, counted, { ...others, pool: pool as Orm, signal })
-        : this.client.subscribe(channel, counted, { point, from: 'earliest', signal })
+        ? this.client.project(channel, point ?? '', counted, { ...others, pool: pool as Orm, signal, decode })
+        : this.client.subscribe(channel, counted, { point, from: 'earliest', signal, decode })
     }
-    const both = [work(), this.call(options ? 'drain-point' : 'drain', { channel, point: options?.point }, signal)]
+    const both = [work(), this.call(point === undefined ? 'drain' : 'drain-point', { channel, point }, signal)]
     try {
       await Promise.race(both)
     } finally {
@@ -237,8 +267,14 @@ export interface MessageOptions extends ContentOptions {
 
 let lastId = 0 // distinct ids, or an inbox would drop the messages as redeliveries
 
+/** Resolves to the message that a handler with this decoder would get, or rejects with a PayloadError. */
+export function message<T>(
+  payload: unknown,
+  options: MessageOptions & { decode: Decoder<T> },
+): Promise<Delivery<T> & StreamMessage<T>>
 /** Returns the message that a handler of a queue or stream would get for this payload, for calling it without a broker. */
-export function message<T>(payload: T, options: MessageOptions = {}): Delivery<T> & StreamMessage<T> {
+export function message<T>(payload: T, options?: MessageOptions): Delivery<T> & StreamMessage<T>
+export function message(payload: unknown, options: MessageOptions & DecodeOptions<unknown> = {}): unknown {
   const content = encode(payload, options)
   if (content instanceof Promise) {
     throw new TypeError('Give the bytes of a Blob.')
@@ -260,5 +296,6 @@ export function message<T>(payload: T, options: MessageOptions = {}): Delivery<T
     publishedAt: now,
     leaseUntil: now,
   }
-  return received<T, typeof wire>(parseMessages(stringify(wire)))
+  const plain = received<unknown, typeof wire>(parseMessages(stringify(wire)))
+  return decoding(options.decode)?.(plain) ?? plain
 }

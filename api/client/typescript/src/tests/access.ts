@@ -60,6 +60,17 @@ try {
     if (payload === 'two') break
   }
   await elsewhere.call('get', '/v1/status', {}).catch(({ code }) => got.push(code))
+
+  for (const status of [301, 307]) {
+    got.push((await new Client(location.origin + '/moved/' + status, { token: '${token}' }).publish('pages', status)).offset)
+  }
+  let fired = false
+  for await (const { offset } of leat.subscribe('pages', { from: 'earliest' })) {
+    if (offset === 0) setTimeout(() => { fired = true })
+    for (const end = performance.now() + 25; performance.now() < end; );
+    if (offset === 3) break
+    if (offset === 2) got.push(fired)
+  }
 } catch (error) {
   got.push(String(error))
 }
@@ -78,8 +89,10 @@ test('a page publishes, consumes and subscribes', { skip }, async () => {
     const { url = '', method, headers } = question
     if (url === '/') {
       response.setHeader('Content-Type', 'text/html').end(page(token, broker.url))
-    } else if (/^\/dist\/\w+\.js$/.test(url)) {
+    } else if (/^\/dist\/[\w/-]+\.js$/.test(url)) {
       response.setHeader('Content-Type', 'text/javascript').end(await readFile(join(import.meta.dirname, '../..', url)))
+    } else if (url.startsWith('/moved/')) {
+      response.writeHead(Number(url.slice(7, 10)), { Location: url.slice(10) }).end()
     } else if (url === '/ticket') {
       response.end((await quiet(broker.url, { token }).call('post', '/v1/tickets', {})).ticket)
     } else if (url === '/got') {
@@ -112,7 +125,7 @@ test('a page publishes, consumes and subscribes', { skip }, async () => {
   try {
     const result = await Promise.race([got, ended.then(() => undefined)])
     assert(result, `the browser ended early, with ${running.exitCode ?? running.signalCode}`)
-    assert.deepEqual(JSON.parse(result), ['click', 'one', 'two', 'connection_lost'])
+    assert.deepEqual(JSON.parse(result), ['click', 'one', 'two', 'connection_lost', 2, 3, true])
   } finally {
     running.kill()
     await ended

@@ -1,6 +1,6 @@
 // Runs one job of python/tests/test_contract.py with the TypeScript client: node driver.js JOB
 
-import { existsSync, writeSync } from 'node:fs'
+import { existsSync, readFileSync, writeSync } from 'node:fs'
 import { createRequire } from 'node:module'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { runInNewContext } from 'node:vm'
@@ -28,7 +28,18 @@ interface Given {
 }
 
 interface Job {
-  do: 'consume' | 'subscribe' | 'publish' | 'request' | 'ledger' | 'keys' | 'project' | 'replace' | 'triage' | 'transactions'
+  do:
+    | 'calls'
+    | 'consume'
+    | 'subscribe'
+    | 'publish'
+    | 'request'
+    | 'ledger'
+    | 'keys'
+    | 'project'
+    | 'replace'
+    | 'triage'
+    | 'transactions'
   url: string
   database: string
   channel: string
@@ -39,6 +50,11 @@ interface Job {
   manual?: boolean
   report?: boolean
   noAutoCause?: boolean
+  tokenFile?: string
+  trustEnv?: boolean
+  typed?: boolean
+  brief?: boolean
+  steps: { method: 'get' | 'publish' | 'delete' }[]
   timeout: number
   messages: Given[]
   calls: KeyCall[]
@@ -46,8 +62,12 @@ interface Job {
 }
 
 const job: Job = JSON.parse(process.argv[2] ?? '')
-const { channel, point } = job
-const client = new Client(job.url, { autoCause: !job.noAutoCause })
+const { channel, point, tokenFile } = job
+const client = new Client(job.url, {
+  autoCause: !job.noAutoCause,
+  token: tokenFile && (() => readFileSync(tokenFile, 'utf8').trim()),
+  dispatcher: job.trustEnv ? new (await import('undici')).EnvHttpProxyAgent() : undefined,
+})
 const stop = new AbortController()
 const { signal } = stop
 process.once('SIGTERM', () => stop.abort())
@@ -115,6 +135,9 @@ async function handle(message: Delivery | StreamMessage, lost?: AbortSignal): Pr
     inbox: () => once(message as Delivery),
   }
   await orders[String(headers.do)]?.()
+  if (job.brief) {
+    return say('end', { id, key })
+  }
   const binary = payload instanceof Uint8Array
   say('end', { id, key, raw: Buffer.from(message.raw).toString('base64'), binary, json: binary || stringify(payload) })
 }
@@ -152,8 +175,15 @@ async function once(message: Delivery): Promise<void> {
   }
 }
 
+function order(payload: unknown): unknown {
+  if (!Number.isInteger(Object(payload).total)) {
+    throw new TypeError('total must be an integer')
+  }
+  return payload
+}
+
 async function consume(): Promise<void> {
-  const options = { signal, concurrency: job.concurrency }
+  const options = { signal, concurrency: job.concurrency, decode: job.typed ? order : undefined }
   const handleBatch = async (batch: Delivery[]) => {
     say('batch', { size: batch.length })
     const results: unknown[] = []
@@ -170,7 +200,7 @@ async function consume(): Promise<void> {
 async function subscribe(): Promise<void> {
   const options = {
     signal,
-    point,
+    point: point || undefined,
     from: 'earliest',
     partitions: job.partitions,
     autoCommit: !job.manual,
@@ -258,7 +288,16 @@ async function triage(): Promise<void> {
   say('triage', { seen: [letters.length, letters[0]?.payload, letters[0]?.detail, recovered, purged] })
 }
 
+async function calls(): Promise<void> {
+  for (const { method } of job.steps) {
+    const call =
+      method === 'publish' ? client.publish(channel, 1) : client.call(method, '/v1/channels/{name}', { path: { name: channel } })
+    say('call', { error: await call.then(() => '', String) })
+  }
+}
+
 const jobs = {
+  calls,
   replace,
   triage,
   project,

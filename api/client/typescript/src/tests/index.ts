@@ -2,6 +2,8 @@
 import './publish.js'
 import './consume.js'
 import './subscribe.js'
+import './turns.js'
+import './decode.js'
 import './versions.js'
 import './inbox.js'
 import './projection.js'

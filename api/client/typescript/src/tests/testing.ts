@@ -6,6 +6,7 @@ import { join } from 'node:path'
 import { type TestContext, test } from 'node:test'
 import { setTimeout as sleep } from 'node:timers/promises'
 import pg from 'pg'
+import { z } from 'zod'
 import type { Database, Delivery, PublishOptions, StreamMessage } from '../index.js'
 import { Expected, message, TestBroker } from '../testing.js'
 import { broker as ordinary, quiet, root } from './broker.js'
@@ -78,6 +79,23 @@ test('the kit skips some time, checks details, and drains streams', async (t) =>
   }
 })
 
+test('the kit drains with a decoder', async (t) => {
+  const broker = await kit(t)
+  const decode = z.string().transform((text) => text.length)
+  const got: number[] = []
+  await broker.client.declare('words', { kind: 'stream' })
+  await Promise.all([broker.publish('jobs', 0), broker.publish('jobs', 'a'), broker.publish('words', 'ab')])
+  assert.equal(await broker.drain('jobs', ({ payload }) => got.push(payload), { decode }), 1)
+  await broker.drain('words', ({ payload }) => got.push(payload), { point: 'reader', decode })
+  const pool = new pg.Pool({ connectionString: broker.applicationUrl })
+  try {
+    await broker.drain('words', (_, { payload }) => got.push(payload), { point: 'projector', pool, decode })
+  } finally {
+    await pool.end()
+  }
+  assert.deepEqual(got, [1, 2, 2])
+})
+
 test('a state that JSON would change gets no snapshot, and a filter has no gaps', async (t) => {
   const broker = await kit(t)
   const client = quiet(broker.url)
@@ -142,11 +160,12 @@ test('publishTx stores the same message as publish, or none', async (t) => {
   }
 })
 
-test('a message for a unit test has been through JSON', () => {
+test('a message for a unit test has been through JSON', async () => {
   const [first, second] = [message({ at: new Date(0) }, { key: 'ann' }), message(new Uint8Array([255]))]
   assert.deepEqual([first.payload, first.key, first.attempt], [{ at: '1970-01-01T00:00:00.000Z' }, 'ann', 1])
   assert.deepEqual(second.payload, new Uint8Array([255]))
   assert.notEqual(first.messageId, second.messageId)
+  assert.equal((await message(new Date(7), { decode: z.coerce.date() })).payload.getTime(), 7)
 })
 
 test('the kit says how to get a sandbox, and leaves an ordinary broker alone', async (t) => {
