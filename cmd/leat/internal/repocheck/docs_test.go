@@ -31,9 +31,11 @@ func documentation(t *testing.T) map[string]string {
 	require.NoError(t, err)
 	parts, err := filepath.Glob("../../../../docs/*/*.md")
 	require.NoError(t, err)
+	examples, err := filepath.Glob("../../../../docs/examples/*/README.md")
+	require.NoError(t, err)
 	top, err := filepath.Glob("../../../../*.md")
 	require.NoError(t, err)
-	return clitest.ReadFiles(t, slices.Concat(top, pages, parts))
+	return clitest.ReadFiles(t, slices.Concat(top, pages, parts, examples))
 }
 
 // sources lists all files of Go and SQL.
@@ -145,6 +147,8 @@ func TestDocsLinks(t *testing.T) {
 		}
 	}
 	from := append([]string{"../../../../docs/README.md"}, linked["../../../../docs/README.md"]...)
+	const examples = "../../../../docs/examples/README.md" // the index of the example applications
+	from = slices.Concat(from, []string{examples}, linked[examples])
 	for page := range texts {
 		require.True(t, filepath.Dir(page) == "../../../.." || slices.Contains(from, page), "docs/README.md does not list %s", page)
 	}

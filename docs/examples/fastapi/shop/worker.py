@@ -1,0 +1,59 @@
+import asyncio
+from functools import partial
+
+import httpx
+import leat
+from sqlalchemy.ext.asyncio import AsyncSession
+
+from shop.events import OrderPlaced
+from shop.models import Customer, Invoice, Session
+from shop.settings import LEAT_URL, PAYMENTS_URL
+
+inbox = leat.AsyncInbox("billing")
+payments = httpx.AsyncClient()
+
+
+async def charge(order: OrderPlaced) -> None:
+    """No transaction covers this call, so the service gets a key by which it recognizes a repetition."""
+    headers = {"Idempotency-Key": order.order}
+    try:
+        response = await payments.post(PAYMENTS_URL, json={"cents": order.cents}, headers=headers)
+    except httpx.TransportError as error:
+        raise leat.Snooze("1s") from error
+    if response.is_server_error:
+        raise leat.Snooze("1s")
+    response.raise_for_status()
+
+
+async def bill(client: leat.AsyncClient, message: leat.Message[OrderPlaced]) -> None:
+    order = message.payload
+
+    async def write_invoice(session: AsyncSession) -> None:  # in one transaction with the inbox's record of the message
+        session.add(invoice := Invoice(order.order, order.cents))
+        await session.flush()  # assigns the ID
+        await client.publish_tx(session, "receipts", {"order": order.order, "invoice": invoice.id})
+
+    await charge(order)
+    async with Session() as session:
+        await inbox.once(session, message, write_invoice)
+
+
+async def add_order(session: AsyncSession, event: leat.Message[OrderPlaced]) -> None:
+    customer = await session.get(Customer, event.key) or Customer(event.key)
+    customer.orders += 1
+    customer.cents += event.payload.cents
+    session.add(customer)
+
+
+async def main() -> None:
+    async with Session() as session:
+        await inbox.create(session)
+    async with leat.AsyncClient(LEAT_URL, name="worker") as client:
+        await asyncio.gather(
+            client.consume("billing", partial(bill, client), decode=OrderPlaced, concurrency=8),
+            client.project("orders", "customers", add_order, decode=OrderPlaced, connect=Session),
+        )
+
+
+if __name__ == "__main__":
+    asyncio.run(main())

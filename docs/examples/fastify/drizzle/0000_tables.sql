@@ -1,0 +1,11 @@
+CREATE TABLE "customers" (
+	"name" text PRIMARY KEY NOT NULL,
+	"orders" integer NOT NULL,
+	"cents" integer NOT NULL
+);
+--> statement-breakpoint
+CREATE TABLE "invoices" (
+	"id" serial PRIMARY KEY NOT NULL,
+	"order_id" text NOT NULL,
+	"cents" integer NOT NULL
+);

@@ -1,0 +1,35 @@
+import { drizzle } from 'drizzle-orm/node-postgres'
+import { migrate } from 'drizzle-orm/node-postgres/migrator'
+import { Client } from 'leat-client'
+import { OrderPlaced } from './events.js'
+import { billing, inbox, project } from './worker.js'
+
+const {
+  LEAT_URL = 'http://127.0.0.1:8080',
+  PAYMENTS_URL = 'http://127.0.0.1:8091/charges',
+  DATABASE_URL,
+  PORT = 8000,
+} = process.env
+const role = process.argv[2]
+const client = new Client(LEAT_URL, { name: role })
+const db = drizzle({ connection: { connectionString: DATABASE_URL, allowExitOnIdle: true } })
+db.$client.on('error', console.error) // without a listener, node-postgres ends the process when an idle connection breaks
+
+const stop = new AbortController()
+const { signal } = stop
+for (const name of ['SIGINT', 'SIGTERM']) process.once(name, () => stop.abort())
+
+if (role === 'migrate') {
+  await migrate(db, { migrationsFolder: 'drizzle' })
+  await inbox.create(db)
+} else if (role === 'web') {
+  const { web } = await import('./web.js')
+  await web(client, db).listen({ host: '127.0.0.1', port: Number(PORT), signal })
+} else if (role === 'worker') {
+  await Promise.all([
+    client.consume('billing', billing(client, db, PAYMENTS_URL), { decode: OrderPlaced, concurrency: 8, signal }),
+    project(client, db, signal),
+  ])
+} else {
+  throw new Error('usage: main.js migrate | web | worker')
+}
