@@ -48,7 +48,8 @@ def folder(file: str) -> str:
 @cache
 def sources(suffix: str) -> list[str]:
     """Returns the files of the main Go module that end in the suffix."""
-    files = git("ls-files", "--cached", "--others", "--exclude-standard", f"*{suffix}", ":!.ci", ":!*/testdata/*")
+    others = [":!.ci", ":!*/testdata/*", *(f":!{folder(module)}" for module in git("ls-files", "*/go.mod"))]
+    files = git("ls-files", "--cached", "--others", "--exclude-standard", f"*{suffix}", *others)
     return [file for file in files if read(file)]
 
 
@@ -112,12 +113,15 @@ class Selection:
     linted: set[str] = field(default_factory=set)
     clients: set[str] = field(default_factory=set)
     pages: set[str] = field(default_factory=set)
+    shops: bool = False  # the example applications
     others: set[str] = field(default_factory=set)  # commands
 
     def add(self, file: str) -> None:
         client = next((name for prefix, name in CLIENTS.items() if file.startswith(prefix)), None)
         if file == "README.md" or file.startswith("docs/") and file.endswith(".md"):
             self.pages |= {file} if read(file) else set()
+        elif file.startswith(("docs/examples/", ".ci/shops", ".ci/examples/shop")):
+            self.shops = True
         elif file in ("go.mod", "go.sum"):
             self.packages |= packages("_test.go") - {SYSTEM}
         elif file == ".golangci.yml" or file.startswith(".ci/gates/") and file.endswith(".go"):
@@ -155,6 +159,7 @@ class Selection:
         # These build the TypeScript client in place, so they run one after the other.
         in_turn = [f".ci/clients {' '.join(sorted(self.clients))}"] if self.clients else []
         in_turn += [f".ci/smoke {shlex.join(sorted(self.pages))}"] if self.pages else []
+        in_turn += [".ci/shops"] if self.shops else []
         return commands + ([" && ".join(in_turn)] if in_turn else []) + sorted(self.others)
 
 
@@ -166,6 +171,8 @@ def select(files: Iterable[str]) -> Selection:
     """
     >>> select(["api/client/typescript/src/inbox.ts", "docs/guides/tour.md"]).commands()[1:]
     ['.ci/clients typescript && .ci/smoke docs/guides/tour.md']
+    >>> select(["docs/examples/gorm/web.go"]).commands()[1:]
+    ['.ci/shops']
     >>> changed_test = select(["eventstore/seal_test.go"])
     >>> "TestSeal" in changed_test.tests["eventstore"], "eventstore" in changed_test.packages
     (True, False)

@@ -1,0 +1,198 @@
+"""Checks the example applications. .ci/shops describes the arguments."""
+
+import argparse
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from functools import cache, partial
+from pathlib import Path
+
+from shop_network import free_port
+from shop_trial import WEB, Failure, expect, run_trial, status_of, wait_until
+
+HERE = Path(__file__).resolve().parent
+ROOT = HERE.parents[1]
+EXAMPLES = ROOT / "docs/examples"
+SHOP = EXAMPLES / "shop"
+ISOLATION_LEVELS = "read committed", "serializable"
+
+# The name of each planted fault: a file, a text in it, what replaces the text, and how the trial has to fail.
+FAULTS = {
+    "no inbox": (
+        "django/shop/workers.py",
+        "inbox.once(connection, message, write_invoice)",
+        "__import__('django.db').db.transaction.atomic(write_invoice)(None)",
+        "workers are killed: invoices: too many",
+    ),
+    "a publish outside the transaction": (
+        "fastify/src/worker.ts",
+        "client.publishTx(tx, ",
+        "client.publish(",
+        "sessions are terminated: receipts: too many",
+    ),
+    "a retry instead of a snooze": (
+        "fastapi/shop/worker.py",
+        "leat.Snooze(",
+        "RuntimeError(",
+        "payments are down: ",
+    ),
+    "no wait for the read model": (
+        "django/shop/views.py",
+        'stored[0]["offset"]',
+        "0",
+        "payments are down: the response to an order",
+    ),
+}
+
+Checks = dict[str, Callable[[], object]]
+
+
+def run(folder: Path, *command: str | Path) -> str:
+    done = subprocess.run(command, cwd=folder, capture_output=True, text=True, check=False)
+    if done.returncode:
+        raise Failure(f"{' '.join(map(str, command))}:\n{done.stdout}{done.stderr}")
+    return done.stdout
+
+
+@cache
+def install(folder: Path) -> dict[str, str]:
+    """Builds an example, which checks the types of Go and TypeScript, and returns the environment of its processes."""
+    if (folder / "go.mod").exists() and folder.parent != EXAMPLES:
+        run(folder, "go", "mod", "tidy")  # today's client may need newer modules than the copy names
+    return dict(entry.split("=", 1) for entry in run(folder, SHOP, "env", "-0").split("\0") if entry)
+
+
+def lint(folders: list[Path]) -> None:
+    """Go is left to make lint, which has the linter."""
+    python = {HERE: ["shops.py", str(EXAMPLES / "payments.py")]}
+    for folder in folders:
+        if (folder / "package.json").exists():
+            biome = ROOT / "api/client/typescript/node_modules/.bin/biome"
+            run(folder, biome, "check", "--error-on-warnings", f"--config-path={ROOT / 'api/console'}", "src")
+        elif (folder / "requirements.txt").exists():
+            python[folder] = ["shop"]
+    run(ROOT, sys.executable, "-m", "ruff", "check", "--config", ".ci/ruff.toml", *python)
+    for folder, sources in python.items():  # one after the other, because they share a cache
+        run(folder, sys.executable, "-m", "mypy", "--config-file", HERE / "mypy.ini", *sources)
+
+
+def try_as_a_reader(folder: Path) -> None:
+    """Runs ../shop run, places an order, and stops it."""
+    ports = {"PORT": free_port(), "LEAT_PORT": free_port(), "PAYMENTS_URL": f"http://127.0.0.1:{free_port()}/charges"}
+    environment = os.environ | {name: str(value) for name, value in ports.items()}
+    ann = f"http://127.0.0.1:{ports['PORT']}/customers/ann"
+    with tempfile.TemporaryFile("w+") as log:
+        with subprocess.Popen([SHOP, "run"], cwd=folder, env=environment, stdout=log, stderr=log) as shop:
+            try:
+                wait_until(
+                    "it responds", lambda: status_of(ann) == 404, lambda: expect("its status", shop.poll(), None)
+                )
+                expect("the order is accepted", WEB.post(f"{ann}/orders", json={"cents": 1}).is_success, True)
+                wait_until("the read model has it", lambda: status_of(ann) == 200, lambda: None)
+            except Failure as failure:
+                log.seek(0)
+                raise Failure(f"{failure}\n{log.read()}") from None
+            finally:
+                shop.terminate()
+    expect("its status", shop.returncode, 0)
+
+
+def behavior(folder: Path) -> Checks:
+    trials = {
+        f"{folder.name}: {level}": partial(run_trial, folder, install(folder), level) for level in ISOLATION_LEVELS
+    }
+    return {**trials, f"{folder.name}: tests": partial(run, folder, SHOP, "test")}
+
+
+def copy(folder: Path, under: str) -> Path:
+    """Puts an example as deep below the root as the originals are, so that its relative paths lead to this checkout."""
+    target = ROOT / "bin" / under / folder.name
+    shutil.rmtree(target, ignore_errors=True)
+    built = (EXAMPLES / ".gitignore").read_text().split()
+    return Path(shutil.copytree(folder, target, ignore=shutil.ignore_patterns(*built)))
+
+
+def find_planted(name: str) -> None:
+    file, text, replacement, symptom = FAULTS[name]
+    example, _, path = file.partition("/")
+    folder = copy(EXAMPLES / example, f"shop-with-{name.replace(' ', '-')}")
+    source = (folder / path).read_text()
+    expect(f"{file} has {text}", text in source, True)
+    (folder / path).write_text(source.replace(text, replacement))
+    try:
+        run_trial(folder, install(folder), ISOLATION_LEVELS[0])
+    except Failure as failure:
+        if not str(failure).startswith(symptom):
+            raise
+    else:
+        raise Failure("the trial has passed")
+    shutil.rmtree(folder.parent)
+
+
+def passes(name: str, check: Callable[[], object]) -> bool:
+    began, report = time.monotonic(), ""
+    try:
+        check()
+    except Failure as failure:
+        report = f"{failure}\n"
+    print(f"{'FAILED' if report else 'passed'} {name} ({time.monotonic() - began:.0f}s)\n{report}", end="", flush=True)
+    return not report
+
+
+def all_pass(checks: Checks) -> bool:
+    with ThreadPoolExecutor(4) as threads:  # a trial waits more than it computes
+        return all(list(threads.map(passes, checks, checks.values())))
+
+
+@contextmanager
+def sandbox() -> Iterator[None]:
+    """Gives the trials and the examples' own tests one PostgreSQL server."""
+    pipe = subprocess.PIPE
+    with subprocess.Popen(["leat", "sandbox", "--attached"], stdin=pipe, stdout=pipe, text=True) as process:
+        assert process.stdout
+        os.environ["LEAT_SANDBOX_URL"] = process.stdout.readline().strip() or sys.exit("leat sandbox did not start")
+        yield
+
+
+def chosen(examples: Path, names: list[str]) -> list[Path]:
+    folders = {file.parent.name: file.parent for file in sorted(examples.glob("*/Procfile"))}
+    if not folders or set(names) - set(folders):
+        sys.exit(f"the examples in {examples} are: {', '.join(folders) or 'none'}")
+    if "fastify" in (names or folders) and not shutil.which("npm"):
+        if subprocess.call([ROOT / ".ci/unchecked", "the example fastify, because there is no Node.js"]):
+            sys.exit(1)
+        del folders["fastify"]
+    return [folder for name, folder in folders.items() if name in (names or folders)]
+
+
+def main(release: Path | None, faults: bool, names: list[str]) -> bool:
+    if faults:
+        return all_pass({f"finding {name}": partial(find_planted, name) for name in FAULTS})
+    folders = chosen(release / "docs/examples" if release else EXAMPLES, names)
+    if release:
+        folders = [copy(folder, "released-shops") for folder in folders]
+    if not all_pass({f"{folder.name}: build": partial(install, folder) for folder in folders}):
+        return False
+    checks: Checks = {}
+    if not release:
+        checks["lint"] = partial(lint, folders)
+        checks |= {f"{folder.name}: ../shop run": partial(try_as_a_reader, folder) for folder in folders[-1:]}
+    for folder in folders:
+        checks |= behavior(folder)
+    return all_pass(checks)
+
+
+if __name__ == "__main__":
+    parser = argparse.ArgumentParser(prog=".ci/shops")
+    parser.add_argument("--release", type=Path)
+    parser.add_argument("--faults", action="store_true")
+    parser.add_argument("names", nargs="*")
+    arguments = parser.parse_args()
+    with sandbox():
+        sys.exit(not main(**vars(arguments)))
