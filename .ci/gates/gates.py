@@ -8,6 +8,7 @@ command line is compared with every release, because a later one hides deprecate
 import json
 import re
 import shutil
+import subprocess
 import sys
 import tempfile
 from collections.abc import Callable, Iterable, Iterator
@@ -131,6 +132,14 @@ def migrations(old: Version, new: Version) -> Iterator[str]:
             yield f"{file.name}: changed"
 
 
+def examples(old: Version, new: Version) -> Iterator[str]:
+    """Runs the release's example applications, which notice a change of behavior that keeps every name."""
+    done = subprocess.run([new.source / ".ci/shops", "--release", old.source], stdout=subprocess.PIPE, text=True, check=False)
+    if done.returncode:
+        print(done.stdout, flush=True)
+        yield from re.findall(r"^FAILED (.*) \(\d+s\)$", done.stdout, re.MULTILINE) or ["the examples did not run"]
+
+
 GATES: dict[str, Callable[[Version, Version], Iterable[str]]] = {
     "go": go,
     "exports": exports,
@@ -140,11 +149,15 @@ GATES: dict[str, Callable[[Version, Version], Iterable[str]]] = {
     "migrations": migrations,
     "python": python,
     "typescript": typescript,
+    "examples": examples,
 }
 
 
 def releases(gate: str) -> list[str]:
     versions = lines(ROOT / ".ci/released")
+    if gate == "examples" and not (release(versions[-1]).source / "docs/examples").exists():
+        print(f"skipped: examples, because {versions[-1]} has none", flush=True)
+        return []
     return versions if gate == "cli" else versions[-1:]
 
 
@@ -166,4 +179,4 @@ if __name__ == "__main__":
     with tempfile.TemporaryDirectory() as work:
         checkout = Version(ROOT, ROOT / "bin/leat", Path(work))
         results = [passes(name, gate, checkout) for gate in chosen for name in releases(gate)]
-    sys.exit(0 if results and all(results) else 1)
+    sys.exit(0 if all(results) and (results or chosen == ["examples"]) else 1)
