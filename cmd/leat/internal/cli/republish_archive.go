@@ -116,6 +116,9 @@ func (r *archivedRepublish) add(m *queries.PastMessage) error {
 	message := api.Message{RoutingKey: m.RoutingKey, PayloadBase64: m.Payload, ContentType: m.ContentType, Headers: m.Headers}
 	if r.target.Kind != "stream" && r.target.Mode != "fifo" { // streams and FIFO queues reject priorities
 		message.Priority = m.Priority
+		if r.target.Kind == "queue" && r.target.Policy != nil { // a queue caps a copy's priority, but refuses a publish above 9 and its maximum
+			message.Priority = min(m.Priority, max(r.target.Policy.MaxPriority, 9))
+		}
 	}
 	if r.recordsCause {
 		message.CausedBy = []eventstore.MessageID{m.ID}
