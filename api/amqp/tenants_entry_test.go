@@ -3,9 +3,12 @@ package amqp_test
 import (
 	"encoding/json"
 	"fmt"
+	"net/http"
 	"strings"
 	"testing"
+	"time"
 
+	"github.com/jackc/pgx/v5/pgxpool"
 	rabbit "github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -15,19 +18,23 @@ import (
 	"leat/migrations/dbtest"
 )
 
-// The team may do anything with its own channels except publish to team.orders and team.ledger. An administrator has connected
-// some of them to channels on which it has no right.
+// The team may do anything with its own channels except publish to those outside team.own. An administrator has connected
+// some of them to channels on which it has no right. The user member has RabbitMQ's permissions instead.
 const connected = `
 users:
   team:
     permissions:
       - {channels: 'team.#', rights: [configure, consume, recover, read]}
       - {channels: 'team.own.#', rights: [publish]}
+  member: {}
+vhosts:
+  /: {permissions: {member: {configure: '^team', write: '^team', read: '^team'}}}
 channels:
   payouts: {amqp: {vhost: /}}
   failed: {}
   hub: {kind: exchange, type: direct}
   team.orders: {}
+  team.alone: {}
   team.ledger: {kind: stream}
   team.own.in: {kind: exchange, type: fanout}
   team.own.jobs: {policy: {deadLetterTo: hub, deadLetterKey: dead}}
@@ -78,6 +85,16 @@ func overAMQP(key string, headers rabbit.Table) attempt {
 	}
 }
 
+// arrivalCounter returns a function that counts the messages that have entered a channel.
+func arrivalCounter(t *testing.T, pool *pgxpool.Pool) func(channel string) int {
+	return func(channel string) (n int) {
+		require.NoError(t, pool.QueryRow(t.Context(), `select coalesce(sum(coalesce(cardinality(e.message_ids), 1)), 0)
+			from leat.events e join leat.channels c on c.id = e.channel_id
+			where c.name = $1 and e.kind in ('message.published', 'message.copied')`, channel).Scan(&n))
+		return n
+	}
+}
+
 // Each way in which a message can enter another channel is open to an administrator, and closed to a user without a right
 // on that channel.
 func TestMessagesEnterOnlyByRight(t *testing.T) {
@@ -86,16 +103,12 @@ func TestMessagesEnterOnlyByRight(t *testing.T) {
 	admin := administer(t, serve(t, database))
 	admin.apply(connected, client.ConfigurationOptions{})
 	team := admin.as("team")
-	count := func(channel string) (n int) {
-		require.NoError(t, pool.QueryRow(t.Context(), `select coalesce(sum(coalesce(cardinality(e.message_ids), 1)), 0)
-			from leat.events e join leat.channels c on c.id = e.channel_id
-			where c.name = $1 and e.kind in ('message.published', 'message.copied')`, channel).Scan(&n))
-		return n
-	}
+	count := arrivalCounter(t, pool)
 	const (
 		one      = `{"messages":[{"payload":1}]}`
 		steering = `{"messages":[{"payload":1,"headers":{"amqp-keys":["pay"]}}]}`
 		recall   = `{"source":"team.orders","target":"team.orders","again":true`
+		byKey    = `"amqp":{"vhost":"/","arguments":{"x-dead-letter-exchange":""}}`
 		point    = "/v1/streams/team.own.events/points/p"
 	)
 	for _, channel := range []string{"team.orders", "team.ledger", "team.own.events"} {
@@ -141,6 +154,14 @@ func TestMessagesEnterOnlyByRight(t *testing.T) {
 			calls(`PUT /api/queues/%2F/team.own.h {"arguments":{"x-dead-letter-exchange":""}}`)(u)
 			calls(`PUT /v1/channels/team.own.i {"amqp":{"vhost":"/","arguments":{"x-dead-letter-exchange":""}}}`, "kill team.own.h", "kill team.own.i")(u)
 		}},
+		{"dead letters by key again", func(u tenant) {
+			admin.send(request{method: "PUT", path: "/v1/channels/team.own.n", body: `{"policy":{"deadLetterTo":"failed"},` + byKey + `}`})
+			calls(`PATCH /v1/channels/team.own.n {"policy":{"deadLetterTo":""}}`, "kill team.own.n")(u)
+		}},
+		{"dead letters by their own key again", func(u tenant) {
+			admin.send(request{method: "PUT", path: "/v1/channels/team.own.o", body: `{"policy":{"deadLetterKey":"failed"},` + byKey + `}`})
+			calls(`PATCH /v1/channels/team.own.o {"policy":{"deadLetterKey":""}}`, "kill team.own.o")(u)
+		}},
 		{"deadLetterKey removed", calls(`PATCH /v1/channels/team.own.jobs {"policy":{"deadLetterKey":""}}`, "kill team.own.jobs",
 			`PATCH /v1/channels/team.own.jobs {"policy":{"deadLetterKey":"dead"}}`)},
 		{"deadLetterKey", calls(`PATCH /v1/channels/team.own.jobs {"policy":{"deadLetterKey":"pay"}}`, "kill team.own.jobs",
@@ -172,6 +193,19 @@ func TestMessagesEnterOnlyByRight(t *testing.T) {
 	}
 	require.Equal(t, []int{before, own + 1}, []int{count("payouts"), count("team.orders")})
 	team.expect(200, "PATCH /v1/channels/team.own.jobs", `{"policy":{"deadLetterKey":"dead","lease":"1m"}}`)
+	team.expect(200, "PATCH /v1/channels/team.own.d", `{"policy":{"deadLetterTo":"","deadLetterKey":"pay"}}`)
+	team.expect(200, "PATCH /v1/channels/team.own.n", `{"policy":{"deadLetterTo":"","deadLetterKey":""}}`)
+	team.expect(200, "PATCH /v1/channels/team.own.n", `{"policy":{"deadLetterTo":"team.alone"}}`)
+	limited := decode[api.Republish](t, team.expect(200, "POST /v1/republishes", recall+"}"))
+	require.True(t, decode[api.Republish](t, team.expect(200, fmt.Sprintf("POST /v1/republishes/%d/resume", limited.ID), "")).SkipLinks)
+
+	// A recall that an administrator or an earlier release began can be resumed if the queue has no links to follow.
+	alone := decode[api.Republish](t, admin.expect(200, "POST /v1/republishes", `{"source":"team.alone","target":"team.alone"}`))
+	team.expect(200, fmt.Sprintf("POST /v1/republishes/%d/resume", alone.ID), "")
+	admin.expect(201, "PUT /v1/channels/team.stream", `{"kind":"stream"}`)
+	for _, body := range []string{`{"source":"team.stream","target":"team.stream"}`, `{"source":"team.orders","target":"team.alone"}`} {
+		team.expect(403, fmt.Sprintf("POST /v1/republishes/%d/resume", decode[api.Republish](t, admin.expect(200, "POST /v1/republishes", body)).ID), "")
+	}
 
 	// These are refused although nothing would arrive at once.
 	linked := decode[api.Republish](t, admin.expect(200, "POST /v1/republishes", recall+"}"))
@@ -179,6 +213,57 @@ func TestMessagesEnterOnlyByRight(t *testing.T) {
 	admin.expect(201, "PUT /v1/channels/team.own.early", `{"amqp":{"fallback":"later"}}`)
 	team.expect(403, "PATCH /v1/channels/team.own.early", `{"policy":{"deadLetterKey":"pay"}}`)
 	team.expect(403, "PUT /v1/channels/team.own.keyed", `{"amqp":{"vhost":"/","arguments":{"x-dead-letter-routing-key":"pay"}}}`)
+}
+
+// Relays, forks and direct replies bring messages into channels of their own, and mirrors take them out of the broker.
+func TestRelaysMirrorsForksAndRepliesNeedRights(t *testing.T) {
+	t.Parallel()
+	pool, database := dbtest.NewURL(t)
+	admin := administer(t, serve(t, database))
+	admin.apply(connected, client.ConfigurationOptions{})
+	team, count := admin.as("team"), arrivalCounter(t, pool)
+
+	must(pool.Exec(t.Context(), `create table watermill_t as
+		select 1::bigint as "offset", 'u' as uuid, '1'::json as payload, '{}'::json as metadata, pg_current_xact_id() as transaction_id`))
+	for _, channel := range []string{"payouts", "team.own.jobs"} {
+		team.expect(403, "PUT /v1/relays/team.own.r", `{"topic":"t","channel":"`+channel+`"}`)
+	}
+	admin.expect(201, "PUT /v1/relays/team.own.r", `{"topic":"t","channel":"payouts","delete":true,"every":"20ms"}`)
+	require.Eventually(t, func() bool { return count("payouts") == 1 }, time.Minute, 20*time.Millisecond)
+	team.expect(403, "PUT /v1/mirrors/team.own.m", `{"stream":"team.own.events","target":"nats://`+admin.address+`/S"}`)
+
+	fork := func(u tenant, source, name string) int {
+		call := must(http.NewRequestWithContext(t.Context(), http.MethodPut, u.URL()+"/ds/"+name, http.NoBody))
+		call.Header = http.Header{"Authorization": {"Bearer " + u.token}, "Stream-Forked-From": {"/ds/" + source}}
+		got, err := http.DefaultClient.Do(call)
+		require.NoError(t, err)
+		require.NoError(t, got.Body.Close())
+		return got.StatusCode
+	}
+	for _, stream := range []string{"team.own.s", "foreign"} {
+		require.Equal(t, 201, admin.send(request{method: "PUT", path: "/ds/" + stream, body: "[1]"}).status)
+	}
+	require.Equal(t, []int{403, 403, 0, 0}, []int{fork(team, "team.own.s", "copy"), fork(team, "foreign", "team.copy"), count("copy"), count("team.copy")})
+	require.Equal(t, []int{201, 201, 1, 1}, []int{fork(admin, "team.own.s", "copy"), fork(team, "team.own.s", "team.copy"), count("copy"), count("team.copy")})
+
+	// Knowing the address of a caller is not enough to reply to it.
+	caller := admin.in("/")
+	must(caller.Consume("amq.rabbitmq.reply-to", "", true, false, false, false, nil))
+	declare(t, caller, "team.own.rpc", nil)
+	publish(t, caller, "", "team.own.rpc", rabbit.Publishing{ReplyTo: "amq.rabbitmq.reply-to"})
+	address := scene{admin.in("/"), t}.get("team.own.rpc").ReplyTo
+	for _, u := range []tenant{team, admin.as("member")} {
+		overAMQP(address, nil)(u)
+		overAMQP("team.own.none", rabbit.Table{"CC": []any{address}})(u)
+		require.NoError(t, u.in("/").ExchangeDeclare("team.own.replies", "fanout", true, false, false, false, nil))
+		require.Error(t, u.in("/").QueueBind(address, "", "team.own.replies", false, nil))
+		require.GreaterOrEqual(t, u.send(request{method: "POST", path: "/api/bindings/%2F/e/team.own.replies/q/" + address}).status, 400)
+		_, err := u.in("/").QueueDeclare("team.own.back", true, false, false, false, rabbit.Table{"x-dead-letter-exchange": "", "x-dead-letter-routing-key": address})
+		require.ErrorContains(t, err, "ACCESS_REFUSED")
+	}
+	require.Zero(t, count(address))
+	overAMQP(address, nil)(admin)
+	require.Equal(t, 1, count(address))
 }
 
 func decode[T any](t *testing.T, body string) (value T) {

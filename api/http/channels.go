@@ -139,7 +139,7 @@ func (s *server) alterChannel(c *call) error {
 	if err := s.authorizePolicyPatch(c, &patch.Policy); err != nil {
 		return err
 	}
-	if err := s.authorizeDeadLetterKey(c, &patch.Policy); err != nil {
+	if err := s.authorizeDeadLetterRoute(c, &patch.Policy); err != nil {
 		return err
 	}
 	changed, err := s.Commands.Change(c.ctx(), c.actor, commands.AlterChannel{Name: c.nameParam(), Patch: commands.PolicyPatchOf(patch.Policy)})

@@ -1,12 +1,16 @@
 package httpapi
 
 import (
+	"cmp"
+	"encoding/json"
+
 	"leat/api"
 	"leat/api/access"
 	"leat/api/internal/entry"
 	"leat/commands"
 	"leat/commands/rabbitmq"
 	"leat/eventstore"
+	"leat/queries"
 )
 
 // authorizeEntry checks that the caller may make messages of source enter target in this way.
@@ -39,31 +43,47 @@ func (s *server) authorizeRepublish(c *call, source, target string) (skipLinks b
 
 // authorizeResume checks the rights to continue a republish, whose copies go where they went before.
 func (s *server) authorizeResume(c *call, r *eventstore.Republish) error {
-	way := entry.Republish
-	if r.SkipLinks && r.Source == r.Target {
-		way = entry.Recall
+	refusal := s.authorizeEntryHidingNames(c, entry.Republish, r.Source, r.Target)
+	if refusal == nil || r.Source != r.Target {
+		return refusal
 	}
-	return s.authorizeEntryHidingNames(c, way, r.Source, r.Target)
+	if err := s.authorizeEntryHidingNames(c, entry.Recall, r.Source, r.Target); err != nil || r.SkipLinks {
+		return err
+	}
+	// An earlier release or another user began it. It still stays within a queue that has no links.
+	found, err := s.Commands.Declared(c.ctx(), r.Target)
+	if err != nil {
+		return err
+	}
+	links, _, err := s.Queries.Links(c.ctx(), queries.LinksFilter{Source: r.Target, Limit: 1})
+	if err == nil && (found.Kind != commands.Queue || len(links) > 0) {
+		return refusal
+	}
+	return err
 }
 
-// authorizeDeadLetterKey checks a change of the routing key of a queue's dead letters. The key selects the links of their target,
-// so it needs the same right as choosing the target.
-func (s *server) authorizeDeadLetterKey(c *call, p *api.PolicyPatch) error {
-	if p.DeadLetterKey == nil || s.hasRight(c, entry.DeadLetter.Target(), "") {
+// authorizeDeadLetterRoute checks changes that redirect a queue's dead letters without naming a target. Their routing key selects
+// the links of their target, so it needs the same right as choosing the target.
+func (s *server) authorizeDeadLetterRoute(c *call, p *api.PolicyPatch) error {
+	if p.DeadLetterKey == nil && p.DeadLetterTo == nil || s.hasRight(c, entry.DeadLetter.Target(), "") {
 		return nil
 	}
 	queue, err := s.Queries.Channel(c.ctx(), c.nameParam())
-	if err != nil || queue.DeadLetterKey == *p.DeadLetterKey {
+	if err != nil {
 		return err
 	}
-	// A dead-letter exchange counts even while it is not connected, because declaring it connects it.
-	fallback, _ := rabbitmq.ParseArguments(queue.AMQP)["fallback"].(string)
-	targets := []string{fallback}
-	if p.DeadLetterTo == nil {
-		targets = append(targets, queue.DeadLetterTo)
+	var amqp api.AMQPSpec
+	_ = json.Unmarshal(queue.AMQP, &amqp) // fails only if the queue has no AMQP attributes
+	to, key := *cmp.Or(p.DeadLetterTo, &queue.DeadLetterTo), *cmp.Or(p.DeadLetterKey, &queue.DeadLetterKey)
+
+	// Without either setting, the arguments apply again, and they may send each dead letter to the queue that its own key names.
+	byKey := rabbitmq.DeadLettersByKey(rabbitmq.ParseArguments(amqp.Arguments)) || rabbitmq.DeadLettersByKey(rabbitmq.ParseArguments(amqp.PolicyArguments))
+	if byKey && to+key == "" && queue.DeadLetterTo+queue.DeadLetterKey != "" {
+		return s.authorizeEntry(c, entry.DeadLetter, queue.Name, "")
 	}
-	for _, target := range targets {
-		if target != "" && err == nil {
+	// A dead-letter exchange counts even while it is not connected, because declaring it connects it.
+	for _, target := range []string{amqp.Fallback, to} {
+		if key != queue.DeadLetterKey && target != "" && err == nil {
 			err = s.authorizeEntry(c, entry.DeadLetter, queue.Name, target)
 		}
 	}
