@@ -76,6 +76,9 @@ export LD_LIBRARY_PATH := $(CURDIR)/bin/postgresql/lib$(addprefix :,$(LD_LIBRARY
 # go keeps the linter that it has built in its cache, for other clones too. It has go vet.
 LINTER := go run -race=false github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v2.15.0
 
+# The other Go modules, whose dependencies stay out of Leat's.
+MODULES = $(patsubst ./%/go.mod,%,$(shell find . -mindepth 2 -name go.mod -not -path './bin/*' -not -path '*/testdata/*' -not -path '*/node_modules/*' -not -path './_try/*'))
+
 # make test RACE=-race uses the race detector, as CI does. The long runs always use it, if there is a C compiler.
 RACE ?=
 test-full torture: RACE = $(shell command -v $${CC:-cc} >/dev/null 2>&1 && echo -race)
@@ -238,7 +241,7 @@ compare: postgres build ## measure Leat against RabbitMQ, JetStream, Message DB 
 .PHONY: lint
 lint: ## check the code and its format without running it
 	$(LINTER) run $(PKG)
-	$(if $(PKG),,cd .ci/gates && $(LINTER) run)
+	$(if $(PKG),,$(foreach module,$(MODULES),(cd $(module) && $(LINTER) run) &&) true)
 
 .PHONY: fmt
 fmt: ## format the code
@@ -257,6 +260,7 @@ rename: ## name the module, as in: make rename MODULE=github.com/owner/leat
 		xargs -0 sed -i -e "/^import ($$/,/^)$$/$$path" -e "/^import [^(]/$$path" && \
 	sed -i "s#-replace $$old=#-replace $(MODULE)=#" docs/guides/clients.md && \
 	sed -i "s#module-path: $$old\$$#module-path: $(MODULE)#" .golangci.yml && \
+	sed -i -E "s#^(replace |require |\t)$$old( =>| v0)#\1$(MODULE)\2#" $(MODULES:=/go.mod) && \
 	go mod edit -module '$(MODULE)'
 
 .PHONY: clean
