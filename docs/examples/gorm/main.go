@@ -12,7 +12,6 @@ import (
 
 	"gorm.io/driver/postgres"
 	"gorm.io/gorm"
-
 	"leat/api/client"
 	"leat/api/client/inbox"
 	"leat/api/client/pgtx"

@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"gorm.io/gorm"
-
 	"leat/api"
 	"leat/api/client"
 )

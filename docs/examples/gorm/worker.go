@@ -9,7 +9,6 @@ import (
 
 	"golang.org/x/sync/errgroup"
 	"gorm.io/gorm"
-
 	"leat/api"
 	"leat/api/client"
 	"leat/api/client/pgtx"
