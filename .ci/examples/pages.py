@@ -104,5 +104,6 @@ def read(name: str) -> Page:
 def in_reading_order() -> list[str]:
     """Returns the README, and then the pages as the index lists them."""
     listed = re.findall(r"^- \[.*?\]\(([^)#]+\.md)\)", (ROOT / "docs/README.md").read_text(), re.M)
-    others = sorted(str(path.relative_to(ROOT)) for path in (ROOT / "docs").rglob("*.md"))
+    # Not deeper: the example applications install their dependencies there, and .ci/shops runs their commands.
+    others = sorted(str(path.relative_to(ROOT)) for pattern in ("docs/*.md", "docs/*/*.md") for path in ROOT.glob(pattern))
     return list(dict.fromkeys(["README.md", *(f"docs/{name}" for name in listed), *others]))
