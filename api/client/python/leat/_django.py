@@ -66,8 +66,11 @@ class Django(Psycopg):
         block.__exit__(None, None, None)
         if not self.joined and not owner.get_autocommit():
             owner.commit()
-        elif self.joined and not self._tx.nested and not any(owner.savepoint_ids):
-            commit_if_handled(owner)
+        elif self.joined and not self._tx.nested:
+            if stopped := bool(self._tx.stop) and will_commit(owner):
+                owner.savepoint_ids[:] = [None] * len(owner.savepoint_ids)  # or an inner block would undo the effect
+            if not any(owner.savepoint_ids):
+                commit_if_handled(owner, stopped)
 
     async def rollback(self) -> None:
         owner, block, self.block = self.connection, self.block, None
@@ -110,21 +113,43 @@ class Django(Psycopg):
         return None
 
 
-def commit_if_handled(owner: Any) -> None:
-    """Makes the application's atomic block commit if Stop or a discard ends it, since the message will not return."""
+def will_commit(owner: Any) -> bool:
+    """Returns whether the outermost atomic block is known to commit at its end, which that of a TestCase does not."""
+    blocks = getattr(owner, "atomic_blocks", None)  # since Django 4.1
+    return bool(blocks and owner.commit_on_exit and not getattr(blocks[0], "_from_testcase", True))
+
+
+def commit_if_handled(owner: Any, stopped: bool) -> None:
+    """Makes the application's atomic block commit up to here if Stop or a discard ends it.
+
+    The message will not return then. What the block does after this point is rolled back, as the application expects.
+
+    :param stopped: whether the effect has raised Stop. Then this holds however the block ends.
+    """
 
     def rollback() -> None:
         restore()
         outcome = decisive(sys.exception() or Exception())
         handled = isinstance(outcome, Stop) or (isinstance(outcome, Nack) and outcome.action == "discard")
         same_block = any(restore in hook for hook in owner.run_on_commit)  # not so after a lost connection
-        (owner.commit if handled and same_block else owner.rollback)()
+        if not ((handled or stopped) and same_block):
+            owner.rollback()
+            return
+        try:
+            owner.savepoint_rollback(here)
+            del owner.run_on_commit[hooks:]
+            owner.commit()
+        except Exception as error:  # the block would swallow an error of Django, and the message would be acked
+            owner.close()
+            raise RuntimeError(f"the effect of an inbox could not be committed: {error}") from error
 
     def restore() -> None:
         vars(owner).pop("rollback", None)
 
+    here = owner.savepoint()
     owner.rollback = rollback
     owner.on_commit(restore)
+    hooks = len(owner.run_on_commit)
 
 
 @contextmanager

@@ -259,6 +259,40 @@ def test_django_knows_of_the_transaction(model: ReadModel, inbox: leat.Inbox) ->
     db.close()
 
 
+def test_a_block_of_django_that_settles_its_message_commits_only_up_to_the_inbox(
+    model: ReadModel, inbox: leat.Inbox
+) -> None:
+    db, hooks = django_connection(model.url), list[int]()
+
+    def write(n: int, _: object = None) -> None:
+        django_insert(n)
+        on_commit(lambda: hooks.append(n))
+
+    for n, outcome in enumerate([leat.Stop(), leat.Nack("spam", action="discard")]):
+        with pytest.raises(type(outcome)), atomic():
+            inbox.once(db, str(n), partial(write, n))
+            write(-1)
+            raise outcome
+    assert model.sql(APPLIED) == hooks == [0, 1]
+
+    def stop(n: int, _: object) -> None:
+        write(n)
+        raise leat.Stop
+
+    block_of_a_test = atomic()
+    block_of_a_test._from_testcase = True
+    for n, outermost in (-1, block_of_a_test), (2, atomic()):
+        with pytest.raises(leat.Stop), outermost, atomic():
+            inbox.once(db, "2", partial(stop, n))
+    assert model.sql(APPLIED) == hooks == [0, 1, 2]
+
+    model.sql("alter table {0}.applied add unique (id) initially deferred")
+    with pytest.raises(RuntimeError, match="duplicate key"), atomic():  # with Stop, the message would be acked
+        inbox.once(db, "3", partial(stop, 1))
+    assert inbox.once(db, "3", partial(write, 3)) and model.sql(APPLIED) == hooks == [0, 1, 2, 3]
+    db.close()
+
+
 def test_the_connection_behind_an_orm_works_with_a_cursor(model: ReadModel, inbox: leat.Inbox) -> None:
     def check(n: int, given: Any, execute: Callable[[int], object]) -> None:
         def effect(cursor: Any) -> None:
