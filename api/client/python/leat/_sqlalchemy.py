@@ -2,17 +2,26 @@
 
 from __future__ import annotations
 
+import logging
+import sys
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import Any
+from weakref import WeakKeyDictionary
 
-from leat._adapter import Adapter, deferred, is_idle, overriding
+from leat._adapter import IN_TRANSACTION, Adapter, deferred, is_idle, overriding
 from leat._asyncpg import numbered
 
 NOT_POSTGRESQL = "this needs a session or connection of PostgreSQL, not of {}"
 AUTOCOMMIT = """a connection with the isolation level AUTOCOMMIT has no transactions: \
 pass one of engine.execution_options(isolation_level="READ COMMITTED")"""
 NEVER_COMMITS = "nothing would commit this connection of SQLAlchemy 1.4: pass one from engine.begin()"
+ROLLS_BACK = """SQLAlchemy is rolling back a driver's connection that was passed to %s. That call is lost, unless \
+you have committed on the driver's connection itself. Pass SQLAlchemy's session or connection instead"""
+
+log = logging.getLogger("leat")
+unseen: WeakKeyDictionary[Any, str] = WeakKeyDictionary()
+"""by connection of psycopg: the latest call on it, of which SQLAlchemy knows nothing if the connection is its own"""
 
 
 class SQLAlchemy(Adapter):
@@ -159,3 +168,24 @@ class AsyncSQLAlchemy(Adapter):
 
     async def _discard(self) -> None:
         await self.run(self.plain._discard)
+
+
+def report_if_lost(cursor: Any, call: str) -> None:
+    """Logs an error later if a pool of SQLAlchemy gets this cursor's connection back with an open transaction.
+
+    SQLAlchemy's commit does nothing if it has seen no statement. Only its pool can tell that a connection is its own.
+    """
+    if "sqlalchemy" in sys.modules:
+        from sqlalchemy import event, pool
+
+        if not event.contains(pool.Pool, "reset", on_reset):
+            event.listen(pool.Pool, "reset", on_reset)
+        with suppress(AttributeError, TypeError):  # a wrapper may hide its connection, or allow no weak reference
+            unseen[cursor.connection] = call
+
+
+def on_reset(connection: Any, *_: object) -> None:
+    with suppress(Exception):  # the pool may be of any database, and would discard the connection after an error
+        driver = getattr(connection, "driver_connection", connection)
+        if (call := unseen.pop(driver, None)) and driver.info.transaction_status == IN_TRANSACTION:
+            log.error(ROLLS_BACK, call)

@@ -13,6 +13,7 @@ from leat._drivers import adapter_for
 from leat._history import key_of
 from leat._payload import dumps, encode
 from leat._psycopg import is_async
+from leat._sqlalchemy import report_if_lost
 from leat._transport import Transport
 from leat._values import Duration, Key, duration, moment, seconds
 
@@ -102,7 +103,7 @@ def execute(tx: Any, statement: Statement) -> int:
         with tx.cursor() as cursor:
             return execute(cursor, statement)
     tx.execute(*statement)
-    return id_in(tx.fetchone())
+    return result_of(statement, tx, tx.fetchone())
 
 
 async def execute_async(tx: Any, statement: Statement) -> int:
@@ -111,7 +112,14 @@ async def execute_async(tx: Any, statement: Statement) -> int:
     if not is_async(tx):
         return execute(tx, statement)
     cursor = await tx.execute(*statement)
-    return id_in(await cursor.fetchone())
+    return result_of(statement, cursor, await cursor.fetchone())
+
+
+def result_of(statement: Statement, cursor: Any, row: Any) -> int:
+    (text, (channel, *_)), id = statement, id_in(row)
+    call = f"publish_tx (message {id} in {channel})" if text is PUBLISH else f"cancel_tx (in {channel})"
+    report_if_lost(cursor, call)
+    return id
 
 
 def id_in(row: Any) -> int:

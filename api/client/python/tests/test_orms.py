@@ -293,6 +293,34 @@ def test_a_block_of_django_that_settles_its_message_commits_only_up_to_the_inbox
     db.close()
 
 
+def test_a_publish_that_sqlalchemy_rolls_back_unawares_is_logged(
+    model: ReadModel, caplog: pytest.LogCaptureFixture
+) -> None:
+    client, queue, lost = model.stage.api, model.stage.channel + ".parked", list[int]()
+
+    async def lose_async() -> None:
+        engine = libraries.engine("psycopg", model.url, True)
+        async with leat.AsyncClient(model.stage.broker.url) as client, engine.connect() as db:
+            lost.append(await client.publish_tx((await db.get_raw_connection()).driver_connection, queue, "lost"))
+            await db.commit()
+
+    for driver in "psycopg", "psycopg2":
+        engine = libraries.engine(driver, model.url)
+        with engine.begin() as db:
+            client.publish_tx(db.connection.driver_connection, queue, "stored")
+        with suppress(KeyError), engine.begin() as db:
+            client.publish_tx(db.connection.driver_connection, queue, "rolled back on purpose")
+            raise KeyError
+        with engine.connect() as db:
+            lost.append(client.publish_tx(db.connection.driver_connection, queue, "lost"))
+            db.commit()
+    asyncio.run(lose_async())
+    assert queued(model) == ["stored"] * 2
+    assert [text.partition("(")[2].partition(")")[0] for text in caplog.messages] == [
+        f"message {id} in {queue}" for id in lost
+    ]
+
+
 def test_the_connection_behind_an_orm_works_with_a_cursor(model: ReadModel, inbox: leat.Inbox) -> None:
     def check(n: int, given: Any, execute: Callable[[int], object]) -> None:
         def effect(cursor: Any) -> None:
