@@ -28,8 +28,8 @@ class Adapter(ABC):
 
     _tx: Transaction
     """the transaction that is using this adapter"""
-    _repeatable = True
-    """whether a rollback loses nothing that was done before begin"""
+    _repeatable = False
+    """whether a rollback is known to lose nothing that was done before begin"""
 
     def __init__(self, connection: Any) -> None:
         """:param connection: the library's connection or session. It is kept as self.connection."""
@@ -92,8 +92,6 @@ class Adapter(ABC):
 
 class Savepoint(Adapter):
     """A part of the transaction of another adapter."""
-
-    _repeatable = False
 
     def __init__(self, whole: Adapter) -> None:
         super().__init__(whole.connection)

@@ -451,3 +451,14 @@ def test_an_application_can_have_its_own_adapter(model: ReadModel, inbox: leat.I
             inbox.once(adapter, "key", lambda _: other.submit(inbox.once, adapter, "other", print).result())
         assert inbox.once(adapter, "key", lambda _: s.api.publish_tx(adapter, s.channel + ".parked", "sent"))
     assert queued(model)[-1] == "sent"
+
+
+def test_a_conflict_does_not_hide_the_loss_of_earlier_work(model: ReadModel, inbox: leat.Inbox) -> None:
+    """The inbox repeats a transaction after a conflict only if it knows that the transaction was empty."""
+    for n, adapted in enumerate([True, False]):
+        with psycopg.connect(model.url) as db, psycopg.connect(model.url) as other:
+            db.isolation_level = psycopg.IsolationLevel.SERIALIZABLE
+            db.execute(insert(n))
+            assert inbox.once(other, str(n), print)
+            with pytest.raises(psycopg.errors.SerializationFailure):
+                inbox.once(DbApi(db) if adapted else db, str(n), print)
