@@ -2,7 +2,11 @@ package pgserver
 
 import (
 	"context"
+	"crypto/hmac"
+	"crypto/pbkdf2"
 	"crypto/rand"
+	"crypto/sha256"
+	"encoding/base64"
 	"fmt"
 	"net"
 	"net/url"
@@ -71,10 +75,32 @@ func storedPassword(file string) (password string, found bool) {
 
 // runApplicationSteps writes only what is missing, so that a server with a full disk can start.
 func runApplicationSteps(ctx context.Context, conn *pgx.Conn, password string, isNewPassword bool) error {
-	var steps string
-	if err := conn.QueryRow(ctx, applicationStepsSQL, applicationRole, password, isNewPassword).Scan(&steps); err != nil {
+	verifier, err := scramVerifier(password)
+	if err != nil {
 		return err
 	}
-	_, err := conn.Exec(ctx, steps)
+	var steps string
+	if err := conn.QueryRow(ctx, applicationStepsSQL, applicationRole, verifier, isNewPassword).Scan(&steps); err != nil {
+		return err
+	}
+	_, err = conn.Exec(ctx, steps)
 	return err
+}
+
+// scramVerifier returns a password in the form that PostgreSQL stores (RFC 5802). The password itself must not be sent,
+// because the server may log the statement, and its log goes into the broker's.
+func scramVerifier(password string) (string, error) {
+	const iterations = 4096
+	salt := []byte(rand.Text())
+	salted, err := pbkdf2.Key(sha256.New, password, salt, iterations, sha256.Size)
+	if err != nil {
+		return "", err
+	}
+	key := func(name string) []byte {
+		mac := hmac.New(sha256.New, salted)
+		mac.Write([]byte(name))
+		return mac.Sum(nil)
+	}
+	storedKey, encode := sha256.Sum256(key("Client Key")), base64.StdEncoding.EncodeToString
+	return fmt.Sprintf("SCRAM-SHA-256$%d:%s$%s:%s", iterations, encode(salt), encode(storedKey[:]), encode(key("Server Key"))), nil
 }

@@ -114,7 +114,9 @@ func TestAccess(t *testing.T) {
 
 func TestApplicationsStayOutOfTheSchemaLeat_System(t *testing.T) {
 	t.Parallel()
-	s := start(t, config(tempDir(t)))
+	cfg, log := config(tempDir(t)), new(strings.Builder)
+	cfg.Settings["log_statement"], cfg.Logger = "all", slog.New(slog.NewTextHandler(log, &slog.HandlerOptions{Level: slog.LevelDebug}))
+	s := start(t, cfg)
 	answer := func(url, query string) string {
 		t.Helper()
 		text, err := ask(t.Context(), url, query)
@@ -153,6 +155,12 @@ func TestApplicationsStayOutOfTheSchemaLeat_System(t *testing.T) {
 	require.Equal(t, "leat {public}", answer(rotated, pathSQL))
 	_, err = ask(t.Context(), application, pathSQL)
 	require.ErrorContains(t, err, "password authentication failed")
+
+	require.NoError(t, s.Stop(t.Context()))
+	login, err := pgx.ParseConfig(rotated)
+	require.NoError(t, err)
+	require.Contains(t, log.String(), "alter role leat_application password")
+	require.NotContains(t, log.String(), login.Password)
 }
 
 func TestDataAndOwnSettingsSurvive_System(t *testing.T) {
