@@ -81,6 +81,16 @@ func TestForgedErasuresAreFound(t *testing.T) {
 	require.ErrorContains(t, err, impossible)
 }
 
+// A pruned segment stores no hash above a kept event, because that would mask damage to the hashes below it.
+func TestPrunedSegmentStoresOnlyTheProof(t *testing.T) {
+	t.Parallel()
+	c := newChain(t)
+	c.publish(512)
+	c.seal()
+	require.NoError(t, c.store.PruneLastSegment(t.Context(), 1))
+	require.EqualValues(t, 10, c.number(`select length(hashes) / 33 from leat.tree_segments`), "the leaf, and its sibling on each of 9 levels")
+}
+
 // A forger can recompute the hash chain's digests and leave the signed Merkle root alone. So verification must check
 // that every event is in the Merkle tree.
 func TestForgedSealsAreFound(t *testing.T) {

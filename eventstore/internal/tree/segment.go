@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"encoding/binary"
 	"errors"
+	"maps"
 	"slices"
 
 	"golang.org/x/mod/sumdb/tlog"
@@ -256,10 +257,11 @@ func (s *Segment) Prune(keep []domain.Position) error {
 	if err != nil {
 		return cmp.Or(changed, err)
 	}
-	s.positionRuns, s.subtreeHashes, s.leaves = kept.positionRuns, nodes, nil
+	s.positionRuns, s.subtreeHashes, s.leaves = kept.positionRuns, maps.Clone(nodes), nil
 	if whole && s.checkRoot() != nil { // a segment that has already lost its root must not stop retention for good
 		return cmp.Or(changed, ErrDamaged)
 	}
+	s.subtreeHashes = nodes // without the upper hashes that the check has cached, which would mask damage below them
 	s.salts.keepOnly(offsets)
 	s.Rewrites = slices.DeleteFunc(s.Rewrites, func(r Rewrite) bool { _, member := s.Index(r.Position); return !member })
 	if len(offsets) == 0 {
