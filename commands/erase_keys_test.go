@@ -146,11 +146,16 @@ func TestEraseNamesWhatRemains(t *testing.T) {
 	b := setup(t)
 	b.stream("s", commands.PolicyPatch{})
 	b.stream("elsewhere", commands.PolicyPatch{})
+	exec(t, b.pool, `create table public.outbox ("offset" bigserial, uuid varchar(36), payload json, metadata json, transaction_id xid8);
+		select leat_core.declare_relay('to-' || c, 'public', 'outbox', c, '', false, '1h', false, 'test') from unnest('{s,elsewhere}'::text[]) c`)
+	err := b.DeleteChannel(ctx, "test", "s", true) // the relay continues with the next channel of that name
+	require.NoError(t, err)
+	b.stream("s", commands.PolicyPatch{})
 	for _, stream := range []string{"s", "elsewhere"} {
 		_, err := b.DeclareMirror(ctx, "test", commands.MirrorSpec{Name: "of-" + stream, Stream: stream, Target: "nats://127.0.0.1:1/" + stream})
 		require.NoError(t, err)
 	}
-	_, err := b.DeclareSchedule(ctx, "test", commands.ScheduleSpec{Name: "yearly", Cron: "0 3 1 1 *", Channel: "s", RoutingKey: "k", Payload: []byte(`"Ada"`)})
+	_, err = b.DeclareSchedule(ctx, "test", commands.ScheduleSpec{Name: "yearly", Cron: "0 3 1 1 *", Channel: "s", RoutingKey: "k", Payload: []byte(`"Ada"`)})
 	require.NoError(t, err)
 	exec(t, b.pool, `select leat.declare_link('elsewhere', 's', rewrite_key => 'k')`)
 	b.publish("s", message("k", "1"))
@@ -158,7 +163,7 @@ func TestEraseNamesWhatRemains(t *testing.T) {
 	for _, place := range b.erase(commands.EraseRequest{RoutingKey: new("k")}).Remains.Places {
 		places = append(places, place.Kind+" "+place.Name)
 	}
-	require.Equal(t, []string{"schedule yearly", "declaration 1", "mirror of-s", "backup "}, places)
+	require.Equal(t, []string{"schedule yearly", "declaration 1", "mirror of-s", "relay to-s", "backup "}, places)
 	require.NotEmpty(t, b.traces("Ada"))
 	b.verify()
 }
