@@ -54,8 +54,9 @@ language sql stable set search_path = '' set jit = off as $$
     from ends n
 $$;
 
--- Returns the replication points as the log has them, with a row for each partition.
-create function leat_core.fold_points(upto bigint default 9223372036854775807) returns table (
+-- Returns the replication points as the log has them, with a row for each partition. With settings_only, it does not read
+-- the commits, so the offsets are wrong. It then also returns the points of deleted streams, which may have existed at upto.
+create function leat_core.fold_points(upto bigint default 9223372036854775807, settings_only boolean default false) returns table (
     channel_id   integer,
     name         text,
     partitions   smallint,
@@ -74,11 +75,12 @@ language sql stable set search_path = '' as $$
         from jsonb_to_recordset((select s.data -> 'points' from leat_core.dropped_state() s)) d (channel_id integer, name text, partitions smallint,
             created_at timestamptz, generation bigint, partition smallint, next_offset bigint, committed_at timestamptz, paused text, failures jsonb,
             match jsonb)
-        join leat.channels c on c.id = d.channel_id and c.deleted_at is null
+        join leat.channels c on c.id = d.channel_id and (c.deleted_at is null or settings_only)
     ), told as materialized (
         select e.channel_id, e.data ->> 'point' as name, e.kind, e.position, e.at, e.data
-        from leat_core.rare_log('{point.created,point.committed,point.reset,point.altered,point.deleted}', 0, upto) e
-        join leat.channels c on c.id = e.channel_id and c.deleted_at is null
+        from leat_core.rare_log(array_remove('{point.created,point.committed,point.reset,point.altered,point.deleted}'::leat.event_kind[],
+            case when settings_only then 'point.committed'::leat.event_kind end), 0, upto) e
+        join leat.channels c on c.id = e.channel_id and (c.deleted_at is null or settings_only)
         union all -- synthetic events that recreate the state from before the start of the retained log
         select b.channel_id, b.name, 'point.created', 0, b.created_at, jsonb_build_object('partitions', b.partitions, 'paused', b.paused,
             'failures', coalesce(b.failures, '{}'), 'match', b.match)

@@ -72,7 +72,6 @@ func (b bench) picture(m *queries.Moment, watch []eventstore.MessageID) picture 
 	}
 	if m == nil {
 		p.Declared, err = b.Declared(ctx)
-		p.Declared.Points = nil // documented as absent in the past
 	} else {
 		p.Declared, err = b.DeclaredAsOf(ctx, *m)
 	}

@@ -22,7 +22,7 @@ type Declared struct {
 	Users     []User
 	Applied   *Configuration // nil if none was applied
 	VHosts    []VHost
-	Points    []spec.PointSettings // nil for a past moment
+	Points    []spec.PointSettings
 }
 
 // DeclaredRelay has the settings of a relay.
@@ -122,10 +122,13 @@ func DeclaredIn(ctx context.Context, tx pgx.Tx) (d Declared, err error) {
 	if d.VHosts, err = collect(ctx, tx, scanVHost, vhostsSQL); err != nil {
 		return d, err
 	}
-	if _, past := tx.(catalogAsOfTx); !past { // reconstructing past points would require reading all their commits
-		if d.Points, err = collect(ctx, tx, scanDeclaredPoint, declaredPointsSQL); err != nil {
-			return d, err
-		}
+	if past, ok := tx.(catalogAsOfTx); ok {
+		d.Points, err = collect(ctx, tx, scanDeclaredPoint, declaredPointsAsOfSQL, past.position)
+	} else {
+		d.Points, err = collect(ctx, tx, scanDeclaredPoint, declaredPointsSQL)
+	}
+	if err != nil {
+		return d, err
 	}
 	applied, err := collect(ctx, tx, pgx.RowToAddrOfStructByPos[Configuration], configurationSQL)
 	if len(applied) > 0 {

@@ -33,6 +33,18 @@ func (q *Queries) DeclaredAsOf(ctx context.Context, m Moment) (d Declared, err e
 const asOfPlannerSettingsSQL = `-- queries.asOfPlannerSettings
 select set_config('enable_nestloop', 'off', true), set_config('jit', 'off', true)`
 
+// declaredPointsAsOfSQL is a statement of its own, because points are not among the tables of the catalog.
+const declaredPointsAsOfSQL = `-- queries.declaredPointsAsOf
+select c.name,
+       p.name,
+       p.partitions,
+       p.match,
+       leat_core.failure_policy(jsonb_populate_record(null::leat.points, jsonb_build_object('failures', p.failures)))
+from leat.channels c
+join leat_core.fold_points($1, settings_only => true) p on p.channel_id = c.id and p.partition = 0
+where c.deleted_at is null
+order by c.name, p.name`
+
 // catalogTablePattern matches the catalog tables to replace with their past state. It ignores joined tables, which only supply
 // channel names, because the live table keeps those.
 var catalogTablePattern = regexp.MustCompile(`\bfrom leat\.(channels|links|relays|mirrors|schedules|users|vhosts|permissions|configuration)\b`)

@@ -29,7 +29,7 @@ func ParseConfiguration(data []byte) (api.Configuration, error) {
 var getConfigurationDoc = operation{
 	id: "getConfiguration", summary: "Get a configuration that declares everything as it is now, or as it was",
 	description: "Settings that have their defaults are left out. Sections other than users are there even if they are empty. " +
-		"Users and virtual hosts are there for administrators only, and replication points only without asOf.",
+		"Users and virtual hosts are there for administrators only.",
 	query:     []parameter{asOfParameter()},
 	responses: okResponses[api.Configuration]("The configuration."),
 }

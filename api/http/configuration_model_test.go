@@ -39,7 +39,7 @@ func TestWholeConfigurations(t *testing.T) {
 				position := read[api.Status](s.must(200, "GET", "/v1/status", "")).LastPosition
 				s.converge(file)
 				if round%2 == 0 {
-					s.requireRollback(before, s.export(fmt.Sprint("?asOf=", position)), round%4 == 0)
+					s.requireRollback(before, s.export(fmt.Sprint("?asOf=", position)))
 					s.converge(file)
 				}
 
@@ -76,28 +76,22 @@ func (s site) converge(file string) {
 	require.Empty(s.t, s.plan(""), "drift after %s", file)
 }
 
-// requireRollback goes back to an export that was saved earlier, or to the one that the log gives for that moment.
-func (s site) requireRollback(saved, fromLog string, useLog bool) {
+// requireRollback goes back to the export that the log gives for a moment, which must equal the one that was saved then.
+func (s site) requireRollback(saved, fromLog string) {
 	s.t.Helper()
-	requireSameConfiguration(s.t, saved, fromLog, "points") // an export of the past has none
-	if useLog {
-		s.converge(fromLog)
-		requireSameConfiguration(s.t, saved, s.export(""), "points")
-	} else {
-		s.converge(saved)
-		requireSameConfiguration(s.t, saved, s.export(""))
-	}
+	requireSameConfiguration(s.t, saved, fromLog)
+	s.converge(fromLog)
+	requireSameConfiguration(s.t, saved, s.export(""))
 }
 
-// requireSameConfiguration compares two exports, apart from some sections and from the order of links.
-func requireSameConfiguration(t testing.TB, want, got string, except ...string) {
+// requireSameConfiguration compares two exports, apart from the order of links.
+func requireSameConfiguration(t testing.TB, want, got string) {
 	t.Helper()
 	var both [2]map[string]any
 	for i, export := range []string{want, got} {
 		require.NoError(t, json.Unmarshal([]byte(export), &both[i]))
 		links, _ := both[i]["links"].([]any)
 		slices.SortFunc(links, func(a, b any) int { return cmp.Compare(fmt.Sprint(a), fmt.Sprint(b)) })
-		maps.DeleteFunc(both[i], func(section string, _ any) bool { return slices.Contains(except, section) })
 	}
 	require.Equal(t, both[0], both[1])
 }

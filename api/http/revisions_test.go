@@ -42,11 +42,22 @@ func TestConfigurationAsOf(t *testing.T) {
 	require.Len(t, exports, 4)
 	auditor := s.user("audrey", "auditor")
 	for position, then := range exports {
-		require.JSONEq(t, strings.Replace(then, `,"points":[]`, "", 1), s.export("?asOf="+position))
+		require.JSONEq(t, then, s.export("?asOf="+position))
 		require.Nil(t, read[api.Configuration](auditor.must(200, "GET", "/v1/config?asOf="+position, "")).Users)
 	}
-	require.JSONEq(t, `{"channels":{},"links":[],"relays":{},"mirrors":{},"schedules":{},"vhosts":{}}`, string(s.must(200, "GET", "/v1/config?asOf=2001-01-01T00:00:00Z", "").body))
+	require.JSONEq(t, `{"channels":{},"links":[],"points":[],"relays":{},"mirrors":{},"schedules":{},"vhosts":{}}`, string(s.must(200, "GET", "/v1/config?asOf=2001-01-01T00:00:00Z", "").body))
 	s.must(422, "GET", "/v1/config?asOf=yesterday", "")
+}
+
+// A rollback restores the filter and the failure policy of a point, removes a later one, and brings back those of a pruned stream.
+func TestRollbackOfPoints(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	plan := read[api.Plan](s.must(200, "POST", "/v1/config/apply", `{channels: {sales: {kind: stream}, old: {kind: stream}, parked: {}}, points: [
+		{stream: sales, point: revenue, partitions: 4, match: {pattern: "paid.#"}, maxAttempts: 8, parkIn: parked}, {stream: old, point: audit}]}`))
+	before := s.export("")
+	s.converge(`{channels: {sales: {kind: stream}}, points: [{stream: sales, point: revenue}, {stream: sales, point: later}]}`)
+	s.requireRollback(before, s.export("?asOf="+plan.Position.String()))
 }
 
 func TestConfigurationHistory(t *testing.T) {
