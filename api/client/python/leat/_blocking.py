@@ -8,10 +8,10 @@ import math
 import threading
 import time
 from collections import deque
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from contextvars import ContextVar
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from leat._client import AsyncClient
 from leat._errors import Error
@@ -19,8 +19,12 @@ from leat._http import Request, Response, connection_lost
 from leat._loop import LINGER, LoopThread
 from leat._pool import Pool
 from leat._publisher import Publication, Publisher
-from leat._transport import is_from_token
+from leat._transport import import_late, is_from_token
 from leat.types import Published
+
+if TYPE_CHECKING:
+    from leat._cookies import Cookies
+    from leat._sessions import Socket
 
 T = TypeVar("T")
 
@@ -50,6 +54,8 @@ class BlockingClient(AsyncClient):
         super().__init__(url, **options)
         self.url, self.options = url, options
         self.pool = Pool(self._route)
+        self.cookies: Cookies | None = None
+        """from the first response that sets one"""
         self.callers: list[int] = []
         """the thread of each running call"""
         self.closed = threading.Event()
@@ -89,11 +95,20 @@ class BlockingClient(AsyncClient):
     async def _exchange(self, request: Request, fresh: bool = False) -> Response:
         if self.closed.is_set():
             raise asyncio.CancelledError
+        if self.cookies and (cookie := self.cookies.header(request.url)):
+            request = request._replace(headers={**request.headers, "Cookie": cookie})
         try:
-            return self.pool.exchange(request._replace(silence=at_most(request.silence)), fresh)
+            response = self.pool.exchange(request._replace(silence=at_most(request.silence)), fresh)
         except Error:
             at_most(0)
             raise
+        if "Set-Cookie" in response.headers:
+            import_late("leat._cookies")
+            from leat._cookies import Cookies
+
+            self.cookies = self.cookies or Cookies()
+            self.cookies.store(request.url, response)
+        return response
 
     async def _sleep(self, seconds: float) -> None:
         if self.closed.wait(at_most(seconds)):
@@ -143,6 +158,12 @@ class LoopClient(AsyncClient):
 
     async def _ask_token(self, token: Callable[[], str]) -> str:
         return await asyncio.to_thread(self.owner.ask_token, token)
+
+    async def _open(self, path: str, parameters: Mapping[str, Any]) -> Socket:
+        if self.owner.cookies:
+            url = self._address(path, parameters)
+            self._sessions.add_cookies(url, self.owner.cookies.header(url))
+        return await super()._open(path, parameters)
 
 
 class SharedPublisher(Publisher):

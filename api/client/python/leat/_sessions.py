@@ -7,6 +7,7 @@ import socket
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from functools import partial
+from http.cookies import CookieError, SimpleCookie
 from typing import Any
 
 import aiohttp
@@ -38,6 +39,11 @@ class Sessions:
         self.route = route
         self.sessions: dict[bool, aiohttp.ClientSession] = {}
         """by whether each request gets a new connection"""
+
+    def add_cookies(self, url: str, header: str) -> None:
+        """Adds the cookies in the header of a request, for all paths of its host."""
+        with suppress(CookieError):  # an invalid name
+            self._session(False).cookie_jar.update_cookies(SimpleCookie(header), URL(url, encoded=True).origin())
 
     async def close(self) -> None:
         while self.sessions:
@@ -84,7 +90,10 @@ class Sessions:
                 if self.route.socket
                 else aiohttp.TCPConnector(limit=0, force_close=fresh, resolver=Resolver(), **tls)
             )
-            self.sessions[fresh] = aiohttp.ClientSession(connector=connector, raise_for_status=check_handshake)
+            jar = self._session(False).cookie_jar if fresh else None
+            self.sessions[fresh] = aiohttp.ClientSession(
+                connector=connector, cookie_jar=jar, raise_for_status=check_handshake
+            )
         return self.sessions[fresh]
 
 

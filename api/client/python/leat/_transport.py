@@ -9,7 +9,8 @@ import ssl
 from collections.abc import Callable, Mapping
 from contextlib import AbstractAsyncContextManager, suppress
 from datetime import datetime, timedelta
-from functools import cache, cached_property
+from functools import cache, cached_property, partial
+from importlib import import_module
 from typing import TYPE_CHECKING, Any
 from urllib.parse import quote, urlencode
 
@@ -81,7 +82,10 @@ class Transport:
 
     @cached_property
     def _sessions(self) -> Sessions:
-        return sessions_class()(self._route)
+        import_late("leat._sessions")
+        from leat._sessions import Sessions
+
+        return Sessions(self._route)
 
     async def _send(
         self,
@@ -173,17 +177,14 @@ class Transport:
 
 
 @cache
-def sessions_class() -> type[Sessions]:
-    """Imports aiohttp. A fork waits for that, because its child would inherit a half-imported module and its lock."""
+def import_late(module: str) -> None:
+    """Imports a slow module at its first use.
 
-    def load() -> type[Sessions]:
-        from leat._sessions import Sessions
-
-        return Sessions
-
+    A fork waits for that, because its child would inherit a half-imported module and its lock.
+    """
     if hasattr(os, "register_at_fork"):
-        os.register_at_fork(before=load)
-    return load()
+        os.register_at_fork(before=partial(import_module, module))
+    import_module(module)
 
 
 def is_from_token(error: BaseException) -> bool:

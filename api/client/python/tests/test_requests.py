@@ -128,6 +128,25 @@ def test_a_response_of_a_proxy_is_not_taken_for_the_brokers(call: Callable[..., 
             call(url, "GET", "/")
 
 
+def test_the_cookies_of_a_proxy_go_back_to_it(call: Callable[..., Any]) -> None:
+    def proxy(request: Stub) -> Any:
+        seen.append(request.headers["Cookie"])
+        if request.path == "/login":
+            return 302, {"Set-Cookie": "session=ann; Path=/; HttpOnly", "Location": "/"}, b""
+        if request.path == "/away":
+            return 302, {"Set-Cookie": "session=1", "Location": url.replace("localhost", "127.0.0.1") + "/"}, b""
+        return (200, {}, b"1") if request.path == "/" else (404, {}, b"")
+
+    seen: list[str | None] = []
+    with serving(proxy) as url:
+        url = url.replace("127.0.0.1", "localhost")  # aiohttp takes no cookies from IP addresses
+        assert call(url, "GET", "/away") == call(url, "GET", "/login") == 1
+        with leat.Client(url) as client, pytest.raises(leat.Error, match="404"):
+            client.call("GET", "/login")
+            client.consume("q", print)
+    assert seen == [None, None, None, "session=ann", None, "session=ann", "session=ann"]
+
+
 def test_proxies_are_used_on_request(call: Callable[..., Any], monkeypatch: pytest.MonkeyPatch) -> None:
     def credentials(request: Stub) -> Any:
         return 200, {}, json.dumps(request.headers["Proxy-Authorization"]).encode()
