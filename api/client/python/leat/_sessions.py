@@ -75,10 +75,13 @@ class Sessions:
             address, proxy = URL(url, encoded=True), self.route.proxy(url)
             try:
                 opened = await self._session(False).ws_connect(address, headers=headers, proxy=proxy, max_msg_size=0)
-            except aiohttp.ClientResponseError as error:  # Debian 12's aiohttp raises it in place of check_handshake
+            except aiohttp.ClientResponseError as error:
                 if isinstance(error, aiohttp.ClientHttpProxyError):
                     raise
-                raise unexpected(url, Response(error.status, "instead of a WebSocket", {}, b"")) from error
+                # Only Debian 12's aiohttp gets here with an error status: it does not call check_handshake.
+                failure = unexpected(url, Response(error.status, "instead of a WebSocket", {}, b""))
+                failure.retryable |= error.status < 400  # such as a proxy's maintenance page
+                raise failure from error
         return Socket(opened)
 
     def _session(self, fresh: bool) -> aiohttp.ClientSession:

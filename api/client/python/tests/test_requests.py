@@ -128,6 +128,13 @@ def test_a_response_of_a_proxy_is_not_taken_for_the_brokers(call: Callable[..., 
             call(url, "GET", "/")
 
 
+@pytest.mark.parametrize("page", [(200, {}, b"<h1>Back soon</h1>"), (302, {}, b""), (503, {}, b"")])
+def test_a_first_connection_outlasts_a_maintenance_page(page: Any) -> None:
+    responses = iter([page, (404, {}, b"")])
+    with serving(lambda _: next(responses)) as url, leat.Client(url) as client, pytest.raises(leat.Error, match="404"):
+        client.consume("q", print)
+
+
 def test_the_cookies_of_a_proxy_go_back_to_it(call: Callable[..., Any]) -> None:
     def proxy(request: Stub) -> Any:
         seen.append(request.headers["Cookie"])
