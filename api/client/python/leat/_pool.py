@@ -123,7 +123,15 @@ class Pool:
     def exchange(self, request: Request, fresh: bool) -> Response:
         # gevent's sockets work only in the thread that has made them.
         place = urlsplit(request.url)[:2], socket.socket.__module__ != "socket" and get_native_id()
-        connection = (None if fresh else self._borrow(place)) or Connection(self.route, request.url, place)
+        if not fresh and (connection := self._borrow(place)):
+            try:
+                return self._exchange(connection, request)
+            except Stale:
+                if request.method not in ("PUT", "DELETE"):  # they are idempotent, and aiohttp repeats them too
+                    raise
+        return self._exchange(Connection(self.route, request.url, place), request)
+
+    def _exchange(self, connection: Connection, request: Request) -> Response:
         sock, reusable = connection.sock, False
         try:
             if sock is None:

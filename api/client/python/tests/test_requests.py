@@ -33,7 +33,10 @@ class Stub(BaseHTTPRequestHandler):
 
     def respond(self) -> None:
         self.body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
-        status, headers, body = self.server.respond(self)
+        if (response := self.server.respond(self)) is None:
+            self.close_connection = True
+            return
+        status, headers, body = response
         with suppress(OSError):  # the client may have left
             self.send_response(status)
             for name, value in {**headers, "Content-Length": str(len(body))}.items():
@@ -152,6 +155,21 @@ def test_the_cookies_of_a_proxy_go_back_to_it(call: Callable[..., Any]) -> None:
             client.call("GET", "/login")
             client.consume("q", print)
     assert seen == [None, None, None, "session=ann", None, "session=ann", "session=ann"]
+
+
+def test_only_idempotent_writes_are_repeated_on_a_stale_connection() -> None:
+    used: set[Stub] = set()
+
+    def once_per_connection(request: Stub) -> Any:
+        stale = request in used
+        used.add(request)
+        return None if stale else echo(request)
+
+    with serving(once_per_connection) as url, leat.Client(url) as client:
+        for method in "GET", "PUT", "DELETE":
+            assert client.call(method, "/")[0] == method
+        with pytest.raises(leat.Error, match="connection_lost"):
+            client.call("POST", "/")
 
 
 def test_proxies_are_used_on_request(call: Callable[..., Any], monkeypatch: pytest.MonkeyPatch) -> None:
