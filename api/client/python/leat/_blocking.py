@@ -8,8 +8,8 @@ import math
 import threading
 import time
 from collections import deque
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
+from contextlib import AbstractAsyncContextManager, ExitStack, asynccontextmanager, contextmanager, suppress
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -47,6 +47,16 @@ async def timeout(seconds: float) -> AsyncIterator[None]:
         deadline.reset(before)
 
 
+@contextmanager
+def released(lock: threading.RLock) -> Iterator[None]:
+    """Releases a lock for a while, if this thread holds it."""
+    with ExitStack() as afterwards:
+        with suppress(RuntimeError):
+            lock.release()
+            afterwards.callback(lock.acquire)
+        yield
+
+
 class BlockingClient(AsyncClient):
     """What a Client has in one process, until it is closed. Threads may share it."""
 
@@ -62,8 +72,8 @@ class BlockingClient(AsyncClient):
         self.loop: LoopThread | None = None
         # The locks are reentrant, because a signal handler may call the client.
         self.loop_lock, self.token_lock, self.publish_lock, self.close_lock = (threading.RLock() for _ in range(4))
-        self.shared: dict[str, SharedPublisher] = {}
-        """by channel"""
+        self.shared: dict[str | Publication, SharedPublisher] = {}
+        """by channel, or by the publication of a caller who sends alone"""
 
     def in_loop(self, call: Callable[[AsyncClient], Awaitable[T]]) -> T:
         """Makes a call that needs an event loop, and waits for it."""
@@ -78,7 +88,9 @@ class BlockingClient(AsyncClient):
         with self.loop_lock:
             loop, self.loop = self.loop, None
         if loop:
-            loop.close()  # outside the lock, because it waits for handlers, which may call this client
+            # It waits for handlers, which may call this client. A signal may have interrupted the token function.
+            with released(self.token_lock):
+                loop.close()
 
     def disconnect(self) -> None:
         """Waits for pending publishes, and briefly for other calls. Then it ends them."""
@@ -131,20 +143,22 @@ class BlockingClient(AsyncClient):
             return token()
 
     async def _publish(self, channel: str, publication: Publication) -> Published:
-        # A nested call, as from a signal handler, must not wait for the one that it has interrupted.
-        nested = self.callers.count(threading.get_ident()) > 1
-        shared, lock = ({}, threading.RLock()) if nested else (self.shared, self.publish_lock)
+        # Others must not depend on the main thread, where a signal handler may raise, or wait for them. A nested call,
+        # as from a log handler, must not wait for the one that it has interrupted.
+        me = threading.get_ident()
+        alone = me == threading.main_thread().ident or self.callers.count(me) > 1
+        key, lock = (publication, threading.RLock()) if alone else (channel, self.publish_lock)
         publisher = None
         try:
             with lock:
-                publisher = shared[channel] = shared.get(channel) or SharedPublisher(self, channel, lock)
+                publisher = self.shared[key] = self.shared.get(key) or SharedPublisher(self, channel, lock)
                 publisher.enqueue(publication)
             while batch := publisher.await_turn(publication):
                 await publisher.send(batch)
         finally:
             with lock:
                 if publisher and publisher.leave(publication):
-                    shared.pop(channel, None)
+                    self.shared.pop(key, None)
         return publication.result()
 
 
@@ -216,7 +230,7 @@ class SharedPublisher(Publisher):
         try:
             return await super()._post(batch)
         except BaseException as error:
-            # Ctrl-C or a timeout concerns only the sender. For the others, the response is lost.
+            # A timeout, or the kill of a greenlet, concerns only the sender. For the others, the response is lost.
             if not isinstance(error, Error) and not is_from_token(error):
                 for publication in batch:
                     self._settle(publication, connection_lost(error))

@@ -12,7 +12,7 @@ import subprocess
 import threading
 import time
 from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import contextmanager, suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
@@ -23,6 +23,7 @@ import pytest
 from conftest import Broker
 
 import leat
+from leat._pool import Connection
 
 
 class Stub(BaseHTTPRequestHandler):
@@ -202,8 +203,7 @@ class Gate:
     def __call__(self, request: Stub) -> Any:
         payloads = [message["payload"] for message in json.loads(request.body)["messages"]]
         self.batches.append(payloads)
-        if "signal" not in payloads:
-            assert self.passes.acquire(timeout=60)
+        assert self.passes.acquire(timeout=60)
         return 200, {}, json.dumps({"messages": [{"messageId": payload} for payload in payloads]}).encode()
 
 
@@ -226,30 +226,73 @@ def test_threads_share_a_request_and_close_waits_for_it() -> None:
     assert [sorted(batch) for batch in gate.batches] == [[0], list(range(1, 10))]
 
 
-def test_an_interrupted_sender_fails_alone() -> None:
-    """The signal's handler publishes too, while its thread has the turn."""
+def test_an_interrupted_sender_fails_alone(monkeypatch: pytest.MonkeyPatch) -> None:
+    """As at a Timeout of gevent. The request may have arrived, so only a message with a dedup id is sent again."""
 
-    def interrupt(*_: object) -> None:
-        client.publish("q", "signal")
-        raise LookupError("a time limit")
+    class Timeout(BaseException):
+        pass
 
-    def publish_behind() -> Any:
+    def exchange(*arguments: Any) -> Any:
+        response = original(*arguments)
+        if len(gate.batches) == 2:
+            raise Timeout
+        return response
+
+    gate, original = Gate(), Connection.exchange
+    monkeypatch.setattr(Connection, "exchange", exchange)
+    with serving(gate) as url, leat.Client(url) as client, ThreadPoolExecutor(5) as threads:
+        threads.submit(client.publish, "q", 0)
         until(lambda: gate.batches)
-        return client.publish("q", 2)["messageId"]
+        calls = {n: threads.submit(client.publish, "q", n, dedup_id=None if n < 3 else "") for n in range(1, 5)}
+        until(lambda: waiting(client) == 5)
+        gate.passes.release(3)
+        errors = {n: call.exception() for n, call in calls.items()}
+    [sender] = (n for n, error in errors.items() if isinstance(error, Timeout))
+    assert sorted(gate.batches[2]) == [n for n in (1, 2) if n != sender] == [n for n in errors if not errors[n]]
+    assert all(isinstance(error := errors[n], leat.Error) and error.uncertain for n in {3, 4} - {sender})
 
-    def send_signal() -> None:
-        until(lambda: waiting(client) == 2)
-        signal.pthread_kill(main, signal.SIGUSR1)
 
-    gate, main, before = Gate(), threading.get_ident(), signal.signal(signal.SIGUSR1, interrupt)
-    with serving(gate) as url, leat.Client(url) as client, ThreadPoolExecutor(2) as threads:
-        behind, _ = threads.submit(publish_behind), threads.submit(send_signal)
-        with pytest.raises(LookupError, match="a time limit"):
-            client.publish("q", 1)
+@pytest.mark.parametrize("during", ["request", "token"])
+def test_a_signal_handler_may_publish_and_close(broker: Broker, name: str, during: str, monkeypatch: Any) -> None:
+    """The signal interrupts a publish, and close waits for a handler that publishes to the same channel."""
+
+    def signal_at(step: str) -> None:
+        if step == during and threading.current_thread() is threading.main_thread() and not signalled.is_set():
+            signal.raise_signal(signal.SIGUSR1)
+
+    def on_signal(*_: object) -> None:
+        signalled.set()
+        client.publish(out, "signal")
+        client.close()
+
+    def handle(_: leat.Message) -> None:
+        began.set()
+        assert signalled.wait(60)
+        published = threads.submit(client.publish, out, "handler")
+        results.append(bool(wait([published], timeout=30).done))
+
+    def token() -> str:
+        signal_at("token")
+        return ""
+
+    def exchange(*arguments: Any) -> Any:
+        signal_at("request")
+        return original(*arguments)
+
+    began, signalled, results, out = threading.Event(), threading.Event(), list[bool](), name + ".out"
+    original, before = Connection.exchange, signal.signal(signal.SIGUSR1, on_signal)
+    with leat.Client(broker.url) as setup, leat.Client(broker.url, token=token) as client:
+        setup.declare(name)
+        setup.declare(out)
+        setup.publish(name, 1)
+        with ThreadPoolExecutor(2) as threads:
+            threads.submit(client.consume, name, handle)
+            assert began.wait(60)
+            monkeypatch.setattr(Connection, "exchange", exchange)
+            client.publish(out, "main")
         signal.signal(signal.SIGUSR1, before)
-        gate.passes.release(2)
-        assert behind.result() == 2
-    assert gate.batches == [[1], ["signal"], [2]]
+        assert results == [True]
+        assert setup.call("GET", "/v1/channels/{name}", name=out)["counts"]["ready"] == 3
 
 
 def test_close_ends_the_calls_of_other_threads(broker: Broker, name: str) -> None:
