@@ -37,7 +37,7 @@ class Standby(int):
 
     def register(self) -> None:
         """Has no effect outside the main thread, or without the C API."""
-        with suppress(ImportError, AttributeError, ValueError):
+        with suppress(Exception):  # PyPy lacks pythonapi, and a static build or an audit hook refuses ctypes
             import ctypes
 
             address, api = ctypes.c_void_p, ctypes.pythonapi

@@ -161,6 +161,21 @@ def test_sigterm_ends_a_program_that_does_more_than_consume(start: Start, client
     assert program.end() == (-signal.SIGTERM, ["handled"], "")
 
 
+def test_without_ctypes_sigterm_keeps_its_default_action(start: Start, client: leat.Client, name: str) -> None:
+    client.publish(name, 1)
+    program = start(
+        """
+        def handle(message):
+            os.kill(os.getpid(), signal.SIGTERM)
+            time.sleep(600)
+
+        threading.Thread(target=client.consume, args=(QUEUE, handle)).start()
+        """,
+        first="import os, sys; sys.addaudithook(lambda event, _: event == 'ctypes.dlopen' and os.close(-1))\n",
+    )
+    assert program.end() == (-signal.SIGTERM, [], "")
+
+
 def test_a_program_keeps_its_own_handler_of_sigterm(start: Start, client: leat.Client, name: str) -> None:
     client.publish(name, 1)
     program = start("""
