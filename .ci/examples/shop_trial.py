@@ -57,7 +57,7 @@ def wait_until(what: str, condition: Callable[[], object], check: Callable[[], N
         check()
         if time.monotonic() > deadline:
             raise Failure(f"waited in vain until {what}")
-        time.sleep(0.05)
+        time.sleep(0.1)
 
 
 def status_of(url: str) -> int | None:

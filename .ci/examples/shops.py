@@ -84,7 +84,7 @@ def lint(folders: list[Path]) -> None:
 
 def try_as_a_reader(folder: Path) -> None:
     """Runs ../shop run, places an order, and stops it."""
-    ports = {"PORT": free_port(), "LEAT_PORT": free_port(), "PAYMENTS_URL": f"http://127.0.0.1:{free_port()}/charges"}
+    ports = {"PORT": free_port(), "BROKER_PORT": free_port(), "PAYMENTS_URL": f"http://127.0.0.1:{free_port()}/charges"}
     environment = os.environ | {name: str(value) for name, value in ports.items()}
     ann = f"http://127.0.0.1:{ports['PORT']}/customers/ann"
     with tempfile.TemporaryFile("w+") as log:
