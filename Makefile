@@ -195,6 +195,10 @@ amqp: postgres ## make random calls to a RabbitMQ and to Leat, and compare the r
 shovel: build postgres ## move a queue from a RabbitMQ to Leat with the commands of the manual; needs pika
 	.ci/rabbitmq sh -c '.ci/restartable /usr/bin/python3 api/amqp/testdata/clients/shovel_move.py "$$AMQP_URL"'
 
+.PHONY: shops
+shops: ## test the example applications, also under faults: make shops SHOPS='django gorm'
+	@.ci/shops $(SHOPS)
+
 .PHONY: test-network
 test-network: ## test the clients behind a proxy that delays, goes silent and cuts: make test-network SEED=7
 	LEAT_FAULTS=$(SEED) .ci/clients
@@ -226,6 +230,7 @@ test-hostile: wal2json ## run the guarantee tests without superuser, on aged dat
 .PHONY: faults
 faults: wal2json ## plant faults, one at a time, and show that make test finds each
 	.ci/faults $(FAULTS)
+	$(if $(FAULTS),,.ci/shops --faults)
 
 .PHONY: bench
 bench: postgres ## run the benchmarks
