@@ -10,6 +10,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -28,7 +29,8 @@ type farm struct {
 	broker  *commands.Broker
 	sockets *ws.Server
 	url     string
-	stop    func() // shuts down as leat serve does
+	closed  atomic.Int32 // connections that have ended
+	stop    func()       // shuts down as leat serve does
 }
 
 func newFarm(t testing.TB, pool *pgxpool.Pool, config ws.Config) *farm {
@@ -68,7 +70,7 @@ func (f *farm) serve(w http.ResponseWriter, r *http.Request) {
 	}
 	request.Lease, _ = time.ParseDuration(query.Get("lease"))
 	w.Header().Set("X-Request-Id", "the-id")
-	if err := f.sockets.Consume(context.Background(), w, r, request, func(ws.Summary) {}); err != nil {
+	if err := f.sockets.Consume(context.Background(), w, r, request, func(ws.Summary) { f.closed.Add(1) }); err != nil {
 		http.Error(w, err.Error(), http.StatusTeapot)
 	}
 }

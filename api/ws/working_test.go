@@ -82,6 +82,41 @@ func TestStalledConsumer(t *testing.T) {
 	require.Len(t, p.settle("extend", "", held[1]).Failed, 1)
 }
 
+// A handler can block the report of its own start. Its message is spared at first, but does not come back for ever.
+func TestStallBeforeTheStartIsReported(t *testing.T) {
+	t.Parallel()
+	for name, test := range map[string]struct {
+		spared  int
+		wakesUp bool
+	}{"the report comes late": {1, true}, "the worker hangs": {2, false}} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			f := newFarm(t, dbtest.New(t), ws.Config{})
+			f.declare("q", commands.Standard, commands.PolicyPatch{Lease: new(time.Hour), MaxDeliveries: new(1)})
+			f.publish("q", "poison")
+			stall := func(lease string) (*puller, []api.Delivery) {
+				p := f.consume("/q?lease=" + lease)
+				p.send(`{"type":"working"}`)
+				held := p.take(1)
+				p.send(`{"type":"flow","paused":true}`)
+				return p, held
+			}
+			for i := range test.spared {
+				p, held := stall("5s")
+				p.expect(api.FrameRevoked)
+				f.waitStates("ready:1")
+				if test.wakesUp {
+					p.work(held, nil)
+				}
+				_ = p.conn.CloseNow()
+				require.Eventually(t, func() bool { return int(f.closed.Load()) > i }, timeout, 10*time.Millisecond)
+			}
+			stall("2s")
+			f.waitStates("dead:1")
+		})
+	}
+}
+
 // A consumer that wakes up just after its leases have ended cannot keep the messages behind the expired one of a FIFO key.
 func TestLateExtensionOfPrefetchedMessages(t *testing.T) {
 	t.Parallel()

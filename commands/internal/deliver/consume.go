@@ -77,6 +77,7 @@ type Consumer struct {
 	operatorReleasing  bool         // an operator is still releasing this consumer's messages, so deliveries stay paused
 	liveness           liveness
 	longHeld           longHeldDeliveries
+	stall              stall
 	reportsStarts      bool          // Started has been called
 	prefetchCheck      *time.Timer   // runs checkPrefetched; nil while there is nothing to check
 	waitingInNext      bool          // Next is running
@@ -296,6 +297,8 @@ func (c *Consumer) acceptDeliveries(w *waiter) bool {
 	timeout := c.ProcessingTimeout()
 	end := leaseEnd{at: w.leaseEnd, isProcessingTimeout: timeout > 0 && timeout <= w.req.Lease}
 	c.outstanding.addDeliveries(w.deliveries, end)
+	c.outstanding.start(c.deliverer.stallStrikes.chargeable(w.deliveries))
+	c.stall = stall{}
 	c.schedulePrefetchCheck()
 	return true
 }
@@ -391,6 +394,7 @@ func (c *Consumer) Close() {
 	receipts := c.outstanding.all()
 	closed := c.closed
 	c.closed = true
+	c.strikeUnexplainedStall()
 	if c.prefetchCheck != nil {
 		c.prefetchCheck.Stop()
 	}

@@ -23,6 +23,7 @@ func (c *Consumer) Started(receipts []eventstore.Receipt) {
 	c.reportsStarts = true
 	before := c.slotsByBytes()
 	c.outstanding.start(receipts)
+	c.strikeLateStarts(receipts)
 	if c.slotsByBytes() > before {
 		c.signalWindowChanged()
 	}
@@ -73,6 +74,7 @@ func (c *Consumer) releaseOverduePrefetched() {
 	overdue := c.prefetched(func(h heldDelivery) bool { return !h.clientDeadline.IsZero() && !now.Before(h.clientDeadline) })
 	if len(overdue) > 0 {
 		c.outstanding.remove(overdue)
+		c.noteSpared(overdue)
 		c.recordRevocation(overdue, false)
 		c.suspectSilence()
 		c.signalWindowChanged()

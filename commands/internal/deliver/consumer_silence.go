@@ -33,6 +33,7 @@ func (c *Consumer) expireLeases(now time.Time) time.Time {
 	next, timedOut := c.outstanding.expire(now)
 	c.recordRevocation(timedOut, true)
 	if c.outstanding.len() < before {
+		c.stall.explained = true
 		c.suspectSilence()
 	}
 	return next

@@ -20,6 +20,7 @@ type Deliverer struct {
 	env               *core.Env
 	usageTracker      *usage.Tracker
 	registry          consumerRegistry
+	stallStrikes      stallStrikes
 	registryScan      quiet.Scan                  // skips scans of leat.queue_uses while the log is idle; used only by reconcileConsumers
 	sharedTxBatcher   *batch.Coalescer[batch.Job] // batches acks and fast delivery queries into shared transactions
 	blockedAckSlots   chan struct{}               // semaphore for transactions of acks that are blocked by a lock
