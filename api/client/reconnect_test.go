@@ -85,3 +85,28 @@ func TestRepeatedMessagesDoNotBlockTheWindow(t *testing.T) {
 	require.Eventually(t, func() bool { return got.len() >= 60 }, timeout, time.Millisecond)
 	got.each(t, 60)
 }
+
+// A subscription without a point reconnects although a few messages wait for a slow handler.
+func TestSlowHandlerDoesNotDelayReconnect(t *testing.T) {
+	t.Parallel()
+	r := newRiver(t)
+	r.publish(0, 5)
+	var got seen
+	reconnected, connections := make(chan struct{}), 0
+	config := client.SubscribeConfig{From: "earliest", Concurrency: 2, OnSubscribed: func(api.SubscribedFrame) {
+		if connections++; connections == 2 {
+			close(reconnected)
+		}
+	}}
+	r.subscribe(t, config, func(ctx context.Context, m client.Message) error {
+		got.add(m)
+		select {
+		case <-reconnected:
+		case <-ctx.Done():
+		}
+		return nil
+	})
+	require.Eventually(t, func() bool { return got.len() > 0 }, timeout, time.Millisecond)
+	r.proxy.cut()
+	require.Eventually(t, func() bool { return got.len() == 5 }, timeout, time.Millisecond)
+}

@@ -186,7 +186,7 @@ func (c *Client) subscribe(ctx context.Context, stream string, config SubscribeC
 
 	err := c.keepConnected(running, reconnectSpec{
 		nextRequest: s.connectRequest, failFast: s.config.FailFast, idleTimeout: s.config.Silence, onDisconnect: s.config.OnLost, logger: slog.With("stream", s.stream),
-		prepare: s.awaitEmptyBuffer, downgrade: s.omitNewestParameter,
+		prepare: s.awaitRoom, downgrade: s.omitNewestParameter,
 		runSession: func(sock *socket) (bool, error) { return s.runSession(running, sock) },
 	})
 	if err != nil {
@@ -202,15 +202,15 @@ func (c *Client) subscribe(ctx context.Context, stream string, config SubscribeC
 	return err
 }
 
-// awaitEmptyBuffer waits until no message waits for a handler, unless the subscription has a point. Without one, the next
-// connection begins after the received messages, and would add another window to them.
-func (s *subscription) awaitEmptyBuffer(ctx context.Context) {
+// awaitRoom waits while the buffer is crowded, unless the subscription has a point. Without one, the next connection begins
+// after the received messages, and would add another window to them.
+func (s *subscription) awaitRoom(ctx context.Context) {
 	for s.config.Point == "" {
 		s.mu.Lock()
-		buffered := len(s.entries)
+		crowded := s.isBufferCrowded()
 		s.acksAtOnce = true // makes the handlers signal wakeWriter
 		s.mu.Unlock()
-		if buffered <= s.config.Concurrency {
+		if !crowded {
 			return
 		}
 		select {
@@ -219,6 +219,19 @@ func (s *subscription) awaitEmptyBuffer(ctx context.Context) {
 			return
 		}
 	}
+}
+
+// isBufferCrowded reports whether the buffer holds more than half a window. A few messages behind a slow handler must not
+// keep the other handlers from getting new ones. The caller holds mu.
+func (s *subscription) isBufferCrowded() bool {
+	count, bytes := 0, 0
+	for i := range s.entries {
+		if m := s.entries[i].message; m != nil {
+			count++
+			bytes += len(m.Bytes()) + len(m.Headers)
+		}
+	}
+	return count > s.config.Concurrency && (count > s.config.Window/2 || bytes > s.config.WindowBytes/2)
 }
 
 // omitNewestParameter stops sending a parameter that older brokers refuse, and reports whether there was one left.
