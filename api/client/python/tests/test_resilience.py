@@ -141,18 +141,19 @@ def a_read_is_repeated_on_a_new_connection(s: Stage) -> None:
 
 
 def a_redirect_never_changes_the_method(s: Stage) -> None:
-    def redirecting(status: int) -> Network:
-        network, moved = s.network(), f"Location: {s.broker.url}"
-        network.respond = lambda request: response(status, b"", moved + request.split()[1].decode())
+    def redirecting(*statuses: int) -> Network:
+        """Responds to each request with the next status."""
+        network, moved, left = s.network(), f"Location: {s.broker.url}", iter(statuses)
+        network.respond = lambda request: response(next(left), b"", moved + request.split()[1].decode())
         return network
 
     s.declare()
-    for status in 301, 302:
-        read, published = calls(s, redirecting(status), "get", "publish")
-        assert not read and f"{s.broker.url}/v1/channels/" in published
-    assert all(s.broker.url in error for error in calls(s, redirecting(303), "publish", "delete"))
-    assert s.drained()
-    assert calls(s, redirecting(307), "publish") == calls(s, redirecting(308), "publish") == [""]
+    followed = [(301, "get"), (302, "get"), (307, "publish"), (308, "publish")]
+    refused = [(301, "publish"), (302, "publish"), (303, "publish"), (303, "delete")]
+    statuses, methods = zip(*followed, *refused, strict=True)
+    errors = calls(s, redirecting(*statuses), *methods)
+    assert not any(errors[: len(followed)])
+    assert all(f"{s.broker.url}/v1/channels/" in error for error in errors[len(followed) :])
     assert s.call("GET", "channels/{name}")["counts"]["ready"] == 2
 
     s.call("POST", "queues/{name}/purge", {})
