@@ -2,6 +2,7 @@ from __future__ import annotations
 
 import asyncio
 import functools
+import itertools
 import uuid
 from collections import deque
 from collections.abc import Callable, Mapping
@@ -52,9 +53,10 @@ class Subscription(Reader):
         self.leaving: set[str] = set()
         """lost leases whose partitions wait for this member's handlers"""
         self.parameters["window"] = WINDOW
-        if (window_bytes := self.parameters.get("windowBytes")) is None:
+        if self.parameters.get("windowBytes") is None:
             self.parameters["windowBytes"] = max(8, 2 * work.concurrency) << 20
-        elif window_bytes < 1:
+        self.window_bytes: int = self.parameters["windowBytes"]
+        if self.window_bytes < 1:
             raise ValueError("window_bytes must be at least 1")
         self.window_full = False
         """whether bytes have filled the window of this connection, so that the broker waits for each ack"""
@@ -151,7 +153,10 @@ class Subscription(Reader):
 
     async def await_room(self) -> None:
         # Without a point, a new connection continues after the buffered messages, and would add a window to them.
-        while not self.point and (self.ready or any(self.behind.values())) and not self.stopped.done():
+        while not self.point and not self.stopped.done():
+            sizes = [len(item.message.raw) for item in itertools.chain(self.ready, *self.behind.values())]
+            if len(sizes) <= WINDOW // 2 and sum(sizes) <= self.window_bytes // 2:
+                return
             self.changed.clear()
             await self.changed.wait()
 

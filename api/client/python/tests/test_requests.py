@@ -13,7 +13,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor, wait
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
@@ -21,6 +21,7 @@ from urllib.parse import urlsplit
 
 import pytest
 from conftest import Broker
+from network import Network
 
 import leat
 from leat._pool import Connection
@@ -218,10 +219,10 @@ def test_threads_share_a_request_and_close_waits_for_it() -> None:
         until(lambda: gate.batches)
         published += [threads.submit(client.publish, "q", n) for n in range(1, 10)]
         until(lambda: waiting(client) == 10)
-        closing = threads.submit(client.close)
+        closed = threads.submit(client.close)
         until(lambda: not client._by_process)
         gate.passes.release(2)
-        closing.result()
+        closed.result()
         assert [each.result()["messageId"] for each in published] == list(range(10))
     assert [sorted(batch) for batch in gate.batches] == [[0], list(range(1, 10))]
 
@@ -310,6 +311,26 @@ def test_close_ends_the_calls_of_other_threads(broker: Broker, name: str) -> Non
             request.result()
         with pytest.raises(leat.Error, match="timeout: no reply"):  # and the client connects again
             client.request(name, 2, timeout=0.1)
+
+
+def test_a_slow_key_does_not_keep_a_subscription_from_reconnecting(broker: Broker, name: str) -> None:
+    other, in_time = threading.Event(), list[bool]()
+
+    def handle(message: leat.Message) -> None:
+        if message.payload == "slow":
+            network.cut()
+            direct.publish(name, "other", key="bob")
+            in_time.append(other.wait(30))
+            raise leat.Stop
+        other.set()
+
+    with leat.Client(broker.url) as direct, closing(Network(broker.port)) as network:
+        direct.declare(name, kind="stream")
+        messages = [{"payload": payload, "routingKey": "ann"} for payload in ("slow", "behind")]
+        direct.call("POST", "/v1/channels/{name}/messages", {"messages": messages}, name=name)
+        with leat.Client(network.url) as client:
+            client.subscribe(name, handle, start="earliest", concurrency=2)
+    assert in_time == [True]
 
 
 def test_the_programs_functions_run_outside_the_event_loop(broker: Broker, name: str) -> None:
