@@ -86,27 +86,31 @@ var stages = []struct {
 	{"^stream", 6},
 }
 
-// pageRows are the rows of the performance page.
-var pageRows = []comparison{
+// leadingRows open the performance page: a user would choose a system by them.
+var leadingRows = []comparison{
 	{"publish-1", "amqp", "rabbitmq", throughput, 0.9},
-	{"publish-8", "amqp", "rabbitmq", throughput, 1.1},
 	{"publish-64", "amqp", "rabbitmq", throughput, 1.5},
 	{"batches", "amqp", "rabbitmq", throughput, 2},
 	{"drain-1", "amqp", "rabbitmq", throughput, 0},
 	{"drain-100", "amqp", "rabbitmq", throughput, 0},
 	{"mixed", "amqp", "rabbitmq", throughput, 1.1},
 	{"steady", "amqp", "rabbitmq", latency, 1.3},
-	{"steady", "amqp", "rabbitmq", cpu, 1.4},
-	{"drain-1", "http", "postgresql", throughput, 0.8},
 	{"stream-1", "http", "jetstream", throughput, 0},
 	{"stream-100", "http", "jetstream", throughput, 0},
+	{"append-64", "http", "messagedb", throughput, 0},
+	{"command-8", "http", "messagedb", throughput, 0},
+	{"load", "http", "messagedb", throughput, 0.3},
+}
+
+// furtherRows follow in a second table of the page.
+var furtherRows = []comparison{
+	{"publish-8", "amqp", "rabbitmq", throughput, 1.1},
+	{"steady", "amqp", "rabbitmq", cpu, 1.4},
+	{"drain-1", "http", "postgresql", throughput, 0.8},
 	{"stream-1", "http", "messagedb", throughput, 0},
 	{"stream-100", "http", "messagedb", throughput, 0},
 	{"append-8", "http", "messagedb", throughput, 0},
-	{"append-64", "http", "messagedb", throughput, 0},
-	{"command-8", "http", "messagedb", throughput, 0},
 	{"command-64", "http", "messagedb", throughput, 1},
-	{"load", "http", "messagedb", throughput, 0.3},
 	{"load-closed", "http", "messagedb", throughput, 0},
 	{"audit-queue", "log-10x", "log-1x", latency, 2},
 	{"audit-key", "log-10x", "log-1x", latency, 2},
@@ -122,6 +126,10 @@ var pageRows = []comparison{
 	{"features-100", "all-standard", "bare", cpu, 2.5},
 	{"features-1", "all-fifo", "bare", cpu, 1.4},
 	{"features-100", "all-fifo", "bare", cpu, 2.5},
+}
+
+// releaseRows compare Leat with its last release, so they are not on the page.
+var releaseRows = []comparison{
 	{"load", "http", "http-release", cpu, 0.6},
 	{"load-closed", "http", "http-release", cpu, 0.7},
 	{"drain-100", "fifo", "fifo-release", throughput, noRegression},
@@ -130,12 +138,15 @@ var pageRows = []comparison{
 	{"idle", "http", "http-release", transactions, 12},
 }
 
+// mainRows get extra turns first. The other rows only check for regressions.
+var mainRows = slices.Concat(leadingRows, furtherRows, releaseRows)
+
 // noRegression is the least that Leat has to keep of the last release's performance.
 const noRegression = 0.9
 
-// comparisons returns the rows of the page, and then compares each of their workloads with the last release.
+// comparisons returns the main rows, and then compares each of their workloads with the last release.
 func comparisons() []comparison {
-	rows := slices.Clone(pageRows)
+	rows := slices.Clone(mainRows)
 	withRelease := func(workload, way string, m measure) {
 		row := comparison{workload, way, way + "-release", m, noRegression}
 		if m != throughput {
@@ -145,7 +156,7 @@ func comparisons() []comparison {
 			rows = append(rows, row)
 		}
 	}
-	for _, c := range pageRows {
+	for _, c := range mainRows {
 		withRelease(c.workload, strings.Replace(c.of, "log-10x", "log-1x", 1), c.measure) // a second long log would take minutes to fill
 		if c.to == "rabbitmq" {
 			withRelease(c.workload, "http", c.measure)
@@ -190,9 +201,9 @@ func BenchmarkCompare(b *testing.B) {
 		m.save(b, rows) // an interrupted run keeps its finished stages
 		a.b.cleanUp()
 	}
-	fmt.Print("\n", m.table(rows, true), m.summary(rows))
+	fmt.Print("\n", m.table(rows, true), m.conditions(rows), m.regressions(rows))
 	if *comparePage != "" {
-		m.updatePage(b, rows)
+		m.updatePage(b)
 	}
 	require.Empty(b, slices.DeleteFunc(rows, func(c comparison) bool {
 		_, _, ratio := c.outcome(m.results)
@@ -231,7 +242,7 @@ func (m *contest) play(rows []comparison, until time.Time) {
 		return ratio.n
 	}
 	rank := func(c comparison) int {
-		if c.onPage() && c.aimResult(m.results) == verdictUnclear {
+		if c.isMain() && c.aimResult(m.results) == verdictUnclear {
 			return taken(c) / 2 // these matter most
 		}
 		return taken(c)

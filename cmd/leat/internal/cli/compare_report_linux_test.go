@@ -50,7 +50,7 @@ func (c comparison) name() string {
 
 func (c comparison) String() string { return c.name() }
 
-func (c comparison) onPage() bool { return slices.Contains(pageRows, c) }
+func (c comparison) isMain() bool { return slices.Contains(mainRows, c) }
 
 func (c comparison) labels() (work, ratio string) {
 	work = workloadNamed(c.workload).title
@@ -94,19 +94,26 @@ func (m *contest) table(rows []comparison, aims bool) string {
 	return text.String()
 }
 
-// summary says how the rows were measured, and how many of them show a regression.
-func (m *contest) summary(rows []comparison) string {
+// conditions says how the rows were measured.
+func (m *contest) conditions(rows []comparison) string {
 	var taken []int
-	checks := map[verdict]int{}
 	for _, c := range rows {
 		_, _, ratio := c.outcome(m.results)
-		if taken = append(taken, ratio.n); c.aim == noRegression && strings.HasSuffix(c.to, "-release") || !c.onPage() {
+		taken = append(taken, ratio.n)
+	}
+	return fmt.Sprintf("\nMeasured in %d to %d turns of %s each, on %d cores (%s).\n",
+		slices.Min(taken), slices.Max(taken), *compareTurn, runtime.NumCPU(), processorName())
+}
+
+// regressions counts the results of the checks against the last release.
+func (m *contest) regressions(rows []comparison) string {
+	checks := map[verdict]int{}
+	for _, c := range rows {
+		if c.aim == noRegression && strings.HasSuffix(c.to, "-release") || !c.isMain() {
 			checks[c.aimResult(m.results)]++
 		}
 	}
-	return fmt.Sprintf("\nMeasured in %d to %d turns of %s each, on %d cores (%s).\n"+
-		"Of the checks for at least %g of the last release's performance, %d pass, %d fail and %d are unclear.\n",
-		slices.Min(taken), slices.Max(taken), *compareTurn, runtime.NumCPU(), processorName(),
+	return fmt.Sprintf("Of the checks for at least %g of the last release's performance, %d pass, %d fail and %d are unclear.\n",
 		noRegression, checks[verdictMet], checks[verdictMissed], checks[verdictUnclear])
 }
 
@@ -150,27 +157,34 @@ func (m *contest) chart(rows []comparison) string {
 	return svg.String() + "</svg>\n"
 }
 
-// comparisonPlace is the part of the performance page that make compare writes.
-var comparisonPlace = regexp.MustCompile(`(?s)(<!-- make compare: begin -->\n).*(<!-- make compare: end -->)`)
+// replaceMarked replaces the text between the page's two markers of the given name.
+func replaceMarked(tb testing.TB, page, name, text string) string {
+	tb.Helper()
+	begin, end := "<!-- "+name+": begin -->\n", "<!-- "+name+": end -->"
+	before, rest, _ := strings.Cut(page, begin)
+	_, after, found := strings.Cut(rest, end)
+	require.True(tb, found, "the page lacks the markers of %q", name)
+	return before + begin + "\n" + text + "\n" + end + after
+}
 
 // save writes the table and the chart of all rows.
 func (m *contest) save(b *testing.B, rows []comparison) {
 	b.Helper()
 	require.NoError(b, os.MkdirAll(*compareOut, 0o755))
-	require.NoError(b, os.WriteFile(filepath.Join(*compareOut, "compare.md"), []byte(m.table(rows, true)+m.summary(rows)), 0o644))
+	require.NoError(b, os.WriteFile(filepath.Join(*compareOut, "compare.md"), []byte(m.table(rows, true)+m.conditions(rows)+m.regressions(rows)), 0o644))
 	require.NoError(b, os.WriteFile(filepath.Join(*compareOut, "compare.svg"), []byte(m.chart(rows)), 0o644))
 }
 
-// updatePage writes the pageRows into the manual, without their aims.
-func (m *contest) updatePage(b *testing.B, rows []comparison) {
+// updatePage writes the leading rows with their chart, and the further rows, into the manual. It leaves out the aims.
+func (m *contest) updatePage(b *testing.B) {
 	b.Helper()
-	table, chart := m.table(pageRows, false)+m.summary(rows), []byte(m.chart(pageRows))
-	page, err := os.ReadFile(*comparePage)
+	old, err := os.ReadFile(*comparePage)
 	require.NoError(b, err)
-	require.Regexp(b, comparisonPlace, string(page))
-	page = comparisonPlace.ReplaceAll(page, []byte("${1}\n![The ratios of the table below, with their confidence intervals](compare.svg)\n\n"+table+"\n${2}"))
-	require.NoError(b, os.WriteFile(*comparePage, page, 0o644))
-	require.NoError(b, os.WriteFile(filepath.Join(filepath.Dir(*comparePage), "compare.svg"), chart, 0o644))
+	const picture = "![The ratios of the table below, with their confidence intervals](compare.svg)\n\n"
+	page := replaceMarked(b, string(old), "make compare", picture+m.table(leadingRows, false))
+	page = replaceMarked(b, page, "make compare, further rows", m.table(furtherRows, false)+m.conditions(slices.Concat(leadingRows, furtherRows)))
+	require.NoError(b, os.WriteFile(*comparePage, []byte(page), 0o644))
+	require.NoError(b, os.WriteFile(filepath.Join(filepath.Dir(*comparePage), "compare.svg"), []byte(m.chart(leadingRows)), 0o644))
 }
 
 func processorName() string {

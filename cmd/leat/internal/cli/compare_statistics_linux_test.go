@@ -107,7 +107,7 @@ func (c comparison) aimResult(results turns) verdict {
 // unclear reports whether a row's interval is too wide for its aim, or for its result on the performance page.
 func (c comparison) unclear(results turns) bool {
 	_, _, ratio := c.outcome(results)
-	return c.aimResult(results) == verdictUnclear || c.onPage() && c.result(ratio) == verdictUnclear
+	return c.aimResult(results) == verdictUnclear || c.isMain() && c.result(ratio) == verdictUnclear
 }
 
 // The ranks are those of the sign test's table.
