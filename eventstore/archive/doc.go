@@ -1,6 +1,6 @@
 // Package archive writes ranges of the log to files, reads them back, and restores a log from them.
 //
-// docs/operations/archives.md describes the formats, and docs/operations/backup.md the restore.
+// docs/operations/archives.md and docs/reference/evidence.md describe the formats, and docs/operations/backup.md the restore.
 //
 // # Guarantees beyond the manual
 //
@@ -57,20 +57,6 @@
 // defaults, and the original seals then prove that the rows are the original ones. Each step
 // commits, and leat.archive_restore keeps brokers away until the last one (TestRestoreResumes).
 // Memory holds two chunks, and an entry for each channel that ever existed.
-//
-// # Parquet columns
-//
-//	position, delivery, offset                      int64
-//	at, dueAt, expiresAt                            timestamp (microseconds, UTC)
-//	kind, channel, actor, routingKey, contentType   string
-//	messageIds, originMessageIds                    list of int64
-//	messageRanges                                   list of int64 pairs (first, last)
-//	priority                                        int32
-//	payload                                         binary, as published
-//	headers, data                                   JSON string
-//
-// Only position, at and kind are never null. Row groups hold up to about 100,000 events or 32 MiB, with min/max statistics
-// on all columns except payload, headers and data.
 //
 // # The manifest and the indexes
 //

@@ -3,40 +3,7 @@
 // Users see what package access shows them. Queues, exchanges and bindings change through the methods of AMQP, with their
 // permissions. Definitions, virtual hosts, policies, users and permissions need an administrator.
 //
-// Leat reports its version as RabbitMQ 4.2.0, here and to AMQP clients. NServiceBus checks that version, the feature flags
-// and each queue's delivery_limit at its start, and lifts the limit with a policy. Give its ManagementApiConfiguration
-// Leat's URL and an administrator's credentials. Leat's tests replay these requests; they do not run NServiceBus itself.
-//
-// # Access
-//
-// Lists show what the user may see. Queues, exchanges and bindings need the same rights as over AMQP, but PUT always needs
-// configure. Users see their own connections, auditors see all, and operators close them. Definitions, users, permissions,
-// and changes of virtual hosts and policies need an administrator.
-//
-// # Differences from RabbitMQ
-//
-// These come in addition to those in docs/guides/rabbitmq.md:
-//
-//   - A user name has up to 100 letters, digits and the characters ._-@.
-//   - A new virtual host, policy or permission gets 204 instead of 201, and an invalid one 409 instead of 400.
-//   - A route for a higher role gets 403, and a foreign virtual host 404 or an empty list, instead of 401.
-//   - message_stats has publish, deliver_get and ack. Counts trail by up to a second, and rates are averaged over one to two
-//     minutes.
-//   - delivery_limit is shown for every queue that has one, and the properties_key of a binding with arguments has another
-//     hash.
-//   - There are no operator policies, limits or topic permissions.
-//
-// # Deleting a virtual host
-//
-// DELETE /api/vhosts/shop deletes its queues and exchanges with their messages, and then its permissions and policies. If it
-// is interrupted, repeat it. It closes the virtual host's connections to the responding broker. Stop the clients as well:
-// one that reconnects, or is connected to another broker, can declare its queues again.
-//
-// It never deletes a channel that records no virtual host. While such a channel falls under shop, the request is refused,
-// because the users of / would inherit it.
-//
-// Pruning a virtual host from a configuration file only removes its permissions and policies, and frees its prefix. Its
-// channels stay, and those that record no virtual host fall under the next shorter prefix.
+// docs/guides/rabbitmq.md and docs/reference/amqp.md describe it, and how it differs from RabbitMQ's.
 package management
 
 import (
