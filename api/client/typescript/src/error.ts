@@ -99,9 +99,10 @@ export function targetOf({ status, headers }: Response, url: string): string | u
  * Whether a consumer or subscription goes on after this error of one of its HTTP requests.
  *
  * @param established whether it was connected before. Then the URL is right, and only the broker's own refusal is permanent.
+ * Until then, a proxy's refusal is too. A page or a redirect is none: it may be a notice of maintenance.
  */
 export function outlasts({ retryable, status, code }: LeatError, established: boolean): boolean {
-  return retryable || status >= 500 || (established && code === 'unexpected_answer')
+  return retryable || status >= 500 || (code === 'unexpected_answer' && (established || status < 400))
 }
 
 function temporary(status: number): boolean {

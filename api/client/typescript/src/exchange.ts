@@ -28,12 +28,11 @@ async function attempt(url: string, init: Init): Promise<Response> {
  * and tries twice more for those that the rest of the program has left.
  */
 async function read(url: string, init: Init): Promise<Response> {
-  for (let spare = 2; ; ) {
-    const reused = idle > 0
+  for (let left = idle + 2; ; left--) {
     try {
       return await attempt(url, init)
     } catch (error) {
-      if (init.signal?.aborted || !closed.test(reasonCode(error)) || (!reused && spare-- === 0)) {
+      if (init.signal?.aborted || !closed.test(reasonCode(error)) || left === 0) {
         throw error
       }
     }
