@@ -10,6 +10,7 @@ import { z } from 'zod'
 import type { Database, Delivery, PublishOptions, StreamMessage } from '../index.js'
 import { Expected, message, TestBroker } from '../testing.js'
 import { broker as ordinary, quiet, root } from './broker.js'
+import { type Any, libraries } from './databases.js'
 
 async function kit(t: TestContext): Promise<TestBroker> {
   process.env.LEAT_PROGRAM = join(root, 'bin/leat')
@@ -94,6 +95,30 @@ test('the kit drains with a decoder', async (t) => {
     await pool.end()
   }
   assert.deepEqual(got, [1, 2, 2])
+})
+
+test('the kit drains a projector of each ORM', async (t) => {
+  const broker = await kit(t)
+  await broker.client.declare('sales', { kind: 'stream' })
+  await broker.publish('sales', 30)
+  const pool = new pg.Pool({ connectionString: broker.applicationUrl })
+  try {
+    for (const [name, make] of Object.entries(libraries)) {
+      const { database, query } = await make(pool)
+      const apply = (tx: Any, { payload }: StreamMessage) => query(tx, `create table sold_${name} as select ${payload} as n`)
+      assert.equal(await broker.drain('sales', apply, { point: name, pool: database }), 1)
+      assert.deepEqual((await pool.query(`table sold_${name}`)).rows, [{ n: 30 }])
+    }
+  } finally {
+    await pool.end()
+  }
+})
+
+test('a large payload keeps its exact text', () => {
+  const payload = { text: 'ü"\\'.repeat(5000), n: 2n ** 70n }
+  const got = message(payload, { headers: { payload: 0 } })
+  assert.deepEqual([got.payload, got.headers], [payload, { payload: 0 }])
+  assert.equal(new TextDecoder().decode(got.raw), `{"text":${JSON.stringify(payload.text)},"n":${payload.n}}`)
 })
 
 test('a state that JSON would change gets no snapshot, and a filter has no gaps', async (t) => {
