@@ -14,7 +14,7 @@ import {
   settlementOf,
 } from './failure.js'
 import { deliveryOf, type Held } from './held.js'
-import { type Received, received } from './payload.js'
+import { opened, type Received, unopened } from './payload.js'
 import { Reader } from './reader.js'
 import type { Transport } from './transport.js'
 import { turn } from './turns.js'
@@ -237,7 +237,7 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
     const all = deliveries.map((delivery) => ({
       // Part of the lease may be used up, if the network or a suspended process delayed the frame.
       until: Math.min(now + this.lease, Date.parse(delivery.leaseUntil)),
-      message: received<T, Schemas['Delivery']>(delivery, this.client.options.bigints),
+      message: unopened<T, Schemas['Delivery']>(delivery),
       received: performance.now(),
     }))
     for (const held of all) {
@@ -353,6 +353,9 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
     try {
       await undefined // yield, so that the batch counts as running before the handler does
       this.tellWorking(batch)
+      for (const { message } of batch) {
+        opened(message, this.client.options.bigints)
+      }
       if (this.decode) {
         given = await this.decodeAll(batch, this.decode, outcomes)
       }

@@ -2,7 +2,7 @@
 
 import { LeatError } from './error.js'
 
-/** Begins the strings that stand for bigints on their way through JSON.stringify and JSON.parse. */
+/** Begins the strings that stand for other values on their way through JSON.stringify and JSON.parse. */
 const tag = `bigint-${Math.random().toString(36).slice(2)}:`
 const tagged = new RegExp(`"${tag}(-?\\d+)"`, 'g')
 
@@ -56,17 +56,17 @@ export function parse(text: string, bigints?: boolean): unknown {
       copied = tokens.lastIndex
     }
   }
-  return copied === 0 ? plain : revive(JSON.parse(marked + text.slice(copied)))
+  return copied === 0 ? plain : revive(JSON.parse(marked + text.slice(copied)), BigInt)
 }
 
 /** Replaces tagged strings. A reviver would overflow the stack at a deeply nested value. */
-function revive(value: unknown): unknown {
+function revive(value: unknown, replace: (text: string) => unknown): unknown {
   const root = { value }
   const open: Record<string, unknown>[] = [root]
   for (let parent = open.pop(); parent; parent = open.pop()) {
     for (const [name, member] of Object.entries(parent)) {
       if (typeof member === 'string' && member.startsWith(tag)) {
-        parent[name] = BigInt(member.slice(tag.length))
+        parent[name] = replace(member.slice(tag.length))
       } else if (typeof member === 'object' && member) {
         open.push(member as Record<string, unknown>)
       }
@@ -79,16 +79,22 @@ function revive(value: unknown): unknown {
 export function parseMessages<T>(text: string): T {
   let quoted = ''
   let copied = 0
+  const large: string[] = []
   const fields = /[{,]"(payload|headers)":/g
   for (let field = fields.exec(text); field; field = fields.exec(text)) {
     const start = fields.lastIndex
     fields.lastIndex = endOfValue(text, start)
     if (field[1] === 'payload') {
-      quoted += text.slice(copied, start) + JSON.stringify(text.slice(start, fields.lastIndex))
+      // Quoting and parsing copy a payload three times. A slice is no copy, but keeps the whole text in memory, so it is for
+      // payloads that make up much of it.
+      const payload = text.slice(start, fields.lastIndex)
+      const isLarge = payload.length > Math.max(text.length / 4, 4096)
+      quoted += text.slice(copied, start) + JSON.stringify(isLarge ? tag + (large.push(payload) - 1) : payload)
       copied = fields.lastIndex
     }
   }
-  return JSON.parse(quoted + text.slice(copied))
+  const result = JSON.parse(quoted + text.slice(copied))
+  return large.length === 0 ? result : (revive(result, (n) => large[Number(n)]) as T)
 }
 
 function endOfValue(text: string, start: number): number {

@@ -57,21 +57,43 @@ function bytesOf(value: unknown): Uint8Array | undefined {
   return /ArrayBuffer]$/.test(Object.prototype.toString.call(value)) ? new Uint8Array(value as ArrayBuffer) : undefined
 }
 
+type WireMessage = Schemas['Delivery' | 'StreamMessage' | 'StoredMessage']
+
+/** The payload as it has arrived: its JSON text, or bytes. */
+const source = Symbol('source')
+
+interface Sourced {
+  [source]: string | Uint8Array
+}
+
+// raw is not enumerable, so that logging a message does not print its payload twice. All messages share one getter, because V8
+// would keep a getter of each message, and so its payload, until a full garbage collection.
+const raw = {
+  get(this: Sourced): Uint8Array {
+    const given = this[source]
+    return typeof given === 'string' ? new TextEncoder().encode(given) : given
+  },
+}
+
 /** Decodes a message that parseMessages has read. */
-export function received<T, Wire extends Schemas['Delivery' | 'StreamMessage' | 'StoredMessage']>(
-  wire: Wire,
-  bigints?: boolean,
-): Received<Wire, T> {
-  const { payload: text, payloadBase64, routingKey, headers: given, ...others } = wire
-  const headers = (given ?? {}) as Record<string, unknown>
-  const bytes = payloadBase64 === undefined ? undefined : fromBase64(payloadBase64)
-  const payload = bytes ? decode(bytes, wire.contentType, headers, bigints) : parse(text as string, bigints)
-  const message = { ...others, payload, key: routingKey, headers }
-  // raw is not enumerable, so that logging a message does not print its payload twice.
-  return Object.defineProperty(message, 'raw', { get: () => bytes ?? new TextEncoder().encode(text as string) }) as Received<
-    Wire,
-    T
-  >
+export function received<T, Wire extends WireMessage>(wire: Wire, bigints?: boolean): Received<Wire, T> {
+  return opened(unopened<T, Wire>(wire), bigints)
+}
+
+/** Returns a message that lacks its payload until it is opened. While it waits in a buffer, it then takes half the memory. */
+export function unopened<T, Wire extends WireMessage>(wire: Wire): Received<Wire, T> {
+  const { payload: text, payloadBase64, routingKey, headers, ...others } = wire
+  const message = Object.assign(others, { payload: undefined, key: routingKey, headers: headers ?? {} })
+  Object.defineProperty(message, source, { value: payloadBase64 === undefined ? text : fromBase64(payloadBase64) })
+  return Object.defineProperty(message, 'raw', raw) as unknown as Received<Wire, T>
+}
+
+/** Gives an unopened message its payload, and returns it. */
+export function opened<M extends { payload: unknown; contentType?: string; headers: object }>(message: M, bigints?: boolean): M {
+  const given = (message as M & Sourced)[source]
+  message.payload =
+    typeof given === 'string' ? parse(given, bigints) : decode(given, message.contentType, message.headers, bigints)
+  return message
 }
 
 function decode(bytes: Uint8Array, contentType: string | undefined, headers: object, bigints?: boolean): unknown {

@@ -1,6 +1,6 @@
 import { atLeastOne } from './consumer.js'
 import { LeatError, refusal } from './error.js'
-import { type Received, received } from './payload.js'
+import { opened, type Received, unopened } from './payload.js'
 import { Reader } from './reader.js'
 import type { Transport } from './transport.js'
 import { turn } from './turns.js'
@@ -39,14 +39,14 @@ export interface SubscribeOptions {
    * parks it or stops. Only the latter ends the subscription.
    */
   reportFailures?: boolean
-  /** The broker sends no more while this many bytes of messages wait for the handler. One message always fits. Default: 8 MiB. */
+  /** The broker sends no more while this many bytes of messages wait for the handler. One message always fits. Default: 4 MiB. */
   windowBytes?: number
   /** @internal Gets the error that ends the subscription at once, even while the handler is running. */
   onError?: (error: unknown) => void
 }
 
 const window = 1000 // maximum of received but unhandled messages
-const defaultWindowBytes = 8 << 20
+const defaultWindowBytes = 4 << 20 // V8 lets its heap grow to several times what is in use
 const ackGap = 5 // minimum ms between acks, so that a busy subscription sends one for many messages
 
 /** A received message, or an offset that marks progress past filtered-out messages. */
@@ -73,7 +73,7 @@ export async function* subscribe<T>(
   ended.catch((error) => options.onError?.(error)) // the error is rethrown when the loop ends
   try {
     for (let batch = await subscription.next(maxBatch); batch.length > 0; batch = await subscription.next(maxBatch)) {
-      yield batch.flatMap(({ message }) => message ?? [])
+      yield batch.map(({ message }) => opened(message as StreamMessage<T>, client.options.bigints))
       subscription.handled(batch)
     }
   } finally {
@@ -163,7 +163,7 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
       if (wait) {
         await wait // the buffer may change meanwhile, so look again
       } else if (n > 0) {
-        this.running = this.items.splice(0, n)
+        this.running = n === 1 ? [this.items.shift() as Item<T>] : this.items.splice(0, n) // splice moves all the others
         return this.running
       } else if (this.items.length > 0) {
         this.handled(this.items.splice(0, 1))
@@ -311,7 +311,7 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
         continue // already buffered or handled
       }
       this.received = Math.max(this.received, offset + 1)
-      const message = Object.assign(received<T, Schemas['StreamMessage']>(wire, this.client.options.bigints), place)
+      const message = Object.assign(unopened<T, Schemas['StreamMessage']>(wire), place)
       this.items.push({ message, lease, next: offset + 1, era })
     }
     this.seen = next
