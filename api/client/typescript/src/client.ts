@@ -354,6 +354,13 @@ export class Client extends EventStore {
     handler: (tx: TransactionOf<D>, message: StreamMessage<T>) => unknown,
     options: Omit<ProjectOptions, 'pool'> & { pool: D } & DecodeOptions<T>,
   ): Promise<void>
+  /** Repeats the form for node-postgres, because Parameters and call see only the last one. */
+  project<T = unknown>(
+    stream: string,
+    point: string,
+    handler: (tx: Database, message: StreamMessage<T>) => unknown,
+    options: ProjectOptions & DecodeOptions<T>,
+  ): Promise<void>
   async project<T>(
     stream: string,
     point: string,

@@ -93,6 +93,13 @@ export class Inbox {
     effect: (tx: TransactionOf<D>) => unknown,
     options?: { key?: string },
   ): Promise<boolean>
+  /** Repeats the form for node-postgres, because Parameters and call see only the last one. */
+  once(
+    database: Database,
+    message: { messageId: number } | string,
+    effect: (tx: Database) => unknown,
+    options?: { key?: string },
+  ): Promise<boolean>
   async once(
     database: Database | Orm,
     message: { messageId: number } | string,

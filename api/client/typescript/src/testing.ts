@@ -131,6 +131,12 @@ export class TestBroker {
     handler: (tx: TransactionOf<D>, message: StreamMessage<T>) => unknown,
     options: { point: string; pool: D } & Omit<ProjectOptions, 'signal' | 'pool'> & DecodeOptions<T>,
   ): Promise<number>
+  /** Repeats the form for node-postgres, because Parameters and call see only the last one. */
+  drain<T = unknown>(
+    stream: string,
+    handler: (tx: Database, message: StreamMessage<T>) => unknown,
+    options: { point: string } & Omit<ProjectOptions, 'signal'> & DecodeOptions<T>,
+  ): Promise<number>
   async drain(
     channel: string,
     handler: (...given: never[]) => unknown,

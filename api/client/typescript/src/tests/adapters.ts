@@ -8,7 +8,8 @@ import { integer, pgSchema, withReplicas } from 'drizzle-orm/pg-core'
 import knex from 'knex'
 import { CamelCasePlugin, Kysely, PostgresDialect } from 'kysely'
 import pg from 'pg'
-import { type Client, Inbox, type StreamMessage } from '../index.js'
+import { type Client, type Database, Inbox, type StreamMessage } from '../index.js'
+import type { TestBroker } from '../testing.js'
 import { quiet } from './broker.js'
 import { type Any, libraries, prisma } from './databases.js'
 
@@ -220,3 +221,7 @@ test('an unknown object is refused, with what to pass instead', async () => {
   await assert.rejects(inbox.create({ query: async () => [] } as never), /Pass an Adapter/)
   await assert.rejects(inbox.create({ inTransaction: false, execute: fail, share: fail }), /needs the method transaction/)
 })
+
+// The compiler checks that a type derived from these methods is still that of node-postgres.
+type Handler = Parameters<Inbox['once']>[2] | Parameters<Client['project']>[2] | Parameters<TestBroker['drain']>[1]
+void ((tx: Parameters<Handler>[0]): Database => tx)
