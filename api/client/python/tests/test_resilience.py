@@ -70,12 +70,13 @@ def a_backlog_of_large_messages_fills_one_window(s: Stage) -> None:
     ids = [m["messageId"] for m in s.call("POST", "channels/{name}/messages", {"messages": [large] * 24})["messages"]]
     network = s.network()
     reader = s.start("subscribe", url=network.url, point="", brief=True)
-    eventually(lambda: network.received > 8 << 20)
+    window = (4 if s.client == "typescript" else 8) << 20  # the default
+    eventually(lambda: network.received > window)
     reader.says(1, "begin", "id")
     time.sleep(0.5)  # time for the broker to send too much
     network.cut()
     time.sleep(0.5)  # and for a second connection to add another window
-    assert network.received < 10 << 20
+    assert network.received < window + (2 << 20)
     s.gate.touch()
     assert reader.says(len(ids), "end", "id") == ids
 
