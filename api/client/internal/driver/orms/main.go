@@ -19,7 +19,6 @@ import (
 	_ "github.com/lib/pq"
 	_ "github.com/uptrace/bun/driver/pgdriver"
 	"golang.org/x/sync/errgroup"
-
 	"leat/api"
 	"leat/api/client"
 	"leat/api/client/inbox"
