@@ -24,11 +24,12 @@ import (
 // schemas are not in its search path.
 const applicationRole = "leat_application"
 
-// PostgreSQL's default search path begins with the schema that is named like the role, which here is Leat's own. A database
-// that has been in use keeps that path, because an application's tables may be in that schema.
+// PostgreSQL's default search path begins with the schema that is named like the role, which here is Leat's own. A new
+// database gets public first, and keeps leat for programs that leave the schema out. One that has been in use keeps its path:
+// "create table if not exists" would otherwise hide an application's table in leat behind an empty one.
 const applicationStepsSQL = `-- pgserver.applicationSteps
 select concat_ws(';',
-    case when to_regnamespace('leat') is null then 'alter role leat set search_path = public' end,
+    case when to_regnamespace('leat') is null then 'alter role leat in database leat set search_path = public, leat' end,
     case when to_regrole($1::text) is null then
         format('create role %1$I login in role leat; alter role %1$I set role = leat; alter role %1$I set search_path = public', $1::text)
     end,

@@ -147,7 +147,7 @@ func TestApplicationsStayOutOfTheSchemaLeat_System(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, application, again)
 	run(`create schema leat`)
-	require.Equal(t, "leat {public}", answer(s.URL(), pathSQL))
+	require.Equal(t, "leat {public,leat}", answer(s.URL(), pathSQL))
 
 	require.NoError(t, os.Remove(file))
 	rotated, err := s.AdmitApplications(t.Context())

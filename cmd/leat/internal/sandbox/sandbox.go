@@ -37,10 +37,11 @@ const (
 	templateDatabase = "sandbox_template"
 )
 
-// postgresSettings turn off durability, which tests do not need.
+// postgresSettings turn off durability, which tests do not need. They also set the search path, whose default would put an
+// application's tables into the schema leat, the name of the user.
 var postgresSettings = map[string]string{
 	"fsync": "off", "full_page_writes": "off", "max_wal_size": "256MB", "min_wal_size": "32MB",
-	"max_connections": "500",
+	"max_connections": "500", "search_path": "public",
 }
 
 type sandbox struct {
