@@ -33,7 +33,7 @@ func Statements() []string {
 		appendedByDedupIDSQL, archiveStatusSQL, logIdentitySQL, canSeeReplicationSQL,
 		totalsSQL,
 		firstEventSQL, keyBackfillSQL, searchKeyIndexSQL,
-		brokersSQL, consumersSQL, topFailingKeysSQL, statisticsSQL, totalStatisticsSQL, projectionsSQL, liveProjectionPositionSQL, historySQL, vacuumHorizonHolderSQL, keyMessagesSQL, linkSQL, linksSQL, lockTimeoutSQL, lockViewsSQL, messagesSQL, plannerSettingsSQL, pausesSQL, pointsSQL, pointOutcomeSQL, declaredPointsSQL, allPointsSQL, timeOfPositionSQL, firstPositionSinceSQL, relaySQL, relaysSQL, mirrorSQL, mirrorsSQL, mirrorsOfBrokerSQL, scheduleSQL, schedulesSQL, dbSessionCountsSQL,
+		brokersSQL, consumersSQL, topFailingKeysSQL, statisticsSQL, totalStatisticsSQL, projectionsSQL, liveProjectionPositionSQL, historySQL, vacuumHorizonHolderSQL, keyMessagesSQL, linkSQL, linksSQL, lockTimeoutSQL, lockViewsSQL, messagesSQL, plannerSettingsSQL, pausesSQL, pointsSQL, pointOutcomeSQL, declaredPointsSQL, declaredPointsAsOfSQL, allPointsSQL, timeOfPositionSQL, firstPositionSinceSQL, relaySQL, relaysSQL, mirrorSQL, mirrorsSQL, mirrorsOfBrokerSQL, scheduleSQL, schedulesSQL, dbSessionCountsSQL,
 		declaredChannelsSQL, declaredLinksSQL, declaredRelaysSQL, configurationSQL, hasConfigurationSQL, asOfPlannerSettingsSQL, revisionsSQL, channelStatesSQL, beyondRetentionSQL,
 		recentCausesSQL, causedMessagesSQL, observedFlowsSQL, latestCausedMessagesSQL,
 		keyPageSQL, streamKeysSQL, backlogsSQL, backlogsFromQueueHeadsSQL, edgesSQL,
