@@ -230,6 +230,8 @@ def session(manual: list[Page]) -> bool:
 
 
 def main() -> None:
+    # A background job ignores SIGINT. The examples would inherit that, and never end at their Ctrl-C.
+    signal.signal(signal.SIGINT, signal.default_int_handler)
     try:
         manual = [page for name in sys.argv[1:] or pages.in_reading_order() if (page := pages.read(name)).steps]
     except Failure as failure:
