@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"net/http"
 	"os"
 	"strings"
 	"sync/atomic"
@@ -18,17 +19,26 @@ import (
 
 const (
 	requestTimeout          = 2 * time.Minute // timeout of a small request, including retries
+	versioningTimeout       = 5 * time.Second // an erasure waits for this answer
 	minUploadBytesPerSecond = 64 << 10        // bytes per second
 	maxPutBytes             = 5 << 30         // S3 takes larger objects only in parts
 )
 
 // s3Store is a Store in an S3 bucket. The library retries failed requests with backoff.
 type s3Store struct {
-	ctx                    context.Context //nolint:containedctx // io.ReaderAt has no place for it
-	client                 minio.Core
-	name                   string
-	prefix                 string       // empty, or with a slash at its end
-	supportsConditionalPut *atomic.Bool // the server is known to honor conditional writes
+	*s3Server
+	ctx    context.Context //nolint:containedctx // io.ReaderAt has no place for it
+	name   string
+	prefix string // empty, or with a slash at its end
+}
+
+// s3Server is what a store knows about its server, under any context.
+type s3Server struct {
+	transport              http.RoundTripper // nil for the network; see newClient
+	current                atomic.Pointer[minio.Client]
+	failed                 atomic.Bool // a request has failed since the settings were read
+	supportsConditionalPut atomic.Bool // the server is known to honor conditional writes
+	needsUnquotedETags     atomic.Bool
 }
 
 // newS3Store parses what follows s3://. As in the AWS CLI, the prefix is not percent-encoded.
@@ -40,7 +50,7 @@ func newS3Store(ctx context.Context, path string) (Store, error) {
 	if err := s3utils.CheckValidBucketName(name); err != nil {
 		return nil, fmt.Errorf("s3://%s: %w", path, err)
 	}
-	b := &s3Store{ctx: ctx, name: name, supportsConditionalPut: new(atomic.Bool)}
+	b := &s3Store{ctx: ctx, name: name, s3Server: new(s3Server)}
 	for part := range strings.SplitSeq(prefix, "/") {
 		if part == "." || part == ".." {
 			return nil, fmt.Errorf("s3://%s: a prefix cannot have the part %q", path, part)
@@ -52,8 +62,19 @@ func newS3Store(ctx context.Context, path string) (Store, error) {
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", b, err)
 	}
-	b.client.Client = client
+	b.current.Store(client)
 	return b, nil
+}
+
+// client returns the client for a request. After a failure it reads the settings again, because credentials and
+// certificate authorities rotate. Settings that are unreadable for the moment leave the former ones in place.
+func (b *s3Store) client() minio.Core {
+	if b.failed.Swap(false) {
+		if client, err := newClient(b.name, b.transport); err == nil {
+			b.current.Store(client)
+		}
+	}
+	return minio.Core{Client: b.current.Load()}
 }
 
 func (b *s3Store) String() string          { return strings.TrimSuffix(b.Path(""), "/") }
@@ -89,6 +110,9 @@ func (b *s3Store) wrapError(op, name string, err error) error {
 	default:
 		err = fmt.Errorf("%w: %w", ErrUnavailable, err)
 	}
+	if errors.Is(err, ErrUnavailable) && b.ctx.Err() == nil {
+		b.failed.Store(true)
+	}
 	return &fs.PathError{Op: op, Path: b.Path(name), Err: err}
 }
 
@@ -96,7 +120,7 @@ func (b *s3Store) Open(name string, size int64) (File, error) {
 	if size == UnknownSize {
 		ctx, cancel := context.WithTimeout(b.ctx, requestTimeout)
 		defer cancel()
-		info, err := b.client.StatObject(ctx, b.name, b.prefix+name, minio.StatObjectOptions{})
+		info, err := b.client().StatObject(ctx, b.name, b.prefix+name, minio.StatObjectOptions{})
 		if err != nil {
 			return nil, b.wrapError("open", name, err)
 		}
@@ -123,7 +147,7 @@ func (b *s3Store) List() (map[string]int64, error) {
 	stalled := time.AfterFunc(requestTimeout, cancel)
 	defer stalled.Stop()
 	sizes := map[string]int64{}
-	for info := range b.client.ListObjectsIter(ctx, b.name, minio.ListObjectsOptions{Prefix: b.prefix}) {
+	for info := range b.client().ListObjectsIter(ctx, b.name, minio.ListObjectsOptions{Prefix: b.prefix}) {
 		if info.Err != nil {
 			return nil, b.wrapError("list", "", info.Err)
 		}
@@ -152,7 +176,7 @@ func (b *s3Store) put(name string, content *io.SectionReader, options minio.PutO
 	// Buckets with Object Lock require the MD5. Multipart upload is disabled, so that a killed process leaves no
 	// orphaned parts.
 	options.SendContentMd5, options.DisableContentSha256, options.DisableMultipart = true, true, content.Size() <= maxPutBytes
-	info, err := b.client.Client.PutObject(ctx, b.name, b.prefix+name, content, content.Size(), options)
+	info, err := b.client().Client.PutObject(ctx, b.name, b.prefix+name, content, content.Size(), options)
 	return Version(info.ETag), b.wrapError("write", name, err)
 }
 
@@ -164,6 +188,9 @@ func (b *s3Store) putIf(name string, data []byte, old Version) (Version, error) 
 	} else {
 		options.SetMatchETag(string(old))
 	}
+	if b.needsUnquotedETags.Load() {
+		b = b.withContext(context.WithValue(b.ctx, unquoteETag{}, true))
+	}
 	version, err := b.put(name, io.NewSectionReader(bytes.NewReader(data), 0, int64(len(data))), options)
 	if errors.Is(err, fs.ErrNotExist) {
 		err = b.wrapError("write", name, ErrChanged)
@@ -173,20 +200,46 @@ func (b *s3Store) putIf(name string, data []byte, old Version) (Version, error) 
 
 func (b *s3Store) Swap(name string, data []byte, old Version) (Version, error) {
 	version, err := b.putIf(name, data, old)
-	if errors.Is(err, ErrChanged) {
-		// Treat the conflict as success if the object already holds our data: after a lost response, the retry
-		// conflicts with our own first attempt.
-		if stored, version, err := b.Load(name); err == nil && bytes.Equal(stored, data) {
-			return version, nil
-		}
+	if !errors.Is(err, ErrChanged) {
+		return version, err
 	}
-	return version, err
+	switch stored, current, loadErr := b.Load(name); {
+	case loadErr != nil:
+		return "", err
+	case bytes.Equal(stored, data): // after a lost response, the retry conflicts with our own first attempt
+		return current, nil
+	case current != old || b.supportsConditionalPut.Load():
+		return "", err
+	case !b.needsUnquotedETags.Swap(true):
+		// The condition held, and was refused. Ceph and DigitalOcean Spaces match only an ETag without the quotes that
+		// HTTP prescribes. The spelling changes only until checkConditionalPut has accepted one.
+		return b.Swap(name, data, old)
+	}
+	b.needsUnquotedETags.Store(false)
+	return "", fmt.Errorf("the server of %s refuses a conditional write (If-Match) although the ETag matches, with and without quotes", b)
+}
+
+// Versioned reports whether a store keeps the old versions of the files that are replaced or deleted. file names one
+// that exists.
+func Versioned(s Store, file string) (bool, error) {
+	b, isBucket := s.(*s3Store)
+	if !isBucket {
+		return false, nil
+	}
+	ctx, cancel := context.WithTimeout(b.ctx, versioningTimeout)
+	defer cancel()
+	if config, err := b.client().GetBucketVersioning(ctx, b.name); err == nil {
+		return config.Enabled() || config.Suspended(), nil
+	}
+	// That request needs a permission of its own, and an object's version ID does not.
+	info, err := b.client().StatObject(ctx, b.name, b.prefix+file, minio.StatObjectOptions{})
+	return info.VersionID != "", err
 }
 
 func (b *s3Store) Remove(name string) error {
 	ctx, cancel := context.WithTimeout(b.ctx, requestTimeout)
 	defer cancel()
-	err := b.wrapError("remove", name, b.client.RemoveObject(ctx, b.name, b.prefix+name, minio.RemoveObjectOptions{}))
+	err := b.wrapError("remove", name, b.client().RemoveObject(ctx, b.name, b.prefix+name, minio.RemoveObjectOptions{}))
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}

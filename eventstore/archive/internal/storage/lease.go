@@ -26,7 +26,7 @@ func (b *s3Store) Lock() (unlock func() error, err error) {
 	// The lease is also released after ctx has ended, so that the next writer need not wait.
 	ctx, cancel := context.WithCancel(context.WithoutCancel(b.ctx))
 	stop, ended := make(chan struct{}), make(chan struct{})
-	probed := b.checkConditionalPut()
+	version, probed := b.checkConditionalPut(version)
 	go func() {
 		defer close(ended)
 		b.withContext(ctx).renewLeaseLoop(version, stop)
@@ -95,20 +95,27 @@ func (b *s3Store) renewLeaseLoop(version Version, stop <-chan struct{}) {
 	}
 }
 
-// checkConditionalPut checks that the server enforces conditional writes, by trying two that must fail. Some servers accept
-// conditions but ignore them.
-func (b *s3Store) checkConditionalPut() error {
+// checkConditionalPut checks that the server enforces conditional writes, and returns the lease's new version. It tries a
+// write that must succeed, which settles how ETags are spelled, and then two that must fail: some servers accept conditions
+// but ignore them.
+func (b *s3Store) checkConditionalPut(lease Version) (Version, error) {
 	if b.supportsConditionalPut.Load() {
-		return nil
+		return lease, nil
+	}
+	renewed, err := b.Swap(leaseObjectName, newLeaseJSON(), lease)
+	if errors.Is(err, ErrChanged) {
+		return lease, fmt.Errorf("%s %w", b, ErrLocked)
+	} else if err != nil {
+		return lease, err
 	}
 	for _, wrong := range []Version{"", "00000000000000000000000000000000"} {
 		if _, err := b.putIf(leaseObjectName, newLeaseJSON(), wrong); err == nil {
-			return errors.Join(fmt.Errorf("the server of %s ignores conditional writes (If-Match and If-None-Match), "+
+			return renewed, errors.Join(fmt.Errorf("the server of %s ignores conditional writes (If-Match and If-None-Match), "+
 				"so two writers could damage the archive", b), b.Remove(leaseObjectName))
 		} else if !errors.Is(err, ErrChanged) {
-			return err
+			return renewed, err
 		}
 	}
 	b.supportsConditionalPut.Store(true)
-	return nil
+	return renewed, nil
 }

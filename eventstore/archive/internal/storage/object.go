@@ -67,7 +67,7 @@ func (o *object) requestRemainingBytes() error {
 	}
 	ctx, cancel := context.WithCancel(o.bucket.ctx)
 	defer time.AfterFunc(requestTimeout, cancel).Stop()
-	body, info, header, err := o.bucket.client.GetObject(ctx, o.bucket.name, o.bucket.prefix+o.name, options)
+	body, info, header, err := o.bucket.client().GetObject(ctx, o.bucket.name, o.bucket.prefix+o.name, options)
 	if err != nil {
 		cancel()
 		return err

@@ -26,24 +26,37 @@ type regionTransport struct {
 
 var regionPattern = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9_-]{0,62}$`)
 
+var signedRegionPattern = regexp.MustCompile(`/([^/]*)/s3/aws4_request`)
+
+// unquoteETag is a context key that takes the quotes off If-Match, which the library always adds.
+type unquoteETag struct{}
+
 func (r *regionTransport) RoundTrip(req *http.Request) (*http.Response, error) {
-	region, _ := r.region.Load().(string)
-	authorization := req.Header.Get("Authorization")
-	if region == "" || !strings.Contains(authorization, "/s3/aws4_request") { // pass non-S3 requests, such as those that fetch credentials, through unchanged
+	signed := signedRegionPattern.FindStringSubmatch(req.Header.Get("Authorization"))
+	if signed == nil { // pass non-S3 requests, such as those that fetch credentials, through unchanged
 		return r.next.RoundTrip(req)
 	}
-	if host := r.host(region); host != req.URL.Host || !strings.Contains(authorization, "/"+region+"/s3/aws4_request") {
+	region, host := signed[1], req.URL.Host
+	chosen, _ := r.region.Load().(string)
+	if chosen != "" {
+		region, host = chosen, r.host(chosen)
+	}
+	unquote := req.Context().Value(unquoteETag{}) != nil && req.Header.Get("If-Match") != ""
+	if host != req.URL.Host || region != signed[1] || unquote {
 		keys, err := r.creds.GetWithContext(&credentials.CredContext{Client: &http.Client{Transport: r.next}})
 		if err != nil {
 			return nil, err
 		}
 		req = req.Clone(req.Context())
 		req.URL.Host, req.Host = host, host
+		if unquote {
+			req.Header.Set("If-Match", strings.Trim(req.Header.Get("If-Match"), `"`))
+		}
 		req = signer.SignV4(*req, keys.AccessKeyID, keys.SecretAccessKey, keys.SessionToken, region)
 	}
 	response, err := r.next.RoundTrip(req)
-	if err != nil {
-		return nil, err
+	if err != nil || chosen == "" {
+		return response, err
 	}
 	if actual := regionOf(response); actual != region && regionPattern.MatchString(actual) {
 		r.region.Store(actual)

@@ -80,8 +80,10 @@ func TestHostsAndRegions(t *testing.T) {
 			}
 			t.Setenv("AWS_CONFIG_FILE", config)
 			server := &amazon{region: strings.Fields(c.then)[1], refusal: c.refusal}
-			store.(*s3Store).client.Client, err = newClient("logs", server)
+			client, err := newClient("logs", server)
 			require.NoError(t, err)
+			store.(*s3Store).transport = server
+			store.(*s3Store).current.Store(client)
 
 			var want []string
 			for _, request := range []string{c.first, c.then, c.then} {

@@ -129,39 +129,3 @@ func readProfile() (map[string]string, error) {
 	}
 	return settings, nil
 }
-
-// credentialsProviderFor chooses one credentials provider. The library's provider chain would hide their errors, and fall back to
-// anonymous access.
-func credentialsProviderFor(profile map[string]string) (credentials.Provider, error) {
-	set := func(name string) bool { return os.Getenv(name) != "" }
-	switch {
-	case set("AWS_ACCESS_KEY_ID") != set("AWS_SECRET_ACCESS_KEY"):
-		return nil, errors.New("set both AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY")
-	case set("AWS_ACCESS_KEY_ID"):
-		return &credentials.EnvAWS{}, nil
-	case profile["role_arn"] != "":
-		return nil, errors.New("a profile with role_arn is not supported: use credential_process, or aws configure export-credentials")
-	case cmp.Or(profile["aws_access_key_id"], profile["credential_process"], profile["sso_role_name"]) != "":
-		return &credentials.FileAWSCredentials{}, nil
-	case set("AWS_WEB_IDENTITY_TOKEN_FILE"):
-		return iamRoleProvider{&credentials.IAM{Endpoint: os.Getenv("AWS_ENDPOINT_URL_STS")}}, nil
-	case set("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI"), set("AWS_CONTAINER_CREDENTIALS_FULL_URI"):
-		return iamRoleProvider{&credentials.IAM{}}, nil
-	case strings.EqualFold(strings.TrimSpace(os.Getenv("AWS_EC2_METADATA_DISABLED")), "true"):
-		return nil, errNoCredentials
-	}
-	return iamRoleProvider{&credentials.IAM{Endpoint: strings.TrimSuffix(os.Getenv("AWS_EC2_METADATA_SERVICE_ENDPOINT"), "/")}}, nil
-}
-
-var errNoCredentials = errors.New("found no credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or AWS_PROFILE")
-
-// iamRoleProvider gets the temporary credentials of a pod, a container or an instance.
-type iamRoleProvider struct{ *credentials.IAM }
-
-func (r iamRoleProvider) RetrieveWithCredContext(cc *credentials.CredContext) (credentials.Value, error) {
-	value, err := r.IAM.RetrieveWithCredContext(cc)
-	if err != nil {
-		err = fmt.Errorf("%w (asking for those of a role: %w)", errNoCredentials, err)
-	}
-	return value, err
-}

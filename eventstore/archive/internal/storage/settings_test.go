@@ -104,3 +104,65 @@ func TestSettings(t *testing.T) {
 		})
 	}
 }
+
+// signature makes a request, and returns how it was signed.
+func (m *mock) signature(t *testing.T, store Store) any {
+	t.Helper()
+	_, err := store.ReadFile("manifest.json")
+	require.ErrorIs(t, err, fs.ErrNotExist)
+	return m.authorization.Load()
+}
+
+func useConfig(t *testing.T, lines string) {
+	t.Helper()
+	path := filepath.Join(os.Getenv("HOME"), "config")
+	require.NoError(t, os.WriteFile(path, []byte("[default]\nregion = mars\n"+lines+"\n"), 0o600))
+	t.Setenv("AWS_CONFIG_FILE", path)
+}
+
+func TestCredentialProcess(t *testing.T) {
+	m := newMock(t)
+	plain, spaced := filepath.Join(t.TempDir(), "keys"), filepath.Join(t.TempDir(), "my keys")
+	require.NoError(t, os.WriteFile(plain, []byte(`#!/bin/sh
+[ "$1" = fail ] && { echo "log in first" >&2; exit 3; }
+[ "$1" = prose ] && { echo "hidden"; exit; }
+echo '{"Version": 1, "AccessKeyId": "'$#-${#1}'", "SecretAccessKey": "s"}'`), 0o700))
+	require.NoError(t, os.Symlink(plain, spaced))
+	for command, key := range map[string]string{
+		plain: "0-0", `"` + spaced + `"`: "0-0", `"` + spaced + `" "a b" c`: "2-3", `'` + spaced + `' $HOME&`: "1-6", `"` + plain + ` ab"`: "1-2",
+	} {
+		useConfig(t, "credential_process = "+command)
+		store, err := At(t.Context(), "s3://logs")
+		require.NoError(t, err)
+		require.Contains(t, m.signature(t, store), "="+key+"/", command)
+	}
+	for command, want := range map[string]string{
+		plain + " fail": "exit status 3: log in first", plain + " prose": "must print a JSON object", plain + " 'a": "check its quotes",
+		plain + "-missing": "no such file",
+	} {
+		useConfig(t, "credential_process = "+command)
+		store, err := At(t.Context(), "s3://logs")
+		require.NoError(t, err)
+		_, err = store.ReadFile("manifest.json")
+		require.ErrorIs(t, err, ErrUnavailable)
+		require.ErrorContains(t, err, want)
+		require.NotContains(t, err.Error(), "hidden")
+	}
+}
+
+func TestRotatedSettings(t *testing.T) {
+	m := newMock(t)
+	useConfig(t, "aws_access_key_id = first\naws_secret_access_key = s")
+	store, err := At(t.Context(), "s3://logs")
+	require.NoError(t, err)
+	require.Contains(t, m.signature(t, store), "=first/")
+	useConfig(t, "aws_access_key_id = second\naws_secret_access_key = s")
+	require.Contains(t, m.signature(t, store), "=second/", "keys are read for each request")
+
+	useConfig(t, "aws_access_key_id = half written")
+	_, err = store.ReadFile("manifest.json")
+	require.ErrorIs(t, err, ErrUnavailable)
+	moved := newMock(t)
+	useConfig(t, "aws_access_key_id = third\naws_secret_access_key = s")
+	require.Contains(t, moved.signature(t, store), "=third/", "all settings are read again after a failure")
+}
