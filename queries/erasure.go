@@ -16,6 +16,11 @@ func (q *Queries) PlanErasure(ctx context.Context, selection archive.Selection) 
 		return nil, "", wrapPgError(err, "find the beginning of the log")
 	}
 	state, err := q.Archive(ctx)
+	defer func() {
+		if err == nil && state != nil {
+			plan.OldVersions = q.archive.OldVersions(ctx, state.Location)
+		}
+	}()
 	switch {
 	case err != nil:
 		return nil, "", err

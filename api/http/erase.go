@@ -53,10 +53,10 @@ func (s *server) erase(c *call) error {
 	}
 	var (
 		unread string
-		damage error
+		plan   archive.ErasurePlan
 	)
 	req.FindArchived = func(ctx context.Context) (found []commands.ArchivedMessage, truncated bool, err error) {
-		found, truncated, unread, err = s.planArchiveErasure(ctx, &req, &damage)
+		found, truncated, unread, err = s.planArchiveErasure(ctx, &req, &plan)
 		return found, truncated, err
 	}
 	c.op.readOnly = req.DryRun
@@ -68,8 +68,12 @@ func (s *server) erase(c *call) error {
 				"leat erase --dry-run --archive counts them."
 			result.Remains = &commands.Remains{Places: []commands.Remnant{{Kind: "archive", Name: unread, Detail: detail}}}
 		}
-		if damage != nil {
-			p, _ := api.ProblemOf(damage)
+		if plan.OldVersions != "" && (result.Remains != nil || req.DryRun) {
+			result.Remains = cmp.Or(result.Remains, &commands.Remains{})
+			result.Remains.Places = append(result.Remains.Places, commands.Remnant{Kind: "backup", Detail: plan.OldVersions})
+		}
+		if plan.Damaged != nil {
+			p, _ := api.ProblemOf(plan.Damaged)
 			result.Remains = cmp.Or(result.Remains, &commands.Remains{})
 			result.Remains.Places = append(result.Remains.Places, commands.Remnant{Kind: "archive", Detail: p.Detail +
 				" Messages there are not counted, and their erasure stays pending until the file is put back."})
@@ -82,9 +86,9 @@ func (s *server) erase(c *call) error {
 const archiveSearchTimeout = 20 * time.Second
 
 // planArchiveErasure plans an erasure in the continuous archive, for a dry run and a real run alike. A slow or unreachable archive
-// does not hold up the real run: its list of effects is then incomplete, and the archiver erases the rest. It sets damage if
-// it has skipped files.
-func (s *server) planArchiveErasure(ctx context.Context, req *commands.EraseRequest, damage *error) (found []commands.ArchivedMessage, truncated bool, unread string, err error) {
+// does not hold up the real run: its list of effects is then incomplete, and the archiver erases the rest. It copies the plan
+// into made, for its warnings.
+func (s *server) planArchiveErasure(ctx context.Context, req *commands.EraseRequest, made *archive.ErasurePlan) (found []commands.ArchivedMessage, truncated bool, unread string, err error) {
 	if !req.DryRun {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, archiveSearchTimeout)
@@ -101,7 +105,7 @@ func (s *server) planArchiveErasure(ctx context.Context, req *commands.EraseRequ
 		s.Logger.WarnContext(ctx, "an erasure leaves the search of the archive to the archiver", "error", err)
 		return nil, true, "", nil
 	}
-	*damage = plan.Damaged
+	*made = *plan
 	for _, m := range plan.Messages {
 		if !m.Foreign {
 			found = append(found, commands.ArchivedMessage{MessageID: m.MessageID, Channel: m.Channel, Effect: m.Effect})

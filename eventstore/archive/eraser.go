@@ -54,7 +54,27 @@ func (e *Eraser) Check(ctx context.Context) (closed bool, err error) {
 // Plan finds an erasure's messages and their state in the log, and notes which of their files are damaged. If list is true,
 // it includes the messages that they caused, even if the selection does not erase those.
 func (e *Eraser) Plan(ctx context.Context, selection Selection, list bool) (*ErasurePlan, error) {
-	return e.session.Plan(ctx, e.log, selection, list)
+	plan, err := e.session.Plan(ctx, e.log, selection, list)
+	if err == nil {
+		plan.OldVersions = askForOldVersions(e.session.Dir.Store.With(ctx))
+	}
+	return plan, err
+}
+
+func askForOldVersions(dir storage.Store) string {
+	versioned, err := storage.Versioned(dir, layout.ManifestName)
+	return oldVersionsWarning(dir.String(), versioned || err != nil, err == nil)
+}
+
+func oldVersionsWarning(location string, versioned, certain bool) string {
+	const consequence = "the old versions of its files still have the erased data. Delete them, or let a lifecycle rule expire noncurrent versions."
+	switch {
+	case !versioned:
+		return ""
+	case certain:
+		return "The bucket of " + location + " is versioned, so " + consequence
+	}
+	return "If the bucket of " + location + " is versioned, " + consequence
 }
 
 // Apply erases the plan's messages in the archive. Call it after erasing in the log. end is the log's last position

@@ -7,6 +7,7 @@ import (
 	"encoding/hex"
 	"encoding/json"
 	"slices"
+	"strings"
 	"time"
 
 	"leat/eventstore"
@@ -22,12 +23,15 @@ import (
 
 // Reader looks up events in an archive, by the indexes of its files. It reads a file without a valid index as a whole, and
 // keeps the index that it makes. It is safe for concurrent use.
-type Reader struct{ reader *lookup.Reader }
+type Reader struct {
+	reader *lookup.Reader
+	dir    storage.Store
+}
 
 // NewReader returns a reader of the archive at a location, which need not exist yet.
 func NewReader(ctx context.Context, location string) (*Reader, error) {
 	dir, err := storage.At(ctx, location)
-	return &Reader{lookup.NewReader(dir, false)}, err
+	return &Reader{lookup.NewReader(dir, false), dir}, err
 }
 
 // Check returns an error unless the archive has events.
@@ -163,4 +167,13 @@ func sharesChannel(ctx context.Context, from Source, declared map[int64]bool) (b
 		}
 	}
 	return false, nil
+}
+
+// OldVersions returns the warning of ErasurePlan.OldVersions for the archive at a location. A nil Reader cannot ask the
+// bucket, and so warns of every bucket.
+func (r *Reader) OldVersions(ctx context.Context, location string) string {
+	if r == nil {
+		return oldVersionsWarning(location, strings.HasPrefix(location, "s3://"), false)
+	}
+	return askForOldVersions(r.dir.With(ctx))
 }

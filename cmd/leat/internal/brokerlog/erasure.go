@@ -78,6 +78,11 @@ func (a *Erasure) Run(ctx context.Context, request api.EraseRequest) (result api
 		p, _ := api.ProblemOf(a.plan.Damaged)
 		result.Remains = &api.Remains{Places: []api.Remnant{{Kind: "archive", Detail: p.Detail + " Messages there are not counted, and cannot be erased yet."}}}
 	}
+	if versions := (api.Remnant{Kind: "backup", Detail: a.plan.OldVersions}); versions.Detail != "" {
+		if result.Remains = cmp.Or(result.Remains, &api.Remains{}); !slices.Contains(result.Remains.Places, versions) {
+			result.Remains.Places = append(result.Remains.Places, versions)
+		}
+	}
 	if err != nil || request.DryRun {
 		return result, err
 	}

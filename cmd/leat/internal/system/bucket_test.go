@@ -14,6 +14,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/minio/minio-go/v7"
 	"github.com/minio/minio-go/v7/pkg/signer"
 	"github.com/stretchr/testify/require"
 
@@ -31,6 +32,7 @@ func TestBucket(t *testing.T) {
 	server := startS3(t)
 	for name, test := range map[string]func(*testing.T, prefix, *process){
 		"commands": bucketCommands, "faults": bucketFaults, "kills": bucketKills, "writers": bucketWriters, "refusals": bucketRefusals,
+		"etags": bucketETags,
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -41,6 +43,10 @@ func TestBucket(t *testing.T) {
 			test(t, server.prefix(t), broker)
 		})
 	}
+	t.Run("versions", func(t *testing.T) {
+		t.Parallel()
+		bucketVersions(t, server.prefix(t))
+	})
 	t.Run("continuous", func(t *testing.T) {
 		t.Parallel()
 		continuousArchive(t, server.prefix(t))
@@ -68,7 +74,7 @@ func bucketCommands(t *testing.T, p prefix, broker *process) {
 	broker.Leat("archive", "--to", "S3"+p.url[2:]+"/", "--format", "parquet")
 	require.Len(t, requireWhole(t, p, broker).Files, 2)
 
-	broker.Leat("erase", "--key", "c1", "--archive", p.url, "--yes")
+	require.NotContains(t, broker.Leat("erase", "--key", "c1", "--archive", p.url, "--yes"), "versioned")
 	require.NotContains(t, broker.Leat("log", "--archive", p.url), "Ada")
 	requireWhole(t, p, broker)
 	require.Contains(t, command(t.Context(), "", "verify", "--archive", p.url).Out, "the archive matches its seals")
@@ -243,6 +249,68 @@ func bucketRefusals(t *testing.T, p prefix, broker *process) {
 		}
 	})
 	require.Equal(t, exitFailed, command(t.Context(), "", "verify", "--archive", p.url).Code)
+}
+
+// Ceph and DigitalOcean Spaces match only an ETag without quotes. Leat uses that spelling only if it is enforced too.
+func bucketETags(t *testing.T, p prefix, broker *process) {
+	unquoted := func(handle s3Fault) {
+		p.inject(func(w http.ResponseWriter, r *http.Request, pass http.Handler) {
+			switch condition := r.Header.Get("If-Match"); {
+			case condition == "":
+				pass.ServeHTTP(w, r)
+			case condition[0] == '"':
+				refuse(w, http.StatusPreconditionFailed, "PreconditionFailed")
+			default:
+				handle(w, r, pass)
+			}
+		})
+	}
+	unquoted(func(w http.ResponseWriter, _ *http.Request, _ http.Handler) {
+		refuse(w, http.StatusPreconditionFailed, "PreconditionFailed")
+	})
+	require.Contains(t, broker.Exits(exitFailed, "", "archive", "--to", p.url).Errs, "refuses a conditional write (If-Match)")
+	unquoted(func(w http.ResponseWriter, r *http.Request, pass http.Handler) {
+		r.Header.Del("If-Match")
+		r.URL.Host = r.Host
+		pass.ServeHTTP(w, signer.SignV4(*r, s3Key, s3Secret, "", s3Region))
+	})
+	require.Contains(t, broker.Exits(exitFailed, "", "archive", "--to", p.url).Errs, "ignores conditional writes")
+	require.Empty(t, p.files())
+
+	unquoted(func(w http.ResponseWriter, r *http.Request, pass http.Handler) { pass.ServeHTTP(w, r) }) // the server checks the signature
+	broker.Leat("archive", "--to", p.url)
+	broker.Leat("erase", "--key", "c1", "--archive", p.url, "--yes")
+	requireWhole(t, p, broker)
+}
+
+// Every erasure that reaches a versioned bucket says once that the old files stay.
+func bucketVersions(t *testing.T, p prefix) {
+	_, database := dbtest.NewURL(t)
+	broker := clitest.Serve(t, "--database-url", database, "--projections=false")
+	broker.Leat("channel", "declare", "orders")
+	broker.Leat("publish", "orders", `{"name": "Ada"}`, "--key", "c1")
+	const bucket, location = "versioned", "s3://versioned/leat"
+	const warning = "The bucket of " + location + " is versioned, so the old versions"
+	require.NoError(t, p.direct.MakeBucket(t.Context(), bucket, minio.MakeBucketOptions{}))
+	require.NoError(t, p.direct.EnableVersioning(t.Context(), bucket))
+	broker.Leat("archive", "--to", location)
+	require.Contains(t, broker.Leat("erase", "--key", "c1", "--archive", location, "--dry-run"), warning)
+
+	// Faults are chosen by the first segment of the path, which is empty for another bucket.
+	p.faults.Store("", s3Fault(func(w http.ResponseWriter, r *http.Request, pass http.Handler) {
+		if r.URL.Query().Has("versioning") && strings.HasPrefix(r.URL.Path, "/"+bucket) {
+			refuse(w, http.StatusForbidden, "AccessDenied")
+		} else {
+			pass.ServeHTTP(w, r)
+		}
+	}))
+	require.Contains(t, broker.Leat("erase", "--key", "c1", "--archive", location, "--yes"), warning)
+
+	archiver := clitest.Serve(t, "--database-url", database, "--projections=false", "--archive", location)
+	for _, args := range [][]string{{"--yes"}, {"--dry-run"}, {"--yes", "--archive", location}} {
+		require.Equal(t, 1, strings.Count(archiver.Leat(append([]string{"erase", "--key", "c1"}, args...)...), warning), args)
+	}
+	require.Contains(t, broker.Leat("erase", "--key", "c1", "--yes"), "If the bucket of "+location+" is versioned")
 }
 
 // continuousArchive tests two brokers that archive to an S3 bucket through a temporary outage. Retention runs without

@@ -62,6 +62,8 @@ type ErasurePlan struct {
 	Truncated bool
 	// Damaged is ArchiveDamaged if the plan leaves out files that may hold further messages, and otherwise nil.
 	Damaged error
+	// OldVersions is a warning if the archive's bucket keeps, or may keep, the files that the erasure replaces.
+	OldVersions string
 
 	selection  Selection
 	selected   []eventstore.MessageID // messages that match the selection, including those already erased
