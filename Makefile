@@ -186,6 +186,10 @@ pictures: console ## retake the screenshots of docs/guides/console.md
 release: ## build the archives and client packages in bin/release; CLIENTS=no omits the packages
 	@COMMIT=$(COMMIT) .ci/release $(VERSION) $(PLATFORMS)
 
+.PHONY: image
+image: postgres ## build the Dockerfile with buildah on stand-ins for its base images, and send a message through it; needs root
+	@.ci/image
+
 .PHONY: amqp
 amqp: postgres ## make random calls to a RabbitMQ and to Leat, and compare the responses: make amqp CALLS=5000 SEED=7
 	.ci/rabbitmq sh -c 'go test -vet=off -count=1 -timeout=0 -parallel=6 -v -run "^TestRandomCallsLikeRabbitMQ$$" ./api/amqp \
