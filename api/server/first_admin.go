@@ -9,6 +9,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/safefile"
 )
 
 // firstAdminName is the name of the first administrator.
@@ -37,32 +38,31 @@ func (b *broker) prepareAccess(ctx context.Context, config Config) error {
 	return b.accessGuard.Refresh(ctx)
 }
 
-// createTempTokenFile creates a file with mode 0600, which can be renamed to the token file.
-func createTempTokenFile(file string) (*os.File, error) {
+// draftTokenFile writes text to a file with mode 0600, which can be renamed to the token file, and returns its name.
+func draftTokenFile(file, text string) (string, error) {
 	if info, err := os.Stat(file); err == nil && info.IsDir() {
-		return nil, fmt.Errorf("the token file %s is a directory", file)
+		return "", fmt.Errorf("the token file %s is a directory", file)
 	}
-	if err := os.MkdirAll(filepath.Dir(file), 0o700); err != nil {
-		return nil, err
+	if err := safefile.MkdirAll(filepath.Dir(file), 0o700); err != nil {
+		return "", err
 	}
-	return os.CreateTemp(filepath.Dir(file), ".admin.token-")
+	return safefile.Draft(file, safefile.Bytes([]byte(text)))
 }
 
 // createAdmin creates an administrator with a token. It writes the token to a temporary file first and renames that once
 // the user exists, so that it does not overwrite the file of another broker that wins the race.
 func (b *broker) createAdmin(ctx context.Context, file string) (made bool, err error) {
 	secret := commands.NewSecret()
-	draft, err := createTempTokenFile(file)
+	draft, err := draftTokenFile(file, secret.Reveal()+"\n")
 	if err != nil {
 		return false, err
 	}
 	defer func() {
 		if !made {
-			err = errors.Join(err, os.Remove(draft.Name()))
+			err = errors.Join(err, os.Remove(draft))
 		}
 	}()
-	_, err = draft.WriteString(secret.Reveal() + "\n")
-	if err = errors.Join(err, draft.Sync(), draft.Close()); err != nil {
+	if err := safefile.SyncDir(filepath.Dir(file)); err != nil { // after a crash, the draft is the only copy of the token
 		return false, err
 	}
 	_, err = b.commands.CreateUser(ctx, "leat", commands.UserSpec{Name: firstAdminName, Role: commands.RoleAdmin, Token: &secret})
@@ -72,5 +72,5 @@ func (b *broker) createAdmin(ctx context.Context, file string) (made bool, err e
 	if err != nil {
 		return false, err
 	}
-	return true, os.Rename(draft.Name(), file)
+	return true, safefile.Rename(draft, file)
 }

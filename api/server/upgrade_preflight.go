@@ -70,11 +70,11 @@ func dryRunFirstAdmin(ctx context.Context, config Config, tx pgx.Tx) error {
 	if err := tx.QueryRow(ctx, anyUserSQL).Scan(&users); err != nil || users {
 		return err
 	}
-	draft, err := createTempTokenFile(config.TokenFile)
+	draft, err := draftTokenFile(config.TokenFile, "")
 	if err != nil {
 		return fmt.Errorf("make the first administrator: %w", err)
 	}
-	return errors.Join(draft.Close(), os.Remove(draft.Name()))
+	return os.Remove(draft)
 }
 
 func dryRunConfiguration(ctx context.Context, config Config, pool *pgxpool.Pool, tx pgx.Tx) error {

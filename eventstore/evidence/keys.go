@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"unicode"
@@ -15,6 +14,7 @@ import (
 	"golang.org/x/mod/sumdb/note"
 
 	"leat/eventstore/literal"
+	"leat/eventstore/safefile"
 )
 
 const privatePrefix = "PRIVATE+KEY+"
@@ -64,22 +64,18 @@ func (k Keys) signers() ([]note.Signer, error) {
 }
 
 // Create writes a key file that only its owner can read. It fails with fs.ErrExist if there is one.
-func (k Keys) Create(path string) error { return k.write(path, os.Link) }
+func (k Keys) Create(path string) error { return k.write(path, safefile.Link) }
 
 // Replace replaces a key file atomically.
-func (k Keys) Replace(path string) error { return k.write(path, os.Rename) }
+func (k Keys) Replace(path string) error { return k.write(path, safefile.Rename) }
 
 func (k Keys) write(path string, publish func(from, to string) error) error {
-	file, err := os.CreateTemp(filepath.Dir(path), filepath.Base(path)+".*.tmp")
+	draft, err := safefile.Draft(path, safefile.Bytes([]byte(strings.Join(k, "\n")+"\n")))
 	if err != nil {
 		return err
 	}
-	defer func() { _ = os.Remove(file.Name()) }() // fails harmlessly if the file was renamed
-	_, err = file.WriteString(strings.Join(k, "\n") + "\n")
-	if err := errors.Join(err, file.Sync(), file.Close()); err != nil {
-		return err
-	}
-	return publish(file.Name(), path)
+	defer func() { _ = safefile.Remove(draft) }() // fails harmlessly if the file was renamed
+	return publish(draft, path)
 }
 
 // Name returns the name of the newest key.

@@ -15,6 +15,8 @@ import (
 	"runtime"
 	"slices"
 	"strings"
+
+	"leat/eventstore/safefile"
 )
 
 // maxSocketDirLength is the maximum length of the socket folder's path: the size of sun_path
@@ -63,10 +65,10 @@ func inspectCluster(dir string) (cluster, error) {
 
 // makeDir makes the folder, and makes the server's user its owner.
 func (c *cluster) makeDir(ctx context.Context, bin binaries) error {
-	if err := os.MkdirAll(filepath.Dir(c.dir), 0o755); err != nil {
+	if err := safefile.MkdirAll(filepath.Dir(c.dir), 0o755); err != nil {
 		return err
 	}
-	if err := os.Mkdir(c.dir, 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
+	if err := safefile.MkdirAll(c.dir, 0o700); err != nil {
 		return err
 	}
 	if err := c.osUser.chown(c.dir); err != nil {
@@ -183,10 +185,7 @@ func (c *cluster) initdb(ctx context.Context, bin binaries) error {
 	if err := c.writeFile(conf, mainConf+sharedMemorySetting(string(made))); err != nil {
 		return err
 	}
-	if err := os.Rename(half, c.pgdata); err != nil {
-		return err
-	}
-	return syncDir(c.dir)
+	return safefile.Rename(half, c.pgdata)
 }
 
 // writeFile writes a file that only the server's user can read, completely or not at all.
@@ -196,14 +195,10 @@ func (c *cluster) writeFile(path, text string) error {
 	if old, err := os.ReadFile(path); err == nil && string(old) == text {
 		return nil
 	}
-	temp := path + ".new"
-	if err := os.WriteFile(temp, []byte(text), 0o600); err != nil {
-		return err
-	}
-	if err := c.osUser.chown(temp); err != nil {
-		return err
-	}
-	return os.Rename(temp, path)
+	return safefile.Replace(path, func(file *os.File) error {
+		_, err := file.WriteString(text)
+		return errors.Join(err, c.osUser.chown(file.Name()))
+	})
 }
 
 func (c *cluster) portFile() string { return filepath.Join(c.dir, "port") }
@@ -269,12 +264,4 @@ func serverEnv() []string {
 		return strings.HasPrefix(v, "PG") || strings.HasPrefix(v, "LC_") || strings.HasPrefix(v, "LANG")
 	})
 	return append(env, "LC_ALL=C", "MALLOC_TRIM_THRESHOLD_=16777216", "MALLOC_TOP_PAD_=1048576")
-}
-
-func syncDir(path string) error {
-	dir, err := os.Open(path)
-	if err != nil {
-		return err
-	}
-	return errors.Join(dir.Sync(), dir.Close())
 }

@@ -12,6 +12,7 @@ import (
 	"syscall"
 
 	"leat/eventstore/literal"
+	"leat/eventstore/safefile"
 )
 
 // contextFileVariable overrides the path of the contexts file, which is normally in the user's configuration directory.
@@ -99,7 +100,7 @@ func changeContexts(change func(f *contextFile) error) error {
 	if info, err := os.Stat(path); err == nil && !info.Mode().IsRegular() {
 		return fmt.Errorf("%s is not a regular file: name one in %s", path, contextFileVariable)
 	}
-	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
+	if err := safefile.MkdirAll(filepath.Dir(path), 0o700); err != nil {
 		return fmt.Errorf("save the contexts: %w", err)
 	}
 	dir, err := os.Open(filepath.Dir(path))
@@ -126,16 +127,5 @@ func (f *contextFile) write(path string) error {
 	if err != nil {
 		return err
 	}
-	fresh, err := os.CreateTemp(filepath.Dir(path), ".contexts-") // created with mode 0600
-	if err != nil {
-		return err
-	}
-	_, err = fresh.Write(append(data, '\n'))
-	if err = errors.Join(err, fresh.Sync(), fresh.Close()); err == nil {
-		err = os.Rename(fresh.Name(), path)
-	}
-	if err != nil {
-		return errors.Join(err, os.Remove(fresh.Name()))
-	}
-	return nil
+	return safefile.Replace(path, safefile.Bytes(append(data, '\n')))
 }

@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"os"
 	"slices"
 	"strings"
 
@@ -15,6 +14,7 @@ import (
 	"leat/eventstore"
 	"leat/eventstore/archive"
 	"leat/eventstore/evidence"
+	"leat/eventstore/safefile"
 )
 
 var errNoCheckpoint = &exitError{exitNoResult, "the log has no checkpoint yet, because it has no new event to seal"}
@@ -124,7 +124,7 @@ func (c *call) saveProof(proof any, withheld int) error {
 		c.cmd.PrintErrf("leat: the proof withholds fields of %d events: they are sealed together with those of other messages, or you may not read them\n", withheld)
 	}
 	if text = append(text, '\n'); len(c.args) > 1 {
-		return os.WriteFile(c.args[1], text, 0o600)
+		return safefile.Overwrite(c.args[1], safefile.Bytes(text))
 	}
 	_, err = c.out.Write(text)
 	return err

@@ -28,7 +28,7 @@ var arrows = map[string][]string{
 }
 
 // leaves are packages that know nothing of the domain, so that every folder may import them.
-var leaves = []string{"eventstore/supervise", "eventstore/pgsession"}
+var leaves = []string{"eventstore/supervise", "eventstore/pgsession", "eventstore/safefile"}
 
 // homes restricts third-party packages to certain parts of this module, by prefix. The parts are named by folder,
 // independent of the module's name.

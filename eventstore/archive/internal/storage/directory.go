@@ -8,6 +8,8 @@ import (
 	"os"
 	"path/filepath"
 	"syscall"
+
+	"leat/eventstore/safefile"
 )
 
 // dirStore is a Store in the file system.
@@ -16,7 +18,7 @@ type dirStore string
 func (d dirStore) String() string             { return string(d) }
 func (d dirStore) With(context.Context) Store { return d }
 func (d dirStore) Path(name string) string    { return filepath.Join(string(d), name) }
-func (d dirStore) Create() error              { return os.MkdirAll(string(d), 0o750) }
+func (d dirStore) Create() error              { return safefile.MkdirAll(string(d), 0o750) }
 func (d dirStore) Leased() bool               { return false }
 
 func (d dirStore) Open(name string, _ int64) (File, error) {
@@ -50,45 +52,16 @@ func (d dirStore) List() (map[string]int64, error) {
 }
 
 // Write is atomic: it renames the file into place after syncing it to disk.
-func (d dirStore) Write(name string, write func(*os.File) error) (err error) {
-	file, err := os.CreateTemp(string(d), name+".*.tmp")
-	if err != nil {
-		return err
-	}
-	defer func() {
-		if err != nil {
-			_ = file.Close()
-			_ = os.Remove(file.Name()) // a leftover temporary file is harmless
-		}
-	}()
-	if err := write(file); err != nil {
-		return err
-	}
-	if err := file.Sync(); err != nil {
-		return err
-	}
-	if err := file.Close(); err != nil {
-		return err
-	}
-	if err := os.Rename(file.Name(), d.Path(name)); err != nil {
-		return err
-	}
-	folder, err := os.Open(string(d))
-	if err != nil {
-		return err
-	}
-	return errors.Join(folder.Sync(), folder.Close())
+func (d dirStore) Write(name string, write func(*os.File) error) error {
+	return safefile.Replace(d.Path(name), write)
 }
 
 func (d dirStore) Swap(name string, data []byte, _ Version) (Version, error) {
-	return "", d.Write(name, func(file *os.File) error {
-		_, err := file.Write(data)
-		return err
-	})
+	return "", d.Write(name, safefile.Bytes(data))
 }
 
 func (d dirStore) Remove(name string) error {
-	if err := os.Remove(d.Path(name)); !errors.Is(err, fs.ErrNotExist) {
+	if err := safefile.Remove(d.Path(name)); !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
 	return nil
@@ -104,7 +77,7 @@ func Share(s Store) error {
 	if err := s.Create(); err != nil || s.Leased() {
 		return err
 	}
-	return os.WriteFile(s.Path(lockFileName), nil, 0o600)
+	return safefile.Overwrite(s.Path(lockFileName), safefile.Bytes(nil))
 }
 
 // Lock takes a lock that ends with the process, even if the process is killed.
@@ -112,6 +85,10 @@ func (d dirStore) Lock() (unlock func() error, err error) {
 	unlockFolder, err := d.flock(string(d), os.O_RDONLY)
 	if err != nil {
 		return nil, err
+	}
+	// The last writer may have been killed between a rename and its sync, and this one relies on what it finds.
+	if err := safefile.SyncDir(string(d)); err != nil {
+		return nil, errors.Join(err, unlockFolder())
 	}
 	unlockFile, err := d.flock(d.Path(lockFileName), os.O_RDWR)
 	if errors.Is(err, fs.ErrNotExist) {
