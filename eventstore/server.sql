@@ -59,23 +59,50 @@ language sql stable set search_path = '' as $$
     end
 $$;
 
--- Returns how to change a setting of this server: as SQL, or as a comment where ALTER SYSTEM is refused.
+-- Returns true if Patroni runs this server. It passes cluster_name on the command line, where others use a configuration file.
+create function leat_core.under_patroni() returns boolean
+language sql stable set search_path = '' as $$
+    select s.source = 'command line' and leat_core.hosted_service() is null from pg_catalog.pg_settings s where s.name = 'cluster_name'
+$$;
+
+-- Returns how to change a setting through its owner: as SQL, or as a comment where SQL is refused, has no effect, or would
+-- override the owner. docs/operations/postgresql.md lists the owners.
 create function leat_core.setting_advice(setting text, value text) returns text
 language sql stable set search_path = '' as $$
     select case
-        when h.service is null and current_setting('allow_alter_system', true) is distinct from 'off'
-            then format('alter system set %s = %s', s.name, value)
-                || case when s.context = 'postmaster' then ' -- and restart PostgreSQL' else '; select pg_reload_conf()' end
+        when s.source = 'client' then format('-- set %s to %s in the URL of the database, or in PGOPTIONS', s.name, value)
+        when s.source = 'database' then format('alter database %I set %s = %s', current_database(), s.name, value)
+        when s.source in ('user', 'global') then format('alter role %I set %s = %s', session_user, s.name, value)
+        when s.source = 'database user' then format('alter role %I in database %I set %s = %s', session_user, current_database(), s.name, value)
         when h.service = 'Neon' and s.name = 'max_connections' then '-- choose a larger compute size, or lower pool_max_conns in the URL of the database'
         when h.service = 'Neon' then format('-- ask Neon''s support to set %s to %s', s.name, value)
         when (h.service, s.name) = ('Amazon RDS', 'wal_level') then '-- set rds.logical_replication to 1 in the parameter group, and reboot'
         when (h.service, s.name) = ('Cloud SQL', 'wal_level') then '-- set the database flag cloudsql.logical_decoding to on'
         when (h.service, s.name) = ('AlloyDB', 'wal_level') then '-- set the database flag alloydb.logical_decoding to on'
-        else format('-- set %s to %s in %s', s.name, value,
-                case h.service when 'Amazon RDS' then 'the parameter group' else coalesce('the settings of your server at ' || h.service, 'the server''s configuration') end)
-            || case when s.context = 'postmaster' then ', and restart PostgreSQL' else '' end
+        when h.service = 'Amazon RDS' then format('-- set %s to %s in the parameter group', s.name, value) || o.restart
+        when h.service is not null then format('-- set %s to %s in the settings of your server at %s', s.name, value, h.service) || o.restart
+        when leat_core.under_patroni() then
+            case when o.altered then format('alter system reset %s; select pg_reload_conf() -- since it overrides Patroni, and ', s.name) else '-- ' end
+            || format('change it in Patroni: patronictl edit-config --pg %s=%s', s.name, value)
+            || case when s.context = 'postmaster' then ', then patronictl restart' else '' end
+        when s.source = 'command line' then format('-- start PostgreSQL with %s=%s on its command line', s.name, value)
+        when current_setting('allow_alter_system', true) = 'off' then format('-- set %s to %s in the server''s configuration', s.name, value) || o.restart
+        else format('alter system set %s = %s', s.name, value) || case
+            when s.context <> 'postmaster' then '; select pg_reload_conf()'
+            when o.embedded then ' -- and restart the broker, which runs the embedded PostgreSQL'
+            else ' -- and restart PostgreSQL'
+        end || case
+            when s.source <> 'configuration file' or o.altered or o.embedded then ''
+            else format(' -- this overrides %s: if a tool manages that file, make the change there instead', coalesce(s.sourcefile, 'a configuration file'))
+        end
     end
-    from pg_catalog.pg_settings s, leat_core.hosted_service() h (service)
+    from pg_catalog.pg_settings s
+    cross join leat_core.hosted_service() h (service)
+    cross join lateral (
+        select s.sourcefile like '%/postgresql.auto.conf' as altered, -- null if the role may not see the file's name
+               current_setting('leat.embedded', true) = 'on' as embedded,
+               case when s.context = 'postmaster' then ', and restart PostgreSQL' else '' end as restart
+    ) o
     where s.name = setting_advice.setting
 $$;
 

@@ -60,7 +60,8 @@ func (u *upgrade) withLockLimitHint(ctx context.Context, err error) error {
 		return err
 	}
 	return fmt.Errorf("%w: the upgrade locks all %d partitions of the log with their indexes, and was rolled back. "+
-		"Set max_locks_per_transaction = %d in the server's configuration, restart PostgreSQL, and upgrade again", err, partitions, locks)
+		"Set max_locks_per_transaction = %d where the server's settings are managed (its configuration file, its command line, "+
+		"Patroni or the hosted service), restart PostgreSQL, and upgrade again", err, partitions, locks)
 }
 
 // shortLockTimeoutSQL keeps other transactions from queueing for long behind an upgrade that waits for a table.

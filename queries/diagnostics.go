@@ -29,25 +29,18 @@ const (
     and exists (select from leat.channels c where c.kind = 'stream' and c.deleted_at is null))`
 )
 
-// Settings that are wrong, and where each of them was set.
+// Settings that are wrong. Since PostgreSQL 19, which has effective_wal_level, a logical slot raises the level replica by itself.
 const diagnoseSettingsSQL = `-- queries.diagnoseSettings
 select w.name,
        format('%s is %s: %s', s.name, s.setting, w.why),
-       case
-           when s.source = 'database' then format('alter database %I reset %s', current_database(), s.name)
-           when s.source = 'user' then format('alter role %I reset %s', current_user, s.name)
-           when s.source = 'database user' then format('alter role %I in database %I reset %s', current_user, current_database(), s.name)
-           when s.source = 'client' then format('-- remove %s=%s from the URL of the database', s.name, s.setting)
-           when s.source = 'command line' and leat_core.hosted_service() is null
-               then format('-- start PostgreSQL without %s=%s on its command line', s.name, s.setting)
-           else leat_core.setting_advice(s.name, w.good)
-       end
+       leat_core.setting_advice(s.name, w.good)
 from (values
     ('durability', 'fsync', '{off}'::text[], 'on', 'a crash of the machine can destroy the database'),
     ('durability', 'full_page_writes', '{off}', 'on', 'a crash of the machine can destroy the database'),
     ('autovacuum', 'autovacuum', '{off}', 'on', 'the tables of queues grow without end, and get slow'),
     ('autovacuum', 'track_counts', '{off}', 'on', 'autovacuum does not work without it, and the tables of queues grow without end'),
-    ('streams', 'wal_level', '{minimal,replica}', 'logical', 'readers of streams get messages later, and cost more queries')
+    ('streams', 'wal_level', array['minimal', case when current_setting('effective_wal_level', true) is null then 'replica' end], 'logical',
+        'readers of streams get messages later, and cost more queries')
 ) w (name, setting, bad, good, why)
 join pg_catalog.pg_settings s on s.name = w.setting and s.setting = any (w.bad) and not (w.name = 'durability' and ` + commitsWaitForNeonSQL + `)
 where w.name <> 'streams' or ` + wantsLogicalWALSQL
@@ -165,7 +158,10 @@ where ` + wantsLogicalWALSQL
 const diagnoseSlotsSQL = `-- queries.diagnoseSlots
 select 'slots',
        format('nobody reads the replication slot %s, which keeps %s of the write-ahead log until the disk is full, and holds back vacuum', s.slot_name, s.kept),
-       format('select pg_drop_replication_slot(%L)', s.slot_name)
+       case when leat_core.under_patroni()
+           then '-- Patroni manages the slots: start the member or program that reads this one, or remove the slot with patronictl edit-config'
+           else format('select pg_drop_replication_slot(%L) -- only if its reader is gone for good: a standby or subscriber may be unable to catch up', s.slot_name)
+       end
 from (select s.*, coalesce(pg_size_pretty(pg_wal_lsn_diff(leat_core.wal_end(), s.restart_lsn)), 'nothing') as kept from pg_catalog.pg_replication_slots s) s
 where not s.active
 union all
@@ -209,15 +205,29 @@ select 'durability',
            else format('%s reads the write-ahead log and keeps no copy, but commits wait for it as for a standby (%s): a failover loses confirmed messages', s.readers, s.names) end,
        case
            when leat_core.hosted_service() is not null then format('-- check the standbys of your server at %s, which manages them', leat_core.hosted_service())
+           when s.readers is not null and leat_core.under_patroni() then '-- start a standby, which Patroni then names in synchronous_standby_names'
            when s.readers is not null then '-- name the standbys in synchronous_standby_names'
-           else leat_core.setting_advice('synchronous_standby_names', quote_literal('')) || ' -- or start the standby: without one, a failover loses confirmed messages'
+           -- The whole advice is a comment, so that nobody gives up durability by pasting it.
+           else '-- start the standby. Or go on without one, and lose confirmed messages if this server fails: ' || case
+               when leat_core.under_patroni() then 'patronictl edit-config --set synchronous_mode_strict=false'
+               else ltrim(leat_core.setting_advice('synchronous_standby_names', quote_literal('')), '- ')
+           end
        end
 from (` + standbysSQL + `) s
 where s.names <> ''
   and not ` + commitsWaitForNeonSQL + `
   and s.mode not in ('off', 'local')
   and (s.waited = 0 or s.readers is not null)
-  and pg_has_role('pg_read_all_stats', 'usage')`
+  and pg_has_role('pg_read_all_stats', 'usage')
+union all
+select 'durability',
+       'ALTER SYSTEM has set synchronous_standby_names, which overrides Patroni: in synchronous mode, it may never promote a standby',
+       'alter system reset synchronous_standby_names; select pg_reload_conf() -- on each member'
+from pg_catalog.pg_settings s
+where s.name = 'synchronous_standby_names'
+  and leat_core.under_patroni()
+  -- Not every role sees the file's name, but Patroni itself never writes an empty value.
+  and coalesce(s.sourcefile like '%/postgresql.auto.conf', s.source = 'configuration file' and s.setting = '')`
 
 const durabilityGuaranteeSQL = `-- queries.durabilityGuarantee
 select case

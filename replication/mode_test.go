@@ -74,7 +74,13 @@ func TestTailRefused_System(t *testing.T) {
 		t.Parallel()
 		pool, address := on(t, map[string]string{"wal_level": "replica"})
 		tl := startTail(t, pool, address, nil)
-		tl.reason(t, "wal_level")
+		var raises bool // since PostgreSQL 19, a logical slot raises the level by itself
+		require.NoError(t, pool.QueryRow(t.Context(), `select current_setting('effective_wal_level', true) is not null`).Scan(&raises))
+		if raises {
+			tl.live(t, 1)
+		} else {
+			tl.reason(t, "wal_level")
+		}
 	})
 	t.Run("slots", func(t *testing.T) {
 		t.Parallel()

@@ -20,15 +20,17 @@ const (
 
 // memoryUse is the input of the memory check. A limit of 0 means unknown.
 type memoryUse struct {
-	heap, heapLimit                   int64 // this broker's heap size and memory limit
-	sharedBuffers, postgresHostMemory int64 // PostgreSQL's shared_buffers, and the memory of its machine
-	maxSessions, logPartitions        int64 // maximum sessions of all brokers, and the number of log partitions
+	heap, heapLimit                   int64  // this broker's heap size and memory limit
+	sharedBuffers, postgresHostMemory int64  // PostgreSQL's shared_buffers, and the memory of its machine
+	maxSessions, logPartitions        int64  // maximum sessions of all brokers, and the number of log partitions
+	halveBuffers                      string // advice on how to halve shared_buffers
 }
 
 const memorySQL = `-- server.memory
 select pg_size_bytes(current_setting('shared_buffers')),
        least($1 * greatest((select count(*) from leat.brokers b where b.until > clock_timestamp()), 1), current_setting('max_connections')::integer),
-       (select count(*) from pg_catalog.pg_inherits i where i.inhparent = 'leat.events'::regclass)`
+       (select count(*) from pg_catalog.pg_inherits i where i.inhparent = 'leat.events'::regclass),
+       leat_core.setting_advice('shared_buffers', quote_literal(pg_size_bytes(current_setting('shared_buffers')) / 2048 || 'kB'))`
 
 // serverMemorySQL reads the memory size of PostgreSQL's machine or container from /proc and /sys, since SQL offers no
 // other way to get it. It works for a superuser, on Linux.
@@ -47,7 +49,7 @@ func (d *doctor) checkMemory(ctx context.Context) {
 		may             bool
 		machine, cgroup string
 	)
-	err := d.pool.QueryRow(ctx, memorySQL, int64(d.pool.Config().MaxConns)).Scan(&use.sharedBuffers, &use.maxSessions, &use.logPartitions)
+	err := d.pool.QueryRow(ctx, memorySQL, int64(d.pool.Config().MaxConns)).Scan(&use.sharedBuffers, &use.maxSessions, &use.logPartitions, &use.halveBuffers)
 	if err != nil {
 		d.fail("memory", "", "%v", err)
 		return
@@ -84,8 +86,11 @@ func (d *doctor) reportMemoryUse(use memoryUse) {
 			"Raise its memory limit or GOMEMLIMIT, or lower --input-budget", use.heap>>20, use.heapLimit>>20)
 	}
 	if use.postgresHostMemory > 0 && need > use.postgresHostMemory/5*4 {
-		d.fail("memory", "", "%s, and has %d MiB: when it runs out, statements fail or the server restarts. "+
-			"Add memory, or lower shared_buffers or pool_max_conns in the database URL", needs, use.postgresHostMemory>>20)
+		if use.sharedBuffers <= use.postgresHostMemory/4 { // the usual share, so the sessions are the cause
+			use.halveBuffers = ""
+		}
+		d.fail("memory", use.halveBuffers, "%s, and has %d MiB: when it runs out, statements fail or the server restarts. "+
+			"Add memory, lower pool_max_conns in the database URL, or lower shared_buffers", needs, use.postgresHostMemory>>20)
 	}
 	switch {
 	case len(d.checks) > checks:

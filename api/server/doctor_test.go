@@ -75,13 +75,69 @@ func TestDoctorNeedsOthers_System(t *testing.T) {
 	}
 	require.Equal(t, map[string]bool{
 		"": true,
-		"-- start PostgreSQL without fsync=off on its command line":         true,
-		"-- start PostgreSQL without wal_level=replica on its command line": true,
-		"alter system set max_connections = N -- and restart PostgreSQL":    true,
-		"alter system set max_wal_senders = N -- and restart PostgreSQL":    true,
-		"grant pg_read_all_stats to clerk":                                  true,
-		"alter role clerk replication":                                      true,
+		"-- start PostgreSQL with fsync=on on its command line":          true,
+		"-- start PostgreSQL with wal_level=logical on its command line": true,
+		"-- start PostgreSQL with max_connections=N on its command line": true,
+		"-- start PostgreSQL with max_wal_senders=N on its command line": true,
+		"grant pg_read_all_stats to clerk":                               true,
+		"alter role clerk replication":                                   true,
 	}, mends)
+
+	// PostgreSQL 19 needs no restart for logical decoding. Only it has effective_wal_level, which this function imitates.
+	execute(t, pool, `create function public.current_setting(text, boolean) returns text language sql as
+		$$select case $1 when 'effective_wal_level' then 'replica' else pg_catalog.current_setting($1, $2) end$$`)
+	newer := fmt.Sprint(examined(t, server.URL()+"&options=-c%20search_path%3Dpublic%2Cpg_catalog"))
+	require.Contains(t, newer, "fsync is off")
+	require.NotContains(t, newer, "wal_level")
+}
+
+// Advice goes through the owner of a setting. Patroni's part is imitated here, and real in TestTorture.
+func TestAdviceNamesTheOwner_System(t *testing.T) {
+	t.Parallel()
+	advice := func(url, setting string) (text string) {
+		require.NoError(t, connected(t, url).QueryRow(t.Context(), `select leat_core.setting_advice($1, '7')`, setting).Scan(&text))
+		return text
+	}
+	url := dbtest.Cluster(t, map[string]string{"fsync": "off"}).URL()
+	execute(t, connected(t, url), `create role a login in role leat_broker; create role b login in role leat_broker; alter role a set role leat_broker;
+		alter database leat set geqo_effort = 1; alter role a set geqo_effort = 1; alter role b in database leat set geqo_effort = 1`)
+	const foreign = "&options=-c%20leat.embedded%3Doff"
+	for _, c := range [][3]string{
+		{"", "geqo_effort", `^alter database leat set geqo_effort = 7$`},
+		{"&user=a", "geqo_effort", `^alter role a set geqo_effort = 7$`},
+		{"&user=b", "geqo_effort", `^alter role b in database leat set geqo_effort = 7$`},
+		{"&options=-c%20geqo_effort%3D1", "geqo_effort", `^-- set geqo_effort to 7 in the URL`},
+		{"", "max_wal_senders", `^alter system set max_wal_senders = 7 -- and restart the broker,`},
+		{foreign, "max_wal_senders", `^alter system set max_wal_senders = 7 -- and restart PostgreSQL -- this overrides \S+/leat.conf:`},
+		{foreign + "&user=b", "checkpoint_timeout", `; select pg_reload_conf\(\) -- this overrides a configuration file:`},
+		{foreign, "autovacuum", `^alter system set autovacuum = 7; select pg_reload_conf\(\)$`},
+	} {
+		require.Regexp(t, c[2], advice(url+c[0], c[1]))
+	}
+
+	url = dbtest.Cluster(t, map[string]string{"cluster_name": "leat", "max_connections": "50"}).URL()
+	require.Equal(t, "-- change it in Patroni: patronictl edit-config --pg max_connections=7, then patronictl restart", advice(url, "max_connections"))
+	require.Equal(t, "-- change it in Patroni: patronictl edit-config --pg autovacuum=7", advice(url, "autovacuum"))
+	pool := connected(t, url)
+	execute(t, pool, `create role team login in role leat_broker, pg_read_all_stats; select pg_create_physical_replication_slot('db2')`)
+	fixes := func(url string) (all string) {
+		faults, err := queries.New(connected(t, url)).Examine(t.Context(), 1, time.Hour)
+		require.NoError(t, err)
+		for _, f := range faults {
+			all += f.Mend + "\n"
+		}
+		return all
+	}
+	require.Regexp(t, `^-- Patroni manages the slots[^\n]*\n$`, fixes(url+"&user=team"))
+	for _, c := range [][2]string{
+		{"''", `(?m)^alter system reset synchronous_standby_names;`},
+		{"'*'", `(?m)^-- start the standby\..* lose confirmed messages .*: patronictl edit-config --set synchronous_mode_strict=false$`},
+	} {
+		execute(t, pool, "alter system set synchronous_standby_names = "+c[0])
+		execute(t, pool, "select pg_reload_conf()")
+		require.Eventually(t, func() bool { return regexp.MustCompile(c[1]).MatchString(fixes(url + "&user=team")) }, time.Minute, 200*time.Millisecond)
+	}
+	require.Regexp(t, `^alter system reset synchronous_standby_names; .* overrides Patroni`, advice(url, "synchronous_standby_names"))
 }
 
 // The doctor reports where confirmed messages are durable, and detects connections that only look like a standby.
@@ -104,6 +160,8 @@ func TestDoctorOfStandbys_System(t *testing.T) {
 	standby.Kill()
 	require.Eventually(t, func() bool { return strings.Contains(durability(primary.URL()).Detail, "and none is connected") }, time.Minute, 100*time.Millisecond)
 
+	require.Regexp(t, `^-- start the standby\..* lose confirmed messages .*: alter system set synchronous_standby_names = ''`, durability(primary.URL()).Mend)
+
 	reader, err := pgconn.Connect(t.Context(), primary.URL()+"&replication=database&application_name=cdc")
 	require.NoError(t, err)
 	defer reader.Close(context.WithoutCancel(t.Context()))
@@ -118,6 +176,18 @@ func TestDoctorOfStandbys_System(t *testing.T) {
 	require.Eventually(t, func() bool {
 		return strings.HasPrefix(durability(primary.URL()).Detail, "cdc reads the write-ahead log and keeps no copy")
 	}, time.Minute, 100*time.Millisecond)
+
+	// Commits stop waiting, as Patroni has it when the standby is away. A broker's check for restores records the change.
+	pool := connected(t, primary.URL())
+	store := eventstore.New(pool)
+	require.NoError(t, store.NoticeRestore(t.Context(), true))
+	for _, c := range []struct{ names, alert string }{{"''", "LeatStandbyLost"}, {"'*'", ""}} {
+		execute(t, pool, "alter system set synchronous_standby_names = "+c.names)
+		execute(t, pool, "select pg_reload_conf()")
+		require.Eventually(t, func() bool {
+			return store.NoticeRestore(t.Context(), false) == nil && durability(primary.URL()).Alert == c.alert
+		}, time.Minute, 100*time.Millisecond)
+	}
 }
 
 // The server has every problem that SQL can cause. The doctor finds them all, and its suggested commands fix them.

@@ -147,7 +147,7 @@ func TestRefusedFunctions_System(t *testing.T) {
 	plain := report(url)
 	for _, want := range []string{
 		"pg_control_system, so", "pg_current_wal_lsn, so", "pg_walfile_name, so", "pg_last_xact_replay_timestamp, so", "pg_last_wal_receive_lsn, so",
-		"pg_replication_slots and pg_stat_replication, so", "copy: this database is a copy", "alter system set max_connections", "wal_level is replica",
+		"pg_replication_slots and pg_stat_replication, so", "copy: this database is a copy", "start PostgreSQL with max_connections=", "wal_level is replica",
 	} {
 		require.Contains(t, plain, want)
 	}

@@ -37,6 +37,9 @@ func defaultConf(disk int64) string {
 
 const leatConf = `# Written by Leat at every start: put your settings into postgresql.conf.
 
+# Tells Leat that a broker starts and stops this server.
+leat.embedded = on
+
 max_connections = 100
 shared_buffers = 128MB
 superuser_reserved_connections = 3
