@@ -31,10 +31,12 @@ type Status struct {
 	Horizon         *eventstore.Holder // the session with the oldest snapshot; nil if there is none
 	Sessions        []Sessions
 	Brokers         []Broker
-	Restored        *Restored // nil if the database was never restored
-	Copy            *Copy     // nil until a broker has started
-	Archive         *Archive  // nil without continuous archiving
-	WALEnd          uint64    // end of the write-ahead log in bytes; 0 on a standby
+	Restored        *Restored  // nil if the database was never restored
+	Copy            *Copy      // nil until a broker has started
+	Archive         *Archive   // nil without continuous archiving
+	WALEnd          uint64     // end of the write-ahead log in bytes; 0 on a standby
+	Synchronous     bool       // commits wait for a synchronous standby
+	StandbyLostAt   *time.Time // when commits stopped waiting for one; nil if they wait, or never have
 }
 
 // Restored says when the broker last noticed that the database was restored.
@@ -96,7 +98,9 @@ select current_setting('server_version'),
        coalesce(h.copy_id::text, ''),
        coalesce(h.copied, 0),
        coalesce(h.needs_takeover, false),
-       h.taken_over_at
+       h.taken_over_at,
+       coalesce(h.synchronous, false),
+       case when not h.synchronous then h.synchronous_until end
 from leat.rebuild_seq r
 cross join leat.position_seq s
 left join leat.home h on true
@@ -163,7 +167,7 @@ func (q *Queries) Status(ctx context.Context) (Status, error) {
 	)
 	err := q.pool.QueryRow(ctx, statusSQL).Scan(&s.ServerVersion, &s.Database, &s.StartedAt, &s.Now, &s.LastPosition,
 		&s.SettledPosition, &s.PartitionedTo, &s.Checkpoint, &s.CheckpointAt, &s.ViewsAlive, &s.Rebuild.Done, &s.Rebuild.Total, &s.Unplaced, &s.OpenCircuits, &s.Paused, &s.FullQueues, &s.WALEnd, &restored, &restoredAt,
-		&which.ID, &which.Position, &which.NeedsTakeover, &which.TakenOverAt)
+		&which.ID, &which.Position, &which.NeedsTakeover, &which.TakenOverAt, &s.Synchronous, &s.StandbyLostAt)
 	if err != nil {
 		return s, wrapPgError(err, "read status")
 	}

@@ -131,6 +131,8 @@ var databaseGauges = []gauge[databaseStatus]{
 	{"disk_full_timestamp_seconds", "Forecast of when the disk fills at the log's current growth rate. +Inf: not within ten years, or not known yet.", diskFullTimestamp},
 	{"disk_low", "1: the broker refuses publishes, because the disk is almost full.", func(d *databaseStatus) float64 { return boolToFloat(d.disk.Low) }},
 	{"database_horizon_held_seconds", "How long a session has held back vacuum.", func(d *databaseStatus) float64 { return blockingSeconds(d, d.Horizon) }},
+	{"database_synchronous", "1: commits wait for a synchronous standby.", func(d *databaseStatus) float64 { return boolToFloat(d.Synchronous) }},
+	{"database_standby_lost_seconds", "Time since commits stopped waiting for a synchronous standby. 0: they wait, or never have.", func(d *databaseStatus) float64 { return alerts.StandbyLost(&d.Status).Seconds() }},
 	{"queue_views_complete", "0: the queue views are being rebuilt from the log.", func(d *databaseStatus) float64 { return boolToFloat(d.ViewsAlive) }},
 	{"tail_lag_bytes", "Replication lag: WAL bytes that this broker has not read yet.", func(d *databaseStatus) float64 { return float64(d.tailLag) }},
 	{"brokers", "Brokers of the database that are alive.", func(d *databaseStatus) float64 { return float64(len(d.Brokers)) }},

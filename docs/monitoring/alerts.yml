@@ -114,6 +114,13 @@ groups:
         annotations:
           summary: A session has held back vacuum for {{ $value | humanizeDuration }}.
 
+      - alert: LeatStandbyLost
+        expr: max(leat_database_standby_lost_seconds) > 0 < 604800
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: Commits have not waited for a synchronous standby for {{ $value | humanizeDuration }}.
+
       - alert: LeatArchiveLag
         expr: >
           max(leat_archive_lag_seconds) > max(leat_archive_interval_seconds) + 1800

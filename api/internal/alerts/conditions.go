@@ -229,6 +229,27 @@ func longTransactionCondition(check string) func(*State) []finding {
 	}
 }
 
+// StandbyLost returns how long ago commits stopped waiting for a synchronous standby, or 0. Patroni, for one, makes that change
+// by itself when the standby is away, and no request fails.
+func StandbyLost(s *queries.Status) time.Duration {
+	if s.StandbyLostAt == nil {
+		return 0
+	}
+	return max(0, s.Now.Sub(*s.StandbyLostAt))
+}
+
+func lostStandby(s *State) []finding {
+	d := StandbyLost(&s.Status)
+	if d == 0 || d >= standbyLostPeriod {
+		return nil
+	}
+	return []finding{{
+		magnitude: d.Seconds(),
+		detail:    fmt.Sprintf("commits stopped waiting for a synchronous standby %s ago: if this server is lost, confirmed messages may be lost with it", formatDuration(d)),
+		fix:       "-- bring the standby back, and check synchronous_standby_names and synchronous_commit. With Patroni, synchronous_mode_strict makes commits wait instead",
+	}}
+}
+
 func laggingArchive(s *State) []finding {
 	a := s.Status.Archive
 	if a == nil || a.Failure == "" && a.Lag <= a.Interval+archiveLagGrace {

@@ -19,6 +19,7 @@ const (
 	taskOverdueThreshold   = 10 * time.Minute
 	archiveLagGrace        = 30 * time.Minute // tolerated archive lag beyond the archive interval
 	diskTimeLeftThreshold  = 3 * 24 * time.Hour
+	standbyLostPeriod      = 7 * 24 * time.Hour // after this long, running without a synchronous standby counts as intended
 )
 
 // Rule is an alert rule.
@@ -131,6 +132,12 @@ var Rules = []Rule{
 		Expr:    fmt.Sprintf("max(leat_database_horizon_held_seconds) > %.0f", vacuumBlockedThreshold.Seconds()),
 		Summary: "A session has held back vacuum for {{ $value | humanizeDuration }}.",
 		title:   "Vacuum is held back", doctorCheck: "horizon", find: longTransactionCondition("horizon"),
+	},
+	{
+		Name: "LeatStandbyLost", Critical: true, For: 5 * time.Minute, // only a notice for the doctor, since a restore drill has no standby either
+		Expr:    fmt.Sprintf("max(leat_database_standby_lost_seconds) > 0 < %.0f", standbyLostPeriod.Seconds()),
+		Summary: "Commits have not waited for a synchronous standby for {{ $value | humanizeDuration }}.",
+		title:   "Commits no longer wait for a standby", doctorCheck: "durability", informational: true, find: lostStandby,
 	},
 	{
 		Name: "LeatArchiveLag", For: 5 * time.Minute,

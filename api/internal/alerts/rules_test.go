@@ -96,6 +96,8 @@ func TestConditions(t *testing.T) {
 		"a late archive":          {archive(queries.Archive{Interval: time.Hour, Lag: 90*minute + over}), "LeatArchiveLag"},
 		"a damaged archive":       {archive(queries.Archive{Interval: time.Hour, DamagedFiles: 1}), "LeatArchiveDamaged"},
 		"a failing archive":       {archive(queries.Archive{Interval: time.Hour, Failure: "x"}), "LeatArchiveLag"},
+		"a standby that has left": {State{Status: queries.Status{StandbyLostAt: new(now.Add(-over))}}, "LeatStandbyLost"},
+		"no standby for a week":   {State{Status: queries.Status{StandbyLostAt: new(now.AddDate(0, 0, -8))}}, ""},
 		"space for a week":        {State{Disk: api.Disk{FullAt: new(now.AddDate(0, 0, 7))}}, ""},
 		"space for two days":      {State{Disk: api.Disk{FullAt: new(now.AddDate(0, 0, 2))}}, "LeatDiskFillsUp"},
 	} {

@@ -21,6 +21,7 @@ tests:
       - {series: 'leat_stream_point_unattended_seconds{instance="a", stream="s", point="p"}', values: 0+60x30}
       - {series: 'leat_archive_lag_seconds{instance="a"}', values: 0+600x30}
       - {series: 'leat_archive_damaged_files{instance="a"}', values: 0x9 2x20}
+      - {series: 'leat_database_standby_lost_seconds{instance="a"}', values: 0x9 60+60x9 604800x10}
       - {series: 'leat_archive_interval_seconds{instance="a"}', values: 3600x30}
       - {series: 'leat_mirror_lag_seconds{instance="a", mirror="m"}', values: 0+60x30}
       - {series: 'leat_stream_point_lag_seconds{instance="a", stream="s", point="p"}', values: 0+60x30}
@@ -92,6 +93,13 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, stream: s, point: p}
             exp_annotations: {summary: The point p of the stream s has had messages and no reader for 7m 0s.}
+      - {eval_time: 14m, alertname: LeatStandbyLost}
+      - eval_time: 15m
+        alertname: LeatStandbyLost
+        exp_alerts:
+          - exp_labels: {severity: critical}
+            exp_annotations: {summary: Commits have not waited for a synchronous standby for 6m 0s.}
+      - {eval_time: 21m, alertname: LeatStandbyLost}
       - {eval_time: 14m, alertname: LeatArchiveDamaged}
       - eval_time: 15m
         alertname: LeatArchiveDamaged
