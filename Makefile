@@ -55,12 +55,12 @@ CALLS  ?= 3000
 ROUNDS ?=
 
 # The rows that make compare measures (a regular expression), in how many turns of what length. Unclear rows get up to MAX_TURNS,
-# as far as BUDGET lasts, which does not include building and installing. UPDATE=1 writes the performance page.
+# as far as BUDGET lasts, which does not include building. UPDATE=1 writes the performance page.
 ROWS      ?=
 TURNS     ?= 5
 MAX_TURNS ?= 20
 TURN      ?= 400ms
-BUDGET    ?= 17m
+BUDGET    ?= 14m
 UPDATE    ?=
 
 # Everything is built with the same flags, so that it is compiled once. nomsgpack leaves out
@@ -243,9 +243,9 @@ bench: postgres ## run the benchmarks
 .PHONY: compare
 compare: postgres build ## measure Leat against RabbitMQ, JetStream, Message DB and the last release: make compare ROWS=drain TURN=2s
 	@go test -vet=off -c -o bin/compare/run ./cmd/leat/internal/cli
-	@peers=$$(.ci/peers) && release=$$(.ci/released $$(.ci/released | tail -n 1)) && RABBITMQ_PLAIN=1 .ci/rabbitmq bin/compare/run -test.run='^$$' -test.bench='^BenchmarkCompare$$' -test.benchtime=1x \
+	@release=$$(.ci/released $$(.ci/released | tail -n 1)) && bin/compare/run -test.run='^$$' -test.bench='^BenchmarkCompare$$' -test.benchtime=1x \
 		-compare.leat='$(abspath $(BINARY))' -compare.release="$$release/leat" -compare.rows='$(ROWS)' -compare.turns=$(TURNS) -compare.turn=$(TURN) \
-		-compare.most=$(MAX_TURNS) -compare.budget=$(BUDGET) -compare.peers="$$peers" -compare.out=bin/compare $(if $(UPDATE),-compare.page=docs/operations/performance.md)
+		-compare.most=$(MAX_TURNS) -compare.budget=$(BUDGET) -compare.out=bin/compare $(if $(UPDATE),-compare.page=docs/operations/performance.md)
 
 .PHONY: lint
 lint: ## check the code and its format without running it

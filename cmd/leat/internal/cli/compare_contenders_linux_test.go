@@ -22,6 +22,12 @@ import (
 // and its variant, such as "amqp" or "fifo-release".
 func (a *arena) prepare(l *benchRun, workload, contender string) (on *contestant, remove func()) {
 	way, on := strings.TrimSuffix(contender, "-release"), a.serverOf(workload, contender)
+	if s := scenarioNamed(workload); s.setUp != nil {
+		if on.standbyLink != nil {
+			on.standbyLink.delay.Store(int64(s.commit))
+		}
+		return on, s.setUp(a, l, on, way)
+	}
 	switch way {
 	case "postgresql":
 		return on, a.overSQL(l, on)

@@ -19,11 +19,10 @@ import (
 var (
 	compareLeat    = flag.String("compare.leat", "", "the program to measure")
 	compareRelease = flag.String("compare.release", "", "the program of the newest release")
-	comparePeers   = flag.String("compare.peers", "", "the folder that .ci/peers prints")
 	compareRows    = flag.String("compare.rows", "", "regular expression for the names of the rows")
 	compareTurns   = flag.Int("compare.turns", 5, "turns of each contender in each workload")
 	compareMost    = flag.Int("compare.most", 20, "turns at most, for a row that is unclear")
-	compareBudget  = flag.Duration("compare.budget", 17*time.Minute, "time after which no round begins")
+	compareBudget  = flag.Duration("compare.budget", 14*time.Minute, "time after which no round begins")
 	compareTurn    = flag.Duration("compare.turn", 400*time.Millisecond, "length of a turn")
 	compareOut     = flag.String("compare.out", "", "folder for the table and the chart")
 	comparePage    = flag.String("compare.page", "", "page of the manual that gets both")
@@ -37,7 +36,7 @@ type workload struct {
 	benchConfig
 }
 
-var workloads = []workload{
+var workloads = append([]workload{
 	{"publish-1", "publish singly, 1 producer", benchConfig{subcommand: benchPublish, workers: 1, batchSize: 1}},
 	{"publish-8", "publish singly, 8 producers", benchConfig{subcommand: benchPublish, workers: 8, batchSize: 1}},
 	{"publish-64", "publish singly, 64 producers", benchConfig{subcommand: benchPublish, workers: 64, batchSize: 1}},
@@ -64,18 +63,30 @@ var workloads = []workload{
 	{"audit-queue", "a queue at a past moment", benchConfig{subcommand: benchPublish, workers: 1, batchSize: 1}},
 	{"audit-key", "search by key", benchConfig{subcommand: benchPublish, workers: 1, batchSize: 1}},
 	{"audit-flow", "a flow of 20", benchConfig{subcommand: benchPublish, workers: 1, batchSize: 1}},
+}, scenarioWorkloads()...)
+
+func scenarioWorkloads() (all []workload) {
+	for _, s := range scenarios {
+		all = append(all, s.workload)
+	}
+	return all
 }
 
 func workloadNamed(name string) workload {
 	return workloads[slices.IndexFunc(workloads, func(w workload) bool { return w.name == name })]
 }
 
-// stages group the workloads. Each stage has new servers, because some workloads affect later ones: for example, a
-// broker keeps decoding the WAL for a minute after its last subscriber has left.
-var stages = []struct {
+type stage struct {
 	workloads string  // a regular expression
 	share     float64 // of the time budget; later stages get what it leaves over
-}{
+}
+
+// stages group the workloads. Each stage has new servers, because some workloads affect later ones: for example, a
+// broker keeps decoding the WAL for a minute after its last subscriber has left. A workload belongs to the first stage
+// that matches it.
+var stages = []stage{
+	{"^far-stream", 5},
+	{"^far-", 10},
 	{"^(publish|batches|drain|mixed|steady|lone)", 35},
 	{"^audit", 14},
 	{"^(load$|append|command)", 14},
@@ -130,33 +141,39 @@ var furtherRows = []comparison{
 
 // releaseRows compare Leat with its last release, so they are not on the page.
 var releaseRows = []comparison{
-	{"load", "http", "http-release", cpu, 0.6},
-	{"load-closed", "http", "http-release", cpu, 0.7},
+	{"load", "http", "http-release", cpu, cpu.tolerated()},
+	{"load-closed", "http", "http-release", cpu, cpu.tolerated()},
 	{"drain-100", "fifo", "fifo-release", throughput, noRegression},
 	{"drain-keys", "fifo", "fifo-release", throughput, noRegression},
-	{"history", "http", "http-release", cpu, 0.65},
+	{"history", "http", "http-release", cpu, cpu.tolerated()},
 	{"idle", "http", "http-release", transactions, 12},
 }
 
 // mainRows get extra turns first. The other rows only check for regressions.
-var mainRows = slices.Concat(leadingRows, furtherRows, releaseRows)
+var mainRows = slices.Concat(leadingRows, furtherRows, releaseRows, scenarioRows(func(comparison) bool { return true }))
+
+// scenarioRows returns some rows of the scenarios.
+func scenarioRows(keep func(comparison) bool) (rows []comparison) {
+	for _, s := range scenarios {
+		rows = append(rows, s.rows...)
+	}
+	return slices.DeleteFunc(rows, func(c comparison) bool { return !keep(c) })
+}
 
 // noRegression is the least that Leat has to keep of the last release's performance.
 const noRegression = 0.9
 
-// comparisons returns the main rows, and then compares each of their workloads with the last release.
+// comparisons returns the main rows, and then compares each of their workloads with the last release. A scenario lists
+// such rows itself.
 func comparisons() []comparison {
 	rows := slices.Clone(mainRows)
 	withRelease := func(workload, way string, m measure) {
-		row := comparison{workload, way, way + "-release", m, noRegression}
-		if m != throughput {
-			row.aim = 1 / noRegression
-		}
+		row := comparison{workload, way, way + "-release", m, m.tolerated()}
 		if !slices.ContainsFunc(rows, func(c comparison) bool { return c.name() == row.name() }) {
 			rows = append(rows, row)
 		}
 	}
-	for _, c := range mainRows {
+	for _, c := range slices.Concat(leadingRows, furtherRows, releaseRows) {
 		withRelease(c.workload, strings.Replace(c.of, "log-10x", "log-1x", 1), c.measure) // a second long log would take minutes to fill
 		if c.to == "rabbitmq" {
 			withRelease(c.workload, "http", c.measure)
@@ -181,13 +198,17 @@ func BenchmarkCompare(b *testing.B) {
 	require.NotEmpty(b, rows, "ROWS matches none of %v", comparisons())
 
 	m := contest{least: *compareTurns, most: *compareMost, deadline: time.Now().Add(*compareBudget), results: turns{}, failed: map[[2]string]bool{}}
+	if *comparePage != "" {
+		m.newPage(b) // fails now, and not after the run, if the page lacks a marker
+	}
 	ctx, cancel := context.WithDeadline(b.Context(), m.deadline.Add(20*time.Second)) // lets the last round finish
 	defer cancel()
 	staged, shares := make([][]comparison, len(stages)), 0.0
-	for i, stage := range stages {
-		in := regexp.MustCompile(stage.workloads)
-		if staged[i] = slices.DeleteFunc(slices.Clone(rows), func(c comparison) bool { return !in.MatchString(c.workload) }); len(staged[i]) > 0 {
-			shares += stage.share
+	for _, c := range rows {
+		i := slices.IndexFunc(stages, func(s stage) bool { return regexp.MustCompile(s.workloads).MatchString(c.workload) })
+		require.GreaterOrEqual(b, i, 0, "%s is in no stage", c)
+		if staged[i] = append(staged[i], c); len(staged[i]) == 1 {
+			shares += stages[i].share
 		}
 	}
 	for i, stage := range stages {
@@ -201,7 +222,7 @@ func BenchmarkCompare(b *testing.B) {
 		m.save(b, rows) // an interrupted run keeps its finished stages
 		a.b.cleanUp()
 	}
-	fmt.Print("\n", m.table(rows, true), m.conditions(rows), m.regressions(rows))
+	fmt.Print("\n", m.report(rows))
 	if *comparePage != "" {
 		m.updatePage(b)
 	}
@@ -287,7 +308,7 @@ func (m *contest) round(rows []comparison) {
 // turn measures one contender. If no message gets through, it doubles the time and tries again.
 func (a *arena) turn(workload, name string) (got figures, ok bool) {
 	w, length := workloadNamed(workload), *compareTurn
-	fmt.Fprintf(os.Stderr, "%s %-13s %-20s ", time.Now().Format(time.TimeOnly), workload, name)
+	fmt.Fprintf(os.Stderr, "%s %-13s %-26s ", time.Now().Format(time.TimeOnly), workload, name)
 	ok = a.b.try(func() {
 		switch workload {
 		case "idle": // these two have to span the intervals of background tasks
@@ -309,8 +330,8 @@ func (a *arena) turn(workload, name string) (got figures, ok bool) {
 func (a *arena) measureLoad(w workload, name string, length time.Duration) (got figures, messages int64) {
 	b := a.b
 	config := w.benchConfig
-	if config.rate > 0 {
-		length *= 2 // run rate-limited loads longer, to get enough samples for a median
+	if config.rate > 0 || scenarioNamed(w.name).commit > 0 {
+		length *= 2 // run slow loads longer, to get enough samples
 	}
 	config.payloadSize, config.duration, config.messageCount = 256, length, int(math.Ceil(float64(config.messageCount)*length.Seconds()))
 	l := newBenchRun(config, nil)
@@ -330,12 +351,14 @@ func (a *arena) measureLoad(w workload, name string, length time.Duration) (got 
 		measured = l.publishCounter
 	}
 	a.settle()
-	before := cpuTime(b, on.pid)
+	before, tripsBefore := cpuTime(b, on.pid), on.applicationRoundTrips()
 	require.NoError(b, run(ctx))
 	require.NoError(b, cmp.Or(l.failedRequestsError(), ctx.Err()))
 	a.settle() // wait for the servers' deferred background work, so that it is measured too
 	f := measured.stats(l.began, l.payloadSize)
 	got[throughput], got[latency] = f.PerSecond, f.Latency.P50.Duration().Seconds()*1000
 	got[cpu] = float64((cpuTime(b, on.pid) - before).Microseconds()) / float64(f.Messages)
+	// Rounding hides the one round trip with which a pool checks a connection that was idle.
+	got[roundTrips] = math.Round(10*float64(on.applicationRoundTrips()-tripsBefore)/float64(f.Messages)) / 10
 	return got, f.Messages
 }

@@ -23,24 +23,28 @@ const (
 	latency                     // the median, in milliseconds
 	cpu                         // CPU time of all the server's processes, in microseconds per message
 	transactions                // per second
+	roundTrips                  // from an application to the database, per message
 )
 
 func (m measure) String() string {
-	return [...]string{"throughput", "latency", "CPU", "transactions"}[m]
+	return [...]string{"throughput", "latency", "CPU", "transactions", "round trips"}[m]
 }
 
 func (m measure) format(value float64) string {
-	return fmt.Sprintf([...]string{"%.0f/s", "%.1f ms", "%.0f µs", "%.1f/s"}[m], value)
+	return fmt.Sprintf([...]string{"%.0f/s", "%.1f ms", "%.0f µs", "%.1f/s", "%.1f"}[m], value)
 }
 
+// isCount reports whether the measure is independent of the machine, so that an aim applies to the figure itself.
+func (m measure) isCount() bool { return m == transactions || m == roundTrips }
+
 // figures are the results of one turn, indexed by measure.
-type figures [4]float64
+type figures [roundTrips + 1]float64
 
 // comparison is a row of the table: the ratio of one contender to another in a workload.
 type comparison struct {
 	workload, of, to string
 	measure          measure
-	aim              float64 // the worst ratio that is good enough, or for transactions the worst figure; 0 for none
+	aim              float64 // the worst ratio that is good enough, or for a count the worst figure; 0 for none
 }
 
 // name returns the row's name, which the ROWS variable of make compare filters on.
@@ -51,6 +55,10 @@ func (c comparison) name() string {
 func (c comparison) String() string { return c.name() }
 
 func (c comparison) isMain() bool { return slices.Contains(mainRows, c) }
+
+func (c comparison) isDistant() bool { return scenarioNamed(c.workload).commit > 0 }
+
+func (c comparison) isAgainstRelease() bool { return strings.HasSuffix(c.to, "-release") }
 
 func (c comparison) labels() (work, ratio string) {
 	work = workloadNamed(c.workload).title
@@ -105,16 +113,49 @@ func (m *contest) conditions(rows []comparison) string {
 		slices.Min(taken), slices.Max(taken), *compareTurn, runtime.NumCPU(), processorName())
 }
 
-// regressions counts the results of the checks against the last release.
+// report is the output of make compare.
+func (m *contest) report(rows []comparison) string {
+	return m.table(rows, true) + m.conditions(rows) + m.aims(rows) + m.regressions(rows)
+}
+
+// summary describes a row's result in one line.
+func (m *contest) summary(c comparison) string {
+	work, compared := c.labels()
+	of, _, e := c.outcome(m.results)
+	switch {
+	case m.hasFailed(c) || e.n == 0:
+		return fmt.Sprintf("%s, %s: no result", work, compared)
+	case c.measure.isCount() && !c.isAgainstRelease():
+		compared, e = c.of, of
+	}
+	return fmt.Sprintf("%s, %s: %.2f (%.2f to %.2f)", work, compared, e.median, e.low, e.high)
+}
+
+// aims lists the aims of the scenarios, other than keeping up with the last release.
+func (m *contest) aims(rows []comparison) (text string) {
+	for _, c := range scenarioRows(func(c comparison) bool { return slices.Contains(rows, c) && c.aim > 0 && c.aim != noRegression }) {
+		bound := map[bool]string{true: "at least", false: "at most"}[c.measure == throughput]
+		text += fmt.Sprintf("- **%s** (%s %.2g): %s\n", c.aimResult(m.results), bound, c.aim, m.summary(c))
+	}
+	if text == "" {
+		return ""
+	}
+	return "\nAims:\n\n" + text
+}
+
+// regressions checks each row against the last release for noRegression, whatever its own aim, and lists those that do not pass.
 func (m *contest) regressions(rows []comparison) string {
-	checks := map[verdict]int{}
+	lines := map[verdict][]string{}
 	for _, c := range rows {
-		if c.aim == noRegression && strings.HasSuffix(c.to, "-release") || !c.isMain() {
-			checks[c.aimResult(m.results)]++
+		if c.isAgainstRelease() {
+			_, _, ratio := c.outcome(m.results)
+			result := c.measure.judge(ratio, c.measure.tolerated())
+			lines[result] = append(lines[result], fmt.Sprintf("- **%s**: %s\n", result, m.summary(c)))
 		}
 	}
-	return fmt.Sprintf("Of the checks for at least %g of the last release's performance, %d pass, %d fail and %d are unclear.\n",
-		noRegression, checks[verdictMet], checks[verdictMissed], checks[verdictUnclear])
+	return fmt.Sprintf("\nOf the checks for at least %g of the last release's performance, %d pass, %d fail and %d are unclear.\n\n%s",
+		noRegression, len(lines[verdictMet]), len(lines[verdictMissed]), len(lines[verdictUnclear]),
+		strings.Join(slices.Concat(lines[verdictMissed], lines[verdictUnclear]), ""))
 }
 
 var verdictColors = map[verdict]string{verdictAhead: "#0072b2", verdictLevel: "#333", verdictBehind: "#d55e00", verdictUnclear: "#aaa"}
@@ -171,19 +212,27 @@ func replaceMarked(tb testing.TB, page, name, text string) string {
 func (m *contest) save(b *testing.B, rows []comparison) {
 	b.Helper()
 	require.NoError(b, os.MkdirAll(*compareOut, 0o755))
-	require.NoError(b, os.WriteFile(filepath.Join(*compareOut, "compare.md"), []byte(m.table(rows, true)+m.conditions(rows)+m.regressions(rows)), 0o644))
+	require.NoError(b, os.WriteFile(filepath.Join(*compareOut, "compare.md"), []byte(m.report(rows)), 0o644))
 	require.NoError(b, os.WriteFile(filepath.Join(*compareOut, "compare.svg"), []byte(m.chart(rows)), 0o644))
 }
 
-// updatePage writes the leading rows with their chart, and the further rows, into the manual. It leaves out the aims.
+// newPage returns the manual's page with the rows that users need: without aims, and without the last release.
+func (m *contest) newPage(tb testing.TB) string {
+	tb.Helper()
+	old, err := os.ReadFile(*comparePage)
+	require.NoError(tb, err)
+	const picture = "![The ratios of the table below, with their confidence intervals](compare.svg)\n\n"
+	further := slices.Concat(furtherRows, scenarioRows(func(c comparison) bool { return !c.isDistant() && !c.isAgainstRelease() }))
+	distant := scenarioRows(func(c comparison) bool { return c.isDistant() && !c.isAgainstRelease() })
+	page := replaceMarked(tb, string(old), "make compare", picture+m.table(leadingRows, false))
+	page = replaceMarked(tb, page, "make compare, further rows", m.table(further, false)+m.conditions(slices.Concat(leadingRows, further, distant)))
+	return replaceMarked(tb, page, "make compare, at a distance", m.table(distant, false))
+}
+
+// updatePage writes the page, and the chart of its leading rows.
 func (m *contest) updatePage(b *testing.B) {
 	b.Helper()
-	old, err := os.ReadFile(*comparePage)
-	require.NoError(b, err)
-	const picture = "![The ratios of the table below, with their confidence intervals](compare.svg)\n\n"
-	page := replaceMarked(b, string(old), "make compare", picture+m.table(leadingRows, false))
-	page = replaceMarked(b, page, "make compare, further rows", m.table(furtherRows, false)+m.conditions(slices.Concat(leadingRows, furtherRows)))
-	require.NoError(b, os.WriteFile(*comparePage, []byte(page), 0o644))
+	require.NoError(b, os.WriteFile(*comparePage, []byte(m.newPage(b)), 0o644))
 	require.NoError(b, os.WriteFile(filepath.Join(filepath.Dir(*comparePage), "compare.svg"), []byte(m.chart(leadingRows)), 0o644))
 }
 

@@ -1,8 +1,10 @@
 package cli
 
 import (
+	"bufio"
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"net"
@@ -11,7 +13,6 @@ import (
 	"path/filepath"
 	"runtime"
 	"slices"
-	"strconv"
 	"strings"
 	"syscall"
 	"testing"
@@ -36,10 +37,13 @@ type arena struct {
 type contestant struct {
 	pid         int // root of the server's process tree
 	http        *client.Client
+	httpAddress string
 	amqp        string
 	nats        string
 	pool        *pgxpool.Pool
 	databaseURL string
+
+	standbyLink, applicationLink *slowLink // only at a distance
 
 	samples      []auditSample // what the audit queries ask about
 	loadKey      publishFunc   // loads one of the stored entities
@@ -49,6 +53,13 @@ type contestant struct {
 	history      historyWork
 	transactions float64
 	countedAt    time.Time
+}
+
+func (c *contestant) applicationRoundTrips() int64 {
+	if c.applicationLink == nil {
+		return 0
+	}
+	return c.applicationLink.roundTrips.Load()
 }
 
 // contained is a benchmark in which a failed assertion ends only the current call of try.
@@ -93,7 +104,7 @@ func (a *arena) serverOf(workload, contender string) *contestant {
 	}
 	start := map[string]func() *contestant{
 		"postgresql": func() *contestant { return a.startPostgreSQL(nil) },
-		"rabbitmq":   a.findRabbitMQ,
+		"rabbitmq":   a.startRabbitMQ,
 		"jetstream":  a.startNATS,
 		"messagedb":  a.startMessageDB,
 		"log-1x":     func() *contestant { return a.startAudited(program, auditOrders) },
@@ -102,6 +113,8 @@ func (a *arena) serverOf(workload, contender string) *contestant {
 	switch {
 	case start != nil:
 		name = contender
+	case scenarioNamed(workload).commit > 0:
+		start = func() *contestant { return a.startDistant(program) }
 	case workload == "history":
 		start = func() *contestant { return a.startProfiled(program) }
 	default:
@@ -153,7 +166,7 @@ func (a *arena) startLeat(program string, flags ...string) *contestant {
 	status, err := broker.Status(b.Context())
 	require.NoError(b, err)
 	require.NotEmpty(b, status.DatabaseURL)
-	return &contestant{pid: cmd.Process.Pid, http: broker, databaseURL: status.DatabaseURL, amqp: "amqp://guest:guest@" + amqp}
+	return &contestant{pid: cmd.Process.Pid, http: broker, httpAddress: web, databaseURL: status.DatabaseURL, amqp: "amqp://guest:guest@" + amqp}
 }
 
 // connect opens a session in a broker's embedded PostgreSQL.
@@ -192,10 +205,31 @@ func (a *arena) startPostgreSQL(settings map[string]string) *contestant {
 	return &contestant{pid: server.PID(), pool: pool}
 }
 
-func (a *arena) findRabbitMQ() *contestant {
-	pid, err := strconv.Atoi(os.Getenv("RABBITMQ_PID"))
-	require.NoError(a.b, err, ".ci/rabbitmq sets RABBITMQ_PID")
-	return &contestant{pid: pid, amqp: os.Getenv("AMQP_URL")}
+// startRabbitMQ runs .ci/rabbitmq with a command that prints how to reach the server, and ends when its input is closed.
+func (a *arena) startRabbitMQ() *contestant {
+	cmd := exec.Command(".ci/rabbitmq", "sh", "-c", `echo "started $RABBITMQ_PID $AMQP_URL" && cat`)
+	cmd.Env, cmd.Stderr = append(os.Environ(), "RABBITMQ_PLAIN=1"), os.Stderr
+	input, err := cmd.StdinPipe()
+	require.NoError(a.b, err)
+	output, err := cmd.StdoutPipe()
+	require.NoError(a.b, err)
+	require.NoError(a.b, cmd.Start())
+	a.b.Cleanup(func() { require.NoError(a.b, errors.Join(input.Close(), cmd.Wait())) })
+	on := &contestant{}
+	for lines := bufio.NewScanner(output); on.amqp == "" && lines.Scan(); {
+		_, _ = fmt.Sscanf(lines.Text(), "started %d %s", &on.pid, &on.amqp) // other lines come from its installation
+	}
+	require.NotEmpty(a.b, on.amqp, "RabbitMQ does not start")
+	return on
+}
+
+// peers returns the folder with NATS and Message DB, which .ci/peers installs the first time.
+func (a *arena) peers() string {
+	cmd := exec.Command(".ci/peers")
+	cmd.Stderr = os.Stderr
+	folder, err := cmd.Output()
+	require.NoError(a.b, err)
+	return strings.TrimSpace(string(folder))
 }
 
 // settle waits, for two seconds at most, until the servers together use less than a fifth of a core. Otherwise one

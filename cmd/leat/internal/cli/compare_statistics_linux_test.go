@@ -89,19 +89,33 @@ func (c comparison) result(ratio estimate) verdict {
 // aimResult compares a row with its aim, and returns "" if it has none.
 func (c comparison) aimResult(results turns) verdict {
 	of, _, e := c.outcome(results)
-	if c.measure == transactions {
+	if c.aim == 0 {
+		return ""
+	}
+	if c.measure.isCount() {
 		e = of
 	}
-	switch more := c.measure == throughput; {
-	case c.aim == 0:
-		return ""
-	case more && e.low >= c.aim, !more && e.high <= c.aim:
+	return c.measure.judge(e, c.aim)
+}
+
+// judge compares an estimate with the worst value that is good enough.
+func (m measure) judge(e estimate, aim float64) verdict {
+	switch more := m == throughput; {
+	case more && e.low >= aim, !more && e.high <= aim:
 		return verdictMet
-	case e.high < c.aim, e.low > c.aim:
+	case e.high < aim, e.low > aim:
 		return verdictMissed
 	default:
 		return verdictUnclear
 	}
+}
+
+// tolerated returns the worst ratio to the last release that is no regression.
+func (m measure) tolerated() float64 {
+	if m == throughput {
+		return noRegression
+	}
+	return 1 / noRegression
 }
 
 // unclear reports whether a row's interval is too wide for its aim, or for its result on the performance page.
@@ -189,4 +203,31 @@ func TestComparisonTurns(t *testing.T) {
 	taken, report = play(0, 0)
 	require.Empty(t, taken)
 	require.Contains(t, report, "| not measured |")
+}
+
+// The report names each aim of a scenario, and each row that may be slower than the last release.
+func TestComparisonReport(t *testing.T) {
+	t.Parallel()
+	rows := []comparison{
+		{"far-inbox", withInbox, withoutInbox, roundTrips, 4},
+		{"far-transact", inTransactions, inTransactions + "-release", throughput, 10},
+		{"mixed", "http", "http-release", throughput, noRegression},
+		{"lone", "http", "http-release", cpu, cpu.tolerated()},
+	}
+	m := contest{results: turns{}}
+	for _, c := range rows {
+		var of, to figures
+		of[c.measure], to[c.measure] = 4, 3
+		m.results[c.workload] = slices.Repeat([]map[string]figures{{c.of: of, c.to: to}}, 5)
+	}
+	require.Equal(t, `
+Aims:
+
+- **missed** (at least 10): ack and publish, 64 handlers, one transaction ÷ last release: 1.33 (1.33 to 1.33)
+- **met** (at most 4): a transaction of one statement: round trips, with an inbox: 4.00 (4.00 to 4.00)
+
+Of the checks for at least 0.9 of the last release's performance, 2 pass, 1 fail and 0 are unclear.
+
+- **missed**: a lone publish, poll and ack: CPU, HTTP ÷ last release: 1.33 (1.33 to 1.33)
+`, m.aims(rows)+m.regressions(rows))
 }

@@ -36,7 +36,7 @@ func (a *arena) startNATS() *contestant {
 	b, dir, address := a.b, a.folder(), a.freeAddress()
 	config := filepath.Join(dir, "nats.conf")
 	require.NoError(b, os.WriteFile(config, fmt.Appendf(nil, "listen: %q\njetstream {store_dir: %q, sync_interval: always}\n", address, dir), 0o600))
-	cmd := exec.Command(filepath.Join(*comparePeers, "nats-server"), "--config", config)
+	cmd := exec.Command(filepath.Join(a.peers(), "nats-server"), "--config", config)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGTERM}
 	require.NoError(b, cmd.Start())
 	b.Cleanup(func() { require.NoError(b, errors.Join(cmd.Process.Signal(syscall.SIGINT), cmd.Wait())) })
@@ -122,9 +122,9 @@ func publishToJetStream(ctx context.Context, producer jetstream.JetStream, strea
 
 // startMessageDB runs a PostgreSQL with an empty message store.
 func (a *arena) startMessageDB() *contestant {
-	on := a.startPostgreSQL(nil)
+	on, peers := a.startPostgreSQL(nil), a.peers()
 	for _, part := range []string{"schema", "types", "tables", "functions", "indexes"} {
-		files, err := filepath.Glob(filepath.Join(*comparePeers, "message-db", part, "*.sql"))
+		files, err := filepath.Glob(filepath.Join(peers, "message-db", part, "*.sql"))
 		require.NoError(a.b, err)
 		require.NotEmpty(a.b, files, ".ci/peers installs Message DB")
 		for _, file := range files {
