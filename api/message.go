@@ -22,6 +22,7 @@ type Message struct {
 	DedupID       string          `json:"dedupId,omitempty" doc:"idempotency key: a repeated publish is deduplicated; the channel remembers the id for its dedupWindow"`
 
 	ExpectedVersion *int64 `json:"expectedVersion,omitempty" minimum:"0" doc:"versioned streams: the version that the routing key must have before this message, 0 for a new key; otherwise the response is version_conflict"`
+	ExpectedBasis   string `json:"expectedBasis,omitempty" doc:"with expectedVersion: the basis of the load that returned that version. The response is also version_conflict if an erasure or a restore has changed the key's history since, or if the basis is of another stream or log"`
 
 	CausedBy []domain.MessageID `json:"causedBy,omitempty" maxItems:"100" doc:"ids of earlier messages that caused this one. The user needs the right read or consume on their channels"`
 }
@@ -47,6 +48,7 @@ type Published struct {
 	RoutedTo        []string         `json:"routedTo" nullable:"false" doc:"channels that got a copy through links"`
 	Error           *ProblemItem     `json:"error,omitempty" doc:"with partial=true: why this message was not stored"`
 	Version         int64            `json:"version,omitempty" doc:"versioned streams: number of the message among those of its routing key, from 1"`
+	PublishedAt     *time.Time       `json:"publishedAt,omitempty" doc:"only if the first message has expectedBasis, and this one is no duplicate"`
 }
 
 // PublishResult is the response to a publish. It has one element for each message, in the same order.

@@ -54,6 +54,9 @@ type PublishRequest = publish.PublishRequest
 //	DedupID     string          // a message with the same id, within the channel's window, is a duplicate
 //	// ExpectedVersion is the version that the routing key must have in a versioned stream: 0 if it is new. nil: any.
 //	ExpectedVersion *int64
+//	// ExpectedBasis is the basis of the load that returned ExpectedVersion. With it, the request is also a version
+//	// conflict if an erasure or a restore has changed the key's history since, or if it was another stream's or log's.
+//	ExpectedBasis string
 //	// CausedBy holds the IDs of up to 100 earlier messages that caused this one. Deduplication ignores it when
 //	// comparing messages.
 //	CausedBy []eventstore.MessageID
@@ -83,6 +86,7 @@ type PublishResult = publish.PublishResult
 //	DeadLetteredIn []string          // channels in RoutedTo where the copy went to the dead letters at once
 //	Err            *eventstore.Error // why the message was not stored; only in a partial request
 //	Version        int64             // the message's version in a versioned stream; otherwise 0
+//	PublishedAt    time.Time         // set for the new messages of a request whose first message has an ExpectedBasis
 type Published = publish.Published
 
 // Publish stores messages in a channel, copies them along its links, and returns after the commit. Concurrent

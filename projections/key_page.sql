@@ -1,11 +1,18 @@
 -- Loads a key of a versioned stream, and checks whether an application's snapshot still matches the key's history. For
--- that, a load returns a fingerprint of the history, called the basis, which the application stores with the snapshot.
--- It is an array of:
+-- that, a load returns a fingerprint of the history, called the basis, which the application stores with the snapshot,
+-- or passes to an append. It is an array of:
 --
---   1  the time at which the stream was declared, in microseconds
+--   1  the stream's identity: the time of its declaration in microseconds, XOR the log ID. Before 1.6.0, only that time
 --   2  the stream's epoch
 --   3  the number of erased versions of the key
---   4  leat_core.erasure_mark when those were counted, or -1. While it stays the same, they are not counted again.
+--   4  leat_core.erasure_mark when those were counted. While it stays the same, they are not counted again.
+
+-- Returns the first two elements of the basis, which all keys of a stream share. The planner inlines this.
+create function leat_core.stream_basis(channel integer, declared_at timestamptz, first_epoch bigint) returns table (identity bigint, epoch bigint)
+language sql stable as $$
+    select (extract(epoch from declared_at) * 1000000)::bigint # coalesce((select ('x' || l.id)::bit(64)::bigint from leat.log_identity l), 0),
+        coalesce((select max(k.epoch) from leat.epochs k where k.channel_id = channel), first_epoch)
+$$;
 
 -- Returns a page of a key's entries in leat.stream_keys with their content, and then a row with the state of the key.
 -- Only that row has a head, and its columns before head mean nothing. The column "at" is null for an entry without
@@ -35,13 +42,13 @@ declare
     tombstones integer := 0;
     restarted  bigint := 0; -- the version after which the key began anew, because all its messages were erased or undone
 begin
-    select c.id, c.name, c.audited, c.declared_at, c.epoch as first_epoch,
-        coalesce((select max(k.epoch) from leat.epochs k where k.channel_id = c.id), c.epoch) as epoch,
+    select c.id, c.name, c.audited, c.declared_at, c.epoch as first_epoch, b.identity, b.epoch,
         (select true from leat.spent_versions s where s.channel_id = c.id limit 1) as has_spent,
         coalesce(f.version + (f.stream_offset is null)::integer, 1) as first,
         f.version >= from_version and exists (select from leat.closed_partitions p where p.high > f.message_id) as begins_closed
     into channel
     from leat.channels c
+    cross join lateral leat_core.stream_basis(c.id, c.declared_at, c.epoch) b
     left join lateral (select * from leat.stream_keys k where k.channel_id = c.id and k.routing_key = key order by k.version limit 1) f on true
     where c.name = stream and c.deleted_at is null and c.versioned;
     if not found then
@@ -163,7 +170,7 @@ $$;
 
 -- Returns the current basis of a key, and whether an application's snapshot of the key is still valid. Arguments:
 --
---   stream   its id, name, declared_at, first_epoch and epoch
+--   stream   its id, name, declared_at, first_epoch, identity and epoch
 --   intact   the caller has seen a message for each version, so none is erased
 --   trimmed  the last version that retention has removed
 --   spent    the key's (version, highest) pairs from leat.spent_versions
@@ -179,7 +186,7 @@ declare
     declared bigint := extract(epoch from stream.declared_at) * 1000000;
     span     bigint[];
     low      bigint := trimmed + 1; -- where the key's present history begins
-    mark     bigint := -1;
+    mark     bigint := leat_core.erasure_mark();
     erased   bigint;
 begin
     valid := taken <= head;
@@ -198,17 +205,14 @@ begin
         valid := valid and not exists (select from leat.channels c where c.name = stream.name and c.id <> channel and c.versioned);
     end if;
 
-    if head - low >= 100 then -- for fewer versions, a recount is cheaper than validating the cached erasure count
-        mark := leat_core.erasure_mark();
-    end if;
-    if mark >= 0 and (known[1], known[2], known[4]) = (declared, stream.epoch, mark) and valid then
+    if known[1] in (declared, stream.identity) and (known[2], known[4]) = (stream.epoch, mark) and valid then
         erased := known[3];
     elsif intact then
         erased := 0;
     else
         erased := leat_core.count_erased(channel, key, low, head, spent);
     end if;
-    basis := array[declared, stream.epoch, erased, mark];
+    basis := array[stream.identity, stream.epoch, erased, mark];
 
     if taken = 0 or not valid then
         return;
@@ -216,7 +220,7 @@ begin
         valid := leat_core.count_erased(channel, key, greatest(taken, low), head, spent) = 0;
         return;
     end if;
-    valid := known[1] = declared and (erased = known[3] or erased < known[3] and trimmed > 0);
+    valid := known[1] in (declared, stream.identity) and (erased = known[3] or erased < known[3] and trimmed > 0);
     if valid and known[2] <> stream.epoch then -- the stream was restored: the last message of the snapshot must predate that
         valid := exists (
             select from leat.past_epochs p
@@ -226,5 +230,28 @@ begin
                 order by k.version desc
                 limit 1), -1));
     end if;
+end
+$$;
+
+-- Returns the indexes of the messages whose basis is outdated. Such a message's writer has decided on a history that an
+-- erasure or a restore may have changed, or that belongs to another stream or log. The caller holds the stream's append
+-- lock, which erasures take too. bases has the text of an array for each message, or null.
+create function leat_core.outdated_bases(entry leat.channels, keys text[], bases text[], out outdated integer[])
+language plpgsql stable as $$ -- runs under its callers' settings
+declare
+    now_  record;
+    page  record;
+    known bigint[];
+begin
+    select b.*, leat_core.erasure_mark() as mark into now_ from leat_core.stream_basis(entry.id, entry.declared_at, entry.epoch) b;
+    for n in 1 .. cardinality(bases) loop
+        known := bases[n];
+        continue when known is null or (known[1], known[2], known[4]) = (now_.identity, now_.epoch, now_.mark);
+        -- Something has happened since the load, but perhaps to other keys. Erasures among trimmed versions cannot be counted.
+        select p.basis, p.trimmed into page from leat_core.key_page(entry.name, keys[n], 9223372036854775807, false, 0, 1, 0, null) p;
+        if page.basis[:3] <> known[:3] or page.trimmed > 0 then
+            outdated := outdated || n;
+        end if;
+    end loop;
 end
 $$;

@@ -10,13 +10,14 @@ $$;
 
 -- Assigns key versions to new messages, request by request. A request with a wrong expected version gets none. One of
 -- its messages then gets the status version_conflict, and its elements of the notes and versions arrays hold the
--- conflicting key and that key's prior version.
+-- conflicting key and that key's prior version. So does a request with an outdated basis (key_page.sql), and one
+-- that adds new messages to a duplicate with a basis, because nobody has checked the history that they follow.
 --
 -- Versions that an erasure or restore removed are skipped (spent_versions.sql). A client cannot know about such gaps,
 -- so within one request it may give consecutive expected versions anyway.
 create function leat_core.take_versions(
     entry leat.channels, keys text[], ids bigint[], requests integer[], expected bigint[], unchanged jsonb[],
-    inout statuses leat.write_status[], inout notes text[], out versions bigint[]
+    inout statuses leat.write_status[], inout notes text[], bases text[] default null, out versions bigint[]
 )
 language plpgsql as $$ -- runs under its callers' settings
 declare
@@ -34,6 +35,8 @@ declare
     failed integer;
     other  record;
     undone bigint[];     -- the new messages of refused requests
+    stale  integer[];    -- the messages with an outdated basis
+    doubt  boolean;      -- the request may store no further message
 begin
     if not entry.versioned then
         statuses := array(
@@ -51,6 +54,9 @@ begin
         from unnest(keys) with ordinality u (key, n)
         cross join lateral leat_core.key_state(entry.id, u.key) s;
     end if;
+    if bases is not null then
+        stale := leat_core.outdated_bases(entry, keys, bases);
+    end if;
     versions := array_fill(null::bigint, array[size]);
 
     for high in 1 .. size loop
@@ -58,12 +64,14 @@ begin
         failed := null;
         wanted := null;
         shifts := null;
+        doubt := false;
         for n in low .. high loop
             slot := slots[n];
             wanted[slot] := coalesce(expected[n], wanted[slot])::numeric + 1;
+            doubt := doubt or bases[n] is not null and (n = any (stale) or statuses[n] = 'duplicate') is true;
             continue when statuses[n] <> 'stored';
-            if wanted[slot] <> heads[slot] + 1 and failed is null
-                and (wanted[slot] + shifts[slot] = heads[slot] + 1 or (wanted[slot] = 1 and heads[slot] = blanks[slot])) is not true
+            if failed is null and (doubt or wanted[slot] <> heads[slot] + 1
+                and (wanted[slot] + shifts[slot] = heads[slot] + 1 or (wanted[slot] = 1 and heads[slot] = blanks[slot])) is not true)
             then
                 failed := n;
             end if;

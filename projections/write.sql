@@ -50,7 +50,8 @@ create function leat_core.write_messages(
     consumer      text default null,
     lease         interval default null,  -- null: the queue's lease
     latest_cause  bigint default null,    -- the highest causedBy id in extras; null: unknown
-    extras        jsonb[] default null    -- further data of the events: causedBy, in ascending order, and what a message corrects
+    extras        jsonb[] default null,   -- further data of the events: causedBy, in ascending order, and what a message corrects
+    bases         text[] default null     -- with expected: the basis that the message's key must have
 ) returns leat.written
 language plpgsql
 set search_path = ''
@@ -187,10 +188,11 @@ begin
         end if;
         if entry.versioned or expected is not null or unchanged is not null then -- checked last, because a later rejection would leave a gap in the versions
             step := leat_core.take_versions(entry, routing_keys, ids, requests, expected, unchanged,
-                leat_core.refuse_requests(channel, requests, dedup_ids, ids, statuses), w.notes);
+                leat_core.refuse_requests(channel, requests, dedup_ids, ids, statuses), w.notes, bases);
             statuses := step.statuses;
             w.notes := step.notes;
             w.versions := step.versions;
+            w.delivered_at := now_; -- as with direct delivery, the time of the publish
         end if;
     end if;
 

@@ -6,8 +6,6 @@ import (
 	"errors"
 	"math"
 	"slices"
-	"strconv"
-	"strings"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgtype"
@@ -100,7 +98,7 @@ func (q *Queries) keyPage(ctx context.Context, stream, key string, f KeyFilter, 
 		return KeyPage{}, err
 	}
 	page.Version, page.First, page.SnapshotValid, page.Audited = head.Int64, first.Int64, valid.Bool, audited.Bool
-	page.Basis = keySnapshotToken(basis).String()
+	page.Basis = domain.Basis(basis).String()
 	switch {
 	case f.Backwards && last > page.First:
 		page.Next = last - 1
@@ -195,23 +193,9 @@ func (r *streamKeyRow) message(key string) *eventstore.StreamMessage {
 	}
 }
 
-// keySnapshotToken is a token that shows whether an application's snapshot of a routing key still matches the key's history.
-// projections/key_page.sql describes its elements.
-type keySnapshotToken []int64
-
-const keySnapshotTokenLength = 4
-
-func (b keySnapshotToken) String() string {
-	parts := make([]string, len(b))
-	for i, n := range b {
-		parts[i] = strconv.FormatInt(n, 36)
-	}
-	return strings.Join(parts, ".")
-}
-
 // parseSnapshotToken validates the filter's snapshot fields, and parses Basis, the snapshot's validity token. It returns nil
 // if there is none.
-func (f KeyFilter) parseSnapshotToken() (basis keySnapshotToken, err error) {
+func (f KeyFilter) parseSnapshotToken() (basis domain.Basis, err error) {
 	switch {
 	case f.Snapshot == nil && f.Basis != "":
 		return nil, invalidFieldError("basis", "needs the version of its snapshot")
@@ -224,13 +208,8 @@ func (f KeyFilter) parseSnapshotToken() (basis keySnapshotToken, err error) {
 	case f.Basis == "":
 		return nil, nil
 	}
-	parts := strings.Split(f.Basis, ".")
-	for _, part := range parts {
-		n, err := strconv.ParseInt(part, 36, 64)
-		if err != nil || len(parts) != keySnapshotTokenLength {
-			return nil, invalidFieldError("basis", "must be the basis of an earlier response")
-		}
-		basis = append(basis, n)
+	if basis = domain.ParseBasis(f.Basis); basis == nil {
+		return nil, invalidFieldError("basis", "must be the basis of an earlier response")
 	}
 	return basis, nil
 }

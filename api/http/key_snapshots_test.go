@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/api"
+	"leat/eventstore/domain"
 )
 
 func TestSnapshotsOfAKey(t *testing.T) {
@@ -78,8 +79,81 @@ func TestSnapshotsOfAKey(t *testing.T) {
 	s.sql("select leat_core.trim_streams(100)")
 	require.Equal(t, []bool{true, false, true}, valid("other", 3, "", other, before), "after retention")
 
+	earlier := domain.ParseBasis(before)
+	earlier[0], earlier[3] = 0, -1
+	require.NoError(t, s.pool.QueryRow(t.Context(),
+		`select (extract(epoch from declared_at) * 1e6)::bigint from leat.channels where name = 's' and deleted_at is null`).Scan(&earlier[0]))
+	require.Equal(t, []bool{true}, valid("other", 3, earlier.String()), "a basis of 1.5.0 has no log ID")
+
 	for _, query := range []string{"snapshot=-1", "snapshot=1&basis=x", "basis=" + before, "snapshot=1&from=2", "snapshot=1&backwards"} {
 		s.must(422, "GET", "/v1/streams/s/keys/other?"+query, "")
+	}
+}
+
+// An append with a basis is refused whenever the key may have other events than its writer has seen, at the same version.
+func TestAppendChecksTheBasis(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	s.declare("s", versionedStream)
+	load := func(key string) api.KeyPage {
+		return read[api.KeyPage](s.must(200, "GET", "/v1/streams/s/keys/"+key+"?snapshot=0", ""))
+	}
+	event := func(key string, seen api.KeyPage, more string) string {
+		return fmt.Sprintf(`{"routingKey":%q,"payload":1,"expectedVersion":%d,"expectedBasis":%q%s}`, key, seen.Version, seen.Basis, more)
+	}
+	post := func(status int, events string) api.PublishResult {
+		return read[api.PublishResult](s.must(status, "POST", "/v1/channels/s/messages", `{"messages":[`+events+`]}`))
+	}
+	exec := func(sql string) {
+		_, err := s.pool.Exec(t.Context(), sql)
+		require.NoError(t, err)
+	}
+	fill := func() {
+		s.sql(`select count(leat.append_message('s', k, '1')) from unnest('{ann,ann,ann,ann,bob,bob}'::text[]) k`)
+	}
+	erase := func(m api.StreamMessage) {
+		s.must(200, "POST", "/v1/erase", fmt.Sprintf(`{"messageIds":[%d]}`, m.MessageID))
+	}
+	outdates := func(what string, change func(api.KeyPage)) {
+		seen := load("ann")
+		change(seen)
+		require.Equal(t, seen.Version, load("ann").Version, what)
+		body := `"messages":[` + event("ann", seen, "") + `]`
+		refusal := read[api.Problem](s.must(409, "POST", "/v1/channels/s/messages", "{"+body+"}"))
+		require.Equal(t, &api.KeyVersion{RoutingKey: "ann", Version: seen.Version}, refusal.Current, what)
+		require.Equal(t, "expectedBasis", refusal.Errors[0].Field, what)
+		s.must(409, "POST", "/v1/transactions", `{"publish":[{"channel":"s",`+body+`}]}`)
+		post(201, event("ann", load("ann"), ""))
+	}
+	trim := func(keep int) {
+		s.must(200, "PATCH", "/v1/channels/s", fmt.Sprintf(`{"policy":{"retention":{"messages":%d}}}`, keep))
+		s.sql("select leat_core.trim_streams(100)")
+	}
+
+	fill()
+	outdates("a recreated stream", func(api.KeyPage) {
+		s.must(204, "DELETE", "/v1/channels/s?force=true", "")
+		s.declare("s", versionedStream)
+		fill()
+	})
+	bob := load("bob")
+	outdates("an erasure", func(seen api.KeyPage) { erase(seen.Messages[0]) })
+	stored := post(201, event("bob", bob, `,"dedupId":"c/0"`)).Messages[0] // the erasure was in another key
+	require.Equal(t, load("bob").Messages[2].PublishedAt, *stored.PublishedAt)
+	outdates("a restore", func(api.KeyPage) {
+		exec(`insert into leat.epochs select channel_id, 1e15, next_offset from leat.stream_ends`)
+	})
+	require.True(t, post(201, event("bob", bob, `,"dedupId":"c/0"`)).Messages[0].Duplicate, "a repeated request keeps its result")
+	post(409, event("bob", bob, `,"dedupId":"c/0"`)+`,{"routingKey":"bob","payload":2,"expectedVersion":3}`)
+	outdates("another log", func(api.KeyPage) { exec(`update leat.log_identity set id = 'f000000000000001'`) })
+
+	ann := load("ann")
+	trim(8)
+	post(201, event("ann", ann, "")) // retention alone changes no event
+	outdates("an erasure behind retention", func(seen api.KeyPage) { erase(seen.Messages[0]); trim(2) })
+
+	for _, fields := range []string{`"expectedBasis":"` + ann.Basis + `"`, `"expectedVersion":0,"expectedBasis":"1.2.3"`, `"expectedVersion":0,"expectedBasis":"1.2.3.}"`} {
+		require.Contains(t, string(s.must(422, "POST", "/v1/channels/s/messages", `{"messages":[{"payload":1,`+fields+`}]}`).body), "expectedBasis")
 	}
 }
 

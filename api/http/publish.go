@@ -246,6 +246,7 @@ func messageOf(m *api.Message) (commands.Message, error) {
 		DedupID:     m.DedupID,
 
 		ExpectedVersion: m.ExpectedVersion,
+		ExpectedBasis:   m.ExpectedBasis,
 		CausedBy:        m.CausedBy,
 	}, nil
 }
@@ -321,8 +322,12 @@ func (p *publishBody) buildResponse(result commands.PublishResult) (api.PublishR
 }
 
 func publishedOf(m commands.Published) api.Published {
-	return api.Published{
+	wire := api.Published{
 		MessageID: m.MessageID, OriginMessageID: m.OriginMessageID, Offset: m.Offset, Version: m.Version, Duplicate: m.Duplicate,
 		DeadLettered: m.DeadLettered, DeadLetteredIn: m.DeadLetteredIn, RoutedTo: append([]string{}, m.RoutedTo...),
 	}
+	if !m.PublishedAt.IsZero() {
+		wire.PublishedAt = new(m.PublishedAt.UTC())
+	}
+	return wire
 }

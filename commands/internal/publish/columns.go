@@ -29,6 +29,7 @@ type publishColumns struct {
 	dedupIDs, actors      pgtype.FlatArray[pgtype.Text]
 	expectedVersions      pgtype.FlatArray[pgtype.Int8]
 	expectedKeyVersions   pgtype.FlatArray[pgtype.Text]
+	expectedBases         pgtype.FlatArray[pgtype.Text]
 	causesJSON            pgtype.FlatArray[pgtype.Text] // each message's CausedBy IDs, as JSON data for its event
 	causes                [][]eventstore.MessageID
 	latestCause           eventstore.MessageID
@@ -129,6 +130,9 @@ func (c *publishColumns) add(n int, request int32, actor string, m *Message) {
 	if m.ExpectedVersion != nil {
 		setCell(&c.expectedVersions, n, i, pgtype.Int8{Int64: *m.ExpectedVersion, Valid: true})
 	}
+	if m.ExpectedBasis != "" {
+		setCell(&c.expectedBases, n, i, stmt.Text(basisArray(m.ExpectedBasis)))
+	}
 	if actor != "" {
 		setCell(&c.actors, n, i, stmt.Text(actor))
 	}
@@ -171,6 +175,6 @@ func (c *publishColumns) args(way lockWaitMode) []any {
 		int32(c.channel), way.waitForever, c.keys, c.payloads, c.actors, c.headers, c.contentTypes, c.priorities, c.dueTimes, c.expiryTimes, c.dedupIDs,
 		c.delays, c.ttls, c.requestNumbers, way.streamLockTimeout.Milliseconds(), version, msgIndexes, targets, keys, c.expectedVersions, c.expectedKeyVersions, c.amqp, c.refusePerQueue,
 		pgtype.Int4{Int32: int32(c.singleTarget), Valid: c.singleTarget != 0},
-		c.causesJSON, int64(c.latestCause),
+		c.causesJSON, int64(c.latestCause), c.expectedBases,
 	}
 }

@@ -29,6 +29,9 @@ type Message struct {
 	DedupID     string          // a message with the same id, within the channel's window, is a duplicate
 	// ExpectedVersion is the version that the routing key must have in a versioned stream: 0 if it is new. nil: any.
 	ExpectedVersion *int64
+	// ExpectedBasis is the basis of the load that returned ExpectedVersion. With it, the request is also a version
+	// conflict if an erasure or a restore has changed the key's history since, or if it was another stream's or log's.
+	ExpectedBasis string
 	// CausedBy holds the IDs of up to 100 earlier messages that caused this one. Deduplication ignores it when
 	// comparing messages.
 	CausedBy []eventstore.MessageID
@@ -84,9 +87,7 @@ func (m *Message) check(f *check.Faults, i int, ch core.Channel, now time.Time, 
 	if highest := max(most.maxPriority, highestPriority(ch)); m.Priority < 0 || m.Priority > highest {
 		f.Invalid(i, "priority", "must be from 0 to %d", highest)
 	}
-	if m.ExpectedVersion != nil && *m.ExpectedVersion < 0 {
-		f.Invalid(i, "expectedVersion", "must not be negative")
-	}
+	m.checkExpectations(f, i)
 	m.checkCauses(f, i)
 	m.checkTimes(f, i, now)
 	m.checkAllowedFields(f, i, ch)

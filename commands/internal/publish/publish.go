@@ -54,6 +54,7 @@ type Published struct {
 	DeadLetteredIn []string          // channels in RoutedTo where the copy went to the dead letters at once
 	Err            *eventstore.Error // why the message was not stored; only in a partial request
 	Version        int64             // the message's version in a versioned stream; otherwise 0
+	PublishedAt    time.Time         // set for the new messages of a request whose first message has an ExpectedBasis
 }
 
 // PublishResult has the outcomes in the order of the request.

@@ -61,6 +61,7 @@ type messageResult struct {
 	routedTo           []routedCopy
 	refusingQueueOrKey string // the queue's name for queueFull and overLimit; the routing key for versionConflict
 	version            int64  // the message's version, or the key's current version for versionConflict
+	publishedAt        time.Time
 }
 
 // routedCopy is a channel that got a copy.
@@ -138,6 +139,9 @@ func (p *submission) recordOutcome(i int, a messageResult) bool {
 			MessageID: a.id, OriginMessageID: a.id, Offset: a.offset, Duplicate: a.status == duplicate, DeadLettered: a.deadLettered,
 			Version: a.version,
 		}
+		if a.status == stored && p.messages[0].ExpectedBasis != "" {
+			outcome.PublishedAt = a.publishedAt
+		}
 		for _, to := range a.routedTo {
 			outcome.RoutedTo = append(outcome.RoutedTo, to.channelName)
 			if to.deadLettered {
@@ -158,7 +162,7 @@ func (p *submission) recordOutcome(i int, a messageResult) bool {
 		p.outcomes[i].MessageID, p.outcomes[i].OriginMessageID = a.id, a.id
 		return true
 	case versionConflict:
-		p.refuse(i, versionConflictError(i, a.refusingQueueOrKey, a.version))
+		p.refuse(i, p.messages[i].conflictError(i, a.refusingQueueOrKey, a.version))
 		return true
 	case notVersioned:
 		p.refuse(i, eventstore.Error{Code: eventstore.InvalidField, Index: i, Field: "expectedVersion", Message: needsVersionedReason})

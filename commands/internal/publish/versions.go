@@ -9,6 +9,7 @@ import (
 	"leat/commands/internal/core"
 	"leat/commands/internal/stmt"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 const (
@@ -37,6 +38,34 @@ func checkExpectedVersions(f *check.Faults, ch core.Channel, req PublishRequest)
 	}
 	text, _ := json.Marshal(req.ExpectedVersions) // strings and integers always have a JSON form
 	return string(text)
+}
+
+// checkExpectations validates the version and the basis that message i expects of its key.
+func (m *Message) checkExpectations(f *check.Faults, i int) {
+	switch {
+	case m.ExpectedVersion != nil && *m.ExpectedVersion < 0:
+		f.Invalid(i, "expectedVersion", "must not be negative")
+	case m.ExpectedBasis == "":
+	case m.ExpectedVersion == nil:
+		f.Invalid(i, "expectedBasis", "needs expectedVersion")
+	case domain.ParseBasis(m.ExpectedBasis) == nil:
+		f.Invalid(i, "expectedBasis", "must be the basis of an earlier response")
+	}
+}
+
+// basisArray returns a valid basis as the text of an SQL array.
+func basisArray(basis string) string {
+	b := domain.ParseBasis(basis)
+	return fmt.Sprintf("{%d,%d,%d,%d}", b[0], b[1], b[2], b[3])
+}
+
+// conflictError returns the version conflict of message i. If the key is at the expected version, the basis has caused it.
+func (m *Message) conflictError(i int, key string, version int64) eventstore.Error {
+	e := versionConflictError(i, key, version)
+	if m.ExpectedBasis != "" && key == m.RoutingKey && version == *m.ExpectedVersion {
+		e.Field, e.Message = "expectedBasis", fmt.Sprintf("is outdated: the history of the key %q may have changed since it was loaded", key)
+	}
+	return e
 }
 
 // versionConflictError returns the error of message i, whose request expected another version of a key.

@@ -1289,6 +1289,8 @@ class Message(TypedDict):
     """time from now before which the message is not delivered. A stream accepts neither delay, deliverAt, ttl nor expiresAt"""
     deliverAt: NotRequired[str]
     """time before which the message is not delivered; instead of delay"""
+    expectedBasis: NotRequired[str]
+    """with expectedVersion: the basis of the load that returned that version. The response is also version_conflict if an erasure or a restore has changed the key's history since, or if the basis is of another stream or log"""
     expectedVersion: NotRequired[int]
     """versioned streams: the version that the routing key must have before this message, 0 for a new key; otherwise the response is version_conflict"""
     expiresAt: NotRequired[str]
@@ -1889,6 +1891,8 @@ class Published(TypedDict):
     offset: NotRequired[int]
     """offset of the message in a stream; absent in other channels"""
     originMessageId: NotRequired[int]
+    publishedAt: NotRequired[str]
+    """only if the first message has expectedBasis, and this one is no duplicate"""
     routedTo: list[str]
     """channels that got a copy through links"""
     version: NotRequired[int]
