@@ -20,9 +20,10 @@ type decoder interface {
 
 // messageSink takes the messages that a decoder has read.
 type messageSink interface {
+	// Transaction names the top-level transaction of the following rows.
+	Transaction(id xid)
 	// Within tells the receiver whether the decoder is inside a transaction, so that more rows will follow.
 	Within(transaction bool)
-	Wants(channel eventstore.ChannelID, end eventstore.Offset) bool
 	Message(channel eventstore.ChannelID, message *eventstore.StreamMessage)
 	Batch(channel eventstore.ChannelID, first eventstore.Offset, n int)
 }

@@ -19,7 +19,7 @@ type collector struct {
 
 func (c *collector) Within(bool) {}
 
-func (c *collector) Wants(eventstore.ChannelID, eventstore.Offset) bool { return true }
+func (c *collector) Transaction(xid) {}
 
 func (c *collector) Message(_ eventstore.ChannelID, m *eventstore.StreamMessage) {
 	c.bytes += len(m.Payload) + len(m.Headers) + len(m.RoutingKey)

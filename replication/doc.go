@@ -7,8 +7,11 @@
 //
 //	commit ─▶ walsender, pgoutput ─▶ Tail ─▶ Sink: rows of streams
 //
-// One goroutine owns the connection. It confirms the log that it has received, at least every
-// 10 s, and never waits for subscribers, because the log table has all messages.
+// One goroutine owns the connection. It never waits for subscribers, because the log table has all messages. Every 10 s it
+// confirms log that it has received, in a way that cannot pass for the confirmation of a standby (confirm.go).
+//
+// A commit is decoded before a synchronous standby has it. So the tail holds its rows until a snapshot of the same server
+// shows the transaction, and no subscriber sees what a reader of the table could not (TestTailWaitsForStandby_System).
 //
 // The Sink receives each message that was committed after Live once and in order, from either decoder
 // (TestTailDecodes). If a slot ends for any reason, the tail calls Interrupted and makes a new one. With pgoutput the
@@ -152,7 +155,7 @@
 //
 // # Reading order
 //
-// tail.go, session.go, slot.go, publication.go; decoder.go, pgoutput.go, wal2json.go; state.go;
+// tail.go, session.go, slot.go, publication.go; decoder.go, pgoutput.go, wal2json.go; held.go, snapshot.go, confirm.go; state.go;
 // hub.go, ring.go, fill.go, lost_commits.go, divergence.go,
 // subscription.go, next.go, fetch.go, partitions.go; points.sql, points.go, commits.go,
 // members.sql, membership.go, group.go, auto_commit.go.

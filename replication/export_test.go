@@ -11,7 +11,7 @@ import (
 
 // Statements returns all SQL statements of the package.
 func Statements() []string {
-	return append(pointStatements(), alignPointSQL, announceWaitSQL, pointWaitCountSQL, publicationStateSQL, makePublicationSQL, blockingTransactionSQL, syncStandbyNamesSQL, findStartSQL, appendLockHeldSQL, streamStatesSQL, lastInvalidationsSQL)
+	return append(pointStatements(), alignPointSQL, announceWaitSQL, pointWaitCountSQL, publicationStateSQL, makePublicationSQL, blockingTransactionSQL, snapshotSQL, serverStartSQL, findStartSQL, appendLockHeldSQL, streamStatesSQL, lastInvalidationsSQL)
 }
 
 // ReadPages reads a stream from the table, and returns the number of pages.
@@ -32,6 +32,15 @@ func ReadPages(
 
 // Held returns the memory of a hub's rings and pages, in bytes.
 func (h *Hub) Held() (rings, pages int64) { return h.ringsBytes.Load(), h.pagesBytes.Load() }
+
+// CheckSameServer runs checkSameServer on a connection of each pool.
+func CheckSameServer(ctx context.Context, a, b *pgxpool.Pool) error {
+	return a.AcquireFunc(ctx, func(first *pgxpool.Conn) error {
+		return b.AcquireFunc(ctx, func(second *pgxpool.Conn) error {
+			return checkSameServer(ctx, first.Conn().PgConn(), second.Conn().PgConn())
+		})
+	})
+}
 
 // CloseTimeout exports closeTimeout.
 const CloseTimeout = closeTimeout

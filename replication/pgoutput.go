@@ -80,8 +80,15 @@ func (p *pgoutput) decode(data []byte, to messageSink) error {
 		err = p.decodeInsert(&in, to)
 	case 'R':
 		err = p.decodeRelation(&in)
-	case 'B', 'C':
-		to.Within(data[0] == 'B')
+	case 'B':
+		in.take(16) // position and time of the commit
+		to.Transaction(xid(in.uint32()))
+		to.Within(true)
+		if in.truncated {
+			err = errTruncatedMessage
+		}
+	case 'C':
+		to.Within(false)
 	case 'O', 'Y', 'U', 'D', 'T':
 		// Other changes do not matter. The server sends them if an operator has altered the
 		// publication.
@@ -163,7 +170,7 @@ func (p *pgoutput) decodeInsert(in *fieldReader, to messageSink) error {
 	return forwardInsertedRow(&values, to)
 }
 
-// forwardInsertedRow passes a row to the receiver if the receiver wants its stream.
+// forwardInsertedRow passes a row to the receiver if it belongs to a stream.
 func forwardInsertedRow(values *[columnCount]columnValue, to messageSink) error {
 	if values[columnOffset].data == nil {
 		return nil // not a row of a stream
@@ -174,12 +181,10 @@ func forwardInsertedRow(values *[columnCount]columnValue, to messageSink) error 
 		offset:          eventstore.Offset(in.integer(values[columnOffset])),
 		routedCopyCount: -1,
 	}
-	end := r.offset + 1
 	if ids := values[columnMessageIDs]; ids.data != nil {
 		r.routedCopyCount = in.arrayLength(ids)
-		end = r.offset + eventstore.Offset(r.routedCopyCount)
 	}
-	if in.err != nil || !to.Wants(r.channel, end) {
+	if in.err != nil {
 		return in.err
 	}
 	if r.routedCopyCount >= 0 {

@@ -99,9 +99,9 @@ func (p publicationState) alteredError() error {
 	}
 }
 
-// watchServerConfig ends the session when commits begin to wait for a standby, or when the publication has
-// changed since the session began. Otherwise, the server might omit rows without an error.
-func (s *walSession) watchServerConfig(ctx context.Context, end context.CancelCauseFunc) {
+// watchPublication ends the session when the publication has changed since the session began. Otherwise, the server
+// might omit rows without an error.
+func (s *walSession) watchPublication(ctx context.Context, end context.CancelCauseFunc) {
 	ticker := time.NewTicker(s.tail.cfg.WatchEvery)
 	defer ticker.Stop()
 	for {
@@ -110,17 +110,11 @@ func (s *walSession) watchServerConfig(ctx context.Context, end context.CancelCa
 			return
 		case <-ticker.C:
 		}
-		now := publicationState{version: s.publicationVersion}
+		var now publicationState
 		asking, cancel := context.WithTimeout(ctx, connectTimeout)
-		err := checkNoSyncStandby(asking, s.tail.cfg.Pool)
-		if err == nil && s.publicationVersion != "" {
-			err = s.tail.cfg.Pool.QueryRow(asking, publicationStateSQL).Scan(&now.misconfiguration, &now.version)
-		}
+		err := s.tail.cfg.Pool.QueryRow(asking, publicationStateSQL).Scan(&now.misconfiguration, &now.version)
 		cancel()
 		switch {
-		case errors.Is(err, errSyncStandbyConfigured):
-			end(err)
-			return
 		case err != nil:
 			s.tail.cfg.Logger.Debug("look at the publication", "error", err) // the next poll retries
 		case now.version != s.publicationVersion || now.misconfiguration != "":

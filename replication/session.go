@@ -2,6 +2,7 @@ package replication
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/binary"
@@ -14,18 +15,17 @@ import (
 	"time"
 
 	"github.com/jackc/pglogrepl"
+	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgproto3"
 
-	"leat/eventstore"
+	"leat/eventstore/pgsession"
+	"leat/eventstore/supervise"
 )
 
 const (
 	// readBufferBytes is the most that one system call reads.
 	readBufferBytes = 64 << 10
-	// maxUnflushedMessages is the number of messages after which the session flushes, although the
-	// socket has more.
-	maxUnflushedMessages = 500
 	// writeTimeout is the timeout for writing a status update, which fits into any socket buffer.
 	writeTimeout = 10 * time.Second
 	// closeTimeout is the timeout for closing the connection gracefully.
@@ -34,10 +34,11 @@ const (
 
 // walSession is a connection with a temporary slot. One goroutine owns it.
 type walSession struct {
-	tail     *Tail
-	conn     *pgconn.PgConn
-	decoder  decoder
-	slotName string
+	tail         *Tail
+	conn         *pgconn.PgConn
+	snapshotConn *pgx.Conn // an ordinary connection to the same server, so that a busy pool does not delay streams
+	decoder      decoder
+	slotName     string
 	// publicationVersion is the version of the publication, or "" if the decoder needs no
 	// publication.
 	publicationVersion string
@@ -48,20 +49,20 @@ type walSession struct {
 	walLastNeededAt time.Time    // when the broker last needed the WAL (see TailConfig.Wanted)
 	lastReceived    time.Time    // when the server last sent data
 	receivedLSN     pglogrepl.LSN
-	unflushedCount  int  // number of messages since the last flush
-	inTransaction   bool // the session is inside a transaction that has more rows
+	pending         pendingConfirmation
+	held            heldRows
 }
 
 // openWALSession connects and starts the replication.
-func openWALSession(ctx context.Context, t *Tail, config *pgconn.Config) (_ *walSession, err error) {
+func openWALSession(ctx context.Context, t *Tail, config *pgsession.Config) (_ *walSession, err error) {
 	s := &walSession{tail: t, slotName: "leat_" + strings.ToLower(rand.Text()[:16])}
 	if s.decoder, err = newDecoder(t.cfg.Decoder); err != nil {
 		return nil, err
 	}
-	if err := s.connect(ctx, config); err != nil {
+	if err := s.connect(ctx, config.Replication("leat tail")); err != nil {
 		return nil, err
 	}
-	if err := s.startReplication(ctx); err != nil {
+	if err := s.startReplication(ctx, config); err != nil {
 		s.close()
 		return nil, err
 	}
@@ -79,17 +80,19 @@ func (s *walSession) connect(ctx context.Context, config *pgconn.Config) (err er
 	return nil
 }
 
-// startReplication makes the publication and the slot, and starts the replication.
-func (s *walSession) startReplication(ctx context.Context) error {
+// startReplication opens the connection for snapshots, makes the publication and the slot, and starts the replication.
+func (s *walSession) startReplication(ctx context.Context, config *pgsession.Config) (err error) {
+	if s.snapshotConn, err = config.Connect(ctx, "leat tail snapshots"); err != nil {
+		return fmt.Errorf("connect: %w", err)
+	}
 	asking, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
-	if err := checkNoSyncStandby(asking, s.tail.cfg.Pool); err != nil {
+	if err := checkSameServer(asking, s.conn, s.snapshotConn.PgConn()); err != nil {
 		return err
 	}
 	if s.tail.cfg.Decoder == PgOutput {
 		publishing, cancel := context.WithTimeout(ctx, connectTimeout)
 		defer cancel()
-		var err error
 		if s.publicationVersion, err = s.ensurePublication(publishing); err != nil {
 			return fmt.Errorf("make publication %s: %w", Publication, err)
 		}
@@ -99,7 +102,7 @@ func (s *walSession) startReplication(ctx context.Context) error {
 	}
 	starting, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
-	err := pglogrepl.StartReplication(starting, s.conn, s.slotName, 0, pglogrepl.StartReplicationOptions{
+	err = pglogrepl.StartReplication(starting, s.conn, s.slotName, 0, pglogrepl.StartReplicationOptions{
 		Mode: pglogrepl.LogicalReplication, PluginArgs: s.decoder.options(),
 	})
 	if err != nil {
@@ -115,8 +118,18 @@ func (s *walSession) streamWAL(ctx context.Context) error {
 	var watching sync.WaitGroup
 	defer watching.Wait()
 	defer end(nil)
-	defer s.flush()
-	watching.Go(func() { s.watchServerConfig(ctx, end) })
+	if s.publicationVersion != "" {
+		watching.Go(func() { s.watchPublication(ctx, end) })
+	}
+	s.held = heldRows{sink: s.tail.cfg.Sink, takeSnapshot: func() (*snapshot, error) {
+		asking, cancel := context.WithTimeout(ctx, s.tail.cfg.Silence)
+		defer cancel()
+		taken, err := takeSnapshot(asking, s.snapshotConn)
+		if err != nil && ctx.Err() == nil && asking.Err() != nil {
+			err = silenceError(s.tail.cfg.Silence)
+		}
+		return taken, err
+	}}
 	s.stopReason = func() error { return context.Cause(ctx) }
 	s.lastReceived, s.walLastNeededAt = time.Now(), time.Now()
 	// This ends a read that waits for data. It has to finish before close sets a deadline of its own.
@@ -124,28 +137,24 @@ func (s *walSession) streamWAL(ctx context.Context) error {
 		<-ctx.Done()
 		_ = s.conn.Conn().SetReadDeadline(time.Unix(1, 0))
 	})
-	if err := s.sendStandbyStatus(false); err != nil {
-		return err
-	}
 	frontend := s.conn.Frontend()
 	for {
 		message, err := frontend.Receive()
-		if cause := s.stopReason(); err != nil && cause != nil {
-			return cause
-		}
 		if err != nil {
-			return fmt.Errorf("receive: %w", err)
+			return cmp.Or(s.stopReason(), fmt.Errorf("receive: %w", err))
 		}
 		switch m := message.(type) {
 		case *pgproto3.CopyData:
-			err = s.handleMessage(m.Data)
+			if err = s.handleMessage(m.Data); err == nil {
+				err = s.limitHeldRows(ctx)
+			}
 		case *pgproto3.ErrorResponse:
 			err = pgconn.ErrorResponseToPgError(m)
 		case *pgproto3.CopyDone, *pgproto3.CommandComplete:
 			err = errors.New("the server ended the replication")
 		}
 		if err != nil {
-			return err
+			return cmp.Or(s.stopReason(), err)
 		}
 	}
 }
@@ -158,7 +167,7 @@ func (s *walSession) handleMessage(data []byte) error {
 	)
 	switch {
 	case len(data) >= walHeader && data[0] == pglogrepl.XLogDataByteID:
-		if err := s.decoder.decode(data[walHeader:], s); err != nil {
+		if err := s.decoder.decode(data[walHeader:], &s.held); err != nil {
 			return err
 		}
 		s.recordReceivedLSN(binary.BigEndian.Uint64(data[1:]))
@@ -166,7 +175,7 @@ func (s *walSession) handleMessage(data []byte) error {
 	case len(data) == keepaliveLength && data[0] == pglogrepl.PrimaryKeepaliveMessageByteID:
 		s.recordReceivedLSN(binary.BigEndian.Uint64(data[1:]))
 		if data[keepaliveLength-1] == 1 {
-			return s.sendStandbyStatus(false)
+			return s.sendStandbyStatus(0, false)
 		}
 		return nil
 	default:
@@ -182,38 +191,43 @@ func (s *walSession) recordReceivedLSN(lsn uint64) {
 	}
 }
 
-// sendStandbyStatus sends a standby status update with the received LSN.
-func (s *walSession) sendStandbyStatus(ask bool) error {
-	s.statusDueAt = time.Now().Add(s.tail.cfg.StatusEvery)
-	_ = s.conn.Conn().SetWriteDeadline(time.Now().Add(writeTimeout)) // a write on a closed connection returns the same error
-	received := s.receivedLSN
-	err := pglogrepl.SendStandbyStatusUpdate(context.Background(), s.conn, pglogrepl.StandbyStatusUpdate{
-		WALWritePosition: received, WALFlushPosition: received, WALApplyPosition: received, ReplyRequested: ask,
-	})
-	if err != nil {
-		return fmt.Errorf("send status: %w", err)
+// limitHeldRows releases rows when many have arrived, and waits while too many are held.
+func (s *walSession) limitHeldRows(ctx context.Context) error {
+	for s.held.arrived >= maxUnflushedRows || s.held.bytes > maxHeldBytes {
+		if err := s.held.release(); err != nil || s.held.bytes <= maxHeldBytes {
+			return err
+		}
+		s.lastReceived = time.Now() // the server is not silent: the tail does not read
+		if err := s.checkConnection(); err != nil {
+			return err
+		}
+		supervise.Sleep(ctx, s.held.pause()) // the next snapshot fails if ctx has ended
 	}
 	return nil
 }
 
 // Read fills the buffer of the connection. pgproto3 calls it after it has handled all
-// earlier data. So this is the moment to flush complete transactions and to send the
-// status. The server sends each row separately: without the flush here, subscribers would
-// get a batch in pieces.
+// earlier data. So this is the moment to release complete transactions and to send the
+// status. The server sends each row separately: a release after each would give subscribers
+// a batch in pieces.
 func (s *walSession) Read(buffer []byte) (int, error) {
 	if s.stopReason == nil {
 		return s.rawReader.Read(buffer)
 	}
-	if !s.inTransaction {
-		s.flush()
-	}
 	for {
-		if now := time.Now(); !now.Before(s.statusDueAt) {
-			if err := s.checkConnection(now); err != nil {
+		if err := s.checkConnection(); err != nil {
+			return 0, err
+		}
+		wait := time.Until(s.statusDueAt)
+		if !s.held.inTransaction {
+			if err := s.held.release(); err != nil {
 				return 0, err
 			}
+			if len(s.held.rows) > 0 {
+				wait = s.held.pause()
+			}
 		}
-		if err := s.conn.Conn().SetReadDeadline(s.statusDueAt); err != nil {
+		if err := s.conn.Conn().SetReadDeadline(time.Now().Add(wait)); err != nil {
 			return 0, err
 		}
 		if err := s.stopReason(); err != nil {
@@ -229,52 +243,31 @@ func (s *walSession) Read(buffer []byte) (int, error) {
 	}
 }
 
-// checkConnection closes a connection that is dead or no longer wanted. Otherwise it sends the status.
-func (s *walSession) checkConnection(now time.Time) error {
+// checkConnection sends the status if it is due. It fails if the connection is dead or no longer wanted.
+func (s *walSession) checkConnection() error {
+	now := time.Now()
+	if now.Before(s.statusDueAt) {
+		return nil
+	}
+	s.statusDueAt = now.Add(s.tail.cfg.StatusEvery)
 	silence := now.Sub(s.lastReceived)
 	if silence >= s.tail.cfg.Silence {
-		return fmt.Errorf("the server has been silent for %v", silence.Round(time.Millisecond))
+		return silenceError(silence)
 	}
 	if s.tail.cfg.Wanted() {
 		s.walLastNeededAt = now
 	} else if now.Sub(s.walLastNeededAt) >= s.tail.cfg.Linger {
 		return errNoStreamReaders
 	}
-	return s.sendStandbyStatus(silence >= s.tail.cfg.StatusEvery)
-}
-
-// Within delays the flush until all rows of a transaction have arrived.
-func (s *walSession) Within(transaction bool) { s.inTransaction = transaction }
-
-// Wants reports whether the sink needs the messages of a stream.
-func (s *walSession) Wants(channel eventstore.ChannelID, end eventstore.Offset) bool {
-	return s.tail.cfg.Sink.Wants(channel, end)
-}
-
-// Message passes a message to the sink.
-func (s *walSession) Message(channel eventstore.ChannelID, message *eventstore.StreamMessage) {
-	s.tail.cfg.Sink.Message(channel, message)
-	s.countAndMaybeFlush()
-}
-
-// Batch tells the sink about n routed copies that share one log row.
-func (s *walSession) Batch(channel eventstore.ChannelID, first eventstore.Offset, n int) {
-	s.tail.cfg.Sink.Batch(channel, first, n)
-	s.countAndMaybeFlush()
-}
-
-func (s *walSession) countAndMaybeFlush() {
-	s.unflushedCount++
-	if s.unflushedCount >= maxUnflushedMessages {
-		s.flush()
+	confirm, err := s.confirmablePosition()
+	if err != nil {
+		return err
 	}
+	return s.sendStandbyStatus(confirm, silence >= s.tail.cfg.StatusEvery)
 }
 
-func (s *walSession) flush() {
-	if s.unflushedCount > 0 {
-		s.unflushedCount = 0
-		s.tail.cfg.Sink.Flush()
-	}
+func silenceError(silence time.Duration) error {
+	return fmt.Errorf("the server has been silent for %v", silence.Round(time.Millisecond))
 }
 
 // close lets the server drop the slot, and waits a moment for that. If the server is still
@@ -285,6 +278,9 @@ func (s *walSession) close() {
 	}
 	closing, cancel := context.WithTimeout(context.Background(), closeTimeout)
 	defer cancel()
+	if s.snapshotConn != nil {
+		_ = s.snapshotConn.Close(closing) // fails only if the connection is already lost
+	}
 	_ = s.conn.Close(closing) // the connection is closed in any case
 	select {
 	case <-s.conn.CleanupDone():

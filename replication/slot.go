@@ -7,7 +7,6 @@ import (
 
 	"github.com/jackc/pglogrepl"
 	"github.com/jackc/pgx/v5"
-	"github.com/jackc/pgx/v5/pgxpool"
 
 	"leat/eventstore"
 )
@@ -96,24 +95,4 @@ func (s *walSession) blockingTransaction(ctx context.Context) (string, error) {
 		return "", err
 	}
 	return "the slot waits for the end of a transaction: " + holders[0].String(), nil
-}
-
-var errSyncStandbyConfigured = errors.New("commits wait for a synchronous standby (synchronous_standby_names), and the write-ahead log shows them before")
-
-const syncStandbyNamesSQL = `-- replication.syncStandbyNames
-select current_setting('synchronous_standby_names')`
-
-// checkNoSyncStandby returns errSyncStandbyConfigured if synchronous replication is configured, which makes tailing the WAL unsafe.
-// A message appears in the WAL before the standby has it, so a failover could lose a message that subscribers have
-// already received. The log table shows it only once the standby has it.
-//
-// Also, with synchronous_standby_names = '*' the tail itself would count as a standby. Its status updates would then
-// confirm commits that the real standby lacks.
-func checkNoSyncStandby(ctx context.Context, pool *pgxpool.Pool) error {
-	var names string
-	err := pool.QueryRow(ctx, syncStandbyNamesSQL).Scan(&names)
-	if err == nil && names != "" {
-		return errSyncStandbyConfigured
-	}
-	return err
 }

@@ -24,7 +24,7 @@ type State struct {
 	Decoder    string
 	Reason     string        // why the tail does not read the write-ahead log now; "" if it does
 	Slot       string        // "" without a slot
-	Received   pglogrepl.LSN // last LSN received and confirmed; 0 before the first slot
+	Received   pglogrepl.LSN // last LSN received; 0 before the first slot
 	Reconnects int           // how often the tail has lost a working slot
 }
 
@@ -99,9 +99,6 @@ var permanentSQLStates = map[string]bool{
 }
 
 func isPermanent(err error) bool {
-	if errors.Is(err, errSyncStandbyConfigured) {
-		return true
-	}
 	pg, ok := errors.AsType[*pgconn.PgError](err)
 	return ok && permanentSQLStates[pg.Code]
 }

@@ -50,8 +50,7 @@ type TailConfig struct {
 	// Silence is how long the server may be silent before the tail closes the connection.
 	// Default: 30 s.
 	Silence time.Duration
-	// WatchEvery is how often the tail checks whether an operator has altered the publication or enabled synchronous
-	// replication. Default: 2 s.
+	// WatchEvery is how often the tail checks whether an operator has altered the publication. Default: 2 s.
 	WatchEvery time.Duration
 	// Linger is how long the tail still reads after Wanted has become false. Default: 1
 	// min.
@@ -124,7 +123,7 @@ func (t *Tail) Run(ctx context.Context) error {
 		if !t.awaitDemand(ctx) {
 			return 0, nil
 		}
-		s, err := openWALSession(ctx, t, config.Replication("leat tail"))
+		s, err := openWALSession(ctx, t, config)
 		if err != nil {
 			return t.noteOpenFailure(ctx, err)
 		}
@@ -201,18 +200,17 @@ func (t *Tail) awaitDemand(ctx context.Context) bool {
 	return false
 }
 
-// Sink takes the messages that a tail has read, in the order of their commits. One
-// goroutine calls all methods. They must not block for long, because the tail does not read
-// meanwhile.
+// Sink takes the messages that a tail has read, in the order of their commits, and only when other sessions can see them.
+// One goroutine calls all methods. They must not block for long, because the tail does not read meanwhile.
 type Sink interface {
 	// Live tells the sink that it will receive every commit from now on. Any message that a later read of the log table
-	// does not see is therefore sure to reach the sink. The tail may call Live twice without Interrupted in between.
+	// does not see is therefore sure to reach the sink, unless its commit was already waiting for a standby. The tail may
+	// call Live twice without Interrupted in between.
 	Live()
 	// Interrupted reports that the sink may miss commits until the next Live.
 	Interrupted()
-	// Wants reports whether this broker has a subscription to the stream. If not, the tail skips copying the payload.
-	// The tail calls it for every row, passing the stream's new end offset, so that a subscription that starts before
-	// the row is visible in the log table can still learn of it.
+	// Wants reports whether this broker has a subscription to the stream. If not, the tail skips the row.
+	// The tail calls it for every row, with the stream's new end offset.
 	Wants(channel eventstore.ChannelID, end eventstore.Offset) bool
 	// Message takes one message. The sink may keep it.
 	Message(channel eventstore.ChannelID, message *eventstore.StreamMessage)

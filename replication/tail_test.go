@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/stretchr/testify/require"
 
 	"leat/eventstore"
@@ -22,7 +23,7 @@ func each(t *testing.T, test func(t *testing.T, decoder string)) {
 		t.Run(decoder, func(t *testing.T) {
 			t.Parallel()
 			if decoder == replication.Wal2JSON {
-				allowWal2JSON(t)
+				allowWal2JSON(t, dbtest.New(t))
 			}
 			test(t, decoder)
 		})
@@ -31,9 +32,8 @@ func each(t *testing.T, test func(t *testing.T, decoder string)) {
 
 // allowWal2JSON skips the test if the server does not have the plugin. Newer minor versions of PostgreSQL use only the
 // plugins that a setting names.
-func allowWal2JSON(t *testing.T) {
+func allowWal2JSON(t *testing.T, pool *pgxpool.Pool) {
 	t.Helper()
-	pool := dbtest.New(t)
 	if _, err := pool.Exec(ctx, `load 'wal2json'`); err != nil {
 		dbtest.MissingModule(t, "wal2json cannot be loaded, install its package for this server: %v", err)
 	}

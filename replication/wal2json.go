@@ -15,13 +15,14 @@ type wal2json struct{}
 func (wal2json) options() []string {
 	return []string{
 		`"format-version" '2'`, `"include-transaction" 'false'`, `"include-types" 'false'`,
-		`"actions" 'insert'`, `"add-tables" 'leat.*'`,
+		`"include-xids" 'true'`, `"actions" 'insert'`, `"add-tables" 'leat.*'`,
 	}
 }
 
 // wal2jsonChange is a message of format version 2.
 type wal2jsonChange struct {
 	Action  string           `json:"action"`
+	XID     xid              `json:"xid"` // of the top-level transaction, also for a row of a subtransaction
 	Schema  string           `json:"schema"`
 	Table   string           `json:"table"`
 	Columns []wal2jsonColumn `json:"columns"`
@@ -47,6 +48,7 @@ func (wal2json) decode(data []byte, to messageSink) error {
 	if c.Action != "I" || c.Schema != "leat" || (c.Table != "events" && !strings.HasPrefix(c.Table, "events_")) {
 		return nil
 	}
+	to.Transaction(c.XID)
 	values, err := c.values()
 	if err == nil {
 		err = forwardInsertedRow(values, to)

@@ -1,0 +1,62 @@
+package replication
+
+import (
+	"math"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"leat/eventstore"
+)
+
+// offsets is a sink that lists the offsets it gets.
+type offsets struct {
+	Silent
+
+	got []eventstore.Offset
+}
+
+func (*offsets) Wants(eventstore.ChannelID, eventstore.Offset) bool { return true }
+
+func (o *offsets) Batch(_ eventstore.ChannelID, first eventstore.Offset, _ int) {
+	o.got = append(o.got, first)
+}
+
+// One snapshot serves all streams, rows keep the order of their commits, and transaction IDs may wrap around.
+func TestHeldRowsFollowSnapshots(t *testing.T) {
+	t.Parallel()
+	const last = math.MaxUint32
+	var (
+		sink  offsets
+		now   snapshot
+		taken int
+	)
+	held := heldRows{sink: &sink, takeSnapshot: func() (*snapshot, error) {
+		taken++
+		return new(now), nil
+	}}
+	for i, id := range []xid{last - 1, 4, last, 3, 5} {
+		held.Transaction(id)
+		held.Batch(eventstore.ChannelID(i), eventstore.Offset(i), 1)
+	}
+	for i, step := range []struct {
+		snapshot snapshot
+		released int
+	}{
+		{snapshot{xmax: last - 1}, 0},
+		{snapshot{xmax: last}, 1},
+		{snapshot{xmax: 5, running: []xid{last}}, 2},
+		{snapshot{xmax: 5}, 4},
+		{snapshot{xmax: 6}, 5},
+	} {
+		now = step.snapshot
+		require.NoError(t, held.release())
+		require.Len(t, sink.got, step.released)
+		require.Equal(t, i+1, taken)
+	}
+	held.Batch(0, 5, 1) // a further row of the last transaction needs no new snapshot
+	require.NoError(t, held.release())
+	require.Equal(t, []eventstore.Offset{0, 1, 2, 3, 4, 5}, sink.got)
+	require.Equal(t, 5, taken)
+	require.Zero(t, held.bytes)
+}
