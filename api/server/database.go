@@ -55,6 +55,7 @@ func openReplica(ctx context.Context, primary *pgxpool.Pool, config Config) (*ev
 	if err != nil {
 		return nil, fmt.Errorf("prepare the replica: %w", err)
 	}
+	standby.Logger = config.Logger
 	return eventstore.NewReplica(ctx, primary, standby.Pool, config.Logger)
 }
 
@@ -64,6 +65,7 @@ func poolConfig(ctx context.Context, config Config, gate *restoreGate) (*pgxpool
 	if err != nil {
 		return nil, err
 	}
+	database.Logger = config.Logger
 	limit, err := database.Fit(ctx)
 	if err != nil {
 		return nil, err

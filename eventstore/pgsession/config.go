@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"log/slog"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -28,9 +29,17 @@ type Config struct {
 	// Pool is the configuration for pgx. Its BeforeConnect and ConnConfig.AfterConnect hooks enforce Leat's session
 	// settings.
 	Pool *pgxpool.Config
+	// Logger is told about rotated credentials and ignored environment variables. By default, nothing is logged.
+	Logger *slog.Logger
+
+	source             string // the connection string as it was given, which each new connection parses again
+	initialCredentials *credentials
+	currentCredentials atomic.Pointer[credentials]
+	lastReloadError    atomic.Value // its text, so that it is logged once
 
 	enforcedSettings    settings
 	hasPoolSize         bool                             // the URL has pool_max_conns
+	balancesHosts       bool                             // the URL has load_balance_hosts=random
 	usesNamedStatements bool                             // the URL asks for named prepared statements, even through a pooler
 	poolerPreamble      atomic.Pointer[settingsPreamble] // nil until a pooler is detected
 
@@ -41,8 +50,8 @@ type Config struct {
 	primaryTrackers sync.Map // tracks the current primary for each list of hosts; see primaryTrackerFor
 }
 
-// Parse reads a URL or a keyword/value string, which may have the parameters of pgx and its pool. Of several hosts, it
-// chooses the writable one.
+// Parse reads a URL or a keyword/value string, which may have the parameters of libpq, pgx and its pool. file:PATH
+// names a file that contains one. Of several hosts, it chooses the writable one.
 func Parse(url string) (*Config, error) {
 	c, err := ParseStandby(url)
 	if err == nil {
@@ -67,12 +76,15 @@ func ParseStandby(url string) (*Config, error) {
 	pool.MaxConnLifetimeJitter = cmp.Or(pool.MaxConnLifetimeJitter, pool.MaxConnLifetime)
 	// An idle connection that has gone silent must not block a caller without a deadline.
 	pool.PingTimeout = cmp.Or(pool.PingTimeout, defaultConnectTimeout)
-	pool.BeforeConnect = func(_ context.Context, config *pgx.ConnConfig) error {
-		c.configureConnection(config)
+	pool.BeforeConnect = func(ctx context.Context, config *pgx.ConnConfig) error {
+		c.configureConnection(ctx, config)
 		return nil
 	}
 	Survive(conn)
 	c.enforcedSettings = extractSessionSettings(conn.RuntimeParams)
+	if err := c.applyLibpqParameters(conn); err != nil {
+		return nil, fmt.Errorf("parse database URL: %w", err)
+	}
 	if name := conn.RuntimeParams["application_name"]; name == "" || slices.Contains(legacyApplicationNames, name) {
 		conn.RuntimeParams["application_name"] = defaultApplicationName
 	}
@@ -84,24 +96,21 @@ func ParseStandby(url string) (*Config, error) {
 // that it uses.
 const sessionLifetime = 5 * time.Minute
 
-func parse(url string) (*Config, error) {
-	url, err := normalize(url)
+func parse(source string) (*Config, error) {
+	url, initial, err := readCredentials(source)
 	if err != nil {
 		return nil, err
 	}
-	raw, err := pgconn.ParseConfig(url) // unlike pgxpool.ParseConfig, this keeps the pgx and pool parameters of the URL
-	if err != nil {
-		return nil, err
-	}
-	if mayLeakPassword(raw) {
-		return nil, errMalformed
-	}
+	raw := initial.parsed // unlike the pool's configuration, this still has the pgx and pool parameters of the URL
 	c := &Config{
+		Logger: slog.New(slog.DiscardHandler), source: source, initialCredentials: initial,
+
 		hasPoolSize:         raw.RuntimeParams["pool_max_conns"] != "",
 		usesNamedStatements: raw.RuntimeParams["default_query_exec_mode"] == "cache_statement",
 
 		probeTiming: defaultProbeTiming,
 	}
+	c.currentCredentials.Store(initial)
 	c.Pool, err = pgxpool.ParseConfig(url)
 	if err == nil && raw.RuntimeParams["pool_max_conn_lifetime"] == "" {
 		c.Pool.MaxConnLifetime = sessionLifetime
@@ -122,16 +131,18 @@ func (c *Config) connect(ctx context.Context, application string, timeout time.D
 	for {
 		config := c.Pool.ConnConfig.Copy()
 		config.RuntimeParams["application_name"], config.ConnectTimeout = application, timeout
-		c.configureConnection(config)
+		c.configureConnection(ctx, config)
 		if conn, err := pgx.ConnectConfig(ctx, config); !errors.Is(err, errPoolerDetected) {
 			return conn, err
 		}
 	}
 }
 
-// Replication returns the configuration of a logical replication connection with an application_name.
+// Replication returns the configuration of a logical replication connection with an application_name. It has
+// the current credentials, so call Replication for each connection.
 func (c *Config) Replication(application string) *pgconn.Config {
 	config := c.Pool.ConnConfig.Config.Copy()
+	c.rotateCredentials(context.Background(), config)
 	config.RuntimeParams["application_name"], config.RuntimeParams["replication"] = application, "database"
 	config.AfterConnect = c.enforceSettingsHook(sessionDedicated)
 	return config
@@ -168,9 +179,10 @@ func (c *Config) enforceSettingsHook(way sessionMode) pgconn.AfterConnectFunc {
 	}
 }
 
-// configureConnection configures a new connection for the pooler, if there is one, and enables the detection of silently dropped
-// connections.
-func (c *Config) configureConnection(config *pgx.ConnConfig) {
+// configureConnection gives a new connection the current credentials, configures it for the pooler, if there is one, and
+// enables the detection of silently dropped connections.
+func (c *Config) configureConnection(ctx context.Context, config *pgx.ConnConfig) {
+	c.rotateCredentials(ctx, &config.Config)
 	pooled := c.poolerPreamble.Load() != nil
 	// Avoid pgx's exec mode, whose batches bypass Leat's connection wrapper, and avoid named prepared statements behind
 	// a pooler. The mode cache_describe has neither problem.

@@ -13,6 +13,9 @@
 //     uploads and listeners are unaffected (TestQuietConnectionsStay, TestSlowUploadStays).
 //   - Once a new connection has reached another primary, the connections to the earlier one end, and new ones try its host
 //     first. Requests leave a hung primary within 30 s of the promotion (TestRequestsLeaveAHungPrimary_System).
+//   - Each new connection reads the files with the URL, the password and the certificates again. While they are missing, half
+//     written or refused by the server, it uses the earlier credentials (TestCredentialsRotate_System).
+//   - A parameter of libpq that asks for more security is honored or refused (TestLibpqParameters).
 //   - Errors about a URL do not quote it (TestMalformedURLsKeepTheirPassword).
 //
 // # How it works

@@ -25,12 +25,15 @@ func Survive(config *pgconn.Config) {
 	if config.ConnectTimeout == 0 {
 		config.ConnectTimeout = defaultConnectTimeout
 	}
-	dialer := net.Dialer{
-		Timeout:         config.ConnectTimeout,
-		KeepAliveConfig: net.KeepAliveConfig{Enable: true, Idle: deadHostTimeout / 2, Interval: deadHostTimeout / 4, Count: 3},
-		Control:         tcpUserTimeout(deadHostTimeout),
-	}
-	config.DialFunc = dialer.DialContext
+	config.DialFunc = newDialer(config.ConnectTimeout, defaultKeepAlive, deadHostTimeout)
+}
+
+var defaultKeepAlive = net.KeepAliveConfig{Enable: true, Idle: deadHostTimeout / 2, Interval: deadHostTimeout / 4, Count: 3}
+
+func newDialer(connectTimeout time.Duration, keep net.KeepAliveConfig, userTimeout time.Duration) pgconn.DialFunc {
+	// With a negative KeepAlive, a configuration that is not enabled means no keep-alives, instead of Go's default ones.
+	dialer := net.Dialer{Timeout: connectTimeout, KeepAlive: -1, KeepAliveConfig: keep, Control: tcpUserTimeout(userTimeout)}
+	return dialer.DialContext
 }
 
 // Writable chooses the writable one of several hosts, unless the URL has target_session_attrs.

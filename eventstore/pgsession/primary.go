@@ -3,6 +3,7 @@ package pgsession
 import (
 	"context"
 	"fmt"
+	"math/rand/v2"
 	"net"
 	"slices"
 	"sync"
@@ -67,6 +68,9 @@ func (c *Config) followPrimary(config *pgconn.Config) (l *trackedConn, establish
 	alive, sever := context.WithCancel(context.Background())
 	l = &trackedConn{began: time.Now(), closeSockets: sever}
 	known, hosts := c.primaryTrackerFor(config), endpoints(config)
+	if c.balancesHosts {
+		preferEndpoint(config, hosts[rand.IntN(len(hosts))])
+	}
 	var last serverAddress
 	if c.needsPrimary { // only writers try the last primary first; replica connections keep the URL's order
 		last = known.lastAddress()

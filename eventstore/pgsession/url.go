@@ -1,7 +1,9 @@
 package pgsession
 
 import (
+	"cmp"
 	"errors"
+	"os"
 	"regexp"
 	"slices"
 	"strings"
@@ -21,9 +23,16 @@ var (
 		"percent-encoded, or keyword=value pairs separated by spaces")
 )
 
-// normalize returns a connection string in the spelling that pgx understands.
+// normalize returns a connection string in the spelling that pgx understands. For file:PATH, it reads the string from
+// that file.
 func normalize(url string) (string, error) {
 	url = strings.TrimSpace(url)
+	if path, inFile := strings.CutPrefix(url, "file:"); inFile {
+		text, err := os.ReadFile(path)
+		if url = strings.TrimSpace(strings.TrimPrefix(string(text), "\ufeff")); err != nil || url == "" {
+			return "", cmp.Or(err, errors.New(path+" is empty")) // an empty string would mean the default server
+		}
+	}
 	if keywordDSNPattern.MatchString(url) {
 		return url, nil
 	}
@@ -39,6 +48,17 @@ func normalize(url string) (string, error) {
 		return "", errors.New("there is an @ after the host: write / as %2F in a password, and @ as %40 in a name")
 	}
 	return "postgres://" + rest, nil
+}
+
+// withParameter appends name=value to a normalized connection string.
+func withParameter(url, parameter string) string {
+	switch {
+	case keywordDSNPattern.MatchString(url):
+		return url + " " + parameter
+	case strings.Contains(url, "?"):
+		return url + "&" + parameter
+	}
+	return url + "?" + parameter
 }
 
 // mayLeakPassword reports whether parsing a malformed URL may have put part of the password into a field that error messages
