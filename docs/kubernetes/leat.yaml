@@ -19,7 +19,7 @@ spec:
         - name: leat
           image: leat
           env:
-            - {name: LEAT_DATABASE_URL, valueFrom: {secretKeyRef: {name: leat, key: database-url}}}
+            - {name: LEAT_DATABASE_URL, value: "file:/etc/leat/database-url"}
             - {name: LEAT_METRICS_LISTEN, value: "0.0.0.0:9464"}
           ports:
             - {name: http, containerPort: 8080}
@@ -33,8 +33,13 @@ spec:
           lifecycle: {preStop: {sleep: {seconds: 5}}}
           resources: {requests: {cpu: 100m, memory: 128Mi}}
           securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
-          volumeMounts: [{name: home, mountPath: /home/nonroot}]
-      volumes: [{name: home, emptyDir: {}}] # for the token of the first administrator
+          volumeMounts:
+            - {name: home, mountPath: /home/nonroot}
+            # Kubernetes updates a mounted secret, but neither an environment variable nor a mount with subPath.
+            - {name: secret, mountPath: /etc/leat, readOnly: true}
+      volumes:
+        - {name: home, emptyDir: {}} # for the token of the first administrator
+        - {name: secret, secret: {secretName: leat}}
 ---
 apiVersion: v1
 kind: Service

@@ -28,16 +28,17 @@ type pod struct {
 			Metadata struct{ Labels, Annotations map[string]string }
 			Spec     struct {
 				Containers []struct {
-					Env []struct {
-						Name, Value string
-						ValueFrom   struct{ SecretKeyRef struct{ Name, Key string } }
-					}
+					Env   []struct{ Name, Value string }
 					Ports []struct {
 						Name          string
 						ContainerPort int
 					}
 					StartupProbe, LivenessProbe, ReadinessProbe probe
-					VolumeMounts                                []struct{ MountPath string }
+					VolumeMounts                                []struct{ Name, MountPath, SubPath string }
+				}
+				Volumes []struct {
+					Name   string
+					Secret struct{ SecretName string }
 				}
 			}
 		}
@@ -73,10 +74,13 @@ func TestKubernetes(t *testing.T) {
 	env := maps.Clone(image.env)
 	for _, variable := range container.Env {
 		env[variable.Name] = variable.Value
-		if secret := variable.ValueFrom.SecretKeyRef; secret.Name != "" {
-			require.Contains(t, texts[page], "kubectl create secret generic "+secret.Name+" --from-literal="+secret.Key+"=")
-		}
 	}
+	mount, volume := container.VolumeMounts[1], template.Spec.Volumes[1]
+	require.Equal(t, volume.Name, mount.Name)
+	require.Empty(t, mount.SubPath, "such a mount is not updated")
+	key, inSecret := strings.CutPrefix(env["LEAT_DATABASE_URL"], "file:"+mount.MountPath+"/")
+	require.True(t, inSecret)
+	require.Contains(t, texts[page], "kubectl create secret generic "+volume.Secret.SecretName+" --from-literal="+key+"=")
 	ports := map[string]string{}
 	for _, port := range container.Ports {
 		ports[port.Name] = fmt.Sprint("0.0.0.0:", port.ContainerPort)
@@ -84,7 +88,9 @@ func TestKubernetes(t *testing.T) {
 	require.Equal(t, map[string]string{"http": env["LEAT_LISTEN"], "metrics": env["LEAT_METRICS_LISTEN"]}, ports)
 	require.Equal(t, ports["metrics"], "0.0.0.0:"+template.Metadata.Annotations["prometheus.io/port"])
 
-	_, env["LEAT_DATABASE_URL"] = dbtest.NewURL(t)
+	_, database := dbtest.NewURL(t)
+	clitest.WriteFile(t, filepath.Join(work, key), database)
+	env["LEAT_DATABASE_URL"] = "file:" + filepath.Join(work, key)
 	env["LEAT_TOKEN_FILE"] = filepath.Join(work, "admin.token")
 	env["LEAT_LISTEN"], env["LEAT_METRICS_LISTEN"] = "0.0.0.0:0", "0.0.0.0:0"
 	broker := clitest.Start(t, clitest.Program(t), variables(env), append(image.entrypoint[1:], image.cmd...)...)

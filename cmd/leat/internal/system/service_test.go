@@ -24,21 +24,22 @@ import (
 // service runs Leat's systemd unit the way systemd would, but without switching users or sandboxing.
 type service struct {
 	t        *testing.T
+	prepare  string // the command line of ExecStartPre
 	command  []string
 	env      []string
 	notified *net.UnixConn
 	broker   *process
 }
 
-// readService parses the systemd unit file, substituting dir for its credentials and runtime directories. The given
-// settings stand in for the contents of its EnvironmentFile.
+// readService parses the systemd unit file, substituting dir for its runtime directory, and dir/etc and dir/credentials
+// for /etc/leat and its credentials. The given settings stand in for its EnvironmentFile.
 func readService(t *testing.T, dir string, settings ...string) *service {
 	t.Helper()
 	text, err := os.ReadFile("../../../../docs/systemd/leat.service")
 	require.NoError(t, err)
 	unit := map[string][]string{}
 	for _, line := range regexp.MustCompile(`(?m)^(\w+)=(.*)$`).FindAllStringSubmatch(string(text), -1) {
-		unit[line[1]] = append(unit[line[1]], strings.NewReplacer("%d", dir, "%t/leat", dir).Replace(line[2]))
+		unit[line[1]] = append(unit[line[1]], strings.NewReplacer("%d", dir+"/credentials", "/etc/leat", dir+"/etc", "%t/leat", dir).Replace(line[2]))
 	}
 	require.Equal(t, []string{"notify"}, unit["Type"])
 	address := filepath.Join(dir, "notify")
@@ -46,13 +47,14 @@ func readService(t *testing.T, dir string, settings ...string) *service {
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = notified.Close() })
 	return &service{
-		t: t, command: strings.Fields(unit["ExecStart"][0]), notified: notified,
+		t: t, prepare: unit["ExecStartPre"][0], command: strings.Fields(unit["ExecStart"][0]), notified: notified,
 		env: append(append(unit["Environment"], "NOTIFY_SOCKET="+address), settings...),
 	}
 }
 
 // start returns when the broker has said that it serves.
 func (s *service) start() {
+	clitest.RunIn(s.t, ".", "sh", "-c", s.prepare)
 	s.broker = clitest.Start(s.t, clitest.Program(s.t), s.env, s.command[1:]...)
 	require.NoError(s.t, s.notified.SetReadDeadline(time.Now().Add(timeout)))
 	message := make([]byte, 100)
@@ -61,17 +63,22 @@ func (s *service) start() {
 	require.Equal(s.t, "READY=1", string(message[:n]))
 }
 
-// The systemd unit starts a broker, which reads the database password from a pgpass file. A restart loses no messages,
-// provided that the application retries failed publishes.
+// The systemd unit starts a broker, which reads the database password from a credential, or from the pgpass file itself
+// if it may. Then it follows a new password. A restart loses no messages, provided that the application retries failed
+// publishes.
 func TestService(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	database, err := url.Parse(dbtest.Cluster(t, nil).TCPURL())
+	server := dbtest.Cluster(t, nil)
+	database, err := url.Parse(server.TCPURL())
 	require.NoError(t, err)
 	password, _ := database.User.Password()
 	database.User = url.User(database.User.Username())
-	entry := fmt.Sprintf("%s:%s:*:*:%s\n", database.Hostname(), database.Port(), password)
-	require.NoError(t, os.WriteFile(filepath.Join(dir, "pgpass"), []byte(entry), 0o600))
+	writePassword := func(folder, password string) {
+		require.NoError(t, os.MkdirAll(filepath.Join(dir, folder), 0o700))
+		clitest.WriteFile(t, filepath.Join(dir, folder, "pgpass"), fmt.Sprintf("%s:%s:*:*:%s\n", database.Hostname(), database.Port(), password))
+	}
+	writePassword("credentials", password)
 	address := "unix:" + filepath.Join(dir, "leat.sock")
 	service := readService(t, dir, "LEAT_DATABASE_URL="+database.String(), "LEAT_LISTEN="+address)
 	service.start()
@@ -101,9 +108,14 @@ func TestService(t *testing.T) {
 	}
 
 	require.Equal(t, exitOK, service.broker.Stop(syscall.SIGTERM)) // what systemctl restart does
+	writePassword("etc", password)
 	service.start()
+	writePassword("etc", "rotated")
+	clitest.InDatabase(t, server.URL(), `alter role leat password 'rotated'`)
+	clitest.InDatabase(t, server.URL(), `select count(pg_terminate_backend(pid)) from pg_stat_activity where client_addr is not null`)
 	for range published { // wait until all messages are published
 	}
+	service.broker.AwaitLine("new connections use the changed credentials of the database")
 	orders, err := broker.Channel(t.Context(), "orders")
 	require.NoError(t, err)
 	require.EqualValues(t, messages, orders.Counts.Ready)
