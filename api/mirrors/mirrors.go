@@ -2,15 +2,19 @@
 package mirrors
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"os"
+	"strings"
 	"time"
 
 	"leat/api"
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/literal"
 	"leat/queries"
 	"leat/replication/mirrors"
 )
@@ -56,9 +60,23 @@ func resolveTarget(url string) (mirrors.Address, error) {
 		Kafka: t.Kafka, TLS: t.TLS, User: t.User, Password: os.Getenv(t.Variable), Mechanism: t.Mechanism, Hosts: t.Hosts, Name: t.Name,
 	}
 	if t.Variable != "" && address.Password == "" {
-		err = fmt.Errorf("the environment of the broker has no %s", t.Variable)
+		address.Password, err = readPasswordFile(t.Variable)
 	}
 	return address, err
+}
+
+// readPasswordFile reads the file that the environment variable with the suffix _FILE names.
+func readPasswordFile(variable string) (string, error) {
+	path := os.Getenv(variable + "_FILE")
+	if path == "" {
+		return "", fmt.Errorf("the environment of the broker has no %s, and no %[1]s_FILE", variable)
+	}
+	text, err := os.ReadFile(path)
+	password := strings.TrimRight(string(literal.Text(text)), "\r\n")
+	if password == "" {
+		return "", fmt.Errorf("read the file in %s_FILE: %w", variable, cmp.Or(err, errors.New("it is empty")))
+	}
+	return password, nil
 }
 
 type logFollower struct {

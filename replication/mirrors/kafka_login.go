@@ -35,8 +35,13 @@ func (l *trackedSASLMechanism) isAuthFailure(err error) bool {
 
 // saslMechanisms returns the mechanisms to try. PLAIN reveals the password, so without TLS it has to be asked for.
 func saslMechanisms(t Address) (list []*trackedSASLMechanism) {
-	scrams, password := scram.Auth{User: t.User, Pass: t.Password}, plain.Auth{User: t.User, Pass: t.Password}.AsMechanism()
-	for _, m := range []sasl.Mechanism{scrams.AsSha512Mechanism(), scrams.AsSha256Mechanism(), password} {
+	scrams := func(context.Context) (scram.Auth, error) {
+		return scram.Auth{User: t.User, Pass: t.currentPassword()}, nil
+	}
+	password := plain.Plain(func(context.Context) (plain.Auth, error) {
+		return plain.Auth{User: t.User, Pass: t.currentPassword()}, nil
+	})
+	for _, m := range []sasl.Mechanism{scram.Sha512(scrams), scram.Sha256(scrams), password} {
 		if m.Name() == t.Mechanism || t.Mechanism == "" && (t.TLS || m.Name() != password.Name()) {
 			list = append(list, &trackedSASLMechanism{Mechanism: m})
 		}

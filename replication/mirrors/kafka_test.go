@@ -130,6 +130,12 @@ func TestKafkaLogin(t *testing.T) {
 	require.Regexp(t, "SCRAM-SHA-512: .*wrong user or password; SCRAM-SHA-256: ", login("short", "wrong", "").Error())
 	require.ErrorContains(t, login("", "", ""), "SASL")
 
+	address.resolveAgain = func() (Address, error) { return Address{Password: "right"}, nil }
+	require.NoError(t, login("long", "outdated", ""), "each connection asks for the current password")
+	require.NoError(t, login("plain", "outdated", "PLAIN"))
+	address.resolveAgain = func() (Address, error) { return Address{}, os.ErrNotExist }
+	require.NoError(t, login("long", "right", ""), "the password's file is missing")
+
 	kafka.ControlKey(int16(kmsg.SASLAuthenticate), func(r kmsg.Request) (kmsg.Response, error, bool) { // reject a login as a real server does
 		kafka.KeepControl()
 		response := r.ResponseKind().(*kmsg.SASLAuthenticateResponse)

@@ -46,7 +46,7 @@ func openNATS(ctx context.Context, t Address) (target, error) {
 	}
 	options := []nats.Option{nats.Name("leat"), nats.ReconnectBufSize(-1)} // fail publishes during a reconnect instead of buffering them
 	if t.User != "" {
-		options = append(options, nats.UserInfo(t.User, t.Password))
+		options = append(options, nats.UserInfoHandler(func() (string, string) { return t.User, t.currentPassword() }))
 	}
 	conn, err := nats.Connect(scheme+strings.Join(t.Hosts, ","+scheme), options...)
 	if err != nil {

@@ -20,6 +20,19 @@ type Address struct {
 	Mechanism string
 	Hosts     []string // host:port of each server
 	Name      string
+
+	resolveAgain func() (Address, error) // optional
+}
+
+// currentPassword returns the password for a new connection, which the client libraries also open by themselves. While its
+// file is missing or empty, that is the password with which the target was opened.
+func (a Address) currentPassword() string {
+	if a.resolveAgain != nil {
+		if now, err := a.resolveAgain(); err == nil {
+			return now.Password
+		}
+	}
+	return a.Password
 }
 
 // message is a stream message or log event, prepared for writing to a mirror's target.
@@ -104,6 +117,7 @@ func (w *worker) openTarget(ctx context.Context, onlyBlank bool) (target, target
 	if err != nil {
 		return nil, targetTail{}, err
 	}
+	address.resolveAgain = func() (Address, error) { return w.Resolve(w.Target) }
 	open := openNATS
 	if address.Kafka {
 		open = openKafka

@@ -1,0 +1,27 @@
+package mirrors
+
+import (
+	"os"
+	"path/filepath"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+func TestPasswordInFile(t *testing.T) {
+	const target = "nats://shop:LEAT_MIRROR_SHOP@a:4222/RATES"
+	file := filepath.Join(t.TempDir(), "password")
+	t.Setenv("LEAT_MIRROR_SHOP_FILE", file)
+	_, err := resolveTarget(target)
+	require.ErrorIs(t, err, os.ErrNotExist)
+	for text, want := range map[string]string{"first\n": "first", " second \r\n": " second ", "\n": ""} {
+		require.NoError(t, os.WriteFile(file, []byte(text), 0o600))
+		address, err := resolveTarget(target)
+		require.Equal(t, want, address.Password)
+		require.Equal(t, want == "", err != nil)
+	}
+	t.Setenv("LEAT_MIRROR_SHOP", "in the variable")
+	address, err := resolveTarget(target)
+	require.NoError(t, err)
+	require.Equal(t, "in the variable", address.Password)
+}
