@@ -25,7 +25,7 @@ const bumpAccessVersionSQL = `-- commands.bumpAccessVersion
 update leat.access
 set version = gen_random_uuid()`
 
-// SessionSpec describes a new session.
+// SessionSpec describes a new session or ticket.
 type SessionSpec struct {
 	User   string     // a user, or a person who logged in through OIDC
 	Claims []string   // OIDC claims; nil for a local user
@@ -98,26 +98,38 @@ with gone as (
     delete from leat.tickets t
     where t.secret in (select o.secret from leat.tickets o where o.expires_at < clock_timestamp() for update skip locked)
 )
-insert into leat.tickets (secret, user_name, login, expires_at)
-values ($1, $2, $3, clock_timestamp() + $4::interval)
+insert into leat.tickets (secret, user_name, login, expires_at, claims, credentials_expire_at)
+values ($1, $2, $3, clock_timestamp() + $4::interval, $5, $6)
 returning expires_at`
 
-// MakeTicket creates a short-lived, single-use ticket with which a browser can open a connection. login is the token or
-// session that requests it. Tickets are not recorded in the log.
-func (b Broker) MakeTicket(ctx context.Context, user, login string, secret Secret) (ends time.Time, err error) {
-	err = stmt.QueryRow(ctx, b.env.Pool, makeTicketSQL, []any{access.Digest(secret), user, login, ticketTTL}, &ends)
+// IssueTicket creates a short-lived, single-use ticket with which a client can open a connection. The ticket stands for the
+// credentials in spec, and begins no session. Tickets are not recorded in the log.
+func (b Broker) IssueTicket(ctx context.Context, spec SessionSpec) (ends time.Time, err error) {
+	err = stmt.QueryRow(ctx, b.env.Pool, makeTicketSQL, []any{access.Digest(spec.Secret), spec.User, spec.Login, ticketTTL, spec.Claims, spec.Until}, &ends)
 	return ends, err
+}
+
+// MakeTicket is IssueTicket for a user of the broker. login is the token or session that requests the ticket.
+func (b Broker) MakeTicket(ctx context.Context, user, login string, secret Secret) (ends time.Time, err error) {
+	return b.IssueTicket(ctx, SessionSpec{User: user, Login: login, Secret: secret})
 }
 
 const redeemTicketSQL = `-- commands.redeemTicket
 delete from leat.tickets t
 where t.secret = $1
-returning t.user_name, t.login, t.expires_at > clock_timestamp()`
+returning t.user_name, t.login, t.claims, t.credentials_expire_at, t.expires_at > clock_timestamp()`
 
-// TakeTicket redeems a single-use ticket. If there is no such ticket, the error is pgx.ErrNoRows.
+// RedeemTicket uses up a ticket, and returns the credentials that it stands for, without a secret. If there is no such
+// ticket, the error is pgx.ErrNoRows.
+func (b Broker) RedeemTicket(ctx context.Context, digest []byte) (spec SessionSpec, valid bool, err error) {
+	err = stmt.QueryRow(ctx, b.env.Pool, redeemTicketSQL, []any{digest}, &spec.User, &spec.Login, &spec.Claims, &spec.Until, &valid)
+	return spec, valid, err
+}
+
+// TakeTicket is RedeemTicket for a ticket of MakeTicket.
 func (b Broker) TakeTicket(ctx context.Context, digest []byte) (user, login string, valid bool, err error) {
-	err = stmt.QueryRow(ctx, b.env.Pool, redeemTicketSQL, []any{digest}, &user, &login, &valid)
-	return user, login, valid, err
+	spec, valid, err := b.RedeemTicket(ctx, digest)
+	return spec.User, spec.Login, valid, err
 }
 
 const (

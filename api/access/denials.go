@@ -27,7 +27,7 @@ type Denied struct {
 // per second overall.
 func (g *Guard) Note(r *http.Request, err error, id Identity, actor string, d Denied) {
 	refusal, ok := errors.AsType[*eventstore.Error](err)
-	if !ok || refusal.Code != api.Unauthenticated && refusal.Code != api.Forbidden && refusal.Code != api.TooManyAttempts {
+	if !ok || refusal.Code != api.Unauthenticated && refusal.Code != api.Forbidden && refusal.Code != api.TooManyAttempts && !errors.Is(err, errExpired) {
 		return
 	}
 	if g.denialLimiter.take(Address(r)) > 0 || g.globalDenialLimiter.take("") > 0 {

@@ -20,8 +20,9 @@
 //	connection -> Hold: a context that ends when Check would fail
 //
 // A token is leat_<id>_<secret>. The id finds the token, and the digests of the secrets are compared in constant time.
-// A browser session has the same form, and is stored in a cookie. A ticket is used once, and then stands for the token
-// or session that asked for it.
+// A browser session has the same form, and is stored in a cookie. A ticket is used once, and then stands for the
+// credentials that asked for it. It begins no session, so the limits of sessions do not reach services
+// (TestTicketsOfServices).
 //
 // Other tokens are JWTs of an OIDC issuer. Their subjects are not users of Leat: they get the rights of all users that
 // their claims map to. The guard caches verified tokens, because verifying one takes 0.5 ms.
@@ -37,6 +38,7 @@
 // # Single sign-on
 //
 //   - List claims match on any element. Nested claims use dots: realm_access.roles=leat.
+//   - The claims scope and scp match as a whole, and on each of their words.
 //   - An email marked unverified is ignored.
 //   - Tokens are verified with 30 s of tolerance for clock skew.
 //   - Entra's v1.0 access tokens and the audience api://CLIENT are accepted. As an actor name, email falls back to

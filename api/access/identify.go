@@ -71,7 +71,14 @@ func (g *Guard) Identify(r *http.Request, ticket string) (Identity, error) {
 		}
 	}
 	if ticket != "" {
-		return g.identifyByTicket(r.Context(), ticket)
+		identity, err := g.identifyByTicket(r.Context(), ticket)
+		if errors.Is(err, errExpired) && strings.EqualFold(r.Header.Get("Upgrade"), "websocket") {
+			// Clients take unauthenticated as final. But a ticket is also lost in a failover, and expires while a process is frozen.
+			retry := eventstore.NewError(api.TokenExpired, "The ticket was used already, or it or its token has expired: get another one.")
+			retry.Cause = err
+			return identity, retry
+		}
+		return identity, err
 	}
 	if identity, found, err := g.identifyByCookie(r); found {
 		return identity, err
@@ -185,7 +192,8 @@ func (s *accessSnapshot) identityOfSubject(who oidcSubject) (Identity, error) {
 		}
 	}
 	return identity, eventstore.NewError(api.Forbidden,
-		"No user of the broker has a claim of %s. Of the claims that users have, the token has only: %.300s.", who.name, cmp.Or(strings.Join(near, ", "), "none"))
+		"No user of the broker has a claim of %s. Of the claims that users have, the token has only: %.300s.%s",
+		who.name, cmp.Or(strings.Join(near, ", "), "none"), explainGroupOverage(who.claims))
 }
 
 // identifyByTicket redeems a single-use ticket.
@@ -194,9 +202,9 @@ func (g *Guard) identifyByTicket(ctx context.Context, text string) (Identity, er
 	if !ok {
 		return Identity{}, unauthenticated("This is not a ticket of Leat.")
 	}
-	user, login, valid, err := g.config.Commands.TakeTicket(ctx, digest[:])
+	holder, valid, err := g.config.Commands.RedeemTicket(ctx, digest[:])
 	if errors.Is(err, pgx.ErrNoRows) || err == nil && !valid {
-		return Identity{}, unauthenticated("The ticket was used already, or has expired: get another one.")
+		return Identity{}, expiredError("The ticket was used already, or has expired: get another one.")
 	}
 	if err != nil {
 		return Identity{}, err
@@ -204,10 +212,13 @@ func (g *Guard) identifyByTicket(ctx context.Context, text string) (Identity, er
 	if err := g.refreshThrottled(ctx); err != nil { // another broker may have made the session a moment ago
 		return Identity{}, err
 	}
-	s, identity := g.snapshot.Load(), Identity{User: user, loginID: login}
-	if l := s.loginsByID[login]; l != nil {
+	s, identity := g.snapshot.Load(), Identity{User: holder.User, loginID: holder.Login, mappedClaims: holder.Claims}
+	if holder.Until != nil {
+		identity.expiresAt = *holder.Until
+	}
+	if l := s.loginsByID[holder.Login]; l != nil {
 		identity.mappedClaims = l.Claims
-	} else if u := s.users[user]; u != nil && login == "" {
+	} else if u := s.users[holder.User]; u != nil && holder.Login == "" {
 		identity.passwordHash = u.Password
 	}
 	_, err = s.authenticatedUser(identity, g.databaseNow())

@@ -20,6 +20,7 @@ import (
 
 	"leat/api"
 	"leat/eventstore"
+	"leat/eventstore/literal"
 )
 
 // Issuer configures an OIDC issuer, which authenticates people and services that have no account at the broker.
@@ -31,6 +32,9 @@ type Issuer struct {
 	Scopes     string // scopes to request besides openid, separated by commas or spaces; default: profile, email and groups, if offered
 	CAFile     string // PEM file with additional CAs for the issuer's certificate; default: only the system's
 	TokenFile  string // file with a bearer token for the discovery document and the keys, sent only over TLS; default: none
+	// AccessClients has comma-separated client IDs. An access token without an audience is accepted if its client_id is one of
+	// them, as Amazon Cognito needs. Default: none.
+	AccessClients string
 }
 
 const (
@@ -112,6 +116,11 @@ func (i *oidcVerifier) discover(url string) (*discovery, error) {
 		i.discoveryCache.Store(url, told)
 		return told, nil
 	})
+	if mismatch, ok := errors.AsType[*oidc.IssuerMismatchError](err); ok {
+		e := eventstore.NewError(api.IssuerUnavailable, "The issuer calls itself %.300q, but --oidc-issuer is %q. They must be equal, including a trailing slash.", mismatch.Discovered, url)
+		e.Cause = errors.New(e.Message)
+		return nil, e
+	}
 	if err != nil {
 		return nil, issuerUnavailable(err)
 	}
@@ -158,7 +167,14 @@ func (i *oidcVerifier) verify(ctx context.Context, text string) (*oidc.IDToken, 
 	if err != nil {
 		return nil, err
 	}
-	byURI := parseUnverifiedClaims(text).Version == "1.0" && slices.Contains(token.Audience, "api://"+i.Client) // Microsoft Entra's v1.0 tokens may have the application ID URI as their audience
+	claims := parseUnverifiedClaims(text) // verified by now
+	if strings.Join(token.Audience, "") == "" && claims.Client != "" {
+		if !slices.Contains(literal.List(i.AccessClients), claims.Client) {
+			return nil, unauthenticated("The token is not valid: it has no audience, and its client %.300q is not in leat serve --oidc-access-clients.", claims.Client)
+		}
+		return token, nil
+	}
+	byURI := claims.Version == "1.0" && slices.Contains(token.Audience, "api://"+i.Client) // Microsoft Entra's v1.0 tokens may have the application ID URI as their audience
 	if i.Client == "" || (!byURI && !slices.Contains(token.Audience, i.Client)) {
 		return nil, unauthenticated("The token is not valid: expected audience %q got %.300s.", i.Client, fmt.Sprintf("%q", token.Audience))
 	}
@@ -233,6 +249,12 @@ func (i *oidcVerifier) subjectFromClaims(token *oidc.IDToken) (oidcSubject, erro
 		return oidcSubject{}, unauthenticated("The token does not name its owner for the log by a text of up to %d bytes. leat serve --oidc-name chooses another claim.", maxSubjectName)
 	}
 	list := flattenClaims("", claims, nil)
+	for _, claim := range []string{"scope", "scp"} { // OAuth separates scopes by spaces; Microsoft Entra calls the claim scp
+		scopes, _ := claims[claim].(string)
+		for scope := range strings.FieldsSeq(scopes) {
+			list = append(list, claim+"="+scope)
+		}
+	}
 	slices.Sort(list)
 	return oidcSubject{name: name, claims: slices.Compact(list), expiresAt: token.Expiry.Add(maxClockSkew)}, nil
 }

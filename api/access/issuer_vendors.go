@@ -17,6 +17,7 @@ type unverifiedClaims struct {
 	Issuer      string `json:"iss"`
 	Version     any    `json:"ver"`
 	Party       string `json:"azp"`
+	Client      string `json:"client_id"`
 	RealmRoles  any    `json:"realm_access"`
 	ClientRoles any    `json:"resource_access"`
 }
@@ -43,6 +44,16 @@ func (i *oidcVerifier) entraV1IssuerURL(h unverifiedClaims) string {
 		return ""
 	}
 	return tenant
+}
+
+// explainGroupOverage returns a sentence for an error message if Microsoft Entra has left the groups out of a token, and
+// otherwise "".
+func explainGroupOverage(claims []string) string {
+	if !slices.ContainsFunc(claims, func(c string) bool { return strings.HasPrefix(c, "_claim_names.groups=") || c == "hasgroups=true" }) {
+		return ""
+	}
+	return " The issuer has left out the groups, as Microsoft Entra does above 200 (group overage): " +
+		"use app roles, or let it send only the groups that are assigned to the application."
 }
 
 // keycloakRoles returns the role claims of the access token that came with an ID token, because by default Keycloak

@@ -100,16 +100,8 @@ func (s *server) makeTicket(c *call) error {
 	if err := c.decodeBody(&none); err != nil {
 		return err
 	}
-	login := c.identity.Login()
-	if session := c.identity.Session(commands.NewSecret()); login == "" && session.Claims != nil {
-		// A ticket (a single-use credential) cannot carry OIDC claims, so create a session that holds them for it.
-		if _, err := s.Commands.BeginSession(c.ctx(), c.actor, session); err != nil {
-			return err
-		}
-		login = session.Secret.ID
-	}
 	secret := commands.NewSecret()
-	ends, err := s.Commands.MakeTicket(c.ctx(), c.identity.User, login, secret)
+	ends, err := s.Commands.IssueTicket(c.ctx(), c.identity.Session(secret))
 	if err != nil {
 		return err
 	}

@@ -81,6 +81,44 @@ func TestSingleSignOnRights(t *testing.T) {
 	}
 }
 
+// A service's connection lasts as long as its token, however many tickets its other instances get. A ticket begins no
+// session, so it has neither a session's idle limit nor its lifetime.
+func TestTicketsOfServices(t *testing.T) {
+	t.Parallel()
+	admin, issuer := setupSingleSignOn(t)
+	admin.declare("orders", `{}`)
+	anonymous := admin
+	anonymous.as = nil
+	ticket := func(s site) string { return read[api.Ticket](s.must(201, "POST", "/v1/tickets", "")).Ticket }
+	connect := func(ticket string) *websocket.Conn {
+		return anonymous.connect("/v1/queues/orders/consume?ticket="+ticket, nil)
+	}
+	service := admin.with(issuer.Token(claims{"groups": "platform"}))
+	first := ticket(service)
+	conn := connect(first)
+	readFrame[api.ConsumingFrame](t, conn)
+	for range 100 {
+		ticket(service)
+	}
+	var sessions int
+	require.NoError(t, admin.pool.QueryRow(t.Context(), `select count(*) from leat.sessions`).Scan(&sessions))
+	require.Zero(t, sessions)
+	require.Equal(t, api.CloseTokenExpired, readFrame[api.ErrorFrame](t, connect(first)).Close, "a client gets another ticket for one that is gone")
+
+	ending := ticket(service)
+	var left time.Duration
+	require.NoError(t, admin.pool.QueryRow(t.Context(), `select min(credentials_expire_at) - now() from leat.tickets`).Scan(&left))
+	require.InDelta(t, time.Hour, left, float64(2*time.Minute), "a ticket has the expiry of the token")
+	_, err := admin.pool.Exec(t.Context(), `update leat.tickets set credentials_expire_at = now() - interval '1 minute'`)
+	require.NoError(t, err)
+	require.Equal(t, api.CloseTokenExpired, readFrame[api.ErrorFrame](t, connect(ending)).Close)
+
+	unused := ticket(service)
+	admin.must(200, "PATCH", "/v1/users/platform", `{"disabled":true}`)
+	require.Equal(t, api.CloseForbidden, readFrame[api.ErrorFrame](t, conn).Close, "the first connection has lasted until now")
+	require.Equal(t, api.CloseForbidden, readFrame[api.ErrorFrame](t, connect(unused)).Close)
+}
+
 // The broker refuses tokens that were made for another program, or that could authenticate another person.
 func TestWrongTokensOfIssuer(t *testing.T) {
 	t.Parallel()
@@ -110,6 +148,7 @@ func TestWrongTokensOfIssuer(t *testing.T) {
 		"key of another":       {other.Token(and(claims{"iss": issuer.URL})), 401},
 		"other tenant":         {issuer.Token(and(claims{"iss": issuer.URL + "/tenant"})), 401},
 		"other audience":       {issuer.Token(and(claims{"aud": "shop"})), 401},
+		"only a client":        {issuer.Token(and(claims{"aud": nil, "client_id": "leat"})), 401},
 		"expired":              {issuer.Token(and(claims{"exp": time.Now().Add(-time.Minute).Unix()})), 401},
 		"no expiry":            {issuer.Token(and(claims{"exp": nil})), 401},
 		"no subject":           {issuer.Token(and(claims{"sub": ""})), 401},

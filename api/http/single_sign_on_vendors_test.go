@@ -123,6 +123,39 @@ func TestEntra(t *testing.T) {
 	for _, changes := range []claims{{"iss": v.signer.URL + "/other/"}, {"iss": v.server.URL + "/tenant/"}, {"aud": "api://other"}, {"ver": "2.0"}} {
 		s.with(v.token(usual, changes)).must(401, "GET", "/v1/session", "")
 	}
+	sources := claims{"src1": claims{"endpoint": v.server.URL + "/getMemberObjects"}}
+	for _, overage := range []claims{{"roles": nil, "_claim_names": claims{"groups": "src1"}, "_claim_sources": sources}, {"roles": nil, "hasgroups": true}} {
+		require.Contains(t, s.with(v.token(usual, overage)).must(403, "GET", "/v1/session", "").problem().Detail, "group overage")
+	}
+	require.NotContains(t, s.with(v.token(usual, claims{"roles": nil})).must(403, "GET", "/v1/session", "").problem().Detail, "overage")
+}
+
+// Amazon Cognito's access tokens name their client but no audience, and have all their scopes in one string.
+func TestCognito(t *testing.T) {
+	t.Parallel()
+	v := newVendor(t, httptest.NewServer)
+	s := trusting(t, access.Issuer{URL: v.signer.URL, AccessClients: "billing, shop"}, "scope=leat/publish")
+	usual := claims{"aud": nil, "client_id": "shop", "token_use": "access", "scope": "leat/read leat/publish"}
+	for status, tokens := range map[int][]claims{
+		200: {nil, {"client_id": "billing"}, {"client_id": "other", "aud": "leat"}},
+		401: {{"client_id": "other"}, {"client_id": nil}, {"client_id": ""}, {"aud": "another API"}},
+		403: {{"scope": "leat/read leat/publisher"}},
+	} {
+		for _, changes := range tokens {
+			s.with(v.token(usual, changes)).must(status, "GET", "/v1/session", "")
+		}
+	}
+}
+
+// Auth0's issuer ends with a slash, which is easily left out of the broker's setting.
+func TestIssuerWithTrailingSlash(t *testing.T) {
+	t.Parallel()
+	v := newVendor(t, httptest.NewServer)
+	v.announce("", v.server.URL+"/")
+	s := trusting(t, access.Issuer{URL: v.server.URL}, "sub=4711")
+	detail := s.with(v.signer.Token(claims{"iss": v.server.URL + "/"})).must(503, "GET", "/v1/session", "").problem().Detail
+	require.Contains(t, detail, `"`+v.server.URL+`/"`)
+	require.Contains(t, detail, "trailing slash")
 }
 
 // The Kubernetes API server works as an OIDC issuer, although its certificate is signed by the cluster's own CA and

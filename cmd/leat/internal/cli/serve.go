@@ -39,6 +39,7 @@ func serveCommand(c *cli) *cobra.Command {
 	flags.StringVar(&config.TLSClientCA, "tls-client-ca", "", "PEM file with client CAs for mutual TLS; a certificate authenticates the user with its common name")
 	flags.Var(newParsedFlag(&config.Issuer.URL, "", parseIssuer), "oidc-issuer", "URL of the OIDC issuer for single sign-on; its tokens have the rights of the users with one of their claims")
 	flags.StringVar(&config.Issuer.Client, "oidc-client", "leat", "OIDC client ID; tokens must have it as an audience")
+	flags.StringVar(&config.Issuer.AccessClients, "oidc-access-clients", "", "client IDs whose access tokens need no audience, as with Amazon Cognito, separated by commas")
 	flags.StringVar(&config.Issuer.SecretFile, "oidc-secret-file", "", "file with the OIDC client secret, if any; browsers need it to log in")
 	flags.StringVar(&config.Issuer.Name, "oidc-name", "sub", "claim that identifies users in the log, such as email; with several, separated by commas, the first that a token has")
 	flags.StringVar(&config.Issuer.Scopes, "oidc-scopes", "", "scopes that browsers request besides openid, separated by commas (default: profile, email and groups, if the issuer offers them)")
@@ -47,7 +48,7 @@ func serveCommand(c *cli) *cobra.Command {
 	flags.StringVar(&config.Configuration, "config", "", "file that declares channels and more, as for leat config; the first broker that starts with a new file applies it, once")
 	flags.StringVar(&config.TokenFile, "token-file", "", "file for the token of the first administrator; the broker makes this user if other machines can reach it and there are no users (default: admin.token in --data)")
 	flags.StringVar(&config.Data, "data", "data", "data directory of the embedded PostgreSQL")
-	flags.StringVar(&config.DatabaseURL, "database-url", "", "URL of an existing PostgreSQL, version 15 or newer, instead of an embedded one")
+	flags.StringVar(&config.DatabaseURL, "database-url", "", "URL of an existing PostgreSQL, version 15 or newer, instead of an embedded one; file:PATH reads the URL from a file, whose password may change")
 	flags.StringVar(&config.DirectURL, "direct-url", "", "URL of the same database without a transaction pooler, for migrations, replication and LISTEN (default: --database-url)")
 	flags.StringVar(&config.ReplicaURL, "replica-url", "", "URL of a read replica for audits and other log-only queries; they fall back to the primary while it is unavailable or lagging")
 	flags.Var(newParsedFlag(&config.Tail, server.TailAuto, oneOf(server.TailAuto, server.TailWAL, server.TailNotify)), "tail",
@@ -80,7 +81,7 @@ func serveCommand(c *cli) *cobra.Command {
 	flags.Var(newParsedFlag(&config.ArchiveInterval, "1h", parseAge), "archive-interval", "with --archive: how long an event waits for the archive at most; each run adds a file")
 	var level slog.Level
 	flags.Var(newParsedFlag(&level, "info", parseLevel), "log-level", "log level: debug, info, warn or error; debug includes every request")
-	bindFlagsToEnv(flags, "config", "listen", "amqp", "metrics-listen", "token-file", "tls-cert", "tls-key", "tls-client-ca", "oidc-issuer", "oidc-client", "oidc-secret-file", "oidc-name", "oidc-scopes", "oidc-ca", "oidc-token-file",
+	bindFlagsToEnv(flags, "config", "listen", "amqp", "metrics-listen", "token-file", "tls-cert", "tls-key", "tls-client-ca", "oidc-issuer", "oidc-client", "oidc-access-clients", "oidc-secret-file", "oidc-name", "oidc-scopes", "oidc-ca", "oidc-token-file",
 		"data", "database-url", "direct-url", "replica-url", "tail", "decoder", "projections", "allow-origin", "allow-host",
 		"seal", "signing-key", "log-retention", "log-partition-age", "input-budget", "disk-budget", "disk-reserve", "log-retention-archived", "archive", "archive-interval", "log-level")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
