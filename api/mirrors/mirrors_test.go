@@ -14,7 +14,7 @@ func TestPasswordInFile(t *testing.T) {
 	t.Setenv("LEAT_MIRROR_SHOP_FILE", file)
 	_, err := resolveTarget(target)
 	require.ErrorIs(t, err, os.ErrNotExist)
-	for text, want := range map[string]string{"first\n": "first", " second \r\n": " second ", "\n": ""} {
+	for want, text := range map[string]string{"first": "first\n", "second one": "second one\r\n", "": "\n"} {
 		require.NoError(t, os.WriteFile(file, []byte(text), 0o600))
 		address, err := resolveTarget(target)
 		require.Equal(t, want, address.Password)

@@ -103,7 +103,7 @@ func (c *credentials) applyTo(config *pgconn.Config, initial *credentials) {
 		if roots := c.server.RootCAs; roots != nil && !roots.Equal(initial.server.RootCAs) {
 			secure.RootCAs = roots
 			if secure.VerifyPeerCertificate != nil && c.server.VerifyPeerCertificate != nil { // verify-ca, whose function holds the CAs
-				secure.VerifyPeerCertificate = c.server.VerifyPeerCertificate
+				secure.VerifyPeerCertificate = c.server.VerifyPeerCertificate //nolint:gosec // without a session cache, a client never resumes
 			}
 		}
 		if secure.Certificates == nil && c.client.Certificate != nil {

@@ -104,10 +104,12 @@ func TestRotation(t *testing.T) {
 	}
 	writeURL := func(user, password string) {
 		write("url", database.url(user, password, secrets)+"&keepalives=1&pool_max_conns=4&pool_max_conn_lifetime=400ms&pool_health_check_period=100ms\n")
+		write("direct", strings.Replace(database.url(user, password, secrets), "verify-full", "verify-ca", 1))
 	}
 	writeURL("blue", "spring")
 
-	broker := clitest.Serve(t, "--database-url", "file:"+filepath.Join(secrets, "url"), "--tail", "wal", "--projections=false")
+	broker := clitest.Serve(t, "--database-url", "file:"+filepath.Join(secrets, "url"), "--direct-url", "file:"+filepath.Join(secrets, "direct"),
+		"--tail", "wal", "--projections=false")
 	broker.Leat("channel", "declare", "orders")
 	adminToken := strings.TrimSpace(broker.Leat("user", "create", "ann", "--role", "admin", "--token"))
 	admin, err := client.New(broker.URL, client.Options{Token: adminToken})
