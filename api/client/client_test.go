@@ -8,6 +8,7 @@ import (
 	"net/http/httptest"
 	"net/url"
 	"os"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -164,6 +165,40 @@ func TestProblem(t *testing.T) {
 	require.True(t, ok, "%v", err)
 	require.Equal(t, eventstore.ChannelNotFound, p.Code)
 	require.Equal(t, "/v1/channels/a%2Fb/messages", p.Instance)
+}
+
+// A response of progress lines that fails midway has its cause in a last line. A client that does not know this line
+// cannot take it for data: it is not JSON, and the connection breaks.
+func TestProblemMidway(t *testing.T) {
+	t.Parallel()
+	address := startBroker(t)
+	c, ctx := connect(t, address), t.Context()
+	for _, name := range []string{"from", "to", "other"} {
+		_, err := c.DeclareChannel(ctx, name, api.ChannelSpec{})
+		require.NoError(t, err)
+	}
+	_, err := c.PublishBatch(ctx, "from", client.Batch{Messages: slices.Repeat([]api.Message{{Payload: []byte(`1`)}}, 1000)})
+	require.NoError(t, err)
+
+	var once sync.Once
+	_, err = c.Republish(ctx, api.RepublishRequest{Source: "from", Target: "to", Rate: 10}, func(r api.Republish) {
+		require.Equal(t, "from", r.Source)
+		once.Do(func() { require.NoError(t, c.DeleteChannel(ctx, "to", true)) })
+	})
+	p, ok := errors.AsType[*api.Problem](err)
+	require.True(t, ok, "%v", err)
+	require.Equal(t, eventstore.ChannelNotFound, p.Code)
+
+	request, err := http.NewRequestWithContext(ctx, http.MethodPost, address+"/v1/republishes", strings.NewReader(`{"source":"from","target":"other","rate":10}`))
+	require.NoError(t, err)
+	request.Header = http.Header{"Accept": {"application/x-ndjson"}, "Content-Type": {"application/json"}}
+	response, err := http.DefaultClient.Do(request)
+	require.NoError(t, err)
+	defer response.Body.Close()
+	require.NoError(t, c.DeleteChannel(ctx, "other", true))
+	body, err := io.ReadAll(response.Body)
+	require.ErrorIs(t, err, io.ErrUnexpectedEOF)
+	require.Regexp(t, `\}\nerror: \{.*"code":"channel_not_found".*\}\n$`, string(body))
 }
 
 func TestExactBytes(t *testing.T) {

@@ -1,6 +1,7 @@
 package client
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
@@ -91,6 +92,17 @@ func deadLettersRequest(queue, verb string, body any) request {
 	return request{method: http.MethodPost, path: []string{"v1", "queues", queue, "dead-letters", verb}, body: body}
 }
 
+// interruptionOr returns the problem with which the broker has interrupted a response, given the rest of that response.
+// If there is none, it returns err.
+func interruptionOr(rest io.Reader, err error) error {
+	text, _ := io.ReadAll(io.LimitReader(rest, 1<<20)) // the broker breaks the connection after the problem
+	var p api.Problem
+	if line, found := bytes.CutPrefix(bytes.TrimSpace(text), []byte("error: ")); found && json.Unmarshal(line, &p) == nil {
+		return &p
+	}
+	return err
+}
+
 // callWithProgress reads a streamed response with one progress line per step. The last line is the result.
 func callWithProgress[T any](ctx context.Context, c *Client, r request, progress func(T)) (result T, err error) {
 	if progress == nil {
@@ -112,6 +124,8 @@ func callWithProgress[T any](ctx context.Context, c *Client, r request, progress
 		err := decoder.Decode(&line)
 		if errors.Is(err, io.EOF) {
 			return result, nil
+		} else if err != nil {
+			err = interruptionOr(io.MultiReader(decoder.Buffered(), response.Body), err)
 		}
 		if c.onDamagedData != nil && json.Unmarshal(line, &last) == nil && last.Error != nil {
 			(*c.onDamagedData)(last.Error)

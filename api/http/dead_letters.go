@@ -263,7 +263,7 @@ func (c *call) deadLetterSelection(ids []eventstore.MessageID, filter *api.DeadL
 }
 
 // runWithProgress runs a command that may take many steps. If Accept asks for NDJSON, the response has a line
-// for each step. An error after the first line breaks the connection.
+// for each step. An error after the first line gets a last line of its own, and breaks the connection.
 func runWithProgress[R, T any](c *call, wire func(R) T, run func(progress func(R)) (R, error)) error {
 	c.mayHaveCommitted = true // each step commits, so a later error does not mean that nothing changed
 	if !strings.Contains(c.r.Header.Get("Accept"), ndjsonType) {

@@ -14,13 +14,18 @@ import (
 // errResponseInterrupted marks errors after the first part of a response was sent. The connection is closed then.
 var errResponseInterrupted = errors.New("response interrupted")
 
+// interruptedPrefix begins the line with the problem that has interrupted a response of progress lines. The line is not
+// JSON, so a client that does not know it cannot take it for a step or a result.
+const interruptedPrefix = "error: "
+
 // respondWithError sends an error as a problem response. All handler errors pass through it.
 func (s *server) respondWithError(c *call, err error) {
+	p, retryAfter := s.logAndBuildProblem(c, err)
 	if errors.Is(err, errResponseInterrupted) {
-		s.Logger.WarnContext(c.ctx(), "response interrupted", "request", requestID(c.r), "error", err)
+		_, _ = c.w.Write(append(appendJSON([]byte(interruptedPrefix), p), '\n'))
+		_ = http.NewResponseController(c.w).Flush()
 		panic(http.ErrAbortHandler)
 	}
-	p, retryAfter := s.logAndBuildProblem(c, err)
 	if retryAfter > 0 || p.Status == http.StatusServiceUnavailable {
 		seconds := max(1, math.Ceil(retryAfter.Seconds()))
 		c.w.Header().Set("Retry-After", strconv.Itoa(int(seconds)))

@@ -112,22 +112,26 @@ export async function callForText<M extends Method, P extends PathOf<M>>(
     }
     throw new Refusal(0, 'unreachable', 'The broker is not responding.')
   }
-  if (response.ok) {
+  const interrupted = !!options.step && text.startsWith(interruptedPrefix)
+  if (response.ok && !interrupted) {
     return text
   }
   let problem: Schemas['Problem'] | undefined
   try {
-    problem = JSON.parse(text)
+    problem = JSON.parse(interrupted ? text.slice(interruptedPrefix.length) : text)
   } catch {
     // The body is not JSON, perhaps because it came from a proxy. Fall back to a generic error.
   }
   throw new Refusal(
-    response.status,
+    problem?.status ?? response.status,
     problem?.code ?? 'no_problem',
     problem?.detail ?? `The broker responded with status ${response.status}.`,
     problem,
   )
 }
+
+/** Begins the line with the problem that has interrupted a streamed response. */
+const interruptedPrefix = 'error: '
 
 /** Reads a streamed response with one line per step, and returns the last line. */
 async function lastLine<T>(response: Response, step: (soFar: T) => void): Promise<string> {
@@ -137,6 +141,9 @@ async function lastLine<T>(response: Response, step: (soFar: T) => void): Promis
     const lines = (rest + (value ?? '')).split('\n')
     rest = lines.pop() as string
     for (last of lines) {
+      if (last.startsWith(interruptedPrefix)) {
+        return last
+      }
       step(parse(last) as T)
     }
     if (done) {
