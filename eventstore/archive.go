@@ -26,10 +26,10 @@ type ArchivedRange struct {
 const findArchiveSQL = `-- eventstore.findArchive
 select leat_core.digest_at($1),
        exists (select from leat.log_begin b where b.first_position > $1) or exists (select from leat.home h where h.restored > $1),
-       (select min(n.position) from leat_core.log_notes('log.archived', $1) n where n.data = $2::jsonb)`
+       (select min(n.position) from leat_core.log_notes('log.archived', $1) n where n.data @> $2::jsonb)`
 
 const appendLogArchivedSQL = `-- eventstore.appendLogArchived
-select leat_core.append('log.archived', null, $1, '{}', $2)`
+select leat_core.append('log.archived', null, $1, '{}', $2::jsonb || leat_core.log_stamp())`
 
 // NoteArchive appends a log.archived event and returns its position. From then on, retention treats the range as
 // archived, and later seals cover the file's checksum. It is idempotent. The range must end where a seal ends, and have

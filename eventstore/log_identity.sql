@@ -1,7 +1,8 @@
 -- Every new database starts with the same message IDs and offsets, so they mean nothing without the ID of their log.
 --
 -- A new log draws its ID at random. Its first channel.declared event and each catalog.snapshot record the ID, so every
--- archive has it. A log of an earlier release derives its ID instead.
+-- archive has it. So does each log.archived event, in case an archive loses its oldest file. A log of an earlier
+-- release derives its ID instead.
 
 -- Returns the ID of a log whose events record none, or null if it never had a channel. The catalog keeps deleted channels,
 -- also after retention, so all dumps and archives of a log agree on when the first one was declared.
@@ -59,7 +60,7 @@ language sql set search_path = '' as $$
     insert into leat.log_identity (id, name)
     select e.data ->> 'log', coalesce(e.data ->> 'log_name', '')
     from leat.events e
-    where e.kind in ('channel.declared', 'catalog.snapshot', 'log.named') and e.data ? 'log'
+    where e.kind in ('channel.declared', 'catalog.snapshot', 'log.named', 'log.archived') and e.data ? 'log'
     order by e.position desc
     limit 1;
     select leat_core.open_log();

@@ -110,11 +110,12 @@ func (r *Reader) Compare(ctx context.Context, from Source) (c Comparison, err er
 }
 
 // LogID returns the ID of the archived log, as a restore would find it. It is "" if the archive lacks the first channel,
-// because retention of 1.0.0 or earlier had dropped its declaration, or because that is in a damaged file.
+// because retention of 1.0.0 or earlier had dropped its declaration, or because only damaged files have the ID.
 func (r *Reader) LogID(ctx context.Context) (id eventstore.LogID, err error) {
 	ctx, skipped := SkipDamaged(ctx)
 	err = r.Read(ctx, func(s *Snapshot) error {
-		return lookup.Each(s, lookup.Search{High: s.Last, May: func(k *index.Keys) bool { return len(k.Settings) > 0 }}, func(e *wire.Event) (bool, error) {
+		may := func(k *index.Keys) bool { return len(k.Settings) > 0 || skipped() != nil } // log.archived events have the ID too
+		return lookup.Each(s, lookup.Search{High: s.Last, May: may}, func(e *wire.Event) (bool, error) {
 			id = logIDIn(e, s.First == 1 && skipped() == nil)
 			return id == "", nil
 		})
