@@ -1,13 +1,19 @@
--- Returns the first offset that retention must keep of each stream: the lower one, if view and log differ.
+-- Returns the first offset that retention must keep of each stream: the lower one, if view and log differ. The
+-- keys of a versioned stream still need the messages before a gap of the log (lost_versions.sql).
 create function leat_core.kept_offsets() returns table (channel_id integer, first_offset bigint)
 language sql stable set search_path = '' as $$
     with live as materialized (
-        select c.id, s.first_offset from leat.channels c left join leat.streams s on s.channel_id = c.id where c.kind = 'stream' and c.deleted_at is null
+        select c.id, c.versioned, s.first_offset
+        from leat.channels c
+        left join leat.streams s on s.channel_id = c.id
+        where c.kind = 'stream' and c.deleted_at is null
     )
-    select l.id, least(l.first_offset, coalesce((t.data ->> 'firstOffset')::bigint, b.first_offset, 0))
+    select l.id, least(l.first_offset, case when l.versioned and t.data ? 'goneFrom' then leat_core.retained_from(l.id)
+        else coalesce((t.data ->> 'firstOffset')::bigint, b.keys_from, b.first_offset, 0) end)
     from live l
     left join leat_core.last_events('{stream.trimmed}', array(select x.id from live x where x.first_offset is distinct from 0)) t on t.channel_id = l.id
-    left join jsonb_to_recordset((select s.data -> 'streams' from leat_core.dropped_state() s)) b (channel_id integer, first_offset bigint) on b.channel_id = l.id
+    left join jsonb_to_recordset((select s.data -> 'streams' from leat_core.dropped_state() s))
+        b (channel_id integer, first_offset bigint, keys_from bigint) on b.channel_id = l.id
 $$;
 
 -- Returns the ids, up to a position, of the messages that retention must keep: those in queues and streams, those that
@@ -127,6 +133,7 @@ begin
         from leat_core.rare_log('{stream.indexed}', 0, to_position) e
         join leat_core.kept_offsets() s on s.channel_id = e.channel_id
         where (e.data ->> 'offset')::bigint + jsonb_array_length(e.data -> 'keyVersions') > s.first_offset
+           or (e.data ->> 'lostOffset')::bigint >= s.first_offset
     ), wanted as materialized ( -- no UNION, as in leat_core.needed_messages
         select distinct c.position from candidates c
     ), judged as materialized (

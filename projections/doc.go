@@ -81,7 +81,8 @@
 //
 // If events were dropped before there were snapshots, the first is computed from the events that retention has kept. It
 // lacks the messages that had left their queues by then, so it is complete only from the last log.dropped event on
-// (known_from). For earlier moments, and in a log with gaps, queries fall back to the checkpoint, or fail with events_gone.
+// (known_from). For earlier moments, queries fall back to the checkpoint, or fail with events_gone. So they do after a
+// gap in the log, up to the restore that has skipped it (leat_core.gaps).
 //
 // # Files
 //
@@ -90,7 +91,7 @@
 //   - settlement and other changes: settle.sql, runs.sql, lanes.sql, alter_message.sql, sweep.sql, erase.sql, cancel.sql, mixed_runs.sql
 //   - failures: fail.sql, processing_timeout.sql, circuits.sql, probes.sql, dead_letters.sql, copy_dead.sql
 //   - channels, links and other declarations: catalog*.sql
-//   - the same state from the log: fold.sql, rebuild.sql, streams.sql, sample.sql, snapshots*.sql
+//   - the same state from the log: fold.sql, rebuild.sql, streams.sql, sample.sql, snapshots*.sql, lost_versions.sql
 //   - what retention must keep: retention.sql, compaction.sql
 //
 // # Reading order

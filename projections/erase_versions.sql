@@ -22,7 +22,8 @@ language sql stable as $$
     ) m on m.channel = w.channel and m.key = w.name
     cross join lateral (
         select max(s.version), max(s.version) filter (where s.stream_offset is null),
-            count(s.stream_offset) > (select count(*) from leat.stream_keys x where x.channel_id = w.channel and x.stream_offset = any (m.offsets))
+            count(s.stream_offset) filter (where s.message_id > 0) -- lost versions have no message
+                > (select count(*) from leat.stream_keys x where x.channel_id = w.channel and x.stream_offset = any (m.offsets))
         from leat.stream_keys s
         where s.channel_id = w.channel and s.routing_key = w.name
     ) e

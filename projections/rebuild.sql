@@ -164,8 +164,8 @@ begin
     from leat_core.wrong_sizes() w
     union all
     select s.* from leat_core.verify_streams() s where not use_checkpoint
-    union all -- parts that the log has lost cannot be compared
-    select 0, 0, jsonb_build_object('goneFrom', g.low, 'goneTo', g.high), null from leat.log_gaps g;
+    union all -- the views still reflect partitions that were dropped by hand, so they cannot be compared there
+    select 0, 0, jsonb_build_object('goneFrom', g.low, 'goneTo', g.high), null from leat_core.gaps() g where g.restored is null;
 end
 $$;
 
@@ -235,11 +235,11 @@ language sql stable set search_path = '' as $$
 $$;
 
 -- Drops the checkpoint if it differs from the log. A checkpoint is a copy of the views, so a rebuild would restore any
--- corruption in it. It is kept if the log has gaps, because it may then be the only record of some messages.
+-- corruption in it. It is kept if partitions were dropped by hand, because it may then be the only record of some messages.
 create function leat_core.drop_wrong_checkpoint() returns void
 language plpgsql set search_path = '' set work_mem = '4MB' as $$
 begin
-    if not exists (select from leat.checkpoints) or exists (select from leat.log_gaps) then
+    if not exists (select from leat.checkpoints) or exists (select from leat_core.gaps() g where g.restored is null) then
         return;
     end if;
     perform from unnest('{true,false}'::boolean[]) u (checkpoint)

@@ -10,7 +10,17 @@ begin
     select s.channel_id, e.position
     from leat.streams s
     join leat.stream_ends h on h.channel_id = s.channel_id and h.next_offset > s.first_offset
-    cross join lateral leat_core.stream_event(s.channel_id, s.first_offset) e;
+    cross join lateral leat_core.stream_event(s.channel_id, s.first_offset) e
+    union all -- keys keep their messages from before a gap of the log
+    select s.channel_id, k.pin
+    from leat.streams s
+    cross join lateral (
+        select coalesce(k.origin_id, k.message_id) from leat.stream_keys k
+        where k.channel_id = s.channel_id and k.stream_offset < s.first_offset and k.message_id > 0
+        order by k.stream_offset
+        limit 1
+    ) k (pin)
+    where s.first_offset > 0;
     if brief then
         return;
     end if;

@@ -61,7 +61,7 @@ begin
         return null;
     end if;
     if (open.low <= after + 1) is not true then -- check for gaps only if needed, because that opens every partition
-        if exists (select from leat.log_gaps g where g.high > after and g.low <= last) then
+        if exists (select from leat_core.gaps() g where g.high > after and g.low <= last and g.restored is null) then
             return null;
         end if;
     end if;

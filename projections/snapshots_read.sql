@@ -6,7 +6,7 @@ language plpgsql stable set search_path = '' as $$
 declare
     base leat.snapshots := leat_core.snapshot_before(upto);
 begin
-    if exists (select from leat.log_gaps g where g.low <= upto)
+    if exists (select from leat_core.gaps() g where g.low <= upto and (g.restored <= upto) is not true)
         or exists (
             select from leat.log_begin b, leat.channels c
             where upto < coalesce(base.known_from, b.event) and c.id = any (queues) and c.epoch < b.first_position)
@@ -272,12 +272,12 @@ begin
 end
 $$;
 
--- Returns the channels that existed at a position, in order. Without a snapshot to start from, it reads all
--- channels that ever existed, and all later deletions.
+-- Returns the channels that existed at a position, in order. Without a snapshot to start from, or with a gap of the log
+-- since that snapshot, it reads all channels that ever existed, and all later deletions.
 create function leat_core.living_channels(upto bigint, since leat.snapshots) returns integer[]
 language plpgsql stable set search_path = '' as $$
 begin
-    if since.position is null then
+    if since.position is null or exists (select from leat.log_gaps g where g.high > since.position and g.low <= upto) then
         return array(
             select c.id
             from leat.channels c
@@ -304,7 +304,7 @@ begin
     if channel is not null then
         return array[channel];
     end if;
-    return leat_core.living_channels(upto, case when not exists (select from leat.log_gaps) then leat_core.lists_before(upto) end);
+    return leat_core.living_channels(upto, leat_core.lists_before(upto));
 end
 $$;
 

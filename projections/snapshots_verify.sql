@@ -8,8 +8,10 @@ declare
     previous leat.snapshots;
     step     record;
 begin
-    if exists (select from leat.log_gaps) or (leat_core.snapshot_before(null)).position is null and exists (select from leat.snapshots) then
-        return; -- queries ignore snapshots if the log has a gap, which leat_core.verify_views reports
+    if exists (select from leat_core.gaps() g where g.restored is null)
+        or (leat_core.snapshot_before(null)).position is null and exists (select from leat.snapshots)
+    then
+        return; -- queries ignore snapshots after a partition that was dropped by hand, which leat_core.verify_views reports
     end if;
     return query -- check the id range and count of each chunk, which queries trust without unpacking it
     select c.since, c.first_id, c.channel_id, jsonb_build_object('first', m.first, 'last', m.last, 'messages', m.size),
@@ -166,7 +168,7 @@ language sql stable set search_path = '' set work_mem = '4MB' as $$
     ), queues as materialized (
         select c.*, q.ids
         from copy c, lateral (select array(select q.id from leat.channels q where q.id = any (leat_core.channels_at(c.upto)) and q.kind = 'queue')) q (ids)
-        where not exists (select from leat.log_gaps)
+        where not exists (select from leat_core.gaps() g where g.restored is null)
           and not exists (select from leat.log_begin b where c.upto < coalesce((leat_core.snapshot_before(c.upto)).known_from, b.event))
     ), logged as (
         select m.id, m.channel_id, m.gone, greatest(m.state, $DELAYED) as state, m.rank, m.routing_key, m.deliveries, m.delivery, m.due_at, m.expires_at,

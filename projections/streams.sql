@@ -1,6 +1,7 @@
 -- Computes each stream's first and next offset from the log up to a position. Trim events determine the start, and the
 -- last message the end. epochs lists where each later epoch began, including those that a fork inherits from its
--- source. With count, it also sums the payload sizes, which reads all retained messages.
+-- source. With count, it also sums the payload sizes, which reads all retained messages. keys_from is where the keys
+-- of a versioned stream begin: before first_offset, if the last trim was at a gap of the log.
 create function leat_core.fold_streams(count boolean, upto bigint default 9223372036854775807) returns table (
     channel_id   integer,
     first_offset bigint,
@@ -8,13 +9,14 @@ create function leat_core.fold_streams(count boolean, upto bigint default 922337
     next_offset  bigint,
     epochs       jsonb,
     closed       boolean,
-    bytes        bigint
+    bytes        bigint,
+    keys_from    bigint
 )
 language sql stable set search_path = '' set jit = off as $$
     with before as materialized (
         select d.*
         from jsonb_to_recordset((select s.data -> 'streams' from leat_core.dropped_state() s))
-            d (channel_id integer, first_offset bigint, first_bytes bigint, next_offset bigint, epochs jsonb, closed boolean)
+            d (channel_id integer, first_offset bigint, first_bytes bigint, next_offset bigint, epochs jsonb, closed boolean, keys_from bigint)
     ), restored as materialized (
         select s.key::integer as channel_id, jsonb_object_agg(e.data ->> 'epoch', s.value) as epochs
         from leat_core.log_notes('log.restored') e
@@ -28,13 +30,14 @@ language sql stable set search_path = '' set jit = off as $$
     ), live as materialized (
         select array(select c.id from leat.channels c where c.kind = 'stream' and c.deleted_at is null) as ids
     ), trimmed as materialized (
-        select e.channel_id, (e.data ->> 'firstOffset')::bigint as first_offset, (e.data ->> 'bytes')::bigint as bytes
+        select e.channel_id, (e.data ->> 'firstOffset')::bigint as first_offset, (e.data ->> 'bytes')::bigint as bytes, e.data ? 'goneFrom' as at_gap
         from live l, leat_core.last_events('{stream.trimmed}', l.ids, upto) e
     ), lasts as materialized (
         select e.channel_id, e.stream_offset + coalesce(cardinality(e.message_ids), 1) as next_offset
         from live l, leat_core.last_events(null, l.ids, upto) e
     ), ends as materialized (
         select c.id, coalesce(t.first_offset, b.first_offset, 0) as first_offset, coalesce(t.bytes, b.first_bytes, 0) as first_bytes,
+            case when c.versioned and t.at_gap then leat_core.retained_from(c.id, upto) else coalesce(t.first_offset, b.keys_from, b.first_offset, 0) end as keys_from,
             greatest(m.next_offset, b.next_offset, t.first_offset, 0) as next_offset,
             coalesce(c.durable_stream #> '{fork,epochs}', '{}') || coalesce(b.epochs, d.epochs, '{}') || coalesce(r.epochs, '{}') as epochs,
             coalesce(b.closed, false) or c.id in (select e.channel_id from leat_core.rare_log('{stream.closed}', 0, upto) e) as closed
@@ -50,7 +53,8 @@ language sql stable set search_path = '' set jit = off as $$
         case when fold_streams.count then n.first_bytes + (
             select coalesce(sum(m.bytes), 0)
             from generate_series(n.first_offset, n.next_offset - 1, 2000) p (start)
-            cross join lateral leat_core.stream_sizes(n.id, p.start, 2000) m) end
+            cross join lateral leat_core.stream_sizes(n.id, p.start, 2000) m) end,
+        n.keys_from
     from ends n
 $$;
 

@@ -170,7 +170,8 @@ language sql stable set enable_seqscan = off set enable_bitmapscan = off as $$
     $q$, leat_core.stream_parts(channel, below), array[channel, below]) k (version bigint, place bigint, id bigint, origin bigint, copied bigint, key text)
 $$;
 
--- Numbers the messages that a stream has when it becomes versioned. The caller keeps publishes out.
+-- Numbers the messages that a stream has when it becomes versioned. The caller keeps publishes out. Messages have
+-- versions already if the stream was versioned before, and that change was lost in a gap of the log. They keep them.
 create function leat_core.index_stream(channel integer, actor text) returns void
 language plpgsql set search_path = '' set work_mem = '64MB' set jit = off as $$
 declare
@@ -179,18 +180,22 @@ begin
     perform leat_core.need_read_committed('Versioning a stream');
     select s.first_offset into first from leat.streams s where s.channel_id = channel for update;
     insert into leat.stream_keys (channel_id, routing_key, version, stream_offset, message_id, origin_id, copied)
-    select channel, m.routing_key, row_number() over (partition by m.routing_key order by m.stream_offset),
+    select channel, m.routing_key, m.n + coalesce(max(m.version - m.n) over (partition by m.routing_key order by m.stream_offset), 0),
         m.stream_offset, m.message_id, m.origin_id, m.copied
-    from leat_core.logged_keys(channel, 9223372036854775807) m
-    where m.stream_offset >= first;
+    from (
+        select k.*, row_number() over (partition by k.routing_key order by k.stream_offset) as n
+        from leat_core.logged_keys(channel, 9223372036854775807) k
+        where k.stream_offset >= first or k.version is not null
+    ) m;
     perform leat_core.append('stream.indexed', channel, actor, null, p.data)
     from (
         select jsonb_build_object('offset', min(k.stream_offset), 'keyVersions', jsonb_agg(k.version order by k.stream_offset)) as data
         from leat.stream_keys k
-        where k.channel_id = channel
+        where k.channel_id = channel and k.stream_offset >= first
         group by k.stream_offset / 10000
         order by k.stream_offset / 10000
     ) p;
+    perform leat_core.mark_lost_versions(channel);
 end
 $$;
 
@@ -214,17 +219,18 @@ $$;
 
 -- Computes leat.stream_keys from the log. If only_tombstones is true, it returns just the rows that keep the versions
 -- of removed messages, for storing in a log.dropped event. Tombstones of messages after position upto may then be
--- missing.
-create function leat_core.fold_keys(only_tombstones boolean default false, upto bigint default null) returns setof leat.stream_keys
+-- missing. With a channel, it computes only that stream.
+create function leat_core.fold_keys(only_tombstones boolean default false, upto bigint default null, channel integer default null)
+returns setof leat.stream_keys
 language plpgsql stable set search_path = '' set work_mem = '8MB' set jit = off as $$
 declare
     s record;
 begin
     for s in
-        select f.channel_id as id, coalesce(k.first_offset, f.first_offset) as first_offset, least(k.first_offset, f.next_offset) as below
+        select f.channel_id as id, coalesce(k.first_offset, f.keys_from) as first_offset, least(k.first_offset, f.next_offset) as below
         from leat_core.fold_streams(false, coalesce(upto, 9223372036854775807)) f
         left join leat_core.kept_offsets() k on only_tombstones and k.channel_id = f.channel_id
-        join leat.channels c on c.id = f.channel_id and c.versioned
+        join leat.channels c on c.id = f.channel_id and c.versioned and c.id = coalesce(channel, c.id)
     loop
         return query
         with indexed as (
@@ -239,6 +245,11 @@ begin
             select coalesce(m.version, i.version) as version, m.stream_offset, m.message_id, m.origin_id, m.copied, m.channel_id, m.routing_key
             from leat_core.logged_keys(s.id, s.below) m
             full join indexed i on i.place = m.stream_offset
+            union all -- versions that were lost in a gap of the log (lost_versions.sql)
+            select generate_series((e.data #>> '{lostVersions,0}')::bigint, (e.data #>> '{lostVersions,1}')::bigint),
+                (e.data ->> 'lostOffset')::bigint, 0, null, null, s.id, e.routing_key collate "C"
+            from leat_core.rare_log('{stream.indexed}', channels => array[s.id]) e
+            where e.routing_key is not null and (e.data ->> 'lostOffset')::bigint < s.below
         )
         select j.* from joined j where j.stream_offset >= s.first_offset and j.version is not null
         union all
@@ -248,7 +259,7 @@ begin
             union all -- tombstones of erased versions, recorded by leat_core.forget_versions
             select e.routing_key collate "C", (e.data ->> 'erasedVersion')::bigint
             from leat_core.rare_log('{stream.indexed}', channels => array[s.id]) e
-            where e.routing_key is not null
+            where e.routing_key is not null and e.data ? 'erasedVersion'
             union all
             select b.key collate "C", b.value::bigint from jsonb_each((select d.data -> 'keyVersions' -> s.id::text from leat_core.dropped_state() d)) b
         ) t
@@ -265,20 +276,20 @@ language sql stable set search_path = '' as $$
     from (select k.channel_id, jsonb_object_agg(k.routing_key, k.version) as keys from leat_core.fold_keys(true, upto) k group by 1) s
 $$;
 
--- Compares leat.stream_keys and leat.spent_versions with the log. If the log has gaps, rows found only in the tables
--- are not reported, because their events may have been lost.
+-- Compares leat.stream_keys and leat.spent_versions with the log. If partitions were dropped by hand, rows found only
+-- in the tables are not reported, because their events may have been lost.
 create function leat_core.verify_keys() returns table (message_id bigint, channel_id integer, log jsonb, view jsonb)
 language sql stable set search_path = '' set work_mem = '8MB' as $$
     select coalesce(f.message_id, k.message_id, 0), coalesce(f.channel_id, k.channel_id),
         case when f.version is not null then to_jsonb(f) || '{"table": "stream_keys"}' end, to_jsonb(k) || '{"table": "stream_keys"}'
     from leat_core.fold_keys() f
     full join leat.stream_keys k on (k.channel_id, k.routing_key, k.version) = (f.channel_id, f.routing_key, f.version)
-    where f is distinct from k and (f.version is not null or not exists (select from leat.log_gaps))
+    where f is distinct from k and (f.version is not null or not exists (select from leat_core.gaps() g where g.restored is null))
     union all
     select 0, coalesce(f.channel_id, s.channel_id), to_jsonb(f) || '{"table": "spent_versions"}', to_jsonb(s) || '{"table": "spent_versions"}'
     from leat_core.fold_spent() f
     full join leat.spent_versions s on (s.channel_id, s.pseudonym, s.highest, s.version) = (f.channel_id, f.pseudonym, f.highest, f.version)
-    where s.version is null or (f.version is null and not exists (select from leat.log_gaps))
+    where s.version is null or (f.version is null and not exists (select from leat_core.gaps() g where g.restored is null))
 $$;
 
 -- Repairs the key version rows in leat.stream_keys and leat.spent_versions that differ from the log. The caller holds

@@ -280,7 +280,8 @@ func (v *Views) Checkpoint(ctx context.Context) (*eventstore.Position, error) {
 
 const logGapsSQL = `-- projections.logGaps
 select coalesce(string_agg(format('%s to %s', g.low, g.high), ', '), '')
-from leat.log_gaps g`
+from leat_core.gaps() g
+where g.restored is null`
 
 // reportLogGaps logs an error if the log has lost events, from which views cannot be rebuilt.
 func (v *Views) reportLogGaps(ctx context.Context) error {

@@ -119,7 +119,9 @@ select leat_core.replay_base($1, array(select q.id from queues q)) is not null
 const reconstructableFromSQL = `-- queries.reconstructableFrom
 select coalesce(least(
     (select max(c.position) from leat.checkpoints c),
-    (select coalesce((leat_core.snapshot_before(null)).known_from, b.event) from leat.log_begin b where not exists (select from leat.log_gaps))), 0)`
+    (select greatest(max(g.restored), (select coalesce((leat_core.snapshot_before(null)).known_from, b.event) from leat.log_begin b))
+     from leat_core.gaps() g
+     having count(g.restored) = count(*))), 0)`
 
 // checkReconstructable refuses a moment at which queues held messages that have left the log. With a
 // channel it checks only that queue.
@@ -140,7 +142,7 @@ func (q *Queries) checkReconstructable(ctx context.Context, m Moment, channel *e
 		return err
 	}
 	e := eventstore.NewError(eventstore.EventsGone,
-		"The messages of queues are known from position %d on: parts of the log before it were dropped.", first)
+		"The messages of queues are known from position %d on: parts of the log before it were dropped or lost.", first)
 	e.First = first
 	return e
 }

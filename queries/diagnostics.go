@@ -80,9 +80,11 @@ cross join (select coalesce(max(p.high), 0) as high from leat.partitions p) p
 where p.high < s.last_value + 1000000
 union all
 select 'partitions',
-       format('positions %s to %s of the log are missing, because their partition was detached or dropped by hand, or a restore has skipped their damaged file', g.low, g.high),
-       format('alter table leat.events attach partition leat.events_%s for values from (%s) to (%s) -- or restore a backup if it was dropped', g.low, g.low, g.high + 1)
-from leat.log_gaps g`
+       format('positions %s to %s of the log are missing, because their partition was detached or dropped by hand', g.low, g.high),
+       case when to_regclass('leat.events_' || g.low) is null then '-- restore a backup that has these events'
+           else format('alter table leat.events attach partition leat.events_%s for values from (%s) to (%s)', g.low, g.low, g.high + 1) end
+from leat_core.gaps() g
+where g.restored is null`
 
 // diagnoseConnLimitsSQL checks the connection limits. Its parameter is a broker's maximum number of connections.
 const diagnoseConnLimitsSQL = `-- queries.diagnoseConnLimits

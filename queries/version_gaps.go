@@ -10,9 +10,13 @@ import (
 // explainGaps fills Gaps with the key's missing versions and the reason for each. The trimmed argument is the last
 // version that retention removed. The spent argument holds (version, highest) pairs from leat.spent_versions. If the
 // two differ, a database restore lost the range (version, highest]; if they are equal, everything up to that version
-// was erased.
-func (p *KeyPage) explainGaps(f KeyFilter, trimmed int64, spent [][]int64) {
+// was erased. The lost argument has the versions whose messages are missing from the log. They get the cause retention,
+// because that is the one at which every client refuses to update an entity.
+func (p *KeyPage) explainGaps(f KeyFilter, trimmed int64, spent [][]int64, lost []int64) {
 	known := []domain.KeyGap{{From: 1, To: trimmed, Cause: domain.GapRetention}}
+	for _, version := range lost {
+		known = append(known, domain.KeyGap{From: version, To: version, Cause: domain.GapRetention, Lost: true})
+	}
 	for _, row := range spent {
 		version, highest := row[0], row[1]
 		if p.Version = max(p.Version, version); version < highest {
@@ -52,11 +56,11 @@ func appendGaps(gaps []domain.KeyGap, low, high int64, known []domain.KeyGap) []
 			if k.From > low {
 				gap.To = min(gap.To, k.From-1)
 			} else if k.To >= low {
-				gap.To, gap.Cause = min(gap.To, k.To), k.Cause
+				gap.To, gap.Cause, gap.Lost = min(gap.To, k.To), k.Cause, k.Lost
 				break
 			}
 		}
-		if last := len(gaps) - 1; last >= 0 && gaps[last].To == low-1 && gaps[last].Cause == gap.Cause {
+		if last := len(gaps) - 1; last >= 0 && gaps[last].To == low-1 && gaps[last].Cause == gap.Cause && gaps[last].Lost == gap.Lost {
 			gaps[last].To = gap.To
 		} else {
 			gaps = append(gaps, gap)

@@ -80,6 +80,7 @@ func (q *Queries) keyPage(ctx context.Context, stream, key string, f KeyFilter, 
 		last                 int64 // the version of the page's last entry
 		head, first, trimmed pgtype.Int8
 		spent                [][]int64
+		lost                 []int64 // versions whose messages the index lists, but the log lacks
 		basis                pgtype.FlatArray[int64]
 		valid, audited       pgtype.Bool
 	)
@@ -90,6 +91,8 @@ func (q *Queries) keyPage(ctx context.Context, stream, key string, f KeyFilter, 
 		}
 		if m := row.message(key); m != nil {
 			page.Messages = append(page.Messages, m)
+		} else if row.offset.Valid {
+			lost = append(lost, row.version.Int64)
 		}
 		last = row.version.Int64
 		return nil
@@ -105,7 +108,7 @@ func (q *Queries) keyPage(ctx context.Context, stream, key string, f KeyFilter, 
 	case !f.Backwards && last > 0 && last < page.Version:
 		page.Next = last + 1
 	}
-	page.explainGaps(f, trimmed.Int64, spent)
+	page.explainGaps(f, trimmed.Int64, spent, lost)
 	return page, nil
 }
 

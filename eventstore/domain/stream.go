@@ -255,7 +255,8 @@ type StreamBatch struct {
 type KeyGap struct {
 	From  int64  `json:"from" doc:"lowest version of the gap"`
 	To    int64  `json:"to" doc:"highest version of the gap"`
-	Cause string `json:"cause" enum:"retention,erasure,restore" doc:"retention: the stream has trimmed the messages, so the history is incomplete; erasure: they were erased; restore: a restore to an earlier point has undone them"`
+	Cause string `json:"cause" enum:"retention,erasure,restore" doc:"retention: the stream has trimmed or lost the messages, so the history is incomplete; erasure: they were erased; restore: a restore to an earlier point has undone them"`
+	Lost  bool   `json:"lost,omitempty" doc:"with the cause retention: the messages were not trimmed, but were in a gap of the log, as after a restore without a damaged file"`
 }
 
 // The causes of a KeyGap.

@@ -75,7 +75,7 @@ func (s *Service) Skip(ctx context.Context, name, actor string) (bool, error) {
 }
 
 const gaplessLogStartSQL = `-- async.gaplessLogStart
-select greatest((select b.first_position from leat.log_begin b), (select max(g.high) + 1 from leat.log_gaps g))`
+select greatest((select b.first_position from leat.log_begin b), (select max(g.high) + 1 from leat_core.gaps() g where g.restored is null))`
 
 // rebuildSQL retires any rebuild started by an older version of the projection, and starts a new generation. The insert
 // reads all of the "retired" CTE to make that update run first, so no older rebuild is left for it to conflict with.

@@ -118,7 +118,7 @@ from leat.projections p
 where p.name = $1 and p.version = $2 and p.state = 'live'
   and not exists (select from leat.projections b where b.name = $1 and b.state = 'building')
   and not exists (select from leat.log_begin)
-  and not exists (select from leat.log_gaps)
+  and not exists (select from leat_core.gaps() g where g.restored is null)
   and not exists (
       select from leat_core.walk($q$
           select true from leat_core.events_in($1, $2) e where e.kind = 'projection.skipped' and e.data ->> 'projection' = $3 limit 1

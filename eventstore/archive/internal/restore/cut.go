@@ -146,17 +146,19 @@ with named as (
 ), used as (
     select e.channel_id as id, bool_or(e.kind = 'channel.declared') as declared, bool_or(e.kind = 'circuit.opened') as fifo,
            bool_or(e.stream_offset is not null or e.kind::text ~ '^(point|stream)') as stream,
+           bool_or(e.data ?| '{keyVersion,keyVersions}') as versioned,
            bool_or(e.data ->> 'cause' = 'link') and not bool_or(e.kind in ('message.delivered', 'message.copied')) as exchange
     from leat.events e
     group by 1
 ), channels as (
     select n.id, n.name, case when u.stream then 'stream' when u.exchange then 'exchange' else 'queue' end as kind,
-           case when u.stream then 'stream' when u.exchange then 'topic' when u.fifo then 'fifo' else 'standard' end as mode
+           case when u.stream then 'stream' when u.exchange then 'topic' when u.fifo then 'fifo' else 'standard' end as mode,
+           coalesce(u.stream and u.versioned, false) as versioned
     from named n
     left join used u using (id)
     where n.id is not null
     union
-    select t.id, 'dead-letters-' || t.id, 'queue', 'standard'
+    select t.id, 'dead-letters-' || t.id, 'queue', 'standard', false
     from leat.events e, cast(e.data ->> 'dead_letter_to' as integer) t (id)
     where e.kind in ('channel.declared', 'channel.altered') and t.id is not null
       and not exists (select from named n where n.id = t.id) and not exists (select from used u where u.id = t.id and u.declared)

@@ -199,33 +199,51 @@ select leat_core.purge_erased(array(
 const setLogBeginSQL = `-- archive.setLogBegin
 update leat.log_begin set first_position = $1`
 
-const trimmedStreamsSQL = `-- archive.trimmedStreams
-select string_agg(format('%s at offset %s', c.name, s.first_offset), ', ' order by c.name)
+// advanceStreamsSQL moves the end of a stream past the messages that its points have committed, if those were its last
+// ones and are in a gap. Otherwise new messages would get their offsets, and the points would skip them.
+const advanceStreamsSQL = `-- archive.advanceStreams
+update leat.stream_heads h
+set next_offset = p.next_offset
+from (select t.channel_id, max(t.next_offset) as next_offset from leat.point_cursors t group by 1) p
+where p.channel_id = h.channel_id and p.next_offset > h.next_offset`
+
+// lossesSQL tells the operator what the gaps have cost. $1 is the last position of the archive.
+const lossesSQL = `-- archive.losses
+select 'These streams have lost messages, and now begin after the gap: ' || string_agg(format('%s at offset %s', c.name, s.first_offset), ', ' order by c.name) || '.'
 from leat.streams s
 join leat.channels c on c.id = s.channel_id
-where c.id in (select e.channel_id from leat_core.rare_log('{stream.trimmed}', $1) e where e.data ? 'goneFrom')`
+where c.id in (select e.channel_id from leat_core.rare_log('{stream.trimmed}', $1) e where e.data ? 'goneFrom')
+having count(*) > 0
+union all
+select format('Entities in %s that lack a version, and fail to update with history_trimmed: %s. '
+    || 'Any whose last messages were in the gap cannot be recognized, and are back at an earlier version.',
+    c.name, (select count(distinct k.routing_key) from leat.stream_keys k where k.channel_id = c.id and k.message_id = 0))
+from leat.channels c
+where c.versioned and c.deleted_at is null
+union all
+select 'The log has a new ID, because only the damaged files had the old one. Inboxes take redelivered messages for new ones.'
+from leat.log_gaps g
+where g.low = 1 and not exists (select from leat.events e where e.kind in ('channel.declared', 'catalog.snapshot', 'log.named', 'log.archived') and e.data ? 'log')`
 
 // finishGaps makes the rebuilt queues and streams show the gaps. It returns the gaps for the log.restored event, or nil.
 func (r *Restore) finishGaps(ctx context.Context, tx pgx.Tx) ([]byte, error) {
 	if r.result.Missing = r.gapsBeforeRestorePoint(); len(r.result.Missing) == 0 {
 		return nil, nil
 	}
-	var (
-		purged  int64
-		trimmed *string
-	)
+	var purged int64
 	batch := &pgx.Batch{}
 	batch.Queue(setLogBeginSQL, 1) // for these statements, leat.log_gaps has to include gaps among the events that retention has kept
 	batch.Queue(purgeOrphansSQL).QueryRow(func(row pgx.Row) error { return row.Scan(&purged) })
+	batch.Queue(advanceStreamsSQL)
 	batch.Queue(`select leat_core.trim_gaps()`)
 	batch.Queue(setLogBeginSQL, r.result.From)
-	batch.Queue(trimmedStreamsSQL, r.manifest.Last()).QueryRow(func(row pgx.Row) error { return row.Scan(&trimmed) })
+	batch.Queue(lossesSQL, r.manifest.Last()).Query(func(rows pgx.Rows) (err error) {
+		r.result.Notes, err = pgx.AppendRows(r.result.Notes, rows, pgx.RowTo[string])
+		return err
+	})
 	err := tx.SendBatch(ctx, batch).Close()
 	if purged > 0 {
 		r.notef("%d copies of missing messages were removed from their queues.", purged)
-	}
-	if trimmed != nil {
-		r.notef("These streams have lost messages, and now begin after the gap: %s.", *trimmed)
 	}
 	return wire.MustAppend(nil, r.result.Missing), err
 }
