@@ -24,8 +24,10 @@ type Flow struct {
 	MessageID  domain.MessageID `json:"messageId"`
 	Messages   []FlowMessage    `json:"messages" nullable:"false" doc:"in the order of their ids; the first page has the message and those nearest to it"`
 	NextCursor string           `json:"nextCursor,omitempty" doc:"absent on the last page; a page before that may be short or empty"`
-	Truncated  bool             `json:"truncated" doc:"messages may be missing from all pages, because the flow exceeds a limit, or the projection causes is far behind"`
+	Truncated  bool             `json:"truncated" doc:"messages may be missing from all pages, because the flow exceeds a limit, the projection causes is far behind, or the log has a gap"`
 	Behind     string           `json:"behind,omitempty" enum:"transaction,projection" doc:"why the newest effects are missing: a transaction that has published is open, or the projection causes is far behind"`
+
+	Missing [][2]domain.Position `json:"missing,omitempty" nullable:"false" doc:"first and last positions of the gaps of the log that may have had messages of the flow"`
 
 	Outcome    string     `json:"outcome,omitempty" enum:"finished,failed,pending" doc:"only with wait: what has become of the message and its descendants; pending: the wait ended first"`
 	Summary    string     `json:"summary,omitempty" doc:"only with wait: human-readable; names a message that has failed, with its error, or one that is pending"`

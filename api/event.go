@@ -19,6 +19,8 @@ type History struct {
 	Events          []Event          `json:"events" nullable:"false"`
 	NextCursor      string           `json:"nextCursor,omitempty" doc:"absent on the last page"`
 	Lineage         *Lineage         `json:"lineage,omitempty" doc:"the family of the message; only on the first page"`
+
+	Missing [][2]domain.Position `json:"missing,omitempty" nullable:"false" doc:"first and last positions of the gaps of the log since the message was created. Events in them are not shown"`
 }
 
 // Lineage is a published message and all copies and corrections derived from it, directly or indirectly.
@@ -30,6 +32,7 @@ type Lineage struct {
 	PointFailures   []FlowStep       `json:"pointFailures,omitempty" nullable:"false" doc:"only from GET /v1/messages/{id}/lineage: up to 100 replication points that are retrying one of the messages, have parked it, or have stopped at or before it"`
 
 	ForeignCauses *domain.ForeignCauses `json:"foreignCauses,omitempty" doc:"causes of the origin that belong to another log"`
+	Missing       [][2]domain.Position  `json:"missing,omitempty" nullable:"false" doc:"first and last positions of the gaps of the log since the origin was published. Events and copies in them are not shown"`
 }
 
 // LineageMessage is one message in a lineage: the original, a copy or a correction.

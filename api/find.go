@@ -20,6 +20,7 @@ type FindRequest struct {
 	To         domain.Position   `json:"to,omitempty" doc:"last position of the log to search"`
 	BeforeID   domain.MessageID  `json:"beforeId,omitempty" doc:"beforeId of the response before: leaves out the messages of the event at the position to that it had"`
 	Limit      int               `json:"limit,omitempty" minimum:"1" maximum:"1000" doc:"maximum number of messages; default 100"`
+	AcrossGaps bool              `json:"acrossGaps,omitempty" doc:"search on where positions are missing from the log, instead of events_gone; implied without since and from"`
 }
 
 // Found has the messages that a FindRequest has found.
@@ -31,4 +32,6 @@ type Found struct {
 	Searched domain.Position  `json:"searched" doc:"the log is searched from the position to down to this one"`
 	BeforeID domain.MessageID `json:"beforeId,omitempty" doc:"present if the limit was reached within a batch of copies. To search on, send it along with to = searched - 1"`
 	Complete bool             `json:"complete" doc:"true: the whole range is searched; false: the search has reached its limit, or still runs"`
+
+	Missing [][2]domain.Position `json:"missing,omitempty" nullable:"false" doc:"first and last positions of the gaps of the log in the range. Their messages are lost, and cannot be found"`
 }

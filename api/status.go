@@ -128,6 +128,8 @@ type Backfill struct {
 type VerifyResult struct {
 	Equal       bool         `json:"equal"`
 	Differences []Difference `json:"differences" nullable:"false"`
+
+	Missing [][2]domain.Position `json:"missing,omitempty" nullable:"false" doc:"first and last positions of the gaps of the log. A gap that a restore has skipped is no difference"`
 }
 
 // Difference is a message that is not the same in a view and in the log. If one of them does not

@@ -41,21 +41,74 @@ select g.low, g.high
 from leat.log_gaps g
 where g.high >= $1
   and g.low <= $2
-order by g.low
-limit 1`
+order by g.low`
+
+// MissingRanges returns the first and last positions of the log's gaps that overlap a range.
+// A gap comes from a restore without a damaged file, or from a partition that was dropped by hand.
+func (q *Queries) MissingRanges(ctx context.Context, low, high eventstore.Position) ([][2]eventstore.Position, error) {
+	if q.pool == nil { // the queries read an archive
+		return nil, nil
+	}
+	gaps, err := collect(ctx, q.pool, func(row pgx.CollectableRow) (g [2]eventstore.Position, err error) {
+		err = row.Scan(&g[0], &g[1])
+		return g, err
+	}, overlappingLogGapSQL, low, high)
+	return gaps, wrapPgError(err, "look for gaps in the log")
+}
+
+const gapsAreRestoredSQL = `-- queries.gapsAreRestored
+select coalesce(bool_and(g.restored is not null), false) from leat_core.gaps() g`
+
+// gapsAreRestored reports whether the log has gaps, and a restore has left all of them.
+func (q *Queries) gapsAreRestored(ctx context.Context) (restored bool, err error) {
+	err = q.pool.QueryRow(ctx, gapsAreRestoredSQL).Scan(&restored)
+	return restored, wrapPgError(err, "look for gaps in the log")
+}
+
+// FollowLog opens the log for a reader that copies all of it from a position on. The reader passes over gaps that a
+// restore has left, because it also gets the log.restored event that lists them.
+func (q *Queries) FollowLog(ctx context.Context, from eventstore.Position) (*LogReader, error) {
+	restored, err := q.gapsAreRestored(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return q.ReadLog(ctx, EventsFilter{From: from, Follow: true, AcrossGaps: restored})
+}
 
 // checkGaps refuses a range of positions that overlaps a gap of the log.
 func (q *Queries) checkGaps(ctx context.Context, low, high eventstore.Position) error {
-	type gap struct{ Low, High eventstore.Position }
-	gaps, err := collect(ctx, q.pool, pgx.RowToStructByPos[gap], overlappingLogGapSQL, low, high)
+	gaps, err := q.MissingRanges(ctx, low, high)
 	if err != nil || len(gaps) == 0 {
 		return err
 	}
-	g := gaps[0]
+	return gapError(gaps[0])
+}
+
+// stopAtGap makes a reader end at the first gap on its way, and reports whether there is one. It fails if the reader
+// has reached the gap.
+func (r *LogReader) stopAtGap(ctx context.Context) (bool, error) {
+	gaps, err := r.primary.MissingRanges(ctx, r.remaining.low, r.remaining.high)
+	if err != nil || len(gaps) == 0 || r.remaining.empty() {
+		return false, err
+	}
+	gap := gaps[0]
+	if r.filter.Backwards {
+		gap = gaps[len(gaps)-1]
+		r.remaining.low = gap[1] + 1
+	} else {
+		r.remaining.high, r.mayAwaitOpenTx = gap[0]-1, false
+	}
+	if r.remaining.empty() {
+		return true, gapError(gap)
+	}
+	return true, nil
+}
+
+func gapError(gap [2]eventstore.Position) error {
 	e := eventstore.NewError(eventstore.EventsGone,
 		"Positions %d to %d are missing from the log: their partition was dropped or detached by hand, or a restore has skipped their damaged file. "+
-			"The log ends before them at position %d, and begins again at %d.", g.Low, g.High, g.Low-1, g.High+1)
-	e.First = g.High + 1
+			"The log ends before them at position %d, and begins again at %d.", gap[0], gap[1], gap[0]-1, gap[1]+1)
+	e.First = gap[1] + 1
 	return e
 }
 
@@ -82,7 +135,14 @@ func (l liveLog) checkHistory(ctx context.Context, b *messageCreation, events []
 	if err != nil {
 		return err
 	}
-	return l.q.checkGaps(ctx, last, settled)
+	if err = l.q.checkGaps(ctx, last, settled); err == nil {
+		return nil
+	}
+	// After a restore, the events that are left explain the message's state, and History.Missing names the gaps.
+	if restored, failed := l.q.gapsAreRestored(ctx); restored || failed != nil {
+		return failed
+	}
+	return err
 }
 
 // messageNotFound distinguishes a message that never existed from a message that has left

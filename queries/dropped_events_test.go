@@ -55,8 +55,18 @@ func TestGapInLog(t *testing.T) {
 				require.ErrorContains(t, err, "1025 to 2048")
 			}
 			events := func(f queries.EventsFilter) error {
-				_, _, err := q.Events(t.Context(), f)
-				return err
+				for f.Limit = queries.MaxLimit; ; {
+					_, next, err := q.Events(t.Context(), f)
+					if f.Cursor = next; err != nil || next == "" {
+						return err
+					}
+				}
+			}
+			for _, backwards := range []bool{false, true} {
+				page, next, err := q.Events(t.Context(), queries.EventsFilter{Backwards: backwards})
+				require.NoError(t, err, "the first page does not reach the gap")
+				require.NotEmpty(t, page)
+				require.NotEmpty(t, next)
 			}
 			gone(events(queries.EventsFilter{}))
 			gone(events(queries.EventsFilter{Backwards: true}))

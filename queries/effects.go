@@ -96,7 +96,7 @@ func (c *EffectCounts) openEffectLog(ctx context.Context) (err error) {
 			return err
 		}
 	}
-	c.effectLog, err = newLiveEffectLog(ctx, c.q, positionRange{begin, h.Seen}, h.Seen)
+	c.effectLog, err = newEffectLogAcrossGaps(ctx, c.q, positionRange{begin, h.Seen}, h.Seen)
 	return err
 }
 

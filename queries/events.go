@@ -45,14 +45,19 @@ func (q *Queries) Settled(ctx context.Context) (eventstore.Position, error) {
 // each page reads only a bounded part of the log, so it may be empty although it is not the last.
 //
 // If an open transaction holds the log back, the page ends there. The next page is Busy
-// until that transaction ends.
+// until that transaction ends. A page also ends at a gap of the log, and the next one is EventsGone.
 func (q *Queries) Events(ctx context.Context, f EventsFilter) (page []Event, next string, err error) {
 	limit, err := checkLimit(f.Limit)
 	if err != nil {
 		return nil, "", err
 	}
 	f.Limit = limit + 1 // one more, to see whether there is another page
+	stopsAtGap := !f.AcrossGaps && f.MessageID == 0
+	f.AcrossGaps = f.AcrossGaps || stopsAtGap
 	r, err := q.ReadLog(ctx, f)
+	if err == nil && stopsAtGap {
+		stopsAtGap, err = r.stopAtGap(ctx)
+	}
 	if err != nil {
 		return nil, "", err
 	}
@@ -73,7 +78,7 @@ func (q *Queries) Events(ctx context.Context, f EventsFilter) (page []Event, nex
 	case len(page) > limit:
 		page = page[:limit]
 		next = f.cursorAt(page[limit-1].Position)
-	case !r.Done():
+	case !r.Done() || stopsAtGap:
 		next = f.cursorAt(r.lastRead())
 	}
 	return page, next, nil

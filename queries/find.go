@@ -36,6 +36,7 @@ type FindFilter struct {
 	BeforeID     eventstore.MessageID // within the event at To, select only messages with lower IDs; 0 selects all
 	Since, Until time.Time            // Since inclusive, Until exclusive; without Since, From, RoutingKey and DedupID, the search goes back a day
 	Limit        int                  // 1 to MaxLimit; 0 is DefaultLimit
+	AcrossGaps   bool                 // search on where positions are missing from the log; implied without Since and From
 }
 
 func (f *FindFilter) toKeyIndexQuery() keyIndexQuery {
@@ -56,12 +57,13 @@ type Content struct {
 
 // Found is the result of Find so far, or a step of it.
 type Found struct {
-	Messages []Message            // with excerpts instead of payloads, the newest first
-	Since    time.Time            // the filter's Since, or its default
-	From, To eventstore.Position  // the range to search
-	Searched eventstore.Position  // all positions from this one up have been searched
-	BeforeID eventstore.MessageID // last ID found, if the limit was reached within the event at position Searched-1
-	Complete bool                 // the whole range is searched; otherwise the limit has ended the search
+	Messages []Message                // with excerpts instead of payloads, the newest first
+	Since    time.Time                // the filter's Since, or its default
+	From, To eventstore.Position      // the range to search
+	Searched eventstore.Position      // all positions from this one up have been searched
+	BeforeID eventstore.MessageID     // last ID found, if the limit was reached within the event at position Searched-1
+	Complete bool                     // the whole range is searched; otherwise the limit has ended the search
+	Missing  [][2]eventstore.Position // the gaps of the log in the range, which cannot be searched
 }
 
 // ChannelName is the name of a channel, which may be deleted.
@@ -174,7 +176,7 @@ func (q *Queries) find(ctx context.Context, f FindFilter, progress func(Found)) 
 			return found, err
 		}
 	}
-	events := EventsFilter{From: f.From, To: f.To, Since: f.Since, Until: f.Until, RoutingKey: f.RoutingKey, Backwards: true}
+	events := EventsFilter{From: f.From, To: f.To, Since: f.Since, Until: f.Until, RoutingKey: f.RoutingKey, Backwards: true, AcrossGaps: open || f.AcrossGaps}
 	if _, err := events.check(); err != nil {
 		return found, err
 	}
@@ -184,13 +186,19 @@ func (q *Queries) find(ctx context.Context, f FindFilter, progress func(Found)) 
 	var all positionRange
 	whole := open && f.toKeyIndexQuery().hasKeyOrDedupID()
 	err = q.runOnPrimaryOrArchive(ctx, func(q *Queries) error {
-		all, err = q.rangeToSearch(ctx, events, whole)
+		all, err = q.source.searchablePositions(ctx, &events)
 		return err
 	})
+	found = Found{Since: since, From: all.low, To: all.high, Searched: all.high + 1}
+	if err == nil && events.AcrossGaps {
+		found.Missing, err = q.MissingRanges(ctx, all.low, all.high)
+	}
 	if err != nil {
 		return found, err
 	}
-	found = Found{Since: since, From: all.low, To: all.high, Searched: all.high + 1}
+	if len(found.Missing) > 0 && found.Missing[0][0] <= found.From {
+		found.From = found.Missing[0][1] + 1
+	}
 	// Look further beyond the limit with each step, in case most events with a key are not messages.
 	for lookAhead := 1; found.Searched > found.From && len(found.Messages) < f.Limit; lookAhead = min(4*lookAhead, maxFindCandidates) {
 		var step Found
@@ -252,19 +260,6 @@ func (q *Queries) setDefaultSearchStart(ctx context.Context, f *FindFilter) (sin
 	}
 	f.Since = since
 	return since, err
-}
-
-// rangeToSearch returns the range of log positions that a filter covers. If the caller gave no start (open is true),
-// manually dropped partitions are not an error: the range starts after them.
-func (q *Queries) rangeToSearch(ctx context.Context, f EventsFilter, open bool) (positionRange, error) {
-	for {
-		all, err := q.source.searchablePositions(ctx, &f)
-		gone, ok := errors.AsType[*eventstore.Error](err)
-		if !open || !ok || gone.Code != eventstore.EventsGone || gone.First <= f.From || (f.To > 0 && gone.First > f.To) {
-			return all, err
-		}
-		f.From = gone.First
-	}
 }
 
 func (l liveLog) now(ctx context.Context) (time.Time, error) {

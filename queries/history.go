@@ -223,6 +223,7 @@ const columnsAfterPayload = `,
 type History struct {
 	OriginID eventstore.MessageID
 	Events   []Event
+	Missing  [][2]eventstore.Position // the gaps of the log since the message was created
 }
 
 // History returns all events that name a message, in order and in pages. The second result
@@ -246,6 +247,9 @@ func (q *Queries) History(ctx context.Context, id eventstore.MessageID, f Histor
 		}
 		return err
 	})
+	if err == nil {
+		h.Missing, err = q.MissingRanges(ctx, eventstore.Position(id), math.MaxInt64)
+	}
 	return h, next, wrapPgError(err, "read history of message %d", id)
 }
 

@@ -2,6 +2,7 @@ package queries
 
 import (
 	"context"
+	"math"
 	"slices"
 
 	"leat/eventstore"
@@ -17,7 +18,8 @@ type Lineage struct {
 	// PointFailures lists the replication points that are retrying a member, have parked it, or have stopped at or before
 	// it. It is filled only if the filter asks for it.
 	PointFailures []FlowStep
-	ForeignCauses *domain.ForeignCauses // of the origin
+	ForeignCauses *domain.ForeignCauses    // of the origin
+	Missing       [][2]eventstore.Position // the gaps of the log since the origin, whose events and copies are lost
 }
 
 // Member is one message in a lineage: the original, a copy or a correction.
@@ -85,6 +87,9 @@ func (q *Queries) Lineage(ctx context.Context, id eventstore.MessageID, f Lineag
 		}
 		return err
 	})
+	if err == nil {
+		l.Missing, err = q.MissingRanges(ctx, eventstore.Position(l.OriginID), math.MaxInt64)
+	}
 	if err == nil && f.PointFailures && len(streamed) > 0 && q.pool != nil { // an archive has no points
 		l.PointFailures, err = q.failedPointSteps(ctx, streamed)
 	}

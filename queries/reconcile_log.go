@@ -45,11 +45,16 @@ type liveEffectLog struct {
 	channels         map[eventstore.ChannelID]*channelIncarnation
 }
 
-func newLiveEffectLog(ctx context.Context, q *Queries, r positionRange, judged eventstore.Position) (l *liveEffectLog, err error) {
-	l = &liveEffectLog{q: q, positionRange: r, cutoff: judged, channels: map[eventstore.ChannelID]*channelIncarnation{}}
+func newLiveEffectLog(ctx context.Context, q *Queries, r positionRange, judged eventstore.Position) (*liveEffectLog, error) {
 	if err := errors.Join(q.checkRetained(ctx, r.low), q.checkGaps(ctx, r.low, r.high)); err != nil {
 		return nil, err
 	}
+	return newEffectLogAcrossGaps(ctx, q, r, judged)
+}
+
+// newEffectLogAcrossGaps reads the events that the log has of a range, even if some are missing.
+func newEffectLogAcrossGaps(ctx context.Context, q *Queries, r positionRange, judged eventstore.Position) (l *liveEffectLog, err error) {
+	l = &liveEffectLog{q: q, positionRange: r, cutoff: judged, channels: map[eventstore.ChannelID]*channelIncarnation{}}
 	if l.partitionRanges, err = q.partitionRanges(ctx, r); err != nil {
 		return nil, err
 	}

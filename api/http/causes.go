@@ -2,6 +2,7 @@ package httpapi
 
 import (
 	"errors"
+	"math"
 	"net/http"
 	"slices"
 
@@ -64,13 +65,19 @@ func (s *server) getFlow(c *call) error {
 	}
 	response.NextCursor, response.Truncated, response.Behind = c.cursorWithLogID(flow.Next), flow.Truncated, flow.Behind
 	var channels []string
+	oldest := id
 	for _, step := range response.Unfinished {
 		channels = append(channels, step.Channel)
 	}
 	for i := range flow.Messages {
 		m := &flow.Messages[i]
 		response.Messages, channels = append(response.Messages, flowMessageOf(m)), append(channels, m.Channel)
+		oldest = slices.Min(append([]eventstore.MessageID{oldest, m.OriginID}, m.CausedBy...))
 	}
+	if response.Missing, err = s.Queries.MissingRanges(c.ctx(), eventstore.Position(oldest), math.MaxInt64); err != nil {
+		return err
+	}
+	response.Truncated = response.Truncated || len(response.Missing) > 0
 	if err := s.authorizeAndAuditRead(c, id, channels...); err != nil {
 		return err
 	}

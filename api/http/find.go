@@ -26,7 +26,7 @@ func (s *server) findMessages(c *call) error {
 	}
 	filter := queries.FindFilter{
 		Text: wire.Text, RoutingKey: wire.RoutingKey, DedupID: wire.DedupID, Content: queries.Content{Headers: wire.Headers, Payload: wire.Payload},
-		From: wire.From, To: wire.To, BeforeID: wire.BeforeID, Limit: wire.Limit,
+		From: wire.From, To: wire.To, BeforeID: wire.BeforeID, Limit: wire.Limit, AcrossGaps: wire.AcrossGaps,
 	}
 	if wire.Since != nil {
 		filter.Since = *wire.Since
@@ -89,6 +89,7 @@ func (s *server) permittedChannels(c *call, need access.Right, text string) (ids
 func searchResultOf(f queries.Found) api.Found {
 	found := api.Found{
 		Messages: storedMessages(f.Messages, false), From: f.From, To: f.To, Searched: f.Searched, BeforeID: f.BeforeID, Complete: f.Complete,
+		Missing: f.Missing,
 	}
 	if !f.Since.IsZero() {
 		found.Since = utcOrNil(&f.Since)

@@ -32,7 +32,9 @@ func (s *server) getHistory(c *call) error {
 	if visible := s.visibleEvents(c, history.Events); len(visible) > 0 { // if none is visible, keep them all, so that the check below denies access
 		history.Events = visible
 	}
-	response := api.History{MessageID: id, OriginMessageID: history.OriginID, Events: eventsOf(history.Events), NextCursor: c.cursorWithLogID(next)}
+	response := api.History{
+		MessageID: id, OriginMessageID: history.OriginID, Events: eventsOf(history.Events), NextCursor: c.cursorWithLogID(next), Missing: history.Missing,
+	}
 	var channels []string
 	for i := range history.Events {
 		channels = append(channels, history.Events[i].Channel) // an event without a channel needs the right on all channels
@@ -105,6 +107,7 @@ func lineageOf(l *queries.Lineage) api.Lineage {
 		Messages:        make([]api.LineageMessage, len(l.Members)),
 		Truncated:       l.Truncated,
 		ForeignCauses:   l.ForeignCauses,
+		Missing:         l.Missing,
 	}
 	for i := range l.Members {
 		m := &l.Members[i]

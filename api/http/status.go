@@ -1,6 +1,7 @@
 package httpapi
 
 import (
+	"math"
 	"net/http"
 	"time"
 
@@ -141,7 +142,11 @@ func (s *server) verifyViews(c *call) error {
 	if err != nil {
 		return err
 	}
-	return c.respond(http.StatusOK, Verified(differences))
+	result := Verified(differences)
+	if result.Missing, err = s.Queries.MissingRanges(c.ctx(), 1, math.MaxInt64); err != nil {
+		return err
+	}
+	return c.respond(http.StatusOK, result)
 }
 
 // Verified builds the API response from the differences found between the queue views and the log.

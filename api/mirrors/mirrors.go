@@ -39,7 +39,7 @@ func (m *Mirrors) Run(ctx context.Context) error {
 			return m.Streams.Subscribe(ctx, request)
 		},
 		Follow: func(ctx context.Context, from eventstore.Position) (mirrors.Log, error) {
-			reader, err := m.Queries.ReadLog(ctx, queries.EventsFilter{From: from, Follow: true})
+			reader, err := m.Queries.FollowLog(ctx, from)
 			return logFollower{m, reader}, err
 		},
 	}

@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/stretchr/testify/require"
 
 	"leat/commands"
@@ -142,18 +143,23 @@ func TestErasureAroundADamagedFileOfAClosedArchive(t *testing.T) {
 
 // restored restores the archive into a new database, whose broker archives to a new directory.
 func (s *tiers) restored(config archive.RestoreConfig) (*tiers, archive.Restored) {
+	pool := dbtest.NewYoung(s.T)
+	result := s.restoreInto(pool, config)
+	next := &tiers{T: s.T}
+	next.start(pool, s.TempDir())
+	return next, result
+}
+
+func (s *tiers) restoreInto(pool *pgxpool.Pool, config archive.RestoreConfig) archive.Restored {
 	config.Dir = s.dir
 	restore, err := archive.NewRestore(s.Context(), config)
 	require.NoError(s, err)
-	pool := dbtest.NewYoung(s.T)
 	result, err := restore.Run(s.Context(), pool, func(ctx context.Context) error {
 		_, err := projections.New(pool, slog.New(slog.DiscardHandler)).Rebuild(ctx, time.Hour)
 		return err
 	})
 	require.NoError(s, err)
-	next := &tiers{T: s.T}
-	next.start(pool, s.TempDir())
-	return next, result
+	return result
 }
 
 func (s *tiers) text(sql string) (text string) {

@@ -239,11 +239,16 @@ func (d *doctor) checkDatabase(ctx context.Context) {
 	// MaxInt64 disables the check for long-open transactions, which the alert rules already report.
 	faults, err := d.queries.Examine(ctx, int(d.pool.Config().MaxConns)+pgsession.BesidePool, math.MaxInt64)
 	guarantee, failed := d.queries.Guarantee(ctx)
-	if err = errors.Join(err, failed); err != nil {
+	gaps, unread := d.queries.MissingRanges(ctx, 1, math.MaxInt64)
+	if err = errors.Join(err, failed, unread); err != nil {
 		d.fail("database", "", "%v", err)
 		return
 	}
 	details := map[string]string{"durability": guarantee}
+	for _, gap := range gaps { // any other gap is a fault, and then no details are shown
+		details["partitions"] = strings.TrimPrefix(fmt.Sprintf("%s; positions %d to %d are missing, because a restore has skipped their damaged file",
+			details["partitions"], gap[0], gap[1]), "; ")
+	}
 	for _, name := range queries.Examined {
 		found := d.reportAlerts(name)
 		for _, f := range faults {

@@ -52,6 +52,9 @@ type tour struct {
 	moments  []string       // points in time to query, one from each run of history.sql
 	round    int
 
+	// mayFail reports whether a request may fail with this response; nil if none may.
+	mayFail func(response string) bool
+
 	headers   http.Header
 	responses []string
 }
@@ -74,6 +77,12 @@ const tourPartitionsSQL = `create or replace function leat_core.partition_size()
 // query plans at random moments.
 func startTour(t *testing.T, allowed map[string][]string) *tour {
 	t.Helper()
+	return startTourAfter(t, allowed, func(*tour) {})
+}
+
+// startTourAfter lets prepare fill the database before the broker starts.
+func startTourAfter(t *testing.T, allowed map[string][]string, prepare func(*tour)) *tour {
+	t.Helper()
 	server := dbtest.Cluster(t, map[string]string{"fsync": "off", "full_page_writes": "off", "autovacuum": "off"})
 	r := &tour{
 		T: t, allowed: allowed, meter: &meter{rehearsed: map[rehearsal]bool{}, costs: costs{}},
@@ -83,6 +92,7 @@ func startTour(t *testing.T, allowed map[string][]string) *tour {
 	t.Cleanup(r.web.CloseIdleConnections)
 	r.setUp(tourClockSQL)
 	r.setUp(tourPartitionsSQL)
+	prepare(r)
 	r.target = r.listen().Addr().String()
 	key, err := evidence.NewKey("tour")
 	require.NoError(t, err)
@@ -465,7 +475,8 @@ func (t *tour) request(method, path, body string, status int) string {
 	defer response.Body.Close()
 	text, err := io.ReadAll(response.Body)
 	require.NoError(t, err)
-	if response.StatusCode != status && (status != 0 || response.StatusCode/100 != 2) {
+	failed := response.StatusCode != status && (status != 0 || response.StatusCode/100 != 2)
+	if failed && (t.mayFail == nil || !t.mayFail(string(text))) {
 		t.Errorf("%s %s: %d %s", method, path, response.StatusCode, text)
 	}
 	t.responses = append(t.responses, string(text))

@@ -826,6 +826,8 @@ class FailureList(TypedDict):
 FindRequest = TypedDict(
     "FindRequest",
     {
+        # search on where positions are missing from the log, instead of events_gone; implied without since and from
+        "acrossGaps": "NotRequired[bool]",
         # beforeId of the response before: leaves out the messages of the event at the position to that it had
         "beforeId": "NotRequired[int]",
         # pattern of the names of channels where the messages were published or copied, and which may be deleted: words with dots between them, where * is one word and # is any number of words; default: all channels that you may read
@@ -868,6 +870,8 @@ class Flow(TypedDict):
     messageId: int
     messages: list[FlowMessage]
     """in the order of their ids; the first page has the message and those nearest to it"""
+    missing: NotRequired[list[list[int] | None]]
+    """first and last positions of the gaps of the log that may have had messages of the flow"""
     nextCursor: NotRequired[str]
     """absent on the last page; a page before that may be short or empty"""
     outcome: NotRequired[Literal["finished", "failed", "pending"]]
@@ -875,7 +879,7 @@ class Flow(TypedDict):
     summary: NotRequired[str]
     """only with wait: human-readable; names a message that has failed, with its error, or one that is pending"""
     truncated: bool
-    """messages may be missing from all pages, because the flow exceeds a limit, or the projection causes is far behind"""
+    """messages may be missing from all pages, because the flow exceeds a limit, the projection causes is far behind, or the log has a gap"""
     unfinished: NotRequired[list[FlowStep]]
     """only with wait: up to 100 steps, first the failed ones, then the pending ones, then the delayed ones"""
 
@@ -958,6 +962,8 @@ Found = TypedDict(
         "from": "int",
         # the newest first, with excerpts instead of payloads
         "messages": "list[StoredMessage]",
+        # first and last positions of the gaps of the log in the range. Their messages are lost, and cannot be found
+        "missing": "NotRequired[list[list[int] | None]]",
         # the log is searched from the position to down to this one
         "searched": "int",
         # beginning of the search, if it is a time
@@ -993,6 +999,8 @@ class History(TypedDict):
     lineage: NotRequired[Lineage]
     """the family of the message; only on the first page"""
     messageId: int
+    missing: NotRequired[list[list[int] | None]]
+    """first and last positions of the gaps of the log since the message was created. Events in them are not shown"""
     nextCursor: NotRequired[str]
     """absent on the last page"""
     originMessageId: int
@@ -1031,10 +1039,12 @@ class KeyCircuit(TypedDict):
 KeyGap = TypedDict(
     "KeyGap",
     {
-        # retention: the stream has trimmed the messages, so the history is incomplete; erasure: they were erased; restore: a restore to an earlier point has undone them
+        # retention: the stream has trimmed or lost the messages, so the history is incomplete; erasure: they were erased; restore: a restore to an earlier point has undone them
         "cause": "Literal[\"retention\", \"erasure\", \"restore\"]",
         # lowest version of the gap
         "from": "int",
+        # with the cause retention: the messages were not trimmed, but were in a gap of the log, as after a restore without a damaged file
+        "lost": "NotRequired[bool]",
         # highest version of the gap
         "to": "int",
     },
@@ -1120,6 +1130,8 @@ class Lineage(TypedDict):
     messageId: int
     messages: list[LineageMessage]
     """the origin and its copies as a tree, depth first; copies of one message are in the order of their ids"""
+    missing: NotRequired[list[list[int] | None]]
+    """first and last positions of the gaps of the log since the origin was published. Events and copies in them are not shown"""
     originMessageId: int
     pointFailures: NotRequired[list[FlowStep]]
     """only from GET /v1/messages/{id}/lineage: up to 100 replication points that are retrying one of the messages, have parked it, or have stopped at or before it"""
@@ -2956,6 +2968,8 @@ class VHostSpec(TypedDict):
 class VerifyResult(TypedDict):
     differences: list[Difference]
     equal: bool
+    missing: NotRequired[list[list[int] | None]]
+    """first and last positions of the gaps of the log. A gap that a restore has skipped is no difference"""
 
 
 class WaitingMessage(TypedDict):

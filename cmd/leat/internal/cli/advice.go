@@ -101,6 +101,8 @@ func (c *cli) adviceFor(cmd *cobra.Command, p *api.Problem) string {
 		return "leat log --archive with --kind channel.declared lists its channels"
 	case p.Code == eventstore.MessageNotFound && command == "trace" && cmd.Flags().Changed("archive"):
 		return "leat find --archive shows the ids of its messages; without --archive, the broker has the newer ones"
+	case p.Code == eventstore.EventsGone && strings.Contains(p.Detail, "are missing from the log") && cmd.Flags().Lookup("across-gaps") != nil:
+		return "--across-gaps reads the rest"
 	case p.Code == eventstore.NotFound && strings.HasPrefix(p.Detail, "No consumer "):
 		return shellCommand("leat consumers", first) + " lists their names"
 	case p.Code == eventstore.ChannelConflict && flag != nil && strings.HasPrefix(field, "policy."):

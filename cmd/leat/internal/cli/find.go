@@ -42,6 +42,7 @@ func findCommand(c *cli) *cobra.Command {
 	flags.Int64Var(&from, "from", 0, "first position of the log to search")
 	flags.Int64Var(&to, "to", 0, "last position of the log to search")
 	flags.Int64Var((*int64)(&request.BeforeID), "before-id", 0, "with --to: continue a search that reached its limit within a batch of copies")
+	flags.BoolVar(&request.AcrossGaps, "across-gaps", false, "with --since or --from: search on where positions are missing from the log")
 	flags.IntVarP(&request.Limit, "limit", "n", 20, "show at most this many messages, 1 to 1000")
 	cmd.RunE = c.withBrokerOrArchive(cmd, func(c *call) error {
 		if err := checkPositive(cmd, "from", "to", "before-id", "limit"); err != nil {
@@ -80,12 +81,22 @@ func (c *call) find(request api.FindRequest) error {
 	if c.machineReadable {
 		err = c.show(found, nil)
 	} else {
-		err = c.show(found, func(t *table) { t.row(searchedRangeText(found)) })
+		err = c.show(found, func(t *table) {
+			t.row(searchedRangeText(found))
+			missingRows(t, found.Missing, "their messages cannot be found")
+		})
 	}
 	if err == nil && len(found.Messages) == 0 {
 		err = errNoMessageFound
 	}
 	return err
+}
+
+// missingRows names the gaps of the log that may have changed a result.
+func missingRows(t *table, gaps [][2]eventstore.Position, consequence string) {
+	for _, gap := range gaps {
+		t.row(fmt.Sprintf("positions %d to %d are missing from the log: %s", gap[0], gap[1], consequence))
+	}
 }
 
 func foundMessageText(m api.StoredMessage) string {

@@ -57,6 +57,9 @@ func streamKeyShowCommand(c *cli) *cobra.Command {
 				t.row(m.Version, m.Offset, m.MessageID, m.PublishedAt, payloadPreview(m.Content), headersText(m.Content))
 			}
 			for _, gap := range page.Gaps {
+				if gap.Lost {
+					gap.Cause = "lost in a gap of the log"
+				}
 				t.row(fmt.Sprintf("versions %d to %d are missing: %s", gap.From, gap.To, gap.Cause))
 			}
 			t.row(fmt.Sprintf("the key is at version %d", page.Version))

@@ -25,7 +25,7 @@ type logFlags struct {
 	limit                               int
 	cursor                              string
 	reverse, follow                     bool
-	includeKept                         bool
+	includeKept, acrossGaps             bool
 }
 
 func logCommand(c *cli) *cobra.Command {
@@ -55,6 +55,7 @@ func logCommand(c *cli) *cobra.Command {
 	flags.IntVarP(&f.limit, "limit", "n", 0, "print at most this many events (default: all)")
 	flags.BoolVarP(&f.reverse, "reverse", "r", false, "print the last event first")
 	flags.BoolVar(&f.includeKept, "kept", false, "include the events that retention has kept before the beginning of the log")
+	flags.BoolVar(&f.acrossGaps, "across-gaps", false, "read on where positions are missing from the log, as after a restore with --skip-damaged")
 	flags.BoolVarP(&f.follow, "follow", "f", false, "then print new events as they are appended")
 	flags.StringVar(&f.cursor, "cursor", "", "continue after an earlier response")
 	dir := flags.String("archive", "", "read the archive in this directory, or at s3://bucket/prefix, instead of the broker's log")
@@ -97,6 +98,7 @@ func (f *logFlags) filter(cmd *cobra.Command) (client.EventsFilter, error) {
 		Since: f.since.Time, Until: f.until.Time,
 		Channel: f.channel, Kinds: kinds, MessageID: eventstore.MessageID(f.messageID), Actor: f.actor,
 		RoutingKey: flagIfSet(cmd, "key", &f.routingKey), DedupID: f.dedupID, Backwards: f.reverse, Follow: f.follow, Kept: f.includeKept, Cursor: f.cursor, Limit: f.limit,
+		AcrossGaps: f.acrossGaps,
 	}, nil
 }
 

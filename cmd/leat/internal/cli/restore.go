@@ -26,11 +26,13 @@ func restoreCommand(c *cli) *cobra.Command {
 			"queues, dead letters, streams and points. Repeat the command to resume after an interruption.\n" +
 			"It lists the credentials that have to be set again.\n\n" +
 			"With --skip-damaged, the events of a damaged file become a gap in the log:\n\n" +
-			"  - Queries that reach into it fail with events_gone, and leat verify and leat doctor report it.\n" +
+			"  - Queries that need its events fail with events_gone. Find, trace, verify and doctor go on, and name the gap.\n" +
 			"  - Messages published in it are lost, with their later copies in queues. Messages acked in it are redelivered.\n" +
 			"  - Users deleted in it return, and channels declared in it get default policies. Apply your configuration again.\n" +
 			"  - A stream that has lost messages begins after the gap, and consumers that were behind get offset_gone.\n" +
-			"  - If the gap has the only record of the log ID, the restored log gets a new one.\n" +
+			"  - Entities keep their other messages. One that lacks a version between them fails to update with history_trimmed.\n" +
+			"    One whose last messages were in the gap is back at an earlier version, without any sign.\n" +
+			"  - The log keeps its ID, unless the command says otherwise.\n" +
 			"  - Later events get new seals, so the original's later checkpoints no longer verify. Start a new archive.",
 		Example: `  leat restore --archive /backup/leat --data restored
   leat restore --archive /backup/leat --database-url postgres://db/leat --until 2026-01-01T00:00:00Z`,

@@ -158,6 +158,7 @@ func lineageTable(t *table, family api.Lineage) {
 			t.row(fmt.Sprintf("there are more copies: leat trace %d --cursor %s", m.MessageID, m.NextCopies))
 		}
 	}
+	missingRows(t, family.Missing, "events and copies in them are not shown")
 	foreignCausesRow(t, family.OriginMessageID, family.ForeignCauses)
 	for _, step := range family.PointFailures {
 		t.row(fmt.Sprintf("point %s of %s has not processed message %d: %s", step.Point, step.Channel, step.MessageID, terminalSafe(step.Error)))

@@ -24,6 +24,9 @@ func (c *call) readFlow(id eventstore.MessageID, f client.FlowFilter) (api.Flow,
 		}
 		flow.Messages, flow.NextCursor = append(flow.Messages, page.Messages...), page.NextCursor
 		flow.Truncated, flow.Behind = flow.Truncated || page.Truncated, cmp.Or(flow.Behind, page.Behind)
+		if len(page.Missing) > len(flow.Missing) { // each page lists the gaps from its oldest message on
+			flow.Missing = page.Missing
+		}
 		if f.Cursor, f.Limit = page.NextCursor, f.Limit-len(page.Messages); f.Cursor == "" || f.Limit <= 0 {
 			slices.SortFunc(flow.Messages, func(a, b api.FlowMessage) int { return cmp.Compare(a.MessageID, b.MessageID) })
 			return flow, nil
@@ -62,9 +65,10 @@ func (c *call) showFlow(id eventstore.MessageID, f client.FlowFilter, wait time.
 		if flow.NextCursor != "" {
 			t.row("there are more distant messages: run the command again with --cursor " + flow.NextCursor)
 		}
+		missingRows(t, flow.Missing, "the flow may have had more messages")
 		if flow.Behind != "" {
 			t.row("the newest messages of the flow may be missing: " + lagExplanations[flow.Behind])
-		} else if flow.Truncated {
+		} else if flow.Truncated && flow.Missing == nil {
 			t.row("the flow is too large to follow to all its ends: trace one of its outer messages")
 		}
 	}), failure)

@@ -20,7 +20,7 @@ func verifyCommand(c *cli) *cobra.Command {
 			"--proof and --archive need no broker and no database.\n" +
 			"Exit code 3: the verification has failed. Exit code 4: there are no seals (leat serve --seal makes them).\n\n" +
 			"The comparison of read models leaves out mirror positions, latencies, the totals behind metrics, statistics\n" +
-			"after retention or a skipped event, and the catalog while the log has gaps.",
+			"after retention or a skipped event, and the catalog after a partition was dropped by hand.",
 		Example: `  leat verify
   leat verify --chain --expect 5e0c8c…
   leat verify --chain --key leat.pub --checkpoint january.txt
@@ -129,6 +129,7 @@ func verifyViews(ctx context.Context, k databaseMaintainer, p printer, fromCheck
 }
 
 func differenceRows(t *table, result api.VerifyResult) {
+	missingRows(t, result.Missing, "a rebuild cannot bring them back")
 	if result.Equal {
 		t.row("the queue views match the log")
 		return

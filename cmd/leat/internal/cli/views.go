@@ -3,6 +3,7 @@ package cli
 import (
 	"context"
 	"log/slog"
+	"math"
 	"os"
 	"time"
 
@@ -51,7 +52,11 @@ type directMaintainer struct {
 // Verify compares the log with the live views.
 func (d directMaintainer) Verify(ctx context.Context, fromCheckpoint bool, limit int) (api.VerifyResult, error) {
 	differences, err := d.views.Verify(ctx, fromCheckpoint, limit)
-	return httpapi.Verified(differences), eventstore.FromPg(err)
+	result := httpapi.Verified(differences)
+	if err == nil {
+		result.Missing, err = queries.New(d.pool).MissingRanges(ctx, 1, math.MaxInt64)
+	}
+	return result, eventstore.FromPg(err)
 }
 
 // Rebuild fills the live views from the log.
