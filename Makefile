@@ -36,6 +36,9 @@ endif
 torture: TIME ?= 10m
 SEED ?= 0
 
+# What make torture runs on: a single PostgreSQL, or patroni.
+STACK ?=
+
 # How many partitions the logs of make test-hostile begin with.
 PARTITIONS ?= 4
 
@@ -208,8 +211,9 @@ test-network: ## test the clients behind a proxy that delays, goes silent and cu
 	LEAT_FAULTS=$(SEED) .ci/clients
 
 .PHONY: torture
-torture: postgres ## load brokers, break everything at random, check every response: make torture TIME=1h SEED=7
-	$(RACE_TEST) -count=1 -timeout=0 -v -run '^TestTorture$$' $(SYSTEM) -torture.time=$(TIME) -torture.seed=$(SEED)
+torture: postgres ## load brokers, break everything at random, check every response: make torture TIME=1h SEED=7 STACK=patroni
+	$(if $(filter patroni,$(STACK)),@.ci/patroni)
+	$(RACE_TEST) -count=1 -timeout=0 -v -run '^TestTorture$$' $(SYSTEM) -torture.time=$(TIME) -torture.seed=$(SEED) -torture.stack=$(STACK)
 
 .PHONY: soak
 soak: postgres ## run a broker under steady load, and compare the end of the run with its start: make soak TIME=6h RATE=1000

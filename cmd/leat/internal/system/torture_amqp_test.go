@@ -68,7 +68,7 @@ func (p *publisher) byAMQP(ctx context.Context) {
 func (t *torture) consumeAMQP(ctx context.Context, queue string, r *rand.Rand) {
 	conn, ch, err := t.dialAMQP(r)
 	if err != nil {
-		pauseFor(ctx, 20*time.Millisecond)
+		t.pause(ctx, 20*time.Millisecond)
 		return
 	}
 	defer func() { _ = conn.CloseDeadline(time.Now().Add(time.Second)) }()

@@ -22,10 +22,11 @@ type publication struct {
 	name         string // the payload, which identifies the message
 	channel, key string
 	outcome      outcome
-	id           int64 // message id from the publish response; 0 if there was none
-	offset       int64 // offset from the publish response; -1 outside of streams
-	logged       int64 // position of its event; 0 if there is none
-	erased       bool  // an erasure of it was requested
+	id           int64  // message id from the publish response; 0 if there was none
+	offset       int64  // offset from the publish response; -1 outside of streams
+	logged       int64  // position of its event; 0 if there is none
+	erased       bool   // an erasure of it was requested
+	acks         string // the receipt that its transaction acks; empty for a plain publish
 }
 
 type outcome int
@@ -166,6 +167,7 @@ func (t *torture) check() {
 	}
 	l.finish()
 	l.deliveriesOnRecord()
+	l.transactionsAreAtomic()
 }
 
 // logged is a message as the log has it.
@@ -215,6 +217,11 @@ func (l *logCheck) take(e api.Event) {
 	case eventstore.MessageCopied:
 		l.copied(e)
 	case eventstore.MessageRouted, eventstore.MessageErased, eventstore.CircuitOpened, eventstore.CircuitClosed:
+	case eventstore.MessageAltered:
+		if !strings.Contains(string(e.Data), `"snoozed"`) {
+			l.violation(0, "nobody asked for the %s at %d", kind, e.Position)
+		}
+		l.count("snoozes", 1)
 	default:
 		if _, known := after[kind]; known {
 			l.changed(kind, e)
@@ -386,8 +393,12 @@ func (l *logCheck) finish() {
 			l.violation(id, "receipt %s was answered as %s, and the log says %q", receipt, f, logged)
 		}
 	}
-	l.Logf("%d messages stored, %d refused, %d unanswered; %d receipts, %d settled by a poller",
-		counts[outcomeStored], counts[outcomeRefused], counts[outcomeUnclear], len(l.responses.receipts), len(l.responses.fates))
+	l.count("publishes confirmed", counts[outcomeStored])
+	l.count("publishes refused", counts[outcomeRefused])
+	l.count("publishes without a clear response", counts[outcomeUnclear])
+	l.count("messages erased", len(l.responses.erased))
+	l.count("receipts that consumers got", len(l.responses.receipts))
+	l.count("settlements confirmed to pollers", len(l.responses.fates))
 }
 
 // deliveriesOnRecord checks that the log has each delivery that a consumer saw.

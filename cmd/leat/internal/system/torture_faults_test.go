@@ -27,11 +27,13 @@ type fault struct {
 	do   func(t *torture, r *rand.Rand)
 }
 
+const killPostgresFault = "kill PostgreSQL"
+
 var tortureFaults = []fault{
 	{"kill a broker", func(t *torture, r *rand.Rand) { t.brokers[r.IntN(len(t.brokers))].end(syscall.SIGKILL) }},
 	{"stop a broker properly", func(t *torture, r *rand.Rand) { t.brokers[r.IntN(len(t.brokers))].end(syscall.SIGTERM) }},
 	{"freeze a broker", func(t *torture, r *rand.Rand) { t.freezeBroker(r, 2*aWhile(r)) }},
-	{"kill PostgreSQL", (*torture).killPostgres},
+	{killPostgresFault, (*torture).killPostgres},
 	{"freeze sessions of PostgreSQL", (*torture).freezeSessions},
 	{"terminate sessions of PostgreSQL", (*torture).terminateSessions},
 	{"cut the connections to PostgreSQL", func(t *torture, _ *rand.Rand) { t.database.Cut() }},
@@ -68,9 +70,7 @@ func (t *torture) breakThings() {
 		r := t.random(fmt.Sprint("fault ", i))
 		breakers.Go(func() {
 			for f := range next {
-				t.note(f.name + " begins")
-				f.do(t, r)
-				t.note(f.name + " is over")
+				t.inject(f.name, func() { f.do(t, r) })
 				pauseFor(t.Context(), rand.N(time.Second))
 				if *tortureTime > 0 && r.IntN(2) == 0 {
 					t.awaitTraffic()
@@ -84,6 +84,14 @@ func (t *torture) breakThings() {
 	}
 	close(next)
 	breakers.Wait()
+}
+
+// inject runs a fault, and records it.
+func (t *torture) inject(name string, do func()) {
+	t.note(name + " begins")
+	do()
+	t.note(name + " is over")
+	t.count(faultPrefix+name, 1)
 }
 
 // awaitTraffic gives the brokers a limited time to deliver again. On a slow machine, faults would otherwise mostly hit
@@ -207,6 +215,8 @@ type node struct {
 	way  *dbtest.Proxy // forwards to the broker's current HTTP port
 	amqp *dbtest.Proxy // forwards to the broker's current AMQP port
 
+	held sync.Mutex // locked by a fault that keeps the broker from starting again
+
 	mu      sync.Mutex
 	process *process
 }
@@ -228,10 +238,16 @@ func newNode(t *testing.T, database string, flags ...string) *node {
 			}
 			<-b.process.Done // a fault ended it
 			pauseFor(ctx, 200*time.Millisecond)
+			b.held.Lock()
+			if ctx.Err() != nil {
+				b.held.Unlock()
+				return
+			}
 			next := startProcess(t, args...)
 			b.mu.Lock()
 			b.process = next
 			b.mu.Unlock()
+			b.held.Unlock()
 		}
 	})
 	t.Cleanup(func() {

@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"net/http"
+	"slices"
 	"sync"
 	"time"
 
@@ -47,7 +48,7 @@ func (t *torture) publishers(ctx context.Context, running *sync.WaitGroup) {
 		running.Go(func() {
 			for ctx.Err() == nil {
 				p.publish(ctx)
-				pauseFor(ctx, time.Duration(p.r.Int64N(int64(30*time.Millisecond))))
+				p.pause(ctx, time.Duration(p.r.Int64N(int64(30*time.Millisecond))))
 			}
 		})
 	}
@@ -106,7 +107,7 @@ func (p *publisher) publish(ctx context.Context) {
 			p.violation(0, "a publish to %s is refused for ever: %v", channel, err)
 			return
 		}
-		pauseFor(p.Context(), 20*time.Millisecond)
+		p.pause(p.Context(), 20*time.Millisecond)
 	}
 }
 
@@ -177,12 +178,12 @@ func (t *torture) erase(ctx context.Context) {
 		if ids := t.responses.erasable(); ids != nil {
 			t.eraseAll(ids, r)
 		}
-		pauseFor(ctx, time.Duration(r.Int64N(int64(500*time.Millisecond))))
+		t.pause(ctx, time.Duration(r.Int64N(int64(500*time.Millisecond))))
 	}
 }
 
 func (t *torture) eraseAll(ids []eventstore.MessageID, r *rand.Rand) {
-	for began := time.Now(); t.Context().Err() == nil; pauseFor(t.Context(), 20*time.Millisecond) {
+	for began := time.Now(); t.Context().Err() == nil; t.pause(t.Context(), 20*time.Millisecond) {
 		_, err := bounded(t.Context(), func(ctx context.Context) (api.Erasure, error) {
 			return t.any(r).Erase(ctx, api.EraseRequest{MessageIDs: ids}, nil)
 		})
@@ -264,7 +265,7 @@ func (t *torture) poll(ctx context.Context, queue string, r *rand.Rand) {
 	if err != nil {
 		if ctx.Err() == nil {
 			t.refused(err)
-			pauseFor(ctx, 20*time.Millisecond)
+			t.pause(ctx, 20*time.Millisecond)
 		}
 		return
 	}
@@ -274,26 +275,50 @@ func (t *torture) poll(ctx context.Context, queue string, r *rand.Rand) {
 		f := t.fate(r)
 		receipts[f] = append(receipts[f], d.Receipt)
 	}
-	for f, list := range receipts {
-		// After a lost response, retry at another broker.
-		for range 3 {
-			result, err := bounded(t.Context(), func(ctx context.Context) (api.SettleResult, error) {
-				return settle(ctx, t.any(r), queue, f, list)
-			})
-			if err == nil {
-				t.responses.settled(f, list, result)
-				break
-			}
-			t.refused(err)
+	// One time in three, each message is settled by a call of its own, so that the brokers have concurrent calls to group.
+	var settling sync.WaitGroup
+	size := []int{1, most, most}[r.IntN(3)]
+	for f, all := range receipts {
+		for list := range slices.Chunk(all, size) {
+			r := branch(r)
+			settling.Go(func() { t.settle(queue, f, list, r) })
 		}
+	}
+	settling.Wait()
+}
+
+// settle gives messages their fate. While there are faults, half of the single acks are transactions, and so are the stale
+// acks that follow half of the single releases and retries.
+func (t *torture) settle(queue string, f fate, receipts []string, r *rand.Rand) {
+	transacts := len(receipts) == 1 && !t.isCalm() && r.IntN(2) == 0
+	if transacts && f == acked {
+		t.transact(queue, receipts[0], r)
+		return
+	}
+	snooze := time.Duration(r.IntN(2)) * aWhile(r) / 10
+	for range 3 { // after a lost response, retry at another broker
+		result, err := bounded(t.Context(), func(ctx context.Context) (api.SettleResult, error) {
+			return settle(ctx, t.any(r), queue, f, snooze, receipts)
+		})
+		if err == nil {
+			t.responses.settled(f, receipts, result)
+			break
+		}
+		t.refused(err)
+	}
+	if transacts && (f == released || f == retried) {
+		t.transact(queue, receipts[0], r)
 	}
 }
 
-func settle(ctx context.Context, c *client.Client, queue string, f fate, receipts []string) (api.SettleResult, error) {
+func settle(ctx context.Context, c *client.Client, queue string, f fate, snooze time.Duration, receipts []string) (api.SettleResult, error) {
 	switch f {
 	case acked:
 		return c.Ack(ctx, queue, receipts...)
 	case released:
+		if snooze > 0 {
+			return c.Snooze(ctx, queue, snooze, receipts...)
+		}
 		return c.Release(ctx, queue, receipts...)
 	case forgotten:
 		return api.SettleResult{}, nil
@@ -330,7 +355,7 @@ func (t *torture) push(ctx context.Context, queue string, r *rand.Rand) {
 		case discarded:
 			return client.Discard(errors.New("chosen"))
 		case released:
-			return client.ErrRelease
+			return []error{client.ErrRelease, client.Snooze(aWhile(r) / 10)}[r.IntN(2)]
 		default:
 			return nil
 		}

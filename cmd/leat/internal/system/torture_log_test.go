@@ -32,7 +32,7 @@ func eventIdentity(e api.Event) string {
 func (t *torture) followLog(ctx context.Context, running *sync.WaitGroup) *logFollower {
 	f, r := &logFollower{torture: t}, t.random("log")
 	running.Go(func() {
-		for ; ctx.Err() == nil; pauseFor(ctx, 20*time.Millisecond) {
+		for ; ctx.Err() == nil; t.pause(ctx, 20*time.Millisecond) {
 			f.follow(ctx, t.any(r))
 		}
 	})
@@ -78,5 +78,5 @@ func (f *logFollower) check() {
 	if len(left) > 0 {
 		f.violation(0, "the follower of the log saw %s, beyond the end of the log", left[0])
 	}
-	f.Logf("%d events followed", len(f.seen))
+	f.count("events followed in the log", len(f.seen))
 }

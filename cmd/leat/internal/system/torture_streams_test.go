@@ -42,6 +42,7 @@ func (t *torture) startTail(running *sync.WaitGroup) *tailing {
 		defer close(l.ended)
 		r := t.random("tail")
 		for l.one(50*time.Millisecond + time.Duration(r.Int64N(int64(2*time.Second)))) {
+			t.pause(t.Context(), 20*time.Millisecond)
 		}
 	})
 	return l
@@ -102,7 +103,7 @@ func (l *tailing) committed() (next int64, ok bool) {
 				return append(offsets, -1)[0], true
 			}
 		}
-		pauseFor(l.Context(), 10*time.Millisecond)
+		l.pause(l.Context(), 10*time.Millisecond)
 	}
 	return 0, false
 }
@@ -170,7 +171,8 @@ func (l *tailing) check() {
 	if next != int64(len(l.responses.stream)) {
 		l.violation(0, "the tail printed the offsets up to %d of %d", next, len(l.responses.stream))
 	}
-	l.Logf("%d messages of the stream, %d lives of its reader", next, len(l.lives))
+	l.count("messages read from the stream", int(next))
+	l.count("starts of the stream's reader", len(l.lives))
 }
 
 // group is the members of a consumer group, which come and go.

@@ -26,8 +26,12 @@ import (
 )
 
 var (
-	tortureSeed = flag.Uint64("torture.seed", 0, "of the random choices of TestTorture; 0 draws one, and CI uses 1")
-	tortureTime = flag.Duration("torture.time", 0, "how long TestTorture begins new rounds; 0 is one short round")
+	tortureSeed  = flag.Uint64("torture.seed", 0, "of the random choices of TestTorture; 0 draws one, and CI uses 1")
+	tortureTime  = flag.Duration("torture.time", 0, "how long TestTorture begins new rounds; 0 is one short round")
+	tortureStack = flag.String("torture.stack", "", "patroni runs TestTorture on Patroni, etcd and HAProxy instead of a single PostgreSQL")
+
+	// tortureTotals adds up the rounds of TestTorture.
+	tortureTotals summary
 )
 
 // torture is one round of the fault-injection test: brokers on one PostgreSQL, clients that load them, faults, and a
@@ -38,7 +42,7 @@ var (
 // torture_load_test.go publishes and consumes, torture_streams_test.go reads the stream, torture_topology_test.go
 // declares, binds and deletes, torture_log_test.go follows the log, torture_faults_test.go injects the faults, and
 // torture_check_test.go checks all responses against the log. Every fourth round adds a second database
-// (torture_databases_test.go).
+// (torture_databases_test.go). torture_patroni_test.go has the rounds on Patroni.
 type torture struct {
 	*testing.T
 	seed     uint64
@@ -49,6 +53,8 @@ type torture struct {
 	brokers  []*node
 	clients  []*client.Client // one for each broker
 
+	summary
+	pace      int // stretches the pauses of the clients, for a lighter load
 	responses responses
 	calm      chan struct{} // closed when the faults are over: consumers ack everything from then on
 
@@ -77,14 +83,23 @@ func TestTorture(t *testing.T) {
 	case seed == 0:
 		seed = 1
 	}
+	require.Contains(t, []string{"", "patroni"}, *tortureStack, "STACK is patroni, or empty for a single PostgreSQL")
+	title, began := fmt.Sprintf("make torture STACK=%s TIME=%v SEED=%d", *tortureStack, *tortureTime, seed), time.Now()
+	defer func() {
+		tortureTotals.print(t.Output(), fmt.Sprintf("%s ran for %v:", title, time.Since(began).Round(time.Second)))
+	}()
 	for first := true; first || time.Now().Before(until); first = false {
 		name := fmt.Sprintf("SEED=%d", seed)
-		fmt.Fprintf(t.Output(), "make torture %s\n", name)
+		fmt.Fprintf(t.Output(), "make torture STACK=%s %s\n", *tortureStack, name)
 		if !t.Run(name, func(t *testing.T) {
 			defer time.AfterFunc(roundWithin, func() {
 				debug.SetTraceback("all")
 				panic("the round " + name + " hangs")
 			}).Stop()
+			if *tortureStack != "" {
+				torturePatroni(t, seed)
+				return
+			}
 			passed := t.Run("faults", func(t *testing.T) {
 				h := newTorture(t, seed, randomServer(t, seed))
 				if seed%4 == 2 {
@@ -104,39 +119,57 @@ func TestTorture(t *testing.T) {
 }
 
 // newTorture starts brokers against a PostgreSQL server, which may have a standby. The first broker is given both
-// servers' addresses, and the others a single endpoint that forwards to the primary. With an odd seed, the database
-// starts with a long log and old backlogs.
+// servers' addresses, and the others a single endpoint that forwards to the primary.
 func newTorture(t *testing.T, seed uint64, servers ...*pgserver.Server) *torture {
 	t.Helper()
-	h := &torture{T: t, seed: seed, calm: make(chan struct{}), responses: newResponses(), postgres: servers[0]}
-	both := eitherOf(t, servers...)
-	config, err := pgsession.Parse(both)
+	both, first := eitherOf(t, servers...), ""
+	h := connectTorture(t, seed, both)
+	if h.postgres = servers[0]; len(servers) > 1 {
+		h.standby, first = servers[1], both
+	}
+	network, address := addressOf(t, h.postgres)
+	h.startBrokers(first, network, address)
+	return h
+}
+
+// connectTorture begins a round on a database.
+func connectTorture(t *testing.T, seed uint64, url string) *torture {
+	t.Helper()
+	h := &torture{T: t, seed: seed, pace: 1, calm: make(chan struct{}), responses: newResponses()}
+	config, err := pgsession.Parse(url)
 	require.NoError(t, err)
 	h.pool, err = pgxpool.NewWithConfig(t.Context(), config.Pool)
 	require.NoError(t, err)
 	t.Cleanup(h.pool.Close)
-	if seed%2 == 1 {
-		dbtest.Age(t, h.pool, dbtest.Rounds(8, 100))
+	if strings.HasPrefix(t.Name(), "TestTorture/") {
+		t.Cleanup(func() { tortureTotals.add(&h.summary) })
 	}
-	network, address := addressOf(t, h.postgres)
-	h.database = dbtest.NewProxy(t, network, address)
-	server := h.pool.Config().ConnConfig
-	endpoint := fmt.Sprintf("postgres://%s@%s/%s?sslmode=disable", server.User, h.database.Addr(), server.Database)
+	return h
+}
+
+// startBrokers starts the brokers, which reach the database at this address through a proxy. If first is not empty, the first
+// broker uses that URL instead. With an odd seed, the database starts with a long log and old backlogs.
+func (t *torture) startBrokers(first, network, address string, flags ...string) {
+	t.Helper()
+	if t.seed%2 == 1 {
+		dbtest.Age(t, t.pool, dbtest.Rounds(8, 100))
+	}
+	t.database = dbtest.NewProxy(t, network, address)
+	config := t.pool.Config().ConnConfig
 	for i := range tortureBrokers {
-		url := endpoint
-		if len(servers) > 1 && i == 0 {
-			h.standby, url = servers[1], both
+		url := fmt.Sprintf("postgres://%s@%s/%s?sslmode=disable", config.User, t.database.Addr(), config.Database)
+		if i == 0 && first != "" {
+			url = first
 		}
-		b := newNode(t, url, fmt.Sprint("--projections=", i == 0))
-		h.brokers = append(h.brokers, b)
+		b := newNode(t.T, url, append([]string{fmt.Sprint("--projections=", i == 0)}, flags...)...)
+		t.brokers = append(t.brokers, b)
 		c, err := client.New("http://"+b.way.Addr(), client.Options{Client: fmt.Sprint("client of broker ", i)})
 		require.NoError(t, err)
 		t.Cleanup(c.Close)
-		h.clients = append(h.clients, c)
+		t.clients = append(t.clients, c)
 	}
-	h.ready()
-	h.declare()
-	return h
+	t.ready()
+	t.declare()
 }
 
 // run executes one round of the torture test: it starts the load, calls faults, and checks the results.
@@ -151,7 +184,7 @@ func (t *torture) run(faults func()) {
 		publishers.Wait()
 		readers.Wait()
 		if t.Failed() {
-			t.Logf("the same choices again: make torture SEED=%d\nfaults:\n  %s", t.seed, strings.Join(t.faults, "\n  "))
+			t.Logf("the same choices again: make torture STACK=%s SEED=%d\nfaults:\n  %s", *tortureStack, t.seed, strings.Join(t.faults, "\n  "))
 		}
 	})
 	churn := t.startChurn(publishing, &publishers)
@@ -179,6 +212,7 @@ func (t *torture) run(faults func()) {
 	group.check()
 	log.check()
 	churn.check()
+	t.count("rounds", 1)
 }
 
 // random returns a worker's random number generator, which is deterministic for a seed.
@@ -187,6 +221,9 @@ func (t *torture) random(worker string) *rand.Rand {
 	copy(key[:], fmt.Sprintf("%d %s", t.seed, worker))
 	return rand.New(rand.NewChaCha8(key))
 }
+
+// pause waits between two calls of a client.
+func (t *torture) pause(ctx context.Context, d time.Duration) { pauseFor(ctx, d*time.Duration(t.pace)) }
 
 // any returns the client of a random broker.
 func (t *torture) any(r *rand.Rand) *client.Client { return t.clients[r.IntN(len(t.clients))] }
@@ -215,6 +252,7 @@ func (t *torture) ready() {
 // violation reports a violated invariant, with the message's history if it concerns one.
 func (t *torture) violation(id int64, format string, args ...any) {
 	t.Helper()
+	t.count("violations", 1)
 	t.mu.Lock()
 	t.wrong++
 	wrong := t.wrong

@@ -44,7 +44,7 @@ func (t *torture) startChurn(ctx context.Context, running *sync.WaitGroup) *chur
 				if name := fmt.Sprintf("%s%d-%d", scratchPrefix, worker, n); c.build(ctx, name, r) {
 					c.use(name, r)
 				}
-				pauseFor(ctx, aWhile(r)/8)
+				c.pause(ctx, aWhile(r)/8)
 			}
 		})
 	}
@@ -91,7 +91,7 @@ func (c *churn) build(ctx context.Context, name string, r *rand.Rand) bool {
 				c.violation(0, "a valid declaration or binding of %s was refused: %v", name, err)
 				return false
 			}
-			if pauseFor(ctx, 20*time.Millisecond); ctx.Err() != nil {
+			if c.pause(ctx, 20*time.Millisecond); ctx.Err() != nil {
 				return false
 			}
 		}
@@ -174,5 +174,6 @@ func (c *churn) check() {
 			deletions++
 		}
 	}
-	c.Logf("%d queues declared and bound, %d deleted while empty", len(c.queues), deletions)
+	c.count("queues declared and bound", len(c.queues))
+	c.count("queues deleted while empty", deletions)
 }
