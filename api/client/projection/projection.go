@@ -62,7 +62,16 @@ var ErrOffsetMismatch = errors.New("the stream has other messages than those tha
 // the offsets table, a closed pool, and a wrong password at the first connection.
 func Run(ctx context.Context, leat *client.Client, db DB, config Config, handle Handler) error {
 	conn, _ := db.(*pgx.Conn)
-	return project(ctx, &projector{leat: leat, db: apptx.Pgx(db), conn: conn, handle: sharing(handle)}, config)
+	return project(ctx, &projector{leat: leat, db: apptx.Pgx(db), conn: conn, handle: sharingSingly(handle)}, config)
+}
+
+// RunBatches is Run with a handler that gets all messages of a transaction, to write them in one statement or one
+// pgx.Batch. If the handler fails, it gets each of these messages alone, so that only the one at fault counts an attempt.
+func RunBatches(ctx context.Context, leat *client.Client, db DB, config Config,
+	handle func(ctx context.Context, tx pgx.Tx, batch []client.Message) error,
+) error {
+	conn, _ := db.(*pgx.Conn)
+	return project(ctx, &projector{leat: leat, db: apptx.Pgx(db), conn: conn, handle: sharing(handle), takesBatches: true}, config)
 }
 
 // RunSQL is Run for database/sql or an ORM, through an adapter that pgtx.SQL or pgtx.Adapt returns. The handler gets the
@@ -71,18 +80,34 @@ func RunSQL[T any](ctx context.Context, leat *client.Client, db pgtx.Adapter[T],
 	handle func(ctx context.Context, tx T, m client.Message) error,
 ) error {
 	if db == nil {
-		return errors.New("run projection: there is no database")
+		return errNoDatabase
 	}
-	return project(ctx, &projector{leat: leat, db: apptx.Adapted(db.Begin), handle: sharing(handle)}, config)
+	return project(ctx, &projector{leat: leat, db: apptx.Adapted(db.Begin), handle: sharingSingly(handle)}, config)
 }
 
-// handler is the application's handler, whatever its kind of transaction.
-type handler func(context.Context, *apptx.Tx, client.Message) error
-
-func sharing[T any](handle func(context.Context, T, client.Message) error) handler {
-	return func(ctx context.Context, tx *apptx.Tx, m client.Message) error {
-		return apptx.Share(ctx, tx, func(own T) error { return handle(ctx, own, m) })
+// RunSQLBatches is RunBatches for database/sql or an ORM. See RunSQL.
+func RunSQLBatches[T any](ctx context.Context, leat *client.Client, db pgtx.Adapter[T], config Config,
+	handle func(ctx context.Context, tx T, batch []client.Message) error,
+) error {
+	if db == nil {
+		return errNoDatabase
 	}
+	return project(ctx, &projector{leat: leat, db: apptx.Adapted(db.Begin), handle: sharing(handle), takesBatches: true}, config)
+}
+
+var errNoDatabase = errors.New("run projection: there is no database")
+
+// handler is the application's handler, whatever its kind of transaction.
+type handler func(context.Context, *apptx.Tx, []client.Message) error
+
+func sharing[T any](handle func(context.Context, T, []client.Message) error) handler {
+	return func(ctx context.Context, tx *apptx.Tx, batch []client.Message) error {
+		return apptx.Share(ctx, tx, func(own T) error { return handle(ctx, own, batch) })
+	}
+}
+
+func sharingSingly[T any](handle func(context.Context, T, client.Message) error) handler {
+	return sharing(func(ctx context.Context, tx T, one []client.Message) error { return handle(ctx, tx, one[0]) })
 }
 
 func project(ctx context.Context, r *projector, config Config) error {
@@ -111,6 +136,7 @@ type projector struct {
 	txMu             sync.Mutex // held during a transaction, because db may be a single connection
 	offsets          offsetStore
 	handle           handler
+	takesBatches     bool // handle gets all new messages of a transaction; otherwise one at a time
 	log              *slog.Logger
 	stopSubscription func()                // ends the subscription, so that an error is not reported as a message's failure
 	fatalErr         atomic.Pointer[error] // the error that ended the projector, unless it was a message's failure
@@ -221,26 +247,28 @@ func (r *projector) alignAndApply(running, working context.Context, batch []clie
 func (r *projector) apply(ctx context.Context, tx *apptx.Tx, batch []client.Message, h lockedRows) (done int, err error) {
 	r.grantShutdownGrace()
 	passed := 0
+	var fresh []client.Message
 	for _, m := range batch {
-		done++
-		partition := m.Lease.Partition
-		if m.Offset <= h.rows[partition].Offset {
-			if m.MessageID > h.rows[partition].MessageID { // a newer id at an applied offset means that the stream was replaced
-				r.stopWithError(ErrOffsetMismatch)
-				return 0, ErrOffsetMismatch
-			}
+		switch partition := m.Lease.Partition; {
+		case m.Offset > h.rows[partition].Offset:
+			fresh, h.rows[partition] = append(fresh, m), domain.StoredOffset{Partition: partition, Offset: m.Offset, MessageID: m.MessageID}
+		case m.MessageID > h.rows[partition].MessageID: // a newer id at an applied offset means that the stream was replaced
+			r.stopWithError(ErrOffsetMismatch)
+			return 0, ErrOffsetMismatch
+		default:
 			passed++
+		}
+		if done++; len(fresh) == 0 || r.takesBatches && done < len(batch) {
 			continue
 		}
-		err := r.handle(ctx, tx, m)
+		err := r.handle(ctx, tx, fresh)
 		if handled.Stops(err) {
 			r.stopping, err = true, nil // the whole batch counts as handled, so finish it before stopping
 		}
 		if err != nil {
 			return 0, err
 		}
-		h.rows[partition] = domain.StoredOffset{Partition: partition, Offset: m.Offset, MessageID: m.MessageID}
-		if tx.Interrupted(ctx) {
+		if fresh = fresh[:0]; tx.Interrupted(ctx) {
 			break
 		}
 	}

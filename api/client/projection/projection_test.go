@@ -12,6 +12,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/jackc/pgx/v5/stdlib"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
@@ -29,6 +30,19 @@ func TestMain(m *testing.M) { os.Exit(dbtest.Main(m, server.Functions()...)) }
 type beginFunc func(context.Context) (pgx.Tx, error)
 
 func (f beginFunc) Begin(ctx context.Context) (pgx.Tx, error) { return f(ctx) }
+
+type countingTx struct {
+	own        *sql.Tx
+	statements int
+}
+
+func (c *countingTx) Commit() error   { return c.own.Commit() }
+func (c *countingTx) Rollback() error { return c.own.Rollback() }
+
+func (c *countingTx) QueryContext(ctx context.Context, query string, args ...any) (*sql.Rows, error) {
+	c.statements++
+	return c.own.QueryContext(ctx, query, args...)
+}
 
 // These rules have no scenario in the list that all clients share.
 func TestRun(t *testing.T) {
@@ -98,6 +112,24 @@ func TestRun(t *testing.T) {
 		runners.Go(func() { run(serializable, point, 1, func(pgx.Tx, client.Message) error { meet(); return nil }) })
 	}
 	runners.Wait()
+
+	// A handler for batches gets both messages at once. Besides its own statement, the begin and the commit, the client runs
+	// a fixed number: three to lock and read the offsets, one to save them, and two to check that the transaction is intact.
+	db := stdlib.OpenDBFromPool(pool)
+	defer db.Close()
+	counting := pgtx.Adapt(func(ctx context.Context) (*countingTx, pgtx.Tx, error) {
+		tx, err := db.BeginTx(ctx, nil)
+		counted := &countingTx{own: tx}
+		return counted, counted, err
+	})
+	var shared *countingTx
+	config := projection.Config{Stream: "s", Point: "batches", Table: "public.offsets"}
+	require.NoError(t, projection.RunSQLBatches(ctx, leat, counting, config, func(_ context.Context, tx *countingTx, batch []client.Message) error {
+		assert.Len(t, batch, 2)
+		shared = tx
+		return client.ErrStop
+	}))
+	require.Equal(t, 6, shared.statements)
 
 	wrong := pgtx.Adapt(func(context.Context) (int, pgtx.Tx, error) { return 0, new(sql.DB), nil })
 	require.ErrorContains(t, projection.RunSQL(ctx, leat, wrong, projection.Config{Stream: "s", Point: "p"}, nil), "pass a transaction")

@@ -514,11 +514,44 @@ class AsyncClient(EventStore, DeadLetters):
         :param max_batch: the most messages in one transaction.
         :param decode: as in subscribe.
         """
+        await self._project(stream, point, handle, connect, table, partitions, max_batch, decode, batches=False)
+
+    async def project_batches(
+        self,
+        stream: str,
+        point: str,
+        handle: Callable[[Any, list[Message]], object],
+        *,
+        connect: Callable[[], Any],
+        table: str = "leat_offsets",
+        partitions: int | None = None,
+        max_batch: int = 100,
+        decode: Decoder | None = None,
+    ) -> None:
+        """Does the same as project, but handle gets all messages of a transaction, to write them in one statement.
+
+        If it fails, it gets each of these messages alone, so that only the one at fault counts an attempt.
+        """
+        await self._project(stream, point, handle, connect, table, partitions, max_batch, decode, batches=True)
+
+    async def _project(
+        self,
+        stream: str,
+        point: str,
+        handle: Callable[[Any, Any], object],
+        connect: Callable[[], Any],
+        table: str,
+        partitions: int | None,
+        max_batch: int,
+        decode: Decoder | None,
+        batches: bool,
+    ) -> None:
         if decode is not None:
             Work(cast(Any, handle), 1)  # raises if the handler is invalid
             handle = with_decoder(handle, decode)
         parameters = {"name": stream, "point": point, "from": "earliest", "partitions": partitions}
-        await Projection(self, parameters | {"key": None, "member": None}, handle, connect, table, max_batch).run()
+        parameters |= {"key": None, "member": None}
+        await Projection(self, parameters, handle, connect, table, max_batch, batches).run()
 
     async def _subscribe(
         self,

@@ -52,11 +52,14 @@ def decoding(decode: Decoder) -> Callable[[Message], Message]:
     return decoded
 
 
-def with_decoder(handle: Callable[[Any, Message], Any], decode: Decoder) -> Callable[[Any, Message], Any]:
-    """Returns the handler of a projector that decodes each message first."""
-    decoded = decoding(decode)
+def with_decoder(handle: Callable[[Any, Any], Any], decode: Decoder) -> Callable[[Any, Any], Any]:
+    """Returns the handler of a projector that decodes its message, or each one of its batch, first."""
+    one = decoding(decode)
 
-    async def awaiting(tx: Any, message: Message) -> Any:
+    def decoded(given: Message | list[Message]) -> Message | list[Message]:
+        return [*map(one, given)] if isinstance(given, list) else one(given)
+
+    async def awaiting(tx: Any, message: Any) -> Any:
         return await handle(tx, decoded(message))
 
     return awaiting if inspect.iscoroutinefunction(handle) else lambda tx, message: handle(tx, decoded(message))

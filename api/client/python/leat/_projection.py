@@ -40,10 +40,11 @@ class Projection(Subscription):
         self,
         client: EventStore,
         parameters: Mapping[str, Any],
-        handle: Callable[[Any, Message], object],
+        handle: Callable[[Any, Any], object],
         connect: Callable[[], Any],
         table: str,
         max_batch: int,
+        batches: bool,
     ) -> None:
         Work(cast(Any, handle), 1)  # raises if the handler is invalid
         if not callable(connect):
@@ -54,6 +55,7 @@ class Projection(Subscription):
         self.database = Database(connect, self.stopped)
         self.offsets = Offsets(self.database, table, parameters["name"], self.point)
         self.handler = handle
+        self.takes_batches = batches
         self.bases: dict[int, object] = {}
         """by partition: what its next message follows. While that stays the same, a batch needs no check"""
         self.stopping = False
@@ -214,19 +216,23 @@ class Projection(Subscription):
         tx, held, passed = self.database.tx, await self.offsets.lock(list(firsts)), 0
         if any(self.bases.get(n) != basis_of(message, held.rows) for n, message in firsts.items()):
             return None
+        new: list[Message] = []
         for message in batch:
             offset, id = held.rows[partition_of(message)]
-            if message.offset <= offset:
-                if message.id > id:  # a newer id at an applied offset: the stream was replaced
-                    detail = "the stream has other messages than those that were applied: rebuild the read model"
-                    raise Fatal(Error("offset_mismatch", detail))
+            if message.offset > offset:
+                new.append(message)
+                held.rows[partition_of(message)] = message.offset, message.id
+            elif message.id > id:  # a newer id at an applied offset: the stream was replaced
+                detail = "the stream has other messages than those that were applied: rebuild the read model"
+                raise Fatal(Error("offset_mismatch", detail))
+            else:
                 passed += 1
+            if not new or (self.takes_batches and message is not batch[-1]):
                 continue
             self.applying = True
-            await tx.call(self.handler, message)
+            await tx.call(self.handler, new if self.takes_batches else new.pop())
             if tx.stop:  # the whole batch counts as handled, so finish it before stopping
                 self.stopping, tx.stop = True, None
-            held.rows[partition_of(message)] = message.offset, message.id
             if await tx.ended():  # the handler has committed, so its offset has to follow
                 await self.offsets.save(held)
                 await tx.commit()

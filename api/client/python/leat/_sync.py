@@ -125,6 +125,7 @@ class Client:
     consume_batches = reading(AsyncClient.consume_batches)
     subscribe_batches = reading(AsyncClient.subscribe_batches)
     project = reading(AsyncClient.project)
+    project_batches = reading(AsyncClient.project_batches)
     commit = blocking(AsyncClient.commit)
     request = blocking(AsyncClient.request)
     reply = blocking(AsyncClient.reply)

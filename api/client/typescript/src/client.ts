@@ -369,11 +369,41 @@ export class Client extends EventStore {
   ): Promise<void> {
     expect('handler', handler, 'function')
     const decode = decoding(options.decode)
-    const apply: typeof handler = async (tx, message) => {
+    const apply = async (tx: never, messages: StreamMessage<T>[]) => {
+      const message = messages[0] as StreamMessage<T>
       await turn()
       return handler(tx, decode ? await decode(message) : message)
     }
-    return new Projection(this, stream, point, apply, options).run()
+    return new Projection(this, stream, point, apply, options, false).run()
+  }
+
+  /**
+   * Does the same as project, but the handler gets all messages of a transaction, to write them in one statement. If it fails, it
+   * gets each of these messages alone, so that only the one at fault counts an attempt.
+   */
+  projectBatches<T = unknown>(
+    stream: string,
+    point: string,
+    handler: (tx: Database, messages: StreamMessage<T>[]) => unknown,
+    options: ProjectOptions & DecodeOptions<T>,
+  ): Promise<void>
+  /** Does the same with the database of an ORM as the pool, and calls the handler with a transaction of that ORM. */
+  projectBatches<T, D extends Orm>(
+    stream: string,
+    point: string,
+    handler: (tx: TransactionOf<D>, messages: StreamMessage<T>[]) => unknown,
+    options: Omit<ProjectOptions, 'pool'> & { pool: D } & DecodeOptions<T>,
+  ): Promise<void>
+  async projectBatches<T>(
+    stream: string,
+    point: string,
+    handler: (tx: never, messages: StreamMessage<T>[]) => unknown,
+    options: Omit<ProjectOptions, 'pool'> & { pool: unknown } & DecodeOptions<T>,
+  ): Promise<void> {
+    expect('handler', handler, 'function')
+    const decode = decoding(options.decode)
+    const apply: typeof handler = async (tx, messages) => handler(tx, decode ? await Promise.all(messages.map(decode)) : messages)
+    return new Projection(this, stream, point, apply, options, true).run()
   }
 
   /** Does the same as subscribe, but the handler gets the available messages at once. */

@@ -72,8 +72,10 @@ export class Projection<T> {
     private readonly client: Subscriber,
     private readonly stream: string,
     private readonly point: string,
-    private readonly handler: (tx: never, message: StreamMessage<T>) => unknown,
+    private readonly handler: (tx: never, messages: StreamMessage<T>[]) => unknown,
     private readonly options: Omit<ProjectOptions, 'pool'> & { pool: unknown },
+    /** Whether the handler gets all new messages of a transaction. Otherwise it gets one at a time. */
+    private readonly takesBatches: boolean,
   ) {
     if (!point || !options.pool) {
       throw new TypeError('A projection needs a point and a pool.')
@@ -287,6 +289,7 @@ export class Projection<T> {
   private async apply(tx: Transaction, batch: StreamMessage<T>[], held: Held): Promise<{ rows: Rows; rest: StreamMessage<T>[] }> {
     const shared = (await tx.share()) as never
     const rest = [...batch]
+    const fresh: StreamMessage<T>[] = []
     let passed = 0
     while (rest.length > 0 && !tx.committed) {
       const message = rest.shift() as StreamMessage<T>
@@ -294,13 +297,16 @@ export class Projection<T> {
       const partition = partitionOf(message)
       const stored = held.rows.get(partition)
       if (!stored || offset > stored.offset) {
-        await this.handler(shared, message)
+        fresh.push(message)
         held.rows.set(partition, { partition, offset, messageId })
       } else if (messageId <= stored.messageId) {
         passed++ // already applied: neither the offset nor the id is newer
       } else {
         const detail = 'The stream has other messages than those that were applied: rebuild the read model.'
         throw this.fail(new LeatError('offset_mismatch', detail))
+      }
+      if (fresh.length > 0 && !(this.takesBatches && rest.length > 0)) {
+        await this.handler(shared, fresh.splice(0))
       }
     }
     await this.offsets.save(tx.sql, held)
