@@ -66,6 +66,10 @@ func (b *Inbox) wrapError(action string, err error) error {
 	if err == nil {
 		return nil
 	}
+	const undefinedTable = "42P01"
+	if SQLState(err) == undefinedTable {
+		return fmt.Errorf("%s inbox %s: call its method Create first: %w", action, b.table, err)
+	}
 	return fmt.Errorf("%s inbox %s: %w", action, b.table, err)
 }
 

@@ -132,4 +132,8 @@ func TestAnEffectOfOneStatementTakesFourRoundTrips(t *testing.T) {
 	for _, e := range []apptx.Entry{message("a", "2"), message("a", "3@s", "3"), message("b", "4"), {Keys: []string{"order"}}} {
 		require.Equal(t, 4, count(e), e)
 	}
+	missing, err := apptx.NewInbox("c", "public.missing")
+	require.NoError(t, err)
+	_, err = apptx.Once(ctx, missing, apptx.Pgx(pool), message("a", "1"), func(pgx.Tx) error { return nil })
+	require.ErrorContains(t, err, "call its method Create first")
 }

@@ -58,6 +58,7 @@ PRUNE = """with pruned as (delete from {0} entry where consumer in (%(consumer)s
     select count(*) from pruned where consumer = %(consumer)s"""
 """keeps a number that a message's id and a business key share until both are old"""
 SERIALIZATION_FAILURE = "40001"
+UNDEFINED_TABLE = "42P01"
 
 
 def ids_of(message: Message) -> list[str]:
@@ -123,6 +124,8 @@ class Statements:
                 first = await tx.run(work)
                 break
             except Exception as error:
+                if not called and state_of(error) == UNDEFINED_TABLE:
+                    error.add_note(f"the inbox has no table {self._table.name}: call its method create first")
                 # Another transaction has just committed the same row, as handlers do that meet the first log together.
                 if called or state_of(error) != SERIALIZATION_FAILURE or not (retries and tx.adapter._repeatable):
                     raise

@@ -20,6 +20,7 @@ const missing = `select 1 where to_regclass(
 
 const serializable = `current_setting('transaction_isolation') = 'serializable'`
 const serializationFailure = '40001'
+const undefinedTable = '42P01'
 
 /** Returns the adapter for a database, whose connection may then break without ending the process. */
 function open(database: unknown): BuiltIn {
@@ -116,17 +117,22 @@ export class Inbox {
     const source = open(database)
     for (let tries = 1; ; tries++) {
       let final = tries === 3 || source.inTransaction
+      let entering = true
       try {
         return await transact(database, source, async (tx) => {
           final ||= tx.joined
           const { first, id } = await this.enter(tx.sql, given ?? {}, key)
           final = true
+          entering = false
           if (first) {
             await effect((await tx.share(id)) as never)
           }
           return first
         })
       } catch (error) {
+        if (entering && stateOf(error) === undefinedTable && error instanceof Error) {
+          error.message += `. The inbox has no table ${this.table}: call its method create first.`
+        }
         // Above read committed, entering fails if another transaction commits the same row meanwhile. A new snapshot sees it.
         // And a pool can hand out a connection whose end it has not noticed yet.
         if (final || !(stateOf(error) === serializationFailure || (disconnected(error) && !source.single))) {

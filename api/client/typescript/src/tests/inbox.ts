@@ -138,6 +138,10 @@ test('an inbox with one statement takes four round trips', async (t) => {
   await database.connect()
   t.after(() => database.end())
   const inbox = new Inbox('orders', 'public.counted_inbox')
+  await assert.rejects(
+    inbox.once(database, 'key', () => {}),
+    /call its method create/,
+  )
   await inbox.create(database)
   const delivery = (messageId: number) => ({ messageId, log: 'aa', stream: 'orders' })
   await inbox.once(database, delivery(1), () => {})
