@@ -19,6 +19,7 @@ import (
 
 // Append stores messages under a key, all or none, if the key is at the expected version, which is 0 for a new key.
 // Otherwise the error is an *api.Problem with the code version_conflict. Without messages, it only checks the version.
+// Set the first message's ExpectedBasis to the Basis of your load, so that an erasure or a restore since is a conflict too.
 //
 // Messages without a DedupID get one, and if the response is lost, Append repeats the request for up to a minute.
 // Only after an *UnansweredError is it unknown whether the messages were stored.
@@ -105,7 +106,8 @@ var ErrHistoryTrimmed = errors.New("retention has removed a part of the key's hi
 
 // UpdateConfig configures UpdateWith. The zero value is valid.
 type UpdateConfig struct {
-	// Snapshot, if set, lets the update load only the messages after the snapshot's version. See LoadAfter.
+	// Snapshot, if set, lets the update load only the messages after the snapshot's version. See LoadAfter. Each call of
+	// the callback gets a deep copy of its State, which shares only functions, channels, and pointers to something with a lock.
 	Snapshot *Snapshot
 	// AllowTrimmed lets the update proceed even if retention has removed part of the key's history.
 	AllowTrimmed bool
@@ -115,20 +117,34 @@ type UpdateConfig struct {
 	DedupID string
 }
 
-// withDedupIDs returns the messages with dedup IDs that derive from that of the update, if it has one.
-func (c UpdateConfig) withDedupIDs(messages []api.Message) []api.Message {
-	if c.DedupID != "" {
-		messages = slices.Clone(messages)
-		for i := range messages {
-			messages[i].DedupID = c.DedupID + "/" + strconv.Itoa(i)
-		}
+// appendDecision appends the messages of an update, with the version and the basis that they rest on.
+func (c *Client) appendDecision(ctx context.Context, stream, key string, version int64, basis string, config UpdateConfig, messages []api.Message,
+) (api.PublishResult, error) {
+	messages = slices.Clone(messages)
+	messages[0].ExpectedBasis = basis
+	for i := 0; config.DedupID != "" && i < len(messages); i++ {
+		messages[i].DedupID = config.DedupID + "/" + strconv.Itoa(i)
 	}
-	return messages
+	result, err := c.Append(ctx, stream, key, version, messages...)
+	if basis != "" && hasErrorCode(err, domain.UnknownField) {
+		c.noBasisUntil.Store(time.Now().Add(time.Minute).Unix()) // only for a minute, since the broker may be upgraded
+	}
+	return result, err
+}
+
+// checksBases is false if the broker has recently turned out to be older than 1.6.0.
+func (c *Client) checksBases() bool { return time.Now().Unix() >= c.noBasisUntil.Load() }
+
+// isOutdated reports whether an append has failed because the key's history has changed since it had a version. Any other
+// conflict means that some, but not all, of the messages were duplicates, and it would repeat forever.
+func isOutdated(err error, version int64) bool {
+	p, ok := errors.AsType[*api.Problem](err)
+	return ok && p.Current != nil && (p.Current.Version != version || len(p.Errors) > 0 && p.Errors[0].Field == "expectedBasis")
 }
 
 // Update loads a routing key's history, passes it to the decide callback, and appends the messages that the callback
-// returns. After a version conflict it starts over, until the context ends, so the callback must have no side effects.
-// If the callback returns no messages, the result is empty.
+// returns. It starts over if another append, an erasure or a restore has changed the key meanwhile, until the context
+// ends, so the callback must have no side effects. If the callback returns no messages, the result is empty.
 //
 // Update fails with ErrHistoryTrimmed rather than pass on an incomplete history. Calling it again is safe after any
 // error except an *UnansweredError.
@@ -157,18 +173,23 @@ func (c *Client) UpdateWith(ctx context.Context, stream, key string, config Upda
 		if !config.AllowTrimmed && slices.ContainsFunc(history.Gaps, isRetentionGap) {
 			return api.PublishResult{}, fmt.Errorf("update %q in %s: %w", key, stream, ErrHistoryTrimmed)
 		}
+		history.Snapshot, _ = clone(history.Snapshot)
 		messages, err := decide(history)
 		if err != nil || len(messages) == 0 {
 			return api.PublishResult{}, err
 		}
-		result, err := c.Append(ctx, stream, key, history.Version, config.withDedupIDs(messages)...)
+		if !c.checksBases() {
+			history.Basis = ""
+		}
+		result, err := c.appendDecision(ctx, stream, key, history.Version, history.Basis, config, messages)
+		if history.Basis != "" && hasErrorCode(err, domain.UnknownField) { // an older broker checks only the version
+			result, err = c.appendDecision(ctx, stream, key, history.Version, "", config, messages)
+		}
 		if config.DedupID != "" && hasErrorCode(err, domain.DedupConflict) {
 			conflict = err // a concurrent call may have stored this command, so look it up once more
 			continue
 		}
-		// Retry only if the key's version has changed. Otherwise the conflict means that some, but not all, of the
-		// messages were duplicates, and it would repeat forever.
-		if p, ok := errors.AsType[*api.Problem](err); !ok || p.Current == nil || p.Current.Version == history.Version {
+		if !isOutdated(err, history.Version) {
 			return result, err
 		}
 		pause = retries.Next(pause)

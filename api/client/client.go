@@ -63,6 +63,7 @@ type Client struct {
 	onDamagedData       *func(*api.Problem) // a pointer keeps the struct comparable
 	declaredReplyQueues *sync.Map           // the reply queues that this client has declared
 	noAcksInPollUntil   *atomic.Int64       // Unix time until which acks are sent separately from polls, for an older broker
+	noBasisUntil        *atomic.Int64       // Unix time until which updates send no basis, for an older broker
 
 	credentials   brokerCredentials
 	recordsCauses *atomic.Bool // whether the broker records causes, as of the last consumer or subscription handshake
@@ -94,7 +95,7 @@ func New(baseURL string, options Options) (*Client, error) {
 	}
 	return &Client{
 		baseURL: base, options: options, http: options.HTTP, declaredReplyQueues: &sync.Map{}, noAcksInPollUntil: &atomic.Int64{},
-		credentials: who, recordsCauses: &atomic.Bool{},
+		credentials: who, recordsCauses: &atomic.Bool{}, noBasisUntil: &atomic.Int64{},
 	}, nil
 }
 

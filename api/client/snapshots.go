@@ -21,6 +21,18 @@ type Snapshots[S any] struct {
 	Fold func(state S, event api.StreamMessage) (S, error)
 }
 
+// isDue reports whether so many events call for a new snapshot.
+func (s Snapshots[S]) isDue(events int) bool {
+	return s.Stream != "" && events >= positiveOr(s.Every, 100)
+}
+
+func (s Snapshots[S]) foldAll(state S, events []api.StreamMessage) (_ S, err error) {
+	for i := 0; err == nil && i < len(events); i++ {
+		state, err = s.Fold(state, events[i])
+	}
+	return state, err
+}
+
 // storedSnapshot is the payload of a snapshot, which is the same in all clients.
 type storedSnapshot[S any] struct {
 	Version int64  `json:"version"`
@@ -34,12 +46,27 @@ type storedSnapshot[S any] struct {
 func UpdateState[S any](
 	ctx context.Context, c *Client, stream, key string, snapshots Snapshots[S], config UpdateConfig, decide func(state S) ([]api.Message, error),
 ) (api.PublishResult, error) {
-	if snapshots.Stream == "" || snapshots.Stream == stream || snapshots.Fold == nil || config.Snapshot != nil {
-		return api.PublishResult{}, errors.New("update state: it needs Snapshots with a Fold and a Stream of their own, and no config.Snapshot")
+	if snapshots.Stream == "" {
+		return api.PublishResult{}, errSnapshotsConfig
 	}
-	latest, _, err := retryUnknownOutcome(ctx, func() (api.KeyPage, error) {
-		return c.ReadKey(ctx, snapshots.Stream, key, KeyFilter{Backwards: true, Limit: 1})
-	})
+	return updateState(ctx, c, stream, key, snapshots, config, func(_ KeyHistory, state S) ([]api.Message, error) { return decide(state) })
+}
+
+var errSnapshotsConfig = errors.New("update state: it needs Snapshots with a Fold and a Stream of their own, and no config.Snapshot")
+
+// updateState implements UpdateState. Without a Stream in snapshots, it folds all events.
+func updateState[S any](
+	ctx context.Context, c *Client, stream, key string, snapshots Snapshots[S], config UpdateConfig, decide func(KeyHistory, S) ([]api.Message, error),
+) (_ api.PublishResult, err error) {
+	if snapshots.Stream == stream || snapshots.Fold == nil || config.Snapshot != nil {
+		return api.PublishResult{}, errSnapshotsConfig
+	}
+	var latest api.KeyPage
+	if snapshots.Stream != "" {
+		latest, _, err = retryUnknownOutcome(ctx, func() (api.KeyPage, error) {
+			return c.ReadKey(ctx, snapshots.Stream, key, KeyFilter{Backwards: true, Limit: 1})
+		})
+	}
 	if err != nil {
 		return api.PublishResult{}, err
 	}
@@ -56,17 +83,17 @@ func UpdateState[S any](
 		if h.Snapshot != nil { // decode anew, because an earlier attempt may have changed the state
 			err = Decode(latest.Messages[0].Content, &s)
 		}
-		for i := 0; err == nil && i < len(h.Messages); i++ {
-			s.State, err = snapshots.Fold(s.State, h.Messages[i])
+		if err == nil {
+			s.State, err = snapshots.foldAll(s.State, h.Messages)
 		}
 		if err != nil {
 			return nil, err
 		}
 		// A snapshot of a trimmed history would hide the gap from later updates.
-		if len(h.Messages) >= positiveOr(snapshots.Every, 100) && !slices.ContainsFunc(h.Gaps, isRetentionGap) {
+		if snapshots.isDue(len(h.Messages)) && !slices.ContainsFunc(h.Gaps, isRetentionGap) {
 			fresh, unstored = encodeSnapshot(storedSnapshot[S]{h.Version, s.State, h.Basis})
 		}
-		return decide(s.State)
+		return decide(h, s.State)
 	})
 	if err == nil && unstored == nil && fresh.Payload != nil {
 		fresh.RoutingKey, fresh.ExpectedVersion = key, &latest.Version

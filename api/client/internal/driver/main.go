@@ -24,7 +24,7 @@ type job struct {
 	Do, URL, Database, Channel, Point string
 	Concurrency, Batch, Partitions    int
 	Manual, Report, NoAutoCause       bool
-	Typed, Brief                      bool
+	Typed, Brief, Batches             bool
 	TokenFile                         string
 	Steps                             []struct{ Method string }
 	Timeout                           float64
@@ -33,9 +33,11 @@ type job struct {
 		Bytes                         []byte
 	}
 	Calls     []keyCall
+	Cache     struct{ MaxKeys, TTL int }
 	Scenarios []scenario
 
-	leat *client.Client
+	leat  *client.Client
+	cache *client.EntityCache[*account]
 }
 
 type eventFields = map[string]any

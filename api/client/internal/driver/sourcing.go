@@ -1,9 +1,12 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
+	"maps"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
@@ -23,6 +26,49 @@ type keyCall struct {
 	AllowTrimmed   bool
 	DedupID        string
 	Every          int
+	Amount         int
+	Quietly        bool
+}
+
+// account is the state of the call "book". A pointer and unexported fields make it hard to copy.
+type account struct {
+	amounts []int
+	last    []any
+}
+
+func (j *job) book(ctx context.Context, c keyCall, seen eventFields) (_ api.PublishResult, err error) {
+	if j.cache == nil {
+		config := client.EntityCacheConfig[*account]{MaxKeys: j.Cache.MaxKeys, TTL: time.Duration(j.Cache.TTL) * time.Millisecond}
+		config.Fold = func(a *account, event api.StreamMessage) (*account, error) {
+			var amount int
+			err := client.Decode(event.Content, &amount)
+			a = cmp.Or(a, &account{})
+			a.amounts = append(a.amounts, amount)
+			a.last = []any{event.Version, event.MessageID, event.Offset, event.RoutingKey, event.PublishedAt, event.ContentType, event.Headers}
+			return a, err
+		}
+		if j.cache, err = client.NewEntityCache(j.leat, config); err != nil {
+			return api.PublishResult{}, err
+		}
+	}
+	var states [][]int
+	return j.cache.Update(ctx, j.Channel, c.Key, client.UpdateConfig{DedupID: c.DedupID}, func(a *account) ([]api.Message, error) {
+		a = cmp.Or(a, &account{})
+		states = append(states, append([]int{}, a.amounts...))
+		seen["states"], seen["last"] = states, a.last
+		balance := c.Amount
+		for _, amount := range a.amounts {
+			balance += amount
+		}
+		clear(a.amounts) // must not reach the cache
+		switch {
+		case balance >= 0:
+			return c.Events, nil
+		case c.Quietly:
+			return nil, nil
+		}
+		return nil, api.NewProblem("overdrawn", "")
+	})
 }
 
 func (j *job) runKeyCalls(ctx context.Context) error {
@@ -59,6 +105,10 @@ func (j *job) runKeyCall(ctx context.Context, c keyCall, seen eventFields) (api.
 		seen["version"], seen["first"], seen["events"], seen["gaps"] = h.Version, h.First, events, append([]api.KeyGap{}, h.Gaps...)
 		if seen["state"] = nil; h.Snapshot != nil {
 			seen["state"] = h.Snapshot.State
+			if state, ok := h.Snapshot.State.(map[string]any); ok {
+				seen["state"] = maps.Clone(state)
+				clear(state) // must not reach the next attempt
+			}
 		}
 		seen["basis"] = h.Basis
 		return c.Events, nil
@@ -66,6 +116,8 @@ func (j *job) runKeyCall(ctx context.Context, c keyCall, seen eventFields) (api.
 	switch c.Method {
 	case "append":
 		return j.leat.AppendIf(ctx, j.Channel, c.Key, c.Expected, c.Others, c.Events...)
+	case "book":
+		return j.book(ctx, c, seen)
 	case "fold":
 		folded := 0
 		snapshots := client.Snapshots[[]int]{Stream: j.Channel + ".snapshots", Every: c.Every}
@@ -97,7 +149,7 @@ func (j *job) runProjector(ctx context.Context) error {
 	defer pool.Close()
 	defer emit("returned", eventFields{})
 	config := projection.Config{Stream: j.Channel, Point: j.Point, Partitions: j.Partitions, MaxBatch: j.Batch}
-	return projection.Run(ctx, j.leat, pool, config, func(ctx context.Context, tx pgx.Tx, m client.Message) error {
+	apply := func(ctx context.Context, tx pgx.Tx, m client.Message) error {
 		if _, err := tx.Exec(ctx, "insert into applied values ($1)", m.MessageID); err != nil {
 			return err
 		}
@@ -110,5 +162,15 @@ func (j *job) runProjector(ctx context.Context) error {
 			_, _ = tx.Exec(ctx, "rollback")
 		}
 		return j.handle(ctx, api.Delivery{MessageID: m.MessageID, RoutingKey: m.RoutingKey, Content: m.Content})
+	}
+	if !j.Batches {
+		return projection.Run(ctx, j.leat, pool, config, apply)
+	}
+	return projection.RunBatches(ctx, j.leat, pool, config, func(ctx context.Context, tx pgx.Tx, batch []client.Message) (err error) {
+		emit("batch", eventFields{"size": len(batch)})
+		for i := 0; err == nil && i < len(batch); i++ {
+			err = apply(ctx, tx, batch[i])
+		}
+		return err
 	})
 }

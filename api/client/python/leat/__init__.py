@@ -3,6 +3,7 @@
 from leat import types
 from leat._adapter import Adapter
 from leat._client import AsyncClient
+from leat._entities import EntityCache
 from leat._errors import BatchError, Error, Nack, Snooze, Stop
 from leat._history import EventData, History, Snapshot
 from leat._inbox import AsyncInbox, Inbox
@@ -17,6 +18,7 @@ __all__ = [
     "AsyncInbox",
     "BatchError",
     "Client",
+    "EntityCache",
     "Error",
     "EventData",
     "History",

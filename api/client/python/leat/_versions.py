@@ -10,18 +10,22 @@ from functools import partial
 from typing import Any, TypeVar
 
 from leat._causes import Causes, causes_of
+from leat._decoders import Decoder, decoding
+from leat._entities import Caching, EntityCache
 from leat._errors import Error
 from leat._history import EventData, Snapshot, key_of, load_after, load_from
 from leat._history import History as History
 from leat._message import Message, dumps, pauses
 from leat._payload import encode
 from leat._publisher import RETRY_FOR
-from leat._snapshots import Folding, Snapshots
+from leat._snapshots import Folding, Snapshots, isolated
 from leat._transport import Transport, log_header
 from leat._values import Duration, Key, duration, seconds
 from leat.types import Point, PointOutcome, Published, Transaction, TransactionResult
 
 T = TypeVar("T")
+Append = Callable[[int, str | None, Sequence[Any]], Awaitable[list[Published]]]
+"""appends the payloads of a decision, with the version and the basis that it rests on"""
 log = logging.getLogger("leat")
 
 LIST_AS_PAYLOAD = (
@@ -51,6 +55,14 @@ def event_of(payload: Any) -> EventData:
     return payload if isinstance(payload, EventData) else EventData(payload)
 
 
+def decoding_history(decode: Decoder | None) -> Callable[[History], History]:
+    """Returns a function that decodes the payloads of a history."""
+    if decode is None:
+        return lambda history: history
+    decoded = decoding(decode)
+    return lambda history: dataclasses.replace(history, messages=[*map(decoded, history.messages)])
+
+
 def delivery_of(message: Message) -> dict[str, Any]:
     """Returns the fields with which the broker detects a stale delivery of a subscription."""
     fields = {"lease": message.fields.get("lease"), "generation": message.generation, "reader": message.reader}
@@ -60,18 +72,29 @@ def delivery_of(message: Message) -> dict[str, Any]:
 class EventStore(Transport):
     """Versioned streams, transactions and read models."""
 
-    async def load(self, stream: str, key: Key, *, from_version: int = 1, snapshot: Snapshot | None = None) -> History:
+    async def load(
+        self,
+        stream: str,
+        key: Key,
+        *,
+        from_version: int = 1,
+        snapshot: Snapshot | None = None,
+        decode: Decoder | None = None,
+    ) -> History:
         """Returns the messages of a key that a versioned stream keeps, and the gaps among them.
 
         :param from_version: of the first message to load.
         :param snapshot: loads only the messages that follow it. It is ignored if it is ahead of the key, or if an
             erasure, a restore or the deletion of the stream has outdated it, so start from History.snapshot.
+        :param decode: turns each payload into your own type, as in consume. A payload that it refuses raises
+            PayloadError.
         """
+        decoded = decoding_history(decode)
         if from_version == 1:
-            return (await load_after(self, stream, key_of(key), snapshot))[0]
+            return decoded((await load_after(self, stream, key_of(key), snapshot))[0])
         if snapshot is not None:
             raise ValueError("from_version and snapshot cannot be given together")
-        return await load_from(self, stream, key_of(key), from_version)
+        return decoded(await load_from(self, stream, key_of(key), from_version))
 
     async def append(
         self,
@@ -79,6 +102,7 @@ class EventStore(Transport):
         key: Key,
         *payloads: Any,
         expected_version: int,
+        expected_basis: str | None = None,
         expected_versions: Mapping[str, int] | None = None,
         headers: Mapping[str, Any] | None = None,
         content_type: str | None = None,
@@ -93,29 +117,52 @@ class EventStore(Transport):
         :param payloads: one argument for each event, so pass a list of events as `*events`. An EventData adds its own
             headers. Without any, the call only checks the versions.
         :param expected_version: 0 for a new key.
+        :param expected_basis: of the History with that version. Payloads are then also refused if an erasure or a
+            restore has changed that history. It needs a broker of 1.6.0.
         :param expected_versions: of other keys that must be unchanged.
         :param dedup_id: names the call, so that it can be repeated after an uncertain error. Default: a new id.
             Without one ("") appending is faster, but a lost response is an error.
         :param caused_by: see publish.
         """
-        key = key_of(key)
         if len(payloads) == 1 and type(payloads[0]) in (list, tuple):
             log.warning(LIST_AS_PAYLOAD, stream)
+        if expected_basis and not payloads:
+            raise ValueError("expected_basis needs a payload")
+        events = [event_of(payload) for payload in payloads]
+        options = expected_basis, dedup_id, caused_by, expected_versions, headers, content_type
+        body = self._append_body(key_of(key), events, expected_version, *options)
+        return await self._send_append(stream, body, dedup_id, bool(payloads))
+
+    def _append_body(
+        self,
+        key: str,
+        events: Sequence[EventData],
+        expected_version: int,
+        basis: str | None,
+        dedup_id: Key | None,
+        caused_by: Causes | None,
+        expected_versions: Mapping[str, int] | None = None,
+        headers: Mapping[str, Any] | None = None,
+        content_type: str | None = None,
+    ) -> bytes:
         name = uuid.uuid4().hex if dedup_id is None else dedup_id
         messages: list[dict[str, Any]] = []
         causes, their_log = causes_of(self, caused_by)
         headers = {**their_log, **(headers or {})}
-        for n, event in enumerate(map(event_of, payloads)):
+        for n, event in enumerate(events):
             message = encode(event.payload, event.content_type or content_type, {**headers, **event.headers})
             message |= {"routingKey": key, "expectedVersion": expected_version + n}
+            if basis and n == 0:
+                message["expectedBasis"] = basis
             if causes:
                 message["causedBy"] = causes
             messages.append(message | {"dedupId": f"{name}/{n}"} if name else message)
         versions = {key_of(other): version for other, version in (expected_versions or {}).items()}
-        if not payloads:
+        if not events:
             versions[key] = expected_version
-        body = dumps({"messages": messages, "expectedVersions": versions}).encode()
+        return dumps({"messages": messages, "expectedVersions": versions}).encode()
 
+    async def _send_append(self, stream: str, body: bytes, dedup_id: Key | None, stores: bool) -> list[Published]:
         async def send() -> list[Published]:
             result = await self._send("POST", "/v1/channels/{name}/messages", {"name": stream}, body, silence=45)
             return list(result["messages"])
@@ -123,9 +170,9 @@ class EventStore(Transport):
         lost: list[Error] = []
         began = time.monotonic()
         try:
-            return await (retry_until_known(self, send, lost) if name else send())
+            return await (retry_until_known(self, send, lost) if dedup_id is None or dedup_id else send())
         except Error as error:
-            if not (lost and payloads) or error.code == "dedup_conflict":
+            if not (lost and stores) or error.code == "dedup_conflict":
                 raise
             if error.code == "version_conflict" and await self._remembers(stream, began):
                 raise
@@ -150,41 +197,107 @@ class EventStore(Transport):
         allow_trimmed: bool = False,
         dedup_id: Key | None = None,
         caused_by: Causes | None = None,
+        cache: EntityCache | None = None,
+        decode: Decoder | None = None,
     ) -> list[Published]:
-        """Loads a key and appends the payloads that decide returns. After a version conflict it starts over.
+        """Loads a key and appends the payloads that decide returns.
 
-        Calling it again is safe after any Error that is retryable.
+        It starts over if another append, an erasure or a restore has changed the key meanwhile. Calling it again is safe
+        after any Error that is retryable.
 
         :param decide: an async function, or a plain one. It must have no side effects. Client calls a plain one in the
             caller's thread, and AsyncClient in another.
         :param snapshots: gives decide the key's state in History.state. The client folds only the events after the
             latest snapshot, and stores new snapshots. If it cannot, it logs that, and the update still succeeds.
-        :param snapshot: one that you keep yourself, instead of snapshots; see load.
+        :param snapshot: one that you keep yourself, instead of snapshots; see load. Each call of decide gets a deep
+            copy of its state.
         :param allow_trimmed: decide also if retention has removed messages. Otherwise that raises history_trimmed.
         :param dedup_id: names the command, so that it is stored once within the dedupWindow of the stream. Repeating
-            it returns the first result, marked as duplicate, without calling decide.
+            it returns the first result, marked as duplicate, without calling decide, except on a cached state.
         :param caused_by: see publish.
+        :param cache: gives decide the key's state in History.state, and no messages. If the cache has that state, the
+            update appends without loading. It loads after all if decide raises, returns nothing, or is outdated.
+        :param decode: as in load.
         """
-        if snapshots:
-            if snapshot or snapshots.stream == stream:
-                raise ValueError("snapshots needs a stream of its own, and cannot be given together with snapshot")
-            folding = Folding(self, snapshots, key_of(key))
-            stored = await self.update(
-                stream,
-                key,
-                lambda history: decide(folding.fold(history)),
-                snapshot=await retry_until_known(self, folding.load, []),
-                allow_trimmed=allow_trimmed,
-                dedup_id=dedup_id,
-                caused_by=caused_by,
-            )
-            await folding.store()
+        if cache and (snapshot or snapshots):
+            raise ValueError("cache cannot be given together with snapshot or snapshots: give the cache its snapshots")
+        snapshots = cache._snapshots if cache else snapshots
+        if snapshots and (snapshot or snapshots.stream == stream):
+            raise ValueError("snapshots needs a stream of its own, and cannot be given together with snapshot")
+        key, decoded = key_of(key), decoding_history(decode)
+        folding = Folding(self, snapshots, key) if snapshots else None
+        caching = Caching(cache, stream, key) if cache else None
+
+        def decide_on_loaded(history: History) -> Any:
+            history = folding.fold(decoded(history)) if folding else isolated(decoded(history))
+            return decide(caching.load(history) if caching else history)
+
+        async def append(version: int, basis: str | None, payloads: Sequence[Any]) -> list[Published]:
+            events = [event_of(payload) for payload in payloads]
+            body = self._append_body(key, events, version, basis=basis, dedup_id=dedup_id, caused_by=caused_by)
+            try:
+                stored = await self._send_append(stream, body, dedup_id, True)
+            except Error as error:
+                if error.uncertain and not dedup_id:
+                    error.retryable = False  # a retry could apply the update twice
+                if basis and error.code == "unknown_field":
+                    self._no_basis_until = time.monotonic() + 60  # only for a minute, since the broker may be upgraded
+                raise
+            if caching:
+                caching.appended(stored, body, self._log)
             return stored
+
+        try:
+            if caching and self._no_basis_until < time.monotonic() and (remembered := caching.remembered()):
+                stored = await self._try_remembered(
+                    remembered, lambda: decide(caching.resume(decoded(remembered))), append
+                )
+                if stored and not (dedup_id and stored[0]["duplicate"]):  # the first call may have stored more events
+                    return stored
+            if caching:
+                caching.entity = None
+            if folding:
+                snapshot = await retry_until_known(self, folding.load, [])
+            stored = await self._load_and_append(
+                stream, key, decide_on_loaded, append, snapshot, allow_trimmed, dedup_id
+            )
+        finally:
+            if caching:
+                caching.close()
+        if folding:
+            await folding.store()
+        return stored
+
+    async def _try_remembered(self, history: History, decide: Callable[[], Any], append: Append) -> list[Published]:
+        """Appends a decision on a cached state. Returns nothing if the key has to be loaded first."""
+        try:
+            payloads = await self._decide(decide)
+        except Exception:  # a refusal counts only if the state is known to be current
+            return []
+        if not (isinstance(payloads, list | tuple) and payloads):
+            return []
+        try:
+            return await append(history.version, history.basis, payloads)
+        except Error as error:
+            if error.code not in ("version_conflict", "dedup_conflict", "unknown_field"):
+                raise
+            return []
+
+    async def _load_and_append(
+        self,
+        stream: str,
+        key: str,
+        decide: Callable[[History], Any],
+        append: Append,
+        snapshot: Snapshot | None,
+        allow_trimmed: bool,
+        dedup_id: Key | None,
+    ) -> list[Published]:
         backoff = pauses(0.002, 0.2)
         conflict: Error | None = None
         while True:
             history, appended = await retry_until_known(
-                self, lambda: load_after(self, stream, key_of(key), snapshot, dedup_id), []
+                self, lambda: load_after(self, stream, key, snapshot, dedup_id), []
             )
             if appended:
                 return appended
@@ -197,20 +310,21 @@ class EventStore(Transport):
                 raise TypeError("decide must return a list of payloads")
             if not payloads:
                 return []
-            events = map(event_of, payloads)
             try:
-                return await self.append(
-                    stream, key, *events, expected_version=history.version, dedup_id=dedup_id, caused_by=caused_by
-                )
+                if history.basis and self._no_basis_until < time.monotonic():
+                    try:
+                        return await append(history.version, history.basis, payloads)
+                    except Error as error:
+                        if error.code != "unknown_field":  # unknown_field: an older broker, which checks only versions
+                            raise
+                return await append(history.version, None, payloads)
             except Error as error:
-                if error.uncertain and not dedup_id:
-                    error.retryable = False  # a retry could apply the update twice
-                # Retry only if the key's version has changed. Otherwise the conflict means that
+                # Retry only if the key's history has changed. Otherwise the conflict means that
                 # some, but not all, of the payloads were duplicates, and it would repeat forever.
                 current = error.problem and error.problem.get("current")
                 if dedup_id and error.code == "dedup_conflict":
                     conflict = error  # a concurrent call may have stored this command, so look it up once more
-                elif not current or current["version"] == history.version:
+                elif not current or (current["version"] == history.version and error.field != "expectedBasis"):
                     raise
             await self._sleep(next(backoff))
 

@@ -325,6 +325,22 @@ async def triage() -> None:
 INITIAL: list[int] = []
 
 
+def fold_account(account: dict[str, Any], event: leat.Message) -> dict[str, Any]:
+    account["amounts"].append(event.payload)
+    when, content_type = event.fields["publishedAt"], event.fields["contentType"]
+    account["last"] = [event.version, event.id, event.offset, event.key, when, content_type, event.headers]
+    return account
+
+
+LIMITS = job.get("cache", {})
+CACHE = leat.EntityCache(
+    fold=fold_account,
+    initial={"amounts": [], "last": None},
+    max_keys=LIMITS.get("maxKeys", 10),
+    ttl=LIMITS.get("ttl", 300_000) / 1000,
+)
+
+
 async def call_key(given: dict[str, Any]) -> None:
     """See test_event_sourcing.py."""
     seen: dict[str, object] = {}
@@ -334,6 +350,9 @@ async def call_key(given: dict[str, Any]) -> None:
         seen.update(version=history.version, first=history.first, gaps=history.gaps)
         seen["events"] = [[m.version, m.payload, m.headers.get("type")] for m in history.messages]
         seen["state"] = history.snapshot and history.snapshot.state
+        if history.snapshot and isinstance(state := history.snapshot.state, dict):
+            seen["state"] = state.copy()
+            state.clear()  # must not reach the next attempt
         seen["basis"] = history.basis
         return events
 
@@ -342,6 +361,20 @@ async def call_key(given: dict[str, Any]) -> None:
         if given["method"] == "append":
             versions = {"expected_version": given["expected"], "expected_versions": given.get("others")}
             stored = await call("append", channel, key, *events, **versions)
+        elif given["method"] == "book":
+            states: list[list[int]] = []
+
+            def book(history: leat.History) -> list[leat.EventData]:
+                states.append(history.state["amounts"].copy())
+                seen.update(states=states, last=history.state["last"])
+                history.state["amounts"].clear()  # must not reach the cache
+                if sum(states[-1]) + given["amount"] >= 0:
+                    return events
+                if given.get("quietly"):
+                    return []
+                raise leat.Error("overdrawn", "")
+
+            stored = await call("update", channel, key, book, cache=CACHE, dedup_id=given.get("dedupId"))
         elif given["method"] == "fold":
             folded = []
 
@@ -395,11 +428,23 @@ def project() -> Any:
             await cursor.execute("rollback")
         await handle(message)
 
+    def apply_all(cursor: Any, batch: list[leat.Message]) -> None:
+        say("batch", size=len(batch))
+        for message in batch:
+            apply(cursor, message)
+
+    async def apply_all_async(cursor: Any, batch: list[leat.Message]) -> None:
+        say("batch", size=len(batch))
+        for message in batch:
+            await apply_async(cursor, message)
+
     def connect() -> Any:
         kind = psycopg.Connection if SYNC else psycopg.AsyncConnection
         return kind.connect(job["database"], autocommit="partitions" in job)
 
     options = {"connect": connect, "partitions": job.get("partitions"), "max_batch": job.get("batch", 100)}
+    if job.get("batches"):
+        return client.project_batches(channel, point, apply_all if SYNC else apply_all_async, **options)
     return client.project(channel, point, apply if SYNC else apply_async, **options)
 
 

@@ -7,7 +7,8 @@ has seen, and the versions that were stored or the error. The decision of an upd
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Iterator
+import time
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import closing, contextmanager
 from http.client import HTTPConnection
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -38,6 +39,7 @@ def proxy(broker: Broker, serve: Callable[[str, Forward], tuple[int, Any] | None
                     response = connection.getresponse()
                     return response.status, json.load(response)
 
+            forward.body = body  # type: ignore[attr-defined]
             if response := serve(self.requestline, forward):
                 self.send_response(response[0])
                 self.send_header(
@@ -143,7 +145,8 @@ def a_basis_tells_old_snapshots_from_new_ones(s: Stage) -> None:
     before = s.api.load(s.channel, "ann").basis
     erase(s, first)
     after = s.api.load(s.channel, "ann").basis
-    assert states(None, before, after) == ([(None, 3), (None, 3), ("s", 1)], after)
+    seen, basis = states(None, before, after)
+    assert seen == [(None, 3), (None, 3), ("s", 1)] and states(basis)[0] == [("s", 1)]
 
 
 def a_repeated_update_returns_its_first_result(s: Stage) -> None:
@@ -236,6 +239,129 @@ def an_update_keeps_its_own_snapshots(s: Stage) -> None:
     assert folds(6, 7) == [([2, 3, 4, 5], 4), ([2, 3, 4, 5, 6], 1)]
 
 
+def an_update_notices_an_erasure_after_its_load(s: Stage) -> None:
+    def erase_first(request: str, forward: Forward) -> tuple[int, Any]:
+        if request.startswith("POST") and doomed:
+            erase(s, doomed.pop())
+        return forward()
+
+    s.declare("stream", versioned=True)
+    doomed = s.api.append(s.channel, "ann", 100, 1, expected_version=0)[:1]
+    with proxy(s.broker, erase_first) as url:
+        [seen] = calls(s, {"method": "update", "key": "ann", "events": [DEPOSIT]}, url=url)
+    assert (seen["events"], seen["stored"]) == ([[2, 1, None]], [3])
+
+
+def each_attempt_gets_the_saved_state(s: Stage) -> None:
+    def lose_once(request: str, forward: Forward) -> tuple[int, Any]:
+        if request.startswith("POST") and rivals:
+            s.api.publish(s.channel, rivals.pop(), key="ann")
+        return forward()
+
+    s.declare("stream", versioned=True)
+    s.api.append(s.channel, "ann", 100, expected_version=0)
+    rivals, snapshot = [1], {"version": 1, "state": {"balance": 100}}
+    with proxy(s.broker, lose_once) as url:
+        [seen] = calls(s, {"method": "update", "key": "ann", "snapshot": snapshot, "events": [DEPOSIT]}, url=url)
+    assert (seen["state"], seen["stored"]) == ({"balance": 100}, [3])
+
+
+def book(amount: int, key: str = "ann", **more: object) -> dict[str, Any]:
+    """An update with a cache. It refuses to overdraw, with an error or quietly, and spoils the state that it gets."""
+    return {"method": "book", "key": key, "amount": amount, "events": [DEPOSIT | {"payload": amount}], **more}
+
+
+def cached(
+    s: Stage, *made: dict[str, Any], before: Mapping[int, Callable[[], object]] | None = None, **options: object
+) -> tuple[list[Any], str]:
+    """Returns what the calls have seen, and their requests: L for a load, A for an append and x for a refused one.
+
+    :param before: by the index of a request, what happens just before it.
+    """
+
+    def serve(request: str, forward: Forward) -> tuple[int, Any]:
+        (before or {}).get(len(requests), lambda: None)()
+        response = forward()
+        requests.append("L" if request.startswith("GET") else "A" if response[0] < 400 else "x")
+        return response
+
+    requests: list[str] = []
+    with proxy(s.broker, serve) as url:
+        return calls(s, *made, url=url, **options), "".join(requests)
+
+
+def a_cache_saves_the_loads(s: Stage) -> None:
+    s.declare("stream", versioned=True)
+    seen, requests = cached(s, book(100), book(-70), book(5), book(-70), book(-70, quietly=True), book(-35))
+    assert requests == "LA A A L L A".replace(" ", "")
+    assert [call.get("error") or call["stored"] for call in seen] == [[1], [2], [3], "overdrawn", [], [4]]
+    assert [call["states"] for call in seen[:4]] == [[[]], [[100]], [[100, -70]], [[100, -70, 5]] * 2]
+    event = s.api.load(s.channel, "ann").messages[1]
+    as_loaded = [2, event.id, 1, "ann", event.fields["publishedAt"], "application/json", DEPOSIT["headers"]]
+    assert seen[2]["last"] == as_loaded
+
+
+def a_cached_refusal_is_checked(s: Stage) -> None:
+    s.declare("stream", versioned=True)
+    deposits = {2: lambda: s.api.publish(s.channel, 100, key="ann")}
+    seen, requests = cached(s, book(1), book(-70), before=deposits)
+    assert (requests, seen[1]["states"], seen[1]["stored"]) == ("LALA", [[1], [1, 100]], [3])
+
+
+def a_cache_notices_a_changed_history(s: Stage) -> None:
+    def recreate() -> None:
+        s.api.call("DELETE", "/v1/channels/{name}", name=s.channel, force=True)
+        s.declare("stream", versioned=True)
+        s.api.append(s.channel, "bob", 2, expected_version=0)
+
+    s.declare("stream", versioned=True)
+    changes = {3: lambda: erase(s, s.api.load(s.channel, "ann").messages[0].fields), 7: recreate}
+    seen, requests = cached(s, book(100), book(1), book(-70), book(100, "bob"), book(-70, "bob"), before=changes)
+    assert requests == "LA A xL LA xL".replace(" ", "")
+    assert (seen[2]["states"], seen[2]["error"]) == ([[100, 1], [1]], "overdrawn")
+    assert (seen[4]["states"], seen[4]["error"]) == ([[100], [2]], "overdrawn")
+
+
+def a_shared_key_is_loaded_first(s: Stage) -> None:
+    def rival() -> None:
+        s.api.publish(s.channel, 0, key="ann")
+
+    s.declare("stream", versioned=True)
+    _, requests = cached(s, *[book(1)] * 6, before={2: rival, 5: rival})
+    assert requests == "LA xLA LA LA LA A".replace(" ", "")
+
+
+def a_cache_forgets(s: Stage) -> None:
+    s.declare("stream", versioned=True)
+    _, requests = cached(s, *(book(1, key) for key in "ababacab"), cache={"maxKeys": 2})
+    assert requests == "LA LA A A A LA A LA".replace(" ", "")
+    _, requests = cached(s, book(1), book(1), before={1: lambda: time.sleep(0.01)}, cache={"ttl": 1})
+    assert requests == "LALA"
+
+
+def a_repeated_update_with_a_cache_returns_its_first_result(s: Stage) -> None:
+    s.declare("stream", versioned=True)
+    first = book(5, dedupId="c", events=[DEPOSIT] * 2)
+    repeats = book(5, dedupId="c"), book(5, dedupId="c", events=[DEPOSIT] * 3), book(7, dedupId="c")
+    seen, _ = cached(s, first, *(call for repeat in repeats for call in (repeat, book(-99, quietly=True))))
+    assert [call["stored"] for call in seen] == [[1, 2], *[[1, 2], []] * 3]
+
+
+def a_cache_is_not_trusted_with_an_older_broker(s: Stage) -> None:
+    def as_1_5_0(request: str, forward: Forward) -> tuple[int, Any]:
+        refused = len(requests) >= 2 and b"expectedBasis" in forward.body  # type: ignore[attr-defined]
+        requests.append("x" if refused else "L" if request.startswith("GET") else "A")
+        unknown = {"status": 400, "title": "Bad Request", "code": "unknown_field", "detail": "expectedBasis"}
+        return (400, unknown) if refused else forward()
+
+    s.declare("stream", versioned=True)
+    for key, first, expected in ("ann", 0, "LA xLA LA"), ("bob", 2, "..LxA LA LA"):  # a full cache, and an empty one
+        requests = ["."] * first
+        with proxy(s.broker, as_1_5_0) as url:
+            seen = calls(s, *[book(1, key)] * 3, url=url)
+        assert ("".join(requests), seen[2]["stored"]) == (expected.replace(" ", ""), [3])
+
+
 def a_replacement_survives_a_lost_response(s: Stage) -> None:
     def lose_the_first_response(_: str, forward: Forward) -> tuple[int, Any] | None:
         responses.append(forward())
@@ -261,6 +387,15 @@ SCENARIOS = [
     a_trimmed_history_is_not_decided_on,
     a_snapshot_may_cover_what_was_trimmed,
     an_update_keeps_its_own_snapshots,
+    an_update_notices_an_erasure_after_its_load,
+    each_attempt_gets_the_saved_state,
+    a_cache_saves_the_loads,
+    a_cached_refusal_is_checked,
+    a_cache_notices_a_changed_history,
+    a_shared_key_is_loaded_first,
+    a_cache_forgets,
+    a_repeated_update_with_a_cache_returns_its_first_result,
+    a_cache_is_not_trusted_with_an_older_broker,
     a_replacement_survives_a_lost_response,
 ]
 

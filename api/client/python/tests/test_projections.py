@@ -53,17 +53,35 @@ class ReadModel:
         return [m["originMessageId"] for m in self.stage.call("GET", "queues/{name}.parked/messages")["messages"]]
 
 
-def a_failing_message_is_isolated(s: Stage) -> None:
+def a_failing_message_is_isolated(s: Stage, batches: bool = False) -> None:
     model = ReadModel(s, maxAttempts=2)
     first, thrown, erased, swallowed, last = s.publish("", "throw", "", "swallow", "")
     s.api.call("POST", "/v1/erase", {"messageIds": [erased]})
-    runner = model.run()
+    runner = model.run(batches=batches)
     assert model.applied() == [first, last] and model.parked() == [thrown, swallowed]
 
     s.call("PATCH", "streams/{name}/points/p", {"parkIn": ""})
     before, *_ = s.publish("", "throw", "")
     assert runner.process.wait(60) != 0 and "no order 7" in s.point()["paused"]
     assert model.sql("select id from {0}.applied order by n") == [first, last, before]
+
+
+def a_batch_handler_gets_a_failing_message_alone(s: Stage) -> None:
+    a_failing_message_is_isolated(s, batches=True)
+
+
+def a_batch_handler_gets_only_new_messages(s: Stage) -> None:
+    model = ReadModel(s, maxAttempts=1)
+    ids = s.publish(*[""] * 5)
+    first = model.run(batches=True)
+    assert model.applied() == ids
+    first.stop()
+    ids += s.publish(*[""] * 3)
+    s.call("POST", "streams/{name}/points/p/reset", {"from": "earliest"})
+    second = model.run(batches=True)
+    assert model.applied() == ids
+    assert [sum(runner.said("batch", "size")) for runner in (first, second)] == [5, 3]
+    assert max(first.said("batch", "size")) > 1
 
 
 def a_redelivered_message_is_applied_once(s: Stage) -> None:
@@ -129,6 +147,8 @@ def nothing_overtakes_a_failure_that_a_reset_has_voided(s: Stage) -> None:
 SCENARIOS = [
     nothing_overtakes_a_failure_that_a_reset_has_voided,
     a_failing_message_is_isolated,
+    a_batch_handler_gets_a_failing_message_alone,
+    a_batch_handler_gets_only_new_messages,
     a_redelivered_message_is_applied_once,
     an_outage_of_the_database_counts_no_attempts,
 ]

@@ -1,5 +1,6 @@
 from __future__ import annotations
 
+import threading
 from concurrent.futures import ThreadPoolExecutor
 from enum import Enum
 from typing import Any
@@ -52,3 +53,49 @@ def test_keys_and_payloads_that_are_easy_to_mistake(
 
         client.append(name, "snapshots", leat.Snapshot(1, None), expected_version=0)
         assert client.load(name, "snapshots").messages[0].payload == {"version": 1, "state": None}
+
+
+def test_states_that_cannot_be_copied_whole(broker: Broker, name: str, caplog: pytest.LogCaptureFixture) -> None:
+    class Account:
+        def __init__(self) -> None:
+            self.lock, self.amounts = threading.Lock(), [100]
+
+    def decide(history: leat.History) -> list[int]:
+        assert history.snapshot and history.snapshot.state.lock is saved.lock
+        history.snapshot.state.amounts += [event.payload for event in history.messages]
+        seen.append(history.snapshot.state.amounts)
+        if len(seen) == 1:
+            client.publish(name, 1, key="ann")
+        return [-10]
+
+    saved, seen = Account(), list[list[int]]()
+    with leat.Client(broker.url) as client:
+        client.declare(name, kind="stream", policy={"versioned": True})
+        client.append(name, "ann", 100, 50, expected_version=0)
+        client.update(name, "ann", decide, snapshot=leat.Snapshot(1, saved))
+        assert (seen, saved.amounts) == ([[100, 50], [100, 50, 1]], [100])
+
+        cache = leat.EntityCache(fold=lambda *_: Account())
+        assert [client.update(name, "ann", lambda _: [0], cache=cache)[0]["version"] for _ in range(2)] == [5, 6]
+        assert caplog.text.count("cannot be copied") == 1
+
+
+def test_a_cache_with_snapshots_and_a_decoder(broker: Broker, name: str) -> None:
+    def decide(history: leat.History) -> list[str]:
+        states.append(history.state)
+        return ["1"]
+
+    states: list[int] = []
+    snapshots = leat.Snapshots(name + ".snapshots", every=3, initial=0, fold=lambda total, event: total + event.payload)
+    cache = leat.EntityCache(snapshots=snapshots)
+    with leat.Client(broker.url) as client:
+        for stream in name, snapshots.stream:
+            client.declare(stream, kind="stream", policy={"versioned": True})
+        for _ in range(7):
+            client.update(name, "ann", decide, cache=cache, decode=int)
+        assert states == [*range(7)]
+        assert client.load(snapshots.stream, "ann", decode=lambda stored: stored["state"]).messages[-1].payload == 6
+        with pytest.raises(leat.PayloadError):
+            client.load(name, "ann", decode=abs)
+        with pytest.raises(ValueError, match="together"):
+            client.update(name, "ann", decide, cache=cache, snapshots=snapshots)

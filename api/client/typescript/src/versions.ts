@@ -1,5 +1,8 @@
 import { type CauseOptions, causesOf, withLog } from './causes.js'
+import { clone } from './clone.js'
+import { type DecodeOptions, type Decoder, decoding } from './decode.js'
 import { milliseconds } from './duration.js'
+import { Caching, type EntityCache } from './entities.js'
 import { LeatError } from './error.js'
 import { checkKey, EventData, type History, type HistoryAfter, loadAfter, loadFrom, type Snapshot } from './history.js'
 import { stringify } from './json.js'
@@ -23,6 +26,11 @@ export interface LoadOptions<S = unknown> {
 export interface AppendOptions extends ContentOptions, CauseOptions {
   /** The version that the key must have; 0 for a new key. */
   expectedVersion: number
+  /**
+   * The basis of the history with that version. Payloads are then also refused if an erasure or a restore has changed that
+   * history. It needs a broker of 1.6.0.
+   */
+  expectedBasis?: string
   /** Versions of other keys that must be unchanged. */
   expectedVersions?: Record<string, number>
   /**
@@ -37,13 +45,15 @@ export interface UpdateOptions<S = unknown> extends Pick<LoadOptions<S>, 'snapsh
   allowTrimmed?: boolean
   /**
    * Names the command, so that it is stored once within the dedupWindow of the stream. Repeating it returns the first result,
-   * marked as duplicate, without calling decide.
+   * marked as duplicate, without calling decide, except on a cached state.
    */
   dedupId?: string
 }
 
 type Decide<T, S> = (history: HistoryAfter<T, S>) => (T | EventData<T>)[] | Promise<(T | EventData<T>)[]>
 type DecideOnState<T, S> = (history: HistoryAfter<T, S> & { state: S }) => ReturnType<Decide<T, S>>
+/** Appends the payloads of a decision, with the version and the basis that it rests on. */
+type Append = (version: number, basis: string | undefined, payloads: readonly unknown[]) => Promise<Published[]>
 
 /**
  * Makes an idempotent call. Once its outcome is unknown, it repeats the call until that succeeds or fails for good.
@@ -71,14 +81,21 @@ export async function retryUntilKnown<T>(call: () => Promise<T>, lost: LeatError
 export class EventStore extends Transport {
   /** Returns the messages of a key that a versioned stream keeps, and the gaps among them. */
   load<T = unknown>(stream: string, key: string): Promise<History<T>>
-  /** Does the same from a version or a snapshot on. */
-  load<T = unknown, S = unknown>(stream: string, key: string, options: LoadOptions<S>): Promise<HistoryAfter<T, S>>
-  async load<T, S>(stream: string, key: string, options: LoadOptions<S> = {}): Promise<HistoryAfter<T, S>> {
+  /** Does the same from a version or a snapshot on, or with a decoder. A payload that it refuses throws a PayloadError. */
+  load<T = unknown, S = unknown>(
+    stream: string,
+    key: string,
+    options: LoadOptions<S> & DecodeOptions<T>,
+  ): Promise<HistoryAfter<T, S>>
+  async load<T, S>(stream: string, key: string, options: LoadOptions<S> & DecodeOptions<T> = {}): Promise<HistoryAfter<T, S>> {
+    const decoded = decodingHistory(options.decode)
     const { fromVersion = 1, snapshot } = options
     if (snapshot && fromVersion !== 1) {
       throw new TypeError('fromVersion and snapshot cannot be given together.')
     }
-    return fromVersion === 1 ? loadAfter(this, stream, key, snapshot) : loadFrom(this, stream, key, fromVersion)
+    return decoded(
+      await (fromVersion === 1 ? loadAfter<T, S>(this, stream, key, snapshot) : loadFrom<T, S>(this, stream, key, fromVersion)),
+    )
   }
 
   /**
@@ -90,7 +107,15 @@ export class EventStore extends Transport {
    * @param payloads an EventData adds its own headers. Without any, the call only checks the versions.
    */
   async append(stream: string, key: string, payloads: readonly unknown[], options: AppendOptions): Promise<Published[]> {
-    const { expectedVersion, expectedVersions, dedupId = randomId() } = options
+    if (options.expectedBasis && payloads.length === 0) {
+      throw new TypeError('expectedBasis needs a payload.')
+    }
+    return this.sendAppend(stream, await this.appendBody(key, payloads, options), options.dedupId, payloads.length > 0)
+  }
+
+  /** @internal */
+  private async appendBody(key: string, payloads: readonly unknown[], options: AppendOptions): Promise<string> {
+    const { expectedVersion, expectedBasis, expectedVersions, dedupId = randomId() } = options
     checkKey(key)
     if (!Number.isInteger(expectedVersion)) {
       throw new TypeError('expectedVersion must be an integer') // JSON turns NaN into null, which disables the check
@@ -108,10 +133,15 @@ export class EventStore extends Transport {
       causedBy,
       routingKey: key,
       expectedVersion: expectedVersion + n,
+      expectedBasis: (n === 0 && expectedBasis) || undefined,
       dedupId: dedupId ? `${dedupId}/${n}` : undefined,
     }))
     const checked = messages.length > 0 ? expectedVersions : { ...expectedVersions, [key]: expectedVersion }
-    const body = stringify({ messages, expectedVersions: checked })
+    return stringify({ messages, expectedVersions: checked })
+  }
+
+  /** @internal Without a dedupId, the body has a random one. */
+  private async sendAppend(stream: string, body: string, dedupId: string | undefined, stores: boolean): Promise<Published[]> {
     const send = () => {
       const sending = { body, signal: AbortSignal.timeout(responseTimeout) }
       return this.send<Schemas['PublishResult']>('post', '/v1/channels/{name}/messages', { path: { name: stream } }, sending)
@@ -119,14 +149,14 @@ export class EventStore extends Transport {
     const lost: LeatError[] = []
     const began = performance.now()
     try {
-      return (await (dedupId ? retryUntilKnown(send, lost) : send())).messages
+      return (await (dedupId || dedupId === undefined ? retryUntilKnown(send, lost) : send())).messages
     } catch (error) {
       const { code, retryable } = error as LeatError
-      const settled = code === 'dedup_conflict' || messages.length === 0
+      const settled = code === 'dedup_conflict' || !stores
       if (!lost[0] || settled || (code === 'version_conflict' && (await this.remembers(stream, began)))) {
         throw error
       }
-      throw new LeatError(lost[0].code, lost[0].detail, { ...lost[0], retryable: retryable && !!options.dedupId, cause: error })
+      throw new LeatError(lost[0].code, lost[0].detail, { ...lost[0], retryable: retryable && !!dedupId, cause: error })
     }
   }
 
@@ -139,8 +169,8 @@ export class EventStore extends Transport {
   }
 
   /**
-   * Loads a key and appends the payloads that decide returns. It starts over after a conflict, so decide must have no side
-   * effects. Calling it again is safe after any error that is retryable.
+   * Loads a key and appends the payloads that decide returns. It starts over if another append, an erasure or a restore has
+   * changed the key meanwhile, so decide must have no side effects. Calling it again is safe after any error that is retryable.
    */
   update<T = unknown>(stream: string, key: string, decide: (history: History<T>) => T[] | Promise<T[]>): Promise<Published[]>
   /**
@@ -151,42 +181,87 @@ export class EventStore extends Transport {
     stream: string,
     key: string,
     decide: DecideOnState<T, S>,
-    options: Omit<UpdateOptions<S>, 'snapshot'> & { snapshots: Snapshots<T, S> },
+    options: Omit<UpdateOptions<S>, 'snapshot'> & DecodeOptions<T> & { snapshots: Snapshots<T, S> },
   ): Promise<Published[]>
-  /** Does the same with options, or with events that have their own headers. */
+  /**
+   * Gives decide the state of the key, and no messages. If the cache has that state, the update appends without loading. It loads
+   * after all if decide throws, returns nothing, or is outdated.
+   */
+  update<T = unknown, S = unknown>(
+    stream: string,
+    key: string,
+    decide: DecideOnState<T, S>,
+    options: Omit<UpdateOptions<S>, 'snapshot'> & DecodeOptions<T> & { cache: EntityCache<T, S> },
+  ): Promise<Published[]>
+  /** Does the same with options, or with events that have their own headers. Each call of decide gets a deep copy of a snapshot. */
   update<T = unknown, S = unknown>(
     stream: string,
     key: string,
     decide: Decide<T, S>,
-    options?: UpdateOptions<S>,
+    options?: UpdateOptions<S> & DecodeOptions<T>,
   ): Promise<Published[]>
   async update<T, S>(
     stream: string,
     key: string,
     decide: DecideOnState<T, S>,
-    { snapshots, ...options }: UpdateOptions<S> & { snapshots?: Snapshots<T, S> } = {},
+    given: UpdateOptions<S> & DecodeOptions<T> & { snapshots?: Snapshots<T, S>; cache?: EntityCache<T, S> } = {},
   ): Promise<Published[]> {
-    if (!snapshots) {
-      return this.decideAndAppend(stream, key, decide as Decide<T, S>, options)
+    const { cache, snapshots = cache?.options.snapshots, dedupId, causedBy, allowTrimmed } = given
+    if (cache && (given.snapshot || given.snapshots)) {
+      throw new TypeError('cache cannot be given together with snapshot or snapshots. Give the cache its snapshots.')
     }
-    if (options.snapshot || snapshots.stream === stream) {
+    if (snapshots && (given.snapshot || snapshots.stream === stream)) {
       throw new TypeError('snapshots needs a stream of its own, and cannot be given together with snapshot.')
     }
     checkKey(key)
-    const folding = new Folding(this, snapshots, key)
-    const snapshot = await retryUntilKnown(() => folding.load())
-    const withState: Decide<T, S> = (history) => decide({ ...history, state: folding.fold(history) })
-    const stored = await this.decideAndAppend(stream, key, withState, { ...options, snapshot })
-    await folding.store()
+    const decoded = decodingHistory(given.decode)
+    const folding = snapshots && new Folding(this, snapshots, key)
+    const caching = cache && new Caching(this, cache, stream, key)
+    const decideOnLoaded: Decide<T, S> = async (loaded) => {
+      const history = await decoded(loaded)
+      const prepared = folding ? { ...history, state: folding.fold(history) } : isolated(history)
+      return decide(caching ? caching.load(prepared) : (prepared as typeof history & { state: S }))
+    }
+    const append: Append = async (expectedVersion, expectedBasis, payloads) => {
+      const body = await this.appendBody(key, payloads, { expectedVersion, expectedBasis, dedupId, causedBy })
+      const stored = await this.sendAppend(stream, body, dedupId, true).catch((error) => {
+        if (error instanceof LeatError && error.code === 'unknown_field' && expectedBasis) {
+          this.noBasisUntil = performance.now() + 60_000 // only for a minute, since the broker may be upgraded
+        }
+        // Without a dedupId, a retry could apply the update twice.
+        throw error instanceof LeatError && error.uncertain && !dedupId ? Object.assign(error, { retryable: false }) : error
+      })
+      caching?.appended(stored, body)
+      return stored
+    }
+    let stored: Published[]
+    try {
+      const entity = caching?.take()
+      if (caching && entity && this.noBasisUntil <= performance.now()) {
+        const decideOnCached = async () => decide(caching.resume({ ...entity, history: await decoded(entity.history) }))
+        stored = await tryRemembered(entity.history, decideOnCached, append)
+        // The first call with this dedupId may have stored more events.
+        if (stored[0] && !(dedupId && stored[0].duplicate)) {
+          return stored
+        }
+        caching.entity = undefined
+      }
+      const snapshot = folding ? await retryUntilKnown(() => folding.load()) : given.snapshot
+      stored = await this.loadAndAppend(stream, key, decideOnLoaded, append, { snapshot, allowTrimmed, dedupId })
+    } finally {
+      caching?.close()
+    }
+    await folding?.store()
     return stored
   }
 
   /** @internal */
-  private async decideAndAppend<T, S>(
+  private async loadAndAppend<T, S>(
     stream: string,
     key: string,
     decide: Decide<T, S>,
-    { snapshot, allowTrimmed, dedupId, causedBy }: UpdateOptions<S>,
+    append: Append,
+    { snapshot, allowTrimmed, dedupId }: UpdateOptions<S>,
   ): Promise<Published[]> {
     const pause = pauses()
     for (let conflict: LeatError | undefined; ; ) {
@@ -200,23 +275,28 @@ export class EventStore extends Transport {
       if (!allowTrimmed && history.gaps?.some(({ cause }) => cause === 'retention')) {
         throw new LeatError('history_trimmed', `Retention has removed a part of the history of ${key} in ${stream}.`)
       }
+      const { version, basis } = history
       const payloads = await decide(history)
-      const expectedVersion = history.version
+      if (payloads.length === 0) {
+        return []
+      }
       try {
-        return payloads.length === 0 ? [] : await this.append(stream, key, payloads, { expectedVersion, dedupId, causedBy })
+        // An older broker checks only the version.
+        return await append(version, this.noBasisUntil <= performance.now() ? basis : undefined, payloads).catch((error) =>
+          error instanceof LeatError && error.code === 'unknown_field'
+            ? append(version, undefined, payloads)
+            : Promise.reject(error),
+        )
       } catch (error) {
-        if (error instanceof LeatError && error.uncertain && !dedupId) {
-          throw Object.assign(error, { retryable: false }) // a retry could apply the update twice
-        }
         if (error instanceof LeatError && error.code === 'dedup_conflict' && dedupId) {
           conflict = error // a concurrent call may have stored this command, so look it up once more
           continue
         }
-        // Retry only version conflicts, except two kinds that would repeat forever. In one, the version is unchanged,
+        // Retry only version conflicts, except two kinds that would repeat forever. In one, the history is unchanged,
         // which happens if only some of the payloads were duplicates. In the other, the conflict is on a different
         // routing key than was loaded, which happens if the key is an object whose JSON differs from its string form.
         const current = error instanceof LeatError && error.problem?.current
-        if (!current || current.version === expectedVersion || current.routingKey !== String(key)) {
+        if (!current || (current.version === version && error.field !== 'expectedBasis') || current.routingKey !== String(key)) {
           throw error
         }
       }
@@ -345,4 +425,28 @@ export class EventStore extends Transport {
     const input = { path: { name: stream, point }, body: { offset, reason } }
     return (await this.call('post', '/v1/streams/{name}/points/{point}/fail', input)).outcome
   }
+}
+
+/** Appends a decision on a cached state. Resolves to nothing if the key has to be loaded first. */
+async function tryRemembered(history: History<unknown>, decide: () => Promise<unknown[]>, append: Append): Promise<Published[]> {
+  const payloads = await decide().catch(() => []) // a refusal counts only if the state is known to be current
+  try {
+    return payloads?.length > 0 ? await append(history.version, history.basis, payloads) : []
+  } catch (error) {
+    if (error instanceof LeatError && ['version_conflict', 'dedup_conflict', 'unknown_field'].includes(error.code)) {
+      return []
+    }
+    throw error
+  }
+}
+
+/** Returns a function that decodes the payloads of a history. */
+function decodingHistory(decoder?: Decoder<unknown>): <H extends History<unknown>>(history: H) => Promise<H> {
+  const decode = decoding(decoder)
+  return async (history) => (decode ? { ...history, messages: await Promise.all(history.messages.map(decode)) } : history)
+}
+
+/** Returns a history with a copy of its snapshot, so that decide cannot change the application's. */
+function isolated<T, S>(history: HistoryAfter<T, S>): HistoryAfter<T, S> {
+  return history.snapshot ? { ...history, snapshot: clone(history.snapshot).copy } : history
 }

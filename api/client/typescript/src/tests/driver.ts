@@ -16,7 +16,7 @@ import {
   type StreamMessage,
 } from '../index.js'
 import { stringify } from '../json.js'
-import { callKey, type KeyCall } from './driver_sourcing.js'
+import { accounts, callKey, type KeyCall } from './driver_sourcing.js'
 import type { Scenario } from './driver_transactions.js'
 
 interface Given {
@@ -54,6 +54,8 @@ interface Job {
   trustEnv?: boolean
   typed?: boolean
   brief?: boolean
+  batches?: boolean
+  cache?: { maxKeys?: number; ttl?: number }
   steps: { method: 'get' | 'publish' | 'delete' }[]
   timeout: number
   messages: Given[]
@@ -269,7 +271,14 @@ async function project(): Promise<void> {
     }
     await handle(message)
   }
-  await client.project(channel, point, apply, { pool, signal, partitions: job.partitions, maxBatch: job.batch })
+  const applyAll = async (tx: Database, batch: StreamMessage[]) => {
+    say('batch', { size: batch.length })
+    for (const message of batch) {
+      await apply(tx, message)
+    }
+  }
+  const options = { pool, signal, partitions: job.partitions, maxBatch: job.batch }
+  await (job.batches ? client.projectBatches(channel, point, applyAll, options) : client.project(channel, point, apply, options))
   say('returned', {})
   await pool.end()
 }
@@ -306,8 +315,9 @@ const jobs = {
   subscribe,
   ledger,
   keys: async () => {
+    const cache = accounts(job.cache)
     for (const call of job.calls) {
-      say('called', { seen: await callKey(client, channel, call) })
+      say('called', { seen: await callKey(client, channel, call, cache) })
     }
   },
   publish: () => Promise.all(job.messages.map(publish)),

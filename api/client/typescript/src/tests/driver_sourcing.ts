@@ -1,9 +1,9 @@
 // Runs the TypeScript client calls that the tests in python/tests/test_event_sourcing.py request.
 
-import { type Client, EventData, type HistoryAfter, type LeatError, type Snapshot } from '../index.js'
+import { type Client, EntityCache, EventData, type HistoryAfter, LeatError, type Snapshot } from '../index.js'
 
 export interface KeyCall {
-  method: 'append' | 'update' | 'load' | 'fold'
+  method: 'append' | 'update' | 'load' | 'fold' | 'book'
   key: string
   events?: { payload: unknown; headers?: Record<string, unknown> }[]
   expected: number
@@ -13,22 +13,68 @@ export interface KeyCall {
   allowTrimmed?: boolean
   dedupId?: string
   every?: number
+  amount: number
+  quietly?: boolean
+}
+
+/** The state of the call book. A class makes it hard to copy. */
+class Account {
+  amounts: number[] = []
+  last: unknown[] | null = null
+
+  covers(amount: number): boolean {
+    return this.amounts.reduce((sum, booked) => sum + booked, amount) >= 0
+  }
+}
+
+export function accounts({ maxKeys, ttl = 300_000 }: { maxKeys?: number; ttl?: number } = {}): EntityCache<unknown, Account> {
+  return new EntityCache({
+    maxKeys,
+    ttl: `${ttl}ms`,
+    initial: new Account(),
+    fold: (account, { payload, version, messageId, offset, key, publishedAt, contentType, headers }) => {
+      account.amounts.push(payload as number)
+      account.last = [version, messageId, offset, key, publishedAt, contentType, headers]
+      return account
+    },
+  })
 }
 
 const initial: unknown[] = []
 
-export async function callKey(client: Client, stream: string, call: KeyCall): Promise<object> {
+export async function callKey(
+  client: Client,
+  stream: string,
+  call: KeyCall,
+  cache: EntityCache<unknown, Account>,
+): Promise<object> {
   const { key, snapshot, allowTrimmed, dedupId } = call
   const events = (call.events ?? []).map(({ payload, headers }) => new EventData(payload, { headers }))
   let seen = {}
   const decide = ({ version, first, gaps = [], messages, snapshot, basis }: HistoryAfter) => {
     const loaded = messages.map((m) => [m.version, m.payload, m.headers.type ?? null])
-    seen = { version, first, gaps, basis, events: loaded, state: snapshot?.state ?? null }
+    seen = { version, first, gaps, basis, events: loaded, state: structuredClone(snapshot?.state ?? null) }
+    if (typeof snapshot?.state === 'object') {
+      Object.assign(snapshot.state as object, { spoiled: true }) // must not reach the next attempt
+    }
     return events
   }
   const methods = {
     append: () => client.append(stream, key, events, { expectedVersion: call.expected, expectedVersions: call.others }),
     update: () => client.update(stream, key, decide, { snapshot, allowTrimmed, dedupId }),
+    book: () => {
+      const states: number[][] = []
+      const book = ({ state }: { state: Account }) => {
+        const covered = state.covers(call.amount)
+        states.push(state.amounts.splice(0)) // the change must not reach the cache
+        seen = { states, last: state.last }
+        if (!covered && !call.quietly) {
+          throw new LeatError('overdrawn', '')
+        }
+        return covered ? events : []
+      }
+      return client.update(stream, key, book, { cache, dedupId })
+    },
     fold: () => {
       let folded = 0
       const fold = (amounts: unknown[], { payload }: { payload: unknown }) => {

@@ -1,6 +1,6 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import type { History } from '../index.js'
+import { EntityCache, type History, type HistoryAfter } from '../index.js'
 import { quiet } from './broker.js'
 
 test('competing updates do not overdraw, and a transaction takes effect once', async () => {
@@ -26,4 +26,55 @@ test('competing updates do not overdraw, and a transaction takes effect once', a
     assert.equal((await leat.transact({ commit: [{ stream: name, point: 'p', offset: 0 }] })).duplicate, duplicate)
   }
   assert.equal((await leat.waitForPoint(name, 'p', 0)).next, 1)
+})
+
+test('a state keeps its classes, and shares only what cannot be copied', async () => {
+  class Secret {
+    #amount = 7
+    get amount() {
+      return this.#amount
+    }
+  }
+  class Account {
+    amounts = new Map([['ann', [100]]])
+    opened = new Date(1)
+    parts = { secret: new Secret(), format: String }
+    add(amount: number) {
+      return this.amounts.get('ann')?.push(amount)
+    }
+  }
+  const leat = quiet()
+  const name = 'copied-states'
+  await leat.declare(name, { kind: 'stream', policy: { versioned: true } })
+  await leat.append(name, 'ann', [100], { expectedVersion: 0 })
+  const state = new Account()
+  const seen: unknown[] = []
+  const decide = async ({ snapshot }: HistoryAfter<number, Account>) => {
+    if (seen.push([snapshot?.state.add(1), snapshot?.state.parts.secret.amount, snapshot?.state.opened.getTime()]) === 1) {
+      await leat.publish(name, 1, { key: 'ann' })
+    }
+    return [1]
+  }
+  await leat.update(name, 'ann', decide, { snapshot: { version: 1, state } })
+  assert.deepEqual(seen, Array(2).fill([2, 7, 1]))
+  assert.deepEqual(state, new Account())
+  assert.throws(() => new EntityCache({ initial: state, fold: (same) => same }), /cannot be copied/)
+})
+
+test('a cache works with snapshots and a decoder', async () => {
+  const leat = quiet()
+  const name = 'cached-states'
+  for (const stream of [name, `${name}.snapshots`]) {
+    await leat.declare(stream, { kind: 'stream', policy: { versioned: true } })
+  }
+  const cache = new EntityCache<number, number>({
+    snapshots: { stream: `${name}.snapshots`, every: 3, initial: 0, fold: (total, { payload }) => total + payload },
+  })
+  const states: number[] = []
+  for (let n = 0; n < 7; n++) {
+    await leat.update(name, 'ann', ({ state }) => (states.push(state) ? [1] : []), { cache, decode: (one) => 2 * Number(one) })
+  }
+  assert.deepEqual(states, [0, 2, 4, 6, 8, 10, 12])
+  const { messages } = await leat.load(`${name}.snapshots`, 'ann', { decode: (stored) => Object(stored).state })
+  assert.equal(messages.at(-1)?.payload, 12)
 })

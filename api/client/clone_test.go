@@ -1,0 +1,51 @@
+package client
+
+import (
+	"container/list"
+	"io"
+	"math/big"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+)
+
+func TestACloneSharesNothingThatCanChange(t *testing.T) {
+	t.Parallel()
+	type state struct {
+		amount *big.Int
+		tags   map[string][]any
+		queue  *list.List
+		self   *state
+		at     time.Time
+		reason error
+		nested [1]struct{ bytes []byte }
+	}
+	build := func() *state {
+		s := &state{amount: big.NewInt(7), tags: map[string][]any{"a": {new(1), map[string]any{}}}, queue: list.New(), at: time.Unix(1, 0), reason: io.EOF}
+		s.self, s.nested[0].bytes = s, []byte("x")
+		s.queue.PushBack(1)
+		return s
+	}
+	original := build()
+	fresh, whole := clone(original)
+	require.True(t, whole)
+	require.Equal(t, original, fresh)
+	require.Same(t, fresh, fresh.self)
+	require.Same(t, io.EOF, fresh.reason)
+	require.Nil(t, fresh.queue.Front().Next(), "the list's elements point into the list")
+	fresh.amount.Add(fresh.amount, fresh.amount)
+	*fresh.tags["a"][0].(*int), fresh.tags["a"][1].(map[string]any)["b"], fresh.nested[0].bytes[0] = 2, 1, 'y'
+	fresh.queue.PushBack(2)
+	require.Equal(t, build(), original)
+
+	type service struct{ mu sync.Mutex }
+	locked := &service{}
+	mixed := map[string]any{"service": locked, "amounts": []int{1}}
+	partial, whole := clone(mixed)
+	require.False(t, whole)
+	require.Same(t, &locked.mu, &partial["service"].(*service).mu)
+	clear(partial["amounts"].([]int))
+	require.Equal(t, []int{1}, mixed["amounts"])
+}

@@ -1,0 +1,160 @@
+"""The entity cache, with which update decides without loading."""
+
+from __future__ import annotations
+
+import copy
+import logging
+import time
+from collections import OrderedDict
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from typing import Any
+
+from leat._history import History
+from leat._message import Message
+from leat._payload import parse
+from leat._snapshots import Snapshots
+from leat._values import Duration, seconds
+from leat.types import Published
+
+log = logging.getLogger("leat")
+
+LOADS_AFTER_CONFLICT = 2
+"""how many loads in a row have to find a key unchanged by other processes, before the cache is used for it again"""
+
+
+@dataclass(frozen=True, slots=True)
+class Entity:
+    """What a cache remembers of a key."""
+
+    history: History
+    """its state lacks its messages, which the last update has appended"""
+    expires: float
+    loads_due: int
+    """the number of updates that still have to load first"""
+    unsaved: int
+    """the number of events after the latest snapshot"""
+
+
+class EntityCache:
+    """Remembers the states of keys, so that update can decide and append without loading first.
+
+    The broker refuses an append that rests on an outdated state, and update then loads the key. Threads may share a
+    cache.
+    """
+
+    def __init__(
+        self,
+        *,
+        fold: Callable[[Any, Message], Any] | None = None,
+        initial: Any = None,
+        snapshots: Snapshots | None = None,
+        max_keys: int = 10_000,
+        ttl: Duration = 300,
+    ) -> None:
+        """
+        :param fold: returns the state after an event. It may change the state that it gets.
+        :param initial: the state before the first event. A state is cached only if copy.deepcopy can copy it.
+        :param snapshots: instead of fold and initial. Loads then start at the latest snapshot.
+        :param max_keys: the most keys to remember. The least recently used one is forgotten first.
+        :param ttl: how long after its last load a key is loaded again.
+        """
+        if snapshots and fold is None and initial is None:
+            fold, initial = snapshots.fold, snapshots.initial
+        elif snapshots or not callable(fold):
+            raise TypeError("an EntityCache needs either fold and initial, or snapshots")
+        self._fold, self._initial, self._snapshots = fold, initial, snapshots
+        self._max_keys, self._ttl = max_keys, seconds("ttl", ttl)
+        if max_keys < 1 or self._ttl <= 0:
+            raise ValueError("max_keys and ttl must be positive")
+        self._entities: OrderedDict[tuple[str, str], Entity] = OrderedDict()
+        """the least recently used first. Each operation on it is atomic, and a lock would not survive a fork"""
+        self._warned = False
+
+
+class Caching:
+    """The cache's part in one update. It takes the key's entry out, so that no other update sees it change."""
+
+    def __init__(self, cache: EntityCache, stream: str, key: str) -> None:
+        self.cache, self.name = cache, (stream, key)
+        self.entity = cache._entities.pop(self.name, None)
+        self.version = self.entity.history.version if self.entity else None
+        """the last one that this process has seen"""
+        self.loads_due = self.entity.loads_due if self.entity else 0
+
+    def remembered(self) -> History | None:
+        """Returns the history to decide on without a load, if there is one."""
+        entity, snapshots = self.entity, self.cache._snapshots
+        if not entity or entity.loads_due or entity.expires < time.monotonic():
+            return None
+        return None if snapshots and entity.unsaved >= snapshots.every else entity.history
+
+    def resume(self, remembered: History) -> History:
+        """Returns the remembered history as decide gets it."""
+        entity, self.entity = self.entity, None
+        assert entity
+        return self._keep(entity, self._fold(remembered, remembered.state))
+
+    def load(self, history: History) -> History:
+        """Returns a loaded history as decide gets it. With snapshots, it has its state already."""
+        cache, snapshots = self.cache, self.cache._snapshots
+        concurrent = cache._entities.get(self.name)
+        if self.version in (None, history.version) or (concurrent and concurrent.history.version == history.version):
+            self.loads_due = max(self.loads_due - 1, 0)
+        else:
+            self.loads_due = LOADS_AFTER_CONFLICT
+        self.version, self.entity = history.version, None
+        unsaved = len(history.messages) if snapshots and len(history.messages) < snapshots.every else 0
+        entity = Entity(history, time.monotonic() + cache._ttl, self.loads_due, unsaved)
+        return self._keep(entity, history if snapshots else self._fold(history, copy.deepcopy(cache._initial)))
+
+    def _fold(self, history: History, state: Any) -> History:
+        for event in history.messages:
+            state = self.cache._fold(state, event)
+        return replace(history, state=state)
+
+    def _keep(self, entity: Entity, history: History) -> History:
+        """Keeps a copy that decide cannot change. A trimmed history is not kept: later updates have to see its gap."""
+        history = replace(history, messages=[], snapshot=None)
+        if history.basis and all(gap["cause"] != "retention" for gap in history.gaps):
+            try:
+                state, gaps = copy.deepcopy(history.state), [gap.copy() for gap in history.gaps]
+                self.entity = replace(entity, history=replace(history, state=state, gaps=gaps, messages=[]))
+            except Exception as error:
+                if not self.cache._warned:
+                    log.warning("%s: the state is not cached, because it cannot be copied: %s", self.name[0], error)
+                self.cache._warned = True
+        return history
+
+    def appended(self, stored: list[Published], request: bytes, log_id: str) -> None:
+        """Adds the events of a request, as a load would return them. Only a broker that checks bases dates them."""
+        entity, self.entity = self.entity, None
+        if not entity or not all("publishedAt" in result for result in stored):
+            return
+        with suppress(ValueError):  # a payload that Python cannot decode
+            sent = parse(request.decode(), "messages")["messages"]
+            events = [event_of(fields, result, log_id) for fields, result in zip(sent, stored, strict=True)]
+            history = replace(entity.history, version=events[-1].version, messages=events)
+            self.entity = replace(entity, history=history, unsaved=entity.unsaved + len(events))
+
+    def close(self) -> None:
+        """Puts the entry back, and forgets the oldest ones."""
+        entities, now = self.cache._entities, time.monotonic()
+        if self.entity:
+            entities[self.name] = self.entity
+        while entities:
+            with suppress(KeyError, RuntimeError, StopIteration):  # another thread has changed the entries meanwhile
+                if len(entities) <= self.cache._max_keys and next(iter(entities.values())).expires > now:
+                    return
+                entities.popitem(last=False)
+
+
+def event_of(sent: dict[str, Any], result: Any, log_id: str) -> Message:
+    content_type = "application/json" if "payload" in sent else "application/octet-stream"
+    fields: dict[str, Any] = {"contentType": content_type, "headers": {}}
+    fields |= {name: value for name, value in sent.items() if not name.startswith(("expected", "dedupId"))}
+    fields |= {name: result[name] for name in ("messageId", "originMessageId", "offset", "version", "publishedAt")}
+    event = Message.of(fields, log=log_id)
+    event.headers.pop("leat-log", None)  # the broker does not store it
+    return event

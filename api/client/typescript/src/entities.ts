@@ -1,0 +1,172 @@
+// The entity cache, with which update decides without loading.
+
+import { clone } from './clone.js'
+import { milliseconds } from './duration.js'
+import type { History } from './history.js'
+import { parseMessages } from './json.js'
+import { received } from './payload.js'
+import type { Snapshots } from './snapshots.js'
+import type { Transport } from './transport.js'
+import type { Published, Schemas } from './types.js'
+
+/** How an EntityCache derives states, and how many it keeps for how long. */
+export interface EntityCacheOptions<T = unknown, S = unknown> {
+  /** The state before the first event. An instance with private fields is cached only if it has a method clone. */
+  initial?: S
+  /** Returns the state after an event. It may change the state that it gets. */
+  fold?: Snapshots<T, S>['fold']
+  /** Instead of initial and fold. Loads then start at the latest snapshot. */
+  snapshots?: Snapshots<T, S>
+  /** The most keys to remember. The least recently used one is forgotten first. Default: 10000. */
+  maxKeys?: number
+  /** How long after its last load a key is loaded again. Default: '5m'. */
+  ttl?: string
+}
+
+/** How many loads in a row have to find a key unchanged by other processes, before the cache is used for it again. */
+const loadsAfterConflict = 2
+
+/** @internal What a cache remembers of a key. */
+export interface Entity<T, S> {
+  /** Its messages are those that the last update has appended. */
+  history: History<T>
+  /** The state before these messages. */
+  state: S
+  expires: number
+  /** The number of updates that still have to load first. */
+  loadsDue: number
+  /** The number of events after the latest snapshot. */
+  unsaved: number
+}
+
+/**
+ * Remembers the states of keys, so that update can decide and append without loading first. The broker refuses an append that
+ * rests on an outdated state, and update then loads the key.
+ */
+export class EntityCache<T = unknown, S = unknown> {
+  /** @internal The least recently used first. */
+  readonly entities = new Map<string, Entity<T, S>>()
+  /** @internal */
+  readonly ttl: number
+  /** @internal */
+  warned = false
+
+  constructor(readonly options: EntityCacheOptions<T, S>) {
+    const { initial, fold, snapshots, maxKeys = 1, ttl = '5m' } = options
+    if (snapshots ? fold || initial !== undefined : typeof fold !== 'function') {
+      throw new TypeError('An EntityCache needs either fold and initial, or snapshots.')
+    }
+    if (!clone(initial).whole) {
+      throw new TypeError('The initial state cannot be copied. Give its class a method clone.')
+    }
+    this.ttl = milliseconds(ttl)
+    if (!(maxKeys >= 1 && this.ttl > 0)) {
+      throw new RangeError("maxKeys must be at least 1, and ttl a duration such as '5m'.")
+    }
+  }
+}
+
+/** @internal The cache's part in one update. It takes the key's entry out, so that no other update sees it change. */
+export class Caching<T, S> {
+  entity?: Entity<T, S>
+  private readonly name: string
+  /** The last version that this process has seen. */
+  private version?: number
+  private loadsDue: number
+
+  constructor(
+    private readonly client: Transport,
+    private readonly cache: EntityCache<T, S>,
+    private readonly stream: string,
+    key: string,
+  ) {
+    this.name = JSON.stringify([stream, String(key)])
+    this.entity = cache.entities.get(this.name)
+    cache.entities.delete(this.name)
+    this.version = this.entity?.history.version
+    this.loadsDue = this.entity?.loadsDue ?? 0
+  }
+
+  /** The number of events after which a snapshot is due. */
+  private get every(): number {
+    const { snapshots } = this.cache.options
+    return snapshots ? (snapshots.every ?? 100) : Number.POSITIVE_INFINITY
+  }
+
+  /** Returns the entity to decide on without a load, if there is one. */
+  take(): Entity<T, S> | undefined {
+    const { entity } = this
+    this.entity = undefined
+    return entity?.loadsDue === 0 && entity.expires > performance.now() && entity.unsaved < this.every ? entity : undefined
+  }
+
+  /** Returns a remembered history as decide gets it. */
+  resume(entity: Entity<T, S>): History<T> & { state: S } {
+    return this.keep({ ...entity, state: this.fold(entity.state, entity.history) })
+  }
+
+  /** Returns a loaded history as decide gets it. With snapshots, it has its state already. */
+  load(history: History<T> & { state?: S }): History<T> & { state: S } {
+    const { entities, options, ttl } = this.cache
+    const { version, messages } = history
+    const known = (this.version ?? version) === version || entities.get(this.name)?.history.version === version
+    this.loadsDue = known ? Math.max(this.loadsDue - 1, 0) : loadsAfterConflict
+    this.version = version
+    const state = options.snapshots ? (history.state as S) : this.fold(clone(options.initial as S).copy, history)
+    const unsaved = messages.length < this.every ? messages.length : 0
+    return this.keep({ history, state, expires: performance.now() + ttl, loadsDue: this.loadsDue, unsaved })
+  }
+
+  private fold(start: S, { messages }: History<T>): S {
+    const fold = (this.cache.options.snapshots ?? this.cache.options).fold as Snapshots<T, S>['fold']
+    return messages.reduce((state, event) => fold(state, event), start)
+  }
+
+  /** Keeps a copy that decide cannot change. A trimmed history is not kept: later updates have to see its gap. */
+  private keep(entity: Entity<T, S>): History<T> & { state: S } {
+    const { version, first, gaps, basis } = entity.history
+    const history = { version, first, basis, messages: [], ...(gaps && { gaps }) }
+    const { copy, whole } = clone({ history, state: entity.state })
+    if (!whole && !this.cache.warned) {
+      this.cache.warned = true
+      this.client.warn(`${this.stream}: the state is not cached, because it cannot be copied. Give its class a method clone.`)
+    }
+    this.entity = whole && basis && !gaps?.some(({ cause }) => cause === 'retention') ? { ...entity, ...copy } : undefined
+    return { ...history, state: entity.state }
+  }
+
+  /** Adds the events of a request, as a load would return them. Only a broker that checks bases dates them. */
+  appended(stored: Published[], request: string): void {
+    const { entity } = this
+    this.entity = undefined
+    if (entity && stored.every(({ publishedAt }) => publishedAt)) {
+      const sent = parseMessages<{ messages: Schemas['Message'][] }>(request).messages
+      const messages = sent.map((message, n) => eventOf<T>(message, stored[n] as Published, this.client.options.bigints))
+      const history = { ...entity.history, version: messages.at(-1)?.version ?? 0, messages }
+      this.entity = { ...entity, history, unsaved: entity.unsaved + messages.length }
+    }
+  }
+
+  /** Puts the entry back, and forgets the oldest ones. */
+  close(): void {
+    const { entities, options } = this.cache
+    if (this.entity) {
+      entities.set(this.name, this.entity)
+    }
+    for (const [name, { expires }] of entities) {
+      if (entities.size <= (options.maxKeys ?? 10_000) && expires > performance.now()) {
+        return
+      }
+      entities.delete(name)
+    }
+  }
+}
+
+function eventOf<T>(sent: Schemas['Message'], result: Published, bigints?: boolean): History<T>['messages'][number] {
+  const { routingKey, payload, payloadBase64, causedBy } = sent
+  const { messageId, originMessageId, offset, version, publishedAt } = result
+  const { 'leat-log': _, ...headers } = Object(sent.headers) // the broker does not store that one
+  const contentType = sent.contentType || (payloadBase64 === undefined ? 'application/json' : 'application/octet-stream')
+  const content = { routingKey, payload, payloadBase64, contentType, headers, ...(causedBy?.length && { causedBy }) }
+  return received({ offset, messageId, originMessageId, version, publishedAt, ...content } as Schemas['StreamMessage'], bigints)
+}
