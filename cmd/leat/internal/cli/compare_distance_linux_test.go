@@ -31,7 +31,7 @@ type scenario struct {
 	rows []comparison
 }
 
-var scenarios = slices.Concat(distantScenarios)
+var scenarios = slices.Concat(distantScenarios, entityScenarios)
 
 // scenarioNamed returns the zero scenario for a workload that is none.
 func scenarioNamed(name string) scenario {
