@@ -24,8 +24,8 @@ var Examined = []string{"durability", "autovacuum", "horizon", "log", "partition
 const (
 	// On Neon, a commit waits for the storage service as for a synchronous standby. The local disk is only a cache.
 	commitsWaitForNeonSQL = `(leat_core.neon_branch() <> '' and current_setting('synchronous_commit') not in ('off', 'local'))`
-	// Logical replication helps only streams, and brokers do not use it beside a synchronous standby, which Neon always has.
-	wantsLogicalWALSQL = `(current_setting('synchronous_standby_names') = '' and leat_core.hosted_service() is distinct from 'Neon'
+	// Logical replication helps only streams. The WAL tail has not been tried on Neon.
+	wantsLogicalWALSQL = `(leat_core.hosted_service() is distinct from 'Neon'
     and exists (select from leat.channels c where c.kind = 'stream' and c.deleted_at is null))`
 )
 
@@ -175,7 +175,7 @@ from pg_catalog.pg_replication_slots s
 where s.active
   and pg_wal_lsn_diff(leat_core.wal_end(), s.restart_lsn) > 4294967296
 union all
-select 'slots',
+select case when current_setting('synchronous_standby_names') = '' then 'slots' else 'streams' end,
        format('%s is %s, and other programs use %s: %s brokers need one each to read streams', m.name, m.setting, m.used, b.brokers),
        leat_core.setting_advice(m.name, (m.used + b.brokers + 10)::text)
 from (
@@ -190,7 +190,7 @@ where m.used + b.brokers > m.setting
   and ` + wantsLogicalWALSQL
 
 // Standbys, and what is wrong with them. Programs that read the write-ahead log are listed as
-// standbys, too. Without pg_read_all_stats, the role cannot see their state.
+// standbys, too, but a broker's tail never confirms a waiting commit. Without pg_read_all_stats, the role cannot see their state.
 const standbysSQL = `
 select current_setting('synchronous_commit') as mode,
        current_setting('synchronous_standby_names') as names,
@@ -198,7 +198,8 @@ select current_setting('synchronous_commit') as mode,
        string_agg(r.application_name, ', ' order by r.application_name) filter (where s.slot_type = 'logical' and r.sync_state in ('sync', 'quorum')) as readers,
        string_agg(r.application_name, ', ' order by r.application_name) filter (where s.slot_type is distinct from 'logical' and r.sync_state = 'async') as late
 from pg_catalog.pg_stat_replication r
-left join pg_catalog.pg_replication_slots s on s.active_pid = r.pid`
+left join pg_catalog.pg_replication_slots s on s.active_pid = r.pid
+where r.application_name <> 'leat tail'`
 
 const diagnoseStandbysSQL = `-- queries.diagnoseStandbys
 select 'durability',

@@ -40,6 +40,7 @@ type doctor struct {
 	retentionConfig *eventstore.Retention // the broker's retention settings; nil if unknown
 
 	databaseRole  string // database role of the session
+	namesStandby  bool   // synchronous_standby_names is set
 	alertState    alerts.State
 	hasAlertState bool // whether the input of the alert rules could be read
 	checks        []api.Check
@@ -91,7 +92,8 @@ select current_setting('server_version'),
        pg_is_in_recovery(),
        pg_backend_pid(),
        current_user,
-       clock_timestamp()`
+       clock_timestamp(),
+       current_setting('synchronous_standby_names') <> ''`
 
 // checkConnection checks whether the server is a standby or behind a transaction pooler, and measures clock skew.
 func (d *doctor) checkConnection(ctx context.Context) bool {
@@ -104,7 +106,7 @@ func (d *doctor) checkConnection(ctx context.Context) bool {
 		before  = time.Now()
 	)
 	err := pgx.BeginFunc(ctx, d.pool, func(tx pgx.Tx) error {
-		err := tx.QueryRow(ctx, connectionSQL, pgx.QueryExecModeExec).Scan(&version, &standby, &session, &d.databaseRole, &now)
+		err := tx.QueryRow(ctx, connectionSQL, pgx.QueryExecModeExec).Scan(&version, &standby, &session, &d.databaseRole, &now, &d.namesStandby)
 		pooled = session != tx.Conn().PgConn().PID()
 		return err
 	})
@@ -254,7 +256,8 @@ func (d *doctor) checkDatabase(ctx context.Context) {
 		for _, f := range faults {
 			if f.Check == name {
 				found = true
-				d.fail(name, f.Mend, "%s", f.Detail)
+				// Earlier releases had no WAL tail beside a synchronous standby, and passed such a server. So this is only advice.
+				d.checks = append(d.checks, api.Check{Name: name, OK: name == "streams" && d.namesStandby, Detail: f.Detail, Mend: f.Mend})
 			}
 		}
 		if !found {

@@ -89,6 +89,14 @@ func TestDoctorNeedsOthers_System(t *testing.T) {
 	newer := fmt.Sprint(examined(t, server.URL()+"&options=-c%20search_path%3Dpublic%2Cpg_catalog"))
 	require.Contains(t, newer, "fsync is off")
 	require.NotContains(t, newer, "wal_level")
+
+	// Beside a synchronous standby, what only the WAL tail needs is advice, and does not fail the check.
+	execute(t, pool, `alter system set synchronous_standby_names = 'db2'`)
+	execute(t, pool, `select pg_reload_conf()`)
+	require.Eventually(t, func() bool {
+		advice := slices.DeleteFunc(examined(t, clerk).Checks, func(c api.Check) bool { return c.Name != "streams" || !c.OK || c.Mend == "" })
+		return len(advice) == 3 // wal_level, max_wal_senders and the role
+	}, time.Minute, 100*time.Millisecond)
 }
 
 // Advice goes through the owner of a setting. Patroni's part is imitated here, and real in TestTorture.
