@@ -17,6 +17,7 @@ import (
 	"leat/commands"
 	"leat/eventstore"
 	"leat/eventstore/archive"
+	"leat/eventstore/safefile"
 	"leat/migrations/pgserver"
 	"leat/projections"
 )
@@ -80,15 +81,15 @@ func issueAdminToken(ctx context.Context, pool *pgxpool.Pool, config Config) (na
 // writeNewToken writes the token to a file. It renames an existing file instead of overwriting it, because that may
 // hold another broker's token.
 func writeNewToken(file string, secret commands.Secret) error {
-	if err := os.MkdirAll(filepath.Dir(file), 0o700); err != nil {
+	if err := safefile.MkdirAll(filepath.Dir(file), 0o700); err != nil {
 		return err
 	}
 	if info, err := os.Lstat(file); err == nil && info.Mode().IsRegular() {
-		if err := os.Rename(file, file+".before-"+secret.ID); err != nil {
+		if err := safefile.Rename(file, file+".before-"+secret.ID); err != nil {
 			return err
 		}
 	}
-	return os.WriteFile(file, []byte(secret.Reveal()+"\n"), 0o600)
+	return safefile.Overwrite(file, safefile.Bytes([]byte(secret.Reveal()+"\n")))
 }
 
 // restoreGate checks on each new connection, before any request uses it, whether the database was restored from a
