@@ -51,7 +51,7 @@ begin
         left join lateral leat_core.event(o.origin) e on true;
         gone := array(
             select m.id from unnest(chosen.missing) m (id)
-            where m.id < greatest((select b.first_position from leat.log_begin b), (select h.restored from leat.home h))
+            where m.id < greatest((select b.first_position from leat.log_begin b), (select greatest(h.restored, h.advanced) from leat.home h))
             order by m.id);
         if cardinality(gone) < cardinality(chosen.missing) then
             raise exception 'There is no message % in the log.', (select m.id from unnest(chosen.missing) m (id) where m.id <> all (gone) limit 1)

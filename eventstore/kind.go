@@ -48,6 +48,7 @@ const (
 	LogArchived         Kind = "log.archived"          // a range of the log was written to an archive
 	LogDropped          Kind = "log.dropped"           // the retention of the log dropped its beginning
 	LogRestored         Kind = "log.restored"          // the database was restored, copied or set back
+	LogAdvanced         Kind = "log.advanced"          // the server came up without proof that it has lost nothing, so IDs jumped ahead
 	LogNamed            Kind = "log.named"             // an operator gave the log a name, or removed it
 	RepublishStarted    Kind = "republish.started"     // a range of past messages is being republished
 	RepublishResumed    Kind = "republish.resumed"     // a republish continues after an interruption

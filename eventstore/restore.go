@@ -17,16 +17,19 @@ type restoreCanary struct {
 	lastSeenPosition    *Position
 	lastSeenPublishedAt *time.Time
 	copyID              *string
+	checkedAt           *time.Time // by the database's clock
 }
 
 const detectRestoreSQL = `-- eventstore.detectRestore
 select coalesce(n.data ->> 'epoch', '0')::bigint,
+       n.restored is true,
        coalesce((n.data #>> '{from,cluster}') <> (n.data #>> '{to,cluster}'), false),
        coalesce(w.position, $2),
        coalesce(w.at, $3),
        coalesce(n.serving::text, $4),
+       statement_timestamp(),
        leat_core.upcoming_partitions()
-from leat_core.notice_restore($1, $2, $3, $4::text::uuid) n
+from leat_core.notice_restore($1, $2, $3, $4::text::uuid, $5) n
 left join (
     select e.position, e.at
     from (select e.position, e.at, e.kind from leat_core.active_events() e order by e.position desc limit 256) e
@@ -36,8 +39,9 @@ left join (
 
 // NoticeRestore detects that the database was restored from a dump, is a copy, or went back to an earlier
 // state. It then skips the positions that may have been lost, appends a log.restored event, and begins a new
-// epoch of each stream. It also makes sure that all sessions see the partition that then gets the events, which may
-// wait a second for a lock. Call it with starting before the first request, and then every second.
+// epoch of each stream. If a restore is only possible, it does the same with a log.advanced event. It also makes sure
+// that all sessions see the partition that then gets the events, which may wait a second for a lock. Call it with
+// starting before the first request, and then every second.
 func (s *Store) NoticeRestore(ctx context.Context, starting bool) error {
 	return s.detectRestore(ctx, s.pool, starting)
 }
@@ -51,15 +55,17 @@ func (s *Store) NoticeRestoreOn(ctx context.Context, conn *pgx.Conn) error {
 func (s *Store) detectRestore(ctx context.Context, db querier, starting bool) error {
 	var (
 		epoch    Position
+		restored bool
 		cluster  bool
 		next     restoreCanary
 		upcoming []string
 	)
 	began := time.Now()
 	seen := cmp.Or(s.restoreCanary.Load(), &restoreCanary{})
-	rows, err := db.Query(ctx, detectRestoreSQL, starting, seen.lastSeenPosition, seen.lastSeenPublishedAt, seen.copyID)
+	rows, err := db.Query(ctx, detectRestoreSQL, starting, seen.lastSeenPosition, seen.lastSeenPublishedAt, seen.copyID, seen.checkedAt)
 	if err == nil {
-		_, err = pgx.ForEachRow(rows, []any{&epoch, &cluster, &next.lastSeenPosition, &next.lastSeenPublishedAt, &next.copyID, &upcoming}, func() error { return nil })
+		results := []any{&epoch, &restored, &cluster, &next.lastSeenPosition, &next.lastSeenPublishedAt, &next.copyID, &next.checkedAt, &upcoming}
+		_, err = pgx.ForEachRow(rows, results, func() error { return nil })
 	}
 	if e, ok := errors.AsType[*pgconn.PgError](err); ok && e.Code == "42501" {
 		if starting {
@@ -71,10 +77,13 @@ func (s *Store) detectRestore(ctx context.Context, db querier, starting bool) er
 		return fmt.Errorf("notice a restore: %w", FromPg(err))
 	}
 	s.restoreCanary.Store(&next)
-	if epoch != 0 {
+	if restored {
 		s.logger().Warn("this database was restored from a copy, and lacks what was written after the copy. Streams have a new epoch: "+
 			"consumers that had read beyond the end of a stream get the error epoch_changed, all others continue. "+
 			"Repeat later erasures with leat erase --archive", "epoch", epoch, "otherCluster", cluster)
+	} else if epoch != 0 {
+		s.logger().Info("PostgreSQL has come up without proof that it has lost nothing, as after a crash that no broker saw. "+
+			"As a precaution, message IDs jump ahead and streams have a new epoch", "epoch", epoch)
 	}
 	return s.partitionWatch.afterCheck(ctx, db, began, upcoming, epoch != 0)
 }

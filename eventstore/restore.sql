@@ -2,94 +2,113 @@
 -- readers have seen. leat.identity identifies this database, and leat.home stores its identity at
 -- the last check.
 
--- Detects that the database was restored, copied or reverted to an earlier state, and then begins a new epoch. Returns
--- the data of the log.restored event, or null, and the database's copy ID. The parameters seen and seen_at identify the
--- last published message that the calling broker knows of. Its loss reveals a restored disk snapshot, which leaves the
--- database's identity unchanged. served is the copy ID that the broker's last call returned.
+-- Detects that the database was restored, copied or reverted to an earlier state, or that this cannot be ruled out, and
+-- then begins a new epoch. leat_core.judge_start has the rules. Returns the data of the log.restored or log.advanced
+-- event, or null, the database's copy ID, and whether the event is log.restored.
 --
--- A new PostgreSQL timeline counts as a restore, unless it is a lossless failover: commits waited for a standby, this
--- server was already running as a standby at the last commit, and a broker kept running throughout.
---
--- A restored database counts as a copy, whose original may still be running, unless it has replaced the original: a
--- running broker has reached both at the same address, or it was a streaming standby until the end.
+-- The other parameters are what the calling broker remembers. seen and seen_at identify the last published message that
+-- it knows of, whose loss proves a restore. served is the copy ID that its last call returned, at checked_at.
 create function leat_core.notice_restore(starting boolean, seen bigint default null, seen_at timestamptz default null, served uuid default null,
-    out data jsonb, out serving uuid)
+    checked_at timestamptz default null, out data jsonb, out serving uuid, out restored boolean)
 language plpgsql volatile set search_path = '' set lock_timeout = '5s' as $$
 declare
-    stored_home       leat.home;
-    now_              leat.identity;
-    waits_for_standby boolean := current_setting('synchronous_standby_names') <> '' and current_setting('synchronous_commit') not in ('off', 'local');
-    branch_           text := leat_core.neon_branch();
-    replayed          timestamptz;
-    promoted          boolean; -- this server was running as a standby at the last commit
-    lost              boolean := false;
-    moved             boolean;
+    was      leat.home;
+    now_     leat.home;
+    lost     boolean;
+    followed boolean;
+    verdict  record;
 begin
     if pg_is_in_recovery() then
         return;
     end if;
-    select i.* into now_ from leat.identity i;
-    select h.* into stored_home from leat.home h;
-    serving := stored_home.copy_id;
-    if seen > coalesce(stored_home.restored, 0) and (seen_at < pg_postmaster_start_time() or stored_home.timeline <> now_.timeline)
-        and not exists (select from leat_core.event(seen) e where e.at = seen_at)
-    then
-        lost := not exists (select from leat.log_begin b where b.first_position > seen)
-            and not exists (select from leat.log_gaps g where seen between g.low and g.high);
+    select h.* into was from leat.home h;
+    now_ := leat_core.current_home(was);
+    serving := was.copy_id;
+    lost := seen > coalesce(was.restored, 0) and (seen_at < now_.started_at or was.timeline <> now_.timeline);
+    if lost then
+        lost := leat_core.lacks_event(seen, seen_at);
     end if;
-    if not lost and (stored_home.cluster, stored_home.database, stored_home.timeline, stored_home.branch, stored_home.synchronous)
-        = (now_.cluster, now_.database, now_.timeline, branch_, waits_for_standby)
-    then
+    if lost is not true and was is not distinct from now_ and exists (select from leat.witness) then
         return;
     end if;
 
+    lock table leat.home in share row exclusive mode;
+    insert into leat.home (cluster, database, timeline, branch) values (now_.cluster, now_.database, now_.timeline, now_.branch) on conflict do nothing;
+    if found then -- the first check has nothing to compare with
+        insert into leat.witness default values on conflict do nothing;
+    end if;
+    select h.* into was from leat.home h;
+    now_ := leat_core.current_home(was);
     -- Commit without waiting for a synchronous standby: a newly promoted server may have none yet, and new connections
     -- are blocked until this commits.
     perform set_config('synchronous_commit', 'local', true);
-    lock table leat.home in share row exclusive mode;
-    select h.* into stored_home from leat.home h;
-    if not found then
-        insert into leat.home (cluster, database, timeline, branch, synchronous) values (now_.cluster, now_.database, now_.timeline, branch_, waits_for_standby)
-        returning copy_id into serving;
-        return;
+    followed := coalesce(served = was.copy_id, false);
+    select j.* into verdict
+    from leat_core.judge_start(was, now_, followed, checked_at, not starting or exists (select from leat.brokers b where b.until > clock_timestamp())) j;
+    restored := verdict.history = 'restored' or lost is true and seen > coalesce(was.restored, 0);
+    if restored or verdict.history = 'unproven' then
+        data := leat_core.move_ahead(was, now_, restored, verdict.is_copy, case when lost then seen end);
     end if;
-    update leat.home h set cluster = now_.cluster, database = now_.database, timeline = now_.timeline, branch = branch_, synchronous = waits_for_standby
+    insert into leat.witness default values on conflict do nothing;
+    update leat.home h
+    set (cluster, database, timeline, branch, synchronous, started_at, port, hosts, cluster_name, files_at, backup_at)
+            = (now_.cluster, now_.database, now_.timeline, now_.branch, now_.synchronous, now_.started_at, now_.port, now_.hosts,
+               now_.cluster_name, now_.files_at, now_.backup_at),
+        replaced_at = case when (was.started_at, was.timeline) <> (now_.started_at, now_.timeline) and (followed or leat_core.has_streamed())
+            then clock_timestamp() else h.replaced_at end
     returning h.copy_id into serving;
-    moved := (stored_home.cluster, stored_home.database) <> (now_.cluster, now_.database);
-    replayed := leat_core.if_available('pg_last_xact_replay_timestamp', null::timestamptz);
-    promoted := stored_home.branch = branch_ and pg_postmaster_start_time() < replayed;
-    if not moved and stored_home.branch = branch_ and not (lost and seen > coalesce(stored_home.restored, 0)) and (stored_home.timeline = now_.timeline
-        or (stored_home.synchronous and promoted and (not starting or exists (select from leat.brokers b where b.until > clock_timestamp()))))
-    then
-        return;
-    end if;
-    data := leat_core.begin_epoch(
-        -- Estimate the time to which the database was restored. Add 100 ms to the last replayed commit, because commit
-        -- times only roughly follow WAL order.
-        case when not moved and (lost or replayed is not null or stored_home.branch <> branch_) then greatest(replayed + '100 ms', pg_postmaster_start_time()) end,
-        jsonb_build_object(
-            'from', jsonb_build_object('cluster', stored_home.cluster::text, 'database', stored_home.database::bigint, 'timeline', stored_home.timeline),
-            'to', jsonb_build_object('cluster', now_.cluster::text, 'database', now_.database::bigint, 'timeline', now_.timeline)),
-        is_copy => moved or (served = stored_home.copy_id
-            or promoted and leat_core.if_available('pg_last_wal_receive_lsn', null::pg_lsn) is not null) is not true);
-    select h.copy_id into serving from leat.home h;
 end
 $$;
 
--- Returns true if the database has a new identity that leat_core.notice_restore has not handled yet, so that leat.home
+-- Returns whether the log has lost the event at a position, or has another one there than that of the time at, if given.
+-- An event that retention has dropped is not lost.
+create function leat_core.lacks_event(place bigint, at timestamptz default null) returns boolean
+language sql stable set search_path = '' as $$
+    select not exists (select from leat_core.event(place) e where e.at = coalesce(lacks_event.at, e.at))
+       and not exists (select from leat.log_begin b where b.first_position > place)
+       and not exists (select from leat.log_gaps g where place between g.low and g.high)
+$$;
+
+-- Begins the epoch after a change from was to now_, and returns its event's data. lost is a position that the log is
+-- known to have lost, or null.
+create function leat_core.move_ahead(was leat.home, now_ leat.home, restored boolean, is_copy boolean, lost bigint) returns jsonb
+language plpgsql set search_path = '' as $$
+declare
+    replayed  timestamptz := leat_core.if_available('pg_last_xact_replay_timestamp', null::timestamptz);
+    recovered timestamptz;
+    data      jsonb := jsonb_build_object(
+        'from', jsonb_build_object('cluster', was.cluster::text, 'database', was.database::bigint, 'timeline', was.timeline),
+        'to', jsonb_build_object('cluster', now_.cluster::text, 'database', now_.database::bigint, 'timeline', now_.timeline));
+begin
+    if (was.cluster, was.database) <> (now_.cluster, now_.database) then
+        perform leat_core.repair_sequences();
+    elsif lost < was.advanced then -- another broker has moved ahead already, without knowing of the loss
+        data := data || coalesce((select jsonb_build_object('lastPosition', n.data -> 'lastPosition') from leat_core.log_notes('log.advanced', lost, 1) n), '{}');
+    elsif lost is not null or replayed is not null or (was.branch, was.started_at) is distinct from (now_.branch, now_.started_at) then
+        -- Estimate the time to which the database was restored. Add 100 ms to the last replayed commit, because commit
+        -- times only roughly follow WAL order.
+        recovered := greatest(replayed + '100 ms', now_.started_at);
+    end if;
+    return leat_core.begin_epoch(recovered, data, is_copy, restored);
+end
+$$;
+
+-- Returns true if the server has come up in a way that leat_core.notice_restore has not judged yet, so that leat.home
 -- cannot say whether it is a copy. That may last, because a broker also starts if its first check times out on a lock.
 create function leat_core.restore_unchecked() returns boolean
 language sql set search_path = '' as $$
     select exists (
         select from leat.home h, leat.identity i
-        where (h.cluster, h.database, h.timeline, h.branch) <> (i.cluster, i.database, i.timeline, leat_core.neon_branch()))
+        where (h.cluster, h.database, h.timeline, h.branch, h.started_at)
+            <> (i.cluster, i.database, i.timeline, leat_core.neon_branch(), pg_postmaster_start_time()))
 $$;
 
--- Appends a log.restored event with data, and begins a new epoch of each stream. Returns the
--- event's data. recovered is the time to which the database went back, or null if unknown. SQL callers may have
--- published since then, and their messages belong to the new epoch. With is_copy, the original may still be running, so
--- the database gets a new copy ID and waits for a takeover.
-create function leat_core.begin_epoch(recovered timestamptz, data jsonb, is_copy boolean default true) returns jsonb
+-- Skips the positions that may have been lost, begins a new epoch of each stream, and appends an event with data:
+-- log.restored, or log.advanced if there is no evidence of a restore. Returns the event's data. recovered is the time to
+-- which the database went back, or null if unknown. SQL callers may have published since then, and their messages belong
+-- to the new epoch. With is_copy, the original may still be running, so the database gets a new copy ID and waits for a
+-- takeover.
+create function leat_core.begin_epoch(recovered timestamptz, data jsonb, is_copy boolean default true, restored boolean default true) returns jsonb
 language plpgsql set search_path = '' set enable_seqscan = off as $$
 declare
     kept record; -- the last event that survived the restore
@@ -106,10 +125,14 @@ begin
     insert into leat.epochs (channel_id, epoch, began)
     select e.channel_id, new_, coalesce(leat_core.offset_at(e.channel_id, recovered + '1 microsecond', 0, e.next_offset), e.next_offset)
     from leat.stream_ends e;
-    data := data || jsonb_build_object(
+    data := jsonb_build_object('lastPosition', coalesce(kept.position, 0)) || data || jsonb_build_object(
         'epoch', new_,
-        'lastPosition', coalesce(kept.position, 0),
         'streams', coalesce((select jsonb_object_agg(k.channel_id, k.began) from leat.epochs k where k.epoch = new_), '{}'));
+    if not begin_epoch.restored then
+        -- The records of deliveries may be lost too, so older messages count as redelivered.
+        update leat.home h set (advanced, unrecorded) = (select p, p from leat_core.append('log.advanced', null, 'leat', '{}', data) p);
+        return data;
+    end if;
     update leat.home h
     set restored = leat_core.append('log.restored', null, 'leat', '{}', data),
         restored_after = coalesce(kept.position, 0),

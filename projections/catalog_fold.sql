@@ -112,14 +112,6 @@ begin
 end
 $$;
 
--- Returns the highest ids that the log has given to a channel and to a link.
-create function leat_core.catalog_ids(out channel integer, out link integer)
-language sql stable set search_path = '' set enable_seqscan = off as $$
-    select max(case e.kind when 'catalog.snapshot' then (e.data ->> 'last_channel')::integer else e.channel_id end),
-        max(case e.kind when 'catalog.snapshot' then e.data ->> 'last_link' when 'link.declared' then e.data ->> 'id' end::integer)
-    from leat_core.rare_log('{channel.declared,link.declared,catalog.snapshot}') e
-$$;
-
 -- Returns the rows of a catalog table as of a position, or its current rows if upto is null. There can be very many
 -- deleted channels, so their rows omit default values.
 create function leat_core.snapshot_rows(subject text, upto bigint) returns table (state jsonb)

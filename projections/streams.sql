@@ -19,7 +19,7 @@ language sql stable set search_path = '' set jit = off as $$
             d (channel_id integer, first_offset bigint, first_bytes bigint, next_offset bigint, epochs jsonb, closed boolean, keys_from bigint)
     ), restored as materialized (
         select s.key::integer as channel_id, jsonb_object_agg(e.data ->> 'epoch', s.value) as epochs
-        from leat_core.log_notes('log.restored') e
+        from (select * from leat_core.log_notes('log.restored') union all select * from leat_core.log_notes('log.advanced')) e
         cross join lateral jsonb_each(e.data -> 'streams') s
         where e.position <= upto
         group by s.key

@@ -64,6 +64,8 @@ union all
 select * from leat_core.verify_dedup() where not $1
 union all
 select * from leat_core.verify_lanes()
+union all
+select 0, 0, null, jsonb_build_object('move', f.fault || ': ' || f.fix) from leat_core.move_faults() f
 order by message_id
 limit $2`
 

@@ -317,12 +317,12 @@ func (r *LogReader) historyBackwards(ctx context.Context, visit func(*Event)) er
 	return nil
 }
 
-// findRestoreEventSQL finds the first log.restored event whose database restore may have lost the event just before
-// position $1.
+// findRestoreEventSQL finds the first log.restored or log.advanced event that may follow the loss of the event just
+// before position $1.
 const findRestoreEventSQL = `-- queries.findRestoreEvent
 select coalesce(min(e.position), 0)
-from leat_core.log_notes('log.restored', $1::bigint - 1) e
-where (select h.restored from leat.home h) >= $1
+from (select * from leat_core.log_notes('log.restored', $1::bigint - 1) union all select * from leat_core.log_notes('log.advanced', $1::bigint - 1)) e
+where (select greatest(h.restored, h.advanced) from leat.home h) >= $1
   and (e.data ->> 'lastPosition')::bigint < $1 - 1`
 
 // findRestoreEvent checks whether a reader that tails the log has read events that a database restore has since lost. If so,

@@ -265,6 +265,9 @@ func (b *broker) prepareDatabase(ctx context.Context, config Config) error {
 	if durable := config.Durable; durable != nil && !*durable {
 		b.logger.Warn("--durable-views=false has no effect: the queue views always survive a crash of PostgreSQL")
 	}
+	if err := finishMove(ctx, b.pool); err != nil {
+		return err
+	}
 	if err := b.store.ExtendLog(ctx); err != nil {
 		return fmt.Errorf("make partitions of the log: %w", err)
 	}

@@ -61,6 +61,7 @@ func Examine(ctx context.Context, pool *pgxpool.Pool) api.Examination {
 func (d doctor) runChecks(ctx context.Context) api.Examination {
 	if d.checkConnection(ctx) && d.checkSchema(ctx) {
 		d.loadAlertState(ctx)
+		d.checkMove(ctx)
 		d.checkDatabase(ctx)
 		d.checkDeniedFeatures(ctx)
 		d.reportForeignTables(ctx)

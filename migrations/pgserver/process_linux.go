@@ -6,6 +6,8 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
+	"syscall"
+	"time"
 )
 
 // dieWithParent makes the kernel ask the child to shut down when this process dies.
@@ -42,4 +44,18 @@ func childrenOf(parent int) []int {
 		}
 	}
 	return out
+}
+
+// justWrittenInPlace reports whether a file of a folder was written within the last minute, right where it is. A restored
+// file is older, or its inode has changed since it was written.
+func justWrittenInPlace(folder string) bool {
+	entries, _ := os.ReadDir(folder) // a folder that cannot be read proves nothing
+	var newest syscall.Stat_t
+	for _, entry := range entries {
+		var file syscall.Stat_t
+		if entry.Type().IsRegular() && syscall.Stat(filepath.Join(folder, entry.Name()), &file) == nil && file.Mtim.Nano() > newest.Mtim.Nano() {
+			newest = file
+		}
+	}
+	return newest.Mtim == newest.Ctim && time.Since(time.Unix(newest.Mtim.Unix())).Abs() < time.Minute
 }

@@ -11,3 +11,5 @@ func dieWithParent(*exec.Cmd) {}
 func isPostgresInDir(int, string) bool { return false }
 
 func childrenOf(int) []int { return nil }
+
+func justWrittenInPlace(string) bool { return false }

@@ -245,6 +245,10 @@ func (s *Server) settings(ctx context.Context) map[string]string {
 		s.log.Warn("loopback port of PostgreSQL is taken, serving the socket only", "port", s.port)
 		all["listen_addresses"] = ""
 	}
+	// PostgreSQL cannot tell its own crash from a restored snapshot, but its supervisor can (eventstore/server_start.sql).
+	if justWrittenInPlace(filepath.Join(s.cluster.pgdata, "pg_wal")) {
+		all["leat.same_disk"] = "on"
+	}
 	maps.Copy(all, s.cfg.Settings)
 	return all
 }

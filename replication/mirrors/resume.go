@@ -23,6 +23,9 @@ func (w *worker) resumeCheckpoint(ctx context.Context, s mirrorState, found targ
 	if w.LogID.Foreign(found.logID) { // its offsets say nothing about this log, although the epochs may be equal
 		return at, fmt.Errorf("the target has the messages of another log, %s: %w", found.logID, errTargetHasOtherLog)
 	}
+	if err := w.checkTargetAhead(ctx, found); err != nil {
+		return at, err
+	}
 	at = checkpoint{epoch: s.epoch, rewindLimit: s.nextToCopy, endOffsets: found.endOffsets}
 	if s.ownsCheckpoint {
 		at.rewindLimit, at.lostToRetention = s.lastCheckpoint.rewindLimit, s.lastCheckpoint.lostToRetention
@@ -68,6 +71,26 @@ func (w *worker) resumeCheckpoint(ctx context.Context, s mirrorState, found targ
 	return at, nil
 }
 
+const noticeMirroredSQL = `-- mirrors.noticeMirrored
+select leat_core.notice_mirrored($1, $2, $3)`
+
+// checkTargetAhead returns errReconnect if the target's last message reveals a restore that nothing else has shown. The
+// database may then be a copy.
+func (w *worker) checkTargetAhead(ctx context.Context, found targetTail) error {
+	last := found.lastPosition
+	if last == nil || found.logID != w.LogID { // without its log's ID, a message proves nothing
+		return nil
+	}
+	var restored bool
+	if err := w.Pool.QueryRow(ctx, noticeMirroredSQL, w.Name, last.Epoch, last.Offset).Scan(&restored); err != nil {
+		return fmt.Errorf("compare the target with the log: %w", err)
+	} else if !restored {
+		return nil
+	}
+	w.Logger.Warn("the target of a mirror has a message that the log lacks, so this database was restored", "mirror", w.Name, "message", last.String())
+	return errReconnect
+}
+
 // copiedUpTo returns the source position up to which the target is complete, judging by its last message and the
 // checkpoint.
 func (w *worker) copiedUpTo(ctx context.Context, s mirrorState, found targetTail) (next int64, err error) {
@@ -87,7 +110,8 @@ func (w *worker) copiedUpTo(ctx context.Context, s mirrorState, found targetTail
 const clampAfterRestoreSQL = `-- mirrors.clampAfterRestore
 select case
            when ` + sourceEpochSQL + ` = $2 then $3::bigint
-           when m.channel_id is null then least($3, (select coalesce(h.restored_after + 1, h.restored) from leat.home h))
+           when m.channel_id is null then least($3, (select coalesce(h.restored_after + 1, h.restored) from leat.home h),
+               (select (n.data ->> 'lastPosition')::bigint + 1 from leat_core.log_notes('log.advanced', $3::bigint - 1, 1) n))
            else coalesce((select least($3, p.same_below) from leat.past_epochs p where p.channel_id = m.channel_id and p.epoch = $2), -1)
        end
 from leat.mirrors m

@@ -135,6 +135,7 @@ var Table = []Row{
 	{Kind: "log.dropped", Members: []string{"circuits", "keyVersions", "points"}},
 	{Kind: "log.restored"},
 	{Kind: "log.named"},
+	{Kind: "log.advanced"},
 	{Kind: "republish.started"},
 	{Kind: "republish.resumed"},
 	{Kind: "republish.advanced"},

@@ -27,6 +27,7 @@ func doctorCommand(c *cli) *cobra.Command {
 			"  schema       an outdated server or schema\n" +
 			"  rights       missing roles or privileges\n" +
 			"  durability   settings and standbys that risk data loss\n" +
+			"  move         sequences or a pseudonym key that logical replication has left behind\n" +
 			"  autovacuum   tables that are not vacuumed\n" +
 			"  horizon      an old snapshot or replication slot that holds vacuum back\n" +
 			"  log          an open transaction that holds up readers of the log\n" +

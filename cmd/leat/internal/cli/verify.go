@@ -2,6 +2,7 @@ package cli
 
 import (
 	"context"
+	"encoding/json"
 
 	"github.com/spf13/cobra"
 
@@ -121,6 +122,12 @@ func verifyViews(ctx context.Context, k databaseMaintainer, p printer, fromCheck
 	}
 	if err := p.show(result, func(t *table) { differenceRows(t, result) }); err != nil {
 		return err
+	}
+	for _, d := range result.Differences {
+		var left struct{ Move string }
+		if json.Unmarshal(d.View, &left) == nil && left.Move != "" { // a rebuild would not help
+			return &exitError{exitDifferent, left.Move}
+		}
 	}
 	if !result.Equal {
 		return errViewsDiffer

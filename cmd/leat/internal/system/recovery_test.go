@@ -10,32 +10,28 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/stretchr/testify/require"
 
 	"leat/api"
 	"leat/api/client"
 	"leat/cmd/leat/internal/clitest"
-	"leat/eventstore"
 	"leat/migrations/dbtest"
 	"leat/migrations/pgserver"
 )
 
-// snapshot copies a server's files. setBack replaces the server by the copy: on a new timeline, as a point-in-time
-// recovery does, or on the same one, as the restore of a disk does.
-func snapshot(t *testing.T, server *pgserver.Server) (setBack func(timeline bool)) {
+// snapshot copies a server's files. setBack replaces the server by the copy, on a new timeline, as a point-in-time
+// recovery does.
+func snapshot(t *testing.T, server *pgserver.Server) (setBack func()) {
 	t.Helper()
 	data, saved := filepath.Join(server.DataDir(), "pgdata"), filepath.Join(server.DataDir(), "saved")
 	server.Kill()
 	require.NoError(t, exec.Command("cp", "-a", data, saved).Run())
 	require.NoError(t, server.Restart(t.Context()))
-	return func(timeline bool) {
+	return func() {
 		server.Kill()
 		require.NoError(t, os.RemoveAll(data))
 		require.NoError(t, os.Rename(saved, data))
-		if timeline {
-			require.NoError(t, os.WriteFile(filepath.Join(data, "recovery.signal"), nil, 0o644))
-		}
+		require.NoError(t, os.WriteFile(filepath.Join(data, "recovery.signal"), nil, 0o644))
 		require.NoError(t, server.Restart(t.Context()))
 	}
 }
@@ -113,7 +109,7 @@ func TestRecoveryUnderRunningBroker(t *testing.T) {
 	mirror.caughtUp()
 	last := clitest.Value[api.Status](p, "status").LastPosition
 
-	setBack(true)
+	setBack()
 	publish("flow", "3")
 	publish("calm", "3")
 	for _, s := range ahead {
@@ -134,32 +130,6 @@ func TestRecoveryUnderRunningBroker(t *testing.T) {
 		require.Equal(t, "log.restored", kinds[0], "channel %q", channel)
 	}
 	require.Equal(t, 1, strings.Count(p.Leat("log", "--kind", "log.restored"), "\n"))
-}
-
-// A restore from a disk snapshot is detected even though the database's identity is unchanged. Messages published
-// through SQL before a broker detects it belong to the stream's new epoch.
-func TestRestoredFromSnapshot(t *testing.T) {
-	t.Parallel()
-	server := dbtest.Cluster(t, map[string]string{"fsync": "off"})
-	require.Equal(t, exitOK, command(t.Context(), "", "migrate", "--database-url", server.URL()).Code)
-	pool, err := pgxpool.New(t.Context(), server.URL())
-	require.NoError(t, err)
-	defer pool.Close()
-	store := eventstore.New(pool)
-	began := func(sql string) (offsets []int64) {
-		pool.Reset()
-		_, err := pool.Exec(t.Context(), sql)
-		require.NoError(t, err)
-		require.NoError(t, store.NoticeRestore(t.Context(), false))
-		require.NoError(t, pool.QueryRow(t.Context(), `select array_agg(began) from leat.epochs`).Scan(&offsets))
-		return offsets
-	}
-	require.Empty(t, began(`select leat_core.declare_channel('s', 'stream', 'stream', '{}', 'test'); select leat.publish('s', 'kept')`))
-	setBack := snapshot(t, server)
-	require.Empty(t, began(`select leat.publish('s', 'lost')`), "a crash is no restore")
-	setBack(false)
-	require.Equal(t, []int64{1}, began(`select leat.publish('s', 'new')`))
-	require.Equal(t, []int64{1}, began(`select`))
 }
 
 // Commands that scan the log cope with the huge gap in positions that restoring an old backup leaves.

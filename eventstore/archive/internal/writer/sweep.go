@@ -114,7 +114,7 @@ type Extent struct {
 // ReadExtent asks a log which events it lacks.
 func ReadExtent(ctx context.Context, from Source) (x Extent, err error) {
 	begins := map[eventstore.ChainPoint]Extent{{}: {}} // the dropped range for each possible start of the hash chain; map keys omit the digest
-	for _, kind := range []eventstore.Kind{eventstore.LogDropped, eventstore.LogRestored} {
+	for _, kind := range []eventstore.Kind{eventstore.LogDropped, eventstore.LogAdvanced, eventstore.LogRestored} {
 		for e, err := range from.Events(ctx, kind, 0) {
 			var data struct {
 				To           eventstore.Position `json:"to"`
@@ -126,7 +126,7 @@ func ReadExtent(ctx context.Context, from Source) (x Extent, err error) {
 			}
 			// Ignore the decoding error for log.restored: its "to" field is an object, which Unmarshal skips. If
 			// lastPosition is missing, all earlier events count as undone, which is the safe assumption.
-			if err := json.Unmarshal(e.Data, &data); kind == eventstore.LogRestored {
+			if err := json.Unmarshal(e.Data, &data); kind != eventstore.LogDropped {
 				x.Undone = append(x.Undone, [2]eventstore.Position{data.LastPosition + 1, e.Position - 1})
 				continue
 			} else if err != nil {
