@@ -96,7 +96,7 @@ func (c *EntityCache[S]) Update(ctx context.Context, stream, key string, config 
 			return keepAndDecide(state)
 		})
 	}
-	if e.appended(c.client.withCauses(ctx, decided), result.Messages); e.basis != "" {
+	if e.appended(decided, c.client.withCauses(ctx, decided), result.Messages); e.basis != "" {
 		c.put(e)
 	}
 	return result, err
@@ -154,8 +154,9 @@ func (c *EntityCache[S]) keep(e *entity[S], state S) {
 	}
 }
 
-// appended adds stored messages, as a load would return them. Only a broker that checks bases dates them.
-func (e *entity[S]) appended(messages []api.Message, results []api.Published) {
+// appended adds stored messages, as a load would return them. Only a broker that checks bases dates them. The same
+// messages in caused have their causes, but also a header that the broker does not store.
+func (e *entity[S]) appended(messages, caused []api.Message, results []api.Published) {
 	for i, r := range results {
 		if r.PublishedAt == nil {
 			e.basis = ""
@@ -170,7 +171,7 @@ func (e *entity[S]) appended(messages []api.Message, results []api.Published) {
 		e.events = append(e.events, api.StreamMessageOf(&domain.StreamMessage{
 			Offset: *r.Offset, MessageID: r.MessageID, OriginMessageID: r.OriginMessageID, RoutingKey: e.key, Version: r.Version,
 			Payload: bytes.Clone(payload), ContentType: cmp.Or(m.ContentType, contentType), Headers: bytes.Clone(m.Headers),
-			PublishedAt: *r.PublishedAt, CausedBy: slices.Clone(m.CausedBy),
+			PublishedAt: *r.PublishedAt, CausedBy: slices.Clone(caused[i].CausedBy),
 		}))
 	}
 }

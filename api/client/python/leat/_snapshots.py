@@ -99,8 +99,11 @@ def isolated(history: History) -> History:
     """Returns a history with a copy of its snapshot, so that decide cannot change the application's."""
     if not history.snapshot:
         return history
-    snapshot = copy.copy(history.snapshot)  # keeps a subclass
-    object.__setattr__(snapshot, "state", copy_of(snapshot.state, {}))
+    snapshot = copy.copy(history.snapshot)  # keeps the application's own class
+    try:
+        object.__setattr__(snapshot, "state", copy_of(snapshot.state, {}))
+    except AttributeError:  # such as a named tuple
+        snapshot = copy_of(snapshot, {})
     return replace(history, snapshot=snapshot)
 
 
@@ -110,6 +113,8 @@ def copy_of(value: Any, copies: dict[int, Any]) -> Any:
         return copies[id(value)]
     with suppress(Exception):
         return copy.deepcopy(value)
+    if type(value) is tuple:
+        return tuple(copy_of(member, copies) for member in value)
     if copies and not (isinstance(value, dict | list) or is_dataclass(value)):
         return value
     with suppress(Exception):
