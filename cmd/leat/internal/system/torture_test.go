@@ -73,7 +73,7 @@ const (
 
 // TestTorture checks G1 to G7 and G9 under fault injection; see type torture. In CI it runs one round, with each kind
 // of fault once. make torture SEED=… TIME=… runs for longer, and adds promotions after a crash and a hang of the
-// primary.
+// primary, and restores under entity caches.
 func TestTorture(t *testing.T) {
 	t.Parallel()
 	seed, until := *tortureSeed, time.Now().Add(*tortureTime)
@@ -110,6 +110,7 @@ func TestTorture(t *testing.T) {
 			})
 			if passed && *tortureTime > 0 { // in short runs, TestG2Promotions covers standby promotions
 				t.Run("promotions", func(t *testing.T) { torturePromotions(t, seed, 2) })
+				t.Run("restores", func(t *testing.T) { tortureRestores(t, seed) })
 			}
 		}) {
 			return
@@ -188,6 +189,7 @@ func (t *torture) run(faults func()) {
 		}
 	})
 	churn := t.startChurn(publishing, &publishers)
+	entities := t.startEntities(publishing, &publishers)
 	t.publishers(publishing, &publishers)
 	publishers.Go(func() { t.erase(publishing) })
 	t.consumers(reading, &readers)
@@ -212,6 +214,7 @@ func (t *torture) run(faults func()) {
 	group.check()
 	log.check()
 	churn.check()
+	entities.check()
 	t.count("rounds", 1)
 }
 
