@@ -82,15 +82,16 @@ func (a *archivedLog) event(ctx context.Context, p eventstore.Position) (*Event,
 // arrivalData holds the routing and lineage fields in the data of message.published, message.copied and message.routed
 // events.
 type arrivalData struct {
-	Keys     []string               `json:"keys"`
-	Parents  []eventstore.MessageID `json:"parents"`
-	From     eventstore.Position    `json:"from"`
-	Corrects eventstore.MessageID   `json:"corrects"`
-	CausedBy []eventstore.MessageID `json:"causedBy"`
-	DedupID  *string                `json:"dedupId"`
-	Cause    string                 `json:"cause"`
-	To       []eventstore.Position  `json:"to"`
-	Recall   eventstore.Position    `json:"recall"`
+	Keys            []string               `json:"keys"`
+	Parents         []eventstore.MessageID `json:"parents"`
+	From            eventstore.Position    `json:"from"`
+	Corrects        eventstore.MessageID   `json:"corrects"`
+	CorrectedOrigin eventstore.MessageID   `json:"correctedOrigin"`
+	CausedBy        []eventstore.MessageID `json:"causedBy"`
+	DedupID         *string                `json:"dedupId"`
+	Cause           string                 `json:"cause"`
+	To              []eventstore.Position  `json:"to"`
+	Recall          eventstore.Position    `json:"recall"`
 }
 
 func arrivalDataOf(e *Event) (d arrivalData) {

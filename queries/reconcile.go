@@ -84,8 +84,8 @@ func (q *Queries) Reconcile(ctx context.Context, f ReconcileFilter) (page Reconc
 	}
 	if err == nil {
 		err = q.runOnLogOrArchive(ctx, func(q *Queries) error {
-			r := &reconciler{ReconcileFilter: &f, messageFilter: selects, cursor: c}
-			err := r.run(ctx, q.source)
+			r := &reconciler{ReconcileFilter: &f, messageFilter: selects, cursor: c, log: q.source}
+			err := r.run(ctx)
 			page = r.page
 			return err
 		})
@@ -206,13 +206,14 @@ type reconciler struct {
 	*ReconcileFilter
 	messageFilter  matching.Filter // nil selects all
 	cursor         reconcileCursor
+	log            eventSource
 	tiers          []storageTier // the archive and the live log, in position order
 	targetArrivals []arrival     // the target channel's messages published within this page's positions, in order
 	visitedCount   int
 	page           Reconciliation
 }
 
-func (r *reconciler) run(ctx context.Context, s eventSource) (err error) {
+func (r *reconciler) run(ctx context.Context) (err error) {
 	c := &r.cursor
 	r.page = Reconciliation{
 		From: c.From, To: c.To, Reached: c.To, Dropped: c.Dropped,
@@ -221,7 +222,7 @@ func (r *reconciler) run(ctx context.Context, s eventSource) (err error) {
 	if c.Next > c.To {
 		return nil
 	}
-	if r.tiers, err = storageTiers(ctx, s, positionRange{c.Next, c.Seen}, c.Judged); err != nil {
+	if r.tiers, err = storageTiers(ctx, r.log, positionRange{c.Next, c.Seen}, c.Judged); err != nil {
 		return err
 	}
 	messages, last, err := r.readSourceMessages(ctx)
@@ -260,7 +261,7 @@ func (r *reconciler) classifyInBatches(ctx context.Context, messages []arrival) 
 			continue
 		}
 		for i := range batch {
-			r.classify(&batch[i], &w.sources[i], w.lastRecallCopyOf(&w.sources[i]))
+			r.classify(&batch[i], &w.sources[i], w.runsOf(&w.sources[i]))
 		}
 		judged += len(batch)
 		if p := &r.page; r.visitedCount >= maxVisitsPerPage || len(p.Missing)+len(p.Repeated)+len(p.Late) >= maxDifferencesPerPage {
@@ -273,15 +274,18 @@ func (r *reconciler) classifyInBatches(ctx context.Context, messages []arrival) 
 // classify classifies a message whose descendants are known, and adds it to the page. A recalled message is counted apart,
 // and its last run is checked as a message of its own. If that run is outside the period, its discrepancies are
 // reported for the recalled message.
-func (r *reconciler) classify(m *arrival, n *effectNode, last lastRecallCopy) {
+func (r *reconciler) classify(m *arrival, n *effectNode, runs *messageRuns) {
 	p := &r.page
 	p.Messages++
+	if runs != nil {
+		n.mergeChildResults(&runs.earlier)
+	}
 	tooLong := func(end int64) bool { return r.Within != nil && end-m.atMicros > r.Within.Microseconds() }
 	why := n.exemption(tooLong(r.cursor.Now))
 	switch {
 	case m.filterUndecidable:
 		r.countExempt(exemption{rank: exemptUndecided})
-	case n.supersededByRecall && (last.checkedByReconciliation && last.id > n.id || !n.copiedByRecall):
+	case n.supersededByRecall && (runs.isChecked || !n.copiedByRecall):
 		r.countExempt(exemption{exemptRecalled, r.Source})
 	case len(n.targetEffects) > 1 && !r.AtLeastOne:
 		p.Repeated = append(p.Repeated, reconciledMessageOf(m, n))
@@ -297,6 +301,10 @@ func (r *reconciler) classify(m *arrival, n *effectNode, last lastRecallCopy) {
 		p.Matched++
 	case why.rank != noExemption:
 		r.countExempt(why)
+	case n.keepsEffect && n.supersededByRecall:
+		r.countExempt(exemption{exemptRecalled, r.Source})
+	case n.keepsEffect:
+		p.Matched++
 	default:
 		p.Missing = append(p.Missing, reconciledMessageOf(m, n))
 	}

@@ -141,7 +141,7 @@ select e.position,
        e.origin_ids,
        case when $4 then e.routing_key end,
        case when $4 then e.headers end,
-       case when e.data ?| '{corrects,parents,recall}' or $4 and e.origin_ids is not null then e.data end
+       case when e.data ?| '{corrects,parents,recall,dedupId}' or $4 and e.origin_ids is not null then e.data end
 from leat.events e`
 
 const arrivalsSQL = `-- queries.arrivals` + arrivalColumns + `

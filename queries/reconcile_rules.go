@@ -20,10 +20,11 @@ const maxListedEffects = 10
 const lateEventDistance = 16384
 
 // effectNode is a message in a reconciliation's graph: one in the source channel, or a descendant on the way to the
-// target channel. Once effectWalk.propagateResults has run, the last five fields include the results of its descendants.
+// target channel. Once effectWalk.propagateResults has run, the last six fields include the results of its descendants.
 type effectNode struct {
 	id, origin         eventstore.MessageID
 	channel            *channelIncarnation
+	copyOf             *effectNode // the message that it copies or corrects, if the walk has it
 	state              State
 	statePosition      eventstore.Position // the event that has set the state
 	historyEnd         eventstore.Position // after this position, the message can have no events except republishes
@@ -33,14 +34,20 @@ type effectNode struct {
 	activeAfterCutoff  bool                // the message was copied, or caused another, after the reconciliation's cutoff
 	withdrawn          bool                // it expired, or a user cancelled or purged it
 	delivered          bool                // a consumer got it; read only for withdrawn messages in the target channel
-	copiedByRecall     bool                // a recall has copied it
-	supersededByRecall bool                // a recall has run it again, so its own outcome and effects do not count
+	copiedByRecall     bool                // a recall has copied it into its own channel
+	isRerun            bool                // it is a copy that counts as a new run
+	isChecked          bool                // it is one of the messages that the reconciliation checks; set only for copies
+	isUpstream         bool                // it is an ancestor of a checked message, or a copy of one, that has not reached the source channel
+	cameFromDeadLetter bool                // it is a copy or a correction of a dead letter
+	hasDedupID         bool
+	supersededByRecall bool // a recall has run it again, so its own outcome and effects do not count
 
 	descendantsTruncated       bool           // not all descendants were followed
 	targetEffects              []targetEffect // the first messages that it caused in the target channel, by ID
 	pendingDescendantsReason   exemption      // strongest reason why descendants still in progress have not reached the target
 	stoppedExemption           exemption      // strongest reason why descendants that have stopped never reached the target
 	effectWithdrawnUndelivered bool           // it caused a message in the target channel that was withdrawn before any delivery
+	keepsEffect                bool           // a superseded run has reached the target through an effect with a dedup ID
 }
 
 // targetEffect identifies a message in the target channel that a source message caused, directly or indirectly.
@@ -51,7 +58,7 @@ type targetEffect struct {
 }
 
 func effectNodeOf(m *arrival, c *channelIncarnation) effectNode {
-	n := effectNode{id: m.id, origin: m.origin, channel: c, state: stateWaiting, historyEnd: infinitePosition}
+	n := effectNode{id: m.id, origin: m.origin, channel: c, state: stateWaiting, historyEnd: infinitePosition, hasDedupID: m.hasDedupID}
 	switch {
 	case c.isExchange:
 		n.state = Unroutable
@@ -198,6 +205,7 @@ func (n *effectNode) recordOwnExemption(hidden bool) {
 func (n *effectNode) mergeChildResults(child *effectNode) {
 	n.descendantsTruncated, n.pendingDescendantsReason, n.stoppedExemption = n.descendantsTruncated || child.descendantsTruncated, strongerExemption(n.pendingDescendantsReason, child.pendingDescendantsReason), strongerExemption(n.stoppedExemption, child.stoppedExemption)
 	n.effectWithdrawnUndelivered = n.effectWithdrawnUndelivered || child.effectWithdrawnUndelivered
+	n.keepsEffect = n.keepsEffect || child.keepsEffect
 	for _, e := range child.targetEffects {
 		n.addEffect(e)
 	}

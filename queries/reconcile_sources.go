@@ -52,12 +52,14 @@ type channelIncarnation struct {
 type arrival struct {
 	id, parent        eventstore.MessageID // parent is the message that it copies or corrects, or 0
 	origin            eventstore.MessageID
-	recallPosition    eventstore.Position // the recall that made this copy, or 0
+	correctedOrigin   eventstore.MessageID // the origin of the dead letter that it corrects, or 0
+	recallPosition    eventstore.Position  // the recall that made this copy, or 0
 	position          eventstore.Position
 	atMicros          int64  // Unix microseconds
 	channelName       string // archives identify channels by name
 	channelID         eventstore.ChannelID
 	inStream          bool
+	hasDedupID        bool
 	filterUndecidable bool // the filter cannot be evaluated: the original's headers are no longer in the log
 }
 
@@ -70,6 +72,7 @@ func eachArrival(e *Event, visit func(m arrival, key string)) {
 		return
 	}
 	d := arrivalDataOf(e)
+	m.correctedOrigin, m.hasDedupID = d.CorrectedOrigin, d.DedupID != nil
 	for _, b := range creationsOf(e, &d) {
 		m.id, m.parent, m.origin, m.recallPosition = b.ID, b.Parent, b.Origin, d.Recall
 		visit(m, b.RoutingKey)

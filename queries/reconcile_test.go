@@ -39,6 +39,12 @@ func (b books) send(channel string, causes ...eventstore.MessageID) eventstore.M
 	return b.publish(channel, commands.Message{Payload: []byte("1"), CausedBy: causes})[0]
 }
 
+// sendOnce publishes an effect whose dedup ID is that of the order.
+func (b books) sendOnce(channel string, order, cause eventstore.MessageID) {
+	b.t.Helper()
+	b.publish(channel, commands.Message{Payload: []byte("1"), DedupID: order.String(), CausedBy: []eventstore.MessageID{cause}})
+}
+
 // take leases all ready messages of a queue, and returns the last one.
 func (b books) take(queue string) (last eventstore.MessageID) {
 	b.t.Helper()
@@ -218,6 +224,15 @@ var orderStories = []struct {
 		b.send("invoices", b.end("orders", o, "ack"))
 		b.end("orders", b.recall("orders", o), "ack")
 	}},
+	{"recalled, and the invoice deduplicated", "recalled in orders", func(b books, o eventstore.MessageID, pause func()) {
+		b.sendOnce("invoices", o, b.end("orders", o, "ack"))
+		pause()
+		b.sendOnce("invoices", o, b.end("orders", b.recall("orders", o), "ack"))
+	}},
+	{"recalled, and deduplicated on the way", "underWay in billing", func(b books, o eventstore.MessageID, _ func()) {
+		b.sendOnce("billing", o, b.end("orders", o, "ack"))
+		b.sendOnce("billing", o, b.end("orders", b.recall("orders", o), "ack"))
+	}},
 	{"recalled twice, and erased", "recalled in orders", func(b books, o eventstore.MessageID, _ func()) {
 		b.send("invoices", b.end("orders", b.recall("orders", b.end("orders", o, "ack")), "ack"))
 		b.send("invoices", b.end("orders", b.recall("orders", o), "ack"))
@@ -340,6 +355,12 @@ func (b books) checkRecalls() {
 	b.send("invoices", last)
 	require.Equal(b.t, verdicts{"recalled in orders": 2, "matched": 1}, period(order, 0))
 	require.Equal(b.t, verdicts{"recalled in orders": 1}, period(first, last-1))
+
+	// The invoice that deduplicates the last run's is older than the period.
+	order = b.end("orders", b.send("orders"), "ack")
+	b.sendOnce("invoices", order, order)
+	last = b.end("orders", b.recall("orders", order), "ack")
+	require.Equal(b.t, verdicts{"matched": 1}, period(last, 0))
 }
 
 func (b books) checkProjectionBehind(everything queries.ReconcileFilter) {

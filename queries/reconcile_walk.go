@@ -26,9 +26,10 @@ type effectWalk struct {
 	nodes            map[eventstore.MessageID]*effectNode // all visited messages, except those in the target channel
 	edges            []effectEdge
 	targetEdges      []targetEdge
-	lastRecallCopies map[channelOriginKey]lastRecallCopy
-	nextGeneration   []*effectNode // the messages to visit at the next depth
-	truncated        bool          // the traversal hit its size limit and omitted descendants
+	runs             map[runsKey]*messageRuns
+	deadLetterCopies map[eventstore.Position]bool // the events that have copied or corrected dead letters
+	nextGeneration   []*effectNode                // the messages to visit at the next depth
+	truncated        bool                         // the traversal hit its size limit and omitted descendants
 }
 
 type effectEdge struct {
@@ -44,19 +45,11 @@ type targetEdge struct {
 	isCausal bool
 }
 
-// channelOriginKey identifies the copies of one origin in one channel.
-type channelOriginKey struct {
-	channel *channelIncarnation
-	origin  eventstore.MessageID
-}
-
-// lastRecallCopy describes the latest of these copies that a recall has made.
-type lastRecallCopy struct {
-	id                      eventstore.MessageID
-	checkedByReconciliation bool // it is one of the messages that the reconciliation checks
-}
-
 func (w *effectWalk) run(ctx context.Context, batch []arrival) error {
+	ancestors, err := w.readAncestors(ctx, batch) // first, because new tiers have new channelIncarnations
+	if err != nil {
+		return err
+	}
 	w.nodes = make(map[eventstore.MessageID]*effectNode, len(batch))
 	w.sources, w.nextGeneration = make([]effectNode, len(batch)), make([]*effectNode, 0, len(batch))
 	for i := range batch {
@@ -67,12 +60,16 @@ func (w *effectWalk) run(ctx context.Context, batch []arrival) error {
 		w.sources[i] = effectNodeOf(&batch[i], c)
 		w.add(&w.sources[i])
 	}
-	w.lastRecallCopies = map[channelOriginKey]lastRecallCopy{}
-	for i := range batch { // a later recall may have copied what a recalled copy came from, so look there too
-		for _, id := range [...]eventstore.MessageID{batch[i].parent, batch[i].origin} {
-			if batch[i].recallPosition != 0 && w.nodes[id] == nil {
-				w.add(&effectNode{id: id, origin: batch[i].origin, channel: w.sources[i].channel})
-			}
+	w.runs, w.deadLetterCopies = map[runsKey]*messageRuns{}, map[eventstore.Position]bool{}
+	for _, m := range ancestors {
+		c, err := w.tierAt(m.position).channelOf(ctx, &m)
+		if err != nil {
+			return err
+		}
+		if w.nodes[m.id] == nil {
+			root := effectNodeOf(&m, c)
+			root.isUpstream = c.name != w.Source
+			w.add(&root)
 		}
 	}
 	for depth := 0; len(w.nextGeneration) > 0; depth++ {
@@ -144,6 +141,11 @@ func (w *effectWalk) applyStateChanges(ctx context.Context, generation []*effect
 			last = c.position
 			if w.truncated = w.truncated || len(made) > 2*maxWalkSize; !w.truncated { // twice the limit, because an event may be visited twice
 				made = append(made, c.copyPositions...)
+			}
+			for _, p := range c.copyPositions {
+				if c.reason == CauseDeadLetter || c.reason == "redrive" || c.reason == CauseCorrection {
+					w.deadLetterCopies[p] = true
+				}
 			}
 		}
 		n.apply(c, w.cursor.Judged)
@@ -276,22 +278,23 @@ func (w *effectWalk) readCausalPairs(ctx context.Context, generation []*effectNo
 // addChild adds a child to its parent.
 func (w *effectWalk) addChild(ctx context.Context, parent *effectNode, m *arrival) error {
 	c, err := w.tierAt(m.position).channelOf(ctx, m)
+	var child *effectNode
 	switch {
 	case err != nil:
 		return err
 	case c.name == w.Target:
 		w.targetEdges = appendDoubling(w.targetEdges, targetEdge{effectNodeOf(m, c), parent, m.atMicros, m.parent == 0})
-	case w.Via == nil || slices.Contains(w.Via, c.name) || c.name == w.Source && m.parent != 0:
-		child := w.nodes[m.id]
-		if child == nil {
+		child = &w.targetEdges[len(w.targetEdges)-1].effectNode
+	case w.Via == nil || slices.Contains(w.Via, c.name) || m.parent != 0 && (c.name == w.Source || parent.isUpstream):
+		if child = w.nodes[m.id]; child == nil {
 			child = new(effectNodeOf(m, c))
 			w.add(child)
 		}
 		w.edges = append(w.edges, effectEdge{parent, child, m.parent == 0})
-		parent.copiedByRecall = parent.copiedByRecall || m.recallPosition != 0
 	}
-	if key := (channelOriginKey{c, m.origin}); m.recallPosition != 0 && m.id > w.lastRecallCopies[key].id {
-		w.lastRecallCopies[key] = lastRecallCopy{m.id, c.name == w.Source && m.position <= w.cursor.To && w.inPeriod(time.UnixMicro(m.atMicros))}
+	if child != nil && m.parent != 0 {
+		child.isChecked = c.name == w.Source && m.position <= w.cursor.To && w.inPeriod(time.UnixMicro(m.atMicros))
+		w.linkCopy(parent, child, m)
 	}
 	return nil
 }
@@ -300,6 +303,12 @@ func (w *effectWalk) addChild(ctx context.Context, parent *effectNode, m *arriva
 // caused none. It works in descending ID order, so a child, whose ID is higher than its parents', is complete before
 // they inherit from it.
 func (w *effectWalk) propagateResults() {
+	for _, e := range w.edges {
+		w.noteRun(e.child)
+	}
+	for i := range w.targetEdges {
+		w.noteRun(&w.targetEdges[i].effectNode)
+	}
 	hidden := map[*channelIncarnation]bool{}
 	for _, n := range w.nodes {
 		h, known := hidden[n.channel]
@@ -307,26 +316,32 @@ func (w *effectWalk) propagateResults() {
 			h = w.MayRead != nil && !w.MayRead(n.channel.name)
 			hidden[n.channel] = h
 		}
-		n.supersededByRecall = n.copiedByRecall && !n.channel.isExchange || w.lastRecallCopyOf(n).id > n.id
+		n.supersededByRecall = w.isSuperseded(n)
 		n.recordOwnExemption(h)
 	}
 	for i := range w.targetEdges {
-		switch e := &w.targetEdges[i]; {
-		case e.isCausal && e.parent.supersededByRecall, w.lastRecallCopyOf(&e.effectNode).id > e.id:
+		e := &w.targetEdges[i]
+		result := e.parent
+		if e.parent.supersededByRecall {
+			result = &e.effectNode
+		}
+		switch {
+		case w.isSuperseded(&e.effectNode):
 		case e.withdrawn && !e.delivered:
-			e.parent.effectWithdrawnUndelivered = true
+			result.effectWithdrawnUndelivered = true
 		default:
-			e.parent.addEffect(targetEffect{e.id, e.atMicros, e.withdrawn})
+			result.addEffect(targetEffect{e.id, e.atMicros, e.withdrawn})
+		}
+		if e.parent.supersededByRecall {
+			w.mergeIntoSuperseded(e.parent, result, e.isCausal)
 		}
 	}
 	slices.SortFunc(w.edges, func(a, b effectEdge) int { return cmp.Compare(b.parent.id, a.parent.id) })
 	for _, e := range w.edges {
-		if !e.isCausal || !e.parent.supersededByRecall {
+		if e.parent.supersededByRecall {
+			w.mergeIntoSuperseded(e.parent, e.child, e.isCausal)
+		} else {
 			e.parent.mergeChildResults(e.child)
 		}
 	}
-}
-
-func (w *effectWalk) lastRecallCopyOf(n *effectNode) lastRecallCopy {
-	return w.lastRecallCopies[channelOriginKey{n.channel, n.origin}]
 }

@@ -29,8 +29,10 @@ func reconcileCommand(c *cli) *cobra.Command {
 			"  - A correction of an effect is no second effect, and neither is a publish that was deduplicated.\n" +
 			"  - An effect that was cancelled, purged or expired before any consumer got it is no second effect. A message\n" +
 			"    that has no other effect is counted as withdrawn.\n" +
-			"  - A message that was republished with --again is counted as recalled, and only its last run is checked. If that\n" +
-			"    run is outside the period, its differences are listed under the recalled message.\n" +
+			"  - A message that was republished into its own channel with --again is counted as recalled, and only its last run\n" +
+			"    is checked. If that run is outside the period, its differences are listed under the recalled message.\n" +
+			"  - A last run without an effect is not missing if an earlier run has an effect with a dedup ID.\n" +
+			"  - A recall's copy of a queue's message in another queue is no new run: its effects add to those of the message.\n" +
 			"  - A dead letter that was recovered, redriven or corrected is judged by what happened next. If a copy or a\n" +
 			"    correction comes back to the source, that message is checked too.\n" +
 			"  - Erased messages keep their causes, so they count as before. They have lost their keys and headers, so no\n" +
