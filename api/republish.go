@@ -21,12 +21,15 @@ type RepublishRequest struct {
 	Key        *string         `json:"key,omitempty" maxLength:"255" doc:"pattern of routing keys: words with dots between them, where * is one word and # is any number of words"`
 	Rate       int             `json:"rate,omitempty" minimum:"0" maximum:"1000000" doc:"messages per second; default 0: no limit"`
 	DryRun     bool            `json:"dryRun,omitempty" doc:"whether to count the messages only, and publish nothing"`
-	Wait       Duration        `json:"wait,omitempty" doc:"how long to wait for open transactions that have published, at most 1h; default 5s. After that the response is busy, and names the session"`
+	Wait       Duration        `json:"wait,omitempty" doc:"how long to wait for open transactions that have published, at most 1h; default 5s. After that the response is busy, and names the session. Also how long a recall waits for room in a queue that evicts; default 30s. After that the response is queue_full"`
 
 	AckedBy *string             `json:"ackedBy,omitempty" maxLength:"255" doc:"queues: only messages that this user or client has acked, where * is any text. Positions and times are then those of the acks, and so is the order"`
 	IDs     *[]domain.MessageID `json:"ids,omitempty" maxItems:"50000" doc:"only these messages of the source; an empty list selects none"`
 	Again   bool                `json:"again,omitempty" doc:"whether to mark the copies with the header leat-recall, so that inboxes process them once more"`
 	Limit   int                 `json:"limit,omitempty" minimum:"0" maximum:"100000" doc:"how many messages the preview of a dry run lists; default 1000"`
+
+	SkipRecalled bool `json:"skipRecalled,omitempty" doc:"whether to leave out the messages that an earlier recall with again has run again in the target"`
+	SkipLinks    bool `json:"skipLinks,omitempty" doc:"whether to keep the copies in the target, so that they follow none of its links"`
 }
 
 // RecallHeader marks the copies of a republish with Again. Its value is the id of that republish. The broker removes the
@@ -63,15 +66,22 @@ type Republish struct {
 
 	AckedBy   string         `json:"ackedBy,omitempty"`
 	Again     bool           `json:"again,omitempty"`
-	SkipLinks bool           `json:"skipLinks,omitempty" doc:"the copies stay in the target and follow none of its links, because the user may not publish to it"`
-	Preview   *RecallPreview `json:"preview,omitempty" doc:"only at the end of a dry run with ackedBy, ids or again"`
+	SkipLinks bool           `json:"skipLinks,omitempty" doc:"the copies stay in the target and follow none of its links, because the request says so or the user may not publish to it"`
+	Preview   *RecallPreview `json:"preview,omitempty" doc:"only at the end of a dry run with ackedBy, ids, again or skipRecalled"`
+
+	SkipRecalled bool       `json:"skipRecalled,omitempty"`
+	Waiting      int64      `json:"waiting,omitempty" doc:"messages that a recall left out, because they or a copy of them are ready, delayed or in flight in the target, or another recall has queued them meanwhile"`
+	Superseded   int64      `json:"superseded,omitempty" doc:"messages that a recall left out, because it also selects a later run of them"`
+	Recalled     int64      `json:"recalled,omitempty" doc:"other messages that an earlier recall has run again. With skipRecalled they were left out; otherwise they are among messages"`
+	GoneUntil    *time.Time `json:"goneUntil,omitempty" doc:"the log lacks a part of the range before this time, because of retention or a gap. Its messages are neither republished nor counted"`
 }
 
 // RecallPreview shows which messages a recall would republish, and what they have caused.
 type RecallPreview struct {
-	Messages []RecalledMessage `json:"messages" nullable:"false" doc:"the first messages, up to limit"`
-	Effects  []ChannelEffects  `json:"effects" nullable:"false" doc:"the direct effects of all selected messages, by the channel to which they were published"`
-	Behind   string            `json:"behind,omitempty" enum:"transaction,projection" doc:"why the newest effects are not counted: a transaction that has published is open, or the projection causes is far behind"`
+	Messages     []RecalledMessage   `json:"messages" nullable:"false" doc:"the first messages, up to limit"`
+	Destinations []RecallDestination `json:"destinations" nullable:"false" doc:"the channels that would get copies"`
+	Effects      []ChannelEffects    `json:"effects" nullable:"false" doc:"the direct effects of all selected messages, by the channel to which they were published"`
+	Behind       string              `json:"behind,omitempty" enum:"transaction,projection" doc:"why the newest effects are not counted: a transaction that has published is open, or the projection causes is far behind"`
 }
 
 // RecalledMessage is a message that a recall would republish.
@@ -80,6 +90,15 @@ type RecalledMessage struct {
 	RoutingKey string           `json:"routingKey"`
 	AckedBy    string           `json:"ackedBy,omitempty" doc:"only if the request has ackedBy"`
 	AckedAt    *time.Time       `json:"ackedAt,omitempty" doc:"only if the request has ackedBy"`
+	Recalled   bool             `json:"recalled,omitempty" doc:"an earlier recall has run it again"`
+}
+
+// RecallDestination is a channel that a recall would copy messages into.
+type RecallDestination struct {
+	Channel string `json:"channel,omitempty" doc:"absent for the sum of the channels that the user may not see, which has only copies"`
+	Copies  int64  `json:"copies"`
+	Waiting int64  `json:"waiting,omitempty" doc:"copies along links that are left out, because the message still waits in this queue"`
+	Full    string `json:"full,omitempty" enum:"wait,reject" doc:"absent if the channel has room for all copies now. wait: the queue evicts when it is full, so the recall goes on only as consumers make room. reject: the copies take the queue over its limit, so it rejects publishes until consumers have made room"`
 }
 
 // ChannelEffects counts the messages of one channel that name a selected message as their cause.

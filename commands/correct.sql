@@ -1,7 +1,7 @@
 -- Replaces a dead letter with a corrected message. This is like a redrive, but a copy cannot have its own payload. So
 -- the correction is published, and the events refer to each other: its message.published has the fields corrects and
 -- correctedOrigin, and the dead letter's message.redriven has the field correction. Null arguments keep the dead
--- letter's values, and its causes are kept too.
+-- letter's values. Its causes are kept too, and so is the mark of a recall, which the caller can neither set nor remove.
 --
 --   id             the correction's id; null if the queue has no such dead letter
 --   routed         false if no link of the target matches, and the caller has to roll back
@@ -35,6 +35,7 @@ declare
     entry   leat.channels := leat_core.live_channel(target, 'to');
     dead    record;
     origin  record;
+    old     jsonb; -- the dead letter's headers
     w       leat.written;
 begin
     select r.ctid as tid, r.routing_key, r.headers, (9 - r.rank)::smallint as priority,
@@ -51,8 +52,9 @@ begin
     end if;
     select e.payload, e.content_type, e.headers, e.data -> 'causedBy' as causes into strict origin from leat_core.event(dead.origin) e;
     routing_key := coalesce(routing_key, dead.routing_key);
+    old := coalesce(origin.headers, '{}') || coalesce(dead.headers, '{}');
     w := leat_core.write_messages(entry.id, true, array[routing_key], array[coalesce(payload, origin.payload)], array[actor],
-        array[coalesce(headers, coalesce(origin.headers, '{}') || coalesce(dead.headers, '{}'))],
+        array[coalesce(headers, old) - 'leat-recall' || jsonb_strip_nulls(jsonb_build_object('leat-recall', old -> 'leat-recall'))],
         array[coalesce(content_type, origin.content_type)],
         case when dead.priority > 0 and (entry.kind = 'exchange' or entry.mode = 'standard') then array[dead.priority] end,
         ttls => case when ttl is not null then array[ttl] end,

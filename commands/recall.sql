@@ -1,10 +1,13 @@
 -- A recall is a republish that selects messages by their acks or by their ids, or that marks its copies with the header
--- leat-recall, so that inboxes process them again. These functions select its messages.
+-- leat-recall, so that inboxes process them again. These functions select its messages, and recall_plan.sql decides
+-- which of them are left out.
 
 -- Returns what a copy needs of the messages of a channel with the given ids, which must be ascending. It omits ids of
 -- other channels, and those whose events have left the log. The result is in no order. bytes is null for a copy.
+-- A null channel stands for all, and only then does failed say whether the parent was a dead letter.
 create function leat_core.arrivals(channel integer, ids bigint[])
-returns table (id bigint, origin bigint, key text, headers jsonb, priority smallint, "position" bigint, at timestamptz, bytes integer)
+returns table (id bigint, origin bigint, key text, headers jsonb, priority smallint, "position" bigint, at timestamptz, bytes integer,
+    channel_id integer, parent bigint, failed boolean)
 language plpgsql stable rows 1000 set search_path = '' set enable_seqscan = off set enable_bitmapscan = off set jit = off
 set plan_cache_mode = force_custom_plan as $$
 #variable_conflict use_column
@@ -18,11 +21,12 @@ begin
         return;
     end if;
     return query
-    select e.position, e.position, e.routing_key, null::jsonb, e.priority, e.position, e.at, octet_length(e.payload)
+    select e.position, e.position, e.routing_key, null::jsonb, e.priority, e.position, e.at, octet_length(e.payload),
+        e.channel_id, (e.data ->> 'corrects')::bigint, e.data ? 'corrects'
     from leat.events e
     where e.position = any ((select ids)::bigint[]) -- the subquery keeps the planner from estimating each id
       and (e.position between ids[1] and ids[cardinality(ids)] or e.position < 0) -- prunes partitions, as in leat_core.events_in
-      and e.channel_id + 0 = channel and e.kind = 'message.published';
+      and (channel is null or e.channel_id + 0 = channel) and e.kind = 'message.published';
     get diagnostics total = row_count;
     if total = cardinality(ids) then
         return;
@@ -44,14 +48,21 @@ begin
                 select e from leat.events e
                 where e.origin_ids is not null and e.position > lower(r.range) and e.position <= upper(r.range)
                   and (e.position between copies[1] and copies[cardinality(copies)] + search_distance or e.position < 0)
-                  and e.channel_id + 0 = channel
+                  and (channel is null or e.channel_id + 0 = channel)
                   and copies[width_bucket(e.message_ids[cardinality(e.message_ids)], copies)] >= e.message_ids[1]
                 offset 0
             ) b (e));
         return query
-        select i.id, i.origin, coalesce(e.routing_key, i.key), e.headers, e.priority, e.position, e.at, null::integer
-        from unnest(batches) e
-        cross join lateral rows from (unnest(e.message_ids), unnest(e.origin_ids), jsonb_array_elements_text(e.data -> 'keys')) i (id, origin, key)
+        select i.id, i.origin, coalesce(e.routing_key, i.key), e.headers, e.priority, e.position, e.at, null::integer,
+            e.channel_id, coalesce(i.parent::bigint, i.origin), e.failed
+        from (
+            select b.*, case when channel is null then (
+                select c.data ->> 'cause' in ('dead_letter', 'redrive') from leat_core.event((b.data ->> 'from')::bigint) c) end as failed
+            from unnest(batches) b
+            offset 0
+        ) e
+        cross join lateral rows from (unnest(e.message_ids), unnest(e.origin_ids), jsonb_array_elements_text(e.data -> 'keys'),
+            jsonb_array_elements_text(e.data -> 'parents')) i (id, origin, key, parent)
         where copies[width_bucket(i.id, copies)] = i.id;
         copies := array(
             select c.id from unnest(copies) c (id)
@@ -104,29 +115,5 @@ begin
     from (select unnest(chosen), unnest(places), unnest(actors), unnest(times)) c (id, place, actor, at)
     full join leat_core.arrivals(r.source_id, array(select unnest(chosen) order by 1)) a on a.id = c.id -- a full join prevents a nested loop plan
     order by 1, 2;
-end
-$$;
-
--- Returns, in ascending order, the selected messages that a recall leaves out because it also selects a later copy of
--- their origin. So a second recall runs a message once, not once for each earlier run. The result is the same whenever
--- the recall is resumed.
-create function leat_core.superseded(r leat.republishes, ids bigint[]) returns bigint[]
-language plpgsql stable set search_path = '' set enable_seqscan = off set enable_bitmapscan = off as $$
-begin
-    -- A redrive repeats an origin too, but never one that was acked. Any republish may have reached the source through links.
-    if r.again is not true or r.acked_by is not null and not exists (select from leat.republishes e where e.id <= r.to_position) then
-        return null;
-    end if;
-    r.next := r.first;
-    r.after_id := 0;
-    return array(
-        select m.id
-        from (
-            select m.id, max(m.id) over (partition by m.origin) as latest
-            from leat_core.republished(r, r.last, null, ids) m
-            where m.wanted and m.origin is not null
-        ) m
-        where m.id < m.latest
-        order by 1);
 end
 $$;

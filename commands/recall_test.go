@@ -3,9 +3,11 @@ package commands_test
 import (
 	"context"
 	"fmt"
+	"sync"
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"leat/api"
@@ -122,6 +124,124 @@ func TestRecallRunsAnOriginOnce(t *testing.T) {
 	b.republish(commands.RepublishRequest{Source: "shop", Target: "shop"})
 	last := b.ackBills("v42", "v42")[1].MessageID
 	require.Equal(t, []eventstore.MessageID{last}, b.selected(commands.RepublishRequest{Source: "bills", Target: "bills", AckedBy: "v42", Again: true}))
+}
+
+// Recalls that run at the same time, or are resumed later, queue each message once.
+func TestRecallsAtOnce(t *testing.T) {
+	t.Parallel()
+	b := setup(t)
+	b.declare("bills", commands.Standard, commands.PolicyPatch{})
+	b.publish("bills", inTurns(60, 3)...)
+	b.ack("bills", b.receive("bills", 60)...)
+	req := commands.RepublishRequest{Source: "bills", Target: "bills", AckedBy: "consumer", Again: true, Rate: 200}
+
+	interrupted, stop := context.WithCancel(ctx)
+	req.Progress = func(eventstore.Republish) { stop() }
+	first, err := b.Republish(interrupted, req)
+	require.ErrorIs(t, err, context.Canceled)
+
+	var planned, done sync.WaitGroup
+	planned.Add(3)
+	req.Progress = func(r eventstore.Republish) {
+		if r.Messages+r.Waiting == 0 {
+			planned.Done()
+			planned.Wait()
+		}
+	}
+	for range 3 {
+		done.Go(func() {
+			r, err := b.Republish(ctx, req)
+			assert.NoError(t, err)
+			assert.EqualValues(t, 60, r.Messages+r.Waiting)
+		})
+	}
+	done.Wait()
+	require.Equal(t, "ready:60", b.states("bills"))
+
+	b.ack("bills", b.receive("bills", 60)...)
+	first, err = b.ResumeRepublish(ctx, commands.ResumeRequest{ID: first.ID})
+	require.NoError(t, err)
+	require.Equal(t, [2]int64{0, 60}, [2]int64{first.Messages, first.Waiting}, "the others have run them since it started")
+	b.verify()
+}
+
+// A recall leaves room for publishers in a linked queue that evicts, and can be resumed when consumers have made more.
+func TestRecallWaitsForRoom(t *testing.T) {
+	t.Parallel()
+	b := setup(t)
+	b.declare("bills", commands.Standard, commands.PolicyPatch{})
+	b.declare("small", commands.Standard, commands.PolicyPatch{Limit: commands.LimitPatch{Bytes: new(int64(5)), Overflow: new(commands.DeadLetterOldest)}})
+	b.publish("bills", inTurns(6, 1)...)
+	b.ack("bills", b.receive("bills", 6)...)
+	b.link("bills", "small", commands.Match{})
+	r, err := b.Republish(ctx, commands.RepublishRequest{Source: "bills", Target: "bills", Again: true, Wait: 100 * time.Millisecond})
+	require.Equal(t, eventstore.QueueFull, refusal(t, err).Code)
+	require.NotContains(t, err.Error(), "small", "the user may have no right on it")
+	b.publishTexts("small", "", "7")
+	require.Equal(t, "ready:5", b.states("small"))
+
+	b.ack("small", b.receive("small", 5)...)
+	r, err = b.ResumeRepublish(ctx, commands.ResumeRequest{ID: r.ID})
+	require.NoError(t, err)
+	require.Equal(t, [2]int64{6, 12}, [2]int64{r.Messages, r.Copies})
+	b.verify()
+}
+
+// A copy that has come back from a dead-letter queue is still a run of its message, and an exchange's message waits if
+// it does so in each of its queues.
+func TestRecallKnowsOtherRuns(t *testing.T) {
+	t.Parallel()
+	b := setup(t)
+	b.exchange("shop", "fanout")
+	b.declare("retry", commands.Standard, commands.PolicyPatch{DeadLetterTo: new("shop"), DeadLetterKeep: new(false)})
+	b.declare("bills", commands.Standard, commands.PolicyPatch{DeadLetterTo: new("retry"), DeadLetterKeep: new(false)})
+	b.link("shop", "bills", commands.Match{})
+	b.publish("shop", inTurns(1, 1)...)
+	b.ackBills("v42")
+	req := commands.RepublishRequest{Source: "bills", Target: "bills", AckedBy: "v42", Again: true}
+	b.republish(req)
+	for _, queue := range []string{"bills", "retry"} {
+		_, err := b.Nack(ctx, commands.NackRequest{SettleRequest: settle(queue, b.receive(queue, 1)...), Action: "deadLetter"})
+		require.NoError(t, err)
+	}
+	for _, req := range []commands.RepublishRequest{req, {Source: "shop", Target: "shop", Again: true}} {
+		r := b.republish(req)
+		require.Equal(t, [3]int64{0, 1, 0}, [3]int64{r.Messages, r.Waiting, r.Unroutable}, req.Source)
+	}
+	require.Equal(t, "ready:1", b.states("bills"))
+	_, err := b.Republish(ctx, commands.RepublishRequest{Source: "bills", Target: "shop", SkipLinks: true})
+	require.Equal(t, "skipLinks", refusal(t, err).Field)
+}
+
+// A recall passes over a gap in the log, and says what it may have cost. A plain republish is refused.
+func TestRecallAcrossAGap(t *testing.T) {
+	t.Parallel()
+	b := serve(t, dbtest.NewYoung(t), commands.Config{})
+	b.declare("bills", commands.Standard, commands.PolicyPatch{})
+	var ids []eventstore.MessageID
+	for range 3 {
+		ids = append(ids, b.publish("bills", inTurns(1, 1)...)...)
+		b.ackBills("v42")
+		exec(t, b.pool, `select setval('leat.position_seq', (last_value / $1 + 1) * $1 + 5), leat.make_partitions() from leat.position_seq`, dbtest.AgedPartition)
+	}
+	exec(t, b.pool, `drop table `+texts(t, b.pool, `select tableoid::regclass::text from leat.events where position = $1`, ids[1])[0])
+	preview := func(req commands.RepublishRequest) eventstore.Republish {
+		req.Source, req.Target, req.DryRun = "bills", "bills", true
+		return b.republish(req)
+	}
+	all := preview(commands.RepublishRequest{AckedBy: "v42"})
+	require.EqualValues(t, 2, all.Messages)
+	require.NotZero(t, all.GoneUntil)
+	for _, req := range []commands.RepublishRequest{{Since: all.GoneUntil}, {To: eventstore.Position(ids[0]) + 10}} {
+		req.AckedBy = "v42"
+		r := preview(req)
+		require.EqualValues(t, 1, r.Messages)
+		require.Zero(t, r.GoneUntil)
+	}
+	listed := preview(commands.RepublishRequest{IDs: ids})
+	require.Equal(t, [2]int64{2, 1}, [2]int64{listed.Messages, listed.Gone})
+	_, err := b.Republish(ctx, whole("bills", "bills"))
+	require.Equal(t, eventstore.EventsGone, refusal(t, err).Code)
 }
 
 // Only a recall marks a message. The mark stays with the copy wherever it fails, and a later recall replaces it.

@@ -9,6 +9,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgtype"
+	"github.com/jackc/pgx/v5/pgtype/zeronull"
 
 	"leat/commands/internal/check"
 	"leat/commands/internal/core"
@@ -36,15 +37,19 @@ type RepublishRequest struct {
 	IDs     []eventstore.MessageID // up to 50,000 messages of the source; nil does not limit the range, and an empty list selects none
 	Again   bool                   // mark the copies with the header leat-recall, so that inboxes process them again
 
-	SkipLinks bool // keep the copies in the target, so that they follow none of its links
+	SkipLinks    bool // keep the copies in the target, so that they follow none of its links
+	SkipRecalled bool // leave out the messages that an earlier recall with Again has run again in the target
 
 	DryRun bool // count messages, and write nothing
 	// Selected gets each page of a dry run: the ids of all its messages, and a description of those that are among the first
 	// Describe messages of the dry run. An error ends the dry run. Default: none.
 	Selected func(ids []eventstore.MessageID, described []SelectedMessage) error
 	Describe int
+	// Reached gets, at the end of a dry run, the channels that would get copies, by name. Default: none.
+	Reached func(map[string]RepublishDestination)
 	// Wait is how long to wait for open transactions that may still publish into the range
 	// of a queue. After that the error is Busy, and names the session. Default: 5 seconds.
+	// It is also how long a recall waits for room, before the error is QueueFull. Default: 30 seconds.
 	Wait time.Duration
 	// Progress gets the state at the start and after each transaction. Default: none.
 	Progress func(eventstore.Republish)
@@ -56,6 +61,17 @@ type SelectedMessage struct {
 	RoutingKey string
 	AckedBy    string     // only if the request has AckedBy
 	AckedAt    *time.Time // likewise
+	Recalled   bool       // it was recalled before
+}
+
+// RepublishDestination is what a dry run would put into one channel.
+type RepublishDestination struct {
+	Copies  int64 `json:"copies"`
+	Bytes   int64 `json:"bytes"`
+	Waiting int64 `json:"waiting"` // copies along links that a recall leaves out, because the message waits here
+	// Full is "" if the queue has room for all copies now. It is "wait" if the queue evicts, so that a recall waits for
+	// room, and "reject" if the copies take it over its limit, so that it rejects publishes for a while.
+	Full string `json:"full"`
 }
 
 // ResumeRequest continues a republish that has not finished.
@@ -70,24 +86,36 @@ type republishState struct {
 	eventstore.Republish
 	generation  int                 // incremented by each resume; a caller with an older number is refused
 	endPosition eventstore.Position // where the range ends; 0 for a stream, whose offsets have no gaps
-	rowText     string              // row of leat.republishes, as text
+	isRecall    bool
+	next        int64 // the cursor, as in leat.republishes
+	afterID     eventstore.MessageID
+	rowText     string // row of leat.republishes, as text
 }
 
 const republishColumns = eventstore.RepublishColumns + `,
        coalesce(r.acked_by, ''),
        r.again is true,
        r.skip_links is true,
+       r.gone_until,
+       r.skip_recalled is true,
+       coalesce(r.waiting, 0),
+       coalesce(r.superseded, 0),
+       coalesce(r.recalled, 0),
+       leat_core.is_recall(r),
+       r.next,
+       r.after_id,
        r.run,
        case when r.by_offset then 0 else r.last end,
        r::text`
 
 func (r *republishState) scanTargets() []any {
-	return append(r.Columns(), &r.AckedBy, &r.Again, &r.SkipLinks, &r.generation, &r.endPosition, &r.rowText)
+	return append(r.Columns(), &r.AckedBy, &r.Again, &r.SkipLinks, (*zeronull.Timestamptz)(&r.GoneUntil), &r.SkipRecalled,
+		&r.Waiting, &r.Superseded, &r.Recalled, &r.isRecall, &r.next, &r.afterID, &r.generation, &r.endPosition, &r.rowText)
 }
 
 const planRepublishSQL = `-- commands.planRepublish
 select ` + republishColumns + `
-from leat_core.plan_republish($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, nullif($11, ''), nullif($12, ''), $13, $14, $15) r`
+from leat_core.plan_republish($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, nullif($11, ''), nullif($12, ''), $13, $14, $15, $16) r`
 
 const startRepublishSQL = `-- commands.startRepublish
 select ` + republishColumns + `
@@ -102,13 +130,13 @@ where o.id = $1`
 
 const republishPageSQL = `-- commands.republish
 select ` + republishColumns + `,
+       coalesce(p.seen, 0),
+       p.queued,
+       p.destinations,
        p.selected,
        p.described
-from leat_core.republish($1::text::leat.republishes, nullif($2, ''), $3, $4, $5, $6, $7) p
+from leat_core.republish($1::text::leat.republishes, nullif($2, ''), $3, $4, $5, $6, $7, $8, $9) p
 cross join lateral unnest(array[p.r]) r`
-
-const supersededMessagesSQL = `-- commands.supersededMessages
-select leat_core.superseded($1::text::leat.republishes, $2)`
 
 // maxRepublishIDs is the maximum length of RepublishRequest.IDs. They are stored in one event, and no list in an HTTP
 // request may be longer.
@@ -123,13 +151,16 @@ const (
 	dryRunPageSize            = 20_000                 // larger, because a dry run holds no locks
 	republishPause            = 100 * time.Millisecond // time between two pages at a limited rate; longer if one message takes longer
 	republishLockRetryTimeout = time.Minute            // how long a page retries while another transaction holds its locks
+	recallRoomTimeout         = 30 * time.Second       // how long a recall waits for room for its next message
 )
 
 // Republish publishes again the messages that a channel had in a range of the past. The new
 // messages have the payloads, origins, headers, keys and priorities of the old ones, but
 // not their times. They come in the old order, and follow the links of the target, unless SkipLinks is set. Nothing
-// detects duplicates: a range that is published twice is in the target twice. But with Again, of several selected copies
-// of one origin only the last is published. With AckedBy, the order is that of the acks.
+// detects duplicates: a range that is published twice is in the target twice. With AckedBy, the order is that of the acks.
+//
+// AckedBy, IDs, Again and SkipRecalled make it a recall. A recall copies no message into a queue in which it still waits,
+// and only the last of several selected runs of a message. It waits for room in a queue that evicts when it is full.
 //
 // Republish works page by page. The transaction of a page also stores where the next page
 // begins. So a republish can be resumed after any failure, and no message is lost or repeated.
@@ -144,12 +175,15 @@ func (b Broker) Republish(ctx context.Context, req RepublishRequest) (eventstore
 	if err := req.check(); err != nil {
 		return eventstore.Republish{}, err
 	}
-	r := republisher{broker: b, actor: req.Actor, onProgress: req.Progress, ids: slices.Clone(req.IDs)}
+	r := republisher{broker: b, actor: req.Actor, onProgress: req.Progress, ids: slices.Clone(req.IDs), roomTimeout: req.Wait}
 	slices.Sort(r.ids)
 	r.ids = slices.Compact(r.ids)
 	err = stmt.QueryRow(ctx, b.env.Pool, planRepublishSQL, req.args(r.ids), r.state.scanTargets()...)
 	if err == nil {
 		err = r.awaitOpenTransactions(ctx, req.Until, cmp.Or(req.Wait, eventstore.SettlePatience))
+	}
+	if err == nil {
+		err = r.planRecall(ctx)
 	}
 	switch {
 	case err != nil:
@@ -182,7 +216,9 @@ func (b Broker) ResumeRepublish(ctx context.Context, req ResumeRequest) (eventst
 	if err != nil {
 		return eventstore.Republish{}, orNotFound(err, eventstore.NewError(eventstore.RepublishNotFound, "There is no republish %d.", req.ID))
 	}
-	err = r.run(ctx)
+	if err = r.planRecall(ctx); err == nil {
+		err = r.run(ctx)
+	}
 	return r.state.Republish, err
 }
 
@@ -234,26 +270,19 @@ func (req *RepublishRequest) args(ids []eventstore.MessageID) []any {
 		pgtype.Int8{Int64: int64(req.From), Valid: req.From != 0},
 		pgtype.Int8{Int64: int64(req.To), Valid: req.To != 0},
 		req.FromOffset, req.ToOffset, stmt.Time(req.Since), stmt.Time(req.Until), pattern, req.Rate, req.Actor,
-		req.AckedBy, ids, req.Again, req.SkipLinks,
+		req.AckedBy, ids, req.Again, req.SkipLinks, req.SkipRecalled,
 	}
 }
 
-// republisher is a running republish. It reads only the log, not the queue views. Its progress is in leat.republishes,
-// the view of the republish.* events.
+// republisher is a running republish. Its progress is in leat.republishes, the view of the republish.* events.
 type republisher struct {
-	broker        Broker
-	actor         string
-	onProgress    func(eventstore.Republish)
-	state         republishState
-	ids           []eventstore.MessageID // the ids that select the messages, in ascending order
-	supersededIDs []eventstore.MessageID // selected messages of which a later copy is selected too
-}
-
-func (r *republisher) findSuperseded(ctx context.Context) error {
-	if !r.state.Again || r.state.Finished {
-		return nil
-	}
-	return stmt.QueryRow(ctx, r.broker.env.Pool, supersededMessagesSQL, []any{r.state.rowText, r.ids}, &r.supersededIDs)
+	broker      Broker
+	actor       string
+	onProgress  func(eventstore.Republish)
+	state       republishState
+	ids         []eventstore.MessageID // the ids that select the messages, in ascending order
+	plan        recallPlan
+	roomTimeout time.Duration // 0: recallRoomTimeout
 }
 
 func (r *republisher) reportProgress() {
@@ -278,9 +307,7 @@ func (r *republisher) awaitOpenTransactions(ctx context.Context, until time.Time
 
 // countForDryRun performs a dry run: it counts the selected messages page by page, without publishing them.
 func (r *republisher) countForDryRun(ctx context.Context, req *RepublishRequest) error {
-	if err := r.findSuperseded(ctx); err != nil {
-		return err
-	}
+	var destinations map[string]RepublishDestination
 	for r.reportProgress(); !r.state.Finished; r.reportProgress() {
 		if err := r.pause(ctx, 0); err != nil {
 			return err
@@ -290,8 +317,9 @@ func (r *republisher) countForDryRun(ctx context.Context, req *RepublishRequest)
 			described []SelectedMessage
 		)
 		listing := pgtype.Int4{Int32: int32(min(req.Describe, dryRunPageSize)), Valid: req.Selected != nil}
-		err := stmt.QueryRow(ctx, r.broker.env.Pool, republishPageSQL, []any{r.state.rowText, r.actor, dryRunPageSize, nil, r.ids, r.supersededIDs, listing},
-			append(r.state.scanTargets(), &selected, &described)...)
+		planned, size := r.plan.page(&r.state, dryRunPageSize)
+		err := stmt.QueryRow(ctx, r.broker.env.Pool, republishPageSQL, []any{r.state.rowText, r.actor, size, nil, r.ids, planned, listing, nil, destinations},
+			append(r.state.scanTargets(), nil, nil, &destinations, &selected, &described)...)
 		if req.Describe -= len(described); err == nil && len(selected) > 0 {
 			err = req.Selected(selected, described)
 		}
@@ -299,25 +327,30 @@ func (r *republisher) countForDryRun(ctx context.Context, req *RepublishRequest)
 			return err
 		}
 	}
+	if req.Reached != nil {
+		req.Reached(destinations)
+	}
 	return nil
 }
 
 // run publishes the remaining pages.
 func (r *republisher) run(ctx context.Context) error {
-	if err := r.findSuperseded(ctx); err != nil {
-		return err
-	}
 	size, began, before := r.pageSize(), time.Now(), r.state.processedCount()
 	for r.reportProgress(); !r.state.Finished; r.reportProgress() {
 		if err := r.pause(ctx, 0); err != nil {
 			return err
 		}
-		if err := r.publishPage(ctx, size); err != nil {
+		fitted, err := r.publishPage(ctx, size)
+		if err != nil {
 			return err
 		}
+		size = min(2*fitted, r.pageSize())
 		if r.state.Rate > 0 && !r.state.Finished {
-			due := time.Duration(r.state.processedCount()-before) * time.Second / time.Duration(r.state.Rate)
-			if err := r.pause(ctx, due-time.Since(began)); err != nil {
+			early := time.Duration(r.state.processedCount()-before)*time.Second/time.Duration(r.state.Rate) - time.Since(began)
+			if early < -time.Second { // it was held up, and must not exceed its rate to catch up
+				began, before = time.Now(), r.state.processedCount()
+			}
+			if err := r.pause(ctx, early); err != nil {
 				return err
 			}
 		}
@@ -337,27 +370,39 @@ func (r *republisher) pageSize() int {
 	return min(max(1, r.state.Rate*int(republishPause)/int(time.Second)), republishPageSize)
 }
 
-// publishPage publishes the next page. It tries again while another transaction holds a key or a
-// stream.
-func (r *republisher) publishPage(ctx context.Context, size int) error {
+// publishPage publishes the next page, and returns the size with which it succeeded. It tries again while another
+// transaction holds a key or a stream, or while a queue has no room.
+func (r *republisher) publishPage(ctx context.Context, size int) (int, error) {
 	for begin, wait := time.Now(), core.BusyBackoff.Min; ; {
+		var (
+			seen   eventstore.Position
+			queued map[eventstore.MessageID][]eventstore.ChannelID
+		)
 		next := r.state
+		planned, length := r.plan.page(&r.state, size)
 		err := stmt.QueryRow(ctx, r.broker.env.Pool, republishPageSQL,
-			[]any{r.state.rowText, r.actor, size, publish.StreamLockTimeout.Milliseconds(), r.ids, r.supersededIDs, nil}, append(next.scanTargets(), nil, nil)...)
-		if err == nil {
+			[]any{r.state.rowText, r.actor, length, publish.StreamLockTimeout.Milliseconds(), r.ids, planned, nil, r.plan.seen, nil},
+			append(next.scanTargets(), &seen, &queued, nil, nil, nil)...)
+		patience := republishLockRetryTimeout
+		switch {
+		case err == nil:
 			r.state = next
-			return nil
-		}
-		busy := errors.Is(err, &eventstore.Error{Code: eventstore.Busy})
-		if !busy || time.Since(begin) > republishLockRetryTimeout {
-			return err
+			r.plan.learn(seen, queued)
+			return size, nil
+		case errors.Is(err, &eventstore.Error{Code: eventstore.QueueFull}):
+			patience = cmp.Or(r.roomTimeout, recallRoomTimeout)
+		case !errors.Is(err, &eventstore.Error{Code: eventstore.Busy}):
+			return 0, err
 		}
 		if size > 1 { // a smaller page may still publish the messages that precede the blocked one
 			size /= 2
 			continue
 		}
+		if time.Since(begin) > patience {
+			return 0, err
+		}
 		if err := r.pause(ctx, wait); err != nil {
-			return err
+			return 0, err
 		}
 		wait = core.BusyBackoff.Next(wait)
 	}

@@ -5,7 +5,8 @@
 -- Plans a republish without starting it, and returns the plan with id 0. source names a channel, or a deleted one if no
 -- current channel has that name. Null bounds do not limit the range. The range ends no later than the last event
 -- visible now, so that a republish never reads its own copies. Open transactions may still add events within the range,
--- so the caller must wait for them before starting. acked_by, ids and again make it a recall; ids must be ascending.
+-- so the caller must wait for them before starting. acked_by, ids, again and skip_recalled make it a recall. ids must be
+-- ascending.
 create function leat_core.plan_republish(
     source        text,
     target        text,
@@ -21,7 +22,8 @@ create function leat_core.plan_republish(
     acked_by      text default null,
     ids           bigint[] default null,
     again         boolean default false,
-    skip_links    boolean default false
+    skip_links    boolean default false,
+    skip_recalled boolean default false
 ) returns leat.republishes
 language plpgsql set search_path = '' set enable_seqscan = off set enable_bitmapscan = off as $$
 declare
@@ -54,9 +56,24 @@ begin
     plan := row(0, channel.id, (leat_core.live_channel(target, 'target')).id, coalesce(from_position, (select b.first_position from leat.log_begin b), 1),
         least(to_position, (select e.position from leat_core.events_before(null, 1) e)), since, until, pattern, rate, actor,
         clock_timestamp(), 1, channel.kind = 'stream' and ids is null, 0, 0, 0, 0,
-        0, 0, 0, 0, 0, 0, clock_timestamp(), false, acked_by, cardinality(ids), nullif(again, false), nullif(skip_links, false));
+        0, 0, 0, 0, 0, 0, clock_timestamp(), false, acked_by, cardinality(ids), nullif(again, false), nullif(skip_links, false),
+        nullif(skip_recalled, false), null, null, null, null);
+    if skip_links and (select c.kind from leat.channels c where c.id = plan.target_id) = 'exchange' then
+        raise exception 'is not for an exchange, which has nothing but links: name one of its queues as the target' using errcode = 'LE003', column = 'skipLinks';
+    end if;
+    -- Nobody can tell what dropped or lost events held, so the plan says up to when the range lacks some.
+    select max(later.at) into plan.gone_until
+    from (select 1, b.first_position - 1 from leat.log_begin b union all select l.low, l.high from leat.log_gaps l) g (low, high)
+    cross join lateral leat_core.next_event(g.high + 1) later
+    where from_offset is null and (ids is null or acked_by is not null and g.high > ids[1])
+      and g.high >= coalesce(from_position, 1) and g.low <= plan.to_position and later.at > greatest(since, channel.declared_at)
+      and not exists (select from leat_core.events_before(g.low - 1, 1) earlier where earlier.at >= until);
     if ids <> '{}' then
-        unknown := (select unnest(ids) except select a.id from leat_core.arrivals(channel.id, ids[:width_bucket(last_assigned, ids)]) a order by 1 limit 1);
+        unknown := (
+            select i.id from unnest(ids) i (id) where not (select coalesce(range_agg(int8range(l.low, l.high, '[]')), '{}') from leat.log_gaps l) @> i.id
+            except
+            select a.id from leat_core.arrivals(channel.id, ids[:width_bucket(last_assigned, ids)]) a
+            order by 1 limit 1);
         if unknown < (select b.first_position from leat.log_begin b) then
             raise exception 'Message % has left the log.', unknown using errcode = 'LE053', detail = (select b.first_position from leat.log_begin b);
         elsif unknown is not null then
@@ -115,15 +132,19 @@ $$;
 -- Publishes the next page of a republish, and stores the start of the following page in the same transaction. Returns
 -- the republish with its new progress. If another transaction has locked one of the page's routing keys or streams,
 -- nothing is published and the error is busy; a smaller page may then succeed. timeout_ms is how long to wait for a
--- stream. If it is null, this is a dry run that only counts the messages.
+-- stream. If it is null, this is a dry run that only counts the messages. A page of a recall also fails, with queue_full,
+-- if a queue that evicts has no room for it.
 create function leat_core.republish(
     inout r    leat.republishes,
     actor      text,
     size       integer,
     timeout_ms integer,
     ids        bigint[] default null, -- those of leat_core.plan_republish
-    skipped    bigint[] default null, -- the result of leat_core.superseded
+    plan       jsonb default null,    -- for a recall: the rows of leat_core.plan_recall for this page, by id
     listing    integer default null,  -- for the dry run of a recall: how many messages to describe
+    inout seen bigint default null,   -- for a recall: the position up to which plan knows the copies of other recalls
+    inout destinations jsonb default null, -- for a recall: what each channel gets, by name; the page adds to it
+    out queued    jsonb,              -- leat_core.queued_since the old value of seen
     out selected  bigint[],           -- with listing: the ids of the page's messages
     out described jsonb
 )
@@ -133,12 +154,15 @@ declare
     upto          bigint;
     entry         leat.channels;
     page          record;
-    page_indexes  integer[]; -- index of each message in the page, repeated for each channel that it reaches
-    dead          bigint := 0;
-    busy          boolean;
+    reach         record;
+    w             leat.written;
     recall_header jsonb := case when r.again then jsonb_build_object('leat-recall', r.id::text) else '{}' end;
 begin
     if timeout_ms is not null then
+        if leat_core.is_recall(r) then -- recalls take turns, so that each sees the copies of the others
+            perform pg_advisory_xact_lock(leat_core.lock_class('recall'), 1);
+            queued := leat_core.queued_since(r, seen);
+        end if;
         perform pg_advisory_xact_lock_shared(leat_core.lock_class('erase'), 1);
         select x.* into stored from leat.republishes x where x.id = r.id for update nowait;
         if not found then
@@ -157,28 +181,46 @@ begin
     elsif not r.by_offset then -- measure the page from its first event, because a restore leaves a large gap in the positions
         upto := least((select e.position from leat_core.next_event(r.next) e) + 99999, r.last);
     end if;
+    if timeout_ms is not null and not pg_try_advisory_xact_lock_shared(leat_core.lock_class('channel'), r.target_id) then -- keeps the routes valid
+        raise exception 'the target or one of its links is being deleted' using errcode = '55P03';
+    end if;
     select c.* into entry from leat.channels c where c.id = r.target_id;
     if entry.deleted_at is not null then
         raise exception 'The channel % that was republished into has been deleted.', to_json(entry.name) using errcode = 'LE002', column = 'target';
     end if;
     select count(*) as many, count(m.bytes) as kept, count(*) filter (where m.wanted and m.bytes is null) as gone, max(array[m.place, m.id]) as last,
-        coalesce(array_agg(row(m.n, 1, entry.id, entry.mode, null, null, r.source_id, m.id, m.origin, null, null, m.priority, m.key,
-            null, null, r.actor, nullif(coalesce(m.headers - 'leat-recall' || recall_header, recall_header), '{}'))::leat.arrival)
-            filter (where m.bytes is not null and (timeout_ms is not null or entry.linked and r.skip_links is null)), '{}') as messages,
+        count(*) filter (where m.verdict = 'superseded') as superseded, count(*) filter (where m.verdict = 'waiting') as waiting,
+        count(*) filter (where m.verdict = 'recalled' and (r.skip_recalled or m.bytes is not null)) as recalled,
+        array_agg(m.id) filter (where m.bytes is not null) as ids,
+        array_agg(m.origin) filter (where m.bytes is not null) as origins,
+        array_agg(m.key) filter (where m.bytes is not null) as keys,
+        array_agg(nullif(coalesce(m.headers - 'leat-recall' || recall_header, recall_header), '{}')) filter (where m.bytes is not null) as headers,
+        array_agg(m.priority) filter (where m.bytes is not null) as priorities,
+        array_agg(m.waits_in) filter (where m.bytes is not null) as waits_in,
         array_agg(m.bytes) filter (where m.bytes is not null) as sizes,
-        array_agg(m.id) filter (where m.bytes is not null and listing is not null) as selected,
-        jsonb_agg(jsonb_build_object('id', m.id, 'routingKey', m.key, 'ackedBy', m.acked_by, 'ackedAt', m.acked_at))
+        jsonb_agg(jsonb_build_object('id', m.id, 'routingKey', m.key, 'ackedBy', m.acked_by, 'ackedAt', m.acked_at, 'recalled', m.verdict = 'recalled'))
             filter (where m.bytes is not null and m.n <= listing) as described
     into page
     from (
-        with listed as materialized (
-            select m.place, m.id, m.origin, m.key, m.headers, m.priority, m.acked_by, m.acked_at, m.bytes, m.ordinality as turn,
-                m.wanted and skipped[width_bucket(m.id, skipped)] is distinct from m.id as wanted
+        with judged as materialized (
+            select m.*, p.waits_in, case
+                when not m.wanted then null
+                when p.waits_in @> to_jsonb(entry.id) and p.verdict is distinct from 'superseded' then 'waiting'
+                else p.verdict end as verdict
             from leat_core.republished(r, upto, size, ids) with ordinality m
+            cross join lateral (
+                select x.planned ->> 'verdict', coalesce(x.planned -> 'waitsIn', '[]') || coalesce(queued -> (x.planned ->> 'firstRun'), '[]')
+                from (select plan -> m.id::text offset 0) x (planned)
+                offset 0
+            ) p (verdict, waits_in)
+        ), listed as materialized (
+            select m.place, m.id, m.origin, m.key, m.headers, m.priority, m.acked_by, m.acked_at, m.bytes, m.ordinality as turn, m.verdict, m.waits_in,
+                m.wanted and (m.verdict is null or m.verdict = 'recalled' and r.skip_recalled is null) as wanted
+            from judged m
         ), unsized as materialized (
             select array_agg(l.turn) as turns, array_agg(l.origin) as origins from listed l where l.wanted and l.bytes is null
         ), sized as (
-            select m.place, m.id, m.origin, m.key, m.headers, m.priority, m.acked_by, m.acked_at, m.turn, m.wanted,
+            select m.place, m.id, m.origin, m.key, m.headers, m.priority, m.acked_by, m.acked_at, m.turn, m.wanted, m.verdict, m.waits_in,
                 case when m.wanted then coalesce(m.bytes, o.bytes) end as bytes -- null for an erased message
             from listed m
             full join ( -- a full join prevents a nested loop plan
@@ -187,28 +229,31 @@ begin
         )
         select m.*, count(m.bytes) over (order by m.turn rows unbounded preceding) as n from sized m order by m.turn
     ) m;
-    if timeout_ms is null then
-        page_indexes := case when entry.kind <> 'exchange' then leat_core.series(page.kept::integer) else '{}' end;
-        if page.messages <> '{}' then
-            page_indexes := page_indexes || (
-                select (leat_core.route(entry.id, array_agg(m.routing_key), array_agg(m.headers), array_agg(m.origin_id))).msg_indexes
-                from unnest(page.messages) m);
+
+    reach := leat_core.route_page(r, entry, page.keys, page.headers, page.origins, page.sizes, page.waits_in, destinations);
+    destinations := reach.destinations;
+    if timeout_ms is not null and page.kept > 0 then
+        if leat_core.is_recall(r) and destinations @? '$.* ? (@.full == "wait")' then
+            raise exception 'The recall has found no room in %, or in a queue that is linked to it. It goes on only while consumers make room.', to_json(entry.name)
+                using errcode = 'LE092';
         end if;
-    else
-        select coalesce(array_agg(i.n) filter (where i.status = 'stored'), '{}'), count(*) filter (where i.dead), bool_or(i.status = 'busy')
-        into page_indexes, dead, busy
-        from leat_core.write_copies(page.messages, 'republish', false, timeout_ms, r.skip_links) i;
-        if busy then
-            raise exception 'somebody publishes to where messages from % on go', page.messages[1].parent_id using errcode = '55P03';
+        w := leat_core.write_messages(entry.id, false, page.keys, null, array_fill(r.actor, array[page.kept::integer]), page.headers,
+            priorities => page.priorities, requests => array_fill(1, array[page.kept::integer]), timeout_ms => timeout_ms,
+            msg_indexes => reach.msg_indexes, channels => coalesce(reach.channels, '{}'), keys => reach.keys,
+            cause => 'republish', source => r.source_id, parents => page.ids, origins => page.origins);
+        if 'stored' <> any (w.statuses) then
+            raise exception 'somebody publishes to where messages from % on go', page.ids[1] using errcode = '55P03';
         end if;
     end if;
-
-    select r.messages + count(*), r.bytes + coalesce(sum(page.sizes[p.n]), 0), r.unroutable + page.kept - count(*)
-    into r.messages, r.bytes, r.unroutable
-    from (select distinct n from unnest(page_indexes) n) p (n);
-    r.copies := r.copies + cardinality(page_indexes);
-    r.dead := r.dead + dead;
+    r.messages := r.messages + reach.messages;
+    r.bytes := r.bytes + reach.bytes;
+    r.copies := r.copies + reach.copies;
+    r.unroutable := r.unroutable + page.kept - reach.messages - reach.held;
+    r.dead := r.dead + coalesce(cardinality(array_positions(w.dead, true)), 0);
     r.gone := r.gone + page.gone;
+    r.waiting := nullif(coalesce(r.waiting, 0) + page.waiting + reach.held, 0);
+    r.superseded := nullif(coalesce(r.superseded, 0) + page.superseded, 0);
+    r.recalled := nullif(coalesce(r.recalled, 0) + page.recalled, 0);
     r.next := coalesce(page.last[1], r.next);
     r.after_id := coalesce(page.last[2], r.after_id);
     if page.many < size or not exists (select from leat_core.republished(r, upto, 1, ids)) then
@@ -222,11 +267,62 @@ begin
             actor, null, jsonb_strip_nulls(to_jsonb(r)));
         update leat.republishes x
         set next = r.next, after_id = r.after_id, messages = r.messages, bytes = r.bytes, copies = r.copies,
-            dead = r.dead, unroutable = r.unroutable, gone = r.gone, changed_at = r.changed_at, finished = r.finished
+            dead = r.dead, unroutable = r.unroutable, gone = r.gone, waiting = r.waiting, superseded = r.superseded, recalled = r.recalled,
+            changed_at = r.changed_at, finished = r.finished
         where x.id = r.id;
+        seen := (select s.last_value from leat.position_seq s);
     end if;
-    selected := page.selected;
+    selected := case when listing is not null then page.ids end;
     described := page.described;
+end
+$$;
+
+-- Decides where the messages of a page go. It follows the target's links, but not into the queues that waits_in lists for a
+-- message.
+create function leat_core.route_page(
+    r leat.republishes, entry leat.channels, routing_keys text[], headers jsonb[], origins bigint[], sizes integer[], waits_in jsonb[],
+    inout destinations jsonb,
+    out msg_indexes integer[], out channels integer[], out keys text[], -- the routes for leat_core.write_messages
+    out messages bigint, out bytes bigint, out copies bigint,
+    out held bigint -- messages without a copy, because they wait in each queue that an exchange has for them
+)
+language plpgsql stable as $$ -- runs under its callers' settings
+#variable_conflict use_variable
+begin
+    if entry.linked and r.skip_links is null and routing_keys is not null then
+        select f.msg_indexes, f.channels, f.keys into msg_indexes, channels, keys from leat_core.route(entry.id, routing_keys, headers, origins) f;
+    end if;
+    with page as materialized (
+        select p.* from unnest(sizes, waits_in) with ordinality p (size, waits_in, n)
+    ), routes as materialized (
+        select p.n, entry.id as channel, null as key, null::bigint as turn, p.size, false as waits from page p where entry.kind <> 'exchange'
+        union all
+        select l.n, l.channel, l.key, l.turn, p.size, p.waits_in @> to_jsonb(l.channel)
+        from unnest(msg_indexes, channels, keys) with ordinality l (n, channel, key, turn)
+        full join page p on p.n = l.n -- a full join prevents a nested loop plan
+        where coalesce(l.n, 0) > 0
+    )
+    select l.*, m.*, coalesce(destinations, '{}') || coalesce(d.totals, '{}') into msg_indexes, channels, keys, messages, bytes, copies, held, destinations
+    from (
+        select array_agg(x.n order by x.turn), array_agg(x.channel order by x.turn), array_agg(x.key order by x.turn) from routes x where x.turn > 0 and not x.waits
+    ) l, (
+        select count(*) filter (where x.made > 0), coalesce(sum(x.size) filter (where x.made > 0), 0), coalesce(sum(x.made), 0), count(*) filter (where x.made = 0)
+        from (select x.size, count(*) filter (where not x.waits) as made from routes x group by x.n, x.size) x
+    ) m, (
+        select jsonb_object_agg(c.name, to_jsonb(t) || jsonb_build_object('full',
+            case when not leat_core.has_room(c, t.copies, t.bytes) then case c.overflow when 'reject' then 'reject' else 'wait' end end)) as totals
+        from (
+            select x.channel, count(*) filter (where not x.waits) as copies, sum(x.size) filter (where not x.waits) as bytes, count(*) filter (where x.waits) as waiting
+            from routes x
+            group by 1
+        ) x
+        join leat.channels c on c.id = x.channel
+        cross join lateral (
+            select x.copies + coalesce((destinations -> c.name -> 'copies')::bigint, 0) as copies,
+                coalesce(x.bytes, 0) + coalesce((destinations -> c.name -> 'bytes')::bigint, 0) as bytes,
+                x.waiting + coalesce((destinations -> c.name -> 'waiting')::bigint, 0) as waiting
+        ) t
+    ) d;
 end
 $$;
 
@@ -252,7 +348,7 @@ begin
         where case when r.by_offset and begins < b.first_position then upto - r.next + 1 > ( -- history dropped by retention is a gap only if this page lacks messages
             select count(*) from leat_core.stream_contents(r.source_id, r.next, (upto - r.next + 1)::integer) m) else true end
         union all
-        select l.low, l.high from leat.log_gaps l
+        select l.low, l.high from leat.log_gaps l where r.by_offset or not leat_core.is_recall(r) -- a recall reports gone_until instead
     ) g (low, high)
     where r.next <= r.last and g.high >= begins and g.low <= r.to_position
     order by g.low

@@ -3,6 +3,7 @@
 -- earlier lock.
 --
 --   class        number of the lock   a transaction takes the lock when it
+--   recall       1                    publishes a page of a recall; shared: begins to plan one
 --   erase        1                    erases messages; shared: reads payloads for the chain or for a
 --                                     republish
 --   views        1                    fills the queue views, or writes them again
@@ -60,6 +61,7 @@ language sql immutable as $$
         when 'keys' then 15
         when 'snapshots' then 20
         when 'index' then 16
+        when 'recall' then 24
         else ('no class of locks is named ' || name)::integer
     end
 $$;

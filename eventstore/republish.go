@@ -22,10 +22,16 @@ type Republish struct {
 	AckedBy    string    // name or pattern of the consumers whose acks select the messages; "" if none
 	Again      bool      // the copies are marked, so that inboxes process them again
 	SkipLinks  bool      // the copies stay in the target, and follow none of its links
+
+	GoneUntil    time.Time // the log lacks a part of the range before this time, whose messages no count includes; zero if not
+	SkipRecalled bool      // messages that were recalled before are left out
+	Waiting      int64     // messages that a recall left out, because they wait in the target
+	Superseded   int64     // messages that a recall left out, because it also selects a later run of them
+	Recalled     int64     // other messages that were recalled before; with SkipRecalled they were left out
 }
 
 // RepublishColumns is the SQL select list for a row of leat.republishes, aliased as r. Scan it into Republish.Columns.
-// It lacks AckedBy, Again and SkipLinks, because the value of an exported constant must not change.
+// It lacks the fields from AckedBy on, because the value of an exported constant must not change.
 const RepublishColumns = `r.id,
        (select c.name from leat.channels c where c.id = r.source_id),
        (select c.name from leat.channels c where c.id = r.target_id),

@@ -13,8 +13,8 @@
 --
 -- A broker passes the routes that it has computed, sorted by channel and message, with their version in
 -- leat.route_versions. If that version is missing or stale, the routes are computed here. If an exchange sends every
--- message to the same channel with its key unchanged, the broker passes only single_target. An empty array of channels
--- without a version keeps the messages from following links.
+-- message to the same channel with its key unchanged, the broker passes only single_target. Routes without a version are
+-- taken as they are, so an empty array of channels keeps the messages from following links.
 --
 -- A broker may also name a waiting consumer, for direct delivery (leat_core.deliver_parcel).
 create function leat_core.write_messages(
@@ -84,10 +84,10 @@ declare
     now_        timestamptz;
     done        text;
 begin
-    -- Only a recall may mark a message, so drop the mark from headers that a consumer has forwarded.
+    -- Only a recall may mark a message, so drop the mark from headers that a consumer has forwarded. A correction keeps it.
     if headers is not null and cause is null then
         for n in 1 .. size loop
-            if headers[n] ? 'leat-recall' then
+            if headers[n] ? 'leat-recall' and (extras[n] ? 'corrects') is not true then
                 headers[n] := nullif(headers[n] - 'leat-recall', '{}');
             end if;
         end loop;
@@ -325,7 +325,7 @@ $$;
 
 -- Writes copies of messages that share their source and their channel. Returns a row for each copy that reaches a
 -- channel, and one for each message that was not stored.
-create function leat_core.write_copies(messages leat.arrival[], cause text, wait boolean, timeout_ms integer default 0, skip_links boolean default false)
+create function leat_core.write_copies(messages leat.arrival[], cause text, wait boolean, timeout_ms integer default 0)
 returns table (n integer, status leat.write_status, dead boolean)
 language plpgsql set search_path = '' as $$
 declare
@@ -334,8 +334,7 @@ begin
     w := (
         select leat_core.write_messages(messages[1].channel_id, wait, array_agg(m.routing_key), null, array_agg(m.actor), array_agg(m.headers),
             priorities => array_agg(m.priority), expires_ats => array_agg(m.expires_at), requests => array_agg(m.request), timeout_ms => timeout_ms,
-            cause => cause, source => messages[1].source_id, parents => array_agg(m.parent_id), origins => array_agg(m.origin_id),
-            channels => case when skip_links then '{}'::integer[] end)
+            cause => cause, source => messages[1].source_id, parents => array_agg(m.parent_id), origins => array_agg(m.origin_id))
         from unnest(messages) m
         having count(*) > 0);
     return query

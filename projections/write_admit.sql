@@ -46,6 +46,8 @@ begin
     end if;
     if target.id = single_target then
         targets := array[target];
+    elsif version is null and channels <> '{}' then -- the caller has routed the messages in this transaction
+        targets := array(select c from leat.channels c where c.id = any (channels) order by c.id);
     elsif entry.linked and channels is null or version is not null then
         select array(select c from leat.channels c where c.id = any (channels) order by c.id) into targets
         from leat.route_versions v

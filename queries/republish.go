@@ -5,6 +5,7 @@ import (
 	"math"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgtype/zeronull"
 
 	"leat/eventstore"
 )
@@ -15,7 +16,12 @@ type RepublishesFilter struct {
 	Limit  int    // 1 to MaxLimit; 0 is DefaultLimit
 }
 
-const republishColumns = eventstore.RepublishColumns + `, coalesce(r.acked_by, ''), r.again is true, r.skip_links is true`
+const republishColumns = eventstore.RepublishColumns + `, coalesce(r.acked_by, ''), r.again is true, r.skip_links is true,
+       r.gone_until,
+       r.skip_recalled is true,
+       coalesce(r.waiting, 0),
+       coalesce(r.superseded, 0),
+       coalesce(r.recalled, 0)`
 
 const republishesSQL = `-- queries.Republishes
 select ` + republishColumns + `
@@ -61,5 +67,6 @@ func (q *Queries) Republish(ctx context.Context, id eventstore.Position) (events
 }
 
 func scanRepublish(row pgx.CollectableRow) (r eventstore.Republish, err error) {
-	return r, row.Scan(append(r.Columns(), &r.AckedBy, &r.Again, &r.SkipLinks)...)
+	return r, row.Scan(append(r.Columns(), &r.AckedBy, &r.Again, &r.SkipLinks,
+		(*zeronull.Timestamptz)(&r.GoneUntil), &r.SkipRecalled, &r.Waiting, &r.Superseded, &r.Recalled)...)
 }

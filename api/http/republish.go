@@ -22,6 +22,7 @@ var republishDoc = operation{
 	description: "The target gets new messages in the old order. They have the payloads, origins, headers, keys and priorities of the old ones, " +
 		"but not their times, and they follow the links of the target. The request ends when the whole range is published. If it ends " +
 		"earlier, the new messages stay, and you can resume the republish. Then no message is missed or repeated. " +
+		"With ackedBy, ids, again or skipRecalled it is a recall, which copies no message into a queue in which it still waits. " +
 		"The user needs the rights read and recover on the source, and publish on the target. Without publish, a queue can still be " +
 		"republished into itself, but the copies follow no links.",
 	bodies: jsonBody[api.RepublishRequest](),
@@ -44,7 +45,7 @@ func (s *server) republish(c *call) error {
 	req := commands.RepublishRequest{
 		Source: wire.Source, Target: wire.Target, Actor: c.actor, From: wire.From, To: wire.To, FromOffset: wire.FromOffset,
 		ToOffset: wire.ToOffset, Rate: wire.Rate, DryRun: wire.DryRun, Wait: time.Duration(wire.Wait),
-		AckedBy: *cmp.Or(wire.AckedBy, new(string)), Again: wire.Again, SkipLinks: skipLinks,
+		AckedBy: *cmp.Or(wire.AckedBy, new(string)), Again: wire.Again, SkipLinks: skipLinks || wire.SkipLinks, SkipRecalled: wire.SkipRecalled,
 	}
 	switch {
 	case wire.IDs == nil: // many encoders write an empty list as null, which must not select all messages
@@ -68,7 +69,7 @@ func (s *server) republish(c *call) error {
 		}
 		req.Pattern = pattern
 	}
-	if req.DryRun && (req.AckedBy != "" || req.IDs != nil || req.Again) {
+	if req.DryRun && (req.AckedBy != "" || req.IDs != nil || req.Again || req.SkipRecalled) {
 		return s.previewRecall(c, req, cmp.Or(wire.Limit, defaultPreviewLimit))
 	}
 	return runWithProgress(c, republishOf, func(progress func(eventstore.Republish)) (eventstore.Republish, error) {
@@ -96,10 +97,13 @@ func (s *server) previewRecall(c *call, req commands.RepublishRequest, limit int
 			if m.AckedAt != nil {
 				m.AckedAt = new(m.AckedAt.UTC())
 			}
-			preview.Messages = append(preview.Messages, api.RecalledMessage{MessageID: m.ID, RoutingKey: m.RoutingKey, AckedBy: m.AckedBy, AckedAt: m.AckedAt})
+			preview.Messages = append(preview.Messages, api.RecalledMessage{MessageID: m.ID, RoutingKey: m.RoutingKey, AckedBy: m.AckedBy, AckedAt: m.AckedAt, Recalled: m.Recalled})
 		}
 		counting.Go(func() error { return effects.Add(c.ctx(), ids) })
 		return context.Cause(ctx)
+	}
+	req.Reached = func(all map[string]commands.RepublishDestination) {
+		preview.Destinations = s.visibleDestinations(c, all)
 	}
 	return runWithProgress(c, func(r api.Republish) api.Republish { return r }, func(progress func(api.Republish)) (api.Republish, error) {
 		if progress != nil {
@@ -122,6 +126,22 @@ func (s *server) previewRecall(c *call, req commands.RepublishRequest, limit int
 		result.Preview, preview.Behind = preview, effects.Behind
 		return result, err
 	})
+}
+
+// visibleDestinations lists the channels that the caller may see, and adds up the copies in the others.
+func (s *server) visibleDestinations(c *call, all map[string]commands.RepublishDestination) []api.RecallDestination {
+	visible, hidden := []api.RecallDestination{}, api.RecallDestination{}
+	for _, channel := range slices.Sorted(maps.Keys(all)) {
+		if d := all[channel]; s.hasRight(c, access.OnChannel, channel) {
+			visible = append(visible, api.RecallDestination{Channel: channel, Copies: d.Copies, Waiting: d.Waiting, Full: d.Full})
+		} else {
+			hidden.Copies += d.Copies
+		}
+	}
+	if hidden.Copies > 0 {
+		return append(visible, hidden)
+	}
+	return visible
 }
 
 var resumeRepublishDoc = operation{
@@ -207,9 +227,14 @@ func (s *server) findRepublish(c *call) (eventstore.Republish, error) {
 }
 
 func republishOf(r eventstore.Republish) api.Republish {
+	var goneUntil *time.Time
+	if !r.GoneUntil.IsZero() {
+		goneUntil = new(r.GoneUntil.UTC())
+	}
 	return api.Republish{
 		ID: r.ID, Source: r.Source, Target: r.Target, From: r.From, To: r.To, Rate: r.Rate, Messages: r.Messages, Bytes: r.Bytes,
 		Copies: r.Copies, Dead: r.Dead, Unroutable: r.Unroutable, Gone: r.Gone, Done: r.Done, Finished: r.Finished,
 		StartedAt: r.StartedAt.UTC(), ChangedAt: r.ChangedAt.UTC(), AckedBy: r.AckedBy, Again: r.Again, SkipLinks: r.SkipLinks,
+		SkipRecalled: r.SkipRecalled, Waiting: r.Waiting, Superseded: r.Superseded, Recalled: r.Recalled, GoneUntil: goneUntil,
 	}
 }

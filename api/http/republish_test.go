@@ -84,8 +84,8 @@ func TestRecallByALimitedUser(t *testing.T) {
 	preview := team.republish(recall + `,"dryRun":true}`).Preview
 	require.Equal(t, []api.RecalledMessage{{MessageID: bill, RoutingKey: "ann", AckedBy: "team/v42@a", AckedAt: preview.Messages[0].AckedAt}}, preview.Messages)
 	require.Equal(t, []api.ChannelEffects{{Channel: "team.invoices", Messages: 2}, {Messages: 1}}, preview.Effects)
-	both := team.republish(fmt.Sprintf(`{"source":"team.bills","target":"team.bills","ids":[%d,%d],"dryRun":true}`, bill, other))
-	require.EqualValues(t, 4, both.Preview.Effects[0].Messages, "an effect counts for each of its causes")
+	both := admin.republish(fmt.Sprintf(`{"source":"team.bills","target":"secret","ids":[%d,%d],"dryRun":true}`, bill, other))
+	require.EqualValues(t, 4, both.Preview.Effects[1].Messages, "an effect counts for each of its causes")
 	for pattern, n := range map[string]int{"v42@*": 1, "team/*@a": 1, "*42*": 1, "42*": 0, "v42@*b": 0} {
 		require.Len(t, read[api.EventPage](team.must(200, "GET", "/v1/events?channel=team.bills&actor="+pattern, "")).Events, n, pattern)
 		require.Equal(t, n == 1, eventstore.IsActor("team/v42@a", pattern), pattern)
@@ -99,7 +99,20 @@ func TestRecallByALimitedUser(t *testing.T) {
 	require.True(t, done.Again)
 	team.must(200, "POST", path+"/resume", "")
 
-	team.must(403, "POST", "/v1/republishes", `{"source":"team.bills","target":"team.invoices"}`)
+	// The plan names only the linked channels that the user may see, and shows nothing else of the others.
+	admin.declare("team.small", `{"policy":{"limit":{"messages":1}}}`)
+	admin.declare("vault", `{"policy":{"limit":{"messages":1}}}`)
+	for _, target := range []string{"team.small", "vault"} {
+		admin.publish(target, `{"payload":0}`)
+		admin.must(201, "PUT", "/v1/links", `{"source":"team.invoices","target":"`+target+`"}`)
+	}
+	publisher := admin.user("publisher", "application", may("team.#", "publish", "recover", "read"))
+	const trial = `{"source":"team.bills","target":"team.invoices","ackedBy":"v42@*","dryRun":true`
+	require.Equal(t, []api.RecallDestination{{Channel: "team.invoices", Copies: 1}, {Channel: "team.small", Copies: 1, Full: "reject"}, {Copies: 1}},
+		publisher.republish(trial+`}`).Preview.Destinations)
+	require.Len(t, publisher.republish(trial+`,"skipLinks":true}`).Preview.Destinations, 1)
+
+	team.must(403, "POST", "/v1/republishes", `{"source":"team.bills","target":"team.invoices","skipLinks":true}`)
 	team.must(403, "POST", "/v1/republishes", `{"source":"secret","target":"team.bills"}`)
 	for _, right := range []string{"recover", "read"} {
 		user := admin.user(right, "application", may("team.#", right))

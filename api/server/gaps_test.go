@@ -200,7 +200,7 @@ func TestGapBeforeCommitsAndVersions_System(t *testing.T) {
 
 // needsLostEvents matches the steps of the tour whose result would depend on lost events, so that they have to fail with
 // events_gone. A reconciliation of the time before a gap would call the effects in it missing.
-var needsLostEvents = regexp.MustCompile(`^/v1/reconcile .*oldest moment|^/v1/republishes .*"ids".*oldest moment`)
+var needsLostEvents = regexp.MustCompile(`^/v1/reconcile .*oldest moment`)
 
 // namesTheGaps matches the steps whose response has to list the gaps if it is about the oldest moment, and must not otherwise.
 var namesTheGaps = regexp.MustCompile(`^/v1/messages/\$then\w+/(history|lineage|flow)`)

@@ -1962,9 +1962,21 @@ class RebuildResult(TypedDict):
     tookSeconds: float
 
 
+class RecallDestination(TypedDict):
+    channel: NotRequired[str]
+    """absent for the sum of the channels that the user may not see, which has only copies"""
+    copies: int
+    full: NotRequired[Literal["wait", "reject"]]
+    """absent if the channel has room for all copies now. wait: the queue evicts when it is full, so the recall goes on only as consumers make room. reject: the copies take the queue over its limit, so it rejects publishes until consumers have made room"""
+    waiting: NotRequired[int]
+    """copies along links that are left out, because the message still waits in this queue"""
+
+
 class RecallPreview(TypedDict):
     behind: NotRequired[Literal["transaction", "projection"]]
     """why the newest effects are not counted: a transaction that has published is open, or the projection causes is far behind"""
+    destinations: list[RecallDestination]
+    """the channels that would get copies"""
     effects: list[ChannelEffects]
     """the direct effects of all selected messages, by the channel to which they were published"""
     messages: list[RecalledMessage]
@@ -1977,6 +1989,8 @@ class RecalledMessage(TypedDict):
     ackedBy: NotRequired[str]
     """only if the request has ackedBy"""
     messageId: int
+    recalled: NotRequired[bool]
+    """an earlier recall has run it again"""
     routingKey: str
 
 ReconcileRequest = TypedDict(
@@ -2213,23 +2227,32 @@ Republish = TypedDict(
         "from": "int",
         # messages that were left out, because their payload has left the log
         "gone": "int",
+        # the log lacks a part of the range before this time, because of retention or a gap. Its messages are neither republished nor counted
+        "goneUntil": "NotRequired[str]",
         # id of the republish; absent for a dry run
         "id": "NotRequired[int]",
         # messages that were republished; for a dry run, messages that would be
         "messages": "int",
-        # only at the end of a dry run with ackedBy, ids or again
+        # only at the end of a dry run with ackedBy, ids, again or skipRecalled
         "preview": "NotRequired[RecallPreview]",
         # messages per second; 0: no limit
         "rate": "int",
-        # the copies stay in the target and follow none of its links, because the user may not publish to it
+        # other messages that an earlier recall has run again. With skipRecalled they were left out; otherwise they are among messages
+        "recalled": "NotRequired[int]",
+        # the copies stay in the target and follow none of its links, because the request says so or the user may not publish to it
         "skipLinks": "NotRequired[bool]",
+        "skipRecalled": "NotRequired[bool]",
         "source": "str",
         "startedAt": "str",
+        # messages that a recall left out, because it also selects a later run of them
+        "superseded": "NotRequired[int]",
         "target": "str",
         # last position of the log in the range
         "to": "int",
         # messages that were left out, because no link takes them
         "unroutable": "int",
+        # messages that a recall left out, because they or a copy of them are ready, delayed or in flight in the target, or another recall has queued them meanwhile
+        "waiting": "NotRequired[int]",
     },
 )
 
@@ -2262,6 +2285,10 @@ RepublishRequest = TypedDict(
         "rate": "NotRequired[int]",
         # messages that the channel got at this time or later
         "since": "NotRequired[str]",
+        # whether to keep the copies in the target, so that they follow none of its links
+        "skipLinks": "NotRequired[bool]",
+        # whether to leave out the messages that an earlier recall with again has run again in the target
+        "skipRecalled": "NotRequired[bool]",
         # channel that held the messages; it may be deleted
         "source": "str",
         # channel that gets the new messages; it may be the source
@@ -2272,7 +2299,7 @@ RepublishRequest = TypedDict(
         "toOffset": "NotRequired[int]",
         # messages that the channel got before this time
         "until": "NotRequired[str]",
-        # how long to wait for open transactions that have published, at most 1h; default 5s. After that the response is busy, and names the session
+        # how long to wait for open transactions that have published, at most 1h; default 5s. After that the response is busy, and names the session. Also how long a recall waits for room in a queue that evicts; default 30s. After that the response is queue_full
         "wait": "NotRequired[str]",
     },
 )

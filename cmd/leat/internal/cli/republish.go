@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"fmt"
 	"time"
 
@@ -35,6 +36,7 @@ type republishFlags struct {
 	ackedBy                  string
 	ids                      []string
 	reprocess                bool
+	skipRecalled, skipLinks  bool
 	limit                    int
 }
 
@@ -45,7 +47,9 @@ func republishStartCommand(c *cli) *cobra.Command {
 		Long: "Republish past messages from the source to the target. Without flags, these are all messages up\n" +
 			"to now. The source may be deleted. The target may be the source.\n\n" +
 			"A recall runs again what a faulty consumer has processed: select the messages with --acked-by or --id, look at them\n" +
-			"and their effects with --dry-run, and republish them with --again. Without --again, inboxes skip the copies.\n\n" +
+			"and their effects with --dry-run, and republish them with --again. Without --again, inboxes skip the copies.\n" +
+			"A recall leaves out what still waits, and waits for room in a queue that evicts. It exits with 5 if a message or a\n" +
+			"part of its period has left the log.\n\n" +
 			"An interrupted republish holds back log retention for one day. After that, resuming may fail with events_gone.\n\n" +
 			"With --archive, the command publishes the archived messages as new ones, because a copy needs its origin in the\n" +
 			"log:\n\n" +
@@ -61,7 +65,7 @@ func republishStartCommand(c *cli) *cobra.Command {
   leat republish start orders orders-check --since 24h --until 12h --rate 500
   leat republish start prices prices-copy --from-offset 1000 --key 'eu.#'
   leat republish start bills bills --acked-by 'billing-v42@*' --since 2h --dry-run
-  leat reconcile bills invoices --field missing.messageId | leat republish start bills bills --id - --again`,
+  leat reconcile bills invoices --field missing.messageId | leat republish start bills bills --id - --again --skip-links`,
 	}
 	f := &republishFlags{}
 	flags := cmd.Flags()
@@ -75,10 +79,12 @@ func republishStartCommand(c *cli) *cobra.Command {
 	flags.StringVar(&f.ackedBy, "acked-by", "", "only messages that this user or client has acked, where * is any text; times and positions are then those of the acks")
 	flags.StringArrayVar(&f.ids, "id", nil, "only these messages: ids separated by commas, @FILE with one on each line, or - for stdin (repeatable)")
 	flags.BoolVar(&f.reprocess, "again", false, "mark the copies, so that inboxes process them once more")
+	flags.BoolVar(&f.skipRecalled, "skip-recalled", false, "leave out the messages that an earlier recall with --again has run again")
+	flags.BoolVar(&f.skipLinks, "skip-links", false, "keep the copies in the target, so that they follow none of its links")
 	flags.IntVarP(&f.limit, "limit", "n", 0, "list at most this many messages in the dry run of a recall, up to 100000 (default 1000)")
 	flags.IntVar(&f.rate, "rate", 0, "messages per second (default: no limit)")
-	flags.BoolVar(&f.dryRun, "dry-run", false, "only count the messages, and publish nothing; for a recall, also list them and count their effects")
-	flags.DurationVar(&f.openTxWait, "wait", 0, "how long to wait for open transactions that have published, at most 1h; then the error names the session (default 5s)")
+	flags.BoolVar(&f.dryRun, "dry-run", false, "only count the messages, and publish nothing; for a recall, also list them, their effects and the channels that get copies")
+	flags.DurationVar(&f.openTxWait, "wait", 0, "how long to wait for open transactions that have published, at most 1h; then the error names the session (default 5s). Also how long a recall waits for room (default 30s)")
 	location := flags.String("archive", "", "take the messages from this archive, a directory or s3://bucket/prefix, instead of the broker's log")
 	rejectRepeatedFlags(cmd, "from", "to", "from-offset", "to-offset", "since", "until", "key")
 	rejectRepeatedOrEmpty(cmd, "acked-by")
@@ -106,8 +112,8 @@ func (f *republishFlags) request(cmd *cobra.Command, source, target string) (api
 	if f.fromOffset < 0 || f.toOffset < 0 {
 		return api.RepublishRequest{}, usageErrorf(cmd, "--from-offset and --to-offset must not be negative")
 	}
-	if cmd.Flags().Changed("archive") && (f.ackedBy != "" || f.ids != nil || f.reprocess) {
-		return api.RepublishRequest{}, usageErrorf(cmd, "--acked-by, --id and --again need the messages in the broker's log, so they do not go with --archive")
+	if cmd.Flags().Changed("archive") && (f.ackedBy != "" || f.ids != nil || f.reprocess || f.skipRecalled || f.skipLinks) {
+		return api.RepublishRequest{}, usageErrorf(cmd, "--acked-by, --id, --again, --skip-recalled and --skip-links need the messages in the broker's log, so they do not go with --archive")
 	}
 	if f.limit > 0 && !f.dryRun {
 		return api.RepublishRequest{}, usageErrorf(cmd, "--limit only shortens the list of a --dry-run")
@@ -119,6 +125,7 @@ func (f *republishFlags) request(cmd *cobra.Command, source, target string) (api
 		ToOffset:   (*eventstore.Offset)(flagIfSet(cmd, "to-offset", &f.toOffset)),
 		Since:      nilIfZero(f.since.Time), Until: nilIfZero(f.until.Time), Key: flagIfSet(cmd, "key", &f.routingKey), Rate: f.rate, DryRun: f.dryRun,
 		Wait: api.Duration(f.openTxWait), AckedBy: flagIfSet(cmd, "acked-by", &f.ackedBy), IDs: flagIfSet(cmd, "id", &ids), Again: f.reprocess, Limit: f.limit,
+		SkipRecalled: f.skipRecalled, SkipLinks: f.skipLinks,
 	}, err
 }
 
@@ -163,20 +170,32 @@ func (c *call) republish(run func(progress func(api.Republish)) (api.Republish, 
 	if p := republish.Preview; p != nil && p.Behind != "" {
 		fmt.Fprintln(c.errOut, "leat: the newest effects are not counted:", lagExplanations[p.Behind])
 	}
-	if err == nil && republish.ID != 0 && republish.Gone > 0 {
+	if republish.Recalled > 0 && !republish.SkipRecalled {
+		fmt.Fprintf(c.errOut, "leat: %d of the messages had been recalled before; --skip-recalled leaves those out\n", republish.Recalled)
+	}
+	if at := republish.GoneUntil; at != nil {
+		fmt.Fprintf(c.errOut, "leat: the log lacks a part of the period, so its messages are neither republished nor counted; "+
+			"it is complete from --since %s\n", at.Format(time.RFC3339Nano))
+	}
+	isRecall := republish.AckedBy != "" || republish.Again || republish.SkipRecalled
+	if err == nil && republish.ID != 0 && (republish.Gone > 0 || isRecall && republish.GoneUntil != nil) {
 		return errSomeUnchanged
 	}
 	return err
 }
 
-// recallPreviewTable lists the messages and the effects that the dry run of a recall has found.
+// recallPreviewTable lists the messages, the effects and the destinations that the dry run of a recall has found.
 func recallPreviewTable(t *table, p *api.RecallPreview) {
 	if p == nil || len(p.Messages) == 0 {
 		return
 	}
-	t.row("MESSAGE", "KEY", "ACKED BY", "ACKED")
+	t.row("MESSAGE", "KEY", "ACKED BY", "ACKED", "NOTE")
 	for _, m := range p.Messages {
-		t.row(m.MessageID, textOrDash(m.RoutingKey), textOrDash(m.AckedBy), m.AckedAt)
+		note := "-"
+		if m.Recalled {
+			note = "recalled before"
+		}
+		t.row(m.MessageID, textOrDash(m.RoutingKey), textOrDash(m.AckedBy), m.AckedAt, note)
 	}
 	t.row()
 	if len(p.Effects) == 0 {
@@ -185,13 +204,30 @@ func recallPreviewTable(t *table, p *api.RecallPreview) {
 		t.row("CHANNEL", "EFFECTS")
 	}
 	for _, e := range p.Effects {
-		if e.Channel == "" {
-			t.row("(not readable)", e.Messages)
+		t.row(cmp.Or(terminalSafe(e.Channel), "(not readable)"), e.Messages)
+	}
+	t.row()
+	t.row("INTO", "COPIES", "ROOM")
+	for _, d := range p.Destinations {
+		if d.Channel == "" {
+			t.row("(not visible)", d.Copies, "-")
 		} else {
-			t.row(terminalSafe(e.Channel), e.Messages)
+			t.row(terminalSafe(d.Channel), d.Copies, roomTexts[d.Full])
 		}
 	}
 	t.row()
+	for _, d := range p.Destinations {
+		if d.Waiting > 0 {
+			t.row(fmt.Sprintf("%s gets no copy of %s waiting there", terminalSafe(d.Channel), pluralize(d.Waiting, "message")))
+		}
+	}
+}
+
+// roomTexts explains the values of api.RecallDestination.Full.
+var roomTexts = map[string]string{
+	"":       "yes",
+	"wait":   "no: the recall waits for consumers to make room",
+	"reject": "no: publishes are rejected until consumers have made room",
 }
 
 // republishText describes the result of a republish or of a dry run.
@@ -204,6 +240,10 @@ func republishText(r api.Republish) string {
 }
 
 func republishCountsText(r api.Republish) (text string) {
+	recalled := "of them recalled before"
+	if r.SkipRecalled {
+		recalled = "left out, because they were recalled before"
+	}
 	if r.Copies != r.Messages {
 		text += fmt.Sprintf(", %d copies", r.Copies)
 	}
@@ -214,15 +254,18 @@ func republishCountsText(r api.Republish) (text string) {
 		{r.Dead, "became dead letters, because their circuits are not closed"},
 		{r.Unroutable, "left out, because no link takes them"},
 		{r.Gone, "left out, because their payload has left the log"},
+		{r.Waiting, "left out, because they still wait"},
+		{r.Superseded, "left out, because a later run of them is selected"},
+		{r.Recalled, recalled},
 	} {
 		if part.n > 0 {
 			text += fmt.Sprintf(", %d %s", part.n, part.text)
 		}
 	}
 	if r.SkipLinks {
-		text += ", without following links, which needs the right publish"
+		text += ", without following links"
 	}
-	if r.Messages+r.Dead+r.Unroutable+r.Gone == 0 {
+	if r.Messages+r.Dead+r.Unroutable+r.Gone+r.Waiting+r.Superseded+r.Recalled == 0 && r.GoneUntil == nil {
 		text += ": the source has no message that the flags select"
 	}
 	return text

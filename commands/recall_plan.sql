@@ -1,0 +1,162 @@
+-- The plan of a recall says which of the selected messages are left out. The dry run and the real run both make it once,
+-- and pass it to leat_core.republish page by page.
+--
+-- A recall compares messages by their first run. A copy along a link or by a republish has the first run of its parent.
+-- A dead letter that is forwarded, redriven or corrected is a new message, and so its own first run, unless it returns to
+-- a channel where it was before. So two failures of one origin that share a dead-letter queue are two messages.
+
+create function leat_core.is_recall(r leat.republishes) returns boolean
+language sql immutable as $$
+    select num_nonnulls(r.acked_by, r.listed, r.again, r.skip_recalled) > 0
+$$;
+
+create function leat_core.is_correction(id bigint) returns boolean
+language plpgsql stable set plan_cache_mode = force_generic_plan as $$
+begin
+    return exists (select from leat_core.event(id) e where e.data ? 'corrects');
+end
+$$;
+
+-- Returns the first run of each message, and its oldest ancestor. It climbs one generation of all messages at a time.
+create function leat_core.first_runs(ids bigint[]) returns table (id bigint, first_run bigint, root bigint)
+language plpgsql stable set search_path = '' set jit = off set plan_cache_mode = force_custom_plan as $$
+#variable_conflict use_column
+declare
+    reached  bigint[];
+    parents  bigint[] := ids;
+    failures bigint[];  -- the ancestor that came from a dead letter, while no older one has been found in its channel
+    channels integer[]; -- the channel of that ancestor
+begin
+    while array_remove(parents, null) <> '{}' loop
+        select array_agg(w.id), array_agg(w.ancestor), array_agg(a.parent),
+            array_agg(case when k.stands then w.failure when a.failed then w.ancestor end), array_agg(case when k.stands then w.channel else a.channel_id end)
+        into ids, reached, parents, failures, channels
+        from (select * from unnest(ids, parents, failures, channels) u (id, ancestor, failure, channel) where u.ancestor is not null) w
+        full join leat_core.arrivals(null, array(select distinct p from unnest(parents) p where p is not null order by 1)) a on a.id = w.ancestor
+        cross join lateral (select w.failure is not null and w.channel is distinct from a.channel_id) k (stands);
+        return query
+        select w.id, coalesce(w.failure, w.ancestor), w.ancestor from unnest(ids, reached, parents, failures) w (id, ancestor, parent, failure) where w.parent is null;
+    end loop;
+end
+$$;
+
+-- Returns the channels that the copies of a republish may reach.
+create function leat_core.destinations(r leat.republishes) returns integer[]
+language sql stable as $$
+    with recursive reached (id) as (
+        select r.target_id
+        union
+        select l.target_id from reached c join leat.links l on l.source_id = c.id where r.skip_links is null
+    )
+    select array_agg(c.id) from reached c
+$$;
+
+-- Returns the copies that republishes have made in some channels after a position. Those of a recall with again are marked.
+create function leat_core.republished_into(channels integer[], after bigint)
+returns table (id bigint, origin bigint, channel_id integer, queued boolean, marked boolean)
+language sql stable as $$
+    select unnest(e.message_ids), unnest(e.origin_ids), e.channel_id, e.stream_offset is null, e.marked
+    from leat_core.rare_log('{message.routed}', after, null, array(select distinct x.source_id from leat.republishes x)) routed
+    cross join lateral jsonb_array_elements_text(routed.data -> 'to') copied (place)
+    cross join lateral (select e.*, e.data ? 'recall' as marked from leat_core.event(copied.place::bigint) e offset 0) e
+    where e.channel_id = any (channels)
+$$;
+
+-- Returns the selected messages of a recall in their order. waits_in has the queues in which a run of the message is ready,
+-- delayed or in flight, or into which another republish has copied it since this one started. verdict is null, or one of:
+--
+--   superseded  a later run is selected too, and is copied instead
+--   waiting     waits_in has the target
+--   recalled    an earlier recall has run it again in the target, or behind it if that is an exchange
+create function leat_core.plan_recall(r leat.republishes, ids bigint[])
+returns table (place bigint, id bigint, first_run bigint, verdict text, waits_in integer[])
+language plpgsql stable set search_path = '' set enable_seqscan = off set enable_bitmapscan = off set jit = off
+set plan_cache_mode = force_custom_plan as $$
+#variable_conflict use_column
+declare
+    channels integer[] := leat_core.destinations(r);
+    exchange boolean := (select c.kind = 'exchange' from leat.channels c where c.id = r.target_id);
+    chosen   record;
+    family   bigint[]; -- the origins that other runs of the selected messages have, apart from later corrections
+    others   record;
+begin
+    perform leat_core.need_views();
+    r.next := r.first;
+    r.after_id := 0;
+    with selected as materialized (
+        select m.place, m.id, m.origin from leat_core.republished(r, r.last, null, ids) m where m.wanted and m.origin is not null
+    )
+    select array_agg(m.place) as places, array_agg(m.id) as ids, array_agg(f.first_run) as first_runs,
+        array_agg(m.origin) || array_agg(f.root) filter (where f.root <> m.origin) as origins
+    into chosen
+    from selected m full join leat_core.first_runs(array(select s.id from selected s)) f on f.id = m.id; -- a full join prevents a nested loop plan
+    if chosen.ids is null then
+        return;
+    end if;
+    family := array(select distinct unnest(chosen.origins) order by 1);
+
+    with copies as materialized (
+        select * from leat_core.republished_into(channels, family[1]) c
+        where case when family[width_bucket(c.origin, family)] = c.origin then true else leat_core.is_correction(c.origin) end
+    )
+    select array_agg(o.id) as ids, array_agg(o.queue) as queues into others
+    from (
+        select c.id, null::integer as queue from copies c where c.marked and (exchange or c.channel_id = r.target_id)
+        union all
+        select c.id, c.channel_id from copies c where c.queued and c.id > nullif(r.id, 0)
+        union all
+        select m.id, q.channel_id
+        from (
+            select q.channel_id, q.ids, q.origins from leat.queue_runs q where q.channel_id = any (channels) and q.state <= $DELAYED
+            union all
+            select q.channel_id, q.ids, q.origins from leat.queue_runs q where q.channel_id = any (channels) and q.state = $IN_FLIGHT and q.first_id > 0
+            union all
+            select u.channel_id, u.ids, u.origins from leat.unplaced u where u.channel_id = any (channels) and u.state <= $DELAYED
+        ) q
+        cross join lateral (select unnest(q.ids), unnest(coalesce(q.origins, q.ids))) m (id, origin)
+        where case
+            when family[width_bucket(m.origin, family)] = m.origin then true
+            -- Spare the lookup where possible: the correction of an acked message can only follow a copy of it.
+            when m.origin > case when r.acked_by is null then family[1] else (select min(c.id) from copies c) end then leat_core.is_correction(m.origin) end
+    ) o;
+
+    return query
+    select m.place, m.id, m.first_run, case
+            when m.id < max(m.id) over (partition by m.first_run) then 'superseded'
+            when r.target_id = any (o.queues) then 'waiting'
+            when m.id < o.recalled then 'recalled' end, o.queues
+    from unnest(chosen.places, chosen.ids, chosen.first_runs) m (place, id, first_run)
+    left join (
+        select f.first_run, array_agg(x.queue) filter (where x.queue is not null) as queues, max(x.id) filter (where x.queue is null) as recalled
+        from unnest(others.ids, others.queues) x (id, queue)
+        full join leat_core.first_runs(array(select distinct unnest(others.ids))) f on f.id = x.id
+        group by 1
+    ) o on o.first_run = m.first_run
+    order by 1, 2;
+end
+$$;
+
+-- Returns an object with the first runs that republishes have queued since a position, and for each a list of those queues.
+create function leat_core.queued_since(r leat.republishes, after bigint) returns jsonb
+language sql stable as $$
+    with copies as materialized (select * from leat_core.republished_into(leat_core.destinations(r), after) c where c.queued)
+    select jsonb_object_agg(g.first_run, g.queues)
+    from (
+        select f.first_run, array_agg(c.channel_id) as queues
+        from copies c full join leat_core.first_runs(array(select x.id from copies x)) f on f.id = c.id
+        group by 1
+    ) g
+$$;
+
+-- Reports whether a channel has room for more messages. A queue that evicts when it is full keeps a tenth of its limit free
+-- for publishers, but takes one message if it is empty.
+create function leat_core.has_room(c leat.channels, messages bigint, bytes bigint) returns boolean
+language sql stable as $$
+    select c.limit_messages + c.limit_bytes = 0 or has_room.messages = 0 or (
+        select k.evicts and s.messages = 1
+            or (c.limit_messages = 0 or s.messages <= c.limit_messages * k.share) and (c.limit_bytes = 0 or s.bytes <= c.limit_bytes * k.share)
+        from (
+            select coalesce(sum(z.messages), 0) + has_room.messages as messages, coalesce(sum(z.bytes), 0) + has_room.bytes as bytes
+            from leat.queue_sizes z where z.channel_id = c.id
+        ) s, (select c.overflow <> 'reject', case when c.overflow = 'reject' then 1 else 0.9 end) k (evicts, share))
+$$;
