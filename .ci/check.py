@@ -145,6 +145,8 @@ class Selection:
             self.tests.setdefault(package, set()).update(tests)
             return
         affected = {package} | (running_sql(file) if file.endswith(".sql") else set())
+        if file.startswith(("commands/recall", "commands/republish")):  # their model test also checks reconciliations
+            affected.add("queries")
         self.packages |= {tested for one in affected for tested in tested_in(one)} - {SYSTEM}
 
     def commands(self) -> list[str]:
