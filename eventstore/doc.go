@@ -32,9 +32,9 @@
 // A broker notifies after its commits, unless it is the only broker (TestNotifierShares). A
 // SQL caller notifies in its transaction (TestWakeAtCommit).
 //
-// NOTIFY lets only one transaction of a database commit at a time. When many SQL callers
-// notify, brokers look for messages every 10 ms for some seconds, and SQL callers need not
-// notify meanwhile (TestManySQLCallers). 8 connections then publish about 3 times as much.
+// NOTIFY lets only one transaction of a server commit at a time. When SQL callers notify often (TestManySQLCallers), or keep
+// waiting for their turn (TestSQLCallersThatQueueStopNotifying_System), brokers look for messages every 10 ms for some seconds.
+// SQL callers need not notify meanwhile, and share their commits.
 //
 // One connection listens, notifies, and renews the broker's row in leat.brokers every 5 s,
 // which proves that the connection works. Notifications may be lost with a connection. So all
@@ -77,6 +77,9 @@
 // log.restored event then begins a new epoch of each stream, at the stream's current end
 // (leat.epochs, a view). The sequence skips all positions that the original may have issued, so
 // code must not walk positions in fixed steps (TestRecoveryUnderRunningBroker, TestSkippedPositions).
+//
+// Where PostgreSQL neither shows a restore nor rules one out, a log.advanced event does the same as a precaution.
+// server_start.sql has the rules (TestWaysToComeUp).
 //
 // Unless the database has replaced its original, as in a failover, it is then a copy: it gets a new leat.home.copy_id, and
 // leat.home.needs_takeover is set until TakeOverArchive. Whatever writes outside the database asks that row (TestCopies).

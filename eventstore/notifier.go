@@ -40,14 +40,12 @@ const (
 	reconnectMax    = 5 * time.Second
 )
 
-// NOTIFY serializes the commits of a database. So after a burst of notifications from SQL callers (crowd is the count,
-// burstWindow the window), the broker switches to fast polling for the duration fastPollDuration, and the callers stop
-// notifying. Waiting consumers then check for messages at the interval fastPollInterval instead of slowPollInterval.
+// NOTIFY serializes commits. So when SQL callers notify too much (notifyLoad), the broker switches to fast polling for
+// fastPollDuration, and the callers stop notifying. Waiting consumers then check for messages at the interval fastPollInterval
+// instead of slowPollInterval.
 const (
 	slowPollInterval = time.Second
 	fastPollInterval = 10 * time.Millisecond
-	burstSize        = 50
-	burstWindow      = 500 * time.Millisecond
 	fastPollDuration = 10 * time.Second
 	// Fast polling continues this much longer, because transactions that skipped their notification may commit late.
 	fastPollGrace = time.Second
@@ -210,39 +208,41 @@ func (n *Notifier) connectAndServe(ctx context.Context, config *pgsession.Config
 		}
 		_ = conn.Close(closing) // the connection is not used again, even after an error
 	}()
-	if err := n.startListening(ctx, config, conn); err != nil {
+	listening, err := n.startListening(ctx, config, conn)
+	if err != nil {
 		return err
 	}
-	return n.serve(ctx, conn, task)
+	return n.serve(ctx, conn, task, listening)
 }
 
 // startListening runs LISTEN, unless a transaction pooler would pass the notifications to its other clients.
-func (n *Notifier) startListening(ctx context.Context, config *pgsession.Config, conn *pgx.Conn) error {
+func (n *Notifier) startListening(ctx context.Context, config *pgsession.Config, conn *pgx.Conn) (listening bool, err error) {
 	bounded, cancel := withNotifierTimeout(ctx)
 	defer cancel()
 	own, err := config.KeepsSession(bounded, conn)
 	if own {
-		return execWithTimeout(ctx, conn, "listen leat; listen leat_brokers")
+		return true, execWithTimeout(ctx, conn, "listen leat; listen leat_brokers")
 	}
 	if err == nil {
 		n.config.Logger.Warn("LISTEN does not work through a transaction pooler: set --direct-url, " +
 			"or messages of other brokers and of SQL callers arrive up to a second later")
 	}
-	return err
+	return false, err
 }
 
-// serve renews the broker's row, notifies other brokers, and listens.
-func (n *Notifier) serve(ctx context.Context, conn *pgx.Conn, task *supervise.Task) error {
+// serve renews the broker's row, notifies other brokers, and listens. A broker that cannot listen asks for no notifications, because
+// it would never notice that they hold up the callers.
+func (n *Notifier) serve(ctx context.Context, conn *pgx.Conn, task *supervise.Task, listening bool) error {
 	var (
 		entered, looks bool
 		alive, told    time.Time
-		callers        burstDetector
+		load           notifyLoad
 	)
 	for {
 		now := time.Now()
 		crowded, channels := n.takeDueChannels(now, told)
 		if !entered || crowded != looks || now.Sub(alive) >= n.config.AliveEvery {
-			if err := n.renewHeartbeat(ctx, conn, crowded); err != nil {
+			if err := n.renewHeartbeat(ctx, conn, crowded || !listening); err != nil {
 				return err
 			}
 			if !entered || crowded != looks {
@@ -264,27 +264,15 @@ func (n *Notifier) serve(ctx context.Context, conn *pgx.Conn, task *supervise.Ta
 		if heard == nil || heard.PID == conn.PgConn().PID() {
 			continue
 		}
-		if heard.Channel == sqlCallerNotifyChannel && callers.startsBurst() {
+		if n.Heard(parseChannels(heard.Payload)...); heard.Channel != sqlCallerNotifyChannel {
+			continue
+		}
+		if high, err := load.isHigh(ctx, conn); err != nil {
+			return err
+		} else if high {
 			n.startFastPolling()
 		}
-		n.Heard(parseChannels(heard.Payload)...)
 	}
-}
-
-// burstDetector counts notifications of SQL callers.
-type burstDetector struct {
-	began time.Time
-	count int
-}
-
-// startsBurst counts a NOTIFY from a SQL caller, and reports whether their rate has just reached the threshold for switching
-// to polling.
-func (c *burstDetector) startsBurst() bool {
-	if time.Since(c.began) > burstWindow {
-		*c = burstDetector{began: time.Now()}
-	}
-	c.count++
-	return c.count == burstSize
 }
 
 // startFastPolling makes waiting queue and stream readers check the database frequently for a while, so that applications that

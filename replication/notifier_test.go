@@ -4,6 +4,7 @@ import (
 	"context"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -322,6 +323,39 @@ func TestManySQLCallers(t *testing.T) {
 		require.Eventually(t, func() bool { return !ask[bool](t, pool, `select looks from leat.brokers`) }, timeout, time.Millisecond)
 		n.wakesAt(t, publish)
 	}
+}
+
+// Slow commits keep the rate of notifications low, because NOTIFY's lock makes them take turns. The broker notices the queue at that
+// lock instead. A lone caller is no reason to stop notifying.
+func TestSQLCallersThatQueueStopNotifying_System(t *testing.T) {
+	t.Parallel()
+	server := dbtest.Cluster(t, map[string]string{"fsync": "on", "commit_siblings": "0"})
+	pool, err := pgxpool.New(ctx, server.URL()+"&pool_max_conns=8")
+	require.NoError(t, err)
+	t.Cleanup(pool.Close)
+	n := startNode(t, pool, server.URL(), "a")
+	_, _, err = n.DeclareChannel(ctx, "test", commands.ChannelSpec{Name: "q"})
+	require.NoError(t, err)
+	publish := func() error {
+		_, err := pool.Exec(ctx, `select set_config('commit_delay', '50000', true), leat.publish('q', 'x')`)
+		return err
+	}
+	stoppedNotifying := func() bool { return ask[bool](t, pool, `select looks from leat.brokers`) }
+	for range 8 {
+		require.NoError(t, publish())
+		require.False(t, stoppedNotifying())
+	}
+	busy, stop := context.WithCancel(ctx)
+	var callers sync.WaitGroup
+	defer callers.Wait()
+	defer stop()
+	for range 4 {
+		callers.Go(func() {
+			for busy.Err() == nil && assert.NoError(t, publish()) {
+			}
+		})
+	}
+	require.Eventually(t, stoppedNotifying, timeout, 10*time.Millisecond)
 }
 
 // node is a broker with its notifier.
