@@ -10,6 +10,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"golang.org/x/sync/errgroup"
 
+	"leat/commands/internal/batch"
 	"leat/commands/internal/catalog"
 	"leat/commands/internal/core"
 	"leat/commands/internal/deliver"
@@ -60,7 +61,8 @@ type Broker struct {
 	usageTracker       *usage.Tracker
 	auditedReads       *auditedReads
 	queueLengths       *lengthCache
-	transactSemaphore  chan struct{} // limits concurrent Transact calls, so that lookups and other commands get connections
+	transactionGroups  *batch.Coalescer[*groupMember]
+	transactSemaphore  chan struct{} // limits the transactions that run alone, so that lookups and other commands get connections
 	maxPublishLockWait time.Duration
 	deadLetterPageSize int
 }
@@ -85,6 +87,7 @@ func New(cfg Config) *Broker {
 	})
 	b := &Broker{
 		env: env, usageTracker: usage.NewTracker(env), auditedReads: &auditedReads{}, queueLengths: &lengthCache{queues: map[string]cachedLength{}},
+		transactionGroups:  newTransactionGroups(env),
 		transactSemaphore:  make(chan struct{}, max(1, cfg.Pool.Config().MaxConns/4)),
 		maxPublishLockWait: cmp.Or(cfg.PublishWait, 30*time.Second),
 		deadLetterPageSize: cmp.Or(cfg.DeadLetterPage, 100_000),

@@ -112,6 +112,7 @@ type ConsumeRequest = deliver.ConsumeRequest
 //	LeaseOutdated() bool
 //	MaxDeliveries() int
 //	Nack(ctx context.Context, req NackRequest) (SettleResult, error)
+//	NackAll(ctx context.Context, requests []NackRequest) ([]SettleResult, []error)
 //	Next(ctx context.Context, idle time.Duration) ([]Delivery, error)
 //	OnRevoke(revoked func(Revocation))
 //	OnSilence(ask func())

@@ -32,9 +32,10 @@
 // # How it works
 //
 //	publish ─▶ validation ─▶ coalescer ─▶ one SQL call, one commit ─▶ responses
-//	ack ─────▶ validation ─┐
-//	                       ├▶ coalescer ─▶ a round: acks and claims in one commit
+//	ack, nack ▶ validation ┐
+//	                       ├▶ coalescer ─▶ a round: settlements and claims in one commit
 //	poll ────▶ dispatcher ─┘
+//	transact ▶ validation ─▶ coalescer ─▶ a group: acks, points and publishes in one commit
 //
 // Batches: requests that arrive while a batch runs form the next batch. A lone caller never waits. The next batch waits
 // briefly for the callers of the last one (gatherer.go). If one request makes a batch fail, the broker repeats the
@@ -69,8 +70,9 @@
 //
 // # Rounds
 //
-// Acks and claims of all queues share transactions, called rounds. A round runs one statement for all its acks,
-// including those that polls carry, and then one claim for each of up to 64 queues.
+// Settlements and claims of all queues share transactions, called rounds. A round runs one statement for all its acks,
+// including those that polls carry. Up to 64 further statements follow: nacks, releases and extensions, and then one claim
+// for each queue.
 //
 // Two rounds can run at once, but a broker runs only one claim per queue at a time. These rules make the most of that:
 //
@@ -86,7 +88,8 @@
 // full scans of a queue whose last one took more than 50 ms. Acks never join such a transaction. After four failures,
 // all claims leave the round, so that its acks do not wait for one timeout after another. An ack that meets a lock
 // likewise leaves its round. It then shares a transaction only with acks of its own queue, and the queues take turns of
-// 500 ms on two connections (ack_blocked.go).
+// 500 ms on two connections (ack_blocked.go). Nacks, releases and extensions have the limits of a claim, and join those
+// acks when they leave their round.
 //
 // # Causes
 //

@@ -28,6 +28,10 @@ func (b *Broker) SkipFullScans(queue eventstore.ChannelID) bool {
 
 func (b *Broker) HoldRounds() (waiting func() int, release func()) { return b.probe().HoldRounds() }
 
+func (b *Broker) HoldTransactions() (waiting func() int, release func()) {
+	return b.transactionGroups.Hold()
+}
+
 func (b *Broker) HoldIdleAcks(c *Consumer) (state func() (inNext, lingers bool)) {
 	return b.probe().HoldIdleAcks(c)
 }

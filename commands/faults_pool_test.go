@@ -69,7 +69,12 @@ func useEverything(t *testing.T, b broker, mode string) {
 	last := b.poll(commands.PollRequest{Queue: "q", RoutingKeys: []string{"large"}})
 	require.Len(t, last, 1)
 	require.Equal(t, large, last[0].Payload)
-	b.ack("q", last...)
+	b.declare("out", mode, commands.PolicyPatch{})
+	for _, duplicate := range []bool{false, true} {
+		result, err := b.Transact(ctx, forward("me", last[0], commands.Message{}, "out"))
+		require.NoError(t, err)
+		require.Equal(t, duplicate, result.Duplicate)
+	}
 
 	got := b.poll(commands.PollRequest{Queue: "q", Consumer: "c'", Lease: time.Minute, RoutingKeys: []string{full.RoutingKey, "none"}})
 	require.Len(t, got, 1)

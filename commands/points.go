@@ -5,8 +5,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/jackc/pgx/v5"
-
 	"leat/commands/internal/points"
 	"leat/commands/internal/stmt"
 	"leat/eventstore"
@@ -25,21 +23,17 @@ type PointCommit struct {
 	Reader               domain.Reader             // the subscriber that received the messages; zero skips the check
 }
 
-const advancePointSQL = `-- commands.advancePoint
-select leat_core.advance_point($1, $2, $3, $4, nullif($5, ''), nullif($6::bigint, 0), $7, nullif($8::bigint, 0), nullif($9::bigint, 0),
-        nullif($11::bigint, 0)),
-    coalesce(case when $10 then (
-        select m.message_id from leat.channels c, leat_core.stream_messages(c.id, $4, 1) m where c.name = $1 and c.deleted_at is null) end, 0)`
+func (c PointCommit) check() error { return points.Check(c.Actor, c.Stream, c.Point) }
 
-// advancePoint commits the replication point's new offset. If identify is true, it also returns the ID of the last committed
-// message, or 0 if that message is no longer in the log.
-func (c PointCommit) advancePoint(ctx context.Context, tx pgx.Tx, identify bool) (moved bool, last eventstore.MessageID, err error) {
-	if err := points.Check(c.Actor, c.Stream, c.Point); err != nil {
-		return false, 0, err
-	}
-	args := []any{c.Stream, c.Point, c.From, c.Last.Offset, c.Actor, c.Last.Epoch, c.Lease.Partition, c.Lease.Generation, c.Generation, identify, c.Reader.Subscription}
-	err = stmt.QueryRow(ctx, tx, advancePointSQL, args, &moved, &last)
-	return moved, last, err
+const advancePointSQL = `-- commands.advancePoint
+select leat_core.accepted(moved)
+from leat_core.advance_point($1, $2, $3, $4, nullif($5, ''), nullif($6::bigint, 0), $7, nullif($8::bigint, 0), nullif($9::bigint, 0),
+    nullif($10::bigint, 0)) moved`
+
+// advanceStatement commits the replication point's new offset. moved is false if it was committed before.
+func (c PointCommit) advanceStatement(moved *bool) stmt.Statement {
+	args := []any{c.Stream, c.Point, c.From, c.Last.Offset, c.Actor, c.Last.Epoch, c.Lease.Partition, c.Lease.Generation, c.Generation, c.Reader.Subscription}
+	return stmt.OneRow(advancePointSQL, args, moved)
 }
 
 // PointPatch changes the filter and the failure policy of a point. nil keeps a setting.

@@ -5,9 +5,7 @@
 --   discard     removes the message
 --   release     makes the message ready after span, or at once; the attempt does not count
 --   extend      begins a new lease of span now; null is the lease of the queue's policy
--- If error_class is on the queue's nonRetryable list, retry and discard make a dead letter too. The
--- log keeps 1,024 bytes of reason, 255 bytes of error_class and 8 KiB of stack, so a longer text does
--- not make a nack fail.
+-- If error_class is on the queue's nonRetryable list, retry and discard make a dead letter too.
 create function leat_core.settle(
     queue       integer,
     deliveries  bigint[],
@@ -34,8 +32,7 @@ declare
     now_    timestamptz := clock_timestamp();
     channel leat.channels;
     held    record;
-    details jsonb := nullif(jsonb_strip_nulls(jsonb_build_object('detail', leat_core.shorten(reason, 1024),
-        'errorClass', leat_core.shorten(error_class, 255), 'stack', leat_core.shorten(nullif(stack, ''), 8192))), '{}');
+    details jsonb := leat_core.failure_details(reason, error_class, stack);
 begin
     perform leat_core.need_views();
     select c.* into channel from leat.channels c where c.id = queue and c.deleted_at is null;
@@ -75,6 +72,72 @@ begin
                 lease_ends := leat_core.extend_to_timeout(channel, now_, actor, lease_until, deliveries, message_ids, running, held.runs, statuses);
             end if;
     end case;
+end
+$$;
+
+-- Runs nacks of one queue and actor in order, each as leat_core.settle does. The receipts of nack i begin at starts[i], and the arrays
+-- from actions on have an element for each nack. An empty text is none. Returns a status for each receipt.
+create function leat_core.nack_many(
+    queue integer, deliveries bigint[], message_ids bigint[], starts integer[], actor text,
+    actions text[], delays interval[], reasons text[], classes text[], stacks text[], requeues text[],
+    out statuses smallint[]
+)
+language plpgsql
+set search_path = ''
+set plan_cache_mode = force_generic_plan
+set enable_seqscan = off
+set enable_bitmapscan = off
+set enable_mergejoin = off as $$
+declare
+    channel leat.channels := (select c from leat.channels c where c.id = queue and c.deleted_at is null);
+    retries boolean := channel.mode = 'standard' and 'retry' = all (actions) and not classes && channel.non_retryable;
+    details jsonb[];
+    upto    integer;
+begin
+    if retries or cardinality(starts) > 1 then
+        perform leat_core.lock_settlements(array[queue], array[queue], deliveries, message_ids, null);
+    end if;
+    if retries then
+        for n in 1 .. cardinality(starts) loop
+            details[n] := leat_core.failure_details(nullif(reasons[n], ''), nullif(classes[n], ''), stacks[n]);
+        end loop;
+        if leat_core.retry_many(channel, actor, deliveries, message_ids, starts, delays, details) then
+            statuses := array_fill(0, array[cardinality(message_ids)]);
+            return;
+        end if;
+    end if;
+    for n in 1 .. cardinality(starts) loop
+        upto := coalesce(starts[n + 1] - 1, cardinality(message_ids));
+        statuses := statuses || (leat_core.settle(queue, deliveries[starts[n]:upto], message_ids[starts[n]:upto], actions[n], actor, delays[n],
+            nullif(reasons[n], ''), nullif(classes[n], ''), stack => stacks[n], requeue => nullif(requeues[n], ''))).statuses;
+    end loop;
+end
+$$;
+
+-- Returns the data of a failure's event. It cuts long texts, so that they do not make a nack fail.
+create function leat_core.failure_details(reason text, error_class text, stack text) returns jsonb
+language sql stable as $$
+    select nullif(jsonb_strip_nulls(jsonb_build_object('detail', leat_core.shorten(reason, 1024),
+        'errorClass', leat_core.shorten(error_class, 255), 'stack', leat_core.shorten(nullif(stack, ''), 8192))), '{}')
+$$;
+
+-- Takes the locks of several settlements that share a transaction, in the lock order: the dead-letter channels of the queues
+-- with nacks, then all lanes, then all runs. A timeout applies to the rest of the transaction.
+create function leat_core.lock_settlements(queues integer[], nacked integer[], deliveries bigint[], message_ids bigint[], timeout text) returns void
+language plpgsql
+set search_path = ''
+set plan_cache_mode = force_generic_plan
+set enable_seqscan = off
+set enable_bitmapscan = off
+set enable_mergejoin = off as $$
+declare
+    done text := case when timeout is not null then set_config('lock_timeout', timeout, true) end;
+begin
+    perform leat_core.need_views();
+    perform pg_advisory_xact_lock_shared(leat_core.lock_class('channel'), t.id)
+    from (select distinct c.dead_letter_to from leat.channels c where c.id = any (nacked) and c.dead_letter_to is not null order by 1) t (id);
+    done := leat_core.lock_lanes(deliveries, message_ids);
+    done := leat_core.lock_receipts(queues, deliveries, message_ids);
 end
 $$;
 

@@ -40,6 +40,8 @@ type TransactionResult struct {
 // The inputs of a transaction, its receipts and offsets, can be consumed only once. So they identify it: if all of
 // them were consumed before, the transaction is a duplicate and publishes nothing. A transaction without acks and
 // commits is idempotent if its messages have a DedupID. The key of a duplicate message is not cancelled.
+//
+// Concurrent transactions share a commit, but each succeeds or fails on its own. If ctx ends, the outcome is unknown.
 func (b Broker) Transact(ctx context.Context, t Transaction) (result TransactionResult, err error) {
 	switch parts := len(t.Publish) + len(t.Ack) + len(t.Commit) + len(t.Cancel); {
 	case parts == 0:
@@ -62,7 +64,7 @@ func (b Broker) Transact(ctx context.Context, t Transaction) (result Transaction
 	staged := make([]*publish.Staged, 0, len(t.Publish))
 	defer func() {
 		for _, s := range staged {
-			s.Finish(err == nil && !result.Duplicate, err)
+			s.Finish(err)
 		}
 		for i, cancelled := range result.Cancel {
 			if cancelled > 0 { // wake polls, which may have skipped other messages in the rows that the cancel locked
@@ -77,8 +79,20 @@ func (b Broker) Transact(ctx context.Context, t Transaction) (result Transaction
 		}
 		staged = append(staged, s)
 	}
+	if m := b.asGroupMember(ctx, t, staged); m != nil {
+		if err := b.transactionGroups.Submit(ctx, m); err != nil {
+			return result, err
+		} else if m.committed {
+			return TransactionResult{Publish: m.published}, nil
+		}
+	}
+	return b.transactAlone(ctx, t, staged)
+}
+
+// transactAlone runs a transaction step by step, with a commit of its own. It waits for locks as long as a publish does.
+func (b Broker) transactAlone(ctx context.Context, t Transaction, staged []*publish.Staged) (TransactionResult, error) {
 	for deadline := time.Now().Add(b.maxPublishLockWait); ; {
-		result, err = b.tryTransaction(ctx, t, staged)
+		result, err := b.tryTransaction(ctx, t, staged)
 		if !errors.Is(err, &eventstore.Error{Code: eventstore.Busy}) || time.Now().After(deadline) {
 			return result, err
 		}
@@ -93,9 +107,11 @@ func allOrNothing(req PublishRequest) PublishRequest {
 	return req
 }
 
-// beginTransactSQL sets a lock timeout that fires before PostgreSQL's deadlock detection. Acks take their locks before
+// transactLockTimeout fires before PostgreSQL's deadlock detection. Acks take their locks before
 // publishes, against the usual lock order, so this transaction should be the one that retries.
-const beginTransactSQL = "begin isolation level read committed; set local lock_timeout = '500ms'"
+const transactLockTimeout = "500ms"
+
+const beginTransactSQL = "begin isolation level read committed; set local leat.broker_wakes = on; set local lock_timeout = '" + transactLockTimeout + "'"
 
 func (b Broker) tryTransaction(ctx context.Context, t Transaction, staged []*publish.Staged) (result TransactionResult, err error) {
 	select {
@@ -111,7 +127,11 @@ func (b Broker) tryTransaction(ctx context.Context, t Transaction, staged []*pub
 		if in, err = b.applyAcksAndCommits(ctx, tx, t); err != nil || in.alreadyAppliedErr != nil {
 			return stmt.NotExecuted(err)
 		}
-		result, err = cancelAndPublish(ctx, tx, t, staged, in.cause)
+		cause, err := t.inferCause(ctx, tx)
+		if err != nil {
+			return stmt.NotExecuted(err)
+		}
+		result, err = cancelAndPublish(ctx, tx, t, staged, cause)
 		return err
 	})
 	if err != nil {
@@ -120,7 +140,11 @@ func (b Broker) tryTransaction(ctx context.Context, t Transaction, staged []*pub
 	for _, notify := range in.afterCommit {
 		notify()
 	}
-	result.Duplicate = in.alreadyAppliedErr != nil
+	if result.Duplicate = in.alreadyAppliedErr != nil; !result.Duplicate {
+		for _, s := range staged {
+			s.Committed()
+		}
+	}
 	return result, nil
 }
 
@@ -164,23 +188,26 @@ type ackAndCommitOutcome struct {
 	newlyApplied      bool  // at least one ack or commit took effect in this transaction
 	alreadyAppliedErr error // identifies an ack or commit that had already been applied
 	afterCommit       []func()
-	cause             eventstore.MessageID // the consumed message, as default CausedBy of the publishes; 0: none
 }
 
-// canInferCausedBy reports whether the transaction publishes, and consumes exactly one message.
-func (t *Transaction) canInferCausedBy() bool {
+const messageAtOffsetSQL = `-- commands.messageAtOffset
+select coalesce((select m.message_id from leat.channels c, leat_core.stream_messages(c.id, $2, 1) m where c.name = $1 and c.deleted_at is null), 0)`
+
+// inferCause returns the default cause of a valid transaction's publishes: the message that it consumes. That is 0 if it does not
+// consume exactly one, or if the message is no longer in the log.
+func (t *Transaction) inferCause(ctx context.Context, db stmt.Querier) (cause eventstore.MessageID, err error) {
 	switch {
 	case t.NoAutoCause || len(t.Publish) == 0 || len(t.Ack)+len(t.Commit) != 1:
-		return false
-	case len(t.Ack) == 1:
-		return len(t.Ack[0].Receipts) == 1
-	default:
-		return t.Commit[0].From == t.Commit[0].Last.Offset
+	case len(t.Ack) == 1 && len(t.Ack[0].Receipts) == 1:
+		receipt, err := eventstore.ParseReceipt(t.Ack[0].Receipts[0])
+		return receipt.Message, err
+	case len(t.Commit) == 1 && t.Commit[0].From == t.Commit[0].Last.Offset:
+		err = stmt.QueryRow(ctx, db, messageAtOffsetSQL, []any{t.Commit[0].Stream, t.Commit[0].From}, &cause)
 	}
+	return cause, err
 }
 
 func (b Broker) applyAcksAndCommits(ctx context.Context, tx pgx.Tx, t Transaction) (in ackAndCommitOutcome, err error) {
-	automatic := t.canInferCausedBy()
 	for i, req := range t.Ack {
 		acked, committed, err := b.deliverer.AckIn(ctx, tx, req)
 		if err != nil {
@@ -194,20 +221,19 @@ func (b Broker) applyAcksAndCommits(ctx context.Context, tx pgx.Tx, t Transactio
 			in.alreadyAppliedErr = withFieldPrefix("ack", i, eventstore.NewError(eventstore.AlreadySettled, "Some of the messages were acknowledged before."))
 		}
 		in.newlyApplied, in.afterCommit = in.newlyApplied || acked.Settled > 0, append(in.afterCommit, committed)
-		if automatic {
-			receipt, _ := eventstore.ParseReceipt(req.Receipts[0]) // cannot fail: the ack has validated it
-			in.cause = receipt.Message
-		}
 	}
 	for i, c := range t.Commit {
-		moved, last, err := c.advancePoint(ctx, tx, automatic)
+		var moved bool
+		if err = c.check(); err == nil {
+			err = stmt.Run(ctx, tx, c.advanceStatement(&moved))
+		}
 		if err != nil {
 			return in, withFieldPrefix("commit", i, err)
 		}
 		if !moved {
 			in.alreadyAppliedErr = withFieldPrefix("commit", i, eventstore.NewError(eventstore.PointMoved, "The offsets were committed before."))
 		}
-		in.newlyApplied, in.cause = in.newlyApplied || moved, last
+		in.newlyApplied = in.newlyApplied || moved
 	}
 	if in.newlyApplied {
 		return in, in.alreadyAppliedErr
@@ -215,15 +241,14 @@ func (b Broker) applyAcksAndCommits(ctx context.Context, tx pgx.Tx, t Transactio
 	return in, nil
 }
 
-// lockOrder returns the indexes of the publishes sorted by channel, to avoid deadlocks. For AMQP, or if links are
-// involved, it keeps the request's order, because several publishes may reach the same channel. A deadlock then leads
-// to a retry.
+// lockOrder returns the indexes of the publishes sorted by channel, to avoid deadlocks. If they have to keep the
+// request's order, a deadlock leads to a retry.
 func lockOrder(requests []PublishRequest, staged []*publish.Staged) []int {
 	order := make([]int, len(requests))
 	for i := range order {
 		order[i] = i
 	}
-	if len(requests) > 0 && requests[0].AMQP || slices.ContainsFunc(staged, (*publish.Staged).Linked) {
+	if publish.KeepsOrder(staged) {
 		return order
 	}
 	slices.SortStableFunc(order, func(i, j int) int { return cmp.Compare(requests[i].Channel, requests[j].Channel) })

@@ -32,9 +32,7 @@ begin
         if channel.amqp is not null and (requeue is not null or delay is null) then
             held_back := leat_core.delayed_retry(channel.amqp, requeue is distinct from 'returned', attempt.count);
         end if;
-        -- The jitter only shortens the delay, so max_delay stays the upper bound.
-        due := now_ + coalesce(held_back, delay, (1 - channel.jitter * random()) * least(channel.max_delay, channel.base_delay
-            * case when channel.retry_strategy = 'fixed' then 1 else power(2, least(attempt.count, 40) - 1) end));
+        due := now_ + coalesce(held_back, delay, leat_core.backoff(channel, attempt.count));
         if not final and not attempt.probe and (channel.max_deliveries = 0 or attempt.count < channel.max_deliveries) then
             perform leat_core.move_runs(now_, kind, channel.id, actor, attempt.runs, due, data => data);
             continue;
@@ -44,6 +42,74 @@ begin
         end if;
         perform leat_core.dead_letter_runs(channel, now_, actor, case when final then 'non_retryable' else 'retries_exhausted' end, data, attempt.runs);
     end loop;
+end
+$$;
+
+-- Returns the delay before a retry, by a queue's policy. The jitter only shortens it, so max_delay stays the upper bound.
+create function leat_core.backoff(channel leat.channels, attempts integer) returns interval
+language sql as $$
+    select (1 - channel.jitter * random()) * least(channel.max_delay, channel.base_delay
+        * case when channel.retry_strategy = 'fixed' then 1 else power(2, least(attempts, 40) - 1) end)
+$$;
+
+-- Does the work of leat_core.fail_runs for several nacks of a standard queue, in less time than one nack takes there. The caller has
+-- locked the runs. It covers only plain retries: in a queue without a limit or AMQP rules, of up to 200 distinct messages
+-- that are in flight and have attempts left. Otherwise it returns false, and changes nothing. The arguments are those of
+-- leat_core.nack_many.
+create function leat_core.retry_many(
+    channel leat.channels, actor text, deliveries bigint[], message_ids bigint[], starts integer[], delays interval[], details jsonb[]
+) returns boolean
+language plpgsql as $$ -- runs under its callers' settings
+declare
+    now_ timestamptz := clock_timestamp();
+    runs tid[];
+    done text;
+begin
+    if channel.limit_messages + channel.limit_bytes > 0 or channel.amqp is not null or cardinality(message_ids) > 200 then
+        return false;
+    end if;
+    select array_agg(distinct r.ctid) into runs
+    from leat.queue_runs r
+    cross join lateral unnest(r.ids) i (id)
+    where r.delivery = any (retry_many.deliveries) and r.state = $IN_FLIGHT and r.channel_id = channel.id and r.ids && message_ids
+      and coalesce(r.due_at > now_ and (channel.max_deliveries = 0 or r.deliveries < channel.max_deliveries), false)
+      and (retry_many.deliveries[array_position(message_ids, i.id)] = r.delivery) is true
+    having count(*) = cardinality(message_ids);
+    if not found then
+        return false;
+    end if;
+    done := leat_core.fence();
+    with gone as (
+        delete from leat.queue_runs r where r.ctid = any (runs) returning r.ctid as tid, r.*
+    ), listed as materialized ( -- nack is null for the messages that stay in flight
+        select g.tid, g.delivery, g.deliveries, i.id, i.n, width_bucket(array_position(retry_many.message_ids, i.id), starts) as nack
+        from gone g
+        cross join lateral unnest(g.ids) with ordinality i (id, n)
+    ), failed as materialized (
+        select l.nack, l.deliveries, array_agg(l.id order by l.id) as ids, case when min(l.delivery) = max(l.delivery) then min(l.delivery) end as delivery,
+            now_ + coalesce(delays[l.nack], leat_core.backoff(channel, l.deliveries)) as due
+        from listed l
+        where l.nack is not null
+        group by 1, 2
+        order by 1, 2
+    ), logged as (
+        insert into leat.events (at, kind, channel_id, actor, delivery, due_at, data, message_ids)
+        select now_, 'message.retried', channel.id, retry_many.actor, f.delivery, f.due, details[f.nack], f.ids from failed f
+    )
+    insert into leat.queue_runs (channel_id, fifo, first_id, state, rank, routing_key, deliveries, delivery, due_at, expires_at, owner, headers,
+        ids, origins, keys, returned)
+    select g.channel_id, false, g.ids[p.low], case when f.due is null then $IN_FLIGHT when f.due > now_ then $DELAYED else $READY end, g.rank,
+        g.routing_key, g.deliveries, case when f.due is null then g.delivery end, coalesce(f.due, g.due_at), g.expires_at,
+        case when f.due is null then g.owner end, g.headers, g.ids[p.low:p.high], g.origins[p.low:p.high], g.keys[p.low:p.high],
+        case when f.due <= now_ then (select leat_core.return_position()) end
+    from ( -- neighbours in the same nack stay together, so that the ID ranges of the parts do not overlap
+        select l.tid, l.nack, min(l.n)::integer as low, max(l.n)::integer as high
+        from (select l.*, l.n - row_number() over (partition by l.tid, l.nack order by l.n) as island from listed l) l
+        group by l.tid, l.nack, l.island
+    ) p
+    join gone g on g.tid = p.tid
+    left join failed f on f.nack = p.nack and f.deliveries = g.deliveries;
+    return true;
 end
 $$;
 

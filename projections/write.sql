@@ -296,7 +296,8 @@ begin
             done := leat_core.grow_queues(now_, r.targets, r.msg_indexes, r.channels, w.dead, coalesce(origins, ids), coalesce(arrival_ids, ids), cause, bounced);
         end if;
     end if;
-    if (wait or cause is not null) and (r.targets is null or r.msg_indexes is not null) then -- brokers send the wake-ups for their own publishes
+    -- Brokers send the wake-ups for their own publishes. They either do not wait for locks, or say so.
+    if (wait and current_setting('leat.broker_wakes', true) is distinct from 'on' or cause is not null) and (r.targets is null or r.msg_indexes is not null) then
         if exists (select from leat.listeners) then
             done := leat_core.wake(coalesce(r.channels, array[target.id]));
         end if;

@@ -7,7 +7,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgtype"
 
 	"leat/commands/internal/stmt"
@@ -54,11 +53,8 @@ func (dl *Deliverer) afterAck(ctx context.Context, done *ackJob, began time.Time
 func (dl *Deliverer) ack(ctx context.Context, s settlement) (*ackJob, error) {
 	job := &ackJob{settlement: s}
 	err := dl.sharedTxBatcher.Submit(ctx, job)
-	if isBusy(err) || eventstore.Unreachable(err) {
-		uncertain := stmt.Uncertain(err)
-		if err = dl.ackBlocked(ctx, job); uncertain {
-			err = stmt.MaybeExecuted(err)
-		}
+	if mustRetryBlocked(err) {
+		err = dl.retryBlocked(ctx, s.channel.ID, job, err)
 	}
 	return job, err
 }
@@ -159,35 +155,4 @@ func newAckColumns(batch []*ackJob, order []receiptIndex) *ackColumns {
 		last = s
 	}
 	return c
-}
-
-// AckIn acks messages within tx, a transaction that the broker has opened. The caller must call the returned function
-// after tx commits.
-func (dl *Deliverer) AckIn(ctx context.Context, tx pgx.Tx, req SettleRequest) (result SettleResult, committed func(), err error) {
-	began := time.Now()
-	s, err := dl.prepareSettle(ctx, req)
-	if err != nil {
-		return result, nil, err
-	}
-	s.duplicateCount = 0 // AlreadySettled must count only earlier transactions, not duplicates within this request
-	job := &ackJob{settlement: s}
-	if err := stmt.Run(ctx, tx, ackBatchStatement([]*ackJob{job}, true)); err != nil {
-		return result, nil, err
-	}
-	result, err = dl.buildSettleResult(ctx, s, job.statuses, job.position, outcomeAcked)
-	if err == nil && len(result.Failed) > 0 { // the cached queue ID may be stale, so look it up again
-		dl.env.Channels.Forget(req.Queue)
-		if now, err := dl.env.Channels.FindQueue(ctx, dl.env.DB, req.Queue); err != nil {
-			return result, nil, err
-		} else if now.ID != s.channel.ID {
-			return dl.AckIn(ctx, tx, req)
-		}
-	}
-	return result, func() {
-		dl.env.Traces.Settle(ctx, "ack", s.channel.Name, began, s.receipts, nil)
-		dl.env.Metrics.Acked.Add(float64(result.Settled))
-		if s.channel.FIFO || s.channel.KeysBounded {
-			dl.env.Notifier.Committed(s.channel.ID)
-		}
-	}, err
 }

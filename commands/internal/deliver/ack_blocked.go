@@ -11,22 +11,29 @@ import (
 	"leat/eventstore"
 )
 
-// blockedAckTimeout is how long a queue's blocked acks wait for a lock before yielding the connection to the next queue.
+// blockedAckTimeout is how long a queue's blocked settlements wait for a lock before yielding the connection to the next queue.
 const blockedAckTimeout = "500ms"
 
-// blockedAcks are the acks of one queue that are blocked by a lock. The deliverer's mu guards callers.
+// blockedAcks are the acks and other settlements of one queue that have left their round. The deliverer's mu guards callers.
 type blockedAcks struct {
-	batch.Coalescer[*ackJob]
+	batch.Coalescer[batch.Job]
 	callerCount int
 }
 
-// ackBlocked runs an ack that was blocked by a lock, waiting up to core.BatchTimeout. Each queue gets its own transaction,
-// and they take turns on a few connections, so that blocked queues cannot exhaust the pool.
-func (dl *Deliverer) ackBlocked(ctx context.Context, job *ackJob) error {
-	held, leave := dl.joinBlockedAcks(job.channel.ID)
+// mustRetryBlocked reports whether a round has met a lock or lost its connection. Settlements are idempotent, so they can run again.
+func mustRetryBlocked(err error) bool { return isBusy(err) || eventstore.Unreachable(err) }
+
+// retryBlocked runs an ackJob or settleJob whose round has ended with roundErr, and waits for locks up to core.BatchTimeout. Each
+// queue gets its own transaction, and they take turns on a few connections, so that blocked queues cannot exhaust the pool.
+func (dl *Deliverer) retryBlocked(ctx context.Context, queue eventstore.ChannelID, job batch.Job, roundErr error) error {
+	held, leave := dl.joinBlockedAcks(queue)
 	defer leave()
 	for deadline := time.Now().Add(core.BatchTimeout); ; {
-		if err := held.Submit(ctx, job); !isBusy(err) || time.Now().After(deadline) {
+		switch err := held.Submit(ctx, job); {
+		case isBusy(err) && time.Now().Before(deadline):
+		case stmt.Uncertain(roundErr):
+			return stmt.MaybeExecuted(err)
+		default:
 			return err
 		}
 	}
@@ -36,7 +43,7 @@ func (dl *Deliverer) joinBlockedAcks(queue eventstore.ChannelID) (held *blockedA
 	dl.mu.Lock()
 	defer dl.mu.Unlock()
 	if held = dl.blockedAcks[queue]; held == nil {
-		held = &blockedAcks{Coalescer: batch.Coalescer[*ackJob]{
+		held = &blockedAcks{Coalescer: batch.Coalescer[batch.Job]{
 			Parallel:  1,
 			MinItems:  batch.MinItems,
 			MaxItems:  batch.MaxItems,
@@ -57,10 +64,18 @@ func (dl *Deliverer) joinBlockedAcks(queue eventstore.ChannelID) (held *blockedA
 	}
 }
 
-func (dl *Deliverer) commitBlockedAcks(jobs []*ackJob) error {
+func (dl *Deliverer) commitBlockedAcks(jobs []batch.Job) error {
 	dl.blockedAckSlots <- struct{}{}
 	defer func() { <-dl.blockedAckSlots }()
-	return dl.env.Commit(dl.env.Metrics.ConsumeCommits, stmt.NoRow(shortLockTimeoutSQL, blockedAckTimeout), ackBatchStatement(jobs, true))
+	acks, settles := jobsOfType[*ackJob](jobs), jobsOfType[*settleJob](jobs)
+	statements := append([]stmt.Statement{stmt.NoRow(shortLockTimeoutSQL, blockedAckTimeout)}, lockSettlements(acks, settles, blockedAckTimeout)...)
+	if len(acks) > 0 {
+		statements = append(statements, ackBatchStatement(acks, true))
+	}
+	for _, s := range settles {
+		statements = append(statements, s.statement)
+	}
+	return dl.env.Commit(dl.env.Metrics.ConsumeCommits, statements...)
 }
 
 func isBusy(err error) bool { return errors.Is(err, &eventstore.Error{Code: eventstore.Busy}) }

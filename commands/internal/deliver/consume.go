@@ -66,8 +66,9 @@ type Consumer struct {
 	onRevoke       func(Revocation)
 	onUnresponsive func()
 
-	// extensionMu keeps the client from extending a lease that checkPrefetched is about to release. Lock it before mu.
-	extensionMu sync.Mutex
+	// extensionMu keeps the client from extending a lease that checkPrefetched is about to release. The client's extensions
+	// share it. Lock it before mu.
+	extensionMu sync.RWMutex
 
 	mu                 sync.Mutex
 	outstanding        outstandingDeliveries
@@ -351,18 +352,30 @@ func (c *Consumer) ack(ctx context.Context, s settlement) (SettleResult, error) 
 // Nack is Broker.Nack for the consumer's queue. Once it returns a result, all its receipts free their prefetch slots,
 // even failed ones.
 func (c *Consumer) Nack(ctx context.Context, req NackRequest) (SettleResult, error) {
-	s, err := c.parseSettlement(req.Receipts)
-	if err != nil {
-		return SettleResult{}, err
+	results, errs := c.NackAll(ctx, []NackRequest{req})
+	return results[0], errs[0]
+}
+
+// NackAll is like a Nack for each request, in order, but the nacks share a commit. It returns a result and an error for each.
+func (c *Consumer) NackAll(ctx context.Context, requests []NackRequest) ([]SettleResult, []error) {
+	calls, valid := make([]nackCall, len(requests)), make([]*nackCall, 0, len(requests))
+	for i, req := range requests {
+		s, err := c.parseSettlement(req.Receipts)
+		err = cmp.Or(err, req.setDefaultsAndCheck())
+		if calls[i] = (nackCall{settlement: s, request: req, err: err}); err == nil {
+			valid = append(valid, &calls[i])
+		}
 	}
-	if err := req.setDefaultsAndCheck(); err != nil {
-		return SettleResult{}, err
+	if len(valid) > 0 {
+		c.deliverer.nack(ctx, valid...)
 	}
-	result, err := c.deliverer.nackSettlement(ctx, s, req)
-	if err == nil {
-		c.removeOutstanding(s.receipts)
+	results, errs := make([]SettleResult, len(calls)), make([]error, len(calls))
+	for i, call := range calls {
+		if results[i], errs[i] = call.result, call.err; call.err == nil {
+			c.removeOutstanding(call.receipts)
+		}
 	}
-	return result, err
+	return results, errs
 }
 
 // Release is Broker.Release for the consumer's queue. Once it returns a result, all its receipts free their prefetch

@@ -35,11 +35,16 @@ func (c *Consumer) ExtendPrefetched(
 	if !span.Valid {
 		span = stmt.Interval(c.nextLease())
 	}
-	c.extensionMu.Lock()
-	defer c.extensionMu.Unlock()
 	// A late extension must fail, as if the leases had expired. Otherwise the messages behind a FIFO key's expired one
 	// would overtake its redelivery.
-	c.releaseOverduePrefetched()
+	if c.extensionMu.RLock(); c.hasOverduePrefetched() {
+		c.extensionMu.RUnlock()
+		c.extensionMu.Lock()
+		defer c.extensionMu.Unlock()
+		c.releaseOverduePrefetched()
+	} else {
+		defer c.extensionMu.RUnlock()
+	}
 	e, err := c.extend(ctx, s, span, running)
 	return e.SettleResult, e.earliestLeaseEnd, err
 }

@@ -70,8 +70,7 @@ func (c *Consumer) checkPrefetched() {
 // holds extensionMu.
 func (c *Consumer) releaseOverduePrefetched() {
 	c.mu.Lock()
-	now := time.Now()
-	overdue := c.prefetched(func(h heldDelivery) bool { return !h.clientDeadline.IsZero() && !now.Before(h.clientDeadline) })
+	overdue := c.overduePrefetched()
 	if len(overdue) > 0 {
 		c.outstanding.remove(overdue)
 		c.noteSpared(overdue)
@@ -81,6 +80,18 @@ func (c *Consumer) releaseOverduePrefetched() {
 	}
 	c.mu.Unlock()
 	c.deliverer.releaseWithRetry(c.channel, c.request.Consumer, overdue)
+}
+
+// overduePrefetched returns the prefetched messages that are past the client's deadline. The caller holds mu.
+func (c *Consumer) overduePrefetched() []eventstore.Receipt {
+	now := time.Now()
+	return c.prefetched(func(h heldDelivery) bool { return !h.clientDeadline.IsZero() && !now.Before(h.clientDeadline) })
+}
+
+func (c *Consumer) hasOverduePrefetched() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return len(c.overduePrefetched()) > 0
 }
 
 // unextendedPrefetched returns the prefetched messages that the client should have extended by now. The client libraries

@@ -18,7 +18,7 @@ type ExtendRequest struct {
 }
 
 const extendSQL = `-- commands.extend
-select e.statuses, e.lease_until, e.lease_ends, clock_timestamp(), (select s.last_value from leat.position_seq s)
+select e.statuses, (select s.last_value from leat.position_seq s), e.lease_until, e.lease_ends, clock_timestamp()
 from leat_core.settle($1, $2, $3, 'extend', nullif($5, ''), $4, running => $6) e`
 
 // Extend implements commands.Broker.Extend.
@@ -32,7 +32,7 @@ func (dl *Deliverer) Extend(ctx context.Context, req ExtendRequest) (result Sett
 	if err != nil {
 		return SettleResult{}, time.Time{}, err
 	}
-	result, err = dl.settleUnbatched(ctx, req.SettleRequest, func(s settlement) (SettleResult, error) {
+	result, err = dl.settleByName(ctx, req.SettleRequest, func(s settlement) (SettleResult, error) {
 		e, err := dl.extendLeases(ctx, s, lease, nil)
 		until = e.earliestLeaseEnd
 		return e.SettleResult, err
@@ -62,21 +62,16 @@ type extendResult struct {
 // extendLeases extends leases. running is nil, or gives for each receipt how long a handler has had the message
 // (see leat_core.extend_to_timeout).
 func (dl *Deliverer) extendLeases(ctx context.Context, s settlement, lease pgtype.Interval, running []pgtype.Interval) (e extendResult, err error) {
-	deliveries, messages := receiptColumns(s.receipts)
 	var (
-		statuses   []receiptStatus
 		asked, now time.Time
 		ends       []time.Time // nil: the queue has no processing timeout
-		position   eventstore.Position
 	)
-	args := []any{s.channel.ID, deliveries, messages, lease, s.actor, running}
-	ctx, cancel := withBatchTimeout(ctx)
-	defer cancel()
-	if err := stmt.QueryRow(ctx, dl.env.DB, extendSQL, args, &statuses, &asked, &ends, &now, &position); err != nil {
+	job := &settleJob{queue: s.channel.ID, receipts: s.receipts}
+	if err := dl.settle(ctx, job, extendSQL, []any{lease, s.actor, running}, &asked, &ends, &now); err != nil {
 		return e, err
 	}
 	local := time.Now() // for converting deadlines to the broker's clock, which may differ from the database's
-	if e.SettleResult, err = dl.buildSettleResult(ctx, s, statuses, position); err != nil {
+	if e.SettleResult, err = dl.buildSettleResult(ctx, s, job.statuses, job.position); err != nil {
 		return e, err
 	}
 	e.earliestLeaseEnd, e.receiptsByLeaseEnd, e.pastProcessingTimeout = asked, map[leaseEnd][]eventstore.Receipt{}, map[eventstore.Receipt]bool{}
@@ -85,7 +80,7 @@ func (dl *Deliverer) extendLeases(ctx context.Context, s settlement, lease pgtyp
 		if ends != nil {
 			until = ends[i]
 		}
-		if statuses[i] != statusSettled {
+		if job.statuses[i] != statusSettled {
 			e.pastProcessingTimeout[r] = ends != nil && !until.After(now)
 			continue
 		}

@@ -41,7 +41,7 @@ var nackOutcomes = map[string][]string{
 
 const nackSQL = `-- commands.nack
 select s.statuses, (select p.last_value from leat.position_seq p)
-from leat_core.settle($1, $2, $3, $4, nullif($8, ''), $5, nullif($6, ''), nullif($7, ''), stack => $9, requeue => nullif($10, '')) s`
+from leat_core.nack_many($1, $2, $3, $4, nullif($5, ''), $6, $7, $8, $9, $10, $11) s (statuses)`
 
 // Nack implements commands.Broker.Nack.
 func (dl *Deliverer) Nack(ctx context.Context, req NackRequest) (SettleResult, error) {
@@ -53,35 +53,65 @@ func (dl *Deliverer) Nack(ctx context.Context, req NackRequest) (SettleResult, e
 	if err := req.setDefaultsAndCheck(); err != nil {
 		return SettleResult{}, err
 	}
-	return dl.settleUnbatched(ctx, req.SettleRequest, func(s settlement) (SettleResult, error) {
-		return dl.nackSettlement(ctx, s, req)
+	return dl.settleByName(ctx, req.SettleRequest, func(s settlement) (SettleResult, error) {
+		call := &nackCall{request: req, settlement: s}
+		dl.nack(ctx, call)
+		return call.result, call.err
 	})
 }
 
-func (dl *Deliverer) nackSettlement(ctx context.Context, s settlement, req NackRequest) (SettleResult, error) {
-	delay := pgtype.Interval{}
-	if req.Delay != nil {
-		delay = stmt.Interval(*req.Delay)
-	}
-	deliveries, messages := receiptColumns(s.receipts)
-	if req.Action == RetryAction {
-		dl.rewindScan(s.channel.ID, s.receipts)
-	}
-	began := time.Now()
-	result, err := dl.settle(ctx, s, nackOutcomes[req.Action], nackSQL, s.channel.ID, deliveries, messages,
-		req.Action, delay, req.Reason, req.ErrorClass, s.actor, req.Stack, req.Requeue)
-	dl.env.Traces.Settle(ctx, "nack", s.channel.Name, began, s.receipts, err)
-	dl.env.Metrics.Nacked[req.Action].Add(float64(result.Settled))
-	if err == nil && result.Settled > 0 {
-		if req.Action == RetryAction {
-			dl.rewindScan(s.channel.ID, s.receipts)
+// nackCall is a validated nack, with its outcome.
+type nackCall struct {
+	settlement
+	request NackRequest
+	result  SettleResult
+	err     error
+}
+
+// nack runs nacks of one queue and actor, in order and in one statement.
+func (dl *Deliverer) nack(ctx context.Context, calls ...*nackCall) {
+	var (
+		began                                       = time.Now()
+		job                                         = &settleJob{queue: calls[0].channel.ID, isNack: true}
+		starts                                      []int32
+		actions, reasons, classes, stacks, requeues []string
+		delays                                      = make(pgtype.FlatArray[pgtype.Interval], len(calls))
+	)
+	for i, c := range calls {
+		r := &c.request
+		starts, job.receipts = append(starts, int32(len(job.receipts)+1)), append(job.receipts, c.receipts...)
+		actions, reasons, classes = append(actions, r.Action), append(reasons, r.Reason), append(classes, r.ErrorClass)
+		if stacks, requeues = append(stacks, r.Stack), append(requeues, r.Requeue); r.Delay != nil {
+			delays[i] = stmt.Interval(*r.Delay)
 		}
-		dl.env.Notifier.Committed(s.channel.ID)
+		if r.Action == RetryAction {
+			dl.rewindScan(job.queue, c.receipts)
+		}
+	}
+	err := dl.settle(ctx, job, nackSQL, []any{starts, calls[0].actor, actions, delays, reasons, classes, stacks, requeues})
+	for i, c := range calls {
+		if c.err = err; err == nil {
+			statuses := job.statuses[starts[i]-1:][:len(c.receipts)]
+			c.result, c.err = dl.buildSettleResult(ctx, c.settlement, statuses, job.position, nackOutcomes[c.request.Action]...)
+		}
+		dl.afterNack(ctx, c, began)
+	}
+}
+
+// afterNack does the follow-up work after a nack's transaction.
+func (dl *Deliverer) afterNack(ctx context.Context, c *nackCall, began time.Time) {
+	req := &c.request
+	dl.env.Traces.Settle(ctx, "nack", c.channel.Name, began, c.receipts, c.err)
+	dl.env.Metrics.Nacked[req.Action].Add(float64(c.result.Settled))
+	if c.err == nil && c.result.Settled > 0 {
+		if req.Action == RetryAction {
+			dl.rewindScan(c.channel.ID, c.receipts)
+		}
+		dl.env.Notifier.Committed(c.channel.ID)
 		if req.Action == RetryAction && (req.Delay == nil || core.Short(*req.Delay)) { // sweep early if the retry may be due soon; a nil Delay uses the policy's backoff
 			dl.env.Alarm.Set()
 		}
 	}
-	return result, err
 }
 
 // setDefaultsAndCheck sets defaults and checks the other fields.

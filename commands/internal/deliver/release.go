@@ -21,7 +21,7 @@ func (dl *Deliverer) Release(ctx context.Context, req SettleRequest, delay time.
 		return SettleResult{}, err
 	}
 	defer leave()
-	return dl.settleUnbatched(ctx, req, func(s settlement) (SettleResult, error) {
+	return dl.settleByName(ctx, req, func(s settlement) (SettleResult, error) {
 		return dl.releaseSettlement(ctx, s, delay)
 	})
 }
@@ -32,10 +32,13 @@ func (dl *Deliverer) releaseSettlement(ctx context.Context, s settlement, delay 
 	if err := f.Err(); err != nil {
 		return SettleResult{}, err
 	}
-	deliveries, messages := receiptColumns(s.receipts)
 	dl.rewindScan(s.channel.ID, s.receipts)
-	began := time.Now()
-	result, err := dl.settle(ctx, s, []string{outcomeReleased}, releaseSQL, s.channel.ID, deliveries, messages, s.actor, stmt.Interval(delay))
+	began, job := time.Now(), &settleJob{queue: s.channel.ID, receipts: s.receipts}
+	var result SettleResult
+	err := dl.settle(ctx, job, releaseSQL, []any{s.actor, stmt.Interval(delay)})
+	if err == nil {
+		result, err = dl.buildSettleResult(ctx, s, job.statuses, job.position, outcomeReleased)
+	}
 	dl.env.Traces.Settle(ctx, "release", s.channel.Name, began, s.receipts, err)
 	if err == nil && result.Settled > 0 {
 		dl.rewindScan(s.channel.ID, s.receipts)

@@ -11,16 +11,17 @@ import (
 	"leat/commands/internal/stmt"
 )
 
-// Limits of a round: a transaction shared by acks and claims.
+// Limits of a round: a transaction shared by settlements and claims.
 const (
-	maxClaimsPerSharedTx   = 64                     // maximum number of queues that deliver in one shared transaction
-	sharedClaimTimeout     = 500 * time.Millisecond // statement timeout of each delivery query in a shared transaction
-	maxFailuresPerSharedTx = 4                      // after this many delivery queries fail, a shared transaction commits only acks
+	maxClaimsPerSharedTx   = 64                     // maximum number of claims, nacks, releases and extensions in one shared transaction
+	sharedClaimTimeout     = 500 * time.Millisecond // statement timeout of each of them
+	roundLockTimeout       = "100ms"
+	maxFailuresPerSharedTx = 4 // after this many of them fail, a shared transaction commits only acks
 )
 
-// newSharedTxBatcher creates the batcher for acks and short claims, which consumers send constantly. Each batch, or round,
-// shares a transaction and a round trip, which cost as much as the jobs themselves. Acks run first, so that no claimed
-// messages are held up while an ack waits for a lock. Claims thus also see the FIFO keys that the acks have unblocked.
+// newSharedTxBatcher creates the batcher for settlements and short claims, which consumers send constantly. Each batch, or round,
+// shares a transaction and a round trip, which cost as much as the jobs themselves. Claims run last, so that no claimed
+// messages are held up while a settlement waits for a lock. Claims thus also see the FIFO keys that were just unblocked.
 func (dl *Deliverer) newSharedTxBatcher() *batch.Coalescer[batch.Job] {
 	return &batch.Coalescer[batch.Job]{
 		Parallel:  maxConcurrentSharedTxs,
@@ -55,36 +56,51 @@ func (c *sharedTxClaim) Size() (items, weight int) {
 	return items, 1
 }
 
-// runSharedTransaction runs acks and claims in one transaction. If a claim fails, it retries the transaction without it.
-func (dl *Deliverer) runSharedTransaction(jobs []batch.Job) error {
-	var (
-		acks   []*ackJob
-		claims []*sharedTxClaim
-	)
-	for _, j := range jobs {
-		switch j := j.(type) {
-		case *ackJob:
-			acks = append(acks, j)
-		case *sharedTxClaim:
-			if !j.evicted { // when a failed batch is retried job by job, skip jobs already dropped from it
-				claims = append(claims, j)
-			}
+// round is the work of one shared transaction.
+type round struct {
+	acks    []*ackJob
+	settles []*settleJob
+	claims  []*sharedTxClaim
+	culprit *bool // the evicted field of the job whose statement has failed
+}
+
+func jobsOfType[J batch.Job](jobs []batch.Job) (found []J) {
+	for _, job := range jobs {
+		if j, ok := job.(J); ok {
+			found = append(found, j)
 		}
 	}
-	for run := 1; len(acks)+len(claims) > 0; run++ {
-		failed, err := dl.commitAcksAndClaims(acks, claims)
-		if failed < 0 && timedOut(err) { // on a busy server, a timeout can fire between or after the queries; blame the last
-			failed = len(claims) - 1
+	return found
+}
+
+// runSharedTransaction runs settlements and claims in one transaction. If a job other than an ack fails, it retries the transaction
+// without it.
+func (dl *Deliverer) runSharedTransaction(jobs []batch.Job) error {
+	r := round{acks: jobsOfType[*ackJob](jobs), settles: jobsOfType[*settleJob](jobs), claims: jobsOfType[*sharedTxClaim](jobs)}
+	for run := 1; r.dropEvicted(); run++ { // when a failed batch is retried job by job, some jobs are evicted from the start
+		lockFailed, err := dl.commitRound(&r)
+		if r.culprit == nil && timedOut(err) && len(r.claims) > 0 { // on a busy server, a timeout can fire between or after the queries; blame the last
+			r.culprit = &r.claims[len(r.claims)-1].evicted
 		}
-		if failed < 0 || !batch.Separable(err) && !timedOut(err) {
+		if r.culprit == nil && !lockFailed || !batch.Separable(err) && !timedOut(err) {
 			return err
 		}
-		for i, c := range claims {
-			c.evicted = i == failed || run == maxFailuresPerSharedTx
+		for _, s := range r.settles {
+			s.evicted = r.culprit == &s.evicted || run == maxFailuresPerSharedTx || lockFailed
 		}
-		claims = slices.DeleteFunc(claims, func(c *sharedTxClaim) bool { return c.evicted })
+		for _, c := range r.claims {
+			c.evicted = r.culprit == &c.evicted || run == maxFailuresPerSharedTx
+		}
 	}
 	return nil
+}
+
+// dropEvicted removes the evicted jobs, and reports whether any job is left.
+func (r *round) dropEvicted() bool {
+	r.settles = slices.DeleteFunc(r.settles, func(s *settleJob) bool { return s.evicted })
+	r.claims = slices.DeleteFunc(r.claims, func(c *sharedTxClaim) bool { return c.evicted })
+	r.culprit = nil
+	return len(r.acks)+len(r.settles)+len(r.claims) > 0
 }
 
 func timedOut(err error) bool {
@@ -95,31 +111,39 @@ func timedOut(err error) bool {
 // These timeouts keep a blocked or slow queue from holding up the others in a shared transaction. They apply to each
 // later statement in it.
 const setClaimTimeoutsSQL = `-- commands.setClaimTimeouts
-select clock_timestamp(), set_config('lock_timeout', '100ms', true), set_config('statement_timeout', $1::bigint::text, true)`
+select clock_timestamp(), set_config('lock_timeout', '` + roundLockTimeout + `', true), set_config('statement_timeout', $1::bigint::text, true)`
 
-// commitAcksAndClaims runs acks and claims in one transaction. failed is the index of the claim that failed, or -1.
-func (dl *Deliverer) commitAcksAndClaims(acks []*ackJob, claims []*sharedTxClaim) (failed int, err error) {
-	var statements []stmt.Statement
-	lone := len(acks) == 0 && len(claims) == 1
-	acks = slices.Clip(acks)
+// commitRound runs a round in one transaction. lockFailed says that it did not get the locks for its settlements.
+func (dl *Deliverer) commitRound(r *round) (lockFailed bool, err error) {
+	acks, claims := slices.Clip(r.acks), r.claims
 	for _, c := range claims {
 		acks = append(acks, c.acks...)
+	}
+	var statements []stmt.Statement
+	for _, lock := range lockSettlements(acks, r.settles, roundLockTimeout) {
+		statements = append(statements, lock.OnError(func() { lockFailed = true }))
 	}
 	if len(acks) > 0 {
 		statements = append(statements, ackBatchStatement(acks, false))
 	}
-	failed = -1
 	timeout := []any{dl.sharedClaimTimeout.Milliseconds()}
-	clock := make([]time.Time, len(claims)+1) // database time before each delivery query; read only around full scans
+	if len(r.settles) > 0 {
+		statements = append(statements, stmt.NoRow(setClaimTimeoutsSQL, timeout...))
+	}
+	for _, job := range r.settles {
+		statements = append(statements, job.statement.OnError(func() { r.culprit = &job.evicted }))
+	}
+	needsTimeouts := len(r.settles) == 0 && len(r.acks)+len(claims) > 1 // a lone claim holds nobody up
+	clock := make([]time.Time, len(claims)+1)                           // database time before each delivery query; read only around full scans
 	for i, c := range claims {
 		if c.commitWatch == nil { // on a retry, keep the existing slow-commit timer
 			c.commitWatch = dl.watchCommit(c.channel.ID)
 		}
-		if c.isFullScan() || i == 0 && !lone || i > 0 && claims[i-1].isFullScan() {
+		if c.isFullScan() || i == 0 && needsTimeouts || i > 0 && claims[i-1].isFullScan() {
 			statements = append(statements, stmt.OneRow(setClaimTimeoutsSQL, timeout, &clock[i], nil, nil))
 		}
 		for _, s := range c.statements(false) {
-			statements = append(statements, s.OnError(func() { failed = i }))
+			statements = append(statements, s.OnError(func() { r.culprit = &c.evicted }))
 		}
 	}
 	if n := len(claims); n > 1 && claims[n-1].isFullScan() {
@@ -129,7 +153,7 @@ func (dl *Deliverer) commitAcksAndClaims(acks []*ackJob, claims []*sharedTxClaim
 	if err = dl.env.Commit(dl.env.Metrics.ConsumeCommits, statements...); err == nil {
 		recordScanDurations(claims, clock, time.Since(began))
 	}
-	return failed, err
+	return lockFailed, err
 }
 
 // recordScanDurations attributes a shared transaction's duration to its full queue scans, so that only the slow queue is excluded

@@ -101,9 +101,9 @@ func receiptColumns(receipts []eventstore.Receipt) (deliveries, messages []int64
 	return deliveries, messages
 }
 
-// settleUnbatched validates a settlement request and runs it, for commands that are not batched with others. If the cached
-// queue ID is stale, it looks the queue up again and retries once.
-func (dl *Deliverer) settleUnbatched(
+// settleByName validates a settlement request and runs it. If the cached queue ID is stale, it looks the queue up again and
+// retries once.
+func (dl *Deliverer) settleByName(
 	ctx context.Context, req SettleRequest, run func(settlement) (SettleResult, error),
 ) (SettleResult, error) {
 	s, err := dl.prepareSettle(ctx, req)
@@ -126,28 +126,6 @@ select leat_core.receipt_outcome($1, u.delivery, u.message)
 from unnest($2::bigint[], $3::bigint[]) with ordinality u (delivery, message, n)
 order by u.n`
 
-// settle runs a settlement statement that returns a status for each receipt, and a log position. A receipt that was
-// settled earlier with one of the given outcomes counts as an idempotent repeat.
-func (dl *Deliverer) settle(ctx context.Context, s settlement, same []string, sql string, args ...any) (SettleResult, error) {
-	var (
-		statuses []receiptStatus
-		position eventstore.Position
-	)
-	ctx, cancel := withBatchTimeout(ctx)
-	defer cancel()
-	if err := stmt.QueryRow(ctx, dl.env.DB, sql, args, &statuses, &position); err != nil {
-		return SettleResult{}, err
-	}
-	return dl.buildSettleResult(ctx, s, statuses, position, same...)
-}
-
-// withBatchTimeout adds core.BatchTimeout to a context. A consumer's own context has no deadline, so an ack or nack could hang
-// on an unresponsive database connection. Its messages would then stay in flight forever, because their leases keep
-// being extended.
-func withBatchTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
-	return context.WithTimeout(ctx, core.BatchTimeout)
-}
-
 // buildSettleResult builds the result of an ack, nack or release from the status of each receipt. A receipt that was settled
 // earlier with one of the given outcomes counts as an idempotent repeat.
 func (dl *Deliverer) buildSettleResult(
@@ -169,7 +147,8 @@ func (dl *Deliverer) buildSettleResult(
 		return result, nil
 	}
 	deliveries, messages := receiptColumns(lost)
-	ctx, cancel := withBatchTimeout(ctx)
+	// A consumer's context has no deadline. If its settlement hung on a silent connection, its messages would stay in flight forever.
+	ctx, cancel := context.WithTimeout(ctx, core.BatchTimeout)
 	defer cancel()
 	rows, err := dl.env.DB.Query(ctx, receiptOutcomesSQL, s.channel.ID, deliveries, messages)
 	if err != nil {

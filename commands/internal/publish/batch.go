@@ -19,10 +19,12 @@ import (
 )
 
 const publishSQL = `-- commands.publish
-select record_send(leat_core.write_messages($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16, $17, $18, $19,
+select record_send(` + writeMessagesCall + `)`
+
+const writeMessagesCall = `leat_core.write_messages($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16, $17, $18, $19,
     expected => $20, unchanged => $21, oversized => $22, separately => $23, sole => $24,
     extras => $25::text[]::jsonb[], -- pgx sends text[] in the binary format, which costs half as much
-    latest_cause => $26, bases => $27, drained => $28, consumer => $29, lease => $30))`
+    latest_cause => $26, bases => $27, drained => $28, consumer => $29, lease => $30)`
 
 // publishJob is a submission in a batch, with the results for its pending messages.
 type publishJob struct {

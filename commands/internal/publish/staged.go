@@ -13,7 +13,8 @@ import (
 type Staged struct {
 	publisher       *Publisher
 	submission      *submission
-	job             *publishJob // the job from the most recent Write
+	job             *publishJob // the job of the latest attempt
+	refused         bool
 	endSpan         func(error)
 	refundRateLimit func(error)
 }
@@ -28,15 +29,25 @@ func (pub *Publisher) Stage(ctx context.Context, req PublishRequest) (*Staged, e
 	return &Staged{publisher: pub, submission: p, endSpan: end, refundRateLimit: pub.rateLimitRefunder(p, req.Actor)}, nil
 }
 
-// Linked reports whether links may take the messages to other channels.
-func (s *Staged) Linked() bool { return s.submission.channel.Linked }
+// Size returns the number of messages, and about how many bytes they have.
+func (s *Staged) Size() (messages, bytes int) {
+	return s.submission.pendingCount, s.submission.approxBytes
+}
+
+// Refused reports whether the publish has failed in a Group.
+func (s *Staged) Refused() bool { return s.refused }
+
+// begin starts an attempt, on a copy of the submission.
+func (s *Staged) begin(input eventstore.MessageID) *submission {
+	s.job = &publishJob{submission: new(*s.submission)}
+	s.job.defaultCause = input
+	return s.job.submission
+}
 
 // Write stores the messages in tx. A nonzero input becomes the cause of each message without CausedBy. Write may be
 // called again after a rollback.
 func (s *Staged) Write(ctx context.Context, tx pgx.Tx, input eventstore.MessageID) (PublishResult, error) {
-	p := new(*s.submission)
-	p.defaultCause = input
-	s.job = &publishJob{submission: p}
+	p := s.begin(input)
 	if len(p.messages) == 0 {
 		return p.checkVersionsOnly(ctx, tx, true)
 	}
@@ -53,13 +64,16 @@ func (s *Staged) Write(ctx context.Context, tx pgx.Tx, input eventstore.MessageI
 	return p.result()
 }
 
-// Finish ends the publish. If its last Write was committed, consumers are woken.
-func (s *Staged) Finish(committed bool, err error) {
+// Committed must be called if the latest attempt has committed. It wakes consumers, and returns the result.
+func (s *Staged) Committed() PublishResult {
+	s.submission.storedCount = s.job.storedCount
+	s.publisher.env.Metrics.Received.Add(float64(s.job.storedCount))
+	s.publisher.wakeConsumers(s.job)
+	return PublishResult{Messages: s.job.outcomes, Position: s.job.position}
+}
+
+// Finish ends the publish.
+func (s *Staged) Finish(err error) {
 	s.endSpan(err)
-	defer s.refundRateLimit(err)
-	if committed {
-		s.submission.storedCount = s.job.storedCount
-		s.publisher.env.Metrics.Received.Add(float64(s.job.storedCount))
-		s.publisher.wakeConsumers(s.job)
-	}
+	s.refundRateLimit(err)
 }
