@@ -46,10 +46,12 @@ type consumer struct {
 
 func newConsumer(ctx context.Context, opened *commands.Consumer) *consumer {
 	ctx, cut := context.WithCancel(context.WithoutCancel(ctx))
-	line := func(concurrency int) *settler { return &settler{context: ctx, concurrency: concurrency} }
-	// Only acks can be batched into one transaction, so 64 of them run concurrently. Other settlements run one at a
-	// time.
-	return &consumer{Consumer: opened, acks: line(64), nacks: line(1), extends: line(1), releases: line(1), cancelSettlements: cut}
+	c := &consumer{Consumer: opened, cancelSettlements: cut}
+	c.acks = &settler{context: ctx, run: runConcurrently}
+	c.nacks = &settler{context: ctx, run: c.runNacks}
+	c.extends = &settler{context: ctx, run: runConcurrently, distinct: true}
+	c.releases = &settler{context: ctx, run: runConcurrently, distinct: true}
+	return c
 }
 
 // close waits up to settleTimeout for running settlements. Messages that the client was processing are then nacked if it
@@ -194,7 +196,7 @@ func (h *consumeHandler) receive(ctx context.Context, s *session, kind string, d
 			return invalidFieldError("delay", "goes with a release only")
 		}
 		c.inProgress.finish(f.Receipts)
-		return c.acks.add(ctx, s, settlement{f.ID, len(f.Receipts), func(ctx context.Context) (api.SettleResult, error) {
+		return c.acks.add(ctx, s, settlement{frameID: f.ID, receipts: f.Receipts, do: func(ctx context.Context) (api.SettleResult, error) {
 			result, err := c.Ack(ctx, f.Receipts)
 			return wire.Settled(result), err
 		}})
@@ -204,7 +206,7 @@ func (h *consumeHandler) receive(ctx context.Context, s *session, kind string, d
 			return err
 		}
 		c.inProgress.finish(f.Receipts)
-		return c.releases.add(ctx, s, settlement{f.ID, len(f.Receipts), func(ctx context.Context) (api.SettleResult, error) {
+		return c.releases.add(ctx, s, settlement{frameID: f.ID, receipts: f.Receipts, do: func(ctx context.Context) (api.SettleResult, error) {
 			result, err := c.Snooze(ctx, f.Receipts, time.Duration(f.Delay))
 			return wire.Settled(result), err
 		}})
@@ -241,10 +243,7 @@ func (c *consumer) nack(ctx context.Context, s *session, data []byte) error {
 		Stack:         f.Stack,
 	}
 	c.inProgress.finish(f.Receipts)
-	return c.nacks.add(ctx, s, settlement{f.ID, len(f.Receipts), func(ctx context.Context) (api.SettleResult, error) {
-		result, err := c.Nack(ctx, request)
-		return wire.Settled(result), err
-	}})
+	return c.nacks.add(ctx, s, settlement{frameID: f.ID, receipts: f.Receipts, nack: &request})
 }
 
 func (c *consumer) extend(ctx context.Context, s *session, data []byte) error {
@@ -252,7 +251,7 @@ func (c *consumer) extend(ctx context.Context, s *session, data []byte) error {
 	if err := decode(data, &f); err != nil {
 		return err
 	}
-	return c.extends.add(ctx, s, settlement{f.ID, len(f.Receipts), func(ctx context.Context) (api.SettleResult, error) {
+	return c.extends.add(ctx, s, settlement{frameID: f.ID, receipts: f.Receipts, do: func(ctx context.Context) (api.SettleResult, error) {
 		lease, err := wire.Lease(f.Lease)
 		if err != nil {
 			return api.SettleResult{}, err

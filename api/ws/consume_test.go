@@ -53,6 +53,44 @@ func TestConsume(t *testing.T) {
 	require.Empty(t, f.states())
 }
 
+// Frames of one type that arrive while an earlier one waits for the database share a commit. Of two that repeat a receipt, the
+// later one runs later.
+func TestPipelinedSettlementsShareCommits(t *testing.T) {
+	t.Parallel()
+	f := newFarm(t, dbtest.New(t), ws.Config{})
+	f.declare("q", commands.Standard, commands.PolicyPatch{Lease: new(time.Hour)})
+	const frames = 30
+	for _, c := range []struct{ frame, fields, event string }{
+		{"nack", `"delay":"1h","reason":"%d"`, "message.retried"},
+		{"release", `"delay":"1h%ds"`, "message.released"},
+		{"extend", `"lease":"2h%ds"`, "message.extended"},
+	} {
+		f.publish("q", numbered(frames)...)
+		p := f.consume("/q?prefetch=100")
+		got := p.take(frames)
+		locking, err := f.pool.Begin(t.Context())
+		require.NoError(t, err)
+		_, err = locking.Exec(t.Context(), `select from leat.queue_runs for update`)
+		require.NoError(t, err)
+		for i, d := range append(got, got[frames-1]) {
+			p.send(fmt.Sprintf(`{"type":%q,"id":%d,"receipts":[%q],`+c.fields+`}`, c.frame, i, d.Receipt, i))
+		}
+		p.send(`{"type":"ack","id":99,"receipts":["malformed"]}`)
+		p.expect(api.FrameError) // so the broker has read all frames
+		require.NoError(t, locking.Rollback(t.Context()))
+		for i := range frames + 1 {
+			response := p.expect(api.FrameSettled)
+			require.EqualValues(t, i, *response.ID)
+			require.Equal(t, i < frames || c.frame == "extend", response.Settled == 1, "%s %d", c.frame, i)
+		}
+		var commits int
+		require.NoError(t, f.pool.QueryRow(t.Context(), `select count(distinct xmin::text) from leat.events where kind::text = $1`, c.event).Scan(&commits))
+		require.Less(t, commits, frames/2, c.frame)
+		require.NoError(t, p.conn.CloseNow())
+		require.Eventually(t, func() bool { return f.closed.CompareAndSwap(1, 0) }, timeout, time.Millisecond)
+	}
+}
+
 // With prefetch 1, a consumer has at most one message. Pipelined frames get their responses in order.
 func TestPrefetchOverWebSocket(t *testing.T) {
 	t.Parallel()

@@ -6,20 +6,25 @@ import (
 	"sync"
 
 	"leat/api"
+	"leat/api/internal/wire"
+	"leat/commands"
 	"leat/eventstore"
 )
 
 // settlement is a settlement that a frame requests.
 type settlement struct {
-	frameID      int64
-	receiptCount int
-	do           func(ctx context.Context) (api.SettleResult, error)
+	frameID  int64
+	receipts []string
+	do       func(ctx context.Context) (api.SettleResult, error) // for runConcurrently
+	nack     *commands.NackRequest                               // for runNacks
 }
 
-// settler runs the settlements of one frame type, and responds to them in order.
+// settler runs the settlements of one frame type, and responds to them in order. Those that arrive during a batch form the next.
 type settler struct {
-	context     context.Context //nolint:containedctx // for the settlements, which may continue for a moment after the session
-	concurrency int             // number of settlements that run at the same time
+	context context.Context //nolint:containedctx // for the settlements, which may continue for a moment after the session
+	run     func(context.Context, []settlement) []settleOutcome
+	// distinct ends a batch before a frame that repeats a receipt, because their order decides the outcome.
+	distinct bool
 
 	mu              sync.Mutex
 	pending         []settlement
@@ -29,8 +34,11 @@ type settler struct {
 	workerDone      sync.WaitGroup // waits for the worker goroutine
 }
 
-// maxPendingReceipts limits the total number of receipts in queued settlements.
-const maxPendingReceipts = 20_000
+const (
+	// maxPendingReceipts limits the total number of receipts in queued settlements.
+	maxPendingReceipts = 20_000
+	maxFramesPerBatch  = 64
+)
 
 // add queues a settlement. It never blocks, because the goroutine that reads frames must also read pongs.
 func (q *settler) add(ctx context.Context, s *session, one settlement) error {
@@ -39,11 +47,11 @@ func (q *settler) add(ctx context.Context, s *session, one settlement) error {
 	if q.closed {
 		return context.Cause(ctx)
 	}
-	if q.pendingReceipts+one.receiptCount+len(q.pending) > maxPendingReceipts {
+	if q.pendingReceipts+len(one.receipts)+len(q.pending) > maxPendingReceipts {
 		return eventstore.NewError(eventstore.Busy, "%d settlements wait for the database.", len(q.pending))
 	}
 	q.pending = append(q.pending, one)
-	q.pendingReceipts += one.receiptCount
+	q.pendingReceipts += len(one.receipts)
 	if !q.workerRunning {
 		q.workerRunning = true
 		q.workerDone.Go(func() { q.settleLoop(ctx, s) })
@@ -62,7 +70,10 @@ func (q *settler) closeAndWait() {
 func (q *settler) takePending() []settlement {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	n := min(len(q.pending), q.concurrency)
+	n := min(len(q.pending), maxFramesPerBatch)
+	if q.distinct && n > 1 {
+		n = distinctPrefix(q.pending[:n])
+	}
 	if n == 0 {
 		q.workerRunning = false
 		q.pending = nil
@@ -71,9 +82,23 @@ func (q *settler) takePending() []settlement {
 	batch := q.pending[:n:n]
 	q.pending = q.pending[n:]
 	for _, one := range batch {
-		q.pendingReceipts -= one.receiptCount
+		q.pendingReceipts -= len(one.receipts)
 	}
 	return batch
+}
+
+// distinctPrefix returns the number of settlements before the first that has a receipt of an earlier one.
+func distinctPrefix(list []settlement) int {
+	first := map[string]int{}
+	for i, one := range list {
+		for _, receipt := range one.receipts {
+			if at, seen := first[receipt]; seen && at < i {
+				return i
+			}
+			first[receipt] = i
+		}
+	}
+	return len(list)
 }
 
 // settleOutcome is the result of a settlement.
@@ -82,17 +107,35 @@ type settleOutcome struct {
 	err    error
 }
 
-// settleLoop settles until no settlement waits. It runs the waiting settlements at the same time,
-// so that the broker can combine them in one transaction.
+// runConcurrently runs settlements at the same time, so that the broker can combine them in one transaction.
+func runConcurrently(ctx context.Context, batch []settlement) []settleOutcome {
+	outcomes := make([]settleOutcome, len(batch))
+	var all sync.WaitGroup
+	for i, one := range batch[1:] {
+		all.Go(func() { outcomes[i+1].result, outcomes[i+1].err = one.do(ctx) })
+	}
+	outcomes[0].result, outcomes[0].err = batch[0].do(ctx)
+	all.Wait()
+	return outcomes
+}
+
+// runNacks runs nacks in one transaction. They keep their order, which is that of their dead letters.
+func (c *consumer) runNacks(ctx context.Context, batch []settlement) []settleOutcome {
+	requests, outcomes := make([]commands.NackRequest, len(batch)), make([]settleOutcome, len(batch))
+	for i, one := range batch {
+		requests[i] = *one.nack
+	}
+	results, errs := c.NackAll(ctx, requests)
+	for i := range outcomes {
+		outcomes[i] = settleOutcome{wire.Settled(results[i]), errs[i]}
+	}
+	return outcomes
+}
+
+// settleLoop settles until no settlement waits.
 func (q *settler) settleLoop(ctx context.Context, s *session) {
 	for batch := q.takePending(); batch != nil; batch = q.takePending() {
-		outcomes := make([]settleOutcome, len(batch))
-		var all sync.WaitGroup
-		for i, one := range batch[1:] {
-			all.Go(func() { outcomes[i+1].result, outcomes[i+1].err = one.do(q.context) })
-		}
-		outcomes[0].result, outcomes[0].err = batch[0].do(q.context)
-		all.Wait()
+		outcomes := q.run(q.context, batch)
 		for i := range batch {
 			if err := sendSettleOutcome(ctx, s, batch[i].frameID, &outcomes[i]); err != nil {
 				s.end(err) // end the session, but still execute the queued settlements
