@@ -12,8 +12,10 @@ import (
 const (
 	// maxReceiptsPerFrame is the maximum number of receipts per frame.
 	maxReceiptsPerFrame = 500
-	// maxUnconfirmedSettlements is the maximum number of settlements that await a response.
-	maxUnconfirmedSettlements = 8
+	// maxUnconfirmedSettlements is the maximum number of settlements that await a response. Each nack is a frame of its own.
+	maxUnconfirmedSettlements = 64
+	// maxUnconfirmedAcks is how many of them may be acks. Further acks gather for one frame.
+	maxUnconfirmedAcks = 8
 	// settleRetryDelay is the delay before retrying a settlement that failed on the server.
 	settleRetryDelay = 250 * time.Millisecond
 )
@@ -125,7 +127,7 @@ func (c *settlementWriter) nextFrame() any {
 	if frame := c.flowControlFrame(); frame != nil {
 		return frame
 	}
-	if len(c.unconfirmed) >= maxUnconfirmedSettlements || len(c.consumer.unsentSettlements) == 0 || time.Now().Before(c.retryAt) {
+	if !c.canSend() || time.Now().Before(c.retryAt) {
 		return nil
 	}
 	s := c.takeSettlementBatch()
@@ -147,6 +149,20 @@ func (c *settlementWriter) nextFrame() any {
 	default:
 		return api.SettleFrame{Type: api.FrameAck, ID: c.lastFrameID, Receipts: s.receipts()}
 	}
+}
+
+// canSend reports whether the first settlement of the outbox may be sent. The caller holds mu.
+func (c *settlementWriter) canSend() bool {
+	if len(c.consumer.unsentSettlements) == 0 || len(c.unconfirmed) >= maxUnconfirmedSettlements {
+		return false
+	}
+	acks := 0
+	for _, s := range c.unconfirmed {
+		if s.isAck() {
+			acks++
+		}
+	}
+	return acks < maxUnconfirmedAcks || !c.consumer.unsentSettlements[0].isAck()
 }
 
 // takeSettlementBatch takes the first settlement from the outbox, together with later ones of the same kind, until the frame is
@@ -196,7 +212,7 @@ func (c *settlementWriter) extendLeases() bool {
 func (c *settlementWriter) untilNextRetry() time.Duration {
 	c.consumer.mu.Lock()
 	defer c.consumer.mu.Unlock()
-	if len(c.consumer.unsentSettlements) == 0 || len(c.unconfirmed) >= maxUnconfirmedSettlements {
+	if !c.canSend() {
 		return idleTimerDuration
 	}
 	return max(time.Until(c.retryAt), time.Millisecond)

@@ -25,6 +25,8 @@ ACK = {"type": "ack"}
 RELEASE = {"type": "release"}
 MOST_RECEIPTS = 500
 """in a frame"""
+MOST_FRAMES = 64
+"""settlements that wait for their responses"""
 STALL = 0.1
 """how long all handlers have to be busy before deliveries pause, in seconds. Faster ones benefit from prefetching"""
 
@@ -52,8 +54,12 @@ class Consumer(Reader):
         self.failed_keys: set[str] = set()
         """FIFO keys that failed in the latest delivery, more of which may come in later frames"""
         self.frames = 0
-        self.sent: list[str] = []
-        """receipts of the settlement that waits for its response"""
+        self.sent: dict[int, tuple[Mapping[str, Any], list[str]]] = {}
+        """by frame id: the settlements that wait for their responses, with their receipts"""
+        self.acking = False
+        """whether one of them is an ack. Further acks gather for the next frame meanwhile"""
+        self.sendable = asyncio.Event()
+        """set when another settlement may be ready to be sent"""
         self.extensions: dict[int, tuple[list[Item], float]] = {}
         """by frame id: the messages of an extension without a response yet, and the end of their new leases"""
         self.urgent: list[str] = []
@@ -82,7 +88,7 @@ class Consumer(Reader):
         self.working, self.finished = frame.get("working", False), []
         self.flow, self.paused, self.returning = frame.get("flow", False), None, False
         self.snooze, self.stacks = frame.get("snooze", False), frame.get("stacks", False)
-        self.sent, self.extensions, self.urgent = [], {}, []
+        self.sent, self.acking, self.extensions, self.urgent = {}, False, {}, []
         self.extend_at = self.loop.time() + self.extend_every
         if self.expiry:
             self.expiry.cancel()
@@ -107,7 +113,7 @@ class Consumer(Reader):
                 if self.loop.time() >= self.extend_at:
                     self.extend_at = self.loop.time() + self.extend_every
                     self._return_waiting()
-                    sent = set(self.sent)
+                    sent = self._sent_receipts()
                     receipts = [r for r in self.held if r not in sent and self.settlements.get(r) is not RELEASE]
                 await self._extend(socket, receipts)
 
@@ -142,7 +148,7 @@ class Consumer(Reader):
     def _release(self, items: list[Item]) -> None:
         """Releases messages that no handler has started, along with the later messages of their FIFO keys."""
         for item in items:
-            self.settlements[item.message.fields["receipt"]] = RELEASE
+            self._settle(item.message.fields["receipt"], RELEASE)
             if self.fifo and delivery_of(item) == self.delivery:
                 self.failed_keys.add(item.message.key)
             self.changed.set()
@@ -176,8 +182,8 @@ class Consumer(Reader):
                 self.start()
             case "settled" | "error" if frame.get("id") in self.extensions:
                 self._extended(frame)
-            case "settled" | "error" if "id" in frame:
-                self.respond(frame["id"], frame)
+            case "settled" | "error" if frame.get("id") in self.sent:
+                self._settled(frame)
 
     def _accept(self, frame: DeliveriesFrame) -> None:
         for fields in frame["deliveries"]:
@@ -253,16 +259,16 @@ class Consumer(Reader):
         if item.message.log not in ("", self.log):
             return  # in the present log, its receipt may name another message
         if raised is None or isinstance(error, Stop):
-            self.settlements[receipt] = ACK  # ack even after a lost lease: the broker decides if it is too late
+            self._settle(receipt, ACK)  # ack even after a lost lease: the broker decides if it is too late
             return
         if self.held.get(receipt) is not item:
             return  # another consumer may have the message
         if item.cancelled and not isinstance(error, Snooze):
-            self.settlements[receipt] = RELEASE
+            self._settle(receipt, RELEASE)
         else:
             if not isinstance(error, Nack):
                 log.warning("%s: message %d was not handled", self.name(), item.message.id, exc_info=raised)
-            self.settlements[receipt] = self._accepted(settlement(raised))
+            self._settle(receipt, self._accepted(settlement(raised)))
         if self.fifo:  # later messages of the routing key must not overtake this one's redelivery
             if delivery_of(item) == self.delivery:
                 self.failed_keys.add(item.message.key)
@@ -287,33 +293,70 @@ class Consumer(Reader):
             await self._tell_working(spared)
             await self._extend(socket, spared)
             self.spared = []
-        elif self.settlements:
-            how = next(iter(self.settlements.values()))
-            await self._settle(socket, how, [receipt for receipt, other in self.settlements.items() if other == how])
+        elif frames := self._take_frames():
+            for frame in frames:
+                await socket.send(frame)
+        elif self.sent:
+            await self.sendable.wait()
         else:
             return False
         return True
 
-    async def _settle(self, socket: Socket, how: Mapping[str, Any], receipts: list[str]) -> None:
-        self.sent = receipts = receipts[:MOST_RECEIPTS]
-        response = await self._ask(socket, {**how, "receipts": receipts})
-        self.sent = []
+    def _settle(self, receipt: str, how: Mapping[str, Any]) -> None:
+        self.settlements[receipt] = how
+        if how is not ACK or not self.acking:
+            self.sendable.set()
+
+    def _sent_receipts(self) -> set[str]:
+        return {receipt for _, receipts in self.sent.values() for receipt in receipts}
+
+    def _take_frames(self) -> list[Mapping[str, Any]]:
+        """Returns the frames that may be sent now. They do not wait for each other, so that they can share a commit."""
+        self.sendable.clear()
+        sent, acked_keys = self._sent_receipts(), set()
+        groups: dict[object, tuple[Mapping[str, Any], list[str]]] = {}
+        for receipt, how in self.settlements.items():
+            if self.fifo and (item := self.held.get(receipt)):
+                if how is ACK:
+                    acked_keys.add(item.lane)
+                elif how["type"] == "nack" and item.lane in acked_keys:
+                    continue  # if the nack overtook the ack, that would reset the failures that the key's circuit counts
+            if receipt not in sent and not (how is ACK and self.acking):
+                groups.setdefault(None if how is ACK else tuple(how.items()), (how, []))[1].append(receipt)
+        frames: list[Mapping[str, Any]] = []
+        for how, receipts in list(groups.values())[: MOST_FRAMES - len(self.sent)]:
+            self.frames += 1
+            self.sent[self.frames] = how, receipts[:MOST_RECEIPTS]
+            self.acking = self.acking or how is ACK
+            frames.append({**how, "receipts": receipts[:MOST_RECEIPTS], "id": self.frames})
+        return frames
+
+    def _settled(self, response: Any) -> None:
+        how, receipts = self.sent[response["id"]]
         if response["type"] == "error":
             error = refusal(response["problem"])
             if error.retryable or error.uncertain:
-                await asyncio.sleep(0.25)
+                self.loop.call_later(0.25, self._forget_frame, response["id"])
                 return
             if how.get("action", "retry") != "retry" or "delay" in how:  # resend an invalid Nack as a plain one
                 invalid = failure(f"{how.get('reason', 'snoozed')} ({error})", "Nack")
                 self.settlements.update(dict.fromkeys(receipts, invalid))
+                self._forget_frame(response["id"])
                 return
             log.warning("%s: not settled, so the messages come again: %s", self.name(), error)
         else:
             for failed in response["failed"]:
                 log.warning("%s: handled, but not settled, so it comes again: %s", self.name(), failed["detail"])
         for receipt in receipts:
-            self.settlements.pop(receipt)
+            self.settlements.pop(receipt, None)
             self.held.pop(receipt, None)
+        self._forget_frame(response["id"])
+
+    def _forget_frame(self, frame_id: int) -> None:
+        """Ends the wait for a response. The settlements that the frame has left unconfirmed are sent again."""
+        if (sent := self.sent.pop(frame_id, None)) and sent[0] is ACK:
+            self.acking = False
+        self.sendable.set()
 
     async def _extend(self, socket: Socket, receipts: list[str]) -> None:
         """Asks for new leases, and does not wait for the responses."""
@@ -323,10 +366,6 @@ class Consumer(Reader):
             self.frames += 1
             self.extensions[self.frames] = items, time.time() + 3 * self.extend_every
             await socket.send({"type": "extend", "id": self.frames, "receipts": part})
-
-    async def _ask(self, socket: Socket, frame: Mapping[str, Any]) -> Any:
-        self.frames += 1
-        return await self.ask(socket, self.frames, {**frame, "id": self.frames})
 
     def _is_settled(self, failed: Any) -> bool:
         """Returns whether an extension came after a settlement. A handler may ack its own message, in a transaction."""

@@ -251,6 +251,20 @@ def nothing_overtakes_a_failure_of_its_key(s: Stage) -> None:
     assert len(s.dead_letters()) == 1 and worker.said("begin", "id") == [first, first, *others]
 
 
+def a_slow_nack_holds_up_no_other_settlement(s: Stage) -> None:
+    s.declare(maxDeliveries=1, lease="5m")
+    [failing] = s.publish("throw", until=str(s.gate))
+    worker = s.start("consume")
+    worker.says(1, "begin", "id")
+    with psycopg.connect(s.database) as locking:
+        locking.execute("select from leat.queue_runs where first_id = %s for update", [failing])
+        s.gate.touch()
+        [good] = s.publish("")
+        assert worker.says(1, "end", "id") == [good]
+        eventually(lambda: s.call("GET", "channels/{name}")["counts"]["inFlight"] == 1)
+    assert [letter["messageId"] for letter in s.dead_letters()] == [failing]
+
+
 def a_stopping_worker_keeps_its_key(s: Stage) -> None:
     s.declare(mode="fifo", lease="5s")
     [first] = s.publish("", key="a", until=str(s.gate))
@@ -605,6 +619,7 @@ SCENARIOS = [
     a_crash_counts_only_for_its_message,
     a_crash_spares_concurrent_and_fast_handlers,
     nothing_overtakes_a_failure_of_its_key,
+    a_slow_nack_holds_up_no_other_settlement,
     a_stopping_worker_keeps_its_key,
     prefetched_messages_leave_a_hung_worker,
     a_snooze_uses_no_attempt,

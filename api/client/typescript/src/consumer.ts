@@ -15,7 +15,7 @@ import {
 } from './failure.js'
 import { deliveryOf, type Held } from './held.js'
 import { opened, type Received, unopened } from './payload.js'
-import { Reader } from './reader.js'
+import { Reader, retryDelayMs } from './reader.js'
 import type { Transport } from './transport.js'
 import { turn } from './turns.js'
 import type { Schemas } from './types.js'
@@ -60,7 +60,7 @@ export function atLeastOne(name: string, value: number): void {
 const grace = 10_000
 const stallAfter = 100 // ms for which all handlers must be busy before deliveries, and so prefetching, pause
 const mostReceipts = 500 // maximum receipts per frame
-const settling = 1 // frame id of settlements; extensions use higher ids
+const mostFrames = 64 // maximum settlements that await their responses
 
 type Frame = Schemas['DeliveriesFrame'] | Schemas['SettledFrame'] | Schemas['RevokedFrame']
 
@@ -72,7 +72,13 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
   private readonly settlements = new Map<string, Settlement>()
   /** By id: the messages of an extension without a response yet, and the end of their new leases. */
   private readonly extensions = new Map<number, { held: Held<T>[]; until: number }>()
-  private lastId = settling
+  /** By id: the settlements that await their responses. */
+  private readonly sent = new Map<number, { how: Settlement; receipts: string[] }>()
+  /** Whether one of them is an ack. Further acks gather for the next frame meanwhile. */
+  private acking = false
+  /** Whether another settlement may be ready to be sent. */
+  private sendable = false
+  private lastId = 0
   /** Whether the broker accepts a delay in a release, and a stack in a nack. */
   private accepts = { snooze: false, stacks: false }
   private readonly decode?: Decode
@@ -163,7 +169,9 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
     this.returning = false
     this.accepts = { snooze: frame.snooze ?? false, stacks: frame.stacks ?? false }
     this.extensions.clear()
-    this.reported = []
+    this.sent.clear()
+    this.acking = false
+    this.sendable = true
     this.lease = milliseconds(frame.lease)
     this.extending = setInterval(() => this.extend(), this.lease / 3) // a third of the lease leaves time for two retries
     clearTimeout(this.expiry)
@@ -221,14 +229,14 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
         this.delivered(frame)
         break
       case 'settled':
-        frame.id === settling ? this.settled(frame) : this.extended(frame)
+        this.sent.has(frame.id) ? this.settled(frame) : this.extended(frame)
         break
       case 'revoked':
         this.revoke(frame.receipts)
         this.start()
         break
       case 'error':
-        frame.id === settling ? this.refused(refusal(frame.problem)) : this.extensions.delete(frame.id ?? 0)
+        this.refused(frame.id ?? 0, refusal(frame.problem))
     }
   }
 
@@ -264,6 +272,7 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
   /** Releases a message that no handler has started. */
   private release(held: Held<T>): void {
     this.settlements.set(held.message.receipt, release)
+    this.sendable = true
     this.blockKey(held)
   }
 
@@ -458,6 +467,7 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
       }
     }
     this.settlements.set(receipt, how)
+    this.sendable ||= how !== ack || !this.acking
   }
 
   protected override report() {
@@ -467,50 +477,88 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
       this.paused = paused
       return { frame: { type: 'flow', paused }, responded: false }
     }
-    const [how] = this.settlements.values()
-    if (!how) {
+    const next = this.sendable && this.sent.size < mostFrames ? this.nextSettlement() : undefined
+    if (!next) {
+      this.sendable = false
       return
     }
-    const receipts = [...this.settlements].flatMap(([receipt, other]) => (other === how ? receipt : [])).slice(0, mostReceipts)
-    this.reported = receipts
-    return { frame: { ...accepted(how, this.accepts), id: settling, receipts }, responded: true }
+    this.sent.set(++this.lastId, next)
+    this.acking ||= next.how === ack
+    // Settlements do not wait for each other, so that they can share a commit.
+    return { frame: { ...accepted(next.how, this.accepts), id: this.lastId, receipts: next.receipts }, responded: false }
   }
 
-  private reported: string[] = []
+  protected override unconfirmed(): boolean {
+    return this.sent.size > 0
+  }
 
-  private settled({ failed }: Schemas['SettledFrame']): void {
+  private sentReceipts(): Set<string> {
+    return new Set([...this.sent.values()].flatMap(({ receipts }) => receipts))
+  }
+
+  /** Returns the first settlement that may be sent now, with all receipts that share it. */
+  private nextSettlement(): { how: Settlement; receipts: string[] } | undefined {
+    const sent = this.sentReceipts()
+    const ackedKeys = new Set<string>()
+    let next: { how: Settlement; receipts: string[] } | undefined
+    for (const [receipt, how] of this.settlements) {
+      const key = this.fifo ? this.held.get(receipt)?.message.key : undefined
+      if (key !== undefined && how === ack) {
+        ackedKeys.add(key)
+      }
+      // If a nack overtook an ack, that would reset the failures that the key's circuit counts.
+      const waits = how === ack ? this.acking : how.type === 'nack' && key !== undefined && ackedKeys.has(key)
+      if (!waits && !sent.has(receipt)) {
+        next ??= { how, receipts: [] }
+        if (how === next.how && next.receipts.push(receipt) === mostReceipts) {
+          break
+        }
+      }
+    }
+    return next
+  }
+
+  private settled({ id, failed }: Schemas['SettledFrame']): void {
     for (const { receipt, detail } of failed) {
       this.client.warn(`${this.name}: the message of ${receipt} was handled, but it comes again: ${detail}`)
     }
-    this.forget()
+    this.forget(id)
   }
 
-  private refused(error: LeatError): void {
-    if (error.retryable || error.uncertain) {
-      this.responded(error)
-      return
-    }
-    const how = this.settlements.get(this.reported[0] ?? '')
-    if (how?.action || how?.delay) {
+  private refused(id: number, error: LeatError): void {
+    const { how, receipts = [] } = this.sent.get(id) ?? {}
+    if (!how) {
+      this.extensions.delete(id)
+    } else if (error.retryable || error.uncertain) {
+      setTimeout(() => this.endFrame(id), retryDelayMs)
+    } else if (how.action || how.delay) {
       // The broker rejected the action or delay that the handler asked for. Send a plain nack, so that the failure
       // still counts.
       const failure: Settlement = { type: 'nack', reason: `${how.reason ?? 'snoozed'} (${error.message})`, errorClass: 'Nack' }
-      for (const receipt of this.reported) {
+      for (const receipt of receipts) {
         this.settlements.set(receipt, failure)
       }
-      this.responded()
-      return
+      this.endFrame(id)
+    } else {
+      this.client.warn(`${this.name}: messages were handled, but they come again: ${error.message}`)
+      this.forget(id)
     }
-    this.client.warn(`${this.name}: messages were handled, but they come again: ${error.message}`)
-    this.forget()
   }
 
-  private forget(): void {
-    for (const receipt of this.reported) {
+  private forget(id: number): void {
+    for (const receipt of this.sent.get(id)?.receipts ?? []) {
       this.settlements.delete(receipt)
       this.held.delete(receipt)
     }
-    this.responded()
+    this.endFrame(id)
+  }
+
+  /** Ends the wait for a response. The settlements that the frame has left unconfirmed are sent again. */
+  private endFrame(id: number): void {
+    this.acking &&= this.sent.get(id)?.how !== ack
+    this.sent.delete(id)
+    this.sendable = true
+    this.tell()
   }
 
   private extend(): void {
@@ -522,7 +570,7 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
       this.tell()
     }
     // Messages whose settlements are still queued need their leases extended too.
-    const sent = new Set(this.reported)
+    const sent = this.sentReceipts()
     const needed = (receipt: string) => !sent.has(receipt) && this.settlements.get(receipt) !== release
     this.renew([...this.held.values()].filter(({ message }) => needed(message.receipt)))
   }

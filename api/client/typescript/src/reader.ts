@@ -7,7 +7,7 @@ import type { Schemas } from './types.js'
 const handshakeWithin = 10_000
 const silence = 45_000 // read timeout in ms; the broker sends a heartbeat every 15 s
 const closeTimeout = 5_000
-const retryDelayMs = 250 // before a failed settlement or commit is retried
+export const retryDelayMs = 250 // before a failed settlement or commit is retried
 
 type ErrorFrame = Schemas['ErrorFrame']
 
@@ -49,8 +49,13 @@ export abstract class Reader<First extends { type: string }, Frame extends { typ
   protected abstract hear(frame: Frame | ErrorFrame): void
   /** Handles the loss of a connection. */
   protected abstract lose(error: LeatError): void
-  /** Returns the next frame that reports what was handled, and whether the broker responds to it. */
+  /** Returns the next frame that reports what was handled, and whether later ones wait for its response. */
   protected abstract report(): { frame: object; responded: boolean } | undefined
+
+  /** Returns whether reports that did not hold up the others still await their responses. */
+  protected unconfirmed(): boolean {
+    return false
+  }
 
   /** Handles a connection to another log than before, in which earlier receipts mean something else. */
   protected changeLog(): void {}
@@ -116,7 +121,7 @@ export abstract class Reader<First extends { type: string }, Frame extends { typ
       this.asked = next.responded
       this.send(next.frame)
     }
-    if (this.ending && !this.asked) {
+    if (this.ending && !this.asked && !(this.send && this.unconfirmed())) {
       this.closed.abort()
     }
   }
