@@ -16,12 +16,14 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 )
 
-// cost is the database work of an operation, in blocks, locks, round trips and plans. Unlike time, it does not depend on the machine.
+// cost is the database work of an operation, in blocks, locks, round trips, commits and plans. Unlike time, it does not depend on
+// the machine.
 type cost struct {
-	locks  int          // peak number of table and advisory locks in one transaction
-	blocks map[read]int // blocks read, by statement and relation
-	trips  []string     // the statements of each round trip
-	plans  []string     // where PostgreSQL has planned a query
+	locks   int          // peak number of table and advisory locks in one transaction
+	blocks  map[read]int // blocks read, by statement and relation
+	trips   []string     // the statements of each round trip
+	commits int          // the commits that wait for the disk
+	plans   []string     // where PostgreSQL has planned a query
 }
 
 // read is the access of a statement to a table or index.
@@ -36,6 +38,7 @@ func (c cost) total() (blocks int) {
 
 func (c *cost) add(more cost) {
 	c.trips, c.plans = append(c.trips, more.trips...), append(c.plans, more.plans...)
+	c.commits += more.commits
 	if c.locks = max(c.locks, more.locks); c.blocks == nil {
 		c.blocks = map[read]int{}
 	}
@@ -242,6 +245,9 @@ func (m *meter) before(ctx context.Context, conn *pgx.Conn, batch []*pgx.QueuedQ
 	if rehearse || ending.MatchString(batch[0].SQL) {
 		s.count(p) // count the reads that bypassed the tracer
 	}
+	if batch[0].SQL == "commit" {
+		s.countCommit(p)
+	}
 	if rehearse {
 		s.cost.add(cost{locks: p.rehearse(named)})
 		s.counted = nil
@@ -280,7 +286,9 @@ func (m *meter) after(ctx context.Context, conn *pgx.Conn) {
 	}
 	p := newProbe(ctx, conn)
 	if conn.PgConn().TxStatus() == 'T' {
-		s.count(p)
+		if s.count(p); s.wrapped {
+			s.countCommit(p)
+		}
 	}
 	if s.wrapped && conn.PgConn().TxStatus() != 'I' {
 		p.exec("commit") // after an error, this rolls back
@@ -326,6 +334,17 @@ func (s *session) count(p *probe) {
 	}
 	s.counted = blocks
 	s.cost.add(c)
+}
+
+// countCommit counts the commit of the open transaction, if that has written something and will wait for the disk.
+func (s *session) countCommit(p *probe) {
+	var durable bool
+	if p.err == nil {
+		p.err = p.conn.QueryRow(p.ctx, `select pg_current_xact_id_if_assigned() is not null and current_setting('synchronous_commit') <> 'off'`).Scan(&durable)
+	}
+	if durable {
+		s.cost.commits++
+	}
 }
 
 func (m *meter) note(s *session) {

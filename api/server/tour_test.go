@@ -265,12 +265,13 @@ func (t *tour) await(failure string, condition func() bool) {
 type tourLine struct {
 	step
 	trips      int // for an everyday operation, its number of round trips; otherwise 0
+	commits    int // for an everyday operation, its number of durable commits
 	status     int // expected HTTP status; 0: any success
 	verb, rest string
 	expected   string // text that the response must contain
 }
 
-var tourSyntax = regexp.MustCompile(`(?m)^(?:\[(.+?)\] )?(~ |\{\d\} )?(?:(\d{3}) )?(([A-Z-]+) ?(.*?))(?: ==> (.*))?$`)
+var tourSyntax = regexp.MustCompile(`(?m)^(?:\[(.+?)\] )?(~ |\{\d(?:, \d)?\} )?(?:(\d{3}) )?(([A-Z-]+) ?(.*?))(?: ==> (.*))?$`)
 
 func tourLines(t *testing.T) (lines []tourLine) {
 	t.Helper()
@@ -281,9 +282,10 @@ func tourLines(t *testing.T) (lines []tourLine) {
 		match := tourSyntax.FindStringSubmatch(text)
 		require.NotNil(t, match, text)
 		status, _ := strconv.Atoi(match[3])
-		trips, _ := strconv.Atoi(strings.Trim(match[2], "{} "))
+		var trips, commits int
+		_, _ = fmt.Sscanf(match[2], "{%d, %d}", &trips, &commits) // a missing number stays 0
 		name := fmt.Sprintf("step %d, %.110s", len(lines)+1, match[4])
-		lines = append(lines, tourLine{step{line: name, exception: match[1], timed: match[2] == "~ "}, trips, status, match[5], match[6], match[7]})
+		lines = append(lines, tourLine{step{line: name, exception: match[1], timed: match[2] == "~ "}, trips, commits, status, match[5], match[6], match[7]})
 	}
 	return lines
 }
@@ -323,18 +325,19 @@ func (t *tour) take(dimension string, before costs) costs {
 	return all
 }
 
-// checkOverhead logs the round trips and plans of a step in the first tour. An everyday operation has to take as many
-// round trips as its line says, and plan nothing, at each size of the database.
+// checkOverhead logs the round trips, commits and plans of a step in the first tour. An everyday operation has to take as many
+// round trips and commits as its line says, and plan nothing, at each size of the database.
 func (t *tour) checkOverhead(line tourLine, runs []cost) {
 	var total cost
 	for _, run := range runs {
 		total.add(run)
 	}
 	if t.round == 1 && len(total.trips) > 0 {
-		t.Logf("%3d round trips, %4d plans in %s", len(total.trips), len(total.plans), line.line)
+		t.Logf("%3d round trips, %3d commits, %4d plans in %s", len(total.trips), total.commits, len(total.plans), line.line)
 	}
 	if line.trips > 0 {
 		assert.Len(t, total.trips, line.trips, "round trips in %s", line.line)
+		assert.Equal(t, line.commits, total.commits, "commits in %s", line.line)
 		assert.Empty(t, total.plans, "plans in %s", line.line)
 	}
 }
