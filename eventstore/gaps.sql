@@ -26,32 +26,41 @@ language sql stable set search_path = '' as $$
     where o.first_offset < o.next_offset
 $$;
 
--- Trims each stream that has lost messages in a gap of the log: the stream then begins after the gap. Otherwise its
--- readers would miss the lost messages without an error. The keys of a versioned stream keep their earlier messages
--- (projections/lost_versions.sql).
+-- Trims each stream that has lost messages in a gap of the log: the stream then begins after the gap, and after its last
+-- copy of a message in the gap, which has no payload. Otherwise its readers would miss these messages without an error,
+-- or never get past them. The keys of a versioned stream keep their earlier messages (projections/lost_versions.sql).
 create function leat_core.trim_streams_at_gaps() returns void
 language plpgsql set search_path = '' set enable_seqscan = off set enable_bitmapscan = off as $$
 declare
-    gap     record;
-    stream  record;
+    lost    record;
     trimmed bigint;
 begin
-    for stream in
-        select s.channel_id, s.first_offset, e.next_offset, e.bytes
-        from leat.streams s
-        join leat.stream_ends e on e.channel_id = s.channel_id
-        for update of s
+    perform from leat.streams s order by s.channel_id for update;
+    for lost in
+        select distinct on (l.channel_id) l.*, e.next_offset as end_offset, e.bytes
+        from (
+            select s.channel_id, g.low, g.high, g.next_offset from leat.streams s, leat_core.lost_offsets(s.channel_id) g
+            union all
+            select c.channel_id, g.low, g.high, c.next_offset
+            from leat.log_gaps g, leat_core.walk($q$
+                select e.channel_id, max(e.stream_offset + o.n)
+                from leat.events e, unnest(e.origin_ids) with ordinality o (id, n)
+                where e.origin_ids is not null and e.position >= $1 and e.position < $2 and (e.stream_offset >= 0) is true and o.id <@ $3
+                group by 1
+            $q$, leat_core.parts(g.high, origin => g.high), int8range(g.low, g.high, '[]')) c (channel_id integer, next_offset bigint)
+        ) l
+        join leat.streams s on s.channel_id = l.channel_id and s.first_offset < l.next_offset
+        join leat.stream_ends e on e.channel_id = l.channel_id
+        order by l.channel_id, l.next_offset desc
     loop
-        select g.* into gap from leat_core.lost_offsets(stream.channel_id) g where g.next_offset > stream.first_offset order by g.low desc limit 1;
-        continue when not found;
         update leat.streams s
-        set first_offset = gap.next_offset,
-            first_bytes = stream.bytes - coalesce((
-                select sum(m.bytes) from leat_core.stream_sizes(s.channel_id, gap.next_offset, (stream.next_offset - gap.next_offset)::integer) m), 0)
-        where s.channel_id = stream.channel_id
+        set first_offset = lost.next_offset,
+            first_bytes = lost.bytes - coalesce((
+                select sum(m.bytes) from leat_core.stream_sizes(s.channel_id, lost.next_offset, (lost.end_offset - lost.next_offset)::integer) m), 0)
+        where s.channel_id = lost.channel_id
         returning s.first_bytes into trimmed;
-        perform leat_core.append('stream.trimmed', stream.channel_id, 'leat', null,
-            jsonb_build_object('firstOffset', gap.next_offset, 'bytes', trimmed, 'goneFrom', gap.low, 'goneTo', gap.high));
+        perform leat_core.append('stream.trimmed', lost.channel_id, 'leat', null,
+            jsonb_build_object('firstOffset', lost.next_offset, 'bytes', trimmed, 'goneFrom', lost.low, 'goneTo', lost.high));
     end loop;
 end
 $$;
