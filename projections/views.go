@@ -280,21 +280,6 @@ func (v *Views) Checkpoint(ctx context.Context) (*eventstore.Position, error) {
 	return position, nil
 }
 
-const logGapsSQL = `-- projections.logGaps
-select coalesce(string_agg(format('%s to %s', g.low, g.high), ', '), '')
-from leat_core.gaps() g
-where g.restored is null`
-
-// reportLogGaps logs an error if the log has lost events, from which views cannot be rebuilt.
-func (v *Views) reportLogGaps(ctx context.Context) error {
-	var gaps string
-	err := v.pool.QueryRow(ctx, logGapsSQL).Scan(&gaps)
-	if err == nil && gaps != "" {
-		v.logger.Error("partitions of the log were dropped by hand: their messages are lost, unless a checkpoint has them", "positions", gaps)
-	}
-	return err
-}
-
 // The condition of the task that calls Keep.
 var _ = supervise.DeclareWork("views", `not exists (select from leat.views_alive)`)
 
@@ -312,7 +297,7 @@ func (v *Views) Keep(ctx context.Context) error {
 		return err
 	}
 	v.logger.Info("queue views rebuilt", "messages", messages, "took", time.Since(began).Round(time.Millisecond))
-	return v.reportLogGaps(ctx)
+	return nil
 }
 
 const (
