@@ -73,7 +73,7 @@ func (s *server) getProof(c *call) error {
 	if err != nil {
 		return err
 	}
-	proof.Truncated = proof.Truncated || family.Truncated
+	proof.Truncated = proof.Truncated || family.Truncated || len(family.Missing) > 0
 	return c.respond(http.StatusOK, proof)
 }
 
