@@ -12,8 +12,7 @@ select jsonb_agg(jsonb_build_array(g.low, g.high) order by g.low) from leat.log_
 const trimGapsSQL = `-- eventstore.trimGaps
 select leat_core.trim_gaps($1)`
 
-// TrimGaps looks for new gaps in the log, and logs an error. Streams that have lost messages then begin after the gap,
-// and their keys report the lost versions.
+// TrimGaps looks for new gaps in the log, and logs an error. Streams that have lost messages then begin after the gap.
 func (s *Store) TrimGaps(ctx context.Context) error {
 	var gaps string
 	seen := cmp.Or(s.lastSeenLogGaps.Load(), new(string))

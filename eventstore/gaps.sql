@@ -29,12 +29,18 @@ $$;
 -- Trims each stream that has lost messages in a gap of the log: the stream then begins after the gap, and after its last
 -- copy of a message in the gap, which has no payload. Otherwise its readers would miss these messages without an error,
 -- or never get past them. The keys of a versioned stream keep their earlier messages (projections/lost_versions.sql).
-create function leat_core.trim_streams_at_gaps() returns void
+--
+-- Returns the gaps as text, or '' if there are none. It does nothing else if the caller has seen these gaps already.
+create function leat_core.trim_gaps(seen text default '') returns text
 language plpgsql set search_path = '' set enable_seqscan = off set enable_bitmapscan = off as $$
 declare
+    gaps    text := coalesce((select string_agg(format('%s to %s', g.low, g.high), ', ' order by g.low) from leat.log_gaps g), '');
     lost    record;
     trimmed bigint;
 begin
+    if gaps in ('', seen) then
+        return gaps;
+    end if;
     perform from leat.streams s order by s.channel_id for update;
     for lost in
         select distinct on (l.channel_id) l.*, e.next_offset as end_offset, e.bytes
@@ -62,5 +68,6 @@ begin
         perform leat_core.append('stream.trimmed', lost.channel_id, 'leat', null,
             jsonb_build_object('firstOffset', lost.next_offset, 'bytes', trimmed, 'goneFrom', lost.low, 'goneTo', lost.high));
     end loop;
+    return gaps;
 end
 $$;

@@ -6,19 +6,11 @@
 -- A lost version has a row in leat.stream_keys with an offset but no content, and the message ID 0. That tells it from
 -- an erased version, which has no row. A stream.indexed event with lostVersions records these rows.
 
--- Makes streams and their keys show the gaps of the log, unless these are the ones that the caller has seen already.
--- Returns the gaps as text, or '' if there are none.
-create function leat_core.trim_gaps(seen text default '') returns text
-language plpgsql set search_path = '' as $$
-declare
-    gaps text := coalesce((select string_agg(format('%s to %s', g.low, g.high), ', ' order by g.low) from leat.log_gaps g), '');
-begin
-    if gaps not in ('', seen) then
-        perform leat_core.trim_streams_at_gaps(); -- also locks the streams against retention and erasures
-        perform leat_core.mark_lost_versions(c.id) from leat.channels c where c.versioned and c.deleted_at is null;
-    end if;
-    return gaps;
-end
+-- Records the lost versions of all streams. A restore calls it, and so does a starting broker, because earlier releases
+-- have left gaps without doing that.
+create function leat_core.mark_all_lost_versions() returns void
+language sql set search_path = '' as $$
+    select leat_core.mark_lost_versions(c.id) from leat.channels c where c.versioned and c.deleted_at is null and exists (select from leat.log_gaps) order by c.id
 $$;
 
 -- Returns the first offset that a stream's own retention had left at a position. Trims at gaps do not count.
@@ -41,6 +33,7 @@ declare
     gap record;
 begin
     for gap in select g.* from leat_core.lost_offsets(channel) g order by g.low desc loop
+        perform from leat.streams s where s.channel_id = channel for update; -- keeps retention, erasures and other brokers out
         continue when exists (select from leat_core.rare_log('{stream.indexed}', gap.high, null, array[channel]) e where (e.data ->> 'goneTo')::bigint = gap.high);
         perform leat_core.append('stream.indexed', channel, 'leat', null, jsonb_build_object('goneFrom', gap.low, 'goneTo', gap.high));
         with known as ( -- the table still has the rows of a partition that was dropped by hand

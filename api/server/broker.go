@@ -271,6 +271,9 @@ func (b *broker) prepareDatabase(ctx context.Context, config Config) error {
 	if err := b.store.ExtendLog(ctx); err != nil {
 		return fmt.Errorf("make partitions of the log: %w", err)
 	}
+	if _, err := b.pool.Exec(ctx, markLostVersionsSQL); err != nil { // before any entity can be updated
+		return fmt.Errorf("look for versions that were lost in gaps of the log: %w", err)
+	}
 	if err := b.prepareArchive(ctx, config); err != nil {
 		return err
 	}
@@ -287,6 +290,9 @@ func (b *broker) prepareDatabase(ctx context.Context, config Config) error {
 	}
 	return err
 }
+
+const markLostVersionsSQL = `-- server.markLostVersions
+select leat_core.mark_all_lost_versions()`
 
 // streamsAdapter adapts the subscription hub (replication.Hub) to api.Streams, and records subscriptions to audited streams.
 type streamsAdapter struct {

@@ -94,7 +94,7 @@ func (s *gapStory) live(ann string) {
 	require.Equal(s, "true", s.text(`select ((leat_core.snapshot_before(null)).position > coalesce(max(high), 0))::text from leat.log_gaps`))
 	_, err := s.views().Rebuild(ctx, time.Hour)
 	require.NoError(s, err)
-	require.NoError(s, eventstore.New(s.pool).TrimGaps(ctx)) // as another broker does
+	s.start(s.pool, s.dir)
 	s.requireEntities("after a rebuild", ann)
 
 	jobs := gapStoryDays - len(s.lost)
@@ -144,7 +144,7 @@ func TestLifeAfterAGap(t *testing.T) {
 	ctx := t.Context()
 	_, err := s.commands.Erase(ctx, commands.EraseRequest{IDs: []eventstore.MessageID{s.id(`select message_id from leat.read_key('accounts', 'ann', 2, 1)`)}})
 	require.NoError(t, err)
-	require.NoError(t, eventstore.New(s.pool).TrimGaps(ctx))
+	s.start(s.pool, s.dir)
 	s.requireEntities("after an erasure", "1 4 5 2-2:erasure:false 3-3:retention:true")
 	_, err = s.commands.Erase(ctx, commands.EraseRequest{RoutingKey: new("ann")})
 	require.NoError(t, err)
@@ -155,6 +155,22 @@ func TestLifeAfterAGap(t *testing.T) {
 	s.exec(`select leat_core.alter_channel('accounts', '{"retention_messages": 1}', 'test'); select leat_core.trim_streams(100)`)
 	require.Equal(t, "1-1:retention:false", s.entity("day-1"))
 	s.requireViewsMatch("after a trim")
+}
+
+// Releases up to 1.5.0 have trimmed the streams at a gap, and recorded no lost versions.
+func TestGapOfAnEarlierRelease_System(t *testing.T) {
+	t.Parallel()
+	s := restoreGapStory(t, 3)
+	s.exec(`set local session_replication_role = replica; delete from leat.events where kind = 'stream.indexed'; delete from leat.stream_keys where message_id = 0`)
+	require.Equal(t, "1 2 4 5 3-3:erasure:false", s.entity("ann"))
+	s.start(s.pool, s.dir)
+	s.requireEntities("after a broker's start", "1 2 4 5 3-3:retention:true")
+
+	// An erasure after that does not pass for a loss, even next to the gap.
+	_, err := s.commands.Erase(t.Context(), commands.EraseRequest{IDs: []eventstore.MessageID{s.id(`select message_id from leat.read_key('accounts', 'ann', 4, 1)`)}})
+	require.NoError(t, err)
+	s.start(s.pool, s.dir)
+	s.requireEntities("after an erasure", "1 2 5 3-3:retention:true 4-4:erasure:false")
 }
 
 func TestGapsAnywhere_System(t *testing.T) {
@@ -174,12 +190,12 @@ func TestGapsAnywhere_System(t *testing.T) {
 	}
 }
 
-// Two losses that only later events reveal: the last messages of a stream, which a point has committed, and the policy
-// versioned.
+// Losses that only later events reveal: the last messages of a stream, which a point has committed, the payload of a
+// copy, and the policy versioned.
 func TestGapBeforeCommitsAndVersions_System(t *testing.T) {
 	t.Parallel()
 	s := newTiers(t)
-	s.exec(`select leat_core.declare_channel(n, 'stream', 'stream', '{}', 'test') from unnest('{accounts,news}'::text[]) n`)
+	s.exec(`select leat_core.declare_channel(n, 'stream', 'stream', '{}', 'test') from unnest('{accounts,news,copies}'::text[]) n`)
 	s.exec(`select leat.create_point('news', 'p'), leat.publish('news', '0')`)
 	s.add("Ada")
 	const versioned = `select leat_core.alter_channel('accounts', '{"versioned": true}', 'test')`
@@ -187,12 +203,19 @@ func TestGapBeforeCommitsAndVersions_System(t *testing.T) {
 	s.exec(`select leat.publish('accounts', '1', 'ann'), leat.publish('news', '1')`)
 	lost := s.add("Bob")
 	s.exec(`select leat.publish('accounts', '2', 'ann'), leat.commit_point('news', 'p', 0, 1)`)
+	_, err := s.commands.Republish(t.Context(), commands.RepublishRequest{Source: "news", Target: "copies"})
+	require.NoError(t, err)
+	s.exec(`select leat.publish('copies', '"after"')`)
 	s.add("Cem")
 	require.NoError(t, os.Remove(lost))
 
 	s, _ = s.restored(archive.RestoreConfig{SkipDamaged: true})
 	s.exec(`select leat.publish('accounts', '3', 'ann'), leat.publish('news', '2')`)
 	require.Equal(t, "2", s.text(`select string_agg(convert_from(payload, 'utf8'), ' ') from leat.read_point('news', 'p')`))
+	page, err := s.queries.StreamMessages(t.Context(), "copies", queries.StreamFilter{Start: eventstore.Start{Kind: eventstore.StartEarliest}})
+	require.NoError(t, err)
+	require.Len(t, page.Messages, 1)
+	require.Equal(t, `"after"`, string(page.Messages[0].Payload))
 	s.exec(versioned)
 	require.Equal(t, "2 3 1-1:retention:true", s.entity("ann"))
 	s.requireViewsMatch("after versioning")

@@ -29,9 +29,10 @@ var sqlExceptions = []string{
 	"eventstore/retention.go take_snapshot",
 	"eventstore/archive/internal/restore/restore.go finish_erasures",
 	"queries/relays.go relay_rows",
-	// A restore without a damaged file makes the catalog and the queues consistent with the events that are left.
+	// A restore without a damaged file makes the catalog, the queues and the keys of streams consistent with the events that are left.
 	"eventstore/archive/internal/restore/gaps.go catalog_known",
 	"eventstore/archive/internal/restore/gaps.go catalog_tables",
+	"eventstore/archive/internal/restore/gaps.go mark_all_lost_versions",
 	"eventstore/archive/internal/restore/gaps.go purge_erased",
 	"eventstore/archive/internal/restore/gaps.go snapshot_rows",
 	// A client's transaction commits a replication point's offset atomically with its publishes and acks.

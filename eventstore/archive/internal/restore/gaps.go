@@ -235,7 +235,7 @@ func (r *Restore) finishGaps(ctx context.Context, tx pgx.Tx) ([]byte, error) {
 	batch.Queue(setLogBeginSQL, 1) // for these statements, leat.log_gaps has to include gaps among the events that retention has kept
 	batch.Queue(purgeOrphansSQL).QueryRow(func(row pgx.Row) error { return row.Scan(&purged) })
 	batch.Queue(advanceStreamsSQL)
-	batch.Queue(`select leat_core.trim_gaps()`)
+	batch.Queue(`select leat_core.trim_gaps(), leat_core.mark_all_lost_versions()`)
 	batch.Queue(setLogBeginSQL, r.result.From)
 	batch.Queue(lossesSQL, r.manifest.Last()).Query(func(rows pgx.Rows) (err error) {
 		r.result.Notes, err = pgx.AppendRows(r.result.Notes, rows, pgx.RowTo[string])
