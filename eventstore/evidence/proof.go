@@ -23,7 +23,7 @@ type Proof struct {
 	Checkpoint  string           `json:"checkpoint" doc:"a signed C2SP checkpoint"`
 	Since       int64            `json:"since,omitempty" doc:"size of the older checkpoint that consistency is about"`
 	Consistency [][]byte         `json:"consistency,omitempty" nullable:"false" doc:"RFC 6962 consistency proof from that size"`
-	Truncated   bool             `json:"truncated,omitempty" doc:"true: events were left out, because the family is very large or an earlier release sealed them"`
+	Truncated   bool             `json:"truncated,omitempty" doc:"true: events were left out, because the family is very large, the log has a gap, or an earlier release sealed them"`
 	Events      []ProofEvent     `json:"events" nullable:"false" doc:"the history, the declarations of its channels, and the records of erasures"`
 }
 

@@ -1853,7 +1853,7 @@ class Proof(TypedDict):
     since: NotRequired[int]
     """size of the older checkpoint that consistency is about"""
     truncated: NotRequired[bool]
-    """true: events were left out, because the family is very large or an earlier release sealed them"""
+    """true: events were left out, because the family is very large, the log has a gap, or an earlier release sealed them"""
 
 
 class ProofEvent(TypedDict):

@@ -100,7 +100,7 @@ func (c *call) writeProof(id eventstore.MessageID, checkpoint string) error {
 		return err
 	}
 	if proof.Truncated {
-		c.cmd.PrintErrln("leat: the proof lacks some events: the family is very large, or an earlier release has sealed them")
+		c.cmd.PrintErrln("leat: the proof lacks some events: the family is very large, the log has a gap, or an earlier release has sealed them")
 	}
 	return c.saveProof(proof, countWithheld(proof))
 }

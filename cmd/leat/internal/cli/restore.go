@@ -29,7 +29,7 @@ func restoreCommand(c *cli) *cobra.Command {
 			"  - Queries that need its events fail with events_gone. Find, trace, verify and doctor go on, and name the gap.\n" +
 			"  - Messages published in it are lost, with their later copies in queues. Messages acked in it are redelivered.\n" +
 			"  - Users deleted in it return, and channels declared in it get default policies. Apply your configuration again.\n" +
-			"  - A stream that has lost messages begins after the gap, and consumers that were behind get offset_gone.\n" +
+			"  - A stream that has lost messages begins after the last of them. Consumers that were behind get offset_gone.\n" +
 			"  - Entities keep their other messages. One that lacks a version between them fails to update with history_trimmed.\n" +
 			"    One whose last messages were in the gap is back at an earlier version, without any sign.\n" +
 			"  - The log keeps its ID, unless the command says otherwise.\n" +
