@@ -65,7 +65,7 @@ type StoredMessage struct {
 	RoutingKey      string           `json:"routingKey"`
 	Content
 	PayloadSize int             `json:"payloadSize,omitempty" doc:"bytes of the payload, if payloadBase64 has only its beginning, or the response has none of it"`
-	Excerpt     string          `json:"excerpt,omitempty" doc:"only from POST /v1/find: a part of the payload, or of the other place where the text was found"`
+	Excerpt     string          `json:"excerpt,omitempty" doc:"only from POST /v1/find: a part of the payload, or of the dedupId or headers if the text was found only there"`
 	Priority    int             `json:"priority"`
 	Offset      *domain.Offset  `json:"offset,omitempty" doc:"offset of the message in a stream"`
 	State       string          `json:"state" enum:"ready,delayed,inFlight,dead,acked,discarded,purged,expired,deleted,redriven,routed,unroutable,streamed,trimmed" doc:"ready, delayed, inFlight and dead messages are in a queue, and streamed messages are in a stream. Other states are history; among them trimmed: the stream has removed the message; redriven: the message was recovered into another channel, as a copy, or replaced by a correction; routed and unroutable: the message was published to an exchange, with or without copies"`

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"slices"
 	"strings"
@@ -309,7 +310,12 @@ func (q *Queries) continueSearch(ctx context.Context, f *FindFilter, before Foun
 		if err != nil {
 			return step, err
 		}
-		m.Excerpt = parseSearchTerms(f.Text).excerpt(append([][]byte{m.Payload}, bytes.Split(h.searchableMetadata, []byte("\n"))...)...)
+		// A result shows its ID, channel and routing key anyway. Only a match in the dedup ID or the headers displaces the payload.
+		terms, texts := parseSearchTerms(f.Text), [][]byte{m.Payload}
+		if !terms.allOccurIn(fmt.Appendf(nil, "%d\n%s\n%s", m.ID, m.Channel, m.RoutingKey)) {
+			texts = append(texts, bytes.Split(h.searchableMetadata, []byte("\n"))...)
+		}
+		m.Excerpt = terms.excerpt(texts...)
 		m.Payload = nil
 		step.Messages = append(step.Messages, m)
 	}

@@ -120,7 +120,7 @@ func TestFindText(t *testing.T) {
 	}
 	require.Equal(t, map[int]string{
 		0: `{"order":4711,"customer":{"name":"Ann Müller"}}`, 1: texts[1], 2: texts[2], 4: `…{"order":"x4711x"}`, 5: "",
-		6: "order-4711", 7: "Order-4711", 8: `{"order": 4711}`,
+		6: "1", 7: "Order-4711", 8: `{"order": 4711}`,
 	}, excerpts)
 }
 
