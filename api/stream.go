@@ -89,6 +89,14 @@ type Point struct {
 	Match      *Match          `json:"match,omitempty" doc:"filter of the point; absent: all messages"`
 	Generation domain.Position `json:"generation,omitempty" doc:"changes with each reset, skip or new filter"`
 	Outcome    string          `json:"outcome,omitempty" enum:"committed,parked,skipped" doc:"only with minOffset: what the point did with that message. The read model lacks a message that was parked or skipped"`
+
+	StoppedAt *PoisonMessage `json:"stoppedAt,omitempty" doc:"the message at which the failure policy has stopped the point; paused has its error"`
+}
+
+// PoisonMessage is a message of a stream that has failed until its point stopped.
+type PoisonMessage struct {
+	Offset    domain.Offset    `json:"offset"`
+	MessageID domain.MessageID `json:"messageId,omitempty" doc:"absent if the stream no longer has the message"`
 }
 
 // PointPartition is a consumer group's offset in one partition.
@@ -103,6 +111,7 @@ type PointPartition struct {
 type PointMember struct {
 	Member string `json:"member"`
 	Broker string `json:"broker" doc:"id of the broker that the consumer is connected to, as in the status"`
+	Client string `json:"client,omitempty" doc:"name of the consumer in the log: its user, and its Leat-Client header or else its host"`
 }
 
 // PointPage lists the points of a stream.

@@ -27,6 +27,8 @@ type Point struct {
 
 	Generation Position    // changes with each reset, skip or new filter
 	Match      *spec.Match // nil: all messages
+
+	StoppedMessageID MessageID // the message at the offset of StoppedAt; 0 if there is none, or the stream no longer has it
 }
 
 // StoppedAt returns the offset of the poison message, if the failure policy has paused the point.
@@ -48,4 +50,5 @@ type PointPartition struct {
 type PointMember struct {
 	Name   string
 	Broker string // the id of the broker that it is connected to
+	Client string // its actor name, as in the log; "" if a broker before 1.6 serves it
 }

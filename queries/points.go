@@ -1,6 +1,7 @@
 package queries
 
 import (
+	"cmp"
 	"context"
 	"math"
 	"slices"
@@ -29,11 +30,14 @@ select c.name,
        o.committed,
        o.holders,
        o.brokers,
+       o.clients,
        coalesce(clock_timestamp() - coalesce(e.at, f.oldest), interval '0'),
        leat_core.failure_policy(p),
        p.generation,
        p.match,
-       coalesce(f.lag, n.next_offset - b.behind)
+       coalesce(f.lag, n.next_offset - b.behind),
+       coalesce((
+           select m.message_id from leat_core.stream_messages(c.id, stop.place, 1) m where stop.place >= s.first_offset), 0)
 from leat.channels c
 join leat.points p on p.channel_id = c.id
 join leat.streams s on s.channel_id = c.id
@@ -43,12 +47,14 @@ cross join lateral (
            array_agg(o.committed_at order by o.partition) as committed,
            array_agg(coalesce((r.reader).member, '') order by o.partition) as holders,
            array_agg(coalesce((r.reader).broker, '') order by o.partition) as brokers,
+           array_agg(case when o.client_joined = (r.reader).joined then o.client else '' end order by o.partition) as clients,
            min(o.next_offset) as least
     from leat.point_cursors o
     cross join lateral (select case when l.until > statement_timestamp() then o.owner end as reader from leat_core.lease_end(o.owner, o.leased_until) l) r
     where o.channel_id = c.id and o.name = p.name
 ) o
 cross join lateral (select least(greatest(o.least, s.first_offset), n.next_offset) as behind) b
+cross join lateral (select substring(p.paused from '^offset ([0-9]{1,18}) failed')::bigint as place) stop -- as in Point.StoppedAt
 left join lateral leat_core.stream_event(c.id, b.behind) e on p.match is null and b.behind < n.next_offset
 left join lateral (
     select f.* from leat_core.matching_lag(p, b.behind, n.next_offset) f where p.match is not null and b.behind < n.next_offset offset 0
@@ -184,10 +190,11 @@ func scanPoint(row pgx.CollectableRow) (p eventstore.Point, err error) {
 		committed []time.Time
 		holders   []string
 		brokers   []string // brokers of the members that hold the partitions
+		clients   []string
 		policy    failurePolicy
 	)
-	err = row.Scan(&p.Stream, &p.Name, &p.Next.Epoch, &p.Paused, &p.CreatedAt, &p.End, &first, &nexts, &committed, &holders, &brokers, &p.Age,
-		&policy, &p.Generation, &p.Match, &p.Lag)
+	err = row.Scan(&p.Stream, &p.Name, &p.Next.Epoch, &p.Paused, &p.CreatedAt, &p.End, &first, &nexts, &committed, &holders, &brokers, &clients, &p.Age,
+		&policy, &p.Generation, &p.Match, &p.Lag, &p.StoppedMessageID)
 	if err != nil {
 		return p, err
 	}
@@ -198,8 +205,12 @@ func scanPoint(row pgx.CollectableRow) (p eventstore.Point, err error) {
 			Partition: i, Next: next, CommittedAt: committed[i], Member: holders[i],
 		})
 		p.Next.Offset = min(p.Next.Offset, next)
-		member := eventstore.PointMember{Name: holders[i], Broker: brokers[i]}
-		if member.Name != "" && !slices.Contains(p.Members, member) {
+		member := eventstore.PointMember{Name: holders[i], Broker: brokers[i], Client: clients[i]}
+		// A broker of 1.5 records the client only in the partitions that a member gets when it joins.
+		known := slices.IndexFunc(p.Members, func(m eventstore.PointMember) bool { return m.Name == member.Name && m.Broker == member.Broker })
+		if known >= 0 {
+			p.Members[known].Client = cmp.Or(p.Members[known].Client, member.Client)
+		} else if member.Name != "" {
 			p.Members = append(p.Members, member)
 		}
 	}

@@ -72,6 +72,8 @@ with held as materialized (
 )
 update leat.point_cursors c
 set owner = case when h.free then h.me else c.owner end,
+    client = case when h.free then $9 else c.client end,
+    client_joined = case when h.free then $7 else c.client_joined end,
     successor = case when not h.free then h.me end,
     lease = case when h.free then nextval('leat.position_seq') else c.lease end,
     leased_until = case when h.free then clock_timestamp() + $8::interval else c.leased_until end
@@ -85,7 +87,7 @@ func (p *Points) acquirePartitions(ctx context.Context, m *membership, wanted []
 	for i, c := range wanted {
 		partitions[i], leases[i] = int16(c.Partition), int64(c.Lease)
 	}
-	tag, err := p.pool.Exec(ctx, acquirePartitionsSQL, m.channel, m.point, partitions, leases, m.memberName, p.brokerID, m.memberNumber, leaseDuration)
+	tag, err := p.pool.Exec(ctx, acquirePartitionsSQL, m.channel, m.point, partitions, leases, m.memberName, p.brokerID, m.memberNumber, leaseDuration, m.actor)
 	if tag.RowsAffected() > 0 {
 		p.wakeUp() // the next poll picks up the result
 	}

@@ -92,7 +92,7 @@ func TestGroupShares(t *testing.T) {
 			delete(members, leaves)
 		} else {
 			name := fmt.Sprintf("m%02d", i)
-			members[name] = []lab{l, other}[i%2].join(eventstore.SubscribeRequest{Partitions: partitions, Member: name})
+			members[name] = []lab{l, other}[i%2].join(eventstore.SubscribeRequest{Partitions: partitions, Member: name, Actor: "client-" + name})
 		}
 		var after map[int]string
 		require.Eventually(t, func() bool {
@@ -120,6 +120,10 @@ func TestGroupShares(t *testing.T) {
 		}
 		require.LessOrEqual(t, moved, partitions/len(members), "%d members, %q left: %v -> %v", len(members), leaves, before, after)
 	}
+	var named int
+	require.NoError(t, l.pool.QueryRow(t.Context(), `select count(*) from leat.point_cursors c
+		where c.client = 'client-' || (c.owner).member and c.client_joined = (c.owner).joined`).Scan(&named))
+	require.Equal(t, partitions, named, "a partition that changes hands gets the name of its new client")
 	// Each member learns its partitions.
 	for name, m := range members {
 		require.Eventually(t, func() bool {

@@ -64,6 +64,8 @@ begin
     -- the same name. Without a group, the reader takes the only partition in any case.
     update leat.point_cursors c
     set owner = row(join_point.member, join_point.broker, joined),
+        client = actor,
+        client_joined = joined,
         successor = null,
         lease = nextval('leat.position_seq'),
         leased_until = clock_timestamp() + lease_time

@@ -55,9 +55,10 @@ func TestPointFailurePolicy(t *testing.T) {
 	}
 	require.Equal(t, "stopped", failTwice())
 	require.Equal(t, "offset 0 failed: no account", read[api.Point](s.must(200, "GET", point, "")).Paused)
+	require.Equal(t, &api.PoisonMessage{Offset: 0, MessageID: poison}, read[api.Point](s.must(200, "GET", point, "")).StoppedAt)
 	require.Equal(t, "0", s.sql("select count(*) from leat.read_point('s', 'p')"))
 
-	s.must(200, "PATCH", point, `{"parkIn":"parked","paused":""}`)
+	require.Nil(t, read[api.Point](s.must(200, "PATCH", point, `{"parkIn":"parked","paused":""}`)).StoppedAt)
 	s.requireRestored("update leat.points set failures = '{}'")
 	require.Equal(t, "parked", failTwice())
 	require.Equal(t, "1", s.sql("select stream_offset from leat.read_point('s', 'p')"))

@@ -191,7 +191,10 @@ func pointOf(p *eventstore.Point) api.Point {
 		}
 	}
 	for i, m := range p.Members {
-		wire.Members[i] = api.PointMember{Member: m.Name, Broker: m.Broker}
+		wire.Members[i] = api.PointMember{Member: m.Name, Broker: m.Broker, Client: m.Client}
+	}
+	if offset, stopped := p.StoppedAt(); stopped {
+		wire.StoppedAt = &api.PoisonMessage{Offset: offset, MessageID: p.StoppedMessageID}
 	}
 	return wire
 }

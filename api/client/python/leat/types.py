@@ -1510,6 +1510,8 @@ class Point(TypedDict):
     point: str
     retry: NotRequired[Retry]
     """backoff between attempts"""
+    stoppedAt: NotRequired[PoisonMessage]
+    """the message at which the failure policy has stopped the point; paused has its error"""
     stream: str
 
 
@@ -1544,6 +1546,8 @@ class PointFailure(TypedDict):
 class PointMember(TypedDict):
     broker: str
     """id of the broker that the consumer is connected to, as in the status"""
+    client: NotRequired[str]
+    """name of the consumer in the log: its user, and its Leat-Client header or else its host"""
     member: str
 
 
@@ -1628,6 +1632,12 @@ PointStart = TypedDict(
         "from": "str",
     },
 )
+
+
+class PoisonMessage(TypedDict):
+    messageId: NotRequired[int]
+    """absent if the stream no longer has the message"""
+    offset: int
 
 
 class Policy(TypedDict):
@@ -2653,7 +2663,7 @@ class StoredMessage(TypedDict):
     errorClass: NotRequired[str]
     """dead: the error class that its last consumer gave"""
     excerpt: NotRequired[str]
-    """only from POST /v1/find: a part of the payload, or of the other place where the text was found"""
+    """only from POST /v1/find: a part of the payload, or of the dedupId or headers if the text was found only there"""
     expiresAt: NotRequired[str]
     headers: NotRequired[Any]
     leaseUntil: NotRequired[str]

@@ -202,6 +202,9 @@ func (c *call) printPoint(p *api.Point, err error) error {
 		if p.Paused != "" {
 			t.row(stoppedOrPausedText(p), terminalSafe(p.Paused))
 		}
+		if at := p.StoppedAt; at != nil && at.MessageID != 0 {
+			t.row("message", fmt.Sprintf("%d (leat message %[1]d shows it)", at.MessageID))
+		}
 		if p.ParkIn != "" {
 			t.row("parks in", fmt.Sprintf("%s, after %d attempts", p.ParkIn, p.MaxAttempts))
 		}
@@ -213,7 +216,7 @@ func (c *call) printPoint(p *api.Point, err error) error {
 			t.row("partition", q.Partition, q.Next, textOrDash(q.Member))
 		}
 		for _, m := range p.Members {
-			t.row("reader", terminalSafe(m.Member), "at "+m.Broker)
+			t.row("reader", terminalSafe(m.Member), "at "+m.Broker, terminalSafe(m.Client))
 		}
 	})
 }
