@@ -117,9 +117,16 @@ export class Transport {
 
   /** @internal Opens a WebSocket. Browsers cannot set headers for it, so its address has a ticket. */
   async socket(path: string, input: Address, signal: AbortSignal): Promise<WebSocket> {
-    const { ticket: own, token, dispatcher } = this.options
+    const { ticket: own, token, dispatcher, name } = this.options
     const ticket = own ? (await credential('ticket', own, signal)) || undefined : token && (await this.ticket(signal))
     const address = this.address(path, { ...input, query: { ...input.query, ticket } }).replace('http', 'ws')
+    if (name) {
+      try {
+        return new WebSocket(address, { headers: { 'Leat-Client': name }, ...(dispatcher && { dispatcher }) } as never)
+      } catch {
+        // A browser takes the options for an invalid subprotocol. The broker then names the client by its address.
+      }
+    }
     return dispatcher ? new WebSocket(address, { dispatcher } as never) : new WebSocket(address)
   }
 

@@ -8,6 +8,20 @@ async function next(stream: string, point: string): Promise<number> {
   return (await quiet().call('get', '/v1/streams/{name}/points/{point}', { path: { name: stream, point } })).next
 }
 
+test('a point names the client that reads it', async () => {
+  const leat = quiet(broker.url, { name: 'board@web-7' })
+  await leat.declare('named', { kind: 'stream' })
+  await leat.publish('named', 1)
+  for await (const _ of leat.subscribe('named', { point: 'board', from: 'earliest' })) {
+    const { members } = await leat.call('get', '/v1/streams/{name}/points/{point}', { path: { name: 'named', point: 'board' } })
+    assert.deepEqual(
+      members.map(({ client }) => client),
+      ['board@web-7'],
+    )
+    break
+  }
+})
+
 test('a point keeps the place', async () => {
   const leat = quiet()
   await leat.declare('prices', { kind: 'stream' })
