@@ -236,6 +236,9 @@ export const test = base.extend<{ page: Page; own: Broker }, { broker: Broker }>
 /** The window of a small phone. */
 export const phone = { width: 360, height: 740 }
 
+/** The window of a small laptop. */
+export const laptop = { width: 1360, height: 850 }
+
 /** Holds back the requests to an address until the returned function is called. Meanwhile, actions do not wait for the page. */
 export async function hold(page: Page, address: string): Promise<() => void> {
   let release = () => {}
@@ -258,6 +261,24 @@ export async function expectFits(page: Page): Promise<void> {
       .locator('html, .table, .chart, dialog[open]')
       .evaluateAll((all) => all.filter((box) => box.scrollWidth > box.clientWidth).map((box) => box.outerHTML.slice(0, 150)))
   await expect.poll(wide).toEqual([]) // a chart follows the width of the window a frame later
+}
+
+/** Checks that the page fits, and that no reason of a failure, no date field and no choice is cut off. */
+export async function expectUncut(page: Page): Promise<void> {
+  await expectFits(page)
+  const cut = await page.locator('main :is(.why > *, select, [type=datetime-local])').evaluateAll((all) =>
+    all.flatMap((box) => {
+      const { clientWidth: width, style } = box as HTMLElement
+      if (box.matches('.why > *')) {
+        return box.scrollWidth > width || box.scrollHeight > box.clientHeight + 1 ? box.outerHTML : []
+      }
+      style.width = 'max-content'
+      const needed = box.clientWidth
+      style.width = ''
+      return needed > width ? box.outerHTML : []
+    }),
+  )
+  expect(cut).toEqual([])
 }
 
 /** Checks the loaded page for accessibility violations under WCAG 2.2 AA. */

@@ -1,4 +1,4 @@
-import { eventually, expect, expectAccessible, expectFits, phone, test } from './broker'
+import { eventually, expect, expectAccessible, expectFits, expectUncut, hold, laptop, phone, test } from './broker'
 
 test('all that failed for the same reason: one, some, and the rest go back', async ({ page, broker }) => {
   await broker.api('PUT', '/v1/channels/bills', {})
@@ -182,4 +182,28 @@ test('a list shows the error of a stack trace, and the page of the message all o
   await page.goto(`/messages/${id}`)
   await expect(page.getByText(/^Dead letter:/)).toContainText("with “… KeyError: 'customer'”")
   await expect(page.locator('pre', { hasText: 'Traceback' })).toHaveText(reason)
+})
+
+test('long reasons are shown whole, and Recover all takes only the dead letters that it has counted', async ({
+  page,
+  broker,
+}) => {
+  await broker.api('PUT', '/v1/channels/counted', {})
+  await broker.publish('counted', ...[1, 2, 3].map((order) => ({ routingKey: 'customer-4711', payload: { order } })))
+  const reason = 'the tax service rejected the invoice, because the customer has no VAT number for the country XI'
+  const failure = { action: 'deadLetter', reason, errorClass: 'billing.tax.InvalidCustomerError' }
+  await broker.fail('counted', 2, failure)
+  await page.setViewportSize(laptop)
+  await page.goto('/dead-letters?channel=counted')
+  await expectUncut(page)
+
+  const release = await hold(page, '**/v1/queues/counted/dead-letters/recover')
+  await page.getByRole('button', { name: 'Recover all' }).click()
+  const dialog = page.getByRole('dialog')
+  await expect(dialog).toContainText('2 dead letters will be delivered again')
+  await dialog.getByRole('button', { name: 'Recover all' }).click()
+  await broker.fail('counted', 1, failure)
+  release()
+  await expect(dialog).toContainText('2 dead letters recovered.')
+  expect((await broker.api('GET', '/v1/channels/counted')).counts).toMatchObject({ ready: 2, dead: 1 })
 })

@@ -1,4 +1,4 @@
-import { type Broker, eventually, expect, expectAccessible, expectFits, phone, test } from './broker'
+import { type Broker, eventually, expect, expectAccessible, expectFits, expectUncut, hold, laptop, phone, test } from './broker'
 
 /** Lets a worker take the next order of a queue, publish some invoices for it, and ack it. */
 async function bill(broker: Broker, queue: string, worker: string, invoices: number): Promise<void> {
@@ -49,6 +49,57 @@ test("a consumer's row leads to a recall, which republishes what its preview has
   ])
 })
 
+test('a recall starts only what its form shows, and its plan names every consequence', async ({ page, broker }) => {
+  const [ann] = await orders(broker, 'planned', 'ann', 'bob', 'eve', 'joe')
+  for (let n = 0; n < 4; n++) {
+    await bill(broker, 'planned', 'v42', 0)
+  }
+  const recall = { source: 'planned', target: 'planned', again: true }
+  await broker.api('POST', '/v1/republishes', { ...recall, ids: [ann] })
+  await bill(broker, 'planned', 'v43', 0)
+  await broker.api('POST', '/v1/republishes', { ...recall, ackedBy: 'v42', key: 'bob' })
+  await broker.api('PUT', '/v1/channels/planned-audit', { policy: { limit: { messages: 1 } } })
+  await broker.api('PUT', '/v1/links', { source: 'planned', target: 'planned-audit' })
+
+  await page.setViewportSize(laptop)
+  await page.goto('/republish?source=planned&target=planned&ackedBy=v42&again=yes&since=2020-12-28T20:48:58Z')
+  const form = page.getByRole('region', { name: 'New republish' })
+  const destinations = form.getByRole('table', { name: 'Destinations' }).getByRole('row')
+  await expect(form).toContainText(/2 messages .* would be published/)
+  await expect(form.getByRole('listitem')).toHaveText(['1 left out: still waiting in planned.', '1 left out: recalled before.'])
+  await expect(destinations).toHaveText([/Copies/, /planned\s*2/])
+  await expectUncut(page)
+
+  await form.getByLabel('Messages recalled before').selectOption('run them once more')
+  await form.getByLabel('Linked channels').selectOption('get copies too')
+  await expect(form).toContainText('1 message was recalled before, and would run once more.')
+  await expect(form.getByRole('row', { name: 'ann v42' })).toContainText('recalled before')
+  await expect(form.getByRole('row', { name: 'planned-audit' })).toContainText(/3.*not enough/)
+  await expectAccessible(page)
+  await form.getByLabel('Linked channels').selectOption('get no copies')
+
+  // An edit takes the button away, and the response to an earlier preview does not bring it back.
+  const start = page.getByRole('button', { name: 'Start the recall' })
+  await form.getByLabel('Rate per second').fill('100')
+  await expect(start).toBeHidden()
+  const release = await hold(page, '**/v1/republishes')
+  await form.getByRole('button', { name: 'Preview' }).click()
+  await form.getByLabel('Routing keys').fill('eve')
+  release()
+  await expect(form).toContainText('The form has changed.')
+  await expect(start).toBeHidden()
+  await form.getByRole('button', { name: 'Preview' }).click()
+  await start.click()
+  const dialog = page.getByRole('dialog')
+  await expect(dialog).toContainText('planned gets 1 new message, 100 per second.')
+  await dialog.getByRole('button', { name: 'Start the recall' }).click()
+  await expect(form).toContainText(/0 messages .* would be published/)
+  await expect(dialog).toContainText('1 message republished.')
+  const { messages } = await broker.api('GET', '/v1/queues/planned/messages')
+  expect(messages).toMatchObject([{ routingKey: 'bob' }, { routingKey: 'eve' }])
+  expect((await broker.api('GET', '/v1/channels/planned-audit')).counts.ready).toBe(0)
+})
+
 test("a channel's reconciliation links to the flows of its differences, and to a recall", async ({ page, broker }) => {
   const [, forgotten, doubled] = await orders(broker, 'reconciled', 'ann', 'bob', 'eve')
   for (const invoices of [1, 0, 2]) {
@@ -75,6 +126,7 @@ test("a channel's reconciliation links to the flows of its differences, and to a
 
   await page.goBack()
   await page.getByLabel('Deadline').fill('1h')
+  await expect(page.getByRole('link', { name: 'Recall the 1 missing' })).toBeHidden()
   await page.getByRole('button', { name: 'Reconcile' }).click()
   await expect(page.getByRole('row', { name: 'missing' })).toBeVisible()
   await expect(page.getByRole('link', { name: 'Recall the 1 missing' })).toBeHidden()

@@ -195,12 +195,14 @@ test('a replication point is made, paused, moved with a look at the effect, and 
   const reader = new AbortController()
   const reading = await fetch(`${broker.url}/v1/streams/points/subscribe?point=billing.v2&member=ann`, {
     signal: reader.signal,
+    headers: { 'Leat-Client': 'ledger@web-7' },
   })
   expect(reading.status).toBe(200)
   const read = reading.text().catch(() => '') // the garbage collector would end a response that nobody reads
   await page.getByRole('link', { name: 'billing.v2' }).click()
   const detail = page.getByRole('region', { name: 'billing.v2' })
   await expect(detail.getByRole('table', { name: 'Partitions' }).getByText('ann')).toHaveCount(4, eventually)
+  await expect(detail.getByRole('table', { name: 'Readers' })).toContainText('ledger@web-7')
   await expect(page.getByRole('row', { name: /billing/ })).toContainText('60')
   await expectAccessible(page)
 
@@ -209,7 +211,9 @@ test('a replication point is made, paused, moved with a look at the effect, and 
     await fill()
     await dialog.getByRole('button', { name, exact: true }).click()
     await expect(dialog.getByText(said)).toBeVisible()
-    await dialog.getByRole('button', { name: 'Close' }).click()
+    await expect(dialog.getByRole('button', { name: 'Close' })).toBeFocused()
+    await page.keyboard.press('Enter')
+    await expect(detail.locator('button:focus')).toHaveCount(1)
   }
   await command('Pause', 'billing.v2 is paused.', () => dialog.getByLabel('Reason').fill('the bank is down'))
   await expect(detail.getByText('the bank is down')).toBeVisible()
@@ -229,12 +233,18 @@ test('a replication point is made, paused, moved with a look at the effect, and 
     await expectAccessible(page)
   })
   expect((await broker.api('GET', path)).next).toBe(10)
+  await command('Reset', 'The point is at offset 100 now.', async () => {
+    await dialog.getByLabel('To').selectOption('the end')
+    await expect(dialog.getByText(/^The readers miss (up to )?90 messages\.$/)).toBeVisible()
+    await publish(broker, 'points', 100, 105) // after the preview, so the readers get them
+  })
 
   reader.abort()
   await read
   await detail.getByRole('button', { name: 'Delete' }).click()
   await dialog.getByRole('button', { name: 'Delete' }).click()
   await expect(page.getByText('A replication point stores the offset of a consumer')).toBeVisible()
+  await expect(page.getByRole('main')).toBeFocused()
   expect((await broker.api('GET', '/v1/streams/points/points')).points).toEqual([])
 })
 
@@ -250,13 +260,28 @@ test('a point shows its filter, and skips the message at which it has stopped', 
   await page.getByText('has not processed it: offset 0 failed: no account').getByRole('link', { name: 'billing' }).click()
   await expect(page.getByText('The point is stopped')).toBeVisible()
   await expect(page.getByText('The readers get only messages with a routing key like #.')).toBeVisible()
+  const detail = page.getByRole('region', { name: 'billing' })
+  await expect(detail.getByRole('link')).toHaveAttribute('href', `/messages/${messages[0].messageId}`)
+  await expect(detail.getByRole('figure', { name: 'Payload' })).toContainText('"n": 0')
+  await expectAccessible(page)
+
+  // Somebody else skips the message, and the point stops at the next one, which this dialog was not opened for.
   await page.getByRole('button', { name: 'Skip', exact: true }).click()
   const dialog = page.getByRole('dialog')
+  await broker.api('POST', `${path}/skip`, { offset: 0 })
+  await broker.api('POST', `${path}/fail`, { offset: 1, reason: 'no currency' })
+  await expect(dialog.getByRole('figure', { name: 'Payload' })).toContainText('"n": 1')
+  await expect(dialog).toContainText('This has changed since you opened the dialog.')
+  await expect(dialog.getByRole('button', { name: 'Skip', exact: true })).toBeDisabled()
+  await dialog.getByRole('button', { name: 'Cancel' }).click()
+
+  await page.getByRole('button', { name: 'Skip', exact: true }).click()
   await dialog.getByRole('button', { name: 'Skip', exact: true }).click()
-  await expect(dialog.getByText('Offset 0 is skipped')).toBeVisible()
+  await expect(dialog.getByText('Offset 1 is skipped')).toBeVisible()
   await dialog.getByRole('button', { name: 'Close' }).click()
   await expect(page.getByRole('button', { name: 'Skip', exact: true })).toHaveCount(0)
-  expect((await broker.api('GET', path)).next).toBe(1)
+  await expect(detail.locator('.actions')).toBeFocused() // where the button was
+  expect((await broker.api('GET', path)).next).toBe(2)
 })
 
 test('the tail of a stream fits a phone, also with an open message', async ({ page, broker }) => {

@@ -4,6 +4,7 @@ import { bytes, count, many } from '../format'
 import { useGet } from '../live'
 import { Command, Field } from '../ui/command'
 import { Copy } from '../ui/copy'
+import { Gaps } from '../ui/gaps'
 import { Note, Page, Refused, Response, Section } from '../ui/page'
 import { Facts, Table } from '../ui/table'
 import { Ago } from '../ui/value'
@@ -104,6 +105,7 @@ interface Check {
   to: number
   met: boolean
   faults: Schemas['ChainFault'][]
+  missing: NonNullable<Schemas['ChainPage']['missing']>
   state: 'running' | 'ended' | 'stopped'
 }
 
@@ -115,7 +117,7 @@ function Verify() {
   async function run(event: Event) {
     event.preventDefault()
     setError(undefined)
-    const sum: Check = { expect, events: 0, seals: 0, to: 0, met: false, faults: [], state: 'running' }
+    const sum: Check = { expect, events: 0, seals: 0, to: 0, met: false, faults: [], missing: [], state: 'running' }
     setCheck({ ...sum })
     try {
       for (let cursor: string | undefined = ''; cursor !== undefined; ) {
@@ -127,6 +129,7 @@ function Verify() {
         sum.to = Math.max(sum.to, page.to)
         sum.met ||= page.met
         sum.faults.push(...page.faults)
+        sum.missing.push(...(page.missing ?? []))
         cursor = page.nextCursor
         setCheck({ ...sum })
       }
@@ -154,6 +157,7 @@ function Verify() {
         </button>
       </form>
       {check && <Result of={check} />}
+      <Gaps of={check?.missing}>Their events cannot be verified.</Gaps>
       {error && <Refused error={error} />}
     </Section>
   )

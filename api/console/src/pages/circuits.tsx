@@ -31,7 +31,8 @@ export const deadLettersOf = (circuits: Circuit[]) => circuits.reduce((sum, circ
 export function Circuits({ channel, routingKey }: { channel?: string; routingKey?: string }) {
   const { asOf } = useTime()
   const circuits = useCircuits(channel, routingKey, asOf)
-  const { selected, box, clear } = useSelection(keyOf)
+  const { has, box, clear } = useSelection(keyOf)
+  const selected = circuits.data?.circuits.filter(has) ?? [] // only those that are listed, with their present counts
   return (
     <Section
       title="Circuits"

@@ -1,3 +1,4 @@
+import type { UseQueryResult } from '@tanstack/preact-query'
 import type { ComponentChildren, VNode } from 'preact'
 import { useState } from 'preact/hooks'
 import { useSearchParams } from 'wouter-preact'
@@ -5,6 +6,7 @@ import { call, type Input, Refusal, type Schemas } from '../api'
 import { count, many } from '../format'
 import { useGet } from '../live'
 import { ChannelInput, Command, Field } from '../ui/command'
+import { useAwaited } from '../ui/outdated'
 import { Note, Response, Section } from '../ui/page'
 import { Beginning, Content } from '../ui/payload'
 import { Pages, Table, useSelection } from '../ui/table'
@@ -131,7 +133,7 @@ export function Recover({ queue, chosen, counted, picked, done, label, over }: P
   const [to, setTo] = useState('')
   const [close, setClose] = useState(true)
   const { data } = useGet('/v1/dead-letters', counted)
-  const stopped = useStopped(queue, chosen, picked)
+  const { stopped } = useStopped(queue, chosen, picked)
   const circuits = stopped.length === 1 ? 'the circuit of their routing key' : `the circuits of ${stopped.length} routing keys`
   // Selected messages can be redriven to another channel without closing their circuits.
   const toClose = to ? picked.length === 0 : close
@@ -158,7 +160,7 @@ export function Recover({ queue, chosen, counted, picked, done, label, over }: P
               : await call(
                   'post',
                   '/v1/queues/{name}/dead-letters/recover',
-                  { path: { name: queue }, body: { ...selectionOf(chosen, left), to: to || undefined } },
+                  { path: { name: queue }, body: { ...selectionOf(chosen, left, data), to: to || undefined } },
                   {
                     signal,
                     step: (soFar) => {
@@ -183,6 +185,7 @@ export function Recover({ queue, chosen, counted, picked, done, label, over }: P
         <HowMany picked={picked} counted={counted} />{' '}
         {to ? `will become new messages of ${to}.` : 'will be delivered again, before newer messages of the same routing key.'}
       </p>
+      <AwaitStopped queue={queue} chosen={chosen} picked={picked} />
       <Field name="Target channel" hint="Leave it empty to send them back to where they came from.">
         <ChannelInput value={to} placeholder={`back to ${queue}`} onInput={setTo} />
       </Field>
@@ -265,19 +268,48 @@ function early(fault: Refusal, signal: AbortSignal, done: string): Refusal {
 /** Counts what a command will settle, and counts it again while its dialog is open. */
 function HowMany({ picked, counted }: Pick<Picked, 'picked' | 'counted'>) {
   const groups = useGet('/v1/dead-letters', counted, { every: 5, enabled: picked.length === 0 })
-  return <strong>{picked.length > 0 ? many(picked.length, 'dead letter') : groups.data && <Total of={groups.data} />}</strong>
+  if (picked.length > 0) {
+    return <strong>{many(picked.length, 'dead letter')}</strong>
+  }
+  return <Counted of={groups} />
+}
+
+function Counted({ of }: { of: UseQueryResult<Schemas['DeadLetterGroups'], Refusal> }) {
+  useAwaited(of)
+  return (
+    <strong>
+      {of.data ? <Total of={of.data} /> : 'All matching dead letters'}
+      {of.data && !countedUntil(of.data) && ', and any that fail before you confirm,'}
+    </strong>
+  )
 }
 
 /** The circuits that hold back chosen dead letters. */
-function useStopped(queue: string, chosen: Chosen, picked: DeadLetter[]): Schemas['KeyCircuit'][] {
-  const circuits = useCircuits(queue, chosen.routingKey).data?.circuits ?? []
+function useStopped(queue: string, chosen: Chosen, picked: DeadLetter[]) {
+  const open = useCircuits(queue, chosen.routingKey)
+  const circuits = open.data?.circuits ?? []
   const byKey = useGet(
     '/v1/dead-letters',
     { query: { ...chosen, by: 'routingKey', limit: 1000 } },
     { enabled: circuits.length > 0 && picked.length === 0 },
   )
   const keys = new Set((picked.length > 0 ? picked : (byKey.data?.groups ?? [])).map((some) => some.routingKey))
-  return circuits.filter((circuit) => keys.has(circuit.routingKey))
+  return { stopped: circuits.filter((circuit) => keys.has(circuit.routingKey)), open, byKey }
+}
+
+/** Makes a dialog wait until it is known which circuits it will close. */
+function AwaitStopped({ queue, chosen, picked }: Pick<Picked, 'queue' | 'chosen' | 'picked'>) {
+  const { open, byKey } = useStopped(queue, chosen, picked)
+  useAwaited(open)
+  useAwaited(byKey)
+  return null
+}
+
+/** The time just after the last dead letter that was counted. It is unknown unless all groups are listed. */
+function countedUntil(groups?: Schemas['DeadLetterGroups']): string | undefined {
+  const all = groups?.complete && groups.groups.length < most ? groups.groups : []
+  const last = Math.max(0, ...all.map((group) => Date.parse(group.lastAt)))
+  return last > 0 ? new Date(last + 1).toISOString() : undefined
 }
 
 /** A command's target: the selected messages, or else all that match. Given groups, only the messages they counted. */
@@ -285,9 +317,7 @@ function selectionOf({ channel: _, ...filter }: Chosen, picked: DeadLetter[], gr
   if (picked.length > 0) {
     return { ids: picked.map((letter) => letter.messageId) }
   }
-  const all = groups?.complete && groups.groups.length < most ? groups.groups : []
-  const last = Math.max(0, ...all.map((group) => Date.parse(group.lastAt)))
-  const diedBefore = last > 0 ? new Date(last + 1).toISOString() : undefined
+  const diedBefore = countedUntil(groups)
   const key = filter.routingKey === '' ? { routingKey: undefined, withoutKey: true } : {}
   return diedBefore || Object.keys(filter).length > 0 ? { filter: { ...filter, ...key, diedBefore } } : { all: true }
 }

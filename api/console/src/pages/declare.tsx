@@ -1,7 +1,7 @@
 import { useState } from 'preact/hooks'
 import { call, type Schemas } from '../api'
 import { Command, Field } from '../ui/command'
-import { type Changes, Plan, PolicyFields, patchOf } from '../ui/policy'
+import { type Changes, changesFor, Plan, PolicyFields, patchOf } from '../ui/policy'
 import { ChannelLink } from '../ui/value'
 
 const kinds: Record<string, Schemas['ChannelSpec']> = {
@@ -19,7 +19,7 @@ export function Declare() {
   const [name, setName] = useState('')
   const [kind, setKind] = useState(Object.keys(kinds)[0] as string)
   const [changes, setChanges] = useState<Changes>({})
-  const spec = { ...kinds[kind], policy: patchOf(changes) }
+  const spec = { ...kinds[kind], policy: patchOf(changesFor(kinds[kind] ?? {}, changes)) }
   return (
     <Command
       label="Declare a channel"

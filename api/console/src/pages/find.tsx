@@ -5,6 +5,7 @@ import { useBusy } from '../busy'
 import { many, moment } from '../format'
 import { useGet } from '../live'
 import { Filter, Filters } from '../ui/filters'
+import { Gaps } from '../ui/gaps'
 import { Page, Refused } from '../ui/page'
 import { Table } from '../ui/table'
 import { Ago, ChannelLink, MessageLink, State, Why } from '../ui/value'
@@ -44,7 +45,7 @@ function Exact({ open }: { open: boolean }) {
   return (
     <details open={open}>
       <summary>Exact fields and time</summary>
-      <div class="cards">
+      <div class="fields wide">
         <Filter name="channels" label="Channels" placeholder="orders.#" />
         <Filter name="routingKey" label="Routing key" />
         <Filter name="dedupId" label="Dedup ID" />
@@ -112,6 +113,7 @@ function Results({ of: request }: { of: Request }) {
           {!running && !found.complete && ', and the search has not ended'}
         </p>
       )}
+      <Gaps of={found?.missing}>Their messages cannot be found.</Gaps>
       {error && <Refused error={error} />}
       <Table
         label="Messages"

@@ -6,6 +6,7 @@ import { moment } from '../format'
 import { write } from '../json'
 import { useGet } from '../live'
 import { dataOf, type Event } from '../ui/event'
+import { Gaps } from '../ui/gaps'
 import { Loading, Note, Page, Refused, Response, Section } from '../ui/page'
 import { Content } from '../ui/payload'
 import { Facts } from '../ui/table'
@@ -61,6 +62,7 @@ function Story({ of: message }: { of: Message }) {
           not processed {messageId === id ? 'it' : `message ${messageId}`}: {error}
         </Note>
       ))}
+      <Gaps of={family.data?.missing}>Its history and lineage lack what happened there.</Gaps>
       {state === 'dead' && <Trace of={message.detail} />}
       <MessageFlow of={message} />
       <div class="beside">

@@ -5,6 +5,7 @@ import { Link } from 'wouter-preact'
 import { call, type Refusal, type Schemas } from '../api'
 import { count, many, moment, span } from '../format'
 import { write } from '../json'
+import { Gaps } from '../ui/gaps'
 import { Loading, Note, Refused, Section } from '../ui/page'
 import { MessageLink, State, Why } from '../ui/value'
 import { beginOf, endOf, type Step, stepsOf, unfinished } from './message_flow_steps'
@@ -24,6 +25,7 @@ async function readFlow(id: number, scope: Scope, signal: AbortSignal): Promise<
     flow.messages.push(...page.messages)
     flow.truncated ||= page.truncated
     flow.behind ??= page.behind
+    flow.missing ??= page.missing
     flow.nextCursor = page.nextCursor
   } while (flow.nextCursor && flow.messages.length < most)
   flow.messages.sort((a, b) => a.messageId - b.messageId) // the API orders by causal distance, not by id
@@ -46,7 +48,7 @@ export function MessageFlow({ of: message }: { of: Schemas['StoredMessage'] }) {
   if (!flow.data) {
     return flow.error && flow.error.status !== 403 && flow.error.status !== 0 ? <Refused error={flow.error} /> : null
   }
-  const { messages, nextCursor, truncated, behind } = flow.data
+  const { messages, nextCursor, truncated, behind, missing } = flow.data
   if (scope === 'all' && !behind && !flow.isPlaceholderData && !messages.some((m) => m.causedBy || m.foreignCauses)) {
     return null
   }
@@ -69,7 +71,8 @@ export function MessageFlow({ of: message }: { of: Schemas['StoredMessage'] }) {
           {behind === 'transaction' ? 'a transaction that has published is still open.' : 'the projection causes is behind.'}
         </Note>
       )}
-      {(nextCursor || (truncated && !behind)) && (
+      <Gaps of={missing}>They may have had messages of this flow.</Gaps>
+      {(nextCursor || (truncated && !behind && !missing)) && (
         <Note>
           These are {count(messages.length)} messages of a larger flow: this one and those nearest to it. Choose a part of the
           flow, or run <code>leat trace {id} --flow</code>.

@@ -51,10 +51,49 @@ export default function Reconcile({ channel: { name: source } }: { channel: Sche
     staleTime: Number.POSITIVE_INFINITY,
     gcTime: 0,
   })
+  const report = target && (
+    <Response of={result}>
+      {({ total, last, differences }) => {
+        const listed = differences.slice(0, most)
+        // With a deadline, a missing message may still be under way, and a recall would run it twice.
+        const missing = within ? [] : listed.filter((m) => m.kind === 'missing').map((m) => m.messageId)
+        return (
+          <>
+            <Note kind={differences.length > 0 ? 'warn' : total('messages') > 0 ? 'good' : 'plain'}>
+              {many(total('messages'), 'message')} checked, with {many(differences.length, 'difference')}.
+              {(last.nextCursor || listed.length < differences.length) && (
+                <>
+                  {' '}
+                  These are the first {listed.length}; <code>leat reconcile</code> lists all.
+                </>
+              )}
+              {last.dropped && ' Retention has dropped the beginning of the period.'}
+              {last.behind === 'transaction' && ' The newest events are not checked: a transaction is still open.'}
+              {last.behind === 'projection' && ' The newest events are not checked: the projection causes is behind.'}
+            </Note>
+            <Facts
+              of={Object.fromEntries(
+                Object.entries(counts).map(([field, name]) => {
+                  const n = total(field as keyof typeof counts)
+                  return [name, n > 0 ? count(n) : undefined]
+                }),
+              )}
+            />
+            {listed.length > 0 && <Differences of={listed} />}
+            {missing.length > 0 && (
+              <Link href={address('/republish', { query: { source, target: source, ids: missing.join(','), again: 'yes' } })}>
+                Recall the {count(missing.length)} missing
+              </Link>
+            )}
+          </>
+        )
+      }}
+    </Response>
+  )
   return (
     <Section title="Reconciliation">
       <p>Checks that each message of {source} has caused exactly one message in the target.</p>
-      <Filters label="Reconcile" onSubmit={() => target && result.refetch()}>
+      <Filters label="Reconcile" result={report} onSubmit={() => target && result.refetch()}>
         <Filter name="target" label="Target" placeholder="invoices" required />
         <Filter name="hours" label="Period">
           <option value="">The last day</option>
@@ -64,45 +103,6 @@ export default function Reconcile({ channel: { name: source } }: { channel: Sche
         </Filter>
         <Filter name="within" label="Deadline" placeholder="none, or 15m" />
       </Filters>
-      {target && (
-        <Response of={result}>
-          {({ total, last, differences }) => {
-            const listed = differences.slice(0, most)
-            // With a deadline, a missing message may still be under way, and a recall would run it twice.
-            const missing = within ? [] : listed.filter((m) => m.kind === 'missing').map((m) => m.messageId)
-            return (
-              <>
-                <Note kind={differences.length > 0 ? 'warn' : total('messages') > 0 ? 'good' : 'plain'}>
-                  {many(total('messages'), 'message')} checked, with {many(differences.length, 'difference')}.
-                  {(last.nextCursor || listed.length < differences.length) && (
-                    <>
-                      {' '}
-                      These are the first {listed.length}; <code>leat reconcile</code> lists all.
-                    </>
-                  )}
-                  {last.dropped && ' Retention has dropped the beginning of the period.'}
-                  {last.behind === 'transaction' && ' The newest events are not checked: a transaction is still open.'}
-                  {last.behind === 'projection' && ' The newest events are not checked: the projection causes is behind.'}
-                </Note>
-                <Facts
-                  of={Object.fromEntries(
-                    Object.entries(counts).map(([field, name]) => {
-                      const n = total(field as keyof typeof counts)
-                      return [name, n > 0 ? count(n) : undefined]
-                    }),
-                  )}
-                />
-                {listed.length > 0 && <Differences of={listed} />}
-                {missing.length > 0 && (
-                  <Link href={address('/republish', { query: { source, target: source, ids: missing.join(','), again: 'yes' } })}>
-                    Recall the {count(missing.length)} missing
-                  </Link>
-                )}
-              </>
-            )
-          }}
-        </Response>
-      )}
     </Section>
   )
 }

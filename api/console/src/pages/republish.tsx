@@ -1,10 +1,12 @@
 import { useQuery } from '@tanstack/preact-query'
+import { useState } from 'preact/hooks'
 import { useSearchParams } from 'wouter-preact'
 import { call, type Refusal, type Schemas } from '../api'
-import { bytes, count, many } from '../format'
+import { bytes, count, many, moment } from '../format'
 import { useGet } from '../live'
 import { Command } from '../ui/command'
 import { Filter, Filters } from '../ui/filters'
+import { useOutdated } from '../ui/outdated'
 import { Note, Page, Response, Section } from '../ui/page'
 import { Table } from '../ui/table'
 import { Ago, ChannelLink, KeyName, MessageLink } from '../ui/value'
@@ -12,29 +14,58 @@ import { Ago, ChannelLink, KeyName, MessageLink } from '../ui/value'
 /** Republishes a channel's past messages, after a dry run that counts them. */
 export default function Republish() {
   const [query] = useSearchParams()
-  const { source, target, since, until, key, rate, ackedBy, ids, again } = Object.fromEntries(query)
-  const recall = { ackedBy, ids: ids?.match(/\d+/g)?.map(Number) ?? (ids ? [] : undefined), again: again === 'yes' || undefined }
+  const fields = Object.fromEntries([...query].filter(([, value]) => value !== '')) // an empty field does not narrow the range
+  const { source, target, since, until, key, rate, ackedBy, ids, again, recalled, links } = fields
+  const channel = useGet('/v1/channels/{name}', { path: { name: target ?? '' } }, { enabled: !!target })
+  const isRecall = !!ackedBy || !!ids || again === 'yes'
+  const canKeep = isRecall && channel.data?.kind !== 'exchange' // an exchange keeps no messages
+  const request = {
+    since,
+    until,
+    key,
+    rate: Number(rate) || undefined,
+    ackedBy,
+    ids: ids === undefined ? undefined : (ids.match(/\d+/g) ?? []).map(Number),
+    again: again === 'yes' || undefined,
+    skipRecalled: (isRecall && recalled !== 'include') || undefined,
+    skipLinks: (canKeep && links !== 'follow') || undefined,
+  }
+  const [times, setTimes] = useState(0) // incremented to renew the preview of the same request
+  const plan = source && target && channel.isFetched && <Plan of={{ source, target, ...request }} times={times} />
   return (
     <Page
       title="Republish"
       about="Replay the past messages of a channel, acked or not: to test a consumer, or to recall what a broken one has processed."
     >
       <Section title="New republish">
-        <Filters label="Preview">
-          <Filter name="source" label="Source" placeholder="orders" required />
-          <Filter name="target" label="Target" placeholder="orders-check" required />
-          <Filter name="ackedBy" label="Acked by" placeholder="anyone, or billing-v42@*" />
-          <Filter name="ids" label="Message ids" placeholder="all, or 12, 15" pattern="[\d\s,]*" />
-          <Filter name="since" label={ackedBy ? 'Acked since' : 'Published since'} type="datetime-local" />
-          <Filter name="until" label="Until" type="datetime-local" />
-          <Filter name="key" label="Routing keys" placeholder="all, or orders.#" />
-          <Filter name="rate" label="Rate per second" type="number" placeholder="no limit" />
-          <Filter name="again" label="Inboxes">
-            <option value="">skip what they have processed</option>
-            <option value="yes">process the messages again</option>
-          </Filter>
+        <Filters label="Preview" result={plan} onSubmit={() => setTimes(times + 1)}>
+          <div class="fields wide">
+            <Filter name="source" label="Source" placeholder="orders" required />
+            <Filter name="target" label="Target" placeholder="orders-check" required />
+            <Filter name="ackedBy" label="Acked by" placeholder="anyone, or billing-v42@*" />
+            <Filter name="ids" label="Message ids" placeholder="all, or 12, 15" pattern="[\d\s,]*" />
+            <Filter name="since" label={ackedBy ? 'Acked since' : 'Published since'} type="datetime-local" />
+            <Filter name="until" label="Until" type="datetime-local" />
+            <Filter name="key" label="Routing keys" placeholder="all, or orders.#" />
+            <Filter name="rate" label="Rate per second" type="number" placeholder="no limit" />
+            <Filter name="again" label="Inboxes">
+              <option value="">skip processed messages</option>
+              <option value="yes">process them again</option>
+            </Filter>
+            {isRecall && (
+              <Filter name="recalled" label="Messages recalled before">
+                <option value="">leave them out</option>
+                <option value="include">run them once more</option>
+              </Filter>
+            )}
+            {canKeep && (
+              <Filter name="links" label="Linked channels">
+                <option value="">get no copies</option>
+                <option value="follow">get copies too</option>
+              </Filter>
+            )}
+          </div>
         </Filters>
-        {source && target && <Plan of={{ source, target, since, until, key, rate: Number(rate) || undefined, ...recall }} />}
       </Section>
       <List />
     </Page>
@@ -43,57 +74,136 @@ export default function Republish() {
 
 const listed = 20 // messages in the preview of a recall
 
-/** Counts what a replay would publish, and then publishes it. */
-function Plan({ of: body }: { of: Schemas['RepublishRequest'] }) {
+/** Shows what a republish would do, and then does it. */
+function Plan({ of: body, times }: { of: Schemas['RepublishRequest']; times: number }) {
   const plan = useQuery<Schemas['Republish'], Refusal>({
-    queryKey: ['/v1/republishes', body],
+    queryKey: ['/v1/republishes', body, times],
     queryFn: ({ signal }) => call('post', '/v1/republishes', { body: { ...body, dryRun: true, limit: listed } }, { signal }),
     staleTime: Number.POSITIVE_INFINITY,
     gcTime: 0,
   })
   return (
     <Response of={plan}>
-      {({ source, target, messages, bytes: size, copies, unroutable, gone, to, preview }) => (
+      {(shown) => (
         <>
           <Note>
-            <p>
-              {many(messages, 'message')} ({bytes(size)}) of {source} would be published into {target}
-              {copies !== messages && `, and links would make ${many(copies, 'message')} of them`}.
-              {unroutable > 0 && ` No link takes ${count(unroutable)}.`}
-              {gone > 0 && ` The payload of ${count(gone)} is gone.`}
-            </p>
-            {messages > 0 && (
-              <Command
-                label={body.again ? 'Start the recall' : 'Start the republish'}
-                run={async () => {
-                  const done = await call('post', '/v1/republishes', { body: { ...body, to } }) // not what came after the preview
-                  return `${many(done.messages, 'message')} republished.`
-                }}
-              >
-                <p>
-                  {target} gets {many(messages, 'new message')}. Its consumers will process them like any other. Keep this page
-                  open: if you close it, the republish stops, and you can resume it below.
-                </p>
-                {body.again && <p>A recall does not undo what the first run of these messages has done.</p>}
-              </Command>
-            )}
+            <Summary of={shown} />
+            <Command
+              label={body.again ? 'Start the recall' : 'Start the republish'}
+              over={shown.messages === 0}
+              run={async () => {
+                const done = await call('post', '/v1/republishes', { body: { ...body, to: shown.to } }) // not what came after the preview
+                return [`${many(done.messages, 'message')} republished.`, ...leftOut(done)].join(' ')
+              }}
+            >
+              <Confirmation of={shown} renewing={plan.isFetching || plan.isError} />
+            </Command>
           </Note>
-          {preview && messages > 0 && <Preview of={preview} total={messages} />}
+          <Warnings of={shown} />
+          {shown.preview && shown.messages > 0 && <Preview of={shown.preview} total={shown.messages} />}
         </>
       )}
     </Response>
   )
 }
 
-/** The first messages that a recall selects, and what all of them have caused. */
-function Preview({ of: { messages, effects, behind }, total }: { of: Schemas['RecallPreview']; total: number }) {
+function Summary({ of }: { of: Schemas['Republish'] }) {
+  const { source, target, messages, copies } = of
+  const reasons = leftOut(of)
   return (
     <>
+      <p>
+        {many(messages, 'message')} ({bytes(of.bytes)}) of {source} would be published into {target}
+        {copies !== messages && `, and links would make ${many(copies, 'message')} of them`}.
+      </p>
+      {reasons.length > 0 && (
+        <ul aria-label="Left out">
+          {reasons.map((reason) => (
+            <li key={reason}>{reason}</li>
+          ))}
+        </ul>
+      )}
+    </>
+  )
+}
+
+/** Says how many of the selected messages are left out, in a sentence for each reason. */
+function leftOut({ target, waiting, superseded, recalled, skipRecalled, gone, unroutable }: Schemas['Republish']): string[] {
+  const reasons: [number | undefined, string][] = [
+    [waiting, `still waiting in ${target}`],
+    [skipRecalled ? recalled : 0, 'recalled before'],
+    [superseded, 'a later run is selected too'],
+    [gone, 'the payload is gone from the log'],
+    [unroutable, 'no link matches'],
+  ]
+  return reasons.flatMap(([n, reason]) => (n ? `${count(n)} left out: ${reason}.` : []))
+}
+
+/** The consequences that nobody should overlook. */
+function Warnings({ of: { recalled, skipRecalled, goneUntil, dead, preview } }: { of: Schemas['Republish'] }) {
+  const warnings = [
+    !skipRecalled && recalled && `${many(recalled, 'message was', 'messages were')} recalled before, and would run once more.`,
+    goneUntil &&
+      `The log lacks a part of the period before ${moment(goneUntil)}. Its messages are neither counted nor republished.`,
+    dead && `${many(dead, 'copy', 'copies')} would be dead-lettered at once, behind an open circuit.`,
+    ...(preview?.destinations ?? []).map(
+      ({ channel, full }) => full && `${channel} lacks room for all copies. ${whenFull[full]}`,
+    ),
+  ]
+  return (
+    <>
+      {warnings.filter(Boolean).map((warning) => (
+        <Note key={warning} kind="warn">
+          {warning}
+        </Note>
+      ))}
+    </>
+  )
+}
+
+const whenFull = {
+  wait: 'The recall goes on only as its consumers make room. If they make none, it stops, and you can resume it.',
+  reject: 'It goes over its limit, and rejects publishes until its consumers have made room.',
+}
+
+function Confirmation({ of, renewing }: { of: Schemas['Republish']; renewing: boolean }) {
+  useOutdated(renewing)
+  const others = of.preview?.destinations.filter(({ channel, copies }) => channel !== of.target && copies > 0) ?? []
+  return (
+    <>
+      <p>
+        {of.target} gets {many(of.messages, 'new message')}, {of.rate > 0 ? `${count(of.rate)} per second` : 'with no rate limit'}
+        . Its consumers will process them like any other. Keep this page open: if you close it, the republish stops, and you can
+        resume it below.
+      </p>
+      {others.length > 0 && <p>Copies also go to {others.map(({ channel }) => channel ?? hidden).join(', ')}.</p>}
+      {of.again && <p>A recall does not undo what the first run of these messages has done.</p>}
+      <Warnings of={of} />
+    </>
+  )
+}
+
+const hidden = 'channels that you may not read'
+
+/** Where a recall's copies go, the first messages that it selects, and what all of them have caused. */
+function Preview({ of: { destinations, messages, effects, behind }, total }: { of: Schemas['RecallPreview']; total: number }) {
+  return (
+    <>
+      <Table label="Destinations" head={['Copies go to', '#Copies', '#Linked copies left out', 'Room']} empty="">
+        {destinations.map((d) => (
+          <tr key={d.channel}>
+            <td>{d.channel ? <ChannelLink name={d.channel} /> : hidden}</td>
+            <td class="number">{count(d.copies)}</td>
+            <td class="number">{d.waiting ? count(d.waiting) : ''}</td>
+            <td>{d.channel && (d.full ? 'not enough' : 'enough')}</td>
+          </tr>
+        ))}
+      </Table>
       <Table label="Selected messages" head={['Message', 'Routing key', 'Acked by', 'Acked']} empty="">
         {messages.map((m) => (
           <tr key={m.messageId}>
             <td>
-              <MessageLink id={m.messageId} />
+              <MessageLink id={m.messageId} /> {m.recalled && <small>recalled before</small>}
             </td>
             <td>
               <KeyName of={m.routingKey} />
@@ -107,7 +217,7 @@ function Preview({ of: { messages, effects, behind }, total }: { of: Schemas['Re
       <Table label="Effects" head={['Effects in', '#Messages']} empty="No message names them as its cause.">
         {effects.map((e) => (
           <tr key={e.channel}>
-            <td>{e.channel ? <ChannelLink name={e.channel} /> : 'channels that you may not read'}</td>
+            <td>{e.channel ? <ChannelLink name={e.channel} /> : hidden}</td>
             <td class="number">{count(e.messages)}</td>
           </tr>
         ))}

@@ -6,7 +6,7 @@ import { useGet } from '../live'
 import { Command } from '../ui/command'
 import { Note, Response, Section } from '../ui/page'
 import { useTime } from '../ui/past'
-import { awaitPlan, type Changes, Plan, Policy, PolicyFields, patchOf, specOf } from '../ui/policy'
+import { type Changes, Plan, Policy, PolicyFields, patchOf, specOf } from '../ui/policy'
 import { Table } from '../ui/table'
 import { Ago, MessageLink } from '../ui/value'
 import { Links } from './links'
@@ -50,7 +50,6 @@ function ChangePolicy({ of }: { of: Schemas['Channel'] }) {
     <Command
       label="Change settings"
       run={async () => {
-        await awaitPlan(planned)
         await call('patch', '/v1/channels/{name}', { path: { name: of.name }, body: { policy: patchOf(changes) } })
         setChanges({})
         return 'The settings hold now.'
@@ -114,14 +113,13 @@ function Schedules({ of: name }: { of: string }) {
 
 function DeleteChannel({ of: channel }: { of: Schemas['Channel'] }) {
   const { name } = channel
-  const [force, setForce] = useState(false)
   return (
     <Command
       label="Delete channel"
       title={`Delete ${name}`}
       danger
-      run={async () => {
-        await call('delete', '/v1/channels/{name}', { path: { name }, query: { force } })
+      run={async (_progress, _signal, shown) => {
+        await call('delete', '/v1/channels/{name}', { path: { name }, query: { force: shown.has('force') } })
         return (
           <>
             {name} is deleted. The log keeps its history. <Link href="/channels">All channels</Link>
@@ -129,21 +127,13 @@ function DeleteChannel({ of: channel }: { of: Schemas['Channel'] }) {
         )
       }}
     >
-      <Loss of={channel} force={force} setForce={setForce} />
+      <Loss of={channel} />
     </Command>
   )
 }
 
 /** What is lost with a channel, and who uses it. */
-function Loss({
-  of: { name, counts, stream },
-  force,
-  setForce,
-}: {
-  of: Schemas['Channel']
-  force: boolean
-  setForce: (force: boolean) => void
-}) {
+function Loss({ of: { name, counts, stream } }: { of: Schemas['Channel'] }) {
   const all = useGet('/v1/config', {})
   const messages = counts ? counts.ready + counts.delayed + counts.inFlight + counts.dead : (stream?.messages ?? 0)
   const { channels = {}, links = [], schedules = {}, relays = {} } = all.data ?? {}
@@ -177,8 +167,7 @@ function Loss({
       </Response>
       {(messages > 0 || senders.length > 0) && (
         <label>
-          <input type="checkbox" required checked={force} onChange={(e) => setForce(e.currentTarget.checked)} /> Delete it all the
-          same
+          <input type="checkbox" name="force" required /> Delete it all the same
         </label>
       )}
     </>

@@ -7,10 +7,10 @@ import { Command, Field } from '../ui/command'
 import { describeMatch } from '../ui/match'
 import { Note, Response, Section } from '../ui/page'
 import { Pause } from '../ui/pause'
-import { Beginning } from '../ui/payload'
+import { Beginning, Content } from '../ui/payload'
 import { Place } from '../ui/place'
 import { Table } from '../ui/table'
-import { Ago, channelPath } from '../ui/value'
+import { Ago, channelPath, MessageLink } from '../ui/value'
 
 type Point = Schemas['Point']
 
@@ -61,10 +61,23 @@ export default function StreamPoints({ channel }: { channel: Schemas['Channel'] 
   )
 }
 
-/** Returns the offset of the message at which the failure policy has stopped a point. */
-const poisonOffset = ({ paused }: Point) => /^offset (\d+) failed/.exec(paused ?? '')?.[1]
+const haltOf = (point: Point) => (point.stoppedAt ? 'stopped' : 'paused')
 
-const haltOf = (point: Point) => (poisonOffset(point) ? 'stopped' : 'paused')
+/** The message at which the failure policy has stopped a point. */
+function Poison({ of: { offset, messageId: id } }: { of: Schemas['PoisonMessage'] }) {
+  const message = useGet('/v1/messages/{id}', { path: { id: id ?? 0 } }, { enabled: id !== undefined })
+  if (id === undefined) {
+    return <p>The stream no longer has the message at offset {count(offset)}.</p>
+  }
+  return (
+    <>
+      <p>
+        Offset {count(offset)} is message <MessageLink id={id} />.
+      </p>
+      <Response of={message}>{(message) => <Content of={message} />}</Response>
+    </>
+  )
+}
 
 function Detail({ point }: { point: Point }) {
   const path = { name: point.stream, point: point.point }
@@ -106,10 +119,12 @@ function Detail({ point }: { point: Point }) {
           The point is {haltOf(point)}, and its readers get no messages: {point.paused}
         </Note>
       )}
+      {point.stoppedAt && <Poison of={point.stoppedAt} />}
       {point.match && <p>The readers get only messages {describeMatch(point.match)}.</p>}
-      <Table label="Readers" head={['Reader', 'Broker', '#Partitions']} empty="Nobody reads with this point now.">
+      <Table label="Readers" head={['Client', 'Reader', 'Broker', '#Partitions']} empty="Nobody reads with this point now.">
         {point.members.map((m) => (
           <tr key={m.member}>
+            <td class="name">{m.client}</td>
             <td class="name">{m.member}</td>
             <td class="id">{m.broker}</td>
             <td class="number">{partitions.filter((p) => p.member === m.member).length || 'all'}</td>
@@ -125,7 +140,9 @@ function Detail({ point }: { point: Point }) {
               <td>
                 <Ago at={p.committedAt} />
               </td>
-              <td class="name">{p.member ?? <span class="quiet">nobody</span>}</td>
+              <td class="name">
+                {point.members.find((m) => m.member === p.member)?.client} {p.member ?? <span class="quiet">nobody</span>}
+              </td>
             </tr>
           ))}
         </Table>
@@ -137,12 +154,12 @@ function Detail({ point }: { point: Point }) {
 /** Skips the message at which the failure policy has stopped a point. */
 function Skip({ point }: { point: Point }) {
   const [reason, setReason] = useState('')
-  const stoppedAt = poisonOffset(point)
-  const offset = Number(stoppedAt)
+  const { stoppedAt } = point
+  const offset = stoppedAt?.offset as number
   return (
     <Command
       label="Skip"
-      title={`Skip offset ${stoppedAt}`}
+      title={`Skip offset ${offset}`}
       over={stoppedAt === undefined}
       run={async () => {
         const path = { name: point.stream, point: point.point }
@@ -150,6 +167,7 @@ function Skip({ point }: { point: Point }) {
         return `Offset ${offset} is skipped, and ${point.point} delivers messages again.`
       }}
     >
+      {stoppedAt && <Poison of={stoppedAt} />}
       <p>The readers go on without this message, so their read model will lack it. The log keeps the decision.</p>
       <Field name="Reason">
         <input maxLength={1000} value={reason} onInput={(e) => setReason(e.currentTarget.value)} />
@@ -164,9 +182,10 @@ function Move({ point }: { point: Point }) {
     <Command
       label="Reset"
       title={`Move ${point.point}`}
-      run={async () => {
+      run={async (_progress, _signal, shown) => {
         const path = { name: point.stream, point: point.point }
-        const moved = await call('post', '/v1/streams/{name}/points/{point}/reset', { path, body: { from, epoch: point.epoch } })
+        const body = { from: String(shown.get('offset') ?? from), epoch: point.epoch }
+        const moved = await call('post', '/v1/streams/{name}/points/{point}/reset', { path, body })
         return `The point is at offset ${count(moved.next)} now. ${many(moved.lag, 'message')} wait for its readers.`
       }}
     >
@@ -211,7 +230,7 @@ function Create({ stream, points }: { stream: string; points: Point[] }) {
         />
       </Field>
       <Place name="Begin at" value={from} onChange={setFrom} />
-      <Preview stream={stream} from={from} />
+      {!exists && <Preview stream={stream} from={from} />}
     </Command>
   )
 }
@@ -233,6 +252,8 @@ function Preview({ stream, from, point }: { stream: string; from: string; point?
         return (
           <>
             {point && <p>{effect(point, Math.max(start, first), first)}</p>}
+            {/* The end of the stream moves on, so a reset goes to the offset that was shown. */}
+            {from !== 'earliest' && !/^\d+$/.test(from) && <input type="hidden" name="offset" value={start} />}
             <Table
               label="Next messages"
               head={['#Offset', 'Published', 'Payload']}

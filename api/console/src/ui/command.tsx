@@ -4,10 +4,12 @@ import { useSearchParams } from 'wouter-preact'
 import { Refusal } from '../api'
 import { refresh, useGet } from '../live'
 import { LogLabel } from './log_label'
+import { Parts, useOutdatedParts } from './outdated'
 import { Note, Refused } from './page'
 
 interface CommandProps {
   label: string
+  /** Names the command and its subject. If it changes while the dialog is open, the command can no longer be started. */
   title?: string
   danger?: boolean
   disabled?: boolean
@@ -17,8 +19,11 @@ interface CommandProps {
   stoppable?: boolean
   /** What the command will do, and the fields that it needs. */
   children: ComponentChildren
-  /** Runs the command and returns its result, as a Note if there were problems. progress reports its progress. */
-  run: (progress: (text: ComponentChildren) => void, signal: AbortSignal) => Promise<ComponentChildren>
+  /**
+   * Runs the command and returns its result, as a Note if there were problems. progress reports its progress, and
+   * shown has the named fields that the dialog had when it was confirmed.
+   */
+  run: (progress: (text: ComponentChildren) => void, signal: AbortSignal, shown: FormData) => Promise<ComponentChildren>
 }
 
 /** A button that previews its command, runs it and shows the result. It is unavailable in point-in-time views. */
@@ -31,11 +36,16 @@ export function Command({ label, title = label, danger, disabled, over, stoppabl
   const [result, setResult] = useState<ComponentChildren>()
   const [error, setError] = useState<Refusal>()
 
-  // Keep the original title, because running the command may change it.
+  const [outdated, report] = useOutdatedParts()
+  const closeButton = useRef<HTMLButtonElement>(null)
+
+  // The page polls behind the dialog. A Pause must not turn into a Resume under the pointer, nor a Skip get another offset.
   const heading = useRef(title)
-  if (!running && result === undefined) {
+  if (!open) {
     heading.current = title
   }
+  const overtaken = heading.current !== title && !running && result === undefined
+  const ready = !running && !outdated && !overtaken
 
   useEffect(() => {
     if (open) {
@@ -43,14 +53,21 @@ export function Command({ label, title = label, danger, disabled, over, stoppabl
     }
   }, [open])
 
+  useEffect(() => {
+    if (result !== undefined) {
+      closeButton.current?.focus()
+    }
+  }, [result])
+
   async function submit(event: Event) {
     event.preventDefault()
+    const shown = new FormData(event.currentTarget as HTMLFormElement)
     const control = new AbortController()
     setRunning(control)
     setError(undefined)
     setText(undefined)
     try {
-      setResult((await run(setText, control.signal)) ?? 'Done.')
+      setResult((await run(setText, control.signal, shown)) ?? 'Done.')
     } catch (fault) {
       setError(
         fault instanceof Refusal
@@ -84,7 +101,9 @@ export function Command({ label, title = label, danger, disabled, over, stoppabl
             <h2>{heading.current}</h2>
             <LogLabel />
             {result === undefined ? (
-              <fieldset disabled={running !== undefined}>{children}</fieldset>
+              <fieldset disabled={running !== undefined}>
+                <Parts.Provider value={report}>{children}</Parts.Provider>
+              </fieldset>
             ) : (result as VNode)?.type === Note ? (
               result
             ) : (
@@ -92,8 +111,10 @@ export function Command({ label, title = label, danger, disabled, over, stoppabl
             )}
             {running && <div role="status">{text ?? 'Running…'}</div>}
             {error && <Refused error={error} command />}
+            {overtaken && <Note kind="warn">This has changed since you opened the dialog. Close it, and look again.</Note>}
             <footer>
               <button
+                ref={closeButton}
                 type="button"
                 disabled={running && !stoppable}
                 onClick={() => (running ? running.abort() : dialog.current?.close())}
@@ -101,7 +122,7 @@ export function Command({ label, title = label, danger, disabled, over, stoppabl
                 {running && stoppable ? 'Stop' : result === undefined ? 'Cancel' : 'Close'}
               </button>
               {result === undefined && (
-                <button type="submit" class={danger ? 'danger main' : 'main'} disabled={running !== undefined}>
+                <button type="submit" class={danger ? 'danger main' : 'main'} disabled={!ready}>
                   {error ? 'Try again' : label}
                 </button>
               )}

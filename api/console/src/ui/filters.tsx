@@ -3,6 +3,8 @@ import { useLayoutEffect, useState } from 'preact/hooks'
 import { useSearchParams } from 'wouter-preact'
 import { timeField } from '../format'
 import { Field } from './command'
+import { Parts, useOutdated, useOutdatedParts } from './outdated'
+import { Note } from './page'
 
 interface FiltersProps {
   /** The text of the button. Without a button, changes take effect at once. */
@@ -10,43 +12,51 @@ interface FiltersProps {
   children: ComponentChildren
   /** Content shown after the button. */
   more?: ComponentChildren
+  /** What follows from the submitted fields and can start something. It is hidden while the fields differ from those. */
+  result?: ComponentChildren
   onSubmit?: () => void
 }
 
 /** A form that stores its fields in the URL, so that links reproduce the view. */
-export function Filters({ label, children, more, onSubmit }: FiltersProps) {
+export function Filters({ label, children, more, result, onSubmit }: FiltersProps) {
   const [, setQuery] = useSearchParams()
+  const [edited, report] = useOutdatedParts()
   return (
-    <form
-      class="row filter"
-      onInput={(event) => label || event.currentTarget.requestSubmit()}
-      onSubmit={(event) => {
-        event.preventDefault()
-        onSubmit?.()
-        const fields = [...event.currentTarget.elements] as HTMLInputElement[]
-        setQuery(
-          (query) => {
-            query.delete('cursor')
-            for (const { name, type, value } of fields.filter((field) => field.name)) {
-              const text = (type === 'datetime-local' && timeField.read(value)) || value.trim()
-              text ? query.set(name, text) : query.delete(name)
-            }
-            return query
-          },
-          { replace: !label },
-        )
-      }}
-    >
-      {children}
-      {label && (
-        <button type="submit" class="main">
-          {label}
-        </button>
-      )}
-      {more}
-    </form>
+    <>
+      <form
+        class="row filter"
+        onInput={(event) => label || event.currentTarget.requestSubmit()}
+        onSubmit={(event) => {
+          event.preventDefault()
+          onSubmit?.()
+          const fields = [...event.currentTarget.elements] as HTMLInputElement[]
+          setQuery(
+            (query) => {
+              query.delete('cursor')
+              for (const { name, type, value } of fields.filter((field) => field.name)) {
+                const text = parameterOf(type, value)
+                text ? query.set(name, text) : query.delete(name)
+              }
+              return query
+            },
+            { replace: !label },
+          )
+        }}
+      >
+        <Parts.Provider value={report}>{children}</Parts.Provider>
+        {label && (
+          <button type="submit" class="main">
+            {label}
+          </button>
+        )}
+        {more}
+      </form>
+      {result && (edited ? <Note>The form has changed. Press {label} to see what follows from it.</Note> : result)}
+    </>
   )
 }
+
+const parameterOf = (type: string, value: string) => (type === 'datetime-local' && timeField.read(value)) || value.trim()
 
 interface FilterProps {
   /** The name of the query parameter. */
@@ -68,10 +78,23 @@ export function Filter({ name, label, hint, type = 'text', children, ...more }: 
   const shown = kept && type === 'datetime-local' ? timeField.write(kept) : kept
   const [text, setText] = useState(shown)
   useLayoutEffect(() => setText(shown), [shown]) // useEffect runs later, and would overwrite what was typed meanwhile
+  const [unreadable, setUnreadable] = useState(false) // half a date has no value, and causes no input event
+  useOutdated(unreadable || parameterOf(type, text) !== parameterOf(type, shown))
+  const read = ({ currentTarget: { value, validity } }: { currentTarget: HTMLInputElement | HTMLSelectElement }) => {
+    setText(value)
+    setUnreadable(validity.badInput)
+  }
   if (children) {
     return (
       <Field name={label} hint={hint}>
-        <select name={name} value={kept} onChange={(e) => e.currentTarget.form?.requestSubmit()}>
+        <select
+          name={name}
+          value={text}
+          onChange={(e) => {
+            read(e)
+            e.currentTarget.form?.requestSubmit()
+          }}
+        >
           {children}
         </select>
       </Field>
@@ -79,7 +102,7 @@ export function Filter({ name, label, hint, type = 'text', children, ...more }: 
   }
   return (
     <Field name={label} hint={hint}>
-      <input name={name} type={type} step={1} value={text} onInput={(e) => setText(e.currentTarget.value)} {...more} />
+      <input name={name} type={type} step={1} value={text} onInput={read} onKeyUp={read} {...more} />
     </Field>
   )
 }

@@ -5,6 +5,7 @@ import { Link } from 'wouter-preact'
 import type { Refusal } from '../api'
 import { useBusy } from '../busy'
 import { moment } from '../format'
+import { useAwaited } from './outdated'
 
 /** The frame of a page: its title, what can be done here, and its sections. */
 export function Page({ title, about, actions, children }: Titled & { about?: ComponentChildren }) {
@@ -88,9 +89,10 @@ export function Loading({ replaces }: { replaces?: boolean }) {
 
 /**
  * Shows the result of a query. While the broker is unreachable, it keeps the last result with its time, and the
- * page shows a single notice.
+ * page shows a single notice. In a form, it is a preview, for which the form waits.
  */
 export function Response<T>({ of, children }: { of: UseQueryResult<T, Refusal>; children: (data: T) => ComponentChildren }) {
+  useAwaited(of)
   const fault = of.error ?? of.failureReason
   const note =
     fault &&

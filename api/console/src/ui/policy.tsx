@@ -1,9 +1,9 @@
-import { keepPreviousData, queryOptions, useQuery } from '@tanstack/preact-query'
-import { call, Refusal, type Schemas } from '../api'
+import { keepPreviousData, useQuery } from '@tanstack/preact-query'
+import { call, type Refusal, type Schemas } from '../api'
 import { bytes } from '../format'
 import { write as writeJSON } from '../json'
-import { queries } from '../live'
 import { Field } from './command'
+import { useAwaited } from './outdated'
 import { Note, Response } from './page'
 import { Facts, Table } from './table'
 import { ChannelLink } from './value'
@@ -160,6 +160,12 @@ export function PolicyFields({
 
 const write = (value: unknown) => (value === undefined ? '' : Array.isArray(value) ? value.join(', ') : String(value))
 
+/** Leaves out the changes of settings that a kind of channel lacks, since its form does not show them. */
+export function changesFor(kind: Kind, changes: Changes): Changes {
+  const paths = topicsOf(kind).flatMap(([, paths]) => paths)
+  return Object.fromEntries(Object.entries(changes).filter(([path]) => paths.includes(path)))
+}
+
 /** Converts the form's changes to a patch. Invalid numbers are sent as text, so that the broker reports the error. */
 export function patchOf(changes: Changes): Schemas['PolicyPatch'] {
   const patch: Record<string, unknown> = {}
@@ -198,36 +204,19 @@ export function specOf({ kind, mode, type, policy }: Schemas['Channel'], changes
   return { kind, mode, type, policy: { ...policy, ...Object.fromEntries(changed) } }
 }
 
-const planOf = (of: Schemas['Configuration']) =>
-  queryOptions<Schemas['Plan'], Refusal>({
+/** Shows what the broker would do with a configuration. Everything else that is declared stays as it is. */
+export function Plan({ of }: { of: Schemas['Configuration'] }) {
+  const plan = useQuery<Schemas['Plan'], Refusal>({
     queryKey: ['/v1/config/plan', of],
     queryFn: async ({ signal }) => {
       await new Promise((resolve) => setTimeout(resolve, 250)) // debounce typing
       signal.throwIfAborted()
       return call('post', '/v1/config/plan', { body: of }, { signal })
     },
+    placeholderData: keepPreviousData,
+    gcTime: 0,
   })
-
-/** Waits for a preview that has not arrived yet, and throws if it asks for a confirmation, which nobody can have given. */
-export async function awaitPlan(of: Schemas['Configuration']): Promise<void> {
-  const query = planOf(of)
-  if (queries.getQueryData(query.queryKey)) {
-    return
-  }
-  const plan = await queries.fetchQuery(query).catch(({ status }: Refusal) => {
-    if (status >= 400 && status < 500 && status !== 429) {
-      return undefined // ignore the failed preview: applying the change will report the error
-    }
-    throw new Refusal(0, 'unconfirmed', 'Nothing has changed yet, because the preview could not be loaded.')
-  })
-  if (plan?.changes.some(({ refused }) => refused?.some(({ code }) => code === 'channel_not_empty'))) {
-    throw new Refusal(0, 'unconfirmed', 'Nothing has changed yet, because this removes messages. Confirm it in the preview.')
-  }
-}
-
-/** Shows what the broker would do with a configuration. Everything else that is declared stays as it is. */
-export function Plan({ of }: { of: Schemas['Configuration'] }) {
-  const plan = useQuery({ ...planOf(of), placeholderData: keepPreviousData })
+  useAwaited(plan)
   const changes = plan.data?.changes.filter((change) => change.action !== 'keep') ?? []
   const faults = plan.error?.problem?.errors ?? changes.flatMap((change) => change.refused ?? [])
   const settings = changes.flatMap((change) => change.settings ?? [])
@@ -239,8 +228,9 @@ export function Plan({ of }: { of: Schemas['Configuration'] }) {
             <p key={field}>
               {field && <code>{field}</code>} {detail}
               {code === 'channel_not_empty' && (
-                <label>
-                  <input type="checkbox" required /> Do it all the same
+                // The key takes a confirmation back when the input changes.
+                <label key={writeJSON(of)}>
+                  <input type="checkbox" required disabled={plan.isPlaceholderData} /> Do it all the same
                 </label>
               )}
             </p>

@@ -100,5 +100,5 @@ export function useSelection<T>(keyOf: (item: T) => string | number) {
       }}
     />
   )
-  return { selected: [...chosen.values()], box, clear: () => setChosen(new Map()) }
+  return { selected: [...chosen.values()], has: (item: T) => chosen.has(keyOf(item)), box, clear: () => setChosen(new Map()) }
 }

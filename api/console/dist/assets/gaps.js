@@ -1,0 +1,1 @@
+import{Note as e,count as t,u as n}from"./index.js";function r({of:r=[],children:i}){let a=r.map(e=>e?.map(t).join(` to `));return a.length===0?null:n(e,{kind:`warn`,children:[`Positions `,a.join(`, `),` are missing from the log. `,i]})}export{r as Gaps};
