@@ -62,8 +62,8 @@ ROUNDS ?=
 ROWS      ?=
 TURNS     ?= 5
 MAX_TURNS ?= 20
-TURN      ?= 400ms
-BUDGET    ?= 14m
+TURN      ?= 300ms
+BUDGET    ?= 15m
 UPDATE    ?=
 
 # Everything is built with the same flags, so that it is compiled once. nomsgpack leaves out

@@ -22,8 +22,8 @@ var (
 	compareRows    = flag.String("compare.rows", "", "regular expression for the names of the rows")
 	compareTurns   = flag.Int("compare.turns", 5, "turns of each contender in each workload")
 	compareMost    = flag.Int("compare.most", 20, "turns at most, for a row that is unclear")
-	compareBudget  = flag.Duration("compare.budget", 14*time.Minute, "time after which no round begins")
-	compareTurn    = flag.Duration("compare.turn", 400*time.Millisecond, "length of a turn")
+	compareBudget  = flag.Duration("compare.budget", 15*time.Minute, "time after which no round begins")
+	compareTurn    = flag.Duration("compare.turn", 300*time.Millisecond, "length of a turn")
 	compareOut     = flag.String("compare.out", "", "folder for the table and the chart")
 	comparePage    = flag.String("compare.page", "", "page of the manual that gets both")
 )
@@ -78,23 +78,23 @@ func workloadNamed(name string) workload {
 
 type stage struct {
 	workloads string  // a regular expression
-	share     float64 // of the time budget; later stages get what it leaves over
+	share     float64 // of the time budget, about the seconds that its least turns take; later stages get what it leaves over
 }
 
 // stages group the workloads. Each stage has new servers, because some workloads affect later ones: for example, a
 // broker keeps decoding the WAL for a minute after its last subscriber has left. A workload belongs to the first stage
 // that matches it.
 var stages = []stage{
-	{"^far-stream", 5},
-	{"^far-", 10},
-	{"^(publish|batches|drain|mixed|steady|lone)", 35},
-	{"^audit", 14},
-	{"^(load$|append|command)", 14},
-	{"^features", 10},
-	{"^load-closed", 4},
-	{"^history", 9},
-	{"^idle", 8},
-	{"^stream", 6},
+	{"^far-stream", 40},
+	{"^far-", 75},
+	{"^(publish|batches|drain|mixed|steady|lone)", 210},
+	{"^audit", 85},
+	{"^(load$|append|command)", 130},
+	{"^features", 60},
+	{"^load-closed", 25},
+	{"^stream", 30},
+	{"^history", 65}, // the last two have no row on the page, so a short budget costs them first
+	{"^idle", 80},
 }
 
 // leadingRows open the performance page: a user would choose a system by them.
@@ -199,7 +199,7 @@ func BenchmarkCompare(b *testing.B) {
 
 	m := contest{least: *compareTurns, most: *compareMost, deadline: time.Now().Add(*compareBudget), results: turns{}, failed: map[[2]string]bool{}}
 	if *comparePage != "" {
-		m.newPage(b) // fails now, and not after the run, if the page lacks a marker
+		m.newPage(b, *comparePage) // fails now, and not after the run, if the page lacks a marker
 	}
 	ctx, cancel := context.WithDeadline(b.Context(), m.deadline.Add(20*time.Second)) // lets the last round finish
 	defer cancel()

@@ -133,7 +133,10 @@ func (m *contest) summary(c comparison) string {
 
 // aims lists the aims of the scenarios, other than keeping up with the last release.
 func (m *contest) aims(rows []comparison) (text string) {
-	for _, c := range scenarioRows(func(c comparison) bool { return slices.Contains(rows, c) && c.aim > 0 && c.aim != noRegression }) {
+	for _, c := range scenarioRows(func(c comparison) bool { return slices.Contains(rows, c) && c.aim > 0 }) {
+		if c.isAgainstRelease() && c.aim == noRegression {
+			continue
+		}
 		bound := map[bool]string{true: "at least", false: "at most"}[c.measure == throughput]
 		text += fmt.Sprintf("- **%s** (%s %.2g): %s\n", c.aimResult(m.results), bound, c.aim, m.summary(c))
 	}
@@ -217,9 +220,9 @@ func (m *contest) save(b *testing.B, rows []comparison) {
 }
 
 // newPage returns the manual's page with the rows that users need: without aims, and without the last release.
-func (m *contest) newPage(tb testing.TB) string {
+func (m *contest) newPage(tb testing.TB, path string) string {
 	tb.Helper()
-	old, err := os.ReadFile(*comparePage)
+	old, err := os.ReadFile(path)
 	require.NoError(tb, err)
 	const picture = "![The ratios of the table below, with their confidence intervals](compare.svg)\n\n"
 	further := slices.Concat(furtherRows, scenarioRows(func(c comparison) bool { return !c.isDistant() && !c.isAgainstRelease() }))
@@ -232,7 +235,7 @@ func (m *contest) newPage(tb testing.TB) string {
 // updatePage writes the page, and the chart of its leading rows.
 func (m *contest) updatePage(b *testing.B) {
 	b.Helper()
-	require.NoError(b, os.WriteFile(*comparePage, []byte(m.newPage(b)), 0o644))
+	require.NoError(b, os.WriteFile(*comparePage, []byte(m.newPage(b, *comparePage)), 0o644))
 	require.NoError(b, os.WriteFile(filepath.Join(filepath.Dir(*comparePage), "compare.svg"), []byte(m.chart(leadingRows)), 0o644))
 }
 

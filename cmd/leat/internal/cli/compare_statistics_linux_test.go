@@ -1,9 +1,11 @@
 package cli
 
 import (
+	"fmt"
 	"math"
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -211,6 +213,7 @@ func TestComparisonReport(t *testing.T) {
 	rows := []comparison{
 		{"far-inbox", withInbox, withoutInbox, roundTrips, 4},
 		{"far-transact", inTransactions, inTransactions + "-release", throughput, 10},
+		{"command-spread", withCache, withoutCache, throughput, 0.9},
 		{"mixed", "http", "http-release", throughput, noRegression},
 		{"lone", "http", "http-release", cpu, cpu.tolerated()},
 	}
@@ -225,9 +228,25 @@ Aims:
 
 - **missed** (at least 10): ack and publish, 64 handlers, one transaction ÷ last release: 1.33 (1.33 to 1.33)
 - **met** (at most 4): a transaction of one statement: round trips, with an inbox: 4.00 (4.00 to 4.00)
+- **met** (at least 0.9): a command on an entity, keys spread over four caches, with the cache ÷ no cache: 1.33 (1.33 to 1.33)
 
 Of the checks for at least 0.9 of the last release's performance, 2 pass, 1 fail and 0 are unclear.
 
 - **missed**: a lone publish, poll and ack: CPU, HTTP ÷ last release: 1.33 (1.33 to 1.33)
 `, m.aims(rows)+m.regressions(rows))
+}
+
+// The performance page has a place for each row that does not depend on the last release.
+func TestComparisonPage(t *testing.T) {
+	t.Parallel()
+	m := contest{results: turns{}}
+	for _, c := range mainRows {
+		m.results[c.workload] = append(m.results[c.workload], map[string]figures{c.of: {7, 7, 7, 7, 7}, c.to: {1, 1, 1, 1, 1}})
+	}
+	page := m.newPage(t, "../../../../docs/operations/performance.md")
+	for _, c := range mainRows {
+		work, compared := c.labels()
+		row := fmt.Sprintf("| %s | %s | %s ÷", work, compared, c.measure.format(7))
+		require.Equal(t, !c.isAgainstRelease(), strings.Contains(page, row), row)
+	}
 }
