@@ -287,7 +287,7 @@ from (values
     ('pg_control_system', 'a dump that is restored on another server may pass for its original'),
     ('pg_current_wal_lsn', 'the lag of replication slots is unknown'),
     ('pg_walfile_name', 'a point-in-time recovery may pass for its original'),
-    ('pg_last_xact_replay_timestamp', 'a promoted standby counts as restored even if it has lost nothing'),
+    ('pg_last_xact_replay_timestamp', 'a failover begins a new epoch even if it has lost nothing'),
     ('pg_last_wal_receive_lsn', 'a failover while no broker runs needs a takeover'),
     ('pg_stat_replication', 'standbys and replication slots are not checked'),
     ('pg_replication_slots', 'standbys and replication slots are not checked')

@@ -16,6 +16,7 @@
 //
 // A restored copy of the database has the mirrors of its original. A target cannot show that the original has stopped,
 // because an idle writer looks the same. So until a takeover, a copy writes only to targets that it has begun itself.
+// But a target can show that the database is a copy, by holding a message that the log lacks (checkTargetAhead).
 //
 // Reading order: mirrors.go, worker.go, checkpoint.go, resume.go, source.go, target.go, headers.go, nats.go, nats_tail.go,
 // kafka.go, kafka_login.go, kafka_tail.go, kafka_settings.go.
