@@ -148,3 +148,48 @@ func TestRestoreSkipsALargePartition(t *testing.T) {
 	require.Greater(t, one[int64](t, pool, next), before+1<<31)
 	require.True(t, one[bool](t, pool, `select max(low) > (select last_value from leat.position_seq) from leat.partitions`), "a quiet log can roll over")
 }
+
+// Moving ahead as a precaution reports no restore, and survives a rebuild. A mirror's target that is ahead of the log then
+// proves the restore, once.
+func TestAdvanceAndLaterEvidence(t *testing.T) {
+	t.Parallel()
+	c := newSmallLog(t)
+	require.NoError(t, c.store.NoticeRestore(t.Context(), true))
+	c.exec(`select leat_core.declare_channel('s', 'stream', 'stream', '{}', 'test')`)
+	c.exec(`select leat.publish_batch('s', array['a', 'b']::bytea[])`)
+	epoch := one[int64](t, c.pool, `select epoch from leat_core.find_start('s')`)
+	last := one[int64](t, c.pool, `select max(position) from leat.events`)
+	state := func() string {
+		return one[string](t, c.pool, `
+			select concat_ws(', ', (select string_agg(kind::text, ', ' order by position) from leat.events where kind in ('log.advanced', 'log.restored')),
+				case when restored is not null then 'reported' end, case when needs_takeover then 'waits' end)
+			from leat.home`)
+	}
+	reveals := func(mirror string, epoch, place int64) bool {
+		return one[bool](t, c.pool, `select leat_core.notice_mirrored($1, $2, $3)`, mirror, epoch, place)
+	}
+
+	c.exec(`delete from leat.witness`)
+	require.NoError(t, eventstore.New(c.pool).NoticeRestore(t.Context(), true))
+	require.Empty(t, state(), "one session has crashed, and the server has kept running")
+
+	c.exec(`select leat_core.begin_epoch(null, '{}', is_copy => false, restored => false)`)
+	c.exec(`select leat.publish('s', 'c')`)
+	c.exec(`delete from leat.epochs`)
+	_, err := projections.New(c.pool, slog.New(slog.DiscardHandler)).Rebuild(t.Context(), 0)
+	require.NoError(t, err)
+	c.whole()
+	c.exec(`insert into leat.mirrors (name, channel_id, target, next)
+		values ('stream', (leat_core.live_channel('s')).id, 'nats://a/S', 0), ('log', null, 'nats://a/L', 1)`)
+	require.EqualValues(t, 2, one[int64](t, c.pool, `select same_below from leat.past_epochs where epoch = $1`, epoch))
+	require.False(t, reveals("stream", epoch, 1) || reveals("log", 0, last), "the log has these")
+	require.False(t, reveals("stream", 1<<60, 0), "a later copy has written this")
+	require.Equal(t, "log.advanced", state())
+
+	require.True(t, reveals("log", 0, last+1))
+	require.Equal(t, "log.advanced, log.restored, reported, waits", state())
+	require.Equal(t, last, one[int64](t, c.pool, `select (data ->> 'lastPosition')::bigint from leat.events where kind = 'log.restored'`))
+	require.NoError(t, c.store.TakeOverArchive(t.Context()))
+	require.False(t, reveals("log", 0, last+1) || reveals("stream", epoch, 2), "the loss is known")
+	require.Equal(t, "log.advanced, log.restored, reported", state())
+}

@@ -50,17 +50,11 @@ begin
 end
 $$;
 
--- Returns whether a position in the write-ahead log is the beginning of a segment, whatever the size of segments.
-create function leat_core.begins_segment(lsn pg_lsn) returns boolean
-language sql immutable as $$
-    select (lsn - '0/0') % 1048576 = 0
-$$;
-
 -- Returns whether this server was a standby that received its primary's log. One that has only tried to connect reports
--- the beginning of a segment.
+-- the beginning of a segment, which is a multiple of 1 MB.
 create function leat_core.has_streamed() returns boolean
 language sql set search_path = '' as $$
-    select coalesce(r.lsn is not null and (not leat_core.begins_segment(r.lsn)
+    select coalesce(r.lsn is not null and ((r.lsn - '0/0') % 1048576 <> 0
         or pg_postmaster_start_time() < leat_core.if_available('pg_last_xact_replay_timestamp', null::timestamptz)), false)
     from leat_core.if_available('pg_last_wal_receive_lsn', null::pg_lsn) r (lsn)
 $$;
@@ -82,11 +76,9 @@ $$;
 -- Returns whether the server has only crashed, according to someone who saw it: a broker whose check at checked_at
 -- was recent enough to cover the end of the log, or the supervisor of the embedded server.
 create function leat_core.crash_was_watched(checked_at timestamptz) returns boolean
-language plpgsql set search_path = '' as $$
-begin
-    return coalesce(current_setting('leat.same_disk', true) = 'on' or checked_at is not null and not exists (
-        select from leat_core.events_before(null, 1, pg_postmaster_start_time()) e where e.at > checked_at + '10 seconds'), false);
-end
+language sql set search_path = '' as $$
+    select current_setting('leat.same_disk', true) is not distinct from 'on' or checked_at is not null and not exists (
+        select from leat_core.events_before(null, 1, pg_postmaster_start_time()) e where e.at > checked_at + '10 seconds')
 $$;
 
 -- Answers the two questions for a database that was at was, and is now at now_.

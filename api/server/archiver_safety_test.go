@@ -354,5 +354,5 @@ func TestArchiveAfterFailover_System(t *testing.T) {
 	dbtest.Promote(t, standby)
 	s.start(connected(t, standby.URL()), s.dir)
 	s.add("Bob")
-	require.Regexp(t, `(?s)Ada wrote.*log.restored.*Bob wrote`, s.archived())
+	require.Regexp(t, `(?s)Ada wrote.*log.advanced.*Bob wrote`, s.archived())
 }

@@ -28,16 +28,19 @@ func TestWaysToComeUp(t *testing.T) {
 	table, _, _ = strings.Cut(table, "\n\n")
 	rows := regexp.MustCompile(`(?m)^\| (.+) \| (.+) \| (.+) \|$`).FindAllStringSubmatch(table, -1)
 	require.Len(t, rows, len(waysToComeUp))
+	full := dbtest.Rounds(0, 1) == 1
 	for _, row := range rows {
 		way, known := waysToComeUp[row[1]]
 		require.True(t, known, row[1])
+		if way.slow && !full {
+			continue
+		}
 		t.Run(way.name, func(t *testing.T) {
 			t.Parallel()
-			if way.slow && dbtest.Rounds(0, 1) == 0 {
-				t.Skip("make test-full runs it")
-			}
 			s := newSite(t, way)
-			s.round(way, true, row[2])
+			if full || !way.slowWatched {
+				s.round(way, true, row[2])
+			}
 			s.round(way, false, row[3])
 		})
 	}
@@ -153,7 +156,7 @@ func (s *site) lose() {
 // every second and for each new connection.
 func (s *site) leave() {
 	s.endpoint.Cut()
-	s.call("status")
+	s.call("channel", "declare", "s", "--kind", "stream") // needs a new connection, unlike a cached response
 	if !s.keepsRunning {
 		require.Equal(s, exitOK, s.broker.Interrupt())
 	}

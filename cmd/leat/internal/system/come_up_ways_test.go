@@ -28,16 +28,17 @@ type wayToComeUp struct {
 	configure     func(settings map[string]string)
 	hidesFiles    bool // Leat may not read the server's files. That also hides that a disk snapshot is imitated by a copy of files
 	mirrorDecides bool
-	slow          bool
+	slow          bool // only make test-full runs it
+	slowWatched   bool // only make test-full also runs it under a running broker
 }
 
 var waysToComeUp = map[string]wayToComeUp{
-	"a clean restart": {name: "restart", run: func(s *site) {
+	"a clean restart": {name: "restart", slow: true, run: func(s *site) {
 		s.leave()
 		s.start()
 	}},
 	"a crash": {name: "crash", run: (*site).crash},
-	"a crash of the embedded server, less than a minute ago": {name: "embedded", run: (*site).crash, configure: func(settings map[string]string) {
+	"a crash of the embedded server, less than a minute ago": {name: "embedded", slowWatched: true, run: (*site).crash, configure: func(settings map[string]string) {
 		delete(settings, "leat.same_disk")
 	}},
 	"a restart under Patroni": {name: "patroni", hidesFiles: true, run: func(s *site) {
@@ -47,7 +48,7 @@ var waysToComeUp = map[string]wayToComeUp{
 		dbtest.Promote(s, s.server)
 	}},
 	"a restart under Patroni in which the synchronous standby becomes the primary": {
-		name: "patroni_member", run: (*site).restartOnStandby,
+		name: "patroni_member", slow: true, run: (*site).restartOnStandby,
 		configure: func(settings map[string]string) { settings["cluster_name"] = "scope" },
 	},
 	"a switchover to a synchronous standby": {name: "switchover", run: func(s *site) {
@@ -61,7 +62,7 @@ var waysToComeUp = map[string]wayToComeUp{
 		s.stop()
 		s.promote(standby)
 	}},
-	"a failover to a synchronous standby": {name: "failover", run: func(s *site) {
+	"a failover to a synchronous standby": {name: "failover", slow: true, run: func(s *site) {
 		standby := s.standby()
 		s.leave()
 		s.server.Kill()
@@ -73,7 +74,7 @@ var waysToComeUp = map[string]wayToComeUp{
 		s.start()
 	}},
 	"a point-in-time recovery": {
-		name: "recovery", hidesFiles: true,
+		name: "recovery", slowWatched: true, hidesFiles: true,
 		configure: func(settings map[string]string) { settings["restore_command"] = "false" },
 		run: func(s *site) {
 			s.returnTo(s.baseBackup())
@@ -89,21 +90,21 @@ var waysToComeUp = map[string]wayToComeUp{
 		s.sql(`select leat.publish('s', 'before any broker')`)
 		s.overwritten = true
 	}},
-	"such a snapshot, at another address": {name: "snapshot_elsewhere", hidesFiles: true, run: func(s *site) {
+	"such a snapshot, at another address": {name: "snapshot_elsewhere", slowWatched: true, hidesFiles: true, run: func(s *site) {
 		dir := s.snapshot(s.server.Kill)
 		s.lose()
 		s.leave()
 		s.server = s.startIn(dir)
 	}},
-	"such a snapshot, while a mirror's target has later messages": {name: "snapshot_mirrored", hidesFiles: true, mirrorDecides: true, run: func(s *site) {
+	"such a snapshot, while a mirror's target has later messages": {name: "snapshot_mirrored", slowWatched: true, hidesFiles: true, mirrorDecides: true, run: func(s *site) {
 		dir := s.snapshot(s.server.Kill)
 		s.mirror()
 		s.returnTo(dir)
 		s.start()
 	}},
-	"a copy of a stopped server's files":  {name: "stopped_files", run: (*site).returnToStopped},
-	"a disk snapshot of a stopped server": {name: "stopped_snapshot", hidesFiles: true, run: (*site).returnToStopped},
-	"a dump": {name: "dump", run: func(s *site) {
+	"a copy of a stopped server's files":  {name: "stopped_files", slow: true, run: (*site).returnToStopped},
+	"a disk snapshot of a stopped server": {name: "stopped_snapshot", slow: true, hidesFiles: true, run: (*site).returnToStopped},
+	"a dump": {name: "dump", slow: true, run: func(s *site) {
 		dump := filepath.Join(s.TempDir(), "dump")
 		s.tools().run("pg_dump", "-Fc", "-Z0", "-f", dump, s.server.URL())
 		s.lose()
@@ -112,7 +113,7 @@ var waysToComeUp = map[string]wayToComeUp{
 		s.tools().run("pg_restore", "--exit-on-error", "--single-transaction", "-d", s.server.URL(), dump)
 	}},
 	"`pg_upgrade`": {name: "pg_upgrade", slow: true, run: (*site).upgrade},
-	"[logical replication](#moving-by-logical-replication)": {name: "logical", run: (*site).moveLogically},
+	"[logical replication](#moving-by-logical-replication)": {name: "logical", slowWatched: true, run: (*site).moveLogically},
 }
 
 func (s *site) data(name string) string { return filepath.Join(s.server.DataDir(), "pgdata", name) }
@@ -172,7 +173,7 @@ func (s *site) failOverWithLoss() {
 	s.sql(`select pg_reload_conf()`)
 	clitest.InDatabase(s, standby.URL(), `alter system reset primary_conninfo`)
 	clitest.InDatabase(s, standby.URL(), `select pg_reload_conf()`)
-	s.await(`select not exists (select from pg_stat_replication)`)
+	s.await(`select not synchronous and not exists (select from pg_stat_replication) from leat.home`)
 	s.lose()
 	s.leave()
 	s.server.Kill()
