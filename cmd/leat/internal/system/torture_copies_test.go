@@ -66,14 +66,27 @@ func (c *copies) checkMirror() {
 	c.count("messages compared with their mirror", len(mirrored))
 }
 
+// awaitArchive waits until the archive has the log up to end, and all erasures.
+func (c *copies) awaitArchive(end eventstore.Position) {
+	c.Helper()
+	var status api.Status
+	require.Eventually(c, func() bool {
+		status, _ = bounded(c.Context(), c.clients[0].Status)
+		return status.Archive != nil && status.Archive.To >= end && status.Archive.PendingErasures == 0
+	}, 2*timeout, 100*time.Millisecond, sight(func() string { return fmt.Sprintf("the archive does not catch up: %+v", status.Archive) }))
+}
+
 // checkArchive requires that the archive verifies, and has the events of the log without what was erased.
 func (c *copies) checkArchive() {
 	c.Helper()
 	var (
 		logged []string
 		end    eventstore.Position
-		status api.Status
 	)
+	// An erasure that its client has given up would be taken over by the archiver only after many minutes.
+	_, err := c.pool.Exec(c.Context(), `update leat.archive_erasures set due_at = clock_timestamp()`)
+	require.NoError(c, err)
+	c.awaitArchive(0)
 	for e, err := range c.clients[0].StreamEvents(c.Context(), client.EventsFilter{}) {
 		require.NoError(c, err)
 		logged = append(logged, eventIdentity(e)+string(e.Bytes()))
@@ -81,10 +94,7 @@ func (c *copies) checkArchive() {
 			end = e.Position
 		}
 	}
-	require.Eventually(c, func() bool {
-		status, _ = bounded(c.Context(), c.clients[0].Status)
-		return status.Archive != nil && status.Archive.To >= end && status.Archive.PendingErasures == 0
-	}, 2*timeout, 100*time.Millisecond, sight(func() string { return fmt.Sprintf("the archive does not reach %d: %+v", end, status.Archive) }))
+	c.awaitArchive(end)
 	if done := command(c.Context(), "", "verify", "--archive", c.archive); done.Code != exitOK {
 		c.violation(0, "the archive does not verify: %s%s", done.Out, done.Errs)
 	}
