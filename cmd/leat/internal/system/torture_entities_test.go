@@ -91,7 +91,7 @@ func (e *entities) update(ctx context.Context, cache *client.EntityCache[[]event
 // erase erases some events of a key, and now and then all of them.
 func (e *entities) erase(ctx context.Context, r *rand.Rand) {
 	key, all := strconv.Itoa(r.IntN(len(e.clients))), r.IntN(5) == 0
-	_, err := bounded(ctx, func(ctx context.Context) (api.Erasure, error) {
+	_, err := within(ctx, eraseWithin, func(ctx context.Context) (api.Erasure, error) {
 		history, err := e.any(r).Load(ctx, entityStream, key)
 		var request api.EraseRequest
 		for _, m := range history.Messages {

@@ -153,7 +153,11 @@ type notCommittedError struct{ error }
 
 // bounded makes a call with a timeout.
 func bounded[T any](ctx context.Context, call func(context.Context) (T, error)) (T, error) {
-	ctx, cancel := context.WithTimeout(ctx, callWithin)
+	return within(ctx, callWithin, call)
+}
+
+func within[T any](ctx context.Context, limit time.Duration, call func(context.Context) (T, error)) (T, error) {
+	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	return call(ctx)
 }
@@ -184,7 +188,7 @@ func (t *torture) erase(ctx context.Context) {
 
 func (t *torture) eraseAll(ids []eventstore.MessageID, r *rand.Rand) {
 	for began := time.Now(); t.Context().Err() == nil; t.pause(t.Context(), 20*time.Millisecond) {
-		_, err := bounded(t.Context(), func(ctx context.Context) (api.Erasure, error) {
+		_, err := within(t.Context(), eraseWithin, func(ctx context.Context) (api.Erasure, error) {
 			return t.any(r).Erase(ctx, api.EraseRequest{MessageIDs: ids}, nil)
 		})
 		if err == nil {

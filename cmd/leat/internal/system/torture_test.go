@@ -67,6 +67,8 @@ const (
 	tortureBrokers = 3
 	// callWithin is the timeout of each client call, because a frozen broker never responds.
 	callWithin = 5 * time.Second
+	// eraseWithin is that of an erasure, a job of many transactions that may first search the archive for 20 s.
+	eraseWithin = 30 * time.Second
 	// roundWithin turns a hang into a failure, because make torture has no timeout.
 	roundWithin = 10 * time.Minute
 )
