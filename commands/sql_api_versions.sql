@@ -133,7 +133,7 @@ declare
 begin
     return (
         select k.stream_offset from leat.stream_keys k
-        where k.channel_id = channel.id and k.routing_key = key_offset.routing_key and k.version = key_offset.version);
+        where k.channel_id = channel.id and k.routing_key = key_offset.routing_key and k.version = key_offset.version and k.message_id > 0);
 end
 $$;
 comment on function leat.key_offset is 'Returns the offset of a version of a key, as leat.wait_for_point takes it; null if the stream has no such message.';
@@ -157,7 +157,7 @@ begin
         from (
             select k as entry, coalesce(k.origin_id, k.message_id) as origin from leat.stream_keys k
             where k.channel_id = channel.id and k.routing_key = read_key.routing_key and k.version <= coalesce(from_version, 9223372036854775807)
-              and k.stream_offset is not null
+              and k.message_id > 0 -- neither a tombstone nor a lost version
             order by k.version desc
             limit max) k;
     else
@@ -165,7 +165,7 @@ begin
         from (
             select k as entry, coalesce(k.origin_id, k.message_id) as origin from leat.stream_keys k
             where k.channel_id = channel.id and k.routing_key = read_key.routing_key and k.version >= coalesce(from_version, 1)
-              and k.stream_offset is not null
+              and k.message_id > 0 -- neither a tombstone nor a lost version
             order by k.version
             limit max) k;
     end if;

@@ -140,6 +140,10 @@ func TestLifeAfterAGap(t *testing.T) {
 	s := restoreGapStory(t, 3)
 	s.live("1 2 4 5 3-3:retention:true")
 
+	// In SQL, a lost version has no offset, and does not shorten a page, which would look like the last one.
+	require.Equal(t, "{2,4} {4,2} t", s.text(`select format('%s %s %s', array(select version from leat.read_key('accounts', 'ann', 2, 2)),
+		array(select version from leat.read_key('accounts', 'ann', 4, 2, true)), leat.key_offset('accounts', 'ann', 3) is null)`))
+
 	// A later erasure does not pass for a loss, and the key's erasure removes the record of its loss.
 	ctx := t.Context()
 	_, err := s.commands.Erase(ctx, commands.EraseRequest{IDs: []eventstore.MessageID{s.id(`select message_id from leat.read_key('accounts', 'ann', 2, 1)`)}})
