@@ -54,6 +54,7 @@ begin
                 where e.origin_ids is not null and e.position >= $1 and e.position < $2 and (e.stream_offset >= 0) is true and o.id <@ $3
                 group by 1
             $q$, leat_core.parts(g.high, origin => g.high), int8range(g.low, g.high, '[]')) c (channel_id integer, next_offset bigint)
+            where to_regclass('leat.events_' || g.low) is null -- a detached partition can be attached again, but a trim is final
         ) l
         join leat.streams s on s.channel_id = l.channel_id and s.first_offset < l.next_offset
         join leat.stream_ends e on e.channel_id = l.channel_id

@@ -34,9 +34,14 @@ declare
 begin
     for gap in select g.* from leat_core.lost_offsets(channel) g order by g.low desc loop
         perform from leat.streams s where s.channel_id = channel for update; -- keeps retention, erasures and other brokers out
-        continue when exists (select from leat_core.rare_log('{stream.indexed}', gap.high, null, array[channel]) e where (e.data ->> 'goneTo')::bigint = gap.high);
+        continue when exists (
+            select from leat_core.rare_log('{stream.indexed}', gap.high, null, array[channel]) e
+            where (e.data ->> 'goneFrom')::bigint <= gap.low and (e.data ->> 'goneTo')::bigint = gap.high);
+        continue when exists ( -- the table still lists the messages of a partition that was dropped by hand, so every hole is an erasure
+            select from leat.stream_keys k
+            where k.channel_id = channel and k.stream_offset >= gap.first_offset and k.stream_offset < gap.next_offset and k.message_id > 0);
         perform leat_core.append('stream.indexed', channel, 'leat', null, jsonb_build_object('goneFrom', gap.low, 'goneTo', gap.high));
-        with known as ( -- the table still has the rows of a partition that was dropped by hand
+        with known as (
             select k.routing_key, k.version, max(k.stream_offset) as place
             from (select * from leat_core.fold_keys(channel => channel) union all select * from leat.stream_keys s where s.channel_id = channel) k
             group by 1, 2

@@ -165,16 +165,45 @@ func TestLifeAfterAGap(t *testing.T) {
 func TestGapOfAnEarlierRelease_System(t *testing.T) {
 	t.Parallel()
 	s := restoreGapStory(t, 3)
-	s.exec(`set local session_replication_role = replica; delete from leat.events where kind = 'stream.indexed'; delete from leat.stream_keys where message_id = 0`)
-	require.Equal(t, "1 2 4 5 3-3:erasure:false", s.entity("ann"))
-	s.start(s.pool, s.dir)
-	s.requireEntities("after a broker's start", "1 2 4 5 3-3:retention:true")
+	for _, forget := range []string{
+		`delete from leat.events where kind = 'stream.indexed'`,
+		// Only the end of the gap was examined, because a later restore has made it longer.
+		`delete from leat.events where data ? 'lostVersions';
+		 update leat.events set data = jsonb_set(data, '{goneFrom}', data -> 'goneTo') where kind = 'stream.indexed'`,
+	} {
+		s.exec(`set local session_replication_role = replica; delete from leat.stream_keys where message_id = 0; ` + forget)
+		require.Equal(t, "1 2 4 5 3-3:erasure:false", s.entity("ann"))
+		s.start(s.pool, s.dir)
+		s.requireEntities("after a broker's start", "1 2 4 5 3-3:retention:true")
+	}
 
 	// An erasure after that does not pass for a loss, even next to the gap.
 	_, err := s.commands.Erase(t.Context(), commands.EraseRequest{IDs: []eventstore.MessageID{s.id(`select message_id from leat.read_key('accounts', 'ann', 4, 1)`)}})
 	require.NoError(t, err)
 	s.start(s.pool, s.dir)
 	s.requireEntities("after an erasure", "1 2 5 3-3:retention:true 4-4:erasure:false")
+}
+
+// While a partition is detached by hand, no erased version passes for a lost one, and streams keep their copies of its messages.
+func TestDetachedPartition_System(t *testing.T) {
+	t.Parallel()
+	s := newTiers(t)
+	s.exec(`select leat_core.declare_channel(n, 'stream', 'stream', '{"versioned": true}', 'test') from unnest('{accounts,copies}'::text[]) n`)
+	s.exec(`select leat.publish('accounts', '1', 'ann')`)
+	erased := s.id(`select leat.publish('accounts', '2', 'ann')`)
+	s.endPartition()
+	detached := s.id(`select leat.publish('accounts', '1', 'bob')`)
+	s.endPartition()
+	s.exec(`select leat.publish('accounts', '3', 'ann')`)
+	_, err := s.commands.Republish(t.Context(), commands.RepublishRequest{Source: "accounts", Target: "copies"})
+	require.NoError(t, err)
+	s.mustErase(commands.EraseRequest{IDs: []eventstore.MessageID{erased}})
+	s.exec(s.text(fmt.Sprintf(`select 'alter table leat.events detach partition leat.' || name from leat.partitions where low <= %d and high > %[1]d`, detached)))
+
+	s.start(s.pool, s.dir)
+	require.NoError(t, s.store.TrimGaps(t.Context()))
+	require.Equal(t, "1 3 2-2:erasure:false", s.entity("ann"))
+	require.Equal(t, "0", s.text(`select first_offset::text from leat.streams s join leat.channels c on c.id = s.channel_id where c.name = 'copies'`))
 }
 
 func TestGapsAnywhere_System(t *testing.T) {
