@@ -21,6 +21,8 @@ type KeyPage struct {
 	Basis         string      `json:"basis,omitempty" doc:"with snapshot: an opaque token to store with a snapshot that is derived from this page and the following ones"`
 	SnapshotValid bool        `json:"snapshotValid,omitempty" doc:"with snapshot: true if the messages follow it; otherwise it is outdated, and they begin with the oldest"`
 	Appended      []Published `json:"appended,omitempty" doc:"with dedupId: the result of that append, if it was stored within the dedupWindow"`
+
+	BeforeGap bool `json:"beforeGap,omitempty" doc:"true if the stream has lost messages in a gap of the log after the last message of the key, so the key may have had later versions"`
 }
 
 // KeyHead is a routing key with its last message.

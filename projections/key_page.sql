@@ -23,13 +23,14 @@ $$;
 --   max_bytes     the page ends with the entry that brings it to this size
 --   head, first   the key's highest version, and the lowest that retention has not removed
 --   audited       the stream's policy asks for reads to be recorded
+--   before_gap    the stream has lost messages after the key's last one, so the key may have had more
 --
 -- leat_core.key_basis describes the others. If taken is null, so are basis and valid.
 create function leat_core.key_page(
     stream text, key text, from_version bigint, backwards boolean, max_entries integer, max_bytes bigint, taken bigint, known bigint[]
 ) returns table (
     version bigint, stream_offset bigint, message_id bigint, origin_id bigint, payload bytea, content_type text, headers jsonb, at timestamptz, causes jsonb,
-    head bigint, first bigint, trimmed bigint, spent bigint[], basis bigint[], valid boolean, audited boolean)
+    head bigint, first bigint, trimmed bigint, spent bigint[], basis bigint[], valid boolean, audited boolean, before_gap boolean)
 language plpgsql stable set enable_seqscan = off set enable_sort = off set enable_bitmapscan = off set plan_cache_mode = force_generic_plan as $$
 declare
     channel    record;
@@ -118,6 +119,9 @@ begin
     first := channel.first;
     trimmed := 0;
     audited := channel.audited;
+    if channel.epoch <> channel.first_epoch then -- only a restore's trim at a gap leaves messages of keys before the stream's start
+        before_gap := exists (select from leat_core.key_head(channel.id, key) h, leat.streams s where s.channel_id = channel.id and h.stream_offset < s.first_offset);
+    end if;
     if channel.has_spent then
         select array_agg(array[s.version, s.highest]), coalesce(max(s.highest) filter (where s.version in (0, s.highest)), 0)
         into spent, restarted

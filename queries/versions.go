@@ -35,6 +35,8 @@ type KeyPage struct {
 	Next     int64 // From of the next page; 0 on the last one
 	// Gaps lists the versions within this page's range that have no message, in the same order as Messages.
 	Gaps []domain.KeyGap
+	// BeforeGap is set if the stream has lost messages in a gap of the log after the key's last one. Some may have been the key's.
+	BeforeGap bool
 
 	// Basis and SnapshotValid are set only if the filter has a Snapshot.
 	Basis         string
@@ -82,10 +84,10 @@ func (q *Queries) keyPage(ctx context.Context, stream, key string, f KeyFilter, 
 		spent                [][]int64
 		lost                 []int64 // versions whose messages the index lists, but the log lacks
 		basis                pgtype.FlatArray[int64]
-		valid, audited       pgtype.Bool
+		valid, audited, gap  pgtype.Bool
 	)
 	rows, _ := q.pool.Query(ctx, keyPageSQL, stream, key, f.From, f.Backwards, limit, maxPageBytes, f.Snapshot, known)
-	_, err = pgx.ForEachRow(rows, append(row.scanTargets(), &head, &first, &trimmed, &spent, &basis, &valid, &audited), func() error {
+	_, err = pgx.ForEachRow(rows, append(row.scanTargets(), &head, &first, &trimmed, &spent, &basis, &valid, &audited, &gap), func() error {
 		if head.Valid {
 			return nil
 		}
@@ -101,7 +103,7 @@ func (q *Queries) keyPage(ctx context.Context, stream, key string, f KeyFilter, 
 		return KeyPage{}, err
 	}
 	page.Version, page.First, page.SnapshotValid, page.Audited = head.Int64, first.Int64, valid.Bool, audited.Bool
-	page.Basis = domain.Basis(basis).String()
+	page.Basis, page.BeforeGap = domain.Basis(basis).String(), gap.Bool
 	switch {
 	case f.Backwards && last > page.First:
 		page.Next = last - 1

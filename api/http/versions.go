@@ -68,7 +68,7 @@ func (s *server) readStreamKey(c *call) error {
 	for i, m := range page.Messages {
 		wire.Messages[i] = api.StreamMessageOf(m)
 	}
-	wire.Basis, wire.SnapshotValid = page.Basis, page.SnapshotValid
+	wire.Basis, wire.SnapshotValid, wire.BeforeGap = page.Basis, page.SnapshotValid, page.BeforeGap
 	if dedupID != "" { // look up the dedup id after reading the page, so that no append in the page is missed
 		if wire.Appended, err = s.resultsForDedupID(c, key, dedupID); err != nil {
 			return err

@@ -49,7 +49,7 @@ func restoreGapStory(t *testing.T, lost ...int) *gapStory {
 	return &gapStory{restored, lost, result.Missing}
 }
 
-// entity returns the payloads and the gaps of a key.
+// entity returns the payloads and the gaps of a key, and then ? if it may have had more messages.
 func (s *tiers) entity(key string) string {
 	page, err := s.queries.Key(s.Context(), "accounts", key, queries.KeyFilter{})
 	require.NoError(s, err)
@@ -59,6 +59,9 @@ func (s *tiers) entity(key string) string {
 	}
 	for _, gap := range page.Gaps {
 		parts = append(parts, fmt.Sprintf("%d-%d:%s:%t", gap.From, gap.To, gap.Cause, gap.Lost))
+	}
+	if page.BeforeGap {
+		parts = append(parts, "?")
 	}
 	return strings.Join(parts, " ")
 }
@@ -80,7 +83,11 @@ func (s *gapStory) requireEntities(when, ann string) {
 	require.Equal(s, ann, s.entity("ann"), when)
 	for day := 1; day <= gapStoryDays; day++ {
 		if !slices.Contains(s.lost, day) {
-			require.Equal(s, fmt.Sprint(day), s.entity(fmt.Sprint("day-", day)), when)
+			want := fmt.Sprint(day)
+			if last := slices.Max(s.lost); day < last && last < gapStoryDays { // only a later message shows that the stream has lost any
+				want += " ?"
+			}
+			require.Equal(s, want, s.entity(fmt.Sprint("day-", day)), when)
 		}
 	}
 	s.requireViewsMatch(when)

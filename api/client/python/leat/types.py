@@ -1070,6 +1070,8 @@ class KeyPage(TypedDict):
     """with dedupId: the result of that append, if it was stored within the dedupWindow"""
     basis: NotRequired[str]
     """with snapshot: an opaque token to store with a snapshot that is derived from this page and the following ones"""
+    beforeGap: NotRequired[bool]
+    """true if the stream has lost messages in a gap of the log after the last message of the key, so the key may have had later versions"""
     first: int
     """1 if the history has its beginning, also after the key was erased and has begun anew; otherwise the lowest version that is kept"""
     gaps: NotRequired[list[KeyGap] | None]

@@ -63,6 +63,9 @@ func streamKeyShowCommand(c *cli) *cobra.Command {
 				t.row(fmt.Sprintf("versions %d to %d are missing: %s", gap.From, gap.To, gap.Cause))
 			}
 			t.row(fmt.Sprintf("the key is at version %d", page.Version))
+			if page.BeforeGap {
+				t.row("it may have had later versions: the stream has lost messages in a gap of the log since then")
+			}
 			if page.Next > 0 {
 				t.row(fmt.Sprintf("next page: --from %d", page.Next))
 			}

@@ -31,7 +31,7 @@ func restoreCommand(c *cli) *cobra.Command {
 			"  - Users deleted in it return, and channels declared in it get default policies. Apply your configuration again.\n" +
 			"  - A stream that has lost messages begins after the last of them. Consumers that were behind get offset_gone.\n" +
 			"  - Entities keep their other messages. One that lacks a version between them fails to update with history_trimmed.\n" +
-			"    One whose last messages were in the gap is back at an earlier version, without any sign.\n" +
+			"    One whose last messages were in the gap is back at an earlier version, and updates from there.\n" +
 			"  - The log keeps its ID, unless the command says otherwise.\n" +
 			"  - Later events get new seals, so the original's later checkpoints no longer verify. Start a new archive.",
 		Example: `  leat restore --archive /backup/leat --data restored
