@@ -7,6 +7,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"leat/eventstore"
+	"leat/eventstore/archive"
 )
 
 const logBeginSQL = `-- queries.logBegin
@@ -45,11 +46,15 @@ order by g.low`
 
 // MissingRanges returns the first and last positions of the log's gaps that overlap a range.
 // A gap comes from a restore without a damaged file, or from a partition that was dropped by hand.
-func (q *Queries) MissingRanges(ctx context.Context, low, high eventstore.Position) ([][2]eventstore.Position, error) {
-	if q.pool == nil { // the queries read an archive
-		return nil, nil
+func (q *Queries) MissingRanges(ctx context.Context, low, high eventstore.Position) (gaps [][2]eventstore.Position, err error) {
+	if q.pool == nil {
+		err = q.archive.Read(ctx, func(s *archive.Snapshot) error {
+			gaps = s.Missing(low, high)
+			return nil
+		})
+		return gaps, err
 	}
-	gaps, err := collect(ctx, q.pool, func(row pgx.CollectableRow) (g [2]eventstore.Position, err error) {
+	gaps, err = collect(ctx, q.pool, func(row pgx.CollectableRow) (g [2]eventstore.Position, err error) {
 		err = row.Scan(&g[0], &g[1])
 		return g, err
 	}, overlappingLogGapSQL, low, high)

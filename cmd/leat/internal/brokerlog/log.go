@@ -57,7 +57,7 @@ func (l Log) Verify(ctx context.Context, after eventstore.ChainPoint) (eventstor
 	got, err := l.Broker.VerifyLog(ctx, cursor, "")
 	page := eventstore.ChainPage{
 		Begin: eventstore.ChainPoint{To: got.From - 1}, End: eventstore.ChainPoint{To: got.To, Seal: got.Seal},
-		Seals: got.Seals, Events: got.Events, Settled: got.SettledPosition, More: got.NextCursor != "",
+		Seals: got.Seals, Events: got.Events, Settled: got.SettledPosition, More: got.NextCursor != "", Missing: got.Missing,
 	}
 	for _, f := range got.Faults {
 		page.Faults = append(page.Faults, eventstore.ChainFault{From: f.From, To: f.To, Detail: f.Detail})

@@ -67,6 +67,8 @@ type File struct {
 	// End positions of the file's sealed ranges (links in the log's hash chain), other than the last, whose log.sealed
 	// events lie beyond the file. A restore recomputes their digests.
 	SealEnds []eventstore.Position `json:"sealEnds,omitempty"`
+	// The first and last positions of the log's gaps that begin in the file. Releases up to 1.5.0 do not record them.
+	Missing [][2]eventstore.Position `json:"missing,omitempty"`
 	// Whether a .tree sidecar file holds the salts and hashes of the events.
 	Tree bool `json:"tree,omitempty"`
 	// A summary of the .index sidecar file, which lets a lookup skip both the index and the events.

@@ -213,6 +213,18 @@ func (s *Snapshot) Forgotten(id eventstore.MessageID) (bool, error) {
 	return slices.ContainsFunc(ids, func(r pgtype.Range[int64]) bool { return r.Lower <= int64(id) && int64(id) < r.Upper }), s.recordFailure(err)
 }
 
+// Missing returns the first and last positions of the archived log's gaps that overlap a range.
+func (s *Snapshot) Missing(low, high eventstore.Position) (gaps [][2]eventstore.Position) {
+	for _, f := range s.files {
+		for _, gap := range f.Missing {
+			if gap[0] <= high && gap[1] >= low {
+				gaps = append(gaps, gap)
+			}
+		}
+	}
+	return gaps
+}
+
 // End returns the last position up to which the archive has whole transactions, and the time of the log there. The last
 // seal may have fallen between the events of a transaction, such as an ack and the publish that belongs to it.
 func (s *Snapshot) End() (eventstore.Position, time.Time, error) {

@@ -106,7 +106,7 @@ func IsDropped(err error) bool {
 func writeFile(ctx context.Context, m *layout.Manifest, from Source, dir storage.Store, format codec.Format, page *eventstore.ChainPage) (f layout.File, err error) {
 	f = layout.File{
 		Format: format, From: page.Begin.To + 1, To: page.End.To,
-		Seal: page.End.Seal, Digest: page.End.Digest, Previous: page.Begin.Digest, Writer: m.Writer,
+		Seal: page.End.Seal, Digest: page.End.Digest, Previous: page.Begin.Digest, Writer: m.Writer, Missing: page.Missing,
 	}
 	err = copyFromLog(ctx, &f, from, dir, page.Events, len(m.Files) == 0)
 	return f, err
