@@ -63,6 +63,17 @@ func TestCredentialsRotate_System(t *testing.T) {
 	}
 }
 
+// The environment may be meant for other programs. Releases up to 1.5.0 ignored these variables, and started.
+func TestLibpqVariables(t *testing.T) {
+	t.Setenv("PGSSLCRL", "revoked.pem")
+	for _, version := range []string{"TLSv1", "TLSv1.3", "1.2"} {
+		t.Setenv("PGSSLMINPROTOCOLVERSION", version)
+		config, err := pgsession.Parse("postgres://db/shop?sslmode=require")
+		require.NoError(t, err)
+		require.Zero(t, config.Pool.ConnConfig.TLSConfig.MinVersion)
+	}
+}
+
 func TestLibpqParameters(t *testing.T) {
 	t.Parallel()
 	database := dbtest.URL(dbtest.NewEmpty(t))

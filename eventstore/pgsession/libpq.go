@@ -6,6 +6,7 @@ import (
 	"crypto/tls"
 	"errors"
 	"fmt"
+	"maps"
 	"net"
 	"os"
 	"slices"
@@ -58,7 +59,7 @@ func (c *Config) applyLibpqParameters(config *pgconn.Config) error {
 // warnOfIgnoredVariables names the environment variables that ask for a protection which connections do not have. They are
 // not refused, because they may be meant for other programs.
 func (c *Config) warnOfIgnoredVariables(ctx context.Context) {
-	for _, variable := range unsupportedParameters {
+	for _, variable := range slices.AppendSeq([]string{"PGSSLMINPROTOCOLVERSION"}, maps.Values(unsupportedParameters)) {
 		if isDemand(os.Getenv(variable)) {
 			c.Logger.WarnContext(ctx, "connections to the database do not support this environment variable, and ignore it", "variable", variable)
 		}
@@ -91,7 +92,7 @@ func (c *Config) applyTCPParameters(p libpqParameters, config *pgconn.Config) er
 
 func (p libpqParameters) applyTLSVersions(config *pgconn.Config) error {
 	versions := map[string]uint16{"": 0, "tlsv1": tls.VersionTLS10, "tlsv1.1": tls.VersionTLS11, "tlsv1.2": tls.VersionTLS12, "tlsv1.3": tls.VersionTLS13}
-	lowest, knownLowest := versions[strings.ToLower(cmp.Or(p.take("ssl_min_protocol_version"), os.Getenv("PGSSLMINPROTOCOLVERSION")))]
+	lowest, knownLowest := versions[strings.ToLower(p.take("ssl_min_protocol_version"))]
 	highest, knownHighest := versions[strings.ToLower(p.take("ssl_max_protocol_version"))]
 	if !knownLowest || !knownHighest {
 		return errors.New("ssl_min_protocol_version and ssl_max_protocol_version must be TLSv1, TLSv1.1, TLSv1.2 or TLSv1.3")
