@@ -67,10 +67,11 @@ func newS3Store(ctx context.Context, path string) (Store, error) {
 }
 
 // client returns the client for a request. After a failure it reads the settings again, because credentials and
-// certificate authorities rotate. Settings that are unreadable for the moment leave the former ones in place.
+// certificate authorities rotate. Settings that are unreadable for the moment leave the former ones in place. So do those
+// for another endpoint: a profile that is being rewritten may have none, which means Amazon.
 func (b *s3Store) client() minio.Core {
 	if b.failed.Swap(false) {
-		if client, err := newClient(b.name, b.transport); err == nil {
+		if client, err := newClient(b.name, b.transport); err == nil && *client.EndpointURL() == *b.current.Load().EndpointURL() {
 			b.current.Store(client)
 		}
 	}

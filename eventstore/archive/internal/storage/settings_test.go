@@ -162,7 +162,15 @@ func TestRotatedSettings(t *testing.T) {
 	useConfig(t, "aws_access_key_id = half written")
 	_, err = store.ReadFile("manifest.json")
 	require.ErrorIs(t, err, ErrUnavailable)
-	moved := newMock(t)
 	useConfig(t, "aws_access_key_id = third\naws_secret_access_key = s")
-	require.Contains(t, moved.signature(t, store), "=third/", "all settings are read again after a failure")
+	t.Setenv("AWS_REGION", "venus")
+	require.Regexp(t, "=third/.*/venus/", m.signature(t, store), "the settings are read again after a failure")
+
+	useConfig(t, "aws_access_key_id = half written")
+	_, err = store.ReadFile("manifest.json")
+	require.ErrorIs(t, err, ErrUnavailable)
+	other := newMock(t)
+	useConfig(t, "aws_access_key_id = fourth\naws_secret_access_key = s")
+	require.Contains(t, m.signature(t, store), "=fourth/")
+	require.Nil(t, other.authorization.Load(), "an archive stays on its server")
 }
