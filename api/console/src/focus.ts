@@ -12,8 +12,10 @@ export function keepFocus(root: HTMLElement): void {
       trail = event.composedPath().filter((node): node is HTMLElement => node instanceof HTMLElement && root.contains(node))
     }
   })
-  addEventListener('pointerdown', () => {
-    trail = [] // whoever clicks beside a control leaves it on purpose
+  addEventListener('pointerdown', (event) => {
+    if (!trail[0]?.contains(event.target as Node)) {
+      trail = [] // whoever clicks beside a control leaves it on purpose
+    }
   })
 
   new MutationObserver(() => {
