@@ -111,7 +111,7 @@ func allOrNothing(req PublishRequest) PublishRequest {
 // publishes, against the usual lock order, so this transaction should be the one that retries.
 const transactLockTimeout = "500ms"
 
-const beginTransactSQL = "begin isolation level read committed; set local leat.broker_wakes = on; set local lock_timeout = '" + transactLockTimeout + "'"
+const beginTransactSQL = "begin isolation level read committed; set local lock_timeout = '" + transactLockTimeout + "'"
 
 func (b Broker) tryTransaction(ctx context.Context, t Transaction, staged []*publish.Staged) (result TransactionResult, err error) {
 	select {
@@ -123,7 +123,8 @@ func (b Broker) tryTransaction(ctx context.Context, t Transaction, staged []*pub
 	ctx, cancel := context.WithTimeout(ctx, core.BatchTimeout)
 	defer cancel()
 	var in ackAndCommitOutcome
-	err = pgx.BeginTxFunc(ctx, b.env.Pool, pgx.TxOptions{BeginQuery: beginTransactSQL}, func(tx pgx.Tx) (err error) {
+	const begin = beginTransactSQL + "; set local leat.broker_wakes = on" // no NOTIFY: Staged.Committed wakes the consumers
+	err = pgx.BeginTxFunc(ctx, b.env.Pool, pgx.TxOptions{BeginQuery: begin}, func(tx pgx.Tx) (err error) {
 		if in, err = b.applyAcksAndCommits(ctx, tx, t); err != nil || in.alreadyAppliedErr != nil {
 			return stmt.NotExecuted(err)
 		}

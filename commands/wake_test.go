@@ -72,6 +72,23 @@ func TestWakeAtCommit(t *testing.T) {
 		require.True(t, notified(bySQL(sql, []string{b.receive("f", 1)[0].Receipt.String()})), sql)
 	}
 
+	// The broker wakes the consumers of its transactions itself, whether they share a commit or not. It does not know where
+	// links take a correction.
+	b.exchange("via", commands.Fanout)
+	b.link("via", "q", commands.Match{})
+	for _, cancel := range [][]commands.CancelRequest{nil, {{Queue: "f", RoutingKey: "none"}}} {
+		tx := forward("a", commands.Delivery{}, commands.Message{}, "via", "s")
+		tx.Ack, tx.Cancel = nil, cancel
+		require.False(t, notified(func() { require.NoError(t, b.transacting(tx, new(commands.TransactionResult))()) }))
+	}
+	dead := b.receive("q", 1)[0]
+	_, err = b.Nack(ctx, commands.NackRequest{SettleRequest: settle("q", dead), Action: commands.DeadLetterAction})
+	require.NoError(t, err)
+	require.True(t, notified(func() {
+		_, err := b.Correct(ctx, commands.CorrectRequest{Queue: "q", ID: dead.MessageID, Payload: []byte("1"), To: "via"})
+		require.NoError(t, err)
+	}))
+
 	bySQL(`update leat.brokers set until = now() - interval '1 s'`)()
 	require.False(t, notified(bySQL(`select leat.publish('q', 'x')`)), "who is silent is gone")
 }
