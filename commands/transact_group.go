@@ -146,16 +146,16 @@ func groupStatements(group []*groupMember) []stmt.Statement {
 		publishes publish.Group
 	)
 	for _, m := range group {
+		// A commit may be valid only because an earlier member has moved the same point. Its messages must then come later too.
+		follows := slices.ContainsFunc(commits, m.movesPointOf)
 		acks, commits = append(acks, m.acks...), append(commits, m.commits...)
-		publishes.Add(m.publishes, m.cause)
+		publishes.Add(m.publishes, m.cause, follows)
 	}
 	statements := []stmt.Statement{stmt.NoRow(configureTransactSQL)}
 	if len(acks) > 0 {
 		statements = append(statements, deliver.StagedAckStatement(acks...))
 	}
-	slices.SortStableFunc(commits, func(a, b *stagedCommit) int {
-		return cmp.Or(cmp.Compare(a.Stream, b.Stream), cmp.Compare(a.Point, b.Point), cmp.Compare(a.Lease.Partition, b.Lease.Partition))
-	})
+	slices.SortStableFunc(commits, comparePoints)
 	for _, c := range commits {
 		statements = append(statements, c.statement())
 	}
@@ -164,6 +164,14 @@ func groupStatements(group []*groupMember) []stmt.Statement {
 		statements = append(append(statements, writes...), stmt.NoRow(rollBackRefusalsSQL))
 	}
 	return statements
+}
+
+func comparePoints(a, b *stagedCommit) int {
+	return cmp.Or(cmp.Compare(a.Stream, b.Stream), cmp.Compare(a.Point, b.Point), cmp.Compare(a.Lease.Partition, b.Lease.Partition))
+}
+
+func (m *groupMember) movesPointOf(other *stagedCommit) bool {
+	return slices.ContainsFunc(m.commits, func(c *stagedCommit) bool { return comparePoints(c, other) == 0 })
 }
 
 func (c *stagedCommit) statement() stmt.Statement {

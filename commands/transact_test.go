@@ -109,17 +109,20 @@ func TestTransactionsShareACommitAndFailAlone(t *testing.T) {
 	}
 }
 
-// Commits of points share the commit too. One that is out of order, or that repeats another, publishes nothing.
+// Commits of points share the commit too. One that is out of order, or that repeats another, publishes nothing. The messages
+// of one point keep the order of its offsets, whichever way they take.
 func TestPointCommitsShareACommit(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
 	b.stream("s", commands.PolicyPatch{})
 	b.declare("out", commands.Standard, commands.PolicyPatch{})
+	b.exchange("via", commands.Fanout)
+	b.link("via", "out", commands.Match{})
 	ids := b.publish("s", commands.Message{Payload: []byte("0")}, commands.Message{Payload: []byte("1")})
 	exec(t, b.pool, `select leat.create_point('s', p) from unnest(array['a', 'b', 'c']) p`)
 	results := make([]commands.TransactionResult, 5)
 	commit := func(n int, actor, point string, offset eventstore.Offset) func() error {
-		tx := forward(actor, commands.Delivery{}, commands.Message{}, "out")
+		tx := forward(actor, commands.Delivery{}, commands.Message{}, []string{"via", "out"}[offset])
 		tx.Ack, tx.Commit = nil, []commands.PointCommit{{Stream: "s", Point: point, Actor: actor, From: offset, Last: eventstore.StreamPosition{Offset: offset}}}
 		return b.transacting(tx, &results[n])
 	}
@@ -129,8 +132,10 @@ func TestPointCommitsShareACommit(t *testing.T) {
 	require.True(t, results[4].Duplicate)
 	require.Equal(t, 1, b.commitsBy("^ok"))
 	require.Zero(t, b.commitsBy("ahead|repeat"))
-	for i, d := range b.receive("out", 3) {
-		require.Equal(t, []eventstore.MessageID{ids[i%2]}, d.CausedBy)
+	out := b.receive("out", 3)
+	require.Equal(t, []string{`"ok0"`, `"ok2"`, `"ok1"`}, payloads(out))
+	for i, d := range out {
+		require.Equal(t, []eventstore.MessageID{ids[i/2]}, d.CausedBy)
 	}
 }
 

@@ -22,13 +22,14 @@ func KeepsOrder(publishes []*Staged) bool {
 	return slices.ContainsFunc(publishes, func(s *Staged) bool { return s.submission.viaAMQP || s.submission.channel.Linked })
 }
 
-// Add adds the publishes of a transaction. A nonzero input becomes the cause of each message without CausedBy.
-func (g *Group) Add(publishes []*Staged, input eventstore.MessageID) {
+// Add adds the publishes of a transaction. A nonzero input becomes the cause of each message without CausedBy. With follows,
+// they are written after those of all earlier transactions.
+func (g *Group) Add(publishes []*Staged, input eventstore.MessageID, follows bool) {
 	for _, s := range publishes {
 		s.begin(input)
 	}
 	switch {
-	case len(publishes) > 1 && KeepsOrder(publishes):
+	case follows, len(publishes) > 1 && KeepsOrder(publishes):
 		g.ordered = append(g.ordered, publishes...)
 	case len(publishes) == 1 && publishes[0].job.channel.Linked:
 		g.linked = append(g.linked, publishes...)
