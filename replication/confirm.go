@@ -26,6 +26,7 @@ type pendingConfirmation struct {
 // still running. Such a transaction would keep the slot from freeing the log anyway.
 func (s *walSession) confirmablePosition() (pglogrepl.LSN, error) {
 	now, err := s.held.takeSnapshot()
+	s.held.latest = now // without rows nothing else renews it, and an old snapshot would show IDs that have wrapped around
 	earlier := s.pending
 	if err != nil || earlier.position != 0 && now.xmin.before(earlier.next) {
 		return 0, err

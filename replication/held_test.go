@@ -59,4 +59,14 @@ func TestHeldRowsFollowSnapshots(t *testing.T) {
 	require.Equal(t, []eventstore.Offset{0, 1, 2, 3, 4, 5}, sink.got)
 	require.Equal(t, 5, taken)
 	require.Zero(t, held.bytes)
+
+	// While streams are quiet, other transactions use up half of all IDs. The last snapshot must not show the next commit.
+	s := walSession{held: held}
+	now = snapshot{xmax: 1<<31 + 100}
+	_, err := s.confirmablePosition()
+	require.NoError(t, err)
+	s.held.Transaction(now.xmax)
+	s.held.Batch(0, 6, 1)
+	require.NoError(t, s.held.release())
+	require.Len(t, s.held.rows, 1)
 }

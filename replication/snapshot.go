@@ -12,7 +12,8 @@ import (
 // xid is a transaction ID as logical decoding reports it: without its epoch, so it wraps around.
 type xid uint32
 
-// before compares as PostgreSQL does. That is exact, because the tail's slot keeps its transactions from growing 2^31 IDs old.
+// before compares as PostgreSQL does. That is exact for IDs less than 2^31 apart. The tail's slot keeps its transactions
+// from growing that old, and each status update renews the snapshot.
 func (x xid) before(other xid) bool { return int32(x-other) < 0 }
 
 // snapshot says which top-level transactions had ended at one moment. A commit that waits for a synchronous standby has
