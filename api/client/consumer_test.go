@@ -24,3 +24,22 @@ func TestNoHandlerBeginsAfterItsLease(t *testing.T) {
 	require.NoError(t, k.runHandler(t.Context(), batch))
 	require.Equal(t, []settlement{{held: batch, isRelease: true}}, k.unsentSettlements)
 }
+
+// In a FIFO queue, a nack waits for the earlier acks of its key, and for no others.
+func TestNackWaitsForAcksOfItsKey(t *testing.T) {
+	t.Parallel()
+	k := newConsumer("q", ConsumeConfig{}.withDefaults(), nil)
+	k.fifo = true
+	of := func(key string) []*heldMessage {
+		h := &heldMessage{}
+		h.delivery.RoutingKey = key
+		return []*heldMessage{h}
+	}
+	k.unsentSettlements = []settlement{{held: of("a")}, {held: of("b"), nack: &api.NackFrame{}}, {held: of("a"), nack: &api.NackFrame{}}}
+	w := newSettlementWriter(k, nil, 0, time.Hour)
+	require.IsType(t, api.SettleFrame{}, w.nextFrame())
+	require.IsType(t, api.NackFrame{}, w.nextFrame())
+	require.Nil(t, w.nextFrame())
+	w.onSettled(api.SettledFrame{ID: 1})
+	require.IsType(t, api.NackFrame{}, w.nextFrame())
+}

@@ -156,13 +156,18 @@ func (c *settlementWriter) canSend() bool {
 	if len(c.consumer.unsentSettlements) == 0 || len(c.unconfirmed) >= maxUnconfirmedSettlements {
 		return false
 	}
-	acks := 0
+	next, acks := c.consumer.unsentSettlements[0], 0
+	sameKey := func(h *heldMessage) bool { return h.delivery.RoutingKey == next.held[0].delivery.RoutingKey }
 	for _, s := range c.unconfirmed {
-		if s.isAck() {
-			acks++
+		if !s.isAck() {
+			continue
 		}
+		if c.consumer.fifo && next.nack != nil && slices.ContainsFunc(s.held, sameKey) {
+			return false // if the nack overtook the ack, that would reset the failures that the key's circuit counts
+		}
+		acks++
 	}
-	return acks < maxUnconfirmedAcks || !c.consumer.unsentSettlements[0].isAck()
+	return acks < maxUnconfirmedAcks || !next.isAck()
 }
 
 // takeSettlementBatch takes the first settlement from the outbox, together with later ones of the same kind, until the frame is
