@@ -1,6 +1,6 @@
 -- Deprecated functions of earlier releases.
 
--- Brokers of 1.5.0 call this in the dry run of a recall. The error sends their clients to a broker that can plan it.
+-- Brokers of 1.5.0 call this for a recall with again. The error sends their clients to a broker that can plan it.
 create function leat_core.superseded(r leat.republishes, ids bigint[]) returns bigint[]
 language sql as $$
     select string_to_array(leat_core.refuse_outdated_broker(), ',')::bigint[]

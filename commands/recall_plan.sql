@@ -10,13 +10,6 @@ language sql immutable as $$
     select num_nonnulls(r.acked_by, r.listed, r.again, r.skip_recalled) > 0
 $$;
 
-create function leat_core.is_correction(id bigint) returns boolean
-language plpgsql stable set plan_cache_mode = force_generic_plan as $$
-begin
-    return exists (select from leat_core.event(id) e where e.data ? 'corrects');
-end
-$$;
-
 -- Returns the first run of each message, and its oldest ancestor. It climbs one generation of all messages at a time.
 create function leat_core.first_runs(ids bigint[]) returns table (id bigint, first_run bigint, root bigint)
 language plpgsql stable set search_path = '' set jit = off set plan_cache_mode = force_custom_plan as $$
@@ -65,7 +58,7 @@ $$;
 -- Returns the selected messages of a recall in their order. waits_in has the queues in which a run of the message is ready,
 -- delayed or in flight, or into which another republish has copied it since this one started. verdict is null, or one of:
 --
---   superseded  a later run is selected too, and is copied instead
+--   superseded  a later run is selected too, and is copied instead; streams get every run, unless the copies are marked
 --   waiting     waits_in has the target
 --   recalled    an earlier recall has run it again in the target, or behind it if that is an exchange
 create function leat_core.plan_recall(r leat.republishes, ids bigint[])
@@ -74,13 +67,16 @@ language plpgsql stable set search_path = '' set enable_seqscan = off set enable
 set plan_cache_mode = force_custom_plan as $$
 #variable_conflict use_column
 declare
-    channels integer[] := leat_core.destinations(r);
-    exchange boolean := (select c.kind = 'exchange' from leat.channels c where c.id = r.target_id);
-    chosen   record;
-    family   bigint[]; -- the origins that other runs of the selected messages have, apart from later corrections
-    others   record;
+    channels      integer[] := leat_core.destinations(r);
+    exchange      boolean := (select c.kind = 'exchange' from leat.channels c where c.id = r.target_id);
+    reaches_queue boolean := exists (select from leat.channels c where c.id = any (channels) and c.kind = 'queue');
+    chosen        record;
+    family        bigint[]; -- the origins that other runs of the selected messages have, apart from later corrections
+    others        record;
 begin
-    perform leat_core.need_views();
+    if reaches_queue then
+        perform leat_core.need_views();
+    end if;
     r.next := r.first;
     r.after_id := 0;
     with selected as materialized (
@@ -96,16 +92,13 @@ begin
     family := array(select distinct unnest(chosen.origins) order by 1);
 
     with copies as materialized (
-        select * from leat_core.republished_into(channels, family[1]) c
-        where case when family[width_bucket(c.origin, family)] = c.origin then true else leat_core.is_correction(c.origin) end
-    )
-    select array_agg(o.id) as ids, array_agg(o.queue) as queues into others
-    from (
-        select c.id, null::integer as queue from copies c where c.marked and (exchange or c.channel_id = r.target_id)
+        select * from leat_core.republished_into(channels, family[1]) c where c.origin >= family[1]
+    ), candidates as materialized (
+        select c.id, c.origin, null::integer as queue from copies c where c.marked and (exchange or c.channel_id = r.target_id)
         union all
-        select c.id, c.channel_id from copies c where c.queued and c.id > nullif(r.id, 0)
+        select c.id, c.origin, c.channel_id from copies c where c.queued and c.id > nullif(r.id, 0)
         union all
-        select m.id, q.channel_id
+        select m.id, m.origin, q.channel_id
         from (
             select q.channel_id, q.ids, q.origins from leat.queue_runs q where q.channel_id = any (channels) and q.state <= $DELAYED
             union all
@@ -116,13 +109,20 @@ begin
         cross join lateral (select unnest(q.ids), unnest(coalesce(q.origins, q.ids))) m (id, origin)
         where case
             when family[width_bucket(m.origin, family)] = m.origin then true
-            -- Spare the lookup where possible: the correction of an acked message can only follow a copy of it.
-            when m.origin > case when r.acked_by is null then family[1] else (select min(c.id) from copies c) end then leat_core.is_correction(m.origin) end
-    ) o;
+            -- Any newer message may be a correction. In the queue where a message was acked, that can only follow a copy of it.
+            when r.acked_by is null or q.channel_id <> r.source_id then m.origin > family[1]
+            else m.origin > (select min(c.id) from copies c where family[width_bucket(c.origin, family)] = c.origin) end
+    )
+    select array_agg(o.id) as ids, array_agg(o.queue) as queues into others
+    from candidates o
+    where case when family[width_bucket(o.origin, family)] = o.origin then true else o.origin in (
+        select a.id
+        from leat_core.arrivals(null, array(select distinct c.origin from candidates c where family[width_bucket(c.origin, family)] <> c.origin order by 1)) a
+        where a.failed) end;
 
     return query
     select m.place, m.id, m.first_run, case
-            when m.id < max(m.id) over (partition by m.first_run) then 'superseded'
+            when (reaches_queue or r.again) and m.id < max(m.id) over (partition by m.first_run) then 'superseded'
             when r.target_id = any (o.queues) then 'waiting'
             when m.id < o.recalled then 'recalled' end, o.queues
     from unnest(chosen.places, chosen.ids, chosen.first_runs) m (place, id, first_run)

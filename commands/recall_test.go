@@ -213,6 +213,42 @@ func TestRecallKnowsOtherRuns(t *testing.T) {
 	require.Equal(t, "skipLinks", refusal(t, err).Field)
 }
 
+// A correction is a run of its message, also in a linked queue that no recall has reached before.
+func TestRecallKnowsCorrections(t *testing.T) {
+	t.Parallel()
+	b := setup(t)
+	b.declare("bills", commands.Standard, commands.PolicyPatch{})
+	b.declare("shipping", commands.Standard, commands.PolicyPatch{})
+	b.link("bills", "shipping", commands.Match{})
+	b.publish("bills", inTurns(2, 1)...)
+	b.ackBills("v42", "v42")
+	copies := b.receive("shipping", 2)
+	b.ack("shipping", copies[1])
+	_, err := b.Nack(ctx, commands.NackRequest{SettleRequest: settle("shipping", copies[0]), Action: "deadLetter"})
+	require.NoError(t, err)
+	_, err = b.Correct(ctx, commands.CorrectRequest{Queue: "shipping", ID: copies[0].MessageID, Payload: []byte("2")})
+	require.NoError(t, err)
+	r := b.republish(commands.RepublishRequest{Source: "bills", Target: "bills", AckedBy: "v42", Again: true})
+	require.Equal(t, [2]int64{2, 3}, [2]int64{r.Messages, r.Copies})
+	require.Equal(t, "ready:2", b.states("shipping"))
+}
+
+// Nothing waits in a stream. So it gets every unmarked run, and the recall does not need the queue views.
+func TestRecallIntoAStream(t *testing.T) {
+	t.Parallel()
+	b := setup(t)
+	b.declare("bills", commands.Standard, commands.PolicyPatch{})
+	b.stream("audit", commands.PolicyPatch{})
+	b.publish("bills", inTurns(1, 1)...)
+	b.republish(whole("bills", "bills"))
+	b.ackBills("v42", "v42")
+	req := commands.RepublishRequest{Source: "bills", Target: "audit", AckedBy: "v42", Again: true}
+	require.Len(t, b.selected(req), 1)
+	exec(t, b.pool, `delete from leat.views_alive`)
+	req.Again = false
+	require.EqualValues(t, 2, b.republish(req).Messages)
+}
+
 // A recall passes over a gap in the log, and says what it may have cost. A plain republish is refused.
 func TestRecallAcrossAGap(t *testing.T) {
 	t.Parallel()
