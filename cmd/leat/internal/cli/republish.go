@@ -49,7 +49,7 @@ func republishStartCommand(c *cli) *cobra.Command {
 			"A recall runs again what a faulty consumer has processed: select the messages with --acked-by or --id, look at them\n" +
 			"and their effects with --dry-run, and republish them with --again. Without --again, inboxes skip the copies.\n" +
 			"A recall leaves out what still waits, and waits for room in a queue that evicts. It exits with 5 if a message or a\n" +
-			"part of its period has left the log.\n\n" +
+			"part of its period has left the log. Without --since or --from, the period begins where the log does.\n\n" +
 			"An interrupted republish holds back log retention for one day. After that, resuming may fail with events_gone.\n\n" +
 			"With --archive, the command publishes the archived messages as new ones, because a copy needs its origin in the\n" +
 			"log:\n\n" +
@@ -96,7 +96,7 @@ func republishStartCommand(c *cli) *cobra.Command {
 		if cmd.Flags().Changed("archive") {
 			return c.republishArchived(*location, &request)
 		}
-		return c.republish(func(progress func(api.Republish)) (api.Republish, error) {
+		return c.republish(request.Since != nil || request.From != 0, func(progress func(api.Republish)) (api.Republish, error) {
 			return c.broker.Republish(c.ctx(), request, progress)
 		})
 	})
@@ -138,15 +138,15 @@ func republishResumeCommand(c *cli) *cobra.Command {
 			if err != nil {
 				return usageErrorf(c.cmd, "%q is not the id of a republish: leat republish list shows them", c.args[0])
 			}
-			return c.republish(func(progress func(api.Republish)) (api.Republish, error) {
+			return c.republish(false, func(progress func(api.Republish)) (api.Republish, error) {
 				return c.broker.ResumeRepublish(c.ctx(), id, progress)
 			})
 		}),
 	}
 }
 
-// republish runs a republish and shows its progress.
-func (c *call) republish(run func(progress func(api.Republish)) (api.Republish, error)) error {
+// republish runs a republish and shows its progress. hasBeginning says whether the command line names where the period begins.
+func (c *call) republish(hasBeginning bool, run func(progress func(api.Republish)) (api.Republish, error)) error {
 	progress, done := showCounter("republish", progressbar.OptionShowIts())
 	var last api.Republish
 	republish, err := run(func(r api.Republish) {
@@ -178,7 +178,9 @@ func (c *call) republish(run func(progress func(api.Republish)) (api.Republish, 
 			"it is complete from --since %s\n", at.Format(time.RFC3339Nano))
 	}
 	isRecall := republish.AckedBy != "" || republish.Again || republish.SkipRecalled
-	if err == nil && republish.ID != 0 && (republish.Gone > 0 || isRecall && republish.GoneUntil != nil) {
+	// Once retention has run, a period without a beginning always lacks a part. That is no failure.
+	isIncomplete := republish.GoneUntil != nil && (hasBeginning || republish.From == 1)
+	if err == nil && republish.ID != 0 && (republish.Gone > 0 || isRecall && isIncomplete) {
 		return errSomeUnchanged
 	}
 	return err
