@@ -282,6 +282,10 @@ test('a point shows its filter, and skips the message at which it has stopped', 
   await expect(page.getByRole('button', { name: 'Skip', exact: true })).toHaveCount(0)
   await expect(detail.locator('.actions')).toBeFocused() // where the button was
   expect((await broker.api('GET', path)).next).toBe(2)
+
+  await page.goto('/log?channel=stops')
+  const stop = page.getByRole('row').filter({ hasText: 'offset 1 failed: no currency' })
+  await expect(stop.first()).not.toContainText('no currency: no currency')
 })
 
 test('the tail of a stream fits a phone, also with an open message', async ({ page, broker }) => {

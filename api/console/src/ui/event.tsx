@@ -8,6 +8,7 @@ export type Event = Schemas['Event']
 /** Further data of an event. It depends on the kind. */
 interface Data {
   reason?: string
+  outcome?: string
   detail?: string
   errorClass?: string
   stack?: string
@@ -77,7 +78,8 @@ const times: Record<string, string> = {
 /** Says what happened, who did it, and why. took is how long a consumer had the message, in seconds. */
 export function Happened({ of: event, took, times: repeats = 1 }: { of: Event; took?: number; times?: number }) {
   const [what, by] = kindOf(event)
-  const { detail, errorClass, reason, paused, to, corrects, correction } = dataOf(event)
+  const { detail, errorClass, reason, outcome, paused, to, corrects, correction } = dataOf(event)
+  const pausedSaysWhy = outcome === 'stopped'
   const near = (at: string) => moment(at).replace(`${moment(event.at).slice(0, 10)} `, '')
   return (
     <>
@@ -109,7 +111,7 @@ export function Happened({ of: event, took, times: repeats = 1 }: { of: Event; t
       {event.expiresAt && `, expires ${near(event.expiresAt)}`}
       {event.priority ? `, priority ${event.priority}` : ''}
       {paused && `: ${paused}`}
-      {(detail || errorClass || reason) && (
+      {!pausedSaysWhy && (detail || errorClass || reason) && (
         <>
           {': '}
           <Why of={{ detail, errorClass, reason }} />
