@@ -149,12 +149,20 @@ end
 $$;
 
 -- Returns a marker for detecting new erasures: the position of the latest one, which always advances because erasures
--- commit in order. Closing a log partition also advances the marker.
+-- commit in order. Closing a log partition also advances the marker. The index orders erasures by channel, so
+-- this reads the last one of each channel. A plain max() would read them all, or every event since the last one.
 create function leat_core.erasure_mark() returns bigint
-language plpgsql stable set search_path = '' set enable_seqscan = off as $$
+language plpgsql stable set search_path = '' set enable_seqscan = off set enable_sort = off as $$
 begin
-    return (select greatest(max(e.position), leat_core.active_from() - 1) from leat_core.active_events() e
-        where e.kind = 'message.erased' and leat_core.is_rare(e.kind, e.data));
+    return (
+        with recursive erasures as not materialized (
+            select e.channel_id, e.position from leat_core.active_events() e where e.kind = 'message.erased' and leat_core.is_rare(e.kind, e.data)
+        ), latest as (
+            (select * from erasures order by 1 desc, 2 desc limit 1) -- a null channel comes first
+            union all
+            select n.* from latest l, lateral (select * from erasures e where e.channel_id < coalesce(l.channel_id, 2147483647) order by 1 desc, 2 desc limit 1) n
+        )
+        select greatest(max(l.position), leat_core.active_from() - 1) from latest l);
 end
 $$;
 
@@ -251,7 +259,10 @@ begin
     for n in 1 .. cardinality(bases) loop
         known := bases[n];
         continue when known is null or (known[1], known[2], known[4]) = (now_.identity, now_.epoch, now_.mark);
-        -- Something has happened since the load, but perhaps to other keys. Erasures among trimmed versions cannot be counted.
+        -- Something has happened since the load, but usually to other keys, and this one still has every version.
+        continue when known[:3] = array[now_.identity, now_.epoch, 0]
+            and (select count(k.stream_offset) = max(k.version) from leat.stream_keys k where k.channel_id = entry.id and k.routing_key = keys[n]);
+        -- Erasures among trimmed versions cannot be counted.
         select p.basis, p.trimmed into page from leat_core.key_page(entry.name, keys[n], 9223372036854775807, false, 0, 1, 0, null) p;
         if page.basis[:3] <> known[:3] or page.trimmed > 0 then
             outdated := outdated || n;
