@@ -126,10 +126,16 @@ func (c *Client) appendDecision(ctx context.Context, stream, key string, version
 		messages[i].DedupID = config.DedupID + "/" + strconv.Itoa(i)
 	}
 	result, err := c.Append(ctx, stream, key, version, messages...)
-	if basis != "" && hasErrorCode(err, domain.UnknownField) {
+	if basis != "" && refusesBasis(err) {
 		c.noBasisUntil.Store(time.Now().Add(time.Minute).Unix()) // only for a minute, since the broker may be upgraded
 	}
 	return result, err
+}
+
+// refusesBasis reports whether a broker older than 1.6.0 has refused an append, and nothing was stored. If it has only
+// refused a retry, a newer broker may have stored the first attempt.
+func refusesBasis(err error) bool {
+	return hasErrorCode(err, domain.UnknownField) && !errors.As(err, new(*UnansweredError))
 }
 
 // checksBases is false if the broker has recently turned out to be older than 1.6.0.
@@ -182,7 +188,7 @@ func (c *Client) UpdateWith(ctx context.Context, stream, key string, config Upda
 			history.Basis = ""
 		}
 		result, err := c.appendDecision(ctx, stream, key, history.Version, history.Basis, config, messages)
-		if history.Basis != "" && hasErrorCode(err, domain.UnknownField) { // an older broker checks only the version
+		if history.Basis != "" && refusesBasis(err) { // an older broker checks only the version
 			result, err = c.appendDecision(ctx, stream, key, history.Version, "", config, messages)
 		}
 		if config.DedupID != "" && hasErrorCode(err, domain.DedupConflict) {

@@ -117,7 +117,7 @@ func (c *EntityCache[S]) tryRemembered(ctx context.Context, e entity[S], config 
 		return result, false, err
 	}
 	result, err = c.client.appendDecision(ctx, e.stream, e.key, e.version, e.basis, config, messages)
-	outdated := hasErrorCode(err, domain.VersionConflict) || hasErrorCode(err, domain.DedupConflict) || hasErrorCode(err, domain.UnknownField)
+	outdated := hasErrorCode(err, domain.VersionConflict) || hasErrorCode(err, domain.DedupConflict) || refusesBasis(err)
 	repeated := config.DedupID != "" && len(result.Messages) > 0 && result.Messages[0].Duplicate // the first call may have stored more events
 	return result, !outdated && !repeated, err
 }

@@ -362,6 +362,23 @@ def a_cache_is_not_trusted_with_an_older_broker(s: Stage) -> None:
         assert ("".join(requests), seen[2]["stored"]) == (expected.replace(" ", ""), [3])
 
 
+def a_retry_at_an_older_broker_stores_nothing_twice(s: Stage) -> None:
+    def lose_and_refuse(request: str, forward: Forward) -> tuple[int, Any] | None:
+        if request.startswith("GET") or b"expectedBasis" not in forward.body:  # type: ignore[attr-defined]
+            return forward()
+        if len(responses) == answered + 1:
+            return 400, {"status": 400, "title": "Bad Request", "code": "unknown_field", "detail": "expectedBasis"}
+        responses.append(forward())
+        return responses[-1] if len(responses) <= answered else None
+
+    s.declare("stream", versioned=True)
+    for key, answered in ("ann", 0), ("bob", 1):  # on a loaded state, and on a cached one
+        responses: list[tuple[int, Any]] = []
+        with proxy(s.broker, lose_and_refuse) as url:
+            seen = calls(s, *[book(1, key)] * (answered + 1), url=url)
+        assert "error" in seen[-1] and s.api.load(s.channel, key).version == answered + 1
+
+
 def a_replacement_survives_a_lost_response(s: Stage) -> None:
     def lose_the_first_response(_: str, forward: Forward) -> tuple[int, Any] | None:
         responses.append(forward())
@@ -396,6 +413,7 @@ SCENARIOS = [
     a_cache_forgets,
     a_repeated_update_with_a_cache_returns_its_first_result,
     a_cache_is_not_trusted_with_an_older_broker,
+    a_retry_at_an_older_broker_stores_nothing_twice,
     a_replacement_survives_a_lost_response,
 ]
 
