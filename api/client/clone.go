@@ -28,7 +28,7 @@ type address struct {
 func (c *cloner) deepen(v reflect.Value) {
 	v = reflect.NewAt(v.Type(), v.Addr().UnsafePointer()).Elem() // makes an unexported field settable
 	switch kind := v.Kind(); {
-	case v.IsZero(), v.Type() == reflect.TypeFor[*time.Location](), v.Type() == reflect.TypeFor[error](): // immutable
+	case v.IsZero(), isIdentity(v.Type()):
 	case kind == reflect.Func, kind == reflect.Chan, kind == reflect.UnsafePointer, kind == reflect.Pointer && hasLock(v.Type().Elem()):
 		c.shares = true
 	case kind == reflect.Pointer, kind == reflect.Map:
@@ -87,6 +87,12 @@ func (c *cloner) note(original, fresh reflect.Value) {
 			c.note(original.Elem().FieldByIndex(field.Index).Addr(), reflect.NewAt(field.Type, member.Addr().UnsafePointer()))
 		}
 	}
+}
+
+// isIdentity reports whether values of a type never change, and mean something else at another address. For example, a
+// netip.Addr tells IPv4 from IPv6 by a unique.Handle.
+func isIdentity(t reflect.Type) bool {
+	return t == reflect.TypeFor[*time.Location]() || t == reflect.TypeFor[error]() || t == reflect.TypeOf(t) || t.PkgPath() == "unique"
 }
 
 // hasLock reports whether a type is made for concurrent use. Reading such a value without its lock would be a data race.

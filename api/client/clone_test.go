@@ -4,6 +4,8 @@ import (
 	"container/list"
 	"io"
 	"math/big"
+	"net/netip"
+	"reflect"
 	"sync"
 	"testing"
 	"time"
@@ -39,6 +41,11 @@ func TestACloneSharesNothingThatCanChange(t *testing.T) {
 	*fresh.tags["a"][0].(*int), fresh.tags["a"][1].(map[string]any)["b"], fresh.nested[0].bytes[0] = 2, 1, 'y'
 	fresh.queue.PushBack(2)
 	require.Equal(t, build(), original)
+
+	for _, value := range []any{netip.MustParseAddr("192.0.2.1"), netip.MustParsePrefix("2001:db8::/32"), reflect.TypeFor[state]()} {
+		same, whole := clone(map[any]bool{value: true})
+		require.True(t, whole && same[value], "a %T stays equal to its original", value)
+	}
 
 	type service struct{ mu sync.Mutex }
 	locked := &service{}
