@@ -78,23 +78,25 @@ class Caching:
 
     def __init__(self, cache: EntityCache, stream: str, key: str) -> None:
         self.cache, self.name = cache, (stream, key)
-        self.entity = cache._entities.pop(self.name, None)
-        self.version = self.entity.history.version if self.entity else None
+        self.taken = cache._entities.pop(self.name, None)
+        """never goes back, because a thread may still be changing its state after the update was cancelled"""
+        self.entity: Entity | None = None
+        """the entry to put back"""
+        self.version = self.taken.history.version if self.taken else None
         """the last one that this process has seen"""
-        self.loads_due = self.entity.loads_due if self.entity else 0
+        self.loads_due = self.taken.loads_due if self.taken else 0
 
     def remembered(self) -> History | None:
         """Returns the history to decide on without a load, if there is one."""
-        entity, snapshots = self.entity, self.cache._snapshots
+        entity, snapshots = self.taken, self.cache._snapshots
         if not entity or entity.loads_due or entity.expires < time.monotonic():
             return None
         return None if snapshots and entity.unsaved >= snapshots.every else entity.history
 
     def resume(self, remembered: History) -> History:
         """Returns the remembered history as decide gets it."""
-        entity, self.entity = self.entity, None
-        assert entity
-        return self._keep(entity, self._fold(remembered, remembered.state))
+        assert self.taken
+        return self._keep(self.taken, self._fold(remembered, remembered.state))
 
     def load(self, history: History) -> History:
         """Returns a loaded history as decide gets it. With snapshots, it has its state already."""

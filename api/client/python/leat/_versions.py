@@ -254,7 +254,6 @@ class EventStore(Transport):
                 )
                 if stored and not (dedup_id and stored[0]["duplicate"]):  # the first call may have stored more events
                     return stored
-            if caching:
                 caching.entity = None
             if folding:
                 snapshot = await retry_until_known(self, folding.load, [])

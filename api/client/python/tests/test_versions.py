@@ -1,5 +1,6 @@
 from __future__ import annotations
 
+import asyncio
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from enum import Enum
@@ -99,3 +100,36 @@ def test_a_cache_with_snapshots_and_a_decoder(broker: Broker, name: str) -> None
             client.load(name, "ann", decode=abs)
         with pytest.raises(ValueError, match="together"):
             client.update(name, "ann", decide, cache=cache, snapshots=snapshots)
+
+
+def test_a_cancelled_update_does_not_spoil_the_cache(broker: Broker, name: str) -> None:
+    def fold(amounts: list[int], event: leat.Message) -> list[int]:
+        amounts.append(event.payload)
+        return amounts
+
+    def slowly(payload: int) -> int:
+        decoding.set()
+        cancelled.wait()
+        return payload
+
+    def decide(history: leat.History) -> list[int]:
+        states.append(history.state)
+        decided.set()
+        return [100]
+
+    async def run() -> None:
+        async with leat.AsyncClient(broker.url) as client:
+            await client.declare(name, kind="stream", policy={"versioned": True})
+            await client.update(name, "ann", lambda _: [100], cache=cache)
+            update = asyncio.create_task(client.update(name, "ann", decide, cache=cache, decode=slowly))
+            await asyncio.to_thread(decoding.wait)
+            update.cancel()
+            await asyncio.wait([update])
+            cancelled.set()
+            await asyncio.to_thread(decided.wait)  # the update's thread has gone on
+            await client.update(name, "ann", decide, cache=cache)
+
+    decoding, cancelled, decided = threading.Event(), threading.Event(), threading.Event()
+    cache, states = leat.EntityCache(initial=[], fold=fold), list[list[int]]()
+    asyncio.run(run())
+    assert states == [[100], [100]]
