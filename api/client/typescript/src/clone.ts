@@ -6,6 +6,7 @@ export function clone<T>(value: T): { copy: T; whole: boolean } {
   let whole = true
   const copyOf = (given: unknown): unknown => {
     if (typeof given !== 'object' || !given) {
+      whole &&= typeof given !== 'function' // its closure may have a part of the state
       return given
     }
     if (copies.has(given)) {
@@ -28,11 +29,20 @@ export function clone<T>(value: T): { copy: T; whole: boolean } {
         Set.prototype.add.call(empty, copyOf(member))
       }
     }
+    // A constant stays the same object, because the application may compare it by identity.
+    let constant = Object.isFrozen(given) && ['Object', 'Array'].includes(kindOf(given))
     for (const name of ArrayBuffer.isView(given) ? [] : Reflect.ownKeys(given)) {
       const property = Object.getOwnPropertyDescriptor(given, name) as PropertyDescriptor
-      Object.defineProperty(empty, name, 'value' in property ? { ...property, value: copyOf(property.value) } : property)
+      const member = copyOf(property.get ?? property.value)
+      constant &&= member === property.value
+      if (property.writable && property.enumerable && !(name in empty)) {
+        Reflect.set(empty, name, member) // avoids the slow defineProperty
+      } else {
+        Object.defineProperty(empty, name, 'value' in property ? { ...property, value: member } : property)
+      }
     }
-    return empty
+    copies.set(given, constant ? given : empty)
+    return copies.get(given)
   }
   try {
     return { copy: copyOf(value) as T, whole }
@@ -57,10 +67,11 @@ function emptyLike(value: object): object | undefined {
   } else {
     empty = kind === 'Array' ? [] : kind === 'Map' ? new Map() : kind === 'Set' ? new Set() : kind === 'Object' ? {} : undefined
   }
-  // The functions that an instance owns are bound to it, and not to its copy.
-  const isInstance = prototype && Object.getPrototypeOf(prototype)
-  const owned = isInstance ? Object.values(Object.getOwnPropertyDescriptors(value)) : []
-  const hidden = owned.some((property) => typeof property.value === 'function') || hasPrivateFields(prototype)
+  // The functions that an instance owns are bound to it, and not to its copy. So is the clone of a plain object.
+  const isInstance = kind !== 'Array' && prototype && Object.getPrototypeOf(prototype)
+  const owned = isInstance ? Reflect.ownKeys(value) : ['clone']
+  const hidden =
+    owned.some((name) => typeof Object.getOwnPropertyDescriptor(value, name)?.value === 'function') || hasPrivateFields(prototype)
   return empty && !hidden ? Object.setPrototypeOf(empty, prototype) : undefined
 }
 
@@ -74,7 +85,8 @@ function hasPrivateFields(prototype: object | null): boolean {
   if (!privacy.has(prototype)) {
     const members = Object.values(Object.getOwnPropertyDescriptors(prototype)).flatMap(({ value, get, set }) => [value, get, set])
     const source = members.map((member) => (typeof member === 'function' ? Function.prototype.toString.call(member) : ''))
-    privacy.set(prototype, /\.#|\(this[,)]/.test(source.join()) || hasPrivateFields(Object.getPrototypeOf(prototype)))
+    const calls = source.join().replace(/\b(Object|JSON)\.\w+\(this/g, '') // such as Object.assign(this, fields)
+    privacy.set(prototype, /\.#|\(this[,)]/.test(calls) || hasPrivateFields(Object.getPrototypeOf(prototype)))
   }
   return privacy.get(prototype) === true
 }

@@ -61,6 +61,33 @@ test('a state keeps its classes, and shares only what cannot be copied', async (
   assert.throws(() => new EntityCache({ initial: state, fold: (same) => same }), /cannot be copied/)
 })
 
+test('a cache shares no closure, and keeps constants and ordinary classes', async () => {
+  const counter = (count = 0) => ({ add: () => ++count })
+  const cloning = (count = 0): object => ({ add: () => ++count, clone: () => cloning(count) })
+  const cacheOf = <S>(initial: S) => new EntityCache<number, S>({ initial, fold: (same) => same })
+  assert.throws(() => cacheOf(counter()), /cannot be copied/)
+  cacheOf(cloning())
+
+  const open = Object.freeze({ name: 'open' })
+  class Account {
+    status = open
+    books = Object.freeze({ amounts: [100] })
+    constructor(fields: object) {
+      Object.assign(this, fields)
+    }
+  }
+  const leat = quiet()
+  await leat.declare('constants', { kind: 'stream', policy: { versioned: true } })
+  const cache = cacheOf(new Account({ owner: 'ann' }))
+  const seen: unknown[] = []
+  for (let n = 0; n < 2; n++) {
+    await leat.update('constants', 'ann', ({ state }) => [seen.push([state.status === open, state.books.amounts.push(1)])], {
+      cache,
+    })
+  }
+  assert.deepEqual(seen, Array(2).fill([true, 2]))
+})
+
 test('a cache works with snapshots and a decoder', async () => {
   const leat = quiet()
   const name = 'cached-states'
