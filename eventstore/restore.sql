@@ -33,7 +33,8 @@ begin
     end if;
 
     lock table leat.home in share row exclusive mode;
-    insert into leat.home (cluster, database, timeline, branch) values (now_.cluster, now_.database, now_.timeline, now_.branch) on conflict do nothing;
+    insert into leat.home (cluster, database, timeline, branch, started_at) values (now_.cluster, now_.database, now_.timeline, now_.branch, '-infinity')
+    on conflict do nothing;
     if found then -- the first check has nothing to compare with
         insert into leat.witness default values on conflict do nothing;
     end if;
@@ -74,7 +75,7 @@ $$;
 create function leat_core.move_ahead(was leat.home, now_ leat.home, restored boolean, is_copy boolean, lost bigint) returns jsonb
 language plpgsql set search_path = '' as $$
 declare
-    replayed  timestamptz := leat_core.if_available('pg_last_xact_replay_timestamp', null::timestamptz);
+    replayed  timestamptz := leat_core.if_available('pg_last_xact_replay_timestamp', '-infinity'::timestamptz);
     recovered timestamptz;
     data      jsonb := jsonb_build_object(
         'from', jsonb_build_object('cluster', was.cluster::text, 'database', was.database::bigint, 'timeline', was.timeline),
@@ -84,9 +85,9 @@ begin
         perform leat_core.repair_sequences();
     elsif lost < was.advanced then -- another broker has moved ahead already, without knowing of the loss
         data := data || coalesce((select jsonb_build_object('lastPosition', n.data -> 'lastPosition') from leat_core.log_notes('log.advanced', lost, 1) n), '{}');
-    elsif lost is not null or replayed is not null or (was.branch, was.started_at) is distinct from (now_.branch, now_.started_at) then
+    elsif lost is not null or was.branch <> now_.branch or coalesce(isfinite(replayed), was.started_at is distinct from now_.started_at) then
         -- Estimate the time to which the database was restored. Add 100 ms to the last replayed commit, because commit
-        -- times only roughly follow WAL order.
+        -- times only roughly follow WAL order. A server that hides that commit may have been a standby since its start.
         recovered := greatest(replayed + '100 ms', now_.started_at);
     end if;
     return leat_core.begin_epoch(recovered, data, is_copy, restored);

@@ -193,3 +193,46 @@ func TestAdvanceAndLaterEvidence(t *testing.T) {
 	require.False(t, reveals("log", 0, last+1) || reveals("stream", epoch, 2), "the loss is known")
 	require.Equal(t, "log.advanced, log.restored, reported", state())
 }
+
+// A server may have run for months when its standby leaves, or when it is promoted. Neither goes back to the server's start:
+// not to read the log, and not to begin an epoch, even if the server hides what it has replayed.
+func TestChangesOfALongRunningServer(t *testing.T) {
+	t.Parallel()
+	c := newSmallLog(t)
+	c.exec(`create or replace function leat_core.if_available(feature text, fallback anyelement) returns anyelement language sql as 'select fallback'`)
+	c.exec(`select leat_core.declare_channel('s', 'stream', 'stream', '{}', 'test')`)
+	c.exec(`select leat.publish_batch('s', array_fill('a'::bytea, '{100}'))`)
+	require.NoError(t, c.store.NoticeRestore(t.Context(), true))
+
+	c.exec(`update leat.home set synchronous = true`)
+	require.NoError(t, pgx.BeginFunc(t.Context(), c.pool, func(tx pgx.Tx) error {
+		const fetched = `select sum(idx_tup_fetch + seq_tup_read) from pg_stat_xact_user_tables where relname like 'events%'`
+		var before, after int64
+		require.NoError(t, tx.QueryRow(t.Context(), fetched).Scan(&before))
+		_, err := tx.Exec(t.Context(), `select leat_core.notice_restore(false, null, null, (select copy_id from leat.home), now())`)
+		require.NoError(t, tx.QueryRow(t.Context(), fetched).Scan(&after))
+		require.Less(t, after-before, int64(10), "events read")
+		return err
+	}))
+
+	c.exec(`update leat.home set started_at = started_at - interval '1 day', port = 0, files_at = null; delete from leat.witness`)
+	require.NoError(t, eventstore.New(c.pool).NoticeRestore(t.Context(), true))
+	require.EqualValues(t, 100, one[int64](t, c.pool, `select began from leat.epochs`))
+}
+
+// A base backup of 1.5.0 gets a witness from the upgrade, so only its label shows the restore.
+func TestBackupOfAnEarlierRelease(t *testing.T) {
+	t.Parallel()
+	c := newSmallLog(t)
+	isCopy := func(labelUsed, home string) bool {
+		c.exec(`create or replace function leat_core.server_files(out files_at timestamptz, out backup_at timestamptz, out backup_used_at timestamptz)
+			language sql as $$ select now(), ` + labelUsed + `, ` + labelUsed + ` $$`)
+		c.exec(home)
+		require.NoError(t, eventstore.New(c.pool).NoticeRestore(t.Context(), true))
+		return one[bool](t, c.pool, `select needs_takeover from leat.home`)
+	}
+	const upgraded = `update leat.home set (started_at, port, hosts, files_at, backup_at) = (null, null, null, null, null)`
+	require.False(t, isCopy("now()", `delete from leat.home`), "the first check of a database")
+	require.False(t, isCopy("pg_postmaster_start_time()", upgraded), "production has run on that backup since")
+	require.True(t, isCopy("now()", upgraded))
+}

@@ -74,11 +74,13 @@ language sql set search_path = '' as $$
 $$;
 
 -- Returns whether the server has only crashed, according to someone who saw it: a broker whose check at checked_at
--- was recent enough to cover the end of the log, or the supervisor of the embedded server.
+-- was recent enough to cover the end of the log, or the supervisor of the embedded server. Only a server that is younger
+-- than the check needs a look at the log, which is read backwards up to the server's start.
 create function leat_core.crash_was_watched(checked_at timestamptz) returns boolean
 language sql set search_path = '' as $$
     select current_setting('leat.same_disk', true) is not distinct from 'on' or checked_at is not null and not exists (
-        select from leat_core.events_before(null, 1, pg_postmaster_start_time()) e where e.at > checked_at + '10 seconds')
+        select from leat_core.events_before(null, 1, pg_postmaster_start_time()) e
+        where pg_postmaster_start_time() > checked_at and e.at > checked_at + '10 seconds')
 $$;
 
 -- Answers the two questions for a database that was at was, and is now at now_.
@@ -116,6 +118,9 @@ begin
         history := 'whole';
     elsif new_timeline and streamed then
         history := case when was.synchronous then 'unproven' else 'restored' end;
+    elsif not new_timeline and was.started_at is null and (select f.backup_used_at >= e.at from leat_core.server_files() f, leat_core.events_before(null, 1) e) then
+        history := 'restored'; -- a backup of 1.5.0 or earlier, which has only got its witness from the upgrade
+        is_copy := not followed;
     elsif not new_timeline and not recovered then -- a clean restart, or a copy of a stopped server
         is_copy := not followed and coalesce(not same_files and not same_port, false);
         history := case when is_copy then 'restored' when same_server is not false or watched or now_.branch <> '' then 'whole' else 'unproven' end;
