@@ -23,7 +23,7 @@ func (w *worker) resumeCheckpoint(ctx context.Context, s mirrorState, found targ
 	if w.LogID.Foreign(found.logID) { // its offsets say nothing about this log, although the epochs may be equal
 		return at, fmt.Errorf("the target has the messages of another log, %s: %w", found.logID, errTargetHasOtherLog)
 	}
-	if err := w.checkTargetAhead(ctx, found); err != nil {
+	if err := w.checkTargetAhead(ctx, s.lastCheckpoint, found); err != nil {
 		return at, err
 	}
 	at = checkpoint{epoch: s.epoch, rewindLimit: s.nextToCopy, endOffsets: found.endOffsets}
@@ -76,9 +76,10 @@ select leat_core.notice_mirrored($1, $2, $3)`
 
 // checkTargetAhead returns errReconnect if the target's last message reveals a restore that nothing else has shown. The
 // database may then be a copy.
-func (w *worker) checkTargetAhead(ctx context.Context, found targetTail) error {
+func (w *worker) checkTargetAhead(ctx context.Context, saved checkpoint, found targetTail) error {
 	last := found.lastPosition
-	if last == nil || found.logID != w.LogID { // without its log's ID, a message proves nothing
+	// A message proves nothing without its log's ID. Nor does one from before this source's checkpoint, which may be of another source.
+	if last == nil || found.logID != w.LogID || saved.endOffsets == nil || !anyPartitionEndsEarlier(saved.endOffsets, found.endOffsets) {
 		return nil
 	}
 	var restored bool

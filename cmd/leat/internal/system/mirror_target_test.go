@@ -308,6 +308,20 @@ func TestKafkaTargetLosesMessages(t *testing.T) {
 	require.Equal(t, numbers(0, int(m.end)), m.records(kafka), "a new topic is refilled")
 }
 
+// What another source has left at a target is not a message that the log has lost.
+func TestTargetOfAnotherSourceShowsNoRestore(t *testing.T) {
+	t.Parallel()
+	kafka, m := startKafka(t, 1)
+	m.publish(1) // no event has its offset, 0, as its position
+	m.declare()
+	m.caughtUp()
+	m.suspend()
+	m.Leat("mirror", "declare", "copy", "--log", "--to", m.target)
+	m.sql(`select leat.publish('s', 'an event to copy')`)
+	m.until(func(s api.Mirror) bool { return len(kafka.records()) > 1 || strings.Contains(s.Failure, "takeover") })
+	require.Nil(t, clitest.Value[api.Status](m.Process, "status").Restored)
+}
+
 // A copy of the database writes only to targets that it has begun itself, until it takes over.
 func TestMirrorsOfACopy(t *testing.T) {
 	t.Parallel()
