@@ -225,7 +225,8 @@ where s.names <> ''
 union all
 select 'durability',
        'ALTER SYSTEM has set synchronous_standby_names, which overrides Patroni: in synchronous mode, it may never promote a standby',
-       'alter system reset synchronous_standby_names; select pg_reload_conf() -- on each member'
+       case when s.setting <> '' then '-- set synchronous_mode in Patroni first, or a failover can lose confirmed messages. Then: ' else '' end
+           || 'alter system reset synchronous_standby_names; select pg_reload_conf() -- on each member'
 from pg_catalog.pg_settings s
 where s.name = 'synchronous_standby_names'
   and leat_core.under_patroni()

@@ -145,6 +145,7 @@ func TestAdviceNamesTheOwner_System(t *testing.T) {
 		execute(t, pool, "select pg_reload_conf()")
 		require.Eventually(t, func() bool { return regexp.MustCompile(c[1]).MatchString(fixes(url + "&user=team")) }, time.Minute, 200*time.Millisecond)
 	}
+	require.Regexp(t, `(?m)^-- set synchronous_mode in Patroni first, .* alter system reset`, fixes(url), "pasted, the reset would end the wait for a standby")
 	require.Regexp(t, `^alter system reset synchronous_standby_names; .* overrides Patroni`, advice(url, "synchronous_standby_names"))
 }
 
