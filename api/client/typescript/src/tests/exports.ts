@@ -34,9 +34,10 @@ function isPublic(member: ts.Symbol): boolean {
   return !/^(#|__|prototype$)/.test(member.name) && !member.declarations?.some(isPrivate) && !isInternal
 }
 
+const text = (type: ts.Type) => checker.typeToString(type, undefined, ts.TypeFormatFlags.NoTruncation)
+
 /** Classes and type parameters of two versions are never assignable, so equal text counts as well. */
 function fits(source: ts.Type, target: ts.Type): boolean {
-  const text = (type: ts.Type) => checker.typeToString(type, undefined, ts.TypeFormatFlags.NoTruncation)
   return text(source) === text(target) || checker.isTypeAssignableTo(source, target)
 }
 
@@ -44,11 +45,22 @@ function signatures(type: ts.Type): ts.Signature[] {
   return [...type.getCallSignatures(), ...type.getConstructSignatures()]
 }
 
+/** A parameter may gain optional members by an intersection, which fits cannot see if the parameter is generic. */
+function takes(before: ts.Type, after: ts.Type): boolean {
+  const partsOf = (type: ts.Type) => (type.isIntersection() ? type.types : [type])
+  const [old, now] = [partsOf(before.getNonNullableType()), partsOf(after.getNonNullableType())]
+  const hasOnlyOptions = (part: ts.Type) =>
+    part.getProperties().length > 0 && part.getProperties().every((member) => member.flags & ts.SymbolFlags.Optional)
+  const added = now.filter((part) => !old.map(text).includes(text(part)))
+  const extended = added.length > 0 && now.length - added.length === old.length && added.every(hasOnlyOptions)
+  return extended || fits(before, after)
+}
+
 function takesSameCalls(before: ts.Signature, after: ts.Signature): boolean {
   const required = (s: ts.Signature) => s.getDeclaration()?.parameters.filter((p) => !checker.isOptionalParameter(p)).length ?? 0
   const accepted = before.parameters.every((parameter, i) => {
     const successor = after.parameters[i]
-    return successor && fits(checker.getTypeOfSymbol(parameter), checker.getTypeOfSymbol(successor))
+    return successor && takes(checker.getTypeOfSymbol(parameter), checker.getTypeOfSymbol(successor))
   })
   return accepted && required(after) <= required(before) && fits(after.getReturnType(), before.getReturnType())
 }
