@@ -169,7 +169,9 @@ func TestBlockedAndCancelledTransactionsLeaveTheirGroup(t *testing.T) {
 	release()
 	require.Eventually(t, func() bool { return waiting() == 0 }, timeout, time.Millisecond)
 	leaveLate()
-	<-abandoned
+	if err := <-abandoned; err != nil { // its group may have committed before it left
+		require.ErrorIs(t, err, context.Canceled)
+	}
 	require.NoError(t, <-free)
 	require.Empty(t, blocked)
 	require.NoError(t, open.Commit(ctx))

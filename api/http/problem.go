@@ -22,7 +22,7 @@ const interruptedPrefix = "error: "
 func (s *server) respondWithError(c *call, err error) {
 	p, retryAfter := s.logAndBuildProblem(c, err)
 	if errors.Is(err, errResponseInterrupted) {
-		_, _ = c.w.Write(append(appendJSON([]byte(interruptedPrefix), p), '\n'))
+		_, _ = c.w.Write(append(appendJSON([]byte(interruptedPrefix), p), '\n')) //nolint:gosec // the response is JSON lines, which no browser shows as a page
 		_ = http.NewResponseController(c.w).Flush()
 		panic(http.ErrAbortHandler)
 	}

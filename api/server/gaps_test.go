@@ -339,5 +339,7 @@ func (t *tour) stepWithGaps(line tourLine, moment string) {
 	case namesTheGaps.MatchString(line.rest):
 		assert.Equal(t, strings.Contains(moment, "oldest"), strings.Contains(response, `"missing":[[`), "the gaps in %s%s", line.line, moment)
 	}
-	assert.True(t, strings.Contains(response, expected), "%s%s: the response lacks %s: %.500s", line.line, moment, expected, response)
+	if !strings.Contains(response, expected) {
+		t.Errorf("%s%s: the response lacks %s: %.500s", line.line, moment, expected, response)
+	}
 }
