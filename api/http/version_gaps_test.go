@@ -13,7 +13,12 @@ import (
 // gaps reads a page of a routing key's messages in the stream "s", and formats its missing versions.
 func (s site) gaps(path string) string {
 	s.t.Helper()
-	return fmt.Sprint(read[api.KeyPage](s.must(200, "GET", "/v1/streams/s/keys/"+path, "")).Gaps)
+	var gaps []string
+	for _, gap := range read[api.KeyPage](s.must(200, "GET", "/v1/streams/s/keys/"+path, "")).Gaps {
+		require.False(s.t, gap.Lost, "the log is whole")
+		gaps = append(gaps, fmt.Sprintf("{%d %d %s}", gap.From, gap.To, gap.Cause))
+	}
+	return fmt.Sprint(gaps)
 }
 
 func TestPagesOfAKeyReportGaps(t *testing.T) {
