@@ -106,6 +106,7 @@ var (
 // manifest refers to it, and nothing is left unsynced at the end.
 func replay(root, trace string) *pageCache {
 	c := &pageCache{content: map[string]bool{}, names: map[string]bool{}}
+	trace = strings.ReplaceAll(trace, " <unfinished ...>\n", "") // strace breaks a line if another thread has an event meanwhile
 	for _, call := range systemCall.FindAllStringSubmatch(trace, -1) {
 		var paths []string
 		for _, match := range pathArgument.FindAllStringSubmatch(call[2], -1) {
@@ -161,7 +162,7 @@ func TestPowerCutCheckFindsFaults(t *testing.T) {
 		create = `1 openat(AT_FDCWD</>, "/d/f.tmp", O_RDWR|O_CREAT, 0600) = 3` + "\n" + `1 write(3</d/f.tmp>, ""..., 5) = 5` + "\n"
 		sync   = "1 fsync(3</d/f.tmp>) = 0\n"
 		rename = `1 renameat(AT_FDCWD</>, "/d/f.tmp", AT_FDCWD</>, "/d/f") = 0` + "\n"
-		dir    = "1 fsync(3</d>) = 0\n"
+		dir    = "1 fsync(3</d> <unfinished ...>\n) = 0\n"
 	)
 	for trace, want := range map[string][]string{
 		create + sync + rename + dir: nil,
