@@ -47,7 +47,7 @@ cross join lateral (
            array_agg(o.committed_at order by o.partition) as committed,
            array_agg(coalesce((r.reader).member, '') order by o.partition) as holders,
            array_agg(coalesce((r.reader).broker, '') order by o.partition) as brokers,
-           array_agg(case when o.client_joined = (r.reader).joined then o.client else '' end order by o.partition) as clients,
+           array_agg(case when o.client_joined = (r.reader).joined then coalesce(o.client, '') else '' end order by o.partition) as clients,
            min(o.next_offset) as least
     from leat.point_cursors o
     cross join lateral (select case when l.until > statement_timestamp() then o.owner end as reader from leat_core.lease_end(o.owner, o.leased_until) l) r
