@@ -115,6 +115,12 @@ func TestMessagesEnterOnlyByRight(t *testing.T) {
 		admin.expect(201, "POST /v1/channels/"+channel+"/messages", one)
 	}
 
+	// A recall leaves out what still waits.
+	finishOrders := func() {
+		admin.expect(200, "POST /v1/queues/team.orders/purge", "")
+		admin.expect(200, "POST /v1/queues/payouts/purge", "")
+	}
+
 	// A key that an administrator has fixed holds for everybody.
 	before := count("payouts")
 	calls("kill team.own.jobs", "POST /v1/channels/team.own.in/messages "+steering)(team)
@@ -170,7 +176,10 @@ func TestMessagesEnterOnlyByRight(t *testing.T) {
 		{"redrive", calls("kill team.own.jobs", `POST /v1/queues/team.own.jobs/dead-letters/recover {"ids":[DEAD],"to":"payouts"}`)},
 		{"correction", calls("kill team.own.jobs", `POST /v1/queues/team.own.jobs/dead-letters/DEAD/correct {"payload":2,"to":"payouts"}`)},
 		{"republish", calls(`POST /v1/republishes {"source":"team.orders","target":"payouts"}`)},
-		{"recall", calls("POST /v1/republishes " + recall + "}")},
+		{"recall", func(u tenant) {
+			finishOrders()
+			calls("POST /v1/republishes " + recall + "}")(u)
+		}},
 		{"stream into itself", calls(`POST /v1/republishes {"source":"team.ledger","target":"team.ledger"}`)},
 		{"configuration", calls("PUT /v1/channels/team.own.j", `POST /v1/config/apply {"links":[{"source":"team.own.j","target":"payouts"}]}`, "kill team.own.j")},
 		{"definitions", calls(`PUT /api/exchanges/%2F/team.own.k {"type":"fanout"}`,
@@ -186,6 +195,7 @@ func TestMessagesEnterOnlyByRight(t *testing.T) {
 	}
 
 	// What stays within the team's own queue is allowed, and the dry run knows it.
+	finishOrders()
 	before, own := count("payouts"), count("team.orders")
 	for _, more := range []string{`,"dryRun":true}`, "}"} {
 		done := decode[api.Republish](t, team.expect(200, "POST /v1/republishes", recall+more))
