@@ -53,15 +53,20 @@ begin
 end
 $$;
 
--- Gives a log that was restored from an archive its ID and its last name. The catalog has to be rebuilt first.
-create function leat_core.restore_log_identity() returns void
-language sql set search_path = '' as $$
-    delete from leat.log_identity;
-    insert into leat.log_identity (id, name)
+-- The ID and the name that the log's events have recorded last. It returns no row if the log has lost all of those events.
+create function leat_core.recorded_identity() returns table (id text, name text)
+language sql stable set search_path = '' as $$
     select e.data ->> 'log', coalesce(e.data ->> 'log_name', '')
     from leat.events e
     where e.kind in ('channel.declared', 'catalog.snapshot', 'log.named', 'log.archived') and e.data ? 'log'
     order by e.position desc
-    limit 1;
+    limit 1
+$$;
+
+-- Gives a log that was restored from an archive its ID and its last name. The catalog has to be rebuilt first.
+create function leat_core.restore_log_identity() returns void
+language sql set search_path = '' as $$
+    delete from leat.log_identity;
+    insert into leat.log_identity (id, name) select i.id, i.name from leat_core.recorded_identity() i;
     select leat_core.open_log();
 $$;

@@ -22,7 +22,7 @@ import (
 var ownLists = map[string]string{
 	"catalog.snapshot channel.altered channel.declared channel.deleted":         "what an archive indexes as the settings of a channel",
 	"catalog.snapshot channel.declared":                                         "where an archive learns of a channel",
-	"catalog.snapshot channel.declared log.named":                               "what records the ID of the log",
+	"catalog.snapshot channel.declared log.archived log.named":                  "what records the ID of the log",
 	"catalog.snapshot channel.declared link.declared":                           "where the catalog has its highest IDs",
 	"channel.altered channel.declared link.altered link.declared":               "what a revision of the topology is compared with",
 	"channel.altered link.altered":                                              "the revisions that are compared with those",

@@ -223,7 +223,7 @@ where c.versioned and c.deleted_at is null
 union all
 select 'The log has a new ID, because only the damaged files had the old one. Inboxes take redelivered messages for new ones.'
 from leat.log_gaps g
-where g.low = 1 and not exists (select from leat.events e where e.kind in ('channel.declared', 'catalog.snapshot', 'log.named', 'log.archived') and e.data ? 'log')`
+where g.low = 1 and not exists (select from leat_core.recorded_identity())`
 
 // finishGaps makes the rebuilt queues and streams show the gaps. It returns the gaps for the log.restored event, or nil.
 func (r *Restore) finishGaps(ctx context.Context, tx pgx.Tx) ([]byte, error) {
