@@ -25,7 +25,7 @@ var (
 	bounded = strings.Fields(`access archive_erasures archive_restore archiver brokers checkpoints configuration consumer_orders format1_log home key_spans lease_heartbeats
 		links log_begin log_identity log_origin mirrors notifications passwords permissions point_cursors points projections queue_depths queue_floors queue_sizes queue_uses relays
 		route_versions schedules schema_versions sessions settled slow_commits sql_functions stream_heads streams tickets topology_writer unplaced users
-		vhosts views_alive channel_totals`)
+		vhosts views_alive channel_totals witness`)
 
 	growing = map[string]string{
 		"wide_runs":          "filled once, after the upgrade from a release up to 1.3.0; a rebuild empties it",
