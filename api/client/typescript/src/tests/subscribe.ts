@@ -10,10 +10,11 @@ async function next(stream: string, point: string): Promise<number> {
 
 test('a point names the client that reads it', async () => {
   const leat = quiet(broker.url, { name: 'board@web-7' })
-  await leat.declare('named', { kind: 'stream' })
-  await leat.publish('named', 1)
-  for await (const _ of leat.subscribe('named', { point: 'board', from: 'earliest' })) {
-    const { members } = await leat.call('get', '/v1/streams/{name}/points/{point}', { path: { name: 'named', point: 'board' } })
+  await leat.declare('read-by-name', { kind: 'stream' })
+  await leat.publish('read-by-name', 1)
+  for await (const _ of leat.subscribe('read-by-name', { point: 'board', from: 'earliest' })) {
+    const path = { name: 'read-by-name', point: 'board' }
+    const { members } = await leat.call('get', '/v1/streams/{name}/points/{point}', { path })
     assert.deepEqual(
       members.map(({ client }) => client),
       ['board@web-7'],
