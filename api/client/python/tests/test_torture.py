@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from typing import Any
 
 import pytest
@@ -80,16 +80,16 @@ def test_connections_are_cut_at_every_moment(
 
     # A message whose ack the broker confirmed must never be redelivered.
     acked: set[str] = set()
-    ask = _consumer.Consumer._ask
+    settled = _consumer.Consumer._settled
 
-    async def note(self: _consumer.Consumer, socket: Any, frame: Mapping[str, Any]) -> Any:
-        response = await ask(self, socket, frame)
-        if frame["type"] == "ack" and response["type"] == "settled":
+    def note(self: _consumer.Consumer, response: Any) -> None:
+        how, receipts = self.sent[response["id"]]
+        if how["type"] == "ack" and response["type"] == "settled":
             lost = {failed["receipt"] for failed in response["failed"]}
-            acked.update(receipt.split(":")[1] for receipt in frame["receipts"] if receipt not in lost)
-        return response
+            acked.update(receipt.split(":")[1] for receipt in receipts if receipt not in lost)
+        settled(self, response)
 
-    monkeypatch.setattr(_consumer.Consumer, "_ask", note)
+    monkeypatch.setattr(_consumer.Consumer, "_settled", note)
     total = 1500
     queue, stream = name + ".queue", name + ".stream"
     consumed: list[tuple[str, int]] = []
