@@ -107,7 +107,7 @@ func TestFullLockTable_System(t *testing.T) {
 	require.True(t, locks().OK)
 	execute(t, pool, `select leat_core.make_partitions(ahead => 30)`)
 	require.Contains(t, locks().Detail, "room for 400 locks, and each query of all of leat.events can take 217 for the 31 partitions")
-	require.Contains(t, locks().Mend, "max_locks_per_transaction = 64")
+	require.Contains(t, locks().Mend, "max_locks_per_transaction=64 on its command line")
 
 	execute(t, pool, `create function greedy() returns trigger language plpgsql as
 		'begin perform pg_advisory_xact_lock(n) from generate_series(1, 100000) n; return null; end';
