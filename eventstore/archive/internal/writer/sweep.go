@@ -88,20 +88,30 @@ func isRedundantFile(ctx context.Context, m *layout.Manifest, from Source, dir s
 	if err == nil {
 		_, err = VerifyPage(ctx, from, m.End())
 	}
-	if err != nil || slices.ContainsFunc(log.Undone, func(gap [2]eventstore.Position) bool { return f.From <= gap[1] && f.To >= gap[0] }) {
+	dropped := f.From <= log.droppedTo
+	switch {
+	case err != nil, dropped && f.To > log.droppedTo:
+		return false, err
+	case !dropped && !log.undoes(f.From, f.To):
+		return true, nil
+	}
+	// Only the file's events can tell. Across a jump of the positions, it may be from before a restore or from after it. In the
+	// dropped range, it may hold the events that retention preserved, with which a new archive begins.
+	checkEvent := func(e *wire.Event, _ []byte) error {
+		if log.undoes(e.Position, e.Position) {
+			return layout.ErrStop
+		}
+		return nil
+	}
+	if errors.Is(f.Each(dir, checkEvent), layout.ErrStop) {
+		return false, nil
+	}
+	inLog := &layout.Counter{To: io.Discard}
+	if err := from.Copy(ctx, inLog, f.From, f.To, dropped); err != nil {
 		return false, err
 	}
-	if f.From > log.droppedTo || f.To > log.droppedTo {
-		return f.From > log.droppedTo, nil
-	}
-	// The file lies in the dropped range, so it may hold the events that retention preserved, with which a new archive
-	// begins. It is redundant if the log still has the same number of events in that range.
-	kept := &layout.Counter{To: io.Discard}
-	if err := from.Copy(ctx, kept, f.From, f.To, true); err != nil {
-		return false, err
-	}
-	f.Events = kept.Lines
-	return f.Each(dir, func(*wire.Event, []byte) error { return nil }) == nil, nil
+	f.Events = inLog.Lines
+	return f.Each(dir, checkEvent) == nil, nil
 }
 
 // Extent describes which events are missing from a log.
@@ -109,6 +119,11 @@ type Extent struct {
 	droppedTo         eventstore.Position      // retention has dropped events up to here
 	dropEventPosition eventstore.Position      // position of the log.dropped event that records the drop
 	Undone            [][2]eventstore.Position // ranges undone by restores, with their first and last position
+}
+
+// undoes reports whether a range of positions overlaps one that a restore may have undone.
+func (x Extent) undoes(from, to eventstore.Position) bool {
+	return slices.ContainsFunc(x.Undone, func(gap [2]eventstore.Position) bool { return from <= gap[1] && to >= gap[0] })
 }
 
 // ReadExtent asks a log which events it lacks.
