@@ -90,13 +90,13 @@ var waysToComeUp = map[string]wayToComeUp{
 		s.sql(`select leat.publish('s', 'before any broker')`)
 		s.overwritten = true
 	}},
-	"such a snapshot, at another address": {name: "snapshot_elsewhere", slowWatched: true, hidesFiles: true, run: func(s *site) {
+	"a disk snapshot of a running server, at another address": {name: "snapshot_elsewhere", slowWatched: true, hidesFiles: true, run: func(s *site) {
 		dir := s.snapshot(s.server.Kill)
 		s.lose()
 		s.leave()
 		s.server = s.startIn(dir)
 	}},
-	"such a snapshot, while a mirror's target has later messages": {name: "snapshot_mirrored", slowWatched: true, hidesFiles: true, mirrorDecides: true, run: func(s *site) {
+	"a disk snapshot of a running server, while a mirror's target has later messages": {name: "snapshot_mirrored", slowWatched: true, hidesFiles: true, mirrorDecides: true, run: func(s *site) {
 		dir := s.snapshot(s.server.Kill)
 		s.mirror()
 		s.returnTo(dir)
