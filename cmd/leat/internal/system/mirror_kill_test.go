@@ -5,6 +5,7 @@ package system
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"net"
 	"os"
@@ -90,20 +91,25 @@ func (n *natsNodes) hosts() string {
 func (n *natsNodes) connect() (jetstream.JetStream, *nats.Conn) {
 	conn, err := nats.Connect("nats://" + strings.ReplaceAll(n.hosts(), ",", ",nats://"))
 	require.NoError(n.t, err)
-	js, err := jetstream.New(conn, jetstream.WithDefaultTimeout(time.Second))
+	js, err := jetstream.New(conn, jetstream.WithDefaultTimeout(timeout))
 	require.NoError(n.t, err)
 	return js, conn
 }
 
-// await waits until the given streams are fully replicated to all nodes, so that the cluster can survive the loss of a
-// node.
+// await waits until the cluster has a leader, and the given streams are fully replicated to all nodes, so that it can
+// survive the loss of a node.
 func (n *natsNodes) await(streams ...string) {
 	n.t.Helper()
 	js, conn := n.connect()
 	defer conn.Close()
 	require.Eventually(n.t, func() bool {
+		ctx, cancel := context.WithTimeout(n.t.Context(), 2*time.Second) // during an election, no node answers
+		defer cancel()
+		if _, err := js.AccountInfo(ctx); err != nil { // only the cluster's leader answers this
+			return false
+		}
 		for _, name := range streams {
-			stream, err := js.Stream(n.t.Context(), name)
+			stream, err := js.Stream(ctx, name)
 			if err != nil || stream.CachedInfo().Cluster.Leader == "" || slices.ContainsFunc(stream.CachedInfo().Cluster.Replicas, func(p *jetstream.PeerInfo) bool {
 				return p.Offline || !p.Current
 			}) {
@@ -114,23 +120,18 @@ func (n *natsNodes) await(streams ...string) {
 	}, timeout, 50*time.Millisecond)
 }
 
-// messages reads a stream of JetStream from its beginning to its end.
-func (n *natsNodes) messages(stream string) (list []jetstream.Msg) {
+// messages reads a stream of JetStream from its beginning to its end. It uses no consumer, for which a cluster would
+// have to elect another leader first.
+func (n *natsNodes) messages(name string) (list []*jetstream.RawStreamMsg) {
 	js, conn := n.connect()
 	defer conn.Close()
-	consumer, err := js.OrderedConsumer(n.t.Context(), stream, jetstream.OrderedConsumerConfig{})
+	stream, err := js.Stream(n.t.Context(), name)
 	require.NoError(n.t, err)
-	info, err := js.Stream(n.t.Context(), stream)
-	require.NoError(n.t, err)
-	messages, err := consumer.Messages()
-	require.NoError(n.t, err)
-	defer messages.Stop()
-	for end := time.Now().Add(timeout); uint64(len(list)) < info.CachedInfo().State.Msgs; {
-		m, err := messages.Next(jetstream.NextMaxWait(time.Second))
-		if err == nil {
+	state := stream.CachedInfo().State
+	for sequence := state.FirstSeq; sequence <= state.LastSeq && state.Msgs > 0; sequence++ {
+		if m, err := stream.GetMsg(n.t.Context(), sequence); !errors.Is(err, jetstream.ErrMsgNotFound) {
+			require.NoError(n.t, err)
 			list = append(list, m)
-		} else { // the consumer has no leader at first
-			require.True(n.t, time.Now().Before(end), "%d messages, and then: %v", len(list), err)
 		}
 	}
 	return list
@@ -179,11 +180,11 @@ func TestMirrorsKilled(t *testing.T) {
 	copies := cluster.messages("PRICES")
 	require.Len(t, copies, int(total))
 	for i, m := range copies {
-		require.Equal(t, strconv.Itoa(i), string(m.Data()))
-		require.Equal(t, fmt.Sprint("PRICES.k.", i%5), m.Subject())
+		require.Equal(t, strconv.Itoa(i), string(m.Data))
+		require.Equal(t, fmt.Sprint("PRICES.k.", i%5), m.Subject)
 	}
-	require.True(t, strings.HasSuffix(copies[7].Headers().Get(jetstream.MsgIDHeader), ":7"))
-	require.Equal(t, "prices", copies[7].Headers().Get("Leat-Stream"))
+	require.True(t, strings.HasSuffix(copies[7].Header.Get(jetstream.MsgIDHeader), ":7"))
+	require.Equal(t, "prices", copies[7].Header.Get("Leat-Stream"))
 	checkKafka(t, kafka.records(), total)
 	checkLog(t, pool, cluster.messages("LOG"))
 
@@ -238,12 +239,12 @@ func checkKafka(t *testing.T, records []*kgo.Record, total int64) {
 	}
 }
 
-func checkLog(t *testing.T, pool *pgxpool.Pool, copies []jetstream.Msg) {
+func checkLog(t *testing.T, pool *pgxpool.Pool, copies []*jetstream.RawStreamMsg) {
 	t.Helper()
 	var positions, mirrored []int64
 	for _, m := range copies {
 		var event api.Event
-		require.NoError(t, json.Unmarshal(m.Data(), &event))
+		require.NoError(t, json.Unmarshal(m.Data, &event))
 		mirrored = append(mirrored, int64(event.Position))
 	}
 	rows, err := pool.Query(t.Context(), `select position from leat.events where position <= $1 order by position`, mirrored[len(mirrored)-1])

@@ -99,7 +99,7 @@ func TestNATSTargetLosesMessages(t *testing.T) {
 	copies := func() (list []string) {
 		m.caughtUp()
 		for _, message := range server.messages("COPY") {
-			list = append(list, strings.Fields(string(message.Data()))[0])
+			list = append(list, strings.Fields(string(message.Data))[0])
 		}
 		return list
 	}
@@ -171,7 +171,7 @@ func TestNATSTargetHasOtherMessages(t *testing.T) {
 	copies := func() (list []string) {
 		m.caughtUp()
 		for _, message := range server.messages("COPY") {
-			if words := strings.Fields(string(message.Data())); len(words) > 0 {
+			if words := strings.Fields(string(message.Data)); len(words) > 0 {
 				list = append(list, words[0])
 			}
 		}

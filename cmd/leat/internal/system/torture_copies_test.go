@@ -57,10 +57,10 @@ func (c *copies) checkMirror() {
 		c.violation(0, "NATS has %d messages, and the stream %d", len(mirrored), len(c.responses.stream))
 	}
 	for offset, m := range mirrored {
-		id, stored := m.Headers().Get(jetstream.MsgIDHeader), c.responses.stream[int64(offset)]
-		erased := len(m.Data()) == 0 && stored != "" && c.responses.sent[stored].erased
-		if !strings.HasSuffix(id, fmt.Sprint(":", offset)) || string(m.Data()) != stored && !erased {
-			c.violation(0, "NATS has %s with the ID %s at offset %d, where the log has %s", m.Data(), id, offset, stored)
+		id, stored := m.Header.Get(jetstream.MsgIDHeader), c.responses.stream[int64(offset)]
+		erased := len(m.Data) == 0 && stored != "" && c.responses.sent[stored].erased
+		if !strings.HasSuffix(id, fmt.Sprint(":", offset)) || string(m.Data) != stored && !erased {
+			c.violation(0, "NATS has %s with the ID %s at offset %d, where the log has %s", m.Data, id, offset, stored)
 		}
 	}
 	c.count("messages compared with their mirror", len(mirrored))

@@ -23,7 +23,7 @@ func TestMirrorOfAnotherLog(t *testing.T) {
 	first.publish(2)
 	first.declare()
 	first.caughtUp()
-	log, headers := first.SQL(`select leat.log_id()`), server.messages("COPY")[1].Headers()
+	log, headers := first.SQL(`select leat.log_id()`), server.messages("COPY")[1].Header
 	require.Equal(t, log, headers.Get("Leat-Log"))
 	require.Equal(t, log+":"+headers.Get("Leat-Position"), headers.Get(jetstream.MsgIDHeader))
 
