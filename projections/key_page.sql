@@ -5,13 +5,15 @@
 --   1  the stream's identity: the time of its declaration in microseconds, XOR the log ID. Before 1.6.0, only that time
 --   2  the stream's epoch
 --   3  the number of erased versions of the key
---   4  leat_core.erasure_mark when those were counted. While it stays the same, they are not counted again.
+--   4  the stream's erasure mark when those were counted. While it stays the same, they are not counted again.
 
--- Returns the first two elements of the basis, which all keys of a stream share. The planner inlines this.
-create function leat_core.stream_basis(channel integer, declared_at timestamptz, first_epoch bigint) returns table (identity bigint, epoch bigint)
+-- Returns the elements of the basis that all keys of a stream share. The planner inlines this. The erasure mark counts down
+-- from -2, so that it never equals the mark of a release before 1.6.0, which was a log position or -1.
+create function leat_core.stream_basis(channel integer, declared_at timestamptz, first_epoch bigint) returns table (identity bigint, epoch bigint, mark bigint)
 language sql stable as $$
     select (extract(epoch from declared_at) * 1000000)::bigint # coalesce((select ('x' || l.id)::bit(64)::bigint from leat.log_identity l), 0),
-        coalesce((select max(k.epoch) from leat.epochs k where k.channel_id = channel), first_epoch)
+        coalesce((select max(k.epoch) from leat.epochs k where k.channel_id = channel), first_epoch),
+        -2 - coalesce((select n.erasures from leat.erasure_counts n where n.channel_id = channel), 0)
 $$;
 
 -- Returns a page of a key's entries in leat.stream_keys with their content, and then a row with the state of the key.
@@ -43,7 +45,7 @@ declare
     tombstones integer := 0;
     restarted  bigint := 0; -- the version after which the key began anew, because all its messages were erased or undone
 begin
-    select c.id, c.name, c.audited, c.declared_at, c.epoch as first_epoch, b.identity, b.epoch,
+    select c.id, c.name, c.audited, c.declared_at, c.epoch as first_epoch, b.identity, b.epoch, b.mark,
         (select true from leat.spent_versions s where s.channel_id = c.id limit 1) as has_spent,
         coalesce(f.version + (f.stream_offset is null)::integer, 1) as first,
         f.version >= from_version and exists (select from leat.closed_partitions p where p.high > f.message_id) as begins_closed
@@ -148,24 +150,6 @@ begin
 end
 $$;
 
--- Returns a marker for detecting new erasures: the position of the latest one, which always advances because erasures
--- commit in order. Closing a log partition also advances the marker. The index orders erasures by channel, so
--- this reads the last one of each channel. A plain max() would read them all, or every event since the last one.
-create function leat_core.erasure_mark() returns bigint
-language plpgsql stable set search_path = '' set enable_seqscan = off set enable_sort = off as $$
-begin
-    return (
-        with recursive erasures as not materialized (
-            select e.channel_id, e.position from leat_core.active_events() e where e.kind = 'message.erased' and leat_core.is_rare(e.kind, e.data)
-        ), latest as (
-            (select * from erasures order by 1 desc, 2 desc limit 1) -- a null channel comes first
-            union all
-            select n.* from latest l, lateral (select * from erasures e where e.channel_id < coalesce(l.channel_id, 2147483647) order by 1 desc, 2 desc limit 1) n
-        )
-        select greatest(max(l.position), leat_core.active_from() - 1) from latest l);
-end
-$$;
-
 -- Counts the versions of a key from low to high that have no message, apart from those that a restore has undone.
 create function leat_core.count_erased(channel integer, key text, low bigint, high bigint, spent bigint[], out erased bigint)
 language plpgsql stable as $$ -- runs under its callers' settings
@@ -182,7 +166,7 @@ $$;
 
 -- Returns the current basis of a key, and whether an application's snapshot of the key is still valid. Arguments:
 --
---   stream   its id, name, declared_at, first_epoch, identity and epoch
+--   stream   its id, name, declared_at, first_epoch, and the columns of leat_core.stream_basis
 --   intact   the caller has seen a message for each version, so none is erased
 --   trimmed  the last version that retention has removed
 --   spent    the key's (version, highest) pairs from leat.spent_versions
@@ -198,7 +182,6 @@ declare
     declared bigint := extract(epoch from stream.declared_at) * 1000000;
     span     bigint[];
     low      bigint := trimmed + 1; -- where the key's present history begins
-    mark     bigint := leat_core.erasure_mark();
     erased   bigint;
 begin
     valid := taken <= head;
@@ -217,14 +200,14 @@ begin
         valid := valid and not exists (select from leat.channels c where c.name = stream.name and c.id <> channel and c.versioned);
     end if;
 
-    if known[1] in (declared, stream.identity) and (known[2], known[4]) = (stream.epoch, mark) and valid then
+    if (known[1], known[2], known[4]) = (stream.identity, stream.epoch, stream.mark) and valid then
         erased := known[3];
     elsif intact then
         erased := 0;
     else
         erased := leat_core.count_erased(channel, key, low, head, spent);
     end if;
-    basis := array[stream.identity, stream.epoch, erased, mark];
+    basis := array[stream.identity, stream.epoch, erased, stream.mark];
 
     if taken = 0 or not valid then
         return;
@@ -255,7 +238,7 @@ declare
     page  record;
     known bigint[];
 begin
-    select b.*, leat_core.erasure_mark() as mark into now_ from leat_core.stream_basis(entry.id, entry.declared_at, entry.epoch) b;
+    select b.* into now_ from leat_core.stream_basis(entry.id, entry.declared_at, entry.epoch) b;
     for n in 1 .. cardinality(bases) loop
         known := bases[n];
         continue when known is null or (known[1], known[2], known[4]) = (now_.identity, now_.epoch, now_.mark);

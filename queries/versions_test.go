@@ -63,8 +63,7 @@ func TestPagesOfAKeyStayTheSameWhenPartitionsClose(t *testing.T) {
 	// Headers are far smaller than the steps between payload sizes, so a few bytes of their encoding cannot move a page's end.
 	pages := func() []string {
 		rows, _ := b.pool.Query(t.Context(), `
-			select format('key %s from %s, %s entries, %s bytes, snapshot %s: %s', key, start, entries, bytes, taken,
-				replace(p::text, coalesce(p.basis::text, ''), coalesce(p.basis[:3]::text, ''))) -- closing advances the erasure mark
+			select format('key %s from %s, %s entries, %s bytes, snapshot %s: %s', key, start, entries, bytes, taken, p)
 			from generate_series(0, $1::integer) key, unnest('{0,3,9}'::bigint[]) start, unnest('{1,4,1000}'::integer[]) entries,
 				unnest('{1,790,1000000}'::bigint[]) bytes, unnest('{null,0,2}'::bigint[]) taken,
 				leat_core.key_page('s', key::text, start, false, entries, bytes, taken, null) p`, keys)
@@ -84,29 +83,4 @@ func TestPagesOfAKeyStayTheSameWhenPartitionsClose(t *testing.T) {
 	require.NoError(t, b.pool.QueryRow(t.Context(), `select leat_core.active_from() > $1`, dbtest.AgedPartition).Scan(&closed))
 	require.True(t, closed)
 	require.Equal(t, recent, pages())
-}
-
-// Every load and every append with a basis looks for the latest erasure, which may be in any channel.
-func TestBasisAfterManyErasures_Cost(t *testing.T) { // not parallel: it counts what the database reads
-	b := setup(t)
-	versioned := commands.ChannelSpec{Kind: commands.Stream}
-	versioned.Policy.Versioned = new(true)
-	b.declare("s", versioned)
-	b.publish("s", commands.Message{RoutingKey: "ann", Payload: []byte("1")})
-	erasures := func(n int) string {
-		return fmt.Sprintf(`insert into leat.events (kind, channel_id, data, message_ids)
-			select 'message.erased', nullif(n %% 4, 0), '{"bytes":[1]}', '{1}' from generate_series(1, %d) n`, n)
-	}
-	const load = `select p.basis[4] from leat_core.key_page('s', 'ann', 0, false, 1000, 1000000, 0, null) p where p.head is not null`
-	dbtest.RequireFlat(t, "a load", dbtest.Measure(t, b.pool, erasures(4), load), dbtest.Measure(t, b.pool, erasures(2000), load))
-
-	tx, err := b.pool.Begin(t.Context())
-	require.NoError(t, err)
-	defer func() { _ = tx.Rollback(t.Context()) }()
-	for n := 1; n <= 4; n++ {
-		var latest, mark int64
-		require.NoError(t, tx.QueryRow(t.Context(), `with e as (`+erasures(n)+` returning position) select max(position) from e`).Scan(&latest))
-		require.NoError(t, tx.QueryRow(t.Context(), load).Scan(&mark))
-		require.Equal(t, latest, mark)
-	}
 }

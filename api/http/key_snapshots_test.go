@@ -140,6 +140,10 @@ func TestAppendChecksTheBasis(t *testing.T) {
 	outdates("an erasure", func(seen api.KeyPage) { erase(seen.Messages[0]) })
 	stored := post(201, event("bob", bob, `,"dedupId":"c/0"`)).Messages[0] // the erasure was in another key
 	require.Equal(t, load("bob").Messages[2].PublishedAt, *stored.PublishedAt)
+	outdates("an erasure and a rebuild", func(seen api.KeyPage) {
+		erase(seen.Messages[0])
+		s.must(200, "POST", "/v1/views/rebuild", "")
+	})
 	outdates("a restore", func(api.KeyPage) {
 		exec(`insert into leat.epochs select channel_id, 1e15, next_offset from leat.stream_ends`)
 	})

@@ -31,6 +31,7 @@ var (
 		"wide_runs":          "filled once, after the upgrade from a release up to 1.3.0; a rebuild empties it",
 		"channels":           "a deleted channel keeps its row, because seals, archives and kept events name it",
 		"epochs":             "one row for each stream and restore tells returning readers what they have lost",
+		"erasure_counts":     "at most one row for each row of channels",
 		"mirror_checkpoints": "one row for each target lets a later mirror resume",
 		"spent_versions":     "one row for each erased or lost key, so that its versions never repeat",
 		"stream_keys":        "a key keeps its last version after its messages are trimmed, so that versions never repeat",
