@@ -12,8 +12,8 @@
 // A stream's content type and fork point are stored in leat.channels.durable_stream, the end of a closed stream in
 // leat.stream_heads, and producers' sequence numbers in leat.stream_producers (commands/internal/publish/durable.go).
 //
-// A protocol offset consists of Leat's epoch and offset, with 16 digits each, so that offsets sort lexicographically. A
-// fork inherits the epochs of its source, so the source's offsets up to the fork point are valid in the fork.
+// A protocol offset consists of Leat's epoch and offset, with 16 digits each so that offsets sort lexicographically, and
+// the log ID. A fork inherits the epochs of its source, so the source's offsets up to the fork point are valid in the fork.
 //
 // Package httpapi checks the rights, reads the body, and sends the errors.
 package durable
