@@ -67,7 +67,8 @@ $$;
 -- Removes erased messages from the key version index. A key with no other messages is removed entirely, and its next
 -- version is marked as spent, so that it is never assigned. Returns the keys that remain, and so keep their versions.
 -- If an erased message held a key's latest version, or its latest trimmed one, a tombstone preserves that version, as
--- recorded by a stream.indexed event. Each stream counts the erasure, so that the bases of its keys are checked again.
+-- recorded by a stream.indexed event. It also counts the erasure, so that all bases are checked again: the stream of a
+-- message that has left the log is unknown.
 create function leat_core.forget_versions(wanted jsonb, messages jsonb, actor text) returns table (channel_id integer, routing_key text)
 language plpgsql set search_path = '' set enable_seqscan = off set plan_cache_mode = force_generic_plan as $$
 #variable_conflict use_column
@@ -75,9 +76,7 @@ declare
     k     record;
     spent leat.spent_versions[];
 begin
-    insert into leat.erasure_counts as n
-    select c.id, 1 from leat.channels c where c.id = any (array(select w.channel from jsonb_to_recordset(wanted) w (channel integer))) and c.versioned
-    on conflict (channel_id) do update set erasures = n.erasures + 1;
+    insert into leat.erasure_count as n (erasures) values (1) on conflict (singleton) do update set erasures = n.erasures + 1;
     for k in select * from leat_core.erased_keys(wanted, messages) loop
         if not (k.stays or k.others) then
             spent := spent || array(

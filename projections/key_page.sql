@@ -5,7 +5,7 @@
 --   1  the stream's identity: the time of its declaration in microseconds, XOR the log ID. Before 1.6.0, only that time
 --   2  the stream's epoch
 --   3  the number of erased versions of the key
---   4  the stream's erasure mark when those were counted. While it stays the same, they are not counted again.
+--   4  the erasure mark, which every erasure changes, when those were counted. While it stays the same, they are not counted again.
 
 -- Returns the elements of the basis that all keys of a stream share. The planner inlines this. The erasure mark counts down
 -- from -2, so that it never equals the mark of a release before 1.6.0, which was a log position or -1.
@@ -13,7 +13,7 @@ create function leat_core.stream_basis(channel integer, declared_at timestamptz,
 language sql stable as $$
     select (extract(epoch from declared_at) * 1000000)::bigint # coalesce((select ('x' || l.id)::bit(64)::bigint from leat.log_identity l), 0),
         coalesce((select max(k.epoch) from leat.epochs k where k.channel_id = channel), first_epoch),
-        -2 - coalesce((select n.erasures from leat.erasure_counts n where n.channel_id = channel), 0)
+        -2 - coalesce((select n.erasures from leat.erasure_count n), 0)
 $$;
 
 -- Returns a page of a key's entries in leat.stream_keys with their content, and then a row with the state of the key.
@@ -200,7 +200,8 @@ begin
         valid := valid and not exists (select from leat.channels c where c.name = stream.name and c.id <> channel and c.versioned);
     end if;
 
-    if (known[1], known[2], known[4]) = (stream.identity, stream.epoch, stream.mark) and valid then
+    -- Without a new erasure, the known count still holds, unless retention may have removed some of the versions that it counted.
+    if (known[1], known[2], known[4]) = (stream.identity, stream.epoch, stream.mark) and valid and (trimmed = 0 or known[3] = 0) then
         erased := known[3];
     elsif intact then
         erased := 0;

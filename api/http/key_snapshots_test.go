@@ -85,6 +85,11 @@ func TestSnapshotsOfAKey(t *testing.T) {
 		`select (extract(epoch from declared_at) * 1e6)::bigint from leat.channels where name = 's' and deleted_at is null`).Scan(&earlier[0]))
 	require.Equal(t, []bool{true}, valid("other", 3, earlier.String()), "a basis of 1.5.0 has no log ID")
 
+	trimmed := load("other", 5, before).Basis
+	add("other", 1)
+	erase("other", 5)
+	require.Equal(t, []bool{false}, valid("other", 5, trimmed), "an erased version that retention has removed hides no later erasure")
+
 	for _, query := range []string{"snapshot=-1", "snapshot=1&basis=x", "basis=" + before, "snapshot=1&from=2", "snapshot=1&backwards"} {
 		s.must(422, "GET", "/v1/streams/s/keys/other?"+query, "")
 	}
@@ -155,6 +160,9 @@ func TestAppendChecksTheBasis(t *testing.T) {
 	trim(8)
 	post(201, event("ann", ann, "")) // retention alone changes no event
 	outdates("an erasure behind retention", func(seen api.KeyPage) { erase(seen.Messages[0]); trim(2) })
+	s.declare("elsewhere", versionedStream)
+	other := s.sql(`select leat.publish('elsewhere', '1')`)
+	outdates("any erasure, once the key is trimmed", func(api.KeyPage) { s.must(200, "POST", "/v1/erase", `{"messageIds":[`+other+`]}`) })
 
 	for _, fields := range []string{`"expectedBasis":"` + ann.Basis + `"`, `"expectedVersion":0,"expectedBasis":"1.2.3"`, `"expectedVersion":0,"expectedBasis":"1.2.3.}"`} {
 		require.Contains(t, string(s.must(422, "POST", "/v1/channels/s/messages", `{"messages":[{"payload":1,`+fields+`}]}`).body), "expectedBasis")

@@ -25,13 +25,12 @@ var (
 	bounded = strings.Fields(`access archive_erasures archive_restore archiver brokers checkpoints configuration consumer_orders format1_log home key_spans lease_heartbeats
 		links log_begin log_identity log_origin mirrors notifications passwords permissions point_cursors points projections queue_depths queue_floors queue_sizes queue_uses relays
 		route_versions schedules schema_versions sessions settled slow_commits sql_functions stream_heads streams tickets topology_writer unplaced users
-		vhosts views_alive channel_totals witness`)
+		vhosts views_alive channel_totals witness erasure_count`)
 
 	growing = map[string]string{
 		"wide_runs":          "filled once, after the upgrade from a release up to 1.3.0; a rebuild empties it",
 		"channels":           "a deleted channel keeps its row, because seals, archives and kept events name it",
 		"epochs":             "one row for each stream and restore tells returning readers what they have lost",
-		"erasure_counts":     "at most one row for each row of channels",
 		"mirror_checkpoints": "one row for each target lets a later mirror resume",
 		"spent_versions":     "one row for each erased or lost key, so that its versions never repeat",
 		"stream_keys":        "a key keeps its last version after its messages are trimmed, so that versions never repeat",
