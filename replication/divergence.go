@@ -56,8 +56,8 @@ func (r *ring) lastDeliveredRow() deliveredRow {
 	return r.lastDelivered
 }
 
-// lostDeliveredRow reports whether the last delivered row has been replaced by another in the log. A commit that is not visible
-// yet does not count.
+// lostDeliveredRow reports whether the last delivered row has been replaced by another in the log. A stream that ends before
+// the row does not count: lost_commits.go handles that.
 func (s *streamState) lostDeliveredRow(m deliveredRow) bool {
 	return m.position != 0 && !s.deleted && !s.hasDeliveredRow && m.offset >= s.first && m.offset < s.end
 }

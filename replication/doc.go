@@ -43,8 +43,7 @@
 // once for all subscriptions.
 //
 // Offsets have no gaps and follow the order of the commits. So if an offset is known, the
-// messages at all lower offsets are committed. A message that a reader cannot see yet becomes
-// visible soon.
+// messages at all lower offsets are committed, and visible in the table.
 //
 // The hub asks the table for the end of a stream once per generation of the tail, after Live.
 // Then it asks once a second for safety, and also whether the stream still exists and which
@@ -64,9 +63,8 @@
 //	join ─▶ join_point ─▶ membership: its leases, commit, leave
 //	Run, once a second and after a change ─▶ beat, renew, release, look: one statement each for all members
 //
-// The broker repeats a commit while the database fails (TestFailedFlushIsTriedAgain), and until the table shows the messages that the
-// tail has announced (TestCommitBeforeSnapshotsShow). A transaction that locks a cursor delays only the commits that
-// need this cursor (TestG9Held…).
+// The broker repeats a commit while the database fails (TestFailedFlushIsTriedAgain). A transaction that locks a cursor
+// delays only the commits that need this cursor (TestG9Held…).
 //
 // With automatic commits, a subscriber only acks, and Run stores its progress once a second and when it leaves. Points.Flush
 // stores it at once, for a waiter or a new member. Waiters at other brokers and in SQL advance the sequence leat.point_waits,
@@ -115,9 +113,8 @@
 //   - If other messages have these offsets, the subscriptions of the stream end with
 //     offset_ahead, which gives the first such offset. A commit of a lost message ends in the
 //     same way (TestReplacedCommitsAreDetected, TestEarlierCopyIsDetected_System).
-//   - If the stream ends before the mark for 10 s, and no running publish explains that, the
-//     subscriptions end with offset_ahead, too, which gives the end of the stream
-//     (TestLostCommitsEndSubscriptions, TestNothingLostYet).
+//   - If the stream ends before the mark for 10 s, the subscriptions end with offset_ahead,
+//     too, which gives the end of the stream (TestLostCommitsEndSubscriptions, TestNothingLostYet).
 //
 // The hub cannot notice this for a consumer that was not connected at that time and resumes
 // from an offset of its own.

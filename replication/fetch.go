@@ -81,7 +81,7 @@ func (h *Hub) pageLimit() int {
 	return max(minPageBytes, min(left, maxPageBytes))
 }
 
-// readPageWithRetry reads a page. It retries until the database responds and the rows are visible.
+// readPageWithRetry reads a page. It retries until the database responds and has the rows.
 func (s *Subscription) readPageWithRetry(ctx context.Context, c streamlog.Cursor, below eventstore.Offset) {
 	defer s.hub.pageReads.end()
 	var pause time.Duration
@@ -114,7 +114,7 @@ func isRetryableReadError(err error) bool {
 	return ok && e.RetryAfter > 0
 }
 
-// readPage reads once. It returns no messages if they are not visible yet.
+// readPage reads once. It returns no messages if the log table lacks them, as it may after a failover.
 func (s *Subscription) readPage(ctx context.Context, c *streamlog.Cursor, below eventstore.Offset) (streamlog.Page, error) {
 	select {
 	case <-ctx.Done():

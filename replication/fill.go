@@ -16,7 +16,7 @@ const (
 )
 
 var (
-	// visibilityBackoff waits for a commit that is in the write-ahead log, but not visible to transactions yet.
+	// visibilityBackoff waits for a commit that the log table does not show: it waits for a standby, or a failover has lost it.
 	visibilityBackoff = supervise.Backoff{Min: time.Millisecond, Max: 50 * time.Millisecond}
 	// retryBackoff waits while the database is unavailable.
 	retryBackoff = supervise.Backoff{Min: 100 * time.Millisecond, Max: 2 * time.Second}
@@ -157,9 +157,7 @@ func (h *Hub) pollStreams(ctx context.Context, channels []int32) error {
 		r.matchedDatabase, r.checkedGeneration = r.end == s.end && s.hasAllDelivered(m), generation
 		r.mu.RUnlock()
 		if r.invisibleTooLong(s.end, time.Now(), h.config.LostAfter) {
-			if err := h.detectLostCommits(ctx, r, s); err != nil {
-				return err
-			}
+			h.failAfterLostCommits(r, s)
 		}
 	}
 	return nil

@@ -77,16 +77,15 @@ type Hub struct {
 	pagesBytes     atomic.Int64
 	deliveredCount atomic.Int64 // messages that subscriptions returned
 
-	mu                     sync.Mutex
-	rings                  map[eventstore.ChannelID]*ring
-	unsubscribedEndOffsets map[eventstore.ChannelID]eventstore.Offset // end offsets of unsubscribed streams, as seen in the WAL
-	deliveredByStream      map[eventstore.ChannelID]*atomic.Int64     // delivered, by stream; an entry outlives its ring
-	connectionGeneration   int                                        // incremented when the tail starts or stops, or a poll fails
-	tailLive               bool
-	pollRequested          map[eventstore.ChannelID]bool
-	fullPollRequested      bool
-	fillQueue              []*ring // rings that wait for their missing messages to be loaded
-	stopped                bool
+	mu                   sync.Mutex
+	rings                map[eventstore.ChannelID]*ring
+	deliveredByStream    map[eventstore.ChannelID]*atomic.Int64 // delivered, by stream; an entry outlives its ring
+	connectionGeneration int                                    // incremented when the tail starts or stops, or a poll fails
+	tailLive             bool
+	pollRequested        map[eventstore.ChannelID]bool
+	fullPollRequested    bool
+	fillQueue            []*ring // rings that wait for their missing messages to be loaded
+	stopped              bool
 
 	lastErasedEvent  eventstore.Position // last message.erased event seen; only pollStreamsLoop uses it
 	lastIndexedEvent eventstore.Position // last stream.indexed event seen; only pollStreamsLoop uses it
@@ -103,15 +102,14 @@ func NewHub(config HubConfig) *Hub {
 	config = config.withDefaults()
 	base, halt := context.WithCancel(context.Background())
 	h := &Hub{
-		newContext:             func() (context.Context, context.CancelFunc) { return context.WithCancel(base) },
-		cancelPageReads:        halt,
-		config:                 config,
-		pageReadSemaphore:      make(chan struct{}, config.Readers),
-		pollNow:                make(chan struct{}, 1),
-		wakeFillWorker:         make(chan struct{}, 1),
-		rings:                  map[eventstore.ChannelID]*ring{},
-		unsubscribedEndOffsets: map[eventstore.ChannelID]eventstore.Offset{},
-		pollRequested:          map[eventstore.ChannelID]bool{},
+		newContext:        func() (context.Context, context.CancelFunc) { return context.WithCancel(base) },
+		cancelPageReads:   halt,
+		config:            config,
+		pageReadSemaphore: make(chan struct{}, config.Readers),
+		pollNow:           make(chan struct{}, 1),
+		wakeFillWorker:    make(chan struct{}, 1),
+		rings:             map[eventstore.ChannelID]*ring{},
+		pollRequested:     map[eventstore.ChannelID]bool{},
 
 		deliveredByStream: map[eventstore.ChannelID]*atomic.Int64{},
 	}
@@ -170,39 +168,19 @@ func (h *Hub) Interrupted() { h.setTailLive(false) }
 func (h *Hub) setTailLive(live bool) {
 	h.mu.Lock()
 	h.tailLive = live
-	if !live {
-		clear(h.unsubscribedEndOffsets) // the next tail may read a restored database
-	}
 	h.connectionGeneration++
 	h.mu.Unlock()
 	h.Poke(eventstore.AnyChannel)
 }
 
-// Wants implements Sink.
-func (h *Hub) Wants(channel eventstore.ChannelID, end eventstore.Offset) bool {
-	return h.ringOrRecordEnd(channel, end) != nil
-}
-
-// maxCachedEndOffsets limits the number of unsubscribed streams whose end offsets the hub remembers.
-const maxCachedEndOffsets = 10_000
-
-// ringOrRecordEnd returns a stream's ring buffer. If the stream has no subscriptions, it only records the end offset.
-func (h *Hub) ringOrRecordEnd(channel eventstore.ChannelID, end eventstore.Offset) *ring {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	r := h.rings[channel]
-	if r == nil {
-		if len(h.unsubscribedEndOffsets) >= maxCachedEndOffsets {
-			clear(h.unsubscribedEndOffsets) // safe: a new subscription gets the end offset from the next poll
-		}
-		h.unsubscribedEndOffsets[channel] = max(h.unsubscribedEndOffsets[channel], end)
-	}
-	return r
+// Wants implements Sink. A subscription that begins later finds the skipped messages in the log table.
+func (h *Hub) Wants(channel eventstore.ChannelID, _ eventstore.Offset) bool {
+	return h.ringOf(channel) != nil
 }
 
 // Message implements Sink.
 func (h *Hub) Message(channel eventstore.ChannelID, m *eventstore.StreamMessage) {
-	r := h.ringOrRecordEnd(channel, m.Offset+1)
+	r := h.ringOf(channel)
 	if r == nil {
 		return
 	}
@@ -215,7 +193,7 @@ func (h *Hub) Message(channel eventstore.ChannelID, m *eventstore.StreamMessage)
 
 // Batch implements Sink.
 func (h *Hub) Batch(channel eventstore.ChannelID, first eventstore.Offset, n int) {
-	r := h.ringOrRecordEnd(channel, first+eventstore.Offset(n))
+	r := h.ringOf(channel)
 	if r == nil {
 		return
 	}
@@ -239,7 +217,6 @@ func (h *Hub) flushStaged(r *ring) {
 	if len(r.staged) == 0 {
 		return
 	}
-	ended := false
 	generation, _ := h.tailState()
 	r.updateAndWake(func() {
 		last := r.staged[len(r.staged)-1]
@@ -250,13 +227,7 @@ func (h *Hub) flushStaged(r *ring) {
 			r.recordDelivered(deliveredRowOf(last), generation)
 		}
 		r.lastWriteFlushCount = h.flushCount
-		ended = r.err != nil
 	})
-	if ended { // this ring buffer was closed, but a new subscription may have created another
-		if next := h.ringOrRecordEnd(r.channel, r.staged[len(r.staged)-1].Offset+1); next != nil && next != r {
-			next.updateAndWake(func() { next.put(r.staged) })
-		}
-	}
 	clear(r.staged)
 	r.staged = r.staged[:0]
 }
@@ -320,10 +291,6 @@ func (h *Hub) acquireRing(s streamState) (*ring, error) {
 			channel: channel, streamName: s.name, epoch: s.epoch, allRingsBytes: &h.ringsBytes, ended: make(chan struct{}), syncedGeneration: -1,
 			limits: ringLimits{messages: h.config.RingMessages, bytes: h.config.RingBytes}, deliveredCount: h.deliveryCounter(channel),
 		}
-		if end, ok := h.unsubscribedEndOffsets[channel]; ok {
-			r.advanceEnd(end)
-			delete(h.unsubscribedEndOffsets, channel)
-		}
 		h.rings[channel] = r
 	}
 	r.subscriberCount++
@@ -342,12 +309,6 @@ func (h *Hub) releaseRing(r *ring) {
 		delete(h.rings, r.channel)
 	}
 	r.updateAndWake(func() {
-		if h.tailLive && r.hasOffsets && r.err == nil {
-			if len(h.unsubscribedEndOffsets) >= maxCachedEndOffsets {
-				clear(h.unsubscribedEndOffsets)
-			}
-			h.unsubscribedEndOffsets[r.channel] = r.end
-		}
 		r.evictBefore(r.end)
 		r.slots = nil
 	})

@@ -1,23 +1,22 @@
 package replication
 
 import (
-	"context"
 	"errors"
 	"time"
 
 	"leat/eventstore"
 )
 
-// invisibleRange is a range of messages that were seen in the WAL but are not visible in the log table. That is normal for a
-// moment after each commit. It persists if the database has lost committed messages: after the promotion of a standby,
-// or a crash with fsync off.
+// invisibleRange is a range of messages that a ring has, but that a poll has not found in the log table. That is normal if
+// they were committed during the poll. It persists if the database has lost committed messages: after the promotion of a
+// standby, or a crash with fsync off.
 type invisibleRange struct {
 	end   eventstore.Offset // the stream's end offset as seen in the WAL, which the log table should reach
 	since time.Time
 }
 
 // invisibleTooLong reports whether a message seen in the WAL has been missing from the log table for longer than the timeout.
-// Newer messages do not count, because the table of a busy stream always lags a little.
+// Newer messages do not count, because each poll of a busy stream misses a few.
 func (r *ring) invisibleTooLong(end eventstore.Offset, now time.Time, timeout time.Duration) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -33,39 +32,13 @@ func (r *ring) invisibleTooLong(end eventstore.Offset, now time.Time, timeout ti
 	}
 }
 
-// appendLockHeldSQL checks whether any transaction holds a stream's append lock. This also detects a commit that is in the
-// WAL but still waits for a synchronous standby, because it keeps its locks until it becomes visible.
-const appendLockHeldSQL = `-- replication.appendLockHeld
-select exists (
-    select
-    from pg_locks l
-    where l.locktype = 'advisory'
-      and l.database = (select d.oid from pg_database d where d.datname = current_database())
-      and (l.classid, l.objid, l.mode) in (
-          (leat_core.lock_class('key'), leat_core.append_lock($1, '')::oid, 'ExclusiveLock'),
-          (leat_core.lock_class('keys'), leat_core.covering_lock(leat_core.append_lock($1, ''))::oid, 'ExclusiveLock'))
-      and l.objsubid = 2
-      and l.granted
-)`
-
-// detectLostCommits decides whether messages that were seen in the WAL but are missing from the log table are lost. If so, it
-// fails and discards the ring buffer, and new subscriptions read the table. It does nothing while a publish holds the
-// stream's lock. A publish becomes visible before it releases that lock, so the end offset is queried again after the
-// lock check.
-func (h *Hub) detectLostCommits(ctx context.Context, r *ring, s streamState) error {
-	var publishing bool
-	if err := h.config.Pool.QueryRow(ctx, appendLockHeldSQL, r.channel).Scan(&publishing); err != nil || publishing {
-		return err
-	}
-	current, err := streamByID(ctx, h.config.Pool, s.name, r.channel, deliveredRow{})
-	if err != nil || !r.invisibleTooLong(current.end, time.Now(), h.config.LostAfter) {
-		return err
-	}
+// failAfterLostCommits fails and discards a ring buffer whose newest messages the log table has lost. New subscriptions
+// read the table.
+func (h *Hub) failAfterLostCommits(r *ring, s streamState) {
 	h.config.Logger.Error("a stream has lost committed messages: its subscriptions end",
-		"stream", s.name, "told", r.bounds().end, "end", current.end)
+		"stream", s.name, "told", r.bounds().end, "end", s.end)
 	h.removeRing(r)
-	r.fail(lostCommitsError(s.name, eventstore.StreamPosition{Epoch: current.epoch, Offset: current.end}))
-	return nil
+	r.fail(lostCommitsError(s.name, eventstore.StreamPosition{Epoch: s.epoch, Offset: s.end}))
 }
 
 // removeRing removes a ring from the hub, so that the next subscription makes a new ring.

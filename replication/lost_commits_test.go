@@ -53,8 +53,7 @@ func ended(t *testing.T, sub *replication.Subscription) error {
 	}
 }
 
-// If a publish waits for a synchronous standby, the tail announces it long before the table
-// shows it. This is not a loss.
+// Each poll of a busy stream misses the newest messages. This is not a loss.
 func TestNothingLostYet(t *testing.T) {
 	t.Parallel()
 	const timeout = 500 * time.Millisecond
@@ -63,24 +62,6 @@ func TestNothingLostYet(t *testing.T) {
 	s := newStream(t, pool, "s")
 	hub.Live()
 	r := read(t, s.subscribe(hub, eventstore.SubscribeRequest{}))
-	tx, err := pool.Begin(ctx)
-	require.NoError(t, err)
-	defer func() { _ = tx.Rollback(ctx) }()
-	_, err = tx.Exec(ctx, `select pg_advisory_xact_lock(leat_core.lock_class('key'), leat_core.append_lock($1, ''))`, s.channel)
-	require.NoError(t, err)
-	_, err = tx.Exec(ctx, write, s.channel, 5, keys, 0)
-	require.NoError(t, err)
-	s.next = 5
-	s.tell(hub, 0, 5)
-	r.until(5)
-	for began := time.Now(); time.Since(began) < 4*time.Second; {
-		batch, err := r.sub.Next(ctx, soon)
-		require.NoError(t, err)
-		require.Empty(t, batch.Messages)
-	}
-	require.NoError(t, tx.Commit(ctx))
-
-	// The table of a busy stream lags a little at each poll.
 	for began := time.Now(); time.Since(began) < 4*time.Second; {
 		s.tell(hub, s.next, 1)
 		s.append(1)

@@ -6,7 +6,6 @@ import (
 	"maps"
 	"math"
 	"slices"
-	"time"
 
 	"leat/eventstore"
 	"leat/eventstore/domain"
@@ -177,7 +176,7 @@ func (s *Subscription) Commit(ctx context.Context, by eventstore.Lease, last eve
 	}
 	sh, err := s.assignedPartitionOf(by)
 	if err == nil {
-		err = s.commit(ctx, by.Partition, sh.leaseID, last)
+		err = s.membership.commit(ctx, by.Partition, sh.leaseID, last)
 	}
 	if err != nil {
 		return err
@@ -192,24 +191,6 @@ func (s *Subscription) Commit(ctx context.Context, by eventstore.Lease, last eve
 	s.mu.Unlock()
 	signal(s.windowFreed)
 	return nil
-}
-
-// commit retries on offset_ahead if the ring buffer shows that the message is committed, because it will soon be
-// visible in the log table.
-func (s *Subscription) commit(ctx context.Context, partition int, by eventstore.Position, last eventstore.StreamPosition) error {
-	for {
-		err := s.membership.commit(ctx, partition, by, last)
-		if !isOffsetAhead(err) || s.ring.bounds().end <= last.Offset {
-			return err
-		}
-		select {
-		case <-ctx.Done():
-			return ctx.Err()
-		case <-s.closed:
-			return ErrClosed
-		case <-time.After(offsetAheadRetryDelay):
-		}
-	}
 }
 
 // skippedRange returns the range of offsets that the subscription has skipped since a partition's last message, because they

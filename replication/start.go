@@ -11,8 +11,8 @@ import (
 	"leat/eventstore/supervise"
 )
 
-// offsetAheadAttempts and offsetAheadRetryDelay control the retries for a subscriber that resumes from a message that is not yet visible in
-// the log table.
+// offsetAheadAttempts and offsetAheadRetryDelay control the retries for a caller that names a message that is not yet visible in
+// the log table. It may have read the message at a synchronous standby, which can show a commit before the primary does.
 const (
 	offsetAheadAttempts   = 5
 	offsetAheadRetryDelay = 50 * time.Millisecond
