@@ -6,21 +6,19 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"slices"
 	"strings"
 
 	"leat/eventstore"
 	"leat/eventstore/archive/internal/layout"
 	"leat/eventstore/archive/internal/storage"
-	"leat/eventstore/wire"
 )
 
 // Swept lists the problems that a sweep found.
 type Swept struct {
 	Incomplete []string // listed files that are missing or truncated
-	// Reports an unlisted file that was kept because the listed files with its events are damaged. Erasures do not
-	// reach it.
+	// Reports an unlisted file that was kept because the listed files of its range are damaged or have other events.
+	// Erasures do not reach it.
 	Spared error
 }
 
@@ -54,7 +52,8 @@ func Sweep(ctx context.Context, m *layout.Manifest, from Source, dir storage.Sto
 			return found, fmt.Errorf("%s does not list %s, whose events the log does not have: put back the newest %[1]s, or move that file away",
 				layout.ManifestName, dir.Path(name))
 		default:
-			found.Spared = fmt.Errorf("%s does not list %s, but a damaged file with the same events: put back that file or the newest %[1]s",
+			found.Spared = fmt.Errorf("%s does not list %s, whose events neither an intact file nor the log has: "+
+				"put back the damaged file or the newest %[1]s, or move that file away",
 				layout.ManifestName, dir.Path(name))
 		}
 		left = slices.DeleteFunc(left, func(other string) bool { return strings.HasPrefix(other, name) || layout.IsPart(other) })
@@ -66,52 +65,6 @@ func Sweep(ctx context.Context, m *layout.Manifest, from Source, dir storage.Sto
 		err = cmp.Or(dir.Remove(name), err)
 	}
 	return found, err
-}
-
-// isRedundantFile reports whether intact files of the manifest, or the log, have all events of an unlisted file.
-func isRedundantFile(ctx context.Context, m *layout.Manifest, from Source, dir storage.Store, f *layout.File) (bool, error) {
-	listed := f.To <= m.Last() && f.From >= m.CompleteFrom() ||
-		slices.ContainsFunc(m.Files, func(other layout.File) bool { return other.From == f.From && other.To == f.To })
-	for i := 0; listed && i < len(m.Files); i++ {
-		if other := &m.Files[i]; other.From <= f.To && other.To >= f.From {
-			damage, err := other.Inspect(ctx, dir)
-			if err != nil {
-				return false, err
-			}
-			listed = damage == nil
-		}
-	}
-	if listed || from == nil {
-		return listed, nil
-	}
-	log, err := ReadExtent(ctx, from)
-	if err == nil {
-		_, err = VerifyPage(ctx, from, m.End())
-	}
-	dropped := f.From <= log.droppedTo
-	switch {
-	case err != nil, dropped && f.To > log.droppedTo:
-		return false, err
-	case !dropped && !log.undoes(f.From, f.To):
-		return true, nil
-	}
-	// Only the file's events can tell. Across a jump of the positions, it may be from before a restore or from after it. In the
-	// dropped range, it may hold the events that retention preserved, with which a new archive begins.
-	checkEvent := func(e *wire.Event, _ []byte) error {
-		if log.undoes(e.Position, e.Position) {
-			return layout.ErrStop
-		}
-		return nil
-	}
-	if errors.Is(f.Each(dir, checkEvent), layout.ErrStop) {
-		return false, nil
-	}
-	inLog := &layout.Counter{To: io.Discard}
-	if err := from.Copy(ctx, inLog, f.From, f.To, dropped); err != nil {
-		return false, err
-	}
-	f.Events = inLog.Lines
-	return f.Each(dir, checkEvent) == nil, nil
 }
 
 // Extent describes which events are missing from a log.
