@@ -2,7 +2,6 @@ package cli
 
 import (
 	"path/filepath"
-	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -33,6 +32,9 @@ func TestArchiveReplacesAnUnlistedFileAcrossAJump(t *testing.T) {
 	a.verify(exitOK, "", "--archive", dir)
 
 	clitest.WriteFile(t, manifest, earlier)
-	jumpAfter(strings.TrimSpace(id) + " - 1")
+	a.SQL(`set session_replication_role = replica; -- a trigger forbids deletes in the log
+		delete from leat.events where position >= ` + id + `;
+		delete from leat.tree_segments where last_position >= ` + id)
+	jumpAfter(id + " - 1")
 	require.Contains(t, a.Exits(exitFailed, "", "archive", "--to", dir).Errs, "whose events the log does not have")
 }
