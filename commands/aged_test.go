@@ -48,6 +48,7 @@ var routine = []struct{ name, setup, sql string }{
 	{"correct sizes", "", `select leat_core.mend_sizes()`},
 	{"last use", "", `select leat_core.last_use(leat_core.live_channel('aged-done'))`},
 	{"notice a restore", "", `select leat_core.notice_restore(false)`},
+	{"look for gaps", "", `select * from leat.log_gaps`},
 }
 
 func costsOfRoutine(t *testing.T, pool *pgxpool.Pool) (costs []dbtest.Cost) {
