@@ -19,7 +19,7 @@
 //
 // A file gets its name after it is on the disk, and the manifest lists it after that. The next run removes unlisted
 // files, and continues after the last listed one (TestArchiveGoesOn). An archive may have files of both formats. Memory
-// holds one row group and one event, however large the archive is.
+// holds one row group and one event, however large the archive is, and the positions of an unlisted file that is being judged.
 //
 // In a bucket, the lock is a lease, which a frozen writer may outlive. So a run first changes the manifest, which makes the
 // conditional writes of earlier runs fail, and only then removes their leftovers. No two runs use one file name (TestBucket).
