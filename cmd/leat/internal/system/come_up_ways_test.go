@@ -96,14 +96,25 @@ var waysToComeUp = map[string]wayToComeUp{
 		s.leave()
 		s.server = s.startIn(dir)
 	}},
-	"a disk snapshot of a running server, if a mirror had sent messages that the snapshot lacks": {name: "snapshot_mirrored", slowWatched: true,
- hidesFiles: true, mirrorDecides: true, run: func(s *site) { dir := s.snapshot(s.server.Kill) s.mirror() s.returnTo(dir) s.start() }}, "a copy of
- a stopped server's files":  {name: "stopped_files", slow: true, run: (*site).returnToStopped}, "a disk snapshot of a stopped server": {name:
- "stopped_snapshot", slow: true, hidesFiles: true, run: (*site).returnToStopped}, "a dump": {name: "dump", slow: true, run: func(s *site) { dump
- := filepath.Join(s.TempDir(), "dump") s.tools().run("pg_dump", "-Fc", "-Z0", "-f", dump, s.server.URL()) s.lose() s.leave()
- s.emptyDatabase(s.server) s.tools().run("pg_restore", "--exit-on-error", "--single-transaction", "-d", s.server.URL(), dump) }}, "`pg_upgrade`":
- {name: "pg_upgrade", slow: true, run: (*site).upgrade}, "[logical replication](#moving-by-logical-replication)": {name: "logical", slowWatched:
- true, run: (*site).moveLogically}, }
+	"a disk snapshot of a running server, if a mirror had sent messages that the snapshot lacks": {name: "snapshot_mirrored", slowWatched: true, hidesFiles: true, mirrorDecides: true, run: func(s *site) {
+		dir := s.snapshot(s.server.Kill)
+		s.mirror()
+		s.returnTo(dir)
+		s.start()
+	}},
+	"a copy of a stopped server's files":  {name: "stopped_files", slow: true, run: (*site).returnToStopped},
+	"a disk snapshot of a stopped server": {name: "stopped_snapshot", slow: true, hidesFiles: true, run: (*site).returnToStopped},
+	"a dump": {name: "dump", slow: true, run: func(s *site) {
+		dump := filepath.Join(s.TempDir(), "dump")
+		s.tools().run("pg_dump", "-Fc", "-Z0", "-f", dump, s.server.URL())
+		s.lose()
+		s.leave()
+		s.emptyDatabase(s.server)
+		s.tools().run("pg_restore", "--exit-on-error", "--single-transaction", "-d", s.server.URL(), dump)
+	}},
+	"`pg_upgrade`": {name: "pg_upgrade", slow: true, run: (*site).upgrade},
+	"[logical replication](#moving-by-logical-replication)": {name: "logical", slowWatched: true, run: (*site).moveLogically},
+}
 
 func (s *site) data(name string) string { return filepath.Join(s.server.DataDir(), "pgdata", name) }
 
