@@ -25,14 +25,12 @@ const (
 
 // Log logs error responses. Create it with New.
 type Log struct {
-	logger                               *slog.Logger
 	refused, unavailable, internalErrors rateLimitedLogger
 }
 
 // New returns a Log that writes error responses to logger.
 func New(logger *slog.Logger) *Log {
 	return &Log{
-		logger:         logger,
 		refused:        rateLimitedLogger{logger: logger, level: slog.LevelInfo, message: "request refused"},
 		unavailable:    rateLimitedLogger{logger: logger, level: slog.LevelError, message: "request failed"},
 		internalErrors: rateLimitedLogger{logger: logger, level: slog.LevelError, message: "request failed"},

@@ -116,7 +116,7 @@ func (s *Stream) Subscribe(_ context.Context, r eventstore.SubscribeRequest) (ap
 	case r.Start.Kind == eventstore.StartOffset && r.Start.Offset > end:
 		return nil, &eventstore.Error{Code: eventstore.OffsetAhead, Message: "The offset is ahead.", Index: -1, Resume: here}
 	}
-	sub := &Subscription{stream: s, request: r, pattern: r.Pattern}
+	sub := &Subscription{stream: s, request: r}
 	switch r.Start.Kind {
 	case eventstore.StartLatest, eventstore.StartTime:
 		sub.nextOffset = end
@@ -149,7 +149,6 @@ func (s *Stream) Subscribe(_ context.Context, r eventstore.SubscribeRequest) (ap
 type Subscription struct {
 	stream            *Stream
 	request           eventstore.SubscribeRequest
-	pattern           string
 	subscribed        eventstore.Subscribed
 	nextOffset        eventstore.Offset
 	firstUnacked      eventstore.Offset // first offset that is not acknowledged

@@ -71,8 +71,7 @@ func ApplyRequests(ctx context.Context, m *layout.Manifest, from ErasingSource, 
 // file changes, because after an interruption that record is the only way to find the messages.
 type requestBatch struct {
 	*Session
-	log              ErasingSource // nil if the source cannot erase; the caller then gets the Leftovers
-	requests         []*Request
+	log              ErasingSource       // nil if the source cannot erase; the caller then gets the Leftovers
 	endBeforeCatchUp eventstore.Position // the archive's last position before this batch archived new events
 	droppedTo        eventstore.Position
 }
@@ -80,7 +79,7 @@ type requestBatch struct {
 // execute executes erasure requests, and returns those that are complete in all files. A failed request does not stop
 // the others. One that may reach into a damaged file is applied to the intact files, and stays pending.
 func (w *Session) execute(ctx context.Context, log ErasingSource, requests []*Request) (done []*Request, err error) {
-	b := &requestBatch{Session: w, log: log, requests: requests, endBeforeCatchUp: w.Manifest.Last()}
+	b := &requestBatch{Session: w, log: log, endBeforeCatchUp: w.Manifest.Last()}
 	if len(w.Manifest.Files) == 0 { // nothing to erase: the first files will be copied from the already erased log
 		return slices.DeleteFunc(slices.Clone(requests), func(r *Request) bool { return !r.Due }), nil
 	}
