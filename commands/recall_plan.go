@@ -46,13 +46,15 @@ func (r *republisher) planRecall(ctx context.Context) error {
 	if err := stmt.QueryRow(ctx, pool, recallHorizonSQL, nil, &r.plan.seen); err != nil {
 		return err
 	}
-	rows, err := pool.Query(ctx, planRecallSQL, r.state.rowText, r.ids)
-	if err == nil {
-		r.plan.ahead, err = pgx.CollectRows(rows, func(row pgx.CollectableRow) (m plannedMessage, err error) {
-			return m, row.Scan(&m.place, &m.id, &m.FirstRun, &m.Verdict, &m.WaitsIn)
-		})
-	}
-	return eventstore.FromPg(err)
+	return r.withViews(ctx, func() error {
+		rows, err := pool.Query(ctx, planRecallSQL, r.state.rowText, r.ids)
+		if err == nil {
+			r.plan.ahead, err = pgx.CollectRows(rows, func(row pgx.CollectableRow) (m plannedMessage, err error) {
+				return m, row.Scan(&m.place, &m.id, &m.FirstRun, &m.Verdict, &m.WaitsIn)
+			})
+		}
+		return eventstore.FromPg(err)
+	})
 }
 
 // page returns the plan of the next messages by their IDs, and the length of a page that copies at most size of them.

@@ -61,9 +61,11 @@ $$;
 --   superseded  a later run is selected too, and is copied instead; streams get every run, unless the copies are marked
 --   waiting     waits_in has the target
 --   recalled    an earlier recall has run it again in the target, or behind it if that is an exchange
+--
+-- It is not stable, because it has to see the views of a rebuild that ends while it runs, as leat_core.need_views does.
 create function leat_core.plan_recall(r leat.republishes, ids bigint[])
 returns table (place bigint, id bigint, first_run bigint, verdict text, waits_in integer[])
-language plpgsql stable set search_path = '' set enable_seqscan = off set enable_bitmapscan = off set jit = off
+language plpgsql set search_path = '' set enable_seqscan = off set enable_bitmapscan = off set jit = off
 set plan_cache_mode = force_custom_plan as $$
 #variable_conflict use_column
 declare
@@ -148,15 +150,28 @@ language sql stable as $$
     ) g
 $$;
 
--- Reports whether a channel has room for more messages. A queue that evicts when it is full keeps a tenth of its limit free
--- for publishers, but takes one message if it is empty.
-create function leat_core.has_room(c leat.channels, messages bigint, bytes bigint) returns boolean
-language sql stable as $$
-    select c.limit_messages + c.limit_bytes = 0 or has_room.messages = 0 or (
-        select k.evicts and s.messages = 1
-            or (c.limit_messages = 0 or s.messages <= c.limit_messages * k.share) and (c.limit_bytes = 0 or s.bytes <= c.limit_bytes * k.share)
+-- Returns how full each queue with a limit would be with its copies, where 1 is the limit. destinations is that of
+-- leat_core.republish. An empty queue that evicts has room for any one message.
+create function leat_core.fill_levels(destinations jsonb) returns table (name text, evicts boolean, level numeric)
+language plpgsql as $$ -- runs under its callers' settings
+declare
+    queue record;
+begin
+    for queue in
+        select c.id, c.name, c.overflow <> 'reject' as evicts, c.limit_messages, c.limit_bytes, d.copies, d.bytes
+        from jsonb_each(destinations) e
+        cross join lateral jsonb_to_record(e.value) d (copies bigint, bytes bigint)
+        join leat.channels c on c.name = e.key and c.deleted_at is null
+        where c.limit_messages + c.limit_bytes > 0 and d.copies > 0
+    loop
+        perform leat_core.need_views();
+        return query
+        select queue.name, queue.evicts, case
+            when queue.evicts and s.messages = 1 then 0
+            else greatest(s.messages / nullif(queue.limit_messages, 0), s.bytes / nullif(queue.limit_bytes, 0)) end
         from (
-            select coalesce(sum(z.messages), 0) + has_room.messages as messages, coalesce(sum(z.bytes), 0) + has_room.bytes as bytes
-            from leat.queue_sizes z where z.channel_id = c.id
-        ) s, (select c.overflow <> 'reject', case when c.overflow = 'reject' then 1 else 0.9 end) k (evicts, share))
+            select coalesce(sum(z.messages), 0) + queue.copies, coalesce(sum(z.bytes), 0) + queue.bytes from leat.queue_sizes z where z.channel_id = queue.id
+        ) s (messages, bytes);
+    end loop;
+end
 $$;

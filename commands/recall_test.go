@@ -3,10 +3,12 @@ package commands_test
 import (
 	"context"
 	"fmt"
+	"strings"
 	"sync"
 	"testing"
 	"time"
 
+	"github.com/jackc/pgx/v5"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
@@ -185,6 +187,95 @@ func TestRecallWaitsForRoom(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, [2]int64{6, 12}, [2]int64{r.Messages, r.Copies})
 	b.verify()
+}
+
+// A recall that fits within the limit of a queue that evicts needs no consumer, in however many pages it comes. One that
+// does not fit leaves a tenth free.
+func TestRecallThatFits(t *testing.T) {
+	t.Parallel()
+	b := setup(t)
+	b.declare("bills", commands.Standard, commands.PolicyPatch{})
+	b.publish("bills", inTurns(95, 1)...)
+	for i, c := range []struct {
+		limit, copies int64
+		rate          int
+		full          string
+	}{{limit: 100, copies: 95}, {limit: 95, copies: 95, rate: 400}, {limit: 94, copies: 84, full: "wait"}} {
+		queue := fmt.Sprint("small-", i)
+		b.declare(queue, commands.Standard, commands.PolicyPatch{Limit: commands.LimitPatch{Messages: &c.limit, Overflow: new(commands.DropOldest)}})
+		var reached map[string]commands.RepublishDestination
+		req := commands.RepublishRequest{Source: "bills", Target: queue, Again: true, Rate: c.rate, Wait: 100 * time.Millisecond}
+		req.DryRun, req.Reached = true, func(all map[string]commands.RepublishDestination) { reached = all }
+		b.republish(req)
+		require.Equal(t, c.full, reached[queue].Full, "%+v", c)
+
+		req.DryRun = false
+		if _, err := b.Republish(ctx, req); c.full == "" {
+			require.NoError(t, err, "%+v", c)
+		} else {
+			require.Equal(t, eventstore.QueueFull, refusal(t, err).Code)
+		}
+		require.Equal(t, fmt.Sprint("ready:", c.copies), b.states(queue))
+	}
+	b.verify()
+}
+
+// A recall waits for a rebuild of the queue views, because only they say which messages wait, and how full a queue is.
+func TestRecallWaitsForARebuild(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct{ dryRun, afterPlan bool }{"plan": {dryRun: true}, "page": {afterPlan: true}, "dry run": {true, true}} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			b := setup(t)
+			b.declare("bills", commands.Standard, commands.PolicyPatch{Limit: commands.LimitPatch{Messages: new(int64(10)), Overflow: new(commands.DropOldest)}})
+			b.publish("bills", inTurns(4, 1)...)
+			b.ack("bills", b.receive("bills", 4)...)
+			b.publish("bills", inTurns(8, 1)...)
+			// Sequences ignore rollbacks, so this one counts the statements that have found the views lost.
+			exec(t, b.pool, `create sequence public.refusals`)
+			exec(t, b.pool, strings.Replace(texts(t, b.pool, `select pg_get_functiondef('leat_core.need_views'::regproc)`)[0],
+				"raise", "perform nextval('public.refusals'); raise", 1))
+			loseViews := sync.OnceFunc(func() {
+				_, err := b.pool.Exec(ctx, `select leat_core.lose_views()`)
+				assert.NoError(t, err)
+			})
+			if !c.afterPlan {
+				loseViews()
+			}
+
+			var (
+				recall sync.WaitGroup
+				r      eventstore.Republish
+				full   string
+				err    error
+			)
+			recall.Go(func() {
+				r, err = b.Republish(ctx, commands.RepublishRequest{
+					Source: "bills", Target: "bills", Again: true, DryRun: c.dryRun, Wait: 100 * time.Millisecond,
+					Progress: func(eventstore.Republish) { loseViews() },
+					Reached:  func(all map[string]commands.RepublishDestination) { full = all["bills"].Full },
+				})
+			})
+			await := func(sql string) {
+				require.Eventually(t, func() bool { return counted(t, b.pool, sql) > 0 }, timeout, 5*time.Millisecond, sql)
+			}
+			await(`select count(*) from public.refusals where last_value > 5`)
+			require.NoError(t, pgx.BeginFunc(ctx, b.pool, func(tx pgx.Tx) error { // the rebuild ends in the middle of a statement
+				_, err := tx.Exec(ctx, `lock table leat.views_alive; select leat_core.rebuild_views()`)
+				await(`select count(*) from pg_stat_activity where datname = current_database() and wait_event_type = 'Lock' and query ~ '^-- commands.(planRecall|republish)'`)
+				return err
+			}))
+			recall.Wait()
+
+			if c.dryRun {
+				require.NoError(t, err)
+				require.Equal(t, [3]any{int64(4), int64(8), "wait"}, [3]any{r.Messages, r.Waiting, full})
+			} else {
+				require.Equal(t, eventstore.QueueFull, refusal(t, err).Code)
+				require.Equal(t, "ready:9", b.states("bills"))
+			}
+		})
+	}
 }
 
 // A copy that has come back from a dead-letter queue is still a run of its message, and an exchange's message waits if

@@ -69,8 +69,8 @@ type RepublishDestination struct {
 	Copies  int64 `json:"copies"`
 	Bytes   int64 `json:"bytes"`
 	Waiting int64 `json:"waiting"` // copies along links that a recall leaves out, because the message waits here
-	// Full is "" if the queue has room for all copies now. It is "wait" if the queue evicts, so that a recall waits for
-	// room, and "reject" if the copies take it over its limit, so that it rejects publishes for a while.
+	// Full is "" unless the copies of a recall exceed the queue's limit. It is "wait" if the queue evicts, so that the recall
+	// waits for room, and "reject" if the copies take it over its limit, so that it rejects publishes for a while.
 	Full string `json:"full"`
 }
 
@@ -135,7 +135,7 @@ select ` + republishColumns + `,
        p.destinations,
        p.selected,
        p.described
-from leat_core.republish($1::text::leat.republishes, nullif($2, ''), $3, $4, $5, $6, $7, $8, $9) p
+from leat_core.republish($1::text::leat.republishes, nullif($2, ''), $3, $4, $5, $6, $7, $8, $9, $10) p
 cross join lateral unnest(array[p.r]) r`
 
 // maxRepublishIDs is the maximum length of RepublishRequest.IDs. They are stored in one event, and no list in an HTTP
@@ -160,7 +160,8 @@ const (
 // detects duplicates: a range that is published twice is in the target twice. With AckedBy, the order is that of the acks.
 //
 // AckedBy, IDs, Again and SkipRecalled make it a recall. A recall copies no message into a queue in which it still waits,
-// and only the last of several selected runs of a message. It waits for room in a queue that evicts when it is full.
+// and only the last of several selected runs of a message. It waits for room in a queue that evicts when it is full, and
+// for the end of a rebuild of the queue views.
 //
 // Republish works page by page. The transaction of a page also stores where the next page
 // begins. So a republish can be resumed after any failure, and no message is lost or repeated.
@@ -282,6 +283,7 @@ type republisher struct {
 	state       republishState
 	ids         []eventstore.MessageID // the ids that select the messages, in ascending order
 	plan        recallPlan
+	fitting     []string      // the channels that can take the rest of a recall; nil until a page has found no room
 	roomTimeout time.Duration // 0: recallRoomTimeout
 }
 
@@ -318,8 +320,11 @@ func (r *republisher) countForDryRun(ctx context.Context, req *RepublishRequest)
 		)
 		listing := pgtype.Int4{Int32: int32(min(req.Describe, dryRunPageSize)), Valid: req.Selected != nil}
 		planned, size := r.plan.page(&r.state, dryRunPageSize)
-		err := stmt.QueryRow(ctx, r.broker.env.Pool, republishPageSQL, []any{r.state.rowText, r.actor, size, nil, r.ids, planned, listing, nil, destinations},
-			append(r.state.scanTargets(), nil, nil, &destinations, &selected, &described)...)
+		err := r.withViews(ctx, func() error {
+			return stmt.QueryRow(ctx, r.broker.env.Pool, republishPageSQL,
+				[]any{r.state.rowText, r.actor, size, nil, r.ids, planned, listing, nil, nil, destinations},
+				append(r.state.scanTargets(), nil, nil, &destinations, &selected, &described)...)
+		})
 		if req.Describe -= len(described); err == nil && len(selected) > 0 {
 			err = req.Selected(selected, described)
 		}
@@ -371,7 +376,7 @@ func (r *republisher) pageSize() int {
 }
 
 // publishPage publishes the next page, and returns the size with which it succeeded. It tries again while another
-// transaction holds a key or a stream, or while a queue has no room.
+// transaction holds a key or a stream, while a queue has no room, or while its size is unknown because of a rebuild.
 func (r *republisher) publishPage(ctx context.Context, size int) (int, error) {
 	for begin, wait := time.Now(), core.BusyBackoff.Min; ; {
 		var (
@@ -381,7 +386,7 @@ func (r *republisher) publishPage(ctx context.Context, size int) (int, error) {
 		next := r.state
 		planned, length := r.plan.page(&r.state, size)
 		err := stmt.QueryRow(ctx, r.broker.env.Pool, republishPageSQL,
-			[]any{r.state.rowText, r.actor, length, publish.StreamLockTimeout.Milliseconds(), r.ids, planned, nil, r.plan.seen, nil},
+			[]any{r.state.rowText, r.actor, length, publish.StreamLockTimeout.Milliseconds(), r.ids, planned, nil, r.fitting, r.plan.seen, nil},
 			append(next.scanTargets(), &seen, &queued, nil, nil, nil)...)
 		patience := republishLockRetryTimeout
 		switch {
@@ -389,6 +394,14 @@ func (r *republisher) publishPage(ctx context.Context, size int) (int, error) {
 			r.state = next
 			r.plan.learn(seen, queued)
 			return size, nil
+		case errors.Is(err, &eventstore.Error{Code: eventstore.ViewsRebuilding}):
+			begin = time.Now() // nobody can make room during a rebuild
+		case errors.Is(err, &eventstore.Error{Code: eventstore.QueueFull}) && r.fitting == nil:
+			if r.fitting, err = r.findFitting(ctx); err != nil {
+				return 0, err
+			}
+			begin = time.Now()
+			continue
 		case errors.Is(err, &eventstore.Error{Code: eventstore.QueueFull}):
 			patience = cmp.Or(r.roomTimeout, recallRoomTimeout)
 		case !errors.Is(err, &eventstore.Error{Code: eventstore.Busy}):
@@ -405,6 +418,32 @@ func (r *republisher) publishPage(ctx context.Context, size int) (int, error) {
 			return 0, err
 		}
 		wait = core.BusyBackoff.Next(wait)
+	}
+}
+
+// findFitting returns the channels that have room for the rest of a recall, by a dry run of that rest.
+func (r *republisher) findFitting(ctx context.Context) ([]string, error) {
+	rest, fitting := *r, []string{}
+	rest.onProgress = nil
+	err := rest.countForDryRun(ctx, &RepublishRequest{Reached: func(all map[string]RepublishDestination) {
+		for channel, d := range all {
+			if d.Full == "" {
+				fitting = append(fitting, channel)
+			}
+		}
+	}})
+	return fitting, err
+}
+
+// withViews calls read, and calls it again for as long as it fails because the queue views are being rebuilt.
+func (r *republisher) withViews(ctx context.Context, read func() error) error {
+	for wait := core.BusyBackoff.Min; ; wait = core.BusyBackoff.Next(wait) {
+		if err := read(); !errors.Is(err, &eventstore.Error{Code: eventstore.ViewsRebuilding}) {
+			return err
+		}
+		if err := r.pause(ctx, wait); err != nil {
+			return err
+		}
 	}
 }
 

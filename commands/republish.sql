@@ -133,7 +133,8 @@ $$;
 -- the republish with its new progress. If another transaction has locked one of the page's routing keys or streams,
 -- nothing is published and the error is busy; a smaller page may then succeed. timeout_ms is how long to wait for a
 -- stream. If it is null, this is a dry run that only counts the messages. A page of a recall also fails, with queue_full,
--- if a queue that evicts has no room for it.
+-- if a queue that evicts has no room for it. That room ends at 90 % of the limit, so that publishers evict nothing while
+-- the recall keeps refilling the queue. In a queue that can take the whole recall, it ends at the limit.
 create function leat_core.republish(
     inout r    leat.republishes,
     actor      text,
@@ -142,6 +143,7 @@ create function leat_core.republish(
     ids        bigint[] default null, -- those of leat_core.plan_republish
     plan       jsonb default null,    -- for a recall: the rows of leat_core.plan_recall for this page, by id
     listing    integer default null,  -- for the dry run of a recall: how many messages to describe
+    fitting    text[] default null,   -- for a recall: the channels that can take all of it
     inout seen bigint default null,   -- for a recall: the position up to which plan knows the copies of other recalls
     inout destinations jsonb default null, -- for a recall: what each channel gets, by name; the page adds to it
     out queued    jsonb,              -- leat_core.queued_since the old value of seen
@@ -155,6 +157,7 @@ declare
     entry         leat.channels;
     page          record;
     reach         record;
+    queue         record;
     w             leat.written;
     recall_header jsonb := case when r.again then jsonb_build_object('leat-recall', r.id::text) else '{}' end;
 begin
@@ -233,7 +236,9 @@ begin
     reach := leat_core.route_page(r, entry, page.keys, page.headers, page.origins, page.sizes, page.waits_in, destinations);
     destinations := reach.destinations;
     if timeout_ms is not null and page.kept > 0 then
-        if leat_core.is_recall(r) and destinations @? '$.* ? (@.full == "wait")' then
+        if leat_core.is_recall(r) and exists (
+            select from leat_core.fill_levels(destinations) f where f.evicts and f.level > case when f.name = any (fitting) then 1 else 0.9 end)
+        then
             raise exception 'The recall has found no room in %, or in a queue that is linked to it. It goes on only while consumers make room.', to_json(entry.name)
                 using errcode = 'LE092';
         end if;
@@ -271,6 +276,10 @@ begin
             changed_at = r.changed_at, finished = r.finished
         where x.id = r.id;
         seen := (select s.last_value from leat.position_seq s);
+    elsif r.finished and leat_core.is_recall(r) then
+        for queue in select * from leat_core.fill_levels(destinations) f where f.level > 1 loop
+            destinations := jsonb_set(destinations, array[queue.name, 'full'], to_jsonb(case when queue.evicts then 'wait' else 'reject' end));
+        end loop;
     end if;
     selected := case when listing is not null then page.ids end;
     described := page.described;
@@ -309,8 +318,7 @@ begin
         select count(*) filter (where x.made > 0), coalesce(sum(x.size) filter (where x.made > 0), 0), coalesce(sum(x.made), 0), count(*) filter (where x.made = 0)
         from (select x.size, count(*) filter (where not x.waits) as made from routes x group by x.n, x.size) x
     ) m, (
-        select jsonb_object_agg(c.name, to_jsonb(t) || jsonb_build_object('full',
-            case when not leat_core.has_room(c, t.copies, t.bytes) then case c.overflow when 'reject' then 'reject' else 'wait' end end)) as totals
+        select jsonb_object_agg(c.name, to_jsonb(t)) as totals
         from (
             select x.channel, count(*) filter (where not x.waits) as copies, sum(x.size) filter (where not x.waits) as bytes, count(*) filter (where x.waits) as waiting
             from routes x

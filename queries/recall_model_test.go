@@ -25,7 +25,7 @@ var modelQueues = []string{"billing", "shipping", "failed", "audit", "trial"}
 
 const (
 	billingLimit = 10
-	billingRoom  = 9 // what a recall may fill
+	billingRoom  = 9 // what a recall may fill if it does not fit within the limit
 )
 
 // run is a message in a queue of the model.
@@ -323,7 +323,7 @@ func (m *recallModel) checkPreview(req commands.RepublishRequest, want outcome, 
 	require.Equal(m.t, want, outcomeOf(preview), "%+v", req)
 	require.Equal(m.t, wantIDs, ids)
 	require.Equal(m.t, [2]int64{want.messages, want.copies - want.messages}, [2]int64{reached[req.Target].Copies, reached["audit"].Copies})
-	require.Equal(m.t, req.Target == "billing" && len(copies) > 0 && m.readyInBilling()+len(copies) > billingRoom, reached[req.Target].Full == "wait")
+	require.Equal(m.t, req.Target == "billing" && len(copies) > 0 && m.readyInBilling()+len(copies) > billingLimit, reached[req.Target].Full == "wait")
 }
 
 // recall previews and runs a recall. If it may overlap, other recalls and workers sometimes act between two of its pages.
@@ -335,7 +335,13 @@ func (m *recallModel) recall(mayOverlap bool) {
 	if overlaps {
 		req.Rate = 19 // one message in each page
 	}
-	known, made := len(m.runs), int64(0)
+	known, made, room := len(m.runs), int64(0), billingRoom
+	mustWait := func() bool { // a recall that fits from its start may fill the queue, and needs no worker
+		if made == 0 && !overlaps && m.readyInBilling()+len(copies) <= billingLimit {
+			room = billingLimit
+		}
+		return room == billingRoom && m.readyInBilling() >= room
+	}
 	queuedMeanwhile := func(queue string, job int) bool {
 		return slices.ContainsFunc(m.runs[known:], func(r *run) bool { return r.queue == queue && r.job == job })
 	}
@@ -357,14 +363,14 @@ func (m *recallModel) recall(mayOverlap bool) {
 			if copied.queue = "audit"; copies[0].toAudit && !queuedMeanwhile("audit", r.job) {
 				m.add(r, copied)
 			}
-			require.True(m.t, req.Target != "billing" || m.readyInBilling() <= billingRoom, "the next publish must evict nothing")
+			require.True(m.t, req.Target != "billing" || m.readyInBilling() <= room, "the recall must leave room for publishers")
 		}
 		m.compareQueues()
 		if overlaps && !progress.Finished && m.random.IntN(2) == 0 {
 			m.recall(false)
 			m.work(req.Target, true)
 		}
-		for !progress.Finished && req.Target == "billing" && m.readyInBilling() >= billingRoom {
+		for !progress.Finished && req.Target == "billing" && mustWait() {
 			m.work("billing", true)
 		}
 	}
