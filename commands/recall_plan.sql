@@ -10,26 +10,41 @@ language sql immutable as $$
     select num_nonnulls(r.acked_by, r.listed, r.again, r.skip_recalled) > 0
 $$;
 
--- Returns the first run of each message, and its oldest ancestor. It climbs one generation of all messages at a time.
+-- Returns the first run of each message, and its oldest ancestor. A message that has left the log has no parent.
 create function leat_core.first_runs(ids bigint[]) returns table (id bigint, first_run bigint, root bigint)
 language plpgsql stable set search_path = '' set jit = off set plan_cache_mode = force_custom_plan as $$
 #variable_conflict use_column
 declare
-    reached  bigint[];
-    parents  bigint[] := ids;
-    failures bigint[];  -- the ancestor that came from a dead letter, while no older one has been found in its channel
-    channels integer[]; -- the channel of that ancestor
+    members  bigint[];  -- the messages and their ancestors, in ascending order, so that a parent precedes its children
+    parents  bigint[];  -- first their IDs, and then their indexes in members
+    channels integer[];
+    failed   boolean[];
+    firsts   bigint[];
+    roots    bigint[];
+    earlier  integer;
 begin
-    while array_remove(parents, null) <> '{}' loop
-        select array_agg(w.id), array_agg(w.ancestor), array_agg(a.parent),
-            array_agg(case when k.stands then w.failure when a.failed then w.ancestor end), array_agg(case when k.stands then w.channel else a.channel_id end)
-        into ids, reached, parents, failures, channels
-        from (select * from unnest(ids, parents, failures, channels) u (id, ancestor, failure, channel) where u.ancestor is not null) w
-        full join leat_core.arrivals(null, array(select distinct p from unnest(parents) p where p is not null order by 1)) a on a.id = w.ancestor
-        cross join lateral (select w.failure is not null and w.channel is distinct from a.channel_id) k (stands);
-        return query
-        select w.id, coalesce(w.failure, w.ancestor), w.ancestor from unnest(ids, reached, parents, failures) w (id, ancestor, parent, failure) where w.parent is null;
+    -- Each step reads a whole generation. The union ends the climb at a message that is known, so many runs of one
+    -- message do not each read all earlier ones.
+    with recursive family (id, parent, channel, failed) as (
+        select null::bigint, unnest(ids), null::integer, null::boolean
+        union (
+            with unread as (select distinct f.parent as id from family f where f.parent is not null)
+            select u.id, a.parent, a.channel_id, a.failed
+            from unread u full join leat_core.arrivals(null, array(select u.id from unread u order by 1)) a on a.id = u.id)
+    )
+    select array_agg(f.id), array_agg(f.parent), array_agg(f.channel), array_agg(f.failed) into members, parents, channels, failed
+    from (select * from family f where f.id is not null order by f.id) f;
+    parents := array(select width_bucket(p, members) from unnest(parents) p);
+
+    for i in 1 .. cardinality(parents) loop
+        earlier := parents[i];
+        while failed[i] and earlier is not null and channels[earlier] is distinct from channels[i] loop
+            earlier := parents[earlier];
+        end loop;
+        firsts[i] := coalesce(firsts[earlier], members[i]);
+        roots[i] := coalesce(roots[parents[i]], members[i]);
     end loop;
+    return query select u.id, firsts[width_bucket(u.id, members)], roots[width_bucket(u.id, members)] from unnest(ids) u (id);
 end
 $$;
 

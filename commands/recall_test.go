@@ -400,3 +400,28 @@ func TestRecallMarks(t *testing.T) {
 	require.Equal(t, second.ID.String(), api.RecallOf(b.ackBills("v44")[0].Headers))
 	b.verify()
 }
+
+// A pipeline may recall the same messages every night, so that each run is a copy of the one before. A recall costs no more
+// for each of many runs than for each of a few.
+func TestRecallOfManyRuns_Cost(t *testing.T) { // not parallel: it counts what the database reads
+	b := setup(t)
+	b.declare("bills", commands.Standard, commands.PolicyPatch{})
+	b.publish("bills", inTurns(50, 1)...)
+	blocks := func() int {
+		for _, conn := range b.pool.AcquireAllIdle(ctx) {
+			_, err := conn.Exec(ctx, `select pg_stat_force_next_flush()`)
+			conn.Release()
+			require.NoError(t, err)
+		}
+		return counted(t, b.pool, `select sum(heap_blks_read + heap_blks_hit + idx_blks_read + idx_blks_hit) from pg_statio_user_tables`)
+	}
+	var costs [21]int // blocks for each run, by the number of runs
+	for runs := 1; runs < len(costs); runs++ {
+		b.ack("bills", b.receive("bills", 50)...)
+		before := blocks()
+		r := b.republish(commands.RepublishRequest{Source: "bills", Target: "bills", AckedBy: "*", Again: true})
+		require.EqualValues(t, 50*(runs-1), r.Superseded)
+		costs[runs] = (blocks() - before) / runs
+	}
+	require.Less(t, costs[20], 2*costs[2], costs)
+}
