@@ -205,21 +205,19 @@ begin
             filter (where m.bytes is not null and m.n <= listing) as described
     into page
     from (
-        with judged as materialized (
-            select m.*, p.waits_in, case
-                when not m.wanted then null
-                when p.waits_in @> to_jsonb(entry.id) and p.verdict is distinct from 'superseded' then 'waiting'
-                else p.verdict end as verdict
+        with listed as materialized (
+            select m.place, m.id, m.origin, m.key, m.headers, m.priority, m.acked_by, m.acked_at, m.bytes, m.ordinality as turn, v.verdict, p.waits_in,
+                m.wanted and (v.verdict is null or v.verdict = 'recalled' and r.skip_recalled is null) as wanted
             from leat_core.republished(r, upto, size, ids) with ordinality m
             cross join lateral (
                 select x.planned ->> 'verdict', coalesce(x.planned -> 'waitsIn', '[]') || coalesce(queued -> (x.planned ->> 'firstRun'), '[]')
                 from (select plan -> m.id::text offset 0) x (planned)
                 offset 0
             ) p (verdict, waits_in)
-        ), listed as materialized (
-            select m.place, m.id, m.origin, m.key, m.headers, m.priority, m.acked_by, m.acked_at, m.bytes, m.ordinality as turn, m.verdict, m.waits_in,
-                m.wanted and (m.verdict is null or m.verdict = 'recalled' and r.skip_recalled is null) as wanted
-            from judged m
+            cross join lateral (
+                select case when p.waits_in @> to_jsonb(entry.id) and p.verdict is distinct from 'superseded' then 'waiting' else p.verdict end
+                offset 0
+            ) v (verdict)
         ), unsized as materialized (
             select array_agg(l.turn) as turns, array_agg(l.origin) as origins from listed l where l.wanted and l.bytes is null
         ), sized as (
