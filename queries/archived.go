@@ -21,7 +21,9 @@ type archivedLog struct {
 
 // OfArchive returns Queries that need no database. They support only Message, History, Lineage, FamilyHistory, Flow,
 // Find, ChannelNames and PastMessages.
-func OfArchive(r *archive.Reader) *Queries { return &Queries{archive: r} }
+func OfArchive(r *archive.Reader) *Queries {
+	return &Queries{archive: r, reconcileBounds: defaultReconcileBounds}
+}
 
 // fromWire converts an event from its API format, and removes the defaults that the API has filled in.
 func fromWire(w *wire.Event) *Event {

@@ -95,8 +95,7 @@ func (q *Queries) EffectTables(ctx context.Context) (live, archived any, err err
 
 // SetReconcileBounds lowers two limits of Reconcile: the messages in one traversal, and the unindexed events that it
 // scans.
-func SetReconcileBounds(size, unindexed int) (restore func()) {
-	oldSize, oldUnindexed := maxWalkSize, maxUnindexedEvents
-	maxWalkSize, maxUnindexedEvents = size, unindexed
-	return func() { maxWalkSize, maxUnindexedEvents = oldSize, oldUnindexed }
+func (q *Queries) SetReconcileBounds(size, unindexed int) (restore func()) {
+	q.reconcileBounds = reconcileBounds{size, unindexed}
+	return func() { q.reconcileBounds = defaultReconcileBounds }
 }

@@ -41,13 +41,15 @@ type Queries struct {
 	// DeadLetterGroups first samples deadLetterSampleRows queue rows, and then reads as many as it can within deadLetterScanBudget.
 	deadLetterSampleRows int
 	deadLetterScanBudget time.Duration
+
+	reconcileBounds reconcileBounds
 }
 
 // New makes Queries for a pool.
 func New(pool *pgxpool.Pool) *Queries {
 	q := &Queries{
 		pool: pool, store: eventstore.New(pool), openTxTimeout: eventstore.SettlePatience, asOfSemaphore: make(chan struct{}, 1),
-		deadLetterSampleRows: 100_000, deadLetterScanBudget: time.Second,
+		deadLetterSampleRows: 100_000, deadLetterScanBudget: time.Second, reconcileBounds: defaultReconcileBounds,
 	}
 	q.source = liveLog{q}
 	return q

@@ -83,8 +83,8 @@ func (q *Queries) Reconcile(ctx context.Context, f ReconcileFilter) (page Reconc
 		c, err = q.beginReconcile(ctx, &f)
 	}
 	if err == nil {
-		err = q.runOnLogOrArchive(ctx, func(q *Queries) error {
-			r := &reconciler{ReconcileFilter: &f, messageFilter: selects, cursor: c, log: q.source}
+		err = q.runOnLogOrArchive(ctx, func(tier *Queries) error {
+			r := &reconciler{ReconcileFilter: &f, messageFilter: selects, cursor: c, log: tier.source, maxWalkSize: q.reconcileBounds.walkSize}
 			err := r.run(ctx)
 			page = r.page
 			return err
@@ -201,6 +201,14 @@ func beginAndFirstEventPosition(ctx context.Context, s eventSource, end eventsto
 	return begin, first, err
 }
 
+// reconcileBounds limits the work for one page. Tests lower it.
+type reconcileBounds struct {
+	walkSize        int // the messages and edges in one walk
+	unindexedEvents int // the events that a reconciliation scans itself when the "causes" projection lags
+}
+
+var defaultReconcileBounds = reconcileBounds{walkSize: 100_000, unindexedEvents: 100_000}
+
 // reconciler computes one page.
 type reconciler struct {
 	*ReconcileFilter
@@ -210,6 +218,7 @@ type reconciler struct {
 	tiers          []storageTier // the archive and the live log, in position order
 	targetArrivals []arrival     // the target channel's messages published within this page's positions, in order
 	visitedCount   int
+	maxWalkSize    int
 	page           Reconciliation
 }
 

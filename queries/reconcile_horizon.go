@@ -28,10 +28,6 @@ const (
 	lagReasonProjection  = "projection"
 )
 
-// maxUnindexedEvents is the maximum number of events that a reconciliation scans itself when the "causes" projection lags.
-// Tests lower it.
-var maxUnindexedEvents = 100_000
-
 const causesCheckpointSQL = `-- queries.causesCheckpoint
 select coalesce(max(p.generation), 0),
        greatest(max(p.position), (select b.first_position - 1 from leat.log_begin b), 0)
@@ -77,11 +73,11 @@ func (q *Queries) clampToCausesIndex(ctx context.Context, h *horizon) error {
 	if err := q.pool.QueryRow(ctx, causesCheckpointSQL).Scan(nil, &indexed); err != nil {
 		return err
 	}
-	seen, err := q.endOfFirstNEvents(ctx, positionRange{indexed + 1, h.Seen}, maxUnindexedEvents)
+	seen, err := q.endOfFirstNEvents(ctx, positionRange{indexed + 1, h.Seen}, q.reconcileBounds.unindexedEvents)
 	if err != nil || seen == h.Seen {
 		return err
 	}
-	half, err := q.endOfFirstNEvents(ctx, positionRange{indexed + 1, seen}, maxUnindexedEvents/2)
+	half, err := q.endOfFirstNEvents(ctx, positionRange{indexed + 1, seen}, q.reconcileBounds.unindexedEvents/2)
 	if h.Seen = seen; half < h.Judged {
 		h.Judged, h.Behind = half, lagReasonProjection
 	}

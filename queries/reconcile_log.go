@@ -72,7 +72,7 @@ where e.position between $1 and $2 and e.kind = 'message.published' and e.data ?
 func (l *liveEffectLog) readUnindexedEffects(ctx context.Context, r positionRange) error {
 	// Fail rather than scan too many events that the "causes" projection has not indexed. On a replica, or after a
 	// rebuild, it may lag further behind than when the first page was read.
-	if end, err := l.q.endOfFirstNEvents(ctx, r, 2*maxUnindexedEvents); err != nil || end < r.high {
+	if end, err := l.q.endOfFirstNEvents(ctx, r, 2*l.q.reconcileBounds.unindexedEvents); err != nil || end < r.high {
 		if err == nil {
 			err = causesIndexChangedError()
 		}
@@ -264,7 +264,7 @@ func (l *liveEffectLog) indexedCausalPairs(ctx context.Context, ids []eventstore
 		}, sql, append([]any{l.causesGeneration, l.low, min(l.causesIndexedTo, l.high)}, args...)...)
 		return err
 	}
-	first, last, most := ids[0], ids[len(ids)-1], min(lookupCostInEntries*len(ids), 2*maxWalkSize)
+	first, last, most := ids[0], ids[len(ids)-1], min(lookupCostInEntries*len(ids), 2*l.q.reconcileBounds.walkSize)
 	dense := int(last-first) < 4*most
 	if dense {
 		err = read(causalPairsInRangeSQL, most, first, last)

@@ -290,7 +290,7 @@ var orderStories = []struct {
 
 func storyRounds() int { return dbtest.Rounds(1, 2) }
 
-// The steps form one test, because they share a database and some of them lower global limits.
+// The steps form one test, because they share a database.
 func TestReconcile(t *testing.T) {
 	t.Parallel()
 	b := books{setupOn(t, dbtest.NewYoung(t)), map[eventstore.MessageID]string{}}
@@ -364,7 +364,7 @@ func (b books) checkRecalls() {
 }
 
 func (b books) checkProjectionBehind(everything queries.ReconcileFilter) {
-	defer queries.SetReconcileBounds(100_000, 60)()
+	defer b.SetReconcileBounds(100_000, 60)()
 	all, page := b.reconcile(everything)
 	require.Equal(b.t, "projection", page.Behind)
 	var events int
@@ -460,7 +460,7 @@ func (b books) checkOpenTransaction() {
 // Smaller batches give the same result, except for a message whose descendants alone are too many.
 func (b books) checkBounds(everything queries.ReconcileFilter) {
 	want, _ := b.reconcile(everything)
-	defer queries.SetReconcileBounds(4, 100_000)()
+	defer b.SetReconcileBounds(4, 100_000)()
 	got, _ := b.reconcile(everything)
 	large := 2 * int64(storyRounds()) // "a replaced invoice" and "recalled on the way" exceed the bound too
 	want["undecided in "], want["matched"] = want["cancelled in crowded"]+large, want["matched"]-large
