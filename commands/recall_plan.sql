@@ -60,13 +60,24 @@ language sql stable as $$
 $$;
 
 -- Returns the copies that republishes have made in some channels after a position. Those of a recall with again are marked.
+--
+-- Each page of a recall calls it. leat_core.rare_log would read all earlier pages in the partition, whereas the row
+-- comparison starts the scan of the index events_rare at the position.
 create function leat_core.republished_into(channels integer[], after bigint)
 returns table (id bigint, origin bigint, channel_id integer, queued boolean, marked boolean)
 language sql stable as $$
     select unnest(e.message_ids), unnest(e.origin_ids), e.channel_id, e.stream_offset is null, e.marked
-    from leat_core.rare_log('{message.routed}', after, null, array(select distinct x.source_id from leat.republishes x)) routed
-    cross join lateral jsonb_array_elements_text(routed.data -> 'to') copied (place)
-    cross join lateral (select e.*, e.data ? 'recall' as marked from leat_core.event(copied.place::bigint) e offset 0) e
+    from leat_core.walk($q$
+        select jsonb_array_elements_text(routed.data -> 'to')::bigint
+        from unnest($3) source (id)
+        cross join lateral (
+            select e.data from leat_core.events_in($1, $2) e
+            where e.kind = 'message.routed' and leat_core.is_rare(e.kind, e.data)
+              and (e.channel_id, e.position) >= (source.id, $1) and e.channel_id <= source.id
+            offset 0
+        ) routed
+    $q$, leat_core.parts(after, null, '{message.routed}'), array(select distinct x.source_id from leat.republishes x)) copied (place bigint)
+    cross join lateral (select e.*, e.data ? 'recall' as marked from leat_core.event(copied.place) e offset 0) e
     where e.channel_id = any (channels)
 $$;
 

@@ -402,7 +402,7 @@ func TestRecallMarks(t *testing.T) {
 }
 
 // A pipeline may recall the same messages every night, so that each run is a copy of the one before. A recall costs no more
-// for each of many runs than for each of a few.
+// for each of many runs than for each of a few, and its pages do not read earlier ones.
 func TestRecallOfManyRuns_Cost(t *testing.T) { // not parallel: it counts what the database reads
 	b := setup(t)
 	b.declare("bills", commands.Standard, commands.PolicyPatch{})
@@ -415,13 +415,23 @@ func TestRecallOfManyRuns_Cost(t *testing.T) { // not parallel: it counts what t
 		}
 		return counted(t, b.pool, `select sum(heap_blks_read + heap_blks_hit + idx_blks_read + idx_blks_hit) from pg_statio_user_tables`)
 	}
-	var costs [21]int // blocks for each run, by the number of runs
-	for runs := 1; runs < len(costs); runs++ {
-		b.ack("bills", b.receive("bills", 50)...)
-		before := blocks()
-		r := b.republish(commands.RepublishRequest{Source: "bills", Target: "bills", AckedBy: "*", Again: true})
-		require.EqualValues(t, 50*(runs-1), r.Superseded)
-		costs[runs] = (blocks() - before) / runs
+	// recallUpTo returns the blocks that its last recall has read for each run, and those that a page reads to find other recalls.
+	runs := 0
+	recallUpTo := func(last int) (perRun, perPage int) {
+		for runs < last {
+			runs++
+			b.ack("bills", b.receive("bills", 50)...)
+			before := blocks()
+			r := b.republish(commands.RepublishRequest{Source: "bills", Target: "bills", AckedBy: "*", Again: true})
+			require.EqualValues(t, 50*(runs-1), r.Superseded)
+			perRun = (blocks() - before) / runs
+		}
+		return perRun, dbtest.Measure(t, b.pool, `set local enable_seqscan = off; set local enable_bitmapscan = off`,
+			`select count(*) from leat_core.republished_into(array(select id from leat.channels), (select last_value from leat.position_seq))`).Blocks
 	}
-	require.Less(t, costs[20], 2*costs[2], costs)
+	fewRuns, earlyPage := recallUpTo(2)
+	manyRuns, latePage := recallUpTo(20)
+	t.Logf("blocks for each run: %d and %d; for each page: %d and %d", fewRuns, manyRuns, earlyPage, latePage)
+	require.Less(t, manyRuns, 2*fewRuns)
+	require.Less(t, latePage, earlyPage+5)
 }
