@@ -108,9 +108,30 @@ func (e *entities) erase(ctx context.Context, r *rand.Rand) {
 	e.refused(err)
 }
 
+const outdatedKey = "outdated"
+
+// outdateCache updates a key whose cached state has an erased event. A short round may not do that by chance, because
+// few erasures complete between its faults.
+func (e *entities) outdateCache() {
+	cache := e.newCache(e.clients[0])
+	e.advance(cache, outdatedKey, 2)
+	history, err := e.clients[0].Load(e.Context(), entityStream, outdatedKey)
+	require.NoError(e, err)
+	first := history.Messages[0].MessageID
+	e.keys.Store(first, outdatedKey)
+	e.eraseAll([]eventstore.MessageID{first}, e.random("outdate a cache"))
+	e.advance(cache, outdatedKey, 3)
+}
+
+// advance updates a key until it has reached a version.
+func (e *entities) advance(cache *client.EntityCache[[]eventstore.MessageID], key string, to int64) {
+	require.Eventually(e, func() bool { return e.update(e.Context(), cache, key) >= to }, timeout, time.Millisecond)
+}
+
 // check replays the log. Each event has to name exactly the events that its key had when it was appended.
 func (e *entities) check() {
 	e.Helper()
+	e.outdateCache()
 	live, checked, erased := map[string][]eventstore.MessageID{}, 0, 0
 	for event, err := range e.clients[0].StreamEvents(e.Context(), client.EventsFilter{}) {
 		require.NoError(e, err)
@@ -135,7 +156,7 @@ func (e *entities) check() {
 			live[key], checked = append(live[key], id), checked+1
 		}
 	}
-	require.Positive(e, checked+erased, "no entity was updated")
+	require.Greater(e, checked+erased, len(live[outdatedKey])+1, "the load has updated no entity")
 	e.count("events of cached entities checked", checked)
 	e.count("events of cached entities erased", erased)
 }
@@ -153,17 +174,14 @@ func tortureRestores(t *testing.T, seed uint64) {
 	for round := range 2 {
 		// A process sleeps through the restore, and another takes its key to the same version again, with other events.
 		key, sleeper, other := fmt.Sprint("sleeper ", round), e.newCache(h.any(r)), e.newCache(h.any(r))
-		advance := func(cache *client.EntityCache[[]eventstore.MessageID], to int64) {
-			require.Eventually(t, func() bool { return e.update(ctx, cache, key) >= to }, timeout, time.Millisecond)
-		}
-		advance(sleeper, 2)
+		e.advance(sleeper, key, 2)
 		restore := h.backUp()
-		advance(sleeper, 4)
+		e.advance(sleeper, key, 4)
 		pauseFor(ctx, aWhile(r))
 		restore()
 		h.ready()
-		advance(other, 4)
-		advance(sleeper, 5)
+		e.advance(other, key, 4)
+		e.advance(sleeper, key, 5)
 		pauseFor(ctx, time.Second)
 	}
 	stop()
