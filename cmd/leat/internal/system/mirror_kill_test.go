@@ -36,6 +36,20 @@ import (
 // need a newer Go.
 const natsServer = "github.com/nats-io/nats-server/v2@v2.14.10"
 
+// natsProgram installs natsServer in the checkout's bin, once for all tests, and returns its path.
+var natsProgram = sync.OnceValues(func() (string, error) {
+	dir, err := filepath.Abs("../../../../bin/nats")
+	if err != nil {
+		return "", err
+	}
+	install := exec.CommandContext(context.Background(), "go", "install", "-trimpath", natsServer)
+	install.Env = append(os.Environ(), "GOBIN="+dir, "GOFLAGS=")
+	if out, err := install.CombinedOutput(); err != nil {
+		return "", fmt.Errorf("%s cannot be built: %w: %s", natsServer, err, out)
+	}
+	return filepath.Join(dir, "nats-server"), nil
+})
+
 // natsNodes is a cluster of NATS servers on this machine.
 type natsNodes struct {
 	t       *testing.T
@@ -48,11 +62,9 @@ type natsNodes struct {
 func startNATS(t *testing.T, nodes int) *natsNodes {
 	t.Helper()
 	n := &natsNodes{t: t, dir: t.TempDir(), running: make([]*exec.Cmd, nodes)}
-	n.program = filepath.Join(n.dir, "nats-server")
-	install := exec.CommandContext(t.Context(), "go", "install", "-trimpath", natsServer)
-	install.Env = append(os.Environ(), "GOBIN="+n.dir, "GOFLAGS=")
-	if out, err := install.CombinedOutput(); err != nil {
-		dbtest.Missing(t, "%s cannot be built: %s", natsServer, out)
+	var err error
+	if n.program, err = natsProgram(); err != nil {
+		dbtest.Missing(t, "%v", err)
 	}
 	for range 2 * nodes {
 		listener, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
