@@ -20,6 +20,7 @@ func TestUnlistedFileWithTheOnlyCopyStays(t *testing.T) {
 	original := logOf(events...)
 	events[4].At = time.Unix(1_800_000_000, 0).UTC()
 	diverged := logOf(events...) // as a clone, or an earlier copy that has gone on unnoticed
+	const garbled = "it is damaged, and a listed file has its range"
 
 	for name, c := range map[string]struct {
 		listed, log log
@@ -31,6 +32,7 @@ func TestUnlistedFileWithTheOnlyCopyStays(t *testing.T) {
 		"the log has a gap":              {original[:3], slices.Concat(original[:4], original[5:]), true},
 		"the log has other events":       {original[:3], diverged, true},
 		"a listed file has other events": {diverged, diverged, true},
+		garbled:                          {diverged, diverged, false},
 	} {
 		for _, format := range formats {
 			t.Run(name+"/"+string(format), func(t *testing.T) {
@@ -42,6 +44,9 @@ func TestUnlistedFileWithTheOnlyCopyStays(t *testing.T) {
 				require.NoError(t, err)
 				unlisted := filepath.Join(dir, m.Files[0].Name)
 				require.NoError(t, os.Rename(filepath.Join(elsewhere, m.Files[0].Name), unlisted))
+				if name == garbled {
+					require.NoError(t, os.Truncate(unlisted, m.Files[0].Size-1))
+				}
 
 				_, err = write(t, c.log, dir, archive.NDJSON)
 				if c.stays {

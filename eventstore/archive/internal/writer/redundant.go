@@ -27,7 +27,8 @@ func isRedundantFile(ctx context.Context, m *layout.Manifest, from Source, dir s
 		return false, err
 	}
 	listed, err := sought.removeListed(ctx, m, dir, f)
-	if redundant := listed && len(sought) == 0; redundant || err != nil || from == nil {
+	// A damaged file may yield garbled events, which nothing else has.
+	if redundant := listed && (len(sought) == 0 || damage.Has(f)); redundant || err != nil || from == nil {
 		return redundant, err
 	}
 	log, err := ReadExtent(ctx, from)
