@@ -220,6 +220,32 @@ func TestRecallThatFits(t *testing.T) {
 	b.verify()
 }
 
+// Whether the rest of a recall fits is decided for each page, because publishers and consumers change the queue meanwhile.
+func TestRecallFitsOnlyWhileThereIsRoom(t *testing.T) {
+	t.Parallel()
+	b := setup(t)
+	b.declare("bills", commands.Standard, commands.PolicyPatch{})
+	b.declare("small", commands.Standard, commands.PolicyPatch{Limit: commands.LimitPatch{Messages: new(int64(100)), Overflow: new(commands.DropOldest)}})
+	b.publish("bills", inTurns(6, 1)...)
+	b.publish("small", inTurns(92, 1)...)
+	crowd := sync.OnceFunc(func() { b.publish("small", inTurns(4, 1)...) })
+	r, err := b.Republish(ctx, commands.RepublishRequest{
+		Source: "bills", Target: "small", Again: true, Rate: 10, Wait: 100 * time.Millisecond,
+		Progress: func(r eventstore.Republish) {
+			if r.Messages > 0 {
+				crowd()
+			}
+		},
+	})
+	require.Equal(t, eventstore.QueueFull, refusal(t, err).Code)
+	require.Equal(t, "ready:97", b.states("small"), "the recall takes none of the last free places")
+
+	b.ack("small", b.receive("small", 2)...)
+	_, err = b.ResumeRepublish(ctx, commands.ResumeRequest{ID: r.ID})
+	require.NoError(t, err)
+	require.Equal(t, "ready:100", b.states("small"))
+}
+
 // A recall waits for a rebuild of the queue views, because only they say which messages wait, and how full a queue is.
 func TestRecallWaitsForARebuild(t *testing.T) {
 	t.Parallel()

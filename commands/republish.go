@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"maps"
 	"slices"
 	"time"
 
@@ -51,7 +52,7 @@ type RepublishRequest struct {
 	// of a queue. After that the error is Busy, and names the session. Default: 5 seconds.
 	// It is also how long a recall waits for room, before the error is QueueFull. Default: 30 seconds.
 	Wait time.Duration
-	// Progress gets the state at the start and after each transaction. Default: none.
+	// Progress gets the state at the start and after each transaction, and while a recall waits for a rebuild. Default: none.
 	Progress func(eventstore.Republish)
 }
 
@@ -152,6 +153,7 @@ const (
 	republishPause            = 100 * time.Millisecond // time between two pages at a limited rate; longer if one message takes longer
 	republishLockRetryTimeout = time.Minute            // how long a page retries while another transaction holds its locks
 	recallRoomTimeout         = 30 * time.Second       // how long a recall waits for room for its next message
+	recallRebuildTimeout      = 15 * time.Minute       // how long a recall waits for a rebuild of the queue views
 )
 
 // Republish publishes again the messages that a channel had in a range of the past. The new
@@ -283,8 +285,8 @@ type republisher struct {
 	state       republishState
 	ids         []eventstore.MessageID // the ids that select the messages, in ascending order
 	plan        recallPlan
-	fitting     []string      // the channels that can take the rest of a recall; nil until a page has found no room
-	roomTimeout time.Duration // 0: recallRoomTimeout
+	rest        map[string]RepublishDestination // what a recall has yet to put into each channel; nil until a page has found no room
+	roomTimeout time.Duration                   // 0: recallRoomTimeout
 }
 
 func (r *republisher) reportProgress() {
@@ -382,22 +384,30 @@ func (r *republisher) publishPage(ctx context.Context, size int) (int, error) {
 		var (
 			seen   eventstore.Position
 			queued map[eventstore.MessageID][]eventstore.ChannelID
+			added  map[string]RepublishDestination
 		)
 		next := r.state
 		planned, length := r.plan.page(&r.state, size)
-		err := stmt.QueryRow(ctx, r.broker.env.Pool, republishPageSQL,
-			[]any{r.state.rowText, r.actor, length, publish.StreamLockTimeout.Milliseconds(), r.ids, planned, nil, r.fitting, r.plan.seen, nil},
-			append(next.scanTargets(), &seen, &queued, nil, nil, nil)...)
+		err := r.withViews(ctx, func() error {
+			err := stmt.QueryRow(ctx, r.broker.env.Pool, republishPageSQL,
+				[]any{r.state.rowText, r.actor, length, publish.StreamLockTimeout.Milliseconds(), r.ids, planned, nil, r.rest, r.plan.seen, nil},
+				append(next.scanTargets(), &seen, &queued, &added, nil, nil)...)
+			if errors.Is(err, errViewsRebuilding) {
+				begin = time.Now() // nobody can make room during a rebuild
+			}
+			return err
+		})
 		patience := republishLockRetryTimeout
 		switch {
 		case err == nil:
 			r.state = next
 			r.plan.learn(seen, queued)
+			for channel, d := range r.rest {
+				r.rest[channel] = RepublishDestination{Copies: d.Copies - added[channel].Copies, Bytes: d.Bytes - added[channel].Bytes}
+			}
 			return size, nil
-		case errors.Is(err, &eventstore.Error{Code: eventstore.ViewsRebuilding}):
-			begin = time.Now() // nobody can make room during a rebuild
-		case errors.Is(err, &eventstore.Error{Code: eventstore.QueueFull}) && r.fitting == nil:
-			if r.fitting, err = r.findFitting(ctx); err != nil {
+		case errors.Is(err, &eventstore.Error{Code: eventstore.QueueFull}) && r.rest == nil:
+			if err := r.countRest(ctx); err != nil {
 				return 0, err
 			}
 			begin = time.Now()
@@ -421,26 +431,23 @@ func (r *republisher) publishPage(ctx context.Context, size int) (int, error) {
 	}
 }
 
-// findFitting returns the channels that have room for the rest of a recall, by a dry run of that rest.
-func (r *republisher) findFitting(ctx context.Context) ([]string, error) {
-	rest, fitting := *r, []string{}
-	rest.onProgress = nil
-	err := rest.countForDryRun(ctx, &RepublishRequest{Reached: func(all map[string]RepublishDestination) {
-		for channel, d := range all {
-			if d.Full == "" {
-				fitting = append(fitting, channel)
-			}
-		}
-	}})
-	return fitting, err
+// countRest sets r.rest, by a dry run of the remaining pages.
+func (r *republisher) countRest(ctx context.Context) error {
+	dry := *r
+	dry.onProgress, r.rest = nil, map[string]RepublishDestination{}
+	return dry.countForDryRun(ctx, &RepublishRequest{Reached: func(all map[string]RepublishDestination) { maps.Copy(r.rest, all) }})
 }
 
-// withViews calls read, and calls it again for as long as it fails because the queue views are being rebuilt.
+var errViewsRebuilding = &eventstore.Error{Code: eventstore.ViewsRebuilding}
+
+// withViews calls read, and calls it again while it fails because the queue views are being rebuilt. Meanwhile it reports
+// the progress, so that no proxy takes the request for idle.
 func (r *republisher) withViews(ctx context.Context, read func() error) error {
-	for wait := core.BusyBackoff.Min; ; wait = core.BusyBackoff.Next(wait) {
-		if err := read(); !errors.Is(err, &eventstore.Error{Code: eventstore.ViewsRebuilding}) {
+	for begin, wait := time.Now(), core.BusyBackoff.Min; ; wait = core.BusyBackoff.Next(wait) {
+		if err := read(); !errors.Is(err, errViewsRebuilding) || time.Since(begin) > recallRebuildTimeout {
 			return err
 		}
+		r.reportProgress()
 		if err := r.pause(ctx, wait); err != nil {
 			return err
 		}

@@ -134,7 +134,7 @@ $$;
 -- nothing is published and the error is busy; a smaller page may then succeed. timeout_ms is how long to wait for a
 -- stream. If it is null, this is a dry run that only counts the messages. A page of a recall also fails, with queue_full,
 -- if a queue that evicts has no room for it. That room ends at 90 % of the limit, so that publishers evict nothing while
--- the recall keeps refilling the queue. In a queue that can take the whole recall, it ends at the limit.
+-- the recall keeps refilling the queue. In a queue that can take the whole rest of the recall, it ends at the limit.
 create function leat_core.republish(
     inout r    leat.republishes,
     actor      text,
@@ -143,7 +143,7 @@ create function leat_core.republish(
     ids        bigint[] default null, -- those of leat_core.plan_republish
     plan       jsonb default null,    -- for a recall: the rows of leat_core.plan_recall for this page, by id
     listing    integer default null,  -- for the dry run of a recall: how many messages to describe
-    fitting    text[] default null,   -- for a recall: the channels that can take all of it
+    rest       jsonb default null,    -- for a recall: the destinations of this page and all later ones, if known
     inout seen bigint default null,   -- for a recall: the position up to which plan knows the copies of other recalls
     inout destinations jsonb default null, -- for a recall: what each channel gets, by name; the page adds to it
     out queued    jsonb,              -- leat_core.queued_since the old value of seen
@@ -235,7 +235,8 @@ begin
     destinations := reach.destinations;
     if timeout_ms is not null and page.kept > 0 then
         if leat_core.is_recall(r) and exists (
-            select from leat_core.fill_levels(destinations) f where f.evicts and f.level > case when f.name = any (fitting) then 1 else 0.9 end)
+            select from leat_core.fill_levels(destinations) f left join leat_core.fill_levels(rest) whole on whole.name = f.name
+            where f.evicts and f.level > case when whole.level <= 1 then 1 else 0.9 end)
         then
             raise exception 'The recall has found no room in %, or in a queue that is linked to it. It goes on only while consumers make room.', to_json(entry.name)
                 using errcode = 'LE092';
