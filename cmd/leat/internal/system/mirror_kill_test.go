@@ -67,10 +67,7 @@ func startNATS(t *testing.T, nodes int) *natsNodes {
 		dbtest.Missing(t, "%v", err)
 	}
 	for range 2 * nodes {
-		listener, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
-		require.NoError(t, err)
-		defer func() { _ = listener.Close() }()
-		_, port, _ := net.SplitHostPort(listener.Addr().String())
+		_, port, _ := net.SplitHostPort(freeAddress(t))
 		n.ports = append(n.ports, port)
 	}
 	return n

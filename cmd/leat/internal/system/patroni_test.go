@@ -8,8 +8,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
-	"math/rand/v2"
-	"net"
 	"net/http"
 	"os"
 	"os/exec"
@@ -37,7 +35,6 @@ type patroniCluster struct {
 	account *syscall.Credential // PostgreSQL refuses to run as root; nil if the test does not
 	haproxy string              // address that leads to the primary
 	members []*member
-	used    []string // addresses that were given out
 }
 
 // member is a host of the cluster: a Patroni and its PostgreSQL, whose processes all run in the folder of this name.
@@ -77,15 +74,15 @@ func startPatroni(t *testing.T, members int, ttl time.Duration) *patroniCluster 
 	c.mkdir(".")
 	t.Cleanup(c.close)
 
-	etcd, peer := c.freeAddress(), "http://"+c.freeAddress()
+	etcd, peer := freeAddress(c.t), "http://"+freeAddress(c.t)
 	c.spawn("etcd", "etcd", "--data-dir=data", "--unsafe-no-fsync", "--listen-client-urls=http://"+etcd, "--advertise-client-urls=http://"+etcd,
 		"--listen-peer-urls="+peer, "--initial-advertise-peer-urls="+peer, "--initial-cluster=default="+peer)
 	var programs string
 	require.NoError(t, dbtest.NewEmpty(t).QueryRow(t.Context(), `select setting from pg_config where name = 'BINDIR'`).Scan(&programs))
-	c.haproxy = c.freeAddress()
+	c.haproxy = freeAddress(c.t)
 	proxy := fmt.Sprintf(haproxyConfig, c.haproxy)
 	for i := range members {
-		m := &member{name: fmt.Sprint("db", i+1), postgres: c.freeAddress(), rest: c.freeAddress()}
+		m := &member{name: fmt.Sprint("db", i+1), postgres: freeAddress(c.t), rest: freeAddress(c.t)}
 		c.members = append(c.members, m)
 		c.writeFile(m.name+".yml", c.configOf(m, etcd, programs, int(ttl.Seconds())))
 		proxy += fmt.Sprintf("  server %s %s check port %s\n", m.name, m.postgres, strings.TrimPrefix(m.rest, "127.0.0.1:"))
@@ -147,18 +144,6 @@ func findProgram(name string) string {
 		path, _ = exec.LookPath("/usr/sbin/" + name)
 	}
 	return path
-}
-
-// freeAddress picks a port below those that the system gives out, so that no other program gets it while its member is down.
-func (c *patroniCluster) freeAddress() string {
-	for {
-		address := fmt.Sprint("127.0.0.1:", 20000+rand.IntN(5000))
-		listener, err := new(net.ListenConfig).Listen(c.t.Context(), "tcp", address)
-		if err == nil && listener.Close() == nil && !slices.Contains(c.used, address) {
-			c.used = append(c.used, address)
-			return address
-		}
-	}
 }
 
 func (c *patroniCluster) mkdir(name string) string {
