@@ -187,7 +187,7 @@ func (s *site) round(way wayToComeUp, keepsRunning bool, cell string) {
 	if way.mirrorDecides && !keepsRunning {
 		s.awaitTakeoverNotice()
 	}
-	highest := s.lastID
+	highest, end := s.lastID, s.end
 	if s.lost && !s.overwritten {
 		s.end--
 	}
@@ -206,10 +206,10 @@ func (s *site) round(way wayToComeUp, keepsRunning bool, cell string) {
 			seen = append(seen, [...]string{"jump", "epoch", "reported", "takeover"}[word])
 		}
 	}
-	if _, err := s.read(first.Epoch, kept+1); s.lost && err == nil {
+	if _, err := s.read(first.Epoch, end); s.lost && err == nil {
 		seen = append(seen, "**no trace**")
 	} else if s.lost {
-		require.Equal(s, kept, changed(s.T, err).Resume.Offset)
+		require.Equal(s, end-1, changed(s.T, err).Resume.Offset)
 		require.Greater(s, id, highest)
 	} else if len(seen) == 0 {
 		seen = append(seen, "nothing")

@@ -68,7 +68,15 @@ var waysToComeUp = map[string]wayToComeUp{
 		s.server.Kill()
 		s.promote(standby)
 	}},
-	"a failover or switchover to an asynchronous standby": {name: "asynchronous", run: (*site).failOverWithLoss},
+	"a failover to a synchronous standby that was disconnected, while the primary went on without it": {
+		name: "disconnected", slowWatched: true, run: func(s *site) { s.failOverWithLoss(s.standby()) },
+	},
+	"a failover or switchover to an asynchronous standby": {name: "asynchronous", run: func(s *site) {
+		standby := s.standby()
+		s.stopWaitingForStandby()
+		s.awaitOn(standby, `select not synchronous from leat.home`)
+		s.failOverWithLoss(standby)
+	}},
 	"a base backup": {name: "base_backup", run: func(s *site) {
 		s.returnTo(s.baseBackup())
 		s.start()
@@ -126,7 +134,12 @@ func (s *site) tools() tools {
 
 func (s *site) await(condition string) {
 	s.Helper()
-	require.Eventually(s, func() bool { return s.sql(condition) == "t" }, timeout, inBetween, condition)
+	s.awaitOn(s.server, condition)
+}
+
+func (s *site) awaitOn(server *pgserver.Server, condition string) {
+	s.Helper()
+	require.Eventually(s, func() bool { return clitest.InDatabase(s, server.URL(), condition) == "t" }, timeout, inBetween, condition)
 }
 
 // start starts the server, after a clean stop if it runs.
@@ -143,11 +156,17 @@ func (s *site) crash() {
 	s.start()
 }
 
-// standby starts a synchronous standby, which has replayed a commit.
+// standby starts a synchronous standby. It has replayed a commit, and the broker's record that commits wait for it.
 func (s *site) standby() *pgserver.Server {
 	standby := dbtest.Standby(s.T, s.server, s.settings)
 	s.append("replicated")
+	s.awaitOn(standby, `select synchronous from leat.home`)
 	return standby
+}
+
+func (s *site) stopWaitingForStandby() {
+	s.sql(`alter system reset synchronous_standby_names`)
+	s.sql(`select pg_reload_conf()`)
 }
 
 func (s *site) promote(standby *pgserver.Server) {
@@ -166,14 +185,12 @@ func (s *site) restartOnStandby() {
 	s.promote(standby)
 }
 
-func (s *site) failOverWithLoss() {
-	standby := dbtest.Standby(s.T, s.server, s.settings)
-	s.sql(`select pg_logical_emit_message(true, 'test', 'a commit for the standby')`)
-	s.sql(`alter system reset synchronous_standby_names`)
-	s.sql(`select pg_reload_conf()`)
+// failOverWithLoss disconnects the standby, and promotes it after a message that only the primary has.
+func (s *site) failOverWithLoss(standby *pgserver.Server) {
 	clitest.InDatabase(s, standby.URL(), `alter system reset primary_conninfo`)
 	clitest.InDatabase(s, standby.URL(), `select pg_reload_conf()`)
-	s.await(`select not synchronous and not exists (select from pg_stat_replication) from leat.home`)
+	s.await(`select not exists (select from pg_stat_replication)`)
+	s.stopWaitingForStandby()
 	s.lose()
 	s.leave()
 	s.server.Kill()
