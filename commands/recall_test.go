@@ -246,6 +246,25 @@ func TestRecallFitsOnlyWhileThereIsRoom(t *testing.T) {
 	require.Equal(t, "ready:100", b.states("small"))
 }
 
+// A recall that is too large for its queue leaves room for publishers to its end, although its last copies would fit.
+func TestLargeRecallEndsWithRoom(t *testing.T) {
+	t.Parallel()
+	b := setup(t)
+	b.declare("bills", commands.Standard, commands.PolicyPatch{})
+	b.declare("small", commands.Standard, commands.PolicyPatch{Limit: commands.LimitPatch{Messages: new(int64(20)), Overflow: new(commands.DropOldest)}})
+	b.publish("bills", inTurns(30, 1)...)
+	var consumed int64
+	_, err := b.Republish(ctx, commands.RepublishRequest{Source: "bills", Target: "small", Again: true, Progress: func(r eventstore.Republish) {
+		require.LessOrEqual(t, r.Messages-consumed, int64(18))
+		if !r.Finished && r.Messages-consumed == 18 {
+			b.ack("small", b.receive("small", 1)...)
+			consumed++
+		}
+	}})
+	require.NoError(t, err)
+	require.Equal(t, "ready:18", b.states("small"))
+}
+
 // A recall waits for a rebuild of the queue views, because only they say which messages wait, and how full a queue is.
 func TestRecallWaitsForARebuild(t *testing.T) {
 	t.Parallel()

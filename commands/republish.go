@@ -285,7 +285,7 @@ type republisher struct {
 	state       republishState
 	ids         []eventstore.MessageID // the ids that select the messages, in ascending order
 	plan        recallPlan
-	rest        map[string]RepublishDestination // what a recall has yet to put into each channel; nil until a page has found no room
+	rest        map[string]RepublishDestination // what a recall has yet to put into each channel where that fitted; nil until a page has found no room
 	roomTimeout time.Duration                   // 0: recallRoomTimeout
 }
 
@@ -424,6 +424,7 @@ func (r *republisher) publishPage(ctx context.Context, size int) (int, error) {
 		if time.Since(begin) > patience {
 			return 0, err
 		}
+		r.reportProgress() // so that no proxy takes the request for idle
 		if err := r.pause(ctx, wait); err != nil {
 			return 0, err
 		}
@@ -431,11 +432,15 @@ func (r *republisher) publishPage(ctx context.Context, size int) (int, error) {
 	}
 }
 
-// countRest sets r.rest, by a dry run of the remaining pages.
+// countRest sets r.rest, by a dry run of the remaining pages. It leaves out the queues in which the rest does not fit.
+// Otherwise a recall that is too large would fill them with its last copies, and the next publish would evict messages.
 func (r *republisher) countRest(ctx context.Context) error {
 	dry := *r
 	dry.onProgress, r.rest = nil, map[string]RepublishDestination{}
-	return dry.countForDryRun(ctx, &RepublishRequest{Reached: func(all map[string]RepublishDestination) { maps.Copy(r.rest, all) }})
+	return dry.countForDryRun(ctx, &RepublishRequest{Reached: func(all map[string]RepublishDestination) {
+		maps.Copy(r.rest, all)
+		maps.DeleteFunc(r.rest, func(_ string, d RepublishDestination) bool { return d.Full != "" })
+	}})
 }
 
 var errViewsRebuilding = &eventstore.Error{Code: eventstore.ViewsRebuilding}

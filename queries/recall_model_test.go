@@ -335,21 +335,15 @@ func (m *recallModel) recall(mayOverlap bool) {
 	if overlaps {
 		req.Rate = 19 // one message in each page
 	}
-	known, made := len(m.runs), int64(0)
+	known, made, room := len(m.runs), int64(0), billingRoom
+	mustWait := func() bool { // a recall that fits from its start may fill the queue, and needs no worker
+		if made == 0 && !overlaps && m.readyInBilling()+len(copies) <= billingLimit {
+			room = billingLimit
+		}
+		return room == billingRoom && m.readyInBilling() >= room
+	}
 	queuedMeanwhile := func(queue string, job int) bool {
 		return slices.ContainsFunc(m.runs[known:], func(r *run) bool { return r.queue == queue && r.job == job })
-	}
-	restFits := func() bool { // such a recall may fill the queue
-		size := m.readyInBilling()
-		for _, c := range copies {
-			if !queuedMeanwhile(req.Target, c.of.job) {
-				size++
-			}
-		}
-		return size <= billingLimit
-	}
-	mustWait := func() bool { // the broker's count of the rest may include what an overlapping recall has queued since
-		return m.readyInBilling() >= billingRoom && (overlaps || !restFits())
 	}
 	req.Progress = func(progress eventstore.Republish) {
 		for ; len(copies) > 0 && (made < progress.Messages || progress.Finished); copies = copies[1:] {
@@ -369,7 +363,7 @@ func (m *recallModel) recall(mayOverlap bool) {
 			if copied.queue = "audit"; copies[0].toAudit && !queuedMeanwhile("audit", r.job) {
 				m.add(r, copied)
 			}
-			require.True(m.t, req.Target != "billing" || m.readyInBilling() <= billingRoom || restFits(), "the recall must leave room for publishers")
+			require.True(m.t, req.Target != "billing" || m.readyInBilling() <= room, "the recall must leave room for publishers")
 		}
 		m.compareQueues()
 		if overlaps && !progress.Finished && m.random.IntN(2) == 0 {
