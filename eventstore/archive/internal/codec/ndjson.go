@@ -160,7 +160,7 @@ func (r *ndjsonReader) Next() (*wire.Event, error) {
 		if r.eventsRead++; r.skip == nil || !r.skip(r.lines.Bytes()) {
 			e := &wire.Event{}
 			if err := json.Unmarshal(r.lines.Bytes(), e, AnyPayload); err != nil {
-				return nil, fmt.Errorf("read an event: %w", err)
+				return nil, fmt.Errorf("read an event: %w", cmp.Or(r.lines.Err(), err)) // a failed read also yields its incomplete last line
 			}
 			return e, nil
 		}

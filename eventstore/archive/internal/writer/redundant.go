@@ -6,6 +6,7 @@ import (
 	"errors"
 	"io"
 	"slices"
+	"syscall"
 	"time"
 
 	"leat/eventstore"
@@ -18,12 +19,15 @@ import (
 // file's range does not prove that: the log may have a gap there, or the file may be from before a restore, or from a clone.
 func isRedundantFile(ctx context.Context, m *layout.Manifest, from Source, dir storage.Store, f *layout.File) (bool, error) {
 	sought, damage := eventSet{}, new(layout.DamageList)
-	err := damage.Absorb(ctx, f.Each(dir, func(e *wire.Event, _ []byte) error {
+	failure := f.Each(dir, func(e *wire.Event, _ []byte) error {
 		sought[eventID{e.Position, e.At.UnixMicro()}] = struct{}{}
 		f.Events++ // Each compares the count at the end, and no manifest has it
 		return nil
-	}))
-	if err != nil {
+	})
+	if errors.Is(failure, syscall.EIO) || errors.Is(failure, storage.ErrChanged) { // the next attempt may read all of it
+		return false, failure
+	}
+	if err := damage.Absorb(ctx, failure); err != nil {
 		return false, err
 	}
 	listed, err := sought.removeListed(ctx, m, dir, f)
