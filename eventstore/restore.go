@@ -18,6 +18,7 @@ type restoreCanary struct {
 	lastSeenPublishedAt *time.Time
 	copyID              *string
 	checkedAt           *time.Time // by the database's clock
+	began               time.Time  // by the broker's clock
 }
 
 const detectRestoreSQL = `-- eventstore.detectRestore
@@ -76,7 +77,13 @@ func (s *Store) detectRestore(ctx context.Context, db querier, starting bool) er
 	if err != nil {
 		return fmt.Errorf("notice a restore: %w", FromPg(err))
 	}
-	s.restoreCanary.Store(&next)
+	next.began = began
+	// Checks overlap, and one that ends late must not make the broker forget a later message.
+	for last := s.restoreCanary.Load(); last == nil || !last.began.After(began); last = s.restoreCanary.Load() {
+		if s.restoreCanary.CompareAndSwap(last, &next) {
+			break
+		}
+	}
 	if restored {
 		s.logger().Warn("this database was restored from a copy, and lacks what was written after the copy. Streams have a new epoch: "+
 			"consumers that had read beyond the end of a stream get the error epoch_changed, all others continue. "+

@@ -1,7 +1,10 @@
 package eventstore_test
 
 import (
+	"context"
 	"log/slog"
+	"strings"
+	"sync"
 	"testing"
 
 	"github.com/jackc/pgx/v5"
@@ -84,6 +87,43 @@ func TestNoticeRestore(t *testing.T) {
 	require.NoError(t, err)
 	c.whole()
 	require.EqualValues(t, 6, refused(second, 7))
+}
+
+// checkTracer notes the message that a check looks for, and calls after when its statement has returned.
+type checkTracer struct {
+	sought *eventstore.Position
+	after  func()
+}
+
+func (c *checkTracer) TraceQueryStart(ctx context.Context, _ *pgx.Conn, data pgx.TraceQueryStartData) context.Context {
+	if strings.HasPrefix(data.SQL, "-- eventstore.detectRestore\n") {
+		c.sought = data.Args[1].(*eventstore.Position)
+	}
+	return ctx
+}
+
+func (c *checkTracer) TraceQueryEnd(context.Context, *pgx.Conn, pgx.TraceQueryEndData) { c.after() }
+
+// A check that ends late does not make the broker forget the message that a later check has seen.
+func TestOverlappingChecksKeepTheLastMessage(t *testing.T) {
+	t.Parallel()
+	c := newSmallLog(t)
+	c.exec(`select leat_core.declare_channel('s', 'stream', 'stream', '{}', 'test')`)
+	require.NoError(t, c.store.NoticeRestore(t.Context(), true))
+	tracer := &checkTracer{after: sync.OnceFunc(func() {
+		c.exec(`select leat.publish('s', 'last')`)
+		require.NoError(t, c.store.NoticeRestore(t.Context(), false))
+	})}
+	config := c.pool.Config().ConnConfig
+	config.Tracer = tracer
+	slow, err := pgx.ConnectConfig(t.Context(), config)
+	require.NoError(t, err)
+	defer slow.Close(t.Context())
+	for range 2 {
+		require.NoError(t, c.store.NoticeRestoreOn(t.Context(), slow))
+	}
+	last := one[eventstore.Position](t, c.pool, `select position from leat.events where kind = 'message.published'`)
+	require.Equal(t, &last, tracer.sought)
 }
 
 // A database is a copy until its takeover, unless it has replaced the one that a running broker served.
