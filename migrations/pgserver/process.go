@@ -82,12 +82,14 @@ func (p *process) signal(sig os.Signal) { _ = p.cmd.Process.Signal(sig) }
 
 // killAll kills the server and its children. It pauses the server first, so that the server
 // starts no more children.
-func (p *process) killAll() {
+func (p *process) killAll() (children []int) {
 	p.signal(sigStop)
-	for _, pid := range childrenOf(p.pid()) {
+	children = childrenOf(p.pid())
+	for _, pid := range children {
 		_ = signalPID(pid, syscall.SIGKILL)
 	}
 	p.signal(syscall.SIGKILL)
+	return children
 }
 
 // exitError says how the server ended, with the last important lines of its log.

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -115,8 +116,12 @@ func (s *Server) Stop(ctx context.Context) error {
 // Restart starts the server again.
 func (s *Server) Kill() {
 	child := s.currentChild()
-	child.killAll()
+	killed := child.killAll()
 	<-child.exited
+	// The next server refuses to start while any of them still has the shared memory.
+	for slices.ContainsFunc(killed, func(pid int) bool { return isPostgresInDir(pid, s.cluster.pgdata) }) {
+		time.Sleep(10 * time.Millisecond)
+	}
 }
 
 func (s *Server) currentChild() *process {
