@@ -137,7 +137,7 @@ class Caching:
         with suppress(ValueError):  # a payload that Python cannot decode
             sent = parse(request.decode(), "messages")["messages"]
             events = [event_of(fields, result, log_id) for fields, result in zip(sent, stored, strict=True)]
-            history = replace(entity.history, version=events[-1].version, messages=events)
+            history = replace(entity.history, version=events[-1].version, messages=events, before_gap=False)
             self.entity = replace(entity, history=history, unsaved=entity.unsaved + len(events))
 
     def close(self) -> None:

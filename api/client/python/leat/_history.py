@@ -52,6 +52,8 @@ class History:
     """to store in a Snapshot that is derived from this history; None after from_version"""
     state: Any = None
     """in an update with snapshots: the state of the key after all its messages"""
+    before_gap: bool = False
+    """whether the key may have had later versions, because a gap in the log follows its last message"""
 
 
 def key_of(key: object) -> str:
@@ -109,7 +111,9 @@ async def load_pages(
         gaps += page.get("gaps") or ([] if snapshot else infer_gaps(page, max(start, 1)))
         messages += (Message.of(fields, log=client._log) for fields in page["messages"])
         if "next" not in page or "appended" in page:
-            return History(page["version"], first, messages, gaps, valid, basis), list(page.get("appended") or ())
+            before_gap = page.get("beforeGap", False)
+            history = History(page["version"], first, messages, gaps, valid, basis, before_gap=before_gap)
+            return history, list(page.get("appended") or ())
         start = page["next"]
 
 

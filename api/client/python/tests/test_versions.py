@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 from conftest import Broker
+from test_event_sourcing import Forward, proxy
 
 import leat
 
@@ -133,3 +134,39 @@ def test_a_cancelled_update_does_not_spoil_the_cache(broker: Broker, name: str) 
     cache, states = leat.EntityCache(initial=[], fold=fold), list[list[int]]()
     asyncio.run(run())
     assert states == [[100], [100]]
+
+
+def test_a_history_is_before_a_gap_until_the_next_append(broker: Broker, name: str) -> None:
+    def with_a_gap_after_version_1(request: str, forward: Forward) -> tuple[int, Any]:
+        if older and "snapshot=" in request:
+            return 400, {"status": 400, "title": "Bad Request", "code": "unknown_field", "detail": "snapshot"}
+        status, response = forward()
+        return status, response | ({"beforeGap": True} if response.get("version") == 1 else {})
+
+    def flags(*payloads: int, **options: Any) -> list[bool]:
+        """Updates the key, and returns before_gap of each history that the update decides on."""
+        seen: list[bool] = []
+
+        def decide(history: leat.History) -> tuple[int, ...]:
+            seen.append(history.before_gap)
+            return payloads
+
+        client.update(name, "ann", decide, **options)
+        return seen
+
+    snapshots = leat.Snapshots(name + ".snapshots", initial=0, fold=lambda total, event: total + event.payload)
+    cache = leat.EntityCache(snapshots=snapshots)
+    with proxy(broker, with_a_gap_after_version_1) as url, leat.Client(url) as client:
+        with leat.Client(broker.url) as direct:
+            for stream in name, snapshots.stream:
+                direct.declare(stream, kind="stream", policy={"versioned": True})
+            direct.append(name, "ann", 100, expected_version=0)
+        for older in True, False:
+            assert client.load(name, "ann").before_gap, older
+            assert client.load(name, "ann", snapshot=leat.Snapshot(1, 100)).before_gap, older
+            assert flags(snapshots=snapshots) == [True], older
+
+        assert flags(cache=cache) == [True]  # loads the key, and appends nothing
+        assert flags(1, cache=cache) == [True]  # decides on the cached state
+        assert flags(1, cache=cache) == [False]
+        assert client.load(name, "ann").before_gap is False
