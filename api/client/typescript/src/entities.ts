@@ -124,8 +124,8 @@ export class Caching<T, S> {
 
   /** Keeps a copy that decide cannot change. A trimmed history is not kept: later updates have to see its gap. */
   private keep(entity: Entity<T, S>): History<T> & { state: S } {
-    const { version, first, gaps, basis } = entity.history
-    const history = { version, first, basis, messages: [], ...(gaps && { gaps }) }
+    const { version, first, gaps, basis, beforeGap } = entity.history
+    const history = { version, first, basis, messages: [], ...(gaps && { gaps }), ...(beforeGap && { beforeGap }) }
     const { copy, whole } = clone({ history, state: entity.state })
     if (!whole && !this.cache.warned) {
       this.cache.warned = true
@@ -142,7 +142,8 @@ export class Caching<T, S> {
     if (entity && stored.every(({ publishedAt }) => publishedAt)) {
       const sent = parseMessages<{ messages: Schemas['Message'][] }>(request).messages
       const messages = sent.map((message, n) => eventOf<T>(message, stored[n] as Published, this.client.options.bigints))
-      const history = { ...entity.history, version: messages.at(-1)?.version ?? 0, messages }
+      const { beforeGap: _, ...earlier } = entity.history // the key's last message now follows the gap
+      const history = { ...earlier, version: messages.at(-1)?.version ?? 0, messages }
       this.entity = { ...entity, history, unsaved: entity.unsaved + messages.length }
     }
   }

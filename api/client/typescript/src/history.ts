@@ -40,6 +40,8 @@ export interface History<T = unknown> {
   gaps?: Gap[]
   /** To store in a snapshot that is derived from this history. Absent after fromVersion. */
   basis?: string
+  /** True if the key may have had later versions, because a gap in the log follows its last message. Otherwise absent. */
+  beforeGap?: boolean
 }
 
 /** A history that may begin with a snapshot. */
@@ -116,7 +118,7 @@ export async function loadFrom<T, S = unknown>(
       history.gaps = (history.gaps ?? []).concat(gaps)
     }
     if (page.next === undefined) {
-      return history
+      return page.beforeGap ? { ...history, beforeGap: true } : history
     }
     from = page.next
   }
@@ -151,10 +153,10 @@ async function loadFromOlderBroker<T, S>(
 ): Promise<HistoryAfter<T, S>> {
   const last = snapshot.version
   // Include the snapshot's own version, to detect whether a restore has undone it.
-  const { gaps: all = [], messages, version, first } = await loadFrom<T>(client, stream, key, last)
-  if (version < last || all.some(({ cause }) => cause !== 'retention')) {
+  const { gaps: all = [], messages, ...history } = await loadFrom<T>(client, stream, key, last)
+  if (history.version < last || all.some(({ cause }) => cause !== 'retention')) {
     return loadFrom(client, stream, key, 1)
   }
   const gaps = all.filter(({ to }) => to > last).map((gap) => ({ ...gap, from: Math.max(gap.from, last + 1) }))
-  return { version, first, messages: messages.filter((m) => m.version !== last), snapshot, ...(gaps.length > 0 && { gaps }) }
+  return { ...history, messages: messages.filter((m) => m.version !== last), snapshot, ...(gaps.length > 0 && { gaps }) }
 }
