@@ -16,6 +16,7 @@ import (
 	"leat/commands"
 	"leat/eventstore"
 	"leat/eventstore/archive"
+	"leat/eventstore/domain"
 	"leat/projections"
 	"leat/queries"
 )
@@ -160,9 +161,18 @@ func TestLifeAfterAGap(t *testing.T) {
 	require.Equal(t, "{2,4} {4,2} t", s.text(`select format('%s %s %s', array(select version from leat.read_key('accounts', 'ann', 2, 2)),
 		array(select version from leat.read_key('accounts', 'ann', 4, 2, true)), leat.key_offset('accounts', 'ann', 3) is null)`))
 
-	// A later erasure does not pass for a loss, and the key's erasure removes the record of its loss.
+	// The console reads backwards, and gets the same warnings.
 	ctx := t.Context()
-	_, err := s.commands.Erase(ctx, commands.EraseRequest{IDs: []eventstore.MessageID{s.id(`select message_id from leat.read_key('accounts', 'ann', 2, 1)`)}})
+	page, err := s.queries.Key(ctx, "accounts", "ann", queries.KeyFilter{Backwards: true})
+	require.NoError(t, err)
+	require.Equal(t, []domain.KeyGap{{From: 3, To: 3, Cause: domain.GapRetention, Lost: true}}, page.Gaps)
+	require.False(t, page.BeforeGap)
+	page, err = s.queries.Key(ctx, "accounts", "day-1", queries.KeyFilter{Backwards: true})
+	require.NoError(t, err)
+	require.True(t, page.BeforeGap)
+
+	// A later erasure does not pass for a loss, and the key's erasure removes the record of its loss.
+	_, err = s.commands.Erase(ctx, commands.EraseRequest{IDs: []eventstore.MessageID{s.id(`select message_id from leat.read_key('accounts', 'ann', 2, 1)`)}})
 	require.NoError(t, err)
 	s.start(s.pool, s.dir)
 	s.requireEntities("after an erasure", "1 4 5 2-2:erasure:false 3-3:retention:true")

@@ -3,7 +3,7 @@ import type { Schemas } from '../api'
 import { moment } from '../format'
 import { useGet } from '../live'
 import { Filter, Filters } from '../ui/filters'
-import { Response, Section } from '../ui/page'
+import { Note, Response, Section } from '../ui/page'
 import { Beginning, HeaderLine } from '../ui/payload'
 import { Pages, Table } from '../ui/table'
 import { KeyName, MessageLink } from '../ui/value'
@@ -63,8 +63,20 @@ function Timeline({ name, cursor, routingKey }: Listing & { routingKey: string }
   const page = useGet('/v1/streams/{name}/keys/{key}', { path: { name, key: '-' }, query }, { every: 5 })
   return (
     <Response of={page}>
-      {({ version, first, messages, next }) => (
+      {({ version, first, messages, gaps, beforeGap, next }) => (
         <Section title={`Timeline up to version ${version}`}>
+          {beforeGap && (
+            <Note kind="warn">
+              The key may have had later versions: after its last message, the stream has lost messages in a gap of the log.
+            </Note>
+          )}
+          {gaps
+            ?.filter(({ lost }) => lost)
+            .map(({ from, to }) => (
+              <Note key={from} kind="warn">
+                {from === to ? `Version ${from} was` : `Versions ${from} to ${to} were`} lost in a gap of the log.
+              </Note>
+            ))}
           <Table label="Timeline" head={['Version', 'Message', 'Published', 'Payload']} empty="The key has no messages.">
             {messages.map((message) => (
               <tr key={message.offset}>
