@@ -98,7 +98,7 @@ func (n *natsNodes) hosts() string {
 }
 
 func (n *natsNodes) connect() (jetstream.JetStream, *nats.Conn) {
-	conn, err := nats.Connect("nats://" + strings.ReplaceAll(n.hosts(), ",", ",nats://"))
+	conn, err := nats.Connect("nats://"+strings.ReplaceAll(n.hosts(), ",", ",nats://"), nats.Timeout(timeout))
 	require.NoError(n.t, err)
 	js, err := jetstream.New(conn, jetstream.WithDefaultTimeout(timeout))
 	require.NoError(n.t, err)

@@ -5,6 +5,7 @@ package system
 import (
 	"bytes"
 	"context"
+	"encoding/base64"
 	"encoding/json"
 	"fmt"
 	"io"
@@ -34,6 +35,7 @@ type patroniCluster struct {
 	dir     string
 	account *syscall.Credential // PostgreSQL refuses to run as root; nil if the test does not
 	haproxy string              // address that leads to the primary
+	etcd    string              // address
 	members []*member
 }
 
@@ -79,7 +81,7 @@ func startPatroni(t *testing.T, members int, ttl time.Duration) *patroniCluster 
 		"--listen-peer-urls="+peer, "--initial-advertise-peer-urls="+peer, "--initial-cluster=default="+peer)
 	var programs string
 	require.NoError(t, dbtest.NewEmpty(t).QueryRow(t.Context(), `select setting from pg_config where name = 'BINDIR'`).Scan(&programs))
-	c.haproxy = freeAddress(c.t)
+	c.etcd, c.haproxy = etcd, freeAddress(c.t)
 	proxy := fmt.Sprintf(haproxyConfig, c.haproxy)
 	for i := range members {
 		m := &member{name: fmt.Sprint("db", i+1), postgres: freeAddress(c.t), rest: freeAddress(c.t)}
@@ -215,6 +217,12 @@ func (c *patroniCluster) stop(m *member) {
 
 func (c *patroniCluster) killHost(m *member) {
 	c.signalAll(filepath.Join(c.dir, m.name), syscall.SIGKILL)
+}
+
+// endLeaderLease does at once what etcd would do after the ttl of a dead leader.
+func (c *patroniCluster) endLeaderLease() {
+	key := base64.StdEncoding.EncodeToString([]byte("/service/leat/leader"))
+	require.NoError(c.t, c.request(http.MethodPost, c.etcd+"/v3/kv/deleterange", map[string]string{"key": key}))
 }
 
 // killPostgres leaves Patroni running, which starts the server again.

@@ -55,7 +55,7 @@ func (d guardedDatabase) install(files map[string]string) {
 func (d guardedDatabase) url(user, password, dir string) string {
 	address, err := url.Parse(d.TCPURL())
 	require.NoError(d.t, err)
-	return fmt.Sprintf("postgres://%s:%s@%s/leat?sslmode=verify-full&sslrootcert=%[4]s/ca.crt&sslcert=%[4]s/broker.crt&sslkey=%[4]s/broker.key",
+	return fmt.Sprintf("postgres://%s:%s@%s/leat?connect_timeout=60&sslmode=verify-full&sslrootcert=%[4]s/ca.crt&sslcert=%[4]s/broker.crt&sslkey=%[4]s/broker.key",
 		user, password, address.Host, dir)
 }
 
@@ -74,8 +74,9 @@ func (d guardedDatabase) awaitLogin(url string, accepted bool) {
 func (d guardedDatabase) awaitNewConnections() {
 	since := d.sql("select extract(epoch from clock_timestamp())::text")
 	const sessions, lasting = " from pg_stat_activity where usename in ('blue', 'green')", "application_name in ('leat notifier', 'leat tail')"
-	d.sql("select count(pg_terminate_backend(pid))" + sessions + " and " + lasting)
 	require.Eventually(d.t, func() bool {
+		// A session that was still logging in has only appeared now.
+		d.sql("select count(pg_terminate_backend(pid))" + sessions + " and " + lasting + " and extract(epoch from backend_start) <= " + since)
 		return d.sql("select (bool_and(extract(epoch from backend_start) > "+since+") and count(*) filter (where "+lasting+") = 2)::text"+sessions) == "true"
 	}, timeout, inBetween)
 }
@@ -129,10 +130,10 @@ func TestRotation(t *testing.T) {
 	var (
 		published  atomic.Int64
 		publishing sync.Mutex
-		traffic    errgroup.Group
 	)
 	running, stop := context.WithCancel(t.Context())
 	defer stop()
+	traffic, failed := errgroup.WithContext(t.Context())
 	traffic.Go(func() (err error) {
 		for ; running.Err() == nil && err == nil; pauseFor(running, 10*time.Millisecond) {
 			publishing.Lock()
@@ -175,9 +176,9 @@ func TestRotation(t *testing.T) {
 	require.NoError(t, os.Remove(filepath.Join(secrets, "ca.crt")))
 	database.awaitNewConnections()
 
+	require.Eventually(t, func() bool { return published.Load() > revokedAt || failed.Err() != nil }, timeout, inBetween)
 	stop()
 	require.NoError(t, traffic.Wait())
-	require.Greater(t, published.Load(), revokedAt)
 	require.Eventually(t, func() bool {
 		return int64(len(slices.Compact(slices.Sorted(strings.FieldsSeq(consumer.Output()))))) == published.Load()
 	}, timeout, inBetween, sight(consumer.Log))

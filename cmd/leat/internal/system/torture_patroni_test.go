@@ -52,7 +52,7 @@ const shortClusterFaults = 3
 // torturePatroni runs one round. A long one has three members if the seed is odd, and also the faults of an ordinary round.
 func torturePatroni(t *testing.T, seed uint64) {
 	t.Helper()
-	members, ttl, pace, faults := 2, 9*time.Second, 15, clusterFaults[:shortClusterFaults]
+	members, ttl, pace, faults := 2, time.Minute, 15, clusterFaults[:shortClusterFaults]
 	if *tortureTime > 0 {
 		members, ttl, pace, faults = 2+int(seed%2), 20*time.Second, 2, clusterFaults
 	}
@@ -141,6 +141,9 @@ func (p *onPatroni) withoutBrokers(signal syscall.Signal, do func()) {
 func (p *onPatroni) killPrimaryHost() {
 	lost := p.cluster.withRole("primary")
 	p.cluster.killHost(lost)
+	if *tortureTime == 0 { // a short round has a long lease, so that a busy machine causes no failover of its own
+		p.cluster.endLeaderLease()
+	}
 	p.cluster.withRole("primary")
 	p.cluster.start(lost)
 }
