@@ -17,6 +17,7 @@ func TestSettlementsShareACommitAndFailAlone(t *testing.T) {
 	t.Parallel()
 	for _, mode := range []string{commands.Standard, commands.FIFO} {
 		b := setup(t)
+		b.KeepSlowClaims()
 		b.declare("q", mode, commands.PolicyPatch{})
 		b.declare("gone", mode, commands.PolicyPatch{})
 		b.publishTexts("gone", "k", "1")

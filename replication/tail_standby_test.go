@@ -105,7 +105,7 @@ func TestTailWaitsForStandby_System(t *testing.T) {
 		commitBehind(t, pool, insertRows(5, 0, 1, 1))
 		end, err := pglogrepl.ParseLSN(ask[string](t, pool, `select pg_current_wal_flush_lsn()::text`))
 		require.NoError(t, err)
-		await(t, pool, `wait_event = 'WalSenderWriteData' from pg_stat_activity where application_name = 'leat tail'`)
+		await(t, pool, `exists (select from pg_stat_activity where application_name = 'leat tail' and wait_event = 'WalSenderWriteData')`)
 		awaitReplies(t, pool)
 		require.Less(t, tl.State().Received, end)
 		require.Zero(t, tl.sink.count())

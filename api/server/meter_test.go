@@ -10,6 +10,7 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
@@ -187,6 +188,12 @@ func (m *meter) TraceQueryStart(ctx context.Context, conn *pgx.Conn, data pgx.Tr
 }
 
 func (m *meter) TraceBatchStart(ctx context.Context, conn *pgx.Conn, data pgx.TraceBatchStartData) context.Context {
+	for _, q := range data.Batch.QueuedQueries {
+		// This timeout would also cover the meter's own queries, and on a busy machine cause a second attempt.
+		if strings.HasPrefix(q.SQL, "-- commands.setClaimTimeouts\n") {
+			q.Arguments = []any{time.Hour.Milliseconds()}
+		}
+	}
 	m.before(ctx, conn, data.Batch.QueuedQueries)
 	return ctx
 }

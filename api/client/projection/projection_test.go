@@ -47,12 +47,12 @@ func (c *countingTx) QueryContext(ctx context.Context, query string, args ...any
 // These rules have no scenario in the list that all clients share.
 func TestRun(t *testing.T) {
 	t.Parallel()
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-	defer cancel()
 	pool, url := dbtest.NewURL(t)
 	leat, err := client.New(servertest.Start(t, server.Config{DatabaseURL: url}).URL, client.Options{})
 	require.NoError(t, err)
 	defer leat.Close()
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
 	_, err = leat.DeclareChannel(ctx, "s", api.ChannelSpec{Kind: "stream"})
 	require.NoError(t, err)
 	for range 2 {
