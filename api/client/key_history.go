@@ -67,7 +67,7 @@ func (c *Client) loadKeyPages(ctx context.Context, stream, key string, version i
 			from = version
 			continue
 		default:
-			all.Version, all.Next = page.Version, page.Next
+			all.Version, all.BeforeGap, all.Next = page.Version, page.BeforeGap, page.Next
 			all.Messages, all.Gaps = append(all.Messages, page.Messages...), append(all.Gaps, page.Gaps...)
 		}
 		if from = page.Next; from == 0 {
