@@ -207,3 +207,25 @@ test('long reasons are shown whole, and Recover all takes only the dead letters 
   await expect(dialog).toContainText('2 dead letters recovered.')
   expect((await broker.api('GET', '/v1/channels/counted')).counts).toMatchObject({ ready: 2, dead: 1 })
 })
+
+test('a poll does not disable the button of a dialog that has shown its count', async ({ page, broker }) => {
+  await broker.api('PUT', '/v1/channels/polled', {})
+  await broker.publish('polled', { routingKey: 'customer-4711', payload: { order: 1 } })
+  await broker.fail('polled', 1, { action: 'deadLetter', reason: 'no VAT number' })
+  await page.clock.setFixedTime(new Date()) // so that the page's count is recent enough for the dialog
+  await page.goto('/dead-letters?channel=polled')
+  const open = page.getByRole('button', { name: 'Recover all' })
+  const dialog = page.getByRole('dialog')
+  const confirm = dialog.getByRole('button', { name: 'Recover all' })
+  await open.click()
+  await expect(confirm).toBeEnabled()
+  await dialog.getByRole('button', { name: 'Cancel' }).click()
+  await open.click()
+  await expect(confirm).toBeEnabled()
+
+  const counts = '**/v1/dead-letters?*'
+  const [, release] = await Promise.all([page.waitForRequest(counts), hold(page, counts)])
+  await confirm.click()
+  release()
+  await expect(dialog).toContainText('1 dead letter recovered.')
+})

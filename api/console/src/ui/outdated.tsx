@@ -3,7 +3,7 @@
 
 import type { UseQueryResult } from '@tanstack/preact-query'
 import { createContext } from 'preact'
-import { useContext, useLayoutEffect, useReducer } from 'preact/hooks'
+import { useContext, useLayoutEffect, useReducer, useRef } from 'preact/hooks'
 import type { Refusal } from '../api'
 
 type Report = (change: 1 | -1) => void
@@ -33,8 +33,15 @@ export function useOutdated(outdated: boolean): void {
  * Keeps the surrounding form from starting anything until a query has the response for the present input. A rejection
  * is a response too, since a user may have the right to a command and not to its preview.
  */
-export function useAwaited({ data, error, fetchStatus, isFetchedAfterMount }: UseQueryResult<unknown, Refusal>): void {
+export function useAwaited(query: UseQueryResult<unknown, Refusal>): void {
+  const { data, dataUpdatedAt, error, fetchStatus, isFetchedAfterMount, isPlaceholderData } = query
   const failed = !!error && (error.status < 400 || error.status >= 500 || error.status === 429)
   const loading = fetchStatus !== 'idle'
-  useOutdated(data === undefined ? loading || failed : loading && !isFetchedAfterMount)
+  // A cached response that was recent enough stays valid during a later poll, which would otherwise swallow a click.
+  const accepted = useRef<number>()
+  if (!loading && !isPlaceholderData) {
+    accepted.current = dataUpdatedAt
+  }
+  const isCurrent = isFetchedAfterMount || (!isPlaceholderData && accepted.current === dataUpdatedAt)
+  useOutdated(data === undefined ? loading || failed : loading && !isCurrent)
 }
