@@ -236,6 +236,7 @@ test('a replication point is made, paused, moved with a look at the effect, and 
   await command('Reset', 'The point is at offset 100 now.', async () => {
     await dialog.getByLabel('To').selectOption('the end')
     await expect(dialog.getByText(/^The readers miss (up to )?90 messages\.$/)).toBeVisible()
+    await expect(dialog.getByRole('button', { name: 'Reset', exact: true })).toBeEnabled() // the cached preview has been renewed
     await publish(broker, 'points', 100, 105) // after the preview, so the readers get them
   })
 
