@@ -52,7 +52,7 @@ type RepublishRequest struct {
 	// of a queue. After that the error is Busy, and names the session. Default: 5 seconds.
 	// It is also how long a recall waits for room, before the error is QueueFull. Default: 30 seconds.
 	Wait time.Duration
-	// Progress gets the state at the start and after each transaction, and while a recall waits for a rebuild. Default: none.
+	// Progress gets the state at the start and after each transaction, and while the republish waits. Default: none.
 	Progress func(eventstore.Republish)
 }
 
@@ -79,7 +79,7 @@ type RepublishDestination struct {
 type ResumeRequest struct {
 	ID       eventstore.Position
 	Actor    string
-	Progress func(eventstore.Republish) // called with the state at the start and after each transaction
+	Progress func(eventstore.Republish) // called with the state at the start, after each transaction, and while it waits
 }
 
 // republishState extends eventstore.Republish with fields that only the commands need.
