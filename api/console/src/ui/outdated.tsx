@@ -34,12 +34,12 @@ export function useOutdated(outdated: boolean): void {
  * is a response too, since a user may have the right to a command and not to its preview.
  */
 export function useAwaited(query: UseQueryResult<unknown, Refusal>): void {
-  const { data, dataUpdatedAt, error, fetchStatus, isFetchedAfterMount, isPlaceholderData } = query
+  const { data, dataUpdatedAt, error, fetchStatus, isEnabled, isFetchedAfterMount, isPlaceholderData } = query
   const failed = !!error && (error.status < 400 || error.status >= 500 || error.status === 429)
   const loading = fetchStatus !== 'idle'
   // A cached response that was recent enough stays valid during a later poll, which would otherwise swallow a click.
   const accepted = useRef<number>()
-  if (!loading && !isPlaceholderData) {
+  if (isEnabled && !loading && !isPlaceholderData) {
     accepted.current = dataUpdatedAt
   }
   const isCurrent = isFetchedAfterMount || (!isPlaceholderData && accepted.current === dataUpdatedAt)
