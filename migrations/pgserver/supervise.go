@@ -119,8 +119,13 @@ func (s *Server) Kill() {
 	killed := child.killAll()
 	<-child.exited
 	// The next server refuses to start while any of them still has the shared memory.
-	for slices.ContainsFunc(killed, func(pid int) bool { return isPostgresInDir(pid, s.cluster.pgdata) }) {
-		time.Sleep(10 * time.Millisecond)
+	runs := func(pid int) bool { return isPostgresInDir(pid, s.cluster.pgdata) }
+	for deadline := time.After(immediateShutdownTimeout); slices.ContainsFunc(killed, runs); {
+		select {
+		case <-time.After(10 * time.Millisecond):
+		case <-deadline:
+			return
+		}
 	}
 }
 
