@@ -35,7 +35,10 @@ func TestAheadOfStream(t *testing.T) {
 
 			require.NoError(t, ack(7))
 			r.until(8)
-			require.NoError(t, commitAll(ctx, sub, *s.at(5)))
+			if partitions == 0 { // a group's empty partitions advance by themselves, up to the last message that was read
+				require.NoError(t, commitAll(ctx, sub, *s.at(5)))
+			}
+			require.NoError(t, commitAll(ctx, sub, *s.at(7)))
 			s.append(3)
 			require.NoError(t, commitAll(ctx, sub, *s.at(9)))
 		})
