@@ -102,34 +102,38 @@ func TestG2RepublishIsResumed_System(t *testing.T) {
 			return new;
 		end $$`)
 	exec(t, pool, `create trigger fail before update on leat.republishes for each row when (new.run = old.run) execute function leat.fail_at_random()`)
-	var id eventstore.Position
-	req := whole("from", "to")
-	req.Rate = 200 // many small pages
-	req.Progress = func(r eventstore.Republish) { id = r.ID }
-	stopping := func() (context.Context, context.CancelFunc) {
-		return context.WithTimeout(ctx, time.Duration(rand.IntN(400))*time.Millisecond)
-	}
-	first, cancel := stopping()
-	_, err := b.Republish(first, req)
-	cancel()
-	killed := false
-	for deadline := time.Now().Add(3 * timeout); err != nil || id == 0; {
-		require.True(t, time.Now().Before(deadline), "%v", err)
-		if id == 0 {
-			_, err = b.Republish(ctx, req)
-			continue
-		}
-		if done := len(b.contents()); !killed && done > messages/3 {
-			killed = true
+	var (
+		id       eventstore.Position
+		killedAt int64
+	)
+	progress := func(r eventstore.Republish) {
+		if id = r.ID; killedAt == 0 && r.Messages > messages/3 {
+			killedAt = r.Messages
 			server.Kill()
 			require.NoError(t, server.Restart(ctx))
 			insist(t, pool, `select`)
 		}
-		next, cancel := stopping()
-		_, err = b.ResumeRepublish(next, commands.ResumeRequest{ID: id})
-		cancel()
 	}
-	require.True(t, killed)
+	req := whole("from", "to")
+	req.Rate = 200 // many small pages
+	req.Progress = progress
+	// The calls get more and more time, because a page on a new connection may need longer than the first ones have.
+	for longest, deadline := 400*time.Millisecond, time.Now().Add(3*timeout); ; longest += 50 * time.Millisecond {
+		var err error
+		call, cancel := context.WithTimeout(ctx, rand.N(longest))
+		if id == 0 {
+			_, err = b.Republish(call, req)
+		} else {
+			_, err = b.ResumeRepublish(call, commands.ResumeRequest{ID: id, Progress: progress})
+		}
+		cancel()
+		if err == nil {
+			break
+		}
+		require.True(t, time.Now().Before(deadline), "%v", err)
+	}
+	require.NotZero(t, killedAt)
+	require.Less(t, killedAt, int64(messages))
 	require.Equal(t, numbered(messages), b.contents())
 	require.Empty(t, texts(t, pool, `select v::text from leat_core.verify_streams() v`))
 }
