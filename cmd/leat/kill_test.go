@@ -19,9 +19,9 @@ func TestG2KillEverything(t *testing.T) {
 	broker := clitest.ServeProgram(t, "--data", data)
 	broker.Leat("channel", "declare", "orders", "--base-delay", "0s", "--max-delay", "0s")
 	broker.Exits(exitOK, "{\"payload\":1}\n{\"payload\":2}\n{\"payload\":3}\n{\"payload\":4}\n", "publish", "orders", "--ndjson")
-	taken := clitest.Value[api.PollResult](broker, "poll", "orders", "-n", "3", "--lease", "2s").Deliveries
-	require.Len(t, taken, 3)
-	dead, acked, flying := taken[0], taken[1], taken[2]
+	taken := clitest.Value[api.PollResult](broker, "poll", "orders", "-n", "2", "--lease", "1h").Deliveries
+	require.Len(t, taken, 2)
+	dead, acked := taken[0], taken[1]
 	broker.Leat("nack", "orders", dead.Receipt, "--action", "deadLetter", "--reason", "no such customer")
 	broker.Leat("ack", "orders", acked.Receipt)
 
@@ -31,6 +31,9 @@ func TestG2KillEverything(t *testing.T) {
 		return address.Query().Get("host")
 	}
 	before := socket()
+	taken = clitest.Value[api.PollResult](broker, "poll", "orders", "--lease", "2s").Deliveries
+	require.Len(t, taken, 1)
+	flying := taken[0]
 	clitest.KillEverything(t, broker, data)
 	broker = clitest.ServeProgram(t, "--data", data)
 	require.Equal(t, before, socket(), "no socket folder is left over")
