@@ -140,9 +140,13 @@ func TestDiskLow(t *testing.T) {
 	require.EqualValues(t, 50_000_000, disk.TotalBytes)
 	require.Less(t, disk.FreeBytes, disk.TotalBytes/10)
 	require.Greater(t, disk.LogBytes, disk.TotalBytes/2)
-	var ready api.Readiness // the broker stays ready, because consumers can still work
-	require.NoError(t, json.Unmarshal(broker.Get("/readyz?verbose=true"), &ready))
-	require.Regexp(t, `the log has .* free; publishes are refused`, fmt.Sprint(ready.Checks))
+	require.EventuallyWithT(t, func(t *assert.CollectT) { // the result of the disk check is cached for a few seconds
+		status, response := broker.Try("GET /readyz?verbose=true", "")
+		require.Equal(t, http.StatusOK, status, "the broker stays ready, because consumers can still work")
+		var ready api.Readiness
+		require.NoError(t, json.Unmarshal(response, &ready))
+		require.Regexp(t, `the log has .* free; publishes are refused`, fmt.Sprint(ready.Checks))
+	}, timeout, 100*time.Millisecond)
 	metrics := string(broker.Get("/metrics"))
 	require.Contains(t, metrics, "\nleat_disk_low 1\n")
 	require.Contains(t, metrics, "\nleat_disk_bytes 5e+07\n")
