@@ -23,6 +23,8 @@ import (
 func TestRepublishByHand(t *testing.T) {
 	t.Parallel()
 	_, database := dbtest.NewURL(t)
+	clitest.InDatabase(t, database, `create function public.stall() returns trigger language plpgsql as 'begin perform pg_sleep(3600); return new; end';
+		create trigger stall before insert on leat.events for each row when (new.stream_offset > 3) execute function stall()`)
 	broker := serveProcess(t, "--database-url", database)
 	broker.Leat("channel", "declare", "orders")
 	broker.Leat("channel", "declare", "check", "--kind", "stream")
@@ -41,17 +43,20 @@ func TestRepublishByHand(t *testing.T) {
 	require.Contains(t, broker.Exits(exitNothing, "", "republish", "resume", "4711").Errs, "republish_not_found")
 	require.Empty(t, clitest.Value[api.RepublishPage](broker, "republish", "list").Republishes)
 
-	// This run is killed.
+	// This run is killed while the trigger holds it.
 	running := exec.CommandContext(t.Context(), clitest.Program(t), "republish", "start", "orders", "check", "--rate", "20")
 	running.Env = clitest.Environ("LEAT_URL=" + broker.URL)
 	complaints, err := running.StderrPipe()
 	require.NoError(t, err)
 	require.NoError(t, running.Start())
-	require.Eventually(t, func() bool {
-		republishes := clitest.Value[api.RepublishPage](broker, "republish", "list").Republishes
-		return len(republishes) == 1 && republishes[0].Messages > 3
-	}, timeout, 20*time.Millisecond, "the republish does not get on its way")
+	const stalled = `from pg_stat_activity where datname = current_database() and wait_event = 'PgSleep'`
+	require.Eventually(t, func() bool { return clitest.InDatabase(t, database, `select 1 `+stalled) != "" },
+		timeout, 100*time.Millisecond, "the republish does not get on its way")
+	republishes := clitest.Value[api.RepublishPage](broker, "republish", "list").Republishes
+	require.Len(t, republishes, 1)
+	require.Greater(t, republishes[0].Messages, int64(3))
 	broker.Stop(syscall.SIGKILL)
+	clitest.InDatabase(t, database, `select pg_terminate_backend(pid) `+stalled+`; drop function stall cascade`)
 	said := bufio.NewScanner(complaints)
 	require.True(t, said.Scan())
 	require.Contains(t, said.Text(), "go on with leat republish resume")
