@@ -40,12 +40,13 @@ func TestG2ScheduleKilled(t *testing.T) {
 		brokers[kill%2].Stop(syscall.SIGKILL)
 		brokers[kill%2] = serve()
 	}
-	skipped := map[int64]time.Time{}
+	all := published() // the schedule still runs, so each of these three queries may see more than the one before
 	from := times(`select (data ->> 'from')::timestamptz from leat.events where kind = 'schedule.skipped' order by position`)
-	for i, next := range times(`select (data ->> 'before')::timestamptz from leat.events where kind = 'schedule.skipped' order by position`) {
-		skipped[from[i].Unix()] = next
+	next := times(`select (data ->> 'before')::timestamptz from leat.events where kind = 'schedule.skipped' order by position`)
+	skipped := map[int64]time.Time{}
+	for i := range from {
+		skipped[from[i].Unix()] = next[i]
 	}
-	all := published()
 	for i, due := range all[1:] {
 		want := all[i].Add(time.Second)
 		if next, ok := skipped[want.Unix()]; ok {
