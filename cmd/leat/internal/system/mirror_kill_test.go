@@ -24,6 +24,7 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
 
@@ -97,9 +98,14 @@ func (n *natsNodes) hosts() string {
 	return "127.0.0.1:" + strings.Join(n.ports[:len(n.running)], ",127.0.0.1:")
 }
 
+// connect waits until a node listens, which start does not.
 func (n *natsNodes) connect() (jetstream.JetStream, *nats.Conn) {
-	conn, err := nats.Connect("nats://"+strings.ReplaceAll(n.hosts(), ",", ",nats://"), nats.Timeout(timeout))
-	require.NoError(n.t, err)
+	var conn *nats.Conn
+	require.EventuallyWithT(n.t, func(t *assert.CollectT) {
+		var err error
+		conn, err = nats.Connect("nats://"+strings.ReplaceAll(n.hosts(), ",", ",nats://"), nats.Timeout(timeout))
+		require.NoError(t, err)
+	}, timeout, inBetween)
 	js, err := jetstream.New(conn, jetstream.WithDefaultTimeout(timeout))
 	require.NoError(n.t, err)
 	return js, conn
