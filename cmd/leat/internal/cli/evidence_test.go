@@ -165,7 +165,7 @@ func TestEvidenceOfAFamily(t *testing.T) {
 	// Bob's and Ada's messages share one failure reason, but erasing his must not show up in her proof.
 	a.Leat("erase", "--id", a.bob, "--reason", "Bob has asked", "--yes")
 	require.Contains(t, a.proven(a.ada), "dead_lettered(withheld)")
-	require.NotContains(t, a.proof(a.ada).Out, "Bob")
+	require.NotContains(t, a.proof(a.ada).Out, "Bob ") // with the space, which no hash in base64 has
 	require.Regexp(t, `published\(erased\) .*dead_lettered\(erased\)`, a.proven(a.bob))
 	require.Contains(t, a.verify(0, a.proof(a.bob).Out, "--proof", "-"), "erasures since that checkpoint: 1")
 	a.verifyAll(1, "early")
