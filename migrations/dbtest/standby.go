@@ -43,8 +43,7 @@ func Follow(t testing.TB, server, primary *pgserver.Server) {
 func copyDataToStandby(t testing.TB, primary *pgserver.Server, dir string) {
 	t.Helper()
 	var programs string
-	conn, err := pgx.Connect(t.Context(), primary.URL())
-	require.NoError(t, err)
+	conn := connectWithoutTimeouts(t, primary)
 	defer conn.Close(context.WithoutCancel(t.Context()))
 	require.NoError(t, conn.QueryRow(t.Context(), `select setting from pg_config where name = 'BINDIR'`).Scan(&programs))
 	copying := exec.CommandContext(t.Context(), filepath.Join(programs, "pg_basebackup"), "--dbname", primary.URL(),
@@ -60,11 +59,10 @@ func copyDataToStandby(t testing.TB, primary *pgserver.Server, dir string) {
 // requireSyncStandby makes all later commits of a primary wait for its standby.
 func requireSyncStandby(t testing.TB, primary *pgserver.Server) {
 	t.Helper()
-	conn, err := pgx.Connect(t.Context(), primary.URL())
-	require.NoError(t, err)
+	conn := connectWithoutTimeouts(t, primary)
 	defer conn.Close(context.WithoutCancel(t.Context()))
 	for _, sql := range []string{`alter system set synchronous_standby_names = '*'`, `select pg_reload_conf()`} {
-		_, err = conn.Exec(t.Context(), sql)
+		_, err := conn.Exec(t.Context(), sql)
 		require.NoError(t, err)
 	}
 	require.Eventually(t, func() bool {
@@ -77,13 +75,20 @@ func requireSyncStandby(t testing.TB, primary *pgserver.Server) {
 // Promote makes a standby the primary. Its commits wait for no other server.
 func Promote(t testing.TB, standby *pgserver.Server) {
 	t.Helper()
-	conn, err := pgx.Connect(t.Context(), standby.URL())
-	require.NoError(t, err)
+	conn := connectWithoutTimeouts(t, standby)
 	defer conn.Close(context.WithoutCancel(t.Context()))
 	for _, sql := range []string{`select pg_promote()`, `alter system reset synchronous_standby_names`, `select pg_reload_conf()`} {
-		_, err = conn.Exec(t.Context(), sql)
+		_, err := conn.Exec(t.Context(), sql)
 		require.NoError(t, err)
 	}
+}
+
+// connectWithoutTimeouts opens a session that overrides the timeouts of HostileSettings, which a promotion can outlast.
+func connectWithoutTimeouts(t testing.TB, server *pgserver.Server) *pgx.Conn {
+	t.Helper()
+	conn, err := pgx.Connect(t.Context(), server.URL()+"&statement_timeout=0&lock_timeout=0&idle_session_timeout=0")
+	require.NoError(t, err)
+	return conn
 }
 
 // copyOwnership makes the owner of one folder the owner of everything in another folder.
