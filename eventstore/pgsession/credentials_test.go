@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgxpool"
@@ -21,7 +22,7 @@ import (
 func TestCredentialsRotate_System(t *testing.T) {
 	t.Parallel()
 	server := dbtest.Cluster(t, nil)
-	admin := open(t, server.URL())
+	admin := open(t, server.URL()+"&connect_timeout=60")
 	address, err := url.Parse(server.TCPURL())
 	require.NoError(t, err)
 	file := filepath.Join(t.TempDir(), "secret")
@@ -36,6 +37,7 @@ func TestCredentialsRotate_System(t *testing.T) {
 		write(fmt.Sprintf(content, "spring"))
 		config, err := pgsession.Parse(source)
 		require.NoError(t, err)
+		config.Pool.ConnConfig.ConnectTimeout = time.Minute // a trial connection that timed out would keep the old password
 		pool, err := pgxpool.NewWithConfig(t.Context(), config.Pool)
 		require.NoError(t, err)
 		t.Cleanup(pool.Close)
