@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -238,8 +239,14 @@ func TestSealersTogether(t *testing.T) {
 			})
 		})
 	}
-	for range 20 {
-		parts.Go(func() error { write(t.Context(), t, c.pool); return nil })
+	// A slow sealer may cover a whole round of writes with a single seal.
+	for began := time.Now(); c.number(`select count(*) from leat.events where kind = 'log.sealed'`) <= 3; {
+		require.Less(t, time.Since(began), time.Minute, "the sealers make too few seals")
+		var writers sync.WaitGroup
+		for range 20 {
+			writers.Go(func() { write(t.Context(), t, c.pool) })
+		}
+		writers.Wait()
 	}
 	require.Eventually(t, func() bool {
 		seal, _, err := c.store.LastSeal(t.Context())
