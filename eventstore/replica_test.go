@@ -166,8 +166,10 @@ func TestReplica_System(t *testing.T) {
 	// Queries wait for a free replica connection instead of going to the primary.
 	busy := make([]*pgxpool.Conn, config.MaxConns)
 	for i := range busy {
-		busy[i], err = replica.Pool().Acquire(ctx)
-		require.NoError(t, err)
+		require.Eventually(t, func() bool { // the pool refuses a connection that takes a second to show its replay
+			busy[i], err = replica.Pool().Acquire(ctx)
+			return err == nil
+		}, time.Minute, 10*time.Millisecond)
 	}
 	require.NoError(t, replica.Reach(ctx))
 	require.True(t, replica.Ready())
@@ -191,7 +193,6 @@ func TestReplica_System(t *testing.T) {
 	require.NoError(t, eventstore.New(pool).SealAll(ctx, 0))
 	plain, q := queries.New(pool), queries.New(reader)
 	q.ReadFrom(replica)
-	asked.names = nil
 	same := func() {
 		t.Helper()
 		for name, ask := range questions {
@@ -202,7 +203,14 @@ func TestReplica_System(t *testing.T) {
 			require.Equal(t, want, got, name)
 		}
 	}
-	same()
+	// After one Reach that takes a second, the replica is not ready, and the queries rightly go to the primary. Their results
+	// are checked too, but the statements count only for a pass in which the replica has kept up.
+	for began, keptUp := time.Now(), false; !keptUp; keptUp = replica.Ready() {
+		require.Less(t, time.Since(began), time.Minute, "the replica never stays ready")
+		reach()
+		asked.names = nil
+		same()
+	}
 	slices.Sort(asked.names)
 	require.Equal(t, []string{
 		"eventstore.durablePosition", "eventstore.localSyncCommit", "eventstore.writeReplayMarker", "queries.canReconstructQueues", "queries.channelAt",
