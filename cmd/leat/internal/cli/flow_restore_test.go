@@ -22,7 +22,7 @@ func TestFlowsSurviveRebuildAndRestore(t *testing.T) {
 	p.Sendf("PUT /v1/channels/invoices", `{}`)
 	p.Sendf("PUT /v1/links", `{"source":"shop","target":"orders"}`)
 	order := strings.TrimSpace(p.Leat("publish", "shop", "1", "--field", "messageId"))
-	copied := p.Take("orders").MessageID
+	copied := p.LeaseOne("orders").MessageID
 	p.Leat("publish", "invoices", "2", "--caused-by", copied.String())
 
 	// Wait for the causes projection to catch up, so that the query can find the invoice only through that projection.
