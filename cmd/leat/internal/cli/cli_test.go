@@ -239,7 +239,8 @@ func checkTasks(t *testing.T, p *clitest.Process, pool *pgxpool.Pool) {
 		require.NoError(t, err)
 		require.Eventually(t, func() bool { return failed.MatchString(p.Leat("status")) == c.fails }, timeout, 50*time.Millisecond)
 	}
-	require.Regexp(t, `"a maintenance task works again".*"task":"streams"`, p.Log())
+	recovered := regexp.MustCompile(`"a maintenance task works again".*"task":"streams"`) // logged after the status has changed
+	require.Eventually(t, func() bool { return recovered.MatchString(p.Log()) }, timeout, 10*time.Millisecond)
 }
 
 // checkNumbers checks that the statistics catch up with the log.
