@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"leat/cmd/leat/internal/clitest"
@@ -114,8 +115,15 @@ func TestBrokerHasNoSecrets(t *testing.T) {
 	name := pool.Config().ConnConfig.Database
 	_, err = admin.Exec(t.Context(), "alter database "+name+" allow_connections false")
 	require.NoError(t, err)
-	_, err = admin.Exec(t.Context(), "select pg_terminate_backend(pid) from pg_stat_activity where datname = $1", name)
-	require.NoError(t, err)
+	// A session that was admitted just before holds a lock on the database until it appears in pg_stat_activity.
+	require.Eventually(t, func() bool {
+		var left int
+		err := admin.QueryRow(t.Context(), `select count(pg_terminate_backend(pid)) from (
+			select pid from pg_locks where classid = 'pg_database'::regclass and objid = (select oid from pg_database where datname = $1)
+			union all
+			select pid from pg_stat_activity where datname = $1) sessions`, name).Scan(&left)
+		return assert.NoError(t, err) && left == 0
+	}, timeout, 10*time.Millisecond)
 	require.Eventually(t, func() bool {
 		return ask(http.MethodGet, "/readyz") == http.StatusServiceUnavailable &&
 			strings.Contains(told.String(), "not currently accepting connections") &&
