@@ -136,7 +136,7 @@ func TestKit_System(t *testing.T) {
 			// Rescheduling a failed message replaces its retry backoff with an explicit delay, which Drain must not
 			// skip.
 			late := b.Publish("jobs", "joe", job{})
-			polled, err := b.Client.Poll(t.Context(), "jobs", api.PollRequest{})
+			polled, err := b.Client.Poll(t.Context(), "jobs", api.PollRequest{Wait: api.Duration(30 * time.Second)}) // the last drain may still hold it
 			assert.NoError(t, err)
 			_, err = b.Client.Nack(t.Context(), "jobs", api.NackRequest{Receipts: []string{polled[0].Receipt}})
 			assert.NoError(t, err)
