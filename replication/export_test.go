@@ -33,6 +33,11 @@ func ReadPages(
 // Held returns the memory of a hub's rings and pages, in bytes.
 func (h *Hub) Held() (rings, pages int64) { return h.ringsBytes.Load(), h.pagesBytes.Load() }
 
+// Poll polls the state of a stream once, as Run does every second.
+func (h *Hub) Poll(ctx context.Context, channel eventstore.ChannelID) error {
+	return h.pollStreams(ctx, []int32{int32(channel)})
+}
+
 // CheckSameServer runs checkSameServer on a connection of each pool.
 func CheckSameServer(ctx context.Context, a, b *pgxpool.Pool) error {
 	return a.AcquireFunc(ctx, func(first *pgxpool.Conn) error {

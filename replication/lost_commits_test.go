@@ -56,17 +56,21 @@ func ended(t *testing.T, sub *replication.Subscription) error {
 // Each poll of a busy stream misses the newest messages. This is not a loss.
 func TestNothingLostYet(t *testing.T) {
 	t.Parallel()
-	const timeout = 500 * time.Millisecond
 	pool := dbtest.New(t)
-	hub := startHub(t, replication.HubConfig{Pool: pool, LostAfter: timeout})
+	// The hub does not run, so it polls only when the test says so. A message is lost if two polls miss it.
+	hub := replication.NewHub(replication.HubConfig{Pool: pool, Logger: quiet, LostAfter: time.Nanosecond})
 	s := newStream(t, pool, "s")
 	hub.Live()
 	r := read(t, s.subscribe(hub, eventstore.SubscribeRequest{}))
-	for began := time.Now(); time.Since(began) < 4*time.Second; {
-		s.tell(hub, s.next, 1)
+	s.tell(hub, 0, 1)
+	for range 5 {
+		require.NoError(t, hub.Poll(ctx, s.channel))
 		s.append(1)
 		s.tell(hub, s.next, 1)
 		r.until(s.next + 1)
-		s.append(1)
 	}
+	for range 2 {
+		require.NoError(t, hub.Poll(ctx, s.channel))
+	}
+	requireCode(t, ended(t, r.sub), eventstore.OffsetAhead, s.at(s.next))
 }
