@@ -23,9 +23,9 @@ func TestLostCommitsEndSubscriptions(t *testing.T) {
 	ahead := read(t, s.subscribe(hub, eventstore.SubscribeRequest{}))
 	window := s.subscribe(hub, eventstore.SubscribeRequest{Start: from(3), Window: 2})
 	read(t, window).until(5)
+	waits := s.subscribe(hub, eventstore.SubscribeRequest{Start: from(10)})
 	s.tell(hub, 10, 5) // announce messages that the log table does not have
 	ahead.until(15)
-	waits := s.subscribe(hub, eventstore.SubscribeRequest{Start: from(10)})
 	hub.Batch(s.channel, 15, 5)
 	hub.Flush()
 	for _, sub := range []*replication.Subscription{ahead.sub, waits} {
