@@ -22,6 +22,8 @@ func TestAheadOfStream(t *testing.T) {
 			ack := func(n eventstore.Offset) error {
 				return eachLease(sub, func(by eventstore.Lease) error { return sub.Ack(by, n) })
 			}
+			// All partitions are at offset 0 only until the first read.
+			requireCode(t, commitAll(ctx, sub, eventstore.StreamPosition{Epoch: s.epoch + 1, Offset: 99}), eventstore.EpochChanged, s.at(0))
 			r := read(t, sub)
 			r.until(4)
 			for _, n := range []eventstore.Offset{10, 11, 1 << 40} {
@@ -31,7 +33,6 @@ func TestAheadOfStream(t *testing.T) {
 			batch, err := sub.Next(ctx, soon)
 			require.NoError(t, err)
 			require.Empty(t, batch.Messages, "nothing was acknowledged")
-			requireCode(t, commitAll(ctx, sub, eventstore.StreamPosition{Epoch: s.epoch + 1, Offset: 99}), eventstore.EpochChanged, s.at(0))
 
 			require.NoError(t, ack(7))
 			r.until(8)
