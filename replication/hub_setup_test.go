@@ -38,7 +38,12 @@ func key(n eventstore.Offset) string { return keys[int(n)%len(keys)] }
 func newStream(t testing.TB, pool *pgxpool.Pool, name string) *stream {
 	t.Helper()
 	s := &stream{t: t, pool: pool, name: name}
-	require.NoError(t, pool.QueryRow(ctx, `
+	require.NoError(t, pgx.BeginFunc(ctx, pool, s.declareIn))
+	return s
+}
+
+func (s *stream) declareIn(tx pgx.Tx) error {
+	return tx.QueryRow(ctx, `
 		with declared as (
 			insert into leat.channels (name, kind, mode, lease, max_deliveries, retry_strategy, base_delay, max_delay, jitter,
 				non_retryable, dead_letter_expired, dedup_window, priority_ageing, declared_at, epoch)
@@ -50,8 +55,7 @@ func newStream(t testing.TB, pool *pgxpool.Pool, name string) *stream {
 		), ended as (
 			insert into leat.stream_heads (channel_id, next_offset, bytes) select id, 0, 0 from declared
 		)
-		select id, epoch from declared`, name).Scan(&s.channel, &s.epoch))
-	return s
+		select id, epoch from declared`, s.name).Scan(&s.channel, &s.epoch)
 }
 
 // write appends messages in a transaction, one row for each message.
@@ -120,18 +124,33 @@ func (s *stream) trim(first eventstore.Offset) {
 // delete deletes the stream.
 func (s *stream) delete() {
 	s.t.Helper()
-	require.NoError(s.t, pgx.BeginFunc(ctx, s.pool, func(tx pgx.Tx) error {
-		for _, sql := range []string{
-			`update leat.channels set deleted_at = now() where id = $1`,
-			`delete from leat.streams where channel_id = $1`,
-			`delete from leat.stream_heads where channel_id = $1`,
-		} {
-			if _, err := tx.Exec(ctx, sql, s.channel); err != nil {
-				return err
-			}
+	require.NoError(s.t, pgx.BeginFunc(ctx, s.pool, s.deleteIn))
+}
+
+func (s *stream) deleteIn(tx pgx.Tx) error {
+	for _, sql := range []string{
+		`update leat.channels set deleted_at = now() where id = $1`,
+		`delete from leat.streams where channel_id = $1`,
+		`delete from leat.stream_heads where channel_id = $1`,
+	} {
+		if _, err := tx.Exec(ctx, sql, s.channel); err != nil {
+			return err
 		}
-		return nil
+	}
+	return nil
+}
+
+// replace deletes the stream and declares it again. No poll can find the name missing in between.
+func (s *stream) replace() *stream {
+	s.t.Helper()
+	successor := &stream{t: s.t, pool: s.pool, name: s.name}
+	require.NoError(s.t, pgx.BeginFunc(ctx, s.pool, func(tx pgx.Tx) error {
+		if err := s.deleteIn(tx); err != nil {
+			return err
+		}
+		return successor.declareIn(tx)
 	}))
+	return successor
 }
 
 // messages returns the messages of rows as a tail would.

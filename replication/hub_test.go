@@ -242,8 +242,7 @@ func TestSubscriptionOfDeletedStream(t *testing.T) {
 	again := newStream(t, s.pool, "s")
 	hub.Live()
 	waiting = again.subscribe(hub, eventstore.SubscribeRequest{})
-	again.delete()
-	third := newStream(t, s.pool, "s")
+	third := again.replace()
 	_, err = next(ctx, waiting)
 	requireCode(t, err, eventstore.EpochChanged, &eventstore.StreamPosition{Epoch: third.epoch})
 }
