@@ -53,10 +53,22 @@ func TestAutomaticCommits(t *testing.T) {
 	require.EqualValues(t, 13, sub.Subscribed().Next.Offset, "a reader that takes over")
 
 	run(t, func(ctx context.Context) error { points.ServeWaiters(ctx); return nil })
-	require.NoError(t, sub.Ack(none, 16))
+	// A broker looks for waiters only for a second after an ack, because the periodic flush has stored it by then.
+	keepAcking := func(offset eventstore.Offset) (stop func()) {
+		require.NoError(t, sub.Ack(none, offset))
+		return run(t, func(ctx context.Context) (err error) {
+			for pause(ctx, 100); ctx.Err() == nil && err == nil; pause(ctx, 100) {
+				err = sub.Ack(none, offset)
+			}
+			return err
+		})
+	}
+	stop := keepAcking(16)
 	require.Eventually(t, func() bool { other.Flush(ctx, "s", "p"); return number(cursor) == 17 }, timeout, 5*time.Millisecond, "a waiter at another broker")
-	require.NoError(t, sub.Ack(none, 20))
+	stop()
+	stop = keepAcking(20)
 	require.Equal(t, 1, number(`select leat.wait_for_point('s', 'p', 21, '1 min')::integer`), "a waiter in SQL, for a message that the pattern omits")
+	stop()
 
 	// A member of a group leaves, with one partition acked.
 	member, batch := subscribe(eventstore.SubscribeRequest{Point: "g", Partitions: 2})
