@@ -47,12 +47,14 @@ func TestTailRests(t *testing.T) {
 		c.Wanted = wanted.Load
 		c.StatusEvery, c.Linger = 50*time.Millisecond, 100*time.Millisecond
 	})
+	unwanted := time.Now()
 	for i := range 2 {
 		tl.reason(t, "no client of this broker reads a stream")
-		require.Zero(t, ask[int](t, pool, `select count(*) from pg_replication_slots where database = current_database()`))
+		requireNoSlot(t, pool, unwanted)
 		wanted.Store(true)
 		tl.live(t, i+1)
 		require.Equal(t, replication.ModeWAL, tl.State().Mode)
+		unwanted = time.Now()
 		wanted.Store(false)
 	}
 	tl.reason(t, "no client of this broker reads a stream")

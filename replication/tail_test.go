@@ -112,15 +112,23 @@ func TestTailStops(t *testing.T) {
 	pool, address := dbtest.NewURL(t)
 	tl := startTail(t, pool, address, nil)
 	tl.live(t, 1)
-	const slots = `select count(*) from pg_replication_slots where database = current_database()`
-	require.Equal(t, 1, ask[int](t, pool, slots))
+	require.Equal(t, 1, ask[int](t, pool, countSlots))
 	began := time.Now()
 	tl.stop()
-	if time.Since(began) >= replication.CloseTimeout { // the tail does not wait longer for a busy server
-		require.Eventually(t, func() bool { return ask[int](t, pool, slots) == 0 }, time.Minute, 10*time.Millisecond)
-	}
-	require.Equal(t, 0, ask[int](t, pool, slots))
+	requireNoSlot(t, pool, began)
 	require.False(t, tl.sink.live)
+}
+
+const countSlots = `select count(*) from pg_replication_slots where database = current_database()`
+
+// requireNoSlot checks that the slot is gone after the tail has closed its connection, which it began to do at the given
+// time or later.
+func requireNoSlot(t *testing.T, pool *pgxpool.Pool, began time.Time) {
+	t.Helper()
+	if time.Since(began) >= replication.CloseTimeout { // the tail does not wait longer for a busy server
+		require.Eventually(t, func() bool { return ask[int](t, pool, countSlots) == 0 }, timeout, 10*time.Millisecond)
+	}
+	require.Zero(t, ask[int](t, pool, countSlots))
 }
 
 const killWalsender = `
