@@ -16,6 +16,9 @@ func pointStatements() []string {
 	}
 }
 
+// LeaveTimeout exports leaveTimeout.
+const LeaveTimeout = leaveTimeout
+
 // PartitionOf exports partitionOf.
 var PartitionOf = partitionOf
 

@@ -67,7 +67,11 @@ func usePoints(t *testing.T, l lab) {
 	require.Len(t, points, 2)
 	require.Equal(t, m.Name(), points[1].Partitions[3].Member)
 	m.Leave()
+	began := time.Now()
 	stop()
+	if time.Since(began) >= replication.LeaveTimeout { // a broker that stops does not wait longer for a busy server
+		require.Eventually(t, func() bool { return l.Tend(ctx) == nil && l.holders() == 0 }, timeout, 10*time.Millisecond)
+	}
 	require.Zero(t, l.holders(), "the last word of a broker that stops")
 	require.NoError(t, l.Reset(ctx, "me", "s", "p", at(3)))
 	require.NoError(t, l.Delete(ctx, "me", "s", "p"))
