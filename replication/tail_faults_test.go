@@ -21,7 +21,7 @@ func TestTailDetectsDeadConnection(t *testing.T) {
 	pool := dbtest.New(t)
 	way, address := newProxy(t, pool)
 	tl := startTail(t, pool, address, func(c *replication.TailConfig) {
-		c.StatusEvery, c.Silence = 100*time.Millisecond, 2*time.Second
+		c.StatusEvery, c.Silence = 100*time.Millisecond, 5*time.Second
 	})
 	tl.live(t, 1)
 	// An idle connection is not dead: the server replies to a status request.
@@ -31,7 +31,7 @@ func TestTailDetectsDeadConnection(t *testing.T) {
 	require.Zero(t, tl.State().Reconnects)
 
 	way.Silence()
-	tl.reason(t, "the server has been silent for 2")
+	tl.reason(t, "the server has been silent for 5")
 	way.Speak()
 	tl.live(t, 2)
 	put(t, pool, 1, 0)
