@@ -549,7 +549,10 @@ func TestMembersComeBackInTheMiddle(t *testing.T) {
 				exec(`update leat.point_cursors set owner = null, lease = 0`)
 				run(t, l.Run)
 				refused(t, eventstore.DatabaseUnavailable, ends(t, alone))
-				require.Eventually(t, func() bool { return len(group.Leases()) == 2 && !maps.Equal(shared, group.Leases()) }, timeout, 5*time.Millisecond)
+				require.Eventually(t, func() bool {
+					now := group.Leases()
+					return len(now) == 2 && !maps.Equal(shared, now)
+				}, timeout, 5*time.Millisecond)
 				require.Equal(t, map[int]eventstore.Offset{0: 50, 1: 50}, must(group.Next()))
 				return
 			}
