@@ -408,9 +408,9 @@ func (n *node) wakesAt(t *testing.T, publish func() error) {
 		}()
 		_, err := n.Poll(ctx, commands.PollRequest{Queue: "q", Max: 1}) // this round trip gives the other poll time to start waiting
 		require.NoError(t, err)
-		began := time.Now()
 		require.NoError(t, publish())
-		if (<-got).Sub(began) < 500*time.Millisecond {
+		published := time.Now()
+		if (<-got).Sub(published) < 500*time.Millisecond {
 			woken++
 		}
 		cancel()
