@@ -1,6 +1,7 @@
 package commands_test
 
 import (
+	"errors"
 	"fmt"
 	"testing"
 	"time"
@@ -138,11 +139,17 @@ func TestDeadLettersOfWhatIsAboutToBeDeleted(t *testing.T) {
 	nacked := make(chan error, 1)
 	go func() {
 		res, err := b.Nack(ctx, commands.NackRequest{SettleRequest: settle("f", got...), Action: commands.DeadLetterAction})
-		if err == nil && len(res.Failed) != 1 {
+		if errors.Is(err, &eventstore.Error{Code: eventstore.ChannelNotFound}) {
+			err = nil // a blocked nack starts again every 500 ms, and the deletion has committed between two attempts
+		} else if err == nil && len(res.Failed) != 1 {
 			err = fmt.Errorf("settled %d", res.Settled)
 		}
 		nacked <- err
 	}()
+	require.Eventually(t, func() bool {
+		return counted(t, b.pool, `select count(*) from pg_stat_activity
+			where datname = current_database() and wait_event = 'advisory' and query ~ '^-- commands.nack'`) > 0
+	}, timeout, 5*time.Millisecond, "the nack does not wait for the deletion")
 	b.waitStates("other", "ready:1") // the pending deletion does not block the sweeper's work on other queues
 	deleted()
 	require.NoError(t, <-nacked)
