@@ -34,6 +34,10 @@ func TestG5NonRetryableIsNoProbe(t *testing.T) {
 	unprobed()
 
 	exec(t, b.pool, `update leat.circuits set probe_at = clock_timestamp()`) // simulate the state left by release 1.3.0
+	// The test's own sweep would skip the circuit while the broker's sweep has locked it.
+	require.Eventually(t, func() bool {
+		return counted(t, b.pool, `select count(*) from leat.circuits where probe_at is not null`) == 0
+	}, timeout, 5*time.Millisecond)
 	unprobed()
 
 	_, err := b.PurgeDeadLetters(ctx, commands.DeadLetters{Queue: "f", IDs: ids[:1]})
