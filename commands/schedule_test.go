@@ -1,6 +1,7 @@
 package commands_test
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 	"time"
@@ -61,22 +62,23 @@ func TestScheduleAfterADowntime(t *testing.T) {
 		serve(t, b.pool, commands.Config{})
 	}
 	b.declare("reports", commands.Standard, commands.PolicyPatch{})
+	due := time.Now().UTC().Add(-30 * time.Minute).Truncate(time.Minute) // so that no regular run falls into the test
 	spec := commands.ScheduleSpec{
-		Name: "hourly", Cron: "0 * * * *", Zone: "Europe/Berlin", Channel: "reports", RoutingKey: "k", Payload: []byte("{ }"),
-		Headers: []byte(`{"a":1}`), Priority: 3, TTL: time.Hour,
+		Name: "hourly", Cron: fmt.Sprintf("%d * * * *", due.Minute()), Zone: "Europe/Berlin", Channel: "reports", RoutingKey: "k",
+		Payload: []byte("{ }"), Headers: []byte(`{"a":1}`), Priority: 3, TTL: time.Hour,
 	}
 	created, err := b.DeclareSchedule(ctx, "ann/laptop", spec)
 	require.NoError(t, err)
 	require.True(t, created)
 	for range 5 {
-		_, err := b.pool.Exec(ctx, `update leat.schedules set next_at = date_trunc('hour', now()) - interval '70 days'`)
+		_, err := b.pool.Exec(ctx, `update leat.schedules set next_at = $1`, due.AddDate(0, 0, -70))
 		require.NoError(t, err)
 		d := b.receive("reports", 1)[0]
 		require.Equal(t, "k", d.RoutingKey)
 		require.Equal(t, "{ }", string(d.Payload))
 		require.Equal(t, 3, d.Priority)
 		require.Equal(t, map[string]any{
-			"a": 1.0, "leat-schedule": "hourly", "leat-due-at": d.PublishedAt.UTC().Truncate(time.Hour).Format(time.RFC3339),
+			"a": 1.0, "leat-schedule": "hourly", "leat-due-at": due.Format(time.RFC3339),
 		}, headers(t, d.Headers))
 	}
 	require.Empty(t, b.poll(commands.PollRequest{Queue: "reports", Wait: 2 * time.Second}), "one message for each downtime")
