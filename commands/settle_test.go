@@ -220,7 +220,8 @@ func TestStaleReceiptIsRejected(t *testing.T) {
 			b.declare("q", mode, commands.PolicyPatch{Retry: commands.RetryPatch{BaseDelay: new(time.Duration(0))}})
 			b.declare("other", mode, commands.PolicyPatch{})
 			b.publishTexts("q", "k", "x")
-			stale := b.poll(commands.PollRequest{Queue: "q", Lease: 100 * time.Millisecond, Consumer: "a"})
+			stale := b.poll(commands.PollRequest{Queue: "q", Lease: time.Hour, Consumer: "a"})
+			b.endLeases("q", stale...)
 			fresh := b.receive("q", 1)
 			require.Equal(t, 2, fresh[0].Attempt)
 			for command, settle := range b.settlers() {
