@@ -94,6 +94,7 @@ func TestG2PartlyStored_System(t *testing.T) {
 		responses <- response{result, err}
 	}()
 	require.Eventually(t, func() bool { return len(b.events()) == 1 }, forgiving, 10*time.Millisecond)
+	b.publishTexts("f", "other", "x") // FIFO publishes run one batch at a time, so the broker has the response to the first
 	server.Kill()
 	got := <-responses
 	require.NoError(t, got.err)
