@@ -51,20 +51,22 @@ func (b broker) relay(spec commands.RelaySpec) {
 // step moves all rows that can be moved now, and returns their number.
 func (b broker) step(name string) (moved int) {
 	b.t.Helper()
-	// A transaction in the database of another test may delay the relay, if it ends while
-	// the relay looks up its database. So the step is repeated.
-	for idle := 0; idle < 3; {
+	// An older transaction in the database of another test delays the relay, if it ends while the relay looks up its
+	// database. So the relay has finished only after an idle step during which none of them has ended.
+	horizon := texts(b.t, b.pool, `select pg_snapshot_xmax(pg_current_snapshot())::text`)[0]
+	older := func() int {
+		return len(texts(b.t, b.pool, `select x::text from pg_snapshot_xip(pg_current_snapshot()) x where x < $1::text::xid8`, horizon))
+	}
+	for {
+		before := older()
 		var n int
 		var more bool
 		err := b.pool.QueryRow(ctx, "select s.moved, s.more from leat_core.relay_step($1, 2) s", name).Scan(&n, &more)
 		require.NoError(b.t, err)
-		if moved += n; more {
-			idle = 0
-		} else {
-			idle++
+		if moved += n; !more && older() == before {
+			return moved
 		}
 	}
-	return moved
 }
 
 // published returns the payloads of a channel's published messages, in order.
