@@ -321,7 +321,12 @@ func TestRelayBeginnings(t *testing.T) {
 // skipped.
 func TestRelayBadRow(t *testing.T) {
 	t.Parallel()
-	b := setup(t)
+	b := still(t)
+	config := b.pool.Config()
+	config.MaxConns = 1
+	relayPool, err := pgxpool.NewWithConfig(ctx, config)
+	require.NoError(t, err)
+	t.Cleanup(relayPool.Close)
 	b.declare("q", commands.Standard, commands.PolicyPatch{})
 	b.outbox("t", "json")
 	for _, n := range []string{"1", "2"} {
@@ -330,13 +335,18 @@ func TestRelayBadRow(t *testing.T) {
 	exec(t, b.pool, `insert into watermill_t (uuid, payload, metadata, transaction_id) values ('3', '3', '{"a": "\u0000"}', pg_current_xact_id())`)
 	exec(t, b.pool, row("t", 4))
 	b.relay(commands.RelaySpec{Name: "r", Table: "watermill_t", Channel: "q", Every: time.Hour})
+	serve(t, relayPool, commands.Config{})
 	require.Eventually(t, func() bool {
 		failures := texts(t, b.pool, "select failure from leat.relays where failure is not null")
 		return len(failures) == 1 && strings.Contains(failures[0], "the row with offset 3 of ")
 	}, timeout, 10*time.Millisecond)
 	require.Equal(t, []string{"1", "2"}, b.published("q"))
-	require.ErrorContains(t, b.SkipRelay(ctx, "test", "r", 4), "must be that of the next row, 3, not 4")
-	require.NoError(t, b.SkipRelay(ctx, "test", "r", 3)) // skipping also makes the relay retry at once, without its usual delay
+	// A relay that has failed tries again soon, whatever its interval is. But an attempt that finds the relay locked counts
+	// as idle, so the test keeps the relay's only connection while it skips.
+	require.NoError(t, relayPool.AcquireFunc(ctx, func(*pgxpool.Conn) error {
+		require.ErrorContains(t, b.SkipRelay(ctx, "test", "r", 4), "must be that of the next row, 3, not 4")
+		return b.SkipRelay(ctx, "test", "r", 3)
+	}))
 	require.Eventually(t, func() bool { return len(b.published("q")) == 3 }, timeout, 10*time.Millisecond)
 	require.Empty(t, texts(t, b.pool, "select failure from leat.relays where failure is not null"))
 	require.NoError(t, b.DeleteRelay(ctx, "test", "r"))
