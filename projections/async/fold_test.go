@@ -45,8 +45,8 @@ func act(t testing.TB, pool *pgxpool.Pool, r *rand.Rand) {
 		do(t, pool, `select leat.publish($1, 'x', $2) from generate_series(1, $3)`, []string{"s", "f", "x", "log", "gone"}[r.IntN(5)], key, 1+r.IntN(10))
 	case 3:
 		do(t, pool, `select leat.publish($1, 'x', $2, deliver_at => clock_timestamp() + interval '10 ms')`, queue, key)
-	case 4:
-		do(t, pool, `select leat.publish($1, 'x', $2, expires_at => clock_timestamp() + interval '300 ms')`, queue, key)
+	case 4: // leat.publish takes only a time of expiry, which it refuses if that has passed during a stall
+		do(t, pool, `select leat_core.write_messages((leat_core.live_channel($1)).id, true, array[$2], '{x}', ttls => '{300 ms}')`, queue, key)
 	case 5, 6, 7:
 		took(`leat.ack($1, receipts)`)
 	case 8:
