@@ -51,10 +51,14 @@ func TestExactlyOnceKilledAtEveryStep(t *testing.T) {
 			t.Parallel()
 			pool := dbtest.New(t)
 			var ended sync.Map // number of failures by step
+			visits := map[string]*atomic.Int64{}
+			for _, step := range async.Steps {
+				visits[step] = new(atomic.Int64)
+			}
 			cfg := quick(t, pool).MostWait(50 * time.Millisecond)
 			cfg.BatchSize = 20
 			cfg = cfg.OnStep(func(ctx context.Context, tx pgx.Tx, step string) error {
-				if rand.IntN(15) > 0 {
+				if visits[step].Add(1) != 20 && rand.IntN(15) > 0 { // each step fails at its 20th visit at the latest
 					return nil
 				}
 				ended.Store(step, true)
