@@ -124,6 +124,16 @@ func (f *farm) waitStates(want string) {
 	require.Eventually(f.t, func() bool { return f.states() == want }, timeout, 10*time.Millisecond, "want %s", want)
 }
 
+// waitForLock waits until a session of the database is blocked by a lock.
+func (f *farm) waitForLock() {
+	f.t.Helper()
+	require.Eventually(f.t, func() (blocked bool) {
+		err := f.pool.QueryRow(f.t.Context(), `
+			select exists (select from pg_stat_activity where datname = current_database() and wait_event_type = 'Lock')`).Scan(&blocked)
+		return err == nil && blocked
+	}, timeout, 10*time.Millisecond)
+}
+
 func numbered(n int) []string {
 	list := make([]string, n)
 	for i := range list {

@@ -74,6 +74,9 @@ func TestPipelinedSettlementsShareCommits(t *testing.T) {
 		require.NoError(t, err)
 		for i, d := range append(got, got[frames-1]) {
 			p.send(fmt.Sprintf(`{"type":%q,"id":%d,"receipts":[%q],`+c.fields+`}`, c.frame, i, d.Receipt, i))
+			if i == 0 { // only this frame may meet the lock: a batch that times out on one is split
+				f.waitForLock()
+			}
 		}
 		p.send(`{"type":"ack","id":99,"receipts":["malformed"]}`)
 		p.expect(api.FrameError) // so the broker has read all frames
