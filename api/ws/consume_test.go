@@ -111,8 +111,10 @@ func TestPrefetchOverWebSocket(t *testing.T) {
 	}
 
 	// Many single acks get their responses in order.
+	f.publish("q", "held")
+	held := p.take(1)
 	many := f.consume("/q?prefetch=1000")
-	f.publish("q", numbered(300)...)
+	f.publish("q", numbered(299)...)
 	got := many.take(299)
 	for i, d := range got {
 		many.send(fmt.Sprintf(`{"type":"ack","id":%d,"receipts":[%q]}`, i, d.Receipt))
@@ -121,7 +123,7 @@ func TestPrefetchOverWebSocket(t *testing.T) {
 		response := many.expect(api.FrameSettled)
 		require.Equal(t, []int64{int64(i), 1}, []int64{*response.ID, int64(response.Settled)})
 	}
-	p.settle("ack", "", p.take(1)...)
+	p.settle("ack", "", held...)
 	require.Empty(t, f.states())
 }
 
