@@ -226,6 +226,14 @@ func (p *puller) settle(kind, more string, deliveries ...api.Delivery) pulled {
 	return f
 }
 
+// shortenLeases makes leases end after a duration, and returns when they do.
+func (p *puller) shortenLeases(duration string, deliveries ...api.Delivery) time.Time {
+	p.t.Helper()
+	response := p.settle("extend", `,"lease":"`+duration+`"`, deliveries...)
+	require.Equal(p.t, len(deliveries), response.Settled)
+	return *response.LeaseUntil
+}
+
 func receipts(deliveries []api.Delivery) string {
 	list := make([]string, len(deliveries))
 	for i, d := range deliveries {

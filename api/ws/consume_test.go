@@ -222,13 +222,14 @@ func TestLateAckOverWebSocket(t *testing.T) {
 	f := newFarm(t, dbtest.New(t), ws.Config{})
 	f.declare("q", commands.Standard, commands.PolicyPatch{Retry: commands.RetryPatch{BaseDelay: new(time.Hour), MaxDelay: new(time.Hour)}})
 	f.publish("q", "1", "2")
-	p := f.consume("/q?prefetch=1&lease=300ms")
+	p := f.consume("/q?prefetch=1&lease=1h")
 	first := p.take(1)
+	p.shortenLeases("100ms", first...)
 	second := p.take(1)
 	require.Equal(t, []string{"1", "2"}, payloads(append(first, second...)))
-	f.waitStates("delayed:2")
+	f.waitStates("delayed:1 in_flight:1")
 	require.Equal(t, eventstore.LeaseLost, p.settle("ack", "", first...).Failed[0].Code)
-	f.waitStates("delayed:2")
+	f.waitStates("delayed:1 in_flight:1")
 }
 
 // A consumer that has let a lease expire gets nothing until it gives a sign of life.
@@ -236,11 +237,13 @@ func TestSilentConsumer(t *testing.T) {
 	t.Parallel()
 	f := newFarm(t, dbtest.New(t), ws.Config{})
 	f.declare("q", commands.Standard, commands.PolicyPatch{MaxDeliveries: new(2), Retry: commands.RetryPatch{BaseDelay: new(time.Millisecond)}})
-	p := f.consume("/q?lease=100ms")
+	p := f.consume("/q?prefetch=1&lease=1h") // the window stays full until the broker, too, sees the lease end
 	f.publish("q", "x")
-	p.take(1) // the consumer goes silent after this: it responds to pings only while reading
+	// The consumer goes silent after it has shortened its lease: it responds to pings only while reading.
+	p.send(`{"type":"extend","lease":"100ms","receipts":` + receipts(p.take(1)) + `}`)
 	f.waitStates("ready:1")
-	require.Never(t, func() bool { return f.states() == "dead:1" }, time.Second, 50*time.Millisecond)
+	require.Never(t, func() bool { return f.states() != "ready:1" }, time.Second, 50*time.Millisecond)
+	p.expect(api.FrameSettled)
 	require.Equal(t, 2, p.take(1)[0].Attempt)
 }
 
