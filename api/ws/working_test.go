@@ -71,13 +71,14 @@ func TestStalledConsumer(t *testing.T) {
 	f := newFarm(t, dbtest.New(t), ws.Config{})
 	f.declare("q", commands.Standard, commands.PolicyPatch{Lease: new(time.Hour), MaxDeliveries: new(1)})
 	f.publish("q", "running", "prefetched")
-	p := f.consume("/q?lease=5s")
+	p := f.consume("/q?lease=10s")
 	p.send(`{"type":"flow","paused":false}`)
 	held := p.take(2)
 	p.work(held[:1], nil)
+	leaseEnd := p.shortenLeases("4s", held...) // 2/5 of the lease, so the broker's next check extends the prefetched message
 	p.send(`{"type":"flow","paused":true}`)
 	require.Equal(t, []string{held[1].Receipt}, p.expect(api.FrameRevoked).Receipts)
-	require.False(t, time.Now().Before(held[1].LeaseUntil), "the client may start a handler until the lease ends")
+	require.False(t, time.Now().Before(leaseEnd), "the client may start a handler until the lease ends")
 	f.waitStates("dead:1 ready:1")
 	require.Len(t, p.settle("extend", "", held[1]).Failed, 1)
 }
@@ -102,7 +103,8 @@ func TestStallBeforeTheStartIsReported(t *testing.T) {
 				return p, held
 			}
 			for i := range test.spared {
-				p, held := stall("5s")
+				p, held := stall("10s")
+				p.shortenLeases("4s", held...) // as in TestStalledConsumer
 				p.expect(api.FrameRevoked)
 				f.waitStates("ready:1")
 				if test.wakesUp {
@@ -123,11 +125,11 @@ func TestLateExtensionOfPrefetchedMessages(t *testing.T) {
 	f := newFarm(t, dbtest.New(t), ws.Config{})
 	f.declare("q", commands.FIFO, commands.PolicyPatch{Lease: new(time.Hour)})
 	f.publish("q", "running", "behind")
-	p := f.consume("/q?lease=3s")
+	p := f.consume("/q?lease=8s")
 	held := p.take(2)
-	leasesEnded := time.After(3 * time.Second)
 	p.work(held[:1], nil)
-	<-leasesEnded
+	p.shortenLeases("3s", held...) // under 2/5 of the lease, so the broker's next check extends the prefetched message
+	<-time.After(3 * time.Second)
 	require.Len(t, p.settle("extend", "", held[1]).Failed, 1)
 }
 
