@@ -182,7 +182,6 @@ func TestPings(t *testing.T) {
 	s := setup(t, ws.Config{Ping: 50 * time.Millisecond, Pong: 5 * time.Second, Heartbeat: time.Hour})
 	mute := s.dialRaw("/s")
 	alive := s.dialRaw("/s")
-	alive.until(opText)
 	for range 10 {
 		alive.send(opPong, string(alive.until(opPing)))
 	}
@@ -230,7 +229,11 @@ func TestPingBehindMessages(t *testing.T) {
 	c := s.dialRaw("/s")
 	ping := c.until(opPing)
 	s.stream.Publish(`1`)
-	require.Contains(t, string(c.until(opText)), "messages")
+	frame := string(c.until(opText))
+	if strings.Contains(frame, `"subscribed"`) { // the ping has overtaken the first frame
+		frame = string(c.until(opText))
+	}
+	require.Contains(t, frame, "messages")
 	<-time.After(2 * time.Second)
 	c.send(opPong, string(ping))
 	c.until(opPing)
