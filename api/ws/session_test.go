@@ -207,9 +207,7 @@ func TestPingsHeard(t *testing.T) {
 	t.Parallel()
 	s := setup(t, ws.Config{Ping: 20 * time.Millisecond, Pong: 2 * time.Second, Heartbeat: time.Hour})
 	c := s.dialRaw("/s")
-	stop := time.Now().Add(5 * time.Second)
-	pings := 0
-	for time.Now().Before(stop) {
+	for pings := 0; pings < 2; { // the second ping comes only after the first has timed out
 		c.send(opText, `{"type":"heartbeat"}`)
 		require.NoError(t, c.conn.SetReadDeadline(time.Now().Add(200*time.Millisecond)))
 		if opcode, _, err := c.next(); err == nil {
@@ -219,7 +217,6 @@ func TestPingsHeard(t *testing.T) {
 			}
 		}
 	}
-	require.GreaterOrEqual(t, pings, 2)
 }
 
 // A pong may be late if the server sent messages at the same time, because they may arrive before the ping.
