@@ -349,12 +349,14 @@ func TestShutdown(t *testing.T) {
 	require.Eventually(t, func() bool { return s.stream.Subscribers() == 21 }, timeout, time.Millisecond)
 	responding := s.dial("/s?from=24")
 	responding.expect(api.FrameSubscribed)
-	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	began := time.Now()
-	require.ErrorIs(t, s.server.Shutdown(ctx), context.DeadlineExceeded)
-	require.Less(t, time.Since(began), timeout/2)
+	began, stopped := time.Now(), make(chan error, 1)
+	go func() { stopped <- s.server.Shutdown(ctx) }()
 	responding.closed(api.CloseGoingAway, eventstore.ShuttingDown)
+	cancel()
+	require.ErrorIs(t, <-stopped, context.Canceled)
+	require.Less(t, time.Since(began), timeout/2)
 	s.dial("/s").closed(api.CloseGoingAway, eventstore.ShuttingDown)
 }
 
