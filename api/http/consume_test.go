@@ -23,14 +23,21 @@ func (s site) connect(path string, headers http.Header) *websocket.Conn {
 	return conn
 }
 
+// readFrame reads the next frame that is not a heartbeat.
 func readFrame[T any](t *testing.T, conn *websocket.Conn) (v T) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), timeout)
 	defer cancel()
-	_, data, err := conn.Read(ctx)
-	require.NoError(t, err)
-	require.NoError(t, json.Unmarshal(data, &v), "%s", data)
-	return v
+	for {
+		_, data, err := conn.Read(ctx)
+		require.NoError(t, err)
+		var head struct{ Type string }
+		require.NoError(t, json.Unmarshal(data, &head), "%s", data)
+		if head.Type != api.FrameHeartbeat {
+			require.NoError(t, json.Unmarshal(data, &v), "%s", data)
+			return v
+		}
+	}
 }
 
 // A consumer begins with the requested settings, or with the defaults.
