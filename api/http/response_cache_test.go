@@ -2,7 +2,9 @@ package httpapi_test
 
 import (
 	"net/http"
+	"strconv"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sync/errgroup"
@@ -26,9 +28,12 @@ func TestResponseCache(t *testing.T) {
 		return len(read[api.ChannelList](r).Channels), r.header.Get("Age")
 	}
 	admin.declare("shop.new", `{}`)
+	began := time.Now()
 	n, age := channels(ada, "max-age=60")
 	require.Equal(t, 1, n)
-	require.Equal(t, "0", age)
+	seconds, err := strconv.ParseUint(age, 10, 31)
+	require.NoError(t, err)
+	require.LessOrEqual(t, time.Duration(seconds)*time.Second, time.Since(began), "no older than the request")
 	admin.declare("shop.old", `{}`)
 	n, age = channels(bob, "Max-Age=60")
 	require.Equal(t, 1, n, "as a moment ago")
