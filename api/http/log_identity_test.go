@@ -24,8 +24,9 @@ func TestNumbersOfAnotherLog(t *testing.T) {
 		s.declare("q", `{}`)
 		s.declare("s", versionedStream)
 		s.publish("s", `{"payload":1,"routingKey":"k"}`)
-		s.publish("q", `{"payload":1}`)
-		deliveries = append(deliveries, s.poll("q", 1)...)
+		id := s.publish("q", `{"payload":1}`)
+		// Poll in SQL, because a broker cancels and repeats a slow delivery query, which can use up a position.
+		deliveries = append(deliveries, api.Delivery{MessageID: id, Receipt: s.sql(`select receipt from leat.poll('q', 1, lease => '1 h')`)})
 	}
 	require.Equal(t, deliveries[0].Receipt, deliveries[1].Receipt)
 	logA, logB := a.sql("select leat.log_id()"), b.sql("select leat.log_id()")
