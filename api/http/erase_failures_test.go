@@ -20,7 +20,7 @@ func TestFailuresFollowErasures(t *testing.T) {
 		}
 		s.sql(`select count(*) from leat.nack('q', array(select receipt from leat.poll('q', 2)), 'deadLetter', reason => '` + reason + `')`)
 	}
-	s.must(200, "GET", "/v1/failures?minPosition="+s.sql(`select max(position) from leat.events`), "")
+	s.must(200, "GET", "/v1/failures?wait=1m&minPosition="+s.sql(`select max(position) from leat.events`), "")
 	expect := func(erased, want string) {
 		t.Helper()
 		s.must(200, "POST", "/v1/erase", `{"messageIds":[`+erased+`]}`)

@@ -50,7 +50,7 @@ func TestMetrics(t *testing.T) {
 
 	s.declare("x", `{"kind":"exchange","type":"fanout"}`)
 	last := s.publish("x", `{"payload":1}`)
-	s.must(200, http.MethodGet, "/v1/stats?minPosition="+last.String(), "")
+	s.must(200, http.MethodGet, "/v1/stats?wait=1m&minPosition="+last.String(), "")
 
 	got := s.samples()
 	require.Contains(t, got, `leat_queue_dead_lettered_total{queue="q",reason="expired"}`, "a counter exists before it first counts")
@@ -195,7 +195,7 @@ func TestMetricsOfExpiryAndRetention(t *testing.T) {
 		err := s.pool.QueryRow(t.Context(), `select exists (select from leat.events where kind = 'message.purged')`).Scan(&purged)
 		return err == nil && purged
 	}, time.Minute, 50*time.Millisecond)
-	s.must(200, http.MethodGet, "/v1/stats?minPosition="+s.publish("s", `{"payload":5}`).String(), "")
+	s.must(200, http.MethodGet, "/v1/stats?wait=1m&minPosition="+s.publish("s", `{"payload":5}`).String(), "")
 	got := s.samples()
 	for name, want := range map[string]float64{
 		`leat_queue_expired_total{queue="q"}`:                        2,
