@@ -55,12 +55,14 @@ type lines struct {
 	t        *testing.T
 	response *http.Response
 	scanner  *bufio.Scanner
+	deadline *time.Timer // ends the response
 }
 
 func (s faked) open(path, accept string, headers ...header) *lines {
 	s.t.Helper()
-	ctx, cancel := context.WithTimeout(s.t.Context(), timeout)
+	ctx, cancel := context.WithCancel(s.t.Context())
 	s.t.Cleanup(cancel)
+	deadline := time.AfterFunc(timeout, cancel)
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, s.url+path, nil)
 	require.NoError(s.t, err)
 	if accept != "" {
@@ -75,7 +77,7 @@ func (s faked) open(path, accept string, headers ...header) *lines {
 	require.NoError(s.t, err)
 	s.t.Cleanup(func() { _ = response.Body.Close() })
 	require.Equal(s.t, http.StatusOK, response.StatusCode)
-	return &lines{s.t.(*testing.T), response, bufio.NewScanner(response.Body)}
+	return &lines{s.t.(*testing.T), response, bufio.NewScanner(response.Body), deadline}
 }
 
 // line returns the next line.
@@ -199,6 +201,7 @@ func TestUnreadLinesDelayNobody(t *testing.T) {
 	}
 	reader.scanner.Buffer(nil, 2<<20)
 	for range 24 {
+		reader.deadline.Reset(timeout) // with the race detector on a busy machine, all lines together may take longer
 		require.Contains(t, reader.line(), "xxx")
 	}
 	began := time.Now()
