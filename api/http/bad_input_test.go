@@ -273,7 +273,7 @@ func TestBadInput(t *testing.T) {
 		"verify with a body":     {"POST", "/v1/views/verify", `{"all":true}`, nil, "unknown_field", "all", none},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := site{t: t, url: s.url}
+			s := site{t: t, url: s.url, client: s.client}
 			var headers []header
 			if test.headers != nil {
 				headers = []header{test.headers}

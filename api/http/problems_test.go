@@ -59,7 +59,7 @@ func serveFake(t *testing.T, f fake) (site, *log) {
 		Logger: slog.New(slog.NewTextHandler(out, &slog.HandlerOptions{Level: slog.LevelDebug})),
 	}))
 	t.Cleanup(server.Close)
-	return site{t: t, url: server.URL, close: server.Close}, out
+	return site{t: t, url: server.URL, client: server.Client(), close: server.Close}, out
 }
 
 func TestProblems(t *testing.T) {

@@ -38,6 +38,9 @@ type site struct {
 	close func() // without a real broker: closes the server, waiting for in-flight requests
 	stop  func() // stops the broker
 
+	// client is the site's own. Other tests close the idle connections of the default client, which can break a response
+	// without a body.
+	client  *http.Client
 	runTask func(name string) // runs a periodic task once; see servertest.Broker.RunTask
 }
 
@@ -61,8 +64,11 @@ func setupOn(t testing.TB, pool *pgxpool.Pool, logger *slog.Logger) site {
 func setupIssuer(t testing.TB, pool *pgxpool.Pool, logger *slog.Logger, issuer access.Issuer) site {
 	t.Helper()
 	b := servertest.Start(t, server.Config{DatabaseURL: dbtest.URL(pool), Logger: logger, Issuer: issuer, SigningKey: signingKey(t)})
-	t.Cleanup(http.DefaultTransport.(*http.Transport).CloseIdleConnections) // shutdown would wait for connections that were never used
-	return site{t: t, pool: pool, url: b.URL, stop: b.Stop, runTask: b.RunTask}
+	client := &http.Client{Transport: &http.Transport{}}
+	for _, c := range []*http.Client{client, http.DefaultClient} {
+		t.Cleanup(c.CloseIdleConnections) // shutdown would wait for connections that were never used
+	}
+	return site{t: t, pool: pool, url: b.URL, client: client, stop: b.Stop, runTask: b.RunTask}
 }
 
 // reply is a response that was read to its end.
@@ -88,7 +94,7 @@ func (s site) call(method, path, body string, headers ...header) reply {
 			req.Header[name] = []string{value} // Header.Set would canonicalize the name
 		}
 	}
-	return do(s.t, req)
+	return doWith(s.t, s.client, req)
 }
 
 func do(t testing.TB, req *http.Request) reply {

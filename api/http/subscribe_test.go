@@ -47,7 +47,7 @@ func setupFake(t *testing.T, config httpapi.Config) faked {
 		// Poll, because a WebSocket handshake that races with the shutdown closes its subscription slightly later.
 		require.Eventually(t, func() bool { return stream.Subscribers() == 0 }, timeout, time.Millisecond, "all subscriptions are closed")
 	})
-	return faked{site{t: t, url: server.URL, close: server.Close}, stream, handler}
+	return faked{site{t: t, url: server.URL, client: server.Client(), close: server.Close}, stream, handler}
 }
 
 // lines reads a streaming response, line by line.
