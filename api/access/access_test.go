@@ -63,9 +63,15 @@ func TestLastUse(t *testing.T) {
 	require.NoError(t, err)
 	pool.Reset() // only new connections get the changed search_path
 	require.NoError(t, guard.Refresh(t.Context()))
+	_, err = commands.New(commands.Config{Pool: pool, Logger: slog.New(slog.DiscardHandler)}).CreateUser(t.Context(), "test", commands.UserSpec{Name: "bob"})
+	require.NoError(t, err)
 	ctx, stop := context.WithCancel(t.Context())
 	ended := make(chan error, 1)
 	go func() { ended <- guard.Run(ctx) }()
+	require.Eventually(t, func() bool { // Run stores only uses since its start, and has started once it has found bob
+		_, found := guard.User(access.Identity{User: "bob"})
+		return found
+	}, time.Minute, 10*time.Millisecond)
 	lastUse := func() (at *time.Time) {
 		require.NoError(t, pool.QueryRow(t.Context(), `select last_used_at from leat.tokens`).Scan(&at))
 		return at
