@@ -214,8 +214,9 @@ func TestEraseBesideARetry(t *testing.T) {
 	b := setup(t)
 	b.declare("q", commands.Standard, commands.PolicyPatch{})
 	ids := b.publish("q", commands.Message{Payload: []byte(`"secret"`), DedupID: "once"})
+	// The trigger lifts the erasure's lock timeout, after which it would roll back and let the retry pass.
 	_, err := b.pool.Exec(ctx, `
-		create function public.stall() returns trigger language plpgsql as 'begin perform pg_advisory_xact_lock(7); return null; end';
+		create function public.stall() returns trigger language plpgsql set lock_timeout = 0 as 'begin perform pg_advisory_xact_lock(7); return null; end';
 		create trigger stall after update of erased_until on leat.channels for each row execute function public.stall()`)
 	require.NoError(t, err)
 	gate, err := b.pool.Begin(ctx)
