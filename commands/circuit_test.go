@@ -209,11 +209,14 @@ func TestG5Probe(t *testing.T) {
 	require.Equal(t, 1, probe.Attempt)
 	require.Equal(t, []string{"k half_open"}, b.circuit())
 	b.nothing()
+	exec(t, b.pool, `update leat.channels set circuit_cool_down = '1 hour'`)
 	b.reject(probe)
 	require.Equal(t, []string{"k open"}, b.circuit())
 	require.Equal(t, "dead:3", b.states("f"))
 	b.verify()
 
+	exec(t, b.pool, `update leat.channels set circuit_cool_down = '200 ms'`)
+	exec(t, b.pool, `update leat.circuits set probe_at = probe_at - interval '1 hour'`)
 	probe = b.take("f", "k")
 	b.nack(commands.RetryAction, probe) // the circuit's trial message gets only one attempt
 	require.Equal(t, []string{"1 retries_exhausted", "2 circuit_open", "3 circuit_open"}, b.causes())
