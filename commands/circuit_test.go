@@ -42,7 +42,7 @@ func (b broker) nack(action string, deliveries ...commands.Delivery) {
 // take polls one message of a key. The message must be there.
 func (b broker) take(queue, key string) commands.Delivery {
 	b.t.Helper()
-	got := b.poll(commands.PollRequest{Queue: queue, Max: 1, RoutingKeys: []string{key}, Wait: 5 * time.Second})
+	got := b.poll(commands.PollRequest{Queue: queue, Max: 1, RoutingKeys: []string{key}, Wait: timeout})
 	require.Len(b.t, got, 1)
 	return got[0]
 }
