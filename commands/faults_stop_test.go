@@ -111,7 +111,12 @@ func TestStopWaitsForBatches(t *testing.T) {
 	periodic(t)
 	b := setup(t)
 	b.declare("q", commands.Standard, commands.PolicyPatch{})
-	exec(t, b.pool, `create function leat.slow() returns trigger language plpgsql as $$ begin perform pg_sleep(0.5); return new; end $$`)
+	gate := begin(t, b.pool, `select pg_advisory_xact_lock(7)`)
+	exec(t, b.pool, `create function leat.slow() returns trigger language plpgsql as $$ begin
+			while not pg_try_advisory_xact_lock_shared(7) loop perform pg_sleep(0.02); end loop;
+			perform pg_sleep(0.5);
+			return new;
+		end $$`)
 	exec(t, b.pool, `create trigger slow before insert on leat.events for each row execute function leat.slow()`)
 	gone, cancel := context.WithTimeout(ctx, timeout) // without a deadline, Publish would ignore the cancellation
 	published := make(chan error)
@@ -124,6 +129,7 @@ func TestStopWaitsForBatches(t *testing.T) {
 	}, timeout, time.Millisecond)
 	cancel()
 	require.ErrorIs(t, <-published, context.Canceled)
+	require.NoError(t, gate.Rollback(ctx))
 	b.stop()
 	require.Equal(t, "ready:1", b.states("q"))
 }
