@@ -204,9 +204,9 @@ func TestPoolHeld(t *testing.T) {
 	b.publishTexts("q", "", "x")
 	held := []*pgxpool.Conn{acquire(t, b.pool), acquire(t, b.pool)}
 
-	var wg sync.WaitGroup
+	var hasty, patient sync.WaitGroup
 	for i := range 100 {
-		wg.Go(func() {
+		[]*sync.WaitGroup{&hasty, &patient}[i%2].Go(func() {
 			caller, cancel := context.WithTimeout(ctx, timeout)
 			if i%2 == 0 {
 				caller, cancel = context.WithTimeout(ctx, 50*time.Millisecond)
@@ -219,18 +219,18 @@ func TestPoolHeld(t *testing.T) {
 				assert.NoError(t, err)
 			}
 		})
-		wg.Go(func() {
+		hasty.Go(func() {
 			caller, cancel := context.WithTimeout(ctx, 50*time.Millisecond)
 			defer cancel()
 			_, err := b.Poll(caller, commands.PollRequest{Queue: "q", Max: 1, Wait: time.Second})
 			assert.ErrorIs(t, err, context.DeadlineExceeded)
 		})
 	}
-	<-time.After(200 * time.Millisecond)
+	finished(t, &hasty)
 	for _, conn := range held {
 		conn.Release()
 	}
-	finished(t, &wg)
+	finished(t, &patient)
 	// Drain the queue without counting, because callers that timed out may still have published their messages.
 	require.Eventually(t, func() bool { return len(b.poll(commands.PollRequest{Queue: "q", Max: 1000})) == 0 }, timeout, time.Millisecond)
 	require.Equal(t, []string{"50"}, texts(t, b.pool, `select count(*)::text from leat.queue_messages where routing_key = '1'`))
@@ -241,6 +241,7 @@ func acquire(t *testing.T, pool *pgxpool.Pool) *pgxpool.Conn {
 	t.Helper()
 	conn, err := pool.Acquire(ctx)
 	require.NoError(t, err)
+	t.Cleanup(conn.Release)
 	return conn
 }
 
