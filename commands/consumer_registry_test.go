@@ -100,7 +100,9 @@ func TestDeleteAfter(t *testing.T) {
 	c.Close()
 	b.consume(commands.ConsumeRequest{Queue: "auto", Prefetch: 1}).Close()
 	b.remain(used...)
-	require.Eventually(t, func() bool { return b.consumers("orphan") == 0 }, timeout, 10*time.Millisecond)
+	require.Eventually(t, func() bool {
+		return b.consumers("orphan")+b.consumers("consumed")+b.consumers("auto") == 0
+	}, timeout, 10*time.Millisecond)
 	age(t, b.pool, "queue_uses.used_until")
 	b.remain()
 }
@@ -117,6 +119,17 @@ func (b broker) inUse(req commands.ConsumeRequest) {
 	b.t.Helper()
 	_, err := b.Consume(ctx, req)
 	require.Equal(b.t, eventstore.QueueInUse, refusal(b.t, err).Code)
+}
+
+// closeLast closes a queue's last consumer, and returns when other brokers can know that. Close waits only a second for
+// the database, and then leaves the work to a periodic task.
+func (b broker) closeLast(queue string, c *commands.Consumer) {
+	b.t.Helper()
+	began := time.Now()
+	c.Close()
+	if time.Since(began) >= time.Second {
+		require.Eventually(b.t, func() bool { return b.consumers(queue) == 0 }, timeout, 10*time.Millisecond)
+	}
 }
 
 // An Exclusive consumer excludes all other consumers, on every broker.
@@ -138,13 +151,13 @@ func TestExclusiveConsumer(t *testing.T) {
 		deleted, err := b.DeleteUnused(ctx, "", "q")
 		require.NoError(t, err)
 		require.False(t, deleted)
-		c.Close()
+		a.closeLast("q", c)
 
 		one, two := b.consume(shared), a.consume(shared)
 		a.inUse(alone)
 		two.Close()
 		a.inUse(alone)
-		one.Close()
+		b.closeLast("q", one)
 	}
 
 	// A dead broker's consumers stay registered until its death is detected. Here broker a is wrongly taken for dead,
