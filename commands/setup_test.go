@@ -227,6 +227,15 @@ func exec(t *testing.T, pool *pgxpool.Pool, sql string, args ...any) {
 	require.NoError(t, err, sql)
 }
 
+// outwaitStalls lengthens the lock timeout of functions in leat_core. Otherwise they fail as busy if the lock's holder
+// stalls for two seconds.
+func outwaitStalls(t *testing.T, pool *pgxpool.Pool, functions ...string) {
+	t.Helper()
+	for _, name := range functions {
+		exec(t, pool, fmt.Sprintf(`alter function leat_core.%s set lock_timeout = %d`, name, timeout.Milliseconds()))
+	}
+}
+
 // texts returns the rows of a query with one text column.
 func texts(t testing.TB, pool *pgxpool.Pool, sql string, args ...any) []string {
 	t.Helper()
