@@ -123,8 +123,11 @@ func TestFrequentLooksFollowTheLog(t *testing.T) {
 		_, err := pool.Exec(ctx, `select pg_notify('leat', (1000 + n)::text) from generate_series(1, 50) n`)
 		return assert.NoError(t, err) && texts(t, pool, `select count(*)::text from leat.brokers where looks`)[0] == "1"
 	}, timeout, time.Millisecond)
-	for sent := int64(1); looks.n.Load() == 0; sent++ { // repeat, since the periodic check of all queues may find the message first
-		require.Less(t, sent, int64(50))
+	// Repeat, since the periodic check of all queues may find the message first. After slow scans, so few queues may be
+	// left in the check for some seconds that it always covers all of them.
+	deadline := time.Now().Add(timeout)
+	for sent := int64(1); looks.n.Load() == 0; sent++ {
+		require.True(t, time.Now().Before(deadline), "no check covered a single queue")
 		_, err := pool.Exec(ctx, `select leat.publish('q3', 'x')`)
 		require.NoError(t, err)
 		require.Eventually(t, func() bool { return got.Load() == sent }, timeout, time.Millisecond)
