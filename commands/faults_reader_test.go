@@ -35,12 +35,12 @@ func read(t *testing.T, pool *pgxpool.Pool) pgx.Tx {
 
 // moves publishes, polls and acks messages until the done channel is closed, and returns their number. It retries calls
 // that fail as busy, which can happen while Leat's SQL functions are being replaced.
-func moves(t *testing.T, pool *pgxpool.Pool, done <-chan struct{}) (messages int) {
+func moves(t *testing.T, conn *pgxpool.Conn, done <-chan struct{}) (messages int) {
 	t.Helper()
 	for {
 		for _, sql := range []string{`select leat.publish('q', 'x')`, `select leat.ack('q', array(select receipt from leat.poll('q')))`} {
 			for {
-				_, err := pool.Exec(t.Context(), sql)
+				_, err := conn.Exec(t.Context(), sql)
 				if errors.Is(eventstore.FromPg(err), &eventstore.Error{Code: eventstore.Busy}) {
 					continue
 				}
@@ -126,6 +126,10 @@ func TestLongReadStopsNobody(t *testing.T) {
 				select 'message.published', 1000, '', 'x' from generate_series(1, $1::integer)`, size)
 			exec(t, pool, `select leat_core.checkpoint(0)`)
 			exec(t, pool, `select leat.make_partitions()`)
+			// Warm up the session for the messages, which could otherwise take as long as the maintenance waits.
+			mover, once := acquire(t, pool), make(chan struct{})
+			close(once)
+			moves(t, mover, once)
 			reader := read(t, pool)
 			pid := reader.Conn().PgConn().PID()
 
@@ -137,7 +141,7 @@ func TestLongReadStopsNobody(t *testing.T) {
 			}()
 			queued := make(chan bool, 1)
 			go func() { queued <- queues(t, pool, done) }()
-			moved := moves(t, pool, done)
+			moved := moves(t, mover, done)
 			require.False(t, <-queued, "the maintenance asked for a lock that the reader withholds")
 			if !test.waits {
 				require.NoError(t, err)
