@@ -35,7 +35,7 @@ var waysToDeliver = map[string]func(b broker, queue commands.Channel) commands.D
 		return b.poll(commands.PollRequest{Queue: "q", Max: 1})[0]
 	},
 	"direct delivery": func(b broker, _ commands.Channel) commands.Delivery {
-		c, err := b.Consume(ctx, commands.ConsumeRequest{Queue: "q", Prefetch: 10})
+		c, err := b.Consume(ctx, commands.ConsumeRequest{Queue: "q", Prefetch: 1000})
 		require.NoError(b.t, err)
 		b.t.Cleanup(c.Close)
 		return b.deliverDirectly(c, "q", commands.Message{RoutingKey: "k"})[0]
