@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -183,6 +184,9 @@ func blockingSeconds(d *databaseStatus, h *eventstore.Holder) float64 {
 // gaugeCollector collects metrics from the database, and caches them across scrapes.
 type gaugeCollector struct {
 	read func(ctx context.Context) []prometheus.Metric
+	// stopping keeps the last reading from then on. The broker's final export follows the closing of its connections, so a
+	// new reading would say that the database is down.
+	stopping atomic.Bool
 
 	mu        sync.Mutex
 	cached    []prometheus.Metric
@@ -197,7 +201,7 @@ func (g *gaugeCollector) Describe(chan<- *prometheus.Desc) {}
 func (g *gaugeCollector) Collect(to chan<- prometheus.Metric) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if began := time.Now(); !began.Before(g.refreshAt) {
+	if began := time.Now(); !began.Before(g.refreshAt) && !g.stopping.Load() {
 		ctx, cancel := context.WithTimeout(context.Background(), gaugesTimeout)
 		defer cancel()
 		g.cached = g.read(ctx)

@@ -22,6 +22,7 @@ var metricsDoc = operation{
 type metrics struct {
 	requestDuration *prometheus.HistogramVec
 	counters        *channelCounters
+	gauges          *gaugeCollector
 	handler         http.Handler
 	vhostByChannel  atomic.Pointer[map[string]string] // virtual host by channel, as of the last reading of the gauges
 }
@@ -34,9 +35,9 @@ func (s *server) newMetrics() *metrics {
 		Name: "leat_http_request_duration_seconds", Buckets: []float64{.001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10, 60},
 		Help: "Request latency, including long polling. Excludes WebSockets and subscriptions.",
 	}, []string{"method", "route", "status"})
-	s.Metrics.MustRegister(requests, &gaugeCollector{read: s.readGauges},
-		collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
-	return &metrics{requestDuration: requests, counters: newChannelCounters(), handler: promhttp.HandlerFor(s.Metrics, promhttp.HandlerOpts{
+	gauges := &gaugeCollector{read: s.readGauges}
+	s.Metrics.MustRegister(requests, gauges, collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
+	return &metrics{requestDuration: requests, counters: newChannelCounters(), gauges: gauges, handler: promhttp.HandlerFor(s.Metrics, promhttp.HandlerOpts{
 		ErrorLog: slog.NewLogLogger(s.Logger.Handler(), slog.LevelWarn), ErrorHandling: promhttp.ContinueOnError,
 	})}
 }

@@ -158,6 +158,7 @@ func New(cfg Config) *Handler {
 // Shutdown ends subscriptions and WebSockets, because http.Server.Shutdown does not end them. It
 // returns when the last WebSocket is closed. When ctx ends, it closes the remaining ones by force.
 func (h *Handler) Shutdown(ctx context.Context) error {
+	h.server.metrics.gauges.stopping.Store(true)
 	h.server.openResponses.stop()
 	return h.server.webSockets.Shutdown(ctx)
 }

@@ -120,6 +120,20 @@ func TestMetricsAreExported(t *testing.T) {
 	require.Equal(t, 1, int(exported["leat_messages_received_total"].GetSum().DataPoints[0].GetAsDouble()))
 }
 
+// The export at shutdown does not take the broker's closed connections for an outage of the database.
+func TestLastExportReportsNoOutage(t *testing.T) {
+	collector := collect(t)
+	t.Setenv("OTEL_TRACES_EXPORTER", "none")
+	t.Setenv("OTEL_METRIC_EXPORT_INTERVAL", "3600000")
+	_, database := dbtest.NewURL(t)
+	broker := serveProcess(t, "--database-url", database)
+	require.Equal(t, exitOK, broker.Stop(syscall.SIGTERM))
+
+	sent := string(bytes.Join(collector.got("/v1/metrics"), nil))
+	require.Contains(t, sent, "go_goroutines")
+	require.NotContains(t, sent, "leat_database_up", "it was never read")
+}
+
 // The address for metrics serves only metrics, and needs no token.
 func TestMetricsListen(t *testing.T) {
 	t.Parallel()
