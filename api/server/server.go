@@ -24,8 +24,11 @@ import (
 )
 
 const (
-	// shutdownTimeout is the broker's shutdown timeout. A private PostgreSQL may then take as long again.
+	// shutdownTimeout is the time in which the broker finishes its requests. A private PostgreSQL may then take as long again.
 	shutdownTimeout = 10 * time.Second
+	// abandonAfter is how long shutdown waits for all parts of the broker. They stop only after the requests, and the final
+	// export of telemetry follows.
+	abandonAfter = shutdownTimeout + 5*time.Second
 	// cancelRequestsAfter is how long shutdown waits before it cancels in-flight requests, such as statements blocked on a
 	// lock, so that their callers still get a response.
 	cancelRequestsAfter = 8 * time.Second
@@ -196,8 +199,8 @@ func runWithShutdownTimeout(ctx context.Context, config Config, private *pgserve
 	select {
 	case err := <-ended:
 		return err
-	case <-time.After(shutdownTimeout):
-		return fmt.Errorf("stop the broker: parts of it still worked after %v", shutdownTimeout)
+	case <-time.After(abandonAfter):
+		return fmt.Errorf("stop the broker: parts of it still worked after %v", abandonAfter)
 	}
 }
 

@@ -23,7 +23,7 @@ import (
 )
 
 // telemetryTimeout is the timeout for exporting the last spans and metrics at shutdown.
-const telemetryTimeout = time.Second
+const telemetryTimeout = 3 * time.Second
 
 // telemetry has the metrics and traces of the broker. The standard variables OTEL_… say whether it also exports them.
 type telemetry struct {
