@@ -88,7 +88,8 @@ type meter struct {
 	countsPlans atomic.Bool
 
 	mu        sync.Mutex
-	step      *step // nil: the meter is off
+	step      *step     // nil: the meter is off
+	began     time.Time // when the step began
 	scope     rehearsalScope
 	rehearsed map[rehearsal]bool
 	costs     costs
@@ -139,7 +140,7 @@ func sessionOf(conn *pgconn.PgConn) *session {
 func (m *meter) begin(s *step, scope rehearsalScope) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.step, m.scope = s, scope
+	m.step, m.began, m.scope = s, time.Now(), scope
 }
 
 func (m *meter) pauseLoops() {
@@ -225,7 +226,7 @@ func (m *meter) before(ctx context.Context, conn *pgx.Conn, batch []*pgx.QueuedQ
 	if status != 'T' {
 		s.counted = nil
 	}
-	if status == 'E' || len(batch) == 0 {
+	if status == 'E' || len(batch) == 0 || m.respondsToSlowness(batch) {
 		return
 	}
 	if len(batch) == 1 && unmeasured.MatchString(batch[0].SQL) {
@@ -267,6 +268,19 @@ func (m *meter) before(ctx context.Context, conn *pgx.Conn, batch []*pgx.QueuedQ
 	}
 	s.cost.trips, s.running = []string{s.statement}, true
 	m.check(p)
+}
+
+// slowClaim is how long a claim may take before the broker protects its leases with the statements of slowClaimStatement.
+const slowClaim = 500 * time.Millisecond
+
+var slowClaimStatement = regexp.MustCompile(`^-- commands\.(recordSlowCommit|restartLeases|endSlowCommit)\n`)
+
+// respondsToSlowness reports whether the broker runs a batch only because a claim was slow. The meter's warm-up counts
+// towards that time, so such a batch is no cost of the step, unless it comes too early.
+func (m *meter) respondsToSlowness(batch []*pgx.QueuedQuery) bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return time.Since(m.began) >= slowClaim && slowClaimStatement.MatchString(batch[len(batch)-1].SQL)
 }
 
 // reportPlansSQL makes PostgreSQL send a notice whenever it plans a query, also within a function.
