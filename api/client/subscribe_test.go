@@ -394,9 +394,8 @@ func TestSubscribeCommitsRarely(t *testing.T) {
 		return nil
 	}
 	stop := r.subscribe(t, config, handle)
-	require.Eventually(t, func() bool { return got.len() == 100 }, timeout, time.Millisecond)
+	require.Eventually(t, func() bool { return got.len() == 100 && r.stream.Committed("p") >= 80 }, timeout, time.Millisecond)
 	require.Less(t, int(r.stream.Committed("p")), 100)
-	require.GreaterOrEqual(t, int(r.stream.Committed("p")), 80)
 	require.NoError(t, stop())
 	require.EqualValues(t, 100, r.stream.Committed("p"))
 
