@@ -5,6 +5,7 @@ import (
 	"io"
 	"net"
 	"net/url"
+	"path/filepath"
 	"testing"
 	"time"
 
@@ -123,7 +124,11 @@ func TestBlocked(t *testing.T) {
 	declare(t, ch, "q", nil)
 	blockings := conn.NotifyBlocked(make(chan rabbit.Blocking, 10))
 	require.NoError(t, ch.Confirm(false))
-	proxy.PointAt("tcp", "127.0.0.1:1")
+	proxy.PointAt("unix", filepath.Join(t.TempDir(), "none"))
+	// The proxy sets up one connection at a time. Once it has closed this one, no earlier one can escape the cut.
+	probe := must(new(net.Dialer).DialContext(t.Context(), "tcp", proxy.Addr()))
+	defer probe.Close()
+	require.Empty(t, must(io.ReadAll(probe)))
 	proxy.Cut()
 	publish := func() *rabbit.DeferredConfirmation {
 		confirm, err := ch.PublishWithDeferredConfirm("", "q", false, false, rabbit.Publishing{Body: []byte("x")})
