@@ -28,9 +28,8 @@ func TestRelayOfWatermillSQL(t *testing.T) {
 		sent := message.NewMessage("0 of "+topic, []byte(`{"n" : 0}`))
 		sent.Metadata.Set("name", "välue")
 		require.NoError(t, initial.Publish(topic, sent))
-		relay, err := leat.DeclareRelay(t.Context(), topic, api.RelaySpec{Topic: topic, Channel: "orders", Every: api.Duration(10e6)})
+		_, err = leat.DeclareRelay(t.Context(), topic, api.RelaySpec{Topic: topic, Channel: "orders", Every: api.Duration(10e6)})
 		require.NoError(t, err)
-		require.Zero(t, relay.Moved)
 		got := next(t, messages)
 		require.True(t, sent.Equals(got), "%v", got)
 		got.Ack()
@@ -52,5 +51,8 @@ func TestRelayOfWatermillSQL(t *testing.T) {
 			require.Equal(t, want, got.UUID)
 			got.Ack()
 		}
+		relay, err := leat.Relay(t.Context(), topic)
+		require.NoError(t, err)
+		require.EqualValues(t, 3, relay.Moved)
 	}
 }
