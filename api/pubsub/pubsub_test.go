@@ -327,6 +327,14 @@ func TestGroupsOfStreams(t *testing.T) {
 	require.NoError(t, err)
 	second, err := two.Subscribe(t.Context(), "s")
 	require.NoError(t, err)
+	require.Eventually(t, func() bool { // the partitions move after Subscribe has returned
+		point, err := leat.Point(t.Context(), "s", "g")
+		readers := map[string]bool{}
+		for _, p := range point.Partitions {
+			readers[p.Member] = true
+		}
+		return err == nil && len(readers) == 2 && !readers[""]
+	}, timeout, 10*time.Millisecond)
 	pub, err := pubsub.NewPublisher(leat, pubsub.PublisherConfig{Topics: topics, Marshaler: pubsub.DefaultMarshaler{
 		RoutingKey: func(_ string, msg *message.Message) (string, error) { return msg.UUID, nil },
 	}}, nil)
