@@ -31,6 +31,8 @@ async def play(client: Any, mode: Mode, channel: str, entry: str, steps: list[st
                 case "close the connection":
                     await mode.call(tx, "close")
                 case "time out" if isinstance(client, leat.AsyncClient):
+                    # The statement has to fail even if the cancel request arrives too early, and is ignored.
+                    await mode.execute(tx, "set local statement_timeout = 1000")
                     async with asyncio.timeout(0.02):
                         await mode.execute(tx, "select pg_sleep(10)")
                 case "time out":
