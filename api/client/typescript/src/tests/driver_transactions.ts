@@ -35,7 +35,9 @@ async function play(job: Job, client: Client, mode: Mode, tx: Any, entry: string
     'close the connection': async () => (await mode.connection(tx)).end(),
     'time out': async () => {
       ;(await mode.connection(tx)).connectionParameters.query_timeout = 20 // for good, so that it also hits the rollback
-      return query('select pg_sleep(0.3)')
+      for (;;) {
+        await query('select pg_sleep(0.3)') // after a stall, Node.js reads the response before it runs the timer
+      }
     },
     // The effect is abandoned, as by Promise.race, and goes on.
     cancel: () => {
