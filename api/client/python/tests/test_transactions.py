@@ -197,7 +197,8 @@ def a_silent_database_does_not_delay_a_shutdown(s: Stage) -> None:
     s.publish("")
     assert proxy.swallowed.wait(60)
     stop()
-    proxy.swallowed.clear()
+    proxy = Proxy(model.url)  # the first one may still swallow what the first runner has sent
+    proxy.silent.set()
     runner = s.start("project", database=proxy.url)
     assert proxy.swallowed.wait(60)
     stop()
