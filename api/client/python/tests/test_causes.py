@@ -65,7 +65,7 @@ def test_waiting_for_a_flow(broker: Broker, name: str) -> None:
         client.consume(name, handle)
         assert [m["state"] for m in client.wait_for_flow(order)["messages"]] == ["acked", "acked"]
         client.publish(name, "late", caused_by=order)
-        [late] = client.call("POST", "/v1/queues/{name}/poll", {}, name=name)["deliveries"]
+        [late] = client.call("POST", "/v1/queues/{name}/poll", {"wait": "30s"}, name=name)["deliveries"]
         nack = {"receipts": [late["receipt"]], "action": "deadLetter", "reason": "no address"}
         client.call("POST", "/v1/queues/{name}/nack", nack, name=name)
         with pytest.raises(leat.Error, match=r"flow_failed: .* no address"):
