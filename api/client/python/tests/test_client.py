@@ -235,7 +235,9 @@ def test_only_another_subscriber_takes_the_point(broker: Broker, name: str) -> N
             path = "/v1/streams/{name}/points/{point}"
             member = (await client.call("GET", path, name=name, point="p"))["members"][0]["member"]
             late = {"name": name, "point": "p", "member": member}
-            await (await client._open("/v1/streams/{name}/subscribe", late)).close()
+            socket = await client._open("/v1/streams/{name}/subscribe", late)
+            await socket.receive("messages")  # the first frame shows that it has taken the point
+            await socket.close()
             await client.publish(name, 2)
             assert await got.get() == 2
             while (await client.call("GET", path, name=name, point="p"))["lag"]:
