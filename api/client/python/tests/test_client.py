@@ -257,6 +257,7 @@ def test_a_group_shares_a_stream(broker: Broker, name: str) -> None:
             await client.declare(name, kind="stream")
             got: dict[str, list[int]] = {}
             members: list[set[str]] = [set(), set(), set()]
+            rounds = 0
 
             def member(number: int) -> asyncio.Task[None]:
                 async def handle(message: Message) -> None:
@@ -271,25 +272,26 @@ def test_a_group_shares_a_stream(broker: Broker, name: str) -> None:
             async def point() -> Any:
                 return await client.call("GET", "/v1/streams/{name}/points/{point}", name=name, point="g")
 
+            async def publish(least: int) -> None:
+                """Publishes rounds of messages, and goes on until each member has had one."""
+                nonlocal rounds
+                end = rounds + least
+                while rounds < end or not all(members[: len(tasks)]):
+                    await asyncio.gather(*(client.publish(name, rounds, key=str(key)) for key in range(20)))
+                    await asyncio.sleep(0.05)
+                    rounds += 1
+
             tasks = [member(0), member(1)]
-            for n in range(50):
-                if n == 15:
-                    tasks.append(member(2))
-                if n == 25:
-                    while len((await point())["members"]) < 3:
-                        await asyncio.sleep(0.05)
-                if n == 30:
-                    while not members[0]:
-                        await asyncio.sleep(0.05)
-                    tasks[0].cancel()
-                await asyncio.gather(*(client.publish(name, n, key=str(key)) for key in range(20)))
-                await asyncio.sleep(0.05)
+            await publish(15)
+            tasks.append(member(2))
+            await publish(15)
+            tasks[0].cancel()
+            await publish(20)
             while (await point())["lag"]:
                 await asyncio.sleep(0.1)
             assert {key: list(dict.fromkeys(payloads)) for key, payloads in got.items()} == {
-                str(key): list(range(50)) for key in range(20)
+                str(key): list(range(rounds)) for key in range(20)
             }
-            assert all(members)
             for task in tasks:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
