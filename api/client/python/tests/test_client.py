@@ -338,7 +338,9 @@ SYNC = """
 import leat, sys, time
 def handle(message):
     print("began", flush=True)
-    time.sleep(1)
+    while not all(reader.stopped.done() for reader in leat._signals.readers):
+        time.sleep(0.01)
+    time.sleep(0.5)
     print("ended", flush=True)
 with leat.Client(sys.argv[1]) as client:
     client.consume(sys.argv[2], handle)
@@ -348,7 +350,9 @@ ASYNC = """
 import asyncio, leat, sys
 async def handle(message):
     print("began", flush=True)
-    await asyncio.sleep(1)
+    while not all(reader.stopped.done() for reader in leat._signals.readers):
+        await asyncio.sleep(0.01)
+    await asyncio.sleep(0.5)
     print("ended", flush=True)
 async def main():
     async with leat.AsyncClient(sys.argv[1]) as client:
