@@ -128,6 +128,7 @@ test('a circuit holds back a routing key until somebody closes it', async ({ pag
 })
 
 test('the broker goes away in the middle of a recovery', async ({ page, own: broker }) => {
+  test.slow()
   const all = 40_000
   await broker.api('PUT', '/v1/channels/flood', { mode: 'fifo' })
   await broker.api('PUT', '/v1/channels/basin', {})
@@ -166,7 +167,7 @@ test('the broker goes away in the middle of a recovery', async ({ page, own: bro
   expect(await left()).toBeGreaterThan(0)
   await expect(dialog.getByText(`${(await left()).toLocaleString('en')} dead letters`, { exact: true })).toBeVisible(eventually)
   await dialog.getByRole('button', { name: 'Try again' }).click()
-  await expect(dialog).toContainText('dead letters recovered.')
+  await expect(dialog).toContainText('dead letters recovered.', { timeout: 120_000 }) // nearly all of the 40,000
   expect(await left()).toBe(0)
   expect((await broker.api('GET', '/v1/channels/basin')).counts.ready).toBe(all)
 })

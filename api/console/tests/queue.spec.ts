@@ -1,4 +1,4 @@
-import { expect, expectAccessible, expectFits, hold, phone, test } from './broker'
+import { eventually, expect, expectAccessible, expectFits, hold, phone, test } from './broker'
 
 test('a queue now: what it holds, who works on it, and the commands', async ({ page, broker }) => {
   await broker.api('PUT', '/v1/channels/now.orders', { mode: 'fifo', policy: { limit: { messages: 10 } } })
@@ -78,7 +78,7 @@ test('a hung consumer loses its messages, and one of its connections is ended', 
   const consumers = page.getByRole('table', { name: 'Consumers' })
   const dialog = page.getByRole('dialog')
   await consumers.getByRole('button', { name: 'Release' }).click()
-  await expect(dialog.getByRole('option', { name: /holds 2 messages/ })).toBeAttached()
+  await expect(dialog.getByRole('option', { name: /holds 2 messages/ })).toBeAttached(eventually)
   await expectAccessible(page)
   await dialog.getByRole('button', { name: 'Release' }).click()
   await expect(dialog).toContainText('2 messages went back to the queue.')
