@@ -196,6 +196,9 @@ func TestKit_System(t *testing.T) {
 			seen []string
 		)
 		note := func(ctx context.Context, d api.Delivery) (err error) {
+			if string(d.Payload) == `"d"` {
+				<-time.After(500 * time.Millisecond) // the next message would overtake it, if it were not held
+			}
 			mu.Lock()
 			defer mu.Unlock()
 			if seen = append(seen, strings.Trim(string(d.Payload), `"`)); string(d.Payload) == `"pay"` {

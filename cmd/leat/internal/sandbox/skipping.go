@@ -115,18 +115,22 @@ func (b broker) releaseHeldLoop(ctx context.Context, log *slog.Logger) {
 // releaseHeld makes those held messages due that cannot overtake an earlier one. The caller has locked the timeline.
 func (b broker) releaseHeld(ctx context.Context) error {
 	t := b.skippedMessages
-	open, served, err := b.unfinishedAndHeld(ctx)
+	all, open, served, err := b.unfinishedAndHeld(ctx)
 	if err != nil {
 		return err
 	}
-	t.entries = slices.DeleteFunc(t.entries, func(e skippedMessage) bool { return open[e.MessageID] == nil })
+	// A message that waits behind a delayed one of its FIFO key is not open. It stays, because it is in the way once that is done.
+	t.entries = slices.DeleteFunc(t.entries, func(e skippedMessage) bool {
+		m := all[e.MessageID]
+		return open[e.MessageID] == nil && (m == nil || m.State == "dead" || m.State == "delayed")
+	})
 	for i := range t.entries {
 		e := &t.entries[i]
-		if e.held = e.held && sameDueTime(open[e.MessageID], &e.StoredMessage); !e.held {
+		if e.held = e.held && sameDueTime(all[e.MessageID], &e.StoredMessage); !e.held {
 			continue
 		}
 		obstacle := slices.IndexFunc(t.entries[:i], func(earlier skippedMessage) bool {
-			return e.waitsFor(&earlier, served[earlier.Channel])
+			return open[earlier.MessageID] != nil && e.waitsFor(&earlier, served[earlier.Channel])
 		})
 		if obstacle < 0 {
 			err = b.reschedule(ctx, &e.StoredMessage, dueNowPatch)
@@ -147,17 +151,18 @@ func sameDueTime(now, then *api.StoredMessage) bool {
 	return now.DueAt != nil && now.DueAt.Equal(*then.DueAt)
 }
 
-// unfinishedAndHeld returns the unfinished and the held messages of the timeline's queues, and says which of those queues have workers.
-func (b broker) unfinishedAndHeld(ctx context.Context) (open map[domain.MessageID]*api.StoredMessage, served map[string]bool, err error) {
+// unfinishedAndHeld returns all messages of the timeline's queues, and those that are unfinished or held. It also says which of
+// those queues have workers.
+func (b broker) unfinishedAndHeld(ctx context.Context) (all, open map[domain.MessageID]*api.StoredMessage, served map[string]bool, err error) {
 	open, served = map[domain.MessageID]*api.StoredMessage{}, map[string]bool{}
-	all := map[domain.MessageID]*api.StoredMessage{}
+	all = map[domain.MessageID]*api.StoredMessage{}
 	for i := range b.skippedMessages.entries {
 		e := &b.skippedMessages.entries[i]
 		if _, listed := served[e.Channel]; !listed {
 			c, err := b.Channel(ctx, e.Channel)
 			messages, unlisted := b.messages(ctx, e.Channel, "")
 			if err = cmp.Or(err, unlisted); err != nil && !isGone(err) {
-				return nil, nil, err
+				return nil, nil, nil, err
 			}
 			served[e.Channel] = err == nil && *c.Counts.Consumers > 0 && c.Policy.Paused == ""
 			for n := range messages {
@@ -171,5 +176,5 @@ func (b broker) unfinishedAndHeld(ctx context.Context) (open map[domain.MessageI
 			open[e.MessageID] = m
 		}
 	}
-	return open, served, nil
+	return all, open, served, nil
 }
