@@ -20,7 +20,7 @@ func StartOrphan(ctx context.Context, dir string) (pid int, exited <-chan struct
 	if s.port, err = freePort(ctx); err != nil {
 		return 0, nil, err
 	}
-	if err := s.startChild(ctx); err != nil {
+	if err := s.startChild(ctx, true); err != nil {
 		return 0, nil, err
 	}
 	return s.PID(), s.child.exited, nil

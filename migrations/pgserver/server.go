@@ -147,7 +147,7 @@ func (s *Server) startOnAvailablePort(ctx context.Context) (err error) {
 				return err
 			}
 		}
-		if err = s.startChild(ctx); err == nil {
+		if err = s.startChild(ctx, true); err == nil {
 			if last != 0 && last != s.port {
 				s.log.Warn("another program uses the port of PostgreSQL, which has another port now", "old", last, "port", s.port)
 			}
@@ -217,9 +217,9 @@ func (s *Server) Restarts() int {
 func (s *Server) Space() (total, free int64, err error) { return diskSpace(s.cfg.DataDir) }
 
 // startChild starts the server process and waits until it accepts connections. The caller
-// holds mu, or no other goroutine knows s yet.
-func (s *Server) startChild(ctx context.Context) error {
-	child, err := s.cluster.startPostgres(s.bin, s.settings(ctx), s.log)
+// holds mu, or no other goroutine knows s yet. Without loopback, the server listens only on its socket.
+func (s *Server) startChild(ctx context.Context, loopback bool) error {
+	child, err := s.cluster.startPostgres(s.bin, s.settings(loopback), s.log)
 	if err != nil {
 		return err
 	}
@@ -228,7 +228,7 @@ func (s *Server) startChild(ctx context.Context) error {
 }
 
 // settings returns the fixed server settings, which no configuration file may change, overlaid with Config.Settings.
-func (s *Server) settings(ctx context.Context) map[string]string {
+func (s *Server) settings(loopback bool) map[string]string {
 	all := map[string]string{
 		"port":                    strconv.Itoa(s.port),
 		"listen_addresses":        "127.0.0.1",
@@ -239,9 +239,7 @@ func (s *Server) settings(ctx context.Context) map[string]string {
 		"log_destination":         "stderr",
 		"log_line_prefix":         "",
 	}
-	// The port is part of the socket's name, so it must stay the same after a restart. If
-	// another program has taken the port, the server listens only on the socket.
-	if !portFree(ctx, s.port) {
+	if !loopback {
 		s.log.Warn("loopback port of PostgreSQL is taken, serving the socket only", "port", s.port)
 		all["listen_addresses"] = ""
 	}
