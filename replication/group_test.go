@@ -60,7 +60,7 @@ func (l lab) settled() (is bool) {
 func (l lab) crash(member string) error {
 	_, err := l.pool.Exec(ctx, `
 		update leat.point_cursors c set leased_until = now() - interval '1 s'
-		from (select from leat.points where name = 'p' for update) p
+		from (select from leat.points for update) p
 		where (c.owner).member = $1`, member)
 	return err
 }
