@@ -143,9 +143,12 @@ func (j *job) runSteps(ctx context.Context, cancel func(), tx pgx.Tx, entry stri
 		case "close the connection":
 			err = tx.Conn().Close(ctx)
 		case "time out":
-			short, stop := context.WithTimeout(ctx, 20*time.Millisecond)
-			_, err = tx.Exec(short, "select pg_sleep(0.3)")
-			stop()
+			// A timeout that comes before the statement is sent, or after its response, leaves the transaction intact.
+			for broken := error(nil); broken == nil; _, broken = tx.Exec(ctx, "select") {
+				short, stop := context.WithTimeout(ctx, 20*time.Millisecond)
+				_, err = tx.Exec(short, "select pg_sleep(0.3)")
+				stop()
+			}
 		case "cancel":
 			cancel()
 		default:

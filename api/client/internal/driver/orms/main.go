@@ -163,9 +163,12 @@ func (l library[T]) runSteps(ctx context.Context, cancel func(), j *job, tx T, e
 		case "close the connection": // a *sql.Tx hides it
 			_ = l.exec(ctx, tx, "select pg_terminate_backend(pg_backend_pid())")
 		case "time out":
-			short, stop := context.WithTimeout(ctx, 20*time.Millisecond)
-			err = l.exec(short, tx, "select pg_sleep(0.3)")
-			stop()
+			// A timeout that comes before the statement is sent, or after its response, leaves the transaction intact.
+			for broken := error(nil); broken == nil; broken = l.exec(ctx, tx, "select") {
+				short, stop := context.WithTimeout(ctx, 20*time.Millisecond)
+				err = l.exec(short, tx, "select pg_sleep(0.3)")
+				stop()
+			}
 		case "cancel":
 			cancel()
 		default:
