@@ -125,10 +125,6 @@ func TestBlocked(t *testing.T) {
 	blockings := conn.NotifyBlocked(make(chan rabbit.Blocking, 10))
 	require.NoError(t, ch.Confirm(false))
 	proxy.PointAt("unix", filepath.Join(t.TempDir(), "none"))
-	// The proxy sets up one connection at a time. Once it has closed this one, no earlier one can escape the cut.
-	probe := must(new(net.Dialer).DialContext(t.Context(), "tcp", proxy.Addr()))
-	defer probe.Close()
-	require.Empty(t, must(io.ReadAll(probe)))
 	proxy.Cut()
 	publish := func() *rabbit.DeferredConfirmation {
 		confirm, err := ch.PublishWithDeferredConfirm("", "q", false, false, rabbit.Publishing{Body: []byte("x")})

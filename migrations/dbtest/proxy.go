@@ -115,10 +115,13 @@ func (p *Proxy) acceptLoop(ctx context.Context) {
 		}
 		c := &proxiedConn{client: near, server: far, dropTraffic: make(chan struct{})}
 		p.mu.Lock()
-		if p.dropsTraffic {
+		switch {
+		case p.address != address: // PointAt has overtaken this connection, which must not outlast a Cut that follows
+			c.close()
+		case p.dropsTraffic:
 			close(c.dropTraffic)
 			p.brokenConns = append(p.brokenConns, c)
-		} else {
+		default:
 			p.activeConns = append(p.activeConns, c)
 		}
 		p.mu.Unlock()
