@@ -5,15 +5,18 @@ import socket
 import threading
 from collections import Counter
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 WRONG_PASSWORD = b"C28P01\0"  # the SQLSTATE in an error response of PostgreSQL
 
 
-def free_port() -> int:
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        return int(listener.getsockname()[1])
+def reserve_port(stack: ExitStack) -> int:
+    """Returns a free port. Until the stack closes, the system gives it to nobody else, but a server can listen on it."""
+    holder = stack.enter_context(socket.socket())
+    holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    holder.bind(("127.0.0.1", 0))
+    return int(holder.getsockname()[1])
 
 
 class Payments(ThreadingHTTPServer):

@@ -20,7 +20,7 @@ from urllib.parse import urlsplit
 import httpx
 import psycopg
 from leat.testing import Broker
-from shop_network import Payments, Proxy, free_port
+from shop_network import Payments, Proxy, reserve_port
 
 HANDLERS = 8
 PATIENCE = 120  # seconds; only a trial that fails waits this long
@@ -93,7 +93,7 @@ class Trial:
         self.payments = stack.enter_context(closing(Payments()))
         self.to_database = stack.enter_context(closing(Proxy(self.db.info.port)))
         self.to_broker = stack.enter_context(closing(Proxy(urlsplit(self.broker.url).port or 0)))
-        self.role, port = f"shop_{self.db.info.dbname}", free_port()
+        self.role, port = f"shop_{self.db.info.dbname}", reserve_port(stack)
         self.customers = f"http://127.0.0.1:{port}/customers"
         self.environment = environment | {
             "PORT": str(port),

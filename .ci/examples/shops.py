@@ -9,11 +9,11 @@ import tempfile
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from functools import cache, partial
 from pathlib import Path
 
-from shop_network import free_port
+from shop_network import reserve_port
 from shop_trial import WEB, Failure, expect, run_trial, status_of, wait_until
 
 HERE = Path(__file__).resolve().parent
@@ -84,10 +84,11 @@ def lint(folders: list[Path]) -> None:
 
 def try_as_a_reader(folder: Path) -> None:
     """Runs ../shop run, places an order, and stops it."""
-    ports = {"PORT": free_port(), "BROKER_PORT": free_port(), "PAYMENTS_URL": f"http://127.0.0.1:{free_port()}/charges"}
-    environment = os.environ | {name: str(value) for name, value in ports.items()}
-    ann = f"http://127.0.0.1:{ports['PORT']}/customers/ann"
-    with tempfile.TemporaryFile("w+") as log:
+    with ExitStack() as stack, tempfile.TemporaryFile("w+") as log:
+        web, broker, payments = (str(reserve_port(stack)) for _ in range(3))
+        ports = {"PORT": web, "BROKER_PORT": broker, "PAYMENTS_URL": f"http://127.0.0.1:{payments}/charges"}
+        environment = os.environ | ports
+        ann = f"http://127.0.0.1:{web}/customers/ann"
         with subprocess.Popen([SHOP, "run"], cwd=folder, env=environment, stdout=log, stderr=log) as shop:
             try:
                 wait_until(
