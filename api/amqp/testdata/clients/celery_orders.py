@@ -32,7 +32,7 @@ try:
     except ValueError as error:
         assert str(error) == "no such customer", error
 
-    queues = inspect.active_queues()
+    queues = app.control.inspect(["orders@test"], timeout=20).active_queues()
     assert [queue["name"] for queue in queues["orders@test"]] == ["celery.orders"], queues
 finally:
     worker.terminate()
