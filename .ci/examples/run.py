@@ -28,11 +28,11 @@ MAKE = re.compile(r"^make (run|build|test\S*|torture)\b.*\n", re.M)
 PROGRAM = re.compile(r"(?:go run|go test -v|python|pytest|node) _try/[\w-]+\.\w+")
 
 
-def wait_until(condition: Callable[[], bool], every: float = 0.02) -> None:
+def wait_until(condition: Callable[[], bool]) -> None:
     """Gives up silently: the caller knows best what is wrong then."""
     deadline = time.monotonic() + TIMEOUT
     while not condition() and time.monotonic() < deadline:
-        time.sleep(every)
+        time.sleep(0.02)
 
 
 def send(group: int, number: int) -> bool:
@@ -91,9 +91,11 @@ class Broker:
         with self.log.open("a") as log:
             command = ["make", "-sC", str(ROOT), "-o", "postgres", "-o", "build", "run", *arguments]
             process = self.process = subprocess.Popen(command, env=self.env, stdout=log, stderr=log)
-        wait_until(lambda: process.poll() is not None or self.ready(), every=0.1)
-        if not self.ready():
-            raise Failure("the broker did not start")
+        deadline = time.monotonic() + TIMEOUT
+        while not self.ready():
+            if process.poll() is not None or time.monotonic() > deadline:
+                raise Failure("the broker did not start")
+            time.sleep(0.1)
 
     def stop(self) -> int:
         process, self.process = self.process, None
