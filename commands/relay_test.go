@@ -321,6 +321,13 @@ func TestRelayBeginnings(t *testing.T) {
 // skipped.
 func TestRelayBadRow(t *testing.T) {
 	t.Parallel()
+	t.Run("cursor", func(t *testing.T) { skipBadRow(t, false, 10*time.Millisecond) })
+	// Only a relay that deletes its rows can have a long interval here. Other tests' transactions may delay a cursor by a step.
+	t.Run("delete", func(t *testing.T) { skipBadRow(t, true, time.Hour) })
+}
+
+func skipBadRow(t *testing.T, remove bool, every time.Duration) {
+	t.Helper()
 	b := still(t)
 	config := b.pool.Config()
 	config.MaxConns = 1
@@ -334,7 +341,7 @@ func TestRelayBadRow(t *testing.T) {
 	}
 	exec(t, b.pool, `insert into watermill_t (uuid, payload, metadata, transaction_id) values ('3', '3', '{"a": "\u0000"}', pg_current_xact_id())`)
 	exec(t, b.pool, row("t", 4))
-	b.relay(commands.RelaySpec{Name: "r", Table: "watermill_t", Channel: "q", Every: time.Hour})
+	b.relay(commands.RelaySpec{Name: "r", Table: "watermill_t", Channel: "q", Remove: remove, Every: every})
 	serve(t, relayPool, commands.Config{})
 	require.Eventually(t, func() bool {
 		failures := texts(t, b.pool, "select failure from leat.relays where failure is not null")
