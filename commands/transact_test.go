@@ -54,7 +54,7 @@ func (b broker) transacting(t commands.Transaction, result *commands.Transaction
 
 // Concurrent transactions share one commit. A refused one leaves no trace, and costs the others nothing. Each keeps its actor,
 // its cause and its place in the order.
-func TestTransactionsShareACommitAndFailAlone(t *testing.T) {
+func TestG3G8TransactionsShareACommitAndFailAlone(t *testing.T) {
 	t.Parallel()
 	for _, mode := range []string{commands.Standard, commands.FIFO} {
 		b := setup(t)
