@@ -82,6 +82,8 @@ func (b Broker) Transact(ctx context.Context, t Transaction) (result Transaction
 	if m := b.asGroupMember(ctx, t, staged); m != nil {
 		if err := b.transactionGroups.Submit(ctx, m); err != nil {
 			return result, err
+		} else if m.err != nil {
+			return result, m.err
 		} else if m.committed {
 			return TransactionResult{Publish: m.published}, nil
 		}

@@ -31,6 +31,7 @@ type groupMember struct {
 
 	committed bool
 	published []PublishResult
+	err       error // set if the group has committed although this member was refused
 }
 
 // stagedCommit is the commit of a point in a group.
@@ -99,13 +100,19 @@ func (b Broker) asGroupMember(ctx context.Context, t Transaction, staged []*publ
 // maxGroupAttempts is how often a group runs, before all its remaining members run alone.
 const maxGroupAttempts = 4
 
+var errRefusalCommitted = errors.New("a part of the transaction was refused, but PostgreSQL has committed the other parts: " +
+	"this leat may not work on this version of PostgreSQL")
+
 // commitGroup commits the members that it can. It fails only if the database is unavailable.
 func commitGroup(env *core.Env, group []*groupMember) error {
 	for range maxGroupAttempts {
 		err := env.Commit(env.Metrics.PublishCommits, groupStatements(group)...)
 		if err == nil {
 			for _, m := range group {
-				m.finish()
+				if m.finish(); m.refused() {
+					m.err = errRefusalCommitted
+					env.Logger.Error("a transaction is not atomic", "error", m.err)
+				}
 			}
 			return nil
 		}

@@ -109,6 +109,35 @@ func TestG3G8TransactionsShareACommitAndFailAlone(t *testing.T) {
 	}
 }
 
+// If the database commits a group in spite of a refusal that the broker has read, that transaction fails with an internal
+// error. The others have succeeded.
+func TestCommittedRefusalIsAnError(t *testing.T) {
+	t.Parallel()
+	b := setup(t)
+	b.declare("in", commands.Standard, commands.PolicyPatch{})
+	b.declare("small", commands.Standard, commands.PolicyPatch{Limit: commands.LimitPatch{Messages: new(int64(1))}})
+	b.stream("s", commands.PolicyPatch{})
+	b.publishTexts("in", "", numbered(3)...)
+	b.publishTexts("s", "", "0")
+	in := b.receive("in", 3)
+	in[2].Receipt.Delivery--
+	exec(t, b.pool, `select leat.create_point('s', 'p'), leat.commit_point('s', 'p', 0, 0);
+		create or replace function leat_core.roll_back_refusals() returns void language sql as ''`)
+	repeated := forward("repeated", commands.Delivery{}, commands.Message{}, "s")
+	repeated.Ack, repeated.Commit = nil, []commands.PointCommit{{Stream: "s", Point: "p"}}
+	var calls []func() error
+	for _, tx := range []commands.Transaction{
+		forward("ok", in[0], commands.Message{}, "small"), forward("full", in[1], commands.Message{}, "small"), forward("stale", in[2], commands.Message{}, "s"), repeated,
+	} {
+		calls = append(calls, b.transacting(tx, new(commands.TransactionResult)))
+	}
+	errs := together(t, b.HoldTransactions, calls...)
+	require.NoError(t, errs[0])
+	for _, err := range errs[1:] {
+		require.ErrorContains(t, err, "PostgreSQL has committed the other parts")
+	}
+}
+
 // Commits of points share the commit too. One that is out of order, or that repeats another, publishes nothing. The messages
 // of one point keep the order of its offsets, whichever way they take.
 func TestPointCommitsShareACommit(t *testing.T) {
