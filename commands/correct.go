@@ -73,7 +73,7 @@ func (b Broker) Correct(ctx context.Context, req CorrectRequest) (CorrectResult,
 }
 
 const correctDeadLetterSQL = `-- commands.correctDeadLetter
-select coalesce(c.id, 0), c.routed, c.dead_lettered, c.admitted, (select s.last_value from leat.position_seq s)
+select coalesce(c.id, 0), c.routed, c.dead_lettered, c.admitted, pg_sequence_last_value('leat.position_seq')
 from leat_core.correct_dead($1, $2, $3, $4, $5, nullif($6, ''), nullif($7, '')::jsonb, $8, nullif($9, '')) c`
 
 func (b Broker) correctDeadLetter(ctx context.Context, req *CorrectRequest) (result CorrectResult, err error) {

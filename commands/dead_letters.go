@@ -71,11 +71,11 @@ func (b Broker) PurgeDeadLetters(ctx context.Context, req DeadLetters) (DeadLett
 }
 
 const settleDeadSQL = `-- commands.settleDead
-select d.done, d.circuit_open, d.busy, d.remaining, coalesce(d.next, 0), (select s.last_value from leat.position_seq s)
+select d.done, d.circuit_open, d.busy, d.remaining, coalesce(d.next, 0), pg_sequence_last_value('leat.position_seq')
 from leat_core.settle_dead($1, $11::text::leat.event_kind, ` + deadLetterFilterSQL + `, $10, $12, nullif($13, ''), $14, nullif($15, '')) d`
 
 const settleDeadIDsSQL = `-- commands.settleDeadIDs
-select d.statuses, (select s.last_value from leat.position_seq s)
+select d.statuses, pg_sequence_last_value('leat.position_seq')
 from leat_core.settle_dead_ids($1, $3::text::leat.event_kind, $2, $4, nullif($5, ''), nullif($6, '')) d (statuses)`
 
 // deadLetterCommand says what to do with the selected dead letters.

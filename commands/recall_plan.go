@@ -30,8 +30,8 @@ type plannedMessage struct {
 
 // recallHorizonSQL waits for the page that another recall is publishing, so that the next statement sees its copies.
 const recallHorizonSQL = `-- commands.recallHorizon
-select (select s.last_value from leat.position_seq s where l is not null)
-from pg_advisory_xact_lock_shared(leat_core.lock_class('recall'), 1) l`
+select pg_sequence_last_value('leat.position_seq')
+from pg_advisory_xact_lock_shared(leat_core.lock_class('recall'), 1)`
 
 const planRecallSQL = `-- commands.planRecall
 select p.place, p.id, p.first_run, coalesce(p.verdict, ''), p.waits_in

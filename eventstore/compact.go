@@ -61,9 +61,11 @@ func (c *compaction) run(ctx context.Context, tx pgx.Tx) error {
 // Takes the locks of a compaction. They block erasures, whose edits the copied events would miss. If the log has no
 // hash chain yet ($1), they also block its first seal.
 const lockCompactionSQL = `-- eventstore.lockCompaction
-select pg_catalog.pg_try_advisory_xact_lock(leat_core.lock_class('drop'), 1)
-   and pg_catalog.pg_advisory_xact_lock_shared(leat_core.lock_class('erase'), 1)::text is not null
-   and (not $1 or pg_catalog.pg_try_advisory_xact_lock(leat_core.lock_class('seal'), 1))`
+select case
+    when not pg_catalog.pg_try_advisory_xact_lock(leat_core.lock_class('drop'), 1) then false
+    when pg_catalog.pg_advisory_xact_lock_shared(leat_core.lock_class('erase'), 1)::text = ''
+        then not $1 or pg_catalog.pg_try_advisory_xact_lock(leat_core.lock_class('seal'), 1)
+end`
 
 const logUnchangedSQL = `-- eventstore.logUnchanged
 select coalesce((select b.first_position from leat.log_begin b), 1) = $1 and exists (` + newestSealSQL + `) = $2`

@@ -89,7 +89,7 @@ $$;
 create function leat_core.room_for_locks(wanted integer) returns boolean
 language sql as $$
     select case when leat_core.counted_locks() + wanted <= 1024
-        then set_config('leat.append_locks', (leat_core.counted_locks() + wanted)::text, true) is not null
+        then set_config('leat.append_locks', (leat_core.counted_locks() + wanted)::text, true) <> ''
         else leat_core.recount_locks(wanted) end
 $$;
 
@@ -150,8 +150,8 @@ begin
     room := coalesce(room, leat_core.room_for_locks(cardinality(locks)));
     foreach lock_id in array covering loop
         if not (case
-            when wait and room then pg_advisory_xact_lock_shared(leat_core.lock_class('keys'), lock_id) is not null
-            when wait then pg_advisory_xact_lock(leat_core.lock_class('keys'), lock_id) is not null
+            when wait and room then pg_advisory_xact_lock_shared(leat_core.lock_class('keys'), lock_id)::text = ''
+            when wait then pg_advisory_xact_lock(leat_core.lock_class('keys'), lock_id)::text = ''
             when room then pg_try_advisory_xact_lock_shared(leat_core.lock_class('keys'), lock_id)
             else pg_try_advisory_xact_lock(leat_core.lock_class('keys'), lock_id) end)
         then
@@ -163,7 +163,7 @@ begin
             if not (case
                 when leat_core.covering_lock(lock_id) = any (closed) then false
                 when not room then true
-                when wait then pg_advisory_xact_lock(leat_core.lock_class('key'), lock_id) is not null
+                when wait then pg_advisory_xact_lock(leat_core.lock_class('key'), lock_id)::text = ''
                 else pg_try_advisory_xact_lock(leat_core.lock_class('key'), lock_id) end)
             then
                 refused := refused || lock_id;

@@ -3,7 +3,7 @@
 -- Returns the sequences that are behind the numbers in use, each with the highest of those. Other sequences of Leat number
 -- nothing that is stored.
 create function leat_core.sequences_behind() returns table (sequence regclass, used bigint)
-language sql stable security definer set search_path = '' as $$
+language sql security definer set search_path = '' as $$
     select s.sequence, s.used
     from leat_core.catalog_ids() i, lateral (values
         ('leat.position_seq'::regclass, greatest((select e.position from leat_core.events_before(null, 1) e), (select max(c.high) - 1 from leat.closed_partitions c))),

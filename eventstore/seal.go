@@ -37,8 +37,8 @@ func (s *Store) SealAll(ctx context.Context, age time.Duration) error {
 const sealRetryDelay = 20 * time.Millisecond
 
 const trySealLockSQL = `-- eventstore.trySealLock
-select pg_catalog.pg_advisory_xact_lock_shared(leat_core.lock_class('erase'), 1)::text is not null
-   and pg_catalog.pg_try_advisory_xact_lock(leat_core.lock_class('seal'), 1)`
+select pg_catalog.pg_try_advisory_xact_lock(leat_core.lock_class('seal'), 1)
+from pg_catalog.pg_advisory_xact_lock_shared(leat_core.lock_class('erase'), 1)`
 
 const newestSealSQL = `
     select e.position, e.at, e.data from leat_core.last_seal() e`

@@ -96,7 +96,7 @@ begin
     -- 1. Find the channel. The lock keeps it, and every channel that its links reach, from being deleted.
     -- The next statement sees any deletion that the lock has waited for.
     if not (case
-        when wait then pg_advisory_xact_lock_shared(leat_core.lock_class('channel'), channel) is not null
+        when wait then pg_advisory_xact_lock_shared(leat_core.lock_class('channel'), channel)::text = ''
         else pg_try_advisory_xact_lock_shared(leat_core.lock_class('channel'), channel)
         end)
     then

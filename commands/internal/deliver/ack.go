@@ -70,9 +70,10 @@ type ackJob struct {
 
 func (a *ackJob) Size() (items, weight int) { return len(a.receipts), 0 }
 
-// The query reads the position sequence last, so that the result is an upper bound on the new events' positions.
+// The query reads the position sequence last, so that the result is an upper bound on the new events' positions. It calls a
+// volatile function for that, because PostgreSQL may evaluate a subquery before the ack.
 const ackSQL = `-- commands.ack
-select a.statuses, a.freed is true, (select s.last_value from leat.position_seq s)
+select a.statuses, a.freed is true, pg_sequence_last_value('leat.position_seq')
 from leat_core.ack_many($1, $2, $3, $4, $5, $6, $7) a`
 
 // ackBatchStatement acks the receipts of several settlements in one statement.

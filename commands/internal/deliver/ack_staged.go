@@ -43,7 +43,7 @@ func (dl *Deliverer) StageAck(ctx context.Context, req SettleRequest) (*StagedAc
 func (a *StagedAck) Refused() bool { return a.refused }
 
 const ackStagedSQL = `-- commands.ackStaged
-select a.statuses, a.freed is true, (select s.last_value from leat.position_seq s)
+select a.statuses, a.freed is true, pg_sequence_last_value('leat.position_seq')
 from leat_core.ack_many($1, $2, $3, $4, $5, $6, $7) a
 where leat_core.accepted((1 = any (a.statuses)) is not true) is not null`
 

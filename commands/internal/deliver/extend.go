@@ -18,7 +18,7 @@ type ExtendRequest struct {
 }
 
 const extendSQL = `-- commands.extend
-select e.statuses, (select s.last_value from leat.position_seq s), e.lease_until, e.lease_ends, clock_timestamp()
+select e.statuses, pg_sequence_last_value('leat.position_seq'), e.lease_until, e.lease_ends, clock_timestamp()
 from leat_core.settle($1, $2, $3, 'extend', nullif($5, ''), $4, running => $6) e`
 
 // Extend implements commands.Broker.Extend.

@@ -40,7 +40,7 @@ var nackOutcomes = map[string][]string{
 }
 
 const nackSQL = `-- commands.nack
-select s.statuses, (select p.last_value from leat.position_seq p)
+select s.statuses, pg_sequence_last_value('leat.position_seq')
 from leat_core.nack_many($1, $2, $3, $4, nullif($5, ''), $6, $7, $8, $9, $10, $11) s (statuses)`
 
 // Nack implements commands.Broker.Nack.

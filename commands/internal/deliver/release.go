@@ -11,7 +11,7 @@ import (
 )
 
 const releaseSQL = `-- commands.release
-select s.statuses, (select p.last_value from leat.position_seq p)
+select s.statuses, pg_sequence_last_value('leat.position_seq')
 from leat_core.settle($1, $2, $3, 'release', nullif($4, ''), $5) s`
 
 // Release implements commands.Broker.Release, and with a delay commands.Broker.Snooze.
