@@ -265,6 +265,11 @@ func (b *broker) prepareDatabase(ctx context.Context, config Config) error {
 	if durable := config.Durable; durable != nil && !*durable {
 		b.logger.Warn("--durable-views=false has no effect: the queue views always survive a crash of PostgreSQL")
 	}
+	if warning, err := untestedPostgresWarning(ctx, b.pool); err != nil {
+		return fmt.Errorf("read the version of PostgreSQL: %w", err)
+	} else if warning != "" {
+		b.logger.Warn(warning)
+	}
 	if err := finishMove(ctx, b.pool); err != nil {
 		return err
 	}

@@ -60,6 +60,7 @@ func Examine(ctx context.Context, pool *pgxpool.Pool) api.Examination {
 // fixed in the order of the result.
 func (d doctor) runChecks(ctx context.Context) api.Examination {
 	if d.checkConnection(ctx) && d.checkSchema(ctx) {
+		d.checkPostgresVersion(ctx)
 		d.loadAlertState(ctx)
 		d.checkMove(ctx)
 		d.checkDatabase(ctx)
