@@ -18,7 +18,8 @@ import (
 )
 
 // Random whole configurations are applied one after the other, with pruning. The lists have 0, 1, 4 or 50 members, which
-// refer to each other. A subtest is named after its seed, and has its own databases, so it can be repeated alone.
+// refer to each other. Then files with one mistake each are planned. A subtest is named after its seed, and has its own
+// databases, so it can be repeated alone.
 func TestWholeConfigurations(t *testing.T) {
 	t.Parallel()
 	target, err := net.Listen("tcp", "127.0.0.1:0") // for mirrors, which need not get an answer
@@ -56,6 +57,10 @@ func TestWholeConfigurations(t *testing.T) {
 				empty.converge(emptyConfiguration)
 				requireSameConfiguration(t, emptyConfiguration, empty.export(""))
 			}
+			g.small = true
+			for _, field := range fallibleFields {
+				s.requireNamed(field, g.fileWithTypo(t, field))
+			}
 		})
 	}
 }
@@ -74,6 +79,21 @@ func (s site) converge(file string) {
 	require.Equal(s.t, 200, r.status, "%s\n%s", r.body, file)
 	require.Empty(s.t, s.plan(file, "prune=true"), file)
 	require.Empty(s.t, s.plan(""), "drift after %s", file)
+}
+
+// requireNamed plans a file with a mistake, and checks that a refusal quotes the wrong value or names its field.
+func (s site) requireNamed(field, file string) {
+	s.t.Helper()
+	r := s.call("POST", "/v1/config/plan?prune=true", file)
+	require.Less(s.t, r.status, 500, "%s: %s", field, r.body)
+	said := string(r.body)
+	if r.status == 200 {
+		said = ""
+		for _, change := range read[api.Plan](r).Changes {
+			said += fmt.Sprint(change.Refused)
+		}
+	}
+	require.Regexp(s.t, typo+`|\.`+field[strings.LastIndexByte(field, '.')+1:]+`\b`, said, field)
 }
 
 // requireRollback goes back to the export that the log gives for a moment, which must equal the one that was saved then.
@@ -121,6 +141,7 @@ type configGenerator struct {
 	channels   []string        // links lead from earlier to later ones, so there is no cycle
 	ordered    map[string]bool // channels that may only get messages in order
 	referred   []string        // channels that relays and points name, which outlive them
+	small      bool            // no list has more than 6 members, as in a careless file
 }
 
 // size draws the length of a list. Each list takes every length once before any is repeated.
@@ -134,7 +155,7 @@ func (g *configGenerator) size(list string) int {
 	}
 	n := g.decks[list][0]
 	g.decks[list] = g.decks[list][1:]
-	if g.careless {
+	if g.careless || g.small {
 		return min(n, 6)
 	}
 	return n
@@ -218,6 +239,46 @@ func (g *configGenerator) file(careless bool) string {
 		panic(err)
 	}
 	return string(text)
+}
+
+// fallibleFields are paths in a file at which typo is a mistake. A star stands for any member of a list or map.
+var fallibleFields = []string{
+	"channels.*.kind", "channels.*.policy.deadLetterTo", "channels.*.policy.dedupWindow", "links.*.source", "links.*.target", "points.*.stream",
+	"points.*.parkIn", "relays.*.channel", "relays.*.topic", "mirrors.*.stream", "mirrors.*.target", "schedules.*.channel", "schedules.*.cron",
+	"schedules.*.zone", "users.*.role",
+}
+
+const typo = "misspelt"
+
+// fileWithTypo draws a configuration that is valid except for one of the fallibleFields.
+func (g *configGenerator) fileWithTypo(t *testing.T, field string) string {
+	t.Helper()
+	for range 1000 {
+		var document any
+		require.NoError(t, json.Unmarshal([]byte(g.file(false)), &document))
+		if misspell(document, strings.Split(field, ".")) {
+			text, err := json.Marshal(document)
+			require.NoError(t, err)
+			return string(text)
+		}
+	}
+	t.Fatal("no file has the field", field)
+	return ""
+}
+
+// misspell replaces the first text at a path with typo, and reports whether there was one.
+func misspell(value any, path []string) bool {
+	members, _ := value.([]any)
+	fields, _ := value.(object)
+	for _, name := range slices.Sorted(maps.Keys(fields)) {
+		if text, _ := fields[name].(string); text != "" && len(path) == 1 && name == path[0] {
+			fields[name] = typo
+			return true
+		} else if name == path[0] || path[0] == "*" {
+			members = append(members, fields[name])
+		}
+	}
+	return len(path) > 1 && slices.ContainsFunc(members, func(member any) bool { return misspell(member, path[1:]) })
 }
 
 func (g *configGenerator) channelSpec(name string) object {

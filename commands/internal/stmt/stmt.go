@@ -135,7 +135,8 @@ func QueryRow(ctx context.Context, db Querier, sql string, args []any, targets .
 // Savepoints is a transaction that wraps each call in a savepoint, so that a failure rolls back only that call.
 type Savepoints struct{ pgx.Tx }
 
-// run executes the statements inside a savepoint, in one round trip, and rolls back to the savepoint if one fails.
+// run executes the statements inside a savepoint, in one round trip, and rolls back to the savepoint if PostgreSQL
+// rejects one.
 func (s Savepoints) run(ctx context.Context, statements []Statement) error {
 	batch := &pgx.Batch{}
 	batch.Queue("savepoint change")
@@ -144,8 +145,9 @@ func (s Savepoints) run(ctx context.Context, statements []Statement) error {
 	}
 	batch.Queue("release savepoint change")
 	err := s.SendBatch(ctx, batch).Close()
-	if err == nil {
-		return nil
+	if err == nil || s.Conn().PgConn().TxStatus() != 'E' {
+		// An error that is not PostgreSQL's, such as a missing row, leaves no savepoint: it was released, or never sent.
+		return eventstore.FromPg(err)
 	}
 	if _, failed := s.Exec(ctx, "rollback to savepoint change"); failed != nil {
 		err = failed
