@@ -1,6 +1,8 @@
 package commands_test
 
 import (
+	"context"
+	"fmt"
 	"testing"
 	"time"
 
@@ -68,6 +70,61 @@ func TestG2CommitWithoutStandby_System(t *testing.T) {
 	require.NoError(t, standby.Restart(t.Context()))
 	require.Equal(t, response{again: true}, <-published)
 	require.Equal(t, response{again: true}, <-acked)
+}
+
+// G7: a caller that leaves does not end its commit's wait for the synchronous standby. Other sessions, and so subscribers, would
+// then see a message that a failover loses.
+func TestG7CallerLeavesBeforeTheStandbyResponds_System(t *testing.T) {
+	t.Parallel()
+	server := dbtest.Cluster(t, map[string]string{"fsync": "off"})
+	setup := serve(t, connect(t, server.URL()), commands.Config{})
+	setup.stream("s", commands.PolicyPatch{})
+	setup.declare("q", commands.Standard, commands.PolicyPatch{})
+	nameStandbys := func(names string) {
+		exec(t, setup.pool, fmt.Sprintf(`alter system set synchronous_standby_names = '%s'`, names))
+		exec(t, setup.pool, `select pg_reload_conf()`)
+	}
+	waiting := func() int {
+		return len(texts(t, setup.pool, `select pid::text from pg_stat_activity where wait_event = 'SyncRep' and application_name = 'leaves'`))
+	}
+	stored := func() []string {
+		return texts(t, setup.pool, `select kind::text from leat.events where actor = 'leaves' order by 1`)
+	}
+	nameStandbys("absent")
+	require.Eventually(t, func() bool { // commits wait only once the checkpointer has read the setting
+		short, cancel := context.WithTimeout(ctx, 100*time.Millisecond)
+		defer cancel()
+		_, _ = setup.pool.Exec(short, `select leat_core.force_wal_write()`) // it succeeds, or times out
+		return len(texts(t, setup.pool, `select pid::text from pg_stat_activity where wait_event = 'SyncRep'`)) > 0
+	}, forgiving, time.Millisecond)
+
+	b := serve(t, connect(t, server.URL()+"&application_name=leaves"), commands.Config{})
+	for i, call := range []func(context.Context) error{
+		func(ctx context.Context) error { // with a cancel, it is an explicit transaction
+			_, err := b.Transact(ctx, commands.Transaction{
+				Cancel:  []commands.CancelRequest{{Queue: "q", RoutingKey: "k"}},
+				Publish: []commands.PublishRequest{{Channel: "s", Actor: "leaves", Messages: []commands.Message{{}}}},
+			})
+			return err
+		},
+		func(ctx context.Context) error {
+			_, _, err := b.DeclareChannel(ctx, "leaves", commands.ChannelSpec{Name: "new"})
+			return err
+		},
+	} {
+		calling, leave := context.WithCancel(ctx)
+		ended := make(chan error, 1)
+		go func() { ended <- call(calling) }()
+		require.Eventually(t, func() bool { return waiting() == i+1 }, forgiving, 10*time.Millisecond)
+		leave()
+		require.Error(t, <-ended)
+	}
+	b.stop()
+	b.pool.Close() // this waits for any cancel request
+	require.Equal(t, 2, waiting())
+	require.Empty(t, stored())
+	nameStandbys("")
+	require.Eventually(t, func() bool { return len(stored()) == 2 }, forgiving, 10*time.Millisecond)
 }
 
 // G2: the database goes away when a part of the messages is stored. Their publisher learns that, and need not publish

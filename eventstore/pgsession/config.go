@@ -29,7 +29,7 @@ type Config struct {
 	// Pool is the configuration for pgx. Its BeforeConnect and ConnConfig.AfterConnect hooks enforce Leat's session
 	// settings.
 	Pool *pgxpool.Config
-	// Logger is told about rotated credentials and ignored environment variables. By default, nothing is logged.
+	// Logger is told about rotated credentials, ignored environment variables and refused writes. By default, nothing is logged.
 	Logger *slog.Logger
 
 	source             string // the connection string as it was given, which each new connection parses again
@@ -45,6 +45,9 @@ type Config struct {
 
 	probeTiming probeTiming
 	probeMu     sync.Mutex
+
+	abandoned atomic.Int32 // connections abandoned since the synchronous standby last responded; see abandon.go
+	stalled   atomic.Bool  // the latest session was made read-only, which is logged once
 
 	needsPrimary    bool     // connections must go to a primary
 	primaryTrackers sync.Map // tracks the current primary for each list of hosts; see primaryTrackerFor
@@ -165,7 +168,10 @@ func (c *Config) enforceSettingsHook(way sessionMode) pgconn.AfterConnectFunc {
 		// the first query.
 		ctx, cancel := context.WithTimeout(ctx, max(c.Pool.ConnConfig.ConnectTimeout, IdleTimeout))
 		defer cancel()
-		pins, pooled, err := c.enforcedSettings.adaptToServer(ctx, conn)
+		pins, pooled, hasStandby, err := c.enforcedSettings.adaptToServer(ctx, conn)
+		if err == nil && hasStandby && way != sessionDedicated {
+			err = c.prepareToAbandon(ctx, conn, pins, pooled || way == sessionShared)
+		}
 		switch {
 		case err != nil:
 			return err

@@ -13,6 +13,8 @@
 //     uploads and listeners are unaffected (TestQuietConnectionsStay, TestSlowUploadStays).
 //   - Once a new connection has reached another primary, the connections to the earlier one end, and new ones try its host
 //     first. Requests leave a hung primary within 30 s of the promotion (TestRequestsLeaveAHungPrimary_System).
+//   - A context that ends never cancels a commit's wait for a synchronous standby, unless the server runs on Windows. The caller
+//     returns at once. If many such commits wait, writes fail until a standby is back (TestCommitsOutliveTheirCallers_System).
 //   - Each new connection reads the files with the URL, the password and the certificates again. While they are missing, half
 //     written or refused by the server, it uses the earlier credentials (TestCredentialsRotate_System).
 //   - A parameter of libpq that asks for more security is honored or refused (TestLibpqParameters).

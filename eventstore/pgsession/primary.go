@@ -91,8 +91,15 @@ func (c *Config) followPrimary(config *pgconn.Config) (l *trackedConn, establish
 			return nil, errPrimaryChanged
 		case !l.established.Load():
 			l.address = serverAddressOf(address, hosts, resolved)
+		case l.session.abandon: // an established connection dials only for a cancel request
+			c.abandoned.Add(1)
+			l.closeSockets()
+			if len(hosts) > 1 {
+				go c.lookForNewPrimary(l)
+			}
+			return nil, errAbandoned
 		case len(hosts) > 1:
-			time.AfterFunc(defaultConnectTimeout, func() { c.probeAfterHungCancel(l) })
+			time.AfterFunc(defaultConnectTimeout, func() { c.lookForNewPrimary(l) })
 		}
 		conn, err := dial(ctx, network, address)
 		if err == nil {
@@ -109,10 +116,10 @@ func (c *Config) followPrimary(config *pgconn.Config) (l *trackedConn, establish
 	}
 }
 
-// probeAfterHungCancel looks for a new primary if a cancel request got no response. Requests with short deadlines, such as the
-// pool's pings, need this: they end before the regular check for a hung server would start.
-func (c *Config) probeAfterHungCancel(l *trackedConn) {
-	if l.isClosed() || !c.probeMu.TryLock() {
+// lookForNewPrimary probes if a connection was abandoned, or its cancel request got no response. Requests with short deadlines,
+// such as the pool's pings, need this: they end before the regular check for a hung server would start.
+func (c *Config) lookForNewPrimary(l *trackedConn) {
+	if l.isClosed() && !l.session.abandon || !c.probeMu.TryLock() {
 		return
 	}
 	defer c.probeMu.Unlock()

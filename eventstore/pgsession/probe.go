@@ -14,6 +14,7 @@ type serverSession struct {
 	pid             *int64 // nil behind a pooler, where any session of the login may serve a request
 	onStandby       bool   // the server is a standby, so a probe to the same address may reach a different one
 	serverStartTime string // when the server started
+	abandon         bool   // a request is ended by closing the connection, and never by a cancel request
 }
 
 const (
@@ -24,6 +25,7 @@ const (
 func serverSessionOf(conn *pgconn.PgConn, pooled bool) serverSession {
 	s := serverSession{onStandby: conn.ParameterStatus("in_hot_standby") == "on"}
 	s.serverStartTime, _ = conn.CustomData()[serverStartKey].(string)
+	s.abandon, _ = conn.CustomData()[abandonKey].(bool)
 	if !pooled {
 		s.pid = new(int64(conn.PID()))
 	}

@@ -97,26 +97,30 @@ const synchronousCommitExpr = `coalesce(nullif(s.reset_val, 'off'), 'on')
 from pg_catalog.pg_settings s
 where s.name = 'synchronous_commit'`
 
+// hasStandbyExpr says whether the server is a primary that names synchronous standbys.
+const hasStandbyExpr = `current_setting('synchronous_standby_names') <> '' and not pg_is_in_recovery()`
+
 // inspectSessionSQL reads a new session's identity and settings. It switches to read committed first, because a standby
 // refuses queries if the default is serializable.
 const inspectSessionSQL = `-- pgsession.inspectSession
 set local statement_timeout = 0; ` + setReadCommittedSQL + `;
 select pg_backend_pid(), current_setting('transaction_timeout', true), current_setting('session_replication_role'),
-    ` + serverStartExpr + `, ` + synchronousCommitExpr
+    ` + serverStartExpr + `, ` + hasStandbyExpr + `, ` + synchronousCommitExpr
 
 // adaptToServer adapts the session settings to the connection's server, and reports whether the connection goes through a
-// pooler. It stores the server's start time in the connection's CustomData, where serverSessionOf reads it.
-func (s settings) adaptToServer(ctx context.Context, conn *pgconn.PgConn) (pins settings, pooled bool, err error) {
+// pooler, and whether the server has synchronous standbys. It stores the server's start time in the connection's CustomData,
+// where serverSessionOf reads it.
+func (s settings) adaptToServer(ctx context.Context, conn *pgconn.PgConn) (pins settings, pooled, hasStandby bool, err error) {
 	results, err := conn.Exec(ctx, inspectSessionSQL).ReadAll()
 	if err != nil {
-		return nil, false, fmt.Errorf("read session settings: %w", err)
+		return nil, false, false, fmt.Errorf("read session settings: %w", err)
 	}
 	if len(results) != 3 || len(results[2].Rows) != 1 {
-		return nil, false, fmt.Errorf("read session settings: unexpected response from server version %q", conn.ParameterStatus("server_version"))
+		return nil, false, false, fmt.Errorf("read session settings: unexpected response from server version %q", conn.ParameterStatus("server_version"))
 	}
 	row := results[2].Rows[0]
 	conn.CustomData()[serverStartKey] = string(row[3])
-	pins = settings{"synchronous_commit": string(row[4])}
+	pins = settings{"synchronous_commit": string(row[5])}
 	maps.Copy(pins, s)
 	if row[1] == nil { // transaction_timeout does not exist before PostgreSQL 17
 		delete(pins, "transaction_timeout")
@@ -126,26 +130,33 @@ func (s settings) adaptToServer(ctx context.Context, conn *pgconn.PgConn) (pins 
 	if string(row[2]) == "replica" {
 		pins["session_replication_role"] = "origin"
 	}
-	return pins, string(row[0]) != strconv.FormatUint(uint64(conn.PID()), 10), nil
+	return pins, string(row[0]) != strconv.FormatUint(uint64(conn.PID()), 10), string(row[4]) == "t", nil
 }
 
 const durabilitySQL = `-- pgsession.durability
-select s.setting, ` + synchronousCommitExpr
+select s.setting, ` + hasStandbyExpr + `, coalesce(current_setting('leat.stalled', true), '') = 'on', ` + synchronousCommitExpr
 
 // FollowDurability returns a periodic task that renews the pool's connections after a configuration reload has changed
-// synchronous_commit. Each connection fixes that setting when it opens, so it would otherwise ignore a stricter value
-// until it expires.
+// synchronous_commit, or whether there are synchronous standbys. Each connection adapts to both when it opens, so it would
+// otherwise ignore a stricter value until it expires. The task also renews connections that are read-only while a standby is away.
 func FollowDurability(pool *pgxpool.Pool) func(context.Context) error {
-	var last string
+	type durability struct {
+		wanted              string
+		hasStandby, stalled bool
+	}
+	var last durability
 	return func(ctx context.Context) error {
-		var pinned, wanted string
-		if err := pool.QueryRow(ctx, durabilitySQL).Scan(&pinned, &wanted); err != nil {
+		var (
+			pinned string
+			now    durability
+		)
+		if err := pool.QueryRow(ctx, durabilitySQL).Scan(&pinned, &now.hasStandby, &now.stalled, &now.wanted); err != nil {
 			return err
 		}
-		if wanted != pinned || last != "" && wanted != last {
+		if now.wanted != pinned || now.stalled || last.wanted != "" && now != last {
 			pool.Reset()
 		}
-		last = wanted
+		last = now
 		return nil
 	}
 }
