@@ -107,7 +107,8 @@ var ErrHistoryTrimmed = errors.New("retention has removed a part of the key's hi
 // UpdateConfig configures UpdateWith. The zero value is valid.
 type UpdateConfig struct {
 	// Snapshot, if set, lets the update load only the messages after the snapshot's version. See LoadAfter. Each call of
-	// the callback gets a deep copy of its State, which shares only functions, channels, and pointers to something with a lock.
+	// the callback gets a deep copy of its State, which shares only functions, channels, pointers to something with a lock, and
+	// sentinels: errors, and pointers to package-level data.
 	Snapshot *Snapshot
 	// AllowTrimmed lets the update proceed even if retention has removed part of the key's history.
 	AllowTrimmed bool
@@ -179,7 +180,10 @@ func (c *Client) UpdateWith(ctx context.Context, stream, key string, config Upda
 		if !config.AllowTrimmed && slices.ContainsFunc(history.Gaps, isRetentionGap) {
 			return api.PublishResult{}, fmt.Errorf("update %q in %s: %w", key, stream, ErrHistoryTrimmed)
 		}
-		history.Snapshot, _ = clone(history.Snapshot)
+		if history.Snapshot != nil {
+			history.Snapshot = new(*history.Snapshot)
+			history.Snapshot.State, _ = clone(history.Snapshot.State)
+		}
 		messages, err := decide(history)
 		if err != nil || len(messages) == 0 {
 			return api.PublishResult{}, err

@@ -2,20 +2,26 @@ package client
 
 import (
 	"reflect"
+	"runtime"
 	"slices"
 	"time"
 )
 
 // clone returns a deep copy of an application's state, unexported fields included. If whole is false, the copy shares
 // parts that are not plain data: functions, channels, and pointers to something with a lock, such as a *sql.DB.
+// Sentinels in the state keep their address.
 func clone[S any](state S) (_ S, whole bool) {
 	var c cloner
+	if v := reflect.ValueOf(state); v.Kind() == reflect.Pointer {
+		c.root = v.Pointer()
+	}
 	c.deepen(reflect.ValueOf(&state).Elem())
 	return state, !c.shares
 }
 
 type cloner struct {
 	copies map[address]reflect.Value // by the original pointer or map, so that cycles end
+	root   uintptr                   // the state itself is copied even if it is a package-level variable
 	shares bool
 }
 
@@ -62,6 +68,9 @@ func (c *cloner) copyTarget(v reflect.Value) reflect.Value {
 		return known
 	}
 	if v.Kind() == reflect.Pointer {
+		if c.root != v.Pointer() && isSentinel(v) {
+			return v
+		}
 		fresh := reflect.New(v.Type().Elem())
 		fresh.Elem().Set(v.Elem())
 		c.note(v, fresh)
@@ -93,6 +102,15 @@ func (c *cloner) note(original, fresh reflect.Value) {
 // netip.Addr tells IPv4 from IPv6 by a unique.Handle.
 func isIdentity(t reflect.Type) bool {
 	return t == reflect.TypeFor[*time.Location]() || t == reflect.TypeFor[error]() || t == reflect.TypeOf(t) || t.PkgPath() == "unique"
+}
+
+// isSentinel reports whether a program may compare a pointer by address: it is an error, or it points to package-level
+// data, as after var Frozen = &Status{}. Such data is never freed, so the runtime gives it the zero Cleanup.
+func isSentinel(pointer reflect.Value) bool {
+	defer func() { _ = recover() }() // AddCleanup panics for memory that is not Go's
+	cleanup := runtime.AddCleanup((*byte)(pointer.UnsafePointer()), func(struct{}) {}, struct{}{})
+	cleanup.Stop()
+	return cleanup == runtime.Cleanup{} || pointer.Type().Implements(reflect.TypeFor[error]())
 }
 
 // hasLock reports whether a type is made for concurrent use. Reading such a value without its lock would be a data race.

@@ -2,6 +2,7 @@ package client
 
 import (
 	"container/list"
+	"errors"
 	"io"
 	"math/big"
 	"net/netip"
@@ -55,4 +56,25 @@ func TestACloneSharesNothingThatCanChange(t *testing.T) {
 	require.Same(t, &locked.mu, &partial["service"].(*service).mu)
 	clear(partial["amounts"].([]int))
 	require.Equal(t, []int{1}, mixed["amounts"])
+}
+
+type status struct{ labels map[string]bool }
+
+var (
+	frozen   = &status{map[string]bool{"frozen": true}}
+	closed   status
+	template struct{ reasons []any }
+)
+
+func TestACloneKeepsSentinels(t *testing.T) {
+	t.Parallel()
+	failure, own := errors.New("refused"), &status{}
+	template.reasons = []any{frozen, &closed, failure, own}
+	fresh, whole := clone(&template)
+	require.True(t, whole)
+	require.NotSame(t, &template, fresh)
+	for i, sentinel := range template.reasons[:3] {
+		require.Same(t, sentinel, fresh.reasons[i])
+	}
+	require.NotSame(t, own, fresh.reasons[3])
 }

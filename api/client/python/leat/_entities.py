@@ -11,6 +11,7 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Any
 
+from leat._copies import constants_in
 from leat._history import History
 from leat._message import Message
 from leat._payload import parse
@@ -76,8 +77,8 @@ class EntityCache:
 class Caching:
     """The cache's part in one update. It takes the key's entry out, so that no other update sees it change."""
 
-    def __init__(self, cache: EntityCache, stream: str, key: str) -> None:
-        self.cache, self.name = cache, (stream, key)
+    def __init__(self, cache: EntityCache, stream: str, key: str, decide: Callable[..., Any]) -> None:
+        self.cache, self.name, self.callbacks = cache, (stream, key), (cache._fold, decide)
         self.taken = cache._entities.pop(self.name, None)
         """never goes back, because a thread may still be changing its state after the update was cancelled"""
         self.entity: Entity | None = None
@@ -109,7 +110,12 @@ class Caching:
         self.version, self.entity = history.version, None
         unsaved = len(history.messages) if snapshots and len(history.messages) < snapshots.every else 0
         entity = Entity(history, time.monotonic() + cache._ttl, self.loads_due, unsaved)
-        return self._keep(entity, history if snapshots else self._fold(history, copy.deepcopy(cache._initial)))
+        return self._keep(entity, history if snapshots else self._fold(history, self._initial()))
+
+    def _initial(self) -> Any:
+        constants = constants_in(self.cache._initial, *self.callbacks)
+        constants.pop(id(self.cache._initial), None)  # whatever its name, it is a template that fold may change
+        return copy.deepcopy(self.cache._initial, constants)
 
     def _fold(self, history: History, state: Any) -> History:
         for event in history.messages:
@@ -121,7 +127,8 @@ class Caching:
         history = replace(history, messages=[], snapshot=None)
         if history.basis and all(gap["cause"] != "retention" for gap in history.gaps):
             try:
-                state, gaps = copy.deepcopy(history.state), [gap.copy() for gap in history.gaps]
+                state = copy.deepcopy(history.state, constants_in(history.state, *self.callbacks))
+                gaps = [gap.copy() for gap in history.gaps]
                 self.entity = replace(entity, history=replace(history, state=state, gaps=gaps, messages=[]))
             except Exception as error:
                 if not self.cache._warned:

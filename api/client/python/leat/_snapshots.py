@@ -95,41 +95,6 @@ class Folding:
         return converter(decode)(state, dumps(state).encode()) if decode else state
 
 
-def isolated(history: History) -> History:
-    """Returns a history with a copy of its snapshot, so that decide cannot change the application's."""
-    if not history.snapshot:
-        return history
-    snapshot = copy.copy(history.snapshot)  # keeps the application's own class
-    try:
-        object.__setattr__(snapshot, "state", copy_of(snapshot.state, {}))
-    except AttributeError:  # such as a named tuple
-        snapshot = copy_of(snapshot, {})
-    return replace(history, snapshot=snapshot)
-
-
-def copy_of(value: Any, copies: dict[int, Any]) -> Any:
-    """Copies a state deeply. The copy shares the parts that cannot be copied, such as a lock or a connection."""
-    if id(value) in copies:
-        return copies[id(value)]
-    with suppress(Exception):
-        return copy.deepcopy(value)
-    if type(value) is tuple:
-        return tuple(copy_of(member, copies) for member in value)
-    if copies and not (isinstance(value, dict | list) or is_dataclass(value)):
-        return value
-    with suppress(Exception):
-        result = copies[id(value)] = copy.copy(value)
-        if isinstance(result, list):
-            result[:] = [copy_of(member, copies) for member in result]
-        elif isinstance(result, dict):
-            result.update({name: copy_of(member, copies) for name, member in result.items()})
-        else:
-            for name in [field.name for field in fields(result)] if is_dataclass(result) else list(vars(result)):
-                object.__setattr__(result, name, copy_of(getattr(result, name), copies))
-        return result
-    return value
-
-
 def survives(value: Any, decoded: Any) -> bool:
     """Returns whether a value has kept its content and its classes. A Counter equals a dict, but behaves otherwise."""
     if type(value) is not type(decoded) or value != decoded:

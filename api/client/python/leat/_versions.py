@@ -10,6 +10,7 @@ from functools import partial
 from typing import Any, TypeVar
 
 from leat._causes import Causes, causes_of
+from leat._copies import isolated
 from leat._decoders import Decoder, decoding
 from leat._entities import Caching, EntityCache
 from leat._errors import Error
@@ -18,7 +19,7 @@ from leat._history import History as History
 from leat._message import Message, dumps, pauses
 from leat._payload import encode
 from leat._publisher import RETRY_FOR
-from leat._snapshots import Folding, Snapshots, isolated
+from leat._snapshots import Folding, Snapshots
 from leat._transport import Transport, log_header
 from leat._values import Duration, Key, duration, seconds
 from leat.types import Point, PointOutcome, Published, Transaction, TransactionResult
@@ -210,7 +211,7 @@ class EventStore(Transport):
         :param snapshots: gives decide the key's state in History.state. The client folds only the events after the
             latest snapshot, and stores new snapshots. If it cannot, it logs that, and the update still succeeds.
         :param snapshot: one that you keep yourself, instead of snapshots; see load. Each call of decide gets a deep
-            copy of its state.
+            copy of its state, in which constants stay the same objects.
         :param allow_trimmed: decide also if retention has removed messages. Otherwise that raises history_trimmed.
         :param dedup_id: names the command, so that it is stored once within the dedupWindow of the stream. Repeating
             it returns the first result, marked as duplicate, without calling decide, except on a cached state.
@@ -226,10 +227,10 @@ class EventStore(Transport):
             raise ValueError("snapshots needs a stream of its own, and cannot be given together with snapshot")
         key, decoded = key_of(key), decoding_history(decode)
         folding = Folding(self, snapshots, key) if snapshots else None
-        caching = Caching(cache, stream, key) if cache else None
+        caching = Caching(cache, stream, key, decide) if cache else None
 
         def decide_on_loaded(history: History) -> Any:
-            history = folding.fold(decoded(history)) if folding else isolated(decoded(history))
+            history = folding.fold(decoded(history)) if folding else isolated(decoded(history), decide)
             return decide(caching.load(history) if caching else history)
 
         async def append(version: int, basis: str | None, payloads: Sequence[Any]) -> list[Published]:

@@ -3,6 +3,7 @@ from __future__ import annotations
 import asyncio
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
 from enum import Enum
 from typing import Any
 
@@ -170,3 +171,51 @@ def test_a_history_is_before_a_gap_until_the_next_append(broker: Broker, name: s
         assert flags(1, cache=cache) == [True]  # decides on the cached state
         assert flags(1, cache=cache) == [False]
         assert client.load(name, "ann").before_gap is False
+
+
+class Status:
+    OPEN: Status
+
+
+@dataclass(frozen=True)
+class Limit:
+    most: int
+
+
+class Wallet:
+    def __init__(self) -> None:
+        self.balance = 100
+
+
+Status.OPEN, FROZEN, LIMITS = Status(), Status(), {"low": Limit(5)}
+
+
+def test_a_constant_in_a_state_is_still_that_constant(broker: Broker, name: str) -> None:
+    def build() -> dict[str, Any]:
+        return {"constants": ({Status.OPEN: FROZEN}, LIMITS["low"], local), "wallet": wallet}
+
+    def decide(history: leat.History) -> list[int]:
+        state = history.snapshot.state if history.snapshot else history.state
+        statuses, limit, mine = state["constants"]
+        state["wallet"].balance += 1
+        seen.append(
+            (statuses.get(Status.OPEN) is FROZEN, limit is LIMITS["low"], mine is local, state["wallet"].balance)
+        )
+        client.publish(name, 1, key="ann", dedup_id="rival")
+        return [1]
+
+    local, wallet, seen = Status(), Wallet(), list[tuple[bool, bool, bool, int]]()
+    with leat.Client(broker.url) as client:
+        client.declare(name, kind="stream", policy={"versioned": True})
+        client.append(name, "ann", 100, expected_version=0)
+        client.update(name, "ann", decide, snapshot=leat.Snapshot(1, build()))  # twice, because of the rival
+        client.update(name, "ann", decide, snapshot=leat.Snapshot(1, build() | {"lock": threading.Lock()}))
+        cache = leat.EntityCache(initial=build(), fold=lambda state, _: state)
+        for _ in range(2):
+            client.update(name, "ann", decide, cache=cache)
+        assert (seen, wallet.balance) == ([(True, True, True, 101)] * 5, 100)
+
+        def withdraw(history: leat.History) -> list[int]:
+            return [] if history.snapshot and history.snapshot.state is FROZEN else [-1]
+
+        assert client.update(name, "ann", withdraw, snapshot=leat.Snapshot(1, FROZEN)) == []

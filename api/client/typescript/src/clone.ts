@@ -1,7 +1,10 @@
 // Deep copies of an application's states. structuredClone would drop their classes, and refuse their functions.
 
-/** Returns a deep copy of a value, and whether it is whole. If not, it shares the parts that cannot be copied. */
-export function clone<T>(value: T): { copy: T; whole: boolean } {
+/**
+ * Returns a deep copy of a value, and whether it is whole. If not, it shares the parts that cannot be copied. An instance that looks
+ * like a constant stays the same object if keep agrees. By default, it has to be a static member of its class.
+ */
+export function clone<T>(value: T, keep = (part: object) => part !== value && isStatic(part)): { copy: T; whole: boolean } {
   const copies = new Map<object, unknown>()
   let whole = true
   const copyOf = (given: unknown): unknown => {
@@ -18,6 +21,10 @@ export function clone<T>(value: T): { copy: T; whole: boolean } {
       whole &&= typeof own === 'function'
       copies.set(given, typeof own === 'function' ? own.call(given) : given)
       return copies.get(given)
+    }
+    if (looksConstant(given) && keep(given)) {
+      copies.set(given, given)
+      return given
     }
     copies.set(given, empty)
     if (kindOf(given) === 'Map') {
@@ -51,6 +58,57 @@ export function clone<T>(value: T): { copy: T; whole: boolean } {
   }
 }
 
+/** The prototypes of objects that looked like constants, but were changed. */
+const variable = new WeakSet<object>()
+
+/**
+ * Calls a function with a deep copy of a value. A program may compare with a constant that it has not frozen, so the copy shares what
+ * looks like one. If the function changes such an object after all, that is undone, and the call is repeated with a copy of it.
+ */
+export async function withCopy<T, R>(value: T, use: (copy: T) => R | Promise<R>): Promise<R> {
+  const shared = new Map<object, object>()
+  const { copy } = clone(value, (part) => !!shared.set(part, { ...part }))
+  const outcome = (async () => use(copy))()
+  const changed = undo(shared) // before other tasks can see the change
+  await outcome.catch(() => {})
+  return undo(shared) || changed ? withCopy(value, use) : outcome
+}
+
+/** Gives objects their earlier fields back, and returns whether any had changed. */
+function undo(earlier: Map<object, object>): boolean {
+  let changed = false
+  for (const [part, fields] of earlier) {
+    for (const name of Reflect.ownKeys({ ...part, ...fields })) {
+      if (!Object.is(Reflect.get(part, name), Reflect.get(fields, name))) {
+        Object.hasOwn(fields, name) ? Reflect.set(part, name, Reflect.get(fields, name)) : Reflect.deleteProperty(part, name)
+        variable.add(Object.getPrototypeOf(part))
+        changed = true
+      }
+    }
+  }
+  return changed
+}
+
+/** Whether a value is an instance of a class, has only primitives as fields, and has no method that assigns to one. */
+function looksConstant(value: object): boolean {
+  const prototype: object | null = Object.getPrototypeOf(value)
+  if (
+    !prototype ||
+    !Object.getPrototypeOf(prototype) ||
+    kindOf(value) !== 'Object' ||
+    variable.has(prototype) ||
+    assigns(prototype)
+  ) {
+    return false
+  }
+  const fields = Reflect.ownKeys(value).map((name) => Object.getOwnPropertyDescriptor(value, name) as PropertyDescriptor)
+  return fields.every((field) => field.enumerable && 'value' in field && Object(field.value) !== field.value)
+}
+
+function isStatic(instance: object): boolean {
+  return Object.values(Object(instance.constructor)).includes(instance)
+}
+
 function kindOf(value: object): string {
   return Object.prototype.toString.call(value).slice(8, -1)
 }
@@ -75,18 +133,22 @@ function emptyLike(value: object): object | undefined {
   return empty && !hidden ? Object.setPrototypeOf(empty, prototype) : undefined
 }
 
-const privacy = new WeakMap<object, boolean>()
-
 /** Whether a class has private fields, or passes this to a function, as the compiled form of a private field does. */
-function hasPrivateFields(prototype: object | null): boolean {
-  if (!prototype) {
-    return false
+const hasPrivateFields = searchingMethods(/\.#|(?<!\b(Object|JSON)\.\w+)\(this[,)]/, true) // not Object.assign(this, fields)
+
+const assigns = searchingMethods(/this\.[\w$]+\s*([-+*/%|&?]*=(?!=)|\+\+|--)|(\+\+|--)this\.|assign\(this/, false)
+
+/** Returns a function that says whether the source of a class or its ancestors matches a pattern. */
+function searchingMethods(pattern: RegExp, withConstructor: boolean): (prototype: object | null) => boolean {
+  const known = new WeakMap<object, boolean>()
+  return function search(prototype): boolean {
+    if (prototype && !known.has(prototype)) {
+      const members = Object.entries(Object.getOwnPropertyDescriptors(prototype))
+        .filter(([name]) => withConstructor || name !== 'constructor')
+        .flatMap(([, { value, get, set }]) => [value, get, set])
+      const source = members.map((member) => (typeof member === 'function' ? Function.prototype.toString.call(member) : ''))
+      known.set(prototype, pattern.test(source.join()) || search(Object.getPrototypeOf(prototype)))
+    }
+    return !!prototype && known.get(prototype) === true
   }
-  if (!privacy.has(prototype)) {
-    const members = Object.values(Object.getOwnPropertyDescriptors(prototype)).flatMap(({ value, get, set }) => [value, get, set])
-    const source = members.map((member) => (typeof member === 'function' ? Function.prototype.toString.call(member) : ''))
-    const calls = source.join().replace(/\b(Object|JSON)\.\w+\(this/g, '') // such as Object.assign(this, fields)
-    privacy.set(prototype, /\.#|\(this[,)]/.test(calls) || hasPrivateFields(Object.getPrototypeOf(prototype)))
-  }
-  return privacy.get(prototype) === true
 }

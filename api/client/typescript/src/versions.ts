@@ -1,5 +1,5 @@
 import { type CauseOptions, causesOf, withLog } from './causes.js'
-import { clone } from './clone.js'
+import { withCopy } from './clone.js'
 import { type DecodeOptions, type Decoder, decoding } from './decode.js'
 import { milliseconds } from './duration.js'
 import { Caching, type EntityCache } from './entities.js'
@@ -219,7 +219,10 @@ export class EventStore extends Transport {
     const caching = cache && new Caching(this, cache, stream, key)
     const decideOnLoaded: Decide<T, S> = async (loaded) => {
       const history = await decoded(loaded)
-      const prepared = folding ? { ...history, state: folding.fold(history) } : isolated(history)
+      if (!folding && history.snapshot) {
+        return withCopy(history.snapshot, (snapshot) => decide({ ...history, snapshot } as typeof history & { state: S }))
+      }
+      const prepared = folding ? { ...history, state: folding.fold(history) } : history
       return decide(caching ? caching.load(prepared) : (prepared as typeof history & { state: S }))
     }
     const append: Append = async (expectedVersion, expectedBasis, payloads) => {
@@ -444,9 +447,4 @@ async function tryRemembered(history: History<unknown>, decide: () => Promise<un
 function decodingHistory(decoder?: Decoder<unknown>): <H extends History<unknown>>(history: H) => Promise<H> {
   const decode = decoding(decoder)
   return async (history) => (decode ? { ...history, messages: await Promise.all(history.messages.map(decode)) } : history)
-}
-
-/** Returns a history with a copy of its snapshot, so that decide cannot change the application's. */
-function isolated<T, S>(history: HistoryAfter<T, S>): HistoryAfter<T, S> {
-  return history.snapshot ? { ...history, snapshot: clone(history.snapshot).copy } : history
 }

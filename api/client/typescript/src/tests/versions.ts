@@ -144,3 +144,47 @@ test('a history is before a gap until the next append', async (t) => {
   assert.deepEqual(seen, [true, true, 'absent'])
   assert.equal(flagOf(await leat.load(name, 'ann')), 'absent')
 })
+
+test('a constant in a state is still that constant, and a retry sees no change', async () => {
+  class Status {
+    static readonly open = new Status('open')
+    constructor(readonly label: string) {}
+  }
+  class Wallet {
+    balance = 100
+  }
+  class Counter {
+    count = 0
+    add() {
+      return ++this.count
+    }
+  }
+  const [frozen, limit, mark] = [new Status('frozen'), Object.freeze({ most: 5 }), Symbol()]
+  const leat = quiet()
+  const name = 'constant-states'
+  await leat.declare(name, { kind: 'stream', policy: { versioned: true } })
+  await leat.append(name, 'ann', [100], { expectedVersion: 0 })
+  const build = () => ({ statuses: new Set([frozen]), limit, mark, wallet: new Wallet(), counter: new Counter(), amounts: [1] })
+  const snapshot = { version: 1, state: build() }
+  const seen: unknown[] = []
+  let last = build()
+  const decide = async (history: HistoryAfter<number, typeof last>) => {
+    last = history.snapshot?.state as typeof last
+    const constants = last.statuses.has(frozen) && last.limit === limit && last.mark === mark
+    seen.push([constants, ++last.wallet.balance, last.counter.add(), last.amounts.push(2)])
+    assert.deepEqual(await Promise.resolve().then(() => snapshot.state), build())
+    await leat.publish(name, 1, { key: 'ann', dedupId: 'rival' })
+    return [1]
+  }
+  await leat.update(name, 'ann', decide, { snapshot })
+  assert.deepEqual(seen, Array(3).fill([true, 101, 1, 2])) // one call is repeated for the wallet, and one for the rival
+  assert.deepEqual([last.wallet.balance, snapshot.state], [101, build()])
+
+  const once = { snapshot: { version: 1, state: frozen } }
+  assert.deepEqual(await leat.update(name, 'ann', ({ snapshot }) => (snapshot?.state === frozen ? [] : [1]), once), [])
+
+  const cache = new EntityCache({ initial: { status: Status.open }, fold: (same) => same })
+  for (let n = 0; n < 2; n++) {
+    assert.equal((await leat.update(name, 'bob', ({ state }) => (state.status === Status.open ? [1] : []), { cache })).length, 1)
+  }
+})
