@@ -19,7 +19,7 @@ from leat._django import renew_after, renewed_connections
 from leat._errors import Error, Stop, decisive, reason
 from leat._http import connection_lost, unreachable
 from leat._message import Message, pauses
-from leat._signals import readers, standby, stop_at_sigterm
+from leat._signals import readers, standby, stopping_at_sigterm
 from leat._threads import Threads
 from leat._transport import Transport, is_from_token
 
@@ -164,7 +164,10 @@ class Reader(ABC):
 
     async def run(self) -> None:
         """Reads until stop, an error or a cancellation. Then running handlers may finish."""
-        stop_at_sigterm()
+        with stopping_at_sigterm():
+            await self._run()
+
+    async def _run(self) -> None:
         readers.add(self)
         if standby.fired:
             self.stop()

@@ -1,19 +1,21 @@
 """Lets SIGTERM and Ctrl-C end consumers and subscriptions gracefully, unless the program handles these signals itself.
 
-Python lets only the main thread install a signal handler, but a worker may run in any thread. So a standby handler is
-registered in advance, and hidden: the operating system keeps its default action, and signal.getsignal reports SIG_DFL.
-A worker's thread then activates it through Python's C API. A program without workers is not affected.
+Only the main thread can install a signal handler in Python, and only the main thread runs it, which it cannot during a
+long call such as a query. So workers in other threads use faulthandler instead. Any thread can register its handler,
+which is written in C and writes to a pipe at once. The signal module and its wakeup fd stay as the program has set them.
 """
 
 from __future__ import annotations
 
-import _signal  # type: ignore[import-not-found, unused-ignore]
+import faulthandler
 import os
 import signal
 import sys
 import threading
 import time
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from leat._threads import start_real_thread
@@ -28,65 +30,95 @@ readers: set[Reader] = set()
 """those that run in this process"""
 
 
-class Standby(int):
-    """The handler for workers outside the main thread. It equals 0, which the module signal takes for SIG_DFL."""
+class Standby:
+    """Waits for SIGTERM in a thread of its own, for the workers outside the main thread."""
 
-    entry: int | None = None
-    """the address of Python's handler in C"""
+    pipe: int | None = None
+    """the end to which faulthandler writes"""
     fired = False
 
-    def register(self) -> None:
-        """Has no effect outside the main thread, or without the C API."""
-        with suppress(Exception):  # PyPy lacks pythonapi, and a static build or an audit hook refuses ctypes
-            import ctypes
-
-            address, api = ctypes.c_void_p, ctypes.pythonapi
-            self.get_action = ctypes.PYFUNCTYPE(address, ctypes.c_int)(("PyOS_getsig", api))
-            self.set_action = ctypes.PYFUNCTYPE(address, ctypes.c_int, address)(("PyOS_setsig", api))
-            # A host such as uWSGI has its handler in C, of which Python may know nothing.
-            if signal.getsignal(signal.SIGTERM) is signal.SIG_DFL and not self.get_action(signal.SIGTERM):
-                _signal.signal(signal.SIGTERM, self)
-                self.entry = self.set_action(signal.SIGTERM, None)
-
     def activate(self) -> None:
-        if _signal.getsignal(signal.SIGTERM) is self and not self.get_action(signal.SIGTERM):
-            self.set_action(signal.SIGTERM, self.entry)
+        if self.fired or not hasattr(faulthandler, "register") or not _is_default() or _is_caught_in_c():
+            return
+        with suppress(OSError, RuntimeError):  # without a pipe or a thread, SIGTERM keeps its default action
+            if self.pipe is None:
+                waiting, pipe = os.pipe()
+                os.set_blocking(pipe, False)
+                start_real_thread(partial(self._wait, waiting))
+                self.pipe = pipe
+            if _is_default():
+                faulthandler.unregister(signal.SIGTERM)  # it has not noticed if its handler was replaced meanwhile
+                faulthandler.register(signal.SIGTERM, self.pipe, all_threads=False)
 
-    def is_active(self) -> bool:
-        return _signal.getsignal(signal.SIGTERM) is self and self.get_action(signal.SIGTERM) == self.entry
+    def deactivate(self) -> None:
+        if self.pipe is not None and _is_default():  # otherwise this would remove a handler that was installed later
+            faulthandler.unregister(signal.SIGTERM)
 
-    def __call__(self, *_: object) -> None:
+    def _wait(self, pipe: int) -> None:
+        os.read(pipe, 1)
         self.fired = True
-        _terminate()
-        with suppress(RuntimeError):  # Python is exiting already
-            start_real_thread(self._end_process)
-
-    def _end_process(self) -> None:
-        """The main thread may be busy with something else, such as a web server, and SIGTERM has to end that too."""
-        stopping = set(readers)
-        while stopping & readers:
-            time.sleep(0.1)
-        time.sleep(EXIT_WITHIN)
+        self.deactivate()  # a second SIGTERM kills the process
+        if stopping := _stop_readers():
+            while stopping & readers:
+                time.sleep(0.1)
+            time.sleep(EXIT_WITHIN)
+        # The main thread may be busy with something else, such as a web server, and SIGTERM has to end that too.
         os.kill(os.getpid(), signal.SIGTERM)
 
 
 standby = Standby()
 
+_in_main_thread: set[object] = set()
+"""an item for each worker that runs there"""
 
-def stop_at_sigterm() -> None:
+
+@contextmanager
+def stopping_at_sigterm() -> Iterator[None]:
     """Lets SIGTERM stop all readers, unless the program handles the signal itself."""
     if threading.current_thread() is not threading.main_thread():
         standby.activate()
-    elif signal.getsignal(signal.SIGTERM) is signal.SIG_DFL and not standby.fired:
+        yield
+        return
+    if _is_default() and not standby.fired:
+        standby.deactivate()
         signal.signal(signal.SIGTERM, _terminate)
+    _in_main_thread.add(worker := object())
+    try:
+        yield
+    finally:
+        _in_main_thread.discard(worker)
+        if not _in_main_thread and signal.getsignal(signal.SIGTERM) is _terminate:
+            with suppress(ValueError):  # the garbage collector has ended the worker, in another thread
+                signal.signal(signal.SIGTERM, signal.SIG_DFL)
+            if readers:
+                standby.activate()
+
+
+def _is_default() -> bool:
+    return signal.getsignal(signal.SIGTERM) is signal.SIG_DFL
+
+
+def _is_caught_in_c() -> bool:
+    """Returns whether SIGTERM has a handler of which Python knows nothing: the standby's, or that of a host."""
+    with suppress(OSError), open("/proc/self/status", "rb") as status:
+        for line in status:
+            if line.startswith(b"SigCgt:"):
+                return bool(int(line.split()[1], 16) >> (signal.SIGTERM - 1) & 1)
+    return "uwsgi" in sys.modules
+
+
+def _stop_readers() -> set[Reader]:
+    stopping = set(readers)
+    for reader in stopping:
+        with suppress(RuntimeError):  # its loop is closed
+            reader.loop.call_soon_threadsafe(reader.stop)
+    return stopping
 
 
 def _terminate(*_: object) -> None:
     signal.signal(signal.SIGTERM, signal.SIG_DFL)  # a second SIGTERM kills the process
-    if not readers:
+    if not _stop_readers():
         signal.raise_signal(signal.SIGTERM)
-    for reader in tuple(readers):
-        reader.loop.call_soon_threadsafe(reader.stop)
 
 
 def omit_traceback(interrupt: KeyboardInterrupt) -> None:
@@ -101,14 +133,14 @@ def omit_traceback(interrupt: KeyboardInterrupt) -> None:
 
 
 # A forked child has none of its parent's readers, so SIGTERM has to kill it. The signal is blocked during the fork,
-# because Python discards one that reaches the child before the handler is reset.
+# because one that reaches the child before the handler is reset would be discarded, or be passed to the parent.
 
 _forking: set[int] = set()
 """the threads that have blocked SIGTERM for a fork"""
 
 
 def _is_handled() -> bool:
-    return signal.getsignal(signal.SIGTERM) is _terminate or standby.is_active()
+    return signal.getsignal(signal.SIGTERM) is _terminate or (standby.pipe is not None and _is_default())
 
 
 def _before_fork() -> None:
@@ -124,14 +156,14 @@ def _after_fork() -> None:
 
 def _in_child() -> None:
     readers.clear()
-    standby.fired = False
-    if _is_handled():
+    _in_main_thread.clear()
+    if signal.getsignal(signal.SIGTERM) is _terminate:
         signal.signal(signal.SIGTERM, signal.SIG_DFL)
-        standby.register()
+    standby.deactivate()
+    standby.pipe, standby.fired = None, False
     _after_fork()
     _forking.clear()
 
 
-standby.register()
 if hasattr(os, "register_at_fork"):
     os.register_at_fork(before=_before_fork, after_in_parent=_after_fork, after_in_child=_in_child)

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Self, TypeVar, Un
 
 from leat._client import AsyncClient
 from leat._http import Route
-from leat._signals import omit_traceback, standby, stop_at_sigterm
+from leat._signals import omit_traceback, stopping_at_sigterm
 from leat._transaction import to_its_end
 from leat._tx import TxOptions, cancel_statement, execute, publish_statement
 from leat._values import Key
@@ -50,9 +50,9 @@ def reading(
 
     @functools.wraps(method)
     def call(self: Client, /, *args: P.args, **kwargs: P.kwargs) -> R:
-        stop_at_sigterm()
         try:
-            return self._usable().in_loop(lambda client: method(client, *args, **kwargs))
+            with stopping_at_sigterm():
+                return self._usable().in_loop(lambda client: method(client, *args, **kwargs))
         except KeyboardInterrupt as interrupt:
             omit_traceback(interrupt)
             raise
@@ -89,7 +89,6 @@ class Client:
         self._by_process: dict[int, BlockingClient] = {}
         """a forked child must touch neither the connections nor the locks of its parent"""
         weakref.finalize(self, close, self._by_process)
-        standby.register()  # in case another thread has imported the package
 
     def __enter__(self) -> Self:
         return self

@@ -161,19 +161,62 @@ def test_sigterm_ends_a_program_that_does_more_than_consume(start: Start, client
     assert program.end() == (-signal.SIGTERM, ["handled"], "")
 
 
-def test_without_ctypes_sigterm_keeps_its_default_action(start: Start, client: leat.Client, name: str) -> None:
-    client.publish(name, 1)
-    program = start(
-        """
-        def handle(message):
-            os.kill(os.getpid(), signal.SIGTERM)
-            time.sleep(600)
+@pytest.mark.parametrize("before", ["", "client.consume(QUEUE, stop)"], ids=["first worker", "after one in main"])
+def test_sigterm_needs_no_help_from_the_main_thread(start: Start, client: leat.Client, name: str, before: str) -> None:
+    for n in range(3):
+        client.publish(name, n)
+    program = start(f"""
+        import psycopg2
 
-        threading.Thread(target=client.consume, args=(QUEUE, handle)).start()
-        """,
-        first="import os, sys; sys.addaudithook(lambda event, _: event == 'ctypes.dlopen' and os.close(-1))\n",
-    )
-    assert program.end() == (-signal.SIGTERM, [], "")
+        def stop(_):
+            raise leat.Stop
+
+        def handle(message):
+            cursor = psycopg2.connect(database).cursor()
+            while cursor.execute("select from pg_locks where objid = %s and not granted", key) or not cursor.rowcount:
+                time.sleep(0.01)
+            os.kill(os.getpid(), signal.SIGTERM)
+            while not all(reader.stopped.done() for reader in leat._signals.readers):
+                time.sleep(0.01)
+            say("handled")
+
+        {before}
+        database, key = client.call("GET", "/v1/status")["databaseUrl"], [os.getpid()]
+        leat._signals.EXIT_WITHIN = 0
+        threading.Thread(target=client.consume, args=(QUEUE, handle), daemon=True).start()
+        for cursor in [psycopg2.connect(database).cursor() for _ in range(2)]:
+            cursor.execute("select pg_advisory_lock(%s)", key)  # the second one waits in C for ever
+    """)
+    assert program.end() == (-signal.SIGTERM, ["handled"], "")
+
+
+@pytest.mark.parametrize("owner", ["asyncio", "C"])
+def test_a_worker_in_a_thread_leaves_sigterm_to_its_host(
+    start: Start, client: leat.Client, name: str, owner: str
+) -> None:
+    client.publish(name, 1)
+    program = start(f"""
+        import asyncio, ctypes
+
+        async def main():
+            loop, handled, noticed = asyncio.get_running_loop(), threading.Event(), asyncio.Event()
+            if {owner == "C"}:  # before the worker starts, as in uWSGI
+                handler = ctypes.CFUNCTYPE(None, ctypes.c_int)(lambda _: noticed.set())
+                ctypes.CDLL(None).signal(signal.SIGTERM, handler)
+            worker = threading.Thread(target=client.consume, args=(QUEUE, lambda _: handled.set()))
+            worker.start()
+            handled.wait()
+            if {owner == "asyncio"}:  # afterwards, as in uvicorn
+                assert signal.getsignal(signal.SIGTERM) is signal.SIG_DFL and signal.set_wakeup_fd(-1) == -1
+                loop.add_signal_handler(signal.SIGTERM, noticed.set)
+            ctypes.CDLL(None)["raise"](signal.SIGTERM)
+            await noticed.wait()
+            say((worker.is_alive(), leat._signals.standby.fired))
+            client.close()
+
+        asyncio.run(main())
+    """)
+    assert program.end() == (0, ["(True, False)"], "")
 
 
 def test_a_program_keeps_its_own_handler_of_sigterm(start: Start, client: leat.Client, name: str) -> None:
