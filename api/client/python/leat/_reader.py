@@ -30,6 +30,8 @@ log = logging.getLogger("leat")
 
 HANDSHAKE = 10.0
 """how long a new connection may take, in seconds"""
+TOKEN_WITHIN = 5.0
+"""how long the token function may keep failing before the first connection, in seconds"""
 GRACE = 10.0
 """how long async handlers may go on after the end was asked for"""
 
@@ -207,7 +209,7 @@ class Reader(ABC):
         self.stop()
 
     async def _read(self) -> None:
-        pause = pauses()
+        pause, token_by = pauses(), math.inf
         while not self.stopped.done():
             began = self.loop.time()
             try:
@@ -215,11 +217,15 @@ class Reader(ABC):
             except Error as error:
                 if await self.is_final(error):
                     raise
+                if self.connected or not error.__cause__ or not is_from_token(error.__cause__):
+                    token_by = math.inf
+                elif (token_by := min(token_by, began + TOKEN_WITHIN)) <= self.loop.time():
+                    self.fail(error.__cause__)
                 self.lose(error)
                 if self.loop.time() - began > HANDSHAKE:
                     pause = pauses()  # the connection was stable, so reset the backoff
                 if not self.stopped.done():
-                    wait = max(next(pause), error.retry_after)
+                    wait = min(max(next(pause), error.retry_after), token_by - self.loop.time())
                     log.warning("%s: %s; connecting again in %.2f s", self.name(), error, wait)
                     await asyncio.wait({self.stopped}, timeout=wait)
                     await self.await_room()

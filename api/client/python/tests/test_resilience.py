@@ -20,6 +20,7 @@ import pytest
 from conftest import Broker
 from network import Network, response
 from test_contract import CLIENTS, QUICK, Driver, Stage, eventually, together
+from test_projections import ReadModel
 
 import leat
 
@@ -134,6 +135,21 @@ def a_wrong_url_ends_a_reader_at_once(s: Stage) -> None:
         assert reader.process.wait(60) != 0 and "404" in reader.err.read_text()
 
 
+def only_a_reader_that_has_connected_waits_for_its_token(s: Stage) -> None:
+    file = s.folder / f"{s.client}.token"
+    file.write_text("not needed yet")
+    connected = readers(s, lambda: s.network().url, tokenFile=str(file)).values()
+    file.unlink()
+    for network in s.networks:
+        network.cut()
+    eventually(lambda: all(file.name in reader.err.read_text() for reader in connected))
+    model = ReadModel(Stage(s.client, s.broker, s.channel + ".model", s.folder))  # for the offsets table
+    options = {"url": s.broker.url, "database": model.url, "tokenFile": str(file)}
+    for reader in [s.start(do, **options) for do in ("consume", "subscribe", "project")]:
+        assert reader.process.wait(60) != 0 and reader.err.read_text().count(file.name) > 1
+    assert not any(reader.ended() for reader in connected)
+
+
 def a_read_is_repeated_on_a_new_connection(s: Stage) -> None:
     s.declare()
     network, requests = s.network(), count()
@@ -186,6 +202,7 @@ SCENARIOS = [
     readers_outlast_the_responses_of_a_proxy,
     a_failure_report_outlasts_the_response_of_a_proxy,
     a_wrong_url_ends_a_reader_at_once,
+    only_a_reader_that_has_connected_waits_for_its_token,
     a_read_is_repeated_on_a_new_connection,
     a_redirect_never_changes_the_method,
     a_proxy_from_the_environment_is_used,

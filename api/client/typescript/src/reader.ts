@@ -1,10 +1,11 @@
 import { LeatError, outlasts, refusal } from './error.js'
 import { parseMessages } from './json.js'
 import { abortable, pauses, sleep } from './pauses.js'
-import { type Address, stamped, type Transport } from './transport.js'
+import { type Address, stamped, type Transport, withoutToken } from './transport.js'
 import type { Schemas } from './types.js'
 
 const handshakeWithin = 10_000
+const tokenWithin = 5_000 // how long the token function may keep failing before the first connection
 const silence = 45_000 // read timeout in ms; the broker sends a heartbeat every 15 s
 const closeTimeout = 5_000
 export const retryDelayMs = 250 // before a failed settlement or commit is retried
@@ -74,6 +75,7 @@ export abstract class Reader<First extends { type: string }, Frame extends { typ
   protected async connect(): Promise<void> {
     const { signal } = this.closed
     let pause = pauses()
+    let tokenBy = Number.POSITIVE_INFINITY
     for (let wait = 0; !signal.aborted; await sleep(wait, signal)) {
       const since = Date.now()
       const error = await this.session(signal).catch((error) => this.judged(error))
@@ -89,11 +91,16 @@ export abstract class Reader<First extends { type: string }, Frame extends { typ
         this.closed.abort()
         throw error
       }
+      tokenBy = !this.established && withoutToken.has(error) ? Math.min(tokenBy, since + tokenWithin) : Number.POSITIVE_INFINITY
+      if (tokenBy <= Date.now()) {
+        this.closed.abort()
+        throw error.cause ?? error
+      }
       this.lose(error)
       if (this.ending) {
         return
       }
-      wait = Math.max(pause(), error.retryAfter)
+      wait = Math.min(Math.max(pause(), error.retryAfter), tokenBy - Date.now())
       this.client.warn(`${this.name}: ${error.message} (connecting again in ${Math.ceil(wait)} ms)`)
       await abortable(Promise.resolve(this.ready()), signal).catch(() => {})
     }

@@ -172,12 +172,20 @@ export class Transport {
   }
 }
 
+/** @internal The failures of connections whose token function has thrown their cause. */
+export const withoutToken = new WeakSet<LeatError>()
+
 /** Gets a token or ticket for a connection. Its issuer may be down for a while, so any failure is temporary. */
 async function credential(kind: string, get: () => string | undefined | Promise<string>, signal: AbortSignal): Promise<string> {
   try {
     return (await abortable(Promise.resolve().then(get), signal)) ?? ''
   } catch (cause) {
-    throw new LeatError('connection_lost', `The ${kind} function failed: ${describe(cause).reason}`, { retryable: true, cause })
+    const detail = `The ${kind} function failed: ${describe(cause).reason}`
+    const error = new LeatError('connection_lost', detail, { retryable: true, cause })
+    if (kind === 'token' && !signal.aborted) {
+      withoutToken.add(error)
+    }
+    throw error
   }
 }
 
