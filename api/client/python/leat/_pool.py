@@ -15,6 +15,7 @@ from functools import cached_property
 from typing import Any
 from urllib.parse import urlsplit
 
+from leat._connect import connect
 from leat._http import (
     CONNECT_TIMEOUT,
     Request,
@@ -57,6 +58,7 @@ class Connection(http.client.HTTPConnection):
                 self.proxy_headers = headers
         else:
             super().__init__(host, port)
+        self._create_connection = connect
 
     def open(self, timeout: float, context: ssl.SSLContext | None) -> None:
         self.timeout = timeout

@@ -6,6 +6,7 @@ import asyncio
 import inspect
 import json
 import signal
+import socket
 import socketserver
 import ssl
 import subprocess
@@ -13,7 +14,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor, wait
-from contextlib import closing, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
@@ -360,3 +361,27 @@ def test_the_programs_functions_run_outside_the_event_loop(broker: Broker, name:
             with pytest.raises(leat.Error, match="404"):
                 refused()
     assert places == {("decide", True, False), ("token", True, False), ("token", False, False)}
+
+
+def test_dead_addresses_of_a_name_hold_up_no_request(monkeypatch: pytest.MonkeyPatch) -> None:
+    with ExitStack() as stack:
+        silent = stack.enter_context(socket.create_server(("127.0.0.1", 0), backlog=0))
+        for _ in range(3):  # with its backlog full, it drops each attempt to connect
+            filler = stack.enter_context(socket.socket())
+            filler.setblocking(False)
+            filler.connect_ex(silent.getsockname())
+        refusing = stack.enter_context(socket.socket())
+        refusing.bind(("127.0.0.1", 0))
+        working = "127.0.0.1", urlsplit(stack.enter_context(serving(echo))).port
+        addresses = [silent.getsockname(), refusing.getsockname(), working]
+        tcp = socket.AF_INET, socket.SOCK_STREAM, 0, ""
+        monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: [(*tcp, address) for address in addresses])
+
+        monkeypatch.setattr("leat._pool.CONNECT_TIMEOUT", 300)  # the system gives up earlier, but after minutes
+        with leat.Client("http://broker.test") as client, ThreadPoolExecutor(1) as thread:
+            assert thread.submit(client.call, "GET", "/").result(60)[:2] == ["GET", "/"]
+
+        monkeypatch.setattr("leat._pool.CONNECT_TIMEOUT", 0.01)
+        addresses[:] = [silent.getsockname()]
+        with leat.Client("http://broker.test") as client, pytest.raises(leat.Error, match="unreachable: .*timed out"):
+            client.call("GET", "/")
