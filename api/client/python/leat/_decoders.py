@@ -32,7 +32,11 @@ def converter(decode: Decoder) -> Callable[[Any, bytes], Any]:
     if not callable(decode) or inspect.iscoroutinefunction(decode):
         raise TypeError("decode must be a pydantic model, a dataclass, or a plain function that takes the payload")
     if isinstance(decode, type) and dataclasses.is_dataclass(decode):
-        return lambda value, _: decode(**value)
+        parameters = inspect.signature(decode).parameters
+        if any(parameter.kind is parameter.VAR_KEYWORD for parameter in parameters.values()):
+            return lambda value, _: decode(**value)
+        # A newer publisher may send more fields.
+        return lambda value, _: decode(**{name: item for name, item in {**value}.items() if name in parameters})
     return lambda value, _: decode(value)
 
 

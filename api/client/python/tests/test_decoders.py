@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from decimal import Decimal
 from typing import Any
@@ -54,6 +54,22 @@ def test_kinds_of_decoders() -> None:
     for wrong in "Order", asyncio.sleep:
         with pytest.raises(TypeError, match="decode must be"):
             message({}, decode=wrong)  # type: ignore[arg-type]
+
+
+def test_a_dataclass_ignores_unknown_fields_and_converts_nothing() -> None:
+    @dataclass
+    class Invoice:
+        total: Decimal
+        currency: str = field(init=False, default="EUR")
+
+    sent, as_text = Invoice(Decimal("1.10")), Invoice("1.10")  # type: ignore[arg-type]
+    assert message(sent, decode=Invoice).payload == as_text
+    newer = {"total": "1.10", "due": "tomorrow"}
+    assert message(newer, decode=Invoice).payload == as_text
+    assert message(newer, decode=pydantic.TypeAdapter(Invoice)).payload == sent
+    for wrong, why in ({"due": "tomorrow"}, "missing 1 required"), (["total"], "not a mapping"):
+        with pytest.raises(leat.PayloadError, match=why):
+            message(wrong, decode=Invoice)
 
 
 def test_a_model_is_a_payload_everywhere(kit: Broker, name: str) -> None:
