@@ -22,8 +22,8 @@ export interface ClientOptions {
   /** false keeps the message of a handler from becoming the cause of what the handler publishes. */
   autoCause?: boolean
   /**
-   * In Node.js, a dispatcher of the package undici for all requests and WebSockets. With new EnvHttpProxyAgent(), the client uses
-   * HTTP_PROXY, HTTPS_PROXY and NO_PROXY.
+   * In Node.js, a dispatcher for all requests and WebSockets. It has to come from the major version of the package undici in
+   * process.versions.undici. For a proxy, undici's setGlobalDispatcher(new EnvHttpProxyAgent()) needs no such match.
    */
   dispatcher?: object
 }

@@ -1,9 +1,12 @@
 // What a proxy may do in the broker's place, beyond the shared scenarios.
 
 import assert from 'node:assert/strict'
+import { execFile } from 'node:child_process'
 import { createServer, type RequestListener } from 'node:http'
+import { connect, createServer as createTcpServer } from 'node:net'
 import { type TestContext, test } from 'node:test'
-import { listen, quiet } from './broker.js'
+import { promisify } from 'node:util'
+import { broker, listen, quiet } from './broker.js'
 
 async function proxy(t: TestContext, respond: RequestListener): Promise<string> {
   const server = createServer(respond)
@@ -36,4 +39,35 @@ test('a read whose connections all break gives up, although other requests succe
     ++resets < 500 ? socket.destroy() : response.end()
   })
   await assert.rejects(quiet(url).call('get', '/livez', {}), { code: 'connection_lost' })
+})
+
+// The two stubs let undici 8 load in Node.js 20.
+const behindProxy = (url: string) => `
+require('node:worker_threads').markAsUncloneable ??= () => {}
+require('node:zlib').createZstdDecompress ??= () => {}
+const { EnvHttpProxyAgent, setGlobalDispatcher } = require('undici-latest')
+setGlobalDispatcher(new EnvHttpProxyAgent())
+const leat = new (require('../cjs/index.js').Client)('${url}', { warn: (text) => process.exit(console.error(text) ?? 1) })
+const stop = new AbortController()
+leat.publish('proxied', 'arrived').then(() =>
+  leat.consume('proxied', ({ payload }) => stop.abort(console.log(payload)), { signal: stop.signal }))
+`
+
+test('the global dispatcher of the latest undici leads requests and WebSockets through a proxy', async (t) => {
+  await quiet().declare('proxied')
+  const unserved = createTcpServer((socket) => socket.destroy())
+  const url = `http://127.0.0.1:${await listen(unserved)}`
+  const server = createTcpServer((near) => {
+    near.once('data', (first) => {
+      const far = connect(broker.port, '127.0.0.1')
+      first.toString().startsWith('CONNECT ') ? near.write('HTTP/1.1 200 OK\r\n\r\n') : far.write(first)
+      near.on('error', () => far.destroy()).pipe(far)
+      far.on('error', () => near.destroy()).pipe(near)
+    })
+  })
+  t.after(() => [unserved.close(), server.close()])
+  const proxy = `http://127.0.0.1:${await listen(server)}`
+  const options = { cwd: import.meta.dirname, env: { ...process.env, http_proxy: proxy, no_proxy: '', NO_PROXY: '' } }
+  const { stdout } = await promisify(execFile)(process.execPath, ['-e', behindProxy(url)], options)
+  assert.equal(stdout, 'arrived\n')
 })
