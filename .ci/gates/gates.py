@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Any
 
 import griffe
+from client_tests import clients
 from surface import HERE, ROOT, Version, go_gate, help_text, lines, release, run
 
 OASDIFF = "github.com/oasdiff/oasdiff@v1.39.0"
@@ -149,6 +150,7 @@ GATES: dict[str, Callable[[Version, Version], Iterable[str]]] = {
     "migrations": migrations,
     "python": python,
     "typescript": typescript,
+    "clients": clients,
     "examples": examples,
 }
 
@@ -165,6 +167,8 @@ def passes(name: str, gate: str, current: Version) -> bool:
     file = HERE / "accepted" / f"{name}.txt"
     entries = file.read_text().splitlines() if file.exists() else []
     accepted = tuple(line.removeprefix(f"{gate} ") for line in entries if line.startswith(f"{gate} "))
+    if gate == "clients" and accepted:
+        sys.exit(f"{file} cannot excuse a client test: name it in a row of docs/compatibility.md")
     found = sorted(set(GATES[gate](release(name), current)))
     errors = [line for line in found if not any(one in line for one in accepted)]
     errors += [f"{one} is accepted, but does not occur" for one in accepted if not any(one in line for line in found)]
