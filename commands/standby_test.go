@@ -112,7 +112,7 @@ func TestG7CallerLeavesBeforeTheStandbyResponds_System(t *testing.T) {
 			return err
 		},
 	} {
-		calling, leave := context.WithCancel(ctx)
+		calling, leave := context.WithCancel(t.Context())
 		ended := make(chan error, 1)
 		go func() { ended <- call(calling) }()
 		require.Eventually(t, func() bool { return waiting() == i+1 }, forgiving, 10*time.Millisecond)
