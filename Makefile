@@ -66,10 +66,7 @@ TURN      ?= 300ms
 BUDGET    ?= 15m
 UPDATE    ?=
 
-# Everything is built with the same flags, so that it is compiled once. nomsgpack leaves out
-# a large package that gin would bring. The owner of a clone is often another user, to which
-# git objects: hence no buildvcs.
-export GOFLAGS := $(GOFLAGS) -trimpath -buildvcs=false -tags=nomsgpack
+export GOFLAGS := $(shell .ci/goflags)
 export CGO_ENABLED ?= 0
 
 # Without root, .ci/postgres unpacks the PostgreSQL server there. .ci/prometheus does the same with Prometheus.
@@ -122,7 +119,7 @@ run: postgres build ## start a broker on ./data with an embedded PostgreSQL
 
 .PHONY: build
 build: ## build bin/leat
-	@go build -ldflags '$(if $(filter-out $(shell cat cmd/leat/VERSION),$(VERSION)),-X main.version=$(VERSION)) -X main.commit=$(COMMIT)' -o $(BINARY) ./cmd/leat
+	@go build -ldflags '-w $(if $(filter-out $(shell cat cmd/leat/VERSION),$(VERSION)),-X main.version=$(VERSION)) -X main.commit=$(COMMIT)' -o $(BINARY) ./cmd/leat
 
 .PHONY: install
 install: build ## install leat into PREFIX/bin: make install PREFIX=~/.local

@@ -45,11 +45,11 @@ def go(names: list[str], work: Path) -> dict[str, str]:
         for name, package in zip(names, packages, strict=True):
             package.mkdir()
             shutil.copy(work / name, package)
-        flags = ["-trimpath", "-buildvcs=false", "-tags=nomsgpack"]  # as in the Makefile, to share its build cache
+        flags = "GOFLAGS=" + run(ROOT / ".ci/goflags")  # as in the Makefile, to share its build cache
         tests = [package for package in packages if package.name.endswith("_test")]
         for command, chosen in (["build"], [p for p in packages if p not in tests]), (["test", "-c", "-vet=off"], tests):
             if chosen:
-                run("go", *command, *flags, "-ldflags=-s -w", "-o", f"{work}/_try/", *chosen)
+                run("env", flags, "go", *command, "-ldflags=-s -w", "-o", f"{work}/_try/", *chosen)
     commands = {f"go run {name}": name.removesuffix(".go") for name in names}
     return commands | {f"go test -v _try/{test.name}.go": f"(cd _try && ./{test.name}.test -test.v)" for test in tests}
 
