@@ -167,7 +167,7 @@ func TestSQLCallsUnderHostileSettings(t *testing.T) {
 		pool := dbtest.New(t)
 		exec(t, pool, `create table receipts (scenario text, receipt text)`)
 		caller := connectPlain(t, dbtest.URL(pool), func(c *pgxpool.Config) {
-			for name, value := range dbtest.HostileSettings {
+			for name, value := range dbtest.HostileSettingsOf(t, pool) {
 				if hostile && !strings.HasSuffix(name, "_timeout") && name != "default_transaction_isolation" && name != "exit_on_error" {
 					c.ConnConfig.RuntimeParams[name] = value
 				}

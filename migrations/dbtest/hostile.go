@@ -3,6 +3,7 @@ package dbtest
 import (
 	"context"
 	"fmt"
+	"maps"
 	"os"
 	"strings"
 	"testing"
@@ -35,18 +36,29 @@ var HostileSettings = map[string]string{
 	"lock_timeout":                        "1ms",
 	"plan_cache_mode":                     "force_custom_plan",
 	"quote_all_identifiers":               "on",
-	"standard_conforming_strings":         "off",
 	"statement_timeout":                   "1s",
 	"synchronous_commit":                  "off",
 	"timezone":                            "Pacific/Chatham",
 	"transform_null_equals":               "on",
 }
 
+// HostileSettingsOf returns HostileSettings, and one more if the pool's server is older than PostgreSQL 19, which refuses it.
+func HostileSettingsOf(t testing.TB, pool *pgxpool.Pool) map[string]string {
+	t.Helper()
+	var older bool
+	require.NoError(t, pool.QueryRow(t.Context(), `select current_setting('server_version_num')::integer < 190000`).Scan(&older))
+	settings := maps.Clone(HostileSettings)
+	if older {
+		settings["standard_conforming_strings"] = "off"
+	}
+	return settings
+}
+
 // MakeHostile gives the pool's database HostileSettings and a publication for all tables, and resets the pool.
 func MakeHostile(t testing.TB, pool *pgxpool.Pool) {
 	t.Helper()
 	statements := []string{"drop publication if exists neighbour", "create publication neighbour for all tables"}
-	for name, value := range HostileSettings {
+	for name, value := range HostileSettingsOf(t, pool) {
 		statements = append(statements, fmt.Sprintf("alter database %s set %s = '%s'", pool.Config().ConnConfig.Database, name, value))
 	}
 	_, err := pool.Exec(t.Context(), strings.Join(statements, "; "))

@@ -39,17 +39,27 @@ func Follow(t testing.TB, server, primary *pgserver.Server) {
 	requireSyncStandby(t, primary)
 }
 
-// copyDataToStandby copies the data of a server to the folder of a standby.
+// copyDataToStandby copies the data of a server to the folder of a standby. It does without pg_basebackup, which
+// some builds of PostgreSQL lack.
 func copyDataToStandby(t testing.TB, primary *pgserver.Server, dir string) {
 	t.Helper()
-	var programs string
 	conn := connectWithoutTimeouts(t, primary)
 	defer conn.Close(context.WithoutCancel(t.Context()))
-	require.NoError(t, conn.QueryRow(t.Context(), `select setting from pg_config where name = 'BINDIR'`).Scan(&programs))
-	copying := exec.CommandContext(t.Context(), filepath.Join(programs, "pg_basebackup"), "--dbname", primary.URL(),
-		"--pgdata", filepath.Join(dir, "pgdata"), "--write-recovery-conf", "--checkpoint", "fast", "--no-sync")
-	out, err := copying.CombinedOutput()
+	_, err := conn.Exec(t.Context(), `select pg_backup_start('standby', true)`)
+	require.NoError(t, err)
+	// Only the second tar's status counts: the first complains of files that change meanwhile, which recovery repairs.
+	const script = `tar -C "$1" --exclude 'postmaster.*' --exclude 'pg_replslot/*' --exclude 'pg_wal/0*' -cf - pgdata | tar -C "$2" -xpf -`
+	out, err := exec.CommandContext(t.Context(), "sh", "-c", script, "sh", primary.DataDir(), dir).CombinedOutput()
 	require.NoError(t, err, "%s", out)
+	var label string
+	require.NoError(t, conn.QueryRow(t.Context(), `select labelfile from pg_backup_stop(false)`).Scan(&label))
+	settings, err := os.ReadFile(filepath.Join(dir, "pgdata", "postgresql.auto.conf"))
+	require.NoError(t, err)
+	for name, text := range map[string]string{
+		"backup_label": label, "standby.signal": "", "postgresql.auto.conf": fmt.Sprintf("%sprimary_conninfo = '%s'\n", settings, primary.URL()),
+	} {
+		require.NoError(t, os.WriteFile(filepath.Join(dir, "pgdata", name), []byte(text), 0o600))
+	}
 	password, err := os.ReadFile(filepath.Join(primary.DataDir(), "password"))
 	require.NoError(t, err)
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "password"), password, 0o600))
