@@ -67,7 +67,7 @@ func (c offsetStore) lock(ctx context.Context, tx *apptx.Tx, locked []int) (lock
 	h := lockedRows{rows: offsetRows{}, lockedKeys: locked}
 	err := tx.Exec(ctx, `-- projection.announce
 		select set_config('lock_timeout', coalesce(nullif(current_setting('lock_timeout'), '0'), '5s'), true),
-			count(pg_advisory_xact_lock_shared(`+advisoryLockKeySQL+`, p))
+			array_agg(pg_advisory_xact_lock_shared(`+advisoryLockKeySQL+`, p)::text)
 		from unnest($3::text::integer[]) p`, c.stream, c.point, arrayText(locked), c.table)
 	if err == nil && len(locked) > 0 {
 		err = tx.Exec(ctx, `-- projection.lock
@@ -153,7 +153,7 @@ func (c offsetStore) save(ctx context.Context, tx *apptx.Tx, h lockedRows) error
 
 func (c offsetStore) terminateIdleLockers(ctx context.Context, tx *apptx.Tx, locked []int, idle time.Duration) (ended bool, err error) {
 	err = tx.Row(ctx, `-- projection.evict
-		select count(pg_terminate_backend(a.pid)) > 0
+		select coalesce(bool_or(pg_terminate_backend(a.pid)), false)
 		from pg_stat_activity a
 		where a.datname = current_database() and a.wait_event_type = 'Client'
 		  and a.state_change < clock_timestamp() - make_interval(secs => $5)

@@ -15,7 +15,7 @@ MISSING = "select 1 where to_regclass(%(table)s) is null"
 DENIED = "select p from unnest(array['SELECT', 'INSERT', 'UPDATE']) p where not has_any_column_privilege(%(table)s, p)"
 KEY = "hashtext(concat_ws('/', to_regclass(%(table)s)::oid, %(stream)s::text, %(point)s::text))"
 ANNOUNCE = f"""select set_config('lock_timeout', coalesce(nullif(current_setting('lock_timeout'), '0'), '5s'), true),
-    count(pg_advisory_xact_lock_shared({KEY}, p)) from unnest(%(rows)s::integer[]) p"""
+    array_agg(pg_advisory_xact_lock_shared({KEY}, p)::text) from unnest(%(rows)s::integer[]) p"""
 """the advisory locks block nobody: they tell EVICT which sessions are runners"""
 LOCK = """insert into {} as c
     select %(stream)s::text, %(point)s::text, p, -1, 0 from unnest(%(rows)s::integer[]) p order by p

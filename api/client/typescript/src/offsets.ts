@@ -85,7 +85,7 @@ export class Offsets {
       // another projector can find and evict it if it stalls.
       await sql(
         `select set_config('lock_timeout', coalesce(nullif(current_setting('lock_timeout'), '0'), '5s'), true),
-        count(pg_advisory_xact_lock_shared(${key}, p)) from unnest($3::integer[]) p`,
+        array_agg(pg_advisory_xact_lock_shared(${key}, p)::text) from unnest($3::integer[]) p`,
         [...names, locked, table],
       )
       const lock = `insert into ${table} as c select $1::text, $2::text, p, -1, 0 from unnest($3::integer[]) p order by p
