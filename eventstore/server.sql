@@ -1,5 +1,5 @@
 -- Calls a function or reads a view that a hosted service may refuse, and returns fallback if it does. Aurora, for one,
--- has no functions about the replay of the write-ahead log. docs/operations/postgresql.md lists what is then lost.
+-- has no functions about the replay of the write-ahead log. docs/reference/settings.md lists what is then lost.
 create function leat_core.if_available(feature text, fallback anyelement) returns anyelement
 language plpgsql set search_path = '' as $$
 begin
@@ -66,7 +66,7 @@ language sql stable set search_path = '' as $$
 $$;
 
 -- Returns how to change a setting through its owner: as SQL, or as a comment where SQL is refused, has no effect, or would
--- override the owner. docs/operations/postgresql.md lists the owners.
+-- override the owner.
 create function leat_core.setting_advice(setting text, value text) returns text
 language sql stable set search_path = '' as $$
     select case
