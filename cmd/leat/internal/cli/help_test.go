@@ -18,6 +18,7 @@ func TestHelpGroupsCommands(t *testing.T) {
 	t.Parallel()
 	help := command(t.Context(), "", "--help").Out
 	require.Regexp(t, `\nConsume queues:\n  ack `, help)
+	require.Regexp(t, `\nIntegrate with other systems:\n  mirror .*\n  relay .*\n\nReference:\n`, help)
 	require.NotContains(t, help, "Additional Commands")
 }
 

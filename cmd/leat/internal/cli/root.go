@@ -94,7 +94,7 @@ func addCommands(c *cli, root *cobra.Command) {
 		}
 	}
 	group("Start", serveCommand(c), sandboxCommand(c), contextCommand(c), statusCommand(c))
-	group("Declare channels and routes", channelCommand(c), linkCommand(c), scheduleCommand(c), relayCommand(c), mirrorCommand(c), configCommand(c))
+	group("Declare channels and routes", channelCommand(c), linkCommand(c), scheduleCommand(c), configCommand(c))
 	group("Publish", publishCommand(c), transactCommand(c), republishCommand(c))
 	group("Consume queues", consumeCommand(c), pollCommand(c), ackCommand(c), nackCommand(c), extendCommand(c), releaseCommand(c), disconnectCommand(c))
 	group("Read streams", tailCommand(c), pointCommand(c), streamKeyCommand(c))
@@ -104,6 +104,7 @@ func addCommands(c *cli, root *cobra.Command) {
 	group("Control access", userCommand(c), tokenCommand(c))
 	group("Audit, archive and erase", verifyCommand(c), reconcileCommand(c), signingKeyCommand(c), archiveCommand(c), restoreCommand(c), eraseCommand(c))
 	group("Operate", doctorCommand(c), readyCommand(c), migrateCommand(c), rebuildCommand(c), projectionCommand(c), benchCommand(c))
+	group("Integrate with other systems", mirrorCommand(c), relayCommand(c))
 	group("Reference", openAPICommand(), versionCommand(c))
 	root.SetHelpCommandGroupID("Reference")
 	root.SetCompletionCommandGroupID("Reference")

@@ -76,6 +76,7 @@ var commandSynonyms = map[string]string{
 	"publish": "send pub produce enqueue", "poll": "get receive", "tail": "subscribe sub follow", "link": "bind binding bindings",
 	"context": "login", "serve": "start run server", "declare": "create add new", "create": "declare add new", "save": "add create set",
 	"delete": "remove rm drop", "list": "ls", "show": "info describe", "alter": "update edit set", "use": "select switch",
+	"log": "audit", "trace": "audit",
 }
 
 // flagSynonyms maps commonly guessed flag names to the real flags, for suggestions.
@@ -129,12 +130,15 @@ func rejectUnknownSubcommand(cmd *cobra.Command, args []string) error {
 		return nil
 	}
 	text := fmt.Sprintf("unknown command %q for %q", args[0], cmd.CommandPath())
-	cmd.SuggestionsMinimumDistance = 2
-	near := cmd.SuggestionsFor(args[0])
-	if i := slices.IndexFunc(cmd.Commands(), func(below *cobra.Command) bool {
-		return slices.Contains(strings.Fields(commandSynonyms[below.Name()]), args[0])
-	}); i >= 0 {
-		near = []string{cmd.Commands()[i].Name()}
+	var near []string
+	for _, below := range cmd.Commands() {
+		if below.IsAvailableCommand() && slices.Contains(strings.Fields(commandSynonyms[below.Name()]), args[0]) {
+			near = append(near, below.Name())
+		}
+	}
+	if near == nil {
+		cmd.SuggestionsMinimumDistance = 2
+		near = cmd.SuggestionsFor(args[0])
 	}
 	if len(near) > 0 {
 		text += ", do you mean " + strings.Join(near, " or ") + "?"
