@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -44,7 +45,8 @@ const publishHelp = `Publish a message. Its payload is the argument, the file of
 is stored byte for byte.
 
 Without --content-type, the content type is application/json if the payload is JSON,
-text/plain if it is other text, and application/octet-stream otherwise.
+text/plain if it is other text, and application/octet-stream otherwise. Text that looks
+like JSON but is not causes a warning.
 
 With --lines, the input is JSON Lines: each line is the payload of a message, and flags
 such as --key apply to all of them; --key-field takes each key from its payload instead.
@@ -199,7 +201,29 @@ func (f *publishFlags) publish(c *call, in io.Reader) error {
 	if !c.machineReadable && f.contentType == "" && isJSONLines(payload) {
 		c.printNote("all lines are in this one message; --lines publishes a message for each line")
 	}
+	f.warnOfInvalidJSON(c, payload)
 	return nil
+}
+
+// jsonLookalikePattern matches text that is probably meant as a JSON object or array, but not a log line such as "[INFO] started".
+var jsonLookalikePattern = regexp.MustCompile(`(?s)^\s*'?(\{|\[.*\]'?\s*$)`)
+
+// warnOfInvalidJSON warns if a payload is meant as JSON, but is not. Usually the shell has removed its quotes.
+func (f *publishFlags) warnOfInvalidJSON(c *call, payload []byte) {
+	text := literal.Text(payload)
+	if json.Valid(text) {
+		return
+	}
+	guessed := f.contentType == "" && utf8.Valid(text) && jsonLookalikePattern.Match(text) && !isJSONLines(text)
+	declared := f.contentType != "" && api.IsJSON(f.contentType)
+	if !guessed && !declared {
+		return
+	}
+	line, fault := literal.JSONFault(text)
+	c.warn("the payload is not JSON", fmt.Sprintf("line %d: %s", line, fault))
+	if guessed {
+		c.printNote(`it is stored as text; in a shell, put JSON in single quotes, as in '{"order": 1}'; for text, give --content-type text/plain`)
+	}
 }
 
 func publishedRows(t *table, result api.PublishResult) {

@@ -61,6 +61,9 @@ func scheduleDeclareCommand(c *cli) *cobra.Command {
 		spec.RoutingKey, spec.Payload, spec.PayloadBase64, spec.ContentType = m.RoutingKey, m.Payload, m.PayloadBase64, m.ContentType
 		spec.Headers, spec.Priority, spec.TTL = m.Headers, m.Priority, m.TTL
 		schedule, err := c.broker.DeclareSchedule(c.ctx(), c.args[0], spec)
+		if err == nil {
+			f.warnOfInvalidJSON(c, payload)
+		}
 		return c.printSchedule(&schedule, err)
 	})
 	return cmd
