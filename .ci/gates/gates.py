@@ -43,7 +43,8 @@ def exports(old: Version, new: Version) -> Iterator[str]:
 
 def names(document: Any) -> Iterator[str]:
     """Yields what oasdiff does not see: error codes, and the schemas of WebSocket frames and generated clients."""
-    codes = document["paths"]["/livez"]["get"]["responses"]["default"]["description"].rpartition(":")[2]
+    in_each_operation = document["paths"]["/livez"]["get"]["responses"]["default"]["description"]  # up to 1.6.0
+    codes = document["components"]["schemas"]["Problem"].get("description", in_each_operation).rpartition(":")[2]
     yield from (f"code {code}" for code in re.findall(r"\w+", codes))
     for name, schema in document["components"]["schemas"].items():
         for field, value in schema.get("properties", {}).items():

@@ -72,6 +72,7 @@ var declareChannelDoc = operation{
 		jsonResponse[api.Channel](http.StatusCreated, "The channel did not exist before."),
 		jsonResponse[api.Channel](http.StatusOK, "The channel exists with these settings."),
 	},
+	example: `{"kind":"queue","policy":{"lease":"1m","maxDeliveries":5}}`,
 }
 
 func (s *server) declareChannel(c *call) error {

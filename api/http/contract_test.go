@@ -392,6 +392,54 @@ func TestContractRefuses(t *testing.T) {
 	}
 }
 
+// Each example of the document matches its schema, and the broker accepts it.
+func TestDocumentExamples(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	c := loadContract(t, s)
+	sent := 0
+	send := func(status int, method, path string, replacements ...string) reply {
+		t.Helper()
+		operation := c.doc["paths"].(map[string]any)[c.find(path)].(map[string]any)[strings.ToLower(method)].(map[string]any)
+		body := operation["requestBody"].(map[string]any)["content"].(map[string]any)["application/json"].(map[string]any)
+		schema, err := c.compiler.Compile(documentURL + body["schema"].(map[string]any)["$ref"].(string))
+		require.NoError(t, err)
+		require.NoError(t, schema.Validate(body["example"]), path)
+		text, err := json.Marshal(body["example"])
+		require.NoError(t, err)
+		sent++
+		return s.must(status, method, path, strings.NewReplacer(replacements...).Replace(string(text)))
+	}
+	s.must(201, "PUT", "/v1/channels/events", `{"kind":"stream"}`)
+	s.must(201, "POST", "/v1/channels/events/messages", `{"messages":[{"payload":1}]}`)
+	send(201, "PUT", "/v1/streams/events/points/billing")
+	send(200, "POST", "/v1/streams/events/points/billing/commit")
+	send(201, "PUT", "/v1/channels/orders")
+	send(201, "PUT", "/v1/links")
+	send(201, "POST", "/v1/channels/orders/messages")
+	receipt := read[api.PollResult](send(200, "POST", "/v1/queues/orders/poll")).Deliveries[0].Receipt
+	send(200, "POST", "/v1/queues/orders/extend", "57:12", receipt)
+	send(200, "POST", "/v1/transactions", "57:12", receipt)
+	send(200, "POST", "/v1/queues/orders/ack")
+	send(200, "POST", "/v1/queues/orders/nack")
+	require.Equal(t, sent, bytes.Count(httpapi.Document("dev"), []byte(`"example":`)), "an example was not sent")
+}
+
+func TestDocumentListsErrorCodesOnce(t *testing.T) {
+	t.Parallel()
+	text := httpapi.Document("dev")
+	var doc struct {
+		Components struct {
+			Schemas map[string]struct{ Description string }
+		}
+	}
+	require.NoError(t, json.Unmarshal(text, &doc))
+	for code := range api.Codes() {
+		require.Regexp(t, " "+string(code)+"[,.]", doc.Components.Schemas["Problem"].Description)
+	}
+	require.Equal(t, 1, bytes.Count(text, []byte("mirror_not_found")))
+}
+
 func TestDocumentSaysWhichRoutesNeedCredentials(t *testing.T) {
 	t.Parallel()
 	var doc struct {

@@ -19,6 +19,7 @@ var declareLinkDoc = operation{
 		jsonResponse[api.Link](http.StatusCreated, "The link did not exist before."),
 		jsonResponse[api.Link](http.StatusOK, "The link exists with these settings."),
 	},
+	example: `{"source":"events","target":"orders","match":{"pattern":"order.*"}}`,
 }
 
 func (s *server) declareLink(c *call) error {

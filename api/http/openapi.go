@@ -54,6 +54,8 @@ func Document(version string) []byte {
 		doc.AddOperation(r.openAPIOperation(registry))
 	}
 	annotatePolicySchema(registry)
+	// The codes are not an enum, because generated clients would refuse those of a later release.
+	registry.Map()["Problem"].Description = "The body of every error response. Its code is one of: " + strings.Join(errorCodeNames(), ", ") + "."
 	data, err := doc.MarshalJSON()
 	if err != nil {
 		panic(fmt.Errorf("write the OpenAPI document: %w", err)) // the routes are constant, so a test finds this error
@@ -97,6 +99,9 @@ func (r route) openAPIOperation(registry huma.Registry) *huma.Operation {
 	for _, b := range r.op.bodies {
 		op.RequestBody.Content[b.contentType] = &huma.MediaType{Schema: schemaOf(registry, b.goType)}
 	}
+	if r.op.example != "" {
+		op.RequestBody.Content[jsonType].Example = json.RawMessage(r.op.example)
+	}
 	for _, a := range r.op.responses {
 		status := strconv.Itoa(a.status)
 		response := op.Responses[status]
@@ -109,7 +114,7 @@ func (r route) openAPIOperation(registry huma.Registry) *huma.Operation {
 		}
 	}
 	op.Responses["default"] = &huma.Response{
-		Description: "The broker refused the request. The code says why: " + strings.Join(errorCodeNames(), ", ") + ".",
+		Description: "The broker refused the request. The schema Problem lists the codes.",
 		Content:     map[string]*huma.MediaType{api.ContentProblem: {Schema: schemaOf(registry, reflect.TypeFor[api.Problem]())}},
 	}
 	return op

@@ -32,6 +32,7 @@ var declarePointDoc = operation{
 		jsonResponse[api.Point](http.StatusCreated, "The point did not exist before."),
 		jsonResponse[api.Point](http.StatusOK, "The point exists already. It may be at another offset."),
 	},
+	example: `{"from":"earliest"}`,
 }
 
 func (s *server) declarePoint(c *call) error {
@@ -101,6 +102,7 @@ var commitPointDoc = operation{
 	summary:   "Commit an offset: all messages up to it are processed, in all partitions or in the partition of a lease",
 	bodies:    jsonBody[api.PointCommit](),
 	responses: okResponses[api.Point]("The point as it is now."),
+	example:   `{"offset":0}`,
 }
 
 func (s *server) commitPoint(c *call) error {

@@ -14,6 +14,7 @@ var pollDoc = operation{
 	id: "poll", summary: "Poll a queue and lease its messages, with optional long polling", highTraffic: true,
 	bodies:    optionalJSONBody[api.PollRequest](),
 	responses: okResponses[api.PollResult]("The messages. The list is empty if no message came in time."),
+	example:   `{"max":10,"wait":"5s"}`,
 }
 
 // defaultPollMessages is how many messages a poll takes at most, unless the request says.

@@ -35,6 +35,7 @@ var publishDoc = operation{
 	},
 	responses: []responseSpec{jsonResponse[api.PublishResult](http.StatusCreated,
 		"The messages are stored. With partial=true, the response says for each message whether it is stored, or why not. If none is, the response is a problem.")},
+	example: `{"messages":[{"routingKey":"customer-1","payload":{"order":4711}}]}`,
 }
 
 // maxItemErrors is the maximum number of invalid items listed in one response.

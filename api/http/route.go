@@ -28,6 +28,7 @@ type operation struct {
 	id                  string
 	summary             string
 	description         string // further text after the summary
+	example             string // a JSON request body; TestDocumentExamples sends it
 	highTraffic         bool   // requests are logged at debug level
 	readsMessages       bool   // the route returns messages without consuming them, and leaves the audit to server.authorizeRequest
 	readOnly            bool   // the request changes nothing, although its method is POST

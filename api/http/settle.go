@@ -14,6 +14,7 @@ const settleResponseDoc = "The result for all receipts. Receipts in failed chang
 var ackDoc = operation{
 	id: "ack", summary: "Acknowledge messages as processed", highTraffic: true,
 	bodies: jsonBody[api.SettleRequest](), responses: okResponses[api.SettleResult](settleResponseDoc),
+	example: `{"receipts":["57:12"]}`,
 }
 
 func (s *server) ack(c *call) error {
@@ -31,6 +32,7 @@ func (s *server) ack(c *call) error {
 var nackDoc = operation{
 	id: "nack", summary: "Negatively acknowledge messages: retry, dead-letter or discard them", highTraffic: true,
 	bodies: jsonBody[api.NackRequest](), responses: okResponses[api.SettleResult](settleResponseDoc),
+	example: `{"receipts":["57:12"],"reason":"the warehouse does not respond"}`,
 }
 
 func (s *server) nack(c *call) error {
@@ -58,6 +60,7 @@ func (s *server) nack(c *call) error {
 var extendDoc = operation{
 	id: "extend", summary: "Extend the leases of messages", highTraffic: true,
 	bodies: jsonBody[api.ExtendRequest](), responses: okResponses[api.SettleResult](settleResponseDoc),
+	example: `{"receipts":["57:12"],"lease":"1m"}`,
 }
 
 func (s *server) extend(c *call) error {

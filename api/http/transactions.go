@@ -23,6 +23,7 @@ var transactDoc = operation{
 	description: "Each part needs the right that its own route needs. A transaction with an ack or a commit is idempotent; " +
 		"any other is idempotent if it has messages, all with a dedupId.",
 	bodies: jsonBody[api.Transaction](), responses: okResponses[api.TransactionResult]("The transaction is committed."),
+	example: `{"publish":[{"channel":"events","messages":[{"payload":{"order":4711}}]}],"ack":[{"queue":"orders","receipts":["57:12"]}]}`,
 }
 
 // transactionBody mirrors api.Transaction, but keeps the messages as raw JSON, so that they can be decoded one by one
