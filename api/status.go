@@ -69,7 +69,7 @@ type Tail struct {
 
 // Broker is a broker that serves this database.
 type Broker struct {
-	ID    string    `json:"id" doc:"a random id, new at each start"`
+	ID    string    `json:"id" doc:"the host name and a random part; new at each start"`
 	Since time.Time `json:"since"`
 
 	Tail   string `json:"tail" enum:"wal,notify" deprecated:"true" doc:"deprecated: use tail.mode in that broker's status"`

@@ -102,19 +102,28 @@ func (f writerFunc) Write(line []byte) (int, error) {
 
 func TestLongUpgradeLogsProgress(t *testing.T) {
 	t.Parallel()
-	pool := dbtest.NewEmpty(t)
 	const wait = "set local lock_timeout = '1min'; select pg_advisory_xact_lock(42)"
-	blocker, err := pool.Begin(t.Context())
-	require.NoError(t, err)
-	defer func() { _ = blocker.Rollback(t.Context()) }()
-	_, err = blocker.Exec(t.Context(), wait)
-	require.NoError(t, err)
-	// The migration stays blocked until this logger sees its progress message.
-	logger := slog.New(slog.NewTextHandler(writerFunc(func(line string) {
-		if strings.Contains(line, `msg="upgrade in progress" step="apply migration 00001_long.sql" elapsed=`) {
-			_ = blocker.Rollback(t.Context())
-		}
-	}), nil))
-	_, err = migrations.UpgradeFiles(t.Context(), pool, logger, sqlFiles("00001_long.sql", wait), nil)
-	require.NoError(t, err)
+	for message, isNew := range map[string]bool{"creating the schema": true, "upgrade in progress": false} {
+		t.Run(message, func(t *testing.T) {
+			t.Parallel()
+			pool := dbtest.NewEmpty(t)
+			if !isNew {
+				_, err := migrations.UpgradeFiles(t.Context(), pool, slog.New(slog.DiscardHandler), sqlFiles("00001_short.sql", "select"), nil)
+				require.NoError(t, err)
+			}
+			blocker, err := pool.Begin(t.Context())
+			require.NoError(t, err)
+			defer func() { _ = blocker.Rollback(t.Context()) }()
+			_, err = blocker.Exec(t.Context(), wait)
+			require.NoError(t, err)
+			// The migration stays blocked until this logger sees its progress message.
+			logger := slog.New(slog.NewTextHandler(writerFunc(func(line string) {
+				if strings.Contains(line, `msg="`+message+`" step="apply migration 00002_long.sql" elapsed=`) {
+					_ = blocker.Rollback(t.Context())
+				}
+			}), nil))
+			_, err = migrations.UpgradeFiles(t.Context(), pool, logger, sqlFiles("00001_short.sql", "select", "00002_long.sql", wait), nil)
+			require.NoError(t, err)
+		})
+	}
 }

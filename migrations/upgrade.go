@@ -271,6 +271,10 @@ const progressInterval = 2 * time.Second
 
 // runWithProgressLog runs a part of the upgrade, and logs its progress if it takes long.
 func (u *upgrade) runWithProgressLog(ctx context.Context, name string, do func() error) error {
+	message := "upgrade in progress"
+	if u.result.From == 0 {
+		message = "creating the schema"
+	}
 	var reporter sync.WaitGroup
 	defer reporter.Wait()
 	ctx, stop := context.WithCancel(ctx)
@@ -281,7 +285,7 @@ func (u *upgrade) runWithProgressLog(ctx context.Context, name string, do func()
 			case <-ctx.Done():
 				return
 			case <-time.After(progressInterval):
-				u.logger.With(u.indexProgress(ctx)...).Info("upgrade in progress", "step", name, "elapsed", time.Since(began).Round(time.Second))
+				u.logger.With(u.indexProgress(ctx)...).Info(message, "step", name, "elapsed", time.Since(began).Round(time.Second))
 			}
 		}
 	})

@@ -8,6 +8,8 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"os"
+	"strings"
 	"time"
 
 	"github.com/jackc/pgx/v5/pgxpool"
@@ -72,7 +74,7 @@ func newBroker(pool *pgxpool.Pool, replica *eventstore.Replica, config Config, p
 	b.store.Logger, b.store.PartitionAge, b.store.KeyFile = logger, config.Partition, config.SigningKey
 	ready := b.setUpDiskMonitor(config, private)
 	b.retention = &eventstore.Retention{Store: b.store, Age: config.Retention, Sealed: config.Seal > 0, Archived: config.Archived}
-	id := rand.Text()
+	id := newBrokerID()
 	b.notifier = eventstore.NewNotifier(eventstore.NotifierConfig{URL: config.DirectURL, Broker: id, Logger: logger})
 	b.logHead = eventstore.NewHead(b.store, b.notifier)
 	work, cancel := context.WithCancel(context.Background())
@@ -349,4 +351,11 @@ func tailStatusOf(s replication.State, walEnd uint64) api.Tail {
 		tail.LagBytes = max(0, int64(walEnd)-int64(s.Received))
 	}
 	return tail
+}
+
+// newBrokerID returns an ID that begins with the host name, so that an operator can tell where a broker runs. The random part
+// keeps brokers of one host apart, and a restarted broker from its predecessor.
+func newBrokerID() string {
+	host, _ := os.Hostname() // on error, the random part is enough
+	return strings.ToValidUTF8(host, "") + "-" + rand.Text()[:10]
 }

@@ -169,7 +169,6 @@ func withDatabase(ctx context.Context, config Config, run func(context.Context, 
 			config.Logger.Error("stop PostgreSQL", "error", err)
 		}
 	}()
-	config.Logger.Info("embedded PostgreSQL started", "version", database.Version(), "data", data)
 	if _, err := database.AdmitApplications(ctx); err != nil { // the broker itself does not need that URL
 		config.Logger.Warn("the URL for applications in application.url may not work", "error", err)
 	}

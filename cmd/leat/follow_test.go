@@ -27,6 +27,13 @@ func TestFollowOneMessage(t *testing.T) {
 	pool, database := dbtest.NewURL(t)
 	broker := clitest.ServeProgram(t, "--database-url", database, "--durable-views", "--log-level", "debug")
 
+	// The ID by which the status and the console name a broker shows its host.
+	host, err := os.Hostname()
+	require.NoError(t, err)
+	require.Eventually(t, func() bool {
+		return strings.Contains(string(broker.Get("/v1/status")), `"brokers":[{"id":"`+host+"-")
+	}, clitest.Timeout, 10*time.Millisecond)
+
 	// Declaring a queue is idempotent, but another mode is a conflict.
 	declared := clitest.Value[api.Channel](broker, "channel", "declare", "orders", "--mode", "fifo", "--lease", "1m")
 	require.Equal(t, "fifo", declared.Mode)
@@ -93,7 +100,7 @@ func TestFollowOneMessage(t *testing.T) {
 	require.Equal(t, "p", persistence, "--durable-views")
 
 	// A corrupted view is detected, both through the broker and directly on the database.
-	_, err := pool.Exec(t.Context(), `update leat.queue_runs set deliveries = 77 where state = 3`)
+	_, err = pool.Exec(t.Context(), `update leat.queue_runs set deliveries = 77 where state = 3`)
 	require.NoError(t, err)
 	require.Contains(t, broker.Exits(exitDifferent, "", "verify").Out, "77")
 	onDatabase = clitest.Command(t.Context(), "", "verify", "--database-url", database, "-o", "json")

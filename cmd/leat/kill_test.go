@@ -2,6 +2,7 @@ package main
 
 import (
 	"net/url"
+	"regexp"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -17,6 +18,7 @@ func TestG2KillEverything(t *testing.T) {
 	t.Parallel()
 	data := clitest.DataFolder(t)
 	broker := clitest.ServeProgram(t, "--data", data)
+	require.Len(t, regexp.MustCompile(`started PostgreSQL|PostgreSQL started`).FindAllString(broker.Log(), -1), 1)
 	broker.Leat("channel", "declare", "orders", "--base-delay", "0s", "--max-delay", "0s")
 	broker.Exits(exitOK, "{\"payload\":1}\n{\"payload\":2}\n{\"payload\":3}\n{\"payload\":4}\n", "publish", "orders", "--ndjson")
 	taken := clitest.Value[api.PollResult](broker, "poll", "orders", "-n", "2", "--lease", "1h").Deliveries

@@ -168,7 +168,7 @@ class Backlog(TypedDict):
 
 class Broker(TypedDict):
     id: str
-    """a random id, new at each start"""
+    """the host name and a random part; new at each start"""
     reason: NotRequired[str]
     """deprecated: use tail.reason in that broker's status"""
     since: str
