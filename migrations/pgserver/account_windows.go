@@ -7,16 +7,15 @@ import (
 	"syscall"
 )
 
-// Windows has neither the signals nor the users that this package needs. The package
-// compiles there only so that leat does. On Windows, leat works with a server that already
-// runs.
+// Windows has neither the signals nor the users that this package needs. This file only lets
+// programs that import the package compile there. The leat program does not: run it in WSL.
 
 const sigStop = syscall.SIGKILL
 
 type osUser struct{ name string }
 
 func serverOSUser(string) (osUser, error) {
-	return osUser{}, errors.New("an embedded PostgreSQL server is not supported on Windows: use --database-url")
+	return osUser{}, errors.New("an embedded PostgreSQL server is not supported on Windows: use WSL")
 }
 
 func (osUser) chown(string) error { return nil }

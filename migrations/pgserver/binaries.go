@@ -33,7 +33,8 @@ func (e *NotFoundError) Error() string {
 	if len(e.Older) > 0 {
 		where += " (only " + strings.Join(e.Older, ", ") + ")"
 	}
-	return fmt.Sprintf("no PostgreSQL server %d or newer found%s: install one (apt-get install postgresql), or set %s, or use --database-url",
+	return fmt.Sprintf("no PostgreSQL server %d or newer found%s: install one (apt-get install postgresql, "+
+		"dnf install postgresql-server, or brew install postgresql@18), or set %s, or use --database-url",
 		MinMajor, where, BinEnv)
 }
 

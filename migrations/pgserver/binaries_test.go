@@ -39,7 +39,7 @@ func TestNoServerInstalled(t *testing.T) {
 	_, err := pgserver.Start(t.Context(), cfg)
 	var missing *pgserver.NotFoundError
 	require.ErrorAs(t, err, &missing)
-	require.ErrorContains(t, err, "apt-get install postgresql")
+	require.Regexp(t, "apt-get install postgresql.*dnf install postgresql.*brew install postgresql", err.Error())
 	require.NoDirExists(t, cfg.DataDir, "a failed start leaves no traces")
 }
 

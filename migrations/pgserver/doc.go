@@ -41,7 +41,8 @@
 // lives. It never gives up, because the cause may be temporary: a full disk, or backends of the
 // dead server that still hold its memory.
 //
-// If an owner was killed, its server may still run. It is stopped before a new server starts.
+// If an owner was killed, its server may still run. It is stopped before a new server starts,
+// also on systems without /proc (TestOrphanIsStoppedWithoutProc_System).
 // The start waits up to half a minute for the rest of a killed server
 // (TestKilledServerIsStillListed_System).
 //

@@ -25,3 +25,13 @@ func StartOrphan(ctx context.Context, dir string) (pid int, exited <-chan struct
 	}
 	return s.PID(), s.child.exited, nil
 }
+
+// StopOrphanWithoutProc does what Start does about an orphan on systems other than Linux.
+func StopOrphanWithoutProc(ctx context.Context, dir string) error {
+	c, err := inspectCluster(dir)
+	if err != nil {
+		return err
+	}
+	s := &Server{log: slog.New(slog.DiscardHandler), cluster: c}
+	return s.stopOrphan(ctx, listensInDir)
+}

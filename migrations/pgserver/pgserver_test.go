@@ -254,6 +254,38 @@ func TestOrphanIsStopped_System(t *testing.T) {
 	<-exited
 }
 
+func TestOrphanIsStoppedWithoutProc_System(t *testing.T) {
+	t.Parallel()
+	dir := tempDir(t)
+	require.NoError(t, start(t, config(dir)).Stop(t.Context()))
+	pid, exited, err := pgserver.StartOrphan(t.Context(), dir)
+	require.NoError(t, err)
+	pidFile, err := os.ReadFile(filepath.Join(dir, "pgdata", "postmaster.pid"))
+	require.NoError(t, err)
+
+	// Neither a copy of the folder nor the files of a crashed server, whose pid is in use again, get a process stopped.
+	other := tempDir(t)
+	pgdata := filepath.Join(other, "pgdata")
+	require.NoError(t, os.Mkdir(pgdata, 0o700))
+	crashed := fmt.Appendf(nil, "%d\n%s\n0\n5432\n%[2]s\n", pid, pgdata)
+	require.NoError(t, os.WriteFile(filepath.Join(pgdata, ".s.PGSQL.5432.lock"), crashed, 0o600))
+	for _, text := range [][]byte{pidFile, crashed} {
+		require.NoError(t, os.WriteFile(filepath.Join(pgdata, "postmaster.pid"), text, 0o600))
+		require.NoError(t, pgserver.StopOrphanWithoutProc(t.Context(), other))
+		now, err := os.ReadFile(filepath.Join(dir, "pgdata", "postmaster.pid"))
+		require.NoError(t, err)
+		require.Contains(t, string(now), "\nready")
+	}
+
+	require.NoError(t, pgserver.StopOrphanWithoutProc(t.Context(), dir))
+	select {
+	case <-exited:
+	case <-time.After(time.Minute):
+		require.Fail(t, "the orphan still runs")
+	}
+	start(t, config(dir))
+}
+
 func TestStalePidFile_System(t *testing.T) {
 	t.Parallel()
 	dir := tempDir(t)

@@ -5,10 +5,10 @@ package pgserver
 import "os/exec"
 
 // dieWithParent works only on Linux. On other systems, the server of an owner that was
-// killed continues to run, and PostgreSQL refuses the next start.
+// killed continues to run until the next Start stops it.
 func dieWithParent(*exec.Cmd) {}
 
-func isPostgresInDir(int, string) bool { return false }
+func isPostgresInDir(pid int, folder string) bool { return listensInDir(pid, folder) }
 
 func childrenOf(int) []int { return nil }
 

@@ -101,7 +101,7 @@ func (s *Server) lockAndPrepareDir(ctx context.Context) (err error) {
 	if err := s.reloadCluster(ctx); err != nil {
 		return err
 	}
-	if err := s.stopOrphan(ctx); err != nil {
+	if err := s.stopOrphan(ctx, isPostgresInDir); err != nil {
 		return err
 	}
 	s.cluster.noSync = s.cfg.Settings["fsync"] == "off"

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"os"
 	"path/filepath"
 	"slices"
@@ -174,14 +175,15 @@ func (s *Server) sleep(ctx context.Context, d time.Duration) bool {
 
 // stopOrphan stops a server of this folder whose owner has died. This process holds the
 // lock of the folder, so no other process needs that server.
-func (s *Server) stopOrphan(ctx context.Context) error {
-	pid := s.cluster.orphanPID()
-	if pid == 0 {
+func (s *Server) stopOrphan(ctx context.Context, runsIn func(pid int, folder string) bool) error {
+	pid := readLockFile(filepath.Join(s.cluster.pgdata, "postmaster.pid")).pid
+	// The pid file stays after a crash, and another program may have the pid by now.
+	if pid <= 1 || !runsIn(pid, s.cluster.pgdata) {
 		return nil
 	}
 	s.log.Warn("a PostgreSQL server of a dead owner still runs on the folder, stopping it", "pid", pid)
 	deadline := time.Now().Add(fastShutdownTimeout)
-	for signal := sigFastShutdown; s.cluster.orphanPID() == pid; {
+	for signal := sigFastShutdown; runsIn(pid, s.cluster.pgdata); {
 		if err := signalPID(pid, signal); err != nil && !errors.Is(err, os.ErrProcessDone) {
 			return fmt.Errorf("stop the server with pid %d, left by a dead owner: %w", pid, err)
 		}
@@ -195,17 +197,31 @@ func (s *Server) stopOrphan(ctx context.Context) error {
 	return nil
 }
 
-// orphanPID returns the pid of a server that runs on the folder, or 0 if there is none.
-func (c *cluster) orphanPID() int {
-	text, err := os.ReadFile(filepath.Join(c.pgdata, "postmaster.pid"))
-	if err != nil {
-		return 0
+// listensInDir reports whether a process is a PostgreSQL server that works in a folder, on systems without /proc. The server's
+// socket has to accept a connection, and the socket's lock file has to name that process and that folder. A copy of a running
+// server's folder has the same pid file, but fails the last test.
+func listensInDir(pid int, folder string) bool {
+	socket := readLockFile(filepath.Join(folder, "postmaster.pid")).socket
+	owner := readLockFile(socket + ".lock")
+	ours, errOurs := os.Stat(folder)
+	theirs, errTheirs := os.Stat(owner.folder)
+	if owner.pid != pid || errOurs != nil || errTheirs != nil || !os.SameFile(ours, theirs) {
+		return false
 	}
-	first, _, _ := strings.Cut(string(text), "\n")
-	pid, err := strconv.Atoi(strings.TrimSpace(first))
-	// The pid file stays after a crash, and another program may have the pid by now.
-	if err != nil || pid <= 1 || !isPostgresInDir(pid, c.pgdata) {
-		return 0
-	}
-	return pid
+	conn, err := (&net.Dialer{Timeout: time.Second}).DialContext(context.Background(), "unix", socket)
+	return err == nil && conn.Close() == nil
+}
+
+// lockFile is the content of postmaster.pid, or of the lock file of a socket.
+type lockFile struct {
+	pid            int
+	folder, socket string
+}
+
+// readLockFile returns zero values for what the file does not have. PostgreSQL's pidfile.h describes its lines.
+func readLockFile(path string) lockFile {
+	text, _ := os.ReadFile(path) // a missing file names no server
+	lines := append(strings.Split(string(text), "\n"), "", "", "", "")
+	pid, _ := strconv.Atoi(strings.TrimSpace(lines[0])) // nor does a damaged one
+	return lockFile{pid: pid, folder: lines[1], socket: filepath.Join(lines[4], ".s.PGSQL."+lines[3])}
 }
