@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -44,13 +45,19 @@ func TestVersionHistory(t *testing.T) {
 		require.True(t, i == 0 || semver.Compare("v"+versions[i-1], "v"+version) < 0, "the versions must grow: %s", versions)
 	}
 
-	var sections []string
-	for _, found := range slices.Backward(findIn(t, "CHANGELOG.md", `(?m)^## (.*)`)) {
-		sections = append(sections, found[1])
+	sections := findIn(t, "CHANGELOG.md", `(?m)^## (.*)`)
+	slices.Reverse(sections)
+	require.Len(t, sections, len(versions), "CHANGELOG.md")
+	var previous time.Time
+	for i, release := range releases {
+		version, day, _ := strings.Cut(sections[i][1], " - ")
+		assert.Equal(t, release[1], version, "CHANGELOG.md")
+		date, err := time.Parse(time.DateOnly, day)
+		require.NoError(t, err, "CHANGELOG.md: a release's heading is VERSION - YYYY-MM-DD")
+		assert.False(t, date.Before(previous), "CHANGELOG.md: %s is dated before its predecessor", version)
+		previous = date
 	}
-	want := slices.Clone(versions)
-	want[len(releases)] += " (unreleased)"
-	assert.Equal(t, want, sections, "CHANGELOG.md")
+	assert.Equal(t, nextVersion(t)+" (unreleased)", sections[len(releases)][1], "CHANGELOG.md")
 
 	rows := findIn(t, "docs/compatibility.md", "(?m)^\\| (\\S+) \\| (?:`([0-9a-f]{7,})`|unreleased) \\|$")
 	require.Len(t, rows, len(versions), "docs/compatibility.md")
