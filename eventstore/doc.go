@@ -81,7 +81,7 @@
 // Where PostgreSQL neither shows a restore nor rules one out, a log.advanced event does the same as a precaution.
 // server_start.sql has the rules (TestWaysToComeUp).
 //
-// Unless the database has replaced its original, as in a failover, it is then a copy: it gets a new leat.home.copy_id, and
+// If the original may still run, which no crash or failover suggests, the database is a copy: it gets a new leat.home.copy_id, and
 // leat.home.needs_takeover is set until TakeOverArchive. Whatever writes outside the database asks that row (TestCopies).
 //
 // The number of the epoch is a time. A position would not be unique, because the same dump can

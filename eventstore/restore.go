@@ -5,6 +5,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
+	"strconv"
+	"strings"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -18,7 +21,9 @@ type restoreCanary struct {
 	lastSeenPublishedAt *time.Time
 	copyID              *string
 	checkedAt           *time.Time // by the database's clock
-	began               time.Time  // by the broker's clock
+	serverStartedAt     *time.Time
+	began               time.Time // by the broker's clock
+	endpoints           []string  // never change
 }
 
 const detectRestoreSQL = `-- eventstore.detectRestore
@@ -29,8 +34,9 @@ select coalesce(n.data ->> 'epoch', '0')::bigint,
        coalesce(w.at, $3),
        coalesce(n.serving::text, $4),
        statement_timestamp(),
+       pg_postmaster_start_time(),
        leat_core.upcoming_partitions()
-from leat_core.notice_restore($1, $2, $3, $4::text::uuid, $5) n
+from leat_core.notice_restore($1, $2, $3, $4::text::uuid, $5, $6, $7) n
 left join (
     select e.position, e.at
     from (select e.position, e.at, e.kind from leat_core.active_events() e order by e.position desc limit 256) e
@@ -53,6 +59,14 @@ func (s *Store) NoticeRestoreOn(ctx context.Context, conn *pgx.Conn) error {
 	return s.detectRestore(ctx, conn, false)
 }
 
+// endpointsOf returns each host of a URL as host:port, without resolving its name.
+func endpointsOf(config *pgconn.Config) (endpoints []string) {
+	for _, f := range append([]*pgconn.FallbackConfig{{Host: config.Host, Port: config.Port}}, config.Fallbacks...) {
+		endpoints = append(endpoints, net.JoinHostPort(strings.ToLower(f.Host), strconv.Itoa(int(f.Port))))
+	}
+	return endpoints
+}
+
 func (s *Store) detectRestore(ctx context.Context, db querier, starting bool) error {
 	var (
 		epoch    Position
@@ -63,9 +77,13 @@ func (s *Store) detectRestore(ctx context.Context, db querier, starting bool) er
 	)
 	began := time.Now()
 	seen := cmp.Or(s.restoreCanary.Load(), &restoreCanary{})
-	rows, err := db.Query(ctx, detectRestoreSQL, starting, seen.lastSeenPosition, seen.lastSeenPublishedAt, seen.copyID, seen.checkedAt)
+	if next.endpoints = seen.endpoints; next.endpoints == nil {
+		next.endpoints = endpointsOf(&s.pool.Config().ConnConfig.Config)
+	}
+	rows, err := db.Query(ctx, detectRestoreSQL,
+		starting, seen.lastSeenPosition, seen.lastSeenPublishedAt, seen.copyID, seen.checkedAt, seen.serverStartedAt, next.endpoints)
 	if err == nil {
-		results := []any{&epoch, &restored, &cluster, &next.lastSeenPosition, &next.lastSeenPublishedAt, &next.copyID, &next.checkedAt, &upcoming}
+		results := []any{&epoch, &restored, &cluster, &next.lastSeenPosition, &next.lastSeenPublishedAt, &next.copyID, &next.checkedAt, &next.serverStartedAt, &upcoming}
 		_, err = pgx.ForEachRow(rows, results, func() error { return nil })
 	}
 	if e, ok := errors.AsType[*pgconn.PgError](err); ok && e.Code == "42501" {

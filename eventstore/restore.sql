@@ -7,9 +7,11 @@
 -- event, or null, the database's copy ID, and whether the event is log.restored.
 --
 -- The other parameters are what the calling broker remembers. seen and seen_at identify the last published message that
--- it knows of, whose loss proves a restore. served is the copy ID that its last call returned, at checked_at.
+-- it knows of, whose loss proves a restore. served is the copy ID that its last call returned, at checked_at, from a
+-- server that had started at run_began. endpoints has each host:port of the broker's URL.
 create function leat_core.notice_restore(starting boolean, seen bigint default null, seen_at timestamptz default null, served uuid default null,
-    checked_at timestamptz default null, out data jsonb, out serving uuid, out restored boolean)
+    checked_at timestamptz default null, run_began timestamptz default null, endpoints text[] default null,
+    out data jsonb, out serving uuid, out restored boolean)
 language plpgsql volatile set search_path = '' set lock_timeout = '5s' as $$
 declare
     was      leat.home;
@@ -21,8 +23,11 @@ begin
     if pg_is_in_recovery() then
         return;
     end if;
+    if leat_core.is_embedded() then -- its socket and port may change at any start
+        endpoints := array[current_setting('data_directory')];
+    end if;
     select h.* into was from leat.home h;
-    now_ := leat_core.current_home(was);
+    now_ := leat_core.current_home(was, endpoints);
     serving := was.copy_id;
     lost := seen > coalesce(was.restored, 0) and (seen_at < now_.started_at or was.timeline <> now_.timeline);
     if lost then
@@ -39,22 +44,26 @@ begin
         insert into leat.witness default values on conflict do nothing;
     end if;
     select h.* into was from leat.home h;
-    now_ := leat_core.current_home(was);
+    now_ := leat_core.current_home(was, endpoints);
     -- Commit without waiting for a synchronous standby: a newly promoted server may have none yet, and new connections
     -- are blocked until this commits.
     perform set_config('synchronous_commit', 'local', true);
     followed := coalesce(served = was.copy_id, false);
     select j.* into verdict
-    from leat_core.judge_start(was, now_, followed, checked_at, not starting or exists (select from leat.brokers b where b.until > clock_timestamp())) j;
+    from leat_core.judge_start(was, now_, endpoints, followed, followed and leat_core.stop_was_watched(was, run_began, checked_at),
+        not starting or exists (select from leat.brokers b where b.until > clock_timestamp())) j;
     restored := verdict.history = 'restored' or lost is true and seen > coalesce(was.restored, 0);
     if restored or verdict.history = 'unproven' then
         data := leat_core.move_ahead(was, now_, restored, verdict.is_copy, case when lost then seen end);
     end if;
+    if verdict.is_copy then -- the others lead to the original
+        now_.endpoints := endpoints;
+    end if;
     insert into leat.witness default values on conflict do nothing;
     update leat.home h
-    set (cluster, database, timeline, branch, synchronous, started_at, port, hosts, cluster_name, files_at, backup_at)
+    set (cluster, database, timeline, branch, synchronous, started_at, port, hosts, endpoints, files_at, backup_at)
             = (now_.cluster, now_.database, now_.timeline, now_.branch, now_.synchronous, now_.started_at, now_.port, now_.hosts,
-               now_.cluster_name, now_.files_at, now_.backup_at),
+               now_.endpoints, now_.files_at, now_.backup_at),
         replaced_at = case when (was.started_at, was.timeline) <> (now_.started_at, now_.timeline) and (followed or leat_core.has_streamed())
             then clock_timestamp() else h.replaced_at end
     returning h.copy_id into serving;
@@ -95,7 +104,7 @@ end
 $$;
 
 -- Returns true if the server has come up in a way that leat_core.notice_restore has not judged yet, so that leat.home
--- cannot say whether it is a copy. That may last, because a broker also starts if its first check times out on a lock.
+-- cannot say whether it is a copy. That lasts while an open transaction keeps the new epoch from beginning.
 create function leat_core.restore_unchecked() returns boolean
 language sql set search_path = '' as $$
     select exists (
@@ -137,7 +146,7 @@ begin
     update leat.home h
     set restored = leat_core.append('log.restored', null, 'leat', '{}', data),
         restored_after = coalesce(kept.position, 0),
-        restored_at = clock_timestamp();
+        restored_at = to_timestamp(new_ / 1e6); -- the epoch of the log's mirrors
     update leat.home h
     set copied = h.restored,
         copied_at = greatest(clock_timestamp(), kept.at), -- the original's clock may be ahead

@@ -9,6 +9,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"leat/eventstore"
@@ -249,7 +250,7 @@ func TestChangesOfALongRunningServer(t *testing.T) {
 		const fetched = `select sum(idx_tup_fetch + seq_tup_read) from pg_stat_xact_user_tables where relname like 'events%'`
 		var before, after int64
 		require.NoError(t, tx.QueryRow(t.Context(), fetched).Scan(&before))
-		_, err := tx.Exec(t.Context(), `select leat_core.notice_restore(false, null, null, (select copy_id from leat.home), now())`)
+		_, err := tx.Exec(t.Context(), `select leat_core.notice_restore(false, null, null, (select copy_id from leat.home), now(), pg_postmaster_start_time())`)
 		require.NoError(t, tx.QueryRow(t.Context(), fetched).Scan(&after))
 		require.Less(t, after-before, int64(10), "events read")
 		return err
@@ -275,4 +276,58 @@ func TestBackupOfAnEarlierRelease(t *testing.T) {
 	require.False(t, isCopy("now()", `delete from leat.home`), "the first check of a database")
 	require.False(t, isCopy("pg_postmaster_start_time()", upgraded), "production has run on that backup since")
 	require.True(t, isCopy("now()", upgraded))
+}
+
+// Only evidence that a crash cannot produce makes a copy, and IDs jump wherever the files may have been restored. Each case
+// changes the record of the server's previous run, which the brokers a:5432 and b:6432 have served.
+func TestJudgeStart(t *testing.T) {
+	t.Parallel()
+	pool := dbtest.New(t)
+	const (
+		crash    = `delete from leat.witness;`
+		chown    = `update leat.home set files_at = files_at - interval '1 day';`
+		newPod   = `update leat.home set files_at = null, hosts = '{10.0.0.1}';`
+		newPort  = `update leat.home set port = 1;`
+		promoted = `update leat.home set timeline = 0;`
+		of160    = `update leat.home set endpoints = null;`
+		sameDisk = `set local leat.same_disk = on;`
+		label    = `create or replace function leat_core.server_files(out files_at timestamptz, out backup_at timestamptz, out backup_used_at timestamptz)
+			language sql as 'select now(), now(), now()';`
+	)
+	for _, c := range []struct{ name, change, endpoint, watchedRun, want string }{
+		{"a clean restart", "", "a:5432", "", ""},
+		{"another broker returns first", crash, "b:6432", "", "log.advanced"},
+		{"a crash and chown", crash + chown, "a:5432", "", "log.advanced"},
+		{"a crash in a new pod", crash + newPod, "a:5432", "", "log.advanced"},
+		{"a restart in a new pod under Patroni", crash + promoted + newPod, "a:5432", "", "log.advanced"},
+		{"a standby's label after chown", crash + promoted + label, "a:5432", "", "log.advanced"},
+		{"a crash on the same disk", crash + sameDisk, "a:5432", "", ""},
+		{"files that may be a copy, despite same_disk", crash + sameDisk + chown, "a:5432", "", "log.advanced"},
+		{"chown under a running broker", chown, "a:5432", "1 day", ""},
+		{"files from before the run that the broker watched", chown, "a:5432", "1 hour", "log.advanced"},
+		{"a running server's snapshot under another name", crash + sameDisk, "drill:5432", "", "log.restored, waits"},
+		{"a stopped server's snapshot at another port", "", "a:5433", "", "log.restored, waits"},
+		{"a recovery under another name", crash + promoted, "drill:5432", "", "log.restored, waits"},
+		{"a crash and chown before the upgrade", of160 + crash + chown, "a:5432", "", "log.advanced"},
+		{"a snapshot of 1.6.0 at another address", of160 + crash + newPod, "a:5432", "", "log.restored, waits"},
+		{"a snapshot of 1.6.0 at another port", of160 + newPort, "a:5432", "", "log.restored, waits"},
+	} {
+		tx, err := pool.Begin(t.Context())
+		require.NoError(t, err)
+		_, err = tx.Exec(t.Context(), `
+			set local leat.embedded = off; set local leat.same_disk = off;
+			select leat_core.notice_restore(true, endpoints => '{a:5432}'), leat_core.notice_restore(true, endpoints => '{b:6432}');
+			update leat.home set started_at = started_at - interval '1 day';`+c.change)
+		require.NoError(t, err, c.name)
+		_, err = tx.Exec(t.Context(), `
+			select leat_core.notice_restore(true, served => (select copy_id from leat.home where $2 <> ''), checked_at => now(),
+				run_began => pg_postmaster_start_time() - nullif($2, '')::interval, endpoints => array[$1])`, c.endpoint, c.watchedRun)
+		require.NoError(t, err, c.name)
+		var got string
+		require.NoError(t, tx.QueryRow(t.Context(), `
+			select concat_ws(', ', (select kind from leat.events where kind in ('log.advanced', 'log.restored')), case when needs_takeover then 'waits' end)
+			from leat.home`).Scan(&got))
+		assert.Equal(t, c.want, got, c.name)
+		require.NoError(t, tx.Rollback(t.Context()))
+	}
 }

@@ -18,13 +18,16 @@ import (
 	"leat/migrations/pgserver"
 )
 
-const backupPage = "../../../../docs/operations/backup.md"
+const (
+	restoresPage = "../../../../docs/internals/restores.md"
+	postgresPage = "../../../../docs/operations/postgresql.md"
+)
 
 // Each way in which a server comes up has the consequences that the manual's table gives, first under a broker that keeps
 // running and then without one. Wherever there is a trace, no message ID is used twice, and no reader or mirror skips a message.
 func TestWaysToComeUp(t *testing.T) {
 	t.Parallel()
-	_, table, _ := strings.Cut(clitest.ReadFile(t, backupPage), "| The server comes up by |")
+	_, table, _ := strings.Cut(clitest.ReadFile(t, restoresPage), "| The server comes up by |")
 	table, _, _ = strings.Cut(table, "\n\n")
 	rows := regexp.MustCompile(`(?m)^\| (.+) \| (.+) \| (.+) \|$`).FindAllStringSubmatch(table, -1)
 	require.Len(t, rows, len(waysToComeUp))

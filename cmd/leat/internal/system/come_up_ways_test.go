@@ -37,7 +37,19 @@ var waysToComeUp = map[string]wayToComeUp{
 		s.leave()
 		s.start()
 	}},
+	"a clean restart after `chown`": {name: "restart_chown", run: func(s *site) {
+		s.leave()
+		s.stop()
+		s.remount(s.server)
+		s.start()
+	}},
 	"a crash": {name: "crash", run: (*site).crash},
+	"a crash and `chown`": {name: "crash_chown", slowWatched: true, run: func(s *site) {
+		s.leave()
+		s.server.Kill()
+		s.remount(s.server)
+		s.start()
+	}},
 	"a crash of the embedded server, less than a minute ago": {name: "embedded", slowWatched: true, run: (*site).crash, configure: func(settings map[string]string) {
 		delete(settings, "leat.same_disk")
 	}},
@@ -47,10 +59,7 @@ var waysToComeUp = map[string]wayToComeUp{
 		s.start()
 		dbtest.Promote(s, s.server)
 	}},
-	"a restart under Patroni in which the synchronous standby becomes the primary": {
-		name: "patroni_member", slow: true, run: (*site).restartOnStandby,
-		configure: func(settings map[string]string) { settings["cluster_name"] = "scope" },
-	},
+	"a restart under Patroni, with `chown`, that promotes the standby": {name: "patroni_member", slow: true, run: (*site).restartOnStandby},
 	"a switchover to a synchronous standby": {name: "switchover", run: func(s *site) {
 		standby := s.standby()
 		s.leave()
@@ -68,7 +77,7 @@ var waysToComeUp = map[string]wayToComeUp{
 		s.server.Kill()
 		s.promote(standby)
 	}},
-	"a failover to a synchronous standby that was disconnected, while the primary went on without it": {
+	"a failover to a synchronous standby that was left behind": {
 		name: "disconnected", slowWatched: true, run: func(s *site) { s.failOverWithLoss(s.standby()) },
 	},
 	"a failover or switchover to an asynchronous standby": {name: "asynchronous", run: func(s *site) {
@@ -92,26 +101,30 @@ var waysToComeUp = map[string]wayToComeUp{
 			s.await(`select not pg_is_in_recovery()`)
 		},
 	},
-	"a disk snapshot of a running server": {name: "snapshot", hidesFiles: true, run: func(s *site) {
+	"a snapshot of a running server": {name: "snapshot", hidesFiles: true, run: func(s *site) {
 		s.returnTo(s.snapshot(s.server.Kill))
 		s.start()
 		s.sql(`select leat.publish('s', 'before any broker')`)
 		s.overwritten = true
 	}},
-	"a disk snapshot of a running server, at another address": {name: "snapshot_elsewhere", slowWatched: true, hidesFiles: true, run: func(s *site) {
+	"a snapshot at another host name or port": {name: "snapshot_elsewhere", slowWatched: true, hidesFiles: true, run: func(s *site) {
 		dir := s.snapshot(s.server.Kill)
 		s.lose()
 		s.leave()
 		s.server = s.startIn(dir)
+		if !s.keepsRunning {
+			network, address := addressOf(s.T, s.server)
+			s.endpoint = dbtest.NewProxy(s.T, network, address)
+		}
 	}},
-	"a disk snapshot of a running server, if a mirror had sent messages that the snapshot lacks": {name: "snapshot_mirrored", slowWatched: true, hidesFiles: true, mirrorDecides: true, run: func(s *site) {
+	"a snapshot that lacks mirrored messages": {name: "snapshot_mirrored", slowWatched: true, hidesFiles: true, mirrorDecides: true, run: func(s *site) {
 		dir := s.snapshot(s.server.Kill)
 		s.mirror()
 		s.returnTo(dir)
 		s.start()
 	}},
-	"a copy of a stopped server's files":  {name: "stopped_files", slow: true, run: (*site).returnToStopped},
-	"a disk snapshot of a stopped server": {name: "stopped_snapshot", slow: true, hidesFiles: true, run: (*site).returnToStopped},
+	"a copy of a stopped server's files": {name: "stopped_files", slow: true, run: (*site).returnToStopped},
+	"a snapshot of a stopped server":     {name: "stopped_snapshot", slow: true, hidesFiles: true, run: (*site).returnToStopped},
 	"a dump": {name: "dump", slow: true, run: func(s *site) {
 		dump := filepath.Join(s.TempDir(), "dump")
 		s.tools().run("pg_dump", "-Fc", "-Z0", "-f", dump, s.server.URL())
@@ -120,8 +133,8 @@ var waysToComeUp = map[string]wayToComeUp{
 		s.emptyDatabase(s.server)
 		s.tools().run("pg_restore", "--exit-on-error", "--single-transaction", "-d", s.server.URL(), dump)
 	}},
-	"`pg_upgrade`": {name: "pg_upgrade", slow: true, run: (*site).upgrade},
-	"[logical replication](#moving-by-logical-replication)": {name: "logical", slowWatched: true, run: (*site).moveLogically},
+	"`pg_upgrade`":        {name: "pg_upgrade", slow: true, run: (*site).upgrade},
+	"logical replication": {name: "logical", slowWatched: true, run: (*site).moveLogically},
 }
 
 func (s *site) data(name string) string { return filepath.Join(s.server.DataDir(), "pgdata", name) }
@@ -177,10 +190,9 @@ func (s *site) promote(standby *pgserver.Server) {
 // restartOnStandby stops both nodes. Only the standby comes back, and never hears from its primary.
 func (s *site) restartOnStandby() {
 	standby := s.standby()
-	pauseFor(s.Context(), time.Second) // a standby of this very second would look like a restored backup
-	s.append("later")
 	s.leave()
 	s.stop()
+	s.remount(standby)
 	require.NoError(s, standby.Restart(s.Context()))
 	s.promote(standby)
 }
@@ -212,6 +224,12 @@ func (s *site) owner() *syscall.Stat_t {
 
 func (s *site) handOver(dir string) {
 	clitest.RunIn(s, dir, "chown", "-R", fmt.Sprint(s.owner().Uid, ":", s.owner().Gid), ".")
+}
+
+// remount gives a server's files to their owner again, as Kubernetes does at each start of a pod.
+func (s *site) remount(server *pgserver.Server) {
+	pauseFor(s.Context(), time.Second) // PostgreSQL reports the times of files in seconds
+	s.handOver(filepath.Join(server.DataDir(), "pgdata"))
 }
 
 func (s *site) baseBackup() (dir string) {
@@ -282,7 +300,7 @@ func (s *site) upgrade() {
 
 // moveLogically follows the steps of the manual. Before the last one, the doctor, verify and a starting broker name what is missing.
 func (s *site) moveLogically() {
-	_, section, _ := strings.Cut(clitest.ReadFile(s, backupPage), "## Moving by logical replication")
+	_, section, _ := strings.Cut(clitest.ReadFile(s, postgresPage), "## Moving by logical replication")
 	steps := regexp.MustCompile("(?s)```sh not-run\n(.*?)```").FindAllStringSubmatch(section, 3)
 	next := s.newServer()
 	s.emptyDatabase(next)
