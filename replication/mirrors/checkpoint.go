@@ -26,6 +26,7 @@ type mirrorState struct {
 	nextToCopy          int64
 	nothingCopied       bool // the mirror has copied nothing yet
 	epoch               eventstore.Position
+	history             epochHistory
 	sourceStart         int64               // the source's first offset or position
 	lastRestorePosition eventstore.Position // the last log.restored event
 	lastCheckpoint      checkpoint
@@ -34,6 +35,22 @@ type mirrorState struct {
 	// On a copy of the database that has not taken over:
 	ownedByOriginalDB bool // the original has declared the mirror, or has written to its target
 	needsUnusedTarget bool // the copy has not written to the target yet
+}
+
+// epochHistory lists a source's epochs, oldest first, and the offset or position at which each begins.
+type epochHistory struct {
+	epochs []eventstore.Position
+	began  []eventstore.Offset
+}
+
+// epochOf returns the epoch in which a message was published. That is part of its ID at the target, which a later epoch
+// must not change: the target could not recognize a message that is sent again.
+func (h epochHistory) epochOf(offset eventstore.Offset) eventstore.Position {
+	i := len(h.epochs) - 1
+	for i > 0 && h.began[i] > offset {
+		i--
+	}
+	return h.epochs[i]
 }
 
 // sourceEpochSQL selects the epoch of a mirror's source, which changes with each database restore. For a mirror of the
@@ -49,6 +66,8 @@ select m.start,
        m.mirrored_at is null,
        coalesce(m.failure, ''),
        ` + sourceEpochSQL + `,
+       history.epochs,
+       history.began,
        coalesce(s.first_offset, (select b.first_position from leat.log_begin b), 1),
        coalesce((select h.restored from leat.home h), 0),
        coalesce(k.epoch, 0),
@@ -63,12 +82,31 @@ from leat.mirrors m
 left join leat.home waiting on waiting.needs_takeover
 left join leat.streams s on s.channel_id = m.channel_id
 left join leat.mirror_checkpoints k on k.target = m.target and k.channel_id is not distinct from m.channel_id
+cross join lateral (
+    select array_agg(e.epoch order by e.epoch, e.began desc) as epochs,
+           array_agg(e.began order by e.epoch, e.began desc) as began
+    from (
+        select greatest(k.least_epoch, (select c.epoch from leat.channels c where c.id = m.channel_id), 0), 0::bigint
+        union all
+        select p.epoch, p.began from leat.epochs p where p.channel_id = m.channel_id
+        union all
+        select (n.data ->> 'epoch')::bigint, (n.data ->> 'lastPosition')::bigint + 1
+        from leat.home h, leat_core.log_notes('log.restored') n
+        where m.channel_id is null and n.position < h.restored
+        union all
+        select (extract(epoch from h.restored_at) * 1000000)::bigint, coalesce(h.restored_after + 1, h.restored)
+        from leat.home h
+        where m.channel_id is null
+    ) e (epoch, began)
+    where e is not null
+) history
 where m.name = $1
   and m.declared_at = $2
   and not leat_core.restore_unchecked()`
 
 func (w *worker) loadState(ctx context.Context) (s mirrorState, err error) {
-	err = w.Pool.QueryRow(ctx, loadStateSQL, w.Name, w.DeclaredAt).Scan(&s.startMode, &s.nextToCopy, &s.nothingCopied, &w.savedFailure, &s.epoch, &s.sourceStart,
+	err = w.Pool.QueryRow(ctx, loadStateSQL, w.Name, w.DeclaredAt).Scan(&s.startMode, &s.nextToCopy, &s.nothingCopied, &w.savedFailure, &s.epoch,
+		&s.history.epochs, &s.history.began, &s.sourceStart,
 		&s.lastRestorePosition, &s.lastCheckpoint.epoch, &s.lastCheckpoint.rewindLimit, &s.lastCheckpoint.nextToCopy, &s.lastCheckpoint.endOffsets, &s.lastCheckpoint.lostToRetention, &s.ownsCheckpoint, &s.ownedByOriginalDB, &s.needsUnusedTarget)
 	if err != nil {
 		return s, fmt.Errorf("read the checkpoint: %w", err)
@@ -90,7 +128,7 @@ with moved as (
       and ` + sourceEpochSQL + ` = $5
     returning m.target, m.channel_id
 )
-insert into leat.mirror_checkpoints (target, channel_id, declared_at, next, epoch, first, ends, lost)
+insert into leat.mirror_checkpoints as k (target, channel_id, declared_at, next, epoch, first, ends, lost)
 select m.target, m.channel_id, $2, $4, $5, $6, $7, $8
 from moved m
 on conflict (target) do update
@@ -98,6 +136,7 @@ set channel_id = excluded.channel_id,
     declared_at = excluded.declared_at,
     next = excluded.next,
     epoch = excluded.epoch,
+    least_epoch = case when k.channel_id is not distinct from excluded.channel_id then k.least_epoch end,
     first = excluded.first,
     ends = excluded.ends,
     lost = excluded.lost`

@@ -85,17 +85,21 @@ func (w *worker) connectAndCopy(ctx context.Context) error {
 	if err := w.saveCheckpoint(ctx); err != nil {
 		return err
 	}
-	err = w.copyLoop(ctx, from, to)
+	err = w.copyLoop(ctx, from, to, state.history)
 	_ = w.saveCheckpoint(context.WithoutCancel(ctx)) // on failure, the next attempt resumes from the target's state
 	return err
 }
 
-func (w *worker) copyLoop(ctx context.Context, from source, to target) error {
+func (w *worker) copyLoop(ctx context.Context, from source, to target, history epochHistory) error {
 	var savedAt time.Time
 	for probedAt := time.Now(); ; {
 		messages, after, err := from.next(ctx)
+		if len(messages) > 0 && messages[0].position.Epoch != w.progress.epoch { // the database was restored, and may now be a copy
+			return errReconnect
+		}
 		for i := range messages {
-			messages[i].logID = w.LogID
+			m := &messages[i]
+			m.logID, m.position.Epoch = w.LogID, history.epochOf(m.position.Offset)
 		}
 		for err == nil && len(messages) > 0 {
 			messages, err = w.writeFirstBatch(ctx, to, messages)
@@ -118,9 +122,6 @@ func (w *worker) copyLoop(ctx context.Context, from source, to target) error {
 
 // writeFirstBatch sends one batch, and returns the remaining messages.
 func (w *worker) writeFirstBatch(ctx context.Context, to target, messages []message) ([]message, error) {
-	if messages[0].position.Epoch != w.progress.epoch { // the database was restored, and may now be a copy
-		return nil, errReconnect
-	}
 	ctx, cancel := context.WithTimeout(ctx, writeTimeout)
 	defer cancel()
 	w.progress.nextToCopy = int64(messages[0].position.Offset)

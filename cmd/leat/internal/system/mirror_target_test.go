@@ -333,7 +333,7 @@ func TestMirrorsOfACopy(t *testing.T) {
 	m.caughtUp()
 
 	m.Stop(syscall.SIGTERM)
-	m.sql(`update leat.home set cluster = 0`) // as the manual marks a clone
+	m.sql(`update leat.home set cluster = 0`) // the manual's alternative to --copy
 	m.Process = serveProcess(t, "--database-url", m.database)
 	m.publish(1)
 	m.fails("leat archive --takeover")
@@ -432,4 +432,71 @@ func TestLostToRetention(t *testing.T) {
 	m.declare()
 	m.caughtUp()
 	require.NotContains(t, doctor(), "retention has removed")
+}
+
+// A later epoch changes the ID of no message, so NATS recognizes what a mirror sends again after its consumers have taken it.
+func TestMirroredIDsOutlastEpochs(t *testing.T) {
+	t.Parallel()
+	server := startNATS(t, 1)
+	server.start(0)
+	m := newMirroring(t, "nats://"+server.hosts()+"/COPY")
+	js, conn := server.connect()
+	defer conn.Close()
+	const (
+		crash    = `select leat_core.begin_epoch(null, '{}', is_copy => false, restored => false)`
+		failover = `select leat_core.begin_epoch(null, '{}', is_copy => false)`
+	)
+	// ids mirrors a source from its beginning, and returns the ID of each message that was published so far.
+	ids := func(name string, source ...string) (list []string) {
+		_, err := js.CreateStream(t.Context(), jetstream.StreamConfig{Name: name, Subjects: []string{name, name + ".>"}})
+		require.NoError(t, err)
+		m.Leat(append([]string{"mirror", "declare", name, "--from", "earliest", "--to", "nats://" + server.hosts() + "/" + name}, source...)...)
+		require.Eventually(t, func() bool {
+			list = nil
+			for _, message := range server.messages(name) {
+				if kind := message.Header.Get("Leat-Kind"); kind == "" || kind == "message.published" {
+					list = append(list, message.Header.Get("Nats-Msg-Id")+" "+message.Header.Get("Leat-Position"))
+				}
+			}
+			return len(list) == int(m.end)
+		}, timeout, inBetween)
+		m.Leat("mirror", "stop", name)
+		return list
+	}
+	earlier := [2][]string{{}, {}}
+	for i, change := range []string{"select", crash, failover, failover} {
+		m.sql(change)
+		m.publish(1)
+		now := [2][]string{ids(fmt.Sprint("s", i), "--stream", "s"), ids(fmt.Sprint("log", i), "--log")}
+		require.Equal(t, earlier, [2][]string{now[0][:i], now[1][:i]})
+		earlier = now
+	}
+
+	// resend takes all messages from the target, and begins an epoch while the checkpoint is at the beginning, as a power cut does.
+	stream, err := js.CreateStream(t.Context(), jetstream.StreamConfig{Name: "COPY", Subjects: []string{"COPY.>"}, Duplicates: time.Hour})
+	require.NoError(t, err)
+	resend := func() {
+		m.caughtUp()
+		m.Stop(syscall.SIGTERM)
+		require.NoError(t, stream.Purge(t.Context()))
+		m.sql(`update leat.mirrors set next = 0; update leat.mirror_checkpoints set next = 0, ends[1] = ends[1] - ` + fmt.Sprint(m.end) + `;` + crash)
+		m.publish(1)
+		m.Process = serveProcess(t, "--database-url", m.database, "--projections=false")
+		m.caughtUp()
+		require.Len(t, server.messages("COPY"), 1)
+	}
+	m.declare("--from", "earliest")
+	resend()
+
+	// 1.6.0 sent all messages under the epoch of its checkpoint, which the upgrade notes.
+	m.suspend()
+	require.NoError(t, js.DeleteStream(t.Context(), "COPY"))
+	stream, err = js.CreateStream(t.Context(), jetstream.StreamConfig{Name: "COPY", Subjects: []string{"COPY.>"}, Duplicates: time.Hour})
+	require.NoError(t, err)
+	m.sql(`update leat.mirror_checkpoints set least_epoch = epoch`)
+	m.declare("--from", "earliest")
+	m.caughtUp()
+	epoch := m.SQL(`select max(epoch) from leat.epochs`)
+	require.Equal(t, epoch+":0", server.messages("COPY")[0].Header.Get("Leat-Position"))
+	resend()
 }
