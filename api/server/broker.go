@@ -291,11 +291,14 @@ func (b *broker) prepareDatabase(ctx context.Context, config Config) error {
 	if settled == 0 && config.Retention == 0 { // the log is still empty
 		b.logger.Info("the log keeps every message forever; --log-retention 2160h drops what is older than 90 days and no longer needed")
 	}
-	err = b.store.NoticeRestore(ctx, true)
-	if errors.Is(err, &eventstore.Error{Code: eventstore.Busy}) {
-		return nil // the restore check is retried in the background
+	// A new epoch waits for open publishing transactions. It is dated back to the server's start, so whatever was served
+	// before it would count as lost. Other publishers get their turn in the pause.
+	for {
+		err = b.store.NoticeRestore(ctx, true)
+		if !errors.Is(err, &eventstore.Error{Code: eventstore.Busy}) || !supervise.Sleep(ctx, time.Second) {
+			return err
+		}
 	}
-	return err
 }
 
 const markLostVersionsSQL = `-- server.markLostVersions

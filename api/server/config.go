@@ -34,6 +34,7 @@ type Config struct {
 	DatabaseURL     string          // an existing server instead of the private one
 	DirectURL       string          // the same server without a transaction pooler; default DatabaseURL
 	ReplicaURL      string          // a standby for queries that read only the log; default: the primary
+	Copy            bool            // marks the database as a copy, whose original's mirrors and archives wait for a takeover
 	Configuration   string          // file that declares channels and more, see api.Configuration; it is applied once; default: none
 	TokenFile       string          // where the token of the first administrator is written; default admin.token in Data
 	TLSCert         string          // file with the certificate, for HTTPS; default: HTTP

@@ -104,9 +104,12 @@ type restoreGate struct {
 const recoveringSQL = `-- server.recovering
 select pg_is_in_recovery()`
 
+const restoreUncheckedSQL = `-- server.restoreUnchecked
+select leat_core.restore_unchecked()`
+
 // check runs restore detection on a new connection. It rejects a server that is still in recovery, because the
-// connection would survive promotion without being checked again. If the detection itself fails, it accepts the
-// connection, and the background task "restores" retries and reports the error.
+// connection would survive promotion without being checked again, and one whose new epoch waits for a lock. If the detection
+// fails otherwise, it accepts the connection, and the background task "restores" retries and reports the error.
 func (g *restoreGate) check(ctx context.Context, conn *pgx.Conn) error {
 	store := g.store.Load()
 	if store == nil {
@@ -122,7 +125,12 @@ func (g *restoreGate) check(ctx context.Context, conn *pgx.Conn) error {
 	if err := g.checkLogID(ctx, conn); err != nil {
 		return err
 	}
-	if err := store.NoticeRestoreOn(ctx, conn); conn.IsClosed() {
+	err := store.NoticeRestoreOn(ctx, conn)
+	var unchecked bool
+	if errors.Is(err, &eventstore.Error{Code: eventstore.Busy}) && conn.QueryRow(ctx, restoreUncheckedSQL).Scan(&unchecked) == nil && unchecked {
+		return &pgconn.PgError{Severity: "FATAL", Code: "57P03", Message: "a new epoch waits for an open transaction that has published"}
+	}
+	if conn.IsClosed() {
 		return err
 	}
 	return nil

@@ -211,6 +211,11 @@ func runBroker(ctx context.Context, config Config, private *pgserver.Server) err
 		return err
 	}
 	defer telemetry.stop(context.WithoutCancel(ctx))
+	if config.Copy {
+		if err := runStartupStep(ctx, config, "mark the database as a copy", func() error { return markCopy(ctx, config) }); err != nil {
+			return fmt.Errorf("--copy: %w", err)
+		}
+	}
 	var (
 		gate     restoreGate
 		database *pgxpool.Config

@@ -51,6 +51,8 @@ func serveCommand(c *cli) *cobra.Command {
 	flags.StringVar(&config.DatabaseURL, "database-url", "", "URL of an existing PostgreSQL, version 15 or newer, instead of an embedded one; file:PATH reads the URL from a file, whose password may change")
 	flags.StringVar(&config.DirectURL, "direct-url", "", "URL of the same database without a transaction pooler, for migrations, replication and LISTEN (default: --database-url)")
 	flags.StringVar(&config.ReplicaURL, "replica-url", "", "URL of a read replica for audits and other log-only queries; they fall back to the primary while it is unavailable or lagging")
+	flags.BoolVar(&config.Copy, "copy", false, "mark the database as a copy, as for a drill or a clone: it writes nothing to its original's mirrors and archives "+
+		"until leat archive --takeover; refused if other brokers serve it")
 	flags.Var(newParsedFlag(&config.Tail, server.TailAuto, oneOf(server.TailAuto, server.TailWAL, server.TailNotify)), "tail",
 		"how the broker learns of new messages in streams: wal (from the write-ahead log), notify (by LISTEN), or auto: wal while streams are read and the server allows it")
 	flags.Var(newParsedFlag(&config.Decoder, replication.PgOutput, oneOf(replication.PgOutput, replication.Wal2JSON)), "decoder",
@@ -82,7 +84,7 @@ func serveCommand(c *cli) *cobra.Command {
 	var level slog.Level
 	flags.Var(newParsedFlag(&level, "info", parseLevel), "log-level", "log level: debug, info, warn or error; debug includes every request")
 	bindFlagsToEnv(flags, "config", "listen", "amqp", "metrics-listen", "token-file", "tls-cert", "tls-key", "tls-client-ca", "oidc-issuer", "oidc-client", "oidc-access-clients", "oidc-secret-file", "oidc-name", "oidc-scopes", "oidc-ca", "oidc-token-file",
-		"data", "database-url", "direct-url", "replica-url", "tail", "decoder", "projections", "allow-origin", "allow-host",
+		"data", "database-url", "direct-url", "replica-url", "copy", "tail", "decoder", "projections", "allow-origin", "allow-host",
 		"seal", "signing-key", "log-retention", "log-partition-age", "input-budget", "disk-budget", "disk-reserve", "log-retention-archived", "archive", "archive-interval", "log-level")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		config.Durable = flagIfSet(cmd, "durable-views", durable)
