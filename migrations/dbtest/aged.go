@@ -70,22 +70,13 @@ func prefillLog(ctx context.Context, pool *pgxpool.Pool, partitions int) error {
 // with.
 const prefillPartitionsEnv = "LEAT_TEST_AGED"
 
-// createPrefilledTemplate creates the template database with a long log, for LEAT_TEST_AGED. It deletes the channels that Age
-// declared, so that a test finds only its own.
-func (e *environment) createPrefilledTemplate(ctx context.Context) error {
+// prefillTemplate gives a template a long log, for LEAT_TEST_AGED. It deletes the channels that Age declared, so that a test
+// finds only its own.
+func prefillTemplate(ctx context.Context, pool *pgxpool.Pool) error {
 	partitions, err := strconv.Atoi(os.Getenv(prefillPartitionsEnv))
 	if err != nil {
 		return fmt.Errorf("read %s: %w", prefillPartitionsEnv, err)
 	}
-	e.prefilledTemplate = newDatabaseName()
-	if err := e.createDatabase(ctx, e.prefilledTemplate, e.template); err != nil {
-		return err
-	}
-	pool, err := e.connect(ctx, e.prefilledTemplate)
-	if err != nil {
-		return err
-	}
-	defer pool.Close()
 	if err := prefillLog(ctx, pool, partitions); err != nil {
 		return err
 	}
@@ -117,6 +108,7 @@ type Cost struct {
 // rolled back, together with the script setup that comes before it.
 func Measure(t testing.TB, pool *pgxpool.Pool, setup, sql string, args ...any) (cost Cost) {
 	t.Helper()
+	requireOwn(t, pool)
 	ctx := t.Context()
 	conn, err := pgx.ConnectConfig(ctx, pool.Config().ConnConfig)
 	require.NoError(t, err)

@@ -2,11 +2,9 @@ package dbtest
 
 import (
 	"context"
-	"errors"
 	"log/slog"
 	"maps"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -35,6 +33,7 @@ var sharedServerSettings = map[string]string{
 	"autovacuum_naptime":    "1d",
 	"fsync":                 "off",
 	"full_page_writes":      "off",
+	"max_connections":       "300",
 	"max_wal_size":          "256MB",
 	"min_wal_size":          "64MB",
 	"max_wal_senders":       "50",
@@ -52,8 +51,7 @@ func Cluster(t testing.TB, settings map[string]string) *pgserver.Server {
 	prepared, err := sharedEnv.prepareClusterOnce()
 	require.NoError(t, err, "prepare a cluster")
 	dir := Folder(t)
-	out, err := exec.CommandContext(t.Context(), "cp", "-Rp", filepath.Join(prepared, "pgdata"), filepath.Join(prepared, "password"), dir).CombinedOutput()
-	require.NoError(t, err, "%s", out)
+	require.NoError(t, copyData(t.Context(), prepared, dir))
 	server := startServer(t, dir, settings)
 	if simulatesHostedService() {
 		pool, err := pgxpool.New(t.Context(), server.URL())
@@ -86,26 +84,6 @@ func startServer(t testing.TB, dir string, settings map[string]string) *pgserver
 		require.NoError(t, server.Stop(ctx))
 	})
 	return server
-}
-
-// prepareCluster runs initdb and the migrations, and returns the folder of the stopped server.
-func (e *environment) prepareCluster() (dir string, err error) {
-	ctx, cancel := context.WithTimeout(context.Background(), defaultTimeout)
-	defer cancel()
-	if e.preparedClusterDir, err = makeTempDir(ramDiskDir()); err != nil {
-		return "", err
-	}
-	server, err := pgserver.Start(ctx, serverConfig(e.preparedClusterDir, map[string]string{"fsync": "off"}))
-	if err != nil {
-		return "", err
-	}
-	defer func() { err = errors.Join(err, server.Stop(ctx)) }()
-	pool, err := pgxpool.New(ctx, server.URL())
-	if err != nil {
-		return "", err
-	}
-	defer pool.Close()
-	return e.preparedClusterDir, e.migrate(ctx, pool)
 }
 
 // Folder makes a folder for the data of a server. The server's user may enter it, unlike a

@@ -21,7 +21,6 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
 
-	"leat/migrations"
 	"leat/migrations/pgserver"
 )
 
@@ -36,16 +35,16 @@ var sharedEnv environment
 
 type environment struct {
 	sqlFunctionFiles   []fs.FS
-	prepareClusterOnce func() (dir string, err error) // runs prepareCluster once; nil until Main runs
-	preparedClusterDir string                         // folder of the prepared cluster
+	prepareClusterOnce func() (dir string, err error) // prepares the data that Cluster copies; nil until Main runs
+	tempDirs           sync.Map                       // the folders to remove at the end
 
-	startOnce         sync.Once
-	startErr          error
-	server            *pgserver.Server // nil when URLEnv is set
-	dir               string
-	adminPool         *pgxpool.Pool // pool for creating and dropping databases; not connected to the template
-	template          string
-	prefilledTemplate string // a copy of the template with a long log; "" without prefillPartitionsEnv
+	startOnce sync.Once
+	startErr  error
+	server    *pgserver.Server // nil when URLEnv is set
+	dir       string
+	adminPool *pgxpool.Pool // pool for creating and dropping databases; not connected to a template
+	templates templates
+	lender    lender
 }
 
 // Main runs the tests of a binary and returns its exit code. functions are the folders for
@@ -57,7 +56,8 @@ func Main(m *testing.M, functions ...fs.FS) int {
 // MainIgnoring runs the tests like Main, but exempts the given goroutines from the leak check, for libraries that leave
 // some running.
 func MainIgnoring(m *testing.M, goroutines []goleak.Option, functions ...fs.FS) int {
-	sharedEnv.sqlFunctionFiles, sharedEnv.prepareClusterOnce = functions, sync.OnceValues(sharedEnv.prepareCluster)
+	sharedEnv.sqlFunctionFiles = functions
+	sharedEnv.prepareClusterOnce = sync.OnceValues(func() (string, error) { return sharedEnv.prepared("cluster", sharedEnv.migrate) })
 	// Tests are short by default. make test-full runs them with -short=false.
 	if err := flag.Set("test.short", "true"); err != nil {
 		panic(err)
@@ -107,7 +107,7 @@ func Rounds(short, full int) int {
 func New(t testing.TB) *pgxpool.Pool {
 	t.Helper()
 	require.NoError(t, sharedEnv.ensureStarted(), "start the test server")
-	return sharedEnv.cloneDatabase(t, cmp.Or(sharedEnv.prefilledTemplate, sharedEnv.template))
+	return sharedEnv.cloneDatabase(t, cmp.Or(sharedEnv.templates.prefilled, sharedEnv.templates.migrated))
 }
 
 // NewYoung creates a migrated test database whose log is empty, even under make test-hostile, where New prefills it. It
@@ -115,7 +115,7 @@ func New(t testing.TB) *pgxpool.Pool {
 func NewYoung(t testing.TB) *pgxpool.Pool {
 	t.Helper()
 	require.NoError(t, sharedEnv.ensureStarted(), "start the test server")
-	return sharedEnv.cloneDatabase(t, sharedEnv.template)
+	return sharedEnv.cloneDatabase(t, sharedEnv.templates.migrated)
 }
 
 // NewEmpty makes a database without migrations for the test.
@@ -144,12 +144,13 @@ func URL(pool *pgxpool.Pool) string { return pool.Config().ConnString() }
 
 // SmallPool adds a small pool size to the database URL of a test broker. Otherwise the broker's tasks, which all start
 // at once, would each open a session, and preparing a session takes longer than many tests.
-func SmallPool(address string) string {
-	separator := "?"
+func SmallPool(address string) string { return withParameters(address, "pool_max_conns=8") }
+
+func withParameters(address, parameters string) string {
 	if strings.Contains(address, "?") {
-		separator = "&"
+		return address + "&" + parameters
 	}
-	return address + separator + "pool_max_conns=8"
+	return address + "?" + parameters
 }
 
 // ensureStarted starts the server and makes the template, at its first call.
@@ -166,91 +167,75 @@ func (e *environment) ensureStarted() error {
 }
 
 func (e *environment) start(ctx context.Context) (err error) {
-	address := os.Getenv(URLEnv)
-	if address == "" {
-		if e.dir, err = makeTempDir(ramDiskDir()); err != nil {
+	if address := os.Getenv(URLEnv); address != "" {
+		if e.adminPool, err = pgxpool.New(ctx, address); err != nil {
 			return err
 		}
-		if e.server, err = pgserver.Start(ctx, serverConfig(e.dir, sharedServerSettings)); err != nil {
-			return err
-		}
-		address = e.server.URL()
+		e.templates = nameTemplates(newDatabaseName())
+		return e.createTemplates(ctx, e.adminPool)
 	}
-	if e.adminPool, err = pgxpool.New(ctx, address); err != nil {
-		return err
-	}
-	if simulatesHostedService() {
-		if _, err := e.adminPool.Exec(ctx, hostedOwnerSQL); err != nil {
-			return err
-		}
-	}
-	e.template = newDatabaseName()
-	if err := e.createDatabase(ctx, e.template, "template0"); err != nil {
-		return err
-	}
-	pool, err := e.connect(ctx, e.template)
+	e.templates = nameTemplates("leat_template")
+	prepared, err := e.prepared("shared", e.createTemplates)
 	if err != nil {
 		return err
 	}
-	// A template must have no sessions while it is cloned.
-	defer pool.Close()
-	if err := e.migrate(ctx, pool); err != nil || os.Getenv(prefillPartitionsEnv) == "" {
+	if e.dir, err = e.tempDir(); err != nil {
 		return err
 	}
-	pool.Close()
-	return e.createPrefilledTemplate(ctx)
+	if err := copyData(ctx, prepared, e.dir); err != nil {
+		return err
+	}
+	if e.server, err = pgserver.Start(ctx, serverConfig(e.dir, sharedServerSettings)); err != nil {
+		return err
+	}
+	e.adminPool, err = pgxpool.New(ctx, e.server.URL())
+	return err
 }
 
-// migrate makes a database that tests get copies of.
-func (e *environment) migrate(ctx context.Context, pool *pgxpool.Pool) error {
-	if _, err := migrations.Run(ctx, pool, e.sqlFunctionFiles...); err != nil {
-		return fmt.Errorf("migrate the template: %w", err)
-	}
-	// Force the default role names, which tests hard-code, even if other test databases on the server already use them.
-	if err := migrations.SetRolePrefix(ctx, pool, migrations.DefaultRolePrefix); err != nil {
-		return err
-	}
-	// The migrations leave dead rows in the catalogs, which each copy would otherwise read and vacuum.
-	if _, err := pool.Exec(ctx, "vacuum (full, analyze) pg_proc, pg_class, pg_attribute, pg_type, pg_depend, pg_index, pg_constraint"); err != nil {
-		return err
-	}
-	// The vacuum has removed the catalog cache file. Let a new session write it here, so that each clone does not have
-	// to.
-	pool.Reset()
-	return pool.Ping(ctx)
+// tempDir makes a folder that lasts until the last test has ended.
+func (e *environment) tempDir() (string, error) {
+	dir, err := makeTempDir(ramDiskDir())
+	e.tempDirs.Store(dir, true)
+	return dir, err
 }
 
-// close stops the server. A server from URLEnv keeps running, and only loses the template.
+// close stops the server. A server from URLEnv keeps running, and only loses the templates.
 func (e *environment) close() error {
 	ctx, cancel := context.WithTimeout(context.Background(), defaultTimeout)
 	defer cancel()
 	var errs []error
+	for _, d := range e.lender.free {
+		d.close(ctx)
+	}
 	if e.adminPool != nil {
 		if e.server == nil {
-			errs = append(errs, e.dropDatabase(ctx, e.template), e.dropDatabase(ctx, cmp.Or(e.prefilledTemplate, e.template)))
+			errs = append(errs, e.dropDatabase(ctx, e.templates.migrated), e.dropDatabase(ctx, cmp.Or(e.templates.prefilled, e.templates.migrated)))
 		}
 		e.adminPool.Close()
 	}
 	if e.server != nil {
 		errs = append(errs, e.server.Stop(ctx))
 	}
-	return errors.Join(append(errs, os.RemoveAll(e.dir), os.RemoveAll(e.preparedClusterDir))...)
+	for dir := range e.tempDirs.Range {
+		errs = append(errs, os.RemoveAll(dir.(string)))
+	}
+	return errors.Join(errs...)
 }
 
 func (e *environment) cloneDatabase(t testing.TB, template string) *pgxpool.Pool {
 	t.Helper()
 	name := newDatabaseName()
-	require.NoError(t, e.createDatabase(t.Context(), name, template))
+	require.NoError(t, createDatabase(t.Context(), e.adminPool, name, template))
 	t.Cleanup(func() {
 		ctx, cancel := context.WithTimeout(context.Background(), defaultTimeout)
 		defer cancel()
 		require.NoError(t, e.dropDatabase(ctx, name))
 	})
-	pool, err := e.connect(t.Context(), name)
+	pool, err := connect(t.Context(), e.adminPool, name)
 	require.NoError(t, err)
 	t.Cleanup(func() { closePool(t, pool) })
 	if simulatesHostedService() {
-		require.NoError(t, e.asSuperuser(t.Context(), name, func(admin *pgxpool.Pool) error {
+		require.NoError(t, asSuperuser(t.Context(), e.adminPool, name, func(admin *pgxpool.Pool) error {
 			MakeHostile(t, admin)
 			return nil
 		}))
@@ -261,15 +246,15 @@ func (e *environment) cloneDatabase(t testing.TB, template string) *pgxpool.Pool
 
 // createDatabase makes a database. Copying the files takes less CPU than the default strategy, keeps the catalog cache files, and
 // adds nothing to the write-ahead log that other tests decode.
-func (e *environment) createDatabase(ctx context.Context, name, template string) error {
+func createDatabase(ctx context.Context, admin *pgxpool.Pool, name, template string) error {
 	sql := fmt.Sprintf("create database %s template %s strategy file_copy encoding 'UTF8' locale 'C'", name, template)
 	if simulatesHostedService() {
 		sql += " owner " + hostedOwnerRole
 	}
-	if _, err := e.adminPool.Exec(ctx, sql); err != nil || !simulatesHostedService() || template != "template0" {
+	if _, err := admin.Exec(ctx, sql); err != nil || !simulatesHostedService() || template != "template0" {
 		return err
 	}
-	return e.asSuperuser(ctx, name, func(admin *pgxpool.Pool) error { return RefuseFunctions(ctx, admin) })
+	return asSuperuser(ctx, admin, name, func(admin *pgxpool.Pool) error { return RefuseFunctions(ctx, admin) })
 }
 
 // dropDatabase drops a database. A database with logical slots cannot be dropped while sessions
@@ -287,9 +272,9 @@ func (e *environment) dropDatabase(ctx context.Context, name string) error {
 	}
 }
 
-// connect makes a pool for another database of the server.
-func (e *environment) connect(ctx context.Context, database string) (*pgxpool.Pool, error) {
-	address, err := url.Parse(e.adminPool.Config().ConnString())
+// connect makes a pool for another database of the admin pool's server.
+func connect(ctx context.Context, admin *pgxpool.Pool, database string) (*pgxpool.Pool, error) {
+	address, err := url.Parse(admin.Config().ConnString())
 	if err != nil {
 		return nil, err
 	}
@@ -300,7 +285,11 @@ func (e *environment) connect(ctx context.Context, database string) (*pgxpool.Po
 		query.Del("password")
 		address.User, address.RawQuery = url.UserPassword(hostedOwnerRole, hostedOwnerRole), query.Encode()
 	}
-	config, err := PoolConfig(address.String())
+	return openPool(ctx, address.String())
+}
+
+func openPool(ctx context.Context, address string) (*pgxpool.Pool, error) {
+	config, err := PoolConfig(address)
 	if err != nil {
 		return nil, err
 	}

@@ -1,5 +1,5 @@
-// Package dbtest gives tests a real PostgreSQL. A test gets its own migrated database, cloned
-// from a template, or a whole server that it may crash.
+// Package dbtest gives tests a real PostgreSQL. A test borrows a migrated database (Borrow), gets a new one that is cloned
+// from a template (New), or gets a whole server that it may crash (Cluster).
 //
 //	func TestMain(m *testing.M) {
 //		os.Exit(dbtest.Main(m, eventstore.SQL, commands.SQL))
@@ -7,11 +7,11 @@
 //
 //	func TestPublish(t *testing.T) {
 //		t.Parallel()
-//		pool := dbtest.New(t)
+//		pool := dbtest.Borrow(t)
 //		…
 //	}
 //
-// The first New starts the server of a test binary, and Main stops it. The server does not sync
+// The first Borrow or New starts the server of a test binary, and Main stops it. The server does not sync
 // to disk: its data survives a crash of the server, but not of the machine. The data is in
 // /dev/shm if there is room. If the tests are killed, folders leat-test-* stay there, and may
 // be deleted.
@@ -25,6 +25,8 @@
 //
 // If LEAT_TEST_DATABASE_URL is set, tests use the server with this URL. Its role must be a
 // superuser.
+//
+// Other slow tests have a name that ends in _Long, and run with make test LONG=1.
 //
 // A test that starts, kills or upgrades a process has a name that ends in _System. make test skips it, and
 // make test-system runs it.

@@ -107,9 +107,9 @@ end
 $$;
 grant set on parameter session_replication_role to hosted_owner`
 
-// asSuperuser calls do with a superuser's pool for a database of the shared server.
-func (e *environment) asSuperuser(ctx context.Context, database string, do func(*pgxpool.Pool) error) error {
-	config := e.adminPool.Config()
+// asSuperuser calls do with a superuser's pool for another database of the admin pool's server.
+func asSuperuser(ctx context.Context, admin *pgxpool.Pool, database string, do func(*pgxpool.Pool) error) error {
+	config := admin.Config()
 	config.ConnConfig.Database = database
 	pool, err := pgxpool.NewWithConfig(ctx, config)
 	if err != nil {

@@ -12,6 +12,7 @@ import (
 // few events fill several of them. leat_core.make_partitions(size) makes more.
 func Partitions(t testing.TB, pool *pgxpool.Pool, size int) {
 	t.Helper()
+	requireOwn(t, pool)
 	require.NoError(t, pgx.BeginFunc(t.Context(), pool, func(tx pgx.Tx) error {
 		if _, err := tx.Exec(t.Context(), `alter table leat.events detach partition leat.events_1;
 			alter table leat.events_1 rename to first_events`); err != nil {
