@@ -243,7 +243,7 @@ bench: postgres ## run the benchmarks
 
 .PHONY: compare
 compare: postgres build ## measure Leat against RabbitMQ, JetStream, Message DB and the last release: make compare ROWS=drain TURN=2s
-	@go test -vet=off -c -o bin/compare/run ./cmd/leat/internal/cli
+	@go test -vet=off -c -o bin/compare/run ./cmd/leat/internal/compare
 	@release=$$(.ci/released $$(.ci/released | tail -n 1)) && bin/compare/run -test.run='^$$' -test.bench='^BenchmarkCompare$$' -test.benchtime=1x \
 		-compare.leat='$(abspath $(BINARY))' -compare.release="$$release/leat" -compare.rows='$(ROWS)' -compare.turns=$(TURNS) -compare.turn=$(TURN) \
 		-compare.most=$(MAX_TURNS) -compare.budget=$(BUDGET) -compare.out=bin/compare $(if $(UPDATE),-compare.page=docs/operations/performance.md)

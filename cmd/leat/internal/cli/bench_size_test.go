@@ -14,6 +14,7 @@ import (
 	"leat/api"
 	"leat/api/client"
 	"leat/api/server"
+	"leat/cmd/leat/internal/bench"
 	"leat/migrations/dbtest"
 )
 
@@ -60,8 +61,8 @@ func passThrough(b *testing.B, broker *client.Client, queue string, n int) {
 	b.Helper()
 	messages, receipts := make([]api.Message, n), make([]string, n)
 	for i := range messages {
-		messages[i] = typicalMessage()
-		messages[i].Payload = benchPayload(time.Now(), 256)
+		messages[i] = bench.TypicalMessage()
+		messages[i].Payload = bench.Payload(time.Now(), 256)
 	}
 	_, err := broker.PublishBatch(b.Context(), queue, client.Batch{Messages: messages})
 	require.NoError(b, err)

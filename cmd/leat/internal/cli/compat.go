@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"leat/cmd/leat/internal/bench"
 	"leat/commands"
 )
 
@@ -48,7 +49,7 @@ func findSubcommand(parent *cobra.Command, name string) *cobra.Command {
 
 // benchSubcommandByCase maps the cases of leat bench [case]... to today's subcommands. "" marks a workload that is gone.
 var benchSubcommandByCase = map[string]string{
-	"publish": benchPublish, "drain": benchConsume, "cycle": benchBoth, "endtoend": benchBoth, "latency": benchLatency, "stream": benchStream,
+	"publish": bench.Publish, "drain": bench.Consume, "cycle": bench.Both, "endtoend": bench.Both, "latency": bench.Latency, "stream": bench.Stream,
 	"depth": "", "rebuild": "", "fanout": "", "failure": "", "audit": "",
 }
 
@@ -120,7 +121,7 @@ func (s *legacyBenchFlags) run(c *cli, cmd *cobra.Command, cases []string) (err 
 	if len(cases) == 0 {
 		cases = []string{"publish", "drain", "endtoend", "latency", "stream"}
 	}
-	loads := make([]benchConfig, len(cases))
+	loads := make([]bench.Config, len(cases))
 	for i, name := range cases {
 		if loads[i], err = s.parseCase(cmd, name); err != nil {
 			return err
@@ -133,7 +134,7 @@ func (s *legacyBenchFlags) run(c *cli, cmd *cobra.Command, cases []string) (err 
 	defer func() { err = errors.Join(err, stop()) }()
 	for range max(s.rounds, 1) {
 		for i, config := range loads {
-			fmt.Fprintf(cmd.ErrOrStderr(), "leat: the case %s runs as leat bench %s\n", cases[i], config.subcommand)
+			fmt.Fprintf(cmd.ErrOrStderr(), "leat: the case %s runs as leat bench %s\n", cases[i], config.Subcommand)
 			if err := c.bench(cmd, config); err != nil {
 				return err
 			}
@@ -160,44 +161,44 @@ func (s *legacyBenchFlags) check(cmd *cobra.Command) error {
 }
 
 // parseCase converts a benchmark case in the deprecated syntax, such as drain or drain/8x100 (8 workers, batches of 100), to
-// a benchConfig.
-func (s *legacyBenchFlags) parseCase(cmd *cobra.Command, text string) (config benchConfig, err error) {
+// a bench.Config.
+func (s *legacyBenchFlags) parseCase(cmd *cobra.Command, text string) (config bench.Config, err error) {
 	name, shape, shaped := strings.Cut(text, "/")
 	work, known := benchSubcommandByCase[name]
 	if !known {
 		return config, usageErrorf(cmd, "the deprecated flags have no case %q", name)
 	}
-	config = benchConfig{subcommand: work, workers: 8, batchSize: 1, payloadSize: s.payloadSize, messageCount: s.messageCount, queueMode: s.mode, keyCount: s.keyCount}
+	config = bench.Config{Subcommand: work, Workers: 8, BatchSize: 1, PayloadSize: s.payloadSize, MessageCount: s.messageCount, QueueMode: s.mode, KeyCount: s.keyCount}
 	if shaped {
-		_, err = fmt.Sscanf(shape+"\n", "%dx%d\n", &config.workers, &config.batchSize)
+		_, err = fmt.Sscanf(shape+"\n", "%dx%d\n", &config.Workers, &config.BatchSize)
 	}
 	if work == "" || err != nil {
 		return config, usageErrorf(cmd, "the workload %s is gone: %s", text, goBenchmarksHint)
 	}
 	if s.quick {
-		config.messageCount = cmp.Or(config.messageCount, 100)
+		config.MessageCount = cmp.Or(config.MessageCount, 100)
 	}
 	if s.mode == commands.FIFO {
-		config.keyCount = cmp.Or(config.keyCount, 1000)
+		config.KeyCount = cmp.Or(config.KeyCount, 1000)
 	}
 	switch work {
-	case benchConsume:
-		config.messageCount = cmp.Or(config.messageCount, 20_000)
-	case benchLatency:
-		config.rate, config.pushConsumers = 200, true
-	case benchStream:
-		config.subscribers, config.queueMode = 10, ""
+	case bench.Consume:
+		config.MessageCount = cmp.Or(config.MessageCount, 20_000)
+	case bench.Latency:
+		config.Rate, config.PushConsumers = 200, true
+	case bench.Stream:
+		config.Subscribers, config.QueueMode = 10, ""
 	}
-	if config.duration, err = cmd.Flags().GetDuration("duration"); err != nil {
+	if config.Duration, err = cmd.Flags().GetDuration("duration"); err != nil {
 		return config, err
 	}
-	if err := config.check(cmd); err != nil {
+	if err := checkBenchConfig(cmd, &config); err != nil {
 		return config, err
 	}
-	if config.messageCount > 0 {
-		config.duration = 0
+	if config.MessageCount > 0 {
+		config.Duration = 0
 	} else if !cmd.Flags().Changed("duration") {
-		config.duration = 700 * time.Millisecond
+		config.Duration = 700 * time.Millisecond
 	}
 	return config, nil
 }

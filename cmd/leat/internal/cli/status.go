@@ -10,6 +10,7 @@ import (
 
 	"leat/api"
 	"leat/eventstore"
+	"leat/eventstore/supervise"
 )
 
 func statusCommand(c *cli) *cobra.Command {
@@ -41,7 +42,7 @@ func readyCommand(c *cli) *cobra.Command {
 	cmd.RunE = c.withBroker(func(c *call) error {
 		until := time.Now().Add(*timeout)
 		ready, err := c.broker.Ready(c.ctx())
-		for (err != nil || ready.Status != "ok") && time.Now().Before(until) && sleep(c.ctx(), 100*time.Millisecond) {
+		for (err != nil || ready.Status != "ok") && time.Now().Before(until) && supervise.Sleep(c.ctx(), 100*time.Millisecond) {
 			ready, err = c.broker.Ready(c.ctx())
 		}
 		if err != nil {

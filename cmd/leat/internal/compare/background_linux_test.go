@@ -1,4 +1,4 @@
-package cli
+package compare
 
 import (
 	"os"
@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"leat/eventstore/supervise"
 )
 
 // measureIdle counts a broker's transactions since its last turn, as PostgreSQL does. The broker is also idle during
@@ -20,12 +22,12 @@ func (a *arena) measureIdle(name string, length time.Duration) (got figures) {
 		// Both brokers warm up together. A session may take 10 s to report the transactions of a broker's start.
 		a.serverOf("idle", "http")
 		a.serverOf("idle", "http-release")
-		sleep(a.b.Context(), 25*time.Second)
+		supervise.Sleep(a.b.Context(), 25*time.Second)
 	}
 	on := a.serverOf("idle", name)
 	conn := a.connect(on, "postgres") // another database, so that this query does not count
 	defer conn.Close(a.b.Context())
-	sleep(a.b.Context(), length-time.Since(on.countedAt))
+	supervise.Sleep(a.b.Context(), length-time.Since(on.countedAt))
 	before, since := on.transactions, on.countedAt
 	require.NoError(a.b, conn.QueryRow(a.b.Context(), countSQL).Scan(&on.transactions))
 	on.countedAt = time.Now()
@@ -88,7 +90,7 @@ func (a *arena) readHistoryWork(on *contestant) (work historyWork) {
 		}
 		log, err = os.ReadFile(on.statementLog)
 		require.NoError(a.b, err)
-		sleep(a.b.Context(), 50*time.Millisecond) // a statement is logged before it commits
+		supervise.Sleep(a.b.Context(), 50*time.Millisecond) // a statement is logged before it commits
 	}
 }
 

@@ -1,4 +1,4 @@
-package cli
+package compare
 
 import (
 	"context"
@@ -11,6 +11,7 @@ import (
 
 	"leat/api"
 	"leat/api/client"
+	"leat/cmd/leat/internal/bench"
 	"leat/commands"
 	"leat/eventstore"
 )
@@ -42,7 +43,7 @@ func (a *arena) startAudited(program string, orders int) *contestant {
 		end = result.Position
 		return result.Messages[len(messages)-1].MessageID
 	}
-	messages, receipts, payload := make([]api.Message, auditBatch), make([]string, auditBatch), benchPayload(time.Now(), 256)
+	messages, receipts, payload := make([]api.Message, auditBatch), make([]string, auditBatch), bench.Payload(time.Now(), 256)
 	for first := 0; first < orders; first += auditBatch {
 		for i := range messages {
 			messages[i] = api.Message{RoutingKey: fmt.Sprint("order-", first+i), Payload: payload}
@@ -72,7 +73,7 @@ func (a *arena) startAudited(program string, orders int) *contestant {
 
 // auditQuery returns a function for the load generator to call instead of publishing. Each call runs a history query
 // about a randomly chosen message in the log.
-func auditQuery(on *contestant, workload string) publishFunc {
+func auditQuery(on *contestant, workload string) bench.PublishFunc {
 	return func(ctx context.Context, _ []api.Message) error {
 		sample := on.samples[rand.IntN(len(on.samples))]
 		switch workload {

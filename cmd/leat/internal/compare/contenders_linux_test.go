@@ -1,4 +1,4 @@
-package cli
+package compare
 
 import (
 	"context"
@@ -14,13 +14,15 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/api"
+	"leat/cmd/leat/internal/bench"
 	"leat/commands"
 	"leat/eventstore/spec"
+	"leat/eventstore/supervise"
 )
 
 // prepare creates a benchmark's queue or stream on one of the compared systems. The contender argument names the system
 // and its variant, such as "amqp" or "fifo-release".
-func (a *arena) prepare(l *benchRun, workload, contender string) (on *contestant, remove func()) {
+func (a *arena) prepare(l *bench.Run, workload, contender string) (on *contestant, remove func()) {
 	way, on := strings.TrimSuffix(contender, "-release"), a.serverOf(workload, contender)
 	if s := scenarioNamed(workload); s.setUp != nil {
 		if on.standbyLink != nil {
@@ -38,7 +40,7 @@ func (a *arena) prepare(l *benchRun, workload, contender string) (on *contestant
 	case "messagedb":
 		return on, a.overMessageDB(l, on, workload)
 	case "log-1x", "log-10x":
-		l.send = auditQuery(on, workload)
+		l.Send = auditQuery(on, workload)
 		return on, func() {}
 	case "headers":
 		return on, a.overHeadersExchange(l, on)
@@ -48,19 +50,19 @@ func (a *arena) prepare(l *benchRun, workload, contender string) (on *contestant
 		return on, func() {}
 	}
 	remove = a.overHTTP(l, on, way, workload)
-	a.withEntities(l, workload, loadOverHTTP(on.http, l.channel))
+	a.withEntities(l, workload, loadOverHTTP(on.http, l.Channel))
 	if strings.HasPrefix(workload, "lone") {
-		l.send = polledAtOnce(l, workload == "lone-carried")
+		l.Send = polledAtOnce(l, workload == "lone-carried")
 	}
 	return on, remove
 }
 
 // stamped timestamps payloads just before sending, so that latency counts from the actual publish. Otherwise a late
 // rate-limit timer would add the same delay to every compared system.
-func stamped(send publishFunc) publishFunc {
+func stamped(send bench.PublishFunc) bench.PublishFunc {
 	return func(ctx context.Context, messages []api.Message) error {
 		for i := range messages {
-			messages[i].Payload = benchPayload(time.Now(), len(messages[i].Payload))
+			messages[i].Payload = bench.Payload(time.Now(), len(messages[i].Payload))
 		}
 		return send(ctx, messages)
 	}
@@ -68,11 +70,11 @@ func stamped(send publishFunc) publishFunc {
 
 // overHTTP prepares the load of leat bench. The variants all-standard and all-fifo enable the other features of such a
 // queue: a topic exchange, a limit, a TTL, and in a standard queue priorities and a delay.
-func (a *arena) overHTTP(l *benchRun, on *contestant, way, workload string) (remove func()) {
-	ctx, queue := a.b.Context(), l.channel
-	l.broker, l.payloadOnly = on.http, way == "bare"
+func (a *arena) overHTTP(l *bench.Run, on *contestant, way, workload string) (remove func()) {
+	ctx, queue := a.b.Context(), l.Channel
+	l.Broker, l.PayloadOnly = on.http, way == "bare"
 	channel := api.ChannelSpec{}
-	if l.subcommand == benchStream {
+	if l.Subcommand == bench.Stream {
 		channel.Kind = commands.Stream
 	}
 	if eventSourced(workload) {
@@ -85,50 +87,50 @@ func (a *arena) overHTTP(l *benchRun, on *contestant, way, workload string) (rem
 	if all {
 		channel.Policy.Limit.Messages = new(int64(1e9))
 	}
-	_, err := l.broker.DeclareChannel(ctx, queue, channel)
+	_, err := l.Broker.DeclareChannel(ctx, queue, channel)
 	require.NoError(a.b, err)
 	if all {
-		l.channel += "-topic"
-		_, err = l.broker.DeclareChannel(ctx, l.channel, api.ChannelSpec{Kind: commands.Exchange, Type: commands.Topic})
+		l.Channel += "-topic"
+		_, err = l.Broker.DeclareChannel(ctx, l.Channel, api.ChannelSpec{Kind: commands.Exchange, Type: commands.Topic})
 		require.NoError(a.b, err)
-		_, err = l.broker.DeclareLink(ctx, api.LinkSpec{Source: l.channel, Target: queue, Match: spec.Match{Type: commands.Topic, Pattern: new(everydayPattern)}})
+		_, err = l.Broker.DeclareLink(ctx, api.LinkSpec{Source: l.Channel, Target: queue, Match: spec.Match{Type: commands.Topic, Pattern: new(everydayPattern)}})
 		require.NoError(a.b, err)
-		l.send = func(ctx context.Context, messages []api.Message) error {
+		l.Send = func(ctx context.Context, messages []api.Message) error {
 			for i := range messages {
 				if messages[i].TTL = api.Duration(2 * time.Hour); channel.Mode != commands.FIFO {
 					messages[i].Priority, messages[i].Delay = rand.IntN(10), api.Duration(time.Hour)
 				}
 			}
-			return l.publishBatch(ctx, messages)
+			return l.PublishBatch(ctx, messages)
 		}
 	}
 	return func() {
 		if all {
-			require.NoError(a.b, l.broker.DeleteChannel(ctx, l.channel, true))
+			require.NoError(a.b, l.Broker.DeleteChannel(ctx, l.Channel, true))
 		}
-		require.NoError(a.b, l.broker.DeleteChannel(ctx, queue, true))
+		require.NoError(a.b, l.Broker.DeleteChannel(ctx, queue, true))
 	}
 }
 
 // overHeadersExchange publishes to an exchange that links five queues by the header "type". One link matches.
-func (a *arena) overHeadersExchange(l *benchRun, on *contestant) (remove func()) {
-	ctx, channels := a.b.Context(), []string{l.channel}
-	l.broker = on.http
-	_, err := l.broker.DeclareChannel(ctx, l.channel, api.ChannelSpec{Kind: commands.Exchange, Type: commands.Headers})
+func (a *arena) overHeadersExchange(l *bench.Run, on *contestant) (remove func()) {
+	ctx, channels := a.b.Context(), []string{l.Channel}
+	l.Broker = on.http
+	_, err := l.Broker.DeclareChannel(ctx, l.Channel, api.ChannelSpec{Kind: commands.Exchange, Type: commands.Headers})
 	require.NoError(a.b, err)
 	for _, event := range []string{"Placed", "Paid", "Shipped", "Cancelled", "Returned"} {
-		queue, match := l.channel+"-"+event, spec.Match{Headers: fmt.Appendf(nil, `{"type":"Order%s"}`, event)}
-		_, err = l.broker.DeclareChannel(ctx, queue, api.ChannelSpec{})
+		queue, match := l.Channel+"-"+event, spec.Match{Headers: fmt.Appendf(nil, `{"type":"Order%s"}`, event)}
+		_, err = l.Broker.DeclareChannel(ctx, queue, api.ChannelSpec{})
 		require.NoError(a.b, err)
-		_, err = l.broker.DeclareLink(ctx, api.LinkSpec{Source: l.channel, Target: queue, Match: match})
+		_, err = l.Broker.DeclareLink(ctx, api.LinkSpec{Source: l.Channel, Target: queue, Match: match})
 		require.NoError(a.b, err)
 		channels = append(channels, queue)
 	}
 	return func() {
-		routed, err := l.broker.Poll(ctx, channels[1], api.PollRequest{Max: 1})
-		require.NoError(a.b, expectMessages(int(min(1, l.publishCounter.count())), len(routed), err))
+		routed, err := l.Broker.Poll(ctx, channels[1], api.PollRequest{Max: 1})
+		require.NoError(a.b, expectMessages(int(min(1, l.PublishCounter.Count())), len(routed), err))
 		for _, channel := range channels {
-			require.NoError(a.b, l.broker.DeleteChannel(ctx, channel, true))
+			require.NoError(a.b, l.Broker.DeleteChannel(ctx, channel, true))
 		}
 	}
 }
@@ -137,13 +139,13 @@ const everydayPattern = "order.*.#"
 
 // polledAtOnce returns a sender that follows each publish with a poll and an ack. If carried is true, the ack is
 // piggybacked on the next poll.
-func polledAtOnce(l *benchRun, carried bool) publishFunc {
+func polledAtOnce(l *bench.Run, carried bool) bench.PublishFunc {
 	var held []string
 	return func(ctx context.Context, messages []api.Message) error {
-		if err := l.publishBatch(ctx, messages); err != nil {
+		if err := l.PublishBatch(ctx, messages); err != nil {
 			return err
 		}
-		got, err := l.broker.Poll(ctx, l.channel, api.PollRequest{Max: 1, Ack: held})
+		got, err := l.Broker.Poll(ctx, l.Channel, api.PollRequest{Max: 1, Ack: held})
 		if err != nil || len(got) != 1 {
 			return errors.Join(err, errors.New("the poll has got no message"))
 		}
@@ -151,14 +153,14 @@ func polledAtOnce(l *benchRun, carried bool) publishFunc {
 			held = []string{got[0].Receipt}
 			return nil
 		}
-		_, err = l.broker.Ack(ctx, l.channel, got[0].Receipt)
+		_, err = l.Broker.Ack(ctx, l.Channel, got[0].Receipt)
 		return err
 	}
 }
 
 // overAMQP publishes persistent messages through a topic exchange into a quorum queue, and waits for their confirms.
 // Each producer and consumer has its own connection.
-func (a *arena) overAMQP(l *benchRun, on *contestant) (remove func()) {
+func (a *arena) overAMQP(l *bench.Run, on *contestant) (remove func()) {
 	var connections []*amqp.Connection
 	dial := func() *amqp.Channel {
 		connection, err := amqp.Dial(on.amqp)
@@ -168,35 +170,35 @@ func (a *arena) overAMQP(l *benchRun, on *contestant) (remove func()) {
 		require.NoError(a.b, err)
 		return ch
 	}
-	admin, exchange := dial(), l.channel+"-topic"
-	_, err := admin.QueueDeclare(l.channel, true, false, false, false, amqp.Table{"x-queue-type": "quorum"})
+	admin, exchange := dial(), l.Channel+"-topic"
+	_, err := admin.QueueDeclare(l.Channel, true, false, false, false, amqp.Table{"x-queue-type": "quorum"})
 	require.NoError(a.b, err)
 	require.NoError(a.b, admin.ExchangeDeclare(exchange, "topic", true, false, false, false, nil))
-	require.NoError(a.b, admin.QueueBind(l.channel, everydayPattern, exchange, false, nil))
-	producers, consumers := make(chan *amqp.Channel, l.workers), make(chan *amqp.Channel, l.workers)
-	for range l.workers {
+	require.NoError(a.b, admin.QueueBind(l.Channel, everydayPattern, exchange, false, nil))
+	producers, consumers := make(chan *amqp.Channel, l.Workers), make(chan *amqp.Channel, l.Workers)
+	for range l.Workers {
 		ch := dial()
 		require.NoError(a.b, ch.Confirm(false))
-		if producers <- ch; l.subcommand != benchPublish {
+		if producers <- ch; l.Subcommand != bench.Publish {
 			ch = dial()
-			require.NoError(a.b, ch.Qos(max(l.batchSize, l.prefetch), 0, false))
+			require.NoError(a.b, ch.Qos(max(l.BatchSize, l.Prefetch), 0, false))
 			consumers <- ch
 		}
 	}
-	l.send = func(ctx context.Context, messages []api.Message) error {
+	l.Send = func(ctx context.Context, messages []api.Message) error {
 		ch := <-producers
 		defer func() { producers <- ch }()
 		return publishConfirmed(ctx, ch, exchange, messages)
 	}
-	l.runConsumer = func(ctx context.Context, connected func()) {
-		l.consumeCounter.recordFailure(ctx, ackEach(ctx, l, <-consumers, connected))
+	l.RunConsumer = func(ctx context.Context, connected func()) {
+		l.ConsumeCounter.RecordFailure(ctx, ackEach(ctx, l, <-consumers, connected))
 	}
 	return func() {
 		for _, connection := range connections[1:] {
 			require.NoError(a.b, connection.Close())
 		}
 		require.NoError(a.b, admin.ExchangeDelete(exchange, false, false))
-		_, err := admin.QueueDelete(l.channel, false, false, false)
+		_, err := admin.QueueDelete(l.Channel, false, false, false)
 		require.NoError(a.b, errors.Join(err, connections[0].Close()))
 	}
 }
@@ -224,8 +226,8 @@ func publishConfirmed(ctx context.Context, ch *amqp.Channel, exchange string, me
 	return nil
 }
 
-func ackEach(ctx context.Context, l *benchRun, ch *amqp.Channel, connected func()) error {
-	deliveries, err := ch.Consume(l.channel, "", false, false, false, false, nil)
+func ackEach(ctx context.Context, l *bench.Run, ch *amqp.Channel, connected func()) error {
+	deliveries, err := ch.Consume(l.Channel, "", false, false, false, false, nil)
 	for connected(); err == nil; {
 		select {
 		case <-ctx.Done():
@@ -234,8 +236,8 @@ func ackEach(ctx context.Context, l *benchRun, ch *amqp.Channel, connected func(
 			if !open {
 				return amqp.ErrClosed
 			}
-			l.releaseBacklog(1)
-			l.consumeCounter.recordSuccess(1, messageAge(api.Content{Payload: d.Body}))
+			l.ReleaseBacklog(1)
+			l.ConsumeCounter.RecordSuccess(1, bench.MessageAge(api.Content{Payload: d.Body}))
 			err = d.Ack(false)
 		}
 	}
@@ -244,16 +246,16 @@ func ackEach(ctx context.Context, l *benchRun, ch *amqp.Channel, connected func(
 
 // overSQL is the least that PostgreSQL needs for a queue: a table of payloads. Consumers lease rows and delete
 // them, in two durable commits.
-func (a *arena) overSQL(l *benchRun, on *contestant) (remove func()) {
-	table := pgx.Identifier{l.channel}.Sanitize()
+func (a *arena) overSQL(l *bench.Run, on *contestant) (remove func()) {
+	table := pgx.Identifier{l.Channel}.Sanitize()
 	exec := func(ctx context.Context, sql string, args ...any) error {
 		_, err := on.pool.Exec(ctx, fmt.Sprintf(sql, table), args...)
 		return err
 	}
 	require.NoError(a.b, exec(a.b.Context(), `create table %s (
 		id bigint generated always as identity primary key, leased_until timestamptz not null default '-infinity', payload bytea not null)`))
-	l.payloadOnly = true
-	l.send = func(ctx context.Context, messages []api.Message) error {
+	l.PayloadOnly = true
+	l.Send = func(ctx context.Context, messages []api.Message) error {
 		payloads := make([][]byte, len(messages))
 		for i, m := range messages {
 			payloads[i] = m.Payload
@@ -262,7 +264,7 @@ func (a *arena) overSQL(l *benchRun, on *contestant) (remove func()) {
 	}
 	lease := fmt.Sprintf(`update %[1]s set leased_until = clock_timestamp() + '30 s' where id = any (array(
 		select id from %[1]s where leased_until < clock_timestamp() order by id limit $1 for update skip locked)) returning id, payload`, table)
-	l.runConsumer = func(ctx context.Context, connected func()) {
+	l.RunConsumer = func(ctx context.Context, connected func()) {
 		connected()
 		var (
 			id      int64
@@ -271,17 +273,17 @@ func (a *arena) overSQL(l *benchRun, on *contestant) (remove func()) {
 		for ctx.Err() == nil {
 			var ids []int64
 			// Ignore cancellation, because cancelling a statement would close its pooled connection.
-			rows, _ := on.pool.Query(context.WithoutCancel(ctx), lease, l.batchSize) // ForEachRow returns the error
+			rows, _ := on.pool.Query(context.WithoutCancel(ctx), lease, l.BatchSize) // ForEachRow returns the error
 			_, err := pgx.ForEachRow(rows, []any{&id, &payload}, func() error { ids = append(ids, id); return nil })
 			if err == nil && len(ids) > 0 {
 				err = exec(context.WithoutCancel(ctx), `delete from %s where id = any ($1)`, ids)
 			}
 			if err != nil {
-				l.consumeCounter.recordFailure(ctx, err)
+				l.ConsumeCounter.RecordFailure(ctx, err)
 				return
 			}
-			if l.consumeCounter.recordSuccess(len(ids)); len(ids) == 0 {
-				sleep(ctx, 5*time.Millisecond)
+			if l.ConsumeCounter.RecordSuccess(len(ids)); len(ids) == 0 {
+				supervise.Sleep(ctx, 5*time.Millisecond)
 			}
 		}
 	}

@@ -1,4 +1,4 @@
-package cli
+package compare
 
 import (
 	"context"
@@ -22,6 +22,8 @@ import (
 
 	"leat/api"
 	"leat/api/client"
+	"leat/cmd/leat/internal/bench"
+	"leat/eventstore/supervise"
 )
 
 const (
@@ -50,9 +52,9 @@ func (a *arena) startNATS() *contestant {
 
 // overJetStream publishes to a stream on disk, with the routing key in the subject. Each subscriber has a connection and a
 // durable consumer. A batch is pipelined.
-func (a *arena) overJetStream(l *benchRun, on *contestant) (remove func()) {
+func (a *arena) overJetStream(l *bench.Run, on *contestant) (remove func()) {
 	ctx := a.b.Context()
-	connections := make([]jetstream.JetStream, 1+l.subscribers)
+	connections := make([]jetstream.JetStream, 1+l.Subscribers)
 	for i := range connections {
 		connection, err := nats.Connect(on.nats)
 		require.NoError(a.b, err)
@@ -60,34 +62,34 @@ func (a *arena) overJetStream(l *benchRun, on *contestant) (remove func()) {
 		require.NoError(a.b, err)
 	}
 	producer := connections[0]
-	_, err := producer.CreateStream(ctx, jetstream.StreamConfig{Name: l.channel, Subjects: []string{l.channel + ".>"}})
+	_, err := producer.CreateStream(ctx, jetstream.StreamConfig{Name: l.Channel, Subjects: []string{l.Channel + ".>"}})
 	require.NoError(a.b, err)
-	consumers := make(chan jetstream.Consumer, l.subscribers)
+	consumers := make(chan jetstream.Consumer, l.Subscribers)
 	for i, connection := range connections[1:] {
-		consumer, err := connection.CreateConsumer(ctx, l.channel, jetstream.ConsumerConfig{Durable: strconv.Itoa(i), AckPolicy: jetstream.AckAllPolicy, MaxAckPending: -1})
+		consumer, err := connection.CreateConsumer(ctx, l.Channel, jetstream.ConsumerConfig{Durable: strconv.Itoa(i), AckPolicy: jetstream.AckAllPolicy, MaxAckPending: -1})
 		require.NoError(a.b, err)
 		consumers <- consumer
 	}
-	l.send = func(ctx context.Context, messages []api.Message) error {
-		return publishToJetStream(ctx, producer, l.channel, messages)
+	l.Send = func(ctx context.Context, messages []api.Message) error {
+		return publishToJetStream(ctx, producer, l.Channel, messages)
 	}
-	l.runConsumer = func(ctx context.Context, connected func()) {
+	l.RunConsumer = func(ctx context.Context, connected func()) {
 		var committed time.Time
 		consuming, err := (<-consumers).Consume(func(m jetstream.Msg) {
-			if l.consumeCounter.recordSuccess(1, messageAge(api.Content{Payload: m.Data()})); time.Since(committed) > peerCommitInterval {
+			if l.ConsumeCounter.RecordSuccess(1, bench.MessageAge(api.Content{Payload: m.Data()})); time.Since(committed) > peerCommitInterval {
 				committed = time.Now()
-				l.consumeCounter.recordFailure(ctx, m.Ack())
+				l.ConsumeCounter.RecordFailure(ctx, m.Ack())
 			}
 		})
 		if connected(); err != nil {
-			l.consumeCounter.recordFailure(ctx, err)
+			l.ConsumeCounter.RecordFailure(ctx, err)
 			return
 		}
 		<-ctx.Done()
 		consuming.Stop()
 	}
 	return func() {
-		require.NoError(a.b, producer.DeleteStream(ctx, l.channel))
+		require.NoError(a.b, producer.DeleteStream(ctx, l.Channel))
 		for _, connection := range connections {
 			connection.Conn().Close()
 		}
@@ -139,16 +141,16 @@ func (a *arena) startMessageDB() *contestant {
 
 // overMessageDB writes each routing key to a stream of one category, and a batch in one transaction. Subscribers poll the
 // category, every 5 ms when idle.
-func (a *arena) overMessageDB(l *benchRun, on *contestant, workload string) (remove func()) {
+func (a *arena) overMessageDB(l *bench.Run, on *contestant, workload string) (remove func()) {
 	const writeSQL = `select write_message($1, $2, 'OrderPlaced', $3, $4, $5::bigint - 1)` // subtract 1, because Message DB counts versions from 0
-	l.send = func(ctx context.Context, messages []api.Message) error {
+	l.Send = func(ctx context.Context, messages []api.Message) error {
 		var batch pgx.Batch
 		for _, m := range messages {
 			batch.Queue(writeSQL, m.DedupID, "orders-"+m.RoutingKey, m.Payload, m.Headers, m.ExpectedVersion)
 		}
 		return on.pool.SendBatch(ctx, &batch).Close()
 	}
-	l.runConsumer = func(ctx context.Context, connected func()) {
+	l.RunConsumer = func(ctx context.Context, connected func()) {
 		connected()
 		var (
 			position         int64
@@ -161,14 +163,14 @@ func (a *arena) overMessageDB(l *benchRun, on *contestant, workload string) (rem
 			read, err := pgx.ForEachRow(rows, []any{&position, &payload, &headers}, func() error { return nil })
 			if err == nil && position > 0 && time.Since(committed) > peerCommitInterval {
 				committed = time.Now()
-				_, err = on.pool.Exec(uncancelled, writeSQL, typicalMessage().DedupID, point, strconv.FormatInt(position, 10), nil, nil)
+				_, err = on.pool.Exec(uncancelled, writeSQL, bench.TypicalMessage().DedupID, point, strconv.FormatInt(position, 10), nil, nil)
 			}
 			if err != nil {
-				l.consumeCounter.recordFailure(ctx, err)
+				l.ConsumeCounter.RecordFailure(ctx, err)
 				return
 			}
-			if l.consumeCounter.recordSuccess(int(read.RowsAffected())); read.RowsAffected() == 0 {
-				sleep(ctx, 5*time.Millisecond)
+			if l.ConsumeCounter.RecordSuccess(int(read.RowsAffected())); read.RowsAffected() == 0 {
+				supervise.Sleep(ctx, 5*time.Millisecond)
 			}
 		}
 	}
@@ -218,47 +220,47 @@ func loadOverHTTP(broker *client.Client, stream string) keyLoader {
 
 // withStoredEntities makes the load generator load keys, which are in a closed partition if old is true. All turns share
 // them, so that the background work that follows their publishing does not count.
-func (a *arena) withStoredEntities(l *benchRun, on *contestant, old bool) {
+func (a *arena) withStoredEntities(l *bench.Run, on *contestant, old bool) {
 	if on.loadKey != nil {
-		l.send = on.loadKey
+		l.Send = on.loadKey
 		return
 	}
 	a.overHTTP(l, on, "http", "load")
-	a.withEntities(l, "load", loadOverHTTP(on.http, l.channel))
+	a.withEntities(l, "load", loadOverHTTP(on.http, l.Channel))
 	ctx, conn := a.b.Context(), a.connect(on, "leat")
 	defer conn.Close(ctx)
 	// The partition before the current one stays active, so two have to end.
 	for closed, began := false, time.Now(); old && !closed; {
 		require.Less(a.b, time.Since(began), turnTimeout, "no partition closes")
-		require.NoError(a.b, l.publishBatch(ctx, []api.Message{{RoutingKey: "other", Payload: []byte("0")}}))
+		require.NoError(a.b, l.PublishBatch(ctx, []api.Message{{RoutingKey: "other", Payload: []byte("0")}}))
 		for _, sql := range []string{`select leat_core.end_partition('0')`, `select leat.make_partitions()`} {
 			_, err := conn.Exec(ctx, sql)
 			require.NoError(a.b, err)
 		}
 		require.NoError(a.b, conn.QueryRow(ctx, `select exists (select from leat.closed_partitions)`).Scan(&closed))
 	}
-	on.loadKey = l.send
+	on.loadKey = l.Send
 }
 
 // withEntities sets up an event-sourcing workload, and does nothing for others. It fills the stream. Instead of
 // publishing, the load generator then loads a key's events, appends with an expected version, or for a command does both.
-func (a *arena) withEntities(l *benchRun, workload string, loadKey keyLoader) {
+func (a *arena) withEntities(l *bench.Run, workload string, loadKey keyLoader) {
 	if !eventSourced(workload) {
 		return
 	}
-	send, events := l.send, make([]api.Message, entityKeys*entityEvents)
+	send, events := l.Send, make([]api.Message, entityKeys*entityEvents)
 	for i := range events {
-		events[i] = typicalMessage()
-		events[i].RoutingKey, events[i].Payload = strconv.Itoa(i%entityKeys), benchPayload(time.Now(), l.payloadSize)
+		events[i] = bench.TypicalMessage()
+		events[i].RoutingKey, events[i].Payload = strconv.Itoa(i%entityKeys), bench.Payload(time.Now(), l.PayloadSize)
 	}
-	for batch := range slices.Chunk(events, benchMaxBatch) {
+	for batch := range slices.Chunk(events, bench.MaxBatch) {
 		require.NoError(a.b, send(a.b.Context(), batch))
 	}
 	free, versions := make(chan int, entityKeys), slices.Repeat([]int64{entityEvents}, entityKeys) // a key has one writer at a time
 	for key := range entityKeys {
 		free <- key
 	}
-	l.send = func(ctx context.Context, messages []api.Message) error {
+	l.Send = func(ctx context.Context, messages []api.Message) error {
 		key := <-free
 		defer func() { free <- key }()
 		switch {

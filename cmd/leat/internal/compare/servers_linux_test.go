@@ -1,4 +1,4 @@
-package cli
+package compare
 
 import (
 	"bufio"
@@ -24,6 +24,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"leat/api/client"
+	"leat/cmd/leat/internal/bench"
+	"leat/eventstore/supervise"
 	"leat/migrations/pgserver"
 )
 
@@ -45,9 +47,9 @@ type contestant struct {
 
 	standbyLink, applicationLink *slowLink // only at a distance
 
-	samples      []auditSample // what the audit queries ask about
-	loadKey      publishFunc   // loads one of the stored entities
-	statementLog string        // PostgreSQL's log file
+	samples      []auditSample     // what the audit queries ask about
+	loadKey      bench.PublishFunc // loads one of the stored entities
+	statementLog string            // PostgreSQL's log file
 
 	// Counters at the end of the last turn.
 	history      historyWork
@@ -243,7 +245,7 @@ func (a *arena) settle() {
 		}
 	}
 	used := cpuTime(a.b, pids...)
-	for until := time.Now().Add(2 * time.Second); time.Now().Before(until) && sleep(a.b.Context(), window); {
+	for until := time.Now().Add(2 * time.Second); time.Now().Before(until) && supervise.Sleep(a.b.Context(), window); {
 		before := used
 		if used = cpuTime(a.b, pids...); used-before < window/5 {
 			return

@@ -1,4 +1,4 @@
-package cli
+package compare
 
 import (
 	"context"
@@ -16,6 +16,7 @@ import (
 	"leat/api"
 	"leat/api/client"
 	"leat/api/client/inbox"
+	"leat/cmd/leat/internal/bench"
 	"leat/commands"
 )
 
@@ -26,7 +27,7 @@ type scenario struct {
 	// other scenario begins with "far-", or with "far-stream" if it has subscribers.
 	commit time.Duration
 	// setUp prepares one turn, and replaces l.send or l.runConsumer. way is the contender, without "-release".
-	setUp func(a *arena, l *benchRun, on *contestant, way string) (remove func())
+	setUp func(a *arena, l *bench.Run, on *contestant, way string) (remove func())
 	// rows go to the performance page, except those against the last release. The contenders' names are their labels.
 	rows []comparison
 }
@@ -53,7 +54,7 @@ const activeStreams = 100
 
 var distantScenarios = []scenario{
 	{
-		workload{"far-sql", "insert in SQL, 16 sessions, slow commits", benchConfig{subcommand: benchPublish, workers: 16, batchSize: 1, payloadOnly: true}},
+		workload{"far-sql", "insert in SQL, 16 sessions, slow commits", bench.Config{Subcommand: bench.Publish, Workers: 16, BatchSize: 1, PayloadOnly: true}},
 		slowCommit, (*arena).publishInSQL,
 		[]comparison{
 			{"far-sql", withPublish, withoutPublish, throughput, 0.7},
@@ -61,7 +62,7 @@ var distantScenarios = []scenario{
 		},
 	},
 	{
-		workload{"far-transact", "ack and publish, 64 handlers", benchConfig{subcommand: benchConsume, workers: 1, batchSize: 100, messageCount: 6000}},
+		workload{"far-transact", "ack and publish, 64 handlers", bench.Config{Subcommand: bench.Consume, Workers: 1, BatchSize: 100, MessageCount: 6000}},
 		usualCommit, (*arena).ackAndPublish,
 		[]comparison{
 			{"far-transact", inTransactions, inTransactions + "-release", throughput, 10},
@@ -69,7 +70,7 @@ var distantScenarios = []scenario{
 		},
 	},
 	{
-		workload{"far-nacks", "one consumer, 50 handlers", benchConfig{subcommand: benchConsume, workers: 1, batchSize: 1, messageCount: 12_000}},
+		workload{"far-nacks", "one consumer, 50 handlers", bench.Config{Subcommand: bench.Consume, Workers: 1, BatchSize: 1, MessageCount: 12_000}},
 		usualCommit, (*arena).consumeWithFailures,
 		[]comparison{
 			{"far-nacks", withNacks, withoutNacks, throughput, 0.8},
@@ -79,12 +80,12 @@ var distantScenarios = []scenario{
 	},
 	{
 		// The inbox is part of the client, and all rows use today's client. So none compares it with the last release.
-		workload{"far-inbox", "a transaction of one statement", benchConfig{subcommand: benchPublish, workers: 1, batchSize: 1}},
+		workload{"far-inbox", "a transaction of one statement", bench.Config{Subcommand: bench.Publish, Workers: 1, BatchSize: 1}},
 		usualCommit, (*arena).writeThroughInbox,
 		[]comparison{{"far-inbox", withInbox, withoutInbox, roundTrips, 4}},
 	},
 	{
-		workload{"far-streams", "100 streams, 10 messages/s each", benchConfig{subcommand: benchLatency, workers: activeStreams, batchSize: 1, rate: 10 * activeStreams}},
+		workload{"far-streams", "100 streams, 10 messages/s each", bench.Config{Subcommand: bench.Latency, Workers: activeStreams, BatchSize: 1, Rate: 10 * activeStreams}},
 		usualCommit, (*arena).spreadOverStreams,
 		[]comparison{{"far-streams", "http", "http-release", latency, 1.0 / 3}},
 	},
@@ -99,13 +100,13 @@ func (a *arena) createOrders(on *contestant) {
 }
 
 // publishInSQL stores an order in each transaction, and publishes it. Both statements share a round trip.
-func (a *arena) publishInSQL(l *benchRun, on *contestant, way string) (remove func()) {
+func (a *arena) publishInSQL(l *bench.Run, on *contestant, way string) (remove func()) {
 	a.createOrders(on)
-	l.send = func(ctx context.Context, messages []api.Message) error {
+	l.Send = func(ctx context.Context, messages []api.Message) error {
 		var batch pgx.Batch
 		batch.Queue(insertOrderSQL, []byte(messages[0].Payload))
 		if way == withPublish {
-			batch.Queue(`select leat.publish($1, $2::text)`, l.channel, string(messages[0].Payload))
+			batch.Queue(`select leat.publish($1, $2::text)`, l.Channel, string(messages[0].Payload))
 		}
 		return on.pool.SendBatch(ctx, &batch).Close()
 	}
@@ -113,37 +114,37 @@ func (a *arena) publishInSQL(l *benchRun, on *contestant, way string) (remove fu
 }
 
 // ackAndPublish is a step of a pipeline: it polls batches, and its handlers each publish one result and ack its input.
-func (a *arena) ackAndPublish(l *benchRun, on *contestant, way string) (remove func()) {
-	removeInput, results := a.overHTTP(l, on, "http", "far-transact"), l.channel+"-results"
+func (a *arena) ackAndPublish(l *bench.Run, on *contestant, way string) (remove func()) {
+	removeInput, results := a.overHTTP(l, on, "http", "far-transact"), l.Channel+"-results"
 	_, err := on.http.DeclareChannel(a.b.Context(), results, api.ChannelSpec{})
 	require.NoError(a.b, err)
 	forward := func(ctx context.Context, d api.Delivery) (err error) {
 		messages := []api.Message{{Payload: d.Payload}}
 		if way == inTransactions {
 			_, err = on.http.Transact(ctx, api.Transaction{
-				Ack:     []api.TransactionAck{{Queue: l.channel, Receipts: []string{d.Receipt}}},
+				Ack:     []api.TransactionAck{{Queue: l.Channel, Receipts: []string{d.Receipt}}},
 				Publish: []api.TransactionPublish{{Channel: results, PublishRequest: api.PublishRequest{Messages: messages}}},
 			})
 		} else if _, err = on.http.PublishBatch(ctx, results, client.Batch{Messages: messages}); err == nil {
-			_, err = on.http.Ack(ctx, l.channel, d.Receipt)
+			_, err = on.http.Ack(ctx, l.Channel, d.Receipt)
 		}
 		return err
 	}
-	l.runConsumer = func(ctx context.Context, connected func()) {
+	l.RunConsumer = func(ctx context.Context, connected func()) {
 		connected()
 		var handlers sync.WaitGroup
 		defer handlers.Wait()
 		for slots := make(chan struct{}, 64); ctx.Err() == nil; {
-			deliveries, err := on.http.Poll(ctx, l.channel, api.PollRequest{Max: l.batchSize, Wait: api.Duration(time.Second)})
-			l.consumeCounter.recordFailure(ctx, err)
+			deliveries, err := on.http.Poll(ctx, l.Channel, api.PollRequest{Max: l.BatchSize, Wait: api.Duration(time.Second)})
+			l.ConsumeCounter.RecordFailure(ctx, err)
 			for _, d := range deliveries {
 				slots <- struct{}{}
 				handlers.Go(func() {
 					defer func() { <-slots }()
 					if err := forward(ctx, d); err != nil {
-						l.consumeCounter.recordFailure(ctx, err)
+						l.ConsumeCounter.RecordFailure(ctx, err)
 					} else {
-						l.consumeCounter.recordSuccess(1)
+						l.ConsumeCounter.RecordSuccess(1)
 					}
 				})
 			}
@@ -156,14 +157,14 @@ func (a *arena) ackAndPublish(l *benchRun, on *contestant, way string) (remove f
 }
 
 // consumeWithFailures runs a push consumer with the default prefetch. Each error names its message, so no two nacks are alike.
-func (a *arena) consumeWithFailures(l *benchRun, on *contestant, way string) (remove func()) {
-	l.runConsumer = func(ctx context.Context, connected func()) {
+func (a *arena) consumeWithFailures(l *bench.Run, on *contestant, way string) (remove func()) {
+	l.RunConsumer = func(ctx context.Context, connected func()) {
 		var handled atomic.Int64
 		config := client.ConsumeConfig{
 			Concurrency: 50, OnConsuming: func(api.ConsumingFrame) { connected() }, FailFast: true, Logger: slog.New(slog.DiscardHandler),
 		}
-		l.consumeCounter.recordFailure(ctx, on.http.Consume(ctx, l.channel, config, func(_ context.Context, d api.Delivery) error {
-			if l.consumeCounter.recordSuccess(1); way == withNacks && handled.Add(1)%10 == 0 {
+		l.ConsumeCounter.RecordFailure(ctx, on.http.Consume(ctx, l.Channel, config, func(_ context.Context, d api.Delivery) error {
+			if l.ConsumeCounter.RecordSuccess(1); way == withNacks && handled.Add(1)%10 == 0 {
 				return client.RetryAfter(time.Hour, fmt.Errorf("message %d was refused", d.MessageID))
 			}
 			return nil
@@ -173,18 +174,18 @@ func (a *arena) consumeWithFailures(l *benchRun, on *contestant, way string) (re
 }
 
 // writeThroughInbox stores an order in each transaction, as the handler of a delivery does.
-func (a *arena) writeThroughInbox(l *benchRun, on *contestant, way string) (remove func()) {
+func (a *arena) writeThroughInbox(l *bench.Run, on *contestant, way string) (remove func()) {
 	ctx := a.b.Context()
 	a.createOrders(on)
 	remove = a.overHTTP(l, on, "http", "far-inbox")
-	require.NoError(a.b, l.publishBatch(ctx, []api.Message{{Payload: []byte("0")}}))
-	deliveries, err := on.http.Poll(ctx, l.channel, api.PollRequest{Max: 1})
+	require.NoError(a.b, l.PublishBatch(ctx, []api.Message{{Payload: []byte("0")}}))
+	deliveries, err := on.http.Poll(ctx, l.Channel, api.PollRequest{Max: 1})
 	require.NoError(a.b, expectMessages(1, len(deliveries), err))
-	box, err := inbox.New(l.channel, "")
+	box, err := inbox.New(l.Channel, "")
 	require.NoError(a.b, err)
 	require.NoError(a.b, box.Create(ctx, on.pool))
 	d := deliveries[0]
-	l.send = func(ctx context.Context, _ []api.Message) error {
+	l.Send = func(ctx context.Context, _ []api.Message) error {
 		effect := func(tx pgx.Tx) error {
 			_, err := tx.Exec(ctx, insertOrderSQL, []byte(d.Payload))
 			return err
@@ -200,12 +201,12 @@ func (a *arena) writeThroughInbox(l *benchRun, on *contestant, way string) (remo
 		}
 		return err
 	}
-	require.NoError(a.b, l.send(ctx, nil)) // prepares the statements, which takes round trips of its own
+	require.NoError(a.b, l.Send(ctx, nil)) // prepares the statements, which takes round trips of its own
 	return remove
 }
 
 // spreadOverStreams publishes to each stream in turn, and gives each a subscriber. All turns use the same streams.
-func (a *arena) spreadOverStreams(l *benchRun, on *contestant, _ string) (remove func()) {
+func (a *arena) spreadOverStreams(l *bench.Run, on *contestant, _ string) (remove func()) {
 	next := func(counter *atomic.Int64) string { return fmt.Sprint("active-", counter.Add(1)%activeStreams) }
 	var declared, published, subscribed atomic.Int64
 	channels, err := on.http.Channels(a.b.Context())
@@ -216,15 +217,15 @@ func (a *arena) spreadOverStreams(l *benchRun, on *contestant, _ string) (remove
 			require.NoError(a.b, err)
 		}
 	}
-	l.send = func(ctx context.Context, messages []api.Message) error {
+	l.Send = func(ctx context.Context, messages []api.Message) error {
 		_, err := on.http.PublishBatch(ctx, next(&published), client.Batch{Messages: messages})
 		return err
 	}
-	l.runConsumer = func(ctx context.Context, connected func()) {
+	l.RunConsumer = func(ctx context.Context, connected func()) {
 		config := client.SubscribeConfig{OnSubscribed: func(api.SubscribedFrame) { connected() }, FailFast: true}
-		l.consumeCounter.recordFailure(ctx, on.http.Subscribe(ctx, next(&subscribed), config, func(_ context.Context, m client.Message) error {
-			l.releaseBacklog(1)
-			l.consumeCounter.recordSuccess(1, messageAge(m.Content))
+		l.ConsumeCounter.RecordFailure(ctx, on.http.Subscribe(ctx, next(&subscribed), config, func(_ context.Context, m client.Message) error {
+			l.ReleaseBacklog(1)
+			l.ConsumeCounter.RecordSuccess(1, bench.MessageAge(m.Content))
 			return nil
 		}))
 	}

@@ -1,4 +1,4 @@
-package cli
+package compare
 
 import (
 	"cmp"
@@ -14,6 +14,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"leat/cmd/leat/internal/bench"
 )
 
 var (
@@ -33,36 +35,36 @@ const turnTimeout = time.Minute // how much longer than planned a turn may take
 // workload is a leat bench configuration. Its message count is sized for a one-second run.
 type workload struct {
 	name, title string
-	benchConfig
+	bench.Config
 }
 
 var workloads = append([]workload{
-	{"publish-1", "publish singly, 1 producer", benchConfig{subcommand: benchPublish, workers: 1, batchSize: 1}},
-	{"publish-8", "publish singly, 8 producers", benchConfig{subcommand: benchPublish, workers: 8, batchSize: 1}},
-	{"publish-64", "publish singly, 64 producers", benchConfig{subcommand: benchPublish, workers: 64, batchSize: 1}},
-	{"batches", "publish by 100, 8 producers", benchConfig{subcommand: benchPublish, workers: 8, batchSize: 100}},
-	{"drain-1", "drain singly, 8 consumers", benchConfig{subcommand: benchConsume, workers: 8, batchSize: 1, messageCount: 10_000}},
-	{"drain-100", "drain by 100, 8 consumers", benchConfig{subcommand: benchConsume, workers: 8, batchSize: 100, messageCount: 25_000}},
-	{"drain-keys", "drain by 100 with 200 keys", benchConfig{subcommand: benchConsume, workers: 8, batchSize: 100, messageCount: 25_000, keyCount: 200}},
-	{"mixed", "8 producers and 8 consumers", benchConfig{subcommand: benchBoth, workers: 8, batchSize: 1, pushConsumers: true, prefetch: 100}},
-	{"steady", "200 messages/s", benchConfig{subcommand: benchLatency, workers: 8, batchSize: 1, pushConsumers: true, prefetch: 100, rate: 200}},
-	{"lone", "a lone publish, poll and ack", benchConfig{subcommand: benchPublish, workers: 1, batchSize: 1}},
-	{"lone-carried", "a lone publish and poll with ack", benchConfig{subcommand: benchPublish, workers: 1, batchSize: 1}},
-	{"features-1", "publish singly with features", benchConfig{subcommand: benchPublish, workers: 1, batchSize: 1}},
-	{"features-100", "publish by 100 with features", benchConfig{subcommand: benchPublish, workers: 1, batchSize: 100}},
-	{"append-8", "append with a version, 8 writers", benchConfig{subcommand: benchPublish, workers: 8, batchSize: 1}},
-	{"append-64", "append with a version, 64 writers", benchConfig{subcommand: benchPublish, workers: 64, batchSize: 1}},
-	{"load", "load a key of 20 events", benchConfig{subcommand: benchPublish, workers: 1, batchSize: 1}},
-	{"load-closed", "load a key from a closed partition", benchConfig{subcommand: benchPublish, workers: 1, batchSize: 1}},
-	{"command-8", "a command on an entity, 8 writers", benchConfig{subcommand: benchPublish, workers: 8, batchSize: 1}},
-	{"command-64", "a command on an entity, 64 writers", benchConfig{subcommand: benchPublish, workers: 64, batchSize: 1}},
-	{"stream-1", "stream with 10 points, singly", benchConfig{subcommand: benchStream, workers: 1, batchSize: 1, subscribers: 10, commitToPoints: true}},
-	{"stream-100", "stream with 10 points, by 100", benchConfig{subcommand: benchStream, workers: 1, batchSize: 100, subscribers: 10, commitToPoints: true}},
-	{"history", "view snapshots and key index", benchConfig{subcommand: benchLatency, workers: 4, batchSize: 100, rate: 5000}},
-	{"idle", "an idle broker", benchConfig{}},
-	{"audit-queue", "a queue at a past moment", benchConfig{subcommand: benchPublish, workers: 1, batchSize: 1}},
-	{"audit-key", "search by key", benchConfig{subcommand: benchPublish, workers: 1, batchSize: 1}},
-	{"audit-flow", "a flow of 20", benchConfig{subcommand: benchPublish, workers: 1, batchSize: 1}},
+	{"publish-1", "publish singly, 1 producer", bench.Config{Subcommand: bench.Publish, Workers: 1, BatchSize: 1}},
+	{"publish-8", "publish singly, 8 producers", bench.Config{Subcommand: bench.Publish, Workers: 8, BatchSize: 1}},
+	{"publish-64", "publish singly, 64 producers", bench.Config{Subcommand: bench.Publish, Workers: 64, BatchSize: 1}},
+	{"batches", "publish by 100, 8 producers", bench.Config{Subcommand: bench.Publish, Workers: 8, BatchSize: 100}},
+	{"drain-1", "drain singly, 8 consumers", bench.Config{Subcommand: bench.Consume, Workers: 8, BatchSize: 1, MessageCount: 10_000}},
+	{"drain-100", "drain by 100, 8 consumers", bench.Config{Subcommand: bench.Consume, Workers: 8, BatchSize: 100, MessageCount: 25_000}},
+	{"drain-keys", "drain by 100 with 200 keys", bench.Config{Subcommand: bench.Consume, Workers: 8, BatchSize: 100, MessageCount: 25_000, KeyCount: 200}},
+	{"mixed", "8 producers and 8 consumers", bench.Config{Subcommand: bench.Both, Workers: 8, BatchSize: 1, PushConsumers: true, Prefetch: 100}},
+	{"steady", "200 messages/s", bench.Config{Subcommand: bench.Latency, Workers: 8, BatchSize: 1, PushConsumers: true, Prefetch: 100, Rate: 200}},
+	{"lone", "a lone publish, poll and ack", bench.Config{Subcommand: bench.Publish, Workers: 1, BatchSize: 1}},
+	{"lone-carried", "a lone publish and poll with ack", bench.Config{Subcommand: bench.Publish, Workers: 1, BatchSize: 1}},
+	{"features-1", "publish singly with features", bench.Config{Subcommand: bench.Publish, Workers: 1, BatchSize: 1}},
+	{"features-100", "publish by 100 with features", bench.Config{Subcommand: bench.Publish, Workers: 1, BatchSize: 100}},
+	{"append-8", "append with a version, 8 writers", bench.Config{Subcommand: bench.Publish, Workers: 8, BatchSize: 1}},
+	{"append-64", "append with a version, 64 writers", bench.Config{Subcommand: bench.Publish, Workers: 64, BatchSize: 1}},
+	{"load", "load a key of 20 events", bench.Config{Subcommand: bench.Publish, Workers: 1, BatchSize: 1}},
+	{"load-closed", "load a key from a closed partition", bench.Config{Subcommand: bench.Publish, Workers: 1, BatchSize: 1}},
+	{"command-8", "a command on an entity, 8 writers", bench.Config{Subcommand: bench.Publish, Workers: 8, BatchSize: 1}},
+	{"command-64", "a command on an entity, 64 writers", bench.Config{Subcommand: bench.Publish, Workers: 64, BatchSize: 1}},
+	{"stream-1", "stream with 10 points, singly", bench.Config{Subcommand: bench.Stream, Workers: 1, BatchSize: 1, Subscribers: 10, CommitToPoints: true}},
+	{"stream-100", "stream with 10 points, by 100", bench.Config{Subcommand: bench.Stream, Workers: 1, BatchSize: 100, Subscribers: 10, CommitToPoints: true}},
+	{"history", "view snapshots and key index", bench.Config{Subcommand: bench.Latency, Workers: 4, BatchSize: 100, Rate: 5000}},
+	{"idle", "an idle broker", bench.Config{}},
+	{"audit-queue", "a queue at a past moment", bench.Config{Subcommand: bench.Publish, Workers: 1, BatchSize: 1}},
+	{"audit-key", "search by key", bench.Config{Subcommand: bench.Publish, Workers: 1, BatchSize: 1}},
+	{"audit-flow", "a flow of 20", bench.Config{Subcommand: bench.Publish, Workers: 1, BatchSize: 1}},
 }, scenarioWorkloads()...)
 
 func scenarioWorkloads() (all []workload) {
@@ -318,7 +320,7 @@ func (a *arena) turn(workload, name string) (got figures, ok bool) {
 		default:
 			for messages := int64(0); messages == 0; length *= 2 {
 				got, messages = a.measureLoad(w, name, length)
-				require.True(a.b, messages > 0 || length < benchIdleTimeout, "no message gets through")
+				require.True(a.b, messages > 0 || length < bench.IdleTimeout, "no message gets through")
 			}
 		}
 		fmt.Fprintf(os.Stderr, "%8.1f/s %7.2f ms %7.1f µs of CPU\n", got[throughput]+got[transactions], got[latency], got[cpu])
@@ -329,33 +331,33 @@ func (a *arena) turn(workload, name string) (got figures, ok bool) {
 // measureLoad puts a load on a new queue or stream.
 func (a *arena) measureLoad(w workload, name string, length time.Duration) (got figures, messages int64) {
 	b := a.b
-	config := w.benchConfig
-	if config.rate > 0 || scenarioNamed(w.name).commit > 0 {
+	config := w.Config
+	if config.Rate > 0 || scenarioNamed(w.name).commit > 0 {
 		length *= 2 // run slow loads longer, to get enough samples
 	}
-	config.payloadSize, config.duration, config.messageCount = 256, length, int(math.Ceil(float64(config.messageCount)*length.Seconds()))
-	l := newBenchRun(config, nil)
+	config.PayloadSize, config.Duration, config.MessageCount = 256, length, int(math.Ceil(float64(config.MessageCount)*length.Seconds()))
+	l := bench.NewRun(config, nil)
 	on, remove := a.prepare(l, w.name, name)
 	defer remove()
 	ctx, cancel := context.WithTimeout(b.Context(), length+turnTimeout)
 	defer cancel()
-	if send := l.send; config.rate > 0 {
-		l.send = stamped(send)
+	if send := l.Send; config.Rate > 0 {
+		l.Send = stamped(send)
 	}
-	run, measured := l.measureThroughput, l.consumeCounter
-	switch config.subcommand {
-	case benchConsume:
-		require.NoError(b, l.fillBacklog(ctx)) // fill first, so that the resulting background work is not measured
-		run = l.drain
-	case benchPublish:
-		measured = l.publishCounter
+	run, measured := l.MeasureThroughput, l.ConsumeCounter
+	switch config.Subcommand {
+	case bench.Consume:
+		require.NoError(b, l.FillBacklog(ctx)) // fill first, so that the resulting background work is not measured
+		run = l.Drain
+	case bench.Publish:
+		measured = l.PublishCounter
 	}
 	a.settle()
 	before, tripsBefore := cpuTime(b, on.pid), on.applicationRoundTrips()
 	require.NoError(b, run(ctx))
-	require.NoError(b, cmp.Or(l.failedRequestsError(), ctx.Err()))
+	require.NoError(b, cmp.Or(l.FailedRequestsError(), ctx.Err()))
 	a.settle() // wait for the servers' deferred background work, so that it is measured too
-	f := measured.stats(l.began, l.payloadSize)
+	f := measured.Stats(l.Began, l.PayloadSize)
 	got[throughput], got[latency] = f.PerSecond, f.Latency.P50.Duration().Seconds()*1000
 	got[cpu] = float64((cpuTime(b, on.pid) - before).Microseconds()) / float64(f.Messages)
 	// Rounding hides the one round trip with which a pool checks a connection that was idle.

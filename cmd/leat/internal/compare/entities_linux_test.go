@@ -1,4 +1,4 @@
-package cli
+package compare
 
 import (
 	"context"
@@ -14,6 +14,7 @@ import (
 	"leat/api"
 	"leat/api/client"
 	"leat/api/client/projection"
+	"leat/cmd/leat/internal/bench"
 )
 
 // The contenders of the entityScenarios.
@@ -25,7 +26,7 @@ const (
 var entityScenarios = []scenario{
 	{
 		workload{"command-cached", "a command on a cached entity, 8 writers (Message DB's users can cache too)", eightWriters},
-		0, func(a *arena, l *benchRun, on *contestant, way string) func() { return a.runCommands(l, on, way, 1) },
+		0, func(a *arena, l *bench.Run, on *contestant, way string) func() { return a.runCommands(l, on, way, 1) },
 		[]comparison{
 			{"command-cached", withCache, "messagedb", throughput, 1.5},
 			{"command-cached", withoutCache, withoutCache + "-release", throughput, noRegression},
@@ -33,22 +34,22 @@ var entityScenarios = []scenario{
 	},
 	{
 		workload{"command-spread", "a command on an entity, keys spread over four caches", eightWriters},
-		0, func(a *arena, l *benchRun, on *contestant, way string) func() { return a.runCommands(l, on, way, 4) },
+		0, func(a *arena, l *bench.Run, on *contestant, way string) func() { return a.runCommands(l, on, way, 4) },
 		[]comparison{{"command-spread", withCache, withoutCache, throughput, 0.9}},
 	},
 	{
 		// The projector is part of the client. That of the last release had only the handler for single messages.
-		workload{"far-stream-projector", "a projector, a row for each message", benchConfig{subcommand: benchConsume, workers: 1, batchSize: 100, messageCount: 5000}},
+		workload{"far-stream-projector", "a projector, a row for each message", bench.Config{Subcommand: bench.Consume, Workers: 1, BatchSize: 100, MessageCount: 5000}},
 		usualCommit, (*arena).project,
 		[]comparison{{"far-stream-projector", inBatches, singly, throughput, 5}},
 	},
 }
 
-var eightWriters = benchConfig{subcommand: benchPublish, workers: 8, batchSize: 1}
+var eightWriters = bench.Config{Subcommand: bench.Publish, Workers: 8, BatchSize: 1}
 
 // runCommands runs the commands of the workload command-8 through update. Each goes to a random one of some caches, as
 // behind a load balancer in front of so many processes.
-func (a *arena) runCommands(l *benchRun, on *contestant, way string, processes int) (remove func()) {
+func (a *arena) runCommands(l *bench.Run, on *contestant, way string, processes int) (remove func()) {
 	if way == "messagedb" {
 		return a.overMessageDB(l, on, "command-8")
 	}
@@ -61,10 +62,10 @@ func (a *arena) runCommands(l *benchRun, on *contestant, way string, processes i
 	caches := make([]*client.EntityCache[string], processes)
 	update := func(ctx context.Context, process, key int, messages []api.Message) (err error) {
 		if way == withCache {
-			_, err = caches[process].Update(ctx, l.channel, strconv.Itoa(key), client.UpdateConfig{}, func(string) ([]api.Message, error) { return messages, nil })
+			_, err = caches[process].Update(ctx, l.Channel, strconv.Itoa(key), client.UpdateConfig{}, func(string) ([]api.Message, error) { return messages, nil })
 			return err
 		}
-		_, err = on.http.Update(ctx, l.channel, strconv.Itoa(key), func(history api.KeyPage) (_ []api.Message, err error) {
+		_, err = on.http.Update(ctx, l.Channel, strconv.Itoa(key), func(history api.KeyPage) (_ []api.Message, err error) {
 			for i, state := 0, ""; err == nil && i < len(history.Messages); i++ {
 				state, err = fold(state, history.Messages[i])
 			}
@@ -81,47 +82,47 @@ func (a *arena) runCommands(l *benchRun, on *contestant, way string, processes i
 		caches[process], err = client.NewEntityCache(on.http, client.EntityCacheConfig[string]{Fold: fold})
 		require.NoError(a.b, err)
 	}
-	l.send = func(ctx context.Context, messages []api.Message) error {
+	l.Send = func(ctx context.Context, messages []api.Message) error {
 		key := <-free
 		defer func() { free <- key }()
 		return update(ctx, rand.IntN(processes), key, messages)
 	}
 	// A turn is too short to reach the steady state, in which each cache has met its keys and their other writers.
 	var warming errgroup.Group
-	warming.SetLimit(l.workers)
+	warming.SetLimit(l.Workers)
 	for range processes * entityKeys {
-		message := typicalMessage()
-		message.Payload = benchPayload(time.Now(), l.payloadSize)
-		warming.Go(func() error { return l.send(a.b.Context(), []api.Message{message}) })
+		message := bench.TypicalMessage()
+		message.Payload = bench.Payload(time.Now(), l.PayloadSize)
+		warming.Go(func() error { return l.Send(a.b.Context(), []api.Message{message}) })
 	}
 	require.NoError(a.b, warming.Wait())
 	return remove
 }
 
 // project catches up with a stream. Both handlers run the same statements, and that for batches sends them together.
-func (a *arena) project(l *benchRun, on *contestant, way string) (remove func()) {
+func (a *arena) project(l *bench.Run, on *contestant, way string) (remove func()) {
 	a.createOrders(on)
-	l.broker = on.http
-	_, err := on.http.DeclareChannel(a.b.Context(), l.channel, api.ChannelSpec{Kind: "stream"})
+	l.Broker = on.http
+	_, err := on.http.DeclareChannel(a.b.Context(), l.Channel, api.ChannelSpec{Kind: "stream"})
 	require.NoError(a.b, err)
 	insert := func(ctx context.Context, tx pgx.Tx, messages []client.Message) error {
 		var batch pgx.Batch
 		for _, m := range messages {
 			batch.Queue(insertOrderSQL, m.Bytes())
 		}
-		defer l.consumeCounter.recordSuccess(len(messages))
+		defer l.ConsumeCounter.RecordSuccess(len(messages))
 		return tx.SendBatch(ctx, &batch).Close()
 	}
-	l.runConsumer = func(ctx context.Context, connected func()) {
+	l.RunConsumer = func(ctx context.Context, connected func()) {
 		connected()
-		config := projection.Config{Stream: l.channel, Point: "orders", MaxBatch: l.batchSize}
+		config := projection.Config{Stream: l.Channel, Point: "orders", MaxBatch: l.BatchSize}
 		if way == inBatches {
-			l.consumeCounter.recordFailure(ctx, projection.RunBatches(ctx, on.http, on.pool, config, insert))
+			l.ConsumeCounter.RecordFailure(ctx, projection.RunBatches(ctx, on.http, on.pool, config, insert))
 			return
 		}
-		l.consumeCounter.recordFailure(ctx, projection.Run(ctx, on.http, on.pool, config, func(ctx context.Context, tx pgx.Tx, m client.Message) error {
+		l.ConsumeCounter.RecordFailure(ctx, projection.Run(ctx, on.http, on.pool, config, func(ctx context.Context, tx pgx.Tx, m client.Message) error {
 			return insert(ctx, tx, []client.Message{m})
 		}))
 	}
-	return func() { require.NoError(a.b, on.http.DeleteChannel(a.b.Context(), l.channel, true)) }
+	return func() { require.NoError(a.b, on.http.DeleteChannel(a.b.Context(), l.Channel, true)) }
 }

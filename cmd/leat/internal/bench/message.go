@@ -1,4 +1,4 @@
-package cli
+package bench
 
 import (
 	"fmt"
@@ -9,8 +9,8 @@ import (
 
 const benchKeyCount = 10_000
 
-// typicalMessage returns a message with typical application metadata.
-func typicalMessage() api.Message {
+// TypicalMessage returns a message with typical application metadata.
+func TypicalMessage() api.Message {
 	id := fmt.Sprintf("%016x%016x", rand.Uint64(), rand.Uint64())
 	return api.Message{
 		RoutingKey: fmt.Sprint("order.placed.", rand.IntN(benchKeyCount)),

@@ -1,4 +1,4 @@
-package cli
+package bench
 
 import (
 	"context"
@@ -13,21 +13,33 @@ import (
 	"leat/api"
 )
 
-// stats returns the results of the publishers and of the consumers, omitting an idle side.
-func (l *benchRun) stats() []benchStats {
-	figures := []benchStats{}
-	if l.subcommand != benchConsume {
-		figures = append(figures, l.publishCounter.stats(l.began, l.payloadSize))
+// Stats holds the combined results of all publishers, or of all consumers.
+type Stats struct {
+	Side               string        `json:"side"` // publish or consume
+	Messages           int64         `json:"messages"`
+	Seconds            api.Seconds   `json:"seconds"`
+	PerSecond          float64       `json:"perSecond"`
+	MegabytesPerSecond float64       `json:"megabytesPerSecond"`
+	LatencyFrom        string        `json:"latencyFrom,omitempty"` // describes the interval that the latency covers
+	Latency            api.Latencies `json:"latency"`
+	Errors             int           `json:"errors"`
+}
+
+// Stats returns the results of the publishers and of the consumers, omitting an idle side.
+func (l *Run) Stats() []Stats {
+	figures := []Stats{}
+	if l.Subcommand != Consume {
+		figures = append(figures, l.PublishCounter.Stats(l.Began, l.PayloadSize))
 	}
-	if l.subcommand != benchPublish {
-		figures = append(figures, l.consumeCounter.stats(l.began, l.payloadSize))
+	if l.Subcommand != Publish {
+		figures = append(figures, l.ConsumeCounter.Stats(l.Began, l.PayloadSize))
 	}
 	return figures
 }
 
-// failedRequestsError returns an error if any request has failed.
-func (l *benchRun) failedRequestsError() error {
-	for _, s := range []*benchCounter{l.publishCounter, l.consumeCounter} {
+// FailedRequestsError returns an error if any request has failed.
+func (l *Run) FailedRequestsError() error {
+	for _, s := range []*Counter{l.PublishCounter, l.ConsumeCounter} {
 		if s.errors > 0 {
 			return fmt.Errorf("%s: %d errors, the first one: %w", s.name, s.errors, s.firstErr)
 		}
@@ -35,8 +47,8 @@ func (l *benchRun) failedRequestsError() error {
 	return nil
 }
 
-// benchCounter counts the work of all publishers, or of all consumers.
-type benchCounter struct {
+// Counter counts the work of all publishers, or of all consumers.
+type Counter struct {
 	name, latencyLabel string
 
 	mu            sync.Mutex
@@ -48,13 +60,13 @@ type benchCounter struct {
 	failingSince  time.Time // time of the first error since the last success; zero if the last request succeeded
 }
 
-func newBenchCounter(name, from string) *benchCounter {
+func newBenchCounter(name, from string) *Counter {
 	took, _ := ddsketch.NewDefaultDDSketch(0.001) // fails only for a relative accuracy outside (0, 1)
-	return &benchCounter{name: name, latencyLabel: from, latencies: took}
+	return &Counter{name: name, latencyLabel: from, latencies: took}
 }
 
-// recordSuccess counts the messages of a successful request or delivery.
-func (s *benchCounter) recordSuccess(messages int, took ...time.Duration) {
+// RecordSuccess counts the messages of a successful request or delivery.
+func (s *Counter) RecordSuccess(messages int, took ...time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.failingSince = time.Time{}
@@ -68,10 +80,10 @@ func (s *benchCounter) recordSuccess(messages int, took ...time.Duration) {
 	}
 }
 
-// recordFailure counts an error. It returns true if the worker has to end: because ctx has ended,
+// RecordFailure counts an error. It returns true if the worker has to end: because ctx has ended,
 // the broker refuses the request, or no request has succeeded for a long time. Otherwise it
 // waits a moment.
-func (s *benchCounter) recordFailure(ctx context.Context, err error) (end bool) {
+func (s *Counter) RecordFailure(ctx context.Context, err error) (end bool) {
 	if err == nil || ctx.Err() != nil {
 		return true
 	}
@@ -82,20 +94,22 @@ func (s *benchCounter) recordFailure(ctx context.Context, err error) (end bool) 
 	if s.failingSince.IsZero() {
 		s.failingSince = time.Now()
 	}
-	long := time.Since(s.failingSince) > benchIdleTimeout
+	long := time.Since(s.failingSince) > IdleTimeout
 	s.mu.Unlock()
 	p, refused := errors.AsType[*api.Problem](err)
 	return long || refused && p.Status < http.StatusInternalServerError || !sleep(ctx, benchErrorBackoff)
 }
 
-func (s *benchCounter) count() int64 {
+// Count returns the number of messages so far.
+func (s *Counter) Count() int64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.messages
 }
 
-func (s *benchCounter) stats(began time.Time, size int) benchStats {
-	f := benchStats{Side: s.name, Messages: s.messages, LatencyFrom: s.latencyLabel, Errors: s.errors}
+// Stats returns the results since began, for payloads of this size.
+func (s *Counter) Stats(began time.Time, size int) Stats {
+	f := Stats{Side: s.name, Messages: s.messages, LatencyFrom: s.latencyLabel, Errors: s.errors}
 	if s.messages > 0 {
 		took := s.lastMessageAt.Sub(began)
 		f.Seconds = api.SecondsOf(took)

@@ -1,0 +1,3 @@
+// Package compare holds make compare, which measures Leat against RabbitMQ, NATS JetStream, Message DB and its last
+// release, and writes the results into the performance page.
+package compare
