@@ -302,6 +302,8 @@ func TestContract(t *testing.T) {
 	require.NoError(t, err)
 	require.Eventually(t, func() bool { return read[api.Relay](s.must(200, "GET", "/v1/relays/r", "")).Lag == 1 }, timeout, 10*time.Millisecond)
 	call(200, "GET", "/v1/relays/r", "")
+	// The relay sees the row only after all older transactions have ended, also those of other tests on this server.
+	require.Eventually(t, func() bool { return contains(s.call("POST", "/v1/relays/r/skip", `{"offset":6}`).body, "next row, 7,") }, timeout, 10*time.Millisecond)
 	call(422, "POST", "/v1/relays/r/skip", `{"offset":6}`)
 	call(200, "POST", "/v1/relays/r/skip", `{"offset":7}`)
 	call(204, "DELETE", "/v1/relays/r", "")
