@@ -75,7 +75,6 @@ func TestAlterMessage(t *testing.T) {
 func TestCancelWhileConsumed(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	outwaitStalls(t, b.pool, "change_waiting")
 	for _, mode := range []string{commands.Standard, commands.FIFO} {
 		b.declare(mode, mode, commands.PolicyPatch{})
 		var messages []commands.Message

@@ -20,7 +20,6 @@ func TestG5G4OrderInSpiteOfFailures(t *testing.T) {
 	t.Parallel()
 	coolDown := 30 * time.Millisecond
 	b := circuits(t, coolDown, 1)
-	outwaitStalls(t, b.pool, "set_circuit")
 	other := serve(t, b.pool, commands.Config{})
 	exec(t, b.pool, `update leat.channels set base_delay = '0', max_deliveries = 2`)
 	const keys, perKey = 5, 60

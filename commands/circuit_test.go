@@ -171,7 +171,7 @@ func TestCircuitsProbeByDefault(t *testing.T) {
 // A publisher from SQL gets a notice if its message goes to the dead letters at once.
 func TestSQLPublishersHearOfCircuits(t *testing.T) {
 	t.Parallel()
-	pool := dbtest.New(t)
+	pool := dbtest.Borrow(t)
 	exec(t, pool, `select leat_core.declare_channel('f', 'queue', 'fifo', '{}', 'test')`)
 	exec(t, pool, `select leat_core.declare_channel('x', 'exchange', 'fanout', '{}', 'test')`)
 	exec(t, pool, `select leat.declare_link('x', 'f')`)

@@ -67,7 +67,7 @@ func (b broker) remain(names ...string) {
 // A queue is deleted when nobody has used it for its DeleteAfter. A consumer, a poll and a declaration are uses.
 func TestDeleteAfter(t *testing.T) {
 	t.Parallel()
-	b := listed(t, dbtest.New(t))
+	b := listed(t, dbtest.Borrow(t))
 	hour := commands.PolicyPatch{DeleteAfter: new(time.Hour)}
 	for _, name := range []string{"consumed", "declared", "orphan", "polled", "polled-in-sql", "touched", "unused"} {
 		b.declare(name, commands.Standard, hour)
@@ -135,7 +135,7 @@ func (b broker) closeLast(queue string, c *commands.Consumer) {
 // An Exclusive consumer excludes all other consumers, on every broker.
 func TestExclusiveConsumer(t *testing.T) {
 	t.Parallel()
-	a := listed(t, dbtest.New(t))
+	a := listed(t, dbtest.Borrow(t))
 	b := listed(t, a.pool)
 	a.declare("q", commands.Standard, commands.PolicyPatch{})
 	shared := commands.ConsumeRequest{Queue: "q", Prefetch: 1}
@@ -189,7 +189,7 @@ func TestExclusiveConsumer(t *testing.T) {
 // Single active consumers take over one after another, in the order in which they connected to any broker.
 func TestSingleConsumers(t *testing.T) {
 	t.Parallel()
-	a := listed(t, dbtest.New(t))
+	a := listed(t, dbtest.Borrow(t))
 	b := listed(t, a.pool)
 	a.declare("q", commands.Standard, commands.PolicyPatch{Lease: new(time.Hour)})
 	var line []*commands.Consumer

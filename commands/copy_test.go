@@ -326,7 +326,7 @@ func TestDuplicateHasTheFirstAnswer(t *testing.T) {
 // deleted next, and get a copy that no view shows.
 func TestDeleteALinkBehindAPublish(t *testing.T) {
 	t.Parallel()
-	b := setup(t)
+	b := setupOwn(t)
 	_, _, err := b.DeclareChannel(ctx, "test", commands.ChannelSpec{Name: "x", Kind: commands.Exchange, Type: commands.Fanout})
 	require.NoError(t, err)
 	b.declare("q", commands.FIFO, commands.PolicyPatch{})

@@ -104,7 +104,7 @@ func TestLeasesAfterSlowCommits(t *testing.T) {
 
 func TestSweeperSparesLeasesOfSlowCommits(t *testing.T) {
 	t.Parallel()
-	pool := dbtest.New(t)
+	pool := dbtest.Borrow(t)
 	inFlight := func() []string {
 		exec(t, pool, `select leat.sweep(null)`)
 		return texts(t, pool, `select owner from leat.queue_messages where state = 'in_flight'`)

@@ -188,7 +188,7 @@ func (s *statementCounter) TraceBatchEnd(context.Context, *pgx.Conn, pgx.TraceBa
 // traced creates a broker that counts its claims.
 func traced(t *testing.T) (broker, *statementCounter) {
 	t.Helper()
-	base := dbtest.New(t)
+	base := dbtest.Borrow(t)
 	config, err := pgxpool.ParseConfig(dbtest.URL(base))
 	require.NoError(t, err)
 	counter := &statementCounter{}

@@ -70,7 +70,6 @@ func TestPlainWaysMeetChanges(t *testing.T) {
 	t.Parallel()
 	periodic(t)
 	b := setup(t)
-	outwaitStalls(t, b.pool, "alter_channel", "change_link", "delete_channel")
 	brokers := []broker{b, serve(t, b.pool, commands.Config{})}
 	b.declare("copies", commands.Standard, commands.PolicyPatch{})
 

@@ -121,7 +121,6 @@ func TestDeleteWaitsForAClaim(t *testing.T) {
 	b := setup(t)
 	b.declare("q", "standard", commands.PolicyPatch{})
 	b.publishTexts("q", "k", "1", "2", "3", "4", "5")
-	outwaitStalls(t, b.pool, "delete_channel")
 	open := begin(t, b.pool, `select leat.poll('q', 2)`)
 	deleted := blocked(t, b.pool, `select leat_core.delete_channel($$q$$, true, null)`)
 	require.NoError(t, open.Commit(ctx))

@@ -311,7 +311,7 @@ func TestLinkRaces(t *testing.T) {
 // ever.
 func TestLinkChangeHeldOpen(t *testing.T) {
 	t.Parallel()
-	b := setup(t)
+	b := setupOwn(t)
 	b.declare("q", commands.Standard, commands.PolicyPatch{})
 	b.declare("r", commands.Standard, commands.PolicyPatch{})
 	tx, err := b.pool.Begin(ctx)

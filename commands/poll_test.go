@@ -128,7 +128,7 @@ func TestFallbackPollFindsMessages(t *testing.T) {
 func TestWake(t *testing.T) {
 	t.Parallel()
 	notifier := eventstore.NewNotifier(eventstore.NotifierConfig{})
-	b := serve(t, dbtest.New(t), commands.Config{Notifier: notifier})
+	b := serve(t, dbtest.Borrow(t), commands.Config{Notifier: notifier})
 	c := b.declare("q", commands.Standard, commands.PolicyPatch{})
 	for name, wake := range map[string]func(){
 		"channel": func() { notifier.Heard(c.ID, 999) },
@@ -153,7 +153,7 @@ func TestNotifierHears(t *testing.T) {
 			announced <- c
 		}
 	})
-	b := serve(t, dbtest.New(t), commands.Config{Notifier: notifier})
+	b := serve(t, dbtest.Borrow(t), commands.Config{Notifier: notifier})
 	c := b.declare("q", commands.Standard, commands.PolicyPatch{})
 	heard := func() {
 		t.Helper()

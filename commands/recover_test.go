@@ -261,7 +261,7 @@ func TestTwoRecoveriesAtOnce(t *testing.T) {
 	for _, mode := range []string{commands.Standard, commands.FIFO} {
 		t.Run(mode, func(t *testing.T) {
 			t.Parallel()
-			b := serve(t, dbtest.New(t), commands.Config{DeadLetterPage: 50})
+			b := serve(t, dbtest.Borrow(t), commands.Config{DeadLetterPage: 50})
 			b.declare("q", mode, commands.PolicyPatch{})
 			b.withoutCircuit()
 			for k := range 10 {
@@ -367,7 +367,7 @@ func TestRecoveryCutShort(t *testing.T) {
 	for _, mode := range []string{commands.Standard, commands.FIFO} {
 		t.Run(mode, func(t *testing.T) {
 			t.Parallel()
-			b := serve(t, dbtest.New(t), commands.Config{DeadLetterPage: 10})
+			b := serve(t, dbtest.Borrow(t), commands.Config{DeadLetterPage: 10})
 			b.declare("q", mode, commands.PolicyPatch{})
 			b.withoutCircuit()
 			for k := range 5 {

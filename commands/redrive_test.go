@@ -160,8 +160,6 @@ func TestDeadLettersOfWhatIsAboutToBeDeleted(t *testing.T) {
 // function ends the publish and waits for the deletion.
 func (b broker) deleteBehindAPublish(name, channel string) func() {
 	b.t.Helper()
-	_, err := b.pool.Exec(ctx, `alter function leat_core.hold_channel set lock_timeout = '2 min'`) // a deletion gives up after 2 seconds
-	require.NoError(b.t, err)
 	open, err := b.pool.Begin(ctx)
 	require.NoError(b.t, err)
 	_, err = open.Exec(ctx, `select leat.publish($1, 'open')`, channel)

@@ -79,7 +79,7 @@ func (b broker) published(channel string) []string {
 // still makes a broker whose relays run only when the test calls step.
 func still(t *testing.T) broker {
 	t.Helper()
-	pool := dbtest.New(t)
+	pool := dbtest.Borrow(t)
 	return broker{Broker: commands.New(commands.Config{Pool: pool, Logger: slog.New(slog.DiscardHandler)}), t: t, pool: pool}
 }
 
@@ -297,7 +297,8 @@ func TestRelayRestored(t *testing.T) {
 // A relay begins with the existing rows, or skips them.
 func TestRelayBeginnings(t *testing.T) {
 	t.Parallel()
-	b := still(t)
+	pool := dbtest.New(t) // with the product's lock timeouts
+	b := broker{Broker: commands.New(commands.Config{Pool: pool, Logger: slog.New(slog.DiscardHandler)}), t: t, pool: pool}
 	b.declare("q", commands.Standard, commands.PolicyPatch{})
 	b.declare("new", commands.Standard, commands.PolicyPatch{})
 	b.outbox("t", "json")

@@ -43,6 +43,12 @@ type broker struct {
 // setup runs a broker until the end of the test. See periodic for when its tasks run.
 func setup(t testing.TB) broker {
 	t.Helper()
+	return serve(t, dbtest.Borrow(t), commands.Config{})
+}
+
+// setupOwn is setup on a new database, which has the product's lock timeouts.
+func setupOwn(t testing.TB) broker {
+	t.Helper()
 	return serve(t, dbtest.New(t), commands.Config{})
 }
 
@@ -225,15 +231,6 @@ func exec(t *testing.T, pool *pgxpool.Pool, sql string, args ...any) {
 	t.Helper()
 	_, err := pool.Exec(context.Background(), sql, args...)
 	require.NoError(t, err, sql)
-}
-
-// outwaitStalls lengthens the lock timeout of functions in leat_core. Otherwise they fail as busy if the lock's holder
-// stalls for two seconds.
-func outwaitStalls(t *testing.T, pool *pgxpool.Pool, functions ...string) {
-	t.Helper()
-	for _, name := range functions {
-		exec(t, pool, fmt.Sprintf(`alter function leat_core.%s set lock_timeout = %d`, name, timeout.Milliseconds()))
-	}
 }
 
 // texts returns the rows of a query with one text column.

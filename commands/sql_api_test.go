@@ -106,7 +106,7 @@ func TestPayloadRefusedFromSQL(t *testing.T) {
 // be none.
 func TestAckFromSQL(t *testing.T) {
 	t.Parallel()
-	pool := dbtest.New(t)
+	pool := dbtest.Borrow(t)
 	exec(t, pool, `select leat_core.declare_channel('q', 'queue', 'standard', '{}', 'test')`)
 	exec(t, pool, `select leat.publish_batch('q', array['1', '2', '3', '4', '5']::bytea[])`)
 	first := texts(t, pool, `select receipt from leat.poll('q', 2)`)
@@ -124,7 +124,7 @@ func TestAckFromSQL(t *testing.T) {
 
 func TestG3StaleReceiptChangesNothing(t *testing.T) {
 	t.Parallel()
-	pool := dbtest.New(t)
+	pool := dbtest.Borrow(t)
 	exec(t, pool, `select leat_core.declare_channel('q', 'queue', 'standard', '{}', 'test')`)
 	exec(t, pool, `select leat.publish('q', 'x')`)
 	receipt := texts(t, pool, `select receipt from leat.poll('q', 1, '1 microsecond')`)[0]
@@ -136,7 +136,7 @@ func TestG3StaleReceiptChangesNothing(t *testing.T) {
 
 func TestG3SettlingTwice(t *testing.T) {
 	t.Parallel()
-	pool := dbtest.New(t)
+	pool := dbtest.Borrow(t)
 	exec(t, pool, `select leat_core.declare_channel('q', 'queue', 'standard', '{}', 'test')`)
 	exec(t, pool, `select leat_core.declare_channel('other', 'queue', 'standard', '{}', 'test')`)
 	exec(t, pool, `select leat.publish('q', 'x')`)
@@ -152,7 +152,7 @@ func TestG3SettlingTwice(t *testing.T) {
 func TestInvisibleHeadBlocksItsKey(t *testing.T) {
 	t.Parallel()
 	periodic(t)
-	pool := dbtest.New(t)
+	pool := dbtest.Borrow(t)
 	exec(t, pool, `select leat_core.declare_channel('f', 'queue', 'fifo', '{"base_delay": "0 s", "max_delay": "0 s"}', 'test')`)
 	exec(t, pool, `select leat.publish('f', convert_to(n::text, 'UTF8'), 'k') from generate_series(1, 3) n`)
 	receipts := texts(t, pool, `select receipt from leat.poll('f')`)
@@ -171,7 +171,7 @@ func TestInvisibleHeadBlocksItsKey(t *testing.T) {
 func TestG4OpenPublishHidesNothing(t *testing.T) {
 	t.Parallel()
 	ctx := context.Background()
-	pool := dbtest.New(t)
+	pool := dbtest.Borrow(t)
 	exec(t, pool, `select leat_core.declare_channel('f', 'queue', 'fifo', '{}', 'test')`)
 	exec(t, pool, `select leat.publish('f', '1', 'k')`)
 	open, err := pool.Begin(ctx)
@@ -189,7 +189,7 @@ func TestG4OpenPublishHidesNothing(t *testing.T) {
 func TestDuplicateFromSQLGetsStoredID(t *testing.T) {
 	t.Parallel()
 	periodic(t)
-	pool := dbtest.New(t)
+	pool := dbtest.Borrow(t)
 	exec(t, pool, `select leat_core.declare_channel('q', 'queue', 'standard', '{}', 'test')`)
 	first := texts(t, pool, `select leat.publish('q', 'x', dedup_id => 'd')::text`)
 	require.Equal(t, first, texts(t, pool, `select leat.publish('q', 'x', dedup_id => 'd')::text`))
@@ -202,7 +202,7 @@ func TestDuplicateFromSQLGetsStoredID(t *testing.T) {
 func TestLastAttemptDeadLettersFromSQL(t *testing.T) {
 	t.Parallel()
 	periodic(t)
-	pool := dbtest.New(t)
+	pool := dbtest.Borrow(t)
 	exec(t, pool, `select leat_core.declare_channel('q', 'queue', 'standard', '{"max_deliveries": 1}', 'test')`)
 	exec(t, pool, `select leat.publish('q', 'x')`)
 	exec(t, pool, `select leat.nack('q', array(select receipt from leat.poll('q')), delay => '1 hour')`)
@@ -211,7 +211,7 @@ func TestLastAttemptDeadLettersFromSQL(t *testing.T) {
 
 func TestG1LogIsAppendOnly(t *testing.T) {
 	t.Parallel()
-	pool := dbtest.New(t)
+	pool := dbtest.Borrow(t)
 	exec(t, pool, `select leat_core.declare_channel('q', 'queue', 'standard', '{}', 'test')`)
 	for _, sql := range []string{`update leat.events set actor = 'x'`, `delete from leat.events`, `truncate leat.events`} {
 		_, err := pool.Exec(context.Background(), sql)

@@ -99,7 +99,7 @@ func TestStreamPublish(t *testing.T) {
 // A publish that is rolled back frees its offsets for the next publisher, which waits for the transaction to end.
 func TestStreamPublishTx(t *testing.T) {
 	t.Parallel()
-	b := serve(t, dbtest.New(t), commands.Config{PublishWait: 300 * time.Millisecond})
+	b := serve(t, dbtest.Borrow(t), commands.Config{PublishWait: 300 * time.Millisecond})
 	b.stream("s", commands.PolicyPatch{})
 	b.stream("other", commands.PolicyPatch{})
 	publish := func(tx pgx.Tx, payload string) []eventstore.Offset {

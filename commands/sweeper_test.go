@@ -34,7 +34,7 @@ func eventually(t *testing.T, pool *pgxpool.Pool, want, sql string) {
 func TestExpiredMessageIsDeadLettered(t *testing.T) {
 	t.Parallel()
 	periodic(t)
-	pool := dbtest.New(t)
+	pool := dbtest.Borrow(t)
 	exec(t, pool, `select leat_core.declare_channel('q', 'queue', 'fifo', '{"dead_letter_expired": true, "circuit": false}', 'test')`)
 	exec(t, pool, `select leat.publish('q', 'long', 'k', expires_at => clock_timestamp() + interval '1 hour')`)
 	exec(t, pool, `select leat_core.write_messages((leat_core.live_channel('q')).id, true, '{k}', '{short}', ttls => '{100 ms}')`)
@@ -65,7 +65,7 @@ func TestG4ExpiredHead(t *testing.T) {
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			t.Parallel()
-			pool := dbtest.New(t)
+			pool := dbtest.Borrow(t)
 			exec(t, pool, `select leat_core.declare_channel('f', 'queue', 'fifo', $1, 'test')`, test.policy)
 			exec(t, pool, `select leat.publish('f', '1', 'k', expires_at => clock_timestamp() + interval '1 hour')`)
 			exec(t, pool, `select leat.publish('f', '2', 'k')`)
@@ -83,7 +83,7 @@ func TestG4ExpiredHead(t *testing.T) {
 // message of that key is delivered.
 func TestG4ExpiredBehindTheHead(t *testing.T) {
 	t.Parallel()
-	pool := dbtest.New(t)
+	pool := dbtest.Borrow(t)
 	exec(t, pool, `select leat_core.declare_channel('f', 'queue', 'fifo', '{"dead_letter_expired": true}', 'test')`)
 	exec(t, pool, `select leat.publish('f', '1', 'k')`)
 	exec(t, pool, `select leat.publish('f', '2', 'k', expires_at => clock_timestamp() + interval '1 hour')`)
@@ -99,7 +99,7 @@ func TestG4ExpiredBehindTheHead(t *testing.T) {
 // A periodic scan is skipped only while nothing can have become deliverable.
 func TestScansRestWhileTheLogIsStill(t *testing.T) {
 	t.Parallel()
-	pool := dbtest.New(t)
+	pool := dbtest.Borrow(t)
 	exec(t, pool, `select leat_core.declare_channel('q', 'queue', 'standard', '{}', 'test')`)
 	var scan quiet.Scan
 	due := func() bool { return scan.Due(ctx, pool, 1000) }

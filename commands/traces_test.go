@@ -20,7 +20,7 @@ func setupTraced(t *testing.T) (broker, *tracetest.SpanRecorder) {
 	t.Helper()
 	spans := tracetest.NewSpanRecorder()
 	provider := trace.NewTracerProvider(trace.WithSpanProcessor(spans))
-	return serve(t, dbtest.New(t), commands.Config{Traces: commands.NewTraces(provider.Tracer("test"))}), spans
+	return serve(t, dbtest.Borrow(t), commands.Config{Traces: commands.NewTraces(provider.Tracer("test"))}), spans
 }
 
 // All spans about a message link to the span of its publisher: after a link, a dead letter and a recovery,
@@ -84,7 +84,7 @@ func TestDeduplicationIgnoresTraceHeaders(t *testing.T) {
 	traces := commands.NewTraces(trace.NewTracerProvider().Tracer("test"))
 	traces.Propagator, err = autoprop.TextMapPropagator("tracecontext", "b3", "b3multi", "jaeger", "xray", "ottrace")
 	require.NoError(t, err)
-	b := serve(t, dbtest.New(t), commands.Config{Traces: traces})
+	b := serve(t, dbtest.Borrow(t), commands.Config{Traces: traces})
 	b.declare("q", commands.Standard, commands.PolicyPatch{})
 	message := func(name, value string) commands.Message {
 		return commands.Message{DedupID: name, Headers: json.RawMessage(`{"n":1,"` + name + `":"` + value + `"}`)}

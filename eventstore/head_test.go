@@ -15,7 +15,7 @@ import (
 // gets a position above an open append.
 func TestHeadWaitsForTheSettledPosition(t *testing.T) {
 	t.Parallel()
-	pool := dbtest.New(t)
+	pool := dbtest.Borrow(t)
 	notifier := eventstore.NewNotifier(eventstore.NotifierConfig{})
 	head := eventstore.NewHead(eventstore.New(pool), notifier)
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)

@@ -20,7 +20,7 @@ func TestKinds(t *testing.T) {
 		State    kinds.State
 		Attempts int
 	}
-	pool := dbtest.New(t)
+	pool := dbtest.Borrow(t)
 	rows, _ := pool.Query(t.Context(), `
 		select k::text,
 		       case when e.kind is null then '' else coalesce((array['ready', 'delayed', 'in flight', 'dead'])[e.state + 1], 'gone') end,

@@ -301,7 +301,7 @@ func (c *chain) copy(sql string, do func(*pgconn.PgConn, string) error) {
 // The digests must cover all columns, so that no change stays unnoticed.
 func TestSealsCoverAllColumns(t *testing.T) {
 	t.Parallel()
-	pool := dbtest.New(t)
+	pool := dbtest.Borrow(t)
 	var columns string
 	require.NoError(t, pool.QueryRow(t.Context(), `select string_agg('e.' || attname, E',\n       ' order by attnum)
 		from pg_attribute where attrelid = 'leat.events'::regclass and attnum > 0 and not attisdropped`).Scan(&columns))

@@ -56,7 +56,7 @@ func differences(t *testing.T, views *projections.Views, fromCheckpoint bool) []
 
 func TestG1RebuildEqualsLive(t *testing.T) {
 	t.Parallel()
-	pool := dbtest.New(t)
+	pool := dbtest.Borrow(t)
 	config := pool.Config()
 	config.MaxConns = 1 // busy keeps a temporary table, so it needs a single session
 	single, err := pgxpool.NewWithConfig(context.Background(), config)
@@ -80,7 +80,7 @@ func TestG1RebuildEqualsLive(t *testing.T) {
 func TestRebuildMeetsKeeper(t *testing.T) {
 	t.Parallel()
 	ctx := context.Background()
-	pool := dbtest.New(t)
+	pool := dbtest.Borrow(t)
 	views := projections.New(pool, slog.New(slog.DiscardHandler))
 	exec(t, pool, `select leat_core.declare_channel('s', 'queue', 'standard', '{}', 'test')`)
 	exec(t, pool, `select leat.publish('s', 'x') from generate_series(1, 2)`)
@@ -108,7 +108,7 @@ func TestRebuildMeetsKeeper(t *testing.T) {
 
 func TestVerifyFindsADifference(t *testing.T) {
 	t.Parallel()
-	pool := dbtest.New(t)
+	pool := dbtest.Borrow(t)
 	exec(t, pool, `select leat_core.declare_channel('s', 'queue', 'standard', '{}', 'test')`)
 	exec(t, pool, `select leat.publish('s', 'x')`)
 	exec(t, pool, `update leat.queue_runs set deliveries = 3`)
@@ -120,7 +120,7 @@ func TestVerifyFindsADifference(t *testing.T) {
 func TestG2PublishWhileViewsAreLost(t *testing.T) {
 	t.Parallel()
 	ctx := context.Background()
-	pool := dbtest.New(t)
+	pool := dbtest.Borrow(t)
 	views := projections.New(pool, slog.New(slog.DiscardHandler))
 	exec(t, pool, `select leat_core.declare_channel('f', 'queue', 'fifo', '{}', 'test')`)
 	exec(t, pool, `select leat_core.lose_views()`)

@@ -307,7 +307,7 @@ func TestAsOfInPages(t *testing.T) {
 // times, they return events_gone.
 func TestAsOfWhereTheLogIsGone(t *testing.T) {
 	t.Parallel()
-	b := setup(t)
+	b := setupOn(t, dbtest.New(t))
 	ctx := t.Context()
 	exec := func(sql string) {
 		_, err := b.pool.Exec(ctx, sql)

@@ -11,6 +11,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/migrations/dbtest"
 	"leat/queries"
 )
 
@@ -356,7 +357,7 @@ func TestLostViews(t *testing.T) {
 
 func TestStatus(t *testing.T) {
 	t.Parallel()
-	b := setup(t)
+	b := setupOn(t, dbtest.New(t))
 	b.declare("q", commands.ChannelSpec{})
 	held, err := b.pool.Begin(t.Context())
 	require.NoError(t, err)

@@ -38,7 +38,7 @@ type bench struct {
 
 func setup(t testing.TB) bench {
 	t.Helper()
-	return setupOn(t, dbtest.New(t))
+	return setupOn(t, dbtest.Borrow(t))
 }
 
 func setupOn(t testing.TB, pool *pgxpool.Pool) bench {

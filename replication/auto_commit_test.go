@@ -15,7 +15,7 @@ import (
 // The periodic flush does not run here, so only the test's own steps store the acks.
 func TestAutomaticCommits(t *testing.T) {
 	t.Parallel()
-	pool := dbtest.New(t)
+	pool := dbtest.Borrow(t)
 	points := replication.NewPoints(replication.PointsConfig{Pool: pool, Logger: quiet})
 	other := replication.NewPoints(replication.PointsConfig{Pool: pool, Logger: quiet})
 	hub, s := startHub(t, replication.HubConfig{Pool: pool, Points: points}), newStream(t, pool, "s")

@@ -21,7 +21,7 @@ import (
 // pointsHub returns a hub with points, with its own database and a stream.
 func pointsHub(t testing.TB) (*replication.Hub, *stream) {
 	t.Helper()
-	pool := dbtest.New(t)
+	pool := dbtest.Borrow(t)
 	points := replication.NewPoints(replication.PointsConfig{Pool: pool, Logger: quiet})
 	run(t, points.Run)
 	return startHub(t, replication.HubConfig{Pool: pool, Points: points}), newStream(t, pool, "s")

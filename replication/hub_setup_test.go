@@ -187,7 +187,7 @@ func startHub(t testing.TB, config replication.HubConfig) *replication.Hub {
 // hubOn returns a hub with its own database and a stream.
 func hubOn(t testing.TB) (*replication.Hub, *stream) {
 	t.Helper()
-	pool := dbtest.New(t)
+	pool := dbtest.Borrow(t)
 	hub := startHub(t, replication.HubConfig{Pool: pool})
 	return hub, newStream(t, pool, "s")
 }

@@ -23,7 +23,7 @@ type lab struct {
 
 func newLab(t testing.TB) lab {
 	t.Helper()
-	pool := dbtest.New(t)
+	pool := dbtest.Borrow(t)
 	declareStream(t, pool)
 	return lab{t, pool, replication.NewPoints(replication.PointsConfig{Pool: pool, Logger: quiet})}
 }

@@ -36,7 +36,7 @@ func TestMain(m *testing.M) {
 // setup makes the user ann with a token, and a guard that knows both.
 func setup(t testing.TB) (pool *pgxpool.Pool, guard *access.Guard, secret commands.Secret) {
 	t.Helper()
-	pool = dbtest.New(t)
+	pool = dbtest.Borrow(t)
 	broker := commands.New(commands.Config{Pool: pool, Logger: slog.New(slog.DiscardHandler)})
 	secret = commands.NewSecret()
 	_, err := broker.CreateUser(t.Context(), "test", commands.UserSpec{Name: "ann", Role: commands.RoleAdmin, Token: &secret})

@@ -13,7 +13,7 @@ import (
 // With a large prefetch, acks are held back for batching. They are stored even if no more arrive.
 func TestBatchedAcksAreStored(t *testing.T) {
 	t.Parallel()
-	pool, database := dbtest.NewURL(t)
+	pool, database := dbtest.BorrowURL(t)
 	b := serve(t, database)
 	held := func(queue string) (n int, err error) {
 		err = pool.QueryRow(t.Context(), `select coalesce(sum(cardinality(r.ids)), 0)

@@ -19,7 +19,7 @@ import (
 
 func TestDelayedRetry(t *testing.T) {
 	t.Parallel()
-	pool, database := dbtest.NewURL(t)
+	pool, database := dbtest.BorrowURL(t)
 	admin := administer(t, serve(t, database))
 	ch, hour := admin.in("/"), time.Hour.Milliseconds()
 	// requeue requeues a queue's message, returns the hours for which it was held back, and makes it ready again.
@@ -79,7 +79,7 @@ func TestDelayedRetry(t *testing.T) {
 
 func TestIneffectiveArgumentsAreReported(t *testing.T) {
 	t.Parallel()
-	_, database := dbtest.NewURL(t)
+	_, database := dbtest.BorrowURL(t)
 	log, amqp := must(os.Create(filepath.Join(t.TempDir(), "log"))), servertest.Listen(t)
 	t.Cleanup(func() { _ = log.Close() })
 	running := servertest.Start(t, server.Config{AMQPListener: amqp, DatabaseURL: database, Logger: slog.New(slog.NewTextHandler(log, nil))})

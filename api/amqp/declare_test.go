@@ -92,7 +92,7 @@ func TestDeclareOK(t *testing.T) {
 func TestExclusiveQueueOfDeadBrokerIgnoresLongExpiry(t *testing.T) {
 	t.Parallel()
 	servertest.Periodic(t)
-	pool, database := dbtest.NewURL(t)
+	pool, database := dbtest.BorrowURL(t)
 	b := serve(t, database)
 	ch := b.channel(t)
 	for name, exclusive := range map[string]bool{"orphan": true, "owned": true, "shared": false} {

@@ -23,7 +23,7 @@ func ready(t *testing.T, b broker, queue string) int {
 func TestDeletionFollowsExpiry(t *testing.T) {
 	t.Parallel()
 	servertest.Periodic(t)
-	pool, database := dbtest.NewURL(t)
+	pool, database := dbtest.BorrowURL(t)
 	b := serve(t, database)
 	ch := b.channel(t)
 	declare(t, ch, "dead", nil)
@@ -38,7 +38,7 @@ func TestDeletionFollowsExpiry(t *testing.T) {
 
 func TestExchangeBecomesInternalAtAnotherBroker(t *testing.T) {
 	t.Parallel()
-	_, database := dbtest.NewURL(t)
+	_, database := dbtest.BorrowURL(t)
 	publisher, admin := serve(t, database).channel(t), serve(t, database).channel(t)
 	closed := publisher.NotifyClose(make(chan *rabbit.Error, 1))
 	require.NoError(t, admin.ExchangeDeclare("events", "fanout", true, false, false, false, nil))
@@ -54,7 +54,7 @@ func TestExchangeBecomesInternalAtAnotherBroker(t *testing.T) {
 func TestDeletionsKeepConfirmedMessages(t *testing.T) {
 	t.Parallel()
 	servertest.Periodic(t)
-	pool, database := dbtest.NewURL(t)
+	pool, database := dbtest.BorrowURL(t)
 	b := serve(t, database)
 
 	t.Run("a former owner leaves a new queue alone", func(t *testing.T) {
@@ -116,7 +116,7 @@ func TestDeletionsKeepConfirmedMessages(t *testing.T) {
 // its database session.
 func TestDeclarationsAreWhole(t *testing.T) {
 	t.Parallel()
-	pool, database := dbtest.NewURL(t)
+	pool, database := dbtest.BorrowURL(t)
 	b := serve(t, database)
 	_, err := pool.Exec(t.Context(), `create sequence public.attempts;
 		create function public.hang_up() returns trigger language plpgsql as $$ begin

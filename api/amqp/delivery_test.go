@@ -23,7 +23,7 @@ type scene struct {
 // scenes returns a function that runs subtests on one broker. After each, the queues must agree with the log.
 func scenes(t *testing.T) (broker, func(name string, test func(*testing.T, scene))) {
 	t.Helper()
-	pool, database := dbtest.NewURL(t)
+	pool, database := dbtest.BorrowURL(t)
 	b := serve(t, database)
 	return b, func(name string, test func(*testing.T, scene)) {
 		t.Run(name, func(t *testing.T) {

@@ -14,7 +14,7 @@ import (
 // the broker or in the database.
 func TestHeadersExchangeComparesWholeValues(t *testing.T) {
 	t.Parallel()
-	pool, database := dbtest.NewURL(t)
+	pool, database := dbtest.BorrowURL(t)
 	b := serve(t, database)
 	ch := b.channel(t)
 	require.NoError(t, ch.ExchangeDeclare("events", "headers", true, false, false, false, nil))

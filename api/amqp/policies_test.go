@@ -40,7 +40,7 @@ func TestPoliciesHaveAllValuesOfArguments(t *testing.T) {
 
 func TestHeadersBindingsDifferByKey(t *testing.T) {
 	t.Parallel()
-	pool, database := dbtest.NewURL(t)
+	pool, database := dbtest.BorrowURL(t)
 	ch, match := serve(t, database).channel(t), rabbit.Table{"paid": true}
 	declare(t, ch, "q", nil)
 	routed := func() int {

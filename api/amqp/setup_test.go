@@ -24,7 +24,7 @@ type broker struct {
 
 func start(t *testing.T) broker {
 	t.Helper()
-	_, database := dbtest.NewURL(t)
+	_, database := dbtest.BorrowURL(t)
 	return serve(t, database)
 }
 

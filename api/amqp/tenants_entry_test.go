@@ -99,7 +99,7 @@ func arrivalCounter(t *testing.T, pool *pgxpool.Pool) func(channel string) int {
 // on that channel.
 func TestMessagesEnterOnlyByRight(t *testing.T) {
 	t.Parallel()
-	pool, database := dbtest.NewURL(t)
+	pool, database := dbtest.BorrowURL(t)
 	admin := administer(t, serve(t, database))
 	admin.apply(connected, client.ConfigurationOptions{})
 	team := admin.as("team")
@@ -228,7 +228,7 @@ func TestMessagesEnterOnlyByRight(t *testing.T) {
 // Relays, forks and direct replies bring messages into channels of their own, and mirrors take them out of the broker.
 func TestRelaysMirrorsForksAndRepliesNeedRights(t *testing.T) {
 	t.Parallel()
-	pool, database := dbtest.NewURL(t)
+	pool, database := dbtest.BorrowURL(t)
 	admin := administer(t, serve(t, database))
 	admin.apply(connected, client.ConfigurationOptions{})
 	team, count := admin.as("team"), arrivalCounter(t, pool)

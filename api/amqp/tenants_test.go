@@ -73,7 +73,7 @@ func (u tenant) furnish(vhost, text string) []string {
 // and the codec, so new routes and methods are covered automatically.
 func TestTenantsStayApart(t *testing.T) {
 	t.Parallel()
-	pool, database := dbtest.NewURL(t)
+	pool, database := dbtest.BorrowURL(t)
 	admin := administer(t, serve(t, database))
 	admin.apply(neighbours, client.ConfigurationOptions{})
 	foreign := admin.furnish("payroll", marker)

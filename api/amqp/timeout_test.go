@@ -17,7 +17,7 @@ import (
 func TestHungConsumers(t *testing.T) {
 	t.Parallel()
 	servertest.Periodic(t)
-	pool, database := dbtest.NewURL(t)
+	pool, database := dbtest.BorrowURL(t)
 	b := serve(t, database)
 
 	t.Run("without a limit", func(t *testing.T) { testHungConsumers(t, b, 0) })

@@ -15,7 +15,7 @@ import (
 // incomplete does not hold up those before it.
 func TestBurstSharesATransaction(t *testing.T) {
 	t.Parallel()
-	pool, database := dbtest.NewURL(t)
+	pool, database := dbtest.BorrowURL(t)
 	b := serve(t, database)
 	ch := b.channel(t)
 	declare(t, ch, "q", nil)

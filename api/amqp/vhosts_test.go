@@ -245,7 +245,7 @@ func TestVHostPolicies(t *testing.T) {
 // A policy set at one broker applies to a queue declared at another, even if that broker has not seen the policy yet.
 func TestVHostChangesReachOtherBrokers(t *testing.T) {
 	t.Parallel()
-	_, database := dbtest.NewURL(t)
+	_, database := dbtest.BorrowURL(t)
 	u, ch := tenant{broker: serve(t, database), t: t}, serve(t, database).channel(t)
 	u.expect(204, "PUT /api/vhosts/%2F", `{"default_queue_type":"quorum"}`)
 	u.expect(204, "PUT /api/policies/%2F/short", `{"pattern":"","apply-to":"quorum_queues","definition":{"max-length":1}}`)

@@ -89,7 +89,7 @@ func numbers(epoch, seq int) []string {
 // What one client appends, all others can read, whichever protocol they use.
 func TestOneStreamForAll(t *testing.T) {
 	t.Parallel()
-	pool, url := dbtest.NewURL(t)
+	pool, url := dbtest.BorrowURL(t)
 	b := serve(t, url)
 	const isJSON = "Content-Type: application/json"
 	b.must(t, http.StatusCreated, http.MethodPut, "shop/prices", `[1]`, isJSON)
@@ -149,7 +149,7 @@ func requireSound(t *testing.T, pool *pgxpool.Pool) {
 // Producer requests are idempotent across brokers.
 func TestProducersAtTwoBrokers(t *testing.T) {
 	t.Parallel()
-	_, url := dbtest.NewURL(t)
+	_, url := dbtest.BorrowURL(t)
 	brokers := []broker{serve(t, url), serve(t, url)}
 	a, b := brokers[0], brokers[1]
 	a.must(t, http.StatusCreated, http.MethodPut, "log", "", "Content-Type: text/plain")
@@ -189,7 +189,7 @@ func TestProducersAtTwoBrokers(t *testing.T) {
 func TestForkOfTrimmedStream(t *testing.T) {
 	t.Parallel()
 	servertest.Periodic(t)
-	pool, url := dbtest.NewURL(t)
+	pool, url := dbtest.BorrowURL(t)
 	b := serve(t, url)
 	const isText = "Content-Type: text/plain"
 	places := []string{b.must(t, http.StatusCreated, http.MethodPut, "source", "a", isText).next()}

@@ -6,7 +6,6 @@ import (
 	"io"
 	"log/slog"
 	"net/http"
-	"net/url"
 	"os"
 	"strings"
 	"testing"
@@ -52,7 +51,7 @@ func setup(t testing.TB) site {
 
 func setupLogged(t testing.TB, logger *slog.Logger) site {
 	t.Helper()
-	return setupOn(t, dbtest.New(t), logger)
+	return setupOn(t, dbtest.Borrow(t), logger)
 }
 
 // setupOn is another broker on the same database.
@@ -64,11 +63,7 @@ func setupOn(t testing.TB, pool *pgxpool.Pool, logger *slog.Logger) site {
 // setupIssuer is a broker that accepts the tokens of an issuer.
 func setupIssuer(t testing.TB, pool *pgxpool.Pool, logger *slog.Logger, issuer access.Issuer) site {
 	t.Helper()
-	database, err := url.Parse(dbtest.URL(pool))
-	require.NoError(t, err)
-	// With the race detector on a busy machine, planning a large configuration can outlast the default idle timeout.
-	database.RawQuery += "&idle_in_transaction_session_timeout=5min&connect_timeout=60"
-	b := servertest.Start(t, server.Config{DatabaseURL: database.String(), Logger: logger, Issuer: issuer, SigningKey: signingKey(t)})
+	b := servertest.Start(t, server.Config{DatabaseURL: dbtest.URL(pool), Logger: logger, Issuer: issuer, SigningKey: signingKey(t)})
 	client := &http.Client{Transport: &http.Transport{}}
 	for _, c := range []*http.Client{client, http.DefaultClient} {
 		t.Cleanup(c.CloseIdleConnections) // shutdown would wait for connections that were never used

@@ -28,7 +28,7 @@ func setupSingleSignOn(t *testing.T) (admin site, issuer *issuertest.Issuer) {
 	t.Helper()
 	issuer = issuertest.New()
 	t.Cleanup(issuer.Close)
-	admin = setupIssuer(t, dbtest.New(t), slog.New(slog.DiscardHandler), access.Issuer{URL: issuer.URL, Client: "leat", Name: "email"})
+	admin = setupIssuer(t, dbtest.Borrow(t), slog.New(slog.DiscardHandler), access.Issuer{URL: issuer.URL, Client: "leat", Name: "email"})
 	admin.as = bearer(read[api.User](admin.must(201, "POST", "/v1/users", `{"name":"ann","role":"admin","token":true}`)).Token)
 	admin.must(201, "POST", "/v1/users", `{"name":"platform","role":"operator","claims":["groups=platform"]}`)
 	return admin, issuer
@@ -179,7 +179,7 @@ func TestIssuerIsAway(t *testing.T) {
 	issuer := issuertest.New()
 	defer issuer.Close()
 	issuer.Away.Store(true)
-	admin := setupIssuer(t, dbtest.New(t), slog.New(slog.DiscardHandler), access.Issuer{URL: issuer.URL, Client: "leat"})
+	admin := setupIssuer(t, dbtest.Borrow(t), slog.New(slog.DiscardHandler), access.Issuer{URL: issuer.URL, Client: "leat"})
 	admin.as = bearer(read[api.User](admin.must(201, "POST", "/v1/users", `{"name":"ann","role":"admin","token":true,"claims":["sub=4711"]}`)).Token)
 	first := admin.with(issuer.Token(nil))
 	r := first.must(503, "GET", "/v1/session", "")

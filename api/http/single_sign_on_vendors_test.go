@@ -58,7 +58,7 @@ func (v vendor) token(usual, changes claims) string {
 func trusting(t *testing.T, issuer access.Issuer, claim string) site {
 	t.Helper()
 	issuer.Client = "leat"
-	s := setupIssuer(t, dbtest.New(t), slog.New(slog.DiscardHandler), issuer)
+	s := setupIssuer(t, dbtest.Borrow(t), slog.New(slog.DiscardHandler), issuer)
 	s.as = bearer(read[api.User](s.must(201, "POST", "/v1/users", `{"name":"root","role":"admin","token":true}`)).Token)
 	s.must(201, "POST", "/v1/users", `{"name":"staff","role":"operator","claims":["`+claim+`"]}`)
 	return s

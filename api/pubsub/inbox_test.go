@@ -21,7 +21,7 @@ import (
 // still happen once.
 func TestInboxExactlyOnce(t *testing.T) {
 	t.Parallel()
-	pool := dbtest.New(t)
+	pool := dbtest.Borrow(t)
 	leat := newBroker(t, pool).client(t)
 	_, err := pool.Exec(t.Context(), "create schema shop; create table shop.effects (message text)")
 	require.NoError(t, err)
@@ -84,7 +84,7 @@ func TestInboxExactlyOnce(t *testing.T) {
 // id.
 func TestInboxIDs(t *testing.T) {
 	t.Parallel()
-	pool := dbtest.New(t)
+	pool := dbtest.Borrow(t)
 	leat := newBroker(t, pool).client(t)
 	pub, messages := publisher(t, leat, pubsub.Topics{}), subscribe(t, leat, "q", pubsub.SubscriberConfig{})
 	require.NoError(t, pub.Publish("q", message.NewMessage("", nil)))
@@ -113,7 +113,7 @@ func TestInboxIDs(t *testing.T) {
 // inboxes do.
 func TestInboxPassesRepublishedMessages(t *testing.T) {
 	t.Parallel()
-	pool := dbtest.New(t)
+	pool := dbtest.Borrow(t)
 	leat := newBroker(t, pool).client(t)
 	require.NoError(t, publisher(t, leat, pubsub.Topics{}).Publish("q", message.NewMessage("uuid", nil), message.NewMessage("", nil)))
 	_, err := pool.Exec(t.Context(), "select leat.publish('q', '1'::json)")
@@ -148,7 +148,7 @@ func TestInboxPassesRepublishedMessages(t *testing.T) {
 	require.Equal(t, 3, process(queue), "a recall repeats each effect once")
 
 	// In a second log, the same ids are other messages. A UUID stays the same message.
-	other := newBroker(t, dbtest.New(t)).client(t)
+	other := newBroker(t, dbtest.Borrow(t)).client(t)
 	messages := []*message.Message{message.NewMessage("uuid", nil)}
 	for range 5 {
 		messages = append(messages, message.NewMessage("", nil))

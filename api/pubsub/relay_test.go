@@ -17,7 +17,7 @@ import (
 // brings the message unchanged to Watermill's subscribers.
 func TestRelayOfWatermillSQL(t *testing.T) {
 	t.Parallel()
-	pool := dbtest.New(t)
+	pool := dbtest.Borrow(t)
 	leat := newBroker(t, pool).client(t)
 	topics := pubsub.Topics{Kind: pubsub.Streams}
 	messages := subscribe(t, leat, "orders", pubsub.SubscriberConfig{Topics: topics})

@@ -37,7 +37,7 @@ const timeout = time.Minute
 // setup runs a broker with the HTTP API, and returns a client.
 func setup(t testing.TB) *client.Client {
 	t.Helper()
-	return newBroker(t, dbtest.New(t)).client(t)
+	return newBroker(t, dbtest.Borrow(t)).client(t)
 }
 
 // broker is a broker that can start again.

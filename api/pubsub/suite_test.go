@@ -87,7 +87,7 @@ func eachClaim(t *testing.T, parallel bool, run func(*testing.T, *broker, tests.
 			if parallel {
 				t.Parallel()
 			}
-			c, broker := claims[name], newBroker(t, dbtest.New(t))
+			c, broker := claims[name], newBroker(t, dbtest.Borrow(t))
 			leat := broker.client(t)
 			run(t, broker, c.features, func(t *testing.T, group string) (message.Publisher, message.Subscriber) {
 				return pair(t, leat, c.topics, cmp.Or(group, c.group))

@@ -37,7 +37,7 @@ func TestDisconnectReleases(t *testing.T) {
 		for _, mode := range []string{commands.Standard, commands.FIFO} {
 			t.Run(name+" "+mode, func(t *testing.T) {
 				t.Parallel()
-				f := newFarm(t, dbtest.New(t), ws.Config{Ping: 200 * time.Millisecond, Pong: 5 * time.Second, Stuck: 5 * time.Second})
+				f := newFarm(t, dbtest.Borrow(t), ws.Config{Ping: 200 * time.Millisecond, Pong: 5 * time.Second, Stuck: 5 * time.Second})
 				f.declare("q", mode, commands.PolicyPatch{Lease: new(time.Hour)})
 				f.publish("q", numbered(50)...)
 				p := f.consume("/q?prefetch=50")
@@ -101,7 +101,7 @@ func TestKilledConsumer_System(t *testing.T) {
 // Acks from before the end of the connection are valid.
 func TestAcksBeforeTheEnd(t *testing.T) {
 	t.Parallel()
-	f := newFarm(t, dbtest.New(t), ws.Config{})
+	f := newFarm(t, dbtest.Borrow(t), ws.Config{})
 	f.declare("q", commands.Standard, commands.PolicyPatch{Lease: new(time.Hour)})
 	f.publish("q", numbered(100)...)
 	p := f.consume("/q")
@@ -116,7 +116,7 @@ func TestAcksBeforeTheEnd(t *testing.T) {
 // consumers of the other broker, without a wait for the end of the leases.
 func TestConsumersOfTwoBrokers(t *testing.T) {
 	t.Parallel()
-	pool := dbtest.New(t)
+	pool := dbtest.Borrow(t)
 	a, b := newFarm(t, pool, ws.Config{}), newFarm(t, pool, ws.Config{})
 	a.declare("q", commands.Standard, commands.PolicyPatch{Lease: new(time.Hour)})
 	a.publish("q", numbered(100)...)
@@ -140,7 +140,7 @@ func TestConsumersOfTwoBrokers(t *testing.T) {
 // afterwards.
 func TestConsumerOutlastsLostViews(t *testing.T) {
 	t.Parallel()
-	f := newFarm(t, dbtest.New(t), ws.Config{})
+	f := newFarm(t, dbtest.Borrow(t), ws.Config{})
 	f.declare("q", commands.Standard, commands.PolicyPatch{})
 	p := f.consume("/q")
 	_, err := f.pool.Exec(t.Context(), `select leat_core.lose_views()`)
@@ -204,7 +204,7 @@ func TestConsumerOutlastsDatabase_System(t *testing.T) {
 // Consumers of two brokers connect and leave all the time. No message is lost, and acked messages are not redelivered.
 func TestConsumersComeAndGo(t *testing.T) {
 	t.Parallel()
-	pool := dbtest.New(t)
+	pool := dbtest.Borrow(t)
 	farms := []*farm{newFarm(t, pool, ws.Config{}), newFarm(t, pool, ws.Config{})}
 	farms[0].declare("q", commands.FIFO, commands.PolicyPatch{Lease: new(time.Hour)})
 	const total = 400

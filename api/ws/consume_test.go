@@ -18,7 +18,7 @@ import (
 
 func TestConsume(t *testing.T) {
 	t.Parallel()
-	f := newFarm(t, dbtest.New(t), ws.Config{})
+	f := newFarm(t, dbtest.Borrow(t), ws.Config{})
 	f.declare("q", commands.FIFO, commands.PolicyPatch{Lease: new(time.Hour)})
 	p := &puller{client: (&site{t: t, url: f.url}).dial("/q?prefetch=3&consumer=me")}
 	first := p.expect(api.FrameConsuming)
@@ -57,7 +57,7 @@ func TestConsume(t *testing.T) {
 // later one runs later.
 func TestPipelinedSettlementsShareCommits(t *testing.T) {
 	t.Parallel()
-	f := newFarm(t, dbtest.New(t), ws.Config{})
+	f := newFarm(t, dbtest.Borrow(t), ws.Config{})
 	f.declare("q", commands.Standard, commands.PolicyPatch{Lease: new(time.Hour)})
 	const frames = 30
 	for _, c := range []struct{ frame, fields, event string }{
@@ -97,7 +97,7 @@ func TestPipelinedSettlementsShareCommits(t *testing.T) {
 // With prefetch 1, a consumer has at most one message. Pipelined frames get their responses in order.
 func TestPrefetchOverWebSocket(t *testing.T) {
 	t.Parallel()
-	f := newFarm(t, dbtest.New(t), ws.Config{Heartbeat: 100 * time.Millisecond})
+	f := newFarm(t, dbtest.Borrow(t), ws.Config{Heartbeat: 100 * time.Millisecond})
 	f.declare("q", commands.Standard, commands.PolicyPatch{Lease: new(time.Hour)})
 	f.publish("q", numbered(10)...)
 	p := f.consume("/q?prefetch=1")
@@ -130,7 +130,7 @@ func TestPrefetchOverWebSocket(t *testing.T) {
 // G8: an invalid frame ends the connection, but not the broker.
 func TestBadConsumerFrames(t *testing.T) {
 	t.Parallel()
-	f := newFarm(t, dbtest.New(t), ws.Config{})
+	f := newFarm(t, dbtest.Borrow(t), ws.Config{})
 	f.declare("q", commands.Standard, commands.PolicyPatch{Lease: new(time.Hour)})
 	f.publish("q", "x")
 	for text, code := range map[string]eventstore.Code{
@@ -160,7 +160,7 @@ func TestBadConsumerFrames(t *testing.T) {
 func TestRefusedSettlements(t *testing.T) {
 	t.Parallel()
 	out := &log{}
-	f := newFarm(t, dbtest.New(t), ws.Config{Logger: slog.New(slog.NewTextHandler(out, nil))})
+	f := newFarm(t, dbtest.Borrow(t), ws.Config{Logger: slog.New(slog.NewTextHandler(out, nil))})
 	f.declare("q", commands.Standard, commands.PolicyPatch{Lease: new(time.Hour)})
 	f.declare("other", commands.Standard, commands.PolicyPatch{Lease: new(time.Hour)})
 	f.publish("q", "x")
@@ -197,7 +197,7 @@ func TestRefusedSettlements(t *testing.T) {
 // If a queue cannot be consumed, the close code says whether to try again.
 func TestConsumeRefusals(t *testing.T) {
 	t.Parallel()
-	f := newFarm(t, dbtest.New(t), ws.Config{})
+	f := newFarm(t, dbtest.Borrow(t), ws.Config{})
 	f.declare("q", commands.Standard, commands.PolicyPatch{})
 	f.declare("gone", commands.Standard, commands.PolicyPatch{})
 	dial := func(path string) *client { return (&site{t: t, url: f.url}).dial(path) }
@@ -219,7 +219,7 @@ func TestConsumeRefusals(t *testing.T) {
 // get messages.
 func TestLateAckOverWebSocket(t *testing.T) {
 	t.Parallel()
-	f := newFarm(t, dbtest.New(t), ws.Config{})
+	f := newFarm(t, dbtest.Borrow(t), ws.Config{})
 	f.declare("q", commands.Standard, commands.PolicyPatch{Retry: commands.RetryPatch{BaseDelay: new(time.Hour), MaxDelay: new(time.Hour)}})
 	f.publish("q", "1", "2")
 	p := f.consume("/q?prefetch=1&lease=1h")
@@ -235,7 +235,7 @@ func TestLateAckOverWebSocket(t *testing.T) {
 // A consumer that has let a lease expire gets nothing until it gives a sign of life.
 func TestSilentConsumer(t *testing.T) {
 	t.Parallel()
-	f := newFarm(t, dbtest.New(t), ws.Config{})
+	f := newFarm(t, dbtest.Borrow(t), ws.Config{})
 	f.declare("q", commands.Standard, commands.PolicyPatch{MaxDeliveries: new(2), Retry: commands.RetryPatch{BaseDelay: new(time.Millisecond)}})
 	p := f.consume("/q?prefetch=1&lease=1h") // the window stays full until the broker, too, sees the lease end
 	f.publish("q", "x")
@@ -251,7 +251,7 @@ func TestSilentConsumer(t *testing.T) {
 // duration that was announced when they connected.
 func TestShorterLeaseOfTheQueue(t *testing.T) {
 	t.Parallel()
-	f := newFarm(t, dbtest.New(t), ws.Config{Heartbeat: 20 * time.Millisecond})
+	f := newFarm(t, dbtest.Borrow(t), ws.Config{Heartbeat: 20 * time.Millisecond})
 	f.declare("q", commands.Standard, commands.PolicyPatch{Lease: new(time.Hour)})
 	plain, flowing := f.consume("/q"), f.consume("/q")
 	flowing.send(`{"type":"flow","paused":true}`)

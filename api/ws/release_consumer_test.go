@@ -18,7 +18,7 @@ import (
 // An operator can release hung consumers through a different broker than the one they are connected to.
 func TestHungConsumers(t *testing.T) {
 	t.Parallel()
-	pool := dbtest.New(t)
+	pool := dbtest.Borrow(t)
 	f, operator := newFarm(t, pool, ws.Config{}), newFarm(t, pool, ws.Config{})
 	hang := func(queue, query string) (*puller, []api.Delivery) {
 		f.declare(queue, commands.Standard, commands.PolicyPatch{Lease: new(time.Hour)})

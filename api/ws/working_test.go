@@ -27,7 +27,7 @@ func (p *puller) work(started, finished []api.Delivery) {
 // is marked to run with no other handler active.
 func TestLostConsumer(t *testing.T) {
 	t.Parallel()
-	f := newFarm(t, dbtest.New(t), ws.Config{})
+	f := newFarm(t, dbtest.Borrow(t), ws.Config{})
 	retry := commands.RetryPatch{BaseDelay: new(time.Millisecond)}
 	f.declare("q", commands.FIFO, commands.PolicyPatch{Lease: new(time.Hour), MaxDeliveries: new(2), Retry: retry})
 	f.publish("q", "done", "poison", "prefetched")
@@ -51,7 +51,7 @@ func TestLostConsumer(t *testing.T) {
 // A broker that stops leaves a message to its running handler, which settles it at another broker.
 func TestShutdownSparesHandlers(t *testing.T) {
 	t.Parallel()
-	pool := dbtest.New(t)
+	pool := dbtest.Borrow(t)
 	a, b := newFarm(t, pool, ws.Config{}), newFarm(t, pool, ws.Config{})
 	a.declare("q", commands.Standard, commands.PolicyPatch{Lease: new(time.Hour)})
 	a.publish("q", "running", "prefetched")
@@ -68,7 +68,7 @@ func TestShutdownSparesHandlers(t *testing.T) {
 // A consumer that falls silent costs only the message in its handler an attempt. It learns that it has lost the others.
 func TestStalledConsumer(t *testing.T) {
 	t.Parallel()
-	f := newFarm(t, dbtest.New(t), ws.Config{})
+	f := newFarm(t, dbtest.Borrow(t), ws.Config{})
 	f.declare("q", commands.Standard, commands.PolicyPatch{Lease: new(time.Hour), MaxDeliveries: new(1)})
 	f.publish("q", "running", "prefetched")
 	p := f.consume("/q?lease=10s")
@@ -92,7 +92,7 @@ func TestStallBeforeTheStartIsReported(t *testing.T) {
 	}{"the report comes late": {1, true}, "the worker hangs": {2, false}} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			f := newFarm(t, dbtest.New(t), ws.Config{})
+			f := newFarm(t, dbtest.Borrow(t), ws.Config{})
 			f.declare("q", commands.Standard, commands.PolicyPatch{Lease: new(time.Hour), MaxDeliveries: new(1)})
 			f.publish("q", "poison")
 			stall := func(lease string) (*puller, []api.Delivery) {
@@ -122,7 +122,7 @@ func TestStallBeforeTheStartIsReported(t *testing.T) {
 // A consumer that wakes up just after its leases have ended cannot keep the messages behind the expired one of a FIFO key.
 func TestLateExtensionOfPrefetchedMessages(t *testing.T) {
 	t.Parallel()
-	f := newFarm(t, dbtest.New(t), ws.Config{})
+	f := newFarm(t, dbtest.Borrow(t), ws.Config{})
 	f.declare("q", commands.FIFO, commands.PolicyPatch{Lease: new(time.Hour)})
 	f.publish("q", "running", "behind")
 	p := f.consume("/q?lease=8s")
@@ -136,7 +136,7 @@ func TestLateExtensionOfPrefetchedMessages(t *testing.T) {
 // Deliveries pause while 16 MiB wait for a handler, whatever the prefetch. Messages in handlers do not count.
 func TestPrefetchIsBoundedByBytes(t *testing.T) {
 	t.Parallel()
-	f := newFarm(t, dbtest.New(t), ws.Config{Heartbeat: 100 * time.Millisecond})
+	f := newFarm(t, dbtest.Borrow(t), ws.Config{Heartbeat: 100 * time.Millisecond})
 	f.declare("q", commands.Standard, commands.PolicyPatch{Lease: new(time.Hour)})
 	p := f.consume("/q")
 	p.conn.SetReadLimit(-1)

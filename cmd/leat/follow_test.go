@@ -24,7 +24,7 @@ const exitOK, exitFailed, exitDifferent, exitNothing, exitRefused = 0, 1, 3, 4, 
 // Messages follow the path that docs/internals/architecture.md describes.
 func TestFollowOneMessage(t *testing.T) {
 	t.Parallel()
-	pool, database := dbtest.NewURL(t)
+	pool, database := dbtest.BorrowURL(t)
 	broker := clitest.ServeProgram(t, "--database-url", database, "--durable-views", "--log-level", "debug")
 
 	// The ID by which the status and the console name a broker shows its host.

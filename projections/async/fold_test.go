@@ -93,7 +93,7 @@ func TestStatisticsEqualTheLog(t *testing.T) {
 	for seed := range uint64(2) {
 		t.Run(fmt.Sprint("seed", seed), func(t *testing.T) {
 			t.Parallel()
-			pool := dbtest.New(t)
+			pool := dbtest.Borrow(t)
 			cfg := quick(t, pool)
 			cfg.BatchSize = 1 + int(seed)*60
 			run(t, cfg)

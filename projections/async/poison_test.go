@@ -83,7 +83,7 @@ func TestPoisonStopsOneProjection(t *testing.T) {
 	for name, how := range ways {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			pool := dbtest.New(t)
+			pool := dbtest.Borrow(t)
 			by := hand(t, pool)
 			refuses := &atomic.Bool{}
 			refuses.Store(true)
@@ -148,7 +148,7 @@ func failsAt(t testing.TB, pool *pgxpool.Pool, position int64) (failed row) {
 // A damaged event stops the projections that read this part of the log.
 func TestPoisonOfTheLog(t *testing.T) {
 	t.Parallel()
-	pool := dbtest.New(t)
+	pool := dbtest.Borrow(t)
 	run(t, quick(t, pool))
 	do(t, pool, `select leat_core.declare_channel('s', 'queue', 'standard', '{}', 'test')`)
 	bad := one[int64](t, pool, `select leat_core.append('message.acked', 1, 'x', array[null]::bigint[])`)
@@ -159,7 +159,7 @@ func TestPoisonOfTheLog(t *testing.T) {
 
 func TestStopAndStart(t *testing.T) {
 	t.Parallel()
-	pool := dbtest.New(t)
+	pool := dbtest.Borrow(t)
 	by := hand(t, pool)
 	s, _ := run(t, quick(t, pool))
 	do(t, by, `select leat_core.declare_channel('s', 'queue', 'standard', '{}', 'test')`)
@@ -212,7 +212,7 @@ func TestStopAndStart(t *testing.T) {
 // counts needs force.
 func TestRebuildLosesNothingInSilence(t *testing.T) {
 	t.Parallel()
-	pool := dbtest.New(t)
+	pool := dbtest.Borrow(t)
 	s, _ := run(t, quick(t, pool))
 	caughtUp(t, pool)
 	do(t, pool, `insert into leat.log_begin (first_position, event) values (7, 7)`)
@@ -254,7 +254,7 @@ func (s slow) Apply(ctx context.Context, tx pgx.Tx, r async.Range) error {
 // replaces it. Then the old rows are deleted.
 func TestRebuildBesideTheLiveOne(t *testing.T) {
 	t.Parallel()
-	pool := dbtest.New(t)
+	pool := dbtest.Borrow(t)
 	by := hand(t, pool)
 	let := make(chan struct{})
 	cfg := quick(t, pool)
@@ -306,7 +306,7 @@ func TestRebuildBesideTheLiveOne(t *testing.T) {
 // A rebuild repairs rows that a user has changed.
 func TestRebuildRepairs(t *testing.T) {
 	t.Parallel()
-	pool := dbtest.New(t)
+	pool := dbtest.Borrow(t)
 	by := hand(t, pool)
 	s, _ := run(t, quick(t, pool))
 	declareAll(t, by)

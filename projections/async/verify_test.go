@@ -24,7 +24,7 @@ func requireVerified(t testing.TB, pool *pgxpool.Pool) {
 // The planner cannot know how many rows the log gives, so no plan may depend on their fitting into memory.
 func TestVerifyCanSpill(t *testing.T) {
 	t.Parallel()
-	tx, err := dbtest.New(t).Begin(t.Context())
+	tx, err := dbtest.Borrow(t).Begin(t.Context())
 	require.NoError(t, err)
 	defer func() { require.NoError(t, tx.Rollback(t.Context())) }()
 	_, err = tx.Exec(t.Context(), async.BeginVerifySQL)
@@ -39,7 +39,7 @@ func TestVerifyCanSpill(t *testing.T) {
 
 func TestVerifyAndRepair(t *testing.T) {
 	t.Parallel()
-	pool := dbtest.New(t)
+	pool := dbtest.Borrow(t)
 	run(t, quick(t, pool))
 	by := hand(t, pool)
 	declareAll(t, by)

@@ -37,7 +37,7 @@ func (w *told) has(text string) bool {
 // error, tries again, and logs the end of the problem.
 func TestWatermillHidesErrorsOfFetching(t *testing.T) {
 	t.Parallel()
-	pool := dbtest.New(t)
+	pool := dbtest.Borrow(t)
 	do(t, pool, `select leat_core.declare_channel('s', 'queue', 'standard', '{}', 'test')`)
 	do(t, pool, `alter function leat_core.settled_position() rename to settled_position_of_old`)
 	do(t, pool, `create function leat_core.settled_position() returns bigint language plpgsql as $$ begin raise 'broken on purpose'; end $$`)
@@ -56,7 +56,7 @@ func TestWatermillHidesErrorsOfFetching(t *testing.T) {
 // comes again.
 func TestWatermillHidesErrorsOfCommits(t *testing.T) {
 	t.Parallel()
-	pool := dbtest.New(t)
+	pool := dbtest.Borrow(t)
 	by := hand(t, pool)
 	do(t, by, `create function leat.refuse_commit() returns trigger language plpgsql as $$ begin raise 'refused at the commit'; end $$`)
 	do(t, by, `create constraint trigger refused after insert or update on leat.channel_minutes deferrable initially deferred
@@ -78,7 +78,7 @@ func TestWatermillHidesErrorsOfCommits(t *testing.T) {
 // checkpoint. The service rolls this work back.
 func TestWatermillCommitsHalfABatchWhenClosed(t *testing.T) {
 	t.Parallel()
-	pool := dbtest.New(t)
+	pool := dbtest.Borrow(t)
 	by := hand(t, pool)
 	declareAll(t, by)
 	do(t, by, `select leat.publish('x', 'x', 'k') from generate_series(1, 5)`)
@@ -107,7 +107,7 @@ func TestWatermillCommitsHalfABatchWhenClosed(t *testing.T) {
 // instead.
 func TestWatermillKnowsNoReadCommitted(t *testing.T) {
 	t.Parallel()
-	pool := dbtest.New(t)
+	pool := dbtest.Borrow(t)
 	var level atomic.Value
 	run(t, quick(t, pool).OnStep(func(ctx context.Context, tx pgx.Tx, step string) error {
 		if step != "begun" {
@@ -126,7 +126,7 @@ func TestWatermillKnowsNoReadCommitted(t *testing.T) {
 // own tables.
 func TestWatermillPositionsAndTables(t *testing.T) {
 	t.Parallel()
-	pool := dbtest.New(t)
+	pool := dbtest.Borrow(t)
 	run(t, quick(t, pool))
 	do(t, pool, `select leat_core.declare_channel('s', 'queue', 'standard', '{}', 'test')`)
 	caughtUp(t, pool)

@@ -36,7 +36,7 @@ func TestAPoolIsRefused(t *testing.T) {
 func TestPublishInTransaction(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
-	pool, url := dbtest.NewURL(t)
+	pool, url := dbtest.BorrowURL(t)
 	leat, err := client.New(servertest.Start(t, server.Config{DatabaseURL: url}).URL, client.Options{})
 	require.NoError(t, err)
 	defer leat.Close()

@@ -47,7 +47,7 @@ func (c *countingTx) QueryContext(ctx context.Context, query string, args ...any
 // These rules have no scenario in the list that all clients share.
 func TestRun(t *testing.T) {
 	t.Parallel()
-	pool, url := dbtest.NewURL(t)
+	pool, url := dbtest.BorrowURL(t)
 	leat, err := client.New(servertest.Start(t, server.Config{DatabaseURL: url}).URL, client.Options{})
 	require.NoError(t, err)
 	defer leat.Close()

@@ -50,7 +50,7 @@ func Listen(t testing.TB) net.Listener {
 func Start(t testing.TB, config server.Config) *Broker {
 	t.Helper()
 	if config.DatabaseURL == "" {
-		_, config.DatabaseURL = dbtest.NewURL(t)
+		_, config.DatabaseURL = dbtest.BorrowURL(t)
 	}
 	if config.Listener == nil {
 		config.Listener = Listen(t)

@@ -22,7 +22,7 @@ import (
 // that only the owner can read.
 func TestFirstAdministrator(t *testing.T) {
 	t.Parallel()
-	_, database := dbtest.NewURL(t)
+	_, database := dbtest.BorrowURL(t)
 	file := filepath.Join(t.TempDir(), "run", "admin.token")
 	args := []string{"--listen", "0.0.0.0:0", "--database-url", database, "--token-file", file}
 	broker := clitest.Serve(t, args...)
@@ -54,7 +54,7 @@ func TestFirstAdministrator(t *testing.T) {
 // A team moves from an open broker to users with permissions, using the CLI.
 func TestUsersOnTheCommandLine(t *testing.T) {
 	t.Parallel()
-	_, database := dbtest.NewURL(t)
+	_, database := dbtest.BorrowURL(t)
 	broker := clitest.Serve(t, "--database-url", database)
 	require.Contains(t, broker.Leat("status"), "open: every client")
 	broker.Leat("channel", "declare", "orders.new")
@@ -94,7 +94,7 @@ func TestUsersOnTheCommandLine(t *testing.T) {
 // Tokens and passwords never leak into the broker's log, events, responses or the status.
 func TestSecretsStaySecret(t *testing.T) {
 	t.Parallel()
-	_, database := dbtest.NewURL(t)
+	_, database := dbtest.BorrowURL(t)
 	broker := clitest.Serve(t, "--database-url", database, "--log-level", "debug")
 	open, err := client.New(broker.URL, client.Options{})
 	require.NoError(t, err)

@@ -148,7 +148,7 @@ func TestHelp(t *testing.T) {
 // Client commands run against one shared broker. Most other CLI tests are in testdata/script.
 func TestCommands(t *testing.T) {
 	t.Parallel()
-	pool, database := dbtest.NewURL(t)
+	pool, database := dbtest.BorrowURL(t)
 	broker := clitest.Serve(t, "--database-url", database, "--seal", "1h", "--log-retention", "2160h")
 	broker.Leat("channel", "declare", "jobs", "--lease", "10m", "--base-delay", "1h", "--max-delay", "1h", "--non-retryable", "bad")
 

@@ -18,7 +18,7 @@ import (
 // channel, and delete them.
 func TestDeadLettersByHand(t *testing.T) {
 	t.Parallel()
-	_, database := dbtest.NewURL(t)
+	_, database := dbtest.BorrowURL(t)
 	broker := clitest.Serve(t, "--database-url", database)
 	broker.Leat("channel", "declare", "orders")
 	broker.Leat("channel", "declare", "repair")
@@ -48,7 +48,7 @@ func TestDeadLettersByHand(t *testing.T) {
 // If an open circuit blocks the recovery of dead letters, the CLI suggests a command that works.
 func TestRecoveryBehindACircuit(t *testing.T) {
 	t.Parallel()
-	_, database := dbtest.NewURL(t)
+	_, database := dbtest.BorrowURL(t)
 	broker := clitest.Serve(t, "--database-url", database)
 	broker.Leat("channel", "declare", "orders", "--mode", "fifo")
 	broker.Leat("publish", "orders", "1", "--key", "ann")
@@ -64,7 +64,7 @@ func TestRecoveryBehindACircuit(t *testing.T) {
 // A dead letter is corrected from an argument or a file. All its versions have one trace.
 func TestCorrectADeadLetter(t *testing.T) {
 	t.Parallel()
-	_, database := dbtest.NewURL(t)
+	_, database := dbtest.BorrowURL(t)
 	broker := clitest.Serve(t, "--database-url", database)
 	broker.Leat("channel", "declare", "orders")
 	broker.Leat("publish", "orders", `{"price":-1}`, "--key", "ann")

@@ -18,7 +18,7 @@ import (
 // directly on the database.
 func TestChain(t *testing.T) {
 	t.Parallel()
-	pool, database := dbtest.NewURL(t)
+	pool, database := dbtest.BorrowURL(t)
 	broker := clitest.Serve(t, "--database-url", database, "--seal", "50ms")
 	broker.Exits(exitNoResult, "", "verify", "--chain")
 	broker.Leat("channel", "declare", "orders")

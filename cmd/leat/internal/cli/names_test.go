@@ -15,7 +15,7 @@ import (
 // Names may have characters that mean something in a URL, a pattern, SQL, YAML or a shell.
 func TestAnyName(t *testing.T) {
 	t.Parallel()
-	pool, database := dbtest.NewURL(t)
+	pool, database := dbtest.BorrowURL(t)
 	broker := clitest.Serve(t, "--database-url", database)
 	names := []string{"a/b?c=%2F#d", "100%25", "My.Message, My.Assembly_subscription", `it's "q" \ $(x) 🐇`, "#", "a.*"}
 	for _, name := range names {

@@ -18,7 +18,7 @@ import (
 // testdata/script/README.md says how to write a script. All scripts use one broker.
 func TestScripts(t *testing.T) {
 	t.Parallel()
-	_, database := dbtest.NewURL(t)
+	_, database := dbtest.BorrowURL(t)
 	broker := clitest.Serve(t, "--database-url", database, "--projections=false", "--seal", "100ms")
 	t.Run("all", func(t *testing.T) { // returns when the scripts have ended, which run in parallel
 		testscript.Run(t, testscript.Params{

@@ -21,7 +21,7 @@ func TestTokenFileIsReplaced(t *testing.T) {
 	t.Parallel()
 	issuer := issuertest.New()
 	defer issuer.Close()
-	_, database := dbtest.NewURL(t)
+	_, database := dbtest.BorrowURL(t)
 	broker := clitest.Serve(t, "--database-url", database, "--oidc-issuer", issuer.URL, "--oidc-name", "email")
 	admin, file := filepath.Join(t.TempDir(), "admin"), filepath.Join(t.TempDir(), "token")
 	clitest.WriteFile(t, admin, broker.Leat("user", "create", "root", "--role", "admin", "--token"))

@@ -102,7 +102,7 @@ func TestAboutRanges(t *testing.T) {
 // G6: trace also shows the end of a message that was deleted with its channel.
 func TestG6TraceOfADeletedChannel(t *testing.T) {
 	t.Parallel()
-	_, database := dbtest.NewURL(t)
+	_, database := dbtest.BorrowURL(t)
 	broker := clitest.Serve(t, "--database-url", database)
 	broker.Leat("channel", "declare", "orders")
 	id := clitest.Value[api.PublishResult](broker, "publish", "orders", "1").Messages[0].MessageID.String()
@@ -114,7 +114,7 @@ func TestG6TraceOfADeletedChannel(t *testing.T) {
 // G6: the trace of a long job reaches its end, and has one line for a run of lease extensions.
 func TestG6TraceOfALongJob(t *testing.T) {
 	t.Parallel()
-	pool, database := dbtest.NewURL(t)
+	pool, database := dbtest.BorrowURL(t)
 	broker := clitest.Serve(t, "--database-url", database)
 	broker.Leat("channel", "declare", "orders", "--lease", "5m")
 	id := clitest.Value[api.PublishResult](broker, "publish", "orders", "1").Messages[0].MessageID.String()
