@@ -22,6 +22,9 @@ TESTFLAGS ?=
 PKG       ?=
 ONLY      ?=
 
+# make test LONG=1 adds the tests whose name ends in _Long, as CI does.
+LONG ?=
+
 # PREBUILT=1 says that the program has just been built, so that tests need not link their own.
 ifdef PREBUILT
 export LEAT_TEST_PROGRAM := $(abspath $(BINARY))
@@ -83,25 +86,24 @@ MODULES = $(patsubst ./%/go.mod,%,$(shell find . -mindepth 2 -name go.mod -not -
 RACE ?=
 test-full torture: RACE = $(shell command -v $${CC:-cc} >/dev/null 2>&1 && echo -race)
 
-# Tests wait more than they compute, so more of them run at once than there are processors.
-PACKAGES  = $(shell echo $$(($$(getconf _NPROCESSORS_ONLN) + 1)))
+# go test runs one package for each processor. Tests also wait, so several of a package run at once.
 GO_TEST   = go test -vet=off -parallel=4
 RACE_TEST = $(if $(RACE),CGO_ENABLED=1) $(GO_TEST) $(RACE)
 
-# Tests come in three tiers. Those that measure cost have a name that ends in _Cost. Those that start, kill or upgrade
-# processes are in this package, or have a name that ends in _System. Of the package's tests, only the concurrent ones use RACE.
+# The end of a test's name gives its tier: _Long, _Cost, _System, or none of these. All tests of this package are system
+# tests too. Of the package's tests, only the concurrent ones use RACE.
 SYSTEM     := ./cmd/leat/internal/system
 CONCURRENT := ^Test(Torture|VersionsAreLinearizable)$$
 
-# The slowest packages come first, so that none of them is left to run alone at the end.
-IN_PROCESS = ./commands ./projections ./api/http ./replication ./api/amqp ./cmd/leat/internal/cli ./queries ./eventstore \
-	$(filter-out %/internal/system,$(patsubst $(shell go list -m)/%,./%,$(shell go list -find ./...)))
+# The packages that compute most come first. Those that test timeouts then run with little beside them.
+IN_PROCESS = ./commands ./api/http ./cmd/leat/internal/cli ./api/amqp ./replication ./queries ./eventstore ./projections ./api/server \
+	$(filter-out %/internal/system $(if $(LONG),,%/internal/compare),$(patsubst $(shell go list -m)/%,./%,$(shell go list -find ./...)))
 
 # These test SQL, file formats and one command after another, so make test leaves out the race detector for them.
 SEQUENTIAL := ./projections ./queries ./migrations ./eventstore/archive% ./cmd/%
 
 # $(call in_process,GO_TEST,PACKAGES) runs the tier of make test.
-in_process = $(if $2,$1 -p=$(PACKAGES) -timeout=20m $(if $(ONLY),-run '^($(ONLY))$$',-skip '_(System|Cost)$$') $(TESTFLAGS) $2,true)
+in_process = $(if $2,$1 -timeout=20m $(if $(ONLY),-run '^($(ONLY))$$',-skip '_(System|Cost$(if $(LONG),,|Long))$$') $(TESTFLAGS) $2,true)
 
 # $(call having,PATTERN) lists the packages with a test of such a name, which spares linking the others.
 having = $(sort $(dir $(shell grep -rlE --include='*_test.go' --exclude-dir=node_modules '^func $1' ./*/)))

@@ -153,7 +153,7 @@ class Selection:
         """Returns shell commands that may run side by side."""
         commands = [f"make -s test PREBUILT=1 PKG={paths(self.packages)}"]
         for package, tests in sorted(self.tests.items()):
-            left = sorted(t for t in tests if package not in self.packages or t.endswith(("_System", "_Cost")))
+            left = sorted(t for t in tests if package not in self.packages or t.endswith(("_Long", "_System", "_Cost")))
             if left:
                 commands.append(f"make -s test PREBUILT=1 PKG=./{package} ONLY='{'|'.join(left)}'")
         if self.linted:

@@ -170,7 +170,7 @@ func TestMissingPositionOpensNoPartition(t *testing.T) {
 }
 
 // Operations that read the whole log hold the locks of only one part of it at a time.
-func TestWholeLogTakesFewLocks(t *testing.T) {
+func TestWholeLogTakesFewLocks_Long(t *testing.T) {
 	t.Parallel()
 	pool := dbtest.New(t)
 	dbtest.Age(t, pool, 12)

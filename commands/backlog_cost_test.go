@@ -72,7 +72,7 @@ func TestDelayedMessagesCostNothing_Cost(t *testing.T) { // not parallel: it cou
 
 // G9: while an old snapshot blocks vacuum, polls from SQL and an idle broker's background work do not scan the dead
 // rows of acked messages.
-func TestAckedMessagesCostNothing(t *testing.T) { // not parallel: it counts what the database reads
+func TestAckedMessagesCostNothing_Long(t *testing.T) { // not parallel: it counts what the database reads
 	pool := dbtest.New(t)
 	declareQueues(t, pool)
 	holder, err := pool.BeginTx(ctx, pgx.TxOptions{IsoLevel: pgx.RepeatableRead})
@@ -131,7 +131,7 @@ func TestFloorHidesNothing(t *testing.T) {
 }
 
 // The length of a long queue is exact after every kind of change, and its cost does not grow with the queue.
-func TestReadyOfALongQueue(t *testing.T) { // not parallel: it counts what the database reads
+func TestReadyOfALongQueue_Long(t *testing.T) { // not parallel: it counts what the database reads
 	pool := dbtest.New(t)
 	declareQueues(t, pool)
 	b := commands.New(commands.Config{Pool: pool})

@@ -61,7 +61,7 @@ func deathsOf(t *testing.T, d commands.Delivery) []string {
 
 // RabbitMQ applications retry with a dead-letter cycle: a rejected message waits in another queue until it expires, and
 // then comes back. This can go on forever, and leaves nothing behind.
-func TestRetryByACircle(t *testing.T) {
+func TestRetryByACircle_Long(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
 	b.declare("work", commands.Standard, commands.PolicyPatch{DeadLetterKeep: new(false), DeadLetterKey: new("later")})

@@ -23,7 +23,7 @@
 // # Guarantees beyond the manual
 //
 //   - A claim reads at most 16 MiB of large payloads, but at least one message for each poll. It releases the
-//     other messages (TestPollsOfLargeMessages).
+//     other messages (TestPollsOfLargeMessages_Long).
 //   - A Consumer has no more outstanding deliveries than its prefetch, and resumes when leases expire (TestPrefetchIsNeverExceeded,
 //     TestConsumerDoesNotStarve).
 //   - Payloads from SQL are stored as the driver sent them, or refused (TestPayloadsFromSQL).

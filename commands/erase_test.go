@@ -169,7 +169,7 @@ func TestEraseInFlight(t *testing.T) {
 
 // An erasure waits for a transaction that is changing a message's state, such as a poll, and then finds the message in
 // its new state.
-func TestEraseWaits(t *testing.T) {
+func TestEraseWaits_Long(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
 	b.declare("q", commands.Standard, commands.PolicyPatch{})
@@ -251,7 +251,7 @@ func TestEraseBesideARetry(t *testing.T) {
 }
 
 // A large erasure takes many transactions.
-func TestEraseInPages(t *testing.T) {
+func TestEraseInPages_Long(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
 	b.declare("q", commands.Standard, commands.PolicyPatch{})

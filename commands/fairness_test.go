@@ -201,7 +201,7 @@ func traced(t *testing.T) (broker, *statementCounter) {
 
 // Two hundred consumers of one queue share claims. While the queue is empty, they cause about one claim per second in
 // total. They get new messages in turn.
-func TestConsumersShareClaims(t *testing.T) {
+func TestConsumersShareClaims_Long(t *testing.T) {
 	t.Parallel()
 	b, counter := traced(t)
 	b.declare("q", commands.Standard, commands.PolicyPatch{})

@@ -66,7 +66,7 @@ func unlessBusy(t *testing.T, do func() error) {
 // Two brokers publish, deliver and ack plain messages, which take the fast path. Meanwhile the queue gains links,
 // circuits and messages with a TTL, and is recreated in another mode. Each message accepted since the queue was last
 // created is acked exactly once.
-func TestPlainWaysMeetChanges(t *testing.T) {
+func TestPlainWaysMeetChanges_Long(t *testing.T) {
 	t.Parallel()
 	periodic(t)
 	b := setup(t)

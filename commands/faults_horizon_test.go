@@ -12,7 +12,7 @@ import (
 
 // G9: while a session holds an old snapshot, vacuum cannot remove the dead rows of settled messages. Those rows
 // must not increase the reads of a publish, a delivery or an ack.
-func TestQueueUnderHeldHorizon(t *testing.T) { // not parallel: it counts what the database reads
+func TestQueueUnderHeldHorizon_Long(t *testing.T) { // not parallel: it counts what the database reads
 	periodic(t)
 	for name, most := range map[string]int64{commands.Standard: 0, commands.FIFO: 0, "limited": 1000} {
 		t.Run(name, func(t *testing.T) {

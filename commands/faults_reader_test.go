@@ -80,7 +80,7 @@ func queues(t *testing.T, pool *pgxpool.Pool, done <-chan struct{}) (queued bool
 
 // While a long transaction reads the log and the queues, maintenance that needs no exclusive lock proceeds. Other
 // maintenance waits, and reports which session is blocking it. Messages are delivered in both cases.
-func TestLongReadStopsNobody(t *testing.T) {
+func TestLongReadStopsNobody_Long(t *testing.T) {
 	t.Parallel()
 	const size = 1024
 	for name, test := range map[string]struct {

@@ -160,7 +160,7 @@ func TestMaintenanceRefusesAnOldSnapshot(t *testing.T) {
 }
 
 // A caller's session may read string literals and arrays differently, and format values differently.
-func TestSQLCallsUnderHostileSettings(t *testing.T) {
+func TestSQLCallsUnderHostileSettings_Long(t *testing.T) {
 	t.Parallel()
 	outcomes := map[bool][]string{}
 	for _, hostile := range []bool{false, true} {

@@ -15,7 +15,7 @@ import (
 
 // A poll of many large messages gets as many as the memory allows. The other messages stay
 // as they were. The test measures the heap, so it does not run in parallel.
-func TestPollsOfLargeMessages(t *testing.T) {
+func TestPollsOfLargeMessages_Long(t *testing.T) {
 	b := setup(t)
 	large := bytes.Repeat([]byte("large"), 1<<20/5)
 	const messages = 60

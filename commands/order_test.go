@@ -16,7 +16,7 @@ import (
 // A consumer of a standard queue gets the messages in the order of their publishing, whatever
 // their keys and their times to live are, and however few it takes at once. A message that it
 // gives back comes again before all later ones.
-func TestOrderOfAStandardQueue(t *testing.T) {
+func TestOrderOfAStandardQueue_Long(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
 	b.exchange("x", commands.Fanout)

@@ -317,7 +317,7 @@ func TestPriorityAgeingAppliesToCopies(t *testing.T) {
 
 // Messages are published, and given back out of order. Polls scan only a bounded range of the queue, which must never
 // exclude a ready message.
-func TestPollBoundsForgetNothing(t *testing.T) {
+func TestPollBoundsForgetNothing_Long(t *testing.T) {
 	t.Parallel()
 	periodic(t)
 	for _, mode := range []string{commands.Standard, commands.FIFO} {

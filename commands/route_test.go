@@ -430,7 +430,7 @@ func admits(m commands.Match, key string, have map[string]any) bool {
 }
 
 // For any topology, leat_core.routes_of agrees with the simple matcher.
-func TestRoutesMatchNaively(t *testing.T) {
+func TestRoutesMatchNaively_Long(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
 	kinds := map[string]string{}

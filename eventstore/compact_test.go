@@ -42,7 +42,7 @@ func (c *chain) kept() int64 {
 	return c.number(`select count(*) from leat.events where position < (select first_position from leat.log_begin)`)
 }
 
-func TestCompactionKeepsWhatIsNeeded(t *testing.T) {
+func TestCompactionKeepsWhatIsNeeded_Long(t *testing.T) {
 	t.Parallel()
 	const ack = `select leat.ack('q', array(select receipt from leat.poll('q', 1)));`
 	for name, held := range map[string]struct {
@@ -81,7 +81,7 @@ func TestCompactionKeepsWhatIsNeeded(t *testing.T) {
 
 // Compaction merges small partitions. Otherwise a few long-lived messages in each would keep every partition's table
 // from being dropped.
-func TestCompactionMergesSmallPartitions(t *testing.T) {
+func TestCompactionMergesSmallPartitions_Long(t *testing.T) {
 	t.Parallel()
 	c := newSmallLog(t)
 	for _, partitions := range []int{1, 1, 3} { // how many partitions expire together
@@ -196,7 +196,7 @@ func TestCompactionAndTamperingWithoutSeals(t *testing.T) {
 
 // A compacted partition with few unneeded events is not copied again, and the acked and erased messages left in it do
 // no harm.
-func TestCompactionLeavesLittleWaste(t *testing.T) {
+func TestCompactionLeavesLittleWaste_Long(t *testing.T) {
 	t.Parallel()
 	c := newSmallLog(t)
 	c.exec(`select leat.publish('q', noise) -- too much to be merged with the next partition
@@ -262,7 +262,7 @@ func keptShare(t testing.TB, pool *pgxpool.Pool, keep string, batches, size int)
 	return 100 * bytes() / before
 }
 
-func TestCompactionFreesTheDisk(t *testing.T) {
+func TestCompactionFreesTheDisk_Long(t *testing.T) {
 	t.Parallel()
 	c := newChain(t)
 	require.Less(t, keptShare(t, c.pool, "dead", 100, 1000), 5.0)

@@ -11,7 +11,7 @@ import (
 
 // Events that retention keeps can still be proven after it drops the events around them, including those that recorded
 // their erasures.
-func TestProofsSurviveRetention(t *testing.T) {
+func TestProofsSurviveRetention_Long(t *testing.T) {
 	t.Parallel()
 	for name, sealed := range map[string]bool{"sealed": true, "first sealed later": false} {
 		t.Run(name, func(t *testing.T) {

@@ -112,7 +112,7 @@
 //     releases the locks.
 //
 // New statements should read the log through lookup.sql, whose functions cover both parts. Those that may need any partition
-// use walk.sql, which plans for one part of the log at a time (TestAgeCostsNothing_Cost, TestWholeLogTakesFewLocks).
+// use walk.sql, which plans for one part of the log at a time (TestAgeCostsNothing_Cost, TestWholeLogTakesFewLocks_Long).
 //
 // Standbys cannot see the primary's locks, so brokers write the settled position to leat.settled; WAL replay delivers that row
 // after the events it covers. Streams and FIFO keys need no fence, because their append lock makes position order equal

@@ -108,7 +108,7 @@ func TestLargePartitionEnds(t *testing.T) {
 }
 
 // Retention works through a long log in steps, and what it keeps stays readable.
-func TestRetentionOfAnAgedLog(t *testing.T) {
+func TestRetentionOfAnAgedLog_Long(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
 	pool := dbtest.New(t)

@@ -13,7 +13,7 @@ import (
 
 // Neither retention nor listing the partitions opens a partition that is not being dropped. The test locks one, so
 // opening it would block.
-func TestRetentionLeavesLaterPartitionsAlone(t *testing.T) {
+func TestRetentionLeavesLaterPartitionsAlone_Long(t *testing.T) {
 	t.Parallel()
 	c := newChain(t)
 	dbtest.Age(t, c.pool, 7)

@@ -189,7 +189,7 @@ func TestSigningBeginsAfterRetention(t *testing.T) {
 	require.True(t, found.Met)
 }
 
-func TestVerificationReleasesItsLocks(t *testing.T) {
+func TestVerificationReleasesItsLocks_Long(t *testing.T) {
 	t.Parallel()
 	c := newChain(t)
 	const partitions = 18

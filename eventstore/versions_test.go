@@ -8,7 +8,7 @@ import (
 
 // Per-key stream versions survive when retention drops the key's messages, including versions assigned after the
 // publish.
-func TestVersionsOutliveRetention(t *testing.T) {
+func TestVersionsOutliveRetention_Long(t *testing.T) {
 	t.Parallel()
 	c := newSmallLog(t)
 	c.exec(`select leat_core.declare_channel('s', 'stream', 'stream', '{"retention_messages": 1}', 'test')`)

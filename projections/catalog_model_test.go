@@ -219,7 +219,7 @@ func (w *world) requireRebuildable() {
 	require.Equal(w.t, live, w.state())
 }
 
-func TestG1CatalogModel(t *testing.T) {
+func TestG1CatalogModel_Long(t *testing.T) {
 	t.Parallel()
 	for seed := range dbtest.Rounds(2, 20) {
 		t.Run(strconv.Itoa(seed), func(t *testing.T) {

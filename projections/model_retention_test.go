@@ -46,7 +46,7 @@ func requireIntactChain(t *rapid.T, pool *pgxpool.Pool) {
 }
 
 // The model holds in a sealed log that is compacted every few commands.
-func TestCompactionModel(t *testing.T) {
+func TestCompactionModel_Long(t *testing.T) {
 	t.Parallel()
 	checkModel(t, true, []string{
 		"publish", "drop", "poll", "ack", "publish", "poll", "deadLetter", "drop", "redrive", "trim", "erase", "republish", "recover",

@@ -553,7 +553,7 @@ func (m *model) check(t *rapid.T) {
 
 // G1, G4, G5 and G7: after random commands, the log, the tables and a small model have the
 // same state of each message, before and after a rebuild.
-func TestG1G4G5G7Model(t *testing.T) {
+func TestG1G4G5G7Model_Long(t *testing.T) {
 	t.Parallel()
 	checkModel(t, false, []string{
 		"publish", "publish", "publish", "poll", "poll", "poll", "ack", "ack", "retry", "deadLetter", "discard",

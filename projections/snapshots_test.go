@@ -159,7 +159,7 @@ func TestSnapshotsFollowRetention(t *testing.T) {
 
 // Snapshots and past pages skip the messages that arrive and are acked within a span, whereas verification replays them
 // all. They agree wherever a span begins, even between the ids of copies and their event.
-func TestSnapshotsSkipOnlyAckedArrivals(t *testing.T) {
+func TestSnapshotsSkipOnlyAckedArrivals_Long(t *testing.T) {
 	t.Parallel()
 	pool := dbtest.NewYoung(t)
 	exec(t, pool, `select leat_core.declare_channel('q', 'queue', 'standard', '{}', 'test'), leat_core.declare_channel('copies', 'queue', 'standard', '{}', 'test');

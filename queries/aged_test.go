@@ -12,7 +12,7 @@ import (
 )
 
 // Queries return the same results whether or not the partitions are closed.
-func TestClosedPartitionsChangeNoAnswer(t *testing.T) {
+func TestClosedPartitionsChangeNoAnswer_Long(t *testing.T) {
 	t.Parallel()
 	ctx, pool := t.Context(), dbtest.New(t)
 	do := func(sql string) {

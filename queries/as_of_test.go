@@ -94,7 +94,7 @@ func (b bench) picture(m *queries.Moment, watch []eventstore.MessageID) picture 
 // G1: after any commands, a query of the past gives the same result as the same query gave
 // at that time. This holds by position and by time, and also for names that another channel
 // has now.
-func TestG1AsOfIsWhatWasThen(t *testing.T) {
+func TestG1AsOfIsWhatWasThen_Long(t *testing.T) {
 	t.Parallel()
 	b := setupOn(t, dbtest.NewYoung(t))
 	random := rand.New(rand.NewPCG(5, 17))

@@ -9,18 +9,18 @@
 //     rebuilt, the response is the error views_rebuilding, and never an empty list
 //     (TestLostViews).
 //   - A LogReader returns every matching event once and in order, also in reverse order and after
-//     Extend (TestReadLogIsWhole, TestReadLogGoesOn). It reads pieces of bounded size
-//     (TestReadLogOfHeavyEvents).
+//     Extend (TestReadLogIsWhole_Long, TestReadLogGoesOn). It reads pieces of bounded size
+//     (TestReadLogOfHeavyEvents_Long).
 //   - Queries as of a moment refuse moments in the future, channels that did not exist (TestAsOfAtTheEdges), and
 //     events that have left the log (TestAsOfWhereTheLogIsGone).
 //   - The history of a finished message reads no events after its end
 //     (TestHistoryStopsAtTheEnd_Cost), except where it was published again (TestG6Republished).
 //   - Lineage returns the same family for each of its messages (TestG6FamilyFromAnyMember). For
-//     finished messages, its cost does not grow with the log (TestG6CostOfAFamily). The response
+//     finished messages, its cost does not grow with the log (TestG6CostOfAFamily_Long). The response
 //     is bounded; it marks left-out parts and has cursors to read them (TestG6FamilyInParts).
 //   - Find also finds copies (TestFind), takes no payload for JSON that is not (TestFindInPayloads), and reads the log
-//     in parts of bounded size (TestFindInParts).
-//   - A search gives the same results with the key index, with a part of it, and without it (TestKeyIndexHidesNoEvent).
+//     in parts of bounded size (TestFindInParts_Long).
+//   - A search gives the same results with the key index, with a part of it, and without it (TestKeyIndexHidesNoEvent_Long).
 //   - A cursor contains the last message or position of its page, not a count. So changes
 //     between two pages never make the next page skip or repeat a message that stayed
 //     (TestPagesAreStable).
@@ -51,14 +51,14 @@
 //	Status                 the server, the sequence, pg_stat_activity
 //
 // The queries about messages find events through a source (source.go): the live log, an archive (archived.go), or both
-// (tiers.go, tiers_recent.go). All three give the same responses (TestArchiveAnswersAsTheLog).
+// (tiers.go, tiers_recent.go). All three give the same responses (TestArchiveAnswersAsTheLog_Long).
 //
 // A session plans the statements about a single message only once. The statements of a LogReader
 // are planned for their parameters each time (TestPlansThatAreKept).
 //
 // There is one file for each question. The cost of some pages depends only on what they show,
 // and not on the length of the queue: the first page of a standard queue, a page of one routing
-// key, and a page of dead letters (TestPlans). Later pages of a queue, pages of a FIFO queue
+// key, and a page of dead letters (TestPlans_Long). Later pages of a queue, pages of a FIFO queue
 // without a key, and counts read the runs of the queue, but not its messages.
 //
 // The history of an unsettled message reads each batch event of its channel in the 16,384

@@ -169,7 +169,7 @@ func TestFind(t *testing.T) {
 }
 
 // A search goes through the log in parts, from its end, until it has found enough.
-func TestFindInParts(t *testing.T) {
+func TestFindInParts_Long(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
 	b.declare("q", commands.ChannelSpec{})

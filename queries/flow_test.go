@@ -160,7 +160,7 @@ func TestFlowAfterRetention(t *testing.T) {
 	require.Equal(t, ids, again, "a new projection has the kept effects too")
 }
 
-func TestLongChains(t *testing.T) {
+func TestLongChains_Long(t *testing.T) {
 	t.Parallel()
 	f := newFlows(t)
 	runaway := func() *queries.Runaway {
@@ -190,7 +190,7 @@ func TestLongChains(t *testing.T) {
 
 // A job causes many invoices. The flow of the last invoice's mail lists its own ancestors and descendants first, and
 // the other invoices last.
-func TestFlowGoesOutward(t *testing.T) {
+func TestFlowGoesOutward_Long(t *testing.T) {
 	t.Parallel()
 	f := newFlows(t)
 	job := f.chain(0, 1)[0]

@@ -416,7 +416,7 @@ func TestEventsByTimeOfAWaiter(t *testing.T) {
 
 // No page of a long log takes long, whatever the filter is. A page without results has a
 // cursor to continue.
-func TestEventsLookAtABoundedPart(t *testing.T) {
+func TestEventsLookAtABoundedPart_Long(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
 	b.declare("q", commands.ChannelSpec{})

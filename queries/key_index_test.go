@@ -65,7 +65,7 @@ func (b bench) order(dedupID string, skip int) {
 }
 
 // Searches give the same results with the whole index, with a part of it, and without it.
-func TestKeyIndexHidesNoEvent(t *testing.T) {
+func TestKeyIndexHidesNoEvent_Long(t *testing.T) {
 	t.Parallel()
 	b := keyedLog(t)
 	b.order("first", 2000)

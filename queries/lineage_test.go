@@ -291,7 +291,7 @@ func TestG6FamilyInParts(t *testing.T) {
 }
 
 // The cost of a settled message's lineage does not grow with the log.
-func TestG6CostOfAFamily(t *testing.T) { // not parallel: it counts what the database reads
+func TestG6CostOfAFamily_Long(t *testing.T) { // not parallel: it counts what the database reads
 	b := setup(t)
 	story, members := family(b)
 	statements := func() (buffers []int) {

@@ -69,7 +69,7 @@ func plain(e *queries.Event) any {
 
 // ReadLog returns every selected event with all its data, in order: forwards and backwards, in
 // large pieces and in pages.
-func TestReadLogIsWhole(t *testing.T) {
+func TestReadLogIsWhole_Long(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
 	b.declare("q", commands.ChannelSpec{})
@@ -129,7 +129,7 @@ func chosen(e *queries.Event, f queries.EventsFilter) bool {
 }
 
 // If payloads are suddenly large, the pieces get smaller, and no event is missing.
-func TestReadLogOfHeavyEvents(t *testing.T) {
+func TestReadLogOfHeavyEvents_Long(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
 	b.declare("q", commands.ChannelSpec{})

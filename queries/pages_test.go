@@ -16,7 +16,7 @@ import (
 
 // The pages of a queue contain the same messages as the view of messages, after any
 // commands.
-func TestPagesAreWhole(t *testing.T) {
+func TestPagesAreWhole_Long(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
 	for _, mode := range []string{commands.Standard, commands.FIFO} {

@@ -35,7 +35,7 @@ func fill(t *testing.T, b bench) {
 }
 
 // No frequent statement may use a sequential scan on a well-filled table, with either a custom or a generic plan.
-func TestPlans(t *testing.T) {
+func TestPlans_Long(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
 	fill(t, b)

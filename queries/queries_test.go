@@ -194,7 +194,7 @@ func TestPagesAreStable(t *testing.T) {
 }
 
 // With large payloads, a page has fewer messages, so that the response has a limited size.
-func TestPagesAreBounded(t *testing.T) {
+func TestPagesAreBounded_Long(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
 	b.declare("q", commands.ChannelSpec{})

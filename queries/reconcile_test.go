@@ -291,7 +291,7 @@ var orderStories = []struct {
 func storyRounds() int { return dbtest.Rounds(1, 2) }
 
 // The steps form one test, because they share a database.
-func TestReconcile(t *testing.T) {
+func TestReconcile_Long(t *testing.T) {
 	t.Parallel()
 	b := books{setupOn(t, dbtest.NewYoung(t)), map[eventstore.MessageID]string{}}
 	b.do(`select leat_core.declare_channel(n, 'queue', 'standard', '{}', 'test') from unnest('{orders,billing,invoices,graves,crowded,brief,gone,eu}'::text[]) n;

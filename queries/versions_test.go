@@ -17,7 +17,7 @@ import (
 
 // leat_core.key_page reads recent messages in one way, and those in closed partitions in another. After a random history,
 // closing the partitions changes none of the pages.
-func TestPagesOfAKeyStayTheSameWhenPartitionsClose(t *testing.T) {
+func TestPagesOfAKeyStayTheSameWhenPartitionsClose_Long(t *testing.T) {
 	t.Parallel()
 	const keys = 10
 	b := setupOn(t, dbtest.NewYoung(t))

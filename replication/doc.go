@@ -30,7 +30,7 @@
 // # Streams
 //
 // The Hub serves all subscriptions of a broker. Each of them gets every message exactly once and in order, also when it
-// changes between the table and the ring (TestG7HandOverIsExact, TestG7RingIsContiguous).
+// changes between the table and the ring (TestG7HandOverIsExact_Long, TestG7RingIsContiguous).
 //
 //	tail ─▶ Hub (a Sink) ─▶ ring per stream ─▶ Subscription.Next, many
 //	log, by offset ─▶ filler ───┘                  ▲
@@ -85,7 +85,7 @@
 //	take      the successor's broker sees this in its next look, and makes the successor the owner
 //
 // A lease lasts 10 s, and each commit renews it. When 7 s are left, it becomes idle: from then on it ends with the
-// heartbeat of its broker, which is one row for all of them (TestIdleLeases). A member stops delivering 4 s before the
+// heartbeat of its broker, which is one row for all of them (TestIdleLeases_Long). A member stops delivering 4 s before the
 // end of its lease, or when a look fails, until its broker has looked again (TestG7GroupSilence).
 // A broker that was suspended, or whose database crashed, continues with the partitions that no other member has
 // taken (TestSleepingBroker, TestMembersComeBackAfterCrash_System).

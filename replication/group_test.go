@@ -76,7 +76,7 @@ func counts(shares map[int]string) map[string]int {
 
 // When members join and leave, all partitions keep an owner, and the members have equally
 // many. As few partitions as possible move.
-func TestGroupShares(t *testing.T) {
+func TestGroupShares_Long(t *testing.T) {
 	t.Parallel()
 	l := newLab(t).running(t)
 	other := l.another().running(t)
@@ -288,7 +288,7 @@ func TestG7GroupSilence(t *testing.T) {
 
 // A killed broker no longer renews the leases of its members. Other members get their
 // partitions within about ten seconds.
-func TestGroupOfDeadBroker(t *testing.T) {
+func TestGroupOfDeadBroker_Long(t *testing.T) {
 	t.Parallel()
 	l := newLab(t).running(t)
 	l.publish(10)
@@ -339,7 +339,7 @@ func TestGroupOfDeadSuccessors(t *testing.T) {
 
 // G7: the members of a group with two brokers join, leave and crash. Each message of each
 // partition is processed and committed once, in order.
-func TestG7GroupUnderChurn(t *testing.T) {
+func TestG7GroupUnderChurn_Long(t *testing.T) {
 	t.Parallel()
 	const partitions, keys = 8, 500
 	messages := dbtest.Rounds(5_000, 10_000)

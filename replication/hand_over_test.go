@@ -106,7 +106,7 @@ func pause(ctx context.Context, n int) {
 // G7: every subscriber gets every offset once and in order, while transactions commit and roll back, and the tail
 // loses, repeats or delays messages. The ring buffers are very small, and some subscribers are slow or keep
 // reconnecting.
-func TestG7HandOverIsExact(t *testing.T) {
+func TestG7HandOverIsExact_Long(t *testing.T) {
 	t.Parallel()
 	pool := dbtest.New(t)
 	hub := startHub(t, replication.HubConfig{

@@ -12,7 +12,7 @@ import (
 )
 
 // Idle members keep their partitions without a write to any cursor, for as long as their broker lives.
-func TestIdleLeases(t *testing.T) {
+func TestIdleLeases_Long(t *testing.T) {
 	t.Parallel()
 	l := newLab(t)
 	l.publish(10)

@@ -49,7 +49,7 @@ func TestSubscribersOutlastDatabaseOutage_System(t *testing.T) {
 
 // Subscribers that never read do not slow down other subscribers, and need a bounded
 // memory. If they read later, they miss no message.
-func TestSubscriberThatNeverReads(t *testing.T) {
+func TestSubscriberThatNeverReads_Long(t *testing.T) {
 	t.Parallel()
 	pool := dbtest.New(t)
 	const (

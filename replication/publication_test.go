@@ -111,7 +111,7 @@ func TestPublicationAltered(t *testing.T) {
 }
 
 // The tail misses messages while the publication is wrong, but subscribers do not.
-func TestPublicationAlteredUnderLoad(t *testing.T) {
+func TestPublicationAlteredUnderLoad_Long(t *testing.T) {
 	t.Parallel()
 	pool, address := dbtest.NewURL(t)
 	hub := startHub(t, replication.HubConfig{Pool: pool})

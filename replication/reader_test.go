@@ -32,7 +32,7 @@ func partitioned(t *testing.T) *stream {
 
 // A page contains published messages and copies. This holds for any start offset, any first
 // search range, and any size limit.
-func TestReader(t *testing.T) {
+func TestReader_Long(t *testing.T) {
 	t.Parallel()
 	s := partitioned(t)
 	var closed int // the pages begin in closed partitions, and end in active ones

@@ -16,7 +16,7 @@ import (
 )
 
 // The tail detects a dead connection, because the server does not respond.
-func TestTailDetectsDeadConnection(t *testing.T) {
+func TestTailDetectsDeadConnection_Long(t *testing.T) {
 	t.Parallel()
 	pool := dbtest.New(t)
 	way, address := newProxy(t, pool)
@@ -119,7 +119,7 @@ func (c *counter) Message(_ eventstore.ChannelID, m *eventstore.StreamMessage) {
 
 // A large transaction needs no more memory than a small one. The sink never gets a
 // transaction that was rolled back.
-func TestLargeTransactionNeedsLittleMemory(t *testing.T) {
+func TestLargeTransactionNeedsLittleMemory_Long(t *testing.T) {
 	t.Parallel()
 	const messages = 50_000
 	pool, address := dbtest.NewURL(t)

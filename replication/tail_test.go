@@ -158,7 +158,7 @@ func TestTailComesBack(t *testing.T) {
 }
 
 // The tail recreates the publication after an operator has dropped or altered it.
-func TestDroppedPublicationIsRecreated(t *testing.T) {
+func TestDroppedPublicationIsRecreated_Long(t *testing.T) {
 	t.Parallel()
 	pool, address := dbtest.NewURL(t)
 	tl := startTail(t, pool, address, nil)

@@ -8,7 +8,7 @@ import (
 )
 
 // Transactions count against the budgets of the connection and of the broker, until they end in any way.
-func TestTransactionsAreBounded(t *testing.T) {
+func TestTransactionsAreBounded_Long(t *testing.T) {
 	t.Parallel()
 	b := start(t)
 	body := make([]byte, 10<<20)

@@ -155,7 +155,7 @@ func text(known []responded) string {
 }
 
 // Leat responds as RabbitMQ did when the calls were recorded. To record again: -rabbitmq=URL -update -parallel=1.
-func TestLikeRabbitMQ(t *testing.T) {
+func TestLikeRabbitMQ_Long(t *testing.T) {
 	t.Parallel()
 	servertest.Periodic(t)
 	files, err := filepath.Glob("testdata/rabbitmq/*.txt")

@@ -36,7 +36,7 @@ func TestDeletionFollowsExpiry(t *testing.T) {
 	require.Equal(t, 1, ready(t, b, "dead"))
 }
 
-func TestExchangeBecomesInternalAtAnotherBroker(t *testing.T) {
+func TestExchangeBecomesInternalAtAnotherBroker_Long(t *testing.T) {
 	t.Parallel()
 	_, database := dbtest.BorrowURL(t)
 	publisher, admin := serve(t, database).channel(t), serve(t, database).channel(t)

@@ -154,7 +154,7 @@ func TestDeliveryOrder(t *testing.T) {
 	})
 }
 
-func TestDeliveryLimits(t *testing.T) {
+func TestDeliveryLimits_Long(t *testing.T) {
 	t.Parallel()
 	servertest.Periodic(t)
 	b, run := scenes(t)

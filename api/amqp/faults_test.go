@@ -82,7 +82,7 @@ func TestMissedHeartbeats(t *testing.T) {
 }
 
 // A client that never reads does not block other clients.
-func TestClientThatNeverReads(t *testing.T) {
+func TestClientThatNeverReads_Long(t *testing.T) {
 	t.Parallel()
 	b := start(t)
 	ch := b.channel(t)

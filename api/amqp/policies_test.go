@@ -11,7 +11,7 @@ import (
 	"leat/migrations/dbtest"
 )
 
-func TestPoliciesHaveAllValuesOfArguments(t *testing.T) {
+func TestPoliciesHaveAllValuesOfArguments_Long(t *testing.T) {
 	t.Parallel()
 	u := tenant{broker: start(t), t: t}
 	ch := u.in("/")

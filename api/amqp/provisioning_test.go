@@ -219,7 +219,7 @@ func TestManagementOfUsersAndVHosts(t *testing.T) {
 }
 
 // The management API serves the requests and fields that NServiceBus's BrokerVerifier uses.
-func TestNServiceBusVerifiesTheBroker(t *testing.T) {
+func TestNServiceBusVerifiesTheBroker_Long(t *testing.T) {
 	t.Parallel()
 	u := tenant{broker: start(t), t: t}
 	var overview struct {

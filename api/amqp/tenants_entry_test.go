@@ -97,7 +97,7 @@ func arrivalCounter(t *testing.T, pool *pgxpool.Pool) func(channel string) int {
 
 // Each way in which a message can enter another channel is open to an administrator, and closed to a user without a right
 // on that channel.
-func TestMessagesEnterOnlyByRight(t *testing.T) {
+func TestMessagesEnterOnlyByRight_Long(t *testing.T) {
 	t.Parallel()
 	pool, database := dbtest.BorrowURL(t)
 	admin := administer(t, serve(t, database))

@@ -71,7 +71,7 @@ func (u tenant) furnish(vhost, text string) []string {
 // No user can reach another tenant's data. Each kind of restricted user tries every route of the HTTP and management
 // APIs, every WebSocket, and every AMQP method. The requests are generated from the OpenAPI document, the route table
 // and the codec, so new routes and methods are covered automatically.
-func TestTenantsStayApart(t *testing.T) {
+func TestTenantsStayApart_Long(t *testing.T) {
 	t.Parallel()
 	pool, database := dbtest.BorrowURL(t)
 	admin := administer(t, serve(t, database))

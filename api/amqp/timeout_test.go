@@ -14,7 +14,7 @@ import (
 	"leat/migrations/dbtest"
 )
 
-func TestHungConsumers(t *testing.T) {
+func TestHungConsumers_Long(t *testing.T) {
 	t.Parallel()
 	servertest.Periodic(t)
 	pool, database := dbtest.BorrowURL(t)

@@ -58,7 +58,7 @@ func shop(t *testing.T) (admin, clerk tenant) {
 	return admin, clerk
 }
 
-func TestRabbitHoleReads(t *testing.T) {
+func TestRabbitHoleReads_Long(t *testing.T) {
 	t.Parallel()
 	_, clerk := shop(t)
 	hole := clerk.hole()
@@ -101,7 +101,7 @@ func TestRabbitHoleReads(t *testing.T) {
 	require.ErrorContains(t, err, "403")
 }
 
-func TestRabbitHoleMovesDefinitions(t *testing.T) {
+func TestRabbitHoleMovesDefinitions_Long(t *testing.T) {
 	t.Parallel()
 	admin, _ := shop(t)
 	require.Equal(t, ".*", must(admin.hole().GetPermissionsIn("shop", "clerk")).Read)
@@ -114,7 +114,7 @@ func TestRabbitHoleMovesDefinitions(t *testing.T) {
 }
 
 // The management API serves the requests and fields that KEDA's RabbitMQ scaler uses.
-func TestKEDAReadsItsMetrics(t *testing.T) {
+func TestKEDAReadsItsMetrics_Long(t *testing.T) {
 	t.Parallel()
 	admin, clerk := shop(t)
 	type rate struct{ Rate float64 }

@@ -186,7 +186,7 @@ GET /openapi.json: operator auditor configure publish consume cancel recover rea
 `
 
 // Each user may call exactly the routes of its role or right. Without credentials, only the health checks are served.
-func TestRolesAndRoutes(t *testing.T) {
+func TestRolesAndRoutes_Long(t *testing.T) {
 	t.Parallel()
 	admin := setupUsers(t)
 	sites := map[string]site{"admin": admin}

@@ -247,7 +247,7 @@ func TestLimitedUsersAndCauses(t *testing.T) {
 	require.Len(t, read[api.ObservedFlows](reader.must(200, "GET", "/v1/flows", "")).Flows, 1)
 }
 
-func TestErasureOfEffects(t *testing.T) {
+func TestErasureOfEffects_Long(t *testing.T) {
 	t.Parallel()
 	s := setupShop(t)
 	s.declare("invoices", `{}`)

@@ -20,7 +20,7 @@ import (
 // Random whole configurations are applied one after the other, with pruning. The lists have 0, 1, 4 or 50 members, which
 // refer to each other. Then files with one mistake each are planned. A subtest is named after its seed, and has its own
 // databases, so it can be repeated alone.
-func TestWholeConfigurations(t *testing.T) {
+func TestWholeConfigurations_Long(t *testing.T) {
 	t.Parallel()
 	target, err := net.Listen("tcp", "127.0.0.1:0") // for mirrors, which need not get an answer
 	require.NoError(t, err)

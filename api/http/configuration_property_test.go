@@ -50,7 +50,7 @@ users: {u: %s}`,
 
 // After a configuration file is applied to any prior state, planning the file, its stored copy or an export shows no
 // changes.
-func TestPlanAfterApplyIsEmpty(t *testing.T) {
+func TestPlanAfterApplyIsEmpty_Long(t *testing.T) {
 	t.Parallel()
 	s := setupUsers(t)
 	files := 500

@@ -241,7 +241,7 @@ func TestConfigurationsAtOnce(t *testing.T) {
 }
 
 // A thousand channels are planned and applied in one request.
-func TestThousandChannels(t *testing.T) {
+func TestThousandChannels_Long(t *testing.T) {
 	t.Parallel()
 	s := setup(t)
 	var file strings.Builder

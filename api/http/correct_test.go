@@ -92,7 +92,7 @@ func (s site) viewsAgree() {
 
 // The corrected version of a dead letter bypasses the circuit breaker that the original opened, so it is delivered
 // before the other messages of its routing key.
-func TestCorrectionPassesItsCircuit(t *testing.T) {
+func TestCorrectionPassesItsCircuit_Long(t *testing.T) {
 	t.Parallel()
 	s := setup(t)
 	s.declare("q", `{"mode":"fifo"}`)
@@ -157,7 +157,7 @@ func TestCorrectionRefusals(t *testing.T) {
 }
 
 // The versions of a corrected message hold mostly the same data, so erasing any of them erases all.
-func TestErasureReachesCorrections(t *testing.T) {
+func TestErasureReachesCorrections_Long(t *testing.T) {
 	t.Parallel()
 	s := setupShop(t)
 	for chosen := range 3 {

@@ -9,7 +9,7 @@ import (
 
 // Messages that failed together share a row in the failure statistics. Every erasure updates the row, even if its count
 // stays the same.
-func TestFailuresFollowErasures(t *testing.T) {
+func TestFailuresFollowErasures_Long(t *testing.T) {
 	t.Parallel()
 	s := setup(t)
 	s.declare("q", `{}`)

@@ -16,7 +16,7 @@ import (
 )
 
 // Two databases with the same history have the same numbers. Nothing from the first is accepted by the second.
-func TestNumbersOfAnotherLog(t *testing.T) {
+func TestNumbersOfAnotherLog_Long(t *testing.T) {
 	t.Parallel()
 	a, b := setup(t), setup(t)
 	var deliveries []api.Delivery

@@ -56,7 +56,7 @@ func TestPagesOfAKeyReportGaps(t *testing.T) {
 	}
 }
 
-func TestErasedKeyNeverGetsAVersionAgain(t *testing.T) {
+func TestErasedKeyNeverGetsAVersionAgain_Long(t *testing.T) {
 	t.Parallel()
 	s := setup(t)
 	s.declare("s", versionedStream)

@@ -180,7 +180,7 @@ func TestVersionsInAGroupCommit(t *testing.T) {
 	require.Equal(t, "1..1 1=8 next 0", s.key("c"))
 }
 
-func TestVersionsOfAnExistingStream(t *testing.T) {
+func TestVersionsOfAnExistingStream_Long(t *testing.T) {
 	t.Parallel()
 	s := setup(t)
 	s.declare("s", `{"kind":"stream"}`)

@@ -8,7 +8,7 @@ import (
 	"leat/api"
 )
 
-func TestLimitedUserSeesNothingForeign(t *testing.T) {
+func TestLimitedUserSeesNothingForeign_Long(t *testing.T) {
 	t.Parallel()
 	admin := setupUsers(t)
 	shop := admin.user("shop", "application", may("orders", "read"))

@@ -22,12 +22,12 @@
 //
 // # Guarantees
 //
-//   - The package passes Watermill's universal test suite for all kinds (TestSuite), and its
+//   - The package passes Watermill's universal test suite for all kinds (TestSuite_Long), and its
 //     stress variant (TestSuiteUnderStress). CI runs the suite with fewer messages and
 //     subscribers. make test-full runs both completely, and restarts the broker meanwhile.
 //
 //   - Watermill's own middleware and components have the same effect as on its in-memory
-//     transport (TestStockMiddleware, TestStockComponents). The guide lists the differences.
+//     transport (TestStockMiddleware_Long, TestStockComponents_Long). The guide lists the differences.
 //
 //   - Publish returns after the messages are stored: all messages of a call or none, in their
 //     order (TestPublishInOrder, TestBadMessages).

@@ -24,7 +24,7 @@ import (
 )
 
 // Each component of Watermill has the same effect as on its in-memory transport.
-func TestStockComponents(t *testing.T) {
+func TestStockComponents_Long(t *testing.T) {
 	t.Parallel()
 	compare(t, map[string]scenario{
 		"CQRS": withCQRS, "RequestReply": withRequestReply, "Metrics": withMetrics,

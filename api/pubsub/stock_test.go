@@ -176,7 +176,7 @@ func (k *keys) IsDuplicate(_ context.Context, key string) (bool, error) {
 }
 
 // Each middleware of Watermill has the same effect as on its in-memory transport.
-func TestStockMiddleware(t *testing.T) {
+func TestStockMiddleware_Long(t *testing.T) {
 	t.Parallel()
 	const always = 1 << 30
 	pass := message.PassthroughHandler

@@ -58,9 +58,9 @@ var claims = map[string]claim{
 	},
 }
 
-// TestSuite runs Watermill's universal test suite. Without -short, it uses the full number of messages and subscribers,
+// TestSuite_Long runs Watermill's universal test suite. Without -short, it uses the full number of messages and subscribers,
 // and also tests a broker restart.
-func TestSuite(t *testing.T) { // not parallel: a broker restart disrupts all subtests
+func TestSuite_Long(t *testing.T) { // not parallel: a broker restart disrupts all subtests
 	eachClaim(t, testing.Short(), func(t *testing.T, broker *broker, features tests.Features, group tests.ConsumerGroupPubSubConstructor) {
 		if !testing.Short() {
 			features.RestartServiceCommand = restartBySignal(t, broker)

@@ -21,7 +21,7 @@ import (
 
 // An original and its copies publish, archive, erase and run retention in random order, with one archive under two names.
 // The original never loses a message that it has not erased itself.
-func TestCopiesAgainstModel(t *testing.T) {
+func TestCopiesAgainstModel_Long(t *testing.T) {
 	t.Parallel()
 	root := serveBuckets(t)
 	for n := range dbtest.Rounds(2, 16) {

@@ -41,7 +41,7 @@ func (s *tiers) intact() (text string) {
 }
 
 // The intact files lose the messages at once. The pending erasure remembers what it needs to find the rest later.
-func TestErasureAroundADamagedFile(t *testing.T) {
+func TestErasureAroundADamagedFile_Long(t *testing.T) {
 	t.Parallel()
 	s := newTiers(t)
 	order := s.id(`select leat.publish('q', '"order of Ada"', 'key-of-Ada', '{"customer": "Ada"}')`)
@@ -178,7 +178,7 @@ func (s *tiers) rangeOf(path string) [][2]eventstore.Position {
 	return [][2]eventstore.Position{{f.From, f.To}}
 }
 
-func TestRestoreWithoutADamagedFile(t *testing.T) {
+func TestRestoreWithoutADamagedFile_Long(t *testing.T) {
 	t.Parallel()
 	s := newTiers(t)
 	declare := func(name, kind, mode string) {

@@ -29,11 +29,11 @@ import (
 	"leat/queries"
 )
 
-var modelSeed = flag.Uint64("archive-seed", 1, "the first seed of TestArchiveAgainstModel")
+var modelSeed = flag.Uint64("archive-seed", 1, "the first seed of TestArchiveAgainstModel_Long")
 
 // Random publishes, archiver and retention runs, erasures, damage, kills and restores. Only erased data may be lost, no
 // erased data may remain, and the log and the archive must return the same results.
-func TestArchiveAgainstModel(t *testing.T) {
+func TestArchiveAgainstModel_Long(t *testing.T) {
 	t.Parallel()
 	for n := range dbtest.Rounds(1, 8) {
 		seed := *modelSeed + uint64(n)

@@ -60,7 +60,7 @@ func (s *tiers) mustErase(request commands.EraseRequest) {
 	require.NoError(s, err)
 }
 
-func TestErasureIsPendingUntilTheFilesHaveIt(t *testing.T) {
+func TestErasureIsPendingUntilTheFilesHaveIt_Long(t *testing.T) {
 	t.Parallel()
 	s := newTiers(t)
 	finish := func(name string) {
@@ -119,7 +119,7 @@ func TestErasureIsPendingUntilTheFilesHaveIt(t *testing.T) {
 
 // An erasure that overlaps an archiver run must still complete. That run applies the log's part of the erasure, so the
 // next run can no longer find those messages by routing key.
-func TestErasureDuringARun(t *testing.T) {
+func TestErasureDuringARun_Long(t *testing.T) {
 	t.Parallel()
 	s := newTiers(t)
 	s.exec(`select leat_core.declare_channel('waiting', 'queue', 'fifo', '{}', 'test')`)

@@ -162,7 +162,7 @@ func (s *tiers) moveEntriesToPart() string {
 	return filepath.Join(s.dir, name)
 }
 
-func TestDamagedArchive(t *testing.T) {
+func TestDamagedArchive_Long(t *testing.T) {
 	t.Parallel()
 	s := newTiers(t)
 	ada, bob, cem := s.add("Ada"), s.add("Bob"), s.add("Cem")
@@ -222,7 +222,7 @@ func TestDamagedArchive(t *testing.T) {
 }
 
 // Compaction keeps the events of waiting messages. Their files are checked again when these events finally leave the log.
-func TestKeptEventsWaitForTheirFiles(t *testing.T) {
+func TestKeptEventsWaitForTheirFiles_Long(t *testing.T) {
 	t.Parallel()
 	s := newTiers(t)
 	unrelated := s.add("Ada")

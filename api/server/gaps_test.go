@@ -152,7 +152,7 @@ func (s *gapStory) live(ann string) {
 }
 
 // A gap costs only what was in it, and the answers that it may have changed say so.
-func TestLifeAfterAGap(t *testing.T) {
+func TestLifeAfterAGap_Long(t *testing.T) {
 	t.Parallel()
 	s := restoreGapStory(t, 3)
 	s.live("1 2 4 5 3-3:retention:true")

@@ -22,7 +22,7 @@ type reachable struct{ net.Listener }
 
 func (reachable) Addr() net.Addr { return &net.TCPAddr{IP: net.IPv4zero} }
 
-func TestBrokerThatCannotServeDoesNotUpgrade(t *testing.T) {
+func TestBrokerThatCannotServeDoesNotUpgrade_Long(t *testing.T) {
 	t.Parallel()
 	pool, url := dbtest.NewURL(t)
 	execute(t, pool, `select leat_core.declare_channel('orders', 'queue', 'standard', '{}', 'test'); update leat.sql_functions set digest = 'earlier'`)

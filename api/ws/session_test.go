@@ -251,7 +251,7 @@ func TestHalfOpenConnectionIsClosed(t *testing.T) {
 // The server closes the connection of a subscriber that never reads, and the subscriber can
 // resume later. Other subscribers are not affected, and the broker needs little memory for
 // it.
-func TestSubscriberThatNeverReads(t *testing.T) {
+func TestSubscriberThatNeverReads_Long(t *testing.T) {
 	t.Parallel()
 	s := setup(t, ws.Config{Stuck: 3 * time.Second})
 	lazy := s.dialRaw("/s?point=lazy")

@@ -134,7 +134,7 @@ func TestLateExtensionOfPrefetchedMessages(t *testing.T) {
 }
 
 // Deliveries pause while 16 MiB wait for a handler, whatever the prefetch. Messages in handlers do not count.
-func TestPrefetchIsBoundedByBytes(t *testing.T) {
+func TestPrefetchIsBoundedByBytes_Long(t *testing.T) {
 	t.Parallel()
 	f := newFarm(t, dbtest.Borrow(t), ws.Config{Heartbeat: 100 * time.Millisecond})
 	f.declare("q", commands.Standard, commands.PolicyPatch{Lease: new(time.Hour)})

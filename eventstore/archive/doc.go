@@ -32,7 +32,7 @@
 //
 // The manifest names the database that may write, so the rule holds under any name of the location. Each writer passes a guard
 // before it takes the lock, and again once it has it (owner.go). The guard also compares the log with the files, which stops a
-// clone that has its original's ID, and keeps retention from trusting what such a clone has written (TestCopiesAgainstModel).
+// clone that has its original's ID, and keeps retention from trusting what such a clone has written (TestCopiesAgainstModel_Long).
 //
 // # Lookups
 //

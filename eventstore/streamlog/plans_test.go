@@ -19,7 +19,7 @@ import (
 	"leat/replication"
 )
 
-// The contents of stream pages are tested in the packages that use them: TestReader in replication, and
+// The contents of stream pages are tested in the packages that use them: TestReader_Long in replication, and
 // TestStreamMessages in queries.
 func TestMain(m *testing.M) {
 	os.Exit(dbtest.Main(m, eventstore.SQL, projections.SQL, commands.SQL, replication.SQL))

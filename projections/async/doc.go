@@ -5,7 +5,7 @@
 // # Guarantees
 //
 //   - Each event counts exactly once in each projection, even if a batch is killed at any step.
-//     The effects and the checkpoint are committed together (TestExactlyOnceKilledAtEveryStep,
+//     The effects and the checkpoint are committed together (TestExactlyOnceKilledAtEveryStep_Long,
 //     TestExactlyOnceStoppedAtAnyMoment, TestManyBrokersTakeEachBatchOnce).
 //   - The projections equal a fold of the log, message by message (TestStatisticsEqualTheLog).
 //   - When Stop returns, no batch is running (TestStopAndStart).

@@ -21,7 +21,7 @@ import (
 )
 
 // Each batch may fail at each step, in each way. The totals still equal the log.
-func TestExactlyOnceKilledAtEveryStep(t *testing.T) {
+func TestExactlyOnceKilledAtEveryStep_Long(t *testing.T) {
 	t.Parallel()
 	ends := map[string]func(ctx context.Context, tx pgx.Tx) error{
 		"error": func(context.Context, pgx.Tx) error { return errors.New("a fault was put in") },

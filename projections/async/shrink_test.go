@@ -49,7 +49,7 @@ select leat.nack('q', array(select p.receipt from leat.poll('q', 1, consumer => 
 select leat_core.begin_republish(leat_core.plan_republish('s', 'q', null, null, null, null, null, null, null, 0, 'test'), 'test');
 update leat.republishes set finished = true`
 
-func TestEveryTableShrinks(t *testing.T) {
+func TestEveryTableShrinks_Long(t *testing.T) {
 	t.Parallel()
 	pool := dbtest.New(t)
 	tables := one[[]string](t, pool, `select array_agg(c.relname::text) from pg_class c

@@ -1,5 +1,5 @@
 // Package entry lists the ways in which a request makes a message enter a channel, and the rights that each needs.
-// docs/operations/access.md describes the common ones for users, and TestMessagesEnterOnlyByRight tries each way.
+// docs/operations/access.md describes the common ones for users, and TestMessagesEnterOnlyByRight_Long tries each way.
 //
 // A right on a target also covers what others have connected to it: its links, its dead-letter target and its mirrors. A way
 // that lasts, such as a link, is checked when it is set up or redirected, and not for each message.

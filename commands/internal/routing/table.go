@@ -5,7 +5,7 @@
 // of each publish. So a link that was confirmed at one broker routes the next publish at every other,
 // and a change elsewhere in the topology invalidates nothing.
 //
-// leat_core.routes_of defines the rules, for callers without a broker. commands.TestRoutesMatchNaively
+// leat_core.routes_of defines the rules, for callers without a broker. commands.TestRoutesMatchNaively_Long
 // holds both equal.
 package routing
 

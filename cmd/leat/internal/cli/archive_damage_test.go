@@ -14,7 +14,7 @@ import (
 )
 
 // Each command shows what the intact files have, and then names the damaged one.
-func TestCommandsBesideADamagedFile(t *testing.T) {
+func TestCommandsBesideADamagedFile_Long(t *testing.T) {
 	t.Parallel()
 	a := newAudited(t, "")
 	a.Leat("channel", "declare", "bills")

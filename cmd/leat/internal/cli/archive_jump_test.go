@@ -11,7 +11,7 @@ import (
 
 // A run that fails before it saves the manifest leaves an unlisted file. The next run replaces a file that spans a jump of the
 // positions, unless it has events that the jump has undone.
-func TestArchiveReplacesAnUnlistedFileAcrossAJump(t *testing.T) {
+func TestArchiveReplacesAnUnlistedFileAcrossAJump_Long(t *testing.T) {
 	t.Parallel()
 	a := newAudited(t, "")
 	dir := filepath.Join(a.dir, "archive")

@@ -18,7 +18,7 @@ import (
 )
 
 // A database that is restored from a nightly archive works beside its original.
-func TestArchiveOwner(t *testing.T) {
+func TestArchiveOwner_Long(t *testing.T) {
 	t.Parallel()
 	a := newAudited(t, "")
 	dir, link, empty := filepath.Join(a.dir, "archive"), filepath.Join(a.dir, "link"), dbtest.URL(dbtest.NewYoung(t))
@@ -70,7 +70,7 @@ func TestArchiveOwner(t *testing.T) {
 }
 
 // The broker plans an erasure in its continuous archive alike for a dry run and a real run.
-func TestEraseInTheContinuousArchive(t *testing.T) {
+func TestEraseInTheContinuousArchive_Long(t *testing.T) {
 	t.Parallel()
 	a := newAudited(t, "")
 	dir := filepath.Join(a.dir, "archive")

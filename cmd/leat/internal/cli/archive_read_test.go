@@ -121,7 +121,7 @@ func requireResponses(t *testing.T, want, got map[string]string) {
 }
 
 // An archive of either format returns the same results as the log, even with missing or wrong indexes.
-func TestArchiveAnswersAsTheLog(t *testing.T) {
+func TestArchiveAnswersAsTheLog_Long(t *testing.T) {
 	t.Parallel()
 	a := newAudited(t, "")
 	a.tellStory()
@@ -154,7 +154,7 @@ func TestArchiveAnswersAsTheLog(t *testing.T) {
 
 // A broker with an archive returns the same results after retention, even for messages whose events span the archive
 // and the log.
-func TestBrokerContinuesIntoItsArchive(t *testing.T) {
+func TestBrokerContinuesIntoItsArchive_Long(t *testing.T) {
 	t.Parallel()
 	a := newAudited(t, "")
 	dir := filepath.Join(a.dir, "archive")
@@ -200,7 +200,7 @@ func TestBrokerContinuesIntoItsArchive(t *testing.T) {
 
 // Queries for recent messages never wait for the archive, and the broker does not serve archived data that has been
 // erased from the log.
-func TestArchiveBesideTheLog(t *testing.T) {
+func TestArchiveBesideTheLog_Long(t *testing.T) {
 	t.Parallel()
 	a := newAudited(t, "")
 	dir := filepath.Join(a.dir, "archive")
@@ -252,7 +252,7 @@ func TestArchiveBesideTheLog(t *testing.T) {
 
 // A broker whose archive is gone must not respond as if nothing were missing, and must not show another log's messages
 // as its own.
-func TestBrokerWithTheWrongArchive(t *testing.T) {
+func TestBrokerWithTheWrongArchive_Long(t *testing.T) {
 	t.Parallel()
 	a, other := newAudited(t, ""), newAudited(t, "")
 	own, foreign := filepath.Join(a.dir, "archive"), filepath.Join(other.dir, "archive")
@@ -300,7 +300,7 @@ func TestBrokerWithTheWrongArchive(t *testing.T) {
 }
 
 // A search names its channels by numbers, which must not change when the archive gets another channel.
-func TestSearchInAGrowingArchive(t *testing.T) {
+func TestSearchInAGrowingArchive_Long(t *testing.T) {
 	t.Parallel()
 	a := newAudited(t, "")
 	dir := filepath.Join(a.dir, "archive")
@@ -327,7 +327,7 @@ func TestSearchInAGrowingArchive(t *testing.T) {
 
 // The proof of a flow still verifies after an erasure in the archive. A message's causes
 // are hashed together with its dedupId, so when an erasure rewrites them, the log's record must also match the archive.
-func TestFlowProofOfAnErasedArchive(t *testing.T) {
+func TestFlowProofOfAnErasedArchive_Long(t *testing.T) {
 	t.Parallel()
 	a := newAudited(t, "")
 	dir := filepath.Join(a.dir, "archive")

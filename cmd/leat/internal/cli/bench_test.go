@@ -85,7 +85,7 @@ func TestBenchEndsEarly(t *testing.T) {
 }
 
 // Without a broker, bench starts one, and removes it completely afterwards.
-func TestBenchStartsABroker(t *testing.T) {
+func TestBenchStartsABroker_Long(t *testing.T) {
 	dir := dbtest.Folder(t)
 	require.NoError(t, os.Chmod(dir, 0o755))
 	t.Setenv("TMPDIR", dir)

@@ -40,7 +40,7 @@ func correctedTwice(t *testing.T) (a *audited, dir string) {
 	return a, dir
 }
 
-func TestEraseReachesDroppedVersionsInAnArchive(t *testing.T) {
+func TestEraseReachesDroppedVersionsInAnArchive_Long(t *testing.T) {
 	t.Parallel()
 	a, dir := correctedTwice(t)
 
@@ -58,7 +58,7 @@ func TestEraseReachesDroppedVersionsInAnArchive(t *testing.T) {
 	a.verify(exitOK, "", "--archive", dir)
 }
 
-func TestEraseSparesAMessageWithAReusedID(t *testing.T) {
+func TestEraseSparesAMessageWithAReusedID_Long(t *testing.T) {
 	t.Parallel()
 	a, dir := correctedTwice(t)
 	a.closePartition()
@@ -89,7 +89,7 @@ func (s *oneReceipt) Receipt(ctx context.Context, r eventstore.ArchivedRange) (s
 
 // An erasure made only in the archive, with no event in the log, can be resumed after an interruption. The archive then
 // passes verification only through the erasure receipts that the broker has signed.
-func TestEraseByReceipts(t *testing.T) {
+func TestEraseByReceipts_Long(t *testing.T) {
 	t.Parallel()
 	a, dir := correctedTwice(t)
 	broker, err := client.New(a.URL, client.Options{})

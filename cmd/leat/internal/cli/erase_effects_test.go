@@ -25,7 +25,7 @@ func TestEraseWithEffects(t *testing.T) {
 
 // An erasure follows the chain of messages that Eve's order has caused: from its copy, through the archive and the log,
 // to a message that is not archived yet.
-func TestEraseWithEffectsInBothTiers(t *testing.T) {
+func TestEraseWithEffectsInBothTiers_Long(t *testing.T) {
 	t.Parallel()
 	a := newAudited(t, "")
 	dir := filepath.Join(a.dir, "archive")
@@ -78,7 +78,7 @@ func TestEraseWithEffectsInBothTiers(t *testing.T) {
 
 // With a damaged archive file, the first erase still removes the routing key from the log. The second finds nothing in
 // the log, but must not report success while the archive has the key.
-func TestEraseAgainBesideADamagedFile(t *testing.T) {
+func TestEraseAgainBesideADamagedFile_Long(t *testing.T) {
 	t.Parallel()
 	a := newAudited(t, "")
 	dir := filepath.Join(a.dir, "archive")

@@ -52,7 +52,7 @@ func (v *verdicts) judge(mutation string, passed bool) {
 
 // Any tampering with a log, an archive or a proof must fail verification, unless docs/guides/audit.md lists it as a
 // known limitation.
-func TestEvidenceUnderMutation(t *testing.T) {
+func TestEvidenceUnderMutation_Long(t *testing.T) {
 	t.Parallel()
 	manual := clitest.ReadFile(t, "../../../../docs/guides/audit.md")
 	for entry := range unnoticed {

@@ -145,7 +145,7 @@ func (a *audited) verifyAll(erasures int, archives ...string) {
 
 // A message's proof has the history of its origin and copies, including a corrected dead letter, and reveals nothing
 // about other customers in the same batch.
-func TestEvidenceOfAFamily(t *testing.T) {
+func TestEvidenceOfAFamily_Long(t *testing.T) {
 	t.Parallel()
 	a := newAudited(t, "")
 	const story = "published routed copied(withheld) delivered dead_lettered published redriven"
@@ -173,7 +173,7 @@ func TestEvidenceOfAFamily(t *testing.T) {
 
 // Proofs still verify when retention keeps a corrected message that is still queued, but drops the dead letter that it
 // replaced. So do archives, whether they were started before or after retention ran.
-func TestEvidenceAfterRetention(t *testing.T) {
+func TestEvidenceAfterRetention_Long(t *testing.T) {
 	t.Parallel()
 	a := newAudited(t, "")
 	a.Leat("erase", "--id", a.eve, "--yes") // rewrites a batch event that retention will keep for Bob's dead letter
@@ -200,7 +200,7 @@ func TestEvidenceAfterRetention(t *testing.T) {
 
 // The read models still verify after erasures in two dead-lettered batches. The second erasure leaves a row of the
 // failure statistics with the same count, but derived from different events.
-func TestViewsVerifyAfterErasuresInFailedBatches(t *testing.T) {
+func TestViewsVerifyAfterErasuresInFailedBatches_Long(t *testing.T) {
 	t.Parallel()
 	p := clitest.Serve(t, "--database-url", dbtest.URL(dbtest.New(t)))
 	p.Sendf("PUT /v1/channels/orders", `{}`)
@@ -219,7 +219,7 @@ func TestViewsVerifyAfterErasuresInFailedBatches(t *testing.T) {
 
 // A forged archive index can have a valid checksum and still hide events from leat trace, so verification compares each
 // index with the events in its archive file.
-func TestForgedIndex(t *testing.T) {
+func TestForgedIndex_Long(t *testing.T) {
 	t.Parallel()
 	a := newAudited(t, "")
 	for _, format := range []string{"ndjson", "parquet"} {

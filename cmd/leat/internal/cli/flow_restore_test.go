@@ -14,7 +14,7 @@ import (
 	"leat/migrations/dbtest"
 )
 
-func TestFlowsSurviveRebuildAndRestore(t *testing.T) {
+func TestFlowsSurviveRebuildAndRestore_Long(t *testing.T) {
 	t.Parallel()
 	p := clitest.Serve(t, "--database-url", dbtest.URL(dbtest.NewYoung(t)))
 	p.Sendf("PUT /v1/channels/shop", `{"kind":"exchange","type":"fanout"}`)

@@ -13,7 +13,7 @@ import (
 )
 
 // Names may have characters that mean something in a URL, a pattern, SQL, YAML or a shell.
-func TestAnyName(t *testing.T) {
+func TestAnyName_Long(t *testing.T) {
 	t.Parallel()
 	pool, database := dbtest.BorrowURL(t)
 	broker := clitest.Serve(t, "--database-url", database)

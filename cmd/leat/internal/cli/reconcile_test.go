@@ -17,7 +17,7 @@ import (
 )
 
 // The output joins the pages, also when their lists are too long to stay in memory.
-func TestReconcileJoinsPages(t *testing.T) {
+func TestReconcileJoinsPages_Long(t *testing.T) {
 	t.Parallel()
 	const pages, missing = 3, 8000
 	broker := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

@@ -12,7 +12,7 @@ import (
 
 // Braces in the test cases list alternative spellings of one value, and each must give the same output as the first.
 // Most of these values reach the broker as query parameters.
-func TestOtherSpellings(t *testing.T) {
+func TestOtherSpellings_Long(t *testing.T) {
 	t.Parallel()
 	broker := clitest.Serve(t, "--data", clitest.DataFolder(t))
 	broker.Leat("channel", "declare", "q", "--mode", "FIFO", "--lease", "1 hour")

@@ -39,7 +39,7 @@ func TestDrawTree(t *testing.T) {
 	require.Equal(t, strings.Repeat("   ", maxTreeIndentDepth)+"…  1000", draw(chain...)[999])
 }
 
-func TestFlowAndItsProof(t *testing.T) {
+func TestFlowAndItsProof_Long(t *testing.T) {
 	t.Parallel()
 	a := newAudited(t, "")
 	publish := func(channel string, args ...string) string {
@@ -92,7 +92,7 @@ func TestFlowAndItsProof(t *testing.T) {
 }
 
 // A job causes the invoices of three customers. The proof for one of them need not show the others.
-func TestWhatAFlowProofDisclosesAndLacks(t *testing.T) {
+func TestWhatAFlowProofDisclosesAndLacks_Long(t *testing.T) {
 	t.Parallel()
 	a := newAudited(t, "")
 	publish := func(payload string, args ...string) string {
@@ -133,7 +133,7 @@ func TestWhatAFlowProofDisclosesAndLacks(t *testing.T) {
 
 // The proof of a flow may span several signed checkpoints. It must show that
 // each extends the previous one, because the key's holder could also sign a fork of the log.
-func TestFlowProofAcrossSeals(t *testing.T) {
+func TestFlowProofAcrossSeals_Long(t *testing.T) {
 	t.Parallel()
 	a := newAudited(t, "")
 	effect := clitest.Value[api.PublishResult](a.Process, "publish", "orders", "1", "--caused-by", a.eve).Messages[0].MessageID

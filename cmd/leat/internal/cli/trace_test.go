@@ -112,7 +112,7 @@ func TestG6TraceOfADeletedChannel(t *testing.T) {
 }
 
 // G6: the trace of a long job reaches its end, and has one line for a run of lease extensions.
-func TestG6TraceOfALongJob(t *testing.T) {
+func TestG6TraceOfALongJob_Long(t *testing.T) {
 	t.Parallel()
 	pool, database := dbtest.BorrowURL(t)
 	broker := clitest.Serve(t, "--database-url", database)

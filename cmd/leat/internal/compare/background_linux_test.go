@@ -114,7 +114,7 @@ func historySeconds(log string) (seconds [2]float64) {
 	return seconds
 }
 
-func TestComparisonAttributesCPU(t *testing.T) {
+func TestComparisonAttributesCPU_Long(t *testing.T) {
 	t.Parallel()
 	var log strings.Builder
 	for _, statement := range []string{"-- projections.snapshotLag", "commit", "-- projections.takeSnapshot", "-- commands.ack", "-- projections.indexKeys"} {

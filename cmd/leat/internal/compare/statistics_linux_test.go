@@ -127,7 +127,7 @@ func (c comparison) unclear(results turns) bool {
 }
 
 // The ranks are those of the sign test's table.
-func TestComparisonIntervals(t *testing.T) {
+func TestComparisonIntervals_Long(t *testing.T) {
 	t.Parallel()
 	for n, k := range map[int]int{0: 0, 1: 0, 4: 0, 5: 1, 7: 1, 8: 2, 10: 2, 11: 3, 13: 4, 16: 5, 18: 6, 20: 6, 100: 42} {
 		require.Equal(t, k, intervalRank(n), "%d values", n)
@@ -150,7 +150,7 @@ func TestComparisonIntervals(t *testing.T) {
 	}
 }
 
-func TestComparisonVerdicts(t *testing.T) {
+func TestComparisonVerdicts_Long(t *testing.T) {
 	t.Parallel()
 	for _, want := range []struct {
 		measure        measure
@@ -179,7 +179,7 @@ func TestComparisonVerdicts(t *testing.T) {
 }
 
 // Only the contenders of unclear rows get more turns, and one that fails does not affect the others.
-func TestComparisonTurns(t *testing.T) {
+func TestComparisonTurns_Long(t *testing.T) {
 	t.Parallel()
 	rows := []comparison{{"mixed", "steady", "base", throughput, 0.9}, {"mixed", "noisy", "base", throughput, 0.9}, {"mixed", "broken", "base", throughput, 0.9}}
 	play := func(share, budget time.Duration) (map[string]int, string) {
@@ -208,7 +208,7 @@ func TestComparisonTurns(t *testing.T) {
 }
 
 // The report names each aim of a scenario, and each row that may be slower than the last release.
-func TestComparisonReport(t *testing.T) {
+func TestComparisonReport_Long(t *testing.T) {
 	t.Parallel()
 	rows := []comparison{
 		{"far-inbox", withInbox, withoutInbox, roundTrips, 4},
@@ -237,7 +237,7 @@ Of the checks for at least 0.9 of the last release's performance, 2 pass, 1 fail
 }
 
 // The performance page has a place for each row that does not depend on the last release.
-func TestComparisonPage(t *testing.T) {
+func TestComparisonPage_Long(t *testing.T) {
 	t.Parallel()
 	m := contest{results: turns{}}
 	for _, c := range mainRows {

@@ -20,7 +20,7 @@ import (
 // After make rename changes the module path, all imports still resolve. In Go files it must change only import paths.
 // Other strings also begin with the module's name, such as the database session names that an upgrade relies on to lock
 // out old brokers.
-func TestRename(t *testing.T) {
+func TestRename_Long(t *testing.T) {
 	t.Parallel()
 	const renamed = "example.com/owner/broker"
 	module, dir := modulePath(t), t.TempDir()
