@@ -87,7 +87,7 @@ RACE ?=
 test-full torture: RACE = $(shell command -v $${CC:-cc} >/dev/null 2>&1 && echo -race)
 
 # go test runs one package for each processor. Tests also wait, so several of a package run at once.
-GO_TEST   = go test -vet=off -parallel=4
+GO_TEST   = .ci/go test -vet=off -parallel=4
 RACE_TEST = $(if $(RACE),CGO_ENABLED=1) $(GO_TEST) $(RACE)
 
 # The end of a test's name gives its tier: _Long, _Cost, _System, or none of these. All tests of this package are system
@@ -121,7 +121,8 @@ run: postgres build ## start a broker on ./data with an embedded PostgreSQL
 
 .PHONY: build
 build: ## build bin/leat
-	@go build -ldflags '-w $(if $(filter-out $(shell cat cmd/leat/VERSION),$(VERSION)),-X main.version=$(VERSION)) -X main.commit=$(COMMIT)' -o $(BINARY) ./cmd/leat
+	$(if $(wildcard $(BINARY)),,@echo 'Compiling Leat, which takes a few minutes the first time.' >&2)
+	@.ci/go build -ldflags '-w $(if $(filter-out $(shell cat cmd/leat/VERSION),$(VERSION)),-X main.version=$(VERSION)) -X main.commit=$(COMMIT)' -o $(BINARY) ./cmd/leat
 
 .PHONY: install
 install: build ## install leat into PREFIX/bin: make install PREFIX=~/.local
@@ -146,6 +147,7 @@ check: wal2json build ## lint and test what has changed since the upstream branc
 
 .PHONY: test
 test: wal2json ## run the in-process tests against a real PostgreSQL, and one walk with the real binary
+	$(if $(PKG),,@echo 'The tests take a few minutes. The first run also compiles them, which takes longer.')
 ifeq ($(if $(PKG),,$(RACE)),)
 	@$(call in_process,$(RACE_TEST),$(or $(PKG),$(IN_PROCESS)))
 else
