@@ -7,6 +7,7 @@ import (
 	"net"
 	"net/url"
 	"path/filepath"
+	"regexp"
 	"strconv"
 	"strings"
 	"sync"
@@ -17,6 +18,8 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/stretchr/testify/require"
+
+	"leat/eventstore/supervise"
 )
 
 // Borrow lends the test a migrated database that is as empty as a new one, and that no other test uses meanwhile. Its
@@ -27,14 +30,13 @@ import (
 // and the timeouts for locks, connections and idle transactions are minutes instead of seconds, so that a stall of the
 // machine fails no test. Tests of these, of sessions, or of what a statement costs call New.
 //
-// Benchmarks and _Cost tests get the database of New, and so do all tests under HostileEnv or URLEnv.
+// Benchmarks, examples, fuzz targets, _Cost and _System tests get a new database, and so do all tests under HostileEnv or URLEnv.
 func Borrow(t testing.TB) *pgxpool.Pool {
 	t.Helper()
 	require.NoError(t, sharedEnv.ensureStarted(), "start the test server")
-	if name, _, _ := strings.Cut(t.Name(), "/"); strings.HasPrefix(name, "Benchmark") || strings.HasSuffix(name, "_Cost") {
-		return New(t)
-	}
-	lends := sharedEnv.templates.lent != ""
+	name, _, _ := strings.Cut(t.Name(), "/")
+	ordinary := !neverBorrows.MatchString(name)
+	lends := ordinary && sharedEnv.templates.lent != ""
 	var address string
 	if lends {
 		address = sharedEnv.lend(t)
@@ -44,12 +46,14 @@ func Borrow(t testing.TB) *pgxpool.Pool {
 	pool, err := openPool(t.Context(), withParameters(address, longTimeouts))
 	require.NoError(t, err)
 	t.Cleanup(func() { closePool(t, pool) })
-	if !lends {
+	if ordinary && !lends {
 		_, err := pool.Exec(t.Context(), lengthenLockTimeoutsSQL)
 		require.NoError(t, err)
 	}
 	return pool
 }
+
+var neverBorrows = regexp.MustCompile(`^(Benchmark|Example|Fuzz)|_(Cost|System)$`)
 
 // longTimeouts are parameters of a database URL. The defaults are 5 and 15 seconds.
 const longTimeouts = "connect_timeout=60&idle_in_transaction_session_timeout=5min"
@@ -254,7 +258,7 @@ func (d *lentDatabase) reset(ctx context.Context) error {
 		} else if busy == 0 {
 			break
 		}
-		time.Sleep(time.Millisecond)
+		supervise.Sleep(ctx, time.Millisecond) // after the deadline, the next query fails
 	}
 	var catalogs, grown string
 	if err := d.cleaner.QueryRow(ctx, "select ("+catalogsSQL+"), ("+grownSQL+")").Scan(&catalogs, &grown); err != nil {

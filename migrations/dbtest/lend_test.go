@@ -42,7 +42,7 @@ func borrow(t *testing.T, statements string) (found loan) {
 func requireLending(t *testing.T) {
 	t.Helper()
 	if os.Getenv(dbtest.URLEnv) != "" || os.Getenv(dbtest.HostileEnv) != "" {
-		dbtest.Missing(t, "a server of the tests' own, which lending needs")
+		dbtest.Missing(t, "lending, which needs the tests' own server")
 	}
 }
 
@@ -88,5 +88,5 @@ func TestLoanEndsTheConnectionsThatATestLeaves(t *testing.T) {
 	require.Error(t, err)
 	_, err = pgx.Connect(t.Context(), address)
 	require.Error(t, err)
-	borrow(t, "lock table leat.home nowait")
+	borrow(t, "begin; lock table leat.home nowait; commit")
 }

@@ -271,5 +271,5 @@ func readPacket(from io.Reader, prefix int) ([]byte, error) {
 		return nil, err
 	}
 	body, err := io.ReadAll(io.LimitReader(from, int64(binary.BigEndian.Uint32(packet[prefix:]))-4))
-	return append(packet, body...), err
+	return slices.Concat(packet, body), err
 }
