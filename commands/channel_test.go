@@ -272,7 +272,7 @@ func TestDeleteChannel(t *testing.T) {
 // A channel cannot be deleted while an uncommitted publish may route copies to it.
 func TestDeleteTargetWhilePublishing(t *testing.T) {
 	t.Parallel()
-	b := setup(t)
+	b := setupOwn(t)
 	b.declare("s", commands.Standard, commands.PolicyPatch{})
 	b.exchange("e", commands.Fanout)
 	b.declare("t", commands.Standard, commands.PolicyPatch{})

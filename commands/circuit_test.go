@@ -416,7 +416,8 @@ func TestG5InFlightWhenItOpens(t *testing.T) {
 // messages are dead-lettered and never delivered.
 func TestG5OpenPublishWhileItOpens(t *testing.T) {
 	t.Parallel()
-	b := circuits(t, 0, 1)
+	b := setupOwn(t)
+	b.declare("f", commands.FIFO, commands.PolicyPatch{Circuit: commands.CircuitPatch{CoolDown: new(time.Duration(0)), Threshold: new(1)}})
 	b.publishTexts("f", "k", "1")
 	for _, commit := range []bool{true, false} {
 		publishing, err := b.pool.Begin(ctx)

@@ -171,7 +171,7 @@ func TestEraseInFlight(t *testing.T) {
 // its new state.
 func TestEraseWaits_Long(t *testing.T) {
 	t.Parallel()
-	b := setup(t)
+	b := setupOwn(t)
 	b.declare("q", commands.Standard, commands.PolicyPatch{})
 	ids := b.publish("q", inTurns(10, 2)...)
 	tx, err := b.pool.Begin(ctx)
