@@ -19,10 +19,12 @@ import (
 	"leat/eventstore"
 )
 
+// IdleTimeout is the time without a message after which the other messages count as lost.
+const IdleTimeout = 10 * time.Second
+
 const (
 	benchPrefix          = "leat-bench-"          // name prefix of benchmark channels
 	benchMinBacklogLimit = 1000                   // publishers may always be at least this many messages ahead of consumers
-	IdleTimeout          = 10 * time.Second       // after this time without a message, the other messages count as lost
 	benchErrorBackoff    = 100 * time.Millisecond // backoff after an error
 	benchAckingPollWait  = 10 * time.Millisecond  // timeout of a poll that also acks; short, as its acks count only once it returns
 	benchDeleteTimeout   = 30 * time.Second       // timeout for deleting the channel

@@ -468,7 +468,8 @@ func TestMirroredIDsOutlastEpochs(t *testing.T) {
 		m.sql(change)
 		m.publish(1)
 		now := [2][]string{ids(fmt.Sprint("s", i), "--stream", "s"), ids(fmt.Sprint("log", i), "--log")}
-		require.Equal(t, earlier, [2][]string{now[0][:i], now[1][:i]})
+		kept := [2][]string{now[0][:i], now[1][:i]}
+		require.Equal(t, earlier, kept)
 		earlier = now
 	}
 
