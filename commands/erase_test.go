@@ -253,7 +253,7 @@ func TestEraseBesideARetry(t *testing.T) {
 // A large erasure takes many transactions.
 func TestEraseInPages_Long(t *testing.T) {
 	t.Parallel()
-	b := setup(t)
+	b := setupOwn(t)
 	b.declare("q", commands.Standard, commands.PolicyPatch{})
 	b.declare("copies", commands.Standard, commands.PolicyPatch{})
 	exec(t, b.pool, `select leat.declare_link('q', 'copies', rewrite_key => 'copy')`)

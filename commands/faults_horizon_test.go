@@ -16,7 +16,7 @@ func TestQueueUnderHeldHorizon_Long(t *testing.T) { // not parallel: it counts w
 	periodic(t)
 	for name, most := range map[string]int64{commands.Standard: 0, commands.FIFO: 0, "limited": 1000} {
 		t.Run(name, func(t *testing.T) {
-			b := setup(t)
+			b := setupOwn(t)
 			b.stop() // a sweeper would also read index entries
 			b.Broker = commands.New(commands.Config{Pool: b.pool})
 			mode := commands.Standard

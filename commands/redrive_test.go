@@ -185,7 +185,7 @@ func (b broker) deleteBehindAPublish(name, channel string) func() {
 // deleted row.
 func TestRedriveSplitsOnce(t *testing.T) {
 	t.Parallel()
-	b := setup(t)
+	b := setupOwn(t)
 	b.declare("q", commands.FIFO, commands.PolicyPatch{})
 	b.withoutCircuit()
 	b.declare("to", commands.Standard, commands.PolicyPatch{})

@@ -53,7 +53,7 @@ func TestLinkRoutesTheNextPublishAtEveryBroker(t *testing.T) {
 func TestLoadingRoutesReadsEachLinkTwice(t *testing.T) {
 	t.Parallel()
 	const links = 500
-	b := setup(t)
+	b := setupOwn(t)
 	b.exchange("x", commands.Fanout)
 	b.declare("q", commands.Standard, commands.PolicyPatch{})
 	link := b.link("x", "q", commands.Match{})

@@ -46,7 +46,7 @@ func setup(t testing.TB) broker {
 	return serve(t, dbtest.Borrow(t), commands.Config{})
 }
 
-// setupOwn is setup on a new database, which has the product's lock timeouts.
+// setupOwn is setup on a new database, for tests of the product's lock timeouts and of what a statement reads.
 func setupOwn(t testing.TB) broker {
 	t.Helper()
 	return serve(t, dbtest.New(t), commands.Config{})

@@ -11,6 +11,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/migrations/dbtest"
 	"leat/queries"
 )
 
@@ -183,7 +184,7 @@ func TestHistoryStopsAtTheEnd_Cost(t *testing.T) { // not parallel: it counts wh
 // later, and whether or not they also cover messages of other ages. The only unrelated events that the query reads are
 // batch events written close to the publish.
 func TestHistoryOfWhatIsLate(t *testing.T) { // not parallel: it counts what the database reads
-	b := setup(t)
+	b := setupOn(t, dbtest.New(t))
 	b.declare("q", commands.ChannelSpec{})
 	id := b.publish("q", numbered(1)...)[0]
 	var channel int

@@ -13,6 +13,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/migrations/dbtest"
 	"leat/queries"
 )
 
@@ -292,7 +293,7 @@ func TestG6FamilyInParts(t *testing.T) {
 
 // The cost of a settled message's lineage does not grow with the log.
 func TestG6CostOfAFamily_Long(t *testing.T) { // not parallel: it counts what the database reads
-	b := setup(t)
+	b := setupOn(t, dbtest.New(t))
 	story, members := family(b)
 	statements := func() (buffers []int) {
 		origin, dead, redriven := members[0], members[3], members[5]
