@@ -47,7 +47,7 @@ func TestRelease(t *testing.T) {
 	var releases []string
 	for _, mask := range []string{"022", "077"} {
 		dir := t.TempDir()
-		for _, name := range []string{"Makefile", ".ci/release", "LICENSE", "README.md", "docs/systemd/leat.service", "docs/examples/.gitignore"} {
+		for _, name := range []string{"Makefile", ".ci/goflags", ".ci/release", "LICENSE", "README.md", "docs/systemd/leat.service", "docs/examples/.gitignore"} {
 			text, err := os.ReadFile(filepath.Join("../../../..", name))
 			require.NoError(t, err)
 			writeBelow(t, dir, name, string(text))
