@@ -80,7 +80,7 @@ func TestAgeCostsNothing_Cost(t *testing.T) { // not parallel: it counts what th
 }
 
 // Closing old log partitions changes how messages are looked up, but never the results.
-func TestClosedPartitionsAreRead(t *testing.T) {
+func TestClosedPartitionsAreRead_Long(t *testing.T) {
 	t.Parallel()
 	const partitions = 8
 	pool := dbtest.New(t)

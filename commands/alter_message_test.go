@@ -72,7 +72,7 @@ func TestAlterMessage(t *testing.T) {
 }
 
 // While consumers take messages, each message is delivered or cancelled, and never both.
-func TestCancelWhileConsumed(t *testing.T) {
+func TestCancelWhileConsumed_Long(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
 	for _, mode := range []string{commands.Standard, commands.FIFO} {

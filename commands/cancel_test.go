@@ -78,7 +78,7 @@ func TestCancelByKey(t *testing.T) {
 	require.Contains(t, refusal(t, err).Field, "cancel[0]")
 }
 
-func TestConcurrentReplacementsLeaveOneMessage(t *testing.T) {
+func TestConcurrentReplacementsLeaveOneMessage_Long(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
 	for _, queue := range []string{commands.Standard, commands.FIFO} {
@@ -197,7 +197,7 @@ func TestCancelCostsWhatItCancels_Cost(t *testing.T) { // not parallel: it count
 
 // In a long backlog, a cancellation finds messages whose IDs are far from the first ID of their batch, or from their
 // event's log position.
-func TestCancelFindsDistantMessages(t *testing.T) {
+func TestCancelFindsDistantMessages_Long(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
 	b.declare("q", commands.Standard, commands.PolicyPatch{})

@@ -16,7 +16,7 @@ import (
 
 // G5, G4: publishers, failing consumers, sweeping brokers and an operator work at the
 // same time. Each key is acked in the order of its publishes, without a gap.
-func TestG5G4OrderInSpiteOfFailures(t *testing.T) {
+func TestG5G4OrderInSpiteOfFailures_Long(t *testing.T) {
 	t.Parallel()
 	coolDown := 30 * time.Millisecond
 	b := circuits(t, coolDown, 1)

@@ -414,7 +414,7 @@ func TestG5InFlightWhenItOpens(t *testing.T) {
 
 // G5: a circuit may open while a publish to its key is uncommitted. No other transaction waits for that publish. Its
 // messages are dead-lettered and never delivered.
-func TestG5OpenPublishWhileItOpens(t *testing.T) {
+func TestG5OpenPublishWhileItOpens_Long(t *testing.T) {
 	t.Parallel()
 	b := setupOwn(t)
 	b.declare("f", commands.FIFO, commands.PolicyPatch{Circuit: commands.CircuitPatch{CoolDown: new(time.Duration(0)), Threshold: new(1)}})

@@ -36,7 +36,7 @@ func (b broker) deliverDirectly(c *commands.Consumer, channel string, messages .
 	return nil
 }
 
-func TestDirectDeliveryEqualsAClaim(t *testing.T) {
+func TestDirectDeliveryEqualsAClaim_Long(t *testing.T) {
 	t.Parallel()
 	plain := commands.Message{RoutingKey: "a", Payload: []byte{}}
 	rich := commands.Message{RoutingKey: "b", Payload: []byte("\x00text"), ContentType: "text/plain", Headers: json.RawMessage(`{"zz":1e3,"a":"é"}`)}

@@ -43,12 +43,12 @@
 //
 // Polls: the dispatcher of a queue claims messages for all polls that wait there. A poll that finds no message waits
 // for a wake-up by eventstore.Notifier. The fallback check finds messages that came without one: each second it asks in
-// one statement for all queues with waiting polls (TestOneLookForAllQueues). If a claim finds fewer messages than the
+// one statement for all queues with waiting polls (TestOneLookForAllQueues_Long). If a claim finds fewer messages than the
 // polls want, leat_core.divide_picks divides them evenly. Under load each poll gets several messages in turn, because a
 // delivery costs more than a message (flow.go). A Consumer waits like a poll whenever it has room.
 //
 // Direct delivery (reservation.go): the database refuses it whenever a claim could have another result
-// (TestDirectDeliveryEqualsAClaim, TestDirectDeliveryOvertakesNothing).
+// (TestDirectDeliveryEqualsAClaim_Long, TestDirectDeliveryOvertakesNothing).
 //
 // Streams: a stream is like a FIFO queue with a single key, whose append lock also orders the version checks of a
 // versioned stream. A broker sends the publishes of a stream in one batch at a time, and waits in line for those of

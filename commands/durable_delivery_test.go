@@ -44,7 +44,7 @@ var waysToDeliver = map[string]func(b broker, queue commands.Channel) commands.D
 
 // G2: a delivery commits synchronously, like a publish, and time spent in a slow commit does not count against its
 // lease.
-func TestG2DeliveriesWaitForTheirCommit(t *testing.T) {
+func TestG2DeliveriesWaitForTheirCommit_Long(t *testing.T) {
 	t.Parallel()
 	for name, deliver := range waysToDeliver {
 		t.Run(name, func(t *testing.T) {

@@ -14,7 +14,7 @@ import (
 
 // Erasing from a versioned stream leaves the versions of the key's other messages unchanged, and no version is reused.
 // The routing key itself is erased with its last message.
-func TestEraseKeepsVersions(t *testing.T) {
+func TestEraseKeepsVersions_Long(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
 	b.stream("s", commands.PolicyPatch{Versioned: new(true)})
@@ -58,7 +58,7 @@ func TestEraseKeepsVersions(t *testing.T) {
 
 // An open circuit keeps blocking its key until the key's last message is erased. Dead letters that shared a failure
 // reason with an erased one lose that reason.
-func TestEraseKeepsCircuit(t *testing.T) {
+func TestEraseKeepsCircuit_Long(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
 	b.declare("q", commands.FIFO, commands.PolicyPatch{})
@@ -96,7 +96,7 @@ func TestEraseKeepsCircuit(t *testing.T) {
 
 // With keyConcurrency, delivery events record a routing key, which erasure must remove too. All events from one claim
 // record the same key.
-func TestEraseKeysOfDeliveries(t *testing.T) {
+func TestEraseKeysOfDeliveries_Long(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
 	b.declare("q", commands.Standard, commands.PolicyPatch{KeyConcurrency: new(1)})

@@ -33,7 +33,7 @@ func TestErasePagesFollowTheDatabase(t *testing.T) {
 
 // An erasure that is waiting for a lock does not keep publishers blocked, and still reports progress. Once unblocked,
 // it finishes in several transactions.
-func TestEraseLetsPublishersPass(t *testing.T) {
+func TestEraseLetsPublishersPass_Long(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
 	b.stream("s", commands.PolicyPatch{Versioned: new(true)})

@@ -22,7 +22,7 @@ import (
 
 // Polls that wait at many empty queues cost one statement a second together. This statement
 // finds messages that came without a wake-up. It also notices deleted queues.
-func TestOneLookForAllQueues(t *testing.T) {
+func TestOneLookForAllQueues_Long(t *testing.T) {
 	t.Parallel()
 	b, counter := traced(t)
 	const queues = 100

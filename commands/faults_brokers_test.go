@@ -30,7 +30,7 @@ func TestTwoBrokersTellEachOther(t *testing.T) {
 // Two brokers on one database, each with publishers, consumers and sweepers. No message is
 // delivered twice within its lease. FIFO keys keep their order, no message is lost, and the
 // views equal the log.
-func TestTwoBrokersShareQueues(t *testing.T) {
+func TestTwoBrokersShareQueues_Long(t *testing.T) {
 	t.Parallel()
 	_, url := dbtest.NewURL(t)
 	both := []broker{wired(t, url), wired(t, url)}
@@ -134,7 +134,7 @@ func TestTwoBrokersShareQueues(t *testing.T) {
 
 // Five sweepers at once cause no deadlock. They count each ended lease and each expiry
 // once.
-func TestManySweepersDoNotDeadlock(t *testing.T) {
+func TestManySweepersDoNotDeadlock_Long(t *testing.T) {
 	t.Parallel()
 	periodic(t)
 	b := setup(t)

@@ -107,7 +107,7 @@ func TestPublishAndNotify(t *testing.T) {
 
 // Messages that are nacked at once come back after growing delays, and die after their
 // last attempt. The log has one event for each settlement.
-func TestNackStormBacksOff(t *testing.T) {
+func TestNackStormBacksOff_Long(t *testing.T) {
 	t.Parallel()
 	periodic(t)
 	b := setup(t)

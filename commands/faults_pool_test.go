@@ -26,7 +26,7 @@ import (
 // lasting prepared statements. Each session forgets everything after each use. (Here pgx
 // resets the session. A real pooler gives the next transaction to another session, which
 // has the same effect.)
-func TestCommandsThroughPoolers(t *testing.T) {
+func TestCommandsThroughPoolers_Long(t *testing.T) {
 	t.Parallel()
 	periodic(t)
 	for _, mode := range []pgx.QueryExecMode{
@@ -165,7 +165,7 @@ func TestConcurrentDeclarations(t *testing.T) {
 }
 
 // Two hundred callers share two connections, and all of them get a response.
-func TestPoolExhausted(t *testing.T) {
+func TestPoolExhausted_Long(t *testing.T) {
 	t.Parallel()
 	periodic(t)
 	_, url := dbtest.NewURL(t)
@@ -262,7 +262,7 @@ func finished(t *testing.T, wg *sync.WaitGroup) {
 
 // The role has a statement timeout that no statement can meet. The refused calls may be
 // retried, and nothing of them was stored.
-func TestStatementTimeout(t *testing.T) {
+func TestStatementTimeout_Long(t *testing.T) {
 	t.Parallel()
 	periodic(t)
 	base := setup(t)

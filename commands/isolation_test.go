@@ -118,7 +118,7 @@ func (l *isolationLab) play(t *testing.T, level pgx.TxIsoLevel, first, second st
 }
 
 // A call with an old snapshot has the outcome of one of the two serial orders, or is refused.
-func TestSQLCallsWithAnOldSnapshot(t *testing.T) {
+func TestSQLCallsWithAnOldSnapshot_Long(t *testing.T) {
 	t.Parallel()
 	changes := maps.Clone(isolationCalls)
 	maps.Copy(changes, isolationChanges)

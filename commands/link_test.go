@@ -309,7 +309,7 @@ func TestLinkRaces(t *testing.T) {
 
 // If a transaction holds a change of links open, other changes get busy and do not wait for
 // ever.
-func TestLinkChangeHeldOpen(t *testing.T) {
+func TestLinkChangeHeldOpen_Long(t *testing.T) {
 	t.Parallel()
 	b := setupOwn(t)
 	b.declare("q", commands.Standard, commands.PolicyPatch{})

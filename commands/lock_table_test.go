@@ -33,7 +33,7 @@ func opened(t *testing.T, pool *pgxpool.Pool, sql string) pgx.Tx {
 	return tx
 }
 
-func TestTransactionTakesBoundedLocks(t *testing.T) {
+func TestTransactionTakesBoundedLocks_Long(t *testing.T) {
 	t.Parallel()
 	pool := fanoutToFIFO(t, 4)
 	for _, sql := range []string{
@@ -51,7 +51,7 @@ func TestTransactionTakesBoundedLocks(t *testing.T) {
 }
 
 // The lock of a whole queue and the lock of a key exclude each other, so positions stay in commit order.
-func TestG2LockOfAllKeys(t *testing.T) {
+func TestG2LockOfAllKeys_Long(t *testing.T) {
 	t.Parallel()
 	pool := fanoutToFIFO(t, 3)
 	const wide = `select leat.publish_batch('all', ` + manyKeys + `)`

@@ -69,7 +69,7 @@ func TestKeyConcurrencyCountsMixedRuns(t *testing.T) {
 	b.verify()
 }
 
-func TestRebuildMixesRuns(t *testing.T) {
+func TestRebuildMixesRuns_Long(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
 	b.declare("q", commands.Standard, commands.PolicyPatch{})

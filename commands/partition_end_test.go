@@ -20,7 +20,7 @@ import (
 
 // G2, G4: the log switches to its next partition early, again and again, while two brokers and SQL callers publish. No
 // message is lost or overtakes another, and a reader that stays behind all open transactions misses no event.
-func TestG2G4PartitionsEndUnderLoad(t *testing.T) {
+func TestG2G4PartitionsEndUnderLoad_Long(t *testing.T) {
 	t.Parallel()
 	const (
 		size = 1 << 16 // positions per partition

@@ -55,7 +55,7 @@ func TestPublishStoresTheSame(t *testing.T) {
 
 // Two brokers and SQL callers publish messages. Meanwhile links come and go, and the
 // channel is deleted and declared again. No message is lost, or stored in a deleted channel.
-func TestPublishMeetsChanges(t *testing.T) {
+func TestPublishMeetsChanges_Long(t *testing.T) {
 	periodic(t)
 	for _, kind := range []string{commands.Queue, commands.Stream} {
 		t.Run(kind, func(t *testing.T) {

@@ -266,7 +266,7 @@ func TestLargeRecallEndsWithRoom(t *testing.T) {
 }
 
 // A recall waits for a rebuild of the queue views, because only they say which messages wait, and how full a queue is.
-func TestRecallWaitsForARebuild(t *testing.T) {
+func TestRecallWaitsForARebuild_Long(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct{ dryRun, afterPlan bool }{"plan": {dryRun: true}, "page": {afterPlan: true}, "dry run": {true, true}} {
 		t.Run(name, func(t *testing.T) {

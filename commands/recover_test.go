@@ -311,7 +311,7 @@ func TestTwoRecoveriesAtOnce(t *testing.T) {
 }
 
 // A message's time to live ends with its death. A recovered message has none, or a new one.
-func TestTTLDoesNotTravelIntoTheDeadLetters(t *testing.T) {
+func TestTTLDoesNotTravelIntoTheDeadLetters_Long(t *testing.T) {
 	t.Parallel()
 	periodic(t)
 	modes(t, func(t *testing.T, b broker) {

@@ -320,7 +320,7 @@ func TestRelayBeginnings(t *testing.T) {
 
 // The relay stops at a row that the channel refuses, and names it, until the row is
 // skipped.
-func TestRelayBadRow(t *testing.T) {
+func TestRelayBadRow_Long(t *testing.T) {
 	t.Parallel()
 	t.Run("cursor", func(t *testing.T) { skipBadRow(t, false, 10*time.Millisecond) })
 	// Only a relay that deletes its rows can have a long interval here. Other tests' transactions may delay a cursor by a step.

@@ -255,7 +255,7 @@ func TestRepublishThroughLinks(t *testing.T) {
 
 // Several clients publish through an exchange in one transaction, so their copies are spread over several events. The
 // republish keeps the order of each key, wherever a page ends.
-func TestRepublishKeepsTheOrderOfKeys(t *testing.T) {
+func TestRepublishKeepsTheOrderOfKeys_Long(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
 	_, _, err := b.DeclareChannel(ctx, "test", commands.ChannelSpec{Name: "x", Kind: commands.Exchange, Type: commands.Fanout})

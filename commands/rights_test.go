@@ -270,7 +270,7 @@ func TestCallersCodeHasNoRights(t *testing.T) {
 }
 
 // A broker needs only the privileges of leat_broker. Schema changes go through functions that run as the owner.
-func TestBrokerWithoutOwnership(t *testing.T) {
+func TestBrokerWithoutOwnership_Long(t *testing.T) {
 	t.Parallel()
 	pool := dbtest.New(t)
 	dbtest.Partitions(t, pool, 1024)

@@ -76,7 +76,7 @@ func TestSettlementsShareACommitAndFailAlone(t *testing.T) {
 
 // Retries that share a statement have the same events and leave the same queue as the general path, which a queue with a limit takes.
 // So do lists of nacks that the shared statement has to refuse.
-func TestNackAllEqualsSingleNacks(t *testing.T) {
+func TestNackAllEqualsSingleNacks_Long(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
 	var outcomes [2][]string

@@ -178,7 +178,7 @@ func TestG3SettlementsOnce(t *testing.T) {
 
 // Messages that were delivered together are acked and nacked at the same time. Each settlement splits the queue rows
 // that they share, and must still find its own messages.
-func TestSettlementsOfOneDeliveryMeet(t *testing.T) {
+func TestSettlementsOfOneDeliveryMeet_Long(t *testing.T) {
 	t.Parallel()
 	for _, mode := range []string{commands.Standard, commands.FIFO} {
 		t.Run(mode, func(t *testing.T) {

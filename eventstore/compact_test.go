@@ -100,7 +100,7 @@ func TestCompactionMergesSmallPartitions_Long(t *testing.T) {
 }
 
 // A merged partition must be readable while leat.closed_partitions still describes the partitions that it has replaced.
-func TestMergedPartitionIsReadBeforeItIsClosed(t *testing.T) {
+func TestMergedPartitionIsReadBeforeItIsClosed_Long(t *testing.T) {
 	t.Parallel()
 	c := newSmallLog(t)
 	for _, stream := range []string{"first", "second"} {
@@ -119,7 +119,7 @@ func TestMergedPartitionIsReadBeforeItIsClosed(t *testing.T) {
 
 // Compaction keeps an event with a batch of copies because one of them is still queued. The others must not reappear,
 // although their ack events are dropped.
-func TestCompactionForgetsFinishedCopies(t *testing.T) {
+func TestCompactionForgetsFinishedCopies_Long(t *testing.T) {
 	t.Parallel()
 	c := newSmallLog(t)
 	c.exec(`select leat_core.declare_channel('s', 'stream', 'stream', '{}', 'test'); select leat.declare_link('s', 'q');
@@ -147,7 +147,7 @@ func TestCompactionForgetsFinishedCopies(t *testing.T) {
 
 // Verification detects tampering with the events that retention kept, and a compaction does not hide it by giving them
 // new digests.
-func TestCompactionAndTampering(t *testing.T) {
+func TestCompactionAndTampering_Long(t *testing.T) {
 	t.Parallel()
 	c := newSmallLog(t)
 	c.exec(`select leat.publish_batch('q', array['a', 'b', 'c', 'd']::bytea[])`)
@@ -171,7 +171,7 @@ func TestCompactionAndTampering(t *testing.T) {
 
 // On a log without seals, only the Merkle tree covers the events that retention kept. A change of one stops the next
 // compaction before it stores anything, so retention continues once the change is undone.
-func TestCompactionAndTamperingWithoutSeals(t *testing.T) {
+func TestCompactionAndTamperingWithoutSeals_Long(t *testing.T) {
 	t.Parallel()
 	c := newSmallLog(t)
 	c.exec(`select leat.publish_batch('q', array['a', 'b', 'c', 'd']::bytea[])`)
@@ -213,7 +213,7 @@ func TestCompactionLeavesLittleWaste_Long(t *testing.T) {
 }
 
 // A reader, such as pg_dump, may have taken its snapshot before the compaction.
-func TestCompactionUnderOldSnapshot(t *testing.T) {
+func TestCompactionUnderOldSnapshot_Long(t *testing.T) {
 	t.Parallel()
 	c := newSmallLog(t)
 	c.exec(`select leat.publish('q', convert_to(repeat(md5(i::text), 30000), 'UTF8')) from generate_series(1, 7) i;

@@ -17,7 +17,7 @@
 //     notification (TestHeadWaitsForTheSettledPosition).
 //   - The digests of seals do not depend on versions and settings (TestSealIsStable), and survive dump and restore
 //     (TestChainSurvivesRestore).
-//   - Retention waits for long transactions, and no other transaction waits for it (TestRetentionDoesNotWait).
+//   - Retention waits for long transactions, and no other transaction waits for it (TestRetentionDoesNotWait_Long).
 //   - New partitions wait for no transaction, and no transaction waits for them
 //     (TestPartitionsWaitForNobody). Without a broker, publishes make them (TestPublishMakesPartitions).
 //
@@ -32,7 +32,7 @@
 // A broker notifies after its commits, unless it is the only broker (TestNotifierShares). A
 // SQL caller notifies in its transaction (TestWakeAtCommit).
 //
-// NOTIFY lets only one transaction of a server commit at a time. When SQL callers notify often (TestManySQLCallers), or keep
+// NOTIFY lets only one transaction of a server commit at a time. When SQL callers notify often (TestManySQLCallers_Long), or keep
 // waiting for their turn (TestSQLCallersThatQueueStopNotifying_System), brokers look for messages every 10 ms for some seconds.
 // SQL callers need not notify meanwhile, and share their commits.
 //
@@ -66,7 +66,7 @@
 //
 // A partition that was dropped by hand, or a restore without a damaged file, leaves positions that no partition covers (leat.log_gaps). Store.Maintain logs an
 // error, queries refuse to read there, and TrimGaps makes streams begin after the gap. The partition for new events is
-// made again (TestGapInLog, TestGapInStream, TestGapWhereItIsWritten). If the last partition was dropped, only the chain
+// made again (TestGapInLog_Long, TestGapInStream, TestGapWhereItIsWritten). If the last partition was dropped, only the chain
 // of seals shows it.
 //
 // # Restores

@@ -13,7 +13,7 @@ import (
 
 // Hash chain seals from earlier releases still verify after payloads are erased, and verification still detects every
 // other change.
-func TestChainAfterErasure(t *testing.T) {
+func TestChainAfterErasure_Long(t *testing.T) {
 	t.Parallel()
 	c := newChain(t)
 	c.append(3000)

@@ -51,7 +51,7 @@ func sessionDuring(t *testing.T, pool *pgxpool.Pool, change string) *pgx.Conn {
 
 // A partition that gets events as soon as it is attached is visible to every session, even to one that was reading the
 // list of partitions at that moment.
-func TestEverySessionSeesANewPartition(t *testing.T) {
+func TestEverySessionSeesANewPartition_Long(t *testing.T) {
 	t.Parallel()
 	const (
 		restore = `update leat.home set timeline = 0; select leat_core.notice_restore(false)`

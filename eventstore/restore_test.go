@@ -192,7 +192,7 @@ func TestRestoreSkipsALargePartition(t *testing.T) {
 
 // Moving ahead as a precaution reports no restore, and survives a rebuild. A mirror's target that is ahead of the log then
 // proves the restore, once.
-func TestAdvanceAndLaterEvidence(t *testing.T) {
+func TestAdvanceAndLaterEvidence_Long(t *testing.T) {
 	t.Parallel()
 	c := newSmallLog(t)
 	require.NoError(t, c.store.NoticeRestore(t.Context(), true))

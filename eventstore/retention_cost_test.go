@@ -36,7 +36,7 @@ func TestRetentionLeavesLaterPartitionsAlone_Long(t *testing.T) {
 
 // Retention keeps a copy's original message and reports it as needed, whether the copy's later partition is active,
 // closed or partly trimmed.
-func TestLateCopyKeepsItsOrigin(t *testing.T) {
+func TestLateCopyKeepsItsOrigin_Long(t *testing.T) {
 	t.Parallel()
 	c := newSmallLog(t)
 	c.exec(`select leat_core.declare_channel('late', 'stream', 'stream', '{}', 'test')`)

@@ -142,7 +142,7 @@ func TestRetentionPins(t *testing.T) {
 
 // A copy needs the event of the original message. This also holds for a copy that is made
 // while retention checks the log.
-func TestRetentionKeepsOrigins(t *testing.T) {
+func TestRetentionKeepsOrigins_Long(t *testing.T) {
 	t.Parallel()
 	c := newSmallLog(t)
 	c.exec(`select leat_core.declare_channel('r', 'queue', 'standard', '{}', 'test')`)
@@ -169,7 +169,7 @@ func TestRetentionKeepsOrigins(t *testing.T) {
 
 // A republish keeps the partitions and payloads that it still has to read, until it is
 // complete, or has made no progress for a day.
-func TestRetentionKeepsRepublishes(t *testing.T) {
+func TestRetentionKeepsRepublishes_Long(t *testing.T) {
 	t.Parallel()
 	c := newSmallLog(t)
 	c.exec(`select leat_core.declare_channel('e', 'stream', 'stream', '{}', 'test'), leat_core.declare_channel('to', 'queue', 'standard', '{}', 'test')`)
@@ -219,7 +219,7 @@ func TestRetentionKeepsRepublishes(t *testing.T) {
 // The chain of seals continues after retention has deleted partitions, but reports a
 // partition that a user has deleted. Partitions stay if they are not sealed, or not
 // archived although they must be.
-func TestRetentionAndChain(t *testing.T) {
+func TestRetentionAndChain_Long(t *testing.T) {
 	t.Parallel()
 	c := newSmallLog(t)
 	retention := c.retention()
@@ -256,7 +256,7 @@ func TestRetentionAndChain(t *testing.T) {
 
 // While a user's long transaction prevents the deletion of a partition, other clients
 // can still publish.
-func TestRetentionDoesNotWait(t *testing.T) {
+func TestRetentionDoesNotWait_Long(t *testing.T) {
 	t.Parallel()
 	c := newSmallLog(t)
 	c.fill()
@@ -272,7 +272,7 @@ func TestRetentionDoesNotWait(t *testing.T) {
 }
 
 // Retention can drop a partition that was ended before it was full, even if the log has a hash chain.
-func TestRetentionAfterEarlyEnd(t *testing.T) {
+func TestRetentionAfterEarlyEnd_Long(t *testing.T) {
 	t.Parallel()
 	c := newSmallLog(t)
 	c.store.PartitionAge = time.Microsecond

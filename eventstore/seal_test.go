@@ -227,7 +227,7 @@ func TestSealingNowWaitsForAnotherSealer(t *testing.T) {
 
 // Several brokers that seal at the same time make one chain. A seal contains no open
 // appends.
-func TestSealersTogether(t *testing.T) {
+func TestSealersTogether_Long(t *testing.T) {
 	t.Parallel()
 	c := newChain(t)
 	ctx, stop := context.WithCancel(t.Context())

@@ -74,7 +74,7 @@ func TestG1TheLogWins(t *testing.T) {
 	}
 }
 
-func TestCatalogOutlivesRetention(t *testing.T) {
+func TestCatalogOutlivesRetention_Long(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, dbtest.New(t), 0)
 	dbtest.Partitions(t, w.pool, 1<<20)
@@ -113,7 +113,7 @@ func TestRebuildKeepsWhatAGapHasLost(t *testing.T) {
 	require.Equal(t, before, w.state())
 }
 
-func TestRebuildKeepsAResetOfAccess(t *testing.T) {
+func TestRebuildKeepsAResetOfAccess_Long(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, dbtest.New(t), 0)
 	w.fill()

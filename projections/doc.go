@@ -12,9 +12,9 @@
 //   - G1: a fold up to an earlier position equals the views at that position, even for channels
 //     that are deleted now (TestG1G4G5G7Model_Long).
 //   - G1: so does a replay from a view snapshot, and a forged snapshot is found (TestSnapshotsAreVerifiedAndRepaired,
-//     TestSnapshotsFollowRetention).
+//     TestSnapshotsFollowRetention_Long).
 //   - G1: the catalog equals a fold of the log, and a rebuild restores it from empty tables
-//     (TestG1CatalogModel_Long, TestG1TheLogWins, TestCatalogOutlivesRetention).
+//     (TestG1CatalogModel_Long, TestG1TheLogWins, TestCatalogOutlivesRetention_Long).
 //   - G2: the views survive a crash of PostgreSQL, and so does each delivery (TestDurableViewsSurviveACrash_System,
 //     commands.TestG2DeliveriesSurviveACrash_System).
 //

@@ -92,7 +92,7 @@ func (m *model) checkPast(t *rapid.T) {
 
 // The state at a position includes a circuit that was open there. This also holds if the
 // event that opened the circuit has left the log, and the circuit has closed since.
-func TestCircuitsOfThePastOutliveTheLog(t *testing.T) {
+func TestCircuitsOfThePastOutliveTheLog_Long(t *testing.T) {
 	t.Parallel()
 	ctx := context.Background()
 	pool := dbtest.NewYoung(t)

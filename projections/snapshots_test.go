@@ -104,7 +104,7 @@ func TestSnapshotsAreVerifiedAndRepaired(t *testing.T) {
 
 // Retention keeps the snapshots for the retained part of the log. Those snapshots still list messages whose events were
 // dropped.
-func TestSnapshotsFollowRetention(t *testing.T) {
+func TestSnapshotsFollowRetention_Long(t *testing.T) {
 	t.Parallel()
 	const size = 1024
 	ctx, pool := t.Context(), dbtest.NewYoung(t)

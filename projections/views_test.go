@@ -77,7 +77,7 @@ func TestG1RebuildEqualsLive(t *testing.T) {
 }
 
 // If Views.Keep refills the tables that a manual rebuild has emptied, the rebuild still returns the number of messages.
-func TestRebuildMeetsKeeper(t *testing.T) {
+func TestRebuildMeetsKeeper_Long(t *testing.T) {
 	t.Parallel()
 	ctx := context.Background()
 	pool := dbtest.Borrow(t)

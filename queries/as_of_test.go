@@ -305,7 +305,7 @@ func TestAsOfInPages(t *testing.T) {
 // After retention drops old partitions, as-of queries work from the new start of the log. If there were no snapshots at
 // the time of the drop, they work only from the checkpoint, or for a newer channel from its declaration. For earlier
 // times, they return events_gone.
-func TestAsOfWhereTheLogIsGone(t *testing.T) {
+func TestAsOfWhereTheLogIsGone_Long(t *testing.T) {
 	t.Parallel()
 	b := setupOn(t, dbtest.New(t))
 	ctx := t.Context()

@@ -12,7 +12,7 @@
 //     Extend (TestReadLogIsWhole_Long, TestReadLogGoesOn). It reads pieces of bounded size
 //     (TestReadLogOfHeavyEvents_Long).
 //   - Queries as of a moment refuse moments in the future, channels that did not exist (TestAsOfAtTheEdges), and
-//     events that have left the log (TestAsOfWhereTheLogIsGone).
+//     events that have left the log (TestAsOfWhereTheLogIsGone_Long).
 //   - The history of a finished message reads no events after its end
 //     (TestHistoryStopsAtTheEnd_Cost), except where it was published again (TestG6Republished).
 //   - Lineage returns the same family for each of its messages (TestG6FamilyFromAnyMember). For

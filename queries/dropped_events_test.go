@@ -13,7 +13,7 @@ import (
 
 // A partition that a user has deleted is a gap in the log. A query returns an error if it
 // needs the deleted events. All other queries work.
-func TestGapInLog(t *testing.T) {
+func TestGapInLog_Long(t *testing.T) {
 	t.Parallel()
 	for _, by := range []string{`drop table leat.events_1025`, `alter table leat.events detach partition leat.events_1025`} {
 		t.Run(by, func(t *testing.T) {

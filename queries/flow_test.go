@@ -113,7 +113,7 @@ func TestFlowInAnOldLog_Cost(t *testing.T) { // not parallel: it counts what the
 }
 
 // An open transaction holds up the index of causes. The flow says so, instead of seeming too large.
-func TestFlowBehindATransaction(t *testing.T) {
+func TestFlowBehindATransaction_Long(t *testing.T) {
 	t.Parallel()
 	f := newFlows(t)
 	order := f.chain(0, 1)[0]
@@ -131,7 +131,7 @@ func TestFlowBehindATransaction(t *testing.T) {
 }
 
 // Retention removes dropped messages from the "causes" projection. Flow queries still work for the retained messages.
-func TestFlowAfterRetention(t *testing.T) {
+func TestFlowAfterRetention_Long(t *testing.T) {
 	t.Parallel()
 	f := newFlows(t)
 	chain := f.chain(0, 4)

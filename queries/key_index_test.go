@@ -196,7 +196,7 @@ func (b bench) backfills() (names []string) {
 
 // Erasure and retention also remove the affected entries from the key index. Verification detects a damaged index, and
 // a rebuild repairs it.
-func TestKeyIndexFollowsTheLog(t *testing.T) {
+func TestKeyIndexFollowsTheLog_Long(t *testing.T) {
 	t.Parallel()
 	ctx, b := t.Context(), keyedLog(t)
 	views := projections.New(b.pool, slog.New(slog.DiscardHandler))

@@ -495,7 +495,7 @@ func (b books) checkBadRequests() {
 
 // A reconciliation reports that retention has dropped the start of the requested period, even if the log's first
 // retained position has no event.
-func TestReconcileAfterRetention(t *testing.T) {
+func TestReconcileAfterRetention_Long(t *testing.T) {
 	t.Parallel()
 	b := books{bench: setupOn(t, dbtest.NewYoung(t))}
 	b.declare("orders", commands.ChannelSpec{})

@@ -86,7 +86,7 @@
 //
 // A lease lasts 10 s, and each commit renews it. When 7 s are left, it becomes idle: from then on it ends with the
 // heartbeat of its broker, which is one row for all of them (TestIdleLeases_Long). A member stops delivering 4 s before the
-// end of its lease, or when a look fails, until its broker has looked again (TestG7GroupSilence).
+// end of its lease, or when a look fails, until its broker has looked again (TestG7GroupSilence_Long).
 // A broker that was suspended, or whose database crashed, continues with the partitions that no other member has
 // taken (TestSleepingBroker, TestMembersComeBackAfterCrash_System).
 //

@@ -139,7 +139,7 @@ func lastIndex(list []eventstore.Offset, offset eventstore.Offset) int {
 
 // G7: three members with two brokers join, leave and crash. At any time, only one member has a key, and it gets the
 // messages in order. No message is lost, and no committed message is redelivered.
-func TestG7GroupOverBrokers(t *testing.T) {
+func TestG7GroupOverBrokers_Long(t *testing.T) {
 	t.Parallel()
 	const partitions, keys = 8, 500
 	messages := dbtest.Rounds(2_000, 10_000)

@@ -258,7 +258,7 @@ func TestG7GroupCommitAfterLoss(t *testing.T) {
 
 // If a broker does not renew a member's leases, the member may have lost them. So it delivers nothing until the broker
 // has polled again.
-func TestG7GroupSilence(t *testing.T) {
+func TestG7GroupSilence_Long(t *testing.T) {
 	t.Parallel()
 	l := newLab(t) // this broker renews nothing
 	l.publish(10)

@@ -304,7 +304,7 @@ func TestBrokersEnterThemselves(t *testing.T) {
 
 // SQL callers do not block each other. If there are many, they stop sending notifications, and the brokers poll
 // frequently instead.
-func TestManySQLCallers(t *testing.T) {
+func TestManySQLCallers_Long(t *testing.T) {
 	t.Parallel()
 	pool, address := dbtest.NewURL(t)
 	n := startNode(t, pool, address, "a")

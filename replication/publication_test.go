@@ -53,7 +53,7 @@ func whole(t *testing.T, pool *pgxpool.Pool) bool {
 
 // An operator alters the publication while a tail is running. The tail notices each change within seconds, logs
 // it, and recreates the publication. Subscribers miss no message.
-func TestPublicationAltered(t *testing.T) {
+func TestPublicationAltered_Long(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct{ name, harm, told string }{
 		{"dropped", `drop publication leat_streams`, "leat_streams is gone"},

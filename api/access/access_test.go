@@ -138,7 +138,7 @@ func TestClosedWithoutUsers(t *testing.T) {
 
 // While the database hangs, cached tokens work. Unknown tokens are not reported as invalid, and the responses do not
 // reveal which users exist.
-func TestDatabaseHangs(t *testing.T) {
+func TestDatabaseHangs_Long(t *testing.T) {
 	t.Parallel()
 	pool, guard, secret := setup(t)
 	tx, err := pool.Begin(t.Context())

@@ -6,8 +6,8 @@
 //   - A request costs no SQL and no argon2: the guard has all users and tokens in memory
 //     (BenchmarkIdentify). Only the first request with a password, and a ticket, cost more.
 //   - A change at any broker applies at all brokers within a second (TestTwoBrokers). Connections that are
-//     not allowed any more end within the same time (TestConnectionsEnd).
-//   - Secrets are in no log, event, error or status (TestSecretsStaySecret).
+//     not allowed any more end within the same time (TestConnectionsEnd_Long).
+//   - Secrets are in no log, event, error or status (TestSecretsStaySecret_Long).
 //   - Wrong passwords are limited for each address and each user, but one attacker cannot lock a user out
 //     (TestWrongPasswords).
 //   - A token of the issuer authenticates only its owner, and only at this broker
@@ -28,7 +28,7 @@
 // their claims map to. The guard caches verified tokens, because verifying one takes 0.5 ms.
 //
 // While the database is unavailable, the guard uses its last snapshot. For an unknown token it reports the outage, not
-// invalid credentials (TestDatabaseHangs).
+// invalid credentials (TestDatabaseHangs_Long).
 //
 // # What it does not do
 //

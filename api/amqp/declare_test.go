@@ -13,7 +13,7 @@ import (
 	"leat/migrations/dbtest"
 )
 
-func TestUnusualNames(t *testing.T) {
+func TestUnusualNames_Long(t *testing.T) {
 	t.Parallel()
 	b := start(t)
 	ch := b.channel(t)

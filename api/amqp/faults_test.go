@@ -47,7 +47,7 @@ func raw(t *testing.T, b broker, data []byte) net.Conn {
 }
 
 // A client may disconnect at any byte, or corrupt it. Only complete messages are stored.
-func TestCutAtEveryByte(t *testing.T) {
+func TestCutAtEveryByte_Long(t *testing.T) {
 	t.Parallel()
 	b := start(t)
 	whole := session(t, 0)

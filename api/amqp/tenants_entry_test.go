@@ -226,7 +226,7 @@ func TestMessagesEnterOnlyByRight_Long(t *testing.T) {
 }
 
 // Relays, forks and direct replies bring messages into channels of their own, and mirrors take them out of the broker.
-func TestRelaysMirrorsForksAndRepliesNeedRights(t *testing.T) {
+func TestRelaysMirrorsForksAndRepliesNeedRights_Long(t *testing.T) {
 	t.Parallel()
 	pool, database := dbtest.BorrowURL(t)
 	admin := administer(t, serve(t, database))

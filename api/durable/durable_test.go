@@ -186,7 +186,7 @@ func TestProducersAtTwoBrokers(t *testing.T) {
 }
 
 // A fork begins where its source begins, and the source's offsets are valid in it.
-func TestForkOfTrimmedStream(t *testing.T) {
+func TestForkOfTrimmedStream_Long(t *testing.T) {
 	t.Parallel()
 	servertest.Periodic(t)
 	pool, url := dbtest.BorrowURL(t)

@@ -469,7 +469,7 @@ func TestLastAdministrator(t *testing.T) {
 const soon = 5 * time.Second
 
 // Connections and waiting polls end soon after their user has lost the right, and say why.
-func TestConnectionsEnd(t *testing.T) {
+func TestConnectionsEnd_Long(t *testing.T) {
 	t.Parallel()
 	admin := setupUsers(t)
 	admin.declare("q", `{}`)

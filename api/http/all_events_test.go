@@ -125,7 +125,7 @@ func TestFollowEndsWithTheBroker(t *testing.T) {
 
 // If a response cannot be completed, its last line has the reason. So an incomplete response
 // never looks complete.
-func TestReadLogBreaksOff(t *testing.T) {
+func TestReadLogBreaksOff_Long(t *testing.T) {
 	t.Parallel()
 	s := setup(t)
 	s.declare("q", "")

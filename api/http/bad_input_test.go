@@ -303,7 +303,7 @@ func TestBadInput(t *testing.T) {
 }
 
 // Unusual but valid input.
-func TestOddInput(t *testing.T) {
+func TestOddInput_Long(t *testing.T) {
 	t.Parallel()
 	s := setup(t)
 	s.declare("q", "")

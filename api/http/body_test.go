@@ -12,7 +12,7 @@ import (
 )
 
 // Not parallel, because it counts allocations.
-func TestElementsAreCountedWhileReading(t *testing.T) {
+func TestElementsAreCountedWhileReading_Long(t *testing.T) {
 	s := setup(t)
 	s.declare("q", "")
 	s.declare("s", `{"kind":"stream"}`)

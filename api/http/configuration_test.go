@@ -80,7 +80,7 @@ func (s site) outbox() {
 }
 
 // A plan changes nothing, and is empty after apply. Applying an export to an empty broker reproduces the original.
-func TestConfigurationRoundTrip(t *testing.T) {
+func TestConfigurationRoundTrip_Long(t *testing.T) {
 	t.Parallel()
 	s := setupUsers(t)
 	s.outbox()
@@ -117,7 +117,7 @@ create user shop permissions:>[{"channels":"events.#","rights":["configure"]},{"
 }
 
 // Manual changes are reported as drift, and applying the file resets the settings that it omits to their defaults.
-func TestConfigurationDrift(t *testing.T) {
+func TestConfigurationDrift_Long(t *testing.T) {
 	t.Parallel()
 	s := setupUsers(t)
 	s.outbox()
@@ -221,7 +221,7 @@ func TestConfigurationRights(t *testing.T) {
 }
 
 // Configurations and declarations at the same time wait for each other. Each configuration is applied as a whole.
-func TestConfigurationsAtOnce(t *testing.T) {
+func TestConfigurationsAtOnce_Long(t *testing.T) {
 	t.Parallel()
 	s := setup(t)
 	file := func(i int) string {
@@ -270,7 +270,7 @@ func TestConfigurationSchema(t *testing.T) {
 	require.Error(t, compiled.Validate(bad))
 }
 
-func TestChangesSayHowManyMessagesTheyDrop(t *testing.T) {
+func TestChangesSayHowManyMessagesTheyDrop_Long(t *testing.T) {
 	t.Parallel()
 	s := setupUsers(t)
 	for i, c := range []struct {
@@ -334,7 +334,7 @@ func TestPruningDeadLetterQueues(t *testing.T) {
 }
 
 // An export has its empty sections, so that a rollback removes the first object of a kind. Others can still apply it.
-func TestExportOfEmptySections(t *testing.T) {
+func TestExportOfEmptySections_Long(t *testing.T) {
 	t.Parallel()
 	open := setup(t)
 	export := open.export("")

@@ -13,7 +13,7 @@
 //     at once the messages that the client did not get (TestPollsThatAreCutOff).
 //   - Request bodies count against the input budget until the response. The broker refuses further ones
 //     as overloaded (TestPublishesThatWait). If no byte of a body arrives for a minute, the broker
-//     ends the request. A body may be slow otherwise (TestSlowBodies).
+//     ends the request. A body may be slow otherwise (TestSlowBodies_Long).
 //   - A subscription as NDJSON or Server-Sent Events says why it ends (TestSubscribeNDJSON,
 //     TestSubscribeSSE, TestSubscribeEndsAtStop). A client that does not read its subscription
 //     delays no other client (TestUnreadLinesDelayNobody).

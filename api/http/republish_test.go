@@ -67,7 +67,7 @@ func TestRepublish(t *testing.T) {
 }
 
 // A team can recall the messages of its own queue. The preview counts effects in other channels without naming those.
-func TestRecallByALimitedUser(t *testing.T) {
+func TestRecallByALimitedUser_Long(t *testing.T) {
 	t.Parallel()
 	admin := setupUsers(t)
 	for _, name := range []string{"team.bills", "team.invoices", "secret"} {

@@ -109,7 +109,7 @@ func TestPollsThatAreCutOff(t *testing.T) {
 }
 
 // A body may arrive slowly, but some of it must arrive within the time limit.
-func TestSlowBodies(t *testing.T) {
+func TestSlowBodies_Long(t *testing.T) {
 	t.Parallel()
 	broker := newBounded()
 	close(broker.publish)

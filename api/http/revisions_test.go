@@ -50,7 +50,7 @@ func TestConfigurationAsOf(t *testing.T) {
 }
 
 // A rollback restores the filter and the failure policy of a point, removes a later one, and brings back those of a pruned stream.
-func TestRollbackOfPoints(t *testing.T) {
+func TestRollbackOfPoints_Long(t *testing.T) {
 	t.Parallel()
 	s := setup(t)
 	plan := read[api.Plan](s.must(200, "POST", "/v1/config/apply", `{channels: {sales: {kind: stream}, old: {kind: stream}, parked: {}}, points: [

@@ -317,7 +317,7 @@ func TestAttacksOnLogIn(t *testing.T) {
 }
 
 // A cross-origin page can exchange an OIDC token for a ticket. Its connection closes when the token expires.
-func TestTokenOfIssuerExpires(t *testing.T) {
+func TestTokenOfIssuerExpires_Long(t *testing.T) {
 	t.Parallel()
 	admin, issuer := setupSingleSignOn(t)
 	admin.declare("q", `{}`)

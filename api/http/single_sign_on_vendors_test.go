@@ -66,7 +66,7 @@ func trusting(t *testing.T, issuer access.Issuer, claim string) site {
 
 // Login works despite two quirks of Keycloak: it advertises scopes that only other clients may request, and it puts
 // roles only into access tokens.
-func TestKeycloak(t *testing.T) {
+func TestKeycloak_Long(t *testing.T) {
 	t.Parallel()
 	v := newVendor(t, httptest.NewServer)
 	v.announce("", v.server.URL)
@@ -160,7 +160,7 @@ func TestIssuerWithTrailingSlash(t *testing.T) {
 
 // The Kubernetes API server works as an OIDC issuer, although its certificate is signed by the cluster's own CA and
 // fetching its signing keys requires a service account token.
-func TestKubernetesIssuer(t *testing.T) {
+func TestKubernetesIssuer_Long(t *testing.T) {
 	t.Parallel()
 	v := newVendor(t, func(next http.Handler) *httptest.Server {
 		return httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

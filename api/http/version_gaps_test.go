@@ -21,7 +21,7 @@ func (s site) gaps(path string) string {
 	return fmt.Sprint(gaps)
 }
 
-func TestPagesOfAKeyReportGaps(t *testing.T) {
+func TestPagesOfAKeyReportGaps_Long(t *testing.T) {
 	t.Parallel()
 	s := setup(t)
 	s.declare("s", versionedStream)

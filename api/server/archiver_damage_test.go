@@ -79,7 +79,7 @@ func TestErasureAroundADamagedFile_Long(t *testing.T) {
 }
 
 // The oldest file has the channel's declaration, which a lookup of a later message can do without.
-func TestLookupsAroundADamagedFile(t *testing.T) {
+func TestLookupsAroundADamagedFile_Long(t *testing.T) {
 	t.Parallel()
 	s := newTiers(t)
 	lost := s.id(`select leat.publish('q', '1')`)
@@ -106,7 +106,7 @@ func TestLookupsAroundADamagedFile(t *testing.T) {
 }
 
 // Once the intact files have lost a key, nothing leads to it. So the log has to lose it in the same run.
-func TestErasureAroundADamagedFileOfAClosedArchive(t *testing.T) {
+func TestErasureAroundADamagedFileOfAClosedArchive_Long(t *testing.T) {
 	t.Parallel()
 	s, dir := newTiers(t), t.TempDir()
 	log := commandLine{s.source()}
@@ -250,7 +250,7 @@ func TestRestoreWithoutADamagedFile_Long(t *testing.T) {
 }
 
 // An archive that was begun after retention has a file of kept events, and then the log.dropped event that describes them.
-func TestRestoreWithoutItsBeginning(t *testing.T) {
+func TestRestoreWithoutItsBeginning_Long(t *testing.T) {
 	t.Parallel()
 	s := newTiers(t)
 	s.exec(`select leat_core.declare_channel('jobs', 'queue', 'standard', '{}', 'test')`)

@@ -117,7 +117,7 @@ func TestArchiver(t *testing.T) {
 
 // Until an erasure reaches the archive, only its message.erased event keeps the broker from serving the archived
 // payload. So retention must keep that event until then.
-func TestRetentionWaitsForAFailingErasure(t *testing.T) {
+func TestRetentionWaitsForAFailingErasure_Long(t *testing.T) {
 	t.Parallel()
 	pool := dbtest.NewYoung(t)
 	dbtest.Partitions(t, pool, 1000)

@@ -272,7 +272,7 @@ func TestDoctor_System(t *testing.T) {
 }
 
 // With a large backlog, the doctor reads only the head of each queue. That gives the same wait times as a full scan.
-func TestDoctorOfALargeBacklog(t *testing.T) {
+func TestDoctorOfALargeBacklog_Long(t *testing.T) {
 	t.Parallel()
 	pool := dbtest.NewYoung(t)
 	execute(t, pool, `

@@ -25,7 +25,7 @@ func connected(t *testing.T, url string) *pgxpool.Pool {
 }
 
 // A table that fails here needs a primary key, or "replica identity full".
-func TestEveryTableWorksBesideAPublicationForAllTables(t *testing.T) {
+func TestEveryTableWorksBesideAPublicationForAllTables_Long(t *testing.T) {
 	t.Parallel()
 	pool := connected(t, dbtest.URL(dbtest.NewEmpty(t)))
 	dbtest.MakeHostile(t, pool)

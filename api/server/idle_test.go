@@ -33,7 +33,7 @@ func TestIdleCheckFindsWork(t *testing.T) {
 		select 'p', 1, 1, 'live', 'test', last_value from leat.position_seq`)
 	require.NoError(t, err)
 	untested := supervise.DeclaredWork()
-	delete(untested, "schema") // declared while a broker runs, and tried by TestIdleBrokerRepeatsFewStatements
+	delete(untested, "schema") // declared while a broker runs, and tried by TestIdleBrokerRepeatsFewStatements_Long
 	for _, c := range [][2]string{
 		{"views", `delete from leat.views_alive`},
 		{"disk block", `update leat.views_alive set low_until = now()`},
@@ -89,7 +89,7 @@ func (statementFeed) TraceBatchQuery(context.Context, *pgx.Conn, pgx.TraceBatchQ
 func (statementFeed) TraceBatchEnd(context.Context, *pgx.Conn, pgx.TraceBatchEndData)     {}
 
 // An idle broker comes to repeat only five statements each second. A new task that polls as often needs supervise.DeclareWork.
-func TestIdleBrokerRepeatsFewStatements(t *testing.T) {
+func TestIdleBrokerRepeatsFewStatements_Long(t *testing.T) {
 	t.Parallel()
 	ctx, plain, feed := t.Context(), dbtest.New(t), make(statementFeed, 10_000)
 	database := plain.Config()

@@ -4,7 +4,7 @@
 // # Guarantees beyond the manual
 //
 //   - A client that sends invalid frames, or does not read, cannot harm other clients or fill
-//     the broker's memory (TestSubscriberThatNeverReads_Long, TestSubscriberThatReadsSlowly, TestBadFrames).
+//     the broker's memory (TestSubscriberThatNeverReads_Long, TestSubscriberThatReadsSlowly_Long, TestBadFrames).
 //   - The server confirms commits in order, when they are durable. A refused commit does not
 //     affect the others (TestCommits).
 //   - If the broker ends the connection of a push consumer, messages that the client reported in handlers keep their

@@ -276,7 +276,7 @@ func TestSubscriberThatNeverReads_Long(t *testing.T) {
 }
 
 // The server accepts a slow subscriber as long as it reads.
-func TestSubscriberThatReadsSlowly(t *testing.T) {
+func TestSubscriberThatReadsSlowly_Long(t *testing.T) {
 	t.Parallel()
 	s := setup(t, ws.Config{Stuck: timeout, Ping: 100 * time.Millisecond, Pong: 2 * time.Second})
 	slow := s.dial("/s")
@@ -297,7 +297,7 @@ func TestSubscriberThatReadsSlowly(t *testing.T) {
 
 // A thousand subscribers that connect at once all get their messages, and leave nothing
 // behind. The test is not parallel, because it would slow down other tests by seconds.
-func TestThousandConnectionsAtOnce(t *testing.T) {
+func TestThousandConnectionsAtOnce_Long(t *testing.T) {
 	s := setup(t, ws.Config{})
 	s.stream.Publish(`1`, `2`)
 	const count = 1000

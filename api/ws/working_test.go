@@ -84,7 +84,7 @@ func TestStalledConsumer(t *testing.T) {
 }
 
 // A handler can block the report of its own start. Its message is spared at first, but does not come back for ever.
-func TestStallBeforeTheStartIsReported(t *testing.T) {
+func TestStallBeforeTheStartIsReported_Long(t *testing.T) {
 	t.Parallel()
 	for name, test := range map[string]struct {
 		spared  int

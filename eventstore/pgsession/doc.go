@@ -10,7 +10,7 @@
 //   - A pool fits the connection limits that it finds when it opens (TestPoolFitsConnectionLimits_System).
 //   - A request that is lost on its way fails, also without a deadline: usually within 30 s, and after 10 minutes if the
 //     server cannot be asked about it (TestSilentConnectionsFail, TestSilenceInOtherSetups_System). Long statements, slow
-//     uploads and listeners are unaffected (TestQuietConnectionsStay, TestSlowUploadStays).
+//     uploads and listeners are unaffected (TestQuietConnectionsStay_Long, TestSlowUploadStays_Long).
 //   - Once a new connection has reached another primary, the connections to the earlier one end, and new ones try its host
 //     first. Requests leave a hung primary within 30 s of the promotion (TestRequestsLeaveAHungPrimary_System).
 //   - A context that ends never cancels a commit's wait for a synchronous standby, unless the server runs on Windows. The caller

@@ -101,7 +101,7 @@ func TestRequestsLeaveAHungPrimary_System(t *testing.T) {
 }
 
 // Two hosts may be proxies of the same server. Then the failure of one is no failover.
-func TestAnotherRouteToThePrimaryEndsNoConnection(t *testing.T) {
+func TestAnotherRouteToThePrimaryEndsNoConnection_Long(t *testing.T) {
 	t.Parallel()
 	server := dbtest.NewEmpty(t).Config().ConnConfig
 	first, second := hostOf(t, server), hostOf(t, server)

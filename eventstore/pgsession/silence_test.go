@@ -177,7 +177,7 @@ func (c trickling) Write(data []byte) (int, error) {
 	return len(data), nil
 }
 
-func TestSlowUploadStays(t *testing.T) {
+func TestSlowUploadStays_Long(t *testing.T) {
 	t.Parallel()
 	_, url := dbtest.NewURL(t)
 	config, err := pgsession.Parse(url)
@@ -204,7 +204,7 @@ func (s emptySource) Read([]byte) (int, error) {
 	return 0, io.EOF
 }
 
-func TestQuietConnectionsStay(t *testing.T) {
+func TestQuietConnectionsStay_Long(t *testing.T) {
 	t.Parallel()
 	for name, wait := range map[string]func(*testing.T, *pgx.Conn){
 		"long statement": func(t *testing.T, conn *pgx.Conn) {

@@ -6,13 +6,13 @@
 //
 //   - Each event counts exactly once in each projection, even if a batch is killed at any step.
 //     The effects and the checkpoint are committed together (TestExactlyOnceKilledAtEveryStep_Long,
-//     TestExactlyOnceStoppedAtAnyMoment, TestManyBrokersTakeEachBatchOnce).
+//     TestExactlyOnceStoppedAtAnyMoment, TestManyBrokersTakeEachBatchOnce_Long).
 //   - The projections equal a fold of the log, message by message (TestStatisticsEqualTheLog).
 //   - When Stop returns, no batch is running (TestStopAndStart).
 //   - After a restore from a dump, or a crash of the server, projections continue where they
 //     were (TestRestoredAndKilled_System).
 //   - No event that commits late is missed, because a batch ends at the settled position
-//     (TestProjectionSeesLateCommits).
+//     (TestProjectionSeesLateCommits_Long).
 //
 // # How it works
 //

@@ -122,7 +122,7 @@ func TestExactlyOnceStoppedAtAnyMoment(t *testing.T) {
 }
 
 // Several brokers run the same projections, and each batch is processed once.
-func TestManyBrokersTakeEachBatchOnce(t *testing.T) {
+func TestManyBrokersTakeEachBatchOnce_Long(t *testing.T) {
 	t.Parallel()
 	pool := dbtest.New(t)
 	by := hand(t, pool)
@@ -139,7 +139,7 @@ func TestManyBrokersTakeEachBatchOnce(t *testing.T) {
 }
 
 // 50 writers commit late, in any order, or not at all. The projections miss no event.
-func TestProjectionSeesLateCommits(t *testing.T) {
+func TestProjectionSeesLateCommits_Long(t *testing.T) {
 	t.Parallel()
 	pool := dbtest.New(t)
 	do(t, pool, `select leat_core.declare_channel('s', 'queue', 'standard', '{}', 'test')`)

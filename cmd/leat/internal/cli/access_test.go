@@ -92,7 +92,7 @@ func TestUsersOnTheCommandLine(t *testing.T) {
 }
 
 // Tokens and passwords never leak into the broker's log, events, responses or the status.
-func TestSecretsStaySecret(t *testing.T) {
+func TestSecretsStaySecret_Long(t *testing.T) {
 	t.Parallel()
 	_, database := dbtest.BorrowURL(t)
 	broker := clitest.Serve(t, "--database-url", database, "--log-level", "debug")

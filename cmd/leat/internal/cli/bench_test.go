@@ -53,7 +53,7 @@ func TestBench(t *testing.T) {
 
 // After an interruption, bench deletes the channel and prints its results so far. If the
 // channel is deleted meanwhile, bench ends with an error.
-func TestBenchEndsEarly(t *testing.T) {
+func TestBenchEndsEarly_Long(t *testing.T) {
 	t.Parallel()
 	_, url := dbtest.NewURL(t)
 	broker := clitest.Serve(t, "--database-url", url)

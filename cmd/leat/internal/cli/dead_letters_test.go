@@ -16,7 +16,7 @@ import (
 
 // An operator can list dead letters, recover one or all of them, send them to another
 // channel, and delete them.
-func TestDeadLettersByHand(t *testing.T) {
+func TestDeadLettersByHand_Long(t *testing.T) {
 	t.Parallel()
 	_, database := dbtest.BorrowURL(t)
 	broker := clitest.Serve(t, "--database-url", database)

@@ -12,7 +12,7 @@ import (
 	"leat/eventstore/archive"
 )
 
-func TestEraseWithEffects(t *testing.T) {
+func TestEraseWithEffects_Long(t *testing.T) {
 	t.Parallel()
 	p := newAudited(t, "")
 	p.Leat("channel", "declare", "pings")

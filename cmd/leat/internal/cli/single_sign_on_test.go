@@ -17,7 +17,7 @@ import (
 
 // A client authenticates with a short-lived token file, as in Kubernetes. It keeps working if the file is rotated in
 // time.
-func TestTokenFileIsReplaced(t *testing.T) {
+func TestTokenFileIsReplaced_Long(t *testing.T) {
 	t.Parallel()
 	issuer := issuertest.New()
 	defer issuer.Close()

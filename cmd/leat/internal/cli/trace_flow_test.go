@@ -208,7 +208,7 @@ func mutateFlowProof(t *testing.T, a *audited, text string) {
 }
 
 // This test sets environment variables, so it cannot run in parallel.
-func TestExecCausesWhatItsCommandPublishes(t *testing.T) {
+func TestExecCausesWhatItsCommandPublishes_Long(t *testing.T) {
 	a := newAudited(t, "")
 	a.Sendf("PUT /v1/channels/effects", `{}`)
 	inherited := func(flags ...string) {

@@ -100,7 +100,7 @@ func TestAboutRanges(t *testing.T) {
 }
 
 // G6: trace also shows the end of a message that was deleted with its channel.
-func TestG6TraceOfADeletedChannel(t *testing.T) {
+func TestG6TraceOfADeletedChannel_Long(t *testing.T) {
 	t.Parallel()
 	_, database := dbtest.BorrowURL(t)
 	broker := clitest.Serve(t, "--database-url", database)

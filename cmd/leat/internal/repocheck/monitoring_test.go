@@ -134,7 +134,7 @@ func (q query) check(t *testing.T, metrics map[string]*metric) {
 
 // The alert rules and the dashboard use only metrics and labels that a broker exposes. Each alert is listed in
 // docs/operations/monitoring.md.
-func TestAlertsAndDashboard(t *testing.T) {
+func TestAlertsAndDashboard_Long(t *testing.T) {
 	t.Parallel()
 	metrics := metricsOf(t)
 	texts := clitest.ReadFiles(t, []string{"../../../../docs/monitoring/alerts.yml", "../../../../docs/operations/monitoring.md"})
