@@ -206,10 +206,10 @@ func (c *cluster) portFile() string { return filepath.Join(c.dir, "port") }
 // lastPort returns the port of the last start, so that a database URL stays valid. It returns 0 if there is none.
 func (c *cluster) lastPort() int {
 	text, err := os.ReadFile(c.portFile())
-	if err != nil {
-		return 0
+	if port := firstNumber(string(text)); err == nil && port > 0 && port <= 65535 {
+		return port
 	}
-	return firstNumber(string(text))
+	return 0
 }
 
 // makeSocketDir makes a folder with a short path, because sockets need one. Its name follows from the path of the

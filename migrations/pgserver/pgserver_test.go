@@ -343,7 +343,22 @@ func TestAddressIsKept_System(t *testing.T) {
 	socket = other.URL()
 	require.NoError(t, errors.Join(taken.Close(), other.Stop(t.Context())))
 	require.NoDirExists(t, folder)
-	require.Equal(t, socket, start(t, cfg).URL(), "the new port is kept, too")
+	last := start(t, cfg)
+	require.Equal(t, socket, last.URL(), "the new port is kept, too")
+
+	// Another program takes the port during a restart.
+	last.Kill()
+	address, err = url.Parse(last.TCPURL())
+	require.NoError(t, err)
+	taken, err = new(net.ListenConfig).Listen(t.Context(), "tcp", address.Host)
+	require.NoError(t, err)
+	require.NoError(t, errors.Join(last.Restart(t.Context()), taken.Close()))
+	requireResponse(t, socket)
+
+	// The file has a number that is no port.
+	require.NoError(t, last.Stop(t.Context()))
+	require.NoError(t, os.WriteFile(filepath.Join(cfg.DataDir, "port"), []byte("99999\n"), 0o600))
+	requireResponse(t, start(t, cfg).TCPURL())
 }
 
 func requireResponse(t *testing.T, address string) {

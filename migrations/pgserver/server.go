@@ -141,8 +141,8 @@ func (s *Server) startOnAvailablePort(ctx context.Context) (err error) {
 	waited := false
 	last := s.cluster.lastPort()
 	s.port = last
-	for ports := 3; ; {
-		if s.port == 0 || !portFree(ctx, s.port) {
+	for ports := 4; ; {
+		if s.port == 0 {
 			if s.port, err = freePort(ctx); err != nil {
 				return err
 			}
@@ -159,7 +159,7 @@ func (s *Server) startOnAvailablePort(ctx context.Context) (err error) {
 		said := err.Error()
 		left := slices.ContainsFunc(staleLockMessages, func(words string) bool { return strings.Contains(said, words) })
 		switch {
-		case strings.Contains(said, "Address already in use") && ports > 1:
+		case portIsTaken(err) && ports > 1:
 			ports--
 			s.port = 0
 		case left && time.Now().Before(deadline):
@@ -327,11 +327,7 @@ func freePort(ctx context.Context) (int, error) {
 	return l.Addr().(*net.TCPAddr).Port, l.Close()
 }
 
-func portFree(ctx context.Context, port int) bool {
-	var config net.ListenConfig
-	l, err := config.Listen(ctx, "tcp", net.JoinHostPort("127.0.0.1", strconv.Itoa(port)))
-	if err != nil {
-		return false
-	}
-	return l.Close() == nil
+// portIsTaken reports whether a server has ended because it could not bind its loopback port.
+func portIsTaken(err error) bool {
+	return err != nil && strings.Contains(err.Error(), "could not create any TCP/IP sockets")
 }

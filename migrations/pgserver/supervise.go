@@ -92,8 +92,11 @@ func (s *Server) restartChild(ctx context.Context, dead *process) error {
 		return nil
 	}
 	s.restarts++
-	// The port is part of the socket's name, so it must stay the same, even if another program has taken it.
-	if err := s.startChild(ctx, portFree(ctx, s.port)); err != nil {
+	err := s.startChild(ctx, true)
+	if portIsTaken(err) {
+		err = s.startChild(ctx, false) // the port is part of the socket's name, so it must stay the same
+	}
+	if err != nil {
 		return fmt.Errorf("restart PostgreSQL on %s: %w", s.cfg.DataDir, err)
 	}
 	s.log.Info("restarted PostgreSQL", "pid", s.child.pid(), "restarts", s.restarts)
