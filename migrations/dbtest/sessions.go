@@ -210,7 +210,7 @@ func (s *session) relay(client net.Conn, keep bool) (kept bool) {
 			})
 			return true
 		})
-		_ = client.Close()
+		_, _ = client.Close(), s.SetWriteDeadline(time.Now()) // a server whose responses nobody reads stops reading too
 	})
 	forward(client, s, func(chunk []byte) bool {
 		kept = keep && bytes.Equal(chunk, terminate) && requests.between() && synced && unanswered.Load() == 0
@@ -223,7 +223,7 @@ func (s *session) relay(client net.Conn, keep bool) (kept bool) {
 	})
 	_, _ = client.Close(), s.SetReadDeadline(time.Now()) // ends the responder
 	responder.Wait()
-	return kept && responses.between() && s.SetReadDeadline(time.Time{}) == nil
+	return kept && responses.between() && s.SetDeadline(time.Time{}) == nil
 }
 
 // forward copies data until an error occurs, or inspect returns false.
