@@ -100,9 +100,10 @@ def await_status(broker: subprocess.Popen[bytes], url: str) -> Any:
 @cache
 def served(version: Version) -> tuple[Any, bytes]:
     """Starts a broker, and returns its OpenAPI document and its SQL surface."""
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        address = f"127.0.0.1:{free.getsockname()[1]}"
-    with tempfile.TemporaryDirectory() as work:
+    with socket.socket() as holder, tempfile.TemporaryDirectory() as work:
+        holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        holder.bind(("127.0.0.1", 0))  # the system gives the port to nobody else, but the broker can listen on it
+        address = f"127.0.0.1:{holder.getsockname()[1]}"
         Path(work).chmod(0o755)  # PostgreSQL may run as another user
         flags = ["--data", f"{work}/data", "--listen", address, "--database-url="]
         log = Path(work, "log")
