@@ -13,7 +13,9 @@ language sql stable set search_path = '' set enable_seqscan = off set enable_bit
     )
     select min(f.position), max(f.position), array_agg(distinct f.position)
     from spans s, unnest(terms) t (term), lateral (
-        select leat_core.entry_position(unnest(leat_core.term_entries(s.s, t.term, int8range(index_ranges.low, index_ranges.high), false, null)), s.high)
+        -- The planner may build the range even if there is no span, so it has to be valid for any arguments.
+        select leat_core.entry_position(unnest(leat_core.term_entries(
+            s.s, t.term, int8range(least(index_ranges.low, index_ranges.high), index_ranges.high), false, null)), s.high)
     ) f (position)
     having count(*) > 0
     union all
