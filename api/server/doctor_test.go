@@ -73,10 +73,16 @@ func TestDoctorNeedsOthers_System(t *testing.T) {
 	for _, check := range examined(t, clerk).Checks {
 		mends[regexp.MustCompile(`\d+`).ReplaceAllString(check.Mend, "N")] = true
 	}
+	const logical = "-- start PostgreSQL with wal_level=logical on its command line"
+	require.Equal(t, needsLogicalLevel(t, pool), mends[logical])
+	streamAdvice := 2 // max_wal_senders and the role
+	if mends[logical] {
+		streamAdvice++
+		delete(mends, logical)
+	}
 	require.Equal(t, map[string]bool{
 		"": true,
 		"-- start PostgreSQL with fsync=on on its command line":          true,
-		"-- start PostgreSQL with wal_level=logical on its command line": true,
 		"-- start PostgreSQL with max_connections=N on its command line": true,
 		"-- start PostgreSQL with max_wal_senders=N on its command line": true,
 		"grant pg_read_all_stats to clerk":                               true,
@@ -95,8 +101,15 @@ func TestDoctorNeedsOthers_System(t *testing.T) {
 	execute(t, pool, `select pg_reload_conf()`)
 	require.Eventually(t, func() bool {
 		advice := slices.DeleteFunc(examined(t, clerk).Checks, func(c api.Check) bool { return c.Name != "streams" || !c.OK || c.Mend == "" })
-		return len(advice) == 3 // wal_level, max_wal_senders and the role
+		return len(advice) == streamAdvice
 	}, time.Minute, 100*time.Millisecond)
+}
+
+// needsLogicalLevel reports whether the server is older than 19, which raises wal_level = replica by itself.
+func needsLogicalLevel(t *testing.T, pool *pgxpool.Pool) (needs bool) {
+	t.Helper()
+	require.NoError(t, pool.QueryRow(t.Context(), `select current_setting('server_version_num')::integer < 190000`).Scan(&needs))
+	return needs
 }
 
 // Advice goes through the owner of a setting. Patroni's part is imitated here, and real in TestTorture.

@@ -105,10 +105,13 @@ func TestManagedServices_System(t *testing.T) {
 		}
 		return list
 	}
-	const logical = "streams: -- set rds.logical_replication to 1 in the parameter group, and reboot"
-	require.Equal(t, []string{logical, "streams: grant rds_replication to team"}, fixes())
+	var logical []string
+	if needsLogicalLevel(t, pool) {
+		logical = []string{"streams: -- set rds.logical_replication to 1 in the parameter group, and reboot"}
+	}
+	require.Equal(t, append(logical, "streams: grant rds_replication to team"), fixes())
 	execute(t, pool, "grant rds_replication to team")
-	require.Equal(t, []string{logical}, fixes())
+	require.Equal(t, logical, fixes())
 }
 
 // A broker's role works without any function or view that a service may refuse, and the doctor's advice fits the service.
@@ -147,14 +150,19 @@ func TestRefusedFunctions_System(t *testing.T) {
 	plain := report(url)
 	for _, want := range []string{
 		"pg_control_system, so", "pg_current_wal_lsn, so", "pg_walfile_name, so", "pg_last_xact_replay_timestamp, so", "pg_last_wal_receive_lsn, so",
-		"pg_replication_slots and pg_stat_replication, so", "copy: this database is a copy", "start PostgreSQL with max_connections=", "wal_level is replica",
+		"pg_replication_slots and pg_stat_replication, so", "copy: this database is a copy", "start PostgreSQL with max_connections=",
 	} {
 		require.Contains(t, plain, want)
 	}
+	require.Equal(t, needsLogicalLevel(t, pool), strings.Contains(plain, "wal_level is replica"))
 	neon := report(url + "&options=-c%20neon.timeline_id%3D1f")
 	require.Contains(t, neon, "choose a larger compute size")
 	require.NotRegexp(t, "alter system|command line|wal_level|may not replicate", neon)
-	for role, want := range map[string]string{"cloudsqlsuperuser": "cloudsql.logical_decoding", "azure_pg_admin": "at Azure", "rds_superuser": "autovacuum to on in the parameter group"} {
+	advice := map[string]string{"cloudsqlsuperuser": "at Cloud SQL", "azure_pg_admin": "at Azure", "rds_superuser": "autovacuum to on in the parameter group"}
+	if needsLogicalLevel(t, pool) {
+		advice["cloudsqlsuperuser"] = "cloudsql.logical_decoding"
+	}
+	for role, want := range advice {
 		execute(t, pool, "create role "+role)
 		hosted := report(url)
 		require.Contains(t, hosted, want)

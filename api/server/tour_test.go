@@ -99,7 +99,7 @@ func startTourAfter(t *testing.T, allowed map[string][]string, prepare func(*tou
 	keyFile := filepath.Join(t.TempDir(), "signing.key")
 	require.NoError(t, evidence.Keys{key}.Create(keyFile))
 	r.config = Config{
-		DatabaseURL: dbtest.SmallPool(server.URL()), Listener: r.listen(), AMQPListener: r.listen(), Logger: slog.New(slog.DiscardHandler),
+		DatabaseURL: dbtest.SmallPool(server.URL()), Listener: r.listen(), AMQPListener: r.listen(), Logger: slog.New(slog.NewTextHandler(t.Output(), &slog.HandlerOptions{Level: slog.LevelError})),
 		SigningKey: keyFile, Seal: time.Nanosecond, Retention: 24 * time.Hour, Archive: t.TempDir(), ArchiveInterval: time.Nanosecond, Idle: true,
 	}.withDefaults()
 	require.NoError(t, r.config.checkArchive())

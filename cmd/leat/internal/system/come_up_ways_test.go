@@ -142,7 +142,7 @@ func (s *site) data(name string) string { return filepath.Join(s.server.DataDir(
 func (s *site) signal(kind string) { clitest.WriteFile(s, s.data(kind+".signal"), "") }
 
 func (s *site) tools() tools {
-	return tools{s.T, s.sql(`select setting from pg_config where name = 'BINDIR'`)}
+	return toolsIn(s.T, s.sql(`select setting from pg_config where name = 'BINDIR'`))
 }
 
 func (s *site) await(condition string) {

@@ -38,6 +38,11 @@ func toolsOf(t *testing.T, pool *pgxpool.Pool) tools {
 	t.Helper()
 	var bin string
 	require.NoError(t, pool.QueryRow(t.Context(), `select setting from pg_catalog.pg_config where name = 'BINDIR'`).Scan(&bin))
+	return toolsIn(t, bin)
+}
+
+func toolsIn(t *testing.T, bin string) tools {
+	t.Helper()
 	if _, err := exec.LookPath(filepath.Join(bin, "pg_dump")); err != nil {
 		dbtest.Missing(t, "this PostgreSQL comes without pg_dump")
 	}
