@@ -56,7 +56,8 @@ begin
     if restored or verdict.history = 'unproven' then
         data := leat_core.move_ahead(was, now_, restored, verdict.is_copy, case when lost then seen end);
     end if;
-    if verdict.is_copy then -- the others lead to the original
+    -- The other endpoints lead to the original, or to a primary that this server has replaced. They may be reused for a copy.
+    if verdict.is_copy or was.timeline <> now_.timeline and not was.endpoints && endpoints then
         now_.endpoints := endpoints;
     end if;
     insert into leat.witness default values on conflict do nothing;

@@ -291,8 +291,13 @@ func TestJudgeStart(t *testing.T) {
 		promoted = `update leat.home set timeline = 0;`
 		of160    = `update leat.home set endpoints = null;`
 		sameDisk = `set local leat.same_disk = on;`
+		embedded = `set local leat.embedded = on;` // in another folder than the one that was recorded
 		label    = `create or replace function leat_core.server_files(out files_at timestamptz, out backup_at timestamptz, out backup_used_at timestamptz)
 			language sql as 'select now(), now(), now()';`
+		moved = `update leat.home set timeline = 0, synchronous = true;
+			create or replace function leat_core.has_streamed() returns boolean language sql as 'select true';
+			select leat_core.notice_restore(true, endpoints => '{standby:5432}');
+			update leat.home set started_at = started_at - interval '1 day';`
 	)
 	for _, c := range []struct{ name, change, endpoint, watchedRun, want string }{
 		{"a clean restart", "", "a:5432", "", ""},
@@ -308,6 +313,10 @@ func TestJudgeStart(t *testing.T) {
 		{"a running server's snapshot under another name", crash + sameDisk, "drill:5432", "", "log.restored, waits"},
 		{"a stopped server's snapshot at another port", "", "a:5433", "", "log.restored, waits"},
 		{"a recovery under another name", crash + promoted, "drill:5432", "", "log.restored, waits"},
+		{"the embedded server's folder on a new disk", embedded + chown, "", "", "log.advanced"},
+		{"a copy of that folder beside its original", embedded + chown + newPort, "", "", "log.restored, waits"},
+		{"a copy of that folder while it ran", embedded + chown + crash, "", "", "log.restored, waits"},
+		{"a snapshot at the address of a replaced primary", moved + crash, "a:5432", "", "log.restored, waits"},
 		{"a crash and chown before the upgrade", of160 + crash + chown, "a:5432", "", "log.advanced"},
 		{"a snapshot of 1.6.0 at another address", of160 + crash + newPod, "a:5432", "", "log.restored, waits"},
 		{"a snapshot of 1.6.0 at another port", of160 + newPort, "a:5432", "", "log.restored, waits"},
@@ -325,7 +334,8 @@ func TestJudgeStart(t *testing.T) {
 		require.NoError(t, err, c.name)
 		var got string
 		require.NoError(t, tx.QueryRow(t.Context(), `
-			select concat_ws(', ', (select kind from leat.events where kind in ('log.advanced', 'log.restored')), case when needs_takeover then 'waits' end)
+			select concat_ws(', ', (select kind from leat.events where kind in ('log.advanced', 'log.restored') order by position desc limit 1),
+				case when needs_takeover then 'waits' end)
 			from leat.home`).Scan(&got))
 		assert.Equal(t, c.want, got, c.name)
 		require.NoError(t, tx.Rollback(t.Context()))

@@ -111,9 +111,10 @@ declare
     same_host      boolean := leat_core.server_host() = any (was.hosts);
     same_port      boolean := was.port = now_.port or same_files is true and leat_core.is_embedded();
     same_server    boolean := same_port and coalesce(same_files, same_host);
-    -- Up to 1.6.0, only the server's own address was recorded. The embedded server's directory may have been renamed.
+    -- Up to 1.6.0, only the server's own address was recorded. The embedded server's directory may have been renamed, or
+    -- moved after a clean stop.
     elsewhere      boolean := coalesce(not was.endpoints && endpoints, not same_port or recovered and not (same_files is true or same_host))
-        and not (leat_core.is_embedded() and same_files is true and was.port = now_.port);
+        and not (leat_core.is_embedded() and was.port = now_.port and (same_files is true or not recovered));
 begin
     is_copy := false;
     if other_database or was.branch <> now_.branch then
