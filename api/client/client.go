@@ -263,8 +263,6 @@ func (c *Client) httpClient() *http.Client {
 	return &guarded
 }
 
-var errTokenFile = errors.New("read the token")
-
 // setIdentityHeaders adds the headers that name and authenticate the client.
 func (c *Client) setIdentityHeaders(header http.Header) error {
 	if c.options.Client != "" {
@@ -277,10 +275,10 @@ func (c *Client) setIdentityHeaders(header http.Header) error {
 	if token == "" && c.options.TokenFile != "" {
 		text, err := os.ReadFile(c.options.TokenFile)
 		if err != nil {
-			return fmt.Errorf("%w: %w", errTokenFile, err)
+			return fmt.Errorf("read the token: %w", err)
 		}
 		if token = strings.TrimSpace(string(literal.Text(text))); token == "" {
-			return fmt.Errorf("%w: %s is empty", errTokenFile, c.options.TokenFile)
+			return fmt.Errorf("read the token: %s is empty", c.options.TokenFile)
 		}
 	}
 	if token != "" {

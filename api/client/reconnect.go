@@ -1,7 +1,6 @@
 package client
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"log/slog"
@@ -59,15 +58,11 @@ type reconnectSpec struct {
 	logger       *slog.Logger // logs disconnects if the lost callback is nil
 }
 
-// tokenWithin is how long the token file may stay unreadable before the first connection.
-const tokenWithin = 5 * time.Second
-
 // keepConnected reconnects after each lost connection. It returns nil when the context ends, or a non-retryable error.
 func (c *Client) keepConnected(ctx context.Context, l reconnectSpec) error {
 	var (
 		wait    backoff
 		history connectionHistory
-		tokenBy time.Time // set while the token file cannot be read for the first connection
 	)
 	for {
 		if l.prepare != nil {
@@ -104,14 +99,6 @@ func (c *Client) keepConnected(ctx context.Context, l reconnectSpec) error {
 		after := wait.next()
 		if problem, ok := errors.AsType[*api.Problem](err); ok {
 			after = max(after, problem.RetryAfter)
-		}
-		if history.accepted || !errors.Is(err, errTokenFile) {
-			tokenBy = time.Time{}
-		} else {
-			tokenBy = cmp.Or(tokenBy, dialled.Add(tokenWithin))
-			if after = min(after, time.Until(tokenBy)); after <= 0 {
-				return err
-			}
 		}
 		if l.onDisconnect != nil {
 			l.onDisconnect(err, after)

@@ -31,7 +31,7 @@ log = logging.getLogger("leat")
 HANDSHAKE = 10.0
 """how long a new connection may take, in seconds"""
 TOKEN_WITHIN = 5.0
-"""how long the token function may keep failing before the first connection, in seconds"""
+"""for how many seconds after its first failure the token function is retried, before the first connection"""
 GRACE = 10.0
 """how long async handlers may go on after the end was asked for"""
 
@@ -219,7 +219,7 @@ class Reader(ABC):
                     raise
                 if self.connected or not error.__cause__ or not is_from_token(error.__cause__):
                     token_by = math.inf
-                elif (token_by := min(token_by, began + TOKEN_WITHIN)) <= self.loop.time():
+                elif (token_by := min(token_by, self.loop.time() + TOKEN_WITHIN)) <= self.loop.time():
                     self.fail(error.__cause__)
                 self.lose(error)
                 if self.loop.time() - began > HANDSHAKE:

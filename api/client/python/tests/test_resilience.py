@@ -143,6 +143,9 @@ def only_a_reader_that_has_connected_waits_for_its_token(s: Stage) -> None:
     for network in s.networks:
         network.cut()
     eventually(lambda: all(file.name in reader.err.read_text() for reader in connected))
+    if s.client == "go":  # it has no token function, and waits for a file: see TestAReaderWaitsForALateTokenFile
+        assert not any(reader.ended() for reader in connected)
+        return
     model = ReadModel(Stage(s.client, s.broker, s.channel + ".model", s.folder))  # for the offsets table
     options = {"url": s.broker.url, "database": model.url, "tokenFile": str(file)}
     for reader in [s.start(do, **options) for do in ("consume", "subscribe", "project")]:
@@ -252,3 +255,23 @@ def test_readers_follow_a_rotated_token(name: str, tmp_path: Path, request: pyte
     stages = [Stage(client, broker, name, tmp_path) for client in CLIENTS]
     root = stages[0].api.call("POST", "/v1/users", {"name": "root", "role": "admin", "token": True})["token"]
     together(scenario, stages)
+
+
+def test_the_time_that_a_token_takes_does_not_count(broker: Broker, name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("leat._reader.TOKEN_WITHIN", 0.05)
+    calls = count()
+
+    def token() -> str:
+        time.sleep(0.1)
+        if next(calls) == 0:
+            raise TimeoutError("the identity provider is slow")
+        return "slow"
+
+    def stop(_: leat.Message) -> None:
+        raise leat.Stop
+
+    with leat.Client(broker.url) as client, leat.Client(broker.url, token=token) as worker:
+        client.declare(name)
+        order = client.publish(name, 1)["messageId"]
+        worker.consume(name, stop)
+        assert client.flow(order)["messages"][0]["state"] == "acked"

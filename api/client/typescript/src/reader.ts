@@ -5,7 +5,7 @@ import { type Address, stamped, type Transport, withoutToken } from './transport
 import type { Schemas } from './types.js'
 
 const handshakeWithin = 10_000
-const tokenWithin = 5_000 // how long the token function may keep failing before the first connection
+const tokenWithin = 5_000 // how long after its first failure the token function is retried, before the first connection
 const silence = 45_000 // read timeout in ms; the broker sends a heartbeat every 15 s
 const closeTimeout = 5_000
 export const retryDelayMs = 250 // before a failed settlement or commit is retried
@@ -91,7 +91,8 @@ export abstract class Reader<First extends { type: string }, Frame extends { typ
         this.closed.abort()
         throw error
       }
-      tokenBy = !this.established && withoutToken.has(error) ? Math.min(tokenBy, since + tokenWithin) : Number.POSITIVE_INFINITY
+      const lacksToken = !this.established && withoutToken.has(error)
+      tokenBy = lacksToken ? Math.min(tokenBy, Date.now() + tokenWithin) : Number.POSITIVE_INFINITY
       if (tokenBy <= Date.now()) {
         this.closed.abort()
         throw error.cause ?? error

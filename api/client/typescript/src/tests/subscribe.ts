@@ -194,3 +194,19 @@ test('waiting for a flow covers the points of its streams', async () => {
   await leat.call('post', '/v1/streams/{name}/points/{point}/fail', { path, body: { offset: 1, reason: 'not a number' } })
   await assert.rejects(leat.waitForFlow(poison), { code: 'flow_failed', message: /not a number/ })
 })
+
+test('the time that a token takes does not count', async (t) => {
+  await quiet().declare('slow-token', { kind: 'stream' })
+  await quiet().publish('slow-token', 1)
+  t.mock.timers.enable({ apis: ['Date'], now: Date.now() })
+  let calls = 0
+  const token = async () => {
+    t.mock.timers.tick(6000)
+    return calls++ === 0 ? Promise.reject(new Error('the identity provider is slow')) : 'slow'
+  }
+  for await (const { payload } of quiet(undefined, { token }).subscribe('slow-token', { from: 'earliest' })) {
+    assert.equal(payload, 1)
+    break
+  }
+  assert.equal(calls, 2)
+})
