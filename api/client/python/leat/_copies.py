@@ -7,13 +7,14 @@ What tells them apart is that the program needs a name for the constant, in orde
 from __future__ import annotations
 
 import copy
+import dis
 import gc
-import inspect
 import sys
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from dataclasses import fields, is_dataclass, replace
-from types import FunctionType, ModuleType
+from functools import lru_cache
+from types import CodeType, FunctionType, ModuleType
 from typing import Any
 
 from leat._history import History
@@ -71,15 +72,40 @@ def constants_in(state: Any, *callbacks: Callable[..., Any]) -> Objects:
     named = list(upper_case_values({*map(type, candidates.values())}, functions))
     others = [part for part in candidates.values() if type(part) is object]
     for function in functions:
-        with suppress(TypeError, ValueError):  # it is no plain function, or one of its variables has no value yet
-            used = inspect.getclosurevars(function)
-            others += [*used.nonlocals.values(), *used.globals.values()]
+        others += values_read_by(getattr(function, "__func__", function))  # that of a method
     for value in named:
         if type(value) in (dict, list, tuple, set, frozenset) and id(value) not in parts:
             others += gc.get_referents(value)
     # The state itself often is in a variable or in a table of states, without being a constant.
     keys = {*map(id, named)} | {*map(id, others)} - {id(state)}
     return {key: candidates[key] for key in keys & candidates.keys()}
+
+
+def values_read_by(function: Any) -> Iterator[Any]:
+    """Yields the values of the outer variables that a function reads and never assigns."""
+    if not isinstance(function, FunctionType):
+        return
+    names = outer_names(function.__code__)
+    yield from (function.__globals__.get(name) for name in names["LOAD_GLOBAL"] - names["STORE_GLOBAL"])
+    for name, cell in zip(function.__code__.co_freevars, function.__closure__ or (), strict=True):
+        if name not in names["STORE_DEREF"]:
+            with suppress(ValueError):  # it has no value yet
+                yield cell.cell_contents
+
+
+@lru_cache(maxsize=256)
+def outer_names(code: CodeType) -> dict[str, set[str]]:
+    """Returns the names in code and its nested functions, by operation.
+
+    inspect.getclosurevars would take the attribute in state.wallet for a global variable of that name.
+    """
+    names: dict[str, set[str]] = {"LOAD_GLOBAL": set(), "STORE_GLOBAL": set(), "STORE_DEREF": set()}
+    for instruction in dis.get_instructions(code):
+        if instruction.opname in names:
+            names[instruction.opname].add(instruction.argval)
+        elif isinstance(instruction.argval, CodeType):
+            names = {operation: found | names[operation] for operation, found in outer_names(instruction.argval).items()}
+    return names
 
 
 def parts_of(state: Any) -> Objects:

@@ -219,3 +219,31 @@ def test_a_constant_in_a_state_is_still_that_constant(broker: Broker, name: str)
             return [] if history.snapshot and history.snapshot.state is FROZEN else [-1]
 
         assert client.update(name, "ann", withdraw, snapshot=leat.Snapshot(1, FROZEN)) == []
+
+
+@dataclass
+class Account:
+    savings: Wallet
+    last: Wallet
+
+
+savings = Wallet()
+
+
+def test_a_name_for_a_part_that_changes_makes_no_constant(broker: Broker, name: str) -> None:
+    last = Wallet()
+
+    def decide(history: leat.History) -> list[int]:
+        nonlocal last
+        assert history.snapshot
+        last = history.snapshot.state.last  # kept for the next snapshot
+        last.balance += 1
+        history.snapshot.state.savings.balance += 1  # an attribute, and not the global variable
+        client.publish(name, 1, key="ann", dedup_id="rival")
+        return [1]
+
+    with leat.Client(broker.url) as client:
+        client.declare(name, kind="stream", policy={"versioned": True})
+        client.append(name, "ann", 100, expected_version=0)
+        client.update(name, "ann", decide, snapshot=leat.Snapshot(1, Account(savings, last)))  # twice, because of the rival
+    assert (savings.balance, last.balance) == (100, 101)

@@ -61,32 +61,52 @@ export function clone<T>(value: T, keep = (part: object) => part !== value && is
 /** The prototypes of objects that looked like constants, but were changed. */
 const variable = new WeakSet<object>()
 
+/** An object that running calls share. They have one record of it, because a later call may find it changed already. */
+interface Loan {
+  fields: object
+  calls: number
+  changed: boolean
+}
+
+const loans = new WeakMap<object, Loan>()
+
 /**
  * Calls a function with a deep copy of a value. A program may compare with a constant that it has not frozen, so the copy shares what
  * looks like one. If the function changes such an object after all, that is undone, and the call is repeated with a copy of it.
  */
 export async function withCopy<T, R>(value: T, use: (copy: T) => R | Promise<R>): Promise<R> {
-  const shared = new Map<object, object>()
-  const { copy } = clone(value, (part) => !!shared.set(part, { ...part }))
+  const shared = new Map<object, Loan>()
+  const { copy } = clone(value, (part) => {
+    const loan = loans.get(part) ?? { fields: { ...part }, calls: 0, changed: false }
+    loan.calls++
+    loans.set(part, loan)
+    shared.set(part, loan)
+    return true
+  })
   const outcome = (async () => use(copy))()
-  const changed = undo(shared) // before other tasks can see the change
+  undo(shared) // before other tasks can see the change
   await outcome.catch(() => {})
-  return undo(shared) || changed ? withCopy(value, use) : outcome
+  undo(shared)
+  for (const [part, loan] of shared) {
+    if (--loan.calls === 0) {
+      loans.delete(part)
+    }
+  }
+  return [...shared.values()].some(({ changed }) => changed) ? withCopy(value, use) : outcome
 }
 
-/** Gives objects their earlier fields back, and returns whether any had changed. */
-function undo(earlier: Map<object, object>): boolean {
-  let changed = false
-  for (const [part, fields] of earlier) {
+/** Gives shared objects their earlier fields back. */
+function undo(shared: Map<object, Loan>): void {
+  for (const [part, loan] of shared) {
+    const { fields } = loan
     for (const name of Reflect.ownKeys({ ...part, ...fields })) {
       if (!Object.is(Reflect.get(part, name), Reflect.get(fields, name))) {
         Object.hasOwn(fields, name) ? Reflect.set(part, name, Reflect.get(fields, name)) : Reflect.deleteProperty(part, name)
         variable.add(Object.getPrototypeOf(part))
-        changed = true
+        loan.changed = true
       }
     }
   }
-  return changed
 }
 
 /** Whether a value is an instance of a class, has only primitives as fields, and has no method that assigns to one. */

@@ -1,5 +1,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
+import { setImmediate } from 'node:timers/promises'
+import { withCopy } from '../clone.js'
 import { EntityCache, type History, type HistoryAfter } from '../index.js'
 import { quiet } from './broker.js'
 
@@ -187,4 +189,22 @@ test('a constant in a state is still that constant, and a retry sees no change',
   for (let n = 0; n < 2; n++) {
     assert.equal((await leat.update(name, 'bob', ({ state }) => (state.status === Status.open ? [1] : []), { cache })).length, 1)
   }
+})
+
+test('overlapping calls that change one snapshot leave it as it was', async () => {
+  class Wallet {
+    balance = 100
+  }
+  const wallet = new Wallet()
+  const withdraw = async (own: Wallet) => {
+    await setImmediate()
+    own.balance -= 70
+    const { balance } = own
+    await setImmediate()
+    return balance
+  }
+  const first = withCopy(wallet, withdraw)
+  await setImmediate()
+  const second = withCopy(wallet, withdraw) // begins while the first has changed the wallet
+  assert.deepEqual([await first, await second, wallet.balance], [30, 30, 100])
 })
