@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import base64
 import copy
 import logging
 import time
 from collections import OrderedDict
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Any
@@ -14,7 +15,7 @@ from typing import Any
 from leat._copies import constants_in
 from leat._history import History
 from leat._message import Message
-from leat._payload import parse
+from leat._payload import is_json, parse
 from leat._snapshots import Snapshots
 from leat._values import Duration, seconds
 from leat.types import Published
@@ -23,6 +24,8 @@ log = logging.getLogger("leat")
 
 LOADS_AFTER_CONFLICT = 2
 """how many loads in a row have to find a key unchanged by other processes, before the cache is used for it again"""
+ASSIGNED = "messageId", "originMessageId", "offset", "version", "publishedAt"
+"""the fields of an event that the broker assigns"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -142,8 +145,7 @@ class Caching:
         if not entity or not all("publishedAt" in result for result in stored):
             return
         with suppress(ValueError):  # a payload that Python cannot decode
-            sent = parse(request.decode(), "messages")["messages"]
-            events = [event_of(fields, result, log_id) for fields, result in zip(sent, stored, strict=True)]
+            events = events_in(request, log_id, stored)
             history = replace(entity.history, version=events[-1].version, messages=events, before_gap=False)
             self.entity = replace(entity, history=history, unsaved=entity.unsaved + len(events))
 
@@ -159,11 +161,17 @@ class Caching:
                 entities.popitem(last=False)
 
 
-def event_of(sent: dict[str, Any], result: Any, log_id: str) -> Message:
-    content_type = "application/json" if "payload" in sent else "application/octet-stream"
-    fields: dict[str, Any] = {"contentType": content_type, "headers": {}}
-    fields |= {name: value for name, value in sent.items() if not name.startswith(("expected", "dedupId"))}
-    fields |= {name: result[name] for name in ("messageId", "originMessageId", "offset", "version", "publishedAt")}
-    event = Message.of(fields, log=log_id)
-    event.headers.pop("leat-log", None)  # the broker does not store it
-    return event
+def events_in(request: bytes, log_id: str, stored: Sequence[Any] = ()) -> list[Message]:
+    """Returns the events of a request as a load would. Without its results, they have no ids, offsets or times."""
+    events = []
+    for n, sent in enumerate(parse(request.decode(), "messages")["messages"]):
+        content_type = "application/json" if "payload" in sent else "application/octet-stream"
+        fields: dict[str, Any] = {"contentType": content_type, "headers": {}, "messageId": 0}
+        fields |= {name: value for name, value in sent.items() if not name.startswith(("expected", "dedupId"))}
+        if "payload" in fields and not is_json(fields["contentType"]):  # the broker returns its text as bytes
+            fields["payloadBase64"] = base64.b64encode(fields.pop("payload").text.encode()).decode()
+        if stored:
+            fields |= {name: stored[n][name] for name in ASSIGNED}
+        events.append(Message.of(fields, log=log_id))
+        events[-1].headers.pop("leat-log", None)  # the broker does not store it
+    return events

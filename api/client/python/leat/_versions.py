@@ -12,12 +12,12 @@ from typing import Any, TypeVar
 from leat._causes import Causes, causes_of
 from leat._copies import isolated
 from leat._decoders import Decoder, decoding
-from leat._entities import Caching, EntityCache
-from leat._errors import Error
+from leat._entities import Caching, EntityCache, events_in
+from leat._errors import Error, Nack
 from leat._history import EventData, Snapshot, key_of, load_after, load_from
 from leat._history import History as History
 from leat._message import Message, dumps, pauses
-from leat._payload import encode
+from leat._payload import PayloadError, encode
 from leat._publisher import RETRY_FOR
 from leat._snapshots import Folding, Snapshots
 from leat._transport import Transport, log_header
@@ -62,6 +62,15 @@ def decoding_history(decode: Decoder | None) -> Callable[[History], History]:
         return lambda history: history
     decoded = decoding(decode)
     return lambda history: dataclasses.replace(history, messages=[*map(decoded, history.messages)])
+
+
+def check_events(decode: Decoder, request: bytes) -> None:
+    """Raises if a decoder refuses an event of a request. Once stored, that event would make every later load fail."""
+    try:
+        for event in events_in(request, ""):
+            decoding(decode)(event)
+    except PayloadError as error:
+        raise PayloadError(f"the new events were not stored: {error}") from error.__cause__
 
 
 def delivery_of(message: Message) -> dict[str, Any]:
@@ -218,7 +227,7 @@ class EventStore(Transport):
         :param caused_by: see publish.
         :param cache: gives decide the key's state in History.state, and no messages. If the cache has that state, the
             update appends without loading. It loads after all if decide raises, returns nothing, or is outdated.
-        :param decode: as in load.
+        :param decode: as in load. If it refuses a new event, nothing is stored.
         """
         if cache and (snapshot or snapshots):
             raise ValueError("cache cannot be given together with snapshot or snapshots: give the cache its snapshots")
@@ -236,6 +245,8 @@ class EventStore(Transport):
         async def append(version: int, basis: str | None, payloads: Sequence[Any]) -> list[Published]:
             events = [event_of(payload) for payload in payloads]
             body = self._append_body(key, events, version, basis=basis, dedup_id=dedup_id, caused_by=caused_by)
+            if decode is not None:
+                await self._decide(partial(check_events, decode, body))  # where decide runs, since decode may block
             try:
                 stored = await self._send_append(stream, body, dedup_id, True)
             except Error as error:
@@ -278,6 +289,8 @@ class EventStore(Transport):
             return []
         try:
             return await append(history.version, history.basis, payloads)
+        except (PayloadError, Nack):  # the decoder's refusal, too
+            return []
         except Error as error:
             if error.code not in ("version_conflict", "dedup_conflict", "unknown_field"):
                 raise

@@ -147,3 +147,29 @@ def test_in_a_stream_it_is_a_failure_of_the_handler(kit: Broker, name: str) -> N
     with pytest.raises(leat.PayloadError, match="decode payload: 1 validation error"):
         kit.drain(name, lambda order: apply(None, order), point="p", decode=Order)
     assert handled == [ORDER, ORDER]
+
+
+@pytest.mark.parametrize("asynchronous", [False, True])
+def test_update_stores_no_event_that_its_decoder_refuses(kit: Broker, name: str, asynchronous: bool) -> None:
+    def cents(event: Any) -> int:
+        amount = int(event) if isinstance(event, bytes) else event.pop("cents")  # must not change what is stored
+        if not isinstance(amount, int):
+            raise ValueError("not whole")
+        return amount
+
+    def update(decide: Any, **options: Any) -> Any:
+        async def run() -> Any:
+            async with leat.AsyncClient(kit.url) as client:
+                return await client.update(name, "ann", decide, decode=cents, **options)
+
+        return asyncio.run(run()) if asynchronous else kit.client.update(name, "ann", decide, decode=cents, **options)
+
+    kit.client.declare(name, kind="stream", policy={"versioned": True})
+    cache = leat.EntityCache(initial=0, fold=lambda total, event: total + event.payload)
+    update(lambda _: [{"cents": 1}, leat.EventData(2, content_type="text/plain")], cache=cache)
+    for options in {}, {"cache": cache}:
+        with pytest.raises(leat.PayloadError, match="not stored: decode payload: not whole"):
+            update(lambda _: [{"cents": 1}, {"cents": 0.5}], **options)
+    kit.client.append(name, "ann", {"cents": 4}, expected_version=2)
+    update(lambda history: [{"cents": 8 if history.state == 7 else 0.5}], cache=cache)  # the cached state is outdated
+    assert [event.payload for event in kit.client.load(name, "ann", decode=cents).messages] == [1, 2, 4, 8]

@@ -4,7 +4,7 @@ import { clone } from './clone.js'
 import { milliseconds } from './duration.js'
 import type { History } from './history.js'
 import { parseMessages } from './json.js'
-import { received } from './payload.js'
+import { isJson, received, toBase64 } from './payload.js'
 import type { Snapshots } from './snapshots.js'
 import type { Transport } from './transport.js'
 import type { Published, Schemas } from './types.js'
@@ -140,8 +140,7 @@ export class Caching<T, S> {
     const { entity } = this
     this.entity = undefined
     if (entity && stored.every(({ publishedAt }) => publishedAt)) {
-      const sent = parseMessages<{ messages: Schemas['Message'][] }>(request).messages
-      const messages = sent.map((message, n) => eventOf<T>(message, stored[n] as Published, this.client.options.bigints))
+      const messages = eventsIn<T>(request, this.client.options.bigints, stored)
       const { beforeGap: _, ...earlier } = entity.history // the key's last message now follows the gap
       const history = { ...earlier, version: messages.at(-1)?.version ?? 0, messages }
       this.entity = { ...entity, history, unsaved: entity.unsaved + messages.length }
@@ -163,11 +162,17 @@ export class Caching<T, S> {
   }
 }
 
-function eventOf<T>(sent: Schemas['Message'], result: Published, bigints?: boolean): History<T>['messages'][number] {
-  const { routingKey, payload, payloadBase64, causedBy } = sent
-  const { messageId, originMessageId, offset, version, publishedAt } = result
-  const { 'leat-log': _, ...headers } = Object(sent.headers) // the broker does not store that one
-  const contentType = sent.contentType || (payloadBase64 === undefined ? 'application/json' : 'application/octet-stream')
-  const content = { routingKey, payload, payloadBase64, contentType, headers, ...(causedBy?.length && { causedBy }) }
-  return received({ offset, messageId, originMessageId, version, publishedAt, ...content } as Schemas['StreamMessage'], bigints)
+/** @internal Returns the events of a request as a load would. Without its results, they have no ids, offsets or times. */
+export function eventsIn<T>(request: string, bigints?: boolean, stored: Published[] = []): History<T>['messages'] {
+  return parseMessages<{ messages: Schemas['Message'][] }>(request).messages.map((sent, n) => {
+    const { routingKey, payload, causedBy } = sent
+    const { messageId, originMessageId, offset, version, publishedAt }: Partial<Published> = stored[n] ?? {}
+    const { 'leat-log': _, ...headers } = Object(sent.headers) // the broker does not store that one
+    const contentType = sent.contentType || (sent.payloadBase64 === undefined ? 'application/json' : 'application/octet-stream')
+    // Under another content type, the broker returns the text of a JSON value as bytes.
+    const payloadBase64 =
+      sent.payloadBase64 ?? (isJson(contentType) ? undefined : toBase64(new TextEncoder().encode(`${payload}`)))
+    const content = { routingKey, payload, payloadBase64, contentType, headers, ...(causedBy?.length && { causedBy }) }
+    return received({ offset, messageId, originMessageId, version, publishedAt, ...content } as Schemas['StreamMessage'], bigints)
+  })
 }

@@ -26,7 +26,7 @@ export interface ContentOptions {
 
 type Content = ContentOptions & { payload?: unknown; payloadBase64?: string }
 
-function isJson(contentType?: string): boolean {
+export function isJson(contentType?: string): boolean {
   return !contentType || /^\s*(application\/json|[^;]*\+json)\s*(;|$)/i.test(contentType)
 }
 

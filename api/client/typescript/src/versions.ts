@@ -1,9 +1,10 @@
 import { type CauseOptions, causesOf, withLog } from './causes.js'
 import { withCopy } from './clone.js'
-import { type DecodeOptions, type Decoder, decoding } from './decode.js'
+import { type DecodeOptions, type Decoder, decoding, PayloadError } from './decode.js'
 import { milliseconds } from './duration.js'
-import { Caching, type EntityCache } from './entities.js'
+import { Caching, type EntityCache, eventsIn } from './entities.js'
 import { LeatError } from './error.js'
+import { Nack } from './failure.js'
 import { checkKey, EventData, type History, type HistoryAfter, loadAfter, loadFrom, type Snapshot } from './history.js'
 import { stringify } from './json.js'
 import { pauses, sleep } from './pauses.js'
@@ -215,6 +216,7 @@ export class EventStore extends Transport {
     }
     checkKey(key)
     const decoded = decodingHistory(given.decode)
+    const decode = decoding(given.decode)
     const folding = snapshots && new Folding(this, snapshots, key)
     const caching = cache && new Caching(this, cache, stream, key)
     const decideOnLoaded: Decide<T, S> = async (loaded) => {
@@ -227,6 +229,13 @@ export class EventStore extends Transport {
     }
     const append: Append = async (expectedVersion, expectedBasis, payloads) => {
       const body = await this.appendBody(key, payloads, { expectedVersion, expectedBasis, dedupId, causedBy })
+      if (decode) {
+        // Once stored, an event that the decoder refuses would make every later load fail.
+        await Promise.all(eventsIn(body, this.options.bigints).map(decode)).catch((error) => {
+          const { message, cause } = error
+          throw error instanceof PayloadError ? new PayloadError(`The new events were not stored: ${message}`, { cause }) : error
+        })
+      }
       const stored = await this.sendAppend(stream, body, dedupId, true).catch((error) => {
         if (error instanceof LeatError && error.code === 'unknown_field' && expectedBasis) {
           this.noBasisUntil = performance.now() + 60_000 // only for a minute, since the broker may be upgraded
@@ -436,7 +445,8 @@ async function tryRemembered(history: History<unknown>, decide: () => Promise<un
   try {
     return payloads?.length > 0 ? await append(history.version, history.basis, payloads) : []
   } catch (error) {
-    if (error instanceof LeatError && ['version_conflict', 'dedup_conflict', 'unknown_field'].includes(error.code)) {
+    const outdated = error instanceof LeatError && ['version_conflict', 'dedup_conflict', 'unknown_field'].includes(error.code)
+    if (outdated || error instanceof PayloadError || error instanceof Nack) {
       return []
     }
     throw error

@@ -1,7 +1,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { z } from 'zod'
-import { BatchError, type ConsumeOptions, Nack, PayloadError, Snooze } from '../index.js'
+import { BatchError, type ConsumeOptions, EntityCache, EventData, Nack, PayloadError, Snooze } from '../index.js'
 import { broker, quiet, until } from './broker.js'
 
 const Order = z.object({ items: z.array(z.object({ price: z.string().transform(Number) })) })
@@ -105,4 +105,25 @@ test('in a stream, a refused payload is a failure of the handler, and an erased 
   )
   assert.deepEqual(got, [1, 3, 3])
   assert.equal((await leat.call('get', '/v1/channels/{name}', { path: { name: 'typed.parked' } })).counts?.ready, 1)
+})
+
+test('update stores no event that its decoder refuses', async () => {
+  const leat = quiet()
+  const name = 'typed.accounts'
+  await leat.declare(name, { kind: 'stream', policy: { versioned: true } })
+  const decode = z.union([z.int(), z.instanceof(Uint8Array).transform((bytes) => Number(new TextDecoder().decode(bytes)))])
+  const cache = new EntityCache<number, number>({ initial: 0, fold: (sum, { payload }) => sum + payload })
+  await leat.update(name, 'ann', () => [1, new EventData(2, { contentType: 'text/plain' })], { decode, cache })
+  const refused = { name: 'PayloadError', message: /not stored: decode payload/ }
+  const wrong = () => [1, 0.5]
+  await assert.rejects(leat.update(name, 'ann', wrong, { decode }), refused)
+  await assert.rejects(leat.update(name, 'ann', wrong, { decode, cache }), refused)
+  await leat.append(name, 'ann', [4], { expectedVersion: 2 })
+  await leat.update(name, 'ann', ({ state }) => [state === 7 ? 8 : 0.5], { decode, cache }) // the cached state is outdated
+  const stored = (await leat.load(name, 'ann', { decode })).messages.map(({ payload }) => payload)
+  assert.deepEqual(stored, [1, 2, 4, 8])
+
+  // The decoder gets what a load would return, which is bytes for this content type.
+  const text = () => [new EventData(2, { contentType: 'text/plain' })]
+  await assert.rejects(leat.update(name, 'bob', text, { decode: z.int() }), refused)
 })
