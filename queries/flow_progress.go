@@ -53,12 +53,21 @@ func (p *FlowProgress) onlyDelayedStepsLeft() bool {
 // FlowProgress reports the unfinished work of a message and its descendants. The optional allow callback checks that
 // the caller may access the message's channel.
 func (q *Queries) FlowProgress(ctx context.Context, id eventstore.MessageID, allow func(channel string) error) (FlowProgress, error) {
-	progress, found, err := q.flowProgress(ctx, id, allow)
+	return q.confirmedProgress(ctx, id, allow, true)
+}
+
+// FlowProgressInQueues is FlowProgress without the replication points of streams.
+func (q *Queries) FlowProgressInQueues(ctx context.Context, id eventstore.MessageID, allow func(channel string) error) (FlowProgress, error) {
+	return q.confirmedProgress(ctx, id, allow, false)
+}
+
+func (q *Queries) confirmedProgress(ctx context.Context, id eventstore.MessageID, allow func(string) error, points bool) (FlowProgress, error) {
+	progress, found, err := q.flowProgress(ctx, id, allow, points)
 	if err == nil && progress.onlyDelayedStepsLeft() {
 		// Traversing the descendants takes several snapshots, so it can see a handler's ack or commit but miss what the
 		// handler published before it. A second traversal starts after all those acks, and so sees everything.
 		var foundAgain map[eventstore.MessageID]bool
-		progress, foundAgain, err = q.flowProgress(ctx, id, allow)
+		progress, foundAgain, err = q.flowProgress(ctx, id, allow, points)
 		progress.Unconfirmed = progress.Unconfirmed || !maps.Equal(found, foundAgain)
 	}
 	return progress, wrapPgError(err, "examine the flow of message %d", id)
@@ -66,7 +75,7 @@ func (q *Queries) FlowProgress(ctx context.Context, id eventstore.MessageID, all
 
 // flowProgress walks the descendants once, and returns their ids too.
 func (q *Queries) flowProgress(
-	ctx context.Context, id eventstore.MessageID, allow func(string) error,
+	ctx context.Context, id eventstore.MessageID, allow func(string) error, points bool,
 ) (progress FlowProgress, found map[eventstore.MessageID]bool, err error) {
 	var streamed []messageCreation
 	ready := map[int]*messageCreation{} // by the index of its step
@@ -107,7 +116,7 @@ func (q *Queries) flowProgress(
 	if err == nil && len(ready) > 0 {
 		err = q.fillDeliveryBlockers(ctx, progress.Steps, ready)
 	}
-	if err != nil || len(streamed) == 0 {
+	if err != nil || !points || len(streamed) == 0 {
 		return progress, found, err
 	}
 	steps, err := q.unfinishedPointSteps(ctx, streamed)

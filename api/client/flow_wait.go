@@ -40,10 +40,24 @@ func (e *FlowError) Is(target error) bool {
 // It returns the message and its descendants, in the order of their ids. After a dead letter, a stopped point, a parked message
 // or the timeout, it returns them with a *FlowError. A timeout of 0 is 30 s.
 func (c *Client) WaitForFlow(ctx context.Context, id domain.MessageID, timeout time.Duration) (flow api.Flow, err error) {
-	deadline := time.Now().Add(cmp.Or(timeout, 30*time.Second))
+	return c.WaitForFlowWith(ctx, id, FlowWaitConfig{Timeout: timeout})
+}
+
+// FlowWaitConfig configures WaitForFlowWith. The zero value is valid.
+type FlowWaitConfig struct {
+	Timeout      time.Duration // default: 30 s
+	IgnorePoints bool          // a message in a stream is finished at once, whatever the replication points do
+}
+
+// WaitForFlowWith is WaitForFlow with options.
+func (c *Client) WaitForFlowWith(ctx context.Context, id domain.MessageID, config FlowWaitConfig) (flow api.Flow, err error) {
+	deadline := time.Now().Add(cmp.Or(config.Timeout, 30*time.Second))
 	for {
 		wait := min(max(time.Until(deadline), time.Millisecond), flowPollTimeout).Round(time.Millisecond)
 		query := url.Values{"scope": {"descendants"}, "limit": {"1000"}, "wait": {wait.String()}}
+		if config.IgnorePoints {
+			query.Set("ignorePoints", "true")
+		}
 		flow, err = call[api.Flow](ctx, c, request{method: http.MethodGet, path: []string{"v1", "messages", id.String(), "flow"}, query: query})
 		if err != nil {
 			return flow, err

@@ -34,7 +34,8 @@ var getFlowDoc = operation{
 		"Messages of channels that the user may not read are left out.",
 	query: withPagingParameters(queryParameter[string]("scope",
 		"ancestors or descendants of the message, or direct for both; default all: its ancestors, and everything that descends from them"),
-		queryParameter[string]("wait", "wait up to this long, at most 30s, until the message and its descendants are finished or one has failed, whatever the scope; the response has the outcome")),
+		queryParameter[string]("wait", "wait up to this long, at most 30s, until the message and its descendants are finished or one has failed, whatever the scope; the response has the outcome"),
+		queryParameter[bool]("ignorePoints", "with wait: leave out the replication points of streams")),
 	responses: okResponses[api.Flow]("A page of the flow."),
 }
 
@@ -45,13 +46,13 @@ func (s *server) getFlow(c *call) error {
 	}
 	q := &c.query
 	filter := queries.FlowFilter{Scope: q.keyword("scope", queries.FlowScopes()...), Cursor: q.text("cursor"), Limit: q.limit(queries.MaxLimit)}
-	wait := s.parseFlowWait(q)
+	wait, ignorePoints := s.parseFlowWait(q), q.boolean("ignorePoints", false)
 	if q.err != nil {
 		return q.err
 	}
 	response := api.Flow{MessageID: id, Messages: []api.FlowMessage{}}
 	if wait > 0 {
-		if err := s.awaitFlow(c, wait, &response); err != nil {
+		if err := s.awaitFlow(c, wait, ignorePoints, &response); err != nil {
 			return err
 		}
 	}

@@ -20,14 +20,18 @@ const (
 )
 
 // awaitFlow waits until the descendants of a message are finished or one has failed, and fills in the result.
-func (s *server) awaitFlow(c *call, wait time.Duration, flow *api.Flow) error {
+func (s *server) awaitFlow(c *call, wait time.Duration, ignorePoints bool, flow *api.Flow) error {
 	ctx, release := s.openResponses.register(c.ctx(), func() {})
 	defer release()
 	allow := func(channel string) error { return s.authorizeHidingNames(c, access.Read, channel) }
+	examine := s.Queries.FlowProgress
+	if ignorePoints {
+		examine = s.Queries.FlowProgressInQueues
+	}
 	backoff := supervise.Backoff{Min: 2 * time.Millisecond, Max: 100 * time.Millisecond}
 	for deadline, pause := time.Now().Add(wait), time.Duration(0); ; {
 		began := time.Now()
-		progress, err := s.Queries.FlowProgress(c.ctx(), flow.MessageID, allow)
+		progress, err := examine(c.ctx(), flow.MessageID, allow)
 		if err != nil {
 			return err
 		}

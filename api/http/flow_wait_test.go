@@ -93,6 +93,10 @@ func TestWaitingForAFlow(t *testing.T) {
 	for _, id := range (ids{poison, behind}) {
 		s.awaited(id, "failed", "by point totals: offset 2 failed: not a number")
 	}
+	bills := s.poll("billing", 3)
+	require.Contains(t, s.flow(poison, "wait=1ms&ignorePoints=true").Summary, "in billing is in flight", "queues still count")
+	s.must(200, "POST", "/v1/queues/billing/ack", `{"receipts":`+receipts(bills...)+`}`)
+	require.Equal(t, "finished", s.flow(poison, "wait=30s&ignorePoints=true").Outcome)
 	overview := read[api.Overview](reader.must(200, "GET", "/v1/overview", ""))
 	require.Equal(t, "LeatPointStopped", overview.Alerts[0].Name)
 	require.Equal(t, "point totals of stream orders has stopped: offset 2 failed: not a number", overview.Alerts[0].Findings[0].Detail)

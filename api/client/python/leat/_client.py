@@ -255,7 +255,9 @@ class AsyncClient(EventStore, DeadLetters):
         """
         return await complete(self, await page_of(self, id_of("flow", message), scope), scope)
 
-    async def wait_for_flow(self, message: int | Message, *, timeout: Duration = 30) -> Flow:
+    async def wait_for_flow(
+        self, message: int | Message, *, timeout: Duration = 30, ignore_points: bool = False
+    ) -> Flow:
         """Waits until everything that a message has set off is finished, and returns the message and its descendants.
 
         Then no descendant is ready, in flight or in backoff, and the replication points of their streams have passed
@@ -263,11 +265,12 @@ class AsyncClient(EventStore, DeadLetters):
         stopped point or a parked message, it raises the Error flow_failed, which names the message and its error.
 
         :param timeout: how long until it raises the Error timeout.
+        :param ignore_points: leaves out the replication points.
         """
         timeout = seconds("timeout", timeout)
         if not timeout > 0:
             raise ValueError("timeout must be greater than 0")
-        return await await_flow(self, id_of("wait_for_flow", message), timeout)
+        return await await_flow(self, id_of("wait_for_flow", message), timeout, ignore_points)
 
     async def request(
         self,

@@ -28,11 +28,12 @@ async def complete(client: Transport, flow: Flow, scope: str) -> Flow:
     return flow
 
 
-async def await_flow(client: Transport, id: int, timeout: float) -> Flow:
+async def await_flow(client: Transport, id: int, timeout: float, ignore_points: bool) -> Flow:
+    more = {"ignorePoints": "true"} if ignore_points else {}
     deadline = time.monotonic() + timeout
     while True:
         wait = min(max(deadline - time.monotonic(), 0.001), POLL)
-        flow = await page_of(client, id, "descendants", wait=f"{round(1000 * wait)}ms")
+        flow = await page_of(client, id, "descendants", wait=f"{round(1000 * wait)}ms", **more)
         if flow["outcome"] == "finished":
             return await complete(client, flow, "descendants")
         if flow["outcome"] == "failed":

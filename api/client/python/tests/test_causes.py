@@ -70,3 +70,13 @@ def test_waiting_for_a_flow(broker: Broker, name: str) -> None:
         client.call("POST", "/v1/queues/{name}/nack", nack, name=name)
         with pytest.raises(leat.Error, match=r"flow_failed: .* no address"):
             client.wait_for_flow(order)
+
+
+def test_a_wait_can_leave_out_points(broker: Broker, name: str) -> None:
+    with leat.Client(broker.url) as client:
+        client.declare(name, kind="stream")
+        client.call("PUT", "/v1/streams/{name}/points/abandoned", {}, name=name)
+        event = client.publish(name, 1)["messageId"]
+        with pytest.raises(leat.Error, match="waits for point abandoned"):
+            client.wait_for_flow(event, timeout="10ms")
+        assert client.wait_for_flow(event, ignore_points=True)["outcome"] == "finished"

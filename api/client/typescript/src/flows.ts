@@ -11,6 +11,8 @@ const longestPoll = 20_000 // long-poll timeout in ms, below the timeouts of pro
 export interface WaitForFlowOptions {
   /** Milliseconds until the call fails with the code timeout. Default: 30,000. */
   timeout?: number
+  /** Leaves out the replication points. */
+  ignorePoints?: boolean
   /** Ends the wait. */
   signal?: AbortSignal
 }
@@ -18,7 +20,7 @@ export interface WaitForFlowOptions {
 export function pageOf(
   client: Transport,
   id: number,
-  query: { scope?: string; cursor?: string; wait?: string },
+  query: { scope?: string; cursor?: string; wait?: string; ignorePoints?: boolean },
   signal?: AbortSignal,
 ): Promise<Flow> {
   return client.call('get', '/v1/messages/{id}/flow', { path: { id }, query: { ...query, limit: 1000 } }, { signal })
@@ -37,14 +39,15 @@ export async function complete(client: Transport, first: Flow, scope?: string, s
   return flow
 }
 
-export async function awaitFlow(client: Transport, id: number, { timeout = 30_000, signal }: WaitForFlowOptions): Promise<Flow> {
+export async function awaitFlow(client: Transport, id: number, options: WaitForFlowOptions): Promise<Flow> {
+  const { timeout = 30_000, ignorePoints, signal } = options
   if (!(timeout > 0)) {
     throw new RangeError(`timeout must be a number of milliseconds, not ${timeout}.`)
   }
   const scope = 'descendants'
   for (const deadline = performance.now() + timeout; ; ) {
     const wait = Math.ceil(Math.min(Math.max(deadline - performance.now(), 1), longestPoll))
-    const flow = await pageOf(client, id, { scope, wait: `${wait}ms` }, signal)
+    const flow = await pageOf(client, id, { scope, wait: `${wait}ms`, ignorePoints: ignorePoints || undefined }, signal)
     if (flow.outcome === 'finished') {
       return complete(client, flow, scope, signal)
     }

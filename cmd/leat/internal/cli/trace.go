@@ -43,6 +43,7 @@ func traceCommand(c *cli) *cobra.Command {
 	flow := cmd.Flags().Bool("flow", false, "follow causes and effects, too")
 	scope := cmd.Flags().String("scope", "all", "with --flow: all, ancestors, descendants, or direct for both without other relatives")
 	wait := cmd.Flags().Duration("wait", 0, "with --flow: wait up to this long until the message and its descendants are finished")
+	ignorePoints := cmd.Flags().Bool("ignore-points", false, "with --wait: leave out the replication points of streams")
 	proof := cmd.Flags().Bool("proof", false, "write a proof for leat verify --proof")
 	checkpoint := cmd.Flags().String("checkpoint", "", "with --proof: file with an older checkpoint; also prove that the log has only grown since")
 	cmd.RunE = c.withBrokerOrArchive(cmd, func(c *call) error {
@@ -56,6 +57,8 @@ func traceCommand(c *cli) *cobra.Command {
 			return usageErrorf(cmd, "--scope needs --flow")
 		case cmd.Flags().Changed("wait") && (!*flow || *proof || *wait <= 0):
 			return usageErrorf(cmd, "--wait takes a duration such as 30s, and needs --flow without --proof")
+		case *ignorePoints && *wait == 0:
+			return usageErrorf(cmd, "--ignore-points needs --wait")
 		case *proof && *flow:
 			return c.writeFlowProof(id, *scope, *checkpoint)
 		case *proof:
@@ -69,7 +72,7 @@ func traceCommand(c *cli) *cobra.Command {
 			return usageErrorf(cmd, "--limit must be from 1 to 1000")
 		}
 		if *flow {
-			return c.showFlow(id, client.FlowFilter{Scope: *scope, Cursor: cursor, Limit: limit}, *wait)
+			return c.showFlow(id, client.FlowFilter{Scope: *scope, Cursor: cursor, Limit: limit}, client.FlowWaitConfig{Timeout: *wait, IgnorePoints: *ignorePoints})
 		}
 		family, err := c.broker.Lineage(c.ctx(), id, cursor, limit)
 		if err != nil {

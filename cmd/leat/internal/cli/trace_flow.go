@@ -34,16 +34,16 @@ func (c *call) readFlow(id eventstore.MessageID, f client.FlowFilter) (api.Flow,
 	}
 }
 
-func (c *call) showFlow(id eventstore.MessageID, f client.FlowFilter, wait time.Duration) error {
+func (c *call) showFlow(id eventstore.MessageID, f client.FlowFilter, wait client.FlowWaitConfig) error {
 	var (
 		awaited api.Flow
 		failure error
 	)
-	if wait > 0 {
+	if wait.Timeout > 0 {
 		if _, err := c.broker.Flow(c.ctx(), id, client.FlowFilter{Scope: f.Scope, Cursor: f.Cursor, Limit: 1}); err != nil {
 			return err // report an invalid flag before waiting
 		}
-		awaited, failure = c.broker.WaitForFlow(c.ctx(), id, wait)
+		awaited, failure = c.broker.WaitForFlowWith(c.ctx(), id, wait)
 		if _, ok := errors.AsType[*client.FlowError](failure); ok {
 			failure = &exitError{exitFailed, terminalSafe(failure.Error())}
 		} else if failure != nil {

@@ -184,6 +184,7 @@ test('waiting for a flow covers the points of its streams', async () => {
   await leat.call('put', '/v1/streams/{name}/points/{point}', { path, body: {} })
   const order = await leat.publish('awaited', 1)
   await assert.rejects(leat.waitForFlow(order, { timeout: 10 }), { code: 'timeout', message: /waits for point totals/ })
+  assert.equal((await leat.waitForFlow(order, { ignorePoints: true })).outcome, 'finished')
   const stop = new AbortController()
   const reading = leat.subscribe('awaited', () => {}, { point: 'totals', signal: stop.signal })
   assert.equal((await leat.waitForFlow(order)).messages.length, 1)
