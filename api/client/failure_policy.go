@@ -91,11 +91,19 @@ func (p failureReporter) handleBatch(ctx context.Context, batch []Message) error
 		case isCleanStop(err):
 			stop = err // the whole batch counts as handled, so finish it before stopping
 		case err != nil:
-			return err
+			return offsetError{err, m.Offset}
 		}
 	}
 	return stop
 }
+
+// offsetError is a handler's error for one message of a batch.
+type offsetError struct {
+	error
+	offset domain.Offset
+}
+
+func (e offsetError) Unwrap() error { return e.error }
 
 func (p failureReporter) isRevoked(m Message) bool {
 	return p.revoked[assignment{m.Lease, m.Generation}]

@@ -347,7 +347,11 @@ func (s *subscription) recordResult(ctx context.Context, number int, batch []Mes
 			notifyNonBlocking(s.wakeWriter)
 		}
 	} else if s.handlerErr == nil && (ctx.Err() == nil || !errors.Is(err, context.Canceled)) {
-		s.handlerErr = fmt.Errorf("handle offset %d: %w", batch[0].Offset, err)
+		offset := batch[0].Offset
+		if one, ok := errors.AsType[offsetError](err); ok {
+			offset, err = one.offset, one.error
+		}
+		s.handlerErr = fmt.Errorf("handle offset %d: %w", offset, err)
 	}
 	if err != nil {
 		s.stopDispatch()
