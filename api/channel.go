@@ -34,6 +34,8 @@ type StreamStatus struct {
 	Bytes    int64         `json:"bytes" doc:"bytes of payloads"`
 	Points   int64         `json:"points" doc:"number of replication points"`
 	Closed   bool          `json:"closed,omitempty" doc:"whether the stream takes no more messages"`
+
+	TrimmedUntil *time.Time `json:"trimmedUntil,omitempty" doc:"retention has removed messages up to this time; absent in lists"`
 }
 
 // Counts says how many messages of a queue are in which state.

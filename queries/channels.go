@@ -37,6 +37,8 @@ type StreamStatus struct {
 	Bytes  int64             // size of the payloads in the stream
 	Points int64             // replication points
 	Closed bool              // the stream takes no more messages
+
+	TrimmedUntil *time.Time // no trimmed message is newer; nil if there is none. Only Channel sets it
 }
 
 // channelSorts lists the sort orders for channels. The last three break ties by name.
@@ -119,6 +121,7 @@ order by p.rank,
          p.name`
 
 // The conditions repeat those of the partial indexes, so that the statement reads only the queue rows of this channel.
+// If the last trimmed message has left the log too, the log's beginning stands in for its time.
 const channelSQL = `-- queries.Channel
 with counts as materialized (
     select r.channel_id, ` + messageCountColumnsSQL + `
@@ -131,7 +134,10 @@ with counts as materialized (
     ) r
     group by r.channel_id
 )
-select ` + channelStatusSQL + `
+select case when s.first_offset > 0 then greatest(
+           (select t.at from leat_core.stream_event(c.id, s.first_offset - 1) t),
+           (select t.at from leat.log_begin b, leat_core.next_event(b.first_position) t)) end,
+       ` + channelStatusSQL + `
 where c.deleted_at is null
   and c.id = $1`
 
@@ -253,7 +259,10 @@ func (q *Queries) Channel(ctx context.Context, name string) (ChannelStatus, erro
 		if err != nil {
 			return err
 		}
-		channel, err = rowOrNotFound(rows, scanChannel, channelNotFound(name))
+		channel, err = rowOrNotFound(rows, func(row pgx.CollectableRow) (c ChannelStatus, err error) {
+			err = row.Scan(append([]any{&c.Stream.TrimmedUntil}, c.scanTargets()...)...)
+			return c, err
+		}, channelNotFound(name))
 		return err
 	})
 	return channel, wrapPgError(err, "look at channel %q", name)

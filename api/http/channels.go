@@ -205,7 +205,7 @@ func channelWithCounts(c queries.ChannelStatus) api.Channel {
 	case commands.Stream:
 		channel.Stream = &api.StreamStatus{
 			First: c.Stream.First, End: c.Stream.End, Messages: int64(c.Stream.End - c.Stream.First),
-			Bytes: c.Stream.Bytes, Points: c.Stream.Points, Closed: c.Stream.Closed,
+			Bytes: c.Stream.Bytes, Points: c.Stream.Points, Closed: c.Stream.Closed, TrimmedUntil: utcOrNil(c.Stream.TrimmedUntil),
 		}
 	case commands.Queue:
 		channel.Counts = countsOf(c)

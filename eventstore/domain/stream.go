@@ -298,6 +298,6 @@ type Alignment struct {
 	Store    []StoredOffset `json:"store,omitempty" nullable:"false" doc:"new values for locked rows"`
 	Lock     []int          `json:"lock,omitempty" nullable:"false" doc:"the check is unfinished: commit, lock these rows, and repeat the request"`
 	Discard  bool           `json:"discard,omitempty" doc:"true: do not apply the batch, because the point has moved since its delivery"`
-	Warning  string         `json:"warning,omitempty" doc:"why the broker has moved the point, for the projector's log"`
+	Warning  string         `json:"warning,omitempty" doc:"for the projector's log: why the broker has moved the point, or what a new read model will lack"`
 	Mismatch string         `json:"mismatch,omitempty" doc:"why the projector has to end"`
 }

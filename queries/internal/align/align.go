@@ -165,6 +165,8 @@ func (a *aligner) checkForMissing(ctx context.Context) (result domain.Alignment,
 	}
 	if found.hasMore {
 		result.Lock = rows
+	} else if len(a.appliedOffsets) == 0 && a.First > 0 && a.defaultStartOffset == a.First { // defaultStartOffset is set only at the first check
+		result.Warning = fmt.Sprintf("The read model starts at offset %d, and will lack the messages before it: retention has removed them from the stream.", a.First)
 	}
 	return result, nil
 }

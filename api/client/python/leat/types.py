@@ -62,7 +62,7 @@ class Alignment(TypedDict):
     store: NotRequired[list[StoredOffset]]
     """new values for locked rows"""
     warning: NotRequired[str]
-    """why the broker has moved the point, for the projector's log"""
+    """for the projector's log: why the broker has moved the point, or what a new read model will lack"""
 
 
 class Applied(TypedDict):
@@ -2752,6 +2752,8 @@ class StreamStatus(TypedDict):
     messages: int
     points: int
     """number of replication points"""
+    trimmedUntil: NotRequired[str]
+    """retention has removed messages up to this time; absent in lists"""
 
 
 class SubscribedFrame(TypedDict):

@@ -98,6 +98,7 @@ func (c *call) peekStream(from, key string, filter client.MessagesFilter) error 
 	if err != nil {
 		return err
 	}
+	c.warnIfTrimmed(c.args[0], from)
 	return c.show(found, func(t *table) {
 		t.startList("messages", "OFFSET", "MESSAGE", "KEY", "PUBLISHED", "PAYLOAD", "HEADERS")
 		for _, m := range found.Messages {

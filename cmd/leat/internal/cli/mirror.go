@@ -1,6 +1,8 @@
 package cli
 
 import (
+	"cmp"
+
 	"github.com/spf13/cobra"
 
 	"leat/api"
@@ -36,6 +38,9 @@ func mirrorDeclareCommand(c *cli) *cobra.Command {
 	cmd.RunE = c.withBroker(func(c *call) error {
 		if spec.Log == (spec.Stream != "") || spec.Target == "" {
 			return usageErrorf(cmd, "give --stream or --log, and --to")
+		}
+		if _, missing := c.broker.Mirror(c.ctx(), c.args[0]); missing != nil && !spec.Log { // an existing mirror keeps its offset
+			c.warnIfTrimmed(spec.Stream, cmp.Or(spec.From, "earliest"))
 		}
 		mirror, err := c.broker.DeclareMirror(c.ctx(), c.args[0], spec)
 		return c.printMirror(&mirror, err)

@@ -70,7 +70,10 @@ func pointCreateCommand(c *cli) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		spec := api.PointSpec{From: start.From, Epoch: start.Epoch, Partitions: *partitions, Match: match}
+		spec := api.PointSpec{From: start.From, Epoch: start.Epoch, Partitions: *partitions, Match: match, SingleActive: *singleActive}
+		if _, missing := c.broker.Point(c.ctx(), c.args[0], c.args[1]); missing != nil { // an existing point ignores --from
+			c.warnIfTrimmed(c.args[0], start.From)
+		}
 		point, err := c.broker.DeclarePoint(c.ctx(), c.args[0], c.args[1], spec)
 		return c.printPoint(&point, err)
 	})
@@ -109,6 +112,7 @@ func pointResetCommand(c *cli) *cobra.Command {
 		if start.From == "" {
 			return usageErrorf(cmd, "name the new offset: --from earliest, latest, an offset, or a time")
 		}
+		c.warnIfTrimmed(c.args[0], start.From)
 		point, err := c.broker.ResetPoint(c.ctx(), c.args[0], c.args[1], *start)
 		return c.printPoint(&point, err)
 	})

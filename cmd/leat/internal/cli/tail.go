@@ -74,7 +74,12 @@ func tail(c *call, config client.SubscribeConfig, count int) error {
 	n := &connectionNotices{to: c.cmd.ErrOrStderr()}
 	config.FailFast = true
 	config.OnLost = n.reportDisconnected
-	config.OnSubscribed = func(f api.SubscribedFrame) { n.reportConnected(fmt.Sprintf("at offset %d", f.Next)) }
+	config.OnSubscribed = func(f api.SubscribedFrame) {
+		if !n.disconnected && !f.Resumed && f.First > 0 {
+			c.warnIfTrimmed(c.args[0], config.From)
+		}
+		n.reportConnected(fmt.Sprintf("at offset %d", f.Next))
+	}
 	config.OnPaused = func(reason string) {
 		if reason == "" {
 			n.printf("point %s was resumed", config.Point)
@@ -108,6 +113,18 @@ func tail(c *call, config client.SubscribeConfig, count int) error {
 	}
 	err := c.broker.SubscribeBatches(c.ctx(), c.args[0], config, handle)
 	return followExitError(c.ctx(), err, count > 0 && printed >= count)
+}
+
+// warnIfTrimmed warns if retention has removed messages that a start at earliest or at a time asks for.
+func (c *call) warnIfTrimmed(stream, from string) {
+	at, err := literal.Time(from, time.UTC) // earliest stays the zero time
+	if err != nil && literal.Keyword(from, "earliest") != "earliest" {
+		return
+	}
+	channel, _ := c.broker.Channel(c.ctx(), stream) // a warning must not fail the command
+	if s := channel.Stream; s != nil && s.First > 0 && (at.IsZero() || s.TrimmedUntil != nil && !at.After(*s.TrimmedUntil)) {
+		c.warn(stream, fmt.Sprintf("retention has removed the messages before offset %d", s.First))
+	}
 }
 
 // followExitError decides which error a command reports when it stops following a stream or queue. A closed output pipe is

@@ -217,7 +217,7 @@ func TestMirrorsKilled(t *testing.T) {
 	require.Eventually(t, func() bool { return moved() == total+2 }, timeout, 20*time.Millisecond)
 
 	require.Eventually(t, func() bool { // only now may retention trim the stream to one message
-		return int64(clitest.Value[api.StreamPage](broker, "peek", "prices", "--from", "earliest").First) == clitest.Value[api.Mirror](broker, "mirror", "show", "nats").Next-1
+		return int64(clitest.Value[api.Channel](broker, "channel", "show", "prices").Stream.First) == clitest.Value[api.Mirror](broker, "mirror", "show", "nats").Next-1
 	}, timeout, 20*time.Millisecond)
 }
 

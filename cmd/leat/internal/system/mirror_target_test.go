@@ -418,7 +418,8 @@ func TestLostToRetention(t *testing.T) {
 	m.publish(4)
 	m.Leat("channel", "alter", "s", "--retention-messages", "1")
 	require.Eventually(t, func() bool { return clitest.Value[api.Point](m.Process, "point", "show", "s", "slow").Lost == 5 }, timeout, inBetween)
-	m.declare()
+	warns := func(args ...string) { require.Contains(t, m.Exits(exitOK, "", args...).Errs, "before offset 5") }
+	warns("mirror", "declare", "copy", "--stream", "s", "--to", m.target)
 	require.Equal(t, []string{"0", "1", "5"}, m.records(kafka))
 	m.until(func(s api.Mirror) bool { return s.Lost == 3 })
 	metrics := string(m.Get("/metrics"))
@@ -427,9 +428,9 @@ func TestLostToRetention(t *testing.T) {
 	doctor := func() string { return command(t.Context(), "", "doctor", "--database-url", m.database).Out }
 	require.Equal(t, 2, strings.Count(doctor(), "retention has removed"))
 
-	m.Leat("point", "reset", "s", "slow", "--from", "earliest")
+	warns("point", "reset", "s", "slow", "--from", "earliest")
 	m.Leat("mirror", "stop", "copy")
-	m.declare()
+	warns("mirror", "declare", "copy", "--stream", "s", "--to", m.target)
 	m.caughtUp()
 	require.NotContains(t, doctor(), "retention has removed")
 }
