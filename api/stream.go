@@ -87,10 +87,12 @@ type Point struct {
 	Retry       *Retry `json:"retry,omitempty" doc:"backoff between attempts"`
 
 	Match      *Match          `json:"match,omitempty" doc:"filter of the point; absent: all messages"`
-	Generation domain.Position `json:"generation,omitempty" doc:"changes with each reset, skip or new filter"`
+	Generation domain.Position `json:"generation,omitempty" doc:"changes with each reset or skip, and with match, partitions and singleActive"`
 	Outcome    string          `json:"outcome,omitempty" enum:"committed,parked,skipped" doc:"only with minOffset: what the point did with that message. The read model lacks a message that was parked or skipped"`
 
 	StoppedAt *PoisonMessage `json:"stoppedAt,omitempty" doc:"the message at which the failure policy has stopped the point; paused has its error"`
+
+	SingleActive bool `json:"singleActive,omitempty" doc:"one reader is active, and the others wait. members has only those with a partition"`
 }
 
 // PoisonMessage is a message of a stream that has failed until its point stopped.
@@ -123,8 +125,10 @@ type PointPage struct {
 type PointSpec struct {
 	From       string          `json:"from,omitempty" doc:"where the point begins: earliest, latest (the default), an offset, or a time (RFC 3339)"`
 	Epoch      domain.Position `json:"epoch,omitempty" doc:"epoch of the offset; the request is refused if the stream has another epoch now"`
-	Partitions int             `json:"partitions,omitempty" doc:"2 to 64 partitions make a consumer group, whose members share the stream by routing key; default: the partitions that the point has, or 1 for a new point"`
+	Partitions int             `json:"partitions,omitempty" doc:"2 to 64 partitions make a consumer group, whose members share the stream by routing key. An existing point may have any multiple of this number; default 1"`
 	Match      *Match          `json:"match,omitempty" doc:"filter for all readers, with a pattern or headers as in a link. An existing point must have the same one; default: the filter that the point has, or none"`
+
+	SingleActive bool `json:"singleActive,omitempty" doc:"true: one reader is active, and the others wait and take over when it leaves. This also changes an existing point"`
 }
 
 // PointStart resets a point to a new start position.
@@ -142,6 +146,9 @@ type PointPatch struct {
 	Retry       *RetryPatch `json:"retry,omitempty" doc:"backoff between attempts, with the defaults of queues"`
 
 	Match *Match `json:"match,omitempty" doc:"new filter, for all messages that are not committed; {} removes it. The readers connect again"`
+
+	Partitions   *int  `json:"partitions,omitempty" minimum:"1" maximum:"64" doc:"a multiple of the current number. The readers connect again, and each key continues where it was"`
+	SingleActive *bool `json:"singleActive,omitempty" doc:"one reader is active, and the others wait and take over when it leaves. With several partitions, that holds for each of them anyway. The readers connect again"`
 }
 
 // PointCommit commits an offset to a point.

@@ -172,7 +172,8 @@ type RelieveResult = deliver.RelieveResult
 
 // Relieve releases all messages of a consumer, at whichever brokers it is connected, without counting an attempt. The
 // consumer then gets no messages for 10 seconds, unless it acks one, so that the others get them. With req.Disconnect, its
-// Next returns consumer_disconnected instead.
+// Next returns consumer_disconnected instead. req.Queue may then also be a stream, and req.Consumer a member of its
+// replication points, which ends within about a second.
 //
 // The errors are channel_not_found, not_found if the consumer has neither a connection nor messages, and busy if one of
 // its brokers does not respond within 10 seconds.

@@ -36,16 +36,19 @@ func (c PointCommit) advanceStatement(moved *bool) stmt.Statement {
 	return stmt.OneRow(advancePointSQL, args, moved)
 }
 
-// PointPatch changes the filter and the failure policy of a point. nil keeps a setting.
+// PointPatch changes the settings of a point. nil keeps a setting.
 type PointPatch struct {
 	Match       *spec.Match // the new filter; a match of type "all", or the zero value, removes it
 	MaxAttempts *int        // failed attempts after which the point gives up on a message
 	ParkIn      *string     // the queue for such messages; "": the point stops instead
 	Retry       *spec.RetryPatch
+
+	Partitions   *int  // a multiple of the current number
+	SingleActive *bool // further readers wait, instead of taking over
 }
 
-// AlterPoint applies a patch atomically. A new filter ends the point's subscriptions with point_moved, and applies to
-// all uncommitted messages.
+// AlterPoint applies a patch atomically. A change of Match, Partitions or SingleActive ends the point's subscriptions with
+// point_moved. A new filter applies to all uncommitted messages.
 func (b Broker) AlterPoint(ctx context.Context, actor, stream, point string, patch PointPatch) error {
 	return points.Alter(ctx, b.env.Pool, actor, stream, point, points.Patch(patch))
 }

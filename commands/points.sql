@@ -1,4 +1,4 @@
--- Replication points in the caller's transaction: reads, compare-and-set commits, and changes of the filter.
+-- Replication points in the caller's transaction: reads, compare-and-set commits, and changes of the filter and partitions.
 
 -- Looks up a replication point. With single, it rejects a consumer group's point.
 create function leat_core.find_point(stream text, point text, single boolean, out found_ leat.points)
@@ -23,8 +23,8 @@ begin
 end
 $$;
 
--- Raises an error if the point has a new generation (after a reset, skip or filter change) since the reader began, or
--- if another reader has taken over. Null arguments are not checked.
+-- Raises an error if the point has a new generation (after a reset, a skip or a change of its settings) since the reader
+-- began, or if another reader has taken over. Null arguments are not checked.
 create function leat_core.check_generation(p leat.points, stream text, generation bigint, reader bigint default null) returns void
 language plpgsql set search_path = '' as $$
 begin
@@ -86,7 +86,7 @@ begin
     elsif reader <> p.reader or now_.name is null or now_.lease <> held then
         raise exception 'Point % of stream % no longer has this lease.', point, stream using errcode = 'LE035';
     elsif now_.next_offset <> first and greatest(first, now_.next_offset) <> leat_core.first_matching_offset(
-        p, part, least(first, now_.next_offset), greatest(first, now_.next_offset), case when p.partitions > 1 then p.key_pattern else '' end)
+        p, part, least(first, now_.next_offset), greatest(first, now_.next_offset), case when leat_core.is_group(p) then p.key_pattern else '' end)
     then
         raise exception 'Point % of stream % is at offset %, not %.', point, stream, now_.next_offset, first
             using errcode = 'LE037', detail = stream_start.epoch || ':' || now_.next_offset;
@@ -120,13 +120,52 @@ end
 $$;
 
 -- Starts a new generation of a replication point that the caller has locked. It stores the point's filter and ends its
--- readers' leases, but keeps the committed offsets.
+-- readers' leases, but keeps the committed offsets, and the partitions that leat_core.share_point has reserved.
 create function leat_core.begin_generation(p leat.points, began bigint) returns void
 language sql set search_path = '' as $$
     update leat.points t set generation = began, match = p.match where t.channel_id = p.channel_id and t.name = p.name;
     update leat.point_cursors c
     set owner = null, successor = null, lease = began, leased_until = clock_timestamp()
-    where c.channel_id = p.channel_id and c.name = p.name;
+    where c.channel_id = p.channel_id and c.name = p.name and (c.owner).joined is distinct from p.generation;
+$$;
+
+-- Changes the number of a point's partitions, and whether it is single-active. Null keeps a setting. A key's partition
+-- is its hash modulo that number. So with a multiple of n, all keys of a new partition j come from the partition j % n,
+-- and j continues at that one's offset.
+create function leat_core.share_point(stream text, point text, wanted bigint, single boolean, actor text) returns void
+language plpgsql set search_path = '' as $$
+declare
+    p     leat.points := leat_core.hold_point(stream, point);
+    began bigint;
+begin
+    wanted := coalesce(wanted, p.partitions);
+    single := coalesce(single, p.single_active);
+    if wanted not between 1 and 64 then
+        raise exception 'partitions must be from 1 to 64' using errcode = 'LE003', column = 'partitions';
+    elsif wanted % p.partitions <> 0 then
+        raise exception 'Point % of stream % has % partitions, and can only change to a multiple of that. For %, it has to be recreated.',
+            point, stream, p.partitions, wanted using errcode = 'LE034', column = 'partitions';
+    elsif wanted = p.partitions and single = p.single_active then
+        return;
+    end if;
+    began := leat_core.record_point(p, actor, jsonb_build_object('partitions', wanted, 'singleActive', single, 'positions', (
+        select coalesce(jsonb_object_agg(j, c.next_offset - 1), '{}')
+        from generate_series(p.partitions, wanted - 1) j
+        join leat.point_cursors c on c.channel_id = p.channel_id and c.name = point and c.partition = j % p.partitions)));
+    update leat.points t set partitions = wanted, single_active = single, generation = began where t.channel_id = p.channel_id and t.name = point;
+    insert into leat.point_cursors (channel_id, name, partition, next_offset, committed_at, owner, leased_until)
+    select c.channel_id, c.name, j, c.next_offset, e.at, c.owner, c.leased_until
+    from leat_core.event(began) e, generate_series(p.partitions, wanted - 1) j
+    join leat.point_cursors c on c.channel_id = p.channel_id and c.name = point and c.partition = j % p.partitions;
+    -- A reader may still be handling messages, so its keys stay reserved for its name for the length of a lease. It
+    -- gets them back when it joins again. The owner has a new number, so that the old subscription does not release them.
+    update leat.point_cursors c
+    set successor = null, lease = began, (owner, leased_until) = (
+        select case when l.held then row((c.owner).member, (c.owner).broker, began)::leat.reader end,
+               clock_timestamp() + case when l.held then interval '10s' else '0' end
+        from (select (c.owner).member is not null and e.until > clock_timestamp() from leat_core.lease_end(c.owner, c.leased_until) e) l (held))
+    where c.channel_id = p.channel_id and c.name = point;
+end
 $$;
 
 -- Changes the filter of a point, for all messages that it has not committed.

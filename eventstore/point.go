@@ -25,8 +25,10 @@ type Point struct {
 	ParkIn      string     // the queue for such messages; "": the point stops
 	Retry       spec.Retry // the backoff between attempts
 
-	Generation Position    // changes with each reset, skip or new filter
+	Generation Position    // changes with each reset, skip, split or new filter
 	Match      *spec.Match // nil: all messages
+
+	SingleActive bool // further readers wait, instead of taking over
 
 	StoppedMessageID MessageID // the message at the offset of StoppedAt; 0 if there is none, or the stream no longer has it
 }

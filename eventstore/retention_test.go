@@ -86,6 +86,7 @@ func TestRetention(t *testing.T) {
 	c.exec(`select leat_core.commit_points(array[p.channel_id], array[p.name], array[p.partition], '{1}', '{null}', '{null}', '{test}')
 		from leat.point_cursors p where p.partition = 0`)
 	c.exec(`select leat.create_point('s', 'f', '{"pattern": "#"}'), leat.skip_point('s', 'f', 0), leat_core.set_match('s', 'g', '{"pattern": "a"}', 'test')`)
+	c.exec(`select leat_core.share_point('s', 'g', 6, true, 'test')`)
 	c.exec(`select leat_core.alter_channel('s', '{"retention_messages": 1}', 'test'), leat_core.trim_streams(10)`)
 	c.exec(`select leat.publish('q', 'x')`)
 	c.exec(`select leat.ack('q', array(select receipt from leat.poll('q')))`)
@@ -103,7 +104,7 @@ func TestRetention(t *testing.T) {
 	to := c.drop()
 	require.EqualValues(t, 3*smallPartition, to)
 	c.whole()
-	c.exec(`select leat.publish_batch('s', array['e']::bytea[])`)
+	c.exec(`select leat.publish_batch('s', array['e']::bytea[]), leat_core.share_point('s', 'g', 12, null, 'test')`)
 	c.whole()
 
 	for name, f := range map[string]queries.EventsFilter{

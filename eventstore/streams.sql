@@ -97,6 +97,12 @@ begin
 end
 $$;
 
+-- Reports whether the readers of a point form a consumer group, whose members hold leases.
+create function leat_core.is_group(p leat.points) returns boolean
+language sql immutable as $$
+    select p.partitions > 1 or p.single_active
+$$;
+
 -- Returns when the lease on a replication point's partition ends. An offset commit renews the lease of its own
 -- partition. An idle reader's lease lasts as long as its broker's heartbeat instead, so that one write renews all idle
 -- leases. The planner inlines this.

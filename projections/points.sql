@@ -61,7 +61,7 @@ declare
     page   integer := 8;
     found_ bigint;
 begin
-    if (p.partitions = 1 and p.match is null) or low < (select s.first_offset from leat.streams s where s.channel_id = p.channel_id) then
+    if (p.partitions = 1 and p.match is null and pattern = '') or low < (select s.first_offset from leat.streams s where s.channel_id = p.channel_id) then
         return least(low, high);
     end if;
     while low < high loop

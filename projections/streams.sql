@@ -71,14 +71,15 @@ create function leat_core.fold_points(upto bigint default 9223372036854775807, s
     committed_at timestamptz,
     paused       text,
     failures     jsonb,
-    match        jsonb
+    match        jsonb,
+    single_active boolean
 )
 language sql stable set search_path = '' as $$
     with before as materialized (
         select d.*
         from jsonb_to_recordset((select s.data -> 'points' from leat_core.dropped_state() s)) d (channel_id integer, name text, partitions smallint,
             created_at timestamptz, generation bigint, partition smallint, next_offset bigint, committed_at timestamptz, paused text, failures jsonb,
-            match jsonb)
+            match jsonb, single_active boolean)
         join leat.channels c on c.id = d.channel_id and (c.deleted_at is null or settings_only)
     ), told as materialized (
         select e.channel_id, e.data ->> 'point' as name, e.kind, e.position, e.at, e.data
@@ -87,7 +88,7 @@ language sql stable set search_path = '' as $$
         join leat.channels c on c.id = e.channel_id and (c.deleted_at is null or settings_only)
         union all -- synthetic events that recreate the state from before the start of the retained log
         select b.channel_id, b.name, 'point.created', 0, b.created_at, jsonb_build_object('partitions', b.partitions, 'paused', b.paused,
-            'failures', coalesce(b.failures, '{}'), 'match', b.match)
+            'failures', coalesce(b.failures, '{}'), 'match', b.match, 'singleActive', b.single_active)
         from before b
         where b.partition = 0
         union all
@@ -108,11 +109,17 @@ language sql stable set search_path = '' as $$
         from told t
         where t.kind in ('point.created', 'point.reset')
         order by t.channel_id, t.name, t.position desc
-    ), renewed as ( -- the last creation, reset, filter change or skip, which starts a new point generation
+    ), renewed as ( -- the last event that started a new point generation
         select t.channel_id, t.name, max(t.position) as position
         from told t
-        where t.kind in ('point.created', 'point.reset') or t.data ? 'match' or t.data ->> 'outcome' = 'skipped'
+        where t.kind in ('point.created', 'point.reset') or t.data ?| '{match,partitions}' or t.data ->> 'outcome' = 'skipped'
         group by t.channel_id, t.name
+    ), shared as (
+        select distinct on (t.channel_id, t.name) t.channel_id, t.name, (t.data ->> 'partitions')::smallint as partitions,
+            t.data @> '{"singleActive": true}' as single_active
+        from told t
+        where t.data ? 'partitions'
+        order by t.channel_id, t.name, t.position desc
     ), filtered as (
         select distinct on (t.channel_id, t.name) t.channel_id, t.name, nullif(t.data -> 'match', 'null') as match
         from told t
@@ -138,17 +145,19 @@ language sql stable set search_path = '' as $$
             select p.key::integer, p.value::bigint
             from jsonb_each_text(t.data -> 'positions') p
         ) l
-        where t.kind = 'point.committed'
+        where t.kind in ('point.committed', 'point.altered') -- a split has the positions of its new partitions
     )
-    select m.channel_id, m.name, (m.data ->> 'partitions')::smallint, m.at, r.position, g.partition::smallint,
-        coalesce(c.next_offset, (p.data ->> 'next')::bigint), coalesce(c.at, p.at), coalesce(s.reason, ''), coalesce(f.failures, '{}'), w.match
+    select m.channel_id, m.name, h.partitions, m.at, r.position, g.partition::smallint,
+        coalesce(c.next_offset, (p.data ->> 'next')::bigint), coalesce(c.at, p.at), coalesce(s.reason, ''), coalesce(f.failures, '{}'), w.match,
+        h.single_active
     from made m
     join renewed r on r.channel_id = m.channel_id and r.name = m.name
+    join shared h on h.channel_id = m.channel_id and h.name = m.name
     join filtered w on w.channel_id = m.channel_id and w.name = m.name
     join placed p on p.channel_id = m.channel_id and p.name = m.name
     join failed f on f.channel_id = m.channel_id and f.name = m.name
     join paused s on s.channel_id = m.channel_id and s.name = m.name
-    cross join lateral generate_series(0, (m.data ->> 'partitions')::integer - 1) g (partition)
+    cross join lateral generate_series(0, h.partitions - 1) g (partition)
     left join lateral (
         select max(c.last) + 1 as next_offset, max(c.at) as at
         from committed c

@@ -35,6 +35,7 @@ select c.name,
        leat_core.failure_policy(p),
        p.generation,
        p.match,
+       p.single_active,
        coalesce(f.lag, n.next_offset - b.behind),
        coalesce((
            select m.message_id from leat_core.stream_messages(c.id, stop.place, 1) m where stop.place >= s.first_offset), 0)
@@ -154,6 +155,7 @@ const declaredPointsSQL = `-- queries.declaredPoints
 select c.name,
        p.name,
        p.partitions,
+       p.single_active,
        p.match,
        leat_core.failure_policy(p)
 from leat.points p
@@ -162,7 +164,7 @@ order by c.name, p.name`
 
 func scanDeclaredPoint(row pgx.CollectableRow) (s spec.PointSettings, err error) {
 	var policy failurePolicy
-	err = row.Scan(&s.Stream, &s.Point, &s.Partitions, &s.Match, &policy)
+	err = row.Scan(&s.Stream, &s.Point, &s.Partitions, &s.SingleActive, &s.Match, &policy)
 	s.Partitions = omitDefault(s.Partitions, 1)
 	return s.WithPolicy(policy.MaxAttempts, policy.ParkIn, policy.retrySpec()), err
 }
@@ -194,7 +196,7 @@ func scanPoint(row pgx.CollectableRow) (p eventstore.Point, err error) {
 		policy    failurePolicy
 	)
 	err = row.Scan(&p.Stream, &p.Name, &p.Next.Epoch, &p.Paused, &p.CreatedAt, &p.End, &first, &nexts, &committed, &holders, &brokers, &clients, &p.Age,
-		&policy, &p.Generation, &p.Match, &p.Lag, &p.StoppedMessageID)
+		&policy, &p.Generation, &p.Match, &p.SingleActive, &p.Lag, &p.StoppedMessageID)
 	if err != nil {
 		return p, err
 	}

@@ -56,11 +56,11 @@ func (p *Points) Flush(ctx context.Context, stream, point string) {
 }
 
 // flushLocalCommits stores the pending auto-commits of a replication point's readers on this broker. It returns true if the
-// point has a single partition and is read here, so that no other broker can have commits to flush.
+// point has no group and is read here, so that no other broker can have commits to flush.
 func (p *Points) flushLocalCommits(ctx context.Context, stream, point string) (alone bool) {
 	p.flushAutoCommits(ctx, func(m *membership) bool {
 		match := m.stream == stream && m.point == point
-		alone = alone || match && m.partitionCount == 1
+		alone = alone || match && !m.inGroup
 		return match
 	})
 	return alone

@@ -57,7 +57,8 @@
 //
 // A replication point has a cursor for each partition, which is a row of leat.point_cursors. The cursor has the next
 // offset to read, the member that reads the partition (its owner), the lease of this member, and the end of the lease.
-// The offset is a view of point events. A point without a group has one partition.
+// The offset is a view of point events. A point without a group has one partition. So has a single-active point, which is a
+// group: its other members find no partition to take until the owner is gone.
 //
 //	commits of many callers ─▶ committer, one batch at a time ─▶ commit_points, one event per point
 //	join ─▶ join_point ─▶ membership: its leases, commit, leave
@@ -95,8 +96,8 @@
 // partition are committed, on any connection, the broker moves the cursor forward
 // (TestG7GroupSharesStream). It passes the messages that the point's filter omits in the same way.
 //
-// A skip and a new filter begin a generation as a reset does, so a subscription's filter never changes. Commits from outside a
-// subscription have no lease unless they are a group's, and name the generation and the reader instead.
+// A skip, a new filter and a split begin a generation as a reset does, so a subscription's filter and number of partitions
+// never change. Commits from outside a subscription have no lease unless they are a group's, and name the generation and the reader instead.
 //
 // # When things fail
 //

@@ -1,7 +1,7 @@
 -- Each partition of a replication point has an owner with a lease: the subscription that reads the
 -- partition. The lease ends when the owner's broker no longer renews it. A point without a group
 -- has one partition, which goes to the newest reader. The members of a group share the partitions
--- evenly: see replication/balance.go.
+-- evenly: see replication/balance.go. A single-active point is a group even with one partition.
 
 -- Adds a new reader to a point, and makes the point if it does not exist. joined is the number of
 -- the reader. The members of a group must have the same key pattern, because each of them commits
@@ -28,15 +28,16 @@ create function leat_core.join_point(
     out shares       integer,
     out generation   bigint,
     out joined       bigint,
-    out match        jsonb
+    out match        jsonb,
+    out grouped      boolean
 )
 language plpgsql set search_path = '' set enable_seqscan = off as $$
 declare
     group_pattern text; -- the routing key pattern of the other readers
 begin
     select d.created, d.channel_id, d.epoch into created, channel_id, epoch
-    from leat_core.declare_point(stream, point, partitions, kind, start_offset, start_time, known_epoch, actor) d;
-    select p.partitions, p.generation, p.match, p.key_pattern into shares, generation, match, group_pattern
+    from leat_core.declare_point(stream, point, partitions, kind, start_offset, start_time, known_epoch, actor, subscribing => true) d;
+    select p.partitions, p.generation, p.match, p.key_pattern, leat_core.is_group(p) into shares, generation, match, group_pattern, grouped
     from leat.points p
     where p.channel_id = join_point.channel_id and p.name = point
     for no key update;
@@ -45,7 +46,7 @@ begin
     end if;
     perform from leat.point_cursors c where c.channel_id = join_point.channel_id and c.name = point order by c.partition for no key update;
     if group_pattern <> pattern then
-        if shares > 1 and exists (
+        if grouped and exists (
             select from leat.point_cursors c
             where c.channel_id = join_point.channel_id and c.name = point
               and (select e.until from leat_core.lease_end(c.owner, c.leased_until) e) > clock_timestamp()
@@ -57,7 +58,7 @@ begin
         update leat.points p set key_pattern = pattern where p.channel_id = join_point.channel_id and p.name = point;
     end if;
     joined := nextval('leat.position_seq');
-    if shares = 1 then
+    if not grouped then
         update leat.points p set reader = coalesce(first_joined, joined) where p.channel_id = join_point.channel_id and p.name = point;
     end if;
     -- The reader takes partitions whose lease has ended, and partitions of an earlier reader with
@@ -70,7 +71,7 @@ begin
         lease = nextval('leat.position_seq'),
         leased_until = clock_timestamp() + lease_time
     where c.channel_id = join_point.channel_id and c.name = point
-      and (shares = 1 or (c.owner).member = join_point.member
+      and (not grouped or (c.owner).member = join_point.member
         or (select e.until from leat_core.lease_end(c.owner, c.leased_until) e) < clock_timestamp());
 
     select f.first_offset, f.end_offset into first_offset, end_offset from leat_core.find_start(stream) f;

@@ -25,6 +25,8 @@ type membership struct {
 	epoch      eventstore.Position
 	// partitionCount is the number of the point's partitions; 1 without a group.
 	partitionCount int
+	inGroup        bool // the point has several partitions, or is single-active
+	staysAlone     bool // the subscriber reads without a group, and cannot follow if the point becomes one
 	// pointExisted reports whether the point existed before.
 	pointExisted                       bool
 	firstOffsetAtJoin, endOffsetAtJoin eventstore.Offset   // the stream's offset range at the time of joining
@@ -63,7 +65,7 @@ type lease struct {
 }
 
 const joinPointSQL = `-- replication.joinPoint
-select j.channel_id, j.epoch, j.first_offset, j.end_offset, j.created, j.shares, j.generation, j.joined, j.match
+select j.channel_id, j.epoch, j.first_offset, j.end_offset, j.created, j.shares, j.generation, j.joined, j.match, j.grouped
 from leat_core.join_point($1, $2, nullif($3, 0), $4, $5, $6, nullif($7::bigint, 0), nullif($8, ''), $9, $10, $11, $12, nullif($13::bigint, 0)) j`
 
 // joinedPoint is the response of leat_core.join_point.
@@ -76,6 +78,7 @@ type joinedPoint struct {
 	Generation eventstore.Position
 	Joined     eventstore.Position
 	Match      *spec.Match
+	Grouped    bool
 }
 
 // join makes a subscription a member of the request's point, and makes the point if it does
@@ -109,6 +112,7 @@ func (p *Points) join(ctx context.Context, r eventstore.SubscribeRequest) (*memb
 		channel: j.Channel, epoch: j.Epoch, partitionCount: j.Partitions, pointExisted: !j.Created, firstOffsetAtJoin: j.First, endOffsetAtJoin: j.End,
 		pointGeneration: j.Generation, memberNumber: j.Joined, changes: make(chan struct{}, 1),
 		confirmsHandover: r.Handover, drainingLeases: map[int]eventstore.Position{}, keyPattern: normalizeKeyPattern(r.Pattern),
+		inGroup: j.Grouped, staysAlone: r.FixedGrouping && (!j.Grouped || r.Reader.Subscription != 0), // only a lone reader has an ID
 	}
 	if m.filter, err = filterOf(j.Match); err == nil {
 		err = p.refreshMembers(ctx, []*membership{m}, nil)
@@ -133,7 +137,13 @@ func (p *Points) join(ctx context.Context, r eventstore.SubscribeRequest) (*memb
 func (m *membership) readableLeases() (map[int]lease, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return withoutHandovers(m.leases), m.err
+	held := withoutHandovers(m.leases)
+	if m.leasesInUse == nil && len(held) < len(m.leases) {
+		// A member that reconnects may still be handling a partition's messages, so it has to get it before it can hand it over.
+		m.signalChange()
+		return maps.Clone(m.leases), m.err
+	}
+	return held, m.err
 }
 
 // withoutHandovers returns the leases that no other member waits for.
@@ -165,7 +175,7 @@ func (m *membership) releasablePartitions() (partitions []int) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for partition, l := range m.leases {
-		if l.handoverRequested && m.leasesInUse[partition].id == 0 && m.drainingLeases[partition] == 0 {
+		if l.handoverRequested && m.leasesInUse != nil && m.leasesInUse[partition].id == 0 && m.drainingLeases[partition] == 0 {
 			partitions = append(partitions, partition)
 		}
 	}
@@ -339,7 +349,7 @@ func (m *membership) applyCursors(asked time.Time, cursors []cursorState) (wante
 	if !same || allLeasesFresh(m.leases) && !allLeasesFresh(before) {
 		m.signalChange()
 	}
-	if m.partitionCount == 1 {
+	if !m.inGroup {
 		return nil
 	}
 	wanted = partitionsToTake(m.memberNumber, cursors)
@@ -354,18 +364,23 @@ func (m *membership) terminationError(cursors []cursorState) error {
 		return eventstore.NewError(eventstore.ChannelNotFound, "Stream %s was deleted.", m.stream)
 	case c.Generation == 0:
 		return eventstore.NewError(eventstore.PointNotFound, "Point %s of stream %s was deleted.", m.point, m.stream)
+	case c.Grouped && m.staysAlone:
+		return eventstore.NewError(eventstore.PointConflict, "Point %s has become a consumer group. Start this reader again, so that it joins the group.", m.point)
 	case c.Generation != m.pointGeneration:
 		return pointMovedError(m.point)
-	case m.partitionCount == 1 && c.Lease < m.memberNumber:
+	case !m.inGroup && c.Lease < m.memberNumber:
 		return eventstore.NewError(eventstore.DatabaseUnavailable,
 			"The database has lost the reader of point %s: a standby was promoted, or a backup was restored. Connect again.", m.point)
-	case m.partitionCount == 1 && c.Owner != m.memberNumber:
+	case !m.inGroup && c.Owner != m.memberNumber:
 		return pointTakenError(m.point)
 	}
 	if slices.ContainsFunc(cursors, func(c cursorState) bool { return c.Member == m.memberName && c.Owner > m.memberNumber }) {
 		return pointTakenError(m.point)
 	}
-	if m.partitionCount > 1 && cursors[0].Pattern != m.keyPattern { // the group's pattern changed; rejoining checks for a conflict
+	if slices.ContainsFunc(cursors, func(c cursorState) bool { return c.Owner == m.memberNumber && c.Successor == c.Owner }) {
+		return eventstore.NewError(eventstore.ConsumerDisconnected, "An operator has disconnected %s from point %s.", m.memberName, m.point)
+	}
+	if m.inGroup && cursors[0].Pattern != m.keyPattern { // the group's pattern changed; rejoining checks for a conflict
 		return eventstore.NewError(eventstore.PointMoved, "Group %s reads with another key pattern now: connect again.", m.point)
 	}
 	return nil

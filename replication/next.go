@@ -271,7 +271,7 @@ func (s *Subscription) advanceAndFilter(messages []*eventstore.StreamMessage) ([
 		if s.request.WindowBytes > 0 {
 			sh.unacked.addSize(m.Offset, len(m.Payload)+len(m.Headers))
 		}
-		if partitions > 1 {
+		if s.inConsumerGroup() {
 			leases = append(leases, eventstore.Lease{Partition: partition, Generation: sh.leaseID})
 		}
 		return false

@@ -116,7 +116,7 @@ func (s *Subscription) leases() []eventstore.Lease {
 }
 
 func (s *Subscription) inConsumerGroup() bool {
-	return s.membership != nil && s.membership.partitionCount > 1
+	return s.membership != nil && s.membership.inGroup
 }
 
 // isSuspended reports whether the subscription has no partition that it may read, or its point is

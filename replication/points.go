@@ -65,8 +65,8 @@ const declarePointSQL = `-- replication.declarePoint
 select d.created
 from leat_core.declare_point($1, $2, nullif($3, 0), $4, $5, $6, nullif($7::bigint, 0), nullif($8, ''), leat_core.parsed_match($9)) d`
 
-// Declare makes a point, or finds an existing point, whatever its position is. With
-// partitions 0, a new point has one partition, and an existing point may have any number.
+// Declare makes a point, or finds an existing point, whatever its position is. An
+// existing point may have any multiple of partitions, for which 0 means 1.
 func (p *Points) Declare(
 	ctx context.Context, actor, stream, point string, partitions int, start eventstore.Start,
 ) (created bool, err error) {

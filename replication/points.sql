@@ -3,8 +3,8 @@
 -- in the order of streams and names. Commits lock only cursors.
 
 -- Makes a point, or finds an existing one. An existing point keeps its place, and the function
--- ignores kind, start_offset and start_time. If partitions is null, an existing point may have any
--- number of partitions, and a new point gets one. If match is null, it may have any filter.
+-- ignores kind, start_offset and start_time. It may have been split since the caller was written, so
+-- it may have any multiple of partitions, which defaults to 1. If match is null, it may have any filter.
 create function leat_core.declare_point(
     stream       text,
     point        text,
@@ -15,6 +15,7 @@ create function leat_core.declare_point(
     known_epoch  bigint,
     actor        text,
     match        jsonb default null,
+    subscribing  boolean default false,
     out created    boolean,
     out channel_id integer,
     out epoch      bigint
@@ -44,8 +45,8 @@ begin
         then
             perform leat_core.find_start(stream, 'offset', known_epoch => known_epoch);
         end if;
-        if existing.partitions <> partitions then
-            raise exception 'Point % of stream % was made with partitions = %, not %.', point, stream, existing.partitions, partitions
+        if existing.partitions % shares <> 0 then
+            raise exception 'Point % of stream % has partitions = %, not %. leat point alter can multiply them.', point, stream, existing.partitions, partitions
                 using errcode = 'LE034', column = 'partitions';
         elsif match is not null and existing.match is distinct from rule then
             raise exception 'Point % of stream % has another filter: %.', point, stream, coalesce(existing.match::text, 'none')
@@ -54,6 +55,11 @@ begin
         return;
     end if;
 
+    if subscribing then -- a reader may outlive its pruned point, and must not get what the filter kept from it
+        select leat_core.checked_match(f.pruned -> 'match') into rule
+        from leat.configuration c, jsonb_array_elements(c.data -> 'prunedFilters') f (pruned)
+        where f.pruned ->> 'stream' = stream and f.pruned ->> 'point' = point;
+    end if;
     stream_start := leat_core.find_start(stream, kind, start_offset, start_time, known_epoch);
     made := leat_core.append('point.created', channel_id, actor, null,
         jsonb_build_object('point', point, 'partitions', shares, 'next', stream_start.next_offset)

@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/eventstore"
+	"leat/migrations/dbtest"
 	"leat/replication"
 )
 
@@ -26,6 +27,24 @@ func TestG7PointModel(t *testing.T) {
 	if !testing.Short() {
 		seeds, steps = 20, 600
 	}
+	m := newPointModel(t)
+	for seed := range seeds {
+		m.play(uint64(seed), []int{4, 1}[seed%2], steps)
+	}
+	m.verify()
+}
+
+func TestG7PointModelWithSplits_Long(t *testing.T) {
+	t.Parallel()
+	m := newPointModel(t)
+	m.splitEvery = 70
+	for seed := range dbtest.Rounds(2, 20) {
+		m.play(uint64(seed), []int{3, 1}[seed%2], 250)
+	}
+	m.verify()
+}
+
+func newPointModel(t *testing.T) *pointModel {
 	l := newLab(t)
 	_, err := l.pool.Exec(ctx, `select leat_core.declare_channel('parked', 'queue', 'standard', '{}', 'test')`)
 	require.NoError(t, err)
@@ -37,10 +56,7 @@ func TestG7PointModel(t *testing.T) {
 	for n := range 60 {
 		m.must(`select leat.publish('s', '1', $1, jsonb_build_object('n', $2::integer))`, modelKey(n), n%3)
 	}
-	for seed := range seeds {
-		m.play(uint64(seed), []int{4, 1}[seed%2], steps)
-	}
-	l.verify()
+	return m
 }
 
 func modelKey(n int) string { return []string{"a", "a.b", "b", "c.b", "d", "a.c", "b"}[n%7] }
@@ -60,6 +76,9 @@ type pointModel struct {
 	lab
 	points []*replication.Points
 	hubs   []*replication.Hub
+
+	splitEvery int // steps; 0: never
+	inGroup    bool
 
 	random     *rand.Rand
 	point      string
@@ -87,12 +106,14 @@ type modelReader struct {
 
 func (m *pointModel) play(seed uint64, partitions, steps int) {
 	m.random, m.point, m.partitions = rand.New(rand.NewPCG(seed, 42)), fmt.Sprint("seed ", seed), partitions
-	m.readers, m.handled = nil, map[delivery]bool{}
+	m.readers, m.handled, m.inGroup = nil, map[delivery]bool{}, partitions > 1
 	_, err := m.Declare(ctx, "", "s", m.point, partitions, from(0))
 	require.NoError(m.t, err)
 	m.must(`select leat_core.set_failure_policy('s', $1, 2, 'parked', '{"baseDelay": 0}', 'operator')`, m.point)
-	for range steps {
+	for step := range steps {
 		switch n := m.random.IntN(100); {
+		case m.splitEvery > 0 && (step+1)%m.splitEvery == 0:
+			m.split()
 		case n < 8 || len(m.readers) == 0:
 			m.join(m.random.IntN(3) == 0)
 		case n < 16:
@@ -105,6 +126,17 @@ func (m *pointModel) play(seed uint64, partitions, steps int) {
 	}
 	m.drain()
 	m.check()
+}
+
+// split doubles the partitions, except that a point without a group first becomes single-active.
+func (m *pointModel) split() {
+	if m.inGroup {
+		m.partitions *= 2
+	}
+	m.inGroup = true
+	m.must(`select leat_core.share_point('s', $1, $2, true, 'operator')`, m.point, m.partitions)
+	m.must(`update leat.point_cursors set leased_until = now() where name = $1`, m.point) // no reader returns under its name
+	m.readers = slices.DeleteFunc(m.readers, func(r *modelReader) bool { return r.sub == nil && m.partitions > 1 })
 }
 
 func (m *pointModel) must(sql string, args ...any) {
@@ -284,6 +316,7 @@ type pointEvent struct {
 	Actor    string
 	Data     struct {
 		Next, Offset int
+		Partitions   int
 		Positions    map[int]int
 		Match        json.RawMessage
 		Outcome      string
@@ -310,7 +343,9 @@ func (m *pointModel) check() {
 	for _, e := range events {
 		switch {
 		case e.Kind == "point.created" || e.Kind == "point.reset":
-			cursors = slices.Repeat([]int{e.Data.Next}, m.partitions)
+			cursors = slices.Repeat([]int{e.Data.Next}, max(e.Data.Partitions, len(cursors)))
+		case e.Data.Partitions > 0:
+			cursors = slices.Repeat(cursors, e.Data.Partitions/len(cursors))
 		case e.Data.Match != nil:
 			for _, f := range modelFilters {
 				if strings.ReplaceAll(f.json, " ", "") == strings.ReplaceAll(string(e.Data.Match), " ", "") {
@@ -323,7 +358,7 @@ func (m *pointModel) check() {
 			}
 			for partition, last := range e.Data.Positions {
 				for n := cursors[partition]; n <= last && e.Actor != "operator"; n++ {
-					if one := (delivery{generation, eventstore.Offset(n)}); selects(n) && replication.PartitionOf(modelKey(n), m.partitions) == partition {
+					if one := (delivery{generation, eventstore.Offset(n)}); selects(n) && replication.PartitionOf(modelKey(n), len(cursors)) == partition {
 						require.True(m.t, m.handled[one] || decided[one], "%s: event %d of %s skips offset %d", m.point, e.Position, e.Actor, n)
 						passed++
 					}

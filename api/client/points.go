@@ -55,7 +55,7 @@ func (c *Client) SkipPoint(ctx context.Context, stream, point string, skip api.P
 	return call[api.Point](ctx, c, request{method: http.MethodPost, path: pointPath(stream, point, "skip"), body: skip})
 }
 
-// AlterPoint pauses or resumes a replication point, or changes its filter or failure policy.
+// AlterPoint pauses or resumes a replication point, or changes its settings.
 func (c *Client) AlterPoint(ctx context.Context, stream, point string, patch api.PointPatch) (api.Point, error) {
 	return call[api.Point](ctx, c, request{method: http.MethodPatch, path: pointPath(stream, point), body: patch})
 }

@@ -45,7 +45,8 @@ func (c *Client) ReleaseConsumer(ctx context.Context, queue string, r api.Reliev
 	return c.postConsumerAction(ctx, queue, "release", r)
 }
 
-// DisconnectConsumer ends the connections of a consumer at all brokers, and releases its messages.
+// DisconnectConsumer ends the connections of a consumer at all brokers, and releases its messages. It also takes a stream
+// and a member of its points.
 func (c *Client) DisconnectConsumer(ctx context.Context, queue string, r api.RelieveRequest) (api.RelieveResult, error) {
 	return c.postConsumerAction(ctx, queue, "disconnect", r)
 }

@@ -46,7 +46,8 @@ func (c *Client) dial(ctx context.Context, r request, silence time.Duration) (*s
 	defer cancel()
 	s := &socket{idleTimeout: positiveOr(silence, defaultIdleTimeout)}
 	alive := make(chan struct{}) // closed once s is initialized
-	header := http.Header{}
+	// The broker takes Go's default User-Agent for a client up to 1.6.0.
+	header := http.Header{"User-Agent": {"leat-go"}}
 	if err := c.setIdentityHeaders(header); err != nil {
 		return nil, err
 	}

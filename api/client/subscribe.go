@@ -30,8 +30,8 @@ type SubscribeConfig struct {
 	// caller keeps the position.
 	Point string
 	// Partitions greater than 1 makes this subscription a member of a group. Its members
-	// share the stream by routing key. Default: the number of an existing point; 1 for a
-	// new point.
+	// share the stream by routing key. An existing point may have any multiple of this
+	// number. Default: 1.
 	Partitions int
 	// Member is the name of this subscription at the point. A new subscription with the
 	// same name replaces the old one. Default: a random name.

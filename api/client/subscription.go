@@ -113,7 +113,6 @@ func (s *subscription) beginSession(frame *api.SubscribedFrame) error {
 	switch {
 	case s.epoch == 0:
 		s.epoch, s.nextReceiveOffset = frame.Epoch, frame.Next
-		s.inGroup = frame.Leases != nil
 	case s.inGroup && !frame.Resumed:
 		return &permanentError{api.NewProblem(domain.PointNotFound, fmt.Sprintf("The point %s was deleted.", s.config.Point))}
 	case !s.inGroup && s.config.Point == "" && frame.Next != s.nextReceiveOffset:
@@ -121,6 +120,7 @@ func (s *subscription) beginSession(frame *api.SubscribedFrame) error {
 	}
 	// Accept a changed epoch: the database was restored, but the stream still has all messages received so far.
 	s.epoch, s.logID = frame.Epoch, frame.Log
+	s.inGroup = frame.Leases != nil // an operator can change this, which also begins a new generation
 	s.sessionCount++
 	// A changed generation means that an operator has reset the replication point. With older servers, the only sign of
 	// a reset is a start offset before the last commit.

@@ -85,8 +85,9 @@ var releaseConsumerDoc = operation{
 
 var disconnectConsumerDoc = operation{
 	id: "disconnectConsumer", summary: "Disconnect a consumer, and release all its messages",
-	description: releaseConsumerDescription + "A WebSocket ends with consumer_disconnected, after which clients do not reconnect. An AMQP consumer is cancelled.",
-	bodies:      jsonBody[api.RelieveRequest](), responses: okResponses[api.RelieveResult]("What the consumer had."),
+	description: releaseConsumerDescription + "A WebSocket ends with consumer_disconnected, after which clients do not reconnect. An AMQP consumer is cancelled. " +
+		"The channel may also be a stream, and the consumer a member of its points. Its partitions then go to the other members.",
+	bodies: jsonBody[api.RelieveRequest](), responses: okResponses[api.RelieveResult]("What the consumer had."),
 }
 
 func (s *server) releaseConsumer(c *call) error { return s.releaseOrDisconnect(c, false) }

@@ -66,7 +66,7 @@ func (s *server) respondWithWaitOutcome(c *call, offset eventstore.Offset, outco
 // to publish to it.
 func (s *server) patchPoint(c *call, patch api.PointPatch) error {
 	if patch == (api.PointPatch{}) {
-		return invalidFieldError("paused", "must be given, or match, maxAttempts, parkIn or retry")
+		return invalidFieldError("paused", "must be given, or match, maxAttempts, parkIn, retry, partitions or singleActive")
 	}
 	if patch.Paused != nil && !eventstore.IsLabel(*patch.Paused) {
 		return invalidFieldError("paused", eventstore.LabelRule)
@@ -76,9 +76,11 @@ func (s *server) patchPoint(c *call, patch api.PointPatch) error {
 			return err
 		}
 	}
-	settings := commands.PointPatch{Match: patch.Match, MaxAttempts: patch.MaxAttempts, ParkIn: patch.ParkIn, Retry: patch.Retry}
+	settings := commands.PointPatch{
+		Match: patch.Match, MaxAttempts: patch.MaxAttempts, ParkIn: patch.ParkIn, Retry: patch.Retry, Partitions: patch.Partitions, SingleActive: patch.SingleActive,
+	}
 	if settings != (commands.PointPatch{}) {
-		s.Points.Flush(c.ctx(), c.nameParam(), c.pathParam("point")) // store pending commits first: a new filter ends the readers' leases
+		s.Points.Flush(c.ctx(), c.nameParam(), c.pathParam("point")) // store pending commits first: a new generation ends the readers' leases
 		err := s.Commands.AlterPoint(c.ctx(), c.actor, c.nameParam(), c.pathParam("point"), settings)
 		s.Points.Changed()
 		if err != nil || patch.Paused == nil {

@@ -45,6 +45,10 @@ func (s *server) declarePoint(c *call) error {
 		return err
 	}
 	created, err := s.Points.DeclareMatching(c.ctx(), c.actor, c.nameParam(), c.pathParam("point"), spec.Partitions, start, spec.Match)
+	if err == nil && spec.SingleActive {
+		c.mayHaveCommitted = true
+		err = s.patchPoint(c, api.PointPatch{SingleActive: new(true)})
+	}
 	if err != nil {
 		return err
 	}
@@ -68,7 +72,7 @@ func (s *server) getPoint(c *call) error {
 }
 
 var alterPointDoc = operation{
-	id: "alterPoint", summary: "Pause or resume a replication point, or change its filter or failure policy",
+	id: "alterPoint", summary: "Pause or resume a replication point, or change its settings",
 	bodies:    jsonBody[api.PointPatch](),
 	responses: okResponses[api.Point]("The point as it is now."),
 }
@@ -182,7 +186,7 @@ func pointOf(p *eventstore.Point) api.Point {
 		Stream: p.Stream, Point: p.Name, Epoch: p.Next.Epoch, Next: p.Next.Offset, End: p.End, Lag: p.Lag, Lost: p.Lost,
 		LagSeconds: api.SecondsOf(p.Age), Age: api.Duration(p.Age), MaxAttempts: p.MaxAttempts, ParkIn: p.ParkIn,
 		Paused: p.Paused, CreatedAt: p.CreatedAt.UTC(), Members: make([]api.PointMember, len(p.Members)),
-		Retry: &p.Retry, Match: p.Match, Generation: p.Generation,
+		Retry: &p.Retry, Match: p.Match, Generation: p.Generation, SingleActive: p.SingleActive,
 	}
 	if len(p.Partitions) > 1 {
 		wire.Partitions = make([]api.PointPartition, len(p.Partitions))

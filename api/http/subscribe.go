@@ -24,7 +24,7 @@ var subscribeDoc = operation{
 		queryParameter[int64]("epoch", "epoch of the offset; if the stream has another epoch now, the response is epoch_changed"),
 		logIDParameter,
 		queryParameter[string]("point", "replication point to resume from. If it exists, from does not count. Otherwise it is created at from"),
-		queryParameter[int]("partitions", "2 to 64 partitions make a consumer group, whose members share the stream by routing key; default: the partitions that the point has, or 1 for a new point"),
+		queryParameter[int]("partitions", "2 to 64 partitions make a consumer group, whose members share the stream by routing key. An existing point may have any multiple of this number; default 1"),
 		queryParameter[string]("member", "name of the subscriber that reads with the point; a new subscriber with the same name takes over; default: a random name"),
 		queryParameter[string]("reader", "reader of the last connection of this subscriber, so that it can still commit the messages that it got there"),
 		queryParameter[string]("key", "pattern of routing keys: words with dots between them, where * is one word and # is any number of words; default: all messages. The members of a group must agree on it"),
@@ -174,6 +174,8 @@ func subscribeRequest(c *call) (eventstore.SubscribeRequest, error) {
 		Handover:   q.boolean("handover", false),
 
 		WindowBytes: int(q.numberUpTo("windowBytes", math.MaxInt32)),
+		// Up to 1.6.0, the Go client misreads a group's frames if its first connection had no group. It sets no User-Agent.
+		FixedGrouping: strings.HasPrefix(c.r.UserAgent(), "Go-http-client/"),
 	}
 	if _, err := eventstore.ParsePattern(request.Pattern); err != nil {
 		q.addParseError("key", err)

@@ -1,6 +1,7 @@
 package pubsub
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -37,7 +38,7 @@ type SubscriberConfig struct {
 	// existing group continues at its position. Default: earliest.
 	From string
 	// Partitions is the maximum number of subscribers that can share a stream as a group, 2 to 64. With 1, the group
-	// has one subscriber at a time, and a new one replaces the old one. The number of an existing group cannot change.
+	// has one subscriber at a time, and a new one replaces the old one. An existing group may have a multiple of it.
 	// Default: the number of the existing group, or 16 for a new group.
 	Partitions int
 	// NackDelay is the time until a nacked message of a stream is redelivered. Later messages wait for it. For queues,
@@ -132,52 +133,46 @@ const initializeTimeout = time.Minute
 func (s *Subscriber) SubscribeInitialize(topic string) error {
 	ctx, cancel := context.WithTimeout(context.Background(), initializeTimeout)
 	defer cancel()
-	if _, err := s.initialize(ctx, topic); err != nil {
+	partitions, isNew, err := s.initialize(ctx, topic)
+	if err == nil && partitions > 0 && (isNew || s.config.Partitions != 0) {
+		_, err = s.leat.DeclarePoint(ctx, topic, s.config.Group, api.PointSpec{From: s.config.From, Partitions: partitions})
+	}
+	if err != nil && !s.canAdoptPartitions(err) {
 		return fmt.Errorf("initialize subscribers to %s: %w", topic, err)
 	}
 	return nil
 }
 
-// initialize creates the channels, link or replication point that a subscription to the topic needs. For a consumer
-// group on a stream, it returns the number of partitions.
-func (s *Subscriber) initialize(ctx context.Context, topic string) (partitions int, err error) {
+// initialize creates the channels or link that a subscription to the topic needs. For a consumer group on a stream, it returns
+// the number of partitions, and whether the point has yet to be created. It leaves that to the subscription, which gives a
+// point that a configuration has pruned its filter back.
+func (s *Subscriber) initialize(ctx context.Context, topic string) (partitions int, isNew bool, err error) {
 	topics := s.config.Topics
 	if !topics.MustExist {
-		if err := declare(ctx, s.leat, topic, topics.topicSpec()); err != nil {
-			return 0, err
+		err = declare(ctx, s.leat, topic, topics.topicSpec())
+		if err == nil && topics.Kind == Exchanges {
+			err = bindGroupQueue(ctx, s.leat, topics, topic, s.config.Group)
 		}
 	}
-	switch {
-	case topics.Kind == Exchanges && !topics.MustExist:
-		return 0, bindGroupQueue(ctx, s.leat, topics, topic, s.config.Group)
-	case topics.Kind == Streams && s.config.Group != "":
-		return s.ensurePoint(ctx, topic)
-	default:
-		return 0, nil
+	if err != nil || topics.Kind != Streams || s.config.Group == "" {
+		return 0, false, err
 	}
+	point, err := s.leat.Point(ctx, topic, s.config.Group)
+	if codeOf(err) == domain.PointNotFound {
+		return cmp.Or(s.config.Partitions, defaultPartitions), true, nil
+	} else if err != nil {
+		return 0, false, fmt.Errorf("declare replication point %s: %w", s.config.Group, err)
+	}
+	return cmp.Or(s.config.Partitions, len(point.Partitions)), false, nil
 }
 
 // defaultPartitions is the partition count of a new consumer group. It exceeds the usual number of members, so that
 // each gets a partition.
 const defaultPartitions = 16
 
-// ensurePoint creates the group's replication point if it does not exist.
-func (s *Subscriber) ensurePoint(ctx context.Context, topic string) (partitions int, err error) {
-	spec := api.PointSpec{From: s.config.From, Partitions: s.config.Partitions}
-	point, err := s.leat.Point(ctx, topic, s.config.Group)
-	if codeOf(err) == domain.PointNotFound || (err == nil && spec.Partitions != 0) {
-		if spec.Partitions == 0 {
-			spec.Partitions = defaultPartitions
-		}
-		point, err = s.leat.DeclarePoint(ctx, topic, s.config.Group, spec)
-		if codeOf(err) == domain.PointConflict && s.config.Partitions == 0 {
-			point, err = s.leat.Point(ctx, topic, s.config.Group) // another subscriber has created the point
-		}
-	}
-	if err != nil {
-		return 0, fmt.Errorf("declare replication point %s: %w", s.config.Group, err)
-	}
-	return len(point.Partitions), nil
+// canAdoptPartitions reports whether err only says that another subscriber has just created the group with its own number.
+func (s *Subscriber) canAdoptPartitions(err error) bool {
+	return codeOf(err) == domain.PointConflict && s.config.Partitions == 0
 }
 
 // Subscribe returns after the subscription has begun. The returned channel is closed when
@@ -197,7 +192,7 @@ func (s *Subscriber) Subscribe(ctx context.Context, topic string) (<-chan *messa
 		stop()
 		s.subscriptions.Done()
 	}
-	partitions, err := s.initialize(running, topic)
+	partitions, _, err := s.initialize(running, topic)
 	if err != nil {
 		end()
 		return nil, fmt.Errorf("subscribe to %s: %w", topic, err)
@@ -205,6 +200,11 @@ func (s *Subscriber) Subscribe(ctx context.Context, topic string) (<-chan *messa
 	ended := make(chan error, 1)
 	go func() {
 		err := one.run(running, partitions)
+		if s.canAdoptPartitions(err) && !isClosed(one.connected) {
+			if partitions, _, err = s.initialize(running, topic); err == nil {
+				err = one.run(running, partitions)
+			}
+		}
 		one.logUnexpectedEnd(err)
 		close(one.out)
 		ended <- err

@@ -48,9 +48,11 @@ func (s *subscription) logUnexpectedEnd(err error) {
 	}
 }
 
-func (s *subscription) isStopping() bool {
+func (s *subscription) isStopping() bool { return isClosed(s.stopping) }
+
+func isClosed(c <-chan struct{}) bool {
 	select {
-	case <-s.stopping:
+	case <-c:
 		return true
 	default:
 		return false

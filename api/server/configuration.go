@@ -84,6 +84,9 @@ func isTemporary(err error) bool {
 
 // logConfigured logs the outcome of applying the configuration file.
 func (b *broker) logConfigured(name string, plan api.Plan, instead *queries.Configuration) {
+	for _, warning := range plan.Warnings {
+		b.logger.Warn(warning, "file", name)
+	}
 	counts := map[string]int{}
 	for _, change := range plan.Changes {
 		counts[change.Action]++

@@ -175,7 +175,7 @@ type SubscribeRequest struct {
 	Point string
 	// Partitions greater than 1 makes the subscriber a member of a group that shares the
 	// stream. Each routing key belongs to one partition, and each partition to one member.
-	// 0 means the number of an existing point, or 1 for a new point.
+	// An existing point may have any multiple of this number, for which 0 means 1.
 	Partitions int
 	// Member names the subscriber of a point. "" means a random name. A new subscriber with
 	// the same name takes over.
@@ -195,6 +195,8 @@ type SubscribeRequest struct {
 	// Reader identifies the subscriber's previous connection, so that it can still commit the messages that it received
 	// there.
 	Reader Reader
+	// FixedGrouping says that a subscriber that began without a group cannot continue in one. It then gets point_conflict.
+	FixedGrouping bool
 }
 
 // Subscribed says where a subscription has begun.
@@ -219,8 +221,8 @@ type Subscribed struct {
 
 	Partitions []int // partition numbers of the entries in Leases
 
-	// Generation is the version of the replication point. It changes with each reset, skip or new filter, which ends
-	// the subscription.
+	// Generation is the version of the replication point. It changes with each reset, skip, split or new filter, which
+	// ends the subscription.
 	Generation Position
 	Reader     Reader // identifies the subscriber in commits; zero without a point, and in a group
 	Filtered   bool   // the point has a filter, so offsets may be missing

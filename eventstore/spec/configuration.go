@@ -29,6 +29,7 @@ type Plan struct {
 	Position domain.Position `json:"position,omitempty" doc:"of the config.applied event; absent if nothing was applied, or nothing was to be done"`
 
 	UnmanagedLinks []string `json:"unmanagedLinks,omitempty" nullable:"false" doc:"links between the channels of the configuration that no configuration has declared; they stay, even with prune"`
+	Warnings       []string `json:"warnings,omitempty" nullable:"false" doc:"about settings of the configuration that have no effect"`
 }
 
 // Actions of a Change.

@@ -11,11 +11,13 @@ type PointSettings struct {
 	Stream      string      `json:"stream"`
 	Point       string      `json:"point"`
 	From        string      `json:"from,omitempty" enum:"earliest,latest" doc:"where a new point begins; default latest. An existing point does not move"`
-	Partitions  int         `json:"partitions,omitempty" doc:"2 to 64 partitions make a consumer group; default: the partitions that the point has, or 1 for a new point"`
+	Partitions  int         `json:"partitions,omitempty" doc:"2 to 64 partitions make a consumer group. An existing point can change to a multiple of its number, and ignores a divisor; default: the partitions that the point has, or 1 for a new point"`
 	Match       *Match      `json:"match,omitempty" doc:"filter for all readers, with a pattern or headers as in a link; default: all messages"`
 	MaxAttempts int         `json:"maxAttempts,omitempty" doc:"reported failures after which the point gives up on a message, 1 to 1000; default 5"`
 	ParkIn      string      `json:"parkIn,omitempty" doc:"queue that gets a copy of such a message, while the point moves on; default: the point stops"`
 	Retry       *RetryPatch `json:"retry,omitempty" doc:"backoff between attempts"`
+
+	SingleActive bool `json:"singleActive,omitempty" doc:"one reader is active, and the others wait and take over when it leaves. With several partitions, that holds for each of them anyway; default: a new reader ends the one before it"`
 }
 
 // defaultPointAttempts and defaultPointRetry are the defaults of leat_core.failure_policy.

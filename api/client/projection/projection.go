@@ -33,8 +33,8 @@ type DB interface {
 type Config struct {
 	// Point is a replication point of Stream. A new one starts at the earliest message.
 	Stream, Point string
-	// Partitions greater than 1 lets several runners share the point as a consumer group. Default: those of an
-	// existing point; 1 for a new one.
+	// Partitions greater than 1 lets several runners share the point as a consumer group. An existing point may have
+	// any multiple of this number. Default: 1.
 	Partitions int
 	// MaxBatch is the maximum number of messages per transaction. Default: 100.
 	MaxBatch int

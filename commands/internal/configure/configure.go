@@ -71,6 +71,7 @@ func Run(ctx context.Context, d catalog.Declarations, how Request) (plan spec.Pl
 		var wanted spec.Configuration
 		plan.Changes, wanted = now.plan(before, to, how.Prune)
 		plan.UnmanagedLinks = now.unmanagedLinks(before, to, wanted)
+		_, plan.Warnings = now.withKeptPartitions(to.Points)
 		if how.Once && !slices.Contains(before.Files, digest) {
 			// Earlier releases hashed a file without its empty sections. Check that digest too, so that a file they
 			// applied is not applied again.
@@ -94,7 +95,7 @@ func Run(ctx context.Context, d catalog.Declarations, how Request) (plan spec.Pl
 		if err := rejectedChangesError(plan.Changes); err != nil {
 			return err
 		}
-		plan.Position, err = work.recordApplied(ctx, before, before.afterApplying(to, digest, plan.Changes), plan.Changes)
+		plan.Position, err = work.recordApplied(ctx, before, before.afterApplying(now, to, digest, plan.Changes), plan.Changes)
 		return err
 	})
 	if errors.Is(err, errDryRun) {

@@ -3,6 +3,7 @@ package configure
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"slices"
 	"strings"
 
@@ -78,12 +79,8 @@ func (d currentCatalog) declaredItems(c spec.Configuration) map[itemKey]spec.Set
 	for _, s := range c.Links {
 		items[itemKey{kindLink, d.linkName(c, s)}] = s.Settings()
 	}
-	partitions := map[string]int{}
-	for _, s := range d.Points {
-		partitions[s.Name()] = s.Partitions
-	}
-	for _, s := range c.Points {
-		s.Partitions = cmp.Or(s.Partitions, partitions[s.Name()])
+	kept, _ := d.withKeptPartitions(c.Points)
+	for _, s := range kept {
 		items[itemKey{kindPoint, s.Name()}] = s.Settings()
 	}
 	for name, s := range c.Relays {
@@ -110,6 +107,25 @@ func (d currentCatalog) declaredItems(c spec.Configuration) map[itemKey]spec.Set
 		items[itemKey{kindVHost, name}] = s.Settings()
 	}
 	return items
+}
+
+// withKeptPartitions gives each point its current number of partitions if it names none, or a divisor. A split cannot be
+// undone, and a rollback to an earlier file still has to apply.
+func (d currentCatalog) withKeptPartitions(declared []spec.PointSettings) (kept []spec.PointSettings, warnings []string) {
+	partitions := map[string]int{}
+	for _, s := range d.Points {
+		partitions[s.Name()] = s.Partitions
+	}
+	for _, s := range declared {
+		now := partitions[s.Name()]
+		if 0 < s.Partitions && s.Partitions < now && now%s.Partitions == 0 {
+			warnings = append(warnings, fmt.Sprintf("point %s keeps its %d partitions; to have %d, it has to be recreated", s.Name(), now, s.Partitions))
+			s.Partitions = now
+		}
+		s.Partitions = cmp.Or(s.Partitions, now)
+		kept = append(kept, s)
+	}
+	return kept, warnings
 }
 
 // checkLinks refuses a configuration that has a link twice.
@@ -143,17 +159,22 @@ func (c *planExecutor) applyPoint(ctx context.Context, action string, change *sp
 		return points.Delete(ctx, c.db, c.actor, s.Stream, s.Point)
 	}
 	change.Warning = cmp.Or(patternWarning(*s.Match), s.Retry.Warning())
-	patch := points.Patch{Match: s.Match}
+	patch := points.Patch{Match: s.Match, SingleActive: &s.SingleActive}
+	for _, changed := range change.Settings {
+		if changed.Setting == "partitions" {
+			patch.Partitions = new(s.Partitions)
+		} else if changed.Setting != "singleActive" && !strings.HasPrefix(changed.Setting, "match.") {
+			patch.MaxAttempts, patch.ParkIn, patch.Retry = &s.MaxAttempts, &s.ParkIn, s.Retry
+		}
+	}
 	if action == spec.ActionChange {
-		s.Match = nil // Alter sets the filter; Declare rejects a changed filter or partition count
+		s.Match, s.Partitions = nil, 0 // Alter changes these; Declare would reject them
 	}
 	if err := points.Declare(ctx, c.db, c.actor, s); err != nil {
 		return err
 	}
-	if slices.ContainsFunc(change.Settings, func(c spec.SettingChange) bool {
-		return c.Setting != "partitions" && !strings.HasPrefix(c.Setting, "match.")
-	}) {
-		patch.MaxAttempts, patch.ParkIn, patch.Retry = &s.MaxAttempts, &s.ParkIn, s.Retry
+	if err := c.warnIfTrimmed(ctx, change, s.Stream, s.From); err != nil {
+		return err
 	}
 	return points.Alter(ctx, c.db, c.actor, s.Stream, s.Point, patch)
 }

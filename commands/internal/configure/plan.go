@@ -17,6 +17,8 @@ type appliedConfig struct {
 	Unlisted []itemKey `json:"unlisted,omitempty"`
 	// Files lists the digests of the applied files. The last one is in effect.
 	Files []string `json:"files"`
+	// PrunedFilters holds the points with a filter that were pruned, and not listed since. leat_core.declare_point reads it.
+	PrunedFilters []spec.PointSettings `json:"prunedFilters,omitempty"`
 }
 
 // maxAppliedFiles is how many applied files are remembered, so that a broker does not reapply one at startup.
@@ -38,8 +40,8 @@ func (a appliedConfig) currentFileDigest() string {
 	return a.Files[len(a.Files)-1]
 }
 
-// afterApplying returns the record to store once a plan's changes have been applied.
-func (a appliedConfig) afterApplying(c spec.Configuration, file string, changes []spec.Change) appliedConfig {
+// afterApplying returns the record to store once a plan's changes have been applied to the catalog d.
+func (a appliedConfig) afterApplying(d currentCatalog, c spec.Configuration, file string, changes []spec.Change) appliedConfig {
 	next := appliedConfig{Configuration: c}
 	for _, it := range a.Unlisted {
 		if !hasSection(c, it.Kind) {
@@ -53,6 +55,15 @@ func (a appliedConfig) afterApplying(c spec.Configuration, file string, changes 
 			next.Unlisted = append(next.Unlisted, it)
 		}
 	}
+	next.PrunedFilters = slices.Clone(a.PrunedFilters)
+	for _, s := range d.Points {
+		if s.Match != nil && deleted[itemKey{kindPoint, s.Name()}] {
+			next.PrunedFilters = append(next.PrunedFilters, spec.PointSettings{Stream: s.Stream, Point: s.Point, Match: s.Match})
+		}
+	}
+	next.PrunedFilters = slices.DeleteFunc(next.PrunedFilters, func(pruned spec.PointSettings) bool {
+		return deleted[itemKey{kindChannel, pruned.Stream}] || slices.ContainsFunc(c.Points, func(s spec.PointSettings) bool { return s.Name() == pruned.Name() })
+	})
 	// The sections that c omits are inherited, except for what was deleted together with a pruned channel.
 	inherited := withoutDependents(a.Configuration, func(channel string) bool { return deleted[itemKey{kindChannel, channel}] })
 	if c.Channels == nil {

@@ -11,6 +11,7 @@ import (
 
 	"leat/commands/internal/check"
 	"leat/commands/internal/core"
+	"leat/commands/internal/points"
 	"leat/commands/internal/stmt"
 	"leat/eventstore"
 	"leat/eventstore/supervise"
@@ -76,6 +77,9 @@ func (dl *Deliverer) Relieve(ctx context.Context, req RelieveRequest) (result Re
 		return result, err
 	}
 	dl.env.Channels.Forget(req.Queue) // the queue may have been recreated
+	if ch, err := dl.env.Channels.Find(ctx, dl.env.Pool, req.Queue); err == nil && ch.Stream && req.Disconnect {
+		return dl.disconnectReader(ctx, ch, req)
+	}
 	ch, err := dl.env.Channels.FindQueue(ctx, dl.env.Pool, req.Queue)
 	if err != nil {
 		return result, err
@@ -97,6 +101,19 @@ func (dl *Deliverer) Relieve(ctx context.Context, req RelieveRequest) (result Re
 		return result, eventstore.NewError(eventstore.NotFound, "No consumer %q is connected to %s, or has messages of it.", req.Consumer, req.Queue)
 	}
 	return result, nil
+}
+
+// disconnectReader is Relieve for the reader of a stream's point.
+func (dl *Deliverer) disconnectReader(ctx context.Context, stream core.Channel, req RelieveRequest) (result RelieveResult, err error) {
+	if req.Address != "" {
+		var f check.Faults
+		f.Invalid(-1, "address", "is only for queues")
+		return result, f.Err()
+	}
+	if result.Connections, err = points.Disconnect(ctx, dl.env.Pool, stream, req.Consumer); err == nil {
+		dl.env.Logger.Info("an operator has disconnected a reader", "stream", stream.Name, "member", req.Consumer, "operator", req.Actor)
+	}
+	return result, err
 }
 
 // sendReleaseRequest sends the request to the consumer's brokers, and waits for their responses. silent counts the brokers that did

@@ -24,9 +24,14 @@ type Patch struct {
 	MaxAttempts *int
 	ParkIn      *string
 	Retry       *spec.RetryPatch
+
+	Partitions   *int
+	SingleActive *bool
 }
 
 const (
+	sharePointSQL = `-- commands.sharePoint
+select leat_core.share_point($1, $2, $3, $4, nullif($5, ''))`
 	setMatchSQL = `-- commands.setMatch
 select leat_core.set_match($1, $2, leat_core.parsed_match($3), nullif($4, ''))`
 	setFailurePolicySQL = `-- commands.setFailurePolicy
@@ -46,6 +51,9 @@ func Alter(ctx context.Context, db stmt.Querier, actor, stream, point string, p 
 		return err
 	}
 	var statements []stmt.Statement
+	if p.Partitions != nil || p.SingleActive != nil {
+		statements = append(statements, stmt.NoRow(sharePointSQL, stream, point, p.Partitions, p.SingleActive, actor))
+	}
 	if p.Match != nil {
 		match, err := json.Marshal(p.Match)
 		if err != nil {
@@ -53,7 +61,7 @@ func Alter(ctx context.Context, db stmt.Querier, actor, stream, point string, p 
 		}
 		statements = append(statements, stmt.NoRow(setMatchSQL, stream, point, string(match), actor))
 	}
-	if p.Match == nil || p != (Patch{Match: p.Match}) {
+	if len(statements) == 0 || p.MaxAttempts != nil || p.ParkIn != nil || p.Retry != nil {
 		statements = append(statements, stmt.NoRow(setFailurePolicySQL, stream, point, p.MaxAttempts, p.ParkIn, retry, actor))
 	}
 	return stmt.Run(ctx, db, statements...)
@@ -62,7 +70,7 @@ func Alter(ctx context.Context, db stmt.Querier, actor, stream, point string, p 
 const declareSQL = `-- commands.declare
 select from leat_core.declare_point($1, $2, nullif($3, 0), $4, null, null, null, nullif($5, ''), nullif(leat_core.parsed_match($6), 'null'))`
 
-// Declare creates a point with its filter, unless it exists. The failure policy is left to Alter.
+// Declare creates a point with its filter, unless it exists. The other settings are left to Alter.
 func Declare(ctx context.Context, db stmt.Querier, actor string, s spec.PointSettings) error {
 	if err := Check(actor, s.Stream, s.Point); err != nil {
 		return err
@@ -88,6 +96,29 @@ select leat_core.delete_point($1, $2, nullif($3, ''))`
 // Delete deletes a point, if it exists.
 func Delete(ctx context.Context, db stmt.Querier, actor, stream, point string) error {
 	return stmt.Run(ctx, db, stmt.NoRow(deleteSQL, stream, point, actor))
+}
+
+// A reader that is its own successor ends when its broker next polls the cursors. See terminationError in package replication.
+const disconnectReadersSQL = `-- commands.disconnectReaders
+with held as materialized (
+    select c.name, c.partition
+    from leat.point_cursors c, leat_core.lease_end(c.owner, c.leased_until) e
+    where c.channel_id = $1 and (c.owner).member = $2 and e.until > clock_timestamp()
+    order by c.name, c.partition
+    for no key update of c
+), marked as (
+    update leat.point_cursors c set successor = c.owner
+    from held h
+    where c.channel_id = $1 and c.name = h.name and c.partition = h.partition
+)
+select count(distinct h.name) from held h`
+
+// Disconnect ends the subscriptions of a member to the points of a stream, and counts them.
+func Disconnect(ctx context.Context, db stmt.Querier, stream core.Channel, member string) (n int, err error) {
+	if err = stmt.QueryRow(ctx, db, disconnectReadersSQL, []any{stream.ID, member}, &n); err == nil && n == 0 {
+		err = eventstore.NewError(eventstore.NotFound, "No point of %s has a reader %q. leat point show lists the readers.", stream.Name, member)
+	}
+	return n, err
 }
 
 // retryJSON checks the settings of a backoff, and returns them as leat.points has them.

@@ -195,15 +195,19 @@ func (a *aligner) requestPointReset(found searchResult) domain.Alignment {
 	return domain.Alignment{Discard: true, Warning: warning}
 }
 
-// repartition converts a read model's stored offsets after the number of partitions has changed. Routing keys then hash
-// to different partitions, so the conversion is safe only if the read model has applied every message up to its highest
-// offset.
+// repartition converts a read model's stored offsets after the number of partitions has changed. Unless the new number is
+// a multiple, a partition gets keys from several others. The conversion is then safe only if the read model has applied
+// every message up to its highest offset.
 func (a *aligner) repartition(ctx context.Context, before int) (result domain.Alignment, err error) {
 	now := len(a.Cursors)
 	for partition := range max(before, now) {
 		result.Lock = append(result.Lock, partition, progressRowNumber(partition))
 	}
 	if a.rowsToLock(result.Lock...) != nil {
+		return result, nil
+	}
+	if now%before == 0 {
+		result.Store = a.split(before)
 		return result, nil
 	}
 	newest, gaps, complete := a.newestApplied(), make([]unappliedRange, before), a.End
@@ -237,6 +241,22 @@ func (a *aligner) repartition(ctx context.Context, before int) (result domain.Al
 		a.resetTo = &complete
 	}
 	return result, nil
+}
+
+// split returns the stored offsets for a multiple of the earlier number of partitions. Each partition has the keys of one
+// earlier partition, and continues where the read model is in that one.
+func (a *aligner) split(before int) (rows []domain.StoredOffset) {
+	complete := a.End
+	for partition := range a.Cursors {
+		applied, below := a.storedOffset(partition%before), a.completeBelowOffset(partition%before)
+		applied.Partition, complete = partition, min(complete, below)
+		rows = append(rows, applied,
+			domain.StoredOffset{Partition: progressRowNumber(partition), Offset: below - 1, MessageID: eventstore.MessageID(len(a.Cursors))})
+	}
+	if complete > max(slices.Max(a.Cursors), a.First) { // skip ahead, or a recreated point would redeliver the whole stream
+		a.resetTo = &complete
+	}
+	return rows
 }
 
 // newestApplied returns the row with the highest applied offset.

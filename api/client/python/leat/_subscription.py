@@ -258,6 +258,8 @@ class Subscription(Reader):
 
     async def _hand_over(self, socket: Socket) -> bool:
         """Gives up a lost partition on which no handler works, and returns whether there was one."""
+        if any(item.message.generation != self.generation for item in self.running):
+            return False  # the point may have been split, so that message may be in any partition now
         busy = {item.message.fields["lease"].partition(":")[0] for item in self.running}
         for lease in self.leaving:
             if lease.partition(":")[0] in busy:

@@ -1476,6 +1476,8 @@ class Plan(TypedDict):
     """of the config.applied event; absent if nothing was applied, or nothing was to be done"""
     unmanagedLinks: NotRequired[list[str]]
     """links between the channels of the configuration that no configuration has declared; they stay, even with prune"""
+    warnings: NotRequired[list[str]]
+    """about settings of the configuration that have no effect"""
 
 
 class Point(TypedDict):
@@ -1486,7 +1488,7 @@ class Point(TypedDict):
     """offset that the stream's next message will get"""
     epoch: int
     generation: NotRequired[int]
-    """changes with each reset, skip or new filter"""
+    """changes with each reset or skip, and with match, partitions and singleActive"""
     lag: int
     """number of messages from next on that the stream still keeps; for a group, some of them may be committed. With a filter, those among the first 1000 that do not match are left out"""
     lagSeconds: float
@@ -1512,6 +1514,8 @@ class Point(TypedDict):
     point: str
     retry: NotRequired[Retry]
     """backoff between attempts"""
+    singleActive: NotRequired[bool]
+    """one reader is active, and the others wait. members has only those with a partition"""
     stoppedAt: NotRequired[PoisonMessage]
     """the message at which the failure policy has stopped the point; paused has its error"""
     stream: str
@@ -1579,10 +1583,14 @@ class PointPatch(TypedDict):
     """reported failures after which the point gives up on a message; 5 for a new point"""
     parkIn: NotRequired[str]
     """queue that gets a copy of such a message, while the point moves on; \"\": the point stops instead"""
+    partitions: NotRequired[int]
+    """a multiple of the current number. The readers connect again, and each key continues where it was"""
     paused: NotRequired[str | None]
     """why the readers get no messages from now on; \"\": they get them again"""
     retry: NotRequired[RetryPatch]
     """backoff between attempts, with the defaults of queues"""
+    singleActive: NotRequired[bool]
+    """one reader is active, and the others wait and take over when it leaves. With several partitions, that holds for each of them anyway. The readers connect again"""
 
 PointSettings = TypedDict(
     "PointSettings",
@@ -1595,11 +1603,13 @@ PointSettings = TypedDict(
         "maxAttempts": "NotRequired[int]",
         # queue that gets a copy of such a message, while the point moves on; default: the point stops
         "parkIn": "NotRequired[str]",
-        # 2 to 64 partitions make a consumer group; default: the partitions that the point has, or 1 for a new point
+        # 2 to 64 partitions make a consumer group. An existing point can change to a multiple of its number, and ignores a divisor; default: the partitions that the point has, or 1 for a new point
         "partitions": "NotRequired[int]",
         "point": "str",
         # backoff between attempts
         "retry": "NotRequired[RetryPatch]",
+        # one reader is active, and the others wait and take over when it leaves. With several partitions, that holds for each of them anyway; default: a new reader ends the one before it
+        "singleActive": "NotRequired[bool]",
         "stream": "str",
     },
 )
@@ -1620,8 +1630,10 @@ PointSpec = TypedDict(
         "from": "NotRequired[str]",
         # filter for all readers, with a pattern or headers as in a link. An existing point must have the same one; default: the filter that the point has, or none
         "match": "NotRequired[Match]",
-        # 2 to 64 partitions make a consumer group, whose members share the stream by routing key; default: the partitions that the point has, or 1 for a new point
+        # 2 to 64 partitions make a consumer group, whose members share the stream by routing key. An existing point may have any multiple of this number; default 1
         "partitions": "NotRequired[int]",
+        # true: one reader is active, and the others wait and take over when it leaves. This also changes an existing point
+        "singleActive": "NotRequired[bool]",
     },
 )
 

@@ -1,12 +1,14 @@
-"""The scenarios of the client contract for replication points: resets, filters and the failure policy."""
+"""The scenarios of the client contract for replication points: resets, filters, splits and the failure policy."""
 
 from __future__ import annotations
 
 import signal
+import time
 from collections.abc import Callable
 from pathlib import Path
 from threading import Barrier
 
+import psycopg
 import pytest
 from conftest import Broker
 from test_contract import CLIENTS, Stage, eventually, together
@@ -71,6 +73,40 @@ def a_skip_ends_the_backoff(s: Stage) -> None:
     assert reader.said("begin", "id") == ids[1::2]
 
 
+def a_key_stays_with_its_handler_through_a_split(s: Stage) -> None:
+    s.declare("stream")
+    s.call("PUT", POINT, {"match": {"pattern": "*"}})
+    ids = s.publish("", key="b", until=str(s.gate)) + s.publish("", key="a") + s.publish("", key="b")
+    old = s.start("subscribe")
+    old.says(1, "begin", "id")
+    s.call("PATCH", POINT, {"partitions": 2})
+    new = s.start("subscribe")
+    asked = """select from leat.point_cursors p join leat.channels c on c.id = p.channel_id
+        where c.name = %s and (p.successor).joined > 0"""
+    with psycopg.connect(s.database, autocommit=True) as connection:
+        eventually(lambda: connection.execute(asked, [s.channel]).rowcount or new.said("begin", "id"))
+    time.sleep(2.5)  # group members check for reassigned partitions once a second
+    assert not new.said("begin", "id")
+    s.gate.touch()
+    eventually(lambda: s.point()["lag"] == 0 and len(s.point()["members"]) == 2)
+    assert set(old.said("end", "id") + new.said("end", "id")) == set(ids)
+
+
+def a_standby_replaces_a_disconnected_reader(s: Stage) -> None:
+    s.declare("stream")
+    s.call("PUT", POINT, {"singleActive": True})
+    ids = s.publish("", until=str(s.gate))
+    hung = s.start("subscribe")
+    hung.says(1, "begin", "id")
+    [member] = s.point()["members"]
+    standby = s.start("subscribe")
+    s.call("POST", "queues/{name}/consumers/disconnect", {"consumer": member["member"]})
+    assert standby.says(1, "begin", "id") == ids
+    s.gate.touch()
+    assert hung.process.wait(60) != 0
+    eventually(lambda: s.point()["lag"] == 0)
+
+
 @pytest.mark.parametrize(
     "scenario",
     [
@@ -78,6 +114,8 @@ def a_skip_ends_the_backoff(s: Stage) -> None:
         a_late_failure_does_not_undo_a_reset,
         a_group_backs_off_stops_and_skips,
         a_skip_ends_the_backoff,
+        a_key_stays_with_its_handler_through_a_split,
+        a_standby_replaces_a_disconnected_reader,
     ],
 )
 def test_points(scenario: Callable[[Stage], None], broker: Broker, name: str, tmp_path: Path) -> None:

@@ -334,7 +334,10 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
   /** Gives up a lost partition on which the handler does not work. */
   private handOver(): object | undefined {
     const partition = (lease: string) => lease.split(':')[0]
-    const lease = this.leaving.find((lost) => !this.running.some((item) => partition(item.lease) === partition(lost)))
+    // A message of an earlier generation may be in any partition now, because the point may have been split.
+    const isIn = (item: Item<T>, lost: string) =>
+      item.message?.generation !== this.generation || partition(item.lease) === partition(lost)
+    const lease = this.leaving.find((lost) => !this.running.some((item) => isIn(item, lost)))
     if (lease === undefined || !this.handover) {
       return
     }

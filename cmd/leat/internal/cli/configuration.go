@@ -102,6 +102,9 @@ func (c *call) sendConfiguration(send func(context.Context, []byte, client.Confi
 	if err != nil {
 		return plan, err
 	}
+	for _, warning := range plan.Warnings {
+		c.warn("configuration", warning)
+	}
 	for i := range plan.Changes {
 		c.warn(plan.Changes[i].Name, plan.Changes[i].Warning)
 	}

@@ -66,13 +66,14 @@ func releaseConsumer(c *call, whose api.RelieveRequest) error {
 
 func disconnectCommand(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
-		Use:   "disconnect <queue> <consumer>",
+		Use:   "disconnect <channel> <consumer>",
 		Short: "Disconnect a consumer, and release its messages for the others",
 		Long: "Disconnect a consumer at all brokers, and release its messages for the others. The attempts do not count.\n" +
 			"Leat's clients cancel their handlers, and end with consumer_disconnected instead of connecting again.\n" +
 			"An AMQP consumer is cancelled. leat consumers lists the names.\n\n" +
 			"If several workers share a name, leat consumers --connections shows which connection holds old messages, and\n" +
-			"--address selects it.",
+			"--address selects it.\n\n" +
+			"For a stream, name a reader that leat point show lists. Its partitions go to the other members of its group.",
 	}
 	var whose api.RelieveRequest
 	addAddressFlag(cmd, &whose)

@@ -57,13 +57,16 @@ func pointShowCommand(c *cli) *cobra.Command {
 	}
 }
 
+const singleActiveUsage = "one reader is active, and the others wait and take over when it leaves"
+
 func pointCreateCommand(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "create <stream> <point>",
 		Short: "Create a point; an existing point does not move",
 	}
 	start := addPointStartFlags(cmd, "latest")
-	partitions := cmd.Flags().Int("partitions", 0, "2 to 64 partitions make a consumer group, whose members share the stream by routing key (default: the partitions that the point has, or 1 for a new point)")
+	partitions := cmd.Flags().Int("partitions", 0, "2 to 64 partitions make a consumer group, whose members share the stream by routing key; an existing point may have any multiple (default 1)")
+	singleActive := cmd.Flags().Bool("single-active", false, singleActiveUsage)
 	filter := addPointFilterFlags(cmd)
 	cmd.RunE = c.withBroker(func(c *call) error {
 		match, err := filter()
@@ -202,6 +205,9 @@ func (c *call) printPoint(p *api.Point, err error) error {
 		}
 		if p.Match != nil {
 			t.row("match", matchText(*p.Match))
+		}
+		if p.SingleActive {
+			t.row("single active", "yes")
 		}
 		if p.Paused != "" {
 			t.row(stoppedOrPausedText(p), terminalSafe(p.Paused))

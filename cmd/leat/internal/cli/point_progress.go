@@ -11,9 +11,9 @@ import (
 func pointAlterCommand(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "alter <stream> <point>",
-		Short: "Change the filter or the failure policy of a replication point",
-		Long: "Change the filter or the failure policy of a replication point. A new filter holds for all messages that are\n" +
-			"not committed. The readers of the point connect again.",
+		Short: "Change the settings of a replication point",
+		Long: "Change the settings of a replication point, also while it is in use. A new filter holds for all messages that\n" +
+			"are not committed. After a change of the filter, --partitions or --single-active, the readers connect again.",
 	}
 	flags := cmd.Flags()
 	attempts := flags.Int("max-attempts", 0, "reported failures after which the point gives up on a message")
@@ -22,6 +22,8 @@ func pointAlterCommand(c *cli) *cobra.Command {
 	baseDelay := flags.Duration("base-delay", 0, "backoff before the first retry; 1s for a new point")
 	maxDelay := flags.Duration("max-delay", 0, "maximum backoff before a retry; 30s for a new point")
 	jitter := flags.Float64("jitter", 0, "fraction of the backoff that is random, from 0 to 1; 0.2 for a new point")
+	partitions := flags.Int("partitions", 0, "a multiple of the current number of partitions, up to 64")
+	singleActive := flags.Bool("single-active", false, singleActiveUsage+"; =false turns this off")
 	filter := addPointFilterFlags(cmd)
 	cmd.RunE = c.withBroker(func(c *call) error {
 		match, err := filter()
@@ -29,6 +31,7 @@ func pointAlterCommand(c *cli) *cobra.Command {
 			return err
 		}
 		patch := api.PointPatch{Match: match, MaxAttempts: flagIfSet(cmd, "max-attempts", attempts), ParkIn: flagIfSet(cmd, "park-in", queue)}
+		patch.Partitions, patch.SingleActive = flagIfSet(cmd, "partitions", partitions), flagIfSet(cmd, "single-active", singleActive)
 		retry := api.RetryPatch{
 			Strategy: flagIfSet(cmd, "retry-strategy", strategy), Jitter: flagIfSet(cmd, "jitter", jitter),
 			BaseDelay: flagIfSet(cmd, "base-delay", (*api.Duration)(baseDelay)), MaxDelay: flagIfSet(cmd, "max-delay", (*api.Duration)(maxDelay)),
@@ -37,7 +40,7 @@ func pointAlterCommand(c *cli) *cobra.Command {
 			patch.Retry = &retry
 		}
 		if patch == (api.PointPatch{}) {
-			return usageErrorf(cmd, "give --max-attempts or --park-in, a flag of the backoff, or a filter")
+			return usageErrorf(cmd, "give --partitions, --single-active, --max-attempts or --park-in, a flag of the backoff, or a filter")
 		}
 		point, err := c.broker.AlterPoint(c.ctx(), c.args[0], c.args[1], patch)
 		if r := point.Retry; err == nil && r != nil {

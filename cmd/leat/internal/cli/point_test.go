@@ -37,6 +37,16 @@ func checkPoints(t *testing.T, p *clitest.Process) {
 	require.Regexp(t, `next +1\n`, p.Leat("point", "skip", "flow", "some", "0", "--reason", "a test"))
 	require.Regexp(t, `outcome +skipped\n`, p.Leat("point", "wait", "flow", "some", "0"))
 
+	unread := clitest.Value[api.StreamPage](p, "peek", "flow").Messages[2].MessageID.String()
+	require.Contains(t, p.Exits(exitFailed, "", "trace", unread, "--flow", "--wait", "1ms").Errs, "waits for point")
+	p.Leat("trace", unread, "--flow", "--wait", "30s", "--ignore-points")
+	require.Contains(t, p.Exits(exitUsage, "", "trace", unread, "--flow", "--ignore-points").Errs, "needs --wait")
+
+	require.Regexp(t, `single active +yes\n`, p.Leat("point", "create", "flow", "end", "--single-active"))
+	split := clitest.Value[api.Point](p, "point", "alter", "flow", "end", "--partitions", "2", "--single-active=false")
+	require.Len(t, split.Partitions, 2)
+	require.False(t, split.SingleActive)
+
 	require.Contains(t, p.Leat("point", "delete", "flow", "billing"), "deleted")
 	require.Contains(t, p.Exits(exitNoResult, "", "point", "show", "flow", "billing").Errs, "point_not_found")
 	require.Contains(t, p.Exits(exitNoResult, "", "point", "list", "none").Errs, "channel_not_found")

@@ -13,7 +13,7 @@ import (
 func verifyCommand(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "verify",
-		Short: "Compare the read models with the log; or verify the log's seals, a proof or an archive",
+		Short: "Compare Leat's own views with the log; or verify the log's seals, a proof or an archive",
 		Long: "Compare the catalog, queues, streams, points, dedup ids and statistics with the log. This changes nothing.\nExit code 3: they differ.\n\n" +
 			"With --chain, compare the log with its seals. The digest of each seal covers all events before it. So the\n" +
 			"command finds events that were changed, removed or added since, and says where. An attacker could rewrite\n" +

@@ -1,0 +1,221 @@
+package httpapi_test
+
+import (
+	"fmt"
+	"maps"
+	"net/http"
+	"testing"
+
+	"github.com/coder/websocket"
+	"github.com/stretchr/testify/require"
+
+	"leat/api"
+	"leat/eventstore"
+	"leat/eventstore/domain"
+)
+
+// joinPoint subscribes with the point "p", as a current client does.
+func (s site) joinPoint(t *testing.T, query string) (*websocket.Conn, api.SubscribedFrame) {
+	t.Helper()
+	conn := s.connect("/v1/streams/s/subscribe?point=p&from=earliest&"+query, http.Header{"User-Agent": {"test"}})
+	frame := readFrame[api.SubscribedFrame](t, conn)
+	require.Equal(t, api.FrameSubscribed, frame.Type)
+	return conn, frame
+}
+
+func (s site) partitionOffsets() (offsets []domain.Offset) {
+	for _, p := range read[api.Point](s.must(200, "GET", pointP, "")).Partitions {
+		offsets = append(offsets, p.Next)
+	}
+	return offsets
+}
+
+func TestSingleActivePoint(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	s.declare("s", `{"kind":"stream"}`)
+	require.True(t, read[api.Point](s.must(201, "PUT", pointP, `{"singleActive":true}`)).SingleActive)
+	active, first := s.joinPoint(t, "key=a")
+	standby, second := s.joinPoint(t, "key=a")
+	require.Len(t, first.Leases, 1)
+	require.Equal(t, []domain.Lease{}, second.Leases)
+
+	s.publish("s", keyed("b a a"))
+	require.Equal(t, first.Leases[0], readFrame[api.MessagesFrame](t, active).Messages[0].Lease)
+	commit := fmt.Sprintf(`{"commit":[{"stream":"s","point":"p","offset":1,"lease":%q}]}`, first.Leases[0])
+	s.must(200, "POST", "/v1/transactions", commit) // passes the message that the key pattern omits
+	require.NoError(t, active.CloseNow())
+	require.Len(t, readFrame[api.AssignedFrame](t, standby).Leases, 1)
+	require.EqualValues(t, 2, readFrame[api.MessagesFrame](t, standby).Messages[0].Offset)
+
+	require.Empty(t, s.sql("select json_agg(v) from leat_core.verify_streams() v"))
+	require.False(t, read[api.Point](s.must(200, "PATCH", pointP, `{"singleActive":false}`)).SingleActive)
+	require.Equal(t, eventstore.PointMoved, readFrame[api.ErrorFrame](t, standby).Problem.Code)
+}
+
+func TestPointSplits(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	s.declare("s", `{"kind":"stream"}`)
+	s.publish("s", keyed("a b c a"))
+	conn, old := s.joinPoint(t, "partitions=2&member=old")
+	readFrame[api.MessagesFrame](t, conn)
+	commit := fmt.Sprintf(`{"offset":2,"lease":%q}`, old.Leases[0])
+	s.must(200, "POST", pointP+"/commit", commit)
+	for partitions, status := range map[int]int{0: 422, 1: 409, 3: 409, 66: 422, 1 << 40: 422} {
+		s.must(status, "PATCH", pointP, fmt.Sprintf(`{"partitions":%d}`, partitions))
+	}
+	require.Equal(t, old.Generation, read[api.Point](s.must(200, "PATCH", pointP, `{"partitions":2}`)).Generation)
+
+	s.must(200, "PATCH", pointP, `{"partitions":4,"singleActive":true,"match":{"pattern":"*"}}`)
+	require.Equal(t, []domain.Offset{3, 0, 3, 0}, s.partitionOffsets())
+	require.Equal(t, eventstore.PointMoved, readFrame[api.ErrorFrame](t, conn).Problem.Code)
+	require.Equal(t, eventstore.PointMoved, s.call("POST", pointP+"/commit", commit).problem().Code)
+	_, other := s.joinPoint(t, "member=other")
+	require.Empty(t, other.Leases, "the old member may still be handling messages")
+	_, back := s.joinPoint(t, "partitions=2&member=old")
+	require.NotEmpty(t, back.Leases)
+	s.requireRestored("update leat.points set single_active = false")
+}
+
+func TestAlignSplitsOffsets(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	s.declare("s", `{"kind":"stream"}`)
+	s.publish("s", keyed("b a c b a"))
+	s.must(201, "PUT", pointP, `{"from":"earliest","partitions":2}`)
+	m := withRows(s, nil)
+	require.Zero(t, m.align())
+	m.apply(0, 1)
+	m.apply(1, 0)
+	backup := readModel{s, maps.Clone(m.rows)}
+	s.must(200, "POST", pointP+"/commit", `{"offset":1}`)
+	m.apply(0, 4) // partition 1 is behind
+
+	s.must(200, "PATCH", pointP, `{"partitions":4}`)
+	require.Zero(t, m.align())
+	for partition, applied := range []domain.Offset{4, 0, 4, 0} {
+		require.Equal(t, applied, m.rows[partition].Offset)
+	}
+
+	s.must(200, "POST", pointP+"/commit", `{"offset":4}`)
+	s.must(200, "PATCH", pointP, `{"partitions":8}`)
+	require.Contains(t, backup.align().Warning, "lacks offset 2")
+	require.Equal(t, 2, m.next())
+}
+
+func TestConfigurationSplitsAPoint_Long(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	file := func(settings string) string {
+		return `{"channels":{"s":{"kind":"stream"}},"points":[{"stream":"s","point":"p",` + settings + `}]}`
+	}
+	s.declare("s", `{"kind":"stream"}`)
+	s.must(201, "PUT", pointP, `{}`) // as by a reader that starts before its file is applied
+	s.converge(file(`"partitions":4,"singleActive":true`))
+	require.Contains(t, s.export(""), `"singleActive"`)
+
+	rollback := read[api.Plan](s.must(200, "POST", "/v1/config/apply", file(`"partitions":2`)))
+	require.Equal(t, []string{`point s "p" keeps its 4 partitions; to have 2, it has to be recreated`}, rollback.Warnings)
+	require.Empty(t, s.plan(""), "no drift")
+	require.Len(t, s.partitionOffsets(), 4)
+	require.NotContains(t, s.export(""), `"singleActive"`)
+	require.Equal(t, eventstore.ConfigRefused, s.call("POST", "/v1/config/apply", file(`"partitions":6`)).problem().Code)
+}
+
+// Up to 1.6.0, the Go client would stall or skip messages if its point became a group between two connections.
+func TestEarlierGoClientEndsWhenItsPointBecomesAGroup_Long(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	s.declare("s", `{"kind":"stream"}`)
+	const path = "/v1/streams/s/subscribe?point=p&member=m"
+	conn := s.connect(path, nil)
+	again := path + "&reader=" + readFrame[api.SubscribedFrame](t, conn).Reader.String()
+	s.must(200, "PATCH", pointP, `{"partitions":2}`)
+	require.Equal(t, eventstore.PointConflict, readFrame[api.ErrorFrame](t, conn).Problem.Code)
+	require.Equal(t, eventstore.PointConflict, readFrame[api.ErrorFrame](t, s.connect(again, nil)).Problem.Code)
+
+	conn = s.connect(path, nil)
+	require.NotNil(t, readFrame[api.SubscribedFrame](t, conn).Leases, "after a restart")
+	s.must(200, "PATCH", pointP, `{"partitions":4}`)
+	var frame api.ErrorFrame
+	for frame.Type != api.FrameError {
+		frame = readFrame[api.ErrorFrame](t, conn)
+	}
+	require.Equal(t, eventstore.PointMoved, frame.Problem.Code, "a member follows")
+}
+
+// A member that reconnects may still be handling messages. The trigger is another member that asks at the moment of the join.
+func TestPartitionIsAssignedBeforeItIsHandedOver(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	s.declare("s", `{"kind":"stream"}`)
+	s.must(201, "PUT", pointP, `{"partitions":2}`)
+	_, err := s.pool.Exec(t.Context(), `create function public.ask() returns trigger language plpgsql as
+		$$begin new.successor := row('other', (new.owner).broker, 1)::leat.reader; return new; end$$;
+		create trigger ask before update on leat.point_cursors for each row
+		when (new.partition = 1 and old.owner is null and (new.owner).member = 'old') execute function public.ask()`)
+	require.NoError(t, err)
+	conn, subscribed := s.joinPoint(t, "member=old&handover=true")
+	require.Len(t, subscribed.Leases, 2)
+	require.Equal(t, subscribed.Leases[:1], readFrame[api.AssignedFrame](t, conn).Leases)
+}
+
+func TestPrunedPointComesBackWithItsFilter(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	file := func(points string) string { return `{"channels":{"s":{"kind":"stream"}},"points":[` + points + `]}` }
+	recreatedByAReader := func() *api.Match {
+		s.must(204, "DELETE", pointP, "")
+		s.joinPoint(t, "member=new")
+		return read[api.Point](s.must(200, "GET", pointP, "")).Match
+	}
+	filtered := file(`{"stream":"s","point":"p","match":{"pattern":"paid"}}`)
+	s.apply(filtered)
+	s.apply(file(""), "prune=true")
+	s.apply(file(`{"stream":"s","point":"later"}`))
+	s.publish("s", keyed("refunded paid"))
+	conn, _ := s.joinPoint(t, "member=old")
+	require.Equal(t, "paid", readFrame[api.MessagesFrame](t, conn).Messages[0].RoutingKey)
+	s.must(204, "DELETE", pointP, "")
+	require.Nil(t, read[api.Point](s.must(201, "PUT", pointP, `{}`)).Match, "a declaration gets the settings that it names")
+	require.NotNil(t, recreatedByAReader())
+
+	s.apply(filtered)
+	require.Nil(t, recreatedByAReader(), "a point that was deleted by hand is forgotten")
+
+	s.apply(filtered)
+	s.apply(`{"channels":{},"points":[]}`, "prune=true", "force=true")
+	s.declare("s", `{"kind":"stream"}`)
+	s.must(201, "PUT", pointP, `{}`)
+	require.Nil(t, recreatedByAReader(), "and so are the points of a pruned stream")
+}
+
+func TestDisconnectAHungMember(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	s.declare("s", `{"kind":"stream"}`)
+	s.must(201, "PUT", pointP, `{"singleActive":true}`)
+	hung, _ := s.joinPoint(t, "member=hung&handover=true")
+	healthy, _ := s.joinPoint(t, "member=healthy&handover=true")
+	const disconnect = "/v1/queues/s/consumers/disconnect"
+	s.must(404, "POST", disconnect, `{"consumer":"nobody"}`)
+	s.must(422, "POST", disconnect, `{"consumer":"hung","address":"127.0.0.1:1"}`)
+	require.Equal(t, 1, read[api.RelieveResult](s.must(200, "POST", disconnect, `{"consumer":"hung"}`)).Connections)
+	require.Equal(t, api.CloseDisconnected, readFrame[api.ErrorFrame](t, hung).Close)
+	require.Len(t, readFrame[api.AssignedFrame](t, healthy).Leases, 1)
+}
+
+func TestAlignWarnsOfATrimmedBeginning(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	s.declare("s", `{"kind":"stream","policy":{"retention":{"messages":2}}}`)
+	s.publish("s", keyed("a a a a a"))
+	s.sql("select leat_core.trim_streams(100)")
+	s.must(201, "PUT", pointP, `{"from":"earliest"}`)
+	m := withRows(s, nil)
+	require.Contains(t, m.align().Warning, "starts at offset 3")
+	require.Zero(t, m.align(), "once is enough")
+	m.recreate(`{"from":"4"}`)
+	require.Zero(t, withRows(s, nil).align(), "this one starts later on purpose")
+}
