@@ -67,7 +67,7 @@ func (d doctor) runChecks(ctx context.Context) api.Examination {
 		d.checkDeniedFeatures(ctx)
 		d.reportForeignTables(ctx)
 		d.checkQueueViews(ctx)
-		d.checkConsumers()
+		d.checkConsumers(ctx)
 		d.checkMessageLoops(ctx)
 		d.checkDiskSpace(ctx)
 		d.checkMemory(ctx)

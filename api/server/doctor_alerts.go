@@ -4,8 +4,11 @@ import (
 	"context"
 	"fmt"
 
+	"github.com/jackc/pgx/v5"
+
 	"leat/api"
 	"leat/api/internal/alerts"
+	"leat/eventstore/literal"
 )
 
 // maxFullScanBytes is the combined size of the queue and dedup tables up to which the doctor scans them fully. Its cost
@@ -49,11 +52,44 @@ func (d *doctor) reportAlerts(name string) bool {
 }
 
 // checkConsumers looks for queues and readers that are stuck.
-func (d *doctor) checkConsumers() {
+func (d *doctor) checkConsumers(ctx context.Context) {
 	if d.hasAlertState && d.alertState.Rebuilding == nil && !d.reportAlerts("queues") {
 		d.pass("queues", "")
 	}
 	if d.hasAlertState && !d.reportAlerts("readers") {
 		d.pass("readers", "")
+	}
+	d.reportRetryingPoints(ctx)
+}
+
+// retryingPointsSQL describes the points that have been retrying a message for two minutes at the time $1. A point keeps
+// its last failure after it has moved on. A group gets one row, for its oldest failure.
+const retryingPointsSQL = `-- server.retryingPoints
+select distinct on (c.name, p.name) array[c.name, p.name],
+       format('point %s of stream %s has been retrying offset %s for %s minutes; attempt %s failed: %s',
+           p.name, c.name, f."offset", floor(extract(epoch from $1::timestamptz - a.times[f.attempts]) / 60), f.attempts, a.reasons[1])
+from leat.points p
+join leat.channels c on c.id = p.channel_id
+join leat.point_cursors o on o.channel_id = p.channel_id and o.name = p.name
+cross join jsonb_to_record(case when p.partitions = 1 then p.failures else p.failures -> 'partitions' -> o.partition::text end)
+    f ("offset" bigint, generation bigint, attempts integer)
+cross join lateral (
+    select array_agg(e.at order by e.position desc), array_agg(e.data ->> 'reason' order by e.position desc)
+    from leat_core.stream_event(c.id, f."offset") m, leat_core.rare_events('{point.altered}', array[c.id], m.position) e
+    where p.paused = '' and f.attempts > 0 and f.generation = p.generation and f."offset" >= o.next_offset
+      and e.data @> jsonb_build_object('point', p.name, 'outcome', 'retry', 'failures', jsonb_build_object('offset', f."offset"))
+) a (times, reasons)
+where a.times[f.attempts] < $1::timestamptz - interval '2 minutes'
+order by c.name, p.name, a.times[f.attempts]`
+
+// reportRetryingPoints adds only notices, because an outage may end by itself. The lag alert fails the check later.
+func (d *doctor) reportRetryingPoints(ctx context.Context) {
+	names, detail := []string{}, ""
+	rows, _ := d.pool.Query(ctx, retryingPointsSQL, d.alertState.Status.Now) // ForEachRow returns the error
+	if _, err := pgx.ForEachRow(rows, []any{&names, &detail}, func() error {
+		d.checks = append(d.checks, api.Check{Name: "readers", OK: true, Alert: "LeatStreamLag", Detail: detail, Mend: literal.ShellCommand("leat point show", names)})
+		return nil
+	}); err != nil {
+		d.fail("readers", "", "%v", err)
 	}
 }

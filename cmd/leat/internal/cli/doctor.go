@@ -41,7 +41,7 @@ func doctorCommand(c *cli) *cobra.Command {
 			"  tables       tables of an application in Leat's schemas, for information\n" +
 			"  views        queue views that are lost, or differ from the log\n" +
 			"  queues       alerts about queues; dead letters and open circuits are only notices\n" +
-			"  readers      alerts about points, projections, relays, mirrors and schedules\n" +
+			"  readers      alerts about points, projections, relays, mirrors and schedules; a point that has been retrying for 2 minutes is a notice\n" +
 			"  flows        a chain of causes that has grown by 100 messages within five minutes\n" +
 			"  disk         low disk space\n" +
 			"  memory       a broker at 80% of its memory limit; with a superuser, PostgreSQL's sessions too\n" +

@@ -1,0 +1,41 @@
+package server
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"leat/migrations/dbtest"
+)
+
+func TestDoctorNamesARetryingPoint(t *testing.T) {
+	t.Parallel()
+	pool := dbtest.Borrow(t)
+	execute(t, pool, `select leat_core.declare_channel('s', 'stream', 'stream', '{}', 'test')`)
+	execute(t, pool, `select leat.publish_batch('s', array['1', '2'])`)
+	execute(t, pool, `select leat_core.declare_point('s', p.name, p.partitions, 'earliest', null, null, null, 'test', null)
+		from (values ('single', 1), ('group', 2), ('healthy', 1)) p (name, partitions)`)
+	notices := func(after time.Duration) (details []string) {
+		d := doctor{pool: pool}
+		require.NoError(t, pool.QueryRow(t.Context(), `select clock_timestamp() + $1`, after).Scan(&d.alertState.Status.Now))
+		d.reportRetryingPoints(t.Context())
+		for _, check := range d.checks {
+			require.True(t, check.OK, check.Detail)
+			details = append(details, check.Detail)
+		}
+		return details
+	}
+	for _, reason := range []string{"refused", "timeout"} {
+		execute(t, pool, `select leat.fail_point('s', p, 0, '`+reason+`') from unnest('{single,group}'::text[]) p`)
+	}
+	require.Empty(t, notices(0))
+	require.Equal(t, []string{
+		"point group of stream s has been retrying offset 0 for 3 minutes; attempt 2 failed: timeout",
+		"point single of stream s has been retrying offset 0 for 3 minutes; attempt 2 failed: timeout",
+	}, notices(3*time.Minute))
+
+	execute(t, pool, `select leat.commit_point('s', 'single', 0, 0)`)
+	execute(t, pool, `select leat.fail_point('s', 'group', 0, 'again') from generate_series(1, 3)`)
+	require.Empty(t, notices(time.Hour), "one point has moved on, and the other has stopped")
+}
