@@ -161,6 +161,27 @@ test('the tail survives the broker, and says what was trimmed, or deleted and de
   await expect(page.getByRole('button', { name: '{"n":1000}' })).toBeVisible()
 })
 
+test('a start in the trimmed part of a stream warns', async ({ page, broker }) => {
+  await stream(broker, 'trimmed')
+  await publish(broker, 'trimmed', 0, 2)
+  await publish(broker, 'trimmed', 2, 3)
+  const { messages } = await broker.api('GET', '/v1/streams/trimmed/messages')
+  await broker.api('PATCH', '/v1/channels/trimmed', { policy: { retention: { messages: 1 } } })
+  await expect.poll(async () => (await broker.api('GET', '/v1/channels/trimmed')).stream.first, eventually).toBe(2)
+  const warning = page.getByText('Retention has removed the messages before offset 2.')
+  const afterwards = new Date(Date.parse(messages[1].publishedAt) + 1).toISOString()
+  for (const [from, warnings] of Object.entries({ earliest: 1, [messages[1].publishedAt]: 1, [afterwards]: 0, 2: 0 })) {
+    await page.goto(`/channels/trimmed?from=${from}`)
+    await expect(page.getByRole('heading', { name: 'Messages' })).toBeVisible()
+    await expect(warning).toHaveCount(warnings)
+  }
+  await page.goto('/channels/trimmed?tab=points')
+  await page.getByRole('button', { name: 'Create' }).click()
+  await expect(warning).toBeHidden()
+  await page.getByRole('dialog').getByLabel('Begin at').selectOption('the beginning')
+  await expect(warning).toBeVisible()
+})
+
 test('a link to another stream shows the messages of that one', async ({ page, broker }) => {
   await stream(broker, 'upper')
   await stream(broker, 'lower')
@@ -247,6 +268,25 @@ test('a replication point is made, paused, moved with a look at the effect, and 
   await expect(page.getByText('A replication point stores the offset of a consumer')).toBeVisible()
   await expect(page.getByRole('main')).toBeFocused()
   expect((await broker.api('GET', '/v1/streams/points/points')).points).toEqual([])
+})
+
+test('a point is made single-active, and split', async ({ page, broker }) => {
+  await stream(broker, 'scales')
+  await page.goto('/channels/scales?tab=points&point=totals')
+  await page.getByRole('button', { name: 'Create' }).click()
+  const dialog = page.getByRole('dialog')
+  await dialog.getByLabel('Name').fill('totals')
+  await dialog.getByLabel('Single-active').check()
+  await dialog.getByRole('button', { name: 'Create' }).click()
+  await dialog.getByRole('button', { name: 'Close' }).click()
+  await expect(page.getByText('One reader is active.')).toBeVisible()
+
+  await page.getByRole('button', { name: 'Scale', exact: true }).click()
+  await expect(dialog.getByLabel('Single-active')).toBeChecked()
+  await dialog.getByLabel('Partitions').fill('4')
+  await dialog.getByRole('button', { name: 'Scale' }).click()
+  await dialog.getByRole('button', { name: 'Close' }).click()
+  await expect(page.getByRole('table', { name: 'Partitions' }).getByText('nobody')).toHaveCount(4)
 })
 
 test('a point shows its filter, and skips the message at which it has stopped', async ({ page, broker }) => {

@@ -9,7 +9,7 @@ import { refresh } from '../live'
 import { Filter, Filters } from '../ui/filters'
 import { Note, Section } from '../ui/page'
 import { Beginning, Content, HeaderLine, textOf } from '../ui/payload'
-import { Place } from '../ui/place'
+import { Place, Trimmed } from '../ui/place'
 import { Facts, Table } from '../ui/table'
 import { KeyName, MessageLink } from '../ui/value'
 
@@ -254,6 +254,7 @@ export default function StreamLive({ channel }: { channel: Channel }) {
         <Filter name="key" label="Routing key" placeholder="fx.* or orders.#" />
         <Filter name="text" label="Text" placeholder="anywhere in it" />
       </Filters>
+      <Trimmed stream={channel.stream} from={filter.from} />
       <Lines key={Object.values(filter).join('\n')} channel={channel} filter={filter} />
     </>
   )

@@ -8,7 +8,7 @@ import { describeMatch } from '../ui/match'
 import { Note, Response, Section } from '../ui/page'
 import { Pause } from '../ui/pause'
 import { Beginning, Content } from '../ui/payload'
-import { Place } from '../ui/place'
+import { Place, Trimmed } from '../ui/place'
 import { Table } from '../ui/table'
 import { Ago, channelPath, MessageLink } from '../ui/value'
 
@@ -98,6 +98,7 @@ function Detail({ point }: { point: Point }) {
           </Pause>
           <Skip point={point} />
           <Move point={point} />
+          <Scale point={point} />
           <Command
             label="Delete"
             title={`Delete ${point.point}`}
@@ -121,6 +122,7 @@ function Detail({ point }: { point: Point }) {
       )}
       {point.stoppedAt && <Poison of={point.stoppedAt} />}
       {point.match && <p>The readers get only messages {describeMatch(point.match)}.</p>}
+      {point.singleActive && partitions.length === 0 && <p>One reader is active. Any others wait, and are not listed.</p>}
       <Table label="Readers" head={['Client', 'Reader', 'Broker', '#Partitions']} empty="Nobody reads with this point now.">
         {point.members.map((m) => (
           <tr key={m.member}>
@@ -196,6 +198,38 @@ function Move({ point }: { point: Point }) {
   )
 }
 
+/** Changes how readers share a point. */
+function Scale({ point }: { point: Point }) {
+  const now = point.partitions?.length ?? 1
+  return (
+    <Command
+      label="Scale"
+      title={`Scale ${point.point}`}
+      run={async (_progress, _signal, shown) => {
+        const path = { name: point.stream, point: point.point }
+        const body = { partitions: Number(shown.get('partitions')), singleActive: shown.has('singleActive') }
+        await call('patch', '/v1/streams/{name}/points/{point}', { path, body })
+        return `The point has ${many(body.partitions, 'partition')} now.`
+      }}
+    >
+      <Field name="Partitions" hint={`A multiple of ${now}. Only each key keeps its order, and the number cannot go down again.`}>
+        <input name="partitions" type="number" min={now} max="64" step={now} required defaultValue={now} />
+      </Field>
+      <SingleActive checked={point.singleActive} />
+      <p>The readers connect again, and continue where they were.</p>
+    </Command>
+  )
+}
+
+function SingleActive({ checked }: { checked?: boolean }) {
+  return (
+    <label>
+      <input type="checkbox" name="singleActive" defaultChecked={checked} /> Single-active: further readers wait until the active
+      one leaves
+    </label>
+  )
+}
+
 function Create({ stream, points }: { stream: string; points: Point[] }) {
   const [point, setPoint] = useState('')
   const [from, setFrom] = useState('latest')
@@ -205,10 +239,10 @@ function Create({ stream, points }: { stream: string; points: Point[] }) {
     <Command
       label="Create"
       title="Create a replication point"
-      run={async () => {
+      run={async (_progress, _signal, shown) => {
         const made = await call('put', '/v1/streams/{name}/points/{point}', {
           path: { name: stream, point },
-          body: { from, partitions },
+          body: { from, partitions, singleActive: shown.has('singleActive') },
         })
         return `The point ${made.point} is at offset ${count(made.next)}.`
       }}
@@ -218,7 +252,7 @@ function Create({ stream, points }: { stream: string; points: Point[] }) {
       </Field>
       <Field
         name="Partitions"
-        hint="With more than one, the members of a group share the stream by routing key. This cannot be changed later."
+        hint="With more than one, the members of a group share the stream by routing key. You can multiply the number later."
       >
         <input
           type="number"
@@ -229,6 +263,7 @@ function Create({ stream, points }: { stream: string; points: Point[] }) {
           onInput={(e) => setPartitions(e.currentTarget.valueAsNumber)}
         />
       </Field>
+      <SingleActive />
       <Place name="Begin at" value={from} onChange={setFrom} />
       {!exists && <Preview stream={stream} from={from} />}
     </Command>
@@ -245,12 +280,14 @@ function Preview({ stream, from, point }: { stream: string; from: string; point?
     { path: { name: stream }, query: { from, limit: 5 } },
     { enabled: from !== '' },
   )
+  const channel = useGet('/v1/channels/{name}', { path: { name: stream } })
   return (
     <Response of={page}>
       {({ messages, first, end }) => {
         const start = messages[0]?.offset ?? end
         return (
           <>
+            <Trimmed stream={channel.data?.stream} from={from} />
             {point && <p>{effect(point, Math.max(start, first), first)}</p>}
             {/* The end of the stream moves on, so a reset goes to the offset that was shown. */}
             {from !== 'earliest' && !/^\d+$/.test(from) && <input type="hidden" name="offset" value={start} />}

@@ -1,5 +1,7 @@
-import { timeField } from '../format'
+import type { Schemas } from '../api'
+import { count, timeField } from '../format'
 import { Field } from './command'
+import { Note } from './page'
 
 const kinds = { latest: 'the end', earliest: 'the beginning', offset: 'an offset', time: 'a time' }
 
@@ -41,4 +43,12 @@ export function Place({ name, value, onChange }: { name: string; value: string; 
       )}
     </>
   )
+}
+
+/** Warns if retention has removed messages that a start at the beginning or at a time asks for. */
+export function Trimmed({ stream, from }: { stream?: Schemas['StreamStatus']; from: string }) {
+  const { first = 0, trimmedUntil = '' } = stream ?? {}
+  const isTime = !/^\d*$/.test(from)
+  const gone = first > 0 && (from === 'earliest' || (isTime && Date.parse(from) <= Date.parse(trimmedUntil)))
+  return gone ? <Note kind="warn">Retention has removed the messages before offset {count(first)}.</Note> : null
 }
