@@ -8,8 +8,6 @@ from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
-WRONG_PASSWORD = b"C28P01\0"  # the SQLSTATE in an error response of PostgreSQL
-
 
 def reserve_port(stack: ExitStack) -> int:
     """Returns a free port. Until the stack closes, the system gives it to nobody else, but a server can listen on it."""
@@ -28,6 +26,7 @@ class Payments(ThreadingHTTPServer):
         self.calls: Counter[str] = Counter()
         self.charged: dict[str, int] = {}
         self.is_up: Callable[[str], bool] = lambda order: True
+        self.status_when_down = 503
         threading.Thread(target=self.serve_forever, args=[0.05], daemon=True).start()
 
     def close(self) -> None:
@@ -44,7 +43,7 @@ class Charge(BaseHTTPRequestHandler):
         if up := self.server.is_up(order):
             self.server.charged[order] = json.loads(body)["cents"]
         with suppress(OSError):  # the worker may have been killed
-            self.send_response(204 if up else 503)
+            self.send_response(204 if up else self.server.status_when_down)
             self.end_headers()
 
     def log_message(self, format: str, *args: object) -> None:
@@ -52,14 +51,14 @@ class Charge(BaseHTTPRequestHandler):
 
 
 class Proxy:
-    """Forwards TCP connections to a local port."""
+    """Forwards TCP connections to a local port, and notes which of some texts have passed."""
 
-    def __init__(self, target: int) -> None:
-        self.target = target
+    def __init__(self, target: int, *texts: bytes) -> None:
+        self.target, self.texts = target, texts
         self.listener = socket.create_server(("127.0.0.1", 0))
         self.address = f"127.0.0.1:{self.listener.getsockname()[1]}"
         self.ends: list[socket.socket] = []
-        self.refused_logins = 0
+        self.seen: set[bytes] = set()
         threading.Thread(target=self.accept, daemon=True).start()
 
     def accept(self) -> None:
@@ -75,8 +74,7 @@ class Proxy:
         with suppress(OSError):
             while data := source.recv(65536):
                 sink.sendall(data)
-                if WRONG_PASSWORD in data:
-                    self.refused_logins += 1
+                self.seen.update(text for text in self.texts if text in data)
         disconnect(sink)
 
     def cut(self) -> None:

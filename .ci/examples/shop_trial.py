@@ -2,7 +2,7 @@
 
 A fault strikes at the worst moment, and at the same one on any machine: a deferred trigger holds eight handlers and the
 projector inside their COMMIT. The trial knows only what docs/examples/README.md says of all shops. make compat runs it on
-the last release's shops too, so it must not demand more than they offer.
+the last release's shops too. These run as one instance, and leave out the steps that they were not written for.
 """
 
 import secrets
@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
-from typing import Any
+from typing import IO, Any
 from urllib.parse import urlsplit
 
 import httpx
@@ -24,21 +24,25 @@ from shop_network import Payments, Proxy, reserve_port
 
 HANDLERS = 8
 PATIENCE = 120  # seconds; only a trial that fails waits this long
-CUSTOMERS = "ann", "bob", "cy"
+CUSTOMERS = "ann", "bob", "cy", "di", "ed", "flo"
+DEFAULT_ATTEMPTS, DEFAULT_RETRY_SECONDS = 5, 15
+WRONG_PASSWORD = b"C28P01\0"  # the SQLSTATE in an error response of PostgreSQL
+READERS = b"/billing/consume", b"/orders/subscribe"  # the requests of a worker that has started
 
 GATES = """
 create table invoices_gate ();
 create table customers_gate ();
-create function pass_gate() returns trigger language plpgsql security definer as $$
+create function pass_gate() returns trigger language plpgsql security definer set lock_timeout = 0 as $$
 begin
-    assert current_setting('transaction_isolation') = tg_argv[0], 'the shop has chosen another isolation level';
+    assert current_setting('transaction_isolation') = current_setting('trial.isolation'),
+        'the shop has chosen another isolation level';
     execute format('lock table public.%I in row share mode', tg_table_name || '_gate');
     return null;
 end $$;
 create constraint trigger gate after insert on invoices
-    initially deferred for each row execute function pass_gate('{isolation}');
+    initially deferred for each row execute function pass_gate();
 create constraint trigger gate after insert or update on customers
-    initially deferred for each row execute function pass_gate('{isolation}')"""
+    initially deferred for each row execute function pass_gate()"""
 WAITING = """select count(*) from pg_locks where not granted and relation = %s::regclass
     and database = (select oid from pg_database where datname = current_database())"""
 PUBLISHER = (
@@ -52,12 +56,12 @@ class Failure(Exception):
 
 def wait_until(what: str, condition: Callable[[], object], check: Callable[[], None]) -> None:
     """Polls a condition. check raises if there is no point in waiting any longer."""
-    deadline = time.monotonic() + PATIENCE
+    began = time.monotonic()
     while not condition():
         check()
-        if time.monotonic() > deadline:
+        if (waited := time.monotonic() - began) > PATIENCE:
             raise Failure(f"waited in vain until {what}")
-        time.sleep(0.1)
+        time.sleep(min(0.05 + waited / 5, 1))  # on a busy machine, frequent polls would add to the load
 
 
 def status_of(url: str) -> int | None:
@@ -80,45 +84,91 @@ def expect_once(what: str, found: Iterable[Any], expected: Iterable[Any]) -> Non
 WEB = httpx.Client(timeout=PATIENCE, trust_env=False, headers={"Connection": "close"})
 
 
-class Trial:
-    """A shop with a broker, a database and a database role of its own. The stack removes them."""
+class Instance:
+    """The processes of a Procfile, with a port and a proxy to the broker of their own."""
 
-    def __init__(self, stack: ExitStack, folder: Path, environment: dict[str, str], isolation: str) -> None:
-        self.folder, self.isolation = folder, isolation
-        self.work = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-        self.log = stack.enter_context((self.work / "log").open("a"))
-        self.broker = stack.enter_context(Broker(folder / "leat.yml"))
-        self.client = self.broker.client
-        self.db = stack.enter_context(psycopg.connect(self.broker.application_url, autocommit=True))
-        self.payments = stack.enter_context(closing(Payments()))
-        self.to_database = stack.enter_context(closing(Proxy(self.db.info.port)))
-        self.to_broker = stack.enter_context(closing(Proxy(urlsplit(self.broker.url).port or 0)))
-        self.role, port = f"shop_{self.db.info.dbname}", reserve_port(stack)
+    def __init__(self, stack: ExitStack, folder: Path, environment: dict[str, str], broker: str, log: IO[str]) -> None:
+        self.folder, self.log, port = folder, log, reserve_port(stack)
+        self.to_broker = stack.enter_context(closing(Proxy(urlsplit(broker).port or 0, *READERS)))
         self.customers = f"http://127.0.0.1:{port}/customers"
-        self.environment = environment | {
-            "PORT": str(port),
-            "LEAT_URL": f"http://{self.to_broker.address}",
-            "DATABASE_URL": f"postgresql://{self.role}@{self.to_database.address}/{self.db.info.dbname}",
-            "PGPASSFILE": str(self.work / "pgpass"),
-            "PAYMENTS_URL": self.payments.url,
-        }
+        self.environment = environment | {"PORT": str(port), "LEAT_URL": f"http://{self.to_broker.address}"}
         self.commands = dict(line.split(": ", 1) for line in (folder / "Procfile").read_text().splitlines())
         self.workers = [name for name in self.commands if name not in ("release", "web")]
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
         stack.callback(self.clean_up)
+
+    def launch(self, name: str) -> subprocess.Popen[bytes]:
+        command = ["sh", "-c", f"exec {self.commands[name]}"]
+        return subprocess.Popen(command, cwd=self.folder, env=self.environment, stdout=self.log, stderr=self.log)
+
+    def start(self) -> None:
+        self.to_broker.seen.clear()
+        self.processes = {name: self.launch(name) for name in ("web", *self.workers)}
+
+    def is_ready(self) -> bool:
+        return self.to_broker.seen == set(READERS) and status_of(f"{self.customers}/nobody") == 404
+
+    def kill_workers(self) -> None:
+        for process in map(self.processes.pop, self.workers):
+            process.kill()
+            process.wait()
+
+    def terminate(self) -> None:
+        for process in self.processes.values():
+            process.terminate()
+
+    def wait_for_exit(self) -> None:
+        running = self.processes.values()
+        wait_until("the processes have ended", lambda: all(p.poll() is not None for p in running), lambda: None)
+        for name in self.processes.keys() & self.workers:
+            expect(f"the status of {name}", self.processes[name].returncode, 0)
+        self.processes.clear()
+
+    def clean_up(self) -> None:
+        for name, process in self.processes.items():
+            process.terminate() if name == "web" else process.kill()  # a web server has children to stop
+        for process in self.processes.values():
+            with suppress(subprocess.TimeoutExpired):
+                process.wait(PATIENCE)
+            process.kill()
+
+
+class Trial:
+    """A shop with a broker, a database and a database role of its own. The stack removes them."""
+
+    def __init__(self, stack: ExitStack, folder: Path, environment: dict[str, str], released: bool) -> None:
+        self.released = released
+        self.work = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+        log = stack.enter_context((self.work / "log").open("a"))
+        self.broker = stack.enter_context(Broker(folder / "leat.yml"))
+        self.client = self.broker.client
+        self.db = stack.enter_context(psycopg.connect(self.broker.application_url, autocommit=True))
+        self.payments = stack.enter_context(closing(Payments()))
+        self.to_database = stack.enter_context(closing(Proxy(self.db.info.port, WRONG_PASSWORD)))
+        self.role = f"shop_{self.db.info.dbname}"
+        environment = environment | {
+            "DATABASE_URL": f"postgresql://{self.role}@{self.to_database.address}/{self.db.info.dbname}",
+            "PGPASSFILE": str(self.work / "pgpass"),
+            "PAYMENTS_URL": self.payments.url,
+        }
+        self.instances = [
+            Instance(stack, folder, environment, self.broker.url, log) for _ in range(1 if released else 2)
+        ]
         self.orders: dict[str, tuple[str, int]] = {}
         """the customer and the cents of each order so far"""
 
     def run(self) -> None:
         steps = (
-            self.deploy,
+            self.deploy,  # one instance, under serializable
             self.payments_are_down,
             self.handlers_overlap,
+            self.sessions_are_terminated,
+            *([] if self.released else [self.dependencies_fail, self.first_instance_is_stopped]),
             self.workers_are_killed,
+            self.password_is_rotated,  # from here on, read committed
+            *([] if self.released else [self.partitions_are_doubled]),
             self.database_connections_are_cut,
             self.broker_connections_are_cut,
-            self.sessions_are_terminated,
-            self.password_is_rotated,
             self.shut_down,
         )
         for step in steps:
@@ -134,32 +184,31 @@ class Trial:
     def deploy(self) -> None:
         [[publisher]] = self.db.execute(PUBLISHER)
         self.db.execute(f"""create role {self.role} login in role {publisher};
-            alter role {self.role} set default_transaction_isolation = '{self.isolation}';
             grant create on database {self.db.info.dbname} to {self.role};
             grant create on schema public to {self.role}""")
+        self.set_isolation("serializable")
         self.distribute(self.change_password())
-        # Only the backoff is shortened. A message still has the five attempts of the default policy.
-        retry = {"baseDelay": "50ms", "maxDelay": "1s"}
-        self.client.call("PATCH", "/v1/channels/{name}", {"policy": {"retry": retry}}, name="billing")
-        self.start("release")
-        expect("the status of release", self.processes.pop("release").wait(), 0)
-        self.db.execute(GATES.format(isolation=self.isolation))
-        self.start("web", *self.workers)
-        self.wait("the web server responds", lambda: status_of(f"{self.customers}/ann") == 404)
+        self.limit_backoff("200ms")
+        expect("the status of release", self.instances[0].launch("release").wait(), 0)
+        self.db.execute(GATES)
+        self.start(self.instances[0])
+        if not self.released:
+            beside = "select tablename from pg_tables where schemaname = 'public' and tablename like 'leat%'"
+            expect("tables that a migration tool would drop", self.db.execute(beside).fetchall(), [])
 
     def payments_are_down(self) -> None:
         self.payments.is_up = lambda order: False
         self.publish_orders()
         self.wait("the read model has caught up", self.read_model_has_caught_up)
-        self.place_order()
+        self.place_order(self.instances[0])
         self.wait("each order has met the outage", lambda: self.payments.calls.keys() == self.orders.keys())
         self.payments.is_up = lambda order: True
         self.wait_until_billed()
         expect("failed attempts", self.failed_attempts(), [])
 
-    def place_order(self) -> None:
+    def place_order(self, instance: Instance) -> None:
         """Uses the command, while the read model lags behind."""
-        url, (count, cents) = f"{self.customers}/ann/orders", self.totals()["ann"]
+        url, (count, cents) = f"{instance.customers}/ann/orders", self.totals()["ann"]
         expect("an order over the limit", WEB.post(url, json={"cents": 100_001 - cents}).status_code, 409)
         expect("an invalid order", WEB.post(url, json={"cents": -1}).status_code in (400, 422), True)
         with ThreadPoolExecutor(1) as thread, self.gate("customers"):
@@ -177,12 +226,75 @@ class Trial:
         self.wait_until_billed()
         expect("failed attempts", self.failed_attempts(), [])
 
+    def sessions_are_terminated(self) -> None:
+        with self.committing():  # the commits fail
+            self.terminate_sessions()
+
+    def dependencies_fail(self) -> None:
+        """Each attempt counts here, because a worker snoozes only when the payment service has a server error."""
+        self.limit_backoff("3s")
+        self.payments.is_up, self.payments.status_when_down = lambda order: False, 401
+        self.db.execute("alter table customers add constraint outage check (false) not valid")
+        orders = self.publish_orders(2)
+
+        def attempts() -> int:
+            return min(self.failures_of_point(), *(self.payments.calls[order] for order in orders))
+
+        self.wait("the outage has begun", attempts)
+        self.instances[1].start()  # only now, so that the first instance has the active projector
+        time.sleep(DEFAULT_RETRY_SECONDS)
+        self.wait("the default attempts are used up", lambda: attempts() > DEFAULT_ATTEMPTS)
+        self.db.execute("alter table customers drop constraint outage")
+        self.payments.is_up, self.payments.status_when_down = lambda order: True, 503
+        self.limit_backoff("200ms")
+        self.wait("the second instance is ready", self.instances[1].is_ready)
+
+    def first_instance_is_stopped(self) -> None:
+        """Begins to replace the instances one by one. The second one has to take over."""
+        failed = self.failed_attempts()
+        with self.committing():
+            self.instances[0].terminate()
+        self.instances[0].wait_for_exit()
+        self.publish_orders(len(CUSTOMERS))
+        self.wait_until_billed()
+        expect("failed attempts", self.failed_attempts(), failed)
+
     def workers_are_killed(self) -> None:
+        """Starts the first instance again, and then replaces the second, whose workers crash."""
+        *others, last = self.instances
         with self.committing():  # the commits succeed afterwards, and nobody acks their messages
-            for process in map(self.processes.pop, self.workers):
-                process.kill()
-                process.wait()
-        self.start(*self.workers)
+            for other in others:  # only now, so that the last instance has all the work
+                self.start(other)
+            last.kill_workers()
+        last.terminate()
+        last.wait_for_exit()
+        if others:
+            self.verify()
+        self.start(last)
+
+    def password_is_rotated(self) -> None:
+        """The workers get the new password only after each handler and the projector have tried the old one."""
+        password, calls = self.change_password(), self.payments.calls
+        self.set_isolation("read committed")
+        self.terminate_sessions()
+        # However long that takes, an order fails only once: after that, it snoozes.
+        self.payments.is_up = lambda order: calls[order] == 1
+        orders = self.publish_orders()
+        self.wait("each order has failed", lambda: all(calls[order] > 1 for order in orders))
+        self.to_database.seen.clear()
+        self.wait("the projector has been refused", lambda: self.to_database.seen)
+        self.distribute(password)
+        self.payments.is_up = lambda order: True
+
+    def partitions_are_doubled(self) -> None:
+        for partitions in 2, 4:
+            with self.committing():  # a new partition's first messages are still in its parent's transaction
+                self.point("PATCH", {"partitions": partitions})
+                self.publish_orders(len(CUSTOMERS))
+            self.verify()
+            self.wait("both projectors have partitions", lambda: len(self.point()["members"]) == 2)
+            expect("the number of partitions", len(self.point()["partitions"]), partitions)
+        self.place_order(self.instances[1])
 
     def database_connections_are_cut(self) -> None:
         with self.committing():  # the commits succeed afterwards, and the workers see an error
@@ -190,32 +302,17 @@ class Trial:
 
     def broker_connections_are_cut(self) -> None:
         with self.committing():  # the broker takes the messages back from handlers that are still running
-            self.to_broker.cut()
-
-    def sessions_are_terminated(self) -> None:
-        with self.committing():  # the commits fail
-            self.terminate_sessions()
-
-    def password_is_rotated(self) -> None:
-        """The workers get the new password only after each handler and the projector have tried the old one."""
-        password, calls = self.change_password(), self.payments.calls
-        self.terminate_sessions()
-        # However long that takes, an order fails only once: after that, it snoozes.
-        self.payments.is_up = lambda order: calls[order] == 1
-        orders = self.publish_orders()
-        self.wait("each order has failed", lambda: all(calls[order] > 1 for order in orders))
-        before = self.to_database.refused_logins
-        self.wait("the projector has been refused", lambda: self.to_database.refused_logins > before)
-        self.distribute(password)
-        self.payments.is_up = lambda order: True
+            for instance in self.instances:
+                instance.to_broker.cut()
 
     def shut_down(self) -> None:
-        self.wait("the web server has recovered", lambda: status_of(f"{self.customers}/bob") == 200)
         count, cents = self.totals()["bob"]
-        expect("a customer", WEB.get(f"{self.customers}/bob").json(), {"name": "bob", "orders": count, "cents": cents})
-        for name in self.workers:
-            self.processes[name].terminate()
-            self.wait_for_exit(name)
+        for instance in self.instances:
+            self.wait("the web server has recovered", instance.is_ready)
+            bob = WEB.get(f"{instance.customers}/bob").json()
+            expect("a customer", bob, {"name": "bob", "orders": count, "cents": cents})
+            instance.terminate()
+            instance.wait_for_exit()
 
     # What has to hold
 
@@ -233,9 +330,10 @@ class Trial:
         expect("the read model", {name: (count, cents) for name, count, cents in rows}, self.totals())
 
     def check(self) -> None:
-        for name, process in self.processes.items():
-            if process.poll() is not None:
-                raise Failure(f"{name} has ended with the status {process.returncode}")
+        for instance in self.instances:
+            for name, process in instance.processes.items():
+                if process.poll() is not None:
+                    raise Failure(f"{name} has ended with the status {process.returncode}")
         expect("dead letters", [letter.fields.get("detail") for letter in self.client.dead_letters("billing")], [])
 
     def wait(self, what: str, condition: Callable[[], object]) -> None:
@@ -249,13 +347,12 @@ class Trial:
 
         self.wait("each order is billed", lambda: self.payments.charged.keys() >= self.orders.keys() and is_empty())
 
-    def wait_for_exit(self, name: str) -> None:
-        wait_until(f"{name} has ended", lambda: self.processes[name].poll() is not None, lambda: None)
-        expect(f"the status of {name}", self.processes.pop(name).returncode, 0)
-
     def read_model_has_caught_up(self) -> bool:
-        point = self.client.call("GET", "/v1/streams/{name}/points/{point}", name="orders", point="customers")
-        return bool(point["next"] == len(self.orders))
+        return bool(self.point()["next"] == len(self.orders))
+
+    def failures_of_point(self) -> int:
+        events = self.client.call("GET", "/v1/events", channel="orders", kind="point.altered", limit=1000)["events"]
+        return sum("outcome" in event["data"] for event in events)
 
     def failed_attempts(self) -> list[str]:
         events = self.client.call("GET", "/v1/events", channel="billing", kind="message.retried", limit=1000)["events"]
@@ -270,10 +367,27 @@ class Trial:
 
     # The means
 
-    def publish_orders(self) -> list[str]:
-        """Publishes more orders than there are handlers, in both versions."""
+    def start(self, instance: Instance) -> None:
+        instance.start()
+        self.wait("the instance is ready", instance.is_ready)
+
+    def point(self, method: str = "GET", body: object = None) -> Any:
+        return self.client.call(method, "/v1/streams/{name}/points/{point}", body, name="orders", point="customers")
+
+    def limit_backoff(self, delay: str) -> None:
+        """Saves time. The number of attempts stays as leat.yml declares it, so the shop has it harder than in real use."""
+        self.client.call("PATCH", "/v1/channels/{name}", {"policy": {"retry": {"maxDelay": delay}}}, name="billing")
+        self.point("PATCH", {"retry": {"maxDelay": delay}})
+
+    def set_isolation(self, level: str) -> None:
+        """Applies to new sessions."""
+        self.db.execute(f"""alter role {self.role} set default_transaction_isolation = '{level}';
+            alter role {self.role} set trial.isolation = '{level}'""")
+
+    def publish_orders(self, count: int = HANDLERS + 2) -> list[str]:
+        """Publishes orders in both versions, by default more than an instance has handlers."""
         messages: list[dict[str, Any]] = []
-        for n in range(len(self.orders), len(self.orders) + HANDLERS + 4):
+        for n in range(len(self.orders), len(self.orders) + count):
             order, customer, euros = f"order-{n}", CUSTOMERS[n % len(CUSTOMERS)], 1 + n % 7
             event = (
                 {"type": "OrderPlaced.v1", "euros": euros}
@@ -325,24 +439,9 @@ class Trial:
         file = self.work / "pgpass.new"
         file.touch(0o600)
         file.write_text(f"*:*:*:{self.role}:{password}\n")
-        file.replace(self.environment["PGPASSFILE"])
-
-    def start(self, *names: str) -> None:
-        for name in names:
-            command = ["sh", "-c", f"exec {self.commands[name]}"]
-            self.processes[name] = subprocess.Popen(
-                command, cwd=self.folder, env=self.environment, stdout=self.log, stderr=self.log
-            )
-
-    def clean_up(self) -> None:
-        for name, process in self.processes.items():
-            process.terminate() if name == "web" else process.kill()  # a web server has children to stop
-        for process in self.processes.values():
-            with suppress(subprocess.TimeoutExpired):
-                process.wait(PATIENCE)
-            process.kill()
+        file.replace(self.work / "pgpass")
 
 
-def run_trial(folder: Path, environment: dict[str, str], isolation: str) -> None:
+def run_trial(folder: Path, environment: dict[str, str], released: bool) -> None:
     with ExitStack() as stack:
-        Trial(stack, folder, environment, isolation).run()
+        Trial(stack, folder, environment, released).run()

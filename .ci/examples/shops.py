@@ -20,7 +20,6 @@ HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
 EXAMPLES = ROOT / "docs/examples"
 SHOP = EXAMPLES / "shop"
-ISOLATION_LEVELS = "read committed", "serializable"
 
 # The name of each planted fault: a file, a text in it, what replaces the text, and how the trial has to fail.
 FAULTS = {
@@ -47,6 +46,24 @@ FAULTS = {
         'stored[0]["offset"]',
         "0",
         "payments are down: the response to an order",
+    ),
+    "the default retries of a queue": (
+        "gorm/leat.yml",
+        "maxDeliveries: 20, ",
+        "",
+        "dependencies fail: dead letters",
+    ),
+    "the default retries of a point": (
+        "gorm/leat.yml",
+        "maxAttempts: 20, ",
+        "",
+        "dependencies fail: worker has ended",
+    ),
+    "a point for one reader": (
+        "gorm/leat.yml",
+        "singleActive: true, ",
+        "",
+        "dependencies fail: worker has ended",
     ),
 }
 
@@ -104,13 +121,6 @@ def try_as_a_reader(folder: Path) -> None:
     expect("its status", shop.returncode, 0)
 
 
-def behavior(folder: Path) -> Checks:
-    trials = {
-        f"{folder.name}: {level}": partial(run_trial, folder, install(folder), level) for level in ISOLATION_LEVELS
-    }
-    return {**trials, f"{folder.name}: tests": partial(run, folder, SHOP, "test")}
-
-
 def copy(folder: Path, under: str) -> Path:
     """Puts an example as deep below the root as the originals are, so that its relative paths lead to this checkout."""
     target = ROOT / "bin" / under / folder.name
@@ -127,7 +137,7 @@ def find_planted(name: str) -> None:
     expect(f"{file} has {text}", text in source, True)
     (folder / path).write_text(source.replace(text, replacement))
     try:
-        run_trial(folder, install(folder), ISOLATION_LEVELS[0])
+        run_trial(folder, install(folder), released=False)
     except Failure as failure:
         if not str(failure).startswith(symptom):
             raise
@@ -147,7 +157,7 @@ def passes(name: str, check: Callable[[], object]) -> bool:
 
 
 def all_pass(checks: Checks) -> bool:
-    with ThreadPoolExecutor(4) as threads:  # a trial waits more than it computes
+    with ThreadPoolExecutor(6) as threads:  # four trials wait side by side, and other checks use that time
         return all(list(threads.map(passes, checks, checks.values())))
 
 
@@ -180,12 +190,13 @@ def main(release: Path | None, faults: bool, names: list[str]) -> bool:
         folders = [copy(folder, "released-shops") for folder in folders]
     if not all_pass({f"{folder.name}: build": partial(install, folder) for folder in folders}):
         return False
-    checks: Checks = {}
+    checks: Checks = {
+        f"{folder.name}: trial": partial(run_trial, folder, install(folder), bool(release)) for folder in folders
+    }
     if not release:
         checks["lint"] = partial(lint, folders)
         checks |= {f"{folder.name}: ../shop run": partial(try_as_a_reader, folder) for folder in folders[-1:]}
-    for folder in folders:
-        checks |= behavior(folder)
+    checks |= {f"{folder.name}: tests": partial(run, folder, SHOP, "test") for folder in folders}
     return all_pass(checks)
 
 

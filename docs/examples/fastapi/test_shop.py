@@ -36,8 +36,7 @@ def payments(status):
 
 
 async def test_orders_of_both_versions_count_against_the_limit(leat_broker, client):
-    projector = client.project("orders", "customers", worker.add_order, decode=OrderPlaced, connect=models.Session)
-    projecting = asyncio.create_task(projector)
+    projecting = asyncio.create_task(worker.project(client))
     await client.publish("orders", {"type": "OrderPlaced.v1", "order": "ann-1", "euros": 900}, key="ann")
 
     async with httpx.AsyncClient(transport=httpx.ASGITransport(web.app), base_url="http://shop") as shop:

@@ -35,12 +35,14 @@ func open(leat *client.Client, databaseURL, paymentsURL string) (*shop, error) {
 		tx := db.WithContext(ctx).Begin()
 		return tx, tx.Statement.ConnPool, tx.Error
 	})
-	box, err := inbox.NewSQL(orm, "billing", "")
+	box, err := inbox.NewSQL(orm, "billing", "messaging.leat_inbox")
 	return &shop{leat, db, orm, box, paymentsURL}, err
 }
 
 func (s *shop) migrate(ctx context.Context) error {
-	return errors.Join(s.db.WithContext(ctx).AutoMigrate(&invoice{}, &customer{}), s.inbox.Create(ctx))
+	db := s.db.WithContext(ctx)
+	err := db.Exec("create schema if not exists messaging").Error // for the client's tables
+	return errors.Join(err, db.AutoMigrate(&invoice{}, &customer{}), s.inbox.Create(ctx))
 }
 
 func run(role string) error {

@@ -68,7 +68,8 @@ func (s *shop) bill(ctx context.Context, d api.Delivery) error {
 }
 
 func (s *shop) project(ctx context.Context) error {
-	return projection.RunSQL(ctx, s.leat, s.orm, projection.Config{Stream: "orders", Point: "customers"}, addOrder)
+	config := projection.Config{Stream: "orders", Point: "customers", Table: "messaging.leat_offsets"}
+	return projection.RunSQL(ctx, s.leat, s.orm, config, addOrder)
 }
 
 func addOrder(_ context.Context, tx *gorm.DB, m client.Message) error {

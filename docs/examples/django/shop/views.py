@@ -25,11 +25,11 @@ def place_order(request: HttpRequest, name: str) -> HttpResponse:
         return JsonResponse({"detail": "cents must be a positive integer"}, status=400)
 
     def decide(history: leat.History) -> list[OrderPlaced]:
-        spent = sum(OrderPlaced.model_validate(event.payload).cents for event in history.messages)
+        spent = sum(event.payload.cents for event in history.messages)
         order = OrderPlaced(order=f"{name}-{history.version + 1}", cents=cents)
         return [order] if spent + cents <= CREDIT_LIMIT else []
 
-    if not (stored := client.update("orders", name, decide)):
+    if not (stored := client.update("orders", name, decide, decode=OrderPlaced)):
         return JsonResponse({"detail": "over the credit limit"}, status=409)
     try:
         client.wait_for_point("orders", "customers", stored[0]["offset"], wait="20s")

@@ -8,7 +8,7 @@ from django.db import connection
 from shop.events import OrderPlaced
 from shop.models import Customer, Invoice
 
-inbox = leat.Inbox("billing")
+inbox = leat.Inbox("billing", "messaging.leat_inbox")
 payments = httpx.Client()
 
 
@@ -48,4 +48,6 @@ def add_order(_: object, event: leat.Message[OrderPlaced]) -> None:
 
 
 def projector(client: leat.Client) -> None:
-    client.project("orders", "customers", add_order, decode=OrderPlaced, connect=lambda: connection)
+    client.project(
+        "orders", "customers", add_order, decode=OrderPlaced, connect=lambda: connection, table="messaging.leat_offsets"
+    )

@@ -1,6 +1,6 @@
 import asyncio
 
-from sqlalchemy import make_url
+from sqlalchemy import make_url, text
 from sqlalchemy.ext.asyncio import AsyncEngine, async_sessionmaker, create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, MappedAsDataclass, mapped_column
 
@@ -33,6 +33,8 @@ def connect(url: str) -> AsyncEngine:
 
 async def create_tables() -> None:
     async with Session.begin() as session:
+        # The client's tables get a schema of their own. Beside the models, Alembic would drop them.
+        await session.execute(text("create schema if not exists messaging"))
         await (await session.connection()).run_sync(Base.metadata.create_all)
 
 

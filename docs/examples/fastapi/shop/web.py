@@ -27,12 +27,12 @@ app = FastAPI(lifespan=lifespan)
 @app.post("/customers/{name}/orders", status_code=201)
 async def place_order(name: str, cents: Annotated[int, Body(embed=True, gt=0)]) -> Response:
     async def decide(history: leat.History) -> list[OrderPlaced]:
-        spent = sum(OrderPlaced.model_validate(event.payload).cents for event in history.messages)
+        spent = sum(event.payload.cents for event in history.messages)
         if spent + cents > CREDIT_LIMIT:
             raise HTTPException(409, "over the credit limit")
         return [OrderPlaced(order=f"{name}-{history.version + 1}", cents=cents)]
 
-    [stored] = await client.update("orders", name, decide)
+    [stored] = await client.update("orders", name, decide, decode=OrderPlaced)
     try:
         await client.wait_for_point("orders", "customers", stored["offset"], wait="20s")
     except leat.Error:

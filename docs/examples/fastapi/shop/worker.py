@@ -9,7 +9,7 @@ from shop.events import OrderPlaced
 from shop.models import Customer, Invoice, Session
 from shop.settings import LEAT_URL, PAYMENTS_URL
 
-inbox = leat.AsyncInbox("billing")
+inbox = leat.AsyncInbox("billing", "messaging.leat_inbox")
 payments = httpx.AsyncClient()
 
 
@@ -45,13 +45,19 @@ async def add_order(session: AsyncSession, event: leat.Message[OrderPlaced]) -> 
     session.add(customer)
 
 
+async def project(client: leat.AsyncClient) -> None:
+    await client.project(
+        "orders", "customers", add_order, decode=OrderPlaced, connect=Session, table="messaging.leat_offsets"
+    )
+
+
 async def main() -> None:
     async with Session() as session:
         await inbox.create(session)
     async with leat.AsyncClient(LEAT_URL, name="worker") as client:
         await asyncio.gather(
             client.consume("billing", partial(bill, client), decode=OrderPlaced, concurrency=8),
-            client.project("orders", "customers", add_order, decode=OrderPlaced, connect=Session),
+            project(client),
         )
 
 

@@ -1,7 +1,7 @@
 import { eq } from 'drizzle-orm'
 import type { NodePgDatabase } from 'drizzle-orm/node-postgres'
 import Fastify from 'fastify'
-import type { Client } from 'leat-client'
+import type { Client, History } from 'leat-client'
 import { OrderPlaced } from './events.js'
 import { customers } from './schema.js'
 
@@ -16,10 +16,11 @@ export function web(client: Client, db: NodePgDatabase) {
     '/customers/:name/orders',
     { schema: { body: newOrder } },
     async ({ params: { name }, body: { cents } }, reply) => {
-      const [stored] = await client.update('orders', name, (history): OrderPlaced[] => {
-        const spent = history.messages.reduce((sum, event) => sum + OrderPlaced.parse(event.payload).cents, 0)
+      const decide = (history: History<OrderPlaced>): OrderPlaced[] => {
+        const spent = history.messages.reduce((sum, event) => sum + event.payload.cents, 0)
         return spent + cents <= creditLimit ? [{ type: 'OrderPlaced.v2', order: `${name}-${history.version + 1}`, cents }] : []
-      })
+      }
+      const [stored] = await client.update('orders', name, decide, { decode: OrderPlaced })
       if (!stored) return reply.code(409).send({ detail: 'over the credit limit' })
       try {
         await client.waitForPoint('orders', 'customers', stored.offset as number, '20s')

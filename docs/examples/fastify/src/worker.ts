@@ -4,7 +4,7 @@ import { type Client, type Delivery, Inbox, Snooze } from 'leat-client'
 import { OrderPlaced } from './events.js'
 import { customers, invoices } from './schema.js'
 
-export const inbox = new Inbox('billing')
+export const inbox = new Inbox('billing', 'messaging.leat_inbox')
 
 /** No transaction covers this call, so the service gets a key by which it recognizes a repetition. */
 async function charge(url: string, { order, cents }: OrderPlaced) {
@@ -36,5 +36,5 @@ export const project = (client: Client, db: NodePgDatabase, signal: AbortSignal)
       const set = { orders: sql`${customers.orders} + 1`, cents: sql`${customers.cents} + ${cents}` }
       return tx.insert(customers).values({ name, orders: 1, cents }).onConflictDoUpdate({ target: customers.name, set })
     },
-    { pool: db, decode: OrderPlaced, signal },
+    { pool: db, table: 'messaging.leat_offsets', decode: OrderPlaced, signal },
   )

@@ -5,6 +5,7 @@ class Migration(migrations.Migration):
     initial = True
 
     operations = [
+        migrations.RunSQL("create schema if not exists messaging", migrations.RunSQL.noop),  # for the client's tables
         migrations.CreateModel(
             name="Customer",
             fields=[
