@@ -117,6 +117,16 @@ var leadingRows = []comparison{
 
 // furtherRows follow in a second table of the page.
 var furtherRows = []comparison{
+	{"audit-queue", "log-10x", "log-1x", latency, 2},
+	{"audit-key", "log-10x", "log-1x", latency, 2},
+	{"audit-flow", "log-10x", "log-1x", latency, 2},
+	{"mixed", "http", "amqp", throughput, 1},
+	{"batches", "fifo", "http", throughput, 0.75},
+	{"drain-100", "fifo", "http", throughput, 0},
+}
+
+// detailedRows go to the README of this package.
+var detailedRows = []comparison{
 	{"publish-8", "amqp", "rabbitmq", throughput, 1.1},
 	{"steady", "amqp", "rabbitmq", cpu, 1.4},
 	{"drain-1", "http", "postgresql", throughput, 0.8},
@@ -125,12 +135,6 @@ var furtherRows = []comparison{
 	{"append-8", "http", "messagedb", throughput, 0},
 	{"command-64", "http", "messagedb", throughput, 1},
 	{"load-closed", "http", "messagedb", throughput, 0},
-	{"audit-queue", "log-10x", "log-1x", latency, 2},
-	{"audit-key", "log-10x", "log-1x", latency, 2},
-	{"audit-flow", "log-10x", "log-1x", latency, 2},
-	{"mixed", "http", "amqp", throughput, 1},
-	{"batches", "fifo", "http", throughput, 0.75},
-	{"drain-100", "fifo", "http", throughput, 0},
 	{"drain-keys", "fifo", "http", throughput, 0},
 	{"features-1", "http", "bare", cpu, 1.4},
 	{"features-100", "http", "bare", cpu, 1.6},
@@ -152,7 +156,7 @@ var releaseRows = []comparison{
 }
 
 // mainRows get extra turns first. The other rows only check for regressions.
-var mainRows = slices.Concat(leadingRows, furtherRows, releaseRows, scenarioRows(func(comparison) bool { return true }))
+var mainRows = slices.Concat(leadingRows, furtherRows, detailedRows, releaseRows, scenarioRows(func(comparison) bool { return true }))
 
 // scenarioRows returns some rows of the scenarios.
 func scenarioRows(keep func(comparison) bool) (rows []comparison) {
@@ -175,7 +179,7 @@ func comparisons() []comparison {
 			rows = append(rows, row)
 		}
 	}
-	for _, c := range slices.Concat(leadingRows, furtherRows, releaseRows) {
+	for _, c := range slices.Concat(leadingRows, furtherRows, detailedRows, releaseRows) {
 		withRelease(c.workload, strings.Replace(c.of, "log-10x", "log-1x", 1), c.measure) // a second long log would take minutes to fill
 		if c.to == "rabbitmq" {
 			withRelease(c.workload, "http", c.measure)
@@ -201,7 +205,8 @@ func BenchmarkCompare(b *testing.B) {
 
 	m := contest{least: *compareTurns, most: *compareMost, deadline: time.Now().Add(*compareBudget), results: turns{}, failed: map[[2]string]bool{}}
 	if *comparePage != "" {
-		m.newPage(b, *comparePage) // fails now, and not after the run, if the page lacks a marker
+		m.newPage(b, *comparePage) // these fail now, and not after the run, if a file lacks a marker
+		m.newReadme(b, readmePath)
 	}
 	ctx, cancel := context.WithDeadline(b.Context(), m.deadline.Add(20*time.Second)) // lets the last round finish
 	defer cancel()

@@ -28,7 +28,7 @@ type scenario struct {
 	commit time.Duration
 	// setUp prepares one turn, and replaces l.send or l.runConsumer. way is the contender, without "-release".
 	setUp func(a *arena, l *bench.Run, on *contestant, way string) (remove func())
-	// rows go to the performance page, except those against the last release. The contenders' names are their labels.
+	// rows go to README.md, except those against the last release. The contenders' names are their labels.
 	rows []comparison
 }
 
@@ -65,7 +65,7 @@ var distantScenarios = []scenario{
 		workload{"far-transact", "ack and publish, 64 handlers", bench.Config{Subcommand: bench.Consume, Workers: 1, BatchSize: 100, MessageCount: 6000}},
 		usualCommit, (*arena).ackAndPublish,
 		[]comparison{
-			{"far-transact", inTransactions, inTransactions + "-release", throughput, 10},
+			{"far-transact", inTransactions, inTransactions + "-release", throughput, noRegression},
 			{"far-transact", inTransactions, inRequests, throughput, 0},
 		},
 	},
@@ -87,7 +87,7 @@ var distantScenarios = []scenario{
 	{
 		workload{"far-streams", "100 streams, 10 messages/s each", bench.Config{Subcommand: bench.Latency, Workers: activeStreams, BatchSize: 1, Rate: 10 * activeStreams}},
 		usualCommit, (*arena).spreadOverStreams,
-		[]comparison{{"far-streams", "http", "http-release", latency, 1.0 / 3}},
+		[]comparison{{"far-streams", "http", "http-release", latency, latency.tolerated()}},
 	},
 }
 

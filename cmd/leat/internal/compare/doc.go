@@ -1,3 +1,3 @@
 // Package compare holds make compare, which measures Leat against RabbitMQ, NATS JetStream, Message DB and its last
-// release, and writes the results into the performance page.
+// release, and writes the results into the performance page. It also holds make sustained. README.md describes both.
 package compare

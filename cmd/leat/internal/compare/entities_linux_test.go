@@ -29,6 +29,7 @@ var entityScenarios = []scenario{
 		0, func(a *arena, l *bench.Run, on *contestant, way string) func() { return a.runCommands(l, on, way, 1) },
 		[]comparison{
 			{"command-cached", withCache, "messagedb", throughput, 1.5},
+			{"command-cached", withCache, withCache + "-release", throughput, noRegression},
 			{"command-cached", withoutCache, withoutCache + "-release", throughput, noRegression},
 		},
 	},
@@ -38,10 +39,12 @@ var entityScenarios = []scenario{
 		[]comparison{{"command-spread", withCache, withoutCache, throughput, 0.9}},
 	},
 	{
-		// The projector is part of the client. That of the last release had only the handler for single messages.
 		workload{"far-stream-projector", "a projector, a row for each message", bench.Config{Subcommand: bench.Consume, Workers: 1, BatchSize: 100, MessageCount: 5000}},
 		usualCommit, (*arena).project,
-		[]comparison{{"far-stream-projector", inBatches, singly, throughput, 5}},
+		[]comparison{
+			{"far-stream-projector", inBatches, singly, throughput, 5},
+			{"far-stream-projector", inBatches, inBatches + "-release", throughput, noRegression},
+		},
 	},
 }
 

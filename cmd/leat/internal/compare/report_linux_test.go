@@ -133,10 +133,7 @@ func (m *contest) summary(c comparison) string {
 
 // aims lists the aims of the scenarios, other than keeping up with the last release.
 func (m *contest) aims(rows []comparison) (text string) {
-	for _, c := range scenarioRows(func(c comparison) bool { return slices.Contains(rows, c) && c.aim > 0 }) {
-		if c.isAgainstRelease() && c.aim == noRegression {
-			continue
-		}
+	for _, c := range scenarioRows(func(c comparison) bool { return slices.Contains(rows, c) && c.aim > 0 && !c.isAgainstRelease() }) {
 		bound := map[bool]string{true: "at least", false: "at most"}[c.measure == throughput]
 		text += fmt.Sprintf("- **%s** (%s %.2g): %s\n", c.aimResult(m.results), bound, c.aim, m.summary(c))
 	}
@@ -219,24 +216,41 @@ func (m *contest) save(b *testing.B, rows []comparison) {
 	require.NoError(b, os.WriteFile(filepath.Join(*compareOut, "compare.svg"), []byte(m.chart(rows)), 0o644))
 }
 
+const (
+	readmePath      = "cmd/leat/internal/compare/README.md"        // from the repository's root, where make runs the benchmarks
+	performancePage = "../../../../docs/operations/performance.md" // from this package, where tests run
+)
+
+func readPage(tb testing.TB, path string) string {
+	tb.Helper()
+	text, err := os.ReadFile(path)
+	require.NoError(tb, err)
+	return string(text)
+}
+
 // newPage returns the manual's page with the rows that users need: without aims, and without the last release.
 func (m *contest) newPage(tb testing.TB, path string) string {
 	tb.Helper()
-	old, err := os.ReadFile(path)
-	require.NoError(tb, err)
 	const picture = "![The ratios of the table below, with their confidence intervals](compare.svg)\n\n"
-	further := slices.Concat(furtherRows, scenarioRows(func(c comparison) bool { return !c.isDistant() && !c.isAgainstRelease() }))
-	distant := scenarioRows(func(c comparison) bool { return c.isDistant() && !c.isAgainstRelease() })
-	page := replaceMarked(tb, string(old), "make compare", picture+m.table(leadingRows, false))
-	page = replaceMarked(tb, page, "make compare, further rows", m.table(further, false)+m.conditions(slices.Concat(leadingRows, further, distant)))
-	return replaceMarked(tb, page, "make compare, at a distance", m.table(distant, false))
+	page := replaceMarked(tb, readPage(tb, path), "make compare", picture+m.table(leadingRows, false))
+	return replaceMarked(tb, page, "make compare, further rows", m.table(furtherRows, false)+m.conditions(slices.Concat(leadingRows, furtherRows)))
 }
 
-// updatePage writes the page, and the chart of its leading rows.
+// newReadme returns this package's README with the rows that the page leaves out, apart from those of the last release.
+func (m *contest) newReadme(tb testing.TB, path string) string {
+	tb.Helper()
+	detailed := slices.Concat(detailedRows, scenarioRows(func(c comparison) bool { return !c.isDistant() && !c.isAgainstRelease() }))
+	distant := scenarioRows(func(c comparison) bool { return c.isDistant() && !c.isAgainstRelease() })
+	readme := replaceMarked(tb, readPage(tb, path), "make compare, detailed rows", m.table(detailed, false))
+	return replaceMarked(tb, readme, "make compare, at a distance", m.table(distant, false))
+}
+
+// updatePage writes the page, the chart of its leading rows, and the README.
 func (m *contest) updatePage(b *testing.B) {
 	b.Helper()
 	require.NoError(b, os.WriteFile(*comparePage, []byte(m.newPage(b, *comparePage)), 0o644))
 	require.NoError(b, os.WriteFile(filepath.Join(filepath.Dir(*comparePage), "compare.svg"), []byte(m.chart(leadingRows)), 0o644))
+	require.NoError(b, os.WriteFile(readmePath, []byte(m.newReadme(b, readmePath)), 0o644))
 }
 
 func processorName() string {

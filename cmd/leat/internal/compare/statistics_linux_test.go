@@ -212,7 +212,7 @@ func TestComparisonReport_Long(t *testing.T) {
 	t.Parallel()
 	rows := []comparison{
 		{"far-inbox", withInbox, withoutInbox, roundTrips, 4},
-		{"far-transact", inTransactions, inTransactions + "-release", throughput, 10},
+		{"far-transact", inTransactions, inTransactions + "-release", throughput, noRegression},
 		{"command-spread", withCache, withoutCache, throughput, 0.9},
 		{"mixed", "http", "http-release", throughput, noRegression},
 		{"lone", "http", "http-release", cpu, cpu.tolerated()},
@@ -226,7 +226,6 @@ func TestComparisonReport_Long(t *testing.T) {
 	require.Equal(t, `
 Aims:
 
-- **missed** (at least 10): ack and publish, 64 handlers, one transaction ÷ last release: 1.33 (1.33 to 1.33)
 - **met** (at most 4): a transaction of one statement: round trips, with an inbox: 4.00 (4.00 to 4.00)
 - **met** (at least 0.9): a command on an entity, keys spread over four caches, with the cache ÷ no cache: 1.33 (1.33 to 1.33)
 
@@ -243,7 +242,7 @@ func TestComparisonPage_Long(t *testing.T) {
 	for _, c := range mainRows {
 		m.results[c.workload] = append(m.results[c.workload], map[string]figures{c.of: {7, 7, 7, 7, 7}, c.to: {1, 1, 1, 1, 1}})
 	}
-	page := m.newPage(t, "../../../../docs/operations/performance.md")
+	page := m.newPage(t, performancePage) + m.newReadme(t, "README.md")
 	for _, c := range mainRows {
 		work, compared := c.labels()
 		row := fmt.Sprintf("| %s | %s | %s ÷", work, compared, c.measure.format(7))
