@@ -51,6 +51,8 @@ type SubscribedFrame struct {
 	Resumed bool            `json:"resumed" doc:"true: the subscription continues from a point that existed before"`
 	Leases  []domain.Lease  `json:"leases,omitzero" doc:"partitions of this member of a group; perhaps none at first"`
 
+	PartitionCount int `json:"partitionCount,omitempty" doc:"number of partitions of the whole group; when it changes, keys move to other partitions"`
+
 	Generation domain.Position `json:"generation,omitempty" doc:"generation of the point; commits and failure reports over HTTP repeat it, so that they cannot undo a reset"`
 	Reader     domain.Reader   `json:"reader,omitzero" doc:"identifies the reader of a point without a group; commits and failure reports over HTTP repeat it, and so does the next connection"`
 	Filtered   bool            `json:"filtered,omitempty" doc:"true: the point has a filter, so offsets may be missing"`
@@ -68,6 +70,7 @@ func SubscribedFrameOf(at domain.Subscribed) SubscribedFrame {
 		Type: FrameSubscribed, Stream: at.Stream, Epoch: at.Next.Epoch, Next: at.Next.Offset, First: at.First, End: at.End,
 		Point: at.Point, Member: at.Member, Resumed: at.Resumed, Leases: at.Leases, Partitions: at.Partitions, Reader: at.Reader,
 		Generation: at.Generation, Filtered: at.Filtered, Paused: at.Paused, Causes: true, AutoCommit: at.AutoCommit != nil,
+		PartitionCount: at.PartitionCount,
 	}
 }
 

@@ -46,7 +46,9 @@ func (s *Subscription) join(ctx context.Context) error {
 	s.subscribedReply.Leases = s.leases()
 	s.subscribedReply.Partitions = partitionsOf(s.subscribedReply.Leases)
 	s.subscribedReply.AutoCommit = s.enableAutoCommit
-	if !s.inConsumerGroup() {
+	if s.inConsumerGroup() {
+		s.subscribedReply.PartitionCount = m.partitionCount
+	} else {
 		s.subscribedReply.Reader = domain.Reader{Subscription: cmp.Or(s.request.Reader.Subscription, m.memberNumber), Connection: m.memberNumber}
 	}
 	if s.request.Handover && s.inConsumerGroup() {

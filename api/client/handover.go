@@ -55,8 +55,8 @@ func (s *subscription) nextDispatchOffset(by domain.Lease) domain.Offset {
 func (s *subscription) appendHandovers(frames []any) []any {
 	for by, next := range s.pendingHandovers {
 		if slices.ContainsFunc(s.entries, func(e bufferEntry) bool {
-			// A message of an earlier generation may be in any partition now, because the point may have been split.
-			return !e.handled && (e.pointGeneration != s.pointGeneration || e.message.Lease.Partition == by.Partition && e.message.Lease.Generation <= by.Generation)
+			// A message from before a split may be in any partition now.
+			return !e.handled && (e.session < s.splitSession || e.message.Lease.Partition == by.Partition && e.message.Lease.Generation <= by.Generation)
 		}) {
 			continue
 		}

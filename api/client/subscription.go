@@ -38,6 +38,8 @@ type subscription struct {
 	readerID        domain.Reader
 	pauseReason     string // why the point is paused; used only by the goroutine that reads the socket
 	inGroup         bool
+	partitionCount  int
+	splitSession    int // the first session with this partitionCount
 	memberName      string
 	leases          []domain.Lease // partitions assigned to this group member
 	// handoverEnabled is set if the server expects a HandoverFrame, by which a group member gives up a partition whose lease
@@ -122,6 +124,9 @@ func (s *subscription) beginSession(frame *api.SubscribedFrame) error {
 	s.epoch, s.logID = frame.Epoch, frame.Log
 	s.inGroup = frame.Leases != nil // an operator can change this, which also begins a new generation
 	s.sessionCount++
+	if frame.PartitionCount != s.partitionCount {
+		s.partitionCount, s.splitSession = frame.PartitionCount, s.sessionCount
+	}
 	// A changed generation means that an operator has reset the replication point. With older servers, the only sign of
 	// a reset is a start offset before the last commit.
 	renewed := frame.Resumed && s.pointGeneration != 0 && frame.Generation != s.pointGeneration

@@ -219,7 +219,8 @@ type Subscribed struct {
 	// Leases are the partitions that this member has now. It is nil without a group.
 	Leases []Lease
 
-	Partitions []int // partition numbers of the entries in Leases
+	Partitions     []int // partition numbers of the entries in Leases
+	PartitionCount int   // of the whole group; 0 without one
 
 	// Generation is the version of the replication point. It changes with each reset, skip, split or new filter, which
 	// ends the subscription.

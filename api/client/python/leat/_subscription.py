@@ -67,6 +67,9 @@ class Subscription(Reader):
         self.epoch = 0
         self.generation = 0
         """of the point"""
+        self.partition_count = 0
+        self.split_at = 0
+        """the first generation with this number of partitions"""
         self.paused = ""
         self.withdrawn: asyncio.Future[None] = self.loop.create_future()
         """done when the messages received so far no longer count"""
@@ -105,6 +108,8 @@ class Subscription(Reader):
         if frame["resumed"] and self.generation not in (0, generation):
             self.moved = True  # the point was reset while this client was disconnected
         self.generation = generation
+        if (count := frame.get("partitionCount", 0)) != self.partition_count:
+            self.partition_count, self.split_at = count, generation
         self.parameters["reader"] = frame.get("reader")
         self._note_pause(frame.get("paused", ""))
         self.group = leases is not None
@@ -258,8 +263,8 @@ class Subscription(Reader):
 
     async def _hand_over(self, socket: Socket) -> bool:
         """Gives up a lost partition on which no handler works, and returns whether there was one."""
-        if any(item.message.generation != self.generation for item in self.running):
-            return False  # the point may have been split, so that message may be in any partition now
+        if any(item.message.generation < self.split_at for item in self.running):
+            return False  # a message from before a split may be in any partition now
         busy = {item.message.fields["lease"].partition(":")[0] for item in self.running}
         for lease in self.leaving:
             if lease.partition(":")[0] in busy:

@@ -2790,6 +2790,8 @@ class SubscribedFrame(TypedDict):
     """name of the subscriber, if it reads with a point"""
     next: int
     """offset of the first message that may come"""
+    partitionCount: NotRequired[int]
+    """number of partitions of the whole group; when it changes, keys move to other partitions"""
     partitions: NotRequired[list[int] | None]
     """deprecated: use leases"""
     paused: NotRequired[str]

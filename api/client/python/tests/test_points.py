@@ -92,6 +92,21 @@ def a_key_stays_with_its_handler_through_a_split(s: Stage) -> None:
     assert set(old.said("end", "id") + new.said("end", "id")) == set(ids)
 
 
+def a_hung_handler_keeps_only_its_partition_after_a_skip(s: Stage) -> None:
+    s.declare("stream")
+    s.call("PUT", POINT, {"partitions": 4})
+    s.publish("", key="a", until=str(s.gate))
+    s.start("subscribe").says(1, "begin", "id")
+    s.call("POST", POINT + "/skip", {"offset": 0})
+    eventually(lambda: s.point()["members"])  # it has joined again, and taken all partitions
+    other = s.start("subscribe")
+    for key in "bcdefghijklm":
+        s.publish("", key=key)
+    eventually(lambda: other.said("end", "id"))
+    s.gate.touch()
+    eventually(lambda: s.point()["lag"] == 0)
+
+
 def a_standby_replaces_a_disconnected_reader(s: Stage) -> None:
     s.declare("stream")
     s.call("PUT", POINT, {"singleActive": True})
@@ -115,6 +130,7 @@ def a_standby_replaces_a_disconnected_reader(s: Stage) -> None:
         a_group_backs_off_stops_and_skips,
         a_skip_ends_the_backoff,
         a_key_stays_with_its_handler_through_a_split,
+        a_hung_handler_keeps_only_its_partition_after_a_skip,
         a_standby_replaces_a_disconnected_reader,
     ],
 )

@@ -103,6 +103,9 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
   private epoch = 0
   /** Of the point. */
   private generation?: number
+  private partitionCount?: number
+  /** The first generation with this number of partitions. */
+  private splitAt = 0
   private reader?: string
   private paused?: string
   private member?: string
@@ -225,6 +228,10 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
       this.moved = true // the point was reset while this client was disconnected
     }
     this.generation = generation
+    if (frame.partitionCount !== this.partitionCount) {
+      this.partitionCount = frame.partitionCount
+      this.splitAt = generation ?? 0
+    }
     this.reader = frame.reader
     this.notePause(frame.paused)
     this.epoch = epoch
@@ -334,9 +341,9 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
   /** Gives up a lost partition on which the handler does not work. */
   private handOver(): object | undefined {
     const partition = (lease: string) => lease.split(':')[0]
-    // A message of an earlier generation may be in any partition now, because the point may have been split.
+    // A message from before a split may be in any partition now.
     const isIn = (item: Item<T>, lost: string) =>
-      item.message?.generation !== this.generation || partition(item.lease) === partition(lost)
+      (item.message?.generation ?? 0) < this.splitAt || partition(item.lease) === partition(lost)
     const lease = this.leaving.find((lost) => !this.running.some((item) => isIn(item, lost)))
     if (lease === undefined || !this.handover) {
       return
