@@ -174,10 +174,12 @@ func blockingSeconds(d *databaseStatus, h *eventstore.Holder) float64 {
 	switch {
 	case h == nil:
 		return 0
-	case h.Since == nil:
-		return math.NaN()
-	default:
+	case h.Since != nil:
 		return max(0, d.Now.Sub(*h.Since).Seconds())
+	case h.State == "" || h.State == "disabled": // "disabled" means that track_activities is off
+		return math.NaN()
+	default: // the transaction began or ended between the readings of pg_locks and pg_stat_activity
+		return 0
 	}
 }
 
