@@ -16,6 +16,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/dlclark/regexp2"
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/stretchr/testify/require"
@@ -69,6 +70,7 @@ func MainIgnoring(m *testing.M, goroutines []goleak.Option, functions ...fs.FS) 
 	}
 	err := sharedEnv.close()
 	if err == nil && code == 0 {
+		regexp2.StopTimeoutClock() // it runs on for over a second after the last match of a RabbitMQ pattern
 		err = goleak.Find(goroutines...)
 	}
 	if err != nil {
