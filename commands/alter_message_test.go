@@ -3,7 +3,6 @@ package commands_test
 import (
 	"context"
 	"errors"
-	"math/rand/v2"
 	"sync"
 	"testing"
 	"time"
@@ -12,6 +11,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/migrations/dbtest"
 )
 
 // A waiting message gets another time or priority, also in the middle of a batch. In a FIFO queue it keeps its
@@ -74,6 +74,7 @@ func TestAlterMessage(t *testing.T) {
 // While consumers take messages, each message is delivered or cancelled, and never both.
 func TestCancelWhileConsumed_Long(t *testing.T) {
 	t.Parallel()
+	random := dbtest.Random(t)
 	b := setup(t)
 	for _, mode := range []string{commands.Standard, commands.FIFO} {
 		b.declare(mode, mode, commands.PolicyPatch{})
@@ -82,7 +83,7 @@ func TestCancelWhileConsumed_Long(t *testing.T) {
 			messages = append(messages, commands.Message{RoutingKey: key[:1], Payload: []byte(key)})
 		}
 		ids := b.publish(mode, messages...)
-		rand.Shuffle(len(ids), func(i, j int) { ids[i], ids[j] = ids[j], ids[i] })
+		random.Shuffle(len(ids), func(i, j int) { ids[i], ids[j] = ids[j], ids[i] })
 
 		var (
 			parts     sync.WaitGroup

@@ -2,7 +2,6 @@ package commands_test
 
 import (
 	"errors"
-	"math/rand/v2"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -68,6 +67,7 @@ func unlessBusy(t *testing.T, do func() error) {
 // created is acked exactly once.
 func TestPlainWaysMeetChanges_Long(t *testing.T) {
 	t.Parallel()
+	random := dbtest.Random(t)
 	periodic(t)
 	b := setup(t)
 	brokers := []broker{b, serve(t, b.pool, commands.Config{})}
@@ -87,9 +87,9 @@ func TestPlainWaysMeetChanges_Long(t *testing.T) {
 					for !stop.Load() {
 						messages := make([]commands.Message, n)
 						for i := range messages {
-							messages[i].RoutingKey = []string{"a", "b"}[rand.IntN(2)]
+							messages[i].RoutingKey = []string{"a", "b"}[random.IntN(2)]
 						}
-						if rand.IntN(8) == 0 {
+						if random.IntN(8) == 0 {
 							messages[0].TTL = time.Hour
 						}
 						res, err := to.Publish(ctx, commands.PublishRequest{Channel: "q", Messages: messages})

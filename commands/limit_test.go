@@ -3,7 +3,6 @@ package commands_test
 import (
 	"fmt"
 	"log/slog"
-	"math/rand/v2"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -41,6 +40,7 @@ func (b broker) alter(patch commands.PolicyPatch) {
 // and in SQL. Each request is stored whole or refused whole. The same holds while a consumer makes room.
 func TestLimitHoldsExactly(t *testing.T) {
 	t.Parallel()
+	random := dbtest.Random(t)
 	periodic(t)
 	b := setup(t)
 	other := serve(t, b.pool, commands.Config{})
@@ -54,7 +54,7 @@ func TestLimitHoldsExactly(t *testing.T) {
 			for i := range 8 {
 				publishers.Go(func() {
 					for size := 40; size > 0; {
-						n, code := 1+rand.IntN(size), eventstore.Code("")
+						n, code := 1+random.IntN(size), eventstore.Code("")
 						switch i % 4 {
 						case 0:
 							if _, err := b.pool.Exec(ctx, `select leat.publish_batch($1, array_fill('x'::text, array[$2::int]))`, queue, n); err != nil {
@@ -84,7 +84,7 @@ func TestLimitHoldsExactly(t *testing.T) {
 		var consumer sync.WaitGroup
 		consumer.Go(func() {
 			for left := most; left > 0; {
-				left -= b.ack(queue, b.receive(queue, min(1+rand.IntN(20), left))...).Settled
+				left -= b.ack(queue, b.receive(queue, min(1+random.IntN(20), left))...).Settled
 				var waiting int
 				err := b.pool.QueryRow(ctx, `select count(*) from leat.queue_messages where channel = $1 and state = 'ready'`, queue).Scan(&waiting)
 				if err != nil || waiting > most {

@@ -3,7 +3,6 @@ package commands_test
 import (
 	"context"
 	"fmt"
-	"math/rand/v2"
 	"slices"
 	"strconv"
 	"sync/atomic"
@@ -22,6 +21,7 @@ import (
 // message is lost or overtakes another, and a reader that stays behind all open transactions misses no event.
 func TestG2G4PartitionsEndUnderLoad_Long(t *testing.T) {
 	t.Parallel()
+	random := dbtest.Random(t)
 	const (
 		size = 1 << 16 // positions per partition
 		keys = 4
@@ -59,7 +59,7 @@ func TestG2G4PartitionsEndUnderLoad_Long(t *testing.T) {
 			for going() {
 				next := strconv.Itoa(published[key])
 				if key == 0 { // an SQL caller, whose transactions stay open for a moment, and sometimes roll back
-					commit := rand.N(3) > 0
+					commit := random.IntN(3) > 0
 					err := pgx.BeginFunc(ctx, pool, func(tx pgx.Tx) error {
 						_, err := tx.Exec(ctx, `select leat.publish('f', $1::text, $2), pg_sleep(0.005)`, next, name)
 						if err == nil && !commit {

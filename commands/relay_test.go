@@ -3,7 +3,6 @@ package commands_test
 import (
 	"fmt"
 	"log/slog"
-	"math/rand/v2"
 	"slices"
 	"strconv"
 	"strings"
@@ -168,6 +167,7 @@ func TestRelaySeesLateCommits(t *testing.T) {
 // Sessions are killed, and other transactions write and roll back. Each row arrives once.
 func TestRelayExactlyOnce(t *testing.T) {
 	t.Parallel()
+	random := dbtest.Random(t)
 	b := still(t)
 	pool, err := pgxpool.NewWithConfig(ctx, b.pool.Config()) // for the relays, whose sessions are killed
 	require.NoError(t, err)
@@ -192,7 +192,7 @@ func TestRelayExactlyOnce(t *testing.T) {
 						return
 					}
 					_, err = tx.Exec(ctx, row(topic, w*each+n))
-					if rand.IntN(5) == 0 && err == nil {
+					if random.IntN(5) == 0 && err == nil {
 						err = tx.Rollback(ctx)
 						if err == nil {
 							_, err = b.pool.Exec(ctx, row(topic, w*each+n))

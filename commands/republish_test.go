@@ -3,7 +3,6 @@ package commands_test
 import (
 	"context"
 	"fmt"
-	"math/rand/v2"
 	"strings"
 	"testing"
 	"time"
@@ -12,6 +11,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/migrations/dbtest"
 )
 
 // republish runs a republish that must finish.
@@ -343,12 +343,13 @@ func TestRepublishOfWhatHasLeftTheLog(t *testing.T) {
 // SQL and Go select the same keys by a pattern.
 func TestRepublishPatterns(t *testing.T) {
 	t.Parallel()
+	random := dbtest.Random(t)
 	b := setup(t)
 	words := []string{"", "a", "b", "*", "#", `\`, "(", "[x]", "ä", "a\nb"}
 	draw := func() string {
 		var list []string
-		for range rand.IntN(5) {
-			list = append(list, words[rand.IntN(len(words))])
+		for range random.IntN(5) {
+			list = append(list, words[random.IntN(len(words))])
 		}
 		return strings.Join(list, ".")
 	}

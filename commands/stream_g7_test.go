@@ -2,7 +2,6 @@ package commands_test
 
 import (
 	"context"
-	"math/rand/v2"
 	"slices"
 	"strings"
 	"sync"
@@ -14,6 +13,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/migrations/dbtest"
 )
 
 // G7: many writers publish slowly, and some of them roll back. The offsets have no gap. A
@@ -21,6 +21,7 @@ import (
 // order of commits.
 func TestG7OffsetsInCommitOrder(t *testing.T) {
 	t.Parallel()
+	random := dbtest.Random(t)
 	b := setup(t)
 	other := serve(t, b.pool, commands.Config{})
 	s := b.stream("s", commands.PolicyPatch{})
@@ -50,7 +51,7 @@ func TestG7OffsetsInCommitOrder(t *testing.T) {
 			if err != nil {
 				return err
 			}
-			channel := []string{"s", "x"}[rand.IntN(2)]
+			channel := []string{"s", "x"}[random.IntN(2)]
 			if _, err := tx.Exec(ctx, `select pg_sleep(random() * 0.01), leat.publish($1, $2), pg_sleep(random() * 0.01)`, channel, []byte(payload)); err != nil {
 				return err
 			}

@@ -108,6 +108,7 @@ var questions = map[string]func(ctx context.Context, q *queries.Queries, id even
 // the replica lags, disconnects or is down.
 func TestReplica_System(t *testing.T) {
 	t.Parallel()
+	random := dbtest.Random(t)
 	ctx := t.Context()
 	small := map[string]string{"fsync": "off"}
 	primary := dbtest.Cluster(t, small)
@@ -145,7 +146,7 @@ func TestReplica_System(t *testing.T) {
 	// A reader on a standby misses no event that commits late.
 	var writers sync.WaitGroup
 	for range 20 {
-		writers.Go(func() { write(ctx, t, pool) })
+		writers.Go(func() { write(ctx, t, random, pool) })
 	}
 	done := make(chan struct{})
 	go func() { writers.Wait(); close(done) }()

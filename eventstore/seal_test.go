@@ -229,6 +229,7 @@ func TestSealingNowWaitsForAnotherSealer(t *testing.T) {
 // appends.
 func TestSealersTogether_Long(t *testing.T) {
 	t.Parallel()
+	random := dbtest.Random(t)
 	c := newChain(t)
 	ctx, stop := context.WithCancel(t.Context())
 	var parts errgroup.Group
@@ -244,7 +245,7 @@ func TestSealersTogether_Long(t *testing.T) {
 		require.Less(t, time.Since(began), time.Minute, "the sealers make too few seals")
 		var writers sync.WaitGroup
 		for range 20 {
-			writers.Go(func() { write(t.Context(), t, c.pool) })
+			writers.Go(func() { write(t.Context(), t, random, c.pool) })
 		}
 		writers.Wait()
 	}

@@ -46,18 +46,18 @@ func (f *follower) step(ctx context.Context, t *testing.T) {
 }
 
 // write appends messages in slow transactions, some of which roll back.
-func write(ctx context.Context, t *testing.T, pool *pgxpool.Pool) {
+func write(ctx context.Context, t *testing.T, random *rand.Rand, pool *pgxpool.Pool) {
 	t.Helper()
 	for range 12 {
 		tx, err := pool.Begin(ctx)
 		if !assert.NoError(t, err) {
 			return
 		}
-		for range 1 + rand.IntN(4) {
-			_, err = tx.Exec(ctx, `select leat_core.append('channel.altered', 1, 'test'), pg_sleep($1)`, rand.Float64()/50)
+		for range 1 + random.IntN(4) {
+			_, err = tx.Exec(ctx, `select leat_core.append('channel.altered', 1, 'test'), pg_sleep($1)`, random.Float64()/50)
 			assert.NoError(t, err)
 		}
-		if rand.IntN(4) == 0 {
+		if random.IntN(4) == 0 {
 			err = tx.Rollback(ctx)
 		} else {
 			err = tx.Commit(ctx)
@@ -70,6 +70,7 @@ func write(ctx context.Context, t *testing.T, pool *pgxpool.Pool) {
 // misses no event. Open transactions that append nothing do not delay the settled position.
 func TestSettledPosition(t *testing.T) {
 	t.Parallel()
+	random := dbtest.Random(t)
 	ctx := context.Background()
 	pool := dbtest.New(t)
 	config := pool.Config()
@@ -88,7 +89,7 @@ func TestSettledPosition(t *testing.T) {
 
 	var writers sync.WaitGroup
 	for range 40 {
-		writers.Go(func() { write(ctx, t, wide) })
+		writers.Go(func() { write(ctx, t, random, wide) })
 	}
 	done := make(chan struct{})
 	go func() {

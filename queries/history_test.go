@@ -188,7 +188,12 @@ func TestHistoryOfWhatIsLate(t *testing.T) { // not parallel: it counts what the
 	b.declare("q", commands.ChannelSpec{})
 	id := b.publish("q", numbered(1)...)[0]
 	var channel int
-	require.NoError(t, b.pool.QueryRow(t.Context(), `
+	conn, err := b.pool.Acquire(t.Context())
+	require.NoError(t, err)
+	defer conn.Release()
+	_, err = conn.Exec(t.Context(), `select setseed($1)`, dbtest.Random(t).Float64())
+	require.NoError(t, err)
+	require.NoError(t, conn.QueryRow(t.Context(), `
 		with others as (
 			insert into leat.events (position, kind, channel_id, message_ids, message_ranges)
 			select o.position, 'message.extended', c.id, case when o.ranges is null then o.ids else '{}' end, o.ranges
@@ -211,6 +216,7 @@ func TestHistoryOfWhatIsLate(t *testing.T) { // not parallel: it counts what the
 			returning channel_id
 		)
 		select distinct channel_id from others`, id).Scan(&channel))
+	conn.Release()
 	naive, err := b.pool.Query(t.Context(), `
 		select e.position
 		from leat.events e

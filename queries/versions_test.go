@@ -2,7 +2,6 @@ package queries_test
 
 import (
 	"fmt"
-	"math/rand/v2"
 	"strconv"
 	"strings"
 	"testing"
@@ -26,9 +25,7 @@ func TestPagesOfAKeyStayTheSameWhenPartitionsClose_Long(t *testing.T) {
 	b.declare("s", versioned)
 	b.declare("in", commands.ChannelSpec{Kind: commands.Exchange, Type: commands.Fanout})
 	b.sql(`select leat.declare_link('in', 's')`)
-	seed := rand.Uint64()
-	t.Log("seed", seed)
-	random := rand.New(rand.NewPCG(seed, 0))
+	random := dbtest.Random(t)
 	erase := func(r commands.EraseRequest) {
 		_, err := b.broker.Erase(t.Context(), r)
 		require.NoError(t, err)

@@ -18,7 +18,8 @@ import (
 // fakeTail passes on the messages that are committed while it is live: late, in pieces, and
 // sometimes twice. It omits the messages that are committed while it is interrupted.
 type fakeTail struct {
-	hub *replication.Hub
+	hub    *replication.Hub
+	random *rand.Rand
 
 	mu    sync.Mutex
 	live  bool
@@ -84,10 +85,10 @@ func (f *fakeTail) run(ctx context.Context) error {
 			f.queue = f.queue[1:]
 			f.mu.Unlock()
 			tell()
-			if rand.IntN(3) == 0 {
+			if f.random.IntN(3) == 0 {
 				f.hub.Flush()
 			}
-			pause(ctx, rand.IntN(3))
+			pause(ctx, f.random.IntN(3))
 		}
 		f.hub.Flush()
 	}
@@ -108,39 +109,40 @@ func pause(ctx context.Context, n int) {
 // reconnecting.
 func TestG7HandOverIsExact_Long(t *testing.T) {
 	t.Parallel()
+	random := dbtest.Random(t)
 	pool := dbtest.New(t)
 	hub := startHub(t, replication.HubConfig{
 		Pool: pool, RingMessages: 40, RingBytes: 30_000, RingsBytes: 70_000, PagesBytes: 200_000,
 	})
-	tail := &fakeTail{hub: hub, wake: make(chan struct{}, 1)}
+	tail := &fakeTail{hub: hub, random: random, wake: make(chan struct{}, 1)}
 	run(t, tail.run)
 	streams := []*stream{newStream(t, pool, "x"), newStream(t, pool, "y"), newStream(t, pool, "z")}
 	done := make(chan struct{}) // closed after all messages were written
 	var readers sync.WaitGroup
 	for _, s := range streams {
 		for i := range 6 {
-			readers.Go(func() { assert.NoError(t, s.readAll(hub, done, i)) })
+			readers.Go(func() { assert.NoError(t, s.readAll(hub, random, done, i)) })
 		}
 	}
 	for range dbtest.Rounds(1500, 10_000) {
-		s := streams[rand.IntN(len(streams))]
-		switch step := rand.IntN(100); {
+		s := streams[random.IntN(len(streams))]
+		switch step := random.IntN(100); {
 		case step < 3:
 			tail.turn(true)
 		case step < 6:
 			tail.turn(false)
 		case step < 10:
-			s.rollBack(1 + rand.IntN(5))
+			s.rollBack(1 + random.IntN(5))
 		case step < 12:
 			hub.Poke(eventstore.AnyChannel)
 		case step < 14:
 			hub.Poke(s.channel)
 		case step < 40:
-			s.step(tail, copyIn, 1+rand.IntN(60))
+			s.step(tail, copyIn, 1+random.IntN(60))
 		default:
-			s.step(tail, write, 1+rand.IntN(15))
+			s.step(tail, write, 1+random.IntN(15))
 		}
-		pause(ctx, rand.IntN(2))
+		pause(ctx, random.IntN(2))
 	}
 	close(done)
 	readers.Wait()
@@ -160,12 +162,12 @@ func (s *stream) step(tail *fakeTail, sql string, n int) {
 			}
 		}
 	}
-	tail.commit(rand.IntN(2) == 0, tell, func() { s.commit(sql, n) })
+	tail.commit(tail.random.IntN(2) == 0, tell, func() { s.commit(sql, n) })
 }
 
 // readAll reads the whole stream. Reader 0 is fast, other readers are slow, and the last
 // readers subscribe again and again.
-func (s *stream) readAll(hub *replication.Hub, done <-chan struct{}, i int) error {
+func (s *stream) readAll(hub *replication.Hub, random *rand.Rand, done <-chan struct{}, i int) error {
 	ctx, cancel := context.WithTimeout(ctx, 3*time.Minute)
 	defer cancel()
 	r := &reader{t: s.t}
@@ -174,7 +176,7 @@ func (s *stream) readAll(hub *replication.Hub, done <-chan struct{}, i int) erro
 		if err != nil {
 			return err
 		}
-		for r.sub = sub; i < 4 || rand.IntN(10) > 0; {
+		for r.sub = sub; i < 4 || random.IntN(10) > 0; {
 			batch, err := sub.Next(ctx, 200*time.Millisecond)
 			if err == nil {
 				err = r.check(batch)
@@ -193,7 +195,7 @@ func (s *stream) readAll(hub *replication.Hub, done <-chan struct{}, i int) erro
 				}
 			default:
 			}
-			pause(ctx, i*rand.IntN(8))
+			pause(ctx, i*random.IntN(8))
 		}
 		sub.Close()
 	}

@@ -165,6 +165,8 @@ type delivered struct {
 
 // crowd has the messages that all members of a group have received and committed.
 type crowd struct {
+	random *rand.Rand
+
 	mu        sync.Mutex
 	got       map[eventstore.Offset]int
 	committed map[eventstore.Offset]bool
@@ -196,7 +198,7 @@ func (g *crowd) commit(ctx context.Context, c *consumer) error {
 	if len(c.delivered) == 0 {
 		return nil
 	}
-	last := c.delivered[rand.IntN(len(c.delivered))]
+	last := c.delivered[g.random.IntN(len(c.delivered))]
 	err := c.Commit(ctx, last.by, eventstore.StreamPosition{Offset: last.offset})
 	lost := errors.Is(err, &eventstore.Error{Code: eventstore.PointTaken})
 	if err != nil && !lost {
@@ -217,14 +219,14 @@ func (g *crowd) commit(ctx context.Context, c *consumer) error {
 // consume runs a member for some time.
 func (g *crowd) consume(ctx context.Context, hub *replication.Hub, i int) error {
 	sub, err := hub.Subscribe(ctx, eventstore.SubscribeRequest{
-		Stream: "s", Point: "g", Partitions: 8, Start: from(0), Window: 50 * rand.IntN(3), Member: fmt.Sprint("m", i),
+		Stream: "s", Point: "g", Partitions: 8, Start: from(0), Window: 50 * g.random.IntN(3), Member: fmt.Sprint("m", i),
 	})
 	if err != nil {
 		return err
 	}
 	defer sub.Close()
 	c := &consumer{Subscription: sub}
-	for range 5 + rand.IntN(60) {
+	for range 5 + g.random.IntN(60) {
 		batch, err := sub.Next(ctx, 50*time.Millisecond)
 		if err != nil {
 			return err
@@ -242,11 +244,12 @@ func (g *crowd) consume(ctx context.Context, hub *replication.Hub, i int) error 
 // G7: members of a group join and leave. Together they get every message, and no committed message is redelivered.
 func TestG7GroupSharesStream(t *testing.T) {
 	t.Parallel()
+	random := dbtest.Random(t)
 	hub, s := pointsHub(t)
-	tail := &fakeTail{hub: hub, wake: make(chan struct{}, 1)}
+	tail := &fakeTail{hub: hub, random: random, wake: make(chan struct{}, 1)}
 	run(t, tail.run)
 	tail.turn(true)
-	g := &crowd{got: map[eventstore.Offset]int{}, committed: map[eventstore.Offset]bool{}}
+	g := &crowd{random: random, got: map[eventstore.Offset]int{}, committed: map[eventstore.Offset]bool{}}
 	var members sync.WaitGroup
 	done := make(chan struct{})
 	working, cancel := context.WithTimeout(ctx, 4*time.Minute)
@@ -267,8 +270,8 @@ func TestG7GroupSharesStream(t *testing.T) {
 	}
 	const messages = 4000
 	for s.next < messages {
-		s.step(tail, write, 1+rand.IntN(20))
-		pause(ctx, rand.IntN(2))
+		s.step(tail, write, 1+random.IntN(20))
+		pause(ctx, random.IntN(2))
 	}
 	all := func() bool {
 		g.mu.Lock()

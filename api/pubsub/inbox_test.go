@@ -3,7 +3,6 @@ package pubsub_test
 import (
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"sync"
 	"testing"
 	"time"
@@ -21,6 +20,7 @@ import (
 // still happen once.
 func TestInboxExactlyOnce(t *testing.T) {
 	t.Parallel()
+	random := dbtest.Random(t)
 	pool := dbtest.Borrow(t)
 	leat := newBroker(t, pool).client(t)
 	_, err := pool.Exec(t.Context(), "create schema shop; create table shop.effects (message text)")
@@ -35,7 +35,7 @@ func TestInboxExactlyOnce(t *testing.T) {
 		if _, err := tx.Exec(msg.Context(), "insert into shop.effects values ($1)", msg.UUID); err != nil {
 			return err
 		}
-		if rand.IntN(4) == 0 {
+		if random.IntN(4) == 0 {
 			return errors.New("undone")
 		}
 		return nil
@@ -51,7 +51,7 @@ func TestInboxExactlyOnce(t *testing.T) {
 	for range 8 {
 		workers.Go(func() {
 			for msg := range messages {
-				if handle(msg) != nil || rand.IntN(4) == 0 { // some acks are lost
+				if handle(msg) != nil || random.IntN(4) == 0 { // some acks are lost
 					msg.Nack()
 					continue
 				}

@@ -23,6 +23,7 @@ import (
 // Each batch may fail at each step, in each way. The totals still equal the log.
 func TestExactlyOnceKilledAtEveryStep_Long(t *testing.T) {
 	t.Parallel()
+	random := dbtest.Random(t)
 	ends := map[string]func(ctx context.Context, tx pgx.Tx) error{
 		"error": func(context.Context, pgx.Tx) error { return errors.New("a fault was put in") },
 		"connection": func(ctx context.Context, tx pgx.Tx) error {
@@ -58,7 +59,7 @@ func TestExactlyOnceKilledAtEveryStep_Long(t *testing.T) {
 			cfg := quick(t, pool).MostWait(50 * time.Millisecond)
 			cfg.BatchSize = 20
 			cfg = cfg.OnStep(func(ctx context.Context, tx pgx.Tx, step string) error {
-				if visits[step].Add(1) != 20 && rand.IntN(15) > 0 { // each step fails at its 20th visit at the latest
+				if visits[step].Add(1) != 20 && random.IntN(15) > 0 { // each step fails at its 20th visit at the latest
 					return nil
 				}
 				ended.Store(step, true)
@@ -141,6 +142,7 @@ func TestManyBrokersTakeEachBatchOnce_Long(t *testing.T) {
 // 50 writers commit late, in any order, or not at all. The projections miss no event.
 func TestProjectionSeesLateCommits_Long(t *testing.T) {
 	t.Parallel()
+	random := dbtest.Random(t)
 	pool := dbtest.New(t)
 	do(t, pool, `select leat_core.declare_channel('s', 'queue', 'standard', '{}', 'test')`)
 	config := pool.Config()
@@ -161,7 +163,7 @@ func TestProjectionSeesLateCommits_Long(t *testing.T) {
 	for range 49 {
 		group.Go(func() error {
 			for range 3 {
-				rolledBack := rand.IntN(4) == 0
+				rolledBack := random.IntN(4) == 0
 				err := pgx.BeginFunc(context.Background(), writers, func(tx pgx.Tx) error {
 					_, err := tx.Exec(context.Background(),
 						`select leat.publish('s', 'x'), pg_sleep(random() * 0.02) from generate_series(1, 3)`)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import random
 import shutil
 import socket
 import subprocess
@@ -62,6 +64,12 @@ def broker() -> Iterator[Broker]:
     broker = Broker()
     yield broker
     broker.close()
+
+
+@pytest.fixture(autouse=True)
+def seeded() -> None:
+    """Repeats a test's random choices if there is a TEST_SEED."""
+    random.seed(os.environ.get("TEST_SEED"))
 
 
 @pytest.fixture

@@ -194,6 +194,7 @@ func (a *archiving) whole() (m archive.Manifest) {
 // log, and at random moments. The archive is valid each time, and the next run continues.
 func TestG2ArchiveKilled(t *testing.T) {
 	t.Parallel()
+	random := dbtest.Random(t)
 	_, database := dbtest.NewURL(t)
 	broker := serveProcess(t, "--database-url", database, "--projections=false")
 	broker.Leat("channel", "declare", "orders")
@@ -208,7 +209,7 @@ func TestG2ArchiveKilled(t *testing.T) {
 	for _, format := range []string{"ndjson", "parquet"} {
 		a := &archiving{T: t, broker: broker, gate: newGate(t, broker.URL), dir: filepath.Join(t.TempDir(), format), format: format}
 		for range 4 {
-			files := strings.Join(a.kill("/v1/events", rand.IntN(lines.Len()), 0), " ")
+			files := strings.Join(a.kill("/v1/events", random.IntN(lines.Len()), 0), " ")
 			require.Regexp(t, `^events-\S+\.tmp manifest\.json$`, files) // temporary files of earlier runs were removed
 		}
 		files := a.kill("/v1/log/archived", -1, 0)

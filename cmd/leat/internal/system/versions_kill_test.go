@@ -82,8 +82,8 @@ func (h *keyHistory) record(c keyCall, began int64) {
 }
 
 // update reads a key and appends at the version that it has read.
-func (h *keyHistory) update(ctx context.Context, broker *client.Client) {
-	c, began := keyCall{key: fmt.Sprint(h.stored.Load()/20, "-", rand.N(2))}, h.clock.Add(1)
+func (h *keyHistory) update(ctx context.Context, random *rand.Rand, broker *client.Client) {
+	c, began := keyCall{key: fmt.Sprint(h.stored.Load()/20, "-", random.IntN(2))}, h.clock.Add(1)
 	page, err := broker.Load(ctx, "s", c.key)
 	if err != nil {
 		pauseFor(ctx, 10*time.Millisecond)
@@ -116,6 +116,7 @@ func (h *keyHistory) update(ctx context.Context, broker *client.Client) {
 
 func TestVersionsAreLinearizable(t *testing.T) {
 	t.Parallel()
+	random := dbtest.Random(t)
 	_, database := dbtest.NewURL(t)
 	var (
 		brokers [2]*process
@@ -142,7 +143,7 @@ func TestVersionsAreLinearizable(t *testing.T) {
 	for range 6 {
 		writers.Go(func() {
 			for ctx.Err() == nil {
-				h.update(ctx, clients[rand.N(2)].Load())
+				h.update(ctx, random, clients[random.IntN(2)].Load())
 			}
 		})
 	}

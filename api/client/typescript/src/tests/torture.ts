@@ -1,6 +1,15 @@
 import assert from 'node:assert/strict'
+import { createHash, randomUUID } from 'node:crypto'
 import { test } from 'node:test'
 import { broker, Cutter, quiet, until } from './broker.js'
+
+const seed = process.env.TEST_SEED ?? randomUUID()
+let drawn = 0
+
+/** Like Math.random, which takes no seed. */
+function random(): number {
+  return createHash('sha256').update(`${seed}/${drawn++}`).digest().readUInt32BE() / 2 ** 32
+}
 
 // A proxy cuts each connection after 100 bytes to 1 MB in one direction, so that handshakes, requests, responses and
 // frames all get interrupted. The test also kills the broker.
@@ -9,7 +18,7 @@ test('broken connections lose nothing and double nothing', async () => {
   await direct.declare('torn', { policy: { lease: '2s', maxDeliveries: 0, retry: { maxDelay: '1s' } } }) // unlimited deliveries, since each disconnect uses one
   await direct.declare('torn.stream', { kind: 'stream' })
   const cutter = await new Cutter().start()
-  cutter.bytes = () => Math.round(10 ** (2 + 4 * Math.random()))
+  cutter.bytes = () => Math.round(10 ** (2 + 4 * random()))
   let losses = 0
   const leat = quiet(cutter.url, { warn: () => losses++ })
   const stop = new AbortController()
@@ -31,7 +40,7 @@ test('broken connections lose nothing and double nothing', async () => {
   let all = 0
   const publish = async (time: number) => {
     for (const end = Date.now() + time; Date.now() < end; ) {
-      const numbers = Array.from({ length: 1 + 30 * Math.random() }, () => all++)
+      const numbers = Array.from({ length: 1 + 30 * random() }, () => all++)
       await Promise.all(numbers.flatMap((n) => [leat.publish('torn', n), leat.publish('torn.stream', n)]))
     }
   }
