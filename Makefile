@@ -30,6 +30,11 @@ ifdef PREBUILT
 export LEAT_TEST_PROGRAM := $(abspath $(BINARY))
 endif
 
+# TEST_SEED=7 repeats the random choices of tests. .ci/run derives it from the commit.
+ifdef TEST_SEED
+export RAPID_SEED := $(TEST_SEED)
+endif
+
 # Another major version of PostgreSQL, for example: make test POSTGRES=18
 ifdef POSTGRES
 export LEAT_POSTGRES_BIN := $(or $(shell .ci/postgres $(POSTGRES)),$(error there is no PostgreSQL $(POSTGRES)))
@@ -82,7 +87,7 @@ LINTER := go run -race=false github.com/golangci/golangci-lint/v2/cmd/golangci-l
 # The other Go modules, whose dependencies stay out of Leat's.
 MODULES = $(patsubst ./%/go.mod,%,$(shell find . -mindepth 2 -name go.mod -not -path './bin/*' -not -path '*/testdata/*' -not -path '*/node_modules/*' -not -path './_try/*'))
 
-# make test RACE=-race uses the race detector, as CI does. The long runs always use it, if there is a C compiler.
+# make test RACE=-race uses the race detector, as .ci/run all does. The long runs always use it, if there is a C compiler.
 RACE ?=
 test-full torture: RACE = $(shell command -v $${CC:-cc} >/dev/null 2>&1 && echo -race)
 
@@ -167,6 +172,11 @@ test-program: postgres
 	@$(GO_TEST) -timeout=20m -skip '$(CONCURRENT)' $(TESTFLAGS) $(SYSTEM)
 test-concurrent: postgres
 	@$(RACE_TEST) -timeout=20m -run '$(CONCURRENT)' $(TESTFLAGS) $(SYSTEM)
+
+# The test of mirrors is left to test-system, because it always builds 1.4.0.
+.PHONY: test-upgrade
+test-upgrade: postgres ## run the system tests that upgrade from each release; RELEASES=last takes only the last
+	@$(GO_TEST) -timeout=20m -run '^Test(Upgrade|ArchiveOfOldAndNewPrograms)' -skip '^TestUpgradeKeepsMirrorsOfARestoredDatabase$$' $(TESTFLAGS) $(SYSTEM)
 
 .PHONY: stress
 stress: wal2json ## repeat the changed tests under CPU load: make stress BASE=HEAD~3 TIMES=10, or COMMAND='make test'
@@ -270,7 +280,7 @@ fmt: ## format the code
 	$(LINTER) fmt
 
 .PHONY: ci
-ci: ## run what CI runs
+ci: ## run what CI runs for every change; .ci/run all checks a release
 	.ci/run
 
 .PHONY: rename

@@ -9,7 +9,7 @@ import tempfile
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, nullcontext
 from functools import cache, partial
 from pathlib import Path
 
@@ -182,7 +182,7 @@ def chosen(examples: Path, names: list[str]) -> list[Path]:
     return [folder for name, folder in folders.items() if name in (names or folders)]
 
 
-def main(release: Path | None, faults: bool, names: list[str]) -> bool:
+def main(release: Path | None, faults: bool, only_lint: bool, names: list[str]) -> bool:
     if faults:
         return all_pass({f"finding {name}": partial(find_planted, name) for name in FAULTS})
     folders = chosen(release / "docs/examples" if release else EXAMPLES, names)
@@ -190,6 +190,8 @@ def main(release: Path | None, faults: bool, names: list[str]) -> bool:
         folders = [copy(folder, "released-shops") for folder in folders]
     if not all_pass({f"{folder.name}: build": partial(install, folder) for folder in folders}):
         return False
+    if only_lint:
+        return passes("lint", partial(lint, folders))
     checks: Checks = {
         f"{folder.name}: trial": partial(run_trial, folder, install(folder), bool(release)) for folder in folders
     }
@@ -204,7 +206,8 @@ if __name__ == "__main__":
     parser = argparse.ArgumentParser(prog=".ci/shops")
     parser.add_argument("--release", type=Path)
     parser.add_argument("--faults", action="store_true")
+    parser.add_argument("--lint", action="store_true", dest="only_lint")
     parser.add_argument("names", nargs="*")
     arguments = parser.parse_args()
-    with sandbox():
+    with nullcontext() if arguments.only_lint else sandbox():
         sys.exit(not main(**vars(arguments)))
