@@ -260,6 +260,7 @@ func (c *connection) handleError(ch *channel, cause codec.Method, err error) err
 	if err == nil {
 		return nil
 	}
+	c.recordDenial(cause, err)
 	f, known := faultOf(err)
 	if !known {
 		c.server.Logger.Error("an AMQP method failed", "client", c.name, "error", err)

@@ -2,12 +2,18 @@ package amqp
 
 import (
 	"cmp"
+	"errors"
+	"net/http"
+	"reflect"
 	"strings"
 
+	"leat/api"
 	"leat/api/access"
+	"leat/api/amqp/internal/codec"
 	"leat/api/internal/entry"
 	"leat/commands"
 	"leat/commands/rabbitmq"
+	"leat/eventstore"
 )
 
 func (c *connection) currentIdentity() access.Identity {
@@ -25,13 +31,15 @@ func (c *connection) authorize(need access.Right, channel string, op rabbitmq.Op
 	}
 	err := guard.Check(user, need, channel)
 	switch {
-	case err == nil || !guard.Member(user, c.vhost):
-		return err
+	case err == nil:
+		return nil
+	case !guard.Member(user, c.vhost):
+		return &refusalError{err, err, channel}
 	case !at.Exchange && strings.HasPrefix(at.Name, directReplyQueue+"."): // direct reply-to needs no permission, as it has no queue in RabbitMQ
 		return nil
 	}
 	at.Name = cmp.Or(at.Name, "amq.default")
-	return newFault(accessRefused, "%s access to %s refused for user '%s'", op, at, user.User)
+	return &refusalError{newFault(accessRefused, "%s access to %s refused for user '%s'", op, at, user.User), err, channel}
 }
 
 // authorizeConsume checks that the client may take the messages of a queue.
@@ -60,7 +68,27 @@ func (c *connection) authorizeBindingEnd(op rabbitmq.Operation, end commands.Dec
 // checkVHostAccess checks that the user has access to the virtual host.
 func (c *connection) checkVHostAccess() error {
 	if user := c.currentIdentity(); c.server.Access.Excluded(user, c.vhost) {
+		c.recordDenial(&codec.ConnectionOpen{}, &eventstore.Error{Code: api.Forbidden})
 		return newFault(notAllowed, "access to vhost '%s' refused for user '%s'", c.vhost, user.User)
 	}
 	return nil
 }
+
+// recordDenial records in the event log that a method has failed, if it did so for lack of a right.
+func (c *connection) recordDenial(m codec.Method, err error) {
+	request := &http.Request{RemoteAddr: c.conn.RemoteAddr().String()}
+	denied := access.Denied{Route: "AMQP " + reflect.TypeOf(m).Elem().Name()}
+	if refused, ok := errors.AsType[*refusalError](err); ok {
+		denied.Channel, err = refused.channel, refused.reason
+	}
+	c.server.Access.Note(request, err, c.currentIdentity(), c.actor, denied)
+}
+
+// refusalError adds what the event log records of a refusal to the error that the client gets.
+type refusalError struct {
+	error
+	reason  error
+	channel string
+}
+
+func (e *refusalError) Unwrap() error { return e.error }

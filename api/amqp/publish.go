@@ -309,6 +309,7 @@ func (c *connection) sendConfirmsAndReturns(batch []*incomingMessage) {
 }
 
 func (c *connection) closeOnPublishError(p *incomingMessage) {
+	c.recordDenial(&codec.BasicPublish{}, p.err)
 	f, known := faultOf(p.err)
 	if !known && !errors.Is(p.err, context.Canceled) {
 		c.server.Logger.Error("an AMQP publish failed", "client", c.name, "error", p.err)

@@ -184,6 +184,10 @@ vhosts:
 		return <-closed
 	}
 	refused(nil, send(mailer.in("/"), ""))
+	require.Eventually(t, func() bool {
+		denied := admin.expect(200, "GET /v1/events?kind=access.denied&actor=mailer", "")
+		return strings.Contains(denied, "AMQP ConnectionOpen") && strings.Contains(denied, "AMQP QueueDelete") && strings.Contains(denied, `"channel": "other"`)
+	}, time.Minute, 20*time.Millisecond, "the log has the refusals")
 
 	require.NotContains(t, mailer.expect(200, "GET /api/queues", "")+mailer.expect(200, "GET /api/vhosts", ""), "billing")
 	mailer.expect(404, "GET /api/queues/billing/invoices", "")
