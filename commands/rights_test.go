@@ -121,6 +121,8 @@ func TestRights(t *testing.T) {
 		{`table leat.circuits`, []string{operator, auditor}},
 		{`table leat.channels`, []string{operator, auditor}},
 		{`table leat.links`, []string{operator, auditor}},
+		{`select leat.settled_position()`, []string{auditor}},
+		{`table leat.settled`, []string{auditor}},
 		{`table leat.events`, []string{auditor}},
 		{`table leat.partitions`, []string{auditor}},
 		{`table leat.log_gaps`, []string{auditor}},

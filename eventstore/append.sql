@@ -71,6 +71,14 @@ begin
 end
 $$;
 
+create function leat.settled_position() returns bigint
+language plpgsql security definer set search_path = pg_temp as $$
+begin
+    return leat_core.settled_position();
+end
+$$;
+comment on function leat.settled_position is 'Returns the position up to which no event can still appear. Read the events in a later transaction.';
+
 -- Raises an error if the current statement comes from an outdated broker. Brokers of schema formats 1 and 2 never
 -- notice an upgrade, and later ones take up to a second (migrations.Watch). leat_core.fence detects them by their
 -- application_name or, if the URL overrides that, leat_core.append by their catalog events. Their statements differ
