@@ -22,6 +22,7 @@ const (
 	SignedIn   // a right that every authenticated user has
 	Everyone   // needs no credentials
 	Cancel     // cancel waiting messages; requests that need it accept Recover too
+	Review     // see users, their rights and their tokens, without secrets
 )
 
 // OnChannel is any right on a channel. Cancel satisfies it too.
@@ -40,13 +41,13 @@ func ForeignCause(id Identity) error {
 
 var rightNames = map[Right]string{
 	Configure: commands.RightConfigure, Publish: commands.RightPublish, Consume: commands.RightConsume,
-	Recover: commands.RightRecover, Read: commands.RightRead, Cancel: commands.RightCancel, Operate: "operate", Administer: "administer",
+	Recover: commands.RightRecover, Read: commands.RightRead, Cancel: commands.RightCancel, Operate: "operate", Administer: "administer", Review: "review",
 }
 
 // String lists the names of the rights.
 func (r Right) String() string {
 	text := ""
-	for one := Configure; one <= Cancel; one <<= 1 {
+	for one := Configure; one <= Review; one <<= 1 {
 		if r&one != 0 && rightNames[one] != "" {
 			if text != "" {
 				text += " or "
@@ -59,9 +60,9 @@ func (r Right) String() string {
 
 // roleRights has the rights that a role gives on everything.
 var roleRights = map[string]Right{
-	commands.RoleAdmin:       OnChannel | Operate | Administer | SignedIn,
+	commands.RoleAdmin:       OnChannel | Operate | Administer | Review | SignedIn,
 	commands.RoleOperator:    OnChannel | Operate | SignedIn,
-	commands.RoleAuditor:     Read | SignedIn,
+	commands.RoleAuditor:     Read | Review | SignedIn,
 	commands.RoleApplication: SignedIn,
 }
 
@@ -105,9 +106,10 @@ func mergeUsers(name string, users []*user) *user {
 	}
 	sum := &user{User: queries.User{Name: name}}
 	for _, u := range users {
-		if u.globalRights > sum.globalRights { // keep the highest role, which includes the rights of all lower ones
-			sum.globalRights, sum.Role = u.globalRights, u.Role
+		if u.globalRights&^Review > sum.globalRights&^Review { // apart from Review, a role has the rights of all lower ones
+			sum.Role = u.Role
 		}
+		sum.globalRights |= u.globalRights
 		sum.permissions = append(sum.permissions, u.permissions...)
 		sum.Permissions = append(sum.Permissions, u.Permissions...)
 	}

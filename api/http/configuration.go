@@ -29,7 +29,7 @@ func ParseConfiguration(data []byte) (api.Configuration, error) {
 var getConfigurationDoc = operation{
 	id: "getConfiguration", summary: "Get a configuration that declares everything as it is now, or as it was",
 	description: "Settings that have their defaults are left out. Sections other than users are there even if they are empty. " +
-		"Users and virtual hosts are there for administrators only.",
+		"Users and virtual hosts are there for administrators and auditors only.",
 	query:     []parameter{asOfParameter()},
 	responses: okResponses[api.Configuration]("The configuration."),
 }
@@ -45,7 +45,7 @@ func (s *server) getConfiguration(c *call) error {
 	if err != nil {
 		return err
 	}
-	all := commands.Export(declared.Catalog(), s.Access.Check(c.identity, access.Administer, "") == nil)
+	all := commands.Export(declared.Catalog(), s.hasRight(c, access.Review, ""))
 	return c.respond(http.StatusOK, all)
 }
 

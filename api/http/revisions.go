@@ -10,7 +10,7 @@ import (
 
 var configurationHistoryDoc = operation{
 	id: "getConfigurationHistory", summary: "List who changed what in the catalog, newest first",
-	description: "Only administrators see users, virtual hosts and tokens. A user who cannot read everything must name a channel on which it has a right, " +
+	description: "Only administrators and auditors see users, virtual hosts and tokens. A user who cannot read everything must name a channel on which it has a right, " +
 		"and sees the changes of that channel itself.",
 	query: withPagingParameters(
 		queryParameter[string]("channel", "only channels of this name, with their links, relays, mirrors and schedules"),
@@ -44,15 +44,15 @@ func (s *server) configurationHistory(c *call) error {
 
 // permittedRevisionKinds returns the requested kinds of objects whose configuration history the caller may see, or nil for all.
 func (s *server) permittedRevisionKinds(c *call, kind, channel string) ([]string, error) {
-	notAdmin, notReader := s.Access.Check(c.identity, access.Administer, ""), s.Access.Check(c.identity, access.Read, "")
+	notReviewer, notReader := s.Access.Check(c.identity, access.Review, ""), s.Access.Check(c.identity, access.Read, "")
 	switch {
 	case kind == "user", kind == "vhost", kind == "token":
-		return []string{kind}, notAdmin
+		return []string{kind}, notReviewer
 	case notReader != nil && channel != "" && (kind == "" || kind == "channel"):
 		return []string{"channel"}, s.authorize(c, access.OnChannel, channel)
 	case kind != "":
 		return []string{kind}, notReader
-	case notAdmin != nil:
+	case notReviewer != nil:
 		return []string{"channel", "link", "relay", "mirror", "schedule", "config"}, notReader
 	default:
 		return nil, nil

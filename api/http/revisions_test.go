@@ -40,10 +40,10 @@ func TestConfigurationAsOf(t *testing.T) {
 		exports[plan.Position.String()] = string(s.must(200, "GET", "/v1/config", "").body)
 	}
 	require.Len(t, exports, 4)
-	auditor := s.user("audrey", "auditor")
+	operator := s.user("otto", "operator")
 	for position, then := range exports {
 		require.JSONEq(t, then, s.export("?asOf="+position))
-		require.Nil(t, read[api.Configuration](auditor.must(200, "GET", "/v1/config?asOf="+position, "")).Users)
+		require.Nil(t, read[api.Configuration](operator.must(200, "GET", "/v1/config?asOf="+position, "")).Users)
 	}
 	require.JSONEq(t, `{"channels":{},"links":[],"points":[],"relays":{},"mirrors":{},"schedules":{},"vhosts":{}}`, string(s.must(200, "GET", "/v1/config?asOf=2001-01-01T00:00:00Z", "").body))
 	s.must(422, "GET", "/v1/config?asOf=yesterday", "")
@@ -105,10 +105,10 @@ create channel orders kind:>"stream"`, text)
 
 	_, text = s.revisions("")
 	require.Contains(t, text, "create token")
-	auditor, app := s.user("audrey", "auditor"), s.user("app", "application", may("orders", "publish"))
-	_, text = auditor.revisions("")
+	operator, app := s.user("otto", "operator"), s.user("app", "application", may("orders", "publish"))
+	_, text = operator.revisions("")
 	require.NotRegexp(t, "user|token", text)
-	auditor.must(403, "GET", "/v1/config/history?kind=user", "")
+	operator.must(403, "GET", "/v1/config/history?kind=user", "")
 	_, text = app.revisions("channel=orders")
 	require.Contains(t, text, "delete channel orders")
 	require.NotRegexp(t, "link|relay", text)
