@@ -7,6 +7,7 @@ import (
 	"net/http"
 
 	"leat/api"
+	"leat/api/internal/tokentext"
 	"leat/commands"
 	"leat/eventstore"
 )
@@ -34,6 +35,7 @@ func (g *Guard) Note(r *http.Request, err error, id Identity, actor string, d De
 		return
 	}
 	d.Code, d.User, d.Token, d.Remote = refusal.Code, id.User, id.loginID, r.RemoteAddr
+	d.Channel = tokentext.Redact(d.Channel)
 	if !eventstore.IsLabel(d.Channel) { // the name comes from the URL path, so it may be invalid
 		d.Channel = ""
 	}

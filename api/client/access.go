@@ -6,6 +6,7 @@ import (
 	"net/url"
 
 	"leat/api"
+	"leat/api/internal/tokentext"
 )
 
 // Users returns all users, ordered by name.
@@ -50,9 +51,9 @@ func (c *Client) CreateToken(ctx context.Context, user string, spec api.TokenSpe
 	return call[api.Token](ctx, c, request{method: http.MethodPost, path: []string{"v1", "users", user, "tokens"}, body: spec})
 }
 
-// RevokeToken revokes the token with an id.
+// RevokeToken revokes the token with an id. Given the token itself, it sends only the id.
 func (c *Client) RevokeToken(ctx context.Context, id string) error {
-	_, err := call[struct{}](ctx, c, request{method: http.MethodDelete, path: []string{"v1", "tokens", id}})
+	_, err := call[struct{}](ctx, c, request{method: http.MethodDelete, path: []string{"v1", "tokens", tokentext.ID(id)}})
 	return err
 }
 

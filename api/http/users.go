@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"leat/api"
+	"leat/api/internal/tokentext"
 	"leat/commands"
 	"leat/queries"
 )
@@ -187,11 +188,12 @@ func (s *server) listTokens(c *call) error {
 
 var revokeTokenDoc = operation{
 	id: "revokeToken", summary: "Revoke a token; connections that use it end",
-	responses: []responseSpec{{status: http.StatusNoContent, doc: "The token is revoked."}},
+	description: "The path has the ID of the token. The token itself works too, but a proxy may log it.",
+	responses:   []responseSpec{{status: http.StatusNoContent, doc: "The token is revoked."}},
 }
 
 func (s *server) revokeToken(c *call) error {
-	if err := s.Commands.RevokeToken(c.ctx(), c.actor, c.pathParam("token")); err != nil {
+	if err := s.Commands.RevokeToken(c.ctx(), c.actor, tokentext.ID(c.pathParam("token"))); err != nil {
 		return err
 	}
 	return s.respondToAccessChange(c)

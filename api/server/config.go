@@ -9,6 +9,7 @@ import (
 	"leat/api"
 	"leat/api/access"
 	httpapi "leat/api/http"
+	"leat/api/internal/tokentext"
 	"leat/eventstore"
 	"leat/replication"
 )
@@ -107,6 +108,7 @@ func (c Config) withDefaults() Config {
 	if c.Logger == nil {
 		c.Logger = slog.Default()
 	}
+	c.Logger = tokentext.Logger(c.Logger)
 	if c.Version == "" {
 		c.Version = "dev"
 	}

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -45,11 +46,16 @@ func tokenRevokeCommand(c *cli) *cobra.Command {
 	return &cobra.Command{
 		Use:   "revoke <id>",
 		Short: "Revoke a token; connections that use it end",
+		Long:  "Revoke a token, given its ID or the token itself. Connections and long commands that use it end.",
 		RunE: c.withBroker(func(c *call) error {
 			if err := c.broker.RevokeToken(c.ctx(), c.args[0]); err != nil {
 				return err
 			}
-			return c.printResult(struct{}{}, "token %s is revoked", c.args[0])
+			id := c.args[0]
+			if parts := strings.Split(id, "_"); len(parts) > 2 { // leat_ID_SECRET
+				id = parts[len(parts)-2]
+			}
+			return c.printResult(struct{}{}, "token %s is revoked", id)
 		}),
 	}
 }
