@@ -253,11 +253,16 @@ func (i Identity) Login() string { return i.loginID }
 // Check returns an error if the identity has none of the rights on the channel, or is not valid any more.
 // The channel "" stands for all channels.
 func (g *Guard) Check(id Identity, need Right, channel string) error {
+	return g.checkAt(id, need, channel, g.databaseNow())
+}
+
+// checkAt is Check with the time against which the expiry of credentials is checked.
+func (g *Guard) checkAt(id Identity, need Right, channel string, now time.Time) error {
 	if need&Everyone != 0 || g.Open() {
 		return nil
 	}
 	s := g.snapshot.Load()
-	u, err := s.authenticatedUser(id, g.databaseNow())
+	u, err := s.authenticatedUser(id, now)
 	switch {
 	case err != nil:
 		return err

@@ -63,6 +63,9 @@ func (s *server) authorize(c *call, need access.Right, channels ...string) error
 			c.channel = channel
 			return err
 		}
+		if c.watchRight != nil {
+			c.watchRight(need, channel)
+		}
 	}
 	return nil
 }

@@ -39,6 +39,8 @@ type call struct {
 	mayHaveCommitted  bool              // a command may have committed, so an outage from now on leaves the outcome uncertain
 	ackResult         *api.SettleResult // a poll's committed acks, which an error response reports too
 	skippedFilesError func() error      // the damaged files of the archive that were skipped; nil unless the request allows that
+
+	watchRight func(need access.Right, channel string) // set by untilRevoked; nil for other routes
 }
 
 // actorFor returns the actor name, user/client, for a client or consumer name. field names the input in errors.

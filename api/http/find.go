@@ -47,6 +47,9 @@ func (s *server) findMessages(c *call) error {
 		}
 		return eventstore.NewError(eventstore.ChannelNotFound, "No channel that you may read has a name that matches %q.", wire.Channels)
 	}
+	if err := s.authorize(c, access.Read, names...); err != nil { // the search ends if one of these rights is taken away
+		return err
+	}
 	if err := s.auditRead(c, 0, names...); err != nil {
 		return err
 	}
