@@ -23,8 +23,11 @@ Decoder = Callable[..., Any] | TypeAdapter
 """a pydantic model or TypeAdapter, a dataclass, or a function of the payload"""
 
 
-def converter(decode: Decoder) -> Callable[[Any, bytes], Any]:
-    """Returns a function of a value and its JSON that applies a decoder. Raises TypeError if decode is none."""
+def converter(decode: Decoder, ignore_unknown: bool = True) -> Callable[[Any, bytes], Any]:
+    """Returns a function of a value and its JSON that applies a decoder. Raises TypeError if decode is none.
+
+    :param ignore_unknown: whether a plain dataclass ignores fields that it does not declare.
+    """
     # pydantic gets the JSON, because a strict model takes a string for a time or a UUID only from there.
     for method in "model_validate_json", "validate_json", "parse_raw":  # the last one is of pydantic 1
         if validate := getattr(decode, method, None):
@@ -33,8 +36,13 @@ def converter(decode: Decoder) -> Callable[[Any, bytes], Any]:
         raise TypeError("decode must be a pydantic model, a dataclass, or a plain function that takes the payload")
     if isinstance(decode, type) and dataclasses.is_dataclass(decode):
         parameters = inspect.signature(decode).parameters
-        if any(parameter.kind is parameter.VAR_KEYWORD for parameter in parameters.values()):
+        # pydantic has its own rule for unknown fields, and its signatures show either a field's name or its alias.
+        of_pydantic = hasattr(decode, "__pydantic_validator__") or hasattr(decode, "__pydantic_model__")
+        if of_pydantic or any(parameter.kind is parameter.VAR_KEYWORD for parameter in parameters.values()):
             return lambda value, _: decode(**value)
+        if not ignore_unknown:
+            derived = {field.name for field in dataclasses.fields(decode)} - parameters.keys()
+            return lambda value, _: decode(**{name: item for name, item in {**value}.items() if name not in derived})
         # A newer publisher may send more fields.
         return lambda value, _: decode(**{name: item for name, item in {**value}.items() if name in parameters})
     return lambda value, _: decode(value)

@@ -92,7 +92,8 @@ class Folding:
 
     def _decode(self, state: Any) -> Any:
         decode = self.snapshots.decode
-        return converter(decode)(state, dumps(state).encode()) if decode else state
+        # An unknown field shows that the snapshot is of another form of the state, so the events have to be folded.
+        return converter(decode, ignore_unknown=False)(state, dumps(state).encode()) if decode else state
 
 
 def survives(value: Any, decoded: Any) -> bool:

@@ -173,3 +173,31 @@ def test_update_stores_no_event_that_its_decoder_refuses(kit: Broker, name: str,
     kit.client.append(name, "ann", {"cents": 4}, expected_version=2)
     update(lambda history: [{"cents": 8 if history.state == 7 else 0.5}], cache=cache)  # the cached state is outdated
     assert [event.payload for event in kit.client.load(name, "ann", decode=cents).messages] == [1, 2, 4, 8]
+
+
+def test_a_pydantic_dataclass_gets_its_fields_by_name_or_alias() -> None:
+    @pydantic.dataclasses.dataclass(config=pydantic.ConfigDict(populate_by_name=True))
+    class Offer:
+        discount_cents: int = pydantic.Field(default=0, alias="discountCents")
+
+    for sent in {"discount_cents": 30}, {"discountCents": 30}, {"discountCents": 30, "newer": 1}:
+        assert message(sent, decode=Offer).payload.discount_cents == 30
+
+
+def test_a_snapshot_with_an_unknown_field_is_ignored(kit: Broker, name: str) -> None:
+    @dataclass
+    class Account:
+        cents: int = 0
+        currency: str = field(init=False, default="EUR")
+
+    def fold(account: Account, event: leat.Message) -> Account:
+        return Account(account.cents + event.payload)
+
+    client, snapshots = kit.client, leat.Snapshots(name + ".snapshots", initial=Account(), fold=fold, decode=Account)
+    for stream in name, snapshots.stream:
+        client.declare(stream, kind="stream", policy={"versioned": True})
+    for key, state, cents in ("renamed", {"balance": 7}, 30), ("current", {"cents": 7, "currency": "EUR"}, 7):
+        client.append(name, key, 30, expected_version=0)
+        client.publish(snapshots.stream, leat.Snapshot(1, state, client.load(name, key).basis), key=key)
+        client.update(name, key, lambda history: [history.state.cents], snapshots=snapshots)
+        assert client.load(name, key).messages[-1].payload == cents
