@@ -164,7 +164,7 @@ export class Caching<T, S> {
 
 /** @internal Returns the events of a request as a load would. Without its results, they have no ids, offsets or times. */
 export function eventsIn<T>(request: string, bigints?: boolean, stored: Published[] = []): History<T>['messages'] {
-  return parseMessages<{ messages: Schemas['Message'][] }>(request).messages.map((sent, n) => {
+  return parseMessages<{ messages: Schemas['Message'][] }>(request, bigints).messages.map((sent, n) => {
     const { routingKey, payload, causedBy } = sent
     const { messageId, originMessageId, offset, version, publishedAt }: Partial<Published> = stored[n] ?? {}
     const { 'leat-log': _, ...headers } = Object(sent.headers) // the broker does not store that one

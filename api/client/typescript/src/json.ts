@@ -75,11 +75,11 @@ function revive(value: unknown, replace: (text: string) => unknown): unknown {
   return root.value
 }
 
-/** Decodes a response or a frame, but leaves the payload of each message as its exact JSON text. */
-export function parseMessages<T>(text: string): T {
+/** Decodes a response or a frame, but leaves the payload of each message as its exact JSON text. bigints applies to headers. */
+export function parseMessages<T>(text: string, bigints?: boolean): T {
   let quoted = ''
   let copied = 0
-  const large: string[] = []
+  const large: unknown[] = []
   const fields = /[{,]"(payload|headers)":/g
   for (let field = fields.exec(text); field; field = fields.exec(text)) {
     const start = fields.lastIndex
@@ -90,6 +90,10 @@ export function parseMessages<T>(text: string): T {
       const payload = text.slice(start, fields.lastIndex)
       const isLarge = payload.length > Math.max(text.length / 4, 4096)
       quoted += text.slice(copied, start) + JSON.stringify(isLarge ? tag + (large.push(payload) - 1) : payload)
+      copied = fields.lastIndex
+    } else if (bigints && /\d{16}/.test(text.slice(start, fields.lastIndex))) {
+      const headers = parse(text.slice(start, fields.lastIndex), true)
+      quoted += text.slice(copied, start) + JSON.stringify(tag + (large.push(headers) - 1))
       copied = fields.lastIndex
     }
   }

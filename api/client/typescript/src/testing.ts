@@ -302,6 +302,7 @@ export function message(payload: unknown, options: MessageOptions & DecodeOption
     publishedAt: now,
     leaseUntil: now,
   }
-  const plain = received<unknown, typeof wire>(parseMessages(stringify(wire)))
+  const bigints = Object.values(options.headers ?? {}).some((value) => typeof value === 'bigint')
+  const plain = received<unknown, typeof wire>(parseMessages(stringify(wire), bigints))
   return decoding(options.decode)?.(plain) ?? plain
 }

@@ -64,3 +64,16 @@ test('errors say what is wrong', async () => {
     (error: Error) => !error.message.includes('secret'),
   )
 })
+
+test('with bigints, a 64-bit header is exact', async () => {
+  const leat = quiet(undefined, { bigints: true })
+  const headers = { tenant: 1234567890123456789n, nested: { payload: [-(2n ** 63n)] }, text: '1234567890123456789', small: 7 }
+  await leat.declare('wide-headers', { kind: 'stream', policy: { versioned: true } })
+  await leat.publish('wide-headers', 1, { key: 'ann', headers })
+  assert.deepEqual((await leat.load('wide-headers', 'ann')).messages[0]?.headers, headers)
+  for await (const message of leat.subscribe('wide-headers', { from: 'earliest' })) {
+    assert.deepEqual(message.headers, headers)
+    break
+  }
+  assert.equal(typeof (await quiet().load('wide-headers', 'ann')).messages[0]?.headers.tenant, 'number')
+})
