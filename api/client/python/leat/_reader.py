@@ -21,7 +21,7 @@ from leat._http import connection_lost, unreachable
 from leat._message import Message, pauses
 from leat._signals import readers, standby, stopping_at_sigterm
 from leat._threads import Threads
-from leat._transport import Transport, is_from_token
+from leat._transport import Transport, is_from_token, lacks_secret
 
 if TYPE_CHECKING:
     from leat._sessions import Socket
@@ -31,7 +31,7 @@ log = logging.getLogger("leat")
 HANDSHAKE = 10.0
 """how long a new connection may take, in seconds"""
 TOKEN_WITHIN = 5.0
-"""for how many seconds after its first failure the token function is retried, before the first connection"""
+"""for how many seconds a token function that lacks its secret is retried, before the first connection"""
 GRACE = 10.0
 """how long async handlers may go on after the end was asked for"""
 
@@ -217,7 +217,7 @@ class Reader(ABC):
             except Error as error:
                 if await self.is_final(error):
                     raise
-                if self.connected or not error.__cause__ or not is_from_token(error.__cause__):
+                if self.connected or not error.__cause__ or not lacks_secret(error.__cause__):
                     token_by = math.inf
                 elif (token_by := min(token_by, self.loop.time() + TOKEN_WITHIN)) <= self.loop.time():
                     self.fail(error.__cause__)

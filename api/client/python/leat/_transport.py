@@ -6,6 +6,7 @@ import json
 import os
 import re
 import ssl
+import traceback
 from collections.abc import Callable, Mapping
 from contextlib import AbstractAsyncContextManager, suppress
 from datetime import datetime, timedelta
@@ -191,6 +192,26 @@ def import_late(module: str) -> None:
 
 def is_from_token(error: BaseException) -> bool:
     return FROM_TOKEN in getattr(error, "__notes__", ())
+
+
+def lacks_secret(error: BaseException) -> bool:
+    """Returns whether the token function has failed for want of a file, an environment variable, a module or a name.
+
+    Anything else may come from an outage of the issuer, even a KeyError: an error response has no "access_token".
+    """
+    seen: list[BaseException] = []
+    cause = error if is_from_token(error) else None
+    while cause is not None and cause not in seen:
+        if isinstance(cause, FileNotFoundError | PermissionError | IsADirectoryError | NotADirectoryError):
+            return cause.filename is not None  # a socket's error has none
+        if isinstance(cause, KeyError):
+            return any(frame.f_globals is vars(os) for frame, _ in traceback.walk_tb(cause.__traceback__))
+        if isinstance(cause, ImportError) or type(cause) is NameError:
+            return True
+        seen.append(cause)
+        # Follow only "raise from". A function may well call its issuer while it handles the lack of a cached token.
+        cause = (cause.__cause__ or cause.__context__) if cause.__suppress_context__ else None
+    return False
 
 
 def is_transient(error: BaseException) -> bool:

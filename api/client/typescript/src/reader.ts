@@ -5,7 +5,7 @@ import { type Address, stamped, type Transport, withoutToken } from './transport
 import type { Schemas } from './types.js'
 
 const handshakeWithin = 10_000
-const tokenWithin = 5_000 // how long after its first failure the token function is retried, before the first connection
+const tokenWithin = 5_000 // how long a token function that lacks its secret is retried, before the first connection
 const silence = 45_000 // read timeout in ms; the broker sends a heartbeat every 15 s
 const closeTimeout = 5_000
 export const retryDelayMs = 250 // before a failed settlement or commit is retried
@@ -177,7 +177,7 @@ export abstract class Reader<First extends { type: string }, Frame extends { typ
         socket.onmessage = ({ data }) => {
           heard = Date.now()
           try {
-            this.take(parseMessages(data), socket)
+            this.take(parseMessages(data, this.client.options.bigints), socket)
           } catch (error) {
             resolve(error)
           }

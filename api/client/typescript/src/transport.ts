@@ -16,7 +16,7 @@ export interface ClientOptions {
   warn?: (text: string, cause?: unknown) => void
   /**
    * Which integers of a payload arrive as bigints. Default: those whose digits a number would change. true: all beyond
-   * Number.MAX_SAFE_INTEGER. false: none.
+   * Number.MAX_SAFE_INTEGER, also in headers. false: none.
    */
   bigints?: boolean
   /** false keeps the message of a handler from becoming the cause of what the handler publishes. */
@@ -75,7 +75,7 @@ export class Transport {
 
   /** @internal */
   async send<T>(method: string, path: string, input: Address, { headers, messages, token, ...options }: Sending): Promise<T> {
-    const { name, dispatcher } = this.options
+    const { name, dispatcher, bigints } = this.options
     token ??= await this.token()
     let url = this.base
     let response: Response
@@ -106,7 +106,7 @@ export class Transport {
     }
     try {
       return stamped(
-        messages ? parseMessages(text) : type.startsWith('application/json') ? JSON.parse(text) : text,
+        messages ? parseMessages(text, bigints) : type.startsWith('application/json') ? JSON.parse(text) : text,
         log,
         messages,
       )
@@ -172,8 +172,15 @@ export class Transport {
   }
 }
 
-/** @internal The failures of connections whose token function has thrown their cause. */
+/** @internal The failures of connections whose token function lacks its secret, and has thrown their cause. */
 export const withoutToken = new WeakSet<LeatError>()
+
+/** Whether an error comes from a missing file, module or name. Any other may come from an outage of the token's issuer. */
+function lacksSecret(error: unknown, depth = 0): boolean {
+  const { name, code, syscall, cause } = Object(error)
+  const missing = /^(ENOENT|EACCES|EISDIR|ENOTDIR|(ERR_)?MODULE_NOT_FOUND)$/.test(code) && syscall !== 'connect'
+  return missing || name === 'ReferenceError' || (!!cause && depth < 10 && lacksSecret(cause, depth + 1))
+}
 
 /** Gets a token or ticket for a connection. Its issuer may be down for a while, so any failure is temporary. */
 async function credential(kind: string, get: () => string | undefined | Promise<string>, signal: AbortSignal): Promise<string> {
@@ -182,7 +189,7 @@ async function credential(kind: string, get: () => string | undefined | Promise<
   } catch (cause) {
     const detail = `The ${kind} function failed: ${describe(cause).reason}`
     const error = new LeatError('connection_lost', detail, { retryable: true, cause })
-    if (kind === 'token' && !signal.aborted) {
+    if (kind === 'token' && lacksSecret(cause)) {
       withoutToken.add(error)
     }
     throw error
