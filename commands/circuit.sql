@@ -1,5 +1,5 @@
 -- Manually sets the circuit of a routing key to the given state, open or closed. The output column changed is false if
--- it was already in that state.
+-- it was already in that state. Opening a circuit that a failure has opened is a change: it no longer closes by itself.
 --
 -- Opening dead-letters the waiting messages of the key. Closing returns its dead letters to the queue if recover is
 -- true. The column messages counts the messages moved. The column remaining counts the dead letters left after closing,
@@ -25,9 +25,8 @@ begin
     end if;
     perform leat_core.lock_lane(channel, set_circuit.routing_key);
     now_ := clock_timestamp();
-    select c.* into circuit from leat.circuits c
-    where c.channel_id = channel.id and c.routing_key = set_circuit.routing_key;
-    changed := coalesce(circuit.state, 'closed') <> state;
+    circuit := leat_core.circuit_of(channel.id, set_circuit.routing_key);
+    changed := coalesce(circuit.state, 'closed') <> state or state = 'open' and circuit.message_id is not null;
     messages := 0;
     remaining := 0;
     if state = 'closed' then

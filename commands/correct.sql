@@ -65,6 +65,9 @@ begin
     routed := entry.kind <> 'exchange' or coalesce(cardinality(w.copies || w.channels::bigint[]), 0) > 0;
     dead_lettered := coalesce(true = any (w.dead), false);
     admitted := dead_lettered and entry.id = queue and routing_key = dead.routing_key;
+    if channel.mode = 'fifo' and entry.id = queue and routing_key = dead.routing_key then
+        perform leat_core.place_correction(channel, routing_key, id, message_id);
+    end if;
     perform leat_core.move_runs(clock_timestamp(), 'message.redriven', queue, actor,
         leat_core.split_runs(array[dead.tid], int8multirange(int8range(message_id, message_id, '[]'))),
         data => jsonb_build_object('to', entry.name, 'correction', id));

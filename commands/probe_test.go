@@ -47,12 +47,12 @@ func TestG5NonRetryableIsNoProbe(t *testing.T) {
 	unprobed()
 	require.Equal(t, []string{"2 non_retryable", "3 circuit_open"}, b.causes())
 
-	// Once a user has closed the circuit and left the non-retryable dead letter behind, no later probe
-	// recovers it, even a successful one.
+	// Once a user has closed the circuit and left its dead letters behind, no later probe recovers them, even a successful one.
 	b.shut("k", false)
 	b.publishTexts("f", "k", "4")
 	b.reject(b.take("f", "k"))
-	require.Equal(t, []string{"3", "4"}, b.drain("f", "k", 2))
-	require.Equal(t, []string{"2 non_retryable"}, b.causes())
+	require.Equal(t, []string{"4"}, b.drain("f", "k", 1))
+	b.waitCircuit()
+	require.Equal(t, []string{"2 non_retryable", "3 circuit_open"}, b.causes())
 	b.verify()
 }

@@ -1,11 +1,11 @@
 -- The circuit of a FIFO key opens when a message of the key dies. Until the circuit is closed, waiting and new messages
 -- of the key go to the dead letters. The circuit admits only two kinds of messages: dead letters that a user recovers
 -- by id, and the probe. The probe is a dead letter that the broker delivers again, to try whether the key works: see
--- probes.sql.
+-- probes.sql. key_order.sql says which dead letters belong to a circuit, and in which order.
 --
 -- A transaction that changes the state of a circuit holds the row lock of the key's lane. Only a rebuild locks the
--- whole table instead, and leat_core.resume_probes only the circuit. Publishers read the circuit under the key's append
--- lock.
+-- whole table instead, and leat_core.resume_probes and leat_core.forget_places only the circuit. Publishers read the
+-- circuit under the key's append lock.
 
 -- Counts dead letters of FIFO keys, and opens the circuits that reach their threshold. The messages died for a reason
 -- of their own, not because a circuit was open. The caller has locked the keys in leat.lanes.
@@ -15,39 +15,85 @@ declare
     failed       record;
     circuit      leat.circuits;
     old_failures integer;
+    staying      bigint[];
 begin
     for failed in
-        select r.routing_key as key, array_agg(i.id order by i.id) as ids
+        select r.routing_key as key, array_agg(i.id order by i.id) as ids, min(r.delivery) as died
         from leat.queue_runs r
         cross join lateral unnest(r.ids) i (id)
         where r.ctid = any (runs)
         group by r.routing_key
         order by r.routing_key
     loop
-        select c.* into circuit from leat.circuits c where c.channel_id = channel.id and c.routing_key = failed.key;
+        circuit := leat_core.circuit_of(channel.id, failed.key);
         if coalesce(circuit.state, 'closed') = 'closed' then
             continue when not channel.circuit;
             old_failures := coalesce(circuit.failures, 0);
-            if old_failures + cardinality(failed.ids) < channel.circuit_threshold then
-                insert into leat.circuits as c (channel_id, routing_key, state, failures, changed_at)
-                values (channel.id, failed.key, 'closed', cardinality(failed.ids), now_)
-                on conflict on constraint circuits_pkey do update
-                    set failures = c.failures + excluded.failures, changed_at = excluded.changed_at;
-            else
+            insert into leat.circuits as c (channel_id, routing_key, state, failures, changed_at, skipped_until)
+            values (channel.id, failed.key, 'closed', cardinality(failed.ids), now_, failed.died - 1)
+            on conflict on constraint circuits_pkey do update
+                set failures = c.failures + excluded.failures, changed_at = excluded.changed_at,
+                    skipped_until = case when c.failures = 0 then excluded.skipped_until else c.skipped_until end;
+            if old_failures + cardinality(failed.ids) >= channel.circuit_threshold then
                 -- Open the circuit, blaming the message that reached the threshold. If the threshold was lowered so
                 -- that earlier failures already reach it, blame the first new message.
                 perform leat_core.trip_circuit(channel, now_, actor, failed.key,
                     failed.ids[greatest(channel.circuit_threshold - old_failures, 1)], reason, '{}');
             end if;
-        elsif circuit.state = 'closing' or (circuit.state = 'half_open' and circuit.message_id = any (failed.ids)) then
-            perform leat_core.trip_circuit(channel, now_, actor, failed.key,
-                case when circuit.message_id = any (failed.ids) then circuit.message_id else failed.ids[1] end, reason,
-                array(select unnest(circuit.admitted) except select unnest(failed.ids) order by 1));
-        elsif circuit.admitted && failed.ids then
-            update leat.circuits c set admitted = array(select unnest(c.admitted) except select unnest(failed.ids) order by 1)
-            where c.channel_id = channel.id and c.routing_key = failed.key;
+        elsif circuit.state = 'closing' or circuit.admitted && failed.ids then
+            staying := leat_core.still_admitted(circuit, failed.ids);
+            if circuit.state = 'open' and circuit.message_id is null then -- opened by hand, which a failure does not change
+                update leat.circuits c set admitted = staying where c.channel_id = channel.id and c.routing_key = failed.key;
+                perform leat_core.dead_letter_waiting(channel.id, now_, actor, array[failed.key]);
+            else
+                perform leat_core.trip_circuit(channel, now_, actor, failed.key, failed.ids[1], reason, staying);
+            end if;
         end if;
     end loop;
+end
+$$;
+
+-- Lets the locked dead letters that a user recovers by ID pass their circuits. Returns the runs whose circuit is not
+-- closed. The caller has locked the keys in leat.lanes.
+create function leat_core.admit_by_hand(queue integer, runs tid[]) returns tid[]
+language plpgsql as $$ -- runs under its callers' settings
+declare
+    at     bigint := leat_core.return_position();
+    chosen record;
+    behind tid[] := '{}';
+begin
+    for chosen in
+        select r.routing_key as key, array_agg(distinct r.ctid) as runs, array_agg(i.id) as ids, jsonb_object_agg(i.id, at) as admissions
+        from leat.queue_runs r
+        cross join lateral unnest(r.ids) i (id)
+        where r.ctid = any (admit_by_hand.runs)
+        group by r.routing_key
+        order by r.routing_key
+    loop
+        continue when coalesce((leat_core.circuit_of(queue, chosen.key)).state, 'closed') = 'closed';
+        update leat.circuits c
+        set admitted = array(select unnest(c.admitted) union select unnest(chosen.ids) order by 1),
+            admissions = coalesce(c.admissions, '{}') || chosen.admissions
+        where c.channel_id = queue and c.routing_key = chosen.key;
+        behind := behind || chosen.runs;
+    end loop;
+    return behind;
+end
+$$;
+
+-- Returns the messages that stay admitted when others have failed. A user who recovers a message by ID lets it pass
+-- those that are dead at that time, but not one that is already on its way.
+create function leat_core.still_admitted(circuit leat.circuits, failed bigint[]) returns bigint[]
+language plpgsql immutable as $$
+begin
+    return array(
+        select a.id
+        from unnest(circuit.admitted) a (id)
+        where a.id <> all (failed) and circuit.admissions ? a.id::text and not exists (
+            select from unnest(failed) f (id)
+            where leat_core.place_of(f.id, circuit.places) < leat_core.place_of(a.id, circuit.places)
+              and coalesce(circuit.admissions -> f.id::text, '0') < circuit.admissions -> a.id::text)
+        order by 1);
 end
 $$;
 
@@ -71,19 +117,25 @@ declare
     -- missed messages later.
     has_append_lock boolean := leat_core.try_append_lock(leat_core.append_lock(channel.id, key))
         and current_setting('transaction_isolation') = 'read committed';
-    probe           timestamptz := case when culprit is not null and why <> 'non_retryable' then now_ + nullif(channel.circuit_cool_down, '0') end;
+    probe           timestamptz := case when culprit is not null then now_ + nullif(channel.circuit_cool_down, '0') end;
     moved           bigint;
     since           timestamptz; -- when the circuit was first opened, if that was earlier
 begin
     insert into leat.circuits as c (channel_id, routing_key, state, message_id, reason, opened_at, changed_at, probe_at,
-        admitted, late_arrivals)
-    values (channel.id, key, 'open', culprit, why, now_, now_, probe, trip_circuit.admitted, not has_append_lock)
+        admitted, late_arrivals, skipped_until)
+    values (channel.id, key, 'open', culprit, why, now_, now_, probe, trip_circuit.admitted, not has_append_lock, leat_core.return_position() - 1)
     on conflict on constraint circuits_pkey do update
         set state = 'open', failures = 0, message_id = excluded.message_id, reason = excluded.reason,
             opened_at = coalesce(c.opened_at, excluded.opened_at), changed_at = excluded.changed_at,
-            probe_at = excluded.probe_at, admitted = excluded.admitted, late_arrivals = excluded.late_arrivals
+            probe_at = excluded.probe_at, admitted = excluded.admitted, late_arrivals = excluded.late_arrivals,
+            admissions = (select jsonb_object_agg(a, c.admissions -> a::text) from unnest(excluded.admitted) a),
+            skipped_until = case when c.state = 'closed' and c.failures = 0 then excluded.skipped_until else c.skipped_until end
     returning nullif(c.opened_at, now_) into since;
     moved := leat_core.dead_letter_waiting(channel.id, now_, actor, array[key]);
+    if leat_core.is_final(why) and (leat_core.first_behind(leat_core.circuit_of(channel.id, key))).id = culprit then
+        probe := null; -- until a user deals with the culprit: see leat_core.resume_probes
+        update leat.circuits c set probe_at = null where c.channel_id = channel.id and c.routing_key = key;
+    end if;
     perform leat_core.fence();
     insert into leat.events (at, kind, channel_id, routing_key, actor, due_at, message_ids, data)
     values (now_, 'circuit.opened', channel.id, key, actor, probe, case when culprit is not null then array[culprit] end,
@@ -116,13 +168,15 @@ begin
         from leat.circuits c
         cross join lateral unnest(c.admitted) a
         where c.channel_id = channel and c.routing_key = any (keys) and c.state <> 'closed');
-    return (leat_core.move_runs(now_, 'message.dead_lettered', channel, actor, leat_core.split_runs(runs, '{(,)}'::int8multirange - admitted),
-        data => '{"reason": "circuit_open"}')).size;
+    if runs = '{}' then
+        return 0;
+    end if;
+    return (leat_core.dead_letter_fifo(channel, now_, actor, '{"reason": "circuit_open"}', leat_core.split_runs(runs, '{(,)}'::int8multirange - admitted))).size;
 end
 $$;
 
 -- Updates the circuits after messages of FIFO keys have left their queue. An ack sets the failures of the key back to
--- 0, and an ack of the probe lets the circuit close. If the probe leaves in another way, the sweeper
+-- 0, and an ack of the probe lets the circuit go on. If the probe leaves in another way, the sweeper
 -- tries the next dead letter. The caller has locked the keys in leat.lanes. channels has one element for each key, or
 -- one element for all keys.
 create function leat_core.leave_circuits(now_ timestamptz, channels integer[], keys text[], ids int8multirange, acked boolean, actor text) returns void
@@ -136,23 +190,31 @@ begin
         from (select distinct coalesce(u.channel, channels[1]) as channel, u.key from unnest(channels, keys) u (channel, key)) u
         cross join lateral (
             select c.* from leat.circuits c
-            where c.channel_id = u.channel and c.routing_key = u.key and (c.admitted <> '{}' or (acked and c.state = 'closed'))
+            where c.channel_id = u.channel and c.routing_key = u.key and (c.admitted <> '{}' or (acked and (c.state = 'closed' or c.places is not null)))
             limit 1
         ) c
         order by c.channel_id, c.routing_key
     loop
+        if acked and circuit.places is not null then
+            perform leat_core.forget_places(circuit.channel_id, array[circuit.routing_key], ids);
+        end if;
         if circuit.state = 'closed' then
-            delete from leat.circuits c where c.channel_id = circuit.channel_id and c.routing_key = circuit.routing_key;
+            perform leat_core.reset_circuit(circuit, now_);
             continue;
         end if;
         probe := circuit.state = 'half_open' and ids @> circuit.message_id;
         update leat.circuits c
         set admitted = array(select a from unnest(c.admitted) a where not ids @> a order by a),
+            admissions = leat_core.without_messages(c.admissions, ids),
             state = case when not probe then c.state when acked then 'closing' else 'open' end,
             changed_at = case when probe then now_ else c.changed_at end,
             probe_at = case when probe and not acked then now_ else c.probe_at end
-        where c.channel_id = circuit.channel_id and c.routing_key = circuit.routing_key;
-        if probe and not acked then
+        where c.channel_id = circuit.channel_id and c.routing_key = circuit.routing_key
+        returning c.* into circuit;
+        if probe and acked then
+            perform leat_core.try_probe(circuit, now_);
+        elsif probe then
+            perform leat_core.fence();
             insert into leat.events (at, kind, channel_id, routing_key, actor, due_at, message_ids, data)
             values (now_, 'circuit.opened', circuit.channel_id, circuit.routing_key, actor, now_, array[circuit.message_id],
                 jsonb_build_object('reason', 'probe_gone', 'messages', 0, 'openedAt', circuit.opened_at));
@@ -161,10 +223,23 @@ begin
 end
 $$;
 
+-- Removes a circuit and its count of failures, which makes all dead letters of the key skipped ones. Only the places of
+-- corrections stay. They get a new row, because leat_core.apply_circuits notices a deletion, but no update.
+create function leat_core.reset_circuit(circuit leat.circuits, now_ timestamptz) returns void
+language plpgsql as $$ -- runs under its callers' settings
+begin
+    delete from leat.circuits c where c.channel_id = circuit.channel_id and c.routing_key = circuit.routing_key returning c.* into circuit;
+    if circuit.places is not null then
+        insert into leat.circuits (channel_id, routing_key, state, changed_at, places)
+        values (circuit.channel_id, circuit.routing_key, 'closed', now_, circuit.places);
+    end if;
+end
+$$;
+
 -- Closes a circuit. With recover, also recovers the dead letters of the key. Returns how many messages moved. A redrive
 -- or a purge may hold some dead letters without locking the lane. If a user closes the circuit (by = 'hand'), the
--- function waits for them. Otherwise it returns null and changes nothing. Only a user recovers non-retryable dead
--- letters. The caller holds the lane and the append lock.
+-- function waits for them. Otherwise it returns null and changes nothing. Only a user recovers more than the held
+-- dead letters. The caller holds the lane and the append lock.
 create function leat_core.end_circuit(circuit leat.circuits, now_ timestamptz, actor text, recover boolean, by text) returns bigint
 language plpgsql as $$ -- runs under its callers' settings
 declare
@@ -192,14 +267,16 @@ begin
     if circuit.late_arrivals and not recover then
         moved := leat_core.dead_letter_waiting(circuit.channel_id, now_, actor, array[circuit.routing_key]);
     end if;
-    delete from leat.circuits c where c.channel_id = circuit.channel_id and c.routing_key = circuit.routing_key;
+    if dead is not null then
+        if by <> 'hand' then
+            dead := array(select r.ctid from leat.queue_runs r where r.ctid = any (dead) and leat_core.dead_kind(r, circuit) = 'held');
+        end if;
+        update leat.circuits c set state = 'closed' where c.channel_id = circuit.channel_id and c.routing_key = circuit.routing_key;
+        moved := (leat_core.recover_fifo(circuit.channel_id, now_, actor, dead, by = 'hand')).size;
+    end if;
+    perform leat_core.reset_circuit(circuit, now_);
     if circuit.state = 'closed' then -- the circuit was not open: its row existed only to count failures
         return 0;
-    elsif recover then
-        if by <> 'hand' then
-            dead := array(select r.ctid from leat.queue_runs r where r.ctid = any (dead) and r.cause ->> 'reason' <> 'non_retryable');
-        end if;
-        moved := (leat_core.move_runs(now_, 'message.recovered', circuit.channel_id, actor, dead)).size;
     end if;
     perform leat_core.fence();
     insert into leat.events (at, kind, channel_id, routing_key, actor, message_ids, data)
@@ -238,13 +315,13 @@ begin
         select c.* into circuit from leat.circuits c
         where c.channel_id = todo.channel_id and c.routing_key = todo.routing_key
         for update skip locked;
-        if circuit.state = 'open' and circuit.probe_at <= now_ then
-            if leat_core.try_probe(circuit, now_) then
+        -- A closing circuit decides again, because its dead letters may have changed since.
+        if circuit.state = 'closing' or circuit.state = 'open' and circuit.probe_at <= now_ then
+            circuit := case when leat_core.try_probe(circuit, now_) then leat_core.circuit_of(todo.channel_id, todo.routing_key) end;
+            if circuit.state <> 'closing' then
                 n := n + 1;
                 changed := changed || circuit.channel_id;
             end if;
-            select c.* into circuit from leat.circuits c
-            where c.channel_id = todo.channel_id and c.routing_key = todo.routing_key;
         end if;
         if (circuit.state = 'closing' or circuit.late_arrivals)
             and leat_core.try_append_lock(leat_core.append_lock(circuit.channel_id, circuit.routing_key))
@@ -287,7 +364,7 @@ create function leat_core.fold_circuits(upto bigint default null, channels integ
     probe_at    timestamptz
 )
 language sql stable set search_path = '' set enable_seqscan = off set enable_bitmapscan = off as $$
-    select l.channel_id, l.routing_key, l.state, l.message_id, l.last_reason,
+    select l.channel_id, l.routing_key, l.state, l.message_id, coalesce(l.reason, l.last_reason),
         coalesce(l.opened_at, case when l.changes = 1 and l.state = 'open' and l.position > 0 then l.changed_at end), l.changed_at, l.probe_at
     from (
         select k.*, max(k.reason) over w as last_reason, count(*) over w as changes
@@ -310,7 +387,7 @@ language sql stable set search_path = '' set enable_seqscan = off set enable_bit
         from (
             select e.position, e.channel_id, e.routing_key, e.message_ids[1] as message_id, e.at as changed_at,
                 case e.kind when 'circuit.opened' then 'open' when 'circuit.half_opened' then 'half_open' else 'closed' end as state,
-                case when e.kind = 'circuit.opened' then e.data ->> 'reason' end as reason,
+                e.data ->> 'reason' as reason,
                 (e.data ->> 'openedAt')::timestamptz as opened_at,
                 case when e.kind = 'circuit.opened' then e.due_at end as probe_at
             from (

@@ -78,6 +78,8 @@ begin
     if kind = 'message.redriven' then
         select m.* into redriven from leat_core.copy_dead(channel, now_, actor, leat_core.live_channel(target, 'to'), runs, expires_at => now_ + ttl) m;
         done := redriven.size;
+    elsif held is not null then
+        done := (leat_core.recover_fifo(queue, now_, actor, runs, true, ttl)).size;
     else
         done := (leat_core.move_runs(now_, kind, queue, actor, runs, expires => now_ + ttl)).size;
     end if;
@@ -155,25 +157,12 @@ begin
         for update skip locked), dead.ids);
     if kind = 'message.redriven' then
         select r.ids, r.unroutable into done, unroutable from leat_core.copy_dead(channel, now_, actor, leat_core.live_channel(target, 'to'), runs, expires_at => now_ + ttl) r;
+    elsif held is null then
+        done := (leat_core.move_runs(now_, kind, queue, actor, runs, expires => now_ + ttl)).ids;
     else
-        behind_circuit := array(
-            select r.ctid
-            from leat.queue_runs r
-            join leat.circuits c on c.channel_id = queue and c.routing_key = r.routing_key and c.state <> 'closed'
-            where r.ctid = any (runs) and held <> '{}');
-        update leat.circuits c
-        set admitted = array(select unnest(c.admitted) union select unnest(a.ids) order by 1)
-        from (
-            select r.routing_key, array_agg(i.id) as ids
-            from leat.queue_runs r
-            cross join lateral unnest(r.ids) i (id)
-            where r.ctid = any (behind_circuit)
-            group by r.routing_key
-        ) a
-        where c.channel_id = queue and c.routing_key = a.routing_key;
-        done := (leat_core.move_runs(now_, kind, queue, actor, behind_circuit, expires => now_ + ttl, data => '{"admitted": true}')).ids
-            + (leat_core.move_runs(now_, kind, queue, actor, array(select u from unnest(runs) u except select u from unnest(behind_circuit) u),
-                expires => now_ + ttl)).ids;
+        behind_circuit := leat_core.admit_by_hand(queue, runs);
+        done := (leat_core.recover_fifo(queue, now_, actor, behind_circuit, true, ttl, '{"admitted": true}')).ids
+            + (leat_core.recover_fifo(queue, now_, actor, array(select unnest(runs) except select unnest(behind_circuit)), true, ttl)).ids;
         perform leat_core.free_lanes(now_, array[queue], held); -- locking the FIFO keys may have created empty rows in leat.lanes
     end if;
     return array(
@@ -276,7 +265,7 @@ begin
             select r.ctid as tid
             from leat.queue_runs r
             where r.channel_id = channel.id and r.state = $DEAD and r.died_at < channel.kept_from
-              and r.died_at >= channel.looked_from
+              and r.died_at >= channel.looked_from and not (r.fifo and leat_core.is_held(r))
             order by r.died_at
             limit page
             for update skip locked

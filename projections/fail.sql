@@ -1,6 +1,6 @@
 -- Retries the failed messages of locked runs, or makes them dead letters, as the policy of their queue says. delay is
 -- the time before the next attempt; null: the back-off for the number of attempts. Appends one event for each number of
--- attempts, so that all messages of an event have the same due time. The probe of a circuit has only one attempt.
+-- attempts, so that all messages of an event have the same due time. A repeated probe has only one attempt.
 create function leat_core.fail_runs(
     channel leat.channels,
     now_    timestamptz,
@@ -19,11 +19,7 @@ declare
     final     boolean := coalesce(data ->> 'errorClass' = any (channel.non_retryable), false);
 begin
     for attempt in
-        select r.deliveries as count, r.fifo and coalesce((
-                select c.state = 'half_open' and c.message_id = any (r.ids)
-                from leat.circuits c
-                where c.channel_id = channel.id and c.routing_key = r.routing_key), false) as probe,
-            array_agg(r.ctid) as runs
+        select r.deliveries as count, r.fifo and leat_core.is_repeated_probe(r) as probe, array_agg(r.ctid) as runs
         from leat.queue_runs r
         where r.ctid = any (fail_runs.runs)
         group by 1, 2
@@ -151,6 +147,7 @@ declare
     entry leat.channels;
     last  leat.channels := channel;
     stuck tid[];
+    fresh tid[]; -- the dead letters that have not been forwarded before
     keyed record;
 begin
     if leat_core.dead_letters_by_key(channel) then
@@ -183,12 +180,15 @@ begin
     if runs = '{}' then
         return;
     end if;
-    runs := (leat_core.move_runs(now_, 'message.dead_lettered', channel.id, actor, leat_core.unmix_runs(runs), data => data)).runs;
     if channel.mode = 'fifo' then
+        runs := (leat_core.dead_letter_fifo(channel.id, now_, actor, data, runs)).dead;
+        fresh := array(select r.ctid from leat.queue_runs r where r.ctid = any (runs) and entry.id is not null and not leat_core.is_repeated_probe(r));
         perform leat_core.fail_circuits(channel, now_, actor, reason, runs);
+    else
+        fresh := (leat_core.move_runs(now_, 'message.dead_lettered', channel.id, actor, leat_core.unmix_runs(runs), data => data)).runs;
     end if;
-    if entry.id is not null then
-        perform leat_core.copy_dead(channel, now_, actor, entry, runs, reason);
+    if entry.id is not null and fresh <> '{}' then
+        perform leat_core.copy_dead(channel, now_, actor, entry, fresh, reason);
     end if;
 end
 $$;

@@ -66,8 +66,11 @@ begin
                 case when h.first_id is not null and h.until is null then (select leat_core.return_position()) end
             from (select) one
             left join (
-                -- Do not wait for the delay of an expired message: the next claim settles it and moves on.
-                (select r.first_id, case when r.due_at > now_ and coalesce(r.expires_at > now_, true) then r.due_at end as until
+                -- Do not wait for the delay of an expired message: the next claim settles it and moves on. If the key
+                -- has corrections, the claim finds out what to wait for.
+                (select r.first_id, case
+                    when coalesce(r.due_at > now_, false) and coalesce(r.expires_at > now_, true) and not leat_core.has_corrections(l.channel_id, l.routing_key)
+                    then r.due_at end as until
                 from leat_core.lane_runs(l.channel_id, l.routing_key, s.head) r
                 where s.in_flight <= 0
                 limit 1)

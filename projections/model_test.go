@@ -31,7 +31,8 @@ type modelMessage struct {
 	state    string // waiting, in_flight, dead
 	attempts int
 	receipt  string
-	admitted bool // the message was admitted by its key's open circuit
+	admitted int  // the number of the recovery by which the message passes its key's open circuit, or 0
+	failed   bool // it is dead for a reason of its own
 	mortal   bool // the message has a time to live
 	expired  bool // its time to live has ended
 }
@@ -45,8 +46,10 @@ type model struct {
 	views    *projections.Views
 	messages map[int64]*modelMessage
 	open     map[string]bool // keys of the FIFO queue f whose circuit is open
+	byHand   map[string]bool // those of them that an operator has opened
 	mortal   map[string]bool // queues whose messages expire
 	stream   modelStream
+	recovers int // counts the recoveries by ID
 	past     []remembered
 	through  []modelMessage // all messages that were published to the exchange x
 }
@@ -144,8 +147,12 @@ func (m *model) age(t *rapid.T) {
 	_, err = tx.Exec(ctx, `
 		set local session_replication_role = replica;
 		delete from leat.tree_segments
-		where exists (select from leat.events where expires_at > now() and position < (select first_position from leat.log_begin));
+		where exists (
+			select from leat.events where coalesce(expires_at, (data ->> 'expiresAt')::timestamptz) > now() and position < (select first_position from leat.log_begin));
 		update leat.events set expires_at = now() where expires_at > now();
+		update leat.events set data = data || jsonb_build_object('expiresAt', now()) where (data ->> 'expiresAt')::timestamptz > now();
+		update leat.queue_runs set cause = cause || jsonb_build_object('expiresAt', now()) where (cause ->> 'expiresAt')::timestamptz > now();
+		update leat.checkpoint_runs set cause = cause || jsonb_build_object('expiresAt', now()) where (cause ->> 'expiresAt')::timestamptz > now();
 		update leat.queue_runs set expires_at = now() where expires_at > now();
 		update leat.checkpoint_runs set expires_at = now() where expires_at > now()`)
 	require.NoError(t, err)
@@ -158,20 +165,30 @@ func (m *model) age(t *rapid.T) {
 // sweep settles the expired messages: in the FIFO queue f they become dead letters, in other queues they are removed.
 func (m *model) sweep(t *rapid.T) {
 	m.exec(t, `select leat.sweep(null)`)
+	var died []*modelMessage
 	for id, message := range m.messages {
 		switch {
 		case !message.expired || message.state != "waiting":
 		case message.queue == "f":
-			m.die(t, message)
+			died = append(died, message)
 		default:
 			delete(m.messages, id)
 		}
 	}
+	for _, message := range died {
+		m.die(t, message)
+	}
 }
 
-// recoverDead makes a dead letter ready again, without its attempts and its time to live.
+// recoverDead makes a dead letter ready again, without its attempts. Only one that a circuit held keeps its time to live.
 func (m *model) recoverDead(one *modelMessage, admitted bool) {
-	one.state, one.attempts, one.admitted, one.mortal, one.expired = "waiting", 0, admitted, m.mortal[one.queue], false
+	if one.failed || !one.mortal {
+		one.mortal, one.expired = m.mortal[one.queue], false
+	}
+	one.state, one.attempts, one.admitted, one.failed = "waiting", 0, 0, false
+	if admitted {
+		one.admitted = m.recovers
+	}
 }
 
 func (m *model) found(t *rapid.T, sql string, args ...any) []int64 {
@@ -184,12 +201,19 @@ func (m *model) found(t *rapid.T, sql string, args ...any) []int64 {
 
 // die dead-letters a message for its own failure, as opposed to an open circuit.
 func (m *model) die(t *rapid.T, dead *modelMessage) {
-	dead.state, dead.admitted = "dead", false
+	dead.state, dead.failed = "dead", true
+	defer func() { dead.admitted = 0 }()
 	switch dead.queue {
 	case "f":
 		m.open[dead.key] = true
 		for _, other := range m.messages {
-			if other.queue == "f" && other.key == dead.key && other.state == "waiting" && !other.admitted {
+			if other.queue != "f" || other.key != dead.key {
+				continue
+			}
+			if dead.admitted > 0 && other.admitted > dead.admitted && other.id > dead.id { // it was recovered to follow this one
+				other.admitted = 0
+			}
+			if other.state == "waiting" && other.admitted == 0 {
 				other.state = "dead"
 			}
 		}
@@ -205,7 +229,7 @@ func (m *model) die(t *rapid.T, dead *modelMessage) {
 // wait returns a message to its queue, where an open circuit may stop it.
 func (m *model) wait(message *modelMessage) {
 	message.state = "waiting"
-	if message.queue == "f" && m.open[message.key] && !message.admitted {
+	if message.queue == "f" && m.open[message.key] && message.admitted == 0 {
 		message.state = "dead"
 	}
 }
@@ -235,9 +259,10 @@ func (m *model) recover(t *rapid.T) {
 	}
 	mortal := rapid.Bool().Draw(t, "mortal")
 	m.exec(t, `select leat.recover($1, $2, case when $3 then interval '1 hour' end)`, queue, ids, mortal)
+	m.recovers++
 	for _, message := range chosen {
 		m.recoverDead(message, queue == "f" && m.open[message.key])
-		message.mortal = message.mortal || mortal
+		message.mortal, message.expired = message.mortal || mortal, message.expired && !mortal
 	}
 }
 
@@ -255,10 +280,11 @@ func (m *model) circuit(t *rapid.T, what string) {
 	key := rapid.SampledFrom([]string{"a", "b", "c"}).Draw(t, "key")
 	if what == "open" {
 		m.exec(t, `select leat.open_circuit('f', $1)`, key)
-		if !m.open[key] {
-			m.open[key] = true
-			for _, message := range m.messages {
-				if message.queue == "f" && message.key == key && message.state == "waiting" {
+		if !m.byHand[key] {
+			m.open[key], m.byHand[key] = true, true
+			for _, message := range m.live("f", key) {
+				message.admitted = 0
+				if message.state == "waiting" {
 					message.state = "dead"
 				}
 			}
@@ -269,13 +295,14 @@ func (m *model) circuit(t *rapid.T, what string) {
 	m.exec(t, `select leat.close_circuit('f', $1, $2)`, key, recovers)
 	for _, message := range m.messages {
 		if message.queue == "f" && message.key == key && m.open[key] {
-			message.admitted = false
+			message.admitted = 0
 			if recovers && message.state == "dead" {
 				m.recoverDead(message, false)
 			}
 		}
 	}
 	delete(m.open, key)
+	delete(m.byHand, key)
 }
 
 func (m *model) deleteQueue(t *rapid.T) {
@@ -288,6 +315,7 @@ func (m *model) deleteQueue(t *rapid.T) {
 	}
 	if queue == "f" {
 		clear(m.open)
+		clear(m.byHand)
 	}
 	delete(m.mortal, queue)
 	m.declare(t, queue)
@@ -312,8 +340,10 @@ func (m *model) free(queue, key string) []*modelMessage {
 	if queue == "f" && slices.ContainsFunc(live, func(one *modelMessage) bool { return one.state == "in_flight" }) {
 		return nil // only one delivery of a key at a time
 	}
-	for _, message := range live {
+	for i, message := range live {
 		switch {
+		case slices.ContainsFunc(live[:i], func(one *modelMessage) bool { return one.expired && one.admitted < message.admitted }):
+			// it was recovered to follow a message that dies now
 		case queue == "f" && message.expired && (len(free) > 0 || !m.open[key]):
 			return free // no message overtakes this one, and an expired first message blocks its key
 		case message.state == "waiting" && !message.expired:
@@ -588,7 +618,7 @@ func checkModel(t *testing.T, sealed bool, actions []string) {
 		require.NoError(rt, err)
 		m := &model{
 			sealed: sealed, pool: pool, views: projections.New(pool, slog.New(slog.DiscardHandler)),
-			messages: map[int64]*modelMessage{}, open: map[string]bool{}, mortal: map[string]bool{},
+			messages: map[int64]*modelMessage{}, open: map[string]bool{}, byHand: map[string]bool{}, mortal: map[string]bool{},
 		}
 		m.exec(rt, `select leat_core.declare_channel('x', 'exchange', 'fanout', '{}', 'test')`)
 		m.declareStream(rt)

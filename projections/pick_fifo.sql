@@ -59,6 +59,7 @@ declare
     served          tid[];
     counts          integer[];
     empty           text[];
+    due             timestamptz;
 begin
     foreach part in array wants loop
         total := total + part;
@@ -89,18 +90,17 @@ begin
         behind := null;
 
         for lane in
-            select k.key, k.head, c.admitted, c.probe, array(
+            select k.key, k.head, c.admitted, c.probe, c.places, array(
                 select row(r.tid, r.size, r.expires_at <= now_, r.due_at > now_)::leat.lane_run
                 from leat_core.lane_runs(queue, k.key, k.head) r
-                where c.admitted is null or r.ids <@ c.admitted or r.expires_at <= now_
                 limit largest_request + case when budget < 100 then budget else 0 end) as runs,
                 coalesce(k.tid, (
                     select l.ctid from leat.lanes l where l.channel_id = queue and l.routing_key = k.key order by l.turn desc limit 1)) as tid
             from (select unnest(keys) as key, unnest(heads) as head, unnest(tids) as tid) k
             left join lateral (
-                select c.admitted, case when c.state = 'half_open' then c.message_id end as probe
+                select case when c.state <> 'closed' then c.admitted end as admitted, case when c.state = 'half_open' then c.message_id end as probe, c.places
                 from leat.circuits c
-                where c.channel_id = queue and c.routing_key = k.key and c.state <> 'closed'
+                where c.channel_id = queue and c.routing_key = k.key
                   and exists (select from leat.circuits o where o.channel_id = queue) -- shortcut: evaluated only once, and most queues have no circuit rows
                 limit 1
             ) c on true
@@ -110,17 +110,21 @@ begin
                 update leat.circuits c set late_arrivals = true
                 where c.channel_id = queue and c.routing_key = lane.key and not c.late_arrivals
                   and exists (select from leat_core.lane_runs(queue, lane.key, lane.head) r where not r.ids <@ lane.admitted);
-                if lane.probe is not null and leat_core.recover_probe(queue, lane.key, lane.probe, lane.runs = '{}', now_) then
+                if lane.probe is not null and leat_core.recover_probe(queue, lane.key, lane.head, now_) then
                     select l.ctid, l.head_id into lane.tid, lane.head
                     from leat.lanes l
                     where l.channel_id = queue and l.routing_key = lane.key
                     order by l.turn desc
                     limit 1;
-                    lane.runs := array(
-                        select row(r.tid, r.size, r.expires_at <= now_, r.due_at > now_)::leat.lane_run
-                        from leat_core.lane_runs(queue, lane.key, lane.head) r
-                        where r.ids <@ lane.admitted
-                        limit largest_request);
+                end if;
+            end if;
+            if lane.admitted is not null or lane.places is not null then
+                select r.runs, r.due into lane.runs, due
+                from leat_core.runs_in_order(queue, lane.key, lane.head, lane.admitted, lane.places, now_,
+                    largest_request + case when budget < 100 then budget else 0 end) r;
+                if lane.places is not null and due > now_ and (lane.runs[1]).expired is not true then
+                    update leat.lanes l set turn = default, state = $LANE_WAITING, due_at = due, returned = null where l.ctid = lane.tid;
+                    continue;
                 end if;
             end if;
             if (lane.runs[1]).expired then

@@ -28,10 +28,11 @@ $$;
 create function leat_core.fifo_runs(now_ timestamptz, parcels leat.parcel[])
 returns table (channel_id integer, fifo boolean, first_id bigint, state integer, rank integer, routing_key text,
     due_at timestamptz, expires_at timestamptz, ids bigint[], origins bigint[], headers jsonb, delivery bigint, cause jsonb, died_at timestamptz)
-language sql immutable as $$
+language sql stable as $$
     select p.channel_id, true, r.ids[1], case when p.death is not null then $DEAD when p.due_at > now_ then $DELAYED else $READY end, 9, r.key collate "default",
-        case when p.due_at > now_ then p.due_at end, p.expires_at, r.ids, case when p.origins is not null then r.origins end, p.headers,
-        p.death, case when p.death is not null then '{"reason": "circuit_open"}'::jsonb end, case when p.death is not null then now_ end
+        case when p.death is null and p.due_at > now_ then p.due_at end, case when p.death is null then p.expires_at end,
+        r.ids, case when p.origins is not null then r.origins end, p.headers,
+        p.death, case when p.death is not null then leat_core.held_cause(now_, p.due_at, p.expires_at) end, case when p.death is not null then now_ end
     from unnest(parcels) p
     cross join lateral (
         select m.key, array_agg(m.id) as ids, array_agg(m.origin) as origins
@@ -119,8 +120,14 @@ begin
 end
 $$;
 
--- Dead-letters the incoming messages whose circuit is not closed, with one event for each queue. Returns the parcels of
--- FIFO queues, split into the dead messages and the others.
+-- Returns the cause of death of a message that arrives at an open circuit.
+create function leat_core.held_cause(now_ timestamptz, due timestamptz, expires timestamptz) returns jsonb
+language sql stable as $$
+    select '{"reason": "circuit_open"}' || coalesce(leat_core.kept_times(now_, due, expires), '{}')
+$$;
+
+-- Dead-letters the incoming messages whose circuit is not closed, with one event for each queue and cause. Returns the
+-- parcels of FIFO queues, split into the dead messages and the others.
 create function leat_core.apply_circuits(now_ timestamptz, parcels leat.parcel[]) returns leat.parcel[]
 language plpgsql as $$ -- runs under its callers' settings
 begin
@@ -139,7 +146,7 @@ begin
         end;
     end if;
     with parts as materialized (
-        select p.channel_id, p.due_at, p.expires_at, p.headers, s.*
+        select p.channel_id, p.due_at, p.expires_at, p.headers, s.*, case when s.dead then leat_core.held_cause(now_, p.due_at, p.expires_at) end as cause
         from unnest(parcels) p
         cross join lateral (
             select c.open is true as dead, array_agg(m.key order by m.id) as keys, array_agg(m.id order by m.id) as ids,
@@ -153,18 +160,18 @@ begin
         where p.mode = 'fifo'
     ), died as (
         insert into leat.events (at, kind, channel_id, actor, message_ids, data)
-        select now_, 'message.dead_lettered', p.channel_id, 'leat', array_agg(i order by i), '{"reason": "circuit_open"}'
+        select now_, 'message.dead_lettered', p.channel_id, 'leat', array_agg(i order by i), p.cause
         from parts p
         cross join lateral unnest(p.ids) i
         where p.dead
-        group by p.channel_id
-        returning position, channel_id
+        group by p.channel_id, p.cause
+        returning position, channel_id, data
     )
-    select array_agg(row(p.channel_id, 'fifo', null, null, case when not p.dead then p.due_at end, case when not p.dead then p.expires_at end,
+    select array_agg(row(p.channel_id, 'fifo', null, null, p.due_at, p.expires_at,
         null, d.position, null, p.headers, null, p.keys, p.ids, p.origins, null)::leat.parcel)
     into parcels
     from parts p
-    left join died d on p.dead and d.channel_id = p.channel_id;
+    left join died d on d.channel_id = p.channel_id and d.data = p.cause;
     return parcels;
 end
 $$;

@@ -1,80 +1,133 @@
 -- After its cool-down, a circuit is half-open and names one dead letter as its probe, a trial delivery. That message
 -- stays a dead letter, and the key's lane stays ready, until a claim takes the lane. So users find and handle it like
--- any other dead letter while the queue has no consumer. The probe gets one attempt (leat_core.fail_runs).
---
--- A non-retryable dead letter is never a probe, and later messages must not overtake it. So its circuit has no probe_at
--- as long as it is dead.
+-- any other dead letter while the queue has no consumer.
 
--- Chooses a key's oldest dead letter as the probe of its circuit, skipping non-retryable ones that
--- later messages have already been allowed to pass. If there is none, the circuit may close. Returns false if another
--- transaction has locked the message. The caller has locked the key in leat.lanes, and frees it afterwards.
+-- Takes the next step of a circuit whose cool-down is over (open), or whose probe was acked (closing):
+--
+-- - A message that is admitted already becomes the probe, so that nothing overtakes it.
+-- - Held messages at the front return once the key has worked, or if the first is no use as a probe because it has
+--   expired or is not due. If that is all of them, the circuit is left closing, for the sweeper to close.
+-- - A first dead letter that only a user may recover blocks the key: the circuit stays open, without a probe_at.
+-- - Any other first dead letter becomes the probe.
+--
+-- Returns false if another transaction has locked the dead letters. The caller has locked the key in leat.lanes, and
+-- frees it afterwards.
 create function leat_core.try_probe(circuit leat.circuits, now_ timestamptz) returns boolean
 language plpgsql as $$ -- runs under its callers' settings
 declare
     first record;
+    front record;
+    runs  tid[]; -- held messages that return although the circuit cannot close yet
+    trial bigint[] := circuit.admitted;
+    probe bigint;
 begin
-    select r.ctid as tid, r.first_id as id, r.cause ->> 'reason' = 'non_retryable' as final into first
-    from leat.queue_runs r
-    where r.channel_id = circuit.channel_id and r.routing_key = circuit.routing_key and r.state = $DEAD and r.fifo
-      and (r.cause ->> 'reason' <> 'non_retryable' or r.ids[cardinality(r.ids)] >= circuit.message_id)
-    order by r.first_id
-    limit 1;
-    if not found then
-        update leat.circuits c
-        set state = 'closing', message_id = null, probe_at = null, changed_at = now_
-        where c.channel_id = circuit.channel_id and c.routing_key = circuit.routing_key;
-        return true;
+    circuit := leat_core.circuit_of(circuit.channel_id, circuit.routing_key);
+    if trial = '{}' then
+        first := leat_core.first_behind(circuit);
+        trial := array[first.id];
+        if first.id is null or first.kind = 'held' and (circuit.state = 'closing' or not leat_core.is_timely(first.tid, circuit.inferred, now_)) then
+            front := leat_core.held_in_front(circuit, first.first_correction);
+            if front.whole then
+                update leat.circuits c
+                set state = 'closing', message_id = null, probe_at = null, changed_at = now_
+                where c.channel_id = circuit.channel_id and c.routing_key = circuit.routing_key and c.state = 'open';
+                return true;
+            end if;
+            runs := front.runs;
+            trial := coalesce(front.ids, trial);
+        end if;
+        if coalesce(cardinality(runs), 1) > cardinality(array(
+            select 1 from leat.queue_runs r
+            where r.ctid = any (coalesce(runs, array[first.tid]))
+              and (r.state = $DEAD and r.channel_id = circuit.channel_id and r.first_id = any (trial)) is true
+            for update skip locked))
+        then
+            return false;
+        elsif first.final then
+            perform leat_core.trip_circuit(c, now_, 'leat', circuit.routing_key, first.id, first.cause ->> 'reason', '{}')
+            from leat.channels c
+            where c.id = circuit.channel_id;
+            return true;
+        end if;
     end if;
-    perform from leat.queue_runs r
-    where r.ctid = first.tid and r.state = $DEAD and r.channel_id = circuit.channel_id and r.first_id = first.id
-    for update skip locked;
-    if not found then
-        return false;
-    end if;
-    perform leat_core.fence();
-    if first.final then
-        update leat.circuits c
-        set message_id = first.id, reason = 'non_retryable', probe_at = null, changed_at = now_
-        where c.channel_id = circuit.channel_id and c.routing_key = circuit.routing_key;
-        insert into leat.events (at, kind, channel_id, routing_key, actor, message_ids, data)
-        values (now_, 'circuit.opened', circuit.channel_id, circuit.routing_key, 'leat', array[first.id],
-            jsonb_build_object('reason', 'non_retryable', 'messages', 0, 'openedAt', circuit.opened_at));
-        return true;
-    end if;
+    probe := (select t.id from unnest(trial) t (id) order by leat_core.place_of(t.id, circuit.places) desc limit 1);
     update leat.circuits c
-    set state = 'half_open', message_id = first.id, probe_at = null, changed_at = now_, admitted = c.admitted || first.id
+    set state = 'half_open', message_id = probe, probe_repeats = false, probe_at = null, changed_at = now_, admitted = trial
     where c.channel_id = circuit.channel_id and c.routing_key = circuit.routing_key;
+    perform leat_core.fence();
     insert into leat.events (at, kind, channel_id, routing_key, actor, message_ids, data)
-    values (now_, 'circuit.half_opened', circuit.channel_id, circuit.routing_key, 'leat', array[first.id], jsonb_build_object('messages', 1, 'openedAt', circuit.opened_at));
+    values (now_, 'circuit.half_opened', circuit.channel_id, circuit.routing_key, 'leat', array[probe], jsonb_strip_nulls(jsonb_build_object(
+        'messages', cardinality(trial), 'openedAt', circuit.opened_at, 'reason', case when circuit.state = 'closing' then circuit.reason end)));
+    if runs is not null then
+        perform leat_core.recover_fifo(circuit.channel_id, now_, 'leat', runs, false, data => '{"admitted": true}');
+    end if;
     return true;
 end
 $$;
 
--- Recovers the dead letter that a half-open circuit has chosen as its probe, and returns whether it
--- did. The calling poll has locked the key in leat.lanes, and sets idle if no message that the circuit lets through is
--- waiting. A probe that is neither waiting nor dead was purged or redriven, so the sweeper tries the next dead letter.
-create function leat_core.recover_probe(queue integer, key text, probe bigint, idle boolean, now_ timestamptz) returns boolean
+-- Finds the held messages that can return now: those before the first failed dead letter or correction, as far as they
+-- fit into the queue's limit. whole says that these are all of the circuit's. runs and ids have about the first 500, and
+-- are null if there is none.
+create function leat_core.held_in_front(circuit leat.circuits, first_correction bigint, out whole boolean, out runs tid[], out ids bigint[])
 language plpgsql as $$ -- runs under its callers' settings
 declare
-    wanted int8multirange := int8multirange(int8range(probe, probe, '[]'));
-    dead   tid;
+    room record;
+    run  record;
 begin
-    select r.ctid into dead
-    from leat.queue_runs r
-    where r.channel_id = queue and r.routing_key = key and r.state = $DEAD and r.fifo and r.first_id <= probe and probe = any (r.ids)
-    limit 1;
-    if not found then
-        if idle then
-            perform leat_core.leave_circuits(now_, array[queue], array[key], wanted, false, 'leat');
+    select nullif(c.limit_messages, 0) - coalesce(s.messages, 0) as messages, nullif(c.limit_bytes, 0) - coalesce(s.bytes, 0) as bytes into room
+    from leat.channels c, (select sum(s.messages) as messages, sum(s.bytes) as bytes from leat.queue_sizes s where s.channel_id = circuit.channel_id) s
+    where c.id = circuit.channel_id;
+    whole := true;
+    for run in select r.* from leat_core.runs_behind(circuit) r order by r.first_id loop
+        room.messages := room.messages - cardinality(run.ids);
+        if room.bytes is not null then
+            room.bytes := room.bytes - (select coalesce(sum(octet_length(c.payload)), 0) from leat_core.contents_at(coalesce(run.origins, run.ids)) c);
         end if;
+        whole := (run.kind = 'failed' or run.first_id > first_correction or least(room.messages, room.bytes) < 0) is not true;
+        exit when not whole;
+        if coalesce(cardinality(ids), 0) < 500 then
+            runs := runs || run.tid;
+            ids := ids || run.ids;
+        end if;
+    end loop;
+end
+$$;
+
+-- Recovers the probe of a half-open circuit, unless an admitted message is waiting, and returns whether it did. If the
+-- probe is no longer the first dead letter, for example after a purge, the sweeper chooses again. The calling poll has
+-- locked the key in leat.lanes, and nothing of the key is in flight.
+create function leat_core.recover_probe(queue integer, key text, head bigint, now_ timestamptz) returns boolean
+language plpgsql as $$ -- runs under its callers' settings
+declare
+    circuit leat.circuits := leat_core.circuit_of(queue, key);
+    wanted  int8multirange := int8multirange(int8range(circuit.message_id, circuit.message_id, '[]'));
+    first   record;
+begin
+    if exists (select from leat_core.lane_runs(queue, key, head) r where r.ids <@ circuit.admitted) then
         return false;
     end if;
-    perform from leat.queue_runs r where r.ctid = dead and r.state = $DEAD and probe = any (r.ids) for update skip locked;
+    first := leat_core.first_behind(circuit);
+    if first.id is distinct from circuit.message_id or first.final then
+        perform leat_core.leave_circuits(now_, array[queue], array[key], wanted, false, 'leat');
+        return false;
+    end if;
+    perform from leat.queue_runs r where r.ctid = first.tid and r.state = $DEAD and first.id = any (r.ids) for update skip locked;
     if not found then
         return false;
     end if;
-    perform leat_core.move_runs(now_, 'message.recovered', queue, 'leat', leat_core.split_runs(array[dead], wanted), data => '{"admitted": true}');
+    update leat.circuits c set probe_repeats = first.kind = 'failed' where c.channel_id = queue and c.routing_key = key;
+    perform leat_core.recover_fifo(queue, now_, 'leat', leat_core.split_runs(array[first.tid], wanted), false, data => '{"admitted": true}');
     return true;
+end
+$$;
+
+-- Reports whether a run is a probe that has had its attempts, and has been forwarded, when it first failed.
+create function leat_core.is_repeated_probe(run leat.queue_runs) returns boolean
+language plpgsql stable as $$ -- runs under its callers' settings
+begin
+    return exists (
+        select from leat.circuits c
+        where c.channel_id = run.channel_id and c.routing_key = run.routing_key and c.state = 'half_open' and c.probe_repeats and c.message_id = any (run.ids));
 end
 $$;
 

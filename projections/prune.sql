@@ -31,7 +31,7 @@ begin
     ), counters as ( -- failure counters of keys that neither opened their circuit nor succeeded again
         delete from leat.circuits c
         where c.ctid = any (array(
-            select x.ctid from leat.circuits x where x.state = 'closed' and x.changed_at < horizon limit page for update skip locked))
+            select x.ctid from leat.circuits x where x.state = 'closed' and x.changed_at < horizon and x.places is null limit page for update skip locked))
         returning 1
     ), republishes as ( -- delete old republishes, except unfinished ones that can still be resumed from the log
         delete from leat.republishes r

@@ -9,6 +9,7 @@ language plpgsql set search_path = '' set work_mem = '4MB' as $$
 declare
     held   bigint;
     by_key integer[];
+    border record;
 begin
     perform leat_core.need_read_committed('A rebuild');
     perform pg_advisory_xact_lock(leat_core.lock_class('views'), 1);
@@ -98,6 +99,22 @@ begin
     select c.channel_id, c.routing_key, c.message_id, $LANE_READY
     from leat.circuits c
     where c.state = 'half_open' and not exists (select from leat.lanes l where l.channel_id = c.channel_id and l.routing_key = c.routing_key);
+    for border in -- a run must not span a correction or its place, and the key need not wait for its lowest ID
+        select c.channel_id as queue, c.routing_key as key, b.id
+        from leat.circuits c
+        cross join lateral jsonb_each((leat_core.circuit_of(c.channel_id, c.routing_key)).places) p
+        cross join lateral (values (p.value::bigint), (p.key::bigint), (p.key::bigint + 1)) b (id)
+    loop
+        perform leat_core.split_runs(array(
+            select r.tid from leat_core.lane_runs(border.queue, border.key, 0) r
+            union all
+            select r.ctid from leat.queue_runs r where r.channel_id = border.queue and r.routing_key = border.key and r.state = $IN_FLIGHT and r.first_id > 0
+            union all
+            select r.ctid from leat.queue_runs r where r.channel_id = border.queue and r.routing_key = border.key and r.state = $DEAD and r.fifo),
+            int8multirange(int8range(border.id, null)));
+        update leat.lanes l set state = $LANE_READY, due_at = null
+        where l.channel_id = border.queue and l.routing_key = border.key and l.state = $LANE_WAITING;
+    end loop;
     perform leat_core.mend_sizes();
     insert into leat.views_alive default values on conflict do nothing;
     return held;

@@ -94,6 +94,7 @@ create function leat_core.move_runs(
     data    jsonb default null,
     stay    boolean default false,
     priority smallint default null, -- the new priority, for message.altered
+    times   jsonb default null, -- by first_id, the dueAt and expiresAt of runs that have their own: see kept_times.sql
     out ids  int8multirange,
     out size bigint
 )
@@ -136,9 +137,12 @@ begin
             array_agg(r.routing_key) filter (where r.in_lane) as keys,
             array_agg(case when r.delivery is null then 0 else r.size end) filter (where r.in_lane) as counts,
             array_agg(r.first_id) filter (where r.in_lane) as heads,
-            array_agg(r.routing_key) filter (where r.dead) as dead
+            array_agg(r.routing_key) filter (where r.dead) as dead,
+            coalesce(case when effect.waits then (r.times ->> 'dueAt')::timestamptz end, due) as due,
+            coalesce(case when effect.waits then (r.times ->> 'expiresAt')::timestamptz end, expires) as expires,
+            coalesce(case when not effect.waits then data || r.times end, data) as data
         from (
-            select r.ctid as tid, r.routing_key, r.first_id, cardinality(r.ids) as size,
+            select r.ctid as tid, r.routing_key, r.first_id, cardinality(r.ids) as size, move_runs.times -> r.first_id::text as times,
                 -- Dead letters do not affect the lane of their FIFO key, unless this event recovers them.
                 r.fifo and (r.state < $DEAD or effect.attempts is null) as in_lane, r.fifo and r.state = $DEAD as dead,
                 case when r.state = $IN_FLIGHT then r.delivery end as delivery,
@@ -151,14 +155,14 @@ begin
             from leat.queue_runs r
             where r.ctid = any (runs)
         ) r
-        group by r.part
-        order by r.part
+        group by r.part, r.times
+        order by r.part, r.times
     loop
         insert into leat.events (at, kind, channel_id, actor, delivery, due_at, expires_at, priority, data, message_ids, message_ranges)
-        select now_, move_runs.kind, channel, actor, part.delivery, due, expires, priority, data,
+        select now_, move_runs.kind, channel, actor, part.delivery, part.due, part.expires, priority, part.data,
             case when n.few then '{}' else array(select generate_series(lower(s), upper(s) - 1) from unnest(part.ids) s) end,
             case when n.few then part.ids end
-        from (select 2 * count(*) < part.size and not part.leased as few from unnest(part.ids)) n
+        from (select 2 * count(*) < part.size and not part.leased and move_runs.kind <> 'message.altered' as few from unnest(part.ids)) n
         returning position into event;
         if not stay and effect.state is null then
             delete from leat.queue_runs r where r.ctid = any (part.runs);
@@ -166,14 +170,14 @@ begin
             with changed as (
                 update leat.queue_runs r
                 set state = case when effect.state = $DELAYED and due <= now_ and not r.fifo then $READY else effect.state end, -- if already due, make it ready without a sweep
-                    deliveries = coalesce(r.deliveries + effect.attempts, 0), due_at = due,
+                    deliveries = coalesce(r.deliveries + effect.attempts, 0), due_at = part.due,
                     returned = case when not r.fifo and (effect.state = $READY or (effect.state = $DELAYED and due <= now_))
                         then (select leat_core.return_position()) end,
                     rank = coalesce(9 - priority, r.rank),
                     delivery = case effect.state when $IN_FLIGHT then r.delivery when $DEAD then event end,
                     owner = case when effect.state = $IN_FLIGHT then r.owner end,
-                    expires_at = case when effect.attempts is null then expires when effect.state < $DEAD then r.expires_at end,
-                    cause = case when effect.state = $DEAD then data - 'stack' end, -- omit the stack trace, which would slow down every scan of dead letters
+                    expires_at = case when effect.attempts is null then part.expires when effect.state < $DEAD then r.expires_at end,
+                    cause = case when effect.state = $DEAD then part.data - 'stack' end, -- omit the stack trace, which would slow down every scan of dead letters
                     died_at = case when effect.state = $DEAD then now_ end
                 where r.ctid = any (part.runs)
                 returning r.ctid as tid
@@ -191,6 +195,9 @@ begin
         return;
     end if;
     runs := moved;
+    if effect.state is null and keys || dead <> '{}' then
+        perform leat_core.forget_places(channel, keys || dead, ids);
+    end if;
     if dead <> '{}' then
         perform leat_core.resume_probes(channel, dead, ids, now_, actor);
     end if;

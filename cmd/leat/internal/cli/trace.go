@@ -234,6 +234,8 @@ func describeEvent(m api.LineageMessage, e api.Event) string {
 	case eventstore.MessageAltered:
 		if data, _ := dataOf(e); data.Snoozed {
 			return "snoozed until " + cellText(e.DueAt)
+		} else if data.Kept {
+			return "still due " + cellText(e.DueAt)
 		}
 		return fmt.Sprintf("altered%s, priority %d", dueAndExpiryText(e), *cmp.Or(e.Priority, new(0)))
 	case eventstore.MessageDelivered:
@@ -304,7 +306,7 @@ type eventData struct {
 	Stack                      string
 	Cause                      string
 	To                         any // a channel, or a list of positions
-	Admitted, Snoozed          bool
+	Admitted, Snoozed, Kept    bool
 	Correction                 eventstore.MessageID
 	Paused                     string // why a queue was paused
 }

@@ -1,0 +1,259 @@
+package commands_test
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"leat/commands"
+	"leat/eventstore"
+)
+
+// orders makes a broker with a FIFO queue f, whose cool-downs end only by coolDown. policy has further settings.
+func orders(t *testing.T, policy string) broker {
+	t.Helper()
+	b := circuits(t, time.Hour, 1)
+	b.declare("failed", commands.Standard, commands.PolicyPatch{})
+	exec(t, b.pool, `select leat_core.alter_channel('f', '{"non_retryable": ["invalid"], "base_delay": "0 s"}' || $1::jsonb, 'test')`, policy)
+	return b
+}
+
+// coolDown ends the running cool-downs, and waits until the circuits have taken their next step.
+func (b broker) coolDown() {
+	t := b.t.(*testing.T)
+	t.Helper()
+	exec(t, b.pool, `update leat.circuits set probe_at = clock_timestamp() where probe_at is not null`)
+	defer b.sweepMeanwhile()()
+	require.Eventually(t, func() bool {
+		return counted(t, b.pool, `select count(*) from leat.circuits where probe_at <= clock_timestamp() or state = 'closing'`) == 0
+	}, timeout, 2*time.Millisecond)
+}
+
+// work acks all that the queue delivers without an operator, and returns the payloads.
+func (b broker) work() (order []string) {
+	b.t.Helper()
+	for idle := 0; idle < 3; idle++ { // a poll may only find out that the probe is gone
+		b.coolDown()
+		for _, d := range b.poll(commands.PollRequest{Queue: "f", Max: 10}) {
+			order, idle = append(order, string(d.Payload)), 0
+			b.ack("f", d)
+		}
+	}
+	b.verify()
+	return order
+}
+
+// failNext fails the key's next message, which has to be this one.
+func (b broker) failNext(payload, class string) {
+	b.t.Helper()
+	d := b.take("f", "k")
+	require.Equal(b.t, payload, string(d.Payload))
+	_, err := b.Nack(ctx, commands.NackRequest{SettleRequest: settle("f", d), ErrorClass: class})
+	require.NoError(b.t, err)
+}
+
+func (b broker) correctTo(id eventstore.MessageID, payload string) eventstore.MessageID {
+	b.t.Helper()
+	result, err := b.Correct(ctx, commands.CorrectRequest{Queue: "f", ID: id, Payload: []byte(payload)})
+	require.NoError(b.t, err)
+	return result.MessageID
+}
+
+func (b broker) rebuildViews() {
+	exec(b.t.(*testing.T), b.pool, `select leat_core.lose_views()`)
+	exec(b.t.(*testing.T), b.pool, `select leat_core.rebuild_views()`)
+}
+
+// G4, G5: a correction has the place of its dead letter, whatever happens before it is processed.
+func TestG4G5CorrectionKeepsItsPlace(t *testing.T) {
+	t.Parallel()
+	for name, meanwhile := range map[string]func(b broker, correction, pay eventstore.MessageID){
+		"the cool-down ends": func(b broker, _, _ eventstore.MessageID) { b.coolDown() },
+		"it fails and is corrected": func(b broker, correction, _ eventstore.MessageID) {
+			b.failNext("create", "invalid")
+			require.Empty(b.t, b.work())
+			b.correctTo(correction, "create")
+		},
+		"it fails and is probed": func(b broker, _, _ eventstore.MessageID) { b.reject(b.take("f", "k")) },
+		"it retries through the cool-down": func(b broker, _, _ eventstore.MessageID) {
+			b.failNext("create", "")
+			b.coolDown()
+			b.failNext("create", "")
+		},
+		"it fails before another correction": func(b broker, _, pay eventstore.MessageID) {
+			b.correctTo(pay, "pay")
+			b.reject(b.take("f", "k"))
+		},
+		"the next message is recovered": func(b broker, _, pay eventstore.MessageID) {
+			exec(b.t.(*testing.T), b.pool, `select leat.recover('f', array[$1::bigint])`, pay)
+		},
+		"the circuit is closed, and the views are rebuilt": func(b broker, _, _ eventstore.MessageID) {
+			require.EqualValues(b.t, 2, b.shut("k", true).Messages)
+			b.rebuildViews()
+		},
+		"the circuit is closed while it is delayed": func(b broker, correction, _ eventstore.MessageID) {
+			const delaySQL = `select leat_core.change_waiting((leat_core.live_channel('f')).id, $1, 'message.altered', 'test', now() + $2)`
+			exec(b.t.(*testing.T), b.pool, delaySQL, correction, time.Hour)
+			b.shut("k", true)
+			require.Empty(b.t, b.work())
+			exec(b.t.(*testing.T), b.pool, delaySQL, correction, time.Duration(0))
+		},
+		"it fails, and the circuit is recreated from the log": func(b broker, _, _ eventstore.MessageID) {
+			b.reject(b.take("f", "k"))
+			exec(b.t.(*testing.T), b.pool, `delete from leat.circuits`)
+			b.rebuildViews()
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			b := orders(t, `{}`)
+			ids := b.publish("f", keyed("k", "wrong", "pay", "ship")...)
+			b.failNext("wrong", "invalid")
+			meanwhile(b, b.correctTo(ids[0], "create"), ids[1])
+			require.Equal(t, []string{"create", "pay", "ship"}, b.work())
+			require.Empty(t, b.circuit())
+		})
+	}
+}
+
+// G5: a circuit brings back the failures in a row that opened it, but no dead letter that the key has left behind.
+func TestG5SkippedStayDead(t *testing.T) {
+	t.Parallel()
+	for _, upgraded := range []bool{false, true} {
+		b := orders(t, `{"circuit_threshold": 2, "max_deliveries": 1}`)
+		b.publishTexts("f", "k", "old", "new", "pay", "ship", "bill")
+		b.failNext("old", "")
+		b.drain("f", "k", 1)
+		b.failNext("pay", "")
+		b.failNext("ship", "")
+		if upgraded {
+			exec(t, b.pool, `update leat.circuits set skipped_until = default`)
+		}
+		require.Equal(t, []string{"pay", "ship", "bill"}, b.work())
+		require.Equal(t, []string{"old retries_exhausted"}, b.causes())
+	}
+}
+
+// G5: a held message keeps its due time and its expiry, whether it waited or arrived when the circuit was open.
+func TestG5HeldKeepTheirTimes(t *testing.T) {
+	t.Parallel()
+	const timesSQL = `select row(message_id, due_at, expires_at)::text from leat.queue_messages where message_id > $1 order by message_id`
+	const publishedSQL = `select row(position, due_at, expires_at)::text from leat.events where kind = 'message.published' and position > $1 order by position`
+	for name, end := range map[string]func(b broker){
+		"by itself": func(broker) {},
+		"by hand":   func(b broker) { b.shut("k", true) },
+		"after an upgrade": func(b broker) {
+			exec(b.t.(*testing.T), b.pool, `update leat.circuits set skipped_until = default; update leat.queue_runs set cause = cause - 'dueAt' - 'expiresAt'`)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			b := orders(t, `{}`)
+			later := []commands.Message{{RoutingKey: "k", Delay: 24 * time.Hour}, {RoutingKey: "k", TTL: 48 * time.Hour}, {RoutingKey: "k"}}
+			first := b.publish("f", keyed("k", "confirm")...)[0]
+			b.publish("f", later...)
+			b.reject(b.take("f", "k"))
+			b.publish("f", later...)
+			b.verify()
+			b.rebuildViews()
+			end(b)
+			require.Equal(t, []string{"confirm"}, b.work())
+			require.Equal(t, texts(t, b.pool, publishedSQL, first), texts(t, b.pool, timesSQL, first))
+		})
+	}
+}
+
+// G5: a circuit delivers nothing that has expired. An expired dead letter blocks its key, as a non-retryable one does.
+func TestG5ExpiredIsNoProbe(t *testing.T) {
+	t.Parallel()
+	for keep, want := range map[bool][]string{false: {"first", "last"}, true: {"first"}} {
+		b := orders(t, fmt.Sprintf(`{"dead_letter_expired": %t}`, keep))
+		b.publishTexts("f", "k", "first")
+		b.reject(b.take("f", "k"))
+		b.publish("f", commands.Message{RoutingKey: "k", Payload: []byte("late"), TTL: time.Millisecond})
+		b.publishTexts("f", "k", "last")
+		exec(t, b.pool, `select pg_sleep(0.002)`)
+		require.Equal(t, want, b.work())
+	}
+}
+
+// G5: a failed probe is not forwarded again. A held message that becomes the probe has all its attempts, and is forwarded.
+func TestG5OneFailureOneForward(t *testing.T) {
+	t.Parallel()
+	b := orders(t, `{"dead_letter_to": "failed", "max_deliveries": 2}`)
+	for n, id := range b.publish("f", keyed("k", "0", "1")...) {
+		b.coolDown()
+		b.failNext(fmt.Sprint(n), "")
+		require.NotContains(t, b.causes(), fmt.Sprint(n, " retries_exhausted"))
+		for range 3 {
+			b.coolDown()
+			b.failNext(fmt.Sprint(n), "")
+		}
+		require.Equal(t, fmt.Sprint("ready:", n+1), b.states("failed"))
+		_, err := b.PurgeDeadLetters(ctx, commands.DeadLetters{Queue: "f", IDs: []eventstore.MessageID{id}})
+		require.NoError(t, err)
+	}
+	b.verify()
+}
+
+// G5: retention removes failed and skipped dead letters, but no held ones.
+func TestG5RetentionSparesHeld(t *testing.T) {
+	t.Parallel()
+	b := orders(t, `{"dead_letter_retention": "1 hour"}`)
+	b.publishTexts("f", "k", "poison", "skipped")
+	b.failNext("poison", "invalid")
+	b.shut("k", false)
+	b.publishTexts("f", "k", "poison", "sound")
+	b.failNext("poison", "invalid")
+	exec(t, b.pool, `select leat_core.sweep_dead(clock_timestamp() + interval '2 hours', '-infinity', 100)`)
+	require.Equal(t, []string{"sound circuit_open"}, b.causes())
+	require.Equal(t, []string{"sound"}, b.work())
+}
+
+// G5: a circuit that an operator opens stays open, although a failure had opened it first.
+func TestG5OpenedByHandAfterAFailure(t *testing.T) {
+	t.Parallel()
+	b := orders(t, `{}`)
+	b.publishTexts("f", "k", "1", "2")
+	b.reject(b.take("f", "k"))
+	result, err := b.OpenCircuit(ctx, commands.CircuitRequest{Queue: "f", RoutingKey: "k"})
+	require.NoError(t, err)
+	require.True(t, result.Changed)
+	require.Empty(t, b.work())
+	require.Equal(t, []string{"by hand"}, texts(t, b.pool, `select reason from leat_core.fold_circuits()`))
+}
+
+// G4, G5: a successful probe lets nothing pass a later dead letter that only an operator may recover.
+func TestG4G5SeveralFailuresOfOneBatch(t *testing.T) {
+	t.Parallel()
+	b := orders(t, `{}`)
+	b.publishTexts("f", "k", numbered(5)...)
+	got := b.poll(commands.PollRequest{Queue: "f", Max: 4})
+	b.reject(got[0], got[1])
+	b.nack(commands.RetryAction, got[2])
+	_, err := b.Nack(ctx, commands.NackRequest{SettleRequest: settle("f", got[3]), ErrorClass: "invalid"})
+	require.NoError(t, err)
+	require.Equal(t, []string{"0", "1", "2"}, b.work())
+	require.Equal(t, []string{"3 non_retryable", "4 circuit_open"}, b.causes())
+}
+
+// G5: held messages return only as far as the queue's limit has room.
+func TestG5HeldReturnWithinTheLimit(t *testing.T) {
+	t.Parallel()
+	for _, limit := range []string{`{"limit_messages": 2}`, `{"limit_bytes": 2}`} {
+		b := orders(t, limit)
+		b.publishTexts("f", "k", "x")
+		b.reject(b.take("f", "k"))
+		for _, payload := range numbered(5) {
+			b.publishTexts("f", "k", payload)
+		}
+		b.coolDown()
+		b.drain("f", "k", 1)
+		b.coolDown()
+		require.Equal(t, "dead:3 ready:2", b.states("f"))
+		require.Equal(t, numbered(5), b.work())
+		require.Empty(t, b.circuit())
+	}
+}
