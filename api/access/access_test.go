@@ -126,6 +126,33 @@ func TestLastDenials(t *testing.T) {
 	}
 }
 
+// A noisy client hides neither another user's refusals nor its own user's other ones, and all are counted.
+func TestDenialsAddUp(t *testing.T) {
+	t.Parallel()
+	pool, guard, _ := setup(t)
+	var user string
+	require.NoError(t, pool.QueryRow(t.Context(), `select min(name) from leat.users`).Scan(&user))
+	refuse := func(user, route string, host int) {
+		r := &http.Request{RemoteAddr: fmt.Sprintf("192.0.2.%d:1", host)}
+		guard.Note(r, &eventstore.Error{Code: api.Forbidden}, access.Identity{User: user}, "", access.Denied{Route: route})
+	}
+	for i := range 1000 {
+		refuse("", "stranger", i%250)
+		refuse(user, "retry", 1)
+	}
+	refuse(user, "once", 1)
+	ctx, stop := context.WithCancel(t.Context())
+	stop()
+	require.NoError(t, guard.Run(ctx))
+	for route, want := range map[string]int{"stranger": 1000, "retry": 1000, "once": 1} {
+		var events, refusals int
+		require.NoError(t, pool.QueryRow(t.Context(), `select count(*), sum(1 + coalesce((data ->> 'omitted')::integer, 0))
+			from leat.events where kind = 'access.denied' and data ->> 'route' = $1`, route).Scan(&events, &refusals))
+		require.Equal(t, want, refusals, route)
+		require.Less(t, events, 50, route)
+	}
+}
+
 // A broker that other machines can reach requires credentials even without users.
 func TestClosedWithoutUsers(t *testing.T) {
 	t.Parallel()

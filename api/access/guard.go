@@ -50,11 +50,9 @@ type Guard struct {
 	refreshErr  error      // error of the last refresh
 	refreshTask supervise.Task
 
-	oidcVerifier        *oidcVerifier // nil unless OIDC is configured
-	passwords           passwordChecker
-	pendingDenials      chan commands.Denial
-	denialLimiter       *limiter // limits access.denied events per address
-	globalDenialLimiter *limiter // limits access.denied events overall
+	oidcVerifier *oidcVerifier // nil unless OIDC is configured
+	passwords    passwordChecker
+	denials      *denialLog
 
 	mu              sync.Mutex
 	watchedAccesses map[*watchedAccess]struct{}
@@ -83,7 +81,7 @@ func New(config Config) *Guard {
 	g := &Guard{
 		refreshTask: supervise.Task{Name: "users and tokens", Logger: config.Logger},
 		config:      config, createdAt: time.Now(), passwords: newPasswordChecker(), watchedAccesses: map[*watchedAccess]struct{}{},
-		pendingDenials: make(chan commands.Denial, 100), denialLimiter: newLimiter(5, 10*time.Second), globalDenialLimiter: newLimiter(20, time.Second),
+		denials: newDenialLog(),
 	}
 	g.oidcVerifier = newOIDCVerifier(config.Issuer, g.databaseNow)
 	g.snapshot.Store(&accessSnapshot{})
