@@ -1,6 +1,10 @@
 package api
 
-import "time"
+import (
+	"time"
+
+	"leat/eventstore/spec"
+)
 
 // UserSpec describes a new user.
 type UserSpec struct {
@@ -31,6 +35,8 @@ type User struct {
 	Claims      []string     `json:"claims" nullable:"false" doc:"a person whose OIDC token has one of these claims has the rights of the user"`
 	CreatedAt   time.Time    `json:"createdAt"`
 	Token       string       `json:"token,omitempty" doc:"the new token, if the request asked for one"`
+
+	VHosts map[string]spec.VHostPermission `json:"vhosts,omitempty" doc:"only in the list of users: what the user may also do over AMQP, by virtual host"`
 }
 
 // UserList lists all users by name.

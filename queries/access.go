@@ -18,6 +18,7 @@ type User struct {
 	Claims      []string // OIDC claims, such as groups=platform; a token with any of them gets this user's rights
 	CreatedAt   time.Time
 	Permissions []Permission
+	HasPassword bool // according to the log, so it is also known for a past moment
 }
 
 // Permission gives rights on all channels whose name matches a pattern.
@@ -36,7 +37,8 @@ select u.name,
        coalesce((
            select jsonb_agg(jsonb_build_object('channels', p.channels, 'rights', p.rights) order by p.channels)
            from leat.permissions p
-           where p.user_name = u.name), '[]')
+           where p.user_name = u.name), '[]'),
+       u.has_password
 from leat.users u
 where $1::text is null or u.name = $1
 order by u.name`
@@ -132,16 +134,26 @@ func (q *Queries) AccessVersion(ctx context.Context) (version string, now time.T
 	return version, now, wrapPgError(err, "look for changes of users and tokens")
 }
 
+// Rights returns the users and virtual hosts at a moment, without tokens. nil means now.
+func (q *Queries) Rights(ctx context.Context, asOf *Moment) (a Access, err error) {
+	if asOf != nil {
+		d, err := q.DeclaredAsOf(ctx, *asOf)
+		return Access{Users: d.Users, VHosts: d.VHosts}, err
+	}
+	if a.Users, err = q.Users(ctx); err != nil {
+		return a, err
+	}
+	a.VHosts, err = collect(ctx, q.pool, scanVHost, vhostsSQL)
+	return a, wrapPgError(err, "list virtual hosts")
+}
+
 // Access reads all users, tokens and sessions. The result is at least as new as any version read before the call.
 func (q *Queries) Access(ctx context.Context) (a Access, err error) {
-	if a.Users, err = q.Users(ctx); err != nil {
+	if a, err = q.Rights(ctx, nil); err != nil {
 		return a, err
 	}
 	if a.Tokens, err = q.Tokens(ctx, ""); err != nil {
 		return a, err
-	}
-	if a.VHosts, err = collect(ctx, q.pool, scanVHost, vhostsSQL); err != nil {
-		return a, wrapPgError(err, "list virtual hosts")
 	}
 	sessions, err := collect(ctx, q.pool, pgx.RowToStructByPos[Token], userSessionsSQL)
 	a.Tokens = append(a.Tokens, sessions...)

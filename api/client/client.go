@@ -124,7 +124,7 @@ func newTransport(options Options, socket string) *http.Transport {
 	return t
 }
 
-// AsOf returns a client for point-in-time queries, at a log position or a time (RFC 3339). It supports Channels,
+// AsOf returns a client for point-in-time queries, at a log position or a time (RFC 3339). It supports Users, Channels,
 // Channel, Messages, DeadLetters, Circuits and Message. The server rejects other calls.
 func (c *Client) AsOf(moment string) *Client {
 	past := *c

@@ -138,13 +138,13 @@ func (s *server) routes() []route { //nolint:funlen // a table is long, not comp
 // userAndBrokerRoutes returns the routes about users, and about the broker itself.
 func (s *server) userAndBrokerRoutes() []route {
 	return []route{
-		{get, "/v1/users", access.Administer, s.listUsers, listUsersDoc},
+		{get, "/v1/users", access.Review, s.listUsers, listUsersDoc},
 		{post, "/v1/users", access.Administer, s.createUser, createUserDoc},
-		{get, "/v1/users/{user}", access.Administer, s.getUser, getUserDoc},
+		{get, "/v1/users/{user}", access.Review, s.getUser, getUserDoc},
 		{patch, "/v1/users/{user}", access.Administer, s.alterUser, alterUserDoc},
 		{methodDelete, "/v1/users/{user}", access.Administer, s.deleteUser, deleteUserDoc},
 		{post, "/v1/users/{user}/tokens", access.Administer, s.createToken, createTokenDoc},
-		{get, "/v1/tokens", access.Administer, s.listTokens, listTokensDoc},
+		{get, "/v1/tokens", access.Review, s.listTokens, listTokensDoc},
 		{methodDelete, "/v1/tokens/{token}", access.Administer, s.revokeToken, revokeTokenDoc},
 
 		{get, "/v1/session", access.SignedIn, s.getSession, getSessionDoc},

@@ -8,22 +8,38 @@ import (
 	"leat/api"
 	"leat/api/internal/tokentext"
 	"leat/commands"
+	"leat/eventstore/spec"
 	"leat/queries"
 )
 
 var listUsersDoc = operation{
 	id: "listUsers", summary: "List users by name",
+	query:     []parameter{asOfParameter()},
 	responses: okResponses[api.UserList]("All users."),
 }
 
 func (s *server) listUsers(c *call) error {
-	users, err := s.Queries.Users(c.ctx())
+	moment, err := s.resolveAsOf(c)
 	if err != nil {
 		return err
 	}
-	list := api.UserList{Users: make([]api.User, len(users))}
-	for i := range users {
-		list.Users[i] = userOf(&users[i])
+	all, err := s.Queries.Rights(c.ctx(), moment)
+	if err != nil {
+		return err
+	}
+	list := api.UserList{Users: make([]api.User, len(all.Users))}
+	for i, u := range all.Users {
+		user := userOf(&u)
+		if moment != nil {
+			user.Password = u.HasPassword
+		}
+		user.VHosts = map[string]spec.VHostPermission{}
+		for _, vhost := range all.VHosts {
+			if p, ok := vhost.Permissions[u.Name]; ok {
+				user.VHosts[vhost.Name] = p
+			}
+		}
+		list.Users[i] = user
 	}
 	return c.respond(http.StatusOK, list)
 }

@@ -2949,6 +2949,8 @@ class User(TypedDict):
     role: str
     token: NotRequired[str]
     """the new token, if the request asked for one"""
+    vhosts: NotRequired[dict[str, VHostPermission]]
+    """only in the list of users: what the user may also do over AMQP, by virtual host"""
 
 
 class UserList(TypedDict):

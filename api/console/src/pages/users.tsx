@@ -10,7 +10,7 @@ import { Ago } from '../ui/value'
 
 const roles = {
   application: 'only what its permissions allow',
-  auditor: 'read all messages and the log, and change nothing',
+  auditor: 'read all messages, the log and the users, and change nothing',
   operator: 'everything but change users',
   admin: 'everything',
 }
@@ -19,25 +19,29 @@ type Role = keyof typeof roles
 /** The users of the broker, what they may do, and their tokens. */
 export default function UsersPage() {
   const session = useGet('/v1/session', {})
-  if (session.data && session.data.role !== 'admin') {
+  if (session.data && !['admin', 'auditor'].includes(session.data.role)) {
     return (
       <Page title="Users">
         <p>
           You are {session.data.user}, and may {roles[session.data.role as Role] ?? session.data.role}
-          {session.data.permissions.map((p) => `; ${p.rights.join(', ')} on ${p.channels}`)}. Administrators see the other users
-          here.
+          {session.data.permissions.map((p) => `; ${p.rights.join(', ')} on ${p.channels}`)}. Administrators and auditors see the
+          other users here.
         </p>
       </Page>
     )
   }
-  return <Users />
+  return session.data ? <Users editable={session.data.role === 'admin'} /> : null
 }
 
-function Users() {
+function Users({ editable }: { editable: boolean }) {
   const users = useGet('/v1/users', {}, { every: 30 })
   const tokens = useGet('/v1/tokens', {}, { every: 30 })
   return (
-    <Page title="Users" about="Accounts for people and applications. The event log records what they do." actions={<Create />}>
+    <Page
+      title="Users"
+      about="Accounts for people and applications. The event log records what they do."
+      actions={editable && <Create />}
+    >
       <Response of={users}>
         {({ users }) => (
           <Table
@@ -59,11 +63,13 @@ function Users() {
                   <Ago at={user.createdAt} />
                 </td>
                 <td>
-                  <div class="actions">
-                    <NewToken user={user.name} />
-                    <Alter user={user} />
-                    <Delete user={user.name} />
-                  </div>
+                  {editable && (
+                    <div class="actions">
+                      <NewToken user={user.name} />
+                      <Alter user={user} />
+                      <Delete user={user.name} />
+                    </div>
+                  )}
                 </td>
               </tr>
             ))}
@@ -71,13 +77,13 @@ function Users() {
         )}
       </Response>
       <Section title="Tokens">
-        <Response of={tokens}>{({ tokens }) => <Tokens of={tokens.filter((t) => !t.revokedAt)} />}</Response>
+        <Response of={tokens}>{({ tokens }) => <Tokens of={tokens.filter((t) => !t.revokedAt)} editable={editable} />}</Response>
       </Section>
     </Page>
   )
 }
 
-function Tokens({ of }: { of: Schemas['Token'][] }) {
+function Tokens({ of, editable }: { of: Schemas['Token'][]; editable: boolean }) {
   return (
     <Table label="Tokens" head={['User', 'Label', 'Created', 'Last used', 'Expires', '']} empty="No user has a token.">
       {of.map((token) => (
@@ -90,19 +96,21 @@ function Tokens({ of }: { of: Schemas['Token'][] }) {
           <td>{token.lastUsedAt ? <Ago at={token.lastUsedAt} /> : 'never'}</td>
           <td>{token.expiresAt ? <Ago at={token.expiresAt} /> : 'never'}</td>
           <td>
-            <div class="actions">
-              <Command
-                label="Revoke"
-                title={`Revoke the token ${token.label || token.id} of ${token.user}`}
-                danger
-                run={async () => {
-                  await call('delete', '/v1/tokens/{token}', { path: { token: token.id } })
-                  return 'The token is revoked.'
-                }}
-              >
-                <p>Requests with it are refused from now on, and its connections end within a second. This cannot be undone.</p>
-              </Command>
-            </div>
+            {editable && (
+              <div class="actions">
+                <Command
+                  label="Revoke"
+                  title={`Revoke the token ${token.label || token.id} of ${token.user}`}
+                  danger
+                  run={async () => {
+                    await call('delete', '/v1/tokens/{token}', { path: { token: token.id } })
+                    return 'The token is revoked.'
+                  }}
+                >
+                  <p>Requests with it are refused from now on, and its connections end within a second. This cannot be undone.</p>
+                </Command>
+              </div>
+            )}
           </td>
         </tr>
       ))}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"os"
 	"slices"
 	"strings"
@@ -134,22 +135,23 @@ func userDeleteCommand(c *cli) *cobra.Command {
 }
 
 func userListCommand(c *cli) *cobra.Command {
-	return &cobra.Command{
-		Use:   "list",
-		Short: "List users with their permissions",
-		RunE: c.withBroker(func(c *call) error {
-			users, err := c.broker.Users(c.ctx())
-			if err != nil {
-				return err
+	cmd := &cobra.Command{Use: "list", Short: "List users with their permissions"}
+	past := addAsOfFlag(cmd)
+	cmd.RunE = c.withBroker(func(c *call) error {
+		past.apply(c)
+		users, err := c.broker.Users(c.ctx())
+		if err != nil {
+			return err
+		}
+		return c.show(api.UserList{Users: users}, func(t *table) {
+			t.startList("users", "USER", "ROLE", "DISABLED", "PASSWORD", "ALLOWED", "CLAIMS", "VHOSTS")
+			for _, u := range users {
+				vhosts := strings.Join(slices.Sorted(maps.Keys(u.VHosts)), " ")
+				t.row(u.Name, u.Role, u.Disabled, u.Password, permissionsText(u.Permissions), textOrDash(strings.Join(u.Claims, " ")), textOrDash(vhosts))
 			}
-			return c.show(api.UserList{Users: users}, func(t *table) {
-				t.startList("users", "USER", "ROLE", "DISABLED", "PASSWORD", "ALLOWED", "CLAIMS")
-				for _, u := range users {
-					t.row(u.Name, u.Role, u.Disabled, u.Password, permissionsText(u.Permissions), textOrDash(strings.Join(u.Claims, " ")))
-				}
-			})
-		}),
-	}
+		})
+	})
+	return cmd
 }
 
 func userShowCommand(c *cli) *cobra.Command {
