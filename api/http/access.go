@@ -39,7 +39,7 @@ func (s *server) authorizeRequest(c *call, r route) (err error) {
 	if err := s.Access.Check(c.identity, c.requiredRight, c.channel); err != nil || !r.op.readsMessages {
 		return err
 	}
-	return s.Commands.NoteRead(c.ctx(), c.actor, c.op.id, 0, c.channel)
+	return s.auditRead(c, 0, c.channel)
 }
 
 // channel returns the channel that a request is about: from its path or its query. "" stands for all channels.
@@ -83,6 +83,10 @@ func (s *server) authorizeHidingNames(c *call, need access.Right, channels ...st
 
 // recordDenial records an authentication or authorization failure in the event log.
 func (s *server) recordDenial(c *call, r route, err error) {
+	hasCertificate := c.r.TLS != nil && len(c.r.TLS.PeerCertificates) > 0
+	if r.op.id == getSessionDoc.id && c.r.Header.Get("Authorization") == "" && !hasCertificate {
+		return // a browser asks whether it has to log in
+	}
 	s.Access.Note(c.r, err, c.identity, c.actor, access.Denied{Route: strings.TrimSpace(r.method + " " + r.path), Channel: c.channel})
 }
 

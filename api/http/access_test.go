@@ -150,13 +150,13 @@ POST /v1/projections/{name}/start: operator
 POST /v1/projections/{name}/rebuild: operator
 POST /v1/projections/{name}/retry: operator
 POST /v1/projections/{name}/skip: operator
-GET /v1/users:
+GET /v1/users: auditor
 POST /v1/users:
-GET /v1/users/{user}:
+GET /v1/users/{user}: auditor
 PATCH /v1/users/{user}:
 DELETE /v1/users/{user}:
 POST /v1/users/{user}/tokens:
-GET /v1/tokens:
+GET /v1/tokens: auditor
 DELETE /v1/tokens/{token}:
 GET /v1/session: operator auditor configure publish consume cancel recover read
 POST /v1/session: operator auditor configure publish consume cancel recover read
@@ -643,7 +643,7 @@ func TestDenialsAreBounded(t *testing.T) {
 	require.Less(t, len(events), 10)
 }
 
-// Reading an audited channel logs one event per client and kind of request. Repeats are not logged for a while. Only
+// Reading an audited channel logs one event per client and request. Repeats are not logged for a while. Only
 // operators can turn auditing on and off.
 func TestAuditedChannels(t *testing.T) {
 	t.Parallel()
@@ -684,23 +684,23 @@ func TestAuditedChannels(t *testing.T) {
 	}, reads())
 	app.must(200, "GET", "/v1/events", "", client)
 	app.must(200, "GET", "/v1/messages/"+id, "", client)
-	require.Len(t, reads(), 8, "the whole log has the messages of both channels")
+	require.Len(t, reads(), 9, "the whole log has the messages of both channels")
 
 	// Reading a copy's history counts as a read of the audited source channel, because the history includes the
 	// lineage.
 	app.must(201, "PUT", "/v1/links", `{"source":"q","target":"plain"}`)
 	copied := read[api.PublishResult](app.must(201, "POST", "/v1/channels/q/messages", `{"messages":[{"payload":1}]}`)).Messages[0].MessageID + 1
 	app.must(200, "GET", "/v1/messages/"+copied.String()+"/history?lineage=false", "")
-	require.Len(t, reads(), 8)
-	app.must(200, "GET", "/v1/messages/"+copied.String()+"/history", "")
 	require.Len(t, reads(), 9)
+	app.must(200, "GET", "/v1/messages/"+copied.String()+"/history", "")
+	require.Len(t, reads(), 10)
 
 	// The query of a page finds out itself whether the stream is audited, even if no broker has heard of the change.
 	admin.declare("v", `{"kind":"stream","policy":{"versioned":true}}`)
 	admin.publish("v", `{"payload":1,"routingKey":"k"}`)
 	app.must(200, "GET", "/v1/streams/v/keys/k", "", client)
 	app.must(200, "GET", "/v1/streams/v/messages", "", client)
-	require.Len(t, reads(), 9)
+	require.Len(t, reads(), 10)
 	_, err := admin.pool.Exec(t.Context(), `update leat.channels set audited = true where name = 'v'`)
 	require.NoError(t, err)
 	app.must(200, "GET", "/v1/streams/v/keys/k", "", client)
@@ -713,5 +713,5 @@ func TestAuditedChannels(t *testing.T) {
 	require.Equal(t, []string{
 		"v readKey app/web", "v readStream app/web", "v readKey app/empty", "v readKey app/outdated", "v readKey app/refused",
 		"v readKey app/typo", "v readStream app/typo",
-	}, reads()[9:])
+	}, reads()[10:])
 }

@@ -27,6 +27,7 @@ type call struct {
 	params            gin.Params
 	op                operation
 	query             queryValues
+	decodedBody       any               // for the audit of reads
 	memoryAccount     budget.Account    // memory of the body, and of what is decoded from it
 	identity          access.Identity   // the user whose credentials were checked; handlers run only if they are valid
 	requiredRight     access.Right      // the right that the request needs on its channel
@@ -128,6 +129,7 @@ func (c *call) decodeBodyUpTo(most int64, into any) error {
 	if err := c.memoryAccount.Take(strict.Cost(data)); err != nil {
 		return err
 	}
+	c.decodedBody = into
 	return strict.Decode(data, into)
 }
 

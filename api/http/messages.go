@@ -167,15 +167,6 @@ func (s *server) authorizeAndAuditRead(c *call, id eventstore.MessageID, channel
 	return s.auditRead(c, id, channels...)
 }
 
-// auditRead records a read of audited channels in the log. It does nothing on a server that has only an archive, and so
-// no log.
-func (s *server) auditRead(c *call, id eventstore.MessageID, channels ...string) error {
-	if s.Commands == nil {
-		return nil
-	}
-	return s.Commands.NoteRead(c.ctx(), c.actor, c.op.id, id, channels...)
-}
-
 // auditPageRead records the read of a page whose own query has found out whether the channel is audited, which saves other
 // channels a round trip. A read that failed with readErr has not, so the attempt is checked and recorded as usual. The
 // page may be sent only if auditPageRead returns nil.
