@@ -3,7 +3,7 @@
 CI already runs each released test that today's suites still have word for word, with the same helpers. So the gate runs
 only those whose text has changed or is gone, and those that use such a helper. ALL=1 runs them all.
 
-To leave a test out, end its row in docs/compatibility.md with "Left out: `NAME`".
+To leave a test out, name it in left_out.txt.
 """
 
 import json
@@ -15,7 +15,7 @@ import sys
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
-from surface import ROOT, Version, lines, run
+from surface import HERE, ROOT, Version, lines, run
 
 CLIENT = Path("api/client")
 PYTHON, TYPESCRIPT, DRIVER = CLIENT / "python/tests", CLIENT / "typescript/src/tests", CLIENT / "internal/driver"
@@ -116,14 +116,13 @@ def choose(old: dict[Path, str], new: dict[Path, str], left_out: set[str]) -> Ch
     return chosen
 
 
-def left_out_by(page: str, version: str) -> set[str]:
-    r"""Returns the tests that the rows of a version name.
+def left_out_by(listing: str, version: str) -> set[str]:
+    r"""Returns the tests of a release that left_out.txt names.
 
-    >>> left_out_by("| 2.0 | a | Left out: `test_a`, `it works` |\n| 1.0 | b | Left out: `test_b` |", "2.0") == {"test_a", "it works"}
-    True
+    >>> sorted(left_out_by("# 2.0 why\n2.0 test_a\n2.0 it works\n1.0 test_b", "2.0"))
+    ['it works', 'test_a']
     """
-    rows = re.findall(rf"^\| {re.escape(version)} \|.*Left out: (.*)", page, re.MULTILINE)
-    return set(re.findall(r"`(.+?)`", "".join(rows)))
+    return set(re.findall(rf"^{re.escape(version)} (.+)", listing, re.MULTILINE))
 
 
 def failure(what: str, folder: Path, *command: str | Path, **environment: str) -> Iterator[str]:
@@ -134,7 +133,7 @@ def failure(what: str, folder: Path, *command: str | Path, **environment: str) -
     )
     if done.returncode:
         print(done.stdout, flush=True)
-        yield f"{what}: fix the break, or leave the test out with a row in docs/compatibility.md"
+        yield f"{what}: fix the break, or name the test in .ci/gates/left_out.txt"
 
 
 def go_overlay(old: Version, files: Iterable[Path]) -> str:
@@ -167,8 +166,8 @@ def build_typescript(old: Version, with_prisma: bool) -> dict[str, str]:
 
 
 def clients(old: Version, new: Version) -> Iterator[str]:
-    texts, version = read_tests(old.source), (new.source / "cmd/leat/VERSION").read_text().strip()
-    left_out = left_out_by((new.source / "docs/compatibility.md").read_text(), version)
+    texts, version = read_tests(old.source), (old.source / "cmd/leat/VERSION").read_text().strip()
+    left_out = left_out_by((HERE / "left_out.txt").read_text(), version)
     known = {name for text in texts.values() for name in changes(text, "")}
     if not known:
         sys.exit("the gate found no client tests")
