@@ -17,6 +17,7 @@ from typing import Any
 
 import griffe
 from client_tests import clients
+from generated_clients import closed_responses, moved_parameters
 from surface import HERE, ROOT, Version, go_gate, help_text, lines, release, run
 
 OASDIFF = "github.com/oasdiff/oasdiff@v1.39.0"
@@ -53,7 +54,10 @@ def names(document: Any) -> Iterator[str]:
 
 def openapi(old: Version, new: Version) -> Iterator[str]:
     files = old.openapi(), new.openapi()
-    yield from missing(*(names(json.loads(file.read_text())) for file in files))
+    before, after = (json.loads(file.read_text()) for file in files)
+    yield from missing(names(before), names(after))
+    yield from closed_responses(after)
+    yield from moved_parameters(before, after)
     report = run("go", "run", OASDIFF, "breaking", *files, "-fjson", "--severity-levels=oasdiff-levels.txt")
     for change in json.loads(report):
         yield f"{change.get('operation')} {change.get('path')}: {change['text']}"
@@ -169,7 +173,7 @@ def passes(name: str, gate: str, current: Version) -> bool:
     entries = file.read_text().splitlines() if file.exists() else []
     accepted = tuple(line.removeprefix(f"{gate} ") for line in entries if line.startswith(f"{gate} "))
     if gate == "clients" and accepted:
-        sys.exit(f"{file} cannot excuse a client test: name it in a row of docs/compatibility.md")
+        sys.exit(f"{file} cannot excuse a client test: name it in left_out.txt")
     found = sorted(set(GATES[gate](release(name), current)))
     errors = [line for line in found if not any(one in line for one in accepted)]
     errors += [f"{one} is accepted, but does not occur" for one in accepted if not any(one in line for line in found)]

@@ -37,6 +37,10 @@ func loadContract(t *testing.T, s site) *contract {
 	r := s.must(http.StatusOK, http.MethodGet, "/openapi.json", "")
 	parsed, err := jsonschema.UnmarshalJSON(bytes.NewReader(r.body))
 	require.NoError(t, err)
+	// The document allows the fields of later releases, but has to describe all that this one sends.
+	for _, schema := range parsed.(map[string]any)["components"].(map[string]any)["schemas"].(map[string]any) {
+		schema.(map[string]any)["additionalProperties"] = false
+	}
 	compiler := jsonschema.NewCompiler()
 	compiler.DefaultDraft(jsonschema.Draft2020)
 	require.NoError(t, compiler.AddResource(documentURL, parsed))

@@ -54,6 +54,7 @@ func Document(version string) []byte {
 		doc.AddOperation(r.openAPIOperation(registry))
 	}
 	annotatePolicySchema(registry)
+	openResponseSchemas(registry)
 	// The codes are not an enum, because generated clients would refuse those of a later release.
 	registry.Map()["Problem"].Description = "The body of every error response. Its code is one of: " + strings.Join(errorCodeNames(), ", ") + "."
 	data, err := doc.MarshalJSON()
@@ -61,6 +62,19 @@ func Document(version string) []byte {
 		panic(fmt.Errorf("write the OpenAPI document: %w", err)) // the routes are constant, so a test finds this error
 	}
 	return data
+}
+
+// openResponseSchemas allows unknown fields in responses and frames, so that generated clients accept those of a later
+// release. Schemas that only requests use stay closed, because the broker refuses unknown fields.
+func openResponseSchemas(registry huma.Registry) {
+	sent := huma.NewMapRegistry("#/components/schemas/", huma.DefaultSchemaNamer)
+	for _, r := range new(server).routes() {
+		r.op.bodies, r.op.example = nil, ""
+		r.openAPIOperation(sent)
+	}
+	for name := range sent.Map() {
+		registry.Map()[name].AdditionalProperties = nil
+	}
 }
 
 // annotatePolicySchema annotates each policy field in the OpenAPI schema with its category (x-topic) and the kinds of channel
@@ -149,8 +163,13 @@ func (r route) parameters(registry huma.Registry) (list []*huma.Param) {
 	for _, p := range r.op.headers {
 		list = append(list, p.openAPIParam(registry, "header"))
 	}
-	return append(list, parameter{"Leat-Client", reflect.TypeFor[string](), "name of the client in the log, after the name of the user; default: the remote host"}.
+	list = append(list, parameter{"Leat-Client", reflect.TypeFor[string](), "name of the client in the log, after the name of the user; default: the remote host"}.
 		openAPIParam(registry, "header"))
+	// Generated clients take parameters by position, including headers.
+	slices.SortStableFunc(list, func(a, b *huma.Param) int {
+		return slices.Index(r.op.addedLater, a.Name) - slices.Index(r.op.addedLater, b.Name)
+	})
+	return list
 }
 
 func (p parameter) openAPIParam(registry huma.Registry, in string) *huma.Param {

@@ -37,6 +37,7 @@ type operation struct {
 	query               []parameter
 	ignoresUnknownQuery bool // other query parameters are ignored, instead of refused
 	headers             []parameter
+	addedLater          []string   // parameters that are newer than the route, oldest first; the OpenAPI document lists them last
 	bodies              []bodySpec // one for each content type
 	responses           []responseSpec
 	webSocketFrameTypes []reflect.Type // WebSocket frame types to list in the OpenAPI document
