@@ -35,7 +35,8 @@ select coalesce(n.data ->> 'epoch', '0')::bigint,
        coalesce(n.serving::text, $4),
        statement_timestamp(),
        pg_postmaster_start_time(),
-       leat_core.upcoming_partitions()
+       leat_core.upcoming_partitions(),
+       n.moved
 from leat_core.notice_restore($1, $2, $3, $4::text::uuid, $5, $6, $7) n
 left join (
     select e.position, e.at
@@ -74,6 +75,7 @@ func (s *Store) detectRestore(ctx context.Context, db querier, starting bool) er
 		cluster  bool
 		next     restoreCanary
 		upcoming []string
+		moved    []string
 	)
 	began := time.Now()
 	seen := cmp.Or(s.restoreCanary.Load(), &restoreCanary{})
@@ -83,7 +85,7 @@ func (s *Store) detectRestore(ctx context.Context, db querier, starting bool) er
 	rows, err := db.Query(ctx, detectRestoreSQL,
 		starting, seen.lastSeenPosition, seen.lastSeenPublishedAt, seen.copyID, seen.checkedAt, seen.serverStartedAt, next.endpoints)
 	if err == nil {
-		results := []any{&epoch, &restored, &cluster, &next.lastSeenPosition, &next.lastSeenPublishedAt, &next.copyID, &next.checkedAt, &next.serverStartedAt, &upcoming}
+		results := []any{&epoch, &restored, &cluster, &next.lastSeenPosition, &next.lastSeenPublishedAt, &next.copyID, &next.checkedAt, &next.serverStartedAt, &upcoming, &moved}
 		_, err = pgx.ForEachRow(rows, results, func() error { return nil })
 	}
 	if e, ok := errors.AsType[*pgconn.PgError](err); ok && e.Code == "42501" {
@@ -109,6 +111,10 @@ func (s *Store) detectRestore(ctx context.Context, db querier, starting bool) er
 	} else if epoch != 0 {
 		s.logger().Info("PostgreSQL has come up without proof that it has lost nothing, as after a crash that no broker saw. "+
 			"As a precaution, message IDs jump ahead and streams have a new epoch", "epoch", epoch)
+	}
+	if moved != nil {
+		s.logger().Warn("this database has come up at a new endpoint, and counts as a copy, so mirrors and archives wait. "+
+			"If only its URL has changed, or it replaces the original, run leat archive --takeover", "before", moved[0], "now", moved[1])
 	}
 	return s.partitionWatch.afterCheck(ctx, db, began, upcoming, epoch != 0)
 }

@@ -4,14 +4,15 @@
 
 -- Detects that the database was restored, copied or reverted to an earlier state, or that this cannot be ruled out, and
 -- then begins a new epoch. leat_core.judge_start has the rules. Returns the data of the log.restored or log.advanced
--- event, or null, the database's copy ID, and whether the event is log.restored.
+-- event, or null, the database's copy ID, and whether the event is log.restored. For a copy at a new endpoint, moved has
+-- the earlier endpoints and the new ones, as two texts.
 --
 -- The other parameters are what the calling broker remembers. seen and seen_at identify the last published message that
 -- it knows of, whose loss proves a restore. served is the copy ID that its last call returned, at checked_at, from a
 -- server that had started at run_began. endpoints has each host:port of the broker's URL.
 create function leat_core.notice_restore(starting boolean, seen bigint default null, seen_at timestamptz default null, served uuid default null,
     checked_at timestamptz default null, run_began timestamptz default null, endpoints text[] default null,
-    out data jsonb, out serving uuid, out restored boolean)
+    out data jsonb, out serving uuid, out restored boolean, out moved text[])
 language plpgsql volatile set search_path = '' set lock_timeout = '5s' as $$
 declare
     was      leat.home;
@@ -55,6 +56,9 @@ begin
     restored := verdict.history = 'restored' or lost is true and seen > coalesce(was.restored, 0);
     if restored or verdict.history = 'unproven' then
         data := leat_core.move_ahead(was, now_, restored, verdict.is_copy, case when lost then seen end);
+    end if;
+    if verdict.is_copy and not was.endpoints && endpoints then
+        moved := array[array_to_string(was.endpoints, ', '), (select string_agg(distinct e, ', ') from unnest(endpoints) e)];
     end if;
     -- The other endpoints lead to the original, or to a primary that this server has replaced. They may be reused for a copy.
     if verdict.is_copy or was.timeline <> now_.timeline and not was.endpoints && endpoints then

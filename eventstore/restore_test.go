@@ -278,6 +278,20 @@ func TestBackupOfAnEarlierRelease(t *testing.T) {
 	require.True(t, isCopy("now()", upgraded))
 }
 
+func TestWarningOfACopyNamesBothEndpoints(t *testing.T) {
+	t.Parallel()
+	pool := dbtest.New(t)
+	var log strings.Builder
+	store := eventstore.New(pool)
+	store.Logger = slog.New(slog.NewTextHandler(&log, nil))
+	_, err := pool.Exec(t.Context(), `
+		select leat_core.notice_restore(true);
+		update leat.home set endpoints = '{production:5432}', port = 1, started_at = started_at - interval '1 day'`)
+	require.NoError(t, err)
+	require.NoError(t, store.NoticeRestore(t.Context(), true))
+	require.Contains(t, log.String(), `--takeover" before=production:5432 now=`+one[string](t, pool, `select endpoints[1] from leat.home`)+"\n")
+}
+
 // Only evidence that a crash cannot produce makes a copy, and IDs jump wherever the files may have been restored. Each case
 // changes the record of the server's previous run, which the brokers a:5432 and b:6432 have served.
 func TestJudgeStart(t *testing.T) {
@@ -287,6 +301,8 @@ func TestJudgeStart(t *testing.T) {
 		crash    = `delete from leat.witness;`
 		chown    = `update leat.home set files_at = files_at - interval '1 day';`
 		newPod   = `update leat.home set files_at = null, hosts = '{10.0.0.1}';`
+		newHost  = `update leat.home set hosts = '{10.0.0.1}';`
+		overTCP  = `update leat.home set hosts = '{::1}';`
 		newPort  = `update leat.home set port = 1;`
 		promoted = `update leat.home set timeline = 0;`
 		of160    = `update leat.home set endpoints = null;`
@@ -311,7 +327,13 @@ func TestJudgeStart(t *testing.T) {
 		{"chown under a running broker", chown, "a:5432", "1 day", ""},
 		{"files from before the run that the broker watched", chown, "a:5432", "1 hour", "log.advanced"},
 		{"a running server's snapshot under another name", crash + sameDisk, "drill:5432", "", "log.restored, waits"},
-		{"a stopped server's snapshot at another port", "", "a:5433", "", "log.restored, waits"},
+		{"a stopped server's snapshot at another port", newPort, "a:5433", "", "log.restored, waits"},
+		{"a stopped server's snapshot on another host", newHost, "drill:5432", "", "log.restored, waits"},
+		{"a copy of a stopped server's files under another name", chown, "drill:5432", "", "log.restored, waits"},
+		{"a clean restart behind a new pooler", "", "pooler:6432", "", ""},
+		{"a clean restart, and a socket for localhost", overTCP, "/run/postgresql:5432", "", ""},
+		{"the same without pg_stat_file", newPod + overTCP, "/run/postgresql:5432", "", ""},
+		{"a snapshot of the stopped embedded server beside its original", embedded + newPort, "", "", "log.restored, waits"},
 		{"a recovery under another name", crash + promoted, "drill:5432", "", "log.restored, waits"},
 		{"the embedded server's folder on a new disk", embedded + chown, "", "", "log.advanced"},
 		{"a copy of that folder beside its original", embedded + chown + newPort, "", "", "log.restored, waits"},

@@ -108,13 +108,15 @@ declare
     same_disk      boolean := current_setting('leat.same_disk', true) is not distinct from 'on';
     -- The rest is null if unknown. The embedded server changes its port if another program has taken it.
     same_files     boolean := was.files_at = now_.files_at;
-    same_host      boolean := leat_core.server_host() = any (was.hosts);
+    loopback       constant text[] := '{"",127.0.0.1,::1}'; -- the socket and localhost lead to the same machine
+    same_host      boolean := leat_core.server_host() = any (was.hosts) or leat_core.server_host() = any (loopback) and was.hosts && loopback;
     same_port      boolean := was.port = now_.port or same_files is true and leat_core.is_embedded();
     same_server    boolean := same_port and coalesce(same_files, same_host);
     -- Up to 1.6.0, only the server's own address was recorded. The embedded server's directory may have been renamed, or
-    -- moved after a clean stop.
+    -- moved after a clean stop. If a cleanly stopped server keeps its files, address and port, only the URL has changed.
     elsewhere      boolean := coalesce(not was.endpoints && endpoints, not same_port or recovered and not (same_files is true or same_host))
-        and not (leat_core.is_embedded() and was.port = now_.port and (same_files is true or not recovered));
+        and not (leat_core.is_embedded() and was.port = now_.port and (same_files is true or not recovered))
+        and (recovered or (same_server and same_host and was.port = now_.port) is not true);
 begin
     is_copy := false;
     if other_database or was.branch <> now_.branch then
