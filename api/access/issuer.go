@@ -35,6 +35,9 @@ type Issuer struct {
 	// AccessClients has comma-separated client IDs. An access token without an audience is accepted if its client_id is one of
 	// them, as Amazon Cognito needs. Default: none.
 	AccessClients string
+	// Audiences has comma-separated audiences that a bearer token may have instead of Client, as Okta and Auth0 need for
+	// workloads. Default: none.
+	Audiences string
 }
 
 const (
@@ -161,8 +164,8 @@ func (k *errorRecordingKeySet) VerifySignature(ctx context.Context, token string
 	return payload, err
 }
 
-// verify checks a token.
-func (i *oidcVerifier) verify(ctx context.Context, text string) (*oidc.IDToken, error) {
+// verify checks a token, whose audience has to be the client or one of further.
+func (i *oidcVerifier) verify(ctx context.Context, text string, further ...string) (*oidc.IDToken, error) {
 	token, err := i.verifyExceptAudience(ctx, text)
 	if err != nil {
 		return nil, err
@@ -174,9 +177,13 @@ func (i *oidcVerifier) verify(ctx context.Context, text string) (*oidc.IDToken, 
 		}
 		return token, nil
 	}
+	if slices.ContainsFunc(further, func(audience string) bool { return slices.Contains(token.Audience, audience) }) {
+		return token, nil
+	}
 	byURI := claims.Version == "1.0" && slices.Contains(token.Audience, "api://"+i.Client) // Microsoft Entra's v1.0 tokens may have the application ID URI as their audience
 	if i.Client == "" || (!byURI && !slices.Contains(token.Audience, i.Client)) {
-		return nil, unauthenticated("The token is not valid: expected audience %q got %.300s.", i.Client, fmt.Sprintf("%q", token.Audience))
+		return nil, unauthenticated("The token is not valid: expected audience %q got %.300s. For workloads, leat serve --oidc-audiences adds others.",
+			i.Client, fmt.Sprintf("%q", token.Audience))
 	}
 	return token, nil
 }
@@ -209,7 +216,7 @@ func (i *oidcVerifier) subjectOf(ctx context.Context, text string) (oidcSubject,
 	if found && i.now().Before(who.expiresAt) {
 		return who, nil
 	}
-	token, err := i.verify(ctx, text)
+	token, err := i.verify(ctx, text, literal.List(i.Audiences)...)
 	if err != nil {
 		return oidcSubject{}, err
 	}

@@ -78,7 +78,11 @@ func (g *Guard) ByCode(ctx context.Context, back, code string, l LogIn) (Identit
 	}
 	who.claims = slices.Compact(slices.Sorted(slices.Values(append(who.claims, g.oidcVerifier.keycloakRoles(ctx, response.AccessToken, token)...))))
 	who.expiresAt = g.databaseNow().Add(ssoSessionLifetime)
-	return g.snapshot.Load().identityOfSubject(who)
+	identity, err := g.snapshot.Load().identityOfSubject(who)
+	if e, ok := errors.AsType[*eventstore.Error](err); ok {
+		e.Message += " Claims have to be in the ID token, because the broker does not ask the issuer's UserInfo endpoint."
+	}
+	return identity, err
 }
 
 // oauthConfig returns the broker's OAuth client configuration.

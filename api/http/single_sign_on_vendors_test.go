@@ -95,6 +95,7 @@ func TestKeycloak_Long(t *testing.T) {
 	for _, other := range []claims{{"sub": "other"}, {"azp": "other"}, {"iss": "other"}} {
 		require.Equal(t, 403, logIn(v.token(usual, other)).status, other)
 	}
+	require.Contains(t, logIn("opaque").problem().Detail, "have to be in the ID token")
 	s.with(v.token(usual, nil)).must(401, "GET", "/v1/session", "") // unlike at login, a bearer token must name Leat as its audience
 
 	s = trusting(t, access.Issuer{URL: v.server.URL, Scopes: "groups"}, "groups=staff")
@@ -145,6 +146,21 @@ func TestCognito(t *testing.T) {
 			s.with(v.token(usual, changes)).must(status, "GET", "/v1/session", "")
 		}
 	}
+}
+
+// The access tokens of Okta and Auth0 have an API as their audience, and only ID tokens have the client.
+func TestFurtherAudiences(t *testing.T) {
+	t.Parallel()
+	v := newVendor(t, httptest.NewServer)
+	v.signer.Person = claims{"aud": "api://default"}
+	s := trusting(t, access.Issuer{URL: v.signer.URL, Audiences: "api://default, https://leat.example/,"}, "sub=4711")
+	for _, audience := range []any{"leat", "api://default", []string{"userinfo", "https://leat.example/"}} {
+		s.with(v.signer.Token(claims{"aud": audience})).must(200, "GET", "/v1/session", "")
+	}
+	for _, audience := range []any{"api://other", "", nil} {
+		require.Contains(t, s.with(v.signer.Token(claims{"aud": audience})).must(401, "GET", "/v1/session", "").problem().Detail, "--oidc-audiences")
+	}
+	require.Contains(t, s.open(s.browser(), s.url+"/v1/session/oidc").problem().Detail, "expected audience", "an ID token has to name the client")
 }
 
 // Auth0's issuer ends with a slash, which is easily left out of the broker's setting.
