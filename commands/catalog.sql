@@ -69,7 +69,7 @@ begin
         when 'alter_amqp' then perform leat_core.alter_amqp(name, c -> 'amqp', actor);
         when 'note_configuration' then
             perform leat_core.lock_topology();
-            "position" := leat_core.record_catalog('config.applied', null, actor, c -> 'data');
+            "position" := leat_core.record_catalog('config.applied', null, actor, leat_core.without_changed_filters(c -> 'data'));
         end case;
         return next;
     end loop;
