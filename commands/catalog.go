@@ -44,6 +44,7 @@ import (
 //	DeleteSchedule(ctx context.Context, actor, name string) error
 //	DeleteUser(ctx context.Context, actor, name string) error
 //	NoteConfiguration(ctx context.Context, actor string, data []byte) (at eventstore.Position, err error)
+//	RelayWarning(ctx context.Context, spec RelaySpec) (warning string, err error)
 //	RevokeToken(ctx context.Context, actor, id string) error
 //	SkipMirror(ctx context.Context, actor, name string, offset int64) error
 //	SkipRelay(ctx context.Context, actor, name string, offset int64) error
@@ -242,6 +243,7 @@ type ScheduleSpec = catalog.ScheduleSpec
 //	Remove  bool          // delete published rows
 //	Every   time.Duration // polling interval; default 1 s
 //	Latest  bool          // skip rows that are in the table already
+//	Acked   bool          // skip rows that Watermill's SQL subscribers have acked
 type RelaySpec = catalog.RelaySpec
 
 // MirrorSpec declares a mirror. A mirror copies each message of a stream, or each event of the

@@ -50,7 +50,7 @@ begin
         when 'delete_schedule' then perform leat_core.delete_schedule(name, actor);
         when 'declare_relay' then
             created := leat_core.declare_relay(name, c ->> 'schema', c ->> 'table', c ->> 'channel', c ->> 'key', (c ->> 'remove')::boolean,
-                (c ->> 'every')::interval, (c ->> 'latest')::boolean, actor);
+                (c ->> 'every')::interval, (c ->> 'latest')::boolean, actor, (c ->> 'acked')::boolean);
         when 'skip_relay' then perform leat_core.skip_relay(name, (c ->> 'offset')::bigint, actor);
         when 'delete_relay' then perform leat_core.delete_relay(name, actor);
         when 'declare_mirror' then created := leat_core.declare_mirror(name, c ->> 'stream', c ->> 'target', c ->> 'from', actor);

@@ -15,6 +15,7 @@ create function leat_core.declare_relay(
     every   interval,
     latest  boolean,
     actor   text,
+    acked   boolean default false,
     out created boolean
 )
 language plpgsql set search_path = '' set lock_timeout = '2s' as $$
@@ -32,7 +33,7 @@ begin
             raise exception 'Relay % exists with other settings. Delete it first.', quote_literal(name) using errcode = 'LE061';
         end if;
         return;
-    elsif latest and remove then
+    elsif (latest or acked) and remove then
         raise exception 'from must be earliest for a relay that deletes rows' using errcode = 'LE003', column = 'from';
     end if;
     target := leat_core.live_channel(channel);
@@ -45,9 +46,36 @@ begin
     relay.moved := 0;
     if latest then
         relay.parts := relay.parts[3:];
+    elsif acked then
+        relay.parts[1] := leat_core.after_watermill_acks(source, relay.parts[1]);
     end if;
     perform leat_core.record_catalog('relay.declared', target.id, actor, leat_core.relay_progress(relay) || jsonb_build_object('table', source,
-        'key', key, 'delete', remove, 'everyMicros', (extract(epoch from every) * 1000000)::bigint, 'from', case when latest then 'latest' else 'earliest' end));
+        'key', key, 'delete', remove, 'everyMicros', (extract(epoch from every) * 1000000)::bigint, 'from', case when latest then 'latest' when acked then 'acked' else 'earliest' end));
+end
+$$;
+
+-- Returns the table in which Watermill's SQL subscribers record their progress in an outbox, or null.
+create function leat_core.watermill_offsets(source text) returns regclass
+language sql stable set search_path = '' as $$
+    select to_regclass(format('%I.%I', n.parts[1], regexp_replace(n.parts[2], '^watermill_', 'watermill_offsets_')))
+    from parse_ident(source) n (parts)
+    where starts_with(n.parts[2], 'watermill_')
+$$;
+
+-- Returns a range of an outbox without the rows that all of Watermill's consumer groups have acked.
+create function leat_core.after_watermill_acks(source text, inout part leat.relay_part)
+language plpgsql set search_path = '' as $$
+declare
+    offsets regclass := leat_core.watermill_offsets(source);
+begin
+    if has_table_privilege(offsets, 'select') is not true then
+        raise exception 'from cannot be acked, because the broker can read no table watermill_offsets_<topic> beside %', source
+            using errcode = 'LE003', column = 'from';
+    end if;
+    execute format('select last_processed_transaction_id, offset_acked from %s order by 1, 2 nulls first limit 1', offsets)
+    into part.after_transaction, part.after_offset;
+    part.after_transaction := coalesce(part.after_transaction, '0');
+    part.after_offset := coalesce(part.after_offset, 0);
 end
 $$;
 

@@ -47,11 +47,15 @@ func (s *server) declareRelay(c *call) error {
 	if err != nil {
 		return err
 	}
-	status := http.StatusOK
-	if created {
-		status = http.StatusCreated
+	if !created {
+		return s.getRelay(c)
 	}
-	return s.respondWithRelay(c, status)
+	c.mayHaveCommitted = true
+	warning, err := s.Commands.RelayWarning(c.ctx(), wanted)
+	if err != nil {
+		return err
+	}
+	return s.respondWithRelay(c, http.StatusCreated, warning)
 }
 
 var getRelayDoc = operation{
@@ -59,15 +63,17 @@ var getRelayDoc = operation{
 	responses: okResponses[api.Relay]("The relay."),
 }
 
-func (s *server) getRelay(c *call) error { return s.respondWithRelay(c, http.StatusOK) }
+func (s *server) getRelay(c *call) error { return s.respondWithRelay(c, http.StatusOK, "") }
 
-func (s *server) respondWithRelay(c *call, status int) error {
+func (s *server) respondWithRelay(c *call, status int, warning string) error {
 	c.mayHaveCommitted = true
 	relay, err := s.Queries.Relay(c.ctx(), c.nameParam())
 	if err != nil {
 		return err
 	}
-	return c.respond(status, relayOf(&relay))
+	wire := relayOf(&relay)
+	wire.Warning = warning
+	return c.respond(status, wire)
 }
 
 var deleteRelayDoc = operation{
@@ -97,7 +103,7 @@ func (s *server) skipRelay(c *call) error {
 	if err := s.Commands.SkipRelay(c.ctx(), c.actor, c.nameParam(), skip.Offset); err != nil {
 		return err
 	}
-	return s.respondWithRelay(c, http.StatusOK)
+	return s.getRelay(c)
 }
 
 func relayOf(r *queries.Relay) api.Relay {

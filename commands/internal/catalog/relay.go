@@ -21,6 +21,7 @@ type RelaySpec struct {
 	Remove  bool          // delete published rows
 	Every   time.Duration // polling interval; default 1 s
 	Latest  bool          // skip rows that are in the table already
+	Acked   bool          // skip rows that Watermill's SQL subscribers have acked
 }
 
 // RelayEvery is the default time between two reads of a table.
@@ -63,9 +64,29 @@ func (d Declarations) DeclareRelay(ctx context.Context, actor string, spec Relay
 	}
 	r, err := firstResult(d.applyChanges(ctx, &f, actor, changeRequest{
 		"op": "declare_relay", "name": spec.Name, "schema": spec.Schema, "table": spec.Table, "channel": spec.Channel, "key": spec.Key,
-		"remove": spec.Remove, "every": intervalOrNull(spec.Every), "latest": spec.Latest,
+		"remove": spec.Remove, "every": intervalOrNull(spec.Every), "latest": spec.Latest, "acked": spec.Acked,
 	}))
 	return r.Created, err
+}
+
+const relayRepeatsSQL = `-- commands.relayRepeats
+select exists (
+    select from leat.relays r
+    where r.name = $1 and case when leat_core.watermill_offsets(r.source) is not null then
+        r.moved > 0 or exists (select from leat_core.relay_rows(r, 1, false)) end)`
+
+// RelayWarning returns a warning if a relay that has just been created may publish rows that Watermill's SQL subscribers
+// have already handled, and otherwise "".
+func (d Declarations) RelayWarning(ctx context.Context, spec RelaySpec) (warning string, err error) {
+	var repeats bool
+	if !spec.Latest && !spec.Acked {
+		err = stmt.QueryRow(ctx, d.db, relayRepeatsSQL, []any{spec.Name}, &repeats)
+	}
+	if repeats {
+		warning = "This table has a Watermill subscriber, and the relay also publishes the rows that it has already handled. " +
+			"To continue after them, replace the relay by one with --from acked (in a file, from: acked)."
+	}
+	return warning, err
 }
 
 // DeleteRelay deletes a relay and its position. The table and the channel stay as they are.

@@ -79,12 +79,12 @@ func RelaySpec(name string, s spec.RelaySpec) (catalog.RelaySpec, error) {
 	if (s.Topic == "") == (s.Table == "") {
 		return catalog.RelaySpec{}, invalidFieldError("topic", "must be given, or table instead")
 	}
-	if s.From != "" && s.From != "earliest" && s.From != "latest" {
-		return catalog.RelaySpec{}, invalidFieldError("from", "must be earliest or latest")
+	if s.From != "" && s.From != "earliest" && s.From != "latest" && s.From != "acked" {
+		return catalog.RelaySpec{}, invalidFieldError("from", "must be earliest, latest or acked")
 	}
 	return catalog.RelaySpec{
 		Name: name, Schema: s.Schema, Table: relayTable(s), Channel: s.Channel, Key: s.Key, Remove: s.Delete,
-		Every: time.Duration(s.Every), Latest: s.From == "latest",
+		Every: time.Duration(s.Every), Latest: s.From == "latest", Acked: s.From == "acked",
 	}, nil
 }
 

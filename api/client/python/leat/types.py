@@ -2160,6 +2160,8 @@ class Relay(TypedDict):
     """when the relay found its table restored into another cluster, or created again, and had to recover its offset in the table"""
     table: str
     """name of the table with its schema, quoted if necessary"""
+    warning: NotRequired[str]
+    """that the relay repeats rows which Watermill's subscribers have handled; only in the response that creates it"""
 
 
 class RelayList(TypedDict):
@@ -2179,8 +2181,8 @@ RelaySpec = TypedDict(
         "delete": "NotRequired[bool]",
         # polling interval of the table; default 1s
         "every": "NotRequired[str]",
-        # latest skips the rows that are in the table already; default earliest
-        "from": "NotRequired[Literal[\"earliest\", \"latest\"]]",
+        # latest skips the rows that are in the table already, and acked those that every consumer group in watermill_offsets_<topic> has acked; neither goes with delete; default earliest
+        "from": "NotRequired[Literal[\"earliest\", \"latest\", \"acked\"]]",
         # name of the metadata whose value becomes the routing key; default: none
         "key": "NotRequired[str]",
         # schema of the table; default: where the broker's role finds the table, or else public
