@@ -123,6 +123,9 @@ func (d currentCatalog) withKeptPartitions(declared []spec.PointSettings) (kept 
 			s.Partitions = now
 		}
 		s.Partitions = cmp.Or(s.Partitions, now)
+		if s.SingleActive && s.Partitions > 1 {
+			warnings = append(warnings, fmt.Sprintf("point %s: singleActive has no effect, because each of its %d partitions can have its own active reader", s.Name(), s.Partitions))
+		}
 		kept = append(kept, s)
 	}
 	return kept, warnings
