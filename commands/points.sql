@@ -83,7 +83,7 @@ begin
     perform leat_core.check_generation(p, stream, generation);
     if now_.next_offset > last then
         return false; -- already committed; no error even for a replaced reader that retries after a lost response
-    elsif reader <> p.reader or now_.name is null or now_.lease <> held then
+    elsif reader <> p.reader or now_.name is null or held < p.generation or held not between coalesce(now_.first_lease, now_.lease) and now_.lease then
         raise exception 'Point % of stream % no longer has this lease.', point, stream using errcode = 'LE035';
     elsif now_.next_offset <> first and greatest(first, now_.next_offset) <> leat_core.first_matching_offset(
         p, part, least(first, now_.next_offset), greatest(first, now_.next_offset), case when leat_core.is_group(p) then p.key_pattern else '' end)

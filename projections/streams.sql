@@ -203,7 +203,7 @@ language sql stable set search_path = '' as $$
         full join leat.stream_heads h on h.channel_id = s.channel_id
         join leat.channels c on c.id = coalesce(s.channel_id, h.channel_id)
         union all
-        select p.channel_id, format('%s/%s', p.name, t.partition), (to_jsonb(p) || to_jsonb(t)) - '{channel_id, owner, successor, lease, leased_until, key_pattern, reader, client, client_joined}'::text[]
+        select p.channel_id, format('%s/%s', p.name, t.partition), (to_jsonb(p) || to_jsonb(t)) - '{channel_id, owner, successor, lease, leased_until, key_pattern, reader, client, client_joined, first_lease, last_member}'::text[]
         from leat.points p
         left join leat.point_cursors t on t.channel_id = p.channel_id and t.name = p.name
         union all

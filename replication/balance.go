@@ -75,6 +75,7 @@ set owner = case when h.free then h.me else c.owner end,
     client = case when h.free then $9 else c.client end,
     client_joined = case when h.free then $7 else c.client_joined end,
     successor = case when not h.free then h.me end,
+    first_lease = case when not h.free then c.first_lease end,
     lease = case when h.free then nextval('leat.position_seq') else c.lease end,
     leased_until = case when h.free then clock_timestamp() + $8::interval else c.leased_until end
 from held h
@@ -106,6 +107,8 @@ with held as materialized (
 update leat.point_cursors c
 set owner = case when (c.owner).joined <> h.joined then c.owner end,
     successor = case when (c.successor).joined <> h.joined then c.successor end,
+    last_member = coalesce((c.owner).member, c.last_member),
+    first_lease = case when (c.owner).joined = h.joined then coalesce(c.first_lease, c.lease) else c.first_lease end,
     lease = case when (c.owner).joined <> h.joined then c.lease else nextval('leat.position_seq') end,
     leased_until = case
         when (c.owner).joined <> h.joined then c.leased_until

@@ -63,11 +63,14 @@ begin
     end if;
     -- The reader takes partitions whose lease has ended, and partitions of an earlier reader with
     -- the same name. Without a group, the reader takes the only partition in any case.
+    -- A member that reconnects names the epoch. It may still commit what its handlers got on the last connection.
     update leat.point_cursors c
     set owner = row(join_point.member, join_point.broker, joined),
         client = actor,
         client_joined = joined,
         successor = null,
+        first_lease = case when grouped and known_epoch is not null and coalesce((c.owner).member, c.last_member) = join_point.member
+            then coalesce(c.first_lease, c.lease) end,
         lease = nextval('leat.position_seq'),
         leased_until = clock_timestamp() + lease_time
     where c.channel_id = join_point.channel_id and c.name = point

@@ -136,7 +136,8 @@ begin
     ), cursors as materialized (
         select c.ctid as place, c.* from leat.point_cursors c where c.ctid = any (held)
     ), judged as materialized (
-        select a.n, a.channel, a.point, t.partitions, c.partition, c.place, a.last, a.lease, a.actor, c.next_offset, s.epoch, s.end_offset,
+        select a.n, a.channel, a.point, t.partitions, c.partition, c.place, a.last, a.actor, c.next_offset, s.epoch, s.end_offset,
+               a.lease = c.lease as renews,
                case
                    when s.id is null then 'channel_not_found'
                    when t.name is null then 'point_not_found'
@@ -145,7 +146,7 @@ begin
                        select p.same_below from leat.past_epochs p where p.channel_id = a.channel and p.epoch = a.epoch), 0) then 'epoch_changed'
                    when bool_or(c.place is null) over (partition by a.n) then 'busy'
                    when a.lease < t.generation or a.generation <> t.generation then 'point_moved'
-                   when a.lease <> c.lease or a.reader <> t.reader then 'point_taken'
+                   when a.lease not between coalesce(c.first_lease, c.lease) and c.lease or a.reader <> t.reader then 'point_taken'
                    when a.last >= s.end_offset then 'offset_ahead'
                    when a.last + 1 < c.next_offset or c.next_offset < a.floor then 'commit_behind'
                    else ''
@@ -158,10 +159,10 @@ begin
     ), settled as materialized (
         select j.channel, j.point, j.partitions, j.partition, j.place,
                max(j.last) filter (where j.code = '' and j.last >= j.next_offset) as last,
-               bool_or(j.lease is not null) as renewed,
+               bool_or(j.renews) as renewed,
                (array_agg(j.actor order by j.last desc nulls last))[1] as actor
         from judged j
-        where j.code in ('', 'commit_behind', 'offset_ahead') -- these results imply a valid lease, which is renewed
+        where j.code in ('', 'commit_behind', 'offset_ahead') -- these results imply a valid lease; the current one is renewed
         group by j.channel, j.point, j.partitions, j.partition, j.place
     ), updated as (
         update leat.point_cursors c

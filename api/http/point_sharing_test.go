@@ -5,6 +5,7 @@ import (
 	"maps"
 	"net/http"
 	"testing"
+	"time"
 
 	"github.com/coder/websocket"
 	"github.com/stretchr/testify/require"
@@ -51,6 +52,50 @@ func TestSingleActivePoint(t *testing.T) {
 	require.Empty(t, s.sql("select json_agg(v) from leat_core.verify_streams() v"))
 	require.False(t, read[api.Point](s.must(200, "PATCH", pointP, `{"singleActive":false}`)).SingleActive)
 	require.Equal(t, eventstore.PointMoved, readFrame[api.ErrorFrame](t, standby).Problem.Code)
+}
+
+// A handler may outlast its connection. Its commit counts until another reader has had the partition.
+func TestCommitOutlastsAReconnect(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	s.declare("s", `{"kind":"stream"}`)
+	s.must(201, "PUT", pointP, `{"singleActive":true}`)
+	s.publish("s", keyed("a a a a"))
+	leave := func(conn *websocket.Conn) {
+		require.NoError(t, conn.CloseNow())
+		require.Eventually(t, func() bool { return len(read[api.Point](s.must(200, "GET", pointP, "")).Members) == 0 }, timeout, 5*time.Millisecond)
+	}
+	commit := func(status int, by api.SubscribedFrame, offset int) {
+		t.Helper()
+		s.must(status, "POST", pointP+"/commit", fmt.Sprintf(`{"offset":%d,"lease":%q}`, offset, by.Leases[0]))
+	}
+	transact := func(status int, by api.SubscribedFrame, offset int) {
+		t.Helper()
+		s.must(status, "POST", "/v1/transactions", fmt.Sprintf(`{"commit":[{"stream":"s","point":"p","offset":%d,"lease":%q}]}`, offset, by.Leases[0]))
+	}
+	conn, first := s.joinPoint(t, "member=a")
+	again := "member=a&epoch=" + first.Epoch.String()
+	leave(conn)
+	commit(200, first, 0)
+	s.joinPoint(t, again)
+	conn, _ = s.joinPoint(t, again) // the broker has not noticed that the last connection is gone
+	commit(200, first, 1)
+	transact(200, first, 2)
+
+	leave(conn)
+	commit(200, first, 2)
+	conn, other := s.joinPoint(t, "member=b")
+	require.NotEmpty(t, other.Leases, "a late commit reserves nothing")
+	commit(409, first, 3)
+	standby, _ := s.joinPoint(t, again)
+	require.NoError(t, conn.CloseNow())
+	back := api.SubscribedFrame{Leases: readFrame[api.AssignedFrame](t, standby).Leases}
+	commit(409, other, 3)
+	commit(409, first, 3)
+	transact(409, first, 3)
+
+	s.joinPoint(t, "member=a") // a new process with the same name
+	commit(409, back, 3)
 }
 
 func TestPointSplits(t *testing.T) {
@@ -114,6 +159,11 @@ func TestConfigurationSplitsAPoint_Long(t *testing.T) {
 	s.must(201, "PUT", pointP, `{}`) // as by a reader that starts before its file is applied
 	s.converge(file(`"partitions":4,"singleActive":true`))
 	require.Contains(t, s.export(""), `"singleActive"`)
+
+	for _, settings := range []string{`"partitions":4,"singleActive":true`, `"singleActive":true`} {
+		require.Equal(t, []string{`point s "p": singleActive has no effect, because each of its 4 partitions can have its own active reader`},
+			read[api.Plan](s.must(200, "POST", "/v1/config/apply", file(settings))).Warnings)
+	}
 
 	rollback := read[api.Plan](s.must(200, "POST", "/v1/config/apply", file(`"partitions":2`)))
 	require.Equal(t, []string{`point s "p" keeps its 4 partitions; to have 2, it has to be recreated`}, rollback.Warnings)
