@@ -150,7 +150,15 @@ func TestBrowser_System(t *testing.T) {
 	allowed.expect("", report{State: "committed", Offset: 5})
 	s.stream.End(eventstore.NewError(eventstore.PointTaken, "Another consumer reads."))
 	allowed.expect("", report{State: "error", Code: "point_taken"})
-	allowed.expect(forbidden.at(socket, "from", "earliest"), report{State: "stopped", Code: 4501.0})
+	allowed.expect(allowed.at(socket+"?from=latest"), report{State: "stopped", Code: 4501.0})
+
+	// A page that has got no message yet resumes where it began.
+	allowed.expect("", report{State: "open", Next: 6})
+	s.stream.End(eventstore.NewError(eventstore.ShuttingDown, "The broker stops."))
+	allowed.expect("", report{State: "error", Code: "shutting_down"})
+	s.stream.Publish(`6`)
+	require.Equal(t, 6, allowed.skipTo(t, "open").Next)
+	allowed.expect(forbidden.at(socket, "from", "earliest"), report{State: "message", Offset: 6})
 
 	forbidden.expect("", report{State: "closed", Code: 1006.0})
 	forbidden.expect("", report{State: "closed", Code: 1006.0})

@@ -256,6 +256,7 @@ func (sse) contentType() string { return sseType }
 func (f *sse) begin(b []byte, at eventstore.Subscribed, log eventstore.LogID) []byte {
 	f.epoch = at.Next.Epoch
 	b = appendSSERetry(b, sseRetryMillis)
+	b = f.appendEventID(b, at.Next.Offset-1) // a browser has to resume here even if it has got no message
 	b = append(b, "event: subscribed\ndata: "...)
 	frame := api.SubscribedFrameOf(at)
 	frame.Log = log
@@ -273,6 +274,19 @@ func (f *sse) appendEventID(b []byte, last eventstore.Offset) []byte {
 	b = append(b, "id: "...)
 	b = append(strconv.AppendInt(b, int64(f.epoch), 10), ':')
 	return append(strconv.AppendInt(b, int64(last), 10), '\n')
+}
+
+// startAfterEventID returns where a browser resumes. The ID has the offset -1 if it is at the beginning of the stream.
+func startAfterEventID(id string) (eventstore.Start, error) {
+	step := eventstore.Offset(1)
+	if epoch, atBeginning := strings.CutSuffix(id, ":-1"); atBeginning {
+		id, step = epoch+":0", 0
+	}
+	last, err := eventstore.ParseStreamPosition(id)
+	if err != nil || last.Epoch == 0 {
+		return eventstore.Start{}, invalidFieldError("Last-Event-ID", "must be the id of an event: the epoch of the stream and an offset, such as 17:100")
+	}
+	return eventstore.Start{Kind: eventstore.StartOffset, Epoch: last.Epoch, Offset: last.Offset + step}, nil
 }
 
 func (f *sse) heartbeatOrAssignment(b []byte, batch *eventstore.StreamBatch) []byte {

@@ -55,7 +55,7 @@ var subscribeDescription = "With Upgrade: websocket, the response is a WebSocket
 	"Only a page of a forbidden origin gets the status 403 instead.\n\n" + describeCloseCodes() + "\n\n" +
 	"With Accept: text/event-stream, the response has Server-Sent Events. Each message is an event of the type message, with the id epoch:offset. " +
 	"A browser resumes after this id. If the stream has another epoch by then, the response is epoch_changed. The first event has the type " +
-	"subscribed, with a SubscribedFrame. Members of a group get events of the type assigned. The last event has the type error, with a Problem.\n\n" +
+	"subscribed, with a SubscribedFrame; its id has the offset before the start, which may be -1. Members of a group get events of the type assigned. The last event has the type error, with a Problem.\n\n" +
 	"Otherwise the response is NDJSON, with one message in each line. An empty line comes after 15 s without messages, and the last line is " +
 	"{\"error\": Problem}.\n\n" +
 	"In both forms, the headers " + headerStreamEpoch + " and " + headerNextOffset + " say where the subscription begins. " +
@@ -108,11 +108,9 @@ func (s *server) subscribe(c *call) error {
 		return invalidFieldError("handover", "is only for WebSockets, where clients send frames")
 	}
 	if id := c.r.Header.Get("Last-Event-ID"); id != "" {
-		last, err := eventstore.ParseStreamPosition(id)
-		if err != nil || last.Epoch == 0 {
-			return invalidFieldError("Last-Event-ID", "must be the id of an event: the epoch of the stream and an offset, such as 17:100")
+		if request.Start, err = startAfterEventID(id); err != nil {
+			return err
 		}
-		request.Start = eventstore.Start{Kind: eventstore.StartOffset, Epoch: last.Epoch, Offset: last.Offset + 1}
 	}
 	if c.r.Method == http.MethodHead {
 		return s.serveSubscribeHead(c, f, request)

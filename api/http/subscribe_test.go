@@ -149,10 +149,15 @@ func TestSubscribeSSE(t *testing.T) {
 	l := s.open("/v1/streams/s/subscribe?from=1", "text/event-stream")
 	require.Equal(t, "text/event-stream", l.response.Header.Get("Content-Type"))
 	require.Equal(t, "no-store", l.response.Header.Get("Cache-Control"))
-	require.Regexp(t, `^retry: 2000\nevent: subscribed\ndata: \{"type":"subscribed","stream":"s","epoch":7,"next":1,.*\}\n$`, l.block())
+	require.Regexp(t, `^retry: 2000\nid: 7:0\nevent: subscribed\ndata: \{"type":"subscribed","stream":"s","epoch":7,"next":1,.*\}\n$`, l.block())
 	require.Regexp(t, `^id: 7:1\nevent: message\ndata: \{"offset":1,.*\}\n$`, event(l.block))
 	require.Regexp(t, `^id: 7:2\n`, event(l.block))
 	require.Equal(t, ": heartbeat\n", l.block())
+
+	// The first event has an ID even at the beginning of the stream.
+	l = s.open("/v1/streams/s/subscribe", "text/event-stream", header{"Last-Event-ID": "7:-1"})
+	require.Contains(t, l.block(), "\nid: 7:-1\n")
+	require.Regexp(t, `^id: 7:0\n`, event(l.block))
 
 	// A browser resumes after its last event.
 	l = s.open("/v1/streams/s/subscribe?from=earliest", "text/event-stream", header{"Last-Event-ID": "7:1"})
@@ -242,6 +247,7 @@ func TestSubscribeBadInput(t *testing.T) {
 		{path: at, accept: "application/json", status: 406},
 		{path: at, accept: "text/event-stream;q=0", status: 406},
 		{path: at, lastEventID: "x", status: 422, field: "Last-Event-ID"},
+		{path: at, lastEventID: "7:-2", status: 422, field: "Last-Event-ID"},
 		{path: at, lastEventID: "1", status: 422, field: "Last-Event-ID"},
 		{path: at, lastEventID: "6:0", status: 409}, // from an earlier stream with the same name
 	} {
