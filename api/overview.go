@@ -64,4 +64,5 @@ type ReaderLag struct {
 	Readers    int     `json:"readers" doc:"members that read with the point now"`
 	Paused     bool    `json:"paused,omitempty"`
 	Failed     bool    `json:"failed,omitempty" doc:"whether the point has stopped at a poison message, or the mirror cannot write to its target"`
+	Retrying   bool    `json:"retrying,omitempty" doc:"whether the point is retrying a failed message"`
 }

@@ -93,6 +93,8 @@ type Point struct {
 	StoppedAt *PoisonMessage `json:"stoppedAt,omitempty" doc:"the message at which the failure policy has stopped the point; paused has its error"`
 
 	SingleActive bool `json:"singleActive,omitempty" doc:"one reader is active, and the others wait. members has only those with a partition"`
+
+	Retrying []domain.PointRetry `json:"retrying,omitempty" nullable:"false" doc:"failed messages that the point is retrying, at most one for each partition; absent while it is paused"`
 }
 
 // PoisonMessage is a message of a stream that has failed until its point stopped.

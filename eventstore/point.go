@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"time"
 
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 )
 
@@ -31,6 +32,8 @@ type Point struct {
 	SingleActive bool // further readers wait, instead of taking over
 
 	StoppedMessageID MessageID // the message at the offset of StoppedAt; 0 if there is none, or the stream no longer has it
+
+	Retrying []domain.PointRetry // by offset; empty while the point is paused
 }
 
 // StoppedAt returns the offset of the poison message, if the failure policy has paused the point.

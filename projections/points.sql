@@ -182,3 +182,45 @@ language sql stable as $$
         'parkIn', coalesce(p.failures ->> 'parkIn', ''),
         'retry', '{"strategy": "exponential", "baseDelay": 1, "maxDelay": 30, "jitter": 0.2}' || coalesce(p.failures -> 'retry', '{}'))
 $$;
+
+-- Returns the messages that a point is retrying, at most one for each partition, as a JSON array or null. Their errors are
+-- only in the log, where erasure finds them.
+create function leat_core.point_retries(p leat.points) returns jsonb
+language plpgsql stable set search_path = '' set enable_seqscan = off set enable_bitmapscan = off set jit = off
+set plan_cache_mode = force_generic_plan set timezone = 'UTC' as $$
+declare
+    failure record;
+    wanted  jsonb;
+    logged  jsonb;
+    retries jsonb;
+begin
+    for failure in
+        select c.partition, f."offset", f.attempts
+        from leat.point_cursors c
+        cross join jsonb_to_record(case when p.partitions = 1 then p.failures else p.failures -> 'partitions' -> c.partition::text end)
+            f ("offset" bigint, generation bigint, attempts integer)
+        where c.channel_id = p.channel_id and c.name = p.name and f.attempts > 0 and f.generation = p.generation and f."offset" >= c.next_offset
+        order by f."offset"
+    loop
+        wanted := jsonb_build_object('point', p.name, 'outcome', 'retry', 'failures', to_jsonb(failure) - 'partition');
+        select e.data into logged -- with ranges instead of equalities, only the index of rare events has this order
+        from leat_core.active_events() e
+        where e.kind between 'point.altered' and 'point.altered' and e.channel_id between p.channel_id and p.channel_id
+          and leat_core.is_rare(e.kind, e.data) and e.data @> wanted
+        order by e.kind desc, e.channel_id desc, e.position desc
+        limit 1;
+        if not found then -- the log has begun a new partition since
+            select e.data into logged
+            from leat_core.stream_event(p.channel_id, failure."offset") m, leat_core.rare_events('{point.altered}', array[p.channel_id], m.position) e
+            where e.data @> wanted
+            order by e.position desc
+            limit 1;
+        end if;
+        retries := coalesce(retries, '[]') || (to_jsonb(failure) || jsonb_build_object(
+            'messageId', (select m.message_id from leat_core.stream_messages(p.channel_id, failure."offset", 1) m where m.stream_offset = failure."offset"),
+            'reason', logged -> 'reason',
+            'retryAt', to_timestamp((logged #>> '{failures,retryAt}')::float8)));
+    end loop;
+    return retries;
+end
+$$;

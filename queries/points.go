@@ -36,6 +36,7 @@ select c.name,
        p.generation,
        p.match,
        p.single_active,
+       case when p.paused = '' and p.failures ? 'offset' then leat_core.point_retries(p) end,
        coalesce(f.lag, n.next_offset - b.behind),
        coalesce((
            select m.message_id from leat_core.stream_messages(c.id, stop.place, 1) m where stop.place >= s.first_offset), 0)
@@ -196,7 +197,7 @@ func scanPoint(row pgx.CollectableRow) (p eventstore.Point, err error) {
 		policy    failurePolicy
 	)
 	err = row.Scan(&p.Stream, &p.Name, &p.Next.Epoch, &p.Paused, &p.CreatedAt, &p.End, &first, &nexts, &committed, &holders, &brokers, &clients, &p.Age,
-		&policy, &p.Generation, &p.Match, &p.SingleActive, &p.Lag, &p.StoppedMessageID)
+		&policy, &p.Generation, &p.Match, &p.SingleActive, &p.Retrying, &p.Lag, &p.StoppedMessageID)
 	if err != nil {
 		return p, err
 	}

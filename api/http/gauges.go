@@ -64,12 +64,20 @@ var streamGauges = []gauge[queries.ChannelStatus]{
 	{"stream_bytes", "Payload bytes retained by the stream.", func(c *queries.ChannelStatus) float64 { return float64(c.Stream.Bytes) }},
 }
 
+func retryAttempts(p *eventstore.Point) (most float64) {
+	for _, retry := range p.Retrying {
+		most = max(most, float64(retry.Attempts))
+	}
+	return most
+}
+
 func pointGauges(now time.Time) []gauge[eventstore.Point] {
 	return []gauge[eventstore.Point]{
 		{"stream_point_lag_messages", "Consumer lag: uncommitted messages.", func(p *eventstore.Point) float64 { return float64(p.Lag) }},
 		{"stream_point_lost_messages", "Uncommitted messages that retention has removed.", func(p *eventstore.Point) float64 { return float64(p.Lost) }},
 		{"stream_point_paused", "1: the replication point is paused.", func(p *eventstore.Point) float64 { return boolToFloat(p.Paused != "") }},
 		{"stream_point_stopped", "1: the replication point has stopped at a poison message.", func(p *eventstore.Point) float64 { return boolToFloat(hasStopped(p)) }},
+		{"stream_point_retry_attempts", "Failed attempts at the message that the replication point is retrying, or 0. In a group, the highest number.", retryAttempts},
 		{"stream_point_lag_seconds", "Age of the oldest uncommitted message.", func(p *eventstore.Point) float64 { return p.Age.Seconds() }},
 		{"stream_point_unattended_seconds", "How long the replication point has had messages and no reader.", func(p *eventstore.Point) float64 { return alerts.PointUnattended(p, now).Seconds() }},
 	}

@@ -94,7 +94,7 @@ func greatestLags(state *alerts.State) []api.ReaderLag {
 	for _, p := range state.Points {
 		list = append(list, api.ReaderLag{
 			Stream: p.Stream, Point: p.Name, Lag: p.Lag, LagSeconds: api.SecondsOf(p.Age), Readers: len(p.Members), Paused: p.Paused != "",
-			Failed: hasStopped(&p),
+			Failed: hasStopped(&p), Retrying: len(p.Retrying) > 0,
 		})
 	}
 	for _, m := range state.Mirrors {

@@ -186,7 +186,7 @@ func pointOf(p *eventstore.Point) api.Point {
 		Stream: p.Stream, Point: p.Name, Epoch: p.Next.Epoch, Next: p.Next.Offset, End: p.End, Lag: p.Lag, Lost: p.Lost,
 		LagSeconds: api.SecondsOf(p.Age), Age: api.Duration(p.Age), MaxAttempts: p.MaxAttempts, ParkIn: p.ParkIn,
 		Paused: p.Paused, CreatedAt: p.CreatedAt.UTC(), Members: make([]api.PointMember, len(p.Members)),
-		Retry: &p.Retry, Match: p.Match, Generation: p.Generation, SingleActive: p.SingleActive,
+		Retry: &p.Retry, Match: p.Match, Generation: p.Generation, SingleActive: p.SingleActive, Retrying: p.Retrying,
 	}
 	if len(p.Partitions) > 1 {
 		wire.Partitions = make([]api.PointPartition, len(p.Partitions))

@@ -1514,6 +1514,8 @@ class Point(TypedDict):
     point: str
     retry: NotRequired[Retry]
     """backoff between attempts"""
+    retrying: NotRequired[list[PointRetry]]
+    """failed messages that the point is retrying, at most one for each partition; absent while it is paused"""
     singleActive: NotRequired[bool]
     """one reader is active, and the others wait. members has only those with a partition"""
     stoppedAt: NotRequired[PoisonMessage]
@@ -1591,6 +1593,19 @@ class PointPatch(TypedDict):
     """backoff between attempts, with the defaults of queues"""
     singleActive: NotRequired[bool]
     """one reader is active, and the others wait and take over when it leaves. With several partitions, that holds for each of them anyway. The readers connect again"""
+
+
+class PointRetry(TypedDict):
+    attempts: int
+    """failed attempts so far"""
+    messageId: NotRequired[int]
+    """absent if the stream no longer has the message"""
+    offset: int
+    partition: int
+    reason: NotRequired[str]
+    """error of the last attempt, as long as the log has it"""
+    retryAt: NotRequired[str]
+    """end of the backoff; a reader that reconnects tries at once"""
 
 PointSettings = TypedDict(
     "PointSettings",
@@ -1968,6 +1983,8 @@ class ReaderLag(TypedDict):
     point: NotRequired[str]
     readers: int
     """members that read with the point now"""
+    retrying: NotRequired[bool]
+    """whether the point is retrying a failed message"""
     stream: NotRequired[str]
     """absent for a mirror of the log"""
 

@@ -10,6 +10,7 @@ import (
 
 	"leat/api"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 func pointCommand(c *cli) *cobra.Command {
@@ -181,10 +182,25 @@ func stoppedOrPausedText(p *api.Point) string {
 }
 
 func pointState(p *api.Point) string {
+	if len(p.Retrying) > 0 {
+		return "retrying " + retryText(p, p.Retrying[0])
+	}
 	if p.Paused == "" {
 		return emptyCell
 	}
 	return stoppedOrPausedText(p) + ": " + terminalSafe(p.Paused)
+}
+
+func retryText(p *api.Point, r domain.PointRetry) string {
+	return fmt.Sprintf("offset %d, attempt %d of %d failed", r.Offset, r.Attempts, p.MaxAttempts)
+}
+
+// singleActiveWarning returns a warning if the point has several active readers although it is single-active.
+func singleActiveWarning(p *api.Point) string {
+	if !p.SingleActive || len(p.Partitions) < 2 {
+		return ""
+	}
+	return fmt.Sprintf("single-active has no effect, because each of the %d partitions can have its own active reader", len(p.Partitions))
 }
 
 // printPoint shows a point, unless there was an error.
@@ -192,6 +208,7 @@ func (c *call) printPoint(p *api.Point, err error) error {
 	if err != nil {
 		return err
 	}
+	c.warn(p.Point, singleActiveWarning(p))
 	return c.show(p, func(t *table) {
 		t.row("stream", p.Stream)
 		t.row("point", p.Point)
@@ -214,6 +231,16 @@ func (c *call) printPoint(p *api.Point, err error) error {
 		}
 		if at := p.StoppedAt; at != nil && at.MessageID != 0 {
 			t.row("message", fmt.Sprintf("%d (leat message %[1]d shows it)", at.MessageID))
+		}
+		for _, r := range p.Retrying {
+			t.row("retrying", retryText(p, r))
+			if r.MessageID != 0 {
+				t.row("message", fmt.Sprintf("%d (leat message %[1]d shows it)", r.MessageID))
+			}
+			if !r.RetryAt.IsZero() {
+				t.row("error", textOrDash(r.Reason))
+				t.row("next try", r.RetryAt)
+			}
 		}
 		if p.ParkIn != "" {
 			t.row("parks in", fmt.Sprintf("%s, after %d attempts", p.ParkIn, p.MaxAttempts))

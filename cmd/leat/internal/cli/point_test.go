@@ -34,6 +34,9 @@ func checkPoints(t *testing.T, p *clitest.Process) {
 	require.Regexp(t, `lag +0\n(.*\n)*match +topic a\.#`, p.Leat("point", "create", "flow", "some", "--from", "earliest", "--pattern", "a.#"))
 	require.Contains(t, p.Exits(exitUsage, "", "point", "alter", "flow", "some", "--headers", "{").Errs, "must be a JSON object")
 	require.Regexp(t, `lag +3\n(.*\n)*backoff +fixed, 2s to 30s`, p.Leat("point", "alter", "flow", "some", "--match", "all", "--retry-strategy", "fixed", "--base-delay", "2s"))
+	p.Leat("point", "fail", "flow", "some", "0", "--reason", "no such customer")
+	require.Regexp(t, `retrying +offset 0, attempt 1 of 5 failed\nmessage .*\nerror +no such customer\nnext try +\d`, p.Leat("point", "show", "flow", "some"))
+	require.Contains(t, p.Leat("point", "list", "flow"), "retrying offset 0")
 	require.Regexp(t, `next +1\n`, p.Leat("point", "skip", "flow", "some", "0", "--reason", "a test"))
 	require.Regexp(t, `outcome +skipped\n`, p.Leat("point", "wait", "flow", "some", "0"))
 
@@ -43,6 +46,7 @@ func checkPoints(t *testing.T, p *clitest.Process) {
 	require.Contains(t, p.Exits(exitUsage, "", "trace", unread, "--flow", "--ignore-points").Errs, "needs --wait")
 
 	require.Regexp(t, `single active +yes\n`, p.Leat("point", "create", "flow", "end", "--single-active"))
+	require.Contains(t, p.Exits(exitOK, "", "point", "alter", "flow", "group", "--single-active").Errs, "single-active has no effect")
 	split := clitest.Value[api.Point](p, "point", "alter", "flow", "end", "--partitions", "2", "--single-active=false")
 	require.Len(t, split.Partitions, 2)
 	require.False(t, split.SingleActive)
