@@ -329,6 +329,22 @@ test('a point shows its filter, and skips the message at which it has stopped', 
   await expect(stop.first()).not.toContainText('no currency: no currency')
 })
 
+test('a point shows why it retries, and skips that message', async ({ page, broker }) => {
+  await stream(broker, 'retries')
+  await publish(broker, 'retries', 0, 1)
+  const path = '/v1/streams/retries/points/totals'
+  await broker.api('PUT', path, { from: 'earliest', partitions: 2, singleActive: true })
+  await broker.api('POST', `${path}/fail`, { offset: 0, reason: 'no <b>account' })
+  await page.goto('/channels/retries?tab=points&point=totals')
+  await expect(page.getByRole('cell', { name: 'retrying offset 0' })).toBeVisible()
+  await expect(page.getByText(/The next try is due at .* Attempt 1 of 5 failed: no <b>account/)).toBeVisible()
+  await expect(page.getByText('Single-active has no effect')).toBeVisible()
+  await expectAccessible(page)
+  await page.getByRole('button', { name: 'Skip', exact: true }).click()
+  await page.getByRole('dialog').getByRole('button', { name: 'Skip', exact: true }).click()
+  await expect(page.getByText('retrying offset 0')).toHaveCount(0)
+})
+
 test('the tail of a stream fits a phone, also with an open message', async ({ page, broker }) => {
   await stream(broker, 'narrow')
   await publish(broker, 'narrow', 0, 8)

@@ -84,7 +84,7 @@ export function Lags({ of }: { of: Schemas['Overview'] }) {
         empty="No replication point or mirror is behind."
       >
         {of.lags.map((lag) => {
-          const { stream, point, mirror, readers, paused, failed } = lag
+          const { stream, point, mirror, readers, paused, failed, retrying } = lag
           const trend = trendOf(lag)
           return (
             <tr key={keyOf(lag)}>
@@ -96,7 +96,7 @@ export function Lags({ of }: { of: Schemas['Overview'] }) {
                 ) : (
                   <span class="name">{mirror}</span>
                 )}{' '}
-                <span class="quiet">{mirror ? 'mirror' : failed ? 'stopped' : paused && 'paused'}</span>
+                <span class="quiet">{mirror ? 'mirror' : failed ? 'stopped' : retrying ? 'retrying' : paused && 'paused'}</span>
               </td>
               <td data-label="Stream">{stream ? <ChannelLink name={stream} /> : 'event log'}</td>
               <td data-label="Readers">

@@ -48,7 +48,7 @@ export default function StreamPoints({ channel }: { channel: Schemas['Channel'] 
                     </td>
                     <td class="number">{p.lag > 0 && span(p.lagSeconds)}</td>
                     <td class="number">{p.members.length}</td>
-                    <td>{p.paused && `${haltOf(p)}: ${p.paused}`}</td>
+                    <td>{stateOf(p)}</td>
                   </tr>
                 ))}
               </Table>
@@ -63,7 +63,27 @@ export default function StreamPoints({ channel }: { channel: Schemas['Channel'] 
 
 const haltOf = (point: Point) => (point.stoppedAt ? 'stopped' : 'paused')
 
-/** The message at which the failure policy has stopped a point. */
+function stateOf(point: Point): string | undefined {
+  const retry = point.retrying?.[0]
+  return point.paused ? `${haltOf(point)}: ${point.paused}` : retry && `retrying offset ${count(retry.offset)}`
+}
+
+function Retry({ of: retry, point }: { of: Schemas['PointRetry']; point: Point }) {
+  return (
+    <Note kind="warn">
+      The point is retrying offset {count(retry.offset)}
+      {retry.messageId && (
+        <>
+          , message <MessageLink id={retry.messageId} />
+        </>
+      )}
+      {retry.retryAt && `. The next try is due at ${moment(retry.retryAt)}`}. Attempt {retry.attempts} of {point.maxAttempts}{' '}
+      failed{retry.reason ? `: ${retry.reason}` : '.'}
+    </Note>
+  )
+}
+
+/** The message that holds up a point. */
 function Poison({ of: { offset, messageId: id } }: { of: Schemas['PoisonMessage'] }) {
   const message = useGet('/v1/messages/{id}', { path: { id: id ?? 0 } }, { enabled: id !== undefined })
   if (id === undefined) {
@@ -121,6 +141,12 @@ function Detail({ point }: { point: Point }) {
         </Note>
       )}
       {point.stoppedAt && <Poison of={point.stoppedAt} />}
+      {point.retrying?.map((retry) => (
+        <Retry key={retry.partition} of={retry} point={point} />
+      ))}
+      {point.singleActive && partitions.length > 0 && (
+        <Note kind="warn">Single-active has no effect, because each partition can have its own active reader.</Note>
+      )}
       {point.match && <p>The readers get only messages {describeMatch(point.match)}.</p>}
       {point.singleActive && partitions.length === 0 && <p>One reader is active. Any others wait, and are not listed.</p>}
       <Table label="Readers" head={['Client', 'Reader', 'Broker', '#Partitions']} empty="Nobody reads with this point now.">
@@ -153,23 +179,23 @@ function Detail({ point }: { point: Point }) {
   )
 }
 
-/** Skips the message at which the failure policy has stopped a point. */
+/** Skips the message at which a point has stopped, or the first one that it is retrying. */
 function Skip({ point }: { point: Point }) {
   const [reason, setReason] = useState('')
-  const { stoppedAt } = point
-  const offset = stoppedAt?.offset as number
+  const failed = point.stoppedAt ?? point.retrying?.[0]
+  const offset = failed?.offset as number
   return (
     <Command
       label="Skip"
       title={`Skip offset ${offset}`}
-      over={stoppedAt === undefined}
+      over={failed === undefined}
       run={async () => {
         const path = { name: point.stream, point: point.point }
         await call('post', '/v1/streams/{name}/points/{point}/skip', { path, body: { offset, reason } })
         return `Offset ${offset} is skipped, and ${point.point} delivers messages again.`
       }}
     >
-      {stoppedAt && <Poison of={stoppedAt} />}
+      {failed && <Poison of={failed} />}
       <p>The readers go on without this message, so their read model will lack it. The log keeps the decision.</p>
       <Field name="Reason">
         <input maxLength={1000} value={reason} onInput={(e) => setReason(e.currentTarget.value)} />
