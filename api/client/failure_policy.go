@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"leat/api"
+	"leat/api/internal/handled"
 	"leat/eventstore/domain"
 )
 
@@ -71,7 +72,7 @@ type assignment struct {
 
 // handleBatch calls the handler for a batch. If that fails, it retries message by message to find the one at fault.
 func (p failureReporter) handleBatch(ctx context.Context, batch []Message) error {
-	withdrawn := p.subscription.invalidatedSignal()
+	withdrawn := handled.Withdrawn(ctx)
 	defer delete(p.revoked, assignment{}) // older servers do not identify assignments, so a revocation lasts one batch
 	if len(p.revoked) > 0 {
 		batch = slices.DeleteFunc(slices.Clone(batch), p.isRevoked)
@@ -113,23 +114,22 @@ func (p failureReporter) isRevoked(m Message) bool {
 // the message.
 func (p failureReporter) retryMessage(ctx context.Context, m Message, withdrawn <-chan struct{}) error {
 	for wait := (backoff{}); ; {
-		select {
-		case <-withdrawn:
+		if isClosed(withdrawn) {
 			return errAssignmentLost
-		default:
 		}
 		failure := recoverPanic(func() error { return p.handle(ctx, []Message{m}) })
 		if failure == nil || isCleanStop(failure) || ctx.Err() != nil {
 			return failure
 		}
-		select {
-		case <-p.stopping: // do not report the failure, because the shutdown may have caused it
+		if isClosed(p.stopping) { // do not report the failure, because the shutdown may have caused it
 			return failure
-		default:
 		}
+		log := p.subscription.log.With("offset", m.Offset, "message", m.MessageID)
+		log.Warn("the handler failed", "error", reasonOf(failure))
 		result, err := p.subscription.client.ReportFailure(ctx, p.subscription.stream, p.subscription.config.Point, m, reasonOf(failure))
 		switch {
 		case result.Outcome == "parked":
+			log.Warn("the message was parked")
 			return nil
 		case hasErrorCode(err, domain.PointTaken) && m.Lease != domain.Lease{}, hasErrorCode(err, domain.PointMoved):
 			p.revoked[assignment{m.Lease, m.Generation}] = true

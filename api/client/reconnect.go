@@ -84,6 +84,9 @@ func (c *Client) keepConnected(ctx context.Context, l reconnectSpec) error {
 		if !began && l.downgrade != nil && hasErrorCode(err, domain.UnknownField) && l.downgrade() {
 			continue
 		}
+		if hasErrorCode(err, domain.ConsumerDisconnected) { // a hung handler may keep the error from reaching the caller
+			l.logger.Warn("disconnected by an operator: stopping once the running handlers have returned")
+		}
 		if final, ok := errors.AsType[*permanentError](err); ok {
 			if err = final.error; !history.mayPass(err) {
 				return err

@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -84,8 +85,11 @@ type SubscribeConfig struct {
 	// requires that Point is set, NoCommit is not, and Concurrency is 1.
 	ReportFailures bool
 	// OnPaused gets the reason when the point is paused or stopped, and "" when it delivers again. It must
-	// return soon. Default: the client logs this with slog.Default().
+	// return soon. Default: the client logs this.
 	OnPaused func(reason string)
+	// Logger gets failed attempts, parked messages and a disconnect by an operator. It also gets the events of OnAssigned,
+	// OnLost and OnPaused, where these are nil. Default: slog.Default().
+	Logger *slog.Logger
 }
 
 func (c SubscribeConfig) withDefaults() SubscribeConfig {
@@ -94,6 +98,7 @@ func (c SubscribeConfig) withDefaults() SubscribeConfig {
 	c.Concurrency = positiveOr(c.Concurrency, 1)
 	c.WindowBytes = min(positiveOr(c.WindowBytes, max(8, 2*min(c.Concurrency, 500))<<20), math.MaxInt32)
 	c.Grace = positiveOr(c.Grace, 10*time.Second)
+	c.Logger = cmp.Or(c.Logger, slog.Default())
 	return c
 }
 
@@ -185,7 +190,7 @@ func (c *Client) subscribe(ctx context.Context, stream string, config SubscribeC
 	defer ended()
 
 	err := c.keepConnected(running, reconnectSpec{
-		nextRequest: s.connectRequest, failFast: s.config.FailFast, idleTimeout: s.config.Silence, onDisconnect: s.config.OnLost, logger: slog.With("stream", s.stream),
+		nextRequest: s.connectRequest, failFast: s.config.FailFast, idleTimeout: s.config.Silence, onDisconnect: s.config.OnLost, logger: s.log,
 		prepare: s.awaitRoom, downgrade: s.omitNewestParameter,
 		runSession: func(sock *socket) (bool, error) { return s.runSession(running, sock) },
 	})

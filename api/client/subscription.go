@@ -5,6 +5,7 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"log/slog"
 	"sync"
 	"time"
 
@@ -22,6 +23,7 @@ type subscription struct {
 	stream string
 	config SubscribeConfig
 	handle batchHandler
+	log    *slog.Logger
 	// wakeWriter is signaled when there are new commits or acks.
 	wakeWriter    chan struct{}
 	handlersDone  chan struct{}    // closed after all handlers have ended
@@ -37,6 +39,7 @@ type subscription struct {
 	pointGeneration domain.Position // the point's generation, which a reset changes
 	readerID        domain.Reader
 	pauseReason     string // why the point is paused; used only by the goroutine that reads the socket
+	role            string // what was last logged about being active or a standby; used only by that goroutine too
 	inGroup         bool
 	partitionCount  int
 	splitSession    int // the first session with this partitionCount
@@ -69,7 +72,7 @@ type subscription struct {
 	// that the server confirmed.
 	firstSessionAfterReset int
 	committedOffset        domain.Offset
-	invalidated            chan struct{} // closed when a reset invalidates the received messages
+	invalidated            chan struct{} // closed when the received messages are withdrawn
 	pointMoved             bool          // the server reported that the point was moved
 	progressMarkedAt       time.Time     // when this group member last recorded progress past filtered-out messages
 }
@@ -100,6 +103,9 @@ func newSubscription(c *Client, stream string, config SubscribeConfig, handle ba
 	}
 	if s.memberName == "" && config.Point != "" {
 		s.memberName = rand.Text()
+	}
+	if s.log = config.Logger.With("stream", stream); config.Point != "" {
+		s.log = s.log.With("point", config.Point)
 	}
 	s.entryAdded.L = &s.mu
 	if config.Concurrency > 1 {
@@ -138,11 +144,10 @@ func (s *subscription) beginSession(frame *api.SubscribedFrame) error {
 	s.offsetChecker = newOffsetChecker(s.config.Key != "" || frame.Filtered, s.inGroup, frame.Next)
 	if s.inGroup || moved {
 		// The buffered messages are obsolete: reassigned, skipped by the reset, or about to be redelivered.
-		s.firstSessionAfterReset = s.sessionCount
-		close(s.invalidated)
+		s.withdrawBefore(s.sessionCount)
+	}
+	if isClosed(s.invalidated) {
 		s.invalidated = make(chan struct{})
-		clear(s.handledBelow)
-		s.dropWaitingEntries(func(*bufferEntry) bool { return true })
 	}
 	if moved {
 		s.nextReceiveOffset, s.committedOffset = frame.Next, 0
@@ -152,11 +157,36 @@ func (s *subscription) beginSession(frame *api.SubscribedFrame) error {
 	return nil
 }
 
-// invalidatedSignal returns a channel that is closed when the messages received so far become obsolete.
-func (s *subscription) invalidatedSignal() <-chan struct{} {
+// endSession handles the end of a connection. A member's partitions may go to another member at any moment now, so it must
+// not work through its buffer.
+func (s *subscription) endSession(err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.invalidated
+	s.pointMoved = hasErrorCode(err, domain.PointMoved)
+	if s.inGroup || s.pointMoved {
+		s.withdrawBefore(s.sessionCount + 1)
+	}
+}
+
+// withdrawBefore gives up the messages of earlier connections: none is started, retried or committed any more. The caller
+// holds mu.
+func (s *subscription) withdrawBefore(session int) {
+	s.firstSessionAfterReset = session
+	if !isClosed(s.invalidated) {
+		close(s.invalidated)
+	}
+	clear(s.handledBelow)
+	clear(s.pendingHandovers)
+	s.dropWaitingEntries(func(*bufferEntry) bool { return true })
+}
+
+func isClosed(c <-chan struct{}) bool {
+	select {
+	case <-c:
+		return true
+	default:
+		return false
+	}
 }
 
 // dropWaitingEntries removes the waiting messages that match. The caller holds mu.
@@ -273,11 +303,11 @@ func (s *subscription) startHandlers(ctx context.Context, stop context.CancelCau
 	for range s.config.Concurrency {
 		workers.Go(func() {
 			for {
-				number, batch := s.takeBatch()
+				number, batch, withdrawn := s.takeBatch()
 				if len(batch) == 0 {
 					return
 				}
-				s.runHandler(ctx, number, batch, stop)
+				s.runHandler(handled.WithWithdrawal(ctx, withdrawn), number, batch, stop)
 			}
 		})
 	}
@@ -290,16 +320,16 @@ func (s *subscription) startHandlers(ctx context.Context, stop context.CancelCau
 
 // takeBatch waits for the next batch of messages for a handler, and returns it with the sequence number of its first buffer
 // entry. The batch is empty once the subscription has ended.
-func (s *subscription) takeBatch() (number int, batch []Message) {
+func (s *subscription) takeBatch() (number int, batch []Message, withdrawn <-chan struct{}) {
 	if s.dispatchQueue != nil {
 		numbers := s.dispatchQueue.takeBatch(1)
 		if len(numbers) == 0 {
-			return 0, nil
+			return 0, nil, nil
 		}
 		number := numbers[0]
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		return number, []Message{s.entries[number-s.firstEntrySeq].toMessage()}
+		return number, []Message{s.entries[number-s.firstEntrySeq].toMessage()}, s.invalidated
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -308,7 +338,7 @@ func (s *subscription) takeBatch() (number int, batch []Message) {
 			s.nextDispatchSeq++
 		}
 		if s.closed {
-			return 0, nil
+			return 0, nil, nil
 		}
 		if s.nextDispatchSeq-s.firstEntrySeq < len(s.entries) {
 			break
@@ -325,7 +355,7 @@ func (s *subscription) takeBatch() (number int, batch []Message) {
 		batch = append(batch, e.toMessage())
 		s.nextDispatchSeq++
 	}
-	return number, batch
+	return number, batch, s.invalidated
 }
 
 // runHandler runs the handler for a batch of successive entries. It calls stop after an error.

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 	"errors"
-	"log/slog"
 	"slices"
 
 	"leat/api"
@@ -32,8 +31,8 @@ func (s *subscription) runSession(running context.Context, sock *socket) (began 
 	if s.config.OnSubscribed != nil {
 		s.config.OnSubscribed(frame)
 	}
-	if s.config.OnAssigned != nil && frame.Leases != nil {
-		s.config.OnAssigned(partitionsOf(frame.Leases))
+	if frame.Leases != nil {
+		s.reportAssignment(frame.Leases)
 	}
 	s.reportPauseReason(frame.Paused)
 	p := newCommitWriter(s, sock, &frame)
@@ -43,13 +42,9 @@ func (s *subscription) runSession(running context.Context, sock *socket) (began 
 		p.run(running)
 	}()
 	err = s.readLoop(sock, p)
-	if problem, ok := errors.AsType[*api.Problem](err); ok {
-		switch {
-		case problem.Code == domain.PointMoved:
-			s.markPointMoved()
-		case problem.Code == domain.PointTaken && s.displacedByOwnConnection(running):
-			err = problem // not a permanentError, so the client reconnects
-		}
+	s.endSession(err)
+	if problem, ok := errors.AsType[*api.Problem](err); ok && problem.Code == domain.PointTaken && s.displacedByOwnConnection(running) {
+		err = problem // not a permanentError, so the client reconnects
 	}
 	close(p.disconnected)
 	<-written
@@ -73,18 +68,25 @@ func (s *subscription) reportPauseReason(reason string) {
 	case s.config.OnPaused != nil:
 		s.config.OnPaused(reason)
 	case reason != "":
-		slog.Warn("waiting: the replication point is paused", "stream", s.stream, "point", s.config.Point, "reason", reason)
+		s.log.Warn("waiting: the replication point is paused", "reason", reason)
 	default:
-		slog.Info("the replication point was resumed", "stream", s.stream, "point", s.config.Point)
+		s.log.Info("the replication point was resumed")
 	}
 	s.pauseReason = reason
 }
 
-// markPointMoved records that the replication point was reset, so that the next connection starts at the point's new offset.
-func (s *subscription) markPointMoved() {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.pointMoved = true
+// reportAssignment tells the program which partitions it has, or logs whether it has any.
+func (s *subscription) reportAssignment(leases []domain.Lease) {
+	role := "this reader is now active"
+	if len(leases) == 0 {
+		role = "waiting as a standby: another reader has the replication point"
+	}
+	if s.config.OnAssigned != nil {
+		s.config.OnAssigned(partitionsOf(leases))
+	} else if role != s.role {
+		s.log.Info(role)
+	}
+	s.role = role
 }
 
 // messagesFramePrefix is the beginning of the most frequent frames.
@@ -141,9 +143,7 @@ func (s *subscription) handleFrame(sock *socket, p *commitWriter, kind string, d
 			return err
 		}
 		s.setAssignedLeases(frame.Leases)
-		if s.config.OnAssigned != nil {
-			s.config.OnAssigned(partitionsOf(frame.Leases))
-		}
+		s.reportAssignment(frame.Leases)
 	case api.FrameError:
 		frame, err := sock.decodeErrorFrame(data)
 		if err != nil {

@@ -40,7 +40,7 @@ type Config struct {
 	MaxBatch int
 	// Table has the offsets, and is created if it is missing. It may have a schema. Default: leat_offsets.
 	Table string
-	// Logger reports why the runner waits or skips messages. Default: slog.Default().
+	// Logger reports failed attempts, and why the runner waits or skips messages. Default: slog.Default().
 	Logger *slog.Logger
 }
 
@@ -161,7 +161,7 @@ func (r *projector) run(running context.Context, config Config) error {
 	var watching sync.WaitGroup
 	watching.Go(func() { r.stopWithError(r.checkOffsetsLoop(running)) })
 	subscription := client.SubscribeConfig{
-		Point: config.Point, From: "earliest", Partitions: config.Partitions, MaxBatch: config.MaxBatch, ReportFailures: true,
+		Point: config.Point, From: "earliest", Partitions: config.Partitions, MaxBatch: config.MaxBatch, ReportFailures: true, Logger: config.Logger,
 	}
 	err := r.leat.SubscribeBatches(running, config.Stream, subscription, func(working context.Context, batch []client.Message) error {
 		return r.handleBatch(running, working, batch)

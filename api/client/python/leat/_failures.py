@@ -8,6 +8,7 @@ from typing import Any
 
 from leat._errors import Error, Stop, decisive, reason
 from leat._message import Message, pauses
+from leat._reader import log
 from leat._transport import is_transient
 from leat._versions import EventStore
 
@@ -32,10 +33,12 @@ async def until_given_up(
 ) -> BaseException | None:
     """Repeats an attempt until it succeeds or the point parks the message. Returns the failure if the point stops."""
     backoff = pauses()
+    subject = f"{stream}: point {point}: offset {message.offset} (message {message.id})"
     while not withdrawn.done():
         failure = await attempt()
         if failure is None or isinstance(failure, Stop | SystemExit | KeyboardInterrupt) or stopped.done():
             return failure
+        log.warning("%s failed", subject, exc_info=failure)
         found = decisive(failure)
         try:
             result = await client.report_failure(stream, point, message, f"{type(found).__name__}: {reason(found)}")
@@ -48,6 +51,7 @@ async def until_given_up(
                 return error
             result = {"outcome": "retry"}
         if result["outcome"] == "parked":
+            log.warning("%s was parked", subject)
             return None
         if result["outcome"] == "retry":
             delay = result.get("retryAfterSeconds") or next(backoff)

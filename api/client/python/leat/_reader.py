@@ -215,6 +215,9 @@ class Reader(ABC):
             try:
                 await self._connect()
             except Error as error:
+                if error.code == "consumer_disconnected":  # a hung handler may keep the error from reaching the caller
+                    text = "%s: disconnected by an operator; stopping once the running handlers have returned"
+                    log.warning(text, self.name())
                 if await self.is_final(error):
                     raise
                 if self.connected or not error.__cause__ or not lacks_secret(error.__cause__):

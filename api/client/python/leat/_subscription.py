@@ -76,6 +76,8 @@ class Subscription(Reader):
         self.revoked: set[tuple[str | None, int]] = set()
         """assignments that the broker has rejected. Their buffered messages must not overtake a failed one"""
         self.group = False
+        self.active: bool | None = None
+        """whether this member has a partition; None before its first assignment"""
         self.progress: dict[str, deque[Item | int]] = {}
         """by lease: received messages, and offsets that mark progress past filtered-out messages"""
         self.handled: dict[str, int] = {}
@@ -94,7 +96,7 @@ class Subscription(Reader):
         """the offset that this connection has reached"""
         self.committed = 0
         self.moved = False
-        """whether the point was reset"""
+        """whether the next connection starts over at the point's offset, as after a reset"""
         self.marked = 0.0
 
     def begin(self, frame: SubscribedFrame) -> None:
@@ -113,6 +115,8 @@ class Subscription(Reader):
         self.parameters["reader"] = frame.get("reader")
         self._note_pause(frame.get("paused", ""))
         self.group = leases is not None
+        if leases is not None:
+            self._note_role(bool(leases))
         self.seen = frame["next"]
         self.leaving.clear()
         self.window_full = False
@@ -121,8 +125,7 @@ class Subscription(Reader):
         if first or self.group or self.moved or self.seen < self.committed:
             # The buffered messages are obsolete: reassigned, skipped by the reset, or about to be
             # redelivered.
-            self.drop()
-            self.withdrawn.set_result(None)
+            self._withdraw()
             self.withdrawn = self.loop.create_future()
             self.progress = {lease: deque() for lease in ([""] if leases is None else leases)}
             self.handled = {}
@@ -135,6 +138,30 @@ class Subscription(Reader):
         elif self.paused and not reason:
             log.info("%s: the point %s was resumed", self.name(), self.point)
         self.paused = reason
+
+    def _note_role(self, active: bool) -> None:
+        if active and not self.active:
+            note = log.info if self.active is None else log.warning  # a takeover is as visible as the wait before it
+            note("%s: this reader of the point %s is now active", self.name(), self.point)
+        elif active != self.active:
+            log.warning("%s: waiting as a standby, because another reader has the point %s", self.name(), self.point)
+        self.active = active
+
+    def _withdraw(self) -> None:
+        """Gives up the messages received so far: none is started or retried any more."""
+        self.drop()
+        if not self.withdrawn.done():
+            self.withdrawn.set_result(None)
+
+    async def _serve(self, socket: Socket) -> None:
+        try:
+            await super()._serve(socket)
+        except Error as error:
+            # Another member may get the partitions at any moment now, even before the socket is closed.
+            if self.group or error.code == "point_moved":
+                self.moved = True
+                self._withdraw()
+            raise
 
     def lose(self, error: Error) -> None:
         self.moved = self.moved or error.code == "point_moved"
@@ -213,6 +240,7 @@ class Subscription(Reader):
 
     def _assign(self, leases: list[str]) -> None:
         """Takes the partitions that this member of a group has now."""
+        self._note_role(bool(leases))
         self.drop(lambda item: item.message.fields["lease"] not in leases)
         self.leaving = self.progress.keys() - set(leases)
         self.progress |= {lease: deque() for lease in leases if lease not in self.progress}
@@ -312,7 +340,7 @@ class Subscription(Reader):
         response = await self.ask(socket, (lease, next - 1), frame)
         if response["type"] == "error":
             error = refusal(response["problem"])
-            ending = not lease and error.code in ("point_moved", "point_taken")
+            ending = error.code == "point_moved" or (error.code == "point_taken" and not lease)
             if ending or error.retryable or error.uncertain:
                 await asyncio.sleep(0.5)
                 return

@@ -44,6 +44,8 @@ class Network:
         """the proxy's own response to a request, if any"""
         self.received = 0
         """bytes from the broker"""
+        self.subscribed = Event()
+        """set once a subscription has got its first frame"""
         self.faults: Counter[str] = Counter()
         self.open = Event()
         """while this is clear, all data waits"""
@@ -107,6 +109,8 @@ class Connection:
                     break
                 if not self.forgotten:
                     self._pass(data, target, dice)
+                    if b'"type":"subscribed"' in data:
+                        self.network.subscribed.set()
         self.network.open.wait()
         if not self.forgotten:
             with suppress(OSError):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import signal
 import time
 from collections.abc import Callable
@@ -11,6 +12,7 @@ from threading import Barrier
 import psycopg
 import pytest
 from conftest import Broker
+from network import response
 from test_contract import CLIENTS, Stage, eventually, together
 
 POINT = "streams/{name}/points/p"
@@ -115,11 +117,103 @@ def a_standby_replaces_a_disconnected_reader(s: Stage) -> None:
     hung.says(1, "begin", "id")
     [member] = s.point()["members"]
     standby = s.start("subscribe")
+    eventually(lambda: "waiting as a standby" in standby.err.read_text())
+    assert "now active" not in standby.err.read_text()
     s.call("POST", "queues/{name}/consumers/disconnect", {"consumer": member["member"]})
-    assert standby.says(1, "begin", "id") == ids
+    assert standby.says(1, "begin", "id") == ids and "now active" in standby.err.read_text()
+    eventually(lambda: "disconnected by an operator" in hung.err.read_text())
     s.gate.touch()
     assert hung.process.wait(60) != 0
     eventually(lambda: s.point()["lag"] == 0)
+
+
+def a_disconnect_ends_the_backoff(s: Stage) -> None:
+    s.declare("stream")
+    s.call("PUT", POINT, {"singleActive": True})
+    s.call("PATCH", POINT, {"retry": {"baseDelay": "1h", "maxDelay": "1h"}})
+    ids = s.publish("throw", "")
+    reader = s.start("subscribe", report=True)
+    eventually(lambda: s.point().get("retrying"))
+    s.call("POST", "queues/{name}/consumers/disconnect", {"consumer": s.point()["members"][0]["member"]})
+    assert reader.process.wait(60) != 0 and "consumer_disconnected" in reader.err.read_text()
+    assert reader.said("begin", "id") == ids[:1] and s.point()["next"] == 0
+
+
+def a_member_without_a_connection_starts_no_handler(s: Stage) -> None:
+    s.declare("stream")
+    s.call("PUT", POINT, {"singleActive": True})
+    ids = s.publish("", until=str(s.gate)) + s.publish(*[""] * 20)
+    network = s.network()
+    old = s.start("subscribe", url=network.url)
+    old.says(1, "begin", "id")
+    network.respond = lambda _: response(502)
+    network.cut()
+    eventually(lambda: "connecting again" in old.err.read_text())
+    s.gate.touch()
+    old.says(1, "end", "id")
+    successor = s.start("subscribe")
+    assert successor.says(len(ids), "end", "id") == ids
+    successor.stop()
+    network.respond = lambda _: None
+    later = s.publish("")
+    assert old.says(2, "end", "id") == ids[:1] + later
+
+
+def a_manual_commit_outlasts_a_reconnect(s: Stage) -> None:
+    s.declare("stream")
+    s.call("PUT", POINT, {"singleActive": True})
+    s.publish("commit", "commit", until=str(s.gate))
+    network = s.network()
+    reader = s.start("subscribe", manual=True, url=network.url)
+    reader.says(1, "begin", "id")
+    held = """select p.lease from leat.point_cursors p join leat.channels c on c.id = p.channel_id
+        where c.name = %s and (p.owner).joined > 0"""
+    with psycopg.connect(s.database, autocommit=True) as connection:
+        before = connection.execute(held, [s.channel]).fetchone()
+        network.cut()
+        eventually(lambda: connection.execute(held, [s.channel]).fetchone() not in (None, before))
+    s.gate.touch()
+    eventually(lambda: s.point()["next"] == 2 or reader.ended())
+    reader.stop()
+
+
+def a_member_stops_cleanly_just_after_a_split(s: Stage) -> None:
+    s.declare("stream")
+    s.call("PUT", POINT, {"singleActive": True})
+    s.publish("", "")
+    reader = s.start("subscribe")
+    reader.says(2, "end", "id")
+    with psycopg.connect(s.database, autocommit=True) as connection:  # as at another broker: this one learns of it late
+        connection.execute("select leat_core.share_point(%s, 'p', 2, null, 'test')", [s.channel])
+    reader.stop()
+
+
+def failed_attempts_and_parked_messages_are_logged(s: Stage) -> None:
+    s.declare("stream")
+    s.api.declare(s.channel + ".parked")
+    s.call("PUT", POINT, {})
+    s.call("PATCH", POINT, {"maxAttempts": 2, "parkIn": s.channel + ".parked", "retry": {"baseDelay": "20ms"}})
+    s.publish("throw", "")
+    reader = s.start("subscribe", report=True)
+    reader.says(1, "end", "id")
+    log = reader.err.read_text()
+    about = [line for line in log.splitlines() if re.search(r"point.p\b.*offset.0", line)]
+    assert [re.findall("failed|parked", line)[0] for line in about] == ["failed", "failed", "parked"]
+    assert "no order 7" in log
+
+
+def a_reconnect_before_the_first_message_skips_nothing(s: Stage) -> None:
+    s.declare("stream")
+    for _ in range(2):  # at offset 0, and at a later one
+        network = s.network()
+        network.rewrite = lambda request: request.replace(b"from=earliest", b"from=latest")
+        reader = s.start("subscribe", point="", url=network.url)
+        assert network.subscribed.wait(60)
+        network.open.clear()
+        network.cut()
+        ids = s.publish("")
+        network.open.set()
+        assert reader.says(1, "end", "id") == ids
 
 
 @pytest.mark.parametrize(
@@ -132,6 +226,12 @@ def a_standby_replaces_a_disconnected_reader(s: Stage) -> None:
         a_key_stays_with_its_handler_through_a_split,
         a_hung_handler_keeps_only_its_partition_after_a_skip,
         a_standby_replaces_a_disconnected_reader,
+        a_disconnect_ends_the_backoff,
+        a_member_without_a_connection_starts_no_handler,
+        a_manual_commit_outlasts_a_reconnect,
+        a_member_stops_cleanly_just_after_a_split,
+        failed_attempts_and_parked_messages_are_logged,
+        a_reconnect_before_the_first_message_skips_nothing,
     ],
 )
 def test_points(scenario: Callable[[Stage], None], broker: Broker, name: str, tmp_path: Path) -> None:

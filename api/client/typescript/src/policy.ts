@@ -90,15 +90,21 @@ export class FailurePolicy<T> {
   }
 
   private async report(message: StreamMessage<T>, failure: unknown): Promise<Schemas['PointOutcome'] | undefined> {
+    const subject = `${this.stream}: point ${this.point}: offset ${message.offset} (message ${message.messageId})`
+    this.client.warn(`${subject} failed:`, failure)
     const { reason, errorClass } = describe(decisive(failure))
     try {
-      return await this.client.reportFailure(
+      const result = await this.client.reportFailure(
         this.stream,
         this.point,
         message,
         errorClass ? `${errorClass}: ${reason}` : reason,
         this.signal,
       )
+      if (result.outcome === 'parked') {
+        this.client.warn(`${subject} was parked`)
+      }
+      return result
     } catch (error) {
       if (error instanceof LeatError && (error.code === 'point_moved' || (error.code === 'point_taken' && message.lease))) {
         return undefined

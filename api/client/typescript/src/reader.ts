@@ -87,6 +87,10 @@ export abstract class Reader<First extends { type: string }, Frame extends { typ
       if (signal.aborted) {
         return
       }
+      if (error instanceof LeatError && error.code === 'consumer_disconnected') {
+        // A hung handler may keep the error from reaching the caller.
+        this.client.warn(`${this.name}: disconnected by an operator; stopping once the running handlers have returned`)
+      }
       if (!(error instanceof LeatError && (error.retryable || this.adapt(error) || this.rotated(error)))) {
         this.closed.abort()
         throw error

@@ -108,6 +108,7 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
   private splitAt = 0
   private reader?: string
   private paused?: string
+  private standby = false
   private member?: string
   /** Of a member of a group. */
   private leases?: string[]
@@ -150,6 +151,7 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
     } finally {
       signal?.removeEventListener('abort', wake)
       this.finished = true
+      this.discard()
       this.wake()
     }
   }
@@ -237,16 +239,14 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
     this.epoch = epoch
     this.member = member
     this.leases = leases ?? undefined
+    this.noteRole()
     this.seen = next
     this.told.clear()
     this.windowFull = false
     this.leaving = []
     if (first || this.leases || this.moved || next < this.committed) {
       // The buffered messages are obsolete: reassigned, skipped by the reset, or about to be redelivered.
-      this.era++
-      this.withdraw()
-      this.items = []
-      this.done.clear()
+      this.discard()
       this.received = next
       this.committed = 0
       this.moved = false
@@ -259,6 +259,25 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
       this.write({ type: 'autoCommit' })
     }
     this.accept([], next)
+  }
+
+  /** Gives up the messages received so far: none is started, retried or committed any more. */
+  private discard(): void {
+    this.era++
+    this.withdraw()
+    this.items = []
+    this.done.clear()
+  }
+
+  private noteRole(): void {
+    const { point } = this.options
+    const standby = this.leases?.length === 0
+    if (standby && !this.standby) {
+      this.client.warn(`${this.name}: waiting as a standby, because another reader has the point ${point}`)
+    } else if (this.standby && !standby) {
+      this.client.warn(`${this.name}: this reader of the point ${point} is now active`)
+    }
+    this.standby = standby
   }
 
   private notePause(reason?: string): void {
@@ -280,6 +299,9 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
 
   protected override lose(error: LeatError): void {
     this.moved ||= error.code === 'point_moved'
+    if (this.leases || this.moved) {
+      this.discard() // another member may get the partitions at any moment now
+    }
   }
 
   protected override hear(frame: Frame | Schemas['ErrorFrame']): void {
@@ -295,6 +317,7 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
       case 'assigned':
         this.leaving.push(...(this.leases ?? []).filter((lease) => !frame.leases.includes(lease)))
         this.leases = frame.leases
+        this.noteRole()
         this.items = this.items.filter(({ lease }) => frame.leases.includes(lease))
         this.tell()
         break

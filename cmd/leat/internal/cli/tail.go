@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"log/slog"
 	"syscall"
 	"time"
 	"unicode/utf8"
@@ -73,6 +74,7 @@ func checkTailFlags(cmd *cobra.Command, config *client.SubscribeConfig, count in
 func tail(c *call, config client.SubscribeConfig, count int) error {
 	n := &connectionNotices{to: c.cmd.ErrOrStderr()}
 	config.FailFast = true
+	config.Logger = slog.New(slog.DiscardHandler) // the command prints its own notices
 	config.OnLost = n.reportDisconnected
 	config.OnSubscribed = func(f api.SubscribedFrame) {
 		if !n.disconnected && !f.Resumed && f.First > 0 {
@@ -88,7 +90,13 @@ func tail(c *call, config client.SubscribeConfig, count int) error {
 		}
 	}
 	if !c.machineReadable {
-		config.OnAssigned = func(partitions []int) { n.printf("partitions %d", partitions) }
+		config.OnAssigned = func(partitions []int) {
+			if len(partitions) == 0 {
+				n.printf("waiting as a standby: another reader has point %s", config.Point)
+			} else {
+				n.printf("partitions %d", partitions)
+			}
+		}
 	}
 	printed := 0
 	handle := func(_ context.Context, batch []client.Message) error {
