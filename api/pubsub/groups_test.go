@@ -4,6 +4,7 @@ import (
 	"context"
 	"net/http"
 	"testing"
+	"time"
 
 	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill/message"
@@ -12,6 +13,7 @@ import (
 	"leat/api"
 	"leat/api/client"
 	"leat/api/pubsub"
+	"leat/eventstore/domain"
 	"leat/migrations/dbtest"
 )
 
@@ -82,4 +84,20 @@ func TestPrunedGroupKeepsItsFilter(t *testing.T) {
 	point, err := leat.Point(t.Context(), "s", "g")
 	require.NoError(t, err)
 	require.Equal(t, &api.Match{Type: "topic", Pattern: new("paid")}, point.Match)
+}
+
+func TestSkipEndsTheRedeliveryOfANackedMessage(t *testing.T) {
+	t.Parallel()
+	leat := setup(t)
+	topics := pubsub.Topics{Kind: pubsub.Streams}
+	for topic, partitions := range map[string]int{"alone": 1, "shared": 4} {
+		require.NoError(t, publisher(t, leat, topics).Publish(topic, message.NewMessage("poison", nil), message.NewMessage("good", nil)))
+		messages := subscribe(t, leat, topic, pubsub.SubscriberConfig{Topics: topics, Group: "g", Partitions: partitions, NackDelay: time.Hour})
+		next(t, messages).Nack()
+		_, err := leat.SkipPoint(t.Context(), topic, "g", api.PointSkip{Offset: new(domain.Offset(0))})
+		require.NoError(t, err)
+		msg := next(t, messages)
+		msg.Ack()
+		require.Equal(t, "good", msg.UUID)
+	}
 }

@@ -41,8 +41,8 @@ type SubscriberConfig struct {
 	// has one subscriber at a time, and a new one replaces the old one. An existing group may have a multiple of it.
 	// Default: the number of the existing group, or 16 for a new group.
 	Partitions int
-	// NackDelay is the time until a nacked message of a stream is redelivered. Later messages wait for it. For queues,
-	// the retry policy applies. Default: 10 ms.
+	// NackDelay is the time until a nacked message of a stream is redelivered. Later messages wait for it, and the
+	// failure policy of the group's point does not apply. For queues, the retry policy applies. Default: 10 ms.
 	NackDelay time.Duration
 
 	// CloseTimeout is how long handlers may still ack messages after Close, or after the

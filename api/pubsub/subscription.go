@@ -12,6 +12,7 @@ import (
 
 	"leat/api"
 	"leat/api/client"
+	"leat/api/internal/handled"
 	"leat/eventstore/domain"
 )
 
@@ -39,6 +40,14 @@ func (s *subscription) markConnected() { s.connectedOnce.Do(func() { close(s.con
 
 func (s *subscription) logDisconnect(err error, retryIn time.Duration) {
 	s.logger.Info("the connection is lost, and tried again", watermill.LogFields{"err": err, "in": retryIn})
+}
+
+func (s *subscription) logAssignment(partitions []int) {
+	if len(partitions) == 0 {
+		s.logger.Info("waiting as a standby: other subscribers have all partitions", nil)
+	} else {
+		s.logger.Info("this subscriber is active", watermill.LogFields{"partitions": partitions})
+	}
 }
 
 // logUnexpectedEnd logs that the subscription ended unexpectedly.
@@ -93,19 +102,19 @@ func (s *subscription) consume(ctx context.Context) error {
 }
 
 // subscribe reads a stream. After a nack, it delivers the same message again, and later
-// messages wait.
+// messages wait, until the message is acked or withdrawn, as by a skip.
 func (s *subscription) subscribe(ctx context.Context, partitions int) error {
 	config := s.subscriber.config
 	return s.subscriber.leat.Subscribe(ctx, s.topic, client.SubscribeConfig{
 		From: config.From, Point: config.Group, Partitions: partitions, Concurrency: config.Concurrency,
 		Grace: config.CloseTimeout, FailFast: true,
-		OnSubscribed: func(api.SubscribedFrame) { s.markConnected() }, OnLost: s.logDisconnect,
+		OnSubscribed: func(api.SubscribedFrame) { s.markConnected() }, OnLost: s.logDisconnect, OnAssigned: s.logAssignment,
 	}, func(ctx context.Context, m client.Message) error {
 		received := Received{
 			Topic: s.topic, RoutingKey: m.RoutingKey, Content: m.Content, MessageID: m.MessageID, CausedBy: m.CausedBy,
 			OriginMessageID: m.OriginMessageID, PublishedAt: m.PublishedAt, Position: new(m.Position()), Log: m.Log,
 		}
-		for {
+		for !isClosed(handled.Withdrawn(ctx)) {
 			acked, err := s.deliver(ctx, received)
 			switch {
 			case errors.Is(err, errNotSettled):
@@ -115,6 +124,7 @@ func (s *subscription) subscribe(ctx context.Context, partitions int) error {
 			}
 			s.sleep(ctx, config.NackDelay)
 		}
+		return nil
 	})
 }
 
@@ -139,6 +149,8 @@ func (s *subscription) deliver(ctx context.Context, received Received) (acked bo
 	select {
 	case s.out <- msg:
 		return s.awaitAckOrNack(ctx, msg, cancel)
+	case <-handled.Withdrawn(ctx):
+		return false, nil
 	case <-s.stopping:
 		return false, errNotSettled
 	case <-ctx.Done():
@@ -170,6 +182,7 @@ func (*subscription) sleep(ctx context.Context, d time.Duration) {
 	defer timer.Stop()
 	select {
 	case <-timer.C:
+	case <-handled.Withdrawn(ctx):
 	case <-ctx.Done():
 	}
 }
