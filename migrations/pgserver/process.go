@@ -116,7 +116,7 @@ type logTail struct {
 	lines []string
 }
 
-const tailLines = 5
+const tailLines = 10
 
 func (t *logTail) text() string {
 	t.mu.Lock()
@@ -133,11 +133,18 @@ func (t *logTail) add(line string) {
 	}
 }
 
+func (t *logTail) clear() {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.lines = nil
+}
+
 // forwardToLogger passes the lines of the server's log to the logger. It reads until the end of the
 // log, because a server stops working if its log is not read.
 func (t *logTail) forwardToLogger(from io.Reader, log *slog.Logger) {
 	lines := bufio.NewReaderSize(from, 8192)
-	level, keep := slog.LevelDebug, false
+	// Until the server is ready, every line is kept: the reason for a failed start may have the severity LOG, or none.
+	level, keep, starting := slog.LevelDebug, true, true
 	for {
 		// ReadLine splits a line that is longer than the buffer.
 		text, _, err := lines.ReadLine()
@@ -145,8 +152,12 @@ func (t *logTail) forwardToLogger(from io.Reader, log *slog.Logger) {
 			return
 		}
 		line := string(text)
+		if starting && strings.HasPrefix(line, readyPrefix) {
+			starting = false
+			t.clear()
+		}
 		if s, ok := severityOf(line); ok {
-			level, keep = s.level, s.keepInTail && !strings.HasPrefix(line, notReadyPrefix)
+			level, keep = s.level, (s.keepInTail || starting) && !strings.HasPrefix(line, notReadyPrefix)
 		}
 		if keep || strings.Contains(line, diskFullMessage) { // keep a disk-full line, because later lines may only report a failed checkpoint
 			t.add(line)
@@ -157,6 +168,8 @@ func (t *logTail) forwardToLogger(from io.Reader, log *slog.Logger) {
 
 // diskFullMessage is how the system reports a full disk.
 const diskFullMessage = "No space left on device"
+
+const readyPrefix = "LOG:  database system is ready to accept"
 
 // notReadyPrefix is the prefix of PostgreSQL's error for a client that connects before the server is ready. It is expected
 // while waitReady polls the server.
