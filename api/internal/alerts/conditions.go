@@ -12,7 +12,7 @@ import (
 )
 
 // MoreSpace is the fix for a full disk.
-const MoreSpace = "leat serve --log-retention 2160h -- or give the disk more space"
+const MoreSpace = "leat log partitions -- shows what keeps the log. Set a shorter --log-retention, or give the disk more space and raise any --disk-budget"
 
 const takeoverCommand = "leat archive --takeover"
 
