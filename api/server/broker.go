@@ -284,6 +284,7 @@ func (b *broker) prepareDatabase(ctx context.Context, config Config) error {
 	if err := b.prepareArchive(ctx, config); err != nil {
 		return err
 	}
+	b.warnIfSigningStopped(ctx)
 	settled, err := b.store.SettledPosition(ctx)
 	if err != nil {
 		return err

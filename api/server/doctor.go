@@ -85,6 +85,11 @@ func (d *doctor) pass(name, format string, args ...any) {
 	d.checks = append(d.checks, api.Check{Name: name, OK: true, Detail: fmt.Sprintf(format, args...)})
 }
 
+// notice reports something that needs attention, but that may be intended, and so fails no script.
+func (d *doctor) notice(name, mend, format string, args ...any) {
+	d.checks = append(d.checks, api.Check{Name: name, OK: true, Detail: fmt.Sprintf(format, args...), Mend: mend})
+}
+
 func (d *doctor) fail(name, mend, format string, args ...any) {
 	d.checks = append(d.checks, api.Check{Name: name, Detail: fmt.Sprintf(format, args...), Mend: mend})
 }

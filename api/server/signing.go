@@ -56,6 +56,18 @@ func (c *Config) checkSigningKey() error {
 	return err
 }
 
+const signingStopped = "the log has signed checkpoints, but this broker has no signing key, and signs nothing"
+
+// warnIfSigningStopped warns if a broker without a key serves a signed log, as after a move from the embedded server.
+func (b *broker) warnIfSigningStopped(ctx context.Context) {
+	if b.store.KeyFile != "" {
+		return
+	}
+	if signed, _ := b.store.SignedTo(ctx); signed > 0 { // the doctor reports an error
+		b.logger.Warn(signingStopped+": pass --signing-key; with --database-url, signing.key in --data is not read", "signedTo", signed)
+	}
+}
+
 // checkLogSigning reports whether the log is signed, and how to enable signing. An unsigned log is not an error.
 func (d *doctor) checkLogSigning(ctx context.Context) {
 	signed, err := d.store.SignedTo(ctx)
@@ -66,6 +78,8 @@ func (d *doctor) checkLogSigning(ctx context.Context) {
 		d.pass("evidence", "checkpoints are signed with %s; keep leat log checkpoint elsewhere", d.store.KeyFile)
 	case signed > 0 && d.retentionConfig == nil:
 		d.pass("evidence", "signed up to position %d", signed)
+	case signed > 0:
+		d.notice("evidence", "leat serve --signing-key FILE", "%s; the last signed position is %d", signingStopped, signed)
 	default:
 		d.pass("evidence", "not signed; for proofs, run leat signing-key create FILE, and leat serve --signing-key FILE")
 	}

@@ -48,7 +48,7 @@ func doctorCommand(c *cli) *cobra.Command {
 			"  retention    what holds space in the log, for information\n" +
 			"  copy         a restored database that has not taken over from its original, for information\n" +
 			"  archive      a continuous archive that fails, lags or is damaged\n" +
-			"  evidence     whether checkpoints are signed; an unsigned log passes\n" +
+			"  evidence     whether checkpoints are signed; an unsigned log passes, and a broker that no longer signs is a notice\n" +
 			"  replica      a read replica without hot_standby_feedback\n" +
 			"  tasks        background tasks that fail",
 	}
@@ -89,7 +89,7 @@ func formatCheck(c api.Check) string {
 	switch {
 	case !c.OK:
 		text = "WRONG"
-	case c.Alert != "":
+	case c.Alert != "" || c.Mend != "":
 		text = "notice"
 	}
 	if c.Detail != "" {

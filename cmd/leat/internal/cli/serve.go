@@ -66,7 +66,7 @@ func serveCommand(c *cli) *cobra.Command {
 	flags.Lookup("durable-views").Hidden = true
 	flags.Var(newParsedFlag(&config.Seal, "0", parseAge), "seal", "maximum age of an unsealed event, such as 1m; 0 disables sealing. With a signing key, the default is 1m")
 	flags.StringVar(&config.SigningKey, "signing-key", "", "file with the keys that sign checkpoints, from leat signing-key create "+
-		"(default: signing.key in --data, which a new installation gets)")
+		"(default: signing.key in --data, which a new installation gets; none with --database-url)")
 	flags.Var(newParsedFlag(&config.Retention, "0", parseAge), "log-retention", "minimum retention of log events, such as 2160h; the broker drops older partitions "+
 		"when nothing needs them any more (see leat log partitions); 0: forever")
 	flags.Var(newParsedFlag(&config.Partition, "0", parseAge), "log-partition-age", "how long new events go to the same partition of the log; "+
