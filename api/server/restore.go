@@ -51,12 +51,17 @@ func Restore(ctx context.Context, config Config, from archive.RestoreConfig) (re
 			}
 			return err
 		})
-		if admin != "" {
-			result.Notes = append(result.Notes, fmt.Sprintf("A new token of the administrator %s is in %s.", admin, config.TokenFile))
-		}
+		result.Notes = append(result.Notes, adminTokenNotes(admin, config)...)
 		return err
 	})
 	return result, err
+}
+
+func adminTokenNotes(admin string, config Config) []string {
+	if admin == "" {
+		return nil
+	}
+	return []string{fmt.Sprintf("A new token of the administrator %s is in %s.", admin, config.TokenFile)}
 }
 
 const oldestAdminSQL = `-- server.oldestAdmin

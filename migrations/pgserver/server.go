@@ -52,6 +52,8 @@ type Server struct {
 	stopErr  error
 	exitErr  atomic.Pointer[error] // why the server exited; nil while it is running
 
+	restoring bool // Restore has started the server
+
 	mu       sync.Mutex // guards the next fields; held while the child is replaced
 	child    *process
 	restarts int
@@ -60,7 +62,9 @@ type Server struct {
 // Start runs a server on the data folder, which it makes if necessary. It returns when the
 // database accepts connections. The context bounds only the start, which may take long
 // after a crash. The error may be a *NotFoundError, a *VersionError or a *LockedError.
-func Start(ctx context.Context, cfg Config) (*Server, error) {
+func Start(ctx context.Context, cfg Config) (*Server, error) { return start(ctx, cfg, false) }
+
+func start(ctx context.Context, cfg Config, restoring bool) (*Server, error) {
 	dir, err := filepath.Abs(cfg.DataDir)
 	if err != nil {
 		return nil, err
@@ -69,7 +73,7 @@ func Start(ctx context.Context, cfg Config) (*Server, error) {
 	if cfg.Logger == nil {
 		cfg.Logger = slog.Default()
 	}
-	s := &Server{cfg: cfg, log: cfg.Logger, closing: make(chan struct{})}
+	s := &Server{cfg: cfg, log: cfg.Logger, closing: make(chan struct{}), restoring: restoring}
 	if err := s.lockAndPrepareDir(ctx); err != nil {
 		return nil, errors.Join(err, s.releaseDirs())
 	}
@@ -102,6 +106,9 @@ func (s *Server) lockAndPrepareDir(ctx context.Context) (err error) {
 		return err
 	}
 	if err := s.stopOrphan(ctx, isPostgresInDir); err != nil {
+		return err
+	}
+	if err := s.cluster.checkRestore(s.restoring); err != nil {
 		return err
 	}
 	s.cluster.noSync = s.cfg.Settings["fsync"] == "off"
@@ -154,7 +161,7 @@ func (s *Server) startOnAvailablePort(ctx context.Context) (err error) {
 			if err := s.cluster.writeFile(s.cluster.portFile(), strconv.Itoa(s.port)+"\n"); err != nil {
 				s.log.Warn("PostgreSQL will have another port at the next start", "error", err)
 			}
-			return s.createDatabase(ctx)
+			return s.createDatabase(ctx, last != 0 && !s.restoring)
 		}
 		said := err.Error()
 		left := slices.ContainsFunc(staleLockMessages, func(words string) bool { return strings.Contains(said, words) })
@@ -285,7 +292,8 @@ func (s *Server) connect(ctx context.Context) (*pgx.Conn, error) {
 	return config.Connect(ctx, "leat start")
 }
 
-func (s *Server) createDatabase(ctx context.Context) error {
+// createDatabase creates the database if it is missing, and warns if it was expected to exist.
+func (s *Server) createDatabase(ctx context.Context, expected bool) error {
 	conn, err := s.connect(ctx)
 	if err != nil {
 		return err
@@ -298,6 +306,10 @@ func (s *Server) createDatabase(ctx context.Context) error {
 	err = conn.QueryRow(ctx, `select exists (select from pg_database where datname = $1)`, superuserName).Scan(&exists)
 	if err != nil || exists {
 		return err
+	}
+	if expected {
+		s.log.Warn("THE DATABASE IS GONE: this data folder was used before, but its cluster is new and empty, without messages or users. "+
+			"Unless you meant to start over, stop the broker, and put the old pgdata back or restore a backup", "data", s.cfg.DataDir)
 	}
 	_, err = conn.Exec(ctx, "create database "+superuserName)
 	return err

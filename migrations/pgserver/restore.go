@@ -1,0 +1,119 @@
+package pgserver
+
+import (
+	"bufio"
+	"bytes"
+	"compress/gzip"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+
+	"leat/eventstore/safefile"
+)
+
+// restoreMarker is a file in the data folder. While it exists, the cluster is incomplete, and only Restore may start it.
+const restoreMarker = "unfinished-restore"
+
+// Restore creates a cluster in a data folder that has none, and fills its database from a dump that pg_restore can read.
+// It then calls finish, and stops the server. If a step fails, it removes what it has added to the folder. If the process
+// is killed, Start refuses the folder until a restore has succeeded.
+func Restore(ctx context.Context, cfg Config, dump string, finish func(*Server) error) error {
+	file, err := os.Open(dump)
+	if err != nil {
+		return fmt.Errorf("read the dump: %w", err)
+	}
+	defer file.Close()
+	input, err := dumpInput(file)
+	if err != nil {
+		return fmt.Errorf("read the dump %s: %w", dump, err)
+	}
+	before, _ := os.ReadDir(cfg.DataDir) // the start creates a missing folder, and reports an unreadable one
+	s, err := start(ctx, cfg, true)
+	if err != nil {
+		return err
+	}
+	if err = s.load(ctx, dump, input); err == nil {
+		err = finish(s)
+	}
+	if err = errors.Join(err, s.Stop(context.WithoutCancel(ctx))); err != nil {
+		if failed := s.cluster.discard(before); failed != nil {
+			return errors.Join(err, failed)
+		}
+	}
+	return errors.Join(err, safefile.Remove(filepath.Join(s.cluster.dir, restoreMarker)))
+}
+
+// dumpInput returns the standard input for pg_restore, or nil for a dump that is a directory.
+func dumpInput(file *os.File) (io.Reader, error) {
+	if info, err := file.Stat(); err != nil || info.IsDir() {
+		return nil, err
+	}
+	input := bufio.NewReader(file)
+	switch head, _ := input.Peek(2); string(head) {
+	case "\x1f\x8b":
+		return gzip.NewReader(input)
+	case "--":
+		return nil, errors.New("it is an SQL script: load it into any PostgreSQL with psql, and dump that with pg_dump -Fc")
+	case "\xff\xfe":
+		return nil, errors.New("it was converted to UTF-16, as by > in PowerShell: write dumps with pg_dump -Fc -f FILE")
+	}
+	return input, nil
+}
+
+// load runs pg_restore. A dump has no roles or tablespaces, so it leaves out what refers to them.
+func (s *Server) load(ctx context.Context, dump string, input io.Reader) error {
+	if _, err := s.AdmitApplications(ctx); err != nil {
+		return err
+	}
+	cmd := exec.CommandContext(ctx, s.bin.path("pg_restore"), "--exit-on-error", "--no-owner", "--no-acl", "--no-tablespaces", "--dbname", s.URL())
+	cmd.Env, cmd.Stdin = serverEnv(), input
+	if input == nil {
+		cmd.Args = append(cmd.Args, "--", dump)
+	}
+	out, err := cmd.CombinedOutput()
+	switch {
+	case err == nil || ctx.Err() != nil:
+		return ctx.Err()
+	case len(out) == 0:
+		return fmt.Errorf("pass the dump %s to pg_restore: %w", dump, err)
+	}
+	return fmt.Errorf("nothing was restored: the dump %s is damaged, or PostgreSQL %s cannot load it: %s", dump, s.bin.version, bytes.TrimSpace(out))
+}
+
+// checkRestore keeps a server from starting on an unfinished restore, and a restore from replacing any other cluster.
+// For a restore, it sets the marker, and removes what an earlier attempt has left.
+func (c *cluster) checkRestore(restoring bool) error {
+	marker := filepath.Join(c.dir, restoreMarker)
+	_, err := os.Stat(marker)
+	unfinished := err == nil
+	_, err = os.Lstat(c.pgdata)
+	switch {
+	case !restoring && unfinished:
+		return fmt.Errorf("%s holds an unfinished restore: run leat restore --dump again", c.dir)
+	case !restoring:
+		return nil
+	case err == nil && !unfinished:
+		return fmt.Errorf("%s already has a database: restore into a new data folder", c.dir)
+	}
+	c.major = 0
+	if err := c.writeFile(marker, "Run leat restore --dump again.\n"); err != nil {
+		return err
+	}
+	return os.RemoveAll(c.pgdata)
+}
+
+// discard removes the cluster, and the server's other files unless they were there before.
+func (c *cluster) discard(before []os.DirEntry) error {
+	err := os.RemoveAll(c.pgdata)
+	for _, name := range []string{"password", "port", "application.url", "lock"} {
+		if !slices.ContainsFunc(before, func(e os.DirEntry) bool { return e.Name() == name }) {
+			err = errors.Join(err, os.RemoveAll(filepath.Join(c.dir, name)))
+		}
+	}
+	return errors.Join(err, safefile.SyncDir(c.dir))
+}
