@@ -95,6 +95,7 @@ func startPatroni(t *testing.T, members int, ttl time.Duration) *patroniCluster 
 	for _, m := range c.members {
 		c.start(m)
 	}
+	c.makeSynchronous()
 	c.settle()
 	conn, err := pgx.Connect(t.Context(), databaseURL("postgres", c.haproxy))
 	require.NoError(t, err)
@@ -110,6 +111,16 @@ func startPatroni(t *testing.T, members int, ttl time.Duration) *patroniCluster 
 	return c
 }
 
+// makeSynchronous runs the manual's command, and confirms its question.
+func (c *patroniCluster) makeSynchronous() {
+	c.withRole("replica") // by then, the primary has stored the configuration
+	cmd := exec.CommandContext(c.t.Context(), "sh", "-c", recipe(c.t, "postgresql.md", "synchronous_mode_strict=true"))
+	cmd.Env = append(os.Environ(), "PATRONICTL_CONFIG_FILE="+filepath.Join(c.dir, c.members[0].name+".yml"))
+	cmd.Stdin = strings.NewReader("y\n")
+	out, err := cmd.CombinedOutput()
+	require.NoError(c.t, err, "%s", out)
+}
+
 // configOf returns the member's patroni.yml, in JSON, which is valid YAML.
 func (c *patroniCluster) configOf(m *member, etcd, programs string, ttl int) string {
 	type object = map[string]any
@@ -120,7 +131,7 @@ func (c *patroniCluster) configOf(m *member, etcd, programs string, ttl int) str
 		"bootstrap": object{
 			"initdb": []any{object{"encoding": "UTF8"}, object{"locale": "C"}, "no-sync"},
 			"dcs": object{
-				"ttl": ttl, "loop_wait": 1, "retry_timeout": (ttl - 1) / 2, "synchronous_mode": true, "synchronous_mode_strict": true,
+				"ttl": ttl, "loop_wait": 1, "retry_timeout": (ttl - 1) / 2,
 				"postgresql": object{"use_pg_rewind": true, "remove_data_directory_on_rewind_failure": true, "parameters": object{
 					"wal_level": "logical", "max_connections": 150, "shared_buffers": "64MB", "jit": "off", "wal_retrieve_retry_interval": "500ms",
 					"unix_socket_directories": "", "dynamic_shared_memory_type": "mmap", // so that a kill leaves nothing outside the folder

@@ -1,0 +1,154 @@
+package system
+
+import (
+	"os"
+	"os/exec"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"leat/cmd/leat/internal/clitest"
+	"leat/migrations/dbtest"
+)
+
+const databaseIsGone = "THE DATABASE IS GONE"
+
+func TestRecipeMajorUpgrade(t *testing.T) {
+	t.Parallel()
+	o := newOperator(t)
+	newer, err := exec.CommandContext(t.Context(), "../../../../.ci/postgres", "18").Output()
+	if err != nil {
+		dbtest.Missing(t, "there is no PostgreSQL 18: .ci/postgres 18 installs it")
+	}
+	o.export("NEW=" + strings.TrimSpace(string(newer)))
+	broker := o.serve("leat serve")
+	o.openShop()
+	o.run(`leat archive --to nightly; psql "$(cat data/application.url)" -c 'create table carts as select 7'`)
+	owner := *o
+	if os.Geteuid() == 0 {
+		info, err := os.Stat(o.path("data"))
+		require.NoError(t, err)
+		owner.account = &syscall.Credential{Uid: info.Sys().(*syscall.Stat_t).Uid, Gid: info.Sys().(*syscall.Stat_t).Gid}
+	}
+	steps := recipe(t, "postgresql.md", "pg_upgrade")
+
+	owner.fails("OLD=" + o.programs + "\n" + steps) // the broker still runs
+	o.trade()
+	broker.Stop(syscall.SIGTERM)
+	owner.fails("OLD=uninstalled\n" + steps)
+	require.Contains(t, owner.run("OLD="+o.programs+"\n"+steps), "Upgrade Complete")
+	require.NoFileExists(t, o.path("data/delete_old_cluster.sh"))
+
+	broker = o.serve("env " + recipe(t, "postgresql.md", "LEAT_POSTGRES_BIN=") + " leat serve")
+	require.NotContains(t, broker.Log(), databaseIsGone)
+	o.run(recipe(t, "backup.md", "--takeover") + recipe(t, "postgresql.md", "rm -r data/"))
+	require.Regexp(t, `^18\.`, o.sql("show server_version"))
+	o.trade()
+	o.run("leat archive --to nightly")
+	require.Equal(t, "7", o.run(`psql "$(cat data/application.url)" -Atc 'table carts'`))
+
+	broker.Stop(syscall.SIGTERM)
+	o.run("rm -r data/pgdata")
+	require.Contains(t, o.serve("leat serve").Log(), databaseIsGone)
+}
+
+func TestRecipeRestoreWithTheOriginalGone(t *testing.T) {
+	t.Parallel()
+	o := newOperator(t)
+	broker := o.serve("leat serve")
+	o.openShop()
+	o.run(`psql "$(cat data/application.url)" -c 'create table carts as select 7' -c 'create role clerk' -c 'grant select on carts to clerk'
+		leat log key >auditor.pub; leat archive --to nightly`)
+	const pseudonym = `select leat_core.pseudonym('ann')`
+	known := o.sql(pseudonym)
+	o.run(recipe(t, "backup.md", "pg_dump -Fc"))
+	broker.Stop(syscall.SIGTERM)
+	o.run("mkdir saved; mv data/leat.dump data/keys saved; rm -r data; mv saved data")
+
+	restore := recipe(t, "backup.md", "restore --dump")
+	require.Regexp(t, `^Restored positions 1 to \d+, `, o.run(restore))
+	require.Contains(t, o.fails(restore), "already has a database")
+	broker = o.serve("leat serve --data data/recovered --copy")
+	require.NotContains(t, broker.Log(), databaseIsGone)
+	o.run(recipe(t, "backup.md", "--takeover"))
+	broker.Stop(syscall.SIGTERM)
+	o.serve("leat serve --data data/recovered")
+
+	o.trade()
+	require.Equal(t, known, o.sql(pseudonym))
+	require.Contains(t, o.fails("LEAT_TOKEN= leat status"), "unauthenticated")
+	require.Equal(t, "f", o.sql(`select has_function_privilege('public', 'leat_core.revoke_token'::regproc, 'execute')`))
+	o.run(`LEAT_TOKEN=$(cat data/recovered/admin.token) leat user list
+		leat trace "$(leat publish orders 1 --field messageId)" --proof >proof.json; leat verify --proof proof.json --key auditor.pub
+		leat archive --to nightly; leat verify --archive nightly`)
+	require.Equal(t, "7", o.run(`psql "$(cat data/recovered/application.url)" -Atc "select carts.* from carts, leat.publish('orders', '1')"`))
+}
+
+func TestRestoreOfOddDumps(t *testing.T) {
+	t.Parallel()
+	o := newOperator(t)
+	_, database := dbtest.NewURL(t)
+	o.export("DATABASE=" + dumpable(database))
+	o.serve(`leat serve --database-url "$DATABASE"`)
+	o.openShop()
+	o.run(`pg_dump -Fc -f good "$DATABASE"`)
+
+	for script, says := range map[string]string{
+		`head -c -200 good`:                       "is damaged",
+		`true`:                                    "is damaged",
+		`sed 's/$/\r/' good`:                      "is damaged",
+		`iconv -f latin1 -t utf-16 good`:          "UTF-16",
+		`pg_dump "$DATABASE"`:                     "SQL script",
+		`pg_dump -Fc --schema-only "$DATABASE"`:   "lacks Leat's tables or their rows",
+		`pg_dump -Fc "$DATABASE&dbname=postgres"`: "lacks Leat's tables or their rows",
+	} {
+		o.run("mkdir -p restored; " + script + " >restored/bad")
+		require.Contains(t, o.fails("leat restore --dump restored/bad --data restored"), says, script)
+		require.Equal(t, "bad", o.run("ls -A restored"), script)
+	}
+
+	// The dump stops arriving, so the restore cannot finish before it is killed.
+	o.run("mkfifo stalled")
+	stalled, err := os.OpenFile(o.path("stalled"), os.O_RDWR, 0)
+	require.NoError(t, err)
+	defer stalled.Close()
+	_, err = stalled.WriteString(clitest.ReadFile(t, o.path("good"))[:1000])
+	require.NoError(t, err)
+	killed := o.start("leat restore --dump stalled --data restored")
+	require.Eventually(t, func() bool {
+		_, err := os.Stat(o.path("restored/application.url"))
+		return err == nil
+	}, timeout, 20*time.Millisecond)
+	killed.Stop(syscall.SIGKILL)
+	require.Contains(t, o.fails("leat serve --data restored"), "unfinished restore")
+
+	for _, script := range []string{`pg_dump -Ft "$DATABASE" | gzip >"my dump"`, `pg_dump -Fd -f "my dump" "$DATABASE"`} {
+		require.Regexp(t, "(?s)Without --pseudonym-key.*Nothing is signed", o.run(script+`; leat restore --dump "my dump" --data restored`))
+		broker := o.serve("leat serve --data restored")
+		o.trade()
+		broker.Stop(syscall.SIGTERM)
+		o.run(`rm -r "my dump" restored`)
+	}
+}
+
+func TestRestoreOfAnEarlierReleasesDump(t *testing.T) {
+	t.Parallel()
+	forEachRelease(t, func(t *testing.T, program string) {
+		o, database := newOperator(t), dbtest.URL(dbtest.NewEmpty(t))
+		old := serveRelease(t, program, "--database-url", database)
+		old.Sendf("PUT /v1/channels/orders", `{}`)
+		old.cli("publish", "orders", "4711")
+		o.run("pg_dump -Fc -f old.dump '" + dumpable(database) + "'; leat restore --dump old.dump --data data")
+		o.serve("leat serve")
+		o.trade()
+	})
+}
+
+// dumpable removes the parameters of a test database's URL that libpq does not know.
+func dumpable(url string) string {
+	before, _, _ := strings.Cut(url, "&connect_timeout")
+	return before
+}

@@ -1,0 +1,156 @@
+package system
+
+import (
+	"context"
+	"log/slog"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"leat/cmd/leat/internal/clitest"
+	"leat/migrations/pgserver"
+)
+
+// ownServer starts a PostgreSQL for one test, whose recipes may create roles and databases with fixed names.
+func (o *operator) ownServer() *pgserver.Server {
+	server, err := pgserver.Start(o.Context(), pgserver.Config{
+		DataDir: o.path("server"), Logger: slog.New(slog.DiscardHandler), Settings: map[string]string{"fsync": "off"},
+	})
+	require.NoError(o, err)
+	o.Cleanup(func() { require.NoError(o, server.Stop(context.Background())) })
+	o.run("mkdir data; leat signing-key create data/signing.key")
+	return server
+}
+
+// restoreOnServer restores the manual's dump beside its original, and exports the new URL as RESTORED.
+func (o *operator) restoreOnServer() {
+	o.run(recipe(o.T, "backup.md", "pg_restore --no-owner") + `printf %s "$RESTORED" >restored.url`)
+	o.export("RESTORED=" + clitest.ReadFile(o, o.path("restored.url")))
+}
+
+func TestRecipeReplaceProduction(t *testing.T) {
+	t.Parallel()
+	o := newOperator(t)
+	o.export("DATABASE=" + o.ownServer().URL())
+	broker := o.serve(`leat serve --database-url "$DATABASE" --signing-key data/signing.key`)
+	o.openShop()
+	o.run("leat channel declare people; leat publish people Eve --key eve; leat archive --to nightly")
+	o.run(recipe(t, "backup.md", "pg_dump -Fc"))
+	lost := o.run("leat publish people Bob --field messageId")
+	o.run("leat erase --key eve --yes")
+	broker.Stop(syscall.SIGTERM)
+
+	o.restoreOnServer()
+	const serve = `leat serve --database-url "$RESTORED"`
+	broker = o.serve(serve + " --signing-key data/keys/signing.key --copy")
+	require.Contains(t, o.fails("leat archive --to nightly"), "takeover")
+	o.run(recipe(t, "backup.md", "--takeover"))
+	broker.Stop(syscall.SIGTERM)
+	require.NotContains(t, o.serve(serve+" --signing-key data/keys/signing.key").Log(), "signs nothing")
+	require.Contains(t, o.run("leat peek people"), "Eve")
+	o.run("leat erase --key eve --archive nightly --yes")
+
+	o.trade()
+	require.NotContains(t, o.run("leat peek people; leat archive --to nightly; leat log --archive nightly"), "Eve")
+	o.run(`test "$(leat publish people Bob --field messageId)" -gt ` + lost)
+
+	require.Contains(t, o.serve(serve).Log(), "signs nothing")
+	verdicts, _ := o.paste("leat doctor") // it objects to fsync = off
+	require.Regexp(t, "evidence +notice: .*signs nothing", verdicts)
+}
+
+func TestRecipeUpgradeAndDowngrade(t *testing.T) {
+	t.Parallel()
+	releases := strings.Fields(outputOf(t, "../../../../.ci/released"))
+	last := filepath.Join(strings.TrimSpace(outputOf(t, "../../../../.ci/released", releases[len(releases)-1])), "leat")
+
+	t.Run("own server", func(t *testing.T) {
+		t.Parallel()
+		o := newOperator(t)
+		o.export("DATABASE=" + o.ownServer().URL())
+		const database = `env LEAT_DATABASE_URL="$DATABASE" `
+		o.serve(database + last + " serve")
+		o.openShop()
+		o.run(recipe(t, "backup.md", "pg_dump -Fc"))
+		o.run(database + recipe(t, "upgrade.md", "--dry-run"))
+		o.trade() // the old broker still serves
+		o.serve(database + "leat serve")
+		o.trade()
+
+		o.restoreOnServer()
+		o.serve(last + ` serve --database-url "$RESTORED" --copy`)
+		o.trade()
+	})
+	t.Run("embedded", func(t *testing.T) {
+		t.Parallel()
+		o := newOperator(t)
+		broker := o.serve(last + " serve")
+		o.openShop()
+		broker.Stop(syscall.SIGTERM)
+		o.run(recipe(t, "upgrade.md", "cp -a"))
+		o.serve("leat serve")
+		o.trade()
+		o.serve(last + " serve --data data.old --copy")
+		o.trade()
+	})
+}
+
+func TestRecipesForAccess(t *testing.T) {
+	t.Parallel()
+	o := newOperator(t)
+	server := o.ownServer()
+	clitest.WriteFile(t, o.path("url"), server.TCPURL())
+	const serve = "leat serve --database-url file:url"
+	broker := o.serve(serve)
+	o.openShop()
+	sql := func(statements string) string { return clitest.InDatabase(t, server.URL(), statements) }
+
+	// Database roles
+	sql("create role shop; create role billing; create role anna; create role compliance;" + recipe(t, "postgresql.md", "grant leat_publisher"))
+	o.run("leat channel declare mails")
+	sql(`set role shop; select leat.publish('mails', '1')`)
+	require.Equal(t, "1", sql(`set role billing; select count(*) from leat.poll('mails', 1)`))
+	sql(`grant execute on function leat.cancel to shop; set role shop; select leat.cancel('mails', 'ann')`)
+
+	// Rotating the password
+	_, host, _ := strings.Cut(server.TCPURL(), "@")
+	clitest.WriteFile(t, o.path("url"), "postgres://leat:renewed@"+host)
+	o.trade()
+	sql(strings.Replace(recipe(t, "postgresql.md", "alter role leat password"), "…", "renewed", 1))
+	sql(`select count(pg_terminate_backend(pid, 60000)) from pg_stat_activity where client_addr is not null`)
+	o.run("leat ready --wait 1m")
+
+	// Lost administrator credentials
+	sql(recipe(t, "access.md", "delete from leat.users"))
+	broker.Stop(syscall.SIGTERM)
+	o.export("LEAT_TOKEN=")
+	o.serve(serve)
+	o.run(recipe(t, "access.md", "user create ann") + "echo $LEAT_TOKEN >token")
+	o.export("LEAT_TOKEN=" + o.run("cat token"))
+	o.run("leat rebuild; leat archive --to nightly; leat restore --archive nightly --data restored")
+	o.trade()
+}
+
+func TestRecipeContinuousArchive(t *testing.T) {
+	bucket := "'" + startS3(t).prefix(t).url + "'"
+	o := newOperator(t)
+	o.export("LEAT_ARCHIVE_INTERVAL=1s")
+	broker := o.serve(strings.Replace(recipe(t, "archives.md", "s3://acme-audit/leat"), "s3://acme-audit/leat", bucket, 1))
+	o.openShop()
+	require.Eventually(t, func() bool {
+		found, _ := o.paste("leat log --kind message.published --archive " + bucket)
+		return strings.Contains(found, "orders")
+	}, timeout, time.Second)
+	broker.Stop(syscall.SIGTERM)
+	o.serve("leat serve " + recipe(t, "archives.md", "--archive off"))
+	o.trade()
+
+	o.run("leat restore --data restored --archive " + bucket)
+	o.export("LEAT_TOKEN=" + o.run("cat restored/admin.token"))
+	o.serve("leat serve --data restored")
+	o.trade()
+}
