@@ -366,6 +366,7 @@ select leat_core.log_base($1)`
 
 func (r *Retention) compactThrough(ctx context.Context, state *logState, last *LogPartition) (Position, error) {
 	c := compaction{state: state, nextDrop: logDroppedData{From: state.Partitions[0].Low, To: max(last.High, state.Begin) - 1}}
+	c.nextDrop.Retention, c.nextDrop.Archived = r.Age.String(), r.Archived || state.archivedTo != nil
 	if last.High > state.Begin && last.Digest != nil {
 		digest, err := ParseDigest(*last.Digest)
 		if err != nil {
@@ -377,6 +378,9 @@ func (r *Retention) compactThrough(ctx context.Context, state *logState, last *L
 	for _, p := range state.Partitions {
 		if p.High > state.Begin && p.High <= last.High {
 			tables = append(tables, "leat."+p.Name)
+			if p.FirstAt != nil && p.LastAt != nil {
+				c.nextDrop.FirstAt, c.nextDrop.LastAt = cmp.Or(c.nextDrop.FirstAt, p.FirstAt.UTC()), p.LastAt.UTC()
+			}
 		}
 	}
 	if err := r.snapshotQueues(ctx, c.nextDrop.To); err != nil {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 )
@@ -18,6 +19,14 @@ type logDroppedData struct {
 	// partition.
 	Kept      []Block `json:"kept,omitempty"`
 	Forgotten *string `json:"forgotten,omitempty"` // IDs of finished messages whose history was dropped; see leat_core.forgotten
+
+	// The times of the first and the last event that this drop has taken from the log. They are absent if it only removes
+	// events that an earlier one had kept.
+	FirstAt time.Time `json:"firstAt,omitzero"`
+	LastAt  time.Time `json:"lastAt,omitzero"`
+	// The rule under which they went: their minimum age, and whether they had to be archived first.
+	Retention string `json:"retention,omitempty"`
+	Archived  bool   `json:"archived"`
 
 	eventPosition Position // position of the log.dropped event; 0 if there is none
 	isLatest      bool
