@@ -12,16 +12,17 @@ import (
 )
 
 const (
-	// MaxStatisticsSpan is the maximum time between From and To.
-	MaxStatisticsSpan     = 31 * 24 * time.Hour
-	defaultStatisticsSpan = time.Hour
+	// MaxStatisticsSpan is the maximum time between From and To, unless Step is at least a day.
+	MaxStatisticsSpan      = 31 * 24 * time.Hour
+	maxDailyStatisticsSpan = 366 * 24 * time.Hour
+	defaultStatisticsSpan  = time.Hour
 	// MaxStatisticsSteps is the maximum number of intervals per channel in one result.
 	MaxStatisticsSteps = 2000
 )
 
 // StatisticsFilter selects statistics. Times are rounded to minutes: From down, To up.
 type StatisticsFilter struct {
-	Channel  string        // "" selects all
+	Channel  string        // includes deleted channels that had the name; "" selects all
 	From, To time.Time     // by the database's clock, To defaults to now, and From to an hour before To
 	Step     time.Duration // whole minutes; 0: a single interval
 	Total    bool          // one row for each interval, for all selected channels together
@@ -30,6 +31,9 @@ type StatisticsFilter struct {
 // Counts has the numbers of events that happened to messages in a channel.
 type Counts struct {
 	Published, Copied, Delivered, Acked, Retried, LeaseExpired, Released, DeadLettered, Recovered, Expired, Purged, Discarded int64
+
+	Corrected int64 // dead letters that a correction has replaced
+	Redriven  int64 // those of Recovered that have moved to another channel
 }
 
 // Latencies summarizes message latencies. The percentiles are accurate to 1 %.
@@ -67,23 +71,45 @@ from (
            m.expired,
            m.purged,
            m.discarded,
-           coalesce(d.waiting - coalesce(sum(m.waiting) over later, 0), 0),
-           coalesce(d.dead - coalesce(sum(m.dead) over later, 0), 0),
+           m.corrected,
+           m.redriven,
+           coalesce(d.waiting, 0) - coalesce(sum(m.waiting) over later, 0),
+           coalesce(d.dead, 0) - coalesce(sum(m.dead) over later, 0),
            m.first_delivery,
            m.ack` + fromChannelMinutesSQL + `
-    window later as (partition by c.id order by m.minute desc rows between unbounded preceding and 1 preceding)
+    left join leat.channels l on l.name = c.name and l.deleted_at is null
+    left join leat.queue_depths d on d.generation = ` + liveStatisticsSQL + ` and d.channel_id = l.id
+    window later as (partition by c.name order by m.minute desc groups between unbounded preceding and 1 preceding)
 ) s
 where s.minute < $3
 order by s.name,
          s.minute`
 
+const liveStatisticsSQL = `(select p.generation from leat.projections p where p.name = 'statistics' and p.state = 'live')`
+
+// A queue that was deleted with messages gets a last row, in which they count as purged.
 const fromChannelMinutesSQL = `
-    from leat.channel_minutes m
-    join leat.channels c on c.id = m.channel_id and c.deleted_at is null
-    left join leat.queue_depths d on d.generation = m.generation and d.channel_id = m.channel_id
-    where m.generation = (select p.generation from leat.projections p where p.name = 'statistics' and p.state = 'live')
-      and ($1::integer is null or m.channel_id = $1)
-      and m.minute >= $2`
+    from (
+        select m.channel_id, m.minute, m.published, m.copied, m.delivered, m.acked, m.retried, m.lease_expired, m.released, m.dead_lettered,
+               m.recovered - m.corrected as recovered, m.expired, m.discarded, m.corrected, m.redriven, m.purged, m.waiting, m.dead,
+               m.first_delivery, m.ack
+        from leat.channel_minutes m
+        where m.generation = ` + liveStatisticsSQL + `
+          and ($1::integer[] is null or m.channel_id = any ($1))
+          and m.minute >= $2
+        union all
+        select c.id, date_trunc('minute', c.deleted_at), 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, n.waiting + n.dead, -n.waiting, -n.dead, null, null
+        from leat.channels c
+        cross join lateral (
+            select greatest(sum(m.waiting), 0)::bigint as waiting, greatest(sum(m.dead), 0)::bigint as dead
+            from leat.channel_minutes m
+            where m.generation = ` + liveStatisticsSQL + ` and m.channel_id = c.id
+        ) n
+        where c.deleted_at >= $2
+          and ($1 is null or c.id = any ($1))
+          and n.waiting + n.dead > 0
+    ) m
+    join leat.channels c on c.id = m.channel_id`
 
 // totalStatisticsSQL sums the statistics per interval. Past queue depths are computed backwards from the current ones,
 // so the minutes after the selected period form one extra interval, which is not returned.
@@ -102,6 +128,8 @@ with intervals as (
            sum(m.expired) as expired,
            sum(m.purged) as purged,
            sum(m.discarded) as discarded,
+           sum(m.corrected) as corrected,
+           sum(m.redriven) as redriven,
            sum(m.waiting) as waiting,
            sum(m.dead) as dead` + fromChannelMinutesSQL + `
     group by 1
@@ -110,8 +138,8 @@ with intervals as (
            sum(d.dead) as dead
     from leat.queue_depths d
     join leat.channels c on c.id = d.channel_id and c.deleted_at is null
-    where d.generation = (select p.generation from leat.projections p where p.name = 'statistics' and p.state = 'live')
-      and ($1::integer is null or d.channel_id = $1)
+    where d.generation = ` + liveStatisticsSQL + `
+      and ($1 is null or d.channel_id = any ($1))
 )
 select *
 from (
@@ -129,8 +157,10 @@ from (
            coalesce(i.expired, 0),
            coalesce(i.purged, 0),
            coalesce(i.discarded, 0),
-           coalesce(d.waiting - coalesce(sum(i.waiting) over later, 0), 0),
-           coalesce(d.dead - coalesce(sum(i.dead) over later, 0), 0),
+           coalesce(i.corrected, 0),
+           coalesce(i.redriven, 0),
+           coalesce(d.waiting, 0) - coalesce(sum(i.waiting) over later, 0),
+           coalesce(d.dead, 0) - coalesce(sum(i.dead) over later, 0),
            null::bytea,
            null::bytea
     from generate_series($2::timestamptz, $3::timestamptz - interval '1 minute', $4) g (begin)
@@ -158,11 +188,14 @@ func (q *Queries) Statistics(ctx context.Context, f StatisticsFilter) ([]Statist
 	if err := f.normalize(); err != nil {
 		return nil, f, err
 	}
-	channel, err := q.optionalChannelID(ctx, f.Channel)
+	if checkText("channel", f.Channel) != nil {
+		return nil, f, channelNotFound(f.Channel)
+	}
+	channels, err := q.channelsNamed(ctx, f.Channel)
 	if err != nil {
 		return nil, f, wrapPgError(err, "read statistics")
 	}
-	sql, args := statisticsSQL, []any{channel, f.From, f.To}
+	sql, args := statisticsSQL, []any{int32s(channels), f.From, f.To}
 	if f.Total {
 		sql, args = totalStatisticsSQL, append(args, f.Step, f.Channel)
 	}
@@ -183,8 +216,8 @@ func (f *StatisticsFilter) normalize() error {
 	switch span := f.To.Sub(f.From); {
 	case span <= 0:
 		return invalidFieldError("to", "must be after from")
-	case span > MaxStatisticsSpan:
-		return invalidFieldError("from", "must be at most 31 days before to")
+	case span > maxDailyStatisticsSpan, span > MaxStatisticsSpan+time.Hour && f.Step < 24*time.Hour: // a month may gain an hour when the clocks go back
+		return invalidFieldError("from", "must be at most 31 days before to, or 366 days with a step of 24h or more")
 	case f.Step == 0:
 		f.Step = span
 	case f.Step < time.Minute || f.Step%time.Minute != 0:
@@ -213,7 +246,7 @@ func (s *intervalAggregator) read(rows pgx.Rows) error {
 	)
 	_, err := pgx.ForEachRow(rows, []any{
 		&channel, &minute, &n.Published, &n.Copied, &n.Delivered, &n.Acked, &n.Retried, &n.LeaseExpired, &n.Released, &n.DeadLettered,
-		&n.Recovered, &n.Expired, &n.Purged, &n.Discarded, &waiting, &dead, &first, &ack,
+		&n.Recovered, &n.Expired, &n.Purged, &n.Discarded, &n.Corrected, &n.Redriven, &waiting, &dead, &first, &ack,
 	}, func() error {
 		if err := s.ensureInterval(channel, minute); err != nil {
 			return err
@@ -281,6 +314,8 @@ func (c *Counts) add(n *Counts) {
 	c.Expired += n.Expired
 	c.Purged += n.Purged
 	c.Discarded += n.Discarded
+	c.Corrected += n.Corrected
+	c.Redriven += n.Redriven
 }
 
 func mergeSketch(into **ddsketch.DDSketch, data []byte) error {

@@ -47,7 +47,7 @@ type nonPublishEvent struct {
 	Kind     eventstore.Kind
 	Channel  eventstore.ChannelID
 	Actor    string
-	Reason   string // why the messages were dead-lettered or purged
+	Reason   string // why the messages were dead-lettered or purged; "correction" for a redrive that is one
 	Queue    bool   // false for a stream
 	Leaves   bool   // the messages leave their queue
 	Named    int    // the length of the event's list of message IDs
@@ -63,7 +63,7 @@ select e.position,
        e.kind::text,
        coalesce(e.channel_id, 0),
        left(coalesce(e.actor, ''), 200),
-       coalesce(e.data ->> 'reason', ''),
+       coalesce(e.data ->> 'reason', case when e.data ? 'correction' then 'correction' else '' end),
        e.stream_offset is null,
        x.kind is not null and x.state is null,
        coalesce(cardinality(m.ids), 0),

@@ -31,6 +31,8 @@ const (
 	countDiscarded
 	countWaitingDelta // by how much the number of waiting messages changed
 	countDeadDelta    // by how much the number of dead letters changed
+	countCorrected    // a part of countRecovered
+	countRedriven     // another part of it
 	numCounters
 )
 
@@ -178,6 +180,13 @@ func (f *statsAccumulator) applyEvent(h *nonPublishEvent) error {
 	}
 	m := f.ensureMinute(h.Channel, h.At)
 	m.counts[counter] += h.messageCount()
+	if h.Kind == eventstore.MessageRedriven {
+		part := countRedriven
+		if h.Reason == "correction" {
+			part = countCorrected
+		}
+		m.counts[part] += h.messageCount()
+	}
 	f.totals.addEvent(counter, h)
 	if !f.affectsPending(h) {
 		return nil
