@@ -2,12 +2,14 @@ package queries
 
 import (
 	"context"
+	"fmt"
 	"slices"
 
 	"github.com/jackc/pgx/v5"
 
 	"leat/eventstore"
 	"leat/eventstore/archive"
+	"leat/eventstore/spec"
 )
 
 const logBeginSQL = `-- queries.logBegin
@@ -89,10 +91,28 @@ func (q *Queries) checkGaps(ctx context.Context, low, high eventstore.Position) 
 	return gapError(gaps[0])
 }
 
+// gaps returns the gaps on the reader's way, in the archive and in the log.
+func (r *LogReader) gaps(ctx context.Context) ([][2]eventstore.Position, error) {
+	gaps, err := r.primary.MissingRanges(ctx, r.remaining.low, r.remaining.high)
+	return slices.Compact(slices.Concat(r.archivedGaps, gaps)), err
+}
+
+// reportGaps tells the filter's OnOmitted of the gaps that the reader will pass over.
+func (r *LogReader) reportGaps(ctx context.Context) error {
+	if !r.filter.AcrossGaps || r.filter.OnOmitted == nil {
+		return nil
+	}
+	gaps, err := r.gaps(ctx)
+	for _, gap := range gaps {
+		r.filter.omit(spec.Omission{Reason: "gap", Detail: fmt.Sprintf("Positions %d to %d are missing from the log.", gap[0], gap[1])})
+	}
+	return err
+}
+
 // stopAtGap makes a reader end at the first gap on its way, and reports whether there is one. It fails if the reader
 // has reached the gap.
 func (r *LogReader) stopAtGap(ctx context.Context) (bool, error) {
-	gaps, err := r.primary.MissingRanges(ctx, r.remaining.low, r.remaining.high)
+	gaps, err := r.gaps(ctx)
 	if err != nil || len(gaps) == 0 || r.remaining.empty() {
 		return false, err
 	}

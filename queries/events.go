@@ -11,6 +11,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"leat/eventstore"
+	"leat/eventstore/spec"
 )
 
 // EventsFilter selects events of the log. Events must match all fields that are set.
@@ -31,6 +32,17 @@ type EventsFilter struct {
 	Limit        int     // for a page 1 to MaxLimit, 0 is DefaultLimit; for ReadLog 0 is no limit
 
 	WithoutPayload bool
+
+	// WithArchive continues into the archive (see ContinueInto) if the filter names a time, position or message that
+	// only the archive has. OnOmitted, if set, is then told what is left out all the same, before the first event is read.
+	WithArchive bool
+	OnOmitted   func(spec.Omission)
+}
+
+func (f *EventsFilter) omit(o spec.Omission) {
+	if f.OnOmitted != nil {
+		f.OnOmitted(o)
+	}
 }
 
 // Settled returns the position up to which nothing can change in the log. A reader that follows the log page by
@@ -54,9 +66,11 @@ func (q *Queries) Events(ctx context.Context, f EventsFilter) (page []Event, nex
 	f.Limit = limit + 1 // one more, to see whether there is another page
 	stopsAtGap := !f.AcrossGaps && f.MessageID == 0
 	f.AcrossGaps = f.AcrossGaps || stopsAtGap
-	r, err := q.ReadLog(ctx, f)
+	r, err := q.openLog(ctx, f)
 	if err == nil && stopsAtGap {
 		stopsAtGap, err = r.stopAtGap(ctx)
+	} else if err == nil {
+		err = r.reportGaps(ctx)
 	}
 	if err != nil {
 		return nil, "", err
@@ -133,10 +147,10 @@ func (q *Queries) channelsNamed(ctx context.Context, name string) ([]eventstore.
 }
 
 // matches applies the conditions of eventsSQL to an event, except for the positions.
-func (f *EventsFilter) matches(e *Event, channels []eventstore.ChannelID) bool {
+func (f *EventsFilter) matches(e *Event) bool {
 	return (f.Since.IsZero() || !e.At.Before(f.Since)) &&
 		(f.Until.IsZero() || e.At.Before(f.Until)) &&
-		(f.Channel == "" || slices.Contains(channels, e.ChannelID)) &&
+		(f.Channel == "" || e.Channel == f.Channel) &&
 		(len(f.Kinds) == 0 || slices.Contains(f.Kinds, e.Kind)) &&
 		(f.Actor == "" || eventstore.IsActor(e.Actor, f.Actor)) &&
 		(f.RoutingKey == nil || (e.RoutingKey != nil && *e.RoutingKey == *f.RoutingKey)) &&

@@ -38,6 +38,7 @@ func Statements() []string {
 		recentCausesSQL, causedMessagesSQL, observedFlowsSQL, latestCausedMessagesSQL,
 		keyPageSQL, streamKeysSQL, backlogsSQL, backlogsFromQueueHeadsSQL, edgesSQL,
 		causesCheckpointSQL, timeAtSQL, endOfFirstNEventsSQL, partitionRangesSQL, unindexedCausesSQL, arrivalsSQL, arrivalsAtSQL, nextEventPositionSQL, causalPairsSQL, causalPairsInRangeSQL, channelIncarnationSQL, nearbyStateChangesSQL, lateStateChangesSQL, effectCountsSQL,
+		logStartSQL, streamsAsOfSQL, archiveIsErasingSQL,
 		archivedToSQL, erasedSinceSQL, orphanedCopiesSQL, eventAtSQL, archivedMessageChannelSQL,
 		accessVersionSQL, tokensSQL, userSessionsSQL, usersSQL, vhostsSQL,
 		republishSQL, republishesSQL, statusSQL, pointSQL, excerptsSQL, unfinishedPointStepsSQL, deliveryBlockersSQL, streamSQL, viewsIntactSQL, windowEndSQL,

@@ -14,6 +14,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"leat/eventstore"
+	"leat/eventstore/spec"
 )
 
 // How much of the log one statement searches. This bounds the age of its snapshot.
@@ -63,8 +64,9 @@ type Found struct {
 	From, To eventstore.Position      // the range to search
 	Searched eventstore.Position      // all positions from this one up have been searched
 	BeforeID eventstore.MessageID     // last ID found, if the limit was reached within the event at position Searched-1
-	Complete bool                     // the whole range is searched; otherwise the limit has ended the search
+	Complete bool                     // the whole range is searched; otherwise the limit has ended the search, or a search by key has left out the older archive
 	Missing  [][2]eventstore.Position // the gaps of the log in the range, which cannot be searched
+	Omitted  []spec.Omission          // what lies before the range, unless the filter has excluded it
 }
 
 // ChannelName is the name of a channel, which may be deleted.
@@ -194,6 +196,9 @@ func (q *Queries) find(ctx context.Context, f FindFilter, progress func(Found)) 
 	if err == nil && events.AcrossGaps {
 		found.Missing, err = q.MissingRanges(ctx, all.low, all.high)
 	}
+	if err == nil {
+		found.Omitted, err = q.unsearched(ctx, &f, since, open)
+	}
 	if err != nil {
 		return found, err
 	}
@@ -220,12 +225,14 @@ func (q *Queries) find(ctx context.Context, f FindFilter, progress func(Found)) 
 	// A search of the whole log has no fixed start, so it simply moves its start if retention runs meanwhile.
 	if gone, ok := errors.AsType[*eventstore.Error](err); whole && ok && gone.Code == eventstore.EventsGone &&
 		gone.First > found.From && gone.First <= found.To {
-		found.From, err = gone.First, nil
+		found.From = gone.First
+		found.Omitted, err = q.unsearched(ctx, &FindFilter{}, since, open)
 		if found.Searched <= found.From {
 			found.Searched, found.BeforeID = found.From, 0
 		}
 	}
-	found.Complete = found.Searched <= found.From
+	archiveLeft := whole && slices.ContainsFunc(found.Omitted, func(o spec.Omission) bool { return o.Reason == "period" })
+	found.Complete = found.Searched <= found.From && !archiveLeft
 	return found, err
 }
 

@@ -1,6 +1,7 @@
 package queries
 
 import (
+	"cmp"
 	"context"
 	"math"
 	"slices"
@@ -30,6 +31,9 @@ type LogReader struct {
 	historyCursor       cursor                // when filtering by message: the last event read from its history
 	pendingRestoreEvent *Event                // a pending log.restored event, which a tailing reader gets despite its filter
 	row                 eventScanner          // scan buffer, reused for every row
+
+	logBegin     eventstore.Position // positions before it are read from the archive; 0 if the reader does not use that
+	archivedGaps [][2]eventstore.Position
 }
 
 // positionRange is a range of positions from low to high, both inclusive.
@@ -40,15 +44,27 @@ func (r positionRange) empty() bool { return r.low > r.high }
 // ReadLog begins to read the log up to its current end. If an open transaction holds events
 // back, it waits some seconds. Then the error is Busy, and names the session.
 func (q *Queries) ReadLog(ctx context.Context, f EventsFilter) (*LogReader, error) {
+	r, err := q.openLog(ctx, f)
+	if err != nil {
+		return nil, err
+	}
+	return r, r.reportGaps(ctx)
+}
+
+func (q *Queries) newLogReader(f EventsFilter) *LogReader {
+	return &LogReader{
+		primary: q, currentServer: q, filter: f, eventsLeft: cmp.Or(f.Limit, math.MaxInt),
+		nextRowLimit: firstChunkRows, maxBytes: maxChunkBytes, scanWindow: positionRange{1, 0},
+	}
+}
+
+func (q *Queries) openLog(ctx context.Context, f EventsFilter) (*LogReader, error) {
 	after, err := f.check()
 	if err != nil {
 		return nil, err
 	}
-	r := &LogReader{primary: q, currentServer: q, filter: f, eventsLeft: f.Limit, nextRowLimit: firstChunkRows, maxBytes: maxChunkBytes, scanWindow: positionRange{1, 0}}
-	if f.Limit == 0 {
-		r.eventsLeft = math.MaxInt
-	}
-	if r.remaining, r.endPosition, err = q.positionRangeFor(ctx, &f, after); err != nil {
+	r := q.newLogReader(f)
+	if err = r.chooseRange(ctx, after); err != nil {
 		return nil, wrapPgError(err, "read the log")
 	}
 	r.mayAwaitOpenTx = r.remaining.high < r.endPosition && !f.Follow
@@ -147,8 +163,13 @@ func (r *LogReader) readMore(ctx context.Context, low eventstore.Position, visit
 	case r.Done():
 	case r.filter.MessageID != 0:
 		return r.readMessageHistory(ctx, visit)
+	case r.nextIsArchived():
+		return r.readArchivedChunk(ctx, visit)
 	default:
 		err = r.readNextChunk(ctx, visit)
+		if err == nil && r.filter.Backwards && r.filter.WithArchive && !r.filter.Kept { // retention may have overtaken the reader
+			err = r.currentServer.checkNotBeforeLogStart(ctx, r.lastRead())
+		}
 	}
 	if err == nil && !r.filter.Backwards && !r.filter.Kept {
 		if err = r.currentServer.checkNotBeforeLogStart(ctx, low); err == nil && !r.filter.AcrossGaps {
@@ -187,10 +208,10 @@ func (r *LogReader) readNextChunk(ctx context.Context, visit func(*Event)) (err 
 // events of a range.
 func (r *LogReader) openWindow(ctx context.Context) (err error) {
 	f := &r.filter
-	p := searchRange{positionRange: r.remaining}
+	p := searchRange{positionRange: positionRange{max(r.remaining.low, r.logBegin), r.remaining.high}}
 	if s := (keyIndexQuery{f.RoutingKey, f.DedupID, r.channels}); s.hasKeyOrDedupID() || (f.Channel != "" && !f.matchesOnlyBatchEvents()) {
 		// Fetch more index candidates each time, in case the other conditions reject most of them.
-		if p, err = r.currentServer.searchKeyIndex(ctx, s, r.remaining, f.Backwards, min(max(r.eventsLeft, r.indexCandidateCount), maxChunkEvents)); err != nil {
+		if p, err = r.currentServer.searchKeyIndex(ctx, s, p.positionRange, f.Backwards, min(max(r.eventsLeft, r.indexCandidateCount), maxChunkEvents)); err != nil {
 			return err
 		}
 	}
@@ -246,10 +267,13 @@ func (r *LogReader) lastRead() eventstore.Position {
 // readMessageHistory reads the next events of a message's history.
 func (r *LogReader) readMessageHistory(ctx context.Context, visit func(*Event)) (err error) {
 	if r.filterMessage == nil {
-		r.filterMessage, err = r.currentServer.findCreation(ctx, r.filter.MessageID)
-		if err == nil && r.filterMessage == nil {
-			err = r.currentServer.checkRetained(ctx, eventstore.Position(r.filter.MessageID))
-		}
+		err = r.onMessageSource(ctx, func(q *Queries) (err error) {
+			r.filterMessage, err = q.findCreation(ctx, r.filter.MessageID)
+			if err == nil && r.filterMessage == nil {
+				err = q.source.checkRetained(ctx, eventstore.Position(r.filter.MessageID))
+			}
+			return err
+		})
 	}
 	if err != nil {
 		return err
@@ -261,7 +285,14 @@ func (r *LogReader) readMessageHistory(ctx context.Context, visit func(*Event)) 
 	if r.filter.Backwards {
 		return r.historyBackwards(ctx, visit)
 	}
-	page, next, err := r.currentServer.history(ctx, r.filterMessage, r.historyCursor, MaxLimit)
+	var (
+		page []Event
+		next string
+	)
+	err = r.onMessageSource(ctx, func(q *Queries) (err error) {
+		page, next, err = q.history(ctx, r.filterMessage, r.historyCursor, MaxLimit)
+		return err
+	})
 	if err != nil {
 		return err
 	}
@@ -274,7 +305,7 @@ func (r *LogReader) readMessageHistory(ctx context.Context, visit func(*Event)) 
 			r.historyCursor = cursor(e.Position)
 		default:
 			r.historyCursor = cursor(e.Position)
-			if r.filter.matches(e, r.channels) {
+			if r.filter.matches(e) {
 				r.eventsLeft--
 				r.advanceTo(e.Position)
 				visit(e)
@@ -292,13 +323,16 @@ func (r *LogReader) readMessageHistory(ctx context.Context, visit func(*Event)) 
 func (r *LogReader) historyBackwards(ctx context.Context, visit func(*Event)) error {
 	var last []Event // the newest events that match
 	keep := min(r.eventsLeft, MaxLimit)
-	err := r.currentServer.eachEvent(ctx, r.filterMessage, func(e Event) bool {
-		if e.Position >= r.remaining.low && e.Position <= r.remaining.high && r.filter.matches(&e, r.channels) {
-			if last = append(last, e); len(last) > 2*keep {
-				last = slices.Clone(last[len(last)-keep:])
+	err := r.onMessageSource(ctx, func(q *Queries) error {
+		last = nil
+		return q.eachEvent(ctx, r.filterMessage, func(e Event) bool {
+			if e.Position >= r.remaining.low && e.Position <= r.remaining.high && r.filter.matches(&e) {
+				if last = append(last, e); len(last) > 2*keep {
+					last = slices.Clone(last[len(last)-keep:])
+				}
 			}
-		}
-		return e.Position < r.remaining.high
+			return e.Position < r.remaining.high
+		})
 	})
 	if err != nil {
 		return err
@@ -337,7 +371,7 @@ func (r *LogReader) findRestoreEvent(ctx context.Context) error {
 	}
 	unfiltered := LogReader{currentServer: r.primary, scanWindow: positionRange{at, at}, maxBytes: maxChunkBytes}
 	_, err := unfiltered.readChunk(ctx, 1, func(e *Event) {
-		if r.filter.MessageID != 0 || !r.filter.matches(e, r.channels) {
+		if r.filter.MessageID != 0 || !r.filter.matches(e) {
 			r.pendingRestoreEvent = new(e.clone())
 		}
 	})

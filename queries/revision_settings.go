@@ -5,6 +5,8 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"maps"
+	"math"
 	"strings"
 	"time"
 
@@ -24,6 +26,10 @@ func (q *Queries) revisionsOf(ctx context.Context, events []catalogEvent) ([]spe
 		r.Kind, _, _ = strings.Cut(e.eventKind, ".")
 		if e.hasChannelState() {
 			r.Settings, channels = e.channelChanges(&channels[0], &channels[1]), channels[2:]
+		} else if r.Kind == "point" {
+			if r.Name, r.Settings, err = e.pointChanges(); err != nil {
+				return nil, fmt.Errorf("event %d: %w", e.Position, err)
+			}
 		} else if r.Kind != "channel" {
 			_, from, bad := e.before.settings(r.Kind)
 			name, to, err := e.after.settings(r.Kind)
@@ -86,6 +92,57 @@ func (e *catalogEvent) channelChanges(before, after *Channel) []spec.SettingChan
 		from = spec.ChannelSpec{}
 	}
 	return spec.SettingsOf(from).Until(spec.SettingsOf(to))
+}
+
+// pointPayload is the data of a point's event. Each event has the pause and the failure policy, but the filter and the
+// partitions only if it changes them.
+type pointPayload struct {
+	Point, Paused        string
+	Match, PreviousMatch *spec.Match
+	Partitions           int
+	SingleActive         bool
+	Positions            map[string]int64 // of the new partitions
+	Failures             struct {
+		MaxAttempts int
+		ParkIn      string
+		Retry       struct {
+			Strategy                    *string
+			BaseDelay, MaxDelay, Jitter *float64
+		}
+	}
+}
+
+func (p *pointPayload) settings() spec.Settings {
+	delay := func(seconds *float64) *spec.Duration {
+		if seconds == nil {
+			return nil
+		}
+		return new(spec.Duration(math.Round(*seconds * float64(time.Second))))
+	}
+	retry := p.Failures.Retry
+	all := spec.PointSettings{
+		Match: p.Match, Partitions: p.Partitions, SingleActive: p.SingleActive, MaxAttempts: p.Failures.MaxAttempts, ParkIn: p.Failures.ParkIn,
+		Retry: &spec.RetryPatch{Strategy: retry.Strategy, BaseDelay: delay(retry.BaseDelay), MaxDelay: delay(retry.MaxDelay), Jitter: retry.Jitter},
+	}.Settings()
+	maps.Copy(all, spec.SettingsOf(map[string]string{"paused": p.Paused}))
+	return all
+}
+
+func (e *catalogEvent) pointChanges() (name string, changes []spec.SettingChange, err error) {
+	var before, after pointPayload
+	if err = json.Unmarshal(e.after.data, &after); err == nil && e.before.data != nil {
+		err = json.Unmarshal(e.before.data, &before)
+	}
+	if e.alters() {
+		before.Match, before.Partitions = after.PreviousMatch, after.Partitions-len(after.Positions)
+		// An event that names the partitions, and adds none, has switched singleActive.
+		before.SingleActive = after.Partitions > 0 && len(after.Positions) == 0 && !after.SingleActive
+	}
+	changes = before.settings().Until(after.settings())
+	for i := 0; e.before.data == nil && i < len(changes); i++ {
+		changes[i].From = nil
+	}
+	return spec.PointSettings{Stream: e.after.channel, Point: after.Point}.Name(), changes, err
 }
 
 // catalogPayload holds the JSON data of any catalog event other than a channel event. Fields without a tag use their

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
+	"fmt"
 	"maps"
 	"math"
 	"slices"
@@ -18,16 +19,18 @@ import (
 
 // RevisionsFilter selects changes of the catalog. A zero field does not restrict the selection.
 type RevisionsFilter struct {
-	Channel string   // every channel that had this name, with its links, relays, mirrors and schedules
+	Channel string   // every channel that had this name, with its links, relays, mirrors, schedules and points
 	Kinds   []string // values of spec.Revision.Kind
 	Actor   string   // a user or client; a user includes its clients
 	Until   *Moment
 	Cursor  string // from an earlier page
 	Limit   int    // up to MaxLimit; default DefaultLimit
+
+	Since, Before time.Time // a period, which continues into the archive; Since is inclusive
 }
 
 // eventsByRevisionKind lists the events of each kind of revision.
-var eventsByRevisionKind = map[string][]string{
+var eventsByRevisionKind = map[string][]eventstore.Kind{
 	"channel":  {"channel.declared", "channel.altered", "channel.deleted"},
 	"link":     {"link.declared", "link.altered", "link.deleted"},
 	"relay":    {"relay.declared", "relay.deleted"},
@@ -36,6 +39,7 @@ var eventsByRevisionKind = map[string][]string{
 	"user":     {"user.created", "user.altered", "user.deleted"},
 	"vhost":    {"vhost.declared", "vhost.deleted"},
 	"token":    {"token.created", "token.revoked"},
+	"point":    {"point.created", "point.altered", "point.deleted"},
 	"config":   {"config.applied"},
 }
 
@@ -46,20 +50,27 @@ with page as materialized (
     select e.position, e.at, e.actor, e.kind, e.channel_id, e.data, split_part(e.kind::text, '.', 1) as noun
     from (
         select *
-        from leat_core.rare_log($1::text[]::leat.event_kind[], 0, $4,
+        from leat_core.rare_log($1::text[]::leat.event_kind[], $8, $4,
             case when $2::text is not null then array(select c.id from leat.channels c where c.name = $2) end)
         union all
         select *
-        from leat_core.rare_log('{link.declared,link.altered,link.deleted}', 0, $4) e
+        from leat_core.rare_log('{link.declared,link.altered,link.deleted}', $8, $4) e
         where $2 is not null and e.kind::text = any ($1) and e.data ->> 'target' = $2 and e.data ->> 'source' <> $2
     ) e
-    where $3::text is null or leat_core.is_actor(e.actor, $3)
+    where ($3::text is null or leat_core.is_actor(e.actor, $3))
+      and ($6::timestamptz is null or e.at >= $6)
+      and ($7::timestamptz is null or e.at < $7)
+      and (e.kind <> 'point.altered' or not e.data ? 'outcome') -- a reader's failure changes no setting
     order by e.position desc
     limit $5
 ), routing as materialized (
     select p.position, p.kind, p.channel_id, p.data
     from leat_core.rare_log('{channel.declared,channel.altered,link.declared,link.altered}', 0, $4,
         array(select e.channel_id from page e where e.kind in ('channel.altered', 'link.altered'))) p
+), points as materialized (
+    select p.position, p.kind, p.channel_id, p.data
+    from leat_core.rare_log('{point.created,point.altered}', 0, $4, array(select e.channel_id from page e where e.kind = 'point.altered')) p
+    where exists (select from page e where e.kind = 'point.altered')
 ), others as materialized (
     select p.position, p.kind, p.channel_id, p.data
     from leat_core.rare_log('{user.created,user.altered,schedule.declared,schedule.deleted,mirror.declared,mirror.deleted,vhost.declared,vhost.deleted}', 0, $4) p
@@ -73,7 +84,8 @@ select e.position,
        coalesce((e.data ->> 'ttl')::interval, '0'),
        coalesce(c.name, ''),
        case when b.kind::text not like '%.deleted' and coalesce(c.deleted_at > e.at, true) then b.data end,
-       coalesce((b.data ->> 'ttl')::interval, '0')
+       coalesce((b.data ->> 'ttl')::interval, '0'),
+       b.kind is not null
 from page e
 left join lateral (
     (select p.kind, p.channel_id, p.data
@@ -81,6 +93,14 @@ left join lateral (
      where e.kind in ('channel.altered', 'link.altered') and p.channel_id = e.channel_id
        and p.kind in (e.kind, case e.noun when 'link' then 'link.declared' else 'channel.declared' end::leat.event_kind)
        and (e.noun = 'channel' or p.data -> 'id' = e.data -> 'id')
+       and p.position < e.position
+     order by p.position desc
+     limit 1)
+    union all
+    (select p.kind, p.channel_id, p.data
+     from points p
+     where e.kind = 'point.altered' and p.channel_id = e.channel_id
+       and p.data -> 'point' = e.data -> 'point'
        and p.position < e.position
      order by p.position desc
      limit 1)
@@ -110,7 +130,10 @@ type catalogEvent struct {
 	spec.Revision
 	eventKind     string
 	after, before objectState
+	hasPrevious   bool // the object's previous event was found
 }
+
+func (e *catalogEvent) alters() bool { return strings.HasSuffix(e.eventKind, ".altered") }
 
 // objectState is the state of a configured object, such as a channel or schedule: the data of its event, plus the
 // channel name and TTL, which only the database can resolve.
@@ -120,7 +143,7 @@ type objectState struct {
 	ttl     time.Duration   // a schedule's message TTL
 }
 
-// Revisions returns who changed what in the catalog, newest first, as far back as the log reaches.
+// Revisions returns who changed what in the catalog, newest first.
 func (q *Queries) Revisions(ctx context.Context, f RevisionsFilter) (page spec.RevisionPage, err error) {
 	before, limit, err := parsePageParams(f.Cursor, f.Limit)
 	if err = cmp.Or(err, checkText("channel", f.Channel), checkText("actor", f.Actor)); err != nil {
@@ -134,13 +157,21 @@ func (q *Queries) Revisions(ctx context.Context, f RevisionsFilter) (page spec.R
 	if f.Until != nil {
 		last = min(last, f.Until.Position)
 	}
-	events, err := collect(ctx, q.pool, func(row pgx.CollectableRow) (e catalogEvent, err error) {
-		err = row.Scan(&e.Position, &e.At, &e.Actor, &e.eventKind, &e.after.channel, (*[]byte)(&e.after.data), &e.after.ttl,
-			&e.before.channel, (*[]byte)(&e.before.data), &e.before.ttl)
-		return e, err
-	}, revisionsSQL, kinds, nullIfEmpty(f.Channel), nullIfEmpty(f.Actor), last, limit+1)
+	all, _ := eventKindsOfRevisions(nil)
+	old := q.newLogReader(EventsFilter{
+		To: max(last, 1), Since: f.Since, Until: f.Before, Kinds: all, Backwards: true, AcrossGaps: true,
+		OnOmitted: func(o spec.Omission) { page.Omitted = append(page.Omitted, o) },
+	})
+	if _, err := old.filter.check(); err != nil {
+		return page, err
+	}
+	events, err := q.catalogEvents(ctx, &f, kinds, last, old, limit+1)
 	if len(events) > limit {
 		events, page.NextCursor = events[:limit], cursor(events[limit-1].Position).String()
+	}
+	if i := slices.IndexFunc(events, func(e catalogEvent) bool { return e.alters() && !e.hasPrevious }); i >= 0 {
+		page.Omitted = append(page.Omitted, spec.Omission{Reason: "retention", Detail: fmt.Sprintf(
+			"Some changes, such as that at position %d, lack their previous values, which retention has dropped from the database.", events[i].Position)})
 	}
 	if err == nil {
 		page.Revisions, err = q.revisionsOf(ctx, events)
@@ -148,7 +179,34 @@ func (q *Queries) Revisions(ctx context.Context, f RevisionsFilter) (page spec.R
 	return page, wrapPgError(err, "read the history of the catalog")
 }
 
-func eventKindsOfRevisions(kinds []string) (events []string, err error) {
+// catalogEvents returns the newest events up to a position: those of the database, and then those that old reads from the archive.
+func (q *Queries) catalogEvents(
+	ctx context.Context, f *RevisionsFilter, kinds []eventstore.Kind, last eventstore.Position, old *LogReader, limit int,
+) ([]catalogEvent, error) {
+	archived, err := old.archivedRange(ctx, 0)
+	if old.remaining = (positionRange{1, last}); err == nil {
+		err = old.reportGaps(ctx)
+	}
+	if err != nil {
+		return nil, err
+	}
+	events, err := collect(ctx, q.pool, func(row pgx.CollectableRow) (e catalogEvent, err error) {
+		err = row.Scan(&e.Position, &e.At, &e.Actor, &e.eventKind, &e.after.channel, (*[]byte)(&e.after.data), &e.after.ttl,
+			&e.before.channel, (*[]byte)(&e.before.data), &e.before.ttl, &e.hasPrevious)
+		return e, err
+	}, revisionsSQL, kindNames(kinds), nullIfEmpty(f.Channel), nullIfEmpty(f.Actor), last, limit,
+		optionalTime(f.Since), optionalTime(f.Before), max(0, old.logBegin-1))
+	if err != nil || archived.empty() {
+		return events, err
+	}
+	if err := q.checkNotBeforeLogStart(ctx, old.logBegin); err != nil { // retention has run meanwhile
+		return nil, err
+	}
+	old.remaining = archived
+	return continueRevisions(ctx, old, f, events, limit)
+}
+
+func eventKindsOfRevisions(kinds []string) (events []eventstore.Kind, err error) {
 	all := slices.Sorted(maps.Keys(eventsByRevisionKind))
 	if kinds == nil {
 		kinds = all

@@ -127,7 +127,7 @@ type Revision struct {
 	At       time.Time       `json:"at"`
 	Actor    string          `json:"actor,omitempty"`
 	Action   string          `json:"action" enum:"create,change,delete,apply" doc:"apply follows the changes that a configuration made"`
-	Kind     string          `json:"kind" enum:"channel,link,relay,mirror,schedule,user,vhost,token,config"`
+	Kind     string          `json:"kind" enum:"channel,link,relay,mirror,schedule,user,vhost,token,config,point"`
 	Name     string          `json:"name" doc:"of a link: its channels and its match; of a configuration: the start of its digest"`
 	Settings []SettingChange `json:"settings,omitempty" nullable:"false" doc:"settings that changed; from is absent for a new object, and if the log no longer has the previous state"`
 }
@@ -136,4 +136,6 @@ type Revision struct {
 type RevisionPage struct {
 	Revisions  []Revision `json:"revisions" nullable:"false"`
 	NextCursor string     `json:"nextCursor,omitempty" doc:"absent on the last page"`
+
+	Omitted []Omission `json:"omitted,omitempty" nullable:"false" doc:"what the response leaves out, apart from further pages"`
 }

@@ -1,0 +1,209 @@
+package queries
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"time"
+
+	"leat/eventstore"
+	"leat/eventstore/supervise"
+	"leat/eventstore/wire"
+)
+
+// decodedEventBytes is roughly the memory of an event without its variable-length fields.
+const decodedEventBytes = 512
+
+// readArchive calls use with the part of the archive that precedes the log, possibly more than once. It returns false if
+// there is no archive, or if that does not reach the log's beginning.
+func (q *Queries) readArchive(ctx context.Context, use func(*archivedLog) error) (found bool, err error) {
+	err = q.runOnPrimaryOrArchive(ctx, func(q *Queries) error {
+		a, _ := q.source.(*archivedLog)
+		if t, ok := q.source.(*tieredLog); ok {
+			if err := t.requireArchive(); err != nil {
+				return err
+			}
+			a = t.archived
+		}
+		if found = a != nil; !found {
+			return nil
+		}
+		return use(a)
+	})
+	return found, err
+}
+
+// start returns where the archive begins, or the given start of the log if the archive has nothing older.
+func (a *archivedLog) start(ofLog historyStart) (historyStart, error) {
+	if a.archive.First > a.end {
+		return ofLog, nil
+	}
+	at, err := a.archive.FirstAt()
+	return historyStart{a.archive.First, at}, err
+}
+
+// chooseRange sets the positions that the reader covers in the archive and in the database.
+func (r *LogReader) chooseRange(ctx context.Context, after eventstore.Position) (err error) {
+	live, old := r.filter, positionRange{1, 0}
+	if live.WithArchive {
+		if old, err = r.archivedRange(ctx, after); err != nil {
+			return err
+		}
+		if !live.Backwards && after >= live.From { // earlier pages may have come from the archive
+			live.From = 0
+		}
+	}
+	switch {
+	case r.logBegin == 0:
+	case live.MessageID != 0: // the database cannot tell the positions of archived times
+		live.Since, live.Until = time.Time{}, time.Time{}
+	case old.high < r.logBegin-1 || live.To == old.high || live.Backwards && after == r.logBegin:
+		r.remaining, r.endPosition = old, old.high
+		return nil
+	default:
+		if live.From = 0; !live.Backwards {
+			after = 0
+		}
+	}
+	r.remaining, r.endPosition, err = r.primary.positionRangeFor(ctx, &live, after)
+	if !old.empty() {
+		r.remaining.low = old.low
+	}
+	return err
+}
+
+// archivedRange returns the positions to read from the archive, and reports those that the reader will leave out. It sets
+// r.logBegin if the reader uses the archive. That takes a request that names a time or position before the log: other
+// requests must not become slow, or depend on the archive, when retention runs.
+func (r *LogReader) archivedRange(ctx context.Context, after eventstore.Position) (old positionRange, err error) {
+	f, q, old := r.filter, r.primary, positionRange{1, 0}
+	switch {
+	case after > 0 && !f.Backwards:
+		f.From = max(f.From, after+1)
+	case after > 1:
+		f.To = min(cmp.Or(f.To, after), after-1)
+	}
+	start, err := q.logStart(ctx)
+	if err != nil {
+		return old, err
+	}
+	if f.MessageID != 0 { // a message has its whole history, or is refused
+		if q.archive != nil && !f.Kept && eventstore.Position(f.MessageID) < start.position {
+			r.logBegin = start.position
+		}
+		return old, nil
+	}
+	byPosition := f.startsBeforeLog(start.position, 0)
+	if !byPosition && !start.cuts(f.From, f.Since) {
+		return old, nil
+	}
+	byTime := !f.Since.IsZero() || !f.Until.IsZero() && !f.Until.After(start.at)
+	if q.archive != nil && (f.Kept || !byPosition && !byTime) {
+		f.omit(start.unread())
+		return old, nil
+	}
+	_, err = q.readArchive(ctx, func(a *archivedLog) (err error) {
+		r.logBegin = a.end + 1
+		if old, r.archivedGaps, err = a.rangeAndGaps(ctx, f); err == nil {
+			start, err = a.start(start)
+		}
+		return err
+	})
+	if err == nil && len(r.archivedGaps) > 0 && !f.AcrossGaps {
+		err = gapError(r.archivedGaps[0])
+	}
+	if err == nil && start.cuts(f.From, f.Since) {
+		f.omit(start.dropped())
+	}
+	return old, err
+}
+
+// rangeAndGaps returns the positions in which a filter's events can lie, and the gaps among them. It looks up the positions
+// of times only if there are gaps, because a scan skips the files of other periods anyway.
+func (a *archivedLog) rangeAndGaps(ctx context.Context, f EventsFilter) (positionRange, [][2]eventstore.Position, error) {
+	if len(a.archive.Missing(f.From, a.end)) == 0 {
+		f.Since, f.Until = time.Time{}, time.Time{}
+	}
+	all, err := a.searchablePositions(ctx, &f)
+	return all, a.archive.Missing(all.low, all.high), err
+}
+
+// nextIsArchived reports whether the next position to read is before the log's beginning.
+func (r *LogReader) nextIsArchived() bool {
+	if r.filter.Backwards {
+		return r.remaining.high < r.logBegin
+	}
+	return r.remaining.low < r.logBegin
+}
+
+var errArchiveErasing = &eventstore.Error{
+	Code: eventstore.Busy, Index: -1, RetryAfter: time.Second,
+	Message: "An erasure has yet to reach the archive; try again soon. If this lasts, the broker's status says why.",
+}
+
+// readArchivedChunk reads the next events from the archive. It waits some seconds for erasures to reach the files.
+func (r *LogReader) readArchivedChunk(ctx context.Context, visit func(*Event)) error {
+	deadline := time.Now().Add(r.primary.openTxTimeout)
+	events, last, err := r.scanArchive(ctx)
+	for errors.Is(err, errArchiveErasing) && time.Now().Before(deadline) && supervise.Sleep(ctx, 200*time.Millisecond) {
+		events, last, err = r.scanArchive(ctx)
+	}
+	if err != nil {
+		return err
+	}
+	for _, e := range events {
+		visit(e)
+	}
+	r.eventsLeft -= len(events)
+	r.advanceTo(last)
+	r.scanWindow, r.windowWasCheap = positionRange{1, 0}, !r.nextIsArchived()
+	return nil
+}
+
+// An erasure stays queued for as long as a file is damaged, although it has reached all others.
+const archiveIsErasingSQL = `-- queries.archiveIsErasing
+select exists (select from leat.archive_erasures x, leat.archiver a where x.due_at <= clock_timestamp() and a.damaged = '{}')`
+
+// scanArchive returns the matching events of a bounded part of the archive, and the last position of that part.
+func (r *LogReader) scanArchive(ctx context.Context) (events []*Event, last eventstore.Position, err error) {
+	var erasing bool // read before the manifest, which then has the erasures that have left the queue
+	if err := r.primary.pool.QueryRow(ctx, archiveIsErasingSQL).Scan(&erasing); err != nil || erasing {
+		return nil, 0, cmp.Or[error](err, errArchiveErasing)
+	}
+	f := &r.filter
+	found, err := r.primary.readArchive(ctx, func(a *archivedLog) error {
+		r.logBegin = a.end + 1 // retention may have moved it
+		low, high, scanned, size := r.remaining.low, min(r.remaining.high, a.end), 0, 0
+		if events, last = nil, high; f.Backwards {
+			last = low
+		}
+		return a.archive.Scan(low, high, f.Backwards, f.Since, f.Until, f.Kinds, *cmp.Or(f.RoutingKey, new("")), func(w *wire.Event) (bool, error) {
+			if e := fromWire(w); f.matches(e) {
+				if e.Payload != nil && a.liveTail.isErased(eventstore.MessageID(e.Position)) {
+					return false, errArchiveErasing
+				}
+				if f.WithoutPayload {
+					e.Payload = nil
+				}
+				events, size = append(events, e), size+e.variableSizeBytes()+decodedEventBytes
+			}
+			if scanned++; scanned < maxWindowEvents && len(events) < r.eventsLeft && size < min(r.maxBytes, maxPageBytes) {
+				return true, nil
+			}
+			last = w.Position
+			return false, nil
+		})
+	})
+	if err == nil && !found {
+		err = eventsGoneError(r.logBegin)
+	}
+	return events, last, err
+}
+
+// onMessageSource runs a query about the filter's message where its history is.
+func (r *LogReader) onMessageSource(ctx context.Context, ask func(*Queries) error) error {
+	if r.logBegin == 0 {
+		return ask(r.currentServer)
+	}
+	return r.primary.runOnPrimaryOrArchive(ctx, ask)
+}

@@ -1,0 +1,110 @@
+package queries
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"leat/eventstore"
+	"leat/eventstore/spec"
+)
+
+// historyStart is where the log, or the archive, has all events from.
+type historyStart struct {
+	position eventstore.Position
+	at       time.Time // of the first event; zero if there is none
+}
+
+const logStartSQL = `-- queries.logStart
+select b.first_position,
+       e.at
+from (select coalesce((select b.first_position from leat.log_begin b), 1) as first_position offset 0) b
+cross join lateral leat_core.next_event(b.first_position) e`
+
+func (q *Queries) logStart(ctx context.Context) (s historyStart, err error) {
+	if err = q.pool.QueryRow(ctx, logStartSQL).Scan(&s.position, &s.at); errors.Is(err, pgx.ErrNoRows) {
+		return historyStart{position: 1}, nil
+	}
+	return s, err
+}
+
+// cuts reports whether events before s are gone that a request from this position and time on asks for. Either may be zero.
+func (s historyStart) cuts(from eventstore.Position, since time.Time) bool {
+	return s.position > 1 && from < s.position && since.Before(s.at)
+}
+
+func (s historyStart) String() string {
+	return fmt.Sprintf("%s (position %d)", s.at.UTC().Format(time.RFC3339), s.position)
+}
+
+func (s historyStart) dropped() spec.Omission {
+	return spec.Omission{
+		Reason: "retention",
+		Detail: fmt.Sprintf("Retention has dropped the events before %v, and the broker has no archive of them.", s),
+	}
+}
+
+func (s historyStart) unread() spec.Omission {
+	return spec.Omission{
+		Reason: "period", Parameter: "since",
+		Detail: fmt.Sprintf("Retention has dropped the events before %v from the database. To read them from the archive, give an earlier start.", s),
+	}
+}
+
+// Pruned says what retention has removed from statistics and the other summaries of the log, from a time on. The zero
+// time asks about all of history.
+func (q *Queries) Pruned(ctx context.Context, since time.Time) ([]spec.Omission, error) {
+	start, err := q.logStart(ctx)
+	if err != nil || !start.cuts(0, since) {
+		return nil, wrapPgError(err, "find the beginning of the log")
+	}
+	o := start.dropped()
+	if q.archive != nil {
+		o.Detail = fmt.Sprintf("Retention has dropped the summaries of events before %v. Read the log of that period instead, which continues into the archive.", start)
+	}
+	return []spec.Omission{o}, nil
+}
+
+// unsearched says what a search leaves out before its start. byDefault means that the caller has not chosen that start.
+func (q *Queries) unsearched(ctx context.Context, f *FindFilter, since time.Time, byDefault bool) (_ []spec.Omission, err error) {
+	var start historyStart
+	if q.pool != nil {
+		start, err = q.logStart(ctx)
+	}
+	if err == nil && (q.pool == nil || start.cuts(f.From, since)) {
+		_, err = q.readArchive(ctx, func(a *archivedLog) (err error) {
+			start, err = a.start(start)
+			return err
+		})
+	}
+	switch {
+	case err != nil:
+		return nil, err
+	case start.cuts(f.From, since):
+		return []spec.Omission{start.dropped()}, nil
+	case byDefault && !since.IsZero() && (start.position > 1 || !start.at.IsZero() && start.at.Before(since)):
+		older := "older messages"
+		if start.position > 1 && q.archive != nil {
+			older += ", including those that retention has left to the archive"
+		}
+		detail := fmt.Sprintf("By default, the search goes back to %s. Give an earlier start to find %s.", since.UTC().Format(time.RFC3339), older)
+		return []spec.Omission{{Reason: "period", Parameter: "since", Detail: detail}}, nil
+	}
+	return nil, nil
+}
+
+const streamsAsOfSQL = `-- queries.StreamsAsOf
+select c.name
+from leat.channels c
+where ` + channelExistedSQL + `
+  and c.kind = 'stream'
+order by c.name`
+
+// StreamsAsOf returns the names of the streams that existed at the moment, which ChannelsAsOf leaves out.
+func (q *Queries) StreamsAsOf(ctx context.Context, m Moment) ([]string, error) {
+	names, err := collect(ctx, q.pool, pgx.RowTo[string], streamsAsOfSQL, m.Position, nil)
+	return names, wrapPgError(err, "list streams as of %d", m.Position)
+}
