@@ -32,6 +32,8 @@ type Flow struct {
 	Outcome    string     `json:"outcome,omitempty" enum:"finished,failed,pending" doc:"only with wait: what has become of the message and its descendants; pending: the wait ended first"`
 	Summary    string     `json:"summary,omitempty" doc:"only with wait: human-readable; names a message that has failed, with its error, or one that is pending"`
 	Unfinished []FlowStep `json:"unfinished,omitempty" nullable:"false" doc:"only with wait: up to 100 steps, first the failed ones, then the pending ones, then the delayed ones"`
+
+	Omitted []Omission `json:"omitted,omitempty" nullable:"false" doc:"what the response leaves out, apart from further pages"`
 }
 
 // Outcomes of waiting for a flow: a message and all the messages that it has caused.
@@ -85,6 +87,8 @@ type FlowMessage struct {
 type ObservedFlows struct {
 	Flows    []ObservedFlow `json:"flows" nullable:"false" doc:"the busiest first"`
 	Complete bool           `json:"complete" doc:"false: there are more than 1000"`
+
+	Omitted []Omission `json:"omitted,omitempty" nullable:"false" doc:"what the response leaves out, apart from further pages"`
 }
 
 // ObservedFlow counts the messages in a channel that were caused by messages of a given channel, which may be the same

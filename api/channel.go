@@ -62,4 +62,6 @@ type ChannelList struct {
 	NextCursor string    `json:"nextCursor,omitempty" doc:"absent on the last page"`
 	Total      *int64    `json:"total,omitempty" doc:"number of all channels that the parameters select"`
 	Counts     *Counts   `json:"counts,omitempty" doc:"of all channels that the parameters select: the numbers of their messages together, and the greatest ages"`
+
+	Omitted []Omission `json:"omitted,omitempty" nullable:"false" doc:"what the response leaves out, apart from further pages"`
 }

@@ -25,6 +25,8 @@ type DeadLetterGroups struct {
 	Groups   []DeadLetterGroup `json:"groups" nullable:"false" doc:"the largest group first"`
 	Messages int64             `json:"messages" doc:"number of all dead letters that were counted, also of those in groups beyond the limit"`
 	Complete bool              `json:"complete" doc:"false: there are so many dead letters that only some of them were counted"`
+
+	Omitted []Omission `json:"omitted,omitempty" nullable:"false" doc:"what the response leaves out, apart from further pages"`
 }
 
 // DeadLetterGroup is the dead letters of a queue that died for the same reason.

@@ -10,6 +10,8 @@ type EventPage struct {
 	NextCursor string  `json:"nextCursor,omitempty" doc:"absent on the last page"`
 
 	SettledPosition domain.Position `json:"settledPosition,omitempty" doc:"with follow=true: newer events are from the next position on"`
+
+	Omitted []Omission `json:"omitted,omitempty" nullable:"false" doc:"what the response leaves out, apart from further pages"`
 }
 
 // History is a page of the events that name a message, in order.
@@ -33,6 +35,8 @@ type Lineage struct {
 
 	ForeignCauses *domain.ForeignCauses `json:"foreignCauses,omitempty" doc:"causes of the origin that belong to another log"`
 	Missing       [][2]domain.Position  `json:"missing,omitempty" nullable:"false" doc:"first and last positions of the gaps of the log since the origin was published. Events and copies in them are not shown"`
+
+	Omitted []Omission `json:"omitted,omitempty" nullable:"false" doc:"what the response leaves out, apart from further pages"`
 }
 
 // LineageMessage is one message in a lineage: the original, a copy or a correction.

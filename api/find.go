@@ -31,7 +31,9 @@ type Found struct {
 	To       domain.Position  `json:"to" doc:"last position of the log to search"`
 	Searched domain.Position  `json:"searched" doc:"the log is searched from the position to down to this one"`
 	BeforeID domain.MessageID `json:"beforeId,omitempty" doc:"present if the limit was reached within a batch of copies. To search on, send it along with to = searched - 1"`
-	Complete bool             `json:"complete" doc:"true: the whole range is searched; false: the search has reached its limit, or still runs"`
+	Complete bool             `json:"complete" doc:"true: the whole range is searched; false: the search has reached its limit, still runs, or has left out the older archive although a search by key covers all history"`
 
 	Missing [][2]domain.Position `json:"missing,omitempty" nullable:"false" doc:"first and last positions of the gaps of the log in the range. Their messages are lost, and cannot be found"`
+
+	Omitted []Omission `json:"omitted,omitempty" nullable:"false" doc:"what the response leaves out, apart from further pages"`
 }

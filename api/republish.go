@@ -111,4 +111,6 @@ type ChannelEffects struct {
 type RepublishPage struct {
 	Republishes []Republish `json:"republishes" nullable:"false"`
 	NextCursor  string      `json:"nextCursor,omitempty" doc:"absent on the last page"`
+
+	Omitted []Omission `json:"omitted,omitempty" nullable:"false" doc:"what the response leaves out, apart from further pages"`
 }

@@ -24,6 +24,7 @@ type (
 	SettingChange   = spec.SettingChange
 	Applied         = spec.Applied
 	Revision        = spec.Revision
+	Omission        = spec.Omission
 	RevisionPage    = spec.RevisionPage
 	ProblemItem     = spec.ProblemItem
 

@@ -13,6 +13,8 @@ type StatisticsList struct {
 	Step       Duration        `json:"step"`
 	Position   domain.Position `json:"position" doc:"the statistics include at least all events up to this position"`
 	Statistics []Statistics    `json:"statistics" nullable:"false" doc:"by channel and time; intervals without events are left out, unless total is true"`
+
+	Omitted []Omission `json:"omitted,omitempty" nullable:"false" doc:"what the response leaves out, apart from further pages"`
 }
 
 // Statistics has the numbers of one channel in one interval.
@@ -30,12 +32,15 @@ type Statistics struct {
 	DeadLettered  int64     `json:"deadLettered"`
 	Recovered     int64     `json:"recovered"`
 	Expired       int64     `json:"expired"`
-	Purged        int64     `json:"purged"`
+	Purged        int64     `json:"purged" doc:"includes the messages that a queue had when it was deleted"`
 	Discarded     int64     `json:"discarded"`
 	Waiting       int64     `json:"waiting" doc:"messages that were in the queue at the end of the interval: ready, delayed or in flight"`
 	Dead          int64     `json:"dead" doc:"dead letters of the queue at the end of the interval"`
 	FirstDelivery Latencies `json:"firstDelivery" doc:"for messages whose first delivery was in the interval: time since the publish, or since the due time"`
 	Ack           Latencies `json:"ack" doc:"for messages that were acked in the interval: time since the publish, or since the due time"`
+
+	Corrected int64 `json:"corrected" required:"false" doc:"dead letters that a correction has replaced; the correction counts as published"`
+	Redriven  int64 `json:"redriven" required:"false" doc:"those of recovered that have moved to another channel"`
 }
 
 // Latencies has percentiles, with an error of at most 1 %.
@@ -57,6 +62,8 @@ type Latencies struct {
 type ConsumerList struct {
 	Position  domain.Position    `json:"position" doc:"the list includes at least all events up to this position"`
 	Consumers []ConsumerActivity `json:"consumers" nullable:"false"`
+
+	Omitted []Omission `json:"omitted,omitempty" nullable:"false" doc:"what the response leaves out, apart from further pages"`
 }
 
 // ConsumerActivity says how many messages a consumer took and settled in a channel.
@@ -81,6 +88,8 @@ type ConsumerActivity struct {
 type FailureList struct {
 	Position domain.Position `json:"position" doc:"the list includes at least all events up to this position"`
 	Failures []Failure       `json:"failures" nullable:"false"`
+
+	Omitted []Omission `json:"omitted,omitempty" nullable:"false" doc:"what the response leaves out, apart from further pages"`
 }
 
 // Failure counts the failures of one routing key for one reason.

@@ -22,9 +22,16 @@ const lineBufferSize = 256 << 10
 
 // requestEvents requests all selected events.
 func (c *Client) requestEvents(ctx context.Context, f EventsFilter) (*http.Response, error) {
-	return c.send(ctx, request{
+	response, err := c.send(ctx, request{
 		method: http.MethodGet, path: []string{"v1", "events"}, query: f.values(), accept: "application/x-ndjson",
 	})
+	var omitted []api.Omission
+	if err == nil && f.OnOmitted != nil && json.Unmarshal([]byte(response.Header.Get("Leat-Omitted")), &omitted) == nil {
+		for _, o := range omitted {
+			f.OnOmitted(o)
+		}
+	}
+	return response, err
 }
 
 // StreamEvents yields the events that match the filter as they arrive from the server. If the request fails, even

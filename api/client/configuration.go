@@ -5,6 +5,7 @@ import (
 	"net/http"
 	"net/url"
 	"strconv"
+	"time"
 
 	"leat/api"
 )
@@ -23,11 +24,13 @@ func (c *Client) Configuration(ctx context.Context) (api.Configuration, error) {
 
 // RevisionsFilter selects entries of the configuration history. A zero field does not restrict the selection.
 type RevisionsFilter struct {
-	Channel string // only changes to this channel name and its links, relays, mirrors and schedules
-	Kind    string // channel, link, relay, mirror, schedule, user, token or config
+	Channel string // only changes to this channel name and its links, relays, mirrors, schedules and points
+	Kind    string // channel, link, relay, mirror, schedule, point, user, vhost, token or config, or several with commas
 	Actor   string // a user or client
 	Cursor  string // NextCursor of the previous page
 	Limit   int    // page size, 1 to 1000
+
+	Since, Until time.Time // a period, which continues into the broker's archive; Since is inclusive
 }
 
 // ConfigurationHistory returns who changed what, newest first. Only administrators get users and tokens.
@@ -36,6 +39,8 @@ func (c *Client) ConfigurationHistory(ctx context.Context, f RevisionsFilter) (a
 	setIfNotEmpty(query, "channel", f.Channel)
 	setIfNotEmpty(query, "kind", f.Kind)
 	setIfNotEmpty(query, "actor", f.Actor)
+	setTime(query, "since", f.Since)
+	setTime(query, "until", f.Until)
 	setIfNotEmpty(query, "cursor", f.Cursor)
 	setIfNotZero(query, "limit", int64(f.Limit))
 	return call[api.RevisionPage](ctx, c, request{method: http.MethodGet, path: []string{"v1", "config", "history"}, query: query})

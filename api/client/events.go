@@ -61,6 +61,10 @@ type EventsFilter struct {
 	Follow       bool    // for StreamEvents and CopyEvents: continue with new events
 	Cursor       string  // NextCursor of the previous page, in the same direction
 	Limit        int     // for Events: 1 to 1000, 0 is the server's default; for StreamEvents and CopyEvents: any number, 0 is all
+
+	// OnOmitted, if set, is told what StreamEvents or CopyEvents will leave out, such as a period that retention has dropped.
+	// A page of Events has that in its field Omitted.
+	OnOmitted func(api.Omission)
 }
 
 func (f EventsFilter) values() url.Values {

@@ -46,10 +46,13 @@ func (s *server) streamAllEvents(c *call, f eventFraming, filter queries.EventsF
 		_ = control.SetWriteDeadline(time.Now().Add(finalWriteTimeout))
 	})
 	defer release()
+	var omitted []api.Omission
+	filter.OnOmitted = func(o api.Omission) { omitted = append(omitted, o) }
 	log, err := s.Queries.ReadLog(ctx, filter)
 	if err != nil {
 		return err
 	}
+	c.setOmittedHeader(omitted)
 	c.w.Header().Set("Content-Type", f.contentType())
 	c.w.Header().Set("X-Accel-Buffering", "no") // a proxy with a buffer would delay events
 	c.w.WriteHeader(http.StatusOK)

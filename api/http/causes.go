@@ -1,10 +1,12 @@
 package httpapi
 
 import (
+	"cmp"
 	"errors"
 	"math"
 	"net/http"
 	"slices"
+	"time"
 
 	"leat/api"
 	"leat/api/access"
@@ -50,7 +52,7 @@ func (s *server) getFlow(c *call) error {
 	if q.err != nil {
 		return q.err
 	}
-	response := api.Flow{MessageID: id, Messages: []api.FlowMessage{}}
+	response := api.Flow{MessageID: id, Messages: []api.FlowMessage{}, Omitted: s.omittedByRights(c, access.Read)}
 	if wait > 0 {
 		if err := s.awaitFlow(c, wait, ignorePoints, &response); err != nil {
 			return err
@@ -132,6 +134,10 @@ func (s *server) listFlows(c *call) (err error) {
 		return err
 	}
 	response := api.ObservedFlows{Flows: make([]api.ObservedFlow, len(flows)), Complete: complete}
+	if response.Omitted, err = s.Queries.Pruned(c.ctx(), cmp.Or(filter.Since, time.Now().AddDate(0, 0, -7))); err != nil {
+		return err
+	}
+	response.Omitted = append(response.Omitted, s.omittedByRights(c, access.Configure|access.Read)...)
 	for i, f := range flows {
 		f.LastAt = f.LastAt.UTC()
 		response.Flows[i] = api.ObservedFlow(f)

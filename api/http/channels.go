@@ -59,6 +59,11 @@ func (s *server) listChannels(c *call) error {
 			list.Channels = append(list.Channels, channelWithCounts(channel))
 		}
 	}
+	if moment != nil {
+		if list.Omitted, err = s.omittedFromPastChannels(c, *moment); err != nil {
+			return err
+		}
+	}
 	if paged {
 		list.Total, list.Counts = &page.Total, countsOf(page.Sum)
 	}

@@ -83,11 +83,16 @@ func (s *server) groupDeadLetters(c *call) (err error) {
 		return err
 	}
 	groups := api.DeadLetterGroups{Groups: make([]api.DeadLetterGroup, len(found.Groups)), Messages: found.Messages, Complete: found.Complete}
+	unlisted := found.Messages
 	for i, g := range found.Groups {
+		unlisted -= g.Messages
 		groups.Groups[i] = api.DeadLetterGroup{
 			Channel: g.Channel, Reason: g.Reason, ErrorClass: g.ErrorClass, Detail: g.Detail, RoutingKey: g.RoutingKey,
 			Messages: g.Messages, FirstAt: g.FirstAt.UTC(), LastAt: g.LastAt.UTC(), LastMessageID: g.LastMessage,
 		}
+	}
+	if unlisted > 0 {
+		groups.Omitted = []api.Omission{omittedByLimit(len(found.Groups))}
 	}
 	return c.respond(http.StatusOK, groups)
 }

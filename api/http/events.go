@@ -17,6 +17,8 @@ var listEventsDoc = operation{
 	description: "An open transaction that has published holds back the end of the log. The response waits for it for 5 seconds. Then it has the events " +
 		"before the transaction, and after them the error busy, which names the session. With follow=true the response waits without a limit. " +
 		"A position or a cursor that the log has not reached is refused as position_ahead.\n\n" +
+		"A request that names a time, position or message that only the broker's archive has continues into the archive. " +
+		"The field omitted says what is left out. In NDJSON and Server-Sent Events, the header " + headerOmitted + " has that list.\n\n" +
 		"In NDJSON, an empty line shows that the broker still searches. If the response ends early, its last line is {\"error\": Problem}: " +
 		"continue after the last position that came. In Server-Sent Events, the position is the id, and the response always follows new events.",
 	query: withPagingParameters(
@@ -74,6 +76,8 @@ func (s *server) listEvents(c *call) error {
 			filter.To = min(cmp.Or(filter.To, settled), settled)
 		}
 	}
+	var omitted []api.Omission
+	filter.OnOmitted = func(o api.Omission) { omitted = append(omitted, o) }
 	events, next, err := s.Queries.Events(c.ctx(), filter)
 	if err != nil {
 		return err
@@ -84,7 +88,7 @@ func (s *server) listEvents(c *call) error {
 			page[i].Payload, page[i].PayloadBase64 = nil, nil
 		}
 	}
-	return c.respond(http.StatusOK, api.EventPage{Events: page, NextCursor: c.cursorWithLogID(next), SettledPosition: settled})
+	return c.respond(http.StatusOK, api.EventPage{Events: page, NextCursor: c.cursorWithLogID(next), SettledPosition: settled, Omitted: omitted})
 }
 
 func eventsFilter(c *call, f eventFraming, most int64) (filter queries.EventsFilter, err error) {
@@ -108,6 +112,7 @@ func eventsFilter(c *call, f eventFraming, most int64) (filter queries.EventsFil
 		Limit:      q.limit(most),
 
 		WithoutPayload: !q.boolean("payload", true),
+		WithArchive:    true,
 	}
 	if id := c.r.Header.Get("Last-Event-ID"); id != "" && f == (sse{}) {
 		last, err := eventstore.ParsePosition(id)

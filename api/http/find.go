@@ -2,6 +2,7 @@ package httpapi
 
 import (
 	"net/http"
+	"strings"
 
 	"leat/api"
 	"leat/api/access"
@@ -11,7 +12,7 @@ import (
 
 var findMessagesDoc = operation{
 	id: "findMessages", summary: "Find messages by any text, or by their routing key, dedupId, headers or payload, the newest first", readOnly: true,
-	description: "A search by routingKey or dedupId uses an index, and covers the whole log. Any other scans the log from its end, where a million messages take some seconds.",
+	description: "A search by routingKey or dedupId uses an index, and covers the whole log, but the older archive only with since or from. Any other scans the log from its end, where a million messages take some seconds.",
 	bodies:      jsonBody[api.FindRequest](),
 	responses: []responseSpec{
 		jsonResponse[api.Found](http.StatusOK, "The messages, with their present state."),
@@ -57,6 +58,9 @@ func (s *server) findMessages(c *call) error {
 	defer release()
 	return runWithProgress(c, searchResultOf, func(progress func(queries.Found)) (queries.Found, error) {
 		found, err := s.Queries.Find(ctx, filter, progress)
+		if wire.Channels == "" || strings.ContainsAny(wire.Channels, "*#") {
+			found.Omitted = append(found.Omitted, s.omittedByRights(c, access.Read)...)
+		}
 		if progress != nil {
 			found.Messages = nil // the matches were already streamed in the NDJSON progress lines
 		}
@@ -92,7 +96,7 @@ func (s *server) permittedChannels(c *call, need access.Right, text string) (ids
 func searchResultOf(f queries.Found) api.Found {
 	found := api.Found{
 		Messages: storedMessages(f.Messages, false), From: f.From, To: f.To, Searched: f.Searched, BeforeID: f.BeforeID, Complete: f.Complete,
-		Missing: f.Missing,
+		Missing: f.Missing, Omitted: f.Omitted,
 	}
 	if !f.Since.IsZero() {
 		found.Since = utcOrNil(&f.Since)

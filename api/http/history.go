@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"leat/api"
+	"leat/api/access"
 	"leat/queries"
 )
 
@@ -47,6 +48,7 @@ func (s *server) getHistory(c *call) error {
 		s.hideUnreadableMessages(c, &family)
 		channels = append(channels, lineageChannels(&family)...)
 		lineage := lineageOf(&family)
+		lineage.Omitted = s.omittedByRights(c, access.Read)
 		response.Lineage = &lineage
 	}
 	if err := s.authorizeAndAuditRead(c, id, channels...); err != nil {
@@ -82,6 +84,7 @@ func (s *server) getLineage(c *call) error {
 		return err
 	}
 	lineage := lineageOf(&family)
+	lineage.Omitted = s.omittedByRights(c, access.Read)
 	for _, step := range family.PointFailures {
 		shown := func(m queries.Member) bool { return m.ID == step.ID }
 		if len(lineage.PointFailures) < maxUnfinishedSteps && slices.ContainsFunc(family.Members, shown) {

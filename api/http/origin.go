@@ -108,5 +108,5 @@ func (s *server) setCORSHeaders(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	w.Header().Set("Access-Control-Allow-Origin", origin)
-	w.Header().Set("Access-Control-Expose-Headers", headerStreamEpoch+", "+headerNextOffset+", X-Request-Id, Retry-After, "+headerPointGeneration+", "+headerPointReader+", "+api.LogHeader)
+	w.Header().Set("Access-Control-Expose-Headers", headerStreamEpoch+", "+headerNextOffset+", X-Request-Id, Retry-After, "+headerPointGeneration+", "+headerPointReader+", "+api.LogHeader+", "+headerOmitted)
 }

@@ -194,7 +194,8 @@ func (s *server) republishPage(c *call) (api.RepublishPage, error) {
 	for i := range republishes {
 		page.Republishes[i] = republishOf(republishes[i])
 	}
-	return page, nil
+	page.Omitted, err = s.Queries.Pruned(c.ctx(), time.Time{})
+	return page, err
 }
 
 var getRepublishDoc = operation{

@@ -2,9 +2,11 @@ package httpapi
 
 import (
 	"net/http"
+	"time"
 
 	"leat/api"
 	"leat/api/access"
+	"leat/eventstore/literal"
 	"leat/queries"
 )
 
@@ -12,25 +14,40 @@ var configurationHistoryDoc = operation{
 	id: "getConfigurationHistory", summary: "List who changed what in the catalog, newest first",
 	description: "Only administrators and auditors see users, virtual hosts and tokens. A user who cannot read everything must name a channel on which it has a right, " +
 		"and sees the changes of that channel itself.",
-	query: withPagingParameters(
-		queryParameter[string]("channel", "only channels of this name, with their links, relays, mirrors and schedules"),
-		queryParameter[string]("kind", "only this kind: channel, link, relay, mirror, schedule, user, vhost, token or config"),
+	query: append(withPagingParameters(
+		queryParameter[string]("channel", "only channels of this name, with their links, relays, mirrors, schedules and points"),
+		queryParameter[string]("kind", "only these kinds, separated by commas: channel, link, relay, mirror, schedule, point, user, vhost, token or config"),
 		queryParameter[string]("actor", "only changes by this user or client"),
 		asOfParameter()),
-	responses: okResponses[api.RevisionPage]("A page of changes, as far back as the log reaches."),
+		queryParameter[time.Time]("since", "only changes at this time or later; a period continues into the broker's archive"),
+		queryParameter[time.Time]("until", "only changes before this time")),
+	responses: okResponses[api.RevisionPage]("A page of changes."),
 }
 
 func (s *server) configurationHistory(c *call) error {
 	q := &c.query
 	filter := queries.RevisionsFilter{Channel: q.nonEmptyText("channel"), Actor: q.nonEmptyText("actor"), Cursor: q.text("cursor"), Limit: q.limit(queries.MaxLimit)}
-	kind := q.keyword("kind", "channel", "link", "relay", "mirror", "schedule", "user", "vhost", "token", "config")
+	filter.Since, filter.Before = q.time("since"), q.time("until")
+	kinds := literal.List(q.nonEmptyText("kind"))
 	if q.err != nil {
 		return q.err
 	}
-	var err error
-	if filter.Kinds, err = s.permittedRevisionKinds(c, kind, filter.Channel); err != nil {
-		return err
+	var hidden []api.Omission
+	if len(kinds) == 0 {
+		kinds, hidden = []string{""}, s.omittedByRights(c, access.Review)
+		if filter.Channel != "" { // users and tokens belong to no channel
+			hidden = s.omittedByRights(c, access.Read)
+		}
 	}
+	for _, kind := range kinds {
+		kind = literal.Keyword(kind, "channel", "link", "relay", "mirror", "schedule", "point", "user", "vhost", "token", "config")
+		permitted, err := s.permittedRevisionKinds(c, kind, filter.Channel)
+		if err != nil {
+			return err
+		}
+		filter.Kinds = append(filter.Kinds, permitted...)
+	}
+	var err error
 	if filter.Until, err = s.resolveAsOf(c); err != nil {
 		return err
 	}
@@ -38,7 +55,7 @@ func (s *server) configurationHistory(c *call) error {
 	if err != nil {
 		return err
 	}
-	page.NextCursor = c.cursorWithLogID(page.NextCursor)
+	page.NextCursor, page.Omitted = c.cursorWithLogID(page.NextCursor), append(page.Omitted, hidden...)
 	return c.respond(http.StatusOK, page)
 }
 
@@ -53,7 +70,7 @@ func (s *server) permittedRevisionKinds(c *call, kind, channel string) ([]string
 	case kind != "":
 		return []string{kind}, notReader
 	case notReviewer != nil:
-		return []string{"channel", "link", "relay", "mirror", "schedule", "config"}, notReader
+		return []string{"channel", "link", "relay", "mirror", "schedule", "point", "config"}, notReader
 	default:
 		return nil, nil
 	}

@@ -1,6 +1,7 @@
 package httpapi
 
 import (
+	"cmp"
 	"net/http"
 	"time"
 
@@ -44,8 +45,8 @@ var getStatisticsDoc = operation{
 	id: "getStatistics", cacheable: true, summary: "Get statistics of channels: counts, and the latencies to the first delivery and to the ack",
 	description: "The statistics follow the log, usually within a second. position says how far they are.",
 	query: minPositionParameters(
-		queryParameter[string]("channel", "only this channel"),
-		queryParameter[time.Time]("from", "start of the statistics, at most 31 days before to; default: an hour before to"),
+		queryParameter[string]("channel", "only this channel, which may be deleted"),
+		queryParameter[time.Time]("from", "start of the statistics, at most 31 days before to, or 366 with a step of 24h or more; default: an hour before to"),
 		queryParameter[time.Time]("to", "end of the statistics; default: now"),
 		queryParameter[api.Duration]("step", "length of each interval, in whole minutes; default: one interval for the whole time"),
 		queryParameter[bool]("total", "whether each interval has one row, for all selected channels together; such rows have no latencies; default false")),
@@ -67,6 +68,9 @@ func (s *server) getStatistics(c *call) error {
 	for i := range found {
 		list.Statistics[i] = statisticsOf(&found[i])
 	}
+	if list.Omitted, err = s.Queries.Pruned(c.ctx(), cmp.Or(q.time("from"), f.From)); err != nil {
+		return err
+	}
 	return c.respond(http.StatusOK, list)
 }
 
@@ -75,6 +79,7 @@ func statisticsOf(s *queries.Statistics) api.Statistics {
 		Channel: s.Channel, From: s.From, To: s.To,
 		Published: s.Published, Copied: s.Copied, Delivered: s.Delivered, Acked: s.Acked, Retried: s.Retried, LeaseExpired: s.LeaseExpired,
 		Released: s.Released, DeadLettered: s.DeadLettered, Recovered: s.Recovered, Expired: s.Expired, Purged: s.Purged, Discarded: s.Discarded,
+		Corrected: s.Corrected, Redriven: s.Redriven,
 		Waiting: s.Waiting, Dead: s.Dead, FirstDelivery: latenciesOf(s.FirstDelivery), Ack: latenciesOf(s.Ack),
 	}
 }
@@ -100,11 +105,11 @@ func (s *server) listConsumers(c *call) error {
 	if err != nil {
 		return err
 	}
-	found, err := s.Queries.Consumers(c.ctx(), channel, limit)
+	found, omitted, err := readRanking(s, c, channel, limit, s.Queries.Consumers)
 	if err != nil {
 		return err
 	}
-	list := api.ConsumerList{Position: position, Consumers: make([]api.ConsumerActivity, len(found))}
+	list := api.ConsumerList{Position: position, Consumers: make([]api.ConsumerActivity, len(found)), Omitted: omitted}
 	for i, a := range found {
 		a.FirstSeen, a.LastSeen, a.HeldSince = a.FirstSeen.UTC(), a.LastSeen.UTC(), utcOrNil(a.HeldSince)
 		for k := range a.Connections {
@@ -130,11 +135,11 @@ func (s *server) listFailures(c *call) error {
 	if err != nil {
 		return err
 	}
-	found, err := s.Queries.Failures(c.ctx(), channel, limit)
+	found, omitted, err := readRanking(s, c, channel, limit, s.Queries.Failures)
 	if err != nil {
 		return err
 	}
-	list := api.FailureList{Position: position, Failures: make([]api.Failure, len(found))}
+	list := api.FailureList{Position: position, Failures: make([]api.Failure, len(found)), Omitted: omitted}
 	for i, f := range found {
 		f.FirstAt, f.LastAt = f.FirstAt.UTC(), f.LastAt.UTC()
 		list.Failures[i] = api.Failure(f)
