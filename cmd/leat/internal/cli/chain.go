@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -42,13 +43,16 @@ type signedLogRange struct {
 	olderCheckpointEnd eventstore.Position // the last position that the older checkpoint covers
 }
 
+var errDigestDropped = &exitError{exitDifferent, "no seal in the log has this digest, but retention may have dropped the one that had it: " +
+	"look for it among the log.sealed events of an archive, and keep checkpoints (leat log checkpoint), which outlast retention"}
+
 // verifyChain verifies the log's hash chain page by page.
 func verifyChain(ctx context.Context, k databaseMaintainer, p printer, expect string, limit int, signed *signedLogRange) error {
 	var at, end atomic.Int64
 	done := pollProgress(ctx, "verifying", func(context.Context) (int64, int64, error) { return at.Load(), end.Load(), nil })
 	began := time.Now()
 	result := chainResult{Faults: []api.ChainFault{}, Signed: signed}
-	met := false
+	met, dropped := false, false
 	for cursor, more := "", true; more; more = cursor != "" {
 		page, err := k.VerifyLog(ctx, cursor, expect)
 		if err != nil {
@@ -56,6 +60,7 @@ func verifyChain(ctx context.Context, k databaseMaintainer, p printer, expect st
 			return err
 		}
 		result.addPage(page)
+		dropped = dropped || cursor == "" && strings.Trim(page.Previous, "0") != "" // the chain does not begin at its first seal
 		met = met || page.Met
 		at.Store(result.To)
 		end.Store(int64(page.SettledPosition))
@@ -75,7 +80,12 @@ func verifyChain(ctx context.Context, k databaseMaintainer, p printer, expect st
 	if err := p.show(result, func(t *table) { chainTable(t, result) }); err != nil {
 		return err
 	}
+	if dropped {
+		p.reportIncomplete("Retention has dropped the oldest events and their seals. leat verify --archive verifies those in an archive.")
+	}
 	switch {
+	case result.Intact && expect != "" && !met && dropped && signed == nil:
+		return errDigestDropped
 	case !result.Intact || (expect != "" && !met):
 		return errChainBroken
 	case result.Seals == 0:

@@ -175,13 +175,16 @@ func configHistoryCommand(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "history [channel]",
 		Short: "Show who changed what, newest first",
-		Long: "Show who changed channels, links, relays, mirrors, schedules, users and tokens, newest first. With a channel,\n" +
+		Long: "Show who changed channels, links, relays, mirrors, schedules, points, users and tokens, newest first. With a channel,\n" +
 			"show only that channel and what is attached to it. Only administrators see users and tokens.\n\n" +
-			"The history reaches back as far as the log does.",
+			"The history reaches back as far as the log does, and with --since into the broker's archive.",
 	}
 	var filter client.RevisionsFilter
 	flags := cmd.Flags()
-	flags.StringVar(&filter.Kind, "kind", "", "only this kind: channel, link, relay, mirror, schedule, user, vhost, token or config")
+	var since, until timeFlag
+	flags.Var(&since, "since", "only changes at this time or later, or at most this long ago")
+	flags.Var(&until, "until", "only changes before this time, or longer ago")
+	flags.StringVar(&filter.Kind, "kind", "", "only these kinds, separated by commas: channel, link, relay, mirror, schedule, point, user, vhost, token or config")
 	flags.StringVar(&filter.Actor, "actor", "", "only changes by this user or client")
 	flags.IntVar(&filter.Limit, "limit", 100, "maximum number of changes, up to 1000")
 	flags.StringVar(&filter.Cursor, "cursor", "", "continue after the previous page")
@@ -191,6 +194,7 @@ func configHistoryCommand(c *cli) *cobra.Command {
 		if len(c.args) > 0 {
 			filter.Channel = c.args[0]
 		}
+		filter.Since, filter.Until = since.Time, until.Time
 		page, err := c.broker.ConfigurationHistory(c.ctx(), filter)
 		if err != nil {
 			return err

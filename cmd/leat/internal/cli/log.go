@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"io"
@@ -33,7 +34,8 @@ func logCommand(c *cli) *cobra.Command {
 		Use:   "log",
 		Short: "Print the events of the log",
 		Long: "Print the events of the log up to the settled position, as NDJSON: one event in each line, with the\n" +
-			"fields of the HTTP API. With -o table, the output is human-readable.\n\n" +
+			"fields of the HTTP API. With -o table, the output is human-readable. What retention has dropped is read\n" +
+			"from the broker's archive, if --since or --from reaches back to it.\n\n" +
 			"With --follow, the command then prints new events until you interrupt it. If the connection is lost,\n" +
 			"leat says so on stderr and connects again. If reading fails, the error says how to continue.",
 		Example: `  leat log --channel orders --since 1h
@@ -112,15 +114,30 @@ func eventKindNames() string {
 
 // readLog writes the selected events. After an error it says how to continue.
 func readLog(c *call, filter client.EventsFilter, lines bool) (err error) {
-	var last eventstore.Position
+	var (
+		last  eventstore.Position
+		notes []string
+	)
+	filter.OnOmitted = func(o api.Omission) {
+		if filter.Follow { // there is no end at which to say it
+			c.reportIncomplete(omissionText(o))
+		} else {
+			notes = append(notes, omissionText(o))
+		}
+	}
+	defer func() { c.reportIncomplete(notes...) }()
+	printed := &lineCounter{Writer: c.out}
 	if lines {
 		n := &connectionNotices{to: c.cmd.ErrOrStderr()}
-		last, err = c.broker.CopyEvents(c.ctx(), c.out, filter, client.CopyConfig{
+		last, err = c.broker.CopyEvents(c.ctx(), printed, filter, client.CopyConfig{
 			OnLost:    n.reportDisconnected,
 			OnResumed: func(from eventstore.Position) { n.reportConnected(fmt.Sprintf("at position %d", from)) },
 		})
 	} else {
-		last, err = c.printEvents(filter)
+		last, printed.lines, err = c.printEvents(filter)
+	}
+	if err == nil && filter.Limit > 0 && printed.lines >= filter.Limit && !filter.Follow {
+		notes = append(notes, c.eventsBeyond(filter, last)...)
 	}
 	switch {
 	case errors.Is(err, syscall.EPIPE), errors.Is(err, io.ErrClosedPipe):
@@ -137,18 +154,44 @@ func readLog(c *call, filter client.EventsFilter, lines bool) (err error) {
 	}
 }
 
+// lineCounter counts the lines that it writes.
+type lineCounter struct {
+	io.Writer
+	lines int
+}
+
+func (w *lineCounter) Write(text []byte) (int, error) {
+	w.lines += bytes.Count(text, []byte{'\n'})
+	return w.Writer.Write(text)
+}
+
+// eventsBeyond says how to go on after the last event that --limit has allowed, unless no other follows. It asks for one page,
+// because the search for another event could take as long as the whole log.
+func (c *call) eventsBeyond(f client.EventsFilter, last eventstore.Position) []string {
+	next := fmt.Sprint("--from ", last+1)
+	if f.Cursor, f.Limit = "", 1; f.Backwards {
+		f.To, next = last, fmt.Sprint("--to ", last-1)
+	} else {
+		f.From = last
+	}
+	if page, err := c.broker.Events(c.ctx(), f); err == nil && page.NextCursor == "" {
+		return nil
+	}
+	return []string{"stopped at the --limit: " + next + " reads on"}
+}
+
 // printEvents writes each event as one line of text.
-func (c *call) printEvents(filter client.EventsFilter) (last eventstore.Position, err error) {
+func (c *call) printEvents(filter client.EventsFilter) (last eventstore.Position, count int, err error) {
 	for e, err := range c.broker.StreamEvents(c.ctx(), filter) {
 		if err != nil {
-			return last, err
+			return last, count, err
 		}
 		if err := c.printEvent(&e); err != nil {
-			return last, err
+			return last, count, err
 		}
-		last = e.Position
+		last, count = e.Position, count+1
 	}
-	return last, nil
+	return last, count, nil
 }
 
 func (c *call) printEvent(e *api.Event) error {

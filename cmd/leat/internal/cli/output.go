@@ -85,6 +85,10 @@ func (p printer) show(value any, people func(t *table)) error {
 	if t.emptyNoun != "" {
 		p.reportEmpty(t.emptyNoun)
 	}
+	if p.machineReadable {
+		p.reportIncomplete(cutsOf(value)...)
+	}
+	p.reportIncomplete(omissionsOf(value)...)
 	return nil
 }
 

@@ -20,7 +20,7 @@ func statsCommand(c *cli) *cobra.Command {
 	}
 	var since, until timeFlag
 	flags := cmd.Flags()
-	flags.Var(&since, "since", "start of the statistics, at most 31 days before --until (default: 1h before --until)")
+	flags.Var(&since, "since", "start of the statistics, at most 31 days before --until, or 366 with --step 24h (default: 1h before --until)")
 	flags.Var(&until, "until", "end of the statistics (default: now)")
 	step := flags.Duration("step", 0, "length of each interval, in whole minutes (default: one interval for the whole time)")
 	total := flags.Bool("total", false, "show one row for each interval, for all channels together")

@@ -75,9 +75,9 @@ func (p *Process) Leat(args ...string) string {
 	return got.Out
 }
 
-// harmlessStderrPattern matches the stderr lines that tests do not treat as warnings: the notice that a list is empty, and the
+// harmlessStderrPattern matches the stderr lines that tests do not treat as warnings: the notices that a list is empty or incomplete, and the
 // progress reports of slow commands.
-var harmlessStderrPattern = regexp.MustCompile(`(?m)^(leat: found no [a-z ]+|(erasing|counting): \d+ messages, at position \d+ of \d+)\n`)
+var harmlessStderrPattern = regexp.MustCompile(`(?m)^(leat: found no [a-z ]+|leat: incomplete: .*|(erasing|counting): \d+ messages, at position \d+ of \d+)\n`)
 
 // Go starts a command on the broker that keeps running, such as tail.
 func (p *Process) Go(args ...string) *Process {
