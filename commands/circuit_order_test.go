@@ -179,6 +179,16 @@ func TestG5ExpiredIsNoProbe(t *testing.T) {
 	}
 }
 
+// The recover command replaces the TTL of any dead letter, also of a held one that has expired.
+func TestRecoverRenewsHeldMessages(t *testing.T) {
+	t.Parallel()
+	b := orders(t, `{}`)
+	exec(t, b.pool, `select leat.open_circuit('f', 'k')`)
+	ids := b.publish("f", commands.Message{RoutingKey: "k", Payload: []byte("late"), TTL: time.Millisecond})
+	exec(t, b.pool, `select pg_sleep(0.002), leat.recover('f', $1)`, ids)
+	require.Equal(t, []string{"late"}, b.work())
+}
+
 // G5: a failed probe is not forwarded again. A held message that becomes the probe has all its attempts, and is forwarded.
 func TestG5OneFailureOneForward(t *testing.T) {
 	t.Parallel()

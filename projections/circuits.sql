@@ -272,7 +272,7 @@ begin
             dead := array(select r.ctid from leat.queue_runs r where r.ctid = any (dead) and leat_core.dead_kind(r, circuit) = 'held');
         end if;
         update leat.circuits c set state = 'closed' where c.channel_id = circuit.channel_id and c.routing_key = circuit.routing_key;
-        moved := (leat_core.recover_fifo(circuit.channel_id, now_, actor, dead, by = 'hand')).size;
+        moved := (leat_core.recover_fifo(circuit.channel_id, now_, actor, dead, case when by = 'hand' then 'close' else 'circuit' end)).size;
     end if;
     perform leat_core.reset_circuit(circuit, now_);
     if circuit.state = 'closed' then -- the circuit was not open: its row existed only to count failures

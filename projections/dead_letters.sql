@@ -79,7 +79,7 @@ begin
         select m.* into redriven from leat_core.copy_dead(channel, now_, actor, leat_core.live_channel(target, 'to'), runs, expires_at => now_ + ttl) m;
         done := redriven.size;
     elsif held is not null then
-        done := (leat_core.recover_fifo(queue, now_, actor, runs, true, ttl)).size;
+        done := (leat_core.recover_fifo(queue, now_, actor, runs, 'recover', ttl)).size;
     else
         done := (leat_core.move_runs(now_, kind, queue, actor, runs, expires => now_ + ttl)).size;
     end if;
@@ -161,8 +161,8 @@ begin
         done := (leat_core.move_runs(now_, kind, queue, actor, runs, expires => now_ + ttl)).ids;
     else
         behind_circuit := leat_core.admit_by_hand(queue, runs);
-        done := (leat_core.recover_fifo(queue, now_, actor, behind_circuit, true, ttl, '{"admitted": true}')).ids
-            + (leat_core.recover_fifo(queue, now_, actor, array(select unnest(runs) except select unnest(behind_circuit)), true, ttl)).ids;
+        done := (leat_core.recover_fifo(queue, now_, actor, behind_circuit, 'recover', ttl, '{"admitted": true}')).ids
+            + (leat_core.recover_fifo(queue, now_, actor, array(select unnest(runs) except select unnest(behind_circuit)), 'recover', ttl)).ids;
         perform leat_core.free_lanes(now_, array[queue], held); -- locking the FIFO keys may have created empty rows in leat.lanes
     end if;
     return array(

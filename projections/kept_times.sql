@@ -57,10 +57,14 @@ begin
 end
 $$;
 
--- Returns locked dead letters to their FIFO queue, with the times that they have kept. Only a message that died for a
--- reason of its own starts afresh, and only if a user recovers it (by_hand). A ttl replaces the expiry, and counts from
--- the due time. The caller has locked the lanes, and admitted the messages to circuits that are not closed.
-create function leat_core.recover_fifo(queue integer, now_ timestamptz, actor text, runs tid[], by_hand boolean,
+-- Returns locked dead letters to their FIFO queue. Which times they keep depends on what returns them (by):
+--
+--   circuit  the circuit itself: all
+--   close    a user who closes the circuit: those of held messages. Failed ones start afresh
+--   recover  a user who recovers them: only the due times of held messages. The ttl, or else the queue's, counts from there
+--
+-- The caller has locked the lanes, and admitted the messages to circuits that are not closed.
+create function leat_core.recover_fifo(queue integer, now_ timestamptz, actor text, runs tid[], by text,
     ttl interval default null, data jsonb default null, out ids int8multirange, out size bigint)
 language plpgsql as $$ -- runs under its callers' settings
 declare
@@ -72,12 +76,13 @@ begin
     size := 0;
     for page in
         select array_agg(r.tid) as runs, jsonb_object_agg(r.first_id, jsonb_build_object('dueAt', r.due)) filter (where r.due > now_) as dues,
-            jsonb_object_agg(r.first_id, jsonb_build_object('expiresAt', coalesce(r.due + ttl, (r.times ->> 'expiresAt')::timestamptz, r.due + queue_ttl)))
+            jsonb_object_agg(r.first_id, jsonb_build_object('expiresAt',
+                coalesce(case when by <> 'recover' then (r.times ->> 'expiresAt')::timestamptz end, r.due + coalesce(ttl, queue_ttl))))
                 filter (where r.times is not null) as expiries
         from (
             select r.*, greatest(now_, (r.times ->> 'dueAt')::timestamptz) as due, count(r.times) over (order by r.first_id) / 500 as n
             from (
-                select r.ctid as tid, r.first_id, case when not by_hand or r.cause ->> 'reason' = 'circuit_open' then
+                select r.ctid as tid, r.first_id, case when by = 'circuit' or r.cause ->> 'reason' = 'circuit_open' then
                     leat_core.times_of(r, (select c.inferred from leat.circuits c where c.channel_id = queue and c.routing_key = r.routing_key)) end as times
                 from leat.queue_runs r
                 where r.ctid = any (recover_fifo.runs)

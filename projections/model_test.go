@@ -180,12 +180,9 @@ func (m *model) sweep(t *rapid.T) {
 	}
 }
 
-// recoverDead makes a dead letter ready again, without its attempts. Only one that a circuit held keeps its time to live.
+// recoverDead makes a dead letter ready again, without its attempts and its time to live.
 func (m *model) recoverDead(one *modelMessage, admitted bool) {
-	if one.failed || !one.mortal {
-		one.mortal, one.expired = m.mortal[one.queue], false
-	}
-	one.state, one.attempts, one.admitted, one.failed = "waiting", 0, 0, false
+	one.state, one.attempts, one.admitted, one.failed, one.mortal, one.expired = "waiting", 0, 0, false, m.mortal[one.queue], false
 	if admitted {
 		one.admitted = m.recovers
 	}
@@ -262,7 +259,7 @@ func (m *model) recover(t *rapid.T) {
 	m.recovers++
 	for _, message := range chosen {
 		m.recoverDead(message, queue == "f" && m.open[message.key])
-		message.mortal, message.expired = message.mortal || mortal, message.expired && !mortal
+		message.mortal = message.mortal || mortal
 	}
 }
 
@@ -297,7 +294,11 @@ func (m *model) circuit(t *rapid.T, what string) {
 		if message.queue == "f" && message.key == key && m.open[key] {
 			message.admitted = 0
 			if recovers && message.state == "dead" {
+				before := *message
 				m.recoverDead(message, false)
+				if !before.failed && before.mortal { // a held message keeps its expiry
+					message.mortal, message.expired = true, before.expired
+				}
 			}
 		}
 	}

@@ -59,7 +59,7 @@ begin
     values (now_, 'circuit.half_opened', circuit.channel_id, circuit.routing_key, 'leat', array[probe], jsonb_strip_nulls(jsonb_build_object(
         'messages', cardinality(trial), 'openedAt', circuit.opened_at, 'reason', case when circuit.state = 'closing' then circuit.reason end)));
     if runs is not null then
-        perform leat_core.recover_fifo(circuit.channel_id, now_, 'leat', runs, false, data => '{"admitted": true}');
+        perform leat_core.recover_fifo(circuit.channel_id, now_, 'leat', runs, 'circuit', data => '{"admitted": true}');
     end if;
     return true;
 end
@@ -116,7 +116,7 @@ begin
         return false;
     end if;
     update leat.circuits c set probe_repeats = first.kind = 'failed' where c.channel_id = queue and c.routing_key = key;
-    perform leat_core.recover_fifo(queue, now_, 'leat', leat_core.split_runs(array[first.tid], wanted), false, data => '{"admitted": true}');
+    perform leat_core.recover_fifo(queue, now_, 'leat', leat_core.split_runs(array[first.tid], wanted), 'circuit', data => '{"admitted": true}');
     return true;
 end
 $$;
