@@ -13,6 +13,7 @@ interface Data {
   errorClass?: string
   stack?: string
   snoozed?: boolean
+  kept?: boolean
   cause?: string
   to?: unknown
   paused?: string
@@ -56,6 +57,9 @@ function kindOf(event: Event): (typeof kinds)[string] {
   }
   if (data.snoozed) {
     return ['snoozed', 'by', 'delayed']
+  }
+  if (event.kind === 'message.altered' && data.kept) {
+    return ['delay kept', 'by', 'delayed']
   }
   if (data.correction) {
     return ['corrected', 'by', 'done']
