@@ -267,3 +267,31 @@ func TestG5HeldReturnWithinTheLimit(t *testing.T) {
 		require.Empty(t, b.circuit())
 	}
 }
+
+// G5: a backlog whose messages all have different expiries is held and returned in pages, and in order.
+func TestG5ManyExpiries_Long(t *testing.T) {
+	t.Parallel()
+	b := orders(t, `{}`)
+	b.publishTexts("f", "k", "x")
+	exec(t, b.pool, `
+		select leat.publish_batch('f', array_agg(n::text::bytea order by n), array_agg('k'::text), expires_ats => array_agg(now() + (1000 + n) * interval '1 min'))
+		from generate_series(0, 10199) n group by n / 200 order by n / 200`)
+	b.reject(b.take("f", "k"))
+	require.Equal(t, 10000, int(counted(t, b.pool, `select (data -> 'messages')::bigint from leat.events where kind = 'circuit.opened'`)))
+	b.waitStates("f", "dead:10201")
+	b.coolDown()
+	b.drain("f", "k", 1)
+	require.Equal(t, "dead:9700 ready:500", b.states("f"))
+	var order []string
+	for len(order) < 600 {
+		b.coolDown()
+		got := b.poll(commands.PollRequest{Queue: "f", Max: 100, Wait: timeout})
+		require.NotEmpty(t, got)
+		for _, d := range got {
+			order = append(order, string(d.Payload))
+		}
+		b.ack("f", got...)
+	}
+	require.Equal(t, numbered(600), order)
+	require.Equal(t, "ready:9600", b.states("f"))
+}

@@ -151,26 +151,32 @@ create function leat_core.dead_letter_waiting(channel integer, now_ timestamptz,
 language plpgsql as $$ -- runs under its callers' settings
 declare
     runs     tid[];
+    later    text[]; -- keys whose other messages are left to the sweeper
     admitted int8multirange;
 begin
-    runs := array(
-        select r.tid
+    select array_agg(w.tid) filter (where w.timed <= leat_core.timed_page()), array_agg(distinct w.key) filter (where w.timed > leat_core.timed_page())
+    into runs, later
+    from (
+        select r.tid, c.routing_key as key, count(*) filter (where r.timed) over (order by r.first_id) as timed
         from leat.circuits c
         cross join lateral (
-            select r.ctid as tid from leat.queue_runs r
+            select r.ctid as tid, r.first_id, r.state = $DELAYED or r.expires_at is not null as timed from leat.queue_runs r
             where r.channel_id = channel and r.state <= $DELAYED and (r.state = $DELAYED and not r.fifo)::integer = 0 and r.routing_key = c.routing_key
               and r.rank = 9 and not r.ids <@ c.admitted
             offset 0
         ) r
-        where c.channel_id = channel and c.routing_key = any (keys) and c.state <> 'closed');
+        where c.channel_id = channel and c.routing_key = any (keys) and c.state <> 'closed'
+    ) w;
+    if runs is null then
+        return 0;
+    elsif later is not null then
+        update leat.circuits c set late_arrivals = true where c.channel_id = channel and c.routing_key = any (later);
+    end if;
     admitted := (
         select range_agg(int8range(a, a, '[]'))
         from leat.circuits c
         cross join lateral unnest(c.admitted) a
         where c.channel_id = channel and c.routing_key = any (keys) and c.state <> 'closed');
-    if runs = '{}' then
-        return 0;
-    end if;
     return (leat_core.dead_letter_fifo(channel, now_, actor, '{"reason": "circuit_open"}', leat_core.split_runs(runs, '{(,)}'::int8multirange - admitted))).size;
 end
 $$;
@@ -244,6 +250,7 @@ create function leat_core.end_circuit(circuit leat.circuits, now_ timestamptz, a
 language plpgsql as $$ -- runs under its callers' settings
 declare
     dead  tid[];
+    page  bigint;
     moved bigint := 0;
 begin
     while recover and circuit.state <> 'closed' loop
@@ -264,9 +271,11 @@ begin
         order by r.first_id
         for update;
     end loop;
-    if circuit.late_arrivals and not recover then
-        moved := leat_core.dead_letter_waiting(circuit.channel_id, now_, actor, array[circuit.routing_key]);
-    end if;
+    while circuit.late_arrivals and not recover loop
+        page := leat_core.dead_letter_waiting(circuit.channel_id, now_, actor, array[circuit.routing_key]);
+        exit when page = 0;
+        moved := moved + page;
+    end loop;
     if dead is not null then
         if by <> 'hand' then
             dead := array(select r.ctid from leat.queue_runs r where r.ctid = any (dead) and leat_core.dead_kind(r, circuit) = 'held');
@@ -306,7 +315,7 @@ begin
         where c.state = 'closing' or c.late_arrivals
         order by 1, 2
     loop
-        exit when n >= page or moved > 100000; -- keeps the transaction short
+        exit when n >= page or moved > leat_core.timed_page(); -- keeps the transaction short
         if not exists (select from leat.channels c where c.id = todo.channel_id and c.deleted_at is null) then
             delete from leat.circuits c where c.channel_id = todo.channel_id and c.routing_key = todo.routing_key;
             continue;
@@ -329,9 +338,9 @@ begin
             if circuit.state = 'closing' then
                 size := leat_core.end_circuit(circuit, now_, 'leat', true, case when circuit.message_id is null then 'empty' else 'probe' end);
             else
-                size := leat_core.dead_letter_waiting(circuit.channel_id, now_, 'leat', array[circuit.routing_key]);
                 update leat.circuits c set late_arrivals = false
                 where c.channel_id = circuit.channel_id and c.routing_key = circuit.routing_key;
+                size := leat_core.dead_letter_waiting(circuit.channel_id, now_, 'leat', array[circuit.routing_key]);
             end if;
             if size is not null then
                 n := n + 1;

@@ -2,6 +2,12 @@
 -- event message.dead_lettered records the due time and the expiry, and the events of a recovery set them again. Messages
 -- with different times need separate events, which leat_core.move_runs gets in pages of 500.
 
+-- Returns how many runs with times of their own a circuit moves in one transaction, which takes about a second.
+create function leat_core.timed_page() returns integer
+language sql immutable as $$
+    select 10000
+$$;
+
 -- Returns the times that a dead letter keeps, as fields of its event, or null if it has none.
 create function leat_core.kept_times(now_ timestamptz, due timestamptz, expires timestamptz) returns jsonb
 language plpgsql stable as $$ -- not inlined, so that it costs a publish nothing until it is called

@@ -66,13 +66,14 @@ end
 $$;
 
 -- Finds the held messages that can return now: those before the first failed dead letter or correction, as far as they
--- fit into the queue's limit. whole says that these are all of the circuit's. runs and ids have about the first 500, and
--- are null if there is none.
+-- fit into the queue's limit and one transaction. whole says that these are all of the circuit's. runs and ids have about
+-- the first 500, and are null if there is none.
 create function leat_core.held_in_front(circuit leat.circuits, first_correction bigint, out whole boolean, out runs tid[], out ids bigint[])
 language plpgsql as $$ -- runs under its callers' settings
 declare
-    room record;
-    run  record;
+    room  record;
+    run   record;
+    timed integer := leat_core.timed_page();
 begin
     select nullif(c.limit_messages, 0) - coalesce(s.messages, 0) as messages, nullif(c.limit_bytes, 0) - coalesce(s.bytes, 0) as bytes into room
     from leat.channels c, (select sum(s.messages) as messages, sum(s.bytes) as bytes from leat.queue_sizes s where s.channel_id = circuit.channel_id) s
@@ -83,7 +84,8 @@ begin
         if room.bytes is not null then
             room.bytes := room.bytes - (select coalesce(sum(octet_length(c.payload)), 0) from leat_core.contents_at(coalesce(run.origins, run.ids)) c);
         end if;
-        whole := (run.kind = 'failed' or run.first_id > first_correction or least(room.messages, room.bytes) < 0) is not true;
+        timed := timed - (circuit.inferred or run.cause ?| '{dueAt,expiresAt}')::integer;
+        whole := (run.kind = 'failed' or run.first_id > first_correction or least(room.messages, room.bytes, timed) < 0) is not true;
         exit when not whole;
         if coalesce(cardinality(ids), 0) < 500 then
             runs := runs || run.tid;
