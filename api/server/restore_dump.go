@@ -86,7 +86,7 @@ func adoptDump(ctx context.Context, pool *pgxpool.Pool, config Config, pseudonym
 	if err := pool.QueryRow(ctx, wasServedSQL).Scan(&served); !served {
 		return result, errors.Join(errors.New("nothing was restored: the dump lacks Leat's tables or their rows; dump the broker's whole database"), err)
 	}
-	if _, err := Migrate(ctx, pool, config.Logger); err != nil {
+	if err := migrateDump(ctx, pool, config.Logger); err != nil {
 		return result, err
 	}
 	result.Notes = []string{
@@ -110,4 +110,20 @@ func adoptDump(ctx context.Context, pool *pgxpool.Pool, config Config, pseudonym
 	}
 	err = pool.QueryRow(ctx, restoredRangeSQL).Scan(&result.From, &result.To, &result.At, &result.Epoch)
 	return result, err
+}
+
+const outdateFunctionsSQL = `-- server.outdateFunctions
+update leat.sql_functions set digest = 'restored'`
+
+// migrateDump upgrades the schema, and recreates Leat's functions even if they seem current: a dump has no checksum
+// of their text, so pg_restore cannot see damage there.
+func migrateDump(ctx context.Context, pool *pgxpool.Pool, logger *slog.Logger) error {
+	if result, err := Migrate(ctx, pool, logger); err != nil || result.Functions {
+		return err
+	}
+	if _, err := pool.Exec(ctx, outdateFunctionsSQL); err != nil {
+		return err
+	}
+	_, err := Migrate(ctx, pool, logger)
+	return err
 }

@@ -25,7 +25,7 @@ var channelKindByArgument = map[string]string{
 // fileArguments lists the arguments (as named in Use) and flags that take a path. So do all flags that end in -file.
 var fileArguments = []string{
 	"file", "file|-", "definitions.json", "archive", "archive --to", "data", "config", "proof", "checkpoint", "verify --key", "signing-key",
-	"pseudonym-key", "tls-cert", "tls-key", "tls-client-ca", "oidc-ca", "client-cert", "client-key",
+	"pseudonym-key", "tls-cert", "tls-key", "tls-client-ca", "oidc-ca", "client-cert", "client-key", "dump",
 }
 
 // enumFlagChoices returns the choices of enum flags, keyed by flag name or by command and flag name.

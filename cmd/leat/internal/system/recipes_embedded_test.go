@@ -125,7 +125,11 @@ func TestRestoreOfOddDumps(t *testing.T) {
 	killed.Stop(syscall.SIGKILL)
 	require.Contains(t, o.fails("leat serve --data restored"), "unfinished restore")
 
-	for _, script := range []string{`pg_dump -Ft "$DATABASE" | gzip >"my dump"`, `pg_dump -Fd -f "my dump" "$DATABASE"`} {
+	for _, script := range []string{
+		`pg_dump -Ft "$DATABASE" | gzip >"my dump"`,
+		`pg_dump -Fd -f "my dump" "$DATABASE"`,
+		`LC_ALL=C sed 's/perform leat_core/perform leat_gore/' good >"my dump"`, // damage that pg_restore accepts
+	} {
 		require.Regexp(t, "(?s)Without --pseudonym-key.*Nothing is signed", o.run(script+`; leat restore --dump "my dump" --data restored`))
 		broker := o.serve("leat serve --data restored")
 		o.trade()
