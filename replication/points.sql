@@ -59,6 +59,9 @@ begin
         select leat_core.checked_match(f.pruned -> 'match') into rule
         from leat.configuration c, jsonb_array_elements(c.data -> 'prunedFilters') f (pruned)
         where f.pruned ->> 'stream' = stream and f.pruned ->> 'point' = point;
+        if found and leat_core.pruned_filter_changed(stream, point) then
+            rule := null;
+        end if;
     end if;
     stream_start := leat_core.find_start(stream, kind, start_offset, start_time, known_epoch);
     made := leat_core.append('point.created', channel_id, actor, null,

@@ -231,6 +231,15 @@ func TestPrunedPointComesBackWithItsFilter(t *testing.T) {
 	require.Nil(t, read[api.Point](s.must(201, "PUT", pointP, `{}`)).Match, "a declaration gets the settings that it names")
 	require.NotNil(t, recreatedByAReader())
 
+	s.must(200, "PATCH", pointP, `{"match":{}}`)
+	require.Nil(t, recreatedByAReader(), "a filter that an operator has removed stays away")
+	s.apply(file(`{"stream":"s","point":"last"}`))
+	require.Nil(t, recreatedByAReader(), "also under the next file")
+	s.apply(filtered)
+	s.apply(file(""), "prune=true")
+	s.joinPoint(t, "member=old")
+	require.NotNil(t, recreatedByAReader(), "until a file gives it back")
+
 	s.apply(filtered)
 	require.Nil(t, recreatedByAReader(), "a point that was deleted by hand is forgotten")
 
