@@ -39,6 +39,7 @@ func serveCommand(c *cli) *cobra.Command {
 	flags.StringVar(&config.TLSClientCA, "tls-client-ca", "", "PEM file with client CAs for mutual TLS; a certificate authenticates the user with its common name")
 	flags.Var(newParsedFlag(&config.Issuer.URL, "", parseIssuer), "oidc-issuer", "URL of the OIDC issuer for single sign-on; its tokens have the rights of the users with one of their claims")
 	flags.StringVar(&config.Issuer.Client, "oidc-client", "leat", "OIDC client ID; tokens must have it as an audience")
+	flags.StringVar(&config.Issuer.Audiences, "oidc-audiences", "", "audiences that bearer tokens may have instead of the client ID, as with Okta and Auth0, separated by commas")
 	flags.StringVar(&config.Issuer.AccessClients, "oidc-access-clients", "", "client IDs whose access tokens need no audience, as with Amazon Cognito, separated by commas")
 	flags.StringVar(&config.Issuer.SecretFile, "oidc-secret-file", "", "file with the OIDC client secret, if any; browsers need it to log in")
 	flags.StringVar(&config.Issuer.Name, "oidc-name", "sub", "claim that identifies users in the log, such as email; with several, separated by commas, the first that a token has")
@@ -83,7 +84,7 @@ func serveCommand(c *cli) *cobra.Command {
 	flags.Var(newParsedFlag(&config.ArchiveInterval, "1h", parseAge), "archive-interval", "with --archive: how long an event waits for the archive at most; each run adds a file")
 	var level slog.Level
 	flags.Var(newParsedFlag(&level, "info", parseLevel), "log-level", "log level: debug, info, warn or error; debug includes every request")
-	bindFlagsToEnv(flags, "config", "listen", "amqp", "metrics-listen", "token-file", "tls-cert", "tls-key", "tls-client-ca", "oidc-issuer", "oidc-client", "oidc-access-clients", "oidc-secret-file", "oidc-name", "oidc-scopes", "oidc-ca", "oidc-token-file",
+	bindFlagsToEnv(flags, "config", "listen", "amqp", "metrics-listen", "token-file", "tls-cert", "tls-key", "tls-client-ca", "oidc-issuer", "oidc-client", "oidc-audiences", "oidc-access-clients", "oidc-secret-file", "oidc-name", "oidc-scopes", "oidc-ca", "oidc-token-file",
 		"data", "database-url", "direct-url", "replica-url", "copy", "tail", "decoder", "projections", "allow-origin", "allow-host",
 		"seal", "signing-key", "log-retention", "log-partition-age", "input-budget", "disk-budget", "disk-reserve", "log-retention-archived", "archive", "archive-interval", "log-level")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
