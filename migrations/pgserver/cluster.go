@@ -14,6 +14,7 @@ import (
 	"path/filepath"
 	"runtime"
 	"slices"
+	"strconv"
 	"strings"
 
 	"leat/eventstore/safefile"
@@ -108,6 +109,12 @@ func (c *cluster) checkAccess(ctx context.Context, bin binaries) error {
 func (c *cluster) command(ctx context.Context, program string, args ...string) *exec.Cmd {
 	cmd := exec.CommandContext(ctx, program, args...)
 	cmd.Env = serverEnv()
+	// A new container reuses pids, so a thread of this process may have that of a killed server. PostgreSQL would take it for
+	// a running server, unless it is named as pg_ctl names its parent.
+	stale := strconv.Itoa(readLockFile(filepath.Join(c.pgdata, "postmaster.pid")).pid)
+	if _, err := os.Stat("/proc/self/task/" + stale); err == nil {
+		cmd.Env = append(cmd.Env, "PG_GRANDPARENT_PID="+stale)
+	}
 	cmd.Dir = "/"
 	c.osUser.setCommandUser(cmd)
 	dieWithParent(cmd)

@@ -28,6 +28,10 @@ const helperEnv = "LEAT_PGSERVER_HELPER"
 
 // helper prints the server's pid and URL, and waits for the end of its input.
 func helper(dir string) int {
+	if err := reusePID(dir); err != nil {
+		fmt.Fprintln(os.Stderr, err)
+		return 1
+	}
 	s, err := pgserver.Start(context.Background(), config(dir))
 	if err != nil {
 		fmt.Fprintln(os.Stderr, err)
@@ -40,6 +44,18 @@ func helper(dir string) int {
 		return 1
 	}
 	return 0
+}
+
+// reusePID fills in an empty pid file, as if a thread of this process had got the pid of a killed server.
+func reusePID(dir string) error {
+	file := filepath.Join(dir, "pgdata", "postmaster.pid")
+	threads, _ := os.ReadDir("/proc/self/task") // only Linux numbers threads like processes
+	for _, thread := range threads {
+		if info, err := os.Stat(file); err == nil && info.Size() == 0 && thread.Name() != strconv.Itoa(os.Getpid()) {
+			return os.WriteFile(file, []byte(thread.Name()+"\n"+filepath.Dir(file)+"\n"), 0o600)
+		}
+	}
+	return nil
 }
 
 // startHelper runs the helper, and returns the pid and URL of its server.
@@ -173,6 +189,11 @@ func TestNormalUser_System(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, uint32(uid), info.Sys().(*syscall.Stat_t).Uid, "the folder stays the user's")
 	})
+	if runtime.GOOS == "linux" { // as in a container that was killed: see reusePID
+		pidFile := filepath.Join(data, "pgdata", "postmaster.pid")
+		require.NoError(t, os.WriteFile(pidFile, nil, 0o600))
+		require.NoError(t, os.Chown(pidFile, uid, gid))
+	}
 	_, end, _, _ = startHelper(t, program, data, cred)
 	require.NoError(t, end())
 }
