@@ -27,6 +27,7 @@ export default defineConfig({
   build: {
     target: 'es2023',
     assetsInlineLimit: 0,
+    license: { fileName: 'licenses.txt' }, // for .ci/notices
     modulePreload: { polyfill: false },
     reportCompressedSize: false,
     rolldownOptions: {

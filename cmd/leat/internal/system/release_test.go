@@ -47,7 +47,7 @@ func TestRelease(t *testing.T) {
 	var releases []string
 	for _, mask := range []string{"022", "077"} {
 		dir := t.TempDir()
-		for _, name := range []string{"Makefile", ".ci/goflags", ".ci/release", "LICENSE", "README.md", "docs/systemd/leat.service", "docs/examples/.gitignore"} {
+		for _, name := range []string{"Makefile", ".ci/goflags", ".ci/notices", ".ci/release", "LICENSE", "README.md", "docs/systemd/leat.service", "docs/examples/.gitignore"} {
 			text, err := os.ReadFile(filepath.Join("../../../..", name))
 			require.NoError(t, err)
 			writeBelow(t, dir, name, string(text))
@@ -71,6 +71,7 @@ func TestRelease(t *testing.T) {
 	clitest.WriteFile(t, filepath.Join(local, "archive"), releases[0])
 	clitest.RunIn(t, local, "tar", append(strings.Fields(string(options[1])), "archive")...)
 	require.FileExists(t, filepath.Join(local, "share/doc/leat/LICENSE"))
+	require.Contains(t, clitest.ReadFile(t, filepath.Join(local, "share/doc/leat/THIRD_PARTY_NOTICES")), "The Go Authors")
 	require.FileExists(t, filepath.Join(local, "share/page"))
 	unit, err := os.ReadFile(filepath.Join(local, "lib/systemd/system/leat.service"))
 	require.NoError(t, err)
