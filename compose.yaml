@@ -15,9 +15,12 @@ x-broker: &broker
   stop_grace_period: 30s
   depends_on: {postgres: {condition: service_healthy}}
   networks: [default, database]
-  volumes: ["token:/home/nonroot"] # both brokers have the token of the first administrator
+  volumes:
+    - token:/home/nonroot # both brokers have the token of the first administrator
+    - password:/run/password:ro
   environment:
     LEAT_DATABASE_URL: postgres://leat@postgres/leat
+    PGPASSFILE: /run/password/pgpass
     LEAT_METRICS_LISTEN: 0.0.0.0:9464 # not published: Prometheus reads it
 
 services:
@@ -30,6 +33,22 @@ services:
     <<: *broker
     ports: ["127.0.0.1:8081:8080"]
 
+  # Draws the database's password at the first start. A database that was created without a password ignores it.
+  password:
+    <<: *service
+    restart: "no"
+    image: postgres:18
+    network_mode: none
+    volumes: ["password:/run/password"]
+    working_dir: /run/password
+    entrypoint:
+      - sh
+      - -ec
+      - |
+        [ -s postgres ] || od -An -N16 -tx1 /dev/urandom | tr -d ' ' >postgres
+        [ -s pgpass ] || sed 's/^/postgres:5432:*:leat:/' postgres >pgpass
+        sync postgres pgpass .
+
   postgres:
     <<: *service
     image: postgres:18
@@ -39,9 +58,10 @@ services:
     stop_grace_period: 2m
     environment:
       POSTGRES_USER: leat
-      POSTGRES_HOST_AUTH_METHOD: trust # only the brokers can reach it
+      POSTGRES_PASSWORD_FILE: /run/password/postgres
+    depends_on: {password: {condition: service_completed_successfully}}
     networks: [database]
-    volumes: ["postgres:/var/lib/postgresql"]
+    volumes: ["postgres:/var/lib/postgresql", "password:/run/password:ro"]
     healthcheck:
       test: [CMD, pg_isready, --host=127.0.0.1, --username=leat] # while it initializes, it has only a socket
       interval: 2s
@@ -84,5 +104,6 @@ networks:
 
 volumes:
   token:
+  password:
   postgres:
   prometheus:

@@ -14,6 +14,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/stretchr/testify/require"
 	yaml "go.yaml.in/yaml/v4"
 
@@ -57,6 +58,8 @@ type composition struct {
 		Image          string
 		Environment    map[string]string
 		Ports, Volumes []string
+		Entrypoint     []string
+		WorkingDir     string         `yaml:"working_dir"`
 		DependsOn      map[string]any `yaml:"depends_on"`
 		Configs        []struct{ Source string }
 	}
@@ -169,6 +172,9 @@ func TestContainers(t *testing.T) {
 	require.NoError(t, err, "%s", output)
 	require.Contains(t, string(output), "4711")
 	require.Contains(t, string(output), `"name":"orders"`)
+	forConsole := regexp.MustCompile(`leat_[\w-]+`).Find(output)
+	clitest.WriteFile(t, filepath.Join(work, "ann"), string(forConsole))
+	require.Contains(t, brokers["leat-2"].Leat("user", "list", "--token-file", filepath.Join(work, "ann")), "ann")
 
 	var prometheus struct {
 		RuleFiles     []string `yaml:"rule_files"`
@@ -190,6 +196,30 @@ func TestContainers(t *testing.T) {
 		brokers[name].URL = "http://127.0.0.1:" + port
 		require.Contains(t, string(brokers[name].Get("/metrics")), "leat_build_info")
 	}
+}
+
+// Each installation of compose.yaml draws a password and keeps it. PostgreSQL and the brokers read the same one.
+func TestComposePassword(t *testing.T) {
+	t.Parallel()
+	var compose composition
+	require.NoError(t, yaml.Unmarshal([]byte(clitest.ReadFile(t, "../../../../compose.yaml")), &compose))
+	drawing, server, broker := compose.Services["password"], compose.Services["postgres"], compose.Services["leat-1"]
+	require.NotContains(t, server.Environment, "POSTGRES_HOST_AUTH_METHOD")
+	require.Contains(t, server.Volumes, drawing.Volumes[0]+":ro")
+	require.Contains(t, broker.Volumes, drawing.Volumes[0]+":ro")
+	up := func(volume string) string {
+		clitest.RunIn(t, volume, drawing.Entrypoint[0], drawing.Entrypoint[1:]...)
+		local := strings.NewReplacer(drawing.WorkingDir, volume).Replace
+		config, err := pgconn.ParseConfig(broker.Environment["LEAT_DATABASE_URL"] + "?passfile=" + local(broker.Environment["PGPASSFILE"]))
+		require.NoError(t, err)
+		require.Equal(t, clitest.ReadFile(t, local(server.Environment["POSTGRES_PASSWORD_FILE"])), config.Password+"\n")
+		return config.Password
+	}
+	volume := t.TempDir()
+	first := up(volume)
+	require.Len(t, first, 32)
+	require.Equal(t, first, up(volume))
+	require.NotEqual(t, first, up(t.TempDir()))
 }
 
 // variables lists environment variables as exec.Cmd wants them.
