@@ -12,7 +12,7 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Any
 
-from leat._copies import constants_in
+from leat._compat_sharing import Sharing
 from leat._history import History
 from leat._message import Message
 from leat._payload import is_json, parse
@@ -39,6 +39,8 @@ class Entity:
     """the number of updates that still have to load first"""
     unsaved: int
     """the number of events after the latest snapshot"""
+    shares: bool = False
+    """whether the default copy has left supposed constants in its state"""
 
 
 class EntityCache:
@@ -56,14 +58,24 @@ class EntityCache:
         snapshots: Snapshots | None = None,
         max_keys: int = 10_000,
         ttl: Duration = 300,
+        make_initial: Callable[[], Any] | None = None,
+        clone: Callable[[Any], Any] | None = None,
     ) -> None:
         """
         :param fold: returns the state after an event. It may change the state that it gets.
-        :param initial: the state before the first event. A state is cached only if copy.deepcopy can copy it.
+        :param initial: the state before the first event, which is copied for each key.
         :param snapshots: instead of fold and initial. Loads then start at the latest snapshot.
         :param max_keys: the most keys to remember. The least recently used one is forgotten first.
         :param ttl: how long after its last load a key is loaded again.
+        :param make_initial: returns a new state for a key, instead of initial. It needs clone.
+        :param clone: returns a copy of a state that shares nothing that fold or decide changes, as copy.deepcopy does.
+            Without it, the client guesses which parts are constants, and shares them.
         """
+        if make_initial is not None and (snapshots or initial is not None or not (callable(make_initial) and clone)):
+            raise TypeError("make_initial is a function that needs clone, and replaces initial and snapshots")
+        if clone is not None and not callable(clone):
+            raise TypeError("clone must be a function that copies a state")
+        self._make_initial, self._clone = make_initial, clone
         if snapshots and fold is None and initial is None:
             fold, initial = snapshots.fold, snapshots.initial
         elif snapshots or not callable(fold):
@@ -80,8 +92,8 @@ class EntityCache:
 class Caching:
     """The cache's part in one update. It takes the key's entry out, so that no other update sees it change."""
 
-    def __init__(self, cache: EntityCache, stream: str, key: str, decide: Callable[..., Any]) -> None:
-        self.cache, self.name, self.callbacks = cache, (stream, key), (cache._fold, decide)
+    def __init__(self, cache: EntityCache, stream: str, key: str, sharing: Sharing) -> None:
+        self.cache, self.name, self.sharing = cache, (stream, key), sharing
         self.taken = cache._entities.pop(self.name, None)
         """never goes back, because a thread may still be changing its state after the update was cancelled"""
         self.entity: Entity | None = None
@@ -100,7 +112,8 @@ class Caching:
     def resume(self, remembered: History) -> History:
         """Returns the remembered history as decide gets it."""
         assert self.taken
-        return self._keep(self.taken, self._fold(remembered, remembered.state))
+        state = self.sharing.copy_of(remembered.state) if self.taken.shares else remembered.state
+        return self._keep(self.taken, self._fold(remembered, state))
 
     def load(self, history: History) -> History:
         """Returns a loaded history as decide gets it. With snapshots, it has its state already."""
@@ -116,9 +129,12 @@ class Caching:
         return self._keep(entity, history if snapshots else self._fold(history, self._initial()))
 
     def _initial(self) -> Any:
-        constants = constants_in(self.cache._initial, *self.callbacks)
-        constants.pop(id(self.cache._initial), None)  # whatever its name, it is a template that fold may change
-        return copy.deepcopy(self.cache._initial, constants)
+        cache = self.cache
+        if cache._make_initial:
+            return cache._make_initial()
+        if cache._clone:
+            return cache._clone(cache._initial)
+        return copy.deepcopy(cache._initial, self.sharing.lend(cache._initial, template=True))
 
     def _fold(self, history: History, state: Any) -> History:
         for event in history.messages:
@@ -129,11 +145,15 @@ class Caching:
         """Keeps a copy that decide cannot change. A trimmed history is not kept: later updates have to see its gap."""
         history = replace(history, messages=[], snapshot=None)
         if history.basis and all(gap["cause"] != "retention" for gap in history.gaps):
+            clone = self.cache._clone
+            constants = {} if clone else self.sharing.constants(history.state)
             try:
-                state = copy.deepcopy(history.state, constants_in(history.state, *self.callbacks))
-                gaps = [gap.copy() for gap in history.gaps]
-                self.entity = replace(entity, history=replace(history, state=state, gaps=gaps, messages=[]))
+                state = clone(history.state) if clone else copy.deepcopy(history.state, dict(constants))
+                kept = replace(history, state=state, gaps=[gap.copy() for gap in history.gaps], messages=[])
+                self.entity = replace(entity, history=kept, shares=bool(constants))
             except Exception as error:
+                if clone:
+                    raise
                 if not self.cache._warned:
                     log.warning("%s: the state is not cached, because it cannot be copied: %s", self.name[0], error)
                 self.cache._warned = True

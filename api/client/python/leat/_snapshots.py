@@ -10,6 +10,7 @@ from contextlib import suppress
 from dataclasses import KW_ONLY, dataclass, fields, is_dataclass, replace
 from typing import Any
 
+from leat._compat_copies import copy_of
 from leat._decoders import Decoder, converter
 from leat._errors import Error
 from leat._history import History, Snapshot
@@ -35,10 +36,14 @@ class Snapshots:
     """the number of events after which a new snapshot is stored"""
     decode: Decoder | None = None
     """rebuilds a state from its JSON, if it is more than dicts, lists, strings and numbers. See decode of consume"""
+    make_initial: Callable[[], Any] | None = None
+    """returns a new state for a key, instead of initial. The client then copies no state for the fold"""
 
     def __post_init__(self) -> None:
         if self.every < 1:
             raise ValueError("every must be at least 1")
+        if self.make_initial is not None and (self.initial is not None or not callable(self.make_initial)):
+            raise TypeError("make_initial is a function that replaces initial")
 
 
 class Folding:
@@ -50,6 +55,8 @@ class Folding:
         """of the key in the stream of snapshots"""
         self.fresh: object = None
         """the payload of a new snapshot"""
+        self.loaded = ""
+        """the JSON of the latest snapshot's state, if there is a make_initial"""
 
     async def load(self) -> Snapshot | None:
         """Returns the latest snapshot, unless it cannot be decoded."""
@@ -58,13 +65,17 @@ class Folding:
         self.version = page["version"]
         with suppress(Exception):  # also whatever the application's decode raises
             stored = page["messages"][0]["payload"]
+            self.loaded = dumps(stored["state"]) if self.snapshots.make_initial else ""
             return Snapshot(int(stored["version"]), self._decode(stored["state"]), stored.get("basis"))
         return None
 
     def fold(self, history: History) -> History:
         """Adds the state to a history. It encodes a new snapshot now, before decide can change the state."""
         self.fresh = None  # that of an earlier attempt may have data that has been erased since
-        state = copy.deepcopy(history.snapshot.state if history.snapshot else self.snapshots.initial)
+        if self.snapshots.make_initial:
+            state = self._decode(json.loads(self.loaded)) if history.snapshot else self.snapshots.make_initial()
+        else:
+            state = copy.deepcopy(history.snapshot.state if history.snapshot else self.snapshots.initial)
         for event in history.messages:
             state = self.snapshots.fold(state, event)
         # A snapshot of a trimmed history would hide the gap from later updates.
@@ -94,6 +105,22 @@ class Folding:
         decode = self.snapshots.decode
         # An unknown field shows that the snapshot is of another form of the state, so the events have to be folded.
         return converter(decode, ignore_unknown=False)(state, dumps(state).encode()) if decode else state
+
+
+def isolated(history: History, clone: Callable[[Any], Any]) -> History:
+    """Returns a history with a copy of its snapshot, so that decide cannot change the application's."""
+    if not history.snapshot:
+        return history
+    snapshot: Any = copy.copy(history.snapshot)  # keeps the application's own class
+    state = clone(original := snapshot.state)
+    try:
+        object.__setattr__(snapshot, "state", state)
+    except AttributeError:  # a named tuple, or a property without a setter
+        if hasattr(snapshot, "_replace"):
+            snapshot = snapshot._replace(state=state)
+        else:
+            snapshot = copy_of(snapshot, {id(original): state}, {})
+    return replace(history, snapshot=snapshot)
 
 
 def survives(value: Any, decoded: Any) -> bool:

@@ -10,7 +10,7 @@ from functools import partial
 from typing import Any, TypeVar
 
 from leat._causes import Causes, causes_of
-from leat._copies import isolated
+from leat._compat_sharing import Sharing
 from leat._decoders import Decoder, decoding
 from leat._entities import Caching, EntityCache, events_in
 from leat._errors import Error, Nack
@@ -19,7 +19,7 @@ from leat._history import History as History
 from leat._message import Message, dumps, pauses
 from leat._payload import PayloadError, encode
 from leat._publisher import RETRY_FOR
-from leat._snapshots import Folding, Snapshots
+from leat._snapshots import Folding, Snapshots, isolated
 from leat._transport import Transport, log_header
 from leat._values import Duration, Key, duration, seconds
 from leat.types import Point, PointOutcome, Published, Transaction, TransactionResult
@@ -209,6 +209,7 @@ class EventStore(Transport):
         caused_by: Causes | None = None,
         cache: EntityCache | None = None,
         decode: Decoder | None = None,
+        clone: Callable[[Any], Any] | None = None,
     ) -> list[Published]:
         """Loads a key and appends the payloads that decide returns.
 
@@ -219,8 +220,8 @@ class EventStore(Transport):
             caller's thread, and AsyncClient in another.
         :param snapshots: gives decide the key's state in History.state. The client folds only the events after the
             latest snapshot, and stores new snapshots. If it cannot, it logs that, and the update still succeeds.
-        :param snapshot: one that you keep yourself, instead of snapshots; see load. Each call of decide gets a deep
-            copy of its state, in which constants stay the same objects.
+        :param snapshot: one that you keep yourself, instead of snapshots; see load. Each call of decide gets a
+            copy of its state.
         :param allow_trimmed: decide also if retention has removed messages. Otherwise that raises history_trimmed.
         :param dedup_id: names the command, so that it is stored once within the dedupWindow of the stream. Repeating
             it returns the first result, marked as duplicate, without calling decide, except on a cached state.
@@ -228,7 +229,11 @@ class EventStore(Transport):
         :param cache: gives decide the key's state in History.state, and no messages. If the cache has that state, the
             update appends without loading. It loads after all if decide raises, returns nothing, or is outdated.
         :param decode: as in load. If it refuses a new event, nothing is stored.
+        :param clone: returns a copy of the state in snapshot that shares nothing that decide changes, as copy.deepcopy
+            does. Without it, the client guesses which parts are constants, and shares them.
         """
+        if clone and (cache or snapshots):
+            raise ValueError("clone is for a snapshot that you keep yourself. An EntityCache takes its own")
         if cache and (snapshot or snapshots):
             raise ValueError("cache cannot be given together with snapshot or snapshots: give the cache its snapshots")
         snapshots = cache._snapshots if cache else snapshots
@@ -236,10 +241,12 @@ class EventStore(Transport):
             raise ValueError("snapshots needs a stream of its own, and cannot be given together with snapshot")
         key, decoded = key_of(key), decoding_history(decode)
         folding = Folding(self, snapshots, key) if snapshots else None
-        caching = Caching(cache, stream, key, decide) if cache else None
+        sharing = Sharing(decide, cache._fold) if cache else Sharing(decide)
+        caching = Caching(cache, stream, key, sharing) if cache else None
 
         def decide_on_loaded(history: History) -> Any:
-            history = folding.fold(decoded(history)) if folding else isolated(decoded(history), decide)
+            history = decoded(sharing.untouched(history))
+            history = folding.fold(history) if folding else isolated(history, clone or sharing.copy_of)
             return decide(caching.load(history) if caching else history)
 
         async def append(version: int, basis: str | None, payloads: Sequence[Any]) -> list[Published]:
@@ -262,7 +269,7 @@ class EventStore(Transport):
         try:
             if caching and self._no_basis_until < time.monotonic() and (remembered := caching.remembered()):
                 stored = await self._try_remembered(
-                    remembered, lambda: decide(caching.resume(decoded(remembered))), append
+                    remembered, sharing, lambda: decide(caching.resume(decoded(sharing.untouched(remembered)))), append
                 )
                 if stored and not (dedup_id and stored[0]["duplicate"]):  # the first call may have stored more events
                     return stored
@@ -270,7 +277,7 @@ class EventStore(Transport):
             if folding:
                 snapshot = await retry_until_known(self, folding.load, [])
             stored = await self._load_and_append(
-                stream, key, decide_on_loaded, append, snapshot, allow_trimmed, dedup_id
+                stream, key, sharing, decide_on_loaded, append, snapshot, allow_trimmed, dedup_id
             )
         finally:
             if caching:
@@ -279,10 +286,12 @@ class EventStore(Transport):
             await folding.store()
         return stored
 
-    async def _try_remembered(self, history: History, decide: Callable[[], Any], append: Append) -> list[Published]:
+    async def _try_remembered(
+        self, history: History, sharing: Sharing, decide: Callable[[], Any], append: Append
+    ) -> list[Published]:
         """Appends a decision on a cached state. Returns nothing if the key has to be loaded first."""
         try:
-            payloads = await self._decide(decide)
+            payloads = await sharing.decide(self, decide)
         except Exception:  # a refusal counts only if the state is known to be current
             return []
         if not (isinstance(payloads, list | tuple) and payloads):
@@ -300,6 +309,7 @@ class EventStore(Transport):
         self,
         stream: str,
         key: str,
+        sharing: Sharing,
         decide: Callable[[History], Any],
         append: Append,
         snapshot: Snapshot | None,
@@ -318,7 +328,7 @@ class EventStore(Transport):
                 raise conflict
             if not allow_trimmed and any(gap["cause"] == "retention" for gap in history.gaps):
                 raise Error("history_trimmed", f"retention has removed a part of the history of {key} in {stream}")
-            payloads = await self._decide(partial(decide, history))
+            payloads = await sharing.decide(self, partial(decide, history))
             if not isinstance(payloads, list | tuple):
                 raise TypeError("decide must return a list of payloads")
             if not payloads:

@@ -1,4 +1,6 @@
-"""Deep copies of an application's states, in which its constants stay the same objects.
+"""The default copies of states, for programs that give update no clone function. They guess which parts are constants.
+
+Release 1.7.0 has documented this guess, so it stays as it is. _compat_sharing.py deals with a wrong one.
 
 An instance of a plain class compares by identity, whether it is a constant or a part of the state that decide changes.
 What tells them apart is that the program needs a name for the constant, in order to compare something with it.
@@ -12,31 +14,16 @@ import gc
 import sys
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
-from dataclasses import fields, is_dataclass, replace
+from dataclasses import fields, is_dataclass
 from functools import lru_cache
 from types import CodeType, FunctionType, ModuleType
 from typing import Any
-
-from leat._history import History
 
 Objects = dict[int, Any]
 """by their id"""
 
 ATOMIC = str, int, float, bytes, type(None), type, ModuleType, FunctionType
 """deepcopy does not look into these"""
-
-
-def isolated(history: History, decide: Callable[..., Any]) -> History:
-    """Returns a history with a copy of its snapshot, so that decide cannot change the application's."""
-    if not history.snapshot:
-        return history
-    snapshot = copy.copy(history.snapshot)  # keeps the application's own class
-    constants = constants_in(snapshot.state, decide)
-    try:
-        object.__setattr__(snapshot, "state", copy_of(snapshot.state, constants, {}))
-    except AttributeError:  # such as a named tuple
-        snapshot = copy_of(snapshot, constants, {})
-    return replace(history, snapshot=snapshot)
 
 
 def copy_of(value: Any, constants: Objects, copies: Objects) -> Any:
