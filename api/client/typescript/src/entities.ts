@@ -1,18 +1,26 @@
 // The entity cache, with which update decides without loading.
 
-import { clone } from './clone.js'
+import { clone as defaultCopy } from './compat_clone.js'
+import { Sharing } from './compat_sharing.js'
 import { milliseconds } from './duration.js'
 import type { History } from './history.js'
 import { parseMessages } from './json.js'
-import { isJson, received, toBase64 } from './payload.js'
+import { isJson, opened, received, toBase64 } from './payload.js'
 import type { Snapshots } from './snapshots.js'
 import type { Transport } from './transport.js'
 import type { Published, Schemas } from './types.js'
 
 /** How an EntityCache derives states, and how many it keeps for how long. */
 export interface EntityCacheOptions<T = unknown, S = unknown> {
-  /** The state before the first event. An instance with private fields is cached only if it has a method clone. */
+  /** The state before the first event, which is copied for each key. */
   initial?: S
+  /** Returns a new state for a key, instead of initial. It needs clone. */
+  makeInitial?: () => S
+  /**
+   * Returns a copy of a state that shares nothing that fold or decide changes, as structuredClone does for plain data. Without it,
+   * the client guesses which parts are constants, and shares them.
+   */
+  clone?(state: S): S
   /** Returns the state after an event. It may change the state that it gets. */
   fold?: Snapshots<T, S>['fold']
   /** Instead of initial and fold. Loads then start at the latest snapshot. */
@@ -37,6 +45,8 @@ export interface Entity<T, S> {
   loadsDue: number
   /** The number of events after the latest snapshot. */
   unsaved: number
+  /** Whether the default copy has left supposed constants in its state. */
+  shares?: boolean
 }
 
 /**
@@ -52,12 +62,15 @@ export class EntityCache<T = unknown, S = unknown> {
   warned = false
 
   constructor(readonly options: EntityCacheOptions<T, S>) {
-    const { initial, fold, snapshots, maxKeys = 1, ttl = '5m' } = options
+    const { initial, makeInitial, clone, fold, snapshots, maxKeys = 1, ttl = '5m' } = options
     if (snapshots ? fold || initial !== undefined : typeof fold !== 'function') {
       throw new TypeError('An EntityCache needs either fold and initial, or snapshots.')
     }
-    if (!clone(initial).whole) {
-      throw new TypeError('The initial state cannot be copied. Give its class a method clone.')
+    if (makeInitial !== undefined && (snapshots || initial !== undefined || typeof makeInitial !== 'function' || !clone)) {
+      throw new TypeError('makeInitial is a function that needs clone, and replaces initial and snapshots.')
+    }
+    if (!clone && !defaultCopy(initial).whole) {
+      throw new TypeError('The initial state cannot be copied. Give the cache makeInitial and clone.')
     }
     this.ttl = milliseconds(ttl)
     if (!(maxKeys >= 1 && this.ttl > 0)) {
@@ -69,6 +82,7 @@ export class EntityCache<T = unknown, S = unknown> {
 /** @internal The cache's part in one update. It takes the key's entry out, so that no other update sees it change. */
 export class Caching<T, S> {
   entity?: Entity<T, S>
+  private readonly sharing = new Sharing((text) => this.client.warn(text))
   private readonly name: string
   /** The last version that this process has seen. */
   private version?: number
@@ -100,9 +114,26 @@ export class Caching<T, S> {
     return entity?.loadsDue === 0 && entity.expires > performance.now() && entity.unsaved < this.every ? entity : undefined
   }
 
+  /** Makes a decision on a history, perhaps in several attempts. A fold may change its events, so each attempt has its own. */
+  decide<H extends History<T>, R>(
+    history: H,
+    decoded: (history: H) => Promise<H>,
+    attempt: (history: H) => R | Promise<R>,
+  ): Promise<R> {
+    let attempts = 0
+    return this.sharing.decide(async () => {
+      for (const message of attempts++ > 0 ? history.messages : []) {
+        opened(message, this.client.options.bigints)
+      }
+      const own = await decoded(history)
+      return () => attempt(own)
+    })
+  }
+
   /** Returns a remembered history as decide gets it. */
   resume(entity: Entity<T, S>): History<T> & { state: S } {
-    return this.keep({ ...entity, state: this.fold(entity.state, entity.history) })
+    const state = entity.shares ? this.sharing.copy(entity.state) : entity.state
+    return this.keep({ ...entity, state: this.fold(state, entity.history) })
   }
 
   /** Returns a loaded history as decide gets it. With snapshots, it has its state already. */
@@ -112,9 +143,17 @@ export class Caching<T, S> {
     const known = (this.version ?? version) === version || entities.get(this.name)?.history.version === version
     this.loadsDue = known ? Math.max(this.loadsDue - 1, 0) : loadsAfterConflict
     this.version = version
-    const state = options.snapshots ? (history.state as S) : this.fold(clone(options.initial as S).copy, history)
+    const state = options.snapshots ? (history.state as S) : this.fold(this.initial(), history)
     const unsaved = messages.length < this.every ? messages.length : 0
     return this.keep({ history, state, expires: performance.now() + ttl, loadsDue: this.loadsDue, unsaved })
+  }
+
+  private initial(): S {
+    const { makeInitial, clone, initial } = this.cache.options
+    if (makeInitial) {
+      return makeInitial()
+    }
+    return clone ? clone(initial as S) : this.sharing.copy(initial as S, true)
   }
 
   private fold(start: S, { messages }: History<T>): S {
@@ -126,10 +165,16 @@ export class Caching<T, S> {
   private keep(entity: Entity<T, S>): History<T> & { state: S } {
     const { version, first, gaps, basis, beforeGap } = entity.history
     const history = { version, first, basis, messages: [], ...(gaps && { gaps }), ...(beforeGap && { beforeGap }) }
-    const { copy, whole } = clone({ history, state: entity.state })
+    const { clone } = this.cache.options
+    const {
+      copy: state,
+      whole,
+      shares,
+    } = clone ? { copy: clone(entity.state), whole: true, shares: false } : this.sharing.keep(entity.state)
+    const copy = { state, shares, history: { ...history, messages: [], ...(gaps && { gaps: gaps.map((gap) => ({ ...gap })) }) } }
     if (!whole && !this.cache.warned) {
       this.cache.warned = true
-      this.client.warn(`${this.stream}: the state is not cached, because it cannot be copied. Give its class a method clone.`)
+      this.client.warn(`${this.stream}: the state is not cached, because it cannot be copied. Give the cache a function clone.`)
     }
     this.entity = whole && basis && !gaps?.some(({ cause }) => cause === 'retention') ? { ...entity, ...copy } : undefined
     return { ...history, state: entity.state }

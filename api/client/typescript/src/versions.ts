@@ -42,6 +42,11 @@ export interface AppendOptions extends ContentOptions, CauseOptions {
 }
 
 export interface UpdateOptions<S = unknown> extends Pick<LoadOptions<S>, 'snapshot'>, CauseOptions {
+  /**
+   * Returns a copy of the state in snapshot that shares nothing that decide changes, as structuredClone does for plain data. Without
+   * it, the client guesses which parts are constants, and shares them.
+   */
+  clone?(state: S): S
   /** Decides also if retention has removed messages. Otherwise that throws history_trimmed. */
   allowTrimmed?: boolean
   /**
@@ -214,18 +219,30 @@ export class EventStore extends Transport {
     if (snapshots && (given.snapshot || snapshots.stream === stream)) {
       throw new TypeError('snapshots needs a stream of its own, and cannot be given together with snapshot.')
     }
+    if (given.clone && (cache || snapshots)) {
+      throw new TypeError('clone is for a snapshot that you keep yourself. An EntityCache takes its own.')
+    }
     checkKey(key)
     const decoded = decodingHistory(given.decode)
     const decode = decoding(given.decode)
     const folding = snapshots && new Folding(this, snapshots, key)
     const caching = cache && new Caching(this, cache, stream, key)
+    const withState = (history: HistoryAfter<T, S>) =>
+      (folding ? { ...history, state: folding.fold(history) } : history) as typeof history & { state: S }
     const decideOnLoaded: Decide<T, S> = async (loaded) => {
-      const history = await decoded(loaded)
-      if (!folding && history.snapshot) {
-        return withCopy(history.snapshot, (snapshot) => decide({ ...history, snapshot } as typeof history & { state: S }))
+      if (caching) {
+        return caching.decide(loaded, decoded, (history) => decide(caching.load(withState(history))))
       }
-      const prepared = folding ? { ...history, state: folding.fold(history) } : history
-      return decide(caching ? caching.load(prepared) : (prepared as typeof history & { state: S }))
+      const history = withState(await decoded(loaded))
+      if (folding || !history.snapshot) {
+        return decide(history)
+      }
+      return withCopy(
+        history.snapshot,
+        (snapshot) => decide({ ...history, snapshot }),
+        given.clone,
+        (text) => this.warn(text),
+      )
     }
     const append: Append = async (expectedVersion, expectedBasis, payloads) => {
       const body = await this.appendBody(key, payloads, { expectedVersion, expectedBasis, dedupId, causedBy })
@@ -250,7 +267,8 @@ export class EventStore extends Transport {
     try {
       const entity = caching?.take()
       if (caching && entity && this.noBasisUntil <= performance.now()) {
-        const decideOnCached = async () => decide(caching.resume({ ...entity, history: await decoded(entity.history) }))
+        const decideOnCached = () =>
+          caching.decide(entity.history, decoded, (history) => decide(caching.resume({ ...entity, history })))
         stored = await tryRemembered(entity.history, decideOnCached, append)
         // The first call with this dedupId may have stored more events.
         if (stored[0] && !(dedupId && stored[0].duplicate)) {
