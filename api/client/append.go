@@ -107,8 +107,7 @@ var ErrHistoryTrimmed = errors.New("retention has removed a part of the key's hi
 // UpdateConfig configures UpdateWith. The zero value is valid.
 type UpdateConfig struct {
 	// Snapshot, if set, lets the update load only the messages after the snapshot's version. See LoadAfter. Each call of
-	// the callback gets a deep copy of its State, which shares only functions, channels, pointers to something with a lock, and
-	// sentinels: errors, and pointers to package-level data.
+	// the callback gets a copy of its State; see WithClone.
 	Snapshot *Snapshot
 	// AllowTrimmed lets the update proceed even if retention has removed part of the key's history.
 	AllowTrimmed bool
@@ -116,6 +115,32 @@ type UpdateConfig struct {
 	// update within the stream's dedupWindow returns the first result, marked as Duplicate, without running the
 	// callback again.
 	DedupID string
+
+	clone *func(any) any // a pointer keeps the struct comparable
+}
+
+// WithClone returns the config with a function that copies the State of its Snapshot. The copy must share nothing that the
+// callback changes. The default uses reflection, and shares functions, channels, pointers to something with a lock, and
+// what it takes for constants: errors, and pointers to package-level data.
+func (c UpdateConfig) WithClone(clone func(state any) any) UpdateConfig {
+	c.clone = &clone
+	return c
+}
+
+// decideOnCopy keeps a decision from changing the application's snapshot.
+func (c UpdateConfig) decideOnCopy(history KeyHistory, decide func(KeyHistory) ([]api.Message, error)) ([]api.Message, error) {
+	given := history.Snapshot
+	if given == nil {
+		return decide(history)
+	}
+	decideOn := func(state any) ([]api.Message, error) {
+		history.Snapshot = &Snapshot{Version: given.Version, State: state, Basis: given.Basis}
+		return decide(history)
+	}
+	if c.clone != nil && *c.clone != nil && given.State != nil {
+		return decideOn((*c.clone)(given.State))
+	}
+	return decideOnDefaultCopy(given.State, decideOn)
 }
 
 // appendDecision appends the messages of an update, with the version and the basis that they rest on.
@@ -180,11 +205,7 @@ func (c *Client) UpdateWith(ctx context.Context, stream, key string, config Upda
 		if !config.AllowTrimmed && slices.ContainsFunc(history.Gaps, isRetentionGap) {
 			return api.PublishResult{}, fmt.Errorf("update %q in %s: %w", key, stream, ErrHistoryTrimmed)
 		}
-		if history.Snapshot != nil {
-			history.Snapshot = new(*history.Snapshot)
-			history.Snapshot.State, _ = clone(history.Snapshot.State)
-		}
-		messages, err := decide(history)
+		messages, err := config.decideOnCopy(history, decide)
 		if err != nil || len(messages) == 0 {
 			return api.PublishResult{}, err
 		}

@@ -2,7 +2,6 @@ package client
 
 import (
 	"reflect"
-	"runtime"
 	"slices"
 	"time"
 )
@@ -11,7 +10,12 @@ import (
 // parts that are not plain data: functions, channels, and pointers to something with a lock, such as a *sql.DB.
 // Sentinels in the state keep their address.
 func clone[S any](state S) (_ S, whole bool) {
-	var c cloner
+	return cloneWith(state, func(sentinel reflect.Value) reflect.Value { return sentinel })
+}
+
+// cloneWith is clone with a choice of what the copy has in place of each sentinel. The zero Value stands for a copy.
+func cloneWith[S any](state S, replace func(sentinel reflect.Value) reflect.Value) (_ S, whole bool) {
+	c := cloner{replace: replace}
 	if v := reflect.ValueOf(state); v.Kind() == reflect.Pointer {
 		c.root = v.Pointer()
 	}
@@ -20,9 +24,10 @@ func clone[S any](state S) (_ S, whole bool) {
 }
 
 type cloner struct {
-	copies map[address]reflect.Value // by the original pointer or map, so that cycles end
-	root   uintptr                   // the state itself is copied even if it is a package-level variable
-	shares bool
+	copies  map[address]reflect.Value // by the original pointer or map, so that cycles end
+	root    uintptr                   // the state itself is copied even if it is a package-level variable
+	shares  bool
+	replace func(reflect.Value) reflect.Value
 }
 
 type address struct {
@@ -69,7 +74,10 @@ func (c *cloner) copyTarget(v reflect.Value) reflect.Value {
 	}
 	if v.Kind() == reflect.Pointer {
 		if c.root != v.Pointer() && isSentinel(v) {
-			return v
+			if replacement := c.replace(v); replacement.IsValid() {
+				c.note(v, replacement)
+				return replacement
+			}
 		}
 		fresh := reflect.New(v.Type().Elem())
 		fresh.Elem().Set(v.Elem())
@@ -102,15 +110,6 @@ func (c *cloner) note(original, fresh reflect.Value) {
 // netip.Addr tells IPv4 from IPv6 by a unique.Handle.
 func isIdentity(t reflect.Type) bool {
 	return t == reflect.TypeFor[*time.Location]() || t == reflect.TypeFor[error]() || t == reflect.TypeOf(t) || t.PkgPath() == "unique"
-}
-
-// isSentinel reports whether a program may compare a pointer by address: it is an error, or it points to package-level
-// data, as after var Frozen = &Status{}. Such data is never freed, so the runtime gives it the zero Cleanup.
-func isSentinel(pointer reflect.Value) bool {
-	defer func() { _ = recover() }() // AddCleanup panics for memory that is not Go's
-	cleanup := runtime.AddCleanup((*byte)(pointer.UnsafePointer()), func(struct{}) {}, struct{}{})
-	cleanup.Stop()
-	return cleanup == runtime.Cleanup{} || pointer.Type().Implements(reflect.TypeFor[error]())
 }
 
 // hasLock reports whether a type is made for concurrent use. Reading such a value without its lock would be a data race.

@@ -17,7 +17,7 @@ import (
 
 // EntityCacheConfig configures an EntityCache. It needs either Fold or Snapshots.
 type EntityCacheConfig[S any] struct {
-	// Fold returns the state after an event. It starts with the zero value, and may change the state that it gets.
+	// Fold returns the state after an event; see Snapshots.Fold.
 	Fold func(state S, event api.StreamMessage) (S, error)
 	// Snapshots has the fold instead. Loads then start at the latest snapshot, as in UpdateState.
 	Snapshots Snapshots[S]
@@ -25,9 +25,12 @@ type EntityCacheConfig[S any] struct {
 	MaxKeys int
 	// TTL is how long after its last load a key is loaded again. Default: 5 minutes.
 	TTL time.Duration
-	// Clone returns a deep copy of a state. The default uses reflection. It cannot copy a function, a channel, or a
-	// pointer to something with a lock, and a state that has one is not cached.
+	// Clone returns a copy of a state that shares nothing that Fold or a decision changes. The default uses reflection, and
+	// guesses which parts are constants. It cannot copy a function, a channel, or a pointer to something with a lock, and a
+	// state that has one is not cached.
 	Clone func(S) S
+	// Initial returns a new state for a key, before its first event. It needs Fold and Clone. Default: the zero value.
+	Initial func() S
 }
 
 // EntityCache remembers the states of keys, so that its Update can decide and append without loading first. The broker
@@ -66,8 +69,11 @@ func NewEntityCache[S any](c *Client, config EntityCacheConfig[S]) (*EntityCache
 	if (config.Fold == nil) == (config.Snapshots.Fold == nil) || config.Fold != nil && config.Snapshots.Stream != "" || config.MaxKeys < 0 || config.TTL < 0 {
 		return nil, errors.New("new entity cache: it needs either Fold or Snapshots, and no negative limit")
 	}
+	if config.Initial != nil && (config.Fold == nil || config.Clone == nil) {
+		return nil, errors.New("new entity cache: Initial needs Fold and Clone")
+	}
 	if config.Fold != nil {
-		config.Snapshots.Fold = config.Fold
+		config.Snapshots.Fold, config.Snapshots.Initial = config.Fold, config.Initial
 	}
 	config.MaxKeys, config.TTL = cmp.Or(config.MaxKeys, 10_000), cmp.Or(config.TTL, 5*time.Minute)
 	return &EntityCache[S]{client: c, config: config, entities: map[entityName]*list.Element{}}, nil
@@ -83,20 +89,29 @@ func (c *EntityCache[S]) Update(ctx context.Context, stream, key string, config 
 	}
 	e := c.take(entityName{stream, key})
 	var decided []api.Message
-	keepAndDecide := func(state S) (_ []api.Message, err error) {
-		c.keep(&e, state)
-		decided, err = decide(state)
-		return decided, err
+	keepAndDecide := func(state S, refold func() (S, error)) ([]api.Message, error) {
+		if c.keep(&e, state); e.basis != "" {
+			refold = func() (S, error) { return c.copyOf(e.state) }
+		}
+		messages, err := decide(state)
+		if err != nil {
+			return nil, err
+		}
+		decided = c.client.asStored(ctx, messages)
+		return messages, c.config.Snapshots.check(refold, key, e.version, decided)
+	}
+	onCached := func(state S) ([]api.Message, error) {
+		return keepAndDecide(state, func() (S, error) { return state, errUncopyable }) // the update then loads
 	}
 	var done bool
-	if result, done, err = c.tryRemembered(ctx, e, config, keepAndDecide); !done {
+	if result, done, err = c.tryRemembered(ctx, e, config, onCached); !done {
 		e.basis = ""
-		result, err = updateState(ctx, c.client, stream, key, c.config.Snapshots, config, func(h KeyHistory, state S) ([]api.Message, error) {
+		result, err = updateState(ctx, c.client, stream, key, c.config.Snapshots, config, func(h KeyHistory, state S, refold func() (S, error)) ([]api.Message, error) {
 			c.loaded(&e, h)
-			return keepAndDecide(state)
+			return keepAndDecide(state, refold)
 		})
 	}
-	if e.appended(decided, c.client.withCauses(ctx, decided), result.Messages); e.basis != "" {
+	if e.appended(decided, result.Messages); e.basis != "" {
 		c.put(e)
 	}
 	return result, err
@@ -143,10 +158,9 @@ func (c *EntityCache[S]) loaded(e *entity[S], h KeyHistory) {
 
 // keep gives an entity a copy of its current state, which the callback cannot change.
 func (c *EntityCache[S]) keep(e *entity[S], state S) {
-	var whole bool
-	if e.events = nil; c.config.Clone != nil {
-		e.state = c.config.Clone(state)
-	} else if e.state, whole = clone(state); !whole {
+	var err error
+	e.events = nil
+	if e.state, err = c.copyOf(state); err != nil {
 		e.basis = ""
 		c.warnOnce.Do(func() {
 			slog.Warn("the state is not cached, because it cannot be copied; set Clone", "stream", e.stream)
@@ -154,26 +168,49 @@ func (c *EntityCache[S]) keep(e *entity[S], state S) {
 	}
 }
 
-// appended adds stored messages, as a load would return them. Only a broker that checks bases dates them. The same
-// messages in caused have their causes, but also a header that the broker does not store.
-func (e *entity[S]) appended(messages, caused []api.Message, results []api.Published) {
+var errUncopyable = errors.New("the state cannot be copied")
+
+func (c *EntityCache[S]) copyOf(state S) (S, error) {
+	if c.config.Clone != nil {
+		return c.config.Clone(state), nil
+	}
+	if fresh, whole := clone(state); whole {
+		return fresh, nil
+	}
+	return state, errUncopyable
+}
+
+// asStored returns messages with their causes, but without the header for those, which the broker does not store.
+func (c *Client) asStored(ctx context.Context, messages []api.Message) []api.Message {
+	stored := slices.Clone(messages)
+	for i, m := range c.withCauses(ctx, messages) {
+		stored[i].CausedBy = m.CausedBy
+	}
+	return stored
+}
+
+// appended adds stored messages. Only a broker that checks bases dates them.
+func (e *entity[S]) appended(messages []api.Message, results []api.Published) {
 	for i, r := range results {
 		if r.PublishedAt == nil {
 			e.basis = ""
 			return
 		}
-		m := messages[i]
-		payload, contentType := bytes.TrimSpace(m.Payload), api.ContentJSON
-		if len(payload) == 0 {
-			payload, contentType = m.PayloadBase64, "application/octet-stream"
-		}
-		e.version, e.unsaved = r.Version, e.unsaved+1
-		e.events = append(e.events, api.StreamMessageOf(&domain.StreamMessage{
-			Offset: *r.Offset, MessageID: r.MessageID, OriginMessageID: r.OriginMessageID, RoutingKey: e.key, Version: r.Version,
-			Payload: bytes.Clone(payload), ContentType: cmp.Or(m.ContentType, contentType), Headers: bytes.Clone(m.Headers),
-			PublishedAt: *r.PublishedAt, CausedBy: slices.Clone(caused[i].CausedBy),
-		}))
+		e.version, e.unsaved, e.events = r.Version, e.unsaved+1, append(e.events, eventOf(e.key, messages[i], r))
 	}
+}
+
+// eventOf returns an appended message as a load would.
+func eventOf(key string, m api.Message, r api.Published) api.StreamMessage {
+	payload, contentType := bytes.TrimSpace(m.Payload), api.ContentJSON
+	if len(payload) == 0 {
+		payload, contentType = m.PayloadBase64, "application/octet-stream"
+	}
+	return api.StreamMessageOf(&domain.StreamMessage{
+		Offset: *r.Offset, MessageID: r.MessageID, OriginMessageID: r.OriginMessageID, RoutingKey: key, Version: r.Version,
+		Payload: bytes.Clone(payload), ContentType: cmp.Or(m.ContentType, contentType), Headers: bytes.Clone(m.Headers),
+		PublishedAt: *r.PublishedAt, CausedBy: slices.Clone(m.CausedBy),
+	})
 }
 
 // take removes a key's entity from the cache, so that no other update sees it change.

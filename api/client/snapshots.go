@@ -3,9 +3,11 @@ package client
 import (
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"reflect"
 	"slices"
+	"time"
 
 	"leat/api"
 	"leat/eventstore/domain"
@@ -17,8 +19,11 @@ type Snapshots[S any] struct {
 	Stream string
 	// Every is the number of events after which a new snapshot is stored. Default: 100.
 	Every int
-	// Fold returns the state after an event. It starts with the zero value, and may change the state that it gets.
+	// Fold returns the state after an event. It may change the state that it gets, but nothing else. It also checks new
+	// events before they are stored, when their IDs, offsets, versions and times are provisional.
 	Fold func(state S, event api.StreamMessage) (S, error)
+	// Initial returns a new state for a key, before its first event. Default: the zero value.
+	Initial func() S
 }
 
 // isDue reports whether so many events call for a new snapshot.
@@ -33,6 +38,26 @@ func (s Snapshots[S]) foldAll(state S, events []api.StreamMessage) (_ S, err err
 	return state, err
 }
 
+// check returns an error if Fold refuses one of the messages that are to follow a version. Once stored, that event would
+// make every later update fail. fresh returns the state at that version, untouched by the decision.
+func (s Snapshots[S]) check(fresh func() (S, error), key string, version int64, messages []api.Message) error {
+	const beyondStored = 1 << 62 // a fold may insist on ascending IDs and offsets
+	if err := validateMessageJSON(messages...); err != nil || len(messages) == 0 {
+		return err
+	}
+	state, err := fresh()
+	for i := 0; err == nil && i < len(messages); i++ {
+		id := beyondStored + domain.MessageID(i)
+		state, err = s.Fold(state, eventOf(key, messages[i], api.Published{
+			MessageID: id, OriginMessageID: id, Offset: new(domain.Offset(id)), Version: version + 1 + int64(i), PublishedAt: new(time.Now().UTC()),
+		}))
+	}
+	if err != nil {
+		return fmt.Errorf("the new events were not stored: fold: %w", err)
+	}
+	return nil
+}
+
 // storedSnapshot is the payload of a snapshot, which is the same in all clients.
 type storedSnapshot[S any] struct {
 	Version int64  `json:"version"`
@@ -42,21 +67,28 @@ type storedSnapshot[S any] struct {
 
 // UpdateState is UpdateWith for a callback that decides on the key's state. It folds only the events after the key's latest
 // snapshot, and stores a new snapshot when there are enough of them. The state has to survive encoding as JSON. If a snapshot
-// cannot be stored, that is logged to slog.Default(), and the update still succeeds.
+// cannot be stored, that is logged to slog.Default(), and the update still succeeds. If Fold refuses a new event, nothing is stored.
 func UpdateState[S any](
 	ctx context.Context, c *Client, stream, key string, snapshots Snapshots[S], config UpdateConfig, decide func(state S) ([]api.Message, error),
 ) (api.PublishResult, error) {
 	if snapshots.Stream == "" {
 		return api.PublishResult{}, errSnapshotsConfig
 	}
-	return updateState(ctx, c, stream, key, snapshots, config, func(_ KeyHistory, state S) ([]api.Message, error) { return decide(state) })
+	return updateState(ctx, c, stream, key, snapshots, config, func(h KeyHistory, state S, refold func() (S, error)) ([]api.Message, error) {
+		messages, err := decide(state)
+		if err != nil {
+			return nil, err
+		}
+		return messages, snapshots.check(refold, key, h.Version, c.asStored(ctx, messages))
+	})
 }
 
 var errSnapshotsConfig = errors.New("update state: it needs Snapshots with a Fold and a Stream of their own, and no config.Snapshot")
 
 // updateState implements UpdateState. Without a Stream in snapshots, it folds all events.
 func updateState[S any](
-	ctx context.Context, c *Client, stream, key string, snapshots Snapshots[S], config UpdateConfig, decide func(KeyHistory, S) ([]api.Message, error),
+	ctx context.Context, c *Client, stream, key string, snapshots Snapshots[S], config UpdateConfig,
+	decide func(h KeyHistory, state S, refold func() (S, error)) ([]api.Message, error),
 ) (_ api.PublishResult, err error) {
 	if snapshots.Stream == stream || snapshots.Fold == nil || config.Snapshot != nil {
 		return api.PublishResult{}, errSnapshotsConfig
@@ -79,21 +111,26 @@ func updateState[S any](
 	)
 	result, err := c.UpdateWith(ctx, stream, key, config, func(h KeyHistory) (_ []api.Message, err error) {
 		fresh, unstored = api.Message{}, nil // that of an earlier attempt may have data that has been erased since
-		var s storedSnapshot[S]
-		if h.Snapshot != nil { // decode anew, because an earlier attempt may have changed the state
-			err = Decode(latest.Messages[0].Content, &s)
+		fold := func() (S, error) {
+			var s storedSnapshot[S]
+			if h.Snapshot != nil { // decode anew, because a decision may have changed the state
+				if err := Decode(latest.Messages[0].Content, &s); err != nil {
+					return s.State, err
+				}
+			} else if snapshots.Initial != nil {
+				s.State = snapshots.Initial()
+			}
+			return snapshots.foldAll(s.State, h.Messages)
 		}
-		if err == nil {
-			s.State, err = snapshots.foldAll(s.State, h.Messages)
-		}
+		state, err := fold()
 		if err != nil {
 			return nil, err
 		}
 		// A snapshot of a trimmed history would hide the gap from later updates.
 		if snapshots.isDue(len(h.Messages)) && !slices.ContainsFunc(h.Gaps, isRetentionGap) {
-			fresh, unstored = encodeSnapshot(storedSnapshot[S]{h.Version, s.State, h.Basis})
+			fresh, unstored = encodeSnapshot(storedSnapshot[S]{h.Version, state, h.Basis})
 		}
-		return decide(h, s.State)
+		return decide(h, state, fold)
 	})
 	if err == nil && unstored == nil && fresh.Payload != nil {
 		fresh.RoutingKey, fresh.ExpectedVersion = key, &latest.Version
