@@ -2,14 +2,12 @@ package queries
 
 import (
 	"context"
-	"fmt"
 	"slices"
 
 	"github.com/jackc/pgx/v5"
 
 	"leat/eventstore"
 	"leat/eventstore/archive"
-	"leat/eventstore/spec"
 )
 
 const logBeginSQL = `-- queries.logBegin
@@ -103,8 +101,8 @@ func (r *LogReader) reportGaps(ctx context.Context) error {
 		return nil
 	}
 	gaps, err := r.gaps(ctx)
-	for _, gap := range gaps {
-		r.filter.omit(spec.Omission{Reason: "gap", Detail: fmt.Sprintf("Positions %d to %d are missing from the log.", gap[0], gap[1])})
+	for _, o := range gapOmissions(gaps) {
+		r.filter.omit(o)
 	}
 	return err
 }

@@ -98,7 +98,11 @@ func (r *LogReader) archivedRange(ctx context.Context, after eventstore.Position
 		return old, nil
 	}
 	byTime := !f.Since.IsZero() || !f.Until.IsZero() && !f.Until.After(start.at)
-	if q.archive != nil && (f.Kept || !byPosition && !byTime) {
+	switch {
+	case f.Kept:
+		f.omit(start.dropped())
+		return old, nil
+	case q.archive != nil && !byPosition && !byTime:
 		f.omit(start.unread())
 		return old, nil
 	}

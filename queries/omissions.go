@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -43,7 +44,7 @@ func (s historyStart) String() string {
 func (s historyStart) dropped() spec.Omission {
 	return spec.Omission{
 		Reason: "retention",
-		Detail: fmt.Sprintf("Retention has dropped the events before %v, and the broker has no archive of them.", s),
+		Detail: fmt.Sprintf("Retention has dropped the events before %v. Only an archive of that time can have them.", s),
 	}
 }
 
@@ -54,18 +55,48 @@ func (s historyStart) unread() spec.Omission {
 	}
 }
 
-// Pruned says what retention has removed from statistics and the other summaries of the log, from a time on. The zero
-// time asks about all of history.
-func (q *Queries) Pruned(ctx context.Context, since time.Time) ([]spec.Omission, error) {
+// Pruned says what retention and gaps have taken from statistics and the other summaries of the log in a period, whose
+// ends may be zero.
+func (q *Queries) Pruned(ctx context.Context, since, until time.Time) ([]spec.Omission, error) {
+	omitted, err := q.gapsIn(ctx, since, until)
+	if err != nil {
+		return nil, err
+	}
 	start, err := q.logStart(ctx)
 	if err != nil || !start.cuts(0, since) {
-		return nil, wrapPgError(err, "find the beginning of the log")
+		return omitted, wrapPgError(err, "find the beginning of the log")
 	}
 	o := start.dropped()
 	if q.archive != nil {
 		o.Detail = fmt.Sprintf("Retention has dropped the summaries of events before %v. Read the log of that period instead, which continues into the archive.", start)
 	}
-	return []spec.Omission{o}, nil
+	return append(omitted, o), nil
+}
+
+// gapsIn names the gaps of the log in a period.
+func (q *Queries) gapsIn(ctx context.Context, since, until time.Time) ([]spec.Omission, error) {
+	gaps, err := q.MissingRanges(ctx, 1, math.MaxInt64)
+	if len(gaps) == 0 {
+		return nil, err
+	}
+	period, _, err := q.positionRangeFor(ctx, &EventsFilter{Since: since, Until: until, AcrossGaps: true}, 0)
+	if err == nil {
+		gaps, err = q.MissingRanges(ctx, period.low, period.high)
+	}
+	return gapOmissions(gaps), wrapPgError(err, "find the gaps of a period")
+}
+
+func gapOmissions(gaps [][2]eventstore.Position) (omitted []spec.Omission) {
+	for _, gap := range gaps {
+		omitted = append(omitted, spec.Omission{Reason: "gap", Detail: fmt.Sprintf("Positions %d to %d are missing from the log.", gap[0], gap[1])})
+	}
+	return omitted
+}
+
+// Dropped says if events from a position and a time on are in neither the log nor the archive. Either may be zero.
+func (q *Queries) Dropped(ctx context.Context, from eventstore.Position, since time.Time) ([]spec.Omission, error) {
+	omitted, err := q.unsearched(ctx, &FindFilter{From: from}, since, false)
+	return omitted, wrapPgError(err, "find the beginning of the history")
 }
 
 // unsearched says what a search leaves out before its start. byDefault means that the caller has not chosen that start.

@@ -157,15 +157,19 @@ func (q *Queries) Revisions(ctx context.Context, f RevisionsFilter) (page spec.R
 	if f.Until != nil {
 		last = min(last, f.Until.Position)
 	}
-	all, _ := eventKindsOfRevisions(nil)
+	scanned := append(slices.Clone(kinds), eventstore.ChannelDeleted) // that also ends what is attached to the channel
 	old := q.newLogReader(EventsFilter{
-		To: max(last, 1), Since: f.Since, Until: f.Before, Kinds: all, Backwards: true, AcrossGaps: true,
+		To: max(last, 1), Since: f.Since, Until: f.Before, Kinds: scanned, Backwards: true, AcrossGaps: true,
 		OnOmitted: func(o spec.Omission) { page.Omitted = append(page.Omitted, o) },
 	})
 	if _, err := old.filter.check(); err != nil {
 		return page, err
 	}
+	if page.Omitted, err = q.gapsIn(ctx, f.Since, f.Before); err != nil {
+		return page, err
+	}
 	events, err := q.catalogEvents(ctx, &f, kinds, last, old, limit+1)
+	page.Omitted = append(page.Omitted, gapOmissions(old.archivedGaps)...)
 	if len(events) > limit {
 		events, page.NextCursor = events[:limit], cursor(events[limit-1].Position).String()
 	}
@@ -184,9 +188,6 @@ func (q *Queries) catalogEvents(
 	ctx context.Context, f *RevisionsFilter, kinds []eventstore.Kind, last eventstore.Position, old *LogReader, limit int,
 ) ([]catalogEvent, error) {
 	archived, err := old.archivedRange(ctx, 0)
-	if old.remaining = (positionRange{1, last}); err == nil {
-		err = old.reportGaps(ctx)
-	}
 	if err != nil {
 		return nil, err
 	}

@@ -52,7 +52,7 @@ func (s *server) getFlow(c *call) error {
 	if q.err != nil {
 		return q.err
 	}
-	response := api.Flow{MessageID: id, Messages: []api.FlowMessage{}, Omitted: s.omittedByRights(c, access.Read)}
+	response := api.Flow{MessageID: id, Messages: []api.FlowMessage{}}
 	if wait > 0 {
 		if err := s.awaitFlow(c, wait, ignorePoints, &response); err != nil {
 			return err
@@ -81,6 +81,12 @@ func (s *server) getFlow(c *call) error {
 		return err
 	}
 	response.Truncated = response.Truncated || len(response.Missing) > 0
+	if filter.Scope == queries.FlowDescendants {
+		oldest = id
+	}
+	if response.Omitted, err = s.omittedRelatives(c, oldest); err != nil {
+		return err
+	}
 	if err := s.authorizeAndAuditRead(c, id, channels...); err != nil {
 		return err
 	}
@@ -134,7 +140,7 @@ func (s *server) listFlows(c *call) (err error) {
 		return err
 	}
 	response := api.ObservedFlows{Flows: make([]api.ObservedFlow, len(flows)), Complete: complete}
-	if response.Omitted, err = s.Queries.Pruned(c.ctx(), cmp.Or(filter.Since, time.Now().AddDate(0, 0, -7))); err != nil {
+	if response.Omitted, err = s.Queries.Pruned(c.ctx(), cmp.Or(filter.Since, time.Now().AddDate(0, 0, -7)), time.Time{}); err != nil {
 		return err
 	}
 	response.Omitted = append(response.Omitted, s.omittedByRights(c, access.Configure|access.Read)...)

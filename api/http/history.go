@@ -5,7 +5,6 @@ import (
 	"slices"
 
 	"leat/api"
-	"leat/api/access"
 	"leat/queries"
 )
 
@@ -48,7 +47,9 @@ func (s *server) getHistory(c *call) error {
 		s.hideUnreadableMessages(c, &family)
 		channels = append(channels, lineageChannels(&family)...)
 		lineage := lineageOf(&family)
-		lineage.Omitted = s.omittedByRights(c, access.Read)
+		if lineage.Omitted, err = s.omittedFromLineage(c, &family); err != nil {
+			return err
+		}
 		response.Lineage = &lineage
 	}
 	if err := s.authorizeAndAuditRead(c, id, channels...); err != nil {
@@ -84,7 +85,9 @@ func (s *server) getLineage(c *call) error {
 		return err
 	}
 	lineage := lineageOf(&family)
-	lineage.Omitted = s.omittedByRights(c, access.Read)
+	if lineage.Omitted, err = s.omittedFromLineage(c, &family); err != nil {
+		return err
+	}
 	for _, step := range family.PointFailures {
 		shown := func(m queries.Member) bool { return m.ID == step.ID }
 		if len(lineage.PointFailures) < maxUnfinishedSteps && slices.ContainsFunc(family.Members, shown) {

@@ -10,6 +10,7 @@ import (
 
 	"leat/api"
 	"leat/api/access"
+	"leat/eventstore"
 	"leat/queries"
 )
 
@@ -31,6 +32,21 @@ func (s *server) omittedByRights(c *call, need access.Right) []api.Omission {
 	return []api.Omission{{Reason: "rights", Detail: "Anything that your rights do not cover is left out. The role auditor sees everything."}}
 }
 
+// omittedRelatives says what may be missing among the relatives of a message, from the oldest one on. Retention keeps
+// a message that is still needed, but not its finished causes, effects or copies.
+func (s *server) omittedRelatives(c *call, oldest eventstore.MessageID) ([]api.Omission, error) {
+	dropped, err := s.Queries.Dropped(c.ctx(), eventstore.Position(oldest), time.Time{})
+	return append(dropped, s.omittedByRights(c, access.Read)...), err
+}
+
+func (s *server) omittedFromLineage(c *call, family *queries.Lineage) ([]api.Omission, error) {
+	copies := func(e queries.Event) bool { return e.Kind == eventstore.MessageRouted }
+	if m := family.Members; len(m) == 1 && m[0].ParentID == 0 && !slices.ContainsFunc(m[0].Events, copies) {
+		return s.omittedByRights(c, access.Read), nil // it has no copies to lose
+	}
+	return s.omittedRelatives(c, family.OriginID)
+}
+
 func omittedByLimit(limit int) api.Omission {
 	if limit == queries.MaxLimit {
 		return api.Omission{Reason: "limit", Detail: "The list has reached the highest limit, so there may be more. The log has all events."}
@@ -47,7 +63,7 @@ func readRanking[T any](
 	if err != nil {
 		return nil, nil, err
 	}
-	omitted, err := s.Queries.Pruned(c.ctx(), time.Time{})
+	omitted, err := s.Queries.Pruned(c.ctx(), time.Time{}, time.Time{})
 	if len(items) > limit || len(items) == queries.MaxLimit {
 		items, omitted = items[:limit], append(omitted, omittedByLimit(limit))
 	}

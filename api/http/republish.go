@@ -194,7 +194,7 @@ func (s *server) republishPage(c *call) (api.RepublishPage, error) {
 	for i := range republishes {
 		page.Republishes[i] = republishOf(republishes[i])
 	}
-	page.Omitted, err = s.Queries.Pruned(c.ctx(), time.Time{})
+	page.Omitted, err = s.Queries.Pruned(c.ctx(), time.Time{}, time.Time{})
 	return page, err
 }
 

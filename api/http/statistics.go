@@ -68,7 +68,7 @@ func (s *server) getStatistics(c *call) error {
 	for i := range found {
 		list.Statistics[i] = statisticsOf(&found[i])
 	}
-	if list.Omitted, err = s.Queries.Pruned(c.ctx(), cmp.Or(q.time("from"), f.From)); err != nil {
+	if list.Omitted, err = s.Queries.Pruned(c.ctx(), cmp.Or(q.time("from"), f.From), f.To); err != nil {
 		return err
 	}
 	return c.respond(http.StatusOK, list)

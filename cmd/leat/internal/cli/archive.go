@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"slices"
 	"sync/atomic"
 
@@ -15,6 +16,7 @@ import (
 	"leat/eventstore"
 	"leat/eventstore/archive"
 	"leat/eventstore/literal"
+	"leat/queries"
 )
 
 func archiveCommand(c *cli) *cobra.Command {
@@ -112,7 +114,8 @@ func archiveFormat(cmd *cobra.Command, name string) (archive.Format, error) {
 
 // readArchive writes the selected events of an archive.
 func readArchive(c *call, dir string, f client.EventsFilter, lines bool) error {
-	left := f.Limit
+	left, notes := f.Limit, c.droppedBeforeArchive(dir, &f)
+	defer func() { c.reportIncomplete(notes...) }()
 	visit := func(e *api.Event, line []byte) (more bool, err error) {
 		if !eventMatches(&f, e) {
 			return true, nil
@@ -122,7 +125,9 @@ func readArchive(c *call, dir string, f client.EventsFilter, lines bool) error {
 		} else {
 			err = c.printEvent(e)
 		}
-		left--
+		if left--; left == 0 {
+			notes = append(notes, fmt.Sprintf("stopped at the --limit: --from %d reads on", e.Position+1))
+		}
 		return left != 0, err
 	}
 	var damage []error
@@ -134,6 +139,16 @@ func readArchive(c *call, dir string, f client.EventsFilter, lines bool) error {
 		c.reportEmpty("events")
 	}
 	return err
+}
+
+// droppedBeforeArchive says if the archive begins after the filter's start. Reading the archive reports its errors.
+func (c *call) droppedBeforeArchive(dir string, f *client.EventsFilter) []string {
+	reader, err := archive.NewReader(c.ctx(), dir)
+	if err != nil {
+		return nil
+	}
+	omitted, _ := queries.OfArchive(reader).Dropped(c.ctx(), max(f.From, eventstore.Position(f.MessageID)), f.Since)
+	return omissionsOf(api.EventPage{Omitted: omitted})
 }
 
 // eventMatches applies the filter to an event, except for the positions. The broker does the

@@ -24,7 +24,9 @@ func (c *call) readFlow(id eventstore.MessageID, f client.FlowFilter) (api.Flow,
 		}
 		flow.Messages, flow.NextCursor = append(flow.Messages, page.Messages...), page.NextCursor
 		flow.Truncated, flow.Behind = flow.Truncated || page.Truncated, cmp.Or(flow.Behind, page.Behind)
-		flow.Omitted = page.Omitted
+		if len(page.Omitted) > len(flow.Omitted) {
+			flow.Omitted = page.Omitted
+		}
 		if len(page.Missing) > len(flow.Missing) { // each page lists the gaps from its oldest message on
 			flow.Missing = page.Missing
 		}
