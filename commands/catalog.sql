@@ -16,6 +16,7 @@ declare
     access constant text[] := '{create_user,alter_user,delete_user,revoke_token,create_token}';
     c      jsonb;
     name   text;
+    patch  jsonb;
     result record;
 begin
     -- Calls with several changes are serialized, so they cannot deadlock on their other locks.
@@ -37,8 +38,9 @@ begin
             created := result.created;
         when 'require_channel' then channel := leat_core.hold_channel(name, c -> 'if', false, actor);
         when 'alter_channel' then
-            messages := leat_core.dropped_by(leat_core.live_channel(name), c -> 'policy');
-            channel := leat_core.alter_channel(name, c -> 'policy', actor, c -> 'if');
+            patch := (c -> 'policy') || coalesce(c -> 'amqp', '{}');
+            messages := leat_core.dropped_by(leat_core.live_channel(name), patch);
+            channel := leat_core.alter_channel(name, patch, actor, c -> 'if');
         when 'delete_channel' then messages := leat_core.delete_channel(name, (c ->> 'force')::boolean, actor, c -> 'if');
         when 'declare_link' then
             result := leat_core.declare_link(c ->> 'source', c ->> 'target', jsonb_populate_record(null::leat.links, c), actor);

@@ -198,8 +198,9 @@ $$;
 create function leat_core.alter_channel(name text, patch jsonb, actor text, precondition jsonb default '{}') returns leat.channels
 language plpgsql set search_path = '' set lock_timeout = '2s' set enable_seqscan = off as $$
 declare
-    channel  leat.channels;
-    indexing boolean := patch @> '{"versioned": true}' and not (leat_core.live_channel(name)).versioned;
+    channel   leat.channels;
+    old_limit jsonb;
+    indexing  boolean := patch @> '{"versioned": true}' and not (leat_core.live_channel(name)).versioned;
 begin
     -- Changing dead_letter_to needs the topology lock, which every transaction takes before a channel's row lock
     -- (eventstore/locks.sql).
@@ -212,18 +213,20 @@ begin
     elsif channel.kind = 'stream' and not channel.versioned and patch @> '{"versioned": true}' then
         perform leat_core.index_stream(channel.id, actor);
     end if;
-    patch := (select coalesce(jsonb_object_agg(s.name, patch -> s.name), '{}') from leat_core.channel_settings() s where patch ? s.name);
+    patch := (select coalesce(jsonb_object_agg(p.key, p.value), '{}') from jsonb_each(patch) p
+        where p.key = 'policyArguments' or p.key in (select s.name from leat_core.channel_settings() s));
     if channel.max_priority > greatest(9, (patch ->> 'max_priority')::integer) and patch ? 'max_priority' then
         -- After lowering max_priority, polls would no longer find existing messages above the new maximum.
         raise exception 'cannot be lowered once it is above 9' using errcode = 'LE003', column = 'max_priority';
     end if;
-    channel := jsonb_populate_record(channel, leat_core.check_policy(channel.kind, channel.mode, patch));
+    old_limit := leat_core.limit_of(channel);
+    channel := leat_core.patched_channel(channel, leat_core.check_policy(channel.kind, channel.mode, patch));
     perform leat_core.record_catalog('channel.altered', channel.id, actor, leat_core.channel_data(channel));
     if channel.kind = 'queue' and exists (select from leat.views_alive) then
-        if patch ?| '{limit_messages,limit_bytes}' then -- recount the size only for a new limit, since it reads all waiting messages
+        if leat_core.limit_of(channel) <> old_limit then
             perform leat_core.mend_sizes(channel.id);
+            perform leat_core.drop_oldest(channel.id, clock_timestamp());
         end if;
-        perform leat_core.drop_oldest(channel.id, clock_timestamp());
         if channel.key_concurrency > 0 then
             perform leat_core.unmix_runs(array(
                 select r.ctid from leat.queue_runs r where r.channel_id = channel.id and r.routing_key is null and r.state <= $DELAYED for update));

@@ -63,16 +63,31 @@ begin
 end
 $$;
 
+-- Returns a channel with the settings of a patch. Its key policyArguments replaces the arguments from AMQP policies.
+create function leat_core.patched_channel(channel leat.channels, patch jsonb) returns leat.channels
+language sql stable as $$
+    select jsonb_populate_record(channel, patch || jsonb_build_object('amqp', case
+        when not patch ? 'policyArguments' then channel.amqp
+        when patch -> 'policyArguments' = 'null' then channel.amqp - 'policyArguments'
+        else jsonb_set(channel.amqp, '{policyArguments}', patch -> 'policyArguments') end))
+$$;
+
+-- Returns a value that changes exactly when a queue gets a new limit. No other change of its policy evicts messages, even if a
+-- recovery has put the queue over its limit. leat_core.excess tells an AMQP limit of 0 from one of 1.
+create function leat_core.limit_of(queue leat.channels) returns jsonb
+language sql stable as $$
+    select jsonb_build_array(queue.overflow, leat_core.excess(0, queue.limit_messages, queue.amqp, 'x-max-length'),
+        leat_core.excess(0, queue.limit_bytes, queue.amqp, 'x-max-length-bytes'))
+$$;
+
 -- Counts the messages that a patch of a channel's policy would drop.
 create function leat_core.dropped_by(channel leat.channels, patch jsonb) returns bigint
 language plpgsql set search_path = '' as $$
 declare
-    wanted  leat.channels := jsonb_populate_record(channel, patch - 'dead_letter_to');
+    wanted  leat.channels := leat_core.patched_channel(channel, patch - 'dead_letter_to');
     dropped bigint := 0;
 begin
-    if (wanted.limit_messages, wanted.limit_bytes, wanted.overflow) <> (channel.limit_messages, channel.limit_bytes, channel.overflow)
-        or channel.amqp ? 'policyArguments' -- an AMQP limit of 0 is stored as 1, so the columns may not show a change
-    then
+    if leat_core.limit_of(wanted) <> leat_core.limit_of(channel) then
         dropped := leat_core.beyond_limit(wanted);
     end if;
     if (wanted.retention_age, wanted.retention_bytes, wanted.retention_messages, wanted.dead_letter_retention)

@@ -7,6 +7,7 @@ import (
 	rabbit "github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/require"
 
+	"leat/api"
 	"leat/api/client"
 	"leat/migrations/dbtest"
 )
@@ -36,6 +37,21 @@ func TestPoliciesHaveAllValuesOfArguments_Long(t *testing.T) {
 	u.expect(204, "DELETE /api/policies/%2F/p", "")
 	publish(t, ch, "", "old", texts("stays")...)
 	require.Equal(t, []string{"stays"}, bodiesOf(t, ch, "old"))
+}
+
+func TestPolicyWithoutANewLimitEvictsNothing_Long(t *testing.T) {
+	t.Parallel()
+	u := tenant{broker: start(t), t: t}
+	ch := u.in("/")
+	declare(t, ch, "q", rabbit.Table{"x-max-length": 1})
+	publish(t, ch, "", "q", texts("returned")...)
+	taken := must(u.Poll(t.Context(), "q", api.PollRequest{}))
+	publish(t, ch, "", "q", texts("new")...)
+	must(u.Release(t.Context(), "q", taken[0].Receipt)) // puts the queue over its limit
+
+	u.expect(204, "PUT /api/policies/%2F/p", `{"pattern": "q", "definition": {"dead-letter-exchange": ""}}`)
+	u.expect(204, "DELETE /api/policies/%2F/p", "")
+	require.Equal(t, []string{"returned", "new"}, bodiesOf(t, ch, "q"))
 }
 
 func TestHeadersBindingsDifferByKey(t *testing.T) {

@@ -30,6 +30,18 @@ func AlterAMQP(channel string, attributes json.RawMessage) Change {
 	return changeRequest{"op": "alter_amqp", "name": channel, "amqp": attributes}
 }
 
+// AlterAMQPChannel is an AlterChannel that also replaces the arguments that the channel gets from AMQP policies.
+type AlterAMQPChannel struct {
+	AlterChannel
+	PolicyArguments json.RawMessage
+}
+
+func (c AlterAMQPChannel) encode(f *check.Faults) changeRequest {
+	r := c.AlterChannel.encode(f)
+	r["amqp"] = map[string]any{"policyArguments": c.PolicyArguments}
+	return r
+}
+
 // RequireVHost is a Change that fails with the error code busy unless a virtual host is still at the given revision. An
 // undeclared virtual host has revision 0.
 type RequireVHost struct {

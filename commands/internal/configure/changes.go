@@ -196,10 +196,11 @@ func (c *planExecutor) applyChannel(ctx context.Context, action string, change *
 	if _, _, err := c.DeclareChannel(ctx, c.actor, catalog.ChannelSpec{Name: name, Kind: s.Kind, Mode: s.Mode, Type: s.Type}); err != nil {
 		return err
 	}
-	if err := c.updatePolicyArguments(ctx, name); err != nil {
+	alter, err := c.policyChange(name)
+	if err != nil {
 		return err
 	}
-	if err := c.applyDestructive(ctx, change, catalog.AlterChannel{Name: name, Patch: policy.PatchOf(c.current.withChannelDefaults(s).Policy)}); err != nil {
+	if err := c.applyDestructive(ctx, change, alter); err != nil {
 		return err
 	}
 	return c.updateAMQPAttributes(ctx, name)

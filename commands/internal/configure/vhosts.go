@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"leat/commands/internal/catalog"
+	"leat/commands/internal/policy"
 	"leat/commands/rabbitmq"
 	"leat/eventstore/spec"
 )
@@ -167,23 +168,6 @@ func (c *planExecutor) updateAMQPAttributes(ctx context.Context, name string) er
 	if !exists || vhostOf(s) == "" || vhostOf(s) == vhostOf(live) && s.AMQP.Fallback == live.AMQP.Fallback {
 		return nil
 	}
-	return c.alterAMQP(ctx, name, s)
-}
-
-// updatePolicyArguments updates the AMQP arguments that a channel gets from policies. It runs before the settings change,
-// because the arguments determine which messages a new limit drops.
-func (c *planExecutor) updatePolicyArguments(ctx context.Context, name string) error {
-	s, live := c.desired.Channels[name], c.current.Channels[name]
-	if vhostOf(s) == "" || vhostOf(s) != vhostOf(live) ||
-		maps.Equal(spec.SettingsOf(s.AMQP.PolicyArguments), spec.SettingsOf(live.AMQP.PolicyArguments)) {
-		return nil
-	}
-	live.AMQP = new(*live.AMQP)
-	live.AMQP.PolicyArguments = s.AMQP.PolicyArguments
-	return c.alterAMQP(ctx, name, live)
-}
-
-func (c *planExecutor) alterAMQP(ctx context.Context, name string, s spec.ChannelSpec) error {
 	a, err := checkAMQP(name, s)
 	if err != nil {
 		return err
@@ -193,6 +177,18 @@ func (c *planExecutor) alterAMQP(ctx context.Context, name string, s spec.Channe
 		_, err = c.Change(ctx, c.actor, catalog.AlterAMQP(name, attributes))
 	}
 	return err
+}
+
+// policyChange returns the change that gives a channel its desired settings. It includes the arguments from AMQP policies,
+// because only both together say whether the limit is new, and which messages it drops.
+func (c *planExecutor) policyChange(name string) (catalog.Change, error) {
+	s := c.desired.Channels[name]
+	alter := catalog.AlterChannel{Name: name, Patch: policy.PatchOf(c.current.withChannelDefaults(s).Policy)}
+	if vhostOf(s) == "" || vhostOf(s) != vhostOf(c.current.Channels[name]) {
+		return alter, nil
+	}
+	a, err := checkAMQP(name, s)
+	return catalog.AlterAMQPChannel{AlterChannel: alter, PolicyArguments: a.PolicyArguments}, err
 }
 
 // Amend calls edit with the current configuration, and applies the partial configuration that it returns, in one
