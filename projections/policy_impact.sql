@@ -40,7 +40,7 @@ begin
         return (
             select coalesce(sum(cardinality(r.ids)), 0)
             from leat.queue_runs r
-            where r.channel_id = channel.id and r.state = $DEAD and r.died_at < now_ - channel.dead_letter_retention);
+            where r.channel_id = channel.id and r.state = $DEAD and r.died_at < now_ - channel.dead_letter_retention and not (r.fifo and leat_core.is_held(r)));
     elsif channel.kind <> 'stream' then
         return 0;
     end if;

@@ -35,3 +35,15 @@ func TestOnlyAPublishOrANewLimitEvicts(t *testing.T) {
 	s.publish("q", `{"payload": 1}`)
 	require.EqualValues(t, 4, ready())
 }
+
+func TestPlanOfARetentionSparesHeldMessages(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	s.declare("q", `{"mode": "fifo"}`)
+	s.makeDead("ann", 1)
+	s.publish("q", `{"routingKey": "ann", "payload": "held"}`)
+	_, err := s.pool.Exec(t.Context(), `update leat.queue_runs set died_at = died_at - interval '2 hours'`)
+	require.NoError(t, err)
+	const file = `{"channels": {"q": {"mode": "fifo", "policy": {"deadLetterRetention": "1h"}}}}`
+	require.EqualValues(t, 1, read[api.Plan](s.must(200, "POST", "/v1/config/plan?force=true", file)).Changes[0].Dropped)
+}
