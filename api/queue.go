@@ -105,7 +105,8 @@ type WaitingMessage struct {
 
 // PurgeResult is the response to a purge.
 type PurgeResult struct {
-	Purged int64 `json:"purged" doc:"number of messages that were removed"`
+	Purged  int64  `json:"purged" doc:"number of messages that were removed"`
+	Warning string `json:"warning,omitempty" doc:"present if dead letters stay behind an open circuit, which may deliver them later"`
 }
 
 // CancelRequest names the routing key whose waiting messages are cancelled.
@@ -115,7 +116,8 @@ type CancelRequest struct {
 
 // CancelResult is the response to a CancelRequest.
 type CancelResult struct {
-	Cancelled int64 `json:"cancelled" doc:"number of messages that were removed; 0 if none was waiting"`
+	Cancelled int64  `json:"cancelled" doc:"number of messages that were removed; 0 if none was waiting"`
+	Warning   string `json:"warning,omitempty" doc:"present if dead letters stay behind an open circuit, which may deliver them later"`
 }
 
 // RelieveRequest names a consumer whose messages are to go to other consumers.

@@ -24,14 +24,20 @@ type CancelRequest struct {
 // in-flight messages and dead letters alone. If another transaction has locked the key, Cancel waits with the same
 // timeout as a publish, and then fails with the error code busy.
 func (b Broker) Cancel(ctx context.Context, req CancelRequest) (int64, error) {
+	cancelled, _, err := b.CancelWithWarning(ctx, req)
+	return cancelled, err
+}
+
+// CancelWithWarning is Cancel, and also returns a warning if messages stay behind the key's circuit.
+func (b Broker) CancelWithWarning(ctx context.Context, req CancelRequest) (cancelled int64, warning string, err error) {
 	if _, err := b.checkCancel(ctx, req); err != nil { // validate here, so that errors refer to this request and not to a Transaction
-		return 0, err
+		return 0, "", err
 	}
 	result, err := b.Transact(ctx, Transaction{Cancel: []CancelRequest{req}})
 	if err != nil {
-		return 0, err
+		return 0, "", err
 	}
-	return result.Cancel[0], nil
+	return result.Cancel[0], result.CancelWarnings[0], nil
 }
 
 // checkCancel validates a request, and returns its queue.
@@ -63,7 +69,7 @@ func cancelAndPublish(
 				return result, stmt.NotExecuted(err)
 			}
 		}
-		if result.Cancel, err = cancelAll(ctx, attempt, t.Cancel, skip); err != nil {
+		if result.Cancel, result.CancelWarnings, err = cancelAll(ctx, attempt, t.Cancel, skip); err != nil {
 			return result, err
 		}
 		if result.Publish, err = writePublishes(ctx, attempt, t.Publish, staged, cause); err != nil {
@@ -102,13 +108,14 @@ func hasDuplicateWithKey(requests []PublishRequest, results []PublishResult, key
 }
 
 const cancelSQL = `-- commands.cancel
-select leat_core.cancel_key((leat_core.live_channel($1, kind => 'queue')).id, $2, nullif($3, ''))`
+select leat_core.cancel_key(c.id, $2, nullif($3, '')), leat_core.held_warning(c.id, $2)
+from leat_core.live_channel($1, kind => 'queue') c`
 
-// cancelAll runs the cancellations, and returns how many messages each one removed. It locks the routing keys in a
-// fixed order, to avoid deadlocks.
-func cancelAll(ctx context.Context, tx pgx.Tx, requests []CancelRequest, skip []bool) ([]int64, error) {
+// cancelAll runs the cancellations, and returns how many messages each one removed, and its warning. It locks the routing
+// keys in a fixed order, to avoid deadlocks.
+func cancelAll(ctx context.Context, tx pgx.Tx, requests []CancelRequest, skip []bool) ([]int64, []string, error) {
 	if len(requests) == 0 {
-		return nil, nil
+		return nil, nil, nil
 	}
 	order := make([]int, len(requests))
 	for i := range order {
@@ -117,15 +124,15 @@ func cancelAll(ctx context.Context, tx pgx.Tx, requests []CancelRequest, skip []
 	slices.SortStableFunc(order, func(i, j int) int {
 		return cmp.Or(cmp.Compare(requests[i].Queue, requests[j].Queue), cmp.Compare(requests[i].RoutingKey, requests[j].RoutingKey))
 	})
-	counts := make([]int64, len(requests))
+	counts, warnings := make([]int64, len(requests)), make([]string, len(requests))
 	for _, i := range order {
 		if skip[i] {
 			continue
 		}
 		req := requests[i]
-		if err := stmt.QueryRow(ctx, tx, cancelSQL, []any{req.Queue, req.RoutingKey, req.Actor}, &counts[i]); err != nil {
-			return nil, stmt.NotExecuted(err)
+		if err := stmt.QueryRow(ctx, tx, cancelSQL, []any{req.Queue, req.RoutingKey, req.Actor}, &counts[i], &warnings[i]); err != nil {
+			return nil, nil, stmt.NotExecuted(err)
 		}
 	}
-	return counts, nil
+	return counts, warnings, nil
 }

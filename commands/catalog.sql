@@ -4,6 +4,7 @@
 create function leat_core.change_catalog(changes jsonb, actor text) returns table (
     created    boolean,
     messages   bigint,      -- messages deleted with a channel, or dropped by its new policy
+    warning    text,        -- what a new policy leaves undone, or ''
     "position" bigint,      -- position of the config.applied event
     created_at timestamptz, -- set for a user or token
     expires_at timestamptz, -- set for a token
@@ -31,6 +32,7 @@ begin
         name := c ->> 'name';
         created := false;
         messages := 0;
+        warning := '';
         case c ->> 'op'
         when 'declare_channel' then
             result := leat_core.declare_channel(name, c ->> 'kind', c ->> 'mode', (c -> 'policy') || (c -> 'client'), actor);
@@ -41,6 +43,9 @@ begin
             patch := (c -> 'policy') || coalesce(c -> 'amqp', '{}');
             messages := leat_core.dropped_by(leat_core.live_channel(name), patch);
             channel := leat_core.alter_channel(name, patch, actor, c -> 'if');
+            if patch @> '{"circuit": false}' and exists (select from leat.views_alive) then
+                warning := leat_core.open_circuits_warning(channel.id);
+            end if;
         when 'delete_channel' then messages := leat_core.delete_channel(name, (c ->> 'force')::boolean, actor, c -> 'if');
         when 'declare_link' then
             result := leat_core.declare_link(c ->> 'source', c ->> 'target', jsonb_populate_record(null::leat.links, c), actor);

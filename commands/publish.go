@@ -87,6 +87,7 @@ type PublishResult = publish.PublishResult
 //	Err            *eventstore.Error // why the message was not stored; only in a partial request
 //	Version        int64             // the message's version in a versioned stream; otherwise 0
 //	PublishedAt    time.Time         // set for the new messages of a request whose first message has an ExpectedBasis
+//	Warning        string            // set if the message expires before it is due
 type Published = publish.Published
 
 // Publish stores messages in a channel, copies them along its links, and returns after the commit. Concurrent

@@ -33,6 +33,8 @@ type TransactionResult struct {
 	Duplicate bool            // all acks and commits were done before, so nothing was published
 	Publish   []PublishResult // in the order of the request; nil for a duplicate
 	Cancel    []int64         // messages cancelled by each request, in order; nil for a duplicate
+
+	CancelWarnings []string // parallel to Cancel; "" unless messages stay behind the key's circuit
 }
 
 // Transact runs a transaction. The Field of an error begins with its part, such as publish[0].

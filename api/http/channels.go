@@ -154,6 +154,7 @@ func (s *server) alterChannel(c *call) error {
 	}
 	channel := channelOf(changed[0].Channel)
 	channel.Dropped = changed[0].Messages
+	channel.Warning = strings.TrimSpace(channel.Warning + " " + changed[0].Warning)
 	return c.respond(http.StatusOK, channel)
 }
 

@@ -100,11 +100,11 @@ func (s *server) cancelMessages(c *call) error {
 	if err := c.decodeBody(&req); err != nil {
 		return err
 	}
-	cancelled, err := s.Commands.Cancel(c.ctx(), commands.CancelRequest{Queue: c.nameParam(), Actor: c.actor, RoutingKey: req.RoutingKey})
+	cancelled, warning, err := s.Commands.CancelWithWarning(c.ctx(), commands.CancelRequest{Queue: c.nameParam(), Actor: c.actor, RoutingKey: req.RoutingKey})
 	if err != nil {
 		return err
 	}
-	return c.respond(http.StatusOK, api.CancelResult{Cancelled: cancelled})
+	return c.respond(http.StatusOK, api.CancelResult{Cancelled: cancelled, Warning: warning})
 }
 
 // explainNotWaiting adds the message's current state to a message_not_waiting error. If the queue never had the message, it

@@ -113,11 +113,11 @@ func (s *server) purge(c *call) error {
 	if err := c.decodeBody(&none); err != nil {
 		return err
 	}
-	purged, err := s.Commands.Purge(c.ctx(), c.actor, c.nameParam())
+	purged, warning, err := s.Commands.PurgeWithWarning(c.ctx(), c.actor, c.nameParam())
 	if err != nil {
 		return err
 	}
-	return c.respond(http.StatusOK, api.PurgeResult{Purged: purged})
+	return c.respond(http.StatusOK, api.PurgeResult{Purged: purged, Warning: warning})
 }
 
 // respondWithSettlement responds with the result of a settlement, and logs rejected receipts.

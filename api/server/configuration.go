@@ -90,6 +90,9 @@ func (b *broker) logConfigured(name string, plan api.Plan, instead *queries.Conf
 	counts := map[string]int{}
 	for _, change := range plan.Changes {
 		counts[change.Action]++
+		if change.Warning != "" {
+			b.logger.Warn(change.Warning, "file", name, change.Kind, change.Name)
+		}
 	}
 	created, changed := counts[api.ActionCreate], counts[api.ActionChange]
 	switch {

@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"reflect"
+	"strings"
 	"time"
 
 	"leat/eventstore/domain"
@@ -101,6 +102,9 @@ func (p *PolicyPatch) Warning() string {
 	r := p.Retention
 	if isNonZero(p.Versioned) && (isNonZero(r.Age) || isNonZero(r.Bytes) || isNonZero(r.Messages)) {
 		return "The stream is versioned, and its retention removes the oldest messages of keys. Their state can then no longer be rebuilt from the stream."
+	}
+	if isNonZero(p.PriorityAgeing) && isNonZero(p.KeyConcurrency) {
+		return strings.TrimSpace("priorityAgeing has no effect with keyConcurrency, so urgent messages can starve the others of their key. " + p.Retry.Warning())
 	}
 	return p.Retry.Warning()
 }

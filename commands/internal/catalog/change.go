@@ -96,6 +96,7 @@ type Changed struct {
 	Messages int64   // messages deleted with the channel, or dropped by its new limit or retention
 	Channel  Channel // set by DeclareChannel, AlterChannel and RequireChannel
 	Link     Link    // set by DeclareLink, AlterLink and DeleteLink
+	Warning  string  // set by an AlterChannel that switches circuits off while some are open
 
 	position             eventstore.Position
 	userOrTokenCreatedAt time.Time
@@ -114,11 +115,11 @@ func (r *Changed) scanTargets(change Change) []any {
 		clear(link)
 		clear(channel)
 	}
-	return slices.Concat([]any{&r.Created, &r.Messages, &r.position, &r.userOrTokenCreatedAt, &r.expiresAt}, channel, link)
+	return slices.Concat([]any{&r.Created, &r.Messages, &r.Warning, &r.position, &r.userOrTokenCreatedAt, &r.expiresAt}, channel, link)
 }
 
 const changeSQL = `-- commands.change
-select d.created, d.messages, coalesce(d.position, 0), coalesce(d.created_at, 'epoch'), d.expires_at,
+select d.created, d.messages, d.warning, coalesce(d.position, 0), coalesce(d.created_at, 'epoch'), d.expires_at,
     ` + channelColumns + `,
     ` + linkColumns + `
 from leat_core.change_catalog($1::jsonb, nullif($2, '')) d

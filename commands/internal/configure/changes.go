@@ -213,6 +213,7 @@ func (c *planExecutor) applyDestructive(ctx context.Context, change *spec.Change
 	if err != nil {
 		return InPolicy(err)
 	}
+	change.Warning = strings.TrimSpace(change.Warning + " " + changed[0].Warning)
 	if change.Dropped = changed[0].Messages; change.Dropped == 0 || c.force {
 		return nil
 	}

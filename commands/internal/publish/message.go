@@ -155,6 +155,15 @@ func (m *Message) checkTimes(f *check.Faults, i int, now time.Time) {
 	}
 }
 
+// warning describes what is valid in the message but probably unintended, or returns "". leat_core.expires_undelivered has the
+// same rule.
+func (m *Message) warning(now time.Time) string {
+	if m.TTL == 0 && m.ExpiresAt.IsZero() || cmp.Or(m.ExpiresAt.UTC(), now.Add(m.TTL)).After(cmp.Or(m.DeliverAt.UTC(), now.Add(m.Delay))) {
+		return ""
+	}
+	return "The message expires before it is due, so no queue will deliver it. A ttl counts from the publish, and has to include the delay."
+}
+
 // isDelayed reports whether the message cannot be delivered at once.
 func (m *Message) isDelayed(now time.Time) bool { return m.Delay > 0 || m.DeliverAt.After(now) }
 

@@ -184,6 +184,8 @@ class CancelRequest(TypedDict):
 class CancelResult(TypedDict):
     cancelled: int
     """number of messages that were removed; 0 if none was waiting"""
+    warning: NotRequired[str]
+    """present if dead letters stay behind an open circuit, which may deliver them later"""
 
 ChainFault = TypedDict(
     "ChainFault",
@@ -291,6 +293,8 @@ class ChannelList(TypedDict):
     """of all channels that the parameters select: the numbers of their messages together, and the greatest ages"""
     nextCursor: NotRequired[str]
     """absent on the last page"""
+    omitted: NotRequired[list[Omission]]
+    """what the response leaves out, apart from further pages"""
     total: NotRequired[int]
     """number of all channels that the parameters select"""
 
@@ -433,6 +437,8 @@ class ConsumerActivity(TypedDict):
 
 class ConsumerList(TypedDict):
     consumers: list[ConsumerActivity]
+    omitted: NotRequired[list[Omission]]
+    """what the response leaves out, apart from further pages"""
     position: int
     """the list includes at least all events up to this position"""
 
@@ -553,6 +559,8 @@ class DeadLetterGroups(TypedDict):
     """the largest group first"""
     messages: int
     """number of all dead letters that were counted, also of those in groups beyond the limit"""
+    omitted: NotRequired[list[Omission]]
+    """what the response leaves out, apart from further pages"""
 
 
 class DeadLetterPage(TypedDict):
@@ -765,6 +773,8 @@ class EventPage(TypedDict):
     events: list[Event]
     nextCursor: NotRequired[str]
     """absent on the last page"""
+    omitted: NotRequired[list[Omission]]
+    """what the response leaves out, apart from further pages"""
     settledPosition: NotRequired[int]
     """with follow=true: newer events are from the next position on"""
 
@@ -820,6 +830,8 @@ class Failure(TypedDict):
 
 class FailureList(TypedDict):
     failures: list[Failure]
+    omitted: NotRequired[list[Omission]]
+    """what the response leaves out, apart from further pages"""
     position: int
     """the list includes at least all events up to this position"""
 
@@ -874,6 +886,8 @@ class Flow(TypedDict):
     """first and last positions of the gaps of the log that may have had messages of the flow"""
     nextCursor: NotRequired[str]
     """absent on the last page; a page before that may be short or empty"""
+    omitted: NotRequired[list[Omission]]
+    """what the response leaves out, apart from further pages"""
     outcome: NotRequired[Literal["finished", "failed", "pending"]]
     """only with wait: what has become of the message and its descendants; pending: the wait ended first"""
     summary: NotRequired[str]
@@ -956,7 +970,7 @@ Found = TypedDict(
     {
         # present if the limit was reached within a batch of copies. To search on, send it along with to = searched - 1
         "beforeId": "NotRequired[int]",
-        # true: the whole range is searched; false: the search has reached its limit, or still runs
+        # true: the whole range is searched; false: the search has reached its limit, still runs, or has left out the older archive although a search by key covers all history
         "complete": "bool",
         # first position of the log to search
         "from": "int",
@@ -964,6 +978,8 @@ Found = TypedDict(
         "messages": "list[StoredMessage]",
         # first and last positions of the gaps of the log in the range. Their messages are lost, and cannot be found
         "missing": "NotRequired[list[list[int] | None]]",
+        # what the response leaves out, apart from further pages
+        "omitted": "NotRequired[list[Omission]]",
         # the log is searched from the position to down to this one
         "searched": "int",
         # beginning of the search, if it is a time
@@ -1134,6 +1150,8 @@ class Lineage(TypedDict):
     """the origin and its copies as a tree, depth first; copies of one message are in the order of their ids"""
     missing: NotRequired[list[list[int] | None]]
     """first and last positions of the gaps of the log since the origin was published. Events and copies in them are not shown"""
+    omitted: NotRequired[list[Omission]]
+    """what the response leaves out, apart from further pages"""
     originMessageId: int
     pointFailures: NotRequired[list[FlowStep]]
     """only from GET /v1/messages/{id}/lineage: up to 100 replication points that are retrying one of the messages, have parked it, or have stopped at or before it"""
@@ -1437,6 +1455,17 @@ class ObservedFlows(TypedDict):
     """false: there are more than 1000"""
     flows: list[ObservedFlow]
     """the busiest first"""
+    omitted: NotRequired[list[Omission]]
+    """what the response leaves out, apart from further pages"""
+
+
+class Omission(TypedDict):
+    detail: str
+    """what is left out, and how to get it, in words"""
+    parameter: NotRequired[str]
+    """the parameter with which another request gets the rest, such as since; absent if there is none"""
+    reason: str
+    """retention, period (the default one), limit, gap, rights or unsupported; later releases may add others"""
 
 
 class Overview(TypedDict):
@@ -1948,6 +1977,8 @@ class Published(TypedDict):
     """channels that got a copy through links"""
     version: NotRequired[int]
     """versioned streams: number of the message among those of its routing key, from 1"""
+    warning: NotRequired[str]
+    """present if the message expires before it is due"""
 
 
 class PurgeDeadLettersRequest(TypedDict):
@@ -1969,6 +2000,8 @@ class PurgeDeadLettersResult(TypedDict):
 class PurgeResult(TypedDict):
     purged: int
     """number of messages that were removed"""
+    warning: NotRequired[str]
+    """present if dead letters stay behind an open circuit, which may deliver them later"""
 
 
 class ReaderLag(TypedDict):
@@ -2303,6 +2336,8 @@ Republish = TypedDict(
 class RepublishPage(TypedDict):
     nextCursor: NotRequired[str]
     """absent on the last page"""
+    omitted: NotRequired[list[Omission]]
+    """what the response leaves out, apart from further pages"""
     republishes: list[Republish]
 
 RepublishRequest = TypedDict(
@@ -2408,7 +2443,7 @@ class Revision(TypedDict):
     """apply follows the changes that a configuration made"""
     actor: NotRequired[str]
     at: str
-    kind: Literal["channel", "link", "relay", "mirror", "schedule", "user", "vhost", "token", "config"]
+    kind: Literal["channel", "link", "relay", "mirror", "schedule", "user", "vhost", "token", "config", "point"]
     name: str
     """of a link: its channels and its match; of a configuration: the start of its digest"""
     position: int
@@ -2420,6 +2455,8 @@ class Revision(TypedDict):
 class RevisionPage(TypedDict):
     nextCursor: NotRequired[str]
     """absent on the last page"""
+    omitted: NotRequired[list[Omission]]
+    """what the response leaves out, apart from further pages"""
     revisions: list[Revision]
 
 
@@ -2576,6 +2613,8 @@ Statistics = TypedDict(
         "channel": "str",
         # copies that links, redrives and dead letters brought to the channel
         "copied": "int",
+        # dead letters that a correction has replaced; the correction counts as published
+        "corrected": "NotRequired[int]",
         # dead letters of the queue at the end of the interval
         "dead": "int",
         "deadLettered": "int",
@@ -2588,8 +2627,11 @@ Statistics = TypedDict(
         "from": "str",
         "leaseExpired": "int",
         "published": "int",
+        # includes the messages that a queue had when it was deleted
         "purged": "int",
         "recovered": "int",
+        # those of recovered that have moved to another channel
+        "redriven": "NotRequired[int]",
         "released": "int",
         # messages that a consumer nacked for a retry
         "retried": "int",
@@ -2604,6 +2646,8 @@ StatisticsList = TypedDict(
     {
         # start of the statistics, rounded down to a minute
         "from": "str",
+        # what the response leaves out, apart from further pages
+        "omitted": "NotRequired[list[Omission]]",
         # the statistics include at least all events up to this position
         "position": "int",
         # by channel and time; intervals without events are left out, unless total is true

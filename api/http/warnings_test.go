@@ -1,0 +1,105 @@
+package httpapi_test
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/stretchr/testify/require"
+
+	"leat/api"
+)
+
+// listenForNotices returns a function that runs a statement, and returns its notices.
+func (s site) listenForNotices() func(query string) string {
+	var notices strings.Builder
+	config := s.pool.Config().ConnConfig
+	config.OnNotice = func(_ *pgconn.PgConn, n *pgconn.Notice) { notices.WriteString(n.Message) }
+	conn, err := pgx.ConnectConfig(s.t.Context(), config)
+	require.NoError(s.t, err)
+	s.t.Cleanup(func() { _ = conn.Close(s.t.Context()) })
+	return func(query string) string {
+		notices.Reset()
+		_, err := conn.Exec(s.t.Context(), "set client_min_messages = notice; "+query)
+		require.NoError(s.t, err)
+		return notices.String()
+	}
+}
+
+func TestWarningOfMessagesBehindACircuit(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	notices := s.listenForNotices()
+	cancel := func(key string) string {
+		return read[api.CancelResult](s.must(200, "POST", "/v1/queues/q/cancel", `{"routingKey": "`+key+`"}`)).Warning
+	}
+	purge := func() string { return read[api.PurgeResult](s.must(200, "POST", "/v1/queues/q/purge", "")).Warning }
+	s.declare("q", `{"mode": "fifo"}`)
+	s.must(200, "POST", "/v1/queues/q/circuits/ann/open", "{}")
+	require.Empty(t, cancel("ann")+purge(), "nothing is behind the circuit")
+
+	s.publish("q", `{"routingKey": "ann", "payload": 1}`)
+	warning := cancel("ann")
+	require.Contains(t, warning, "open circuit")
+	require.Equal(t, warning, purge())
+	require.Equal(t, warning, notices(`select leat.cancel('q', 'ann')`))
+	require.Empty(t, notices(`select leat.cancel('q', 'bob')`))
+	both := s.must(200, "POST", "/v1/transactions", `{"cancel": [{"queue": "q", "routingKey": "bob"}, {"queue": "q", "routingKey": "ann"}]}`)
+	require.Equal(t, []api.CancelResult{{}, {Warning: warning}}, read[api.TransactionResult](both).Cancel)
+
+	s.must(200, "POST", "/v1/queues/q/circuits/ann/close", "{}")
+	s.must(200, "POST", "/v1/queues/q/circuits/ann/open", "{}")
+	require.Empty(t, cancel("ann")+purge(), "the dead letter was skipped")
+}
+
+func TestWarningOfAnExpiryBeforeTheDueTime(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	s.declare("q", `{}`)
+	inTwoHours := `"` + time.Now().Add(2*time.Hour).Format(time.RFC3339) + `"`
+	for times, warns := range map[string]bool{
+		`"ttl": "1h"`:                               false,
+		`"delay": "1h"`:                             false,
+		`"delay": "1h", "ttl": "2h"`:                false,
+		`"delay": "1h", "ttl": "1h"`:                true,
+		`"delay": "1h", "expiresAt": ` + inTwoHours: false,
+		`"delay": "3h", "expiresAt": ` + inTwoHours: true,
+		`"ttl": "3h", "deliverAt": ` + inTwoHours:   false,
+		`"ttl": "1h", "deliverAt": ` + inTwoHours:   true,
+	} {
+		result := read[api.PublishResult](s.must(201, "POST", "/v1/channels/q/messages", `{"messages": [{"payload": 1}, {"payload": 2, `+times+`}]}`))
+		require.Empty(t, result.Messages[0].Warning, times)
+		require.Equal(t, warns, result.Messages[1].Warning != "", times)
+	}
+	notices := s.listenForNotices()
+	require.Empty(t, notices(`select leat.publish('q', '1', deliver_at => now() + '1h', expires_at => now() + '2h')`))
+	require.Contains(t, notices(`select leat.publish('q', '1', deliver_at => now() + '1h', expires_at => now() + '1h')`), "expires")
+	require.Contains(t, notices(`select leat.publish_batch('q', array['1', '2'],
+		deliver_ats => array[null, now() + '2h'], expires_ats => array[null, now() + '1h'])`), "expires")
+}
+
+func TestWarningsOfSettings(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	alter := func(queue, policy string) string {
+		return read[api.Channel](s.must(200, "PATCH", "/v1/channels/"+queue, `{"policy": `+policy+`}`)).Warning
+	}
+	plan := func(channel string) string {
+		return read[api.Plan](s.must(200, "POST", "/v1/config/plan", `{"channels": {`+channel+`}}`)).Changes[0].Warning
+	}
+	const off = `{"circuit": {"enabled": false}}`
+	s.declare("q", `{"mode": "fifo", "policy": {"circuit": {"enabled": true}}}`)
+	s.makeDead("ann", 1)
+	require.Empty(t, alter("q", `{"lease": "1h"}`))
+	require.Contains(t, plan(`"q": {"mode": "fifo", "policy": `+off+`}`), "still open")
+	require.Contains(t, alter("q", off), "still open")
+	s.must(200, "POST", "/v1/queues/q/circuits/ann/close", "{}")
+	require.Empty(t, alter("q", off))
+
+	require.Contains(t, plan(`"renders": {"policy": {"priorityAgeing": "1s", "keyConcurrency": 2}}`), "priorityAgeing")
+	s.declare("renders", `{}`)
+	require.Empty(t, alter("renders", `{"priorityAgeing": "1s"}`))
+	require.Contains(t, alter("renders", `{"keyConcurrency": 2}`), "priorityAgeing")
+}
