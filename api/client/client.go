@@ -61,9 +61,10 @@ type Client struct {
 	logID               domain.LogID // the log to which the IDs and offsets of requests belong, if known
 	cacheMaxAge         time.Duration
 	onDamagedData       *func(*api.Problem) // a pointer keeps the struct comparable
-	declaredReplyQueues *sync.Map           // the reply queues that this client has declared
-	noAcksInPollUntil   *atomic.Int64       // Unix time until which acks are sent separately from polls, for an older broker
-	noBasisUntil        *atomic.Int64       // Unix time until which updates send no basis, for an older broker
+	onWarning           *func(channel, warning string)
+	declaredReplyQueues *sync.Map     // the reply queues that this client has declared
+	noAcksInPollUntil   *atomic.Int64 // Unix time until which acks are sent separately from polls, for an older broker
+	noBasisUntil        *atomic.Int64 // Unix time until which updates send no basis, for an older broker
 
 	credentials   brokerCredentials
 	recordsCauses *atomic.Bool // whether the broker records causes, as of the last consumer or subscription handshake
@@ -185,6 +186,7 @@ func call[T any](ctx context.Context, c *Client, r request) (T, error) {
 	if err := decodeResponse(response, &reply); err != nil {
 		return reply, fmt.Errorf("read response of %s: %w", r.methodAndPath(), err)
 	}
+	c.reportWarnings(r, &reply)
 	setMessageLogIDs(&reply, domain.LogID(response.Header.Get(api.LogHeader)))
 	return reply, nil
 }

@@ -26,6 +26,7 @@ from leat._subscription import Subscription
 from leat._tx import TxOptions, cancel_statement, execute_async, publish_statement
 from leat._values import Duration, Key, duration, moment, seconds
 from leat._versions import EventStore, retry_until_known
+from leat._warnings import log_warnings
 from leat.types import Channel, Flow, PolicyPatch, Published, TransactionResult
 
 
@@ -186,6 +187,7 @@ class AsyncClient(EventStore, DeadLetters):
         except Error as error:
             error.uncertain |= bool(lost)
             raise
+        log_warnings(queue, [*result.get("cancel", ()), *result["publish"][0]["messages"]])
         return result["publish"][0]["messages"][0]
 
     def _message(
@@ -236,6 +238,7 @@ class AsyncClient(EventStore, DeadLetters):
         Messages in flight and dead letters stay. See also replace.
         """
         result = await self.call("POST", "/v1/queues/{name}/cancel", {"routingKey": key_of(key or "")}, name=queue)
+        log_warnings(queue, [result])
         return int(result["cancelled"])
 
     async def cancel_tx(self, tx: Any, queue: str, key: Key) -> int:

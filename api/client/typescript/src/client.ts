@@ -8,7 +8,7 @@ import { stringify } from './json.js'
 import { type ContentOptions, encode, type Received, received } from './payload.js'
 import { FailurePolicy, needs } from './policy.js'
 import { Projection, type ProjectOptions } from './projection.js'
-import { Publisher, randomId, responseTimeout } from './publisher.js'
+import { logWarnings, Publisher, randomId, responseTimeout } from './publisher.js'
 import { awaitReply, correlationHeader, persist, type RequestOptions, replyToHeader, replyTtl, within } from './requests.js'
 import { type StreamMessage, type SubscribeOptions, subscribe } from './subscription.js'
 import { expect } from './transaction.js'
@@ -108,10 +108,12 @@ export class Client extends EventStore {
     const sending = () => ({ body, signal: AbortSignal.timeout(responseTimeout) })
     const send = () => this.send<Schemas['TransactionResult']>('post', '/v1/transactions', {}, sending())
     const lost: LeatError[] = []
-    const { publish } = await (dedupId ? retryUntilKnown(send, lost) : send()).catch((error) => {
+    const result = await (dedupId ? retryUntilKnown(send, lost) : send()).catch((error) => {
       throw lost.length > 0 ? Object.assign(error, { uncertain: true }) : error
     })
-    return publish[0]?.messages[0] as Published
+    const published = result.publish[0]?.messages[0] as Published
+    logWarnings(this, queue, [...(result.cancel ?? []), published])
+    return published
   }
 
   /**
@@ -119,7 +121,9 @@ export class Client extends EventStore {
    * and dead letters stay. See also replace.
    */
   async cancel(queue: string, key: string): Promise<number> {
-    return (await this.call('post', '/v1/queues/{name}/cancel', { path: { name: queue }, body: { routingKey: key } })).cancelled
+    const result = await this.call('post', '/v1/queues/{name}/cancel', { path: { name: queue }, body: { routingKey: key } })
+    logWarnings(this, queue, [result])
+    return result.cancelled
   }
 
   /**

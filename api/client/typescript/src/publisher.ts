@@ -173,6 +173,7 @@ export class Publisher {
         signal,
         headers: { Prefer: 'wait=0' },
       })
+      logWarnings(this.client, this.channel, messages)
       return messages.map(({ error, ...published }) =>
         error
           ? new LeatError(error.code, error.detail, { field: error.field, retryable: temporary.includes(error.code) })
@@ -182,6 +183,15 @@ export class Publisher {
       return error instanceof LeatError
         ? error
         : new LeatError('unexpected_answer', String(error), { uncertain: true, cause: error })
+    }
+  }
+}
+
+/** Logs each different warning that the broker has put into these results. */
+export function logWarnings(client: Transport, channel: string, results: readonly { warning?: string }[]): void {
+  for (const warning of new Set(results.map((result) => result.warning))) {
+    if (warning) {
+      client.warn(`${channel}: ${warning}`)
     }
   }
 }

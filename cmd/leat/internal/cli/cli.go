@@ -112,6 +112,7 @@ func (c *cli) withBroker(do func(c *call) error) func(*cobra.Command, []string) 
 		}
 		defer broker.Close()
 		call := &call{printer: c.printer(cmd), cmd: cmd, args: args, broker: broker, connFingerprint: c.connFingerprint}
+		call.broker = broker.OnWarning(call.warn)
 		if err := call.resolveRelativeTimes(); err != nil {
 			return err
 		}

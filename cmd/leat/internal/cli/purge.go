@@ -27,14 +27,16 @@ func purgeCommand(c *cli) *cobra.Command {
 				return err
 			}
 		}
-		purged, err := c.broker.Purge(c.ctx(), c.args[0])
+		var warning string
+		purged, err := c.broker.OnWarning(func(_, text string) { warning = text }).Purge(c.ctx(), c.args[0])
 		if err != nil {
 			return err
 		}
+		c.warn(c.args[0], warning)
 		if purged == 0 {
-			return c.printResult(api.PurgeResult{}, "0 messages removed: %s", c.whyNotPurged())
+			return c.printResult(api.PurgeResult{Warning: warning}, "0 messages removed: %s", c.whyNotPurged())
 		}
-		return c.printResult(api.PurgeResult{Purged: purged}, "%s removed", pluralize(purged, "message"))
+		return c.printResult(api.PurgeResult{Purged: purged, Warning: warning}, "%s removed", pluralize(purged, "message"))
 	})
 	return cmd
 }

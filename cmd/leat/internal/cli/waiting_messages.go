@@ -60,11 +60,13 @@ func cancelCommand(c *cli) *cobra.Command {
 			return usageErrorf(cmd, "give either a message id or --key")
 		}
 		if *key != "" {
-			cancelled, err := c.broker.Cancel(c.ctx(), c.args[0], *key)
+			var warning string
+			cancelled, err := c.broker.OnWarning(func(_, text string) { warning = text }).Cancel(c.ctx(), c.args[0], *key)
 			if err != nil {
 				return err
 			}
-			return c.printResult(api.CancelResult{Cancelled: cancelled}, "cancelled %s", pluralize(cancelled, "message"))
+			c.warn(c.args[0], warning)
+			return c.printResult(api.CancelResult{Cancelled: cancelled, Warning: warning}, "cancelled %s", pluralize(cancelled, "message"))
 		}
 		id, err := c.secondArgMessageID()
 		if err != nil {

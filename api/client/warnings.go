@@ -1,0 +1,57 @@
+package client
+
+import (
+	"log/slog"
+
+	"leat/api"
+)
+
+// OnWarning returns a client that passes the broker's warnings about publishes, cancellations and purges to report, instead of
+// logging them with slog.Default(). Such a call has succeeded, but probably does not do what was meant: for example, its
+// message expires before it is due. Concurrent calls may run report concurrently.
+func (c *Client) OnWarning(report func(channel, warning string)) *Client {
+	other := *c
+	other.onWarning = &report
+	return &other
+}
+
+// reportWarnings reports the warnings in the response to r.
+func (c *Client) reportWarnings(r request, reply any) {
+	const channelSegment = 2 // as in /v1/queues/{name}
+	switch reply := reply.(type) {
+	case *api.CancelResult:
+		c.warn(r.path[channelSegment], reply.Warning)
+	case *api.PurgeResult:
+		c.warn(r.path[channelSegment], reply.Warning)
+	case *api.PublishResult:
+		c.warn(r.path[channelSegment], firstWarning(reply.Messages))
+	case *api.TransactionResult:
+		t, _ := r.body.(api.Transaction)
+		for i := range min(len(t.Cancel), len(reply.Cancel)) {
+			c.warn(t.Cancel[i].Queue, reply.Cancel[i].Warning)
+		}
+		for i := range min(len(t.Publish), len(reply.Publish)) {
+			c.warn(t.Publish[i].Channel, firstWarning(reply.Publish[i].Messages))
+		}
+	}
+}
+
+// firstWarning picks one warning for a batch, whose messages would otherwise flood the log.
+func firstWarning(messages []api.Published) string {
+	for i := range messages {
+		if messages[i].Warning != "" {
+			return messages[i].Warning
+		}
+	}
+	return ""
+}
+
+func (c *Client) warn(channel, warning string) {
+	switch {
+	case warning == "":
+	case c.onWarning == nil || *c.onWarning == nil:
+		slog.Warn(warning, "channel", channel)
+	default:
+		(*c.onWarning)(channel, warning)
+	}
+}
