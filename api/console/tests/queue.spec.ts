@@ -65,6 +65,18 @@ test('the waiting messages of a key are cancelled', async ({ page, broker }) => 
   await expect(page.locator('.state').first()).toHaveText('cancelled')
 })
 
+test('a cancel says that messages stay behind a circuit', async ({ page, broker }) => {
+  await broker.api('PUT', '/v1/channels/held.reminders', { mode: 'fifo' })
+  await broker.publish('held.reminders', { routingKey: 'a', payload: 1 })
+  await broker.api('POST', '/v1/queues/held.reminders/circuits/a/open', {})
+  await page.goto('/channels/held.reminders')
+  await page.getByRole('button', { name: 'Cancel by key' }).click()
+  const dialog = page.getByRole('dialog')
+  await dialog.getByLabel('Routing key').fill('a')
+  await dialog.getByRole('button', { name: 'Cancel by key' }).click()
+  await expect(dialog.locator('.note.warn')).toContainText('behind an open circuit')
+})
+
 test('a hung consumer loses its messages, and one of its connections is ended', async ({ page, broker }) => {
   await broker.api('PUT', '/v1/channels/hung.jobs', { policy: { lease: '1h' } })
   await broker.api('POST', '/v1/channels/hung.jobs/messages', { messages: [{ payload: 1 }, { payload: 2 }] })

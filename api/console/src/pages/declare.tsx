@@ -1,6 +1,6 @@
 import { useState } from 'preact/hooks'
 import { call, type Schemas } from '../api'
-import { Command, Field } from '../ui/command'
+import { Command, Field, withWarning } from '../ui/command'
 import { type Changes, changesFor, Plan, PolicyFields, patchOf } from '../ui/policy'
 import { ChannelLink } from '../ui/value'
 
@@ -24,12 +24,13 @@ export function Declare() {
     <Command
       label="Declare a channel"
       run={async () => {
-        await call('put', '/v1/channels/{name}', { path: { name }, body: spec })
+        const { warning } = await call('put', '/v1/channels/{name}', { path: { name }, body: spec })
         setName('')
-        return (
+        return withWarning(
           <>
             <ChannelLink name={name} /> is there.
-          </>
+          </>,
+          warning,
         )
       }}
     >

@@ -4,7 +4,7 @@ import { address, call, type Schemas } from '../api'
 import { brief, bytes, count, many, span } from '../format'
 import { useGet } from '../live'
 import { Chart, overTime } from '../ui/chart'
-import { Command, Field } from '../ui/command'
+import { Command, Field, withWarning } from '../ui/command'
 import { Note, Response, Section } from '../ui/page'
 import { SpanChoice, useTime } from '../ui/past'
 import { Pause } from '../ui/pause'
@@ -123,9 +123,12 @@ function CancelKey({ queue }: { queue: string }) {
       title={`Cancel messages in ${queue}`}
       danger
       run={async () => {
-        const { cancelled } = await call('post', '/v1/queues/{name}/cancel', { path: { name: queue }, body: { routingKey } })
-        return cancelled > 0 ? (
-          `${many(cancelled, 'message')} left the queue.`
+        const { cancelled, warning } = await call('post', '/v1/queues/{name}/cancel', {
+          path: { name: queue },
+          body: { routingKey },
+        })
+        return cancelled > 0 || warning ? (
+          withWarning(`${many(cancelled, 'message')} left the queue.`, warning)
         ) : (
           <Note kind="warn">No message with this key was waiting.</Note>
         )
@@ -148,8 +151,8 @@ function Purge({ of: { name, counts } }: { of: Schemas['Channel'] }) {
       danger
       disabled={waiting === 0}
       run={async () => {
-        const { purged } = await call('post', '/v1/queues/{name}/purge', { path: { name }, body: {} })
-        return `${many(purged, 'message')} left the queue. The log keeps them.`
+        const { purged, warning } = await call('post', '/v1/queues/{name}/purge', { path: { name }, body: {} })
+        return withWarning(`${many(purged, 'message')} left the queue. The log keeps them.`, warning)
       }}
     >
       <p>

@@ -3,7 +3,7 @@ import { Link } from 'wouter-preact'
 import { address, call, type Schemas } from '../api'
 import { many } from '../format'
 import { useGet } from '../live'
-import { Command } from '../ui/command'
+import { Command, withWarning } from '../ui/command'
 import { Note, Response, Section } from '../ui/page'
 import { useTime } from '../ui/past'
 import { type Changes, Plan, Policy, PolicyFields, patchOf, specOf } from '../ui/policy'
@@ -50,9 +50,12 @@ function ChangePolicy({ of }: { of: Schemas['Channel'] }) {
     <Command
       label="Change settings"
       run={async () => {
-        await call('patch', '/v1/channels/{name}', { path: { name: of.name }, body: { policy: patchOf(changes) } })
+        const { warning } = await call('patch', '/v1/channels/{name}', {
+          path: { name: of.name },
+          body: { policy: patchOf(changes) },
+        })
         setChanges({})
-        return 'The settings hold now.'
+        return withWarning('The settings hold now.', warning)
       }}
     >
       <PolicyFields of={of} changes={changes} onChange={setChanges} />

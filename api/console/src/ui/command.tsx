@@ -26,6 +26,17 @@ interface CommandProps {
   run: (progress: (text: ComponentChildren) => void, signal: AbortSignal, shown: FormData) => Promise<ComponentChildren>
 }
 
+/** The result of a command, with the broker's warning if there is one. */
+export function withWarning(result: ComponentChildren, warning: string | undefined): ComponentChildren {
+  return warning ? (
+    <Note kind="warn">
+      {result} {warning}
+    </Note>
+  ) : (
+    result
+  )
+}
+
 /** A button that previews its command, runs it and shows the result. It is unavailable in point-in-time views. */
 export function Command({ label, title = label, danger, disabled, over, stoppable, children, run }: CommandProps) {
   const [query] = useSearchParams()

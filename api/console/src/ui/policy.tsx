@@ -222,6 +222,13 @@ export function Plan({ of }: { of: Schemas['Configuration'] }) {
   const settings = changes.flatMap((change) => change.settings ?? [])
   return (
     <section class="preview" aria-label="Preview" aria-live="polite">
+      {changes
+        .filter(({ warning }) => warning)
+        .map(({ name, warning }) => (
+          <Note key={name} kind="warn">
+            {warning}
+          </Note>
+        ))}
       {faults.length > 0 ? (
         <Note kind="bad">
           {faults.map(({ field, detail, code }) => (
