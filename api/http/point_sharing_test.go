@@ -2,6 +2,7 @@ package httpapi_test
 
 import (
 	"fmt"
+	"log/slog"
 	"maps"
 	"net/http"
 	"testing"
@@ -13,6 +14,7 @@ import (
 	"leat/api"
 	"leat/eventstore"
 	"leat/eventstore/domain"
+	"leat/migrations/dbtest"
 )
 
 // joinPoint subscribes with the point "p", as a current client does.
@@ -248,6 +250,34 @@ func TestPrunedPointComesBackWithItsFilter(t *testing.T) {
 	s.declare("s", `{"kind":"stream"}`)
 	s.must(201, "PUT", pointP, `{}`)
 	require.Nil(t, recreatedByAReader(), "and so are the points of a pruned stream")
+}
+
+// Retention drops the event that removed the filter of p. The filter of q was never touched.
+func TestPrunedFiltersAfterRetention_Long(t *testing.T) {
+	t.Parallel()
+	s := setupOn(t, dbtest.New(t), slog.New(slog.DiscardHandler))
+	filterOf := func(point string) (pattern string) {
+		_, err := s.pool.Exec(t.Context(), `select leat_core.declare_point('s', $1, null, 'latest', null, null, null, 'test', subscribing => true)`, point)
+		require.NoError(t, err)
+		require.NoError(t, s.pool.QueryRow(t.Context(), `select coalesce(match ->> 'pattern', '') from leat.points where name = $1`, point).Scan(&pattern))
+		return pattern
+	}
+	s.apply(`{channels: {s: {kind: stream}}, points: [{stream: s, point: p, match: {pattern: paid}}, {stream: s, point: q, match: {pattern: paid}}]}`)
+	s.apply(`points: []`, "prune=true")
+	require.Equal(t, "paid", filterOf("p"))
+	s.must(200, "PATCH", pointP, `{"match":{}}`)
+
+	_, err := s.pool.Exec(t.Context(), `select leat_core.skip_positions(max(high)) from leat.partitions`)
+	require.NoError(t, err)
+	s.declare("later", `{}`)
+	require.Eventually(t, func() bool {
+		dropped, err := (&eventstore.Retention{Store: eventstore.New(s.pool), Age: 1}).Drop(t.Context())
+		return err == nil && dropped > 0
+	}, time.Minute, 100*time.Millisecond)
+
+	s.must(204, "DELETE", pointP, "")
+	require.Empty(t, filterOf("p"))
+	require.Equal(t, "paid", filterOf("q"))
 }
 
 func TestDisconnectAHungMember(t *testing.T) {
