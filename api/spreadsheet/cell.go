@@ -1,0 +1,68 @@
+package spreadsheet
+
+import (
+	"bytes"
+	"encoding/json"
+	"regexp"
+	"strings"
+	"time"
+	"unicode/utf8"
+
+	"leat/api"
+)
+
+// maxDigits is how many digits of a number spreadsheet programs keep.
+const maxDigits = 15
+
+// appendCell appends a value. Lists and maps are written as JSON.
+func appendCell(row []byte, value any) ([]byte, error) {
+	switch v := value.(type) {
+	case nil:
+		return row, nil
+	case string:
+		return appendText(row, v), nil
+	case time.Time: // of a fixed width, so that it also sorts as text
+		return v.UTC().AppendFormat(row, "2006-01-02T15:04:05.000000Z"), nil
+	}
+	data, err := api.Marshal(value)
+	var text string
+	switch {
+	case err != nil, string(data) == "null":
+		return row, err
+	case data[0] == '"':
+		err = json.Unmarshal(data, &text)
+		return appendText(row, text), err
+	case data[0] == '[', data[0] == '{', len(data) > maxDigits && !bytes.ContainsRune(data, '.'):
+		return appendText(row, string(data)), nil
+	default:
+		return append(row, data...), nil
+	}
+}
+
+const months = `(jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov|dec)(uary|ruary|ch|il|e|y|ust|t|tember|ober|ember)?`
+
+var (
+	// interpreted matches text that a spreadsheet program would take for a formula, a truth value, a number, an amount or
+	// a date. It also matches a leading apostrophe, so that a reader can always remove one.
+	interpreted = regexp.MustCompile(`(?i)^(['\t\r\n]|\s*[=+\-@＝＋－＠]|\s*(true|false)\s*$|` +
+		`[\s(.,\p{Sc}]*(` + months + `[\s./-]*)?\d([\d\s().,:/%+\-et\p{Sc}]|[ap]m|` + months + `)*$)`)
+	// plainNumber matches text that looks the same as a number. Excel shows longer numbers with an exponent.
+	plainNumber = regexp.MustCompile(`^(0|[1-9]\d{0,10})$`)
+)
+
+// appendText appends a quoted cell. Quotes alone do not keep text from being interpreted, but an apostrophe does.
+func appendText(row []byte, text string) []byte {
+	if text == "" {
+		return row
+	}
+	row = append(row, '"')
+	if interpreted.MatchString(text) && !plainNumber.MatchString(text) {
+		row = append(row, '\'')
+	}
+	return append(append(row, strings.ReplaceAll(text, `"`, `""`)...), '"')
+}
+
+// isText reports whether a cell can hold a payload as it is.
+func isText(payload []byte) bool {
+	return utf8.Valid(payload) && !bytes.ContainsFunc(payload, func(r rune) bool { return r < ' ' && r != '\t' && r != '\n' && r != '\r' })
+}
