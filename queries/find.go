@@ -24,6 +24,9 @@ const (
 	maxFindBytes      = 64 << 20 // maximum payload bytes that one statement searches
 )
 
+// maxFoundBytes is the size of payloads and histories at which a search ends as if it had reached its limit.
+const maxFoundBytes = 16 << 20
+
 // defaultFindLookback is how far back Find scans by default.
 const defaultFindLookback = 24 * time.Hour
 
@@ -39,6 +42,16 @@ type FindFilter struct {
 	Since, Until time.Time            // Since inclusive, Until exclusive; without Since, From, RoutingKey and DedupID, the search goes back a day
 	Limit        int                  // 1 to MaxLimit; 0 is DefaultLimit
 	AcrossGaps   bool                 // search on where positions are missing from the log; implied without Since and From
+
+	Full        bool  // return payloads and histories; large ones end the search before the limit
+	Ended       State // only messages that have ended so; Since and Until then refer to their end
+	DeadLetters bool  // with Ended: only messages that were dead letters then
+
+	endedSince time.Time
+}
+
+func (f *FindFilter) selectsContent() bool {
+	return f.RoutingKey != nil || f.DedupID != "" || len(parseSearchTerms(f.Text))+len(f.Content.Headers)+len(f.Content.Payload) > 0
 }
 
 func (f *FindFilter) toKeyIndexQuery() keyIndexQuery {
@@ -67,6 +80,8 @@ type Found struct {
 	Complete bool                     // the whole range is searched; otherwise the limit has ended the search, or a search by key has left out the older archive
 	Missing  [][2]eventstore.Position // the gaps of the log in the range, which cannot be searched
 	Omitted  []spec.Omission          // what lies before the range, unless the filter has excluded it
+
+	bytes int // of the payloads and histories so far
 }
 
 // ChannelName is the name of a channel, which may be deleted.
@@ -186,6 +201,10 @@ func (q *Queries) find(ctx context.Context, f FindFilter, progress func(Found)) 
 	if err := f.check(); err != nil {
 		return found, err
 	}
+	arrivedSince := since
+	if f.endedSince = since; f.Ended != "" && f.selectsContent() && (!open || f.From == 0) { // they may have arrived at any time before
+		f.Since, events.Since, arrivedSince = time.Time{}, time.Time{}, time.Time{}
+	}
 	var all positionRange
 	whole := open && f.toKeyIndexQuery().hasKeyOrDedupID()
 	err = q.runOnPrimaryOrArchive(ctx, func(q *Queries) error {
@@ -199,27 +218,17 @@ func (q *Queries) find(ctx context.Context, f FindFilter, progress func(Found)) 
 	if err == nil {
 		found.Omitted, err = q.unsearched(ctx, &f, since, open)
 	}
+	if err == nil && len(found.Omitted) == 0 && !arrivedSince.Equal(since) {
+		found.Omitted, err = q.unsearched(ctx, &f, arrivedSince, false)
+	}
 	if err != nil {
 		return found, err
 	}
 	if len(found.Missing) > 0 && found.Missing[0][0] <= found.From {
 		found.From = found.Missing[0][1] + 1
 	}
-	// Look further beyond the limit with each step, in case most events with a key are not messages.
-	for lookAhead := 1; found.Searched > found.From && len(found.Messages) < f.Limit; lookAhead = min(4*lookAhead, maxFindCandidates) {
-		var step Found
-		err = q.runOnLogOrArchive(ctx, func(q *Queries) error {
-			step, err = q.continueSearch(ctx, &f, found, lookAhead)
-			return err
-		})
-		if err != nil {
-			return found, err
-		}
-		found.Searched, found.BeforeID = step.Searched, step.BeforeID
-		found.Messages = append(found.Messages, step.Messages...)
-		if progress != nil {
-			progress(step)
-		}
+	if err := q.searchInSteps(ctx, f, &found, progress); err != nil {
+		return found, err
 	}
 	err = q.runOnPrimaryOrArchive(ctx, func(q *Queries) error { return q.source.checkRetained(ctx, found.From) })
 	// A search of the whole log has no fixed start, so it simply moves its start if retention runs meanwhile.
@@ -284,38 +293,79 @@ func (l liveLog) searchablePositions(ctx context.Context, f *EventsFilter) (posi
 
 // check refuses a filter without a condition on the messages themselves.
 func (f *FindFilter) check() error {
-	err := errors.Join(checkText("text", f.Text), checkText("dedupId", f.DedupID))
+	err := errors.Join(checkText("text", f.Text), checkText("dedupId", f.DedupID), f.checkEnding())
 	for name, value := range f.Content.Headers {
 		err = errors.Join(err, checkText("headers", name+value))
 	}
 	if f.BeforeID < 0 || (f.BeforeID > 0 && f.To == 0) {
 		err = errors.Join(err, invalidFieldError("beforeId", "must be a message id, and needs to"))
 	}
-	if err == nil && f.RoutingKey == nil && f.DedupID == "" && len(parseSearchTerms(f.Text))+len(f.Content.Headers)+len(f.Content.Payload) == 0 {
-		err = eventstore.NewError(eventstore.InvalidRequest, "The request must select messages by text, routingKey, dedupId, headers or payload.")
+	if err == nil && !f.selectsContent() && f.Ended == "" {
+		err = eventstore.NewError(eventstore.InvalidRequest, "The request must select messages by text, routingKey, dedupId, headers or payload, or by how they ended.")
 	}
 	return err
+}
+
+// searchInSteps searches the range of found until its end or the limit.
+func (q *Queries) searchInSteps(ctx context.Context, f FindFilter, found *Found, progress func(Found)) error {
+	// Look further beyond the limit with each step, in case most events with a key are not messages.
+	for lookAhead := 1; found.Searched > found.From && len(found.Messages) < f.Limit && found.bytes < maxFoundBytes; lookAhead = min(4*lookAhead, maxFindCandidates) {
+		var step Found
+		err := q.runOnLogOrArchive(ctx, func(q *Queries) (err error) {
+			step, err = q.continueSearch(ctx, &f, *found, lookAhead)
+			return err
+		})
+		if err != nil {
+			return err
+		}
+		if progress != nil {
+			progress(step)
+		}
+		step.Messages = append(found.Messages, step.Messages...) //nolint:gocritic // step replaces found
+		*found, f.To, f.BeforeID = step, step.Searched-1, step.BeforeID
+	}
+	return nil
 }
 
 // continueSearch continues a search, and returns the next step's results. It asks for lookAhead more hits than it needs.
 func (q *Queries) continueSearch(ctx context.Context, f *FindFilter, before Found, lookAhead int) (step Found, err error) {
 	limit := f.Limit - len(before.Messages)
-	hits, low, err := q.source.findHits(ctx, f, positionRange{before.From, before.Searched - 1}, limit+lookAhead)
+	search, examined := q.source.findHits, limit
+	if f.Ended != "" { // most hits may have ended otherwise
+		examined = MaxLimit
+	}
+	if !f.selectsContent() {
+		search = q.source.findEndings
+	}
+	hits, low, err := search(ctx, f, positionRange{before.From, before.Searched - 1}, examined+lookAhead)
 	if err != nil {
 		return step, err
 	}
 	step = before
-	step.Messages, step.Searched = nil, low
-	if len(hits) > limit {
-		if step.Searched = hits[limit].position + 1; hits[limit-1].position == hits[limit].position {
-			step.BeforeID = hits[limit-1].id
+	step.Messages, step.Searched, step.BeforeID = nil, low, 0
+	for i, h := range hits {
+		if i == examined || len(step.Messages) == limit || step.bytes >= maxFoundBytes {
+			if step.Searched = h.position + 1; hits[i-1].position == h.position {
+				step.BeforeID = hits[i-1].id
+			}
+			break
 		}
-		hits = hits[:limit]
-	}
-	for _, h := range hits {
-		m, err := q.message(ctx, h.id, nil)
-		if err != nil {
+		m, err := q.foundMessage(ctx, f, h.id)
+		switch {
+		case !f.selectsContent() && errors.Is(err, &eventstore.Error{Code: eventstore.EventsGone}):
+			step.Omitted = slices.Compact(append(slices.Clone(step.Omitted), omittedBeginnings))
+			continue
+		case err != nil:
 			return step, err
+		case !f.matchesEnding(&m, h):
+			continue
+		case f.Full:
+			step.bytes += len(m.Payload)
+			for _, e := range m.History {
+				step.bytes += e.variableSizeBytes() + decodedEventBytes
+			}
+			step.Messages = append(step.Messages, m)
+			continue
 		}
 		// A result shows its ID, channel and routing key anyway. Only a match in the dedup ID or the headers displaces the payload.
 		terms, texts := parseSearchTerms(f.Text), [][]byte{m.Payload}

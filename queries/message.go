@@ -61,6 +61,11 @@ func (q *Queries) messageFromLog(ctx context.Context, id eventstore.MessageID, a
 
 // message returns the message at a moment. nil means now.
 func (q *Queries) message(ctx context.Context, id eventstore.MessageID, asOf *Moment) (Message, error) {
+	return q.replayMessage(ctx, id, asOf, func(Event) {})
+}
+
+// replayMessage is like message, and also visits each event that it applies.
+func (q *Queries) replayMessage(ctx context.Context, id eventstore.MessageID, asOf *Moment, visit func(Event)) (Message, error) {
 	b, err := q.findCreation(ctx, id)
 	if err != nil {
 		return Message{}, err
@@ -86,6 +91,7 @@ func (q *Queries) message(ctx context.Context, id eventstore.MessageID, asOf *Mo
 			return false
 		}
 		m.apply(&e.Event, known)
+		visit(e)
 		return true
 	})
 	if err != nil {

@@ -57,6 +57,9 @@ type Message struct {
 	Headers     json.RawMessage
 	CausedBy    []eventstore.MessageID // a copy has the causes of its origin
 	Cancelled   bool                   // purged: it was cancelled, by ID or by routing key
+
+	End     *Event  // the event with which it ended; set only by Find, with Full or Ended
+	History []Event // set only by Find, with Full
 }
 
 // WholePayload reads payloads of any size.

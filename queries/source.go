@@ -46,6 +46,8 @@ type eventSource interface {
 	// findHits searches the newest part of a position range, and returns the lowest position searched. Hits are sorted
 	// newest first. Those beyond limit may be omitted.
 	findHits(ctx context.Context, f *FindFilter, all positionRange, limit int) (hits []searchHit, low eventstore.Position, err error)
+	// findEndings is like findHits, but finds the events with which messages have ended as the filter says.
+	findEndings(ctx context.Context, f *FindFilter, all positionRange, limit int) (hits []searchHit, low eventstore.Position, err error)
 	// checkRetained returns an error if the source has lost a position.
 	checkRetained(ctx context.Context, p eventstore.Position) error
 }

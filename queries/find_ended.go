@@ -1,0 +1,171 @@
+package queries
+
+import (
+	"context"
+	"encoding/json"
+	"slices"
+
+	"github.com/jackc/pgx/v5"
+
+	"leat/eventstore"
+	"leat/eventstore/spec"
+	"leat/eventstore/wire"
+)
+
+// endingKind returns the kind of event that leaves a message in a state, if that is one in which it has ended.
+func endingKind(s State) (kind eventstore.Kind, ok bool) {
+	if s == Dead {
+		return eventstore.MessageDeadLettered, true
+	}
+	kind = eventstore.Kind("message." + s)
+	move, known := archivedTransitions[kind]
+	return kind, known && move.State == nil
+}
+
+func (f *FindFilter) checkEnding() error {
+	if _, ok := endingKind(f.Ended); !ok && f.Ended != "" {
+		return invalidFieldError("ended", "must be acked, dead, discarded, expired, purged or redriven")
+	}
+	if f.DeadLetters && f.Ended != Purged && f.Ended != Redriven && f.Ended != Dead {
+		return invalidFieldError("ended", "must be purged, redriven or dead for dead letters")
+	}
+	return nil
+}
+
+// matchesEnding reports whether the message of a hit has ended as the filter says.
+func (f *FindFilter) matchesEnding(m *Message, h searchHit) bool {
+	if f.Ended == "" {
+		return true
+	}
+	if m.State != f.Ended || f.DeadLetters && m.DiedAt == nil {
+		return false
+	}
+	if !f.selectsContent() {
+		return m.End.Position == h.position // a message can die more than once
+	}
+	return !m.End.At.Before(f.endedSince) && (f.Until.IsZero() || m.End.At.Before(f.Until))
+}
+
+var omittedBeginnings = spec.Omission{
+	Reason: "retention", Detail: "Some messages that ended in this period are left out, because the log has lost their beginning. Its events still list their IDs.",
+}
+
+// foundMessage returns a message with as much of its history as a search asks for.
+func (q *Queries) foundMessage(ctx context.Context, f *FindFilter, id eventstore.MessageID) (Message, error) {
+	if !f.Full && f.Ended == "" {
+		return q.message(ctx, id, nil)
+	}
+	var history []Event
+	var previous, last Event // the last two that changed the state
+	m, err := q.replayMessage(ctx, id, nil, func(e Event) {
+		if e = ownPartOf(e); f.Full {
+			history = append(history, e)
+		}
+		if _, moves := archivedTransitions[e.Kind]; moves {
+			previous, last = last, e
+		}
+	})
+	m.History = history
+	if _, ended := endingKind(m.State); ended {
+		m.End = &last
+		if previous.Kind == eventstore.MessageDeadLettered && m.State != Dead {
+			m.DiedAt = &previous.At
+			m.Reason, m.Detail, m.ErrorClass = failureOf(previous.Data)
+		} else if m.State == Discarded {
+			_, m.Detail, m.ErrorClass = failureOf(last.Data)
+		}
+	}
+	return m, err
+}
+
+// ownPartOf returns an event without the payload, and without what it says about the other messages of its batch, which
+// may be those of other people.
+func ownPartOf(e Event) Event {
+	e.Payload, e.MessageIDs, e.MessageRanges, e.OriginIDs = nil, nil, nil, nil
+	if e.Kind == eventstore.MessageCopied {
+		e.Data, e.Offset = nil, nil
+	}
+	if e.Kind == eventstore.MessageErased {
+		reason, _, _ := failureOf(e.Data)
+		e.Data, _ = json.Marshal(map[string]string{"reason": reason}) // strings cannot fail
+	}
+	return e
+}
+
+// appendEndings appends a hit for each message of an event, the newest first.
+func (f *FindFilter) appendEndings(hits []searchHit, e *Event) []searchHit {
+	ids := slices.Clone(e.MessageIDs)
+	for _, r := range e.MessageRanges {
+		for id := r.First; id <= r.Last; id++ {
+			ids = append(ids, id)
+		}
+	}
+	slices.Sort(ids)
+	for _, id := range slices.Backward(ids) {
+		if h := (searchHit{position: e.Position, id: id}); !f.alreadyReturned(h) {
+			hits = append(hits, h)
+		}
+	}
+	return hits
+}
+
+const findEndingsSQL = `-- queries.findEndings
+select ` + eventColumns + `
+from leat.events e
+join leat.channels c on c.id = e.channel_id
+where e.position between $1 and $2
+  and e.kind = $3::text::leat.event_kind
+  and ($4::timestamptz is null or e.at >= $4)
+  and ($5::timestamptz is null or e.at < $5)
+  and ($6::integer[] is null or e.channel_id = any ($6))
+order by e.position desc
+limit $7`
+
+func (l liveLog) findEndings(ctx context.Context, f *FindFilter, all positionRange, limit int) (hits []searchHit, low eventstore.Position, err error) {
+	p, err := l.nextSearchRange(ctx, f, all, limit)
+	if err != nil {
+		return nil, 0, err
+	}
+	kind, _ := endingKind(f.Ended)
+	settings := &pgx.Batch{}
+	settings.Queue(customPlanSQL)
+	events, err := queryInBatch(ctx, l.q.pool, settings, scanEvent, findEndingsSQL,
+		p.low, p.high, string(kind), optionalTime(f.Since), optionalTime(f.Until), int32s(f.Channels), maxFindCandidates)
+	for i := range events {
+		if hits = f.appendEndings(hits, &events[i]); len(hits) >= limit || i+1 == maxFindCandidates {
+			return hits, events[i].Position, err
+		}
+	}
+	return hits, p.low, err
+}
+
+func (a *archivedLog) findEndings(ctx context.Context, f *FindFilter, all positionRange, limit int) (hits []searchHit, low eventstore.Position, err error) {
+	m, err := a.newSearchMatcher(ctx, f)
+	if err != nil {
+		return nil, 0, err
+	}
+	kind, _ := endingKind(f.Ended)
+	endings, scanned := EventsFilter{Since: f.Since, Until: f.Until, Kinds: []eventstore.Kind{kind}}, 0
+	low = all.low
+	err = a.archive.Scan(all.low, all.high, true, f.Since, f.Until, endings.Kinds, "", func(w *wire.Event) (bool, error) {
+		if e := fromWire(w); endings.matches(e) && (m.channels == nil || slices.Contains(m.channels, e.Channel)) {
+			hits = f.appendEndings(hits, e)
+		}
+		if scanned++; scanned < maxFindEvents && len(hits) < limit {
+			return true, nil
+		}
+		low = w.Position
+		return false, nil
+	})
+	return hits, low, err
+}
+
+func (t *tieredLog) findEndings(ctx context.Context, f *FindFilter, all positionRange, limit int) ([]searchHit, eventstore.Position, error) {
+	if all.high >= t.logBegin {
+		return t.liveLog.findEndings(ctx, f, positionRange{max(all.low, t.logBegin), all.high}, limit)
+	}
+	if err := t.requireArchive(); err != nil {
+		return nil, 0, err
+	}
+	return t.archived.findEndings(ctx, f, all, limit)
+}
