@@ -21,11 +21,24 @@ type FindRequest struct {
 	BeforeID   domain.MessageID  `json:"beforeId,omitempty" doc:"beforeId of the response before: leaves out the messages of the event at the position to that it had"`
 	Limit      int               `json:"limit,omitempty" minimum:"1" maximum:"1000" doc:"maximum number of messages; default 100"`
 	AcrossGaps bool              `json:"acrossGaps,omitempty" doc:"search on where positions are missing from the log, instead of events_gone; implied without since and from"`
+
+	Full        bool   `json:"full,omitempty" doc:"return whole payloads instead of excerpts, and each message's history. At 16 MiB, the search ends as at its limit"`
+	Ended       string `json:"ended,omitempty" enum:"acked,dead,discarded,expired,purged,redriven" doc:"only messages that have ended in this state. since and until then refer to their end"`
+	DeadLetters bool   `json:"deadLetters,omitempty" doc:"with ended: only messages that were dead letters then"`
+}
+
+// Advance changes the request so that it continues after its response. It returns false if the search has ended.
+func (r *FindRequest) Advance(f Found) bool {
+	if r.Since == nil && r.From == 0 { // keep the default period from moving with the clock
+		r.Since, r.AcrossGaps = f.Since, true
+	}
+	r.To, r.BeforeID = f.Searched-1, f.BeforeID
+	return f.Searched > f.From
 }
 
 // Found has the messages that a FindRequest has found.
 type Found struct {
-	Messages []StoredMessage  `json:"messages" nullable:"false" doc:"the newest first, with excerpts instead of payloads"`
+	Messages []StoredMessage  `json:"messages" nullable:"false" doc:"the newest first, with excerpts instead of payloads unless the request says full"`
 	Since    *time.Time       `json:"since,omitempty" doc:"beginning of the search, if it is a time"`
 	From     domain.Position  `json:"from" doc:"first position of the log to search"`
 	To       domain.Position  `json:"to" doc:"last position of the log to search"`

@@ -84,6 +84,10 @@ type StoredMessage struct {
 	Cancelled   bool            `json:"cancelled,omitempty" doc:"purged: true if the message was cancelled, by id or by routing key"`
 
 	CausedBy []domain.MessageID `json:"causedBy,omitempty" nullable:"false" doc:"messages that caused this one, or the origin of this copy"`
+
+	EndedAt *time.Time `json:"endedAt,omitempty" doc:"only from a search with full or ended: when the message ended. If it was a dead letter then, it also has its reason, detail, errorClass and diedAt"`
+	EndedBy string     `json:"endedBy,omitempty" doc:"with endedAt: the actor that ended it"`
+	History []Event    `json:"history,omitempty" nullable:"false" doc:"only from a search with full: the message's events in order, without what they say about other messages"`
 }
 
 // MessagePage is a page of messages.

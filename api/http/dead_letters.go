@@ -100,7 +100,7 @@ func (s *server) groupDeadLetters(c *call) (err error) {
 var listDeadLettersDoc = operation{
 	id: "listDeadLetters", summary: "List the dead letters of a queue, by message id", description: asOfDescription, readsMessages: true,
 	query:     withPagingParameters(deadLetterParameters(asOfParameter(), payloadParameter, payloadLimitParameter)...),
-	responses: okResponses[api.DeadLetterPage]("A page of dead letters."),
+	responses: append(okResponses[api.DeadLetterPage]("A page of dead letters."), csvResponse),
 }
 
 func (s *server) listDeadLetters(c *call) error {
@@ -113,6 +113,9 @@ func (s *server) listDeadLetters(c *call) error {
 	var err error
 	if filter.AsOf, err = s.resolveAsOf(c); err != nil {
 		return err
+	}
+	if c.wantsCSV() {
+		return s.exportDeadLetters(c, filter)
 	}
 	messages, next, err := s.Queries.DeadLetters(c.ctx(), c.nameParam(), filter)
 	if err != nil {

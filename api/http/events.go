@@ -29,7 +29,7 @@ var listEventsDoc = operation{
 		queryParameter[string]("channel", "only events of this channel, which may be deleted"),
 		queryParameter[string]("kind", "only events of these kinds, separated by commas: "+eventKindNames()),
 		queryParameter[int64]("messageId", "only events that name this message"),
-		queryParameter[string]("actor", "only events that this client, or this user with any client, caused; * stands for any text"),
+		queryParameter[string]("actor", "only events that this actor, or this user with any client, caused; * stands for any text, so */web-1 is that client of any user"),
 		queryParameter[string]("routingKey", "only events about this routing key: message.published, copies that all have the key, and circuits"),
 		queryParameter[string]("dedupId", "only the message.published events with this dedupId"),
 		queryParameter[string]("order", "asc (the default), or desc: the last event first"),
@@ -44,6 +44,7 @@ var listEventsDoc = operation{
 		jsonResponse[api.EventPage](http.StatusOK, "A page of events. An index finds those of a routingKey, a dedupId or a channel. Otherwise a page searches a bounded part of the log, so it may be empty. There may be more events as long as there is a nextCursor."),
 		{http.StatusOK, "If Accept asks for NDJSON: all selected events, one in each line.", nil, ndjsonType},
 		{http.StatusOK, "", nil, sseType},
+		csvResponse,
 	},
 }
 
@@ -63,6 +64,9 @@ func (s *server) listEvents(c *call) error {
 	filter, err := eventsFilter(c, f, most)
 	if err != nil {
 		return err
+	}
+	if c.wantsCSV() {
+		return s.exportEvents(c, filter)
 	}
 	if f != nil {
 		return s.streamAllEvents(c, f, filter)

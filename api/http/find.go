@@ -1,11 +1,16 @@
 package httpapi
 
 import (
+	"cmp"
+	"context"
+	"fmt"
 	"net/http"
 	"strings"
+	"time"
 
 	"leat/api"
 	"leat/api/access"
+	"leat/api/spreadsheet"
 	"leat/eventstore"
 	"leat/queries"
 )
@@ -17,6 +22,7 @@ var findMessagesDoc = operation{
 	responses: []responseSpec{
 		jsonResponse[api.Found](http.StatusOK, "The messages, with their present state."),
 		{http.StatusOK, "If Accept asks for NDJSON: a line for each part of the log, with the messages that were found there. The last line says how the search ended, and has no messages.", nil, ndjsonType},
+		csvResponse,
 	},
 }
 
@@ -25,24 +31,14 @@ func (s *server) findMessages(c *call) error {
 	if err := c.decodeBody(&wire); err != nil {
 		return err
 	}
-	filter := queries.FindFilter{
-		Text: wire.Text, RoutingKey: wire.RoutingKey, DedupID: wire.DedupID, Content: queries.Content{Headers: wire.Headers, Payload: wire.Payload},
-		From: wire.From, To: wire.To, BeforeID: wire.BeforeID, Limit: wire.Limit, AcrossGaps: wire.AcrossGaps,
+	if c.wantsCSV() {
+		wire.Full, wire.Limit = true, cmp.Or(wire.Limit, queries.MaxLimit)
 	}
-	if wire.Since != nil {
-		filter.Since = *wire.Since
-	}
-	if wire.Until != nil {
-		filter.Until = *wire.Until
-	}
-	var (
-		names []string
-		err   error
-	)
-	if filter.Channels, names, err = s.permittedChannels(c, access.Read, wire.Channels); err != nil {
+	channels, names, err := s.permittedChannels(c, access.Read, wire.Channels)
+	if err != nil {
 		return err
 	}
-	if filter.Channels != nil && len(filter.Channels) == 0 {
+	if channels != nil && len(channels) == 0 {
 		if wire.Channels == "" {
 			return eventstore.NewError(api.Forbidden, "The user %s may read no channel.", c.identity.User)
 		}
@@ -56,8 +52,8 @@ func (s *server) findMessages(c *call) error {
 	}
 	ctx, release := s.streamingContext(c, func() {})
 	defer release()
-	return runWithProgress(c, searchResultOf, func(progress func(queries.Found)) (queries.Found, error) {
-		found, err := s.Queries.Find(ctx, filter, progress)
+	search := func(progress func(queries.Found)) (queries.Found, error) {
+		found, err := s.Queries.Find(ctx, findFilterOf(&wire, channels), progress)
 		if wire.Channels == "" || strings.ContainsAny(wire.Channels, "*#") {
 			found.Omitted = append(found.Omitted, s.omittedByRights(c, access.Read)...)
 		}
@@ -65,7 +61,34 @@ func (s *server) findMessages(c *call) error {
 			found.Messages = nil // the matches were already streamed in the NDJSON progress lines
 		}
 		return found, contextCauseOr(ctx, err)
+	}
+	result := func(f queries.Found) api.Found { return s.searchResultOf(c, f, wire.Full) }
+	if !c.wantsCSV() {
+		return runWithProgress(c, result, search)
+	}
+	return s.streamCSV(c, func(_ context.Context, table *spreadsheet.Writer) (bool, error) {
+		found, err := search(nil)
+		if err != nil {
+			return false, err
+		}
+		for _, o := range found.Omitted {
+			table.Lacks(o.Detail)
+		}
+		for _, gap := range found.Missing {
+			table.Lacks(fmt.Sprintf("Positions %d to %d are missing from the log.", gap[0], gap[1]))
+		}
+		page := result(found)
+		return wire.Advance(page), table.Write(page.Messages)
 	})
+}
+
+func findFilterOf(r *api.FindRequest, channels []eventstore.ChannelID) queries.FindFilter {
+	return queries.FindFilter{
+		Channels: channels, Text: r.Text, RoutingKey: r.RoutingKey, DedupID: r.DedupID, Content: queries.Content{Headers: r.Headers, Payload: r.Payload},
+		From: r.From, To: r.To, BeforeID: r.BeforeID, Limit: r.Limit, AcrossGaps: r.AcrossGaps,
+		Since: *cmp.Or(r.Since, new(time.Time)), Until: *cmp.Or(r.Until, new(time.Time)),
+		Full: r.Full, Ended: queries.State(r.Ended), DeadLetters: r.DeadLetters,
+	}
 }
 
 // permittedChannels returns the ids and names of the channels that match a pattern and on which the caller has one of the
@@ -93,10 +116,16 @@ func (s *server) permittedChannels(c *call, need access.Right, text string) (ids
 	return ids, names, nil
 }
 
-func searchResultOf(f queries.Found) api.Found {
+func (s *server) searchResultOf(c *call, f queries.Found, full bool) api.Found {
 	found := api.Found{
-		Messages: storedMessages(f.Messages, false), From: f.From, To: f.To, Searched: f.Searched, BeforeID: f.BeforeID, Complete: f.Complete,
+		Messages: storedMessages(f.Messages, full), From: f.From, To: f.To, Searched: f.Searched, BeforeID: f.BeforeID, Complete: f.Complete,
 		Missing: f.Missing, Omitted: f.Omitted,
+	}
+	for i, m := range f.Messages {
+		found.Messages[i].History = eventsWithoutPayloads(s.visibleEvents(c, m.History))
+		if m.End != nil {
+			found.Messages[i].EndedAt, found.Messages[i].EndedBy = utcOrNil(&m.End.At), m.End.Actor
+		}
 	}
 	if !f.Since.IsZero() {
 		found.Since = utcOrNil(&f.Since)

@@ -844,9 +844,15 @@ FindRequest = TypedDict(
         "beforeId": "NotRequired[int]",
         # pattern of the names of channels where the messages were published or copied, and which may be deleted: words with dots between them, where * is one word and # is any number of words; default: all channels that you may read
         "channels": "NotRequired[str]",
+        # with ended: only messages that were dead letters then
+        "deadLetters": "NotRequired[bool]",
         "dedupId": "NotRequired[str]",
+        # only messages that have ended in this state. since and until then refer to their end
+        "ended": "NotRequired[Literal[\"acked\", \"dead\", \"discarded\", \"expired\", \"purged\", \"redriven\"]]",
         # first position of the log to search
         "from": "NotRequired[int]",
+        # return whole payloads instead of excerpts, and each message's history. At 16 MiB, the search ends as at its limit
+        "full": "NotRequired[bool]",
         # names of headers, or paths in them such as customer.id, with the texts of their values. The text of the number 1 is the same as that of the string "1"
         "headers": "NotRequired[dict[str, str]]",
         # maximum number of messages; default 100
@@ -974,7 +980,7 @@ Found = TypedDict(
         "complete": "bool",
         # first position of the log to search
         "from": "int",
-        # the newest first, with excerpts instead of payloads
+        # the newest first, with excerpts instead of payloads unless the request says full
         "messages": "list[StoredMessage]",
         # first and last positions of the gaps of the log in the range. Their messages are lost, and cannot be found
         "missing": "NotRequired[list[list[int] | None]]",
@@ -2737,12 +2743,18 @@ class StoredMessage(TypedDict):
     """dead: when the message became a dead letter"""
     dueAt: NotRequired[str]
     """delayed: time before which the message is not delivered"""
+    endedAt: NotRequired[str]
+    """only from a search with full or ended: when the message ended. If it was a dead letter then, it also has its reason, detail, errorClass and diedAt"""
+    endedBy: NotRequired[str]
+    """with endedAt: the actor that ended it"""
     errorClass: NotRequired[str]
     """dead: the error class that its last consumer gave"""
     excerpt: NotRequired[str]
     """only from POST /v1/find: a part of the payload, or of the dedupId or headers if the text was found only there"""
     expiresAt: NotRequired[str]
     headers: NotRequired[Any]
+    history: NotRequired[list[Event]]
+    """only from a search with full: the message's events in order, without what they say about other messages"""
     leaseUntil: NotRequired[str]
     """inFlight: the end of the lease"""
     messageId: int

@@ -1,0 +1,80 @@
+package httpapi
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"net/http"
+	"strings"
+	"time"
+
+	"leat/api"
+	"leat/api/spreadsheet"
+	"leat/queries"
+)
+
+const csvType = "text/csv"
+
+var csvResponse = responseSpec{http.StatusOK, "If Accept asks for CSV first: all pages, whatever the limit. Last rows that begin with INCOMPLETE say what is left out.", nil, csvType}
+
+func (c *call) wantsCSV() bool {
+	return strings.HasPrefix(strings.ToLower(c.r.Header.Get("Accept")), csvType)
+}
+
+// streamCSV sends a table page by page. An error in the first page gets its status. A later one ends the table with a
+// note, and breaks the connection, so that neither a person nor a program takes the file for whole.
+func (s *server) streamCSV(c *call, nextPage func(context.Context, *spreadsheet.Writer) (more bool, err error)) error {
+	w := chunkWriter{call: c, controller: http.NewResponseController(c.w), writeTimeout: s.Stuck}
+	ctx, release := s.streamingContext(c, func() { _ = w.controller.SetWriteDeadline(time.Now().Add(finalWriteTimeout)) })
+	defer release()
+	var text bytes.Buffer
+	table := spreadsheet.NewWriter(&text)
+	more, err := nextPage(ctx, table)
+	if err != nil {
+		return contextCauseOr(ctx, err)
+	}
+	c.w.Header().Set("Content-Type", csvType+"; charset=utf-8")
+	c.w.WriteHeader(http.StatusOK)
+	for more && err == nil && c.r.Method != http.MethodHead {
+		if err = w.writeAndFlush(ctx, text.Next(text.Len())); err == nil {
+			more, err = nextPage(ctx, table)
+		}
+	}
+	if p := c.skippedFilesProblem(); p != nil {
+		table.Lacks(p.Detail)
+	}
+	if err != nil && !w.writeFailed {
+		err, _ = s.logAndBuildProblem(c, contextCauseOr(ctx, err))
+	}
+	err = table.End(err)
+	if cmp.Or(w.writeAndFlush(ctx, text.Bytes()), err) != nil {
+		panic(http.ErrAbortHandler)
+	}
+	return nil
+}
+
+func (s *server) exportEvents(c *call, filter queries.EventsFilter) error {
+	var log *queries.LogReader
+	return s.streamCSV(c, func(ctx context.Context, table *spreadsheet.Writer) (more bool, err error) {
+		if log == nil {
+			filter.Limit, filter.Follow, filter.OnOmitted = 0, false, func(o api.Omission) { table.Lacks(o.Detail) }
+			if log, err = s.Queries.ReadLog(ctx, filter); err != nil {
+				return false, err
+			}
+		}
+		failed := table.Write([]api.Event{})
+		err = log.Next(ctx, func(e *queries.Event) { failed = cmp.Or(failed, table.Write([]api.Event{EventOf(e)})) })
+		return !log.Done(), cmp.Or(err, failed)
+	})
+}
+
+func (s *server) exportDeadLetters(c *call, filter queries.DeadLettersFilter) error {
+	filter.Limit = cmp.Or(filter.Limit, queries.MaxLimit)
+	return s.streamCSV(c, func(ctx context.Context, table *spreadsheet.Writer) (bool, error) {
+		messages, next, err := s.Queries.DeadLetters(ctx, c.nameParam(), filter)
+		if filter.Cursor = next; err != nil {
+			return false, err
+		}
+		return next != "", table.Write(storedMessages(messages, filter.Payload > 0))
+	})
+}
