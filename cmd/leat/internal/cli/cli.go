@@ -25,6 +25,7 @@ type cli struct {
 	flags        *pflag.FlagSet
 	output       outputFormat
 	field        *fieldSelection // nil without --field
+	csv          *csvExport      // nil without -o csv
 	logOutput    io.Writer       // for the log of leat serve
 
 	connFingerprint string // fingerprint of the broker URL and credentials that connect last used
@@ -39,7 +40,7 @@ func (c *cli) addFlags(cmd *cobra.Command) {
 	bindFlagsToEnv(flags, "url", "client", "token-file", "context")
 	c.flags = flags
 	c.output = tableOutput
-	flags.VarP(&c.output, "output", "o", "output format: table, or json with the fields of the HTTP API")
+	flags.VarP(&c.output, "output", "o", "output format: table, json with the fields of the HTTP API, or csv with all pages of a list")
 	flags.String("field", "", "print only this field of the JSON output, as plain text, such as receipt or counts.ready; a line for each item of a list")
 }
 
@@ -47,6 +48,11 @@ func (c *cli) addFlags(cmd *cobra.Command) {
 func (c *cli) prepare(cmd *cobra.Command) (err error) {
 	if flag := cmd.Flags().Lookup("field"); flag != nil && flag.Changed {
 		if c.field, err = selectField(cmd, flag.Value.String()); err != nil {
+			return err
+		}
+	}
+	if c.output == csvOutput {
+		if err := c.prepareCSV(cmd); err != nil {
 			return err
 		}
 	}
@@ -116,6 +122,6 @@ func (c *cli) withBroker(do func(c *call) error) func(*cobra.Command, []string) 
 		if err := call.resolveRelativeTimes(); err != nil {
 			return err
 		}
-		return call.wrapIfOldBroker(do(call))
+		return call.wrapIfOldBroker(call.eachPage(do))
 	}
 }

@@ -4,6 +4,9 @@ import (
 	"cmp"
 	"fmt"
 	"io"
+	"math"
+	"slices"
+	"strings"
 
 	"github.com/spf13/cobra"
 
@@ -18,12 +21,15 @@ func findCommand(c *cli) *cobra.Command {
 		Long: "Find messages, the newest first, and show what became of them. The messages were published to the channels, or\n" +
 			"copied there; the argument is a pattern, such as orders.#, where * is one word and # any number of words.\n" +
 			"A search by --key or --dedup-id uses an index, and covers the whole log. Any other scans the log, and goes\n" +
-			"back a day unless you give --since or --from. leat trace shows a message's history.\n" +
+			"back a day unless you give --since or --from.\n\n" +
+			"--full and -o csv export all matching messages, with their payloads and histories.\n" +
 			"Exit code 4: no message was found.",
 		Example: `  leat find --key order-4711
   leat find --text 4711
   leat find --payload order.id=4711
-  leat find 'orders.#' --header customer=42 --since 720h`,
+  leat find 'orders.#' --header customer=42 --since 720h
+  leat find --text ann@example.org --since 2020-01-01 -o csv > ann.csv
+  leat find --ended purged --dead-letters --since 2026-03-01 --until 2026-04-01`,
 	}
 	request := api.FindRequest{}
 	var (
@@ -43,6 +49,9 @@ func findCommand(c *cli) *cobra.Command {
 	flags.Int64Var(&to, "to", 0, "last position of the log to search")
 	flags.Int64Var((*int64)(&request.BeforeID), "before-id", 0, "with --to: continue a search that reached its limit within a batch of copies")
 	flags.BoolVar(&request.AcrossGaps, "across-gaps", false, "with --since or --from: search on where positions are missing from the log")
+	flags.StringVar(&request.Ended, "ended", "", "only messages that ended as acked, dead, discarded, expired, purged or redriven; --since and --until then refer to their end")
+	flags.BoolVar(&request.DeadLetters, "dead-letters", false, "with --ended: only messages that were dead letters then")
+	flags.BoolVar(&request.Full, "full", false, "show whole payloads and histories, and all messages unless you give --limit")
 	flags.IntVarP(&request.Limit, "limit", "n", 20, "show at most this many messages, 1 to 1000")
 	cmd.RunE = c.withBrokerOrArchive(cmd, func(c *call) error {
 		if err := checkPositive(cmd, "from", "to", "before-id", "limit"); err != nil {
@@ -54,30 +63,64 @@ func findCommand(c *cli) *cobra.Command {
 		request.RoutingKey, request.Headers, request.Payload = flagIfSet(cmd, "key", key), headers, payload
 		request.Since, request.Until = flagIfSet(cmd, "since", &since.Time), flagIfSet(cmd, "until", &until.Time)
 		request.From, request.To = eventstore.Position(from), eventstore.Position(to)
+		request.Full = request.Full || c.csv != nil
 		return c.find(request)
 	})
 	return cmd
 }
 
+// findPages calls visit with each step of a search, and returns how it ended. A full search may take many requests.
+func (c *call) findPages(request api.FindRequest, visit func(api.Found) error) (all api.Found, count int, err error) {
+	limit := request.Limit
+	if request.Full && !c.cmd.Flags().Changed("limit") {
+		limit, request.Limit = math.MaxInt, 1000
+	}
+	for first := true; ; first = false {
+		var failed error // error from writing the output
+		page, err := c.broker.Find(c.ctx(), request, func(step api.Found) {
+			step.To = max(step.To, all.To)
+			failed = cmp.Or(failed, visit(step))
+		})
+		if count, page.Messages = count+len(page.Messages), nil; first {
+			all = page
+		}
+		all.From, all.Searched, all.BeforeID, all.Complete = page.From, page.Searched, page.BeforeID, page.Complete
+		for _, o := range page.Omitted {
+			if !slices.Contains(all.Omitted, o) {
+				all.Omitted = append(all.Omitted, o)
+			}
+		}
+		if err = cmp.Or(err, failed); err != nil || count >= limit || !request.Advance(page) {
+			return all, count, err
+		}
+		request.Limit = min(request.Limit, limit-count)
+	}
+}
+
 // find shows each message as soon as it is found, because a search may take long.
 func (c *call) find(request api.FindRequest) error {
 	show, hide := showProgressBar("searching")
-	var failed error // error from writing the output
-	found, err := c.broker.Find(c.ctx(), request, func(f api.Found) {
-		hide()
-		for _, m := range f.Messages {
-			if !c.machineReadable && failed == nil {
-				_, failed = io.WriteString(c.out, foundMessageText(m))
+	var kept []api.StoredMessage // JSON is one object
+	found, count, err := c.findPages(request, func(f api.Found) (err error) {
+		switch hide(); {
+		case c.csv != nil:
+			err = c.show(f.Messages, nil)
+		case c.machineReadable:
+			kept = append(kept, f.Messages...)
+		default:
+			for i := 0; err == nil && i < len(f.Messages); i++ {
+				_, err = io.WriteString(c.out, foundMessageText(f.Messages[i]))
 			}
 		}
 		if !f.Complete {
 			show(int64(f.To-f.Searched), int64(f.To-f.From))
 		}
+		return err
 	})
-	hide()
-	if err != nil || failed != nil {
-		return cmp.Or(err, failed)
+	if hide(); err != nil {
+		return err
 	}
+	found.Messages = kept
 	if c.machineReadable {
 		err = c.show(found, nil)
 	} else {
@@ -86,7 +129,7 @@ func (c *call) find(request api.FindRequest) error {
 			missingRows(t, found.Missing, "their messages cannot be found")
 		})
 	}
-	if err == nil && len(found.Messages) == 0 {
+	if err == nil && count == 0 {
 		err = errNoMessageFound
 	}
 	return err
@@ -113,10 +156,20 @@ func foundMessageText(m api.StoredMessage) string {
 	case m.DueAt != nil:
 		text += " until " + cellText(m.DueAt)
 	}
+	if m.EndedAt != nil {
+		text += fmt.Sprintf(", ended %s by %s", cellText(m.EndedAt), textOrDash(m.EndedBy))
+	}
 	if m.Excerpt != "" {
 		text += "  " + terminalSafe(m.Excerpt)
 	}
-	return text + "\n"
+	if len(m.History) > 0 {
+		text += fmt.Sprintf("\n  payload %s\n  headers %s", textOrDash(string(m.Bytes())), textOrDash(string(m.Headers)))
+	}
+	lines := []string{text}
+	for _, e := range m.History {
+		lines = append(lines, fmt.Sprintf("  %s  %s  %s  %s", cellText(e.At), shortKind(e.Kind), textOrDash(e.Actor), eventReason(e)))
+	}
+	return strings.Join(lines, "\n") + "\n"
 }
 
 // searchedRangeText says which part of the log was searched, and how to continue the search.

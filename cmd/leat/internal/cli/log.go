@@ -2,9 +2,12 @@ package cli
 
 import (
 	"bytes"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
+	"path"
+	"slices"
 	"strings"
 	"syscall"
 
@@ -49,11 +52,11 @@ func logCommand(c *cli) *cobra.Command {
 	flags.Var(&f.since, "since", "only events at this time or later, or at most this long ago")
 	flags.Var(&f.until, "until", "only events before this time, or longer ago")
 	flags.StringVar(&f.channel, "channel", "", "only events of this channel, which may be deleted")
-	flags.StringArrayVar(&f.kinds, "kind", nil, "only events of this kind, such as message.acked (repeatable)")
+	flags.StringArrayVar(&f.kinds, "kind", nil, "only events of this kind, such as message.acked or 'user.*' (repeatable, comma-separated)")
 	flags.Int64Var(&f.messageID, "message", 0, "only events that name this message")
 	flags.StringVarP(&f.routingKey, "key", "k", "", "only events about this routing key: message.published, copies that all have the key, and circuits")
 	flags.StringVar(&f.dedupID, "dedup-id", "", "only the message.published events with this dedupId")
-	flags.StringVar(&f.actor, "actor", "", "only events that this client, or this user with any client, caused; * stands for any text")
+	flags.StringVar(&f.actor, "actor", "", "only events that this actor, or this user with any client, caused; * stands for any text, so '*/web-1' is that client of any user")
 	flags.IntVarP(&f.limit, "limit", "n", 0, "print at most this many events (default: all)")
 	flags.BoolVarP(&f.reverse, "reverse", "r", false, "print the last event first")
 	flags.BoolVar(&f.includeKept, "kept", false, "include the events that retention has kept before the beginning of the log")
@@ -66,14 +69,19 @@ func logCommand(c *cli) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		lines := c.field == nil && (c.machineReadable || !cmd.Flags().Changed("output"))
+		lines := c.field == nil && c.csv == nil && (c.machineReadable || !cmd.Flags().Changed("output"))
 		if *dir != "" {
 			if f.reverse || f.follow || f.cursor != "" {
 				return usageErrorf(cmd, "--archive does not go with --reverse, --follow and --cursor: an archive is read forwards, from --from on")
 			}
-			return readArchive(c, *dir, filter, lines)
+			err = readArchive(c, *dir, filter, lines)
+		} else {
+			err = readLog(c, filter, lines)
 		}
-		return readLog(c, filter, lines)
+		if err == nil && c.csv != nil {
+			err = c.show([]api.Event{}, nil) // an empty table has its header too
+		}
+		return err
 	})
 	cmd.AddCommand(logNameCommand(c), logPartitionsCommand(c), logSealCommand(c), logCheckpointCommand(c), logPublicKeyCommand(c))
 	return cmd
@@ -83,8 +91,8 @@ func (f *logFlags) filter(cmd *cobra.Command) (client.EventsFilter, error) {
 	if err := checkPositive(cmd, "from", "to", "message", "limit"); err != nil {
 		return client.EventsFilter{}, err
 	}
-	kinds := make([]eventstore.Kind, len(f.kinds))
-	for i, name := range f.kinds {
+	var kinds []eventstore.Kind
+	for _, name := range expandKinds(f.kinds) {
 		known := literal.List(eventKindNames())
 		kind, err := eventstore.ParseKind(literal.Keyword(name, known...))
 		if err != nil { // also accept the short names that -o table prints
@@ -93,7 +101,7 @@ func (f *logFlags) filter(cmd *cobra.Command) (client.EventsFilter, error) {
 		if err != nil {
 			return client.EventsFilter{}, usageErrorf(cmd, "--kind: there is no kind of event %q; the kinds are %s", name, eventKindNames())
 		}
-		kinds[i] = kind
+		kinds = append(kinds, kind)
 	}
 	return client.EventsFilter{
 		From: eventstore.Position(f.fromPosition), To: eventstore.Position(f.toPosition),
@@ -102,6 +110,24 @@ func (f *logFlags) filter(cmd *cobra.Command) (client.EventsFilter, error) {
 		RoutingKey: flagIfSet(cmd, "key", &f.routingKey), DedupID: f.dedupID, Backwards: f.reverse, Follow: f.follow, Kept: f.includeKept, Cursor: f.cursor, Limit: f.limit,
 		AcrossGaps: f.acrossGaps,
 	}, nil
+}
+
+// expandKinds splits lists, and replaces a pattern such as user.* by the kinds that it matches, if there are any.
+func expandKinds(values []string) (names []string) {
+	for _, value := range values {
+		for name := range strings.SplitSeq(value, ",") {
+			name = strings.TrimSpace(name)
+			matching := slices.DeleteFunc(literal.List(eventKindNames()), func(kind string) bool {
+				matches, _ := path.Match(name, kind) // a malformed pattern is an unknown kind
+				return !matches
+			})
+			if len(matching) == 0 {
+				matching = []string{name}
+			}
+			names = append(names, matching...)
+		}
+	}
+	return names
 }
 
 func eventKindNames() string {
@@ -195,7 +221,7 @@ func (c *call) printEvents(filter client.EventsFilter) (last eventstore.Position
 }
 
 func (c *call) printEvent(e *api.Event) error {
-	if c.field != nil {
+	if c.machineReadable {
 		return c.show(e, nil)
 	}
 	text := fmt.Sprintf("%d  %s  %s %s  %s\n", e.Position, cellText(e.At), shortKind(e.Kind), eventSummary(*e), textOrDash(e.Actor))
@@ -215,10 +241,30 @@ func eventSummary(e api.Event) string {
 	for _, r := range e.Ranges {
 		fmt.Fprintf(&text, " %d-%d", r[0], r[1])
 	}
+	text.WriteString(eventSubject(e))
 	if reason := eventReason(e); reason != emptyCell {
 		text.WriteString(" (" + reason + ")")
 	}
 	return text.String()
+}
+
+// subjectKeys are the keys of an event's data that say whom or what it is about.
+var subjectKeys = []string{
+	"user", "role", "disabled", "token", "vhost", "point", "schedule", "relay", "mirror", "projection",
+	"code", "route", "channel", "remote", "omitted", "request", "message", "origin", "via", "filter",
+	"audited", "firstAt", "lastAt", "retention", "archived",
+}
+
+func eventSubject(e api.Event) (text string) {
+	var data map[string]json.RawMessage
+	_ = json.Unmarshal(e.Data, &data) // many events have no data
+	for _, key := range subjectKeys {
+		if value := string(data[key]); value != "" && (value != "false" || strings.HasSuffix(e.Kind, ".altered")) {
+			_ = json.Unmarshal(data[key], &value) // a string loses its quotes, and other values stay JSON
+			text += " " + key + "=" + terminalSafe(value)
+		}
+	}
+	return text
 }
 
 // shortKind shortens the kind of an event for a list about messages.

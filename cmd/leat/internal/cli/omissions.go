@@ -12,7 +12,9 @@ import (
 // and past a pipe.
 func (p printer) reportIncomplete(notes ...string) {
 	for _, note := range notes {
-		fmt.Fprintln(p.errOut, "leat: incomplete:", terminalSafe(note))
+		if p.csv == nil || p.csv.Lacks(note) {
+			fmt.Fprintln(p.errOut, "leat: incomplete:", terminalSafe(note))
+		}
 	}
 }
 

@@ -53,6 +53,8 @@ var questions = []question{
 	{`POST /v1/find {"routingKey":"ada"}`, "find --key ada", "messages", true, false},
 	{`POST /v1/find {"text":"order"}`, "find --text order", "messages", true, false},
 	{`POST /v1/find {"text":"order","since":"{since}"}`, "find --key ada --since {since}", "messages", true, true},
+	{`POST /v1/find {"ended":"purged","since":"{since}"}`, "find --ended redriven --dead-letters --full --since {since}", "messages", true, true},
+	{`POST /v1/find {"text":"order","full":true,"since":"{since}"}`, "find --text order --ended purged --since {until}", "messages", true, true},
 	{`POST /v1/reconcile {"source":"orders","target":"sales","since":"{since}"}`, "reconcile orders sales --since {since}", "from", false, false},
 	{"GET /v1/stats?from={since}&to={later}", "stats --since {since} --until {later} --total", "statistics", false, false},
 	{"GET /v1/failures", "failures", "failures", true, false},

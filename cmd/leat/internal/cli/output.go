@@ -22,44 +22,48 @@ type outputFormat string
 const (
 	tableOutput outputFormat = "table"
 	jsonOutput  outputFormat = "json"
+	csvOutput   outputFormat = "csv"
 )
 
 // String is the name of the format.
 func (f *outputFormat) String() string { return string(*f) }
 
-// Set accepts table or json.
+// Set accepts table, json or csv.
 func (f *outputFormat) Set(text string) error {
 	switch format := outputFormat(strings.ToLower(text)); format {
-	case tableOutput, jsonOutput:
+	case tableOutput, jsonOutput, csvOutput:
 		*f = format
 		return nil
 	}
-	return fmt.Errorf("must be %s or %s", tableOutput, jsonOutput)
+	return fmt.Errorf("must be %s or %s, or %s for a list", tableOutput, jsonOutput, csvOutput)
 }
 
 // Type is the name of the value in --help.
-func (f *outputFormat) Type() string { return "table|json" }
+func (f *outputFormat) Type() string { return "table|json|csv" }
 
 // printer writes the result of a command.
 type printer struct {
 	out             io.Writer
 	errOut          io.Writer
-	machineReadable bool // the output is for programs: JSON, or a field of it
+	machineReadable bool // the output is for programs: CSV, JSON, or a field of it
 	field           *fieldSelection
+	csv             *csvExport
 }
 
 func (c *cli) printer(cmd *cobra.Command) printer {
 	if c.field != nil {
 		return printer{out: rawUnlessTerminal(cmd.OutOrStdout()), errOut: cmd.ErrOrStderr(), machineReadable: true, field: c.field}
 	}
-	return printer{out: cmd.OutOrStdout(), errOut: cmd.ErrOrStderr(), machineReadable: c.output == jsonOutput}
+	return printer{out: cmd.OutOrStdout(), errOut: cmd.ErrOrStderr(), machineReadable: c.output != tableOutput, csv: c.csv}
 }
 
-// show writes a value: as JSON in the form of the HTTP API, as one field of that, or as a table.
+// show writes a value: as JSON in the form of the HTTP API, as one field of that, as CSV, or as a table.
 func (p printer) show(value any, people func(t *table)) error {
 	var text bytes.Buffer
 	var t table
 	switch {
+	case p.csv != nil:
+		return p.showCSV(value)
 	case p.field != nil:
 		lines, err := p.field.append(nil, value)
 		if err != nil {

@@ -36,6 +36,8 @@ func (c *call) reconcileOutput() (*reconcileOutput, error) {
 
 func (o *reconcileOutput) writePage(page *api.Reconciliation) error {
 	switch {
+	case o.csv != nil:
+		return o.writeCSV(page)
 	case o.selectsFromList:
 		return o.show(page, nil)
 	case o.field != nil:
@@ -59,6 +61,20 @@ func (o *reconcileOutput) writePage(page *api.Reconciliation) error {
 		}
 	}
 	return nil
+}
+
+func (o *reconcileOutput) writeCSV(page *api.Reconciliation) error {
+	type row struct {
+		Kind string `json:"difference"`
+		api.ReconciledMessage
+	}
+	var rows []row
+	for i, list := range differencesOf(page) {
+		for _, m := range list {
+			rows = append(rows, row{differenceNames[i], m})
+		}
+	}
+	return o.show(rows, nil)
 }
 
 // printRows prints one page as table rows. Column widths are fixed, because later pages are not known yet.
@@ -86,6 +102,11 @@ func (o *reconcileOutput) printRows(page *api.Reconciliation) error {
 
 func (o *reconcileOutput) end(total *reconcileTotal) error {
 	switch {
+	case o.csv != nil: // the summary says what was not checked
+		if total.Dropped || total.Behind != "" || total.Undecided > 0 {
+			o.reportIncomplete("some messages of the period could not be checked; -o table says why")
+		}
+		return printer{out: o.errOut, errOut: o.errOut}.show(total.Reconciliation, total.writeTable)
 	case o.selectsFromList:
 		return nil
 	case o.headerPrinted:

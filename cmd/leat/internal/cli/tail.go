@@ -131,7 +131,11 @@ func (c *call) warnIfTrimmed(stream, from string) {
 	}
 	channel, _ := c.broker.Channel(c.ctx(), stream) // a warning must not fail the command
 	if s := channel.Stream; s != nil && s.First > 0 && (at.IsZero() || s.TrimmedUntil != nil && !at.After(*s.TrimmedUntil)) {
-		c.warn(stream, fmt.Sprintf("retention has removed the messages before offset %d", s.First))
+		note := fmt.Sprintf("retention has removed the messages before offset %d", s.First)
+		c.warn(stream, note)
+		if c.csv != nil {
+			c.csv.Lacks(note)
+		}
 	}
 }
 
