@@ -51,3 +51,15 @@ test('an administrator lets people in, and each sees only what he may', async ({
     await broker.remove()
   }
 })
+
+test('an auditor sees the users, and logs in without a refusal', async ({ page, own }) => {
+  own.token = (await own.api('POST', '/v1/users', { name: 'ann', role: 'admin', token: true })).token
+  const { token } = await own.api('POST', '/v1/users', { name: 'audit', role: 'auditor', token: true })
+  await page.goto(own.url)
+  await page.getByLabel('Password or token').fill(token)
+  await page.getByRole('button', { name: 'Log in', exact: true }).click()
+  await page.getByRole('link', { name: 'Users', exact: true }).click()
+  await expect(page.getByRole('link', { name: 'ann', exact: true })).toBeVisible()
+  await expect(page.getByRole('main').getByRole('button')).toHaveCount(0)
+  expect((await own.api('GET', '/v1/events?kind=access.denied')).events).toEqual([])
+})

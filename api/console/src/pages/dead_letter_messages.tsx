@@ -6,6 +6,7 @@ import { call, type Input, Refusal, type Schemas } from '../api'
 import { count, many } from '../format'
 import { useGet } from '../live'
 import { ChannelInput, Command, Field } from '../ui/command'
+import { Download } from '../ui/download'
 import { useAwaited } from '../ui/outdated'
 import { Note, Response, Section } from '../ui/page'
 import { Beginning, Content } from '../ui/payload'
@@ -53,6 +54,11 @@ export function Messages({ queue, chosen, counted }: Selection) {
       title="Messages"
       actions={
         <>
+          <Download
+            name={`dead-letters-${queue}`}
+            route="/v1/queues/{name}/dead-letters"
+            input={{ path: { name: queue }, query: { ...filter, asOf } }}
+          />
           <Recover {...selection} />
           <Purge {...selection} />
         </>

@@ -4,6 +4,7 @@ import { call, type Refusal, type Schemas } from '../api'
 import { useBusy } from '../busy'
 import { many, moment } from '../format'
 import { useGet } from '../live'
+import { Download } from '../ui/download'
 import { Filter, Filters } from '../ui/filters'
 import { Gaps } from '../ui/gaps'
 import { Page, Refused } from '../ui/page'
@@ -101,6 +102,7 @@ function Results({ of: request }: { of: Request }) {
   const id = Number(/^\d+$/.exec(request.text ?? '')?.[0])
   const byId = useGet('/v1/messages/{id}', { path: { id }, query: { payload: false } }, { enabled: id > 0 }).data
   const rows = byId && !messages.some((m) => m.messageId === id) ? [byId, ...messages] : messages
+  const start = part.until === request.until ? request.since : part.since // the search may have been extended
   const since = found?.since && moment(found.since)
   return (
     <>
@@ -112,6 +114,11 @@ function Results({ of: request }: { of: Request }) {
           {running && <progress value={found.to - found.searched} max={found.to - found.from + 1} aria-label="Searched" />}
           {!running && !found.complete && ', and the search has not ended'}
         </p>
+      )}
+      {messages.length > 0 && (
+        <div class="row">
+          <Download name="messages" route="/v1/find" input={{ body: { ...request, since: start } }} />
+        </div>
       )}
       <Gaps of={found?.missing}>Their messages cannot be found.</Gaps>
       {error && <Refused error={error} />}

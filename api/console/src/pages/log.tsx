@@ -4,6 +4,7 @@ import { Link, useSearchParams } from 'wouter-preact'
 import { address, call, type Refusal } from '../api'
 import { moment } from '../format'
 import { queries, useGet } from '../live'
+import { Download } from '../ui/download'
 import { type Event, Sentence } from '../ui/event'
 import { Filter, Filters } from '../ui/filters'
 import { Page, Response } from '../ui/page'
@@ -71,15 +72,18 @@ export default function Log() {
       title="Event log"
       about={live ? 'New events appear by themselves.' : 'Newer events are left out.'}
       actions={
-        live ? (
-          <Link class="button" href={at({ to: newest?.position ?? log.data?.settled })}>
-            Pause
-          </Link>
-        ) : (
-          <Link class="button" href={at({ until: undefined })}>
-            Follow
-          </Link>
-        )
+        <>
+          <Download name="events" route="/v1/events" input={{ query: { ...query, cursor: undefined } }} />
+          {live ? (
+            <Link class="button" href={at({ to: newest?.position ?? log.data?.settled })}>
+              Pause
+            </Link>
+          ) : (
+            <Link class="button" href={at({ until: undefined })}>
+              Follow
+            </Link>
+          )}
+        </>
       }
     >
       <Filters label="Filter">

@@ -1,5 +1,6 @@
 import { useState } from 'preact/hooks'
 import { address, callForText } from '../api'
+import { save } from '../ui/download'
 
 /** A link to the proof of a message. A plain download would hide why the broker has none. */
 export function ProofFile({ of: id }: { of: number }) {
@@ -9,11 +10,7 @@ export function ProofFile({ of: id }: { of: number }) {
     event.preventDefault()
     try {
       const proof = await callForText('get', '/v1/messages/{id}/proof', { path: { id } })
-      const link = document.createElement('a')
-      link.href = URL.createObjectURL(new Blob([proof], { type: 'application/json' }))
-      link.download = name
-      link.click()
-      setTimeout(() => URL.revokeObjectURL(link.href), 60_000)
+      save(name, new Blob([proof], { type: 'application/json' }))
       setRefusal('')
     } catch (error) {
       setRefusal(error instanceof Error ? error.message : String(error))
