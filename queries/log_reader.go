@@ -34,6 +34,8 @@ type LogReader struct {
 
 	logBegin     eventstore.Position // positions before it are read from the archive; 0 if the reader does not use that
 	archivedGaps [][2]eventstore.Position
+	scanned      []*Event            // what the last scan of the archive has found, and Next has yet to return
+	scannedTo    eventstore.Position // where that scan has ended
 }
 
 // positionRange is a range of positions from low to high, both inclusive.

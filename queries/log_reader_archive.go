@@ -145,21 +145,32 @@ var errArchiveErasing = &eventstore.Error{
 	Message: "An erasure has yet to reach the archive; try again soon. If this lasts, the broker's status says why.",
 }
 
+// archivedChunkEvents is how many events Next returns from the archive. A scan finds many more, because each has to fetch
+// the manifest, but the caller's buffers should stay small.
+const archivedChunkEvents = 1024
+
 // readArchivedChunk reads the next events from the archive. It waits some seconds for erasures to reach the files.
 func (r *LogReader) readArchivedChunk(ctx context.Context, visit func(*Event)) error {
-	deadline := time.Now().Add(r.primary.openTxTimeout)
-	events, last, err := r.scanArchive(ctx)
-	for errors.Is(err, errArchiveErasing) && time.Now().Before(deadline) && supervise.Sleep(ctx, 200*time.Millisecond) {
-		events, last, err = r.scanArchive(ctx)
+	if len(r.scanned) == 0 {
+		deadline := time.Now().Add(r.primary.openTxTimeout)
+		events, last, err := r.scanArchive(ctx)
+		for errors.Is(err, errArchiveErasing) && time.Now().Before(deadline) && supervise.Sleep(ctx, 200*time.Millisecond) {
+			events, last, err = r.scanArchive(ctx)
+		}
+		if err != nil {
+			return err
+		}
+		r.scanned, r.scannedTo = events, last
 	}
-	if err != nil {
-		return err
-	}
-	for _, e := range events {
+	n := min(len(r.scanned), archivedChunkEvents)
+	for _, e := range r.scanned[:n] {
 		visit(e)
+		r.advanceTo(e.Position)
 	}
-	r.eventsLeft -= len(events)
-	r.advanceTo(last)
+	if r.scanned, r.eventsLeft = r.scanned[n:], r.eventsLeft-n; len(r.scanned) == 0 {
+		r.scanned = nil
+		r.advanceTo(r.scannedTo)
+	}
 	r.scanWindow, r.windowWasCheap = positionRange{1, 0}, !r.nextIsArchived()
 	return nil
 }

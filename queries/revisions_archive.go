@@ -59,7 +59,7 @@ func continueRevisions(ctx context.Context, r *LogReader, f *RevisionsFilter, li
 		}
 	}
 	// The previous states may be older than the period.
-	r.remaining, r.filter.Since = positionRange{1, unseen}, time.Time{}
+	r.remaining, r.filter.Since, r.scanned = positionRange{1, unseen}, time.Time{}, nil
 	for windows := 1; len(a.waiting) > 0 && !r.Done(); windows++ {
 		if err := r.Next(ctx, func(e *Event) { a.learn(e) }); err != nil {
 			return nil, err

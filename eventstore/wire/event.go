@@ -2,7 +2,6 @@
 package wire
 
 import (
-	"bytes"
 	"encoding/json"
 	"time"
 
@@ -27,14 +26,4 @@ type Event struct {
 	Priority   *int                  `json:"priority,omitempty"`
 	Content
 	Data json.RawMessage `json:"data,omitempty" doc:"further data, which depends on the kind of event"`
-}
-
-// AppendLine appends the event as one line. A payload that contains line breaks is written in
-// base64.
-func (e Event) AppendLine(b []byte) []byte {
-	if bytes.IndexByte(e.Payload, '\n') >= 0 || bytes.IndexByte(e.Payload, '\r') >= 0 {
-		payload := []byte(e.Payload)
-		e.Payload, e.PayloadBase64 = nil, &payload
-	}
-	return append(MustAppend(b, &e), '\n')
 }

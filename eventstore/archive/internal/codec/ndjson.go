@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"sync"
 
 	"github.com/go-json-experiment/json"
 	"github.com/go-json-experiment/json/jsontext"
@@ -129,8 +130,16 @@ func (NDJSONCodec) Open(file io.ReaderAt, _ int64, _ int, c *Chunk) (ChunkReader
 	return newNDJSONReader(io.NewSectionReader(file, c.Offset, c.Size))
 }
 
-func newNDJSONReader(from io.Reader) (*ndjsonReader, error) {
-	packed, err := zstd.NewReader(from, zstd.WithDecoderConcurrency(1))
+// decompressors are reused, because allocating the window of one takes longer than decoding a chunk.
+var decompressors sync.Pool
+
+func newNDJSONReader(from io.Reader) (_ *ndjsonReader, err error) {
+	packed, reused := decompressors.Get().(*zstd.Decoder)
+	if reused {
+		err = packed.Reset(from)
+	} else {
+		packed, err = zstd.NewReader(from, zstd.WithDecoderConcurrency(1))
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -168,4 +177,9 @@ func (r *ndjsonReader) Next() (*wire.Event, error) {
 	return nil, r.lines.Err()
 }
 
-func (r *ndjsonReader) Close() { r.decompressor.Close() }
+func (r *ndjsonReader) Close() {
+	if r.decompressor != nil && r.decompressor.Reset(nil) == nil {
+		decompressors.Put(r.decompressor)
+	}
+	r.decompressor = nil
+}
