@@ -88,7 +88,8 @@ func (a *audited) verify(code int, stdin string, args ...string) string {
 func (a *audited) proven(id string) string {
 	a.T.Helper()
 	var kinds []string
-	for _, e := range clitest.Decode[evidence.Verified](a.T, []byte(a.verify(0, a.proof(id).Out, "--proof", "-", "-o", "json"))).Events {
+	verified := a.Exits(0, a.proof(id).Out, "verify", "--key", a.key, "--checkpoint", a.older, "--proof", "-", "-o", "json")
+	for _, e := range clitest.Decode[evidence.Verified](a.T, []byte(verified.Out)).Events {
 		if kind, ours := strings.CutPrefix(e.Kind, "message."); ours {
 			if len(e.Erased) > 0 {
 				kind += "(erased)"
