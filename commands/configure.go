@@ -55,6 +55,11 @@ func Export(c spec.Catalog, access bool) spec.Configuration { return configure.E
 // Drift counts the objects that differ from the configuration applied last. It returns nil if there is none.
 func Drift(c spec.Catalog) (*spec.Applied, error) { return configure.Drift(c) }
 
+// IsLastApplied reports whether file is the configuration that was applied last.
+func IsLastApplied(c spec.Catalog, file spec.Configuration) bool {
+	return configure.IsLastApplied(c, file)
+}
+
 // ChannelSpecOf converts the JSON form of a channel.
 func ChannelSpecOf(name string, s spec.ChannelSpec) (ChannelSpec, error) {
 	return configure.ChannelSpec(name, s)

@@ -30,7 +30,7 @@ type Plan struct {
 	Position domain.Position `json:"position,omitempty" doc:"of the config.applied event; absent if nothing was applied, or nothing was to be done"`
 
 	UnmanagedLinks []string `json:"unmanagedLinks,omitempty" nullable:"false" doc:"links between the channels of the configuration that no configuration has declared; they stay, even with prune"`
-	Warnings       []string `json:"warnings,omitempty" nullable:"false" doc:"about settings of the configuration that have no effect"`
+	Warnings       []string `json:"warnings,omitempty" nullable:"false" doc:"what the changes do not show, such as objects that are taken over, are deleted with a channel or stay paused, and settings that have no effect"`
 }
 
 // Actions of a Change.
@@ -49,7 +49,7 @@ type Change struct {
 	Settings []SettingChange `json:"settings,omitempty" nullable:"false" doc:"settings that change; of a new thing: those that are not the default"`
 	Refused  []ProblemItem   `json:"refused,omitempty" nullable:"false" doc:"why this is impossible; then nothing of the configuration can be applied"`
 	Dropped  int64           `json:"dropped,omitempty" doc:"how many messages the change removes; this needs force"`
-	Warning  string          `json:"warning,omitempty" doc:"about settings that are seldom meant together, such as versioned and retention"`
+	Warning  string          `json:"warning,omitempty" doc:"about settings that are seldom meant together, such as versioned and retention, and about where a new point or mirror starts"`
 }
 
 // SettingChange is a setting with its values before and after a change.
@@ -65,6 +65,8 @@ type Applied struct {
 	At       time.Time       `json:"at"`
 	Actor    string          `json:"actor,omitempty"`
 	Drift    int             `json:"drift" doc:"how many channels, links, relays, mirrors, schedules and users differ from it now"`
+
+	ReplacesStartupFile bool `json:"replacesStartupFile,omitempty" doc:"this broker was started with another file in --config, which is not in effect"`
 }
 
 // ProblemItem is one thing that is wrong with a request.

@@ -5,7 +5,6 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"fmt"
 	"slices"
 	"strings"
 
@@ -244,21 +243,6 @@ func (c *planExecutor) applyLink(ctx context.Context, action string, change *spe
 	return err
 }
 
-const firstOffsetSQL = `-- commands.firstOffset
-select f.first_offset from leat_core.find_start($1) f`
-
-// warnIfTrimmed warns if a new point or mirror starts at earliest, and the stream's beginning is gone.
-func (c *planExecutor) warnIfTrimmed(ctx context.Context, change *spec.Change, stream, from string) (err error) {
-	var first int64
-	if change.Action == spec.ActionCreate && literal.Keyword(from, "earliest") == "earliest" {
-		err = stmt.QueryRow(ctx, c.db, firstOffsetSQL, []any{stream}, &first)
-	}
-	if first > 0 {
-		change.Warning = fmt.Sprintf("retention has removed the messages before offset %d", first)
-	}
-	return err
-}
-
 // patternWarning points out characters that YAML keeps in a pattern, but that probably came from pasting it.
 func patternWarning(m spec.Match) string {
 	pattern := *cmp.Or(m.Pattern, new(""))
@@ -297,8 +281,8 @@ func (c *planExecutor) applyMirror(ctx context.Context, action string, change *s
 	if err == nil {
 		_, err = c.DeclareMirror(ctx, c.actor, s)
 	}
-	if err == nil && s.Stream != "" && !s.Latest {
-		err = c.warnIfTrimmed(ctx, change, s.Stream, "earliest")
+	if err == nil && s.Stream != "" {
+		err = c.warnOfStart(ctx, change, s.Stream, !s.Latest)
 	}
 	return err
 }

@@ -8,6 +8,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"strings"
 
 	"github.com/jackc/pgx/v5"
 
@@ -85,6 +86,7 @@ func Run(ctx context.Context, d catalog.Declarations, how Request) (plan spec.Pl
 			}
 			return errDryRun
 		}
+		plan.Warnings = append(plan.Warnings, now.warnings(before, to, plan.Changes, how)...)
 		work := now.newExecutor(tx, d, wanted, how)
 		if err := work.applyChanges(ctx, plan.Changes); err != nil {
 			return err
@@ -136,4 +138,12 @@ func Drift(c spec.Catalog) (*spec.Applied, error) {
 		}
 	}
 	return &about, nil
+}
+
+// IsLastApplied reports whether file is the configuration that was applied last. If an erasure has replaced that one's
+// digest, any file counts as it.
+func IsLastApplied(c spec.Catalog, file spec.Configuration) bool {
+	last, err := currentCatalog{c}.lastApplied()
+	digest := last.currentFileDigest()
+	return err == nil && (digest == digestOf(file) || digest == digestOf(file.WithoutEmptySections()) || strings.HasPrefix(digest, "leat-erased:"))
 }

@@ -9,6 +9,7 @@ import (
 
 	"leat/commands/internal/catalog"
 	"leat/commands/internal/points"
+	"leat/eventstore/literal"
 	"leat/eventstore/spec"
 )
 
@@ -176,7 +177,7 @@ func (c *planExecutor) applyPoint(ctx context.Context, action string, change *sp
 	if err := points.Declare(ctx, c.db, c.actor, s); err != nil {
 		return err
 	}
-	if err := c.warnIfTrimmed(ctx, change, s.Stream, s.From); err != nil {
+	if err := c.warnOfStart(ctx, change, s.Stream, literal.Keyword(s.From, "earliest") == "earliest"); err != nil {
 		return err
 	}
 	return points.Alter(ctx, c.db, c.actor, s.Stream, s.Point, patch)

@@ -136,6 +136,8 @@ func (d currentCatalog) plan(before appliedConfig, c spec.Configuration, prune b
 		change := spec.Change{Action: spec.ActionKeep, Kind: it.Kind, Name: it.Name}
 		if prune {
 			change.Action = spec.ActionDelete
+		} else if it.Kind == kindLink && live[it]["enabled"] != "false" {
+			change.Warning = "this link still routes messages"
 		}
 		changes = append(changes, change)
 	}

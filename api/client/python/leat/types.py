@@ -72,6 +72,8 @@ class Applied(TypedDict):
     """how many channels, links, relays, mirrors, schedules and users differ from it now"""
     position: int
     """of its config.applied event, which holds the configuration"""
+    replacesStartupFile: NotRequired[bool]
+    """this broker was started with another file in --config, which is not in effect"""
 
 
 class Archive(TypedDict):
@@ -255,7 +257,7 @@ class Change(TypedDict):
     settings: NotRequired[list[SettingChange]]
     """settings that change; of a new thing: those that are not the default"""
     warning: NotRequired[str]
-    """about settings that are seldom meant together, such as versioned and retention"""
+    """about settings that are seldom meant together, such as versioned and retention, and about where a new point or mirror starts"""
 
 
 class Channel(TypedDict):
@@ -1512,7 +1514,7 @@ class Plan(TypedDict):
     unmanagedLinks: NotRequired[list[str]]
     """links between the channels of the configuration that no configuration has declared; they stay, even with prune"""
     warnings: NotRequired[list[str]]
-    """about settings of the configuration that have no effect"""
+    """what the changes do not show, such as objects that are taken over, are deleted with a channel or stay paused, and settings that have no effect"""
 
 
 class Point(TypedDict):

@@ -59,8 +59,8 @@ func TestAStartInTheTrimmedPartWarns(t *testing.T) {
 	to := "nats://" + target.Listener.Addr().String() + "/SALES"
 	file := `{"points": [{"stream": "sales", "point": "a", "from": "earliest"}, {"stream": "sales", "point": "b"},
 		{"stream": "sales", "point": "totals", "from": "earliest", "maxAttempts": 9}], "mirrors": {"m": {"stream": "sales", "target": "` + to + `"}}}`
-	require.ElementsMatch(t, []string{`warning: sales "a"` + warning, "warning: m" + warning, ""},
-		strings.SplitAfter(p.Exits(exitOK, file, "config", "apply", "-").Errs, "\n"))
+	require.Regexp(t, `^warning: configuration: taken over .*: point sales "totals"\n`+
+		`warning: sales "a"`+warning+`warning: sales "b": starts at .*\nwarning: m`+warning+"$", p.Exits(exitOK, file, "config", "apply", "-").Errs)
 	p.Leat("mirror", "declare", "m", "--stream", "sales", "--to", to)
 	require.Equal(t, "warning: sales"+warning, p.Exits(exitOK, "", "mirror", "declare", "n", "--stream", "sales", "--to", to+"2").Errs)
 }
