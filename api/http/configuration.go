@@ -29,7 +29,7 @@ func ParseConfiguration(data []byte) (api.Configuration, error) {
 var getConfigurationDoc = operation{
 	id: "getConfiguration", summary: "Get a configuration that declares everything as it is now, or as it was",
 	description: "Settings that have their defaults are left out. Sections other than users are there even if they are empty. " +
-		"Users and virtual hosts are there for administrators and auditors only.",
+		"Users and virtual hosts are there for administrators and auditors only. A configuration does not say which users are disabled.",
 	query:     []parameter{asOfParameter()},
 	responses: okResponses[api.Configuration]("The configuration."),
 }
@@ -152,6 +152,7 @@ func (s *server) authorizePlan(c *call, how commands.ConfigureRequest) error {
 // file, if any.
 func (h *Handler) ApplyOnce(ctx context.Context, actor string, file api.Configuration) (plan api.Plan, instead *queries.Configuration, err error) {
 	s := h.server
+	s.startupFile.Store(&file)
 	plan, later, err := s.Commands.Configure(ctx, commands.ConfigureRequest{
 		Reader: s.Queries, Actor: actor, File: &file, Apply: true, Once: true, Users: true,
 	})
@@ -171,5 +172,10 @@ func (s *server) appliedConfiguration(ctx context.Context) (*api.Applied, error)
 	if err != nil {
 		return nil, err
 	}
-	return commands.Drift(stored.Catalog())
+	catalog := stored.Catalog()
+	applied, err := commands.Drift(catalog)
+	if file := s.startupFile.Load(); file != nil && applied != nil {
+		applied.ReplacesStartupFile = !commands.IsLastApplied(catalog, *file)
+	}
+	return applied, err
 }

@@ -5,6 +5,7 @@ import (
 	"log/slog"
 	"net/http"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/gin-gonic/gin"
@@ -91,6 +92,8 @@ type server struct {
 	started         time.Time
 	openAPIDocument func() []byte // returns the OpenAPI document
 	metrics         *metrics
+
+	startupFile atomic.Pointer[api.Configuration] // the file of ApplyOnce
 }
 
 // Handler serves the whole API.

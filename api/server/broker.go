@@ -124,7 +124,7 @@ func newBroker(pool *pgxpool.Pool, replica *eventstore.Replica, config Config, p
 		Readiness:   ready,
 		Disk:        b.disk.State,
 		Tasks:       b.tasks,
-		Examine:     doctor{pool: pool, store: b.store, views: b.views, queries: reader, disk: b.disk, replica: replica, tasks: b.tasks, retentionConfig: b.retention}.runChecks,
+		Examine:     doctor{pool: pool, store: b.store, views: b.views, queries: reader, disk: b.disk, replica: replica, tasks: b.tasks, retentionConfig: b.retention, configFile: config.parsedConfigFile}.runChecks,
 		Head:        b.logHead,
 		Tail:        func(walEnd uint64) api.Tail { return tailStatusOf(b.tail.State(), walEnd) },
 		Streams:     subscriptions,

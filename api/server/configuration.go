@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -10,6 +11,7 @@ import (
 
 	"leat/api"
 	httpapi "leat/api/http"
+	"leat/commands"
 	"leat/eventstore"
 	"leat/queries"
 )
@@ -90,8 +92,12 @@ func (b *broker) logConfigured(name string, plan api.Plan, instead *queries.Conf
 	counts := map[string]int{}
 	for _, change := range plan.Changes {
 		counts[change.Action]++
-		if change.Warning != "" {
-			b.logger.Warn(change.Warning, "file", name, change.Kind, change.Name)
+		warning := change.Warning
+		if change.Action == api.ActionKeep {
+			warning = cmp.Or(warning, "this "+change.Kind+" stays") + ", although the file no longer lists it; leat config apply --prune deletes it"
+		}
+		if warning != "" && instead == nil {
+			b.logger.Warn(warning, "file", name, change.Kind, change.Name)
 		}
 	}
 	created, changed := counts[api.ActionCreate], counts[api.ActionChange]
@@ -105,5 +111,27 @@ func (b *broker) logConfigured(name string, plan api.Plan, instead *queries.Conf
 		b.logger.Warn("the configuration was applied before, and later changes stay; leat config plan shows them", "file", name, "differences", created+changed)
 	default:
 		b.logger.Info("everything is as the configuration says", "file", name)
+	}
+}
+
+// checkConfigFile reports whether the broker's --config is in effect. It is only a notice if not, because that is normal
+// for the old brokers during a deployment.
+func (d *doctor) checkConfigFile(ctx context.Context) {
+	if d.configFile == nil {
+		return
+	}
+	declared, unread := d.queries.Declared(ctx)
+	catalog := declared.Catalog()
+	applied, err := commands.Drift(catalog)
+	switch err = cmp.Or(unread, err); {
+	case err != nil:
+		d.fail("config", "", "the configuration cannot be read: %v", err)
+	case !commands.IsLastApplied(catalog, *d.configFile):
+		d.notice("config", "leat config plan FILE --prune -- and then apply it",
+			"this broker's --config is not in effect: it is not the file that was applied last, and a start applies each file only once")
+	case applied.Drift > 0:
+		d.notice("config", "leat config plan", "objects that were changed since this broker's --config was applied: %d", applied.Drift)
+	default:
+		d.pass("config", "")
 	}
 }

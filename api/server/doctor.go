@@ -38,6 +38,7 @@ type doctor struct {
 	extraTxAgeForTests time.Duration // tests add this to the age of open transactions
 
 	retentionConfig *eventstore.Retention // the broker's retention settings; nil if unknown
+	configFile      *api.Configuration    // the broker's --config; nil if there is none
 
 	databaseRole  string // database role of the session
 	namesStandby  bool   // synchronous_standby_names is set
@@ -75,6 +76,7 @@ func (d doctor) runChecks(ctx context.Context) api.Examination {
 		d.reportIfDatabaseCopy()
 		d.checkArchive()
 		d.checkLogSigning(ctx)
+		d.checkConfigFile(ctx)
 		d.checkStandbyFeedback(ctx)
 		d.checkMaintenance()
 	}

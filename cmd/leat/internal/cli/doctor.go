@@ -49,6 +49,7 @@ func doctorCommand(c *cli) *cobra.Command {
 			"  copy         a restored database that has not taken over from its original, for information\n" +
 			"  archive      a continuous archive that fails, lags or is damaged\n" +
 			"  evidence     whether checkpoints are signed; an unsigned log passes, and a broker that no longer signs is a notice\n" +
+			"  config       a --config file that is not in effect, as a notice\n" +
 			"  replica      a read replica without hot_standby_feedback\n" +
 			"  tasks        background tasks that fail",
 	}

@@ -153,6 +153,9 @@ func configurationText(a *api.Applied) string {
 	if a.Drift > 0 {
 		text += fmt.Sprintf("; differences since then: %d, see leat config plan", a.Drift)
 	}
+	if a.ReplacesStartupFile {
+		text += "; this broker's --config is another file, and is not in effect, see leat doctor"
+	}
 	return text
 }
 

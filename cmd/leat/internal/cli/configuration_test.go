@@ -1,0 +1,51 @@
+package cli
+
+import (
+	"path/filepath"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"leat/cmd/leat/internal/clitest"
+	"leat/migrations/dbtest"
+)
+
+func TestStartupFileThatIsNotInEffect_Long(t *testing.T) {
+	t.Parallel()
+	_, database := dbtest.BorrowURL(t)
+	file := filepath.Join(t.TempDir(), "shop.yml")
+	serve := func(pattern string) *clitest.Process {
+		clitest.WriteFile(t, file, `{channels: {events: {kind: exchange, type: topic}, shipping: {}},
+			links: [{source: events, target: shipping, match: {pattern: "`+pattern+`"}}]}`)
+		return clitest.Serve(t, "--database-url", database, "--config", file)
+	}
+	verdicts := func(p *clitest.Process) string {
+		return p.Leat("status") + command(t.Context(), "", p.Args("doctor")...).Out
+	}
+	require.NotContains(t, verdicts(serve("order.#")), "--config")
+	require.Regexp(t, `still routes.*order\.#`, serve("order.paid").Log())
+
+	reverted := serve("order.#")
+	require.Regexp(t, `(?s)--config is another file.*config +notice: this broker's --config is not in effect`, verdicts(reverted))
+	reverted.Leat("config", "apply", file, "--prune")
+	require.NotContains(t, verdicts(reverted), "--config")
+	reverted.Leat("channel", "alter", "shipping", "--lease", "7s")
+	require.Regexp(t, `config +notice: objects that were changed .*: 1`, verdicts(reverted))
+}
+
+func TestExportWarnsOfDisabledUsers(t *testing.T) {
+	t.Parallel()
+	_, database := dbtest.BorrowURL(t)
+	broker := clitest.Serve(t, "--database-url", database)
+	admin, auditor := filepath.Join(t.TempDir(), "admin"), filepath.Join(t.TempDir(), "auditor")
+	clitest.WriteFile(t, admin, broker.Leat("user", "create", "ann", "--role", "admin", "--token"))
+	clitest.WriteFile(t, auditor, broker.Leat("user", "create", "eve", "--role", "auditor", "--token", "--token-file", admin))
+	broker.Leat("user", "create", "bob", "--token-file", admin)
+	broker.Leat("config", "export", "--token-file", admin)
+	broker.Leat("user", "alter", "bob", "--disabled", "--token-file", admin)
+	const warning = `^warning: bob: this user is disabled.*\n$`
+	require.Regexp(t, warning, broker.Exits(exitOK, "", "config", "export", "--token-file", auditor).Errs)
+	then := clitest.InDatabase(t, database, `select max(position) from leat.events`)
+	broker.Leat("user", "delete", "bob", "--token-file", admin)
+	require.Regexp(t, warning, broker.Exits(exitOK, "", "config", "export", "--as-of", then, "--token-file", admin).Errs)
+}
