@@ -39,6 +39,9 @@ func (s *server) auditRead(c *call, id eventstore.MessageID, channels ...string)
 		read.From = from
 		delete(selection, "from")
 	}
+	if offset := c.query.text("offset"); offset != "" && offset != "-1" { // Durable Streams: anywhere after the beginning
+		read.From = 1
+	}
 	read.Selection = fmt.Sprintf("%q %q %q", c.r.URL.Path, c.r.Header.Get("Accept"), selection)
 	return s.Commands.AuditRead(c.ctx(), read)
 }

@@ -79,3 +79,13 @@ func TestDifferentReadsAreAuditedSeparately(t *testing.T) {
 		{"request":"findMessages","filter":{"text":"*"}},
 		{"request":"getMessage","origin":`+id+`,"via":"clinic"}]`, string(got))
 }
+
+func TestReplayOfAStreamIsAuditedAfterItsTail(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	s.declare("s", `{"kind":"stream","policy":{"audited":true}}`)
+	for _, from := range []string{"latest", "earliest", "earliest"} {
+		readFrame[api.SubscribedFrame](t, s.connect("/v1/streams/s/subscribe?from="+from, nil))
+	}
+	require.Len(t, s.eventsOfKind("access.read"), 2)
+}

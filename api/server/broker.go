@@ -314,7 +314,11 @@ type streamsAdapter struct {
 
 // Subscribe begins a subscription.
 func (s streamsAdapter) Subscribe(ctx context.Context, request eventstore.SubscribeRequest) (api.Subscription, error) {
-	if err := s.commands.NoteRead(ctx, request.Actor, "subscribe", 0, request.Stream); err != nil {
+	read := commands.Read{
+		Actor: request.Actor, Request: "subscribe", Channels: []string{request.Stream}, From: int64(request.Start.Offset),
+		Selection: fmt.Sprintln(request.Start.Kind, request.Start.Time, request.Point, request.Pattern),
+	}
+	if err := s.commands.AuditRead(ctx, read); err != nil {
 		return nil, err
 	}
 	subscription, err := s.hub.Subscribe(ctx, request)
