@@ -77,15 +77,16 @@ func withoutAutoCause(ctx context.Context) context.Context {
 	return ctx
 }
 
-// withCauses returns the messages with the causes from ctx added. It does not modify the caller's slice.
+// withCauses returns the messages with the causes and the trace from ctx added. It does not modify the caller's slice.
 func (c *Client) withCauses(ctx context.Context, messages []api.Message) []api.Message {
 	causes := c.Causes(ctx)
-	if len(causes) == 0 && handled.In(ctx) == nil {
+	if len(causes) == 0 && handled.In(ctx) == nil && c.injectTrace == nil {
 		return messages
 	}
 	messages = slices.Clone(messages)
 	for i := range messages {
 		handled.Cause(ctx, &messages[i], causes)
+		c.AddTrace(ctx, &messages[i])
 	}
 	return messages
 }

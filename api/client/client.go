@@ -68,6 +68,7 @@ type Client struct {
 
 	credentials   brokerCredentials
 	recordsCauses *atomic.Bool // whether the broker records causes, as of the last consumer or subscription handshake
+	injectTrace   *func(context.Context, map[string]string)
 }
 
 // errNotURL does not quote the URL, which may have a password.

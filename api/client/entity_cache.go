@@ -180,11 +180,12 @@ func (c *EntityCache[S]) copyOf(state S) (S, error) {
 	return state, errUncopyable
 }
 
-// asStored returns messages with their causes, but without the header for those, which the broker does not store.
+// asStored returns messages with their causes and trace, but without the causes' header, which the broker does not store.
 func (c *Client) asStored(ctx context.Context, messages []api.Message) []api.Message {
 	stored := slices.Clone(messages)
 	for i, m := range c.withCauses(ctx, messages) {
 		stored[i].CausedBy = m.CausedBy
+		c.AddTrace(ctx, &stored[i])
 	}
 	return stored
 }

@@ -169,6 +169,7 @@ func (p *Publisher) submit(ctx context.Context, m api.Message, ordered bool) (*p
 		return nil, err
 	}
 	handled.Cause(ctx, &m, p.client.Causes(ctx))
+	p.client.AddTrace(ctx, &m)
 	mine := &pendingPublish{message: m, ordered: ordered, done: make(chan struct{}), retryDeadline: time.Now().Add(p.config.RetryFor)}
 	mine.reservedBytes = min(int64(sizeOf(&m)+messageOverheadBytes), int64(p.config.PendingBytes))
 	if err := p.pendingBytesLimit.Acquire(ctx, mine.reservedBytes); err != nil {

@@ -143,6 +143,7 @@ func (p *Publisher) marshal(topic string, messages []*message.Message) ([]api.Me
 			causes = p.leat.Causes(msg.Context())
 		}
 		handled.Cause(msg.Context(), &batch[i], causes)
+		p.leat.AddTrace(msg.Context(), &batch[i])
 		if p.config.Topics.Kind == Streams && isPoisoned(msg) { // drop the delay that DelayOnError set: streams reject delays
 			batch[i].Delay, batch[i].DeliverAt = 0, nil
 		}

@@ -99,6 +99,7 @@ func publish(ctx context.Context, leat *client.Client, channel string, m api.Mes
 		return 0, fmt.Errorf("publish to %s: %w", channel, err)
 	}
 	handled.Cause(ctx, &m, leat.Causes(ctx))
+	leat.AddTrace(ctx, &m)
 	var id int64
 	err = query(channel, base64.StdEncoding.EncodeToString(payload), m.RoutingKey, cmp.Or(string(m.Headers), "{}"),
 		cmp.Or(contentType, api.ContentJSON), fmt.Sprint(m.Priority), formatTime(m.DeliverAt), formatInterval(m.Delay), formatTime(m.ExpiresAt),

@@ -6,6 +6,7 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
+	"maps"
 	"slices"
 
 	"leat/api"
@@ -56,14 +57,22 @@ func Cause(ctx context.Context, m *api.Message, defaults []domain.MessageID) {
 	if m.CausedBy == nil {
 		m.CausedBy = defaults
 	}
-	log := LogOf(ctx, m.CausedBy)
+	if log := LogOf(ctx, m.CausedBy); log != "" {
+		AddHeaders(m, map[string]string{api.CauseLogHeader: string(log)}, func(name string) bool { return name == api.CauseLogHeader })
+	}
+}
+
+// AddHeaders adds headers to a message, unless it has one that overrides them.
+func AddHeaders(m *api.Message, added map[string]string, overrides func(name string) bool) {
 	var headers map[string]json.RawMessage
-	if log == "" || len(m.Headers) > 0 && json.Unmarshal(m.Headers, &headers) != nil || headers[api.CauseLogHeader] != nil {
+	if len(added) == 0 || len(m.Headers) > 0 && json.Unmarshal(m.Headers, &headers) != nil ||
+		slices.ContainsFunc(slices.Collect(maps.Keys(headers)), overrides) {
 		return
 	}
 	rest := []byte("}")
 	if len(headers) > 0 { // keep their text, which encoding the map again would change
 		rest = append([]byte(","), m.Headers[bytes.IndexByte(m.Headers, '{')+1:]...)
 	}
-	m.Headers = append([]byte(`{"`+api.CauseLogHeader+`":"`+string(log)+`"`), rest...)
+	text, _ := json.Marshal(added) // marshaling strings cannot fail
+	m.Headers = slices.Concat(text[:len(text)-1], rest)
 }

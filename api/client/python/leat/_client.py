@@ -23,6 +23,7 @@ from leat._reader import Work
 from leat._requests import CORRELATION, REPLY_TO, REPLY_TTL, await_reply, persist
 from leat._signals import readers
 from leat._subscription import Subscription
+from leat._tracing import with_trace
 from leat._tx import TxOptions, cancel_statement, execute_async, publish_statement
 from leat._values import Duration, Key, duration, moment, seconds
 from leat._versions import EventStore, retry_until_known
@@ -207,7 +208,7 @@ class AsyncClient(EventStore, DeadLetters):
     ) -> dict[str, Any]:
         """Returns a message as the HTTP API takes it."""
         causes, their_log = causes_of(self, caused_by)
-        headers = {**their_log, **(headers or {})}
+        headers = with_trace({**their_log, **(headers or {})})
         message = {
             "routingKey": str(key) if isinstance(key, uuid.UUID) else key,
             "priority": priority,

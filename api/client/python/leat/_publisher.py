@@ -10,6 +10,7 @@ from collections.abc import Callable
 
 from leat._errors import Error
 from leat._message import pauses
+from leat._tracing import current_span, on_behalf_of
 from leat._transport import Transport
 from leat._warnings import log_warnings
 from leat.types import Published
@@ -43,6 +44,8 @@ class Publication:
     """whether an earlier attempt may have stored it"""
     paused: bool = False
     """whether it made its routing key back off"""
+    span: object = dataclasses.field(default_factory=current_span)
+    """the caller's, of OpenTelemetry"""
 
     def is_done(self) -> bool:
         return self.outcome is not None or self.abandoned or (self.waiter is not None and self.waiter.done())
@@ -118,7 +121,8 @@ class Publisher(ABC):
             if not batch:
                 return
             try:
-                responses = await self._post(batch)
+                with on_behalf_of([publication.span for publication in batch]):
+                    responses = await self._post(batch)
             except Error as error:
                 if len(batch) > 1 and error.status in (400, 409, 413, 422):
                     # A single message may have caused the rejection, so split the batch.

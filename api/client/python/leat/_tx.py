@@ -14,6 +14,7 @@ from leat._history import key_of
 from leat._payload import dumps, encode
 from leat._psycopg import is_async
 from leat._sqlalchemy import report_if_lost
+from leat._tracing import with_trace
 from leat._transport import Transport
 from leat._values import Duration, Key, duration, moment, seconds
 
@@ -66,7 +67,7 @@ def publish_statement(
     if (delay and deliver_at) or (ttl and expires_at):
         raise ValueError("give either delay or deliver_at, and either ttl or expires_at")
     causes, their_log = causes_of(client, caused_by)
-    content = encode(payload, content_type, {**their_log, **(headers or {})})
+    content = encode(payload, content_type, with_trace({**their_log, **(headers or {})}))
     if "payload" in content:
         data, default_type = base64.b64encode(dumps(payload).encode()).decode(), "application/json"
     else:

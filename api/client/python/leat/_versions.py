@@ -20,6 +20,7 @@ from leat._message import Message, dumps, pauses
 from leat._payload import PayloadError, encode
 from leat._publisher import RETRY_FOR
 from leat._snapshots import Folding, Snapshots, isolated
+from leat._tracing import current_span, with_trace
 from leat._transport import Transport, log_header
 from leat._values import Duration, Key, duration, seconds
 from leat.types import Point, PointOutcome, Published, Transaction, TransactionResult
@@ -160,7 +161,7 @@ class EventStore(Transport):
         causes, their_log = causes_of(self, caused_by)
         headers = {**their_log, **(headers or {})}
         for n, event in enumerate(events):
-            message = encode(event.payload, event.content_type or content_type, {**headers, **event.headers})
+            message = encode(event.payload, event.content_type or content_type, with_trace({**headers, **event.headers}))
             message |= {"routingKey": key, "expectedVersion": expected_version + n}
             if basis and n == 0:
                 message["expectedBasis"] = basis
@@ -356,13 +357,15 @@ class EventStore(Transport):
         body: dict[str, Any] = dict(transaction)
         causes, their_log = causes_of(self, None)
 
-        def caused(message: Mapping[str, Any]) -> Mapping[str, Any]:
-            headers = {**their_log, **(message.get("headers") or {})}
-            return message if "causedBy" in message else {**message, "causedBy": causes, "headers": headers}
+        def completed(message: Mapping[str, Any]) -> Mapping[str, Any]:
+            headers = with_trace(message.get("headers") or {})
+            if causes and "causedBy" not in message and not body.get("noAutoCause"):
+                return {**message, "causedBy": causes, "headers": {**their_log, **headers}}
+            return {**message, "headers": headers} if headers else message
 
-        if causes and body.get("publish") and not body.get("noAutoCause"):
+        if body.get("publish") and (causes or current_span()):
             body["publish"] = [
-                {**part, "messages": [*map(caused, part.get("messages", ()))]} for part in body["publish"]
+                {**part, "messages": [*map(completed, part.get("messages", ()))]} for part in body["publish"]
             ]
         result: TransactionResult = await self.call("POST", "/v1/transactions", body)
         return result

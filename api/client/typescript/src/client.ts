@@ -11,6 +11,7 @@ import { Projection, type ProjectOptions } from './projection.js'
 import { logWarnings, Publisher, randomId, responseTimeout } from './publisher.js'
 import { awaitReply, correlationHeader, persist, type RequestOptions, replyToHeader, replyTtl, within } from './requests.js'
 import { type StreamMessage, type SubscribeOptions, subscribe } from './subscription.js'
+import { withTrace } from './tracing.js'
 import { expect } from './transaction.js'
 import { turn } from './turns.js'
 import { cancelTx, publishTx } from './tx.js'
@@ -90,7 +91,7 @@ export class Client extends EventStore {
       tx,
       channel,
       payload,
-      { ...options, causedBy, headers: withLog(causedBy, options.headers) },
+      { ...options, causedBy, headers: withLog(causedBy, withTrace(options.headers)) },
       this.options.name,
     )
   }
@@ -179,7 +180,7 @@ export class Client extends EventStore {
     const causedBy = causesOf(this, options.causedBy)
     const line = (content: object) =>
       stringify({ ...others, ...content, causedBy, routingKey: key, dedupId: dedupId || undefined })
-    const content = encode(payload, { ...options, headers: withLog(causedBy, options.headers) })
+    const content = encode(payload, { ...options, headers: withLog(causedBy, withTrace(options.headers)) })
     return { key: key ?? '', dedupId, json: content instanceof Promise ? content.then(line) : line(content) }
   }
 

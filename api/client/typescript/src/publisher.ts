@@ -1,5 +1,6 @@
 import { LeatError } from './error.js'
 import { pauses, sleep } from './pauses.js'
+import { activeContext, type Context, onBehalfOf } from './tracing.js'
 import type { Transport } from './transport.js'
 import type { Published, Schemas } from './types.js'
 
@@ -34,6 +35,8 @@ interface Publication {
   paused?: boolean
   /** Withdraws it before the next attempt. */
   signal?: AbortSignal
+  /** The caller's, of OpenTelemetry. */
+  context?: Context
   resolve: (response: Published) => void
   reject: (error: unknown) => void
 }
@@ -61,7 +64,7 @@ export class Publisher {
   publish(message: Pick<Publication, 'json' | 'key' | 'repeatable' | 'signal'>): Promise<Published> {
     return new Promise((resolve, reject) => {
       Promise.resolve(message.json).catch(reject)
-      this.waiting.push({ ...message, until: Date.now() + retryFor, uncertain: false, resolve, reject })
+      this.waiting.push({ ...message, until: Date.now() + retryFor, uncertain: false, context: activeContext(), resolve, reject })
       this.wake()
     })
   }
@@ -118,7 +121,7 @@ export class Publisher {
       if (batch.length === 0) {
         return
       }
-      const responses = await this.post(batch)
+      const responses = await onBehalfOf(batch, () => this.post(batch))
       if (!(responses instanceof LeatError) || blocking.includes(responses.code)) {
         return this.respond(batch, responses)
       }

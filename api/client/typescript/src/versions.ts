@@ -11,6 +11,7 @@ import { pauses, sleep } from './pauses.js'
 import { type ContentOptions, encode } from './payload.js'
 import { randomId, responseTimeout, retryFor } from './publisher.js'
 import { Folding, type Snapshots } from './snapshots.js'
+import { withTrace } from './tracing.js'
 import { Transport } from './transport.js'
 import type { Published, Schemas } from './types.js'
 
@@ -130,7 +131,7 @@ export class EventStore extends Transport {
     const contents = await Promise.all(
       payloads.map(async (given) => {
         const { payload, options: own } = given instanceof EventData ? given : new EventData(given)
-        const headers = (options.headers || own.headers) && { ...options.headers, ...own.headers }
+        const headers = withTrace((options.headers || own.headers) && { ...options.headers, ...own.headers })
         return encode(payload, { contentType: own.contentType || options.contentType, headers: withLog(causedBy, headers) })
       }),
     )
@@ -342,7 +343,11 @@ export class EventStore extends Transport {
       causedBy: m.causedBy ?? causedBy,
       headers: withLog(m.causedBy ?? causedBy, m.headers as object | undefined),
     })
-    const publish = transaction.publish?.map((part) => (causedBy ? { ...part, messages: part.messages?.map(caused) } : part))
+    const traced = (m: Schemas['Message']) => ({ ...m, headers: withTrace(m.headers as object | undefined) })
+    const publish = transaction.publish?.map((part) => ({
+      ...part,
+      messages: part.messages?.map((m) => traced(causedBy ? caused(m) : m)),
+    }))
     return this.call('post', '/v1/transactions', { body: { ...transaction, publish } })
   }
 
