@@ -10,6 +10,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"sync"
 	"time"
 
@@ -180,6 +181,7 @@ type group struct {
 	*torture
 	mu      sync.Mutex
 	handled []client.Message
+	unowned []client.Message // begun by a member that knew that another one may have the partition
 }
 
 func (t *torture) startGroup(ctx context.Context, running *sync.WaitGroup) *group {
@@ -193,23 +195,57 @@ func (t *torture) startGroup(ctx context.Context, running *sync.WaitGroup) *grou
 					lifetime = time.Hour
 				}
 				living, end := context.WithTimeout(ctx, lifetime)
-				err := t.any(r).Subscribe(living, "events",
-					client.SubscribeConfig{Point: "g", Partitions: 4, From: "earliest", Grace: 100 * time.Millisecond}, g.handle)
+				g.subscribe(living, t.any(r), "g", g.record)
 				end()
-				if err != nil {
-					t.note(fmt.Sprintf("member %d of the group ended: %v", i, err))
-				}
+			}
+		})
+	}
+	// Each broker also has a slow member of another group. So whichever one fails, a member is left with a full buffer.
+	for i, c := range t.clients {
+		running.Go(func() {
+			for ctx.Err() == nil {
+				g.subscribe(ctx, c, fmt.Sprint("slow-", i), func(client.Message) { pauseFor(ctx, 200*time.Millisecond) })
+				t.pause(ctx, 20*time.Millisecond)
 			}
 		})
 	}
 	return g
 }
 
-func (g *group) handle(_ context.Context, m client.Message) error {
+// subscribe runs one member, and notes each handler that it begins for a partition that it knows it may have lost.
+func (g *group) subscribe(ctx context.Context, c *client.Client, point string, handle func(client.Message)) {
+	var (
+		held  []int
+		begun int // handlers since held last changed. The first one may have been running already
+	)
+	assign := func(partitions []int) {
+		g.mu.Lock()
+		defer g.mu.Unlock()
+		if !slices.Equal(held, partitions) {
+			held, begun = partitions, 0
+		}
+	}
+	err := c.Subscribe(ctx, "events", client.SubscribeConfig{
+		Point: point, Partitions: 4, From: "earliest", Grace: 100 * time.Millisecond,
+		OnAssigned: assign, OnLost: func(error, time.Duration) { assign(nil) },
+	}, func(_ context.Context, m client.Message) error {
+		g.mu.Lock()
+		if begun++; begun > 1 && !slices.Contains(held, m.Lease.Partition) {
+			g.unowned = append(g.unowned, m)
+		}
+		g.mu.Unlock()
+		handle(m)
+		return nil
+	})
+	if err != nil {
+		g.note(fmt.Sprintf("a member of the group %s ended: %v", point, err))
+	}
+}
+
+func (g *group) record(m client.Message) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.handled = append(g.handled, m)
-	return nil
 }
 
 func (g *group) finish() {
@@ -217,11 +253,15 @@ func (g *group) finish() {
 	g.atEnd("g")
 }
 
-// check: every message was handled, and each routing key in its order.
+// check: every message was handled, each routing key in its order, and no member has gone on with a partition that it may
+// have lost.
 func (g *group) check() {
 	g.Helper()
 	g.mu.Lock()
 	defer g.mu.Unlock()
+	for _, m := range g.unowned {
+		g.violation(int64(m.MessageID), "never two at once: a member began offset %d after it had lost partition %d or its connection", m.Offset, m.Lease.Partition)
+	}
 	seen, last := map[int64]bool{}, map[string]int64{}
 	for _, m := range g.handled {
 		offset := int64(m.Offset)
