@@ -23,6 +23,9 @@ declare
 begin
     circuit := leat_core.circuit_of(circuit.channel_id, circuit.routing_key);
     if trial = '{}' then
+        if circuit.late_arrivals then -- they may be older than the first held message
+            perform leat_core.dead_letter_waiting(circuit.channel_id, now_, 'leat', array[circuit.routing_key]);
+        end if;
         first := leat_core.first_behind(circuit);
         trial := array[first.id];
         if first.id is null or first.kind = 'held' and (circuit.state = 'closing' or not leat_core.is_timely(first.tid, circuit.inferred, now_)) then
