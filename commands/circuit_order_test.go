@@ -295,3 +295,40 @@ func TestG5ManyExpiries_Long(t *testing.T) {
 	require.Equal(t, numbered(600), order)
 	require.Equal(t, "ready:9600", b.states("f"))
 }
+
+// G5: a new messageTtl affects only later messages, even if the earlier ones are behind a circuit.
+func TestG5CircuitAddsNoTTL(t *testing.T) {
+	t.Parallel()
+	b := orders(t, `{}`)
+	exec(t, b.pool, `select leat.publish_batch('f', array['create', 'pay'], array['k', 'k'])`)
+	b.reject(b.take("f", "k"))
+	exec(t, b.pool, `select leat_core.alter_channel('f', '{"message_ttl": "1 hour"}', 'test')`)
+	require.Equal(t, []string{"create", "pay"}, b.work())
+	require.Zero(t, counted(t, b.pool, `select count(*) from leat.events where expires_at is not null`))
+}
+
+// G5: a non-retryable dead letter blocks the messages after it, but not an earlier one of the same delivery.
+func TestG5HeldBeforeANonRetryable(t *testing.T) {
+	t.Parallel()
+	b := orders(t, `{}`)
+	exec(t, b.pool, `select leat.publish_batch('f', array['create', 'pay', 'ship'], array['k', 'k', 'k'])`)
+	batch := b.poll(commands.PollRequest{Queue: "f", Max: 2})
+	_, err := b.Nack(ctx, commands.NackRequest{SettleRequest: settle("f", batch[1]), ErrorClass: "invalid"})
+	require.NoError(t, err)
+	_, err = b.Nack(ctx, commands.NackRequest{SettleRequest: settle("f", batch[0])})
+	require.NoError(t, err)
+	require.Equal(t, []string{"create"}, b.work())
+}
+
+// G4: a correction that is waiting during an upgrade keeps its place, even if a poll is the first to use the circuit.
+func TestG4CorrectionWaitsThroughAnUpgrade(t *testing.T) {
+	t.Parallel()
+	b := orders(t, `{}`)
+	exec(t, b.pool, `select leat.publish_batch('f', array['wrong', 'pay'], array['k', 'k'])`)
+	wrong := b.take("f", "k")
+	b.reject(wrong)
+	b.correctTo(wrong.MessageID, "create")
+	exec(t, b.pool, `select leat.recover('f', array(select message_id from leat.dead_letters))`)
+	exec(t, b.pool, `update leat.circuits set skipped_until = default, places = default, admissions = default`)
+	require.Equal(t, "create", string(b.take("f", "k").Payload))
+}

@@ -132,7 +132,9 @@ begin
             skipped_until = case when c.state = 'closed' and c.failures = 0 then excluded.skipped_until else c.skipped_until end
     returning nullif(c.opened_at, now_) into since;
     moved := leat_core.dead_letter_waiting(channel.id, now_, actor, array[key]);
-    if leat_core.is_final(why) and (leat_core.first_behind(leat_core.circuit_of(channel.id, key))).id = culprit then
+    if leat_core.is_final(why) and (leat_core.first_behind(leat_core.circuit_of(channel.id, key))).id = culprit
+        and not leat_core.is_in_flight_before(leat_core.circuit_of(channel.id, key), culprit)
+    then
         probe := null; -- until a user deals with the culprit: see leat_core.resume_probes
         update leat.circuits c set probe_at = null where c.channel_id = channel.id and c.routing_key = key;
     end if;

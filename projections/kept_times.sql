@@ -83,22 +83,23 @@ begin
     for page in
         select array_agg(r.tid) as runs, jsonb_object_agg(r.first_id, jsonb_build_object('dueAt', r.due)) filter (where r.due > now_) as dues,
             jsonb_object_agg(r.first_id, jsonb_build_object('expiresAt',
-                coalesce(case when by <> 'recover' then (r.times ->> 'expiresAt')::timestamptz end, r.due + coalesce(ttl, queue_ttl))))
-                filter (where r.times is not null) as expiries
+                coalesce(case when by <> 'recover' then (r.times ->> 'expiresAt')::timestamptz end, r.due + r.new_ttl)))
+                filter (where r.times is not null) as expiries, r.new_ttl
         from (
             select r.*, greatest(now_, (r.times ->> 'dueAt')::timestamptz) as due, count(r.times) over (order by r.first_id) / 500 as n
             from (
                 select r.ctid as tid, r.first_id, case when by = 'circuit' or r.cause ->> 'reason' = 'circuit_open' then
-                    leat_core.times_of(r, (select c.inferred from leat.circuits c where c.channel_id = queue and c.routing_key = r.routing_key)) end as times
+                    leat_core.times_of(r, (select c.inferred from leat.circuits c where c.channel_id = queue and c.routing_key = r.routing_key)) end as times,
+                    case when by = 'recover' or by = 'close' and r.cause ->> 'reason' <> 'circuit_open' then coalesce(ttl, queue_ttl) end as new_ttl
                 from leat.queue_runs r
                 where r.ctid = any (recover_fifo.runs)
                 offset 0
             ) r
         ) r
-        group by r.n
-        order by r.n
+        group by r.n, r.new_ttl
+        order by r.n, r.new_ttl
     loop
-        moved := leat_core.move_runs(now_, 'message.recovered', queue, actor, page.runs, expires => now_ + ttl, data => data, times => page.expiries);
+        moved := leat_core.move_runs(now_, 'message.recovered', queue, actor, page.runs, expires => now_ + page.new_ttl, data => data, times => page.expiries);
         ids := ids + moved.ids;
         size := size + moved.size;
         if page.dues is not null then

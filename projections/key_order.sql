@@ -68,6 +68,18 @@ begin
 end
 $$;
 
+-- Reports whether a message in flight comes before this one, so that it may yet become the circuit's first dead letter.
+create function leat_core.is_in_flight_before(circuit leat.circuits, id bigint) returns boolean
+language plpgsql stable as $$ -- runs under its callers' settings
+begin
+    -- The lane usually saves a scan of all that the queue has in flight.
+    return exists (select from leat.lanes l where l.channel_id = circuit.channel_id and l.routing_key = circuit.routing_key and l.in_flight > 0) and exists (
+        select from leat.queue_runs r
+        where r.channel_id = circuit.channel_id and r.routing_key = circuit.routing_key and r.state = $IN_FLIGHT and r.first_id > 0
+          and leat_core.place_of(r.first_id, circuit.places) < leat_core.place_of(id, circuit.places));
+end
+$$;
+
 -- Returns the waiting runs that one delivery may take of a key with a circuit or with corrections, and when the first is
 -- due. admitted is null if the circuit is closed. A delivery is sorted by ID, so it ends where the IDs would descend.
 create function leat_core.runs_in_order(queue integer, key text, head bigint, admitted bigint[], places jsonb, now_ timestamptz, most integer,

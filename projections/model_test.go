@@ -296,8 +296,8 @@ func (m *model) circuit(t *rapid.T, what string) {
 			if recovers && message.state == "dead" {
 				before := *message
 				m.recoverDead(message, false)
-				if !before.failed && before.mortal { // a held message keeps its expiry
-					message.mortal, message.expired = true, before.expired
+				if !before.failed { // a held message keeps its expiry
+					message.mortal, message.expired = before.mortal, before.expired
 				}
 			}
 		}

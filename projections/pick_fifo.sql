@@ -106,6 +106,7 @@ begin
             ) c on true
         loop
             if lane.admitted is not null then
+                lane.places := (leat_core.circuit_of(queue, lane.key)).places; -- after an upgrade, they have yet to be inferred
                 -- Messages may have been published while the circuit opened. The sweeper dead-letters them.
                 update leat.circuits c set late_arrivals = true
                 where c.channel_id = queue and c.routing_key = lane.key and not c.late_arrivals

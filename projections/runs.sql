@@ -116,7 +116,7 @@ begin
     end if;
     perform leat_core.fence();
     select x.state, x.attempts, coalesce(x.state <= $DELAYED, false) as waits, c.limit_messages + c.limit_bytes > 0 as limited,
-        c.message_ttl
+        case when c.mode <> 'fifo' then c.message_ttl end as message_ttl -- otherwise leat_core.recover_fifo decides
     into effect
     from leat.effects x
     join leat.channels c on c.id = channel
