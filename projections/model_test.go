@@ -18,6 +18,7 @@ import (
 	"leat/eventstore"
 	"leat/migrations/dbtest"
 	"leat/projections"
+	"leat/projections/testdata/invariants"
 )
 
 const maxAttempts = 3
@@ -44,6 +45,7 @@ type model struct {
 	sealed   bool
 	pool     *pgxpool.Pool
 	views    *projections.Views
+	checker  *invariants.Checker
 	messages map[int64]*modelMessage
 	open     map[string]bool // keys of the FIFO queue f whose circuit is open
 	byHand   map[string]bool // those of them that an operator has opened
@@ -156,6 +158,9 @@ func (m *model) age(t *rapid.T) {
 		update leat.queue_runs set expires_at = now() where expires_at > now();
 		update leat.checkpoint_runs set expires_at = now() where expires_at > now()`)
 	require.NoError(t, err)
+	var now time.Time
+	require.NoError(t, tx.QueryRow(ctx, `select now()`).Scan(&now))
+	m.checker.EndTTLs(now)
 	require.NoError(t, tx.Commit(ctx))
 	for _, message := range m.messages {
 		message.expired = message.mortal
@@ -548,6 +553,14 @@ func (m *model) erase(t *rapid.T) {
 	m.through = slices.DeleteFunc(m.through, func(one modelMessage) bool { return one.id == origin })
 }
 
+// checkInvariants runs between all steps, because the next one may edit or drop events.
+func (m *model) checkInvariants(t *rapid.T) {
+	require.NoError(t, m.checker.Read(context.Background(), m.pool))
+	if len(m.checker.Violations) > 0 {
+		t.Fatal(m.checker.Violations[0])
+	}
+}
+
 // check compares the queue tables, the log and the model with each other.
 func (m *model) check(t *rapid.T) {
 	differences, err := m.views.Verify(context.Background(), true, 5)
@@ -621,11 +634,13 @@ func checkModel(t *testing.T, sealed bool, actions []string) {
 			sealed: sealed, pool: pool, views: projections.New(pool, slog.New(slog.DiscardHandler)),
 			messages: map[int64]*modelMessage{}, open: map[string]bool{}, byHand: map[string]bool{}, mortal: map[string]bool{},
 		}
+		m.checker = invariants.New(m.found(rt, `select coalesce(max(position), 0) from leat.events`)[0])
 		m.exec(rt, `select leat_core.declare_channel('x', 'exchange', 'fanout', '{}', 'test')`)
 		m.declareStream(rt)
 		for _, queue := range []string{"d", "s", "f"} {
 			m.declare(rt, queue)
 		}
+		m.checkInvariants(rt)
 		for step := range rapid.IntRange(10, 60).Draw(rt, "steps") {
 			checkStep := m.beginStep(rt)
 			switch action := rapid.SampledFrom(actions).Draw(rt, "action"); action {
@@ -678,6 +693,7 @@ func checkModel(t *testing.T, sealed bool, actions []string) {
 				m.settle(rt, action)
 			}
 			checkStep()
+			m.checkInvariants(rt)
 			if step%5 == 0 {
 				m.check(rt)
 			}

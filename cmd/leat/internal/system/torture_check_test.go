@@ -15,6 +15,7 @@ import (
 	"leat/api"
 	"leat/api/client"
 	"leat/eventstore"
+	"leat/projections/testdata/invariants"
 )
 
 // publication is a message that a publisher sent.
@@ -139,7 +140,7 @@ func (a *responses) settled(f fate, receipts []string, result api.SettleResult) 
 	}
 }
 
-// check verifies the views, the seal chain and all responses against the log.
+// check verifies the views, the seal chain, all responses and the invariants of queues against the log.
 func (t *torture) check() {
 	t.Helper()
 	c := t.clients[0]
@@ -168,6 +169,11 @@ func (t *torture) check() {
 	l.finish()
 	l.deliveriesOnRecord()
 	l.transactionsAreAtomic()
+	checker := invariants.New(0)
+	require.NoError(t, checker.Read(t.Context(), t.pool))
+	for _, v := range checker.Violations {
+		t.violation(0, "%s", v)
+	}
 }
 
 // logged is a message as the log has it.
