@@ -201,7 +201,7 @@ func (d currentCatalog) newChannelBaseline(s spec.ChannelSpec) spec.Settings {
 // managedItems returns the objects that are managed by a configuration.
 func (a appliedConfig) managedItems(d currentCatalog) map[itemKey]bool {
 	owned := map[itemKey]bool{}
-	for it := range d.declaredItems(a.Configuration) {
+	for it := range d.outline(a.Configuration) {
 		owned[it] = true
 	}
 	for _, it := range a.Unlisted {

@@ -19,10 +19,10 @@ func (d currentCatalog) warnings(before appliedConfig, c spec.Configuration, cha
 		deleted[itemKey{change.Kind, change.Name}] = change.Action == spec.ActionDelete
 	}
 	gone := func(channel string) bool { return deleted[itemKey{kindChannel, channel}] }
-	live, listed, managed := d.declaredItems(d.Configuration), d.declaredItems(c), before.managedItems(d)
+	live, listed, managed := d.outline(d.Configuration), d.outline(c), before.managedItems(d)
 	remaining := live
 	if how.Prune {
-		remaining = d.declaredItems(withoutDependents(d.Configuration, gone))
+		remaining = d.outline(withoutDependents(d.Configuration, gone))
 	}
 	objects := map[string][]string{} // by what happens to them
 	for it, settings := range live {
@@ -57,6 +57,23 @@ func (d currentCatalog) warnings(before appliedConfig, c spec.Configuration, cha
 	}
 	slices.Sort(warnings)
 	return warnings
+}
+
+// outline is declaredItems with only the pause and the dead-letter target of each channel, because flattening whole
+// policies takes most of a plan's time.
+func (d currentCatalog) outline(c spec.Configuration) map[itemKey]spec.Settings {
+	channels := c.Channels
+	c.Channels = make(map[string]spec.ChannelSpec, len(channels))
+	for name, s := range channels {
+		c.Channels[name] = spec.ChannelSpec{Type: s.Type} // the names of links depend on the type
+	}
+	items := d.declaredItems(c)
+	for name, s := range channels {
+		if p := s.Policy; p.Paused != nil || p.DeadLetterTo != nil {
+			items[itemKey{kindChannel, name}] = spec.SettingsOf(spec.ChannelSpec{Policy: spec.PolicyPatch{Paused: p.Paused, DeadLetterTo: p.DeadLetterTo}})
+		}
+	}
+	return items
 }
 
 const streamOffsetsSQL = `-- commands.streamOffsets
