@@ -17,7 +17,7 @@ type ConfigurationOptions struct {
 }
 
 // Configuration exports the broker's current configuration, or a past one if the client was created with AsOf. Users
-// are included only for administrators and auditors.
+// are included only for administrators, and in a past one for auditors.
 func (c *Client) Configuration(ctx context.Context) (api.Configuration, error) {
 	return call[api.Configuration](ctx, c, request{method: http.MethodGet, path: []string{"v1", "config"}})
 }

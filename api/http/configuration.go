@@ -29,7 +29,7 @@ func ParseConfiguration(data []byte) (api.Configuration, error) {
 var getConfigurationDoc = operation{
 	id: "getConfiguration", summary: "Get a configuration that declares everything as it is now, or as it was",
 	description: "Settings that have their defaults are left out. Sections other than users are there even if they are empty. " +
-		"Users and virtual hosts are there for administrators and auditors only. A configuration does not say which users are disabled.",
+		"Users and virtual hosts are there only for administrators, and with asOf for auditors. A configuration does not say which users are disabled.",
 	query:     []parameter{asOfParameter()},
 	responses: okResponses[api.Configuration]("The configuration."),
 }
@@ -45,7 +45,9 @@ func (s *server) getConfiguration(c *call) error {
 	if err != nil {
 		return err
 	}
-	all := commands.Export(declared.Catalog(), s.hasRight(c, access.Review, ""))
+	// Operators apply an auditor's export of the present, and may not apply users.
+	withUsers := s.hasRight(c, access.Administer, "") || moment != nil && s.hasRight(c, access.Review, "")
+	all := commands.Export(declared.Catalog(), withUsers)
 	return c.respond(http.StatusOK, all)
 }
 
