@@ -3,7 +3,9 @@ package commands
 import (
 	"context"
 	"crypto/sha256"
+	"maps"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -37,14 +39,17 @@ select leat_core.append('access.read', c.id, nullif($3, ''), null, jsonb_strip_n
     'request', $4::text,
     case c.via when '' then 'message' else 'origin' end, nullif($5::bigint, 0),
     'filter', nullif($6::jsonb, '{}'),
-    'via', nullif(c.via, ''))))
-from unnest($1::integer[], $2::text[]) c (id, via)`
+    'via', nullif(c.via, ''),
+    'more', nullif(c.more, false))))
+from unnest($1::integer[], $2::text[], $7::boolean[]) c (id, via, more)`
 
 // A client's repeated read is audited only once per readAuditInterval, so that a console page left open for hours does not
-// flood the log. maxRememberedReads limits how many reads are remembered for this.
+// flood the log. maxRememberedReads limits how many reads are remembered for this. In that time, reads that differ only in
+// their values get maxSimilarReads events, or an application that loads key after key would write for every read.
 const (
 	readAuditInterval  = 10 * time.Minute
 	maxRememberedReads = 10_000
+	maxSimilarReads    = 50
 )
 
 // Read describes a read that does not consume messages.
@@ -73,29 +78,52 @@ type auditedReadKey struct {
 }
 
 type auditedRead struct {
-	at   time.Time
-	from int64
+	at     time.Time
+	from   int64
+	events int // of similar reads since at
 }
 
-func (r *Read) key(channel eventstore.ChannelID) auditedReadKey {
-	return auditedReadKey{channel, r.Actor, r.Request, r.Message, sha256.Sum256([]byte(r.Selection))}
+// keys returns the key of this read, and the key of all similar ones, whose filters differ only in their values.
+func (r *Read) keys(channel eventstore.ChannelID) (same, similar auditedReadKey) {
+	key := func(selection string) auditedReadKey {
+		return auditedReadKey{channel, r.Actor, r.Request, r.Message, sha256.Sum256([]byte(selection))}
+	}
+	return key("same " + r.Selection), key("similar " + strings.Join(slices.Sorted(maps.Keys(r.Filter)), " "))
 }
 
-// recentlyAudited reports whether the log has an event for the request already.
-func (r *auditedReads) recentlyAudited(which auditedReadKey, from int64) bool {
+func (a auditedRead) recent() bool { return time.Since(a.at) < readAuditInterval }
+
+func (a auditedRead) covers(read *Read) bool { return a.recent() && read.From >= a.from }
+
+// needsEvent reports whether a read needs an event, and whether that will also stand for further similar reads.
+func (r *auditedReads) needsEvent(read *Read, channel eventstore.ChannelID) (needed, more bool) {
+	same, similar := read.keys(channel)
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	last, ok := r.last[which]
-	return ok && from >= last.from && time.Since(last.at) < readAuditInterval
+	series := r.last[similar]
+	if r.last[same].covers(read) || series.events >= maxSimilarReads && series.covers(read) {
+		return false, false
+	}
+	return true, series.recent() && series.events+1 >= maxSimilarReads
 }
 
-func (r *auditedReads) markAudited(which auditedReadKey, from int64) {
+func (r *auditedReads) markAudited(read *Read, channel eventstore.ChannelID, more bool) {
+	same, similar := read.keys(channel)
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.last == nil || len(r.last) >= maxRememberedReads {
 		r.last = map[auditedReadKey]auditedRead{}
 	}
-	r.last[which] = auditedRead{time.Now(), from}
+	r.last[same] = auditedRead{at: time.Now(), from: read.From}
+	series := r.last[similar]
+	if !series.recent() {
+		series = r.last[same]
+	}
+	if more || series.events+1 < maxSimilarReads { // among concurrent reads, only an event that says more ends the series
+		series.events++
+	}
+	series.from = min(series.from, read.From)
+	r.last[similar] = series
 }
 
 // NoteRead is AuditRead for a read without a filter.
@@ -103,8 +131,8 @@ func (b Broker) NoteRead(ctx context.Context, actor, request string, message eve
 	return b.AuditRead(ctx, Read{Actor: actor, Request: request, Message: message, Channels: channels})
 }
 
-// AuditRead appends an access.read event for each channel of a read that has auditing enabled, unless the same read was
-// recorded in the last 10 minutes. Call it before the messages leave the broker.
+// AuditRead appends an access.read event for each channel of a read that has auditing enabled, unless the same read, or many
+// similar ones, were recorded in the last 10 minutes. Call it before the messages leave the broker.
 func (b Broker) AuditRead(ctx context.Context, r Read) error {
 	if slices.ContainsFunc(r.Channels, func(name string) bool { return !check.Storable(name) }) {
 		return nil // the name is invalid, so no channel has it
@@ -114,23 +142,24 @@ func (b Broker) AuditRead(ctx context.Context, r Read) error {
 		ids  []eventstore.ChannelID
 		via  string
 		vias []string
+		more []bool
 	)
 	namesCopies := r.Message != 0 && slices.ContainsFunc(r.Channels, func(name string) bool { return name != r.Channels[0] })
 	rows, _ := b.env.Pool.Query(ctx, auditedChannelsSQL, r.Channels, !namesCopies)
 	_, err := pgx.ForEachRow(rows, []any{&id, &via}, func() error {
-		if !b.auditedReads.recentlyAudited(r.key(id), r.From) {
-			ids, vias = append(ids, id), append(vias, via)
+		if needed, last := b.auditedReads.needsEvent(&r, id); needed {
+			ids, vias, more = append(ids, id), append(vias, via), append(more, last)
 		}
 		return nil
 	})
 	if err != nil || len(ids) == 0 {
 		return eventstore.FromPg(err)
 	}
-	if _, err := b.env.Pool.Exec(ctx, auditReadSQL, ids, vias, r.Actor, r.Request, r.Message, r.Filter); err != nil {
+	if _, err := b.env.Pool.Exec(ctx, auditReadSQL, ids, vias, r.Actor, r.Request, r.Message, r.Filter, more); err != nil {
 		return eventstore.FromPg(err)
 	}
-	for _, id := range ids {
-		b.auditedReads.markAudited(r.key(id), r.From)
+	for i, id := range ids {
+		b.auditedReads.markAudited(&r, id, more[i])
 	}
 	return nil
 }

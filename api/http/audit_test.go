@@ -2,6 +2,7 @@ package httpapi_test
 
 import (
 	"encoding/json"
+	"fmt"
 	"testing"
 	"time"
 
@@ -23,7 +24,7 @@ func TestAuditorReviewsAccess(t *testing.T) {
 	users := string(auditor.must(200, "GET", "/v1/users", "").body)
 	require.Contains(t, users, "wages")
 	hash := admin.sql(`select hash from leat.passwords`)
-	for _, path := range []string{"/v1/users", "/v1/users/carol", "/v1/users?asOf=" + then, "/v1/config", "/v1/config/history"} {
+	for _, path := range []string{"/v1/users", "/v1/users/carol", "/v1/users?asOf=" + then, "/v1/config?asOf=" + then, "/v1/config/history"} {
 		body := string(auditor.must(200, "GET", path, "").body)
 		require.Contains(t, body, "payroll", path)
 		require.NotContains(t, body, hash, path)
@@ -33,6 +34,13 @@ func TestAuditorReviewsAccess(t *testing.T) {
 	auditor.must(403, "DELETE", "/v1/users/carol", "")
 	admin.must(204, "DELETE", "/v1/users/carol", "")
 	require.JSONEq(t, users, string(auditor.must(200, "GET", "/v1/users?asOf="+then, "").body))
+}
+
+func TestOperatorAppliesAnAuditorsExport(t *testing.T) {
+	t.Parallel()
+	admin := setupUsers(t)
+	export := admin.user("audit", "auditor").must(200, "GET", "/v1/config", "").body
+	admin.user("otto", "operator").must(200, "POST", "/v1/config/apply", string(export))
 }
 
 // The console asks for its session before it shows the login form.
@@ -78,6 +86,23 @@ func TestDifferentReadsAreAuditedSeparately(t *testing.T) {
 		{"request":"findMessages","filter":{"text":"*"}},
 		{"request":"findMessages","filter":{"text":"*"}},
 		{"request":"getMessage","origin":`+id+`,"via":"clinic"}]`, string(got))
+}
+
+func TestLoadingManyKeysDoesNotFloodTheLog(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	s.declare("s", `{"kind":"stream","policy":{"versioned":true,"audited":true}}`)
+	for key := range 60 {
+		s.must(200, "GET", fmt.Sprint("/v1/streams/s/keys/", key), "")
+	}
+	reads := s.eventsOfKind("access.read")
+	require.Len(t, reads, 50)
+	require.NotContains(t, string(reads[48].Data), "more")
+	require.Contains(t, string(reads[49].Data), `"more": true`)
+
+	s.must(200, "GET", "/v1/streams/s/keys/1?backwards=true", "")
+	s.must(200, "GET", "/v1/streams/s/messages", "")
+	require.Len(t, s.eventsOfKind("access.read"), 52, "other kinds of reads are still recorded")
 }
 
 func TestReplayOfAStreamIsAuditedAfterItsTail(t *testing.T) {
