@@ -242,7 +242,7 @@ func eventSummary(e api.Event) string {
 		fmt.Fprintf(&text, " %d-%d", r[0], r[1])
 	}
 	text.WriteString(eventSubject(e))
-	if reason := eventReason(e); reason != emptyCell {
+	if reason := eventReason(e); reason != emptyCell && e.Kind != string(eventstore.LogDropped) { // the rest of its data is for restores
 		text.WriteString(" (" + reason + ")")
 	}
 	return text.String()
@@ -251,7 +251,7 @@ func eventSummary(e api.Event) string {
 // subjectKeys are the keys of an event's data that say whom or what it is about.
 var subjectKeys = []string{
 	"user", "role", "disabled", "token", "vhost", "point", "schedule", "relay", "mirror", "projection",
-	"code", "route", "channel", "remote", "omitted", "request", "message", "origin", "via", "filter",
+	"code", "route", "channel", "remote", "omitted", "request", "message", "origin", "via", "filter", "more",
 	"audited", "firstAt", "lastAt", "retention", "archived",
 }
 
