@@ -211,6 +211,10 @@ func (q *Queries) find(ctx context.Context, f FindFilter, progress func(Found)) 
 		all, err = q.source.searchablePositions(ctx, &events)
 		return err
 	})
+	// The previous page has sent the caller on to the archive, which has nothing older.
+	if gone, ok := errors.AsType[*eventstore.Error](err); ok && whole && q.archive != nil && gone.Code == eventstore.EventsGone && gone.First == f.To+1 {
+		all, err = positionRange{gone.First, f.To}, nil
+	}
 	found = Found{Since: since, From: all.low, To: all.high, Searched: all.high + 1}
 	if err == nil && events.AcrossGaps {
 		found.Missing, err = q.MissingRanges(ctx, all.low, all.high)
@@ -240,7 +244,8 @@ func (q *Queries) find(ctx context.Context, f FindFilter, progress func(Found)) 
 			found.Searched, found.BeforeID = found.From, 0
 		}
 	}
-	archiveLeft := whole && slices.ContainsFunc(found.Omitted, func(o spec.Omission) bool { return o.Reason == "period" })
+	// Callers continue an incomplete search before its start, and a position of 0 would begin it again.
+	archiveLeft := whole && found.From > 1 && slices.ContainsFunc(found.Omitted, func(o spec.Omission) bool { return o.Reason == "period" })
 	found.Complete = found.Searched <= found.From && !archiveLeft
 	return found, err
 }
