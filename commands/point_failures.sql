@@ -59,7 +59,8 @@ begin
     where c.channel_id = p.channel_id and c.name = p.name and c.partition = coalesce(own_partition, c.partition)
     order by c.next_offset > place, c.next_offset desc
     limit 1;
-    if not found or now_.lease <> held then
+    -- A lease that may commit must also be able to fail: after this refusal, clients count the message as handled.
+    if not found or held not between coalesce(now_.first_lease, now_.lease) and now_.lease then
         raise exception 'Point % of stream % no longer has this lease.', p.name, stream using errcode = 'LE035';
     end if;
     start := leat_core.find_start(stream, 'offset', now_.next_offset);

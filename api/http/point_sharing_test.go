@@ -56,12 +56,13 @@ func TestSingleActivePoint(t *testing.T) {
 	require.Equal(t, eventstore.PointMoved, readFrame[api.ErrorFrame](t, standby).Problem.Code)
 }
 
-// A handler may outlast its connection. Its commit counts until another reader has had the partition.
+// A handler may outlast its connection. Its commit or failure counts until another reader has had the partition.
 func TestCommitOutlastsAReconnect(t *testing.T) {
 	t.Parallel()
 	s := setup(t)
 	s.declare("s", `{"kind":"stream"}`)
 	s.must(201, "PUT", pointP, `{"singleActive":true}`)
+	s.must(200, "PATCH", pointP, `{"maxAttempts":5}`)
 	s.publish("s", keyed("a a a a"))
 	leave := func(conn *websocket.Conn) {
 		require.NoError(t, conn.CloseNow())
@@ -75,12 +76,18 @@ func TestCommitOutlastsAReconnect(t *testing.T) {
 		t.Helper()
 		s.must(status, "POST", "/v1/transactions", fmt.Sprintf(`{"commit":[{"stream":"s","point":"p","offset":%d,"lease":%q}]}`, offset, by.Leases[0]))
 	}
+	fail := func(status int, by api.SubscribedFrame, offset int) {
+		t.Helper()
+		s.must(status, "POST", pointP+"/fail", fmt.Sprintf(`{"offset":%d,"lease":%q,"reason":"no"}`, offset, by.Leases[0]))
+	}
 	conn, first := s.joinPoint(t, "member=a")
 	again := "member=a&epoch=" + first.Epoch.String()
 	leave(conn)
+	fail(200, first, 0)
 	commit(200, first, 0)
 	s.joinPoint(t, again)
 	conn, _ = s.joinPoint(t, again) // the broker has not noticed that the last connection is gone
+	fail(200, first, 1)
 	commit(200, first, 1)
 	transact(200, first, 2)
 
@@ -95,6 +102,7 @@ func TestCommitOutlastsAReconnect(t *testing.T) {
 	commit(409, other, 3)
 	commit(409, first, 3)
 	transact(409, first, 3)
+	fail(409, first, 3)
 
 	s.joinPoint(t, "member=a") // a new process with the same name
 	commit(409, back, 3)
