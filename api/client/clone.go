@@ -28,6 +28,8 @@ type cloner struct {
 	root    uintptr                   // the state itself is copied even if it is a package-level variable
 	shares  bool
 	replace func(reflect.Value) reflect.Value
+
+	omitsFuncs bool
 }
 
 type address struct {
@@ -40,6 +42,8 @@ func (c *cloner) deepen(v reflect.Value) {
 	v = reflect.NewAt(v.Type(), v.Addr().UnsafePointer()).Elem() // makes an unexported field settable
 	switch kind := v.Kind(); {
 	case v.IsZero(), isIdentity(v.Type()):
+	case kind == reflect.Func && c.omitsFuncs:
+		v.SetZero()
 	case kind == reflect.Func, kind == reflect.Chan, kind == reflect.UnsafePointer, kind == reflect.Pointer && hasLock(v.Type().Elem()):
 		c.shares = true
 	case kind == reflect.Pointer, kind == reflect.Map:

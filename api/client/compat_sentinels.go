@@ -46,11 +46,18 @@ type sharing struct {
 // decision with a stand-in: a copy of what the sentinel was before. That also shows who has changed it; see settle.
 func decideOnDefaultCopy(state any, decide func(any) ([]api.Message, error)) (messages []api.Message, err error) {
 	s := sharing{standIns: map[*loan]reflect.Value{}}
+	returned := false
+	defer func() {
+		if !returned { // the application may recover from the decision's panic, as an HTTP server does
+			s.abandon()
+		}
+	}()
 	for again := true; again; again = s.err == nil && s.recall() {
 		if fresh, _ := cloneWith(state, s.lend); s.err == nil {
 			messages, err = decide(fresh)
 		}
 	}
+	returned = true
 	if s.settle(); s.err != nil {
 		return nil, s.err
 	}
@@ -68,8 +75,8 @@ func (s *sharing) lend(sentinel reflect.Value) reflect.Value {
 	if l == nil || l.users == 0 && !l.variable {
 		l = &loan{sentinel: sentinel, shallow: reflect.New(sentinel.Type().Elem()).Convert(sentinel.Type())}
 		l.shallow.Elem().Set(sentinel.Elem())
-		if l.before, _ = cloneWith(sentinel.Interface(), func(reflect.Value) (none reflect.Value) { return none }); l.differs(sentinel) {
-			return sentinel // it has a function, for example, so a change cannot be noticed
+		if l.before = comparableCopy(sentinel); l.differs(sentinel) {
+			return sentinel // it has a NaN, for example, so a change cannot be noticed
 		}
 		loans.of[at] = l
 	}
@@ -108,7 +115,7 @@ func (s *sharing) settle() {
 	defer loans.Unlock()
 	for l, standIn := range s.standIns {
 		if standIn.IsValid() && l.differs(l.sentinel) && (s.err != nil || l.differs(standIn)) {
-			if s.err != nil || !reflect.DeepEqual(standIn.Interface(), l.sentinel.Interface()) {
+			if s.err != nil || !reflect.DeepEqual(comparableCopy(standIn), comparableCopy(l.sentinel)) {
 				s.refuse(l)
 				continue
 			}
@@ -118,11 +125,28 @@ func (s *sharing) settle() {
 	}
 }
 
+// abandon ends the loans of the sentinels that have not changed.
+func (s *sharing) abandon() {
+	loans.Lock()
+	defer loans.Unlock()
+	for l := range s.standIns {
+		if !l.differs(l.sentinel) {
+			l.users--
+		}
+	}
+}
+
 func (s *sharing) refuse(l *loan) {
 	s.err = fmt.Errorf("nothing was stored: a package-level %s in the state was shared as a constant, but has changed; "+
 		"copy the state with UpdateConfig.WithClone", l.sentinel.Type())
 }
 
 func (l *loan) differs(pointer reflect.Value) bool {
-	return !reflect.DeepEqual(l.before, pointer.Interface())
+	return !reflect.DeepEqual(l.before, pointer.Interface()) && !reflect.DeepEqual(l.before, comparableCopy(pointer))
+}
+
+// comparableCopy returns a deep copy without functions, which reflect.DeepEqual never finds equal.
+func comparableCopy(pointer reflect.Value) any {
+	c := cloner{omitsFuncs: true, replace: func(reflect.Value) (none reflect.Value) { return none }}
+	return c.copyOf(pointer).Interface()
 }

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"maps"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -75,6 +76,7 @@ func TestUpdateStoresNoEventThatItsFoldRefuses(t *testing.T) {
 type limits struct {
 	credit int
 	shops  map[string]int
+	now    func() time.Time
 }
 
 // The client remembers which package-level data has changed, so each run of the test takes unused limits.
@@ -85,7 +87,7 @@ var (
 
 func unusedLimits() *limits {
 	usedLimits++
-	packageLimits[usedLimits] = limits{100, map[string]int{}}
+	packageLimits[usedLimits] = limits{100, map[string]int{}, time.Now}
 	return &packageLimits[usedLimits]
 }
 
@@ -114,6 +116,11 @@ func TestPackageLevelDataThatChangesIsNoConstant(t *testing.T) {
 	}
 	require.Equal(t, []int{100, 500, 500}, []int{spent.credit, raised.credit, both.credit})
 
+	reloaded := unusedLimits()
+	require.Panics(t, func() { _ = update(reloaded, func(*limits) { panic("a bug") }) })
+	reloaded.credit = 7
+	require.NoError(t, update(reloaded, func(*limits) {}))
+
 	config = config.WithClone(func(any) any { return []*limits{constant, new(*both)} })
 	require.NoError(t, update(both, func(l *limits) { l.credit-- }))
 	history, err := leat.Load(t.Context(), "cards", "ann")
@@ -122,5 +129,5 @@ func TestPackageLevelDataThatChangesIsNoConstant(t *testing.T) {
 	for _, event := range history.Messages {
 		stored = append(stored, string(event.Payload))
 	}
-	require.Equal(t, []string{"0", "30", "100", "30", "500", "499"}, stored)
+	require.Equal(t, []string{"0", "30", "100", "30", "500", "7", "499"}, stored)
 }
