@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import copy
+import copyreg
+import weakref
 from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import suppress
@@ -33,6 +36,10 @@ class Image:
         if id(value) in self.seen:
             return ..., self.seen[id(value)][0]
         kind, read = cast(Any, type(value)), self._read
+        if kind is weakref.ref:
+            return id(value)
+        if hasattr(kind, "__deepcopy__") and copy.deepcopy(value) is value:  # all copies share it anyway
+            return value if kind.__hash__ else id(value)
         if kind.__hash__ in (None, object.__hash__):  # the others count by their value alone
             self.seen[id(value)] = len(self.seen), value
         if isinstance(value, dict | set):
@@ -43,9 +50,10 @@ class Image:
             return tuple(map(read, value))
         if kind in (dict, set, frozenset):
             return frozenset(map(read, value.items() if kind is dict else value))
+        reduced = copyreg.dispatch_table[kind](value) if kind in copyreg.dispatch_table else value.__reduce_ex__(4)
         attributes = attributes_of(value)
         self.resets.append(partial(set_attributes, value, attributes))
-        parts = [[*part] if isinstance(part, Iterator) else part for part in value.__reduce_ex__(4)]
+        parts = [[*part] if isinstance(part, Iterator) else part for part in reduced]
         if kind.__reduce__ is object.__reduce__ and kind.__getstate__ is object.__getstate__:
             parts[2:3] = [dict(attributes)]
         return read(parts)

@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import copy
+import re
 import sys
+import threading
+import weakref
 from collections import Counter, namedtuple
 from collections.abc import Iterator
 from datetime import date
@@ -25,9 +28,18 @@ class Shops:
         self.last, self.visits = 0, Counter({"a": 2})
 
 
+class Service:
+    def __init__(self) -> None:
+        self.lock = threading.Lock()
+
+    def __deepcopy__(self, memo: object) -> Service:
+        return self
+
+
 class Limits:
     def __init__(self) -> None:
         self.credit, self.shops, self.terms = 100, Shops(), [{Decimal(1), date.min}, self]
+        self.helpers = re.compile("[a-z]+"), weakref.ref(Shops), Service(), int | None
 
     @cached_property
     def label(self) -> str:
