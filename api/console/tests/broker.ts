@@ -32,10 +32,10 @@ export class Broker {
     return `http://127.0.0.1:${this.port}`
   }
 
-  /** Starts the broker again, after kill. */
-  async restart(): Promise<void> {
+  /** Starts the broker again, after kill, with further flags of leat serve. */
+  async restart(...flags: string[]): Promise<void> {
     const log: string[] = []
-    this.process = spawn(program, ['serve', '--data', this.data, '--listen', `127.0.0.1:${this.port}`])
+    this.process = spawn(program, ['serve', '--data', this.data, '--listen', `127.0.0.1:${this.port}`, ...flags])
     this.process.stderr?.on('data', (line) => log.push(String(line)))
     const end = Date.now() + 60_000
     while (Date.now() < end && this.process.exitCode === null) {

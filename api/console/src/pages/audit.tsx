@@ -34,7 +34,7 @@ export default function Audit() {
         {({ begin, partitions, seal, sealing }) => (
           <>
             <LastSeal of={seal} automatic={sealing} />
-            <Verify />
+            <Verify dropped={begin > 1} />
             <Section title="Log partitions">
               <Table
                 label="Partitions of the log"
@@ -82,7 +82,8 @@ function LastSeal({ of: seal, automatic }: { of?: Schemas['Seal']; automatic?: b
         <>
           <Facts of={{ Created: <Ago at={seal.at} />, 'Covers the log up to': count(seal.to) }} />
           <p>
-            Write this digest down in another system. Later it proves that nobody has rewritten the chain:
+            To prove later that nobody has rewritten the chain, keep a signed checkpoint (<code>leat log checkpoint</code>) in
+            another system. This digest serves too, but only until retention drops its seal:
             <br />
             <code>{seal.digest}</code> <Copy text={seal.digest} />
           </p>
@@ -109,7 +110,8 @@ interface Check {
   state: 'running' | 'ended' | 'stopped'
 }
 
-function Verify() {
+/** dropped says that retention has removed the oldest events, and their seals. */
+function Verify({ dropped }: { dropped: boolean }) {
   const [check, setCheck] = useState<Check>()
   const [error, setError] = useState<Refusal>()
   const [expect, setExpect] = useState('')
@@ -156,14 +158,14 @@ function Verify() {
           Verify
         </button>
       </form>
-      {check && <Result of={check} />}
+      {check && <Result of={check} dropped={dropped} />}
       <Gaps of={check?.missing}>Their events cannot be verified.</Gaps>
       {error && <Refused error={error} />}
     </Section>
   )
 }
 
-function Result({ of: check }: { of: Check }) {
+function Result({ of: check, dropped }: { of: Check; dropped: boolean }) {
   const { expect } = check
   const read = `${many(check.events, 'event')} under ${many(check.seals, 'seal')}`
   if (check.state !== 'ended') {
@@ -187,6 +189,14 @@ function Result({ of: check }: { of: Check }) {
       </>
     )
   }
+  if (expect && !check.met && dropped) {
+    return (
+      <Note kind="warn">
+        No seal in the log has this digest, but retention may have dropped the one that had it. Look for it among the log.sealed
+        events of an archive, and keep checkpoints, which outlast retention.
+      </Note>
+    )
+  }
   if (expect && !check.met) {
     return <Note kind="bad">No seal has this digest. Either it is of another database, or somebody has rewritten the chain.</Note>
   }
@@ -196,7 +206,7 @@ function Result({ of: check }: { of: Check }) {
   return (
     <Note kind="good">
       Nobody has changed the log up to position {count(check.to)}: {read}
-      {expect && ', one of them with your digest'}.
+      {expect && ', one of them with your digest'}.{dropped && ' This does not cover the events that retention has dropped.'}
     </Note>
   )
 }

@@ -2,6 +2,7 @@ import { useSearchParams } from 'wouter-preact'
 import type { Schemas } from '../api'
 import { moment } from '../format'
 import { useGet } from '../live'
+import { Filter, Filters } from '../ui/filters'
 import { Response, Section } from '../ui/page'
 import { useTime } from '../ui/past'
 import { SettingChange } from '../ui/policy'
@@ -9,22 +10,23 @@ import { Pages, Table } from '../ui/table'
 
 const verbs = { create: 'Created', change: 'Changed', delete: 'Deleted', apply: 'Applied' }
 
-/** Who changed a channel and its links, relays, mirrors and schedules, newest first. */
+/** Who changed a channel and its links, relays, mirrors, schedules and points, newest first. */
 export default function ChannelHistory({ channel }: { channel: Schemas['Channel'] }) {
   const [query] = useSearchParams()
   const { asOf } = useTime()
-  const input = { query: { channel: channel.name, asOf, cursor: query.get('cursor') ?? undefined } }
-  const history = useGet('/v1/config/history', input, { every: asOf ? 0 : 30 })
+  const { cursor, since, until } = Object.fromEntries(query)
+  const input = { query: { channel: channel.name, asOf, cursor, since, until } }
+  const history = useGet('/v1/config/history', input, { every: asOf || since || until ? 0 : 30 })
   return (
     <Section title="Configuration history">
+      <Filters label="Filter">
+        <Filter name="since" label="From" type="datetime-local" />
+        <Filter name="until" label="Before" type="datetime-local" />
+      </Filters>
       <Response of={history}>
         {({ revisions, nextCursor }) => (
           <>
-            <Table
-              label="Changes"
-              head={['When', 'Who', 'What', 'Settings']}
-              empty="The log no longer has any changes of this channel."
-            >
+            <Table label="Changes" head={['When', 'Who', 'What', 'Settings']} empty="No changes were found.">
               {revisions.map(({ position, at, actor, action, kind, name, settings = [] }) => (
                 <tr key={position}>
                   <td>

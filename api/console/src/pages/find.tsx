@@ -7,7 +7,7 @@ import { useGet } from '../live'
 import { Download } from '../ui/download'
 import { Filter, Filters } from '../ui/filters'
 import { Gaps } from '../ui/gaps'
-import { Page, Refused } from '../ui/page'
+import { Omitted, Page, Refused } from '../ui/page'
 import { Table } from '../ui/table'
 import { Ago, ChannelLink, MessageLink, State, Why } from '../ui/value'
 
@@ -121,6 +121,7 @@ function Results({ of: request }: { of: Request }) {
         </div>
       )}
       <Gaps of={found?.missing}>Their messages cannot be found.</Gaps>
+      {!running && <Omitted of={found?.omitted} />}
       {error && <Refused error={error} />}
       <Table
         label="Messages"
@@ -167,6 +168,9 @@ function Older({ of, part, onSearch }: { of: Schemas['Found']; part: Request; on
         Search on
       </button>
     )
+  }
+  if (of.omitted?.some(({ reason }) => reason === 'retention')) {
+    return null
   }
   if (!since || Date.parse(since) <= 0) {
     return <p class="quiet">The whole log is searched.</p>

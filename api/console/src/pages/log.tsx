@@ -1,7 +1,7 @@
 import { useQuery } from '@tanstack/preact-query'
 import { useEffect, useRef } from 'preact/hooks'
 import { Link, useSearchParams } from 'wouter-preact'
-import { address, call, type Refusal } from '../api'
+import { address, call, type Refusal, type Schemas } from '../api'
 import { moment } from '../format'
 import { queries, useGet } from '../live'
 import { Download } from '../ui/download'
@@ -26,6 +26,8 @@ interface Shown {
   settled: number
   /** The query parameters of the link to older events. */
   older?: Record<string, string>
+  /** What is left out before the oldest event, if there is no link to older ones. */
+  omitted?: Schemas['Omission'][]
 }
 
 /** Fetches the newest events, or those since the last poll. There may be too many to show all. */
@@ -34,6 +36,7 @@ async function look(query: Record<string, string>, signal: AbortSignal, before?:
   const from = before && before.settled + 1
   const end = Date.now() + 3000
   let settled = 0
+  let omitted = before?.omitted
   let { cursor } = query
   // Keep fetching pages, because each request scans only part of the log and may find few matches.
   do {
@@ -41,6 +44,7 @@ async function look(query: Record<string, string>, signal: AbortSignal, before?:
     const page = await call('get', '/v1/events', input, { signal })
     events.push(...page.events)
     settled ||= page.settledPosition ?? 0
+    omitted ??= page.omitted
     cursor = page.nextCursor
   } while (cursor && events.length < most && Date.now() < end)
   let older: Shown['older'] = cursor ? { cursor } : undefined
@@ -49,7 +53,10 @@ async function look(query: Record<string, string>, signal: AbortSignal, before?:
     older = before.older
   }
   const last = events[most - 1]
-  return { events: events.slice(0, most), settled, older: last && events.length > most ? { to: `${last.position - 1}` } : older }
+  if (last && events.length > most) {
+    older = { to: `${last.position - 1}` }
+  }
+  return { events: events.slice(0, most), settled, older, omitted: older ? undefined : omitted }
 }
 
 /** The log, newest events first. It follows new events, unless the URL sets an end. */
@@ -107,16 +114,17 @@ export default function Log() {
         <Filter name="routingKey" label="Routing key" />
         <Filter name="dedupId" label="Dedup ID" />
         <Filter name="messageId" label="Message" type="number" />
+        <Filter name="since" label="From" type="datetime-local" />
         <Filter name="until" label="Before" type="datetime-local" />
       </Filters>
       {log.error?.status === 403 && !query.channel && <p>Choose a channel that you may read.</p>}
       <Response of={log}>
-        {({ events, older }) => (
+        {({ events, older, omitted }) => (
           <>
             <Table
               label="Events"
               head={['Event', 'Time', 'What happened', 'Channel', 'Routing key']}
-              empty={older ? 'There is no such event so far.' : 'There is no such event.'}
+              empty={older || omitted ? 'There is no such event so far.' : 'There is no such event.'}
             >
               {events.map((e) => (
                 <tr key={e.position}>

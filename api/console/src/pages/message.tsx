@@ -7,7 +7,7 @@ import { write } from '../json'
 import { useGet } from '../live'
 import { dataOf, type Event } from '../ui/event'
 import { Gaps } from '../ui/gaps'
-import { Loading, Note, Page, Refused, Response, Section } from '../ui/page'
+import { Loading, Note, Omitted, Page, Refused, Response, Section } from '../ui/page'
 import { Content } from '../ui/payload'
 import { Facts } from '../ui/table'
 import { Ago, ChannelLink, channelPath, gist, MessageLink, State, Trace } from '../ui/value'
@@ -63,6 +63,7 @@ function Story({ of: message }: { of: Message }) {
         </Note>
       ))}
       <Gaps of={family.data?.missing}>Its history and lineage lack what happened there.</Gaps>
+      <Omitted of={family.data?.omitted} />
       {state === 'dead' && <Trace of={message.detail} />}
       <MessageFlow of={message} />
       <div class="beside">

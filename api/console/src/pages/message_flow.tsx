@@ -6,7 +6,7 @@ import { call, type Refusal, type Schemas } from '../api'
 import { count, many, moment, span } from '../format'
 import { write } from '../json'
 import { Gaps } from '../ui/gaps'
-import { Loading, Note, Refused, Section } from '../ui/page'
+import { Loading, Note, Omitted, Refused, Section } from '../ui/page'
 import { MessageLink, State, Why } from '../ui/value'
 import { beginOf, endOf, type Step, stepsOf, unfinished } from './message_flow_steps'
 
@@ -26,6 +26,7 @@ async function readFlow(id: number, scope: Scope, signal: AbortSignal): Promise<
     flow.truncated ||= page.truncated
     flow.behind ??= page.behind
     flow.missing ??= page.missing
+    flow.omitted ??= page.omitted
     flow.nextCursor = page.nextCursor
   } while (flow.nextCursor && flow.messages.length < most)
   flow.messages.sort((a, b) => a.messageId - b.messageId) // the API orders by causal distance, not by id
@@ -72,6 +73,7 @@ export function MessageFlow({ of: message }: { of: Schemas['StoredMessage'] }) {
         </Note>
       )}
       <Gaps of={missing}>They may have had messages of this flow.</Gaps>
+      <Omitted of={flow.data.omitted} />
       {(nextCursor || (truncated && !behind && !missing)) && (
         <Note>
           These are {count(messages.length)} messages of a larger flow: this one and those nearest to it. Choose a part of the

@@ -2,7 +2,7 @@ import type { UseQueryResult } from '@tanstack/preact-query'
 import type { ComponentChildren } from 'preact'
 import { useEffect } from 'preact/hooks'
 import { Link } from 'wouter-preact'
-import type { Refusal } from '../api'
+import type { Refusal, Schemas } from '../api'
 import { useBusy } from '../busy'
 import { moment } from '../format'
 import { useAwaited } from './outdated'
@@ -81,6 +81,23 @@ export function Refused({ error, command }: { error: Refusal; command?: boolean 
   )
 }
 
+/** Says what the broker has left out of a response. A limit is the page's own choice, so it is no warning. */
+export function Omitted({ of = [] }: { of?: Schemas['Omission'][] }) {
+  return (
+    <>
+      {of.map(({ reason, detail }) =>
+        reason === 'limit' ? (
+          <p key={detail} class="quiet">
+            There are more than this list shows.
+          </p>
+        ) : (
+          <Note key={detail}>{detail}</Note>
+        ),
+      )}
+    </>
+  )
+}
+
 /** A loading placeholder. With replaces, the stale content after it is dimmed. */
 export function Loading({ replaces }: { replaces?: boolean }) {
   useBusy(true)
@@ -88,7 +105,9 @@ export function Loading({ replaces }: { replaces?: boolean }) {
 }
 
 /**
- * Shows the result of a query. While the broker is unreachable, it keeps the last result with its time, and the
+ * Shows the result of a query, and what it leaves out.
+ *
+ * While the broker is unreachable, it keeps the last result with its time, and the
  * page shows a single notice. In a form, it is a preview, for which the form waits.
  */
 export function Response<T>({ of, children }: { of: UseQueryResult<T, Refusal>; children: (data: T) => ComponentChildren }) {
@@ -108,6 +127,7 @@ export function Response<T>({ of, children }: { of: UseQueryResult<T, Refusal>; 
       {fault?.status === 0 ? <div class="away">{note}</div> : note}
       {(of.data === undefined ? !fault : of.isPlaceholderData) && <Loading replaces={of.data !== undefined} />}
       {of.data !== undefined && children(of.data)}
+      <Omitted of={(of.data as { omitted?: Schemas['Omission'][] } | undefined)?.omitted} />
     </>
   )
 }
