@@ -24,7 +24,8 @@ import (
 )
 
 // question asks for history, over HTTP and with a command. In both, {since} is a time before the log, {cut} and {until} are a
-// position and a time that retention will drop, and {to} is the end of the log.
+// position and a time that retention will drop, and {to} is the end of the log. Retention drops the message {id}, and
+// keeps {effect} without its cause and its copies.
 type question struct {
 	route, command string
 	items          string // the field with the answer
@@ -65,6 +66,8 @@ var questions = []question{
 	{"GET /v1/messages/{id}/history", "", "events", true, true},
 	{"GET /v1/messages/{id}/lineage", "trace {id}", "messages", true, true},
 	{"GET /v1/messages/{id}/flow", "trace {id} --flow", "messages", true, true},
+	{"GET /v1/messages/{effect}/flow", "trace {effect} --flow", "messages", true, true},
+	{"GET /v1/messages/{effect}/lineage", "trace {effect}", "messages", true, true},
 	{"GET /v1/channels?asOf={cut}", "channel list --as-of {cut}", "channels", false, false},
 	{"GET /v1/channels/{name}?asOf={cut}", "channel show orders --as-of {cut}", "counts", false, false},
 	{"GET /v1/queues/{name}/messages?asOf={cut}", "peek orders --as-of {cut}", "messages", true, false},
@@ -154,7 +157,8 @@ func newShop(t *testing.T, archiving bool) *shop {
 	s.Sendf("POST /v1/queues/orders/nack", `{"receipts":[%q,%q],"action":"deadLetter","reason":"no stock"}`, first.Receipt, second.Receipt)
 	cut, until := s.SQL(`select max(position) from leat.events`), at("0")
 	s.Sendf("PUT /v1/channels/sales", `{"kind":"stream","policy":{"versioned":true}}`)
-	s.Publishf("sales", `{"payload":1,"routingKey":"ada","causedBy":[%d]},{"payload":2,"routingKey":"ada"},{"payload":3,"routingKey":"bob"}`, first.MessageID)
+	sales := s.Publishf("sales", `{"payload":1,"routingKey":"ada","causedBy":[%d]},{"payload":2,"routingKey":"ada"},{"payload":3,"routingKey":"bob"}`, first.MessageID)
+	run("republish start sales again", "republish start sales again")
 	run("republish start orders again", "republish start orders again", "purge again --yes", "channel alter orders --lease 2m", "link disable 1",
 		"point create sales ledger", "point alter sales ledger --pattern paid.eu", "point alter sales ledger --max-attempts 7")
 	s.Sendf(fmt.Sprintf("POST /v1/queues/orders/dead-letters/%d/correct", second.MessageID), `{"payload":"right"}`)
@@ -169,7 +173,8 @@ func newShop(t *testing.T, archiving bool) *shop {
 		s.Get("/v1/" + path + "?wait=1m&minPosition=" + to)
 	}
 	s.values = strings.NewReplacer("{since}", at("-1h"), "{later}", at("1h"), "{until}", until, "{cut}", cut, "{to}", to,
-		"{id}", first.MessageID.String(), "{name}", "orders")
+		"{id}", first.MessageID.String(), "{name}", "orders",
+		"{effect}", clitest.Decode[api.PublishResult](t, sales).Messages[0].MessageID.String())
 	return s
 }
 
