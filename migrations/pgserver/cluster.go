@@ -1,6 +1,7 @@
 package pgserver
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"crypto/sha256"
@@ -41,6 +42,7 @@ type cluster struct {
 	major     int    // major version that wrote pgdata; 0 if there is no pgdata yet
 	osUser    osUser // the user that runs the server
 	noSync    bool   // for tests, whose data need not survive a power cut
+	restoring bool   // Restore is filling the cluster
 
 	// dirHandle is an open descriptor of the data folder. It is set if the server's OS user cannot enter a parent folder,
 	// and so cannot use the path.
@@ -158,13 +160,20 @@ func (c *cluster) create(ctx context.Context, bin binaries, log *slog.Logger) er
 
 func (c *cluster) passwordFile() string { return filepath.Join(c.dir, "password") }
 
+func (c *cluster) draftDir() string { return c.pgdata + ".new" }
+
 // initdb makes the cluster in another folder, and renames the folder at the end. So there
 // is either a complete cluster or none.
 func (c *cluster) initdb(ctx context.Context, bin binaries) error {
-	if err := c.writeFile(c.passwordFile(), rand.Text()+"\n"); err != nil {
+	// A used folder keeps its password, because its earlier cluster may be put back.
+	earlier, _ := os.ReadFile(c.passwordFile()) // a file that cannot be read is replaced
+	if c.lastPort() == 0 {
+		earlier = nil
+	}
+	if err := c.writeFile(c.passwordFile(), cmp.Or(strings.TrimSpace(string(earlier)), rand.Text())+"\n"); err != nil {
 		return err
 	}
-	half := c.pgdata + ".new"
+	half := c.draftDir()
 	if err := os.RemoveAll(half); err != nil {
 		return err
 	}
@@ -190,6 +199,9 @@ func (c *cluster) initdb(ctx context.Context, bin binaries) error {
 		return err
 	}
 	if err := c.writeFile(conf, mainConf+sharedMemorySetting(string(made))); err != nil {
+		return err
+	}
+	if err := c.markIfRestoring(half); err != nil {
 		return err
 	}
 	return safefile.Rename(half, c.pgdata)

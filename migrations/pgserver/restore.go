@@ -16,7 +16,8 @@ import (
 	"leat/eventstore/safefile"
 )
 
-// restoreMarker is a file in the data folder. While it exists, the cluster is incomplete, and only Restore may start it.
+// restoreMarker is a file in a cluster that is incomplete, which only Restore may start or remove. The data folder has
+// one too, which counts only while there is no cluster: an operator may put another cluster there after a killed restore.
 const restoreMarker = "unfinished-restore"
 
 // Restore creates a cluster in a data folder that has none, and fills its database from a dump that pg_restore can read.
@@ -40,7 +41,10 @@ func Restore(ctx context.Context, cfg Config, dump string, finish func(*Server) 
 	if err = s.load(ctx, dump, input); err == nil {
 		err = finish(s)
 	}
-	if err = errors.Join(err, s.Stop(context.WithoutCancel(ctx))); err != nil {
+	if err = errors.Join(err, s.Stop(context.WithoutCancel(ctx))); err == nil {
+		err = safefile.Remove(filepath.Join(s.cluster.pgdata, restoreMarker))
+	}
+	if err != nil {
 		if failed := s.cluster.discard(before); failed != nil {
 			return errors.Join(err, failed)
 		}
@@ -87,29 +91,48 @@ func (s *Server) load(ctx context.Context, dump string, input io.Reader) error {
 
 // checkRestore keeps a server from starting on an unfinished restore, and a restore from replacing any other cluster.
 // For a restore, it sets the marker, and removes what an earlier attempt has left.
-func (c *cluster) checkRestore(restoring bool) error {
-	marker := filepath.Join(c.dir, restoreMarker)
-	_, err := os.Stat(marker)
-	unfinished := err == nil
-	_, err = os.Lstat(c.pgdata)
-	switch {
-	case !restoring && unfinished:
+func (c *cluster) checkRestore() error {
+	marked := c.pgdata
+	if _, err := os.Lstat(c.pgdata); errors.Is(err, os.ErrNotExist) {
+		marked = c.dir
+	}
+	_, err := os.Stat(filepath.Join(marked, restoreMarker))
+	switch unfinished := err == nil; {
+	case !c.restoring && unfinished:
 		return fmt.Errorf("%s holds an unfinished restore: run leat restore --dump again", c.dir)
-	case !restoring:
-		return nil
-	case err == nil && !unfinished:
+	case !c.restoring:
+		return os.RemoveAll(filepath.Join(c.dir, restoreMarker))
+	case marked == c.pgdata && !unfinished:
 		return fmt.Errorf("%s already has a database: restore into a new data folder", c.dir)
 	}
 	c.major = 0
-	if err := c.writeFile(marker, "Run leat restore --dump again.\n"); err != nil {
+	if err := c.markIfRestoring(c.dir); err != nil {
 		return err
 	}
-	return os.RemoveAll(c.pgdata)
+	return c.removeUnfinished()
+}
+
+func (c *cluster) markIfRestoring(dir string) error {
+	if !c.restoring {
+		return nil
+	}
+	return c.writeFile(filepath.Join(dir, restoreMarker), "Run leat restore --dump again.\n")
+}
+
+// removeUnfinished renames the cluster before it removes it, so that no part of it can stay in place without its marker.
+func (c *cluster) removeUnfinished() error {
+	if err := os.RemoveAll(c.draftDir()); err != nil {
+		return err
+	}
+	if err := safefile.Rename(c.pgdata, c.draftDir()); err != nil && !errors.Is(err, os.ErrNotExist) {
+		return err
+	}
+	return os.RemoveAll(c.draftDir())
 }
 
 // discard removes the cluster, and the server's other files unless they were there before.
 func (c *cluster) discard(before []os.DirEntry) error {
-	err := os.RemoveAll(c.pgdata)
+	err := c.removeUnfinished()
 	for _, name := range []string{"password", "port", "application.url", "lock"} {
 		if !slices.ContainsFunc(before, func(e os.DirEntry) bool { return e.Name() == name }) {
 			err = errors.Join(err, os.RemoveAll(filepath.Join(c.dir, name)))

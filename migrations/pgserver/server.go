@@ -52,8 +52,6 @@ type Server struct {
 	stopErr  error
 	exitErr  atomic.Pointer[error] // why the server exited; nil while it is running
 
-	restoring bool // Restore has started the server
-
 	mu       sync.Mutex // guards the next fields; held while the child is replaced
 	child    *process
 	restarts int
@@ -73,8 +71,8 @@ func start(ctx context.Context, cfg Config, restoring bool) (*Server, error) {
 	if cfg.Logger == nil {
 		cfg.Logger = slog.Default()
 	}
-	s := &Server{cfg: cfg, log: cfg.Logger, closing: make(chan struct{}), restoring: restoring}
-	if err := s.lockAndPrepareDir(ctx); err != nil {
+	s := &Server{cfg: cfg, log: cfg.Logger, closing: make(chan struct{})}
+	if err := s.lockAndPrepareDir(ctx, restoring); err != nil {
 		return nil, errors.Join(err, s.releaseDirs())
 	}
 	if err := s.startOnAvailablePort(ctx); err != nil {
@@ -86,7 +84,7 @@ func start(ctx context.Context, cfg Config, restoring bool) (*Server, error) {
 }
 
 // lockAndPrepareDir locks the folder, and prepares it for the server.
-func (s *Server) lockAndPrepareDir(ctx context.Context) (err error) {
+func (s *Server) lockAndPrepareDir(ctx context.Context, restoring bool) (err error) {
 	s.cluster, err = inspectCluster(s.cfg.DataDir)
 	if err != nil {
 		return err
@@ -108,7 +106,8 @@ func (s *Server) lockAndPrepareDir(ctx context.Context) (err error) {
 	if err := s.stopOrphan(ctx, isPostgresInDir); err != nil {
 		return err
 	}
-	if err := s.cluster.checkRestore(s.restoring); err != nil {
+	s.cluster.restoring = restoring
+	if err := s.cluster.checkRestore(); err != nil {
 		return err
 	}
 	s.cluster.noSync = s.cfg.Settings["fsync"] == "off"
@@ -161,7 +160,7 @@ func (s *Server) startOnAvailablePort(ctx context.Context) (err error) {
 			if err := s.cluster.writeFile(s.cluster.portFile(), strconv.Itoa(s.port)+"\n"); err != nil {
 				s.log.Warn("PostgreSQL will have another port at the next start", "error", err)
 			}
-			return s.createDatabase(ctx, last != 0 && !s.restoring)
+			return s.createDatabase(ctx, last != 0 && !s.cluster.restoring)
 		}
 		said := err.Error()
 		left := slices.ContainsFunc(staleLockMessages, func(words string) bool { return strings.Contains(said, words) })
