@@ -53,6 +53,11 @@ services:
     <<: *service
     image: postgres:18
     user: postgres
+    entrypoint: # a POSTGRES_PASSWORD in your override file wins, because the image refuses to start with both
+      - sh
+      - -c
+      - printenv POSTGRES_PASSWORD | grep -q . && unset POSTGRES_PASSWORD_FILE; exec "$$0" "$$@"
+      - docker-entrypoint.sh
     command: [postgres, -c, wal_level=logical]
     shm_size: 256m
     stop_grace_period: 2m

@@ -220,6 +220,13 @@ func TestComposePassword(t *testing.T) {
 	require.Len(t, first, 32)
 	require.Equal(t, first, up(volume))
 	require.NotEqual(t, first, up(t.TempDir()))
+
+	// PostgreSQL's image refuses two passwords, and an installation may have set its own.
+	script := strings.ReplaceAll(server.Entrypoint[2], "$$", "$")
+	for own, want := range map[string]string{"": "[drawn]", "mine": "[mine]"} {
+		require.Contains(t, clitest.RunIn(t, volume, "env", "POSTGRES_PASSWORD="+own, "POSTGRES_PASSWORD_FILE=drawn",
+			server.Entrypoint[0], server.Entrypoint[1], script, "sh", "-c", `echo "[$POSTGRES_PASSWORD$POSTGRES_PASSWORD_FILE]"`), want)
+	}
 }
 
 // variables lists environment variables as exec.Cmd wants them.
