@@ -91,7 +91,9 @@ func TestRecipeUpgradeAndDowngrade(t *testing.T) {
 		broker := o.serve(last + " serve")
 		o.openShop()
 		broker.Stop(syscall.SIGTERM)
-		o.run(recipe(t, "upgrade.md", "cp -a"))
+		keepCopy := recipe(t, "upgrade.md", "cp -a")
+		o.run(keepCopy)
+		o.fails(keepCopy) // at the next upgrade, the old copy must not pass for a new one
 		o.serve("leat serve")
 		o.trade()
 		o.serve(last + " serve --data data.old --copy")
