@@ -11,7 +11,10 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
+
+	"github.com/jackc/pgx/v5"
 
 	"leat/eventstore/safefile"
 )
@@ -38,7 +41,7 @@ func Restore(ctx context.Context, cfg Config, dump string, finish func(*Server) 
 	if err != nil {
 		return err
 	}
-	if err = s.load(ctx, dump, input); err == nil {
+	if err = s.loadWithRoles(ctx, file, input); err == nil {
 		err = finish(s)
 	}
 	if err = errors.Join(err, s.Stop(context.WithoutCancel(ctx))); err == nil {
@@ -67,6 +70,46 @@ func dumpInput(file *os.File) (io.Reader, error) {
 		return nil, errors.New("it was converted to UTF-16, as by > in PowerShell: write dumps with pg_dump -Fc -f FILE")
 	}
 	return input, nil
+}
+
+var missingRole = regexp.MustCompile(`ERROR:  role "(.+)" does not exist`)
+
+// loadWithRoles starts over for each role that the dump cannot do without, such as one in a row security policy.
+func (s *Server) loadWithRoles(ctx context.Context, file *os.File, input io.Reader) error {
+	for {
+		err := s.load(ctx, file.Name(), input)
+		if err == nil {
+			return nil
+		}
+		role := missingRole.FindStringSubmatch(err.Error())
+		if role == nil {
+			return err
+		}
+		if _, pipe := file.Seek(0, io.SeekStart); pipe != nil {
+			return fmt.Errorf("nothing was restored: the dump needs the role %s, and has to be read twice, so save it as a file", role[1])
+		}
+		if input, err = dumpInput(file); err != nil {
+			return err
+		}
+		s.log.Warn("the dump needs a database role: creating it without login or rights, and starting over", "role", role[1])
+		if err := s.startOverWithRole(ctx, role[1]); err != nil {
+			return err
+		}
+	}
+}
+
+func (s *Server) startOverWithRole(ctx context.Context, role string) error {
+	conn, err := s.connect(ctx)
+	if err != nil {
+		return err
+	}
+	defer conn.Close(context.WithoutCancel(ctx))
+	for _, statement := range []string{"create role " + pgx.Identifier{role}.Sanitize(), "drop database " + superuserName + " with (force)"} {
+		if _, err := conn.Exec(ctx, statement); err != nil {
+			return err
+		}
+	}
+	return s.createDatabase(ctx, false)
 }
 
 // load runs pg_restore. A dump has no roles or tablespaces, so it leaves out what refers to them.

@@ -61,6 +61,7 @@ func TestRecipeRestoreWithTheOriginalGone(t *testing.T) {
 	broker := o.serve("leat serve")
 	o.openShop()
 	o.run(`psql "$(cat data/application.url)" -c 'create table carts as select 7' -c 'create role clerk' -c 'grant select on carts to clerk'
+		psql "$(cat data/application.url)" -c 'create policy own on carts to clerk using (true)'
 		leat log key >auditor.pub; leat archive --to nightly`)
 	const pseudonym = `select leat_core.pseudonym('ann')`
 	known := o.sql(pseudonym)
@@ -69,7 +70,7 @@ func TestRecipeRestoreWithTheOriginalGone(t *testing.T) {
 	o.run("mkdir saved; mv data/leat.dump data/keys saved; rm -r data; mv saved data")
 
 	restore := recipe(t, "backup.md", "restore --dump")
-	require.Regexp(t, `^Restored positions 1 to \d+, `, o.run(restore))
+	require.Regexp(t, `(?m)^Restored positions 1 to \d+, `, o.run(restore))
 	require.Contains(t, o.fails(restore), "already has a database")
 	broker = o.serve("leat serve --data data/recovered --copy")
 	require.NotContains(t, broker.Log(), databaseIsGone)
@@ -79,6 +80,7 @@ func TestRecipeRestoreWithTheOriginalGone(t *testing.T) {
 
 	o.trade()
 	require.Equal(t, known, o.sql(pseudonym))
+	require.Equal(t, "{clerk}", o.sql(`select roles::text from pg_policies where tablename = 'carts'`))
 	require.Contains(t, o.fails("LEAT_TOKEN= leat status"), "unauthenticated")
 	require.Equal(t, "f", o.sql(`select has_function_privilege('public', 'leat_core.revoke_token'::regproc, 'execute')`))
 	o.run(`LEAT_TOKEN=$(cat data/recovered/admin.token) leat user list
