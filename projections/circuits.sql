@@ -90,8 +90,9 @@ begin
         select a.id
         from unnest(circuit.admitted) a (id)
         where a.id <> all (failed) and circuit.admissions ? a.id::text and not exists (
-            select from unnest(failed) f (id)
-            where leat_core.place_of(f.id, circuit.places) < leat_core.place_of(a.id, circuit.places)
+            select from unnest(failed || circuit.admitted) f (id)
+            where (f.id = any (failed) or not circuit.admissions ? f.id::text) -- a probe is held again too
+              and leat_core.place_of(f.id, circuit.places) < leat_core.place_of(a.id, circuit.places)
               and coalesce(circuit.admissions -> f.id::text, '0') < circuit.admissions -> a.id::text)
         order by 1);
 end

@@ -32,3 +32,26 @@ func TestG4G5LateArrivalIsProbedFirst(t *testing.T) {
 	require.NoError(t, pool.QueryRow(t.Context(), `select convert_from(payload, 'UTF8') from leat.poll('f')`).Scan(&probe))
 	require.Equal(t, "pay", probe)
 }
+
+// G4, G5: a message that was recovered to follow a probe does not overtake it when a third one reopens the circuit.
+func TestG4G5RecoveredFollowsTheProbe(t *testing.T) {
+	t.Parallel()
+	pool := dbtest.Borrow(t)
+	const recoverLast = `select leat.recover('f', array(select max(message_id) from leat.dead_letters), `
+	for _, sql := range []string{
+		`select leat_core.declare_channel('f', 'queue', 'fifo', '{"dead_letter_expired": true}', 'test')`,
+		`select leat.publish_batch('f', array['create', 'pay', 'ship'], array['k', 'k', 'k'])`,
+		`select leat.nack('f', array(select receipt from leat.poll('f', 1)), 'deadLetter')`,
+		`update leat.circuits set probe_at = clock_timestamp()`,
+		`select leat.sweep(null)`,
+		`select leat.release('f', array(select receipt from leat.poll('f', 1)), '1 hour')`,
+		recoverLast + `'1 microsecond')`,
+		recoverLast + `null)`,
+		`select leat.sweep(null)`,
+	} {
+		exec(t, pool, sql)
+	}
+	var reasons []string
+	require.NoError(t, pool.QueryRow(t.Context(), `select array_agg(reason order by message_id) from leat.dead_letters`).Scan(&reasons))
+	require.Equal(t, []string{"circuit_open", "circuit_open", "expired"}, reasons)
+}
