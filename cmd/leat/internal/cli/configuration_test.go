@@ -44,8 +44,8 @@ func TestExportWarnsOfDisabledUsers(t *testing.T) {
 	broker.Leat("config", "export", "--token-file", admin)
 	broker.Leat("user", "alter", "bob", "--disabled", "--token-file", admin)
 	const warning = `^warning: bob: this user is disabled.*\n$`
-	require.Regexp(t, warning, broker.Exits(exitOK, "", "config", "export", "--token-file", auditor).Errs)
+	require.Regexp(t, warning, broker.Exits(exitOK, "", "config", "export", "--token-file", admin).Errs)
 	then := clitest.InDatabase(t, database, `select max(position) from leat.events`)
 	broker.Leat("user", "delete", "bob", "--token-file", admin)
-	require.Regexp(t, warning, broker.Exits(exitOK, "", "config", "export", "--as-of", then, "--token-file", admin).Errs)
+	require.Regexp(t, warning, broker.Exits(exitOK, "", "config", "export", "--as-of", then, "--token-file", auditor).Errs)
 }
