@@ -277,7 +277,7 @@ func TestG5ManyExpiries_Long(t *testing.T) {
 		select leat.publish_batch('f', array_agg(n::text::bytea order by n), array_agg('k'::text), expires_ats => array_agg(now() + (1000 + n) * interval '1 min'))
 		from generate_series(0, 10199) n group by n / 200 order by n / 200`)
 	b.reject(b.take("f", "k"))
-	require.Equal(t, 10000, int(counted(t, b.pool, `select (data -> 'messages')::bigint from leat.events where kind = 'circuit.opened'`)))
+	require.Equal(t, 10000, counted(t, b.pool, `select (data -> 'messages')::bigint from leat.events where kind = 'circuit.opened'`))
 	b.waitStates("f", "dead:10201")
 	b.coolDown()
 	b.drain("f", "k", 1)

@@ -326,7 +326,7 @@ func (q *Queries) searchInSteps(ctx context.Context, f FindFilter, found *Found,
 		if progress != nil {
 			progress(step)
 		}
-		step.Messages = append(found.Messages, step.Messages...) //nolint:gocritic // step replaces found
+		step.Messages = append(found.Messages, step.Messages...)
 		*found, f.To, f.BeforeID = step, step.Searched-1, step.BeforeID
 	}
 	return nil

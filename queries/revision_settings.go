@@ -24,13 +24,14 @@ func (q *Queries) revisionsOf(ctx context.Context, events []catalogEvent) ([]spe
 		r := e.Revision
 		r.At, r.Action, r.Name = r.At.UTC(), e.action(), e.after.channel
 		r.Kind, _, _ = strings.Cut(e.eventKind, ".")
-		if e.hasChannelState() {
+		switch {
+		case e.hasChannelState():
 			r.Settings, channels = e.channelChanges(&channels[0], &channels[1]), channels[2:]
-		} else if r.Kind == "point" {
+		case r.Kind == "point":
 			if r.Name, r.Settings, err = e.pointChanges(); err != nil {
 				return nil, fmt.Errorf("event %d: %w", e.Position, err)
 			}
-		} else if r.Kind != "channel" {
+		case r.Kind != "channel":
 			_, from, bad := e.before.settings(r.Kind)
 			name, to, err := e.after.settings(r.Kind)
 			if err = cmp.Or(err, bad); err != nil {

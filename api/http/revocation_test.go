@@ -29,7 +29,7 @@ func republishing(t *testing.T, tokenSpec string, messages, rate int) (admin sit
 		strings.NewReader(fmt.Sprintf(`{"source":"orders","target":"mails","rate":%d}`, rate)))
 	require.NoError(t, err)
 	request.Header = http.Header{"Authorization": {"Bearer " + token.Token}, "Accept": {"application/x-ndjson"}}
-	response, err := http.DefaultClient.Do(request) //nolint:bodyclose // the cleanup does
+	response, err := http.DefaultClient.Do(request)
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = response.Body.Close() })
 	require.Equal(t, http.StatusOK, response.StatusCode)

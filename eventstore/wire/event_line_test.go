@@ -24,8 +24,8 @@ func fill(t *rapid.T, v reflect.Value) {
 	case v.Type() == reflect.TypeFor[json.RawMessage]():
 		v.SetBytes([]byte(rapid.SampledFrom([]string{"", "null", "{}", `""`, `{"a": [1.0, "<"]}`}).Draw(t, "raw")))
 	case v.Kind() == reflect.Struct:
-		for i := range v.NumField() {
-			fill(t, v.Field(i))
+		for _, field := range v.Fields() {
+			fill(t, field)
 		}
 	case v.Kind() == reflect.Pointer:
 		v.Set(reflect.New(v.Type().Elem()))

@@ -86,7 +86,7 @@ func archivedPeriods(b *testing.B, dir string, periods int) (pool *pgxpool.Pool,
 		})
 	}()
 	require.NoError(b, <-ended)
-	defer func() { stop(); <-ended }()
+	defer func() { stop(); require.NoError(b, <-ended) }()
 	leat := func(stdin string, args ...string) {
 		got := command(ctx, stdin, append(args, "--url", "http://"+listener.Addr().String())...)
 		require.Zero(b, got.Code, got.Errs)
