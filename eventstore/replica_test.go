@@ -215,7 +215,8 @@ func TestReplica_System(t *testing.T) {
 	slices.Sort(asked.names)
 	require.Equal(t, []string{
 		"eventstore.durablePosition", "eventstore.localSyncCommit", "eventstore.writeReplayMarker", "queries.canReconstructQueues", "queries.channelAt",
-		"queries.checkSettingsKnown", "queries.logBegin", "queries.logBounds", "queries.logHeadAndTime", "queries.overlappingLogGap", "queries.timeOfPosition",
+		"queries.checkSettingsKnown", "queries.logBegin", "queries.logBounds", "queries.logHeadAndTime", "queries.logStart",
+		"queries.overlappingLogGap", "queries.timeOfPosition",
 	}, asked.names, "the primary says only how far the log is, and what it still has")
 
 	// A lagging replica never returns a stale result.
