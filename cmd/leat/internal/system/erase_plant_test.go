@@ -268,8 +268,8 @@ func (g *gardener) settleAll() {
 			g.send("PATCH /v1/channels/"+c.Name, `{"policy":{"retention":{"messages":1}}}`)
 			g.SQL(`select leat.publish('` + c.Name + `', '"innocent"')`)
 		case "queue":
-			g.Leat("purge", c.Name, "--yes")
 			g.Leat("dead-letters", "purge", c.Name, "--all", "--yes")
+			g.Leat("purge", c.Name, "--yes")
 		}
 	}
 	g.SQL(`select leat_core.trim_streams(100); delete from leat.dedup`)
