@@ -23,16 +23,17 @@ type remembered struct {
 	circuits []queries.Circuit
 }
 
+// viewNowSQL and viewThenSQL leave out expiries, which model.age rewrites in past events.
 const viewNowSQL = `
 	select format('%s %s %s %s %s %s %s %s %s', r.channel_id, i.id, coalesce(i.origin, i.id), greatest(r.state, 1::smallint), r.deliveries,
-		r.delivery, r.owner, r.cause, r.died_at)
+		r.delivery, r.owner, r.cause - 'expiresAt', r.died_at)
 	from leat.queue_runs r
 	cross join lateral unnest(r.ids, r.origins) i (id, origin)
 	order by r.channel_id, i.id`
 
 const viewThenSQL = `
 	select format('%s %s %s %s %s %s ', f.channel_id, f.id, coalesce(f.origin, f.id), greatest(f.state, 1::smallint), f.deliveries, f.delivery)
-		|| case when f.gone then 'gone' else format('%s %s %s', f.owner, f.cause, f.died_at) end
+		|| case when f.gone then 'gone' else format('%s %s %s', f.owner, f.cause - 'expiresAt', f.died_at) end
 	from leat_core.messages_at($1, null, $2) f
 	order by f.channel_id, f.id`
 
