@@ -34,10 +34,14 @@ func (b broker) coolDown() {
 // work acks all that the queue delivers without an operator, and returns the payloads.
 func (b broker) work() (order []string) {
 	b.t.Helper()
-	for idle := 0; idle < 3; idle++ { // a poll may only find out that the probe is gone
+	// An empty poll is not the end: it skips a key that the sweeper has locked, or only finds out that the probe is gone.
+	const pendingSQL = `
+		select (select count(*) from leat.lanes where state = 0) + (select count(*) from leat.circuits where probe_at is not null or state = 'closing')`
+	for began := time.Now(); counted(b.t.(*testing.T), b.pool, pendingSQL) > 0; {
+		require.Less(b.t, time.Since(began), timeout, "the key is stuck after %v", order)
 		b.coolDown()
 		for _, d := range b.poll(commands.PollRequest{Queue: "f", Max: 10}) {
-			order, idle = append(order, string(d.Payload)), 0
+			order = append(order, string(d.Payload))
 			b.ack("f", d)
 		}
 	}
