@@ -22,14 +22,19 @@ func (a *archivedLog) channelNames(ctx context.Context) (channels []ChannelName,
 	return channels, err
 }
 
-func (a *archivedLog) searchablePositions(ctx context.Context, f *EventsFilter) (all positionRange, err error) {
+func (a *archivedLog) searchablePositions(ctx context.Context, f *EventsFilter) (positionRange, error) {
+	return a.positionsFrom(ctx, a.archive.First, f)
+}
+
+// positionsFrom returns the positions that a filter covers, given that the wanted events are archived from begin on.
+func (a *archivedLog) positionsFrom(ctx context.Context, begin eventstore.Position, f *EventsFilter) (all positionRange, err error) {
 	if f.From > a.end+1 {
 		return all, eventstore.NewError(eventstore.PositionAhead, "The archive has not reached this position: its last position is %d.", a.end)
 	}
-	if f.startsBeforeLog(a.archive.First, 0) {
+	if f.startsBeforeLog(begin, 0) {
 		return all, a.checkRetained(ctx, 0)
 	}
-	if all = (positionRange{max(f.From, a.archive.First), a.end}); f.To > 0 {
+	if all = (positionRange{max(f.From, begin), a.end}); f.To > 0 {
 		all.high = min(all.high, f.To)
 	}
 	if !f.Since.IsZero() {

@@ -88,7 +88,11 @@ func (a *archivedLog) rangeForPastFilter(ctx context.Context, f *PastFilter) (al
 	case c.Kind != "stream" && c.Kind != "" && (f.FromOffset != nil || f.ToOffset != nil):
 		return all, eventstore.NewError(eventstore.InvalidField, "Offsets are for streams, which %q is not.", f.Channel)
 	}
-	all, err = a.searchablePositions(ctx, &events)
+	begin, err := a.archive.Begin(c)
+	if err != nil {
+		return all, err
+	}
+	all, err = a.positionsFrom(ctx, begin, &events)
 	all.low = max(all.low, c.Declared)
 	return all, err
 }

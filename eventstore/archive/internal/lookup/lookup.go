@@ -357,6 +357,20 @@ func (s *Snapshot) fillFromCatalogSnapshot(c *Channel, at eventstore.Position) e
 	})
 }
 
+// Begin returns the position from which the archive has a channel's messages. That is First, except for a stream with
+// older messages, which retention had kept when the archive was begun.
+func (s *Snapshot) Begin(c *Channel) (eventstore.Position, error) {
+	begin := s.First
+	if c.Kind != "stream" || c.namedSince >= begin {
+		return begin, nil
+	}
+	err := s.Arrivals([]string{c.name}, c.namedSince, s.First-1, func(e *wire.Event) (bool, error) {
+		begin = e.Position
+		return false, nil
+	})
+	return begin, err
+}
+
 // FirstOffset returns the first offset that a stream keeps at the end of the archive.
 func (s *Snapshot) FirstOffset(c *Channel) (eventstore.Offset, error) {
 	if c.firstOffset != nil {
