@@ -61,12 +61,17 @@ func dumpInput(file *os.File) (io.Reader, error) {
 		return nil, err
 	}
 	input := bufio.NewReader(file)
-	switch head, _ := input.Peek(2); string(head) {
-	case "\x1f\x8b":
-		return gzip.NewReader(input)
-	case "--":
+	if head, _ := input.Peek(2); string(head) == "\x1f\x8b" {
+		unpacked, err := gzip.NewReader(input)
+		if err != nil {
+			return nil, err
+		}
+		input = bufio.NewReader(unpacked)
+	}
+	switch head, _ := input.Peek(5); {
+	case bytes.HasPrefix(bytes.TrimPrefix(head, []byte("\ufeff")), []byte("--")):
 		return nil, errors.New("it is an SQL script: load it into any PostgreSQL with psql, and dump that with pg_dump -Fc")
-	case "\xff\xfe":
+	case bytes.HasPrefix(head, []byte("\xff\xfe")):
 		return nil, errors.New("it was converted to UTF-16, as by > in PowerShell: write dumps with pg_dump -Fc -f FILE")
 	}
 	return input, nil

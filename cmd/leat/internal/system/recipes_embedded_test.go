@@ -104,6 +104,8 @@ func TestRestoreOfOddDumps(t *testing.T) {
 		`sed 's/$/\r/' good`:                      "is damaged",
 		`iconv -f latin1 -t utf-16 good`:          "UTF-16",
 		`pg_dump "$DATABASE"`:                     "SQL script",
+		`pg_dump "$DATABASE" | gzip`:              "SQL script",
+		`printf '\xef\xbb\xbf--\n'`:               "SQL script",
 		`pg_dump -Fc --schema-only "$DATABASE"`:   "lacks Leat's tables or their rows",
 		`pg_dump -Fc "$DATABASE&dbname=postgres"`: "lacks Leat's tables or their rows",
 	} {
