@@ -30,6 +30,7 @@ func (o *operator) ownServer() *pgserver.Server {
 func (o *operator) restoreOnServer() {
 	o.run(recipe(o.T, "backup.md", "pg_restore --no-owner") + `printf %s "$RESTORED" >restored.url`)
 	o.export("RESTORED=" + clitest.ReadFile(o, o.path("restored.url")))
+	o.run(`psql "$RESTORED" -Atc "select encode(key, 'hex') from leat.pseudonym_key" | cmp - data/keys/pseudonym.key`)
 }
 
 func TestRecipeReplaceProduction(t *testing.T) {
@@ -65,8 +66,7 @@ func TestRecipeReplaceProduction(t *testing.T) {
 
 func TestRecipeUpgradeAndDowngrade(t *testing.T) {
 	t.Parallel()
-	releases := strings.Fields(outputOf(t, "../../../../.ci/released"))
-	last := filepath.Join(strings.TrimSpace(outputOf(t, "../../../../.ci/released", releases[len(releases)-1])), "leat")
+	last := filepath.Join(lastRelease(t), "leat")
 
 	t.Run("own server", func(t *testing.T) {
 		t.Parallel()

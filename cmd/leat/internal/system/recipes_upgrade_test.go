@@ -1,0 +1,86 @@
+package system
+
+import (
+	"os/exec"
+	"regexp"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"leat/cmd/leat/internal/clitest"
+	"leat/migrations/dbtest"
+)
+
+// lastRelease returns the folder with the program and the source of the latest release.
+func lastRelease(t *testing.T) string {
+	t.Helper()
+	releases := strings.Fields(outputOf(t, "../../../../.ci/released"))
+	return strings.TrimSpace(outputOf(t, "../../../../.ci/released", releases[len(releases)-1]))
+}
+
+// The four steps of upgrade.md, on the installation of deployment.md, whose brokers do not own the schema.
+func TestRecipeNewReleaseWithOwnerRole(t *testing.T) {
+	t.Parallel()
+	if _, err := exec.LookPath("prometheus"); err != nil {
+		dbtest.Missing(t, "there is no Prometheus: .ci/prometheus installs it")
+	}
+	o := newOperator(t)
+	o.export("ADMIN="+o.ownServer().URL(), "LAST="+lastRelease(t))
+	server := "127.0.0.1:" + o.run(`psql "$ADMIN" -Atc 'show port'`)
+	o.export("SERVER="+server, "LEAT_DATABASE_URL=postgres://team:second-secret@"+server+"/team")
+	o.run(`mkdir -p local/bin; cp "$LAST/leat" local/bin; cp "$LAST/docs/monitoring/alerts.yml" .`)
+	o.run(strings.Replace(recipe(t, "deployment.md", "create role team_owner"), "bin/leat", "local/bin/leat", 1) + `echo "$OWNER" >owner.url`)
+	o.export("OWNER=" + o.run("cat owner.url"))
+	const serve = "local/bin/leat serve --signing-key data/signing.key"
+	old := o.serve(serve)
+	o.openShop()
+	o.run("leat user create prometheus --token >prometheus.token")
+	prometheus := o.startPrometheus(old)
+
+	_, backup, _ := strings.Cut(recipe(t, "backup.md", "pg_dump -Fc"), "\n") // the first line asks for the embedded server's URL
+	o.run("DATABASE=$OWNER\n" + backup)
+
+	unpack, _, _ := strings.Cut(recipe(t, "install.md", "systemctl restart"), "\n")
+	o.run("tar -ch ./bin/leat | gzip -1 >" + unpack[strings.LastIndex(unpack, " "):])
+	o.run(strings.NewReplacer("sudo ", "", "/usr/local", "local").Replace(unpack) + "; cmp bin/leat local/bin/leat")
+	o.run("LEAT_DATABASE_URL=$OWNER " + recipe(t, "upgrade.md", "--dry-run"))
+	o.trade() // the old broker still serves
+
+	o.run("LEAT_DATABASE_URL=$OWNER leat migrate")
+	old.Stop(syscall.SIGTERM)
+	broker := o.serve(serve)
+	o.trade()
+	o.run("leat archive --to nightly; leat verify --archive nightly")
+
+	rules := clitest.ReadFile(t, "../../../../docs/monitoring/alerts.yml")
+	clitest.WriteFile(t, o.path("alerts.yml"), rules)
+	o.writeScrapeConfig(broker)
+	o.run("curl -fsS -X POST " + prometheus + "/-/reload")
+	o.awaitOutput("curl -fsS "+prometheus+"/api/v1/query -d query=up==1", strings.TrimPrefix(broker.URL, "http://"))
+	require.Equal(t, strings.Count(rules, "- alert:"), strings.Count(o.run("curl -fsS "+prometheus+"/api/v1/rules?type=alert"), `"health":"ok"`))
+}
+
+func (o *operator) writeScrapeConfig(broker *process) {
+	clitest.WriteFile(o.T, o.path("prometheus.yml"), `global: {scrape_interval: 2s, evaluation_interval: 1s}
+rule_files: [alerts.yml]
+scrape_configs:
+  - job_name: leat
+    authorization: {credentials_file: prometheus.token}
+    static_configs: [{targets: ["`+strings.TrimPrefix(broker.URL, "http://")+`"]}]
+`)
+}
+
+// startPrometheus returns the address of a Prometheus that scrapes the broker.
+func (o *operator) startPrometheus(broker *process) string {
+	o.Helper()
+	o.writeScrapeConfig(broker)
+	p := o.start("prometheus --storage.tsdb.path metrics --config.file prometheus.yml --web.listen-address 127.0.0.1:0 --web.enable-lifecycle")
+	listening := regexp.MustCompile(`address=(127\.0\.0\.1:[1-9]\d*)`)
+	require.Eventually(o, func() bool { return listening.MatchString(p.Log()) }, timeout, 50*time.Millisecond, "%s", sight(p.Log))
+	address := listening.FindStringSubmatch(p.Log())[1]
+	o.awaitOutput("curl -fsS "+address+"/-/ready", "Ready")
+	return address
+}
