@@ -90,7 +90,7 @@ func adoptDump(ctx context.Context, pool *pgxpool.Pool, config Config, pseudonym
 		return result, err
 	}
 	result.Notes = []string{
-		"Applications find their database URL in " + filepath.Join(config.Data, "application.url") + ". Your own database roles and grants were not restored.",
+		"Applications find their database URL in " + filepath.Join(config.Data, "application.url") + ". Your own database roles, grants and revokes were not restored.",
 		"If this database replaces the original, run leat archive --takeover once a broker serves it.",
 	}
 	if pseudonymKey == nil {
