@@ -115,6 +115,22 @@ func TestACheckpointMissesNoPublish(t *testing.T) {
 	require.Equal(t, []string{"1"}, texts(t, pool, `select leat_core.rebuild_views()::text`))
 }
 
+// A message is published and becomes due after a claim has begun. The log must not show an early delivery.
+func TestADeliveryIsNotDatedBeforeItsMessage(t *testing.T) {
+	t.Parallel()
+	b := setup(t)
+	b.declare("q", "standard", commands.PolicyPatch{})
+	open := begin(t, b.pool, `lock table leat.views_alive`)
+	claimed := blocked(t, b.pool, `select leat_core.claim(id, array[1], null, null, null, null, 1, false) from leat.channels where name = $$q$$`)
+	_, err := open.Exec(ctx, `select leat.publish('q', '1', deliver_at => clock_timestamp() + interval '10 ms'); select pg_sleep(0.02), leat.sweep(null)`)
+	require.NoError(t, err)
+	require.NoError(t, open.Commit(ctx))
+	require.NoError(t, <-claimed)
+	require.Equal(t, []string{"true"}, texts(t, b.pool, `select (d.at >= greatest(p.at, p.due_at))::text
+		from leat.events d join leat.events p on p.position = any (d.message_ids) where d.kind = 'message.delivered'`))
+	b.verify()
+}
+
 // A queue is force-deleted while a delivery splits one of its multi-message rows. No row may be left behind.
 func TestDeleteWaitsForAClaim(t *testing.T) {
 	t.Parallel()

@@ -134,6 +134,12 @@ begin
         return;
     end if;
 
+    -- Other transactions may have published the picked messages, or made them ready, since the clock was read. The log must
+    -- not date the delivery before that, nor after an expiry that the pick has already judged.
+    select least(clock_timestamp(), min(r.expires_at) - interval '1 microsecond') into now_
+    from unnest(picks) p
+    join leat.queue_runs r on r.ctid = p.tid;
+
     done := leat_core.fence();
     if channel.limit_messages + channel.limit_bytes > 0 then
         perform leat_core.add_size(queue, -1, array(
