@@ -115,6 +115,27 @@ func TestACheckpointMissesNoPublish(t *testing.T) {
 	require.Equal(t, []string{"1"}, texts(t, pool, `select leat_core.rebuild_views()::text`))
 }
 
+// A circuit holds a message that was published during a rebuild, and is closed before the sweeper has placed that message.
+func TestClosingRecoversAnUnplacedMessage(t *testing.T) {
+	t.Parallel()
+	pool := dbtest.New(t)
+	b, circuit := commands.New(commands.Config{Pool: pool}), commands.CircuitRequest{Queue: "f", RoutingKey: "k"}
+	texts(t, pool, `select leat_core.declare_channel('f', 'queue', 'fifo', '{}', 'me')::text`)
+	_, err := b.OpenCircuit(ctx, circuit)
+	require.NoError(t, err)
+	texts(t, pool, `select leat_core.lose_views()::text`)
+	open := begin(t, pool, `select leat.publish('f', '1', 'k')`)
+	texts(t, pool, `select leat_core.rebuild_views()::text`)
+	require.NoError(t, open.Commit(ctx))
+	require.Equal(t, []string{"1"}, texts(t, pool, `select count(*)::text from leat.unplaced`))
+
+	_, err = b.CloseCircuit(ctx, circuit, true)
+	require.NoError(t, err)
+	texts(t, pool, `select leat.publish('f', '2', 'k')::text`)
+	require.Equal(t, []string{"1"}, texts(t, pool, `select convert_from(payload, 'UTF8') from leat.poll('f', 1)`))
+	require.Empty(t, texts(t, pool, `select v::text from leat_core.verify_views() v`))
+}
+
 // A message is published and becomes due after a claim has begun. The log must not show an early delivery.
 func TestADeliveryIsNotDatedBeforeItsMessage(t *testing.T) {
 	t.Parallel()

@@ -257,6 +257,12 @@ declare
     moved bigint := 0;
 begin
     while recover and circuit.state <> 'closed' loop
+        with gone as ( -- held messages that were published during a rebuild
+            delete from leat.unplaced u where u.channel_id = circuit.channel_id and u.routing_key = circuit.routing_key and u.state = $DEAD
+            returning u.*
+        )
+        insert into leat.queue_runs (channel_id, fifo, first_id, state, rank, routing_key, ids, origins, headers, delivery, cause, died_at)
+        select g.channel_id, g.fifo, g.first_id, g.state, g.rank, g.routing_key, g.ids, g.origins, g.headers, g.delivery, g.cause, g.died_at from gone g;
         dead := array(
             select r.ctid from leat.queue_runs r
             where r.channel_id = circuit.channel_id and r.routing_key = circuit.routing_key and r.state = $DEAD and r.fifo

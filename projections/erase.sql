@@ -159,7 +159,10 @@ begin
         order by u.channel
     loop
         locked := leat_core.hold_lanes(queue.id, queue.keys);
-        held := array(select distinct r.routing_key from leat.queue_runs r where r.channel_id = queue.id and r.routing_key = any (queue.keys));
+        held := array(
+            select r.routing_key from leat.queue_runs r where r.channel_id = queue.id and r.routing_key = any (queue.keys)
+            union
+            select u.routing_key from leat.unplaced u where u.channel_id = queue.id and u.routing_key = any (queue.keys));
         for circuit in
             select c.* from leat.circuits c where c.channel_id = queue.id and c.routing_key = any (queue.keys) and c.routing_key <> all (held)
         loop
