@@ -224,10 +224,14 @@ func (l *logCheck) take(e api.Event) {
 		l.copied(e)
 	case eventstore.MessageRouted, eventstore.MessageErased, eventstore.CircuitOpened, eventstore.CircuitClosed:
 	case eventstore.MessageAltered:
-		if !strings.Contains(string(e.Data), `"snoozed"`) {
-			l.violation(0, "nobody asked for the %s at %d", kind, e.Position)
+		switch data := string(e.Data); {
+		case strings.Contains(data, `"snoozed"`):
+			l.count("snoozes", 1)
+		case strings.Contains(data, `"kept"`) && e.Channel == "orders": // a circuit has held a message that was not due yet
+			l.count("due times that a circuit kept", 1)
+		default:
+			l.violation(0, "nobody asked for the %s at %d: %s", kind, e.Position, data)
 		}
-		l.count("snoozes", 1)
 	default:
 		if _, known := after[kind]; known {
 			l.changed(kind, e)

@@ -269,7 +269,7 @@ func (g *group) check() {
 			continue // a redelivery after a fault
 		}
 		seen[offset] = true
-		if before, ok := last[m.RoutingKey]; ok && offset < before {
+		if before, ok := last[m.RoutingKey]; ok && offset < before && m.RoutingKey != "" { // erased messages have lost their different keys
 			g.violation(int64(m.MessageID), "the group handled offset %d of key %q after %d", offset, m.RoutingKey, before)
 		}
 		last[m.RoutingKey] = offset
