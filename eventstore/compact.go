@@ -262,8 +262,12 @@ func (c *compaction) copyEvents(ctx context.Context, table string, positions []i
 const dropLogSQL = `-- eventstore.dropLog
 select leat_core.drop_log($1, $2, $3, $4::jsonb || $5::jsonb)`
 
-// pauseSnapshotsSQL takes the lock that pauses the backfill of view snapshots. A backfill runs long transactions on the
-// log back to back, so swapping in the compacted partitions would otherwise keep hitting its lock timeout.
+// pauseScansSQL waits for the running seal and verifications, and keeps new ones from starting. Under load they overlap, so
+// the log would never be free for long enough to swap in the compacted partitions.
+const pauseScansSQL = `-- eventstore.pauseScans
+select pg_catalog.pg_advisory_xact_lock(leat_core.lock_class('scan'), 1) from set_config('lock_timeout', '30s', true)`
+
+// pauseSnapshotsSQL does the same for view snapshots, whose backfill runs long transactions on the log back to back.
 const pauseSnapshotsSQL = `-- eventstore.pauseSnapshots
 select pg_catalog.pg_advisory_xact_lock(leat_core.lock_class('snapshots'), 1)`
 
@@ -287,6 +291,9 @@ func (c *compaction) swapPartitions(ctx context.Context) error {
 	}
 	if _, err := c.tx.Exec(ctx, pauseSnapshotsSQL); err != nil {
 		return err
+	}
+	if _, err := c.tx.Exec(ctx, pauseScansSQL); err != nil {
+		return fmt.Errorf("wait for seals and verifications: %w", err)
 	}
 	return withExclusiveLock(ctx, c.tx, retentionLockWait, tables, func(tx pgx.Tx) error {
 		var event *Position

@@ -17,7 +17,8 @@ const (
 	lockHolderPollInterval = 50 * time.Millisecond
 )
 
-// Transactions are identified by their virtual id, which every role may see.
+// Transactions are identified by their virtual id, which every role may see. If $3 is a class of advisory locks, the sessions
+// that hold one are left out.
 const tableLockHoldersSQL = `-- eventstore.tableLockHolders
 select l.virtualtransaction,
        'leat.' || min(c.relname),
@@ -32,6 +33,8 @@ where l.locktype = 'relation'
   and l.pid is distinct from pg_catalog.pg_backend_pid()
   and ($1::text[] is null or c.oid = any (select to_regclass(t) from unnest($1::text[]) t))
   and ($2::text[] is null or l.virtualtransaction = any ($2))
+  and ($3::integer is null or l.virtualtransaction not in (
+      select a.virtualtransaction from pg_catalog.pg_locks a where a.locktype = 'advisory' and a.classid = $3::integer::oid and a.granted))
 group by 1, 3`
 
 // tableLockHolder is a transaction that uses a table.
@@ -91,7 +94,7 @@ type poolOrTx interface {
 func withExclusiveLock(ctx context.Context, pool poolOrTx, wait time.Duration, tables []string, do func(pgx.Tx) error) error {
 	end := time.Now().Add(wait)
 	for {
-		if err := awaitLockHolders(ctx, pool, end, tables); err != nil {
+		if err := awaitLockHolders(ctx, pool, end, tables, nil); err != nil {
 			return err
 		}
 		err := pgx.BeginFunc(ctx, pool, func(tx pgx.Tx) error {
@@ -104,7 +107,7 @@ func withExclusiveLock(ctx context.Context, pool poolOrTx, wait time.Duration, t
 			return err
 		}
 		if time.Now().After(end) {
-			return cmp.Or(awaitLockHolders(ctx, pool, end, tables), err)
+			return cmp.Or(awaitLockHolders(ctx, pool, end, tables, nil), err)
 		}
 	}
 }
@@ -112,15 +115,15 @@ func withExclusiveLock(ctx context.Context, pool poolOrTx, wait time.Duration, t
 // AwaitUnused waits for all transactions that currently use a table in the schema leat. If wait expires, the error
 // names the blocking session.
 func AwaitUnused(ctx context.Context, pool *pgxpool.Pool, wait time.Duration) error {
-	return awaitLockHolders(ctx, pool, time.Now().Add(wait), nil)
+	return awaitLockHolders(ctx, pool, time.Now().Add(wait), nil, nil)
 }
 
 // awaitLockHolders waits for transactions that use the tables now, but not for later ones.
-// Without tables it waits for the users of all tables.
-func awaitLockHolders(ctx context.Context, pool poolOrTx, end time.Time, tables []string) error {
+// Without tables it waits for the users of all tables. It ignores those with an advisory lock of exemptClass.
+func awaitLockHolders(ctx context.Context, pool poolOrTx, end time.Time, tables []string, exemptClass *int32) error {
 	var known []string // ids of the transactions to wait for; nil: all
 	for {
-		rows, err := pool.Query(ctx, tableLockHoldersSQL, tables, known)
+		rows, err := pool.Query(ctx, tableLockHoldersSQL, tables, known, exemptClass)
 		if err != nil {
 			return err
 		}

@@ -15,8 +15,16 @@ func Statements() []string {
 		segmentsSQL, segmentsAtPositionsSQL, segmentOfLeafSQL, lastSegmentSQL, channelNamesSQL, insertSegmentSQL, readEventsSQL, unsaltedPositionsSQL, recordRewritesSQL,
 		expiredSegmentsSQL, pruneSegmentSQL, segmentRootsSQL, segmentToSignSQL, setLogOriginSQL, saveCheckpointSQL, lastCheckpointSQL, channelDeclarationsSQL,
 		partitionSpansSQL, gapsWithinSQL, lastRestoreSQL, lastErasureSQL, firstEventSQL, treeStartSQL,
-		logDroppedEventSQL, anySealSQL, overwriteKeptDigestsSQL, lockCompactionSQL, logUnchangedSQL, planCompactionSQL, packPartitionSQL, stagePartitionSQL, keptEventsSQL, snapshotCatalogSQL, retentionDueSQL, firstPositionSQL, pruneHistorySQL, pruneCausesSQL, logBeginSQL, logPartitionsSQL, logPinsSQL, renewViewCheckpointSQL, takeSnapshotSQL, pauseSnapshotsSQL, logBaseSQL, dropLogSQL, sealUnchangedSQL, erasuresSQL, findArchiveSQL, appendLogArchivedSQL, takeOverArchiveSQL, requestArchiveCheckSQL, uncheckedRangesSQL, requestKeptCheckSQL, checkDiskSQL, notifyBrokersSQL, notifyQueueSQL, registerBrokerSQL, deregisterBrokerSQL, localSyncCommitSQL, writeReplayMarkerSQL, lastReplayedMarkerSQL,
+		logDroppedEventSQL, anySealSQL, overwriteKeptDigestsSQL, lockCompactionSQL, logUnchangedSQL, planCompactionSQL, packPartitionSQL, stagePartitionSQL, keptEventsSQL, snapshotCatalogSQL, retentionDueSQL, firstPositionSQL, pruneHistorySQL, pruneCausesSQL, logBeginSQL, logPartitionsSQL, logPinsSQL, renewViewCheckpointSQL, takeSnapshotSQL, pauseScansSQL, scanLockClassSQL, tryScanLockSQL, pauseSnapshotsSQL, logBaseSQL, dropLogSQL, sealUnchangedSQL, erasuresSQL, findArchiveSQL, appendLogArchivedSQL, takeOverArchiveSQL, requestArchiveCheckSQL, uncheckedRangesSQL, requestKeptCheckSQL, checkDiskSQL, notifyBrokersSQL, notifyQueueSQL, registerBrokerSQL, deregisterBrokerSQL, localSyncCommitSQL, writeReplayMarkerSQL, lastReplayedMarkerSQL,
 	}
+}
+
+// ScanUntil holds the locks of a verification.
+func (s *Store) ScanUntil(ctx context.Context, done <-chan struct{}) error {
+	return s.withScanLock(ctx, func(pgx.Tx) error {
+		<-done
+		return nil
+	})
 }
 
 // CanonicalColumns exports canonicalColumns.

@@ -364,6 +364,19 @@ select leat_core.snapshot_catalog($1)`
 const logBaseSQL = `-- eventstore.logBase
 select leat_core.log_base($1)`
 
+const scanLockClassSQL = `-- eventstore.scanLockClass
+select leat_core.lock_class('scan')`
+
+// awaitLongReaders waits for the readers and vacuums that would block the partition swap, and so waste the compaction. Seals
+// and verifications do not count, because the swap pauses them.
+func (r *Retention) awaitLongReaders(ctx context.Context, tables []string) error {
+	var scans int32
+	if err := r.Store.pool.QueryRow(ctx, scanLockClassSQL).Scan(&scans); err != nil {
+		return err
+	}
+	return awaitLockHolders(ctx, r.Store.pool, time.Now().Add(retentionLockWait), tables, &scans)
+}
+
 func (r *Retention) compactThrough(ctx context.Context, state *logState, last *LogPartition) (Position, error) {
 	c := compaction{state: state, nextDrop: logDroppedData{From: state.Partitions[0].Low, To: max(last.High, state.Begin) - 1}}
 	c.nextDrop.Retention, c.nextDrop.Archived = r.Age.String(), r.Archived || state.archivedTo != nil
@@ -386,8 +399,7 @@ func (r *Retention) compactThrough(ctx context.Context, state *logState, last *L
 	if err := r.snapshotQueues(ctx, c.nextDrop.To); err != nil {
 		return 0, err
 	}
-	// Wait for long readers and vacuums first. They would block the partition swap, and waste the compaction.
-	err := awaitLockHolders(ctx, r.Store.pool, time.Now().Add(retentionLockWait), tables)
+	err := r.awaitLongReaders(ctx, tables)
 	if err == nil {
 		_, err = r.Store.pool.Exec(ctx, snapshotCatalogSQL, c.nextDrop.To)
 	}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"golang.org/x/sync/errgroup"
 
 	"leat/eventstore"
 	"leat/migrations/dbtest"
@@ -269,6 +270,43 @@ func TestRetentionDoesNotWait_Long(t *testing.T) {
 	require.ErrorIs(t, err, &eventstore.Error{Code: eventstore.Busy})
 	require.NoError(t, open.Commit(t.Context()))
 	require.NotZero(t, c.drop())
+	c.whole()
+}
+
+// Under load, seals and the archiver's verifications overlap. Retention waits for the running ones, and new ones wait for it.
+func TestRetentionPausesSealsAndVerifications_Long(t *testing.T) {
+	t.Parallel()
+	c, ctx := newSmallLog(t), t.Context()
+	c.fill()
+	require.NoError(t, c.store.SealAll(ctx, 0))
+	scanning, finish := context.WithCancel(ctx)
+	defer finish()
+	var running errgroup.Group
+	awaitScanLock := func(condition string) {
+		require.Eventually(t, func() (found bool) {
+			sql := `select exists (select from pg_locks l join pg_database d on d.oid = l.database
+				where datname = current_database() and classid = leat_core.lock_class('scan')::oid and ` + condition + `)`
+			return c.pool.QueryRow(ctx, sql).Scan(&found) == nil && found
+		}, time.Minute, 10*time.Millisecond, condition)
+	}
+	running.Go(func() error { return c.store.ScanUntil(ctx, scanning.Done()) })
+	awaitScanLock("granted")
+	var dropped eventstore.Position
+	running.Go(func() (err error) {
+		dropped, err = c.retention().Drop(ctx)
+		return err
+	})
+	awaitScanLock("not granted")
+	c.exec(`select leat.publish('q', 'publishes go on')`)
+	require.Nil(t, c.seal())
+	limited, cancel := context.WithTimeout(ctx, 500*time.Millisecond)
+	defer cancel()
+	_, err := c.store.VerifyChain(limited, eventstore.ChainPoint{}, nil)
+	require.Error(t, err, "a verification has not waited")
+	finish()
+	require.NoError(t, running.Wait())
+	require.NotZero(t, dropped)
+	require.NotNil(t, c.seal())
 	c.whole()
 }
 

@@ -10,13 +10,14 @@ import (
 	"github.com/jackc/pgx/v5"
 )
 
-// SealAll appends log.sealed events until nothing is left to seal. Each has a digest of the events since the previous
-// seal. Events may stay unsealed until they are older than age, unless there are many of them. Several brokers may seal
-// one log. With a KeyFile, each seal gets a signed checkpoint. An age of 0 means that everything must be sealed, so the
-// call waits for any other session that is sealing.
+// SealAll appends log.sealed events until the log is sealed as far as it reached when the call began. Each has a digest of
+// the events since the previous seal. Events may stay unsealed until they are older than age, unless there are many of them.
+// Several brokers may seal one log. With a KeyFile, each seal gets a signed checkpoint. An age of 0 means that everything must
+// be sealed, so the call waits for any other session that is sealing.
 func (s *Store) SealAll(ctx context.Context, age time.Duration) error {
-	for {
-		seal, busy, err := s.trySeal(ctx, age)
+	for goal := endOfLog; ; { // under load, there are new events after every seal
+		seal, end, busy, err := s.trySeal(ctx, age)
+		goal = min(goal, end)
 		if busy && age == 0 {
 			select {
 			case <-time.After(sealRetryDelay):
@@ -28,7 +29,7 @@ func (s *Store) SealAll(ctx context.Context, age time.Duration) error {
 		if err == nil {
 			err = s.signCheckpoint(ctx)
 		}
-		if err != nil || seal == nil {
+		if err != nil || seal == nil || seal.To >= goal {
 			return err
 		}
 	}
@@ -37,7 +38,8 @@ func (s *Store) SealAll(ctx context.Context, age time.Duration) error {
 const sealRetryDelay = 20 * time.Millisecond
 
 const trySealLockSQL = `-- eventstore.trySealLock
-select pg_catalog.pg_try_advisory_xact_lock(leat_core.lock_class('seal'), 1)
+select pg_catalog.pg_try_advisory_xact_lock(leat_core.lock_class('seal'), 1) and pg_catalog.pg_try_advisory_xact_lock_shared(leat_core.lock_class('scan'), 1),
+       (select s.last_value from leat.position_seq s)
 from pg_catalog.pg_advisory_xact_lock_shared(leat_core.lock_class('erase'), 1)`
 
 const newestSealSQL = `
@@ -76,25 +78,27 @@ select set_config('synchronous_commit', replace(current_setting('synchronous_com
        leat_core.append('log.sealed', null, 'leat', '{}', $1)`
 
 // Seal appends one seal if there are many new events, or if one of them is older than age. Otherwise, or if another
-// session is sealing, it returns nil. Once a seal has committed, it and all events that it covers are durable.
+// session is sealing or dropping partitions, it returns nil. Once a seal has committed, it and all events that it covers are
+// durable.
 func (s *Store) Seal(ctx context.Context, age time.Duration) (seal *Seal, err error) {
-	seal, _, err = s.trySeal(ctx, age)
+	seal, _, _, err = s.trySeal(ctx, age)
 	return seal, err
 }
 
-func (s *Store) trySeal(ctx context.Context, age time.Duration) (seal *Seal, busy bool, err error) {
+// trySeal also returns the end of the log before the seal.
+func (s *Store) trySeal(ctx context.Context, age time.Duration) (seal *Seal, end Position, busy bool, err error) {
 	var ours bool
 	err = s.withIndexScans(ctx, func(tx pgx.Tx) error {
-		if err := tx.QueryRow(ctx, trySealLockSQL).Scan(&ours); err != nil || !ours {
+		if err := tx.QueryRow(ctx, trySealLockSQL).Scan(&ours, &end); err != nil || !ours {
 			return err
 		}
 		seal, err = sealTx(ctx, tx, age)
 		return err
 	})
 	if err != nil {
-		return nil, false, fmt.Errorf("seal the log: %w", FromPg(err))
+		return nil, 0, false, fmt.Errorf("seal the log: %w", FromPg(err))
 	}
-	return seal, !ours, nil
+	return seal, end, !ours, nil
 }
 
 func sealTx(ctx context.Context, tx pgx.Tx, age time.Duration) (*Seal, error) {

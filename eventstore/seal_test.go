@@ -357,3 +357,20 @@ func BenchmarkChain(b *testing.B) {
 	b.ReportMetric(float64(verified)/b.Elapsed().Seconds()/1e6, "verifyMB/s")
 	b.ReportMetric(float64(verified)/float64(sealed)*500_000/b.Elapsed().Seconds(), "events/s")
 }
+
+// Under load, each seal is followed by new events. Archiving, proofs and leat log seal all wait for SealAll.
+func TestSealAllEndsWhileEventsArrive(t *testing.T) {
+	t.Parallel()
+	c := newChain(t)
+	c.append(10)
+	c.exec(`create function public.publish_more() returns trigger language plpgsql as $$
+		begin
+			insert into leat.events (kind, channel_id, payload) select 'message.published', 1, 'x' where new.size < 30;
+			return null;
+		end $$;
+		create trigger more after insert on leat.tree_segments for each row execute function public.publish_more()`)
+	require.NoError(t, c.store.SealAll(t.Context(), 0))
+	seal, _, err := c.store.LastSeal(t.Context())
+	require.NoError(t, err)
+	require.EqualValues(t, 10, seal.Size)
+}

@@ -7,6 +7,8 @@ import (
 	"slices"
 
 	"github.com/jackc/pgx/v5"
+
+	"leat/eventstore/supervise"
 )
 
 // chainCheck is a ChainPage while it is being verified.
@@ -40,6 +42,27 @@ func (s *Store) withRepeatableRead(ctx context.Context, do func(tx pgx.Tx) error
 	})
 }
 
+const tryScanLockSQL = `-- eventstore.tryScanLock
+select pg_catalog.pg_try_advisory_xact_lock_shared(leat_core.lock_class('scan'), 1)`
+
+// withScanLock is withRepeatableRead for a transaction that may take seconds. It lets a waiting retention go first, and
+// holds no lock on the log meanwhile.
+func (s *Store) withScanLock(ctx context.Context, do func(tx pgx.Tx) error) error {
+	for locked := false; ; {
+		err := s.withRepeatableRead(ctx, func(tx pgx.Tx) error {
+			if err := tx.QueryRow(ctx, tryScanLockSQL).Scan(&locked); err != nil || !locked {
+				return err
+			}
+			return do(tx)
+		})
+		if err != nil || locked {
+			return err
+		} else if !supervise.Sleep(ctx, lockHolderPollInterval) {
+			return ctx.Err()
+		}
+	}
+}
+
 // ChainStart returns where the chain begins: before the first event that is still in the log.
 func (s *Store) ChainStart(ctx context.Context) (start ChainPoint, err error) {
 	dropped, err := readLogDroppedEvent(ctx, s.pool, nil)
@@ -58,7 +81,7 @@ func (s *Store) ChainStart(ctx context.Context) (start ChainPoint, err error) {
 // is a digest that the chain must have. nil means none.
 func (s *Store) VerifyChain(ctx context.Context, after ChainPoint, expect *Digest) (ChainPage, error) {
 	page := ChainPage{Begin: after, End: after, Met: expect != nil && after.Digest == *expect}
-	err := s.withRepeatableRead(ctx, func(tx pgx.Tx) (err error) {
+	err := s.withScanLock(ctx, func(tx pgx.Tx) (err error) {
 		if page.Settled, err = settledPosition(ctx, tx); err != nil {
 			return err
 		}
