@@ -12,27 +12,29 @@ import (
 // relays append in subtransactions, whose IDs are newer than that of their final event. An erasure does not count as a
 // transaction, because a restore applies it whatever position it restores to.
 const transactionsSQL = `-- eventstore.transactions
-with transactions as (
-    select age(e.writer) as age, min(e.position) as first, max(e.position) as last, min(e.at) <> max(e.at) as spread,
-           bool_or(e.kind in ('config.applied', 'relay.advanced')) as nested, bool_or(e.kind = 'message.erased') as erases
+with ahead as materialized ( -- a transaction that begins in the range may end after it
+    select coalesce(max(e.position), $2::bigint) as last
     from (
-        select *
-        from leat_core.walk('select e.xmin, e.position, e.at, e.kind, e.payload is null from leat.events e where e.position >= $1 and e.position < $2',
-            leat_core.parts($1::bigint - 1, $2::bigint)) e (writer xid, position bigint, at timestamptz, kind leat.event_kind, bare boolean)
-        union all
-        (select *
-        from leat_core.walk($q$
-            select e.xmin, e.position, e.at, e.kind, e.payload is null from leat.events e
-            where e.position >= $1 and e.position < $2
-            order by e.position
-            limit 100000
-        $q$, leat_core.parts($2), 0, 100000) e (writer xid, position bigint, at timestamptz, kind leat.event_kind, bare boolean)
-        limit 100000)
+        select e.position
+        from leat_core.walk('select e.position from leat.events e where e.position >= $1 and e.position < $2 order by e.position limit 100000',
+            leat_core.parts($2), 0, 100000) e (position bigint)
+        limit 100000
     ) e
-    where e.position > coalesce((select h.restored from leat.home h), 0)
-      and not (e.kind = 'message.published' and e.bare)
-      and e.position not in (select d.position from leat_core.edited_events($1 - 1) d)
-      and not (e.kind = 'message.redriven' and e.position <= coalesce((select f.last_position from leat.format1_log f), 0))
+), transactions as (
+    select age(p.writer) as age, min(p.first) as first, max(p.last) as last, min(p.earliest) <> max(p.latest) as spread,
+           bool_or(p.nested) as nested, bool_or(p.erases) as erases
+    from leat_core.walk($q$
+        select e.xmin, min(e.position), max(e.position), min(e.at), max(e.at),
+               bool_or(e.kind in ('config.applied', 'relay.advanced')), bool_or(e.kind = 'message.erased')
+        from leat.events e
+        where e.position >= $1 and e.position < $2
+          and not (e.kind = 'message.published' and e.payload is null)
+          and e.position <> all ($3)
+          and not (e.kind = 'message.redriven' and e.position <= coalesce((select f.last_position from leat.format1_log f), 0))
+        group by e.xmin
+    $q$, leat_core.parts(greatest($1::bigint - 1, (select h.restored from leat.home h)), (select a.last from ahead a)),
+        array(select d.position from leat_core.edited_events($1 - 1) d))
+        p (writer xid, first bigint, last bigint, earliest timestamptz, latest timestamptz, nested boolean, erases boolean)
     group by 1
 ), spans as (
     select range_agg(int8range(t.first, t.last)) as spans
@@ -51,7 +53,7 @@ order by s.tile`
 // the log. It leaves out those whose events all have the same time, which identifies them.
 // Neighbouring spans are merged so that there are at most 1,000.
 func (s *Store) Transactions(ctx context.Context, from, to Position) (spans [][2]Position, err error) {
-	err = s.withIndexScans(ctx, func(tx pgx.Tx) error {
+	err = s.withScanLock(ctx, func(tx pgx.Tx) error {
 		rows, err := tx.Query(ctx, transactionsSQL, from, to)
 		if err != nil {
 			return err
