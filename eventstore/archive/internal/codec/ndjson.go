@@ -33,7 +33,7 @@ type NDJSONCodec struct {
 func (NDJSONCodec) Extension() string { return ".ndjson.zst" }
 
 func (NDJSONCodec) Write(to io.Writer) (io.WriteCloser, error) {
-	packed, err := zstd.NewWriter(to, zstd.WithEncoderConcurrency(1))
+	packed, err := zstd.NewWriter(to, zstd.WithEncoderConcurrency(1), zstd.WithEncoderLevel(zstd.SpeedFastest))
 	return &ndjsonWriter{compressor: packed, to: to}, err
 }
 
@@ -151,6 +151,7 @@ func newNDJSONReader(from io.Reader) (_ *ndjsonReader, err error) {
 type ndjsonReader struct {
 	decompressor *zstd.Decoder
 	lines        *bufio.Scanner
+	decoder      lineDecoder
 	eventsRead   int64
 	skip         func(line []byte) bool // may be nil
 }
@@ -167,8 +168,8 @@ func (r *ndjsonReader) SkipTo(n int64) error {
 func (r *ndjsonReader) Next() (*wire.Event, error) {
 	for r.lines.Scan() {
 		if r.eventsRead++; r.skip == nil || !r.skip(r.lines.Bytes()) {
-			e := &wire.Event{}
-			if err := json.Unmarshal(r.lines.Bytes(), e, AnyPayload); err != nil {
+			e, err := r.decoder.decode(r.lines.Bytes())
+			if err != nil {
 				return nil, fmt.Errorf("read an event: %w", cmp.Or(r.lines.Err(), err)) // a failed read also yields its incomplete last line
 			}
 			return e, nil

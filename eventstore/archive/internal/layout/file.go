@@ -160,8 +160,10 @@ func (f *File) Pack(dir storage.Store, events int64, lines func(io.Writer) error
 		if err != nil {
 			return err
 		}
-		text := sha256.New()
-		plain := &Counter{To: io.MultiWriter(packed, text)}
+		text, plain := sha256.New(), &Counter{To: packed}
+		if f.Format == codec.Parquet {
+			plain.To = io.MultiWriter(packed, text)
+		}
 		if err := errors.Join(lines(plain), packed.Close()); err != nil {
 			return err
 		}
