@@ -47,7 +47,8 @@ select a.location,
        a.failure,
        a.unfinished or a.failure <> ''
            or exists (select from leat.archive_erasures x where x.due_at <= clock_timestamp())
-           or a.lag is not null and (a.lag >= least(a.every, make_interval(secs => a.files)) or a.settled - a.archived_to >= 1000000)
+           or a.lag is not null and (a.lag >= least(a.every, make_interval(secs => a.files)) or a.settled - a.archived_to >= 1000000
+               or a.erased_to > a.archived_to) -- the files have an erasure, but lack its event, which verification needs
            or exists (
                select from (select c.low, c.high from leat.closed_partitions c union all select o.low, o.high from leat_core.open_partitions() o) p
                where p.high > a.archived_to + 1

@@ -52,7 +52,7 @@ func (b *broker) prepareArchive(ctx context.Context, config Config) error {
 	if err != nil {
 		return err
 	}
-	source := logSource{store: b.store, queries: reader, commands: b.commands}
+	source := concurrentSource{logSource{store: b.store, queries: reader, commands: b.commands}, int(b.pool.Config().MaxConns)}
 	follower, err := archive.Follow(ctx, b.pool, source, config.Archive, config.ArchiveInterval)
 	if err != nil {
 		return err

@@ -24,6 +24,15 @@ type logSource struct {
 	commands *commands.Broker
 }
 
+// concurrentSource lets the archiver write several files at once.
+type concurrentSource struct {
+	logSource
+	poolSize int
+}
+
+// Concurrency leaves most connections to the broker's clients.
+func (s concurrentSource) Concurrency() int { return min(4, s.poolSize/4) }
+
 func (s logSource) Seal(ctx context.Context) (eventstore.Position, error) {
 	if err := s.store.SealAll(ctx, 0); err != nil {
 		return 0, err

@@ -87,7 +87,7 @@ func archiveLogLocked(ctx context.Context, m *layout.Manifest, from Source, dir 
 	if len(m.Files) == 0 { // new files already reflect all earlier erasures
 		since, m.Erased = sealed, sealed
 	}
-	if added, err = writer.Extend(ctx, m, from, dir, format, progress); err != nil {
+	if added, err = writer.Extend(ctx, m, from, dir, format, sealed, progress); err != nil {
 		return added, err
 	}
 	before := m.Digest()
@@ -100,10 +100,10 @@ func archiveLogLocked(ctx context.Context, m *layout.Manifest, from Source, dir 
 	// Verification needs the events of the applied erasures, and the log.archived events of the rewritten files, so
 	// archive those too.
 	since = m.Last()
-	if _, err := from.Seal(ctx); err != nil {
+	if sealed, err = from.Seal(ctx); err != nil {
 		return added, err
 	}
-	more, err := writer.Extend(ctx, m, from, dir, format, progress)
+	more, err := writer.Extend(ctx, m, from, dir, format, sealed, progress)
 	if err == nil {
 		err = erase.Apply(ctx, m, from, dir, since)
 	}

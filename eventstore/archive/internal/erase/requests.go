@@ -135,20 +135,21 @@ func affectsAllRequests(ctx context.Context, err error) bool {
 
 // sealLog extends the log's hash chain over all committed events. An open transaction would keep later events, including
 // erasures, out of the chain. So seal reads to the end of the log, which waits for that transaction or fails with Busy.
-func (b *requestBatch) sealLog(ctx context.Context) error {
+func (b *requestBatch) sealLog(ctx context.Context) (eventstore.Position, error) {
 	sealed, err := b.log.Seal(ctx)
 	if err == nil {
 		err = b.log.Copy(ctx, io.Discard, sealed+1, 0, false)
 	}
 	if err == nil {
-		_, err = b.log.Seal(ctx)
+		sealed, err = b.log.Seal(ctx)
 	}
-	return err
+	return sealed, err
 }
 
-func (b *requestBatch) archiveNewEvents(ctx context.Context) (err error) {
-	if err = b.sealLog(ctx); err == nil {
-		_, err = writer.Extend(ctx, b.Manifest, b.From, b.Dir, b.Manifest.LastFormat(), func(_, _ eventstore.Position) {})
+func (b *requestBatch) archiveNewEvents(ctx context.Context) error {
+	sealed, err := b.sealLog(ctx)
+	if err == nil {
+		_, err = writer.Extend(ctx, b.Manifest, b.From, b.Dir.Store, b.Manifest.LastFormat(), sealed, func(_, _ eventstore.Position) {})
 	}
 	return err
 }
@@ -203,7 +204,8 @@ func (b *requestBatch) eraseInLog(ctx context.Context, r *Request, left Leftover
 	if err := left.erase(ctx, b.log, r.Actor, r.Reason); err != nil {
 		return err
 	}
-	return b.sealLog(ctx)
+	_, err := b.sealLog(ctx)
+	return err
 }
 
 // applyToFiles rewrites the intact files for the given requests and for all erasures in the log. It sets the damage of the

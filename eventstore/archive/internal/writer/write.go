@@ -12,7 +12,6 @@ import (
 	"strings"
 
 	"leat/eventstore"
-	"leat/eventstore/archive/internal/codec"
 	"leat/eventstore/archive/internal/layout"
 	"leat/eventstore/archive/internal/storage"
 	"leat/eventstore/internal/tree"
@@ -40,38 +39,11 @@ type Source interface {
 
 // CatchUp seals the log and archives its new events, but leaves the erasures to a later run.
 func CatchUp(ctx context.Context, m *layout.Manifest, from Source, dir storage.Store, progress func(done, end eventstore.Position)) error {
-	_, err := from.Seal(ctx)
+	sealed, err := from.Seal(ctx)
 	if err == nil {
-		_, err = Extend(ctx, m, from, dir, m.LastFormat(), progress)
+		_, err = Extend(ctx, m, from, dir, m.LastFormat(), sealed, progress)
 	}
 	return err
-}
-
-// Extend adds files to the archive, up to the end of the log's hash chain.
-func Extend(ctx context.Context, m *layout.Manifest, from Source, dir storage.Store, format codec.Format, progress func(done, end eventstore.Position)) (added int, err error) {
-	for cursor, more := m.End(), true; more; added++ {
-		page, err := VerifyPage(ctx, from, cursor)
-		if err != nil {
-			return added, err
-		}
-		if page.Seals == 0 {
-			break
-		}
-		f, err := writeFile(ctx, m, from, dir, format, &page)
-		if err != nil {
-			return added, fmt.Errorf("archive positions %d to %d: %w", f.From, f.To, err)
-		}
-		m.Files = append(m.Files, f)
-		if err := m.SaveEnd(dir); err != nil {
-			return added, fmt.Errorf("write the manifest: %w", err)
-		}
-		if err := Note(ctx, from, &f); err != nil {
-			return added, err
-		}
-		progress(f.To, page.Settled)
-		cursor, more = f.Cursor(), page.More
-	}
-	return added, nil
 }
 
 // VerifyPage verifies the next page of the hash chain, and returns any fault as an error.
@@ -100,16 +72,6 @@ func Note(ctx context.Context, from Source, f *layout.File) error {
 // that.
 func IsDropped(err error) bool {
 	return errors.Is(err, &eventstore.Error{Code: eventstore.InvalidField})
-}
-
-// writeFile copies the events of one page of the log's hash chain to a file.
-func writeFile(ctx context.Context, m *layout.Manifest, from Source, dir storage.Store, format codec.Format, page *eventstore.ChainPage) (f layout.File, err error) {
-	f = layout.File{
-		Format: format, From: page.Begin.To + 1, To: page.End.To,
-		Seal: page.End.Seal, Digest: page.End.Digest, Previous: page.Begin.Digest, Writer: m.Writer, Missing: page.Missing,
-	}
-	err = copyFromLog(ctx, &f, from, dir, page.Events, len(m.Files) == 0)
-	return f, err
 }
 
 // copyFromLog copies the file's events and its tree from the log. first is set for the archive's first file.

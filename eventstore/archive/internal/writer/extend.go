@@ -1,0 +1,105 @@
+package writer
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+
+	"leat/eventstore"
+	"leat/eventstore/archive/internal/codec"
+	"leat/eventstore/archive/internal/layout"
+	"leat/eventstore/archive/internal/storage"
+)
+
+// ConcurrentSource is a Source that is safe for concurrent use. A busy broker serves many requests at once, so an archiver
+// that does one thing at a time gets too small a share of the CPU to keep up.
+type ConcurrentSource interface {
+	// Concurrency returns how many files may be read from the log at once.
+	Concurrency() int
+}
+
+// Extend adds files to the archive, until it has the position that Source.Seal has returned, or all seals if that is 0.
+// It does not chase a log that grows faster, because erasures wait for the end of a run, and retention waits for them.
+func Extend(ctx context.Context, m *layout.Manifest, from Source, dir storage.Store, format codec.Format, sealed eventstore.Position,
+	progress func(done, end eventstore.Position),
+) (added int, err error) {
+	ctx, cancel := context.WithCancel(ctx)
+	x := extension{manifest: m, from: from, dir: dir, progress: progress}
+	err = x.run(ctx, format, sealed)
+	cancel()
+	for _, result := range x.pending { // these follow a failed file. Erasures would not reach them
+		w := <-result
+		err = errors.Join(err, w.file.Remove(dir))
+	}
+	return x.added, err
+}
+
+// extension writes a file for each page of the log's hash chain, and adds the files to the manifest in order.
+type extension struct {
+	manifest *layout.Manifest
+	from     Source
+	dir      storage.Store
+	progress func(done, end eventstore.Position)
+	pending  []chan written // the files that are not in the manifest yet
+	added    int
+}
+
+type written struct {
+	file   layout.File
+	logEnd eventstore.Position
+	err    error
+}
+
+func (x *extension) run(ctx context.Context, format codec.Format, sealed eventstore.Position) error {
+	concurrency := 1
+	if source, ok := x.from.(ConcurrentSource); ok {
+		concurrency = max(1, source.Concurrency())
+	}
+	for cursor, more := x.manifest.End(), true; more; {
+		page, err := VerifyPage(ctx, x.from, cursor)
+		if err != nil || page.Seals == 0 {
+			return cmp.Or(x.commit(ctx, 0), err)
+		}
+		x.begin(ctx, format, &page)
+		if err := x.commit(ctx, concurrency-1); err != nil {
+			return err
+		}
+		cursor, more = page.End, page.More && (page.End.To < sealed || sealed == 0)
+	}
+	return x.commit(ctx, 0)
+}
+
+// begin starts to copy the events of a verified page to a file.
+func (x *extension) begin(ctx context.Context, format codec.Format, page *eventstore.ChainPage) {
+	f := layout.File{
+		Format: format, From: page.Begin.To + 1, To: page.End.To,
+		Seal: page.End.Seal, Digest: page.End.Digest, Previous: page.Begin.Digest, Writer: x.manifest.Writer, Missing: page.Missing,
+	}
+	first, result := len(x.manifest.Files)+len(x.pending) == 0, make(chan written, 1)
+	x.pending = append(x.pending, result)
+	go func() {
+		err := copyFromLog(ctx, &f, x.from, x.dir, page.Events, first)
+		result <- written{f, page.Settled, err}
+	}()
+}
+
+// commit records the finished files in the manifest and in the log. It waits while more than limit files are pending.
+func (x *extension) commit(ctx context.Context, limit int) error {
+	for len(x.pending) > limit || len(x.pending) > 0 && len(x.pending[0]) > 0 {
+		w := <-x.pending[0]
+		if x.pending = x.pending[1:]; w.err != nil {
+			return fmt.Errorf("archive positions %d to %d: %w", w.file.From, w.file.To, w.err)
+		}
+		x.manifest.Files = append(x.manifest.Files, w.file)
+		if err := x.manifest.SaveEnd(x.dir); err != nil {
+			return fmt.Errorf("write the manifest: %w", err)
+		}
+		if err := Note(ctx, x.from, &w.file); err != nil {
+			return err
+		}
+		x.added++
+		x.progress(w.file.To, w.logEnd)
+	}
+	return nil
+}
