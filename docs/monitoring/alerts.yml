@@ -124,6 +124,7 @@ groups:
       - alert: LeatArchiveLag
         expr: >
           max(leat_archive_lag_seconds) > max(leat_archive_interval_seconds) + 1800
+          or max(leat_archive_lag_seconds) > clamp_min(4 * max(leat_archive_interval_seconds), 30)
           or max(leat_archive_lag_seconds) and max(leat_archive_failed) > 0
         for: 5m
         labels: {severity: warning}

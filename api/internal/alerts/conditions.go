@@ -252,7 +252,7 @@ func lostStandby(s *State) []finding {
 
 func laggingArchive(s *State) []finding {
 	a := s.Status.Archive
-	if a == nil || a.Failure == "" && a.Lag <= a.Interval+archiveLagGrace {
+	if a == nil || a.Failure == "" && a.Lag <= min(a.Interval+archiveLagGrace, max(archiveLagIntervals*a.Interval, archiveLagFloor)) {
 		return nil
 	}
 	f := finding{magnitude: a.Lag.Seconds(), detail: fmt.Sprintf("the archive %s is %s behind, and retention waits for it", a.Location, formatDuration(a.Lag))}
@@ -263,7 +263,9 @@ func laggingArchive(s *State) []finding {
 	case a.Failure != "":
 		f.detail += ": " + a.Failure
 	default:
-		f.fix = "leat serve --archive " + literal.ShellWord(a.Location) + " -- unless a broker is at work on it; --archive off ends archiving"
+		f.detail += "; its interval is " + formatDuration(a.Interval)
+		f.fix = "leat serve --archive " + literal.ShellWord(a.Location) + " -- if no broker archives. If one does, and the lag keeps growing, " +
+			"it needs more CPU or faster storage. --archive off ends archiving"
 	}
 	return []finding{f}
 }

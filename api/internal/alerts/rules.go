@@ -18,6 +18,8 @@ const (
 	vacuumBlockedThreshold = 10 * time.Minute
 	taskOverdueThreshold   = 10 * time.Minute
 	archiveLagGrace        = 30 * time.Minute // tolerated archive lag beyond the archive interval
+	archiveLagIntervals    = 4                // a short interval is tolerated only this many times
+	archiveLagFloor        = 30 * time.Second // writing one file may take this long
 	diskTimeLeftThreshold  = 3 * 24 * time.Hour
 	standbyLostPeriod      = 7 * 24 * time.Hour // after this long, running without a synchronous standby counts as intended
 )
@@ -142,7 +144,8 @@ var Rules = []Rule{
 	{
 		Name: "LeatArchiveLag", For: 5 * time.Minute,
 		Expr: fmt.Sprintf("max(leat_archive_lag_seconds) > max(leat_archive_interval_seconds) + %.0f"+
-			"\nor max(leat_archive_lag_seconds) and max(leat_archive_failed) > 0", archiveLagGrace.Seconds()),
+			"\nor max(leat_archive_lag_seconds) > clamp_min(%d * max(leat_archive_interval_seconds), %.0f)"+
+			"\nor max(leat_archive_lag_seconds) and max(leat_archive_failed) > 0", archiveLagGrace.Seconds(), archiveLagIntervals, archiveLagFloor.Seconds()),
 		Summary: "The archive is {{ $value | humanizeDuration }} behind, and retention waits for it.",
 		title:   "The archive lags", doctorCheck: "archive", find: laggingArchive,
 	},
