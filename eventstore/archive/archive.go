@@ -56,7 +56,7 @@ func Write(ctx context.Context, from Source, dir string, format Format, progress
 		if err != nil {
 			return err
 		}
-		added, err = archiveLogLocked(ctx, current, from, store, format, progress)
+		added, err = archiveLogLocked(ctx, current, from, store, format, nil, progress)
 		if before := current.Digest(); layout.IsDamage(err) { // an erasure has met a damaged file
 			_, failure := writer.Repair(ctx, current, from, store, layout.Blamed(err))
 			if failure == nil && current.Digest() == before {
@@ -64,7 +64,7 @@ func Write(ctx context.Context, from Source, dir string, format Format, progress
 			}
 			more := 0
 			if err = failure; err == nil {
-				more, err = archiveLogLocked(ctx, current, from, store, format, progress)
+				more, err = archiveLogLocked(ctx, current, from, store, format, nil, progress)
 			}
 			added += more
 		}
@@ -75,7 +75,9 @@ func Write(ctx context.Context, from Source, dir string, format Format, progress
 
 // archiveLogLocked seals the log, archives its new events and applies its erasures to the files. It returns the number of files
 // added. The caller must hold the archive's lock.
-func archiveLogLocked(ctx context.Context, m *layout.Manifest, from Source, dir storage.Store, format Format, progress func(done, end eventstore.Position)) (added int, err error) {
+func archiveLogLocked(ctx context.Context, m *layout.Manifest, from Source, dir storage.Store, format Format, goesOn func() bool,
+	progress func(done, end eventstore.Position),
+) (added int, err error) {
 	if format == "" {
 		format = m.LastFormat()
 	}
@@ -87,7 +89,7 @@ func archiveLogLocked(ctx context.Context, m *layout.Manifest, from Source, dir 
 	if len(m.Files) == 0 { // new files already reflect all earlier erasures
 		since, m.Erased = sealed, sealed
 	}
-	if added, err = writer.Extend(ctx, m, from, dir, format, sealed, progress); err != nil {
+	if added, err = writer.Extend(ctx, m, from, dir, format, writer.Goal{Sealed: sealed, GoesOn: goesOn}, progress); err != nil {
 		return added, err
 	}
 	before := m.Digest()
@@ -103,7 +105,7 @@ func archiveLogLocked(ctx context.Context, m *layout.Manifest, from Source, dir 
 	if sealed, err = from.Seal(ctx); err != nil {
 		return added, err
 	}
-	more, err := writer.Extend(ctx, m, from, dir, format, sealed, progress)
+	more, err := writer.Extend(ctx, m, from, dir, format, writer.Goal{Sealed: sealed}, progress)
 	if err == nil {
 		err = erase.Apply(ctx, m, from, dir, since)
 	}
@@ -212,7 +214,7 @@ func Repair(ctx context.Context, from Source, location string) (all Manifest, re
 				repaired++
 			}
 		}
-		if _, err := archiveLogLocked(ctx, m, from, dir, "", func(_, _ eventstore.Position) {}); err != nil { // verification needs the new files' log.archived events
+		if _, err := archiveLogLocked(ctx, m, from, dir, "", nil, func(_, _ eventstore.Position) {}); err != nil { // verification needs the new files' log.archived events
 			return err
 		}
 		return lost.Err()

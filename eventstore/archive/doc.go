@@ -81,8 +81,9 @@
 // dropped or compacted, and again before retention drops the events that the compaction kept. A running broker repairs damaged
 // parts of the manifest too.
 //
-// A run seals the log up to its current end, and archives that much. It writes up to four files at once, and records each as
-// soon as those before it are complete, so that retention can follow a run that has fallen behind.
+// A run seals the log up to its current end. It archives that much, and what is sealed meanwhile unless an erasure or a repair
+// waits. It writes up to four files at once, and records each as soon as those before it are complete, so that retention can
+// follow a run that has fallen behind.
 //
 // While an erasure is pending, leat.archive_erasures holds its selector, so interrupting it does not withdraw it. Pending
 // erasures share the rewrite of a file, and new events wait meanwhile. If a damaged file keeps the archive from applying what

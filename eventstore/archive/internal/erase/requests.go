@@ -149,7 +149,7 @@ func (b *requestBatch) sealLog(ctx context.Context) (eventstore.Position, error)
 func (b *requestBatch) archiveNewEvents(ctx context.Context) error {
 	sealed, err := b.sealLog(ctx)
 	if err == nil {
-		_, err = writer.Extend(ctx, b.Manifest, b.From, b.Dir.Store, b.Manifest.LastFormat(), sealed, func(_, _ eventstore.Position) {})
+		_, err = writer.Extend(ctx, b.Manifest, b.From, b.Dir.Store, b.Manifest.LastFormat(), writer.Goal{Sealed: sealed}, func(_, _ eventstore.Position) {})
 	}
 	return err
 }

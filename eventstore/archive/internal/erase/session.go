@@ -3,6 +3,7 @@ package erase
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 
@@ -108,7 +109,9 @@ func (w *Session) pendingErasureEvents(ctx context.Context, since eventstore.Pos
 		}
 	}
 	for e, err := range w.From.Events(ctx, eventstore.MessageErased, max(since, w.Manifest.Erased)+1) {
-		if err != nil {
+		if errors.Is(err, &eventstore.Error{Code: eventstore.EventsGone}) && since < w.Manifest.Last() { // retention has followed this run
+			return w.pendingErasureEvents(ctx, w.Manifest.Last())
+		} else if err != nil {
 			return nil, 0, fmt.Errorf("ask which messages were erased: %w", err)
 		}
 		events, last = append(events, e), max(last, e.Position)

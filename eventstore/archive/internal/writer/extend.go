@@ -19,14 +19,23 @@ type ConcurrentSource interface {
 	Concurrency() int
 }
 
-// Extend adds files to the archive, until it has the position that Source.Seal has returned, or all seals if that is 0.
-// It does not chase a log that grows faster, because erasures wait for the end of a run, and retention waits for them.
-func Extend(ctx context.Context, m *layout.Manifest, from Source, dir storage.Store, format codec.Format, sealed eventstore.Position,
+// Goal says when Extend stops. Under load, it may never reach the end of the log's hash chain.
+type Goal struct {
+	Sealed eventstore.Position // what Source.Seal has returned; 0 is no limit
+	GoesOn func() bool         // reports whether to write another file beyond Sealed; may be nil
+}
+
+func (g Goal) reachedAt(p eventstore.Position) bool {
+	return g.Sealed > 0 && p >= g.Sealed && (g.GoesOn == nil || !g.GoesOn())
+}
+
+// Extend adds files to the archive, up to a goal or the end of the log's hash chain.
+func Extend(ctx context.Context, m *layout.Manifest, from Source, dir storage.Store, format codec.Format, goal Goal,
 	progress func(done, end eventstore.Position),
 ) (added int, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	x := extension{manifest: m, from: from, dir: dir, progress: progress}
-	err = x.run(ctx, format, sealed)
+	err = x.run(ctx, format, goal)
 	cancel()
 	for _, result := range x.pending { // these follow a failed file. Erasures would not reach them
 		w := <-result
@@ -51,7 +60,7 @@ type written struct {
 	err    error
 }
 
-func (x *extension) run(ctx context.Context, format codec.Format, sealed eventstore.Position) error {
+func (x *extension) run(ctx context.Context, format codec.Format, goal Goal) error {
 	concurrency := 1
 	if source, ok := x.from.(ConcurrentSource); ok {
 		concurrency = max(1, source.Concurrency())
@@ -65,7 +74,7 @@ func (x *extension) run(ctx context.Context, format codec.Format, sealed eventst
 		if err := x.commit(ctx, concurrency-1); err != nil {
 			return err
 		}
-		cursor, more = page.End, page.More && (page.End.To < sealed || sealed == 0)
+		cursor, more = page.End, page.More && !goal.reachedAt(page.End.To)
 	}
 	return x.commit(ctx, 0)
 }

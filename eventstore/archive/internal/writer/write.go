@@ -41,7 +41,7 @@ type Source interface {
 func CatchUp(ctx context.Context, m *layout.Manifest, from Source, dir storage.Store, progress func(done, end eventstore.Position)) error {
 	sealed, err := from.Seal(ctx)
 	if err == nil {
-		_, err = Extend(ctx, m, from, dir, m.LastFormat(), sealed, progress)
+		_, err = Extend(ctx, m, from, dir, m.LastFormat(), Goal{Sealed: sealed}, progress)
 	}
 	return err
 }
