@@ -1,6 +1,7 @@
 package async
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"log/slog"
@@ -16,7 +17,7 @@ type Config struct {
 	Pool        *pgxpool.Pool
 	Logger      *slog.Logger  // default slog.Default()
 	Projections []Projection  // default All()
-	BatchSize   int           // positions of the log that one transaction handles; default 5000
+	BatchSize   int           // positions of the log that one transaction handles; default 5000 in a rebuild, and otherwise 20,000
 	Look        time.Duration // polling interval for new events when no wake-up arrives; default 1 s
 	Off         bool          // process no events, leaving that to another broker; Stop, Start, Retry, Skip and Rebuild still work
 
@@ -55,7 +56,11 @@ type Service struct {
 // New returns a Service. Call Run to start it.
 func New(cfg Config) *Service {
 	s := &Service{cfg: cfg.withDefaults(), cleanupWake: make(chan struct{}, 1)}
-	s.runners = []*runner{newRunner(s.cfg, stateLive, s.cleanupWake), newRunner(s.cfg, stateBuilding, s.cleanupWake)}
+	// A batch takes over a dozen round trips, each of which waits for the CPU in a busy broker. With smaller batches, the
+	// projections fall behind a full load, and retention waits for them.
+	live := s.cfg
+	live.BatchSize = cmp.Or(cfg.BatchSize, 20_000)
+	s.runners = []*runner{newRunner(live, stateLive, s.cleanupWake), newRunner(s.cfg, stateBuilding, s.cleanupWake)}
 	return s
 }
 
