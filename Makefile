@@ -263,11 +263,12 @@ compare: postgres build ## measure Leat against RabbitMQ, JetStream, Message DB 
 		-compare.most=$(MAX_TURNS) -compare.budget=$(BUDGET) -compare.out=bin/compare $(if $(UPDATE),-compare.page=docs/operations/performance.md)
 
 .PHONY: sustained
-sustained: TIME ?= 10m
-sustained: postgres build ## measure the throughput that a broker sustains: make sustained TIME=1h WORKERS=8 BATCH=100
+sustained: TIME ?= 20m
+sustained: postgres build ## measure the throughput that a broker sustains with archive and retention: make sustained TIME=1h WORKERS=8 BATCH=100
 	@go test -vet=off -c -o bin/compare/run ./cmd/leat/internal/compare
 	@bin/compare/run -test.run='^$$' -test.bench='^BenchmarkSustained$$' -test.benchtime=1x -compare.leat='$(abspath $(BINARY))' \
-		-sustained.time=$(TIME) $(WORKERS:%=-sustained.workers=%) $(BATCH:%=-sustained.batch=%) \
+		-sustained.time=$(TIME) $(WORKERS:%=-sustained.workers=%) $(BATCH:%=-sustained.batch=%) $(PAYLOAD:%=-sustained.payload=%) \
+		$(RETENTION:%=-sustained.retention=%) $(BASELINE:%=-sustained.baseline=%) \
 		-compare.out=bin/compare $(if $(UPDATE),-compare.page=docs/operations/performance.md)
 
 .PHONY: lint

@@ -61,6 +61,7 @@ var workloads = append([]workload{
 	{"stream-1", "stream with 10 points, singly", bench.Config{Subcommand: bench.Stream, Workers: 1, BatchSize: 1, Subscribers: 10, CommitToPoints: true}},
 	{"stream-100", "stream with 10 points, by 100", bench.Config{Subcommand: bench.Stream, Workers: 1, BatchSize: 100, Subscribers: 10, CommitToPoints: true}},
 	{"history", "view snapshots and key index", bench.Config{Subcommand: bench.Latency, Workers: 4, BatchSize: 100, Rate: 5000}},
+	{"archiving", "archiving and checking", bench.Config{Subcommand: bench.Both, Workers: 8, BatchSize: 100, PushConsumers: true, MessageCount: 200_000}},
 	{"idle", "an idle broker", bench.Config{}},
 	{"audit-queue", "a queue at a past moment", bench.Config{Subcommand: bench.Publish, Workers: 1, BatchSize: 1}},
 	{"audit-key", "search by key", bench.Config{Subcommand: bench.Publish, Workers: 1, BatchSize: 1}},
@@ -95,7 +96,8 @@ var stages = []stage{
 	{"^features", 60},
 	{"^load-closed", 25},
 	{"^stream", 30},
-	{"^history", 65}, // the last two have no row on the page, so a short budget costs them first
+	{"^history", 65}, // the last three have no row on the page, so a short budget costs them first
+	{"^archiving", 150},
 	{"^idle", 80},
 }
 
@@ -152,6 +154,7 @@ var releaseRows = []comparison{
 	{"drain-100", "fifo", "fifo-release", throughput, noRegression},
 	{"drain-keys", "fifo", "fifo-release", throughput, noRegression},
 	{"history", "http", "http-release", cpu, cpu.tolerated()},
+	{"archiving", "http", "http-release", cpu, cpu.tolerated()},
 	{"idle", "http", "http-release", transactions, 12},
 }
 
@@ -320,6 +323,8 @@ func (a *arena) turn(workload, name string) (got figures, ok bool) {
 		switch workload {
 		case "idle": // these two have to span the intervals of background tasks
 			got = a.measureIdle(name, 25*length)
+		case "archiving":
+			got = a.measureArchiving(w, name)
 		case "history":
 			got = a.measureHistory(w, name, 5*length)
 		default:

@@ -50,6 +50,7 @@ type contestant struct {
 	samples      []auditSample     // what the audit queries ask about
 	loadKey      bench.PublishFunc // loads one of the stored entities
 	statementLog string            // PostgreSQL's log file
+	program      string            // the broker to start for each turn
 
 	// Counters at the end of the last turn.
 	history      historyWork
@@ -117,6 +118,8 @@ func (a *arena) serverOf(workload, contender string) *contestant {
 		name = contender
 	case scenarioNamed(workload).commit > 0:
 		start = func() *contestant { return a.startDistant(program) }
+	case workload == "archiving":
+		start = func() *contestant { return a.startUnarchived(program, workloadNamed(workload).Config) }
 	case workload == "history":
 		start = func() *contestant { return a.startProfiled(program) }
 	default:

@@ -19,14 +19,18 @@ import (
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sys/unix"
 
+	"leat/api"
 	"leat/cmd/leat/internal/bench"
 	"leat/eventstore/supervise"
 )
 
 var (
-	sustainedTime    = flag.Duration("sustained.time", 0, "how long BenchmarkSustained runs")
-	sustainedWorkers = flag.Int("sustained.workers", 64, "producers, and as many consumers")
-	sustainedBatch   = flag.Int("sustained.batch", 1, "messages in a publish request")
+	sustainedTime      = flag.Duration("sustained.time", 0, "how long BenchmarkSustained runs")
+	sustainedWorkers   = flag.Int("sustained.workers", 64, "producers, and as many consumers")
+	sustainedBatch     = flag.Int("sustained.batch", 1, "messages in a publish request")
+	sustainedPayload   = flag.Int("sustained.payload", 256, "bytes of a payload")
+	sustainedRetention = flag.Duration("sustained.retention", 30*time.Second, "log retention, partition age and archive interval; 0 keeps the log, without an archive")
+	sustainedBaseline  = flag.Duration("sustained.baseline", 2*time.Minute, "how long the same load runs without archive and retention: half before the run, and half after it")
 )
 
 const (
@@ -42,18 +46,23 @@ type sustainedSample struct {
 	Checkpointing       bool    // a checkpoint is in progress
 	Vacuums             int64
 	WALBytes, DiskBytes int64
+	ArchiveLag          float64 // seconds
+	MemoryBytes         int64   // the peak of the broker's resident memory since the sample before
 }
 
 // sustainedRun is the result of make sustained.
 type sustainedRun struct {
-	Load    bench.Config
-	Machine string
-	Samples []sustainedSample
-	Sides   []bench.Stats
+	Load      bench.Config
+	Retention time.Duration
+	Baseline  float64 // messages per second without archive and retention; 0 if not measured
+	Machine   string
+	Samples   []sustainedSample
+	Sides     []bench.Stats
 }
 
 // BenchmarkSustained implements make sustained: the load of leat bench both --push, on a broker with the settings of
-// make run. Producers wait while the backlog is at its limit, so the rate is the highest that the consumers can follow.
+// make run, an archive and retention. Producers wait while the backlog is at its limit, so the rate is the highest that the
+// consumers can follow.
 func BenchmarkSustained(b *testing.B) {
 	if *sustainedTime == 0 {
 		b.Skip("run make sustained")
@@ -61,20 +70,31 @@ func BenchmarkSustained(b *testing.B) {
 	require.GreaterOrEqual(b, *sustainedTime, sampleInterval, "TIME is too short")
 	require.True(b, *sustainedWorkers >= 1 && *sustainedWorkers <= bench.MaxWorkers, "WORKERS must be from 1 to %d", bench.MaxWorkers)
 	require.True(b, *sustainedBatch >= 1 && *sustainedBatch <= bench.MaxBatch, "BATCH must be from 1 to %d", bench.MaxBatch)
+	require.True(b, *sustainedPayload >= bench.MinPayloadSize && *sustainedPayload <= min(bench.MaxPayloadSize, bench.MaxRequestBytes / *sustainedBatch),
+		"PAYLOAD is too small, or too large for this BATCH")
+	require.True(b, *sustainedRetention == 0 || *sustainedRetention >= 3*time.Second, "RETENTION must be 0, or at least 3s")
+	require.True(b, *sustainedBaseline == 0 || *sustainedBaseline >= 2*sampleInterval, "BASELINE is too short")
 	if *comparePage != "" {
-		require.True(b, *sustainedBatch == 1 && *sustainedTime >= 10*time.Minute, "the page gets ten minutes or more of single messages")
-		pageWithSustained(b, *comparePage, "") // fails now, and not after the run, if the page lacks a marker
+		require.True(b, *sustainedTime >= 20*time.Minute && *sustainedPayload == 256 && *sustainedRetention == 30*time.Second,
+			"the page gets 20 minutes or more, with the default PAYLOAD and RETENTION")
+		pageWithSustained(b, *comparePage, *sustainedBatch, "") // fails now, and not after the run, if the page lacks a marker
 	}
 	var disk unix.Statfs_t
 	require.NoError(b, unix.Statfs(os.TempDir(), &disk))
 	require.NotEqualValues(b, unix.TMPFS_MAGIC, disk.Type, "%s is in memory, where syncing costs nothing: set TMPDIR", os.TempDir())
 
-	a := &arena{b: &contained{TB: b, ctx: b.Context()}}
-	defer a.b.cleanUp()
-	run := sustainedRun{Machine: fmt.Sprintf("%d cores (%s)", runtime.NumCPU(), processorName()), Load: bench.Config{
-		Subcommand: bench.Both, Workers: *sustainedWorkers, BatchSize: *sustainedBatch, PayloadSize: 256, PushConsumers: true, Duration: *sustainedTime,
-	}}
-	require.True(b, a.b.try(func() { a.sustain(&run) }))
+	load := bench.Config{
+		Subcommand: bench.Both, Workers: *sustainedWorkers, BatchSize: *sustainedBatch, PayloadSize: *sustainedPayload, PushConsumers: true,
+	}
+	baseline := func() float64 {
+		if *sustainedBaseline == 0 || *sustainedRetention == 0 {
+			return 0
+		}
+		return sustain(b, load, *sustainedBaseline/2, 0).meanRate()
+	}
+	before := baseline() // on both sides of the run, because a machine's speed drifts
+	run := sustain(b, load, *sustainedTime, *sustainedRetention)
+	run.Baseline = (before + baseline()) / 2
 
 	samples, err := json.Marshal(run)
 	require.NoError(b, err)
@@ -83,20 +103,41 @@ func BenchmarkSustained(b *testing.B) {
 	require.NoError(b, os.WriteFile(filepath.Join(*compareOut, "sustained.svg"), []byte(run.chart()), 0o644))
 	fmt.Print("\n", run.summary())
 	if *comparePage != "" {
-		require.NoError(b, os.WriteFile(*comparePage, []byte(pageWithSustained(b, *comparePage, run.summary())), 0o644))
+		require.NoError(b, os.WriteFile(*comparePage, []byte(pageWithSustained(b, *comparePage, load.BatchSize, run.summary())), 0o644))
+	}
+	if *comparePage != "" && load.BatchSize == 1 {
 		require.NoError(b, os.WriteFile(filepath.Join(filepath.Dir(*comparePage), "sustained.svg"), []byte(run.chart()), 0o644))
 	}
 }
 
-func pageWithSustained(tb testing.TB, path, summary string) string {
+func pageWithSustained(tb testing.TB, path string, batch int, summary string) string {
 	tb.Helper()
-	const picture = "![Throughput during the run, with PostgreSQL's checkpoints](sustained.svg)\n\n"
-	return replaceMarked(tb, readPage(tb, path), "make sustained", picture+summary)
+	return replaceMarked(tb, readPage(tb, path), fmt.Sprint("make sustained BATCH=", batch), summary)
+}
+
+// sustain puts a load on a new broker.
+func sustain(tb testing.TB, load bench.Config, length, retention time.Duration) sustainedRun {
+	tb.Helper()
+	a := &arena{b: &contained{TB: tb, ctx: tb.Context()}}
+	defer a.b.cleanUp()
+	load.Duration = length
+	run := sustainedRun{Machine: fmt.Sprintf("%d cores (%s)", runtime.NumCPU(), processorName()), Load: load, Retention: retention}
+	fmt.Fprintf(os.Stderr, "%v with RETENTION=%v\n", length, retention)
+	require.True(tb, a.b.try(func() { a.sustain(&run) }))
+	return run
 }
 
 // sustain starts a broker, puts the run's load on it, and fills in the results.
 func (a *arena) sustain(run *sustainedRun) {
-	b, on := a.b, a.startLeat(*compareLeat)
+	var (
+		flags  []string
+		policy api.PolicyPatch
+	)
+	if age := run.Retention.String(); run.Retention > 0 {
+		flags = []string{"--archive", "archive", "--archive-interval", age, "--log-retention", age, "--log-partition-age", age}
+		policy.DedupWindow = new(api.Duration((run.Retention * 2 / 3).Round(time.Second))) // a longer one would keep the events
+	}
+	b, on := a.b, a.startLeat(*compareLeat, flags...)
 	conn := a.connect(on, "leat")
 	defer conn.Close(b.Context())
 	var durable bool
@@ -104,7 +145,8 @@ func (a *arena) sustain(run *sustainedRun) {
 	require.True(b, durable, "PostgreSQL does not sync its commits")
 
 	l := bench.NewRun(run.Load, on.http)
-	a.overHTTP(l, on, "http", "") // the queue goes with the database
+	_, err := on.http.DeclareChannel(b.Context(), l.Channel, api.ChannelSpec{Policy: policy}) // the queue goes with the database
+	require.NoError(b, err)
 	ctx, cancel := context.WithTimeout(b.Context(), l.Duration+turnTimeout)
 	defer cancel()
 	began, done := time.Now(), make(chan error, 1)
@@ -114,7 +156,9 @@ func (a *arena) sustain(run *sustainedRun) {
 		supervise.Sleep(ctx, time.Until(began.Add(time.Duration(i)*sampleInterval)))
 		run.Samples = append(run.Samples, a.sample(l, on, conn, began))
 		if i%samplesPerMinute == 0 {
-			fmt.Fprintf(os.Stderr, "%4.0f s %7.0f messages/s\n", run.Samples[i].Seconds, run.rate(i-samplesPerMinute, i))
+			peak := peakOf(run.Samples[i-samplesPerMinute+1:])
+			fmt.Fprintf(os.Stderr, "%4.0f s %7.0f messages/s, and at most: archive lag %3.0f s, database %5d MB, broker %4d MB\n",
+				run.Samples[i].Seconds, run.rate(i-samplesPerMinute, i), peak.ArchiveLag, peak.DiskBytes/1e6, peak.MemoryBytes/1e6)
 		}
 	}
 	require.NoError(b, <-done)
@@ -128,9 +172,37 @@ func (a *arena) sample(l *bench.Run, on *contestant, conn *pgx.Conn, began time.
 		exists (select from pg_stat_activity where backend_type = 'checkpointer' and wait_event is distinct from 'CheckpointerMain')`
 	s := sustainedSample{Seconds: time.Since(began).Seconds(), Consumed: l.ConsumeCounter.Count(), Published: l.PublishCounter.Count()}
 	require.NoError(a.b, conn.QueryRow(a.b.Context(), totalsSQL).Scan(&s.Vacuums, &s.WALBytes, &s.DiskBytes, &s.Checkpointing))
-	s.ServerCPU = cpuTime(a.b, on.pid).Seconds()
+	s.ServerCPU, s.MemoryBytes = cpuTime(a.b, on.pid).Seconds(), takePeakMemory(a.b, on.pid)
+	status, err := on.http.Status(a.b.Context())
+	if require.NoError(a.b, err); status.Archive != nil {
+		require.Empty(a.b, status.Archive.Failure)
+		s.ArchiveLag = float64(status.Archive.LagSeconds)
+	}
 	return s
 }
+
+// takePeakMemory returns the peak of a process's resident memory in bytes, and resets it; see proc_pid_clear_refs(5).
+func takePeakMemory(tb testing.TB, pid int) int64 {
+	tb.Helper()
+	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
+	require.NoError(tb, err)
+	var kibibytes int64
+	_, rest, _ := strings.Cut(string(status), "VmHWM:")
+	_, err = fmt.Sscan(rest, &kibibytes)
+	require.NoError(tb, err)
+	require.NoError(tb, os.WriteFile(fmt.Sprintf("/proc/%d/clear_refs", pid), []byte("5"), 0))
+	return kibibytes << 10
+}
+
+// peakOf returns the highest values of what should level off.
+func peakOf(samples []sustainedSample) (peak sustainedSample) {
+	for _, s := range samples {
+		peak.ArchiveLag, peak.DiskBytes, peak.MemoryBytes = max(peak.ArchiveLag, s.ArchiveLag), max(peak.DiskBytes, s.DiskBytes), max(peak.MemoryBytes, s.MemoryBytes)
+	}
+	return peak
+}
+
+func (r sustainedRun) meanRate() float64 { return r.rate(0, len(r.Samples)-1) }
 
 // rate returns the messages consumed per second between two samples.
 func (r sustainedRun) rate(from, to int) float64 {
@@ -163,62 +235,77 @@ func (r sustainedRun) checkpoints() (spans [][2]float64) {
 func (r sustainedRun) summary() string {
 	end := len(r.Samples) - 1
 	first, last, delivery := r.Samples[0], r.Samples[end], r.Sides[1].Latency
-	return fmt.Sprintf("On %s, %d producers and %[2]d consumers sustained **%.0f messages/s** for %.3g minutes.\n"+
-		"The slowest minute had %.0f/s. From publish to delivery, the median was %.0f ms, and p99 %.0f ms. The broker and PostgreSQL used %.1f cores.\n"+
-		"PostgreSQL began %d checkpoints, ran autovacuum %d times and wrote %.1f GB of WAL. The database grew by %.1f GB.\n",
-		r.Machine, r.Load.Workers, r.rate(0, end), r.Load.Duration.Minutes(),
+	early, late, share := peakOf(r.Samples[:end/2+1]), peakOf(r.Samples[end/2+1:]), ""
+	if r.Baseline > 0 {
+		share = fmt.Sprintf(",\nor %.2f of the throughput without archive and retention", r.meanRate()/r.Baseline)
+	}
+	return fmt.Sprintf("On %s, %d producers and %[2]d consumers sustained **%.0f messages/s** for %.3g minutes%s.\n"+
+		"The slowest minute had %.0f/s. From publish to delivery, the median was %.0f ms, and p99 %.0f ms. PostgreSQL wrote %.1f GB of WAL.\n"+
+		"In the first and second half, the database peaked at %.2f and %.2f GB, the archive lag at %.0f and %.0f s, and the broker's memory at %d and %d MB.\n",
+		r.Machine, r.Load.Workers, r.meanRate(), r.Load.Duration.Minutes(), share,
 		slices.Min(r.rates(min(samplesPerMinute, end))), delivery.P50.Duration().Seconds()*1000, delivery.P99.Duration().Seconds()*1000,
-		(last.ServerCPU-first.ServerCPU)/last.Seconds,
-		len(r.checkpoints()), last.Vacuums-first.Vacuums, float64(last.WALBytes-first.WALBytes)/1e9, float64(last.DiskBytes-first.DiskBytes)/1e9)
+		float64(last.WALBytes-first.WALBytes)/1e9, float64(early.DiskBytes)/1e9, float64(late.DiskBytes)/1e9,
+		early.ArchiveLag, late.ArchiveLag, early.MemoryBytes/1e6, late.MemoryBytes/1e6)
 }
 
-// chart draws the throughput between each two samples as SVG, and shades the checkpoints.
+// chart draws the throughput between each two samples as SVG, with the database's size below it, and shades the checkpoints.
 func (r sustainedRun) chart() string {
-	const width, height, left, right, top, bottom = 800, 260, 55, 780, 30, 220
-	rates, length := r.rates(1), r.Load.Duration.Seconds()
-	step := math.Pow10(int(math.Log10(max(1, slices.Max(rates)))))
-	ceiling := step * math.Ceil(max(1, slices.Max(rates))/step)
+	const width, height, left, right, top, bottom = 800, 420, 55, 780, 30, 380
+	length := r.Load.Duration.Seconds()
 	x := func(seconds float64) float64 { return left + (right-left)*seconds/length }
-	y := func(rate float64) float64 { return bottom - (bottom-top)*rate/ceiling }
 	var svg strings.Builder
 	fmt.Fprintf(&svg, `<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 %d %d" font-family="sans-serif" font-size="12">
-<title>Throughput of make sustained</title>
+<title>Throughput and database size in make sustained</title>
 <rect width="100%%" height="100%%" fill="#fff"/>
-<text x="8" y="16">messages/s</text><text x="%d" y="%d" text-anchor="middle">minutes</text>
+<text x="%d" y="%d" text-anchor="middle">minutes</text>
 `, width, height, (left+right)/2, height-6)
 	for _, span := range r.checkpoints() {
 		fmt.Fprintf(&svg, `<path d="M%.0f %dH%.0fV%dH%.0[1]fz" fill="#eee"/><text x="%.0[5]f" y="%d" fill="#555">checkpoint</text>`+"\n",
 			x(span[0]), top, x(span[1]), bottom, x(span[0])+4, bottom-6)
 	}
-	for rate := 0.0; rate <= ceiling; rate += step {
-		fmt.Fprintf(&svg, `<path d="M%d %.0fH%d" stroke="#ccc"/><text x="%d" y="%.0f" text-anchor="end">%.0f</text>`+"\n",
-			left, y(rate), right, left-6, y(rate)+4, rate)
-	}
 	for i := range 11 {
 		seconds := length * float64(i) / 10
 		fmt.Fprintf(&svg, `<text x="%.0f" y="%d" text-anchor="middle">%.3g</text>`+"\n", x(seconds), bottom+16, seconds/60)
 	}
-	svg.WriteString(`<polyline fill="none" stroke="#0072b2" stroke-width="2" points="`)
-	for i, rate := range rates {
-		fmt.Fprintf(&svg, "%.0f,%.0f ", x(r.Samples[i+1].Seconds), y(rate))
+	curve := func(label, color string, top, bottom float64, values []float64) {
+		step := math.Pow10(int(math.Log10(max(1, slices.Max(values)))))
+		ceiling := step * math.Ceil(max(1, slices.Max(values))/step)
+		y := func(value float64) float64 { return bottom - (bottom-top)*value/ceiling }
+		for value := 0.0; value <= ceiling; value += step {
+			fmt.Fprintf(&svg, `<path d="M%d %.0fH%d" stroke="#ccc"/><text x="%d" y="%.0f" text-anchor="end">%.0f</text>`+"\n",
+				left, y(value), right, left-6, y(value)+4, value)
+		}
+		fmt.Fprintf(&svg, `<text x="8" y="%.0f">%s</text><polyline fill="none" stroke="%s" stroke-width="2" points="`, top-14, label, color)
+		for i, value := range values {
+			fmt.Fprintf(&svg, "%.0f,%.0f ", x(r.Samples[i+1].Seconds), y(value))
+		}
+		svg.WriteString("\"/>\n")
 	}
-	return svg.String() + "\"/>\n</svg>\n"
+	sizes := make([]float64, len(r.Samples)-1)
+	for i := range sizes {
+		sizes[i] = float64(r.Samples[i+1].DiskBytes) / 1e6
+	}
+	curve("messages/s", "#0072b2", top, 220, r.rates(1))
+	curve("database size, MB", "#d55e00", 260, bottom, sizes)
+	return svg.String() + "</svg>\n"
 }
 
-// The run has 100 messages/s for two minutes, and none during a checkpoint of 30 s.
+// The run has 100 messages/s for two minutes, and none during a checkpoint of 30 s. Its database grows by 5 MB/s.
 func TestSustainedReport_Long(t *testing.T) {
 	t.Parallel()
-	run := sustainedRun{Load: bench.Config{Duration: 2 * time.Minute}, Sides: make([]bench.Stats, 2), Samples: []sustainedSample{{}}}
+	run := sustainedRun{Load: bench.Config{Duration: 2 * time.Minute}, Baseline: 100, Sides: make([]bench.Stats, 2), Samples: []sustainedSample{{}}}
 	for seconds, consumed := 5.0, int64(0); seconds <= 120; seconds += 5 {
 		stalled := seconds > 45 && seconds <= 75
 		if !stalled {
 			consumed += 500
 		}
-		run.Samples = append(run.Samples, sustainedSample{Seconds: seconds, Consumed: consumed, Checkpointing: stalled})
+		run.Samples = append(run.Samples, sustainedSample{Seconds: seconds, Consumed: consumed, Checkpointing: stalled, DiskBytes: int64(seconds * 5e6)})
 	}
 	require.Equal(t, [][2]float64{{45, 75}}, run.checkpoints())
-	page := pageWithSustained(t, performancePage, run.summary())
-	require.Contains(t, page, "**75 messages/s** for 2 minutes.\nThe slowest minute had 50/s.")
+	page := pageWithSustained(t, performancePage, 1, run.summary())
+	require.Contains(t, page, "**75 messages/s** for 2 minutes,\nor 0.75 of the throughput without archive and retention.\nThe slowest minute had 50/s.")
+	require.Contains(t, page, "the database peaked at 0.30 and 0.60 GB")
+	require.Contains(t, run.chart(), " 750,265 780,260 ", "the size reaches the top at the end")
 	require.Contains(t, run.chart(), " 327,30 357,220 ", "the curve drops from the top to the bottom after 45 s")
 	require.NotContains(t, page+run.chart(), "%!", "a format is wrong")
 }
