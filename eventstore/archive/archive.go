@@ -56,7 +56,7 @@ func Write(ctx context.Context, from Source, dir string, format Format, progress
 		if err != nil {
 			return err
 		}
-		added, err = archiveLogLocked(ctx, current, from, store, format, nil, progress)
+		added, err = archiveLogLocked(ctx, current, from, store, format, progress)
 		if before := current.Digest(); layout.IsDamage(err) { // an erasure has met a damaged file
 			_, failure := writer.Repair(ctx, current, from, store, layout.Blamed(err))
 			if failure == nil && current.Digest() == before {
@@ -64,7 +64,7 @@ func Write(ctx context.Context, from Source, dir string, format Format, progress
 			}
 			more := 0
 			if err = failure; err == nil {
-				more, err = archiveLogLocked(ctx, current, from, store, format, nil, progress)
+				more, err = archiveLogLocked(ctx, current, from, store, format, progress)
 			}
 			added += more
 		}
@@ -75,7 +75,12 @@ func Write(ctx context.Context, from Source, dir string, format Format, progress
 
 // archiveLogLocked seals the log, archives its new events and applies its erasures to the files. It returns the number of files
 // added. The caller must hold the archive's lock.
-func archiveLogLocked(ctx context.Context, m *layout.Manifest, from Source, dir storage.Store, format Format, goesOn func() bool,
+func archiveLogLocked(ctx context.Context, m *layout.Manifest, from Source, dir storage.Store, format Format, progress func(done, end eventstore.Position)) (added int, err error) {
+	return archiveLogWhile(ctx, m, from, dir, format, nil, progress)
+}
+
+// archiveLogWhile is archiveLogLocked, but also archives what is sealed meanwhile, for as long as goesOn returns true.
+func archiveLogWhile(ctx context.Context, m *layout.Manifest, from Source, dir storage.Store, format Format, goesOn func() bool,
 	progress func(done, end eventstore.Position),
 ) (added int, err error) {
 	if format == "" {
@@ -214,7 +219,7 @@ func Repair(ctx context.Context, from Source, location string) (all Manifest, re
 				repaired++
 			}
 		}
-		if _, err := archiveLogLocked(ctx, m, from, dir, "", nil, func(_, _ eventstore.Position) {}); err != nil { // verification needs the new files' log.archived events
+		if _, err := archiveLogLocked(ctx, m, from, dir, "", func(_, _ eventstore.Position) {}); err != nil { // verification needs the new files' log.archived events
 			return err
 		}
 		return lost.Err()

@@ -219,7 +219,7 @@ func (f *Follower) eraseAndArchive(ctx context.Context, dir storage.Store, reque
 	if done, err = erase.ApplyRequests(ctx, &f.manifest, f.source, dir, requests); err != nil {
 		return done, err
 	}
-	if _, err = archiveLogLocked(ctx, &f.manifest, f.source, dir, "", func() bool { return f.advance(ctx) }, advance); err != nil {
+	if _, err = archiveLogWhile(ctx, &f.manifest, f.source, dir, "", func() bool { return f.advance(ctx) }, advance); err != nil {
 		return nil, err // report no request as done: its erasures may not have reached the files yet
 	}
 	return done, nil
