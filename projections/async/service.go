@@ -1,7 +1,6 @@
 package async
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"log/slog"
@@ -17,7 +16,7 @@ type Config struct {
 	Pool        *pgxpool.Pool
 	Logger      *slog.Logger  // default slog.Default()
 	Projections []Projection  // default All()
-	BatchSize   int           // positions of the log that one transaction handles; default 5000 in a rebuild, and otherwise 20,000
+	BatchSize   int           // positions of the log that one transaction handles; default 5000, or 20,000 for the live default Projections
 	Look        time.Duration // polling interval for new events when no wake-up arrives; default 1 s
 	Off         bool          // process no events, leaving that to another broker; Stop, Start, Retry, Skip and Rebuild still work
 
@@ -59,7 +58,9 @@ func New(cfg Config) *Service {
 	// A batch takes over a dozen round trips, each of which waits for the CPU in a busy broker. With smaller batches, the
 	// projections fall behind a full load, and retention waits for them.
 	live := s.cfg
-	live.BatchSize = cmp.Or(cfg.BatchSize, 20_000)
+	if cfg.BatchSize == 0 && cfg.Projections == nil {
+		live.BatchSize = 20_000
+	}
 	s.runners = []*runner{newRunner(live, stateLive, s.cleanupWake), newRunner(s.cfg, stateBuilding, s.cleanupWake)}
 	return s
 }
