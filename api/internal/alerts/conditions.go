@@ -250,9 +250,14 @@ func lostStandby(s *State) []finding {
 	}}
 }
 
+func archiveWithinGrace(s *State) bool {
+	a := s.Status.Archive
+	return a.Failure == "" && a.Lag <= a.Interval+archiveLagGrace
+}
+
 func laggingArchive(s *State) []finding {
 	a := s.Status.Archive
-	if a == nil || a.Failure == "" && a.Lag <= min(a.Interval+archiveLagGrace, max(archiveLagIntervals*a.Interval, archiveLagFloor)) {
+	if a == nil || archiveWithinGrace(s) && a.Lag <= max(archiveLagIntervals*a.Interval, archiveLagFloor) {
 		return nil
 	}
 	f := finding{magnitude: a.Lag.Seconds(), detail: fmt.Sprintf("the archive %s is %s behind, and retention waits for it", a.Location, formatDuration(a.Lag))}

@@ -36,6 +36,7 @@ type Rule struct {
 	doctorCheck   string // name of the corresponding check of leat doctor
 	informational bool   // informational: does not fail leat doctor
 	find          func(*State) []finding
+	tolerable     func(*State) bool // optional: whether the findings are informational for now
 }
 
 // exceedsExpr returns the PromQL condition that a gauge in seconds exceeds limit.
@@ -147,7 +148,7 @@ var Rules = []Rule{
 			"\nor max(leat_archive_lag_seconds) > clamp_min(%d * max(leat_archive_interval_seconds), %.0f)"+
 			"\nor max(leat_archive_lag_seconds) and max(leat_archive_failed) > 0", archiveLagGrace.Seconds(), archiveLagIntervals, archiveLagFloor.Seconds()),
 		Summary: "The archive is {{ $value | humanizeDuration }} behind, and retention waits for it.",
-		title:   "The archive lags", doctorCheck: "archive", find: laggingArchive,
+		title:   "The archive lags", doctorCheck: "archive", find: laggingArchive, tolerable: archiveWithinGrace,
 	},
 	{
 		Name: "LeatArchiveDamaged", Critical: true, For: 5 * time.Minute,

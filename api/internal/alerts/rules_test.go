@@ -113,6 +113,19 @@ func TestConditions(t *testing.T) {
 	}
 }
 
+// Scripts depend on the doctor's exit code, so a lag of a few short intervals is only a notice.
+func TestShortArchiveLagIsANotice(t *testing.T) {
+	t.Parallel()
+	for archive, notice := range map[*queries.Archive]bool{
+		{Interval: time.Minute, Lag: 31 * time.Minute}:              true,
+		{Interval: time.Minute, Lag: 32 * time.Minute}:              false,
+		{Interval: time.Minute, Lag: 5 * time.Minute, Failure: "x"}: false,
+	} {
+		s := State{Status: queries.Status{Archive: archive}}
+		require.Equal(t, notice, s.Firing("archive")[0].Notice, archive.Lag)
+	}
+}
+
 func TestWorstFindingsComeFirst(t *testing.T) {
 	t.Parallel()
 	var s State

@@ -81,7 +81,8 @@ func (s *State) Firing(check string) []api.Alert {
 			continue
 		}
 		slices.SortStableFunc(found, func(a, b finding) int { return cmp.Compare(b.magnitude, a.magnitude) })
-		alert := api.Alert{Name: rule.Name, Title: rule.title, Notice: rule.informational, Count: len(found)}
+		notice := rule.informational || rule.tolerable != nil && rule.tolerable(s)
+		alert := api.Alert{Name: rule.Name, Title: rule.title, Notice: notice, Count: len(found)}
 		for _, f := range found[:min(len(found), maxFindings)] {
 			alert.Findings = append(alert.Findings, api.Finding{Labels: f.labels, Detail: f.detail, Value: f.magnitude, Fix: f.fix})
 		}
