@@ -31,6 +31,8 @@ type EntityCacheConfig[S any] struct {
 	Clone func(S) S
 	// Initial returns a new state for a key, before its first event. It needs Fold and Clone. Default: the zero value.
 	Initial func() S
+	// Strict keeps new events from being stored if the fold returns any error for them; see Snapshots.Strict.
+	Strict bool
 }
 
 // EntityCache remembers the states of keys, so that its Update can decide and append without loading first. The broker
@@ -75,6 +77,7 @@ func NewEntityCache[S any](c *Client, config EntityCacheConfig[S]) (*EntityCache
 	if config.Fold != nil {
 		config.Snapshots.Fold, config.Snapshots.Initial = config.Fold, config.Initial
 	}
+	config.Snapshots.Strict = config.Snapshots.Strict || config.Strict
 	config.MaxKeys, config.TTL = cmp.Or(config.MaxKeys, 10_000), cmp.Or(config.TTL, 5*time.Minute)
 	return &EntityCache[S]{client: c, config: config, entities: map[entityName]*list.Element{}}, nil
 }

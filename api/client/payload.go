@@ -79,9 +79,16 @@ func Decode(content api.Content, into any) error {
 		err = errors.New("more follows after the JSON value")
 	}
 	if err != nil {
-		return WithClass("PayloadError", fmt.Errorf("decode payload: %w", err))
+		return WithClass(payloadErrorClass, fmt.Errorf("decode payload: %w", err))
 	}
 	return nil
+}
+
+const payloadErrorClass = "PayloadError"
+
+// isDecodingError reports whether err comes from Decode or json.Unmarshal.
+func isDecodingError(err error) bool {
+	return toNackError(err).Class == payloadErrorClass || errors.As(err, new(*json.UnmarshalTypeError)) || errors.As(err, new(*json.SyntaxError))
 }
 
 // headerOf returns a header of a message, or nil.

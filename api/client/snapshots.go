@@ -24,6 +24,9 @@ type Snapshots[S any] struct {
 	Fold func(state S, event api.StreamMessage) (S, error)
 	// Initial returns a new state for a key, before its first event. Default: the zero value.
 	Initial func() S
+	// Strict keeps new events from being stored if Fold returns any error for them. By default, only an error of Decode or
+	// json.Unmarshal does, because a fold may fail on purpose, for example after an event that closes the entity.
+	Strict bool
 }
 
 // isDue reports whether so many events call for a new snapshot.
@@ -46,13 +49,16 @@ func (s Snapshots[S]) check(fresh func() (S, error), key string, version int64, 
 		return err
 	}
 	state, err := fresh()
+	if err != nil {
+		return err
+	}
 	for i := 0; err == nil && i < len(messages); i++ {
 		id := beyondStored + domain.MessageID(i)
 		state, err = s.Fold(state, eventOf(key, messages[i], api.Published{
 			MessageID: id, OriginMessageID: id, Offset: new(domain.Offset(id)), Version: version + 1 + int64(i), PublishedAt: new(time.Now().UTC()),
 		}))
 	}
-	if err != nil {
+	if err != nil && (s.Strict || isDecodingError(err)) {
 		return fmt.Errorf("the new events were not stored: fold: %w", err)
 	}
 	return nil
@@ -67,7 +73,8 @@ type storedSnapshot[S any] struct {
 
 // UpdateState is UpdateWith for a callback that decides on the key's state. It folds only the events after the key's latest
 // snapshot, and stores a new snapshot when there are enough of them. The state has to survive encoding as JSON. If a snapshot
-// cannot be stored, that is logged to slog.Default(), and the update still succeeds. If Fold refuses a new event, nothing is stored.
+// cannot be stored, that is logged to slog.Default(), and the update still succeeds. If Fold cannot decode a new event, nothing
+// is stored; see Snapshots.Strict.
 func UpdateState[S any](
 	ctx context.Context, c *Client, stream, key string, snapshots Snapshots[S], config UpdateConfig, decide func(state S) ([]api.Message, error),
 ) (api.PublishResult, error) {

@@ -1,7 +1,9 @@
 package client_test
 
 import (
+	"encoding/json"
 	"errors"
+	"fmt"
 	"maps"
 	"testing"
 	"time"
@@ -45,9 +47,9 @@ func TestUpdateStoresNoEventThatItsFoldRefuses(t *testing.T) {
 	}
 	_, err := client.NewEntityCache(leat, client.EntityCacheConfig[account]{Fold: fold, Initial: initial})
 	require.ErrorContains(t, err, "Clone")
-	cache, err := client.NewEntityCache(leat, client.EntityCacheConfig[account]{Fold: fold, Initial: initial, Clone: maps.Clone[account]})
+	cache, err := client.NewEntityCache(leat, client.EntityCacheConfig[account]{Fold: fold, Initial: initial, Clone: maps.Clone[account], Strict: true})
 	require.NoError(t, err)
-	snapshots := client.Snapshots[account]{Stream: "balances", Every: 1, Fold: fold, Initial: initial}
+	snapshots := client.Snapshots[account]{Stream: "balances", Every: 1, Fold: fold, Initial: initial, Strict: true}
 
 	for _, key := range []string{"cached", "loaded"} {
 		book := func(amount any) (err error) {
@@ -70,6 +72,42 @@ func TestUpdateStoresNoEventThatItsFoldRefuses(t *testing.T) {
 		history, err := leat.Load(t.Context(), "accounts", key)
 		require.NoError(t, err)
 		require.Len(t, history.Messages, 3)
+	}
+}
+
+// A fold may close an entity by failing at its last event, so by default only an event that it cannot decode is refused.
+func TestUpdateStoresAnEventThatClosesItsEntity(t *testing.T) {
+	t.Parallel()
+	leat, closed := withVersionedStreams(t, "accounts", "balances"), errors.New("closed")
+	unmarshal := func(c api.Content, into any) error { return json.Unmarshal(c.Payload, into) }
+	for name, decode := range map[string]func(api.Content, any) error{"Decode": client.Decode, "Unmarshal": unmarshal} {
+		snapshots := client.Snapshots[int]{Stream: "balances", Fold: func(balance int, event api.StreamMessage) (amount int, err error) {
+			if err := decode(event.Content, &amount); err != nil {
+				return 0, fmt.Errorf("booking: %w", err)
+			}
+			if amount == 0 {
+				return 0, closed
+			}
+			return balance + amount, nil
+		}}
+		cache, err := client.NewEntityCache(leat, client.EntityCacheConfig[int]{Snapshots: snapshots})
+		require.NoError(t, err)
+		for _, cached := range []bool{false, true} {
+			key := fmt.Sprint(name, cached)
+			book := func(amount any) (err error) {
+				decide := func(int) ([]api.Message, error) { return oneEvent(amount) }
+				if cached {
+					_, err = cache.Update(t.Context(), "accounts", key, client.UpdateConfig{}, decide)
+				} else {
+					_, err = client.UpdateState(t.Context(), leat, "accounts", key, snapshots, client.UpdateConfig{}, decide)
+				}
+				return err
+			}
+			require.NoError(t, book(1), key)
+			require.ErrorContains(t, book(0.5), "not stored", key)
+			require.NoError(t, book(0), key)
+			require.ErrorIs(t, book(1), closed, key)
+		}
 	}
 }
 
