@@ -314,6 +314,33 @@ func TestLogContinuesIntoTheArchive(t *testing.T) {
 	other.Leat("log", "--from", (manifest.Files[0].To + 1).String())
 }
 
+func TestRepublishSaysWhatALateArchiveLacks_Long(t *testing.T) {
+	t.Parallel()
+	s := newShop(t, false)
+	s.dropClosed()
+	s.Leat("channel", "declare", "recent")
+	s.Leat("publish", "recent", "1")
+	s.Leat("archive", "--to", s.dir)
+	republish := func(source string, flags ...string) (api.Republish, string) {
+		got := s.Exits(0, "", append([]string{"republish", "start", source, "again", "--archive", s.dir, "-o", "json"}, flags...)...)
+		return clitest.Decode[api.Republish](t, []byte(got.Out)), got.Errs
+	}
+
+	part, note := republish("orders")
+	require.NotNil(t, part.GoneUntil)
+	assert.EqualValues(t, 1, part.Messages)
+	since := part.GoneUntil.Format(time.RFC3339Nano)
+	assert.Contains(t, note, "it is complete from --since "+since)
+
+	for asked, messages := range map[string]int64{"orders --since " + since: 1, "recent": 1, "sales": 3} {
+		args := strings.Fields(asked)
+		whole, note := republish(args[0], args[1:]...)
+		assert.Equal(t, messages, whole.Messages, asked)
+		assert.Nil(t, whole.GoneUntil, asked)
+		assert.Empty(t, note, asked)
+	}
+}
+
 func TestHistoryHasEveryKindOfObject_Long(t *testing.T) {
 	t.Parallel()
 	s := newShop(t, false)

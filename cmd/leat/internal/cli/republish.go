@@ -173,10 +173,7 @@ func (c *call) republish(hasBeginning bool, run func(progress func(api.Republish
 	if republish.Recalled > 0 && !republish.SkipRecalled {
 		fmt.Fprintf(c.errOut, "leat: %d of the messages had been recalled before; --skip-recalled leaves those out\n", republish.Recalled)
 	}
-	if at := republish.GoneUntil; at != nil {
-		fmt.Fprintf(c.errOut, "leat: the log lacks a part of the period, so its messages are neither republished nor counted; "+
-			"it is complete from --since %s\n", at.Format(time.RFC3339Nano))
-	}
+	c.reportGonePeriod("log", republish.GoneUntil)
 	isRecall := republish.AckedBy != "" || republish.Again || republish.SkipRecalled
 	// Once retention has run, a period without a beginning always lacks a part. That is no failure.
 	isIncomplete := republish.GoneUntil != nil && (hasBeginning || republish.From == 1)
@@ -233,6 +230,13 @@ var roomTexts = map[string]string{
 }
 
 // republishText describes the result of a republish or of a dry run.
+func (c *call) reportGonePeriod(source string, until *time.Time) {
+	if until != nil {
+		fmt.Fprintf(c.errOut, "leat: the %s lacks a part of the period, so its messages are neither republished nor counted; "+
+			"it is complete from --since %s\n", source, until.Format(time.RFC3339Nano))
+	}
+}
+
 func republishText(r api.Republish) string {
 	text := fmt.Sprintf("%s of %s republished into %s (republish %d)", pluralize(r.Messages, "message"), terminalSafe(r.Source), terminalSafe(r.Target), r.ID)
 	if r.ID == 0 {

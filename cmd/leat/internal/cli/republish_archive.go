@@ -15,6 +15,7 @@ import (
 	"leat/eventstore"
 	"leat/eventstore/archive"
 	"leat/eventstore/supervise"
+	"leat/eventstore/wire"
 	"leat/queries"
 )
 
@@ -68,6 +69,10 @@ func (c *call) republishArchived(location string, request *api.RepublishRequest)
 	}
 	r.recordsCause = r.logComparison.Same && slices.Contains(session.Features, api.FeatureCauses)
 	r.result = api.Republish{Source: request.Source, Target: request.Target, Rate: request.Rate, StartedAt: time.Now().UTC()}
+	probe, _ := archive.SkipDamaged(c.ctx()) // damage matters only in the files that have the messages
+	if err := reader.Read(probe, func(s *archive.Snapshot) error { return r.findGonePeriod(s, &filter) }); err != nil {
+		return err
+	}
 	var done func()
 	r.addProgress, done = showCounter("republish", progressbar.OptionShowIts())
 	ctx, skipped := archive.SkipDamaged(c.ctx())
@@ -101,6 +106,31 @@ func archivedMessageFilter(r *api.RepublishRequest) (f queries.PastFilter, err e
 		f.Pattern, err = eventstore.ParsePattern(*r.Key)
 	}
 	return f, err
+}
+
+// findGonePeriod sets GoneUntil if the filter reaches back before an archive that was begun after retention. Such an
+// archive may still have all that is wanted of a stream, because retention keeps a stream's messages.
+func (r *archivedRepublish) findGonePeriod(s *archive.Snapshot, f *queries.PastFilter) error {
+	if max(f.From, 1) >= s.First {
+		return nil
+	}
+	source, err := s.Channel(f.Channel, s.Last)
+	if err != nil || source.Declared >= s.First {
+		return err
+	}
+	var complete bool
+	err = s.Arrivals([]string{f.Channel}, 1, s.Last, func(first *wire.Event) (bool, error) {
+		complete = first.Offset != nil && (*first.Offset == 0 || f.FromOffset != nil && *first.Offset <= *f.FromOffset)
+		return false, nil
+	})
+	if err != nil || complete {
+		return err
+	}
+	begin, err := s.FirstAt()
+	if f.Since.Before(begin) {
+		r.result.GoneUntil = new(begin.UTC())
+	}
+	return err
 }
 
 func (r *archivedRepublish) add(m *queries.PastMessage) error {
@@ -183,6 +213,7 @@ func (r *archivedRepublish) report() error {
 		text = fmt.Sprintf("%d messages of %s republished into %s from the archive%s", result.Messages, terminalSafe(result.Source), terminalSafe(result.Target), republishCountsText(result))
 	}
 	err := r.show(result, func(t *table) { t.row(text) })
+	r.reportGonePeriod("archive", result.GoneUntil)
 	if err == nil && !r.request.DryRun && result.Gone > 0 {
 		return errSomeUnchanged
 	}
