@@ -21,8 +21,8 @@ import (
 
 // RestoreDump fills the new data folder config.Data from a dump of pg_dump, completely or not at all. A dump has neither
 // key, so it sets pseudonymKey and copies config.SigningKey into the folder, if they are given. Like Restore, it writes a
-// new administrator token to config.TokenFile.
-func RestoreDump(ctx context.Context, config Config, dump string, pseudonymKey []byte) (result archive.Restored, err error) {
+// new administrator token to config.TokenFile. With skipDamaged, a log that does not match its seals is restored as it is.
+func RestoreDump(ctx context.Context, config Config, dump string, pseudonymKey []byte, skipDamaged bool) (result archive.Restored, err error) {
 	config = config.withDefaults()
 	keyFile := filepath.Join(config.Data, "signing.key")
 	keys, err := signingKeysFor(keyFile, config.SigningKey)
@@ -38,6 +38,15 @@ func RestoreDump(ctx context.Context, config Config, dump string, pseudonymKey [
 		if result, err = adoptDump(ctx, pool, config, pseudonymKey); err != nil {
 			return err
 		}
+		switch fault, err := firstChainFault(ctx, eventstore.New(pool)); {
+		case err != nil:
+			return err
+		case fault != nil && !skipDamaged:
+			return fmt.Errorf("nothing was restored: the dump is damaged, or its original was: positions %d to %d do not match their seal; "+
+				"use another backup, or accept the damage with --skip-damaged", fault.From, fault.To)
+		case fault != nil:
+			result.Notes = append(result.Notes, "The log does not match its seals. leat verify --chain lists the damage.")
+		}
 		if keys == nil {
 			result.Notes = append(result.Notes, "Nothing is signed until you copy the signing key to "+keyFile+".")
 		} else if err := keys.Replace(keyFile); err != nil {
@@ -48,6 +57,18 @@ func RestoreDump(ctx context.Context, config Config, dump string, pseudonymKey [
 		return err
 	})
 	return result, err
+}
+
+// firstChainFault finds damage that pg_restore cannot see, because a dump without compression has no checksums.
+func firstChainFault(ctx context.Context, store *eventstore.Store) (*eventstore.ChainFault, error) {
+	start, err := store.ChainStart(ctx)
+	page := eventstore.ChainPage{End: start, More: true}
+	for err == nil && page.More {
+		if page, err = store.VerifyChain(ctx, page.End, nil); len(page.Faults) > 0 {
+			return &page.Faults[0], err
+		}
+	}
+	return nil, err
 }
 
 // signingKeysFor returns the keys that a data folder's keyFile is to hold: its own, or those of the file saved, if any.

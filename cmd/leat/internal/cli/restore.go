@@ -27,8 +27,9 @@ func restoreCommand(c *cli) *cobra.Command {
 			"It lists the credentials that have to be set again.\n\n" +
 			"With --dump, fill a new data folder from the output of pg_dump, in the custom (-Fc), tar or directory format. The\n" +
 			"file may be gzipped. Passwords, tokens and your application's tables are restored too, but not your own database\n" +
-			"roles and grants. If the dump is damaged, the folder is left without a database.\n\n" +
-			"With --skip-damaged, the events of a damaged file become a gap in the log:\n\n" +
+			"roles and grants. If the dump is damaged, the folder is left without a database. A dump without compression has\n" +
+			"no checksums, so changed bytes are noticed only in the sealed log; --skip-damaged accepts them.\n\n" +
+			"With --skip-damaged, the events of a damaged archive file become a gap in the log:\n\n" +
 			"  - Queries that need its events fail with events_gone. Find, trace, verify and doctor go on, and name the gap.\n" +
 			"  - Messages published in it are lost, with their later copies in queues. Messages acked in it are redelivered.\n" +
 			"  - Users deleted in it return, and channels declared in it get default policies. Apply your configuration again.\n" +
@@ -71,7 +72,7 @@ func restoreCommand(c *cli) *cobra.Command {
 		config.Logger = newLogger(os.Stderr, slog.LevelWarn)
 		var result archive.Restored
 		if dump != "" {
-			result, err = server.RestoreDump(cmd.Context(), config, dump, from.PseudonymKey)
+			result, err = server.RestoreDump(cmd.Context(), config, dump, from.PseudonymKey, from.SkipDamaged)
 		} else {
 			result, err = server.Restore(cmd.Context(), config, from)
 		}
@@ -104,8 +105,8 @@ func checkRestoreFlags(cmd *cobra.Command, config *server.Config) error {
 		return usageErrorf(cmd, "name the folder of the archive with --archive, or else a dump with --dump")
 	case given("dump") && config.Data == "":
 		return usageErrorf(cmd, "--dump needs a new data folder in --data; for a server of your own, use pg_restore")
-	case given("dump") && (given("until") || given("reseal") || given("skip-damaged")):
-		return usageErrorf(cmd, "--until, --reseal and --skip-damaged are only for --archive")
+	case given("dump") && (given("until") || given("reseal")):
+		return usageErrorf(cmd, "--until and --reseal are only for --archive")
 	case given("archive") && given("signing-key"):
 		return usageErrorf(cmd, "--signing-key is only for --dump; give the key to leat serve instead")
 	case (config.DatabaseURL == "") == (config.Data == ""):

@@ -67,6 +67,8 @@ func TestRecipeRestoreWithTheOriginalGone(t *testing.T) {
 	known := o.sql(pseudonym)
 	o.run(recipe(t, "backup.md", "pg_dump -Fc"))
 	broker.Stop(syscall.SIGTERM)
+	o.fails(recipe(t, "backup.md", "pg_dump -Fc")) // a failed backup has to leave the last one intact
+	require.Equal(t, "600", o.run("stat -c %a data/leat.dump data/keys/* | sort -u"))
 	o.run("mkdir saved; mv data/leat.dump data/keys saved; rm -r data; mv saved data")
 
 	restore := recipe(t, "backup.md", "restore --dump")
@@ -114,6 +116,19 @@ func TestRestoreOfOddDumps(t *testing.T) {
 		require.Equal(t, "bad", o.run("ls -A restored"), script)
 	}
 
+	// pg_restore accepts all of these.
+	o.run(`leat channel declare notes; leat publish notes '"intact"'; leat log seal`)
+	for _, script := range []string{
+		`pg_dump -Fd -f bad "$DATABASE"; truncate -s 0 "$(ls -S bad/*.gz | tail -n 1)"`,
+		`pg_dump -Fd -Z0 -f bad "$DATABASE"; sed -i 1q "$(ls -S bad/[0-9]*.dat | sed -n 1p)"`,
+		`pg_dump -Ft "$DATABASE" | LC_ALL=C sed s/696e74616374/62726f6b656e/ >bad`, // the payload, in hexadecimal
+	} {
+		o.run("rm -rf bad; " + script)
+		require.Contains(t, o.fails("leat restore --dump bad --data restored"), "is damaged", script)
+		require.Equal(t, "bad", o.run("ls -A restored"), script)
+	}
+	require.Contains(t, o.run("leat restore --dump bad --data salvaged --skip-damaged"), "does not match its seals")
+
 	// The dump stops arriving, so the restore cannot finish before it is killed.
 	o.run("mkfifo stalled")
 	stalled, err := os.OpenFile(o.path("stalled"), os.O_RDWR, 0)
@@ -132,6 +147,7 @@ func TestRestoreOfOddDumps(t *testing.T) {
 	for _, script := range []string{
 		`pg_dump -Ft "$DATABASE" | gzip >"my dump"`,
 		`pg_dump -Fd -f "my dump" "$DATABASE"`,
+		`pg_dump -Fd -Z0 -f "my dump" "$DATABASE"`,
 		`LC_ALL=C sed 's/perform leat_core/perform leat_gore/' good >"my dump"`, // damage that pg_restore accepts
 	} {
 		require.Regexp(t, "(?s)Without --pseudonym-key.*Nothing is signed", o.run(script+`; leat restore --dump "my dump" --data restored`))
