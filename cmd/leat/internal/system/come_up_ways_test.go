@@ -308,7 +308,7 @@ func (s *site) moveLogically() {
 	step := func(n int) {
 		ctx, cancel := context.WithTimeout(s.Context(), 3*timeout)
 		defer cancel()
-		cmd := exec.CommandContext(ctx, "sh", "-ec", steps[n-1][1])
+		cmd := exec.CommandContext(ctx, "sh", "-c", steps[n-1][1])
 		cmd.Env = variables
 		out, err := cmd.CombinedOutput()
 		require.NoError(s, err, "step %d: %s", n, out)
