@@ -96,7 +96,8 @@ func TestRecipeUpgradeAndDowngrade(t *testing.T) {
 		o.fails(keepCopy) // at the next upgrade, the old copy must not pass for a new one
 		o.serve("leat serve")
 		o.trade()
-		o.serve(last + " serve --data data.old --copy")
+		o.serve(last + " " + recipe(t, "upgrade.md", "--data data.old"))
+		o.run(recipe(t, "backup.md", "--takeover"))
 		o.trade()
 	})
 }
