@@ -1,6 +1,7 @@
 package httpapi_test
 
 import (
+	"errors"
 	"fmt"
 	"testing"
 
@@ -119,9 +120,7 @@ func TestAppendChecksTheBasis(t *testing.T) {
 	erase := func(m api.StreamMessage) {
 		s.must(200, "POST", "/v1/erase", fmt.Sprintf(`{"messageIds":[%d]}`, m.MessageID))
 	}
-	outdates := func(what string, change func(api.KeyPage)) {
-		seen := load("ann")
-		change(seen)
+	refuses := func(what string, seen api.KeyPage) {
 		require.Equal(t, seen.Version, load("ann").Version, what)
 		body := `"messages":[` + event("ann", seen, "") + `]`
 		refusal := read[api.Problem](s.must(409, "POST", "/v1/channels/s/messages", "{"+body+"}"))
@@ -129,6 +128,11 @@ func TestAppendChecksTheBasis(t *testing.T) {
 		require.Equal(t, "expectedBasis", refusal.Errors[0].Field, what)
 		s.must(409, "POST", "/v1/transactions", `{"publish":[{"channel":"s",`+body+`}]}`)
 		post(201, event("ann", load("ann"), ""))
+	}
+	outdates := func(what string, change func(api.KeyPage)) {
+		seen := load("ann")
+		change(seen)
+		refuses(what, seen)
 	}
 	trim := func(keep int) {
 		s.must(200, "PATCH", "/v1/channels/s", fmt.Sprintf(`{"policy":{"retention":{"messages":%d}}}`, keep))
@@ -154,7 +158,18 @@ func TestAppendChecksTheBasis(t *testing.T) {
 	})
 	require.True(t, post(201, event("bob", bob, `,"dedupId":"c/0"`)).Messages[0].Duplicate, "a repeated request keeps its result")
 	post(409, event("bob", bob, `,"dedupId":"c/0"`)+`,{"routingKey":"bob","payload":2,"expectedVersion":3}`)
-	outdates("another log", func(api.KeyPage) { exec(`update leat.log_identity set id = 'f000000000000001'`) })
+
+	// A broker stops when its log's ID changes, so only this transaction sees the other ID.
+	foreign := load("ann")
+	basis := domain.ParseBasis(foreign.Basis)
+	tx, err := s.pool.Begin(t.Context())
+	require.NoError(t, err)
+	_, err = tx.Exec(t.Context(), `update leat.log_identity set id = 'f000000000000001'`)
+	require.NoError(t, errors.Join(err, tx.QueryRow(t.Context(), `
+		select b.identity from leat.channels c, leat_core.stream_basis(c.id, c.declared_at, c.epoch) b
+		where c.name = 's' and c.deleted_at is null`).Scan(&basis[0]), tx.Rollback(t.Context())))
+	foreign.Basis = basis.String()
+	refuses("another log", foreign)
 
 	ann := load("ann")
 	trim(8)
