@@ -60,7 +60,7 @@ func dumpInput(file *os.File) (io.Reader, error) {
 	if info, err := file.Stat(); err != nil {
 		return nil, err
 	} else if info.IsDir() {
-		return nil, checkTableFiles(file.Name())
+		return nil, checkDumpFiles(file.Name())
 	}
 	input := bufio.NewReader(file)
 	if head, _ := input.Peek(2); string(head) == "\x1f\x8b" {
@@ -79,14 +79,15 @@ func dumpInput(file *os.File) (io.Reader, error) {
 	return input, nil
 }
 
-var tableFile = regexp.MustCompile(`^\d+\.dat(\.(gz|lz4|zst))?$`)
+// nonEmptyDumpFile matches the files of tables and of large objects that pg_dump never leaves empty.
+var nonEmptyDumpFile = regexp.MustCompile(`^(\d+\.dat(\.(gz|lz4|zst))?|blobs\w*\.toc|blob_\d+\.dat\.gz)$`)
 
-// checkTableFiles finds files of a dump directory that were cut short, as by an interrupted copy. pg_restore takes an empty
+// checkDumpFiles finds files of a dump directory that were cut short, as by an interrupted copy. pg_restore takes an empty
 // file for an empty table, and an uncompressed one for complete wherever it ends. pg_dump ends the latter with empty lines.
-func checkTableFiles(dir string) error {
+func checkDumpFiles(dir string) error {
 	entries, err := os.ReadDir(dir)
 	for _, e := range entries {
-		if !tableFile.MatchString(e.Name()) {
+		if !nonEmptyDumpFile.MatchString(e.Name()) {
 			continue
 		}
 		end, err := lastBytes(filepath.Join(dir, e.Name()), 2)

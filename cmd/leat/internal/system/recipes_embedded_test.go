@@ -117,9 +117,10 @@ func TestRestoreOfOddDumps(t *testing.T) {
 	}
 
 	// pg_restore accepts all of these.
-	o.run(`leat channel declare notes; leat publish notes '"intact"'; leat log seal`)
+	o.run(`leat channel declare notes; leat publish notes '"intact"'; leat log seal; psql "$DATABASE" -c 'select lo_create(0)'`)
 	for _, script := range []string{
-		`pg_dump -Fd -f bad "$DATABASE"; truncate -s 0 "$(ls -S bad/*.gz | tail -n 1)"`,
+		`pg_dump -Fd -f bad "$DATABASE"; truncate -s 0 "$(ls -S bad/[0-9]*.gz | tail -n 1)"`,
+		`pg_dump -Fd -f bad "$DATABASE"; truncate -c -s 0 bad/blobs*.toc`,
 		`pg_dump -Fd -Z0 -f bad "$DATABASE"; sed -i 1q "$(ls -S bad/[0-9]*.dat | sed -n 1p)"`,
 		`pg_dump -Ft "$DATABASE" | LC_ALL=C sed s/696e74616374/62726f6b656e/ >bad`, // the payload, in hexadecimal
 	} {
