@@ -42,10 +42,11 @@ func RestoreDump(ctx context.Context, config Config, dump string, pseudonymKey [
 		case err != nil:
 			return err
 		case fault != nil && !skipDamaged:
-			return fmt.Errorf("nothing was restored: the dump is damaged, or its original was: positions %d to %d do not match their seal; "+
+			return fmt.Errorf("nothing was restored: the dump is damaged, or the database already was: positions %d to %d do not match their seal; "+
 				"use another backup, or accept the damage with --skip-damaged", fault.From, fault.To)
 		case fault != nil:
-			result.Notes = append(result.Notes, "The log does not match its seals. leat verify --chain lists the damage.")
+			result.Notes = append(result.Notes, "The log does not match its seals; leat verify --chain lists the damage. "+
+				"While it has those events, it cannot be archived, and its dumps need --skip-damaged too.")
 		}
 		if keys == nil {
 			result.Notes = append(result.Notes, "Nothing is signed until you copy the signing key to "+keyFile+".")

@@ -229,7 +229,6 @@ var roomTexts = map[string]string{
 	"reject": "no: publishes are rejected until consumers have made room",
 }
 
-// republishText describes the result of a republish or of a dry run.
 func (c *call) reportGonePeriod(source string, until *time.Time) {
 	if until != nil {
 		fmt.Fprintf(c.errOut, "leat: the %s lacks a part of the period, so its messages are neither republished nor counted; "+
@@ -237,6 +236,7 @@ func (c *call) reportGonePeriod(source string, until *time.Time) {
 	}
 }
 
+// republishText describes the result of a republish or of a dry run.
 func republishText(r api.Republish) string {
 	text := fmt.Sprintf("%s of %s republished into %s (republish %d)", pluralize(r.Messages, "message"), terminalSafe(r.Source), terminalSafe(r.Target), r.ID)
 	if r.ID == 0 {

@@ -56,7 +56,8 @@ func restoreCommand(c *cli) *cobra.Command {
 	flags.StringVar(&config.Data, "data", "", "data directory of an embedded PostgreSQL, instead of --database-url")
 	flags.Var(&until, "until", "restore the commands that were complete at this position, at this time, or this long ago (default: all)")
 	flags.BoolVar(&from.Reseal, "reseal", false, "accept events that do not match their seals, and drop the seals from there on")
-	flags.BoolVar(&from.SkipDamaged, "skip-damaged", false, "go on without the events of missing or damaged files, which leaves a gap in the log")
+	flags.BoolVar(&from.SkipDamaged, "skip-damaged", false, "go on without the events of missing or damaged files, which leaves a gap in the log; "+
+		"with --dump, accept a log that does not match its seals")
 	flags.StringVar(&config.TokenFile, "new-token-file", "", "file for a new token of an administrator, if there are users (default: admin.token in --data, or in the current folder)")
 	flags.Var(newParsedFlag(&from.PseudonymKey, "", readPseudonymKey), "pseudonym-key",
 		"file with the pseudonym key of the original database, so that erased keys keep their versions")
