@@ -86,7 +86,7 @@ func Decode(content api.Content, into any) error {
 
 const payloadErrorClass = "PayloadError"
 
-// isDecodingError reports whether err comes from Decode or json.Unmarshal.
+// isDecodingError reports whether err comes from Decode, or is a syntax or type error of encoding/json.
 func isDecodingError(err error) bool {
 	return toNackError(err).Class == payloadErrorClass || errors.As(err, new(*json.UnmarshalTypeError)) || errors.As(err, new(*json.SyntaxError))
 }

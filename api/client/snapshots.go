@@ -24,8 +24,8 @@ type Snapshots[S any] struct {
 	Fold func(state S, event api.StreamMessage) (S, error)
 	// Initial returns a new state for a key, before its first event. Default: the zero value.
 	Initial func() S
-	// Strict keeps new events from being stored if Fold returns any error for them. By default, only an error of Decode or
-	// json.Unmarshal does, because a fold may fail on purpose, for example after an event that closes the entity.
+	// Strict keeps new events from being stored if Fold returns any error for them. By default, only an error of Decode does,
+	// or a syntax or type error of encoding/json: a fold may fail on purpose, as after an event that closes the entity.
 	Strict bool
 }
 
