@@ -265,7 +265,7 @@ select leat_core.drop_log($1, $2, $3, $4::jsonb || $5::jsonb)`
 // pauseScansSQL waits for the running seal and verifications, and keeps new ones from starting. Under load they overlap, so
 // the log would never be free for long enough to swap in the compacted partitions.
 const pauseScansSQL = `-- eventstore.pauseScans
-select pg_catalog.pg_advisory_xact_lock(leat_core.lock_class('scan'), 1) from set_config('lock_timeout', '30s', true)`
+select pg_catalog.pg_advisory_xact_lock(leat_core.lock_class('drop'), 2) from set_config('lock_timeout', '30s', true)`
 
 // pauseSnapshotsSQL does the same for view snapshots, whose backfill runs long transactions on the log back to back.
 const pauseSnapshotsSQL = `-- eventstore.pauseSnapshots

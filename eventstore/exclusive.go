@@ -34,7 +34,8 @@ where l.locktype = 'relation'
   and ($1::text[] is null or c.oid = any (select to_regclass(t) from unnest($1::text[]) t))
   and ($2::text[] is null or l.virtualtransaction = any ($2))
   and ($3::integer is null or l.virtualtransaction not in (
-      select a.virtualtransaction from pg_catalog.pg_locks a where a.locktype = 'advisory' and a.classid = $3::integer::oid and a.granted))
+      select a.virtualtransaction from pg_catalog.pg_locks a
+      where a.locktype = 'advisory' and a.classid = $3::integer::oid and a.mode = 'ShareLock' and a.granted))
 group by 1, 3`
 
 // tableLockHolder is a transaction that uses a table.
@@ -119,7 +120,7 @@ func AwaitUnused(ctx context.Context, pool *pgxpool.Pool, wait time.Duration) er
 }
 
 // awaitLockHolders waits for transactions that use the tables now, but not for later ones.
-// Without tables it waits for the users of all tables. It ignores those with an advisory lock of exemptClass.
+// Without tables it waits for the users of all tables. It ignores those with a shared advisory lock of exemptClass.
 func awaitLockHolders(ctx context.Context, pool poolOrTx, end time.Time, tables []string, exemptClass *int32) error {
 	var known []string // ids of the transactions to wait for; nil: all
 	for {

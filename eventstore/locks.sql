@@ -8,7 +8,7 @@
 --                                     republish
 --   views        1                    fills the queue views, or writes them again
 --   snapshots    1                    takes or drops view snapshots, or replaces partitions of the log
---   scan         1                    replaces partitions of the log; shared, and without waiting: may
+--   drop         2, the scan lock     replaces partitions of the log; shared, and without waiting: may
 --                                     use the log for seconds, to seal or verify it or to end a partition
 --   publication  1                    makes the publication for streams
 --   topology     1                    declares a channel or a relay, changes links or the channels for
@@ -64,7 +64,6 @@ language sql immutable as $$
         when 'snapshots' then 20
         when 'index' then 16
         when 'recall' then 24
-        when 'scan' then 25
         else ('no class of locks is named ' || name)::integer
     end
 $$;

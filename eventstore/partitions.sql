@@ -112,7 +112,7 @@ declare
     upper bigint; -- the end of the partition that currently receives events
     began timestamptz;
 begin
-    if not (pg_try_advisory_xact_lock(leat_core.lock_class('partitions'), 1) and pg_try_advisory_xact_lock_shared(leat_core.lock_class('scan'), 1)) then
+    if not (pg_try_advisory_xact_lock(leat_core.lock_class('partitions'), 1) and pg_try_advisory_xact_lock_shared(leat_core.lock_class('drop'), 2)) then
         return false;
     end if;
     select s.last_value into last from leat.position_seq s;

@@ -365,7 +365,7 @@ const logBaseSQL = `-- eventstore.logBase
 select leat_core.log_base($1)`
 
 const scanLockClassSQL = `-- eventstore.scanLockClass
-select leat_core.lock_class('scan')`
+select leat_core.lock_class('drop')`
 
 // awaitLongReaders waits for the readers and vacuums that would block the partition swap, and so waste the compaction. Seals
 // and verifications do not count, because the swap pauses them.

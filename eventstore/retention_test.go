@@ -285,7 +285,7 @@ func TestRetentionPausesSealsAndVerifications_Long(t *testing.T) {
 	awaitScanLock := func(condition string) {
 		require.Eventually(t, func() (found bool) {
 			sql := `select exists (select from pg_locks l join pg_database d on d.oid = l.database
-				where datname = current_database() and classid = leat_core.lock_class('scan')::oid and ` + condition + `)`
+				where datname = current_database() and classid = leat_core.lock_class('drop')::oid and objid = 2 and ` + condition + `)`
 			return c.pool.QueryRow(ctx, sql).Scan(&found) == nil && found
 		}, time.Minute, 10*time.Millisecond, condition)
 	}

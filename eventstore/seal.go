@@ -38,7 +38,7 @@ func (s *Store) SealAll(ctx context.Context, age time.Duration) error {
 const sealRetryDelay = 20 * time.Millisecond
 
 const trySealLockSQL = `-- eventstore.trySealLock
-select pg_catalog.pg_try_advisory_xact_lock(leat_core.lock_class('seal'), 1) and pg_catalog.pg_try_advisory_xact_lock_shared(leat_core.lock_class('scan'), 1),
+select pg_catalog.pg_try_advisory_xact_lock(leat_core.lock_class('seal'), 1) and pg_catalog.pg_try_advisory_xact_lock_shared(leat_core.lock_class('drop'), 2),
        (select s.last_value from leat.position_seq s)
 from pg_catalog.pg_advisory_xact_lock_shared(leat_core.lock_class('erase'), 1)`
 

@@ -43,7 +43,7 @@ func (s *Store) withRepeatableRead(ctx context.Context, do func(tx pgx.Tx) error
 }
 
 const tryScanLockSQL = `-- eventstore.tryScanLock
-select pg_catalog.pg_try_advisory_xact_lock_shared(leat_core.lock_class('scan'), 1)`
+select pg_catalog.pg_try_advisory_xact_lock_shared(leat_core.lock_class('drop'), 2)`
 
 // withScanLock is withRepeatableRead for a transaction that may take seconds. It lets a waiting retention go first, and
 // holds no lock on the log meanwhile.
