@@ -47,7 +47,7 @@ func (c *cli) withBrokerOrArchive(cmd *cobra.Command, do func(c *call) error) fu
 		if err := call.resolveRelativeTimes(); err != nil {
 			return err
 		}
-		return call.eachPage(do)
+		return do(call)
 	}
 }
 

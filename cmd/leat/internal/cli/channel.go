@@ -35,11 +35,12 @@ func channelListCommand(c *cli) *cobra.Command {
 	past := addAsOfFlag(cmd)
 	cmd.RunE = c.withBroker(func(c *call) error {
 		past.apply(c)
-		list, err := c.broker.ChannelPage(c.ctx(), filter)
-		if err != nil {
-			return err
+		read := func(cursor string) (api.ChannelList, string, error) {
+			filter.Cursor = cursor
+			list, err := c.broker.ChannelPage(c.ctx(), filter)
+			return list, list.NextCursor, err
 		}
-		return c.show(list, func(t *table) {
+		return showPages(c, filter.Cursor, read, func(t *table, list api.ChannelList) {
 			t.startList("channels", "CHANNEL", "KIND", "READY", "DELAYED", "IN FLIGHT", "DEAD", "CIRCUITS", "OLDEST", "FULL")
 			for _, channel := range list.Channels {
 				if s := channel.Stream; s != nil {

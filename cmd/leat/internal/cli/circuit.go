@@ -37,11 +37,12 @@ func circuitListCommand(c *cli) *cobra.Command {
 			return usageErrorf(cmd, "--limit must be from 1 to 1000")
 		}
 		filter.RoutingKey = flagIfSet(cmd, "key", key)
-		page, err := c.broker.Circuits(c.ctx(), filter)
-		if err != nil {
-			return err
+		read := func(cursor string) (api.CircuitPage, string, error) {
+			filter.Cursor = cursor
+			page, err := c.broker.Circuits(c.ctx(), filter)
+			return page, page.NextCursor, err
 		}
-		return c.show(page, func(t *table) {
+		return showPages(c, filter.Cursor, read, func(t *table, page api.CircuitPage) {
 			t.startList("open circuits", "QUEUE", "KEY", "STATE", "MESSAGE", "REASON", "DEAD LETTERS", "SINCE", "NEXT TRY")
 			for _, k := range page.Circuits {
 				message := emptyCell

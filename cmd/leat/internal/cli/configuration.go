@@ -221,11 +221,12 @@ func configHistoryCommand(c *cli) *cobra.Command {
 			filter.Channel = c.args[0]
 		}
 		filter.Since, filter.Until = since.Time, until.Time
-		page, err := c.broker.ConfigurationHistory(c.ctx(), filter)
-		if err != nil {
-			return err
+		read := func(cursor string) (api.RevisionPage, string, error) {
+			filter.Cursor = cursor
+			page, err := c.broker.ConfigurationHistory(c.ctx(), filter)
+			return page, page.NextCursor, err
 		}
-		return c.show(page, func(t *table) {
+		return showPages(c, filter.Cursor, read, func(t *table, page api.RevisionPage) {
 			t.startList("changes", "POSITION", "AT", "ACTOR", "ACTION", "KIND", "NAME", "SETTINGS")
 			for _, r := range page.Revisions {
 				settings := cmp.Or(changeText(&api.Change{Action: r.Action, Settings: r.Settings}), emptyCell)

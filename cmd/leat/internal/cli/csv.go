@@ -21,9 +21,6 @@ type csvExport struct {
 	*spreadsheet.Writer
 	cmd       *cobra.Command
 	countRows func(int)
-	allPages  bool   // the command is repeated for each page
-	nextFlag  string // with nextValue, it selects the next page; "" after the last one
-	nextValue string
 }
 
 // listsThings reports whether a command's result is a table. Commands that change something have none.
@@ -62,49 +59,36 @@ func (c *cli) prepareCSV(cmd *cobra.Command) error {
 	return nil
 }
 
-// eachPage runs a command. With -o csv and without --limit, it does so again for each further page.
-func (c *call) eachPage(do func(*call) error) error {
-	if c.csv == nil || c.cmd.Flags().Changed("limit") {
-		return do(c)
-	}
-	for c.csv.allPages = true; ; {
-		if err := do(c); err != nil || c.csv.nextFlag == "" {
+// showPages shows a list that the broker returns in pages. With -o csv and without --limit it writes all pages from start
+// on, and otherwise only the first. read returns a page and the start of the next one, which is zero after the last.
+func showPages[Page any, Start comparable](c *call, start Start, read func(Start) (Page, Start, error), people func(*table, Page)) error {
+	allPages := c.csv != nil && !c.cmd.Flags().Changed("limit")
+	var end Start
+	for {
+		page, next, err := read(start)
+		if err != nil {
 			return err
 		}
-		if err := c.cmd.Flags().Lookup(c.csv.nextFlag).Value.Set(c.csv.nextValue); err != nil {
+		if !allPages || next == end {
+			return c.show(page, func(t *table) { people(t, page) })
+		}
+		if err := c.writeRows(page); err != nil {
 			return err
 		}
+		start = next
 	}
 }
 
-// showCSV writes the items of a result, and notes where the next page begins.
-func (p printer) showCSV(result any) error {
-	x, notes := p.csv, append(cutsOf(result), omissionsOf(result)...)
-	if x.nextFlag, x.nextValue = nextPageOf(result); x.allPages && x.cmd.Flags().Lookup(x.nextFlag) != nil {
-		notes = slices.DeleteFunc(notes, func(note string) bool { return strings.HasSuffix(note, "--"+x.nextFlag+" "+x.nextValue) })
-	} else {
-		x.nextFlag = ""
-	}
-	rows := x.rowsOf(result)
-	if err := x.Write(rows); err != nil {
+// writeRows writes the items of a result as CSV, and reports what is missing among them.
+func (p printer) writeRows(result any) error {
+	rows := p.csv.rowsOf(result)
+	if err := p.csv.Write(rows); err != nil {
 		return fmt.Errorf("write output: %w", err)
 	}
-	x.countRows(reflect.ValueOf(rows).Len())
-	p.reportIncomplete(notes...)
+	p.csv.countRows(reflect.ValueOf(rows).Len())
+	p.reportIncomplete(cutsOf(result)...)
+	p.reportIncomplete(omissionsOf(result)...)
 	return nil
-}
-
-func nextPageOf(result any) (flag, value string) {
-	if page, ok := result.(api.StreamPage); ok && page.Next < page.End {
-		return "from", page.Next.String()
-	}
-	if page, ok := result.(api.KeyPage); ok && page.Next > 0 {
-		return "from", fmt.Sprint(page.Next)
-	}
-	if cursor := resultField[string](result, "NextCursor"); cursor != "" {
-		return "cursor", cursor
-	}
-	return "", ""
 }
 
 // traceRow is an event of one message in a lineage.

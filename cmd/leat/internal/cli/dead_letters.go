@@ -105,11 +105,12 @@ func deadLettersListCommand(c *cli) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		found, err := c.broker.DeadLetters(c.ctx(), c.args[0], dead.toFilter(cmd, filter))
-		if err != nil {
-			return err
+		read := func(cursor string) (api.DeadLetterPage, string, error) {
+			filter.Cursor = cursor
+			found, err := c.broker.DeadLetters(c.ctx(), c.args[0], dead.toFilter(cmd, filter))
+			return found, found.NextCursor, err
 		}
-		return c.show(found, func(t *table) {
+		return showPages(c, filter.Cursor, read, func(t *table, found api.DeadLetterPage) {
 			t.startList("dead letters", "MESSAGE", "KEY", "ATTEMPTS", "DIED AT", "REASON", "PAYLOAD")
 			for _, m := range found.DeadLetters {
 				t.row(m.MessageID, terminalSafe(m.RoutingKey), m.Attempts, m.DiedAt, briefReason(m.Reason, m.Detail, m.ErrorClass), payloadPreview(m.Content))

@@ -5,6 +5,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"leat/api"
 	"leat/api/client"
 )
 
@@ -19,11 +20,11 @@ func streamKeyListCommand(c *cli) *cobra.Command {
 	limit := cmd.Flags().Int("limit", 100, "maximum number of keys, 1 to 1000")
 	cursor := cmd.Flags().String("cursor", "", "continue after an earlier page")
 	cmd.RunE = c.withBroker(func(c *call) error {
-		page, err := c.broker.Keys(c.ctx(), c.args[0], *cursor, *limit)
-		if err != nil {
-			return err
+		read := func(cursor string) (api.KeyHeadPage, string, error) {
+			page, err := c.broker.Keys(c.ctx(), c.args[0], cursor, *limit)
+			return page, page.NextCursor, err
 		}
-		return c.show(page, func(t *table) {
+		return showPages(c, *cursor, read, func(t *table, page api.KeyHeadPage) {
 			t.startList("keys", "KEY", "VERSION", "PUBLISHED", "PAYLOAD", "HEADERS")
 			for _, k := range page.Keys {
 				if k.Message == nil {
@@ -47,11 +48,12 @@ func streamKeyShowCommand(c *cli) *cobra.Command {
 	cmd.Flags().BoolVar(&f.Backwards, "backwards", false, "show the newest messages first")
 	cmd.Flags().IntVar(&f.Limit, "limit", 100, "maximum number of messages, 1 to 1000")
 	cmd.RunE = c.withBroker(func(c *call) error {
-		page, err := c.broker.ReadKey(c.ctx(), c.args[0], c.args[1], f)
-		if err != nil {
-			return err
+		read := func(from int64) (api.KeyPage, int64, error) {
+			f.From = from
+			page, err := c.broker.ReadKey(c.ctx(), c.args[0], c.args[1], f)
+			return page, page.Next, err
 		}
-		return c.show(page, func(t *table) {
+		return showPages(c, f.From, read, func(t *table, page api.KeyPage) {
 			t.row("VERSION", "OFFSET", "MESSAGE", "PUBLISHED", "PAYLOAD", "HEADERS")
 			for _, m := range page.Messages {
 				t.row(m.Version, m.Offset, m.MessageID, m.PublishedAt, payloadPreview(m.Content), headersText(m.Content))

@@ -66,11 +66,12 @@ func linkListCommand(c *cli) *cobra.Command {
 		if filter.Limit < 1 || filter.Limit > 1000 {
 			return usageErrorf(cmd, "--limit must be from 1 to 1000")
 		}
-		page, err := c.broker.Links(c.ctx(), filter)
-		if err != nil {
-			return err
+		read := func(cursor string) (api.LinkPage, string, error) {
+			filter.Cursor = cursor
+			page, err := c.broker.Links(c.ctx(), filter)
+			return page, page.NextCursor, err
 		}
-		return c.show(page, func(t *table) {
+		return showPages(c, filter.Cursor, read, func(t *table, page api.LinkPage) {
 			t.startList("links", "LINK", "SOURCE", "TARGET", "MATCH", "REWRITE KEY", "ENABLED")
 			for _, l := range page.Links {
 				t.row(l.ID, l.Source, l.Target, matchText(l.Match), rewriteText(l), l.Enabled)

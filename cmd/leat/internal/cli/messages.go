@@ -68,38 +68,51 @@ func peekCommand(c *cli) *cobra.Command {
 		if *from != "" {
 			return c.peekStream(*from, page.routingKey, filter)
 		}
-		found, err := c.broker.Messages(c.ctx(), c.args[0], filter)
+		err = c.peekQueue(filter)
 		if p, ok := errors.AsType[*api.Problem](err); ok && p.Code == eventstore.ChannelNotFound && past.String() == "" &&
 			filter.State == "" && filter.Cursor == "" && !filter.NoPayload {
 			if channel, missing := c.broker.Channel(c.ctx(), c.args[0]); missing == nil && channel.Stream != nil {
 				return c.peekStream("earliest", page.routingKey, filter)
 			}
 		}
-		if err != nil {
-			return err
-		}
-		return c.show(found, func(t *table) {
-			t.startList("messages", "MESSAGE", "KEY", "PRIORITY", "STATE", "ATTEMPTS", "WHEN", "PAYLOAD")
-			for _, m := range found.Messages {
-				t.row(m.MessageID, terminalSafe(m.RoutingKey), m.Priority, m.State, m.Attempts, stateTimeText(m), payloadPreview(m.Content))
-			}
-			addNextPageHint(t, found.NextCursor)
-		})
+		return err
 	})
 	return cmd
 }
 
-// peekStream shows a page of a stream.
+// peekQueue shows the messages of a queue.
+func (c *call) peekQueue(filter client.MessagesFilter) error {
+	read := func(cursor string) (api.MessagePage, string, error) {
+		filter.Cursor = cursor
+		found, err := c.broker.Messages(c.ctx(), c.args[0], filter)
+		return found, found.NextCursor, err
+	}
+	return showPages(c, filter.Cursor, read, func(t *table, found api.MessagePage) {
+		t.startList("messages", "MESSAGE", "KEY", "PRIORITY", "STATE", "ATTEMPTS", "WHEN", "PAYLOAD")
+		for _, m := range found.Messages {
+			t.row(m.MessageID, terminalSafe(m.RoutingKey), m.Priority, m.State, m.Attempts, stateTimeText(m), payloadPreview(m.Content))
+		}
+		addNextPageHint(t, found.NextCursor)
+	})
+}
+
+// peekStream shows the messages of a stream.
 func (c *call) peekStream(from, key string, filter client.MessagesFilter) error {
 	if filter.State != "" || filter.Cursor != "" || filter.NoPayload {
 		return usageErrorf(c.cmd, "--state, --cursor and --no-payload are for queues, --from is for streams")
 	}
-	found, err := c.broker.ReadStream(c.ctx(), c.args[0], client.StreamFilter{From: from, Key: key, Limit: filter.Limit})
-	if err != nil {
-		return err
+	read := func(from string) (api.StreamPage, string, error) {
+		found, err := c.broker.ReadStream(c.ctx(), c.args[0], client.StreamFilter{From: from, Key: key, Limit: filter.Limit})
+		if err != nil {
+			return found, "", err
+		}
+		c.warnIfTrimmed(c.args[0], from)
+		if found.Next >= found.End {
+			return found, "", nil
+		}
+		return found, found.Next.String(), nil
 	}
-	c.warnIfTrimmed(c.args[0], from)
-	return c.show(found, func(t *table) {
+	return showPages(c, from, read, func(t *table, found api.StreamPage) {
 		t.startList("messages", "OFFSET", "MESSAGE", "KEY", "PUBLISHED", "PAYLOAD", "HEADERS")
 		for _, m := range found.Messages {
 			t.row(m.Offset, m.MessageID, terminalSafe(m.RoutingKey), m.PublishedAt, payloadPreview(m.Content), headersText(m.Content))

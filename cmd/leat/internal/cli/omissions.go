@@ -33,28 +33,43 @@ func omissionText(o api.Omission) string {
 	return fmt.Sprintf("%s See --%s.", o.Detail, o.Parameter)
 }
 
-// cutsOf says where a limit or a gap of the log has cut a result short. A table says that in its last rows.
+// reportNextPage says how to get the page after a result, if there is one.
+func (p printer) reportNextPage(result any) {
+	switch r := result.(type) {
+	case api.Reconciliation, *api.Reconciliation: // the command reads all pages
+	case api.StreamPage:
+		if r.Next < r.End {
+			p.reportIncomplete(fmt.Sprintf("there are more: --from %d", r.Next))
+		}
+	case api.KeyPage:
+		if r.Next > 0 {
+			p.reportIncomplete(fmt.Sprintf("there are more: --from %d", r.Next))
+		}
+	default:
+		if cursor := resultField[string](result, "NextCursor"); cursor != "" {
+			p.reportIncomplete("there are more: --cursor " + cursor)
+		}
+	}
+}
+
+// cutsOf says where a limit or a gap of the log has cut a result short, apart from further pages. A table says that in
+// its last rows.
 func cutsOf(result any) (notes []string) {
 	add := func(cut bool, format string, args ...any) {
 		if cut {
 			notes = append(notes, fmt.Sprintf(format, args...))
 		}
 	}
-	cursor := resultField[string](result, "NextCursor")
-	add(cursor != "", "there are more: --cursor %s", cursor)
 	add(resultField[bool](result, "Truncated"), "some messages or events are left out; -o table says which")
 	for _, gap := range resultField[[][2]eventstore.Position](result, "Missing") {
 		add(true, "positions %d to %d are missing from the log", gap[0], gap[1])
 	}
 	switch r := result.(type) {
 	case api.Reconciliation, *api.Reconciliation:
-		return nil // the command reads all pages
+		return nil // its summary says what was not checked
 	case api.Found:
 		add(r.Searched > r.From, "stopped at the --limit: %s", searchedRangeText(r))
-	case api.StreamPage:
-		add(r.Next < r.End, "there are more: --from %d", r.Next)
 	case api.KeyPage:
-		add(r.Next > 0, "there are more: --from %d", r.Next)
 		add(len(r.Gaps) > 0, "some versions are missing; -o table says which")
 	case api.DeadLetterGroups:
 		add(!r.Complete, "there are more: only %d dead letters were counted", r.Messages)

@@ -63,7 +63,8 @@ func (p printer) show(value any, people func(t *table)) error {
 	var t table
 	switch {
 	case p.csv != nil:
-		return p.showCSV(value)
+		p.reportNextPage(value)
+		return p.writeRows(value)
 	case p.field != nil:
 		lines, err := p.field.append(nil, value)
 		if err != nil {
@@ -90,6 +91,7 @@ func (p printer) show(value any, people func(t *table)) error {
 		p.reportEmpty(t.emptyNoun)
 	}
 	if p.machineReadable {
+		p.reportNextPage(value)
 		p.reportIncomplete(cutsOf(value)...)
 	}
 	p.reportIncomplete(omissionsOf(value)...)

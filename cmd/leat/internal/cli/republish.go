@@ -286,11 +286,11 @@ func republishListCommand(c *cli) *cobra.Command {
 		if *limit < 1 || *limit > 1000 {
 			return usageErrorf(cmd, "--limit must be from 1 to 1000")
 		}
-		page, err := c.broker.Republishes(c.ctx(), *cursor, *limit)
-		if err != nil {
-			return err
+		read := func(cursor string) (api.RepublishPage, string, error) {
+			page, err := c.broker.Republishes(c.ctx(), cursor, *limit)
+			return page, page.NextCursor, err
 		}
-		return c.show(page, func(t *table) {
+		return showPages(c, *cursor, read, func(t *table, page api.RepublishPage) {
 			t.startList("republishes", "REPUBLISH", "SOURCE", "TARGET", "STARTED", "CHANGED", "MESSAGES", "DONE")
 			for _, r := range page.Republishes {
 				t.row(r.ID, terminalSafe(r.Source), terminalSafe(r.Target), r.StartedAt, r.ChangedAt, r.Messages, fmt.Sprintf("%.0f %%", 100*r.Done))

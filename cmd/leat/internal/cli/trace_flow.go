@@ -53,12 +53,13 @@ func (c *call) showFlow(id eventstore.MessageID, f client.FlowFilter, wait clien
 			return failure
 		}
 	}
-	flow, err := c.readFlow(id, f)
-	if err != nil {
-		return err
+	read := func(cursor string) (api.Flow, string, error) {
+		f.Cursor = cursor
+		flow, err := c.readFlow(id, f)
+		flow.Outcome, flow.Summary, flow.Unfinished = awaited.Outcome, awaited.Summary, awaited.Unfinished
+		return flow, flow.NextCursor, err
 	}
-	flow.Outcome, flow.Summary, flow.Unfinished = awaited.Outcome, awaited.Summary, awaited.Unfinished
-	return cmp.Or(c.show(flow, func(t *table) {
+	return cmp.Or(showPages(c, f.Cursor, read, func(t *table, flow api.Flow) {
 		flowTable(t, flow)
 		for _, step := range flow.Unfinished {
 			if step.Status == queries.StepDelayed {
