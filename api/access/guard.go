@@ -107,7 +107,7 @@ func (g *Guard) Refresh(ctx context.Context) error {
 }
 
 // refresh reloads the users and tokens if they have changed. While the database is unavailable, the guard keeps its
-// last snapshot. The caller holds the g.looking mutex.
+// last snapshot. The caller holds refreshMu.
 func (g *Guard) refresh(ctx context.Context) error {
 	g.lastRefresh = time.Now()
 	err := g.loadSnapshot(ctx)
