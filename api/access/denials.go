@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"maps"
+	"net"
 	"net/http"
 	"slices"
 	"strings"
@@ -91,16 +92,29 @@ func (l *denialLog) takeSummaries() []denial {
 // Note asynchronously appends an access.denied event if err is an authentication or authorization error. After 5
 // repeats of a refusal, or 20 refusals of a user, further ones are counted, and summarized every 10 seconds.
 func (g *Guard) Note(r *http.Request, err error, id Identity, actor string, d Denied) {
+	d.Remote = r.RemoteAddr
+	g.noteDenial(Address(r), err, id, actor, d)
+}
+
+// NoteConnection is Note for a client that does not speak HTTP.
+func (g *Guard) NoteConnection(conn net.Conn, err error, id Identity, actor string, d Denied) {
+	d.Remote = conn.RemoteAddr().String()
+	g.noteDenial(clientAddress(d.Remote, nil), err, id, actor, d)
+}
+
+func (g *Guard) noteDenial(address string, err error, id Identity, actor string, d Denied) {
 	refusal, ok := errors.AsType[*eventstore.Error](err)
 	if !ok || refusal.Code != api.Unauthenticated && refusal.Code != api.Forbidden && refusal.Code != api.TooManyAttempts && !errors.Is(err, errExpired) {
 		return
 	}
-	d.Code, d.User, d.Token, d.Remote = refusal.Code, id.User, id.loginID, r.RemoteAddr
+	d.Code = refusal.Code
+	d.User = id.User
+	d.Token = id.loginID
 	d.Channel = tokentext.Redact(d.Channel)
 	if !eventstore.IsLabel(d.Channel) { // the name comes from the URL path, so it may be invalid
 		d.Channel = ""
 	}
-	event := denial{Denied: d, Address: Address(r), actor: actor}
+	event := denial{Denied: d, Address: address, actor: actor}
 	if _, known := g.User(id); known { // a public OIDC issuer gives a name to anyone
 		event.account = id.User
 	}

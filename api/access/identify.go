@@ -7,9 +7,10 @@ import (
 	"crypto/rand"
 	"crypto/sha256"
 	"crypto/subtle"
-	"crypto/x509"
+	"crypto/tls"
 	"encoding/base64"
 	"errors"
+	"net"
 	"net/http"
 	"net/netip"
 	"net/url"
@@ -83,16 +84,45 @@ func (g *Guard) Identify(r *http.Request, ticket string) (Identity, error) {
 	if identity, found, err := g.identifyByCookie(r); found {
 		return identity, err
 	}
-	if r.TLS != nil && len(r.TLS.VerifiedChains) > 0 {
-		return g.identifyByCertificate(r.TLS.VerifiedChains[0][0])
+	return g.identifyByCertificate(r.TLS)
+}
+
+// IdentifyConnection authenticates a client that does not speak HTTP, by a name and a password. The password may also be a
+// token, in which case the name is ignored. The results are those of Identify.
+func (g *Guard) IdentifyConnection(ctx context.Context, conn net.Conn, name, password string) (Identity, error) {
+	if g.Open() {
+		return Identity{}, nil
 	}
-	return Identity{}, errNoCredentials
+	if _, _, isToken := commands.ParseSecret(password); isToken {
+		return g.identifyBySecret(ctx, password)
+	}
+	if name == "" || password == "" || len(name)+len(password) > maxAuthHeaderBytes {
+		return Identity{}, errWrongPassword
+	}
+	return g.identifyByPassword(ctx, name, password, clientAddress(conn.RemoteAddr().String(), nil))
+}
+
+// IdentifyCertificate is like IdentifyConnection, but uses the client certificate of a TLS connection.
+func (g *Guard) IdentifyCertificate(conn net.Conn) (Identity, error) {
+	if g.Open() {
+		return Identity{}, nil
+	}
+	secure, ok := conn.(*tls.Conn)
+	if !ok {
+		return Identity{}, errNoCredentials
+	}
+	return g.identifyByCertificate(new(secure.ConnectionState()))
 }
 
 // identifyByCertificate finds the user with the common name of the certificate. Other names do not count: with several
 // names, the certificate of a deleted user could become that of another one.
-func (g *Guard) identifyByCertificate(c *x509.Certificate) (Identity, error) {
-	s, name := g.snapshot.Load(), c.Subject.CommonName
+func (g *Guard) identifyByCertificate(state *tls.ConnectionState) (Identity, error) {
+	if state == nil || len(state.VerifiedChains) == 0 {
+		return Identity{}, errNoCredentials
+	}
+	c := state.VerifiedChains[0][0]
+	name := c.Subject.CommonName
+	s := g.snapshot.Load()
 	if s.users[name] == nil {
 		return Identity{}, unauthenticated("There is no user with the common name of the client's certificate.")
 	}
@@ -332,10 +362,14 @@ func (p *passwordChecker) chargeAttempt(name, address string) error {
 // proxy has added to X-Forwarded-For. All addresses of an IPv6 network count as one, because a client can choose among
 // them.
 func Address(r *http.Request) string {
-	at, err := netip.ParseAddrPort(r.RemoteAddr)
+	return clientAddress(r.RemoteAddr, r.Header["X-Forwarded-For"])
+}
+
+func clientAddress(remote string, forwardedFor []string) string {
+	at, err := netip.ParseAddrPort(remote)
 	address := at.Addr().Unmap().WithZone("")
 	if err != nil || address.IsLoopback() { // a Unix socket has no address
-		list := strings.Split(strings.Join(r.Header["X-Forwarded-For"], ","), ",")
+		list := strings.Split(strings.Join(forwardedFor, ","), ",")
 		if client, err := netip.ParseAddr(strings.TrimSpace(list[len(list)-1])); err == nil {
 			address = client.Unmap().WithZone("")
 		}

@@ -3,11 +3,8 @@ package amqp
 import (
 	"cmp"
 	"context"
-	"crypto/tls"
-	"encoding/base64"
 	"io"
 	"net"
-	"net/http"
 	"strings"
 	"time"
 	"unicode/utf8"
@@ -15,7 +12,6 @@ import (
 	"leat/api"
 	"leat/api/access"
 	"leat/api/amqp/internal/codec"
-	"leat/commands"
 	"leat/eventstore"
 )
 
@@ -109,37 +105,42 @@ func expectMethod[M any](c *connection) (m *M, err error) {
 	return m, nil
 }
 
-// logIn authenticates the user as the HTTP API does. A password may also be a token.
-func (c *connection) logIn(mechanism, response string) error {
-	request := &http.Request{Header: http.Header{}, RemoteAddr: c.conn.RemoteAddr().String()}
-	name, password := "", ""
+// parseCredentials returns the name and the password in a SASL response. EXTERNAL has neither.
+func parseCredentials(mechanism, response string) (name, password string, err error) {
 	switch mechanism {
 	case "PLAIN":
 		parts := strings.SplitN(response, "\x00", 3)
 		if len(parts) != 3 {
-			return newFault(syntaxError, "the response of PLAIN must have a name and a password")
+			return "", "", newFault(syntaxError, "the response of PLAIN must have a name and a password")
 		}
-		name, password = parts[1], parts[2]
+		return parts[1], parts[2], nil
 	case "AMQPLAIN":
 		fields, err := codec.ReadFields([]byte(response))
 		if err != nil {
-			return newFault(syntaxError, "%v", err)
+			return "", "", newFault(syntaxError, "%v", err)
 		}
 		name, _ = fields.Get("LOGIN").(string)
 		password, _ = fields.Get("PASSWORD").(string)
+		return name, password, nil
 	case "EXTERNAL":
-		if secure, ok := c.conn.(*tls.Conn); ok {
-			request.TLS = new(secure.ConnectionState())
-		}
+		return "", "", nil
 	default:
-		return newFault(accessRefused, "the broker has no mechanism %q; use PLAIN, AMQPLAIN or EXTERNAL", mechanism)
+		return "", "", newFault(accessRefused, "the broker has no mechanism %q; use PLAIN, AMQPLAIN or EXTERNAL", mechanism)
 	}
-	if _, _, token := commands.ParseSecret(password); token {
-		request.Header.Set("Authorization", "Bearer "+password)
-	} else if mechanism != "EXTERNAL" {
-		request.Header.Set("Authorization", "Basic "+base64.StdEncoding.EncodeToString([]byte(name+":"+password)))
+}
+
+// logIn authenticates the user as the HTTP API does. A password may also be a token.
+func (c *connection) logIn(mechanism, response string) error {
+	name, password, err := parseCredentials(mechanism, response)
+	if err != nil {
+		return err
 	}
-	identity, err := c.server.Access.Identify(request, "")
+	var identity access.Identity
+	if mechanism == "EXTERNAL" {
+		identity, err = c.server.Access.IdentifyCertificate(c.conn)
+	} else {
+		identity, err = c.server.Access.IdentifyConnection(c.sessionCtx, c.conn, name, password)
+	}
 	if c.actor == "" { // set only once, because other goroutines read it later
 		c.actor = actorOf(identity.User, c.clientName, c.conn)
 	}
@@ -147,7 +148,7 @@ func (c *connection) logIn(mechanism, response string) error {
 		err = c.server.Access.Check(identity, access.SignedIn, "")
 	}
 	if err != nil {
-		c.server.Access.Note(request, err, identity, c.actor, access.Denied{Route: "AMQP connection"})
+		c.server.Access.NoteConnection(c.conn, err, identity, c.actor, access.Denied{Route: "AMQP connection"})
 		f, _ := faultOf(err)
 		return newFault(accessRefused, "%s", f.text)
 	}

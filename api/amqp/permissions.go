@@ -3,7 +3,6 @@ package amqp
 import (
 	"cmp"
 	"errors"
-	"net/http"
 	"reflect"
 	"strings"
 
@@ -76,12 +75,11 @@ func (c *connection) checkVHostAccess() error {
 
 // recordDenial records in the event log that a method has failed, if it did so for lack of a right.
 func (c *connection) recordDenial(m codec.Method, err error) {
-	request := &http.Request{RemoteAddr: c.conn.RemoteAddr().String()}
 	denied := access.Denied{Route: "AMQP " + reflect.TypeOf(m).Elem().Name()}
 	if refused, ok := errors.AsType[*refusalError](err); ok {
 		denied.Channel, err = refused.channel, refused.reason
 	}
-	c.server.Access.Note(request, err, c.currentIdentity(), c.actor, denied)
+	c.server.Access.NoteConnection(c.conn, err, c.currentIdentity(), c.actor, denied)
 }
 
 // refusalError adds what the event log records of a refusal to the error that the client gets.
