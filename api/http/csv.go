@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"io"
+	"mime"
 	"net/http"
 	"strings"
 	"time"
@@ -15,10 +17,21 @@ import (
 
 const csvType = "text/csv"
 
-var csvResponse = responseSpec{http.StatusOK, "If Accept asks for CSV first: all pages, whatever the limit. Last rows that begin with INCOMPLETE say what is left out.", nil, csvType}
+var csvResponse = responseSpec{http.StatusOK, "If Accept asks for CSV first: all pages, whatever the limit. Last rows that begin with INCOMPLETE say what is left out. " +
+	"With `text/csv; separator=semicolon`, the file suits spreadsheets that use a decimal comma.", nil, csvType}
 
 func (c *call) wantsCSV() bool {
 	return strings.HasPrefix(strings.ToLower(c.r.Header.Get("Accept")), csvType)
+}
+
+// newCSVWriter returns a writer with the separator that the first type of the Accept header asks for.
+func (c *call) newCSVWriter(to io.Writer) *spreadsheet.Writer {
+	first, _, _ := strings.Cut(c.r.Header.Get("Accept"), ",")
+	_, parameters, _ := mime.ParseMediaType(first) // malformed parameters are ignored, like unknown ones
+	if separator := parameters["separator"]; separator == ";" || strings.EqualFold(separator, "semicolon") {
+		return spreadsheet.NewSemicolonWriter(to)
+	}
+	return spreadsheet.NewWriter(to)
 }
 
 // streamCSV sends a table page by page. An error in the first page gets its status. A later one ends the table with a
@@ -28,7 +41,7 @@ func (s *server) streamCSV(c *call, nextPage func(context.Context, *spreadsheet.
 	ctx, release := s.streamingContext(c, func() { _ = w.controller.SetWriteDeadline(time.Now().Add(finalWriteTimeout)) })
 	defer release()
 	var text bytes.Buffer
-	table := spreadsheet.NewWriter(&text)
+	table := c.newCSVWriter(&text)
 	more, err := nextPage(ctx, table)
 	if err != nil {
 		return contextCauseOr(ctx, err)

@@ -15,7 +15,7 @@ import (
 const maxDigits = 15
 
 // appendCell appends a value. Lists and maps are written as JSON.
-func appendCell(row []byte, value any) ([]byte, error) {
+func (w *Writer) appendCell(row []byte, value any) ([]byte, error) {
 	switch v := value.(type) {
 	case nil:
 		return row, nil
@@ -34,6 +34,8 @@ func appendCell(row []byte, value any) ([]byte, error) {
 		return appendText(row, text), err
 	case data[0] == '[', data[0] == '{', len(data) > maxDigits && !bytes.ContainsRune(data, '.'):
 		return appendText(row, string(data)), nil
+	case w.separator == ';': // in these regions, 1.5 is a date
+		return append(row, bytes.ReplaceAll(data, []byte("."), []byte(","))...), nil
 	default:
 		return append(row, data...), nil
 	}

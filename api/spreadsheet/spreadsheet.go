@@ -20,13 +20,18 @@ const byteOrderMark = "\ufeff"
 
 // Writer writes one table. It keeps no rows.
 type Writer struct {
-	to      io.Writer
-	columns []column // nil until the header is written
-	notes   []string
+	to        io.Writer
+	separator byte
+	columns   []column // nil until the header is written
+	notes     []string
 }
 
 // NewWriter returns a Writer. It writes nothing before the first call of Write.
-func NewWriter(to io.Writer) *Writer { return &Writer{to: to} }
+func NewWriter(to io.Writer) *Writer { return &Writer{to: to, separator: ','} }
+
+// NewSemicolonWriter returns a Writer for regions with a decimal comma, where Excel splits rows at semicolons. One file
+// cannot serve both kinds of region, because quotes protect a text only if they follow the separator that Excel expects.
+func NewSemicolonWriter(to io.Writer) *Writer { return &Writer{to: to, separator: ';'} }
 
 // Write writes a row for each struct of a slice. The first call also writes the header, even if its slice is empty.
 // All slices must have the same type.
@@ -36,16 +41,17 @@ func (w *Writer) Write(items any) (err error) {
 	if w.columns == nil {
 		w.columns, text = columnsOf(list.Type().Elem(), "", nil), []byte(byteOrderMark)
 		for _, c := range w.columns {
-			text = append(text, c.name+","...)
+			text = append(text, c.name...)
+			text = append(text, w.separator)
 		}
 		text = endRow(text)
 	}
 	for i := range list.Len() {
 		for _, c := range w.columns {
-			if text, err = appendCell(text, c.valueIn(list.Index(i))); err != nil {
+			if text, err = w.appendCell(text, c.valueIn(list.Index(i))); err != nil {
 				return err
 			}
-			text = append(text, ',')
+			text = append(text, w.separator)
 		}
 		text = endRow(text)
 	}
@@ -53,7 +59,7 @@ func (w *Writer) Write(items any) (err error) {
 	return err
 }
 
-// endRow replaces the comma after the last cell.
+// endRow replaces the separator after the last cell.
 func endRow(text []byte) []byte { return append(text[:len(text)-1], "\r\n"...) }
 
 // Lacks says that the table is incomplete, and why. It reports whether the note is new: each page may repeat it.
@@ -76,7 +82,7 @@ func (w *Writer) End(failure error) error {
 	}
 	var text []byte
 	for _, note := range w.notes {
-		text = endRow(append(appendText(text, "INCOMPLETE: "+note), strings.Repeat(",", len(w.columns))...))
+		text = endRow(append(appendText(text, "INCOMPLETE: "+note), strings.Repeat(string(w.separator), len(w.columns))...))
 	}
 	_, err := w.to.Write(text)
 	return cmp.Or(failure, err)

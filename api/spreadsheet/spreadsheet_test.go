@@ -60,3 +60,21 @@ b",,"text/plain","{""n"":1}"
 "INCOMPLETE: the export broke off: lost",,,,,,
 `, "\n", "\r\n"), file.String())
 }
+
+func TestSemicolons(t *testing.T) {
+	t.Parallel()
+	type row struct {
+		Seconds float64
+		Text    string
+	}
+	var file strings.Builder
+	w := spreadsheet.NewSemicolonWriter(&file)
+	require.NoError(t, w.Write([]row{{1.5, "a.b;=2+3;c"}, {2, "=2+3"}}))
+	w.Lacks("March")
+	require.NoError(t, w.End(nil))
+	require.Equal(t, strings.ReplaceAll("\ufeff"+`Seconds;Text
+1,5;"a.b;=2+3;c"
+2;"'=2+3"
+"INCOMPLETE: March";
+`, "\n", "\r\n"), file.String())
+}

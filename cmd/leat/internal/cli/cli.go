@@ -40,7 +40,7 @@ func (c *cli) addFlags(cmd *cobra.Command) {
 	bindFlagsToEnv(flags, "url", "client", "token-file", "context")
 	c.flags = flags
 	c.output = tableOutput
-	flags.VarP(&c.output, "output", "o", "output format: table, json with the fields of the HTTP API, or csv with all pages of a list")
+	flags.VarP(&c.output, "output", "o", "output format: table, json with the fields of the HTTP API, or csv with all pages of a list (csv-semicolon for Excel with a decimal comma)")
 	flags.String("field", "", "print only this field of the JSON output, as plain text, such as receipt or counts.ready; a line for each item of a list")
 }
 
@@ -51,7 +51,7 @@ func (c *cli) prepare(cmd *cobra.Command) (err error) {
 			return err
 		}
 	}
-	if c.output == csvOutput {
+	if c.output == csvOutput || c.output == semicolonOutput {
 		if err := c.prepareCSV(cmd); err != nil {
 			return err
 		}

@@ -32,7 +32,7 @@ var fileArguments = []string{
 func enumFlagChoices() map[string][]string {
 	words := strings.Fields
 	values := map[string][]string{
-		"output":                words("table json csv"),
+		"output":                words("table json csv csv-semicolon"),
 		"kind":                  words("queue stream exchange"),
 		"log --kind":            literal.List(eventKindNames()),
 		"config history --kind": words("channel link relay mirror schedule user vhost token config"),

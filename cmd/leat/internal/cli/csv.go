@@ -44,6 +44,9 @@ func (c *cli) prepareCSV(cmd *cobra.Command) error {
 	}
 	run, out := cmd.RunE, rawUnlessTerminal(cmd.OutOrStdout())
 	c.csv = &csvExport{Writer: spreadsheet.NewWriter(out), cmd: cmd, countRows: func(int) {}}
+	if c.output == semicolonOutput {
+		c.csv.Writer = spreadsheet.NewSemicolonWriter(out)
+	}
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if out != cmd.OutOrStdout() && cmd.Name() != "find" && cmd.Name() != "reconcile" { // on a terminal the rows show the progress, and these have a bar
 			var done func()

@@ -36,9 +36,13 @@ func (s *shop) export(line string) string {
 }
 
 func (s *shop) download(method, path, body string) string {
+	return s.downloadAs("text/csv", method, path, body)
+}
+
+func (s *shop) downloadAs(accept, method, path, body string) string {
 	request, err := http.NewRequestWithContext(s.T.Context(), method, s.URL+s.values.Replace(path), strings.NewReader(body))
 	require.NoError(s.T, err)
-	request.Header.Set("Accept", "text/csv")
+	request.Header.Set("Accept", accept)
 	request.Close = true
 	response, err := http.DefaultClient.Do(request)
 	require.NoError(s.T, err)
@@ -68,6 +72,13 @@ func TestEveryListHasCSV_Long(t *testing.T) {
 	assert.NotEmpty(t, parseCSV(t, s.export("trace {id} --flow")))
 	assert.Empty(t, parseCSV(t, s.export("log --kind user.*,token.*")))
 	s.Exits(exitUsage, "", "purge", "orders", "--yes", "-o", "csv")
+
+	s.Leat("publish", "sales", "a;=2+3;b", "--key", "eve")
+	semicolons := s.Exits(0, "", "find", "--key", "eve", "-o", "csv-semicolon").Out
+	assert.Contains(t, semicolons, `;"a;=2+3;b";`)
+	for _, accept := range []string{"text/csv;separator=semicolon", `text/csv; Separator=";", */*`} {
+		assert.Equal(t, semicolons, s.downloadAs(accept, "POST", "/v1/find", `{"routingKey":"eve"}`))
+	}
 
 	// The file itself says what it lacks.
 	assert.Contains(t, s.export("log -n 1"), "INCOMPLETE: stopped at the --limit")

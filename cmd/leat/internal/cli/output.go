@@ -20,22 +20,23 @@ import (
 type outputFormat string
 
 const (
-	tableOutput outputFormat = "table"
-	jsonOutput  outputFormat = "json"
-	csvOutput   outputFormat = "csv"
+	tableOutput     outputFormat = "table"
+	jsonOutput      outputFormat = "json"
+	csvOutput       outputFormat = "csv"
+	semicolonOutput outputFormat = "csv-semicolon"
 )
 
 // String is the name of the format.
 func (f *outputFormat) String() string { return string(*f) }
 
-// Set accepts table, json or csv.
+// Set accepts the name of a format, in any case.
 func (f *outputFormat) Set(text string) error {
 	switch format := outputFormat(strings.ToLower(text)); format {
-	case tableOutput, jsonOutput, csvOutput:
+	case tableOutput, jsonOutput, csvOutput, semicolonOutput:
 		*f = format
 		return nil
 	}
-	return fmt.Errorf("must be %s or %s, or %s for a list", tableOutput, jsonOutput, csvOutput)
+	return fmt.Errorf("must be %s or %s, or %s or %s for a list", tableOutput, jsonOutput, csvOutput, semicolonOutput)
 }
 
 // Type is the name of the value in --help.
