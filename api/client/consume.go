@@ -102,8 +102,8 @@ func (snoozeError) Unwrap() error   { return ErrRelease }
 // These keep their meaning when they are wrapped. Among joined errors, a DeadLetter comes first, then a NackError that retries,
 // the longest Snooze, any other error, and a Discard. A joined ErrStop ends the consumer, but the others decide about the message.
 //
-// Consume reconnects after a lost connection. When ctx ends, it waits for the running handlers and returns nil. It
-// returns the remaining messages to the queue, and their attempts do not count. It returns an *api.Problem if it cannot
+// Consume reconnects after a lost connection. When ctx ends, it releases the messages that no handler has started, which
+// counts no attempt. Then it waits for the running handlers and returns nil. It returns an *api.Problem if it cannot
 // continue, for example after the queue was deleted, or an operator has disconnected the consumer.
 //
 // What handle publishes with its context gets the message as its cause. See Client.Causes.

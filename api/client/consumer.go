@@ -46,6 +46,8 @@ type consumer struct {
 	failedKeys      map[string]bool
 	lastDeliveryID  string
 	pendingReleases int // unconfirmed releases of prefetched messages that waited too long for a handler
+	// draining says that the consumer is stopping: deliveries are paused, and those already on their way are released.
+	draining bool
 }
 
 // heldMessage is a message that the consumer has taken and not settled.
@@ -370,7 +372,7 @@ func (k *consumer) enqueueDeliveries(deliveries []api.Delivery, session int, lea
 			k.lastDeliveryID = deliveryIDOf(h)
 			clear(k.failedKeys)
 		}
-		if k.failedKeys[h.delivery.RoutingKey] || k.pendingReleases > 0 {
+		if k.failedKeys[h.delivery.RoutingKey] || k.pendingReleases > 0 || k.draining {
 			k.markKeyFailed(h)
 			k.unsentSettlements = append(k.unsentSettlements, settlement{held: []*heldMessage{h}, isRelease: true})
 			notifyNonBlocking(k.wakeWriter)

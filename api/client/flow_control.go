@@ -51,12 +51,21 @@ func (s *stallDetector) stalled() bool {
 // flowControlFrame returns the frame that pauses or resumes deliveries, or nil if the server is up to date. The caller holds
 // mu.
 func (c *settlementWriter) flowControlFrame() any {
-	paused := c.consumer.stallDetector.stalled() || c.consumer.pendingReleases > 0
+	paused := c.consumer.stallDetector.stalled() || c.consumer.pendingReleases > 0 || c.consumer.draining
 	if !c.supportsFlowControl || c.requestedPause != nil && *c.requestedPause == paused {
 		return nil
 	}
 	c.requestedPause = new(paused)
 	return api.FlowFrame{Type: api.FrameFlow, Paused: paused}
+}
+
+// drain pauses deliveries for good, and releases the messages that no handler has started, so that they do not have to wait
+// for the running handlers.
+func (k *consumer) drain() {
+	k.mu.Lock()
+	k.draining = true
+	k.mu.Unlock()
+	k.releaseStalePrefetched(0)
 }
 
 // releaseStalePrefetched releases the prefetched messages if one has waited for a handler this long, so that other consumers

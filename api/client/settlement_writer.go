@@ -98,6 +98,9 @@ func (c *settlementWriter) run(running context.Context) {
 			}
 		case <-ending:
 			ending, idle = nil, c.consumer.handlersDone
+			if c.supportsFlowControl { // an older broker would deliver the released messages again at once
+				c.consumer.drain()
+			}
 		case <-idle:
 			idle, last, deadline = nil, true, time.After(shutdownDrainTimeout)
 		case <-deadline:

@@ -169,6 +169,15 @@ class Consumer(Reader):
         if not self.stall and (self.handlers == self.work.concurrency or (self.handlers and self.alone)):
             self.stall = self.loop.call_later(STALL, self._stalled)
 
+    def stop(self) -> None:
+        super().stop()
+        if self.flow:  # an older broker would deliver the released messages again at once
+            self._release(self.drop())
+            self.sendable.set()  # the pause must not wait for the response to a settlement
+
+    def _refuses_deliveries(self) -> bool:
+        return self.returning or (self.flow and self.stopped.done())
+
     def _stalled(self) -> None:
         self.stalled = True
         self.changed.set()
@@ -202,7 +211,7 @@ class Consumer(Reader):
             self.held[fields["receipt"]] = item
             if (delivery := delivery_of(item)) != self.delivery:
                 self.delivery, self.failed_keys = delivery, set()
-            if message.key in self.failed_keys or self.returning:
+            if message.key in self.failed_keys or self._refuses_deliveries():
                 self._release([item])
             else:
                 self.push(item)
@@ -282,7 +291,7 @@ class Consumer(Reader):
 
     async def report(self, socket: Socket) -> bool:
         self.returning = self.returning and RELEASE in self.settlements.values()
-        if self.flow and self.paused != (paused := self.stalled or self.returning):
+        if self.flow and self.paused != (paused := self.stalled or self._refuses_deliveries()):
             if self.paused is None:
                 await self._tell_working(
                     []

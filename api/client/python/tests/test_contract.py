@@ -281,6 +281,35 @@ def a_stopping_worker_keeps_its_key(s: Stage) -> None:
     assert (old.said("end", "id"), sorted(new.said("begin", "id"))) == ([first], [second, other])
 
 
+def a_stopping_worker_releases_what_it_has_not_started(s: Stage) -> None:
+    s.declare(lease="5m")
+    [running] = s.publish("", until=str(s.gate))
+    prefetched = s.publish("", "", "")
+    old = s.start("consume")
+    old.says(1, "begin", "id")
+    eventually(lambda: s.call("GET", "channels/{name}")["counts"]["inFlight"] == 4)
+    old.process.terminate()
+    new = s.start("consume")
+    assert new.says(3, "begin", "id") == prefetched and new.said("begin", "attempt") == [1, 1, 1]
+    s.gate.touch()
+    assert old.process.wait(60) == 0 and old.said("end", "id") == [running]
+
+
+def a_stopping_worker_takes_nothing_for_its_free_handlers(s: Stage) -> None:
+    s.declare(mode="fifo", lease="5m")
+    running, behind = s.publish("", "", key="a", until=str(s.gate))
+    old = s.start("consume", concurrency=4)
+    old.says(1, "begin", "id")
+    old.process.terminate()
+    eventually(lambda: s.call("GET", "channels/{name}")["counts"]["inFlight"] == 1)
+    later = s.publish("", "", key="b")
+    new = s.start("consume")
+    assert new.says(2, "end", "id") == later
+    s.gate.touch()
+    assert old.process.wait(60) == 0 and old.said("end", "id") == [running]
+    assert new.says(3, "begin", "id") == [*later, behind] and new.said("begin", "attempt") == [1, 1, 1]
+
+
 def prefetched_messages_leave_a_hung_worker(s: Stage) -> None:
     s.declare(lease="3s")
     [stuck] = s.publish("", until=str(s.gate))
@@ -621,6 +650,8 @@ SCENARIOS = [
     nothing_overtakes_a_failure_of_its_key,
     a_slow_nack_holds_up_no_other_settlement,
     a_stopping_worker_keeps_its_key,
+    a_stopping_worker_releases_what_it_has_not_started,
+    a_stopping_worker_takes_nothing_for_its_free_handlers,
     prefetched_messages_leave_a_hung_worker,
     a_snooze_uses_no_attempt,
     wrapped_and_joined_errors_keep_their_meaning,

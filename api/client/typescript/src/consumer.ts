@@ -145,7 +145,15 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
     this.graceTimer = setTimeout(() => this.abort(), grace)
     if (this.running.size === 0) {
       this.end()
+    } else if (this.flow) {
+      // An older broker, which cannot pause, would deliver the released messages again at once.
+      this.releaseWaiting(() => true)
+      this.tell()
     }
+  }
+
+  private refusesDeliveries(): boolean {
+    return this.returning || (this.flow && this.stopped)
   }
 
   protected override query() {
@@ -262,7 +270,7 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
     if (deliveryOf(receipt) !== this.latest.delivery) {
       this.latest = { delivery: deliveryOf(receipt), failed: new Set() }
     }
-    if (this.latest.failed.has(key) || this.returning) {
+    if (this.latest.failed.has(key) || this.refusesDeliveries()) {
       this.release(held)
     } else {
       this.waiting.push(held)
@@ -472,7 +480,7 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
 
   protected override report() {
     this.returning &&= [...this.settlements.values()].includes(release)
-    const paused = this.stalled || this.returning
+    const paused = this.stalled || this.refusesDeliveries()
     if (this.flow && this.paused !== paused) {
       this.paused = paused
       return { frame: { type: 'flow', paused }, responded: false }
