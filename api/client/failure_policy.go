@@ -57,7 +57,6 @@ func (c *Client) sendFailure(ctx context.Context, stream, point string, m Messag
 type failureReporter struct {
 	subscription *subscription
 	handle       batchHandler
-	stopping     <-chan struct{}
 	// revoked holds the partitions or replication points that, according to the server, are no longer assigned to this
 	// reader. Their buffered messages are dropped, so that they do not overtake an earlier message whose handler
 	// failed.
@@ -72,7 +71,6 @@ type assignment struct {
 
 // handleBatch calls the handler for a batch. If that fails, it retries message by message to find the one at fault.
 func (p failureReporter) handleBatch(ctx context.Context, batch []Message) error {
-	withdrawn := handled.Withdrawn(ctx)
 	defer delete(p.revoked, assignment{}) // older servers do not identify assignments, so a revocation lasts one batch
 	if len(p.revoked) > 0 {
 		batch = slices.DeleteFunc(slices.Clone(batch), p.isRevoked)
@@ -87,7 +85,7 @@ func (p failureReporter) handleBatch(ctx context.Context, batch []Message) error
 		if p.isRevoked(m) {
 			continue
 		}
-		switch err := p.retryMessage(ctx, m, withdrawn); {
+		switch err := p.retryMessage(ctx, m); {
 		case errors.Is(err, errAssignmentLost):
 		case isCleanStop(err):
 			stop = err // the whole batch counts as handled, so finish it before stopping
@@ -112,16 +110,17 @@ func (p failureReporter) isRevoked(m Message) bool {
 
 // retryMessage retries the handler on a single message until it succeeds, or the replication point's failure policy gives up on
 // the message.
-func (p failureReporter) retryMessage(ctx context.Context, m Message, withdrawn <-chan struct{}) error {
+func (p failureReporter) retryMessage(ctx context.Context, m Message) error {
+	batch := handled.StreamBatchIn(ctx)
 	for wait := (backoff{}); ; {
-		if isClosed(withdrawn) {
-			return errAssignmentLost
+		if ok, err := batch.AwaitTurn(m.Offset); !ok {
+			return cmp.Or(err, errAssignmentLost)
 		}
 		failure := recoverPanic(func() error { return p.handle(ctx, []Message{m}) })
 		if failure == nil || isCleanStop(failure) || ctx.Err() != nil {
 			return failure
 		}
-		if isClosed(p.stopping) { // do not report the failure, because the shutdown may have caused it
+		if isClosed(p.subscription.stopping) { // do not report the failure, because the shutdown may have caused it
 			return failure
 		}
 		log := p.subscription.log.With("offset", m.Offset, "message", m.MessageID)
@@ -141,8 +140,8 @@ func (p failureReporter) retryMessage(ctx context.Context, m Message, withdrawn 
 		}
 		select {
 		case <-time.After(cmp.Or(result.RetryAfterSeconds.Duration(), wait.next())):
-		case <-withdrawn:
-		case <-p.stopping:
+		case <-batch.Withdrawn():
+		case <-p.subscription.stopping:
 			return failure
 		}
 	}

@@ -84,8 +84,8 @@ type SubscribeConfig struct {
 	// backoff until the policy parks it in a queue or stops the point. Only the latter ends the subscription. It
 	// requires that Point is set, NoCommit is not, and Concurrency is 1.
 	ReportFailures bool
-	// OnPaused gets the reason when the point is paused or stopped, and "" when it delivers again. It must
-	// return soon. Default: the client logs this.
+	// OnPaused gets the reason when the point is paused or stopped, and "" when it delivers again. No handler starts
+	// in between. It must return soon. Default: the client logs this.
 	OnPaused func(reason string)
 	// Logger gets failed attempts, parked messages and a disconnect by an operator. It also gets the events of OnAssigned,
 	// OnLost and OnPaused, where these are nil. Default: slog.Default().
@@ -178,8 +178,9 @@ func (c *Client) subscribe(ctx context.Context, stream string, config SubscribeC
 	defer cancel(nil)
 	running, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
+	s.stopping = running.Done()
 	if config.ReportFailures {
-		s.handle = failureReporter{s, handle, running.Done(), map[assignment]bool{}}.handleBatch
+		s.handle = failureReporter{s, handle, map[assignment]bool{}}.handleBatch
 	}
 	workers := s.startHandlers(working, stop)
 	ended := context.AfterFunc(running, func() {

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"log/slog"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"leat/api"
@@ -28,9 +29,11 @@ type subscription struct {
 	wakeWriter    chan struct{}
 	handlersDone  chan struct{}    // closed after all handlers have ended
 	dispatchQueue *keyedQueue[int] // one FIFO of entry numbers per routing key; nil if messages are handled sequentially
+	stopping      <-chan struct{}  // closed when the subscription begins to end
+	pause         atomic.Pointer[pointPause]
 
 	mu              sync.Mutex
-	entryAdded      sync.Cond // uses mu; signaled on new messages and on close
+	entryAdded      sync.Cond // uses mu; signaled on new messages, after a pause and on close
 	closed          bool
 	handlerErr      error           // the error of a handler
 	epoch           domain.Position // changes when the stream is restored or recreated; 0 before the first connection
@@ -108,8 +111,10 @@ func newSubscription(c *Client, stream string, config SubscribeConfig, handle ba
 		s.log = s.log.With("point", config.Point)
 	}
 	s.entryAdded.L = &s.mu
+	s.pause.Store(newPointPause())
 	if config.Concurrency > 1 {
 		s.dispatchQueue = newKeyedQueue[int]()
+		s.dispatchQueue.mustWait = func(int) bool { return s.isPaused() }
 	}
 	return s
 }
@@ -307,7 +312,8 @@ func (s *subscription) startHandlers(ctx context.Context, stop context.CancelCau
 				if len(batch) == 0 {
 					return
 				}
-				s.runHandler(handled.WithWithdrawal(ctx, withdrawn), number, batch, stop)
+				running := &runningBatch{subscription: s, firstSeq: number, messages: batch, withdrawn: withdrawn}
+				s.runHandler(handled.WithStreamBatch(ctx, running), number, batch, stop)
 			}
 		})
 	}
@@ -340,7 +346,7 @@ func (s *subscription) takeBatch() (number int, batch []Message, withdrawn <-cha
 		if s.closed {
 			return 0, nil, nil
 		}
-		if s.nextDispatchSeq-s.firstEntrySeq < len(s.entries) {
+		if s.nextDispatchSeq-s.firstEntrySeq < len(s.entries) && !s.isPaused() {
 			break
 		}
 		s.entryAdded.Wait()
@@ -374,14 +380,8 @@ func (s *subscription) recordResult(ctx context.Context, number int, batch []Mes
 	succeeded := err == nil || isCleanStop(err)
 	s.mu.Lock()
 	if succeeded {
-		for i := range batch {
-			s.entries[number-s.firstEntrySeq+i].handled = true
-		}
-		s.trimHandledEntries()
-		if len(s.pendingHandovers) > 0 {
-			notifyNonBlocking(s.wakeWriter)
-		}
-	} else if s.handlerErr == nil && (ctx.Err() == nil || !errors.Is(err, context.Canceled)) {
+		s.markHandled(number, len(batch))
+	} else if s.handlerErr == nil && !errors.Is(err, errEndedWhilePaused) && (ctx.Err() == nil || !errors.Is(err, context.Canceled)) {
 		offset := batch[0].Offset
 		if one, ok := errors.AsType[offsetError](err); ok {
 			offset, err = one.offset, one.error
@@ -394,6 +394,17 @@ func (s *subscription) recordResult(ctx context.Context, number int, batch []Mes
 	s.mu.Unlock()
 	if s.dispatchQueue != nil && succeeded {
 		s.dispatchQueue.finishKey(batch[0].RoutingKey)
+	}
+}
+
+// markHandled marks successive entries as handled. A pause may have removed the first of them already. The caller holds mu.
+func (s *subscription) markHandled(firstSeq, count int) {
+	for seq := max(firstSeq, s.firstEntrySeq); seq < firstSeq+count; seq++ {
+		s.entries[seq-s.firstEntrySeq].handled = true
+	}
+	s.trimHandledEntries()
+	if len(s.pendingHandovers) > 0 {
+		notifyNonBlocking(s.wakeWriter)
 	}
 }
 

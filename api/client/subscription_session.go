@@ -34,7 +34,7 @@ func (s *subscription) runSession(running context.Context, sock *socket) (began 
 	if frame.Leases != nil {
 		s.reportAssignment(frame.Leases)
 	}
-	s.reportPauseReason(frame.Paused)
+	s.setPauseReason(frame.Paused)
 	p := newCommitWriter(s, sock, &frame)
 	written := make(chan struct{})
 	go func() {
@@ -61,8 +61,9 @@ func (s *subscription) displacedByOwnConnection(ctx context.Context) bool {
 	return err == nil && !slices.ContainsFunc(point.Members, func(m api.PointMember) bool { return m.Member != s.memberName })
 }
 
-// reportPauseReason tells the program why it gets no messages.
-func (s *subscription) reportPauseReason(reason string) {
+// setPauseReason pauses or resumes the handlers, and tells the program why.
+func (s *subscription) setPauseReason(reason string) {
+	s.setPaused(reason != "")
 	switch {
 	case reason == s.pauseReason:
 	case s.config.OnPaused != nil:
@@ -125,7 +126,7 @@ func (s *subscription) handleFrame(sock *socket, p *commitWriter, kind string, d
 		if err != nil || frame.Next == nil {
 			return err
 		}
-		s.reportPauseReason(frame.Paused)
+		s.setPauseReason(frame.Paused)
 		if frame.WindowFull {
 			p.onWindowFull()
 		}

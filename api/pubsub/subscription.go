@@ -114,9 +114,15 @@ func (s *subscription) subscribe(ctx context.Context, partitions int) error {
 			Topic: s.topic, RoutingKey: m.RoutingKey, Content: m.Content, MessageID: m.MessageID, CausedBy: m.CausedBy,
 			OriginMessageID: m.OriginMessageID, PublishedAt: m.PublishedAt, Position: new(m.Position()), Log: m.Log,
 		}
-		for !isClosed(handled.Withdrawn(ctx)) {
+		batch := handled.StreamBatchIn(ctx)
+		for {
+			if ok, err := batch.AwaitTurn(m.Offset); !ok {
+				return err
+			}
 			acked, err := s.deliver(ctx, received)
 			switch {
+			case errors.Is(err, errHeldBack):
+				continue
 			case errors.Is(err, errNotSettled):
 				return context.Canceled // the message counts as not handled and is redelivered
 			case err != nil || acked:
@@ -124,11 +130,11 @@ func (s *subscription) subscribe(ctx context.Context, partitions int) error {
 			}
 			s.sleep(ctx, config.NackDelay)
 		}
-		return nil
 	})
 }
 
 var (
+	errHeldBack   = errors.New("the point was paused or moved before the delivery")
 	errNacked     = errors.New("nacked")
 	errNotSettled = errors.New("neither acked nor nacked")
 )
@@ -146,11 +152,19 @@ func (s *subscription) deliver(ctx context.Context, received Received) (acked bo
 	if s.isStopping() {
 		return false, errNotSettled
 	}
+	var withdrawn, paused <-chan struct{} // stay nil for a queue
+	if received.Position != nil {
+		batch := handled.StreamBatchIn(ctx)
+		withdrawn = batch.Withdrawn()
+		paused = batch.Paused()
+	}
 	select {
 	case s.out <- msg:
 		return s.awaitAckOrNack(ctx, msg, cancel)
-	case <-handled.Withdrawn(ctx):
-		return false, nil
+	case <-withdrawn:
+		return false, errHeldBack
+	case <-paused:
+		return false, errHeldBack
 	case <-s.stopping:
 		return false, errNotSettled
 	case <-ctx.Done():
@@ -182,7 +196,7 @@ func (*subscription) sleep(ctx context.Context, d time.Duration) {
 	defer timer.Stop()
 	select {
 	case <-timer.C:
-	case <-handled.Withdrawn(ctx):
+	case <-handled.StreamBatchIn(ctx).Withdrawn():
 	case <-ctx.Done():
 	}
 }

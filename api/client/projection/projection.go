@@ -185,6 +185,11 @@ func (r *projector) stopWithError(err error) {
 func (r *projector) handleBatch(running, working context.Context, batch []client.Message) error {
 	r.stopping = false
 	for batch = slices.DeleteFunc(slices.Clone(batch), isErased); len(batch) > 0; {
+		if ok, err := handled.StreamBatchIn(working).AwaitTurn(batch[0].Offset); err != nil {
+			return err
+		} else if !ok {
+			break
+		}
 		n := 1
 		for n < len(batch) && connectionIDOf(batch[n]) == connectionIDOf(batch[0]) {
 			n++
@@ -242,13 +247,16 @@ func (r *projector) alignAndApply(running, working context.Context, batch []clie
 	return done, nil
 }
 
-// apply calls the handler for the messages that are new to the read model, and stores their offsets. It stops early if a
-// handler has committed, so that the offset of its message is stored before another message can fail.
+// apply calls the handler for the messages that are new to the read model, and stores their offsets. It stops early at a pause,
+// and if a handler has committed, so that the offset of its message is stored before another message can fail.
 func (r *projector) apply(ctx context.Context, tx *apptx.Tx, batch []client.Message, h lockedRows) (done int, err error) {
 	r.grantShutdownGrace()
 	passed := 0
 	var fresh []client.Message
 	for _, m := range batch {
+		if len(fresh) == 0 && isPaused(ctx) {
+			break
+		}
 		switch partition := m.Lease.Partition; {
 		case m.Offset > h.rows[partition].Offset:
 			fresh, h.rows[partition] = append(fresh, m), domain.StoredOffset{Partition: partition, Offset: m.Offset, MessageID: m.MessageID}
@@ -277,6 +285,15 @@ func (r *projector) apply(ctx context.Context, tx *apptx.Tx, batch []client.Mess
 			"messages", passed, "table", r.offsets.table)
 	}
 	return done, r.offsets.save(ctx, tx, h)
+}
+
+func isPaused(ctx context.Context) bool {
+	select {
+	case <-handled.StreamBatchIn(ctx).Paused():
+		return true
+	default:
+		return false
+	}
 }
 
 func isErased(m client.Message) bool {

@@ -22,6 +22,10 @@ class Withdrawn(Exception):
     """
 
 
+class EndedWhilePaused(Exception):
+    """Leaves the rest of a batch unhandled, without being a failure of the subscription."""
+
+
 async def until_given_up(
     client: EventStore,
     stream: str,
@@ -36,7 +40,7 @@ async def until_given_up(
     subject = f"{stream}: point {point}: offset {message.offset} (message {message.id})"
     while not withdrawn.done():
         failure = await attempt()
-        if failure is None or isinstance(failure, Stop | SystemExit | KeyboardInterrupt) or stopped.done():
+        if failure is None or isinstance(failure, Stop | Withdrawn | SystemExit | KeyboardInterrupt) or stopped.done():
             return failure
         log.warning("%s failed", subject, exc_info=failure)
         found = decisive(failure)

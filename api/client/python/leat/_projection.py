@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+from collections import deque
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from functools import partial
@@ -11,6 +12,7 @@ from typing import Any, TypeVar, cast
 
 from leat._database import Database, Interrupted, Outage, Refused
 from leat._errors import Error, Stop
+from leat._failures import Withdrawn
 from leat._message import Message, dumps, pauses
 from leat._offsets import Offsets, Rows
 from leat._reader import GRACE, Work, log
@@ -188,9 +190,15 @@ class Projection(Subscription):
     async def handle_batch(self, batch: list[Message]) -> None:
         self.stopping = False
         kept = (message for message in batch if message.raw or "leat-erased" not in message.headers)
+        withdrawn = self.withdrawn
         try:
             for _, messages in itertools.groupby(kept, source_of):
-                await self.project(list(messages))
+                rest = list(messages)
+                while rest:
+                    await self.await_turn(rest[0], withdrawn)
+                    rest = await self.project(rest)
+        except Withdrawn:
+            pass  # nothing commits the rest of the batch
         except Fatal as fatal:
             self.fail(fatal.args[0])
             raise
@@ -199,25 +207,30 @@ class Projection(Subscription):
         if self.stopping:
             raise Stop
 
-    async def project(self, batch: list[Message]) -> None:
-        """Applies messages of one source, after a check if they may not follow the stored offsets."""
+    async def project(self, batch: list[Message]) -> list[Message]:
+        """Applies messages of one source, after a check if they may not follow the stored offsets.
+
+        Returns those that a pause has kept from the handler.
+        """
         firsts = {partition_of(message): message for message in reversed(batch)}
         while True:
-            applied = await self.persist(list(firsts), partial(self.database.run, self.apply, batch, firsts))
+            applied, rest = await self.persist(list(firsts), partial(self.database.run, self.apply, batch, firsts))
             if (rows := applied or await self.align(firsts)) is None:
                 self.bases.clear()
-                return
+                return []
             self.bases |= {n: basis_of(message, rows) for n, message in firsts.items()}
             if applied:
-                return
+                return rest
 
-    async def apply(self, batch: list[Message], firsts: Mapping[int, Message]) -> Rows | None:
-        """Applies a batch, and returns the new rows. Returns None instead if the batch needs a check."""
+    async def apply(self, batch: list[Message], firsts: Mapping[int, Message]) -> tuple[Rows | None, list[Message]]:
+        """Applies a batch up to a pause. Returns the new rows, or None if it needs a check, and the rest of it."""
         tx, held, passed = self.database.tx, await self.offsets.lock(list(firsts)), 0
         if any(self.bases.get(n) != basis_of(message, held.rows) for n, message in firsts.items()):
-            return None
+            return None, batch
         new: list[Message] = []
-        for message in batch:
+        rest = deque(batch)
+        while rest and (new or not self.paused):
+            message = rest.popleft()
             offset, id = held.rows[partition_of(message)]
             if message.offset > offset:
                 new.append(message)
@@ -227,7 +240,7 @@ class Projection(Subscription):
                 raise Fatal(Error("offset_mismatch", detail))
             else:
                 passed += 1
-            if not new or (self.takes_batches and message is not batch[-1]):
+            if not new or (self.takes_batches and rest):
                 continue
             self.applying = True
             await tx.call(self.handler, new if self.takes_batches else new.pop())
@@ -241,7 +254,7 @@ class Projection(Subscription):
         if passed:
             text = "point %s: passed %d messages that were applied before; to rebuild, delete its offsets in %s"
             log.warning(text, self.point, passed, self.offsets.table.name)
-        return held.rows
+        return held.rows, list(rest)
 
 
 def code_of_404(error: Exception) -> str:

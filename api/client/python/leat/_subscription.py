@@ -9,7 +9,7 @@ from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any
 
 from leat._errors import Error, Stop, refusal
-from leat._failures import NEEDS, Withdrawn, until_given_up
+from leat._failures import NEEDS, EndedWhilePaused, Withdrawn, until_given_up
 from leat._message import Message, read
 from leat._reader import Item, Reader, Work, log
 from leat._transport import is_transient
@@ -71,6 +71,8 @@ class Subscription(Reader):
         self.split_at = 0
         """the first generation with this number of partitions"""
         self.paused = ""
+        self.resumed: asyncio.Future[None] = self.loop.create_future()
+        """done when the present or the next pause ends"""
         self.withdrawn: asyncio.Future[None] = self.loop.create_future()
         """done when the messages received so far no longer count"""
         self.revoked: set[tuple[str | None, int]] = set()
@@ -137,7 +139,27 @@ class Subscription(Reader):
             log.warning("%s: waiting, because the point %s is paused: %s", self.name(), self.point, reason)
         elif self.paused and not reason:
             log.info("%s: the point %s was resumed", self.name(), self.point)
+            self.resumed.set_result(None)
+            self.resumed = self.loop.create_future()
         self.paused = reason
+
+    def start(self) -> None:
+        if not self.paused:
+            super().start()
+
+    async def await_turn(self, message: Message, withdrawn: asyncio.Future[None]) -> None:
+        """Waits in the middle of a batch while the point is paused. Raises Withdrawn or EndedWhilePaused.
+
+        The batch's earlier messages must be finished, because a pause commits them.
+        """
+        while self.paused and not withdrawn.done():
+            self.finish(list(itertools.takewhile(lambda item: item.message is not message, self.running)), None)
+            self.changed.set()
+            if self.stopped.done():
+                raise EndedWhilePaused
+            await asyncio.wait({self.resumed, self.stopped, withdrawn}, return_when=asyncio.FIRST_COMPLETED)
+        if withdrawn.done():
+            raise Withdrawn
 
     def _note_role(self, active: bool) -> None:
         if active and not self.active:
@@ -267,7 +289,7 @@ class Subscription(Reader):
         for item in batch:  # one by one, to find the message that fails
             if tenure(item) in self.revoked:
                 continue
-            attempt = functools.partial(handle, [item])
+            attempt = functools.partial(self._attempt, item, withdrawn)
             stream = self.parameters["name"]
             result = await until_given_up(
                 self.client, stream, self.point, item.message, attempt, self.stopped, withdrawn
@@ -281,7 +303,16 @@ class Subscription(Reader):
                 return result
         return stop
 
+    async def _attempt(self, item: Item, withdrawn: asyncio.Future[None]) -> BaseException | None:
+        try:
+            await self.await_turn(item.message, withdrawn)
+        except (Withdrawn, EndedWhilePaused) as error:
+            return error
+        return await super().handle([item])
+
     def finish(self, batch: list[Item], error: BaseException | None) -> None:
+        if isinstance(error, EndedWhilePaused):
+            return
         if error is None:
             for item in batch:
                 item.done = True

@@ -158,6 +158,14 @@ class Stage:
     def point(self) -> Any:
         return self.call("GET", "streams/{name}/points/p")
 
+    def pause(self, reader: Driver, reason: str = "under repair") -> None:
+        """Pauses the point, and waits until the reader knows."""
+        self.call("PATCH", "streams/{name}/points/p", {"paused": reason})
+        eventually(lambda: reason in reader.err.read_text())
+
+    def resume(self) -> None:
+        self.call("PATCH", "streams/{name}/points/p", {"paused": ""})
+
     def supervise(self, **options: object) -> None:
         """Restarts a worker after each crash, until the queue is empty."""
         while not self.drained():

@@ -24,8 +24,7 @@ def a_late_commit_does_not_undo_a_reset(s: Stage) -> None:
     s.publish("commit", until=str(s.gate))
     reader = s.start("subscribe", manual=True)
     reader.says(2, "begin", "id")
-    s.call("PATCH", POINT, {"paused": "under repair"})
-    eventually(lambda: "under repair" in reader.err.read_text())
+    s.pause(reader)
     s.call("POST", POINT + "/reset", {"from": "earliest"})
     s.gate.touch()
     reader.says(2, "end", "id")
@@ -43,6 +42,39 @@ def a_late_failure_does_not_undo_a_reset(s: Stage) -> None:
     s.gate.touch()
     assert reader.process.wait(60) != 0
     assert reader.said("begin", "id") == ids + ids and s.point()["next"] == 1
+
+
+def a_paused_reader_starts_no_handler(s: Stage, **options: object) -> None:
+    s.declare("stream")
+    ids = s.publish(*[""] * 20, until=str(s.gate))
+    reader = s.start("subscribe", **options)
+    reader.says(1, "begin", "id")
+    s.pause(reader)
+    s.gate.touch()
+    s.api.wait_for_point(s.channel, "p", 0, wait=30)
+    assert reader.said("begin", "id") == ids[:1]
+    s.resume()
+    assert reader.says(20, "end", "id") == ids
+
+
+def a_paused_member_starts_no_handler(s: Stage) -> None:
+    a_paused_reader_starts_no_handler(s, partitions=2, concurrency=4)
+
+
+def a_pause_holds_back_a_retry(s: Stage) -> None:
+    s.declare("stream")
+    s.call("PUT", POINT, {"from": "earliest"})
+    s.call("PATCH", POINT, {"maxAttempts": 100, "retry": {"strategy": "fixed", "baseDelay": "3s", "jitter": 0}})
+    _, later = s.publish("throw", "")
+    reader = s.start("subscribe", report=True)
+    eventually(lambda: s.point().get("retrying"))
+    s.pause(reader)
+    attempts = reader.said("begin", "id")
+    time.sleep(3.5)  # longer than the backoff
+    assert reader.said("begin", "id") == attempts and not reader.ended()
+    s.call("POST", POINT + "/skip", {"offset": 0})
+    s.resume()
+    assert reader.says(1, "end", "id") == [later] and reader.said("begin", "id") == [*attempts, later]
 
 
 def a_group_backs_off_stops_and_skips(s: Stage) -> None:
@@ -221,6 +253,9 @@ def a_reconnect_before_the_first_message_skips_nothing(s: Stage) -> None:
     [
         a_late_commit_does_not_undo_a_reset,
         a_late_failure_does_not_undo_a_reset,
+        a_paused_reader_starts_no_handler,
+        a_paused_member_starts_no_handler,
+        a_pause_holds_back_a_retry,
         a_group_backs_off_stops_and_skips,
         a_skip_ends_the_backoff,
         a_key_stays_with_its_handler_through_a_split,

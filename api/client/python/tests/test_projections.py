@@ -144,7 +144,32 @@ def nothing_overtakes_a_failure_that_a_reset_has_voided(s: Stage) -> None:
     assert model.applied() == later and model.parked() == [thrown]
 
 
+def a_pause_ends_the_transaction_after_its_running_handler(s: Stage) -> None:
+    model = ReadModel(s, maxAttempts=1)
+    gates = [s.gate.with_suffix(f".{n}") for n in range(3)]
+    ids = [s.publish("", until=str(gate))[0] for gate in gates]
+    runner = model.run()
+
+    def pause_during(offset: int) -> None:
+        runner.says(offset + 1, "begin", "id")
+        s.pause(runner, f"repair {offset}")
+        gates[offset].touch()
+        s.api.wait_for_point(s.channel, "p", offset, wait=30)
+        assert model.sql("select id from {0}.applied order by n") == runner.said("begin", "id") == ids[: offset + 1]
+
+    pause_during(0)
+    s.resume()
+    pause_during(1)
+    runner.stop()
+    assert s.point()["next"] == 2
+    gates[2].touch()
+    s.resume()
+    model.run()
+    assert model.applied() == ids and not model.parked()
+
+
 SCENARIOS = [
+    a_pause_ends_the_transaction_after_its_running_handler,
     nothing_overtakes_a_failure_that_a_reset_has_voided,
     a_failing_message_is_isolated,
     a_batch_handler_gets_a_failing_message_alone,

@@ -330,7 +330,7 @@ export class Client extends EventStore {
       throw new TypeError(needs)
     }
     const decode = decoding(options.decode)
-    for await (const messages of subscribe<T>(this, stream, options, 1)) {
+    for await (const { messages } of subscribe<T>(this, stream, options, 1)) {
       yield* decode ? await decodeAll(messages, decode) : messages
     }
   }
@@ -422,9 +422,11 @@ export class Client extends EventStore {
     const handle = decode
       ? (messages: StreamMessage<T>[]) => decodeAll(messages, decode).then((decoded) => decoded.length > 0 && handler(decoded))
       : handler
-    const policy = options.reportFailures ? new FailurePolicy(this, stream, handle, options) : undefined
-    for await (const messages of subscribe<T>(this, stream, options, maxBatch, () => policy?.withdraw())) {
-      await withoutCause(() => (policy ? policy.handle(messages) : handle(messages)))
+    if (options.reportFailures) {
+      return new FailurePolicy<T>(this, stream, (messages) => handle(messages), options).run(maxBatch)
+    }
+    for await (const { messages } of subscribe<T>(this, stream, options, maxBatch)) {
+      await withoutCause(() => handle(messages))
     }
   }
 }

@@ -1,14 +1,16 @@
 // The failure policy of a replication point, applied to a handler.
 
+import { withoutCause } from './causes.js'
 import { LeatError, outlasts } from './error.js'
 import { decisive, describe } from './failure.js'
+import { endedWhilePaused, type Gate } from './gate.js'
 import { pauses, sleep } from './pauses.js'
-import type { StreamMessage, SubscribeOptions } from './subscription.js'
+import { type StreamMessage, type SubscribeOptions, subscribe } from './subscription.js'
 import { turn } from './turns.js'
 import type { Schemas } from './types.js'
 import type { EventStore } from './versions.js'
 
-type Handler<T> = (messages: StreamMessage<T>[]) => unknown
+type Handler<T> = (messages: StreamMessage<T>[], gate: Gate) => unknown
 
 export const needs = 'reportFailures needs a handler, a point, and autoCommit.'
 
@@ -21,7 +23,6 @@ function tenure({ lease = '', generation = 0 }: { lease?: string; generation?: n
 export class FailurePolicy<T> {
   private readonly point: string
   private readonly signal?: AbortSignal
-  private current = new AbortController()
   /** Assignments that the broker has rejected. Their buffered messages must not overtake a failed one. */
   private readonly revoked = new Set<string>()
 
@@ -29,8 +30,9 @@ export class FailurePolicy<T> {
     private readonly client: EventStore,
     private readonly stream: string,
     private readonly handler: Handler<T>,
-    { point, signal, autoCommit = true }: SubscribeOptions,
+    private readonly options: SubscribeOptions,
   ) {
+    const { point, signal, autoCommit = true } = options
     if (!point || !autoCommit) {
       throw new TypeError(needs)
     }
@@ -38,19 +40,26 @@ export class FailurePolicy<T> {
     this.signal = signal
   }
 
-  /** Gives up the messages received so far, because they no longer count. */
-  withdraw(): void {
-    this.current.abort()
-    this.current = new AbortController()
+  /** Subscribes, and handles the messages until the subscription ends. */
+  async run(maxBatch: number): Promise<void> {
+    for await (const { messages, gate } of subscribe<T>(this.client, this.stream, this.options, maxBatch)) {
+      try {
+        await withoutCause(() => this.handle(messages, gate))
+      } catch (error) {
+        if (error === endedWhilePaused) {
+          return
+        }
+        throw error
+      }
+    }
   }
 
-  async handle(batch: StreamMessage<T>[]): Promise<void> {
-    const withdrawn = this.current.signal
+  private async handle(batch: StreamMessage<T>[], gate: Gate): Promise<void> {
     this.revoked.delete(tenure({})) // older brokers do not identify assignments, so treat each batch as a new one
     const messages = batch.filter((message) => !this.revoked.has(tenure(message)))
     try {
       if (messages.length > 1) {
-        await this.handler(messages)
+        await this.handler(messages, gate)
         return
       }
     } catch {
@@ -60,18 +69,19 @@ export class FailurePolicy<T> {
       if (messages.length > 1) {
         await turn()
       }
-      if (!this.revoked.has(tenure(message)) && !(await this.one(message, withdrawn)) && !withdrawn.aborted) {
+      if (!this.revoked.has(tenure(message)) && !(await this.one(message, gate)) && !gate.withdrawn.aborted) {
         this.revoked.add(tenure(message)) // this reader lost the partition and cannot commit, so skip its other messages
       }
     }
   }
 
   /** Resolves to false if the message is no longer this reader's: the point was reset, or another member has its partition. */
-  private async one(message: StreamMessage<T>, withdrawn: AbortSignal): Promise<boolean> {
+  private async one(message: StreamMessage<T>, gate: Gate): Promise<boolean> {
     const { signal } = this
-    for (const pause = pauses(); !withdrawn.aborted; ) {
+    const { withdrawn } = gate
+    for (const pause = pauses(); await gate.awaitTurn(message); ) {
       try {
-        await this.handler([message])
+        await this.handler([message], gate)
         return true
       } catch (failure) {
         const result = signal?.aborted ? { outcome: 'stopped', retryAfterSeconds: 0 } : await this.report(message, failure)

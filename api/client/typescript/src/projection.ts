@@ -3,15 +3,17 @@
 import type { BuiltIn } from './adapter.js'
 import { accepted, adaptOrm } from './adapters/index.js'
 import { fromPool, type Pool } from './adapters/node-postgres.js'
-import type { BatchOptions } from './consumer.js'
+import { atLeastOne, type BatchOptions } from './consumer.js'
 import { erased } from './decode.js'
 import { LeatError } from './error.js'
+import type { Gate } from './gate.js'
 import { type Held, Offsets, Outage, type Rows } from './offsets.js'
 import { abortable, pauses, sleep } from './pauses.js'
+import { FailurePolicy } from './policy.js'
 import type { StreamMessage, SubscribeOptions } from './subscription.js'
 import { chainOf, expect, expectName, PartialCommit, stateOf, Transaction } from './transaction.js'
-import type { Transport } from './transport.js'
 import type { Schemas } from './types.js'
+import type { EventStore } from './versions.js'
 
 export type { Pool }
 
@@ -20,16 +22,6 @@ export interface ProjectOptions extends BatchOptions, Pick<SubscribeOptions, 'si
   pool: Pool
   /** Has the offsets, and is created if it is missing. It may have a schema. Default: leat_offsets. */
   table?: string
-}
-
-/** What a projection needs of the client. */
-interface Subscriber extends Pick<Transport, 'call'> {
-  subscribeBatches<T>(
-    stream: string,
-    handler: (messages: StreamMessage<T>[]) => unknown,
-    options: SubscribeOptions & BatchOptions,
-  ): Promise<void>
-  warn(text: string, cause?: unknown): void
 }
 
 /** By partition: the first message of a batch. */
@@ -69,7 +61,7 @@ export class Projection<T> {
   private connected = false
 
   constructor(
-    private readonly client: Subscriber,
+    private readonly client: EventStore,
     private readonly stream: string,
     private readonly point: string,
     private readonly handler: (tx: never, messages: StreamMessage<T>[]) => unknown,
@@ -89,7 +81,8 @@ export class Projection<T> {
 
   async run(): Promise<void> {
     const { stream, point, signal } = this
-    const { partitions, maxBatch } = this.options
+    const { partitions, maxBatch = 100 } = this.options
+    atLeastOne('maxBatch', maxBatch)
     let watching: Promise<unknown> | undefined
     try {
       // Reach the database before subscribing, so that a projector that cannot connect does not take the replication
@@ -97,8 +90,8 @@ export class Projection<T> {
       await this.persist([], (tx) => this.offsets.create(tx.sql))
       watching = this.watch().catch((error) => this.fail(error))
       const onError = (error: unknown) => this.fail(error) // ends a batch that is waiting out an outage
-      const options = { point, from: 'earliest', partitions, maxBatch, signal, reportFailures: true, onError }
-      await this.client.subscribeBatches<T>(stream, (batch) => this.handle(batch), options)
+      const options = { point, from: 'earliest', partitions, signal, onError }
+      await new FailurePolicy<T>(this.client, stream, (batch, gate) => this.handle(batch, gate), options).run(maxBatch)
     } catch (error) {
       if (error !== interrupted && !this.failure) {
         throw error
@@ -252,23 +245,26 @@ export class Projection<T> {
     }
   }
 
-  private async handle(messages: StreamMessage<T>[]): Promise<void> {
+  private async handle(messages: StreamMessage<T>[], gate: Gate): Promise<void> {
     const batch = messages.filter((message) => !erased(message))
     for (const source of new Set(batch.map(sourceOf))) {
-      await this.project(batch.filter((message) => sourceOf(message) === source))
+      await this.project(
+        batch.filter((message) => sourceOf(message) === source),
+        gate,
+      )
     }
   }
 
   /** Applies messages of one source, after a check if they may not follow the stored offsets. */
-  private async project(batch: StreamMessage<T>[]): Promise<void> {
-    const firsts: Firsts = new Map([...batch].reverse().map((message) => [partitionOf(message), message]))
-    const partitions = [...firsts.keys()]
-    for (let rest = batch; rest.length > 0; ) {
+  private async project(batch: StreamMessage<T>[], gate: Gate): Promise<void> {
+    for (let rest = batch; rest[0] && (await gate.awaitTurn(rest[0])); ) {
+      const firsts: Firsts = new Map([...rest].reverse().map((message) => [partitionOf(message), message]))
+      const partitions = [...firsts.keys()]
       const applied = await this.persist(partitions, async (tx, spare) => {
         const held = await this.offsets.lock(tx.sql, partitions)
         const follows = [...firsts].every(([n, message]) => this.bases.get(n) === basisOf(message, held.rows))
         spare()
-        return follows ? this.apply(tx, rest, held) : undefined
+        return follows ? this.apply(tx, rest, held, gate) : undefined
       })
       rest = applied?.rest ?? rest
       const rows = applied?.rows ?? (await this.align(firsts).catch((error) => Promise.reject(this.fail(error))))
@@ -284,14 +280,20 @@ export class Projection<T> {
 
   /**
    * Calls the handler for the messages that are new to the read model, and stores their offsets. If a handler has committed, it
-   * leaves the rest to a new transaction, where a failure cannot cost the offsets of what is already stored.
+   * leaves the rest to a new transaction, where a failure cannot cost the offsets of what is already stored. It does the same
+   * at a pause.
    */
-  private async apply(tx: Transaction, batch: StreamMessage<T>[], held: Held): Promise<{ rows: Rows; rest: StreamMessage<T>[] }> {
+  private async apply(
+    tx: Transaction,
+    batch: StreamMessage<T>[],
+    held: Held,
+    gate: Gate,
+  ): Promise<{ rows: Rows; rest: StreamMessage<T>[] }> {
     const shared = (await tx.share()) as never
     const rest = [...batch]
     const fresh: StreamMessage<T>[] = []
     let passed = 0
-    while (rest.length > 0 && !tx.committed) {
+    while (rest.length > 0 && !tx.committed && !gate.isPaused()) {
       const message = rest.shift() as StreamMessage<T>
       const { offset, messageId } = message
       const partition = partitionOf(message)

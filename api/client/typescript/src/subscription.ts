@@ -1,5 +1,6 @@
 import { atLeastOne } from './consumer.js'
 import { LeatError, refusal } from './error.js'
+import { endedWhilePaused, type Gate } from './gate.js'
 import { opened, type Received, unopened } from './payload.js'
 import { Reader } from './reader.js'
 import type { Transport } from './transport.js'
@@ -60,21 +61,21 @@ interface Item<T> {
   era: number
 }
 
-/** Yields batches. One counts as handled when the loop asks for the next. It calls withdraw when those so far no longer count. */
+/** Yields batches. One counts as handled when the loop asks for the next. */
 export async function* subscribe<T>(
   client: Transport,
   stream: string,
   options: SubscribeOptions,
   maxBatch: number,
-  withdraw = () => {},
-): AsyncGenerator<StreamMessage<T>[], void, void> {
-  const subscription = new Subscription<T>(client, stream, options, withdraw)
+): AsyncGenerator<{ messages: StreamMessage<T>[]; gate: Gate }, void, void> {
+  const subscription = new Subscription<T>(client, stream, options)
   const ended = subscription.run()
   ended.catch((error) => options.onError?.(error)) // the error is rethrown when the loop ends
   try {
     for (let batch = await subscription.next(maxBatch); batch.length > 0; batch = await subscription.next(maxBatch)) {
-      yield batch.map(({ message }) => opened(message as StreamMessage<T>, client.options.bigints))
-      subscription.handled(batch)
+      const messages = batch.map(({ message }) => opened(message as StreamMessage<T>, client.options.bigints))
+      yield { messages, gate: subscription.gate() }
+      subscription.finish()
     }
   } finally {
     subscription.leave()
@@ -100,6 +101,8 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
   private finished = false
   private left = false
   private era = 0
+  /** Aborts at the end of the era. */
+  private withdrawal = new AbortController()
   private epoch = 0
   /** Of the point. */
   private generation?: number
@@ -133,7 +136,6 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
     client: Transport,
     stream: string,
     private readonly options: SubscribeOptions,
-    private readonly withdraw: () => void,
   ) {
     super(client, '/v1/streams/{name}/subscribe', stream, 'subscribed')
     this.member = options.member
@@ -152,7 +154,6 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
       signal?.removeEventListener('abort', wake)
       this.finished = true
       this.discard()
-      this.wake()
     }
   }
 
@@ -167,6 +168,8 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
       admitted = wait !== undefined
       if (wait) {
         await wait // the buffer may change meanwhile, so look again
+      } else if (n > 0 && this.paused) {
+        await this.changed()
       } else if (n > 0) {
         this.running = n === 1 ? [this.items.shift() as Item<T>] : this.items.splice(0, n) // splice moves all the others
         return this.running
@@ -174,16 +177,44 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
         this.handled(this.items.splice(0, 1))
       } else {
         this.drained()
-        await new Promise<void>((resolve) => {
-          this.wake = resolve
-        })
+        await this.changed()
       }
     }
     return []
   }
 
-  handled(items: Item<T>[]): void {
-    this.running = []
+  private changed(): Promise<void> {
+    return new Promise((resolve) => {
+      this.wake = resolve
+    })
+  }
+
+  /** Returns the gate of the running batch. */
+  gate(): Gate {
+    const withdrawn = this.withdrawal.signal
+    return { withdrawn, isPaused: () => Boolean(this.paused), awaitTurn: ({ offset }) => this.awaitTurn(offset, withdrawn) }
+  }
+
+  private async awaitTurn(offset: number, withdrawn: AbortSignal): Promise<boolean> {
+    while (this.paused && !withdrawn.aborted) {
+      const finished = this.running.findIndex(({ message }) => message?.offset === offset)
+      if (finished > 0) {
+        this.handled(this.running.splice(0, finished))
+      }
+      if (this.options.signal?.aborted) {
+        throw endedWhilePaused
+      }
+      await this.changed()
+    }
+    return !withdrawn.aborted
+  }
+
+  /** Ends the running batch. */
+  finish(): void {
+    this.handled(this.running.splice(0))
+  }
+
+  private handled(items: Item<T>[]): void {
     for (const { lease, next, era } of items) {
       if (era === this.era) {
         this.done.set(lease, next)
@@ -264,7 +295,9 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
   /** Gives up the messages received so far: none is started, retried or committed any more. */
   private discard(): void {
     this.era++
-    this.withdraw()
+    this.withdrawal.abort()
+    this.withdrawal = new AbortController()
+    this.wake()
     this.items = []
     this.done.clear()
   }
