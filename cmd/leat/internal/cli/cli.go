@@ -122,6 +122,6 @@ func (c *cli) withBroker(do func(c *call) error) func(*cobra.Command, []string) 
 		if err := call.resolveRelativeTimes(); err != nil {
 			return err
 		}
-		return call.wrapIfOldBroker(do(call))
+		return call.wrapIfOldBroker(broker, do(call))
 	}
 }

@@ -6,11 +6,13 @@ import (
 	"net/http"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/spf13/pflag"
 	"golang.org/x/mod/semver"
 
 	"leat/api"
+	"leat/api/client"
 	"leat/eventstore"
 	"leat/eventstore/literal"
 	"leat/queries"
@@ -34,8 +36,9 @@ func (e *oldBrokerError) versionsText() string {
 	return fmt.Sprintf("it runs %s, and this program is %s", terminalSafe(e.version), version)
 }
 
-// wrapIfOldBroker returns an *oldBrokerError if a broker of an earlier release did not know a route, a field or a scope, and otherwise err.
-func (c *call) wrapIfOldBroker(err error) error {
+// wrapIfOldBroker returns an *oldBrokerError if a broker of an earlier release did not know a route, a field or a value, and otherwise err.
+// It asks broker for the version, because the call's own client may add --as-of to every request.
+func (c *call) wrapIfOldBroker(broker *client.Client, err error) error {
 	p, ok := errors.AsType[*api.Problem](err)
 	if !ok {
 		return err
@@ -45,9 +48,11 @@ func (c *call) wrapIfOldBroker(err error) error {
 	noRoute := p.Code == eventstore.MethodNotAllowed ||
 		p.Code == eventstore.NotFound && strings.HasPrefix(p.Detail, "There is nothing at ") ||
 		p.Code == eventstore.UnknownField && strings.HasSuffix(p.Detail, "it takes none")
-	if c.isDirectScopeRejected(p) {
-		status, _ := c.broker.Status(c.ctx()) // best effort: the user may not be allowed to read the status
-		return &oldBrokerError{feature: "--scope direct", version: status.Version, err: err}
+	if value, found := c.rejectedNewValue(p); found {
+		status, statusErr := broker.Status(c.ctx()) // the user may not be allowed to read it
+		if value.alwaysValid || statusErr == nil && isOlderVersion(status.Version, value.since) {
+			return &oldBrokerError{feature: value.feature, version: status.Version, err: err}
+		}
 	}
 	if !noRoute && p.Code != eventstore.UnknownField {
 		return err
@@ -63,7 +68,7 @@ func (c *call) wrapIfOldBroker(err error) error {
 			old.feature = ""
 		}
 	}
-	status, statusErr := c.broker.Status(c.ctx())
+	status, statusErr := broker.Status(c.ctx())
 	if refusal, ok := errors.AsType[*api.Problem](statusErr); ok && refusal.Status == http.StatusForbidden && old.feature != "" {
 		return old // the user may not read the version, but only an old broker rejects this request
 	}
@@ -74,11 +79,32 @@ func (c *call) wrapIfOldBroker(err error) error {
 	return old
 }
 
-// isDirectScopeRejected reports whether a broker before 1.4.0 has rejected leat trace --scope direct.
-func (c *call) isDirectScopeRejected(p *api.Problem) bool {
-	scope := c.cmd.Flags().Lookup("scope")
-	return scope != nil && literal.Keyword(scope.Value.String(), queries.FlowDirect) == queries.FlowDirect &&
-		p.Code == eventstore.InvalidField && len(p.Errors) > 0 && p.Errors[0].Field == "scope"
+// newValue is a value that a release has added to an existing field. Older brokers reject it like a typing error.
+type newValue struct {
+	feature     string
+	since       string // the first release that accepts it
+	alwaysValid bool   // later releases never reject it, so the rejection alone proves that the broker is old
+}
+
+// rejectedNewValue reports whether the problem is about such a value.
+func (c *call) rejectedNewValue(p *api.Problem) (newValue, bool) {
+	if p.Code != eventstore.InvalidField || len(p.Errors) == 0 {
+		return newValue{}, false
+	}
+	text := func(flag string) string { return c.cmd.Flag(flag).Value.String() }
+	is := func(flag, keyword string) bool { return literal.Keyword(text(flag), keyword) == keyword }
+	switch canonicalCommandPath(c.cmd) + ": " + p.Errors[0].Field {
+	case "trace: scope":
+		return newValue{feature: "--scope direct", since: "1.4.0", alwaysValid: true}, is("scope", queries.FlowDirect)
+	case "relay declare: from":
+		return newValue{feature: "--from acked", since: "1.8.0"}, is("from", "acked")
+	case "config history: kind":
+		return newValue{feature: "--kind " + terminalSafe(text("kind")), since: "1.8.0"}, is("kind", "point") || strings.Contains(text("kind"), ",")
+	case "stats: from":
+		step, _ := c.cmd.Flags().GetDuration("step") // the flag is a duration
+		return newValue{feature: "statistics of more than 31 days", since: "1.8.0"}, step >= 24*time.Hour && strings.Contains(p.Detail, "31 days")
+	}
+	return newValue{}, false
 }
 
 // commandWithFlagNames returns the command with the names of the flags that it was given, apart from the global ones.

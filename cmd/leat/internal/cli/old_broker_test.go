@@ -20,7 +20,7 @@ func refusingBroker(t *testing.T, reported string, problem *api.Problem) string 
 	t.Helper()
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		refusal := problem
-		if r.URL.Path == "/v1/status" {
+		if r.URL.Path == "/v1/status" && r.URL.RawQuery == "" {
 			if refusal = api.NewProblem(api.Forbidden, "You need the right read."); reported != "" {
 				w.Header().Set("Content-Type", "application/json")
 				assert.NoError(t, json.NewEncoder(w).Encode(map[string]string{"version": reported}))
@@ -35,7 +35,7 @@ func refusingBroker(t *testing.T, reported string, problem *api.Problem) string 
 	return server.URL
 }
 
-// The CLI says that the broker is too old when it gets the error responses of releases 1.2.0 and 1.3.0.
+// The CLI says that the broker is too old when it gets the error responses of earlier releases.
 func TestAnOldBrokerIsNamedAsTheCause(t *testing.T) {
 	t.Parallel()
 	unknown := func(field, detail string) *api.Problem {
@@ -45,8 +45,13 @@ func TestAnOldBrokerIsNamedAsTheCause(t *testing.T) {
 	}
 	noRoute := api.NewProblem(eventstore.NotFound, "There is nothing at /v1/queues/q/consumers/disconnect. GET /openapi.json lists all addresses.")
 	noQuery := unknown("scope", "is not a query parameter here; it takes none")
-	noScope := unknown("scope", "must be all, ancestors or descendants")
-	noScope.Code = eventstore.InvalidField
+	invalid := func(field, detail string) *api.Problem {
+		p := unknown(field, detail)
+		p.Code = eventstore.InvalidField
+		return p
+	}
+	noScope := invalid("scope", "must be all, ancestors or descendants")
+	noKind := invalid("kind", "must be one of channel, config, link")
 	const old, noField = "a1b2c3d4e5f6", "is not a field here; the fields are a, b"
 	for _, c := range []struct {
 		args, reported string
@@ -57,6 +62,13 @@ func TestAnOldBrokerIsNamedAsTheCause(t *testing.T) {
 		{"trace 1 --flow", old, noQuery, exitFailed, `^leat: the broker is too old for leat trace --flow: it runs a1b2c3d4e5f6, .*\n  upgrade`},
 		{"trace 1 --flow --scope direct --proof", "1.3.0", noScope, exitFailed, `^leat: the broker is too old for --scope direct: it runs 1.3.0`},
 		{"trace 1 --flow --scope up", "1.3.0", noScope, exitFailed, `^leat: invalid_field`},
+		{"user list --as-of 7", old, unknown("asOf", "is not a query parameter here; it takes none"), exitFailed, `too old for leat user list --as-of:`},
+		{"relay declare r --table t --to q --from acked", "1.7.0", invalid("from", "must be earliest or latest"), exitFailed, `too old for --from acked:`},
+		{"config history --kind user,token", "1.7.0", noKind, exitFailed, `too old for --kind user,token:`},
+		{"config history --kind point", "1.7.0", noKind, exitFailed, `too old for --kind point:`},
+		{"config history --kind usr", "1.7.0", noKind, exitFailed, `^leat: invalid_field`},
+		{"config history --kind usr,token", "1.8.0", noKind, exitFailed, `^leat: invalid_field`},
+		{"stats --step 24h --since 2026-01-01", "1.7.0", invalid("from", "must be at most 31 days before to"), exitFailed, `too old for statistics of more than 31 days:`},
 		{"disconnect q bob", old, noRoute, exitFailed, `too old for leat disconnect:`},
 		{"disconnect q bob", "", noRoute, exitFailed, `too old for leat disconnect: this program is`},
 		{"publish q 1 --key a --caused-by 1", old, unknown("causedBy", noField), exitFailed, `too old for --caused-by:`},
