@@ -64,7 +64,7 @@ type EventsFilter struct {
 
 	// OnOmitted, if set, is told what StreamEvents or CopyEvents will leave out, such as a period that retention has dropped.
 	// A page of Events has that in its field Omitted.
-	OnOmitted func(api.Omission)
+	OnOmitted func(api.Omission) `json:"-"`
 }
 
 func (f EventsFilter) values() url.Values {
