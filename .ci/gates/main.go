@@ -80,6 +80,7 @@ func compare(out io.Writer, oldFile, newFile string) error {
 			fmt.Fprintln(out, strings.Replace(noise.ReplaceAllString(change.Message, ""), ").", ".", 1))
 		}
 	}
+	compareEncodable(out, before, after)
 	return nil
 }
 

@@ -25,6 +25,9 @@ func TestMovesAndAliases(t *testing.T) {
 	shared := module{a: "type Broker = c.Broker", b: "type Broker = c.Broker", c: broker}
 	embedded := module{a: "type Broker struct{ inner }; type inner = c.Broker; " + newFunc, c: broker}
 	const noPoll = "type Broker struct{ Name string }; "
+	filter := func(field string) module {
+		return module{a: "type Filter struct{ Kinds []string; Next *Filter; " + field + " }", c: "type Hooks struct{ Done chan int }"}
+	}
 
 	for name, test := range map[string]struct {
 		before, after module
@@ -37,6 +40,12 @@ func TestMovesAndAliases(t *testing.T) {
 		"two types became one":      {module{a: broker, b: broker}, shared, ""},
 		"promoted became declared":  {embedded, declared, ""},
 		"internal name removed":     {module{a: broker, c: broker}, module{a: broker}, ""},
+
+		"new function field":       {filter(""), filter("On func()"), "a.Filter: no longer encodable"},
+		"new nested channel":       {filter(""), filter("Hooks c.Hooks"), "a.Filter: no longer encodable"},
+		"new map with struct keys": {filter(""), filter("Seen map[struct{}]int"), "a.Filter: no longer encodable"},
+		"fields that JSON ignores": {filter(""), filter("on func(); On func() `json:\"-\"`"), ""},
+		"never encodable":          {filter("On func()"), filter("On, Off func()"), ""},
 
 		"moved without an alias":        {declared, module{b: broker + newFunc}, "a.Broker: removed"},
 		"method lost in a move":         {declared, module{a: aliased.a, c: noPoll + newFunc}, "Poll: removed"},
