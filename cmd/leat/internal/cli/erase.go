@@ -106,7 +106,7 @@ func (c *call) erase(request api.EraseRequest, dir string, yes bool) error {
 	if err != nil {
 		return err
 	}
-	return c.showErasure(result, request, "No message matches, or those that did were erased before. leat find searches the log.")
+	return c.showErasure(result, request, "No message matches, or those that did were erased before. leat find --payload searches by the exact value of a field.")
 }
 
 // replayErasures repeats the erasures that an archive records.

@@ -22,13 +22,15 @@ func findCommand(c *cli) *cobra.Command {
 			"copied there; the argument is a pattern, such as orders.#, where * is one word and # any number of words.\n" +
 			"A search by --key or --dedup-id uses an index, and covers the whole log. Any other scans the log, and goes\n" +
 			"back a day unless you give --since or --from.\n\n" +
+			"--text ignores case, and also matches inside longer words: eve@example.org finds steve@example.org. To export or\n" +
+			"erase one person's messages, use --payload, --header or --key, which compare whole values.\n\n" +
 			"--full and -o csv export all matching messages, with their payloads and histories.\n" +
 			"Exit code 4: no message was found.",
 		Example: `  leat find --key order-4711
   leat find --text 4711
   leat find --payload order.id=4711
   leat find 'orders.#' --header customer=42 --since 720h
-  leat find --text ann@example.org --since 2020-01-01 -o csv > ann.csv
+  leat find --payload email=ann@example.org --since 2020-01-01 -o csv > ann.csv
   leat find --ended purged --dead-letters --since 2026-03-01 --until 2026-04-01`,
 	}
 	request := api.FindRequest{}
@@ -39,7 +41,7 @@ func findCommand(c *cli) *cobra.Command {
 	)
 	flags := cmd.Flags()
 	flags.StringVarP(&request.Text, "text", "t", "", "words that the message has anywhere: in its id, channel, routing key, dedupId, headers or payload")
-	flags.VarP(&payload, "payload", "p", "text in the JSON payload, as path=text: order.id=4711 finds {\"order\":{\"id\":4711}} (repeatable)")
+	flags.VarP(&payload, "payload", "p", "exact value in the JSON payload, as path=text: order.id=4711 finds {\"order\":{\"id\":4711}} (repeatable)")
 	flags.VarP(&headers, "header", "H", "header, as name=text (repeatable)")
 	flags.StringVar(&request.DedupID, "dedup-id", "", "dedupId of the message")
 	key := flags.StringP("key", "k", "", "routing key")
@@ -50,7 +52,7 @@ func findCommand(c *cli) *cobra.Command {
 	flags.Int64Var((*int64)(&request.BeforeID), "before-id", 0, "with --to: continue a search that reached its limit within a batch of copies")
 	flags.BoolVar(&request.AcrossGaps, "across-gaps", false, "with --since or --from: search on where positions are missing from the log")
 	flags.StringVar(&request.Ended, "ended", "", "only messages that ended as acked, dead, discarded, expired, purged or redriven; --since and --until then refer to their end")
-	flags.BoolVar(&request.DeadLetters, "dead-letters", false, "with --ended: only messages that were dead letters then")
+	flags.BoolVar(&request.DeadLetters, "dead-letters", false, "with --ended: only messages that were dead letters then; for forwarded ones, search their target without this flag")
 	flags.BoolVar(&request.Full, "full", false, "show whole payloads and histories, and all messages unless you give --limit")
 	flags.IntVarP(&request.Limit, "limit", "n", 20, "show at most this many messages, 1 to 1000")
 	cmd.RunE = c.withBrokerOrArchive(cmd, func(c *call) error {
