@@ -21,10 +21,37 @@ import (
 const publishSQL = `-- commands.publish
 select record_send(` + writeMessagesCall + `)`
 
-const writeMessagesCall = `leat_core.write_messages($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16, $17, $18, $19,
-    expected => $20, unchanged => $21, oversized => $22, separately => $23, sole => $24,
+const writeMessagesCall = `leat_core.write_messages(
+    channel => $1,
+    wait => $2,
+    routing_keys => $3,
+    payloads => $4,
+    actors => $5,
+    headers => $6,
+    content_types => $7,
+    priorities => $8,
+    due_ats => $9,
+    expires_ats => $10,
+    dedup_ids => $11,
+    delays => $12,
+    ttls => $13,
+    requests => $14,
+    timeout_ms => $15,
+    version => $16,
+    msg_indexes => $17,
+    channels => $18,
+    keys => $19,
+    expected => $20,
+    unchanged => $21,
+    oversized => $22,
+    separately => $23,
+    sole => $24,
     extras => $25::text[]::jsonb[], -- pgx sends text[] in the binary format, which costs half as much
-    latest_cause => $26, bases => $27, drained => $28, consumer => $29, lease => $30)`
+    latest_cause => $26,
+    bases => $27,
+    drained => $28,
+    consumer => $29,
+    lease => $30)`
 
 // publishJob is a submission in a batch, with the results for its pending messages.
 type publishJob struct {
