@@ -23,6 +23,21 @@ type Schedule struct {
 	FailedAt   *time.Time       `json:"failedAt,omitempty"`
 	Actor      string           `json:"actor" doc:"actor of the messages: the user that declared the schedule, and its name"`
 	DeclaredAt time.Time        `json:"declaredAt"`
+
+	LastRun *ScheduleRun `json:"lastRun,omitempty" doc:"absent if the schedule has not run, or the user may not read its channel; a list has it only with lastRun=true"`
+}
+
+// ScheduleRun says what has become of the message that a schedule published. If links have copied the message, the copy
+// with the worst outcome decides, among those that the user may read.
+type ScheduleRun struct {
+	At        time.Time        `json:"at" doc:"when the message was published"`
+	Actor     string           `json:"actor,omitempty"`
+	Manual    bool             `json:"manual" doc:"true: the actor ran the schedule by hand"`
+	Outcome   string           `json:"outcome" enum:"unroutable,dead,expired,discarded,removed,retrying,unknown,waiting,running,acked,streamed,routed" doc:"removed: cancelled, purged or deleted with its channel; routed: passed on to channels that the user may not read; unknown: the history is no longer in the log, or too long"`
+	MessageID domain.MessageID `json:"messageId" doc:"the message or copy that has this outcome"`
+	Channel   string           `json:"channel" doc:"the channel of that message"`
+	EndedAt   *time.Time       `json:"endedAt,omitempty" doc:"when it left its queue, or became a dead letter"`
+	Error     string           `json:"error,omitempty" doc:"its last failure, unless it was acked afterwards"`
 }
 
 // ScheduleList lists schedules by name.

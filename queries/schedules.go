@@ -29,6 +29,7 @@ type Schedule struct {
 	MessageID   eventstore.MessageID // ID of the last published message; 0: none yet
 	Failure     string               // why the message that is due could not be published; "" if it was
 	FailedAt    *time.Time
+	Unroutable  bool // the channel is an exchange, and no link took the last message; set only by Schedules
 }
 
 const scheduleColumns = `
@@ -58,7 +59,44 @@ order by s.name`
 // Schedules lists all schedules by name.
 func (q *Queries) Schedules(ctx context.Context) ([]Schedule, error) {
 	schedules, err := collect(ctx, q.pool, scanSchedule, schedulesSQL)
+	if err == nil {
+		err = q.markUnroutable(ctx, schedules)
+	}
 	return schedules, wrapPgError(err, "list schedules")
+}
+
+// A message is routed in the transaction of its publish, so the event that says so follows closely.
+const unroutableRunsSQL = `-- queries.unroutableRuns
+select m.n
+from unnest($1::text[], $2::bigint[]) with ordinality m (channel, id, n)
+cross join lateral (
+    select c.id from leat.channels c where c.name = m.channel and c.deleted_at is null and c.kind = 'exchange' offset 0
+) c
+cross join lateral (select from leat_core.event(m.id) e where e.channel_id = c.id limit 1) e
+where not exists (
+    select
+    from leat_core.closed_batches(c.id, m.id, m.id, m.id + $3, m.id + $3) b
+    where b.kind = 'message.routed' and m.id = any (b.message_ids))`
+
+// routingDistance is how many positions after a scheduled message its routing is searched for.
+const routingDistance = 100_000
+
+// markUnroutable sets the field Unroutable.
+func (q *Queries) markUnroutable(ctx context.Context, schedules []Schedule) error {
+	if len(schedules) == 0 {
+		return nil
+	}
+	channels := make([]string, len(schedules))
+	ids := make([]int64, len(schedules))
+	for i := range schedules {
+		channels[i] = schedules[i].Channel
+		ids[i] = int64(schedules[i].MessageID)
+	}
+	ordinals, err := queryWithGenericPlan(ctx, q.pool, pgx.RowTo[int], unroutableRunsSQL, channels, ids, routingDistance)
+	for _, n := range ordinals {
+		schedules[n-1].Unroutable = true
+	}
+	return err
 }
 
 const scheduleSQL = `-- queries.Schedule` + scheduleColumns + `

@@ -3,6 +3,7 @@ package client
 import (
 	"context"
 	"net/http"
+	"net/url"
 
 	"leat/api"
 )
@@ -10,6 +11,13 @@ import (
 // Schedules returns the schedules that the user may see, ordered by name.
 func (c *Client) Schedules(ctx context.Context) ([]api.Schedule, error) {
 	list, err := call[api.ScheduleList](ctx, c, request{method: http.MethodGet, path: []string{"v1", "schedules"}})
+	return list.Schedules, err
+}
+
+// SchedulesWithLastRun is Schedules, and also looks up how the last run of each has ended.
+func (c *Client) SchedulesWithLastRun(ctx context.Context) ([]api.Schedule, error) {
+	r := request{method: http.MethodGet, path: []string{"v1", "schedules"}, query: url.Values{"lastRun": {"true"}}}
+	list, err := call[api.ScheduleList](ctx, c, r)
 	return list.Schedules, err
 }
 

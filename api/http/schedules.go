@@ -15,19 +15,32 @@ import (
 
 var listSchedulesDoc = operation{
 	id: "listSchedules", cacheable: true, summary: "List schedules by name, with their next run times",
-	responses: okResponses[api.ScheduleList]("The schedules of all channels that the user may publish to, or read."),
+	query:      []parameter{queryParameter[bool]("lastRun", "whether to look up how each schedule's last run has ended; default false")},
+	addedLater: []string{"lastRun"},
+	responses:  okResponses[api.ScheduleList]("The schedules of all channels that the user may publish to, or read."),
 }
 
 func (s *server) listSchedules(c *call) error {
+	withLastRun := c.query.boolean("lastRun", false)
+	if c.query.err != nil {
+		return c.query.err
+	}
 	schedules, err := s.Queries.Schedules(c.ctx())
 	if err != nil {
 		return err
 	}
 	list := api.ScheduleList{Schedules: []api.Schedule{}}
 	for i := range schedules {
-		if s.Access.Check(c.identity, access.Publish|access.Read, schedules[i].Channel) == nil {
-			list.Schedules = append(list.Schedules, scheduleOf(&schedules[i]))
+		if s.Access.Check(c.identity, access.Publish|access.Read, schedules[i].Channel) != nil {
+			continue
 		}
+		schedule := scheduleOf(&schedules[i])
+		if withLastRun {
+			if schedule.LastRun, err = s.lastRun(c, &schedules[i]); err != nil {
+				return err
+			}
+		}
+		list.Schedules = append(list.Schedules, schedule)
 	}
 	return c.respond(http.StatusOK, list)
 }
@@ -83,7 +96,11 @@ func (s *server) getSchedule(c *call) error {
 	if err != nil {
 		return err
 	}
-	return c.respond(http.StatusOK, scheduleOf(&schedule))
+	response := scheduleOf(&schedule)
+	if response.LastRun, err = s.lastRun(c, &schedule); err != nil {
+		return err
+	}
+	return c.respond(http.StatusOK, response)
 }
 
 var deleteScheduleDoc = operation{

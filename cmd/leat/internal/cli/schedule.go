@@ -72,17 +72,24 @@ func scheduleDeclareCommand(c *cli) *cobra.Command {
 func scheduleListCommand(c *cli) *cobra.Command {
 	return &cobra.Command{
 		Use:   "list",
-		Short: "List schedules, with their next run time",
+		Short: "List schedules, with their last run, its outcome and their next run",
 		RunE: c.withBroker(func(c *call) error {
-			schedules, err := c.broker.Schedules(c.ctx())
+			schedules, err := c.broker.SchedulesWithLastRun(c.ctx())
+			if isRejectedField(err, "lastRun") {
+				schedules, err = c.broker.Schedules(c.ctx())
+			}
 			if err != nil {
 				return err
 			}
 			return c.show(api.ScheduleList{Schedules: schedules}, func(t *table) {
-				t.startList("schedules", "SCHEDULE", "CHANNEL", "CRON", "ZONE", "NEXT", "LAST MESSAGE", "FAILURE")
+				t.startList("schedules", "SCHEDULE", "CHANNEL", "CRON", "ZONE", "NEXT", "LAST RUN", "OUTCOME", "LAST MESSAGE", "FAILURE")
 				for i := range schedules {
 					s := &schedules[i]
-					t.row(s.Schedule, s.Channel, terminalSafe(s.Cron), s.Zone, s.Next[0], lastMessageIDText(s), textOrDash(s.Failure))
+					outcome := emptyCell
+					if s.LastRun != nil {
+						outcome = s.LastRun.Outcome
+					}
+					t.row(s.Schedule, s.Channel, terminalSafe(s.Cron), s.Zone, s.Next[0], s.DueAt, outcome, lastMessageIDText(s), textOrDash(s.Failure))
 				}
 			})
 		}),
@@ -92,7 +99,7 @@ func scheduleListCommand(c *cli) *cobra.Command {
 func scheduleShowCommand(c *cli) *cobra.Command {
 	return &cobra.Command{
 		Use:   "show <schedule>",
-		Short: "Show a schedule, with its next run times",
+		Short: "Show a schedule, with its last run and its next run times",
 		RunE: c.withBroker(func(c *call) error {
 			schedule, err := c.broker.Schedule(c.ctx(), c.args[0])
 			return c.printSchedule(&schedule, err)
@@ -153,8 +160,26 @@ func (c *call) printSchedule(s *api.Schedule, err error) error {
 		}
 		t.row("last due", s.DueAt)
 		t.row("last message", lastMessageIDText(s))
+		if s.LastRun != nil {
+			lastRunRows(t, s.LastRun)
+		}
 		t.row("failure", textOrDash(s.Failure))
 		t.row("client", terminalSafe(s.Actor))
 		t.row("declared at", s.DeclaredAt)
 	})
+}
+
+func lastRunRows(t *table, run *api.ScheduleRun) {
+	when := cellText(run.At)
+	if run.Manual {
+		when += ", by hand: " + textOrDash(run.Actor)
+	}
+	t.row("last run", when)
+	t.row("outcome", fmt.Sprintf("%s (message %d in %s)", run.Outcome, run.MessageID, terminalSafe(run.Channel)))
+	if run.EndedAt != nil {
+		t.row("ended at", run.EndedAt)
+	}
+	if run.Error != "" {
+		t.row("error", terminalSafe(run.Error))
+	}
 }

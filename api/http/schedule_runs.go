@@ -1,0 +1,118 @@
+package httpapi
+
+import (
+	"cmp"
+	"encoding/json"
+	"errors"
+	"slices"
+	"strings"
+
+	"leat/api"
+	"leat/api/access"
+	"leat/eventstore"
+	"leat/queries"
+)
+
+// runOutcomes are the values of api.ScheduleRun.Outcome, the worst first.
+var runOutcomes = strings.Fields("unroutable dead expired discarded removed retrying unknown waiting running acked streamed routed")
+
+// lastRun says how the last run of a schedule has ended. It is nil if there was none, or the caller may not read it.
+func (s *server) lastRun(c *call, schedule *queries.Schedule) (*api.ScheduleRun, error) {
+	if schedule.MessageID == 0 || schedule.DueAt == nil || !s.hasRight(c, access.Read, schedule.Channel) {
+		return nil, nil
+	}
+	unknown := api.ScheduleRun{At: schedule.DueAt.UTC(), Outcome: "unknown", MessageID: schedule.MessageID, Channel: schedule.Channel}
+	family, err := s.Queries.FamilyHistory(c.ctx(), schedule.MessageID, queries.MaxLimit)
+	if refusal, ok := errors.AsType[*eventstore.Error](err); ok && !refusal.Code.Temporary() {
+		return &unknown, nil // retention has dropped the message
+	}
+	if err != nil {
+		return nil, err
+	}
+	origin := family.Members[0]
+	if !s.hasRight(c, access.Read, origin.Channel) { // the schedule had another channel then
+		return nil, nil
+	}
+	runs, err := s.outcomesOf(c, &family)
+	if err != nil {
+		return nil, err
+	}
+	if slices.ContainsFunc(family.Members, func(m queries.Member) bool { return m.NextCopies != "" }) {
+		runs = append(runs, unknown)
+	}
+	worst := slices.MinFunc(runs, func(a, b api.ScheduleRun) int {
+		return slices.Index(runOutcomes, a.Outcome) - slices.Index(runOutcomes, b.Outcome)
+	})
+	published := origin.Events[0]
+	worst.At = published.At.UTC()
+	worst.Actor = published.Actor
+	worst.Manual = !strings.HasSuffix(published.Actor, "schedule:"+schedule.Name)
+	return &worst, nil
+}
+
+// outcomesOf returns the outcome of each member of a family that the caller may read. It leaves out what was forwarded to
+// a dead-letter channel, because such a copy stays there even if the message is recovered and succeeds.
+func (s *server) outcomesOf(c *call, family *queries.Lineage) (runs []api.ScheduleRun, err error) {
+	forwarded := map[eventstore.MessageID]bool{}
+	for _, m := range family.Members {
+		forwarded[m.ID] = m.Cause == queries.CauseDeadLetter || forwarded[m.ParentID]
+		if forwarded[m.ID] || !s.hasRight(c, access.Read, m.Channel) {
+			continue
+		}
+		if m.State == "" { // a lineage does not tell the state after a long history
+			message, err := s.Queries.Message(c.ctx(), m.ID)
+			if err != nil {
+				return nil, err
+			}
+			m.State = message.State
+		}
+		runs = append(runs, outcomeOf(&m))
+	}
+	return runs, nil
+}
+
+func outcomeOf(m *queries.Member) api.ScheduleRun {
+	run := api.ScheduleRun{MessageID: m.ID, Channel: m.Channel, Outcome: string(m.State)}
+	for _, e := range m.Events {
+		// kinds: fails + message.discarded
+		switch e.Kind {
+		case eventstore.MessageRetried, eventstore.MessageLeaseExpired, eventstore.MessageDeadLettered, eventstore.MessageDiscarded:
+			run.Error = failureSummary(&e)
+		}
+
+		if e.Kind == eventstore.Kind("message."+m.State) || m.State == queries.Dead && e.Kind == eventstore.MessageDeadLettered {
+			run.EndedAt = new(e.At.UTC())
+		}
+	}
+	switch m.State {
+	case queries.Ready, queries.Delayed:
+		run.Outcome = "waiting"
+		if run.Error != "" {
+			run.Outcome = "retrying"
+		}
+	case queries.InFlight:
+		run.Outcome = "running"
+	case queries.Acked:
+		run.Error = ""
+	case queries.Purged, queries.Deleted:
+		run.Outcome = "removed"
+	case queries.Trimmed:
+		run.Outcome = "streamed"
+	case queries.Redriven:
+		run.Outcome = "routed"
+	}
+	return run
+}
+
+// failureSummary returns what the consumer said about a failure, or else what the broker knows.
+func failureSummary(e *queries.Event) string {
+	var failure struct{ Reason, ErrorClass, Detail string }
+	_ = json.Unmarshal(e.Data, &failure) // a failure need not have data
+	if failure.ErrorClass != "" && failure.Detail != "" {
+		return failure.ErrorClass + ": " + failure.Detail
+	}
+	if e.Kind == eventstore.MessageLeaseExpired {
+		return "its lease expired"
+	}
+	return cmp.Or(failure.Detail, failure.ErrorClass, failure.Reason, "the consumer gave no reason")
+}
