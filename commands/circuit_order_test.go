@@ -148,9 +148,6 @@ func TestG5HeldKeepTheirTimes(t *testing.T) {
 	for name, end := range map[string]func(b broker){
 		"by itself": func(broker) {},
 		"by hand":   func(b broker) { b.shut("k", true) },
-		"after an upgrade": func(b broker) {
-			exec(b.t.(*testing.T), b.pool, `update leat.circuits set skipped_until = default; update leat.queue_runs set cause = cause - 'dueAt' - 'expiresAt'`)
-		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -167,6 +164,19 @@ func TestG5HeldKeepTheirTimes(t *testing.T) {
 			require.Equal(t, texts(t, b.pool, publishedSQL, first), texts(t, b.pool, timesSQL, first))
 		})
 	}
+}
+
+// G5: dead letters from before 1.8.0 get their delays back. They had no TTL, so none of them expires.
+func TestG5UpgradeInfersNoExpiry(t *testing.T) {
+	t.Parallel()
+	b := orders(t, `{"message_ttl": "1 hour"}`)
+	b.publishTexts("f", "k", "create", "pay")
+	b.publish("f", commands.Message{RoutingKey: "k", Delay: 24 * time.Hour})
+	b.reject(b.take("f", "k"))
+	exec(t, b.pool, `update leat.circuits set skipped_until = default; update leat.queue_runs set cause = cause - 'dueAt' - 'expiresAt'`)
+	require.Equal(t, []string{"create", "pay"}, b.work())
+	require.Equal(t, "delayed:1", b.states("f"))
+	require.Zero(t, counted(t, b.pool, `select count(expires_at) from leat.events where kind = 'message.recovered'`))
 }
 
 // G5: a circuit delivers nothing that has expired. An expired dead letter blocks its key, as a non-retryable one does.

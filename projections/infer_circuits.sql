@@ -50,11 +50,11 @@ language sql stable as $$
     select jsonb_object_agg(c.id, c.place) from (select c.id, min(c.place) as place from chain c where c.place < c.id group by c.id) c
 $$;
 
--- Before 1.8.0, the event of a dead letter had no due time or expiry. This returns those with which the messages of a
--- run arrived. An expiry that had passed by their death must have been lifted by a recovery.
+-- Before 1.8.0, the event of a dead letter had no due time. This returns the one with which the messages of a run
+-- arrived. It infers no expiry, because dead letters had no TTL then.
 create function leat_core.infer_times(run leat.queue_runs) returns jsonb
 language sql stable as $$
-    select leat_core.kept_times(run.died_at, min(e.due_at), case when bool_and(coalesce(e.expires_at > run.died_at, false)) then max(e.expires_at) end)
+    select leat_core.kept_times(run.died_at, min(e.due_at), null)
     from (select run.first_id union select run.ids[cardinality(run.ids)]) m (id)
     cross join lateral leat_core.arrival_event(m.id) e
 $$;

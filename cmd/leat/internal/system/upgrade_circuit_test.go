@@ -39,7 +39,7 @@ func TestUpgradeContinuesAnOpenCircuit(t *testing.T) {
 	broker := serveProcess(t, "--database-url", url)
 	broker.Leat("verify")
 	broker.SQL(`update leat.circuits set probe_at = now()`)
-	for _, want := range []string{`"create"`, `"pay"`, `"ship"`} {
+	for _, want := range []string{`"create"`, `"pay"`, `"late"`, `"ship"`} {
 		d := broker.LeaseOne("orders")
 		require.Equal(t, want, string(d.Payload))
 		broker.Leat("ack", "orders", d.Receipt)
