@@ -92,7 +92,7 @@
 //   - failures: fail.sql, processing_timeout.sql, dead_letters.sql, copy_dead.sql
 //   - circuits: circuits.sql, key_order.sql, probes.sql, kept_times.sql, infer_circuits.sql
 //   - channels, links and other declarations: catalog*.sql
-//   - the same state from the log: fold.sql, rebuild.sql, streams.sql, sample.sql, snapshots*.sql, lost_versions.sql
+//   - the same state from the log: fold.sql, rebuild*.sql, lanes_verify.sql, streams.sql, sample.sql, snapshots*.sql, lost_versions.sql
 //   - what retention must keep: retention.sql, compaction.sql
 //
 // # Reading order

@@ -25,6 +25,7 @@ begin
     if trial = '{}' then
         if circuit.late_arrivals then -- they may be older than the first held message
             perform leat_core.dead_letter_waiting(circuit.channel_id, now_, 'leat', array[circuit.routing_key]);
+            perform leat_core.hold_lanes(circuit.channel_id, array[circuit.routing_key]); -- that may have given up the empty lane
         end if;
         first := leat_core.first_behind(circuit);
         trial := array[first.id];

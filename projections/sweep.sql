@@ -24,6 +24,7 @@ declare
     high    timestamptz := coalesce(now_ + ahead, 'infinity');
     before  bigint := leat_core.sweep_dead_entries();
     n       integer;
+    mended  integer;
 begin
     perform leat_core.need_read_committed('leat.sweep');
     perform leat_core.need_views();
@@ -37,6 +38,12 @@ begin
     next_due := leat_core.next_due(low, high, now_);
     if next_due <= now_ then
         select sweep.channels || w.channels, w.more into channels, more from leat_core.sweep_due(now_, low, page) w;
+    end if;
+
+    if exists (select from leat.lane_checks) then
+        mended := leat_core.mend_lanes(now_, page);
+        channels := array_remove(channels || mended, null);
+        more := more or mended is not null;
     end if;
 
     n := leat_core.sweep_dead(now_, low, page);

@@ -28,6 +28,7 @@ var (
 		vhosts views_alive channel_totals witness erasure_count`)
 
 	growing = map[string]string{
+		"lane_checks":        "filled once, by the upgrade from a release up to 1.8.0; the sweeper empties it",
 		"wide_runs":          "filled once, after the upgrade from a release up to 1.3.0; a rebuild empties it",
 		"channels":           "a deleted channel keeps its row, because seals, archives and kept events name it",
 		"epochs":             "one row for each stream and restore tells returning readers what they have lost",
