@@ -76,7 +76,7 @@ type CorrectResult struct {
 	MessageID    domain.MessageID `json:"messageId" doc:"the new message"`
 	Channel      string           `json:"channel"`
 	CircuitOpen  bool             `json:"circuitOpen" doc:"true: the correction has passed the circuit of its routing key, which still holds back the key's other messages"`
-	DeadLettered bool             `json:"deadLettered" doc:"true: the correction or a copy became a dead letter at once, behind the circuit of another key or queue"`
+	DeadLettered bool             `json:"deadLettered" doc:"true: the correction or a copy is held as a dead letter behind a circuit: after earlier messages of its key, or in another key or queue"`
 	Position     domain.Position  `json:"position" doc:"position of the log; a query with this minPosition sees the change"`
 }
 

@@ -37,7 +37,7 @@ type CorrectRequest struct {
 type CorrectResult struct {
 	MessageID    eventstore.MessageID
 	CircuitOpen  bool                // the correction bypassed its key's open circuit, which still blocks the key's other messages
-	DeadLettered bool                // the correction was dead-lettered at once by another circuit that is not closed
+	DeadLettered bool                // the correction is held behind a circuit: after earlier messages of its key, or in another key or queue
 	Position     eventstore.Position // upper bound on the positions of the command's events
 }
 
@@ -46,8 +46,8 @@ type CorrectResult struct {
 // lineage connects them.
 //
 // The target channel's allowed producers and size limit apply, as for any publish. In the dead letter's own queue, the
-// correction is not routed along the links again, and it bypasses its key's open circuit. In any other channel, it is
-// routed as usual.
+// correction is not routed along the links again. It has the place of the dead letter, and the delay of a held one. It
+// bypasses its key's open circuit, unless it would overtake a message there. In any other channel, it is routed as usual.
 //
 // The error is MessageNotDead if the queue has no such dead letter, so a repeated call publishes nothing. It is
 // Unroutable if the target is an exchange and none of its links matches.

@@ -6,7 +6,7 @@
 --   id             the correction's id; null if the queue has no such dead letter
 --   routed         false if no link of the target matches, and the caller has to roll back
 --   dead_lettered  it was dead-lettered at once, because its key's circuit is not closed
---   admitted       it bypassed the open circuit of the dead letter's key, like a recovery by id
+--   admitted       it bypassed the open circuit of the dead letter's key, because no earlier message of the key is behind it
 --
 -- The dead letter is locked before the keys and streams of the publish, against the usual lock order. So the caller
 -- sets a lock_timeout, and retries.
@@ -36,9 +36,11 @@ declare
     dead    record;
     origin  record;
     old     jsonb; -- the dead letter's headers
+    due     timestamptz; -- the correction of a held message keeps its delay
     w       leat.written;
 begin
     select r.ctid as tid, r.routing_key, r.headers, (9 - r.rank)::smallint as priority,
+        r::leat.queue_runs as run,
         coalesce(r.origins[array_position(r.ids, message_id)], message_id) as origin
     into dead
     from leat.queue_runs r
@@ -53,11 +55,19 @@ begin
     select e.payload, e.content_type, e.headers, e.data -> 'causedBy' as causes into strict origin from leat_core.event(dead.origin) e;
     routing_key := coalesce(routing_key, dead.routing_key);
     old := coalesce(origin.headers, '{}') || coalesce(dead.headers, '{}');
+    if entry.id = queue and (dead.run).cause ->> 'reason' = 'circuit_open' then
+        due := leat_core.times_of(dead.run, (
+            select c.inferred or c.skipped_until is null from leat.circuits c
+            where c.channel_id = queue and c.routing_key = dead.routing_key and c.state <> 'closed')) ->> 'dueAt';
+        due := case when due > clock_timestamp() then due end;
+    end if;
     w := leat_core.write_messages(entry.id, true, array[routing_key], array[coalesce(payload, origin.payload)], array[actor],
         array[coalesce(headers, old) - 'leat-recall' || jsonb_strip_nulls(jsonb_build_object('leat-recall', old -> 'leat-recall'))],
         array[coalesce(content_type, origin.content_type)],
         case when dead.priority > 0 and (entry.kind = 'exchange' or entry.mode = 'standard') then array[dead.priority] end,
-        ttls => case when ttl is not null then array[ttl] end,
+        due_ats => case when due is not null then array[due] end,
+        expires_ats => case when due + ttl is not null then array[due + ttl] end,
+        ttls => case when due is null and ttl is not null then array[ttl] end,
         -- When correcting into the same queue, skip its links, which have already copied the original.
         channels => case when entry.id = queue then '{}'::integer[] end,
         extras => array[jsonb_strip_nulls(jsonb_build_object('corrects', message_id, 'correctedOrigin', dead.origin, 'causedBy', origin.causes))]);
@@ -71,6 +81,9 @@ begin
     perform leat_core.move_runs(clock_timestamp(), 'message.redriven', queue, actor,
         leat_core.split_runs(array[dead.tid], int8multirange(int8range(message_id, message_id, '[]'))),
         data => jsonb_build_object('to', entry.name, 'correction', id));
+    if admitted then
+        admitted := leat_core.is_next_in_order(leat_core.circuit_of(queue, routing_key), id);
+    end if;
     if admitted then
         if leat_core.settle_dead_ids(queue, 'message.recovered', array[id], ttl, actor) <> '{0}' then
             raise exception 'Another transaction holds the routing key.' using errcode = 'lock_not_available';

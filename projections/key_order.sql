@@ -80,6 +80,24 @@ begin
 end
 $$;
 
+-- Reports whether a dead letter can pass its circuit without overtaking anything. Each earlier message has to be skipped
+-- or admitted: any other is behind the circuit, or may yet end up there.
+create function leat_core.is_next_in_order(circuit leat.circuits, id bigint) returns boolean
+language plpgsql stable as $$ -- runs under its callers' settings
+begin
+    return (leat_core.first_behind(circuit)).id is not distinct from id and not exists (
+        select from (
+            select r.ids from leat_core.lane_runs(circuit.channel_id, circuit.routing_key, 0) r
+            union all
+            select r.ids from leat.queue_runs r
+            where r.channel_id = circuit.channel_id and r.routing_key = circuit.routing_key and r.state = $IN_FLIGHT and r.first_id > 0
+              and leat_core.is_in_flight_before(circuit, is_next_in_order.id)
+        ) r
+        cross join lateral unnest(r.ids) i (other)
+        where i.other <> all (circuit.admitted) and leat_core.place_of(i.other, circuit.places) < leat_core.place_of(id, circuit.places));
+end
+$$;
+
 -- Returns the waiting runs that one delivery may take of a key with a circuit or with corrections, and when the first is
 -- due. admitted is null if the circuit is closed. A delivery is sorted by ID, so it ends where the IDs would descend.
 create function leat_core.runs_in_order(queue integer, key text, head bigint, admitted bigint[], places jsonb, now_ timestamptz, most integer,
