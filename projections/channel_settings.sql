@@ -35,6 +35,7 @@ language sql immutable as $$
         ('circuit', 'fifo', 'true'),
         ('circuit_cool_down', 'fifo', '"00:05:00"'),
         ('circuit_threshold', 'fifo', '1'),
+        ('circuit_skip_expired', 'fifo', 'false'),
         ('retention_age', 'stream', '"00:00:00"'),
         ('retention_bytes', 'stream', '0'),
         ('retention_messages', 'stream', '0'),

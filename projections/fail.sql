@@ -130,14 +130,14 @@ language plpgsql as $$ -- runs under its callers' settings
 begin
     perform leat_core.move_runs(now_, 'message.expired', channel.id, 'leat', runs, stay => channel.dead_letter_expired);
     if channel.dead_letter_expired then
-        perform leat_core.dead_letter_runs(channel, now_, 'leat', 'expired', null, runs);
+        perform leat_core.dead_letter_runs(channel, now_, 'leat', 'expired', case when channel.circuit_skip_expired then '{"skipped": true}'::jsonb end, runs);
     end if;
 end
 $$;
 
 -- Dead-letters the messages of locked runs for their own failure, as opposed to an open circuit. Circuits count these
--- messages. If the queue has a dead-letter channel, that channel gets copies. These never reach a FIFO queue or a
--- non-AMQP stream, because declarations reject such routes.
+-- messages, unless data says that they are skipped. If the queue has a dead-letter channel, that channel gets copies. These
+-- never reach a FIFO queue or a non-AMQP stream, because declarations reject such routes.
 --
 -- Dead letters may cycle forever, for example between a work queue and a retry queue. But if no consumer has rejected
 -- or failed a message since it was last here, the cycle is purely automatic, and the message is not copied again.
@@ -183,7 +183,14 @@ begin
     if channel.mode = 'fifo' then
         runs := (leat_core.dead_letter_fifo(channel.id, now_, actor, data, runs)).dead;
         fresh := array(select r.ctid from leat.queue_runs r where r.ctid = any (runs) and entry.id is not null and not leat_core.is_repeated_probe(r));
-        perform leat_core.fail_circuits(channel, now_, actor, reason, runs);
+        if data ? 'skipped' then -- their keys go on, as if they had left the queue
+            perform leat_core.leave_circuits(now_, array[channel.id], array_agg(distinct r.routing_key), range_agg(int8range(i.id, i.id, '[]')), false, actor)
+            from leat.queue_runs r
+            cross join lateral unnest(r.ids) i (id)
+            where r.ctid = any (runs);
+        else
+            perform leat_core.fail_circuits(channel, now_, actor, reason, runs);
+        end if;
     else
         fresh := (leat_core.move_runs(now_, 'message.dead_lettered', channel.id, actor, leat_core.unmix_runs(runs), data => data)).runs;
     end if;

@@ -1,4 +1,4 @@
--- A circuit that was opened before 1.8.0, or that a rebuild has recreated from the log, does not know its skipped dead
+-- A circuit that was opened before 1.8.0, or recreated from events of before 1.9.0, does not know its skipped dead
 -- letters and its corrections. They are inferred when the circuit is first used, so that an upgrade does not wait for it.
 
 -- Returns the circuit of a key, or nulls. The caller has locked the key in leat.lanes.
@@ -10,9 +10,29 @@ begin
     select c.* into circuit from leat.circuits c where c.channel_id = queue and c.routing_key = key;
     if circuit.state <> 'closed' and circuit.skipped_until is null then
         update leat.circuits c
-        set skipped_until = leat_core.infer_skipped(circuit), places = leat_core.infer_places(circuit), inferred = true
+        set skipped_until = leat_core.infer_skipped(circuit), inferred = true,
+            places = leat_core.infer_places(queue, key, array(
+                select unnest(r.ids) from leat_core.runs_behind(circuit) r where r.origins is null
+                union
+                select unnest(circuit.admitted)
+                union
+                select jsonb_object_keys(circuit.places)::bigint))
         where c.channel_id = queue and c.routing_key = key
         returning c.* into circuit;
+    end if;
+    return circuit;
+end
+$$;
+
+-- Returns the circuit of a key, or nulls, for a query that tells the kinds of its dead letters. It stores nothing.
+create function leat_core.peek_circuit(queue integer, key text) returns leat.circuits
+language plpgsql stable as $$ -- runs under its callers' settings
+declare
+    circuit leat.circuits;
+begin
+    select c.* into circuit from leat.circuits c where c.channel_id = queue and c.routing_key = key;
+    if circuit.state <> 'closed' and circuit.skipped_until is null then
+        circuit.skipped_until := leat_core.infer_skipped(circuit);
     end if;
     return circuit;
 end
@@ -33,19 +53,19 @@ language sql stable as $$
         > (select c.circuit_threshold from leat.channels c where c.id = circuit.channel_id))
 $$;
 
--- Follows each correction back to the first message that it replaces in the same queue and key.
-create function leat_core.infer_places(circuit leat.circuits) returns jsonb
+-- Follows each correction among some messages back to the first message that it replaces in the same queue and key.
+create function leat_core.infer_places(queue integer, key text, ids bigint[]) returns jsonb
 language sql stable as $$
     with recursive chain as (
         select m.id, m.id as place
-        from (select unnest(r.ids) from leat_core.runs_behind(circuit) r where r.origins is null union select unnest(circuit.admitted)) m (id)
+        from unnest(ids) m (id)
         union all
         select c.id, e.corrects
         from chain c
         cross join lateral (select (e.data -> 'corrects')::bigint from leat_core.event(c.place) e where e.data ? 'corrects' limit 1) e (corrects)
         cross join lateral leat_core.arrival_event(e.corrects) a
-        where a.channel_id = circuit.channel_id
-          and coalesce(a.routing_key, a.data -> 'keys' ->> array_position(a.message_ids, e.corrects) - 1) = circuit.routing_key
+        where a.channel_id = queue
+          and coalesce(a.routing_key, a.data -> 'keys' ->> array_position(a.message_ids, e.corrects) - 1) = key
     )
     select jsonb_object_agg(c.id, c.place) from (select c.id, min(c.place) as place from chain c where c.place < c.id group by c.id) c
 $$;

@@ -22,6 +22,12 @@ language sql stable as $$
     select case when run.cause ?| '{dueAt,expiresAt}' then run.cause when inferred then leat_core.infer_times(run) end
 $$;
 
+-- Reports whether the TTL that a dead letter has kept had ended by some time.
+create function leat_core.has_expired(cause jsonb, at timestamptz) returns boolean
+language sql stable as $$
+    select coalesce((cause ->> 'expiresAt')::timestamptz <= at, false)
+$$;
+
 -- Reports whether a run of dead letters is due and has not expired.
 create function leat_core.is_timely(run tid, inferred boolean, now_ timestamptz) returns boolean
 language plpgsql stable as $$ -- runs under its callers' settings

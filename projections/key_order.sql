@@ -6,11 +6,15 @@
 --   failed   it died for a reason of its own, in this circuit or among the failures in a row that opened it
 --   held     it died only because this circuit was open
 --   skipped  the key has gone on without it, so only a user brings it back
+--
+-- The view leat.dead_letters has the same rule.
 create function leat_core.dead_kind(run leat.queue_runs, circuit leat.circuits) returns text
-language sql immutable as $$
+language sql stable as $$
     select case
-        when coalesce(circuit.state, 'closed') = 'closed' or run.delivery <= circuit.skipped_until then 'skipped'
+        when circuit.state is null or circuit.state = 'closed' and (circuit.failures = 0 or circuit.skipped_until is null) then 'skipped'
+        when run.delivery <= circuit.skipped_until or run.cause ? 'skipped' then 'skipped'
         when run.cause ->> 'reason' = 'circuit_open' then 'held'
+        when run.died_at <= circuit.expired_until and leat_core.has_expired(run.cause, circuit.expired_until) then 'skipped'
         else 'failed'
     end
 $$;

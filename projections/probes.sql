@@ -108,12 +108,20 @@ declare
     circuit leat.circuits := leat_core.circuit_of(queue, key);
     wanted  int8multirange := int8multirange(int8range(circuit.message_id, circuit.message_id, '[]'));
     first   record;
+    skip    boolean;
 begin
     if exists (select from leat_core.lane_runs(queue, key, head) r where r.ids <@ circuit.admitted) then
         return false;
     end if;
     first := leat_core.first_behind(circuit);
-    if first.id is distinct from circuit.message_id or first.final then
+    -- A failed dead letter whose TTL has ended can be neither delivered nor dropped, so it is skipped. But where an expiry
+    -- blocks the key, it returns, and dies again as an expired one.
+    skip := first.id = circuit.message_id and first.kind = 'failed' and leat_core.has_expired(first.cause, now_)
+        and (select c.circuit_skip_expired or not c.dead_letter_expired from leat.channels c where c.id = queue);
+    if skip then
+        update leat.circuits c set expired_until = now_ where c.channel_id = queue and c.routing_key = key;
+    end if;
+    if skip or first.id is distinct from circuit.message_id or first.final then
         perform leat_core.leave_circuits(now_, array[queue], array[key], wanted, false, 'leat');
         return false;
     end if;
@@ -150,11 +158,11 @@ begin
         set probe_at = due, changed_at = now_
         where c.channel_id = queue and c.routing_key = any (keys) and c.state = 'open' and c.probe_at is null and ids @> c.message_id
           and due is not null
-        returning c.routing_key, c.message_id, c.reason, c.opened_at
+        returning c.routing_key, c.message_id, c.reason, c.opened_at, leat_core.circuit_notes(c) as notes
     )
     insert into leat.events (at, kind, channel_id, routing_key, actor, due_at, message_ids, data)
     select now_, 'circuit.opened', queue, r.routing_key, actor, due, array[r.message_id],
-        jsonb_build_object('reason', r.reason, 'messages', 0, 'openedAt', r.opened_at)
+        jsonb_build_object('reason', r.reason, 'messages', 0, 'openedAt', r.opened_at) || r.notes
     from resumed r;
 end
 $$;

@@ -9,7 +9,6 @@ language plpgsql set search_path = '' set work_mem = '4MB' as $$
 declare
     held   bigint;
     by_key integer[];
-    border record;
 begin
     perform leat_core.need_read_committed('A rebuild');
     perform pg_advisory_xact_lock(leat_core.lock_class('views'), 1);
@@ -76,45 +75,7 @@ begin
         group by r.channel_id, r.routing_key
     ) l;
 
-    -- Repair leat.circuits from the log. A rebuild does not empty this table, so only manual edits can make it wrong. A
-    -- recreated row loses its list of messages allowed through the circuit, so those are dead-lettered again, except
-    -- the probe of a half-open circuit.
-    lock table leat.circuits in share row exclusive mode;
-    delete from leat.circuits c
-    where c.state <> 'closed'
-      and not exists (
-        select from leat_core.fold_circuits() f
-        where f.channel_id = c.channel_id and f.routing_key = c.routing_key);
-    insert into leat.circuits as c (channel_id, routing_key, state, message_id, reason, opened_at, changed_at, probe_at,
-        admitted, late_arrivals)
-    select f.channel_id, f.routing_key, f.state, f.message_id, f.reason, coalesce(f.opened_at, f.changed_at), f.changed_at, f.probe_at,
-        case when f.state = 'half_open' then array[f.message_id] else '{}' end, true
-    from leat_core.fold_circuits() f
-    on conflict (channel_id, routing_key) do update
-        set state = excluded.state, message_id = excluded.message_id, probe_at = excluded.probe_at,
-            changed_at = excluded.changed_at, late_arrivals = true,
-            admitted = case when excluded.message_id = any (c.admitted) then c.admitted else c.admitted || excluded.admitted end
-        where c.state not in ('closing', excluded.state);
-    insert into leat.lanes (channel_id, routing_key, head_id, state) -- keys with a half-open circuit need a row so that their trial message is delivered
-    select c.channel_id, c.routing_key, c.message_id, $LANE_READY
-    from leat.circuits c
-    where c.state = 'half_open' and not exists (select from leat.lanes l where l.channel_id = c.channel_id and l.routing_key = c.routing_key);
-    for border in -- a run must not span a correction or its place, and the key need not wait for its lowest ID
-        select c.channel_id as queue, c.routing_key as key, b.id
-        from leat.circuits c
-        cross join lateral jsonb_each((leat_core.circuit_of(c.channel_id, c.routing_key)).places) p
-        cross join lateral (values (p.value::bigint), (p.key::bigint), (p.key::bigint + 1)) b (id)
-    loop
-        perform leat_core.split_runs(array(
-            select r.tid from leat_core.lane_runs(border.queue, border.key, 0) r
-            union all
-            select r.ctid from leat.queue_runs r where r.channel_id = border.queue and r.routing_key = border.key and r.state = $IN_FLIGHT and r.first_id > 0
-            union all
-            select r.ctid from leat.queue_runs r where r.channel_id = border.queue and r.routing_key = border.key and r.state = $DEAD and r.fifo),
-            int8multirange(int8range(border.id, null)));
-        update leat.lanes l set state = $LANE_READY, due_at = null
-        where l.channel_id = border.queue and l.routing_key = border.key and l.state = $LANE_WAITING;
-    end loop;
+    perform leat_core.rebuild_circuits();
     perform leat_core.mend_sizes();
     insert into leat.views_alive default values on conflict do nothing;
     return held;

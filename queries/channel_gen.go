@@ -38,6 +38,7 @@ type Channel struct {
 	Circuit             bool          // whether dead letters open the circuit breaker of their routing key, which dead-letters all other messages of the key
 	CircuitCoolDown     time.Duration // time after which an open circuit is half-open, and delivers one message as a probe; 0s: never. A new value holds for circuits that open later
 	CircuitThreshold    int           // number of dead letters in a row that open the circuit of a routing key
+	CircuitSkipExpired  bool          // with deadLetterExpired: whether a routing key goes on when one of its messages expires, instead of waiting for an operator A new value holds for messages that expire later
 	Audited             bool          // whether non-consuming reads are logged as access.read events; only operators may change this
 	Paused              string        // reason for pausing delivery; "": not paused
 	RetentionAge        time.Duration // how long a stream keeps messages; 0s: forever
@@ -79,6 +80,7 @@ const policyColumns = `c.lease,
        case when c.mode = 'fifo' then c.circuit else '0' end,
        case when c.mode = 'fifo' then c.circuit_cool_down else '0' end,
        case when c.mode = 'fifo' then c.circuit_threshold else '0' end,
+       case when c.mode = 'fifo' then c.circuit_skip_expired else '0' end,
        c.audited,
        c.paused,
        c.retention_age,
@@ -118,6 +120,7 @@ func (p *Channel) channelScanTargets() []any {
 		&p.Circuit,
 		&p.CircuitCoolDown,
 		&p.CircuitThreshold,
+		&p.CircuitSkipExpired,
 		&p.Audited,
 		&p.Paused,
 		&p.RetentionAge,
@@ -170,7 +173,7 @@ func (p *Channel) Policy() *spec.Policy {
 	s.DeadLetterKeep = p.DeadLetterKeep
 	s.DeadLetterRetention = spec.Duration(p.DeadLetterRetention)
 	if mode == "fifo" {
-		s.Circuit = new(spec.Circuit{Enabled: p.Circuit, CoolDown: spec.Duration(p.CircuitCoolDown), Threshold: p.CircuitThreshold})
+		s.Circuit = new(spec.Circuit{Enabled: p.Circuit, CoolDown: spec.Duration(p.CircuitCoolDown), Threshold: p.CircuitThreshold, SkipExpired: p.CircuitSkipExpired})
 	}
 	s.Paused = p.Paused
 	s.Limit = spec.Limit{Messages: p.LimitMessages, Bytes: p.LimitBytes, Overflow: p.Overflow}

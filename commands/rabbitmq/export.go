@@ -23,6 +23,9 @@ func DeclarationOf(vhost, channel string, c spec.ChannelSpec) Declaration {
 
 // Warning describes what is valid in a channel's declaration but probably unintended, including its AMQP arguments, or returns "".
 func Warning(c spec.ChannelSpec) string {
+	if c.Mode == "fifo" && c.Policy.Circuit.Enabled == nil {
+		c.Policy.Circuit.Enabled = new(true) // the default, which the policy alone does not show
+	}
 	warning := c.Policy.Warning()
 	if c.AMQP == nil {
 		return warning

@@ -108,6 +108,10 @@ func (p *PolicyPatch) Warning() string {
 	if isNonZero(p.PriorityAgeing) && isNonZero(p.KeyConcurrency) {
 		return strings.TrimSpace("priorityAgeing has no effect with keyConcurrency, so urgent messages can starve the others of their key. " + p.Retry.Warning())
 	}
+	if isNonZero(p.DeadLetterExpired) && isNonZero(p.Circuit.Enabled) && !isNonZero(p.Circuit.SkipExpired) {
+		return strings.TrimSpace("With deadLetterExpired, an expired message blocks its routing key until an operator deals with it. " +
+			"Set circuit.skipExpired to let the key go on. " + p.Retry.Warning())
+	}
 	return p.Retry.Warning()
 }
 

@@ -87,3 +87,8 @@ func (m member) QueueOnly() bool { return !m.Of("stream") && !m.Of("exchange") }
 // Optional reports whether the policy field applies to only some of the channel kinds that its enclosing struct applies
 // to.
 func (m member) Optional() bool { return !m.Of("queue") || m.Of("stream") != m.Of("exchange") }
+
+// AddedLater reports whether the field is younger than its group, so that the responses of older brokers lack it.
+func (m member) AddedLater() bool {
+	return reflect.TypeFor[spec.PolicyPatch]().FieldByIndex(m.Index).Tag.Get("required") == "false"
+}

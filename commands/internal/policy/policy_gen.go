@@ -84,16 +84,18 @@ type RetryPatch struct {
 
 // Circuit is a group of fields in a Policy.
 type Circuit struct {
-	Enabled   bool          // whether dead letters open the circuit breaker of their routing key, which dead-letters all other messages of the key
-	CoolDown  time.Duration // time after which an open circuit is half-open, and delivers one message as a probe; 0s: never. A new value holds for circuits that open later
-	Threshold int           // number of dead letters in a row that open the circuit of a routing key
+	Enabled     bool          // whether dead letters open the circuit breaker of their routing key, which dead-letters all other messages of the key
+	CoolDown    time.Duration // time after which an open circuit is half-open, and delivers one message as a probe; 0s: never. A new value holds for circuits that open later
+	Threshold   int           // number of dead letters in a row that open the circuit of a routing key
+	SkipExpired bool          // with deadLetterExpired: whether a routing key goes on when one of its messages expires, instead of waiting for an operator A new value holds for messages that expire later
 }
 
 // CircuitPatch is a group of fields in a Patch.
 type CircuitPatch struct {
-	Enabled   *bool
-	CoolDown  *time.Duration
-	Threshold *int
+	Enabled     *bool
+	CoolDown    *time.Duration
+	Threshold   *int
+	SkipExpired *bool
 }
 
 // Retention is a group of fields in a Policy.
@@ -145,6 +147,7 @@ const SelectList = `c.lease,
     case when c.mode = 'fifo' then c.circuit else '0' end,
     case when c.mode = 'fifo' then c.circuit_cool_down else '0' end,
     case when c.mode = 'fifo' then c.circuit_threshold else '0' end,
+    case when c.mode = 'fifo' then c.circuit_skip_expired else '0' end,
     c.audited,
     c.paused,
     c.retention_age,
@@ -183,6 +186,7 @@ func Targets(p *Policy) []any {
 		&p.Circuit.Enabled,
 		&p.Circuit.CoolDown,
 		&p.Circuit.Threshold,
+		&p.Circuit.SkipExpired,
 		&p.Audited,
 		&p.Paused,
 		&p.Retention.Age,
@@ -223,6 +227,7 @@ func (p Patch) fieldPointers() []any {
 		p.Circuit.Enabled,
 		p.Circuit.CoolDown,
 		p.Circuit.Threshold,
+		p.Circuit.SkipExpired,
 		p.Audited,
 		p.Paused,
 		p.Retention.Age,
@@ -262,6 +267,7 @@ func PatchOf(s spec.PolicyPatch) (p Patch) {
 	p.Circuit.Enabled = s.Circuit.Enabled
 	p.Circuit.CoolDown = (*time.Duration)(s.Circuit.CoolDown)
 	p.Circuit.Threshold = s.Circuit.Threshold
+	p.Circuit.SkipExpired = s.Circuit.SkipExpired
 	p.Audited = s.Audited
 	p.Paused = s.Paused
 	p.Retention.Age = (*time.Duration)(s.Retention.Age)
@@ -302,6 +308,7 @@ func (p Policy) Patch() (patch Patch) {
 		patch.Circuit.Enabled = &p.Circuit.Enabled
 		patch.Circuit.CoolDown = &p.Circuit.CoolDown
 		patch.Circuit.Threshold = &p.Circuit.Threshold
+		patch.Circuit.SkipExpired = &p.Circuit.SkipExpired
 	}
 	patch.Audited = &p.Audited
 	patch.Paused = &p.Paused
@@ -351,7 +358,7 @@ func (p Policy) Spec(kind, mode string) *spec.Policy {
 	s.DeadLetterKeep = p.DeadLetterKeep
 	s.DeadLetterRetention = spec.Duration(p.DeadLetterRetention)
 	if mode == "fifo" {
-		s.Circuit = new(spec.Circuit{Enabled: p.Circuit.Enabled, CoolDown: spec.Duration(p.Circuit.CoolDown), Threshold: p.Circuit.Threshold})
+		s.Circuit = new(spec.Circuit{Enabled: p.Circuit.Enabled, CoolDown: spec.Duration(p.Circuit.CoolDown), Threshold: p.Circuit.Threshold, SkipExpired: p.Circuit.SkipExpired})
 	}
 	s.Paused = p.Paused
 	s.Limit = spec.Limit{Messages: p.Limit.Messages, Bytes: p.Limit.Bytes, Overflow: p.Limit.Overflow}
