@@ -1,7 +1,12 @@
 package commands
 
 import (
+	"cmp"
 	"context"
+	"encoding/base64"
+	"errors"
+	"strings"
+	"time"
 
 	"leat/commands/internal/check"
 	"leat/commands/internal/core"
@@ -14,6 +19,10 @@ type CircuitRequest struct {
 	Queue      string
 	RoutingKey string // may be empty
 	Actor      string
+
+	// These two apply only when CloseCircuit recovers the dead letters.
+	ExceptSkipped bool // leaves out the dead letters that the key had skipped
+	RenewTTL      bool // gives held messages the queue's TTL, if any, instead of the one that they have kept
 }
 
 // CircuitResult says what a command did with a circuit.
@@ -21,6 +30,8 @@ type CircuitResult struct {
 	Changed   bool  // false if the circuit was already in this state
 	Messages  int64 // messages dead-lettered by opening the circuit, or recovered by closing it
 	Remaining int64 // after closing: the key's remaining dead letters, which newer messages will overtake
+	Expired   int64 // held messages that closing has let expire, because their TTL had ended; not in Messages
+	Skipped   int64 // those of the recovered Messages that had been skipped
 }
 
 // OpenCircuit opens a circuit by hand. The waiting messages of the key go to the dead
@@ -37,42 +48,57 @@ func (b Broker) CloseCircuit(ctx context.Context, req CircuitRequest, recoverDea
 	return b.setCircuit(ctx, req, "closed", recoverDead)
 }
 
-const setCircuitSQL = `-- commands.setCircuit
-select c.changed, c.messages, c.remaining
-from leat_core.set_circuit($1, $2, $3, $4, nullif($5, '')) c`
-
-func (b Broker) setCircuit(ctx context.Context, req CircuitRequest, state string, recoverDead bool) (result CircuitResult, err error) {
+func (b Broker) setCircuit(ctx context.Context, req CircuitRequest, state string, recoverDead bool) (CircuitResult, error) {
 	leave, err := b.env.Enter()
 	if err != nil {
 		return CircuitResult{}, err
 	}
 	defer leave()
-	if err := req.check(); err != nil {
+	if err := req.check(recoverDead); err != nil {
 		return CircuitResult{}, err
 	}
-	b.env.Channels.Forget(req.Queue) // drop the cache entry: another broker may have recreated the queue in another mode
-	ch, err := b.env.Channels.FindQueue(ctx, b.env.DB, req.Queue)
+	ch, err := b.findFIFOQueue(ctx, req.Queue)
 	if err != nil {
 		return CircuitResult{}, err
 	}
-	if !ch.FIFO {
-		return CircuitResult{}, notFIFOError(req.Queue)
+	return b.changeCircuit(ctx, ch.ID, req, state, recoverDead)
+}
+
+func (b Broker) findFIFOQueue(ctx context.Context, queue string) (core.Channel, error) {
+	b.env.Channels.Forget(queue) // drop the cache entry: another broker may have recreated the queue in another mode
+	ch, err := b.env.Channels.FindQueue(ctx, b.env.DB, queue)
+	if err == nil && !ch.FIFO {
+		return ch, notFIFOError(queue)
 	}
-	err = stmt.QueryRow(ctx, b.env.DB, setCircuitSQL, []any{req.Queue, req.RoutingKey, state, recoverDead, req.Actor},
-		&result.Changed, &result.Messages, &result.Remaining)
+	return ch, err
+}
+
+const setCircuitSQL = `-- commands.setCircuit
+select c.changed, c.messages, c.remaining, c.expired, c.skipped
+from leat_core.set_circuit($1, $2, $3, $4, nullif($5, ''), $6, $7) c`
+
+func (b Broker) changeCircuit(ctx context.Context, queue eventstore.ChannelID, req CircuitRequest, state string, recoverDead bool) (result CircuitResult, err error) {
+	err = stmt.QueryRow(ctx, b.env.DB, setCircuitSQL, []any{req.Queue, req.RoutingKey, state, recoverDead, req.Actor, req.ExceptSkipped, req.RenewTTL},
+		&result.Changed, &result.Messages, &result.Remaining, &result.Expired, &result.Skipped)
 	if core.IsGone(err) {
 		b.env.Channels.Forget(req.Queue)
 	}
 	if recoverDead && result.Messages > 0 {
-		b.env.Notifier.Committed(ch.ID)
+		b.env.Notifier.Committed(queue)
 	}
 	return result, err
 }
 
-func (r CircuitRequest) check() error {
+func (r CircuitRequest) check(recoverDead bool) error {
 	var f check.Faults
 	f.Label("actor", r.Actor)
 	f.Key(-1, "routingKey", r.RoutingKey)
+	if r.ExceptSkipped && !recoverDead {
+		f.Invalid(-1, "exceptSkipped", "needs recover")
+	}
+	if r.RenewTTL && !recoverDead {
+		f.Invalid(-1, "renewTtl", "needs recover")
+	}
 	return f.Err()
 }
 
@@ -80,4 +106,96 @@ func notFIFOError(queue string) *eventstore.Error {
 	e := eventstore.NewError(eventstore.InvalidField, "Queue %.300q is not FIFO, so it has no circuits.", queue)
 	e.Field = "name"
 	return e
+}
+
+// CloseCircuitsRequest closes a page of the circuits of a FIFO queue.
+type CloseCircuitsRequest struct {
+	Queue         string
+	Actor         string
+	Recover       bool   // whether to recover the dead letters of their keys
+	ExceptSkipped bool   // as in CircuitRequest
+	RenewTTL      bool   // as in CircuitRequest
+	Cursor        string // NextCursor of the previous page
+	Limit         int    // most circuits of the page, up to 1000; default 100
+}
+
+// CloseCircuitsResult adds up the CircuitResult of each circuit of a page.
+type CloseCircuitsResult struct {
+	Closed     int64
+	Busy       int64 // circuits that stay as they were, because an open transaction holds their key
+	Messages   int64
+	Expired    int64
+	Skipped    int64
+	Remaining  int64
+	NextCursor string // "" on the last page
+}
+
+const (
+	defaultCircuitsPage  = 100
+	maxCircuitsPage      = 1000
+	circuitsPageTime     = 2 * time.Second // a page ends early after this time, because its keys may be busy or have long backlogs
+	circuitsCursorPrefix = "key."
+)
+
+const blockedKeysSQL = `-- commands.blockedKeys
+select leat_core.blocked_keys($1, $2, $3)`
+
+// CloseCircuits closes a page of a queue's circuits as CloseCircuit does, each in its own transaction. The pages follow the
+// order of the keys, so a circuit that opens again meanwhile is not closed twice. With an error, the result counts what is done.
+func (b Broker) CloseCircuits(ctx context.Context, req CloseCircuitsRequest) (result CloseCircuitsResult, err error) {
+	leave, err := b.env.Enter()
+	if err != nil {
+		return result, err
+	}
+	defer leave()
+	circuit, err := req.firstCircuit()
+	if err != nil {
+		return result, err
+	}
+	ch, err := b.findFIFOQueue(ctx, req.Queue)
+	if err != nil {
+		return result, err
+	}
+	limit := cmp.Or(req.Limit, defaultCircuitsPage)
+	var keys []string
+	if err := stmt.QueryRow(ctx, b.env.DB, blockedKeysSQL, []any{ch.ID, circuit.RoutingKey, limit + 1}, &keys); err != nil {
+		return result, err
+	}
+	began := time.Now()
+	for i, key := range keys {
+		if i == limit || time.Since(began) > circuitsPageTime {
+			result.NextCursor = circuitsCursorPrefix + base64.RawURLEncoding.EncodeToString([]byte(key))
+			break
+		}
+		circuit.RoutingKey = key
+		closed, err := b.changeCircuit(ctx, ch.ID, circuit, "closed", req.Recover)
+		switch {
+		case errors.Is(err, &eventstore.Error{Code: eventstore.Busy}):
+			result.Busy++
+		case err != nil:
+			return result, err
+		case closed.Changed:
+			result.Closed++
+			result.Messages += closed.Messages
+			result.Expired += closed.Expired
+			result.Skipped += closed.Skipped
+			result.Remaining += closed.Remaining
+		}
+	}
+	return result, nil
+}
+
+// firstCircuit checks the request, and returns the one for the key at which its page begins.
+func (r CloseCircuitsRequest) firstCircuit() (CircuitRequest, error) {
+	var f check.Faults
+	encoded, found := strings.CutPrefix(r.Cursor, circuitsCursorPrefix)
+	key, err := base64.RawURLEncoding.DecodeString(encoded)
+	if r.Cursor != "" && (!found || err != nil || !check.Storable(string(key))) {
+		f.Invalid(-1, "cursor", "must be the nextCursor of an earlier page")
+	}
+	if r.Limit < 0 || r.Limit > maxCircuitsPage {
+		f.Invalid(-1, "limit", "must be from 1 to %d", maxCircuitsPage)
+	}
+	first := CircuitRequest{Queue: r.Queue, RoutingKey: string(key), Actor: r.Actor, ExceptSkipped: r.ExceptSkipped, RenewTTL: r.RenewTTL}
+	return first, cmp.Or(f.Err(), first.check(r.Recover))
 }

@@ -1,11 +1,12 @@
 -- Manually sets the circuit of a routing key to the given state, open or closed. The output column changed is false if
 -- it was already in that state. Opening a circuit that a failure has opened is a change: it no longer closes by itself.
 --
--- Opening dead-letters the waiting messages of the key. Closing returns its dead letters to the queue if recover is
--- true. The column messages counts the messages moved. The column remaining counts the dead letters left after closing,
--- which newer messages will overtake. Closing waits at most 2 seconds for uncommitted publishes.
+-- Opening dead-letters the waiting messages of the key, and counts them in messages. Closing returns its dead letters to
+-- the queue if recover is true: leat_core.end_circuit explains messages, expired and skipped. The column remaining counts the
+-- dead letters left after closing, which newer messages will overtake. Closing waits at most 2 seconds for uncommitted publishes.
 create function leat_core.set_circuit(queue text, routing_key text, state text, recover boolean, actor text,
-    out changed boolean, out messages bigint, out remaining bigint)
+    except_skipped boolean default false, renew_ttl boolean default false,
+    out changed boolean, out messages bigint, out remaining bigint, out expired bigint, out skipped bigint)
 language plpgsql
 set search_path = ''
 set lock_timeout = '2s'
@@ -13,6 +14,7 @@ set enable_seqscan = off
 set enable_bitmapscan = off as $$
 declare
     channel leat.channels := leat_core.hold_queue((leat_core.live_channel(queue, kind => 'queue')).id);
+    kinds   text[] := leat_core.recovered_kinds(recover, except_skipped, renew_ttl);
     circuit leat.circuits;
     now_    timestamptz;
 begin
@@ -29,9 +31,12 @@ begin
     changed := coalesce(circuit.state, 'closed') <> state or state = 'open' and circuit.message_id is not null;
     messages := 0;
     remaining := 0;
+    expired := 0;
+    skipped := 0;
     if state = 'closed' then
         if circuit.state is not null then
-            messages := leat_core.end_circuit(circuit, now_, actor, coalesce(recover, false), 'hand');
+            select e.messages, e.expired, e.skipped into messages, expired, skipped
+            from leat_core.end_circuit(circuit, now_, actor, kinds, 'hand', renew_ttl) e;
             perform leat_core.wake(array[channel.id]);
         end if;
         select coalesce(sum(cardinality(r.ids)), 0) into remaining
@@ -44,6 +49,29 @@ begin
 end
 $$;
 
+-- Checks the options of a close, and returns the kinds of dead letter that it recovers.
+create function leat_core.recovered_kinds(recover boolean, except_skipped boolean, renew_ttl boolean) returns text[]
+language plpgsql immutable as $$
+begin
+    if recover then
+        return case when except_skipped then '{failed,held}'::text[] else '{failed,held,skipped}' end;
+    elsif except_skipped or renew_ttl then
+        raise exception 'except_skipped and renew_ttl need recover' using errcode = 'LE003', column = 'recover';
+    end if;
+    return '{}';
+end
+$$;
+
+-- Returns the routing keys of a queue whose circuits are not closed, in order, from a key on.
+create function leat_core.blocked_keys(queue integer, first_key text, most integer) returns text[]
+language sql stable set search_path = '' set enable_seqscan = off set enable_bitmapscan = off as $$
+    select array(
+        select c.routing_key from leat.circuits c
+        where c.channel_id = queue and c.state <> 'closed' and c.routing_key >= first_key
+        order by c.routing_key
+        limit most)
+$$;
+
 create function leat.open_circuit(queue text, routing_key text, actor text default null,
     out changed boolean, out messages bigint)
 language sql security definer set search_path = '' as $$
@@ -52,8 +80,35 @@ $$;
 comment on function leat.open_circuit is 'Opens the circuit of a routing key: its waiting messages become dead letters.';
 
 create function leat.close_circuit(queue text, routing_key text, recover boolean default false, actor text default null,
-    out changed boolean, out messages bigint, out remaining bigint)
+    except_skipped boolean default false, renew_ttl boolean default false,
+    out changed boolean, out messages bigint, out remaining bigint, out expired bigint, out skipped bigint)
 language sql security definer set search_path = '' as $$
-    select c.changed, c.messages, c.remaining from leat_core.set_circuit(queue, routing_key, 'closed', recover, leat_core.sql_actor(actor)) c
+    select c.* from leat_core.set_circuit(queue, routing_key, 'closed', recover, leat_core.sql_actor(actor), except_skipped, renew_ttl) c
 $$;
 comment on function leat.close_circuit is 'Closes the circuit of a routing key, and recovers its dead letters if recover is true.';
+
+-- Closes a page of a queue's circuits, in the order of their keys. For the next page, pass the last key as after.
+create function leat.close_circuits(queue text, recover boolean default false, except_skipped boolean default false, renew_ttl boolean default false,
+    after text default null, max integer default 100, actor text default null)
+returns table (routing_key text, changed boolean, messages bigint, remaining bigint, expired bigint, skipped bigint)
+language plpgsql security definer set search_path = '' set lock_timeout = '2s' as $$
+declare
+    channel leat.channels := leat_core.hold_queue((leat_core.live_channel(queue, kind => 'queue')).id);
+    keys    text[];
+begin
+    perform leat_core.recovered_kinds(recover, except_skipped, renew_ttl);
+    if channel.mode <> 'fifo' then
+        raise exception 'Queue % is not FIFO, so it has no circuits.', quote_literal(queue) using errcode = 'LE003', column = 'queue';
+    elsif coalesce(max, 0) not between 1 and 1000 then
+        raise exception 'max must be from 1 to 1,000' using errcode = 'LE003', column = 'max';
+    end if;
+    keys := (array_remove(leat_core.blocked_keys(channel.id, coalesce(after, ''), max + 1), after))[:max];
+    -- The lock order puts all append locks before the first lane.
+    perform leat_core.take_append_locks(array(select distinct leat_core.append_lock(channel.id, k) from unnest(keys) k order by 1), true);
+    return query
+    select k.key, c.*
+    from unnest(keys) k (key)
+    cross join lateral leat.close_circuit(queue, k.key, recover, actor, except_skipped, renew_ttl) c;
+end
+$$;
+comment on function leat.close_circuits is 'Closes up to max circuits of a queue as leat.close_circuit does, and returns a row for each.';

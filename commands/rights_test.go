@@ -111,6 +111,7 @@ func TestRights(t *testing.T) {
 		{`select leat.make_partitions(size => 8388608)`, []string{operator}},
 		{`select leat.open_circuit('f', 'k')`, []string{operator}},
 		{`select leat.close_circuit('f', 'k')`, []string{operator}},
+		{`select leat.close_circuits('f')`, []string{operator}},
 		{`select leat.declare_link('q', 'r')`, []string{operator}},
 		{`select leat.alter_link(1, '{"enabled": false}')`, []string{operator}},
 		{`select leat.delete_link(1)`, []string{operator}},

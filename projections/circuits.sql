@@ -143,7 +143,8 @@ begin
     insert into leat.events (at, kind, channel_id, routing_key, actor, due_at, message_ids, data)
     values (now_, 'circuit.opened', channel.id, key, actor, probe, case when culprit is not null then array[culprit] end,
         jsonb_strip_nulls(jsonb_build_object('reason', why, 'messages', moved, 'openedAt', since))
-            || case when culprit is null then '{"by": "hand"}' else '{}' end::jsonb);
+            || case when culprit is null then '{"by": "hand"}' else '{}' end::jsonb
+            || leat_core.circuit_notes(leat_core.circuit_of(channel.id, key)));
     return moved;
 end
 $$;
@@ -226,7 +227,7 @@ begin
             perform leat_core.fence();
             insert into leat.events (at, kind, channel_id, routing_key, actor, due_at, message_ids, data)
             values (now_, 'circuit.opened', circuit.channel_id, circuit.routing_key, actor, now_, array[circuit.message_id],
-                jsonb_build_object('reason', 'probe_gone', 'messages', 0, 'openedAt', circuit.opened_at));
+                jsonb_build_object('reason', 'probe_gone', 'messages', 0, 'openedAt', circuit.opened_at) || leat_core.circuit_notes(circuit));
         end if;
     end loop;
 end
@@ -242,65 +243,6 @@ begin
         insert into leat.circuits (channel_id, routing_key, state, changed_at, places)
         values (circuit.channel_id, circuit.routing_key, 'closed', now_, circuit.places);
     end if;
-end
-$$;
-
--- Closes a circuit. With recover, also recovers the dead letters of the key. Returns how many messages moved. A redrive
--- or a purge may hold some dead letters without locking the lane. If a user closes the circuit (by = 'hand'), the
--- function waits for them. Otherwise it returns null and changes nothing. Only a user recovers more than the held
--- dead letters. The caller holds the lane and the append lock.
-create function leat_core.end_circuit(circuit leat.circuits, now_ timestamptz, actor text, recover boolean, by text) returns bigint
-language plpgsql as $$ -- runs under its callers' settings
-declare
-    dead  tid[];
-    page  bigint;
-    moved bigint := 0;
-begin
-    while recover and circuit.state <> 'closed' loop
-        with gone as ( -- held messages that were published during a rebuild
-            delete from leat.unplaced u where u.channel_id = circuit.channel_id and u.routing_key = circuit.routing_key and u.state = $DEAD
-            returning u.*
-        )
-        insert into leat.queue_runs (channel_id, fifo, first_id, state, rank, routing_key, ids, origins, headers, delivery, cause, died_at)
-        select g.channel_id, g.fifo, g.first_id, g.state, g.rank, g.routing_key, g.ids, g.origins, g.headers, g.delivery, g.cause, g.died_at from gone g;
-        dead := array(
-            select r.ctid from leat.queue_runs r
-            where r.channel_id = circuit.channel_id and r.routing_key = circuit.routing_key and r.state = $DEAD and r.fifo
-            for update skip locked);
-        exit when cardinality(dead) = (
-            select count(*) from leat.queue_runs r
-            where r.channel_id = circuit.channel_id and r.routing_key = circuit.routing_key and r.state = $DEAD and r.fifo);
-        if by <> 'hand' then
-            return null;
-        end if;
-        -- The transactions that hold these rows of dead letters may split them. The next iteration finds the remaining
-        -- parts.
-        perform from leat.queue_runs r
-        where r.channel_id = circuit.channel_id and r.routing_key = circuit.routing_key and r.state = $DEAD and r.fifo
-        order by r.first_id
-        for update;
-    end loop;
-    while circuit.late_arrivals and not recover loop
-        page := leat_core.dead_letter_waiting(circuit.channel_id, now_, actor, array[circuit.routing_key]);
-        exit when page = 0;
-        moved := moved + page;
-    end loop;
-    if dead is not null then
-        if by <> 'hand' then
-            dead := array(select r.ctid from leat.queue_runs r where r.ctid = any (dead) and leat_core.dead_kind(r, circuit) = 'held');
-        end if;
-        update leat.circuits c set state = 'closed' where c.channel_id = circuit.channel_id and c.routing_key = circuit.routing_key;
-        moved := (leat_core.recover_fifo(circuit.channel_id, now_, actor, dead, case when by = 'hand' then 'close' else 'circuit' end)).size;
-    end if;
-    perform leat_core.reset_circuit(circuit, now_);
-    if circuit.state = 'closed' then -- the circuit was not open: its row existed only to count failures
-        return 0;
-    end if;
-    perform leat_core.fence();
-    insert into leat.events (at, kind, channel_id, routing_key, actor, message_ids, data)
-    values (now_, 'circuit.closed', circuit.channel_id, circuit.routing_key, actor,
-        case when by = 'probe' then array[circuit.message_id] end, jsonb_build_object('by', by, 'messages', moved));
-    return moved;
 end
 $$;
 
@@ -345,7 +287,7 @@ begin
             and leat_core.try_append_lock(leat_core.append_lock(circuit.channel_id, circuit.routing_key))
         then
             if circuit.state = 'closing' then
-                size := leat_core.end_circuit(circuit, now_, 'leat', true, case when circuit.message_id is null then 'empty' else 'probe' end);
+                size := (leat_core.end_circuit(circuit, now_, 'leat', '{held}', case when circuit.message_id is null then 'empty' else 'probe' end)).messages;
             else
                 update leat.circuits c set late_arrivals = false
                 where c.channel_id = circuit.channel_id and c.routing_key = circuit.routing_key;

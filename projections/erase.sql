@@ -171,7 +171,7 @@ begin
             then
                 raise exception 'another transaction uses a routing key that is being erased' using errcode = '55P03';
             end if;
-            perform leat_core.end_circuit(circuit, now_, actor, false, 'erasure');
+            perform leat_core.end_circuit(circuit, now_, actor, '{}', 'erasure');
         end loop;
         perform leat_core.free_lanes(now_, array[queue.id], locked) where locked <> '{}';
         delete from leat.lanes l where l.channel_id = queue.id and l.routing_key = any (locked) and l.state = $LANE_GONE;

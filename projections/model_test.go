@@ -305,6 +305,10 @@ func (m *model) circuit(t *rapid.T, what string) {
 					message.mortal, message.expired = before.mortal, before.expired
 				}
 			}
+			if recovers && message.state == "waiting" && message.expired { // it dies at once, and the circuit stays closed
+				message.state = "dead"
+				message.failed = true
+			}
 		}
 	}
 	delete(m.open, key)
