@@ -20,6 +20,18 @@ type KeyCircuit struct {
 	Admitted   []domain.MessageID `json:"admitted" nullable:"false" doc:"messages that may pass while the circuit is not closed"`
 	// DeadLetters is nil in point-in-time queries, and while the views are rebuilt.
 	DeadLetters *int64 `json:"deadLetters,omitempty" doc:"dead letters of the routing key now; absent with asOf, and while the queue views are rebuilt"`
+
+	Counts *CircuitCounts `json:"counts,omitempty" doc:"what closing the circuit would recover or let expire; absent if deadLetters is"`
+}
+
+// CircuitCounts counts the dead letters of a circuit's routing key by their kind.
+type CircuitCounts struct {
+	Failed         int64      `json:"failed" doc:"dead letters that died for a reason of their own, and block the key"`
+	Held           int64      `json:"held" doc:"dead letters that only wait behind the circuit"`
+	Skipped        int64      `json:"skipped" doc:"dead letters that the key has left behind; recover brings them back too, unless exceptSkipped is set"`
+	HeldExpired    int64      `json:"heldExpired" doc:"those of held whose TTL has ended; they expire when they return, unless the circuit is closed with renewTtl"`
+	SkippedExpired int64      `json:"skippedExpired" doc:"those of skipped that would expire in the same way"`
+	NextExpiryAt   *time.Time `json:"nextExpiryAt,omitempty" doc:"when the TTL of the next held message ends"`
 }
 
 // CircuitPage is a page of circuits, in the order of queues and routing keys.
@@ -31,11 +43,34 @@ type CircuitPage struct {
 // CloseCircuitRequest closes a circuit.
 type CloseCircuitRequest struct {
 	Recover bool `json:"recover,omitempty" doc:"whether to recover the dead letters of the key, in order and before newer messages; default false: they stay dead letters"`
+
+	ExceptSkipped bool `json:"exceptSkipped,omitempty" doc:"with recover: leaves out the skipped dead letters, which newer messages may have superseded"`
+	RenewTTL      bool `json:"renewTtl,omitempty" doc:"with recover: held messages get the queue's messageTtl, if any, instead of the TTL that they have kept, so that none expires now"`
+}
+
+// CloseCircuitsRequest closes a page of a queue's circuits.
+type CloseCircuitsRequest struct {
+	CloseCircuitRequest
+	Cursor string `json:"cursor,omitempty" doc:"nextCursor of the previous page"`
+	Limit  int    `json:"limit,omitempty" minimum:"0" maximum:"1000" doc:"most circuits of a page; default 100"`
+}
+
+// CloseCircuitsResult is the response to a request to close a page of circuits.
+type CloseCircuitsResult struct {
+	Closed     int64  `json:"closed" doc:"circuits that were closed"`
+	Busy       int64  `json:"busy" doc:"circuits that stay as they were, because an open transaction holds their routing key"`
+	Messages   int64  `json:"messages" doc:"messages that were recovered, and wait for their delivery"`
+	Expired    int64  `json:"expired" doc:"messages that have expired instead, because their TTL had ended"`
+	Skipped    int64  `json:"skipped" doc:"those of messages that had been skipped"`
+	Remaining  int64  `json:"remaining" doc:"dead letters that the keys of the closed circuits still have"`
+	NextCursor string `json:"nextCursor,omitempty" doc:"absent on the last page"`
 }
 
 // CircuitResult is the response to a request to open or close a circuit.
 type CircuitResult struct {
 	Changed   bool  `json:"changed" doc:"false: the circuit was in this state before"`
-	Messages  int64 `json:"messages" doc:"open: messages that were dead-lettered; close: messages that were recovered"`
+	Messages  int64 `json:"messages" doc:"open: messages that were dead-lettered; close: messages that were recovered, and wait for their delivery"`
 	Remaining int64 `json:"remaining,omitempty" doc:"close: dead letters that the key still has; newer messages overtake them until they are recovered"`
+	Expired   int64 `json:"expired,omitempty" doc:"close: messages that have expired instead of being recovered, because their TTL had ended. With deadLetterExpired, they are skipped dead letters now"`
+	Skipped   int64 `json:"skipped,omitempty" doc:"close: those of messages that had been skipped"`
 }

@@ -72,8 +72,8 @@ type StoredMessage struct {
 	State       string          `json:"state" enum:"ready,delayed,inFlight,dead,acked,discarded,purged,expired,deleted,redriven,routed,unroutable,streamed,trimmed" doc:"ready, delayed, inFlight and dead messages are in a queue, and streamed messages are in a stream. Other states are history; among them trimmed: the stream has removed the message; redriven: the message was recovered into another channel, as a copy, or replaced by a correction; routed and unroutable: the message was published to an exchange, with or without copies"`
 	Attempts    int             `json:"attempts" doc:"deliveries that count as attempts"`
 	PublishedAt time.Time       `json:"publishedAt"`
-	DueAt       *time.Time      `json:"dueAt,omitempty" doc:"delayed: time before which the message is not delivered"`
-	ExpiresAt   *time.Time      `json:"expiresAt,omitempty"`
+	DueAt       *time.Time      `json:"dueAt,omitempty" doc:"delayed, or dead with the reason circuit_open: time before which the message is not delivered"`
+	ExpiresAt   *time.Time      `json:"expiresAt,omitempty" doc:"when its TTL ends. A dead letter keeps it only with the reason circuit_open, and expires if it returns later"`
 	Delivery    domain.Position `json:"delivery,omitempty" doc:"inFlight: the delivery that the message is part of; with a colon and the messageId after it, this is the receipt"`
 	LeaseUntil  *time.Time      `json:"leaseUntil,omitempty" doc:"inFlight: the end of the lease"`
 	Owner       string          `json:"owner,omitempty" doc:"inFlight: the consumer that has the message"`
@@ -81,6 +81,7 @@ type StoredMessage struct {
 	Detail      string          `json:"detail,omitempty" doc:"dead: the reason that its last consumer gave"`
 	ErrorClass  string          `json:"errorClass,omitempty" doc:"dead: the error class that its last consumer gave"`
 	DiedAt      *time.Time      `json:"diedAt,omitempty" doc:"dead: when the message became a dead letter"`
+	DeadKind    string          `json:"deadKind,omitempty" enum:"failed,held,skipped" doc:"dead, in a FIFO queue: failed for a reason of its own, held behind the circuit of its key, or skipped by the key. Absent with asOf, and in a search"`
 	Cancelled   bool            `json:"cancelled,omitempty" doc:"purged: true if the message was cancelled, by id or by routing key"`
 
 	CausedBy []domain.MessageID `json:"causedBy,omitempty" nullable:"false" doc:"messages that caused this one, or the origin of this copy"`

@@ -33,6 +33,18 @@ type Circuit struct {
 	ProbeAt    *time.Time             // open: when the next probe is delivered; nil: never
 	Admitted   []eventstore.MessageID // messages that the circuit lets through
 	Dead       *int64                 // the key's dead letters; nil in a point-in-time query, or while the views are rebuilt
+
+	Counts *CircuitCounts `db:"-"` // nil if Dead is
+}
+
+// CircuitCounts counts the dead letters of a circuit's key by their kind.
+type CircuitCounts struct {
+	Failed         int64
+	Held           int64
+	Skipped        int64
+	HeldExpired    int64      // those of Held that would expire if the circuit were closed now
+	SkippedExpired int64      // the same for Skipped
+	NextExpiryAt   *time.Time // when the TTL of the next held message ends
 }
 
 // CircuitsFilter selects circuits.
@@ -106,12 +118,26 @@ func (q *Queries) Circuits(ctx context.Context, f CircuitsFilter) (page []Circui
 }
 
 const circuitDeadLettersSQL = `-- queries.circuitDeadLetters
-select (
-    select coalesce(sum(cardinality(r.ids)), 0)
-    from leat.queue_runs r
-    where r.channel_id = k.channel_id and r.routing_key = k.routing_key and r.state = ` + sqlDead + ` and r.fifo
-)
+select d.*
 from unnest($1::integer[], $2::text[]) with ordinality k (channel_id, routing_key, n)
+cross join lateral leat_core.peek_circuit(k.channel_id, k.routing_key) c
+cross join lateral (
+    select coalesce(sum(r.size) filter (where r.kind = 'failed'), 0),
+           coalesce(sum(r.size) filter (where r.kind = 'held'), 0),
+           coalesce(sum(r.size) filter (where r.kind = 'skipped'), 0),
+           coalesce(sum(r.size) filter (where r.kind = 'held' and r.expired), 0),
+           coalesce(sum(r.size) filter (where r.kind = 'skipped' and r.expired), 0),
+           min(r.expires_at) filter (where r.kind = 'held' and not r.expired)
+    from (
+        select cardinality(r.ids) as size,
+               leat_core.dead_kind(r, c) as kind,
+               leat_core.expires_on_close(r.cause, statement_timestamp()) as expired,
+               (r.cause ->> 'expiresAt')::timestamptz as expires_at
+        from leat.queue_runs r
+        where r.channel_id = k.channel_id and r.routing_key = k.routing_key and r.state = ` + sqlDead + ` and r.fifo
+        offset 0
+    ) r
+) d
 order by k.n`
 
 // fillDeadLetterCounts sets the numbers of dead letters, unless the views are being rebuilt.
@@ -124,9 +150,10 @@ func (q *Queries) fillDeadLetterCounts(ctx context.Context, page []Circuit) erro
 		channels[i], keys[i] = int32(c.ChannelID), c.RoutingKey
 	}
 	err := q.readViews(ctx, func(tx pgx.Tx) error {
-		counts, err := collect(ctx, tx, pgx.RowTo[int64], circuitDeadLettersSQL, channels, keys)
-		for i := range counts {
-			page[i].Dead = &counts[i]
+		counts, err := collect(ctx, tx, pgx.RowToStructByPos[CircuitCounts], circuitDeadLettersSQL, channels, keys)
+		for i, n := range counts {
+			page[i].Counts = &n
+			page[i].Dead = new(n.Failed + n.Held + n.Skipped)
 		}
 		return err
 	})
@@ -143,4 +170,48 @@ func (q *Queries) currentCircuits(ctx context.Context, f CircuitsFilter, after k
 	}
 	return collect(ctx, q.pool, pgx.RowToStructByPos[Circuit], circuitsSQL,
 		channel, f.RoutingKey, nullIfEmpty(f.State), after.sortNumber, after.sortText, limit+1)
+}
+
+// deadKindsSQL returns no rows for a standard queue.
+const deadKindsSQL = `-- queries.deadKinds
+select m.id, r.kind
+from leat.channels q
+cross join (select u.key, array_agg(u.id) as ids from unnest((select $2::text[]), (select $3::bigint[])) u (key, id) group by u.key) k
+cross join lateral leat_core.peek_circuit(q.id, k.key) c
+cross join lateral unnest(k.ids) m (id)
+cross join lateral (
+    select leat_core.dead_kind(r, c) as kind
+    from leat.queue_runs r
+    where r.channel_id = q.id and r.routing_key = k.key and r.state = ` + sqlDead + ` and r.fifo and r.first_id <= m.id and m.id = any (r.ids)
+    order by r.first_id desc
+    limit 1
+) r
+where q.name = $1 and q.deleted_at is null and q.mode = 'fifo'`
+
+// fillDeadKinds sets the kind of those messages that are dead letters of a FIFO queue.
+func fillDeadKinds(ctx context.Context, tx querier, queue string, messages ...*Message) error {
+	var (
+		keys []string
+		ids  []int64
+	)
+	dead := map[eventstore.MessageID]*Message{}
+	for _, m := range messages {
+		if m.State == Dead {
+			keys = append(keys, m.RoutingKey)
+			ids = append(ids, int64(m.ID))
+			dead[m.ID] = m
+		}
+	}
+	if len(dead) == 0 {
+		return nil
+	}
+	type deadKind struct {
+		ID   eventstore.MessageID
+		Kind string
+	}
+	kinds, err := collect(ctx, tx, pgx.RowToStructByPos[deadKind], deadKindsSQL, queue, keys, ids)
+	for _, k := range kinds {
+		dead[k.ID].DeadKind = k.Kind
+	}
+	return err
 }

@@ -44,6 +44,9 @@ func (l liveLog) fillContent(ctx context.Context, b *messageCreation, m *Message
 // views, and also long after the message has left its queue.
 func (q *Queries) Message(ctx context.Context, id eventstore.MessageID) (Message, error) {
 	m, err := q.messageFromLog(ctx, id, nil)
+	if err == nil && q.pool != nil { // an archive has no circuits
+		err = fillDeadKinds(ctx, q.pool, m.Channel, &m)
+	}
 	return m, wrapPgError(err, "look at message %d", id)
 }
 
@@ -182,13 +185,27 @@ func (m *Message) apply(e *eventstore.Event, known transitionsByKind) {
 		m.DueAt = e.DueAt
 	case m.State == Dead:
 		at := e.At
-		m.DiedAt, m.ExpiresAt = &at, nil
+		m.DiedAt = &at
+		m.DueAt, m.ExpiresAt = heldTimes(e.Data)
 		m.Reason, m.Detail, m.ErrorClass = failureOf(e.Data)
 	case m.State == Purged:
 		reason, _, _ := failureOf(e.Data)
 		m.Cancelled = reason == "cancelled"
 	}
 	m.Owner, m.Delivery = "", 0
+}
+
+// heldTimes reads from the data of a message.dead_lettered event the times that a message keeps behind a circuit.
+func heldTimes(data json.RawMessage) (due, expires *time.Time) {
+	var d struct {
+		Reason    string     `json:"reason"`
+		DueAt     *time.Time `json:"dueAt"`
+		ExpiresAt *time.Time `json:"expiresAt"`
+	}
+	if json.Unmarshal(data, &d) != nil || d.Reason != "circuit_open" {
+		return nil, nil
+	}
+	return d.DueAt, d.ExpiresAt
 }
 
 // routingReason reads from the data of a message.routed event why copies were made.

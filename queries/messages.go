@@ -41,7 +41,7 @@ type Message struct {
 	State       State
 	Attempts    int // deliveries that count as attempts
 	PublishedAt time.Time
-	DueAt       *time.Time // delayed: time of the next delivery
+	DueAt       *time.Time // delayed, or dead behind a circuit: earliest time of the next delivery
 	ExpiresAt   *time.Time
 	Delivery    eventstore.Position // in flight: the current delivery
 	LeaseUntil  *time.Time          // in flight: end of the lease
@@ -50,6 +50,7 @@ type Message struct {
 	Detail      string              // dead: reason that the last consumer gave
 	ErrorClass  string              // dead: error class that the last consumer gave
 	DiedAt      *time.Time          // dead: time of death
+	DeadKind    string              // dead, in a FIFO queue: failed, held or skipped; "" in the past and in a search
 	Payload     []byte
 	PayloadSize int    // full size of the payload if Payload is truncated; otherwise 0
 	Excerpt     string // the matching part of the payload or metadata; set only by Find
@@ -216,8 +217,8 @@ select q.id,
        q.shown,
        q.deliveries,
        coalesce(q.at, 'epoch'),
-       q.due_at,
-       q.expires_at,
+       case when q.cause ->> 'reason' = 'circuit_open' then (q.cause ->> 'dueAt')::timestamptz else q.due_at end,
+       case when q.cause ->> 'reason' = 'circuit_open' then (q.cause ->> 'expiresAt')::timestamptz else q.expires_at end,
        coalesce(q.delivery, 0),
        coalesce(q.owner, ''),
        coalesce(q.cause ->> 'reason', ''),
@@ -306,7 +307,14 @@ func (q *Queries) currentMessages(
 			sql, args = keyMessagesSQL, append(args, *f.RoutingKey)
 		}
 		rows, err = collect(ctx, tx, withTotal(scanMessage), sql, args...)
-		return err
+		if err != nil {
+			return err
+		}
+		messages := make([]*Message, len(rows))
+		for i := range rows {
+			messages[i] = &rows[i].row
+		}
+		return fillDeadKinds(ctx, tx, queue, messages...)
 	})
 	return rows, err
 }

@@ -39,6 +39,11 @@ func (c *Client) CloseCircuit(ctx context.Context, queue, routingKey string, r a
 	return c.postCircuitAction(ctx, queue, routingKey, "close", r)
 }
 
+// CloseCircuits closes a page of a queue's circuits. To close them all, repeat it with the result's NextCursor until that is empty.
+func (c *Client) CloseCircuits(ctx context.Context, queue string, r api.CloseCircuitsRequest) (api.CloseCircuitsResult, error) {
+	return call[api.CloseCircuitsResult](ctx, c, request{method: http.MethodPost, path: []string{"v1", "queues", queue, "circuits", "close-all"}, body: r})
+}
+
 func (c *Client) postCircuitAction(ctx context.Context, queue, routingKey, verb string, body any) (api.CircuitResult, error) {
 	return call[api.CircuitResult](ctx, c, request{
 		method: http.MethodPost, path: []string{"v1", "queues", queue, "circuits", verb},

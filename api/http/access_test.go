@@ -115,6 +115,7 @@ POST /v1/schedules/{schedule}/run: operator auditor configure publish consume ca
 GET /v1/circuits: operator auditor
 POST /v1/queues/{name}/circuits/open: operator recover
 POST /v1/queues/{name}/circuits/close: operator recover
+POST /v1/queues/{name}/circuits/close-all: operator recover
 POST /v1/queues/{name}/circuits/{routingKey}/open: operator recover
 POST /v1/queues/{name}/circuits/{routingKey}/close: operator recover
 GET /v1/messages/{id}: operator auditor configure publish consume cancel recover read

@@ -66,6 +66,10 @@ func circuitOf(q queries.Circuit) api.KeyCircuit {
 		at := q.ProbeAt.UTC()
 		wire.ProbeAt = &at
 	}
+	if q.Counts != nil {
+		wire.Counts = new(api.CircuitCounts(*q.Counts))
+		wire.Counts.NextExpiryAt = utcOrNil(q.Counts.NextExpiryAt)
+	}
 	return wire
 }
 
@@ -122,11 +126,35 @@ func (s *server) closeCircuit(c *call) error {
 	if err := c.decodeBody(&wire); err != nil {
 		return err
 	}
+	request.ExceptSkipped = wire.ExceptSkipped
+	request.RenewTTL = wire.RenewTTL
 	result, err := s.Commands.CloseCircuit(c.ctx(), request, wire.Recover)
 	if err != nil {
 		return err
 	}
 	return c.respond(http.StatusOK, api.CircuitResult(result))
+}
+
+var closeCircuitsDoc = operation{
+	id: "closeCircuits", summary: "Close all circuits of a queue, a page at a time",
+	description: "This includes those that were opened by hand. Repeat the request with cursor until there is no nextCursor. " +
+		"If a request fails, the circuits that it has closed stay closed.",
+	bodies: optionalJSONBody[api.CloseCircuitsRequest](), responses: okResponses[api.CloseCircuitsResult]("The result for this page."),
+}
+
+func (s *server) closeCircuits(c *call) error {
+	var wire api.CloseCircuitsRequest
+	if err := c.decodeBody(&wire); err != nil {
+		return err
+	}
+	result, err := s.Commands.CloseCircuits(c.ctx(), commands.CloseCircuitsRequest{
+		Queue: c.nameParam(), Actor: c.actor, Recover: wire.Recover, ExceptSkipped: wire.ExceptSkipped, RenewTTL: wire.RenewTTL,
+		Cursor: wire.Cursor, Limit: wire.Limit,
+	})
+	if err != nil {
+		return err
+	}
+	return c.respond(http.StatusOK, api.CloseCircuitsResult(result))
 }
 
 // circuitRequest reads the routing key from the path or from the query.

@@ -265,6 +265,7 @@ func TestContract(t *testing.T) {
 	call(422, "POST", "/v1/queues/f/circuits/open", "")
 	call(200, "POST", "/v1/queues/f/circuits/close?routingKey=", "")
 	call(200, "POST", "/v1/queues/f/circuits/k/close", `{"recover":true}`)
+	call(200, "POST", "/v1/queues/f/circuits/close-all", `{"recover":true,"exceptSkipped":true}`)
 	call(201, "PUT", "/v1/channels/s", `{"kind":"stream","policy":{"retention":{"age":"1h"}}}`)
 	call(200, "GET", "/v1/channels/s", "")
 	call(200, "GET", "/v1/channels", "")

@@ -260,6 +260,7 @@ func storedMessage(m *queries.Message, withPayload bool) api.StoredMessage {
 		Detail:          m.Detail,
 		ErrorClass:      m.ErrorClass,
 		DiedAt:          utcOrNil(m.DiedAt),
+		DeadKind:        m.DeadKind,
 		CausedBy:        m.CausedBy,
 	}
 }

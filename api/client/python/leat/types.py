@@ -333,8 +333,25 @@ class Circuit(TypedDict):
     """time after which an open circuit is half-open, and delivers one message as a probe; 0s: never. A new value holds for circuits that open later"""
     enabled: bool
     """whether dead letters open the circuit breaker of their routing key, which dead-letters all other messages of the key"""
+    skipExpired: NotRequired[bool]
+    """with deadLetterExpired: whether a routing key goes on when one of its messages expires, instead of waiting for an operator A new value holds for messages that expire later"""
     threshold: int
     """number of dead letters in a row that open the circuit of a routing key"""
+
+
+class CircuitCounts(TypedDict):
+    failed: int
+    """dead letters that died for a reason of their own, and block the key"""
+    held: int
+    """dead letters that only wait behind the circuit"""
+    heldExpired: int
+    """those of held whose TTL has ended; they expire when they return, unless the circuit is closed with renewTtl"""
+    nextExpiryAt: NotRequired[str]
+    """when the TTL of the next held message ends"""
+    skipped: int
+    """dead letters that the key has left behind; recover brings them back too, unless exceptSkipped is set"""
+    skippedExpired: int
+    """those of skipped that would expire in the same way"""
 
 
 class CircuitPage(TypedDict):
@@ -348,6 +365,8 @@ class CircuitPatch(TypedDict):
     """time after which an open circuit is half-open, and delivers one message as a probe; default 5m; 0s: never. A new value holds for circuits that open later"""
     enabled: NotRequired[bool]
     """whether dead letters open the circuit breaker of their routing key, which dead-letters all other messages of the key; default true"""
+    skipExpired: NotRequired[bool]
+    """with deadLetterExpired: whether a routing key goes on when one of its messages expires, instead of waiting for an operator; default false. A new value holds for messages that expire later"""
     threshold: NotRequired[int]
     """number of dead letters in a row that open the circuit of a routing key; default 1"""
 
@@ -355,15 +374,53 @@ class CircuitPatch(TypedDict):
 class CircuitResult(TypedDict):
     changed: bool
     """false: the circuit was in this state before"""
+    expired: NotRequired[int]
+    """close: messages that have expired instead of being recovered, because their TTL had ended. With deadLetterExpired, they are skipped dead letters now"""
     messages: int
-    """open: messages that were dead-lettered; close: messages that were recovered"""
+    """open: messages that were dead-lettered; close: messages that were recovered, and wait for their delivery"""
     remaining: NotRequired[int]
     """close: dead letters that the key still has; newer messages overtake them until they are recovered"""
+    skipped: NotRequired[int]
+    """close: those of messages that had been skipped"""
 
 
 class CloseCircuitRequest(TypedDict):
+    exceptSkipped: NotRequired[bool]
+    """with recover: leaves out the skipped dead letters, which newer messages may have superseded"""
     recover: NotRequired[bool]
     """whether to recover the dead letters of the key, in order and before newer messages; default false: they stay dead letters"""
+    renewTtl: NotRequired[bool]
+    """with recover: held messages get the queue's messageTtl, if any, instead of the TTL that they have kept, so that none expires now"""
+
+
+class CloseCircuitsRequest(TypedDict):
+    cursor: NotRequired[str]
+    """nextCursor of the previous page"""
+    exceptSkipped: NotRequired[bool]
+    """with recover: leaves out the skipped dead letters, which newer messages may have superseded"""
+    limit: NotRequired[int]
+    """most circuits of a page; default 100"""
+    recover: NotRequired[bool]
+    """whether to recover the dead letters of the key, in order and before newer messages; default false: they stay dead letters"""
+    renewTtl: NotRequired[bool]
+    """with recover: held messages get the queue's messageTtl, if any, instead of the TTL that they have kept, so that none expires now"""
+
+
+class CloseCircuitsResult(TypedDict):
+    busy: int
+    """circuits that stay as they were, because an open transaction holds their routing key"""
+    closed: int
+    """circuits that were closed"""
+    expired: int
+    """messages that have expired instead, because their TTL had ended"""
+    messages: int
+    """messages that were recovered, and wait for their delivery"""
+    nextCursor: NotRequired[str]
+    """absent on the last page"""
+    remaining: int
+    """dead letters that the keys of the closed circuits still have"""
+    skipped: int
+    """those of messages that had been skipped"""
 
 
 class CommitFrame(TypedDict):
@@ -499,7 +556,7 @@ class CorrectResult(TypedDict):
     circuitOpen: bool
     """true: the correction has passed the circuit of its routing key, which still holds back the key's other messages"""
     deadLettered: bool
-    """true: the correction or a copy became a dead letter at once, behind the circuit of another key or queue"""
+    """true: the correction or a copy is held as a dead letter behind a circuit: after earlier messages of its key, or in another key or queue"""
     messageId: int
     """the new message"""
     position: int
@@ -1047,6 +1104,8 @@ class KeyCircuit(TypedDict):
     """messages that may pass while the circuit is not closed"""
     changedAt: str
     channel: str
+    counts: NotRequired[CircuitCounts]
+    """what closing the circuit would recover or let expire; absent if deadLetters is"""
     deadLetters: NotRequired[int]
     """dead letters of the routing key now; absent with asOf, and while the queue views are rebuilt"""
     messageId: NotRequired[int]
@@ -2737,6 +2796,8 @@ class StoredMessage(TypedDict):
     """messages that caused this one, or the origin of this copy"""
     channel: str
     contentType: NotRequired[str]
+    deadKind: NotRequired[Literal["failed", "held", "skipped"]]
+    """dead, in a FIFO queue: failed for a reason of its own, held behind the circuit of its key, or skipped by the key. Absent with asOf, and in a search"""
     delivery: NotRequired[int]
     """inFlight: the delivery that the message is part of; with a colon and the messageId after it, this is the receipt"""
     detail: NotRequired[str]
@@ -2744,7 +2805,7 @@ class StoredMessage(TypedDict):
     diedAt: NotRequired[str]
     """dead: when the message became a dead letter"""
     dueAt: NotRequired[str]
-    """delayed: time before which the message is not delivered"""
+    """delayed, or dead with the reason circuit_open: time before which the message is not delivered"""
     endedAt: NotRequired[str]
     """only from a search with full or ended: when the message ended. If it was a dead letter then, it also has its reason, detail, errorClass and diedAt"""
     endedBy: NotRequired[str]
@@ -2754,6 +2815,7 @@ class StoredMessage(TypedDict):
     excerpt: NotRequired[str]
     """only from POST /v1/find: a part of the payload, or of the dedupId or headers if the text was found only there"""
     expiresAt: NotRequired[str]
+    """when its TTL ends. A dead letter keeps it only with the reason circuit_open, and expires if it returns later"""
     headers: NotRequired[Any]
     history: NotRequired[list[Event]]
     """only from a search with full: the message's events in order, without what they say about other messages"""
