@@ -3,11 +3,13 @@ package cli
 import (
 	"fmt"
 	"strconv"
+	"strings"
 
 	"github.com/spf13/cobra"
 
 	"leat/api"
 	"leat/api/client"
+	"leat/eventstore/literal"
 )
 
 func circuitCommand(c *cli) *cobra.Command {
@@ -49,16 +51,55 @@ func circuitListCommand(c *cli) *cobra.Command {
 				if k.MessageID != 0 {
 					message = k.MessageID.String()
 				}
-				dead := emptyCell
-				if k.DeadLetters != nil {
-					dead = strconv.FormatInt(*k.DeadLetters, 10)
-				}
-				t.row(k.Channel, terminalSafe(k.RoutingKey), k.State, message, textOrDash(k.Reason), dead, k.OpenedAt, k.ProbeAt)
+				t.row(k.Channel, terminalSafe(k.RoutingKey), k.State, message, textOrDash(k.Reason), circuitDeadText(k), k.OpenedAt, k.ProbeAt)
 			}
 			addNextPageHint(t, page.NextCursor)
+			addExpiryAdvice(t, page.Circuits)
 		})
 	})
 	return cmd
+}
+
+// circuitDeadText counts the dead letters of a circuit, as in "3: 1 failed, 2 held (1 expired)".
+func circuitDeadText(k api.KeyCircuit) string {
+	if k.DeadLetters == nil {
+		return emptyCell
+	}
+	total := strconv.FormatInt(*k.DeadLetters, 10)
+	if k.Counts == nil || *k.DeadLetters == 0 {
+		return total
+	}
+	var kinds []string
+	add := func(kind string, n, expired int64) {
+		if expired > 0 {
+			kind += fmt.Sprintf(" (%d expired)", expired)
+		}
+		if n > 0 {
+			kinds = append(kinds, fmt.Sprint(n, " ", kind))
+		}
+	}
+	add("failed", k.Counts.Failed, 0)
+	add("held", k.Counts.Held, k.Counts.HeldExpired)
+	add("skipped", k.Counts.Skipped, k.Counts.SkippedExpired)
+	return total + ": " + strings.Join(kinds, ", ")
+}
+
+// addExpiryAdvice says how to keep held messages whose TTL has ended, with the first such circuit as the example.
+func addExpiryAdvice(t *table, circuits []api.KeyCircuit) {
+	for _, k := range circuits {
+		if k.Counts != nil && k.Counts.HeldExpired > 0 {
+			t.row("Held messages that have expired will not be delivered. To keep them, close their circuit with a new TTL:\n  " +
+				literal.ShellCommand("leat circuit close", []string{k.Channel, k.RoutingKey}, "--recover", "--except-skipped", "--renew-ttl"))
+			return
+		}
+	}
+}
+
+// resumeAdvice says how a key whose circuit is open gets going again.
+func resumeAdvice(queue, key string) string {
+	return "Waiting for the circuit's probe is usually enough: see NEXT TRY in leat circuit list.\n" +
+		"To close it now, and recover its messages in order: " +
+		literal.ShellCommand("leat circuit close", []string{queue, key}, "--recover", "--except-skipped")
 }
 
 func circuitOpenCommand(c *cli) *cobra.Command {
@@ -82,24 +123,107 @@ func circuitOpenCommand(c *cli) *cobra.Command {
 
 func circuitCloseCommand(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
-		Use:   "close <queue> <routing-key>",
+		Use:   "close <queue> [routing-key]",
 		Short: "Close a circuit breaker: resume delivery for the routing key",
+		Long: "Close a circuit breaker: resume delivery for the routing key. After an outage, waiting for the circuit's probe\n" +
+			"is usually enough. Without --recover, the key skips its dead letters. leat circuit list shows what\n" +
+			"--recover would bring back, and what would expire.",
+		Example: `  leat circuit close orders ann --recover --except-skipped
+  leat circuit close orders --all --recover --except-skipped`,
 	}
-	recoverDead := cmd.Flags().Bool("recover", false, "also recover the dead letters of the key, in order and before newer messages")
+	var req api.CloseCircuitRequest
+	flags := cmd.Flags()
+	all := flags.Bool("all", false, "close all circuits of the queue, also those that were opened by hand")
+	flags.BoolVar(&req.Recover, "recover", false, "also recover the dead letters of the key, in order and before newer messages")
+	flags.BoolVar(&req.ExceptSkipped, "except-skipped", false, "with --recover: leave out the dead letters that the key had skipped earlier")
+	flags.BoolVar(&req.RenewTTL, "renew-ttl", false, "with --recover: give held messages the queue's TTL anew, or none, so that they do not expire now")
 	cmd.RunE = c.withBroker(func(c *call) error {
-		result, err := c.broker.CloseCircuit(c.ctx(), c.args[0], c.args[1], api.CloseCircuitRequest{Recover: *recoverDead})
-		if err != nil {
-			return err
+		switch {
+		case *all && len(c.args) > 1:
+			return usageErrorf(cmd, "a routing key and --all exclude each other")
+		case !*all && len(c.args) < 2:
+			return usageErrorf(cmd, "%s needs <routing-key> or --all", cmd.CommandPath())
+		case !req.Recover && (req.ExceptSkipped || req.RenewTTL):
+			return usageErrorf(cmd, "--except-skipped and --renew-ttl need --recover")
+		case *all:
+			return closeAllCircuits(c, req)
 		}
-		text := "it was closed before"
-		if result.Changed {
-			text = fmt.Sprintf("closed; %s recovered", pluralize(result.Messages, "message"))
-		}
-		if result.Remaining > 0 {
-			text += fmt.Sprintf("\n%d dead letters of the key remain, and newer messages overtake them. Recover them with:\n"+
-				"  %s", result.Remaining, shellCommand("leat dead-letters recover", c.args[0], "--key", c.args[1]))
-		}
-		return c.printResult(result, "%s", text)
+		return closeCircuit(c, req)
 	})
 	return cmd
+}
+
+func closeCircuit(c *call, req api.CloseCircuitRequest) error {
+	result, err := c.broker.CloseCircuit(c.ctx(), c.args[0], c.args[1], req)
+	if err != nil {
+		return err
+	}
+	text := "it was closed before"
+	if result.Changed {
+		text = "closed; " + closeOutcomeText(result.Messages, result.Skipped, result.Expired)
+	}
+	switch {
+	case result.Remaining == 0:
+	case req.ExceptSkipped: // recovering them is what the user wanted to avoid
+		text += remainingText(result.Remaining, c.args[0], "--key", c.args[1])
+	default:
+		text += fmt.Sprintf("\n%d dead letters of the key remain, and newer messages overtake them. Recover them with:\n"+
+			"  %s", result.Remaining, shellCommand("leat dead-letters recover", c.args[0], "--key", c.args[1]))
+	}
+	return c.printResult(result, "%s", text)
+}
+
+func closeAllCircuits(c *call, each api.CloseCircuitRequest) error {
+	var total api.CloseCircuitsResult
+	summary := func() string {
+		return pluralize(total.Closed, "circuit") + " closed; " + closeOutcomeText(total.Messages, total.Skipped, total.Expired)
+	}
+	req := api.CloseCircuitsRequest{CloseCircuitRequest: each}
+	for {
+		page, err := c.broker.CloseCircuits(c.ctx(), c.args[0], req)
+		if err != nil {
+			if total.Closed > 0 {
+				c.printNote("before the error, at least %s", summary())
+			}
+			return err
+		}
+		total.Closed += page.Closed
+		total.Busy += page.Busy
+		total.Messages += page.Messages
+		total.Expired += page.Expired
+		total.Skipped += page.Skipped
+		total.Remaining += page.Remaining
+		if page.NextCursor == "" {
+			break
+		}
+		req.Cursor = page.NextCursor
+	}
+	text := summary()
+	if total.Remaining > 0 {
+		text += remainingText(total.Remaining, c.args[0])
+	}
+	if err := c.printResult(total, "%s", text); err != nil {
+		return err
+	}
+	if total.Busy > 0 {
+		return fmt.Errorf("open transactions kept %s from closing: run the command again when they have ended", pluralize(total.Busy, "circuit"))
+	}
+	return nil
+}
+
+// closeOutcomeText says what has become of the dead letters that a close was to recover.
+func closeOutcomeText(messages, skipped, expired int64) string {
+	text := pluralize(messages, "message") + " recovered"
+	if skipped > 0 {
+		text += fmt.Sprintf(", of which %d had been skipped", skipped)
+	}
+	if expired > 0 {
+		text += fmt.Sprintf("; %s expired behind the circuit, and will not be delivered", pluralize(expired, "message"))
+	}
+	return text
+}
+
+// remainingText counts the dead letters that a close has left, and says how to list them.
+func remainingText(remaining int64, queue string, flags ...string) string {
+	return fmt.Sprintf("\n%s left: see %s", pluralize(remaining, "skipped dead letter"), shellCommand("leat dead-letters list", queue, flags...))
 }

@@ -2,6 +2,7 @@ package cli
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -111,14 +112,40 @@ func deadLettersListCommand(c *cli) *cobra.Command {
 			return found, found.NextCursor, err
 		}
 		return showPages(c, filter.Cursor, read, func(t *table, found api.DeadLetterPage) {
-			t.startList("dead letters", "MESSAGE", "KEY", "ATTEMPTS", "DIED AT", "REASON", "PAYLOAD")
-			for _, m := range found.DeadLetters {
-				t.row(m.MessageID, terminalSafe(m.RoutingKey), m.Attempts, m.DiedAt, briefReason(m.Reason, m.Detail, m.ErrorClass), payloadPreview(m.Content))
-			}
+			deadLettersTable(t, found.DeadLetters)
 			addNextPageHint(t, found.NextCursor)
 		})
 	})
 	return cmd
+}
+
+// deadLettersTable lists dead letters. Those of a FIFO queue also have a kind, and the times that they keep.
+func deadLettersTable(t *table, letters []api.StoredMessage) {
+	columns := []any{"MESSAGE", "KEY", "ATTEMPTS", "DIED AT", "REASON", "PAYLOAD"}
+	const kindColumn = 4
+	withKinds := slices.ContainsFunc(letters, func(m api.StoredMessage) bool { return m.DeadKind != "" })
+	if withKinds {
+		columns = slices.Insert(columns, kindColumn, "KIND")
+	}
+	t.startList("dead letters", columns...)
+	for _, m := range letters {
+		cells := []any{m.MessageID, terminalSafe(m.RoutingKey), m.Attempts, m.DiedAt, briefReason(m.Reason, m.Detail, m.ErrorClass), payloadPreview(m.Content)}
+		if withKinds {
+			cells = slices.Insert(cells, kindColumn, any(deadKindText(m)))
+		}
+		t.row(cells...)
+	}
+}
+
+func deadKindText(m api.StoredMessage) string {
+	text := m.DeadKind
+	if m.DueAt != nil {
+		text += ", due " + cellText(m.DueAt)
+	}
+	if m.ExpiresAt != nil {
+		text += ", TTL until " + cellText(m.ExpiresAt)
+	}
+	return text
 }
 
 // messageIDsFlag is a flag with a list of message ids.
@@ -271,8 +298,7 @@ func circuitAdvice(queue string, key *string, intoQueue bool) string {
 	if !intoQueue {
 		return text + "Close a circuit, and then run this command again: " + literal.ShellCommand("leat circuit close", []string{queue, *key})
 	}
-	return text + "Close a circuit and recover its dead letters in order: " +
-		literal.ShellCommand("leat circuit close", []string{queue, *key}, "--recover")
+	return text + resumeAdvice(queue, *key)
 }
 
 func deadLettersPurgeCommand(c *cli) *cobra.Command {

@@ -65,11 +65,10 @@ func deadLettersCorrectCommand(c *cli) *cobra.Command {
 		return c.show(result, func(t *table) {
 			t.row(fmt.Sprintf("message %d in %s replaces dead letter %d", result.MessageID, result.Channel, id))
 			if result.CircuitOpen {
-				t.row("The circuit of its routing key still holds back the other messages. Once the correction is processed, recover them: " +
-					literal.ShellCommand("leat circuit close", []string{c.args[0], "KEY"}, "--recover"))
+				t.row("The circuit of its routing key still holds back the other messages.\n" + resumeAdvice(c.args[0], "KEY"))
 			}
 			if result.DeadLettered {
-				t.row("It became a dead letter at once, because the circuit of its routing key is not closed: see leat circuit list")
+				t.row("It became a dead letter at once, and is held until its turn, because the circuit of its routing key is not closed: see leat circuit list")
 			}
 		})
 	})

@@ -79,6 +79,7 @@ var resultTypesByCommand = func() map[string][]resultType {
 	add(objectResult[api.PurgeDeadLettersResult](), "dead-letters purge")
 	add(listResult[api.CircuitPage]("circuits"), "circuit list")
 	add(objectResult[api.CircuitResult](), "circuit open", "circuit close")
+	add(objectResult[api.CloseCircuitsResult](), "circuit close")
 	add(objectResult[api.Republish](), "republish start", "republish resume")
 	add(listResult[api.RepublishPage]("republishes"), "republish list")
 

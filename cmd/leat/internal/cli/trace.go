@@ -398,6 +398,9 @@ func messageTable(t *table, m api.StoredMessage) {
 		t.row("died at", m.DiedAt)
 		t.row("reason", reasonText(m.Reason, m.Detail, m.ErrorClass))
 	}
+	if m.DeadKind != "" {
+		t.row("kind", m.DeadKind)
+	}
 	t.row("content type", textOrDash(m.ContentType))
 	t.row("headers", textOrDash(string(m.Headers)))
 	t.row("payload", payloadPreview(m.Content))
