@@ -15,7 +15,8 @@ import (
 )
 
 // scriptedLog makes a log for a FIFO queue 1 with a policy, and a standard queue 2. Semicolons separate the events of the
-// script. Each has a kind, message IDs, and fields or data. The nth event is at second n, in a transaction of its own.
+// script. Each has a kind, message IDs, and fields or data. The nth event is at second n, in a transaction of its own,
+// unless the word "too" puts it into the previous one.
 func scriptedLog(t *testing.T, policy, script string) (events []*invariants.Event) {
 	t.Helper()
 	script = `channel.declared kind="queue" mode="fifo" ` + policy + `; channel.declared kind="queue" channel=2; ` + script
@@ -33,6 +34,8 @@ func scriptedLog(t *testing.T, policy, script string) (events []*invariants.Even
 				e.Position, e.IDs = id, append(e.IDs, id)
 			case name == "hand":
 				e.Actor, e.Data.By = "operator", "hand"
+			case name == "too":
+				e.Transaction = events[n-1].Transaction
 			case name == "channel":
 				e.Channel = int(number)
 			case name == "origin":
@@ -70,6 +73,7 @@ func TestInvariantsCanFail(t *testing.T) {
 		{1, "before it was due", "", "published 1; delivered 1; retried 1 due=<5|4>; delivered 1"},
 		{1, "before it was due", "", "published 1 due=99; altered 1 due=2 <kept=true|>; delivered 1"},
 		{1, "before it was due", "", "published 1 due=99; dead_lettered 1 <circuit_open|rejected>; recovered 1 hand; delivered 1"},
+		{1, "before it was due", "", "published 1 due=99; dead_lettered 1 <circuit_open|rejected>; published 2 corrects=1; redriven 1 hand; delivered 2"},
 		{2, "after its expiry", "", "published 1 expires=3; dead_lettered 1 circuit_open; recovered 1 expires=99 <|hand>; delivered 1"},
 		{2, "before its expiry", "", "published 1 expires=<3|2>; expired 1"},
 		{2, "first due", "", "published 1 due=<99|1> expires=2; expired 1"},
@@ -78,7 +82,8 @@ func TestInvariantsCanFail(t *testing.T) {
 		{3, "dead", "<|circuit=false>", died + "published 2; delivered 2"},
 		{3, "dead", "", held + "recovered 2 <|hand> admitted=true; delivered 2"},
 		{3, "dead", "", opened + "circuit.closed <|hand>; published 2; delivered 2"},
-		{3, "waiting", "", held + "published 3 <corrects=1|>; redriven 1; recovered 2; circuit.closed; delivered 2"},
+		{3, "waiting", "", held + "published 3 <corrects=1|>; redriven 1 hand; recovered 2; circuit.closed; delivered 2"},
+		{3, "dead", "", held + "published 3 corrects=2; dead_lettered 3 circuit_open too; redriven 2 hand too; recovered 3 hand admitted=true <too|>; delivered 3"},
 		{4, "gone", "", "published 1; delivered 1; <acked|released> 1; delivered 1"},
 		{4, "skipped", "", opened + "circuit.closed hand; recovered 1 <|hand>"},
 		{4, "skipped", "circuit_threshold=2", died + "published 2; delivered 2; <acked 2|dead_lettered 2 rejected>; recovered 1"},
@@ -96,11 +101,16 @@ func TestInvariantsCanFail(t *testing.T) {
 		{8, "evicted", "", "published 1; purged 1 <queue_full|cancelled>"},
 		{8, "keyConcurrency", `mode="standard" key_concurrency=<1|2>`, "published 1; published 2; delivered 1 2 due=99"},
 		{9, "last attempt", "max_deliveries=2", "published 1; delivered 1; <released|retried> 1; delivered 1; dead_lettered 1 retries_exhausted"},
-		{9, "retention", "", held + "purged <2|1> retention"},
+		{9, "retention", `dead_letter_retention="00:00:01"`, held + "purged <2|1> retention"},
 		{10, "state", "", "published 1; <|delivered 1;> acked 1"},
 		{10, "never arrived", "", "published 1; delivered <2|1>"},
 		{11, "never delivered", "", "published 1 <|; purged 1>"},
-		{11, "nothing blocks", `<|circuit_cool_down="00:00:00">`, held + "purged 1"},
+		{11, "nothing blocks", `<|circuit_cool_down="00:00:00">`, held + "purged 1 hand"},
+		{11, "never probed", `<|circuit_cool_down="00:00:00">`, died + "circuit.opened"},
+		{11, "was to be skipped", "<circuit_skip_expired=true|>", "published 1 expires=2; dead_lettered 1 expired; circuit.opened 1 expired"},
+		{12, "by its TTL", "", "published 1 expires=4; dead_lettered 1 <rejected|circuit_open>; recovered 1; expired 1"},
+		{12, "retention", `dead_letter_retention="00:00:0<2|1>"`, died + "purged 1 retention"},
+		{12, "moved away", "dead_letter_to=2 <|dead_letter_keep=false>", died + forward + "; redriven 1"},
 	} {
 		check := func(version string) []invariants.Violation {
 			checker := invariants.New(0)
@@ -115,5 +125,25 @@ func TestInvariantsCanFail(t *testing.T) {
 		require.Equal(t, c.rule, wrong[0].Rule, c.script)
 		require.Contains(t, wrong[0].Problem, c.problem, c.script)
 		require.Empty(t, check("$2"), c.script)
+	}
+}
+
+// The checker notices a report that the log contradicts.
+func TestInvariantsCheckReports(t *testing.T) {
+	t.Parallel()
+	const held = "published 1; dead_lettered 1 rejected; circuit.opened; published 2 expires=5; dead_lettered 2 circuit_open"
+	for report, wrong := range map[invariants.Closed]int{
+		{Messages: 1, Expired: 1}: 0, {Messages: 2}: 1, {Messages: 1, Expired: 1, Skipped: 1}: 1, {Messages: 1, Expired: 1, Remaining: 1}: 1,
+	} {
+		checker := invariants.New(0)
+		checker.Check(scriptedLog(t, `name="q"`, held+"; recovered 1 2 hand; circuit.closed hand too"))
+		checker.Reported("q", report, false)
+		require.Len(t, checker.Violations, wrong, report)
+	}
+	for kind, wrong := range map[string]int{"held": 0, "failed": 1, "skipped": 1} {
+		checker := invariants.New(0)
+		checker.Check(scriptedLog(t, "", held))
+		checker.Listed(2, kind)
+		require.Len(t, checker.Violations, wrong, kind)
 	}
 }

@@ -1,6 +1,7 @@
 package projections_test
 
 import (
+	"context"
 	"encoding/json"
 	"errors"
 	"flag"
@@ -78,7 +79,8 @@ $$`
 // runHistories runs the histories of consecutive seeds in one session, and counts their events.
 func runHistories(t *testing.T, first, count int) map[string]int {
 	t.Helper()
-	config := dbtest.New(t).Config()
+	others := dbtest.New(t)
+	config := others.Config()
 	config.MaxConns = 1
 	pool, err := pgxpool.NewWithConfig(t.Context(), config)
 	require.NoError(t, err)
@@ -87,7 +89,7 @@ func runHistories(t *testing.T, first, count int) map[string]int {
 	seen := map[string]int{}
 	for seed := first; seed < first+count; seed++ {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
-			h := &history{t: t, pool: pool, Rand: rand.New(rand.NewPCG(uint64(seed), 0))}
+			h := &history{t: t, pool: pool, others: others, Rand: rand.New(rand.NewPCG(uint64(seed), 0))}
 			h.run()
 			reported := map[string]bool{}
 			for _, v := range h.checker.Violations {
@@ -110,6 +112,7 @@ type history struct {
 	*rand.Rand
 	t        *testing.T
 	pool     *pgxpool.Pool
+	others   *pgxpool.Pool // for a transaction that stays open
 	checker  *invariants.Checker
 	id       int64 // of q
 	fifo     bool
@@ -130,10 +133,24 @@ func rowsOf[T any](h *history, sql string, args ...any) []T {
 // call runs a statement, which a full queue may refuse.
 func (h *history) call(sql string, args ...any) {
 	h.t.Helper()
-	_, err := h.pool.Exec(h.t.Context(), sql, args...)
+	h.callIn(h.pool, sql, args...)
+}
+
+type session interface {
+	Exec(ctx context.Context, sql string, args ...any) (pgconn.CommandTag, error)
+}
+
+func (h *history) callIn(s session, sql string, args ...any) {
+	h.t.Helper()
+	_, err := s.Exec(h.t.Context(), sql, args...)
 	if refusal, ok := errors.AsType[*pgconn.PgError](err); !ok || refusal.Code != "LE092" {
 		require.NoError(h.t, err, "%s %v", sql, args)
 	}
+}
+
+// read lets the checker catch up with the log.
+func (h *history) read() {
+	require.NoError(h.t, h.checker.Read(h.t.Context(), h.pool))
 }
 
 func (h *history) run() {
@@ -142,7 +159,7 @@ func (h *history) run() {
 	actions := []func(){h.publish, h.publish, h.consume, h.consume, h.consume, h.consume, h.consume, h.wait}
 	for _, action := range []func(){
 		h.poll, h.settle, h.correct, h.correct, h.recoverByID, h.recoverByFilter, h.removeDead, h.changeWaiting,
-		h.openCircuit, h.closeCircuit, h.alter, h.alter, h.rebuild,
+		h.openCircuit, h.closeCircuit, h.alter, h.alter, h.rebuild, h.restore, h.arriveLate, h.correctSeveral,
 	} {
 		if h.IntN(5) < 2 {
 			actions = append(actions, action)
@@ -155,6 +172,7 @@ func (h *history) run() {
 	}
 	assert.Empty(h.t, rowsOf[string](h, `select v::text from leat_core.verify_views(true) v union all select v::text from leat_core.verify_lanes() v`),
 		"the log and the views")
+	h.checkKinds()
 	h.drain()
 }
 
@@ -182,7 +200,7 @@ func (h *history) policy() map[string]any {
 		"base_delay":            oneOf(h, "0 s", "10 s", "8 min"),
 		"max_delay":             "1 hour",
 		"non_retryable":         oneOf(h, []string{}, []string{"invalid"}),
-		"message_ttl":           oneOf(h, "0", "0", "0", "0", "15 min", "2 hours"),
+		"message_ttl":           oneOf(h, "0", "0", "0", "4 min", "15 min", "2 hours"),
 		"dead_letter_expired":   oneOf(h, false, true),
 		"dead_letter_to":        oneOf[any](h, nil, "d"),
 		"dead_letter_keep":      oneOf(h, true, true, true, false),
@@ -192,6 +210,7 @@ func (h *history) policy() map[string]any {
 	}
 	if h.fifo {
 		policy["circuit"] = h.IntN(8) > 0
+		policy["circuit_skip_expired"] = h.IntN(3) == 0
 		policy["circuit_threshold"] = oneOf(h, 1, 1, 1, 2, 3)
 		policy["circuit_cool_down"] = oneOf(h, "0", "30 s", "30 s", "5 min", "5 min", "5 min", "5 min", "5 min")
 	} else {
@@ -222,7 +241,9 @@ func (h *history) rarely(intervals ...string) *string {
 	return new(oneOf(h, intervals...))
 }
 
-func (h *history) publish() {
+func (h *history) publish() { h.publishIn(h.pool) }
+
+func (h *history) publishIn(s session) {
 	var keys []string
 	var delays, ttls []*string
 	for range 1 + h.IntN(3) {
@@ -230,13 +251,27 @@ func (h *history) publish() {
 	}
 	channel := oneOf(h, "q", "q", "x")
 	if len(keys) == 1 && delays[0] == nil && ttls[0] == nil {
-		h.call(`select leat.publish($1, '1234'::text, $2)`, channel, keys[0])
+		h.callIn(s, `select leat.publish($1, '1234'::text, $2)`, channel, keys[0])
 		return
 	}
-	h.call(`
+	h.callIn(s, `
 		select leat.publish_batch($1, array_agg('1234'::text), array_agg(m.key), deliver_ats => array_agg(now + m.delay),
 			expires_ats => array_agg(now + coalesce(m.delay, '0') + m.ttl))
 		from fake.clock() now, unnest($2::text[], $3::text[]::interval[], $4::text[]::interval[]) m (key, delay, ttl)`, channel, keys, delays, ttls)
+}
+
+// arriveLate publishes in a transaction that is still open while a consumer settles, which may open a circuit. The sweeper
+// may then be away for a whole cool-down.
+func (h *history) arriveLate() {
+	h.poll()
+	conn, err := h.others.Acquire(h.t.Context())
+	require.NoError(h.t, err)
+	defer conn.Release()
+	h.callIn(conn, "begin")
+	h.publishIn(conn)
+	h.settle()
+	h.callIn(conn, "commit")
+	h.pass(oneOf(h, 0, 6*time.Minute))
 }
 
 func (h *history) poll() {
@@ -298,8 +333,17 @@ func (h *history) deadLetters() []int64 {
 	return ids[:min(len(ids), oneOf(h, 1, 1, 1, 2))]
 }
 
-func (h *history) correct() {
-	for _, id := range h.deadLetters() {
+func (h *history) correct() { h.correctAll(h.deadLetters()) }
+
+// correctSeveral corrects up to three dead letters of any kind, in any order.
+func (h *history) correctSeveral() {
+	ids := rowsOf[int64](h, `select message_id from leat.dead_letters where queue = 'q' order by 1`)
+	h.Shuffle(len(ids), func(i, j int) { ids[i], ids[j] = ids[j], ids[i] })
+	h.correctAll(ids[:min(len(ids), 3)])
+}
+
+func (h *history) correctAll(ids []int64) {
+	for _, id := range ids {
 		h.call(`select leat_core.correct_dead($1, $2, 'q', $3, '5678', null, null, $4::text::interval, 'operator')`, h.id, id, h.rarely("a", "b"), h.rarely("10 min"))
 	}
 }
@@ -345,26 +389,64 @@ func (h *history) openCircuit() {
 		h.closeCircuit()
 		return
 	}
-	h.setCircuit("circuit.opened", `leat.open_circuit('q', $1)`)
+	key := h.key()
+	if h.fifo && !rowsOf[bool](h, `select changed from leat.open_circuit('q', $1)`, key)[0] {
+		h.decideUnlogged("circuit.opened", key)
+	}
 }
 
 func (h *history) closeCircuit() {
-	h.setCircuit("circuit.closed", oneOf(h, `leat.close_circuit('q', $1)`, `leat.close_circuit('q', $1, recover => true)`))
-}
-
-func (h *history) setCircuit(kind, function string) {
 	if !h.fifo {
 		return
 	}
-	key := h.key()
-	for _, at := range rowsOf[time.Time](h, `select fake.clock() from `+function+` where not changed`, key) {
-		require.NoError(h.t, h.checker.Read(h.t.Context(), h.pool))
-		h.checker.ByHand(kind, "q", key, at)
+	recovers := h.IntN(3) > 0
+	exceptSkipped := recovers && h.IntN(2) == 0
+	renews := recovers && h.IntN(4) == 0
+	one := fmt.Sprintf(`select '%s' as routing_key, * from leat.close_circuit('q', '%[1]s', $1, null, $2, $3)`, h.key())
+	sql := oneOf(h, one, one, one, `select * from leat.close_circuits('q', $1, $2, $3)`)
+	for _, result := range rowsOf[invariants.Closed](h, `select to_jsonb(c) from (`+sql+`) c`, recovers, exceptSkipped, renews) {
+		h.read()
+		h.checker.Reported("q", result, exceptSkipped)
+		if !result.Changed {
+			h.decideUnlogged("circuit.closed", result.Key)
+		}
 	}
+}
+
+// decideUnlogged tells the checker of an operator's command that has appended no event.
+func (h *history) decideUnlogged(kind, key string) {
+	h.read()
+	h.checker.ByHand(kind, "q", key, rowsOf[time.Time](h, `select fake.clock()`)[0])
 }
 
 func (h *history) rebuild() {
 	h.call(oneOf(h, `select leat_core.rebuild_views()`, `select leat_core.checkpoint(0)`))
+}
+
+// restore leaves what a restore from an archive has: the log, without circuits or a checkpoint.
+func (h *history) restore() {
+	h.call(`delete from leat.circuits; delete from leat.checkpoints; delete from leat.checkpoint_runs; select leat_core.rebuild_views()`)
+	h.call(`select leat_core.checkpoint(0)`)
+	h.read()
+	h.checker.Restored()
+	h.checkKinds()
+}
+
+// checkKinds checks the kinds of the dead letters, in the SQL view and as the engine has them.
+func (h *history) checkKinds() {
+	type letter struct {
+		ID   int64
+		Kind string
+	}
+	h.read()
+	for _, l := range rowsOf[letter](h, `
+		select to_jsonb(d) from (
+			select message_id as id, dead_kind as kind from leat.dead_letters where queue = 'q' and $1
+			union
+			select unnest(r.ids), leat_core.dead_kind(r, leat_core.peek_circuit(r.channel_id, r.routing_key)) from leat.queue_runs r where r.fifo and r.died_at is not null
+		) d`, h.fifo) {
+		h.checker.Listed(l.ID, l.Kind)
+	}
 }
 
 // drain acks all that it gets, until nothing has happened for longer than any delay or cool-down. A last message for each
@@ -386,12 +468,12 @@ func (h *history) drain() {
 		for h.sweep(); ack("q"); {
 			h.sweep()
 		}
-		require.NoError(h.t, h.checker.Read(h.t.Context(), h.pool))
+		h.read()
 		if idle++; !maps.Equal(before, h.checker.Seen) {
 			idle = 0
 		}
 	}
 	ack("d")
-	require.NoError(h.t, h.checker.Read(h.t.Context(), h.pool))
+	h.read()
 	h.checker.Drained()
 }

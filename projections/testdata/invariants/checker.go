@@ -17,10 +17,11 @@ type Checker struct {
 	queues     map[int]*queue
 	keys       []*key
 	messages   map[int64]*message
-	routings   map[int64]*Event // message.routed events, by position
-	erased     map[int64]bool   // origins
-	closes     map[string]bool  // transactions that close a circuit
-	unfinished []*message       // dead letters whose forward has yet to be checked
+	routings   map[int64]*Event  // message.routed events, by position
+	erased     map[int64]bool    // origins
+	closes     map[string]*Event // by transaction, the event with which an operator closes a circuit
+	expiring   []*message        // failed dead letters that have expired in the current transaction, without a delivery
+	unfinished []*message        // dead letters whose forward has yet to be checked
 }
 
 // Violation is a breach of a rule.
@@ -60,7 +61,7 @@ type queue struct {
 func New(after int64) *Checker {
 	return &Checker{
 		position: after, Seen: map[string]int{}, queues: map[int]*queue{}, messages: map[int64]*message{},
-		routings: map[int64]*Event{}, erased: map[int64]bool{}, closes: map[string]bool{},
+		routings: map[int64]*Event{}, erased: map[int64]bool{}, closes: map[string]*Event{},
 	}
 }
 
@@ -69,7 +70,9 @@ func (c *Checker) Check(events []*Event) {
 	for _, e := range events { // these two say how to read the events before them
 		switch e.Kind {
 		case "circuit.closed":
-			c.closes[e.Transaction] = true
+			if e.Data.By == "hand" {
+				c.closes[e.Transaction] = e
+			}
 		case "message.erased":
 			for _, id := range e.IDs {
 				c.erased[id] = true
@@ -85,6 +88,7 @@ func (c *Checker) Check(events []*Event) {
 		c.take(e)
 		if i == len(events)-1 || events[i+1].Transaction != e.Transaction {
 			c.checkLimits()
+			c.checkExpiring()
 		}
 	}
 	for _, m := range c.unfinished {
@@ -141,6 +145,14 @@ func (c *Checker) checkLimits() {
 		}
 		q.mayEvict, q.evicted, q.added = false, nil, nil
 	}
+}
+
+// checkExpiring runs at the end of a transaction, since an expiry may make a dead letter again.
+func (c *Checker) checkExpiring() {
+	for _, m := range c.expiring {
+		c.require(m.state == dead, 12, "a failed dead letter was removed by its TTL", m)
+	}
+	c.expiring = nil
 }
 
 func (c *Checker) require(holds bool, rule int, problem string, m *message) {

@@ -3,15 +3,17 @@
 // under testdata so that tests of any folder can import it, without making it a part of Leat's API.
 //
 // An action is "by hand" if its actor is not leat. A dead letter is "held" if its reason is circuit_open. It is "skipped"
-// once its circuit is closed by hand without it, or once its key has an ack while no circuit is open.
+// once its circuit is closed by hand without it, or once its key has an ack while no circuit is open. So is one that
+// expires under skipExpired, or that had expired when an operator closed its circuit.
 //
 //  1. Never early. No message is delivered before the due time of its publish, or of its last retry, snooze or
-//     reschedule. A recovery by hand removes that time, unless the message was held.
+//     reschedule. A recovery by hand removes that time, unless the message was held. So does a correction.
 //  2. Never late. No message is delivered after its expiry, or expires before then or before it is first due. A recovery
-//     by hand sets a new expiry, but closing a circuit leaves that of a held message.
+//     by hand sets a new expiry, but closing a circuit leaves that of a held message, unless it is to renew it.
 //  3. A key's order. A FIFO message is delivered only if each earlier one of its key is gone, skipped or in the same
-//     delivery. It may also pass a dead letter below the circuit's threshold, or with circuits off. A correction has the
-//     place of its dead letter. A message that is recovered by ID may pass those that were dead or in flight at that time.
+//     delivery. It may also pass a dead letter below the circuit's threshold, or with circuits off, and a failed one whose
+//     TTL has ended before its probe, unless an expiry blocks the key. A correction has the place of its dead letter. Only a
+//     message that is recovered by ID may pass those that were dead or in flight at that time.
 //  4. Decisions last. Nothing happens to a message that is gone. Leat recovers no skipped, expired or non-retryable dead
 //     letter. A circuit that was opened by hand stays open until it is closed by hand. No failure opens a closed circuit
 //     while circuits are off.
@@ -25,6 +27,9 @@
 //     held message while its circuit is open.
 //  10. Counts add up. Each event finds its messages in a state that allows it.
 //  11. Nothing is stuck. A healthy consumer gets every message that does not have to wait for an operator.
+//  12. A dead letter stays until an operator, a delivery or its retention removes it, or a forward without deadLetterKeep.
+//     Only a held one may also leave by its TTL.
+//  13. Reports are true. The result of closing a circuit, and the kinds of dead letters, agree with the log.
 //
 // The checker takes the order of positions for the order of commits. So a test that pauses or limits a queue, or corrects
 // dead letters, has to make one call at a time.

@@ -30,6 +30,7 @@ type Data struct {
 	Policy
 	Reason, By, Cause string
 	Admitted, Kept    bool
+	RenewTTL          bool
 	Cycle             any
 	Corrects, From    int64
 	Parents           []int64
@@ -46,6 +47,10 @@ type Policy struct {
 	MaxDeliveries    *int   `json:"max_deliveries"`
 	DeadLetterTo     int    `json:"dead_letter_to"`
 	KeyConcurrency   int    `json:"key_concurrency"`
+	KeepsExpired     bool   `json:"dead_letter_expired"`
+	SkipExpired      bool   `json:"circuit_skip_expired"`
+	KeepsForwarded   *bool  `json:"dead_letter_keep"`
+	Retention        string `json:"dead_letter_retention"`
 	Limit
 }
 
@@ -59,6 +64,16 @@ type Limit struct {
 func (p Policy) circuitsOn() bool { return p.Circuit == nil || *p.Circuit }
 
 func (p Policy) neverProbes() bool { return p.CoolDown == "00:00:00" }
+
+func (p Policy) expiryBlocks() bool { return p.KeepsExpired && !p.SkipExpired }
+
+// retains reports whether a dead letter of this age has to stay. No test outlasts a retention of days.
+func (p Policy) retains(age time.Duration) bool {
+	hours, rest, _ := strings.Cut(p.Retention, ":")
+	minutes, seconds, _ := strings.Cut(rest, ":")
+	retention, err := time.ParseDuration(hours + "h" + minutes + "m" + seconds + "s")
+	return err != nil || retention == 0 || age < retention
+}
 
 func (p Policy) maxDeliveries() int {
 	if p.MaxDeliveries == nil {
@@ -87,6 +102,7 @@ func (e *Event) String() string {
 	if p := e.Data.Policy; p.Name != "" {
 		text += fmt.Sprintf(" circuits %t, threshold %d, cool-down %s, maxDeliveries %d, deadLetterTo %d, limit %v, paused %q",
 			p.circuitsOn(), p.Threshold, p.CoolDown, p.maxDeliveries(), p.DeadLetterTo, p.Limit, p.Paused)
+		text += fmt.Sprintf(", deadLetterExpired %t, skipExpired %t", p.KeepsExpired, p.SkipExpired)
 	}
 	return strings.Join(strings.Fields(text), " ")
 }

@@ -16,6 +16,8 @@ type key struct {
 	open         bool // or half-open
 	openedByHand bool
 	noCoolDown   bool // the policy had none when it was to begin
+
+	recovery recovery // by the close that has yet to be reported
 }
 
 func (c *Checker) key(q *queue, name string) *key {
@@ -71,6 +73,7 @@ func (c *Checker) circuitChanged(k *key, e *Event) {
 	if e.Kind == "circuit.opened" {
 		c.require(byHand || k.open || k.queue.circuitsOn(), 4, "a circuit opened while circuits were off", circuit)
 		k.open, k.openedByHand, k.noCoolDown = true, k.openedByHand || byHand, k.queue.neverProbes()
+		c.opened(k, e)
 	} else {
 		c.require(byHand || !k.openedByHand, 4, e.Kind+" by itself, after it was opened by hand", circuit)
 	}
@@ -85,6 +88,25 @@ func (c *Checker) circuitChanged(k *key, e *Event) {
 			m.forwardedTo = nil
 		}
 		m.skipped = m.skipped || m.state == dead && !k.open
+	}
+}
+
+func (c *Checker) opened(k *key, e *Event) {
+	for _, m := range k.deadLetters() {
+		if e.Data.Reason == "expired" && slices.Contains(e.IDs, m.id) {
+			c.require(!m.skipped, 11, "an expiry that was to be skipped has blocked its key", m)
+		}
+		if e.Data.Reason == "probe_gone" && !m.held() && !m.final() && m.expiredAt(e.At) && !k.queue.expiryBlocks() {
+			m.passable = true
+		}
+	}
+}
+
+// Restored tells the checker that the database has been restored from an archive, which forgets the failures of keys
+// below their threshold. Call Read first.
+func (c *Checker) Restored() {
+	for _, k := range c.keys {
+		k.acked()
 	}
 }
 
@@ -104,7 +126,8 @@ func (c *Checker) Drained() {
 		var first *message
 		for _, m := range k.messages {
 			c.require(m.state == dead, 11, "never delivered", m)
-			if !m.skipped && (first == nil || m.place < first.place) {
+			// The key has gone on without a passable dead letter, unless that is what it waits for.
+			if !m.skipped && (!m.passable || m.final()) && (first == nil || m.place < first.place) {
 				first = m
 			}
 		}
@@ -113,6 +136,7 @@ func (c *Checker) Drained() {
 		}
 		for _, m := range k.deadLetters() {
 			c.require(m.skipped || !m.held(), 11, "held although nothing blocks its key", m)
+			c.require(m.skipped || m.held() || !k.open, 11, "never probed", m)
 		}
 	}
 }

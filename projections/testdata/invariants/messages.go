@@ -41,10 +41,14 @@ type message struct {
 	last                   *Event
 	due, firstDue, expires time.Time
 	reason                 string // of its last death
+	diedAt                 time.Time
+	correctedIn            string // the transaction that has published it, if it is a correction
+	probing                bool   // Leat has recovered it as a failed dead letter, and has yet to deliver it
+	expiredAtClose         bool   // an operator has recovered it too late, by closing its circuit
 
 	place    int64   // in the order of its key
 	skipped  bool    // Leat must not recover it
-	passable bool    // it died without a circuit having to open
+	passable bool    // it died without a circuit having to open, or its TTL ended before its probe
 	mayPass  []int64 // the places of the dead letters that a recovery by ID lets it pass
 
 	// Since its arrival, or its last recovery by hand.
@@ -97,10 +101,17 @@ func (c *Checker) published(q *queue, e *Event) {
 	}
 	c.arrive(q, m, e.Key, e)
 	q.mayEvict = true
-	if corrected := c.messages[e.Data.Corrects]; corrected == nil {
+	corrected := c.messages[e.Data.Corrects]
+	if corrected == nil {
 		q.added = append(q.added, m)
-	} else if corrected.key == m.key {
+		return
+	}
+	m.correctedIn = e.Transaction
+	if corrected.key == m.key {
 		m.place = corrected.place
+	}
+	if corrected.held() && corrected.key.queue == q {
+		m.due = corrected.due
 	}
 }
 
@@ -190,12 +201,30 @@ func (c *Checker) changed(q *queue, id int64, e *Event) {
 		spared := m.held() && !m.skipped && m.key.open
 		c.require(e.Data.Reason != "retention" || !spared, 9, "retention removed a held message", m)
 	}
+	if transitions[e.Kind].to == gone && !e.byHand() {
+		c.removedByLeat(m, e)
+	}
 	m.move(transitions[e.Kind].to)
+}
+
+// removedByLeat checks rule 12.
+func (c *Checker) removedByLeat(m *message, e *Event) {
+	q := m.key.queue
+	switch {
+	case m.probing:
+		c.expiring = append(c.expiring, m)
+	case m.state != dead:
+	case e.Kind == "message.redriven":
+		c.require(len(m.forwardedTo) > 0 && q.KeepsForwarded != nil && !*q.KeepsForwarded, 12, "a dead letter was moved away", m)
+	default:
+		c.require(e.Data.Reason == "retention" && !q.retains(e.At.Sub(m.diedAt)), 12, "a dead letter was removed before its retention had ended", m)
+	}
 }
 
 func (c *Checker) delivered(m *message, e *Event) {
 	q := m.key.queue
 	m.attempts++
+	m.probing = false
 	c.require(!e.At.Before(m.due), 1, "delivered before it was due", m)
 	c.require(!m.expiredAt(e.At), 2, "delivered after its expiry", m)
 	c.require(q.Paused == "", 7, "delivered during a pause", m)
@@ -213,6 +242,8 @@ func (c *Checker) expired(m *message, e *Event) {
 func (c *Checker) died(m *message, e *Event) {
 	q := m.key.queue
 	m.reason = e.Data.Reason
+	m.diedAt = e.At
+	m.probing = false
 	switch m.reason {
 	case "circuit_open":
 		return
@@ -226,6 +257,10 @@ func (c *Checker) died(m *message, e *Event) {
 		m.owesForward, c.unfinished = true, append(c.unfinished, m)
 	}
 	m.failed = true
+	if m.reason == "expired" && (q.SkipExpired || m.expiredAtClose || c.closes[e.Transaction] != nil) {
+		m.skipped = true
+		return
+	}
 	if q.circuitsOn() {
 		m.key.failures++
 	}
@@ -235,23 +270,23 @@ func (c *Checker) died(m *message, e *Event) {
 func (c *Checker) recovered(m *message, e *Event) {
 	k := m.key
 	if e.byHand() {
-		if !m.held() || !c.closes[e.Transaction] {
+		closed := c.closes[e.Transaction]
+		if !m.held() || closed == nil || closed.Data.RenewTTL {
 			m.expires = e.Expires
+		}
+		m.expiredAtClose = closed != nil && m.expiredAt(e.At)
+		if closed != nil {
+			k.recovery.add(m)
 		}
 		if !m.held() {
 			m.due, m.firstDue = time.Time{}, time.Time{}
 		}
 		if e.Data.Admitted {
-			// A message in flight can only be acked or die, and one that the same command recovers was dead.
-			m.mayPass = nil
-			for _, other := range k.messages {
-				if other.state != waiting || other.lateArrival() || other.last.Transaction == e.Transaction {
-					m.mayPass = append(m.mayPass, other.place)
-				}
-			}
+			m.admit(e)
 		}
 		m.attempts, m.failed, m.forwardedTo = 0, false, nil
 	} else {
+		m.probing = !m.held()
 		c.require(!m.skipped, 4, "Leat recovered a skipped dead letter", m)
 		c.require(!m.final(), 4, "Leat recovered an expired or non-retryable dead letter", m)
 		c.require(!k.openedByHand, 4, "Leat recovered a dead letter of a circuit that was opened by hand", m)
@@ -260,4 +295,19 @@ func (c *Checker) recovered(m *message, e *Event) {
 		}
 	}
 	m.skipped, m.passable = false, false
+}
+
+// admit notes which messages one may pass that an operator lets through its circuit.
+func (m *message) admit(e *Event) {
+	m.mayPass = nil
+	for _, other := range m.key.messages {
+		// A message in flight can only be acked or die, and one that the same command recovers was dead.
+		passes := other.state != waiting || other.lateArrival() || other.last.Transaction == e.Transaction
+		if m.correctedIn == e.Transaction { // nobody has asked for it to come first
+			passes = other.skipped || other.passable
+		}
+		if passes {
+			m.mayPass = append(m.mayPass, other.place)
+		}
+	}
 }
