@@ -120,13 +120,11 @@ end
 $$;
 
 -- Starts a new generation of a replication point that the caller has locked. It stores the point's filter and ends its
--- readers' leases, but keeps the committed offsets, and the partitions that leat_core.share_point has reserved.
+-- readers' leases, but keeps the committed offsets.
 create function leat_core.begin_generation(p leat.points, began bigint) returns void
 language sql set search_path = '' as $$
     update leat.points t set generation = began, match = p.match where t.channel_id = p.channel_id and t.name = p.name;
-    update leat.point_cursors c
-    set owner = null, successor = null, lease = began, leased_until = clock_timestamp()
-    where c.channel_id = p.channel_id and c.name = p.name and (c.owner).joined is distinct from p.generation;
+    select leat_core.revoke_leases(p, began);
 $$;
 
 -- Changes the number of a point's partitions, and whether it is single-active. Null keeps a setting. A key's partition
@@ -157,14 +155,7 @@ begin
     select c.channel_id, c.name, j, c.next_offset, e.at, c.owner, c.leased_until
     from leat_core.event(began) e, generate_series(p.partitions, wanted - 1) j
     join leat.point_cursors c on c.channel_id = p.channel_id and c.name = point and c.partition = j % p.partitions;
-    -- A reader may still be handling messages, so its keys stay reserved for its name for the length of a lease. It
-    -- gets them back when it joins again. The owner has a new number, so that the old subscription does not release them.
-    update leat.point_cursors c
-    set successor = null, lease = began, (owner, leased_until) = (
-        select case when l.held then row((c.owner).member, (c.owner).broker, began)::leat.reader end,
-               clock_timestamp() + case when l.held then interval '10s' else '0' end
-        from (select (c.owner).member is not null and e.until > clock_timestamp() from leat_core.lease_end(c.owner, c.leased_until) e) l (held))
-    where c.channel_id = p.channel_id and c.name = point;
+    perform leat_core.revoke_leases(p, began);
 end
 $$;
 

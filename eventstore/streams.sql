@@ -111,3 +111,27 @@ language sql stable rows 1 as $$
     select case when isfinite(leased_until) then leased_until else coalesce((
         select h.until from leat.lease_heartbeats h where h.broker = (owner).broker and h.since <= (owner).joined), 'epoch') end
 $$;
+
+-- Ends the leases of a point that the caller has locked, and whose new generation has begun at a position. p is the point
+-- as it was before.
+--
+-- A member of a group may still be handling messages, so its partitions stay reserved for its name for the length of a
+-- lease. It gets them back when it joins again. The owner has a new number, so that the old subscription does not release
+-- them. A further generation does not extend the reservation of a member that has not come back.
+create function leat_core.revoke_leases(p leat.points, began bigint) returns void
+language sql set search_path = '' as $$
+    update leat.point_cursors c
+    set successor = null, lease = began, (owner, leased_until) = (
+        select case when l.held then row((c.owner).member, (c.owner).broker, began)::leat.reader end,
+               case
+                   when l.held is not true then clock_timestamp()
+                   when (c.owner).joined = p.generation then c.leased_until
+                   else clock_timestamp() + interval '10s'
+               end
+        from (
+            select leat_core.is_group(t) and (c.owner).member is not null and e.until > clock_timestamp()
+            from leat_core.lease_end(c.owner, c.leased_until) e
+        ) l (held))
+    from leat.points t
+    where t.channel_id = p.channel_id and t.name = p.name and c.channel_id = p.channel_id and c.name = p.name;
+$$;

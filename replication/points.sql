@@ -214,9 +214,10 @@ create function leat_core.reset_point(
 language plpgsql set search_path = '' set enable_seqscan = off as $$
 declare
     stream_start record := leat_core.find_start(stream, kind, start_offset, start_time, known_epoch, true);
+    old_point    leat.points;
     moved        bigint;
 begin
-    perform from leat.points p where p.channel_id = stream_start.channel_id and p.name = point for update;
+    select p.* into old_point from leat.points p where p.channel_id = stream_start.channel_id and p.name = point for update;
     if not found then
         raise exception 'Stream % has no point %.', stream, point using errcode = 'LE033';
     end if;
@@ -227,9 +228,10 @@ begin
             select min(c.next_offset) from leat.point_cursors c where skips and c.channel_id = stream_start.channel_id and c.name = point))));
     update leat.points p set generation = moved where p.channel_id = stream_start.channel_id and p.name = point;
     update leat.point_cursors c
-    set next_offset = stream_start.next_offset, committed_at = e.at, owner = null, successor = null, lease = moved, leased_until = e.at
+    set next_offset = stream_start.next_offset, committed_at = e.at
     from leat_core.event(moved) e
     where c.channel_id = stream_start.channel_id and c.name = point;
+    perform leat_core.revoke_leases(old_point, moved);
 end
 $$;
 

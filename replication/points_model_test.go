@@ -194,6 +194,7 @@ func (m *pointModel) operate() {
 	case 5: // advance the point as retention does before it trims the stream
 		m.must(`select leat_core.skip_unmatched_before_trim(c.id, 0, $1) from leat.channels c where c.name = 's'`, min(next+10, 60))
 	}
+	m.must(`update leat.point_cursors set leased_until = now() where name = $1 and (owner).joined = lease`, m.point) // no reader returns for its reservation
 }
 
 func (m *pointModel) act(r *modelReader) {
