@@ -88,7 +88,7 @@ type Point struct {
 
 	Match      *Match          `json:"match,omitempty" doc:"filter of the point; absent: all messages"`
 	Generation domain.Position `json:"generation,omitempty" doc:"changes with each reset or skip, and with match, partitions and singleActive"`
-	Outcome    string          `json:"outcome,omitempty" enum:"committed,parked,skipped" doc:"only with minOffset: what the point did with that message. The read model lacks a message that was parked or skipped"`
+	Outcome    string          `json:"outcome,omitempty" enum:"committed,parked,skipped" doc:"only with minOffset: what the point did with that message. It is also skipped if the point was created or reset past it. The read model lacks a message that was parked or skipped"`
 
 	StoppedAt *PoisonMessage `json:"stoppedAt,omitempty" doc:"the message at which the failure policy has stopped the point; paused has its error"`
 

@@ -107,40 +107,6 @@ begin
 end
 $$;
 
--- Returns what a point has done with the message at an offset: committed, parked or skipped. It is pending until the
--- point has passed all its messages up to that offset, in the partition of that message.
-create function leat_core.outcome_at(p leat.points, place bigint) returns text
-language plpgsql stable set search_path = '' set enable_seqscan = off set jit = off as $$
-declare
-    part integer;
-begin
-    if place >= (select e.next_offset from leat.stream_ends e where e.channel_id = p.channel_id) then
-        return 'pending';
-    end if;
-    part := leat_core.partition_at(p, place);
-    if exists (
-        select from leat.point_cursors c
-        where c.channel_id = p.channel_id and c.name = p.name and c.partition = coalesce(part, c.partition)
-          and case when c.next_offset <= place then leat_core.first_matching_offset(p, c.partition, c.next_offset, place + 1) <= place end)
-    then
-        return 'pending';
-    elsif not p.failures ? 'offset' then -- the point has never given up on a message
-        return 'committed';
-    end if;
-    return coalesce((
-        select e.data ->> 'outcome' -- null if a later reset has rewound the point to before the message
-        from leat_core.rare_events('{point.created,point.reset,point.altered}', array[p.channel_id],
-            coalesce((select m.position from leat_core.stream_event(p.channel_id, place) m), 0)) e
-        where e.data ->> 'point' = p.name and case e.kind
-            when 'point.created' then true
-            when 'point.reset' then (e.data ->> 'next')::bigint <= place
-            else e.data ->> 'outcome' in ('parked', 'skipped') and (e.data #>> '{failures,offset}')::bigint = place
-        end
-        order by e.position desc
-        limit 1), 'committed');
-end
-$$;
-
 -- Advances a partition of a replication point from the offset low to the next message that it has to process, but not
 -- beyond high, and returns that offset. It never waits for a lock.
 create function leat_core.skip_unmatched(p leat.points, part integer, low bigint, high bigint, actor text) returns bigint

@@ -138,7 +138,7 @@ $$;
 
 -- Returns the state of streams, points and circuits at a position of the log. The log.dropped event
 -- keeps this state when the log up to the position is dropped. leat_core.fold_streams,
--- leat_core.fold_points and leat_core.fold_circuits start from it.
+-- leat_core.fold_points, leat_core.point_passes and leat_core.fold_circuits start from it.
 create function leat_core.log_base(to_position bigint) returns jsonb
 language sql stable set search_path = '' as $$
     select jsonb_build_object(
@@ -146,6 +146,7 @@ language sql stable set search_path = '' as $$
         'keyVersions', leat_core.trimmed_versions(to_position),
         'spentVersions', coalesce((select jsonb_agg(to_jsonb(s)) from leat_core.fold_spent() s), '[]'),
         'points', coalesce((select jsonb_agg(to_jsonb(p)) from leat_core.fold_points(to_position) p), '[]'),
+        'pointPasses', leat_core.kept_passes(to_position),
         'dedupWindows', coalesce((select jsonb_agg(to_jsonb(w)) from leat_core.dedup_windows(to_position) w), '[]'),
         -- This includes channels that were deleted later, because a query about the past may ask
         -- for their circuits.

@@ -46,12 +46,25 @@ limit 1`
 
 // Flush stores the automatic commits of a point's readers on this broker, and asks other brokers to do so soon. Callers
 // that wait for a point call it before each poll. After a failure, the commits are stored within a second as usual.
-func (p *Points) Flush(ctx context.Context, stream, point string) {
+func (p *Points) Flush(ctx context.Context, stream, point string) { p.flush(ctx, stream, point) }
+
+// flush is Flush, and reports whether it has asked another broker.
+func (p *Points) flush(ctx context.Context, stream, point string) (asked bool) {
 	if alone := p.flushLocalCommits(ctx, stream, point); alone {
-		return
+		return false
 	}
-	if _, err := p.pool.Exec(ctx, announceWaitSQL, stream, point, p.brokerID); err != nil {
+	tag, err := p.pool.Exec(ctx, announceWaitSQL, stream, point, p.brokerID)
+	if err != nil {
 		p.logger.Debug("ask other brokers for their automatic commits", "point", point, "error", err)
+	}
+	return tag.RowsAffected() > 0
+}
+
+// flushEverywhere is Flush, and gives other brokers a moment to follow. It does not wait for a confirmation, because
+// a repair has to work while a broker hangs.
+func (p *Points) flushEverywhere(ctx context.Context, stream, point string) {
+	if p.flush(ctx, stream, point) {
+		supervise.Sleep(ctx, 4*waiterPollInterval)
 	}
 }
 

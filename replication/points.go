@@ -169,7 +169,7 @@ func (p *Points) Reset(ctx context.Context, actor, stream, point string, start e
 	if err != nil {
 		return err
 	}
-	p.flushLocalCommits(ctx, stream, point) // store pending acks first, or the reset would log handled messages as skipped
+	p.flushEverywhere(ctx, stream, point) // store pending acks first, or the reset would log handled messages as skipped
 	return p.execPointChange(ctx, resetPointSQL, stream, point, append(at, actor)...)
 }
 

@@ -198,6 +198,17 @@ begin
 end
 $$;
 
+-- Returns the data with which a reset or a deletion records the backlog that it leaves: the next offset of each partition,
+-- unless all are at the end of the stream. leat_core.point_passes reads it.
+create function leat_core.left_behind(channel integer, point text) returns jsonb
+language sql stable set search_path = '' set enable_seqscan = off as $$
+    select case when min(c.next_offset) < (select e.next_offset from leat.stream_ends e where e.channel_id = channel)
+        then jsonb_build_object('behind', jsonb_agg(c.next_offset order by c.partition))
+        else '{}' end
+    from leat.point_cursors c
+    where c.channel_id = channel and c.name = point
+$$;
+
 -- Moves all partitions of a replication point to a new offset, and revokes its readers' leases. Their subscriptions end
 -- with an error, and they resume at the new offset when they reconnect. If skips is true, the event records that the
 -- messages before that offset were skipped on purpose.
@@ -225,7 +236,8 @@ begin
     perform from leat.point_cursors c where c.channel_id = stream_start.channel_id and c.name = point order by c.partition for update;
     moved := leat_core.append('point.reset', stream_start.channel_id, actor, null, jsonb_build_object('point', point, 'next', stream_start.next_offset,
         'skipsFrom', least(stream_start.next_offset, (
-            select min(c.next_offset) from leat.point_cursors c where skips and c.channel_id = stream_start.channel_id and c.name = point))));
+            select min(c.next_offset) from leat.point_cursors c where skips and c.channel_id = stream_start.channel_id and c.name = point)))
+        || leat_core.left_behind(stream_start.channel_id, point));
     update leat.points p set generation = moved where p.channel_id = stream_start.channel_id and p.name = point;
     update leat.point_cursors c
     set next_offset = stream_start.next_offset, committed_at = e.at
@@ -255,11 +267,13 @@ language plpgsql set search_path = '' as $$
 declare
     channel integer := (leat_core.find_start(stream, hold => true)).channel_id;
 begin
-    delete from leat.points p where p.channel_id = channel and p.name = point;
+    perform from leat.points p where p.channel_id = channel and p.name = point for update;
     if not found then
         return false;
     end if;
-    perform leat_core.append('point.deleted', channel, actor, null, jsonb_build_object('point', point));
+    perform from leat.point_cursors c where c.channel_id = channel and c.name = point order by c.partition for update;
+    perform leat_core.append('point.deleted', channel, actor, null, jsonb_build_object('point', point) || leat_core.left_behind(channel, point));
+    delete from leat.points p where p.channel_id = channel and p.name = point;
     return true;
 end
 $$;

@@ -38,3 +38,54 @@ func TestRepairsReservePartitions(t *testing.T) {
 		s.must(204, "DELETE", pointP, "")
 	}
 }
+
+// outcomes returns what the point "p" has done with each message of the stream "s".
+func (s site) outcomes() string {
+	return s.sql(`select string_agg(leat.point_outcome('s', 'p', n), ' ' order by n)
+		from leat_core.find_start('s') s, generate_series(0, s.end_offset - 1) n`)
+}
+
+func (s site) resetPoint(from string) api.Point {
+	return read[api.Point](s.must(200, "POST", pointP+"/reset", fmt.Sprintf(`{"from":%q}`, from)))
+}
+
+func TestOutcomesAfterResets(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	s.declare("s", `{"kind":"stream"}`)
+	s.declare("parked", `{}`)
+	s.publish("s", keyed("a a a a a x"))
+	s.must(201, "PUT", pointP, `{"from":"1","match":{"pattern":"a"}}`)
+	s.must(200, "PATCH", pointP, `{"maxAttempts":1,"parkIn":"parked"}`)
+	s.must(200, "POST", pointP+"/commit", `{"offset":1}`)
+	s.must(200, "POST", pointP+"/fail", `{"offset":2}`)
+	s.resetPoint("latest")
+	const jumped = "skipped committed parked skipped skipped committed"
+	require.Equal(t, jumped, s.outcomes())
+
+	s.resetPoint("earliest")
+	require.Equal(t, "pending pending pending pending pending pending", s.outcomes())
+	s.resetPoint("latest")
+	require.Equal(t, jumped, s.outcomes(), "a rewind that is taken back changes nothing")
+
+	s.resetPoint("2")
+	s.must(200, "POST", pointP+"/commit", `{"offset":3}`)
+	s.must(204, "DELETE", pointP, "")
+	s.must(201, "PUT", pointP, `{"from":"5","partitions":3}`)
+	require.Equal(t, "skipped committed committed committed skipped pending", s.outcomes(), "a recreated point keeps its history")
+
+	s.sql("select leat_core.align_point('s', 'p', generation, 6, 'test') from leat.points")
+	require.Equal(t, "skipped committed committed committed skipped committed", s.outcomes(), "the read model had the last one")
+}
+
+func TestOutcomesOfAGroupAfterAReset(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	s.declare("s", `{"kind":"stream"}`)
+	s.publish("s", keyed("a b a b b"))
+	_, member := s.joinPoint(t, "partitions=2")
+	s.must(200, "POST", pointP+"/commit", fmt.Sprintf(`{"offset":3,"lease":%q}`, member.Leases[1]))
+	s.resetPoint("latest")
+	s.must(200, "PATCH", pointP, `{"partitions":6}`)
+	require.Equal(t, "skipped committed skipped committed skipped", s.outcomes())
+}
