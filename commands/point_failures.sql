@@ -65,7 +65,7 @@ begin
     end if;
     start := leat_core.find_start(stream, 'offset', now_.next_offset);
     if (place >= now_.next_offset and leat_core.first_matching_offset(p, now_.partition, now_.next_offset, least(place, start.end_offset),
-        case when leat_core.is_group(p) then p.key_pattern else '' end) = place) is not true
+        case when leat_core.is_group(p) then p.key_pattern else '' end, omit_erased => true) = place) is not true
     then
         raise exception 'Point % of stream % is at offset %, not %: only its next message can fail or be skipped.', p.name, stream, now_.next_offset, place
             using errcode = 'LE037', detail = start.epoch || ':' || now_.next_offset;

@@ -86,7 +86,8 @@ begin
     elsif reader <> p.reader or now_.name is null or held < p.generation or held not between coalesce(now_.first_lease, now_.lease) and now_.lease then
         raise exception 'Point % of stream % no longer has this lease.', point, stream using errcode = 'LE035';
     elsif now_.next_offset <> first and greatest(first, now_.next_offset) <> leat_core.first_matching_offset(
-        p, part, least(first, now_.next_offset), greatest(first, now_.next_offset), case when leat_core.is_group(p) then p.key_pattern else '' end)
+        p, part, least(first, now_.next_offset), greatest(first, now_.next_offset), case when leat_core.is_group(p) then p.key_pattern else '' end,
+        omit_erased => now_.next_offset < first) -- a client with a decoder calls no handler for an erased message
     then
         raise exception 'Point % of stream % is at offset %, not %.', point, stream, now_.next_offset, first
             using errcode = 'LE037', detail = stream_start.epoch || ':' || now_.next_offset;

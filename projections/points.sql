@@ -54,20 +54,26 @@ $$;
 
 -- Returns the first offset in [low, high) whose message a point's partition has to process, or high if there is none. A
 -- pattern further restricts the keys. An erased message has lost its key, so it belongs to no partition of a group.
--- Trimmed messages are unknown, so they are assumed to match.
-create function leat_core.first_matching_offset(p leat.points, part integer, low bigint, high bigint, pattern text default '') returns bigint
+-- With omit_erased, it does not count for a single partition either. Trimmed messages are unknown, so they are assumed
+-- to match.
+create function leat_core.first_matching_offset(
+    p leat.points, part integer, low bigint, high bigint, pattern text default '', omit_erased boolean default false
+) returns bigint
 language plpgsql stable set search_path = '' set enable_seqscan = off set jit = off as $$
 declare
     page   integer := 8;
     found_ bigint;
 begin
-    if (p.partitions = 1 and p.match is null and pattern = '') or low < (select s.first_offset from leat.streams s where s.channel_id = p.channel_id) then
+    if (p.partitions = 1 and p.match is null and pattern = '' and not omit_erased)
+        or low < (select s.first_offset from leat.streams s where s.channel_id = p.channel_id)
+    then
         return least(low, high);
     end if;
     while low < high loop
         select min(m.stream_offset) into found_
         from leat_core.matching_messages(p.channel_id, p.match, low, least(page, high - low)::integer) m
         where (p.partitions = 1 or leat_core.partition_of(m.routing_key, p.partitions) = part and not m.headers ? 'leat-erased')
+          and not (omit_erased and m.payload is null and m.headers ? 'leat-erased')
           and (pattern = '' or leat_core.topic_matches(pattern, m.routing_key));
         if found_ is not null then
             return found_;

@@ -89,3 +89,21 @@ func TestOutcomesOfAGroupAfterAReset(t *testing.T) {
 	s.must(200, "PATCH", pointP, `{"partitions":6}`)
 	require.Equal(t, "skipped committed skipped committed skipped", s.outcomes())
 }
+
+func TestErasedMessageBlocksNoCommit(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	s.declare("s", `{"kind":"stream"}`)
+	s.publish("s", keyed("eve a eve a eve"))
+	s.must(201, "PUT", pointP, `{"from":"earliest"}`)
+	s.must(200, "POST", "/v1/erase", `{"routingKey":"eve"}`)
+	transact := func(status, offset int) {
+		t.Helper()
+		s.must(status, "POST", "/v1/transactions", fmt.Sprintf(`{"commit":[{"stream":"s","point":"p","offset":%d}]}`, offset))
+	}
+	transact(409, 3)
+	transact(200, 1)
+	s.must(200, "POST", pointP+"/fail", `{"offset":3}`)
+	transact(200, 3)
+	transact(200, 4) // a handler without a decoder gets the erased message, and commits it
+}
