@@ -32,6 +32,12 @@ func (s *Subscription) Next(ctx context.Context, idle time.Duration) (eventstore
 	}
 	for {
 		batch, w, err := s.tryNextBatch()
+		if err != nil {
+			err = s.passTrimmed(ctx, err)
+			if err == nil {
+				continue
+			}
+		}
 		if err != nil || w.hasResult {
 			s.hub.deliveredCount.Add(int64(len(batch.Messages)))
 			s.ring.deliveredCount.Add(int64(len(batch.Messages)))

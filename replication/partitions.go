@@ -3,6 +3,7 @@ package replication
 import (
 	"cmp"
 	"context"
+	"errors"
 	"maps"
 	"math"
 	"slices"
@@ -92,6 +93,35 @@ func (s *Subscription) syncPartitions() (changed bool, err error) {
 		s.next = s.minOffset()
 	}
 	return changed, nil
+}
+
+// passTrimmed returns nil if cause is an offset_gone for messages that were not meant for this subscription, which then
+// continues after them. Retention moves a point's cursors past such messages, but a subscription that is paused or has a
+// full window does not follow.
+func (s *Subscription) passTrimmed(ctx context.Context, cause error) error {
+	gone, ok := errors.AsType[*eventstore.Error](cause)
+	isSelective := s.subscribedReply.Filtered || s.inConsumerGroup()
+	if !ok || gone.Code != eventstore.OffsetGone || gone.Resume == nil || !isSelective {
+		return cause
+	}
+	m := s.membership
+	cursors, err := queryStructs[cursorState](ctx, m.points.pool, readCursorsSQL, []int32{int32(m.channel)}, []string{m.point})
+	if err != nil {
+		return err
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, c := range cursors {
+		if sh := s.partitions[c.Partition]; sh != nil && sh.leaseID == c.Lease {
+			sh.resumeOffset = max(sh.resumeOffset, s.next, c.Next)
+		}
+	}
+	if len(s.partitions) == 0 || s.minOffset() < gone.Resume.Offset {
+		return cause
+	}
+	s.next = max(s.next, s.minOffset())
+	s.err = nil
+	return nil
 }
 
 // minOffset returns the lowest offset at which one of the partitions continues. The caller holds mu.

@@ -1,6 +1,7 @@
 package httpapi_test
 
 import (
+	"encoding/json"
 	"fmt"
 	"testing"
 
@@ -106,4 +107,39 @@ func TestErasedMessageBlocksNoCommit(t *testing.T) {
 	s.must(200, "POST", pointP+"/fail", `{"offset":3}`)
 	transact(200, 3)
 	transact(200, 4) // a handler without a decoder gets the erased message, and commits it
+}
+
+func TestPausedReaderLosesOnlyItsOwnMessages(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	s.declare("s", `{"kind":"stream"}`)
+	s.must(201, "PUT", pointP, `{"match":{"pattern":"a"}}`)
+	conn, _ := s.joinPoint(t, "")
+	s.must(200, "PATCH", "/v1/channels/s", `{"policy":{"retention":{"messages":1}}}`)
+	trimDuringPause := func(keys string) {
+		s.must(200, "PATCH", pointP, `{"paused":"repair"}`)
+		for heartbeat := (api.HeartbeatFrame{}); heartbeat.Paused == ""; {
+			_, data, err := conn.Read(t.Context())
+			require.NoError(t, err)
+			require.NoError(t, json.Unmarshal(data, &heartbeat))
+		}
+		s.publish("s", keyed(keys))
+		s.sql("select leat_core.trim_streams(100)")
+
+		// Once a later message reaches another subscriber, the broker knows of the trim.
+		witness := s.connect("/v1/streams/s/subscribe", nil)
+		readFrame[api.SubscribedFrame](t, witness)
+		s.publish("s", keyed("a"))
+		readFrame[api.MessagesFrame](t, witness)
+
+		s.must(200, "PATCH", pointP, `{"paused":""}`)
+	}
+	trimDuringPause("x x x")
+	messages := readFrame[api.MessagesFrame](t, conn).Messages
+	require.Len(t, messages, 1)
+	require.EqualValues(t, 3, messages[0].Offset)
+	s.must(200, "POST", pointP+"/commit", `{"offset":3}`)
+
+	trimDuringPause("x a x")
+	require.Equal(t, eventstore.OffsetGone, readFrame[api.ErrorFrame](t, conn).Problem.Code)
 }
