@@ -61,7 +61,7 @@ type Change = catalog.Change
 //	Messages int64   // messages deleted with the channel, or dropped by its new limit or retention
 //	Channel  Channel // set by DeclareChannel, AlterChannel and RequireChannel
 //	Link     Link    // set by DeclareLink, AlterLink and DeleteLink
-//	Warning  string  // set by an AlterChannel that switches circuits off while some are open
+//	Warning  string  // set by an AlterChannel that switches circuits off while some are open, or versions a trimmed stream
 type Changed = catalog.Changed
 
 // Precondition lists conditions that a channel must meet. They are checked under the channel's lock, after uncommitted
