@@ -74,6 +74,8 @@ type Republish struct {
 	Superseded   int64      `json:"superseded,omitempty" doc:"messages that a recall left out, because it also selects a later run of them"`
 	Recalled     int64      `json:"recalled,omitempty" doc:"other messages that an earlier recall has run again. With skipRecalled they were left out; otherwise they are among messages"`
 	GoneUntil    *time.Time `json:"goneUntil,omitempty" doc:"the log lacks a part of the range before this time, because of retention or a gap. Its messages are neither republished nor counted"`
+
+	Warning string `json:"warning,omitempty" doc:"present if a point's parked messages return to their stream; only in the response that starts the republish, and in a dry run"`
 }
 
 // RecallPreview shows which messages a recall would republish, and what they have caused.

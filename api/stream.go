@@ -95,6 +95,8 @@ type Point struct {
 	SingleActive bool `json:"singleActive,omitempty" doc:"one reader is active, and the others wait. members has only those with a partition"`
 
 	Retrying []domain.PointRetry `json:"retrying,omitempty" nullable:"false" doc:"failed messages that the point is retrying, at most one for each partition; absent while it is paused"`
+
+	Warning string `json:"warning,omitempty" doc:"only after a reset or the creation: its time is in the future, or it returns to parked or skipped messages, which a projector may not apply"`
 }
 
 // PoisonMessage is a message of a stream that has failed until its point stopped.

@@ -154,3 +154,15 @@ begin
     return leat_core.passed_outcome(p, place);
 end
 $$;
+
+-- Returns the offsets from low on whose messages a point has parked or skipped in any pass.
+create function leat_core.given_up_offsets(p leat.points, low bigint) returns int8multirange
+language plpgsql stable set search_path = '' set enable_seqscan = off as $$
+declare
+    published bigint := coalesce((select m.position from leat_core.stream_event(p.channel_id, low) m), 0);
+begin
+    return (
+        select coalesce(range_agg(r.offsets), '{}') * int8multirange(int8range(low, null))
+        from leat_core.point_passes(array[p.channel_id], p.name, published) s, unnest(s.parked + s.skipped) r (offsets));
+end
+$$;

@@ -133,5 +133,5 @@ func (s *server) skipPoint(c *call) error {
 		return err
 	}
 	s.Points.Changed()
-	return s.respondWithPoint(c, http.StatusOK)
+	return s.respondWithPoint(c)
 }

@@ -9,6 +9,7 @@ import (
 
 	"leat/api"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 func TestRepairsReservePartitions(t *testing.T) {
@@ -159,4 +160,41 @@ func TestVersioningATrimmedStreamWarns(t *testing.T) {
 	require.Contains(t, version("s"), "before offset 1")
 	require.Empty(t, version("s"), "it is versioned already")
 	require.Empty(t, version("whole"))
+}
+
+func TestFutureStartWarns(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	s.declare("s", `{"kind":"stream"}`)
+	s.publish("s", keyed("a a"))
+	require.Contains(t, read[api.Point](s.must(201, "PUT", pointP, `{"from":"2999-01-01T00:00:00Z"}`)).Warning, "future")
+	require.Empty(t, s.resetPoint("2001-01-01T00:00:00Z").Warning)
+	require.Contains(t, s.resetPoint("2999-01-01T00:00:00Z").Warning, "skips any backlog before offset 2")
+	require.Empty(t, s.resetPoint("latest").Warning)
+}
+
+func TestBringingBackAParkedMessageWarns(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	s.apply(`channels: {s: {kind: stream}, other: {kind: stream}, parked: {}, in: {kind: exchange, type: fanout}}
+links: [{source: in, target: s}]
+points: [{stream: s, point: p, maxAttempts: 1, parkIn: parked}]`)
+	s.publish("s", keyed("a a a a"))
+	s.sql("select leat.commit_point('s', 'p', 0, 0)")
+	s.sql("select leat.fail_point('s', 'p', 1, 'bad')")
+	s.sql("select leat.commit_point('s', 'p', 2, 3)")
+	m := withRows(s, map[int]domain.Offset{0: 3})
+
+	require.Empty(t, s.resetPoint("2").Warning)
+	require.Zero(t, m.align(domain.StoredOffset{Offset: 2}))
+	require.Contains(t, s.resetPoint("earliest").Warning, "parked or skipped, the first at offset 1")
+	require.Contains(t, m.align(domain.StoredOffset{Offset: 0}).Warning, "parked or skipped, the first at offset 1")
+	require.Zero(t, withRows(s, nil).align(domain.StoredOffset{Offset: 0}), "a rebuild applies it")
+
+	for request, warns := range map[string]bool{
+		`"target":"s"`: true, `"target":"in","dryRun":true`: true, `"target":"s","dryRun":true,"again":true`: true, `"target":"other"`: false,
+	} {
+		republish := read[api.Republish](s.must(200, "POST", "/v1/republishes", `{"source":"parked",`+request+`}`))
+		require.Equal(t, warns, republish.Warning != "", request)
+	}
 }

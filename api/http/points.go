@@ -53,9 +53,9 @@ func (s *server) declarePoint(c *call) error {
 		return err
 	}
 	if created {
-		return s.respondWithPoint(c, http.StatusCreated)
+		return s.respondWithPlacedPoint(c, http.StatusCreated, start)
 	}
-	return s.respondWithPoint(c, http.StatusOK)
+	return s.respondWithPoint(c)
 }
 
 var getPointDoc = operation{
@@ -68,7 +68,7 @@ func (s *server) getPoint(c *call) error {
 	if c.query.has("minOffset") {
 		return s.awaitPoint(c)
 	}
-	return s.respondWithPoint(c, http.StatusOK)
+	return s.respondWithPoint(c)
 }
 
 var alterPointDoc = operation{
@@ -85,7 +85,7 @@ func (s *server) alterPoint(c *call) error {
 	if err := s.patchPoint(c, patch); err != nil {
 		return err
 	}
-	return s.respondWithPoint(c, http.StatusOK)
+	return s.respondWithPoint(c)
 }
 
 var deletePointDoc = operation{
@@ -121,7 +121,7 @@ func (s *server) commitPoint(c *call) error {
 	if err := s.Points.CommitAs(c.ctx(), c.actor, c.nameParam(), c.pathParam("point"), commit.Reader, commit.Generation, commit.Lease, last); err != nil {
 		return err
 	}
-	return s.respondWithPoint(c, http.StatusOK)
+	return s.respondWithPoint(c)
 }
 
 var resetPointDoc = operation{
@@ -146,7 +146,7 @@ func (s *server) resetPoint(c *call) error {
 	if err := s.Points.Reset(c.ctx(), c.actor, c.nameParam(), c.pathParam("point"), start); err != nil {
 		return err
 	}
-	return s.respondWithPoint(c, http.StatusOK)
+	return s.respondWithPlacedPoint(c, http.StatusOK, start)
 }
 
 var alignPointDoc = operation{
@@ -172,13 +172,28 @@ func (s *server) alignPoint(c *call) error {
 }
 
 // respondWithPoint responds with the current state of the point in the path.
-func (s *server) respondWithPoint(c *call, status int) error {
+func (s *server) respondWithPoint(c *call) error {
 	c.mayHaveCommitted = true
 	point, err := s.Queries.Point(c.ctx(), c.nameParam(), c.pathParam("point"))
 	if err != nil {
 		return err
 	}
-	return c.respond(status, pointOf(&point))
+	return c.respond(http.StatusOK, pointOf(&point))
+}
+
+// respondWithPlacedPoint responds with a point that the request has created or reset, and with any warning about its start.
+func (s *server) respondWithPlacedPoint(c *call, status int, start eventstore.Start) error {
+	c.mayHaveCommitted = true
+	point, err := s.Queries.Point(c.ctx(), c.nameParam(), c.pathParam("point"))
+	if err != nil {
+		return err
+	}
+	wire := pointOf(&point)
+	wire.Warning, err = s.Queries.PointStartWarning(c.ctx(), &point, start)
+	if err != nil {
+		return err
+	}
+	return c.respond(status, wire)
 }
 
 func pointOf(p *eventstore.Point) api.Point {

@@ -69,10 +69,19 @@ func (s *server) republish(c *call) error {
 		}
 		req.Pattern = pattern
 	}
-	if req.DryRun && (req.AckedBy != "" || req.IDs != nil || req.Again || req.SkipRecalled) {
-		return s.previewRecall(c, req, cmp.Or(wire.Limit, defaultPreviewLimit))
+	warning, err := s.Queries.RepublishWarning(c.ctx(), req.Source, req.Target, req.SkipLinks)
+	if err != nil {
+		return err
 	}
-	return runWithProgress(c, republishOf, func(progress func(eventstore.Republish)) (eventstore.Republish, error) {
+	withWarning := func(r eventstore.Republish) api.Republish {
+		republish := republishOf(r)
+		republish.Warning = warning
+		return republish
+	}
+	if req.DryRun && (req.AckedBy != "" || req.IDs != nil || req.Again || req.SkipRecalled) {
+		return s.previewRecall(c, req, cmp.Or(wire.Limit, defaultPreviewLimit), withWarning)
+	}
+	return runWithProgress(c, withWarning, func(progress func(eventstore.Republish)) (eventstore.Republish, error) {
 		req.Progress = progress
 		return s.Commands.Republish(c.ctx(), req)
 	})
@@ -85,7 +94,7 @@ const (
 )
 
 // previewRecall answers the dry run of a recall.
-func (s *server) previewRecall(c *call, req commands.RepublishRequest, limit int) error {
+func (s *server) previewRecall(c *call, req commands.RepublishRequest, limit int, toWire func(eventstore.Republish) api.Republish) error {
 	if err := s.auditRead(c, 0, req.Source); err != nil {
 		return err
 	}
@@ -107,7 +116,7 @@ func (s *server) previewRecall(c *call, req commands.RepublishRequest, limit int
 	}
 	return runWithProgress(c, func(r api.Republish) api.Republish { return r }, func(progress func(api.Republish)) (api.Republish, error) {
 		if progress != nil {
-			req.Progress = func(r eventstore.Republish) { progress(republishOf(r)) }
+			req.Progress = func(r eventstore.Republish) { progress(toWire(r)) }
 		}
 		done, err := s.Commands.Republish(c.ctx(), req)
 		err = cmp.Or(counting.Wait(), err)
@@ -122,7 +131,7 @@ func (s *server) previewRecall(c *call, req commands.RepublishRequest, limit int
 		if hidden > 0 {
 			preview.Effects = append(preview.Effects, api.ChannelEffects{Messages: hidden})
 		}
-		result := republishOf(done)
+		result := toWire(done)
 		result.Preview, preview.Behind = preview, effects.Behind
 		return result, err
 	})

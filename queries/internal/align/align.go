@@ -62,7 +62,31 @@ func (a *aligner) compare(ctx context.Context) (domain.Alignment, error) {
 	if partitions != len(a.Cursors) {
 		return a.repartition(ctx, partitions)
 	}
-	return a.checkForMissing(ctx)
+	result, err := a.checkForMissing(ctx)
+	if err == nil && result.Lock == nil && result.Mismatch == "" && result.Warning == "" {
+		result.Warning, err = a.overtakenWarning(ctx)
+	}
+	return result, err
+}
+
+// overtakenWarning returns a warning if the projector is about to pass a parked or skipped message as already applied,
+// because the stored offset of its partition is higher.
+func (a *aligner) overtakenWarning(ctx context.Context) (string, error) {
+	for _, next := range a.request.Next {
+		stored := a.storedOffset(next.Partition).Offset
+		if next.Offset >= stored {
+			continue
+		}
+		offset, err := a.findFirstGivenUp(ctx, next.Partition, next.Offset, stored)
+		if err != nil {
+			return "", err
+		}
+		if offset != noOffset {
+			return fmt.Sprintf("The projector will not apply the messages that the point has parked or skipped, the first at offset %d, "+
+				"because the read model has later ones. If it still lacks them, apply them with the projector's handler, or rebuild it.", offset), nil
+		}
+	}
+	return "", nil
 }
 
 func mismatch(format string, args ...any) domain.Alignment {

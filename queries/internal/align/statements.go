@@ -116,3 +116,18 @@ func (a *aligner) findFirstMissing(ctx context.Context, gaps []unappliedRange) (
 	found.searchedUpTo, found.hasMore = end, end < all.high
 	return found, err
 }
+
+const firstGivenUpSQL = `-- align.firstGivenUp
+select coalesce((
+    select o.place
+    from unnest(leat_core.given_up_offsets(p, $4)) r (offsets), generate_series(lower(r.offsets), least(upper(r.offsets), $5) - 1) o (place)
+    where leat_core.partition_at(p, o.place) = $3
+    limit 1), -1)
+from leat.points p
+where p.channel_id = $1 and p.name = $2`
+
+// findFirstGivenUp returns the first offset of a partition in [low, high) that the point has parked or skipped, or -1.
+func (a *aligner) findFirstGivenUp(ctx context.Context, partition int, low, high eventstore.Offset) (eventstore.Offset, error) {
+	found, err := query[struct{ Offset eventstore.Offset }](ctx, a, firstGivenUpSQL, a.Channel, a.point, partition, low, high)
+	return found.Offset, err
+}

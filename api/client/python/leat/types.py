@@ -1600,7 +1600,7 @@ class Point(TypedDict):
     next: int
     """offset where a subscriber resumes; for a group, the lowest one of its partitions"""
     outcome: NotRequired[Literal["committed", "parked", "skipped"]]
-    """only with minOffset: what the point did with that message. The read model lacks a message that was parked or skipped"""
+    """only with minOffset: what the point did with that message. It is also skipped if the point was created or reset past it. The read model lacks a message that was parked or skipped"""
     parkIn: NotRequired[str]
     """queue for such messages; absent: the point stops at them"""
     partitions: NotRequired[list[PointPartition]]
@@ -1617,6 +1617,8 @@ class Point(TypedDict):
     stoppedAt: NotRequired[PoisonMessage]
     """the message at which the failure policy has stopped the point; paused has its error"""
     stream: str
+    warning: NotRequired[str]
+    """only after a reset or the creation: its time is in the future, or it returns to parked or skipped messages, which a projector may not apply"""
 
 
 class PointCommit(TypedDict):
@@ -2396,6 +2398,8 @@ Republish = TypedDict(
         "unroutable": "int",
         # messages that a recall left out, because they or a copy of them are ready, delayed or in flight in the target, or another recall has queued them meanwhile
         "waiting": "NotRequired[int]",
+        # present if a point's parked messages return to their stream; only in the response that starts the republish, and in a dry run
+        "warning": "NotRequired[str]",
     },
 )
 

@@ -208,6 +208,7 @@ func (c *call) printPoint(p *api.Point, err error) error {
 	if err != nil {
 		return err
 	}
+	c.warn(p.Point, p.Warning)
 	c.warn(p.Point, singleActiveWarning(p))
 	return c.show(p, func(t *table) {
 		t.row("stream", p.Stream)

@@ -149,7 +149,13 @@ func republishResumeCommand(c *cli) *cobra.Command {
 func (c *call) republish(hasBeginning bool, run func(progress func(api.Republish)) (api.Republish, error)) error {
 	progress, done := showCounter("republish", progressbar.OptionShowIts())
 	var last api.Republish
+	warnOnce := func(r api.Republish) { // as early as possible, so that the user can still interrupt
+		if r.Warning != last.Warning {
+			c.warn(r.Source, r.Warning)
+		}
+	}
 	republish, err := run(func(r api.Republish) {
+		warnOnce(r)
 		progress(int(r.Messages - last.Messages))
 		last = r
 	})
@@ -160,6 +166,7 @@ func (c *call) republish(hasBeginning bool, run func(progress func(api.Republish
 	case err != nil:
 		return err
 	}
+	warnOnce(republish)
 	err = c.show(republish, func(t *table) {
 		recallPreviewTable(t, republish.Preview)
 		t.row(republishText(republish))
