@@ -3,133 +3,14 @@ package queries
 import (
 	"cmp"
 	"context"
-	"encoding/json"
+	"errors"
 	"slices"
-	"time"
+
+	"github.com/jackc/pgx/v5"
 
 	"leat/eventstore"
-	"leat/eventstore/archive"
 	"leat/eventstore/wire"
 )
-
-// archivedLog is the source that reads an archive. It selects in Go what the statements of liveLog select.
-type archivedLog struct {
-	archive  *archive.Snapshot
-	end      eventstore.Position // the last position that it takes from the archive
-	liveTail *recentLog          // source of the events after the archive's end; nil without a database
-}
-
-// OfArchive returns Queries that need no database. They support only Message, History, Lineage, FamilyHistory, Flow,
-// Find, ChannelNames and PastMessages.
-func OfArchive(r *archive.Reader) *Queries {
-	return &Queries{archive: r, reconcileBounds: defaultReconcileBounds}
-}
-
-// fromWire converts an event from its API format, and removes the defaults that the API has filled in.
-func fromWire(w *wire.Event) *Event {
-	e := &Event{Channel: w.Channel, Event: eventstore.Event{
-		Position: w.Position, At: w.At, Kind: eventstore.Kind(w.Kind), Offset: w.Offset, DueAt: w.DueAt, ExpiresAt: w.ExpiresAt,
-		RoutingKey: w.RoutingKey, Headers: w.Headers, Actor: w.Actor, MessageIDs: w.Messages, OriginIDs: w.Origins, Data: w.Data,
-	}}
-	published := e.Kind == eventstore.MessagePublished
-	if w.Delivery != 0 {
-		e.Delivery = new(w.Delivery)
-	}
-	if w.Priority != nil && (*w.Priority != 0 || !published) {
-		e.Priority = new(int16(*w.Priority))
-	}
-	for _, r := range w.Ranges {
-		e.MessageRanges = append(e.MessageRanges, eventstore.MessageRange{First: r[0], Last: r[1]})
-	}
-	if published {
-		e.MessageIDs, e.Payload, e.ContentType = nil, append([]byte{}, w.Bytes()...), nullIfEmpty(w.ContentType)
-		if string(e.Headers) == "{}" {
-			e.Headers = nil
-		}
-		if erasureEventPosition(e) > 0 {
-			e.Payload = nil
-		}
-	}
-	return e
-}
-
-// erasureEventPosition returns the event that has erased a published message, or 0.
-func erasureEventPosition(e *Event) eventstore.Position {
-	var headers struct {
-		Erasure eventstore.Position `json:"leat-erased"`
-	}
-	if len(e.Payload) > 0 || json.Unmarshal(e.Headers, &headers) != nil || headers.Erasure <= e.Position {
-		return 0
-	}
-	return headers.Erasure
-}
-
-// event returns the event at a position, or nil.
-func (a *archivedLog) event(ctx context.Context, p eventstore.Position) (*Event, error) {
-	if p <= a.end {
-		e, err := a.archive.Event(p)
-		if e != nil {
-			return fromWire(e), nil
-		}
-		if err != nil || p >= a.archive.First {
-			return nil, err
-		}
-	}
-	if a.liveTail == nil {
-		return nil, nil
-	}
-	return a.liveTail.event(ctx, p)
-}
-
-// arrivalData holds the routing and lineage fields in the data of message.published, message.copied and message.routed
-// events.
-type arrivalData struct {
-	Keys            []string               `json:"keys"`
-	Parents         []eventstore.MessageID `json:"parents"`
-	From            eventstore.Position    `json:"from"`
-	Corrects        eventstore.MessageID   `json:"corrects"`
-	CorrectedOrigin eventstore.MessageID   `json:"correctedOrigin"`
-	CausedBy        []eventstore.MessageID `json:"causedBy"`
-	DedupID         *string                `json:"dedupId"`
-	Cause           string                 `json:"cause"`
-	To              []eventstore.Position  `json:"to"`
-	Recall          eventstore.Position    `json:"recall"`
-}
-
-func arrivalDataOf(e *Event) (d arrivalData) {
-	if e != nil && len(e.Data) > 0 {
-		_ = json.Unmarshal(e.Data, &d) // data in an unexpected format counts as absent
-	}
-	return d
-}
-
-// creationsOf returns the messages that a publish or copy event adds to its channel. It leaves unset the fields that
-// describe the channel's state and why a copy was made.
-func creationsOf(e *Event, d *arrivalData) (list []messageCreation) {
-	b := messageCreation{Position: e.Position, Channel: e.Channel, At: e.At, DueAt: e.DueAt, ExpiresAt: e.ExpiresAt, Offset: e.Offset}
-	b.Priority, b.RoutingKey = int(*cmp.Or(e.Priority, new(int16))), *cmp.Or(e.RoutingKey, new(""))
-	if e.Kind == eventstore.MessagePublished {
-		b.ID, b.Origin, b.Parent = eventstore.MessageID(e.Position), eventstore.MessageID(e.Position), d.Corrects
-		if b.CausedBy = d.CausedBy; b.Parent != 0 {
-			b.Cause = CauseCorrection
-		}
-		return []messageCreation{b}
-	}
-	for i := 0; e.Kind == eventstore.MessageCopied && i < min(len(e.MessageIDs), len(e.OriginIDs)); i++ {
-		b.ID, b.Origin, b.Parent = e.MessageIDs[i], e.OriginIDs[i], e.OriginIDs[i]
-		if i < len(d.Parents) {
-			b.Parent = d.Parents[i]
-		}
-		if e.RoutingKey == nil && i < len(d.Keys) {
-			b.RoutingKey = d.Keys[i]
-		}
-		if e.Offset != nil {
-			b.Offset = new(*e.Offset + eventstore.Offset(i))
-		}
-		list = append(list, b)
-	}
-	return list
-}
 
 // fillChannelState fills in the state of a message's channel. It returns false if the message's history is incomplete.
 func (a *archivedLog) fillChannelState(ctx context.Context, b *messageCreation) (whole bool, err error) {
@@ -137,8 +18,8 @@ func (a *archivedLog) fillChannelState(ctx context.Context, b *messageCreation) 
 		return false, err
 	}
 	b.archived = b.Position <= a.end
-	if a.liveTail != nil {
-		if known, err := a.liveTail.fillChannelState(ctx, b); known || err != nil {
+	if a.db != nil {
+		if known, err := a.fillFromCatalog(ctx, b); known || err != nil {
 			return known, err
 		}
 	}
@@ -187,36 +68,6 @@ func (a *archivedLog) findCreation(ctx context.Context, id eventstore.MessageID)
 	return b, nil
 }
 
-func (a *archivedLog) ancestry(ctx context.Context, id eventstore.MessageID, steps int) (path []messageCreation, err error) {
-	for id != 0 && len(path) <= steps {
-		b, err := a.findCreation(ctx, id)
-		if b == nil {
-			return path, err
-		}
-		path, id = append(path, *b), b.Parent
-	}
-	return path, nil
-}
-
-func (a *archivedLog) notFoundError(ctx context.Context, id eventstore.MessageID) error {
-	if err := a.checkRetained(ctx, eventstore.Position(id)); err != nil {
-		return err
-	}
-	if a.liveTail != nil {
-		return noSuchMessageError(id)
-	}
-	return eventstore.NewError(eventstore.MessageNotFound, "There is no message %d in the archive, which ends at position %d.", id, a.end)
-}
-
-func (a *archivedLog) checkRetained(_ context.Context, p eventstore.Position) error {
-	if p >= a.archive.First {
-		return nil
-	}
-	e := eventstore.NewError(eventstore.EventsGone, "The archive begins at position %d: retention had dropped the events before it.", a.archive.First)
-	e.First = a.archive.First
-	return e
-}
-
 // histories returns the events of the listed messages after a position. Per message, the limit applies separately to
 // republish events and to all other events.
 func (a *archivedLog) histories(ctx context.Context, list []messageCreation, after eventstore.Position, limit int) ([][]Event, error) {
@@ -252,8 +103,8 @@ func (a *archivedLog) histories(ctx context.Context, list []messageCreation, aft
 func (a *archivedLog) completeHistory(
 	ctx context.Context, b *messageCreation, events []Event, erasure, after eventstore.Position, limit int,
 ) ([]Event, error) {
-	if a.liveTail != nil {
-		later, err := a.liveTail.history(ctx, b, after, limit)
+	if a.db != nil {
+		later, err := a.laterEvents(ctx, b, after, limit)
 		if err != nil {
 			return nil, err
 		}
@@ -280,58 +131,66 @@ func (a *archivedLog) history(ctx context.Context, b *messageCreation, after cur
 	return all[0][:min(limit, len(all[0]))], nil
 }
 
-// checkHistory always succeeds, because an archive has no gaps.
-func (a *archivedLog) checkHistory(context.Context, *messageCreation, []Event) error { return nil }
-
-func (a *archivedLog) fillContent(ctx context.Context, b *messageCreation, m *Message) (time.Time, error) {
-	origin, err := a.event(ctx, eventstore.Position(b.Origin))
-	if err != nil || origin == nil {
-		return time.Time{}, cmp.Or(err, a.notFoundError(ctx, b.Origin))
+func (a *archivedLog) creations(ctx context.Context, ids []eventstore.MessageID) (list []messageCreation, err error) {
+	for _, id := range slices.Sorted(slices.Values(ids)) { // sorted, so that neighboring IDs are read from the same archive file blocks
+		b, err := a.findCreation(ctx, id)
+		if err != nil {
+			return nil, err
+		}
+		if b != nil {
+			list = append(list, *b)
+		}
 	}
-	m.PublishedAt, m.Payload, m.ContentType = origin.At, origin.Payload, *cmp.Or(origin.ContentType, new(wire.ContentJSON))
-	own, err := a.event(ctx, b.Position)
-	if err != nil || own == nil {
-		return time.Time{}, cmp.Or(err, a.notFoundError(ctx, b.ID))
-	}
-	m.Headers, m.CausedBy = mergeObjects(origin.Headers, own.Headers), arrivalDataOf(origin).CausedBy
-	return a.now(ctx)
+	return list, nil
 }
 
-// now is the time of this machine if there is no database.
-func (a *archivedLog) now(ctx context.Context) (time.Time, error) {
-	if a.liveTail != nil {
-		return a.liveTail.live.now(ctx)
+const archivedMessageChannelSQL = `-- queries.archivedMessageChannel
+select c.id,
+       c.kind = 'exchange',
+       c.deleted_at is not null,
+       coalesce($3::bigint < s.first_offset, false)
+from leat.channels c
+left join leat.streams s on s.channel_id = c.id
+where c.name = $1
+  and c.epoch <= $2
+order by c.epoch desc, c.id desc
+limit 1`
+
+// fillFromCatalog fills in the current state of a message's channel, if the catalog has the channel.
+func (a *archivedLog) fillFromCatalog(ctx context.Context, b *messageCreation) (known bool, err error) {
+	if err := a.checkNotErased(b); err != nil && b.archived {
+		return false, err
 	}
-	return time.Now(), nil
+	err = a.db.pool.QueryRow(ctx, archivedMessageChannelSQL, b.Channel, b.Position, b.Offset).Scan(&b.ChannelID, &b.Exchange, &b.Deleted, &b.Trimmed)
+	if errors.Is(err, pgx.ErrNoRows) {
+		return false, nil
+	}
+	return err == nil, err
 }
 
-func (a *archivedLog) stateTransitions(context.Context) (transitionsByKind, error) {
-	return archivedTransitions, nil
+// laterEvents returns up to limit events of an archived message that are in the live log and follow the given position. A
+// laterEvents scan cannot start at an arbitrary position, so it starts at the message's ID and skips the earlier events.
+func (a *archivedLog) laterEvents(ctx context.Context, b *messageCreation, after eventstore.Position, limit int) (events []Event, err error) {
+	if err := a.checkNotErased(b); err != nil {
+		return nil, err
+	}
+	err = a.db.asView().eachEvent(ctx, b, func(e Event) bool {
+		if e.Position > a.end && e.Position > after {
+			events = append(events, e)
+		}
+		return len(events) < limit
+	})
+	return events, err
 }
 
-// archivedTransitions is a Go copy of leat.effects, which says what each kind of event does to a message, and never changes
-// (TestEffectsOfAnArchive).
-//
-// kinds: moves
-var archivedTransitions = func() transitionsByKind {
-	ready, delayed, inFlight, dead := new(int16(0)), new(int16(1)), new(int16(2)), new(int16(3))
-	known := transitionsByKind{}
-	for _, e := range []stateTransition{
-		{eventstore.MessageDelivered, inFlight, new(1)},
-		{eventstore.MessageExtended, inFlight, new(0)},
-		{eventstore.MessageAltered, delayed, new(0)},
-		{eventstore.MessageReleased, ready, new(-1)},
-		{eventstore.MessageRetried, delayed, new(0)},
-		{eventstore.MessageLeaseExpired, delayed, new(0)},
-		{eventstore.MessageDeadLettered, dead, new(0)},
-		{eventstore.MessageRecovered, ready, nil},
-		{eventstore.MessageAcked, nil, new(0)},
-		{eventstore.MessageDiscarded, nil, new(0)},
-		{eventstore.MessagePurged, nil, new(0)},
-		{eventstore.MessageExpired, nil, new(0)},
-		{eventstore.MessageRedriven, nil, new(0)},
-	} {
-		known[e.Kind] = e
+// catalogID returns the ID that the database has for the channel of an archived event, or 0. forgotten means that the
+// channel was deleted so long ago that the database no longer lists it.
+func (a *archivedLog) catalogID(ctx context.Context, name string, p eventstore.Position) (id eventstore.ChannelID, forgotten bool, err error) {
+	if a.db != nil {
+		err = a.db.pool.QueryRow(ctx, archivedMessageChannelSQL, name, p, nil).Scan(&id, nil, nil, nil)
 	}
-	return known
-}()
+	if errors.Is(err, pgx.ErrNoRows) {
+		return 0, true, nil
+	}
+	return id, false, err
+}

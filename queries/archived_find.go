@@ -9,48 +9,8 @@ import (
 	"leat/eventstore/wire"
 )
 
-// channelNames lists the channels. Without a database it numbers them itself, because archived events have no channel
-// IDs.
-func (a *archivedLog) channelNames(ctx context.Context) (channels []ChannelName, err error) {
-	if a.liveTail != nil {
-		return a.liveTail.live.channelNames(ctx)
-	}
-	names, err := a.archive.ChannelNames()
-	for i, name := range names {
-		channels = append(channels, ChannelName{eventstore.ChannelID(i + 1), name})
-	}
-	return channels, err
-}
-
-func (a *archivedLog) searchablePositions(ctx context.Context, f *EventsFilter) (positionRange, error) {
-	return a.positionsFrom(ctx, a.archive.First, f)
-}
-
-// positionsFrom returns the positions that a filter covers, given that the wanted events are archived from begin on.
-func (a *archivedLog) positionsFrom(ctx context.Context, begin eventstore.Position, f *EventsFilter) (all positionRange, err error) {
-	if f.From > a.end+1 {
-		return all, eventstore.NewError(eventstore.PositionAhead, "The archive has not reached this position: its last position is %d.", a.end)
-	}
-	if f.startsBeforeLog(begin, 0) {
-		return all, a.checkRetained(ctx, 0)
-	}
-	if all = (positionRange{max(f.From, begin), a.end}); f.To > 0 {
-		all.high = min(all.high, f.To)
-	}
-	if !f.Since.IsZero() {
-		if all.low, err = a.archive.FirstSince(f.Since.Add(-eventstore.ClockSlack), all.low, all.high); err != nil {
-			return all, err
-		}
-	}
-	if !f.Until.IsZero() {
-		end, err := a.archive.FirstSince(f.Until.Add(eventstore.ClockSlack), all.low, all.high)
-		return positionRange{all.low, end - 1}, err
-	}
-	return all, nil
-}
-
-func (a *archivedLog) findHits(ctx context.Context, f *FindFilter, all positionRange, limit int) (hits []searchHit, low eventstore.Position, err error) {
-	m, err := a.newSearchMatcher(ctx, f)
+func archivedHits(ctx context.Context, a *archivedLog, f *FindFilter, all positionRange, limit int) (hits []searchHit, low eventstore.Position, err error) {
+	m, err := newSearchMatcher(ctx, a, f)
 	if err != nil {
 		return nil, 0, err
 	}
@@ -72,7 +32,7 @@ type archiveSearchMatcher struct {
 	channels    []string // nil: all
 }
 
-func (a *archivedLog) newSearchMatcher(ctx context.Context, f *FindFilter) (*archiveSearchMatcher, error) {
+func newSearchMatcher(ctx context.Context, a *archivedLog, f *FindFilter) (*archiveSearchMatcher, error) {
 	m := &archiveSearchMatcher{FindFilter: f, log: a, searchTerms: parseSearchTerms(f.Text)}
 	if f.Channels == nil {
 		return m, nil
@@ -95,7 +55,7 @@ func (m *archiveSearchMatcher) hits(ctx context.Context, e *Event) (hits []searc
 	}
 	d := arrivalDataOf(e)
 	for _, b := range creationsOf(e, &d) {
-		if m.RoutingKey != nil && b.RoutingKey != *m.RoutingKey || m.log.liveTail.isErased(b.Origin) {
+		if m.RoutingKey != nil && b.RoutingKey != *m.RoutingKey || m.log.isErased(b.Origin) {
 			continue
 		}
 		origin, headers, dedupID := e, e.Headers, d.DedupID
@@ -139,17 +99,4 @@ func searchableMetadata(b *messageCreation, dedupID *string, headers []byte) []b
 		lines = append(lines, *dedupID)
 	}
 	return append([]byte(strings.Join(lines, "\n")+"\n"), headers...)
-}
-
-func (c *Content) matchesHeaders(headers []byte) bool {
-	for name, want := range c.Headers {
-		text, found := textAt(headers, name)
-		if !found {
-			text, found = textAt(headers, strings.Split(name, ".")...)
-		}
-		if !found || text != want {
-			return false
-		}
-	}
-	return true
 }

@@ -15,171 +15,6 @@ import (
 // asOfTimeout is the timeout for a point-in-time query, which has to read the log.
 const asOfTimeout = 60 * time.Second
 
-// Moment is a position in the log, with its time. A query as of a moment returns what the same query would have
-// returned then. Messages that were due count as ready. A lease that had expired, but was not yet swept, still exists.
-type Moment struct {
-	Position eventstore.Position // all events up to it had happened; 0 is before the first event
-	At       time.Time
-}
-
-const logHeadAndTimeSQL = `-- queries.logHeadAndTime
-select leat_core.settled_position(),
-       s.last_value,
-       clock_timestamp()
-from leat.position_seq s`
-
-// timeOfPositionSQL returns the time of a log position. It takes the latest timestamp of the last 20 events up to there,
-// because an event that waited for a lock is stamped too early.
-const timeOfPositionSQL = `-- queries.timeOfPosition
-select coalesce(max(e.at), 'epoch')
-from leat_core.events_before($1, 20) e`
-
-// MomentAt returns the moment of a position. It refuses positions that are beyond the end
-// of the log, or before its beginning. Like ReadLog, it waits for open transactions that may
-// append below the position.
-func (q *Queries) MomentAt(ctx context.Context, p eventstore.Position) (m Moment, err error) {
-	settled, drawn, _, err := q.logHeadAndTime(ctx)
-	if err == nil && settled < p && p <= drawn {
-		_, err = q.store.Settle(ctx, p, time.Time{}, q.openTxTimeout)
-	}
-	switch {
-	case err != nil:
-	case p > drawn:
-		err = eventstore.NewError(eventstore.PositionAhead, "The log has not reached this position: its last position is %d.", drawn)
-	default:
-		err = q.pool.QueryRow(ctx, timeOfPositionSQL, p).Scan(&m.At)
-		m.Position = p
-		err = errors.Join(err, q.checkPositionRetained(ctx, p))
-	}
-	return m, wrapPgError(err, "find position %d", p)
-}
-
-// positionAtTimeSQL finds the position of the last event at or before time $2, up to position $1. It returns 0 if there is
-// none.
-const positionAtTimeSQL = `-- queries.positionAtTime
-select coalesce(leat_core.position_until($1, $2), 0)`
-
-// MomentOf returns the moment for a time: the position of the last event at or before it. It rejects times in the
-// future or before the beginning of the log. Like ReadLog, it waits for open transactions that may append older events.
-func (q *Queries) MomentOf(ctx context.Context, at time.Time) (m Moment, err error) {
-	settled, drawn, now, err := q.logHeadAndTime(ctx)
-	if err == nil && at.After(now) {
-		err = eventstore.NewError(eventstore.PositionAhead, "That time is in the future: it is %s now.", now.UTC().Format(time.RFC3339Nano))
-	}
-	if err != nil {
-		return m, wrapPgError(err, "find a time")
-	}
-	end, err := q.firstPositionSince(ctx, at.Add(eventstore.ClockSlack), 1, settled+1)
-	if err == nil && end > settled && settled < drawn {
-		settled, err = q.store.Settle(ctx, drawn, at, q.openTxTimeout)
-		end = settled + 1
-	}
-	if err == nil {
-		err = q.pool.QueryRow(ctx, positionAtTimeSQL, end-1, at).Scan(&m.Position)
-	}
-	if err == nil {
-		err = q.checkPositionRetained(ctx, m.Position)
-	}
-	m.At = at
-	return m, wrapPgError(err, "find a time")
-}
-
-// checkPositionRetained refuses positions before the beginning of the log.
-func (q *Queries) checkPositionRetained(ctx context.Context, p eventstore.Position) error {
-	return q.checkRetained(ctx, p+1)
-}
-
-func (q *Queries) logHeadAndTime(ctx context.Context) (settled, drawn eventstore.Position, now time.Time, err error) {
-	err = q.pool.QueryRow(ctx, logHeadAndTimeSQL).Scan(&settled, &drawn, &now)
-	return settled, drawn, now, err
-}
-
-// channelExistedSQL is true if channel c is $2 or, if $2 is null, if c existed at position $1.
-const channelExistedSQL = `c.id = any ((select leat_core.channels_at($1, $2))::integer[])`
-
-// canReconstructQueuesSQL reports whether the content of queues at position $1 can be reconstructed. That needs a usable snapshot,
-// or all events since the queues were declared, or a checkpoint that replaces the missing events.
-const canReconstructQueuesSQL = `-- queries.canReconstructQueues
-with queues as materialized (
-    select c.id, c.epoch
-    from leat.channels c
-    where ` + channelExistedSQL + `
-      and c.kind = 'queue'
-)
-select leat_core.replay_base($1, array(select q.id from queues q)) is not null
-       or (not exists (select from leat.log_begin b join queues q on q.epoch < b.first_position)
-           and not exists (select from leat.log_gaps g join queues q on q.epoch <= g.high where g.low <= $1))
-       or exists (
-           select
-           from leat.checkpoints c
-           where c.position <= $1
-             and $1 >= all (c.included)
-             and not exists (select from leat.log_gaps g where g.high > c.position and g.low <= $1))`
-
-const reconstructableFromSQL = `-- queries.reconstructableFrom
-select coalesce(least(
-    (select max(c.position) from leat.checkpoints c),
-    (select greatest(max(g.restored), (select coalesce((leat_core.snapshot_before(null)).known_from, b.event) from leat.log_begin b))
-     from leat_core.gaps() g
-     having count(g.restored) = count(*))), 0)`
-
-// checkReconstructable refuses a moment at which queues held messages that have left the log. With a
-// channel it checks only that queue.
-func (q *Queries) checkReconstructable(ctx context.Context, m Moment, channel *eventstore.ChannelID) error {
-	var (
-		all   bool
-		first eventstore.Position
-	)
-	// Fail if retention has dropped this position since m was looked up, because then it is not even known which
-	// channels existed.
-	if err := q.checkPositionRetained(ctx, m.Position); err != nil {
-		return err
-	}
-	if err := q.pool.QueryRow(ctx, canReconstructQueuesSQL, m.Position, channel).Scan(&all); err != nil || all {
-		return err
-	}
-	if err := q.pool.QueryRow(ctx, reconstructableFromSQL).Scan(&first); err != nil {
-		return err
-	}
-	e := eventstore.NewError(eventstore.EventsGone,
-		"The messages of queues are known from position %d on: parts of the log before it were dropped or lost.", first)
-	e.First = first
-	return e
-}
-
-const checkSettingsKnownSQL = `-- queries.checkSettingsKnown
-with older as materialized (
-    select c.id
-    from leat.log_begin b
-    join leat.channels c on c.epoch < b.first_position
-    where ` + channelExistedSQL + `
-      and c.kind <> 'stream'
-), changed as (
-    select o.id
-    from older o
-    where o.id not in (select d.channel_id from leat_core.last_events('{channel.declared,channel.altered}', array(table older), $1) d)
-)
-select coalesce(max(x.position), 0)
-from (
-    select min(e.position) as position
-    from leat_core.rare_log('{channel.declared,channel.altered}', $1, channels => array(table changed)) e
-    where exists (table changed)
-    group by e.channel_id
-) x`
-
-// checkSettingsKnown returns events_gone if some channel's settings at moment m are unknown, because retention dropped their
-// events and they have changed since. If channel is not nil, only that channel is checked.
-func (q *Queries) checkSettingsKnown(ctx context.Context, m Moment, channel *eventstore.ChannelID) error {
-	var first eventstore.Position
-	if err := q.pool.QueryRow(ctx, checkSettingsKnownSQL, m.Position, channel).Scan(&first); err != nil || first == 0 {
-		return err
-	}
-	e := eventstore.NewError(eventstore.EventsGone,
-		"The settings of channels are known from position %d on: retention has dropped the events before it.", first)
-	e.First = first
-	return e
-}
-
 const channelAtSQL = `-- queries.channelAt
 select c.id, c.kind
 from leat.channels c
@@ -263,9 +98,9 @@ order by c.name`
 // ChannelsAsOf lists the queues and exchanges that existed at the moment, by name, with the
 // numbers of their messages.
 func (q *Queries) ChannelsAsOf(ctx context.Context, m Moment) ([]ChannelStatus, error) {
-	err := q.checkReconstructable(ctx, m, nil)
+	err := q.db.checkReconstructable(ctx, m, nil)
 	if err == nil {
-		err = q.checkSettingsKnown(ctx, m, nil)
+		err = q.db.checkSettingsKnown(ctx, m, nil)
 	}
 	if err != nil {
 		return nil, wrapPgError(err, "list channels as of %d", m.Position)
@@ -281,10 +116,10 @@ func (q *Queries) ChannelAsOf(ctx context.Context, name string, m Moment) (c Cha
 		err = invalidFieldError("asOf", "is for queues and exchanges: a stream keeps its own past, so read it from a time on")
 	}
 	if err == nil {
-		err = q.checkReconstructable(ctx, m, &found.ID)
+		err = q.db.checkReconstructable(ctx, m, &found.ID)
 	}
 	if err == nil {
-		err = q.checkSettingsKnown(ctx, m, &found.ID)
+		err = q.db.checkSettingsKnown(ctx, m, &found.ID)
 	}
 	if err != nil {
 		return c, wrapPgError(err, "look at channel %q as of %d", name, m.Position)
@@ -347,7 +182,7 @@ func (q *Queries) circuitsAsOf(ctx context.Context, f CircuitsFilter, after keys
 		}
 		channel = &found.ID
 	}
-	if err := q.checkReconstructable(ctx, *f.AsOf, channel); err != nil {
+	if err := q.db.checkReconstructable(ctx, *f.AsOf, channel); err != nil {
 		return nil, err
 	}
 	return queryAsOf(ctx, q, *f.AsOf, pgx.RowToStructByPos[Circuit], circuitsAsOfSQL, f.AsOf.Position, channel, f.RoutingKey, nullIfEmpty(f.State),
@@ -396,28 +231,18 @@ func (q *Queries) withAsOfTx(ctx context.Context, m Moment, read func(pgx.Tx) er
 	}
 	// Check again: if retention dropped this part of the log while the query waited for its turn, the result lacks the
 	// dropped messages.
-	return q.checkPositionRetained(ctx, m.Position)
+	return q.db.checkPositionRetained(ctx, m.Position)
 }
 
-const firstOffsetAsOfSQL = `-- queries.firstOffsetAsOf
-select coalesce((select (e.data ->> 'firstOffset')::bigint from leat_core.last_events('{stream.trimmed}', array[$1::integer], $2) e), 0) > $3`
+const streamsAsOfSQL = `-- queries.StreamsAsOf
+select c.name
+from leat.channels c
+where ` + channelExistedSQL + `
+  and c.kind = 'stream'
+order by c.name`
 
-const isDeletedAsOfSQL = `-- queries.isDeletedAsOf
-select not exists (select from leat_core.rare_log('{channel.deleted}', $2, null, array[$1::integer]))`
-
-// MessageAsOf returns where a message was at the moment.
-func (q *Queries) MessageAsOf(ctx context.Context, id eventstore.MessageID, m Moment) (Message, error) {
-	message, err := q.messageFromLog(ctx, id, &m)
-	return message, wrapPgError(err, "look at message %d as of %d", id, m.Position)
-}
-
-// rewindTo clears b.Deleted and b.Trimmed if the channel was deleted, or the message trimmed, only after moment m.
-func (b *messageCreation) rewindTo(ctx context.Context, q *Queries, m Moment) (err error) {
-	if b.Deleted {
-		err = q.pool.QueryRow(ctx, isDeletedAsOfSQL, b.ChannelID, m.Position).Scan(&b.Deleted)
-	}
-	if err == nil && b.Trimmed {
-		err = q.pool.QueryRow(ctx, firstOffsetAsOfSQL, b.ChannelID, m.Position, *b.Offset).Scan(&b.Trimmed)
-	}
-	return err
+// StreamsAsOf returns the names of the streams that existed at the moment, which ChannelsAsOf leaves out.
+func (q *Queries) StreamsAsOf(ctx context.Context, m Moment) ([]string, error) {
+	names, err := collect(ctx, q.pool, pgx.RowTo[string], streamsAsOfSQL, m.Position, nil)
+	return names, wrapPgError(err, "list streams as of %d", m.Position)
 }

@@ -39,7 +39,7 @@ func (q *Queries) messagesAsOf(
 	m := *f.AsOf
 	channel, err := q.queueAt(ctx, queue, m)
 	if err == nil {
-		err = q.checkReconstructable(ctx, m, &channel)
+		err = q.db.checkReconstructable(ctx, m, &channel)
 	}
 	if err != nil {
 		return nil, err
@@ -60,7 +60,7 @@ func (q *Queries) messagesAsOf(
 	})
 	for _, r := range rows {
 		if r.row.PublishedAt.Unix() == 0 { // the message was in the queue then, but its payload has left the log since
-			return nil, errors.Join(err, q.checkRetained(ctx, eventstore.Position(r.row.OriginID)))
+			return nil, errors.Join(err, q.db.checkRetained(ctx, eventstore.Position(r.row.OriginID)))
 		}
 	}
 	return rows, err

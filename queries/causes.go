@@ -3,7 +3,6 @@ package queries
 import (
 	"context"
 	"slices"
-	"time"
 
 	"github.com/jackc/pgx/v5"
 
@@ -52,51 +51,52 @@ limit $2`
 
 // newCausedMessageFinder returns a function that finds the messages caused by given messages. It combines the "causes" projection
 // with a scan of newer events. complete is false if the projection lags too far to scan them all.
-func (l liveLog) newCausedMessageFinder(ctx context.Context) (find causedMessageFinder, complete bool, err error) {
+func newCausedMessageFinder(ctx context.Context, v *logView) (find causedMessageFinder, complete bool, err error) {
 	recent := map[eventstore.MessageID][]eventstore.MessageID{}
-	_, err = queryWithGenericPlan(ctx, l.q.pool, func(row pgx.CollectableRow) (none struct{}, err error) {
-		var causes, effects []eventstore.MessageID
-		err = row.Scan(&causes, &effects, &complete)
-		for i, effect := range effects {
-			recent[causes[i]] = append(recent[causes[i]], effect)
-		}
-		return none, err
-	}, recentCausesSQL, maxRecentCauseEvents)
+	complete = true
+	err = v.readCurrentState(func(db *database) error {
+		_, err := queryWithGenericPlan(ctx, db.pool, func(row pgx.CollectableRow) (none struct{}, err error) {
+			var causes, effects []eventstore.MessageID
+			err = row.Scan(&causes, &effects, &complete)
+			for i, effect := range effects {
+				recent[causes[i]] = append(recent[causes[i]], effect)
+			}
+			return none, err
+		}, recentCausesSQL, maxRecentCauseEvents)
+		return err
+	})
 	return func(ctx context.Context, causes []eventstore.MessageID, limit int) ([]eventstore.MessageID, error) {
-		effects, err := queryWithGenericPlan(ctx, l.q.pool, pgx.RowTo[eventstore.MessageID], causedMessagesSQL, int64s(causes), limit)
+		var effects []eventstore.MessageID
+		later := positionRange{infinitePosition, infinitePosition} // a message is always newer than its cause
 		for _, id := range causes {
 			effects = append(effects, recent[id]...)
+			later.low = min(later.low, eventstore.Position(id))
 		}
+		add := func(more []eventstore.MessageID, err error) error {
+			effects = append(effects, more...)
+			return err
+		}
+		err := v.readAll(later, partReaders{
+			inDatabase: func(db *database, _ positionRange) error {
+				return add(queryWithGenericPlan(ctx, db.pool, pgx.RowTo[eventstore.MessageID], causedMessagesSQL, int64s(causes), limit))
+			},
+			inArchive: func(a *archivedLog, _ positionRange) error { return add(a.archive.Effects(causes, a.end, limit)) },
+		})
 		slices.Sort(effects)
 		effects = slices.Compact(effects)
 		return effects[:min(len(effects), limit)], err
 	}, complete, err
 }
 
-// causesLagReason tells why the "causes" projection lags: most of the events that it lacks follow an open transaction, which
-// it cannot pass, or it is slow or stopped.
-func (q *Queries) causesLagReason(ctx context.Context) (string, error) {
-	var indexed eventstore.Position
-	settled, drawn, _, err := q.logHeadAndTime(ctx)
-	if err == nil {
-		err = q.pool.QueryRow(ctx, causesCheckpointSQL).Scan(nil, &indexed)
-	}
-	if drawn-settled > settled-indexed {
-		return lagReasonTransaction, err
-	}
-	return lagReasonProjection, err
-}
-
-// Effects returns the messages caused by any of the given messages, in ID order, up to limit. The error is busy if the
-// "causes" projection lags too far to find them all.
-func (q *Queries) Effects(ctx context.Context, causes []eventstore.MessageID, limit int) (effects []eventstore.MessageID, err error) {
-	err = q.runOnPrimaryOrArchive(ctx, func(q *Queries) error {
-		find, complete, err := q.source.newCausedMessageFinder(ctx)
+// readEffects returns the messages caused by any of the given messages, in ID order, up to limit.
+func readEffects(ctx context.Context, log *eventLog, causes []eventstore.MessageID, limit int) (effects []eventstore.MessageID, err error) {
+	err = log.runOnPrimaryOrArchive(ctx, func(v *logView) error {
+		find, complete, err := newCausedMessageFinder(ctx, v)
 		if err != nil {
 			return err
 		}
 		if !complete {
-			if why, _ := q.causesLagReason(ctx); why == lagReasonTransaction {
+			if why, _ := v.causesLagReason(ctx); why == lagReasonTransaction {
 				return eventstore.NewError(eventstore.Busy, "Not all effects can be found while a transaction that has published is open. leat doctor names it.")
 			}
 			return eventstore.NewError(eventstore.Busy, "The projection causes is too far behind to find all effects. leat projection list shows its lag.")
@@ -105,46 +105,4 @@ func (q *Queries) Effects(ctx context.Context, causes []eventstore.MessageID, li
 		return err
 	})
 	return effects, wrapPgError(err, "find the effects of messages")
-}
-
-// ObservedFlowsFilter selects flows between channels.
-type ObservedFlowsFilter struct {
-	Channel  string                 // only flows from or to this channel; "" selects all
-	Channels []eventstore.ChannelID // only flows within these channels; nil selects all
-	Since    time.Time              // counts from the beginning of this day in UTC; zero is 7 days ago
-}
-
-// ObservedFlow counts the messages of Target that have a cause in Source.
-type ObservedFlow struct {
-	Source        string
-	Target        string
-	Messages      int64
-	LastAt        time.Time
-	LastMessageID eventstore.MessageID
-}
-
-const observedFlowsSQL = `-- queries.ObservedFlows
-select s.name, t.name, f.messages, f.last_at, f.last_message
-from (
-    select f.source_id, f.target_id, sum(f.messages)::bigint as messages, max(f.last_at) as last_at, max(f.last_message) as last_message
-    from leat.channel_flows f
-    where f.generation = ` + causesGenerationSQL + `
-      and f.day >= (coalesce($1, statement_timestamp() - interval '168 hours') at time zone 'UTC')::date
-      and ($2::integer[] is null or (f.source_id = any ($2) and f.target_id = any ($2)))
-    group by f.source_id, f.target_id
-) f
-cross join lateral (select c.name from leat.channels c where c.id = f.source_id and c.deleted_at is null offset 0) s
-cross join lateral (select c.name from leat.channels c where c.id = f.target_id and c.deleted_at is null offset 0) t
-where $3::text is null or $3 in (s.name, t.name)
-order by f.messages desc, s.name, t.name
-limit $4`
-
-// ObservedFlows returns the MaxLimit busiest flows between channels that still exist, and whether these are all.
-func (q *Queries) ObservedFlows(ctx context.Context, f ObservedFlowsFilter) (flows []ObservedFlow, complete bool, err error) {
-	if err := checkText("channel", f.Channel); err != nil {
-		return nil, false, err
-	}
-	flows, err = queryWithPlanSettings(ctx, q.pool, pgx.RowToStructByPos[ObservedFlow], observedFlowsSQL,
-		optionalTime(f.Since), int32s(f.Channels), nullIfEmpty(f.Channel), MaxLimit+1)
-	return flows[:min(len(flows), MaxLimit)], len(flows) <= MaxLimit, wrapPgError(err, "list the flows between channels")
 }

@@ -2,7 +2,6 @@ package queries
 
 import (
 	"context"
-	"slices"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgtype"
@@ -139,7 +138,7 @@ func (r *LogReader) readChunk(ctx context.Context, limit int, visit func(*Event)
 		e := r.row.event()
 		visit(e)
 		c.eventCount++
-		c.sizeBytes += e.variableSizeBytes()
+		c.sizeBytes += variableSizeBytes(e)
 		c.last = e.Position
 		if c.sizeBytes >= r.maxBytes && c.eventCount < limit {
 			c.truncated = true
@@ -166,38 +165,6 @@ type eventScanner struct {
 	keyValue, contentTypeValue string
 	kindCache                  map[string]eventstore.Kind
 }
-
-// borrowedBytes has bytes of the connection's buffer. They are valid until the next row.
-type borrowedBytes []byte
-
-// ScanBytes keeps the bytes without copying them.
-func (b *borrowedBytes) ScanBytes(v []byte) error {
-	*b = v
-	return nil
-}
-
-// reusableIDArray is an array that uses the same memory for all rows.
-type reusableIDArray []eventstore.MessageID
-
-// SetDimensions makes room for the array. nil means null.
-func (l *reusableIDArray) SetDimensions(dimensions []pgtype.ArrayDimension) error {
-	if dimensions == nil {
-		*l = nil
-		return nil
-	}
-	n := 0 // an empty array has no dimensions
-	for _, d := range dimensions {
-		n = int(d.Length)
-	}
-	*l = slices.Grow((*l)[:0], n)[:n]
-	return nil
-}
-
-// ScanIndex returns the target of element i.
-func (l *reusableIDArray) ScanIndex(i int) any { return (*int64)(&(*l)[i]) }
-
-// ScanIndexType returns the type of the elements.
-func (l *reusableIDArray) ScanIndexType() any { return new(int64) }
 
 func (r *eventScanner) scanTargets() []any {
 	return []any{
@@ -260,12 +227,4 @@ func (r *eventScanner) kindOf() eventstore.Kind {
 	kind := eventstore.Kind(r.kind)
 	r.kindCache[string(kind)] = kind
 	return kind
-}
-
-// reuseString converts text to a string. If it equals before, it returns that string to avoid an allocation.
-func reuseString(before string, text []byte) string {
-	if before == string(text) {
-		return before
-	}
-	return string(text)
 }

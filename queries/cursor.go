@@ -5,8 +5,6 @@ import (
 	"math"
 	"strconv"
 	"strings"
-
-	"github.com/jackc/pgx/v5"
 )
 
 // cursor has the last id of a page. Clients must not read it, so a later version may put
@@ -69,35 +67,6 @@ func parseKeysetCursor(prefix, s string) (keysetCursor, error) {
 		}
 	}
 	return keysetCursor{}, invalidFieldError("cursor", "must be the nextCursor of an earlier page")
-}
-
-// maxPageBytes limits a page's stored size: payloads, headers and ID lists. Rows beyond the limit go to the next page. A
-// single oversized row gets a page of its own.
-const maxPageBytes = 8 << 20
-
-// rowWithTotal is a result row, along with the number of rows that its page would have if it had no byte limit.
-type rowWithTotal[T any] struct {
-	row   T
-	total int
-}
-
-// withTotal makes a scan function for rows that have the total as their last column.
-func withTotal[T any](scan func(row pgx.CollectableRow, total *int) (T, error)) pgx.RowToFunc[rowWithTotal[T]] {
-	return func(row pgx.CollectableRow) (s rowWithTotal[T], err error) {
-		s.row, err = scan(row, &s.total)
-		return s, err
-	}
-}
-
-// trimPage removes the extra row that was fetched to detect a next page, and returns that page's cursor.
-func trimPage[T any](rows []rowWithTotal[T], limit int, id func(T) int64) (page []T, next string) {
-	for _, r := range rows[:min(len(rows), limit)] {
-		page = append(page, r.row)
-	}
-	if len(page) > 0 && rows[0].total > len(page) {
-		next = cursor(id(page[len(page)-1])).String()
-	}
-	return page, next
 }
 
 func parsePageParams(from string, wanted int) (after cursor, limit int, err error) {

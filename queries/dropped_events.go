@@ -7,34 +7,26 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"leat/eventstore"
-	"leat/eventstore/archive"
 )
 
-const logBeginSQL = `-- queries.logBegin
-select coalesce((select b.first_position from leat.log_begin b), 1)`
-
 // checkRetained refuses a position that the log no longer has.
-func (q *Queries) checkRetained(ctx context.Context, p eventstore.Position) error {
-	if err := q.checkNotBeforeLogStart(ctx, p); err != nil {
+func (db *database) checkRetained(ctx context.Context, p eventstore.Position) error {
+	if err := db.checkNotBeforeLogStart(ctx, p); err != nil {
 		return err
 	}
-	return q.checkGaps(ctx, p, p)
+	return db.checkGaps(ctx, p, p)
 }
 
 // checkNotBeforeLogStart refuses a position that has left the log by retention.
-func (q *Queries) checkNotBeforeLogStart(ctx context.Context, p eventstore.Position) error {
-	var begin eventstore.Position
-	if err := q.pool.QueryRow(ctx, logBeginSQL).Scan(&begin); err != nil {
+func (db *database) checkNotBeforeLogStart(ctx context.Context, p eventstore.Position) error {
+	begin, err := db.begin(ctx)
+	if err != nil {
 		return err
 	}
 	if p < begin {
 		return eventsGoneError(begin)
 	}
 	return nil
-}
-
-func (l liveLog) checkRetained(ctx context.Context, p eventstore.Position) error {
-	return l.q.checkRetained(ctx, p)
 }
 
 const overlappingLogGapSQL = `-- queries.overlappingLogGap
@@ -44,17 +36,20 @@ where g.high >= $1
   and g.low <= $2
 order by g.low`
 
-// MissingRanges returns the first and last positions of the log's gaps that overlap a range.
-// A gap comes from a restore without a damaged file, or from a partition that was dropped by hand.
-func (q *Queries) MissingRanges(ctx context.Context, low, high eventstore.Position) (gaps [][2]eventstore.Position, err error) {
-	if q.pool == nil {
-		err = q.archive.Read(ctx, func(s *archive.Snapshot) error {
-			gaps = s.Missing(low, high)
-			return nil
-		})
-		return gaps, err
-	}
-	gaps, err = collect(ctx, q.pool, func(row pgx.CollectableRow) (g [2]eventstore.Position, err error) {
+// MissingRanges returns the gaps that overlap a range: those of the database, or of an archive alone.
+func (l *eventLog) MissingRanges(ctx context.Context, low, high eventstore.Position) (gaps [][2]eventstore.Position, err error) {
+	err = l.readEnd(ctx, func(db *database) error {
+		gaps, err = db.gaps(ctx, low, high)
+		return err
+	}, func(a *archivedLog) error {
+		gaps = a.archive.Missing(low, high)
+		return nil
+	})
+	return gaps, err
+}
+
+func (db *database) gaps(ctx context.Context, low, high eventstore.Position) (gaps [][2]eventstore.Position, err error) {
+	gaps, err = collect(ctx, db.pool, func(row pgx.CollectableRow) (g [2]eventstore.Position, err error) {
 		err = row.Scan(&g[0], &g[1])
 		return g, err
 	}, overlappingLogGapSQL, low, high)
@@ -65,24 +60,23 @@ const gapsAreRestoredSQL = `-- queries.gapsAreRestored
 select coalesce(bool_and(g.restored is not null), false) from leat_core.gaps() g`
 
 // gapsAreRestored reports whether the log has gaps, and a restore has left all of them.
-func (q *Queries) gapsAreRestored(ctx context.Context) (restored bool, err error) {
-	err = q.pool.QueryRow(ctx, gapsAreRestoredSQL).Scan(&restored)
+func (db *database) gapsAreRestored(ctx context.Context) (restored bool, err error) {
+	err = db.pool.QueryRow(ctx, gapsAreRestoredSQL).Scan(&restored)
 	return restored, wrapPgError(err, "look for gaps in the log")
 }
 
-// FollowLog opens the log for a reader that copies all of it from a position on. The reader passes over gaps that a
-// restore has left, because it also gets the log.restored event that lists them.
-func (q *Queries) FollowLog(ctx context.Context, from eventstore.Position) (*LogReader, error) {
-	restored, err := q.gapsAreRestored(ctx)
+// FollowLog tails the log from a position on, across the gaps that a restore has left.
+func (l *eventLog) FollowLog(ctx context.Context, from eventstore.Position) (*LogReader, error) {
+	restored, err := l.primary.gapsAreRestored(ctx)
 	if err != nil {
 		return nil, err
 	}
-	return q.ReadLog(ctx, EventsFilter{From: from, Follow: true, AcrossGaps: restored})
+	return l.ReadLog(ctx, EventsFilter{From: from, Follow: true, AcrossGaps: restored})
 }
 
 // checkGaps refuses a range of positions that overlaps a gap of the log.
-func (q *Queries) checkGaps(ctx context.Context, low, high eventstore.Position) error {
-	gaps, err := q.MissingRanges(ctx, low, high)
+func (db *database) checkGaps(ctx context.Context, low, high eventstore.Position) error {
+	gaps, err := db.gaps(ctx, low, high)
 	if err != nil || len(gaps) == 0 {
 		return err
 	}
@@ -91,7 +85,7 @@ func (q *Queries) checkGaps(ctx context.Context, low, high eventstore.Position) 
 
 // gaps returns the gaps on the reader's way, in the archive and in the log.
 func (r *LogReader) gaps(ctx context.Context) ([][2]eventstore.Position, error) {
-	gaps, err := r.primary.MissingRanges(ctx, r.remaining.low, r.remaining.high)
+	gaps, err := r.log.primary.gaps(ctx, r.remaining.low, r.remaining.high)
 	return slices.Compact(slices.Concat(r.archivedGaps, gaps)), err
 }
 
@@ -143,7 +137,8 @@ var terminalKinds = []eventstore.Kind{
 	eventstore.MessageErased,
 }
 
-func (l liveLog) checkHistory(ctx context.Context, b *messageCreation, events []Event) error {
+// checkHistory returns an error if events may be missing after the last page of a history.
+func (v *logView) checkHistory(ctx context.Context, b *messageCreation, events []Event) error {
 	last := b.Position
 	if n := len(events); n > 0 {
 		last = events[n-1].Position
@@ -151,31 +146,25 @@ func (l liveLog) checkHistory(ctx context.Context, b *messageCreation, events []
 			return nil
 		}
 	}
-	if b.inExchangeOrStream() {
+	if b.inExchangeOrStream() || v.db == nil {
 		return nil
 	}
-	settled, _, _, err := l.q.logHeadAndTime(ctx)
+	settled, _, _, err := v.db.logHeadAndTime(ctx)
 	if err != nil {
 		return err
 	}
-	if err = l.q.checkGaps(ctx, last, settled); err == nil {
+	if err = v.db.checkGaps(ctx, last, settled); err == nil {
 		return nil
 	}
 	// After a restore, the events that are left explain the message's state, and History.Missing names the gaps.
-	if restored, failed := l.q.gapsAreRestored(ctx); restored || failed != nil {
+	if restored, failed := v.db.gapsAreRestored(ctx); restored || failed != nil {
 		return failed
 	}
 	return err
 }
 
-// messageNotFound distinguishes a message that never existed from a message that has left
-// the log.
-func (q *Queries) messageNotFound(ctx context.Context, id eventstore.MessageID) error {
-	return q.source.notFoundError(ctx, id)
-}
-
-func (l liveLog) notFoundError(ctx context.Context, id eventstore.MessageID) error {
-	if err := l.checkRetained(ctx, eventstore.Position(id)); err != nil {
+func (db *database) notFoundError(ctx context.Context, id eventstore.MessageID) error {
+	if err := db.checkRetained(ctx, eventstore.Position(id)); err != nil {
 		return wrapPgError(err, "find message %d", id)
 	}
 	return noSuchMessageError(id)

@@ -5,47 +5,8 @@ import (
 	"math"
 	"slices"
 
-	"github.com/jackc/pgx/v5"
-
 	"leat/eventstore"
 )
-
-// stateTransition says what a kind of event does to a message. It is a row of leat.effects.
-type stateTransition struct {
-	Kind     eventstore.Kind
-	State    *int16 // new state of the message, an index of stateByNumber; nil: the message has left its queue
-	Attempts *int   // added to the attempts; nil: the attempts start again at 0
-}
-
-type transitionsByKind map[eventstore.Kind]stateTransition
-
-const stateTransitionsSQL = `-- queries.stateTransitions
-select e.kind::text,
-       e.state,
-       e.attempts
-from leat.effects e`
-
-func (q *Queries) readTransitions(ctx context.Context) (transitionsByKind, error) {
-	return q.source.stateTransitions(ctx)
-}
-
-// stateTransitions returns how each event kind changes a message's state and attempt count. It loads leat.effects on the first
-// call and caches it.
-func (l liveLog) stateTransitions(ctx context.Context) (transitionsByKind, error) {
-	if known := l.q.cachedTransitions.Load(); known != nil {
-		return *known, nil
-	}
-	list, err := collect(ctx, l.q.pool, pgx.RowToStructByPos[stateTransition], stateTransitionsSQL)
-	if err != nil {
-		return nil, err
-	}
-	known := make(transitionsByKind, len(list))
-	for _, e := range list {
-		known[e.Kind] = e
-	}
-	l.q.cachedTransitions.Store(&known)
-	return known, nil
-}
 
 // EffectCounts counts the messages that name given messages as their cause. It leaves out corrections, which repeat the
 // causes of the dead letters that they replace.
@@ -53,13 +14,14 @@ type EffectCounts struct {
 	ByChannel map[string]int64 // by the channel to which they were published; an effect counts for each of its given causes
 	Behind    string           // why the newest effects are missing: "transaction", "projection" or ""
 
-	q         *Queries
+	db        *database
+	bounds    reconcileBounds
 	effectLog *liveEffectLog
 }
 
-// CountEffects returns empty counts.
-func (q *Queries) CountEffects() *EffectCounts {
-	return &EffectCounts{ByChannel: map[string]int64{}, q: q}
+// countEffects returns empty counts.
+func countEffects(db *database, bounds reconcileBounds) *EffectCounts {
+	return &EffectCounts{ByChannel: map[string]int64{}, db: db, bounds: bounds}
 }
 
 // Add counts the effects of more messages, as far as they existed at the first call. It sorts ids.
@@ -77,26 +39,24 @@ func (c *EffectCounts) Add(ctx context.Context, ids []eventstore.MessageID) (err
 }
 
 func (c *EffectCounts) openEffectLog(ctx context.Context) (err error) {
-	var (
-		h     horizon
-		begin eventstore.Position
-	)
-	if _, h.Seen, _, err = c.q.logHeadAndTime(ctx); err != nil {
+	var h horizon
+	if _, h.Seen, _, err = c.db.logHeadAndTime(ctx); err != nil {
 		return err
 	}
 	end := h.Seen
-	if err := c.q.clampToCausesIndex(ctx, &h); err != nil {
+	if err := clampToCausesIndex(ctx, c.db, c.bounds, &h); err != nil {
 		return err
 	}
-	if err := c.q.pool.QueryRow(ctx, logBeginSQL).Scan(&begin); err != nil {
+	begin, err := c.db.begin(ctx)
+	if err != nil {
 		return err
 	}
 	if h.Seen < end {
-		if c.Behind, err = c.q.causesLagReason(ctx); err != nil {
+		if c.Behind, err = c.db.causesLagReason(ctx); err != nil {
 			return err
 		}
 	}
-	c.effectLog, err = newEffectLogAcrossGaps(ctx, c.q, positionRange{begin, h.Seen}, h.Seen)
+	c.effectLog, err = newLiveEffectLog(ctx, c.db, c.bounds, positionRange{begin, h.Seen}, h.Seen)
 	return err
 }
 

@@ -1,14 +1,11 @@
 package queries
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"slices"
 	"strings"
 	"time"
-
-	"github.com/jackc/pgx/v5"
 
 	"leat/eventstore"
 	"leat/eventstore/spec"
@@ -45,20 +42,8 @@ func (f *EventsFilter) omit(o spec.Omission) {
 	}
 }
 
-// Settled returns the position up to which nothing can change in the log. A reader that follows the log page by
-// page reads up to it, and later from the next position.
-func (q *Queries) Settled(ctx context.Context) (eventstore.Position, error) {
-	settled, err := q.store.ReplicatedPosition(ctx)
-	return settled, wrapPgError(err, "read the settled position")
-}
-
-// Events reads a page of the log. The second result is the cursor of the next page, or ""
-// on the last page. The key index finds the events of a routing key, a dedup id or a channel. Otherwise
-// each page reads only a bounded part of the log, so it may be empty although it is not the last.
-//
-// If an open transaction holds the log back, the page ends there. The next page is Busy
-// until that transaction ends. A page also ends at a gap of the log, and the next one is EventsGone.
-func (q *Queries) Events(ctx context.Context, f EventsFilter) (page []Event, next string, err error) {
+// Events reads a page of the log, and returns the cursor of the next one.
+func (l *eventLog) Events(ctx context.Context, f EventsFilter) (page []Event, next string, err error) {
 	limit, err := checkLimit(f.Limit)
 	if err != nil {
 		return nil, "", err
@@ -66,7 +51,7 @@ func (q *Queries) Events(ctx context.Context, f EventsFilter) (page []Event, nex
 	f.Limit = limit + 1 // one more, to see whether there is another page
 	stopsAtGap := !f.AcrossGaps && f.MessageID == 0
 	f.AcrossGaps = f.AcrossGaps || stopsAtGap
-	r, err := q.openLog(ctx, f)
+	r, err := l.openLog(ctx, f)
 	if err == nil && stopsAtGap {
 		stopsAtGap, err = r.stopAtGap(ctx)
 	} else if err == nil {
@@ -78,8 +63,8 @@ func (q *Queries) Events(ctx context.Context, f EventsFilter) (page []Event, nex
 	for weight, first := 0, true; !r.Done() && weight < maxPageBytes && (first || r.windowWasCheap || !r.scanWindow.empty() || r.remaining.empty()); first = false {
 		r.maxBytes = maxPageBytes - weight
 		err := r.Next(ctx, func(e *Event) {
-			page = append(page, e.clone())
-			weight += e.variableSizeBytes()
+			page = append(page, cloneEvent(e))
+			weight += variableSizeBytes(e)
 		})
 		if !first && errors.Is(err, &eventstore.Error{Code: eventstore.Busy}) {
 			break // the next page reports the error
@@ -91,15 +76,15 @@ func (q *Queries) Events(ctx context.Context, f EventsFilter) (page []Event, nex
 	switch {
 	case len(page) > limit:
 		page = page[:limit]
-		next = f.cursorAt(page[limit-1].Position)
+		next = cursorAt(&f, page[limit-1].Position)
 	case !r.Done() || stopsAtGap:
-		next = f.cursorAt(r.lastRead())
+		next = cursorAt(&f, r.lastRead())
 	}
 	return page, next, nil
 }
 
-// check validates the filter, and returns the cursor's position.
-func (f *EventsFilter) check() (after eventstore.Position, err error) {
+// checkFilter validates the filter, and returns the cursor's position.
+func checkFilter(f *EventsFilter) (after eventstore.Position, err error) {
 	last, err := parsePrefixedCursor(f.cursorPrefix(), f.Cursor)
 	if err != nil {
 		return 0, err
@@ -125,29 +110,12 @@ func (f *EventsFilter) cursorPrefix() string {
 	return cursorPrefix
 }
 
-func (f *EventsFilter) cursorAt(p eventstore.Position) string {
+func cursorAt(f *EventsFilter, p eventstore.Position) string {
 	return cursor(p).encode(f.cursorPrefix())
 }
 
-const channelIDsSQL = `-- queries.channelIDs
-select c.id
-from leat.channels c
-where c.name = $1`
-
-// channelsNamed returns the channels that have or once had the name. For "" it returns none.
-func (q *Queries) channelsNamed(ctx context.Context, name string) ([]eventstore.ChannelID, error) {
-	if name == "" {
-		return nil, nil
-	}
-	channels, err := collect(ctx, q.pool, pgx.RowTo[eventstore.ChannelID], channelIDsSQL, name)
-	if err == nil && len(channels) == 0 {
-		return nil, channelNotFound(name)
-	}
-	return channels, err
-}
-
-// matches applies the conditions of eventsSQL to an event, except for the positions.
-func (f *EventsFilter) matches(e *Event) bool {
+// filterMatches applies the conditions of eventsSQL to an event, except for the positions.
+func filterMatches(f *EventsFilter, e *Event) bool {
 	return (f.Since.IsZero() || !e.At.Before(f.Since)) &&
 		(f.Until.IsZero() || e.At.Before(f.Until)) &&
 		(f.Channel == "" || e.Channel == f.Channel) &&
@@ -174,46 +142,4 @@ func (f *EventsFilter) matchesOnlyBatchEvents() bool {
 	return !keyed && f.Channel != "" && len(f.Kinds) > 0 && !slices.ContainsFunc(f.Kinds, func(k eventstore.Kind) bool {
 		return k == eventstore.MessagePublished || !strings.HasPrefix(string(k), "message.")
 	})
-}
-
-// variableSizeBytes returns the size in bytes of the event's variable-length fields.
-func (e *Event) variableSizeBytes() int {
-	return len(e.Payload) + len(e.Headers) + len(e.Data) + 8*(len(e.MessageIDs)+len(e.OriginIDs)+2*len(e.MessageRanges))
-}
-
-// clone copies the event, because its memory belongs to the row that was read.
-func (e *Event) clone() Event {
-	c := *e
-	c.Delivery, c.Offset, c.Priority = copyOf(e.Delivery), copyOf(e.Offset), copyOf(e.Priority)
-	c.DueAt, c.ExpiresAt = copyOf(e.DueAt), copyOf(e.ExpiresAt)
-	c.RoutingKey, c.ContentType = copyOf(e.RoutingKey), copyOf(e.ContentType)
-	c.Payload, c.Headers, c.Data = bytes.Clone(e.Payload), bytes.Clone(e.Headers), bytes.Clone(e.Data)
-	c.MessageIDs, c.OriginIDs = slices.Clone(e.MessageIDs), slices.Clone(e.OriginIDs)
-	c.MessageRanges = slices.Clone(e.MessageRanges)
-	return c
-}
-
-func copyOf[T any](p *T) *T {
-	if p == nil {
-		return nil
-	}
-	return new(*p)
-}
-
-func optionalTime(t time.Time) *time.Time {
-	if t.IsZero() {
-		return nil
-	}
-	return &t
-}
-
-func kindNames(kinds []eventstore.Kind) []string {
-	if len(kinds) == 0 {
-		return nil
-	}
-	names := make([]string, len(kinds))
-	for i, k := range kinds {
-		names[i] = string(k)
-	}
-	return names
 }

@@ -5,13 +5,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"slices"
-	"strings"
 	"time"
-
-	"github.com/go-json-experiment/json/jsontext"
-	"github.com/jackc/pgx/v5"
 
 	"leat/eventstore"
 	"leat/eventstore/spec"
@@ -26,9 +21,6 @@ const (
 
 // maxFoundBytes is the size of payloads and histories at which a search ends as if it had reached its limit.
 const maxFoundBytes = 16 << 20
-
-// defaultFindLookback is how far back Find scans by default.
-const defaultFindLookback = 24 * time.Hour
 
 // FindFilter selects messages by their content. Messages must match all fields that are set.
 type FindFilter struct {
@@ -84,118 +76,21 @@ type Found struct {
 	bytes int // of the payloads and histories so far
 }
 
-// ChannelName is the name of a channel, which may be deleted.
-type ChannelName struct {
-	ID   eventstore.ChannelID
-	Name string
-}
-
-const channelNamesSQL = `-- queries.channelNames
-select c.id,
-       c.name
-from leat.channels c
-order by c.id`
-
-// ChannelNames returns the names of all channels that there have been.
-func (q *Queries) ChannelNames(ctx context.Context) (channels []ChannelName, err error) {
-	err = q.runOnPrimaryOrArchive(ctx, func(q *Queries) error {
-		channels, err = q.source.channelNames(ctx)
-		return err
-	})
-	return channels, wrapPgError(err, "list the names of channels")
-}
-
-func (l liveLog) channelNames(ctx context.Context) ([]ChannelName, error) {
-	return collect(ctx, l.q.pool, pgx.RowToStructByPos[ChannelName], channelNamesSQL)
-}
-
-const findWindowStartSQL = `-- queries.findWindow
-select case when count(*) < $3 and count(*) = coalesce(max(w.events), 0) then $1 else min(w.position) end
-from (
-    select e.position,
-           count(*) over () as events,
-           sum(octet_length(e.payload)) over (order by e.position desc rows unbounded preceding) - octet_length(e.payload) as after
-    from (
-        select e.position, coalesce(e.payload, '') as payload
-        from leat.events e
-        where e.position between $1 and $2
-        order by e.position desc
-        limit $3
-    ) e
-) w
-where w.after < $4`
-
-// findSQL finds the published messages and copies in a range of the log that may match a search. A copy is matched by
-// the content of its original. Payloads are only prefiltered: they pass if they contain the search text literally, or
-// use backslash escapes that could hide it. Full-text terms may also match the metadata.
-const findSQL = `-- queries.find
-select m.position,
-       m.id,
-       case when $11::text is not null then ` + searchableMetadataSQL + ` end,
-       case when $10::bytea is not null or $11 is not null then m.payload end
-from (
-    select e.position, e.position as id, e.channel_id, e.routing_key, e.headers, e.data, e.payload
-    from leat.events e
-    where e.position between $1 and $2
-      and e.kind = 'message.published'` + findConditionsSQL + `
-    union all
-    select e.position, i.id, e.channel_id, coalesce(e.routing_key, i.key), coalesce(o.headers, '{}') || coalesce(e.headers, '{}'),
-           case when $5::integer[] is null or o.channel_id = any ($5) then o.data end, -- a copy matches by dedupId only if the search includes the channel of its original
-           o.payload
-    from leat.events e
-    cross join lateral rows from (
-        unnest(e.message_ids), unnest(e.origin_ids), jsonb_array_elements_text(e.data -> 'keys')) i (id, origin, key)
-    cross join lateral ( -- the limit keeps PostgreSQL from joining the whole log
-        select o.channel_id, o.headers, o.data, o.payload from leat_core.event(i.origin) o limit 1
-    ) o
-    where e.position between $1 and $2
-      and e.kind = 'message.copied'
-      and e.origin_ids is not null` + findConditionsSQL + `
-) m
-join leat.channels c on c.id = m.channel_id
-where ($6::text is null or coalesce(m.routing_key, '') = $6)
-  and ($7::text is null or m.data ->> 'dedupId' = $7)
-  and ($8::text[] is null or not exists (
-      select from unnest($8::text[], $9::text[]) h (name, value) where coalesce(m.headers ->> h.name, m.headers #>> string_to_array(h.name, '.')) is distinct from h.value))
-  and ($10 is null or position($10 in m.payload) > 0 or ` + hasEscapesSQL + `)
-  and ($11 is null
-      or strpos(case when $12 then lower(encode(m.payload, 'escape') collate "C") else encode(m.payload, 'escape') end, $11) > 0
-      or strpos(lower(` + searchableMetadataSQL + `), $11) > 0
-      or ` + hasEscapesSQL + `)
-order by m.position desc,
-         m.id desc`
-
-const (
-	hasEscapesSQL         = `position('\x5c'::bytea in m.payload) > 0`
-	searchableMetadataSQL = `concat_ws(e'\n', m.id, c.name, m.routing_key, m.data ->> 'dedupId', m.headers)`
-)
-
-const findConditionsSQL = `
-      and ($3::timestamptz is null or e.at >= $3)
-      and ($4::timestamptz is null or e.at < $4)
-      and ($5::integer[] is null or e.channel_id = any ($5))
-      and ($13::bigint[] is null or e.position = any ($13))`
-
-// Find searches the log for messages, from the newest to the oldest. It uses the key index for a routing key or a dedup id, and
-// otherwise scans the log. After each part, it calls progress with the messages of this part. The result has all messages.
-func (q *Queries) Find(ctx context.Context, f FindFilter, progress func(Found)) (Found, error) {
-	found, err := q.find(ctx, f, progress)
-	return found, wrapPgError(err, "search the log")
-}
-
-func (q *Queries) find(ctx context.Context, f FindFilter, progress func(Found)) (found Found, err error) {
+func find(ctx context.Context, log *eventLog, f FindFilter, progress func(Found)) (found Found, err error) {
 	if f.Limit, err = checkLimit(f.Limit); err != nil {
 		return found, err
 	}
 	open := f.Since.IsZero() && f.From == 0
+	whole := open && f.toKeyIndexQuery().hasKeyOrDedupID()
+	events := EventsFilter{From: f.From, To: f.To, Since: f.Since, Until: f.Until, RoutingKey: f.RoutingKey, Backwards: true, AcrossGaps: open || f.AcrossGaps}
 	since := f.Since
 	if open {
-		if since, err = q.setDefaultSearchStart(ctx, &f); err != nil {
+		if since, err = log.setDefaultSearchStart(ctx, &events, whole); err != nil {
 			return found, err
 		}
+		f.From, f.Since = events.From, events.Since
 	}
-	events := EventsFilter{From: f.From, To: f.To, Since: f.Since, Until: f.Until, RoutingKey: f.RoutingKey, Backwards: true, AcrossGaps: open || f.AcrossGaps}
-	if _, err := events.check(); err != nil {
+	if _, err := checkFilter(&events); err != nil {
 		return found, err
 	}
 	if err := f.check(); err != nil {
@@ -205,25 +100,13 @@ func (q *Queries) find(ctx context.Context, f FindFilter, progress func(Found)) 
 	if f.endedSince = since; f.Ended != "" && f.selectsContent() && (!open || f.From == 0) { // they may have arrived at any time before
 		f.Since, events.Since, arrivedSince = time.Time{}, time.Time{}, time.Time{}
 	}
-	var all positionRange
-	whole := open && f.toKeyIndexQuery().hasKeyOrDedupID()
-	err = q.runOnPrimaryOrArchive(ctx, func(q *Queries) error {
-		all, err = q.source.searchablePositions(ctx, &events)
-		return err
-	})
-	// The previous page has sent the caller on to the archive, which has nothing older.
-	if gone, ok := errors.AsType[*eventstore.Error](err); ok && whole && q.archive != nil && gone.Code == eventstore.EventsGone && gone.First == f.To+1 {
-		all, err = positionRange{gone.First, f.To}, nil
-	}
-	found = Found{Since: since, From: all.low, To: all.high, Searched: all.high + 1}
-	if err == nil && events.AcrossGaps {
-		found.Missing, err = q.MissingRanges(ctx, all.low, all.high)
-	}
+	all, gaps, err := log.positionsToSearch(ctx, &events, whole)
+	found = Found{Since: since, From: all.low, To: all.high, Searched: all.high + 1, Missing: gaps}
 	if err == nil {
-		found.Omitted, err = q.unsearched(ctx, &f, since, open)
+		found.Omitted, err = log.unsearched(ctx, f.From, since, open)
 	}
 	if err == nil && len(found.Omitted) == 0 && !arrivedSince.Equal(since) {
-		found.Omitted, err = q.unsearched(ctx, &f, arrivedSince, false)
+		found.Omitted, err = log.unsearched(ctx, f.From, arrivedSince, false)
 	}
 	if err != nil {
 		return found, err
@@ -231,15 +114,15 @@ func (q *Queries) find(ctx context.Context, f FindFilter, progress func(Found)) 
 	if len(found.Missing) > 0 && found.Missing[0][0] <= found.From {
 		found.From = found.Missing[0][1] + 1
 	}
-	if err := q.searchInSteps(ctx, f, &found, progress); err != nil {
+	if err := searchInSteps(ctx, log, f, &found, progress); err != nil {
 		return found, err
 	}
-	err = q.runOnPrimaryOrArchive(ctx, func(q *Queries) error { return q.source.checkRetained(ctx, found.From) })
+	err = log.runOnPrimaryOrArchive(ctx, func(v *logView) error { return v.checkRetained(ctx, found.From) })
 	// A search of the whole log has no fixed start, so it simply moves its start if retention runs meanwhile.
 	if gone, ok := errors.AsType[*eventstore.Error](err); whole && ok && gone.Code == eventstore.EventsGone &&
 		gone.First > found.From && gone.First <= found.To {
 		found.From = gone.First
-		found.Omitted, err = q.unsearched(ctx, &FindFilter{}, since, open)
+		found.Omitted, err = log.unsearched(ctx, 0, since, open)
 		if found.Searched <= found.From {
 			found.Searched, found.BeforeID = found.From, 0
 		}
@@ -248,52 +131,6 @@ func (q *Queries) find(ctx context.Context, f FindFilter, progress func(Found)) 
 	archiveLeft := whole && found.From > 1 && slices.ContainsFunc(found.Omitted, func(o spec.Omission) bool { return o.Reason == "period" })
 	found.Complete = found.Searched <= found.From && !archiveLeft
 	return found, err
-}
-
-const firstEventSQL = `-- queries.firstEvent
-select b.first_position, e.at from leat.log_begin b, leat_core.next_event(b.first_position) e`
-
-// setDefaultSearchStart sets the default start of a search, and returns its time, or zero for all history. An unindexed search
-// goes back one day. A search by key covers the whole live log, but at most the last day of the archive, which is
-// slower to read.
-func (q *Queries) setDefaultSearchStart(ctx context.Context, f *FindFilter) (since time.Time, err error) {
-	var (
-		first   eventstore.Position
-		firstAt time.Time
-	)
-	if f.toKeyIndexQuery().hasKeyOrDedupID() {
-		if q.archive == nil || q.pool == nil {
-			return since, nil
-		}
-		err = q.pool.QueryRow(ctx, firstEventSQL).Scan(&first, &firstAt)
-		if errors.Is(err, pgx.ErrNoRows) || (f.To > 0 && f.To < first) {
-			return since, nil
-		}
-	}
-	if since = f.Until; since.IsZero() && err == nil {
-		err = q.runOnPrimaryOrArchive(ctx, func(q *Queries) error {
-			since, err = q.source.now(ctx)
-			return err
-		})
-	}
-	if since = since.Add(-defaultFindLookback); first > 0 && firstAt.Before(since) {
-		f.From = first
-		return firstAt, err
-	}
-	f.Since = since
-	return since, err
-}
-
-func (l liveLog) now(ctx context.Context) (time.Time, error) {
-	_, _, now, err := l.q.logHeadAndTime(ctx)
-	return now, err
-}
-
-// searchablePositions returns the range of positions to search. It may extend to the very end of the log, because a search need
-// not wait for open transactions.
-func (l liveLog) searchablePositions(ctx context.Context, f *EventsFilter) (positionRange, error) {
-	all, to, err := l.q.positionRangeFor(ctx, f, 0)
-	return positionRange{all.low, to}, err
 }
 
 // check refuses a filter without a condition on the messages themselves.
@@ -312,12 +149,12 @@ func (f *FindFilter) check() error {
 }
 
 // searchInSteps searches the range of found until its end or the limit.
-func (q *Queries) searchInSteps(ctx context.Context, f FindFilter, found *Found, progress func(Found)) error {
+func searchInSteps(ctx context.Context, log *eventLog, f FindFilter, found *Found, progress func(Found)) error {
 	// Look further beyond the limit with each step, in case most events with a key are not messages.
 	for lookAhead := 1; found.Searched > found.From && len(found.Messages) < f.Limit && found.bytes < maxFoundBytes; lookAhead = min(4*lookAhead, maxFindCandidates) {
 		var step Found
-		err := q.runOnLogOrArchive(ctx, func(q *Queries) (err error) {
-			step, err = q.continueSearch(ctx, &f, *found, lookAhead)
+		err := log.runOnLogOrArchive(ctx, func(v *logView) (err error) {
+			step, err = continueSearch(ctx, v, &f, *found, lookAhead)
 			return err
 		})
 		if err != nil {
@@ -333,16 +170,13 @@ func (q *Queries) searchInSteps(ctx context.Context, f FindFilter, found *Found,
 }
 
 // continueSearch continues a search, and returns the next step's results. It asks for lookAhead more hits than it needs.
-func (q *Queries) continueSearch(ctx context.Context, f *FindFilter, before Found, lookAhead int) (step Found, err error) {
+func continueSearch(ctx context.Context, v *logView, f *FindFilter, before Found, lookAhead int) (step Found, err error) {
 	limit := f.Limit - len(before.Messages)
-	search, examined := q.source.findHits, limit
+	examined := limit
 	if f.Ended != "" { // most hits may have ended otherwise
 		examined = MaxLimit
 	}
-	if !f.selectsContent() {
-		search = q.source.findEndings
-	}
-	hits, low, err := search(ctx, f, positionRange{before.From, before.Searched - 1}, examined+lookAhead)
+	hits, low, err := findHits(ctx, v, f, positionRange{before.From, before.Searched - 1}, examined+lookAhead)
 	if err != nil {
 		return step, err
 	}
@@ -355,7 +189,7 @@ func (q *Queries) continueSearch(ctx context.Context, f *FindFilter, before Foun
 			}
 			break
 		}
-		m, err := q.foundMessage(ctx, f, h.id)
+		m, err := foundMessage(ctx, v, f, h.id)
 		switch {
 		case !f.selectsContent() && errors.Is(err, &eventstore.Error{Code: eventstore.EventsGone}):
 			step.Omitted = slices.Compact(append(slices.Clone(step.Omitted), omittedBeginnings))
@@ -367,7 +201,7 @@ func (q *Queries) continueSearch(ctx context.Context, f *FindFilter, before Foun
 		case f.Full:
 			step.bytes += len(m.Payload)
 			for _, e := range m.History {
-				step.bytes += e.variableSizeBytes() + decodedEventBytes
+				step.bytes += variableSizeBytes(&e) + decodedEventBytes
 			}
 			step.Messages = append(step.Messages, m)
 			continue
@@ -392,118 +226,26 @@ type searchHit struct {
 	falsePositive      bool   // a false positive: the payload has the text, but not where required
 }
 
-func (l liveLog) findHits(ctx context.Context, f *FindFilter, all positionRange, limit int) ([]searchHit, eventstore.Position, error) {
-	p, err := l.nextSearchRange(ctx, f, all, limit)
-	if err != nil {
-		return nil, 0, err
-	}
-	hits, err := l.hitsIn(ctx, f, p)
-	return hits, p.low, err
-}
-
-// nextSearchRange returns the newest part of a position range, small enough for one statement to search.
-func (l liveLog) nextSearchRange(ctx context.Context, f *FindFilter, all positionRange, limit int) (p searchRange, err error) {
-	p.positionRange = all
-	if s := f.toKeyIndexQuery(); s.hasKeyOrDedupID() {
-		if f.DedupID != "" || f.Text != "" || len(f.Content.Headers)+len(f.Content.Payload) > 0 { // these conditions may reject many index hits
-			limit = max(limit, maxFindCandidates)
-		}
-		if p, err = l.q.searchKeyIndex(ctx, s, all, true, limit); err != nil || p.indexed {
-			return p, err
-		}
-	}
-	if p.positionRange, err = l.q.limitPartitionSpan(ctx, p.positionRange, true); err != nil {
-		return p, err
-	}
-	err = l.q.pool.QueryRow(ctx, findWindowStartSQL, pgx.QueryExecModeCacheDescribe, p.low, p.high, maxFindEvents, maxFindBytes).Scan(&p.low)
-	return p, err
-}
-
-func (l liveLog) hitsIn(ctx context.Context, f *FindFilter, p searchRange) ([]searchHit, error) {
-	within, likely := p.rangeAndCandidates()
-	if within.empty() {
-		return nil, nil
-	}
-	var names, values []string
-	for name, value := range f.Content.Headers {
-		names, values = append(names, name), append(values, value)
-	}
-	search := parseSearchTerms(f.Text)
-	var part *string
-	if len(search) > 0 {
-		part = new(search.mostSelectivePart())
-	}
-	var text []byte // the longest text, which is the most selective
-	for _, t := range f.Content.Payload {
-		if text == nil || len(t) > len(text) {
-			text = []byte(t)
-		}
-	}
-	settings := &pgx.Batch{}
-	settings.Queue(customPlanSQL)
-	hits, err := queryInBatch(ctx, l.q.pool, settings, func(row pgx.CollectableRow) (h searchHit, err error) {
-		var about, payload borrowedBytes
-		err = row.Scan(&h.position, &h.id, &about, &payload)
-		if h.falsePositive = !f.Content.matchesPayload(payload) || !search.allOccurIn(about, payload); !h.falsePositive {
-			h.searchableMetadata = bytes.Clone(about)
-		}
-		return h, err
-	}, findSQL, within.low, within.high, optionalTime(f.Since), optionalTime(f.Until), int32s(f.Channels), f.RoutingKey, nullIfEmpty(f.DedupID),
-		names, values, text, part, part != nil && strings.ToUpper(*part) != *part, likely)
-	return slices.DeleteFunc(hits, func(h searchHit) bool { return h.falsePositive || f.alreadyReturned(h) }), err
-}
-
-// matchesPayload reports whether a payload is valid JSON and has the required value at every path in c.Payload.
-func (c *Content) matchesPayload(payload []byte) bool {
-	for path, text := range c.Payload {
-		d := jsontext.NewDecoder(bytes.NewReader(payload), jsontext.AllowDuplicateNames(true))
-		found, err := hasTextAtPath(d, path+".", text)
-		if err != nil || !found {
-			return false
-		}
-		if _, err := d.ReadToken(); !errors.Is(err, io.EOF) {
-			return false // something follows the JSON value
-		}
-	}
-	return true
-}
-
-// hasTextAtPath consumes one JSON value from d, and reports whether it has the given text at path. The path ends in a dot, as
-// in "order.id.". Array elements share the path of their array, and field names may themselves contain dots.
-func hasTextAtPath(d *jsontext.Decoder, path, text string) (found bool, err error) {
-	token, err := d.ReadToken()
-	if err != nil {
-		return false, err
-	}
-	switch token.Kind() {
-	case '{':
-		for d.PeekKind() != '}' {
-			if token, err = d.ReadToken(); err != nil {
-				return false, err
-			}
-			rest, ok := strings.CutPrefix(path, token.String()+".")
-			if !ok {
-				err = d.SkipValue()
+// findHits searches the newest part of a position range, and returns the lowest position searched. Hits are sorted newest
+// first. Those beyond limit may be omitted. Without a condition on the content, it finds the events that ended messages.
+func findHits(ctx context.Context, v *logView, f *FindFilter, all positionRange, limit int) (hits []searchHit, low eventstore.Position, err error) {
+	err = v.readNewest(all, partReaders{
+		inDatabase: func(db *database, part positionRange) error {
+			if f.selectsContent() {
+				hits, low, err = liveHits(ctx, v, db, f, part, limit)
 			} else {
-				var here bool
-				here, err = hasTextAtPath(d, rest, text)
-				found = found || here
+				hits, low, err = liveEndings(ctx, db, f, part, limit)
 			}
-			if err != nil {
-				return false, err
+			return err
+		},
+		inArchive: func(a *archivedLog, part positionRange) error {
+			if f.selectsContent() {
+				hits, low, err = archivedHits(ctx, a, f, part, limit)
+			} else {
+				hits, low, err = archivedEndings(ctx, a, f, part, limit)
 			}
-		}
-	case '[':
-		for d.PeekKind() != ']' {
-			here, err := hasTextAtPath(d, path, text)
-			if err != nil {
-				return false, err
-			}
-			found = found || here
-		}
-	default:
-		return path == "" && token.String() == text, nil
-	}
-	_, err = d.ReadToken() // the end of the object or array
-	return found, err
+			return err
+		},
+	})
+	return hits, low, err
 }

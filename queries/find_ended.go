@@ -5,8 +5,6 @@ import (
 	"encoding/json"
 	"slices"
 
-	"github.com/jackc/pgx/v5"
-
 	"leat/eventstore"
 	"leat/eventstore/spec"
 	"leat/eventstore/wire"
@@ -51,21 +49,21 @@ var omittedBeginnings = spec.Omission{
 }
 
 // foundMessage returns a message with as much of its history as a search asks for.
-func (q *Queries) foundMessage(ctx context.Context, f *FindFilter, id eventstore.MessageID) (Message, error) {
+func foundMessage(ctx context.Context, v *logView, f *FindFilter, id eventstore.MessageID) (Message, error) {
 	if !f.Full && f.Ended == "" {
-		return q.message(ctx, id, nil)
+		return replayMessage(ctx, v, id, nil, nil)
 	}
-	var history []Event
+	var events []Event
 	var previous, last Event // the last two that changed the state
-	m, err := q.replayMessage(ctx, id, nil, func(e Event) {
+	m, err := replayMessage(ctx, v, id, nil, func(e Event) {
 		if e = ownPartOf(e); f.Full {
-			history = append(history, e)
+			events = append(events, e)
 		}
 		if _, moves := archivedTransitions[e.Kind]; moves {
 			previous, last = last, e
 		}
 	})
-	m.History = history
+	m.History = events
 	if _, ended := endingKind(m.State); ended {
 		m.End = &last
 		if previous.Kind == eventstore.MessageDeadLettered && m.State != Dead {
@@ -121,15 +119,13 @@ where e.position between $1 and $2
 order by e.position desc
 limit $7`
 
-func (l liveLog) findEndings(ctx context.Context, f *FindFilter, all positionRange, limit int) (hits []searchHit, low eventstore.Position, err error) {
-	p, err := l.nextSearchRange(ctx, f, all, limit)
+func liveEndings(ctx context.Context, db *database, f *FindFilter, all positionRange, limit int) (hits []searchHit, low eventstore.Position, err error) {
+	p, err := nextSearchRange(ctx, db, f, all, limit)
 	if err != nil {
 		return nil, 0, err
 	}
 	kind, _ := endingKind(f.Ended)
-	settings := &pgx.Batch{}
-	settings.Queue(customPlanSQL)
-	events, err := queryInBatch(ctx, l.q.pool, settings, scanEvent, findEndingsSQL,
+	events, err := queryWithCustomPlan(ctx, db.pool, scanEvent, findEndingsSQL,
 		p.low, p.high, string(kind), optionalTime(f.Since), optionalTime(f.Until), int32s(f.Channels), maxFindCandidates)
 	for i := range events {
 		if hits = f.appendEndings(hits, &events[i]); len(hits) >= limit || i+1 == maxFindCandidates {
@@ -139,8 +135,8 @@ func (l liveLog) findEndings(ctx context.Context, f *FindFilter, all positionRan
 	return hits, p.low, err
 }
 
-func (a *archivedLog) findEndings(ctx context.Context, f *FindFilter, all positionRange, limit int) (hits []searchHit, low eventstore.Position, err error) {
-	m, err := a.newSearchMatcher(ctx, f)
+func archivedEndings(ctx context.Context, a *archivedLog, f *FindFilter, all positionRange, limit int) (hits []searchHit, low eventstore.Position, err error) {
+	m, err := newSearchMatcher(ctx, a, f)
 	if err != nil {
 		return nil, 0, err
 	}
@@ -148,7 +144,7 @@ func (a *archivedLog) findEndings(ctx context.Context, f *FindFilter, all positi
 	endings, scanned := EventsFilter{Since: f.Since, Until: f.Until, Kinds: []eventstore.Kind{kind}}, 0
 	low = all.low
 	err = a.archive.Scan(all.low, all.high, true, f.Since, f.Until, endings.Kinds, "", func(w *wire.Event) (bool, error) {
-		if e := fromWire(w); endings.matches(e) && (m.channels == nil || slices.Contains(m.channels, e.Channel)) {
+		if e := fromWire(w); filterMatches(&endings, e) && (m.channels == nil || slices.Contains(m.channels, e.Channel)) {
 			hits = f.appendEndings(hits, e)
 		}
 		if scanned++; scanned < maxFindEvents && len(hits) < limit {
@@ -158,14 +154,4 @@ func (a *archivedLog) findEndings(ctx context.Context, f *FindFilter, all positi
 		return false, nil
 	})
 	return hits, low, err
-}
-
-func (t *tieredLog) findEndings(ctx context.Context, f *FindFilter, all positionRange, limit int) ([]searchHit, eventstore.Position, error) {
-	if all.high >= t.logBegin {
-		return t.liveLog.findEndings(ctx, f, positionRange{max(all.low, t.logBegin), all.high}, limit)
-	}
-	if err := t.requireArchive(); err != nil {
-		return nil, 0, err
-	}
-	return t.archived.findEndings(ctx, f, all, limit)
 }

@@ -2,6 +2,8 @@ package queries
 
 import (
 	"bytes"
+	"errors"
+	"io"
 	"strings"
 	"unicode"
 	"unicode/utf8"
@@ -123,4 +125,72 @@ func excerptFrom(text []byte, from int) string {
 		part += "…"
 	}
 	return part
+}
+
+func (c *Content) matchesHeaders(headers []byte) bool {
+	for name, want := range c.Headers {
+		text, found := textAt(headers, name)
+		if !found {
+			text, found = textAt(headers, strings.Split(name, ".")...)
+		}
+		if !found || text != want {
+			return false
+		}
+	}
+	return true
+}
+
+// matchesPayload reports whether a payload is valid JSON and has the required value at every path in c.Payload.
+func (c *Content) matchesPayload(payload []byte) bool {
+	for path, text := range c.Payload {
+		d := jsontext.NewDecoder(bytes.NewReader(payload), jsontext.AllowDuplicateNames(true))
+		found, err := hasTextAtPath(d, path+".", text)
+		if err != nil || !found {
+			return false
+		}
+		if _, err := d.ReadToken(); !errors.Is(err, io.EOF) {
+			return false // something follows the JSON value
+		}
+	}
+	return true
+}
+
+// hasTextAtPath consumes one JSON value from d, and reports whether it has the given text at path. The path ends in a dot, as
+// in "order.id.". Array elements share the path of their array, and field names may themselves contain dots.
+func hasTextAtPath(d *jsontext.Decoder, path, text string) (found bool, err error) {
+	token, err := d.ReadToken()
+	if err != nil {
+		return false, err
+	}
+	switch token.Kind() {
+	case '{':
+		for d.PeekKind() != '}' {
+			if token, err = d.ReadToken(); err != nil {
+				return false, err
+			}
+			rest, ok := strings.CutPrefix(path, token.String()+".")
+			if !ok {
+				err = d.SkipValue()
+			} else {
+				var here bool
+				here, err = hasTextAtPath(d, rest, text)
+				found = found || here
+			}
+			if err != nil {
+				return false, err
+			}
+		}
+	case '[':
+		for d.PeekKind() != ']' {
+			here, err := hasTextAtPath(d, path, text)
+			if err != nil {
+				return false, err
+			}
+			found = found || here
+		}
+	default:
+		return path == "" && token.String() == text, nil
+	}
+	_, err = d.ReadToken() // the end of the object or array
+	return found, err
 }

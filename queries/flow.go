@@ -3,9 +3,11 @@ package queries
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"fmt"
 	"slices"
 	"time"
+	"unicode/utf8"
 
 	"leat/eventstore"
 	"leat/eventstore/domain"
@@ -63,21 +65,20 @@ type FlowMessage struct {
 	ForeignCauses *domain.ForeignCauses // set for a published message, like CausedBy
 }
 
-// Flow returns a page of a message's flow: the graph of messages connected to it by causation or copying. It omits
-// messages that are no longer in the log.
-func (q *Queries) Flow(ctx context.Context, id eventstore.MessageID, f FlowFilter) (flow Flow, err error) {
+// readFlow returns a page of the messages that are connected to a message by causes and copies.
+func readFlow(ctx context.Context, log *eventLog, id eventstore.MessageID, f FlowFilter) (flow Flow, err error) {
 	after, err := f.check()
 	if err != nil {
 		return flow, err
 	}
-	err = q.runOnLogOrArchive(ctx, func(q *Queries) error {
-		b, err := q.findFlowStart(ctx, id, f.Allow)
+	err = log.runOnLogOrArchive(ctx, func(v *logView) error {
+		b, err := findFlowStart(ctx, v, id, f.Allow)
 		if err != nil {
 			return err
 		}
-		w := newFlowWalk(q, f, after)
+		w := newFlowWalk(v, f, after)
 		if flow, err = w.readPage(ctx, b); err == nil && w.causesIndexLags {
-			flow.Behind, err = q.causesLagReason(ctx)
+			flow.Behind, err = v.causesLagReason(ctx)
 		}
 		return err
 	})
@@ -86,18 +87,12 @@ func (q *Queries) Flow(ctx context.Context, id eventstore.MessageID, f FlowFilte
 
 // findFlowStart looks up the message whose flow is requested. The optional allow callback checks that the caller may access
 // its channel.
-func (q *Queries) findFlowStart(ctx context.Context, id eventstore.MessageID, allow func(string) error) (*messageCreation, error) {
-	b, err := q.findCreation(ctx, id)
-	switch {
-	case err != nil:
-		return nil, err
-	case b == nil:
-		return nil, q.messageNotFound(ctx, id)
-	case allow != nil:
-		return b, allow(b.Channel)
-	default:
-		return b, nil
+func findFlowStart(ctx context.Context, v *logView, id eventstore.MessageID, allow func(string) error) (*messageCreation, error) {
+	b, err := v.requireCreation(ctx, id)
+	if err == nil && allow != nil {
+		err = allow(b.Channel)
 	}
+	return b, err
 }
 
 // check applies the default limit, and returns the place after which the page begins.
@@ -151,4 +146,43 @@ func (r *lineageNode) toFlowMessage() FlowMessage {
 	default:
 	}
 	return m
+}
+
+// previewBytes is the maximum length of a payload preview or message type in a flow.
+const previewBytes = 120
+
+// fillFromExcerpt fills in what the content says about a message.
+func (m *FlowMessage) fillFromExcerpt(e contentExcerpt) {
+	var headers map[string]json.RawMessage
+	if !e.Found || json.Unmarshal(e.Headers, &headers) != nil {
+		return
+	}
+	if _, m.Erased = headers["leat-erased"]; m.Erased {
+		return
+	}
+	for _, name := range []string{"type", "ce-type", "amqp-type"} {
+		var text string
+		_ = json.Unmarshal(headers[name], &text) // values other than strings are ignored
+		m.Type = cmp.Or(m.Type, preview([]byte(text)))
+	}
+	m.Preview = preview(e.Payload)
+	if m.ParentID == 0 && headers[domain.ForeignCausesHeader] != nil {
+		m.ForeignCauses = domain.ForeignCausesIn(e.Headers)
+	}
+}
+
+// preview returns the start of a text, or "" for binary data.
+func preview(data []byte) string {
+	more := ""
+	if len(data) > previewBytes {
+		end := previewBytes
+		for end > 0 && !utf8.RuneStart(data[end]) {
+			end--
+		}
+		data, more = data[:end], "…"
+	}
+	if len(data) == 0 || !utf8.Valid(data) || slices.Contains(data, 0) {
+		return ""
+	}
+	return string(data) + more
 }

@@ -50,41 +50,30 @@ func (p *FlowProgress) onlyDelayedStepsLeft() bool {
 	return !p.Unconfirmed && !p.TooLarge && !slices.ContainsFunc(p.Steps, func(s FlowStep) bool { return s.Status != StepDelayed })
 }
 
-// FlowProgress reports the unfinished work of a message and its descendants. The optional allow callback checks that
-// the caller may access the message's channel.
-func (q *Queries) FlowProgress(ctx context.Context, id eventstore.MessageID, allow func(channel string) error) (FlowProgress, error) {
-	return q.confirmedProgress(ctx, id, allow, true)
-}
-
-// FlowProgressInQueues is FlowProgress without the replication points of streams.
-func (q *Queries) FlowProgressInQueues(ctx context.Context, id eventstore.MessageID, allow func(channel string) error) (FlowProgress, error) {
-	return q.confirmedProgress(ctx, id, allow, false)
-}
-
-func (q *Queries) confirmedProgress(ctx context.Context, id eventstore.MessageID, allow func(string) error, points bool) (FlowProgress, error) {
-	progress, found, err := q.flowProgress(ctx, id, allow, points)
+func confirmedProgress(ctx context.Context, log *eventLog, id eventstore.MessageID, allow func(string) error, points bool) (FlowProgress, error) {
+	progress, found, err := flowProgress(ctx, log, id, allow, points)
 	if err == nil && progress.onlyDelayedStepsLeft() {
 		// Traversing the descendants takes several snapshots, so it can see a handler's ack or commit but miss what the
 		// handler published before it. A second traversal starts after all those acks, and so sees everything.
 		var foundAgain map[eventstore.MessageID]bool
-		progress, foundAgain, err = q.flowProgress(ctx, id, allow, points)
+		progress, foundAgain, err = flowProgress(ctx, log, id, allow, points)
 		progress.Unconfirmed = progress.Unconfirmed || !maps.Equal(found, foundAgain)
 	}
 	return progress, wrapPgError(err, "examine the flow of message %d", id)
 }
 
 // flowProgress walks the descendants once, and returns their ids too.
-func (q *Queries) flowProgress(
-	ctx context.Context, id eventstore.MessageID, allow func(string) error, points bool,
+func flowProgress(
+	ctx context.Context, log *eventLog, id eventstore.MessageID, allow func(string) error, points bool,
 ) (progress FlowProgress, found map[eventstore.MessageID]bool, err error) {
 	var streamed []messageCreation
 	ready := map[int]*messageCreation{} // by the index of its step
-	err = q.runOnPrimaryOrArchive(ctx, func(q *Queries) error {
-		start, err := q.findFlowStart(ctx, id, allow)
+	err = log.runOnPrimaryOrArchive(ctx, func(v *logView) error {
+		start, err := findFlowStart(ctx, v, id, allow)
 		if err != nil {
 			return err
 		}
-		w := newFlowWalk(q, FlowFilter{Scope: FlowDescendants, Limit: maxFlowMessages}, flowSortKey{})
+		w := newFlowWalk(v, FlowFilter{Scope: FlowDescendants, Limit: maxFlowMessages}, flowSortKey{})
 		members, err := w.descendants(ctx, start)
 		if err != nil {
 			return err
@@ -94,7 +83,7 @@ func (q *Queries) flowProgress(
 		for _, r := range members {
 			m, t := r.currentState, r.failures
 			if r.State == "" { // the state is unknown, because only the start of a long history was read
-				if m, err = q.message(ctx, r.ID, nil); err != nil {
+				if m, err = replayMessage(ctx, v, r.ID, nil, nil); err != nil {
 					return err
 				}
 				t = failureDetails{inRetryBackoff: m.Attempts > 0, lastFailureReason: failureText(m.Reason, m.ErrorClass, m.Detail)}
@@ -114,13 +103,16 @@ func (q *Queries) flowProgress(
 		return nil
 	})
 	if err == nil && len(ready) > 0 {
-		err = q.fillDeliveryBlockers(ctx, progress.Steps, ready)
+		err = log.readCurrentState(func(db *database) error { return fillDeliveryBlockers(ctx, db, progress.Steps, ready) })
 	}
 	if err != nil || !points || len(streamed) == 0 {
 		return progress, found, err
 	}
-	steps, err := q.unfinishedPointSteps(ctx, streamed)
-	progress.Steps = append(progress.Steps, steps...)
+	err = log.readCurrentState(func(db *database) error {
+		steps, err := unfinishedPointSteps(ctx, db, streamed)
+		progress.Steps = append(progress.Steps, steps...)
+		return err
+	})
 	return progress, found, err
 }
 
@@ -214,7 +206,7 @@ left join lateral (
 ) b on true`
 
 // fillDeliveryBlockers adds to the steps of ready messages what they wait for, apart from a consumer.
-func (q *Queries) fillDeliveryBlockers(ctx context.Context, steps []FlowStep, ready map[int]*messageCreation) error {
+func fillDeliveryBlockers(ctx context.Context, db *database, steps []FlowStep, ready map[int]*messageCreation) error {
 	var (
 		indexes, channels []int32
 		keys              []string
@@ -224,7 +216,7 @@ func (q *Queries) fillDeliveryBlockers(ctx context.Context, steps []FlowStep, re
 		indexes, channels = append(indexes, int32(i)), append(channels, int32(b.ChannelID))
 		keys, ids = append(keys, b.RoutingKey), append(ids, int64(b.ID))
 	}
-	_, err := queryWithGenericPlan(ctx, q.pool, func(row pgx.CollectableRow) (i int, err error) {
+	_, err := queryWithGenericPlan(ctx, db.pool, func(row pgx.CollectableRow) (i int, err error) {
 		var found FlowStep
 		if err = row.Scan(&i, &found.Paused, &found.Behind, &found.BehindUntil); err == nil {
 			steps[i].Paused, steps[i].Behind, steps[i].BehindUntil = found.Paused, found.Behind, found.BehindUntil
@@ -262,12 +254,12 @@ order by m.n, p.name`
 
 // unfinishedPointSteps returns a FlowStep for each replication point that has yet to process one of the given stream messages,
 // or has parked it (set it aside after a failure).
-func (q *Queries) unfinishedPointSteps(ctx context.Context, list []messageCreation) ([]FlowStep, error) {
+func unfinishedPointSteps(ctx context.Context, db *database, list []messageCreation) ([]FlowStep, error) {
 	channels, offsets, positions := make([]int32, len(list)), make([]int64, len(list)), make([]int64, len(list))
 	for i, b := range list {
 		channels[i], offsets[i], positions[i] = int32(b.ChannelID), int64(*b.Offset), int64(b.Position)
 	}
-	return queryWithGenericPlan(ctx, q.pool, func(row pgx.CollectableRow) (step FlowStep, err error) {
+	return queryWithGenericPlan(ctx, db.pool, func(row pgx.CollectableRow) (step FlowStep, err error) {
 		var (
 			n      int
 			parked bool

@@ -32,9 +32,9 @@ type flowWalk struct {
 	limitReached       bool // a limit was reached, so no more descendants are added
 }
 
-func newFlowWalk(q *Queries, f FlowFilter, after flowSortKey) *flowWalk {
+func newFlowWalk(v *logView, f FlowFilter, after flowSortKey) *flowWalk {
 	return &flowWalk{
-		family: family{queries: q, members: map[eventstore.MessageID]*lineageNode{}, capacityLeft: maxFlowMessages}, filter: f, after: after,
+		family: family{view: v, members: map[eventstore.MessageID]*lineageNode{}, capacityLeft: maxFlowMessages}, filter: f, after: after,
 		visited: map[eventstore.MessageID]bool{}, creationByID: map[eventstore.MessageID]*messageCreation{},
 	}
 }
@@ -66,7 +66,7 @@ func (w *flowWalk) readPage(ctx context.Context, start *messageCreation) (flow F
 	for i, r := range members {
 		list[i], flow.Messages = r.creation, append(flow.Messages, r.toFlowMessage())
 	}
-	excerpts, err := w.queries.source.excerpts(ctx, list)
+	excerpts, err := w.view.excerpts(ctx, list, previewBytes+1) // the extra byte shows whether a preview is cut
 	for i, e := range excerpts {
 		flow.Messages[i].fillFromExcerpt(e)
 	}
@@ -102,7 +102,7 @@ func (w *flowWalk) addAncestors(ctx context.Context, id eventstore.MessageID) (l
 // addDescendants adds the requested message's descendants to the flow. If the scope is FlowAll, it then adds the other
 // descendants of its ancestors, starting with its parents.
 func (w *flowWalk) addDescendants(ctx context.Context, line [][]eventstore.MessageID) error {
-	effectsOf, complete, err := w.queries.source.newCausedMessageFinder(ctx)
+	effectsOf, complete, err := newCausedMessageFinder(ctx, w.view)
 	if err != nil {
 		return err
 	}
@@ -225,7 +225,7 @@ func (w *flowWalk) loadCreations(ctx context.Context, ids []eventstore.MessageID
 		}
 	}
 	if len(unread) > 0 {
-		read, err := w.queries.source.creations(ctx, unread)
+		read, err := w.view.creations(ctx, unread)
 		if err != nil {
 			return nil, err
 		}

@@ -3,18 +3,11 @@ package queries
 import (
 	"context"
 	"errors"
-	"math"
 
 	"github.com/jackc/pgx/v5"
 
 	"leat/eventstore"
 )
-
-// Event is an event of the log with the name of its channel.
-type Event struct {
-	eventstore.Event
-	Channel string // "" if the event belongs to no channel
-}
 
 // lateEventDistanceSQL divides the search for a message's events. scanNearbyEventsSQL scans the channel's events up to this many positions after
 // the message's ID. lateEventsSQL looks up the later ones in an index.
@@ -191,111 +184,12 @@ cross join lateral leat_core.event(s.position) e
 left join leat.channels c on c.id = e.channel_id
 order by e.position`
 
-// eventColumns are the columns of leat.events e and leat.channels c that scanEvent reads.
-const eventColumns = columnsBeforePayload + `e.payload` + columnsAfterPayload
-
-const columnsBeforePayload = `e.position,
-       e.at,
-       e.kind::text,
-       coalesce(e.channel_id, 0),
-       e.delivery,
-       e.stream_offset,
-       e.due_at,
-       e.expires_at,
-       e.priority,
-       e.routing_key,
-       `
-
-const columnsAfterPayload = `,
-       e.content_type,
-       e.headers,
-       coalesce(e.actor, ''),
-       e.message_ids,
-       case
-           when e.message_ranges is not null
-           then array(select unnest(array[lower(r), upper(r) - 1]) from unnest(e.message_ranges) r)
-       end,
-       e.origin_ids,
-       e.data,
-       coalesce(c.name, '')`
-
-// History is a page of the events of a message.
-type History struct {
-	OriginID eventstore.MessageID
-	Events   []Event
-	Missing  [][2]eventstore.Position // the gaps of the log since the message was created
-}
-
-// History returns all events that name a message, in order and in pages. The second result
-// is the cursor of the next page, or "" on the last page.
-func (q *Queries) History(ctx context.Context, id eventstore.MessageID, f HistoryFilter) (h History, next string, err error) {
-	after, limit, err := parsePageParams(f.Cursor, f.Limit)
-	if err != nil {
-		return h, "", err
-	}
-	err = q.runOnLogOrArchive(ctx, func(q *Queries) error {
-		b, err := q.findCreation(ctx, id)
-		if err == nil && b == nil {
-			return q.messageNotFound(ctx, id)
-		}
-		if err == nil {
-			h.OriginID = b.Origin
-			h.Events, next, err = q.history(ctx, b, after, limit)
-			if err == nil && next == "" {
-				err = q.source.checkHistory(ctx, b, h.Events)
-			}
-		}
-		return err
-	})
-	if err == nil {
-		h.Missing, err = q.MissingRanges(ctx, eventstore.Position(id), math.MaxInt64)
-	}
-	return h, next, wrapPgError(err, "read history of message %d", id)
-}
-
-// HistoryFilter selects a page of a history.
-type HistoryFilter struct {
-	Cursor string // from an earlier page
-	Limit  int    // 1 to MaxLimit; 0 is DefaultLimit
-}
-
-func (q *Queries) history(ctx context.Context, b *messageCreation, after cursor, limit int) (page []Event, next string, err error) {
-	page, err = q.source.history(ctx, b, after, limit+1)
-	if err != nil {
-		return nil, "", err
-	}
-	if len(page) > limit {
-		page = page[:limit]
-		next = cursor(page[limit-1].Position).String()
-	}
-	return page, next, nil
-}
-
-func (l liveLog) history(ctx context.Context, b *messageCreation, after cursor, limit int) ([]Event, error) {
-	deaths, err := l.q.deadLetterPositions(ctx, []messageCreation{*b})
+func (db *database) history(ctx context.Context, b *messageCreation, after cursor, limit int) ([]Event, error) {
+	deaths, err := db.deadLetterPositions(ctx, []messageCreation{*b})
 	if err != nil {
 		return nil, err
 	}
-	return queryWithGenericPlan(ctx, l.q.pool, scanEvent, historySQL, b.ID, deaths[0], after, b.ChannelID, b.inExchangeOrStream(), limit)
-}
-
-// eachEvent visits the whole history of a message, page by page.
-func (q *Queries) eachEvent(ctx context.Context, b *messageCreation, visit func(Event) (more bool)) error {
-	for after := cursor(0); ; {
-		page, next, err := q.history(ctx, b, after, MaxLimit)
-		if err != nil {
-			return err
-		}
-		for _, e := range page {
-			if !visit(e) {
-				return nil
-			}
-		}
-		if next == "" {
-			return nil
-		}
-		after = cursor(page[len(page)-1].Position)
-	}
+	return queryWithGenericPlan(ctx, db.pool, scanEvent, historySQL, b.ID, deaths[0], after, b.ChannelID, b.inExchangeOrStream(), limit)
 }
 
 // deadLetterPositionsSQL finds the position of the event that dead-lettered each message, which is stored in its queue row. The
@@ -320,19 +214,15 @@ cross join lateral (
     limit 1
 ) d (position)`
 
-// infinitePosition is a sentinel log position, higher than any real one, for an event that has not happened, such as the
-// dead-lettering of a live message.
-const infinitePosition = eventstore.Position(math.MaxInt64)
-
 // deadLetterPositions returns the position at which each message was dead-lettered, or infinitePosition. A dead letter's history ends there, so
 // later events need not be searched. This is only an optimization: during a rebuild of the queue views, and on a
 // replica, it returns never for all messages.
-func (q *Queries) deadLetterPositions(ctx context.Context, messages []messageCreation) ([]eventstore.Position, error) {
+func (db *database) deadLetterPositions(ctx context.Context, messages []messageCreation) ([]eventstore.Position, error) {
 	ids, channels, list := messageParameters(messages)
 	for i := range list {
 		list[i] = infinitePosition
 	}
-	if q.readsReplica() {
+	if db.replica != nil {
 		return list, nil
 	}
 	var (
@@ -349,35 +239,9 @@ func (q *Queries) deadLetterPositions(ctx context.Context, messages []messageCre
 		})
 		return err
 	})
-	err := q.pool.SendBatch(ctx, batch).Close()
+	err := db.pool.SendBatch(ctx, batch).Close()
 	if errors.Is(eventstore.FromPg(err), &eventstore.Error{Code: eventstore.Busy}) {
 		return list, nil
 	}
 	return list, err
-}
-
-// messageParameters returns the messages' IDs and channels as statement parameters, and a slice for the results.
-func messageParameters(messages []messageCreation) (ids []int64, channels []int32, list []eventstore.Position) {
-	for _, b := range messages {
-		ids = append(ids, int64(b.ID))
-		channels = append(channels, int32(b.ChannelID))
-	}
-	return ids, channels, make([]eventstore.Position, len(messages))
-}
-
-func scanEvent(row pgx.CollectableRow) (e Event, err error) {
-	return e, scanEventInto(row, &e)
-}
-
-// scanEventInto reads eventColumns, and further columns into more.
-func scanEventInto(row pgx.CollectableRow, e *Event, more ...any) error {
-	var ends []eventstore.MessageID
-	err := row.Scan(append([]any{
-		&e.Position, &e.At, &e.Kind, &e.ChannelID, &e.Delivery, &e.Offset, &e.DueAt, &e.ExpiresAt, &e.Priority,
-		&e.RoutingKey, &e.Payload, &e.ContentType, &e.Headers, &e.Actor, &e.MessageIDs, &ends, &e.OriginIDs, &e.Data, &e.Channel,
-	}, more...)...)
-	for i := 0; i+1 < len(ends); i += 2 {
-		e.MessageRanges = append(e.MessageRanges, eventstore.MessageRange{First: ends[i], Last: ends[i+1]})
-	}
-	return err
 }

@@ -6,19 +6,6 @@ import (
 	"leat/eventstore"
 )
 
-// keyBackfillSQL reads the progress of building the key index, as positions indexed and positions in total. It returns
-// a row only if the index is more than 250,000 positions behind, which is a few seconds at peak throughput.
-const keyBackfillSQL = `-- queries.keyBackfill
-select greatest(n.position - p.first, 0), p.settled - p.first + 1
-from (
-    select coalesce((select b.first_position from leat.log_begin b), 1) as first,
-           coalesce((select s.high from leat.key_spans s order by s.low desc limit 1), 1) as indexed,
-           leat_core.settled_position() as settled
-    offset 0
-) p
-cross join lateral leat_core.next_event(p.indexed) n
-where p.settled - n.position > 250000`
-
 // keyIndexQuery is what the key index can search by. The empty routing key is not indexed.
 type keyIndexQuery struct {
 	routingKey *string
@@ -48,11 +35,11 @@ const minIndexedRange = 1024
 // searchKeyIndex searches the key index within a range of log positions. It returns the first subrange (the last if
 // backwards is set) and, if the index covers it, the positions that may match. The "enough" argument limits their
 // number.
-func (q *Queries) searchKeyIndex(ctx context.Context, s keyIndexQuery, all positionRange, backwards bool, enough int) (p searchRange, err error) {
+func (db *database) searchKeyIndex(ctx context.Context, s keyIndexQuery, all positionRange, backwards bool, enough int) (p searchRange, err error) {
 	if all.high-all.low < minIndexedRange {
 		return searchRange{positionRange: all}, nil
 	}
-	err = q.pool.QueryRow(ctx, searchKeyIndexSQL, s.routingKey, s.dedupID, int32s(s.channels), all.low, all.high, backwards, enough).
+	err = db.pool.QueryRow(ctx, searchKeyIndexSQL, s.routingKey, s.dedupID, int32s(s.channels), all.low, all.high, backwards, enough).
 		Scan(&p.low, &p.high, &p.candidates)
 	p.indexed = p.candidates != nil
 	return p, err

@@ -37,15 +37,6 @@ type Member struct {
 	NextCopies string  // if copies were omitted, the cursor to pass to Lineage for the rest
 }
 
-// Reasons why a message was derived from its parent, besides "link" and "redrive". CauseDeadLetter: the parent was
-// dead-lettered. CauseRepublish: the parent was published again. CauseCorrection: the message is not a copy, but a
-// corrected replacement for a dead-lettered parent.
-const (
-	CauseDeadLetter = "dead_letter"
-	CauseRepublish  = "republish"
-	CauseCorrection = "correction"
-)
-
 // LineageFilter selects a part of a family.
 type LineageFilter struct {
 	Cursor string // the message's NextCopies from an earlier result, to list more of its copies
@@ -54,10 +45,8 @@ type LineageFilter struct {
 	PointFailures bool // fill Lineage.PointFailures
 }
 
-// Lineage returns the family of a message, starting at its origin. The result is the same for each member. For a large
-// family, it has the members closest to the path from the origin to the message. With a cursor, it has the message, its
-// copies after the cursor, and their copies.
-func (q *Queries) Lineage(ctx context.Context, id eventstore.MessageID, f LineageFilter) (Lineage, error) {
+// readLineage returns the family of a message, starting at its origin.
+func readLineage(ctx context.Context, log *eventLog, id eventstore.MessageID, f LineageFilter) (Lineage, error) {
 	after, limit, err := parsePageParams(f.Cursor, f.Limit)
 	if err != nil {
 		return Lineage{}, err
@@ -66,43 +55,46 @@ func (q *Queries) Lineage(ctx context.Context, id eventstore.MessageID, f Lineag
 		l        Lineage
 		streamed []messageCreation
 	)
-	err = q.runOnLogOrArchive(ctx, func(q *Queries) error {
-		path, err := q.ancestry(ctx, id, maxAncestors)
+	err = log.runOnLogOrArchive(ctx, func(v *logView) error {
+		path, err := v.ancestry(ctx, id, maxAncestors)
 		if err == nil && len(path) == 0 {
-			return q.messageNotFound(ctx, id)
+			return v.messageNotFound(ctx, id)
 		}
 		if err == nil {
 			// If the chain of ancestors was too long to read in full, the lineage starts partway down it and is marked
 			// as truncated.
 			l = Lineage{MessageID: id, OriginID: path[len(path)-1].Origin, Truncated: path[len(path)-1].Parent != 0}
 			slices.Reverse(path)
-			streamed, err = q.fillLineageMembers(ctx, &l, path, eventstore.MessageID(after), limit)
+			streamed, err = fillLineageMembers(ctx, v, &l, path, eventstore.MessageID(after), limit)
 		}
 		if err != nil || after != 0 {
 			return err
 		}
-		origin, err := q.source.excerpts(ctx, path[:1])
+		origin, err := v.excerpts(ctx, path[:1], 0)
 		if len(origin) > 0 {
 			l.ForeignCauses = domain.ForeignCausesIn(origin[0].Headers)
 		}
 		return err
 	})
 	if err == nil {
-		l.Missing, err = q.MissingRanges(ctx, eventstore.Position(l.OriginID), math.MaxInt64)
+		l.Missing, err = log.MissingRanges(ctx, eventstore.Position(l.OriginID), math.MaxInt64)
 	}
-	if err == nil && f.PointFailures && len(streamed) > 0 && q.pool != nil { // an archive has no points
-		l.PointFailures, err = q.failedPointSteps(ctx, streamed)
+	if err == nil && f.PointFailures && len(streamed) > 0 {
+		err = log.readCurrentState(func(db *database) error {
+			l.PointFailures, err = failedPointSteps(ctx, db, streamed)
+			return err
+		})
 	}
 	return l, wrapPgError(err, "read lineage of message %d", id)
 }
 
 // fillLineageMembers fills in the members of a lineage, and returns those that have entered a stream.
-func (q *Queries) fillLineageMembers(ctx context.Context, l *Lineage, path []messageCreation, after eventstore.MessageID, limit int) (streamed []messageCreation, err error) {
+func fillLineageMembers(ctx context.Context, v *logView, l *Lineage, path []messageCreation, after eventstore.MessageID, limit int) (streamed []messageCreation, err error) {
 	depth := 0
 	if after != 0 {
 		depth = len(path) - 1
 	}
-	f := &family{queries: q, members: map[eventstore.MessageID]*lineageNode{}, capacityLeft: limit}
+	f := &family{view: v, members: map[eventstore.MessageID]*lineageNode{}, capacityLeft: limit}
 	if err := f.addWithDescendants(ctx, path[depth:], after); err != nil {
 		return nil, err
 	}
@@ -117,8 +109,8 @@ func (q *Queries) fillLineageMembers(ctx context.Context, l *Lineage, path []mes
 }
 
 // failedPointSteps is like unfinishedPointSteps, but omits the points that only lag or are paused.
-func (q *Queries) failedPointSteps(ctx context.Context, streamed []messageCreation) (failures []FlowStep, err error) {
-	steps, err := q.unfinishedPointSteps(ctx, streamed)
+func failedPointSteps(ctx context.Context, db *database, streamed []messageCreation) (failures []FlowStep, err error) {
+	steps, err := unfinishedPointSteps(ctx, db, streamed)
 	for _, step := range steps {
 		if step.Status == StepFailed || step.pointWillRetry {
 			failures = append(failures, step)
@@ -127,10 +119,9 @@ func (q *Queries) failedPointSteps(ctx context.Context, streamed []messageCreati
 	return failures, err
 }
 
-// FamilyHistory returns a message's origin and its copies, up to MaxLimit, with their events. Unlike Lineage, it goes
-// on to fetch the rest of any truncated history. The last argument limits the number of these extra events.
-func (q *Queries) FamilyHistory(ctx context.Context, id eventstore.MessageID, more int) (Lineage, error) {
-	l, err := q.Lineage(ctx, id, LineageFilter{Limit: MaxLimit})
+// readFamilyHistory returns a lineage, and completes its truncated histories with up to more events.
+func readFamilyHistory(ctx context.Context, log *eventLog, id eventstore.MessageID, more int) (Lineage, error) {
+	l, err := readLineage(ctx, log, id, LineageFilter{Limit: MaxLimit})
 	if err != nil || !l.Truncated {
 		return l, err
 	}
@@ -139,7 +130,7 @@ func (q *Queries) FamilyHistory(ctx context.Context, id eventstore.MessageID, mo
 		m := &l.Members[i]
 		for m.NextEvents != "" && more > 0 {
 			var page History
-			if page, m.NextEvents, err = q.History(ctx, m.ID, HistoryFilter{Cursor: m.NextEvents, Limit: MaxLimit}); err != nil {
+			if page, m.NextEvents, err = readHistory(ctx, log, m.ID, HistoryFilter{Cursor: m.NextEvents, Limit: MaxLimit}); err != nil {
 				return l, err
 			}
 			m.Events = append(m.Events, page.Events...)
@@ -149,3 +140,6 @@ func (q *Queries) FamilyHistory(ctx context.Context, id eventstore.MessageID, mo
 	}
 	return l, nil
 }
+
+// maxAncestors limits the length of the path from a message to its origin.
+const maxAncestors = 1000

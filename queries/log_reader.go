@@ -13,8 +13,8 @@ import (
 
 // LogReader reads the log in order, or in reverse order, piece by piece.
 type LogReader struct {
-	primary             *Queries
-	currentServer       *Queries // where the next events are read: the primary or the replica
+	log                 *eventLog
+	currentServer       *database // where the next events are read: the primary or the replica
 	filter              EventsFilter
 	channels            []eventstore.ChannelID
 	eventsLeft          int                   // how many more events the reader may return
@@ -38,34 +38,28 @@ type LogReader struct {
 	scannedTo    eventstore.Position // where that scan has ended
 }
 
-// positionRange is a range of positions from low to high, both inclusive.
-type positionRange struct{ low, high eventstore.Position }
-
-func (r positionRange) empty() bool { return r.low > r.high }
-
-// ReadLog begins to read the log up to its current end. If an open transaction holds events
-// back, it waits some seconds. Then the error is Busy, and names the session.
-func (q *Queries) ReadLog(ctx context.Context, f EventsFilter) (*LogReader, error) {
-	r, err := q.openLog(ctx, f)
+// ReadLog begins to read the log up to its current end.
+func (l *eventLog) ReadLog(ctx context.Context, f EventsFilter) (*LogReader, error) {
+	r, err := l.openLog(ctx, f)
 	if err != nil {
 		return nil, err
 	}
 	return r, r.reportGaps(ctx)
 }
 
-func (q *Queries) newLogReader(f EventsFilter) *LogReader {
+func (l *eventLog) newLogReader(f EventsFilter) *LogReader {
 	return &LogReader{
-		primary: q, currentServer: q, filter: f, eventsLeft: cmp.Or(f.Limit, math.MaxInt),
+		log: l, currentServer: l.primary, filter: f, eventsLeft: cmp.Or(f.Limit, math.MaxInt),
 		nextRowLimit: firstChunkRows, maxBytes: maxChunkBytes, scanWindow: positionRange{1, 0},
 	}
 }
 
-func (q *Queries) openLog(ctx context.Context, f EventsFilter) (*LogReader, error) {
-	after, err := f.check()
+func (l *eventLog) openLog(ctx context.Context, f EventsFilter) (*LogReader, error) {
+	after, err := checkFilter(&f)
 	if err != nil {
 		return nil, err
 	}
-	r := q.newLogReader(f)
+	r := l.newLogReader(f)
 	if err = r.chooseRange(ctx, after); err != nil {
 		return nil, wrapPgError(err, "read the log")
 	}
@@ -87,9 +81,9 @@ func (q *Queries) openLog(ctx context.Context, f EventsFilter) (*LogReader, erro
 // chooseServer selects the server that returns the next events: the standby or the primary. It also looks up the
 // channels of the filter again, because a new channel may have the name.
 func (r *LogReader) chooseServer(ctx context.Context) error {
-	return r.primary.runPreferringReplica(ctx, func(q *Queries) (err error) {
-		r.currentServer = q
-		r.channels, err = q.channelsNamed(ctx, r.filter.Channel)
+	return r.log.runPreferringReplica(ctx, func(db *database) (err error) {
+		r.currentServer = db
+		r.channels, err = db.channelsNamed(ctx, r.filter.Channel)
 		return err
 	})
 }
@@ -102,11 +96,11 @@ func (r *LogReader) Done() bool {
 
 // awaitOpenTransactions waits for open transactions. After that, the reader can read up to the end.
 func (r *LogReader) awaitOpenTransactions(ctx context.Context) error {
-	settled, err := r.primary.store.Settle(ctx, r.endPosition, r.filter.Until, r.primary.openTxTimeout)
+	settled, err := r.log.primary.store.Settle(ctx, r.endPosition, r.filter.Until, r.log.primary.openTxTimeout)
 	if err != nil {
 		return err
 	}
-	durable, err := r.primary.store.DurablePosition(ctx)
+	durable, err := r.log.primary.store.DurablePosition(ctx)
 	if err != nil {
 		return err
 	}
@@ -146,7 +140,7 @@ func (r *LogReader) Next(ctx context.Context, visit func(*Event)) error {
 	}
 	err := r.readMore(ctx, low, inOrder)
 	if r.currentServer.isReplicaFailure(ctx, err) { // if the replica fails, resume on the primary after the last event
-		r.currentServer = r.primary
+		r.currentServer = r.log.primary
 		err = r.readMore(ctx, low, inOrder)
 	}
 	r.emitRestoreEvent(r.remaining.low, visit)
@@ -269,10 +263,10 @@ func (r *LogReader) lastRead() eventstore.Position {
 // readMessageHistory reads the next events of a message's history.
 func (r *LogReader) readMessageHistory(ctx context.Context, visit func(*Event)) (err error) {
 	if r.filterMessage == nil {
-		err = r.onMessageSource(ctx, func(q *Queries) (err error) {
-			r.filterMessage, err = q.findCreation(ctx, r.filter.MessageID)
+		err = r.onMessageSource(ctx, func(v *logView) (err error) {
+			r.filterMessage, err = v.findCreation(ctx, r.filter.MessageID)
 			if err == nil && r.filterMessage == nil {
-				err = q.source.checkRetained(ctx, eventstore.Position(r.filter.MessageID))
+				err = v.checkRetained(ctx, eventstore.Position(r.filter.MessageID))
 			}
 			return err
 		})
@@ -291,8 +285,8 @@ func (r *LogReader) readMessageHistory(ctx context.Context, visit func(*Event)) 
 		page []Event
 		next string
 	)
-	err = r.onMessageSource(ctx, func(q *Queries) (err error) {
-		page, next, err = q.history(ctx, r.filterMessage, r.historyCursor, MaxLimit)
+	err = r.onMessageSource(ctx, func(v *logView) (err error) {
+		page, next, err = v.messageEvents(ctx, r.filterMessage, r.historyCursor, MaxLimit)
 		return err
 	})
 	if err != nil {
@@ -307,7 +301,7 @@ func (r *LogReader) readMessageHistory(ctx context.Context, visit func(*Event)) 
 			r.historyCursor = cursor(e.Position)
 		default:
 			r.historyCursor = cursor(e.Position)
-			if r.filter.matches(e) {
+			if filterMatches(&r.filter, e) {
 				r.eventsLeft--
 				r.advanceTo(e.Position)
 				visit(e)
@@ -325,10 +319,10 @@ func (r *LogReader) readMessageHistory(ctx context.Context, visit func(*Event)) 
 func (r *LogReader) historyBackwards(ctx context.Context, visit func(*Event)) error {
 	var last []Event // the newest events that match
 	keep := min(r.eventsLeft, MaxLimit)
-	err := r.onMessageSource(ctx, func(q *Queries) error {
+	err := r.onMessageSource(ctx, func(v *logView) error {
 		last = nil
-		return q.eachEvent(ctx, r.filterMessage, func(e Event) bool {
-			if e.Position >= r.remaining.low && e.Position <= r.remaining.high && r.filter.matches(&e) {
+		return v.eachEvent(ctx, r.filterMessage, func(e Event) bool {
+			if e.Position >= r.remaining.low && e.Position <= r.remaining.high && filterMatches(&r.filter, &e) {
 				if last = append(last, e); len(last) > 2*keep {
 					last = slices.Clone(last[len(last)-keep:])
 				}
@@ -368,13 +362,13 @@ func (r *LogReader) findRestoreEvent(ctx context.Context) error {
 		return nil
 	}
 	var at eventstore.Position
-	if err := r.primary.pool.QueryRow(ctx, findRestoreEventSQL, pgx.QueryExecModeCacheDescribe, r.remaining.low).Scan(&at); err != nil || at == 0 {
+	if err := r.log.primary.pool.QueryRow(ctx, findRestoreEventSQL, pgx.QueryExecModeCacheDescribe, r.remaining.low).Scan(&at); err != nil || at == 0 {
 		return err
 	}
-	unfiltered := LogReader{currentServer: r.primary, scanWindow: positionRange{at, at}, maxBytes: maxChunkBytes}
+	unfiltered := LogReader{currentServer: r.log.primary, scanWindow: positionRange{at, at}, maxBytes: maxChunkBytes}
 	_, err := unfiltered.readChunk(ctx, 1, func(e *Event) {
-		if r.filter.MessageID != 0 || !r.filter.matches(e) {
-			r.pendingRestoreEvent = new(e.clone())
+		if r.filter.MessageID != 0 || !filterMatches(&r.filter, e) {
+			r.pendingRestoreEvent = new(cloneEvent(e))
 		}
 	})
 	return err

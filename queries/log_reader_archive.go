@@ -11,28 +11,6 @@ import (
 	"leat/eventstore/wire"
 )
 
-// decodedEventBytes is roughly the memory of an event without its variable-length fields.
-const decodedEventBytes = 512
-
-// readArchive calls use with the part of the archive that precedes the log, possibly more than once. It returns false if
-// there is no archive, or if that does not reach the log's beginning.
-func (q *Queries) readArchive(ctx context.Context, use func(*archivedLog) error) (found bool, err error) {
-	err = q.runOnPrimaryOrArchive(ctx, func(q *Queries) error {
-		a, _ := q.source.(*archivedLog)
-		if t, ok := q.source.(*tieredLog); ok {
-			if err := t.requireArchive(); err != nil {
-				return err
-			}
-			a = t.archived
-		}
-		if found = a != nil; !found {
-			return nil
-		}
-		return use(a)
-	})
-	return found, err
-}
-
 // start returns where the archive begins, or the given start of the log if the archive has nothing older.
 func (a *archivedLog) start(ofLog historyStart) (historyStart, error) {
 	if a.archive.First > a.end {
@@ -65,7 +43,7 @@ func (r *LogReader) chooseRange(ctx context.Context, after eventstore.Position) 
 			after = 0
 		}
 	}
-	r.remaining, r.endPosition, err = r.primary.positionRangeFor(ctx, &live, after)
+	r.remaining, r.endPosition, err = r.log.primary.positionRangeFor(ctx, &live, after)
 	if !old.empty() {
 		r.remaining.low = old.low
 	}
@@ -76,19 +54,20 @@ func (r *LogReader) chooseRange(ctx context.Context, after eventstore.Position) 
 // r.logBegin if the reader uses the archive. That takes a request that names a time or position before the log: other
 // requests must not become slow, or depend on the archive, when retention runs.
 func (r *LogReader) archivedRange(ctx context.Context, after eventstore.Position) (old positionRange, err error) {
-	f, q, old := r.filter, r.primary, positionRange{1, 0}
+	f := r.filter
+	old = positionRange{1, 0}
 	switch {
 	case after > 0 && !f.Backwards:
 		f.From = max(f.From, after+1)
 	case after > 1:
 		f.To = min(cmp.Or(f.To, after), after-1)
 	}
-	start, err := q.logStart(ctx)
+	start, err := r.log.primary.logStart(ctx)
 	if err != nil {
 		return old, err
 	}
 	if f.MessageID != 0 { // a message has its whole history, or is refused
-		if q.archive != nil && !f.Kept && eventstore.Position(f.MessageID) < start.position {
+		if r.log.archive != nil && !f.Kept && eventstore.Position(f.MessageID) < start.position {
 			r.logBegin = start.position
 		}
 		return old, nil
@@ -102,13 +81,13 @@ func (r *LogReader) archivedRange(ctx context.Context, after eventstore.Position
 	case f.Kept:
 		f.omit(start.dropped())
 		return old, nil
-	case q.archive != nil && !byPosition && !byTime:
+	case r.log.archive != nil && !byPosition && !byTime:
 		f.omit(start.unread())
 		return old, nil
 	}
-	_, err = q.readArchive(ctx, func(a *archivedLog) (err error) {
+	_, err = r.log.readArchive(ctx, func(a *archivedLog) (err error) {
 		r.logBegin = a.end + 1
-		if old, r.archivedGaps, err = a.rangeAndGaps(ctx, f); err == nil {
+		if old, r.archivedGaps, err = a.rangeAndGaps(f); err == nil {
 			start, err = a.start(start)
 		}
 		return err
@@ -124,11 +103,11 @@ func (r *LogReader) archivedRange(ctx context.Context, after eventstore.Position
 
 // rangeAndGaps returns the positions in which a filter's events can lie, and the gaps among them. It looks up the positions
 // of times only if there are gaps, because a scan skips the files of other periods anyway.
-func (a *archivedLog) rangeAndGaps(ctx context.Context, f EventsFilter) (positionRange, [][2]eventstore.Position, error) {
+func (a *archivedLog) rangeAndGaps(f EventsFilter) (positionRange, [][2]eventstore.Position, error) {
 	if len(a.archive.Missing(f.From, a.end)) == 0 {
 		f.Since, f.Until = time.Time{}, time.Time{}
 	}
-	all, err := a.searchablePositions(ctx, &f)
+	all, err := a.searchablePositions(&f)
 	return all, a.archive.Missing(all.low, all.high), err
 }
 
@@ -152,7 +131,7 @@ const archivedChunkEvents = 1024
 // readArchivedChunk reads the next events from the archive. It waits some seconds for erasures to reach the files.
 func (r *LogReader) readArchivedChunk(ctx context.Context, visit func(*Event)) error {
 	if len(r.scanned) == 0 {
-		deadline := time.Now().Add(r.primary.openTxTimeout)
+		deadline := time.Now().Add(r.log.primary.openTxTimeout)
 		events, last, err := r.scanArchive(ctx)
 		for errors.Is(err, errArchiveErasing) && time.Now().Before(deadline) && supervise.Sleep(ctx, 200*time.Millisecond) {
 			events, last, err = r.scanArchive(ctx)
@@ -182,25 +161,25 @@ select exists (select from leat.archive_erasures x, leat.archiver a where x.due_
 // scanArchive returns the matching events of a bounded part of the archive, and the last position of that part.
 func (r *LogReader) scanArchive(ctx context.Context) (events []*Event, last eventstore.Position, err error) {
 	var erasing bool // read before the manifest, which then has the erasures that have left the queue
-	if err := r.primary.pool.QueryRow(ctx, archiveIsErasingSQL).Scan(&erasing); err != nil || erasing {
+	if err := r.log.primary.pool.QueryRow(ctx, archiveIsErasingSQL).Scan(&erasing); err != nil || erasing {
 		return nil, 0, cmp.Or[error](err, errArchiveErasing)
 	}
 	f := &r.filter
-	found, err := r.primary.readArchive(ctx, func(a *archivedLog) error {
+	found, err := r.log.readArchive(ctx, func(a *archivedLog) error {
 		r.logBegin = a.end + 1 // retention may have moved it
 		low, high, scanned, size := r.remaining.low, min(r.remaining.high, a.end), 0, 0
 		if events, last = nil, high; f.Backwards {
 			last = low
 		}
 		return a.archive.Scan(low, high, f.Backwards, f.Since, f.Until, f.Kinds, *cmp.Or(f.RoutingKey, new("")), func(w *wire.Event) (bool, error) {
-			if e := fromWire(w); f.matches(e) {
-				if e.Payload != nil && a.liveTail.isErased(eventstore.MessageID(e.Position)) {
+			if e := fromWire(w); filterMatches(f, e) {
+				if e.Payload != nil && a.isErased(eventstore.MessageID(e.Position)) {
 					return false, errArchiveErasing
 				}
 				if f.WithoutPayload {
 					e.Payload = nil
 				}
-				events, size = append(events, e), size+e.variableSizeBytes()+decodedEventBytes
+				events, size = append(events, e), size+variableSizeBytes(e)+decodedEventBytes
 			}
 			if scanned++; scanned < maxWindowEvents && len(events) < r.eventsLeft && size < min(r.maxBytes, maxPageBytes) {
 				return true, nil
@@ -216,9 +195,9 @@ func (r *LogReader) scanArchive(ctx context.Context) (events []*Event, last even
 }
 
 // onMessageSource runs a query about the filter's message where its history is.
-func (r *LogReader) onMessageSource(ctx context.Context, ask func(*Queries) error) error {
+func (r *LogReader) onMessageSource(ctx context.Context, ask func(*logView) error) error {
 	if r.logBegin == 0 {
-		return ask(r.currentServer)
+		return ask(r.currentServer.asView())
 	}
-	return r.primary.runOnPrimaryOrArchive(ctx, ask)
+	return r.log.runOnPrimaryOrArchive(ctx, ask)
 }

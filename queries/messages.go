@@ -2,7 +2,6 @@ package queries
 
 import (
 	"context"
-	"encoding/json"
 	"math"
 	"strings"
 	"time"
@@ -11,57 +10,6 @@ import (
 
 	"leat/eventstore"
 )
-
-// State says where a message is.
-type State string
-
-// States of a message: four for messages in a queue, then those of messages that have left
-// it.
-const (
-	Ready    State = "ready"
-	Delayed  State = "delayed"
-	InFlight State = "in_flight"
-	Dead     State = "dead"
-
-	Acked     State = "acked"
-	Discarded State = "discarded"
-	Purged    State = "purged"
-	Expired   State = "expired"
-	Deleted   State = "deleted" // deleted with its channel
-)
-
-// Message is a message as its queue, or the log, has it.
-type Message struct {
-	ID          eventstore.MessageID
-	OriginID    eventstore.MessageID
-	Channel     string
-	RoutingKey  string
-	Priority    int
-	Offset      *eventstore.Offset // set only in a stream
-	State       State
-	Attempts    int // deliveries that count as attempts
-	PublishedAt time.Time
-	DueAt       *time.Time // delayed, or dead behind a circuit: earliest time of the next delivery
-	ExpiresAt   *time.Time
-	Delivery    eventstore.Position // in flight: the current delivery
-	LeaseUntil  *time.Time          // in flight: end of the lease
-	Owner       string              // in flight: name of the consumer
-	Reason      string              // dead: why the message died
-	Detail      string              // dead: reason that the last consumer gave
-	ErrorClass  string              // dead: error class that the last consumer gave
-	DiedAt      *time.Time          // dead: time of death
-	DeadKind    string              // dead, in a FIFO queue: failed, held or skipped; "" in the past and in a search
-	Payload     []byte
-	PayloadSize int    // full size of the payload if Payload is truncated; otherwise 0
-	Excerpt     string // the matching part of the payload or metadata; set only by Find
-	ContentType string
-	Headers     json.RawMessage
-	CausedBy    []eventstore.MessageID // a copy has the causes of its origin
-	Cancelled   bool                   // purged: it was cancelled, by ID or by routing key
-
-	End     *Event  // the event with which it ended; set only by Find, with Full or Ended
-	History []Event // set only by Find, with Full
-}
 
 // WholePayload reads payloads of any size.
 const WholePayload = math.MaxInt32
@@ -273,7 +221,7 @@ func (q *Queries) Messages(ctx context.Context, queue string, f MessagesFilter) 
 	if err != nil {
 		return nil, "", wrapPgError(err, "look into queue %q", queue)
 	}
-	page, next = trimPage(rows, limit, Message.cursorID)
+	page, next = trimPage(rows, limit, func(m Message) int64 { return int64(m.ID) })
 	return setChannel(queue, page), next, nil
 }
 
@@ -324,8 +272,6 @@ func (f *MessagesFilter) deadLetterCauseArg() []*string {
 	return []*string{nullIfEmpty(f.Reason), f.Detail, f.ErrorClass}
 }
 
-func (m Message) cursorID() int64 { return int64(m.ID) }
-
 // setChannel sets the channel of the messages.
 func setChannel(queue string, page []Message) []Message {
 	for i := range page {
@@ -333,9 +279,6 @@ func setChannel(queue string, page []Message) []Message {
 	}
 	return page
 }
-
-// stateByNumber are the states by their numbers in leat.queue_runs.
-var stateByNumber = []State{Ready, Delayed, InFlight, Dead}
 
 func stateNumber(s State) (*int16, error) {
 	if s == "" {
@@ -368,4 +311,29 @@ func scanMessage(row pgx.CollectableRow, total *int) (m Message, err error) {
 		m.Delivery = 0 // for a dead letter, this column holds the dead-letter event's position instead
 	}
 	return m, nil
+}
+
+// rowWithTotal is a result row, along with the number of rows that its page would have if it had no byte limit.
+type rowWithTotal[T any] struct {
+	row   T
+	total int
+}
+
+// withTotal makes a scan function for rows that have the total as their last column.
+func withTotal[T any](scan func(row pgx.CollectableRow, total *int) (T, error)) pgx.RowToFunc[rowWithTotal[T]] {
+	return func(row pgx.CollectableRow) (s rowWithTotal[T], err error) {
+		s.row, err = scan(row, &s.total)
+		return s, err
+	}
+}
+
+// trimPage removes the extra row that was fetched to detect a next page, and returns that page's cursor.
+func trimPage[T any](rows []rowWithTotal[T], limit int, id func(T) int64) (page []T, next string) {
+	for _, r := range rows[:min(len(rows), limit)] {
+		page = append(page, r.row)
+	}
+	if len(page) > 0 && rows[0].total > len(page) {
+		next = cursor(id(page[len(page)-1])).String()
+	}
+	return page, next
 }

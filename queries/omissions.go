@@ -25,8 +25,8 @@ select b.first_position,
 from (select coalesce((select b.first_position from leat.log_begin b), 1) as first_position offset 0) b
 cross join lateral leat_core.next_event(b.first_position) e`
 
-func (q *Queries) logStart(ctx context.Context) (s historyStart, err error) {
-	if err = q.pool.QueryRow(ctx, logStartSQL).Scan(&s.position, &s.at); errors.Is(err, pgx.ErrNoRows) {
+func (db *database) logStart(ctx context.Context) (s historyStart, err error) {
+	if err = db.pool.QueryRow(ctx, logStartSQL).Scan(&s.position, &s.at); errors.Is(err, pgx.ErrNoRows) {
 		return historyStart{position: 1}, nil
 	}
 	return s, err
@@ -55,33 +55,32 @@ func (s historyStart) unread() spec.Omission {
 	}
 }
 
-// Pruned says what retention and gaps have taken from statistics and the other summaries of the log in a period, whose
-// ends may be zero.
-func (q *Queries) Pruned(ctx context.Context, since, until time.Time) ([]spec.Omission, error) {
-	omitted, err := q.gapsIn(ctx, since, until)
+// Pruned says what the summaries of a period lack.
+func (l *eventLog) Pruned(ctx context.Context, since, until time.Time) ([]spec.Omission, error) {
+	omitted, err := l.primary.gapsIn(ctx, since, until)
 	if err != nil {
 		return nil, err
 	}
-	start, err := q.logStart(ctx)
+	start, err := l.primary.logStart(ctx)
 	if err != nil || !start.cuts(0, since) {
 		return omitted, wrapPgError(err, "find the beginning of the log")
 	}
 	o := start.dropped()
-	if q.archive != nil {
+	if l.archive != nil {
 		o.Detail = fmt.Sprintf("Retention has dropped the summaries of events before %v. Read the log of that period instead, which continues into the archive.", start)
 	}
 	return append(omitted, o), nil
 }
 
 // gapsIn names the gaps of the log in a period.
-func (q *Queries) gapsIn(ctx context.Context, since, until time.Time) ([]spec.Omission, error) {
-	gaps, err := q.MissingRanges(ctx, 1, math.MaxInt64)
+func (db *database) gapsIn(ctx context.Context, since, until time.Time) ([]spec.Omission, error) {
+	gaps, err := db.gaps(ctx, 1, math.MaxInt64)
 	if len(gaps) == 0 {
 		return nil, err
 	}
-	period, _, err := q.positionRangeFor(ctx, &EventsFilter{Since: since, Until: until, AcrossGaps: true}, 0)
+	period, _, err := db.positionRangeFor(ctx, &EventsFilter{Since: since, Until: until, AcrossGaps: true}, 0)
 	if err == nil {
-		gaps, err = q.MissingRanges(ctx, period.low, period.high)
+		gaps, err = db.gaps(ctx, period.low, period.high)
 	}
 	return gapOmissions(gaps), wrapPgError(err, "find the gaps of a period")
 }
@@ -93,20 +92,20 @@ func gapOmissions(gaps [][2]eventstore.Position) (omitted []spec.Omission) {
 	return omitted
 }
 
-// Dropped says if events from a position and a time on are in neither the log nor the archive. Either may be zero.
-func (q *Queries) Dropped(ctx context.Context, from eventstore.Position, since time.Time) ([]spec.Omission, error) {
-	omitted, err := q.unsearched(ctx, &FindFilter{From: from}, since, false)
+// Dropped says if events from a position and a time on are in neither the database nor the archive.
+func (l *eventLog) Dropped(ctx context.Context, from eventstore.Position, since time.Time) ([]spec.Omission, error) {
+	omitted, err := l.unsearched(ctx, from, since, false)
 	return omitted, wrapPgError(err, "find the beginning of the history")
 }
 
 // unsearched says what a search leaves out before its start. byDefault means that the caller has not chosen that start.
-func (q *Queries) unsearched(ctx context.Context, f *FindFilter, since time.Time, byDefault bool) (_ []spec.Omission, err error) {
+func (l *eventLog) unsearched(ctx context.Context, from eventstore.Position, since time.Time, byDefault bool) (_ []spec.Omission, err error) {
 	var start historyStart
-	if q.pool != nil {
-		start, err = q.logStart(ctx)
+	if l.primary != nil {
+		start, err = l.primary.logStart(ctx)
 	}
-	if err == nil && (q.pool == nil || start.cuts(f.From, since)) {
-		_, err = q.readArchive(ctx, func(a *archivedLog) (err error) {
+	if err == nil && (l.primary == nil || start.cuts(from, since)) {
+		_, err = l.readArchive(ctx, func(a *archivedLog) (err error) {
 			start, err = a.start(start)
 			return err
 		})
@@ -114,28 +113,15 @@ func (q *Queries) unsearched(ctx context.Context, f *FindFilter, since time.Time
 	switch {
 	case err != nil:
 		return nil, err
-	case start.cuts(f.From, since):
+	case start.cuts(from, since):
 		return []spec.Omission{start.dropped()}, nil
 	case byDefault && !since.IsZero() && (start.position > 1 || !start.at.IsZero() && start.at.Before(since)):
 		older := "older messages"
-		if start.position > 1 && q.archive != nil {
+		if start.position > 1 && l.archive != nil {
 			older += ", including those that retention has left to the archive"
 		}
 		detail := fmt.Sprintf("By default, the search goes back to %s. Give an earlier start to find %s.", since.UTC().Format(time.RFC3339), older)
 		return []spec.Omission{{Reason: "period", Parameter: "since", Detail: detail}}, nil
 	}
 	return nil, nil
-}
-
-const streamsAsOfSQL = `-- queries.StreamsAsOf
-select c.name
-from leat.channels c
-where ` + channelExistedSQL + `
-  and c.kind = 'stream'
-order by c.name`
-
-// StreamsAsOf returns the names of the streams that existed at the moment, which ChannelsAsOf leaves out.
-func (q *Queries) StreamsAsOf(ctx context.Context, m Moment) ([]string, error) {
-	names, err := collect(ctx, q.pool, pgx.RowTo[string], streamsAsOfSQL, m.Position, nil)
-	return names, wrapPgError(err, "list streams as of %d", m.Position)
 }

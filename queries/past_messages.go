@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"leat/eventstore"
-	"leat/eventstore/archive"
 	"leat/eventstore/wire"
 )
 
@@ -28,21 +27,18 @@ type PastMessage struct {
 	Gone     bool                // it was erased, or its origin is older than the archive
 }
 
-// PastMessages visits archived messages in the order in which they entered their channel, and returns the range of
-// positions read. q must have an archive. If an erasure rewrites an archive file during the read, it resumes after the
-// last visited message.
-func (q *Queries) PastMessages(ctx context.Context, f PastFilter, visit func(*PastMessage) error) (from, to eventstore.Position, err error) {
+// pastMessages visits the archived messages of a channel in order, and returns the range of positions read.
+func pastMessages(ctx context.Context, log *eventLog, f PastFilter, visit func(*PastMessage) error) (from, to eventstore.Position, err error) {
 	var last searchHit
-	err = q.archive.Read(ctx, func(s *archive.Snapshot) error {
-		a := &archivedLog{archive: s, end: s.Last}
-		all, err := a.rangeForPastFilter(ctx, &f)
+	err = log.readWholeArchive(ctx, func(a *archivedLog) error {
+		all, err := rangeForPastFilter(a, &f)
 		if err != nil {
 			return err
 		}
 		if to == 0 {
 			from, to = all.low, all.high
 		}
-		return s.Arrivals([]string{f.Channel}, max(from, last.position), to, func(w *wire.Event) (bool, error) {
+		return a.archive.Arrivals([]string{f.Channel}, max(from, last.position), to, func(w *wire.Event) (bool, error) {
 			e := fromWire(w)
 			d := arrivalDataOf(e)
 			list := creationsOf(e, &d)
@@ -67,9 +63,9 @@ func (q *Queries) PastMessages(ctx context.Context, f PastFilter, visit func(*Pa
 	return from, to, wrapPgError(err, "read the messages of %s", f.Channel)
 }
 
-func (a *archivedLog) rangeForPastFilter(ctx context.Context, f *PastFilter) (all positionRange, err error) {
+func rangeForPastFilter(a *archivedLog, f *PastFilter) (all positionRange, err error) {
 	events := EventsFilter{From: f.From, To: f.To, Since: f.Since, Until: f.Until}
-	if _, err := events.check(); err != nil {
+	if _, err := checkFilter(&events); err != nil {
 		return all, err
 	}
 	if f.FromOffset != nil && f.ToOffset != nil && *f.ToOffset < *f.FromOffset {
@@ -92,7 +88,7 @@ func (a *archivedLog) rangeForPastFilter(ctx context.Context, f *PastFilter) (al
 	if err != nil {
 		return all, err
 	}
-	all, err = a.positionsFrom(ctx, begin, &events)
+	all, err = a.positionsFrom(begin, &events)
 	all.low = max(all.low, c.Declared)
 	return all, err
 }

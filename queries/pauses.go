@@ -3,6 +3,7 @@ package queries
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"math"
 	"slices"
 
@@ -36,9 +37,9 @@ from (
 where a.paused <> a.before or (a.paused is not null and a.before is null)
 order by a.position`
 
-func (l liveLog) pauseEvents(ctx context.Context, list []messageCreation) ([][]pauseStateEvent, error) {
+func livePauses(ctx context.Context, db *database, list []messageCreation) ([][]pauseStateEvent, error) {
 	_, ids, _ := messageParameters(list)
-	all, err := collect(ctx, l.q.pool, scanPauseStateEvent, pausesSQL, slices.Compact(slices.Sorted(slices.Values(ids))))
+	all, err := collect(ctx, db.pool, scanPauseStateEvent, pausesSQL, slices.Compact(slices.Sorted(slices.Values(ids))))
 	channels := map[eventstore.ChannelID][]pauseStateEvent{}
 	for _, e := range all {
 		channels[e.ChannelID] = append(channels[e.ChannelID], e)
@@ -50,16 +51,53 @@ func (l liveLog) pauseEvents(ctx context.Context, list []messageCreation) ([][]p
 	return pauses, err
 }
 
+// prependArchivedPauses puts the archived events of the queue of each message before those in pauses.
+func prependArchivedPauses(a *archivedLog, list []messageCreation, pauses [][]pauseStateEvent) error {
+	for n := range list {
+		c, err := a.archive.Channel(list[n].Channel, list[n].Position)
+		if err != nil {
+			return err
+		}
+		if c.Deleted > 0 && c.Deleted < list[n].Position { // an earlier channel of the same name
+			continue
+		}
+		var earlier []pauseStateEvent
+		for _, e := range c.Settings {
+			var data struct {
+				Paused *string `json:"paused"`
+			}
+			if e.Position <= a.end && json.Unmarshal(e.Data, &data) == nil && data.Paused != nil {
+				shown := eventstore.Event{
+					Position: e.Position, At: e.At, Kind: eventstore.Kind(e.Kind), Actor: e.Actor,
+					Data: jsonbObject{"paused": parseJSONBObject(e.Data)["paused"]}.marshal(),
+				}
+				earlier = append(earlier, pauseStateEvent{Event{Event: shown}, *data.Paused})
+			}
+		}
+		pauses[n] = append(earlier, pauses[n]...)
+	}
+	return nil
+}
+
 // addPauses adds each queue's pause and resume events to the histories of the lineage's messages in that queue. These
 // events delay messages but do not list their IDs, so they need a separate lookup.
 func (f *family) addPauses(ctx context.Context) error {
 	var queued []messageCreation
+	oldest := eventstore.MessageID(infinitePosition)
 	for _, r := range f.members {
 		if !r.creation.inExchangeOrStream() {
 			queued = append(queued, r.creation)
+			oldest = min(oldest, r.ID)
 		}
 	}
-	pauses, err := f.queries.source.pauseEvents(ctx, queued)
+	pauses := make([][]pauseStateEvent, len(queued))
+	err := f.view.readAll(f.view.contextOf(oldest), partReaders{
+		inDatabase: func(db *database, _ positionRange) (err error) {
+			pauses, err = livePauses(ctx, db, queued)
+			return err
+		},
+		inArchive: func(a *archivedLog, _ positionRange) error { return prependArchivedPauses(a, queued, pauses) },
+	})
 	if err != nil {
 		return err
 	}

@@ -70,21 +70,19 @@ type ReconciledApart struct {
 	Messages int64
 }
 
-// Reconcile checks that each message in one channel has caused exactly one message in another, and returns a page of
-// results. All pages evaluate the log as of the first page's request. See docs/guides/reconcile.md or the CLI help for
-// the rules.
-func (q *Queries) Reconcile(ctx context.Context, f ReconcileFilter) (page Reconciliation, err error) {
+// reconcilePage computes a page of a reconciliation.
+func reconcilePage(ctx context.Context, log *eventLog, bounds reconcileBounds, f ReconcileFilter) (page Reconciliation, err error) {
 	selects, err := f.check()
 	if err != nil {
 		return page, err
 	}
 	c, err := parseReconcileCursor(f.Cursor)
 	if err == nil && f.Cursor == "" {
-		c, err = q.beginReconcile(ctx, &f)
+		c, err = beginReconcile(ctx, log, bounds, &f)
 	}
 	if err == nil {
-		err = q.runOnLogOrArchive(ctx, func(tier *Queries) error {
-			r := &reconciler{ReconcileFilter: &f, messageFilter: selects, cursor: c, log: tier.source, maxWalkSize: q.reconcileBounds.walkSize}
+		err = log.runOnLogOrArchive(ctx, func(v *logView) error {
+			r := &reconciler{ReconcileFilter: &f, messageFilter: selects, cursor: c, view: v, bounds: bounds}
 			err := r.run(ctx)
 			page = r.page
 			return err
@@ -99,7 +97,7 @@ func (f *ReconcileFilter) periodFilter() *EventsFilter {
 
 func (f *ReconcileFilter) check() (matching.Filter, error) {
 	selects, badMatch := matching.NewFilter(f.Match)
-	_, badPeriod := f.periodFilter().check()
+	_, badPeriod := checkFilter(f.periodFilter())
 	faults := []error{badMatch, badPeriod}
 	require := func(holds bool, field, rule string) {
 		if !holds {
@@ -117,88 +115,30 @@ func (f *ReconcileFilter) check() (matching.Filter, error) {
 }
 
 // beginReconcile fixes the period to check, and the moment as of which all pages are evaluated.
-func (q *Queries) beginReconcile(ctx context.Context, f *ReconcileFilter) (c reconcileCursor, err error) {
-	if err := q.requireChannels(ctx, append([]string{f.Source, f.Target}, f.Via...)); err != nil {
+func beginReconcile(ctx context.Context, log *eventLog, bounds reconcileBounds, f *ReconcileFilter) (c reconcileCursor, err error) {
+	if err := log.requireChannels(ctx, append([]string{f.Source, f.Target}, f.Via...)); err != nil {
 		return c, err
 	}
-	if q.pool != nil {
-		if c.horizon, err = q.liveHorizon(ctx); err != nil {
-			return c, err
-		}
+	err = log.readEnd(ctx, func(db *database) error {
+		c.horizon, err = liveHorizon(ctx, db, bounds)
+		return err
+	}, func(a *archivedLog) error {
+		c.horizon, err = archivedHorizon(a)
+		return err
+	})
+	if err != nil {
+		return c, err
 	}
-	err = q.runOnPrimaryOrArchive(ctx, func(q *Queries) error {
-		if a, alone := q.source.(*archivedLog); alone {
-			if c.horizon, err = a.reconcileHorizon(); err != nil {
-				return err
-			}
-		}
-		period, err := q.source.searchablePositions(ctx, f.periodFilter())
+	err = log.runOnPrimaryOrArchive(ctx, func(v *logView) error {
+		period, err := v.searchablePositions(ctx, f.periodFilter())
 		if err != nil {
 			return err
 		}
 		c.From, c.To, c.Next = period.low, min(period.high, c.Judged), period.low
-		c.Dropped, err = isPeriodStartDropped(ctx, q.source, f, period.low)
+		c.Dropped, err = v.isPeriodStartDropped(ctx, f.periodFilter(), period.low)
 		return err
 	})
 	return c, err
-}
-
-// requireChannels rejects a name that no channel has ever had. With a database it looks up each name; with only an
-// archive it has to list all channels.
-func (q *Queries) requireChannels(ctx context.Context, names []string) (err error) {
-	var archived []ChannelName
-	if q.pool == nil {
-		archived, err = q.ChannelNames(ctx)
-	}
-	for _, name := range names {
-		switch {
-		case err != nil:
-		case q.pool != nil && name != "" && checkText("", name) == nil:
-			_, err = q.channelsNamed(ctx, name)
-		case !slices.ContainsFunc(archived, func(c ChannelName) bool { return c.Name == name }):
-			err = channelNotFound(name)
-		}
-	}
-	return err
-}
-
-// isPeriodStartDropped reports whether retention has cut off the start of the period to reconcile, by dropping the events
-// before its first position, low.
-func isPeriodStartDropped(ctx context.Context, s eventSource, f *ReconcileFilter, low eventstore.Position) (bool, error) {
-	if f.From > 0 || low <= 1 {
-		return false, nil
-	}
-	begin, first, err := beginAndFirstEventPosition(ctx, s, low)
-	if err != nil {
-		return false, err
-	}
-	if first == low { // no retained event precedes the period, so report whether retention has dropped any
-		return begin > 1, nil
-	}
-	if err = s.checkRetained(ctx, low-1); errors.Is(err, &eventstore.Error{Code: eventstore.EventsGone}) {
-		return true, nil
-	}
-	return false, err
-}
-
-// beginAndFirstEventPosition returns the lowest position that the log or archive covers, and the position of its first actual event.
-// The latter is capped at the end argument.
-func beginAndFirstEventPosition(ctx context.Context, s eventSource, end eventstore.Position) (begin, first eventstore.Position, err error) {
-	live, _ := s.(liveLog)
-	switch s := s.(type) {
-	case *archivedLog:
-		first, err = s.archive.FirstSince(time.Time{}, s.archive.First, end-1)
-		return s.archive.First, first, err
-	case *tieredLog:
-		if live = s.liveLog; s.archived != nil {
-			return beginAndFirstEventPosition(ctx, s.archived, end)
-		}
-	}
-	if err := live.q.pool.QueryRow(ctx, logBeginSQL).Scan(&begin); err != nil {
-		return 0, 0, err
-	}
-	first, err = live.q.firstPositionSince(ctx, time.Time{}, begin, end)
-	return begin, first, err
 }
 
 // reconcileBounds limits the work for one page. Tests lower it.
@@ -214,11 +154,11 @@ type reconciler struct {
 	*ReconcileFilter
 	messageFilter  matching.Filter // nil selects all
 	cursor         reconcileCursor
-	log            eventSource
+	view           *logView
 	tiers          []storageTier // the archive and the live log, in position order
 	targetArrivals []arrival     // the target channel's messages published within this page's positions, in order
 	visitedCount   int
-	maxWalkSize    int
+	bounds         reconcileBounds
 	page           Reconciliation
 }
 
@@ -231,7 +171,7 @@ func (r *reconciler) run(ctx context.Context) (err error) {
 	if c.Next > c.To {
 		return nil
 	}
-	if r.tiers, err = storageTiers(ctx, r.log, positionRange{c.Next, c.Seen}, c.Judged); err != nil {
+	if r.tiers, err = r.storageTiers(ctx, c.Next); err != nil {
 		return err
 	}
 	messages, last, err := r.readSourceMessages(ctx)

@@ -2,26 +2,23 @@ package queries
 
 import (
 	"context"
-	"errors"
 	"slices"
-
-	"github.com/jackc/pgx/v5"
 
 	"leat/eventstore"
 	"leat/eventstore/archive"
 	"leat/eventstore/wire"
 )
 
-// reconcileHorizon returns the cutoff for reconciling from an archive, which is the archive's end. The time of the last archived
+// archivedHorizon returns the cutoff for reconciling from an archive, which is the archive's end. The time of the last archived
 // events stands in for the current time, because the archive cannot tell what happened later.
-func (a *archivedLog) reconcileHorizon() (horizon, error) {
+func archivedHorizon(a *archivedLog) (horizon, error) {
 	end, at, err := a.archive.End()
 	return horizon{Judged: end, Seen: a.end, Now: at.UnixMicro()}, err
 }
 
 // archivedEffectLog reads the events for a reconciliation from an archive. It implements effectLog.
 type archivedEffectLog struct {
-	archive *archive.Snapshot
+	*archivedLog
 	positionRange
 	cutoff   eventstore.Position
 	live     *liveEffectLog // source of the events after the archive's end; nil without a database
@@ -29,7 +26,7 @@ type archivedEffectLog struct {
 }
 
 func newArchivedEffectLog(a *archivedLog, r positionRange, judged eventstore.Position, rest *liveEffectLog) *archivedEffectLog {
-	return &archivedEffectLog{a.archive, r, judged, rest, map[*archive.Channel]*channelIncarnation{}}
+	return &archivedEffectLog{a, r, judged, rest, map[*archive.Channel]*channelIncarnation{}}
 }
 
 func (a *archivedEffectLog) arrivals(_ context.Context, channels []string, r positionRange, _ bool, visit func(*Event)) (eventstore.Position, error) {
@@ -98,15 +95,10 @@ func (a *archivedEffectLog) channelOf(ctx context.Context, m *arrival) (*channel
 	if c := a.channels[found]; c != nil || err != nil {
 		return c, err
 	}
-	c := &channelIncarnation{name: m.channelName, isExchange: found.Kind == "exchange", deleted: found.Deleted > 0 && found.Deleted <= a.cutoff}
-	if a.live != nil {
-		var id eventstore.ChannelID
-		err = a.live.q.pool.QueryRow(ctx, archivedMessageChannelSQL, m.channelName, m.position, nil).Scan(&id, nil, nil, nil)
-		if err == nil {
-			c, err = a.live.channelOf(ctx, &arrival{channelID: id})
-		} else if errors.Is(err, pgx.ErrNoRows) {
-			c.deleted, err = true, nil
-		}
+	id, forgotten, err := a.catalogID(ctx, m.channelName, m.position)
+	c := &channelIncarnation{name: m.channelName, isExchange: found.Kind == "exchange", deleted: forgotten || found.Deleted > 0 && found.Deleted <= a.cutoff}
+	if id != 0 {
+		c, err = a.live.channelOf(ctx, &arrival{channelID: id})
 	}
 	a.channels[found] = c
 	return c, err

@@ -22,62 +22,50 @@ type horizon struct {
 	Behind string              `json:"b,omitempty"`
 }
 
-// The reasons why a reconciliation may stop short of the end of the log.
-const (
-	lagReasonTransaction = "transaction"
-	lagReasonProjection  = "projection"
-)
-
-const causesCheckpointSQL = `-- queries.causesCheckpoint
-select coalesce(max(p.generation), 0),
-       greatest(max(p.position), (select b.first_position - 1 from leat.log_begin b), 0)
-from leat.projections p
-where p.name = 'causes' and p.state = 'live'`
-
 const timeAtSQL = `-- queries.timeAt
 select coalesce((select e.at from leat_core.events_before($1, 1) e), $2)`
 
 // liveHorizon chooses a reconciliation's cutoff. It waits briefly for open transactions, and then takes the position up
 // to which the log is final.
-func (q *Queries) liveHorizon(ctx context.Context) (h horizon, err error) {
-	_, drawn, now, err := q.logHeadAndTime(ctx)
+func liveHorizon(ctx context.Context, db *database, bounds reconcileBounds) (h horizon, err error) {
+	_, drawn, now, err := db.logHeadAndTime(ctx)
 	if err != nil {
 		return h, err
 	}
-	if _, err = q.store.Settle(ctx, drawn, time.Time{}, min(q.openTxTimeout, time.Second)); errors.Is(err, &eventstore.Error{Code: eventstore.Busy}) {
+	if _, err = db.store.Settle(ctx, drawn, time.Time{}, min(db.openTxTimeout, time.Second)); errors.Is(err, &eventstore.Error{Code: eventstore.Busy}) {
 		h.Behind = lagReasonTransaction
 	} else if err != nil {
 		return h, err
 	}
-	settled, err := q.store.DurablePosition(ctx)
+	settled, err := db.store.DurablePosition(ctx)
 	if err != nil {
 		return h, err
 	}
-	if _, h.Seen, _, err = q.logHeadAndTime(ctx); err != nil {
+	if _, h.Seen, _, err = db.logHeadAndTime(ctx); err != nil {
 		return h, err
 	}
 	h.Judged = min(settled, drawn)
-	if err := q.clampToCausesIndex(ctx, &h); err != nil {
+	if err := clampToCausesIndex(ctx, db, bounds, &h); err != nil {
 		return h, err
 	}
 	if h.Judged < drawn {
-		err = q.pool.QueryRow(ctx, timeAtSQL, h.Judged, now).Scan(&now)
+		err = db.pool.QueryRow(ctx, timeAtSQL, h.Judged, now).Scan(&now)
 	}
 	h.Now = now.UnixMicro()
 	return h, err
 }
 
 // clampToCausesIndex moves a reconciliation's cutoff back if the "causes" projection lags too far behind it.
-func (q *Queries) clampToCausesIndex(ctx context.Context, h *horizon) error {
+func clampToCausesIndex(ctx context.Context, db *database, bounds reconcileBounds, h *horizon) error {
 	var indexed eventstore.Position
-	if err := q.pool.QueryRow(ctx, causesCheckpointSQL).Scan(nil, &indexed); err != nil {
+	if err := db.pool.QueryRow(ctx, causesCheckpointSQL).Scan(nil, &indexed); err != nil {
 		return err
 	}
-	seen, err := q.endOfFirstNEvents(ctx, positionRange{indexed + 1, h.Seen}, q.reconcileBounds.unindexedEvents)
+	seen, err := endOfFirstNEvents(ctx, db, positionRange{indexed + 1, h.Seen}, bounds.unindexedEvents)
 	if err != nil || seen == h.Seen {
 		return err
 	}
-	half, err := q.endOfFirstNEvents(ctx, positionRange{indexed + 1, seen}, q.reconcileBounds.unindexedEvents/2)
+	half, err := endOfFirstNEvents(ctx, db, positionRange{indexed + 1, seen}, bounds.unindexedEvents/2)
 	if h.Seen = seen; half < h.Judged {
 		h.Judged, h.Behind = half, lagReasonProjection
 	}
@@ -90,17 +78,17 @@ from (select e.position from leat.events e where e.position between $1 and $2 or
 
 // endOfFirstNEvents returns the upper bound that limits a range of log positions to its first n events. If the range has at
 // most n events, that is its own end.
-func (q *Queries) endOfFirstNEvents(ctx context.Context, r positionRange, n int) (eventstore.Position, error) {
+func endOfFirstNEvents(ctx context.Context, db *database, r positionRange, n int) (eventstore.Position, error) {
 	if r.high-r.low < eventstore.Position(n) {
 		return r.high, nil
 	}
-	parts, err := q.partitionRanges(ctx, r)
+	parts, err := partitionRanges(ctx, db, r)
 	for i := 0; err == nil && i < len(parts); i++ {
 		var (
 			found int
 			last  eventstore.Position
 		)
-		err = q.pool.QueryRow(ctx, endOfFirstNEventsSQL, pgx.QueryExecModeCacheDescribe, parts[i].low, parts[i].high, n+1).Scan(&found, &last)
+		err = db.pool.QueryRow(ctx, endOfFirstNEventsSQL, pgx.QueryExecModeCacheDescribe, parts[i].low, parts[i].high, n+1).Scan(&found, &last)
 		if n -= found; n < 0 {
 			return last - 1, err
 		}

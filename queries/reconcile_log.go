@@ -2,7 +2,6 @@ package queries
 
 import (
 	"context"
-	"errors"
 	"slices"
 	"time"
 
@@ -26,8 +25,8 @@ from unnest(leat_core.parts($1::bigint - 1, $2)) p (range)
 left join lateral (select * from leat.closed_partitions c where c.high = upper(p.range) and c.low <= lower(p.range) offset 0) c on true
 order by 1`
 
-func (q *Queries) partitionRanges(ctx context.Context, r positionRange) ([]partitionRange, error) {
-	return collect(ctx, q.pool, func(row pgx.CollectableRow) (p partitionRange, err error) {
+func partitionRanges(ctx context.Context, db *database, r positionRange) ([]partitionRange, error) {
+	return collect(ctx, db.pool, func(row pgx.CollectableRow) (p partitionRange, err error) {
 		err = row.Scan(&p.low, &p.high, &p.channelsWithLateEvents, &p.mayHaveRepublishes)
 		return p, err
 	}, partitionRangesSQL, r.low, r.high)
@@ -35,7 +34,8 @@ func (q *Queries) partitionRanges(ctx context.Context, r positionRange) ([]parti
 
 // liveEffectLog reads the events for a reconciliation from PostgreSQL. It implements effectLog.
 type liveEffectLog struct {
-	q *Queries
+	db     *database
+	bounds reconcileBounds
 	positionRange
 	cutoff           eventstore.Position
 	partitionRanges  []partitionRange
@@ -45,20 +45,13 @@ type liveEffectLog struct {
 	channels         map[eventstore.ChannelID]*channelIncarnation
 }
 
-func newLiveEffectLog(ctx context.Context, q *Queries, r positionRange, judged eventstore.Position) (*liveEffectLog, error) {
-	if err := errors.Join(q.checkRetained(ctx, r.low), q.checkGaps(ctx, r.low, r.high)); err != nil {
+// newLiveEffectLog reads the events that the log has of a range, even if some are missing.
+func newLiveEffectLog(ctx context.Context, db *database, bounds reconcileBounds, r positionRange, judged eventstore.Position) (l *liveEffectLog, err error) {
+	l = &liveEffectLog{db: db, bounds: bounds, positionRange: r, cutoff: judged, channels: map[eventstore.ChannelID]*channelIncarnation{}}
+	if l.partitionRanges, err = partitionRanges(ctx, db, r); err != nil {
 		return nil, err
 	}
-	return newEffectLogAcrossGaps(ctx, q, r, judged)
-}
-
-// newEffectLogAcrossGaps reads the events that the log has of a range, even if some are missing.
-func newEffectLogAcrossGaps(ctx context.Context, q *Queries, r positionRange, judged eventstore.Position) (l *liveEffectLog, err error) {
-	l = &liveEffectLog{q: q, positionRange: r, cutoff: judged, channels: map[eventstore.ChannelID]*channelIncarnation{}}
-	if l.partitionRanges, err = q.partitionRanges(ctx, r); err != nil {
-		return nil, err
-	}
-	if err := q.pool.QueryRow(ctx, causesCheckpointSQL).Scan(&l.causesGeneration, &l.causesIndexedTo); err != nil {
+	if err := db.pool.QueryRow(ctx, causesCheckpointSQL).Scan(&l.causesGeneration, &l.causesIndexedTo); err != nil {
 		return nil, err
 	}
 	return l, l.readUnindexedEffects(ctx, positionRange{max(l.causesIndexedTo+1, r.low), r.high})
@@ -72,7 +65,7 @@ where e.position between $1 and $2 and e.kind = 'message.published' and e.data ?
 func (l *liveEffectLog) readUnindexedEffects(ctx context.Context, r positionRange) error {
 	// Fail rather than scan too many events that the "causes" projection has not indexed. On a replica, or after a
 	// rebuild, it may lag further behind than when the first page was read.
-	if end, err := l.q.endOfFirstNEvents(ctx, r, 2*l.q.reconcileBounds.unindexedEvents); err != nil || end < r.high {
+	if end, err := endOfFirstNEvents(ctx, l.db, r, 2*l.bounds.unindexedEvents); err != nil || end < r.high {
 		if err == nil {
 			err = causesIndexChangedError()
 		}
@@ -107,21 +100,19 @@ func causesIndexChangedError() error {
 
 func (l *liveEffectLog) checkUnchanged(ctx context.Context) error {
 	var generation int
-	if err := l.q.pool.QueryRow(ctx, causesCheckpointSQL).Scan(&generation, nil); err != nil {
+	if err := l.db.pool.QueryRow(ctx, causesCheckpointSQL).Scan(&generation, nil); err != nil {
 		return err
 	}
 	if generation != l.causesGeneration && l.causesGeneration != 0 {
 		return causesIndexChangedError()
 	}
-	return l.q.checkRetained(ctx, l.low)
+	return l.db.checkRetained(ctx, l.low)
 }
 
 // forEachRow runs a query, scans each row into targets, and calls visit after each. It forces a custom plan, so that
 // PostgreSQL opens only the log partitions that the parameters select.
 func (l *liveEffectLog) forEachRow(ctx context.Context, targets []any, visit func(), sql string, args ...any) error {
-	settings := &pgx.Batch{}
-	settings.Queue(customPlanSQL)
-	_, err := queryInBatch(ctx, l.q.pool, settings, func(row pgx.CollectableRow) (none struct{}, err error) {
+	_, err := queryWithCustomPlan(ctx, l.db.pool, func(row pgx.CollectableRow) (none struct{}, err error) {
 		if err = row.Scan(targets...); err == nil {
 			visit()
 		}
@@ -163,7 +154,7 @@ select coalesce((select e.position from leat_core.next_event($1::bigint) e), $2)
 
 func (l *liveEffectLog) arrivals(ctx context.Context, channels []string, r positionRange, content bool, visit func(*Event)) (eventstore.Position, error) {
 	if r.high-r.low >= reconcileWindowSize { // jump to the next event: starting a new log partition skips millions of positions
-		if err := l.q.pool.QueryRow(ctx, nextEventPositionSQL, r.low, r.high).Scan(&r.low); err != nil {
+		if err := l.db.pool.QueryRow(ctx, nextEventPositionSQL, r.low, r.high).Scan(&r.low); err != nil {
 			return 0, err
 		}
 	}
@@ -173,7 +164,7 @@ func (l *liveEffectLog) arrivals(ctx context.Context, channels []string, r posit
 	var all []int32
 	names := map[eventstore.ChannelID]string{}
 	for _, name := range channels {
-		ids, err := collect(ctx, l.q.pool, pgx.RowTo[int32], channelIDsSQL, name)
+		ids, err := collect(ctx, l.db.pool, pgx.RowTo[int32], channelIDsSQL, name)
 		if err != nil {
 			return 0, err
 		}
@@ -190,7 +181,7 @@ func (l *liveEffectLog) arrivals(ctx context.Context, channels []string, r posit
 func (l *liveEffectLog) arrivalsAt(ctx context.Context, positions []eventstore.Position, content bool, visit func(*Event)) (err error) {
 	parts := l.partitionRanges
 	if positions[0] < l.low { // origins of copies may precede the range
-		if parts, err = l.q.partitionRanges(ctx, positionRange{positions[0], positions[len(positions)-1]}); err != nil {
+		if parts, err = partitionRanges(ctx, l.db, positionRange{positions[0], positions[len(positions)-1]}); err != nil {
 			return err
 		}
 	}
@@ -259,12 +250,12 @@ const lookupCostInEntries = 8
 func (l *liveEffectLog) indexedCausalPairs(ctx context.Context, ids []eventstore.MessageID, limit int) (claims []causalPair, err error) {
 	var causes, effects reusableIDArray
 	read := func(sql string, args ...any) error {
-		_, err := queryWithGenericPlan(ctx, l.q.pool, func(row pgx.CollectableRow) (none struct{}, err error) {
+		_, err := queryWithGenericPlan(ctx, l.db.pool, func(row pgx.CollectableRow) (none struct{}, err error) {
 			return none, row.Scan(&causes, &effects)
 		}, sql, append([]any{l.causesGeneration, l.low, min(l.causesIndexedTo, l.high)}, args...)...)
 		return err
 	}
-	first, last, most := ids[0], ids[len(ids)-1], min(lookupCostInEntries*len(ids), 2*l.q.reconcileBounds.walkSize)
+	first, last, most := ids[0], ids[len(ids)-1], min(lookupCostInEntries*len(ids), 2*l.bounds.walkSize)
 	dense := int(last-first) < 4*most
 	if dense {
 		err = read(causalPairsInRangeSQL, most, first, last)
@@ -308,6 +299,6 @@ func (l *liveEffectLog) channelOf(ctx context.Context, m *arrival) (*channelInca
 	}
 	c = &channelIncarnation{id: m.channelID}
 	l.channels[c.id] = c
-	err := l.q.pool.QueryRow(ctx, channelIncarnationSQL, c.id, l.cutoff).Scan(&c.name, &c.isExchange, &c.deleted)
+	err := l.db.pool.QueryRow(ctx, channelIncarnationSQL, c.id, l.cutoff).Scan(&c.name, &c.isExchange, &c.deleted)
 	return c, err
 }

@@ -126,7 +126,7 @@ func (r *reconciler) readAncestors(ctx context.Context, batch []arrival) (oldest
 // readFrom replaces the tiers with ones that reach back to a position, or as far towards it as the log is complete.
 func (r *reconciler) readFrom(ctx context.Context, low eventstore.Position) error {
 	for low < r.tiers[0].low {
-		tiers, err := storageTiers(ctx, r.log, positionRange{low, r.cursor.Seen}, r.cursor.Judged)
+		tiers, err := r.storageTiers(ctx, low)
 		if gone, ok := errors.AsType[*eventstore.Error](err); ok && gone.Code == eventstore.EventsGone && gone.First > low {
 			low = gone.First
 		} else if err != nil {

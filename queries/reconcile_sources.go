@@ -87,26 +87,25 @@ func appendDoubling[T any](list []T, item T) []T {
 	return append(list, item)
 }
 
-// storageTiers splits a range of positions between the archive and the live log, and returns a reader for each part. A
-// channel counts as deleted only if it was deleted by the cutoff position, judged.
-func storageTiers(ctx context.Context, s eventSource, r positionRange, judged eventstore.Position) (tiers []storageTier, err error) {
-	live, _ := s.(liveLog)
-	switch s := s.(type) {
-	case *archivedLog:
-		return []storageTier{{newArchivedEffectLog(s, r, judged, nil), r}}, s.checkRetained(ctx, r.low)
-	case *tieredLog:
-		if live = s.liveLog; r.low >= s.logBegin {
-			break
-		}
-		if err := s.checkRetained(ctx, r.low); err != nil {
-			return nil, err
-		}
-		old, recent := positionRange{r.low, s.logBegin - 1}, positionRange{s.logBegin, max(r.high, s.logBegin-1)}
-		l, err := newLiveEffectLog(ctx, live.q, recent, judged)
-		return []storageTier{{newArchivedEffectLog(s.archived, old, judged, l), old}, {l, recent}}, err
+// storageTiers returns a reader for each part of the history from a position on, in order. It fails if events are missing.
+func (r *reconciler) storageTiers(ctx context.Context, low eventstore.Position) (tiers []storageTier, err error) {
+	all := positionRange{low, r.cursor.Seen}
+	if err := r.view.checkComplete(ctx, all); err != nil {
+		return nil, err
 	}
-	l, err := newLiveEffectLog(ctx, live.q, r, judged)
-	return []storageTier{{l, r}}, err
+	var live *liveEffectLog
+	err = r.view.readAll(all, partReaders{
+		inDatabase: func(db *database, part positionRange) error {
+			live, err = newLiveEffectLog(ctx, db, r.bounds, part, r.cursor.Judged)
+			tiers = append(tiers, storageTier{live, part})
+			return err
+		},
+		inArchive: func(a *archivedLog, part positionRange) error {
+			tiers = slices.Insert(tiers, 0, storageTier{newArchivedEffectLog(a, part, r.cursor.Judged, live), part})
+			return nil
+		},
+	})
+	return tiers, err
 }
 
 // tierAt returns the storage tier (archive or live log) that covers a position. Positions outside all ranges go to the

@@ -113,7 +113,7 @@ func (w *effectWalk) add(n *effectNode) {
 }
 
 // capacityLeft is how many more messages or edges the walk may hold.
-func (w *effectWalk) capacityLeft() int { return max(0, w.maxWalkSize-len(w.edges)) }
+func (w *effectWalk) capacityLeft() int { return max(0, w.bounds.walkSize-len(w.edges)) }
 
 // expand processes one level of the traversal: it loads the messages' states, and adds their copies, their corrections
 // and the messages they caused.
@@ -136,7 +136,7 @@ func (w *effectWalk) applyStateChanges(ctx context.Context, generation []*effect
 	err = w.eachChange(ctx, generation, false, func(c *stateChange, n *effectNode) {
 		if c.position != last {
 			last = c.position
-			if w.truncated = w.truncated || len(made) > 2*w.maxWalkSize; !w.truncated { // twice the limit, because an event may be visited twice
+			if w.truncated = w.truncated || len(made) > 2*w.bounds.walkSize; !w.truncated { // twice the limit, because an event may be visited twice
 				made = append(made, c.copyPositions...)
 			}
 			for _, p := range c.copyPositions {

@@ -13,27 +13,37 @@ import (
 	"leat/eventstore/spec"
 )
 
+// Revisions returns who changed what in the catalog, newest first.
+func (q *Queries) Revisions(ctx context.Context, f RevisionsFilter) (spec.RevisionPage, error) {
+	events, page, err := readRevisions(ctx, q.log, f)
+	if err != nil {
+		return page, err
+	}
+	page.Revisions, err = q.revisionsOf(ctx, events)
+	return page, wrapPgError(err, "read the history of the catalog")
+}
+
 // revisionsOf describes events in the terms of a configuration file.
 func (q *Queries) revisionsOf(ctx context.Context, events []catalogEvent) ([]spec.Revision, error) {
 	channels, err := q.channelStates(ctx, events)
 	if err != nil {
 		return nil, err
 	}
-	revisions := make([]spec.Revision, len(events))
+	list := make([]spec.Revision, len(events))
 	for i, e := range events {
 		r := e.Revision
-		r.At, r.Action, r.Name = r.At.UTC(), e.action(), e.after.channel
+		r.At, r.Action, r.Name = r.At.UTC(), e.outcome(), e.after.channel
 		r.Kind, _, _ = strings.Cut(e.eventKind, ".")
 		switch {
 		case e.hasChannelState():
-			r.Settings, channels = e.channelChanges(&channels[0], &channels[1]), channels[2:]
+			r.Settings, channels = channelChanges(&e, &channels[0], &channels[1]), channels[2:]
 		case r.Kind == "point":
-			if r.Name, r.Settings, err = e.pointChanges(); err != nil {
+			if r.Name, r.Settings, err = pointChanges(&e); err != nil {
 				return nil, fmt.Errorf("event %d: %w", e.Position, err)
 			}
 		case r.Kind != "channel":
-			_, from, bad := e.before.settings(r.Kind)
-			name, to, err := e.after.settings(r.Kind)
+			_, from, bad := objectSettings(e.before, r.Kind)
+			name, to, err := objectSettings(e.after, r.Kind)
 			if err = cmp.Or(err, bad); err != nil {
 				return nil, fmt.Errorf("event %d: %w", e.Position, err)
 			}
@@ -42,26 +52,9 @@ func (q *Queries) revisionsOf(ctx context.Context, events []catalogEvent) ([]spe
 				r.Settings = from.Until(to)
 			}
 		}
-		revisions[i] = r
+		list[i] = r
 	}
-	return revisions, nil
-}
-
-func (e *catalogEvent) action() string {
-	switch _, verb, _ := strings.Cut(e.eventKind, "."); {
-	case verb == "applied":
-		return spec.ActionApply
-	case verb == "deleted", verb == "revoked":
-		return spec.ActionDelete
-	case verb == "altered", e.before.data != nil:
-		return spec.ActionChange
-	default:
-		return spec.ActionCreate
-	}
-}
-
-func (e *catalogEvent) hasChannelState() bool {
-	return e.eventKind == "channel.declared" || e.eventKind == "channel.altered"
+	return list, nil
 }
 
 const channelStatesSQL = `-- queries.channelStates
@@ -85,7 +78,7 @@ func (q *Queries) channelStates(ctx context.Context, events []catalogEvent) ([]C
 	return collect(ctx, q.pool, scanDeclaredChannel, channelStatesSQL, states)
 }
 
-func (e *catalogEvent) channelChanges(before, after *Channel) []spec.SettingChange {
+func channelChanges(e *catalogEvent, before, after *Channel) []spec.SettingChange {
 	before.Kind, before.Mode = after.Kind, after.Mode
 	from, to := spec.ChannelSpec{Policy: before.Policy().Patch()}, spec.ChannelSpec{Policy: after.Policy().Patch()}
 	if e.before.data == nil {
@@ -129,7 +122,7 @@ func (p *pointPayload) settings() spec.Settings {
 	return all
 }
 
-func (e *catalogEvent) pointChanges() (name string, changes []spec.SettingChange, err error) {
+func pointChanges(e *catalogEvent) (name string, changes []spec.SettingChange, err error) {
 	var before, after pointPayload
 	if err = json.Unmarshal(e.after.data, &after); err == nil && e.before.data != nil {
 		err = json.Unmarshal(e.before.data, &before)
@@ -179,7 +172,7 @@ type accessSettings struct {
 	ExpiresAt   *time.Time `json:"expiresAt,omitempty"`
 }
 
-func (o objectState) settings(kind string) (name string, s spec.Settings, err error) {
+func objectSettings(o objectState, kind string) (name string, s spec.Settings, err error) {
 	var p catalogPayload
 	if o.data == nil {
 		return "", nil, nil

@@ -143,33 +143,37 @@ type objectState struct {
 	ttl     time.Duration   // a schedule's message TTL
 }
 
-// Revisions returns who changed what in the catalog, newest first.
-func (q *Queries) Revisions(ctx context.Context, f RevisionsFilter) (page spec.RevisionPage, err error) {
+// readRevisions returns a page of changes, newest first. The page has the cursor and the omissions, but no revisions yet.
+func readRevisions(ctx context.Context, log *eventLog, f RevisionsFilter) (events []catalogEvent, page spec.RevisionPage, err error) {
 	before, limit, err := parsePageParams(f.Cursor, f.Limit)
 	if err = cmp.Or(err, checkText("channel", f.Channel), checkText("actor", f.Actor)); err != nil {
-		return page, err
+		return nil, page, err
 	}
 	kinds, err := eventKindsOfRevisions(f.Kinds)
 	if err != nil {
-		return page, err
+		return nil, page, err
 	}
 	last := eventstore.Position(cmp.Or(before, math.MaxInt64) - 1)
 	if f.Until != nil {
 		last = min(last, f.Until.Position)
 	}
 	scanned := append(slices.Clone(kinds), eventstore.ChannelDeleted) // that also ends what is attached to the channel
-	old := q.newLogReader(EventsFilter{
-		To: max(last, 1), Since: f.Since, Until: f.Before, Kinds: scanned, Backwards: true, AcrossGaps: true,
-		OnOmitted: func(o spec.Omission) { page.Omitted = append(page.Omitted, o) },
+	period := EventsFilter{To: max(last, 1), Since: f.Since, Until: f.Before, Kinds: scanned}
+	if _, err := checkFilter(&period); err != nil {
+		return nil, page, err
+	}
+	older, err := log.readNewer(ctx, period, func(db *database, after eventstore.Position) error {
+		events, err = collect(ctx, db.pool, scanChange, revisionsSQL, kindNames(kinds), nullIfEmpty(f.Channel), nullIfEmpty(f.Actor), last, limit+1,
+			optionalTime(f.Since), optionalTime(f.Before), after)
+		return err
 	})
-	if _, err := old.filter.check(); err != nil {
-		return page, err
+	if err == nil && !older.done() {
+		events, err = continueRevisions(ctx, older, &f, events, limit+1)
 	}
-	if page.Omitted, err = q.gapsIn(ctx, f.Since, f.Before); err != nil {
-		return page, err
+	if err != nil {
+		return nil, page, wrapPgError(err, "read the history of the catalog")
 	}
-	events, err := q.catalogEvents(ctx, &f, kinds, last, old, limit+1)
-	page.Omitted = append(page.Omitted, gapOmissions(old.archivedGaps)...)
+	page.Omitted = older.omitted
 	if len(events) > limit {
 		events, page.NextCursor = events[:limit], cursor(events[limit-1].Position).String()
 	}
@@ -177,34 +181,13 @@ func (q *Queries) Revisions(ctx context.Context, f RevisionsFilter) (page spec.R
 		page.Omitted = append(page.Omitted, spec.Omission{Reason: "retention", Detail: fmt.Sprintf(
 			"Some changes, such as that at position %d, lack their previous values, which retention has dropped from the database.", events[i].Position)})
 	}
-	if err == nil {
-		page.Revisions, err = q.revisionsOf(ctx, events)
-	}
-	return page, wrapPgError(err, "read the history of the catalog")
+	return events, page, nil
 }
 
-// catalogEvents returns the newest events up to a position: those of the database, and then those that old reads from the archive.
-func (q *Queries) catalogEvents(
-	ctx context.Context, f *RevisionsFilter, kinds []eventstore.Kind, last eventstore.Position, old *LogReader, limit int,
-) ([]catalogEvent, error) {
-	archived, err := old.archivedRange(ctx, 0)
-	if err != nil {
-		return nil, err
-	}
-	events, err := collect(ctx, q.pool, func(row pgx.CollectableRow) (e catalogEvent, err error) {
-		err = row.Scan(&e.Position, &e.At, &e.Actor, &e.eventKind, &e.after.channel, (*[]byte)(&e.after.data), &e.after.ttl,
-			&e.before.channel, (*[]byte)(&e.before.data), &e.before.ttl, &e.hasPrevious)
-		return e, err
-	}, revisionsSQL, kindNames(kinds), nullIfEmpty(f.Channel), nullIfEmpty(f.Actor), last, limit,
-		optionalTime(f.Since), optionalTime(f.Before), max(0, old.logBegin-1))
-	if err != nil || archived.empty() {
-		return events, err
-	}
-	if err := q.checkNotBeforeLogStart(ctx, old.logBegin); err != nil { // retention has run meanwhile
-		return nil, err
-	}
-	old.remaining = archived
-	return continueRevisions(ctx, old, f, events, limit)
+func scanChange(row pgx.CollectableRow) (e catalogEvent, err error) {
+	err = row.Scan(&e.Position, &e.At, &e.Actor, &e.eventKind, &e.after.channel, (*[]byte)(&e.after.data), &e.after.ttl,
+		&e.before.channel, (*[]byte)(&e.before.data), &e.before.ttl, &e.hasPrevious)
+	return e, err
 }
 
 func eventKindsOfRevisions(kinds []string) (events []eventstore.Kind, err error) {
@@ -219,4 +202,21 @@ func eventKindsOfRevisions(kinds []string) (events []eventstore.Kind, err error)
 		events = append(events, eventsByRevisionKind[kind]...)
 	}
 	return events, nil
+}
+
+func (e *catalogEvent) outcome() string {
+	switch _, verb, _ := strings.Cut(e.eventKind, "."); {
+	case verb == "applied":
+		return spec.ActionApply
+	case verb == "deleted", verb == "revoked":
+		return spec.ActionDelete
+	case verb == "altered", e.before.data != nil:
+		return spec.ActionChange
+	default:
+		return spec.ActionCreate
+	}
+}
+
+func (e *catalogEvent) hasChannelState() bool {
+	return e.eventKind == "channel.declared" || e.eventKind == "channel.altered"
 }

@@ -13,7 +13,7 @@ import (
 	"leat/eventstore"
 )
 
-// maxLookbackWindows limits the search for an object's previous state in the archive, in units of maxWindowEvents. The
+// maxLookbackWindows limits the search for an object's previous state in the archive, in reads of up to 50,000 events. The
 // limit does not apply to channels, whose events the archive's indexes find.
 const maxLookbackWindows = 10
 
@@ -40,16 +40,14 @@ type archivedRevisions struct {
 	deleted map[string]eventstore.Position // the oldest deletion of each channel so far
 }
 
-// continueRevisions fills a page up to limit events from the archived part of r, and finds their previous states.
-func continueRevisions(ctx context.Context, r *LogReader, f *RevisionsFilter, live []catalogEvent, limit int) ([]catalogEvent, error) {
+// continueRevisions fills a page up to limit events from the archive, and finds their previous states.
+func continueRevisions(ctx context.Context, r *olderEvents, f *RevisionsFilter, live []catalogEvent, limit int) ([]catalogEvent, error) {
 	a := archivedRevisions{waiting: map[catalogObject]int{}, deleted: map[string]eventstore.Position{}}
 	for _, e := range live {
 		a.add(e)
 	}
-	unseen := r.remaining.high
-	for !r.Done() && len(a.events) < limit {
-		err := r.Next(ctx, func(e *Event) {
-			unseen = e.Position - 1
+	for !r.done() && len(a.events) < limit {
+		err := r.next(ctx, func(e *Event) {
 			if c := a.learn(e); len(a.events) < limit && f.matches(e) {
 				a.add(c)
 			}
@@ -59,14 +57,14 @@ func continueRevisions(ctx context.Context, r *LogReader, f *RevisionsFilter, li
 		}
 	}
 	// The previous states may be older than the period.
-	r.remaining, r.filter.Since, r.scanned = positionRange{1, unseen}, time.Time{}, nil
-	for windows := 1; len(a.waiting) > 0 && !r.Done(); windows++ {
-		if err := r.Next(ctx, func(e *Event) { a.learn(e) }); err != nil {
+	r.passPeriod()
+	for windows := 1; len(a.waiting) > 0 && !r.done(); windows++ {
+		if err := r.next(ctx, func(e *Event) { a.learn(e) }); err != nil {
 			return nil, err
 		}
 		if windows == maxLookbackWindows {
 			maps.DeleteFunc(a.waiting, func(o catalogObject, _ int) bool { return o.kind != "channel" })
-			r.filter.Kinds, _ = eventKindsOfRevisions([]string{"channel"})
+			r.narrow(eventsByRevisionKind["channel"])
 		}
 	}
 	return a.events, nil

@@ -50,7 +50,7 @@ func (q *Queries) Runaway(ctx context.Context) (chain *Runaway, err error) {
 func (q *Queries) detectRunawayChain(ctx context.Context, id eventstore.MessageID) (*Runaway, error) {
 	chain := &Runaway{Last: id}
 	for end := (time.Time{}); ; chain.Steps++ {
-		path, err := q.ancestry(ctx, id, maxAncestors)
+		path, err := q.db.asView().ancestry(ctx, id, maxAncestors)
 		if err != nil || len(path) == 0 {
 			return nil, err
 		}
@@ -73,4 +73,46 @@ func (q *Queries) detectRunawayChain(ctx context.Context, id eventstore.MessageI
 		}
 		id = slices.Max(origin.CausedBy)
 	}
+}
+
+// ObservedFlowsFilter selects flows between channels.
+type ObservedFlowsFilter struct {
+	Channel  string                 // only flows from or to this channel; "" selects all
+	Channels []eventstore.ChannelID // only flows within these channels; nil selects all
+	Since    time.Time              // counts from the beginning of this day in UTC; zero is 7 days ago
+}
+
+// ObservedFlow counts the messages of Target that have a cause in Source.
+type ObservedFlow struct {
+	Source        string
+	Target        string
+	Messages      int64
+	LastAt        time.Time
+	LastMessageID eventstore.MessageID
+}
+
+const observedFlowsSQL = `-- queries.ObservedFlows
+select s.name, t.name, f.messages, f.last_at, f.last_message
+from (
+    select f.source_id, f.target_id, sum(f.messages)::bigint as messages, max(f.last_at) as last_at, max(f.last_message) as last_message
+    from leat.channel_flows f
+    where f.generation = ` + causesGenerationSQL + `
+      and f.day >= (coalesce($1, statement_timestamp() - interval '168 hours') at time zone 'UTC')::date
+      and ($2::integer[] is null or (f.source_id = any ($2) and f.target_id = any ($2)))
+    group by f.source_id, f.target_id
+) f
+cross join lateral (select c.name from leat.channels c where c.id = f.source_id and c.deleted_at is null offset 0) s
+cross join lateral (select c.name from leat.channels c where c.id = f.target_id and c.deleted_at is null offset 0) t
+where $3::text is null or $3 in (s.name, t.name)
+order by f.messages desc, s.name, t.name
+limit $4`
+
+// ObservedFlows returns the MaxLimit busiest flows between channels that still exist, and whether these are all.
+func (q *Queries) ObservedFlows(ctx context.Context, f ObservedFlowsFilter) (flows []ObservedFlow, complete bool, err error) {
+	if err := checkText("channel", f.Channel); err != nil {
+		return nil, false, err
+	}
+	flows, err = queryWithPlanSettings(ctx, q.pool, pgx.RowToStructByPos[ObservedFlow], observedFlowsSQL,
+		optionalTime(f.Since), int32s(f.Channels), nullIfEmpty(f.Channel), MaxLimit+1)
+	return flows[:min(len(flows), MaxLimit)], len(flows) <= MaxLimit, wrapPgError(err, "list the flows between channels")
 }

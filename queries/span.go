@@ -27,14 +27,14 @@ from leat.position_seq s`
 //
 // If open transactions can still add events, the range stops short of them, and the second result is where it will end
 // once they finish.
-func (q *Queries) positionRangeFor(ctx context.Context, f *EventsFilter, after eventstore.Position) (found positionRange, to eventstore.Position, err error) {
+func (db *database) positionRangeFor(ctx context.Context, f *EventsFilter, after eventstore.Position) (found positionRange, to eventstore.Position, err error) {
 	var low, high, drawn, begin eventstore.Position
-	if err = q.pool.QueryRow(ctx, logBoundsSQL).Scan(&drawn, &begin); err != nil {
+	if err = db.pool.QueryRow(ctx, logBoundsSQL).Scan(&drawn, &begin); err != nil {
 		return positionRange{}, 0, err
 	}
-	durable := q.store.DurablePosition
+	durable := db.store.DurablePosition
 	if f.Follow {
-		durable = q.store.ReplicatedPosition
+		durable = db.store.ReplicatedPosition
 	}
 	if high, err = durable(ctx); err != nil {
 		return positionRange{}, 0, err
@@ -61,12 +61,12 @@ func (q *Queries) positionRangeFor(ctx context.Context, f *EventsFilter, after e
 	}
 	high = min(high, to)
 	if !f.Since.IsZero() {
-		if low, err = q.firstPositionSince(ctx, f.Since.Add(-eventstore.ClockSlack), low, high+1); err != nil {
+		if low, err = db.firstPositionSince(ctx, f.Since.Add(-eventstore.ClockSlack), low, high+1); err != nil {
 			return positionRange{}, 0, err
 		}
 	}
 	if !f.Until.IsZero() {
-		end, err := q.firstPositionSince(ctx, f.Until.Add(eventstore.ClockSlack), low, high+1)
+		end, err := db.firstPositionSince(ctx, f.Until.Add(eventstore.ClockSlack), low, high+1)
 		if err != nil {
 			return positionRange{}, 0, err
 		}
@@ -75,7 +75,7 @@ func (q *Queries) positionRangeFor(ctx context.Context, f *EventsFilter, after e
 		}
 	}
 	if !f.AcrossGaps {
-		err = q.checkGaps(ctx, low, high)
+		err = db.checkGaps(ctx, low, high)
 	}
 	return positionRange{low, high}, to, err
 }
@@ -85,8 +85,8 @@ select leat_core.position_at($1, $2, $3)`
 
 // firstPositionSince returns the first position in [low, end) from which events may be at or after the given time. It returns
 // end if all events are older.
-func (q *Queries) firstPositionSince(ctx context.Context, at time.Time, low, end eventstore.Position) (first eventstore.Position, err error) {
-	err = q.pool.QueryRow(ctx, firstPositionSinceSQL, at, low, end).Scan(&first)
+func (db *database) firstPositionSince(ctx context.Context, at time.Time, low, end eventstore.Position) (first eventstore.Position, err error) {
+	err = db.pool.QueryRow(ctx, firstPositionSinceSQL, at, low, end).Scan(&first)
 	return first, err
 }
 
@@ -172,10 +172,10 @@ select case when $3 then greatest($1, (select c.low from leat.closed_partitions 
 
 // limitPartitionSpan returns a prefix of a position range, or a suffix if end is set, that spans at most eight closed (no longer
 // written) log partitions. This limits how many partitions one query opens.
-func (q *Queries) limitPartitionSpan(ctx context.Context, all positionRange, end bool) (part positionRange, err error) {
+func (db *database) limitPartitionSpan(ctx context.Context, all positionRange, end bool) (part positionRange, err error) {
 	if all.high-all.low < 8<<23 { // no query needed: 8 log partitions always span at least 8<<23 positions
 		return all, nil
 	}
-	err = q.pool.QueryRow(ctx, limitPartitionSpanSQL, all.low, all.high, end).Scan(&part.low, &part.high)
+	err = db.pool.QueryRow(ctx, limitPartitionSpanSQL, all.low, all.high, end).Scan(&part.low, &part.high)
 	return part, err
 }

@@ -234,3 +234,16 @@ func (q *Queries) unfinishedBackfills(ctx context.Context) (behind []Backfill, e
 	}
 	return behind, nil
 }
+
+// keyBackfillSQL reads the progress of building the key index, as positions indexed and positions in total. It returns
+// a row only if the index is more than 250,000 positions behind, which is a few seconds at peak throughput.
+const keyBackfillSQL = `-- queries.keyBackfill
+select greatest(n.position - p.first, 0), p.settled - p.first + 1
+from (
+    select coalesce((select b.first_position from leat.log_begin b), 1) as first,
+           coalesce((select s.high from leat.key_spans s order by s.low desc limit 1), 1) as indexed,
+           leat_core.settled_position() as settled
+    offset 0
+) p
+cross join lateral leat_core.next_event(p.indexed) n
+where p.settled - n.position > 250000`

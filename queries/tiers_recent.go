@@ -2,52 +2,51 @@ package queries
 
 import (
 	"context"
-	"errors"
 	"slices"
 	"time"
-
-	"github.com/jackc/pgx/v5"
 
 	"leat/eventstore"
 	"leat/eventstore/archive"
 )
 
-// recentLog supplements archived messages with newer information from the live log, such as later events and erasures.
-type recentLog struct {
-	live     liveLog
-	logBegin eventstore.Position
-	erased   []eventstore.MessageID // sorted IDs of erased messages, whose content may still be in the archive
+// archivedLog reads the part of the log that an archive has. It selects in Go what the database's statements select, and
+// adds what the database knows of archived messages, such as later events and erasures.
+type archivedLog struct {
+	archive *archive.Snapshot
+	end     eventstore.Position    // the last position that it takes from the archive
+	db      *database              // has the events after that; nil for an archive alone
+	erased  []eventstore.MessageID // sorted IDs of erased messages, whose content may still be in the archive
 }
 
-// checkArchiveIdentity refuses the archive of another log, in which the same ids stand for other messages. It compares the first event that
+// checkIdentity refuses the archive of another log, in which the same ids stand for other messages. It compares the first event that
 // both have.
-func (r *recentLog) checkArchiveIdentity(ctx context.Context, s *archive.Snapshot) error {
-	first, err := r.live.q.firstPositionSince(ctx, time.Time{}, r.logBegin, s.Last+1)
-	if err != nil || first > s.Last {
+func (a *archivedLog) checkIdentity(ctx context.Context) error {
+	first, err := a.db.firstPositionSince(ctx, time.Time{}, a.end+1, a.archive.Last+1)
+	if err != nil || first > a.archive.Last {
 		return err
 	}
-	ours, err := r.event(ctx, first)
+	ours, err := a.db.event(ctx, first)
 	if ours == nil {
 		return err
 	}
-	theirs, err := s.Event(first)
+	theirs, err := a.archive.Event(first)
 	if err == nil && (theirs == nil || !theirs.At.Equal(ours.At)) {
 		return eventstore.NewError(eventstore.Internal, "The archive belongs to another log: it lacks event %d.", first)
 	}
 	return err
 }
 
-func (r *recentLog) isErased(id eventstore.MessageID) bool {
-	if r == nil || eventstore.Position(id) >= r.logBegin {
+func (a *archivedLog) isErased(id eventstore.MessageID) bool {
+	if eventstore.Position(id) > a.end {
 		return false
 	}
-	_, found := slices.BinarySearch(r.erased, id)
+	_, found := slices.BinarySearch(a.erased, id)
 	return found
 }
 
 // checkNotErased withholds a message that the log has erased, until the archive has erased it too.
-func (r *recentLog) checkNotErased(b *messageCreation) error {
-	if !r.isErased(b.Origin) {
+func (a *archivedLog) checkNotErased(b *messageCreation) error {
+	if !a.isErased(b.Origin) {
 		return nil
 	}
 	e := eventstore.NewError(eventstore.Busy, "Message %d is being erased in the archive; try again soon.", b.ID)
@@ -60,49 +59,89 @@ select ` + eventColumns + `
 from leat_core.event($1) e
 left join leat.channels c on c.id = e.channel_id`
 
-func (r *recentLog) event(ctx context.Context, p eventstore.Position) (*Event, error) {
-	found, err := queryWithGenericPlan(ctx, r.live.q.pool, scanEvent, eventAtSQL, p)
+func (db *database) event(ctx context.Context, p eventstore.Position) (*Event, error) {
+	found, err := queryWithGenericPlan(ctx, db.pool, scanEvent, eventAtSQL, p)
 	if err != nil || len(found) == 0 {
 		return nil, err
 	}
 	return &found[0], nil
 }
 
-const archivedMessageChannelSQL = `-- queries.archivedMessageChannel
-select c.id,
-       c.kind = 'exchange',
-       c.deleted_at is not null,
-       coalesce($3::bigint < s.first_offset, false)
-from leat.channels c
-left join leat.streams s on s.channel_id = c.id
-where c.name = $1
-  and c.epoch <= $2
-order by c.epoch desc, c.id desc
-limit 1`
-
-// fillChannelState fills in the current state of a message's channel, if the catalog has the channel.
-func (r *recentLog) fillChannelState(ctx context.Context, b *messageCreation) (known bool, err error) {
-	if err := r.checkNotErased(b); err != nil && b.archived {
-		return false, err
+// event returns the event at a position, or nil.
+func (a *archivedLog) event(ctx context.Context, p eventstore.Position) (*Event, error) {
+	if p <= a.end {
+		e, err := a.archive.Event(p)
+		if e != nil {
+			return fromWire(e), nil
+		}
+		if err != nil || p >= a.archive.First {
+			return nil, err
+		}
 	}
-	err = r.live.q.pool.QueryRow(ctx, archivedMessageChannelSQL, b.Channel, b.Position, b.Offset).Scan(&b.ChannelID, &b.Exchange, &b.Deleted, &b.Trimmed)
-	if errors.Is(err, pgx.ErrNoRows) {
-		return false, nil
+	if a.db == nil {
+		return nil, nil
 	}
-	return err == nil, err
+	return a.db.event(ctx, p)
 }
 
-// history returns up to limit events of an archived message that are in the live log and follow the given position. A
-// history scan cannot start at an arbitrary position, so it starts at the message's ID and skips the earlier events.
-func (r *recentLog) history(ctx context.Context, b *messageCreation, after eventstore.Position, limit int) (events []Event, err error) {
-	if err := r.checkNotErased(b); err != nil {
-		return nil, err
+// now is the time of this machine if there is no database.
+func (a *archivedLog) now(ctx context.Context) (time.Time, error) {
+	if a.db != nil {
+		return a.db.now(ctx)
 	}
-	err = r.live.q.eachEvent(ctx, b, func(e Event) bool {
-		if e.Position >= r.logBegin && e.Position > after {
-			events = append(events, e)
+	return time.Now(), nil
+}
+
+func (a *archivedLog) checkRetained(p eventstore.Position) error {
+	if p >= a.archive.First {
+		return nil
+	}
+	e := eventstore.NewError(eventstore.EventsGone, "The archive begins at position %d: retention had dropped the events before it.", a.archive.First)
+	e.First = a.archive.First
+	return e
+}
+
+func (a *archivedLog) notFoundError(id eventstore.MessageID) error {
+	if err := a.checkRetained(eventstore.Position(id)); err != nil {
+		return err
+	}
+	if a.db != nil {
+		return noSuchMessageError(id)
+	}
+	return eventstore.NewError(eventstore.MessageNotFound, "There is no message %d in the archive, which ends at position %d.", id, a.end)
+}
+
+// planErasure returns what an erasure would remove from the continuous archive, given its location and the position that
+// it has reached. unread is that location if only other brokers can read it.
+func (l *eventLog) planErasure(
+	ctx context.Context, selection archive.Selection, location string, reached eventstore.Position,
+) (plan *archive.ErasurePlan, unread string, err error) {
+	begin, err := l.primary.begin(ctx)
+	defer func() {
+		if err == nil {
+			plan.OldVersions = l.archive.OldVersions(ctx, location)
 		}
-		return len(events) < limit
+	}()
+	switch {
+	case err != nil:
+		return nil, "", wrapPgError(err, "find the beginning of the log")
+	case begin <= 1:
+		return &archive.ErasurePlan{}, "", nil
+	case l.archive == nil || reached == 0: // until the archiver's first run, the archive may belong to another log
+		return &archive.ErasurePlan{}, location, nil
+	}
+	err = l.archive.Read(ctx, func(s *archive.Snapshot) error {
+		if s.Last < reached {
+			return archiveTruncatedError(s.Last, reached)
+		}
+		return nil
 	})
-	return events, err
+	if selection.To = reached; err == nil { // later files may be those of another database, whose IDs mean other messages
+		plan, err = l.archive.PlanErasure(ctx, selection)
+	}
+	return plan, "", err
+}
+
+func archiveTruncatedError(last, reached eventstore.Position) error {
+	return eventstore.NewError(eventstore.Internal, "The archive ends at position %d, but it had reached %d: its files are missing.", last, reached)
 }

@@ -1,0 +1,15 @@
+package queries
+
+import "context"
+
+// Reconcile checks that each message in one channel has caused exactly one message in another, and returns a page of
+// results. All pages evaluate the log as of the first page's request. See docs/guides/reconcile.md or the CLI help for
+// the rules.
+func (q *Queries) Reconcile(ctx context.Context, f ReconcileFilter) (page Reconciliation, err error) {
+	return reconcilePage(ctx, q.log, q.reconcileBounds, f)
+}
+
+// CountEffects returns empty counts.
+func (q *Queries) CountEffects() *EffectCounts {
+	return countEffects(q.db, q.reconcileBounds)
+}

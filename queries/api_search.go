@@ -1,0 +1,21 @@
+package queries
+
+import (
+	"context"
+
+	"leat/eventstore"
+)
+
+// Find searches the log for messages, from the newest to the oldest. It uses the key index for a routing key or a dedup id, and
+// otherwise scans the log. After each part, it calls progress with the messages of this part. The result has all messages.
+func (q *Queries) Find(ctx context.Context, f FindFilter, progress func(Found)) (Found, error) {
+	found, err := find(ctx, q.log, f, progress)
+	return found, wrapPgError(err, "search the log")
+}
+
+// PastMessages visits archived messages in the order in which they entered their channel, and returns the range of
+// positions read. q must have an archive. If an erasure rewrites an archive file during the read, it resumes after the
+// last visited message.
+func (q *Queries) PastMessages(ctx context.Context, f PastFilter, visit func(*PastMessage) error) (from, to eventstore.Position, err error) {
+	return pastMessages(ctx, q.log, f, visit)
+}

@@ -1,0 +1,136 @@
+package queries
+
+import (
+	"cmp"
+	"context"
+	"slices"
+
+	"leat/eventstore"
+)
+
+// routedEventRef is an event that has made copies of a message.
+type routedEventRef struct {
+	parent   eventstore.MessageID
+	position eventstore.Position
+}
+
+// readCopies returns the first copies that the given routing events made, sorted by event and ID, excluding the known IDs.
+func readCopies(
+	ctx context.Context, v *logView, routes []routedEventRef, known []eventstore.MessageID, after eventstore.MessageID, limit int,
+) (found []messageCreation, err error) {
+	oldest := infinitePosition
+	for _, r := range routes {
+		oldest = min(oldest, eventstore.Position(r.parent))
+	}
+	err = v.readNewest(positionRange{oldest, oldest}, partReaders{
+		inDatabase: func(db *database, _ positionRange) error {
+			found, err = liveCopies(ctx, db, routes, known, after, limit)
+			return err
+		},
+		inArchive: func(a *archivedLog, _ positionRange) error { // its lookups continue into the database
+			found, err = archivedCopies(ctx, a, routes, known, after, limit)
+			return err
+		},
+	})
+	return found, err
+}
+
+// copiesSQL reads the copies of each message, from the log positions listed in its message.routed events.
+const copiesSQL = `-- queries.copies
+select i.id,
+       i.origin,
+       r.parent,
+       coalesce(e.data ->> 'cause', ''),
+       c.position,
+       h.name,
+       h.id,
+       h.kind = 'exchange',
+       h.deleted_at is not null,
+       coalesce(c.routing_key, c.data -> 'keys' ->> (i.place - 1), ''),
+       coalesce(c.priority, 0),
+       c.at,
+       c.due_at,
+       c.expires_at,
+       c.stream_offset + i.place - 1,
+       coalesce(c.stream_offset + i.place - 1 < s.first_offset, false),
+       null::jsonb
+from unnest($1::bigint[], $2::bigint[]) with ordinality r (parent, routed, n)
+cross join lateral leat_core.event(r.routed) e
+cross join lateral jsonb_array_elements_text(e.data -> 'to') t (position)
+join lateral leat_core.event(t.position::bigint) c on c.kind = 'message.copied'
+join leat.channels h on h.id = c.channel_id
+cross join lateral (
+    select p.place, c.message_ids[p.place] as id, c.origin_ids[p.place] as origin
+    from unnest(array_positions(
+        case
+            when c.data ? 'parents'
+            then array(select x::bigint from jsonb_array_elements_text(c.data -> 'parents') with ordinality y (x, n) order by y.n)
+            else c.origin_ids
+        end, r.parent)) p (place)
+) i
+left join leat.streams s on s.channel_id = h.id
+where i.id <> all ($3::bigint[])
+  and i.id > $4
+  and not (select leat_core.forgotten(min(p)) from unnest($1::bigint[]) p) @> i.id
+order by r.n, i.id
+limit $5`
+
+func liveCopies(ctx context.Context, db *database, routes []routedEventRef, known []eventstore.MessageID, after eventstore.MessageID, limit int) ([]messageCreation, error) {
+	parents, routed := make([]int64, len(routes)), make([]int64, len(routes))
+	for i, r := range routes {
+		parents[i], routed[i] = int64(r.parent), int64(r.position)
+	}
+	return queryWithGenericPlan(ctx, db.pool, scanCreation, copiesSQL, parents, routed, int64s(known), after, limit)
+}
+
+func archivedCopies(
+	ctx context.Context, a *archivedLog, routes []routedEventRef, known []eventstore.MessageID, after eventstore.MessageID, limit int,
+) (found []messageCreation, err error) {
+	made := map[eventstore.Position]map[eventstore.MessageID][]messageCreation{} // a cache, because many related messages share one message.routed event
+	for _, r := range routes {
+		if made[r.position] == nil {
+			if made[r.position], err = copiesByParent(ctx, a, r.position); err != nil {
+				return nil, err
+			}
+		}
+		for _, b := range made[r.position][r.parent] {
+			if b.ID <= after || slices.Contains(known, b.ID) {
+				continue
+			}
+			whole, err := a.fillChannelState(ctx, &b)
+			if whole {
+				found = append(found, b)
+			}
+			if err != nil || len(found) == limit {
+				return found, err
+			}
+		}
+	}
+	return found, nil
+}
+
+// copiesByParent returns the copies that a message.routed event has made, by their parents and in order.
+func copiesByParent(ctx context.Context, a *archivedLog, p eventstore.Position) (map[eventstore.MessageID][]messageCreation, error) {
+	routed, err := a.event(ctx, p)
+	if err != nil {
+		return nil, err
+	}
+	how := arrivalDataOf(routed)
+	var all []messageCreation
+	for _, to := range how.To {
+		e, err := a.event(ctx, to)
+		if err != nil {
+			return nil, err
+		}
+		if d := arrivalDataOf(e); e != nil && e.Kind == eventstore.MessageCopied {
+			all = append(all, creationsOf(e, &d)...)
+		}
+	}
+	slices.SortFunc(all, func(a, b messageCreation) int { return cmp.Compare(a.ID, b.ID) })
+	copies := map[eventstore.MessageID][]messageCreation{}
+	for _, b := range all {
+		b.Cause = how.Cause
+		copies[b.Parent] = append(copies[b.Parent], b)
+	}
+	return copies, nil
+}
