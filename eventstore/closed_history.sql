@@ -1,4 +1,4 @@
--- Reads a message's history (queries/history.go) from closed partitions, in the same way as closed.sql.
+-- Reads a message's history (queries/internal/history) from closed partitions, in the same way as closed.sql.
 
 -- Returns a channel's batch events (those with a list of message IDs) in (after, upto], in order. It reads closed
 -- partitions, and stops at the first event that lists the given message, not counting erasures and republishes.

@@ -10,6 +10,8 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"leat/eventstore"
+	"leat/queries/internal/history"
+	"leat/queries/internal/request"
 )
 
 // asOfTimeout is the timeout for a point-in-time query, which has to read the log.
@@ -50,7 +52,7 @@ const channelsAsOfSQL = `-- queries.channelsAsOf
 with chosen as materialized (
     select c.id
     from leat.channels c
-    where ` + channelExistedSQL + `
+    where ` + history.ChannelExistedSQL + `
       and c.kind <> 'stream'
 ), living as materialized (
     select (jsonb_populate_record(c, coalesce(d.data, '{}'))).*
@@ -98,9 +100,9 @@ order by c.name`
 // ChannelsAsOf lists the queues and exchanges that existed at the moment, by name, with the
 // numbers of their messages.
 func (q *Queries) ChannelsAsOf(ctx context.Context, m Moment) ([]ChannelStatus, error) {
-	err := q.db.checkReconstructable(ctx, m, nil)
+	err := q.db.CheckReconstructable(ctx, m, nil)
 	if err == nil {
-		err = q.db.checkSettingsKnown(ctx, m, nil)
+		err = q.db.CheckSettingsKnown(ctx, m, nil)
 	}
 	if err != nil {
 		return nil, wrapPgError(err, "list channels as of %d", m.Position)
@@ -116,10 +118,10 @@ func (q *Queries) ChannelAsOf(ctx context.Context, name string, m Moment) (c Cha
 		err = invalidFieldError("asOf", "is for queues and exchanges: a stream keeps its own past, so read it from a time on")
 	}
 	if err == nil {
-		err = q.db.checkReconstructable(ctx, m, &found.ID)
+		err = q.db.CheckReconstructable(ctx, m, &found.ID)
 	}
 	if err == nil {
-		err = q.db.checkSettingsKnown(ctx, m, &found.ID)
+		err = q.db.CheckSettingsKnown(ctx, m, &found.ID)
 	}
 	if err != nil {
 		return c, wrapPgError(err, "look at channel %q as of %d", name, m.Position)
@@ -137,7 +139,7 @@ with page as materialized (
     from leat_core.fold_circuits($1, array(
         select c.id
         from leat.channels c
-        where ` + channelExistedSQL + `
+        where ` + history.ChannelExistedSQL + `
           and c.mode = 'fifo'), leat_core.lists_before($1), $3) r
     where ($4::text is null or r.state = $4)
       and (r.channel_id, r.routing_key) > ($5::bigint, $6::text)
@@ -173,7 +175,7 @@ join opened o using (channel_id, routing_key)
 join leat.channels c on c.id = r.channel_id
 order by r.channel_id, r.routing_key`
 
-func (q *Queries) circuitsAsOf(ctx context.Context, f CircuitsFilter, after keysetCursor, limit int) ([]Circuit, error) {
+func (q *Queries) circuitsAsOf(ctx context.Context, f CircuitsFilter, after request.KeysetCursor, limit int) ([]Circuit, error) {
 	var channel *eventstore.ChannelID
 	if f.Channel != "" {
 		found, err := q.channelAt(ctx, f.Channel, *f.AsOf)
@@ -182,11 +184,11 @@ func (q *Queries) circuitsAsOf(ctx context.Context, f CircuitsFilter, after keys
 		}
 		channel = &found.ID
 	}
-	if err := q.db.checkReconstructable(ctx, *f.AsOf, channel); err != nil {
+	if err := q.db.CheckReconstructable(ctx, *f.AsOf, channel); err != nil {
 		return nil, err
 	}
 	return queryAsOf(ctx, q, *f.AsOf, pgx.RowToStructByPos[Circuit], circuitsAsOfSQL, f.AsOf.Position, channel, f.RoutingKey, nullIfEmpty(f.State),
-		after.sortNumber, after.sortText, limit+1)
+		after.SortNumber, after.SortText, limit+1)
 }
 
 // setupAsOfTxSQL sets the timeout of a point-in-time query and disables JIT. It also reads leat.events to lock it, so that
@@ -231,13 +233,13 @@ func (q *Queries) withAsOfTx(ctx context.Context, m Moment, read func(pgx.Tx) er
 	}
 	// Check again: if retention dropped this part of the log while the query waited for its turn, the result lacks the
 	// dropped messages.
-	return q.db.checkPositionRetained(ctx, m.Position)
+	return q.db.CheckPositionRetained(ctx, m.Position)
 }
 
 const streamsAsOfSQL = `-- queries.StreamsAsOf
 select c.name
 from leat.channels c
-where ` + channelExistedSQL + `
+where ` + history.ChannelExistedSQL + `
   and c.kind = 'stream'
 order by c.name`
 

@@ -7,6 +7,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"leat/eventstore"
+	"leat/queries/internal/request"
 )
 
 const pageEndSQL = `-- queries.pageEnd
@@ -34,17 +35,17 @@ with page as (
 // messagesAsOf replays only a range of IDs after the cursor, and widens it until the page is full. So the total cost of
 // all pages is proportional to the queue's length.
 func (q *Queries) messagesAsOf(
-	ctx context.Context, queue string, f MessagesFilter, after cursor, limit int, state *int16,
+	ctx context.Context, queue string, f MessagesFilter, after request.Cursor, limit int, state *int16,
 ) (rows []rowWithTotal[Message], err error) {
 	m := *f.AsOf
 	channel, err := q.queueAt(ctx, queue, m)
 	if err == nil {
-		err = q.db.checkReconstructable(ctx, m, &channel)
+		err = q.db.CheckReconstructable(ctx, m, &channel)
 	}
 	if err != nil {
 		return nil, err
 	}
-	after = min(after, cursor(m.Position))
+	after = min(after, request.Cursor(m.Position))
 	err = q.withAsOfTx(ctx, m, func(tx pgx.Tx) error {
 		for wanted := int64(limit + 1); ; wanted *= 16 {
 			var end *eventstore.MessageID
@@ -60,7 +61,7 @@ func (q *Queries) messagesAsOf(
 	})
 	for _, r := range rows {
 		if r.row.PublishedAt.Unix() == 0 { // the message was in the queue then, but its payload has left the log since
-			return nil, errors.Join(err, q.db.checkRetained(ctx, eventstore.Position(r.row.OriginID)))
+			return nil, errors.Join(err, q.db.CheckRetained(ctx, eventstore.Position(r.row.OriginID)))
 		}
 	}
 	return rows, err

@@ -3,106 +3,118 @@ package queries
 import (
 	"context"
 	"slices"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 
 	"leat/eventstore"
+	"leat/queries/internal/stmt"
+	"leat/queries/internal/trace"
 )
 
-// causedMessageFinder returns the messages caused by any of the given messages, in ID order, up to limit.
-type causedMessageFinder = func(ctx context.Context, causes []eventstore.MessageID, limit int) ([]eventstore.MessageID, error)
-
-// maxRecentCauseEvents is the maximum number of events that a reader scans itself when the projection lags.
-const maxRecentCauseEvents = 100_000
-
-const causesGenerationSQL = `(select p.generation from leat.projections p where p.name = 'causes' and p.state = 'live')`
-
-// recentCausesSQL scans the log for causedBy links that the "causes" projection has not processed yet. It returns the
-// causing and the caused message IDs, and whether the scan was complete.
-const recentCausesSQL = `-- queries.recentCauses
-with checkpoint as materialized (
-    select coalesce(max(p.position), 0) as position from leat.projections p where p.name = 'causes' and p.state = 'live'
+// A chain of messages, each caused by the previous one, counts as a runaway loop if it grows by runawayChainLength messages
+// within runawayWindow. A job that schedules its own next run stays below that rate.
+const (
+	runawayChainLength = 100
+	runawayWindow      = 5 * time.Minute
 )
-select array_agg(c.id) filter (where c.id is not null),
-       array_agg(e.position) filter (where c.id is not null),
-       coalesce(max(e.n), 0) < $1 and not exists (
-           select from checkpoint p, leat_core.next_event(p.position + 1) n where n.position < leat_core.active_from())
-from (
-    select e.position, e.data -> 'causedBy' as causes, row_number() over (order by e.position) as n
-    from leat_core.active_events() e
-    where e.position > (select p.position from checkpoint p)
-    order by e.position
-    limit $1::bigint
-) e
-cross join lateral (select unnest(leat_core.cause_ids(e.causes) || null::bigint)) c (id)
-where e.causes is not null or e.n = $1`
 
-const causedMessagesSQL = `-- queries.causedMessages
-select distinct e.effect
-from unnest($1::bigint[]) c (id)
-cross join lateral (
-    select m.effect from leat.message_causes m
-    where m.generation = ` + causesGenerationSQL + ` and m.cause = c.id
-    order by m.effect
-    limit $2
-) e
-order by 1
-limit $2`
-
-// newCausedMessageFinder returns a function that finds the messages caused by given messages. It combines the "causes" projection
-// with a scan of newer events. complete is false if the projection lags too far to scan them all.
-func newCausedMessageFinder(ctx context.Context, v *logView) (find causedMessageFinder, complete bool, err error) {
-	recent := map[eventstore.MessageID][]eventstore.MessageID{}
-	complete = true
-	err = v.readCurrentState(func(db *database) error {
-		_, err := queryWithGenericPlan(ctx, db.pool, func(row pgx.CollectableRow) (none struct{}, err error) {
-			var causes, effects []eventstore.MessageID
-			err = row.Scan(&causes, &effects, &complete)
-			for i, effect := range effects {
-				recent[causes[i]] = append(recent[causes[i]], effect)
-			}
-			return none, err
-		}, recentCausesSQL, maxRecentCauseEvents)
-		return err
-	})
-	return func(ctx context.Context, causes []eventstore.MessageID, limit int) ([]eventstore.MessageID, error) {
-		var effects []eventstore.MessageID
-		later := positionRange{infinitePosition, infinitePosition} // a message is always newer than its cause
-		for _, id := range causes {
-			effects = append(effects, recent[id]...)
-			later.low = min(later.low, eventstore.Position(id))
-		}
-		add := func(more []eventstore.MessageID, err error) error {
-			effects = append(effects, more...)
-			return err
-		}
-		err := v.readAll(later, partReaders{
-			inDatabase: func(db *database, _ positionRange) error {
-				return add(queryWithGenericPlan(ctx, db.pool, pgx.RowTo[eventstore.MessageID], causedMessagesSQL, int64s(causes), limit))
-			},
-			inArchive: func(a *archivedLog, _ positionRange) error { return add(a.archive.Effects(causes, a.end, limit)) },
-		})
-		slices.Sort(effects)
-		effects = slices.Compact(effects)
-		return effects[:min(len(effects), limit)], err
-	}, complete, err
+// Runaway is the end of a chain of messages, each caused by the one before, that grows too fast.
+type Runaway struct {
+	Last     eventstore.MessageID
+	Steps    int           // number of steps examined
+	Took     time.Duration // time that the examined part of the chain took
+	Channels []string      // names of the channels that the chain passed through
 }
 
-// readEffects returns the messages caused by any of the given messages, in ID order, up to limit.
-func readEffects(ctx context.Context, log *eventLog, causes []eventstore.MessageID, limit int) (effects []eventstore.MessageID, err error) {
-	err = log.runOnPrimaryOrArchive(ctx, func(v *logView) error {
-		find, complete, err := newCausedMessageFinder(ctx, v)
-		if err != nil {
-			return err
+const latestCausedMessagesSQL = `-- queries.latestCausedMessages
+select f.last_message
+from leat.channel_flows f
+where f.generation = ` + trace.CausesGenerationSQL + `
+  and f.day >= ((statement_timestamp() - interval '10 minutes') at time zone 'UTC')::date
+  and f.last_at > statement_timestamp() - interval '10 minutes'
+order by f.last_at desc
+limit 100`
+
+// Runaway returns a chain of messages, each caused by the previous one, that is growing too fast, or nil. For each pair
+// of channels, it starts from the latest message in one that was caused by a message in the other, if that is at most
+// ten minutes old.
+func (q *Queries) Runaway(ctx context.Context) (chain *Runaway, err error) {
+	latest, err := stmt.WithPlanSettings(ctx, q.pool, pgx.RowTo[eventstore.MessageID], latestCausedMessagesSQL)
+	for ; len(latest) > 0 && chain == nil && err == nil; latest = latest[1:] {
+		chain, err = q.detectRunawayChain(ctx, latest[0])
+	}
+	return chain, wrapPgError(err, "look for chains of causes that run away")
+}
+
+// detectRunawayChain checks whether a message ends a runaway chain of messages causing further messages. It walks backwards,
+// following each message's most recent cause.
+func (q *Queries) detectRunawayChain(ctx context.Context, id eventstore.MessageID) (*Runaway, error) {
+	chain := &Runaway{Last: id}
+	for end := (time.Time{}); ; chain.Steps++ {
+		path, err := q.db.View().Ancestry(ctx, id, trace.MaxAncestors)
+		if err != nil || len(path) == 0 {
+			return nil, err
 		}
-		if !complete {
-			if why, _ := v.causesLagReason(ctx); why == lagReasonTransaction {
-				return eventstore.NewError(eventstore.Busy, "Not all effects can be found while a transaction that has published is open. leat doctor names it.")
-			}
-			return eventstore.NewError(eventstore.Busy, "The projection causes is too far behind to find all effects. leat projection list shows its lag.")
+		origin := path[len(path)-1]
+		if chain.Steps == 0 {
+			end = origin.At
 		}
-		effects, err = find(ctx, causes, limit)
-		return err
-	})
-	return effects, wrapPgError(err, "find the effects of messages")
+		switch chain.Took = end.Sub(origin.At); {
+		case chain.Took > runawayWindow:
+			return nil, nil
+		case chain.Steps == runawayChainLength:
+			slices.Sort(chain.Channels)
+			chain.Channels = slices.Compact(chain.Channels)
+			return chain, nil
+		case origin.CausedBy == nil:
+			return nil, nil
+		}
+		for _, b := range path {
+			chain.Channels = append(chain.Channels, b.Channel)
+		}
+		id = slices.Max(origin.CausedBy)
+	}
+}
+
+// ObservedFlowsFilter selects flows between channels.
+type ObservedFlowsFilter struct {
+	Channel  string                 // only flows from or to this channel; "" selects all
+	Channels []eventstore.ChannelID // only flows within these channels; nil selects all
+	Since    time.Time              // counts from the beginning of this day in UTC; zero is 7 days ago
+}
+
+// ObservedFlow counts the messages of Target that have a cause in Source.
+type ObservedFlow struct {
+	Source        string
+	Target        string
+	Messages      int64
+	LastAt        time.Time
+	LastMessageID eventstore.MessageID
+}
+
+const observedFlowsSQL = `-- queries.ObservedFlows
+select s.name, t.name, f.messages, f.last_at, f.last_message
+from (
+    select f.source_id, f.target_id, sum(f.messages)::bigint as messages, max(f.last_at) as last_at, max(f.last_message) as last_message
+    from leat.channel_flows f
+    where f.generation = ` + trace.CausesGenerationSQL + `
+      and f.day >= (coalesce($1, statement_timestamp() - interval '168 hours') at time zone 'UTC')::date
+      and ($2::integer[] is null or (f.source_id = any ($2) and f.target_id = any ($2)))
+    group by f.source_id, f.target_id
+) f
+cross join lateral (select c.name from leat.channels c where c.id = f.source_id and c.deleted_at is null offset 0) s
+cross join lateral (select c.name from leat.channels c where c.id = f.target_id and c.deleted_at is null offset 0) t
+where $3::text is null or $3 in (s.name, t.name)
+order by f.messages desc, s.name, t.name
+limit $4`
+
+// ObservedFlows returns the MaxLimit busiest flows between channels that still exist, and whether these are all.
+func (q *Queries) ObservedFlows(ctx context.Context, f ObservedFlowsFilter) (flows []ObservedFlow, complete bool, err error) {
+	if err := checkText("channel", f.Channel); err != nil {
+		return nil, false, err
+	}
+	flows, err = stmt.WithPlanSettings(ctx, q.pool, pgx.RowToStructByPos[ObservedFlow], observedFlowsSQL,
+		optionalTime(f.Since), int32s(f.Channels), nullIfEmpty(f.Channel), MaxLimit+1)
+	return flows[:min(len(flows), MaxLimit)], len(flows) <= MaxLimit, wrapPgError(err, "list the flows between channels")
 }

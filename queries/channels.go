@@ -9,6 +9,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"leat/eventstore"
+	"leat/queries/internal/request"
 )
 
 // ChannelStatus is a channel with the numbers of its messages.
@@ -216,7 +217,7 @@ func (q *Queries) Channels(ctx context.Context, f ChannelsFilter) (page ChannelP
 		return page, err
 	}
 	prefix := f.Sort + "."
-	after, err := parseKeysetCursor(prefix, f.Cursor)
+	after, err := request.ParseKeysetCursor(prefix, f.Cursor)
 	if err != nil {
 		return page, err
 	}
@@ -231,7 +232,7 @@ func (q *Queries) Channels(ctx context.Context, f ChannelsFilter) (page ChannelP
 		page.Channels, err = collect(ctx, tx, func(row pgx.CollectableRow) (c ChannelStatus, err error) {
 			err = row.Scan(slices.Concat([]any{&page.Total}, page.Sum.countScanTargets(), []any{&c.sortKey}, c.scanTargets())...)
 			return c, err
-		}, channelsSQL, int32s(f.Channels), nullIfEmpty(f.Search), nullIfEmpty(f.Kind), f.Sort, after.sortNumber, after.sortText, limit)
+		}, channelsSQL, int32s(f.Channels), nullIfEmpty(f.Search), nullIfEmpty(f.Kind), f.Sort, after.SortNumber, after.SortText, limit)
 		return err
 	})
 	if err == nil && len(page.Channels) == 0 && f.Cursor != "" { // an empty page has no row to carry the totals, so get them from the first page
@@ -242,7 +243,7 @@ func (q *Queries) Channels(ctx context.Context, f ChannelsFilter) (page ChannelP
 	if f.Limit > 0 && len(page.Channels) > f.Limit {
 		page.Channels = page.Channels[:f.Limit]
 		last := page.Channels[f.Limit-1]
-		page.Next = keysetCursor{last.sortKey, last.Name}.encode(prefix)
+		page.Next = request.KeysetCursor{SortNumber: last.sortKey, SortText: last.Name}.Encode(prefix)
 	}
 	return page, wrapPgError(err, "list channels")
 }

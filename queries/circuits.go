@@ -9,6 +9,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"leat/eventstore"
+	"leat/queries/internal/request"
 )
 
 // States of a circuit that is not closed.
@@ -82,7 +83,7 @@ limit $6`
 // Circuits lists circuits that are not closed, by queue and routing key. The second result
 // is the cursor of the next page, or "" on the last page. It works without the queue views.
 func (q *Queries) Circuits(ctx context.Context, f CircuitsFilter) (page []Circuit, next string, err error) {
-	after, err := parseKeysetCursor(circuitsCursorPrefix, f.Cursor)
+	after, err := request.ParseKeysetCursor(request.CircuitsCursorPrefix, f.Cursor)
 	if err != nil {
 		return nil, "", err
 	}
@@ -109,7 +110,7 @@ func (q *Queries) Circuits(ctx context.Context, f CircuitsFilter) (page []Circui
 	if len(page) > limit {
 		page = page[:limit]
 		last := page[limit-1]
-		next = keysetCursor{int64(last.ChannelID), last.RoutingKey}.encode(circuitsCursorPrefix)
+		next = request.KeysetCursor{SortNumber: int64(last.ChannelID), SortText: last.RoutingKey}.Encode(request.CircuitsCursorPrefix)
 	}
 	if f.AsOf == nil {
 		err = q.fillDeadLetterCounts(ctx, page)
@@ -163,13 +164,13 @@ func (q *Queries) fillDeadLetterCounts(ctx context.Context, page []Circuit) erro
 	return err
 }
 
-func (q *Queries) currentCircuits(ctx context.Context, f CircuitsFilter, after keysetCursor, limit int) ([]Circuit, error) {
+func (q *Queries) currentCircuits(ctx context.Context, f CircuitsFilter, after request.KeysetCursor, limit int) ([]Circuit, error) {
 	channel, err := q.optionalChannelID(ctx, f.Channel)
 	if err != nil {
 		return nil, err
 	}
 	return collect(ctx, q.pool, pgx.RowToStructByPos[Circuit], circuitsSQL,
-		channel, f.RoutingKey, nullIfEmpty(f.State), after.sortNumber, after.sortText, limit+1)
+		channel, f.RoutingKey, nullIfEmpty(f.State), after.SortNumber, after.SortText, limit+1)
 }
 
 // deadKindsSQL returns no rows for a standard queue.

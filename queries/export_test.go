@@ -8,20 +8,24 @@ import (
 
 	"leat/eventstore"
 	"leat/migrations/dbtest/sqlsource"
+	"leat/queries/internal/history"
+	"leat/queries/internal/reconcile"
+	"leat/queries/internal/record"
+	"leat/queries/internal/request"
 )
 
 // Death returns the position at which a message was dead-lettered.
 func (q *Queries) Death(ctx context.Context, id eventstore.MessageID) (eventstore.Position, error) {
-	b, err := q.db.asView().requireCreation(ctx, id)
+	b, err := q.db.View().RequireCreation(ctx, id)
 	if err != nil {
 		return 0, err
 	}
-	deaths, err := q.db.deadLetterPositions(ctx, []messageCreation{*b})
+	deaths, err := q.db.DeadLetterPositions(ctx, []record.Creation{*b})
 	return deaths[0], err
 }
 
 // SetTimeouts sets how long readers wait for open transactions.
-func (q *Queries) SetTimeouts(d time.Duration) { q.db.openTxTimeout = d }
+func (q *Queries) SetTimeouts(d time.Duration) { q.db.OpenTxTimeout = d }
 
 // SetGroupLook sets how many queue rows DeadLetterGroups samples first, and its time limit.
 func (q *Queries) SetGroupLook(runs int, within time.Duration) {
@@ -61,7 +65,7 @@ var (
 
 // Cursor decodes a cursor and encodes it again.
 func Cursor(text string) (string, error) {
-	c, err := parseCursor(text)
+	c, err := request.ParseCursor(text)
 	if err != nil || text == "" {
 		return text, err
 	}
@@ -70,23 +74,23 @@ func Cursor(text string) (string, error) {
 
 // CursorAt returns the cursor for the events after a position.
 func CursorAt(p eventstore.Position, backwards bool) string {
-	return cursorAt(&EventsFilter{Backwards: backwards}, p)
+	return history.CursorAt(&EventsFilter{Backwards: backwards}, p)
 }
 
 // EffectTables returns the table leat.effects, which says how each event kind changes a message, and the copy of it
 // that queries use.
 func (q *Queries) EffectTables(ctx context.Context) (live, archived any, err error) {
-	rows, err := collect(ctx, q.pool, pgx.RowToStructByPos[stateTransition], "select kind::text, state, attempts from leat.effects")
-	table := map[eventstore.Kind]stateTransition{}
+	rows, err := collect(ctx, q.pool, pgx.RowToStructByPos[record.Transition], "select kind::text, state, attempts from leat.effects")
+	table := map[eventstore.Kind]record.Transition{}
 	for _, row := range rows {
 		table[row.Kind] = row
 	}
-	return table, archivedTransitions, err
+	return table, record.Transitions, err
 }
 
 // SetReconcileBounds lowers two limits of Reconcile: the messages in one traversal, and the unindexed events that it
 // scans.
 func (q *Queries) SetReconcileBounds(size, unindexed int) (restore func()) {
-	q.reconcileBounds = reconcileBounds{size, unindexed}
-	return func() { q.reconcileBounds = defaultReconcileBounds }
+	q.reconcileBounds = reconcile.Bounds{WalkSize: size, UnindexedEvents: unindexed}
+	return func() { q.reconcileBounds = reconcile.DefaultBounds }
 }

@@ -8,6 +8,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"leat/eventstore"
+	"leat/queries/internal/request"
 )
 
 // Link sends copies of messages from one channel to another.
@@ -62,7 +63,7 @@ limit $4`
 // Links lists links by id. The second result is the cursor of the next page, or "" on the
 // last page. It works without the queue views.
 func (q *Queries) Links(ctx context.Context, f LinksFilter) (page []Link, next string, err error) {
-	after, limit, err := parsePageParams(f.Cursor, f.Limit)
+	after, limit, err := request.ParsePageParams(f.Cursor, f.Limit)
 	if err != nil {
 		return nil, "", err
 	}
@@ -80,7 +81,7 @@ func (q *Queries) Links(ctx context.Context, f LinksFilter) (page []Link, next s
 	}
 	if len(page) > limit {
 		page = page[:limit]
-		next = cursor(page[limit-1].ID).String()
+		next = request.Cursor(page[limit-1].ID).String()
 	}
 	return page, next, nil
 }

@@ -1,175 +1,151 @@
 package queries
 
 import (
-	"cmp"
 	"context"
 	"time"
 
-	"github.com/jackc/pgx/v5"
-
 	"leat/eventstore"
 	"leat/eventstore/archive"
+	"leat/eventstore/spec"
+	"leat/queries/internal/history"
+	"leat/queries/internal/record"
 )
 
-// eventLog is the whole history of a broker: its database, its archive, or both.
-type eventLog struct {
-	primary *database       // nil for an archive alone
-	standby *database       // nil without a read replica
-	archive *archive.Reader // nil without an archive
+// Events reads a page of the log. The second result is the cursor of the next page, or ""
+// on the last page. The key index finds the events of a routing key, a dedup id or a channel. Otherwise
+// each page reads only a bounded part of the log, so it may be empty although it is not the last.
+//
+// If an open transaction holds the log back, the page ends there. The next page is Busy
+// until that transaction ends. A page also ends at a gap of the log, and the next one is EventsGone.
+func (q *Queries) Events(ctx context.Context, f EventsFilter) (page []Event, next string, err error) {
+	return q.log.Events(ctx, f)
 }
 
-// logOfDatabase returns the history that a database has.
-func logOfDatabase(db *database) *eventLog { return &eventLog{primary: db} }
-
-// logOfArchive returns the history that an archive has by itself.
-func logOfArchive(r *archive.Reader) *eventLog { return &eventLog{archive: r} }
-
-// continueInto adds the archive that has the events which retention has dropped.
-func (l *eventLog) continueInto(r *archive.Reader) { l.archive = r }
-
-// readFrom adds a read replica.
-func (l *eventLog) readFrom(r *eventstore.Replica) {
-	l.standby = newDatabase(r.Pool())
-	l.standby.replica = r
+// ReadLog begins to read the log up to its current end. If an open transaction holds events
+// back, it waits some seconds. Then the error is Busy, and names the session.
+func (q *Queries) ReadLog(ctx context.Context, f EventsFilter) (*LogReader, error) {
+	return q.log.ReadLog(ctx, f)
 }
 
-// runPreferringReplica runs a query that needs only the log on the replica. It falls back to the primary if the replica is down,
-// lags or fails. The query may refer only to positions known before the call, because only those are sure to be
-// replicated.
-func (l *eventLog) runPreferringReplica(ctx context.Context, ask func(*database) error) error {
-	if l.standby != nil && l.standby.replica.Ready() && l.standby.replica.Reach(ctx) == nil {
-		if err := ask(l.standby); !l.standby.isReplicaFailure(ctx, err) {
-			return err
-		}
-	}
-	return ask(l.primary)
+// FollowLog opens the log for a reader that copies all of it from a position on. The reader passes over gaps that a
+// restore has left, because it also gets the log.restored event that lists them.
+func (q *Queries) FollowLog(ctx context.Context, from eventstore.Position) (*LogReader, error) {
+	return q.log.FollowLog(ctx, from)
 }
 
-// readCurrentState calls read with the primary, to add what only its tables know. An archive alone has no such state, so
-// then it does nothing.
-func (l *eventLog) readCurrentState(read func(*database) error) error {
-	return l.primary.asView().readCurrentState(read)
+// Settled returns the position up to which nothing can change in the log. A reader that follows the log page by
+// page reads up to it, and later from the next position.
+func (q *Queries) Settled(ctx context.Context) (eventstore.Position, error) {
+	settled, err := q.store.ReplicatedPosition(ctx)
+	return settled, wrapPgError(err, "read the settled position")
 }
 
-// readEnd calls the function for the place that has the newest events.
-func (l *eventLog) readEnd(ctx context.Context, inDatabase func(*database) error, inArchive func(*archivedLog) error) error {
-	if l.primary == nil {
-		return l.readWholeArchive(ctx, inArchive)
-	}
-	return inDatabase(l.primary)
+// MissingRanges returns the first and last positions of the log's gaps that overlap a range.
+// A gap comes from a restore without a damaged file, or from a partition that was dropped by hand.
+func (q *Queries) MissingRanges(ctx context.Context, low, high eventstore.Position) (gaps [][2]eventstore.Position, err error) {
+	return q.log.MissingRanges(ctx, low, high)
 }
 
-// readWholeArchive calls use with all of the archive and without the database, possibly more than once.
-func (l *eventLog) readWholeArchive(ctx context.Context, use func(*archivedLog) error) error {
-	return l.archive.Read(ctx, func(s *archive.Snapshot) error { return use(&archivedLog{archive: s, end: s.Last}) })
+// Pruned says what retention and gaps have taken from statistics and the other summaries of the log in a period, whose
+// ends may be zero.
+func (q *Queries) Pruned(ctx context.Context, since, until time.Time) ([]spec.Omission, error) {
+	return q.log.Pruned(ctx, since, until)
 }
 
-// readArchive calls use with the part of the archive that precedes the log, possibly more than once. It returns false if
-// there is no archive, or if that does not reach the log's beginning.
-func (l *eventLog) readArchive(ctx context.Context, use func(*archivedLog) error) (found bool, err error) {
-	err = l.runOnPrimaryOrArchive(ctx, func(v *logView) error {
-		if found = v.isArchived(0); !found {
-			return nil
-		}
-		a, err := v.openArchive()
-		if err != nil {
-			return err
-		}
-		return use(a)
-	})
-	return found, err
+// Dropped says if events from a position and a time on are in neither the log nor the archive. Either may be zero.
+func (q *Queries) Dropped(ctx context.Context, from eventstore.Position, since time.Time) ([]spec.Omission, error) {
+	return q.log.Dropped(ctx, from, since)
 }
 
-// runOnLogOrArchive calls ask with a view of the history. It may use the replica, and may call ask more than once.
-func (l *eventLog) runOnLogOrArchive(ctx context.Context, ask func(*logView) error) error {
-	return l.runWithArchiveFallback(ctx, l.runPreferringReplica, ask)
+// ChannelNames returns the names of all channels that there have been.
+func (q *Queries) ChannelNames(ctx context.Context) (channels []ChannelName, err error) {
+	return q.log.ChannelNames(ctx)
 }
 
-// runOnPrimaryOrArchive is like runOnLogOrArchive, but never uses the replica.
-func (l *eventLog) runOnPrimaryOrArchive(ctx context.Context, ask func(*logView) error) error {
-	return l.runWithArchiveFallback(ctx, func(_ context.Context, ask func(*database) error) error { return ask(l.primary) }, ask)
+// MomentAt returns the moment of a position. It refuses positions that are beyond the end
+// of the log, or before its beginning. Like ReadLog, it waits for open transactions that may
+// append below the position.
+func (q *Queries) MomentAt(ctx context.Context, p eventstore.Position) (m Moment, err error) {
+	return q.db.MomentAt(ctx, p)
 }
 
-// runWithArchiveFallback first tries without the archive, so that queries about recent messages never wait for it.
-func (l *eventLog) runWithArchiveFallback(ctx context.Context, onServer func(context.Context, func(*database) error) error, ask func(*logView) error) error {
-	if l.archive == nil {
-		return onServer(ctx, func(db *database) error { return ask(db.asView()) })
-	}
-	if l.primary == nil {
-		return l.readWholeArchive(ctx, func(a *archivedLog) error { return ask(&logView{archived: a}) })
-	}
-	needsArchive := false
-	err := onServer(ctx, func(db *database) error {
-		return db.withBoundary(ctx, func(boundary eventstore.Position) error {
-			v := &logView{db: db, boundary: boundary}
-			err := ask(v)
-			needsArchive = v.needsArchive
-			return err
-		})
-	})
-	if !needsArchive {
-		return err
-	}
-	return l.primary.withBoundary(ctx, func(boundary eventstore.Position) error {
-		var reached eventstore.Position // the archiver's progress; read first, so the archive's manifest must cover it
-		if err := l.primary.pool.QueryRow(ctx, archivedToSQL).Scan(&reached); err != nil {
-			return err
-		}
-		return l.archive.Read(ctx, func(s *archive.Snapshot) error {
-			v, err := l.primary.viewWithArchive(ctx, s, boundary, reached)
-			if err != nil {
-				return err
-			}
-			return ask(v)
-		})
-	})
+// MomentOf returns the moment for a time: the position of the last event at or before it. It rejects times in the
+// future or before the beginning of the log. Like ReadLog, it waits for open transactions that may append older events.
+func (q *Queries) MomentOf(ctx context.Context, at time.Time) (m Moment, err error) {
+	return q.db.MomentOf(ctx, at)
 }
 
-// withBoundary runs the callback with the current boundary between the archive and the database. If retention moves the
-// boundary meanwhile, the callback may have looked for events on the wrong side, so it is run again.
-func (db *database) withBoundary(ctx context.Context, ask func(boundary eventstore.Position) error) error {
-	before, err := db.begin(ctx)
+// PlanErasure returns what an erasure would remove from the continuous archive. The plan is empty if there is no such
+// archive, or if retention has dropped nothing from the log. If only other brokers can read the archive, the plan is
+// empty too, and the "unread" result is the archive's location.
+func (q *Queries) PlanErasure(ctx context.Context, selection archive.Selection) (plan *archive.ErasurePlan, unread string, err error) {
+	state, err := q.Archive(ctx)
 	if err != nil {
-		return err
+		return nil, "", err
 	}
-	for range 3 {
-		result := ask(before)
-		after, err := db.begin(ctx)
-		if err != nil || after == before {
-			return cmp.Or(result, err)
-		}
-		before = after
+	if state == nil {
+		return &archive.ErasurePlan{}, "", nil
 	}
-	e := eventstore.NewError(eventstore.Busy, "Retention is dropping events that the request reads; try again soon.")
-	e.RetryAfter = time.Second
-	return e
+	return q.log.PlanErasure(ctx, selection, state.Location, state.To)
 }
 
-const archivedToSQL = `-- queries.archivedTo
-select coalesce((select a.archived_to from leat.archiver a), 0)`
+// Event is an event of the log with the name of its channel.
+//
+// Fields:
+//
+//	eventstore.Event
+//	Channel string // "" if the event belongs to no channel
+type Event = record.Event
 
-// erasedSinceSQL lists the messages erased after a position. The archive still has their content until the archiver's
-// next run.
-const erasedSinceSQL = `-- queries.erasedSince
-select unnest(e.message_ids)
-from leat_core.rare_log('{message.erased}', $1) e
-where e.position > $1
-order by 1`
+// ChannelName is the name of a channel, which may be deleted.
+//
+// Fields:
+//
+//	ID   eventstore.ChannelID
+//	Name string
+type ChannelName = history.ChannelName
 
-// viewWithArchive returns a view that continues into an archive. reached is the position up to which the continuous
-// archiver has written the archive and verified that it belongs to this log.
-func (db *database) viewWithArchive(ctx context.Context, s *archive.Snapshot, boundary, reached eventstore.Position) (_ *logView, err error) {
-	a := &archivedLog{archive: s, end: boundary - 1, db: db}
-	switch {
-	case s.Last < a.end && reached >= a.end:
-		return nil, archiveTruncatedError(s.Last, reached)
-	case s.Last < a.end: // the archive ends before the log begins: it is new, or retention has outrun it
-		return db.asView(), nil
-	case reached < a.end:
-		if err := a.checkIdentity(ctx); err != nil {
-			return nil, err
-		}
-	}
-	a.erased, err = collect(ctx, db.pool, pgx.RowTo[eventstore.MessageID], erasedSinceSQL, s.Erased)
-	return &logView{db: db, boundary: boundary, archived: a}, err
-}
+// Moment is a position in the log, with its time. A query as of a moment returns what the same query would have
+// returned then. Messages that were due count as ready. A lease that had expired, but was not yet swept, still exists.
+//
+// Fields:
+//
+//	Position eventstore.Position // all events up to it had happened; 0 is before the first event
+//	At       time.Time
+type Moment = history.Moment
+
+// EventsFilter selects events of the log. Events must match all fields that are set.
+//
+// Fields:
+//
+//	From, To     eventstore.Position // inclusive
+//	Since, Until time.Time           // Since inclusive, Until exclusive
+//	Channel      string              // includes deleted channels that had the name
+//	Kinds        []eventstore.Kind
+//	MessageID    eventstore.MessageID
+//	Actor        string  // a client, or a user with all its clients
+//	RoutingKey   *string // selects events whose own routing key equals this; nil does not filter
+//	DedupID      string  // matches message.published events only
+//	Kept         bool    // also read the individual events that retention kept from the dropped part of the log
+//	AcrossGaps   bool    // read on where positions are missing from the log, instead of failing with EventsGone
+//	Backwards    bool    // from the last event to the first
+//	Follow       bool    // do not wait for open transactions: a reader that tails the log gets their events later
+//	Cursor       string  // from an earlier page in the same order
+//	Limit        int     // for a page 1 to MaxLimit, 0 is DefaultLimit; for ReadLog 0 is no limit
+//	WithoutPayload bool
+//	// WithArchive continues into the archive (see ContinueInto) if the filter names a time, position or message that
+//	// only the archive has. OnOmitted, if set, is then told what is left out all the same, before the first event is read.
+//	WithArchive bool
+//	OnOmitted   func(spec.Omission)
+type EventsFilter = history.EventsFilter
+
+// LogReader reads the log in order, or in reverse order, piece by piece.
+//
+// Methods:
+//
+//	Complete() bool
+//	Done() bool
+//	Extend(ctx context.Context, settled eventstore.Position) error
+//	Next(ctx context.Context, visit func(*record.Event)) error
+//	Settled() eventstore.Position
+type LogReader = history.LogReader

@@ -9,7 +9,69 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"leat/eventstore"
+	"leat/queries/internal/record"
+	"leat/queries/internal/request"
 )
+
+// State says where a message is.
+type State = record.State
+
+// States of a message: four for messages in a queue, then those of messages that have left
+// it.
+const (
+	Ready    = record.Ready    // "ready"
+	Delayed  = record.Delayed  // "delayed"
+	InFlight = record.InFlight // "in_flight"
+	Dead     = record.Dead     // "dead"
+
+	Acked     = record.Acked     // "acked"
+	Discarded = record.Discarded // "discarded"
+	Purged    = record.Purged    // "purged"
+	Expired   = record.Expired   // "expired"
+	Deleted   = record.Deleted   // "deleted": deleted with its channel
+)
+
+// States of messages that are not in a queue. The states that result from settling a message are declared elsewhere.
+const (
+	Redriven   = record.Redriven   // "redriven": recovered to another channel, as a copy
+	Routed     = record.Routed     // "routed": published to an exchange, which has only sent copies
+	Unroutable = record.Unroutable // "unroutable": published to an exchange without a link for the message
+	Streamed   = record.Streamed   // "streamed": in a stream
+	Trimmed    = record.Trimmed    // "trimmed": removed by the retention of its stream
+)
+
+// Message is a message as its queue, or the log, has it.
+//
+// Fields:
+//
+//	ID          eventstore.MessageID
+//	OriginID    eventstore.MessageID
+//	Channel     string
+//	RoutingKey  string
+//	Priority    int
+//	Offset      *eventstore.Offset // set only in a stream
+//	State       State
+//	Attempts    int // deliveries that count as attempts
+//	PublishedAt time.Time
+//	DueAt       *time.Time // delayed: time of the next delivery
+//	ExpiresAt   *time.Time
+//	Delivery    eventstore.Position // in flight: the current delivery
+//	LeaseUntil  *time.Time          // in flight: end of the lease
+//	Owner       string              // in flight: name of the consumer
+//	Reason      string              // dead: why the message died
+//	Detail      string              // dead: reason that the last consumer gave
+//	ErrorClass  string              // dead: error class that the last consumer gave
+//	DiedAt      *time.Time          // dead: time of death
+//	Payload     []byte
+//	PayloadSize int    // full size of the payload if Payload is truncated; otherwise 0
+//	Excerpt     string // the matching part of the payload or metadata; set only by Find
+//	ContentType string
+//	Headers     json.RawMessage
+//	CausedBy    []eventstore.MessageID // a copy has the causes of its origin
+//	Cancelled   bool                   // purged: it was cancelled, by ID or by routing key
+//	End     *Event  // the event with which it ended; set only by Find, with Full or Ended
+//	History []Event // set only by Find, with Full
+type Message = record.Message
 
 // WholePayload reads payloads of any size.
 const WholePayload = math.MaxInt32
@@ -198,7 +260,7 @@ order by q.id`
 // Messages lists messages of a queue by message id, without taking them. The second result
 // is the cursor of the next page, or "" on the last page.
 func (q *Queries) Messages(ctx context.Context, queue string, f MessagesFilter) (page []Message, next string, err error) {
-	after, limit, err := parsePageParams(f.Cursor, f.Limit)
+	after, limit, err := request.ParsePageParams(f.Cursor, f.Limit)
 	if err != nil {
 		return nil, "", err
 	}
@@ -240,7 +302,7 @@ func (f *MessagesFilter) check() error {
 }
 
 func (q *Queries) currentMessages(
-	ctx context.Context, queue string, f MessagesFilter, after cursor, limit int, state *int16,
+	ctx context.Context, queue string, f MessagesFilter, after request.Cursor, limit int, state *int16,
 ) (rows []rowWithTotal[Message], err error) {
 	err = q.readViews(ctx, func(tx pgx.Tx) error {
 		id, err := queueID(ctx, tx, queue)
@@ -284,7 +346,7 @@ func stateNumber(s State) (*int16, error) {
 	if s == "" {
 		return nil, nil
 	}
-	for i, name := range stateByNumber {
+	for i, name := range record.StateByNumber {
 		if name == s {
 			n := int16(i)
 			return &n, nil
@@ -301,7 +363,7 @@ func scanMessage(row pgx.CollectableRow, total *int) (m Message, err error) {
 	if err != nil {
 		return m, err
 	}
-	m.State = stateByNumber[state]
+	m.State = record.StateByNumber[state]
 	switch m.State {
 	case InFlight:
 		m.LeaseUntil, m.DueAt = m.DueAt, nil
@@ -333,7 +395,7 @@ func trimPage[T any](rows []rowWithTotal[T], limit int, id func(T) int64) (page 
 		page = append(page, r.row)
 	}
 	if len(page) > 0 && rows[0].total > len(page) {
-		next = cursor(id(page[len(page)-1])).String()
+		next = request.Cursor(id(page[len(page)-1])).String()
 	}
 	return page, next
 }

@@ -10,6 +10,16 @@ import (
 
 	"leat/eventstore"
 	"leat/eventstore/archive"
+	"leat/queries/internal/history"
+	"leat/queries/internal/reconcile"
+	"leat/queries/internal/request"
+	"leat/queries/internal/stmt"
+)
+
+// Limits of pages.
+const (
+	DefaultLimit = request.DefaultLimit // 100
+	MaxLimit     = request.MaxLimit     // 1000
 )
 
 // rebuildingRetryAfter is when to ask again while the views are rebuilt.
@@ -19,8 +29,8 @@ const rebuildingRetryAfter = time.Second
 type Queries struct {
 	pool  *pgxpool.Pool
 	store *eventstore.Store
-	db    *database // the log in the database of pool
-	log   *eventLog // the whole log, with the read replica and the archive
+	db    *history.Database // the log in the database of pool
+	log   *history.Log      // the whole log, with the read replica and the archive
 
 	asOfSemaphore chan struct{} // held while a point-in-time query reads the log
 
@@ -28,35 +38,35 @@ type Queries struct {
 	deadLetterSampleRows int
 	deadLetterScanBudget time.Duration
 
-	reconcileBounds reconcileBounds
+	reconcileBounds reconcile.Bounds
 }
 
 // New makes Queries for a pool.
 func New(pool *pgxpool.Pool) *Queries {
-	db := newDatabase(pool)
+	db := history.NewDatabase(pool)
 	return &Queries{
-		pool: pool, store: db.store, db: db, log: logOfDatabase(db), asOfSemaphore: make(chan struct{}, 1),
-		deadLetterSampleRows: 100_000, deadLetterScanBudget: time.Second, reconcileBounds: defaultReconcileBounds,
+		pool: pool, store: db.Store, db: db, log: history.OfDatabase(db), asOfSemaphore: make(chan struct{}, 1),
+		deadLetterSampleRows: 100_000, deadLetterScanBudget: time.Second, reconcileBounds: reconcile.DefaultBounds,
 	}
 }
 
 // OfArchive returns Queries that need no database. They support only Message, History, Lineage, FamilyHistory, Flow,
 // Find, ChannelNames and PastMessages.
 func OfArchive(r *archive.Reader) *Queries {
-	return &Queries{log: logOfArchive(r), reconcileBounds: defaultReconcileBounds}
+	return &Queries{log: history.OfArchive(r), reconcileBounds: reconcile.DefaultBounds}
 }
 
 // ContinueInto makes queries about messages fall back to an archive for events that retention has dropped. Call it
 // before the first query.
-func (q *Queries) ContinueInto(r *archive.Reader) { q.log.continueInto(r) }
+func (q *Queries) ContinueInto(r *archive.Reader) { q.log.ContinueInto(r) }
 
 // ReadFrom sends queries that need only the log to a read replica. Call it before the first query.
-func (q *Queries) ReadFrom(r *eventstore.Replica) { q.log.readFrom(r) }
+func (q *Queries) ReadFrom(r *eventstore.Replica) { q.log.ReadFrom(r) }
 
-// runPreferringReplica runs a plain read on the replica if that can serve it, and otherwise on the primary.
+// ReadDatabase runs a plain read on the replica if that can serve it, and otherwise on the primary.
 func (q *Queries) runPreferringReplica(ctx context.Context, ask func(*Queries) error) error {
-	return q.log.runPreferringReplica(ctx, func(db *database) error {
-		return ask(&Queries{pool: db.pool, store: db.store, db: db})
+	return q.log.ReadDatabase(ctx, func(db *history.Database) error {
+		return ask(&Queries{pool: db.Pool, store: db.Store, db: db})
 	})
 }
 
@@ -74,8 +84,8 @@ func (q *Queries) readViews(ctx context.Context, read func(pgx.Tx) error) error 
 	err := pgx.BeginTxFunc(ctx, q.pool, options, func(tx pgx.Tx) error {
 		var alive bool
 		batch := &pgx.Batch{}
-		batch.Queue(lockTimeoutSQL, "2s")
-		batch.Queue(plannerSettingsSQL)
+		batch.Queue(stmt.LockTimeoutSQL, "2s")
+		batch.Queue(stmt.PlannerSettingsSQL)
 		batch.Queue(lockViewsSQL)
 		batch.Queue(viewsIntactSQL).QueryRow(func(row pgx.Row) error { return row.Scan(&alive) })
 		if err := tx.SendBatch(ctx, batch).Close(); err != nil {

@@ -1,314 +1,86 @@
 package queries
 
 import (
-	"cmp"
 	"context"
-	"encoding/base64"
-	"encoding/json"
-	"errors"
-	"slices"
-	"time"
 
-	"leat/eventstore"
-	"leat/eventstore/matching"
-	"leat/eventstore/spec"
+	"leat/queries/internal/reconcile"
 )
 
-// Limits on one page of a reconciliation. The page ends as soon as it reaches any of them.
-const (
-	reconcileWindowSize   = 1 << 16   // positions that one statement searches for messages
-	maxWindowsPerPage     = 16        // search statements per page
-	maxReconciledPerPage  = 30_000    // messages checked per page; the last search statement may exceed this
-	maxDifferencesPerPage = 10_000    // differences per page; the last batch may add more
-	maxVisitsPerPage      = 1_000_000 // messages visited per page while traversing descendants
-)
+// Reconcile checks that each message in one channel has caused exactly one message in another, and returns a page of
+// results. All pages evaluate the log as of the first page's request. See docs/guides/reconcile.md or the CLI help for
+// the rules.
+func (q *Queries) Reconcile(ctx context.Context, f ReconcileFilter) (page Reconciliation, err error) {
+	return reconcile.Page(ctx, q.log, q.reconcileBounds, f)
+}
+
+// CountEffects returns empty counts.
+func (q *Queries) CountEffects() *EffectCounts {
+	return reconcile.CountEffects(q.db, q.reconcileBounds)
+}
 
 // ReconcileFilter selects the messages to check, and says what is expected of them.
-type ReconcileFilter struct {
-	Source, Target string              // channel names, which also match deleted channels of the same name
-	From, To       eventstore.Position // inclusive range of log positions at which the messages entered Source
-	Since, Until   time.Time           // when the messages entered Source: Since inclusive, Until exclusive
-	Match          *spec.Match         // selects among the messages of Source; nil selects all
-	Within         *time.Duration      // time allowed for a message to cause one in Target; nil: no deadline
-	AtLeastOne     bool                // do not report messages with more than one effect
-	Via            []string            // the intermediate channels to follow between Source and Target; nil follows all
-	Cursor         string              // Next of the previous page
-	// MayRead reports whether the result may reveal a channel. Hidden channels are still followed. nil allows all.
-	MayRead func(channel string) bool
-}
+//
+// Fields:
+//
+//	Source, Target string              // channel names, which also match deleted channels of the same name
+//	From, To       eventstore.Position // inclusive range of log positions at which the messages entered Source
+//	Since, Until   time.Time           // when the messages entered Source: Since inclusive, Until exclusive
+//	Match          *spec.Match         // selects among the messages of Source; nil selects all
+//	Within         *time.Duration      // time allowed for a message to cause one in Target; nil: no deadline
+//	AtLeastOne     bool                // do not report messages with more than one effect
+//	Via            []string            // the intermediate channels to follow between Source and Target; nil follows all
+//	Cursor         string              // Next of the previous page
+//	// MayRead reports whether the result may reveal a channel. Hidden channels are still followed. nil allows all.
+//	MayRead func(channel string) bool
+type ReconcileFilter = reconcile.Filter
 
 // Reconciliation is one page of results from checking that each message in a source channel caused one in a target
 // channel. Every checked message is counted in Matched, listed in Missing, Repeated or Late, or counted as exempt in
 // Apart.
-type Reconciliation struct {
-	Messages, Matched       int64
-	Missing, Repeated, Late []ReconciledMessage // in the order in which the messages came
-	Apart                   []ReconciledApart   // counts of messages exempt from the check, sorted by reason and channel
-
-	From, To eventstore.Position // the range of positions that all pages together cover
-	Reached  eventstore.Position // the pages so far cover the period up to here
-	Dropped  bool                // the period would begin earlier, but retention has dropped those events
-	AsOf     Moment              // later events are ignored
-	Behind   string              // what keeps AsOf from the end of the log: "transaction", "projection" or ""
-	Next     string              // cursor of the next page; "" on the last one
-}
+//
+// Fields:
+//
+//	Messages, Matched       int64
+//	Missing, Repeated, Late []ReconciledMessage // in the order in which the messages came
+//	Apart                   []ReconciledApart   // counts of messages exempt from the check, sorted by reason and channel
+//	From, To eventstore.Position // the range of positions that all pages together cover
+//	Reached  eventstore.Position // the pages so far cover the period up to here
+//	Dropped  bool                // the period would begin earlier, but retention has dropped those events
+//	AsOf     history.Moment      // later events are ignored
+//	Behind   string              // what keeps AsOf from the end of the log: "transaction", "projection" or ""
+//	Next     string              // cursor of the next page; "" on the last one
+type Reconciliation = reconcile.Reconciliation
 
 // ReconciledMessage is a source message that did not cause exactly one message in the target channel in time.
-type ReconciledMessage struct {
-	ID      eventstore.MessageID
-	At      time.Time
-	State   State
-	Effects []eventstore.MessageID // the first 10 messages that it caused in the target channel
-	Took    time.Duration          // time until it caused its first message in the target channel
-}
+//
+// Fields:
+//
+//	ID      eventstore.MessageID
+//	At      time.Time
+//	State   record.State
+//	Effects []eventstore.MessageID // the first 10 messages that it caused in the target channel
+//	Took    time.Duration          // time until it caused its first message in the target channel
+type ReconciledMessage = reconcile.ReconciledMessage
 
 // ReconciledApart counts the messages that are exempt from the check, grouped by the reason and by the channel where
 // they or their descendants stopped.
-type ReconciledApart struct {
-	Reason   string // exemptInProgress, dead, expired, cancelled, recalled, withdrawn or undecided
-	Channel  string // "" if the reason is undecided
-	Messages int64
-}
+//
+// Fields:
+//
+//	Reason   string // exemptInProgress, dead, expired, cancelled, recalled, withdrawn or undecided
+//	Channel  string // "" if the reason is undecided
+//	Messages int64
+type ReconciledApart = reconcile.ReconciledApart
 
-// reconcilePage computes a page of a reconciliation.
-func reconcilePage(ctx context.Context, log *eventLog, bounds reconcileBounds, f ReconcileFilter) (page Reconciliation, err error) {
-	selects, err := f.check()
-	if err != nil {
-		return page, err
-	}
-	c, err := parseReconcileCursor(f.Cursor)
-	if err == nil && f.Cursor == "" {
-		c, err = beginReconcile(ctx, log, bounds, &f)
-	}
-	if err == nil {
-		err = log.runOnLogOrArchive(ctx, func(v *logView) error {
-			r := &reconciler{ReconcileFilter: &f, messageFilter: selects, cursor: c, view: v, bounds: bounds}
-			err := r.run(ctx)
-			page = r.page
-			return err
-		})
-	}
-	return page, wrapPgError(err, "reconcile %s with %s", f.Source, f.Target)
-}
-
-func (f *ReconcileFilter) periodFilter() *EventsFilter {
-	return &EventsFilter{From: f.From, To: f.To, Since: f.Since, Until: f.Until}
-}
-
-func (f *ReconcileFilter) check() (matching.Filter, error) {
-	selects, badMatch := matching.NewFilter(f.Match)
-	_, badPeriod := checkFilter(f.periodFilter())
-	faults := []error{badMatch, badPeriod}
-	require := func(holds bool, field, rule string) {
-		if !holds {
-			faults = append(faults, invalidFieldError(field, "%s", rule))
-		}
-	}
-	require(f.Source != "", "source", "must name a channel")
-	require(f.Target != "", "target", "must name a channel")
-	require(f.Source != f.Target || f.Source == "", "target", "must be another channel than the source")
-	require(f.From >= 0, "from", "must be a position of the log")
-	require(f.To >= 0, "to", "must be a position of the log")
-	require(f.Within == nil || *f.Within >= 0, "within", "must not be negative")
-	require(len(f.Via) <= MaxLimit, "via", "must name at most 1000 channels")
-	return selects, errors.Join(faults...)
-}
-
-// beginReconcile fixes the period to check, and the moment as of which all pages are evaluated.
-func beginReconcile(ctx context.Context, log *eventLog, bounds reconcileBounds, f *ReconcileFilter) (c reconcileCursor, err error) {
-	if err := log.requireChannels(ctx, append([]string{f.Source, f.Target}, f.Via...)); err != nil {
-		return c, err
-	}
-	err = log.readEnd(ctx, func(db *database) error {
-		c.horizon, err = liveHorizon(ctx, db, bounds)
-		return err
-	}, func(a *archivedLog) error {
-		c.horizon, err = archivedHorizon(a)
-		return err
-	})
-	if err != nil {
-		return c, err
-	}
-	err = log.runOnPrimaryOrArchive(ctx, func(v *logView) error {
-		period, err := v.searchablePositions(ctx, f.periodFilter())
-		if err != nil {
-			return err
-		}
-		c.From, c.To, c.Next = period.low, min(period.high, c.Judged), period.low
-		c.Dropped, err = v.isPeriodStartDropped(ctx, f.periodFilter(), period.low)
-		return err
-	})
-	return c, err
-}
-
-// reconcileBounds limits the work for one page. Tests lower it.
-type reconcileBounds struct {
-	walkSize        int // the messages and edges in one walk
-	unindexedEvents int // the events that a reconciliation scans itself when the "causes" projection lags
-}
-
-var defaultReconcileBounds = reconcileBounds{walkSize: 100_000, unindexedEvents: 100_000}
-
-// reconciler computes one page.
-type reconciler struct {
-	*ReconcileFilter
-	messageFilter  matching.Filter // nil selects all
-	cursor         reconcileCursor
-	view           *logView
-	tiers          []storageTier // the archive and the live log, in position order
-	targetArrivals []arrival     // the target channel's messages published within this page's positions, in order
-	visitedCount   int
-	bounds         reconcileBounds
-	page           Reconciliation
-}
-
-func (r *reconciler) run(ctx context.Context) (err error) {
-	c := &r.cursor
-	r.page = Reconciliation{
-		From: c.From, To: c.To, Reached: c.To, Dropped: c.Dropped,
-		AsOf: Moment{Position: c.Judged, At: time.UnixMicro(c.Now)}, Behind: c.Behind,
-	}
-	if c.Next > c.To {
-		return nil
-	}
-	if r.tiers, err = r.storageTiers(ctx, c.Next); err != nil {
-		return err
-	}
-	messages, last, err := r.readSourceMessages(ctx)
-	if err != nil {
-		return err
-	}
-	judged, err := r.classifyInBatches(ctx, messages)
-	if err != nil {
-		return err
-	}
-	if c.Next, c.After = last+1, 0; judged < len(messages) {
-		c.Next, c.After = messages[judged-1].position, messages[judged-1].id
-	}
-	if c.Next <= c.To {
-		r.page.Reached, r.page.Next = c.Next-1, c.String()
-	}
-	for _, t := range r.tiers {
-		if err := t.checkUnchanged(ctx); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// classifyInBatches checks a prefix of the messages, at least one, and returns its length. If a batch has more descendants
-// than a walk can hold, it retries with a smaller one.
-func (r *reconciler) classifyInBatches(ctx context.Context, messages []arrival) (judged int, err error) {
-	for size := walkBatchSize; judged < len(messages); {
-		batch := messages[judged:min(judged+size, len(messages))]
-		w := &effectWalk{reconciler: r}
-		if err := w.run(ctx, batch); err != nil {
-			return 0, err
-		}
-		if r.visitedCount += len(w.nodes); w.truncated && len(batch) > 1 {
-			size = (len(batch) + 3) / 4
-			continue
-		}
-		for i := range batch {
-			r.classify(&batch[i], &w.sources[i], w.runsOf(&w.sources[i]))
-		}
-		judged += len(batch)
-		if p := &r.page; r.visitedCount >= maxVisitsPerPage || len(p.Missing)+len(p.Repeated)+len(p.Late) >= maxDifferencesPerPage {
-			break
-		}
-	}
-	return judged, nil
-}
-
-// classify classifies a message whose descendants are known, and adds it to the page. A recalled message is counted apart,
-// and its last run is checked as a message of its own. If that run is outside the period, its discrepancies are
-// reported for the recalled message.
-func (r *reconciler) classify(m *arrival, n *effectNode, runs *messageRuns) {
-	p := &r.page
-	p.Messages++
-	if runs != nil {
-		n.mergeChildResults(&runs.earlier)
-	}
-	tooLong := func(end int64) bool { return r.Within != nil && end-m.atMicros > r.Within.Microseconds() }
-	why := n.exemption(tooLong(r.cursor.Now))
-	switch {
-	case m.filterUndecidable:
-		r.countExempt(exemption{rank: exemptUndecided})
-	case n.supersededByRecall && (runs.isChecked || !n.copiedByRecall):
-		r.countExempt(exemption{exemptRecalled, r.Source})
-	case len(n.targetEffects) > 1 && !r.AtLeastOne:
-		p.Repeated = append(p.Repeated, reconciledMessageOf(m, n))
-	case n.descendantsTruncated && (len(n.targetEffects) == 0 || !r.AtLeastOne):
-		r.countExempt(exemption{rank: exemptUndecided})
-	case (n.effectWithdrawnUndelivered || len(n.targetEffects) > 0) && !slices.ContainsFunc(n.targetEffects, func(e targetEffect) bool { return !e.withdrawnAfterDelivery }):
-		r.countExempt(exemption{exemptWithdrawn, r.Target})
-	case len(n.targetEffects) > 0 && n.supersededByRecall:
-		r.countExempt(exemption{exemptRecalled, r.Source})
-	case len(n.targetEffects) > 0 && tooLong(n.targetEffects[0].atMicros):
-		p.Late = append(p.Late, reconciledMessageOf(m, n))
-	case len(n.targetEffects) > 0:
-		p.Matched++
-	case why.rank != noExemption:
-		r.countExempt(why)
-	case n.keepsEffect && n.supersededByRecall:
-		r.countExempt(exemption{exemptRecalled, r.Source})
-	case n.keepsEffect:
-		p.Matched++
-	default:
-		p.Missing = append(p.Missing, reconciledMessageOf(m, n))
-	}
-}
-
-func (r *reconciler) countExempt(why exemption) {
-	a := ReconciledApart{Reason: exemptionNames[why.rank], Channel: why.channel}
-	i, found := slices.BinarySearchFunc(r.page.Apart, a, func(a, b ReconciledApart) int {
-		return cmp.Or(cmp.Compare(a.Reason, b.Reason), cmp.Compare(a.Channel, b.Channel))
-	})
-	if !found {
-		r.page.Apart = slices.Insert(r.page.Apart, i, a)
-	}
-	r.page.Apart[i].Messages++
-}
-
-func reconciledMessageOf(m *arrival, n *effectNode) ReconciledMessage {
-	d := ReconciledMessage{ID: m.id, At: time.UnixMicro(m.atMicros), State: n.state}
-	for _, e := range n.targetEffects {
-		d.Effects = append(d.Effects, e.id)
-	}
-	if len(n.targetEffects) > 0 {
-		d.Took = time.Duration(max(0, n.targetEffects[0].atMicros-m.atMicros)) * time.Microsecond
-	}
-	return d
-}
-
-// reconcileCursor holds the range and cutoff that a reconciliation's first page chose, and where the next page starts.
-type reconcileCursor struct {
-	horizon
-	From    eventstore.Position  `json:"f"`
-	To      eventstore.Position  `json:"t"`
-	Dropped bool                 `json:"d,omitempty"`
-	Next    eventstore.Position  `json:"p"`
-	After   eventstore.MessageID `json:"a,omitempty"` // within the event at Next, the last message already checked
-}
-
-// maxCursorPosition is the highest position allowed in a cursor, low enough that adding to it cannot overflow.
-const maxCursorPosition = 1 << 62
-
-func (c *reconcileCursor) String() string {
-	text, _ := json.Marshal(c) // cannot fail: it has only numbers and strings
-	return base64.RawURLEncoding.EncodeToString(text)
-}
-
-// parseReconcileCursor parses the result of String. "" is the zero cursor.
-func parseReconcileCursor(s string) (c reconcileCursor, err error) {
-	if s == "" {
-		return c, nil
-	}
-	text, err := base64.RawURLEncoding.DecodeString(s)
-	if err != nil || json.Unmarshal(text, &c) != nil || c.String() != s ||
-		!slices.IsSorted([]eventstore.Position{1, c.From, c.Next, c.To, c.Judged, c.Seen, maxCursorPosition}) ||
-		!slices.Contains([]string{"", lagReasonTransaction, lagReasonProjection}, c.Behind) {
-		return c, invalidFieldError("cursor", "must be the nextCursor of an earlier page")
-	}
-	return c, nil
-}
+// EffectCounts counts the messages that name given messages as their cause. It leaves out corrections, which repeat the
+// causes of the dead letters that they replace.
+//
+// Fields:
+//
+//	ByChannel map[string]int64 // by the channel to which they were published; an effect counts for each of its given causes
+//	Behind    string           // why the newest effects are missing: "transaction", "projection" or ""
+//
+// Methods:
+//
+//	Add(ctx context.Context, ids []eventstore.MessageID) (err error)
+type EffectCounts = reconcile.EffectCounts

@@ -8,6 +8,7 @@ import (
 	"github.com/jackc/pgx/v5/pgtype/zeronull"
 
 	"leat/eventstore"
+	"leat/queries/internal/request"
 )
 
 // RepublishesFilter selects a page of republishes.
@@ -33,7 +34,7 @@ limit $2`
 // Republishes lists all republishes, the newest first. The second result is the cursor of the next
 // page, or "" on the last page.
 func (q *Queries) Republishes(ctx context.Context, f RepublishesFilter) (page []eventstore.Republish, next string, err error) {
-	before, limit, err := parsePageParams(f.Cursor, f.Limit)
+	before, limit, err := request.ParsePageParams(f.Cursor, f.Limit)
 	if err != nil {
 		return nil, "", err
 	}
@@ -46,7 +47,7 @@ func (q *Queries) Republishes(ctx context.Context, f RepublishesFilter) (page []
 	}
 	if len(page) > limit {
 		page = page[:limit]
-		next = cursor(page[limit-1].ID).String()
+		next = request.Cursor(page[limit-1].ID).String()
 	}
 	return page, next, nil
 }

@@ -7,216 +7,220 @@ import (
 	"fmt"
 	"maps"
 	"math"
-	"slices"
 	"strings"
 	"time"
 
-	"github.com/jackc/pgx/v5"
-
-	"leat/eventstore"
 	"leat/eventstore/spec"
+	"leat/queries/internal/revisions"
 )
 
 // RevisionsFilter selects changes of the catalog. A zero field does not restrict the selection.
-type RevisionsFilter struct {
-	Channel string   // every channel that had this name, with its links, relays, mirrors, schedules and points
-	Kinds   []string // values of spec.Revision.Kind
-	Actor   string   // a user or client; a user includes its clients
-	Until   *Moment
-	Cursor  string // from an earlier page
-	Limit   int    // up to MaxLimit; default DefaultLimit
+//
+// Fields:
+//
+//	Channel string   // every channel that had this name, with its links, relays, mirrors, schedules and points
+//	Kinds   []string // values of spec.Revision.Kind
+//	Actor   string   // a user or client; a user includes its clients
+//	Until   *history.Moment
+//	Cursor  string // from an earlier page
+//	Limit   int    // up to MaxLimit; default DefaultLimit
+//	Since, Before time.Time // a period, which continues into the archive; Since is inclusive
+type RevisionsFilter = revisions.Filter
 
-	Since, Before time.Time // a period, which continues into the archive; Since is inclusive
-}
-
-// eventsByRevisionKind lists the events of each kind of revision.
-var eventsByRevisionKind = map[string][]eventstore.Kind{
-	"channel":  {"channel.declared", "channel.altered", "channel.deleted"},
-	"link":     {"link.declared", "link.altered", "link.deleted"},
-	"relay":    {"relay.declared", "relay.deleted"},
-	"mirror":   {"mirror.declared", "mirror.deleted"},
-	"schedule": {"schedule.declared", "schedule.deleted"},
-	"user":     {"user.created", "user.altered", "user.deleted"},
-	"vhost":    {"vhost.declared", "vhost.deleted"},
-	"token":    {"token.created", "token.revoked"},
-	"point":    {"point.created", "point.altered", "point.deleted"},
-	"config":   {"config.applied"},
-}
-
-// Events hold an object's whole state, so a revision is the difference from the object's previous event. If retention
-// has dropped a channel's previous event, its state comes from a snapshot.
-const revisionsSQL = `-- queries.Revisions
-with page as materialized (
-    select e.position, e.at, e.actor, e.kind, e.channel_id, e.data, split_part(e.kind::text, '.', 1) as noun
-    from (
-        select *
-        from leat_core.rare_log($1::text[]::leat.event_kind[], $8, $4,
-            case when $2::text is not null then array(select c.id from leat.channels c where c.name = $2) end)
-        union all
-        select *
-        from leat_core.rare_log('{link.declared,link.altered,link.deleted}', $8, $4) e
-        where $2 is not null and e.kind::text = any ($1) and e.data ->> 'target' = $2 and e.data ->> 'source' <> $2
-    ) e
-    where ($3::text is null or leat_core.is_actor(e.actor, $3))
-      and ($6::timestamptz is null or e.at >= $6)
-      and ($7::timestamptz is null or e.at < $7)
-      and (e.kind <> 'point.altered' or not e.data ? 'outcome') -- a reader's failure changes no setting
-    order by e.position desc
-    limit $5
-), routing as materialized (
-    select p.position, p.kind, p.channel_id, p.data
-    from leat_core.rare_log('{channel.declared,channel.altered,link.declared,link.altered}', 0, $4,
-        array(select e.channel_id from page e where e.kind in ('channel.altered', 'link.altered'))) p
-), points as materialized (
-    select p.position, p.kind, p.channel_id, p.data
-    from leat_core.rare_log('{point.created,point.altered}', 0, $4, array(select e.channel_id from page e where e.kind = 'point.altered')) p
-    where exists (select from page e where e.kind = 'point.altered')
-), others as materialized (
-    select p.position, p.kind, p.channel_id, p.data
-    from leat_core.rare_log('{user.created,user.altered,schedule.declared,schedule.deleted,mirror.declared,mirror.deleted,vhost.declared,vhost.deleted}', 0, $4) p
-)
-select e.position,
-       e.at,
-       coalesce(e.actor, ''),
-       e.kind::text,
-       coalesce((select c.name from leat.channels c where c.id = e.channel_id), ''),
-       e.data - '{configuration,unlisted}'::text[],
-       coalesce((e.data ->> 'ttl')::interval, '0'),
-       coalesce(c.name, ''),
-       case when b.kind::text not like '%.deleted' and coalesce(c.deleted_at > e.at, true) then b.data end,
-       coalesce((b.data ->> 'ttl')::interval, '0'),
-       b.kind is not null
-from page e
-left join lateral (
-    (select p.kind, p.channel_id, p.data
-     from routing p
-     where e.kind in ('channel.altered', 'link.altered') and p.channel_id = e.channel_id
-       and p.kind in (e.kind, case e.noun when 'link' then 'link.declared' else 'channel.declared' end::leat.event_kind)
-       and (e.noun = 'channel' or p.data -> 'id' = e.data -> 'id')
-       and p.position < e.position
-     order by p.position desc
-     limit 1)
-    union all
-    (select p.kind, p.channel_id, p.data
-     from points p
-     where e.kind = 'point.altered' and p.channel_id = e.channel_id
-       and p.data -> 'point' = e.data -> 'point'
-       and p.position < e.position
-     order by p.position desc
-     limit 1)
-    union all
-    (select p.kind, p.channel_id, p.data
-     from others p
-     where e.kind in ('user.altered', 'schedule.declared', 'mirror.declared', 'vhost.declared')
-       and p.data -> e.noun = e.data -> e.noun
-       and p.position < e.position
-     order by p.position desc
-     limit 1)
-    union all
-    (select p.kind, e.channel_id, r.value
-     from leat_core.catalog_snapshot(e.position - 1) s
-     cross join lateral leat_core.rare_log('{catalog.snapshot}', coalesce(s.after, 0), coalesce(s.last, 0)) p
-     cross join lateral jsonb_array_elements(p.data -> 'rows') r
-     where e.kind = 'channel.altered'
-       and p.data @> jsonb_build_object('table', 'channels', 'as_of', s.base)
-       and r.value -> 'id' = to_jsonb(e.channel_id))
-    limit 1
-) b on true
-left join leat.channels c on c.id = b.channel_id
-order by e.position desc`
-
-// catalogEvent is an event with the state of its object after and before it.
-type catalogEvent struct {
-	spec.Revision
-	eventKind     string
-	after, before objectState
-	hasPrevious   bool // the object's previous event was found
-}
-
-func (e *catalogEvent) alters() bool { return strings.HasSuffix(e.eventKind, ".altered") }
-
-// objectState is the state of a configured object, such as a channel or schedule: the data of its event, plus the
-// channel name and TTL, which only the database can resolve.
-type objectState struct {
-	channel string
-	data    json.RawMessage // nil: there is no such state, or it is unknown
-	ttl     time.Duration   // a schedule's message TTL
-}
-
-// readRevisions returns a page of changes, newest first. The page has the cursor and the omissions, but no revisions yet.
-func readRevisions(ctx context.Context, log *eventLog, f RevisionsFilter) (events []catalogEvent, page spec.RevisionPage, err error) {
-	before, limit, err := parsePageParams(f.Cursor, f.Limit)
-	if err = cmp.Or(err, checkText("channel", f.Channel), checkText("actor", f.Actor)); err != nil {
-		return nil, page, err
-	}
-	kinds, err := eventKindsOfRevisions(f.Kinds)
+// Revisions returns who changed what in the catalog, newest first.
+func (q *Queries) Revisions(ctx context.Context, f RevisionsFilter) (spec.RevisionPage, error) {
+	events, page, err := revisions.Read(ctx, q.log, f)
 	if err != nil {
-		return nil, page, err
+		return page, err
 	}
-	last := eventstore.Position(cmp.Or(before, math.MaxInt64) - 1)
-	if f.Until != nil {
-		last = min(last, f.Until.Position)
-	}
-	scanned := append(slices.Clone(kinds), eventstore.ChannelDeleted) // that also ends what is attached to the channel
-	period := EventsFilter{To: max(last, 1), Since: f.Since, Until: f.Before, Kinds: scanned}
-	if _, err := checkFilter(&period); err != nil {
-		return nil, page, err
-	}
-	older, err := log.readNewer(ctx, period, func(db *database, after eventstore.Position) error {
-		events, err = collect(ctx, db.pool, scanChange, revisionsSQL, kindNames(kinds), nullIfEmpty(f.Channel), nullIfEmpty(f.Actor), last, limit+1,
-			optionalTime(f.Since), optionalTime(f.Before), after)
-		return err
-	})
-	if err == nil && !older.done() {
-		events, err = continueRevisions(ctx, older, &f, events, limit+1)
-	}
+	page.Revisions, err = q.revisionsOf(ctx, events)
+	return page, wrapPgError(err, "read the history of the catalog")
+}
+
+// revisionsOf describes events in the terms of a configuration file.
+func (q *Queries) revisionsOf(ctx context.Context, events []revisions.Change) ([]spec.Revision, error) {
+	channels, err := q.channelStates(ctx, events)
 	if err != nil {
-		return nil, page, wrapPgError(err, "read the history of the catalog")
+		return nil, err
 	}
-	page.Omitted = older.omitted
-	if len(events) > limit {
-		events, page.NextCursor = events[:limit], cursor(events[limit-1].Position).String()
-	}
-	if i := slices.IndexFunc(events, func(e catalogEvent) bool { return e.alters() && !e.hasPrevious }); i >= 0 {
-		page.Omitted = append(page.Omitted, spec.Omission{Reason: "retention", Detail: fmt.Sprintf(
-			"Some changes, such as that at position %d, lack their previous values, which retention has dropped from the database.", events[i].Position)})
-	}
-	return events, page, nil
-}
-
-func scanChange(row pgx.CollectableRow) (e catalogEvent, err error) {
-	err = row.Scan(&e.Position, &e.At, &e.Actor, &e.eventKind, &e.after.channel, (*[]byte)(&e.after.data), &e.after.ttl,
-		&e.before.channel, (*[]byte)(&e.before.data), &e.before.ttl, &e.hasPrevious)
-	return e, err
-}
-
-func eventKindsOfRevisions(kinds []string) (events []eventstore.Kind, err error) {
-	all := slices.Sorted(maps.Keys(eventsByRevisionKind))
-	if kinds == nil {
-		kinds = all
-	}
-	for _, kind := range kinds {
-		if eventsByRevisionKind[kind] == nil {
-			return nil, invalidFieldError("kind", "must be one of %s", strings.Join(all, ", "))
+	list := make([]spec.Revision, len(events))
+	for i, e := range events {
+		r := e.Revision
+		r.At, r.Action, r.Name = r.At.UTC(), e.Outcome(), e.After.Channel
+		r.Kind, _, _ = strings.Cut(e.EventKind, ".")
+		switch {
+		case e.HasChannelState():
+			r.Settings, channels = channelChanges(&e, &channels[0], &channels[1]), channels[2:]
+		case r.Kind == "point":
+			if r.Name, r.Settings, err = pointChanges(&e); err != nil {
+				return nil, fmt.Errorf("event %d: %w", e.Position, err)
+			}
+		case r.Kind != "channel":
+			_, from, bad := objectSettings(e.Before, r.Kind)
+			name, to, err := objectSettings(e.After, r.Kind)
+			if err = cmp.Or(err, bad); err != nil {
+				return nil, fmt.Errorf("event %d: %w", e.Position, err)
+			}
+			delete(from, "newPassword") // this flag describes one event, not the user's state
+			if r.Name = name; r.Action != spec.ActionDelete {
+				r.Settings = from.Until(to)
+			}
 		}
-		events = append(events, eventsByRevisionKind[kind]...)
+		list[i] = r
 	}
-	return events, nil
+	return list, nil
 }
 
-func (e *catalogEvent) outcome() string {
-	switch _, verb, _ := strings.Cut(e.eventKind, "."); {
-	case verb == "applied":
-		return spec.ActionApply
-	case verb == "deleted", verb == "revoked":
-		return spec.ActionDelete
-	case verb == "altered", e.before.data != nil:
-		return spec.ActionChange
-	default:
-		return spec.ActionCreate
+const channelStatesSQL = `-- queries.channelStates
+select ` + channelColumnsSQL + `
+from unnest($1::text[]::jsonb[]) with ordinality s (state, n)
+cross join lateral jsonb_populate_record(null::leat.channels,
+    leat_core.channel_defaults() || s.state || '{"id": 0, "name": "", "kind": "", "mode": "", "epoch": 0, "declared_at": "epoch"}'
+    || jsonb_strip_nulls(jsonb_build_object('kind', s.state -> 'kind', 'mode', s.state -> 'mode'))) c
+left join leat.channels d on d.id = c.dead_letter_to
+order by s.n`
+
+// channelStates returns two entries for each event that stores a channel's settings: the channel before the event, and
+// after it. If there is no previous state, the default settings are used.
+func (q *Queries) channelStates(ctx context.Context, events []revisions.Change) ([]Channel, error) {
+	var states []string
+	for _, e := range events {
+		if e.HasChannelState() { // no previous state: assume FIFO, as other modes zero the circuit breaker defaults
+			states = append(states, cmp.Or(string(e.Before.Data), `{"mode": "fifo"}`), string(e.After.Data))
+		}
+	}
+	return collect(ctx, q.pool, scanDeclaredChannel, channelStatesSQL, states)
+}
+
+func channelChanges(e *revisions.Change, before, after *Channel) []spec.SettingChange {
+	before.Kind, before.Mode = after.Kind, after.Mode
+	from, to := spec.ChannelSpec{Policy: before.Policy().Patch()}, spec.ChannelSpec{Policy: after.Policy().Patch()}
+	if e.Before.Data == nil {
+		to = spec.ChannelSpec{Kind: after.Kind, Mode: omitDefault(after.Mode, "standard"), Type: after.Type, Policy: to.Policy.Without(from.Policy)}
+		from = spec.ChannelSpec{}
+	}
+	return spec.SettingsOf(from).Until(spec.SettingsOf(to))
+}
+
+// pointPayload is the data of a point's event. Each event has the pause and the failure policy, but the filter and the
+// partitions only if it changes them.
+type pointPayload struct {
+	Point, Paused        string
+	Match, PreviousMatch *spec.Match
+	Partitions           int
+	SingleActive         bool
+	Positions            map[string]int64 // of the new partitions
+	Failures             struct {
+		MaxAttempts int
+		ParkIn      string
+		Retry       struct {
+			Strategy                    *string
+			BaseDelay, MaxDelay, Jitter *float64
+		}
 	}
 }
 
-func (e *catalogEvent) hasChannelState() bool {
-	return e.eventKind == "channel.declared" || e.eventKind == "channel.altered"
+func (p *pointPayload) settings() spec.Settings {
+	delay := func(seconds *float64) *spec.Duration {
+		if seconds == nil {
+			return nil
+		}
+		return new(spec.Duration(math.Round(*seconds * float64(time.Second))))
+	}
+	retry := p.Failures.Retry
+	all := spec.PointSettings{
+		Match: p.Match, Partitions: p.Partitions, SingleActive: p.SingleActive, MaxAttempts: p.Failures.MaxAttempts, ParkIn: p.Failures.ParkIn,
+		Retry: &spec.RetryPatch{Strategy: retry.Strategy, BaseDelay: delay(retry.BaseDelay), MaxDelay: delay(retry.MaxDelay), Jitter: retry.Jitter},
+	}.Settings()
+	maps.Copy(all, spec.SettingsOf(map[string]string{"paused": p.Paused}))
+	return all
+}
+
+func pointChanges(e *revisions.Change) (name string, changes []spec.SettingChange, err error) {
+	var before, after pointPayload
+	if err = json.Unmarshal(e.After.Data, &after); err == nil && e.Before.Data != nil {
+		err = json.Unmarshal(e.Before.Data, &before)
+	}
+	if e.Alters() {
+		before.Match, before.Partitions = after.PreviousMatch, after.Partitions-len(after.Positions)
+		// An event that names the partitions, and adds none, has switched singleActive.
+		before.SingleActive = after.Partitions > 0 && len(after.Positions) == 0 && !after.SingleActive
+	}
+	changes = before.settings().Until(after.settings())
+	for i := 0; e.Before.Data == nil && i < len(changes); i++ {
+		changes[i].From = nil
+	}
+	return spec.PointSettings{Stream: e.After.Channel, Point: after.Point}.Name(), changes, err
+}
+
+// catalogPayload holds the JSON data of any catalog event other than a channel event. Fields without a tag use their
+// name as the JSON key.
+type catalogPayload struct {
+	Relay, Mirror, Schedule, User, Token string
+	Source, Target, Match, Table, Key    string
+	Cron, Zone, Role, Label              string
+	Pattern                              *string
+	Headers                              json.RawMessage
+	Payload                              []byte
+	Priority, EveryMicros                int
+	Enabled, Delete, Disabled, Password  bool
+	Claims, Files                        []string
+	Permissions                          []spec.Permission
+
+	HeaderMode  string     `json:"header_mode"`
+	RewriteKey  *string    `json:"rewrite_key"`
+	RoutingKey  string     `json:"routing_key"`
+	ContentType string     `json:"content_type"`
+	NewPassword bool       `json:"new_password"`
+	ExpiresAt   *time.Time `json:"expires_at"`
+}
+
+// accessSettings holds all settings of a user or token, including those that a configuration file cannot express.
+type accessSettings struct {
+	spec.UserSettings
+	Disabled    bool       `json:"disabled,omitempty"`
+	Password    bool       `json:"password,omitempty"`
+	NewPassword bool       `json:"newPassword,omitempty"`
+	User        string     `json:"user,omitempty"`
+	Label       string     `json:"label,omitempty"`
+	ExpiresAt   *time.Time `json:"expiresAt,omitempty"`
+}
+
+func objectSettings(o revisions.ObjectState, kind string) (name string, s spec.Settings, err error) {
+	var p catalogPayload
+	if o.Data == nil {
+		return "", nil, nil
+	}
+	if kind == "vhost" {
+		return vhostSettings(o.Data)
+	}
+	if err := json.Unmarshal(o.Data, &p); err != nil {
+		return "", nil, err
+	}
+	switch kind {
+	case "link":
+		match := spec.Match{Type: p.Match, Pattern: p.Pattern, Headers: p.Headers, Mode: p.HeaderMode}
+		link := spec.LinkSpec{Source: p.Source, Target: p.Target, Match: match, RewriteKey: p.RewriteKey, Enabled: &p.Enabled}
+		return link.Name(), link.Settings(), nil
+	case "relay":
+		every := spec.Duration(time.Duration(p.EveryMicros) * time.Microsecond)
+		return p.Relay, spec.SettingsOf(spec.RelaySpec{Table: p.Table, Channel: o.Channel, Key: p.Key, Delete: p.Delete, Every: every}), nil
+	case "mirror":
+		return p.Mirror, spec.SettingsOf(spec.MirrorSpec{Stream: o.Channel, Log: o.Channel == "", Target: p.Target}), nil
+	case "schedule":
+		_, schedule := scheduleSpec(Schedule{
+			Channel: o.Channel, Cron: p.Cron, Zone: p.Zone, RoutingKey: p.RoutingKey, Payload: p.Payload, ContentType: p.ContentType,
+			Headers: p.Headers, Priority: p.Priority, TTL: o.TTL,
+		})
+		return p.Schedule, schedule.Settings(), nil
+	case "user":
+		user := spec.UserSettings{Role: p.Role, Permissions: p.Permissions, Claims: p.Claims}
+		return p.User, spec.SettingsOf(accessSettings{UserSettings: user, Disabled: p.Disabled, Password: p.Password, NewPassword: p.NewPassword}), nil
+	case "token":
+		return p.Token, spec.SettingsOf(accessSettings{User: p.User, Label: p.Label, ExpiresAt: p.ExpiresAt}), nil
+	}
+	if len(p.Files) > 0 {
+		name = fmt.Sprintf("%.12s", p.Files[len(p.Files)-1])
+	}
+	return name, nil, nil
 }

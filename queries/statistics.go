@@ -176,7 +176,7 @@ order by s.begin`
 // latencies. The second result is the filter with rounded times.
 func (q *Queries) Statistics(ctx context.Context, f StatisticsFilter) ([]Statistics, StatisticsFilter, error) {
 	if f.To.IsZero() {
-		_, _, now, err := q.db.logHeadAndTime(ctx)
+		_, _, now, err := q.db.HeadAndTime(ctx)
 		if err != nil {
 			return nil, f, wrapPgError(err, "read statistics")
 		}
@@ -191,7 +191,7 @@ func (q *Queries) Statistics(ctx context.Context, f StatisticsFilter) ([]Statist
 	if checkText("channel", f.Channel) != nil {
 		return nil, f, channelNotFound(f.Channel)
 	}
-	channels, err := q.db.channelsNamed(ctx, f.Channel)
+	channels, err := q.db.ChannelsNamed(ctx, f.Channel)
 	if err != nil {
 		return nil, f, wrapPgError(err, "read statistics")
 	}

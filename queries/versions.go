@@ -12,6 +12,7 @@ import (
 
 	"leat/eventstore"
 	"leat/eventstore/domain"
+	"leat/queries/internal/request"
 )
 
 // KeyFilter selects messages of a key.
@@ -152,7 +153,7 @@ func (q *Queries) Keys(ctx context.Context, stream, cursor string, limit int) (k
 		return nil, "", channelNotFound(stream)
 	}
 	limit, limitErr := checkLimit(limit)
-	from, err := parseKeysetCursor(streamKeysCursorPrefix, cursor)
+	from, err := request.ParseKeysetCursor(streamKeysCursorPrefix, cursor)
 	if err := errors.Join(limitErr, err); err != nil {
 		return nil, "", err
 	}
@@ -166,9 +167,9 @@ func (q *Queries) Keys(ctx context.Context, stream, cursor string, limit int) (k
 		head.Message = last.message(head.RoutingKey)
 		return head, err
 	}
-	keys, err = queryWithGenericPlan(ctx, q.pool, scan, streamKeysSQL, stream, from.sortText, limit, maxPageBytes)
+	keys, err = queryWithGenericPlan(ctx, q.pool, scan, streamKeysSQL, stream, from.SortText, limit, maxPageBytes)
 	if following != nil {
-		next = keysetCursor{sortText: *following}.encode(streamKeysCursorPrefix)
+		next = request.KeysetCursor{SortText: *following}.Encode(streamKeysCursorPrefix)
 	}
 	return keys, next, wrapPgError(err, "list the keys of stream %q", stream)
 }

@@ -19,11 +19,16 @@ import (
 // aliasDeclaration matches a type alias, with the list of members that ends its comment.
 var aliasDeclaration = regexp.MustCompile(`(?m)^(?://\n// (?:Fields|Methods):\n//\n(?://\t.*\n)+)*(type \w+ = (\w+)\.(\w+))$`)
 
-// go doc does not follow an alias, so the comment of each alias of an internal type in package commands lists the
+// go doc does not follow an alias, so the comment of each alias of an internal type in commands and queries lists the
 // type's fields and methods. To rewrite the lists: go test ./cmd/leat/internal/repocheck -run TestAliases -update.
 func TestAliasesListTheirMembers(t *testing.T) {
 	t.Parallel()
-	const folder = "../../../../commands"
+	checkAliases(t, "../../../../commands")
+	checkAliases(t, "../../../../queries")
+}
+
+func checkAliases(t *testing.T, folder string) {
+	t.Helper()
 	listed := 0
 	for _, path := range sourcesIn(t, folder) {
 		text, err := os.ReadFile(path)

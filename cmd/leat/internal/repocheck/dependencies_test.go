@@ -27,6 +27,9 @@ var arrows = map[string][]string{
 	"cmd":         {"api", "api/server", "commands", "eventstore", "migrations", "projections", "queries", "replication"},
 }
 
+// queryLayers lists the packages in queries/internal from the bottom up. Each may import only those before it.
+var queryLayers = []string{"stmt", "request", "record", "history", "trace", "search", "reconcile", "revisions", "align"}
+
 // leaves are packages that know nothing of the domain, so that every folder may import them.
 var leaves = []string{"eventstore/supervise", "eventstore/pgsession", "eventstore/safefile"}
 
@@ -79,6 +82,11 @@ func TestDependencies(t *testing.T) {
 			if below, ok := strings.CutPrefix(imported, ours); ok && !slices.Contains(leaves, below) {
 				to := folder(below)
 				require.True(t, from == to || slices.Contains(arrows[from], to), "%s must not import %s", path, imported)
+			}
+			if layer, ok := strings.CutPrefix(path, "queries/internal/"); ok && within(imported, ours+"queries") {
+				require.Contains(t, queryLayers, layer)
+				below := queryLayers[:slices.Index(queryLayers, layer)]
+				require.Contains(t, below, strings.TrimPrefix(imported, ours+"queries/internal/"), "%s must not import %s", path, imported)
 			}
 			for prefix, home := range homes {
 				if within(imported, prefix) {

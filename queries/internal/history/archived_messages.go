@@ -1,0 +1,198 @@
+package history
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+
+	"github.com/jackc/pgx/v5"
+
+	"leat/eventstore"
+	"leat/eventstore/wire"
+	"leat/queries/internal/record"
+	"leat/queries/internal/request"
+)
+
+// FillChannelState fills in the state of a message's channel. It returns false if the message's history is incomplete.
+func (a *Archive) FillChannelState(ctx context.Context, b *record.Creation) (whole bool, err error) {
+	if forgotten, err := a.Files.Forgotten(b.ID); forgotten || err != nil {
+		return false, err
+	}
+	b.Archived = b.Position <= a.End
+	if a.db != nil {
+		if known, err := a.fillFromCatalog(ctx, b); known || err != nil {
+			return known, err
+		}
+	}
+	c, err := a.Files.Channel(b.Channel, b.Position)
+	if err != nil {
+		return false, err
+	}
+	b.Exchange, b.Deleted = c.Kind == "exchange", c.Deleted > 0
+	if b.Offset != nil {
+		first, err := a.Files.FirstOffset(c)
+		b.Trimmed = *b.Offset < first
+		return err == nil, err
+	}
+	return true, nil
+}
+
+// findCreation returns how a message entered its channel, or nil if it is not in the archive.
+func (a *Archive) findCreation(ctx context.Context, id eventstore.MessageID) (*record.Creation, error) {
+	var first *record.Event
+	err := a.Files.Naming([]eventstore.MessageID{id}, a.End, func(_ eventstore.MessageID, e *wire.Event) bool {
+		if kind := eventstore.Kind(e.Kind); kind == eventstore.MessagePublished || kind == eventstore.MessageCopied {
+			first = record.FromWire(e)
+		}
+		return first == nil
+	})
+	if err != nil || first == nil {
+		return nil, err
+	}
+	d := record.ArrivalDataOf(first)
+	list := record.CreationsOf(first, &d)
+	i := slices.IndexFunc(list, func(b record.Creation) bool { return b.ID == id })
+	if i < 0 {
+		return nil, nil
+	}
+	b := &list[i]
+	if first.Kind == eventstore.MessageCopied {
+		routed, err := a.Event(ctx, d.From)
+		if err != nil {
+			return nil, err
+		}
+		b.Cause = record.ArrivalDataOf(routed).Cause
+	}
+	if whole, err := a.FillChannelState(ctx, b); !whole {
+		return nil, err
+	}
+	return b, nil
+}
+
+// histories returns the events of the listed messages after a position. Per message, the limit applies separately to
+// republish events and to all other events.
+func (a *Archive) histories(ctx context.Context, list []record.Creation, after eventstore.Position, limit int) ([][]record.Event, error) {
+	type tally struct{ n, republished, others int }
+	all, tallies, ids := make([][]record.Event, len(list)), map[eventstore.MessageID]*tally{}, make([]eventstore.MessageID, len(list))
+	for n := range list {
+		tallies[list[n].ID], ids[n] = &tally{n: n}, list[n].ID
+	}
+	erasures := make([]eventstore.Position, len(list))
+	err := a.Files.Naming(ids, a.End, func(id eventstore.MessageID, w *wire.Event) bool {
+		t := tallies[id]
+		if w.Channel != list[t.n].Channel || w.Kind == string(eventstore.MessageErased) {
+			return true
+		}
+		e, count := record.FromWire(w), &t.others
+		if e.Kind == eventstore.MessagePublished {
+			erasures[t.n] = record.ErasureEventPosition(e)
+		} else if e.Kind == eventstore.MessageRouted && record.RoutingReason(e.Data) == record.CauseRepublish {
+			count = &t.republished
+		}
+		if e.Position > after && *count < limit {
+			all[t.n], *count = append(all[t.n], *e), *count+1
+		}
+		return true
+	})
+	for n := 0; err == nil && n < len(list); n++ {
+		all[n], err = a.completeHistory(ctx, &list[n], all[n], erasures[n], after, limit)
+	}
+	return all, err
+}
+
+// completeHistory extends a message's archived history with its erasure event and any newer events from the live log.
+func (a *Archive) completeHistory(
+	ctx context.Context, b *record.Creation, events []record.Event, erasure, after eventstore.Position, limit int,
+) ([]record.Event, error) {
+	if a.db != nil {
+		later, err := a.laterEvents(ctx, b, after, limit)
+		if err != nil {
+			return nil, err
+		}
+		events = append(events, later...)
+	}
+	if erasure > after {
+		e, err := a.Event(ctx, erasure)
+		if err != nil {
+			return nil, err
+		}
+		if e != nil && e.Kind == eventstore.MessageErased {
+			events = append(events, *e)
+		}
+	}
+	slices.SortFunc(events, func(a, b record.Event) int { return cmp.Compare(a.Position, b.Position) })
+	return slices.CompactFunc(events, func(a, b record.Event) bool { return a.Position == b.Position }), nil
+}
+
+func (a *Archive) history(ctx context.Context, b *record.Creation, after request.Cursor, limit int) ([]record.Event, error) {
+	all, err := a.histories(ctx, []record.Creation{*b}, eventstore.Position(after), limit)
+	if err != nil {
+		return nil, err
+	}
+	return all[0][:min(limit, len(all[0]))], nil
+}
+
+func (a *Archive) creations(ctx context.Context, ids []eventstore.MessageID) (list []record.Creation, err error) {
+	for _, id := range slices.Sorted(slices.Values(ids)) { // sorted, so that neighboring IDs are read from the same archive file blocks
+		b, err := a.findCreation(ctx, id)
+		if err != nil {
+			return nil, err
+		}
+		if b != nil {
+			list = append(list, *b)
+		}
+	}
+	return list, nil
+}
+
+const archivedMessageChannelSQL = `-- queries.archivedMessageChannel
+select c.id,
+       c.kind = 'exchange',
+       c.deleted_at is not null,
+       coalesce($3::bigint < s.first_offset, false)
+from leat.channels c
+left join leat.streams s on s.channel_id = c.id
+where c.name = $1
+  and c.epoch <= $2
+order by c.epoch desc, c.id desc
+limit 1`
+
+// fillFromCatalog fills in the current state of a message's channel, if the catalog has the channel.
+func (a *Archive) fillFromCatalog(ctx context.Context, b *record.Creation) (known bool, err error) {
+	if err := a.checkNotErased(b); err != nil && b.Archived {
+		return false, err
+	}
+	err = a.db.Pool.QueryRow(ctx, archivedMessageChannelSQL, b.Channel, b.Position, b.Offset).Scan(&b.ChannelID, &b.Exchange, &b.Deleted, &b.Trimmed)
+	if errors.Is(err, pgx.ErrNoRows) {
+		return false, nil
+	}
+	return err == nil, err
+}
+
+// laterEvents returns up to limit events of an archived message that are in the live log and follow the given position. A
+// laterEvents scan cannot start at an arbitrary position, so it starts at the message's ID and skips the earlier events.
+func (a *Archive) laterEvents(ctx context.Context, b *record.Creation, after eventstore.Position, limit int) (events []record.Event, err error) {
+	if err := a.checkNotErased(b); err != nil {
+		return nil, err
+	}
+	err = a.db.View().EachEvent(ctx, b, func(e record.Event) bool {
+		if e.Position > a.End && e.Position > after {
+			events = append(events, e)
+		}
+		return len(events) < limit
+	})
+	return events, err
+}
+
+// CatalogID returns the ID that the database has for the channel of an archived event, or 0. forgotten means that the
+// channel was deleted so long ago that the database no longer lists it.
+func (a *Archive) CatalogID(ctx context.Context, name string, p eventstore.Position) (id eventstore.ChannelID, forgotten bool, err error) {
+	if a.db != nil {
+		err = a.db.Pool.QueryRow(ctx, archivedMessageChannelSQL, name, p, nil).Scan(&id, nil, nil, nil)
+	}
+	if errors.Is(err, pgx.ErrNoRows) {
+		return 0, true, nil
+	}
+	return id, false, err
+}

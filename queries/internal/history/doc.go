@@ -1,0 +1,35 @@
+// Package history knows where events are: in PostgreSQL, in the archive, in a gap, dropped, or being erased. It reads
+// them, and says what an answer lacks. No other package of the read side decides these.
+//
+// A [Log] is the whole history. [Log.Read] gives a query a [View] of it, which looks up the events of messages wherever
+// they are. A query with statements or indexes of its own passes [Readers] to the view, which calls them with the
+// [Database] or the [Archive] and the positions to read there. The responses are the same for both places
+// (TestArchiveAnswersAsTheLog_Long).
+//
+// A [LogReader] returns every matching event once and in order, in either direction (TestReadLogIsWhole_Long,
+// TestReadLogGoesOn), in pieces of bounded size (TestReadLogOfHeavyEvents_Long).
+//
+// # Beyond retention
+//
+//   - Questions about recent messages never touch the archive, so their traces lack a pause that began before the oldest
+//     event of the log.
+//   - At most two requests per broker read the archive at a time. Others wait up to 30 s, and then fail with overloaded.
+//   - If the archive cannot be read, has lost its files or belongs to another log, a request that needs it fails. That
+//     includes the trace of an old dead letter, whose copies may be there.
+//   - Between an erasure and the rewrite of its file, a request for that message fails with busy, and searches skip it.
+//
+// # Costs
+//
+// The history of a message reads each batch event of its channel in the 16,384 positions after its id, but none after its
+// end (TestHistoryStopsAtTheEnd_Cost). An index finds later events (TestHistoryOfWhatIsLate), so the cost grows neither
+// with the log nor with the time that the message has waited.
+//
+// A copy is searched in the 100,000 message.copied events, and 10,000,000 positions, after its
+// id. This is also the cost of an id that does not exist.
+//
+// A session plans the statements about a single message only once. The statements of a LogReader
+// are planned for their parameters each time (TestPlansThatAreKept).
+//
+// Reading order: log.go, view.go, database.go, archive.go; then period.go, gaps.go and omissions.go for what is where;
+// messages.go for the events of a message; events.go and reader.go for the log in order.
+package history

@@ -1,0 +1,189 @@
+package history
+
+import (
+	"context"
+	"slices"
+
+	"github.com/jackc/pgx/v5"
+
+	"leat/eventstore"
+	"leat/queries/internal/record"
+	"leat/queries/internal/stmt"
+)
+
+// CheckRetained refuses a position that the log no longer has.
+func (db *Database) CheckRetained(ctx context.Context, p eventstore.Position) error {
+	if err := db.checkNotBeforeLogStart(ctx, p); err != nil {
+		return err
+	}
+	return db.checkGaps(ctx, p, p)
+}
+
+// checkNotBeforeLogStart refuses a position that has left the log by retention.
+func (db *Database) checkNotBeforeLogStart(ctx context.Context, p eventstore.Position) error {
+	begin, err := db.Begin(ctx)
+	if err != nil {
+		return err
+	}
+	if p < begin {
+		return eventsGoneError(begin)
+	}
+	return nil
+}
+
+const overlappingLogGapSQL = `-- queries.overlappingLogGap
+select g.low, g.high
+from leat.log_gaps g
+where g.high >= $1
+  and g.low <= $2
+order by g.low`
+
+// MissingRanges returns the gaps that overlap a range: those of the database, or of an archive alone.
+func (l *Log) MissingRanges(ctx context.Context, low, high eventstore.Position) (gaps [][2]eventstore.Position, err error) {
+	err = l.ReadEnd(ctx, func(db *Database) error {
+		gaps, err = db.gaps(ctx, low, high)
+		return err
+	}, func(a *Archive) error {
+		gaps = a.Files.Missing(low, high)
+		return nil
+	})
+	return gaps, err
+}
+
+func (db *Database) gaps(ctx context.Context, low, high eventstore.Position) (gaps [][2]eventstore.Position, err error) {
+	gaps, err = stmt.Collect(ctx, db.Pool, func(row pgx.CollectableRow) (g [2]eventstore.Position, err error) {
+		err = row.Scan(&g[0], &g[1])
+		return g, err
+	}, overlappingLogGapSQL, low, high)
+	return gaps, stmt.Wrap(err, "look for gaps in the log")
+}
+
+const gapsAreRestoredSQL = `-- queries.gapsAreRestored
+select coalesce(bool_and(g.restored is not null), false) from leat_core.gaps() g`
+
+// gapsAreRestored reports whether the log has gaps, and a restore has left all of them.
+func (db *Database) gapsAreRestored(ctx context.Context) (restored bool, err error) {
+	err = db.Pool.QueryRow(ctx, gapsAreRestoredSQL).Scan(&restored)
+	return restored, stmt.Wrap(err, "look for gaps in the log")
+}
+
+// FollowLog tails the log from a position on, across the gaps that a restore has left.
+func (l *Log) FollowLog(ctx context.Context, from eventstore.Position) (*LogReader, error) {
+	restored, err := l.primary.gapsAreRestored(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return l.ReadLog(ctx, EventsFilter{From: from, Follow: true, AcrossGaps: restored})
+}
+
+// checkGaps refuses a range of positions that overlaps a gap of the log.
+func (db *Database) checkGaps(ctx context.Context, low, high eventstore.Position) error {
+	gaps, err := db.gaps(ctx, low, high)
+	if err != nil || len(gaps) == 0 {
+		return err
+	}
+	return gapError(gaps[0])
+}
+
+// gaps returns the gaps on the reader's way, in the archive and in the log.
+func (r *LogReader) gaps(ctx context.Context) ([][2]eventstore.Position, error) {
+	gaps, err := r.log.primary.gaps(ctx, r.remaining.Low, r.remaining.High)
+	return slices.Compact(slices.Concat(r.archivedGaps, gaps)), err
+}
+
+// reportGaps tells the filter's OnOmitted of the gaps that the reader will pass over.
+func (r *LogReader) reportGaps(ctx context.Context) error {
+	if !r.filter.AcrossGaps || r.filter.OnOmitted == nil {
+		return nil
+	}
+	gaps, err := r.gaps(ctx)
+	for _, o := range gapOmissions(gaps) {
+		r.filter.omit(o)
+	}
+	return err
+}
+
+// stopAtGap makes a reader end at the first gap on its way, and reports whether there is one. It fails if the reader
+// has reached the gap.
+func (r *LogReader) stopAtGap(ctx context.Context) (bool, error) {
+	gaps, err := r.gaps(ctx)
+	if err != nil || len(gaps) == 0 || r.remaining.Empty() {
+		return false, err
+	}
+	gap := gaps[0]
+	if r.filter.Backwards {
+		gap = gaps[len(gaps)-1]
+		r.remaining.Low = gap[1] + 1
+	} else {
+		r.remaining.High, r.mayAwaitOpenTx = gap[0]-1, false
+	}
+	if r.remaining.Empty() {
+		return true, gapError(gap)
+	}
+	return true, nil
+}
+
+func gapError(gap [2]eventstore.Position) error {
+	e := eventstore.NewError(eventstore.EventsGone,
+		"Positions %d to %d are missing from the log: their partition was dropped or detached by hand, or a restore has skipped their damaged file. "+
+			"The log ends before them at position %d, and begins again at %d.", gap[0], gap[1], gap[0]-1, gap[1]+1)
+	e.First = gap[1] + 1
+	return e
+}
+
+// terminalKinds has the kinds of events after which nothing happens to a message.
+//
+// kinds: leaves + message.erased
+var terminalKinds = []eventstore.Kind{
+	eventstore.MessageAcked, eventstore.MessageExpired, eventstore.MessagePurged, eventstore.MessageDiscarded, eventstore.MessageRedriven,
+	eventstore.MessageErased,
+}
+
+// CheckHistory returns an error if events may be missing after the last page of a history.
+func (v *View) CheckHistory(ctx context.Context, b *record.Creation, events []record.Event) error {
+	last := b.Position
+	if n := len(events); n > 0 {
+		last = events[n-1].Position
+		if slices.Contains(terminalKinds, events[n-1].Kind) {
+			return nil
+		}
+	}
+	if b.InExchangeOrStream() || v.db == nil {
+		return nil
+	}
+	settled, _, _, err := v.db.HeadAndTime(ctx)
+	if err != nil {
+		return err
+	}
+	if err = v.db.checkGaps(ctx, last, settled); err == nil {
+		return nil
+	}
+	// After a restore, the events that are left explain the message's state, and History.Missing names the gaps.
+	if restored, failed := v.db.gapsAreRestored(ctx); restored || failed != nil {
+		return failed
+	}
+	return err
+}
+
+func (db *Database) notFoundError(ctx context.Context, id eventstore.MessageID) error {
+	if err := db.CheckRetained(ctx, eventstore.Position(id)); err != nil {
+		return stmt.Wrap(err, "find message %d", id)
+	}
+	return noSuchMessageError(id)
+}
+
+func noSuchMessageError(id eventstore.MessageID) error {
+	return eventstore.NewError(eventstore.MessageNotFound, "There is no message %d in the log.", id)
+}
+
+func eventsGoneError(begin eventstore.Position) *eventstore.Error {
+	e := eventstore.NewError(eventstore.EventsGone,
+		"The log begins at position %d: retention has dropped the events before it.", begin)
+	e.First = begin
+	return e
+}
+
+// startsBeforeLog reports whether the filter asks for events before the beginning of the log.
+func (f *EventsFilter) startsBeforeLog(begin, after eventstore.Position) bool {
+	return (f.From > 0 && f.From < begin) || (f.To > 0 && f.To < begin) || (!f.Backwards && after > 0 && after < begin-1)
+}

@@ -1,0 +1,61 @@
+package history
+
+import (
+	"context"
+	"time"
+
+	"leat/eventstore"
+	"leat/eventstore/spec"
+	"leat/queries/internal/record"
+)
+
+// OlderEvents reads the archived part of a period from the newest event to the oldest. It serves a query that reads the
+// rest of the period from the database with a statement of its own.
+type OlderEvents struct {
+	reader  *LogReader
+	unseen  eventstore.Position // the newest position that next has not visited
+	Omitted []spec.Omission     // what the whole period lacks, in either place
+}
+
+// ReadNewer calls inDatabase to read a period's events after a position, and returns a reader of the others.
+func (l *Log) ReadNewer(ctx context.Context, f EventsFilter, inDatabase func(db *Database, after eventstore.Position) error) (_ *OlderEvents, err error) {
+	o := &OlderEvents{}
+	f.Backwards = true
+	f.AcrossGaps = true
+	f.OnOmitted = func(omission spec.Omission) { o.Omitted = append(o.Omitted, omission) }
+	if o.Omitted, err = l.primary.gapsIn(ctx, f.Since, f.Until); err != nil {
+		return nil, err
+	}
+	r := l.newLogReader(f)
+	if r.remaining, err = r.archivedRange(ctx, 0); err != nil {
+		return nil, err
+	}
+	o.reader = r
+	o.unseen = r.remaining.High
+	o.Omitted = append(o.Omitted, gapOmissions(r.archivedGaps)...)
+	if err := inDatabase(l.primary, max(0, r.logBegin-1)); err != nil || o.Done() {
+		return o, err
+	}
+	return o, l.primary.checkNotBeforeLogStart(ctx, r.logBegin) // retention may have run meanwhile
+}
+
+// Done reports whether all events were read.
+func (o *OlderEvents) Done() bool { return o.reader.Done() }
+
+// Next visits the events in the next bounded part of the archive.
+func (o *OlderEvents) Next(ctx context.Context, visit func(*record.Event)) error {
+	return o.reader.Next(ctx, func(e *record.Event) {
+		o.unseen = e.Position - 1
+		visit(e)
+	})
+}
+
+// PassPeriod lets the reader continue beyond the start of the period, down to the beginning of the archive.
+func (o *OlderEvents) PassPeriod() {
+	o.reader.remaining = Range{1, o.unseen}
+	o.reader.filter.Since = time.Time{}
+	o.reader.scanned = nil
+}
+
+// Narrow restricts further reads to some kinds of events.
+func (o *OlderEvents) Narrow(kinds []eventstore.Kind) { o.reader.filter.Kinds = kinds }

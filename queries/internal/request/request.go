@@ -1,0 +1,51 @@
+// Package request validates what callers pass to queries, and encodes the cursors of pages.
+package request
+
+import (
+	"strings"
+	"unicode/utf8"
+
+	"leat/eventstore"
+)
+
+// Limits of pages.
+const (
+	DefaultLimit = 100
+	MaxLimit     = 1000
+)
+
+// CheckLimit returns the number of rows to read. 0 means the default.
+func CheckLimit(limit int) (int, error) {
+	switch {
+	case limit == 0:
+		return DefaultLimit, nil
+	case limit < 0 || limit > MaxLimit:
+		return 0, InvalidField("limit", "must be from 1 to %d", MaxLimit)
+	default:
+		return limit, nil
+	}
+}
+
+// CheckText refuses text that PostgreSQL cannot store.
+func CheckText(field, text string) error {
+	if strings.IndexByte(text, 0) >= 0 || !utf8.ValidString(text) {
+		return InvalidField(field, "must be UTF-8 without NUL")
+	}
+	return nil
+}
+
+// InvalidField returns the error for a field with a wrong value.
+func InvalidField(field, format string, args ...any) *eventstore.Error {
+	e := eventstore.NewError(eventstore.InvalidField, format, args...)
+	e.Field = field
+	return e
+}
+
+// ChannelNotFound returns the error for a name that no channel has.
+func ChannelNotFound(name string) *eventstore.Error {
+	return eventstore.NewError(eventstore.ChannelNotFound, "There is no channel %q.", name)
+}
+
+// MaxPageBytes limits a page's stored size: payloads, headers and ID lists. Rows beyond the limit go to the next page. A
+// single oversized row gets a page of its own.
+const MaxPageBytes = 8 << 20

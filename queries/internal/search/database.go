@@ -1,0 +1,195 @@
+package search
+
+import (
+	"bytes"
+	"context"
+	"slices"
+	"strings"
+
+	"github.com/jackc/pgx/v5"
+
+	"leat/eventstore"
+	"leat/queries/internal/history"
+	"leat/queries/internal/record"
+	"leat/queries/internal/request"
+	"leat/queries/internal/stmt"
+)
+
+// liveHits searches the database. It matches a copy whose origin has moved to the archive by the archived content.
+func liveHits(ctx context.Context, v *history.View, db *history.Database, f *FindFilter, all history.Range, limit int) ([]searchHit, eventstore.Position, error) {
+	p, err := nextSearchRange(ctx, db, f, all, limit)
+	if err != nil {
+		return nil, 0, err
+	}
+	origins := v.ArchivedOrigins()
+	hits, err := hitsIn(ctx, db, f, p)
+	if err != nil || origins.Empty() {
+		return hits, p.Low, err
+	}
+	orphans, low, err := orphanedCopiesIn(ctx, db, origins, f, p)
+	hits = slices.DeleteFunc(hits, func(h searchHit) bool { return h.position < low })
+	if err != nil || len(orphans) == 0 {
+		return hits, low, err
+	}
+	a, err := v.OpenArchive()
+	if err != nil {
+		return nil, 0, err
+	}
+	m, err := newSearchMatcher(ctx, a, f)
+	for i := 0; err == nil && i < len(orphans); i++ {
+		var more []searchHit
+		more, err = m.hits(ctx, &orphans[i])
+		hits = append(hits, more...)
+	}
+	slices.SortFunc(hits, func(a, b searchHit) int { return compareHits(b, a) })
+	return slices.CompactFunc(hits, func(a, b searchHit) bool { return a.id == b.id }), low, err
+}
+
+const findWindowStartSQL = `-- queries.findWindow
+select case when count(*) < $3 and count(*) = coalesce(max(w.events), 0) then $1 else min(w.position) end
+from (
+    select e.position,
+           count(*) over () as events,
+           sum(octet_length(e.payload)) over (order by e.position desc rows unbounded preceding) - octet_length(e.payload) as after
+    from (
+        select e.position, coalesce(e.payload, '') as payload
+        from leat.events e
+        where e.position between $1 and $2
+        order by e.position desc
+        limit $3
+    ) e
+) w
+where w.after < $4`
+
+// nextSearchRange returns the newest part of a position range, small enough for one statement to search.
+func nextSearchRange(ctx context.Context, db *history.Database, f *FindFilter, all history.Range, limit int) (p history.SearchRange, err error) {
+	p.Range = all
+	if s := f.toKeyIndexQuery(); s.HasKeyOrDedupID() {
+		if f.DedupID != "" || f.Text != "" || len(f.Content.Headers)+len(f.Content.Payload) > 0 { // these conditions may reject many index hits
+			limit = max(limit, maxFindCandidates)
+		}
+		if p, err = db.SearchKeyIndex(ctx, s, all, true, limit); err != nil || p.Indexed {
+			return p, err
+		}
+	}
+	if p.Range, err = db.LimitPartitionSpan(ctx, p.Range, true); err != nil {
+		return p, err
+	}
+	err = db.Pool.QueryRow(ctx, findWindowStartSQL, pgx.QueryExecModeCacheDescribe, p.Low, p.High, maxFindEvents, maxFindBytes).Scan(&p.Low)
+	return p, err
+}
+
+// findSQL finds the published messages and copies in a range of the log that may match a search. A copy is matched by
+// the content of its original. Payloads are only prefiltered: they pass if they contain the search text literally, or
+// use backslash escapes that could hide it. Full-text terms may also match the metadata.
+const findSQL = `-- queries.find
+select m.position,
+       m.id,
+       case when $11::text is not null then ` + searchableMetadataSQL + ` end,
+       case when $10::bytea is not null or $11 is not null then m.payload end
+from (
+    select e.position, e.position as id, e.channel_id, e.routing_key, e.headers, e.data, e.payload
+    from leat.events e
+    where e.position between $1 and $2
+      and e.kind = 'message.published'` + findConditionsSQL + `
+    union all
+    select e.position, i.id, e.channel_id, coalesce(e.routing_key, i.key), coalesce(o.headers, '{}') || coalesce(e.headers, '{}'),
+           case when $5::integer[] is null or o.channel_id = any ($5) then o.data end, -- a copy matches by dedupId only if the search includes the channel of its original
+           o.payload
+    from leat.events e
+    cross join lateral rows from (
+        unnest(e.message_ids), unnest(e.origin_ids), jsonb_array_elements_text(e.data -> 'keys')) i (id, origin, key)
+    cross join lateral ( -- the limit keeps PostgreSQL from joining the whole log
+        select o.channel_id, o.headers, o.data, o.payload from leat_core.event(i.origin) o limit 1
+    ) o
+    where e.position between $1 and $2
+      and e.kind = 'message.copied'
+      and e.origin_ids is not null` + findConditionsSQL + `
+) m
+join leat.channels c on c.id = m.channel_id
+where ($6::text is null or coalesce(m.routing_key, '') = $6)
+  and ($7::text is null or m.data ->> 'dedupId' = $7)
+  and ($8::text[] is null or not exists (
+      select from unnest($8::text[], $9::text[]) h (name, value) where coalesce(m.headers ->> h.name, m.headers #>> string_to_array(h.name, '.')) is distinct from h.value))
+  and ($10 is null or position($10 in m.payload) > 0 or ` + hasEscapesSQL + `)
+  and ($11 is null
+      or strpos(case when $12 then lower(encode(m.payload, 'escape') collate "C") else encode(m.payload, 'escape') end, $11) > 0
+      or strpos(lower(` + searchableMetadataSQL + `), $11) > 0
+      or ` + hasEscapesSQL + `)
+order by m.position desc,
+         m.id desc`
+
+const (
+	hasEscapesSQL         = `position('\x5c'::bytea in m.payload) > 0`
+	searchableMetadataSQL = `concat_ws(e'\n', m.id, c.name, m.routing_key, m.data ->> 'dedupId', m.headers)`
+)
+
+const findConditionsSQL = `
+      and ($3::timestamptz is null or e.at >= $3)
+      and ($4::timestamptz is null or e.at < $4)
+      and ($5::integer[] is null or e.channel_id = any ($5))
+      and ($13::bigint[] is null or e.position = any ($13))`
+
+func hitsIn(ctx context.Context, db *history.Database, f *FindFilter, p history.SearchRange) ([]searchHit, error) {
+	within, likely := p.RangeAndCandidates()
+	if within.Empty() {
+		return nil, nil
+	}
+	var names, values []string
+	for name, value := range f.Content.Headers {
+		names, values = append(names, name), append(values, value)
+	}
+	search := parseSearchTerms(f.Text)
+	var part *string
+	if len(search) > 0 {
+		part = new(search.mostSelectivePart())
+	}
+	var text []byte // the longest text, which is the most selective
+	for _, t := range f.Content.Payload {
+		if text == nil || len(t) > len(text) {
+			text = []byte(t)
+		}
+	}
+	hits, err := stmt.WithCustomPlan(ctx, db.Pool, func(row pgx.CollectableRow) (h searchHit, err error) {
+		var about, payload stmt.BorrowedBytes
+		err = row.Scan(&h.position, &h.id, &about, &payload)
+		if h.falsePositive = !f.Content.matchesPayload(payload) || !search.allOccurIn(about, payload); !h.falsePositive {
+			h.searchableMetadata = bytes.Clone(about)
+		}
+		return h, err
+	}, findSQL, within.Low, within.High, stmt.OptionalTime(f.Since), stmt.OptionalTime(f.Until), stmt.Int32s(f.Channels), f.RoutingKey, stmt.NullIfEmpty(f.DedupID),
+		names, values, text, part, part != nil && strings.ToUpper(*part) != *part, likely)
+	return slices.DeleteFunc(hits, func(h searchHit) bool { return h.falsePositive || f.alreadyReturned(h) }), err
+}
+
+// orphanedCopiesSQL finds copies whose original messages are no longer in the log, which findSQL misses.
+const orphanedCopiesSQL = `-- queries.orphanedCopies
+select ` + record.EventColumns + `
+from leat.events e
+join leat.channels c on c.id = e.channel_id
+where e.position between $1 and $2
+  and e.kind = 'message.copied'
+  and $3 > any (e.origin_ids)
+  and ($4::integer[] is null or e.channel_id = any ($4))
+  and exists (select from unnest(e.origin_ids) i (id) where i.id < $3 and not exists (select from leat_core.event(i.id)))
+  and ($5::bigint[] is null or e.position = any ($5))
+order by e.position desc
+limit $6`
+
+// orphanedCopiesIn returns the newest copy events in a log range whose original messages have been dropped from the log, so
+// that the regular search (findSQL) misses them. It also returns the lowest position down to which the list is
+// complete.
+func orphanedCopiesIn(ctx context.Context, db *history.Database, origins history.Range, f *FindFilter, p history.SearchRange) (orphans []record.Event, low eventstore.Position, err error) {
+	if p.Indexed && f.DedupID != "" { // scan instead: the dedup ID left the index when the original was dropped
+		p.Indexed = false
+		if p.Range, err = db.LimitPartitionSpan(ctx, p.Range, true); err != nil {
+			return nil, 0, err
+		}
+	}
+	within, likely := p.RangeAndCandidates()
+	orphans, err = stmt.WithCustomPlan(ctx, db.Pool, record.ScanEvent, orphanedCopiesSQL, within.Low, within.High, origins.High+1, stmt.Int32s(f.Channels), likely, request.MaxLimit)
+	if len(orphans) == request.MaxLimit {
+		p.Low = orphans[request.MaxLimit-1].Position
+	}
+	return orphans, p.Low, err
+}

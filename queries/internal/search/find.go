@@ -1,0 +1,260 @@
+// Package search finds messages by their content or by how they ended (docs/guides/audit.md).
+//
+// It also finds copies (TestFind), takes no payload for JSON that is not (TestFindInPayloads), and reads the log in parts
+// of bounded size (TestFindInParts_Long). It gives the same results with the key index, with a part of it, and without it
+// (TestKeyIndexHidesNoEvent_Long). The conditions are in database.go as SQL, and in archive.go as Go.
+package search
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"leat/eventstore"
+	"leat/eventstore/spec"
+	"leat/queries/internal/history"
+	"leat/queries/internal/record"
+	"leat/queries/internal/request"
+)
+
+// How much of the log one statement searches. This bounds the age of its snapshot.
+const (
+	maxFindEvents     = 50_000
+	maxFindCandidates = 256      // candidate events from the key index
+	maxFindBytes      = 64 << 20 // maximum payload bytes that one statement searches
+)
+
+// maxFoundBytes is the size of payloads and histories at which a search ends as if it had reached its limit.
+const maxFoundBytes = 16 << 20
+
+// FindFilter selects messages by their content. Messages must match all fields that are set.
+type FindFilter struct {
+	Channels     []eventstore.ChannelID // channels that the messages were published or copied to; nil selects all
+	Text         string                 // words, each of which the message has in its id, channel, routing key, dedup id, headers or payload
+	RoutingKey   *string
+	DedupID      string
+	Content      Content
+	From, To     eventstore.Position  // positions of the messages' events, inclusive
+	BeforeID     eventstore.MessageID // within the event at To, select only messages with lower IDs; 0 selects all
+	Since, Until time.Time            // Since inclusive, Until exclusive; without Since, From, RoutingKey and DedupID, the search goes back a day
+	Limit        int                  // 1 to MaxLimit; 0 is DefaultLimit
+	AcrossGaps   bool                 // search on where positions are missing from the log; implied without Since and From
+
+	Full        bool         // return payloads and histories; large ones end the search before the limit
+	Ended       record.State // only messages that have ended so; Since and Until then refer to their end
+	DeadLetters bool         // with Ended: only messages that were dead letters then
+
+	endedSince time.Time
+}
+
+func (f *FindFilter) selectsContent() bool {
+	return f.RoutingKey != nil || f.DedupID != "" || len(parseSearchTerms(f.Text))+len(f.Content.Headers)+len(f.Content.Payload) > 0
+}
+
+func (f *FindFilter) toKeyIndexQuery() history.KeyIndexQuery {
+	return history.KeyIndexQuery{RoutingKey: f.RoutingKey, DedupID: f.DedupID, Channels: f.Channels}
+}
+
+// alreadyReturned reports whether an earlier search has returned a hit.
+func (f *FindFilter) alreadyReturned(h searchHit) bool {
+	return f.BeforeID > 0 && h.position == f.To && h.id >= f.BeforeID
+}
+
+// Content lists values that a message's headers and payload must have. Values are compared as text, so the number 1
+// equals the string "1".
+type Content struct {
+	Headers map[string]string // required header values, by header name or nested path
+	Payload map[string]string // required payload values, by dotted JSON path such as order.id
+}
+
+// Found is the result of Find so far, or a step of it.
+type Found struct {
+	Messages []record.Message         // with excerpts instead of payloads, the newest first
+	Since    time.Time                // the filter's Since, or its default
+	From, To eventstore.Position      // the range to search
+	Searched eventstore.Position      // all positions from this one up have been searched
+	BeforeID eventstore.MessageID     // last ID found, if the limit was reached within the event at position Searched-1
+	Complete bool                     // the whole range is searched; otherwise the limit has ended the search, or a search by key has left out the older archive
+	Missing  [][2]eventstore.Position // the gaps of the log in the range, which cannot be searched
+	Omitted  []spec.Omission          // what lies before the range, unless the filter has excluded it
+
+	bytes int // of the payloads and histories so far
+}
+
+// Find searches from the newest message to the oldest, and calls progress, if not nil, after each part.
+func Find(ctx context.Context, log *history.Log, f FindFilter, progress func(Found)) (found Found, err error) {
+	if f.Limit, err = request.CheckLimit(f.Limit); err != nil {
+		return found, err
+	}
+	open := f.Since.IsZero() && f.From == 0
+	whole := open && f.toKeyIndexQuery().HasKeyOrDedupID()
+	events := history.EventsFilter{From: f.From, To: f.To, Since: f.Since, Until: f.Until, RoutingKey: f.RoutingKey, Backwards: true, AcrossGaps: open || f.AcrossGaps}
+	since := f.Since
+	if open {
+		if since, err = log.SetDefaultSearchStart(ctx, &events, whole); err != nil {
+			return found, err
+		}
+		f.From, f.Since = events.From, events.Since
+	}
+	if _, err := history.CheckFilter(&events); err != nil {
+		return found, err
+	}
+	if err := f.check(); err != nil {
+		return found, err
+	}
+	arrivedSince := since
+	if f.endedSince = since; f.Ended != "" && f.selectsContent() && (!open || f.From == 0) { // they may have arrived at any time before
+		f.Since, events.Since, arrivedSince = time.Time{}, time.Time{}, time.Time{}
+	}
+	all, gaps, err := log.PositionsToSearch(ctx, &events, whole)
+	found = Found{Since: since, From: all.Low, To: all.High, Searched: all.High + 1, Missing: gaps}
+	if err == nil {
+		found.Omitted, err = log.Unsearched(ctx, f.From, since, open)
+	}
+	if err == nil && len(found.Omitted) == 0 && !arrivedSince.Equal(since) {
+		found.Omitted, err = log.Unsearched(ctx, f.From, arrivedSince, false)
+	}
+	if err != nil {
+		return found, err
+	}
+	if len(found.Missing) > 0 && found.Missing[0][0] <= found.From {
+		found.From = found.Missing[0][1] + 1
+	}
+	if err := searchInSteps(ctx, log, f, &found, progress); err != nil {
+		return found, err
+	}
+	err = log.ReadOnPrimary(ctx, func(v *history.View) error { return v.CheckRetained(ctx, found.From) })
+	// A search of the whole log has no fixed start, so it simply moves its start if retention runs meanwhile.
+	if gone, ok := errors.AsType[*eventstore.Error](err); whole && ok && gone.Code == eventstore.EventsGone &&
+		gone.First > found.From && gone.First <= found.To {
+		found.From = gone.First
+		found.Omitted, err = log.Unsearched(ctx, 0, since, open)
+		if found.Searched <= found.From {
+			found.Searched, found.BeforeID = found.From, 0
+		}
+	}
+	// Callers continue an incomplete search before its start, and a position of 0 would begin it again.
+	archiveLeft := whole && found.From > 1 && slices.ContainsFunc(found.Omitted, func(o spec.Omission) bool { return o.Reason == "period" })
+	found.Complete = found.Searched <= found.From && !archiveLeft
+	return found, err
+}
+
+// check refuses a filter without a condition on the messages themselves.
+func (f *FindFilter) check() error {
+	err := errors.Join(request.CheckText("text", f.Text), request.CheckText("dedupId", f.DedupID), f.checkEnding())
+	for name, value := range f.Content.Headers {
+		err = errors.Join(err, request.CheckText("headers", name+value))
+	}
+	if f.BeforeID < 0 || (f.BeforeID > 0 && f.To == 0) {
+		err = errors.Join(err, request.InvalidField("beforeId", "must be a message id, and needs to"))
+	}
+	if err == nil && !f.selectsContent() && f.Ended == "" {
+		err = eventstore.NewError(eventstore.InvalidRequest, "The request must select messages by text, routingKey, dedupId, headers or payload, or by how they ended.")
+	}
+	return err
+}
+
+// searchInSteps searches the range of found until its end or the limit.
+func searchInSteps(ctx context.Context, log *history.Log, f FindFilter, found *Found, progress func(Found)) error {
+	// Look further beyond the limit with each step, in case most events with a key are not messages.
+	for lookAhead := 1; found.Searched > found.From && len(found.Messages) < f.Limit && found.bytes < maxFoundBytes; lookAhead = min(4*lookAhead, maxFindCandidates) {
+		var step Found
+		err := log.Read(ctx, func(v *history.View) (err error) {
+			step, err = continueSearch(ctx, v, &f, *found, lookAhead)
+			return err
+		})
+		if err != nil {
+			return err
+		}
+		if progress != nil {
+			progress(step)
+		}
+		step.Messages = append(found.Messages, step.Messages...)
+		*found, f.To, f.BeforeID = step, step.Searched-1, step.BeforeID
+	}
+	return nil
+}
+
+// continueSearch continues a search, and returns the next step's results. It asks for lookAhead more hits than it needs.
+func continueSearch(ctx context.Context, v *history.View, f *FindFilter, before Found, lookAhead int) (step Found, err error) {
+	limit := f.Limit - len(before.Messages)
+	examined := limit
+	if f.Ended != "" { // most hits may have ended otherwise
+		examined = request.MaxLimit
+	}
+	hits, low, err := findHits(ctx, v, f, history.Range{Low: before.From, High: before.Searched - 1}, examined+lookAhead)
+	if err != nil {
+		return step, err
+	}
+	step = before
+	step.Messages, step.Searched, step.BeforeID = nil, low, 0
+	for i, h := range hits {
+		if i == examined || len(step.Messages) == limit || step.bytes >= maxFoundBytes {
+			if step.Searched = h.position + 1; hits[i-1].position == h.position {
+				step.BeforeID = hits[i-1].id
+			}
+			break
+		}
+		m, err := foundMessage(ctx, v, f, h.id)
+		switch {
+		case !f.selectsContent() && errors.Is(err, &eventstore.Error{Code: eventstore.EventsGone}):
+			step.Omitted = slices.Compact(append(slices.Clone(step.Omitted), omittedBeginnings))
+			continue
+		case err != nil:
+			return step, err
+		case !f.matchesEnding(&m, h):
+			continue
+		case f.Full:
+			step.bytes += len(m.Payload)
+			for _, e := range m.History {
+				step.bytes += record.VariableSizeBytes(&e) + record.DecodedEventBytes
+			}
+			step.Messages = append(step.Messages, m)
+			continue
+		}
+		// A result shows its ID, channel and routing key anyway. Only a match in the dedup ID or the headers displaces the payload.
+		terms, texts := parseSearchTerms(f.Text), [][]byte{m.Payload}
+		if !terms.allOccurIn(fmt.Appendf(nil, "%d\n%s\n%s", m.ID, m.Channel, m.RoutingKey)) {
+			texts = append(texts, bytes.Split(h.searchableMetadata, []byte("\n"))...)
+		}
+		m.Excerpt = terms.excerpt(texts...)
+		m.Payload = nil
+		step.Messages = append(step.Messages, m)
+	}
+	return step, nil
+}
+
+// searchHit is a message that a search has found.
+type searchHit struct {
+	position           eventstore.Position
+	id                 eventstore.MessageID
+	searchableMetadata []byte // searchable text other than the payload, one field per line
+	falsePositive      bool   // a false positive: the payload has the text, but not where required
+}
+
+// findHits searches the newest part of a position range, and returns the lowest position searched. Hits are sorted newest
+// first. Those beyond limit may be omitted. Without a condition on the content, it finds the events that ended messages.
+func findHits(ctx context.Context, v *history.View, f *FindFilter, all history.Range, limit int) (hits []searchHit, low eventstore.Position, err error) {
+	err = v.ReadNewest(all, history.Readers{
+		InDatabase: func(db *history.Database, part history.Range) error {
+			if f.selectsContent() {
+				hits, low, err = liveHits(ctx, v, db, f, part, limit)
+			} else {
+				hits, low, err = liveEndings(ctx, db, f, part, limit)
+			}
+			return err
+		},
+		InArchive: func(a *history.Archive, part history.Range) error {
+			if f.selectsContent() {
+				hits, low, err = archivedHits(ctx, a, f, part, limit)
+			} else {
+				hits, low, err = archivedEndings(ctx, a, f, part, limit)
+			}
+			return err
+		},
+	})
+	return hits, low, err
+}

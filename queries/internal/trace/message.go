@@ -1,0 +1,104 @@
+package trace
+
+import (
+	"context"
+	"math"
+
+	"leat/eventstore"
+	"leat/queries/internal/history"
+	"leat/queries/internal/record"
+	"leat/queries/internal/request"
+	"leat/queries/internal/stmt"
+)
+
+// ReplayMessage returns a message at a moment, or now if asOf is nil. visit, if not nil, gets each event that it applies.
+func ReplayMessage(ctx context.Context, v *history.View, id eventstore.MessageID, asOf *history.Moment, visit func(record.Event)) (record.Message, error) {
+	b, err := v.RequireCreation(ctx, id)
+	if err != nil {
+		return record.Message{}, err
+	}
+	if asOf != nil && b.Position > asOf.Position {
+		return record.Message{}, eventstore.NewError(eventstore.MessageNotFound, "There was no message %d at position %d.", id, asOf.Position)
+	}
+	if asOf != nil {
+		if err := v.ReadCurrentState(func(db *history.Database) error { return rewindTo(ctx, db, b, *asOf) }); err != nil {
+			return record.Message{}, err
+		}
+	}
+	m := record.InitialMessage(b)
+	err = v.EachEvent(ctx, b, func(e record.Event) bool {
+		if asOf != nil && e.Position > asOf.Position {
+			return false
+		}
+		record.Apply(&m, &e.Event)
+		if visit != nil {
+			visit(e)
+		}
+		return true
+	})
+	if err != nil {
+		return record.Message{}, err
+	}
+	now, err := v.FillContent(ctx, b, &m)
+	if err != nil {
+		return record.Message{}, err
+	}
+	if asOf != nil {
+		now = asOf.At
+	}
+	record.ApplyImplicitChanges(&m, now, b.Deleted)
+	return m, nil
+}
+
+// History is a page of the events of a message.
+type History struct {
+	OriginID eventstore.MessageID
+	Events   []record.Event
+	Missing  [][2]eventstore.Position // the gaps of the log since the message was created
+}
+
+// HistoryFilter selects a page of a history.
+type HistoryFilter struct {
+	Cursor string // from an earlier page
+	Limit  int    // 1 to MaxLimit; 0 is DefaultLimit
+}
+
+// ReadHistory returns a page of the events that name a message, and the cursor of the next page.
+func ReadHistory(ctx context.Context, log *history.Log, id eventstore.MessageID, f HistoryFilter) (h History, next string, err error) {
+	after, limit, err := request.ParsePageParams(f.Cursor, f.Limit)
+	if err != nil {
+		return h, "", err
+	}
+	err = log.Read(ctx, func(v *history.View) error {
+		b, err := v.RequireCreation(ctx, id)
+		if err == nil {
+			h.OriginID = b.Origin
+			h.Events, next, err = v.MessageEvents(ctx, b, after, limit)
+			if err == nil && next == "" {
+				err = v.CheckHistory(ctx, b, h.Events)
+			}
+		}
+		return err
+	})
+	if err == nil {
+		h.Missing, err = log.MissingRanges(ctx, eventstore.Position(id), math.MaxInt64)
+	}
+	return h, next, stmt.Wrap(err, "read history of message %d", id)
+}
+
+const firstOffsetAsOfSQL = `-- queries.firstOffsetAsOf
+select coalesce((select (e.data ->> 'firstOffset')::bigint from leat_core.last_events('{stream.trimmed}', array[$1::integer], $2) e), 0) > $3`
+
+const isDeletedAsOfSQL = `-- queries.isDeletedAsOf
+select not exists (select from leat_core.rare_log('{channel.deleted}', $2, null, array[$1::integer]))`
+
+// rewindTo clears b.Deleted and b.Trimmed if the channel was deleted, or the message trimmed, only after moment m.
+func rewindTo(ctx context.Context, db *history.Database, b *record.Creation, m history.Moment) (err error) {
+	if b.Deleted {
+		err = db.Pool.QueryRow(ctx, isDeletedAsOfSQL, b.ChannelID, m.Position).Scan(&b.Deleted)
+	}
+	if err == nil && b.Trimmed {
+		err = db.Pool.QueryRow(ctx, firstOffsetAsOfSQL, b.ChannelID, m.Position, *b.Offset).Scan(&b.Trimmed)
+	}
+	return err
+}
