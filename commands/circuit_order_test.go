@@ -70,6 +70,12 @@ func (b broker) rebuildViews() {
 	exec(b.t.(*testing.T), b.pool, `select leat_core.rebuild_views()`)
 }
 
+// restoreViews leaves only the log, as a restore from an archive does.
+func (b broker) restoreViews() {
+	exec(b.t.(*testing.T), b.pool, `delete from leat.circuits`)
+	b.rebuildViews()
+}
+
 // G4, G5: a correction has the place of its dead letter, whatever happens before it is processed.
 func TestG4G5CorrectionKeepsItsPlace(t *testing.T) {
 	t.Parallel()
@@ -106,8 +112,11 @@ func TestG4G5CorrectionKeepsItsPlace(t *testing.T) {
 		},
 		"it fails, and the circuit is recreated from the log": func(b broker, _, _ eventstore.MessageID) {
 			b.reject(b.take("f", "k"))
-			exec(b.t.(*testing.T), b.pool, `delete from leat.circuits`)
-			b.rebuildViews()
+			b.restoreViews()
+		},
+		"the circuit is closed, and the database is restored": func(b broker, _, _ eventstore.MessageID) {
+			b.shut("k", true)
+			b.restoreViews()
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -119,6 +128,25 @@ func TestG4G5CorrectionKeepsItsPlace(t *testing.T) {
 			require.Equal(t, []string{"create", "pay", "ship"}, b.work())
 			require.Empty(t, b.circuit())
 		})
+	}
+}
+
+// G4, G5: the correction of a held message has its place and its delay, also after a restore.
+func TestG4G5CorrectionOfAHeldMessage(t *testing.T) {
+	t.Parallel()
+	for _, restored := range []bool{false, true} {
+		b := orders(t, `{}`)
+		ids := b.publish("f", append(keyed("k", "craete", "pay", "shpi", "bill"), commands.Message{RoutingKey: "k", Delay: time.Hour})...)
+		b.reject(b.take("f", "k"))
+		b.correctTo(ids[4], "remind")
+		b.correctTo(ids[0], "create")
+		b.correctTo(ids[2], "ship")
+		if restored {
+			b.restoreViews()
+		}
+		require.Equal(t, []string{"pay held", "bill held", "remind held", "ship held"}, b.deadKinds())
+		require.Equal(t, []string{"create", "pay", "ship", "bill"}, b.work())
+		require.Equal(t, "delayed:1", b.states("f"))
 	}
 }
 

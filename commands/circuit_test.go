@@ -120,7 +120,7 @@ func TestG5OpensInTheSameTransaction(t *testing.T) {
 	require.Equal(t, []string{"o"}, b.drain("other", "k", 1))
 	b.nothing()
 	require.Equal(t, []string{fmt.Sprintf(`k {%d} {"reason": "rejected", "messages": 2}`, first.MessageID)},
-		texts(t, b.pool, `select routing_key || ' ' || message_ids::text || ' ' || data from leat.events where kind = 'circuit.opened'`))
+		texts(t, b.pool, `select routing_key || ' ' || message_ids::text || ' ' || (data - 'skippedUntil') from leat.events where kind = 'circuit.opened'`))
 	b.verify()
 }
 
@@ -235,7 +235,7 @@ func TestG5Probe(t *testing.T) {
 		`circuit.opened {"reason": "rejected", "messages": 0}`, `circuit.half_opened {"messages": 1}`,
 		`circuit.opened {"reason": "retries_exhausted", "messages": 0}`, `circuit.half_opened {"messages": 1}`,
 		`circuit.closed {"by": "probe", "messages": 2}`,
-	}, texts(t, b.pool, `select kind || ' ' || (data - 'openedAt') from leat.events where kind::text like 'circuit.%' order by position`))
+	}, texts(t, b.pool, `select kind || ' ' || (data - 'openedAt' - 'skippedUntil') from leat.events where kind::text like 'circuit.%' order by position`))
 	b.verify()
 }
 

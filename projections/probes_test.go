@@ -55,3 +55,52 @@ func TestG4G5RecoveredFollowsTheProbe(t *testing.T) {
 	require.NoError(t, pool.QueryRow(t.Context(), `select array_agg(reason order by message_id) from leat.dead_letters`).Scan(&reasons))
 	require.Equal(t, []string{"circuit_open", "circuit_open", "expired"}, reasons)
 }
+
+// G5: a key goes on although a message has yet to be held when its cool-down ends.
+func TestG5ProbeAfterALateArrival(t *testing.T) {
+	t.Parallel()
+	pool := dbtest.Borrow(t)
+	exec(t, pool, `select leat_core.declare_channel('f', 'queue', 'fifo', '{}', 'test')`)
+	exec(t, pool, `select leat.publish('f', 'create'::text, 'k')`)
+	require.NoError(t, pgx.BeginFunc(t.Context(), pool, func(tx pgx.Tx) error {
+		_, err := tx.Exec(t.Context(), `select leat.publish('f', 'pay'::text, 'k')`)
+		exec(t, pool, `select leat.nack('f', array(select receipt from leat.poll('f', 1, '1 hour')), 'deadLetter')`)
+		return err
+	}))
+	exec(t, pool, `update leat.circuits set probe_at = clock_timestamp()`)
+	exec(t, pool, `select leat.sweep(null)`)
+	var probe string
+	require.NoError(t, pool.QueryRow(t.Context(), `select convert_from(payload, 'UTF8') from leat.poll('f')`).Scan(&probe))
+	require.Equal(t, "create", probe)
+}
+
+// Verification finds the keys that have lost their lanes under release 1.8.0, and the sweeper repairs them after the upgrade.
+func TestLostLanesAreFoundAndMended(t *testing.T) {
+	t.Parallel()
+	pool := dbtest.Borrow(t)
+	for _, sql := range []string{
+		`select leat_core.declare_channel('f', 'queue', 'fifo', '{}', 'test')`,
+		`select leat.publish('f', 'probe'::text, 'c')`,
+		`select leat.nack('f', array(select receipt from leat.poll('f', 1, '1 hour')), 'deadLetter')`,
+		`update leat.circuits set probe_at = clock_timestamp()`,
+		`select leat.sweep(null)`,
+		`select leat.publish_batch('f', array['ready', 'hidden'], array['', 'b'])`,
+		`delete from leat.lanes`,
+		`select leat.publish_batch('f', array['sound', 'newer'], array['a', 'b'])`,
+		`insert into leat.lane_checks (channel_id) select (leat_core.live_channel('f')).id`,
+	} {
+		exec(t, pool, sql)
+	}
+	texts := func(sql string) (found []string) {
+		require.NoError(t, pool.QueryRow(t.Context(), `select array(`+sql+`)`).Scan(&found))
+		return found
+	}
+	const brokenSQL = `select log ->> 'routing_key' from leat_core.verify_lanes() order by 1`
+	require.Equal(t, []string{"", "b", "c"}, texts(brokenSQL))
+	exec(t, pool, `select leat_core.mend_lanes(clock_timestamp(), 2)`)
+	require.Equal(t, []string{"b", "c"}, texts(brokenSQL))
+	exec(t, pool, `select leat.sweep(null)`)
+	require.Empty(t, texts(brokenSQL))
+	require.Empty(t, texts(`select next_key from leat.lane_checks`))
+	require.Equal(t, []string{"probe", "ready", "hidden", "sound", "newer"}, texts(`select convert_from(payload, 'UTF8') from leat.poll('f', 10) order by message_id`))
+}

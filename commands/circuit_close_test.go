@@ -1,0 +1,96 @@
+package commands_test
+
+import (
+	"fmt"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"leat/commands"
+	"leat/eventstore"
+)
+
+// A close resumes its key, and its result says what has become of each dead letter.
+func TestCloseCircuitCounts(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		keepsExpired bool
+		req          commands.CircuitRequest
+		want         commands.CircuitResult
+		delivered    []string
+	}{
+		"all":               {false, commands.CircuitRequest{}, commands.CircuitResult{Messages: 3, Expired: 1, Skipped: 1}, []string{"old", "create", "pay"}},
+		"except skipped":    {false, commands.CircuitRequest{ExceptSkipped: true}, commands.CircuitResult{Messages: 2, Expired: 1, Remaining: 1}, []string{"create", "pay"}},
+		"deadLetterExpired": {true, commands.CircuitRequest{ExceptSkipped: true}, commands.CircuitResult{Messages: 2, Expired: 1, Remaining: 2}, []string{"create", "pay"}},
+		"a new TTL":         {false, commands.CircuitRequest{RenewTTL: true}, commands.CircuitResult{Messages: 4, Skipped: 1}, []string{"old", "create", "late", "pay"}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			b := orders(t, fmt.Sprintf(`{"dead_letter_expired": %t}`, c.keepsExpired))
+			b.publishTexts("f", "k", "old")
+			b.reject(b.take("f", "k"))
+			b.shut("k", false)
+			b.publishTexts("f", "k", "create")
+			b.reject(b.take("f", "k"))
+			b.publishExpired("late")
+			b.publishTexts("f", "k", "pay")
+			require.Equal(t, []string{"old skipped", "create failed", "late held", "pay held"}, b.deadKinds())
+
+			c.req.Queue = "f"
+			c.req.RoutingKey = "k"
+			c.want.Changed = true
+			result, err := b.CloseCircuit(ctx, c.req, true)
+			require.NoError(t, err)
+			require.Equal(t, c.want, result)
+			require.Equal(t, c.delivered, b.work())
+			require.Empty(t, b.circuit())
+		})
+	}
+}
+
+// The pages close each circuit once, even if it opens again meanwhile.
+func TestCloseCircuitsInPages(t *testing.T) {
+	t.Parallel()
+	b := orders(t, `{}`)
+	const openSQL = `select leat.open_circuit('f', k), leat.publish('f', 'x'::text, k) from unnest($1::text[]) k`
+	exec(t, b.pool, openSQL, []string{"", "a", "b"})
+	req := commands.CloseCircuitsRequest{Queue: "f", Recover: true, Limit: 2}
+	page, err := b.CloseCircuits(ctx, req)
+	require.NoError(t, err)
+	require.EqualValues(t, 2, page.Closed)
+
+	exec(t, b.pool, openSQL, []string{"", "a"})
+	req.Cursor = page.NextCursor
+	page, err = b.CloseCircuits(ctx, req)
+	require.NoError(t, err)
+	require.Equal(t, commands.CloseCircuitsResult{Closed: 1, Messages: 1}, page)
+
+	require.Equal(t, []string{"a"}, texts(t, b.pool, `select routing_key from leat.close_circuits('f', true, after => '', max => 1)`))
+	require.Equal(t, []string{""}, texts(t, b.pool, `select routing_key from leat.close_circuits('f', true)`))
+	require.Equal(t, "ready:5", b.states("f"))
+
+	for _, bad := range []commands.CloseCircuitsRequest{
+		{Queue: "f", Cursor: "a"}, {Queue: "f", Cursor: "key.AA"}, {Queue: "f", Limit: 1001}, {Queue: "f", ExceptSkipped: true}, {Queue: "f", RenewTTL: true}, {Queue: "failed"},
+	} {
+		_, err := b.CloseCircuits(ctx, bad)
+		require.ErrorIs(t, err, &eventstore.Error{Code: eventstore.InvalidField}, bad)
+	}
+}
+
+// An open publish keeps only its own circuit from closing.
+func TestCloseCircuitsPassesABusyKey_Long(t *testing.T) {
+	t.Parallel()
+	b := orders(t, `{}`)
+	exec(t, b.pool, `select leat.open_circuit('f', 'a'), leat.open_circuit('f', 'b')`)
+	tx, err := b.pool.Begin(ctx)
+	require.NoError(t, err)
+	defer func() { _ = tx.Rollback(ctx) }()
+	_, err = tx.Exec(ctx, `select leat.publish('f', 'x'::text, 'a')`)
+	require.NoError(t, err)
+	page, err := b.CloseCircuits(ctx, commands.CloseCircuitsRequest{Queue: "f"})
+	require.NoError(t, err)
+	require.EqualValues(t, 1, page.Busy)
+	page, err = b.CloseCircuits(ctx, commands.CloseCircuitsRequest{Queue: "f", Cursor: page.NextCursor})
+	require.NoError(t, err)
+	require.Equal(t, commands.CloseCircuitsResult{Closed: 1}, page)
+}
