@@ -37,6 +37,8 @@ type Delivery struct {
 
 	Suspect bool `json:"suspect,omitzero" doc:"push consumers: a consumer was lost while it had this message, so send a WorkingFrame before handling it"`
 	Alone   bool `json:"alone,omitzero" doc:"push consumers: a consumer was lost while it handled this message. Handle it alone, so that another crash counts only for its cause"`
+
+	MoreAttempts bool `json:"moreAttempts,omitzero" doc:"push consumers: this is a retry, and not the last attempt. Give any other retry a batch of its own, so that it cannot become a dead letter because of another message"`
 }
 
 // PollResult is the response to a poll.

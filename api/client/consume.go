@@ -132,6 +132,8 @@ func (e BatchError) Unwrap() []error { return e }
 // ConsumeBatches does the same as Consume, but handle gets all available messages at once. Its
 // result holds for all of them, unless it is a BatchError. In a FIFO queue, the messages of a
 // routing key are in order, and only one handler has messages of the key.
+//
+// The messages of a failed batch are retried one at a time, so that only the one at fault runs out of attempts.
 func (c *Client) ConsumeBatches(ctx context.Context, queue string, config ConsumeConfig,
 	handle func(context.Context, []api.Delivery) error,
 ) error {

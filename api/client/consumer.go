@@ -27,6 +27,7 @@ type consumer struct {
 	wakeWriter    chan struct{}
 	handlersDone  chan struct{} // closed after all handlers have ended
 	stallDetector *stallDetector
+	retries       retryIsolation
 	// mustExtendNow says that a lease has to be extended before the next tick.
 	mustExtendNow atomic.Bool
 	// soloHandlerMu is read-locked by running handlers, and write-locked for a message that must be handled alone.
@@ -99,10 +100,10 @@ func newConsumer(queue string, config ConsumeConfig, handle func(context.Context
 	k := &consumer{
 		queue: queue, config: config, handle: handle, dispatchQueue: newKeyedQueue[*heldMessage](),
 		wakeWriter: make(chan struct{}, 1), handlersDone: make(chan struct{}), heldByReceipt: map[string]*heldMessage{},
-		failedKeys: map[string]bool{},
+		failedKeys: map[string]bool{}, retries: retryIsolation{maxBatch: config.MaxBatch},
 	}
 	k.stallDetector = newStallDetector(config.Concurrency, k.wakeWriter)
-	k.dispatchQueue.needsOwnBatch = func(h *heldMessage) bool { return h.delivery.Alone }
+	k.dispatchQueue.needsOwnBatch = func(h *heldMessage) bool { return h.delivery.Alone || k.retries.isolates(h) }
 	k.dispatchQueue.mustWait = (*heldMessage).mayHaveExpired
 	return k
 }
@@ -189,6 +190,7 @@ func (k *consumer) queueBatchSettlements(batch []*heldMessage, err error, ending
 		if i < len(each) {
 			result = each[i]
 		}
+		k.retries.record(h, result)
 		if !k.queueSettlement(h, result, ending) || panicked {
 			continue
 		}

@@ -158,6 +158,7 @@ func (c *consumer) sendDeliveries(ctx context.Context, s *session, deliveries []
 		}
 		list := wire.Deliveries(deliveries[:n])
 		s.server.poisonSuspects.flagDeliveries(list, c.MaxDeliveries())
+		flagRetries(list, c.MaxDeliveries())
 		buffer := wire.TakeBuffer()
 		frame, err := api.Append(*buffer, &api.DeliveriesFrame{Type: api.FrameDeliveries, Deliveries: list})
 		if err == nil {

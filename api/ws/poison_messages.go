@@ -53,3 +53,11 @@ func (s *poisonSuspects) flagDeliveries(deliveries []api.Delivery, maxDeliveries
 		d.Suspect, d.Alone = known, handled && d.Attempt >= min(firstIsolatedAttempt, cmp.Or(maxDeliveries, firstIsolatedAttempt))
 	}
 }
+
+// flagRetries sets MoreAttempts on the retries that can afford to fail with a whole batch.
+func flagRetries(deliveries []api.Delivery, maxDeliveries int) {
+	for i := range deliveries {
+		d := &deliveries[i]
+		d.MoreAttempts = d.Attempt > 1 && (maxDeliveries == 0 || d.Attempt < maxDeliveries)
+	}
+}

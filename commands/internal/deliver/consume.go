@@ -45,7 +45,7 @@ type Consumer struct {
 	request            ConsumeRequest
 	lease              time.Duration // fixed when the consumer starts
 	hasTTL             bool          // the queue has a message TTL
-	maxDeliveries      int           // the queue's maxDeliveries when the consumer started
+	maxDeliveries      atomic.Int64  // the queue's maxDeliveries; reconcileConsumers updates it
 	endCommand         func()
 	connectionInfo     eventstore.Connection // fixed when the consumer starts
 	windowChanged      chan struct{}         // signals that the free space in the prefetch window has changed
@@ -133,10 +133,11 @@ func (c *Consumer) loadQueueSettings(ctx context.Context) error {
 		return core.ChannelNotFound(name)
 	}
 	var (
-		kind    string
-		timeout time.Duration
+		kind          string
+		timeout       time.Duration
+		maxDeliveries int64
 	)
-	err := stmt.QueryRow(ctx, c.deliverer.env.Pool, queueSettingsSQL, []any{name}, &ch.ID, &ch.FIFO, &ch.KeysBounded, &ch.Limited, &c.hasTTL, &kind, &c.lease, &c.maxDeliveries, &timeout)
+	err := stmt.QueryRow(ctx, c.deliverer.env.Pool, queueSettingsSQL, []any{name}, &ch.ID, &ch.FIFO, &ch.KeysBounded, &ch.Limited, &c.hasTTL, &kind, &c.lease, &maxDeliveries, &timeout)
 	switch {
 	case errors.Is(err, pgx.ErrNoRows):
 		return core.ChannelNotFound(name)
@@ -146,6 +147,7 @@ func (c *Consumer) loadQueueSettings(ctx context.Context) error {
 		return eventstore.NoQueue(name, kind)
 	}
 	ch.Name = name
+	c.maxDeliveries.Store(maxDeliveries)
 	c.processingTimeout.Store(int64(timeout))
 	c.queueLease.Store(int64(c.lease))
 	return nil
@@ -171,8 +173,8 @@ func (c *Consumer) ProcessingTimeout() time.Duration {
 	return time.Duration(c.processingTimeout.Load())
 }
 
-// MaxDeliveries returns the queue's limit on delivery attempts, as of when the consumer started.
-func (c *Consumer) MaxDeliveries() int { return c.maxDeliveries }
+// MaxDeliveries returns the queue's limit on delivery attempts. It reflects a policy change within about a second.
+func (c *Consumer) MaxDeliveries() int { return int(c.maxDeliveries.Load()) }
 
 // Outstanding returns the deliveries that the consumer has not settled.
 func (c *Consumer) Outstanding() []eventstore.Receipt {

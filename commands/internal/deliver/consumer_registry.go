@@ -267,10 +267,10 @@ where c.id = u.channel_id and u.consumers = 0
 
 	ownRegistrationsSQL = `-- commands.ownRegistrations
 select u.channel_id, u.consumers, u.single_since, ` + isFirstSingleActiveSQL + `,
-    coalesce((select c.processing_timeout from leat.channels c where c.id = u.channel_id), '0'),
-    coalesce((select c.lease from leat.channels c where c.id = u.channel_id), '0'),
+    coalesce(policy.processing_timeout, '0'), coalesce(policy.lease, '0'), coalesce(policy.max_deliveries, 0),
     exists (select from leat.consumer_orders o where o.broker = u.broker and o.connections is null and o.expires_at > clock_timestamp())
 from leat.queue_uses u
+left join lateral (select c.processing_timeout, c.lease, c.max_deliveries from leat.channels c where c.id = u.channel_id limit 1) policy on true
 where u.broker = $1 and u.consumers > 0`
 
 	registryUnchangedSQL = `-- commands.registryUnchanged
@@ -286,6 +286,7 @@ type registrationRow struct {
 	First     bool
 	Timeout   time.Duration // the queue's processing timeout
 	Lease     time.Duration // the queue's default lease
+	Attempts  int64         // the queue's maxDeliveries
 	Ordered   bool          // leat.consumer_orders asks this broker to release a consumer's messages
 }
 
@@ -369,6 +370,7 @@ func (u *consumerRegistry) outOfSyncQueues(rows []registrationRow) (wrong []*que
 		for _, c := range q.consumers {
 			if row.Queue != 0 {
 				c.setProcessingTimeout(row.Timeout)
+				c.maxDeliveries.Store(row.Attempts)
 				if c.queueLease.Swap(int64(row.Lease)) != int64(row.Lease) {
 					c.signalWindowChanged()
 				}

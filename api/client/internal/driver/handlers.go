@@ -28,7 +28,11 @@ func (j *job) consume(ctx context.Context) error {
 		emit("batch", eventFields{"size": len(batch)})
 		var results client.BatchError
 		for _, d := range batch {
-			results = append(results, j.handle(ctx, d))
+			err := j.handle(ctx, d)
+			if err != nil && j.Whole {
+				return err
+			}
+			results = append(results, err)
 		}
 		return results
 	})

@@ -24,7 +24,7 @@ type job struct {
 	Do, URL, Database, Channel, Point string
 	Concurrency, Batch, Partitions    int
 	Manual, Report, NoAutoCause       bool
-	Typed, Brief, Batches             bool
+	Typed, Brief, Batches, Whole      bool
 	TokenFile                         string
 	Steps                             []struct{ Method string }
 	Timeout                           float64

@@ -407,6 +407,7 @@ class AsyncClient(EventStore, DeadLetters):
         """Does the same as consume, but handle gets a list of the available messages, those of a FIFO key in order.
 
         An exception applies to the whole batch, unless it is a BatchError. Messages that decode refuses are left out.
+        The messages of a failed batch are retried one at a time, so that only the one at fault runs out of attempts.
         """
         await self._consume(queue, Work(handle, concurrency, max_batch, decode), **options)
 

@@ -78,6 +78,8 @@ class Consumer(Reader):
         self.stalled = False
         self.returning = False
         """whether prefetched messages are on their way back to the queue"""
+        self.good_retries = 0
+        """how many retried messages have succeeded since the latest message that was not acked"""
 
     def begin(self, frame: ConsumingFrame) -> None:
         if self.log not in ("", frame.get("log")):  # in another log, earlier receipts mean something else
@@ -217,6 +219,14 @@ class Consumer(Reader):
                 self.push(item)
         self.start()
 
+    def needs_own_batch(self, item: Item) -> bool:
+        """Also isolates retries, so that a message that fails its whole batch does not use up the others' attempts.
+
+        Once a full batch of retries has succeeded in a row, as after an outage, only last attempts stay isolated.
+        """
+        may_share = item.message.fields.get("moreAttempts") and self.good_retries >= (self.work.max_batch or 1)
+        return super().needs_own_batch(item) or (item.message.attempt > 1 and not may_share)
+
     async def handle(self, batch: list[Item]) -> BaseException | None:
         await self._tell_working([item.message.fields["receipt"] for item in batch])
         return await super().handle(batch)
@@ -257,6 +267,10 @@ class Consumer(Reader):
             result: object = next(results, error) if item.verdict is None else item.verdict
             if result is not None and not isinstance(result, BaseException):
                 result = TypeError(f"no exception: {result!r}")
+            if result is not None:
+                self.good_retries = 0
+            elif item.message.attempt > 1:
+                self.good_retries += 1
             self._finish(item, result)
 
     def _finish(self, item: Item, raised: BaseException | None) -> None:

@@ -162,6 +162,9 @@ class Reader(ABC):
     async def await_room(self) -> None:  # noqa: B027  optional
         """Returns when the client can take the messages of a new connection."""
 
+    def needs_own_batch(self, item: Item) -> bool:
+        return item.alone or item.undecodable is not None
+
     # Connection management.
 
     async def run(self) -> None:
@@ -357,11 +360,11 @@ class Reader(ABC):
     def _take(self) -> list[Item]:
         """Returns the next batch. The messages of a lane are in order."""
         batch = [self.ready.popleft()]
-        most = 1 if batch[0].alone or batch[0].undecodable else self.work.max_batch or 1
+        most = 1 if self.needs_own_batch(batch[0]) else self.work.max_batch or 1
         while len(batch) < most:
             lane = batch[-1].lane
             source = (lane is not None and self.behind[lane]) or self.ready
-            if not source or source[0].alone or source[0].undecodable or source[0].until <= time.time():
+            if not source or self.needs_own_batch(source[0]) or source[0].until <= time.time():
                 break
             batch.append(source.popleft())
         return batch

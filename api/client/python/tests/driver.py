@@ -200,7 +200,7 @@ async def handle_batch(batch: list[leat.Message]) -> None:
             await handle(message)
             results.append(None)
         except Exception as error:
-            if job["do"] == "subscribe":
+            if job["do"] == "subscribe" or job.get("whole"):
                 raise
             results.append(error)
     if any(results):

@@ -108,6 +108,8 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
   private stalled = false
   /** Whether prefetched messages are on their way back to the queue. */
   private returning = false
+  /** How many retried messages have succeeded since the latest message that was not acked. */
+  private goodRetries = 0
 
   constructor(
     client: Transport,
@@ -346,11 +348,12 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
       if (busy.has(lane(held))) {
         continue
       }
-      if (held.until <= Date.now() || (held.message.alone && this.handlers + batch.length > 0)) {
+      const ownBatch = held.message.alone || this.isolates(held.message)
+      if (held.until <= Date.now() || (ownBatch && batch.length > 0) || (held.message.alone && this.handlers > 0)) {
         break
       }
       this.alone = held.message.alone ?? false
-      if (batch.push(held) >= this.maxBatch || this.alone) {
+      if (batch.push(held) >= this.maxBatch || ownBatch) {
         break
       }
     }
@@ -358,6 +361,14 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
       this.waiting.splice(this.waiting.indexOf(held), 1)
     }
     return batch
+  }
+
+  /**
+   * Whether a retry gets a batch of its own, so that a message that fails its whole batch does not use up the attempts of the
+   * others. Once a full batch of retries has succeeded in a row, as after an outage, only last attempts stay isolated.
+   */
+  private isolates({ attempt, moreAttempts }: Delivery<T>): boolean {
+    return attempt > 1 && !(moreAttempts && this.goodRetries >= this.maxBatch)
   }
 
   private async handle(batch: Held<T>[]): Promise<void> {
@@ -460,7 +471,12 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
   }
 
   private settle(held: Held<T>, how: Settlement): void {
-    const { receipt, key, log } = held.message
+    const { receipt, key, log, attempt } = held.message
+    if (how !== ack) {
+      this.goodRetries = 0
+    } else if (attempt > 1) {
+      this.goodRetries++
+    }
     if (log && log !== this.log) {
       return // in the present log, its receipt may name another message
     }

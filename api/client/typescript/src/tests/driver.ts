@@ -53,6 +53,7 @@ interface Job {
   tokenFile?: string
   trustEnv?: boolean
   typed?: boolean
+  whole?: boolean
   brief?: boolean
   batches?: boolean
   cache?: { maxKeys?: number; ttl?: number }
@@ -186,11 +187,11 @@ function order(payload: unknown): unknown {
 
 async function consume(): Promise<void> {
   const options = { signal, concurrency: job.concurrency, decode: job.typed ? order : undefined }
-  const handleBatch = async (batch: Delivery[]) => {
+  const handleBatch = async (batch: Delivery[], lost: AbortSignal) => {
     say('batch', { size: batch.length })
     const results: unknown[] = []
     for (const message of batch) {
-      results.push(await handle(message).catch((error) => error))
+      results.push(await handle(message, lost).catch((error) => (job.whole ? Promise.reject(error) : error)))
     }
     throw new BatchError(results)
   }
