@@ -165,7 +165,7 @@ func (k *consumer) runHandler(ctx context.Context, batch []*heldMessage) error {
 		k.reportHandlerStart(batch)
 	}
 	err := errGoexit
-	defer func() { k.queueBatchSettlements(batch, err, ctx.Err() != nil) }()
+	defer func() { k.queueBatchSettlements(batch, err, mine.Err() != nil) }()
 	err = recoverPanic(func() error { return k.handle(handled.With(mine, deliveries, deliveryIdentity), deliveries) })
 	// The results in a BatchError may be as broken as the error itself.
 	if each := slices.Clone(verdictOf(err).perMessage); len(each) > 0 {
@@ -178,7 +178,7 @@ func (k *consumer) runHandler(ctx context.Context, batch []*heldMessage) error {
 }
 
 // queueBatchSettlements settles a batch with the result of its handler.
-func (k *consumer) queueBatchSettlements(batch []*heldMessage, err error, ending bool) {
+func (k *consumer) queueBatchSettlements(batch []*heldMessage, err error, cancelled bool) {
 	failure, panicked := err.(*panicError) //nolint:errorlint // one result of a BatchError does not stand for the others
 	if panicked {
 		k.config.Logger.Error("handler panicked", "queue", k.queue, "message", batch[0].delivery.MessageID,
@@ -191,7 +191,7 @@ func (k *consumer) queueBatchSettlements(batch []*heldMessage, err error, ending
 			result = each[i]
 		}
 		k.retries.record(h, result)
-		if !k.queueSettlement(h, result, ending) || panicked {
+		if !k.queueSettlement(h, result, cancelled) || panicked {
 			continue
 		}
 		if verdictOf(result).nack == nil {
@@ -217,9 +217,9 @@ func (k *consumer) startIfStillLeased(batch []*heldMessage, cancel context.Cance
 	return ours, deliveries, k.isWorkingReportDue(ours)
 }
 
-// queueSettlement queues an ack, nack or release for sending, according to the handler's result. If a handler fails after the
-// consumer began to stop, the message is released, because stopping may have caused the error.
-func (k *consumer) queueSettlement(h *heldMessage, err error, ending bool) (nacked bool) {
+// queueSettlement queues an ack, nack or release for sending, according to the handler's result. If a handler fails after it
+// was cancelled, by a stop or by the lost lease of another message in its batch, the message is not to blame and is released.
+func (k *consumer) queueSettlement(h *heldMessage, err error, cancelled bool) (nacked bool) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	h.cancel, h.awaitingHandler = nil, false
@@ -235,7 +235,7 @@ func (k *consumer) queueSettlement(h *heldMessage, err error, ending bool) (nack
 	case h.leaseLost || h.session != k.sessionCount:
 		k.removeHeld(h) // the server has already requeued the message
 		return false
-	case ending || v.kind == verdictRelease:
+	case cancelled || v.kind == verdictRelease:
 		s.isRelease, s.snoozeDelay = true, v.snoozeDelay
 	default:
 		frame := nackOf(err)

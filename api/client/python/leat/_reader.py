@@ -371,10 +371,11 @@ class Reader(ABC):
 
     def cancel(self, items: Iterable[Item], threads: bool = False) -> None:
         """Cancels async handlers. With threads, it gives up waiting for the plain ones, which go on."""
-        for item in items:
-            if threads or not item.in_thread:
-                item.cancelled = True
-                self.running[item].cancel()
+        tasks = {self.running[item] for item in items if threads or not item.in_thread}
+        for item, task in self.running.items():
+            item.cancelled |= task in tasks  # the other messages of a batch are not to blame either
+        for task in tasks:
+            task.cancel()
 
     async def handle(self, batch: list[Item]) -> BaseException | None:
         """Calls the handler, and returns what it raises."""

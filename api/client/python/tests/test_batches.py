@@ -59,12 +59,30 @@ def a_last_attempt_shares_no_batch(s: Stage) -> None:
     assert [letter["messageId"] for letter in s.dead_letters()] == [poison]
 
 
+def a_lost_lease_costs_the_rest_of_its_batch_no_attempt(s: Stage) -> None:
+    s.declare(maxDeliveries=1, lease="3s")
+    lost, other = s.publish("hang", "", gate=str(s.gate))
+    worker = s.start("consume", batch=2, whole=True)
+    worker.says(1, "begin", "id")
+    events = s.api.call("GET", f"/v1/messages/{lost}/history")["events"]
+    *_, delivery = (event["position"] for event in events if event["kind"] == "message.delivered")
+    s.heal()
+    worker.freeze()
+    s.call("POST", "queues/{name}/extend", {"receipts": [f"{delivery}:{other}"], "lease": "5m"})
+    eventually(lambda: s.call("GET", "channels/{name}")["counts"]["dead"])
+    worker.thaw()
+    if s.client == "python":  # a handler in a thread cannot be cancelled
+        s.gate.touch()
+    assert [letter["messageId"] for letter in s.dead_letters()] == [lost] and other in worker.said("end", "id")
+
+
 SCENARIOS = [
     only_the_message_at_fault_dies,
     only_the_key_at_fault_is_blocked,
     endless_retries_hold_up_no_other_message,
     batches_return_after_an_outage,
     a_last_attempt_shares_no_batch,
+    a_lost_lease_costs_the_rest_of_its_batch_no_attempt,
 ]
 
 
