@@ -109,9 +109,23 @@ func keepIDColumn(lines []string) error {
 	rows, err := table.ReadAll()
 	clear(lines)
 	for i, row := range rows {
+		if err := checkDifference(headings, row); err != nil {
+			return fmt.Errorf("row %d: %w", i+2, err)
+		}
 		lines[i+1] = row[column]
 	}
 	return err
+}
+
+// checkDifference refuses a row of leat reconcile whose message has had its effect, because a republish would repeat that.
+func checkDifference(headings, row []string) error {
+	for i, heading := range headings {
+		kind := strings.ToLower(strings.TrimSpace(row[i]))
+		if strings.EqualFold(strings.TrimSpace(heading), "difference") && (kind == "repeated" || kind == "late") {
+			return fmt.Errorf("the message is %s, so it has had its effect; from leat reconcile, take --field missing.messageId", kind)
+		}
+	}
+	return nil
 }
 
 // parseJSONIDs parses a sequence of JSON values: ids, objects with a messageId, and arrays of these.

@@ -13,6 +13,7 @@ func TestIDFiles(t *testing.T) {
 	t.Parallel()
 	for _, text := range []string{
 		"12\n345\n", "\uFEFF12\r\n\r\n 345\t\r\n", "12\r345", "12, 345\n", "12;345", "12 345", "12\t345", "\xff\xfe1\x002\x00\n\x003\x004\x005\x00",
+		"\uFEFFdifference,messageId\r\nmissing,12\r\nmissing,345\r\n", "note,id\nlate,12\nrepeated,345\n",
 		"note;Message ID\n\"a;\nb\";12\n;345\n",
 		"# orders\nmessageId\n\"12\",\n'345';\n", `["12", 345]`, `{"messageId":"12","state":"acked"}` + "\n" + `{"messageId":"345"}`,
 	} {
@@ -22,6 +23,7 @@ func TestIDFiles(t *testing.T) {
 	}
 	for text, want := range map[string]string{
 		"12\n1,345\n": "line 2", "12,500\n13,600\n": "line 1", "id,messageId\n1,12": "line 1", "id,amount\n12,1,500": "line 2", "12\n1.2E+07": "line 2", "0": "message id", "[12": "EOF", "[null]": "message id",
+		"\uFEFFdifference,messageId\nmissing,12\nrepeated,345\n": "row 3: the message is repeated", "messageId;Difference\n12;late\n": "row 2: the message is late",
 		`{"missing":[]}`: "--field missing.messageId", "12\t500\n13\t600\n": "line 1", "12\u00a0345": "message id",
 	} {
 		_, err := readIDFile(strings.NewReader(text), "-")
