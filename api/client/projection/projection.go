@@ -281,7 +281,7 @@ func (r *projector) apply(ctx context.Context, tx *apptx.Tx, batch []client.Mess
 		}
 	}
 	if passed > 0 {
-		r.log.Warn("passed messages that were applied before; to rebuild the read model, delete its offsets",
+		r.log.Warn("passed messages that were applied before, or that the point gave up on; to rebuild the read model, delete its offsets",
 			"messages", passed, "table", r.offsets.table)
 	}
 	return done, r.offsets.save(ctx, tx, h)

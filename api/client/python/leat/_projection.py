@@ -252,7 +252,10 @@ class Projection(Subscription):
                 await tx.begin_with_id()
         await self.offsets.save(held)
         if passed:
-            text = "point %s: passed %d messages that were applied before; to rebuild, delete its offsets in %s"
+            text = (
+                "point %s: passed %d messages that were applied before, or that the point gave up on; "
+                "to rebuild, delete its offsets in %s"
+            )
             log.warning(text, self.point, passed, self.offsets.table.name)
         return held.rows, list(rest)
 

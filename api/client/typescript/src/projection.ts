@@ -313,7 +313,8 @@ export class Projection<T> {
     }
     await this.offsets.save(tx.sql, held)
     if (passed > 0) {
-      this.warn(`passed ${passed} messages that were applied before; to rebuild, delete its offsets in ${this.offsets.table}`)
+      const advice = `to rebuild, delete its offsets in ${this.offsets.table}`
+      this.warn(`passed ${passed} messages that were applied before, or that the point gave up on; ${advice}`)
     }
     return { rows: held.rows, rest }
   }
