@@ -60,7 +60,7 @@ func (c *Client) Transact(ctx context.Context, t api.Transaction) (api.Transacti
 }
 
 // WaitForPoint blocks until a replication point has committed the given offset. The wait parameter is the timeout, at
-// most 30 s, after which it fails with the error code "busy".
+// most 30 s, after which it fails with the error code "busy". In a consumer group, it waits only for that message's partition.
 func (c *Client) WaitForPoint(ctx context.Context, stream, point string, offset domain.Offset, wait time.Duration) (api.Point, error) {
 	v := url.Values{"minOffset": {offset.String()}, "wait": {wait.String()}}
 	return call[api.Point](ctx, c, request{method: http.MethodGet, path: pointPath(stream, point), query: v})

@@ -49,7 +49,8 @@ func PublishIn(ctx context.Context, leat *client.Client, tx Tx, channel string, 
 }
 
 // Cancel removes the ready and delayed messages of a routing key in a transaction of pgx, and returns their number. A
-// Publish after it replaces them. The transaction has to be read committed, and needs the right to call leat.cancel.
+// Publish after it replaces them, unless it repeats the DedupID of one: then it stores nothing. The transaction
+// has to be read committed, and needs the right to call leat.cancel.
 func Cancel(ctx context.Context, tx pgx.Tx, queue, key string) (int64, error) {
 	return scanCancelCount(queue, tx.QueryRow(ctx, cancelSQL, queue, key))
 }

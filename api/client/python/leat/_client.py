@@ -243,7 +243,9 @@ class AsyncClient(EventStore, DeadLetters):
         return int(result["cancelled"])
 
     async def cancel_tx(self, tx: Any, queue: str, key: Key) -> int:
-        """Like cancel, but in the caller's database transaction. A publish_tx after it replaces the messages.
+        """Like cancel, but in the caller's database transaction.
+
+        A publish_tx after it replaces the messages, unless it repeats the dedup_id of one: then it stores nothing.
 
         :param tx: as for publish_tx. It has to be read committed, and needs the right to call leat.cancel.
         """

@@ -421,7 +421,8 @@ class EventStore(Transport):
     async def wait_for_point(self, stream: str, point: str, offset: int, *, wait: Duration = 5) -> Point:
         """Returns when a point has passed an offset. Raises busy after wait, which is at most 30 seconds.
 
-        The outcome of the result says whether that message was committed, parked or skipped.
+        The outcome of the result says whether that message was committed, parked or skipped. In a consumer group, it
+        waits only for that message's partition.
         """
         path = "/v1/streams/{name}/points/{point}"
         query = {"minOffset": offset, "wait": duration("wait", wait)}

@@ -128,7 +128,8 @@ export class Client extends EventStore {
   }
 
   /**
-   * Like cancel, but in the caller's database transaction. A publishTx after it replaces the messages.
+   * Like cancel, but in the caller's database transaction. A publishTx after it replaces the messages, unless it repeats the
+   * dedupId of one: then it stores nothing.
    *
    * @param tx as for publishTx. It has to be read committed, and needs the right to call leat.cancel.
    */

@@ -446,7 +446,7 @@ export class EventStore extends Transport {
 
   /**
    * Resolves when a point has passed an offset. The outcome of the result says whether that message was committed, parked or
-   * skipped. Throws busy after wait, which is at most 30s.
+   * skipped. Throws busy after wait, which is at most 30s. In a consumer group, it waits only for that message's partition.
    */
   waitForPoint(stream: string, point: string, offset: number, wait = '5s'): Promise<Schemas['Point']> {
     return this.call('get', '/v1/streams/{name}/points/{point}', {
