@@ -263,3 +263,24 @@ func TestShorterLeaseOfTheQueue(t *testing.T) {
 	require.Greater(t, time.Until(got[0].LeaseUntil), 50*time.Minute)
 	require.Greater(t, time.Until(*plain.settle("extend", "", got...).LeaseUntil), 50*time.Minute)
 }
+
+// Retries say whether further attempts follow, also if maxDeliveries was lowered after the consumer connected.
+func TestMoreAttemptsFollowsThePolicy(t *testing.T) {
+	t.Parallel()
+	f := newFarm(t, dbtest.Borrow(t), ws.Config{Heartbeat: 20 * time.Millisecond})
+	retry := commands.RetryPatch{BaseDelay: new(time.Millisecond)}
+	f.declare("q", commands.Standard, commands.PolicyPatch{Lease: new(time.Hour), MaxDeliveries: new(10), Retry: retry})
+	worker := f.consume("/q")
+	witness := f.consume("/q") // the shorter lease closes its connection once the broker has read the new policy
+	witness.send(`{"type":"flow","paused":true}`)
+	_, err := f.broker.AlterChannel(t.Context(), "", "q", commands.PolicyPatch{Lease: new(time.Minute), MaxDeliveries: new(3)})
+	require.NoError(t, err)
+	witness.expect(api.FrameError)
+
+	f.publish("q", "x")
+	for _, want := range []bool{false, true, false} {
+		got := worker.take(1)[0]
+		require.Equal(t, want, got.MoreAttempts, "attempt %d", got.Attempt)
+		worker.settle("nack", "", got)
+	}
+}
