@@ -665,6 +665,8 @@ class Delivery(TypedDict):
     headers: NotRequired[Any]
     leaseUntil: str
     messageId: int
+    moreAttempts: NotRequired[bool]
+    """push consumers: this is a retry, and not the last attempt. Give any other retry a batch of its own, so that it cannot become a dead letter because of another message"""
     originMessageId: int
     payload: NotRequired[Any]
     """the published bytes, if they are a JSON value with a JSON content type"""
