@@ -12,7 +12,6 @@ set enable_bitmapscan = off as $$
 declare
     channel leat.channels := leat_core.hold_queue(queue);
     runs    tid[];
-    parts   record;
 begin
     perform leat_core.need_read_committed('leat.cancel');
     -- The transaction may publish next, which in a queue with a limit needs the queue-wide lock. Take that lock now,
@@ -39,6 +38,17 @@ begin
         perform leat_core.lock_lane(channel, key);
     end if;
     runs := leat_core.lock_key_runs(channel, key, null, null);
+    runs := leat_core.split_off_key(runs, key);
+    return (leat_core.move_runs(clock_timestamp(), 'message.purged', queue, actor, runs, data => '{"reason": "cancelled"}')).size;
+end
+$$;
+
+-- Takes locked runs that have a key, splits the mixed ones among them, and returns the runs that have only that key.
+create function leat_core.split_off_key(inout runs tid[], key text)
+language plpgsql as $$ -- runs under its callers' settings
+declare
+    parts record;
+begin
     select array_agg(r.ctid) filter (where r.keys is null) as whole, array_agg(distinct r.ctid) filter (where r.keys is not null) as mixed,
         range_agg(int8range(r.ids[n], r.ids[n], '[]')) filter (where r.keys is not null) as ids
     into parts
@@ -48,7 +58,6 @@ begin
     if parts.mixed is not null then
         runs := parts.whole || leat_core.split_runs(parts.mixed, parts.ids);
     end if;
-    return (leat_core.move_runs(clock_timestamp(), 'message.purged', queue, actor, runs, data => '{"reason": "cancelled"}')).size;
 end
 $$;
 

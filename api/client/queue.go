@@ -79,6 +79,12 @@ func (c *Client) Cancel(ctx context.Context, queue, key string) (int64, error) {
 	return result.Cancelled, err
 }
 
+// RetryNow ends the backoff of a queue's failed messages. They keep their attempts, and delayed or snoozed messages stay as
+// they are. If progress is not nil, it is called after each step with the count so far.
+func (c *Client) RetryNow(ctx context.Context, queue string, r api.RetryNowRequest, progress func(api.RetryNowResult)) (api.RetryNowResult, error) {
+	return callWithProgress(ctx, c, queueActionRequest(queue, "retry", r), progress)
+}
+
 // Replace cancels the waiting messages of the message's routing key, and publishes the message, atomically. With a Delay,
 // that debounces the key. A message that a consumer has received or prefetched is in flight, and stays. Replace needs the right
 // cancel or recover besides publish.

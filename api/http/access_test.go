@@ -74,6 +74,7 @@ POST /v1/queues/{name}/release: operator consume
 POST /v1/queues/{name}/consumers/release: operator recover
 POST /v1/queues/{name}/consumers/disconnect: operator recover
 POST /v1/queues/{name}/cancel: operator cancel recover
+POST /v1/queues/{name}/retry: operator recover
 POST /v1/queues/{name}/purge: operator recover
 GET /v1/queues/{name}/messages: operator auditor read
 PATCH /v1/queues/{name}/messages/{id}: operator recover

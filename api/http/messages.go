@@ -107,6 +107,27 @@ func (s *server) cancelMessages(c *call) error {
 	return c.respond(http.StatusOK, api.CancelResult{Cancelled: cancelled, Warning: warning})
 }
 
+var retryNowDoc = operation{
+	id: "retryNow", summary: "Make the messages that wait for a retry due now; delayed and snoozed messages stay as they are",
+	description: "The messages keep their attempts and their order.",
+	bodies:      jsonBody[api.RetryNowRequest](),
+	responses: []responseSpec{
+		jsonResponse[api.RetryNowResult](http.StatusOK, "The number of messages. If the request ends earlier, the steps before its end stay done."),
+		{http.StatusOK, progressResponseDoc, nil, ndjsonType},
+	},
+}
+
+func (s *server) retryNow(c *call) error {
+	var req api.RetryNowRequest
+	if err := c.decodeBody(&req); err != nil {
+		return err
+	}
+	result := func(retried int64) api.RetryNowResult { return api.RetryNowResult{Retried: retried} }
+	return runWithProgress(c, result, func(progress func(int64)) (int64, error) {
+		return s.Commands.RetryNow(c.ctx(), commands.RetryNowRequest{Queue: c.nameParam(), Actor: c.actor, RoutingKey: req.RoutingKey, Progress: progress})
+	})
+}
+
 // explainNotWaiting adds the message's current state to a message_not_waiting error. If the queue never had the message, it
 // returns message_not_found.
 func (s *server) explainNotWaiting(c *call, id eventstore.MessageID, err error) error {

@@ -47,6 +47,7 @@ func (s *server) routes() []route { //nolint:funlen // a table is long, not comp
 		{post, "/v1/queues/{name}/consumers/release", access.Recover, s.releaseConsumer, releaseConsumerDoc},
 		{post, "/v1/queues/{name}/consumers/disconnect", access.Recover, s.disconnectConsumer, disconnectConsumerDoc},
 		{post, "/v1/queues/{name}/cancel", access.Recover | access.Cancel, s.untilRevoked(s.cancelMessages), cancelMessagesDoc},
+		{post, "/v1/queues/{name}/retry", access.Recover, s.untilRevoked(s.retryNow), retryNowDoc},
 		{post, "/v1/queues/{name}/purge", access.Recover, s.untilRevoked(s.purge), purgeDoc},
 		{get, "/v1/queues/{name}/messages", access.Read, s.peek, peekDoc},
 		{patch, "/v1/queues/{name}/messages/{id}", access.Recover, s.alterMessage, alterMessageDoc},

@@ -39,6 +39,7 @@ var resultTypesByCommand = func() map[string][]resultType {
 	add(objectResult[api.TransactionResult](), "transact")
 	add(objectResult[api.WaitingMessage](), "alter")
 	add(objectResult[api.CancelResult](), "cancel")
+	add(objectResult[api.RetryNowResult](), "retry")
 	add(objectResult[api.PurgeResult](), "purge")
 
 	add(objectResult[api.Channel](), "channel show", "channel declare", "channel alter", "pause", "resume")

@@ -100,7 +100,7 @@ func addCommands(c *cli, root *cobra.Command) {
 	group("Read streams", tailCommand(c), pointCommand(c), streamKeyCommand(c))
 	group("Inspect", peekCommand(c), findCommand(c), messageCommand(c), traceCommand(c), logCommand(c), statsCommand(c), consumersCommand(c), failuresCommand(c))
 	group("Manage messages and failures",
-		deadLettersCommand(c), circuitCommand(c), pauseCommand(c), resumeCommand(c), alterCommand(c), cancelCommand(c), purgeCommand(c))
+		deadLettersCommand(c), circuitCommand(c), pauseCommand(c), resumeCommand(c), retryCommand(c), alterCommand(c), cancelCommand(c), purgeCommand(c))
 	group("Control access", userCommand(c), tokenCommand(c))
 	group("Audit, archive and erase", verifyCommand(c), reconcileCommand(c), signingKeyCommand(c), archiveCommand(c), restoreCommand(c), eraseCommand(c))
 	group("Operate", doctorCommand(c), readyCommand(c), migrateCommand(c), rebuildCommand(c), projectionCommand(c), benchCommand(c))

@@ -236,6 +236,8 @@ func describeEvent(m api.LineageMessage, e api.Event) string {
 			return "snoozed until " + cellText(e.DueAt)
 		} else if data.Kept {
 			return "still due " + cellText(e.DueAt)
+		} else if data.Retry {
+			return "retry brought forward"
 		}
 		return fmt.Sprintf("altered%s, priority %d", dueAndExpiryText(e), *cmp.Or(e.Priority, new(0)))
 	case eventstore.MessageDelivered:
@@ -302,13 +304,13 @@ func copyReason(cause string) string {
 
 // eventData has the fields of event data that this command uses.
 type eventData struct {
-	Reason, Detail, ErrorClass string
-	Stack                      string
-	Cause                      string
-	To                         any // a channel, or a list of positions
-	Admitted, Snoozed, Kept    bool
-	Correction                 eventstore.MessageID
-	Paused                     string // why a queue was paused
+	Reason, Detail, ErrorClass     string
+	Stack                          string
+	Cause                          string
+	To                             any // a channel, or a list of positions
+	Admitted, Snoozed, Kept, Retry bool
+	Correction                     eventstore.MessageID
+	Paused                         string // why a queue was paused
 }
 
 // dataOf parses the data of an event. ok is false if a later version has written it in

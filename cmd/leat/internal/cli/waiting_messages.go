@@ -44,6 +44,40 @@ func alterCommand(c *cli) *cobra.Command {
 	return cmd
 }
 
+func retryCommand(c *cli) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "retry <queue>",
+		Short: "Retry failed messages now, without waiting for their backoff",
+		Long: "Make all messages that wait for a retry due now, for example after an outage. They keep their attempts and the\n" +
+			"order of their routing key. Delayed and snoozed messages stay as they are. For dead letters, use\n" +
+			"leat dead-letters recover.",
+		Example: `  leat retry payments
+  leat retry payments --key customer-17`,
+	}
+	key := cmd.Flags().StringP("key", "k", "", "only messages with this routing key")
+	rejectRepeatedOrEmpty(cmd, "key")
+	cmd.RunE = c.withBroker(func(c *call) error {
+		progress, done := showCounter("retry")
+		shown := int64(0)
+		result, err := c.broker.RetryNow(c.ctx(), c.args[0], api.RetryNowRequest{RoutingKey: flagIfSet(cmd, "key", key)}, func(r api.RetryNowResult) {
+			progress(int(r.Retried - shown))
+			shown = r.Retried
+		})
+		done()
+		if err != nil {
+			return withProcessedCount(err, shown, "made due")
+		}
+		if result.Retried == 0 {
+			return c.printResult(result, "0 messages made due: none was waiting for a retry. For dead letters, use leat dead-letters recover")
+		}
+		if queue, err := c.broker.Channel(c.ctx(), c.args[0]); err == nil && pauseReason(queue) != "" {
+			c.warn(c.args[0], "the queue is paused, so nothing is delivered until you resume it")
+		}
+		return c.printResult(result, "%s made due", pluralize(result.Retried, "message"))
+	})
+	return cmd
+}
+
 func cancelCommand(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "cancel <queue> [message-id]",

@@ -1,0 +1,81 @@
+package commands
+
+import (
+	"context"
+	"time"
+
+	"leat/commands/internal/check"
+	"leat/commands/internal/core"
+	"leat/commands/internal/stmt"
+)
+
+// RetryNowRequest selects the messages of a queue that wait for a retry.
+type RetryNowRequest struct {
+	Queue      string
+	Actor      string
+	RoutingKey *string // nil is any; must not be empty
+	// Progress gets the number of messages so far after each transaction. Default: none.
+	Progress func(retried int64)
+}
+
+// RetryNow ends the backoff of failed messages, and returns their number, which may be 0. They keep their attempts and
+// their order. Messages that a publisher, a snooze or an operator has delayed stay as they are. Many messages take several
+// transactions. After an error, such as busy, call it again for the rest.
+func (b Broker) RetryNow(ctx context.Context, req RetryNowRequest) (int64, error) {
+	leave, err := b.env.Enter()
+	if err != nil {
+		return 0, err
+	}
+	defer leave()
+	var f check.Faults
+	f.Label("actor", req.Actor)
+	if req.RoutingKey != nil {
+		f.Key(-1, "routingKey", *req.RoutingKey)
+		if *req.RoutingKey == "" {
+			f.Invalid(-1, "routingKey", "must not be empty: leave it out to retry all messages")
+		}
+	}
+	if err := f.Err(); err != nil {
+		return 0, err
+	}
+	retried, err := b.retryPages(ctx, req)
+	if core.IsGone(err) {
+		b.env.Channels.Forget(req.Queue)
+		return b.retryPages(ctx, req)
+	}
+	return retried, err
+}
+
+const retryNowSQL = `-- commands.retryNow
+select r.retried, r.next from leat_core.retry_now($1, $2, $3, $4, nullif($5, '')) r`
+
+func (b Broker) retryPages(ctx context.Context, req RetryNowRequest) (retried int64, err error) {
+	ch, err := b.env.Channels.FindQueue(ctx, b.env.DB, req.Queue)
+	if err != nil {
+		return 0, err
+	}
+	var start time.Time
+	if err := stmt.QueryRow(ctx, b.env.DB, databaseTimeSQL, nil, &start); err != nil {
+		return 0, err
+	}
+	for after := new(int64); after != nil; {
+		select {
+		case <-b.env.Stopping:
+			return retried, core.ShuttingDown()
+		default:
+		}
+		var n int64
+		if err := stmt.QueryRow(ctx, b.env.DB, retryNowSQL, []any{ch.ID, req.RoutingKey, start, *after, req.Actor}, &n, &after); err != nil {
+			return retried, err
+		}
+		if n == 0 {
+			continue
+		}
+		retried += n
+		b.env.Notifier.Committed(ch.ID)
+		if req.Progress != nil {
+			req.Progress(retried)
+		}
+	}
+	return retried, nil
+}
