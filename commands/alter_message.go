@@ -42,6 +42,13 @@ func (b Broker) CancelMessage(ctx context.Context, actor, queue string, id event
 	return err
 }
 
+// CancelInFlight is CancelMessage, but also removes a message that is in flight, and revokes its lease. No retry or dead
+// letter follows, and no circuit counts it. A consumer on another broker is told within about a second. If the message is a
+// dead letter or has left the queue, the error is message_not_waiting.
+func (b Broker) CancelInFlight(ctx context.Context, actor, queue string, id eventstore.MessageID) error {
+	return b.deliverer.CancelInFlight(ctx, actor, queue, id)
+}
+
 const alterWaitingMessageSQL = `-- commands.alterWaitingMessage
 select c.due, c.priority
 from leat_core.change_waiting($1, $2, $3::text::leat.event_kind, nullif($4, ''), coalesce($5, clock_timestamp() + $6), $7) c`

@@ -108,3 +108,32 @@ begin
     return runs;
 end
 $$;
+
+-- Removes a message that is in flight or waiting. delivery is the one that this has ended, or null if the message was
+-- waiting. That is no failure: a circuit does not count it, and replaces a cancelled probe with the next dead letter.
+create function leat_core.cancel_in_flight(queue integer, message_id bigint, actor text, out cancelled boolean, out delivery bigint)
+language plpgsql
+set search_path = ''
+set plan_cache_mode = force_generic_plan
+set enable_seqscan = off
+set enable_bitmapscan = off
+set enable_mergejoin = off
+set lock_timeout = '2s' as $$
+declare
+    channel leat.channels := leat_core.hold_queue(queue);
+    runs    tid[];
+begin
+    -- A claim or a nack can move the message between the two searches, so one miss of both proves nothing.
+    for search in 1 .. 3 loop
+        delivery := (select r.delivery from leat_core.leased_runs(queue, message_id) r where message_id = any (r.ids) limit 1);
+        if delivery is null then
+            cancelled := (leat_core.change_waiting(queue, message_id, 'message.purged', actor)).due is not null;
+        else
+            -- The time -infinity includes a lease that has ended, but has not been swept yet.
+            runs := (leat_core.hold_receipts('-infinity', queue, channel.mode = 'fifo', array[delivery], array[message_id])).runs;
+            cancelled := (leat_core.move_runs(clock_timestamp(), 'message.purged', queue, actor, runs, data => '{"reason": "cancelled"}')).size > 0;
+        end if;
+        exit when cancelled;
+    end loop;
+end
+$$;

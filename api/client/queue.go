@@ -72,6 +72,13 @@ func (c *Client) CancelMessage(ctx context.Context, queue string, id domain.Mess
 	return err
 }
 
+// CancelInFlight is CancelMessage, but also removes a message that a consumer has. That cancels its handler. No retry or
+// dead letter follows.
+func (c *Client) CancelInFlight(ctx context.Context, queue string, id domain.MessageID) error {
+	_, err := call[struct{}](ctx, c, request{method: http.MethodDelete, path: messagePath(queue, id), query: url.Values{"inFlight": {"true"}}})
+	return err
+}
+
 // Cancel removes the ready and delayed messages of a routing key, and returns their number, which may be 0. Messages in
 // flight and dead letters stay. See also Replace.
 func (c *Client) Cancel(ctx context.Context, queue, key string) (int64, error) {

@@ -74,8 +74,10 @@ func (s *server) alterMessage(c *call) error {
 }
 
 var cancelMessageDoc = operation{
-	id: "cancelMessage", summary: "Cancel a ready or delayed message: it leaves its queue; the log keeps it",
-	responses: []responseSpec{{status: http.StatusNoContent, doc: "The message has left the queue."}},
+	id: "cancelMessage", summary: "Cancel a ready or delayed message, or with inFlight a running one: it leaves its queue; the log keeps it",
+	query:      []parameter{queryParameter[bool]("inFlight", "also cancel the message if it is in flight, and revoke its lease; no retry or dead letter follows; default false")},
+	addedLater: []string{"inFlight"},
+	responses:  []responseSpec{{status: http.StatusNoContent, doc: "The message has left the queue."}},
 }
 
 func (s *server) cancelMessage(c *call) error {
@@ -83,7 +85,14 @@ func (s *server) cancelMessage(c *call) error {
 	if err != nil {
 		return err
 	}
-	if err := s.Commands.CancelMessage(c.ctx(), c.actor, c.nameParam(), id); err != nil {
+	cancel := s.Commands.CancelMessage
+	if c.query.boolean("inFlight", false) {
+		cancel = s.Commands.CancelInFlight
+	}
+	if c.query.err != nil {
+		return c.query.err
+	}
+	if err := cancel(c.ctx(), c.actor, c.nameParam(), id); err != nil {
 		return s.explainNotWaiting(c, id, err)
 	}
 	c.w.WriteHeader(http.StatusNoContent)
@@ -140,6 +149,9 @@ func (s *server) explainNotWaiting(c *call, id eventstore.MessageID, err error) 
 		return err
 	case m.Channel != c.nameParam():
 		return eventstore.NewError(eventstore.MessageNotFound, "Queue %s has no message %d.", c.nameParam(), id)
+	case m.State == queries.InFlight && c.r.Method == http.MethodDelete:
+		return eventstore.NewError(eventstore.MessageNotWaiting,
+			"Message %d does not wait: its state is inFlight. To cancel it while it runs, use --in-flight, or inFlight=true over HTTP.", id)
 	default:
 		return eventstore.NewError(eventstore.MessageNotWaiting, "Message %d does not wait: its state is %s.", id, stateName(m.State))
 	}

@@ -72,6 +72,18 @@ func TestHungConsumers(t *testing.T) {
 		require.Equal(t, 2, poll("released"))
 	})
 
+	t.Run("a cancellation through either broker revokes one message", func(t *testing.T) {
+		p, held := hang("cancelled", "")
+		p.send(`{"type":"flow","paused":false}`)
+		p.work(held, nil)
+		require.NoError(t, operator.broker.CancelInFlight(t.Context(), "ann", "cancelled", held[0].MessageID))
+		require.Equal(t, []string{held[0].Receipt}, p.expect(api.FrameRevoked).Receipts)
+		require.NoError(t, f.broker.CancelInFlight(t.Context(), "ann", "cancelled", held[1].MessageID))
+		require.Equal(t, []string{held[1].Receipt}, p.expect(api.FrameRevoked).Receipts)
+		f.publish("cancelled", "3")
+		require.Equal(t, []string{"3"}, payloads(p.take(1)))
+	})
+
 	t.Run("one connection of a name is found and disconnected", func(t *testing.T) {
 		p, held := hang("shared", "&address=a")
 		p.work(held[:1], nil)

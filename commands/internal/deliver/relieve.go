@@ -168,7 +168,7 @@ func (dl *Deliverer) releaseInChunks(ctx context.Context, ch core.Channel, actor
 
 const (
 	pendingReleaseRequestsSQL = `-- commands.pendingReleaseRequests
-select o.request, o.channel_id, o.consumer, o.address, o.disconnect, o.actor
+select o.request, o.channel_id, o.consumer, o.address, o.disconnect, o.actor, coalesce(o.delivery, 0), coalesce(o.message_id, 0)
 from leat.consumer_orders o
 where o.broker = $1 and o.connections is null and o.expires_at > clock_timestamp()`
 
@@ -185,6 +185,8 @@ type consumerReleaseRequest struct {
 	Consumer, Address string
 	Disconnect        bool
 	Actor             string
+
+	eventstore.Receipt // if set, the request only revokes this receipt of a cancelled message
 }
 
 // appliesTo reports whether this request to release a consumer's messages applies to c. It compares only the first 200
@@ -210,7 +212,12 @@ func (dl *Deliverer) processReleaseRequests(ctx context.Context) error {
 		return err
 	}
 	for _, o := range orders {
-		consumers := dl.registry.matching(o.appliesTo)
+		var consumers []*Consumer
+		if o.Message != 0 {
+			dl.revoke(o.Queue, o.Receipt)
+		} else {
+			consumers = dl.registry.matching(o.appliesTo)
+		}
 		released, err := dl.releaseConsumers(ctx, consumers, &o)
 		if err == nil {
 			err = stmt.Run(ctx, dl.env.Pool, stmt.NoRow(answerReleaseRequestSQL, broker, o.Request, len(consumers), released))

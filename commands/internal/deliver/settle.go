@@ -173,6 +173,7 @@ const (
 	outcomeDiscarded    = "discarded"
 	outcomeReleased     = "released"
 	outcomeLeaseExpired = "lease_expired"
+	outcomePurged       = "purged"
 	outcomeWrongQueue   = "wrong_queue"
 	outcomeUnknown      = "unknown"
 )
@@ -186,6 +187,7 @@ var failureByOutcome = map[string]FailedReceipt{
 	outcomeDeadLettered: {Code: eventstore.AlreadySettled, Message: "The message was already dead-lettered."},
 	outcomeDiscarded:    {Code: eventstore.AlreadySettled, Message: "The message was already discarded."},
 	outcomeReleased:     {Code: eventstore.AlreadySettled, Message: "The message was already released."},
+	outcomePurged:       {Code: eventstore.LeaseLost, Message: "The message was cancelled or erased while it was in flight. It is not delivered again."},
 	outcomeWrongQueue:   {Code: eventstore.ReceiptUnknown, Message: "The receipt belongs to another queue."},
 	outcomeUnknown:      {Code: eventstore.ReceiptUnknown, Message: "No delivery of this queue has this receipt."},
 }

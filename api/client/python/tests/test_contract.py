@@ -459,6 +459,21 @@ def a_timeout_cancels_the_handler(s: Stage) -> None:
     assert worker.said("begin", "id") == [stuck, behind] and worker.said("begin", "attempt") == [1, 1]
 
 
+def an_operator_cancels_a_running_job(s: Stage) -> None:
+    s.declare(mode="fifo", lease="5m", maxDeliveries=1)
+    stuck, behind = s.publish("hang", "", gate=str(s.gate))
+    worker = s.start("consume")
+    worker.says(1, "begin", "id")
+    s.api.call("DELETE", f"/v1/queues/{s.channel}/messages/{stuck}", inFlight="true")
+    if s.client == "python":  # a handler in a thread cannot be cancelled
+        s.heal()
+        s.gate.touch()
+    else:
+        assert worker.says(1, "cancelled", "id") == [stuck]
+    assert worker.says(2, "begin", "id") == [stuck, behind]
+    assert not s.dead_letters()
+
+
 def an_operator_relieves_a_worker(s: Stage) -> None:
     s.declare(lease="5m")
     stuck, behind = s.publish("hang", "", gate=str(s.gate))
@@ -669,6 +684,7 @@ SCENARIOS = [
     a_shorter_lease_takes_no_message,
     a_handler_outlasts_its_own_ack,
     a_timeout_cancels_the_handler,
+    an_operator_cancels_a_running_job,
     an_operator_relieves_a_worker,
     a_partition_moves_after_its_handlers,
     a_full_queue_keeps_the_order_of_a_key,

@@ -81,17 +81,24 @@ func retryCommand(c *cli) *cobra.Command {
 func cancelCommand(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "cancel <queue> [message-id]",
-		Short: "Cancel a waiting message, or those of a routing key",
+		Short: "Cancel a waiting or running message, or the waiting ones of a routing key",
 		Long: "Cancel a ready or delayed message, or with --key all those of a routing key. They leave the queue, and the log\n" +
-			"keeps them. Messages in flight and dead letters stay. A key without waiting messages is no error.",
+			"keeps them. Messages in flight and dead letters stay. A key without waiting messages is no error.\n\n" +
+			"With --in-flight, a message is cancelled even if a consumer has it. Leat's clients then cancel its handler, apart\n" +
+			"from a synchronous one in Python. That is no failure: no retry or dead letter follows, and no circuit opens.",
 		Example: `  leat cancel reminders 57
-  leat cancel reminders --key order-4711`,
+  leat cancel reminders --key order-4711
+  leat cancel reports 58 --in-flight`,
 	}
+	inFlight := cmd.Flags().Bool("in-flight", false, "cancel the message even if a consumer has it, and revoke its lease")
 	key := cmd.Flags().StringP("key", "k", "", "cancel the waiting messages with this routing key")
 	rejectRepeatedOrEmpty(cmd, "key")
 	cmd.RunE = c.withBroker(func(c *call) error {
 		if (*key == "") == (len(c.args) == 1) {
 			return usageErrorf(cmd, "give either a message id or --key")
+		}
+		if *key != "" && *inFlight {
+			return usageErrorf(cmd, "--in-flight needs a message id: leat peek --state inFlight lists the running messages")
 		}
 		if *key != "" {
 			var warning string
@@ -106,7 +113,11 @@ func cancelCommand(c *cli) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		if err := c.broker.CancelMessage(c.ctx(), c.args[0], id); err != nil {
+		cancel := c.broker.CancelMessage
+		if *inFlight {
+			cancel = c.broker.CancelInFlight
+		}
+		if err := cancel(c.ctx(), c.args[0], id); err != nil {
 			return err
 		}
 		return c.printResult(api.CancelResult{Cancelled: 1}, "message %d has left %s", id, c.args[0])
