@@ -1,7 +1,9 @@
 package queries
 
 import (
+	"cmp"
 	"context"
+	"slices"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -50,6 +52,7 @@ type DeadLetterGroup struct {
 	FirstAt     time.Time // when the first message was dead-lettered
 	LastAt      time.Time // when the last message was dead-lettered
 	LastMessage eventstore.MessageID
+	PartOf      string // with ByCause: the Detail of the group that was divided, or ""
 }
 
 // DeadLetterGroups has the largest groups of dead letters.
@@ -66,6 +69,8 @@ type DeadLetterGroupsFilter struct {
 	Channels []eventstore.ChannelID // nil selects all
 	ByKey    bool                   // whether to divide the groups by routing key
 	ByClass  bool                   // whether to join the groups of an error class, whatever their Detail
+	ByCause  bool                   // whether to divide the groups by the values that repeat in their details, such as status codes
+	Like     *string                // only the groups that a dead letter with this exact detail belongs to; nil selects all
 }
 
 // preferBitmapScanSQL makes the planner use a bitmap scan for grouping dead letters. It reads their rows in physical order,
@@ -86,7 +91,9 @@ select c.name,
        g.last_at,
        g.last_message,
        g.all_messages,
-       g.all_runs
+       g.all_runs,
+       case when g.wanted then g.reasons end,
+       g.wanted
 from (
     select r.channel_id,
            r.reason,
@@ -98,7 +105,10 @@ from (
            max(r.last_at) as last_at,
            max(r.last_message) as last_message,
            sum(sum(r.messages)) over () as all_messages,
-           sum(sum(r.runs)) over () as all_runs
+           sum(sum(r.runs)) over () as all_runs,
+           json_agg(json_build_object('detail', r.detail, 'messages', r.messages, 'firstAt', r.first_at, 'lastAt', r.last_at,
+               'lastMessage', r.last_message)) filter (where $10) as reasons,
+           $9 or $11::text is null or bool_or(r.detail = $11) as wanted
     from ( -- group identical reasons first, because normalizing them is slow
         select r.channel_id,
                coalesce(r.cause ->> 'reason', '') as reason,
@@ -124,7 +134,8 @@ from (
         group by 1, 2, 3, 4, 5
     ) r
     group by r.channel_id, r.reason, leat_core.without_values(r.detail), r.error_class, r.routing_key
-    order by messages desc,
+    order by wanted desc,
+             messages desc,
              last_message desc,
              r.channel_id
     limit $8
@@ -173,13 +184,34 @@ func (q *Queries) deadLetterGroups(ctx context.Context, f *DeadLetterGroupsFilte
 			}
 		}
 		runs := 0
-		found.Groups, err = collect(ctx, tx, func(row pgx.CollectableRow) (g DeadLetterGroup, err error) {
-			err = row.Scan(&g.Channel, &g.Reason, &g.Detail, &g.ErrorClass, &g.RoutingKey, &g.Messages, &g.FirstAt, &g.LastAt, &g.LastMessage,
-				&found.Messages, &runs)
-			return g, err
-		}, deadLetterGroupsSQL, channels, f.ByKey, f.RoutingKey, optionalTime(f.DiedAfter), optionalTime(f.DiedBefore), most, cause, f.Limit, f.ByClass)
+		divided, err := collect(ctx, tx, func(row pgx.CollectableRow) ([]DeadLetterGroup, error) {
+			var (
+				g       DeadLetterGroup
+				reasons []*exactReason
+				wanted  bool
+			)
+			err := row.Scan(&g.Channel, &g.Reason, &g.Detail, &g.ErrorClass, &g.RoutingKey, &g.Messages, &g.FirstAt, &g.LastAt, &g.LastMessage,
+				&found.Messages, &runs, &reasons, &wanted)
+			if err != nil || !wanted {
+				return nil, err
+			}
+			return causesOf(&g, reasons, f.Like), nil
+		}, deadLetterGroupsSQL, channels, f.ByKey, f.RoutingKey, optionalTime(f.DiedAfter), optionalTime(f.DiedBefore), most, cause, f.Limit, f.ByClass,
+			f.ByCause, f.Like)
+		found.Groups = largestGroups(divided, f.Limit)
 		found.Complete = runs < most
 		return err
 	})
 	return found, err
+}
+
+func largestGroups(divided [][]DeadLetterGroup, limit int) []DeadLetterGroup {
+	groups := []DeadLetterGroup{}
+	for _, parts := range divided {
+		groups = append(groups, parts...)
+	}
+	slices.SortStableFunc(groups, func(a, b DeadLetterGroup) int {
+		return cmp.Or(cmp.Compare(b.Messages, a.Messages), cmp.Compare(b.LastMessage, a.LastMessage))
+	})
+	return groups[:min(len(groups), limit)]
 }

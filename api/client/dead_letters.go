@@ -47,6 +47,9 @@ type DeadLetterGroupsFilter struct {
 	Queue             string
 	ByKey             bool // whether to divide the groups by routing key
 	ByClass           bool // merge the groups that have the same error class; ignored if ByKey is set
+	ByCause           bool // divide the groups by values that repeat, such as status codes; ignored if ByKey or ByClass is set
+
+	Like domain.MessageID // only the group of this dead letter; 0 is all
 }
 
 // DeadLetterGroups counts the dead letters of all queues by queue and reason, the largest
@@ -54,6 +57,12 @@ type DeadLetterGroupsFilter struct {
 func (c *Client) DeadLetterGroups(ctx context.Context, f DeadLetterGroupsFilter) (api.DeadLetterGroups, error) {
 	query := f.values()
 	setIfNotEmpty(query, "channel", f.Queue)
+	if f.Like != 0 {
+		query.Set("like", f.Like.String())
+	}
+	if f.ByCause {
+		query.Set("by", "cause")
+	}
 	if f.ByClass {
 		query.Set("by", "errorClass")
 	}
@@ -80,7 +89,7 @@ func (c *Client) Correct(ctx context.Context, queue string, id domain.MessageID,
 	return call[api.CorrectResult](ctx, c, request{method: http.MethodPost, path: path, body: r})
 }
 
-// PurgeDeadLetters deletes dead letters permanently. If progress is not nil, it is called
+// PurgeDeadLetters removes dead letters; the log keeps them. If progress is not nil, it is called
 // after each step with the counts so far.
 func (c *Client) PurgeDeadLetters(
 	ctx context.Context, queue string, r api.PurgeDeadLettersRequest, progress func(api.PurgeDeadLettersResult),

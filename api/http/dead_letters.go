@@ -50,25 +50,35 @@ var groupDeadLettersDoc = operation{
 	description: "To list or recover exactly a group, filter by its reason, detail and errorClass, empty where the group has none. The broker counts for about a second; complete tells whether it has counted all.",
 	query: deadLetterParameters(
 		queryParameter[string]("channel", "only dead letters of this queue; default: of all queues whose dead letters the user may see"),
-		queryParameter[string]("by", "reason (the default); errorClass: ignores the details; routingKey: divides the groups by routing key, too"),
-		queryParameter[int]("limit", "maximum number of groups, 1 to 1000; default 100")),
-	responses: okResponses[api.DeadLetterGroups]("The groups."),
+		queryParameter[string]("by", "reason (the default); cause: divides the groups by values that repeat, such as status codes; errorClass: ignores the details; routingKey: divides the groups by routing key, too"),
+		queryParameter[int]("limit", "maximum number of groups, 1 to 1000; default 100"),
+		queryParameter[string]("like", "id of a dead letter: only its group, in place of the filters channel, reason and errorClass")),
+	addedLater: []string{"like"},
+	responses:  okResponses[api.DeadLetterGroups]("The groups."),
 }
 
 func (s *server) groupDeadLetters(c *call) (err error) {
 	q := &c.query
 	filter := queries.DeadLetterGroupsFilter{DeadLettersFilter: q.deadLettersFilter(), Queue: q.nonEmptyText("channel")}
-	switch literal.Keyword(q.text("by"), "reason", "errorClass", "routingKey") {
+	switch literal.Keyword(q.text("by"), "reason", "cause", "errorClass", "routingKey") {
+	case "cause":
+		filter.ByCause = true
 	case "errorClass":
 		filter.ByClass = true
 	case "routingKey":
 		filter.ByKey = true
 	case "", "reason":
 	default:
-		q.addError("by", "must be reason, errorClass or routingKey")
+		q.addError("by", "must be reason, cause, errorClass or routingKey")
 	}
+	like := q.nonEmptyText("like")
 	if q.err != nil {
 		return q.err
+	}
+	if like != "" {
+		if err := s.narrowToGroupOf(c, like, &filter); err != nil {
+			return err
+		}
 	}
 	if filter.Queue != "" {
 		err = s.authorize(c, access.Recover|access.Read, filter.Queue)
@@ -88,13 +98,44 @@ func (s *server) groupDeadLetters(c *call) (err error) {
 		unlisted -= g.Messages
 		groups.Groups[i] = api.DeadLetterGroup{
 			Channel: g.Channel, Reason: g.Reason, ErrorClass: g.ErrorClass, Detail: g.Detail, RoutingKey: g.RoutingKey,
-			Messages: g.Messages, FirstAt: g.FirstAt.UTC(), LastAt: g.LastAt.UTC(), LastMessageID: g.LastMessage,
+			Messages: g.Messages, FirstAt: g.FirstAt.UTC(), LastAt: g.LastAt.UTC(), LastMessageID: g.LastMessage, PartOf: g.PartOf,
 		}
 	}
-	if unlisted > 0 {
+	if like != "" {
+		groups.Messages -= unlisted
+	} else if unlisted > 0 {
 		groups.Omitted = []api.Omission{omittedByLimit(len(found.Groups))}
 	}
 	return c.respond(http.StatusOK, groups)
+}
+
+// narrowToGroupOf makes a filter select the group of one dead letter.
+func (s *server) narrowToGroupOf(c *call, messageID string, filter *queries.DeadLetterGroupsFilter) error {
+	id, err := eventstore.ParseMessageID(messageID)
+	if err != nil {
+		return invalidFieldError("like", "must be a message id")
+	}
+	if filter.Reason != "" || filter.ErrorClass != nil {
+		return invalidFieldError("like", "cannot be given with reason or errorClass")
+	}
+	m, err := s.Queries.Message(c.ctx(), id)
+	if err != nil {
+		return err
+	}
+	if err := s.authorizeHidingNames(c, access.Recover|access.Read, m.Channel); err != nil {
+		return err
+	}
+	if filter.Queue != "" && filter.Queue != m.Channel {
+		return eventstore.NewError(eventstore.MessageNotFound, "Queue %s has no message %d.", filter.Queue, id)
+	}
+	if m.State != queries.Dead {
+		return eventstore.NewError(eventstore.MessageNotDead, "Message %d is no dead letter: its state is %s.", id, stateName(m.State))
+	}
+	filter.Queue = m.Channel
+	filter.Reason = m.Reason
+	filter.ErrorClass = &m.ErrorClass
+	filter.Like = &m.Detail
+	return nil
 }
 
 var listDeadLettersDoc = operation{

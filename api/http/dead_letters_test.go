@@ -206,6 +206,58 @@ func TestDeadLetterGroupsIgnoreValues(t *testing.T) {
 	require.Len(t, selected(`can't parse "": row * isn't 'z'`), 1, "a filter may keep the quoted values")
 }
 
+// Values that repeat divide a group into causes. Each cause's text selects exactly its messages, and each message leads to it.
+func TestDeadLetterCauses(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	s.declare("q", `{}`)
+	want := map[string][]string{
+		`HTTP 503 from /orders/*`:            {`HTTP 503 from /orders/1`, `HTTP 503 from /orders/410`, `HTTP 503 from /orders/3`},
+		`HTTP 410 from /orders/*`:            {`HTTP 410 from /orders/503`},
+		`HTTP 503 from /orders/5 and beyond`: {`HTTP 503 from /orders/5 and beyond`},
+		`{"error":"timeout", "order": **}`:   {`{"error":"timeout", "order": 1}`, `{"error":"timeout", "order": 2}`},
+		`{"error":"denied", "order": **}`:    {`{"error":"denied", "order": 3}`, `{"error":"denied", "order": 4}`},
+		`user "**" in "eu"`:                  {`user "ann" in "eu"`, `user "7" in "eu"`},
+		`550 for *. At 9:*, 5% of C:\_`:      {`550 for a.b@c.org. At 9:01, 5% of C:\_`, `550 for d@c.org. At 9:02, 5% of C:\_`},
+		`452 for *. At 9:*, 5% of C:\_`:      {`452 for e@c.org. At 9:01, 5% of C:\_`, `452 for f@c.org. At 9:02, 5% of C:\_`},
+		`select * of job * ended with 137`:   {`select * of job 1 ended with 137`, `select * of job 0b7e6f0a-1c2d-4e5f-8a9b-0c1d2e3f4a5b ended with 137`},
+	}
+	causeOf := map[eventstore.MessageID]string{}
+	for cause, reasons := range want {
+		for _, reason := range reasons {
+			causeOf[s.publish("q", `{"payload":1}`)] = cause
+			s.must(200, "POST", "/v1/queues/q/nack", fmt.Sprintf(`{"action":"deadLetter","reason":%q,"receipts":%s}`, reason, receipts(s.poll("q", 1)...)))
+		}
+	}
+	groups := func(query string) []api.DeadLetterGroup {
+		return read[api.DeadLetterGroups](s.must(200, "GET", "/v1/dead-letters?"+query, "")).Groups
+	}
+	selected := func(detail string) (reasons []string) {
+		for _, m := range read[api.DeadLetterPage](s.must(200, "GET", "/v1/queues/q/dead-letters?detail="+url.QueryEscape(detail), "")).DeadLetters {
+			reasons = append(reasons, m.Detail)
+		}
+		return reasons
+	}
+	got := map[string][]string{}
+	for _, g := range groups("by=cause") {
+		got[g.Detail] = selected(g.Detail)
+		require.Len(t, got[g.Detail], int(g.Messages), g.Detail)
+	}
+	require.Equal(t, want, got)
+	for id, cause := range causeOf {
+		found := groups("by=cause&like=" + id.String())
+		require.Len(t, found, 1)
+		require.Equal(t, cause, found[0].Detail)
+	}
+	s.must(409, "GET", "/v1/dead-letters?like="+s.publish("q", `{"payload":1}`).String(), "")
+
+	require.Len(t, groups(""), 6)
+	require.Len(t, selected(`HTTP * from /orders/*`), 4)
+	require.Equal(t, []string{`user "7" in "eu"`}, selected(`user "*" in "eu"`), "beside a quoted value, a single * is only an id")
+	purged := s.must(200, "POST", "/v1/queues/q/dead-letters/purge", `{"filter":{"detail":"HTTP 410 from /orders/*"}}`)
+	require.EqualValues(t, 1, read[api.PurgeDeadLettersResult](purged).Purged)
+}
+
 func TestRecoverRefusals(t *testing.T) {
 	t.Parallel()
 	s := setup(t)

@@ -50,17 +50,33 @@ func deadLettersCountCommand(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "count [queue]",
 		Short: "Count dead letters by queue and reason, the largest groups first",
+		Long: "Count dead letters by queue and reason, the largest groups first. A * stands for a value that differs from message\n" +
+			"to message, such as an order number. Give a group's text to --detail to list, recover or purge it alone.\n" +
+			"--like prints these commands for the group of one dead letter.",
+		Example: "  leat dead-letters count webhooks\n  leat dead-letters count --like 4711",
 	}
 	flags := cmd.Flags()
 	key := flags.StringP("key", "k", "", "only dead letters with this routing key")
 	limit := flags.IntP("limit", "n", 100, "show at most this many groups, 1 to 1000")
 	byKey := flags.Bool("by-key", false, "also group by routing key")
 	byClass := flags.Bool("by-class", false, "group by error class, whatever the detail")
+	byCause := flags.Bool("by-cause", false, "divide the groups by values that repeat, such as status codes (default true for a table)")
+	var like messageIDsFlag
+	flags.Var(&like, "like", "only the group of this dead letter, with the commands that select it")
 	var dead deadLetterFlags
 	dead.register(cmd)
 	cmd.RunE = c.withBroker(func(c *call) error {
 		if *byKey && *byClass {
 			return usageErrorf(cmd, "--by-key and --by-class exclude each other")
+		}
+		if (*byCause || len(like) > 0) && (*byKey || *byClass) {
+			return usageErrorf(cmd, "--by-cause and --like do not go with --by-key or --by-class")
+		}
+		if len(like) > 1 {
+			return usageErrorf(cmd, "--like takes one message id")
+		}
+		if len(like) > 0 && slices.ContainsFunc([]string{"key", "reason", "detail", "error-class", "before", "after"}, flags.Changed) {
+			return usageErrorf(cmd, "--like does not go with other filters")
 		}
 		if *limit < 1 || *limit > 1000 {
 			return usageErrorf(cmd, "--limit must be from 1 to 1000")
@@ -70,25 +86,53 @@ func deadLettersCountCommand(c *cli) *cobra.Command {
 		if len(c.args) > 0 {
 			filter.Queue = c.args[0]
 		}
+		if len(like) > 0 {
+			filter.Like = like[0]
+		}
+		byDefault := !flags.Changed("by-cause") && (!c.machineReadable || len(like) > 0)
+		filter.ByCause = *byCause || byDefault
 		found, err := c.broker.DeadLetterGroups(c.ctx(), filter)
+		if byDefault && isRejectedField(err, "by") {
+			filter.ByCause = false
+			found, err = c.broker.DeadLetterGroups(c.ctx(), filter)
+		}
 		if err != nil {
 			return err
 		}
 		return c.show(found, func(t *table) {
-			t.startList("dead letters", "QUEUE", "MESSAGES", "KEY", "LAST DIED AT", "LAST MESSAGE", "REASON")
-			for _, g := range found.Groups {
-				key := emptyCell
-				if g.RoutingKey != nil {
-					key = terminalSafe(*g.RoutingKey)
-				}
-				t.row(g.Channel, g.Messages, key, g.LastAt, g.LastMessageID, briefReason(g.Reason, g.Detail, g.ErrorClass))
-			}
-			if !found.Complete {
-				t.row(fmt.Sprintf("there are more: only %d dead letters were counted", found.Messages))
+			deadLetterGroupRows(t, &found)
+			if len(like) > 0 && len(found.Groups) > 0 {
+				groupCommandRows(t, &found.Groups[0])
 			}
 		})
 	})
 	return cmd
+}
+
+func deadLetterGroupRows(t *table, found *api.DeadLetterGroups) {
+	t.startList("dead letters", "QUEUE", "MESSAGES", "KEY", "LAST DIED AT", "LAST MESSAGE", "REASON")
+	for _, g := range found.Groups {
+		key := emptyCell
+		if g.RoutingKey != nil {
+			key = terminalSafe(*g.RoutingKey)
+		}
+		reason := briefReason(g.Reason, g.Detail, g.ErrorClass)
+		if g.PartOf != "" { // the causes of a group may differ only at the end
+			reason = reasonText(g.Reason, g.Detail, g.ErrorClass)
+		}
+		t.row(g.Channel, g.Messages, key, g.LastAt, g.LastMessageID, reason)
+	}
+	if !found.Complete {
+		t.row(fmt.Sprintf("there are more: only %d dead letters were counted", found.Messages))
+	}
+}
+
+// groupCommandRows shows the commands that select exactly one group.
+func groupCommandRows(t *table, g *api.DeadLetterGroup) {
+	t.row("")
+	for _, verb := range []string{"list", "recover", "purge"} {
+		t.row(literal.ShellCommand("leat dead-letters "+verb, []string{g.Channel}, "--reason", g.Reason, "--error-class", g.ErrorClass, "--detail", g.Detail))
+	}
 }
 
 func deadLettersListCommand(c *cli) *cobra.Command {
