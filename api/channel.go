@@ -65,3 +65,17 @@ type ChannelList struct {
 
 	Omitted []Omission `json:"omitted,omitempty" nullable:"false" doc:"what the response leaves out, apart from further pages"`
 }
+
+// ChannelDeletion says what deleting a channel would do.
+type ChannelDeletion struct {
+	Messages   int64            `json:"messages" doc:"messages that the channel holds, including dead letters"`
+	NeedsForce bool             `json:"needsForce" doc:"true: the channel holds messages or takes dead letters, so a deletion without force is refused"`
+	Effects    []DeletionEffect `json:"effects" nullable:"false"`
+}
+
+// DeletionEffect is one consequence of deleting a channel.
+type DeletionEffect struct {
+	Kind   string `json:"kind" enum:"messages,publishers,consumers,point,link,schedule,mirror,relay,deadLetters,parking"`
+	Name   string `json:"name,omitempty" doc:"the affected object; absent if the user may not see it"`
+	Detail string `json:"detail" doc:"the consequence, as a sentence"`
+}

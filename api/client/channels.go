@@ -59,3 +59,8 @@ func (c *Client) DeleteChannel(ctx context.Context, name string, force bool) err
 	_, err := call[struct{}](ctx, c, r)
 	return err
 }
+
+// PlanChannelDeletion lists what DeleteChannel would affect. It changes nothing.
+func (c *Client) PlanChannelDeletion(ctx context.Context, name string) (api.ChannelDeletion, error) {
+	return call[api.ChannelDeletion](ctx, c, request{method: http.MethodGet, path: []string{"v1", "channels", name, "deletion"}})
+}

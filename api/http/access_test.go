@@ -56,6 +56,7 @@ GET /v1/channels: operator auditor configure publish consume cancel recover read
 PUT /v1/channels/{name}: operator configure
 GET /v1/channels/{name}: operator auditor configure publish consume cancel recover read
 PATCH /v1/channels/{name}: operator configure
+GET /v1/channels/{name}/deletion: operator configure
 DELETE /v1/channels/{name}: operator configure
 PUT /v1/links: operator
 GET /v1/topology: operator auditor configure publish consume cancel recover read

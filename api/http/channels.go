@@ -159,7 +159,7 @@ func (s *server) alterChannel(c *call) error {
 }
 
 var deleteChannelDoc = operation{
-	id: "deleteChannel", summary: "Delete a channel and its links; the log keeps its history",
+	id: "deleteChannel", summary: "Delete a channel with its links, points, schedules and mirrors; the log keeps its history",
 	query:     []parameter{queryParameter[bool]("force", "delete the channel even if it holds messages, or takes the dead letters of queues; default false")},
 	responses: []responseSpec{{status: http.StatusNoContent, doc: "The channel is deleted."}},
 }

@@ -227,6 +227,7 @@ func TestContract(t *testing.T) {
 	}
 	call(200, "GET", "/v1/circuits?asOf="+id, "")
 	call(404, "GET", "/v1/circuits?channel=q&asOf=2020-01-01T00:00:00Z", "")
+	call(200, "GET", "/v1/channels/q/deletion", "")
 	call(200, "POST", "/v1/queues/q/purge", "")
 	call(200, "POST", "/v1/queues/q/retry", `{}`)
 	call(422, "POST", "/v1/queues/q/retry", `{"routingKey":""}`)

@@ -26,6 +26,7 @@ func (s *server) routes() []route { //nolint:funlen // a table is long, not comp
 		{get, "/v1/channels/{name}", access.OnChannel, s.getChannel, getChannelDoc},
 		{patch, "/v1/channels/{name}", access.Configure, s.alterChannel, alterChannelDoc},
 		{methodDelete, "/v1/channels/{name}", access.Configure, s.deleteChannel, deleteChannelDoc},
+		{get, "/v1/channels/{name}/deletion", access.Configure, s.planChannelDeletion, planChannelDeletionDoc},
 
 		{get, "/v1/topology", access.SignedIn, s.getTopology, getTopologyDoc},
 		{get, "/v1/flows", access.SignedIn, s.listFlows, listFlowsDoc},

@@ -134,16 +134,42 @@ func (c *call) warn(name, warning string) {
 func channelDeleteCommand(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "delete <channel>",
-		Short: "Delete a channel and its links; its history stays in the log",
+		Short: "Delete a channel with its links, points, schedules and mirrors; its history stays in the log",
 	}
 	force := cmd.Flags().Bool("force", false, "delete the channel even if it holds messages, or takes the dead letters of queues")
+	dryRun := cmd.Flags().Bool("dry-run", false, "only list what the deletion would affect")
 	cmd.RunE = c.withBroker(func(c *call) error {
+		plan, planErr := c.broker.PlanChannelDeletion(c.ctx(), c.args[0])
+		if *dryRun {
+			if planErr != nil {
+				return planErr
+			}
+			return c.show(plan, func(t *table) {
+				t.row("Nothing has changed. If you delete " + terminalSafe(c.args[0]) + ":")
+				deletionEffectRows(t, &plan)
+				if plan.NeedsForce && !*force {
+					t.row("The deletion needs --force.")
+				}
+			})
+		}
 		if err := c.broker.DeleteChannel(c.ctx(), c.args[0], *force); err != nil {
 			return err
 		}
-		return c.printResult(struct{}{}, "%s is deleted", terminalSafe(c.args[0]))
+		return c.show(struct{}{}, func(t *table) {
+			t.row(terminalSafe(c.args[0]) + " is deleted")
+			deletionEffectRows(t, &plan)
+			if planErr != nil { // an older broker has no plan, which must not prevent the deletion
+				t.row("  Any links, replication points, schedules and mirrors of it are deleted too.")
+			}
+		})
 	})
 	return cmd
+}
+
+func deletionEffectRows(t *table, plan *api.ChannelDeletion) {
+	for _, effect := range plan.Effects {
+		t.row("  " + terminalSafe(effect.Detail))
+	}
 }
 
 func channelTable(t *table, c api.Channel) {
