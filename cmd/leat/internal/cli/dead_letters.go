@@ -359,15 +359,15 @@ func deadLettersPurgeCommand(c *cli) *cobra.Command {
 		if err != nil {
 			return err
 		}
+		request := api.PurgeDeadLettersRequest{IDs: ids, Filter: filter, All: choice.all}
 		if !*yes {
-			if err := c.confirm(fmt.Sprintf("Remove these dead letters of %s?", c.args[0])); err != nil {
+			if err := c.confirmDeadLetterPurge(&request); err != nil {
 				return err
 			}
 		}
 		progress, done := showCounter("purge", progressbar.OptionShowIts())
 		shown := int64(0)
-		result, err := c.broker.PurgeDeadLetters(c.ctx(), c.args[0],
-			api.PurgeDeadLettersRequest{IDs: ids, Filter: filter, All: choice.all},
+		result, err := c.broker.PurgeDeadLetters(c.ctx(), c.args[0], request,
 			func(r api.PurgeDeadLettersResult) {
 				progress(int(r.Purged - shown))
 				shown = r.Purged
@@ -378,7 +378,9 @@ func deadLettersPurgeCommand(c *cli) *cobra.Command {
 		}
 		err = c.show(result, func(t *table) {
 			text := fmt.Sprintf("%d removed", result.Purged)
-			if result.Purged == 0 && len(ids) == 0 {
+			if result.Remaining > 0 {
+				text += fmt.Sprintf(", %d left because other transactions hold them: run the command again", result.Remaining)
+			} else if result.Purged == 0 && len(ids) == 0 {
 				text += ": " + c.whyNoDeadLetter()
 			}
 			t.row(text)

@@ -103,12 +103,15 @@ func pointCommitCommand(c *cli) *cobra.Command {
 	return cmd
 }
 
+const projectorResetNote = "A projector skips the messages that it has already applied. To rebuild its read model, stop it, empty its\n" +
+	"tables, delete its rows in leat_offsets, and then reset the point to earliest."
+
 func pointResetCommand(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "reset <stream> <point>",
 		Short: "Reset a replication point to any offset",
 		Long: "Reset a replication point to any offset, earlier or later. Its readers are disconnected, and resume there when\n" +
-			"they connect again.",
+			"they connect again.\n\n" + projectorResetNote,
 	}
 	start := addPointStartFlags(cmd, "")
 	rejectRepeatedFlags(cmd, "from", "epoch")
@@ -118,6 +121,9 @@ func pointResetCommand(c *cli) *cobra.Command {
 		}
 		c.warnIfTrimmed(c.args[0], start.From)
 		point, err := c.broker.ResetPoint(c.ctx(), c.args[0], c.args[1], *start)
+		if err == nil && !c.machineReadable && start.From != "latest" {
+			fmt.Fprintln(c.errOut, "note:", projectorResetNote)
+		}
 		return c.printPoint(&point, err)
 	})
 	return cmd

@@ -2,16 +2,19 @@ package cli
 
 import (
 	"bufio"
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
 	"os"
 	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
 	"golang.org/x/term"
 
 	"leat/api"
+	"leat/api/client"
 )
 
 func purgeCommand(c *cli) *cobra.Command {
@@ -52,7 +55,67 @@ func (c *call) confirmPurge() error {
 		return err
 	}
 	n := countsOf(channel)
-	return c.confirm(fmt.Sprintf("Remove %d ready and %d delayed messages of %s?", n.Ready, n.Delayed, channel.Name))
+	return c.confirm(fmt.Sprintf("Messages that wait for a retry count as delayed, and those that arrive before you answer are removed too.\n"+
+		"%d in flight and %s stay. %s\nRemove %d ready and %d delayed messages of %s?",
+		n.InFlight, pluralize(n.Dead, "dead letter"), undoPurgeText, n.Ready, n.Delayed, terminalSafe(channel.Name)))
+}
+
+const undoPurgeText = "While the log keeps the removed messages, leat republish can publish them again."
+
+// confirmDeadLetterPurge shows what a request selects, and asks. It then narrows the request to the dead letters that it
+// has counted, so that none that dies meanwhile is removed unseen.
+func (c *call) confirmDeadLetterPurge(request *api.PurgeDeadLettersRequest) error {
+	if err := c.requireTerminal(); err != nil {
+		return err
+	}
+	question := func(what string) string {
+		return fmt.Sprintf("%s\nRemove %s of %s?", undoPurgeText, what, terminalSafe(c.args[0]))
+	}
+	if len(request.IDs) > 0 {
+		return c.confirm(question(pluralize(len(request.IDs), "dead letter")))
+	}
+	filter := cmp.Or(request.Filter, &api.DeadLettersFilter{})
+	found, err := c.broker.DeadLetterGroups(c.ctx(), groupsSelectedBy(c.args[0], filter))
+	if err != nil {
+		return err
+	}
+	var (
+		summary strings.Builder
+		latest  time.Time
+	)
+	for _, g := range found.Groups {
+		fmt.Fprintf(&summary, "%8d  %s", g.Messages, briefReason(g.Reason, "", g.ErrorClass))
+		if g.Reason == "circuit_open" {
+			summary.WriteString(": these have not failed, but followed a failed message of their key")
+		}
+		summary.WriteString("\n")
+		if g.LastAt.After(latest) {
+			latest = g.LastAt
+		}
+	}
+	what := pluralize(found.Messages, "dead letter")
+	if found.Complete && len(found.Omitted) == 0 {
+		filter.DiedBefore = new(latest.Add(time.Microsecond))
+		*request = api.PurgeDeadLettersRequest{Filter: filter}
+	} else {
+		what = "at least " + what
+	}
+	return c.confirm(summary.String() + question(what))
+}
+
+// groupsSelectedBy returns the query that counts, by error class, what the flags of a purge select.
+func groupsSelectedBy(queue string, f *api.DeadLettersFilter) client.DeadLetterGroupsFilter {
+	groups := client.DeadLetterGroupsFilter{Queue: queue, ByClass: true}
+	groups.RoutingKey = f.RoutingKey
+	if f.WithoutKey {
+		groups.RoutingKey = new("")
+	}
+	groups.Reason = *cmp.Or(f.Reason, new(""))
+	groups.Detail = f.Detail
+	groups.ErrorClass = f.ErrorClass
+	groups.DiedAfter = *cmp.Or(f.DiedAfter, &time.Time{})
+	groups.DiedBefore = *cmp.Or(f.DiedBefore, &time.Time{})
+	return groups
 }
 
 // inputIsTerminal reports whether the input of the command is a terminal.
