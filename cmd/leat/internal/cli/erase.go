@@ -96,7 +96,10 @@ func (c *call) erase(request api.EraseRequest, dir string, yes bool) error {
 			if location := uncountedArchivePath(&n); location != "" {
 				what += ", and those that only " + location + " has"
 			}
-			err = c.confirm("Permanently erase " + what + "?")
+			if request.WithEffects {
+				what += ", including those that the selected ones have caused"
+			}
+			err = c.confirm("Erased messages and their copies also leave their queues, even if they are not processed yet.\nPermanently erase " + what + "?")
 		}
 		if err != nil {
 			return err
