@@ -15,19 +15,21 @@ type Overview struct {
 	Retrying int64       `json:"retrying" doc:"those of the delayed messages that have failed before, and wait for their next attempt"`
 	InFlight int64       `json:"inFlight"`
 	Dead     int64       `json:"dead"`
-	Backlogs []Backlog   `json:"backlogs" nullable:"false" doc:"up to 10 queues that hold messages: the longest wait first, then the most dead letters"`
+	Backlogs []Backlog   `json:"backlogs" nullable:"false" doc:"up to 10 queues that hold messages, or whose messages have recently failed or expired: the longest wait first, then the most dead letters"`
 	Lags     []ReaderLag `json:"lags" nullable:"false" doc:"up to 10 replication points and mirrors that are behind, the oldest unread message first"`
 	At       time.Time   `json:"at" doc:"time by the database's clock"`
 
 	AlertBacklogs []Backlog   `json:"alertBacklogs,omitempty" nullable:"false" doc:"the queues that the findings of the alerts name"`
 	AlertLags     []ReaderLag `json:"alertLags,omitempty" nullable:"false" doc:"the replication points that the findings of the alerts name"`
+
+	DeadLetterBacklogs []Backlog `json:"deadLetterBacklogs,omitempty" nullable:"false" doc:"up to 10 queues with dead letters of any age, the most first"`
 }
 
 // Alert is an alert rule whose condition holds.
 type Alert struct {
 	Name     string    `json:"name" doc:"name of the rule in Prometheus"`
 	Title    string    `json:"title"`
-	Notice   bool      `json:"notice,omitempty" doc:"true: consumers have failed messages, but the broker is healthy, and leat doctor passes"`
+	Notice   bool      `json:"notice,omitempty" doc:"true: it needs attention, but may be intended or harmless, so leat doctor passes"`
 	Count    int       `json:"count" doc:"number of all findings"`
 	Findings []Finding `json:"findings" nullable:"false" doc:"up to 10, the worst first"`
 }
@@ -52,6 +54,13 @@ type Backlog struct {
 	Consumers       int64            `json:"consumers" doc:"consumers that are connected to any broker; polls do not count"`
 	IdleSeconds     *Seconds         `json:"idleSeconds,omitempty" doc:"time since a consumer last took or settled a message; absent if none has, or if no message is ready"`
 	Paused          bool             `json:"paused,omitempty"`
+
+	Retrying     int64   `json:"retrying,omitempty" doc:"those of the delayed messages that have failed before, and wait for their next attempt"`
+	Failed       int64   `json:"failed,omitempty" doc:"attempts that failed in the last 10 minutes"`
+	Expired      int64   `json:"expired,omitempty" doc:"messages that expired in the last 10 minutes, unless the queue only serves to delay them"`
+	Error        string  `json:"error,omitempty" doc:"the commonest error, while an alert reports failing attempts, for a user who may read the queue"`
+	DeliveryRate float64 `json:"deliveryRate,omitempty" doc:"the queue's rate limit, in deliveries per second"`
+	Throttled    bool    `json:"throttled,omitempty" doc:"true: messages wait because of deliveryRate, so more consumers would not help"`
 }
 
 // ReaderLag is the consumer lag of a replication point or a mirror.

@@ -41,6 +41,7 @@ type Statistics struct {
 
 	Corrected int64 `json:"corrected" required:"false" doc:"dead letters that a correction has replaced; the correction counts as published"`
 	Redriven  int64 `json:"redriven" required:"false" doc:"those of recovered that have moved to another channel"`
+	Failed    int64 `json:"failed" required:"false" doc:"failed attempts: retried, leaseExpired, and the nacks that made dead letters"`
 }
 
 // Latencies has percentiles, with an error of at most 1 %.

@@ -24,22 +24,32 @@ type Backlog struct {
 	InFlightFor                    time.Duration // age of the oldest unsettled delivery
 	ProcessingTimeout              time.Duration
 	Retrying                       int64 // delayed messages that have failed before; included in Delayed
+
+	FailedWaiting  int64   // ready or delayed messages that have failed before
+	FailedInFlight int64   // messages in flight that have failed before
+	DeliveryRate   float64 // 0: there is no limit
 }
 
 const backlogsSQL = `-- queries.Backlogs
 with runs as (select r.* from leat.queue_runs r),` + backlogsOfRunsSQL
 
-// backlogsFromQueueHeadsSQL reads only the first runs of each priority and state, the newest dead letters, and in a FIFO queue
-// the first runs of the keys that are next, in flight or delayed.
+// backlogsFromQueueHeadsSQL reads only the first runs of each priority and state, the newest delayed runs and dead letters,
+// and in a FIFO queue the first runs of the keys that are next, in flight or delayed.
 const backlogsFromQueueHeadsSQL = `-- queries.BacklogFronts
 with runs as (
     select r.*
     from leat.channels c
     cross join lateral (
-        with held as materialized (
+        with first_delayed as materialized (
+            select r.* from leat.queue_runs r where r.channel_id = c.id and r.state = ` + sqlDelayed + ` and r.first_id > 0 order by r.first_id limit 100
+        ), held as materialized (
             (select r.* from leat.queue_runs r where r.channel_id = c.id and r.state = ` + sqlInFlight + ` and r.first_id > 0 order by r.delivery limit 100)
             union all
-            (select r.* from leat.queue_runs r where r.channel_id = c.id and r.state = ` + sqlDelayed + ` and r.first_id > 0 order by r.first_id limit 100)
+            select r.* from first_delayed r
+            union all -- retries may be behind many messages that are scheduled for later
+            (select r.* from leat.queue_runs r
+            where r.channel_id = c.id and r.state = ` + sqlDelayed + ` and r.first_id > 0 and r.first_id > (select max(f.first_id) from first_delayed f)
+            order by r.first_id desc limit 100)
         )
         select r.* from held r where r.state = ` + sqlInFlight + ` or not r.fifo
         union all
@@ -76,6 +86,8 @@ const backlogsOfRunsSQL = `
 counts as materialized (
     select r.channel_id, ` + messageCountColumnsSQL + `,
            sum(cardinality(r.ids)) filter (where r.state = ` + sqlDead + ` and r.died_at > statement_timestamp() - $1::interval) as new_dead,
+           sum(cardinality(r.ids)) filter (where r.state <= ` + sqlDelayed + ` and r.deliveries > 0) as failed_waiting,
+           sum(cardinality(r.ids)) filter (where r.state = ` + sqlInFlight + ` and r.deliveries > 1) as failed_in_flight,
            min(r.first_id) filter (where r.state = ` + sqlReady + ` and r.due_at is null) as first_ready,
            min(array[(date_part('epoch', r.due_at) * 1000)::bigint, r.first_id])
                filter (where r.state <= ` + sqlDelayed + ` and r.due_at <= statement_timestamp()) as first_due
@@ -97,7 +109,10 @@ select c.name,
        (select count(*) from leat.circuits k where k.channel_id = c.id and k.state <> 'closed'),
        greatest(clock_timestamp() - (select e.at from leat_core.event(n.oldest_delivery) e where n.oldest_delivery is not null), interval '0'),
        c.processing_timeout,
-       coalesce(n.retrying, 0)
+       coalesce(n.retrying, 0),
+       coalesce(n.failed_waiting, 0),
+       coalesce(n.failed_in_flight, 0),
+       c.delivery_rate
 from (select c.* from leat.channels c where c.kind = 'queue' and c.deleted_at is null) c
 full join counts n on n.channel_id = c.id
 left join lateral (
@@ -106,6 +121,7 @@ left join lateral (
     where n.ready > 0
       and a.generation = (select p.generation from leat.projections p where p.name = 'consumers' and p.state = 'live')
       and a.channel_id = c.id
+      and ` + hasConsumedSQL + `
 ) a on true
 left join lateral (
     select o.id,

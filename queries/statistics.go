@@ -34,6 +34,7 @@ type Counts struct {
 
 	Corrected int64 // dead letters that a correction has replaced
 	Redriven  int64 // those of Recovered that have moved to another channel
+	Failed    int64 // failed attempts: Retried, LeaseExpired, and the nacks that made dead letters
 }
 
 // Latencies summarizes message latencies. The percentiles are accurate to 1 %.
@@ -73,6 +74,7 @@ from (
            m.discarded,
            m.corrected,
            m.redriven,
+           m.failed,
            coalesce(d.waiting, 0) - coalesce(sum(m.waiting) over later, 0),
            coalesce(d.dead, 0) - coalesce(sum(m.dead) over later, 0),
            m.first_delivery,
@@ -92,13 +94,13 @@ const fromChannelMinutesSQL = `
     from (
         select m.channel_id, m.minute, m.published, m.copied, m.delivered, m.acked, m.retried, m.lease_expired, m.released, m.dead_lettered,
                m.recovered - m.corrected as recovered, m.expired, m.discarded, m.corrected, m.redriven, m.purged, m.waiting, m.dead,
-               m.first_delivery, m.ack
+               m.first_delivery, m.ack, m.retried + m.lease_expired + m.rejected as failed
         from leat.channel_minutes m
         where m.generation = ` + liveStatisticsSQL + `
           and ($1::integer[] is null or m.channel_id = any ($1))
           and m.minute >= $2
         union all
-        select c.id, date_trunc('minute', c.deleted_at), 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, n.waiting + n.dead, -n.waiting, -n.dead, null, null
+        select c.id, date_trunc('minute', c.deleted_at), 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, n.waiting + n.dead, -n.waiting, -n.dead, null, null, 0
         from leat.channels c
         cross join lateral (
             select greatest(sum(m.waiting), 0)::bigint as waiting, greatest(sum(m.dead), 0)::bigint as dead
@@ -130,6 +132,7 @@ with intervals as (
            sum(m.discarded) as discarded,
            sum(m.corrected) as corrected,
            sum(m.redriven) as redriven,
+           sum(m.failed) as failed,
            sum(m.waiting) as waiting,
            sum(m.dead) as dead` + fromChannelMinutesSQL + `
     group by 1
@@ -159,6 +162,7 @@ from (
            coalesce(i.discarded, 0),
            coalesce(i.corrected, 0),
            coalesce(i.redriven, 0),
+           coalesce(i.failed, 0),
            coalesce(d.waiting, 0) - coalesce(sum(i.waiting) over later, 0),
            coalesce(d.dead, 0) - coalesce(sum(i.dead) over later, 0),
            null::bytea,
@@ -246,7 +250,7 @@ func (s *intervalAggregator) read(rows pgx.Rows) error {
 	)
 	_, err := pgx.ForEachRow(rows, []any{
 		&channel, &minute, &n.Published, &n.Copied, &n.Delivered, &n.Acked, &n.Retried, &n.LeaseExpired, &n.Released, &n.DeadLettered,
-		&n.Recovered, &n.Expired, &n.Purged, &n.Discarded, &n.Corrected, &n.Redriven, &waiting, &dead, &first, &ack,
+		&n.Recovered, &n.Expired, &n.Purged, &n.Discarded, &n.Corrected, &n.Redriven, &n.Failed, &waiting, &dead, &first, &ack,
 	}, func() error {
 		if err := s.ensureInterval(channel, minute); err != nil {
 			return err
@@ -316,6 +320,7 @@ func (c *Counts) add(n *Counts) {
 	c.Discarded += n.Discarded
 	c.Corrected += n.Corrected
 	c.Redriven += n.Redriven
+	c.Failed += n.Failed
 }
 
 func mergeSketch(into **ddsketch.DDSketch, data []byte) error {
@@ -360,6 +365,9 @@ type Activity struct {
 	OldestMessageID     eventstore.MessageID // the first message that the consumer received at HeldSince
 }
 
+// hasConsumedSQL leaves out an operator who has only released the messages of a consumer.
+const hasConsumedSQL = `(a.released = 0 or a.delivered + a.acked + a.failed > 0)`
+
 const consumersSQL = `-- queries.Consumers
 select c.name,
        b.consumer,
@@ -380,6 +388,7 @@ from (
     where p.name = 'consumers'
       and p.state = 'live'
       and ($1::integer is null or a.channel_id = $1)
+      and ` + hasConsumedSQL + `
 ) a
 full join (
     select u.channel_id, left(k.consumer, 200) as consumer, min(k.since) as since,

@@ -22,10 +22,12 @@ type Totals struct {
 	// times a power of ten.
 	Processed         map[time.Duration]int64
 	ProcessingSeconds float64 // total time from delivery to ack
+
+	Failed int64 // failed attempts, since the upgrade to release 1.9.0 at the earliest
 }
 
 const totalsSQL = `-- queries.Totals
-select t.channel_id, t.published, t.delivered, t.acked, t.expired, t.outlived, t.dead_lettered, t.processed, t.processing_seconds
+select t.channel_id, t.published, t.delivered, t.acked, t.expired, t.outlived, t.dead_lettered, t.processed, t.processing_seconds, t.failed
 from leat.channel_totals t
 where t.generation = (select p.generation from leat.projections p where p.name = 'statistics' and p.state = 'live')
   and t.channel_id between coalesce($1::integer, 0) and coalesce($1, 2147483647)`
@@ -39,7 +41,7 @@ func (q *Queries) Totals(ctx context.Context, channel string) (map[eventstore.Ch
 	all := map[eventstore.ChannelID]Totals{}
 	_, err = collect(ctx, q.pool, func(row pgx.CollectableRow) (of eventstore.ChannelID, err error) {
 		var t Totals
-		err = row.Scan(&of, &t.Published, &t.Delivered, &t.Acked, &t.Expired, &t.Outlived, &t.DeadLettered, &t.Processed, &t.ProcessingSeconds)
+		err = row.Scan(&of, &t.Published, &t.Delivered, &t.Acked, &t.Expired, &t.Outlived, &t.DeadLettered, &t.Processed, &t.ProcessingSeconds, &t.Failed)
 		all[of] = t
 		return of, err
 	}, totalsSQL, id)

@@ -22,6 +22,7 @@ const (
 	indexPublished = iota
 	indexDelivered
 	indexAcked
+	indexFailed
 	indexExpired
 	indexRemoved
 	indexProcessed
@@ -36,7 +37,7 @@ type counterValues [indexFirstBucket + len(processingBuckets)]float64
 func counterValuesOf(c *queries.ChannelStatus, t queries.Totals) counterValues {
 	n := counterValues{
 		indexPublished: float64(t.Published), indexDelivered: float64(t.Delivered), indexAcked: float64(t.Acked), indexExpired: float64(t.Expired),
-		indexRemoved: float64(t.Outlived) + float64(c.Stream.First), indexProcessingSeconds: t.ProcessingSeconds,
+		indexFailed: float64(t.Failed), indexRemoved: float64(t.Outlived) + float64(c.Stream.First), indexProcessingSeconds: t.ProcessingSeconds,
 	}
 	for i, reason := range deadLetterReasons {
 		n[indexFirstDeadLetter+i] = float64(t.DeadLettered[reason])
@@ -92,6 +93,7 @@ var (
 			newCounterDesc(commands.Queue, "published", "Messages that were published or routed to the queue.", indexPublished),
 			newCounterDesc(commands.Queue, "delivered", "Deliveries from the queue, including redeliveries.", indexDelivered),
 			newCounterDesc(commands.Queue, "acked", "Messages of the queue that were acked.", indexAcked),
+			newCounterDesc(commands.Queue, "failed_attempts", "Attempts that ended with a retry, an expired lease or a dead letter.", indexFailed),
 			newCounterDesc(commands.Queue, "expired", "Messages whose TTL expired, including those that then became dead letters.", indexExpired),
 			newCounterDesc(commands.Queue, "retention_removed", "Dead letters that deadLetterRetention has removed.", indexRemoved),
 		},

@@ -42,6 +42,7 @@ type gauge[T any] struct {
 var queueGauges = []gauge[queries.ChannelStatus]{
 	{"queue_messages_ready", "Messages ready for delivery.", func(c *queries.ChannelStatus) float64 { return float64(c.Ready) }},
 	{"queue_messages_delayed", "Delayed messages.", func(c *queries.ChannelStatus) float64 { return float64(c.Delayed) }},
+	{"queue_messages_retrying", "Delayed messages that have failed, and wait for their next attempt.", func(c *queries.ChannelStatus) float64 { return float64(c.Retrying) }},
 	{"queue_messages_unacked", "Messages in flight.", func(c *queries.ChannelStatus) float64 { return float64(c.InFlight) }},
 	{"queue_messages_dead_lettered", "Dead letters.", func(c *queries.ChannelStatus) float64 { return float64(c.Dead) }},
 	{"queue_oldest_ready_seconds", "Time since the oldest ready message was published.", func(c *queries.ChannelStatus) float64 { return c.OldestReadyAge.Seconds() }},
@@ -57,6 +58,21 @@ var backlogGauges = []gauge[queries.Backlog]{
 	{"queue_longest_wait_seconds", "Longest wait of a ready message, since its publish or the end of its delay or backoff.", func(b *queries.Backlog) float64 { return b.Wait.Seconds() }},
 	{"queue_unattended_seconds", "How long the queue has had a ready message and no consumer.", func(b *queries.Backlog) float64 { return alerts.QueueUnattended(b).Seconds() }},
 	{"queue_new_dead_letters", "Dead letters from the last 10 minutes.", func(b *queries.Backlog) float64 { return float64(b.NewDead) }},
+}
+
+func progressGauges(of map[string]alerts.Progress) []gauge[queries.Backlog] {
+	return []gauge[queries.Backlog]{
+		{"queue_failing_seconds", "How long all attempts have failed, unless they concern only a few poison messages.", func(b *queries.Backlog) float64 { return of[b.Queue].Outage.Seconds() }},
+		{"queue_partly_failing_seconds", "How long a few messages have failed in a quiet queue, or most attempts in a busy one.", func(b *queries.Backlog) float64 { return of[b.Queue].PartlyFailing.Seconds() }},
+		{"queue_expiring_seconds", "How long messages have kept expiring without an ack.", func(b *queries.Backlog) float64 { return of[b.Queue].Expiring.Seconds() }},
+		{"queue_dropped_messages", "Messages that expired, overflowed or were discarded in the last 10 minutes. 0 if as many were acked, or while LeatMessagesExpire fires.", func(b *queries.Backlog) float64 { return float64(of[b.Queue].Dropped()) }},
+	}
+}
+
+func exchangeGauges(unrouted map[string]int64) []gauge[queries.ChannelStatus] {
+	return []gauge[queries.ChannelStatus]{
+		{"exchange_unroutable_messages", "Messages of the last 10 minutes, if all of them were unroutable; otherwise 0.", func(c *queries.ChannelStatus) float64 { return float64(unrouted[c.Name]) }},
+	}
 }
 
 var streamGauges = []gauge[queries.ChannelStatus]{
@@ -95,8 +111,11 @@ var mirrorGauges = []gauge[queries.Mirror]{
 	{"mirror_failed", "1: the mirror cannot write to its target.", func(m *queries.Mirror) float64 { return boolToFloat(m.Failure != "") }},
 }
 
-var scheduleGauges = []gauge[queries.Schedule]{
-	{"schedule_failed", "1: the message that is due could not be published.", func(s *queries.Schedule) float64 { return boolToFloat(s.Failure != "") }},
+func scheduleGauges(now time.Time) []gauge[queries.Schedule] {
+	return []gauge[queries.Schedule]{
+		{"schedule_failed", "1: the message that is due could not be published.", func(s *queries.Schedule) float64 { return boolToFloat(s.Failure != "") }},
+		{"schedule_overdue_seconds", "How long the schedule has been due without a broker trying to run it.", func(s *queries.Schedule) float64 { return alerts.ScheduleOverdue(s, now).Seconds() }},
+	}
 }
 
 var projectionGauges = []gauge[queries.Projection]{
@@ -259,8 +278,10 @@ func (s *server) readGauges(ctx context.Context) []prometheus.Metric {
 	slices.SortFunc(channels, func(a, b queries.ChannelStatus) int { return cmp.Compare(a.ID, b.ID) }) // oldest first, so that only the newest fall beyond the cardinality limit
 	name := func(c *queries.ChannelStatus) []string { return []string{c.Name} }
 	collectGauges(r, queueGauges, []string{"queue"}, of(commands.Queue), name)
-	collectGauges(r, backlogGauges, []string{"queue"}, func() ([]queries.Backlog, error) { return s.Queries.Backlogs(ctx, alerts.NewDeadLetter) },
-		func(b *queries.Backlog) []string { return []string{b.Queue} })
+	s.collectBacklogGauges(ctx, r)
+	if unrouted, err := s.Queries.Unrouted(ctx, alerts.Recent); r.succeededOrLog(err) {
+		collectGauges(r, exchangeGauges(unrouted), []string{"exchange"}, of(commands.Exchange), name)
+	}
 	collectGauges(r, streamGauges, []string{"stream"}, of(commands.Stream), name)
 	if err == nil {
 		totals, err := s.Queries.Totals(ctx, "")
@@ -282,13 +303,24 @@ func (s *server) readGauges(ctx context.Context) []prometheus.Metric {
 		}
 		return []api.Applied{*applied}, err
 	}, func(*api.Applied) []string { return nil })
-	collectGauges(r, scheduleGauges, []string{"schedule"}, func() ([]queries.Schedule, error) { return s.Queries.Schedules(ctx) },
+	collectGauges(r, scheduleGauges(now), []string{"schedule"}, func() ([]queries.Schedule, error) { return s.Queries.Schedules(ctx) },
 		func(s *queries.Schedule) []string { return []string{s.Name} })
 	collectGauges(r, projectionGauges, []string{"projection"}, func() ([]queries.Projection, error) {
 		all, err := s.Queries.Projections(ctx)
 		return slices.DeleteFunc(all, func(p queries.Projection) bool { return p.State != "live" }), err
 	}, func(p *queries.Projection) []string { return []string{p.Name} })
 	return r.metrics
+}
+
+func (s *server) collectBacklogGauges(ctx context.Context, r *gaugeSamples) {
+	backlogs, err := s.Queries.Backlogs(ctx, alerts.Recent)
+	if !r.succeededOrLog(err) {
+		return
+	}
+	name := func(b *queries.Backlog) []string { return []string{b.Queue} }
+	collectGauges(r, backlogGauges, []string{"queue"}, func() ([]queries.Backlog, error) { return backlogs, nil }, name)
+	progress, err := alerts.ReadProgress(ctx, s.Queries, backlogs)
+	collectGauges(r, progressGauges(progress), []string{"queue"}, func() ([]queries.Backlog, error) { return backlogs, err }, name)
 }
 
 // gaugeSamples holds the samples of one collection from the database.

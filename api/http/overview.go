@@ -2,6 +2,7 @@ package httpapi
 
 import (
 	"cmp"
+	"maps"
 	"net/http"
 	"slices"
 
@@ -35,16 +36,13 @@ func (s *server) getOverview(c *call) error {
 			return err
 		}
 	} else {
-		state = &alerts.State{
-			Status: queries.Status{Now: state.Status.Now},
-			Queues: slices.DeleteFunc(state.Queues, func(b queries.Backlog) bool { return !s.hasRight(c, access.OnChannel, b.Queue) }),
-			Points: slices.DeleteFunc(state.Points, func(p eventstore.Point) bool { return !s.hasRight(c, access.Consume|access.Read, p.Stream) }),
-		}
+		state = s.visibleState(c, state)
 	}
 	overview.Alerts, overview.Queues = state.Firing(""), len(state.Queues)
-	backlogs, lags := longestBacklogs(state.Queues), greatestLags(state)
+	backlogs, lags := longestBacklogs(state), greatestLags(state)
 	overview.Backlogs, overview.Lags = backlogs[:min(len(backlogs), maxOverviewRows)], lags[:min(len(lags), maxOverviewRows)]
 	overview.AlertBacklogs, overview.AlertLags = filterByAlerts(overview.Alerts, backlogs, lags)
+	overview.DeadLetterBacklogs = mostDeadLetters(backlogs)
 	for _, b := range state.Queues {
 		overview.Ready += b.Ready
 		overview.Delayed += b.Delayed
@@ -53,6 +51,42 @@ func (s *server) getOverview(c *call) error {
 		overview.Dead += b.Dead
 	}
 	return c.respond(http.StatusOK, overview)
+}
+
+// visibleState reduces the state to what concerns a user who may not read all channels.
+func (s *server) visibleState(c *call, all *alerts.State) *alerts.State {
+	for queue, p := range all.Progress {
+		if !s.hasRight(c, access.Read, queue) {
+			p.Error = "" // it may quote a message
+			all.Progress[queue] = p
+		}
+	}
+	maps.DeleteFunc(all.Unrouted, func(exchange string, _ int64) bool { return !s.hasRight(c, access.OnChannel, exchange) })
+	return &alerts.State{
+		Status:      queries.Status{Now: all.Status.Now},
+		Queues:      slices.DeleteFunc(all.Queues, func(b queries.Backlog) bool { return !s.hasRight(c, access.OnChannel, b.Queue) }),
+		Points:      slices.DeleteFunc(all.Points, func(p eventstore.Point) bool { return !s.hasRight(c, access.Consume|access.Read, p.Stream) }),
+		Schedules:   slices.DeleteFunc(all.Schedules, func(d queries.Schedule) bool { return !s.hasRight(c, access.Publish|access.Read, d.Channel) }),
+		Progress:    all.Progress,
+		Unrouted:    all.Unrouted,
+		Projections: statisticsLag(all.Projections),
+	}
+}
+
+// statisticsLag keeps only the lag of the statistics, on which the alerts about a user's own queues rest.
+func statisticsLag(all []queries.Projection) []queries.Projection {
+	for _, p := range all {
+		if p.Name == "statistics" && p.State == "live" {
+			return []queries.Projection{{Name: p.Name, State: p.State, Lag: p.Lag}}
+		}
+	}
+	return nil
+}
+
+func mostDeadLetters(backlogs []api.Backlog) []api.Backlog {
+	list := slices.DeleteFunc(slices.Clone(backlogs), func(b api.Backlog) bool { return b.Dead == 0 })
+	slices.SortStableFunc(list, func(a, b api.Backlog) int { return cmp.Compare(b.Dead, a.Dead) })
+	return list[:min(len(list), maxOverviewRows)]
 }
 
 // filterByAlerts filters the backlogs and lags down to the queues and replication points that a firing alert refers to.
@@ -68,15 +102,17 @@ func filterByAlerts(firing []api.Alert, backlogs []api.Backlog, lags []api.Reade
 		slices.DeleteFunc(slices.Clone(lags), func(l api.ReaderLag) bool { return l.Point == "" || !named[subject{stream: l.Stream, point: l.Point}] })
 }
 
-func longestBacklogs(queues []queries.Backlog) []api.Backlog {
+func longestBacklogs(state *alerts.State) []api.Backlog {
 	list := []api.Backlog{}
-	for _, b := range queues {
-		if b.Ready+b.Delayed+b.InFlight+b.Dead == 0 {
+	for _, b := range state.Queues {
+		p := state.Progress[b.Queue]
+		if b.Ready+b.Delayed+b.InFlight+b.Dead+p.Failed+p.Expired+p.Dropped() == 0 {
 			continue
 		}
 		wire := api.Backlog{
 			Queue: b.Queue, Ready: b.Ready, Delayed: b.Delayed, InFlight: b.InFlight, Dead: b.Dead,
 			OldestMessageID: b.Oldest, WaitSeconds: api.SecondsOf(b.Wait), Consumers: b.Consumers, Paused: b.Paused,
+			Retrying: b.Retrying, Failed: p.Failed, Expired: p.Expired, Error: p.Error, DeliveryRate: b.DeliveryRate, Throttled: p.Throttled,
 		}
 		if b.Idle != nil {
 			wire.IdleSeconds = new(api.SecondsOf(max(*b.Idle, 0)))
@@ -84,7 +120,7 @@ func longestBacklogs(queues []queries.Backlog) []api.Backlog {
 		list = append(list, wire)
 	}
 	slices.SortStableFunc(list, func(a, b api.Backlog) int {
-		return cmp.Or(cmp.Compare(b.WaitSeconds, a.WaitSeconds), cmp.Compare(b.Dead, a.Dead))
+		return cmp.Or(cmp.Compare(b.WaitSeconds, a.WaitSeconds), cmp.Compare(b.Dead, a.Dead), cmp.Compare(b.Retrying, a.Retrying))
 	})
 	return list
 }

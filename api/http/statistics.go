@@ -79,7 +79,7 @@ func statisticsOf(s *queries.Statistics) api.Statistics {
 		Channel: s.Channel, From: s.From, To: s.To,
 		Published: s.Published, Copied: s.Copied, Delivered: s.Delivered, Acked: s.Acked, Retried: s.Retried, LeaseExpired: s.LeaseExpired,
 		Released: s.Released, DeadLettered: s.DeadLettered, Recovered: s.Recovered, Expired: s.Expired, Purged: s.Purged, Discarded: s.Discarded,
-		Corrected: s.Corrected, Redriven: s.Redriven,
+		Corrected: s.Corrected, Redriven: s.Redriven, Failed: s.Failed,
 		Waiting: s.Waiting, Dead: s.Dead, FirstDelivery: latenciesOf(s.FirstDelivery), Ack: latenciesOf(s.Ack),
 	}
 }

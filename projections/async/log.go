@@ -143,3 +143,12 @@ func (h *nonPublishEvent) messageCount() int64 {
 	}
 	return n
 }
+
+// failedAttempts returns the number of attempts whose failure the event records. The broker's own dead letters do not count: either no
+// attempt has failed, or message.lease_expired has recorded it.
+func (h *nonPublishEvent) failedAttempts() int64 {
+	if !isFailedAttempt(*h) || h.Kind == eventstore.MessageDeadLettered && (h.Actor == "leat" || h.Reason == "expired") {
+		return 0
+	}
+	return h.messageCount()
+}

@@ -29,10 +29,13 @@ const (
 	countExpired
 	countPurged
 	countDiscarded
-	countWaitingDelta // by how much the number of waiting messages changed
-	countDeadDelta    // by how much the number of dead letters changed
-	countCorrected    // a part of countRecovered
-	countRedriven     // another part of it
+	countWaitingDelta   // by how much the number of waiting messages changed
+	countDeadDelta      // by how much the number of dead letters changed
+	countCorrected      // a part of countRecovered
+	countRedriven       // another part of it
+	countRejected       // a part of countDeadLettered
+	countOverflowed     // a part of countPurged
+	countFailedAfterAck // restarts at each ack
 	numCounters
 )
 
@@ -66,6 +69,19 @@ func (m *minuteStats) adjustDepth(e pendingMessage, change int64) {
 	} else {
 		m.counts[countWaitingDelta] += change
 	}
+}
+
+// countOutcome updates the counters from which the alerts tell whether work gets done.
+func (m *minuteStats) countOutcome(h *nonPublishEvent) {
+	switch {
+	case h.Kind == eventstore.MessageAcked:
+		m.counts[countFailedAfterAck] = 0
+	case h.Kind == eventstore.MessageDeadLettered:
+		m.counts[countRejected] += h.failedAttempts()
+	case h.Kind == eventstore.MessagePurged && h.Reason == "queue_full":
+		m.counts[countOverflowed] += h.messageCount()
+	}
+	m.counts[countFailedAfterAck] += h.failedAttempts()
 }
 
 // blockRange is a range of one channel's message blocks (rows of leat.pending_messages).
@@ -187,6 +203,7 @@ func (f *statsAccumulator) applyEvent(h *nonPublishEvent) error {
 		}
 		m.counts[part] += h.messageCount()
 	}
+	m.countOutcome(h)
 	f.totals.addEvent(counter, h)
 	if !f.affectsPending(h) {
 		return nil

@@ -98,11 +98,12 @@ func (f *statsAccumulator) loadBlocks(rows pgx.Rows) error {
 const (
 	saveMinutesSQL = `-- async.saveMinutes
 insert into leat.channel_minutes as m (generation, channel_id, minute, published, copied, delivered, acked, retried,
-    lease_expired, released, dead_lettered, recovered, expired, purged, discarded, waiting, dead, corrected, redriven, first_delivery, ack)
+    lease_expired, released, dead_lettered, recovered, expired, purged, discarded, waiting, dead, corrected, redriven, rejected, overflowed,
+    failed_after_ack, first_delivery, ack)
 select $1, u.*
 from unnest($2::integer[], $3::timestamptz[], $4::bigint[], $5::bigint[], $6::bigint[], $7::bigint[], $8::bigint[],
     $9::bigint[], $10::bigint[], $11::bigint[], $12::bigint[], $13::bigint[], $14::bigint[], $15::bigint[],
-    $16::bigint[], $17::bigint[], $18::bigint[], $19::bigint[], $20::bytea[], $21::bytea[]) u
+    $16::bigint[], $17::bigint[], $18::bigint[], $19::bigint[], $20::bigint[], $21::bigint[], $22::bigint[], $23::bytea[], $24::bytea[]) u
 on conflict (generation, channel_id, minute) do update
 set published = m.published + excluded.published,
     copied = m.copied + excluded.copied,
@@ -120,6 +121,9 @@ set published = m.published + excluded.published,
     dead = m.dead + excluded.dead,
     corrected = m.corrected + excluded.corrected,
     redriven = m.redriven + excluded.redriven,
+    rejected = m.rejected + excluded.rejected,
+    overflowed = m.overflowed + excluded.overflowed,
+    failed_after_ack = excluded.failed_after_ack + case when excluded.acked = 0 then m.failed_after_ack else 0 end,
     first_delivery = excluded.first_delivery,
     ack = excluded.ack`
 	saveDepthsSQL = `-- async.saveDepths

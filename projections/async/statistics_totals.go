@@ -16,6 +16,7 @@ type channelTotals struct {
 	Published         int64                   `json:"published"`
 	Delivered         int64                   `json:"delivered"`
 	Acked             int64                   `json:"acked"`
+	Failed            int64                   `json:"failed"`
 	Expired           int64                   `json:"expired"`
 	Outlived          int64                   `json:"outlived"`
 	DeadLettered      map[string]int64        `json:"dead_lettered"`
@@ -35,6 +36,9 @@ func (all totalsByChannel) forChannel(channel eventstore.ChannelID) *channelTota
 
 // addEvent adds an event to the total that corresponds to a per-minute counter.
 func (all totalsByChannel) addEvent(c counterIndex, h *nonPublishEvent) {
+	if failed := h.failedAttempts(); failed > 0 {
+		all.forChannel(h.Channel).Failed += failed
+	}
 	switch n := h.messageCount(); {
 	case c == countCopied:
 		all.forChannel(h.Channel).Published += n
@@ -71,14 +75,15 @@ func bucketUpperBound(d time.Duration) time.Duration {
 }
 
 const saveTotalsSQL = `-- async.saveTotals
-insert into leat.channel_totals as t (generation, channel_id, published, delivered, acked, expired, outlived, processing_seconds,
+insert into leat.channel_totals as t (generation, channel_id, published, delivered, acked, failed, expired, outlived, processing_seconds,
     dead_lettered, processed)
-select $1, u.channel_id, u.published, u.delivered, u.acked, u.expired, u.outlived, u.processing_seconds, u.dead_lettered, u.processed
+select $1, u.channel_id, u.published, u.delivered, u.acked, u.failed, u.expired, u.outlived, u.processing_seconds, u.dead_lettered, u.processed
 from jsonb_populate_recordset(null::leat.channel_totals, $2) u
 on conflict (generation, channel_id) do update
 set published = t.published + excluded.published,
     delivered = t.delivered + excluded.delivered,
     acked = t.acked + excluded.acked,
+    failed = t.failed + excluded.failed,
     expired = t.expired + excluded.expired,
     outlived = t.outlived + excluded.outlived,
     processing_seconds = t.processing_seconds + excluded.processing_seconds,

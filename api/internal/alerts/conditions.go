@@ -63,6 +63,10 @@ func longWaitQueues(s *State) (found []finding) {
 		if b.Paused {
 			f.detail, f.fix = f.detail+", because the queue is paused", shellCommand("resume", b.Queue)
 		}
+		if s.Progress[b.Queue].Throttled {
+			f.detail += fmt.Sprintf(", because its deliveryRate allows only %g per second", b.DeliveryRate)
+			f.fix = shellCommand("channel show", b.Queue) + " -- raise the rate if the consumers can take more; adding consumers does not help"
+		}
 		found = append(found, f)
 	}
 	return found
@@ -95,7 +99,7 @@ func newDeadLetters(s *State) (found []finding) {
 	for _, b := range s.Queues {
 		if b.NewDead > 0 {
 			found = append(found, finding{
-				queueLabels(&b), float64(b.NewDead), fmt.Sprintf("queue %s has %s from the last %s", b.Queue, s.formatMessageCount(b.NewDead, "dead letter"), formatDuration(NewDeadLetter)),
+				queueLabels(&b), float64(b.NewDead), fmt.Sprintf("queue %s has %s from the last %s", b.Queue, s.formatMessageCount(b.NewDead, "dead letter"), formatDuration(Recent)),
 				shellCommand("dead-letters count", b.Queue),
 			})
 		}

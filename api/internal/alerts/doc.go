@@ -14,8 +14,8 @@
 //
 // # What it does not do
 //
-// A State has no history. So a condition counts at once, where Prometheus waits for the rule's For, and only Prometheus
-// evaluates what needs a time series: failed scrapes, error rates and the trend of the free disk space.
+// A State has no history but the statistics of queues. So a condition counts at once, where Prometheus waits for the rule's For, and
+// only Prometheus evaluates what needs a time series: failed scrapes, error rates and the trend of the free disk space.
 //
-// Reading order: rules.go, state.go, conditions.go.
+// Reading order: rules.go, state.go, conditions.go, progress.go, undone.go.
 package alerts

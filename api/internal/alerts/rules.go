@@ -7,11 +7,12 @@ import (
 
 // Thresholds of the rules.
 const (
-	// NewDeadLetter is how long a dead letter counts as new.
-	NewDeadLetter = 10 * time.Minute
+	// Recent is how long a dead letter counts as new, and how long dropped and unroutable messages are reported.
+	Recent = 10 * time.Minute
 
 	unattendedThreshold    = time.Minute
 	longWaitThreshold      = 5 * time.Minute
+	noProgressThreshold    = 5 * time.Minute
 	processingTimeoutGrace = 15 * time.Minute // how long a message may stay in flight beyond the queue's processing timeout
 	almostFullRatio        = 0.9
 	logBlockedThreshold    = time.Minute
@@ -28,6 +29,7 @@ const (
 type Rule struct {
 	Name     string
 	Critical bool
+	Info     bool          // the severity in Prometheus is info, and not warning
 	Expr     string        // PromQL; all brokers of a database return the same figures of its channels, hence "max by"
 	For      time.Duration // how long Prometheus waits before it fires
 	Summary  string        // a Prometheus annotation template
@@ -80,6 +82,18 @@ var Rules = []Rule{
 			fmt.Sprintf("\n> max by (queue) (leat_queue_processing_timeout_seconds) + %.0f", processingTimeoutGrace.Seconds()),
 		Summary: "A consumer of the queue {{ $labels.queue }} has held a message for {{ $value | humanizeDuration }}.",
 		title:   "Messages stay in flight", doctorCheck: "queues", find: longInFlightQueues,
+	},
+	{
+		Name:    "LeatAttemptsFail", // fires without delay: the gauge has measured the time
+		Expr:    exceedsExpr("queue", "queue_failing_seconds", noProgressThreshold),
+		Summary: "Every attempt in the queue {{ $labels.queue }} has failed for at least {{ $value | humanizeDuration }}.",
+		title:   "Every attempt fails", doctorCheck: "queues", find: failingQueues,
+	},
+	{
+		Name:    "LeatMessagesExpire",
+		Expr:    exceedsExpr("queue", "queue_expiring_seconds", noProgressThreshold),
+		Summary: "Messages of the queue {{ $labels.queue }} have been expiring for at least {{ $value | humanizeDuration }}, and none was acked.",
+		title:   "All messages expire", doctorCheck: "queues", find: expiringQueues,
 	},
 	{
 		Name: "LeatQueueAlmostFull", For: 5 * time.Minute,
@@ -180,5 +194,37 @@ var Rules = []Rule{
 		Expr:    "max by (queue) (leat_queue_open_circuits) > 0",
 		Summary: "Circuit breakers block {{ $value }} routing keys of the queue {{ $labels.queue }}.",
 		title:   "Open circuit breakers", doctorCheck: "queues", informational: true, find: openCircuits,
+	},
+	{
+		Name: "LeatMessagesKeepFailing", Info: true, For: 5 * time.Minute,
+		Expr:    exceedsExpr("queue", "queue_partly_failing_seconds", noProgressThreshold),
+		Summary: "Some messages of the queue {{ $labels.queue }} keep failing.",
+		title:   "Messages keep failing", doctorCheck: "queues", informational: true, find: partlyFailingQueues,
+	},
+	{
+		Name: "LeatMessagesDropped", Info: true, For: 5 * time.Minute,
+		Expr:    "max by (queue) (leat_queue_dropped_messages) > 0",
+		Summary: "Most messages leave the queue {{ $labels.queue }} unprocessed.",
+		title:   "Messages are dropped", doctorCheck: "queues", informational: true, find: droppingQueues,
+	},
+	{
+		Name: "LeatUnroutable", Info: true, For: 5 * time.Minute,
+		Expr:    "max by (exchange) (leat_exchange_unroutable_messages) > 0",
+		Summary: "All recent messages of the exchange {{ $labels.exchange }} were unroutable.",
+		title:   "Exchanges route nothing", doctorCheck: "queues", informational: true, find: unroutingExchanges,
+	},
+	// The next two are only notices for the doctor, which also examines databases that no broker serves yet.
+	{
+		Name: "LeatScheduleLate", For: 5 * time.Minute,
+		Expr:    exceedsExpr("schedule", "schedule_overdue_seconds", longWaitThreshold),
+		Summary: "The schedule {{ $labels.schedule }} was due {{ $value | humanizeDuration }} ago.",
+		title:   "Schedules are late", doctorCheck: "readers", informational: true, find: lateSchedules,
+	},
+	{
+		Name: "LeatProjectionLag", For: 5 * time.Minute,
+		Expr: exceedsExpr("projection", "projection_lag_seconds", longWaitThreshold) +
+			"\nunless max by (projection) (leat_projection_failed + leat_projection_stopped) > 0",
+		Summary: "The projection {{ $labels.projection }} is {{ $value | humanizeDuration }} behind.",
+		title:   "Figures are out of date", doctorCheck: "readers", informational: true, find: laggingProjections,
 	},
 }

@@ -32,6 +32,9 @@ func TestShippedRules(t *testing.T) {
 		if rule.Critical {
 			severity = "critical"
 		}
+		if rule.Info {
+			severity = "info"
+		}
 		fmt.Fprintf(&fresh, "\n      - alert: %s\n        expr: %s\n", rule.Name, expr)
 		if rule.For > 0 {
 			fmt.Fprintf(&fresh, "        for: %gm\n", rule.For.Minutes())

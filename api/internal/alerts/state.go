@@ -25,6 +25,8 @@ type State struct {
 	Relays      []queries.Relay
 	Schedules   []queries.Schedule
 	Projections []queries.Projection
+	Progress    map[string]Progress // by queue
+	Unrouted    map[string]int64    // by exchange: its recent messages, if it has routed none
 
 	// Only a running broker knows Tasks and Disk, so Read leaves them empty.
 	Tasks []eventstore.Task
@@ -34,12 +36,12 @@ type State struct {
 // Read reads the state of a database. With partial, it reads only the head of each queue instead of counting all
 // messages.
 func Read(ctx context.Context, q *queries.Queries, partial bool) (*State, error) {
-	var errs [7]error
+	var errs [9]error
 	s, backlogs := State{Partial: partial}, q.Backlogs
 	if partial {
 		backlogs = q.BacklogFronts
 	}
-	if s.Queues, errs[0] = backlogs(ctx, NewDeadLetter); errors.Is(errs[0], &eventstore.Error{Code: eventstore.ViewsRebuilding}) {
+	if s.Queues, errs[0] = backlogs(ctx, Recent); errors.Is(errs[0], &eventstore.Error{Code: eventstore.ViewsRebuilding}) {
 		s.Rebuilding, errs[0] = errs[0], nil
 	}
 	if errs[0] != nil {
@@ -51,7 +53,29 @@ func Read(ctx context.Context, q *queries.Queries, partial bool) (*State, error)
 	s.Schedules, errs[4] = q.Schedules(ctx)
 	s.Projections, errs[5] = q.Projections(ctx)
 	s.Status, errs[6] = q.Status(ctx)
-	return &s, cmp.Or(errs[:]...)
+	s.Unrouted, errs[7] = q.Unrouted(ctx, Recent)
+	s.Progress, errs[8] = ReadProgress(ctx, q, s.Queues)
+	if err := cmp.Or(errs[:]...); err != nil {
+		return nil, err
+	}
+	return &s, s.readErrors(ctx, q)
+}
+
+// readErrors adds the commonest error to the progress of the queues that the alerts report as failing.
+func (s *State) readErrors(ctx context.Context, q *queries.Queries) error {
+	var failing []string
+	for queue, p := range s.Progress {
+		if max(p.Outage, p.PartlyFailing) > noProgressThreshold {
+			failing = append(failing, queue)
+		}
+	}
+	commonest, err := q.CommonestErrors(ctx, failing)
+	for queue, text := range commonest {
+		p := s.Progress[queue]
+		p.Error = text
+		s.Progress[queue] = p
+	}
+	return err
 }
 
 // formatMessageCount formats a queue's message count with a noun. It prefixes "at least" if the queues were only partly counted.

@@ -16,7 +16,7 @@ func statsCommand(c *cli) *cobra.Command {
 		Short: "Show channel statistics and latencies",
 		Long: "Show statistics of channels in the last hour, or in another period: counts, and the time from the publish, or\n" +
 			"from the due time, to the first delivery and to the ack. Percentiles have an error of at most 1 %.\n" +
-			"-o json has all counts.",
+			"FAILED counts all failed attempts, including those that made a dead letter. -o json has all counts.",
 	}
 	var since, until timeFlag
 	flags := cmd.Flags()
@@ -37,9 +37,12 @@ func statsCommand(c *cli) *cobra.Command {
 			return err
 		}
 		return c.show(list, func(t *table) {
-			t.startList("statistics", "CHANNEL", "FROM", "PUBLISHED", "COPIED", "DELIVERED", "ACKED", "RETRIED", "DEAD-LETTERED", "WAITING", "DEAD", "FIRST DELIVERY P50", "P99", "ACK P50", "P99")
+			t.startList("statistics", "CHANNEL", "FROM", "PUBLISHED", "COPIED", "DELIVERED", "ACKED", "FAILED", "RETRIED", "EXPIRED", "DEAD-LETTERED", "WAITING", "DEAD",
+				"FIRST DELIVERY P50", "P99", "ACK P50", "P99")
 			for _, s := range list.Statistics {
-				t.row(valueOrText(s.Channel, "all"), s.From, s.Published, s.Copied, s.Delivered, s.Acked, s.Retried+s.LeaseExpired, s.DeadLettered, s.Waiting, s.Dead,
+				retried := s.Retried + s.LeaseExpired
+				failed := max(s.Failed, retried) // a broker before 1.9.0 does not send Failed
+				t.row(valueOrText(s.Channel, "all"), s.From, s.Published, s.Copied, s.Delivered, s.Acked, failed, retried, s.Expired, s.DeadLettered, s.Waiting, s.Dead,
 					percentileText(s.FirstDelivery, s.FirstDelivery.P50), percentileText(s.FirstDelivery, s.FirstDelivery.P99),
 					percentileText(s.Ack, s.Ack.P50), percentileText(s.Ack, s.Ack.P99))
 			}

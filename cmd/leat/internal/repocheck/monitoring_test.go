@@ -149,11 +149,11 @@ func TestAlertsAndDashboard_Long(t *testing.T) {
 		}
 	}
 	require.NoError(t, yaml.Load([]byte(texts["../../../../docs/monitoring/alerts.yml"]), &alerts, yaml.WithKnownFields()))
-	require.Len(t, alerts.Groups[0].Rules, 22)
+	require.Len(t, alerts.Groups[0].Rules, 29)
 	for _, rule := range alerts.Groups[0].Rules {
 		query{rule.Alert, rule.Expr, rule.Annotations["summary"]}.check(t, metrics)
 		require.NotEmpty(t, rule.Annotations["summary"], rule.Alert)
-		require.Contains(t, []string{"critical", "warning"}, rule.Labels["severity"], rule.Alert)
+		require.Contains(t, []string{"critical", "warning", "info"}, rule.Labels["severity"], rule.Alert)
 		require.Regexp(t, "(?m)^\\| (`\\w+`, )?`"+rule.Alert+"`(, `\\w+`)? \\|[^|]{10,}\\|[^|]{10,}\\|$", texts["../../../../docs/operations/monitoring.md"])
 	}
 

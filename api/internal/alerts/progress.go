@@ -1,0 +1,230 @@
+package alerts
+
+import (
+	"context"
+	"time"
+
+	"leat/queries"
+)
+
+const (
+	historyMinutes = 60 // how many of a queue's minutes with events are read
+	// stragglerShare is the share of a batch that may keep failing after the rest has succeeded, without counting as an outage.
+	stragglerShare = 0.1
+	throttledShare = 0.8 // a queue that delivers this share of its deliveryRate is held back by it
+)
+
+// Progress says whether the work of a queue gets done. Its durations are lower bounds, because the statistics count by the minute.
+type Progress struct {
+	Failed, Acked, Expired, Overflowed, Discarded int64 // within the time Recent
+
+	Outage          time.Duration // how long all attempts have failed
+	PartlyFailing   time.Duration // without an outage: how long a few messages, or most attempts, have failed
+	FailingMessages int64         // the messages behind either of the two
+	Error           string        // their commonest error; only Read sets it, and only once an alert fires
+
+	Expiring  time.Duration // how long messages have kept expiring without an ack
+	Throttled bool          // the deliveryRate is why messages wait
+}
+
+// Dropped returns how many messages have recently left the queue unprocessed, or 0 if at least as many were acked. A consumer that acks
+// some messages is taken to discard the others on purpose.
+func (p Progress) Dropped() int64 {
+	dropped := p.Expired + p.Overflowed
+	if p.Acked == 0 {
+		dropped += p.Discarded
+	}
+	if dropped <= p.Acked || p.Expiring > noProgressThreshold { // the latter has an alert of its own
+		return 0
+	}
+	return dropped
+}
+
+// ReadProgress returns the progress of queues by name. It leaves out those that show no sign of trouble.
+func ReadProgress(ctx context.Context, q *queries.Queries, queues []queries.Backlog) (map[string]Progress, error) {
+	var suspects []string
+	for _, b := range queues {
+		if b.FailedWaiting+b.FailedInFlight > 0 || b.DeliveryRate > 0 && b.Ready > 0 {
+			suspects = append(suspects, b.Queue)
+		}
+	}
+	minutes, err := q.RecentMinutes(ctx, Recent, historyMinutes, suspects)
+	if err != nil {
+		return nil, err
+	}
+	histories := map[string]history{}
+	for _, m := range minutes {
+		histories[m.Queue] = append(histories[m.Queue], m)
+	}
+	progress := map[string]Progress{}
+	for _, b := range queues {
+		if h := histories[b.Queue]; h != nil {
+			progress[b.Queue] = h.progress(&b)
+		}
+	}
+	return progress, nil
+}
+
+// history has the last minutes in which a queue had events, the newest first.
+type history []queries.QueueMinute
+
+func (h history) progress(b *queries.Backlog) Progress {
+	p := Progress{Expiring: h.expiring(), Throttled: h.throttled(b)}
+	for _, m := range h {
+		if m.Age < Recent {
+			p.Failed += m.Failed
+			p.Acked += m.Acked
+			p.Expired += m.Expired
+			p.Overflowed += m.Overflowed
+			p.Discarded += m.Discarded
+		}
+	}
+	if b.Paused { // an operator has stopped the attempts, and LeatMessagesWait reminds them
+		return p
+	}
+	all := h.failuresSinceAck()
+	most := h.failuresAmongAcks()
+	switch messages := all.messages(b); {
+	case !all.failedAgain && messages <= all.acked: // most messages have succeeded, and the others await their retry
+	case messages > 1 && (all.arrived > 1 || float64(messages) > stragglerShare*float64(all.acked)):
+		p.Outage = all.duration(b)
+		p.FailingMessages = messages
+	case messages > 0:
+		p.PartlyFailing = all.duration(b)
+		p.FailingMessages = messages
+	}
+	if messages := most.messages(b); p.Outage <= noProgressThreshold && messages > most.acked && most.length() > p.PartlyFailing {
+		p.PartlyFailing = most.length()
+		p.FailingMessages = messages
+	}
+	return p
+}
+
+// period reaches from the end of one minute to the end of a later one. Both are given as the time that has passed since.
+type period struct {
+	first, last time.Duration
+	found       bool
+}
+
+// extendTo makes the period begin with an earlier minute.
+func (p *period) extendTo(m *queries.QueueMinute) {
+	p.first = max(0, m.Age-time.Minute)
+	if !p.found {
+		p.last = p.first
+		p.found = true
+	}
+}
+
+func (p *period) length() time.Duration { return p.first - p.last }
+
+// farFrom reports whether a minute lies long before the period, or long ago if there is no period yet.
+func (p *period) farFrom(m *queries.QueueMinute) bool { return m.Age-p.first >= Recent }
+
+// failures describes a period in which attempts have failed.
+type failures struct {
+	period
+	arrived     int64 // new messages
+	died        int64 // less the recovered ones, so that the probes of a circuit do not count one message many times
+	acked       int64 // the successes to compare the failures with
+	failedAgain bool  // an attempt has failed in a minute without an ack
+}
+
+// messages returns how many messages are failing, or have died of these failures.
+func (f *failures) messages(b *queries.Backlog) int64 {
+	if !f.found {
+		return 0
+	}
+	return b.FailedWaiting + b.FailedInFlight + max(0, f.died)
+}
+
+// duration includes the current backoff, but not an attempt that still runs: a long job may well succeed at its second attempt.
+func (f *failures) duration(b *queries.Backlog) time.Duration {
+	switch {
+	case b.FailedWaiting > 0:
+		return f.first
+	case f.last < Recent:
+		return f.length()
+	default:
+		return 0
+	}
+}
+
+// failuresSinceAck returns the failures since the last ack, with the acks of the minutes that led up to it. Failures from before the
+// queue was empty for a while belong to another incident.
+func (h history) failuresSinceAck() (f failures) {
+	for i, m := range h {
+		if m.Waiting == 0 && f.farFrom(&m) {
+			break
+		}
+		if m.Acked > 0 {
+			if m.FailedAfterAck > 0 {
+				f.extendTo(&m)
+			}
+			f.acked = h[i:].ackedWithin(m.Age + noProgressThreshold)
+			break
+		}
+		f.arrived += m.Arrived
+		f.died += m.Died - min(m.Recovered, f.died+m.Died)
+		if m.Failed > 0 {
+			f.extendTo(&m)
+			f.failedAgain = true
+		}
+	}
+	return f
+}
+
+func (h history) ackedWithin(age time.Duration) (acked int64) {
+	for _, m := range h {
+		if m.Age < age {
+			acked += m.Acked
+		}
+	}
+	return acked
+}
+
+// failuresAmongAcks returns the recent period in which attempts have succeeded now and then, but more have failed in each minute.
+func (h history) failuresAmongAcks() (f failures) {
+	for _, m := range h {
+		succeeded := m.Acked > 0 && m.Acked >= m.Failed
+		if m.Age >= Recent || succeeded && m.Age >= time.Minute { // the current minute may have only just begun
+			break
+		}
+		f.acked += m.Acked
+		f.died += m.Died - m.Recovered
+		if m.Acked > 0 {
+			f.extendTo(&m)
+		}
+	}
+	return f
+}
+
+// expiring returns how long messages have kept expiring since the last ack.
+func (h history) expiring() time.Duration {
+	var p period
+	for _, m := range h {
+		if m.Acked > 0 || !p.found && m.Age >= Recent {
+			break
+		}
+		if m.Expired > 0 {
+			p.extendTo(&m)
+		}
+	}
+	return p.length()
+}
+
+// throttled reports whether the queue delivers about as fast as its deliveryRate allows, or has more messages than that rate can
+// deliver in time. Either way, more consumers would not help.
+func (h history) throttled(b *queries.Backlog) bool {
+	if b.DeliveryRate == 0 || b.Ready == 0 || b.Paused || b.Idle == nil {
+		return false
+	}
+	if b.Idle.Seconds() > unattendedThreshold.Seconds()+1/b.DeliveryRate { // the consumers are gone, or hang
+		return false
+	}
+	for _, m := range h {
+		if m.Age < 2*time.Minute && float64(m.Delivered) >= throttledShare*b.DeliveryRate*60 {
+			return true
+		}
+	}
+	return float64(b.Ready)/b.DeliveryRate > longWaitThreshold.Seconds()
+}

@@ -1,0 +1,128 @@
+package alerts
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"leat/eventstore/literal"
+	"leat/queries"
+)
+
+// These conditions find work that does not get done, although no message waits for a consumer.
+
+func failingQueues(s *State) (found []finding) {
+	for _, b := range s.Queues {
+		if p := s.Progress[b.Queue]; p.Outage > noProgressThreshold {
+			detail := fmt.Sprintf("every attempt in queue %s has failed for at least %s (%s)", b.Queue, formatDuration(p.Outage), s.formatMessageCount(p.FailingMessages, "message"))
+			found = append(found, finding{queueLabels(&b), p.Outage.Seconds(), withError(detail, p.Error), failuresFix(&b)})
+		}
+	}
+	return found
+}
+
+func partlyFailingQueues(s *State) (found []finding) {
+	for _, b := range s.Queues {
+		if p := s.Progress[b.Queue]; p.PartlyFailing > noProgressThreshold {
+			detail := fmt.Sprintf("%s of queue %s kept failing for at least %s", s.formatMessageCount(p.FailingMessages, "message"), b.Queue, formatDuration(p.PartlyFailing))
+			found = append(found, finding{queueLabels(&b), p.PartlyFailing.Seconds(), withError(detail, p.Error), failuresFix(&b)})
+		}
+	}
+	return found
+}
+
+func withError(detail, commonest string) string {
+	if commonest == "" {
+		return detail
+	}
+	return fmt.Sprintf("%s; the commonest error is %q", detail, commonest)
+}
+
+// failuresFix does not begin with the retry, which would use up attempts while the cause lasts.
+func failuresFix(b *queries.Backlog) string {
+	if b.FailedWaiting+b.FailedInFlight == 0 {
+		return shellCommand("dead-letters count", b.Queue) + " -- fix the cause, then recover the dead letters"
+	}
+	return shellCommand("failures", b.Queue) + " -- fix the cause, then end the backoff with " + shellCommand("retry", b.Queue)
+}
+
+func expiringQueues(s *State) (found []finding) {
+	for _, b := range s.Queues {
+		if p := s.Progress[b.Queue]; p.Expiring > noProgressThreshold {
+			detail := fmt.Sprintf("messages of queue %s have been expiring for at least %s, and none was acked", b.Queue, formatDuration(p.Expiring))
+			fix := shellCommand("consumers", b.Queue) + " -- start or repair a consumer, or give the messages a longer TTL"
+			if b.Paused {
+				detail += ", because the queue is paused"
+				fix = shellCommand("resume", b.Queue)
+			}
+			found = append(found, finding{queueLabels(&b), p.Expiring.Seconds(), detail, fix})
+		}
+	}
+	return found
+}
+
+func droppingQueues(s *State) (found []finding) {
+	for _, b := range s.Queues {
+		p := s.Progress[b.Queue]
+		if p.Dropped() == 0 {
+			continue
+		}
+		var fates []string
+		add := func(n int64, fate string) {
+			if n > 0 {
+				fates = append(fates, fmt.Sprint(n, " ", fate))
+			}
+		}
+		add(p.Expired, "expired")
+		add(p.Overflowed, "dropped at its limit")
+		add(p.Discarded, "discarded by consumers")
+		detail := fmt.Sprintf("most messages have left queue %s unprocessed in the last %s: %s, %d acked", b.Queue, formatDuration(Recent), strings.Join(fates, ", "), p.Acked)
+		found = append(found, finding{queueLabels(&b), float64(p.Dropped()), detail, shellCommand("consumers", b.Queue)})
+	}
+	return found
+}
+
+func unroutingExchanges(s *State) (found []finding) {
+	for _, exchange := range slices.Sorted(maps.Keys(s.Unrouted)) {
+		if n := s.Unrouted[exchange]; n > 0 {
+			detail := fmt.Sprintf("exchange %s got %s in the last %s, and all were unroutable", exchange, pluralize(n, "message"), formatDuration(Recent))
+			found = append(found, finding{map[string]string{"exchange": exchange}, float64(n), detail, linksCommand(exchange) + " -- add or correct a link"})
+		}
+	}
+	return found
+}
+
+func linksCommand(source string) string {
+	return shellCommand("link list --source=" + literal.ShellWord(source))
+}
+
+// ScheduleOverdue returns how long a schedule has been due without any broker trying to run it.
+func ScheduleOverdue(s *queries.Schedule, now time.Time) time.Duration {
+	if s.Failure != "" {
+		return 0
+	}
+	return max(0, now.Sub(s.NextAt))
+}
+
+func lateSchedules(s *State) (found []finding) {
+	for _, schedule := range s.Schedules {
+		if d := ScheduleOverdue(&schedule, s.Status.Now); d > longWaitThreshold {
+			detail := fmt.Sprintf("schedule %s was due %s ago, and no broker has run it", schedule.Name, formatDuration(d))
+			found = append(found, finding{map[string]string{"schedule": schedule.Name}, d.Seconds(), detail, shellCommand("status")})
+		}
+	}
+	return found
+}
+
+// laggingProjections leaves those that have stopped to stoppedLogReaders.
+func laggingProjections(s *State) (found []finding) {
+	for _, p := range s.Projections {
+		if p.State == "live" && !p.Stopped && p.FailedPosition == nil && p.Lag > longWaitThreshold {
+			detail := fmt.Sprintf("projection %s is %s behind, so the figures and alerts that rest on it are out of date", p.Name, formatDuration(p.Lag))
+			found = append(found, finding{map[string]string{"projection": p.Name}, p.Lag.Seconds(), detail, shellCommand("projection list")})
+		}
+	}
+	return found
+}

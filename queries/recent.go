@@ -1,0 +1,147 @@
+package queries
+
+import (
+	"context"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+)
+
+// QueueMinute says what became of the messages of a queue in one minute.
+type QueueMinute struct {
+	Queue          string
+	Age            time.Duration // from the start of the minute to the time that the statistics have reached
+	Arrived        int64         // published or copied
+	Delivered      int64
+	Acked          int64
+	Failed         int64 // failed attempts
+	FailedAfterAck int64 // those of Failed that followed the minute's last ack
+	Died           int64 // messages whose last attempt failed
+	Recovered      int64
+	Expired        int64 // 0 for a delay queue, whose purpose is to forward expired messages
+	Overflowed     int64 // dropped, because the queue was full
+	Discarded      int64
+	Waiting        int64 // messages in the queue at the end of the minute, without dead letters
+}
+
+// Ages count up to the first event that the statistics lack, because it may be an ack.
+const recentMinutesSQL = `-- queries.RecentMinutes
+with statistics as materialized (
+    select p.generation,
+           coalesce((select e.at from leat_core.next_event(p.position + 1) e), statement_timestamp()) as reached
+    from leat.projections p
+    where p.name = 'statistics' and p.state = 'live'
+), chosen as materialized (
+    select c.id,
+           c.name,
+           coalesce((select d.waiting from leat.queue_depths d where d.generation = s.generation and d.channel_id = c.id), 0) as waiting,
+           c.dead_letter_expired and (c.dead_letter_to is not null or leat_core.dead_letters_by_key(c))
+               and (select t.delivered from leat.channel_totals t where t.generation = s.generation and t.channel_id = c.id) = 0 as delays
+    from statistics s
+    cross join leat.channels c
+    where c.kind = 'queue' and c.deleted_at is null
+      and (c.name in (select unnest($3::text[])) or (
+          select true
+          from leat.channel_minutes m
+          where m.generation = s.generation and m.channel_id = c.id and m.minute > s.reached - $1::interval
+            and m.retried + m.lease_expired + m.rejected + m.expired + m.overflowed + m.discarded > 0
+          limit 1))
+)
+select c.name,
+       s.reached - m.minute,
+       m.published + m.copied,
+       m.delivered,
+       m.acked,
+       m.retried + m.lease_expired + m.rejected,
+       m.failed_after_ack,
+       least(m.dead_lettered, m.rejected + m.lease_expired),
+       m.recovered,
+       case when c.delays then 0 else m.expired end,
+       m.overflowed,
+       m.discarded,
+       (c.waiting + m.waiting - sum(m.waiting) over (partition by c.id order by m.minute desc))::bigint
+from statistics s
+cross join chosen c
+cross join lateral (
+    select m.* from leat.channel_minutes m where m.generation = s.generation and m.channel_id = c.id order by m.minute desc limit $2
+) m
+order by c.id, m.minute desc`
+
+// RecentMinutes returns the last minutes with events, at most limit for each queue, the newest first. It covers the queues in which a
+// message has failed or was dropped within the time recent, and those that are named in also.
+func (q *Queries) RecentMinutes(ctx context.Context, recent time.Duration, limit int, also []string) ([]QueueMinute, error) {
+	list, err := queryWithGenericPlan(ctx, q.pool, pgx.RowToStructByPos[QueueMinute], recentMinutesSQL, recent, limit, also)
+	return list, wrapPgError(err, "read the recent statistics of queues")
+}
+
+// commonestErrorsSQL reads the log, and not leat.failing_keys, whose counts include all earlier incidents. Texts that differ only in
+// their values count together, and the newest stands for them.
+const commonestErrorsSQL = `-- queries.CommonestErrors
+select c.name, f.error
+from unnest($1::text[]) n (name)
+join leat.channels c on c.name = n.name and c.deleted_at is null
+cross join lateral (
+    select (array_agg(e.error order by e.position desc))[1] as error
+    from (
+        select e.position,
+               e.kind,
+               cardinality(e.message_ids) as messages,
+               coalesce(nullif(concat_ws(': ', nullif(e.data ->> 'errorClass', ''), nullif(left(e.data ->> 'detail', 200), '')), ''),
+                   case when e.kind = 'message.lease_expired' then 'the lease expired' end) as error,
+               count(*) filter (where e.kind = 'message.acked') over (order by e.position desc) as later_acks
+        from (
+            select e.* from leat_core.active_events() e where e.channel_id = c.id and e.message_ids is not null order by e.position desc limit 200
+        ) e
+    ) e
+    where e.kind in ('message.retried', 'message.lease_expired', 'message.dead_lettered') and e.error is not null
+    group by leat_core.without_values(e.error)
+    order by sum(e.messages) filter (where e.later_acks = 0) desc nulls last, sum(e.messages) desc, max(e.position) desc
+    limit 1
+) f`
+
+// CommonestErrors returns, by queue, the error with which most attempts have failed since the last ack, or else before it. It samples the
+// last 200 events of each queue, and leaves out a queue if none of them names an error.
+func (q *Queries) CommonestErrors(ctx context.Context, queues []string) (map[string]string, error) {
+	found, err := valuesByChannel[string](ctx, q, commonestErrorsSQL, queues)
+	return found, wrapPgError(err, "read the errors of queues")
+}
+
+// An exchange has no events with message_ids but those of routing, and rarely of an erasure. Closed partitions are not searched, so the
+// minutes that they cover do not count.
+const unroutedSQL = `-- queries.Unrouted
+with period as materialized (
+    select greatest(statement_timestamp() - $1::interval,
+        (select e.at from leat_core.active_events() e where leat_core.active_from() > 1 order by e.position limit 1)) as start
+)
+select c.name,
+       case when m.published is null or p.start <= (
+           select e.at from leat_core.active_events() e where e.channel_id = c.id and e.message_ids is not null order by e.position desc limit 1
+       ) then 0 else m.published end
+from period p
+cross join leat.channels c
+cross join lateral (
+    select sum(m.published)::bigint as published
+    from leat.channel_minutes m
+    where m.generation = ` + liveStatisticsSQL + ` and m.channel_id = c.id and m.minute > p.start
+) m
+where c.kind = 'exchange' and c.deleted_at is null`
+
+// Unrouted returns, by exchange, how many messages were published to it within the time recent, or 0 if it has routed any in that time.
+func (q *Queries) Unrouted(ctx context.Context, recent time.Duration) (map[string]int64, error) {
+	found, err := valuesByChannel[int64](ctx, q, unroutedSQL, recent)
+	return found, wrapPgError(err, "look for exchanges that route nothing")
+}
+
+// valuesByChannel runs a query whose rows have a channel's name and a value.
+func valuesByChannel[T any](ctx context.Context, q *Queries, sql string, args ...any) (map[string]T, error) {
+	type row struct {
+		Channel string
+		Value   T
+	}
+	rows, err := queryWithGenericPlan(ctx, q.pool, pgx.RowToStructByPos[row], sql, args...)
+	values := make(map[string]T, len(rows))
+	for _, r := range rows {
+		values[r.Channel] = r.Value
+	}
+	return values, err
+}
