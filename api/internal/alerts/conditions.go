@@ -161,7 +161,7 @@ func lostMessages(s *State) (found []finding) {
 			found = append(found, finding{
 				pointLabels(&p), float64(p.Lost),
 				fmt.Sprintf("retention has removed %s of stream %s that point %s had not committed: its readers get offset_gone", pluralize(p.Lost, "message"), p.Stream, p.Name),
-				literal.ShellCommand("leat point reset", []string{p.Stream, p.Name}, "--from", "earliest"),
+				lostMessagesFix(&p),
 			})
 		}
 	}
@@ -174,6 +174,17 @@ func lostMessages(s *State) (found []finding) {
 		}
 	}
 	return found
+}
+
+// lostMessagesFix moves a point to the first message that its stream still has. In a group, a reset would also rewind the partitions
+// that have lost nothing, whereas a commit never moves one back.
+func lostMessagesFix(p *eventstore.Point) string {
+	if len(p.Partitions) <= 1 {
+		return literal.ShellCommand("leat point reset", []string{p.Stream, p.Name}, "--from", "earliest")
+	}
+	lastLost := p.Next.Offset + eventstore.Offset(p.Lost) - 1
+	return shellCommand("point commit", p.Stream, p.Name, lastLost.String()) +
+		" -- accepts the loss, and moves only the partitions that retention has overtaken. A projector's error says how to repair its read model"
 }
 
 func stoppedPoints(s *State) (found []finding) {

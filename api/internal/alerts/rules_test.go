@@ -145,3 +145,13 @@ func TestWorstFindingsComeFirst(t *testing.T) {
 		Fix:    `leat consumers -- '-it'\''s 99'`,
 	}, alert.Findings[0])
 }
+
+func TestFixForLostMessagesRewindsNoPartition(t *testing.T) {
+	t.Parallel()
+	fix := func(partitions ...eventstore.PointPartition) string {
+		s := State{Points: []eventstore.Point{{Stream: "s", Name: "p", Next: eventstore.StreamPosition{Offset: 3}, Lost: 8, Partitions: partitions}}}
+		return s.Firing("readers")[0].Findings[0].Fix
+	}
+	require.Equal(t, "leat point reset s p --from earliest", fix(eventstore.PointPartition{Next: 3}))
+	require.Regexp(t, "^leat point commit s p 10 -- ", fix(eventstore.PointPartition{Next: 3}, eventstore.PointPartition{Next: 101}))
+}
