@@ -24,7 +24,10 @@ import (
 	"leat/queries"
 )
 
-const maxClockSkew = time.Second // tolerated clock skew
+const (
+	maxClockSkew      = time.Second      // tolerated clock skew
+	connectionTimeout = 20 * time.Second // a database that takes longer for a trivial query counts as hung
+)
 
 // doctor diagnoses a database and suggests fixes.
 type doctor struct {
@@ -106,6 +109,8 @@ select current_setting('server_version'),
 
 // checkConnection checks whether the server is a standby or behind a transaction pooler, and measures clock skew.
 func (d *doctor) checkConnection(ctx context.Context) bool {
+	ctx, cancel := context.WithTimeout(ctx, connectionTimeout)
+	defer cancel()
 	var (
 		version string
 		standby bool
@@ -122,7 +127,7 @@ func (d *doctor) checkConnection(ctx context.Context) bool {
 	after := time.Now()
 	switch {
 	case err != nil:
-		d.fail("connection", "", "transactions fail, as behind PgBouncer without pool_mode = transaction: %v", err)
+		d.fail("connection", "", "%s: %v", connectionFault(err), err)
 		return false
 	case standby:
 		d.fail("connection", "", "the server is a standby, where nothing can be written: use the URL of its primary, or promote it if that is gone")
@@ -139,6 +144,21 @@ func (d *doctor) checkConnection(ctx context.Context) bool {
 		d.pass("clock", "")
 	}
 	return true
+}
+
+// connectionFault says what the failure of a trivial transaction means.
+func connectionFault(err error) string {
+	refusal, refused := errors.AsType[*pgconn.PgError](err)
+	switch {
+	case refused && strings.Contains(refusal.Message, "statement pooling"): // PgBouncer has one SQLSTATE for all its errors
+		return "transactions fail, as behind PgBouncer without pool_mode = transaction"
+	case refused && !strings.HasPrefix(refusal.Code, "08") && !strings.HasPrefix(refusal.Code, "57"): // not a lost connection or a shutdown
+		return "the database refuses the session"
+	case errors.Is(err, context.DeadlineExceeded):
+		return "the database does not respond, or all connections to it are busy"
+	default:
+		return "the database cannot be reached; check that PostgreSQL is running"
+	}
 }
 
 // checkSchema checks that the PostgreSQL server and the schema version are compatible with this binary.
