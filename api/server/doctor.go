@@ -71,6 +71,7 @@ func (d doctor) runChecks(ctx context.Context) api.Examination {
 		d.checkDeniedFeatures(ctx)
 		d.reportForeignTables(ctx)
 		d.checkQueueViews(ctx)
+		d.reportIfUnserved()
 		d.checkConsumers(ctx)
 		d.checkMessageLoops(ctx)
 		d.checkDiskSpace(ctx)

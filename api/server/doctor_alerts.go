@@ -51,10 +51,23 @@ func (d *doctor) reportAlerts(name string) bool {
 	return len(firing) > 0
 }
 
+// reportIfUnserved says that all brokers have ended or hang. That is only a notice, because a database is also examined before its first
+// broker starts.
+func (d *doctor) reportIfUnserved() {
+	if s := &d.alertState; d.hasAlertState && len(s.Tasks) == 0 && len(s.Status.Brokers) == 0 && len(s.Queues)+len(s.Schedules)+len(s.Points) > 0 {
+		d.notice("brokers", "-- start a broker, or restart one that hangs", "no broker is alive, so no schedule runs and the statistics stand still")
+	}
+}
+
 // checkConsumers looks for queues and readers that are stuck.
 func (d *doctor) checkConsumers(ctx context.Context) {
-	if d.hasAlertState && d.alertState.Rebuilding == nil && !d.reportAlerts("queues") {
-		d.pass("queues", "")
+	if d.hasAlertState && d.alertState.Rebuilding == nil {
+		firing := d.reportAlerts("queues")
+		if old := d.alertState.OldDeadLetters(); old != "" {
+			d.notice("queues", "leat dead-letters count -- then recover or purge them", "%s", old)
+		} else if !firing {
+			d.pass("queues", "")
+		}
 	}
 	if d.hasAlertState && !d.reportAlerts("readers") {
 		d.pass("readers", "")

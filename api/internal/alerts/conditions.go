@@ -107,6 +107,30 @@ func newDeadLetters(s *State) (found []finding) {
 	return found
 }
 
+// OldDeadLetters describes the dead letters of the queues that LeatDeadLetters no longer names, or returns "". They are work that is
+// not done, but no rule reports them, because it would fire for as long as a queue keeps any.
+func (s *State) OldDeadLetters() string {
+	var most queries.Backlog
+	var queues int64
+	for _, b := range s.Queues {
+		if b.Dead == 0 || b.NewDead > 0 {
+			continue
+		}
+		queues++
+		if b.Dead > most.Dead {
+			most = b
+		}
+	}
+	if queues == 0 {
+		return ""
+	}
+	text := fmt.Sprintf("queue %s still has %s", most.Queue, s.formatMessageCount(most.Dead, "dead letter"))
+	if queues > 1 {
+		text += ", and there are more in " + pluralize(queues-1, "other queue")
+	}
+	return text
+}
+
 func openCircuits(s *State) (found []finding) {
 	for _, b := range s.Queues {
 		if b.OpenCircuits > 0 {

@@ -2,9 +2,11 @@ package cli
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -22,7 +24,7 @@ func doctorCommand(c *cli) *cobra.Command {
 			"The check 'views' compares only a sample of up to 1,500 recent messages with the log; leat verify compares all.\n" +
 			"With a large backlog, the check 'queues' reads only the front of each queue, and reports a lower bound.\n\n" +
 			"What the checks detect:\n" +
-			"  connection   a failing connection, or statement pooling\n" +
+			"  connection   a database that is down or hangs, or statement pooling\n" +
 			"  clock        clock skew of more than a second\n" +
 			"  schema       an outdated server or schema\n" +
 			"  rights       missing roles or privileges\n" +
@@ -40,7 +42,8 @@ func doctorCommand(c *cli) *cobra.Command {
 			"  hosting      functions and views that the server refuses, and what is lost, for information\n" +
 			"  tables       tables of an application in Leat's schemas, for information\n" +
 			"  views        queue views that are lost, or differ from the log\n" +
-			"  queues       alerts about queues; dead letters and open circuits are only notices\n" +
+			"  brokers      a broker that hangs; with --database-url, a notice if none is alive\n" +
+			"  queues       alerts about queues and exchanges; dead letters, open circuits, and poison, dropped or unroutable messages are only notices\n" +
 			"  readers      alerts about points, projections, relays, mirrors and schedules; a point that has been retrying for 2 minutes is a notice\n" +
 			"  flows        a chain of causes that has grown by 100 messages within five minutes\n" +
 			"  disk         low disk space\n" +
@@ -72,6 +75,23 @@ func doctorCommand(c *cli) *cobra.Command {
 		return err
 	})
 	return cmd
+}
+
+// livenessTimeout is how long the doctor waits for a broker's first sign of life.
+const livenessTimeout = 20 * time.Second
+
+// Examine first makes sure that the broker does not hang. The examination has no timeout, because its time grows with the catalog.
+func (r remoteMaintainer) Examine(ctx context.Context) (api.Examination, error) {
+	probe, cancel := context.WithTimeout(ctx, livenessTimeout)
+	defer cancel()
+	if errors.Is(r.Live(probe), context.DeadlineExceeded) {
+		return api.Examination{Checks: []api.Check{{
+			Name:   "brokers",
+			Detail: fmt.Sprintf("the broker has not responded for %s: it hangs, or the network drops its packets", livenessTimeout),
+			Mend:   "-- check the network, or restart the broker. --database-url examines the database without it",
+		}}}, nil
+	}
+	return r.Client.Examine(ctx)
 }
 
 // failedChecksError names the checks that have failed.
