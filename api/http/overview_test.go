@@ -56,3 +56,37 @@ func TestOverviewHasTheFiguresOfAlerts(t *testing.T) {
 	require.Equal(t, []api.Backlog{{Queue: "full", Delayed: 1}}, overview.AlertBacklogs)
 	require.InDelta(t, 1, overview.Alerts[0].Findings[0].Value, 0)
 }
+
+// The alert names the commonest error since the last ack, but only to users who may read the queue. The next ack ends it.
+func TestOverviewReportsAnOutage(t *testing.T) {
+	t.Parallel()
+	s := setupUsers(t)
+	s.declare("q", `{"policy":{"retry":{"baseDelay":"1h","maxDelay":"1h"}}}`)
+	settle := func(verb, fields string) {
+		s.publish("q", `{"payload":1}`)
+		body := fmt.Sprintf(`{"receipts":[%q]%s}`, s.poll("q", 1)[0].Receipt, fields)
+		settled := read[api.SettleResult](s.must(200, "POST", "/v1/queues/q/"+verb, body))
+		s.must(200, "GET", fmt.Sprint("/v1/stats?wait=1m&minPosition=", settled.Position), "")
+	}
+	overview := func(user site) api.Overview { return read[api.Overview](user.must(200, "GET", "/v1/overview", "")) }
+	for range 3 {
+		settle("nack", `,"reason":"an earlier incident"`)
+	}
+	settle("ack", "")
+	settle("nack", `,"reason":"no bank for order 4711"`)
+	settle("nack", `,"reason":"no bank for order 4712"`)
+	settle("nack", `,"reason":"timeout"`)
+	require.Empty(t, overview(s).Alerts)
+
+	_, err := s.pool.Exec(t.Context(), `update leat.channel_minutes set minute = minute - interval '7 minutes'`)
+	require.NoError(t, err)
+	reader := overview(s.user("reader", "", may("q", "read")))
+	require.Equal(t, []api.Backlog{{Queue: "q", Delayed: 6, Retrying: 6, Failed: 6, Error: "no bank for order 4712"}}, reader.AlertBacklogs)
+	publisher := overview(s.user("publisher", "", may("q", "publish")))
+	require.Equal(t, "LeatAttemptsFail", publisher.Alerts[0].Name)
+	require.NotContains(t, fmt.Sprint(publisher), "no bank")
+	require.Empty(t, overview(s.user("stranger", "", may("other", "read"))).Alerts)
+
+	settle("ack", "")
+	require.Empty(t, overview(s).Alerts)
+}

@@ -46,7 +46,7 @@ func TestStatistics(t *testing.T) {
 	require.Positive(t, got.Ack.Max)
 	got.FirstDelivery, got.Ack = api.Latencies{}, api.Latencies{}
 	require.Equal(t, api.Statistics{
-		Channel: "q", From: list.From, To: list.To, Published: 3, Delivered: 3, Acked: 1, Retried: 1, DeadLettered: 1, Waiting: 1, Dead: 1,
+		Channel: "q", From: list.From, To: list.To, Published: 3, Delivered: 3, Acked: 1, Failed: 2, Retried: 1, DeadLettered: 1, Waiting: 1, Dead: 1,
 	}, got)
 	total, err := broker.Statistics(ctx, client.StatisticsFilter{From: list.From, To: list.To, Step: time.Minute, Total: true})
 	require.NoError(t, err)

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"fmt"
 	"testing"
 	"time"
 
@@ -38,4 +39,14 @@ func TestDoctorNamesARetryingPoint(t *testing.T) {
 	execute(t, pool, `select leat.commit_point('s', 'single', 0, 0)`)
 	execute(t, pool, `select leat.fail_point('s', 'group', 0, 'again') from generate_series(1, 3)`)
 	require.Empty(t, notices(time.Hour), "one point has moved on, and the other has stopped")
+}
+
+func TestDoctorNoticesThatNoBrokerIsAlive(t *testing.T) {
+	t.Parallel()
+	pool := dbtest.Borrow(t)
+	execute(t, pool, `select leat_core.declare_channel('q', 'queue', 'standard', '{}', 'test')`)
+	execute(t, pool, `insert into leat.brokers (id, looks, since, until) values ('b', false, now(), now() + interval '1 day')`)
+	require.NotContains(t, fmt.Sprint(Examine(t.Context(), pool)), "no broker is alive")
+	execute(t, pool, `update leat.brokers set until = now()`)
+	require.Contains(t, fmt.Sprint(Examine(t.Context(), pool)), "brokers true no broker is alive")
 }

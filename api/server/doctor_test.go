@@ -375,3 +375,18 @@ func TestDoctorWarnsBeforeMemoryRunsOut(t *testing.T) {
 	checks := examined(t, dbtest.URL(dbtest.New(t))).Checks
 	require.Regexp(t, `needs about \d{2,} MiB`, checks[slices.IndexFunc(checks, func(c api.Check) bool { return c.Name == "memory" })].Detail)
 }
+
+func TestDoctorBlamesAPoolerOnlyForItsOwnError(t *testing.T) {
+	t.Parallel()
+	_, noServer := pgconn.Connect(t.Context(), "host="+t.TempDir())
+	for err, want := range map[error]string{
+		noServer:                 "cannot be reached",
+		context.DeadlineExceeded: "does not respond",
+		&pgconn.PgError{Code: "57P01", Message: "terminating connection due to administrator command"}:      "cannot be reached",
+		&pgconn.PgError{Code: "08P01", Message: "server conn crashed?"}:                                     "cannot be reached",
+		&pgconn.PgError{Code: "53300", Message: "sorry, too many clients already"}:                          "refuses the session",
+		&pgconn.PgError{Code: "08P01", Message: "transaction blocks not allowed in statement pooling mode"}: "pool_mode",
+	} {
+		require.Contains(t, connectionFault(err), want, err)
+	}
+}

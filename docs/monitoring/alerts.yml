@@ -49,6 +49,18 @@ groups:
         annotations:
           summary: A consumer of the queue {{ $labels.queue }} has held a message for {{ $value | humanizeDuration }}.
 
+      - alert: LeatAttemptsFail
+        expr: max by (queue) (leat_queue_failing_seconds) > 300
+        labels: {severity: warning}
+        annotations:
+          summary: Every attempt in the queue {{ $labels.queue }} has failed for at least {{ $value | humanizeDuration }}.
+
+      - alert: LeatMessagesExpire
+        expr: max by (queue) (leat_queue_expiring_seconds) > 300
+        labels: {severity: warning}
+        annotations:
+          summary: Messages of the queue {{ $labels.queue }} have been expiring for at least {{ $value | humanizeDuration }}, and none was acked.
+
       - alert: LeatQueueAlmostFull
         expr: max by (queue) (leat_queue_limit_used_ratio) > 0.9
         for: 5m
@@ -166,3 +178,40 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: Circuit breakers block {{ $value }} routing keys of the queue {{ $labels.queue }}.
+
+      - alert: LeatMessagesKeepFailing
+        expr: max by (queue) (leat_queue_partly_failing_seconds) > 300
+        for: 5m
+        labels: {severity: info}
+        annotations:
+          summary: Some messages of the queue {{ $labels.queue }} keep failing.
+
+      - alert: LeatMessagesDropped
+        expr: max by (queue) (leat_queue_dropped_messages) > 0
+        for: 5m
+        labels: {severity: info}
+        annotations:
+          summary: Most messages leave the queue {{ $labels.queue }} unprocessed.
+
+      - alert: LeatUnroutable
+        expr: max by (exchange) (leat_exchange_unroutable_messages) > 0
+        for: 5m
+        labels: {severity: info}
+        annotations:
+          summary: All recent messages of the exchange {{ $labels.exchange }} were unroutable.
+
+      - alert: LeatScheduleLate
+        expr: max by (schedule) (leat_schedule_overdue_seconds) > 300
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The schedule {{ $labels.schedule }} was due {{ $value | humanizeDuration }} ago.
+
+      - alert: LeatProjectionLag
+        expr: >
+          max by (projection) (leat_projection_lag_seconds) > 300
+          unless max by (projection) (leat_projection_failed + leat_projection_stopped) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The projection {{ $labels.projection }} is {{ $value | humanizeDuration }} behind.

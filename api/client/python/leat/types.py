@@ -37,7 +37,7 @@ class Alert(TypedDict):
     name: str
     """name of the rule in Prometheus"""
     notice: NotRequired[bool]
-    """true: consumers have failed messages, but the broker is healthy, and leat doctor passes"""
+    """true: it needs attention, but may be intended or harmless, so leat doctor passes"""
     title: str
 
 
@@ -156,6 +156,14 @@ class Backlog(TypedDict):
     """consumers that are connected to any broker; polls do not count"""
     dead: int
     delayed: int
+    deliveryRate: NotRequired[float]
+    """the queue's rate limit, in deliveries per second"""
+    error: NotRequired[str]
+    """the commonest error, while an alert reports failing attempts, for a user who may read the queue"""
+    expired: NotRequired[int]
+    """messages that expired in the last 10 minutes, unless the queue only serves to delay them"""
+    failed: NotRequired[int]
+    """attempts that failed in the last 10 minutes"""
     idleSeconds: NotRequired[float]
     """time since a consumer last took or settled a message; absent if none has, or if no message is ready"""
     inFlight: int
@@ -164,6 +172,10 @@ class Backlog(TypedDict):
     paused: NotRequired[bool]
     queue: str
     ready: int
+    retrying: NotRequired[int]
+    """those of the delayed messages that have failed before, and wait for their next attempt"""
+    throttled: NotRequired[bool]
+    """true: messages wait because of deliveryRate, so more consumers would not help"""
     waitSeconds: float
     """time since that message was published, or since its delay or backoff ended"""
 
@@ -1547,8 +1559,10 @@ class Overview(TypedDict):
     at: str
     """time by the database's clock"""
     backlogs: list[Backlog]
-    """up to 10 queues that hold messages: the longest wait first, then the most dead letters"""
+    """up to 10 queues that hold messages, or whose messages have recently failed or expired: the longest wait first, then the most dead letters"""
     dead: int
+    deadLetterBacklogs: NotRequired[list[Backlog]]
+    """up to 10 queues with dead letters of any age, the most first"""
     delayed: int
     inFlight: int
     lags: list[ReaderLag]
@@ -2695,6 +2709,8 @@ Statistics = TypedDict(
         "delivered": "int",
         "discarded": "int",
         "expired": "int",
+        # failed attempts: retried, leaseExpired, and the nacks that made dead letters
+        "failed": "NotRequired[int]",
         # for messages whose first delivery was in the interval: time since the publish, or since the due time
         "firstDelivery": "Latencies",
         "from": "str",

@@ -85,6 +85,17 @@ func TestSameRulesEverywhere_System(t *testing.T) {
 		"LeatReaderLostMessages map[point:paused stream:short]", "LeatReaderStopped map[mirror:m]", "LeatReaderStopped map[projection:failures]",
 		"LeatDeadLetters map[queue:failing]", "LeatCircuitOpen map[queue:failing]", "LeatMessagesStayInFlight map[queue:busy]",
 	}
+	requireAlerts(t, broker, prometheus, want)
+
+	alone := clitest.Command(t.Context(), "", "doctor", "--database-url", clitest.Value[api.Status](broker, "status").DatabaseURL)
+	require.NotZero(t, alone.Code)
+	require.Regexp(t, `readers +WRONG: point p of stream s is 1 message behind, and has had no reader for 6\d minutes. Fix: leat point show s p\n`, alone.Out)
+	require.Regexp(t, `queues +notice: queue failing has 1 dead letter from the last 10 minutes`, alone.Out)
+}
+
+// requireAlerts waits until the overview, the doctor and Prometheus report exactly the wanted alerts.
+func requireAlerts(t *testing.T, broker *clitest.Process, prometheus string, want []string) {
+	t.Helper()
 	require.EventuallyWithT(t, func(c *assert.CollectT) {
 		var overview api.Overview
 		require.NoError(c, json.Unmarshal(broker.Get("/v1/overview"), &overview))
@@ -107,9 +118,4 @@ func TestSameRulesEverywhere_System(t *testing.T) {
 		}
 		require.ElementsMatch(c, lines, doctor)
 	}, clitest.Timeout, time.Second)
-
-	alone := clitest.Command(t.Context(), "", "doctor", "--database-url", clitest.Value[api.Status](broker, "status").DatabaseURL)
-	require.NotZero(t, alone.Code)
-	require.Regexp(t, `readers +WRONG: point p of stream s is 1 message behind, and has had no reader for 6\d minutes. Fix: leat point show s p\n`, alone.Out)
-	require.Regexp(t, `queues +notice: queue failing has 1 dead letter from the last 10 minutes`, alone.Out)
 }
