@@ -45,7 +45,10 @@ with statistics as materialized (
           from leat.channel_minutes m
           where m.generation = s.generation and m.channel_id = c.id and m.minute > s.reached - $1::interval
             and m.retried + m.lease_expired + m.rejected + m.expired + m.overflowed + m.discarded > 0
-          limit 1))
+          limit 1
+      ) or (
+          select m.expired > 0 from leat.channel_minutes m where m.generation = s.generation and m.channel_id = c.id order by m.minute desc limit 1
+      ))
 )
 select c.name,
        s.reached - m.minute,
@@ -68,7 +71,7 @@ cross join lateral (
 order by c.id, m.minute desc`
 
 // RecentMinutes returns the last minutes with events, at most limit for each queue, the newest first. It covers the queues in which a
-// message has failed or was dropped within the time recent, and those that are named in also.
+// message has failed or was dropped within the time recent, those whose last minute has an expiry, and those that are named in also.
 func (q *Queries) RecentMinutes(ctx context.Context, recent time.Duration, limit int, also []string) ([]QueueMinute, error) {
 	list, err := queryWithGenericPlan(ctx, q.pool, pgx.RowToStructByPos[QueueMinute], recentMinutesSQL, recent, limit, also)
 	return list, wrapPgError(err, "read the recent statistics of queues")

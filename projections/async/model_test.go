@@ -378,7 +378,7 @@ func requireTotals(t testing.TB, pool *pgxpool.Pool) {
 		if e.Kind == "channel.deleted" {
 			maps.DeleteFunc(want, func(key [2]any, _ int64) bool { return key[0] == e.Channel })
 		}
-		nacked := e.Actor != "leat" && slices.Contains([]string{"rejected", "non_retryable", "retries_exhausted"}, e.Reason)
+		nacked := e.Kind == "message.dead_lettered" && e.Actor != "leat" && slices.Contains([]string{"rejected", "non_retryable", "retries_exhausted"}, e.Reason)
 		if nacked || e.Kind == "message.retried" || e.Kind == "message.lease_expired" {
 			want[[2]any{e.Channel, "failed"}] += int64(len(e.IDs))
 		}

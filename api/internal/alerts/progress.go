@@ -1,6 +1,7 @@
 package alerts
 
 import (
+	"cmp"
 	"context"
 	"time"
 
@@ -191,23 +192,29 @@ func (h history) failuresAmongAcks() (f failures) {
 		}
 		f.acked += m.Acked
 		f.died += m.Died - m.Recovered
-		if m.Acked > 0 {
+		if m.Acked > 0 && !succeeded {
 			f.extendTo(&m)
 		}
 	}
 	return f
 }
 
-// expiring returns how long messages have kept expiring since the last ack.
+// expiring returns how long messages have kept expiring since the last ack. That lasts until the next expiry is overdue, so that a
+// nightly job which always expires is still reported in the morning.
 func (h history) expiring() time.Duration {
 	var p period
+	var interval time.Duration // between the last two minutes with expiries
 	for _, m := range h {
-		if m.Acked > 0 || !p.found && m.Age >= Recent {
+		if m.Acked > 0 {
 			break
 		}
 		if m.Expired > 0 {
 			p.extendTo(&m)
+			interval = cmp.Or(interval, p.length())
 		}
+	}
+	if p.last >= Recent+min(interval, 24*time.Hour) {
+		return 0
 	}
 	return p.length()
 }
