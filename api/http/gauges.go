@@ -114,6 +114,7 @@ var mirrorGauges = []gauge[queries.Mirror]{
 func scheduleGauges(now time.Time) []gauge[queries.Schedule] {
 	return []gauge[queries.Schedule]{
 		{"schedule_failed", "1: the message that is due could not be published.", func(s *queries.Schedule) float64 { return boolToFloat(s.Failure != "") }},
+		{"schedule_unroutable", "1: no link took the message of the last run.", func(s *queries.Schedule) float64 { return boolToFloat(s.Unroutable) }},
 		{"schedule_overdue_seconds", "How long the schedule has been due without a broker trying to run it.", func(s *queries.Schedule) float64 { return alerts.ScheduleOverdue(s, now).Seconds() }},
 	}
 }

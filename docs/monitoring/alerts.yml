@@ -114,6 +114,12 @@ groups:
         annotations:
           summary: The projection, relay, mirror or schedule {{ $labels.projection }}{{ $labels.relay }}{{ $labels.mirror }}{{ $labels.schedule }} has stopped.
 
+      - alert: LeatScheduleMissed
+        expr: max by (schedule) (leat_schedule_unroutable) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: The last run of the schedule {{ $labels.schedule }} was unroutable.
+
       - alert: LeatLogHeldBack
         expr: max(leat_log_settled_held_seconds) > 60
         labels: {severity: warning}

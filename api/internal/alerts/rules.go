@@ -139,6 +139,12 @@ var Rules = []Rule{
 		title:   "Stopped", doctorCheck: "readers", find: stoppedLogReaders,
 	},
 	{
+		Name:    "LeatScheduleMissed",
+		Expr:    "max by (schedule) (leat_schedule_unroutable) > 0",
+		Summary: "The last run of the schedule {{ $labels.schedule }} was unroutable.",
+		title:   "Schedules reach no queue", doctorCheck: "readers", find: missedSchedules,
+	},
+	{
 		Name:    "LeatLogHeldBack",
 		Expr:    fmt.Sprintf("max(leat_log_settled_held_seconds) > %.0f", logBlockedThreshold.Seconds()),
 		Summary: "An open transaction has held back the readers of the log for {{ $value | humanizeDuration }}.",

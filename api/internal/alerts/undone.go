@@ -98,6 +98,19 @@ func linksCommand(source string) string {
 	return shellCommand("link list --source=" + literal.ShellWord(source))
 }
 
+func missedSchedules(s *State) (found []finding) {
+	for _, schedule := range s.Schedules {
+		if schedule.Unroutable {
+			found = append(found, finding{
+				labels: map[string]string{"schedule": schedule.Name},
+				detail: fmt.Sprintf("the last run of schedule %s was unroutable: no link of exchange %s took it", schedule.Name, schedule.Channel),
+				fix:    linksCommand(schedule.Channel) + " -- add or correct a link, then repeat the run with " + shellCommand("schedule run", schedule.Name),
+			})
+		}
+	}
+	return found
+}
+
 // ScheduleOverdue returns how long a schedule has been due without any broker trying to run it.
 func ScheduleOverdue(s *queries.Schedule, now time.Time) time.Duration {
 	if s.Failure != "" {

@@ -2566,6 +2566,8 @@ class Schedule(TypedDict):
     failure: NotRequired[str]
     """why the message that is due could not be published; the broker tries again"""
     headers: NotRequired[Any]
+    lastRun: NotRequired[ScheduleRun]
+    """absent if the schedule has not run, or the user may not read its channel; a list has it only with lastRun=true"""
     messageId: NotRequired[int]
     """the last message"""
     next: list[str]
@@ -2583,6 +2585,24 @@ class Schedule(TypedDict):
 
 class ScheduleList(TypedDict):
     schedules: list[Schedule]
+
+
+class ScheduleRun(TypedDict):
+    actor: NotRequired[str]
+    at: str
+    """when the message was published"""
+    channel: str
+    """the channel of that message"""
+    endedAt: NotRequired[str]
+    """when it left its queue, or became a dead letter"""
+    error: NotRequired[str]
+    """its last failure, unless it was acked afterwards"""
+    manual: bool
+    """true: the actor ran the schedule by hand"""
+    messageId: int
+    """the message or copy that has this outcome"""
+    outcome: Literal["unroutable", "dead", "expired", "discarded", "removed", "retrying", "unknown", "waiting", "running", "acked", "streamed", "routed"]
+    """removed: cancelled, purged or deleted with its channel; routed: passed on to channels that the user may not read; unknown: the history is no longer in the log, or too long"""
 
 
 class ScheduleSpec(TypedDict):

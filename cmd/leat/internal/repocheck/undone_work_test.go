@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"os/exec"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -48,7 +49,7 @@ var healthyWorkloads = []workload{
 	{channel: "delays", flags: "--dead-letter-expired --dead-letter-to sink --dead-letter-keep=false", act: func(a actor) { a.publish(5, `,"ttl":"1ms"`) }},
 	{channel: "filters", flags: "--kind exchange --type topic", act: func(a actor) {
 		a.Leat("link", "declare", a.channel, "history", "--pattern", "wanted")
-		a.publish(1, `,"routingKey":"wanted"`)
+		a.runSchedule("wanted")
 		a.publish(5, `,"routingKey":"other"`)
 	}},
 }
@@ -71,6 +72,11 @@ var troubledWorkloads = []workload{
 		a.succeed(1)
 	}, []string{"LeatMessagesDropped map[queue:overflows]"}},
 	{"no-links", "--kind exchange --type fanout", func(a actor) { a.publish(5, "") }, []string{"LeatUnroutable map[exchange:no-links]"}},
+	{"nightly", "--kind exchange --type topic", func(a actor) {
+		a.Leat("link", "declare", a.channel, "history", "--pattern", "wanted")
+		a.publish(1, `,"routingKey":"wanted"`)
+		a.runSchedule("misspelt")
+	}, []string{"LeatScheduleMissed map[schedule:nightly]"}},
 }
 
 // Each way in which work silently does not get done raises its alert in the overview, the doctor and Prometheus, and what only looks
@@ -85,7 +91,7 @@ func TestUndoneWorkIsReported_System(t *testing.T) {
 	broker.Leat("channel", "declare", "history", "--kind", "stream")
 	broker.Leat("channel", "declare", "sink")
 	broker.Leat("pause", "sink") // so that it needs no consumer
-	want := runWorkloads(t, broker, append(healthyWorkloads, troubledWorkloads...))
+	want := runWorkloads(t, broker, slices.Concat(healthyWorkloads, troubledWorkloads))
 	requireAlerts(t, broker, prometheus, want)
 
 	doctor := broker.Exits(1, "", "doctor").Out
@@ -140,6 +146,11 @@ type actor struct {
 func (a actor) publish(n int, fields string) {
 	messages := strings.Repeat(`,{"payload":1`+fields+`}`, n)
 	a.Sendf("POST /v1/channels/"+a.channel+"/messages", `{"messages":[%s]}`, messages[1:])
+}
+
+func (a actor) runSchedule(key string) {
+	a.Leat("schedule", "declare", a.channel, "1", "--cron", "0 3 * * *", "--to", a.channel, "--key", key)
+	a.Leat("schedule", "run", a.channel)
 }
 
 // take publishes and receives messages, and returns their receipts as JSON.

@@ -32,7 +32,21 @@ tests:
       - {series: 'leat_stream_point_stopped{instance="a", stream="s", point="p"}', values: 0x10 1x20}
       - {series: 'leat_relay_failed{instance="a", relay="r"}', values: 0x10 1x20}
       - {series: 'leat_disk_low{instance="a"}', values: 0x10 1x20}
+      - {series: 'leat_queue_failing_seconds{instance="a", queue="q"}', values: 0+60x30}
+      - {series: 'leat_projection_lag_seconds{instance="a", projection="statistics"}', values: 600x30}
     alert_rule_test:
+      - {eval_time: 5m, alertname: LeatAttemptsFail}
+      - eval_time: 6m
+        alertname: LeatAttemptsFail
+        exp_alerts:
+          - exp_labels: {severity: warning, queue: q}
+            exp_annotations: {summary: Every attempt in the queue q has failed for at least 6m 0s.}
+      - eval_time: 6m
+        alertname: LeatProjectionLag
+        exp_alerts:
+          - exp_labels: {severity: warning, projection: statistics}
+            exp_annotations: {summary: The projection statistics is 10m 0s behind.}
+      - {eval_time: 12m, alertname: LeatProjectionLag} # it has failed, which LeatReaderStopped reports
       - {eval_time: 11m, alertname: LeatDown}
       - eval_time: 12m
         alertname: LeatDown
