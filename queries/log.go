@@ -136,7 +136,7 @@ type Moment = history.Moment
 //	// WithArchive continues into the archive (see ContinueInto) if the filter names a time, position or message that
 //	// only the archive has. OnOmitted, if set, is then told what is left out all the same, before the first event is read.
 //	WithArchive bool
-//	OnOmitted   func(spec.Omission)
+//	OnOmitted   func(spec.Omission) `json:"-"`
 type EventsFilter = history.EventsFilter
 
 // LogReader reads the log in order, or in reverse order, piece by piece.

@@ -2,6 +2,7 @@ package queries_test
 
 import (
 	"bytes"
+	"encoding/json"
 	"fmt"
 	"slices"
 	"testing"
@@ -10,6 +11,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 	"leat/queries"
 )
 
@@ -195,4 +197,14 @@ func TestReadLogGoesOn(t *testing.T) {
 		require.Greater(t, len(want), 8, name)
 		require.Equal(t, want, seen, name)
 	}
+}
+
+// Programs log and store their filters.
+func TestEventsFilterAsJSON(t *testing.T) {
+	t.Parallel()
+	text, err := json.Marshal(queries.EventsFilter{Channel: "orders", OnOmitted: func(spec.Omission) {}})
+	require.NoError(t, err)
+	var f queries.EventsFilter
+	require.NoError(t, json.Unmarshal(text, &f))
+	require.Equal(t, queries.EventsFilter{Channel: "orders"}, f)
 }

@@ -35,7 +35,7 @@ type EventsFilter struct {
 	// WithArchive continues into the archive (see ContinueInto) if the filter names a time, position or message that
 	// only the archive has. OnOmitted, if set, is then told what is left out all the same, before the first event is read.
 	WithArchive bool
-	OnOmitted   func(spec.Omission)
+	OnOmitted   func(spec.Omission) `json:"-"`
 }
 
 func (f *EventsFilter) omit(o spec.Omission) {
