@@ -3,7 +3,6 @@ package httpapi
 import (
 	"cmp"
 	"errors"
-	"math"
 	"net/http"
 	"slices"
 	"time"
@@ -77,9 +76,7 @@ func (s *server) getFlow(c *call) error {
 		response.Messages, channels = append(response.Messages, flowMessageOf(m)), append(channels, m.Channel)
 		oldest = slices.Min(append([]eventstore.MessageID{oldest, m.OriginID}, m.CausedBy...))
 	}
-	if response.Missing, err = s.Queries.MissingRanges(c.ctx(), eventstore.Position(oldest), math.MaxInt64); err != nil {
-		return err
-	}
+	response.Missing = flow.Missing
 	response.Truncated = response.Truncated || len(response.Missing) > 0
 	if filter.Scope == queries.FlowDescendants {
 		oldest = id

@@ -1,6 +1,7 @@
 package history
 
 import (
+	"cmp"
 	"context"
 	"slices"
 
@@ -47,6 +48,18 @@ func (l *Log) MissingRanges(ctx context.Context, low, high eventstore.Position) 
 		gaps = a.Files.Missing(low, high)
 		return nil
 	})
+	return gaps, err
+}
+
+// Gaps returns the gaps that overlap a range. The database forgets a gap when retention passes it, so the older ones come
+// from the archive, if the query has needed that. Call it after the query's other reads.
+func (v *View) Gaps(ctx context.Context, low, high eventstore.Position) (gaps [][2]eventstore.Position, err error) {
+	if v.db != nil {
+		gaps, err = v.db.gaps(ctx, low, high)
+	}
+	if a := v.archived; a != nil {
+		gaps = slices.Compact(append(a.Files.Missing(low, min(high, a.End)), gaps...))
+	}
 	return gaps, err
 }
 
@@ -99,6 +112,27 @@ func (r *LogReader) reportGaps(ctx context.Context) error {
 	gaps, err := r.gaps(ctx)
 	for _, o := range gapOmissions(gaps) {
 		r.filter.omit(o)
+	}
+	return err
+}
+
+// reportArchivedGapsOfMessage tells the filter's OnOmitted of the archive's gaps that may have had events of its message.
+func (r *LogReader) reportArchivedGapsOfMessage(ctx context.Context) error {
+	f := &r.filter
+	var gaps [][2]eventstore.Position
+	err := r.log.ReadOnPrimary(ctx, func(v *View) error {
+		b, err := v.findCreation(ctx, f.MessageID)
+		if err != nil || !v.isOld(f.MessageID) || b != nil && !v.inArchive(b) {
+			return err
+		}
+		a, err := v.OpenArchive()
+		if err == nil {
+			gaps = a.Files.Missing(max(f.From, eventstore.Position(f.MessageID)), min(cmp.Or(f.To, a.End), a.End))
+		}
+		return err
+	})
+	for _, o := range gapOmissions(gaps) {
+		f.omit(o)
 	}
 	return err
 }

@@ -83,15 +83,14 @@ func (a *Archive) PositionsFrom(begin eventstore.Position, f *EventsFilter) (all
 // search goes back page by page until the history ends.
 func (l *Log) PositionsToSearch(ctx context.Context, f *EventsFilter, whole bool) (all Range, gaps [][2]eventstore.Position, err error) {
 	err = l.ReadOnPrimary(ctx, func(v *View) error {
-		all, err = v.SearchablePositions(ctx, f)
+		if all, err = v.SearchablePositions(ctx, f); err == nil {
+			gaps, err = v.Gaps(ctx, all.Low, all.High)
+		}
 		return err
 	})
 	// The previous page has sent the caller on to the archive, which has nothing older.
 	if gone, ok := errors.AsType[*eventstore.Error](err); ok && whole && l.archive != nil && gone.Code == eventstore.EventsGone && gone.First == f.To+1 {
 		all, err = Range{gone.First, f.To}, nil
-	}
-	if err == nil && f.AcrossGaps {
-		gaps, err = l.MissingRanges(ctx, all.Low, all.High)
 	}
 	return all, gaps, err
 }

@@ -71,8 +71,9 @@ func (r *LogReader) archivedRange(ctx context.Context, after eventstore.Position
 	if f.MessageID != 0 { // a message has its whole history, or is refused
 		if r.log.archive != nil && !f.Kept && eventstore.Position(f.MessageID) < start.position {
 			r.logBegin = start.position
+			err = r.reportArchivedGapsOfMessage(ctx)
 		}
-		return old, nil
+		return old, err
 	}
 	byPosition := f.startsBeforeLog(start.position, 0)
 	if !byPosition && !start.cuts(f.From, f.Since) {

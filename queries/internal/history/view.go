@@ -118,6 +118,11 @@ func (v *View) CheckComplete(ctx context.Context, r Range) error {
 		InDatabase: func(db *Database, part Range) error {
 			return errors.Join(db.CheckRetained(ctx, part.Low), db.checkGaps(ctx, part.Low, part.High))
 		},
-		InArchive: func(a *Archive, part Range) error { return a.checkRetained(part.Low) },
+		InArchive: func(a *Archive, part Range) error {
+			if gaps := a.Files.Missing(part.Low, min(part.High, r.High)); len(gaps) > 0 {
+				return gapError(gaps[0])
+			}
+			return a.checkRetained(part.Low)
+		},
 	})
 }

@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"math"
 	"slices"
 	"time"
 	"unicode/utf8"
@@ -47,6 +48,8 @@ type Flow struct {
 	Next      string        // cursor of the next page; "" on the last one
 	Truncated bool          // the flow may have messages that no page includes
 	Behind    string        // why the newest effects are missing: "transaction", "projection" or ""
+
+	Missing [][2]eventstore.Position // the gaps of the log since the oldest message that the page shows or names
 }
 
 // FlowMessage is one message in a Flow, the graph of causes and copies. The embedded Member's Depth and NextCopies are
@@ -84,6 +87,14 @@ func ReadFlow(ctx context.Context, log *history.Log, id eventstore.MessageID, f 
 		if flow, err = w.readPage(ctx, b); err == nil && w.causesIndexLags {
 			flow.Behind, err = v.CausesLagReason(ctx)
 		}
+		if err != nil {
+			return err
+		}
+		oldest := id
+		for _, m := range flow.Messages {
+			oldest = slices.Min(append([]eventstore.MessageID{oldest, m.OriginID}, m.CausedBy...))
+		}
+		flow.Missing, err = v.Gaps(ctx, eventstore.Position(oldest), math.MaxInt64)
 		return err
 	})
 	return flow, stmt.Wrap(err, "read the flow of message %d", id)

@@ -71,6 +71,9 @@ func ReadLineage(ctx context.Context, log *history.Log, id eventstore.MessageID,
 			slices.Reverse(path)
 			streamed, err = fillLineageMembers(ctx, v, &l, path, eventstore.MessageID(after), limit)
 		}
+		if err == nil {
+			l.Missing, err = v.Gaps(ctx, eventstore.Position(l.OriginID), math.MaxInt64)
+		}
 		if err != nil || after != 0 {
 			return err
 		}
@@ -80,9 +83,6 @@ func ReadLineage(ctx context.Context, log *history.Log, id eventstore.MessageID,
 		}
 		return err
 	})
-	if err == nil {
-		l.Missing, err = log.MissingRanges(ctx, eventstore.Position(l.OriginID), math.MaxInt64)
-	}
 	if err == nil && f.PointFailures && len(streamed) > 0 {
 		err = log.ReadCurrentState(func(db *history.Database) error {
 			l.PointFailures, err = failedPointSteps(ctx, db, streamed)

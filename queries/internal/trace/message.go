@@ -78,11 +78,11 @@ func ReadHistory(ctx context.Context, log *history.Log, id eventstore.MessageID,
 				err = v.CheckHistory(ctx, b, h.Events)
 			}
 		}
+		if err == nil {
+			h.Missing, err = v.Gaps(ctx, eventstore.Position(id), math.MaxInt64)
+		}
 		return err
 	})
-	if err == nil {
-		h.Missing, err = log.MissingRanges(ctx, eventstore.Position(id), math.MaxInt64)
-	}
 	return h, next, stmt.Wrap(err, "read history of message %d", id)
 }
 

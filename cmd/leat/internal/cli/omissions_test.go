@@ -198,7 +198,7 @@ func (s *shop) overHTTP(q question, limited bool) answer {
 	status, text := s.Try(route, body)
 	require.Contains(s.T, []int{200, 410}, status, "%s: %s", route, text)
 	got := clitest.Decode[map[string]json.RawMessage](s.T, text)
-	admits := status == 410 || got["omitted"] != nil || got["nextCursor"] != nil || string(got["next"]) != string(got["end"]) ||
+	admits := status == 410 || got["omitted"] != nil || got["missing"] != nil && !strings.Contains(route, "reconcile") || got["nextCursor"] != nil || string(got["next"]) != string(got["end"]) ||
 		string(got["complete"]) == "false" || string(got["truncated"]) == "true" || string(got["dropped"]) == "true"
 	return answer{string(got[q.items]), admits}
 }
@@ -209,7 +209,7 @@ func (s *shop) byCommand(q question, limited bool) answer {
 		args = append(args, "--limit", "1")
 	}
 	got := command(s.T.Context(), "", s.Args(args...)...)
-	admits := regexp.MustCompile(`leat: incomplete: |events_gone|retention has dropped`).MatchString(got.Errs + got.Out)
+	admits := regexp.MustCompile(`leat: incomplete: |events_gone|retention has dropped|missing from the log|"missing":\[\[`).MatchString(got.Errs + got.Out)
 	answered := got.Code == 0 || got.Code == exitDifferent
 	require.True(s.T, admits || answered, "%s: %s", q.command, got.Errs)
 	if args[0] != "log" && answered {
@@ -252,6 +252,50 @@ func TestNoAnswerPassesForWhole_Long(t *testing.T) {
 			}
 		})
 	}
+}
+
+// A question that admits a gap in the database still does so when retention has left the gap to the archive.
+func TestNoAnswerForgetsAGap_Long(t *testing.T) {
+	t.Parallel()
+	old := newShop(t, false)
+	for range 3 {
+		old.Leat("publish", "orders", "1")
+		old.Leat("purge", "orders", "--yes")
+		old.Leat("archive", "--to", old.dir)
+	}
+	manifest, err := archive.Open(old.dir)
+	require.NoError(t, err)
+	require.NoError(t, os.Remove(filepath.Join(old.dir, manifest.Files[len(manifest.Files)-2].Name)))
+
+	s := &shop{audited: &audited{dir: t.TempDir()}}
+	var url string
+	s.pool, url = dbtest.NewURL(t)
+	restored := command(t.Context(), "", "restore", "--archive", old.dir, "--database-url", url, "--skip-damaged")
+	require.Contains(t, []int{0, exitDifferent}, restored.Code, restored.Errs)
+	s.Process = clitest.Serve(t, "--database-url", url, "--archive", s.dir, "--archive-interval", "200ms")
+	s.values = old.values
+	end := s.SQL(`select max(position) from leat.events`)
+	admitting := func() (asked []string) {
+		for _, q := range questions {
+			q.route = strings.ReplaceAll(q.route, "{to}", end)
+			q.command = strings.ReplaceAll(q.command, "{to}", end)
+			if q.route != "" && s.overHTTP(q, false).admits {
+				asked = append(asked, q.route)
+			}
+			if q.command != "" && s.byCommand(q, false).admits {
+				asked = append(asked, q.command)
+			}
+		}
+		return asked
+	}
+	before := admitting()
+	require.Subset(t, before, []string{"find --key ada --since {since}", "reconcile orders sales --since {since}", "trace {id} --flow"})
+	s.closePartition()
+	for s.SQL(`select count(*) from leat.log_gaps`) != "0" {
+		s.dropClosed()
+	}
+	after := admitting()
+	assert.Empty(t, slices.DeleteFunc(before, func(asked string) bool { return slices.Contains(after, asked) }))
 }
 
 // pages follows the cursors of a list, and returns all its items.
