@@ -61,11 +61,11 @@ func TestPlans_Long(t *testing.T) {
 		"copies":                      {queries.CopiesSQL, "'{5000,6000}', '{70000,70000}', '{}', 0, 100"},
 		"content":                     {queries.ContentSQL, "5000, 5000"},
 		"deaths":                      {queries.DeathsSQL, fmt.Sprintf("'{5000,6000}', '{%d,%d}'", standard, standard)},
-		"events":                      {queries.EventsSQL, fmt.Sprintf("%d, %d, null, null, null, null, null, null, 101, true, null, null", last/2, last)},
-		"filtered events":             {queries.EventsSQL, fmt.Sprintf("%d, %d, null, null, null, null, 'x', null, 101, true, null, null", last/2, last/2+1000)},
-		"batch events":                {queries.BatchEventsSQL, fmt.Sprintf("1, %d, null, null, '{%d}', '{message.acked}', null, null, 101, true", last, standard)},
-		"events backwards":            {queries.EventsBackSQL, fmt.Sprintf("%d, %d, null, null, null, null, null, null, 101, true, null, null", last/2, last)},
-		"batch events backwards":      {queries.BatchEventsBackSQL, fmt.Sprintf("1, %d, null, null, '{%d}', '{message.acked}', null, null, 101, true", last, standard)},
+		"events":                      {queries.EventsSQL, fmt.Sprintf("%d, %d, null, null, null, null, null, null, 101, true, null, null, null", last/2, last)},
+		"filtered events":             {queries.EventsSQL, fmt.Sprintf("%d, %d, null, null, null, null, 'x', null, 101, true, null, null, null", last/2, last/2+1000)},
+		"batch events":                {queries.BatchEventsSQL, fmt.Sprintf("1, %d, null, null, '{%d}', '{message.acked}', null, null, 101, true, null", last, standard)},
+		"events backwards":            {queries.EventsBackSQL, fmt.Sprintf("%d, %d, null, null, null, null, null, null, 101, true, null, null, null", last/2, last)},
+		"batch events backwards":      {queries.BatchEventsBackSQL, fmt.Sprintf("1, %d, null, null, '{%d}', '{message.acked}', null, null, 101, true, null", last, standard)},
 		"window backwards":            {queries.WindowBackSQL, fmt.Sprintf("1, %d, 20000", last)},
 		"window of batches backwards": {queries.BatchWindowBackSQL, fmt.Sprintf("1, %d, 20, '{%d}'", last, standard)},
 		"find":                        {queries.FindSQL, fmt.Sprintf(`%d, %d, null, null, '{%d}', 'k', 'd', '{h}', '{v}', 'x', 'x', true, null`, last/2, last, standard)},
@@ -103,9 +103,9 @@ func TestPlansOfBatches_Cost(t *testing.T) {
 	require.NoError(t, err)
 
 	for name, test := range map[string]struct{ sql, alias, args string }{
-		"batch events":                {queries.BatchEventsSQL, "e", fmt.Sprintf("%d, %d, null, null, '{%d}', '{message.acked}', null, null, 101, true", middle, last, quiet)},
+		"batch events":                {queries.BatchEventsSQL, "e", fmt.Sprintf("%d, %d, null, null, '{%d}', '{message.acked}', null, null, 101, true, null", middle, last, quiet)},
 		"window of batches":           {queries.BatchWindowSQL, "e", fmt.Sprintf("%d, %d, 9999, '{%d}'", middle, last, quiet)},
-		"batch events backwards":      {queries.BatchEventsBackSQL, "e", fmt.Sprintf("%d, %d, null, null, '{%d}', '{message.acked}', null, null, 101, true", middle, last, quiet)},
+		"batch events backwards":      {queries.BatchEventsBackSQL, "e", fmt.Sprintf("%d, %d, null, null, '{%d}', '{message.acked}', null, null, 101, true, null", middle, last, quiet)},
 		"window of batches backwards": {queries.BatchWindowBackSQL, "e", fmt.Sprintf("%d, %d, 9999, '{%d}'", middle, last, quiet)},
 		"history":                     {queries.HistorySQL, "b_", fmt.Sprintf("%d, 9000000, 0, %d, false, 101", middle, quiet)},
 		"family events":               {queries.FamilyEventsSQL, "b_", fmt.Sprintf("'{%d}', '{%d}', '{f}', '{9000000}', 1000, 101", middle, quiet)},

@@ -20,12 +20,14 @@ const (
 	maxChunkBytes    = 16 << 20 // bytes after which a statement is aborted
 )
 
+// eventsSQL and its variants return nothing if retention has dropped the position in their last parameter.
 const eventsSQL = `-- queries.Events
 ` + selectEventsSQL + `
     select e.*` + fromFilteredEventsSQL + `
     order by e.position
     limit $9
 ) e` + joinChannelSQL + `
+where $13::bigint is null or not exists (select from leat.log_begin b where b.first_position > $13)
 order by e.position`
 
 const eventsDescSQL = `-- queries.eventsDesc
@@ -34,6 +36,7 @@ const eventsDescSQL = `-- queries.eventsDesc
     order by e.position desc
     limit $9
 ) e` + joinChannelSQL + `
+where $13::bigint is null or not exists (select from leat.log_begin b where b.first_position > $13)
 order by e.position desc`
 
 // batchEventsSQL reads the given channels' batch events (those that list message IDs) through the index events_batches;
@@ -50,6 +53,7 @@ const batchEventsSQL = `-- queries.batchEvents
     order by b.position
     limit $9
 ) e` + joinChannelSQL + `
+where $11::bigint is null or not exists (select from leat.log_begin b where b.first_position > $11)
 order by e.position`
 
 const batchEventsDescSQL = `-- queries.batchEventsDesc
@@ -64,6 +68,7 @@ const batchEventsDescSQL = `-- queries.batchEventsDesc
     order by b.position desc
     limit $9
 ) e` + joinChannelSQL + `
+where $11::bigint is null or not exists (select from leat.log_begin b where b.first_position > $11)
 order by e.position desc`
 
 const selectEventsSQL = `select ` + record.ColumnsBeforePayload + `case when $10 then e.payload end` + record.ColumnsAfterPayload + `
@@ -125,6 +130,7 @@ func (r *LogReader) readChunk(ctx context.Context, limit int, visit func(*record
 	if !f.matchesOnlyBatchEvents() {
 		args = append(args, stmt.NullIfEmpty(f.DedupID), r.candidates)
 	}
+	args = append(args, r.mustBeRetained())
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	rows, err := r.currentServer.Pool.Query(ctx, sql, args...)

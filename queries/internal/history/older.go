@@ -17,26 +17,28 @@ type OlderEvents struct {
 	Omitted []spec.Omission     // what the whole period lacks, in either place
 }
 
-// ReadNewer calls inDatabase to read a period's events after a position, and returns a reader of the others.
+// ReadNewer calls inDatabase to read a period's events after a position, and returns a reader of the others. It may call
+// inDatabase more than once.
 func (l *Log) ReadNewer(ctx context.Context, f EventsFilter, inDatabase func(db *Database, after eventstore.Position) error) (_ *OlderEvents, err error) {
 	o := &OlderEvents{}
 	f.Backwards = true
 	f.AcrossGaps = true
+	f.WithArchive = true
 	f.OnOmitted = func(omission spec.Omission) { o.Omitted = append(o.Omitted, omission) }
 	if o.Omitted, err = l.primary.gapsIn(ctx, f.Since, f.Until); err != nil {
 		return nil, err
 	}
 	r := l.newLogReader(f)
-	if r.remaining, err = r.archivedRange(ctx, 0); err != nil {
-		return nil, err
-	}
+	err = r.atOneBoundary(ctx, func() error {
+		if r.remaining, err = r.archivedRange(ctx, 0); err != nil {
+			return err
+		}
+		return inDatabase(l.primary, max(0, r.logBegin-1))
+	})
 	o.reader = r
 	o.unseen = r.remaining.High
 	o.Omitted = append(o.Omitted, gapOmissions(r.archivedGaps)...)
-	if err := inDatabase(l.primary, max(0, r.logBegin-1)); err != nil || o.Done() {
-		return o, err
-	}
-	return o, l.primary.checkNotBeforeLogStart(ctx, r.logBegin) // retention may have run meanwhile
+	return o, err
 }
 
 // Done reports whether all events were read.

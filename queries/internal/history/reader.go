@@ -36,6 +36,7 @@ type LogReader struct {
 	row                 eventScanner          // scan buffer, reused for every row
 
 	logBegin     eventstore.Position // positions before it are read from the archive; 0 if the reader does not use that
+	chunkFrom    eventstore.Position // where the current forward read of the database has begun
 	archivedGaps [][2]eventstore.Position
 	scanned      []*record.Event     // what the last scan of the archive has found, and Next has yet to return
 	scannedTo    eventstore.Position // where that scan has ended
@@ -63,7 +64,7 @@ func (l *Log) openLog(ctx context.Context, f EventsFilter) (*LogReader, error) {
 		return nil, err
 	}
 	r := l.newLogReader(f)
-	if err = r.chooseRange(ctx, after); err != nil {
+	if err = r.atOneBoundary(ctx, func() error { return r.chooseRange(ctx, after) }); err != nil {
 		return nil, stmt.Wrap(err, "read the log")
 	}
 	r.mayAwaitOpenTx = r.remaining.High < r.endPosition && !f.Follow
@@ -164,6 +165,8 @@ func (r *LogReader) readMore(ctx context.Context, low eventstore.Position, visit
 		return r.readMessageHistory(ctx, visit)
 	case r.nextIsArchived():
 		return r.readArchivedChunk(ctx, visit)
+	case r.followsRetention():
+		err = r.readChunkOrTurnToArchive(ctx, visit)
 	default:
 		err = r.readNextChunk(ctx, visit)
 		if err == nil && r.filter.Backwards && r.filter.WithArchive && !r.filter.Kept { // retention may have overtaken the reader
@@ -171,7 +174,10 @@ func (r *LogReader) readMore(ctx context.Context, low eventstore.Position, visit
 		}
 	}
 	if err == nil && !r.filter.Backwards && !r.filter.Kept {
-		if err = r.currentServer.checkNotBeforeLogStart(ctx, low); err == nil && !r.filter.AcrossGaps {
+		if !r.followsRetention() {
+			err = r.currentServer.checkNotBeforeLogStart(ctx, low)
+		}
+		if err == nil && !r.filter.AcrossGaps {
 			err = r.currentServer.checkGaps(ctx, low, low)
 		}
 	}

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"leat/eventstore"
+	"leat/eventstore/spec"
 	"leat/eventstore/supervise"
 	"leat/eventstore/wire"
 	"leat/queries/internal/record"
@@ -112,6 +113,72 @@ func (a *Archive) rangeAndGaps(f EventsFilter) (Range, [][2]eventstore.Position,
 	}
 	all, err := a.searchablePositions(&f)
 	return all, a.Files.Missing(all.Low, all.High), err
+}
+
+// followsRetention reports whether the reader turns to the archive if retention overtakes it.
+func (r *LogReader) followsRetention() bool {
+	return r.filter.WithArchive && !r.filter.Kept && r.log.archive != nil
+}
+
+// atOneBoundary calls prepare, which divides the reader's range between the archive and the database. If retention moves
+// the boundary meanwhile, it starts over. Only the omissions of the last attempt are reported.
+func (r *LogReader) atOneBoundary(ctx context.Context, prepare func() error) error {
+	if !r.followsRetention() {
+		return prepare()
+	}
+	var omitted []spec.Omission
+	fresh := *r
+	err := r.log.primary.withBoundary(ctx, func(eventstore.Position) error {
+		*r = fresh
+		omitted = nil
+		r.filter.OnOmitted = func(o spec.Omission) { omitted = append(omitted, o) }
+		return prepare()
+	})
+	r.filter.OnOmitted = fresh.filter.OnOmitted
+	for _, o := range omitted {
+		r.filter.omit(o)
+	}
+	return err
+}
+
+// mustBeRetained returns the position that the database must still have for the next chunk to be complete, or nil. The
+// statement that reads the chunk checks this, because afterwards the caller already has the events beyond the hole.
+func (r *LogReader) mustBeRetained() *eventstore.Position {
+	switch {
+	case !r.followsRetention():
+		return nil
+	case r.filter.Backwards:
+		return &r.scanWindow.Low
+	default:
+		return &r.chunkFrom
+	}
+}
+
+// readChunkOrTurnToArchive reads the next events from the database. If retention has taken some of them, it reads none, and
+// moves the reader's boundary, so that they come from the archive.
+func (r *LogReader) readChunkOrTurnToArchive(ctx context.Context, visit func(*record.Event)) error {
+	unread := r.remaining
+	eventsLeft := r.eventsLeft
+	r.chunkFrom = unread.Low
+	if err := r.readNextChunk(ctx, visit); err != nil || r.eventsLeft < eventsLeft {
+		return err
+	}
+	lowest := unread.Low
+	if r.filter.Backwards {
+		lowest = r.lastRead()
+	}
+	begin, err := r.currentServer.Begin(ctx)
+	if err == nil && lowest >= begin {
+		return nil
+	}
+	r.remaining = unread
+	r.scanWindow = Range{1, 0}
+	r.windowWasCheap = true
+	if err != nil {
+		return err
+	}
+	r.logBegin = begin
+	return r.log.ReadOnPrimary(ctx, func(v *View) error { return v.CheckRetained(ctx, unread.Low) }) // the archive may begin later
 }
 
 // nextIsArchived reports whether the next position to read is before the log's beginning.
