@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -129,4 +130,29 @@ func TestConfigurationHistoryFromASnapshot(t *testing.T) {
 	s.must(200, "PATCH", "/v1/channels/q", `{"policy": {"lease": "2m"}}`)
 	_, text := s.revisions("channel=q")
 	require.Equal(t, `change channel q policy.lease:"1m0s">"2m0s"`, strings.TrimSpace(text))
+}
+
+// A snapshot gives every kind of object the same previous values as its events do.
+func TestConfigurationHistoryOfEveryKindFromASnapshot(t *testing.T) {
+	t.Parallel()
+	s := setupUsers(t)
+	s.outbox()
+	first := read[api.Plan](s.must(200, "POST", "/v1/config/apply", everything+"vhosts: {billing: {defaultQueueType: quorum}}"))
+	var now time.Time
+	require.NoError(t, s.pool.QueryRow(t.Context(), `select clock_timestamp() from leat_core.snapshot_catalog($1)`, first.Position).Scan(&now))
+	file := strings.NewReplacer("0 3 * * *", "0 4 * * *", `rewriteKey: ""`, "rewriteKey: k", "1/audit", "1/trail").Replace(edited)
+	s.must(200, "POST", "/v1/config/apply?force=true", file+"vhosts: {billing: {}, fresh: {}}")
+	since := "since=" + now.UTC().Format(time.RFC3339Nano)
+	_, want := s.revisions(since)
+	for _, line := range []string{"change channel", "change link", "change mirror", "change schedule", "change user", "change vhost", "create vhost"} {
+		require.Contains(t, want, line)
+	}
+
+	_, err := s.pool.Exec(t.Context(), `
+		set local session_replication_role = replica;
+		delete from leat.events where position <= `+first.Position.String())
+	require.NoError(t, err)
+	page, got := s.revisions(since)
+	require.Equal(t, want, got)
+	require.Empty(t, page.Omitted)
 }

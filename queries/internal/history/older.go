@@ -2,6 +2,7 @@ package history
 
 import (
 	"context"
+	"errors"
 	"time"
 
 	"leat/eventstore"
@@ -61,3 +62,22 @@ func (o *OlderEvents) PassPeriod() {
 
 // Narrow restricts further reads to some kinds of events.
 func (o *OlderEvents) Narrow(kinds []eventstore.Kind) { o.reader.filter.Kinds = kinds }
+
+// FirstLost returns the first position that is in neither the archive nor the database, or Infinity.
+func (o *OlderEvents) FirstLost(ctx context.Context) (lost eventstore.Position, err error) {
+	err = o.reader.log.ReadOnPrimary(ctx, func(v *View) error {
+		if err := v.CheckRetained(ctx, 1); err != nil {
+			return err
+		}
+		gaps, err := v.Gaps(ctx, 1, Infinity)
+		lost = Infinity
+		if len(gaps) > 0 {
+			lost = gaps[0][0]
+		}
+		return err
+	})
+	if errors.Is(err, &eventstore.Error{Code: eventstore.EventsGone}) {
+		return 1, nil
+	}
+	return lost, err
+}

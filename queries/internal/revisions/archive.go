@@ -69,14 +69,21 @@ func continueRevisions(ctx context.Context, r *history.OlderEvents, f *Filter, l
 			r.Narrow(eventsByRevisionKind["channel"])
 		}
 	}
-	return a.events, nil
+	// The declarations that still wait were the first of their objects, unless events before them are lost.
+	if len(a.waiting) == 0 {
+		return a.events, nil
+	}
+	lost, err := r.FirstLost(ctx)
+	for _, i := range a.waiting {
+		c := &a.events[i]
+		c.hasPrevious = !c.Alters() && c.Position < lost
+	}
+	return a.events, err
 }
 
 func (a *archivedRevisions) add(e Change) {
-	o := e.object()
-	redeclares := e.EventKind == o.kind+".declared" && slices.Contains([]string{"schedule", "mirror", "vhost"}, o.kind)
-	if !e.hasPrevious && (e.Alters() || redeclares) {
-		a.waiting[o] = len(a.events)
+	if e.lacksPrevious() {
+		a.waiting[e.object()] = len(a.events)
 	}
 	a.events = append(a.events, e)
 }

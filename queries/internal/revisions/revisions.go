@@ -48,8 +48,7 @@ var eventsByRevisionKind = map[string][]eventstore.Kind{
 	"config":   {"config.applied"},
 }
 
-// Events hold an object's whole state, so a revision is the difference from the object's previous event. If retention
-// has dropped a channel's previous event, its state comes from a snapshot.
+// Events hold an object's whole state, so a revision is the difference from the object's previous event.
 const revisionsSQL = `-- queries.Revisions
 with page as materialized (
     select e.position, e.at, e.actor, e.kind, e.channel_id, e.data, split_part(e.kind::text, '.', 1) as noun
@@ -117,14 +116,6 @@ left join lateral (
        and p.position < e.position
      order by p.position desc
      limit 1)
-    union all
-    (select p.kind, e.channel_id, r.value
-     from leat_core.catalog_snapshot(e.position - 1) s
-     cross join lateral leat_core.rare_log('{catalog.snapshot}', coalesce(s.after, 0), coalesce(s.last, 0)) p
-     cross join lateral jsonb_array_elements(p.data -> 'rows') r
-     where e.kind = 'channel.altered'
-       and p.data @> jsonb_build_object('table', 'channels', 'as_of', s.base)
-       and r.value -> 'id' = to_jsonb(e.channel_id))
     limit 1
 ) b on true
 left join leat.channels c on c.id = b.channel_id
@@ -135,11 +126,19 @@ type Change struct {
 	spec.Revision
 	EventKind     string
 	After, Before ObjectState
-	hasPrevious   bool // the object's previous event was found
+	hasPrevious   bool // the previous state is known, or that there was none
 }
 
 // Alters reports whether the kind of event applies only to an object that exists.
 func (e *Change) Alters() bool { return strings.HasSuffix(e.EventKind, ".altered") }
+
+// lacksPrevious reports whether the state before the change is needed, and not known yet. Some objects are changed by
+// declaring them again, so only their previous state tells a change from a creation.
+func (e *Change) lacksPrevious() bool {
+	kind, verb, _ := strings.Cut(e.EventKind, ".")
+	mayRedeclare := verb == "declared" && slices.Contains([]string{"schedule", "mirror", "vhost"}, kind)
+	return !e.hasPrevious && (e.Alters() || mayRedeclare)
+}
 
 // ObjectState is the state of a configured object, such as a channel or schedule: the data of its event, plus the
 // channel name and TTL, which only the database can resolve.
@@ -171,7 +170,10 @@ func Read(ctx context.Context, log *history.Log, f Filter) (events []Change, pag
 	older, err := log.ReadNewer(ctx, period, func(db *history.Database, after eventstore.Position) error {
 		events, err = stmt.Collect(ctx, db.Pool, scanChange, revisionsSQL, stmt.KindNames(kinds), stmt.NullIfEmpty(f.Channel), stmt.NullIfEmpty(f.Actor), last, limit+1,
 			stmt.OptionalTime(f.Since), stmt.OptionalTime(f.Before), after)
-		return err
+		if err != nil {
+			return err
+		}
+		return fillFromSnapshots(ctx, db, events)
 	})
 	if err == nil && !older.Done() {
 		events, err = continueRevisions(ctx, older, &f, events, limit+1)
@@ -186,6 +188,10 @@ func Read(ctx context.Context, log *history.Log, f Filter) (events []Change, pag
 	if i := slices.IndexFunc(events, func(e Change) bool { return e.Alters() && !e.hasPrevious }); i >= 0 {
 		page.Omitted = append(page.Omitted, spec.Omission{Reason: "retention", Detail: fmt.Sprintf(
 			"Some changes, such as that at position %d, lack their previous values, which retention has dropped from the database.", events[i].Position)})
+	}
+	if i := slices.IndexFunc(events, func(e Change) bool { return !e.Alters() && e.lacksPrevious() }); i >= 0 {
+		page.Omitted = append(page.Omitted, spec.Omission{Reason: "retention", Detail: fmt.Sprintf(
+			"Some creations, such as that at position %d, may be changes: the history before them is not known.", events[i].Position)})
 	}
 	return events, page, nil
 }

@@ -25,7 +25,7 @@ import (
 
 // question asks for history, over HTTP and with a command. In both, {since} is a time before the log, {cut} and {until} are a
 // position and a time that retention will drop, and {to} is the end of the log. Retention drops the message {id}, and
-// keeps {effect} without its cause and its copies.
+// keeps {effect} without its cause and its copies. It drops nothing after the time {recent}.
 type question struct {
 	route, command string
 	items          string // the field with the answer
@@ -49,6 +49,7 @@ var questions = []question{
 	{"GET /v1/events?messageId={id}&since={since}", "log --message {id} -r", "events", true, true},
 	{"GET /v1/config/history", "config history", "revisions", true, false},
 	{"GET /v1/config/history?since={since}", "config history --since {since}", "revisions", true, true},
+	{"GET /v1/config/history?since={recent}", "config history --since {recent}", "revisions", true, true},
 	{"GET /v1/config/history?since={until}", "config history --until {until}", "revisions", true, true},
 	{"GET /v1/config/history?since={since}&channel=orders", "config history --since {since} --kind point,link --actor tester", "revisions", true, true},
 	{`POST /v1/find {"routingKey":"ada"}`, "find --key ada", "messages", true, false},
@@ -165,6 +166,7 @@ func newShop(t *testing.T, archiving bool) *shop {
 	s.Sendf("POST /v1/queues/orders/dead-letters/recover", `{"all":true,"to":"again"}`)
 	run("ack orders "+s.Take("orders").Receipt, "purge orders --yes", "purge again --yes")
 	s.closePartition()
+	recent := at("0")
 	s.Sendf("PUT /v1/schedules/yearly", `{"channel":"again","cron":"0 0 29 2 *","payload":2}`)
 	run("channel alter orders --lease 3m", "link enable 1", "point alter sales ledger --max-attempts 9", "publish orders 1 --key ada")
 	run("ack orders "+s.Take("orders").Receipt, "log seal")
@@ -172,7 +174,7 @@ func newShop(t *testing.T, archiving bool) *shop {
 	for _, path := range []string{"stats", "failures", "consumers"} {
 		s.Get("/v1/" + path + "?wait=1m&minPosition=" + to)
 	}
-	s.values = strings.NewReplacer("{since}", at("-1h"), "{later}", at("1h"), "{until}", until, "{cut}", cut, "{to}", to,
+	s.values = strings.NewReplacer("{since}", at("-1h"), "{later}", at("1h"), "{until}", until, "{recent}", recent, "{cut}", cut, "{to}", to,
 		"{id}", first.MessageID.String(), "{name}", "orders",
 		"{effect}", clitest.Decode[api.PublishResult](t, sales).Messages[0].MessageID.String())
 	return s
@@ -318,6 +320,7 @@ func TestLogContinuesIntoTheArchive(t *testing.T) {
 			s.pages("/v1/events?from=1&to={to}&limit=7", "events"),
 			s.pages("/v1/events?since={since}&to={to}&order=desc&limit=1", "events"),
 			s.pages("/v1/config/history?since={since}&limit=2", "revisions"),
+			s.pages("/v1/config/history?since={recent}", "revisions"),
 		}
 	}
 	want, oldest := lists(), clitest.Value[api.Log](s.Process, "log", "partitions").Partitions[0]
