@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"leat/eventstore/spec"
+	"leat/queries/internal/record"
 	"leat/queries/internal/revisions"
 )
 
@@ -102,8 +103,8 @@ func channelChanges(e *revisions.Change, before, after *Channel) []spec.SettingC
 	return spec.SettingsOf(from).Until(spec.SettingsOf(to))
 }
 
-// pointPayload is the data of a point's event. Each event has the pause and the failure policy, but the filter and the
-// partitions only if it changes them.
+// pointPayload is the data of a point's event. Each event has the pause, but may lack the failure policy, and has the
+// filter and the partitions only if it changes them.
 type pointPayload struct {
 	Point, Paused        string
 	Match, PreviousMatch *spec.Match
@@ -140,6 +141,9 @@ func pointChanges(e *revisions.Change) (name string, changes []spec.SettingChang
 	var before, after pointPayload
 	if err = json.Unmarshal(e.After.Data, &after); err == nil && e.Before.Data != nil {
 		err = json.Unmarshal(e.Before.Data, &before)
+	}
+	if record.ParseJSONBObject(e.After.Data)["failures"] == nil {
+		after.Failures = before.Failures
 	}
 	if e.Alters() {
 		before.Match, before.Partitions = after.PreviousMatch, after.Partitions-len(after.Positions)

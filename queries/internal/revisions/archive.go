@@ -38,13 +38,13 @@ func (e *Change) object() catalogObject {
 // archivedRevisions continues a page of revisionsSQL with archived events, which it gets from the newest to the oldest.
 type archivedRevisions struct {
 	events  []Change
-	waiting map[catalogObject]int          // the indexes of the events whose previous state is still to come
+	waiting map[catalogObject][]int        // the indexes of the events whose previous state is still to come
 	deleted map[string]eventstore.Position // the oldest deletion of each channel so far
 }
 
 // continueRevisions fills a page up to limit events from the archive, and finds their previous states.
 func continueRevisions(ctx context.Context, r *history.OlderEvents, f *Filter, live []Change, limit int) ([]Change, error) {
-	a := archivedRevisions{waiting: map[catalogObject]int{}, deleted: map[string]eventstore.Position{}}
+	a := archivedRevisions{waiting: map[catalogObject][]int{}, deleted: map[string]eventstore.Position{}}
 	for _, e := range live {
 		a.add(e)
 	}
@@ -65,7 +65,7 @@ func continueRevisions(ctx context.Context, r *history.OlderEvents, f *Filter, l
 			return nil, err
 		}
 		if windows == maxLookbackWindows {
-			maps.DeleteFunc(a.waiting, func(o catalogObject, _ int) bool { return o.kind != "channel" })
+			maps.DeleteFunc(a.waiting, func(o catalogObject, _ []int) bool { return o.kind != "channel" })
 			r.Narrow(eventsByRevisionKind["channel"])
 		}
 	}
@@ -74,7 +74,7 @@ func continueRevisions(ctx context.Context, r *history.OlderEvents, f *Filter, l
 		return a.events, nil
 	}
 	lost, err := r.FirstLost(ctx)
-	for _, i := range a.waiting {
+	for _, i := range slices.Concat(slices.Collect(maps.Values(a.waiting))...) {
 		c := &a.events[i]
 		c.hasPrevious = !c.Alters() && c.Position < lost
 	}
@@ -83,7 +83,8 @@ func continueRevisions(ctx context.Context, r *history.OlderEvents, f *Filter, l
 
 func (a *archivedRevisions) add(e Change) {
 	if e.lacksPrevious() {
-		a.waiting[e.object()] = len(a.events)
+		o := e.object()
+		a.waiting[o] = append(a.waiting[o], len(a.events))
 	}
 	a.events = append(a.events, e)
 }
@@ -100,12 +101,16 @@ func (a *archivedRevisions) learn(e *record.Event) Change {
 		a.deleted[e.Channel] = e.Position
 	}
 	o := c.object()
-	if i, found := a.waiting[o]; found {
-		delete(a.waiting, o)
+	waiting := a.waiting[o]
+	delete(a.waiting, o)
+	for _, i := range waiting {
 		next := &a.events[i]
-		next.hasPrevious = true
 		if gone := a.deleted[e.Channel]; c.EventKind != o.kind+".deleted" && (gone == 0 || gone > next.Position) {
-			next.Before = c.After
+			next.addOlder(c.After)
+		}
+		next.hasPrevious = !c.Alters() || !next.lacksPreviousPolicy()
+		if !next.hasPrevious {
+			a.waiting[o] = append(a.waiting[o], i)
 		}
 	}
 	return c

@@ -18,6 +18,7 @@ import (
 	"leat/eventstore"
 	"leat/eventstore/spec"
 	"leat/queries/internal/history"
+	"leat/queries/internal/record"
 	"leat/queries/internal/request"
 	"leat/queries/internal/stmt"
 )
@@ -48,7 +49,8 @@ var eventsByRevisionKind = map[string][]eventstore.Kind{
 	"config":   {"config.applied"},
 }
 
-// Events hold an object's whole state, so a revision is the difference from the object's previous event.
+// Events hold an object's whole state, so a revision is the difference from the object's previous event. Only
+// the pause of a point lacks something, the failure policy, which then comes from an earlier event.
 const revisionsSQL = `-- queries.Revisions
 with page as materialized (
     select e.position, e.at, e.actor, e.kind, e.channel_id, e.data, split_part(e.kind::text, '.', 1) as noun
@@ -101,7 +103,13 @@ left join lateral (
      order by p.position desc
      limit 1)
     union all
-    (select p.kind, p.channel_id, p.data
+    (select p.kind, p.channel_id, p.data || coalesce((
+         select jsonb_build_object('failures', f.data -> 'failures')
+         from points f
+         where f.channel_id = e.channel_id and f.data -> 'point' = e.data -> 'point' and f.position < e.position
+           and (f.kind = 'point.created' or f.data ? 'failures')
+         order by f.position desc
+         limit 1), '{}')
      from points p
      where e.kind = 'point.altered' and p.channel_id = e.channel_id
        and p.data -> 'point' = e.data -> 'point'
@@ -138,6 +146,20 @@ func (e *Change) lacksPrevious() bool {
 	kind, verb, _ := strings.Cut(e.EventKind, ".")
 	mayRedeclare := verb == "declared" && slices.Contains([]string{"schedule", "mirror", "vhost"}, kind)
 	return !e.hasPrevious && (e.Alters() || mayRedeclare)
+}
+
+// lacksPreviousPolicy reports whether a point has got a failure policy, and only pauses of it were found before that.
+func (e *Change) lacksPreviousPolicy() bool {
+	hasPolicy := func(s ObjectState) bool { return record.ParseJSONBObject(s.Data)["failures"] != nil }
+	return e.EventKind == "point.altered" && hasPolicy(e.After) && !hasPolicy(e.Before)
+}
+
+// addOlder completes the previous state from an older one.
+func (e *Change) addOlder(older ObjectState) {
+	if e.Before.Data != nil {
+		older.Data = record.MergeObjects(older.Data, e.Before.Data)
+	}
+	e.Before = older
 }
 
 // ObjectState is the state of a configured object, such as a channel or schedule: the data of its event, plus the
@@ -199,6 +221,7 @@ func Read(ctx context.Context, log *history.Log, f Filter) (events []Change, pag
 func scanChange(row pgx.CollectableRow) (e Change, err error) {
 	err = row.Scan(&e.Position, &e.At, &e.Actor, &e.EventKind, &e.After.Channel, (*[]byte)(&e.After.Data), &e.After.TTL,
 		&e.Before.Channel, (*[]byte)(&e.Before.Data), &e.Before.TTL, &e.hasPrevious)
+	e.hasPrevious = e.hasPrevious && !e.lacksPreviousPolicy()
 	return e, err
 }
 

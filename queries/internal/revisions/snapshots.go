@@ -81,7 +81,7 @@ func fillFromSnapshots(ctx context.Context, db *history.Database, changes []Chan
 	}, snapshotStatesSQL, slices.Collect(maps.Keys(waiting)))
 	for _, s := range found {
 		if c := waiting[s.position]; s.state.Data != nil || !c.Alters() {
-			c.Before = s.state
+			c.addOlder(s.state)
 			c.hasPrevious = true
 		}
 	}

@@ -388,6 +388,36 @@ func TestRepublishSaysWhatALateArchiveLacks_Long(t *testing.T) {
 	}
 }
 
+// The event of a pause has no failure policy, which must not look like a change of that policy, wherever the events are.
+func TestHistoryOfAPausedPoint_Long(t *testing.T) {
+	t.Parallel()
+	s := newShop(t, true)
+	s.closePartition()
+	for s.SQL(`select count(*) from leat.events where kind = 'point.altered'`) != "0" {
+		s.dropClosed()
+	}
+	for _, attempts := range []string{"10", "11"} {
+		s.Sendf("PATCH /v1/streams/sales/points/ledger", `{"paused":"audit"}`)
+		s.Sendf("PATCH /v1/streams/sales/points/ledger", `{"paused":""}`)
+		s.Leat("point", "alter", "sales", "ledger", "--max-attempts", attempts)
+	}
+	changes := func() (list []string) {
+		for _, r := range clitest.Value[api.RevisionPage](s.Process, "config", "history", "--kind", "point", "--since", "1h").Revisions {
+			for _, c := range r.Settings {
+				if c.Setting == "maxAttempts" {
+					list = append(list, fmt.Sprintf("%s>%s", c.From, c.To))
+				}
+			}
+		}
+		return list
+	}
+	want := []string{"10>11", "9>10", "7>9", "5>7"}
+	assert.Equal(t, want, changes())
+	s.closePartition()
+	s.dropClosed()
+	assert.Equal(t, want, changes())
+}
+
 func TestHistoryHasEveryKindOfObject_Long(t *testing.T) {
 	t.Parallel()
 	s := newShop(t, false)
