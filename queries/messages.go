@@ -53,7 +53,7 @@ const (
 //	State       State
 //	Attempts    int // deliveries that count as attempts
 //	PublishedAt time.Time
-//	DueAt       *time.Time // delayed: time of the next delivery
+//	DueAt       *time.Time // delayed, or dead behind a circuit: earliest time of the next delivery
 //	ExpiresAt   *time.Time
 //	Delivery    eventstore.Position // in flight: the current delivery
 //	LeaseUntil  *time.Time          // in flight: end of the lease
@@ -62,6 +62,7 @@ const (
 //	Detail      string              // dead: reason that the last consumer gave
 //	ErrorClass  string              // dead: error class that the last consumer gave
 //	DiedAt      *time.Time          // dead: time of death
+//	DeadKind    string              // dead, in a FIFO queue: failed, held or skipped; "" in the past and in a search
 //	Payload     []byte
 //	PayloadSize int    // full size of the payload if Payload is truncated; otherwise 0
 //	Excerpt     string // the matching part of the payload or metadata; set only by Find

@@ -174,6 +174,7 @@ type FlowFilter = trace.FlowFilter
 //	Next      string        // cursor of the next page; "" on the last one
 //	Truncated bool          // the flow may have messages that no page includes
 //	Behind    string        // why the newest effects are missing: "transaction", "projection" or ""
+//	Missing [][2]eventstore.Position // the gaps of the log since the oldest message that the page shows or names
 type Flow = trace.Flow
 
 // FlowMessage is one message in a Flow, the graph of causes and copies. The embedded Member's Depth and NextCopies are
