@@ -63,7 +63,7 @@ func (q *Queries) ContinueInto(r *archive.Reader) { q.log.ContinueInto(r) }
 // ReadFrom sends queries that need only the log to a read replica. Call it before the first query.
 func (q *Queries) ReadFrom(r *eventstore.Replica) { q.log.ReadFrom(r) }
 
-// ReadDatabase runs a plain read on the replica if that can serve it, and otherwise on the primary.
+// runPreferringReplica runs a plain read on the replica if that can serve it, and otherwise on the primary.
 func (q *Queries) runPreferringReplica(ctx context.Context, ask func(*Queries) error) error {
 	return q.log.ReadDatabase(ctx, func(db *history.Database) error {
 		return ask(&Queries{pool: db.Pool, store: db.Store, db: db})

@@ -104,7 +104,7 @@ func CheckFilter(f *EventsFilter) (after eventstore.Position, err error) {
 	return eventstore.Position(last), err
 }
 
-// request.CursorPrefix distinguishes the cursors of the two orders.
+// cursorPrefix distinguishes the cursors of the two orders.
 func (f *EventsFilter) cursorPrefix() string {
 	if f.Backwards {
 		return request.ReverseCursorPrefix

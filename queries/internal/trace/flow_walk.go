@@ -27,7 +27,7 @@ type flowWalk struct {
 	pageKeys []flowSortKey // this page's messages, plus one extra if there is a next page
 
 	visited            map[eventstore.MessageID]bool             // messages already placed in the flow
-	creationByID       map[eventstore.MessageID]*record.Creation // cache of message lookups; nil for a message that the source lacks
+	creationByID       map[eventstore.MessageID]*record.Creation // cache of message lookups; nil for a message that the history lacks
 	generationCount    int                                       // number of generations descended so far
 	findCausedMessages causedMessageFinder
 	truncated          bool
@@ -219,7 +219,7 @@ func (w *flowWalk) filterVisible(ctx context.Context, ids []eventstore.MessageID
 	return visible, err
 }
 
-// loadCreations looks up how each message entered its channel. It keeps their order, and omits those that the source lacks.
+// loadCreations looks up how each message entered its channel. It keeps their order, and omits those that the history lacks.
 func (w *flowWalk) loadCreations(ctx context.Context, ids []eventstore.MessageID) (begun []record.Creation, err error) {
 	var unread []eventstore.MessageID
 	for _, id := range ids {
