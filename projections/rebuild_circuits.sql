@@ -82,7 +82,7 @@ begin
             select e.position, e.actor, e.data ->> 'reason', e.message_ids, e.message_ranges
             from leat.events e
             where e.position >= $1 and e.position < $2 and e.channel_id = any ($3) and e.message_ids is not null
-              and (e.kind = 'message.dead_lettered' or e.kind = 'message.recovered') $q$,
+              and e.kind in (select x.kind from leat.effects x where x.state = $DEAD or x.attempts is null) $q$,
             case when oldest is null then '{}' else leat_core.parts(oldest, null) end, queues)
             e (position bigint, actor text, reason text, ids bigint[], ranges int8multirange)
         cross join lateral (select unnest(e.ids) union all select generate_series(lower(s), upper(s) - 1) from unnest(e.ranges) s) m (id)
