@@ -88,7 +88,7 @@ var (
 		livez getMetrics openapi readyz publish applyConfiguration planConfiguration groupDeadLetters getDoctor erase listLinks getLink
 		getLog takeOverArchive noteArchive getCheckpoint getLogIdentity sealLog listLogSegments listLogTransactions verifyLog getProof
 		listMirrors getMirror skipMirror getOverview listProjections rebuildProjection retryProjection skipProjection startProjection
-		stopProjection ack cancel closeCircuit openCircuit closeCircuitOf openCircuitOf consume disconnectConsumer releaseConsumer
+		stopProjection ack cancel closeCircuit closeCircuits openCircuit closeCircuitOf openCircuitOf consume disconnectConsumer releaseConsumer
 		purgeDeadLetters recoverDeadLetters correctDeadLetter extend nack poll purge release retryNow listRelays getRelay skipRelay republish
 		getRepublish resumeRepublish listSchedules getSchedule runSchedule getSession beginSession singleSignOn getStatus listPoints getPoint
 		alignPoint commitPoint failPoint resetPoint skipPoint subscribe makeTicket listTokens getTopology transact createUser
