@@ -140,7 +140,7 @@ func (c *Checker) copied(q *queue, e *Event) {
 		case !related:
 		case routing.Data.Cause == "link":
 			q.mayEvict, q.added = true, append(q.added, m)
-		case routing.Data.Cause == "dead_letter":
+		case routing.Data.Cause == "dead_letter" && parent.key != nil: // a point parks a message that is in no queue
 			c.forwarded(parent, e)
 		}
 	}
