@@ -160,9 +160,10 @@ func (t *torture) check() {
 		cursor = page.NextCursor
 	}
 	l := &logCheck{torture: t, messages: map[int64]*logged{}, lanes: map[string][]int64{}, fates: map[string]fate{}, recorded: map[string]bool{}}
+	checkedElsewhere := []string{scratchPrefix, "aged-", pairPrefix, repairPrefix}
 	for event, err := range c.StreamEvents(context.WithoutCancel(t.Context()), client.EventsFilter{}) {
 		require.NoError(t, err)
-		if !strings.HasPrefix(event.Channel, scratchPrefix) && !strings.HasPrefix(event.Channel, "aged-") && !strings.HasPrefix(event.Channel, pairPrefix) {
+		if !slices.ContainsFunc(checkedElsewhere, func(prefix string) bool { return strings.HasPrefix(event.Channel, prefix) }) {
 			l.take(event)
 		}
 	}

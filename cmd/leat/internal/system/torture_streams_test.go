@@ -120,18 +120,18 @@ func (l *tailing) printed() []byte {
 // finish waits until the point is at the end of the stream.
 func (l *tailing) finish() {
 	l.Helper()
-	l.atEnd("p")
+	l.atEnd("events", "p")
 	close(l.stop)
 	<-l.ended
 }
 
 // atEnd waits until a point has come to the end of the stream.
-func (t *torture) atEnd(point string) {
+func (t *torture) atEnd(stream, point string) {
 	t.Helper()
 	var seen api.Point
 	require.Eventually(t, func() bool {
 		var err error
-		seen, err = bounded(t.Context(), func(ctx context.Context) (api.Point, error) { return t.clients[0].Point(ctx, "events", point) })
+		seen, err = bounded(t.Context(), func(ctx context.Context) (api.Point, error) { return t.clients[0].Point(ctx, stream, point) })
 		return err == nil && seen.Next == seen.End
 	}, 2*timeout, 50*time.Millisecond, sight(func() string { return fmt.Sprintf("the point does not come to the end of the stream: %+v", seen) }))
 }
@@ -250,7 +250,7 @@ func (g *group) record(m client.Message) {
 
 func (g *group) finish() {
 	g.Helper()
-	g.atEnd("g")
+	g.atEnd("events", "g")
 }
 
 // check: every message was handled, each routing key in its order, and no member has gone on with a partition that it may

@@ -42,7 +42,8 @@ var (
 // torture_load_test.go publishes and consumes, torture_streams_test.go reads the stream, torture_topology_test.go
 // declares, binds and deletes, torture_log_test.go follows the log, torture_faults_test.go injects the faults, and
 // torture_check_test.go checks all responses against the log. Every fourth round adds a second database
-// (torture_databases_test.go). torture_patroni_test.go has the rounds on Patroni.
+// (torture_databases_test.go). torture_repairs_test.go has an operator who repairs a consumer group, and
+// torture_patroni_test.go the rounds on Patroni.
 type torture struct {
 	*testing.T
 	seed     uint64
@@ -190,6 +191,7 @@ func (t *torture) run(faults func()) {
 			t.Logf("the same choices again: make torture STACK=%s SEED=%d\nfaults:\n  %s", *tortureStack, t.seed, strings.Join(t.faults, "\n  "))
 		}
 	})
+	repairs := t.startRepairs(publishing, reading, &publishers, &readers)
 	churn := t.startChurn(publishing, &publishers)
 	entities := t.startEntities(publishing, &publishers)
 	t.publishers(publishing, &publishers)
@@ -205,6 +207,7 @@ func (t *torture) run(faults func()) {
 	close(t.calm)
 	t.ready()
 	t.drained()
+	repairs.finish()
 	tail.finish()
 	group.finish()
 	t.drained() // check that no message has arrived since the queues were first drained
@@ -214,6 +217,7 @@ func (t *torture) run(faults func()) {
 	t.check()
 	tail.check()
 	group.check()
+	repairs.check()
 	log.check()
 	churn.check()
 	entities.check()
