@@ -79,6 +79,13 @@ func (c *call) wrapIfOldBroker(broker *client.Client, err error) error {
 	return old
 }
 
+// isRejectedField reports whether the broker has refused a parameter or its value. A command that has added the parameter
+// by itself can then do without it.
+func isRejectedField(err error, field string) bool {
+	p, ok := errors.AsType[*api.Problem](err)
+	return ok && slices.ContainsFunc(p.Errors, func(item api.ProblemItem) bool { return item.Field == field })
+}
+
 // newValue is a value that a release has added to an existing field. Older brokers reject it like a typing error.
 type newValue struct {
 	feature     string
@@ -100,6 +107,8 @@ func (c *call) rejectedNewValue(p *api.Problem) (newValue, bool) {
 		return newValue{feature: "--from acked", since: "1.8.0"}, is("from", "acked")
 	case "config history: kind":
 		return newValue{feature: "--kind " + terminalSafe(text("kind")), since: "1.8.0"}, is("kind", "point") || strings.Contains(text("kind"), ",")
+	case "dead-letters count: by":
+		return newValue{feature: "--by-cause", since: "1.9.0"}, is("by-cause", "true")
 	case "stats: from":
 		step, _ := c.cmd.Flags().GetDuration("step") // the flag is a duration
 		return newValue{feature: "statistics of more than 31 days", since: "1.8.0"}, step >= 24*time.Hour && strings.Contains(p.Detail, "31 days")
