@@ -33,7 +33,7 @@ type ScheduleRun struct {
 	At        time.Time        `json:"at" doc:"when the message was published"`
 	Actor     string           `json:"actor,omitempty"`
 	Manual    bool             `json:"manual" doc:"true: the actor ran the schedule by hand"`
-	Outcome   string           `json:"outcome" enum:"unroutable,dead,expired,discarded,removed,retrying,unknown,waiting,running,acked,streamed,routed" doc:"removed: cancelled, purged or deleted with its channel; routed: passed on to channels that the user may not read; unknown: the history is no longer in the log, or too long"`
+	Outcome   string           `json:"outcome" enum:"unroutable,dead,expired,discarded,removed,retrying,unknown,waiting,running,acked,streamed,routed" doc:"removed: cancelled, purged or deleted with its channel; routed: passed on to channels that the user may not read; unknown: the history cannot be read, for example after retention"`
 	MessageID domain.MessageID `json:"messageId" doc:"the message or copy that has this outcome"`
 	Channel   string           `json:"channel" doc:"the channel of that message"`
 	EndedAt   *time.Time       `json:"endedAt,omitempty" doc:"when it left its queue, or became a dead letter"`

@@ -3,7 +3,6 @@ package httpapi
 import (
 	"cmp"
 	"encoding/json"
-	"errors"
 	"slices"
 	"strings"
 
@@ -23,11 +22,9 @@ func (s *server) lastRun(c *call, schedule *queries.Schedule) (*api.ScheduleRun,
 	}
 	unknown := api.ScheduleRun{At: schedule.DueAt.UTC(), Outcome: "unknown", MessageID: schedule.MessageID, Channel: schedule.Channel}
 	family, err := s.Queries.FamilyHistory(c.ctx(), schedule.MessageID, queries.MaxLimit)
-	if refusal, ok := errors.AsType[*eventstore.Error](err); ok && !refusal.Code.Temporary() {
-		return &unknown, nil // retention has dropped the message
-	}
-	if err != nil {
-		return nil, err
+	if err != nil { // retention has dropped the message, or the archive is out of reach; neither may hide the schedule itself
+		s.Logger.DebugContext(c.ctx(), "look up the last run of a schedule", "schedule", schedule.Name, "error", err)
+		return &unknown, c.ctx().Err()
 	}
 	origin := family.Members[0]
 	if !s.hasRight(c, access.Read, origin.Channel) { // the schedule had another channel then
