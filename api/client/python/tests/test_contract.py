@@ -464,7 +464,7 @@ def an_operator_cancels_a_running_job(s: Stage) -> None:
     stuck, behind = s.publish("hang", "", gate=str(s.gate))
     worker = s.start("consume")
     worker.says(1, "begin", "id")
-    s.api.call("DELETE", f"/v1/queues/{s.channel}/messages/{stuck}", inFlight="true")
+    s.api.call("DELETE", "/v1/queues/{name}/messages/{id}", name=s.channel, id=stuck, inFlight="true")
     if s.client == "python":  # a handler in a thread cannot be cancelled
         s.heal()
         s.gate.touch()
