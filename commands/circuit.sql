@@ -80,12 +80,18 @@ $$;
 comment on function leat.open_circuit is 'Opens the circuit of a routing key: its waiting messages become dead letters.';
 
 create function leat.close_circuit(queue text, routing_key text, recover boolean default false, actor text default null,
-    except_skipped boolean default false, renew_ttl boolean default false,
-    out changed boolean, out messages bigint, out remaining bigint, out expired bigint, out skipped bigint)
+    out changed boolean, out messages bigint, out remaining bigint)
 language sql security definer set search_path = '' as $$
-    select c.* from leat_core.set_circuit(queue, routing_key, 'closed', recover, leat_core.sql_actor(actor), except_skipped, renew_ttl) c
+    select c.changed, c.messages, c.remaining from leat_core.set_circuit(queue, routing_key, 'closed', recover, leat_core.sql_actor(actor)) c
 $$;
 comment on function leat.close_circuit is 'Closes the circuit of a routing key, and recovers its dead letters if recover is true.';
+
+create function leat.recover_circuit(queue text, routing_key text, except_skipped boolean default false, renew_ttl boolean default false,
+    actor text default null, out changed boolean, out messages bigint, out remaining bigint, out expired bigint, out skipped bigint)
+language sql security definer set search_path = '' as $$
+    select c.* from leat_core.set_circuit(queue, routing_key, 'closed', true, leat_core.sql_actor(actor), except_skipped, renew_ttl) c
+$$;
+comment on function leat.recover_circuit is 'Closes the circuit of a routing key, recovers its dead letters, and also counts those that have expired or had been skipped.';
 
 -- Closes a page of a queue's circuits, in the order of their keys. For the next page, pass the last key as after.
 create function leat.close_circuits(queue text, recover boolean default false, except_skipped boolean default false, renew_ttl boolean default false,
@@ -108,7 +114,7 @@ begin
     return query
     select k.key, c.*
     from unnest(keys) k (key)
-    cross join lateral leat.close_circuit(queue, k.key, recover, actor, except_skipped, renew_ttl) c;
+    cross join lateral leat_core.set_circuit(queue, k.key, 'closed', recover, leat_core.sql_actor(actor), except_skipped, renew_ttl) c;
 end
 $$;
 comment on function leat.close_circuits is 'Closes up to max circuits of a queue as leat.close_circuit does, and returns a row for each.';

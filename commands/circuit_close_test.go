@@ -48,6 +48,21 @@ func TestCloseCircuitCounts(t *testing.T) {
 	}
 }
 
+// Programs of release 1.8.0 take all columns by position, so the new ones have a function and a view of their own.
+func TestCircuitsInSQLKeepTheirColumns(t *testing.T) {
+	t.Parallel()
+	b := orders(t, `{}`)
+	b.publishTexts("f", "k", "old")
+	b.reject(b.take("f", "k"))
+	require.Equal(t, []string{"10"}, texts(t, b.pool, `select count(*)::text from leat.dead_letters d, jsonb_object_keys(to_jsonb(d))`))
+	require.Equal(t, []string{"(t,0,1)"}, texts(t, b.pool, `select leat.close_circuit('f', 'k')::text`))
+
+	b.publishTexts("f", "k", "create", "pay")
+	b.reject(b.take("f", "k"))
+	b.publishExpired("late")
+	require.Equal(t, []string{"(t,2,1,1,0)"}, texts(t, b.pool, `select leat.recover_circuit('f', 'k', except_skipped => true)::text`))
+}
+
 // The pages close each circuit once, even if it opens again meanwhile.
 func TestCloseCircuitsInPages(t *testing.T) {
 	t.Parallel()

@@ -13,7 +13,7 @@ import (
 func (b broker) deadKinds() []string {
 	return texts(b.t.(*testing.T), b.pool, `
 		select convert_from(e.payload, 'UTF8') || ' ' || d.dead_kind
-		from leat.dead_letters d, leat_core.event(d.message_id) e
+		from leat.fifo_dead_letters d, leat_core.event(d.message_id) e
 		where d.queue = 'f'
 		order by d.message_id`)
 }

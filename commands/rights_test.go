@@ -112,6 +112,8 @@ func TestRights(t *testing.T) {
 		{`select leat.open_circuit('f', 'k')`, []string{operator}},
 		{`select leat.close_circuit('f', 'k')`, []string{operator}},
 		{`select leat.close_circuits('f')`, []string{operator}},
+		{`select leat.recover_circuit('f', 'k')`, []string{operator}},
+		{`select from leat.fifo_dead_letters`, []string{operator, auditor}},
 		{`select leat.declare_link('q', 'r')`, []string{operator}},
 		{`select leat.alter_link(1, '{"enabled": false}')`, []string{operator}},
 		{`select leat.delete_link(1)`, []string{operator}},

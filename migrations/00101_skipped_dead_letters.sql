@@ -7,11 +7,11 @@ alter table leat.circuits add expired_until timestamptz;
 comment on column leat.circuits.expired_until is 'the circuit ignores dead letters that had failed, and whose TTL had ended, by this time';
 
 -- dead_kind repeats leat_core.dead_kind, because a view cannot depend on a function that is recreated.
-create or replace view leat.dead_letters as
+create view leat.fifo_dead_letters as
 select q.name as queue,
        i.id as message_id,
        coalesce(r.origins[i.n], i.id) as origin_message_id,
-       coalesce(r.routing_key, r.keys[i.n]) as routing_key,
+       r.routing_key,
        (9 - r.rank)::smallint as priority,
        r.deliveries as attempts,
        r.cause ->> 'reason' as reason,
@@ -19,7 +19,6 @@ select q.name as queue,
        r.cause ->> 'errorClass' as error_class,
        r.died_at,
        case
-           when not r.fifo then null
            when c.state is null or c.state = 'closed' and c.failures = 0 or r.delivery <= c.skipped_until or r.cause ? 'skipped' then 'skipped'
            when c.skipped_until is null and (r.died_at >= c.opened_at) is not true then null
            when r.cause ->> 'reason' = 'circuit_open' then 'held'
@@ -32,5 +31,6 @@ from leat.queue_runs r
 join leat.channels q on q.id = r.channel_id
 left join leat.circuits c on c.channel_id = r.channel_id and c.routing_key = r.routing_key
 cross join lateral unnest(r.ids) with ordinality i (id, n)
-where r.state = 3;
-comment on column leat.dead_letters.dead_kind is 'failed, held or skipped; null in a standard queue, or if a circuit from before 1.8.0 has yet to infer it';
+where r.state = 3 and r.fifo;
+comment on view leat.fifo_dead_letters is 'Each dead letter of a FIFO queue with its kind, and with its times if a circuit has held it.';
+comment on column leat.fifo_dead_letters.dead_kind is 'failed, held or skipped; null if a circuit from before 1.8.0 has yet to infer it';

@@ -7,7 +7,7 @@
 --   held     it died only because this circuit was open
 --   skipped  the key has gone on without it, so only a user brings it back
 --
--- The view leat.dead_letters has the same rule.
+-- The view leat.fifo_dead_letters has the same rule.
 create function leat_core.dead_kind(run leat.queue_runs, circuit leat.circuits) returns text
 language sql stable as $$
     select case

@@ -402,7 +402,7 @@ func (h *history) closeCircuit() {
 	recovers := h.IntN(3) > 0
 	exceptSkipped := recovers && h.IntN(2) == 0
 	renews := recovers && h.IntN(4) == 0
-	one := fmt.Sprintf(`select '%s' as routing_key, * from leat.close_circuit('q', '%[1]s', $1, null, $2, $3)`, h.key())
+	one := fmt.Sprintf(`select '%s' as routing_key, * from leat_core.set_circuit('q', '%[1]s', 'closed', $1, leat_core.sql_actor(null), $2, $3)`, h.key())
 	sql := oneOf(h, one, one, one, `select * from leat.close_circuits('q', $1, $2, $3)`)
 	for _, result := range rowsOf[invariants.Closed](h, `select to_jsonb(c) from (`+sql+`) c`, recovers, exceptSkipped, renews) {
 		h.read()
@@ -441,10 +441,10 @@ func (h *history) checkKinds() {
 	h.read()
 	for _, l := range rowsOf[letter](h, `
 		select to_jsonb(d) from (
-			select message_id as id, dead_kind as kind from leat.dead_letters where queue = 'q' and $1
+			select message_id as id, dead_kind as kind from leat.fifo_dead_letters where queue = 'q'
 			union
 			select unnest(r.ids), leat_core.dead_kind(r, leat_core.peek_circuit(r.channel_id, r.routing_key)) from leat.queue_runs r where r.fifo and r.died_at is not null
-		) d`, h.fifo) {
+		) d`) {
 		h.checker.Listed(l.ID, l.Kind)
 	}
 }
