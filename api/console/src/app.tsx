@@ -64,7 +64,7 @@ function Door() {
     return <LogIn />
   }
   if (!session.data) {
-    return session.error ? <Refused error={session.error} /> : null
+    return <main class="log-in">{session.error ? <Refused error={session.error} /> : <Loading />}</main>
   }
   return <Shell session={session.data} />
 }
@@ -95,7 +95,7 @@ function Shell({ session }: { session: Schemas['Session'] }) {
           Leat
         </Link>
         <Search />
-        <LogLabel every={30} />
+        <LogLabel every={10} />
         <Person session={session} />
       </header>
       <nav aria-label="Pages" ref={nav}>

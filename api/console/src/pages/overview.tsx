@@ -1,7 +1,7 @@
 import { Link } from 'wouter-preact'
 import type { Schemas } from '../api'
 import { brief, bytes, many, moment, span } from '../format'
-import { useGet } from '../live'
+import { useFault, useGet } from '../live'
 import { Chart, overTime } from '../ui/chart'
 import { Page, Response, Section } from '../ui/page'
 import { SpanChoice, useTime } from '../ui/past'
@@ -14,6 +14,7 @@ import { Backlogs, Lags } from './overview_tables'
 export default function Overview() {
   const overview = useGet('/v1/overview', {}, { every: 5 })
   const status = useGet('/v1/status', {}, { every: 15 })
+  const stale = useFault(overview) !== undefined
   const limited = status.error?.status === 403
   const enabled = status.data !== undefined // a user who may not read the status may not run these queries either
   const examination = useGet('/v1/doctor', {}, { every: 60, enabled })
@@ -22,7 +23,12 @@ export default function Overview() {
       <Response of={overview}>
         {(overview) => (
           <>
-            <Verdict of={overview} examination={limited ? undefined : examination} paused={status.data?.paused ?? []} />
+            <Verdict
+              of={overview}
+              stale={stale}
+              examination={limited ? undefined : examination}
+              paused={status.data?.paused ?? []}
+            />
             <Numbers of={overview} />
           </>
         )}

@@ -11,10 +11,12 @@ interface VerdictProps {
   /** Absent for a user who may not read it. */
   examination?: UseQueryResult<Schemas['Examination'], Refusal>
   paused: string[]
+  /** Whether the overview could not be renewed. */
+  stale: boolean
 }
 
 /** Says that all is well, or what is not. The broker decides, by the rules that leat doctor and Prometheus use. */
-export function Verdict({ of, examination, paused: all }: VerdictProps) {
+export function Verdict({ of, examination, paused: all, stale }: VerdictProps) {
   const { alerts, dead, alertLags = [] } = of
   const paused = all.filter((name) => !alertLags.some(({ stream, point, failed }) => failed && name === `${stream}/${point}`))
   const faults = examination?.data?.checks.filter((check) => !check.ok && !check.alert) ?? []
@@ -46,7 +48,10 @@ export function Verdict({ of, examination, paused: all }: VerdictProps) {
       </>
     )
   }
-  if (examination && !examination.data) {
+  if (stale) {
+    return <Note kind="warn">The present state is not known. No alert was firing at the last response.</Note>
+  }
+  if (examination && (!examination.data || examination.error)) {
     return (
       <Note>No alert is firing. {examination.error ? 'The database could not be examined.' : 'Examining the database…'}</Note>
     )

@@ -5,6 +5,7 @@ import { Link } from 'wouter-preact'
 import type { Refusal, Schemas } from '../api'
 import { useBusy } from '../busy'
 import { moment } from '../format'
+import { useFault, useOverdue } from '../live'
 import { useAwaited } from './outdated'
 
 /** The frame of a page: its title, what can be done here, and its sections. */
@@ -101,7 +102,8 @@ export function Omitted({ of = [] }: { of?: Schemas['Omission'][] }) {
 /** A loading placeholder. With replaces, the stale content after it is dimmed. */
 export function Loading({ replaces }: { replaces?: boolean }) {
   useBusy(true)
-  return <p class={replaces ? 'loading old' : 'loading'}>Loading…</p>
+  const late = useOverdue(true)
+  return <p class={replaces ? 'loading old' : 'loading'}>{late ? 'Still waiting for the broker…' : 'Loading…'}</p>
 }
 
 /**
@@ -112,7 +114,7 @@ export function Loading({ replaces }: { replaces?: boolean }) {
  */
 export function Response<T>({ of, children }: { of: UseQueryResult<T, Refusal>; children: (data: T) => ComponentChildren }) {
   useAwaited(of)
-  const fault = of.error ?? of.failureReason
+  const fault = useFault(of)
   const note =
     fault &&
     (of.data === undefined ? (
