@@ -1,11 +1,12 @@
 import { QueryClientProvider } from '@tanstack/preact-query'
-import { lazy, Suspense } from 'preact/compat'
+import { Suspense } from 'preact/compat'
 import { useEffect, useRef } from 'preact/hooks'
 import { Link, Redirect, Route, Router, Switch, useLocation } from 'wouter-preact'
 import { useBrowserLocation, useSearch } from 'wouter-preact/use-browser-location'
 import { address, call, type Schemas } from './api'
 import { queries, useGet } from './live'
 import { LogIn } from './log_in'
+import { lazy } from './ui/lazy'
 import { LogLabel } from './ui/log_label'
 import { Loading, Page, Refused } from './ui/page'
 
