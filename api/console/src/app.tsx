@@ -6,6 +6,7 @@ import { useBrowserLocation, useSearch } from 'wouter-preact/use-browser-locatio
 import { address, call, type Schemas } from './api'
 import { queries, useGet } from './live'
 import { LogIn } from './log_in'
+import { Session, someChannel, useRights } from './rights'
 import { lazy } from './ui/lazy'
 import { LogLabel } from './ui/log_label'
 import { Loading, Page, Refused } from './ui/page'
@@ -67,11 +68,17 @@ function Door() {
   if (!session.data) {
     return <main class="log-in">{session.error ? <Refused error={session.error} /> : <Loading />}</main>
   }
-  return <Shell session={session.data} />
+  return (
+    <Session.Provider value={session.data}>
+      <Shell session={session.data} />
+    </Session.Provider>
+  )
 }
 
 function Shell({ session }: { session: Schemas['Session'] }) {
   const [path] = useLocation()
+  const may = useRights()
+  const offered: Record<string, boolean> = { '/republish': may('recover', someChannel) || may('read'), '/audit': may('read') }
   const menuPath = path.startsWith('/messages/') ? '/find' : path
   const nav = useRef<HTMLElement>(null)
   useEffect(() => {
@@ -100,15 +107,17 @@ function Shell({ session }: { session: Schemas['Session'] }) {
         <Person session={session} />
       </header>
       <nav aria-label="Pages" ref={nav}>
-        {menu.map(([to, name]) => (
-          <Link
-            key={to}
-            href={to}
-            aria-current={menuPath === to || (to !== '/' && menuPath.startsWith(`${to}/`)) ? 'page' : undefined}
-          >
-            {name}
-          </Link>
-        ))}
+        {menu
+          .filter(([to]) => offered[to] ?? true)
+          .map(([to, name]) => (
+            <Link
+              key={to}
+              href={to}
+              aria-current={menuPath === to || (to !== '/' && menuPath.startsWith(`${to}/`)) ? 'page' : undefined}
+            >
+              {name}
+            </Link>
+          ))}
       </nav>
       <main id="main" tabIndex={-1}>
         <Suspense fallback={<Loading />}>

@@ -27,7 +27,7 @@ test('on a slow link, a page is busy until all its parts have loaded', async ({ 
     expect([counts[0] !== 0, counts[1]], `${selector} at ${page.url()}`).toEqual([true, 0])
   }
   await page.goto('/')
-  await shows('.chart canvas') // the status loads first, then the statistics, and an effect draws them
+  await shows('.chart canvas') // the statistics load, and an effect draws them
   await page.goto('/channels/slow.orders')
   await shows('.chart canvas') // a tab's JavaScript is lazy-loaded after the channel has been fetched
   await page.getByLabel('Views of slow.orders').getByRole('link', { name: 'Messages' }).click()

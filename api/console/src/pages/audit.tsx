@@ -2,6 +2,7 @@ import { useState } from 'preact/hooks'
 import { call, type Refusal, type Schemas } from '../api'
 import { bytes, count, many } from '../format'
 import { useGet } from '../live'
+import { useRights } from '../rights'
 import { Command, Field } from '../ui/command'
 import { Copy } from '../ui/copy'
 import { Gaps } from '../ui/gaps'
@@ -65,8 +66,10 @@ export default function Audit() {
 }
 
 function LastSeal({ of: seal, automatic }: { of?: Schemas['Seal']; automatic?: boolean }) {
+  const may = useRights()
   const command = (
     <Command
+      allowed={may('operate')}
       label="Seal now"
       run={async () => {
         const { seal } = await call('post', '/v1/log/seal', {})

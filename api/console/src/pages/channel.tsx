@@ -3,6 +3,7 @@ import { useEffect, useState } from 'preact/hooks'
 import { Link, useSearchParams } from 'wouter-preact'
 import { address } from '../api'
 import { useGet } from '../live'
+import { useRights } from '../rights'
 import { lazy } from '../ui/lazy'
 import { Loading, Note, Page, Response, Tabs } from '../ui/page'
 import { Past, useTime } from '../ui/past'
@@ -41,6 +42,7 @@ export default function ChannelPage({ params }: { params: { name: string } }) {
 
 /** One channel. What it shows depends on the kind; the tab and the time are kept in the URL. */
 function Channel({ name }: { name: string }) {
+  const may = useRights()
   const [query] = useSearchParams()
   const { asOf, span } = useTime()
   const channel = useGet('/v1/channels/{name}', { path: { name }, query: { asOf } }, { every: asOf ? 0 : 5 })
@@ -74,9 +76,12 @@ function Channel({ name }: { name: string }) {
       {(asOf || (hasPast && travels)) && <Past of={name} />}
       <Response of={channel}>
         {(channel) => {
-          const own = Object.entries(tabs[channel.kind]).filter(
-            ([tab]) => (!asOf || (tab !== 'try' && tab !== 'reconcile')) && (tab !== 'keys' || channel.policy?.versioned),
-          )
+          const offered: Record<string, boolean> = {
+            try: !asOf && (may('publish', name) || (channel.kind === 'queue' && may('consume', name))),
+            reconcile: !asOf,
+            keys: !!channel.policy?.versioned,
+          }
+          const own = Object.entries(tabs[channel.kind]).filter(([tab]) => offered[tab] ?? true)
           const [chosen, [, Tab]] = own.find(([tab]) => tab === query.get('tab')) ?? (own[0] as (typeof own)[number])
           return (
             <>

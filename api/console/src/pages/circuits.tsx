@@ -3,6 +3,7 @@ import { Link } from 'wouter-preact'
 import { address, call, type Schemas } from '../api'
 import { count, many } from '../format'
 import { useGet } from '../live'
+import { someChannel, useRights } from '../rights'
 import { ChannelInput, Command, Field } from '../ui/command'
 import { Note, Response, Section } from '../ui/page'
 import { useTime } from '../ui/past'
@@ -29,16 +30,18 @@ export const deadLettersOf = (circuits: Circuit[]) => circuits.reduce((sum, circ
 
 /** The routing keys that a circuit breaker blocks after a dead letter. */
 export function Circuits({ channel, routingKey }: { channel?: string; routingKey?: string }) {
+  const may = useRights()
   const { asOf } = useTime()
   const circuits = useCircuits(channel, routingKey, asOf)
   const { has, box, clear } = useSelection(keyOf)
+  const selects = !asOf && may('recover', channel ?? someChannel)
   const selected = circuits.data?.circuits.filter(has) ?? [] // only those that are listed, with their present counts
   return (
     <Section
       title="Circuits"
       actions={
         <>
-          <Close circuits={selected} done={clear} />
+          <Close allowed={selects} circuits={selected} done={clear} />
           <Open queue={channel} routingKey={routingKey} />
         </>
       }
@@ -50,7 +53,14 @@ export function Circuits({ channel, routingKey }: { channel?: string; routingKey
               stacked
               label="Circuits that are not closed"
               head={[
-                ...(asOf ? [] : [box('Select all circuits', circuits)]),
+                ...(selects
+                  ? [
+                      box(
+                        'Select all circuits',
+                        circuits.filter((circuit) => may('recover', circuit.channel)),
+                      ),
+                    ]
+                  : []),
                 'Routing key',
                 'Queue',
                 'Circuit',
@@ -65,7 +75,11 @@ export function Circuits({ channel, routingKey }: { channel?: string; routingKey
                 const { channel, routingKey, state, openedAt, reason, messageId, deadLetters, probeAt } = circuit
                 return (
                   <tr key={keyOf(circuit)}>
-                    {!asOf && <td class="pick">{box(`Select ${routingKey || 'no key'} of ${channel}`, [circuit])}</td>}
+                    {selects && (
+                      <td class="pick">
+                        {may('recover', channel) && box(`Select ${routingKey || 'no key'} of ${channel}`, [circuit])}
+                      </td>
+                    )}
                     <td data-label="Routing key">
                       <KeyName of={routingKey} />
                     </td>
@@ -107,10 +121,11 @@ export function Circuits({ channel, routingKey }: { channel?: string; routingKey
   )
 }
 
-function Close({ circuits, done }: { circuits: Circuit[]; done: () => void }) {
+function Close({ allowed, circuits, done }: { allowed: boolean; circuits: Circuit[]; done: () => void }) {
   const [recover, setRecover] = useState(true)
   return (
     <Command
+      allowed={allowed}
       label={`Close ${circuits.length > 0 ? circuits.length : ''} selected`}
       title={circuits.length === 1 ? 'Close a circuit' : `Close ${circuits.length} circuits`}
       disabled={circuits.length === 0}
@@ -146,10 +161,12 @@ function Close({ circuits, done }: { circuits: Circuit[]; done: () => void }) {
 }
 
 function Open({ queue = '', routingKey = '' }: { queue?: string; routingKey?: string }) {
+  const may = useRights()
   const [name, setName] = useState(queue)
   const [key, setKey] = useState(routingKey)
   return (
     <Command
+      allowed={may('recover', queue || someChannel)}
       label="Open a circuit"
       run={async () => {
         const { changed, messages } = await call('post', '/v1/queues/{name}/circuits/open', {

@@ -5,6 +5,7 @@ import { useSearchParams } from 'wouter-preact'
 import { call, type Input, Refusal, type Schemas } from '../api'
 import { count, many } from '../format'
 import { useGet } from '../live'
+import { someChannel, useRights } from '../rights'
 import { ChannelInput, Command, Field } from '../ui/command'
 import { Download } from '../ui/download'
 import { useAwaited } from '../ui/outdated'
@@ -35,6 +36,7 @@ interface Selection {
 
 /** The chosen dead letters of a queue, and the commands for some or all of them. */
 export function Messages({ queue, chosen, counted }: Selection) {
+  const may = useRights()
   const [query] = useSearchParams()
   const { channel: _, ...filter } = chosen
   const asOf = query.get('asOf') ?? undefined
@@ -48,6 +50,7 @@ export function Messages({ queue, chosen, counted }: Selection) {
   )
   const { selected, box, clear } = useSelection((letter: DeadLetter) => letter.messageId)
   const why = !chosen.reason || chosen.detail === undefined || chosen.detail.includes('*') // whether the listed messages can have different reasons
+  const selects = !asOf && may('recover', queue)
   const selection = { queue, chosen, counted, picked: selected, done: clear }
   return (
     <Section
@@ -71,7 +74,7 @@ export function Messages({ queue, chosen, counted }: Selection) {
               stacked
               label="Dead letters"
               head={[
-                ...(asOf ? [] : [box('Select all on this page', deadLetters)]),
+                ...(selects ? [box('Select all on this page', deadLetters)] : []),
                 ...['Message', 'Routing key', 'Failed', '#Attempts', ...(why ? ['Reason'] : []), 'Payload'],
               ]}
               empty="There are none now."
@@ -81,7 +84,7 @@ export function Messages({ queue, chosen, counted }: Selection) {
                   key={letter.messageId}
                   of={letter}
                   why={why}
-                  select={asOf ? undefined : box(`Select message ${letter.messageId}`, [letter])}
+                  select={selects ? box(`Select message ${letter.messageId}`, [letter]) : undefined}
                 />
               ))}
             </Table>
@@ -136,6 +139,7 @@ type Picked = Selection & { picked: DeadLetter[]; done: () => void }
 
 /** Sends dead letters back to their queue, or to another channel. */
 export function Recover({ queue, chosen, counted, picked, done, label, over }: Picked & { label?: string; over?: boolean }) {
+  const may = useRights()
   const [to, setTo] = useState('')
   const [close, setClose] = useState(true)
   const { data } = useGet('/v1/dead-letters', counted)
@@ -145,6 +149,7 @@ export function Recover({ queue, chosen, counted, picked, done, label, over }: P
   const toClose = to ? picked.length === 0 : close
   return (
     <Command
+      allowed={may('recover', queue)}
       label={label ?? (picked.length > 0 ? `Recover ${picked.length} selected` : 'Recover all')}
       title={`Recover dead letters of ${queue}`}
       over={over}
@@ -192,9 +197,11 @@ export function Recover({ queue, chosen, counted, picked, done, label, over }: P
         {to ? `will become new messages of ${to}.` : 'will be delivered again, before newer messages of the same routing key.'}
       </p>
       <AwaitStopped queue={queue} chosen={chosen} picked={picked} />
-      <Field name="Target channel" hint="Leave it empty to send them back to where they came from.">
-        <ChannelInput value={to} placeholder={`back to ${queue}`} onInput={setTo} />
-      </Field>
+      {may('publish', someChannel) && (
+        <Field name="Target channel" hint="Leave it empty to send them back to where they came from.">
+          <ChannelInput value={to} placeholder={`back to ${queue}`} onInput={setTo} />
+        </Field>
+      )}
       {stopped.length > 0 && !to && (
         <label>
           <input type="checkbox" checked={close} onChange={(e) => setClose(e.currentTarget.checked)} /> Close {circuits}
@@ -214,9 +221,11 @@ export function Recover({ queue, chosen, counted, picked, done, label, over }: P
 
 /** Removes dead letters. */
 function Purge({ queue, chosen, counted, picked, done }: Picked) {
+  const may = useRights()
   const { data } = useGet('/v1/dead-letters', counted)
   return (
     <Command
+      allowed={may('recover', queue)}
       label={picked.length > 0 ? `Purge ${picked.length} selected` : 'Purge all'}
       title={`Purge dead letters of ${queue}`}
       danger

@@ -1,5 +1,6 @@
 import { useState } from 'preact/hooks'
 import { call, type Schemas } from '../api'
+import { someChannel, useRights } from '../rights'
 import { Command, Field, withWarning } from '../ui/command'
 import { type Changes, changesFor, Plan, PolicyFields, patchOf } from '../ui/policy'
 import { ChannelLink } from '../ui/value'
@@ -16,12 +17,14 @@ const kinds: Record<string, Schemas['ChannelSpec']> = {
 
 /** Declares a new channel. */
 export function Declare() {
+  const may = useRights()
   const [name, setName] = useState('')
   const [kind, setKind] = useState(Object.keys(kinds)[0] as string)
   const [changes, setChanges] = useState<Changes>({})
   const spec = { ...kinds[kind], policy: patchOf(changesFor(kinds[kind] ?? {}, changes)) }
   return (
     <Command
+      allowed={may('configure', someChannel)}
       label="Declare a channel"
       run={async () => {
         const { warning } = await call('put', '/v1/channels/{name}', { path: { name }, body: spec })

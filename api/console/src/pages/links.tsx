@@ -4,6 +4,7 @@ import { address, call, type Schemas } from '../api'
 import { RawJSON } from '../json'
 import { faultOf } from '../json_fault'
 import { useGet } from '../live'
+import { useRights } from '../rights'
 import { Command, Field } from '../ui/command'
 import { describeMatch } from '../ui/match'
 import { Response, Section } from '../ui/page'
@@ -64,11 +65,13 @@ export function Links({ of: name }: { of: string }) {
 }
 
 function Change({ of: link }: { of: Schemas['Link'] }) {
+  const may = useRights()
   const [enabled, setEnabled] = useState(link.enabled)
   const [key, setKey] = useState(link.rewriteKey)
   const { source, target, match } = link
   return (
     <Command
+      allowed={may('configure', source) && may('configure', target)}
       label="Change"
       title={`Change the link from ${source} to ${target}`}
       run={async () => {
@@ -111,8 +114,10 @@ function RewriteKey({ value, onChange }: { value?: string; onChange: (value?: st
 }
 
 function Delete({ of: { id, source, target } }: { of: Schemas['Link'] }) {
+  const may = useRights()
   return (
     <Command
+      allowed={may('configure', source) && may('configure', target)}
       label="Delete"
       title={`Delete the link from ${source} to ${target}`}
       danger
@@ -140,6 +145,7 @@ const matches = {
 }
 
 function Declare({ of: name }: { of: string }) {
+  const may = useRights()
   const [form, setForm] = useState({ from: name, to: '', type: 'all', pattern: '', mode: 'all', headers: '' })
   const [rewriteKey, setRewriteKey] = useState<string>()
   const set = (field: keyof typeof form) => (e: { currentTarget: { value: string } }) =>
@@ -159,6 +165,7 @@ function Declare({ of: name }: { of: string }) {
   const spec = { source: form.from, target: form.to, match, rewriteKey }
   return (
     <Command
+      allowed={may('configure', name)}
       label="Declare a link"
       run={async () => {
         await call('put', '/v1/links', { body: spec })

@@ -1,6 +1,7 @@
 import { useRef, useState } from 'preact/hooks'
 import { call, type Schemas } from '../api'
 import { moment } from '../format'
+import { useRights } from '../rights'
 import { Command, Field } from '../ui/command'
 import { Note } from '../ui/page'
 import { Recover } from './dead_letter_messages'
@@ -47,8 +48,10 @@ const patch = (of: Message, body: Schemas['MessagePatch']) =>
   call('patch', '/v1/queues/{name}/messages/{id}', { path: pathOf(of), body })
 
 function DeliverNow({ of, over }: Props) {
+  const may = useRights()
   return (
     <Command
+      allowed={may('recover', of.channel)}
       over={over}
       label="Deliver now"
       run={async () => {
@@ -62,10 +65,12 @@ function DeliverNow({ of, over }: Props) {
 }
 
 function Change({ of, over }: Props) {
+  const may = useRights()
   const [delay, setDelay] = useState('')
   const [priority, setPriority] = useState(String(of.priority))
   return (
     <Command
+      allowed={may('recover', of.channel)}
       over={over}
       label="Change"
       title={`Change message ${of.messageId}`}
@@ -89,8 +94,10 @@ function Change({ of, over }: Props) {
 }
 
 function Cancel({ of, over }: Props) {
+  const may = useRights()
   return (
     <Command
+      allowed={may('cancel', of.channel)}
       over={over}
       label="Cancel"
       title={`Cancel message ${of.messageId}`}
@@ -114,11 +121,13 @@ const outcomes = {
 
 /** Takes a message away from a consumer that is stuck. */
 function TakeAway({ of, over }: Props) {
+  const may = useRights()
   const [outcome, setOutcome] = useState<keyof typeof outcomes>('release')
   const [reason, setReason] = useState('')
   const [delay, setDelay] = useState('1m')
   return (
     <Command
+      allowed={may('consume', of.channel)}
       over={over}
       label="Revoke lease"
       title={`Take message ${of.messageId} away from ${of.owner || 'its consumer'}`}

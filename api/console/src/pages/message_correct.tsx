@@ -3,6 +3,7 @@ import { call, type Schemas } from '../api'
 import { RawJSON, write } from '../json'
 import { faultOf } from '../json_fault'
 import { useGet } from '../live'
+import { someChannel, useRights } from '../rights'
 import { ChannelInput, Command, Field } from '../ui/command'
 import { Note, Response } from '../ui/page'
 import { textOf } from '../ui/payload'
@@ -14,11 +15,13 @@ type Edits = Partial<Record<'payload' | 'contentType' | 'routingKey' | 'headers'
 
 /** Replaces a dead letter with a corrected message. */
 export function Correct({ of, over }: { of: Schemas['StoredMessage']; over: boolean }) {
+  const may = useRights()
   const { messageId: id, channel } = of
   const whole = useGet('/v1/messages/{id}', { path: { id } })
   const [edits, setEdits] = useState<Edits>({})
   return (
     <Command
+      allowed={may('recover', channel) && may('publish', someChannel)}
       over={over}
       label="Correct"
       title={`Correct message ${id}`}

@@ -2,6 +2,7 @@ import { Link } from 'wouter-preact'
 import type { Schemas } from '../api'
 import { brief, bytes, many, moment, span } from '../format'
 import { useFault, useGet } from '../live'
+import { useRights } from '../rights'
 import { Chart, overTime } from '../ui/chart'
 import { Page, Response, Section } from '../ui/page'
 import { SpanChoice, useTime } from '../ui/past'
@@ -12,12 +13,13 @@ import { Backlogs, Lags } from './overview_tables'
 
 /** The dashboard, which shows at a glance whether anything is stuck and what to do. */
 export default function Overview() {
+  const may = useRights()
   const overview = useGet('/v1/overview', {}, { every: 5 })
-  const status = useGet('/v1/status', {}, { every: 15 })
+  const limited = !may('read')
+  const status = useGet('/v1/status', {}, { every: 15, enabled: !limited })
   const stale = useFault(overview) !== undefined
-  const limited = status.error?.status === 403
-  const enabled = status.data !== undefined // a user who may not read the status may not run these queries either
-  const examination = useGet('/v1/doctor', {}, { every: 60, enabled })
+
+  const examination = useGet('/v1/doctor', {}, { every: 60, enabled: !limited })
   return (
     <Page title="Overview" about={limited && 'These are the channels on which you have a permission.'}>
       <Response of={overview}>
@@ -33,7 +35,7 @@ export default function Overview() {
           </>
         )}
       </Response>
-      {enabled && <Throughput />}
+      {!limited && <Throughput />}
       {overview.data && <Backlogs of={overview.data} />}
       {overview.data && <Lags of={overview.data} />}
       {!limited && <Response of={status}>{(status) => <System of={status} />}</Response>}

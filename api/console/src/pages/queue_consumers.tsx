@@ -3,6 +3,7 @@ import { Link } from 'wouter-preact'
 import { address, call, type Schemas } from '../api'
 import { brief, count, many, span } from '../format'
 import { useGet } from '../live'
+import { useRights } from '../rights'
 import { Command, Field } from '../ui/command'
 import { Response, Section } from '../ui/page'
 import { Table } from '../ui/table'
@@ -10,6 +11,7 @@ import { Ago, channelPath, MessageLink } from '../ui/value'
 
 /** Who takes the messages of a queue, and what each holds. */
 export function Consumers({ of: channel }: { of: string }) {
+  const may = useRights()
   const most = 20
   const consumers = useGet('/v1/consumers', { query: { channel, limit: most } }, { every: 5 })
   return (
@@ -77,7 +79,7 @@ export function Consumers({ of: channel }: { of: string }) {
                     <div class="actions">
                       <Relieve of={c} verb="release" />
                       <Relieve of={c} verb="disconnect" />
-                      {c.consumer && c.acked > 0 && <Link href={recallOf(c)}>Recall</Link>}
+                      {c.consumer && c.acked > 0 && may('recover', channel) && <Link href={recallOf(c)}>Recall</Link>}
                     </div>
                   </td>
                 </tr>
@@ -99,6 +101,7 @@ function recallOf({ channel, consumer, lastSeen }: Schemas['ConsumerActivity']):
 
 /** Takes the messages from a consumer, or from one of its connections. */
 function Relieve({ of, verb }: { of: Schemas['ConsumerActivity']; verb: 'release' | 'disconnect' }) {
+  const may = useRights()
   const { channel: name, consumer, inFlight } = of
   const connections = of.connections ?? []
   const [chosen, setChosen] = useState('')
@@ -106,6 +109,7 @@ function Relieve({ of, verb }: { of: Schemas['ConsumerActivity']; verb: 'release
   const who = consumer || 'the consumer without a name'
   return (
     <Command
+      allowed={may('recover', name)}
       label={release ? 'Release' : 'Disconnect'}
       title={release ? `Release the messages of ${who}` : `Disconnect ${who}`}
       danger={!release}

@@ -3,6 +3,7 @@ import { Link } from 'wouter-preact'
 import { address, call, type Schemas } from '../api'
 import { brief, bytes, count, many, span } from '../format'
 import { useGet } from '../live'
+import { useRights } from '../rights'
 import { Chart, overTime } from '../ui/chart'
 import { Command, Field, withWarning } from '../ui/command'
 import { Note, Response, Section } from '../ui/page'
@@ -15,6 +16,7 @@ import { Consumers } from './queue_consumers'
 
 /** A queue's depth and activity, now or at a past point in time. */
 export default function QueueNow({ channel }: { channel: Schemas['Channel'] }) {
+  const may = useRights()
   const { asOf } = useTime()
   const { name, mode, policy } = channel
   return (
@@ -30,6 +32,7 @@ export default function QueueNow({ channel }: { channel: Schemas['Channel'] }) {
           <>
             <SpanChoice />
             <Pause
+              allowed={may('configure', name)}
               name={name}
               paused={policy?.paused}
               set={(paused) => call('patch', '/v1/channels/{name}', { path: { name }, body: { policy: { paused } } })}
@@ -116,9 +119,11 @@ function difference(then: number, now: number): string {
 }
 
 function CancelKey({ queue }: { queue: string }) {
+  const may = useRights()
   const [routingKey, setRoutingKey] = useState('')
   return (
     <Command
+      allowed={may('cancel', queue)}
       label="Cancel by key"
       title={`Cancel messages in ${queue}`}
       danger
@@ -143,9 +148,11 @@ function CancelKey({ queue }: { queue: string }) {
 }
 
 function Purge({ of: { name, counts } }: { of: Schemas['Channel'] }) {
+  const may = useRights()
   const waiting = (counts?.ready ?? 0) + (counts?.delayed ?? 0)
   return (
     <Command
+      allowed={may('recover', name)}
       label="Purge"
       title={`Purge ${name}`}
       danger

@@ -2,6 +2,7 @@ import { useQuery } from '@tanstack/preact-query'
 import { Link, useSearchParams } from 'wouter-preact'
 import { address, call, type Refusal, type Schemas } from '../api'
 import { count, many } from '../format'
+import { useRights } from '../rights'
 import { Filter, Filters } from '../ui/filters'
 import { Note, Response, Section } from '../ui/page'
 import { Facts, Table } from '../ui/table'
@@ -39,6 +40,7 @@ async function reconcile(body: Schemas['ReconcileRequest'], signal: AbortSignal)
 
 /** Checks that each message of a channel has caused exactly one message in another. */
 export default function Reconcile({ channel: { name: source } }: { channel: Schemas['Channel'] }) {
+  const may = useRights()
   const [query] = useSearchParams()
   const { target = '', hours = '24', within } = Object.fromEntries(query)
   const result = useQuery<Awaited<ReturnType<typeof reconcile>>, Refusal>({
@@ -80,7 +82,7 @@ export default function Reconcile({ channel: { name: source } }: { channel: Sche
               )}
             />
             {listed.length > 0 && <Differences of={listed} />}
-            {missing.length > 0 && (
+            {missing.length > 0 && may('recover', source) && (
               <Link href={address('/republish', { query: { source, target: source, ids: missing.join(','), again: 'yes' } })}>
                 Recall the {count(missing.length)} missing
               </Link>

@@ -4,6 +4,7 @@ import { useSearchParams } from 'wouter-preact'
 import { call, type Refusal, type Schemas } from '../api'
 import { bytes, count, many, moment } from '../format'
 import { useGet } from '../live'
+import { someChannel, useRights } from '../rights'
 import { Command } from '../ui/command'
 import { Filter, Filters } from '../ui/filters'
 import { useOutdated } from '../ui/outdated'
@@ -13,6 +14,7 @@ import { Ago, ChannelLink, KeyName, MessageLink } from '../ui/value'
 
 /** Republishes a channel's past messages, after a dry run that counts them. */
 export default function Republish() {
+  const may = useRights()
   const [query] = useSearchParams()
   const fields = Object.fromEntries([...query].filter(([, value]) => value !== '')) // an empty field does not narrow the range
   const { source, target, since, until, key, rate, ackedBy, ids, again, recalled, links } = fields
@@ -37,37 +39,39 @@ export default function Republish() {
       title="Republish"
       about="Replay the past messages of a channel, acked or not: to test a consumer, or to recall what a broken one has processed."
     >
-      <Section title="New republish">
-        <Filters label="Preview" result={plan} onSubmit={() => setTimes(times + 1)}>
-          <div class="fields wide">
-            <Filter name="source" label="Source" placeholder="orders" required />
-            <Filter name="target" label="Target" placeholder="orders-check" required />
-            <Filter name="ackedBy" label="Acked by" placeholder="anyone, or billing-v42@*" />
-            <Filter name="ids" label="Message ids" placeholder="all, or 12, 15" pattern="[\d\s,]*" />
-            <Filter name="since" label={ackedBy ? 'Acked since' : 'Published since'} type="datetime-local" />
-            <Filter name="until" label="Until" type="datetime-local" />
-            <Filter name="key" label="Routing keys" placeholder="all, or orders.#" />
-            <Filter name="rate" label="Rate per second" type="number" placeholder="no limit" />
-            <Filter name="again" label="Inboxes">
-              <option value="">skip processed messages</option>
-              <option value="yes">process them again</option>
-            </Filter>
-            {isRecall && (
-              <Filter name="recalled" label="Messages recalled before">
-                <option value="">leave them out</option>
-                <option value="include">run them once more</option>
+      {may('recover', someChannel) && (
+        <Section title="New republish">
+          <Filters label="Preview" result={plan} onSubmit={() => setTimes(times + 1)}>
+            <div class="fields wide">
+              <Filter name="source" label="Source" placeholder="orders" required />
+              <Filter name="target" label="Target" placeholder="orders-check" required />
+              <Filter name="ackedBy" label="Acked by" placeholder="anyone, or billing-v42@*" />
+              <Filter name="ids" label="Message ids" placeholder="all, or 12, 15" pattern="[\d\s,]*" />
+              <Filter name="since" label={ackedBy ? 'Acked since' : 'Published since'} type="datetime-local" />
+              <Filter name="until" label="Until" type="datetime-local" />
+              <Filter name="key" label="Routing keys" placeholder="all, or orders.#" />
+              <Filter name="rate" label="Rate per second" type="number" placeholder="no limit" />
+              <Filter name="again" label="Inboxes">
+                <option value="">skip processed messages</option>
+                <option value="yes">process them again</option>
               </Filter>
-            )}
-            {canKeep && (
-              <Filter name="links" label="Linked channels">
-                <option value="">get no copies</option>
-                <option value="follow">get copies too</option>
-              </Filter>
-            )}
-          </div>
-        </Filters>
-      </Section>
-      <List />
+              {isRecall && (
+                <Filter name="recalled" label="Messages recalled before">
+                  <option value="">leave them out</option>
+                  <option value="include">run them once more</option>
+                </Filter>
+              )}
+              {canKeep && (
+                <Filter name="links" label="Linked channels">
+                  <option value="">get no copies</option>
+                  <option value="follow">get copies too</option>
+                </Filter>
+              )}
+            </div>
+          </Filters>
+        </Section>
+      )}
+      {may('read') && <List />}
     </Page>
   )
 }
@@ -76,6 +80,7 @@ const listed = 20 // messages in the preview of a recall
 
 /** Shows what a republish would do, and then does it. */
 function Plan({ of: body, times }: { of: Schemas['RepublishRequest']; times: number }) {
+  const may = useRights()
   const plan = useQuery<Schemas['Republish'], Refusal>({
     queryKey: ['/v1/republishes', body, times],
     queryFn: ({ signal }) => call('post', '/v1/republishes', { body: { ...body, dryRun: true, limit: listed } }, { signal }),
@@ -89,6 +94,7 @@ function Plan({ of: body, times }: { of: Schemas['RepublishRequest']; times: num
           <Note>
             <Summary of={shown} />
             <Command
+              allowed={may('recover', body.source)}
               label={body.again ? 'Start the recall' : 'Start the republish'}
               over={shown.messages === 0}
               run={async () => {
@@ -233,6 +239,7 @@ function Preview({ of: { destinations, messages, effects, behind }, total }: { o
 }
 
 function List() {
+  const may = useRights()
   const replays = useGet('/v1/republishes', {}, { every: 2 })
   return (
     <Section title="Earlier republishes">
@@ -259,6 +266,7 @@ function List() {
                 <td>
                   {!r.finished && (
                     <Command
+                      allowed={may('recover', r.source) && (r.source === r.target || may('publish', r.target))}
                       label="Resume"
                       title={`Resume the republish of ${r.source}`}
                       run={async () => {

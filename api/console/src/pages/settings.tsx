@@ -3,6 +3,7 @@ import { Link } from 'wouter-preact'
 import { address, call, type Schemas } from '../api'
 import { many } from '../format'
 import { useGet } from '../live'
+import { useRights } from '../rights'
 import { Command, withWarning } from '../ui/command'
 import { Note, Response, Section } from '../ui/page'
 import { useTime } from '../ui/past'
@@ -44,10 +45,12 @@ export default function Settings({ channel }: { channel: Schemas['Channel'] }) {
 }
 
 function ChangePolicy({ of }: { of: Schemas['Channel'] }) {
+  const may = useRights()
   const [changes, setChanges] = useState<Changes>({})
   const planned = { channels: { [of.name]: specOf(of, changes) } }
   return (
     <Command
+      allowed={may('configure', of.name)}
       label="Change settings"
       run={async () => {
         const { warning } = await call('patch', '/v1/channels/{name}', {
@@ -65,6 +68,7 @@ function ChangePolicy({ of }: { of: Schemas['Channel'] }) {
 }
 
 function Schedules({ of: name }: { of: string }) {
+  const may = useRights()
   const schedules = useGet('/v1/schedules', {}, { every: 30 })
   return (
     <Section title="Schedules">
@@ -94,6 +98,7 @@ function Schedules({ of: name }: { of: string }) {
                   </td>
                   <td>
                     <Command
+                      allowed={may('publish', name)}
                       label="Delete"
                       title={`Delete the schedule ${schedule}`}
                       danger
@@ -115,9 +120,11 @@ function Schedules({ of: name }: { of: string }) {
 }
 
 function DeleteChannel({ of: channel }: { of: Schemas['Channel'] }) {
+  const may = useRights()
   const { name } = channel
   return (
     <Command
+      allowed={may('configure', name)}
       label="Delete channel"
       title={`Delete ${name}`}
       danger

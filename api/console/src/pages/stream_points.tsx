@@ -3,6 +3,7 @@ import { Link, useSearchParams } from 'wouter-preact'
 import { address, call, type Schemas } from '../api'
 import { count, many, moment, span } from '../format'
 import { useGet } from '../live'
+import { useRights } from '../rights'
 import { Command, Field } from '../ui/command'
 import { describeMatch } from '../ui/match'
 import { Note, Response, Section } from '../ui/page'
@@ -100,6 +101,7 @@ function Poison({ of: { offset, messageId: id } }: { of: Schemas['PoisonMessage'
 }
 
 function Detail({ point }: { point: Point }) {
+  const may = useRights()
   const path = { name: point.stream, point: point.point }
   const { partitions = [] } = point
   return (
@@ -108,6 +110,7 @@ function Detail({ point }: { point: Point }) {
       actions={
         <>
           <Pause
+            allowed={may('consume', point.stream)}
             name={point.point}
             paused={point.paused}
             set={(paused) => call('patch', '/v1/streams/{name}/points/{point}', { path, body: { paused } })}
@@ -120,6 +123,7 @@ function Detail({ point }: { point: Point }) {
           <Move point={point} />
           <Scale point={point} />
           <Command
+            allowed={may('consume', point.stream)}
             label="Delete"
             title={`Delete ${point.point}`}
             danger
@@ -181,11 +185,13 @@ function Detail({ point }: { point: Point }) {
 
 /** Skips the message at which a point has stopped, or the first one that it is retrying. */
 function Skip({ point }: { point: Point }) {
+  const may = useRights()
   const [reason, setReason] = useState('')
   const failed = point.stoppedAt ?? point.retrying?.[0]
   const offset = failed?.offset as number
   return (
     <Command
+      allowed={may('consume', point.stream)}
       label="Skip"
       title={`Skip offset ${offset}`}
       over={failed === undefined}
@@ -205,9 +211,11 @@ function Skip({ point }: { point: Point }) {
 }
 
 function Move({ point }: { point: Point }) {
+  const may = useRights()
   const [from, setFrom] = useState('earliest')
   return (
     <Command
+      allowed={may('consume', point.stream)}
       label="Reset"
       title={`Move ${point.point}`}
       run={async (_progress, _signal, shown) => {
@@ -226,9 +234,11 @@ function Move({ point }: { point: Point }) {
 
 /** Changes how readers share a point. */
 function Scale({ point }: { point: Point }) {
+  const may = useRights()
   const now = point.partitions?.length ?? 1
   return (
     <Command
+      allowed={may('consume', point.stream)}
       label="Scale"
       title={`Scale ${point.point}`}
       run={async (_progress, _signal, shown) => {
@@ -257,12 +267,14 @@ function SingleActive({ checked }: { checked?: boolean }) {
 }
 
 function Create({ stream, points }: { stream: string; points: Point[] }) {
+  const may = useRights()
   const [point, setPoint] = useState('')
   const [from, setFrom] = useState('latest')
   const [partitions, setPartitions] = useState(1)
   const exists = points.some((p) => p.point === point)
   return (
     <Command
+      allowed={may('consume', stream)}
       label="Create"
       title="Create a replication point"
       run={async (_progress, _signal, shown) => {

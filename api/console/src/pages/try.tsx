@@ -6,6 +6,7 @@ import { moment, span } from '../format'
 import { RawJSON } from '../json'
 import { faultOf } from '../json_fault'
 import { refresh, useGet } from '../live'
+import { useRights } from '../rights'
 import { Field } from '../ui/command'
 import { Snippets } from '../ui/copy'
 import { Note, Refused, Section } from '../ui/page'
@@ -19,12 +20,13 @@ type Channel = Schemas['Channel']
 
 /** Forms to publish and receive a message by hand, next to equivalent code snippets. */
 export default function Try({ channel }: { channel: Channel }) {
+  const may = useRights()
   const session = useGet('/v1/session', {})
   const secured = !!session.data?.user
   return (
     <>
-      <Publish channel={channel} secured={secured} />
-      {channel.kind === 'queue' && <Take queue={channel} secured={secured} />}
+      {may('publish', channel.name) && <Publish channel={channel} secured={secured} />}
+      {channel.kind === 'queue' && may('consume', channel.name) && <Take queue={channel} secured={secured} />}
     </>
   )
 }

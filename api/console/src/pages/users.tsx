@@ -99,6 +99,7 @@ function Tokens({ of, editable }: { of: Schemas['Token'][]; editable: boolean })
             {editable && (
               <div class="actions">
                 <Command
+                  allowed
                   label="Revoke"
                   title={`Revoke the token ${token.label || token.id} of ${token.user}`}
                   danger
@@ -180,6 +181,7 @@ function Create() {
   const [password, setPassword] = useState('')
   return (
     <Command
+      allowed
       label="Create a user"
       run={async () => {
         const body = {
@@ -217,6 +219,7 @@ function Alter({ user }: { user: Schemas['User'] }) {
   const [password, setPassword] = useState('')
   return (
     <Command
+      allowed
       label="Change"
       title={`Change ${user.name}`}
       run={async () => {
@@ -246,6 +249,7 @@ function Alter({ user }: { user: Schemas['User'] }) {
 function Delete({ user }: { user: string }) {
   return (
     <Command
+      allowed
       label="Delete"
       title={`Delete ${user}`}
       danger
@@ -264,6 +268,7 @@ function NewToken({ user }: { user: string }) {
   const [days, setDays] = useState('')
   return (
     <Command
+      allowed
       label="New token"
       title={`New token for ${user}`}
       run={async () => {

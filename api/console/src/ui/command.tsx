@@ -11,6 +11,8 @@ interface CommandProps {
   label: string
   /** Names the command and its subject. If it changes while the dialog is open, the command can no longer be started. */
   title?: string
+  /** Whether the user has the rights that the command needs. Otherwise it is not offered. */
+  allowed: boolean
   danger?: boolean
   disabled?: boolean
   /** Whether the command is not possible any more. Its open dialog stays, and tells the result. */
@@ -38,7 +40,7 @@ export function withWarning(result: ComponentChildren, warning: string | undefin
 }
 
 /** A button that previews its command, runs it and shows the result. It is unavailable in point-in-time views. */
-export function Command({ label, title = label, danger, disabled, over, stoppable, children, run }: CommandProps) {
+export function Command({ label, title = label, allowed, danger, disabled, over, stoppable, children, run }: CommandProps) {
   const [query] = useSearchParams()
   const dialog = useRef<HTMLDialogElement>(null)
   const [open, setOpen] = useState(false)
@@ -101,7 +103,7 @@ export function Command({ label, title = label, danger, disabled, over, stoppabl
   }
   return (
     <>
-      {!over && (
+      {allowed && !over && (
         <button type="button" class={danger ? 'danger' : undefined} disabled={disabled} onClick={() => setOpen(true)}>
           {label}
         </button>

@@ -6,12 +6,14 @@ import { Command, Field } from './command'
 export function Pause({
   name,
   paused,
+  allowed,
   set,
   children,
 }: {
   name: string
   /** The reason, if it is paused. */
   paused?: string
+  allowed: boolean
   set: (reason: string) => Promise<unknown>
   /** What the command will do. */
   children: ComponentChildren
@@ -21,6 +23,7 @@ export function Pause({
   return (
     <Command
       label={label}
+      allowed={allowed}
       title={`${label} ${name}`}
       run={async () => {
         await set(paused ? '' : reason)
