@@ -1,4 +1,4 @@
-import { useState } from 'preact/hooks'
+import { useRef, useState } from 'preact/hooks'
 import { Link } from 'wouter-preact'
 import { address, call, type Schemas } from '../api'
 import { brief, count, many, span } from '../format'
@@ -9,11 +9,32 @@ import { Response, Section } from '../ui/page'
 import { Table } from '../ui/table'
 import { Ago, channelPath, MessageLink } from '../ui/value'
 
+type Consumer = Schemas['ConsumerActivity']
+
+const most = 1000 // consumers that are fetched
+const recent = 20 // consumers that are listed even if they are gone
+
+/**
+ * Chooses the rows of the table. At first, whoever has held a message longest is on top. After that rows keep their
+ * places, so that no other consumer's button moves under the pointer.
+ */
+function useRows(consumers: Consumer[] = []): Consumer[] {
+  const names = useRef(new Set<string>()).current
+  const heldSince = ({ heldSince }: Consumer) => (heldSince ? Date.parse(heldSince) : Number.MAX_SAFE_INTEGER)
+  const wanted = consumers.filter(({ connections, inFlight }, i) => i < recent || connections?.length || inFlight)
+  for (const { consumer } of wanted.toSorted((a, b) => heldSince(a) - heldSince(b))) {
+    names.add(consumer)
+  }
+  const byName = new Map(consumers.map((c) => [c.consumer, c]))
+  return [...names].flatMap((name) => byName.get(name) ?? [])
+}
+
 /** Who takes the messages of a queue, and what each holds. */
 export function Consumers({ of: channel }: { of: string }) {
   const may = useRights()
-  const most = 20
+
   const consumers = useGet('/v1/consumers', { query: { channel, limit: most } }, { every: 5 })
+  const rows = useRows(consumers.data?.consumers)
   return (
     <Section title="Consumers">
       <Response of={consumers}>
@@ -40,7 +61,7 @@ export function Consumers({ of: channel }: { of: string }) {
                 </>
               }
             >
-              {consumers.map((c) => (
+              {rows.map((c) => (
                 <tr key={c.consumer}>
                   <td class="lead">
                     <Link class="name" href={address('/log', { query: { channel, actor: c.consumer } })}>
@@ -85,7 +106,9 @@ export function Consumers({ of: channel }: { of: string }) {
                 </tr>
               ))}
             </Table>
-            {consumers.length === most && <p class="quiet">These are the last {most} that were here.</p>}
+            {(rows.length < consumers.length || consumers.length === most) && (
+              <p class="quiet">Consumers that were here earlier are left out.</p>
+            )}
           </>
         )}
       </Response>
@@ -94,13 +117,13 @@ export function Consumers({ of: channel }: { of: string }) {
 }
 
 /** Returns the address of the preview of a recall of what a consumer has acked in the day before it was last seen. */
-function recallOf({ channel, consumer, lastSeen }: Schemas['ConsumerActivity']): string {
+function recallOf({ channel, consumer, lastSeen }: Consumer): string {
   const since = new Date(Date.parse(lastSeen) - 86_400_000).toISOString()
   return address('/republish', { query: { source: channel, target: channel, ackedBy: consumer, since, again: 'yes' } })
 }
 
 /** Takes the messages from a consumer, or from one of its connections. */
-function Relieve({ of, verb }: { of: Schemas['ConsumerActivity']; verb: 'release' | 'disconnect' }) {
+function Relieve({ of, verb }: { of: Consumer; verb: 'release' | 'disconnect' }) {
   const may = useRights()
   const { channel: name, consumer, inFlight } = of
   const connections = of.connections ?? []

@@ -1,5 +1,5 @@
 import type { ComponentChildren, VNode } from 'preact'
-import { useEffect, useId, useRef, useState } from 'preact/hooks'
+import { useEffect, useId, useLayoutEffect, useRef, useState } from 'preact/hooks'
 import { useSearchParams } from 'wouter-preact'
 import { Refusal } from '../api'
 import { refresh, useGet } from '../live'
@@ -43,6 +43,7 @@ export function withWarning(result: ComponentChildren, warning: string | undefin
 export function Command({ label, title = label, allowed, danger, disabled, over, stoppable, children, run }: CommandProps) {
   const [query] = useSearchParams()
   const dialog = useRef<HTMLDialogElement>(null)
+  const shownDialog = useRef<HTMLDialogElement>()
   const [open, setOpen] = useState(false)
   const [running, setRunning] = useState<AbortController>()
   const [text, setText] = useState<ComponentChildren>()
@@ -60,11 +61,15 @@ export function Command({ label, title = label, allowed, danger, disabled, over,
   const overtaken = heading.current !== title && !running && result === undefined
   const ready = !running && !outdated && !overtaken
 
-  useEffect(() => {
-    if (open) {
-      dialog.current?.showModal()
+  // This runs after every render, because a dialog stops being modal when its table row moves.
+  useLayoutEffect(() => {
+    const node = dialog.current
+    if (node?.isConnected && (node.open || shownDialog.current !== node) && !node.matches(':modal')) {
+      shownDialog.current = node
+      node.open = false // unlike close(), this fires no event
+      node.showModal()
     }
-  }, [open])
+  })
 
   useEffect(() => {
     if (result !== undefined) {
