@@ -2,6 +2,7 @@ import { useState } from 'preact/hooks'
 import { call, type Schemas } from '../api'
 import { RawJSON, write } from '../json'
 import { faultOf } from '../json_fault'
+import { applyEdit, withLF } from '../line_endings'
 import { useGet } from '../live'
 import { someChannel, useRights } from '../rights'
 import { ChannelInput, Command, Field } from '../ui/command'
@@ -73,7 +74,13 @@ function Fields({ of, edits, onChange }: { of: Schemas['StoredMessage']; edits: 
         </p>
       ) : (
         <Field name="Payload" hint={badPayload}>
-          <textarea {...field('payload')} ref={(e) => e?.setCustomValidity(badPayload)} rows={8} spellcheck={false} />
+          <textarea
+            value={withLF(now.payload ?? '')}
+            onInput={(e) => onChange({ ...edits, payload: applyEdit(now.payload ?? '', e.currentTarget.value) })}
+            ref={(e) => e?.setCustomValidity(badPayload)}
+            rows={8}
+            spellcheck={false}
+          />
         </Field>
       )}
       <Field name="Headers" hint={badHeaders}>
