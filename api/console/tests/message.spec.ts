@@ -76,7 +76,7 @@ test('follow the copies of a message, and take one away from a stuck consumer', 
   await expect(page.getByRole('dialog')).toContainText('with priority 7')
   await page.getByRole('button', { name: 'Close' }).click()
   await page.getByRole('button', { name: 'Cancel' }).click()
-  await page.getByRole('dialog').getByRole('button', { name: 'Cancel' }).last().click()
+  await page.getByRole('dialog').getByRole('button', { name: 'Cancel' }).click()
   await expect(page.getByRole('dialog')).toContainText('It has left life.mail.')
   await page.getByRole('button', { name: 'Close' }).click()
   await expect(page.getByText('removed it from life.mail')).toBeVisible()

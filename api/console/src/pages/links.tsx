@@ -127,7 +127,8 @@ function Delete({ of: { id, source, target } }: { of: Schemas['Link'] }) {
       }}
     >
       <p>
-        {target} gets no more copies of the messages of {source} along this link. The copies that it has stay.
+        {target} gets no more copies of the messages of {source} along this link. The copies that it has stay. If the source is an
+        exchange, messages that no other link takes will be unroutable, and reach no queue.
       </p>
     </Command>
   )

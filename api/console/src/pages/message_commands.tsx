@@ -56,10 +56,13 @@ function DeliverNow({ of, over }: Props) {
       label="Deliver now"
       run={async () => {
         await patch(of, { delay: '0s' })
-        return 'The next free consumer gets it.'
+        return 'It is due now.'
       }}
     >
-      <p>The message does not wait any longer{of.dueAt && ` until ${moment(of.dueAt)}`}.</p>
+      <p>
+        The message does not wait any longer{of.dueAt && ` until ${moment(of.dueAt)}`}. A paused queue, or an earlier message of
+        its key in a FIFO queue, still holds it back.
+      </p>
     </Command>
   )
 }
@@ -99,7 +102,7 @@ function Cancel({ of, over }: Props) {
     <Command
       allowed={may('cancel', of.channel)}
       over={over}
-      label="Cancel"
+      label="Cancel message"
       title={`Cancel message ${of.messageId}`}
       danger
       run={async () => {
@@ -113,7 +116,7 @@ function Cancel({ of, over }: Props) {
 }
 
 const outcomes = {
-  release: 'Another consumer gets it now',
+  release: 'It goes back to the queue',
   snooze: 'It is snoozed: a consumer gets it later',
   ack: 'It is done: ack it',
   deadLetter: 'It becomes a dead letter',
@@ -156,6 +159,10 @@ function TakeAway({ of, over }: Props) {
           ))}
         </select>
       </Field>
+      {outcome === 'release' && <p>The attempt does not count. Any consumer may get it next, also the same one.</p>}
+      {outcome === 'deadLetter' && (
+        <p>In a FIFO queue with circuit breakers, this also holds back the later messages of its key.</p>
+      )}
       {outcome === 'snooze' && (
         <Field name="Delay" hint="Such as 30s or 1h. The attempt does not count.">
           <input value={delay} required onInput={(e) => setDelay(e.currentTarget.value)} />

@@ -146,12 +146,12 @@ function Relieve({ of, verb }: { of: Consumer; verb: 'release' | 'disconnect' })
       }}
     >
       <p>
-        Its messages go to the other consumers, and the attempts do not count. A handler that cannot be cancelled may still finish
-        its message.
+        It holds {many(inFlight ?? 0, 'message')} now. They go back to the queue, and the attempts do not count. A handler that
+        cannot be cancelled may still finish its message.
       </p>
       <p>
         {release
-          ? 'The consumer stays connected.'
+          ? 'The consumer is not disconnected, and may take messages again. If it is a hung AMQP client, disconnect it instead.'
           : 'A Leat client ends with an error, and does not connect again. An AMQP consumer is cancelled.'}
       </p>
       {(connections.length > 1 || chosen) && (

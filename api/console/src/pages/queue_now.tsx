@@ -26,6 +26,12 @@ export default function QueueNow({ channel }: { channel: Schemas['Channel'] }) {
           {asOf ? 'The queue was paused' : 'The queue is paused, and delivers no messages'}: {policy.paused}
         </Note>
       )}
+      {!!policy?.deliveryRate && (
+        <Note>
+          The queue delivers at most {policy.deliveryRate} messages per second, however many consumers it has. That is its{' '}
+          <Link href={address(channelPath(name), { query: { tab: 'settings', asOf } })}>delivery rate</Link>.
+        </Note>
+      )}
       <Section
         title="Messages"
         actions={
@@ -143,7 +149,26 @@ function CancelKey({ queue }: { queue: string }) {
       <Field name="Routing key">
         <input value={routingKey} required onInput={(e) => setRoutingKey(e.currentTarget.value)} />
       </Field>
+      {routingKey && may('read', queue) && <Waiting queue={queue} routingKey={routingKey} />}
     </Command>
+  )
+}
+
+/** Counts the ready and delayed messages of a key. */
+function Waiting({ queue, routingKey }: { queue: string; routingKey: string }) {
+  const page = useGet('/v1/queues/{name}/messages', { path: { name: queue }, query: { routingKey, limit: 1000, payload: false } })
+  return (
+    <Response of={page}>
+      {({ messages, nextCursor }) => {
+        const waiting = messages.filter(({ state }) => state === 'ready' || state === 'delayed')
+        return (
+          <p>
+            This key has {nextCursor && 'at least '}
+            {many(waiting.length, 'waiting message')} now.
+          </p>
+        )
+      }}
+    </Response>
   )
 }
 

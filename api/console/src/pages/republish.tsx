@@ -1,11 +1,12 @@
 import { useQuery } from '@tanstack/preact-query'
+import type { ComponentChildren } from 'preact'
 import { useState } from 'preact/hooks'
 import { useSearchParams } from 'wouter-preact'
 import { call, type Refusal, type Schemas } from '../api'
 import { bytes, count, many, moment } from '../format'
 import { useGet } from '../live'
 import { someChannel, useRights } from '../rights'
-import { Command } from '../ui/command'
+import { Command, withWarning } from '../ui/command'
 import { Filter, Filters } from '../ui/filters'
 import { useOutdated } from '../ui/outdated'
 import { Note, Page, Response, Section } from '../ui/page'
@@ -99,7 +100,7 @@ function Plan({ of: body, times }: { of: Schemas['RepublishRequest']; times: num
               over={shown.messages === 0}
               run={async () => {
                 const done = await call('post', '/v1/republishes', { body: { ...body, to: shown.to } }) // not what came after the preview
-                return [`${many(done.messages, 'message')} republished.`, ...leftOut(done)].join(' ')
+                return resultOf(done)
               }}
             >
               <Confirmation of={shown} renewing={plan.isFetching || plan.isError} />
@@ -145,6 +146,13 @@ function leftOut({ target, waiting, superseded, recalled, skipRecalled, gone, un
   return reasons.flatMap(([n, reason]) => (n ? `${count(n)} left out: ${reason}.` : []))
 }
 
+function resultOf(done: Schemas['Republish']): ComponentChildren {
+  const result = [`${many(done.messages, 'message')} republished.`, ...leftOut(done)].join(' ')
+  const held =
+    done.dead > 0 ? `${many(done.dead, 'copy was', 'copies were')} dead-lettered at once, behind an open circuit.` : undefined
+  return withWarning(result, held)
+}
+
 /** The consequences that nobody should overlook. */
 function Warnings({ of: { recalled, skipRecalled, goneUntil, dead, preview } }: { of: Schemas['Republish'] }) {
   const warnings = [
@@ -183,6 +191,9 @@ function Confirmation({ of, renewing }: { of: Schemas['Republish']; renewing: bo
         resume it below.
       </p>
       {others.length > 0 && <p>Copies also go to {others.map(({ channel }) => channel ?? hidden).join(', ')}.</p>}
+      {!of.preview && of.source === of.target && (
+        <p>This copies every message of the range, also those that are done or still waiting.</p>
+      )}
       {of.again && <p>A recall does not undo what the first run of these messages has done.</p>}
       <Warnings of={of} />
     </>
@@ -271,7 +282,7 @@ function List() {
                       title={`Resume the republish of ${r.source}`}
                       run={async () => {
                         const done = await call('post', '/v1/republishes/{id}/resume', { path: { id: r.id as number } })
-                        return `${many(done.messages, 'message')} republished.`
+                        return resultOf(done)
                       }}
                     >
                       <p>

@@ -4,7 +4,8 @@ import { address, call, type Schemas } from '../api'
 import { count, many, moment, span } from '../format'
 import { useGet } from '../live'
 import { useRights } from '../rights'
-import { Command, Field } from '../ui/command'
+import { Command, Field, withWarning } from '../ui/command'
+import { Copy } from '../ui/copy'
 import { describeMatch } from '../ui/match'
 import { Note, Response, Section } from '../ui/page'
 import { Pause } from '../ui/pause'
@@ -115,9 +116,11 @@ function Detail({ point }: { point: Point }) {
             paused={point.paused}
             set={(paused) => call('patch', '/v1/streams/{name}/points/{point}', { path, body: { paused } })}
           >
-            {point.paused
-              ? `The readers get the ${many(point.lag, 'message')} that they are behind.`
-              : 'The readers stay connected and can commit, but get no messages until somebody resumes the point.'}
+            {point.stoppedAt
+              ? `The readers get offset ${count(point.stoppedAt.offset)} again. If it still fails, the point stops again.`
+              : point.paused
+                ? `The readers get the ${many(point.lag, 'message')} that they are behind.`
+                : 'The readers stay connected and can commit, but get no messages until somebody resumes the point.'}
           </Pause>
           <Skip point={point} />
           <Move point={point} />
@@ -133,7 +136,8 @@ function Detail({ point }: { point: Point }) {
             }}
           >
             <p>
-              The place at offset {count(point.next)} is forgotten. {disconnected(point)} The messages stay in the stream.
+              The place at offset {count(point.next)} is forgotten. {disconnected(point)} The messages stay in the stream. A
+              reader that connects with this name later creates a new point.
             </p>
           </Command>
         </>
@@ -183,6 +187,8 @@ function Detail({ point }: { point: Point }) {
   )
 }
 
+const stillPaused = 'The point is still paused, and delivers nothing until you resume it.'
+
 /** Skips the message at which a point has stopped, or the first one that it is retrying. */
 function Skip({ point }: { point: Point }) {
   const may = useRights()
@@ -197,8 +203,10 @@ function Skip({ point }: { point: Point }) {
       over={failed === undefined}
       run={async () => {
         const path = { name: point.stream, point: point.point }
-        await call('post', '/v1/streams/{name}/points/{point}/skip', { path, body: { offset, reason } })
-        return `Offset ${offset} is skipped, and ${point.point} delivers messages again.`
+        const { paused } = await call('post', '/v1/streams/{name}/points/{point}/skip', { path, body: { offset, reason } })
+        return paused
+          ? withWarning(`Offset ${offset} is skipped.`, stillPaused)
+          : `Offset ${offset} is skipped, and ${point.point} delivers messages again.`
       }}
     >
       {failed && <Poison of={failed} />}
@@ -222,7 +230,8 @@ function Move({ point }: { point: Point }) {
         const path = { name: point.stream, point: point.point }
         const body = { from: String(shown.get('offset') ?? from), epoch: point.epoch }
         const moved = await call('post', '/v1/streams/{name}/points/{point}/reset', { path, body })
-        return `The point is at offset ${count(moved.next)} now. ${many(moved.lag, 'message')} wait for its readers.`
+        const result = `The point is at offset ${count(moved.next)} now. ${many(moved.lag, 'message waits', 'messages wait')} for its readers.`
+        return withWarning(result, moved.paused && stillPaused)
       }}
     >
       <Place name="To" value={from} onChange={setFrom} />
@@ -327,6 +336,7 @@ function Preview({ stream, from, point }: { stream: string; from: string; point?
           <>
             <Trimmed stream={channel.data?.stream} from={from} />
             {point && <p>{effect(point, Math.max(start, first), first)}</p>}
+            {point && (point.partitions ?? [point]).some(({ next }) => next > start) && <Rewind of={point} />}
             {/* The end of the stream moves on, so a reset goes to the offset that was shown. */}
             {from !== 'earliest' && !/^\d+$/.test(from) && <input type="hidden" name="offset" value={start} />}
             <Table
@@ -351,6 +361,26 @@ function Preview({ stream, from, point }: { stream: string; from: string; point?
         )
       }}
     </Response>
+  )
+}
+
+const sqlText = (text: string): string => `'${text.replaceAll("'", "''")}'`
+
+/** Says what else it takes to rewind a read model. */
+function Rewind({ of: { stream, point } }: { of: Point }) {
+  const statement = `delete from leat_offsets where stream = ${sqlText(stream)} and point = ${sqlText(point)}`
+  return (
+    <Note kind="warn">
+      <p>
+        A reset alone does not rewind a projector. It keeps its own offsets, and skips the messages up to them: the lag falls to
+        0, but the read model stays as it is.
+      </p>
+      <p>
+        To rebuild the read model, stop the projector, empty its tables, and delete its offsets in its own database. Then reset
+        the point to the beginning.
+      </p>
+      <code>{statement}</code> <Copy text={statement} />
+    </Note>
   )
 }
 

@@ -4,15 +4,15 @@ import { address, call, type Schemas } from '../api'
 import { useGet } from '../live'
 import { Command, Field } from '../ui/command'
 import { Copy } from '../ui/copy'
-import { Page, Response, Section } from '../ui/page'
+import { Note, Page, Response, Section } from '../ui/page'
 import { Table } from '../ui/table'
 import { Ago } from '../ui/value'
 
 const roles = {
-  application: 'only what its permissions allow',
+  application: 'do only what its permissions allow',
   auditor: 'read all messages, the log and the users, and change nothing',
-  operator: 'everything but change users',
-  admin: 'everything',
+  operator: 'do everything but change users',
+  admin: 'do everything',
 }
 type Role = keyof typeof roles
 
@@ -40,7 +40,7 @@ function Users({ editable }: { editable: boolean }) {
     <Page
       title="Users"
       about="Accounts for people and applications. The event log records what they do."
-      actions={editable && <Create />}
+      actions={editable && <Create first={users.data?.users.length === 0} />}
     >
       <Response of={users}>
         {({ users }) => (
@@ -140,7 +140,7 @@ interface Rights {
 function RightsFields({ of, set }: { of: Rights; set: (rights: Rights) => void }) {
   return (
     <>
-      <Field name="Role" hint={`May do ${roles[of.role]}.`}>
+      <Field name="Role" hint={`May ${roles[of.role]}.`}>
         <select value={of.role} onChange={(e) => set({ ...of, role: e.currentTarget.value as Role })}>
           {Object.keys(roles).map((role) => (
             <option key={role}>{role}</option>
@@ -175,7 +175,7 @@ function PasswordField({ name, hint, value, set }: { name: string; hint: string;
   )
 }
 
-function Create() {
+function Create({ first }: { first: boolean }) {
   const [rights, setRights] = useState<Rights>({ role: 'admin', permissions: '' })
   const [name, setName] = useState('')
   const [password, setPassword] = useState('')
@@ -196,6 +196,9 @@ function Create() {
         return user.token ? <Secret token={user.token} /> : `${name} can log in now.`
       }}
     >
+      {first && (
+        <Note kind="warn">This is the first user. From then on, the broker refuses every client that has no credentials.</Note>
+      )}
       <Field name="Name">
         <input value={name} onInput={(e) => setName(e.currentTarget.value)} required autocomplete="off" />
       </Field>

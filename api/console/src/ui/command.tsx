@@ -59,6 +59,7 @@ export function Command({ label, title = label, allowed, danger, disabled, over,
     heading.current = title
   }
   const overtaken = heading.current !== title && !running && result === undefined
+  const dismiss = label.startsWith('Cancel') ? 'Go back' : 'Cancel'
   const ready = !running && !outdated && !overtaken
 
   // This runs after every render, because a dialog stops being modal when its table row moves.
@@ -137,7 +138,7 @@ export function Command({ label, title = label, allowed, danger, disabled, over,
                 disabled={running && !stoppable}
                 onClick={() => (running ? running.abort() : dialog.current?.close())}
               >
-                {running && stoppable ? 'Stop' : result === undefined ? 'Cancel' : 'Close'}
+                {running && stoppable ? 'Stop' : result === undefined ? dismiss : 'Close'}
               </button>
               {result === undefined && (
                 <button type="submit" class={danger ? 'danger main' : 'main'} disabled={!ready}>
