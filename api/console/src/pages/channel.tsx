@@ -13,6 +13,7 @@ const tabs = {
   queue: {
     now: ['Now', lazy(() => import('./queue_now'))],
     messages: ['Messages', lazy(() => import('./queue_messages'))],
+    purged: ['Purged', lazy(() => import('./queue_purged'))],
     reconcile: ['Reconcile', lazy(() => import('./reconcile'))],
     try: ['Try it', lazy(() => import('./try'))],
     settings: ['Settings', lazy(() => import('./settings'))],
@@ -79,6 +80,7 @@ function Channel({ name }: { name: string }) {
           const offered: Record<string, boolean> = {
             try: !asOf && (may('publish', name) || (channel.kind === 'queue' && may('consume', name))),
             reconcile: !asOf,
+            purged: !asOf,
             keys: !!channel.policy?.versioned,
           }
           const own = Object.entries(tabs[channel.kind]).filter(([tab]) => offered[tab] ?? true)

@@ -12,7 +12,7 @@ import { useAwaited } from '../ui/outdated'
 import { Note, Response, Section } from '../ui/page'
 import { Beginning, Content } from '../ui/payload'
 import { Pages, Table, useSelection } from '../ui/table'
-import { Ago, ChannelLink, KeyName, MessageLink, Why } from '../ui/value'
+import { Ago, ChannelLink, KeyName, MessageLink, UndoLink, Why } from '../ui/value'
 import { closeCircuit, deadLettersOf, useCircuits } from './circuits'
 
 /** Dead letters that match all of these. An empty text selects those without a key, a text or an error class. */
@@ -135,10 +135,10 @@ function Row({ of, why, select }: { of: DeadLetter; why: boolean; select?: VNode
   )
 }
 
-type Picked = Selection & { picked: DeadLetter[]; done: () => void }
+type Picked = Selection & { picked: DeadLetter[]; done: () => void; label?: string; over?: boolean }
 
 /** Sends dead letters back to their queue, or to another channel. */
-export function Recover({ queue, chosen, counted, picked, done, label, over }: Picked & { label?: string; over?: boolean }) {
+export function Recover({ queue, chosen, counted, picked, done, label, over }: Picked) {
   const may = useRights()
   const [to, setTo] = useState('')
   const [close, setClose] = useState(true)
@@ -220,13 +220,15 @@ export function Recover({ queue, chosen, counted, picked, done, label, over }: P
 }
 
 /** Removes dead letters. */
-function Purge({ queue, chosen, counted, picked, done }: Picked) {
+export function Purge({ queue, chosen, counted, picked, done, label, over }: Picked) {
+  const { stopped } = useStopped(queue, chosen, picked)
   const may = useRights()
   const { data } = useGet('/v1/dead-letters', counted)
   return (
     <Command
       allowed={may('recover', queue)}
-      label={picked.length > 0 ? `Purge ${picked.length} selected` : 'Purge all'}
+      label={label ?? (picked.length > 0 ? `Purge ${picked.length} selected` : 'Purge all')}
+      over={over}
       title={`Purge dead letters of ${queue}`}
       danger
       disabled={data?.messages === 0}
@@ -246,16 +248,27 @@ function Purge({ queue, chosen, counted, picked, done }: Picked) {
             { signal, step },
           )
           done()
-          return resultOf(`${many(purged, 'dead letter')} purged.`, result)
+          return resultOf(
+            <>
+              {many(purged, 'dead letter')} purged. <UndoLink queue={queue} />
+            </>,
+            result,
+          )
         } catch (fault) {
           throw early(fault as Refusal, signal, `${many(purged, 'dead letter')} were purged`)
         }
       }}
     >
       <p>
-        <HowMany picked={picked} counted={counted} /> will leave the queue for good. The log keeps them, but nobody can recover
-        them.
+        <HowMany picked={picked} counted={counted} /> will leave the queue. While the log keeps them, you can restore them as new
+        messages, on the queue's tab Purged.
       </p>
+      {stopped.length > 0 && (
+        <Note kind="warn">
+          The purge does not close the circuits of their routing keys. The remaining messages of these keys are delivered without
+          them, after a successful probe or when you close the circuits.
+        </Note>
+      )}
     </Command>
   )
 }

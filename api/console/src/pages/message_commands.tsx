@@ -4,8 +4,9 @@ import { moment } from '../format'
 import { useRights } from '../rights'
 import { Command, Field } from '../ui/command'
 import { Note } from '../ui/page'
-import { Recover } from './dead_letter_messages'
+import { Purge, Recover } from './dead_letter_messages'
 import { Correct } from './message_correct'
+import { Restore } from './restore'
 
 type Message = Schemas['StoredMessage']
 
@@ -15,20 +16,29 @@ export function Commands({ of }: { of: Message }) {
   const states = useRef(new Set<string>()).current.add(of.state)
   const { channel, routingKey } = of
   const waits = of.state === 'delayed' || of.state === 'ready'
+  const letter = {
+    over: of.state !== 'dead',
+    queue: channel,
+    chosen: {},
+    counted: { query: { channel, routingKey } },
+    picked: [of],
+    done: () => {},
+  }
   return (
     <>
       {states.has('dead') && (
-        <Recover
-          label="Recover"
-          over={of.state !== 'dead'}
-          queue={channel}
-          chosen={{}}
-          counted={{ query: { channel, routingKey } }}
-          picked={[of]}
-          done={() => {}}
-        />
+        <>
+          <Recover label="Recover" {...letter} />
+          <Correct of={of} over={letter.over} />
+          <Purge label="Purge" {...letter} />
+        </>
       )}
-      {states.has('dead') && <Correct of={of} over={of.state !== 'dead'} />}
+      <Restore
+        label="Restore"
+        over={!['purged', 'expired', 'discarded'].includes(of.state)}
+        queue={channel}
+        ids={() => [[of.messageId]]}
+      />
       <TakeAway of={of} over={of.state !== 'inFlight'} />
       <DeliverNow of={of} over={of.state !== 'delayed'} />
       <Change of={of} over={!waits} />
@@ -110,7 +120,7 @@ function Cancel({ of, over }: Props) {
         return `It has left ${of.channel}.`
       }}
     >
-      <p>The message leaves {of.channel}, and no consumer gets it. The log keeps it.</p>
+      <p>The message leaves {of.channel}, and no consumer gets it. While the log keeps it, you can restore it on this page.</p>
     </Command>
   )
 }

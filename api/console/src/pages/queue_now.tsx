@@ -10,7 +10,7 @@ import { Note, Response, Section } from '../ui/page'
 import { SpanChoice, useTime } from '../ui/past'
 import { Pause } from '../ui/pause'
 import { Table } from '../ui/table'
-import { Ago, Card, channelPath, KeyName, MessageLink, Why } from '../ui/value'
+import { Ago, Card, channelPath, KeyName, MessageLink, UndoLink, Why } from '../ui/value'
 import { Circuits } from './circuits'
 import { Consumers } from './queue_consumers'
 
@@ -139,7 +139,12 @@ function CancelKey({ queue }: { queue: string }) {
           body: { routingKey },
         })
         return cancelled > 0 || warning ? (
-          withWarning(`${many(cancelled, 'message')} left the queue.`, warning)
+          withWarning(
+            <>
+              {many(cancelled, 'message')} left the queue. <UndoLink queue={queue} reason="cancelled" />
+            </>,
+            warning,
+          )
         ) : (
           <Note kind="warn">No message with this key was waiting.</Note>
         )
@@ -184,12 +189,17 @@ function Purge({ of: { name, counts } }: { of: Schemas['Channel'] }) {
       disabled={waiting === 0}
       run={async () => {
         const { purged, warning } = await call('post', '/v1/queues/{name}/purge', { path: { name }, body: {} })
-        return withWarning(`${many(purged, 'message')} left the queue. The log keeps them.`, warning)
+        return withWarning(
+          <>
+            {many(purged, 'message')} left the queue. The log keeps them. <UndoLink queue={name} />
+          </>,
+          warning,
+        )
       }}
     >
       <p>
         This removes all messages that wait: now {count(counts?.ready ?? 0)} ready and {count(counts?.delayed ?? 0)} delayed. No
-        consumer will get them. The log keeps them.
+        consumer will get them. While the log keeps them, you can restore them on the tab Purged.
       </p>
       <p>
         {many(counts?.inFlight ?? 0, 'message')} in flight and {many(counts?.dead ?? 0, 'dead letter')} stay.

@@ -42,6 +42,7 @@ export default function Republish() {
     >
       {may('recover', someChannel) && (
         <Section title="New republish">
+          <p class="quiet">To undo a purge, use the tab Purged of its queue.</p>
           <Filters label="Preview" result={plan} onSubmit={() => setTimes(times + 1)}>
             <div class="fields wide">
               <Filter name="source" label="Source" placeholder="orders" required />

@@ -125,10 +125,22 @@ export function Happened({ of: event, took, times: repeats = 1 }: { of: Event; t
   )
 }
 
+const rangesOf = (event: Event) => (event.messageRanges ?? []) as [first: number, last: number][]
+
+/** The number of messages that an event names. */
+export const sizeOf = (event: Event): number =>
+  rangesOf(event).reduce((sum, [first, last]) => sum + last - first + 1, event.messageIds?.length ?? 0)
+
+/** The ids of the messages that an event names. */
+export function idsOf(event: Event): number[] {
+  const ranged = rangesOf(event).flatMap(([first, last]) => Array.from({ length: last - first + 1 }, (_, i) => first + i))
+  return ranged.concat(event.messageIds ?? [])
+}
+
 /** Says to which messages it happened, and what: 12 messages acked by billing. */
 export function Sentence({ of: event }: { of: Event }) {
-  const { messageIds = [], messageRanges } = event
-  const all = (messageRanges ?? []).reduce((sum, range) => sum + (range?.[1] ?? 0) - (range?.[0] ?? 0) + 1, messageIds.length)
+  const { messageIds = [] } = event
+  const all = sizeOf(event)
   return (
     <>
       {event.kind.startsWith('message.') && (

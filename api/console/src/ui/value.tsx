@@ -20,6 +20,11 @@ export function ChannelLink({ name }: { name: string }) {
   )
 }
 
+/** Leads to the page on which a purge can be undone, or the removals with a reason such as cancelled. */
+export function UndoLink({ queue, reason }: { queue: string; reason?: string }) {
+  return <Link href={address(channelPath(queue), { query: { tab: 'purged', reason } })}>Undo…</Link>
+}
+
 /** Some channels in a sentence: orders, invoices and 7 more. */
 export function ChannelLinks({ names }: { names: string[] }) {
   return (
