@@ -18,13 +18,18 @@ interface List {
 }
 
 /** Fetches all pages of a list, which the broker writes as CSV. It throws unless the response has come to its end. */
-async function fetchTable({ route, input }: List, signal: AbortSignal, progress: (size: number) => void): Promise<Blob> {
+async function fetchTable(
+  { route, input }: List,
+  separator: string,
+  signal: AbortSignal,
+  progress: (size: number) => void,
+): Promise<Blob> {
   const response = await fetch(address(route, input), {
     signal,
     method: input.body ? 'POST' : 'GET',
     body: JSON.stringify(input.body),
     headers: {
-      Accept: 'text/csv',
+      Accept: separator === 'semicolon' ? 'text/csv; separator=semicolon' : 'text/csv',
       'Content-Type': 'application/json',
       'Leat-Client': 'console',
       ...(knownLog && { 'Leat-Log': knownLog }),
@@ -49,6 +54,7 @@ async function fetchTable({ route, input }: List, signal: AbortSignal, progress:
 export function Download(list: List) {
   const [size, setSize] = useState<number>()
   const [warning, setWarning] = useState('')
+  const [separator, setSeparator] = useState(() => localStorage.getItem('separator') ?? 'comma')
   const running = useRef<AbortController>()
   useEffect(() => () => running.current?.abort(), [])
   async function download() {
@@ -56,9 +62,9 @@ export function Download(list: List) {
     setSize(0)
     setWarning('')
     try {
-      const table = await fetchTable(list, running.current.signal, setSize)
+      const table = await fetchTable(list, separator, running.current.signal, setSize)
       save(`${list.name}.csv`, table)
-      if (/\n"INCOMPLETE: .*",+\r\n$/.test(await table.slice(-10_000).text())) {
+      if (/\n"INCOMPLETE: .*"[,;]+\r\n$/.test(await table.slice(-10_000).text())) {
         setWarning('The file is incomplete. Its last rows say why.')
       }
     } catch (error) {
@@ -73,6 +79,18 @@ export function Download(list: List) {
       <button type="button" onClick={size === undefined ? download : () => running.current?.abort()}>
         {size === undefined ? 'Download CSV' : `Cancel the download (${bytes(size)})`}
       </button>
+      <select
+        aria-label="CSV separator"
+        title="Excel with a decimal comma, as in Germany or France, needs semicolons."
+        value={separator}
+        onChange={({ currentTarget: { value } }) => {
+          setSeparator(value)
+          localStorage.setItem('separator', value)
+        }}
+      >
+        <option value="comma">with commas</option>
+        <option value="semicolon">with semicolons</option>
+      </select>
       {warning && <span role="alert">{warning}</span>}
     </>
   )
