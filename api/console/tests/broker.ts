@@ -57,6 +57,16 @@ export class Broker {
     }
   }
 
+  /** Makes the broker hang while a function runs: it keeps its connections, and responds to nothing. */
+  async frozen(meanwhile: () => Promise<void>): Promise<void> {
+    this.process?.kill('SIGSTOP')
+    try {
+      await meanwhile()
+    } finally {
+      this.process?.kill('SIGCONT')
+    }
+  }
+
   async remove(): Promise<void> {
     await this.kill('SIGTERM')
     await rm(this.data, { recursive: true, force: true })
@@ -232,6 +242,15 @@ export const test = base.extend<{ page: Page; own: Broker }, { broker: Broker }>
     expect(faults).toEqual([])
   },
 })
+
+/** Opens the dialog of a command, checks what it announces, confirms it, and checks its result. The dialog stays open. */
+export async function runCommand(page: Page, name: string, announced: string | RegExp, result: string | RegExp): Promise<void> {
+  const dialog = page.getByRole('dialog')
+  await page.getByRole('button', { name, exact: true }).click()
+  await expect(dialog).toContainText(announced)
+  await dialog.getByRole('button', { name, exact: true }).click()
+  await expect(dialog).toContainText(result)
+}
 
 /** The window of a small phone. */
 export const phone = { width: 360, height: 740 }

@@ -100,3 +100,30 @@ test('pages and confirmations name the log, and a flow names the log where it be
   await page.getByRole('button', { name: /^Purge/ }).click()
   await expect(page.getByRole('dialog')).toContainText(`productionlog ${id}This database is a copy`)
 })
+
+test('a hung broker is not well, and a page that was chosen during a restart loads', async ({ page, own: broker }) => {
+  await page.goto(broker.url)
+  const well = page.getByText('All is well.')
+  await expect(well).toBeVisible()
+  await broker.frozen(async () => {
+    await expect(page.getByText(/has not responded .* What you see is from/).first()).toBeVisible(eventually)
+    await expect(well).toBeHidden()
+    await expect(page.getByRole('banner')).toContainText('No contact with the broker')
+  })
+  await expect(well).toBeVisible(eventually)
+
+  await broker.kill()
+  await page.getByRole('link', { name: 'Dead letters' }).click()
+  await expect(page.getByRole('alert')).toContainText('could not be loaded. Waiting for the broker')
+  await broker.restart()
+  await expect(page.getByText('There are no dead letters.')).toBeVisible(eventually)
+})
+
+test('a script that is missing for good causes one reload, and spares the other pages', async ({ page }) => {
+  await page.route('**/audit.js', (route) => route.abort())
+  await page.goto('/channels')
+  await Promise.all([page.waitForEvent('load'), page.getByRole('link', { name: 'Audit' }).click()])
+  await expect(page.getByRole('button', { name: 'Reload the page' })).toBeVisible()
+  await page.getByRole('link', { name: 'Users', exact: true }).click()
+  await expect(page.getByRole('heading', { level: 1 })).toHaveText('Users')
+})

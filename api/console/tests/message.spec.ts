@@ -221,3 +221,18 @@ test('a message shows the stack of its failure, and can be snoozed', async ({ pa
   await page.getByRole('button', { name: 'Close' }).click()
   await expect(page.getByText('Snoozed, without using an attempt')).toBeVisible()
 })
+
+test('a correction keeps the line endings of the payload', async ({ page, broker }) => {
+  await broker.api('PUT', '/v1/channels/endings', {})
+  const [id] = await broker.publish('endings', { contentType: 'text/plain', payloadBase64: btoa('a\r\nb\nc\rd\r\n') })
+  await broker.fail('endings', 1, { action: 'deadLetter' })
+  await page.goto(`/messages/${id}`)
+  await page.getByRole('button', { name: 'Correct' }).click()
+  const dialog = page.getByRole('dialog')
+  await dialog.getByLabel('Payload').press('Control+Home')
+  await page.keyboard.type('x\ny')
+  await dialog.getByRole('button', { name: 'Correct' }).click()
+  await expect(dialog).toContainText('replaces the dead letter')
+  const { messages } = await broker.api('GET', '/v1/queues/endings/messages')
+  expect(atob(messages[0].payloadBase64)).toBe('x\r\nya\r\nb\nc\rd\r\n')
+})

@@ -326,3 +326,22 @@ test('charts fit a phone, and follow a change of the theme', async ({ page, brok
   await page.emulateMedia({ colorScheme: 'dark' })
   await expect.poll(colour).not.toBe(light)
 })
+
+test('consumers keep their rows as they act, and an open dialog stays modal', async ({ page, broker }) => {
+  await broker.api('PUT', '/v1/channels/steady', { policy: { lease: '10m', deliveryRate: 500 } })
+  await broker.publish('steady', ...[1, 2, 3, 4].map((payload) => ({ payload })))
+  const take = (client: string) => broker.api('POST', '/v1/queues/steady/poll', { max: 1 }, client)
+  for (const client of ['hung', 'busy', 'other']) {
+    await take(client)
+  }
+  await expect.poll(async () => (await broker.api('GET', '/v1/consumers?channel=steady')).consumers.length).toBe(3)
+  await page.goto('/channels/steady')
+  await expect(page.getByText('delivers at most 500 messages per second')).toBeVisible()
+  const rows = page.locator('[aria-label=Consumers] tbody tr')
+  await rows.nth(1).getByRole('button', { name: 'Release' }).click()
+  await rows.nth(1).evaluate((row) => row.parentNode?.insertBefore(row, row.nextSibling)) // as when a list is reordered
+  await take('busy')
+  await expect(rows.locator('[data-label=Delivered]')).toHaveText(['1', '2', '1'])
+  await expect(rows.locator('.lead')).toHaveText(['hung', 'busy', 'other'])
+  await expect(page.locator('dialog:modal')).toContainText('It holds 2 messages now.')
+})

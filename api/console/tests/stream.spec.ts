@@ -358,3 +358,15 @@ test('the tail of a stream fits a phone, also with an open message', async ({ pa
   await expect(page.getByRole('region', { name: /^Message \d/ })).toBeVisible()
   await expectFits(page)
 })
+
+test('a rewind says that a projector needs more than that', async ({ page, broker }) => {
+  await broker.api('PUT', '/v1/channels/rewound', { kind: 'stream' })
+  await broker.publish('rewound', { payload: 1 })
+  await broker.api('PUT', '/v1/streams/rewound/points/revenue', { from: 'latest' })
+  await page.goto('/channels/rewound?tab=points&point=revenue')
+  await page.getByRole('button', { name: 'Reset' }).click()
+  const dialog = page.getByRole('dialog')
+  await expect(dialog).toContainText("delete from leat_offsets where stream = 'rewound' and point = 'revenue'")
+  await dialog.getByRole('combobox').selectOption('the end')
+  await expect(dialog).not.toContainText('projector')
+})

@@ -1,0 +1,53 @@
+import { expect, expectAccessible, expectFits, phone, runCommand, test } from './broker'
+
+test('a purge is undone: only its messages, in order, without copies, and not twice by mistake', async ({ page, broker }) => {
+  await broker.api('POST', '/v1/config/apply', {
+    channels: { undo: {}, 'undo.linked': {} },
+    links: [{ source: 'undo', target: 'undo.linked' }],
+  })
+  await broker.publish('undo', ...[1, 2, 3, 4, 5, 6, 7].map((payload) => ({ payload })))
+  await broker.fail('undo', 5, { action: 'deadLetter', reason: 'spam' })
+  await broker.fail('undo', 1, { action: 'deadLetter', reason: 'no stock' })
+  const dialog = page.getByRole('dialog')
+  await page.goto('/dead-letters?channel=undo&detail=spam')
+  await runCommand(page, 'Purge all', 'you can restore them', '5 dead letters purged.')
+  await dialog.getByRole('link', { name: 'Undo' }).click()
+  await page.setViewportSize(phone)
+  await page.getByLabel(/^Select event/).check()
+  await expectFits(page)
+  await expectAccessible(page)
+  await runCommand(page, 'Restore 5 messages', '5 messages will be restored', '5 messages restored')
+  await dialog.getByRole('button', { name: 'Close' }).click()
+  await page.getByLabel(/^Select event/).check()
+  await runCommand(page, 'Restore 5 messages', '5 left out: already back', '0 messages restored')
+  await dialog.getByRole('button', { name: 'Close' }).click()
+
+  const { deliveries } = await broker.api('POST', '/v1/queues/undo/poll', { max: 20 })
+  expect(deliveries.map((d: { payload: number }) => d.payload)).toEqual([7, 1, 2, 3, 4, 5])
+  expect((await broker.api('GET', '/v1/channels/undo.linked')).counts.ready).toBe(7)
+  await broker.api('POST', '/v1/queues/undo/ack', { receipts: deliveries.map((d: { receipt: string }) => d.receipt) })
+  await page.getByLabel(/^Select event/).check()
+  await page.getByRole('button', { name: 'Restore 5 messages' }).click()
+  await expect(dialog.getByLabel('Restore them all the same')).toHaveAttribute('required')
+})
+
+test('cancelled messages are counted before, and restored together or alone', async ({ page, broker }) => {
+  await broker.api('PUT', '/v1/channels/regret', {})
+  const [bob] = await broker.publish('regret', ...['bob', 'ann', 'ann'].map((routingKey) => ({ routingKey, payload: 1 })))
+  const dialog = page.getByRole('dialog')
+  await page.goto('/channels/regret')
+  await page.getByRole('button', { name: 'Cancel by key' }).click()
+  await dialog.getByLabel('Routing key').fill('ann')
+  await expect(dialog).toContainText('This key has 2 waiting messages now.')
+  await expect(dialog.getByRole('button')).toHaveText(['Go back', 'Cancel by key'])
+  await dialog.getByRole('button', { name: 'Cancel by key' }).click()
+  await dialog.getByRole('link', { name: 'Undo' }).click()
+  await page.getByLabel(/^Select event/).check()
+  await runCommand(page, 'Restore 2 messages', '2 messages will be restored', '2 messages restored')
+
+  await page.goto(`/messages/${bob}`)
+  await runCommand(page, 'Cancel message', 'Go back', 'It has left regret.')
+  await dialog.getByRole('button', { name: 'Close' }).click()
+  await runCommand(page, 'Restore', '1 message will be restored', '1 message restored')
+  expect((await broker.api('GET', '/v1/channels/regret')).counts.ready).toBe(3)
+})

@@ -1,0 +1,62 @@
+import { hasRight } from '../src/rights'
+import { expect, test } from './broker'
+
+test('the console and the broker agree on rights, and a reader is offered no command', async ({ page, own: broker }) => {
+  const names = ['shop', 'shop.orders', 'shop.orders.eu', 'shops', 'bank.orders']
+  await broker.api('POST', '/v1/config/apply', {
+    channels: { ...Object.fromEntries(names.map((name) => [name, { mode: 'fifo' }])), 'shop.prices': { kind: 'stream' } },
+    links: [{ source: 'shop', target: 'shop.orders' }],
+    schedules: { yearly: { cron: '0 0 1 7 *', channel: 'shop.orders', payload: 1 } },
+  })
+  await broker.leat('point', 'create', 'shop.prices', 'cache')
+  const ids = await broker.publish('shop.orders', ...['a', 'b', 'c'].map((routingKey) => ({ routingKey, payload: 1 })))
+  await broker.fail('shop.orders', 1, { action: 'deadLetter' })
+  await broker.api('POST', '/v1/queues/shop.orders/poll', { lease: '10m' })
+  broker.token = (await broker.api('POST', '/v1/users', { name: 'ann', role: 'admin', token: true })).token
+
+  const permissions = [{ rights: ['read'], channels: 'shop.#' }]
+  const support = await broker.api('POST', '/v1/users', { name: 'support', role: 'application', permissions, token: true })
+  await page.goto(broker.url)
+  await page.getByLabel('Password or token').fill(support.token)
+  await page.getByRole('button', { name: 'Log in', exact: true }).click()
+  await expect(page.getByText('These are the channels on which you have a permission.')).toBeVisible()
+  for (const address of [
+    '/channels',
+    '/channels/shop.orders',
+    '/channels/shop.orders?tab=settings',
+    '/channels/shop.orders?tab=purged',
+    '/channels/shop.prices?tab=points&point=cache',
+    '/dead-letters?channel=shop.orders',
+    ...ids.map((id) => `/messages/${id}`),
+  ]) {
+    await page.goto(broker.url + address)
+    const buttons = page.locator('main button:not(.fold, .copy)').filter({ hasNotText: /View the past|Download|Filter/ })
+    expect(await buttons.allTextContents(), address).toEqual([])
+    await expect(page.getByRole('alert'), address).toHaveCount(0)
+    await expect(page.getByRole('link', { name: /Try it|Republish|Audit/ })).toHaveCount(0)
+  }
+
+  const users = [
+    ...['operator', 'auditor', 'application'].map((role) => ({ role, permissions: [] })),
+    ...['#', '*', 'shop', 'shop.*', 'shop.#', '#.orders', '*.#.eu'].map((channels, i) => ({
+      role: 'application',
+      permissions: [{ channels, rights: [i % 2 ? 'cancel' : 'recover', 'read'] }],
+    })),
+  ]
+  for (const [i, user] of users.entries()) {
+    const { token } = await broker.api('POST', '/v1/users', { name: `user-${i}`, ...user, token: true })
+    const session = { user: `user-${i}`, ...user }
+    const allows = async (method: string, path: string): Promise<boolean> =>
+      (await fetch(broker.url + path, { method, headers: { Authorization: `Bearer ${token}` } })).status !== 403
+    expect(hasRight(session, 'read')).toBe(await allows('GET', '/v1/log'))
+    for (const name of names) {
+      const about = `${JSON.stringify(user)} on ${name}`
+      expect(hasRight(session, 'read', name), about).toBe(await allows('GET', `/v1/queues/${name}/messages`))
+      expect(hasRight(session, 'cancel', name), about).toBe(await allows('DELETE', `/v1/queues/${name}/messages/1`))
+    }
+  }
+
+  await page.context().clearCookies()
+  await page.getByRole('button', { name: 'Log in again' }).click()
+  await expect(page.getByLabel('Password or token')).toBeVisible()
+})
