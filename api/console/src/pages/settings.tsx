@@ -8,9 +8,8 @@ import { Command, withWarning } from '../ui/command'
 import { Note, Response, Section } from '../ui/page'
 import { useTime } from '../ui/past'
 import { type Changes, Plan, Policy, PolicyFields, patchOf, specOf } from '../ui/policy'
-import { Table } from '../ui/table'
-import { Ago, MessageLink } from '../ui/value'
 import { Links } from './links'
+import { Schedules } from './schedules'
 
 /** How a channel treats its messages, and where they come from and go to. */
 export default function Settings({ channel }: { channel: Schemas['Channel'] }) {
@@ -37,7 +36,9 @@ export default function Settings({ channel }: { channel: Schemas['Channel'] }) {
       ) : (
         <>
           <Links of={channel.name} />
-          <Schedules of={channel.name} />
+          <Section title="Schedules">
+            <Schedules channel={channel.name} />
+          </Section>
         </>
       )}
     </>
@@ -64,58 +65,6 @@ function ChangePolicy({ of }: { of: Schemas['Channel'] }) {
       <PolicyFields of={of} changes={changes} onChange={setChanges} />
       <Plan of={planned} />
     </Command>
-  )
-}
-
-function Schedules({ of: name }: { of: string }) {
-  const may = useRights()
-  const schedules = useGet('/v1/schedules', {}, { every: 30 })
-  return (
-    <Section title="Schedules">
-      <Response of={schedules}>
-        {({ schedules }) => (
-          <Table
-            label="Schedules"
-            head={['Name', 'When', 'Next', 'Last message', '']}
-            empty={
-              <>
-                No schedule publishes here. Try{' '}
-                <code>{`leat schedule declare nightly '{"report":"sales"}' --cron '0 3 * * *' --to ${name}`}</code>
-              </>
-            }
-          >
-            {schedules
-              .filter((schedule) => schedule.channel === name)
-              .map(({ schedule, cron, zone, next, messageId, failure }) => (
-                <tr key={schedule}>
-                  <td class="name">{schedule}</td>
-                  <td>
-                    <code>{cron}</code> {zone}
-                  </td>
-                  <td>{next[0] && <Ago at={next[0]} />}</td>
-                  <td>
-                    {messageId && <MessageLink id={messageId} />} {failure}
-                  </td>
-                  <td>
-                    <Command
-                      allowed={may('publish', name)}
-                      label="Delete"
-                      title={`Delete the schedule ${schedule}`}
-                      danger
-                      run={async () => {
-                        await call('delete', '/v1/schedules/{schedule}', { path: { schedule } })
-                        return 'The schedule is deleted.'
-                      }}
-                    >
-                      <p>The schedule publishes no more messages to {name}. Those that it has published stay.</p>
-                    </Command>
-                  </td>
-                </tr>
-              ))}
-          </Table>
-        )}
-      </Response>
-    </Section>
   )
 }
 

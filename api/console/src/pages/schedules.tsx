@@ -1,0 +1,180 @@
+import { useSearchParams } from 'wouter-preact'
+import { call, type Schemas } from '../api'
+import { moment } from '../format'
+import { useGet } from '../live'
+import { useRights } from '../rights'
+import { Command, withWarning } from '../ui/command'
+import { Filter, Filters } from '../ui/filters'
+import { Note, Page, Response } from '../ui/page'
+import { Content } from '../ui/payload'
+import { Table } from '../ui/table'
+import { Ago, ChannelLink, MessageLink, Why } from '../ui/value'
+
+type Schedule = Schemas['Schedule']
+type Run = Schemas['ScheduleRun']
+
+/** All schedules that the user may see. */
+export default function SchedulesPage() {
+  const [query] = useSearchParams()
+  return (
+    <Page title="Schedules" about="A schedule publishes a message whenever it is due.">
+      <Filters>
+        <Filter name="search" type="search" label="Part of the name" />
+      </Filters>
+      <Schedules search={query.get('search') ?? ''} />
+    </Page>
+  )
+}
+
+/** The schedules of one channel or of all, with their last and next runs. */
+export function Schedules({ channel, search = '' }: { channel?: string; search?: string }) {
+  const schedules = useGet('/v1/schedules', { query: { lastRun: true } }, { every: 10 })
+  const wanted = (one: Schedule): boolean =>
+    (!channel || one.channel === channel) && one.schedule.toLowerCase().includes(search.toLowerCase())
+  const example = `leat schedule declare nightly '{"report":"sales"}' --cron '0 3 * * *' --to ${channel ?? 'reports'}`
+  return (
+    <Response of={schedules}>
+      {({ schedules }) => (
+        <Table
+          stacked
+          label="Schedules"
+          head={['Name', 'When', 'Channel', 'Last run', 'Outcome', 'Next run', '']}
+          empty={
+            search ? (
+              'There is no such schedule.'
+            ) : (
+              <>
+                {channel ? 'No schedule publishes here.' : 'There is no schedule.'} Try <code>{example}</code>
+              </>
+            )
+          }
+        >
+          {schedules.filter(wanted).map((one) => (
+            <Row key={one.schedule} of={one} />
+          ))}
+        </Table>
+      )}
+    </Response>
+  )
+}
+
+function Row({ of }: { of: Schedule }) {
+  const may = useRights()
+  const { schedule, cron, zone, channel, next, lastRun, failure } = of
+  const ranAt = lastRun?.at ?? of.dueAt
+  return (
+    <tr>
+      <td class="lead">
+        <span class="name">{schedule}</span>
+      </td>
+      <td data-label="When">
+        <span class="name">{cron}</span> <small>{zone}</small>
+      </td>
+      <td data-label="Channel">
+        <ChannelLink name={channel} />
+      </td>
+      <td data-label="Last run">
+        {ranAt ? <Ago at={ranAt} /> : may('read', channel) ? 'never' : 'not known'}
+        {lastRun?.manual && <div class="quiet">by {lastRun.actor || 'hand'}</div>}
+      </td>
+      <td class="whole problems">
+        {failure && <div class="state dead">Cannot publish: {failure}</div>}
+        {lastRun && <Outcome of={lastRun} />}
+      </td>
+      <td data-label="Next run">{next[0] ? <Ago at={next[0]} /> : 'never'}</td>
+      <td class="whole">
+        <div class="actions">
+          <RunNow of={of} />
+          <Delete of={of} />
+        </div>
+      </td>
+    </tr>
+  )
+}
+
+const outcomes: Record<Run['outcome'], [text: string, colour: string]> = {
+  unroutable: ['unroutable: no link took it', 'dead'],
+  dead: ['dead letter', 'dead'],
+  expired: ['expired', 'dead'],
+  discarded: ['discarded', 'dead'],
+  removed: ['removed', 'gone'],
+  retrying: ['failed, waits for a retry', 'flight'],
+  unknown: ['not known', 'gone'],
+  waiting: ['waits for a consumer', 'ready'],
+  running: ['running', 'flight'],
+  acked: ['acked', 'done'],
+  streamed: ['in the stream', 'done'],
+  routed: ['routed to channels that you may not read', 'gone'],
+}
+
+function Outcome({ of: { outcome, messageId, channel, error } }: { of: Run }) {
+  const [text, colour] = outcomes[outcome]
+  return (
+    <>
+      <div class={`state ${colour}`}>{text}</div>
+      {error && <Why of={{ detail: error }} />}
+      <div class="quiet">
+        message <MessageLink id={messageId} /> in {channel}
+      </div>
+    </>
+  )
+}
+
+function warningOf({ unroutable, deadLettered }: Schemas['Published']): string | undefined {
+  if (unroutable) {
+    return 'No link took it, so it is in no queue.'
+  }
+  return deadLettered ? 'It is held as a dead letter, behind an open circuit.' : undefined
+}
+
+function RunNow({ of }: { of: Schedule }) {
+  const may = useRights()
+  const { schedule, channel, next, lastRun } = of
+  return (
+    <Command
+      allowed={may('publish', channel)}
+      label="Run now"
+      title={`Run ${schedule} now`}
+      run={async () => {
+        const published = await call('post', '/v1/schedules/{schedule}/run', { path: { schedule } })
+        const result = (
+          <>
+            Message <MessageLink id={published.messageId} /> is published to <ChannelLink name={channel} />.
+          </>
+        )
+        return withWarning(result, warningOf(published))
+      }}
+    >
+      <p>
+        This publishes the schedule's message to {channel} once.{next[0] && ` The next run stays at ${moment(next[0])}.`}
+      </p>
+      {lastRun && ['waiting', 'running', 'retrying'].includes(lastRun.outcome) && (
+        <Note kind="warn">The last run has not finished. This one comes in addition to it.</Note>
+      )}
+      {lastRun?.outcome === 'unroutable' && (
+        <Note kind="warn">
+          The last run was unroutable. Check the links of <ChannelLink name={lastRun.channel} /> first.
+        </Note>
+      )}
+      <Content of={of} />
+    </Command>
+  )
+}
+
+function Delete({ of: { schedule, channel } }: { of: Schedule }) {
+  const may = useRights()
+  return (
+    <Command
+      allowed={may('publish', channel)}
+      label="Delete"
+      title={`Delete the schedule ${schedule}`}
+      danger
+      run={async () => {
+        await call('delete', '/v1/schedules/{schedule}', { path: { schedule } })
+        return 'The schedule is deleted.'
+      }}
+    >
+      <p>The schedule publishes no more messages to {channel}. Those that it has published stay.</p>
+    </Command>
+  )
+}
