@@ -1,7 +1,6 @@
 import { useState } from 'preact/hooks'
 import { Link } from 'wouter-preact'
 import { address, call, type Schemas } from '../api'
-import { many } from '../format'
 import { useGet } from '../live'
 import { useRights } from '../rights'
 import { Command, withWarning } from '../ui/command'
@@ -92,43 +91,24 @@ function DeleteChannel({ of: channel }: { of: Schemas['Channel'] }) {
 }
 
 /** What is lost with a channel, and who uses it. */
-function Loss({ of: { name, counts, stream } }: { of: Schemas['Channel'] }) {
-  const all = useGet('/v1/config', {})
-  const messages = counts ? counts.ready + counts.delayed + counts.inFlight + counts.dead : (stream?.messages ?? 0)
-  const { channels = {}, links = [], schedules = {}, relays = {} } = all.data ?? {}
-  const named = <T,>(of: Record<string, T>, uses: (one: T) => boolean) => Object.keys(of).filter((key) => uses(of[key] as T))
-  const senders = named(channels, (c) => c.policy?.deadLetterTo === name)
-  const uses = [
-    ...links
-      .filter((l) => l.source === name || l.target === name)
-      .map((l) => `The link from ${l.source} to ${l.target} is deleted, too.`),
-    ...senders.map((queue) => `${queue} sends its dead letters here. From now on it only keeps them.`),
-    ...named(schedules, (s) => s.channel === name).map((s) => `The schedule ${s} is deleted, too.`),
-    ...named(relays, (r) => r.channel === name).map((r) => `The relay ${r} stops.`),
-  ]
+function Loss({ of: { name } }: { of: Schemas['Channel'] }) {
+  const deletion = useGet('/v1/channels/{name}/deletion', { path: { name } }, { every: 5 })
   return (
-    <>
-      <p>
-        {name} holds {many(messages, 'message')}. {messages > 0 && 'No consumer will get them. '}The log keeps its history.
-      </p>
-      <Response of={all}>
-        {() =>
-          uses.length > 0 ? (
-            <ul>
-              {uses.map((use) => (
-                <li key={use}>{use}</li>
-              ))}
-            </ul>
-          ) : (
-            <p>Nothing else uses the channel.</p>
-          )
-        }
-      </Response>
-      {(messages > 0 || senders.length > 0) && (
-        <label>
-          <input type="checkbox" name="force" required /> Delete it all the same
-        </label>
+    <Response of={deletion}>
+      {({ effects, needsForce }) => (
+        <>
+          <ul>
+            {effects.map(({ detail }, i) => (
+              <li key={i}>{detail}</li>
+            ))}
+          </ul>
+          {needsForce && (
+            <label>
+              <input type="checkbox" name="force" required /> Delete it all the same
+            </label>
+          )}
+        </>
       )}
-    </>
+    </Response>
   )
 }
