@@ -1,4 +1,4 @@
-import { Link, useSearchParams } from 'wouter-preact'
+import { Link, Redirect, useSearchParams } from 'wouter-preact'
 import { address, type Schemas } from '../api'
 import { count, moment } from '../format'
 import { useGet } from '../live'
@@ -13,15 +13,38 @@ const names = ['channel', 'reason', 'detail', 'errorClass', 'routingKey'] as con
 
 const pathOf = (chosen: Chosen, by?: string) => address('/dead-letters', { query: { ...chosen, by } })
 
+export default function DeadLettersPage() {
+  const [query] = useSearchParams()
+  return query.has('like') ? <GroupOf id={query.get('like') ?? ''} /> : <DeadLetters />
+}
+
+/** Leads to the group of a dead letter. The group's own URL stays valid after that message is recovered. */
+function GroupOf({ id }: { id: string }) {
+  const found = useGet('/v1/dead-letters', { query: { by: 'cause', like: id } })
+  return (
+    <Page title="Dead letters">
+      <Response of={found}>
+        {({ groups: [group] }) => {
+          if (!group) {
+            return <p class="empty">The group of message {id} was not found.</p>
+          }
+          const { channel, reason, detail = '', errorClass = '' } = group
+          return <Redirect replace to={pathOf({ channel, reason, detail, errorClass })} />
+        }}
+      </Response>
+    </Page>
+  )
+}
+
 /** Dead letters of all queues, in groups. If the URL selects a queue, its messages are listed too. */
-export default function DeadLetters() {
+function DeadLetters() {
   const [query] = useSearchParams()
   const chosen: Chosen = Object.fromEntries(names.filter((name) => query.has(name)).map((name) => [name, query.get(name)]))
   const { channel, routingKey } = chosen
   const asOf = query.get('asOf') ?? undefined
   const view = (['errorClass', 'routingKey', 'circuits'] as const).find((v) => v === query.get('by'))
   const circuits = view === 'circuits'
-  const by = circuits ? undefined : view
+  const by = circuits ? undefined : (view ?? ('cause' as const))
   const input = { query: { ...chosen, by, limit: most } }
   const groups = useGet('/v1/dead-letters', input, { every: 30, enabled: !asOf && !circuits })
   return (

@@ -219,9 +219,7 @@ function Death({ of, cause }: { of: Message; cause?: Event }) {
           {errorClass && ` (${errorClass})`}.
         </>
       )}{' '}
-      <Link href={address('/dead-letters', { query: { channel, reason, detail, errorClass } })}>
-        What else failed for the same reason
-      </Link>
+      <Link href={address('/dead-letters', { query: { like: of.messageId } })}>What else failed for the same reason</Link>
     </>
   )
 }
