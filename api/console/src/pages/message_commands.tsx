@@ -43,6 +43,7 @@ export function Commands({ of }: { of: Message }) {
       <DeliverNow of={of} over={of.state !== 'delayed'} />
       <Change of={of} over={!waits} />
       <Cancel of={of} over={!waits} />
+      <CancelRunning of={of} over={of.state !== 'inFlight'} />
     </>
   )
 }
@@ -121,6 +122,32 @@ function Cancel({ of, over }: Props) {
       }}
     >
       <p>The message leaves {of.channel}, and no consumer gets it. While the log keeps it, you can restore it on this page.</p>
+    </Command>
+  )
+}
+
+function CancelRunning({ of, over }: Props) {
+  const may = useRights()
+  return (
+    <Command
+      allowed={may('cancel', of.channel)}
+      over={over}
+      label="Cancel running job"
+      title={`Cancel message ${of.messageId} while it runs`}
+      danger
+      run={async () => {
+        await call('delete', '/v1/queues/{name}/messages/{id}', { path: pathOf(of), query: { inFlight: true } })
+        return `It has left ${of.channel}, and will not be retried.`
+      }}
+    >
+      <p>
+        The message leaves {of.channel}, and {of.owner || 'its consumer'} loses the lease. No retry or dead letter follows. In a
+        FIFO queue, the next message of its key is delivered at once.
+      </p>
+      <p>
+        Leat's clients cancel the handler, but what it has done stays done. A synchronous Python handler, an AMQP consumer and one
+        that polls may finish the work.
+      </p>
     </Command>
   )
 }

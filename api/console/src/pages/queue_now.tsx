@@ -47,6 +47,7 @@ export default function QueueNow({ channel }: { channel: Schemas['Channel'] }) {
                 ? 'The queue delivers messages again, at all brokers.'
                 : 'The queue takes messages and delivers none, at all brokers, until somebody resumes it. Consumers stay connected, and can settle what they have. Messages still expire.'}
             </Pause>
+            <RetryNow of={channel} />
             <CancelKey queue={channel.name} />
             <Purge of={channel} />
           </>
@@ -122,6 +123,40 @@ function Numbers({ of: { name, counts, policy } }: { of: Schemas['Channel'] }) {
 function difference(then: number, now: number): string {
   const change = now - then
   return change === 0 ? 'the same now' : `now ${brief(now)} (${change > 0 ? '+' : '−'}${brief(Math.abs(change))})`
+}
+
+function RetryNow({ of: { name, counts, policy } }: { of: Schemas['Channel'] }) {
+  const may = useRights()
+  const retrying = counts?.retrying ?? 0
+  return (
+    <Command
+      allowed={may('recover', name)}
+      label="Retry now"
+      title={`Retry messages of ${name} now`}
+      disabled={retrying === 0}
+      stoppable
+      run={async (progress, signal, shown) => {
+        const body = { routingKey: String(shown.get('routingKey')) || undefined }
+        const step = (soFar: { retried: number }) => progress(`${many(soFar.retried, 'message')} so far`)
+        const { retried } = await call('post', '/v1/queues/{name}/retry', { path: { name }, body }, { signal, step })
+        return retried > 0 ? (
+          `${many(retried, 'message is', 'messages are')} due now.`
+        ) : (
+          <Note kind="warn">No such message was waiting for a retry.</Note>
+        )
+      }}
+    >
+      <p>
+        <strong>{many(retrying, 'message waits', 'messages wait')}</strong> for a retry. This ends their backoff. Delayed and
+        snoozed messages and dead letters stay as they are.
+      </p>
+      <p>The messages keep their count of attempts, so fix the cause first: another failure uses up one more.</p>
+      {policy?.paused && <Note kind="warn">The queue is paused, and delivers nothing until you resume it.</Note>}
+      <Field name="Routing key" hint="Leave it empty to retry the messages of all keys.">
+        <input name="routingKey" />
+      </Field>
+    </Command>
+  )
 }
 
 function CancelKey({ queue }: { queue: string }) {

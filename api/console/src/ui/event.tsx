@@ -14,6 +14,7 @@ interface Data {
   stack?: string
   snoozed?: boolean
   kept?: boolean
+  retry?: boolean
   cause?: string
   to?: unknown
   paused?: string
@@ -60,6 +61,9 @@ function kindOf(event: Event): (typeof kinds)[string] {
   }
   if (event.kind === 'message.altered' && data.kept) {
     return ['delay kept', 'by', 'delayed']
+  }
+  if (event.kind === 'message.altered' && data.retry) {
+    return ['made due for a retry', 'by', 'ready']
   }
   if (data.correction) {
     return ['corrected', 'by', 'done']
