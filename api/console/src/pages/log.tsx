@@ -5,7 +5,7 @@ import { address, call, type Refusal, type Schemas } from '../api'
 import { moment } from '../format'
 import { queries, useGet } from '../live'
 import { Download } from '../ui/download'
-import { type Event, Sentence } from '../ui/event'
+import { droppingKinds, type Event, Sentence } from '../ui/event'
 import { Filter, Filters } from '../ui/filters'
 import { Page, Response } from '../ui/page'
 import { Payload } from '../ui/payload'
@@ -97,6 +97,7 @@ export default function Log() {
         <Filter name="kind" label="Kind">
           <option value="">everything</option>
           <option value={failures.join()}>failures</option>
+          <option value={droppingKinds}>dropped messages</option>
           {topics.map((topic) => {
             const kinds = KINDS.filter((kind) => kind.startsWith(`${topic}.`))
             return (

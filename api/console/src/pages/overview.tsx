@@ -29,7 +29,7 @@ export default function Overview() {
               of={overview}
               stale={stale}
               examination={limited ? undefined : examination}
-              paused={status.data?.paused ?? []}
+              paused={status.data?.paused ?? overview.backlogs.filter((b) => b.paused).map((b) => b.queue)}
             />
             <Numbers of={overview} />
           </>
@@ -47,11 +47,8 @@ function Numbers({ of: { ready, delayed, retrying, inFlight, dead, backlogs } }:
   const oldest = backlogs.find((backlog) => backlog.oldestMessageId)
   return (
     <div class="cards">
-      <Card
-        name="Ready"
-        value={brief(ready)}
-        about={delayed > 0 && `and ${brief(delayed)} delayed${retrying > 0 ? ` (${brief(retrying)} retrying)` : ''}`}
-      />
+      <Card name="Ready" value={brief(ready)} about={delayed > retrying && `and ${brief(delayed - retrying)} delayed`} />
+      <Card name="Retrying" value={brief(retrying)} about="after a failed attempt" />
       <Card name="In flight" value={brief(inFlight)} about="not acked yet" />
       <Card
         name="Oldest waiting message"
@@ -86,9 +83,11 @@ function Throughput() {
               label={`Messages per minute, ${text}`}
               times={times}
               series={[
-                { name: 'published', colour: 'flight', values: rate((s) => s.published) },
+                { name: 'published', colour: 'text', values: rate((s) => s.published) },
                 { name: 'copied', colour: 'delayed', values: rate((s) => s.copied) },
                 { name: 'acked', colour: 'done', values: rate((s) => s.acked) },
+                { name: 'failed attempts', colour: 'flight', values: rate((s) => s.failed ?? 0) },
+                { name: 'expired', colour: 'gone', values: rate((s) => s.expired) },
                 { name: 'dead-lettered', colour: 'dead', values: rate((s) => s.deadLettered) },
               ]}
             />

@@ -1,6 +1,7 @@
 import type { UseQueryResult } from '@tanstack/preact-query'
-import type { Refusal, Schemas } from '../api'
-import { count } from '../format'
+import { Link } from 'wouter-preact'
+import { address, type Refusal, type Schemas } from '../api'
+import { count, many } from '../format'
 import { Note } from '../ui/page'
 import { ofChannel, Trouble } from './overview_trouble'
 
@@ -17,7 +18,7 @@ interface VerdictProps {
 
 /** Says that all is well, or what is not. The broker decides, by the rules that leat doctor and Prometheus use. */
 export function Verdict({ of, examination, paused: all, stale }: VerdictProps) {
-  const { alerts, dead, alertLags = [] } = of
+  const { alerts, alertLags = [] } = of
   const paused = all.filter((name) => !alertLags.some(({ stream, point, failed }) => failed && name === `${stream}/${point}`))
   const faults = examination?.data?.checks.filter((check) => !check.ok && !check.alert) ?? []
   const findings = faults.map(({ detail = '', mend }) => ({ detail, fix: mend }))
@@ -31,23 +32,27 @@ export function Verdict({ of, examination, paused: all, stale }: VerdictProps) {
       {paused.length > 5 && ` and ${count(paused.length - 5)} more`}
     </p>
   )
-  if (faults.length + alerts.length > 0) {
-    return (
-      <>
-        {others.length > 0 && (
-          <Note kind="bad">
-            <div class="alerts">
-              {others.map((alert) => (
-                <Alert key={alert.name} of={alert} />
-              ))}
-            </div>
-          </Note>
-        )}
-        <Trouble of={of} />
-        {remark && <Note kind="warn">{remark}</Note>}
-      </>
-    )
-  }
+  const calm = faults.length + alerts.length === 0
+  return (
+    <>
+      {calm && <Calm of={of} examination={examination} paused={paused} stale={stale} />}
+      {others.length > 0 && (
+        <Note kind={others.every(({ notice }: Schemas['Alert']) => notice) ? 'warn' : 'bad'}>
+          <div class="alerts">
+            {others.map((alert) => (
+              <Alert key={alert.name} of={alert} />
+            ))}
+          </div>
+        </Note>
+      )}
+      <Trouble of={of} />
+      {remark && <Note kind="warn">{remark}</Note>}
+    </>
+  )
+}
+
+/** The verdict while no alert is firing. All is well only if that is fresh, and nothing is paused or has failed. */
+function Calm({ of: { dead, retrying }, examination, paused, stale }: VerdictProps) {
   if (stale) {
     return <Note kind="warn">The present state is not known. No alert was firing at the last response.</Note>
   }
@@ -56,20 +61,21 @@ export function Verdict({ of, examination, paused: all, stale }: VerdictProps) {
       <Note>No alert is firing. {examination.error ? 'The database could not be examined.' : 'Examining the database…'}</Note>
     )
   }
-  return (
-    <Note kind={remark ? 'warn' : 'good'}>
-      <p>{remark || dead > 0 ? 'No alert is firing.' : 'All is well.'}</p>
-      {remark}
-    </Note>
-  )
+  if (paused.length + dead + retrying > 0) {
+    return <Note>No alert is firing. {retrying > 0 && `${many(retrying, 'message waits', 'messages wait')} for a retry.`}</Note>
+  }
+  return <Note kind="good">All is well.</Note>
 }
 
 function Alert({ of: { title, count: all, findings } }: { of: Schemas['Alert'] }) {
   const list = (some: Schemas['Finding'][]) => (
     <ul class="plain">
-      {some.map(({ detail, fix }) => (
+      {some.map(({ detail, fix, labels }) => (
         <li key={detail}>
           {detail.replace(/^./, (first) => first.toUpperCase())} {fix && <code>{fix}</code>}
+          {labels?.schedule && (
+            <Link href={address('/schedules', { query: { search: labels.schedule } })}>Review the schedule</Link>
+          )}
         </li>
       ))}
     </ul>

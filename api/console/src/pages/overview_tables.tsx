@@ -13,13 +13,25 @@ export function Backlogs({ of: { backlogs, queues } }: { of: Schemas['Overview']
       <Table
         stacked
         label="Queues, the longest wait first"
-        head={['Queue', 'Consumers', '#Longest wait', '#Ready', '#In flight', '#Dead letters']}
+        head={[
+          'Queue',
+          'Consumers',
+          '#Longest wait',
+          '#Ready',
+          '#Delayed',
+          '#Retrying',
+          '#In flight',
+          '#Failed*',
+          '#Expired*',
+          '#Dead letters',
+        ]}
         empty={queues === 0 ? 'There is no queue yet. Declare one under Channels.' : 'All queues are empty.'}
       >
         {backlogs.map((b) => (
           <tr key={b.queue}>
             <td class="lead">
               <ChannelLink name={b.queue} /> {b.paused && <span class="quiet">paused</span>}
+              {b.throttled && <span class="quiet">limited to {b.deliveryRate}/s</span>}
             </td>
             <td data-label="Consumers">{consumersOf(b)}</td>
             <td data-label="Longest wait" class="number">
@@ -28,8 +40,20 @@ export function Backlogs({ of: { backlogs, queues } }: { of: Schemas['Overview']
             <td data-label="Ready" class="number">
               {brief(b.ready)}
             </td>
+            <td data-label="Delayed" class="number">
+              {brief(b.delayed - (b.retrying ?? 0))}
+            </td>
+            <td data-label="Retrying" class="number">
+              {brief(b.retrying ?? 0)}
+            </td>
             <td data-label="In flight" class="number">
               {brief(b.inFlight)}
+            </td>
+            <td data-label="Failed*" class="number">
+              {brief(b.failed ?? 0)}
+            </td>
+            <td data-label="Expired*" class="number">
+              {brief(b.expired ?? 0)}
             </td>
             <td data-label="Dead letters" class="number">
               {brief(b.dead)}
@@ -37,6 +61,7 @@ export function Backlogs({ of: { backlogs, queues } }: { of: Schemas['Overview']
           </tr>
         ))}
       </Table>
+      {backlogs.length > 0 && <p class="quiet">* Failed attempts and expired messages of the last 10 minutes.</p>}
     </Section>
   )
 }

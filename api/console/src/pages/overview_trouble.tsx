@@ -1,20 +1,27 @@
 import { Link } from 'wouter-preact'
 import { address, type Schemas } from '../api'
 import { brief, many, span } from '../format'
+import { droppingKinds } from '../ui/event'
 import { Section } from '../ui/page'
 import { Table } from '../ui/table'
-import { ChannelLink, channelPath, pointPath } from '../ui/value'
+import { ChannelLink, channelPath, gist, pointPath } from '../ui/value'
 
 type Labels = Record<string, string | undefined>
 
 /** The text of an alert's row, given the measured value, and the page on which to fix it. */
 interface Wording {
-  problem: (value: number, labels: Labels, detail: string) => string
+  problem: (value: number, labels: Labels, detail: string, queue?: Schemas['Backlog']) => string
   action: string
   path: (channel: string, labels: Labels) => string
 }
 
 const toPoint = (stream: string, { point }: Labels) => pointPath(stream, point)
+
+const toSettings = (channel: string) => address(channelPath(channel), { query: { tab: 'settings' } })
+
+const toDeadLetters = (channel: string) => address('/dead-letters', { query: { channel } })
+
+const withError = (problem: string, queue?: Schemas['Backlog']) => (queue?.error ? `${problem}: ${gist(queue.error)}` : problem)
 
 /** The alerts about channels, the worst first. */
 const wordings: Record<string, Wording> = {
@@ -25,13 +32,23 @@ const wordings: Record<string, Wording> = {
   },
   LeatReaderLostMessages: {
     problem: (n, { point }) => `${point} lost ${many(n, 'message')}`,
-    action: 'Reset the point',
+    action: 'Review the point',
     path: toPoint,
+  },
+  LeatAttemptsFail: {
+    problem: (seconds, _labels, _detail, queue) => withError(`Every attempt has failed for ${span(seconds)}`, queue),
+    action: 'Review and retry',
+    path: channelPath,
+  },
+  LeatMessagesExpire: {
+    problem: (seconds) => `Messages have only expired for ${span(seconds)}`,
+    action: 'Check consumers',
+    path: channelPath,
   },
   LeatQueueAlmostFull: {
     problem: (part) => `${Math.floor(part * 100)} % full`,
     action: 'Review the limit',
-    path: (queue) => address(channelPath(queue), { query: { tab: 'settings' } }),
+    path: toSettings,
   },
   LeatNoConsumers: { problem: (seconds) => `No consumer for ${span(seconds)}`, action: 'Check consumers', path: channelPath },
   LeatNoReaders: {
@@ -58,11 +75,36 @@ const wordings: Record<string, Wording> = {
   LeatDeadLetters: {
     problem: (n) => many(n, 'new dead letter'),
     action: 'Review dead letters',
-    path: (channel) => address('/dead-letters', { query: { channel } }),
+    path: toDeadLetters,
   },
+  LeatMessagesKeepFailing: {
+    problem: (seconds, _labels, _detail, queue) => withError(`Some messages have kept failing for ${span(seconds)}`, queue),
+    action: 'Review failures',
+    path: channelPath,
+  },
+  LeatMessagesDropped: {
+    problem: (n) => `${many(n, 'message')} dropped unprocessed`,
+    action: 'Review the log',
+    path: (channel) => address('/log', { query: { channel, kind: droppingKinds } }),
+  },
+  LeatUnroutable: { problem: (n) => many(n, 'unroutable message'), action: 'Review links', path: toSettings },
 }
 
-const channelOf = ({ labels }: Schemas['Finding']) => labels?.queue ?? labels?.stream
+/** More consumers would not help a queue whose own rate limit holds its messages back. */
+const throttled: Wording = {
+  problem: (_value, _labels, _detail, queue) => `Messages wait for the delivery rate of ${queue?.deliveryRate}/s`,
+  action: 'Review the rate',
+  path: toSettings,
+}
+
+function wordingOf(alert: string, queue?: Schemas['Backlog']): Wording {
+  if (alert === 'LeatMessagesWait' && queue?.throttled) {
+    return throttled
+  }
+  return wordings[alert] ?? { problem: (_value, _labels, detail) => detail, action: 'Open', path: channelPath }
+}
+
+const channelOf = ({ labels }: Schemas['Finding']) => labels?.queue ?? labels?.stream ?? labels?.exchange
 
 export const ofChannel = (finding: Schemas['Finding']) => channelOf(finding) !== undefined
 
@@ -75,24 +117,31 @@ interface Problem {
 }
 
 /** Returns the problems of each channel. Both are in order, the worst first. */
-function problemsOf(alerts: Schemas['Alert'][]): Map<string, Problem[]> {
+function problemsOf({ alerts, alertBacklogs = [], deadLetterBacklogs = [] }: Schemas['Overview']): Map<string, Problem[]> {
   const rank = ({ name }: Schemas['Alert']) => Object.keys(wordings).indexOf(name)
   const channels = new Map<string, Problem[]>()
   for (const { name, notice, findings } of alerts.toSorted((a, b) => rank(a) - rank(b))) {
     for (const finding of findings.filter(ofChannel)) {
       const { labels = {}, value = 0, detail } = finding
       const channel = channelOf(finding) as string
-      const { problem, action, path } = wordings[name] ?? { problem: () => detail, action: 'Open', path: channelPath }
-      const found = { text: problem(value, labels, detail), detail, notice, action, path: path(channel, labels) }
+      const queue = alertBacklogs.find((b) => b.queue === channel)
+      const { problem, action, path } = wordingOf(name, queue)
+      const found = { text: problem(value, labels, detail, queue), detail, notice, action, path: path(channel, labels) }
       channels.set(channel, [...(channels.get(channel) ?? []), found])
     }
+  }
+  // The alert about dead letters ends after ten minutes, but they still wait for somebody's decision.
+  for (const { queue, dead } of deadLetterBacklogs.filter(({ queue }) => !channels.has(queue))) {
+    const text = many(dead, 'dead letter')
+    channels.set(queue, [{ text, detail: text, notice: true, action: 'Review dead letters', path: toDeadLetters(queue) }])
   }
   return channels
 }
 
-/** One row for each channel that an alert names, with its figures and the next step. */
-export function Trouble({ of: { alerts, alertBacklogs = [], alertLags = [] } }: { of: Schemas['Overview'] }) {
-  const channels = [...problemsOf(alerts)]
+/** One row for each channel that an alert names or that has dead letters, with its figures and the next step. */
+export function Trouble({ of }: { of: Schemas['Overview'] }) {
+  const { alerts, alertBacklogs = [], deadLetterBacklogs = [], alertLags = [] } = of
+  const channels = [...problemsOf(of)]
   const cut = alerts.filter(({ count, findings }) => count > findings.length && findings.some(ofChannel))
   if (channels.length === 0) {
     return null
@@ -106,7 +155,7 @@ export function Trouble({ of: { alerts, alertBacklogs = [], alertLags = [] } }: 
         empty=""
       >
         {channels.map(([channel, problems]) => {
-          const queue = alertBacklogs.find((b) => b.queue === channel)
+          const queue = [...alertBacklogs, ...deadLetterBacklogs].find((b) => b.queue === channel)
           const point = alertLags.find((lag) => lag.stream === channel) // the stream's most lagging replication point
           const wait = queue?.waitSeconds ?? point?.lagSeconds
           const { action, path } = problems[0] as Problem

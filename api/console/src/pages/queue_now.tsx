@@ -277,7 +277,9 @@ function History({ of: channel }: { of: string }) {
                   series={[
                     { name: 'in', colour: 'ready', values: rate((s) => s.published + s.copied) },
                     { name: 'acked', colour: 'done', values: rate((s) => s.acked) },
-                    { name: 'failed', colour: 'dead', values: rate((s) => s.retried + s.leaseExpired + s.deadLettered) },
+                    { name: 'failed attempts', colour: 'flight', values: rate((s) => s.failed ?? 0) },
+                    { name: 'expired', colour: 'gone', values: rate((s) => s.expired) },
+                    { name: 'dead-lettered', colour: 'dead', values: rate((s) => s.deadLettered) },
                   ]}
                 />
               </Section>

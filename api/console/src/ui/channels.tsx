@@ -33,6 +33,7 @@ export function ChannelTable({ label, of, empty }: { label: string; of: Schemas[
             </td>
             <td data-label="Waiting" class="number">
               {counts && brief(counts.ready + counts.delayed)}
+              {!!counts?.retrying && <small> ({brief(counts.retrying)} retrying)</small>}
             </td>
             <td data-label="In flight" class="number">
               {counts && brief(counts.inFlight)}

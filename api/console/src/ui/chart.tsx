@@ -6,7 +6,7 @@ import { brief, moment } from '../format'
 
 export interface Series {
   name: string
-  /** A colour of style.css: ready, flight, delayed, dead or done. */
+  /** A colour of style.css, such as ready, flight, delayed, dead or done. */
   colour: string
   values: (number | null)[]
 }

@@ -72,6 +72,9 @@ function kindOf(event: Event): (typeof kinds)[string] {
   return kinds[name] ?? [event.kind.replace(/[._]/g, ' '), 'by', 'gone']
 }
 
+/** The log's filter for the events by which messages leave a queue unprocessed. */
+export const droppingKinds = 'message.expired,message.purged,message.discarded'
+
 export const colourOf = (event: Event) => kindOf(event)[2]
 
 /** What the time of an event means. */
