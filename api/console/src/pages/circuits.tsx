@@ -5,28 +5,18 @@ import { count, many } from '../format'
 import { useGet } from '../live'
 import { someChannel, useRights } from '../rights'
 import { ChannelInput, Command, Field } from '../ui/command'
-import { Note, Response, Section } from '../ui/page'
+import { Response, Section } from '../ui/page'
 import { useTime } from '../ui/past'
 import { Table, useSelection } from '../ui/table'
 import { Ago, ChannelLink, KeyName, MessageLink, State, Why } from '../ui/value'
+import { Close } from './circuits_close'
 
 type Circuit = Schemas['KeyCircuit']
 
 export const useCircuits = (channel?: string, routingKey?: string, asOf?: string) =>
   useGet('/v1/circuits', { query: { channel, routingKey, asOf, limit: 1000 } }, { every: asOf ? 0 : 10 })
 
-/** Closes a circuit, and recovers the dead letters of its key if asked to. */
-export const closeCircuit = ({ channel, routingKey }: Circuit, recover: boolean, signal?: AbortSignal) =>
-  call(
-    'post',
-    '/v1/queues/{name}/circuits/close',
-    { path: { name: channel }, query: { routingKey }, body: { recover } },
-    { signal },
-  )
-
 const keyOf = ({ channel, routingKey }: Circuit) => JSON.stringify([channel, routingKey])
-
-export const deadLettersOf = (circuits: Circuit[]) => circuits.reduce((sum, circuit) => sum + (circuit.deadLetters ?? 0), 0)
 
 /** The routing keys that a circuit breaker blocks after a dead letter. */
 export function Circuits({ channel, routingKey }: { channel?: string; routingKey?: string }) {
@@ -42,6 +32,15 @@ export function Circuits({ channel, routingKey }: { channel?: string; routingKey
       actions={
         <>
           <Close allowed={selects} circuits={selected} done={clear} />
+          {channel && routingKey === undefined && (
+            <Close
+              allowed={selects}
+              allOf={channel}
+              circuits={circuits.data?.circuits ?? []}
+              partial={!!circuits.data?.nextCursor}
+              done={clear}
+            />
+          )}
           <Open queue={channel} routingKey={routingKey} />
         </>
       }
@@ -100,6 +99,7 @@ export function Circuits({ channel, routingKey }: { channel?: string; routingKey
                       ) : (
                         reason
                       )}
+                      {circuit.counts && <Kinds of={circuit.counts} />}
                     </td>
                     <td data-label="Dead letters" class="number">
                       <Link href={address('/dead-letters', { query: { channel, routingKey, asOf } })}>
@@ -121,42 +121,13 @@ export function Circuits({ channel, routingKey }: { channel?: string; routingKey
   )
 }
 
-function Close({ allowed, circuits, done }: { allowed: boolean; circuits: Circuit[]; done: () => void }) {
-  const [recover, setRecover] = useState(true)
+function Kinds({ of }: { of: Schemas['CircuitCounts'] }) {
+  const kinds = (['failed', 'held', 'skipped'] as const).filter((kind) => of[kind] > 0)
   return (
-    <Command
-      allowed={allowed}
-      label={`Close ${circuits.length > 0 ? circuits.length : ''} selected`}
-      title={circuits.length === 1 ? 'Close a circuit' : `Close ${circuits.length} circuits`}
-      disabled={circuits.length === 0}
-      stoppable
-      run={async (progress, signal) => {
-        let closed = 0
-        let recovered = 0
-        let remaining = 0
-        for (const circuit of circuits) {
-          progress(`${closed} of ${circuits.length} closed`)
-          const result = await closeCircuit(circuit, recover, signal)
-          closed++
-          recovered += result.messages
-          remaining += result.remaining ?? 0
-        }
-        done()
-        return (
-          <Note kind={remaining > 0 ? 'warn' : 'good'}>
-            {many(closed, 'circuit')} closed, {many(recovered, 'dead letter')} recovered.
-            {remaining > 0 && ` ${many(remaining, 'dead letter stays', 'dead letters stay')}, and newer messages overtake them.`}
-          </Note>
-        )
-      }}
-    >
-      <p>New messages of {circuits.length === 1 ? 'this routing key' : 'these routing keys'} will be delivered again.</p>
-      <label>
-        <input type="checkbox" checked={recover} onChange={(e) => setRecover(e.currentTarget.checked)} /> Recover the{' '}
-        {many(deadLettersOf(circuits), 'dead letter')} behind them first, in order
-      </label>
-      {!recover && <Note kind="warn">Newer messages will overtake the dead letters.</Note>}
-    </Command>
+    <div class="quiet">
+      {kinds.map((kind) => `${count(of[kind])} ${kind}`).join(', ')}
+      {of.heldExpired > 0 && `; ${count(of.heldExpired)} past the TTL`}
+    </div>
   )
 }
 
@@ -185,7 +156,7 @@ function Open({ queue = '', routingKey = '' }: { queue?: string; routingKey?: st
       <Field name="Queue" hint="A FIFO queue.">
         <ChannelInput required kind="queue" value={name} onInput={setName} />
       </Field>
-      <Field name="Routing key">
+      <Field name="Routing key" hint="If it is empty, this holds back the messages without a key.">
         <input value={key} onInput={(e) => setKey(e.currentTarget.value)} />
       </Field>
     </Command>

@@ -12,8 +12,9 @@ import { useAwaited } from '../ui/outdated'
 import { Note, Response, Section } from '../ui/page'
 import { Beginning, Content } from '../ui/payload'
 import { Pages, Table, useSelection } from '../ui/table'
-import { Ago, ChannelLink, KeyName, MessageLink, UndoLink, Why } from '../ui/value'
-import { closeCircuit, deadLettersOf, useCircuits } from './circuits'
+import { Ago, ChannelLink, DeadKind, KeyName, MessageLink, UndoLink, Why } from '../ui/value'
+import { useCircuits } from './circuits'
+import { blockedBy, closeCircuit, closingOf, Expiries, totalOf } from './circuits_close'
 
 /** Dead letters that match all of these. An empty text selects those without a key, a text or an error class. */
 export type Chosen = { channel?: string } & Pick<Schemas['DeadLettersFilter'], 'reason' | 'detail' | 'errorClass' | 'routingKey'>
@@ -26,6 +27,8 @@ export function Total({ of }: { of: Schemas['DeadLetterGroups'] }) {
 }
 
 type DeadLetter = Schemas['StoredMessage']
+
+const isSkipped = (letter: DeadLetter): boolean => letter.deadKind === 'skipped'
 
 interface Selection {
   queue: string
@@ -62,7 +65,7 @@ export function Messages({ queue, chosen, counted }: Selection) {
             route="/v1/queues/{name}/dead-letters"
             input={{ path: { name: queue }, query: { ...filter, asOf } }}
           />
-          <Recover {...selection} />
+          <Recover {...selection} listsSkipped={page.data?.deadLetters.some(isSkipped)} />
           <Purge {...selection} />
         </>
       }
@@ -109,7 +112,10 @@ function Row({ of, why, select }: { of: DeadLetter; why: boolean; select?: VNode
         <td data-label="Routing key">
           <KeyName of={of.routingKey} />
         </td>
-        <td data-label="Failed">{of.diedAt && <Ago at={of.diedAt} />}</td>
+        <td data-label="Failed">
+          {of.diedAt && <Ago at={of.diedAt} />}
+          <DeadKind of={of} />
+        </td>
         <td data-label="Attempts" class="number">
           {of.attempts}
         </td>
@@ -138,7 +144,16 @@ function Row({ of, why, select }: { of: DeadLetter; why: boolean; select?: VNode
 type Picked = Selection & { picked: DeadLetter[]; done: () => void; label?: string; over?: boolean }
 
 /** Sends dead letters back to their queue, or to another channel. */
-export function Recover({ queue, chosen, counted, picked, done, label, over }: Picked) {
+export function Recover({
+  queue,
+  chosen,
+  counted,
+  picked,
+  done,
+  label,
+  over,
+  listsSkipped,
+}: Picked & { listsSkipped?: boolean }) {
   const may = useRights()
   const [to, setTo] = useState('')
   const [close, setClose] = useState(true)
@@ -155,16 +170,19 @@ export function Recover({ queue, chosen, counted, picked, done, label, over }: P
       over={over}
       disabled={data?.messages === 0}
       stoppable
-      run={async (progress, signal) => {
+      run={async (progress, signal, shown) => {
+        let expired = 0
         let recovered = 0 // messages recovered by closing circuits
         let more = 0
         try {
           for (const circuit of toClose ? stopped : []) {
             progress(`Closing ${circuits} …`)
-            recovered += (await closeCircuit(circuit, !to, signal)).messages
+            const closed = await closeCircuit(circuit, closingOf(!to, shown), signal)
+            recovered += closed.messages
+            expired += closed.expired ?? 0
           }
           const keys = new Set(toClose && !to ? stopped.map((circuit) => circuit.routingKey) : [])
-          const left = picked.filter((letter) => !keys.has(letter.routingKey))
+          const left = picked.filter((letter) => isSkipped(letter) || !keys.has(letter.routingKey))
           const result =
             picked.length > 0 && left.length === 0
               ? undefined
@@ -186,6 +204,7 @@ export function Recover({ queue, chosen, counted, picked, done, label, over }: P
               {many(recovered + more, 'dead letter')} recovered. See what becomes of them in <ChannelLink name={to || queue} />
             </>,
             result,
+            expired,
           )
         } catch (fault) {
           throw early(fault as Refusal, signal, `${many(recovered + more, 'dead letter')} were recovered`)
@@ -207,10 +226,17 @@ export function Recover({ queue, chosen, counted, picked, done, label, over }: P
           <input type="checkbox" checked={close} onChange={(e) => setClose(e.currentTarget.checked)} /> Close {circuits}
           <br />
           <small>
-            Then all {many(deadLettersOf(stopped), 'dead letter')} behind them are recovered, in order. Otherwise{' '}
-            {picked.length > 0 ? 'only the selected messages pass.' : 'they stay dead letters for now.'}
+            Then all {many(blockedBy(stopped), 'dead letter')} behind them are recovered, in order, whatever their reason.
+            Otherwise {picked.length > 0 ? 'only the selected messages pass.' : 'they stay dead letters for now.'}
           </small>
         </label>
+      )}
+      {toClose && !to && <Expiries of={stopped} />}
+      {!to && (picked.length > 0 ? picked.some(isSkipped) : listsSkipped || totalOf(stopped, 'skipped') > 0) && (
+        <Note kind="warn">
+          Skipped dead letters in this selection come back too. Their keys have gone on without them, so an old message may
+          overwrite what a newer one has done.
+        </Note>
       )}
       {stopped.length > 0 && to && toClose && (
         <Note kind="warn">This closes {circuits}. Newer messages will overtake the dead letters that you leave.</Note>
@@ -321,7 +347,11 @@ function useStopped(queue: string, chosen: Chosen, picked: DeadLetter[]) {
     { query: { ...chosen, by: 'routingKey', limit: 1000 } },
     { enabled: circuits.length > 0 && picked.length === 0 },
   )
-  const keys = new Set((picked.length > 0 ? picked : (byKey.data?.groups ?? [])).map((some) => some.routingKey))
+  const keys = new Set(
+    (picked.length > 0 ? picked.filter((letter) => !isSkipped(letter)) : (byKey.data?.groups ?? [])).map(
+      (some) => some.routingKey,
+    ),
+  )
   return { stopped: circuits.filter((circuit) => keys.has(circuit.routingKey)), open, byKey }
 }
 
@@ -354,11 +384,13 @@ function selectionOf({ channel: _, ...filter }: Chosen, picked: DeadLetter[], gr
 function resultOf(
   done: ComponentChildren,
   { circuitOpen = 0, remaining = 0, failed = [] }: Partial<Schemas['RecoverResult']> = {},
+  expired = 0,
 ) {
   const others = remaining - circuitOpen
   return (
-    <Note kind={remaining + failed.length > 0 ? 'warn' : 'good'}>
+    <Note kind={remaining + failed.length + expired > 0 ? 'warn' : 'good'}>
       <p>{done}</p>
+      {expired > 0 && <p>{many(expired, 'held message')} expired instead, at the end of the TTL.</p>}
       {circuitOpen > 0 && (
         <p>
           {many(circuitOpen, 'dead letter stays', 'dead letters stay')}, because the circuit of their routing key is not closed.

@@ -10,7 +10,7 @@ import { Gaps } from '../ui/gaps'
 import { Loading, Note, Omitted, Page, Refused, Response, Section } from '../ui/page'
 import { Content } from '../ui/payload'
 import { Facts } from '../ui/table'
-import { Ago, ChannelLink, channelPath, gist, MessageLink, State, Trace } from '../ui/value'
+import { Ago, ChannelLink, channelPath, deadKinds, gist, MessageLink, State, Trace } from '../ui/value'
 import { Commands } from './message_commands'
 import { MessageFlow } from './message_flow'
 import { Life, useHistory } from './message_history'
@@ -219,6 +219,7 @@ function Death({ of, cause }: { of: Message; cause?: Event }) {
           {errorClass && ` (${errorClass})`}.
         </>
       )}{' '}
+      {of.deadKind && of.deadKind !== 'failed' && `${deadKinds[of.deadKind]} `}
       <Link href={address('/dead-letters', { query: { like: of.messageId } })}>What else failed for the same reason</Link>
     </>
   )
@@ -318,6 +319,7 @@ function Stored({ of, published }: { of: Message; published?: Event }) {
           )),
           'Dedup ID': dataOf(published).dedupId,
           Published: moment(of.publishedAt),
+          Due: of.dueAt && moment(of.dueAt),
           Expires: of.expiresAt && moment(of.expiresAt),
           Attempts: of.attempts || undefined,
           Priority: of.priority || undefined,

@@ -44,7 +44,9 @@ export function Correct({ of, over }: { of: Schemas['StoredMessage']; over: bool
                 The circuit of its routing key still holds back the other messages. Close it once the correction is processed.
               </p>
             )}
-            {result.deadLettered && <p>It became a dead letter at once, because the circuit of its routing key is not closed.</p>}
+            {result.deadLettered && (
+              <p>It is held behind the circuit of its routing key, and is delivered in its turn when that closes.</p>
+            )}
           </Note>
         )
       }}

@@ -7,7 +7,7 @@ import { Response } from '../ui/page'
 import { useTime } from '../ui/past'
 import { Beginning } from '../ui/payload'
 import { Pages, Table } from '../ui/table'
-import { Ago, KeyName, MessageLink, State, Why } from '../ui/value'
+import { Ago, DeadKind, KeyName, MessageLink, State, Why } from '../ui/value'
 
 const states = { ready: 'Ready', delayed: 'Delayed', inFlight: 'In flight', dead: 'Dead letters' } as const
 
@@ -90,12 +90,13 @@ function Details({ of }: { of: Schemas['StoredMessage'] }) {
           <KeyName of={owner} /> <small>lease ends</small> <Ago at={leaseUntil} />
         </>
       )}
-      {dueAt && (
+      {dueAt && !of.deadKind && (
         <>
           {of.attempts > 0 && 'retry '}due <Ago at={dueAt} />
         </>
       )}
       {reason && <Why of={of} />}
+      <DeadKind of={of} />
     </>
   )
 }

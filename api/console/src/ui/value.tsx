@@ -105,6 +105,32 @@ export function State({ of, cancelled }: { of: string; cancelled?: boolean }) {
   return <span class={`state ${kind}`}>{cancelled ? 'cancelled' : text}</span>
 }
 
+/** What the kinds of dead letters in a FIFO queue mean. */
+export const deadKinds = {
+  failed: 'It has failed itself, and nothing of its key has passed it.',
+  held: 'It is only held, and returns in its turn when the circuit closes.',
+  skipped: 'It is skipped: its key has gone on without it, and it returns only if somebody recovers it.',
+}
+
+/** The kind of a dead letter in a FIFO queue, and the times that a held one keeps. */
+export function DeadKind({ of: { deadKind, dueAt, expiresAt } }: { of: Schemas['StoredMessage'] }) {
+  return deadKind ? (
+    <div class="quiet" title={deadKinds[deadKind]}>
+      {deadKind}
+      {dueAt && (
+        <>
+          , due <Ago at={dueAt} />
+        </>
+      )}
+      {expiresAt && (
+        <>
+          , end of TTL <Ago at={expiresAt} />
+        </>
+      )}
+    </div>
+  ) : null
+}
+
 export const depthOf = ({ ready, delayed, inFlight, dead }: Schemas['Counts']) => ready + delayed + inFlight + dead
 
 /** Draws what a queue holds as a bar: ready, delayed, in flight, dead. full is the depth that fills the bar. */
