@@ -155,8 +155,9 @@ function resultOf(done: Schemas['Republish']): ComponentChildren {
 }
 
 /** The consequences that nobody should overlook. */
-function Warnings({ of: { recalled, skipRecalled, goneUntil, dead, preview } }: { of: Schemas['Republish'] }) {
+function Warnings({ of: { recalled, skipRecalled, goneUntil, dead, preview, warning } }: { of: Schemas['Republish'] }) {
   const warnings = [
+    warning,
     !skipRecalled && recalled && `${many(recalled, 'message was', 'messages were')} recalled before, and would run once more.`,
     goneUntil &&
       `The log lacks a part of the period before ${moment(goneUntil)}. Its messages are neither counted nor republished.`,

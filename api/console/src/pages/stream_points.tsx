@@ -231,7 +231,7 @@ function Move({ point }: { point: Point }) {
         const body = { from: String(shown.get('offset') ?? from), epoch: point.epoch }
         const moved = await call('post', '/v1/streams/{name}/points/{point}/reset', { path, body })
         const result = `The point is at offset ${count(moved.next)} now. ${many(moved.lag, 'message waits', 'messages wait')} for its readers.`
-        return withWarning(result, moved.paused && stillPaused)
+        return withWarning(result, [moved.warning, moved.paused && stillPaused].filter(Boolean).join(' '))
       }}
     >
       <Place name="To" value={from} onChange={setFrom} />
@@ -291,7 +291,7 @@ function Create({ stream, points }: { stream: string; points: Point[] }) {
           path: { name: stream, point },
           body: { from, partitions, singleActive: shown.has('singleActive') },
         })
-        return `The point ${made.point} is at offset ${count(made.next)}.`
+        return withWarning(`The point ${made.point} is at offset ${count(made.next)}.`, made.warning)
       }}
     >
       <Field name="Name" hint={exists && 'There is a point with this name. It stays where it is.'}>
@@ -335,6 +335,11 @@ function Preview({ stream, from, point }: { stream: string; from: string; point?
         return (
           <>
             <Trimmed stream={channel.data?.stream} from={from} />
+            {!/^\d*$/.test(from) && Date.parse(from) > Date.now() && (
+              <Note kind="warn">
+                This time is in the future. The point goes to the present end of the stream, and does not wait for that time.
+              </Note>
+            )}
             {point && <p>{effect(point, Math.max(start, first), first)}</p>}
             {point && (point.partitions ?? [point]).some(({ next }) => next > start) && <Rewind of={point} />}
             {/* The end of the stream moves on, so a reset goes to the offset that was shown. */}
@@ -372,8 +377,8 @@ function Rewind({ of: { stream, point } }: { of: Point }) {
   return (
     <Note kind="warn">
       <p>
-        A reset alone does not rewind a projector. It keeps its own offsets, and skips the messages up to them: the lag falls to
-        0, but the read model stays as it is.
+        A reset alone does not rewind a projector. It keeps its own offsets, and skips the messages up to them, also parked ones:
+        the lag falls to 0, but the read model stays as it is.
       </p>
       <p>
         To rebuild the read model, stop the projector, empty its tables, and delete its offsets in its own database. Then reset
