@@ -120,11 +120,11 @@ function Outcome({ of: { outcome, messageId, channel, error } }: { of: Run }) {
   )
 }
 
-function warningOf({ unroutable, deadLettered }: Schemas['Published']): string | undefined {
-  if (unroutable) {
+function warningOf({ routedTo, deadLettered, deadLetteredIn, warning }: Schemas['Published'], kind: string): string | undefined {
+  if (kind === 'exchange' && routedTo.length === 0) {
     return 'No link took it, so it is in no queue.'
   }
-  return deadLettered ? 'It is held as a dead letter, behind an open circuit.' : undefined
+  return deadLettered || deadLetteredIn ? 'It is held as a dead letter, behind an open circuit.' : warning
 }
 
 function RunNow({ of }: { of: Schedule }) {
@@ -136,13 +136,14 @@ function RunNow({ of }: { of: Schedule }) {
       label="Run now"
       title={`Run ${schedule} now`}
       run={async () => {
+        const { kind } = await call('get', '/v1/channels/{name}', { path: { name: channel } })
         const published = await call('post', '/v1/schedules/{schedule}/run', { path: { schedule } })
         const result = (
           <>
-            Message <MessageLink id={published.messageId} /> is published to <ChannelLink name={channel} />.
+            Message <MessageLink id={published.messageId as number} /> is published to <ChannelLink name={channel} />.
           </>
         )
-        return withWarning(result, warningOf(published))
+        return withWarning(result, warningOf(published, kind))
       }}
     >
       <p>
