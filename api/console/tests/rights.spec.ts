@@ -22,6 +22,7 @@ test('the console and the broker agree on rights, and a reader is offered no com
   await expect(page.getByText('These are the channels on which you have a permission.')).toBeVisible()
   for (const address of [
     '/channels',
+    '/schedules',
     '/channels/shop.orders',
     '/channels/shop.orders?tab=settings',
     '/channels/shop.orders?tab=purged',

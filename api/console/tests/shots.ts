@@ -12,12 +12,35 @@ const pages: Record<string, (broker: Broker) => Promise<string>> = {
   past: async () => `/channels/invoices?asOf=${new Date(Date.now() - 150_000).toISOString()}`,
   try: async () => '/channels/invoices?tab=try&as=Python',
   'dead-letters': async () => '/dead-letters',
+  schedules: async (broker) => {
+    await playSchedules(broker)
+    return '/schedules'
+  },
   message: async (broker) => {
     const { deadLetters } = await broker.api('GET', '/v1/queues/invoices/dead-letters?limit=1')
     return `/messages/${deadLetters[0].messageId}`
   },
   flow: async (broker) => `/messages/${await playOrder(broker)}`,
   graph: async () => '/channels?view=graph',
+}
+
+/** Plays three scheduled jobs: one is done, one has failed, and one has reached no queue. */
+async function playSchedules(broker: Broker): Promise<void> {
+  const schedules = {
+    'nightly-report': { cron: '0 3 * * *', channel: 'reports', payload: {} },
+    'tax-export': { cron: '0 6 1 * *', channel: 'reports', payload: {} },
+    'weekly-digest': { cron: '0 8 * * 1', channel: 'newsletters', payload: {} },
+  }
+  await broker.api('POST', '/v1/config/apply', {
+    channels: { reports: {}, newsletters: { kind: 'exchange', type: 'fanout' } },
+    schedules,
+  })
+  for (const name of Object.keys(schedules)) {
+    await broker.api('POST', `/v1/schedules/${name}/run`, undefined, 'ann')
+  }
+  const { deliveries } = await broker.api('POST', '/v1/queues/reports/poll', { max: 1 })
+  await broker.api('POST', '/v1/queues/reports/ack', { receipts: [deliveries[0].receipt] })
+  await broker.fail('reports', 1, { action: 'deadLetter', reason: 'the certificate has expired' })
 }
 
 /** Plays one order whose parcel is slow, and whose mail fails. It returns the id of the order. */
