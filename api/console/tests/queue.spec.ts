@@ -18,7 +18,7 @@ test('a queue now: what it holds, who works on it, and the commands', async ({ p
   const messages = page.getByRole('region', { name: 'Messages', exact: true })
   await expect(messages).toContainText(/Ready2.*Delayed0.*In flight1.*Dead letters1.*1 open circuit.*Limit20 %/)
   await expect(page.getByRole('img', { name: /Queue depth.* Now: waiting 3, dead 1/ })).toBeVisible()
-  await expect(page.getByRole('table', { name: 'Consumers' })).toContainText(/shop127\.0\.0\.1:\d+7.*test.*201Release$/)
+  await expect(page.getByRole('table', { name: 'Consumers' })).toContainText(/test.*201Releaseshop127\.0\.0\.1:\d+7/)
   await expect(page.getByRole('table', { name: 'Failing keys' })).toContainText('no such customer')
   await expect(page.getByRole('table', { name: /Circuits/ })).toContainText('rejected')
   await expectAccessible(page)
