@@ -145,7 +145,7 @@ test('pictures', async ({ page, broker }) => {
       await page.emulateMedia({ colorScheme, reducedMotion: 'reduce' })
       await page.goto(address)
       for (const [size, width] of Object.entries({ wide: 1200, narrow: 360 })) {
-        await page.setViewportSize({ width, height: name === 'overview' && size === 'wide' ? 1240 : 760 })
+        await page.setViewportSize({ width, height: name === 'overview' && size === 'wide' ? 1300 : 760 })
         const file = `${name}-${size}-${colorScheme}.png`
         await page.screenshot({ path: guide.includes(file) ? join(docs, 'console', file) : test.info().outputPath(file) })
       }
