@@ -1,5 +1,5 @@
 import { Suspense } from 'preact/compat'
-import { useEffect, useState } from 'preact/hooks'
+import { useEffect, useRef, useState } from 'preact/hooks'
 import { Link, useSearchParams } from 'wouter-preact'
 import { address } from '../api'
 import { useGet } from '../live'
@@ -50,7 +50,12 @@ function Channel({ name }: { name: string }) {
   // Once shown, the point-in-time controls stay, even when the slider is moved back to now.
   const [travels, setTravels] = useState(false)
   useEffect(() => setTravels((shown) => shown || asOf !== undefined), [asOf])
-  const hasPast = channel.error?.status === 404 || channel.data?.kind === 'queue'
+  // A query without data forgets its error during each poll, but the controls must not come and go.
+  const missing = useRef(false)
+  if (!channel.isPending) {
+    missing.current = channel.error?.status === 404
+  }
+  const hasPast = missing.current || channel.data?.kind === 'queue'
   if (asOf && !/^\d{4}-.*T/.test(asOf)) {
     return (
       <Page title={name}>
