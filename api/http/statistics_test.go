@@ -186,3 +186,17 @@ func TestProjectionsByHand(t *testing.T) {
 	}, timeout, 10*time.Millisecond)
 	require.Equal(t, eventstore.ProjectionNotFound, s.must(http.StatusNotFound, http.MethodPost, "/v1/projections/x/stop", "").problem().Code)
 }
+
+func TestOperatorWhoReleasesIsNoConsumer(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	s.declare("q", `{}`)
+	s.publish("q", `{"payload":1}`)
+	s.must(200, http.MethodPost, "/v1/queues/q/poll", `{"consumer":"worker"}`)
+	s.must(200, http.MethodPost, "/v1/queues/q/consumers/release", `{"consumer":"worker"}`, header{"Leat-Client": "operator"})
+	last := s.publish("q", `{"payload":2}`)
+
+	list := read[api.ConsumerList](s.must(200, http.MethodGet, "/v1/consumers?wait=1m&minPosition="+last.String(), ""))
+	require.Len(t, list.Consumers, 1)
+	require.Equal(t, "worker", list.Consumers[0].Consumer)
+}
