@@ -77,6 +77,13 @@ func (q *Queries) RecentMinutes(ctx context.Context, recent time.Duration, limit
 	return list, wrapPgError(err, "read the recent statistics of queues")
 }
 
+// fromNewestBatchesSQL reads the events that name messages of the channel c, the newest first. With "between", only the index
+// events_batches has this order. With "=", the planner could search the primary key, through the events of all other channels.
+const fromNewestBatchesSQL = `
+    from leat_core.active_events() e
+    where e.channel_id between c.id and c.id and e.message_ids is not null
+    order by e.channel_id desc, e.position desc`
+
 // commonestErrorsSQL reads the log, and not leat.failing_keys, whose counts include all earlier incidents. Texts that differ only in
 // their values count together, and the newest stands for them.
 const commonestErrorsSQL = `-- queries.CommonestErrors
@@ -92,9 +99,7 @@ cross join lateral (
                coalesce(nullif(concat_ws(': ', nullif(e.data ->> 'errorClass', ''), nullif(left(e.data ->> 'detail', 200), '')), ''),
                    case when e.kind = 'message.lease_expired' then 'the lease expired' end) as error,
                count(*) filter (where e.kind = 'message.acked') over (order by e.position desc) as later_acks
-        from (
-            select e.* from leat_core.active_events() e where e.channel_id = c.id and e.message_ids is not null order by e.position desc limit 200
-        ) e
+        from (select e.* ` + fromNewestBatchesSQL + ` limit 200) e
     ) e
     where e.kind in ('message.retried', 'message.lease_expired', 'message.dead_lettered') and e.error is not null
     group by leat_core.without_values(e.error)
@@ -117,9 +122,7 @@ with period as materialized (
         (select e.at from leat_core.active_events() e where leat_core.active_from() > 1 order by e.position limit 1)) as start
 )
 select c.name,
-       case when m.published is null or p.start <= (
-           select e.at from leat_core.active_events() e where e.channel_id = c.id and e.message_ids is not null order by e.position desc limit 1
-       ) then 0 else m.published end
+       case when m.published is null or p.start <= (select e.at ` + fromNewestBatchesSQL + ` limit 1) then 0 else m.published end
 from period p
 cross join leat.channels c
 cross join lateral (
