@@ -33,7 +33,7 @@ type Backlog struct {
 const backlogsSQL = `-- queries.Backlogs
 with runs as (select r.* from leat.queue_runs r),` + backlogsOfRunsSQL
 
-// backlogsFromQueueHeadsSQL reads only the first runs of each priority and state, the newest delayed runs and dead letters,
+// backlogsFromQueueHeadsSQL reads only the first runs of each priority and state, the newest retries and dead letters,
 // and in a FIFO queue the first runs of the keys that are next, in flight or delayed.
 const backlogsFromQueueHeadsSQL = `-- queries.BacklogFronts
 with runs as (
@@ -47,9 +47,13 @@ with runs as (
             union all
             select r.* from first_delayed r
             union all -- retries may be behind many messages that are scheduled for later
-            (select r.* from leat.queue_runs r
-            where r.channel_id = c.id and r.state = ` + sqlDelayed + ` and r.first_id > 0 and r.first_id > (select max(f.first_id) from first_delayed f)
-            order by r.first_id desc limit 100)
+            select r.*
+            from (
+                select r.* from leat.queue_runs r
+                where r.channel_id = c.id and r.state = ` + sqlDelayed + ` and r.first_id > 0 and r.first_id > (select max(f.first_id) from first_delayed f)
+                order by r.first_id desc limit 100
+            ) r
+            where r.deliveries > 0
         )
         select r.* from held r where r.state = ` + sqlInFlight + ` or not r.fifo
         union all

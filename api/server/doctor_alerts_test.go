@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/migrations/dbtest"
+	"leat/queries"
 )
 
 func TestDoctorNamesARetryingPoint(t *testing.T) {
@@ -49,4 +50,17 @@ func TestDoctorNoticesThatNoBrokerIsAlive(t *testing.T) {
 	require.NotContains(t, fmt.Sprint(Examine(t.Context(), pool)), "no broker is alive")
 	execute(t, pool, `update leat.brokers set until = now()`)
 	require.Contains(t, fmt.Sprint(Examine(t.Context(), pool)), "brokers true no broker is alive")
+}
+
+func TestDoctorFindsRetriesBehindScheduledMessages(t *testing.T) {
+	t.Parallel()
+	pool := dbtest.Borrow(t)
+	execute(t, pool, `
+		select leat_core.declare_channel('q', 'queue', 'standard', '{}', 'test');
+		select leat.publish('q', 'later', deliver_at => now() + n * interval '1 hour') from generate_series(1, 101) n;
+		select leat.publish_batch('q', array['1', '2']);
+		select leat.nack('q', array(select receipt from leat.poll('q', 2)), 'retry', delay => '1 hour')`)
+	fronts, err := queries.New(pool).BacklogFronts(t.Context(), time.Minute)
+	require.NoError(t, err)
+	require.EqualValues(t, 2, fronts[0].FailedWaiting)
 }
