@@ -294,6 +294,14 @@ class Channel(TypedDict):
     """about settings that are seldom meant together, such as versioned and retention; only in responses to PUT and PATCH"""
 
 
+class ChannelDeletion(TypedDict):
+    effects: list[DeletionEffect]
+    messages: int
+    """messages that the channel holds, including dead letters"""
+    needsForce: bool
+    """true: the channel holds messages or takes dead letters, so a deletion without force is refused"""
+
+
 class ChannelEffects(TypedDict):
     channel: NotRequired[str]
     """absent for the sum of the channels that the user may not read"""
@@ -618,6 +626,8 @@ class DeadLetterGroup(TypedDict):
     lastMessageId: int
     """the newest of the messages"""
     messages: int
+    partOf: NotRequired[str]
+    """only with by=cause: the detail of the group that was divided, which selects all of its causes"""
     reason: Literal["rejected", "non_retryable", "retries_exhausted", "expired", "circuit_open", "queue_full"]
     routingKey: NotRequired[str]
     """only with by=routingKey"""
@@ -642,7 +652,7 @@ class DeadLetterPage(TypedDict):
 
 class DeadLettersFilter(TypedDict):
     detail: NotRequired[str]
-    """reason that the last consumer gave, or the detail of a group; \"\": it gave none"""
+    """reason that the last consumer gave, or the detail of a group, in which a number may replace a *; \"\": it gave none"""
     diedAfter: NotRequired[str]
     """messages dead-lettered at this time or later"""
     diedBefore: NotRequired[str]
@@ -658,6 +668,14 @@ class DeadLettersFilter(TypedDict):
     """dead letters with this message id or a smaller one"""
     withoutKey: NotRequired[bool]
     """instead of routingKey: dead letters that have no routing key"""
+
+
+class DeletionEffect(TypedDict):
+    detail: str
+    """the consequence, as a sentence"""
+    kind: Literal["messages", "publishers", "consumers", "point", "link", "schedule", "mirror", "relay", "deadLetters", "parking"]
+    name: NotRequired[str]
+    """the affected object; absent if the user may not see it"""
 
 
 class DeliveriesFrame(TypedDict):
@@ -2514,6 +2532,16 @@ class Retry(TypedDict):
     """retry backoff: exponential doubles the delay after each attempt, fixed keeps it"""
 
 
+class RetryNowRequest(TypedDict):
+    routingKey: NotRequired[str]
+    """only messages with this routing key, which must not be empty; default: all"""
+
+
+class RetryNowResult(TypedDict):
+    retried: int
+    """number of messages that were waiting for a retry, and are due now"""
+
+
 class RetryPatch(TypedDict):
     baseDelay: NotRequired[str | timedelta]
     """backoff before the first retry; default 1s"""
@@ -2602,7 +2630,7 @@ class ScheduleRun(TypedDict):
     messageId: int
     """the message or copy that has this outcome"""
     outcome: Literal["unroutable", "dead", "expired", "discarded", "removed", "retrying", "unknown", "waiting", "running", "acked", "streamed", "routed"]
-    """removed: cancelled, purged or deleted with its channel; routed: passed on to channels that the user may not read; unknown: the history is no longer in the log, or too long"""
+    """removed: cancelled, purged or deleted with its channel; routed: passed on to channels that the user may not read; unknown: the history cannot be read, for example after retention"""
 
 
 class ScheduleSpec(TypedDict):
