@@ -94,7 +94,10 @@ func ReadFlow(ctx context.Context, log *history.Log, id eventstore.MessageID, f 
 		for _, m := range flow.Messages {
 			oldest = slices.Min(append([]eventstore.MessageID{oldest, m.OriginID}, m.CausedBy...))
 		}
-		flow.Missing, err = v.Gaps(ctx, eventstore.Position(oldest), math.MaxInt64)
+		gaps, err := v.Gaps(ctx, eventstore.Position(oldest), math.MaxInt64)
+		if len(gaps) > 0 {
+			flow.Missing = gaps
+		}
 		return err
 	})
 	return flow, stmt.Wrap(err, "read the flow of message %d", id)
