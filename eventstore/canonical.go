@@ -141,9 +141,6 @@ func (h *eventHasher) add(row [][]byte, c contentDigests) (size int64) {
 // addLeaf digests an event by its Merkle leaf hash, and by what the leaf omits because archives lack it: the id of the
 // channel, and which fixed columns are null rather than empty.
 func (h *eventHasher) addLeaf(row [][]byte, leaf tlog.Hash) (size int64) {
-	for _, value := range row {
-		size += 4 + int64(len(value))
-	}
 	var nulls byte
 	for bit, column := range [...]int{deliveryColumn, channelColumn, priorityColumn, actorColumn, messagesColumn, originsColumn, eventRangesColumnIndex} {
 		if row[column] == nil {
@@ -153,6 +150,14 @@ func (h *eventHasher) addLeaf(row [][]byte, leaf tlog.Hash) (size int64) {
 	h.buffer = append(append(append(h.buffer, leaf[:]...), nulls), row[channelColumn]...)
 	if len(h.buffer) >= hashBufferBytes {
 		h.flush()
+	}
+	return sizeOf(row)
+}
+
+// sizeOf returns the bytes that a seal counts for an event.
+func sizeOf(row [][]byte) (size int64) {
+	for _, value := range row {
+		size += 4 + int64(len(value))
 	}
 	return size
 }

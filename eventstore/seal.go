@@ -146,7 +146,7 @@ func hashEventsIntoSeal(ctx context.Context, tx pgx.Tx, s *Seal, high Position) 
 	if err := g.begin(ctx, tx, s.From); err != nil {
 		return err
 	}
-	if err := digestBlocks(s, logRows(ctx, tx), g.add, high); err != nil {
+	if err := digestBlocks(s, untilSealIsFull(logRows(ctx, tx)), g.add, high); err != nil {
 		return err
 	}
 	err = g.closeSegment(ctx, tx, s.To)
@@ -161,6 +161,46 @@ type rowSource func(after, to Position, limit int, visit func(row [][]byte) erro
 func logRows(ctx context.Context, tx pgx.Tx) rowSource {
 	return func(after, to Position, limit int, visit func([][]byte) error) error {
 		return readRange(ctx, tx, after, to, limit, visit)
+	}
+}
+
+// errSealFull is how a rowSource ends a seal in the middle of a block.
+var errSealFull = errors.New("the seal is full")
+
+// untilSealIsFull passes on the rows that fit into maxBytesPerSeal, and at least one. A whole block of large payloads could
+// have gigabytes, and an archive cannot divide a seal.
+func untilSealIsFull(rows rowSource) rowSource {
+	var (
+		size int64 // of all rows that were read
+		full bool
+		step = 64 // the rows of the next statement. Those that do not fit are read in vain, so it follows their size
+	)
+	return func(after, to Position, limit int, visit func([][]byte) error) error {
+		for limit > 0 {
+			wanted := min(limit, step)
+			before := size
+			read := 0
+			err := rows(after, to, wanted, func(row [][]byte) error {
+				first := size == 0
+				size += sizeOf(row)
+				full = !first && size > maxBytesPerSeal
+				if full {
+					return nil // an error would close the connection
+				}
+				read++
+				after = Position(decodeInteger(row[positionColumn]))
+				return visit(row)
+			})
+			if err == nil && full {
+				return errSealFull
+			}
+			if err != nil || read < wanted {
+				return err
+			}
+			limit -= read
+			step = 1 + int(max(0, maxBytesPerSeal-size)*int64(read)/(size-before))
+		}
+		return nil
 	}
 }
 
@@ -185,15 +225,21 @@ func digestBlocks(s *Seal, rows rowSource, add func(*blockHasher, [][]byte), hig
 			add(&b, row)
 			return err
 		})
-		if err != nil {
+		full := errors.Is(err, errSealFull)
+		if err != nil && !full {
 			return err
 		}
+		if full && b.blockEvents == 0 {
+			break
+		}
 		s.Events += b.blockEvents
-		if to = last; b.blockEvents < maxEventsPerBlock {
+		to = last
+		if !full && b.blockEvents < maxEventsPerBlock {
 			to = high
 		}
 		s.Blocks = append(s.Blocks, b.finishBlock(to))
-		if s.To = to; s.Events >= maxEventsPerSeal || b.totalBytes >= maxBytesPerSeal {
+		s.To = to
+		if full || s.Events >= maxEventsPerSeal || b.totalBytes >= maxBytesPerSeal {
 			break
 		}
 	}

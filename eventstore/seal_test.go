@@ -374,3 +374,19 @@ func TestSealAllEndsWhileEventsArrive(t *testing.T) {
 	require.NoError(t, err)
 	require.EqualValues(t, 10, seal.Size)
 }
+
+// A page of the chain becomes one file of an archive, so large payloads must not make it large.
+func TestLargePayloadsEndSealsAndPages_Long(t *testing.T) {
+	t.Parallel()
+	c := newChain(t)
+	c.exec(`insert into leat.events (kind, channel_id, payload)
+		select 'message.published', 1, convert_to(repeat('x', 1000000), 'UTF8') from generate_series(1, 140)`)
+	require.EqualValues(t, 67, c.seal().Events, "so many fit into 64 MiB")
+	require.NoError(t, c.store.SealAll(t.Context(), 0))
+	first, err := c.store.VerifyChain(t.Context(), eventstore.ChainPoint{}, nil)
+	require.NoError(t, err)
+	require.EqualValues(t, 134, first.Events, "so many fit into 128 MiB")
+	all := c.verify(nil)
+	require.Empty(t, all.Faults)
+	require.Greater(t, all.Bytes, int64(140_000_000))
+}

@@ -131,36 +131,62 @@ func (p *chainCheck) verify(ctx context.Context, tx pgx.Tx, expect *Digest) erro
 
 // verifyUpTo verifies one page of the hash chain, ignoring seals that begin after the given position.
 func (p *chainCheck) verifyUpTo(ctx context.Context, tx pgx.Tx, expect *Digest, last Position) error {
-	seals, err := p.readNextSeals(ctx, tx)
+	groups, err := p.planSeals(ctx, tx, last)
 	if err != nil {
 		return err
+	}
+	for _, seals := range groups {
+		if _, err := p.verifyBlocks(ctx, tx, blocksOf(seals)); err != nil {
+			return err
+		}
+		if err := p.verifyRoots(ctx, tx, seals); err != nil {
+			return err
+		}
+		for i := range seals {
+			p.Met = p.Met || (expect != nil && seals[i].Digest == *expect)
+		}
+	}
+	return nil
+}
+
+// planSeals chooses the seals of the page, and sets its end. It returns them in groups whose events one statement reads.
+func (p *chainCheck) planSeals(ctx context.Context, tx pgx.Tx, last Position) (groups [][]Seal, err error) {
+	seals, err := p.readNextSeals(ctx, tx)
+	if err != nil {
+		return nil, err
 	}
 	seals = slices.DeleteFunc(seals, func(s Seal) bool { return s.From > last })
 	spans, err := readPartitionSpans(ctx, tx, p.Begin.To)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	for len(seals) > 0 && p.Events < maxEventsPerPage && p.Bytes < maxBytesPerPage {
-		n, events := 1, seals[0].Events
-		for n < len(seals) && events < maxEventsPerSeal && seals[n].From == seals[n-1].To+1 && spans.indexOf(seals[n].To) == spans.indexOf(seals[0].To) {
-			events += seals[n].Events
+	rest := seals[:countFitting(seals, maxEventsPerPage, maxBytesPerPage)]
+	p.More = p.More || len(rest) < len(seals)
+	p.Seals += len(rest)
+	for len(rest) > 0 {
+		most := countFitting(rest, maxEventsPerSeal, maxBytesPerSeal)
+		n := 1
+		for n < most && rest[n].From == rest[n-1].To+1 && spans.indexOf(rest[n].To) == spans.indexOf(rest[0].To) {
 			n++
 		}
-		if _, err := p.verifyBlocks(ctx, tx, blocksOf(seals[:n])); err != nil {
-			return err
-		}
-		if err := p.verifyRoots(ctx, tx, seals[:n]); err != nil {
-			return err
-		}
-		for i := range seals[:n] {
-			p.Met = p.Met || (expect != nil && seals[i].Digest == *expect)
-		}
-		p.End = chainPointOf(seals[n-1])
-		p.Seals += n
-		seals = seals[n:]
+		groups = append(groups, rest[:n])
+		p.End = chainPointOf(rest[n-1])
+		rest = rest[n:]
 	}
-	p.More = p.More || len(seals) > 0
-	return nil
+	return groups, nil
+}
+
+// countFitting returns how many of the first seals stay within both limits together. A seal cannot be divided, so the first
+// one always counts.
+func countFitting(seals []Seal, events, bytes int64) int {
+	for i := range seals {
+		events -= seals[i].Events
+		bytes -= seals[i].Bytes
+		if events < 0 || bytes < 0 {
+			return max(i, 1)
+		}
+	}
+	return len(seals)
 }
 
 // readNextSeals reads the next batch of hash chain seals, and checks that each continues the previous one. An unreadable or
