@@ -325,3 +325,20 @@ func TestRetentionAfterEarlyEnd_Long(t *testing.T) {
 	require.EqualValues(t, smallPartition, c.drop())
 	c.whole()
 }
+
+// A page whose events retention has dropped is no fault of the log.
+func TestRetentionOvertakesAVerification(t *testing.T) {
+	t.Parallel()
+	c := newSmallLog(t)
+	c.seal()
+	page := c.verify(nil)
+	c.fill()
+	require.NoError(t, c.store.SealAll(t.Context(), 0))
+	dropped := c.drop()
+	_, err := c.store.VerifyChain(t.Context(), page.End, nil)
+	var gone *eventstore.Error
+	require.ErrorAs(t, err, &gone)
+	require.Equal(t, eventstore.EventsGone, gone.Code)
+	require.Equal(t, dropped+1, gone.First)
+	require.Empty(t, c.verify(nil).Faults)
+}

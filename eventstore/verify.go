@@ -78,7 +78,8 @@ func (s *Store) ChainStart(ctx context.Context) (start ChainPoint, err error) {
 // VerifyChain verifies a page of the chain. Each seal must continue the seal before, and
 // the events must be those that were sealed. The page begins after a place that the caller
 // trusts: ChainStart, the End of the last page, or a place that was noted earlier. expect
-// is a digest that the chain must have. nil means none.
+// is a digest that the chain must have. nil means none. If retention has dropped events after
+// that place, the error is EventsGone, and its field First says where the log now begins.
 func (s *Store) VerifyChain(ctx context.Context, after ChainPoint, expect *Digest) (ChainPage, error) {
 	page := ChainPage{Begin: after, End: after, Met: expect != nil && after.Digest == *expect}
 	err := s.withScanLock(ctx, func(tx pgx.Tx) (err error) {

@@ -77,35 +77,60 @@ func (d *logDroppedData) keptBlocks() []sealedBlock {
 // checks them against their log.dropped event, and otherwise it checks seals. A ChainPoint among kept events has the
 // log.dropped event as its Seal, and the chain's digest at the end of the dropped range.
 func (p *chainCheck) verifyPage(ctx context.Context, tx pgx.Tx, expect *Digest) error {
-	dropped, err := readLogDroppedEvent(ctx, tx, &p.Begin.Seal)
+	kept, err := p.checkBegin(ctx, tx)
 	if err != nil {
 		return err
 	}
-	if len(dropped.Kept) > 0 && dropped.chainStart().Digest == p.Begin.Digest {
-		if p.Begin.To < dropped.To {
-			return p.verifyKeptEvents(ctx, tx, &dropped)
-		}
-		p.Begin.Seal, p.End.Seal = 0, 0
-	}
-	if err := p.checkStartingSeal(ctx, tx); err != nil {
-		return err
-	}
-	if err := p.checkDroppedRangeEmpty(ctx, tx); err != nil {
-		return err
+	if kept != nil {
+		return p.verifyKeptEvents(ctx, tx, kept)
 	}
 	return p.verify(ctx, tx, expect)
+}
+
+// checkBegin checks the place where the page begins. If that is among kept events, it returns their log.dropped event.
+func (p *chainCheck) checkBegin(ctx context.Context, tx pgx.Tx) (kept *logDroppedData, err error) {
+	latest, err := readLogDroppedEvent(ctx, tx, nil)
+	if err != nil {
+		return nil, err
+	}
+	dropped, err := readLogDroppedEvent(ctx, tx, &p.Begin.Seal)
+	if err != nil {
+		return nil, err
+	}
+	if len(dropped.Kept) > 0 && dropped.chainStart().Digest == p.Begin.Digest {
+		switch {
+		case p.Begin.To >= dropped.To:
+			p.Begin.Seal, p.End.Seal = 0, 0
+		case dropped.isLatest:
+			return &dropped, nil
+		default:
+			return nil, latest.overtakenError()
+		}
+	}
+	if err := p.checkStartingSeal(ctx, tx); err != nil {
+		return nil, err
+	}
+	if len(p.Faults) == 0 && p.Begin.To < latest.chainStart().To {
+		return nil, latest.overtakenError()
+	}
+	return nil, p.checkDroppedRangeEmpty(ctx, tx, &latest)
+}
+
+// overtakenError is the error for a page whose events this drop has taken. The page cannot simply begin later, because an
+// archive would then get a gap.
+func (d *logDroppedData) overtakenError() error {
+	e := NewError(EventsGone, "Retention has compacted the log since the previous page, up to position %d. Verify it again, or start a new archive.", d.To)
+	e.First = d.To + 1
+	return e
 }
 
 const firstEventSQL = `-- eventstore.firstEvent
 select e.position from leat.events e where e.position <= $1 order by e.position limit 1`
 
 // checkDroppedRangeEmpty verifies that no events remain in the range that the chain skips because retention dropped all of it.
-func (p *chainCheck) checkDroppedRangeEmpty(ctx context.Context, tx pgx.Tx) error {
-	if p.Begin.Seal > 0 || p.Begin.To == 0 {
+func (p *chainCheck) checkDroppedRangeEmpty(ctx context.Context, tx pgx.Tx, latest *logDroppedData) error {
+	if p.Begin.Seal > 0 || p.Begin.To == 0 || len(latest.Kept) > 0 {
 		return nil
-	}
-	if dropped, err := readLogDroppedEvent(ctx, tx, nil); err != nil || len(dropped.Kept) > 0 {
-		return err
 	}
 	var first Position
 	rows, _ := tx.Query(ctx, firstEventSQL, pgx.QueryExecModeCacheDescribe, p.Begin.To)
@@ -120,9 +145,6 @@ const anySealSQL = `-- eventstore.anySeal
 select count(*) from (` + newestSealSQL + `) s`
 
 func (p *chainCheck) verifyKeptEvents(ctx context.Context, tx pgx.Tx, dropped *logDroppedData) error {
-	if !dropped.isLatest {
-		return NewError(EventsGone, "Retention has compacted the log since the previous page. Verify it again, or start a new archive.")
-	}
 	for _, block := range dropped.keptBlocks() {
 		if block.To <= p.Begin.To || p.Events >= maxEventsPerPage || p.Bytes >= maxBytesPerPage {
 			continue

@@ -2,6 +2,7 @@ package cli
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -29,6 +30,11 @@ type chainResult struct {
 	Signed   *signedLogRange  `json:"signed,omitempty"`
 
 	Missing [][2]eventstore.Position `json:"missing,omitempty"`
+	// The first and last positions of what retention has dropped during the verification, before it was read.
+	DroppedMeanwhile [][2]eventstore.Position `json:"droppedMeanwhile,omitempty"`
+
+	met        bool // a seal has the expected digest
+	beginsLate bool // retention has dropped the first seals of the chain
 
 	Erased           int64 `json:"erasedEvents"`
 	ErasuresSince    *int  `json:"erasuresSinceCheckpoint,omitempty"`
@@ -52,21 +58,15 @@ func verifyChain(ctx context.Context, k databaseMaintainer, p printer, expect st
 	done := pollProgress(ctx, "verifying", func(context.Context) (int64, int64, error) { return at.Load(), end.Load(), nil })
 	began := time.Now()
 	result := chainResult{Faults: []api.ChainFault{}, Signed: signed}
-	met, dropped := false, false
-	for cursor, more := "", true; more; more = cursor != "" {
-		page, err := k.VerifyLog(ctx, cursor, expect)
-		if err != nil {
-			done()
-			return err
-		}
-		result.addPage(page)
-		dropped = dropped || cursor == "" && strings.Trim(page.Previous, "0") != "" // the chain does not begin at its first seal
-		met = met || page.Met
-		at.Store(result.To)
+	err := result.readPages(ctx, k, expect, func(page *api.ChainPage) {
+		at.Store(int64(page.To))
 		end.Store(int64(page.SettledPosition))
-		cursor = page.NextCursor
-	}
+	})
 	done()
+	if err != nil {
+		return err
+	}
+	met := result.met
 	result.Took = api.SecondsOf(time.Since(began))
 	result.Intact = len(result.Faults) == 0
 	if expect != "" {
@@ -80,11 +80,16 @@ func verifyChain(ctx context.Context, k databaseMaintainer, p printer, expect st
 	if err := p.show(result, func(t *table) { chainTable(t, result) }); err != nil {
 		return err
 	}
-	if dropped {
+	for _, gone := range result.DroppedMeanwhile {
+		p.reportIncomplete(fmt.Sprintf("Retention dropped positions %d to %d before the verification reached them, apart from the events that it kept.", gone[0], gone[1]))
+	}
+	if result.beginsLate {
 		p.reportIncomplete("Retention has dropped the oldest events and their seals. leat verify --archive verifies those in an archive.")
 	}
 	switch {
-	case result.Intact && expect != "" && !met && dropped && signed == nil:
+	case result.Intact && expect != "" && !met && result.mayHaveLostExpectedSeal():
+		return errors.New("retention may have dropped the expected seal during the verification: run the command again")
+	case result.Intact && expect != "" && !met && result.beginsLate && signed == nil:
 		return errDigestDropped
 	case !result.Intact || (expect != "" && !met):
 		return errChainBroken
@@ -93,6 +98,64 @@ func verifyChain(ctx context.Context, k databaseMaintainer, p printer, expect st
 	default:
 		return nil
 	}
+}
+
+// maxChainRestarts ends a verification that is slower than retention.
+const maxChainRestarts = 20
+
+// readPages adds all pages of the chain. If retention overtakes it, it goes on at the log's new beginning.
+func (r *chainResult) readPages(ctx context.Context, k databaseMaintainer, expect string, progress func(*api.ChainPage)) error {
+	var (
+		cursor   string
+		restarts int
+		known    []api.ChainFault // found before the last restart, after which kept events are verified again
+	)
+	for {
+		page, err := k.VerifyLog(ctx, cursor, expect)
+		if begin, overtaken := newLogBegin(err); overtaken && restarts < maxChainRestarts {
+			r.restartAt(begin)
+			known = r.Faults
+			cursor = ""
+			restarts++
+			continue
+		}
+		if err != nil {
+			return err
+		}
+		page.Faults = slices.DeleteFunc(page.Faults, func(f api.ChainFault) bool { return slices.Contains(known, f) })
+		r.addPage(page)
+		r.beginsLate = r.beginsLate || cursor == "" && strings.Trim(page.Previous, "0") != ""
+		progress(&page)
+		cursor = page.NextCursor
+		if cursor == "" {
+			return nil
+		}
+	}
+}
+
+// newLogBegin reports whether an error of a broker or a database is events_gone, and where it says that the log begins.
+func newLogBegin(err error) (begin eventstore.Position, gone bool) {
+	if p, ok := errors.AsType[*api.Problem](err); ok {
+		return p.FirstPosition, p.Code == eventstore.EventsGone
+	}
+	if e, ok := errors.AsType[*eventstore.Error](err); ok {
+		return e.First, e.Code == eventstore.EventsGone
+	}
+	return 0, false
+}
+
+// restartAt keeps the findings so far, but resets the totals, so that they describe the log that remains.
+func (r *chainResult) restartAt(begin eventstore.Position) {
+	if next := eventstore.Position(r.To + 1); r.From > 0 && next < begin {
+		r.DroppedMeanwhile = append(r.DroppedMeanwhile, [2]eventstore.Position{next, begin - 1})
+	}
+	*r = chainResult{Faults: r.Faults, Signed: r.Signed, DroppedMeanwhile: r.DroppedMeanwhile, met: r.met, erasurePositions: r.erasurePositions}
+}
+
+func (r *chainResult) mayHaveLostExpectedSeal() bool {
+	return slices.ContainsFunc(r.DroppedMeanwhile, func(gone [2]eventstore.Position) bool {
+		return r.Signed == nil || gone[0] <= r.Signed.To && r.Signed.To <= gone[1]
+	})
 }
 
 func (r *chainResult) addPage(page api.ChainPage) {
@@ -105,6 +168,7 @@ func (r *chainResult) addPage(page api.ChainPage) {
 	r.To, r.Digest = int64(page.To), page.Digest
 	r.Erased, r.erasurePositions = r.Erased+page.ErasedEvents, append(r.erasurePositions, page.Erasures...)
 	r.Faults, r.Missing = append(r.Faults, page.Faults...), append(r.Missing, page.Missing...)
+	r.met = r.met || page.Met
 	r.Unsealed = int64(page.SettledPosition - page.To)
 }
 
