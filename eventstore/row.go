@@ -44,6 +44,25 @@ func (e *rowEvent) decode(row [][]byte, names map[ChannelID]string) *wire.Event 
 	return &e.Event
 }
 
+// appendLine appends a row as GET /v1/events returns it, with the defaults that the log omits.
+func (e *rowEvent) appendLine(lines []byte, row [][]byte, names map[ChannelID]string) []byte {
+	event := *e.decode(row, names)
+	if event.Kind != string(MessagePublished) {
+		event.Content = wire.Content{Headers: event.Headers}
+		return event.AppendLine(lines)
+	}
+	if row[contentTypeColumn] == nil {
+		event.ContentType = wire.ContentJSON
+	}
+	if row[headersColumn] == nil {
+		event.Headers = []byte("{}")
+	}
+	event.Priority = &e.priority
+	event.Messages = []MessageID{MessageID(event.Position)}
+	event.Content = wire.NewContent(e.payload, event.ContentType, event.Headers)
+	return event.AppendLine(lines)
+}
+
 // decodeInteger decodes an integer of any width. Null is 0.
 func decodeInteger(value []byte) int64 {
 	switch len(value) {

@@ -81,12 +81,20 @@ func (s *Store) ChainStart(ctx context.Context) (start ChainPoint, err error) {
 // is a digest that the chain must have. nil means none. If retention has dropped events after
 // that place, the error is EventsGone, and its field First says where the log now begins.
 func (s *Store) VerifyChain(ctx context.Context, after ChainPoint, expect *Digest) (ChainPage, error) {
-	page := ChainPage{Begin: after, End: after, Met: expect != nil && after.Digest == *expect}
+	return s.checkPage(ctx, after, func(tx pgx.Tx, p *chainCheck) error {
+		p.Met = expect != nil && after.Digest == *expect
+		return p.verifyPage(ctx, tx, expect)
+	})
+}
+
+// checkPage lets check fill in a page, and adds the log's settled position and gaps.
+func (s *Store) checkPage(ctx context.Context, after ChainPoint, check func(pgx.Tx, *chainCheck) error) (ChainPage, error) {
+	page := ChainPage{Begin: after, End: after}
 	err := s.withScanLock(ctx, func(tx pgx.Tx) (err error) {
 		if page.Settled, err = settledPosition(ctx, tx); err != nil {
 			return err
 		}
-		if err := (*chainCheck)(&page).verifyPage(ctx, tx, expect); err != nil || page.Seals == 0 {
+		if err := check(tx, (*chainCheck)(&page)); err != nil || page.Seals == 0 {
 			return err
 		}
 		return tx.QueryRow(ctx, gapsWithinSQL, page.Begin.To, page.End.To).Scan(&page.Missing)
@@ -272,7 +280,12 @@ func (p *chainCheck) addFault(f ChainFault) { p.Faults = append(p.Faults, f) }
 
 // verifyBlocks rehashes the events of consecutive hash chain blocks, and compares the results with the sealed digests.
 // It returns the recomputed blocks.
-func (p *chainCheck) verifyBlocks(ctx context.Context, tx pgx.Tx, pending []sealedBlock) (found []Block, err error) {
+func (p *chainCheck) verifyBlocks(ctx context.Context, tx pgx.Tx, pending []sealedBlock) ([]Block, error) {
+	return p.verifyAndVisit(ctx, tx, pending, func([][]byte) error { return nil })
+}
+
+// verifyAndVisit is verifyBlocks, and also passes each row to use, before it is known to be intact.
+func (p *chainCheck) verifyAndVisit(ctx context.Context, tx pgx.Tx, pending []sealedBlock, use func(row [][]byte) error) (found []Block, err error) {
 	var b blockHasher
 	next := func() {
 		found = append(found, b.finishBlock(pending[0].To))
@@ -304,7 +317,7 @@ func (p *chainCheck) verifyBlocks(ctx context.Context, tx pgx.Tx, pending []seal
 		if p.Events++; Kind(row[kindColumn]) == MessageErased {
 			p.noteErasure(position)
 		}
-		return nil
+		return use(row)
 	}
 	if err := withScopedLocks(ctx, tx, func() error { return readRange(ctx, tx, after, to, 0, visit) }); err != nil {
 		return nil, err

@@ -24,7 +24,7 @@ type logSource struct {
 	commands *commands.Broker
 }
 
-// concurrentSource lets the archiver write several files at once.
+// concurrentSource lets the archiver write several files at once, and read their events only once.
 type concurrentSource struct {
 	logSource
 	poolSize int
@@ -32,6 +32,15 @@ type concurrentSource struct {
 
 // Concurrency leaves most connections to the broker's clients.
 func (s concurrentSource) Concurrency() int { return min(4, s.poolSize/4) }
+
+func (s concurrentSource) PlanExport(ctx context.Context, after eventstore.ChainPoint) (page eventstore.ChainPage, export eventstore.ExportFunc, err error) {
+	if after.To == 0 {
+		if after, err = s.store.ChainStart(ctx); err != nil {
+			return page, nil, err
+		}
+	}
+	return s.store.PlanExport(ctx, after)
+}
 
 func (s logSource) Seal(ctx context.Context) (eventstore.Position, error) {
 	if err := s.store.SealAll(ctx, 0); err != nil {

@@ -102,7 +102,7 @@ func (g *ownerGuard) checkLogCoversArchive(ctx context.Context, dir storage.Stor
 	if len(m.Files) == 0 || g.matchedManifestDigest == m.Digest() {
 		return nil
 	}
-	page, err := g.source.Verify(ctx, m.End())
+	page, _, err := writer.NextPage(ctx, g.source, m.End())
 	diverged := err == nil && len(page.Faults) > 0 && page.Faults[0].From <= m.Last()
 	if g.archiveClosed = err != nil || len(page.Faults) > 0; err != nil && g.allowClosed { // retention may have overtaken the archive
 		if dropped, _ := writer.LastDropped(ctx, g.source); dropped > m.Last() {

@@ -66,11 +66,12 @@ func (x *extension) run(ctx context.Context, format codec.Format, goal Goal) err
 		concurrency = max(1, source.Concurrency())
 	}
 	for cursor, more := x.manifest.End(), true; more; {
-		page, err := VerifyPage(ctx, x.from, cursor)
+		page, export, err := NextPage(ctx, x.from, cursor)
+		err = cmp.Or(err, faultError(page.Faults))
 		if err != nil || page.Seals == 0 {
 			return cmp.Or(x.commit(ctx, 0), err)
 		}
-		x.begin(ctx, format, &page)
+		x.begin(ctx, format, &page, export)
 		if err := x.commit(ctx, concurrency-1); err != nil {
 			return err
 		}
@@ -79,8 +80,8 @@ func (x *extension) run(ctx context.Context, format codec.Format, goal Goal) err
 	return x.commit(ctx, 0)
 }
 
-// begin starts to copy the events of a verified page to a file.
-func (x *extension) begin(ctx context.Context, format codec.Format, page *eventstore.ChainPage) {
+// begin starts to copy the events of a page to a file.
+func (x *extension) begin(ctx context.Context, format codec.Format, page *eventstore.ChainPage, export eventstore.ExportFunc) {
 	f := layout.File{
 		Format: format, From: page.Begin.To + 1, To: page.End.To,
 		Seal: page.End.Seal, Digest: page.End.Digest, Previous: page.Begin.Digest, Writer: x.manifest.Writer, Missing: page.Missing,
@@ -88,7 +89,7 @@ func (x *extension) begin(ctx context.Context, format codec.Format, page *events
 	first, result := len(x.manifest.Files)+len(x.pending) == 0, make(chan written, 1)
 	x.pending = append(x.pending, result)
 	go func() {
-		err := copyFromLog(ctx, &f, x.from, x.dir, page.Events, first)
+		err := copyFromLog(ctx, &f, x.from, export, x.dir, page.Events, first)
 		result <- written{f, page.Settled, err}
 	}()
 }

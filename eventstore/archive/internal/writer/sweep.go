@@ -201,7 +201,7 @@ func verifyLog(ctx context.Context, m *layout.Manifest, from Source, i int) erro
 func recopyFileFromLog(ctx context.Context, m *layout.Manifest, from Source, dir storage.Store, i int) error {
 	f := m.Files[i]
 	f.Erased, f.Writer, f.Receipt = max(m.Erased, f.Erased+1), m.Writer, "" // the new copy needs a different file name
-	if err := copyFromLog(ctx, &f, from, dir, f.Events, i == 0); err != nil {
+	if err := copyFromLog(ctx, &f, from, nil, dir, f.Events, i == 0); err != nil {
 		return fmt.Errorf("archive positions %d to %d again: %w", f.From, f.To, err)
 	}
 	f.Transactions = cmp.Or(m.Files[i].Transactions, f.Transactions) // keep the old transaction boundaries, which a restored log no longer knows

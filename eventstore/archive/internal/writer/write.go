@@ -2,6 +2,7 @@
 package writer
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -49,11 +50,30 @@ func CatchUp(ctx context.Context, m *layout.Manifest, from Source, dir storage.S
 // VerifyPage verifies the next page of the hash chain, and returns any fault as an error.
 func VerifyPage(ctx context.Context, from Source, after eventstore.ChainPoint) (eventstore.ChainPage, error) {
 	page, err := from.Verify(ctx, after)
-	if err == nil && len(page.Faults) > 0 {
-		f := page.Faults[0]
-		err = fmt.Errorf("the log differs from its seals, or the archive belongs to another log: positions %d to %d: %s", f.From, f.To, f.Detail)
+	return page, cmp.Or(err, faultError(page.Faults))
+}
+
+func faultError(faults []eventstore.ChainFault) error {
+	if len(faults) == 0 {
+		return nil
 	}
-	return page, err
+	f := faults[0]
+	return fmt.Errorf("the log differs from its seals, or the archive belongs to another log: positions %d to %d: %s", f.From, f.To, f.Detail)
+}
+
+// exportingSource is a Source that can verify and copy events in one read (see eventstore.Store.PlanExport).
+type exportingSource interface {
+	PlanExport(ctx context.Context, after eventstore.ChainPoint) (eventstore.ChainPage, eventstore.ExportFunc, error)
+}
+
+// NextPage checks that the next page of the hash chain continues from a point. It also verifies the page's events, unless it
+// returns a function that does so.
+func NextPage(ctx context.Context, from Source, after eventstore.ChainPoint) (eventstore.ChainPage, eventstore.ExportFunc, error) {
+	if source, ok := from.(exportingSource); ok {
+		return source.PlanExport(ctx, after)
+	}
+	page, err := from.Verify(ctx, after)
+	return page, nil, err
 }
 
 // Note appends a log.archived event about a file.
@@ -74,8 +94,17 @@ func IsDropped(err error) bool {
 	return errors.Is(err, &eventstore.Error{Code: eventstore.InvalidField})
 }
 
-// copyFromLog copies the file's events and its tree from the log. first is set for the archive's first file.
-func copyFromLog(ctx context.Context, f *layout.File, from Source, dir storage.Store, events int64, first bool) error {
+// errChangedMeanwhile means that the copied events may not fit the salts of their tree.
+var errChangedMeanwhile = errors.New("an erasure or retention has changed them meanwhile: run the command again")
+
+// maxCopyAttempts is how often events that keep changing are read.
+const maxCopyAttempts = 5
+
+// copyFromLog copies the file's events and its tree from the log. first is set for the archive's first file. export is nil
+// if the events are already verified.
+//
+// Both are read before the upload begins. An erasure after that reaches the file as it reaches any older one.
+func copyFromLog(ctx context.Context, f *layout.File, from Source, export eventstore.ExportFunc, dir storage.Store, events int64, first bool) error {
 	f.Name = f.WantedName()
 	var t layout.TreeFile
 	if !f.Kept() {
@@ -83,20 +112,50 @@ func copyFromLog(ctx context.Context, f *layout.File, from Source, dir storage.S
 			return err
 		}
 	}
-	before, err := readSegments(ctx, from, f, first)
+	lines := func(w io.Writer) (err error) {
+		if export != nil {
+			t.Segments, err = exportEvents(ctx, w, f, from, export, first)
+		} else {
+			t.Segments, err = copyEvents(ctx, w, f, from, first)
+		}
+		return err
+	}
+	err := f.Pack(dir, events, lines)
+	for attempts := 1; errors.Is(err, errChangedMeanwhile) && attempts < maxCopyAttempts; attempts++ {
+		err = f.Pack(dir, events, lines)
+	}
 	if err != nil {
 		return err
 	}
-	if err := f.Pack(dir, events, func(w io.Writer) error { return from.Copy(ctx, w, f.From, f.To, f.Kept()) }); err != nil {
-		return err
-	}
-	if t.Segments, err = readSegments(ctx, from, f, first); err != nil {
-		return err
-	}
-	if !sameSalts(before, t.Segments) {
-		return errors.Join(errors.New("an erasure or retention has changed them meanwhile: run the command again"), f.Remove(dir))
-	}
 	return f.SaveTree(dir, &t)
+}
+
+// exportEvents verifies and writes the events of a file, and returns its segments.
+func exportEvents(ctx context.Context, w io.Writer, f *layout.File, from Source, export eventstore.ExportFunc, first bool) (dropped []tree.Stored, err error) {
+	if first {
+		if dropped, err = readSegments(ctx, from, &layout.File{To: f.From - 1}, true); err != nil {
+			return nil, err
+		}
+	}
+	own, faults, err := export(ctx, w)
+	return append(dropped, own...), cmp.Or(err, faultError(faults))
+}
+
+// copyEvents writes the events of a file, and returns its segments. These come from separate requests, so it reads them
+// before and after the events.
+func copyEvents(ctx context.Context, w io.Writer, f *layout.File, from Source, first bool) ([]tree.Stored, error) {
+	before, err := readSegments(ctx, from, f, first)
+	if err != nil {
+		return nil, err
+	}
+	if err := from.Copy(ctx, w, f.From, f.To, f.Kept()); err != nil {
+		return nil, err
+	}
+	after, err := readSegments(ctx, from, f, first)
+	if err == nil && !sameSalts(before, after) {
+		return nil, errChangedMeanwhile
+	}
+	return after, err
 }
 
 // readTxBoundsAndSeals fetches two things from the log that a restore needs: the file's transaction boundaries, and its sealed
