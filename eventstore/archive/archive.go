@@ -76,11 +76,11 @@ func Write(ctx context.Context, from Source, dir string, format Format, progress
 // archiveLogLocked seals the log, archives its new events and applies its erasures to the files. It returns the number of files
 // added. The caller must hold the archive's lock.
 func archiveLogLocked(ctx context.Context, m *layout.Manifest, from Source, dir storage.Store, format Format, progress func(done, end eventstore.Position)) (added int, err error) {
-	return archiveLogWhile(ctx, m, from, dir, format, nil, progress)
+	return archiveLogWhile(ctx, m, from, dir, format, writer.Goal{}, progress)
 }
 
-// archiveLogWhile is archiveLogLocked, but also archives what is sealed meanwhile, for as long as goesOn returns true.
-func archiveLogWhile(ctx context.Context, m *layout.Manifest, from Source, dir storage.Store, format Format, goesOn func() bool,
+// archiveLogWhile is archiveLogLocked, with the callbacks of a goal.
+func archiveLogWhile(ctx context.Context, m *layout.Manifest, from Source, dir storage.Store, format Format, goal writer.Goal,
 	progress func(done, end eventstore.Position),
 ) (added int, err error) {
 	if format == "" {
@@ -94,7 +94,8 @@ func archiveLogWhile(ctx context.Context, m *layout.Manifest, from Source, dir s
 	if len(m.Files) == 0 { // new files already reflect all earlier erasures
 		since, m.Erased = sealed, sealed
 	}
-	if added, err = writer.Extend(ctx, m, from, dir, format, writer.Goal{Sealed: sealed, GoesOn: goesOn}, progress); err != nil {
+	goal.Sealed = sealed
+	if added, err = writer.Extend(ctx, m, from, dir, format, goal, progress); err != nil {
 		return added, err
 	}
 	before := m.Digest()
@@ -110,7 +111,7 @@ func archiveLogWhile(ctx context.Context, m *layout.Manifest, from Source, dir s
 	if sealed, err = from.Seal(ctx); err != nil {
 		return added, err
 	}
-	more, err := writer.Extend(ctx, m, from, dir, format, writer.Goal{Sealed: sealed}, progress)
+	more, err := writer.Extend(ctx, m, from, dir, format, writer.Goal{Sealed: sealed, AfterFile: goal.AfterFile}, progress)
 	if err == nil {
 		err = erase.Apply(ctx, m, from, dir, since)
 	}

@@ -125,16 +125,6 @@ from leat.archiver earlier
 where a.location = $1
 returning a.archived_to, a.erased_to, earlier.unfinished, a.damaged`
 
-// advanceArchivedToSQL records how far the log is archived, but stops before the first message.erased event after position $4,
-// which has not been applied to the files yet. This makes retention keep that event, which is all that stops brokers
-// from serving the erased content from the archive. It returns whether nothing waits for the end of the run.
-const advanceArchivedToSQL = `-- archive.advanceArchivedTo
-update leat.archiver
-set archived_to = greatest(archived_to, least($2, (select min(e.position) - 1 from leat_core.rare_log('{message.erased}', $4) e where e.position > $4))),
-    files = $3
-where location = $1
-returning archived_to >= $2 and damaged = '{}' and failure = '' and not exists (select from leat.archive_erasures)`
-
 const deleteErasureRequestsSQL = `-- archive.deleteErasureRequests
 delete from leat.archive_erasures where id = any ($1)`
 
@@ -171,8 +161,8 @@ func (f *Follower) runLocked(ctx context.Context, dir storage.Store) (err error)
 		return err
 	}
 	m := &f.manifest
-	advance := func(_, _ eventstore.Position) { f.advance(ctx) }
-	done, err := f.eraseAndArchive(ctx, dir, requests, advance)
+	progress := &runProgress{follower: f, dir: dir, recovering: (before.runUnfinished || !f.lastRunSucceeded) && found.Spared == nil}
+	done, err := f.eraseAndArchive(ctx, dir, requests, progress)
 	for repaired := true; repaired && len(layout.Blamed(err)) > 0; {
 		failure := f.reloadManifest(dir)
 		if failure == nil {
@@ -184,11 +174,11 @@ func (f *Follower) runLocked(ctx context.Context, dir storage.Store) (err error)
 		if failure != nil {
 			return errors.Join(err, failure)
 		} else if repaired {
-			done, err = f.eraseAndArchive(ctx, dir, requests, advance)
+			done, err = f.eraseAndArchive(ctx, dir, requests, progress)
 		}
 	}
 	if err != nil { // an erasure that fails does not stop archiving, or the other erasures
-		if f.reloadManifest(dir) != nil || writer.CatchUp(ctx, m, f.source, dir, advance) != nil {
+		if f.reloadManifest(dir) != nil || writer.CatchUp(ctx, m, f.source, dir, func(_, _ eventstore.Position) { progress.record(ctx) }) != nil {
 			return err
 		}
 	}
@@ -205,21 +195,17 @@ func (f *Follower) runLocked(ctx context.Context, dir storage.Store) (err error)
 	return eventstore.FromPg(err)
 }
 
-// advance records the manifest's end, so that retention can follow a long run. It reports whether the run may go on to the
-// events that were sealed since it began. That is the fastest way to catch up, but erasures and repairs need a new run.
-func (f *Follower) advance(ctx context.Context) (goesOn bool) {
-	m := &f.manifest
-	err := f.pool.QueryRow(ctx, advanceArchivedToSQL, f.dir.String(), m.Last(), len(m.Files), m.Erased).Scan(&goesOn)
-	return err == nil && goesOn
-}
-
 // eraseAndArchive carries out the erasures, and archives new events. It returns the completed erasure requests even if it also
 // returns an error.
-func (f *Follower) eraseAndArchive(ctx context.Context, dir storage.Store, requests []*erase.Request, advance func(to, end eventstore.Position)) (done []int64, err error) {
-	if done, err = erase.ApplyRequests(ctx, &f.manifest, f.source, dir, requests); err != nil {
+func (f *Follower) eraseAndArchive(ctx context.Context, dir storage.Store, requests []*erase.Request, progress *runProgress) (done []int64, err error) {
+	goal := writer.Goal{
+		GoesOn:    func() bool { return progress.goesOn(ctx) },
+		AfterFile: func() error { return progress.afterFile(ctx) },
+	}
+	if done, err = erase.ApplyRequests(ctx, &f.manifest, f.source, dir, requests, goal.AfterFile); err != nil {
 		return done, err
 	}
-	if _, err = archiveLogWhile(ctx, &f.manifest, f.source, dir, "", func() bool { return f.advance(ctx) }, advance); err != nil {
+	if _, err = archiveLogWhile(ctx, &f.manifest, f.source, dir, "", goal, func(_, _ eventstore.Position) {}); err != nil {
 		return nil, err // report no request as done: its erasures may not have reached the files yet
 	}
 	return done, nil

@@ -50,12 +50,14 @@ type Request struct {
 }
 
 // ApplyRequests carries out erasures, and returns the ids of those that are complete in all files. There may be some despite an error.
-func ApplyRequests(ctx context.Context, m *layout.Manifest, from ErasingSource, dir storage.Store, requests []*Request) (done []int64, err error) {
+// It first archives the new events, with afterFile as in writer.Goal.
+func ApplyRequests(ctx context.Context, m *layout.Manifest, from ErasingSource, dir storage.Store, requests []*Request, afterFile func() error) (done []int64, err error) {
 	if len(requests) == 0 {
 		return nil, nil
 	}
 	w := Locked(m, from, dir)
 	defer w.Close()
+	w.afterFile = afterFile
 	finished, err := w.execute(ctx, from, requests)
 	for _, r := range finished {
 		done = append(done, r.ID)
@@ -149,7 +151,7 @@ func (b *requestBatch) sealLog(ctx context.Context) (eventstore.Position, error)
 func (b *requestBatch) archiveNewEvents(ctx context.Context) error {
 	sealed, err := b.sealLog(ctx)
 	if err == nil {
-		_, err = writer.Extend(ctx, b.Manifest, b.From, b.Dir.Store, b.Manifest.LastFormat(), writer.Goal{Sealed: sealed}, func(_, _ eventstore.Position) {})
+		_, err = writer.Extend(ctx, b.Manifest, b.From, b.Dir.Store, b.Manifest.LastFormat(), writer.Goal{Sealed: sealed, AfterFile: b.afterFile}, func(_, _ eventstore.Position) {})
 	}
 	return err
 }

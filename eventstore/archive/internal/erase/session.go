@@ -24,6 +24,9 @@ type Session struct {
 	Reader   *lookup.Reader
 	Manifest *layout.Manifest // set once the archive is locked
 
+	afterFile    func() error // see writer.Goal
+	onlyArchived bool         // erasures whose events are not in the archive yet stay pending
+
 	// The damaged files that may hold something of the erasures that the log has recorded. Those stay pending.
 	unerasedDamagedFiles layout.DamageList
 }
@@ -78,6 +81,18 @@ func Apply(ctx context.Context, m *layout.Manifest, from writer.Source, dir stor
 	return b.applyToFiles(ctx, nil)
 }
 
+// ApplyArchived applies the erasures whose own events are in the archive. They cannot concern later events, so further files
+// may be written meanwhile.
+func ApplyArchived(ctx context.Context, m *layout.Manifest, from writer.Source, dir storage.Store) (err error) {
+	b := newRequestBatch(m, from, dir, m.Last())
+	defer b.Close()
+	b.onlyArchived = true
+	if b.droppedTo, err = writer.LastDropped(ctx, from); err != nil {
+		return err
+	}
+	return b.applyToFiles(ctx, nil)
+}
+
 func newRequestBatch(m *layout.Manifest, from writer.Source, dir storage.Store, since eventstore.Position) *requestBatch {
 	log, _ := from.(ErasingSource)
 	return &requestBatch{Session: Locked(m, from, dir), log: log, endBeforeCatchUp: since}
@@ -107,6 +122,9 @@ func (w *Session) pendingErasureEvents(ctx context.Context, since eventstore.Pos
 		if err != nil {
 			return nil, 0, err
 		}
+	}
+	if w.onlyArchived {
+		return events, last, nil
 	}
 	for e, err := range w.From.Events(ctx, eventstore.MessageErased, max(since, w.Manifest.Erased)+1) {
 		if errors.Is(err, &eventstore.Error{Code: eventstore.EventsGone}) && since < w.Manifest.Last() { // retention has followed this run

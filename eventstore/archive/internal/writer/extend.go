@@ -23,6 +23,8 @@ type ConcurrentSource interface {
 type Goal struct {
 	Sealed eventstore.Position // what Source.Seal has returned; 0 is no limit
 	GoesOn func() bool         // reports whether to write another file beyond Sealed; may be nil
+	// AfterFile is called when a file has joined the manifest, and may rewrite the listed files. Its error stops Extend. It may be nil.
+	AfterFile func() error
 }
 
 func (g Goal) reachedAt(p eventstore.Position) bool {
@@ -34,7 +36,7 @@ func Extend(ctx context.Context, m *layout.Manifest, from Source, dir storage.St
 	progress func(done, end eventstore.Position),
 ) (added int, err error) {
 	ctx, cancel := context.WithCancel(ctx)
-	x := extension{manifest: m, from: from, dir: dir, progress: progress}
+	x := extension{manifest: m, from: from, dir: dir, progress: progress, afterFile: goal.AfterFile}
 	err = x.run(ctx, format, goal)
 	cancel()
 	for _, result := range x.pending { // these follow a failed file. Erasures would not reach them
@@ -46,12 +48,13 @@ func Extend(ctx context.Context, m *layout.Manifest, from Source, dir storage.St
 
 // extension writes a file for each page of the log's hash chain, and adds the files to the manifest in order.
 type extension struct {
-	manifest *layout.Manifest
-	from     Source
-	dir      storage.Store
-	progress func(done, end eventstore.Position)
-	pending  []chan written // the files that are not in the manifest yet
-	added    int
+	manifest  *layout.Manifest
+	from      Source
+	dir       storage.Store
+	progress  func(done, end eventstore.Position)
+	afterFile func() error
+	pending   []chan written // the files that are not in the manifest yet
+	added     int
 }
 
 type written struct {
@@ -110,6 +113,11 @@ func (x *extension) commit(ctx context.Context, limit int) error {
 		}
 		x.added++
 		x.progress(w.file.To, w.logEnd)
+		if x.afterFile != nil {
+			if err := x.afterFile(); err != nil {
+				return err
+			}
+		}
 	}
 	return nil
 }
