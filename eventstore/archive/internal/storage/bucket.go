@@ -100,7 +100,7 @@ func (b *s3Store) wrapError(op, name string, err error) error {
 	switch code := minio.ToErrorResponse(err).Code; {
 	case code == minio.NoSuchKey:
 		err = fs.ErrNotExist
-	case code == minio.PreconditionFailed, code == "ConditionalRequestConflict", errors.Is(err, ErrChanged):
+	case code == minio.PreconditionFailed, errors.Is(err, ErrChanged):
 		err = ErrChanged
 	case code == "InvalidRange", errors.Is(err, errEmptyRange): // a bad byte range does not mean that the bucket is unavailable
 		err = fmt.Errorf("it is shorter than the manifest says: %w", io.ErrUnexpectedEOF)
@@ -205,6 +205,8 @@ func (b *s3Store) Swap(name string, data []byte, old Version) (Version, error) {
 		return version, err
 	}
 	switch stored, current, loadErr := b.Load(name); {
+	case errors.Is(loadErr, ErrUnavailable): // the conflict may have been with our own first attempt
+		return "", loadErr
 	case loadErr != nil:
 		return "", err
 	case bytes.Equal(stored, data): // after a lost response, the retry conflicts with our own first attempt

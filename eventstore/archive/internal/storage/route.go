@@ -55,6 +55,9 @@ func (r *regionTransport) RoundTrip(req *http.Request) (*http.Response, error) {
 		req = signer.SignV4(*req, keys.AccessKeyID, keys.SecretAccessKey, keys.SessionToken, region)
 	}
 	response, err := r.next.RoundTrip(req)
+	if err == nil && response.StatusCode == http.StatusConflict { // S3 asks for a retry, which the library makes only for other statuses
+		response.StatusCode = http.StatusServiceUnavailable
+	}
 	if err != nil || chosen == "" {
 		return response, err
 	}
