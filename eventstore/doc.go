@@ -95,8 +95,8 @@
 //
 // Each partition covers a range of positions, and is created ahead of need. The range starts at 8,388,608 and doubles with
 // every 16 partitions that retention has not reached, up to 2^31. So that a quiet log can also expire by age, the broker
-// rolls over by skipping the rest of a range; no bounds change and no rows move. For a large partition, leat_core.leap waits
-// up to 50 ms for the sequence, so publishing transactions that always overlap for longer delay the rollover. There is no
+// rolls over by skipping the rest of a range; no bounds change and no rows move. leat_core.leap waits up to 50 ms for the
+// sequence, so publishing transactions that always overlap for longer delay the rollover of a large partition. There is no
 // default partition, because attaching a new one would have to lock it, behind every reader. A session can miss a partition that
 // is attached while it loads the list of partitions; partition_cache.go deals with that.
 //

@@ -56,7 +56,7 @@ func (s *Store) maintainPartitions(ctx context.Context) error {
 }
 
 // EndPartition rolls over to the next partition if the current one's first event is older than PartitionAge. Several
-// brokers may call it concurrently. It blocks no transaction.
+// brokers may call it concurrently. Appends wait for it up to 50 ms at a time.
 func (s *Store) EndPartition(ctx context.Context) error {
 	if s.PartitionAge <= 0 {
 		return nil

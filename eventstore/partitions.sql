@@ -101,10 +101,8 @@ $$;
 -- Rolls over to the next partition if the current one's first event is older than age, and returns whether it did. The
 -- skipped positions remain a gap. Without this, a log with little traffic would have to keep a partition for years.
 --
--- The function consumes a few million of these positions with nextval, like any publisher, so the sequence never goes
--- backwards. setval could move it back, because other sessions may draw positions after the function has read it. This
--- blocks no transaction, and appends no event, so it needs no fence. If more positions are left, it skips some with
--- leat_core.leap.
+-- It skips them with leat_core.leap. If an open append prevents that, it consumes up to a few million with nextval, like any
+-- publisher, which takes seconds but waits for nobody. It appends no event, so it needs no fence.
 create function leat_core.end_partition(age interval) returns boolean
 language plpgsql set search_path = '' set enable_seqscan = off as $$
 declare
@@ -125,7 +123,11 @@ begin
     elsif upper - last > 8388609 then
         return leat_core.leap(upper - 1);
     end if;
-    while last < upper - 1 loop
+    for step in 0..128 loop
+        exit when last >= upper - 1;
+        if step % 32 = 0 then -- not more often, because a failed leap has delayed publishers
+            exit when leat_core.leap(upper - 1);
+        end if;
         select max(nextval('leat.position_seq')) into last from generate_series(1, least(upper - 1 - last, 65536));
     end loop;
     return true;
@@ -141,11 +143,12 @@ language plpgsql security definer set search_path = '' set lock_timeout = '50ms'
 declare
     last bigint;
 begin
-    alter sequence leat.position_seq cache 1; -- changes nothing, but locks the sequence
+    -- This changes nothing, but locks out nextval, so that setval cannot move the sequence back. Any other alteration would
+    -- replace the sequence's file under the sessions that are reading it.
+    alter sequence leat.position_seq owned by none;
     select s.last_value into last from leat.position_seq s;
     if last < target then
-        execute format('alter sequence leat.position_seq restart with %s', least(target, last + 536870912));
-        last := nextval('leat.position_seq');
+        last := setval('leat.position_seq', least(target, last + 536870912));
     end if;
     return last >= target;
 exception

@@ -107,6 +107,27 @@ func TestLargePartitionEnds(t *testing.T) {
 	require.EqualValues(t, 1<<23+1<<30, last)
 }
 
+// Without an open append, the end of a partition takes one step, and leaves the file that readers of the sequence have open.
+func TestPartitionEndsInOneStep(t *testing.T) {
+	t.Parallel()
+	c := newChain(t)
+	c.exec(`select leat_core.make_partitions(), leat_core.append('channel.altered', 1, 'test')`)
+	const fileSQL = `select pg_relation_filepath('leat.position_seq')`
+	var before, after string
+	require.NoError(t, c.pool.QueryRow(t.Context(), fileSQL).Scan(&before))
+	var plan []struct {
+		Plan struct {
+			Records int `json:"WAL Records"`
+		}
+	}
+	require.NoError(t, c.pool.QueryRow(t.Context(), `explain (analyze, wal, format json) select leat_core.end_partition('0')`).Scan(&plan))
+	require.Less(t, plan[0].Plan.Records, 1000, "nextval writes one for every 33 positions")
+	var last int64
+	require.NoError(t, c.pool.QueryRow(t.Context(), fileSQL+`, leat_core.settled_position()`).Scan(&after, &last))
+	require.EqualValues(t, 1<<23, last)
+	require.Equal(t, before, after)
+}
+
 // Retention works through a long log in steps, and what it keeps stays readable.
 func TestRetentionOfAnAgedLog_Long(t *testing.T) {
 	t.Parallel()
