@@ -50,15 +50,16 @@ type Restored struct {
 
 // Restore fills the log of an empty database from an archive.
 type Restore struct {
-	config           Config
-	dir              storage.Store
-	manifest         layout.Manifest
-	eventCount       int64
-	survey           *logrows.Survey
-	guessedChannels  []eventstore.GuessedChannel
-	tailSeals        []eventstore.Seal       // seals whose log.sealed events come after the archive's end
-	overriddenFaults []eventstore.ChainFault // faults that Verify found, and that Reseal overrides
-	verifyResult     verify.Verified
+	config            Config
+	dir               storage.Store
+	manifest          layout.Manifest
+	eventCount        int64
+	survey            *logrows.Survey
+	guessedChannels   []eventstore.GuessedChannel
+	tailSeals         []eventstore.Seal       // seals whose log.sealed events come after the archive's end
+	overriddenFaults  []eventstore.ChainFault // faults that Verify found, and that Reseal overrides
+	verifyResult      verify.Verified
+	endsBeforeErasure bool // see verify.UnrecordedError
 
 	damagedFiles     *layout.DamageList
 	readableFiles    []layout.File            // the files to load; those with a damaged tree file are marked as having none

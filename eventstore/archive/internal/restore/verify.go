@@ -3,6 +3,7 @@ package restore
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -34,6 +35,7 @@ func (r *Restore) verifyFiles(ctx context.Context) error {
 	v := verify.New(verify.Config{}, r.dir, &r.manifest, r.damagedFiles, func(done int64) { r.config.Progress("verifying files", done, r.eventCount) })
 	err := v.Run(ctx)
 	r.findGaps(ctx, v)
+	_, r.endsBeforeErasure = errors.AsType[*verify.UnrecordedError](err)
 	switch {
 	case r.damagedFiles.Err() != nil && !r.config.SkipDamaged: // a file has changed since checkFiles
 		return r.damagedFiles.Err()
@@ -43,6 +45,8 @@ func (r *Restore) verifyFiles(ctx context.Context) error {
 	case r.config.Reseal:
 		r.overriddenFaults = []eventstore.ChainFault{{From: v.Doubt, To: r.manifest.Last(), Detail: err.Error()}}
 		return nil
+	case r.endsBeforeErasure:
+		return err
 	default:
 		return fmt.Errorf("events of the archive do not match their seals: %w. To restore it unverified, repeat the command with --reseal", err)
 	}
@@ -53,6 +57,9 @@ func (r *Restore) verifyFiles(ctx context.Context) error {
 func (r *Restore) verifyLoadedEvents(ctx context.Context, tx pgx.Tx) error {
 	if err := r.applyErasures(ctx, tx); err != nil {
 		return err
+	}
+	if r.endsBeforeErasure {
+		r.notef("The archive shows an erasure without its record. Repeat that erasure, which may not have reached all files.")
 	}
 	if files := r.verifyResult.Unproven; len(files) > 0 {
 		r.notef("An earlier release has erased messages in %s, and the archive has no digest of the result.", strings.Join(files, ", "))
@@ -69,6 +76,7 @@ func (r *Restore) verifyLoadedEvents(ctx context.Context, tx pgx.Tx) error {
 		earlier, err = eventstore.ImportKeptTx(ctx, tx, first.Seal)
 		faults = slices.Concat(earlier, faults)
 	}
+	onlyErased := len(faults) == 0 && r.endsBeforeErasure
 	if len(faults) == 0 { // fall back to the faults found in the files, which locate a change less precisely
 		faults = r.overriddenFaults
 	}
@@ -92,6 +100,9 @@ func (r *Restore) verifyLoadedEvents(ctx context.Context, tx pgx.Tx) error {
 			cause += ", or an earlier release wrote it and its channel ids cannot be derived"
 		}
 		return fmt.Errorf("positions %d to %d %s: %s. %s. To restore it unverified, repeat the command with --reseal", f.From, f.To, why, f.Detail, cause)
+	}
+	if onlyErased {
+		why = "have erased fields that cannot be verified"
 	}
 	r.notef("Positions %d to %d %s. The seals from there on were dropped, so later digests no longer verify. Start a new archive.", faults[0].From, faults[0].To, why)
 	if len(r.guessedChannels) > 0 {

@@ -3,6 +3,7 @@ package verify
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 
 	"leat/eventstore"
@@ -114,9 +115,9 @@ func (v *Verifier) checkRewrittenFields(context.Context) error {
 			case (accounted || c.Marker == 0) && f.Kept() && f.Erased > 0 && !v.rewrittenFileEnds[f.To]:
 				v.markUnproven(f) // unproven, but no error: release 1.2.0 did not log rewrites of files of compacted events
 			case accounted:
-				v.Doubt = c.Position
-				return fmt.Errorf("%s has a rewritten %s in event %d that the log does not confirm: it was changed, or leat archive has to run again",
-					f.Name, c.Field, c.Position)
+				v.noteUnrecorded(c, fmt.Errorf("%s has a rewritten %s in event %d that the log does not confirm", f.Name, c.Field, c.Position))
+			case c.Marker == 0 || c.Marker > v.Result.To:
+				v.noteUnrecorded(c, fmt.Errorf("in %s, %w", f.Name, c.Unaccounted()))
 			default:
 				v.Doubt = c.Position
 				return fmt.Errorf("%s was changed, or leat archive has to run again: %w", f.Name, c.Unaccounted())
@@ -124,4 +125,49 @@ func (v *Verifier) checkRewrittenFields(context.Context) error {
 		}
 	}
 	return nil
+}
+
+// UnrecordedError means that an archive is intact, except for blanked fields whose erasure may be recorded after its end. New files
+// are copied from a log that is already erased, so an archive that is behind looks like this. But so does one in which somebody
+// has blanked them.
+type UnrecordedError struct {
+	first    error               // about the first such field
+	position eventstore.Position // of its event
+	fields   int
+	end      eventstore.Position // of the archive
+	erasure  eventstore.Position // the last message.erased event that such a field names, or 0
+}
+
+func (e *UnrecordedError) Error() string {
+	cause := "perhaps before the record of an erasure that its files already show"
+	if e.erasure > e.end {
+		cause = fmt.Sprintf("before the erasure at position %d that its files already show", e.erasure)
+	}
+	return fmt.Sprintf("the archive ends at position %d, %s. That is normal while it is behind, or after an interrupted run. "+
+		"No other change was found, but the erased fields cannot be verified (%d in all; %v). "+
+		"If the database still exists, let the broker catch up or run leat archive again: if this error remains, the archive was changed. "+
+		"If the database is lost and you know of the erasure, use leat restore --reseal, and then repeat the erasure",
+		e.end, cause, e.fields, e.first)
+}
+
+func (v *Verifier) noteUnrecorded(c *tree.Claim, reason error) {
+	if v.unrecorded == nil {
+		v.unrecorded = &UnrecordedError{first: reason, position: c.Position, end: v.Result.To}
+	}
+	v.unrecorded.fields++
+	v.unrecorded.erasure = max(v.unrecorded.erasure, c.Marker)
+}
+
+// verdict adds the unrecorded erasures to the result of the other checks. They must not excuse another fault.
+func (v *Verifier) verdict(other error) error {
+	switch {
+	case v.unrecorded == nil:
+		return other
+	case other != nil:
+		v.Doubt = min(v.Doubt, v.unrecorded.position)
+		return errors.Join(other, v.unrecorded.first)
+	default:
+		v.Doubt = v.unrecorded.position
+		return v.unrecorded
+	}
 }

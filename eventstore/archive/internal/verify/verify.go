@@ -74,6 +74,7 @@ type Verifier struct {
 
 	unsaltedFiles       map[int]bool         // files with events that the Merkle tree does not cover
 	rewriteClaimsByFile map[int][]tree.Claim // by file index: fields marked as rewritten by an erasure, which have yet to be verified
+	unrecorded          *UnrecordedError
 	bookkeepingEvents
 }
 
@@ -128,10 +129,10 @@ func (v *Verifier) Run(ctx context.Context) error {
 	}
 	for _, check := range checks {
 		if err := check(ctx); err != nil {
-			return err
+			return v.verdict(err)
 		}
 	}
-	return nil
+	return v.verdict(nil)
 }
 
 func (v *Verifier) fileChangedError(i int, format string, args ...any) error {
