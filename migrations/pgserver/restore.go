@@ -33,6 +33,9 @@ func Restore(ctx context.Context, cfg Config, dump string, finish func(*Server) 
 	}
 	defer file.Close()
 	input, err := dumpInput(file)
+	if err == nil && input == nil {
+		err = checkDumpFiles(ctx, dump)
+	}
 	if err != nil {
 		return fmt.Errorf("read the dump %s: %w", dump, err)
 	}
@@ -57,10 +60,8 @@ func Restore(ctx context.Context, cfg Config, dump string, finish func(*Server) 
 
 // dumpInput returns the standard input for pg_restore, or nil for a dump that is a directory.
 func dumpInput(file *os.File) (io.Reader, error) {
-	if info, err := file.Stat(); err != nil {
+	if info, err := file.Stat(); err != nil || info.IsDir() {
 		return nil, err
-	} else if info.IsDir() {
-		return nil, checkDumpFiles(file.Name())
 	}
 	input := bufio.NewReader(file)
 	if head, _ := input.Peek(2); string(head) == "\x1f\x8b" {
@@ -77,41 +78,6 @@ func dumpInput(file *os.File) (io.Reader, error) {
 		return nil, errors.New("it was converted to UTF-16, as by > in PowerShell: write dumps with pg_dump -Fc -f FILE")
 	}
 	return input, nil
-}
-
-// nonEmptyDumpFile matches the files of tables and of large objects that pg_dump never leaves empty.
-var nonEmptyDumpFile = regexp.MustCompile(`^(\d+\.dat(\.(gz|lz4|zst))?|blobs\w*\.toc|blob_\d+\.dat\.gz)$`)
-
-// checkDumpFiles finds files of a dump directory that were cut short, as by an interrupted copy. pg_restore takes an empty
-// file for an empty table, and an uncompressed one for complete wherever it ends. pg_dump ends the latter with empty lines.
-func checkDumpFiles(dir string) error {
-	entries, err := os.ReadDir(dir)
-	for _, e := range entries {
-		if !nonEmptyDumpFile.MatchString(e.Name()) {
-			continue
-		}
-		end, err := lastBytes(filepath.Join(dir, e.Name()), 2)
-		if err != nil {
-			return err
-		}
-		if len(end) < 2 || filepath.Ext(e.Name()) == ".dat" && string(end) != "\n\n" {
-			return fmt.Errorf("it is damaged: %s is incomplete", e.Name())
-		}
-	}
-	return err
-}
-
-func lastBytes(path string, n int64) ([]byte, error) {
-	file, err := os.Open(path)
-	if err != nil {
-		return nil, err
-	}
-	defer file.Close()
-	info, err := file.Stat()
-	if err != nil {
-		return nil, err
-	}
-	return io.ReadAll(io.NewSectionReader(file, max(0, info.Size()-n), n))
 }
 
 var missingRole = regexp.MustCompile(`ERROR:  role "(.+)" does not exist`)

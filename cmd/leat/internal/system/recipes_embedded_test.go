@@ -159,6 +159,35 @@ func TestRestoreOfOddDumps(t *testing.T) {
 	}
 }
 
+// What pg_restore notices depends on its version, so .ci/run also runs this on the newest one.
+func TestRestoreOfCutDumps(t *testing.T) {
+	t.Parallel()
+	o := newOperator(t)
+	_, database := dbtest.NewURL(t)
+	o.export("DATABASE=" + dumpable(database))
+	o.serve(`leat serve --database-url "$DATABASE"`)
+	o.run(`psql "$DATABASE" -c 'create table public.invoices as select md5(i::text) from generate_series(1, 20000) i' \
+		-c "select lo_create(0), lo_from_bytea(4711, string_agg(md5, '')::bytea) from public.invoices"`)
+	compressions := []string{"1"}
+	if o.run(`psql "$DATABASE" -Atc "select current_setting('server_version_num')::integer >= 160000"`) == "t" {
+		compressions = []string{"gzip", "lz4", "zstd"}
+	}
+	for _, compression := range compressions {
+		o.run(`rm -rf directory restored; Z=` + compression + `; pg_dump -Fd -Z $Z -f directory "$DATABASE"; pg_dump -Fc -Z $Z -f custom "$DATABASE"`)
+		for _, script := range []string{
+			`cp -r directory bad; truncate -s -100000 "$(ls -S bad/[0-9]*.dat.* | sed -n 1p)"`,
+			`cp -r directory bad; truncate -s -100000 bad/blob_4711.*`,
+			`cp -r directory bad; truncate -s -3 bad/blobs*.toc`,
+			`head -c -100000 custom >bad`,
+		} {
+			o.run("rm -rf bad; " + script)
+			require.Contains(t, o.fails("leat restore --dump bad --data restored"), "is damaged", "%s: %s", compression, script)
+			require.NoDirExists(t, o.path("restored/pgdata"))
+		}
+		o.run("leat restore --dump directory --data restored")
+	}
+}
+
 func TestRestoreOfAnEarlierReleasesDump(t *testing.T) {
 	t.Parallel()
 	forEachRelease(t, func(t *testing.T, program string) {
