@@ -84,7 +84,17 @@ var missingRole = regexp.MustCompile(`ERROR:  role "(.+)" does not exist`)
 
 // loadWithRoles starts over for each role that the dump cannot do without, such as one in a row security policy.
 func (s *Server) loadWithRoles(ctx context.Context, file *os.File, input io.Reader) error {
+	if _, err := s.AdmitApplications(ctx); err != nil {
+		return err
+	}
+	locale, input, err := s.readLocale(ctx, file.Name(), input)
+	if err != nil {
+		return err
+	}
 	for {
+		if locale, err = s.recreateDatabase(ctx, locale); err != nil {
+			return err
+		}
 		err := s.load(ctx, file.Name(), input)
 		if err == nil {
 			return nil
@@ -100,44 +110,85 @@ func (s *Server) loadWithRoles(ctx context.Context, file *os.File, input io.Read
 			return err
 		}
 		s.log.Warn("the dump needs a database role: creating it without login or rights, and starting over", "role", role[1])
-		if err := s.startOverWithRole(ctx, role[1]); err != nil {
+		if err := s.execute(ctx, "create role "+pgx.Identifier{role[1]}.Sanitize()); err != nil {
 			return err
 		}
 	}
 }
 
-func (s *Server) startOverWithRole(ctx context.Context, role string) error {
+// execute runs a statement outside of Leat's database.
+func (s *Server) execute(ctx context.Context, statement string) error {
 	conn, err := s.connect(ctx)
 	if err != nil {
 		return err
 	}
 	defer conn.Close(context.WithoutCancel(ctx))
-	for _, statement := range []string{"create role " + pgx.Identifier{role}.Sanitize(), "drop database " + superuserName + " with (force)"} {
-		if _, err := conn.Exec(ctx, statement); err != nil {
-			return err
-		}
-	}
-	return s.createDatabase(ctx, false)
+	_, err = conn.Exec(ctx, statement)
+	return err
 }
 
-// load runs pg_restore. A dump has no roles or tablespaces, so it leaves out what refers to them.
+// localeOptions matches the options of CREATE DATABASE that pg_dump writes for a locale.
+var localeOptions = regexp.MustCompile(`(?m)^CREATE DATABASE .* ENCODING = '\w+'((?: (?:\w*LOCALE\w*|LC_\w+|ICU_RULES) = (?:\w+|(?:'[^']*')+))+)`)
+
+// readLocale returns the locale of the dumped database, as options of CREATE DATABASE. A pipe cannot be read twice, so it also
+// returns an input that begins with the table of contents again.
+func (s *Server) readLocale(ctx context.Context, dump string, input io.Reader) (locale string, again io.Reader, err error) {
+	if input != nil {
+		var consumed bytes.Buffer
+		again = io.MultiReader(&consumed, input)
+		input = io.TeeReader(input, &consumed)
+	}
+	script, err := s.runPgRestore(ctx, dump, input, "--create", "--use-list", os.DevNull, "--file", "-")
+	if options := localeOptions.FindSubmatch(script); options != nil {
+		locale = string(bytes.TrimSpace(options[1]))
+	}
+	return locale, again, err
+}
+
+// recreateDatabase replaces the database by an empty one with a locale. It returns that locale, or "" if the server lacks it.
+func (s *Server) recreateDatabase(ctx context.Context, locale string) (string, error) {
+	if err := s.execute(ctx, "drop database "+superuserName+" with (force)"); err != nil {
+		return "", err
+	}
+	const createSQL = "create database " + superuserName + " template template0 "
+	refusal := s.execute(ctx, createSQL+locale)
+	if refusal == nil {
+		return locale, nil
+	}
+	if err := s.execute(ctx, createSQL); err != nil {
+		return "", err
+	}
+	s.log.Warn("the dump's locale is not available here, so the database gets the locale C: your own tables sort by bytes, "+
+		"and ilike, lower and upper know only the letters of ASCII. If that matters, install the locale, and restore into a new folder",
+		"locale", locale, "error", refusal)
+	return "", nil
+}
+
+// load fills the database. A dump has no roles or tablespaces, so it leaves out what refers to them.
 func (s *Server) load(ctx context.Context, dump string, input io.Reader) error {
 	if _, err := s.AdmitApplications(ctx); err != nil {
 		return err
 	}
-	cmd := exec.CommandContext(ctx, s.bin.path("pg_restore"), "--exit-on-error", "--no-owner", "--no-acl", "--no-tablespaces", "--dbname", s.URL())
+	_, err := s.runPgRestore(ctx, dump, input, "--exit-on-error", "--no-owner", "--no-acl", "--no-tablespaces", "--dbname", s.URL())
+	return err
+}
+
+func (s *Server) runPgRestore(ctx context.Context, dump string, input io.Reader, args ...string) ([]byte, error) {
+	cmd := exec.CommandContext(ctx, s.bin.path("pg_restore"), args...)
 	cmd.Env, cmd.Stdin = serverEnv(), input
 	if input == nil {
 		cmd.Args = append(cmd.Args, "--", dump)
 	}
-	out, err := cmd.CombinedOutput()
+	var complaints bytes.Buffer
+	cmd.Stderr = &complaints
+	out, err := cmd.Output()
 	switch {
 	case err == nil || ctx.Err() != nil:
-		return ctx.Err()
-	case len(out) == 0:
-		return fmt.Errorf("pass the dump %s to pg_restore: %w", dump, err)
+		return out, ctx.Err()
+	case complaints.Len() == 0:
+		return nil, fmt.Errorf("pass the dump %s to pg_restore: %w", dump, err)
 	}
-	return fmt.Errorf("nothing was restored: the dump %s is damaged, or PostgreSQL %s cannot load it: %s", dump, s.bin.version, bytes.TrimSpace(out))
+	return nil, fmt.Errorf("nothing was restored: the dump %s is damaged, or PostgreSQL %s cannot load it: %s", dump, s.bin.version, bytes.TrimSpace(complaints.Bytes()))
 }
 
 // checkRestore keeps a server from starting on an unfinished restore, and a restore from replacing any other cluster.

@@ -188,6 +188,20 @@ func TestRestoreOfCutDumps(t *testing.T) {
 	}
 }
 
+func TestRestoreOfLocalizedDumps(t *testing.T) {
+	t.Parallel()
+	o := newOperator(t)
+	o.serve("leat serve")
+	o.export("DATABASE=" + o.run("leat status --field databaseUrl"))
+	o.run(`psql "$DATABASE" -c "create database shop template template0 locale 'C.UTF-8'"`)
+	o.serve(`leat serve --database-url "$DATABASE&dbname=shop"`)
+	o.run(`pg_dump -Fc -f dump "$DATABASE&dbname=shop"`)
+	require.Contains(t, o.run(`LC_ALL=C sed s/C.UTF-8/X.UTF-8/ dump >unknown; leat restore --dump unknown --data other`), "gets the locale C")
+	require.NotContains(t, o.run(`leat restore --dump <(cat dump) --data restored`), "locale")
+	o.serve("leat serve --data restored")
+	require.Equal(t, "t", o.sql(`select 'Özil' ilike 'ö%'`))
+}
+
 func TestRestoreOfAnEarlierReleasesDump(t *testing.T) {
 	t.Parallel()
 	forEachRelease(t, func(t *testing.T, program string) {
