@@ -52,7 +52,7 @@ PARTITIONS ?= 4
 
 # How long make soak runs, and how many messages it publishes each second.
 soak: TIME ?= 1h
-RATE ?= 200
+soak: RATE ?= 200
 
 # How many events the log of make history has. VERIFY=false leaves out verify and rebuild, which take longest.
 EVENTS ?= 10000000
@@ -268,7 +268,7 @@ sustained: postgres build ## measure the throughput that a broker sustains with 
 	@go test -vet=off -c -o bin/compare/run ./cmd/leat/internal/compare
 	@bin/compare/run -test.run='^$$' -test.bench='^BenchmarkSustained$$' -test.benchtime=1x -compare.leat='$(abspath $(BINARY))' \
 		-sustained.time=$(TIME) $(WORKERS:%=-sustained.workers=%) $(BATCH:%=-sustained.batch=%) $(PAYLOAD:%=-sustained.payload=%) \
-		$(RETENTION:%=-sustained.retention=%) $(BASELINE:%=-sustained.baseline=%) \
+		$(RETENTION:%=-sustained.retention=%) $(BASELINE:%=-sustained.baseline=%) $(RATE:%=-sustained.rate=%) $(ERASE:%=-sustained.erase=%) \
 		-compare.out=bin/compare $(if $(UPDATE),-compare.page=docs/operations/performance.md)
 
 .PHONY: lint

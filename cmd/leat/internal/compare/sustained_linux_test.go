@@ -17,6 +17,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 	"github.com/stretchr/testify/require"
+	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
 
 	"leat/api"
@@ -29,6 +30,8 @@ var (
 	sustainedWorkers   = flag.Int("sustained.workers", 64, "producers, and as many consumers")
 	sustainedBatch     = flag.Int("sustained.batch", 1, "messages in a publish request")
 	sustainedPayload   = flag.Int("sustained.payload", 256, "bytes of a payload")
+	sustainedRate      = flag.Int("sustained.rate", 0, "messages to publish each second; 0 is as many as the consumers can follow")
+	sustainedErase     = flag.Duration("sustained.erase", 0, "how often a customer is erased; 0 is never")
 	sustainedRetention = flag.Duration("sustained.retention", 30*time.Second, "log retention, partition age and archive interval; 0 keeps the log, without an archive")
 	sustainedBaseline  = flag.Duration("sustained.baseline", 2*time.Minute, "how long the same load runs without archive and retention: half before the run, and half after it")
 )
@@ -47,17 +50,20 @@ type sustainedSample struct {
 	Vacuums             int64
 	WALBytes, DiskBytes int64
 	ArchiveLag          float64 // seconds
+	ErasureWait         float64 // seconds for which the oldest pending erasure has waited for the archive
 	MemoryBytes         int64   // the peak of the broker's resident memory since the sample before
 }
 
 // sustainedRun is the result of make sustained.
 type sustainedRun struct {
-	Load      bench.Config
-	Retention time.Duration
-	Baseline  float64 // messages per second without archive and retention; 0 if not measured
-	Machine   string
-	Samples   []sustainedSample
-	Sides     []bench.Stats
+	Load       bench.Config
+	Retention  time.Duration
+	Baseline   float64 // messages per second without archive and retention; 0 if not measured
+	Machine    string
+	EraseEvery time.Duration
+	Erasures   int
+	Samples    []sustainedSample
+	Sides      []bench.Stats
 }
 
 // BenchmarkSustained implements make sustained: the load of leat bench both --push, on a broker with the settings of
@@ -74,7 +80,9 @@ func BenchmarkSustained(b *testing.B) {
 		"PAYLOAD is too small, or too large for this BATCH")
 	require.True(b, *sustainedRetention == 0 || *sustainedRetention >= 3*time.Second, "RETENTION must be 0, or at least 3s")
 	require.True(b, *sustainedBaseline == 0 || *sustainedBaseline >= 2*sampleInterval, "BASELINE is too short")
+	require.True(b, *sustainedRate >= 0 && *sustainedErase >= 0, "RATE and ERASE must not be negative")
 	if *comparePage != "" {
+		require.True(b, *sustainedRate == 0 && *sustainedErase == 0, "the page gets a run without RATE and ERASE")
 		require.True(b, *sustainedTime >= 20*time.Minute && *sustainedPayload == 256 && *sustainedRetention == 30*time.Second,
 			"the page gets 20 minutes or more, with the default PAYLOAD and RETENTION")
 		pageWithSustained(b, *comparePage, *sustainedBatch, "") // fails now, and not after the run, if the page lacks a marker
@@ -85,6 +93,7 @@ func BenchmarkSustained(b *testing.B) {
 
 	load := bench.Config{
 		Subcommand: bench.Both, Workers: *sustainedWorkers, BatchSize: *sustainedBatch, PayloadSize: *sustainedPayload, PushConsumers: true,
+		Rate: *sustainedRate,
 	}
 	baseline := func() float64 {
 		if *sustainedBaseline == 0 || *sustainedRetention == 0 {
@@ -121,7 +130,7 @@ func sustain(tb testing.TB, load bench.Config, length, retention time.Duration) 
 	a := &arena{b: &contained{TB: tb, ctx: tb.Context()}}
 	defer a.b.cleanUp()
 	load.Duration = length
-	run := sustainedRun{Machine: fmt.Sprintf("%d cores (%s)", runtime.NumCPU(), processorName()), Load: load, Retention: retention}
+	run := sustainedRun{Machine: fmt.Sprintf("%d cores (%s)", runtime.NumCPU(), processorName()), Load: load, Retention: retention, EraseEvery: *sustainedErase}
 	fmt.Fprintf(os.Stderr, "%v with RETENTION=%v\n", length, retention)
 	require.True(tb, a.b.try(func() { a.sustain(&run) }))
 	return run
@@ -133,8 +142,9 @@ func (a *arena) sustain(run *sustainedRun) {
 		flags  []string
 		policy api.PolicyPatch
 	)
+	archive := a.folder()
 	if age := run.Retention.String(); run.Retention > 0 {
-		flags = []string{"--archive", "archive", "--archive-interval", age, "--log-retention", age, "--log-partition-age", age}
+		flags = []string{"--archive", archive, "--archive-interval", age, "--log-retention", age, "--log-partition-age", age}
 		policy.DedupWindow = new(api.Duration((run.Retention * 2 / 3).Round(time.Second))) // a longer one would keep the events
 	}
 	b, on := a.b, a.startLeat(*compareLeat, flags...)
@@ -149,9 +159,14 @@ func (a *arena) sustain(run *sustainedRun) {
 	require.NoError(b, err)
 	ctx, cancel := context.WithTimeout(b.Context(), l.Duration+turnTimeout)
 	defer cancel()
-	began, done := time.Now(), make(chan error, 1)
+	began := time.Now()
 	run.Samples = append(run.Samples, a.sample(l, on, conn, began))
-	go func() { done <- l.MeasureThroughput(ctx) }()
+	customers := &erasureLoad{broker: on.http}
+	var loads errgroup.Group
+	loads.Go(func() error { return l.MeasureThroughput(ctx) })
+	if run.EraseEvery > 0 {
+		loads.Go(func() error { return customers.run(ctx, policy, run.EraseEvery, l.Duration) })
+	}
 	for i := 1; i <= int(l.Duration/sampleInterval); i++ {
 		supervise.Sleep(ctx, time.Until(began.Add(time.Duration(i)*sampleInterval)))
 		run.Samples = append(run.Samples, a.sample(l, on, conn, began))
@@ -161,17 +176,22 @@ func (a *arena) sustain(run *sustainedRun) {
 				run.Samples[i].Seconds, run.rate(i-samplesPerMinute, i), peak.ArchiveLag, peak.DiskBytes/1e6, peak.MemoryBytes/1e6)
 		}
 	}
-	require.NoError(b, <-done)
+	require.NoError(b, loads.Wait())
 	require.NoError(b, cmp.Or(l.FailedRequestsError(), ctx.Err()))
 	run.Sides = l.Stats()
+	run.Erasures = len(customers.erased)
+	if run.Erasures > 0 && run.Retention > 0 {
+		customers.requireErasedIn(b, archive)
+	}
 }
 
 func (a *arena) sample(l *bench.Run, on *contestant, conn *pgx.Conn, began time.Time) sustainedSample {
 	const totalsSQL = `select (select sum(autovacuum_count)::bigint from pg_stat_user_tables),
 		(pg_current_wal_lsn() - '0/0')::bigint, pg_database_size(current_database()),
-		exists (select from pg_stat_activity where backend_type = 'checkpointer' and wait_event is distinct from 'CheckpointerMain')`
+		exists (select from pg_stat_activity where backend_type = 'checkpointer' and wait_event is distinct from 'CheckpointerMain'),
+		(select greatest(0, extract(epoch from clock_timestamp() - min(due_at)))::float8 from leat.archive_erasures)`
 	s := sustainedSample{Seconds: time.Since(began).Seconds(), Consumed: l.ConsumeCounter.Count(), Published: l.PublishCounter.Count()}
-	require.NoError(a.b, conn.QueryRow(a.b.Context(), totalsSQL).Scan(&s.Vacuums, &s.WALBytes, &s.DiskBytes, &s.Checkpointing))
+	require.NoError(a.b, conn.QueryRow(a.b.Context(), totalsSQL).Scan(&s.Vacuums, &s.WALBytes, &s.DiskBytes, &s.Checkpointing, &s.ErasureWait))
 	s.ServerCPU, s.MemoryBytes = cpuTime(a.b, on.pid).Seconds(), takePeakMemory(a.b, on.pid)
 	status, err := on.http.Status(a.b.Context())
 	if require.NoError(a.b, err); status.Archive != nil {
@@ -198,6 +218,7 @@ func takePeakMemory(tb testing.TB, pid int) int64 {
 func peakOf(samples []sustainedSample) (peak sustainedSample) {
 	for _, s := range samples {
 		peak.ArchiveLag, peak.DiskBytes, peak.MemoryBytes = max(peak.ArchiveLag, s.ArchiveLag), max(peak.DiskBytes, s.DiskBytes), max(peak.MemoryBytes, s.MemoryBytes)
+		peak.ErasureWait = max(peak.ErasureWait, s.ErasureWait)
 	}
 	return peak
 }
@@ -239,13 +260,21 @@ func (r sustainedRun) summary() string {
 	if r.Baseline > 0 {
 		share = fmt.Sprintf(",\nor %.2f of the throughput without archive and retention", r.meanRate()/r.Baseline)
 	}
-	return fmt.Sprintf("On %s, %d producers and %[2]d consumers sustained **%.0f messages/s** for %.3g minutes%s.\n"+
+	text := fmt.Sprintf("On %s, %d producers and %[2]d consumers sustained **%.0f messages/s** for %.3g minutes%s.\n"+
 		"The slowest minute had %.0f/s. From publish to delivery, the median was %.0f ms, and p99 %.0f ms. PostgreSQL wrote %.1f GB of WAL.\n"+
 		"In the first and second half, the database peaked at %.2f and %.2f GB, the archive lag at %.0f and %.0f s, and the broker's memory at %d and %d MB.\n",
 		r.Machine, r.Load.Workers, r.meanRate(), r.Load.Duration.Minutes(), share,
 		slices.Min(r.rates(min(samplesPerMinute, end))), delivery.P50.Duration().Seconds()*1000, delivery.P99.Duration().Seconds()*1000,
 		float64(last.WALBytes-first.WALBytes)/1e9, float64(early.DiskBytes)/1e9, float64(late.DiskBytes)/1e9,
 		early.ArchiveLag, late.ArchiveLag, early.MemoryBytes/1e6, late.MemoryBytes/1e6)
+	if r.Load.Rate > 0 {
+		text += fmt.Sprintf("The producers were limited to %d messages/s.\n", r.Load.Rate)
+	}
+	if r.Erasures > 0 && r.Retention > 0 {
+		text += fmt.Sprintf("All %d erasures reached the archive. The longest wait for that was %.0f s in the first half, and %.0f s in the second.\n",
+			r.Erasures, early.ErasureWait, late.ErasureWait)
+	}
+	return text
 }
 
 // chart draws the throughput between each two samples as SVG, with the database's size below it, and shades the checkpoints.
