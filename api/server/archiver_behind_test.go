@@ -2,11 +2,18 @@ package server
 
 import (
 	"context"
+	"errors"
+	"fmt"
+	"io"
+	"strings"
+	"sync"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
 	"leat/eventstore"
+	"leat/eventstore/archive"
+	"leat/migrations/dbtest"
 )
 
 // growing is an archive source that always has another page, because grow runs before each one is read.
@@ -44,5 +51,174 @@ func TestRetentionAndErasuresFollowARunThatIsBehind_Long(t *testing.T) {
 	require.Positive(t, dropped, "retention has not followed the run")
 	require.NoError(t, s.archive())
 	require.Zero(t, s.state().Erasures)
+	require.NotContains(t, s.archived(), "Ada")
+}
+
+// longLog is an archive source whose log has a number of pages to go. each runs before a page is sealed and read.
+type longLog struct {
+	logSource
+	pages *int
+	each  func() error
+}
+
+// endOfLongLog lies beyond all pages.
+const endOfLongLog = 1 << 40
+
+func (s *tiers) backlog(pages int, each func(left int) error) longLog {
+	return longLog{s.source(), &pages, func() error {
+		s.exec(`select leat_core.append('access.denied', null, 'test')`)
+		return errors.Join(s.store.SealAll(s.Context(), 0), each(pages))
+	}}
+}
+
+func (s longLog) Seal(ctx context.Context) (eventstore.Position, error) {
+	sealed, err := s.logSource.Seal(ctx)
+	if *s.pages > 0 {
+		return endOfLongLog, err
+	}
+	return sealed, err
+}
+
+func (s longLog) Copy(ctx context.Context, w io.Writer, from, to eventstore.Position, kept bool) error {
+	if from > endOfLongLog {
+		return nil
+	}
+	return s.logSource.Copy(ctx, w, from, to, kept)
+}
+
+func (s longLog) Verify(ctx context.Context, after eventstore.ChainPoint) (eventstore.ChainPage, error) {
+	if *s.pages > 0 {
+		*s.pages--
+		if err := s.each(); err != nil {
+			return eventstore.ChainPage{}, err
+		}
+	}
+	page, err := s.logSource.Verify(ctx, after)
+	page.More = *s.pages > 0
+	return page, err
+}
+
+func TestRetentionPassesAnErasureEarlyInABacklog_Long(t *testing.T) {
+	t.Parallel()
+	s := newTiers(t)
+	s.add("Ada")
+	s.endPartition()
+	s.add("Bob")
+	require.Positive(t, s.drop())
+	s.eraseKey("Ada")
+	s.eraseKey("Bob")
+	erasure := eventstore.Position(s.id(`select min(position) from leat.events where kind = 'message.erased'`))
+	s.endPartition()
+	var dropped eventstore.Position
+	require.NoError(t, s.archiveFrom(s.backlog(20, func(left int) error {
+		switch left {
+		case 15:
+			require.Equal(t, erasure-1, s.state().To)
+		case 0:
+			dropped = s.drop()
+		}
+		return nil
+	})))
+	require.Greater(t, dropped, erasure)
+	require.Zero(t, s.state().Erasures)
+	require.NotRegexp(t, "Ada|Bob", s.archived())
+}
+
+func TestANewFileEndsTheFailureOfTheLastRun(t *testing.T) {
+	t.Parallel()
+	s := newTiers(t)
+	s.add("Ada")
+	require.Error(t, s.archiveFrom(s.backlog(1, func(int) error { return io.ErrUnexpectedEOF })))
+	before := s.state()
+	require.NotEmpty(t, before.Failure)
+	require.NoError(t, s.archiveFrom(s.backlog(3, func(left int) error {
+		if left == 0 {
+			require.Empty(t, s.state().Failure)
+			require.Greater(t, s.state().To, before.To)
+		}
+		return nil
+	})))
+}
+
+// erasing is an archive source that runs a callback after it has copied the events of a file.
+type erasing struct {
+	logSource
+	erase func()
+}
+
+func (s erasing) Copy(ctx context.Context, w io.Writer, from, to eventstore.Position, kept bool) error {
+	defer s.erase()
+	return s.logSource.Copy(ctx, w, from, to, kept)
+}
+
+func TestAnErasureDuringACopyFailsNoRun(t *testing.T) {
+	t.Parallel()
+	s := newTiers(t)
+	s.exec(`select leat.publish('q', '"Ada wrote"', 'Ada')`)
+	require.NoError(t, s.archiveFrom(erasing{s.source(), sync.OnceFunc(func() { s.eraseKey("Ada") })}))
+	require.NotContains(t, s.archived(), "Ada")
+}
+
+// The lines of a broker's own archive come from the read that verifies them.
+func TestExportIsTheLogOfTheAPI(t *testing.T) {
+	t.Parallel()
+	s := newTiers(t)
+	s.exec(`insert into leat.events (kind, channel_id, payload, content_type, headers, priority, routing_key, due_at, expires_at, message_ranges, origin_ids)
+		select k, 1, case when k = 'message.published' then p end, case when k = 'message.published' then c end, h, o.*
+		from unnest('{message.published,message.copied}'::leat.event_kind[]) k,
+			unnest(array[null, '', '{"a": "<ö>"}', E'[\n1]', ' 1', '\xff']::bytea[]) p,
+			unnest(array[null, '', 'text/plain', 'application/x+json']) c,
+			unnest(array[null, '{"b": 1.50}']::jsonb[]) h,
+			(values (3, 'k', now(), now(), '{[1,5)}'::int8multirange, '{7}'::bigint[]), (null, '', null, null, null, null)) o`)
+	sealed, err := s.source().Seal(t.Context())
+	require.NoError(t, err)
+	var want, got strings.Builder
+	require.NoError(t, s.source().Copy(t.Context(), &want, 1, sealed, false))
+	_, export, err := s.store.PlanExport(t.Context(), eventstore.ChainPoint{})
+	require.NoError(t, err)
+	_, faults, err := export(t.Context(), &got)
+	require.NoError(t, err)
+	require.Empty(t, faults)
+	require.Equal(t, want.String(), got.String())
+
+	s.exec(`set local session_replication_role = replica; update leat.events set payload = '2' where payload = ' 1'`)
+	require.ErrorContains(t, s.archive(), "the log differs from its seals")
+	for name := range s.files() {
+		require.NotContains(t, name, "events-")
+	}
+}
+
+// lostLog is an archive source whose database is lost after a first file.
+type lostLog struct{ erasing }
+
+func (lostLog) Note(context.Context, eventstore.ArchivedRange) error { return io.ErrUnexpectedEOF }
+
+func TestArchiveThatEndsBeforeAnErasure_Long(t *testing.T) {
+	t.Parallel()
+	s := newTiers(t)
+	s.exec(`select leat.publish('q', '"Ada wrote"', 'Ada'), leat.publish('q', '"Bob wrote"', 'Bob')`)
+	source := lostLog{erasing{s.source(), sync.OnceFunc(func() { s.eraseKey("Ada") })}}
+	_, _, err := archive.Write(t.Context(), source, s.dir, archive.NDJSON, func(_, _ eventstore.Position) {})
+	require.ErrorIs(t, err, io.ErrUnexpectedEOF)
+	cause := fmt.Sprint("before the erasure at position ", s.id(`select position from leat.events where kind = 'message.erased'`))
+	_, err = archive.Verify(t.Context(), archive.VerifyConfig{Dir: s.dir})
+	require.ErrorContains(t, err, cause)
+
+	empty := dbtest.NewEmpty(t)
+	config := Config{DatabaseURL: dbtest.URL(empty), Logger: s.logger}
+	_, err = Restore(t.Context(), config, archive.RestoreConfig{Dir: s.dir})
+	require.ErrorContains(t, err, cause)
+	restored, err := Restore(t.Context(), config, archive.RestoreConfig{Dir: s.dir, Reseal: true})
+	require.NoError(t, err)
+	require.Contains(t, strings.Join(restored.Notes, " "), "Repeat that erasure")
+	var delivered []string
+	require.NoError(t, empty.QueryRow(t.Context(), `select array(select routing_key from leat.poll('q', 10))`).Scan(&delivered))
+	require.Equal(t, []string{"Bob"}, delivered)
+	require.NoError(t, eventstore.New(empty).SealAll(t.Context(), 0))
+	fault, err := firstChainFault(t.Context(), eventstore.New(empty))
+	require.NoError(t, err)
+	require.Nil(t, fault)
+
+	require.NoError(t, s.archive())
 	require.NotContains(t, s.archived(), "Ada")
 }
