@@ -32,7 +32,7 @@ func TestBucket(t *testing.T) {
 	server := startS3(t)
 	for name, test := range map[string]func(*testing.T, prefix, *process){
 		"commands": bucketCommands, "faults": bucketFaults, "kills": bucketKills, "writers": bucketWriters, "refusals": bucketRefusals,
-		"etags": bucketETags,
+		"etags": bucketETags, "conflicts": bucketConflicts,
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -46,6 +46,10 @@ func TestBucket(t *testing.T) {
 	t.Run("versions", func(t *testing.T) {
 		t.Parallel()
 		bucketVersions(t, server.prefix(t))
+	})
+	t.Run("disaster", func(t *testing.T) {
+		t.Parallel()
+		bucketDisaster(t, server.prefix(t))
 	})
 	t.Run("continuous", func(t *testing.T) {
 		t.Parallel()
@@ -127,6 +131,21 @@ func bucketFaults(t *testing.T, p prefix, broker *process) {
 	requireWhole(t, p, broker)
 	require.Positive(t, pages.Load())
 	require.Positive(t, cuts.Load())
+}
+
+// S3 answers 409 if two conditional writes overlap, which says nothing about the condition.
+func bucketConflicts(t *testing.T, p prefix, broker *process) {
+	var seen sync.Map
+	p.inject(func(w http.ResponseWriter, r *http.Request, pass http.Handler) {
+		_, again := seen.LoadOrStore(r.URL.Path+r.Header.Get("Content-Md5"), true)
+		if r.Method == http.MethodPut && !again {
+			refuse(w, http.StatusConflict, "ConditionalRequestConflict")
+		} else {
+			pass.ServeHTTP(w, r)
+		}
+	})
+	broker.Leat("archive", "--to", p.url)
+	requireWhole(t, p, broker)
 }
 
 // bucketKills repeatedly kills an archiving process that adds one file and rewrites another: after its first write,
