@@ -20,7 +20,9 @@ import (
 // PostgreSQL 15. For jsonb it is text, and jsonb writes equal values in the same way.
 //
 // The SHA-256 digests of the payload and of the headers take their places (contents).
-const canonicalColumns = `e.position,
+const canonicalColumns = columnsBeforePayload + `e.payload` + columnsAfterPayload
+
+const columnsBeforePayload = `e.position,
        e.at,
        e.delivery,
        e.stream_offset,
@@ -36,7 +38,9 @@ const canonicalColumns = `e.position,
        e.message_ids,
        e.origin_ids,
        e.data,
-       e.payload,
+       `
+
+const columnsAfterPayload = `,
        e.message_ranges`
 
 // Indexes of the event columns, in the order in which canonicalColumns selects them.
@@ -63,7 +67,9 @@ const (
 )
 
 const readRangeSQL = `-- eventstore.readRange
-select ` + canonicalColumns + `
+select ` + canonicalColumns + rangeClauses
+
+const rangeClauses = `
 from leat.events e
 where e.position > $1
   and e.position <= $2
@@ -72,18 +78,23 @@ limit $3`
 
 // readRange visits the events in (after, to] in order and in binary form, up to limit; 0 means no limit. A row is valid
 // only until the next visit. The transaction must come from withIndexScans.
-func readRange(ctx context.Context, tx pgx.Tx, after, to Position, limit int, visit func(row [][]byte) error) (err error) {
+func readRange(ctx context.Context, tx pgx.Tx, after, to Position, limit int, visit func(row [][]byte) error) error {
+	return queryRange(ctx, tx, readRangeSQL, columnCount, after, to, limit, visit)
+}
+
+// queryRange is readRange for any statement that ends with rangeClauses.
+func queryRange(ctx context.Context, tx pgx.Tx, sql string, columns int, after, to Position, limit int, visit func(row [][]byte) error) (err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	params := [][]byte{[]byte(after.String()), []byte(to.String()), nil}
 	if limit > 0 {
 		params[2] = []byte(strconv.Itoa(limit))
 	}
-	result := tx.Conn().PgConn().ExecParams(ctx, readRangeSQL, params, nil, nil, []int16{pgx.BinaryFormatCode})
+	result := tx.Conn().PgConn().ExecParams(ctx, sql, params, nil, nil, []int16{pgx.BinaryFormatCode})
 	for result.NextRow() {
 		row := result.Values()
-		if len(row) != columnCount {
-			err = fmt.Errorf("an event has %d columns, not %d", len(row), columnCount)
+		if len(row) != columns {
+			err = fmt.Errorf("an event has %d columns, not %d", len(row), columns)
 		} else {
 			err = visit(row)
 		}

@@ -1,7 +1,6 @@
 package eventstore
 
 import (
-	"bytes"
 	"context"
 	"encoding/binary"
 	"slices"
@@ -98,10 +97,7 @@ func (s *sealSearch) load(ctx context.Context, tx pgx.Tx) (err error) {
 	}
 	s.rows = s.rows[:0]
 	return readRange(ctx, tx, s.seal.From-1, s.seal.To, maxEventsPerSeal, func(row [][]byte) error {
-		kept := make([][]byte, len(row))
-		for i, value := range row {
-			kept[i] = bytes.Clone(value)
-		}
+		kept := copyOfRow(row)
 		s.rows = append(s.rows, kept)
 		return nil
 	})

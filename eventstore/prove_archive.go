@@ -1,7 +1,6 @@
 package eventstore
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"slices"
@@ -101,10 +100,7 @@ func (p *prover) eachEvent(positions []Position, segmentAt func(Position) *tree.
 	}
 	return readEvents(p.ctx, p.tx, live, func(position Position, row [][]byte) error {
 		if e := (&provableEvent{segment: segmentAt(position)}); e.segment != nil {
-			own := make([][]byte, len(row))
-			for i := range row {
-				own[i] = bytes.Clone(row[i])
-			}
+			own := copyOfRow(row)
 			e.decode(own, e.segment.Channels)
 			visit(e)
 		}

@@ -146,7 +146,8 @@ func hashEventsIntoSeal(ctx context.Context, tx pgx.Tx, s *Seal, high Position) 
 	if err := g.begin(ctx, tx, s.From); err != nil {
 		return err
 	}
-	if err := digestBlocks(s, untilSealIsFull(logRows(ctx, tx)), g.add, high); err != nil {
+	r := sealReader{tx: tx, appender: &g}
+	if err := digestBlocks(s, r.rows(ctx), r.add, high); err != nil {
 		return err
 	}
 	err = g.closeSegment(ctx, tx, s.To)
@@ -166,43 +167,6 @@ func logRows(ctx context.Context, tx pgx.Tx) rowSource {
 
 // errSealFull is how a rowSource ends a seal in the middle of a block.
 var errSealFull = errors.New("the seal is full")
-
-// untilSealIsFull passes on the rows that fit into maxBytesPerSeal, and at least one. A whole block of large payloads could
-// have gigabytes, and an archive cannot divide a seal.
-func untilSealIsFull(rows rowSource) rowSource {
-	var (
-		size int64 // of all rows that were read
-		full bool
-		step = 64 // the rows of the next statement. Those that do not fit are read in vain, so it follows their size
-	)
-	return func(after, to Position, limit int, visit func([][]byte) error) error {
-		for limit > 0 {
-			wanted := min(limit, step)
-			before := size
-			read := 0
-			err := rows(after, to, wanted, func(row [][]byte) error {
-				first := size == 0
-				size += sizeOf(row)
-				full = !first && size > maxBytesPerSeal
-				if full {
-					return nil // an error would close the connection
-				}
-				read++
-				after = Position(decodeInteger(row[positionColumn]))
-				return visit(row)
-			})
-			if err == nil && full {
-				return errSealFull
-			}
-			if err != nil || read < wanted {
-				return err
-			}
-			limit -= read
-			step = 1 + int(max(0, maxBytesPerSeal-size)*int64(read)/(size-before))
-		}
-		return nil
-	}
-}
 
 // unsaltedHasher returns a function that hashes an event into a block as earlier releases did, without salts.
 func unsaltedHasher(erased erasedMessages, format1 bool) func(*blockHasher, [][]byte) {

@@ -390,3 +390,18 @@ func TestLargePayloadsEndSealsAndPages_Long(t *testing.T) {
 	require.Empty(t, all.Faults)
 	require.Greater(t, all.Bytes, int64(140_000_000))
 }
+
+// PostgreSQL hashes the large payloads of a seal, and a verification hashes them itself.
+func TestSealOfSmallAndLargePayloads(t *testing.T) {
+	t.Parallel()
+	c := newChain(t)
+	var sealed int64
+	for _, events := range []int{5, 1100} {
+		c.exec(`insert into leat.events (kind, channel_id, routing_key, payload)
+			select 'message.published', 1, '', convert_to(rpad(i::text, (array[0, 4096, 4097, 9, 20000])[i % 5 + 1]), 'UTF8') from generate_series(1, $1) i`, events)
+		sealed += c.seal().Bytes
+	}
+	all := c.verify(nil)
+	require.Empty(t, all.Faults)
+	require.Equal(t, sealed, all.Bytes)
+}

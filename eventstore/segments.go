@@ -11,6 +11,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"leat/eventstore/internal/tree"
+	"leat/eventstore/wire"
 )
 
 const segmentColumns = `
@@ -130,11 +131,16 @@ func (g *treeAppender) begin(ctx context.Context, tx pgx.Tx, from Position) erro
 }
 
 func (g *treeAppender) add(b *blockHasher, row [][]byte) {
+	b.addLeaf(row, g.segment.Append(g.decode(row)))
+}
+
+// decode also records the event's channel in the segment.
+func (g *treeAppender) decode(row [][]byte) *wire.Event {
 	e := g.event.decode(row, g.channelNames)
 	if e.Channel != "" {
 		g.segment.Channels[g.event.channel] = e.Channel
 	}
-	b.addLeaf(row, g.segment.Append(e))
+	return e
 }
 
 func (g *treeAppender) closeSegment(ctx context.Context, tx pgx.Tx, to Position) error {

@@ -1,6 +1,6 @@
 -- One portion of the history, which fills a partition of the log. :n counts the portions. Each paragraph is a
 -- transaction. The JSON objects describe a moment, about which the tour asks later.
-select leat.publish_batch('orders', array_agg(json_build_object('order', format('%s-%s', :n, i), 'note', repeat('x', 200))::text),
+select leat.publish_batch('orders', array_agg(json_build_object('order', format('%s-%s', :n, i), 'note', repeat('x', case i when 1 then 5000 else 200 end))::text),
     array_agg(format('order-%s-%s', :n, i)))
 from generate_series(1, 1000) i
 group by (i - 1) / 100;

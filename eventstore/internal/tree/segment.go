@@ -114,9 +114,20 @@ func Next(previous *Segment, from domain.Position) (*Segment, error) {
 
 // Append adds the next event to a new segment, and returns its leaf hash.
 func (s *Segment) Append(e *wire.Event) tlog.Hash {
+	return s.appendLeaf(e, s.fieldCommitments(s.Size, e))
+}
+
+// AppendCommitted is Append for an event without its payload, whose commitment the caller has computed.
+func (s *Segment) AppendCommitted(e *wire.Event, payload domain.Digest) tlog.Hash {
+	c := s.fieldCommitments(s.Size, e)
+	c[Payload] = payload
+	return s.appendLeaf(e, c)
+}
+
+func (s *Segment) appendLeaf(e *wire.Event, c Commitments) tlog.Hash {
 	s.addEventPosition(e.Position, s.Size-s.First)
 	s.Size++
-	hash := s.hashAndRecordLeaf(s.Size-1, e)
+	hash := s.hashAndRecordLeaf(s.Size-1, e, c)
 	if s.Size%(1<<leafGroupLevel) == 0 {
 		s.collapseLeafGroup()
 	}
@@ -206,11 +217,10 @@ func (s *Segment) Hash(e *wire.Event) (tlog.Hash, bool) {
 		s.foreignEventPosition = e.Position
 		return tlog.Hash{}, false
 	}
-	return s.hashAndRecordLeaf(index, e), true
+	return s.hashAndRecordLeaf(index, e, s.fieldCommitments(index, e)), true
 }
 
-func (s *Segment) hashAndRecordLeaf(index int64, e *wire.Event) tlog.Hash {
-	c := s.fieldCommitments(index, e)
+func (s *Segment) hashAndRecordLeaf(index int64, e *wire.Event, c Commitments) tlog.Hash {
 	s.rewriteClaims = append(s.rewriteClaims, s.Claims(e, &c)...)
 	s.restorePreErasureCommitments(e.Position, &c)
 	hash := leafHash(&s.buffer, e, &c)
