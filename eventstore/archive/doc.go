@@ -17,6 +17,8 @@
 //
 //	verify a page of the chain ─▶ copy its events ─▶ file.tmp ─▶ file ─▶ manifest.json ─▶ log.archived
 //
+// A broker takes the first two steps in one read of the events (eventstore.Store.PlanExport).
+//
 // A file gets its name after it is on the disk, and the manifest lists it after that. The next run removes unlisted
 // files, and continues after the last listed one (TestArchiveGoesOn). An archive may have files of both formats. Memory
 // holds one row group and one event, however large the archive is, and the positions of an unlisted file that is being judged.
@@ -83,7 +85,8 @@
 //
 // A run seals the log up to its current end. It archives that much, and what is sealed meanwhile unless an erasure or a repair
 // waits. It writes up to four files at once, and records each as soon as those before it are complete, so that retention can
-// follow a run that has fallen behind.
+// follow a run that has fallen behind. Retention stops at an erasure that the files lack, so a long run applies erasures on its
+// way (follower_progress.go). A file holds up to 128 MiB of events, or one larger seal of an earlier release.
 //
 // While an erasure is pending, leat.archive_erasures holds its selector, so interrupting it does not withdraw it. Pending
 // erasures share the rewrite of a file, and new events wait meanwhile. If a damaged file keeps the archive from applying what
