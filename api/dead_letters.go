@@ -12,7 +12,7 @@ type DeadLettersFilter struct {
 	RoutingKey *string          `json:"routingKey,omitempty" maxLength:"255" doc:"a purge refuses an empty key"`
 	WithoutKey bool             `json:"withoutKey,omitempty" doc:"instead of routingKey: dead letters that have no routing key"`
 	Reason     *string          `json:"reason,omitempty" enum:"rejected,non_retryable,retries_exhausted,expired,circuit_open,queue_full"`
-	Detail     *string          `json:"detail,omitempty" maxLength:"1024" doc:"reason that the last consumer gave, or the detail of a group, in which a number may replace a *; \"\": it gave none"`
+	Detail     *string          `json:"detail,omitempty" maxLength:"1024" doc:"reason that the last consumer gave, or the detail of a group; \"\": it gave none"`
 	ErrorClass *string          `json:"errorClass,omitempty" maxLength:"1024" doc:"error class that the last consumer gave; \"\": it gave none"`
 	DiedAfter  *time.Time       `json:"diedAfter,omitempty" doc:"messages dead-lettered at this time or later"`
 	DiedBefore *time.Time       `json:"diedBefore,omitempty" doc:"messages dead-lettered before this time; those dead-lettered while the request runs are never included"`

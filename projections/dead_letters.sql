@@ -200,25 +200,23 @@ language sql immutable parallel safe as $$
         end)
 $$;
 
--- Reports whether a reason belongs to a part of a group. pattern is the group's text with values in place of some *.
--- Comparing the groups keeps a * from matching more than one value.
+-- Reports whether a reason belongs to a cause. pattern is its group's text with a value or <*any> in place of each *.
+-- Comparing the groups keeps a placeholder from matching more than one value.
 create function leat_core.fits_pattern(detail text, pattern text) returns boolean
 language sql immutable parallel safe as $$
-    select detail collate "C" like replace(replace(replace(replace(pattern, E'\\', E'\\\\'), '%', E'\\%'), '_', E'\\_'), '*', '%')
-        and leat_core.without_values(replace(detail, '*', '0')) = leat_core.without_values(replace(pattern, '*', '0'))
+    select detail collate "C" like replace(replace(replace(replace(pattern, E'\\', E'\\\\'), '%', E'\\%'), '_', E'\\_'), '<*any>', '%')
+        and leat_core.without_values(replace(detail, '*', '0')) = leat_core.without_values(replace(replace(pattern, '<*any>', '0'), '*', '0'))
 $$;
 
 -- Reports whether a dead letter's reason matches detail: exactly, in its normalized form for grouping, with only the
--- ids replaced by *, or as a part of a group. The two normalized forms have no digit, so a text with a digit names a
--- part. A part that keeps only quoted values or email addresses is told from them by ** in place of each *.
+-- ids replaced by *, or as a cause. Causes have their own placeholder, because a * beside a value is literal, as in the
+-- exact reason "card ****1234".
 create function leat_core.has_detail(cause jsonb, detail text) returns boolean
 language sql immutable parallel safe as $$
     select coalesce(cause ->> 'detail', '') = detail
         or case
             when strpos(detail, '*') = 0 then false
-            when detail collate "C" ~ '[0-9]' then leat_core.fits_pattern(coalesce(cause ->> 'detail', ''), detail)
-            when strpos(replace(detail, '**', ''), '*') = 0 and leat_core.without_values(detail) <> detail
-                and leat_core.fits_pattern(coalesce(cause ->> 'detail', ''), replace(detail, '**', '*')) then true
+            when strpos(detail, '<*any>') > 0 then leat_core.fits_pattern(coalesce(cause ->> 'detail', ''), detail)
             else detail in (leat_core.without_values(coalesce(cause ->> 'detail', '')), leat_core.without_ids(coalesce(cause ->> 'detail', '')))
         end
 $$;

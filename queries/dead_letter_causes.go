@@ -146,18 +146,20 @@ func splitByValue(parts [][]*exactReason, index, most int) (finer [][]*exactReas
 	return finer
 }
 
+// anyValue is the placeholder of leat_core.fits_pattern.
+const anyValue = "<*any>"
+
 // causeText returns the text by which leat_core.has_detail selects the reasons with the kept values.
 func causeText(literals, values []string, kept []int) string {
+	if len(kept) == 0 {
+		return strings.Join(literals, "*")
+	}
 	words := []string{literals[0]}
 	for i, value := range values {
 		if !slices.Contains(kept, i) {
-			value = "*"
+			value = anyValue
 		}
 		words = append(words, value, literals[i+1])
 	}
-	text := strings.Join(words, "")
-	if len(kept) > 0 && !strings.ContainsAny(text, "0123456789") {
-		return strings.ReplaceAll(text, "*", "**")
-	}
-	return text
+	return strings.Join(words, "")
 }

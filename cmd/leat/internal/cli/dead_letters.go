@@ -50,7 +50,7 @@ func deadLettersCountCommand(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "count [queue]",
 		Short: "Count dead letters by queue and reason, the largest groups first",
-		Long: "Count dead letters by queue and reason, the largest groups first. A * stands for a value that differs from message\n" +
+		Long: "Count dead letters by queue and reason, the largest groups first. A * or <*any> stands for a value that differs from message\n" +
 			"to message, such as an order number. Give a group's text to --detail to list, recover or purge it alone.\n" +
 			"--like prints these commands for the group of one dead letter.",
 		Example: "  leat dead-letters count webhooks\n  leat dead-letters count --like 4711",
