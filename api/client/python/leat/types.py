@@ -652,7 +652,7 @@ class DeadLetterPage(TypedDict):
 
 class DeadLettersFilter(TypedDict):
     detail: NotRequired[str]
-    """reason that the last consumer gave, or the detail of a group, in which a number may replace a *; \"\": it gave none"""
+    """reason that the last consumer gave, or the detail of a group; \"\": it gave none"""
     diedAfter: NotRequired[str]
     """messages dead-lettered at this time or later"""
     diedBefore: NotRequired[str]
