@@ -11,6 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"leat/commands"
 	"leat/eventstore"
 	"leat/eventstore/archive"
 	"leat/migrations/dbtest"
@@ -220,5 +221,29 @@ func TestArchiveThatEndsBeforeAnErasure_Long(t *testing.T) {
 	require.Nil(t, fault)
 
 	require.NoError(t, s.archive())
+	require.NotContains(t, s.archived(), "Ada")
+}
+
+// The run blanks the selected correction before it searches for the earlier versions, which only the archive has.
+func TestErasureEarlyInABacklogReachesEarlierVersions_Long(t *testing.T) {
+	t.Parallel()
+	s := newTiers(t)
+	id := s.id(`select leat.publish('q', '"Ada wrote"', 'first')`)
+	correct := func(key string) {
+		s.exec(`select leat.nack('q', array(select receipt from leat.poll('q', 10)), 'deadLetter')`)
+		corrected, err := s.commands.Correct(t.Context(), commands.CorrectRequest{Queue: "q", ID: id, RoutingKey: &key})
+		require.NoError(t, err)
+		id = corrected.MessageID
+	}
+	correct("second")
+	correct("third")
+	s.endPartition()
+	correct("Ada")
+	s.add("Bob")
+	require.Positive(t, s.drop())
+	require.Zero(t, s.id(`select count(*) from leat.events where kind = 'message.published' and routing_key = 'first'`))
+	s.eraseKey("Ada")
+	require.NoError(t, s.archiveFrom(s.backlog(20, func(int) error { return nil })))
+	require.Zero(t, s.state().Erasures)
 	require.NotContains(t, s.archived(), "Ada")
 }
