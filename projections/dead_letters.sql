@@ -200,24 +200,31 @@ language sql immutable parallel safe as $$
         end)
 $$;
 
+-- Reports whether a reason equals a pattern, in which each placeholder stands for any text.
+create function leat_core.is_like(detail text, pattern text, placeholder text) returns boolean
+language sql immutable parallel safe as $$
+    select detail collate "C" like replace(replace(replace(replace(pattern, E'\\', E'\\\\'), '%', E'\\%'), '_', E'\\_'), placeholder, '%')
+$$;
+
 -- Reports whether a reason belongs to a cause. pattern is its group's text with a value or <*any> in place of each *.
 -- Comparing the groups keeps a placeholder from matching more than one value.
 create function leat_core.fits_pattern(detail text, pattern text) returns boolean
 language sql immutable parallel safe as $$
-    select detail collate "C" like replace(replace(replace(replace(pattern, E'\\', E'\\\\'), '%', E'\\%'), '_', E'\\_'), '<*any>', '%')
+    select leat_core.is_like(detail, pattern, '<*any>')
         and leat_core.without_values(replace(detail, '*', '0')) = leat_core.without_values(replace(replace(pattern, '<*any>', '0'), '*', '0'))
 $$;
 
--- Reports whether a dead letter's reason matches detail: exactly, in its normalized form for grouping, with only the
--- ids replaced by *, or as a cause. Causes have their own placeholder, because a * beside a value is literal, as in the
--- exact reason "card ****1234".
+-- Reports whether a dead letter's reason matches detail: exactly, in its normalized form for grouping, with * in place of
+-- some or all of its ids, or as a pattern with <*any>. A * never stands for a part of an id, so "card ****1234" is exact.
 create function leat_core.has_detail(cause jsonb, detail text) returns boolean
 language sql immutable parallel safe as $$
     select coalesce(cause ->> 'detail', '') = detail
         or case
             when strpos(detail, '*') = 0 then false
             when strpos(detail, '<*any>') > 0 then leat_core.fits_pattern(coalesce(cause ->> 'detail', ''), detail)
-            else detail in (leat_core.without_values(coalesce(cause ->> 'detail', '')), leat_core.without_ids(coalesce(cause ->> 'detail', '')))
+            else detail = leat_core.without_values(coalesce(cause ->> 'detail', ''))
+                or leat_core.is_like(coalesce(cause ->> 'detail', ''), detail, '*')
+                    and leat_core.without_ids(coalesce(cause ->> 'detail', '')) = leat_core.without_ids(detail)
         end
 $$;
 

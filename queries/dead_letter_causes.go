@@ -41,7 +41,7 @@ func causesOf(group *DeadLetterGroup, reasons []*exactReason, like *string) (cau
 		}
 		cause := DeadLetterGroup{
 			Channel: group.Channel, Reason: group.Reason, ErrorClass: group.ErrorClass, RoutingKey: group.RoutingKey,
-			Detail:  causeText(literals, part[0].values, kept),
+			Detail:  causeText(literals, part, kept),
 			FirstAt: slices.MinFunc(part, func(a, b *exactReason) int { return a.FirstAt.Compare(b.FirstAt) }).FirstAt,
 			LastAt:  slices.MaxFunc(part, func(a, b *exactReason) int { return a.LastAt.Compare(b.LastAt) }).LastAt,
 		}
@@ -149,17 +149,34 @@ func splitByValue(parts [][]*exactReason, index, most int) (finer [][]*exactReas
 // anyValue is the placeholder of leat_core.fits_pattern.
 const anyValue = "<*any>"
 
-// causeText returns the text by which leat_core.has_detail selects the reasons with the kept values.
-func causeText(literals, values []string, kept []int) string {
-	if len(kept) == 0 {
-		return strings.Join(literals, "*")
+// idPattern matches what leat_core.without_ids replaces.
+var idPattern = regexp.MustCompile(`^([[:xdigit:]]{8}(-[[:xdigit:]]{4}){3}-[[:xdigit:]]{12}|[[:alpha:]]*[0-9][[:alnum:]]*)$`)
+
+// causeText returns the text by which leat_core.has_detail selects the reasons of a part. Beside a kept value, a * stands
+// only for an ID, so other values need the longer placeholder.
+func causeText(literals []string, part []*exactReason, kept []int) string {
+	placeholder := anyValue
+	if len(kept) == 0 || differOnlyInIDs(part, kept) {
+		placeholder = "*"
 	}
 	words := []string{literals[0]}
-	for i, value := range values {
+	for i, value := range part[0].values {
 		if !slices.Contains(kept, i) {
-			value = anyValue
+			value = placeholder
 		}
 		words = append(words, value, literals[i+1])
 	}
 	return strings.Join(words, "")
+}
+
+// differOnlyInIDs reports whether all values that are not kept are IDs.
+func differOnlyInIDs(part []*exactReason, kept []int) bool {
+	for _, r := range part {
+		for i, value := range r.values {
+			if !slices.Contains(kept, i) && !idPattern.MatchString(value) {
+				return false
+			}
+		}
+	}
+	return true
 }

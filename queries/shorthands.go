@@ -33,7 +33,6 @@ var (
 	channelNotFound   = request.ChannelNotFound
 )
 
-//
 // Fields:
 //
 //	Query(ctx context.Context, sql string, args ...any) (pgx.Rows, error)

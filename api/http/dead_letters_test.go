@@ -212,11 +212,11 @@ func TestDeadLetterCauses(t *testing.T) {
 	s := setup(t)
 	s.declare("q", `{}`)
 	want := map[string][]string{
-		`HTTP 503 from /orders/<*any>`:               {`HTTP 503 from /orders/1`, `HTTP 503 from /orders/410`, `HTTP 503 from /orders/3`},
-		`HTTP 410 from /orders/<*any>`:               {`HTTP 410 from /orders/503`},
+		`HTTP 503 from /orders/*`:                    {`HTTP 503 from /orders/1`, `HTTP 503 from /orders/410`, `HTTP 503 from /orders/3`},
+		`HTTP 410 from /orders/*`:                    {`HTTP 410 from /orders/503`},
 		`HTTP 503 from /orders/5 and beyond`:         {`HTTP 503 from /orders/5 and beyond`},
-		`{"error":"timeout", "order": <*any>}`:       {`{"error":"timeout", "order": 1}`, `{"error":"timeout", "order": 2}`},
-		`{"error":"denied", "order": <*any>}`:        {`{"error":"denied", "order": 3}`, `{"error":"denied", "order": 4}`},
+		`{"error":"timeout", "order": *}`:            {`{"error":"timeout", "order": 1}`, `{"error":"timeout", "order": 2}`},
+		`{"error":"denied", "order": *}`:             {`{"error":"denied", "order": 3}`, `{"error":"denied", "order": 4}`},
 		`user "<*any>" in "eu"`:                      {`user "ann" in "eu"`, `user "7" in "eu"`},
 		`550 for <*any>. At 9:<*any>, 5% of C:\_`:    {`550 for a.b@c.org. At 9:01, 5% of C:\_`, `550 for d@c.org. At 9:02, 5% of C:\_`},
 		`452 for <*any>. At 9:<*any>, 5% of C:\_`:    {`452 for e@c.org. At 9:01, 5% of C:\_`, `452 for f@c.org. At 9:02, 5% of C:\_`},
@@ -254,10 +254,10 @@ func TestDeadLetterCauses(t *testing.T) {
 	require.Len(t, groups(""), 6)
 	require.Len(t, selected(`HTTP * from /orders/*`), 4)
 	require.Equal(t, []string{`user "7" in "eu"`}, selected(`user "*" in "eu"`), "beside a quoted value, a single * is only an id")
-	for _, exact := range []string{`HTTP 503 from /orders/**0`, `HTTP 503 from /orders/*`, `user "**" in "eu"`} {
-		require.Empty(t, selected(exact), "a * beside a value is literal, as in a masked card number")
+	for _, exact := range []string{`HTTP 503 from /orders/**0`, `HTTP 503 from /orders/*0`, `HTTP 503 from /*`, `user "**" in "eu"`} {
+		require.Empty(t, selected(exact), "a * stands for a whole id, so a masked card number stays exact")
 	}
-	purged := s.must(200, "POST", "/v1/queues/q/dead-letters/purge", `{"filter":{"detail":"HTTP 410 from /orders/<*any>"}}`)
+	purged := s.must(200, "POST", "/v1/queues/q/dead-letters/purge", `{"filter":{"detail":"HTTP 410 from /orders/*"}}`)
 	require.EqualValues(t, 1, read[api.PurgeDeadLettersResult](purged).Purged)
 }
 
