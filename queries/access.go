@@ -7,6 +7,8 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"leat/eventstore"
+	"leat/queries/internal/request"
+	"leat/queries/internal/stmt"
 )
 
 // User is a user of the broker.
@@ -45,22 +47,22 @@ order by u.name`
 
 // Users lists all users by name.
 func (q *Queries) Users(ctx context.Context) ([]User, error) {
-	users, err := collect(ctx, q.pool, pgx.RowToStructByPos[User], usersSQL, nil)
-	return users, wrapPgError(err, "list users")
+	users, err := stmt.Collect(ctx, q.pool, pgx.RowToStructByPos[User], usersSQL, nil)
+	return users, stmt.Wrap(err, "list users")
 }
 
 // User returns a user.
 func (q *Queries) User(ctx context.Context, name string) (User, error) {
 	none := eventstore.NewError(eventstore.UserNotFound, "There is no user %.300q.", name)
-	if checkText("user", name) != nil {
+	if request.CheckText("user", name) != nil {
 		return User{}, none
 	}
 	rows, err := q.pool.Query(ctx, usersSQL, name)
 	if err != nil {
-		return User{}, wrapPgError(err, "look at user %s", name)
+		return User{}, stmt.Wrap(err, "look at user %s", name)
 	}
 	user, err := rowOrNotFound(rows, pgx.RowToStructByPos[User], none)
-	return user, wrapPgError(err, "look at user %s", name)
+	return user, stmt.Wrap(err, "look at user %s", name)
 }
 
 // Token is a token of a user, or a session.
@@ -96,11 +98,11 @@ order by t.user_name,
 
 // Tokens lists the tokens of a user, or of all users for "".
 func (q *Queries) Tokens(ctx context.Context, user string) ([]Token, error) {
-	if err := checkText("user", user); err != nil {
+	if err := request.CheckText("user", user); err != nil {
 		return nil, err
 	}
-	tokens, err := collect(ctx, q.pool, pgx.RowToStructByPos[Token], tokensSQL, nullIfEmpty(user))
-	return tokens, wrapPgError(err, "list tokens")
+	tokens, err := stmt.Collect(ctx, q.pool, pgx.RowToStructByPos[Token], tokensSQL, stmt.NullIfEmpty(user))
+	return tokens, stmt.Wrap(err, "list tokens")
 }
 
 const userSessionsSQL = `-- queries.userSessions
@@ -131,7 +133,7 @@ from leat.access a`
 // AccessVersion returns an opaque version that changes whenever Access does, and the database's time.
 func (q *Queries) AccessVersion(ctx context.Context) (version string, now time.Time, err error) {
 	err = q.pool.QueryRow(ctx, accessVersionSQL).Scan(&version, &now)
-	return version, now, wrapPgError(err, "look for changes of users and tokens")
+	return version, now, stmt.Wrap(err, "look for changes of users and tokens")
 }
 
 // Rights returns the users and virtual hosts at a moment, without tokens. nil means now.
@@ -143,8 +145,8 @@ func (q *Queries) Rights(ctx context.Context, asOf *Moment) (a Access, err error
 	if a.Users, err = q.Users(ctx); err != nil {
 		return a, err
 	}
-	a.VHosts, err = collect(ctx, q.pool, scanVHost, vhostsSQL)
-	return a, wrapPgError(err, "list virtual hosts")
+	a.VHosts, err = stmt.Collect(ctx, q.pool, scanVHost, vhostsSQL)
+	return a, stmt.Wrap(err, "list virtual hosts")
 }
 
 // Access reads all users, tokens and sessions. The result is at least as new as any version read before the call.
@@ -155,7 +157,7 @@ func (q *Queries) Access(ctx context.Context) (a Access, err error) {
 	if a.Tokens, err = q.Tokens(ctx, ""); err != nil {
 		return a, err
 	}
-	sessions, err := collect(ctx, q.pool, pgx.RowToStructByPos[Token], userSessionsSQL)
+	sessions, err := stmt.Collect(ctx, q.pool, pgx.RowToStructByPos[Token], userSessionsSQL)
 	a.Tokens = append(a.Tokens, sessions...)
-	return a, wrapPgError(err, "list sessions")
+	return a, stmt.Wrap(err, "list sessions")
 }

@@ -7,6 +7,8 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"leat/eventstore"
+	"leat/queries/internal/request"
+	"leat/queries/internal/stmt"
 )
 
 // Appended is a message that an earlier append has stored.
@@ -43,12 +45,12 @@ order by s.n`
 // Appended returns the messages that an earlier append stored under a key. It looks them up by the dedup IDs that
 // clients assign ("<id>/0", "<id>/1" and so on), so it works only within the stream's dedup window.
 func (q *Queries) Appended(ctx context.Context, stream, key, id string) ([]Appended, error) {
-	if checkText("stream", stream) != nil {
-		return nil, channelNotFound(stream)
+	if request.CheckText("stream", stream) != nil {
+		return nil, request.ChannelNotFound(stream)
 	}
-	if err := errors.Join(checkText("key", key), checkText("dedupId", id)); err != nil {
+	if err := errors.Join(request.CheckText("key", key), request.CheckText("dedupId", id)); err != nil {
 		return nil, err
 	}
-	found, err := queryWithGenericPlan(ctx, q.pool, pgx.RowToStructByPos[Appended], appendedByDedupIDSQL, stream, key, id)
-	return found, wrapPgError(err, "look up a dedup ID in stream %q", stream)
+	found, err := stmt.WithGenericPlan(ctx, q.pool, pgx.RowToStructByPos[Appended], appendedByDedupIDSQL, stream, key, id)
+	return found, stmt.Wrap(err, "look up a dedup ID in stream %q", stream)
 }

@@ -7,6 +7,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"leat/eventstore"
+	"leat/queries/internal/stmt"
 )
 
 // Archive is the state of continuous archiving.
@@ -61,9 +62,9 @@ from lagging a`
 
 // Archive returns the state of continuous archiving, or nil if it is off.
 func (q *Queries) Archive(ctx context.Context) (*Archive, error) {
-	found, err := collect(ctx, q.pool, pgx.RowToAddrOfStructByPos[Archive], archiveStatusSQL)
+	found, err := stmt.Collect(ctx, q.pool, pgx.RowToAddrOfStructByPos[Archive], archiveStatusSQL)
 	if err != nil || len(found) == 0 {
-		return nil, wrapPgError(err, "read the state of the archive")
+		return nil, stmt.Wrap(err, "read the state of the archive")
 	}
 	return found[0], nil
 }

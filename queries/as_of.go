@@ -12,6 +12,7 @@ import (
 	"leat/eventstore"
 	"leat/queries/internal/history"
 	"leat/queries/internal/request"
+	"leat/queries/internal/stmt"
 )
 
 // asOfTimeout is the timeout for a point-in-time query, which has to read the log.
@@ -27,7 +28,7 @@ where c.name = $2
 // channelAt returns the channel that had the name at the moment.
 func (q *Queries) channelAt(ctx context.Context, name string, m Moment) (channelRef, error) {
 	missing := eventstore.NewError(eventstore.ChannelNotFound, "There was no channel %.300q at position %d.", name, m.Position)
-	if checkText("channel", name) != nil {
+	if request.CheckText("channel", name) != nil {
 		return channelRef{}, missing
 	}
 	rows, err := q.pool.Query(ctx, channelAtSQL, m.Position, name)
@@ -61,17 +62,17 @@ with chosen as materialized (
     where c.id = any (array(table chosen))
 ), folded as (
     select f.*,
-           f.state = ` + sqlReady + ` or (f.state = ` + sqlDelayed + ` and f.due_at <= $3) as is_ready
+           f.state = ` + stmt.Ready + ` or (f.state = ` + stmt.Delayed + ` and f.due_at <= $3) as is_ready
     from leat_core.counts_at($1, array(select c.id from living c where c.kind = 'queue')) f
 ), counts as materialized (
     select f.channel_id,
            sum(f.messages) filter (where f.is_ready) as ready,
-           sum(f.messages) filter (where f.state = ` + sqlDelayed + ` and not f.is_ready) as delayed,
-           sum(f.messages) filter (where f.state = ` + sqlDelayed + ` and not f.is_ready and f.attempts > 0) as retrying,
-           sum(f.messages) filter (where f.state = ` + sqlInFlight + `) as in_flight,
-           sum(f.messages) filter (where f.state = ` + sqlDead + `) as dead,
+           sum(f.messages) filter (where f.state = ` + stmt.Delayed + ` and not f.is_ready) as delayed,
+           sum(f.messages) filter (where f.state = ` + stmt.Delayed + ` and not f.is_ready and f.attempts > 0) as retrying,
+           sum(f.messages) filter (where f.state = ` + stmt.InFlight + `) as in_flight,
+           sum(f.messages) filter (where f.state = ` + stmt.Dead + `) as dead,
            min(f.id) filter (where f.is_ready) as oldest,
-           min(f.delivery) filter (where f.state = ` + sqlInFlight + `) as oldest_delivery
+           min(f.delivery) filter (where f.state = ` + stmt.InFlight + `) as oldest_delivery
     from folded f
     group by f.channel_id
 ), open as materialized (
@@ -105,17 +106,17 @@ func (q *Queries) ChannelsAsOf(ctx context.Context, m Moment) ([]ChannelStatus, 
 		err = q.db.CheckSettingsKnown(ctx, m, nil)
 	}
 	if err != nil {
-		return nil, wrapPgError(err, "list channels as of %d", m.Position)
+		return nil, stmt.Wrap(err, "list channels as of %d", m.Position)
 	}
 	channels, err := queryAsOf(ctx, q, m, scanChannel, channelsAsOfSQL, m.Position, nil, m.At)
-	return channels, wrapPgError(err, "list channels as of %d", m.Position)
+	return channels, stmt.Wrap(err, "list channels as of %d", m.Position)
 }
 
 // ChannelAsOf returns the queue or exchange that had the name at the moment.
 func (q *Queries) ChannelAsOf(ctx context.Context, name string, m Moment) (c ChannelStatus, err error) {
 	found, err := q.channelAt(ctx, name, m)
 	if err == nil && found.Kind == kindStream {
-		err = invalidFieldError("asOf", "is for queues and exchanges: a stream keeps its own past, so read it from a time on")
+		err = request.InvalidField("asOf", "is for queues and exchanges: a stream keeps its own past, so read it from a time on")
 	}
 	if err == nil {
 		err = q.db.CheckReconstructable(ctx, m, &found.ID)
@@ -124,11 +125,11 @@ func (q *Queries) ChannelAsOf(ctx context.Context, name string, m Moment) (c Cha
 		err = q.db.CheckSettingsKnown(ctx, m, &found.ID)
 	}
 	if err != nil {
-		return c, wrapPgError(err, "look at channel %q as of %d", name, m.Position)
+		return c, stmt.Wrap(err, "look at channel %q as of %d", name, m.Position)
 	}
 	channels, err := queryAsOf(ctx, q, m, scanChannel, channelsAsOfSQL, m.Position, found.ID, m.At)
 	if err != nil {
-		return c, wrapPgError(err, "look at channel %q as of %d", name, m.Position)
+		return c, stmt.Wrap(err, "look at channel %q as of %d", name, m.Position)
 	}
 	return channels[0], nil
 }
@@ -187,7 +188,7 @@ func (q *Queries) circuitsAsOf(ctx context.Context, f CircuitsFilter, after requ
 	if err := q.db.CheckReconstructable(ctx, *f.AsOf, channel); err != nil {
 		return nil, err
 	}
-	return queryAsOf(ctx, q, *f.AsOf, pgx.RowToStructByPos[Circuit], circuitsAsOfSQL, f.AsOf.Position, channel, f.RoutingKey, nullIfEmpty(f.State),
+	return queryAsOf(ctx, q, *f.AsOf, pgx.RowToStructByPos[Circuit], circuitsAsOfSQL, f.AsOf.Position, channel, f.RoutingKey, stmt.NullIfEmpty(f.State),
 		after.SortNumber, after.SortText, limit+1)
 }
 
@@ -199,7 +200,7 @@ select set_config('statement_timeout', $1, true), set_config('jit', 'off', true)
 // queryAsOf runs a point-in-time query and collects its rows.
 func queryAsOf[T any](ctx context.Context, q *Queries, m Moment, scan pgx.RowToFunc[T], sql string, args ...any) (list []T, err error) {
 	err = q.withAsOfTx(ctx, m, func(tx pgx.Tx) (err error) {
-		list, err = collect(ctx, tx, scan, sql, args...)
+		list, err = stmt.Collect(ctx, tx, scan, sql, args...)
 		return err
 	})
 	return list, err
@@ -245,6 +246,6 @@ order by c.name`
 
 // StreamsAsOf returns the names of the streams that existed at the moment, which ChannelsAsOf leaves out.
 func (q *Queries) StreamsAsOf(ctx context.Context, m Moment) ([]string, error) {
-	names, err := collect(ctx, q.pool, pgx.RowTo[string], streamsAsOfSQL, m.Position, nil)
-	return names, wrapPgError(err, "list streams as of %d", m.Position)
+	names, err := stmt.Collect(ctx, q.pool, pgx.RowTo[string], streamsAsOfSQL, m.Position, nil)
+	return names, stmt.Wrap(err, "list streams as of %d", m.Position)
 }

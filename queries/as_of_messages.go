@@ -8,6 +8,7 @@ import (
 
 	"leat/eventstore"
 	"leat/queries/internal/request"
+	"leat/queries/internal/stmt"
 )
 
 const pageEndSQL = `-- queries.pageEnd
@@ -20,7 +21,7 @@ with page as (
     select f.id, case when f.gone then 0 else coalesce(f.origin, f.id) end as origin, f.routing_key, f.rank, f.deliveries, f.due_at,
         f.expires_at, f.delivery, f.owner, f.cause, f.died_at, f.headers, f.shown
     from leat_core.messages_at($11, $12, array[$1::integer], int8range($2, $13, '(]'), $4::smallint,
-        case when $10::text is null and ($4 = ` + sqlDead + ` or num_nonnulls(variadic $7::text[]) + num_nonnulls($8::timestamptz, $9::timestamptz) = 0)
+        case when $10::text is null and ($4 = ` + stmt.Dead + ` or num_nonnulls(variadic $7::text[]) + num_nonnulls($8::timestamptz, $9::timestamptz) = 0)
             then $3::bigint end,
         filter => row($10, ($7::text[])[1], ($7::text[])[2], ($7::text[])[3], $8, $9, null)) f
     where f.gone or (
@@ -51,8 +52,8 @@ func (q *Queries) messagesAsOf(
 			var end *eventstore.MessageID
 			err := tx.QueryRow(ctx, pageEndSQL, m.Position, channel, after, state, wanted).Scan(&end)
 			if err == nil {
-				rows, err = collect(ctx, tx, withTotal(scanMessage), messagesAsOfSQL, channel, after, limit+1, state, f.Payload, maxPageBytes,
-					f.deadLetterCauseArg(), optionalTime(f.DiedAfter), optionalTime(f.DiedBefore), f.RoutingKey, m.Position, m.At, end)
+				rows, err = stmt.Collect(ctx, tx, withTotal(scanMessage), messagesAsOfSQL, channel, after, limit+1, state, f.Payload, request.MaxPageBytes,
+					f.deadLetterCauseArg(), stmt.OptionalTime(f.DiedAfter), stmt.OptionalTime(f.DiedBefore), f.RoutingKey, m.Position, m.At, end)
 			}
 			if err != nil || end == nil || len(rows) > 0 && rows[0].total > limit {
 				return err

@@ -7,6 +7,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"leat/eventstore"
+	"leat/queries/internal/stmt"
 )
 
 // Backlog says whether the messages of a queue are being consumed.
@@ -41,28 +42,28 @@ with runs as (
     from leat.channels c
     cross join lateral (
         with first_delayed as materialized (
-            select r.* from leat.queue_runs r where r.channel_id = c.id and r.state = ` + sqlDelayed + ` and r.first_id > 0 order by r.first_id limit 100
+            select r.* from leat.queue_runs r where r.channel_id = c.id and r.state = ` + stmt.Delayed + ` and r.first_id > 0 order by r.first_id limit 100
         ), held as materialized (
-            (select r.* from leat.queue_runs r where r.channel_id = c.id and r.state = ` + sqlInFlight + ` and r.first_id > 0 order by r.delivery limit 100)
+            (select r.* from leat.queue_runs r where r.channel_id = c.id and r.state = ` + stmt.InFlight + ` and r.first_id > 0 order by r.delivery limit 100)
             union all
             select r.* from first_delayed r
             union all -- retries may be behind many messages that are scheduled for later
             select r.*
             from (
                 select r.* from leat.queue_runs r
-                where r.channel_id = c.id and r.state = ` + sqlDelayed + ` and r.first_id > 0 and r.first_id > (select max(f.first_id) from first_delayed f)
+                where r.channel_id = c.id and r.state = ` + stmt.Delayed + ` and r.first_id > 0 and r.first_id > (select max(f.first_id) from first_delayed f)
                 order by r.first_id desc limit 100
             ) r
             where r.deliveries > 0
         )
-        select r.* from held r where r.state = ` + sqlInFlight + ` or not r.fifo
+        select r.* from held r where r.state = ` + stmt.InFlight + ` or not r.fifo
         union all
-        (select r.* from leat.queue_runs r where r.channel_id = c.id and r.state = ` + sqlDead + ` and r.died_at is not null order by r.died_at desc limit 100)
+        (select r.* from leat.queue_runs r where r.channel_id = c.id and r.state = ` + stmt.Dead + ` and r.died_at is not null order by r.died_at desc limit 100)
         union all
         select r.*
         from generate_series(least(0, 9 - c.max_priority), 9) p (rank)
         cross join lateral (
-            select r.* from leat.queue_runs r where r.channel_id = c.id and r.state = ` + sqlReady + ` and not r.fifo and r.rank = p.rank::smallint
+            select r.* from leat.queue_runs r where r.channel_id = c.id and r.state = ` + stmt.Ready + ` and not r.fifo and r.rank = p.rank::smallint
             order by r.first_id limit 100
         ) r
         where c.mode <> 'fifo'
@@ -71,11 +72,11 @@ with runs as (
         from (
             select h.routing_key from held h where h.fifo
             union
-            (select l.routing_key from leat.lanes l where l.channel_id = c.id and l.state = ` + sqlLaneReady + ` order by l.head_id limit 100)
+            (select l.routing_key from leat.lanes l where l.channel_id = c.id and l.state = ` + stmt.LaneReady + ` order by l.head_id limit 100)
         ) k
         cross join lateral (
             select r.* from leat.queue_runs r
-            where r.channel_id = c.id and r.state <= ` + sqlDelayed + ` and (r.state = ` + sqlDelayed + ` and not r.fifo)::integer = 0 and r.routing_key = k.routing_key
+            where r.channel_id = c.id and r.state <= ` + stmt.Delayed + ` and (r.state = ` + stmt.Delayed + ` and not r.fifo)::integer = 0 and r.routing_key = k.routing_key
             order by r.rank, r.first_id limit 10
         ) r
     ) r
@@ -89,12 +90,12 @@ with runs as (
 const backlogsOfRunsSQL = `
 counts as materialized (
     select r.channel_id, ` + messageCountColumnsSQL + `,
-           sum(cardinality(r.ids)) filter (where r.state = ` + sqlDead + ` and r.died_at > statement_timestamp() - $1::interval) as new_dead,
-           sum(cardinality(r.ids)) filter (where r.state <= ` + sqlDelayed + ` and r.deliveries > 0) as failed_waiting,
-           sum(cardinality(r.ids)) filter (where r.state = ` + sqlInFlight + ` and r.deliveries > 1) as failed_in_flight,
-           min(r.first_id) filter (where r.state = ` + sqlReady + ` and r.due_at is null) as first_ready,
+           sum(cardinality(r.ids)) filter (where r.state = ` + stmt.Dead + ` and r.died_at > statement_timestamp() - $1::interval) as new_dead,
+           sum(cardinality(r.ids)) filter (where r.state <= ` + stmt.Delayed + ` and r.deliveries > 0) as failed_waiting,
+           sum(cardinality(r.ids)) filter (where r.state = ` + stmt.InFlight + ` and r.deliveries > 1) as failed_in_flight,
+           min(r.first_id) filter (where r.state = ` + stmt.Ready + ` and r.due_at is null) as first_ready,
            min(array[(date_part('epoch', r.due_at) * 1000)::bigint, r.first_id])
-               filter (where r.state <= ` + sqlDelayed + ` and r.due_at <= statement_timestamp()) as first_due
+               filter (where r.state <= ` + stmt.Delayed + ` and r.due_at <= statement_timestamp()) as first_due
     from runs r
     group by r.channel_id
 )
@@ -155,8 +156,8 @@ func (q *Queries) backlogs(ctx context.Context, sql string, recent time.Duration
 		if _, err := tx.Exec(ctx, preferHashAggregateSQL); err != nil {
 			return err
 		}
-		list, err = collect(ctx, tx, pgx.RowToStructByPos[Backlog], sql, recent)
+		list, err = stmt.Collect(ctx, tx, pgx.RowToStructByPos[Backlog], sql, recent)
 		return err
 	})
-	return list, wrapPgError(err, "read the backlogs of queues")
+	return list, stmt.Wrap(err, "read the backlogs of queues")
 }

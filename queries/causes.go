@@ -8,6 +8,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"leat/eventstore"
+	"leat/queries/internal/request"
 	"leat/queries/internal/stmt"
 	"leat/queries/internal/trace"
 )
@@ -44,7 +45,7 @@ func (q *Queries) Runaway(ctx context.Context) (chain *Runaway, err error) {
 	for ; len(latest) > 0 && chain == nil && err == nil; latest = latest[1:] {
 		chain, err = q.detectRunawayChain(ctx, latest[0])
 	}
-	return chain, wrapPgError(err, "look for chains of causes that run away")
+	return chain, stmt.Wrap(err, "look for chains of causes that run away")
 }
 
 // detectRunawayChain checks whether a message ends a runaway chain of messages causing further messages. It walks backwards,
@@ -111,10 +112,10 @@ limit $4`
 
 // ObservedFlows returns the MaxLimit busiest flows between channels that still exist, and whether these are all.
 func (q *Queries) ObservedFlows(ctx context.Context, f ObservedFlowsFilter) (flows []ObservedFlow, complete bool, err error) {
-	if err := checkText("channel", f.Channel); err != nil {
+	if err := request.CheckText("channel", f.Channel); err != nil {
 		return nil, false, err
 	}
 	flows, err = stmt.WithPlanSettings(ctx, q.pool, pgx.RowToStructByPos[ObservedFlow], observedFlowsSQL,
-		optionalTime(f.Since), int32s(f.Channels), nullIfEmpty(f.Channel), MaxLimit+1)
-	return flows[:min(len(flows), MaxLimit)], len(flows) <= MaxLimit, wrapPgError(err, "list the flows between channels")
+		stmt.OptionalTime(f.Since), stmt.Int32s(f.Channels), stmt.NullIfEmpty(f.Channel), MaxLimit+1)
+	return flows[:min(len(flows), MaxLimit)], len(flows) <= MaxLimit, stmt.Wrap(err, "list the flows between channels")
 }

@@ -10,6 +10,7 @@ import (
 
 	"leat/eventstore"
 	"leat/queries/internal/request"
+	"leat/queries/internal/stmt"
 )
 
 // ChannelStatus is a channel with the numbers of its messages.
@@ -127,11 +128,11 @@ const channelSQL = `-- queries.Channel
 with counts as materialized (
     select r.channel_id, ` + messageCountColumnsSQL + `
     from (
-        select * from leat.queue_runs r where r.channel_id = $1 and r.state <= ` + sqlDelayed + `
+        select * from leat.queue_runs r where r.channel_id = $1 and r.state <= ` + stmt.Delayed + `
         union all
         select * from leat_core.leased_runs($1, null)
         union all
-        select * from leat.queue_runs r where r.channel_id = $1 and r.state = ` + sqlDead + `
+        select * from leat.queue_runs r where r.channel_id = $1 and r.state = ` + stmt.Dead + `
     ) r
     group by r.channel_id
 )
@@ -142,13 +143,13 @@ select case when s.first_offset > 0 then greatest(
 where c.deleted_at is null
   and c.id = $1`
 
-const messageCountColumnsSQL = `sum(cardinality(r.ids)) filter (where r.state = ` + sqlReady + ` or (r.state = ` + sqlDelayed + ` and r.due_at <= statement_timestamp())) as ready,
-        sum(cardinality(r.ids)) filter (where r.state = ` + sqlDelayed + ` and r.due_at > statement_timestamp()) as delayed,
-        sum(cardinality(r.ids)) filter (where r.state = ` + sqlDelayed + ` and r.deliveries > 0 and r.due_at > statement_timestamp()) as retrying,
-        sum(cardinality(r.ids)) filter (where r.state = ` + sqlInFlight + `) as in_flight,
-        sum(cardinality(r.ids)) filter (where r.state = ` + sqlDead + `) as dead,
-        min(r.first_id) filter (where r.state = ` + sqlReady + ` or (r.state = ` + sqlDelayed + ` and r.due_at <= statement_timestamp())) as oldest,
-        min(r.delivery) filter (where r.state = ` + sqlInFlight + `) as oldest_delivery`
+const messageCountColumnsSQL = `sum(cardinality(r.ids)) filter (where r.state = ` + stmt.Ready + ` or (r.state = ` + stmt.Delayed + ` and r.due_at <= statement_timestamp())) as ready,
+        sum(cardinality(r.ids)) filter (where r.state = ` + stmt.Delayed + ` and r.due_at > statement_timestamp()) as delayed,
+        sum(cardinality(r.ids)) filter (where r.state = ` + stmt.Delayed + ` and r.deliveries > 0 and r.due_at > statement_timestamp()) as retrying,
+        sum(cardinality(r.ids)) filter (where r.state = ` + stmt.InFlight + `) as in_flight,
+        sum(cardinality(r.ids)) filter (where r.state = ` + stmt.Dead + `) as dead,
+        min(r.first_id) filter (where r.state = ` + stmt.Ready + ` or (r.state = ` + stmt.Delayed + ` and r.due_at <= statement_timestamp())) as oldest,
+        min(r.delivery) filter (where r.state = ` + stmt.InFlight + `) as oldest_delivery`
 
 // The epoch column inlines leat_core.epoch_of, because calling it for 10,000 channels takes 0.3 s.
 const channelColumnsSQL = `c.id,
@@ -205,15 +206,15 @@ select set_config('enable_sort', 'off', true)`
 func (q *Queries) Channels(ctx context.Context, f ChannelsFilter) (page ChannelPage, err error) {
 	switch {
 	case f.Limit < 0 || f.Limit > MaxLimit:
-		return page, invalidFieldError("limit", "must be from 1 to %d", MaxLimit)
+		return page, request.InvalidField("limit", "must be from 1 to %d", MaxLimit)
 	case f.Kind != "" && !slices.Contains([]string{kindQueue, kindStream, kindExchange}, f.Kind):
-		return page, invalidFieldError("kind", "must be queue, stream or exchange")
+		return page, request.InvalidField("kind", "must be queue, stream or exchange")
 	case f.Sort == "":
 		f.Sort = channelSorts[0]
 	case !slices.Contains(channelSorts, f.Sort):
-		return page, invalidFieldError("sort", "must be one of %s", strings.Join(channelSorts, ", "))
+		return page, request.InvalidField("sort", "must be one of %s", strings.Join(channelSorts, ", "))
 	}
-	if err := checkText("search", f.Search); err != nil {
+	if err := request.CheckText("search", f.Search); err != nil {
 		return page, err
 	}
 	prefix := f.Sort + "."
@@ -229,10 +230,10 @@ func (q *Queries) Channels(ctx context.Context, f ChannelsFilter) (page ChannelP
 		if _, err := tx.Exec(ctx, preferHashAggregateSQL); err != nil {
 			return err
 		}
-		page.Channels, err = collect(ctx, tx, func(row pgx.CollectableRow) (c ChannelStatus, err error) {
+		page.Channels, err = stmt.Collect(ctx, tx, func(row pgx.CollectableRow) (c ChannelStatus, err error) {
 			err = row.Scan(slices.Concat([]any{&page.Total}, page.Sum.countScanTargets(), []any{&c.sortKey}, c.scanTargets())...)
 			return c, err
-		}, channelsSQL, int32s(f.Channels), nullIfEmpty(f.Search), nullIfEmpty(f.Kind), f.Sort, after.SortNumber, after.SortText, limit)
+		}, channelsSQL, stmt.Int32s(f.Channels), stmt.NullIfEmpty(f.Search), stmt.NullIfEmpty(f.Kind), f.Sort, after.SortNumber, after.SortText, limit)
 		return err
 	})
 	if err == nil && len(page.Channels) == 0 && f.Cursor != "" { // an empty page has no row to carry the totals, so get them from the first page
@@ -245,7 +246,7 @@ func (q *Queries) Channels(ctx context.Context, f ChannelsFilter) (page ChannelP
 		last := page.Channels[f.Limit-1]
 		page.Next = request.KeysetCursor{SortNumber: last.sortKey, SortText: last.Name}.Encode(prefix)
 	}
-	return page, wrapPgError(err, "list channels")
+	return page, stmt.Wrap(err, "list channels")
 }
 
 // Channel returns one channel.
@@ -263,10 +264,10 @@ func (q *Queries) Channel(ctx context.Context, name string) (ChannelStatus, erro
 		channel, err = rowOrNotFound(rows, func(row pgx.CollectableRow) (c ChannelStatus, err error) {
 			err = row.Scan(append([]any{&c.Stream.TrimmedUntil}, c.scanTargets()...)...)
 			return c, err
-		}, channelNotFound(name))
+		}, request.ChannelNotFound(name))
 		return err
 	})
-	return channel, wrapPgError(err, "look at channel %q", name)
+	return channel, stmt.Wrap(err, "look at channel %q", name)
 }
 
 // countScanTargets returns the scan destinations for the message counts.
@@ -291,13 +292,13 @@ where c.name = $1
   and c.deleted_at is null`
 
 // channelID returns the id of a channel.
-func channelID(ctx context.Context, tx querier, name string) (eventstore.ChannelID, error) {
+func channelID(ctx context.Context, tx stmt.Querier, name string) (eventstore.ChannelID, error) {
 	c, err := findChannel(ctx, tx, name)
 	return c.ID, err
 }
 
 // queueID returns the id of a queue.
-func queueID(ctx context.Context, tx querier, name string) (eventstore.ChannelID, error) {
+func queueID(ctx context.Context, tx stmt.Querier, name string) (eventstore.ChannelID, error) {
 	c, err := findChannel(ctx, tx, name)
 	switch {
 	case err != nil:
@@ -323,13 +324,13 @@ type channelRef struct {
 
 // findChannel finds a channel by its name. If PostgreSQL cannot store the name, there is no
 // such channel.
-func findChannel(ctx context.Context, tx querier, name string) (channelRef, error) {
-	if checkText("channel", name) != nil {
-		return channelRef{}, channelNotFound(name)
+func findChannel(ctx context.Context, tx stmt.Querier, name string) (channelRef, error) {
+	if request.CheckText("channel", name) != nil {
+		return channelRef{}, request.ChannelNotFound(name)
 	}
 	rows, err := tx.Query(ctx, channelIDSQL, name)
 	if err != nil {
 		return channelRef{}, err
 	}
-	return rowOrNotFound(rows, pgx.RowToStructByPos[channelRef], channelNotFound(name))
+	return rowOrNotFound(rows, pgx.RowToStructByPos[channelRef], request.ChannelNotFound(name))
 }

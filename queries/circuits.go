@@ -10,6 +10,7 @@ import (
 
 	"leat/eventstore"
 	"leat/queries/internal/request"
+	"leat/queries/internal/stmt"
 )
 
 // States of a circuit that is not closed.
@@ -87,15 +88,15 @@ func (q *Queries) Circuits(ctx context.Context, f CircuitsFilter) (page []Circui
 	if err != nil {
 		return nil, "", err
 	}
-	limit, err := checkLimit(f.Limit)
+	limit, err := request.CheckLimit(f.Limit)
 	if err != nil {
 		return nil, "", err
 	}
 	if f.State != "" && !slices.Contains(circuitStates, f.State) {
-		return nil, "", invalidFieldError("state", "must be open, halfOpen or closing")
+		return nil, "", request.InvalidField("state", "must be open, halfOpen or closing")
 	}
 	if f.RoutingKey != nil {
-		if err := checkText("routingKey", *f.RoutingKey); err != nil {
+		if err := request.CheckText("routingKey", *f.RoutingKey); err != nil {
 			return nil, "", err
 		}
 	}
@@ -105,7 +106,7 @@ func (q *Queries) Circuits(ctx context.Context, f CircuitsFilter) (page []Circui
 		page, err = q.currentCircuits(ctx, f, after, limit)
 	}
 	if err != nil {
-		return nil, "", wrapPgError(err, "list circuits")
+		return nil, "", stmt.Wrap(err, "list circuits")
 	}
 	if len(page) > limit {
 		page = page[:limit]
@@ -115,7 +116,7 @@ func (q *Queries) Circuits(ctx context.Context, f CircuitsFilter) (page []Circui
 	if f.AsOf == nil {
 		err = q.fillDeadLetterCounts(ctx, page)
 	}
-	return page, next, wrapPgError(err, "list circuits")
+	return page, next, stmt.Wrap(err, "list circuits")
 }
 
 const circuitDeadLettersSQL = `-- queries.circuitDeadLetters
@@ -135,7 +136,7 @@ cross join lateral (
                leat_core.expires_on_close(r.cause, statement_timestamp()) as expired,
                (r.cause ->> 'expiresAt')::timestamptz as expires_at
         from leat.queue_runs r
-        where r.channel_id = k.channel_id and r.routing_key = k.routing_key and r.state = ` + sqlDead + ` and r.fifo
+        where r.channel_id = k.channel_id and r.routing_key = k.routing_key and r.state = ` + stmt.Dead + ` and r.fifo
         offset 0
     ) r
 ) d
@@ -151,7 +152,7 @@ func (q *Queries) fillDeadLetterCounts(ctx context.Context, page []Circuit) erro
 		channels[i], keys[i] = int32(c.ChannelID), c.RoutingKey
 	}
 	err := q.readViews(ctx, func(tx pgx.Tx) error {
-		counts, err := collect(ctx, tx, pgx.RowToStructByPos[CircuitCounts], circuitDeadLettersSQL, channels, keys)
+		counts, err := stmt.Collect(ctx, tx, pgx.RowToStructByPos[CircuitCounts], circuitDeadLettersSQL, channels, keys)
 		for i, n := range counts {
 			page[i].Counts = &n
 			page[i].Dead = new(n.Failed + n.Held + n.Skipped)
@@ -169,8 +170,8 @@ func (q *Queries) currentCircuits(ctx context.Context, f CircuitsFilter, after r
 	if err != nil {
 		return nil, err
 	}
-	return collect(ctx, q.pool, pgx.RowToStructByPos[Circuit], circuitsSQL,
-		channel, f.RoutingKey, nullIfEmpty(f.State), after.SortNumber, after.SortText, limit+1)
+	return stmt.Collect(ctx, q.pool, pgx.RowToStructByPos[Circuit], circuitsSQL,
+		channel, f.RoutingKey, stmt.NullIfEmpty(f.State), after.SortNumber, after.SortText, limit+1)
 }
 
 // deadKindsSQL returns no rows for a standard queue.
@@ -183,14 +184,14 @@ cross join lateral unnest(k.ids) m (id)
 cross join lateral (
     select leat_core.dead_kind(r, c) as kind
     from leat.queue_runs r
-    where r.channel_id = q.id and r.routing_key = k.key and r.state = ` + sqlDead + ` and r.fifo and r.first_id <= m.id and m.id = any (r.ids)
+    where r.channel_id = q.id and r.routing_key = k.key and r.state = ` + stmt.Dead + ` and r.fifo and r.first_id <= m.id and m.id = any (r.ids)
     order by r.first_id desc
     limit 1
 ) r
 where q.name = $1 and q.deleted_at is null and q.mode = 'fifo'`
 
 // fillDeadKinds sets the kind of those messages that are dead letters of a FIFO queue.
-func fillDeadKinds(ctx context.Context, tx querier, queue string, messages ...*Message) error {
+func fillDeadKinds(ctx context.Context, tx stmt.Querier, queue string, messages ...*Message) error {
 	var (
 		keys []string
 		ids  []int64
@@ -210,7 +211,7 @@ func fillDeadKinds(ctx context.Context, tx querier, queue string, messages ...*M
 		ID   eventstore.MessageID
 		Kind string
 	}
-	kinds, err := collect(ctx, tx, pgx.RowToStructByPos[deadKind], deadKindsSQL, queue, keys, ids)
+	kinds, err := stmt.Collect(ctx, tx, pgx.RowToStructByPos[deadKind], deadKindsSQL, queue, keys, ids)
 	for _, k := range kinds {
 		dead[k.ID].DeadKind = k.Kind
 	}

@@ -9,6 +9,8 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"leat/eventstore"
+	"leat/queries/internal/request"
+	"leat/queries/internal/stmt"
 )
 
 // DeadLettersFilter selects dead letters of a queue.
@@ -123,7 +125,7 @@ from (
         from (
             select r.*
             from leat.queue_runs r
-            where r.state = ` + sqlDead + `
+            where r.state = ` + stmt.Dead + `
               and ($1::integer[] is null or r.channel_id = any ($1))
               and ($3::text is null or r.routing_key = $3)
               and ` + deadLetterCauseFilterSQL + `
@@ -149,7 +151,7 @@ order by g.messages desc,
 // a second. If there are so many that it would take longer, only some of them are counted.
 func (q *Queries) DeadLetterGroups(ctx context.Context, f DeadLetterGroupsFilter) (DeadLetterGroups, error) {
 	var err error
-	if f.Limit, err = checkLimit(f.Limit); err != nil {
+	if f.Limit, err = request.CheckLimit(f.Limit); err != nil {
 		return DeadLetterGroups{}, err
 	}
 	messages := f.toMessagesFilter()
@@ -161,7 +163,7 @@ func (q *Queries) DeadLetterGroups(ctx context.Context, f DeadLetterGroupsFilter
 		groups, err := q.deadLetterGroups(ctx, &f, messages.deadLetterCauseArg(), most)
 		possible := int(float64(most) * float64(q.deadLetterScanBudget) / float64(time.Since(begin)))
 		if err != nil || groups.Complete || most > q.deadLetterSampleRows || possible < 2*most {
-			return groups, wrapPgError(err, "count dead letters")
+			return groups, stmt.Wrap(err, "count dead letters")
 		}
 		most = possible
 	}
@@ -170,7 +172,7 @@ func (q *Queries) DeadLetterGroups(ctx context.Context, f DeadLetterGroupsFilter
 // deadLetterGroups counts dead letters, reading at most the given number of rows of leat.queue_runs.
 func (q *Queries) deadLetterGroups(ctx context.Context, f *DeadLetterGroupsFilter, cause []*string, most int) (found DeadLetterGroups, err error) {
 	err = q.readViews(ctx, func(tx pgx.Tx) error {
-		channels := int32s(f.Channels)
+		channels := stmt.Int32s(f.Channels)
 		if f.Queue != "" {
 			id, err := queueID(ctx, tx, f.Queue)
 			if err != nil {
@@ -178,13 +180,13 @@ func (q *Queries) deadLetterGroups(ctx context.Context, f *DeadLetterGroupsFilte
 			}
 			channels = []int32{int32(id)}
 		}
-		for _, sql := range []string{preferBitmapScanSQL, customPlanSQL} {
+		for _, sql := range []string{preferBitmapScanSQL, stmt.CustomPlanSQL} {
 			if _, err := tx.Exec(ctx, sql); err != nil {
 				return err
 			}
 		}
 		runs := 0
-		divided, err := collect(ctx, tx, func(row pgx.CollectableRow) ([]DeadLetterGroup, error) {
+		divided, err := stmt.Collect(ctx, tx, func(row pgx.CollectableRow) ([]DeadLetterGroup, error) {
 			var (
 				g       DeadLetterGroup
 				reasons []*exactReason
@@ -196,7 +198,7 @@ func (q *Queries) deadLetterGroups(ctx context.Context, f *DeadLetterGroupsFilte
 				return nil, err
 			}
 			return causesOf(&g, reasons, f.Like), nil
-		}, deadLetterGroupsSQL, channels, f.ByKey, f.RoutingKey, optionalTime(f.DiedAfter), optionalTime(f.DiedBefore), most, cause, f.Limit, f.ByClass,
+		}, deadLetterGroupsSQL, channels, f.ByKey, f.RoutingKey, stmt.OptionalTime(f.DiedAfter), stmt.OptionalTime(f.DiedBefore), most, cause, f.Limit, f.ByClass,
 			f.ByCause, f.Like)
 		found.Groups = largestGroups(divided, f.Limit)
 		found.Complete = runs < most

@@ -9,6 +9,7 @@ import (
 
 	"leat/eventstore"
 	"leat/eventstore/spec"
+	"leat/queries/internal/stmt"
 )
 
 // Declared is everything that a configuration can declare.
@@ -84,7 +85,7 @@ select exists (select from leat.configuration)`
 // Configured reports whether a configuration was ever applied.
 func (q *Queries) Configured(ctx context.Context) (yes bool, err error) {
 	err = q.pool.QueryRow(ctx, hasConfigurationSQL).Scan(&yes)
-	return yes, wrapPgError(err, "look for a configuration")
+	return yes, stmt.Wrap(err, "look for a configuration")
 }
 
 // Declared reads everything that is declared. It works without the queue views.
@@ -93,44 +94,44 @@ func (q *Queries) Declared(ctx context.Context) (d Declared, err error) {
 		d, err = DeclaredIn(ctx, tx)
 		return err
 	})
-	return d, wrapPgError(err, "read what is declared")
+	return d, stmt.Wrap(err, "read what is declared")
 }
 
 // DeclaredIn reads everything that is declared, as the given transaction sees it.
 func DeclaredIn(ctx context.Context, tx pgx.Tx) (d Declared, err error) {
-	if d.Channels, err = collect(ctx, tx, scanDeclaredChannel, declaredChannelsSQL); err != nil {
+	if d.Channels, err = stmt.Collect(ctx, tx, scanDeclaredChannel, declaredChannelsSQL); err != nil {
 		return d, err
 	}
 	for len(d.Channels) > 0 && d.Channels[0].Name == "" {
 		d.New, d.Channels = append(d.New, d.Channels[0]), d.Channels[1:]
 	}
-	if d.Links, err = collect(ctx, tx, scanLink, declaredLinksSQL); err != nil {
+	if d.Links, err = stmt.Collect(ctx, tx, scanLink, declaredLinksSQL); err != nil {
 		return d, err
 	}
-	if d.Relays, err = collect(ctx, tx, pgx.RowToStructByPos[DeclaredRelay], declaredRelaysSQL); err != nil {
+	if d.Relays, err = stmt.Collect(ctx, tx, pgx.RowToStructByPos[DeclaredRelay], declaredRelaysSQL); err != nil {
 		return d, err
 	}
-	if d.Mirrors, err = collect(ctx, tx, pgx.RowToStructByPos[Mirror], mirrorsSQL); err != nil {
+	if d.Mirrors, err = stmt.Collect(ctx, tx, pgx.RowToStructByPos[Mirror], mirrorsSQL); err != nil {
 		return d, err
 	}
-	if d.Schedules, err = collect(ctx, tx, scanSchedule, schedulesSQL); err != nil {
+	if d.Schedules, err = stmt.Collect(ctx, tx, scanSchedule, schedulesSQL); err != nil {
 		return d, err
 	}
-	if d.Users, err = collect(ctx, tx, pgx.RowToStructByPos[User], usersSQL, nil); err != nil {
+	if d.Users, err = stmt.Collect(ctx, tx, pgx.RowToStructByPos[User], usersSQL, nil); err != nil {
 		return d, err
 	}
-	if d.VHosts, err = collect(ctx, tx, scanVHost, vhostsSQL); err != nil {
+	if d.VHosts, err = stmt.Collect(ctx, tx, scanVHost, vhostsSQL); err != nil {
 		return d, err
 	}
 	if past, ok := tx.(catalogAsOfTx); ok {
-		d.Points, err = collect(ctx, tx, scanDeclaredPoint, declaredPointsAsOfSQL, past.position)
+		d.Points, err = stmt.Collect(ctx, tx, scanDeclaredPoint, declaredPointsAsOfSQL, past.position)
 	} else {
-		d.Points, err = collect(ctx, tx, scanDeclaredPoint, declaredPointsSQL)
+		d.Points, err = stmt.Collect(ctx, tx, scanDeclaredPoint, declaredPointsSQL)
 	}
 	if err != nil {
 		return d, err
 	}
-	applied, err := collect(ctx, tx, pgx.RowToAddrOfStructByPos[Configuration], configurationSQL)
+	applied, err := stmt.Collect(ctx, tx, pgx.RowToAddrOfStructByPos[Configuration], configurationSQL)
 	if len(applied) > 0 {
 		d.Applied = applied[0]
 	}
@@ -152,5 +153,5 @@ where c.name = $1
 // tx.
 func Outdated(ctx context.Context, tx pgx.Tx, channel string) (messages int64, err error) {
 	err = tx.QueryRow(ctx, beyondRetentionSQL, channel).Scan(&messages)
-	return messages, wrapPgError(err, "look for messages that are too old in %s", channel)
+	return messages, stmt.Wrap(err, "look for messages that are too old in %s", channel)
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"leat/eventstore"
+	"leat/queries/internal/stmt"
 )
 
 // DeclaredAsOf returns the declared configuration at a past moment, computed from the log. Progress, failures and
@@ -26,7 +27,7 @@ func (q *Queries) DeclaredAsOf(ctx context.Context, m Moment) (d Declared, err e
 		d, err = DeclaredIn(ctx, catalogAsOfTx{tx, m.Position})
 		return err
 	})
-	return d, wrapPgError(err, "read what was declared at position %d", m.Position)
+	return d, stmt.Wrap(err, "read what was declared at position %d", m.Position)
 }
 
 // asOfPlannerSettingsSQL disables nested loops and JIT, because tables reconstructed from the log have no indexes or statistics.

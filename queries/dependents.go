@@ -6,6 +6,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"leat/eventstore"
+	"leat/queries/internal/stmt"
 )
 
 // Dependent is something that is deleted with a channel, or stops working without it.
@@ -43,6 +44,6 @@ order by 1, 2, 3`
 
 // Dependents lists what the deletion of a channel affects, apart from its messages and clients.
 func (q *Queries) Dependents(ctx context.Context, channel eventstore.ChannelID) ([]Dependent, error) {
-	dependents, err := collect(ctx, q.pool, pgx.RowToStructByPos[Dependent], dependentsSQL, channel)
-	return dependents, wrapPgError(err, "list what depends on channel %d", channel)
+	dependents, err := stmt.Collect(ctx, q.pool, pgx.RowToStructByPos[Dependent], dependentsSQL, channel)
+	return dependents, stmt.Wrap(err, "list what depends on channel %d", channel)
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"leat/eventstore"
+	"leat/queries/internal/stmt"
 )
 
 // Fault is something that is wrong with a database.
@@ -249,7 +250,7 @@ select leat_core.if_available('pg_stat_replication', -1::bigint) >= 0 and leat_c
 // canSeeReplication reports whether the server lets this role see its standbys and slots.
 func (q *Queries) canSeeReplication(ctx context.Context) (shown bool, err error) {
 	err = q.pool.QueryRow(ctx, canSeeReplicationSQL).Scan(&shown)
-	return shown, wrapPgError(err, "look at the standbys")
+	return shown, stmt.Wrap(err, "look at the standbys")
 }
 
 // Guarantee describes how durably a confirmed message is stored, provided that Examine finds no durability fault. It
@@ -259,7 +260,7 @@ func (q *Queries) Guarantee(ctx context.Context) (text string, err error) {
 		return "", err
 	}
 	err = q.pool.QueryRow(ctx, durabilityGuaranteeSQL).Scan(&text)
-	return text, wrapPgError(err, "look at the standbys")
+	return text, stmt.Wrap(err, "look at the standbys")
 }
 
 // Examine checks a database, its server and this role's privileges for faults. connections is a broker's maximum number
@@ -282,9 +283,9 @@ func (q *Queries) Examine(ctx context.Context, connections int, timeout time.Dur
 		if !replication && (s.sql == diagnoseStandbysSQL || s.sql == diagnoseSlotsSQL) {
 			continue
 		}
-		found, err := collect(ctx, q.pool, pgx.RowToStructByPos[Fault], s.sql, s.args...)
+		found, err := stmt.Collect(ctx, q.pool, pgx.RowToStructByPos[Fault], s.sql, s.args...)
 		if err != nil {
-			return nil, wrapPgError(err, "examine the database")
+			return nil, stmt.Wrap(err, "examine the database")
 		}
 		faults = append(faults, found...)
 	}
@@ -347,5 +348,5 @@ join leat.channels c on c.id = s.channel_id`
 // sizes. It returns "" if retention has kept nothing.
 func (q *Queries) KeptSpace(ctx context.Context) (text string, err error) {
 	err = q.pool.QueryRow(ctx, retainedDiskSpaceSQL).Scan(&text)
-	return text, wrapPgError(err, "measure the kept events")
+	return text, stmt.Wrap(err, "measure the kept events")
 }

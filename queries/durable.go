@@ -8,6 +8,8 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"leat/eventstore"
+	"leat/queries/internal/request"
+	"leat/queries/internal/stmt"
 )
 
 // DurableStream is a stream as clients of Durable Streams see it.
@@ -77,17 +79,17 @@ select exists (
 // DurableStream returns a stream. If there is none, the error is channel_not_found. But it is offset_gone if the stream
 // was deleted, and still has forks.
 func (q *Queries) DurableStream(ctx context.Context, name string) (s DurableStream, err error) {
-	if checkText("stream", name) != nil {
-		return s, channelNotFound(name)
+	if request.CheckText("stream", name) != nil {
+		return s, request.ChannelNotFound(name)
 	}
 	err = q.pool.QueryRow(ctx, durableStreamSQL, name).
 		Scan(&s.ID, &s.DurableStream, &s.DeleteAfter, &s.Closed, &s.First, &s.End, &s.Epochs, &s.Began)
 	if !errors.Is(err, pgx.ErrNoRows) {
-		return s, wrapPgError(err, "find stream %q", name)
+		return s, stmt.Wrap(err, "find stream %q", name)
 	}
 	var forked bool
 	if err := q.pool.QueryRow(ctx, hasForksSQL, name).Scan(&forked); err != nil {
-		return s, wrapPgError(err, "find forks of %q", name)
+		return s, stmt.Wrap(err, "find forks of %q", name)
 	}
 	if forked {
 		return s, eventstore.NewError(eventstore.OffsetGone, "The stream %q was deleted. It still has forks.", name)

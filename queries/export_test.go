@@ -12,6 +12,7 @@ import (
 	"leat/queries/internal/reconcile"
 	"leat/queries/internal/record"
 	"leat/queries/internal/request"
+	"leat/queries/internal/stmt"
 )
 
 // Death returns the position at which a message was dead-lettered.
@@ -80,7 +81,7 @@ func CursorAt(p eventstore.Position, backwards bool) string {
 // EffectTables returns the table leat.effects, which says how each event kind changes a message, and the copy of it
 // that queries use.
 func (q *Queries) EffectTables(ctx context.Context) (live, archived any, err error) {
-	rows, err := collect(ctx, q.pool, pgx.RowToStructByPos[record.Transition], "select kind::text, state, attempts from leat.effects")
+	rows, err := stmt.Collect(ctx, q.pool, pgx.RowToStructByPos[record.Transition], "select kind::text, state, attempts from leat.effects")
 	table := map[eventstore.Kind]record.Transition{}
 	for _, row := range rows {
 		table[row.Kind] = row

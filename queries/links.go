@@ -9,6 +9,7 @@ import (
 
 	"leat/eventstore"
 	"leat/queries/internal/request"
+	"leat/queries/internal/stmt"
 )
 
 // Link sends copies of messages from one channel to another.
@@ -69,15 +70,15 @@ func (q *Queries) Links(ctx context.Context, f LinksFilter) (page []Link, next s
 	}
 	source, err := q.optionalChannelID(ctx, f.Source)
 	if err != nil {
-		return nil, "", wrapPgError(err, "list links")
+		return nil, "", stmt.Wrap(err, "list links")
 	}
 	target, err := q.optionalChannelID(ctx, f.Target)
 	if err != nil {
-		return nil, "", wrapPgError(err, "list links")
+		return nil, "", stmt.Wrap(err, "list links")
 	}
-	page, err = collect(ctx, q.pool, scanLink, linksSQL, source, target, after, limit+1)
+	page, err = stmt.Collect(ctx, q.pool, scanLink, linksSQL, source, target, after, limit+1)
 	if err != nil {
-		return nil, "", wrapPgError(err, "list links")
+		return nil, "", stmt.Wrap(err, "list links")
 	}
 	if len(page) > limit {
 		page = page[:limit]
@@ -102,10 +103,10 @@ where l.id = $1`
 func (q *Queries) Link(ctx context.Context, id eventstore.LinkID) (Link, error) {
 	rows, err := q.pool.Query(ctx, linkSQL, id)
 	if err != nil {
-		return Link{}, wrapPgError(err, "look at link %d", id)
+		return Link{}, stmt.Wrap(err, "look at link %d", id)
 	}
 	link, err := rowOrNotFound(rows, scanLink, eventstore.NewError(eventstore.LinkNotFound, "There is no link %d.", id))
-	return link, wrapPgError(err, "look at link %d", id)
+	return link, stmt.Wrap(err, "look at link %d", id)
 }
 
 func scanLink(row pgx.CollectableRow) (l Link, err error) {

@@ -9,6 +9,7 @@ import (
 	"leat/eventstore/spec"
 	"leat/queries/internal/history"
 	"leat/queries/internal/record"
+	"leat/queries/internal/stmt"
 )
 
 // Events reads a page of the log. The second result is the cursor of the next page, or ""
@@ -37,7 +38,7 @@ func (q *Queries) FollowLog(ctx context.Context, from eventstore.Position) (*Log
 // page reads up to it, and later from the next position.
 func (q *Queries) Settled(ctx context.Context) (eventstore.Position, error) {
 	settled, err := q.store.ReplicatedPosition(ctx)
-	return settled, wrapPgError(err, "read the settled position")
+	return settled, stmt.Wrap(err, "read the settled position")
 }
 
 // MissingRanges returns the first and last positions of the log's gaps that overlap a range.

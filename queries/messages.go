@@ -11,6 +11,7 @@ import (
 	"leat/eventstore"
 	"leat/queries/internal/record"
 	"leat/queries/internal/request"
+	"leat/queries/internal/stmt"
 )
 
 // State says where a message is.
@@ -174,20 +175,20 @@ with runs as (
 
 const (
 	hasKeySQL          = `(r.routing_key = $10 or $10 = any (r.keys))`
-	matchesKeyIndexSQL = `(r.state = ` + sqlDelayed + ` and not r.fifo)::integer = d.delayed and r.rank = k.rank` // matches the columns of the index runs_key
+	matchesKeyIndexSQL = `(r.state = ` + stmt.Delayed + ` and not r.fifo)::integer = d.delayed and r.rank = k.rank` // matches the columns of the index runs_key
 )
 
 // Conditions of the partial indexes of leat.queue_runs. They also exclude states that the
 // filter does not want.
 const (
-	readyRunsSQL          = `r.state = ` + sqlReady + ` and not r.fifo and coalesce($4::smallint, ` + sqlReady + `) = ` + sqlReady
-	dueRunsSQL            = `(r.state = ` + sqlInFlight + ` or (r.state = ` + sqlDelayed + ` and not r.fifo)) and coalesce(r.state = ` + sqlDelayed + `, false) and r.due_at <= statement_timestamp() and $4::smallint = ` + sqlReady
-	delayedRunsSQL        = `r.state = ` + sqlDelayed + ` and r.first_id > 0 and coalesce(not r.fifo, false) and coalesce($4::smallint, ` + sqlDelayed + `) = ` + sqlDelayed + ` and ` + stateFilterSQL
-	fifoRunsSQL           = `r.state <= ` + sqlDelayed + ` and r.fifo and exists (select from leat.channels c where c.id = $1 and c.mode = 'fifo') and ` + waitingStateFilterSQL
-	waitingRunsSQL        = `r.state <= ` + sqlDelayed + ` and ` + waitingStateFilterSQL
-	inFlightRunsSQL       = `r.state = ` + sqlInFlight + ` and r.first_id > 0 and coalesce($4::smallint, ` + sqlInFlight + `) = ` + sqlInFlight
-	deadRunsSQL           = `r.state = ` + sqlDead + ` and coalesce($4::smallint, ` + sqlDead + `) = ` + sqlDead + ` and ` + deadLetterCauseFilterSQL + ` and ($8::timestamptz is null or r.died_at >= $8) and ($9::timestamptz is null or r.died_at < $9)`
-	waitingStateFilterSQL = `coalesce($4::smallint, ` + sqlReady + `) < ` + sqlInFlight + ` and ` + stateFilterSQL
+	readyRunsSQL          = `r.state = ` + stmt.Ready + ` and not r.fifo and coalesce($4::smallint, ` + stmt.Ready + `) = ` + stmt.Ready
+	dueRunsSQL            = `(r.state = ` + stmt.InFlight + ` or (r.state = ` + stmt.Delayed + ` and not r.fifo)) and coalesce(r.state = ` + stmt.Delayed + `, false) and r.due_at <= statement_timestamp() and $4::smallint = ` + stmt.Ready
+	delayedRunsSQL        = `r.state = ` + stmt.Delayed + ` and r.first_id > 0 and coalesce(not r.fifo, false) and coalesce($4::smallint, ` + stmt.Delayed + `) = ` + stmt.Delayed + ` and ` + stateFilterSQL
+	fifoRunsSQL           = `r.state <= ` + stmt.Delayed + ` and r.fifo and exists (select from leat.channels c where c.id = $1 and c.mode = 'fifo') and ` + waitingStateFilterSQL
+	waitingRunsSQL        = `r.state <= ` + stmt.Delayed + ` and ` + waitingStateFilterSQL
+	inFlightRunsSQL       = `r.state = ` + stmt.InFlight + ` and r.first_id > 0 and coalesce($4::smallint, ` + stmt.InFlight + `) = ` + stmt.InFlight
+	deadRunsSQL           = `r.state = ` + stmt.Dead + ` and coalesce($4::smallint, ` + stmt.Dead + `) = ` + stmt.Dead + ` and ` + deadLetterCauseFilterSQL + ` and ($8::timestamptz is null or r.died_at >= $8) and ($9::timestamptz is null or r.died_at < $9)`
+	waitingStateFilterSQL = `coalesce($4::smallint, ` + stmt.Ready + `) < ` + stmt.InFlight + ` and ` + stateFilterSQL
 )
 
 // deadLetterCauseFilterSQL filters dead letters by the reason, detail and error class in $7. A missing detail or error class is
@@ -198,7 +199,7 @@ const deadLetterCauseFilterSQL = `(($7::text[])[1] is null or cause ->> 'reason'
 
 // A due message is ready, even if the sweeper has not moved it yet.
 const (
-	effectiveStateSQL = `case when r.state = ` + sqlDelayed + ` and r.due_at <= statement_timestamp() then ` + sqlReady + ` else r.state end`
+	effectiveStateSQL = `case when r.state = ` + stmt.Delayed + ` and r.due_at <= statement_timestamp() then ` + stmt.Ready + ` else r.state end`
 	stateFilterSQL    = `($4::smallint is null or $4 = ` + effectiveStateSQL + `)`
 )
 
@@ -282,7 +283,7 @@ func (q *Queries) Messages(ctx context.Context, queue string, f MessagesFilter) 
 		rows, err = q.currentMessages(ctx, queue, f, after, limit, state)
 	}
 	if err != nil {
-		return nil, "", wrapPgError(err, "look into queue %q", queue)
+		return nil, "", stmt.Wrap(err, "look into queue %q", queue)
 	}
 	page, next = trimPage(rows, limit, func(m Message) int64 { return int64(m.ID) })
 	return setChannel(queue, page), next, nil
@@ -291,13 +292,13 @@ func (q *Queries) Messages(ctx context.Context, queue string, f MessagesFilter) 
 func (f *MessagesFilter) check() error {
 	for field, text := range map[string]*string{"routingKey": f.RoutingKey, "detail": f.Detail, "errorClass": f.ErrorClass} {
 		if text != nil {
-			if err := checkText(field, *text); err != nil {
+			if err := request.CheckText(field, *text); err != nil {
 				return err
 			}
 		}
 	}
 	if f.Reason != "" && (f.State != Dead || !eventstore.IsDeathReason(f.Reason)) {
-		return invalidFieldError("reason", "must be one of %s, of dead messages", strings.Join(eventstore.DeathReasons(), ", "))
+		return request.InvalidField("reason", "must be one of %s, of dead messages", strings.Join(eventstore.DeathReasons(), ", "))
 	}
 	return nil
 }
@@ -311,13 +312,13 @@ func (q *Queries) currentMessages(
 			return err
 		}
 		sql, args := messagesSQL, []any{
-			id, after, limit + 1, state, f.Payload, maxPageBytes, f.deadLetterCauseArg(),
-			optionalTime(f.DiedAfter), optionalTime(f.DiedBefore),
+			id, after, limit + 1, state, f.Payload, request.MaxPageBytes, f.deadLetterCauseArg(),
+			stmt.OptionalTime(f.DiedAfter), stmt.OptionalTime(f.DiedBefore),
 		}
 		if f.RoutingKey != nil {
 			sql, args = keyMessagesSQL, append(args, *f.RoutingKey)
 		}
-		rows, err = collect(ctx, tx, withTotal(scanMessage), sql, args...)
+		rows, err = stmt.Collect(ctx, tx, withTotal(scanMessage), sql, args...)
 		if err != nil {
 			return err
 		}
@@ -332,7 +333,7 @@ func (q *Queries) currentMessages(
 
 // deadLetterCauseArg returns the dead-letter filters (reason, detail and error class) as the array parameter that deadLetterCauseFilterSQL expects.
 func (f *MessagesFilter) deadLetterCauseArg() []*string {
-	return []*string{nullIfEmpty(f.Reason), f.Detail, f.ErrorClass}
+	return []*string{stmt.NullIfEmpty(f.Reason), f.Detail, f.ErrorClass}
 }
 
 // setChannel sets the channel of the messages.
@@ -353,7 +354,7 @@ func stateNumber(s State) (*int16, error) {
 			return &n, nil
 		}
 	}
-	return nil, invalidFieldError("state", "must be ready, delayed, inFlight or dead")
+	return nil, request.InvalidField("state", "must be ready, delayed, inFlight or dead")
 }
 
 func scanMessage(row pgx.CollectableRow, total *int) (m Message, err error) {

@@ -8,6 +8,8 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"leat/eventstore"
+	"leat/queries/internal/request"
+	"leat/queries/internal/stmt"
 )
 
 // Mirror copies a stream, or the log, to another broker.
@@ -55,8 +57,8 @@ order by m.name`
 
 // Mirrors lists all mirrors by name.
 func (q *Queries) Mirrors(ctx context.Context) ([]Mirror, error) {
-	mirrors, err := collect(ctx, q.pool, pgx.RowToStructByPos[Mirror], mirrorsSQL)
-	return mirrors, wrapPgError(err, "list mirrors")
+	mirrors, err := stmt.Collect(ctx, q.pool, pgx.RowToStructByPos[Mirror], mirrorsSQL)
+	return mirrors, stmt.Wrap(err, "list mirrors")
 }
 
 const mirrorSQL = `-- queries.Mirror` + mirrorColumns + `
@@ -65,15 +67,15 @@ where m.name = $1`
 // Mirror returns one mirror.
 func (q *Queries) Mirror(ctx context.Context, name string) (Mirror, error) {
 	none := eventstore.NewError(eventstore.MirrorNotFound, "There is no mirror %q.", name)
-	if checkText("mirror", name) != nil {
+	if request.CheckText("mirror", name) != nil {
 		return Mirror{}, none
 	}
 	rows, err := q.pool.Query(ctx, mirrorSQL, name)
 	if err != nil {
-		return Mirror{}, wrapPgError(err, "look at mirror %s", name)
+		return Mirror{}, stmt.Wrap(err, "look at mirror %s", name)
 	}
 	mirror, err := rowOrNotFound(rows, pgx.RowToStructByPos[Mirror], none)
-	return mirror, wrapPgError(err, "look at mirror %s", name)
+	return mirror, stmt.Wrap(err, "look at mirror %s", name)
 }
 
 const mirrorsOfBrokerSQL = `-- queries.MirrorsOf` + mirrorColumns + `
@@ -87,6 +89,6 @@ where $1 = (
 // MirrorsOf lists the mirrors that a broker has to run. The most recently started broker runs all of them, so one that
 // replaces a dead broker takes over at once.
 func (q *Queries) MirrorsOf(ctx context.Context, broker string) ([]Mirror, error) {
-	mirrors, err := collect(ctx, q.pool, pgx.RowToStructByPos[Mirror], mirrorsOfBrokerSQL, broker)
-	return mirrors, wrapPgError(err, "list the mirrors of a broker")
+	mirrors, err := stmt.Collect(ctx, q.pool, pgx.RowToStructByPos[Mirror], mirrorsOfBrokerSQL, broker)
+	return mirrors, stmt.Wrap(err, "list the mirrors of a broker")
 }

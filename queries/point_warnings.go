@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"leat/eventstore"
+	"leat/queries/internal/stmt"
 )
 
 const pointStartWarningSQL = `-- queries.PointStartWarning
@@ -21,7 +22,7 @@ func (q *Queries) PointStartWarning(ctx context.Context, p *eventstore.Point, st
 	err := q.pool.QueryRow(ctx, pointStartWarningSQL, p.Stream, p.Name, p.Next.Offset, start.Time).Scan(&inFuture, &givenUp)
 	switch {
 	case err != nil:
-		return "", wrapPgError(err, "look at point %q of %q", p.Name, p.Stream)
+		return "", stmt.Wrap(err, "look at point %q of %q", p.Name, p.Stream)
 	case inFuture:
 		return fmt.Sprintf("The time is in the future, so the point is at the end of the stream, and skips any backlog before offset %d. "+
 			"Its readers get new messages at once, without waiting for that time.", p.Next.Offset), nil
@@ -55,7 +56,7 @@ func (q *Queries) RepublishWarning(ctx context.Context, source, target string, s
 	var returnsParked bool
 	err := q.pool.QueryRow(ctx, republishWarningSQL, source, target, skipLinks).Scan(&returnsParked)
 	if err != nil || !returnsParked {
-		return "", wrapPgError(err, "look for points that park in %q", source)
+		return "", stmt.Wrap(err, "look for points that park in %q", source)
 	}
 	return "A parked message is still in its stream. Republishing it there stores it a second time: every point gets it again, " +
 		"and in a versioned stream it becomes a new version of its key. " +

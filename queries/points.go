@@ -13,6 +13,8 @@ import (
 	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 	"leat/queries/internal/align"
+	"leat/queries/internal/request"
+	"leat/queries/internal/stmt"
 )
 
 // pointColumnsSQL selects a replication point's state, with the age of its oldest uncommitted message. That message is
@@ -77,21 +79,21 @@ order by p.created_at, c.id, p.name`
 
 // AllPoints lists the replication points of all streams, the oldest first.
 func (q *Queries) AllPoints(ctx context.Context) ([]eventstore.Point, error) {
-	points, err := collect(ctx, q.pool, scanPoint, allPointsSQL)
-	return points, wrapPgError(err, "list points")
+	points, err := stmt.Collect(ctx, q.pool, scanPoint, allPointsSQL)
+	return points, stmt.Wrap(err, "list points")
 }
 
 // Points lists the replication points of a stream by name, with the members that read with
 // them now.
 func (q *Queries) Points(ctx context.Context, stream string) ([]eventstore.Point, error) {
 	points, err := q.points(ctx, pointsSQL, stream)
-	return points, wrapPgError(err, "list points of %q", stream)
+	return points, stmt.Wrap(err, "list points of %q", stream)
 }
 
 // Point returns one point of a stream.
 func (q *Queries) Point(ctx context.Context, stream, name string) (eventstore.Point, error) {
 	missing := eventstore.NewError(eventstore.PointNotFound, "Stream %q has no point %.300q.", stream, name)
-	if checkText("point", name) != nil {
+	if request.CheckText("point", name) != nil {
 		return eventstore.Point{}, missing
 	}
 	points, err := q.points(ctx, pointSQL, stream, name)
@@ -99,16 +101,16 @@ func (q *Queries) Point(ctx context.Context, stream, name string) (eventstore.Po
 		err = missing
 	}
 	if err != nil {
-		return eventstore.Point{}, wrapPgError(err, "look at point %q of %q", name, stream)
+		return eventstore.Point{}, stmt.Wrap(err, "look at point %q of %q", name, stream)
 	}
 	return points[0], nil
 }
 
 func (q *Queries) points(ctx context.Context, sql, stream string, args ...any) ([]eventstore.Point, error) {
-	if checkText("stream", stream) != nil {
+	if request.CheckText("stream", stream) != nil {
 		return nil, eventstore.NewError(eventstore.ChannelNotFound, "There is no stream %.300q.", stream)
 	}
-	points, err := queryWithGenericPlan(ctx, q.pool, scanPoint, sql, append([]any{stream}, args...)...)
+	points, err := stmt.WithGenericPlan(ctx, q.pool, scanPoint, sql, append([]any{stream}, args...)...)
 	if err == nil && len(points) == 0 {
 		_, err = findStream(ctx, q.pool, stream, eventstore.Start{}) // reports a missing stream
 	}
@@ -125,7 +127,7 @@ join leat.points p on p.channel_id = s.channel_id and p.name = $2`
 // message's partition.
 func (q *Queries) PointOutcome(ctx context.Context, stream, name string, offset eventstore.Offset) (string, error) {
 	missing := eventstore.NewError(eventstore.PointNotFound, "Stream %.300q has no point %.300q.", stream, name)
-	if checkText("stream", stream) != nil || checkText("point", name) != nil {
+	if request.CheckText("stream", stream) != nil || request.CheckText("point", name) != nil {
 		return "", missing
 	}
 	var outcome string
@@ -133,7 +135,7 @@ func (q *Queries) PointOutcome(ctx context.Context, stream, name string, offset 
 	if err == nil {
 		outcome, err = rowOrNotFound(rows, pgx.RowTo[string], missing)
 	}
-	return outcome, wrapPgError(err, "look at point %q of %q", name, stream)
+	return outcome, stmt.Wrap(err, "look at point %q of %q", name, stream)
 }
 
 // PointAlignment is the result of comparing a point with its read model.
@@ -145,11 +147,11 @@ type PointAlignment struct {
 
 // PointAlignment compares a point with the offsets that its read model has stored.
 func (q *Queries) PointAlignment(ctx context.Context, stream, name string, stored domain.AlignRequest) (PointAlignment, error) {
-	if checkText("stream", stream) != nil || checkText("point", name) != nil {
+	if request.CheckText("stream", stream) != nil || request.CheckText("point", name) != nil {
 		return PointAlignment{}, eventstore.NewError(eventstore.PointNotFound, "Stream %.300q has no point %.300q.", stream, name)
 	}
 	result, err := align.Compare(ctx, q.pool, stream, name, stored)
-	return PointAlignment(result), wrapPgError(err, "compare point %q of %q with its read model", name, stream)
+	return PointAlignment(result), stmt.Wrap(err, "compare point %q of %q with its read model", name, stream)
 }
 
 const declaredPointsSQL = `-- queries.declaredPoints

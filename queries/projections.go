@@ -8,6 +8,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"leat/eventstore"
+	"leat/queries/internal/stmt"
 )
 
 // Projection is the status of one generation (build) of an asynchronous projection.
@@ -46,8 +47,8 @@ order by p.name, p.generation`
 
 // Projections lists the asynchronous projections with their lag.
 func (q *Queries) Projections(ctx context.Context) ([]Projection, error) {
-	list, err := collect(ctx, q.pool, pgx.RowToStructByPos[Projection], projectionsSQL)
-	return list, wrapPgError(err, "list projections")
+	list, err := stmt.Collect(ctx, q.pool, pgx.RowToStructByPos[Projection], projectionsSQL)
+	return list, stmt.Wrap(err, "list projections")
 }
 
 const liveProjectionPositionSQL = `-- queries.livePosition
@@ -67,7 +68,7 @@ func (q *Queries) Arrive(ctx context.Context, projection string, at eventstore.P
 	for {
 		var position eventstore.Position
 		if err := q.pool.QueryRow(ctx, liveProjectionPositionSQL, projection).Scan(&position); err != nil {
-			return 0, wrapPgError(err, "look how far %s is", projection)
+			return 0, stmt.Wrap(err, "look how far %s is", projection)
 		}
 		if position >= at {
 			return position, nil
@@ -87,7 +88,7 @@ func (q *Queries) Arrive(ctx context.Context, projection string, at eventstore.P
 func (q *Queries) projectionLagError(ctx context.Context, projection string, position, at eventstore.Position) error {
 	holder, err := q.store.OpenAppend(ctx, at)
 	if err != nil {
-		return wrapPgError(err, "look what holds back %s", projection)
+		return stmt.Wrap(err, "look what holds back %s", projection)
 	}
 	e := eventstore.NewError(eventstore.Busy, "The projection %s is at position %d and has not reached %d yet.", projection, position, at)
 	if holder != nil {

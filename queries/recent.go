@@ -5,6 +5,8 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+
+	"leat/queries/internal/stmt"
 )
 
 // QueueMinute says what became of the messages of a queue in one minute.
@@ -73,8 +75,8 @@ order by c.id, m.minute desc`
 // RecentMinutes returns the last minutes with events, at most limit for each queue, the newest first. It covers the queues in which a
 // message has failed or was dropped within the time recent, those whose last minute has an expiry, and those that are named in also.
 func (q *Queries) RecentMinutes(ctx context.Context, recent time.Duration, limit int, also []string) ([]QueueMinute, error) {
-	list, err := queryWithGenericPlan(ctx, q.pool, pgx.RowToStructByPos[QueueMinute], recentMinutesSQL, recent, limit, also)
-	return list, wrapPgError(err, "read the recent statistics of queues")
+	list, err := stmt.WithGenericPlan(ctx, q.pool, pgx.RowToStructByPos[QueueMinute], recentMinutesSQL, recent, limit, also)
+	return list, stmt.Wrap(err, "read the recent statistics of queues")
 }
 
 // fromNewestBatchesSQL reads the events that name messages of the channel c, the newest first. With "between", only the index
@@ -111,7 +113,7 @@ cross join lateral (
 // last 200 events of each queue, and leaves out a queue if none of them names an error.
 func (q *Queries) CommonestErrors(ctx context.Context, queues []string) (map[string]string, error) {
 	found, err := valuesByChannel[string](ctx, q, commonestErrorsSQL, queues)
-	return found, wrapPgError(err, "read the errors of queues")
+	return found, stmt.Wrap(err, "read the errors of queues")
 }
 
 // An exchange has no events with message_ids but those of routing, and rarely of an erasure. Closed partitions are not searched, so the
@@ -135,7 +137,7 @@ where c.kind = 'exchange' and c.deleted_at is null`
 // Unrouted returns, by exchange, how many messages were published to it within the time recent, or 0 if it has routed any in that time.
 func (q *Queries) Unrouted(ctx context.Context, recent time.Duration) (map[string]int64, error) {
 	found, err := valuesByChannel[int64](ctx, q, unroutedSQL, recent)
-	return found, wrapPgError(err, "look for exchanges that route nothing")
+	return found, stmt.Wrap(err, "look for exchanges that route nothing")
 }
 
 // valuesByChannel runs a query whose rows have a channel's name and a value.
@@ -144,7 +146,7 @@ func valuesByChannel[T any](ctx context.Context, q *Queries, sql string, args ..
 		Channel string
 		Value   T
 	}
-	rows, err := queryWithGenericPlan(ctx, q.pool, pgx.RowToStructByPos[row], sql, args...)
+	rows, err := stmt.WithGenericPlan(ctx, q.pool, pgx.RowToStructByPos[row], sql, args...)
 	values := make(map[string]T, len(rows))
 	for _, r := range rows {
 		values[r.Channel] = r.Value

@@ -7,6 +7,8 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"leat/eventstore"
+	"leat/queries/internal/request"
+	"leat/queries/internal/stmt"
 )
 
 // RelayLagMax is the highest Lag of a relay. It also stands for all higher numbers.
@@ -54,8 +56,8 @@ order by r.name`
 
 // Relays lists all relays by name.
 func (q *Queries) Relays(ctx context.Context) ([]Relay, error) {
-	relays, err := collect(ctx, q.pool, scanRelay, relaysSQL)
-	return relays, wrapPgError(err, "list relays")
+	relays, err := stmt.Collect(ctx, q.pool, scanRelay, relaysSQL)
+	return relays, stmt.Wrap(err, "list relays")
 }
 
 const relaySQL = `-- queries.Relay` + relayColumns + `
@@ -64,15 +66,15 @@ where r.name = $1`
 // Relay returns one relay.
 func (q *Queries) Relay(ctx context.Context, name string) (Relay, error) {
 	none := eventstore.NewError(eventstore.RelayNotFound, "There is no relay %q.", name)
-	if checkText("relay", name) != nil {
+	if request.CheckText("relay", name) != nil {
 		return Relay{}, none
 	}
 	rows, err := q.pool.Query(ctx, relaySQL, name)
 	if err != nil {
-		return Relay{}, wrapPgError(err, "look at relay %s", name)
+		return Relay{}, stmt.Wrap(err, "look at relay %s", name)
 	}
 	relay, err := rowOrNotFound(rows, scanRelay, none)
-	return relay, wrapPgError(err, "look at relay %s", name)
+	return relay, stmt.Wrap(err, "look at relay %s", name)
 }
 
 func scanRelay(row pgx.CollectableRow) (r Relay, err error) {

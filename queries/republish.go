@@ -9,6 +9,7 @@ import (
 
 	"leat/eventstore"
 	"leat/queries/internal/request"
+	"leat/queries/internal/stmt"
 )
 
 // RepublishesFilter selects a page of republishes.
@@ -41,9 +42,9 @@ func (q *Queries) Republishes(ctx context.Context, f RepublishesFilter) (page []
 	if before == 0 {
 		before = math.MaxInt64
 	}
-	page, err = collect(ctx, q.pool, scanRepublish, republishesSQL, before, limit+1)
+	page, err = stmt.Collect(ctx, q.pool, scanRepublish, republishesSQL, before, limit+1)
 	if err != nil {
-		return nil, "", wrapPgError(err, "list republishes")
+		return nil, "", stmt.Wrap(err, "list republishes")
 	}
 	if len(page) > limit {
 		page = page[:limit]
@@ -61,10 +62,10 @@ where r.id = $1`
 func (q *Queries) Republish(ctx context.Context, id eventstore.Position) (eventstore.Republish, error) {
 	rows, err := q.pool.Query(ctx, republishSQL, id)
 	if err != nil {
-		return eventstore.Republish{}, wrapPgError(err, "look at republish %d", id)
+		return eventstore.Republish{}, stmt.Wrap(err, "look at republish %d", id)
 	}
 	r, err := rowOrNotFound(rows, scanRepublish, eventstore.NewError(eventstore.RepublishNotFound, "There is no republish %d.", id))
-	return r, wrapPgError(err, "look at republish %d", id)
+	return r, stmt.Wrap(err, "look at republish %d", id)
 }
 
 func scanRepublish(row pgx.CollectableRow) (r eventstore.Republish, err error) {

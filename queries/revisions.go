@@ -13,6 +13,7 @@ import (
 	"leat/eventstore/spec"
 	"leat/queries/internal/record"
 	"leat/queries/internal/revisions"
+	"leat/queries/internal/stmt"
 )
 
 // RevisionsFilter selects changes of the catalog. A zero field does not restrict the selection.
@@ -35,7 +36,7 @@ func (q *Queries) Revisions(ctx context.Context, f RevisionsFilter) (spec.Revisi
 		return page, err
 	}
 	page.Revisions, err = q.revisionsOf(ctx, events)
-	return page, wrapPgError(err, "read the history of the catalog")
+	return page, stmt.Wrap(err, "read the history of the catalog")
 }
 
 // revisionsOf describes events in the terms of a configuration file.
@@ -90,7 +91,7 @@ func (q *Queries) channelStates(ctx context.Context, events []revisions.Change) 
 			states = append(states, cmp.Or(string(e.Before.Data), `{"mode": "fifo"}`), string(e.After.Data))
 		}
 	}
-	return collect(ctx, q.pool, scanDeclaredChannel, channelStatesSQL, states)
+	return stmt.Collect(ctx, q.pool, scanDeclaredChannel, channelStatesSQL, states)
 }
 
 func channelChanges(e *revisions.Change, before, after *Channel) []spec.SettingChange {

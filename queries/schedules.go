@@ -8,6 +8,8 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"leat/eventstore"
+	"leat/queries/internal/request"
+	"leat/queries/internal/stmt"
 )
 
 // Schedule publishes a message whenever it is due.
@@ -58,11 +60,11 @@ order by s.name`
 
 // Schedules lists all schedules by name.
 func (q *Queries) Schedules(ctx context.Context) ([]Schedule, error) {
-	schedules, err := collect(ctx, q.pool, scanSchedule, schedulesSQL)
+	schedules, err := stmt.Collect(ctx, q.pool, scanSchedule, schedulesSQL)
 	if err == nil {
 		err = q.markUnroutable(ctx, schedules)
 	}
-	return schedules, wrapPgError(err, "list schedules")
+	return schedules, stmt.Wrap(err, "list schedules")
 }
 
 // A message is routed in the transaction of its publish, so the event that says so follows closely.
@@ -92,7 +94,7 @@ func (q *Queries) markUnroutable(ctx context.Context, schedules []Schedule) erro
 		channels[i] = schedules[i].Channel
 		ids[i] = int64(schedules[i].MessageID)
 	}
-	ordinals, err := queryWithGenericPlan(ctx, q.pool, pgx.RowTo[int], unroutableRunsSQL, channels, ids, routingDistance)
+	ordinals, err := stmt.WithGenericPlan(ctx, q.pool, pgx.RowTo[int], unroutableRunsSQL, channels, ids, routingDistance)
 	for _, n := range ordinals {
 		schedules[n-1].Unroutable = true
 	}
@@ -105,15 +107,15 @@ where s.name = $1`
 // Schedule returns one schedule.
 func (q *Queries) Schedule(ctx context.Context, name string) (Schedule, error) {
 	none := eventstore.NewError(eventstore.ScheduleNotFound, "There is no schedule %q.", name)
-	if checkText("schedule", name) != nil {
+	if request.CheckText("schedule", name) != nil {
 		return Schedule{}, none
 	}
 	rows, err := q.pool.Query(ctx, scheduleSQL, name)
 	if err != nil {
-		return Schedule{}, wrapPgError(err, "look at schedule %s", name)
+		return Schedule{}, stmt.Wrap(err, "look at schedule %s", name)
 	}
 	schedule, err := rowOrNotFound(rows, scanSchedule, none)
-	return schedule, wrapPgError(err, "look at schedule %s", name)
+	return schedule, stmt.Wrap(err, "look at schedule %s", name)
 }
 
 func scanSchedule(row pgx.CollectableRow) (s Schedule, err error) {

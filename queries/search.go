@@ -5,13 +5,14 @@ import (
 
 	"leat/eventstore"
 	"leat/queries/internal/search"
+	"leat/queries/internal/stmt"
 )
 
 // Find searches the log for messages, from the newest to the oldest. It uses the key index for a routing key or a dedup id, and
 // otherwise scans the log. After each part, it calls progress with the messages of this part. The result has all messages.
 func (q *Queries) Find(ctx context.Context, f FindFilter, progress func(Found)) (Found, error) {
 	found, err := search.Find(ctx, q.log, f, progress)
-	return found, wrapPgError(err, "search the log")
+	return found, stmt.Wrap(err, "search the log")
 }
 
 // PastMessages visits archived messages in the order in which they entered their channel, and returns the range of

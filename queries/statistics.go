@@ -9,6 +9,8 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"leat/eventstore"
+	"leat/queries/internal/request"
+	"leat/queries/internal/stmt"
 )
 
 const (
@@ -182,7 +184,7 @@ func (q *Queries) Statistics(ctx context.Context, f StatisticsFilter) ([]Statist
 	if f.To.IsZero() {
 		_, _, now, err := q.db.HeadAndTime(ctx)
 		if err != nil {
-			return nil, f, wrapPgError(err, "read statistics")
+			return nil, f, stmt.Wrap(err, "read statistics")
 		}
 		f.To = now
 	}
@@ -192,14 +194,14 @@ func (q *Queries) Statistics(ctx context.Context, f StatisticsFilter) ([]Statist
 	if err := f.normalize(); err != nil {
 		return nil, f, err
 	}
-	if checkText("channel", f.Channel) != nil {
-		return nil, f, channelNotFound(f.Channel)
+	if request.CheckText("channel", f.Channel) != nil {
+		return nil, f, request.ChannelNotFound(f.Channel)
 	}
 	channels, err := q.db.ChannelsNamed(ctx, f.Channel)
 	if err != nil {
-		return nil, f, wrapPgError(err, "read statistics")
+		return nil, f, stmt.Wrap(err, "read statistics")
 	}
-	sql, args := statisticsSQL, []any{int32s(channels), f.From, f.To}
+	sql, args := statisticsSQL, []any{stmt.Int32s(channels), f.From, f.To}
 	if f.Total {
 		sql, args = totalStatisticsSQL, append(args, f.Step, f.Channel)
 	}
@@ -207,11 +209,11 @@ func (q *Queries) Statistics(ctx context.Context, f StatisticsFilter) ([]Statist
 	err = q.runPreferringReplica(ctx, func(q *Queries) error {
 		s = intervalAggregator{filter: f}
 		batch := &pgx.Batch{}
-		batch.Queue(customPlanSQL)
+		batch.Queue(stmt.CustomPlanSQL)
 		batch.Queue(sql, args...).Query(s.read)
 		return q.pool.SendBatch(ctx, batch).Close()
 	})
-	return s.intervals, f, wrapPgError(err, "read statistics")
+	return s.intervals, f, stmt.Wrap(err, "read statistics")
 }
 
 func (f *StatisticsFilter) normalize() error {
@@ -219,15 +221,15 @@ func (f *StatisticsFilter) normalize() error {
 	f.To = f.To.UTC().Add(time.Minute - time.Nanosecond).Truncate(time.Minute)
 	switch span := f.To.Sub(f.From); {
 	case span <= 0:
-		return invalidFieldError("to", "must be after from")
+		return request.InvalidField("to", "must be after from")
 	case span > maxDailyStatisticsSpan, span > MaxStatisticsSpan+time.Hour && f.Step < 24*time.Hour: // a month may gain an hour when the clocks go back
-		return invalidFieldError("from", "must be at most 31 days before to, or 366 days with a step of 24h or more")
+		return request.InvalidField("from", "must be at most 31 days before to, or 366 days with a step of 24h or more")
 	case f.Step == 0:
 		f.Step = span
 	case f.Step < time.Minute || f.Step%time.Minute != 0:
-		return invalidFieldError("step", "must be whole minutes")
+		return request.InvalidField("step", "must be whole minutes")
 	case span > MaxStatisticsSteps*f.Step:
-		return invalidFieldError("step", "must not divide the time into more than %d intervals", MaxStatisticsSteps)
+		return request.InvalidField("step", "must not divide the time into more than %d intervals", MaxStatisticsSteps)
 	}
 	return nil
 }
@@ -405,7 +407,7 @@ join leat.channels c on c.id = b.channel_id and c.deleted_at is null
 left join (
     select r.channel_id, left(r.owner, 200) as consumer, sum(cardinality(r.ids))::bigint as messages, min(array[r.delivery, r.first_id]) as oldest
     from leat.queue_runs r
-    where r.state = ` + sqlInFlight + ` and r.first_id > 0 -- matches the predicate of the partial index runs_leased
+    where r.state = ` + stmt.InFlight + ` and r.first_id > 0 -- matches the predicate of the partial index runs_leased
       and r.channel_id between coalesce($1, 0) and coalesce($1, 2147483647)
     group by 1, 2
 ) h on h.channel_id = b.channel_id and h.consumer = b.consumer
@@ -458,14 +460,14 @@ func (q *Queries) Failures(ctx context.Context, channel string, limit int) ([]Fa
 }
 
 func queryRanking[T any](ctx context.Context, q *Queries, what, sql, channel string, limit int) ([]T, error) {
-	limit, err := checkLimit(limit)
+	limit, err := request.CheckLimit(limit)
 	if err != nil {
 		return nil, err
 	}
 	id, err := q.optionalChannelID(ctx, channel)
 	if err != nil {
-		return nil, wrapPgError(err, "%s", what)
+		return nil, stmt.Wrap(err, "%s", what)
 	}
-	list, err := collect(ctx, q.pool, pgx.RowToStructByPos[T], sql, id, limit)
-	return list, wrapPgError(err, "%s", what)
+	list, err := stmt.Collect(ctx, q.pool, pgx.RowToStructByPos[T], sql, id, limit)
+	return list, stmt.Wrap(err, "%s", what)
 }

@@ -7,6 +7,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"leat/eventstore"
+	"leat/queries/internal/stmt"
 )
 
 // Status describes the database.
@@ -169,7 +170,7 @@ func (q *Queries) Status(ctx context.Context) (Status, error) {
 		&s.SettledPosition, &s.PartitionedTo, &s.Checkpoint, &s.CheckpointAt, &s.ViewsAlive, &s.Rebuild.Done, &s.Rebuild.Total, &s.Unplaced, &s.OpenCircuits, &s.Paused, &s.FullQueues, &s.WALEnd, &restored, &restoredAt,
 		&which.ID, &which.Position, &which.NeedsTakeover, &which.TakenOverAt, &s.Synchronous, &s.StandbyLostAt)
 	if err != nil {
-		return s, wrapPgError(err, "read status")
+		return s, stmt.Wrap(err, "read status")
 	}
 	if which.ID != "" {
 		s.Copy = &which
@@ -178,17 +179,17 @@ func (q *Queries) Status(ctx context.Context) (Status, error) {
 		s.Restored = &Restored{*restored, *restoredAt}
 	}
 	if s.SettledHolder, err = q.store.OpenAppend(ctx, s.LastPosition+1); err != nil {
-		return s, wrapPgError(err, "find the oldest append")
+		return s, stmt.Wrap(err, "find the oldest append")
 	}
-	horizon, err := collect(ctx, q.pool, pgx.RowToAddrOfStructByPos[eventstore.Holder], vacuumHorizonHolderSQL)
+	horizon, err := stmt.Collect(ctx, q.pool, pgx.RowToAddrOfStructByPos[eventstore.Holder], vacuumHorizonHolderSQL)
 	if err != nil {
-		return s, wrapPgError(err, "find the horizon")
+		return s, stmt.Wrap(err, "find the horizon")
 	}
 	if len(horizon) > 0 {
 		s.Horizon = horizon[0]
 	}
-	if s.Sessions, err = collect(ctx, q.pool, pgx.RowToStructByPos[Sessions], dbSessionCountsSQL); err != nil {
-		return s, wrapPgError(err, "count sessions")
+	if s.Sessions, err = stmt.Collect(ctx, q.pool, pgx.RowToStructByPos[Sessions], dbSessionCountsSQL); err != nil {
+		return s, stmt.Wrap(err, "count sessions")
 	}
 	if s.Archive, err = q.Archive(ctx); err != nil {
 		return s, err
@@ -196,8 +197,8 @@ func (q *Queries) Status(ctx context.Context) (Status, error) {
 	if s.Backfills, err = q.unfinishedBackfills(ctx); err != nil {
 		return s, err
 	}
-	s.Brokers, err = collect(ctx, q.pool, pgx.RowToStructByPos[Broker], brokersSQL)
-	return s, wrapPgError(err, "list brokers")
+	s.Brokers, err = stmt.Collect(ctx, q.pool, pgx.RowToStructByPos[Broker], brokersSQL)
+	return s, stmt.Wrap(err, "list brokers")
 }
 
 // Backfill is background work that derives something from the existing log, such as an index. Queries give the same
@@ -224,9 +225,9 @@ where l.settled - coalesce(s.position, 0) > 4 * (32768 << coalesce(s.stretch, 0)
 // unfinishedBackfills returns the backfills that have not caught up.
 func (q *Queries) unfinishedBackfills(ctx context.Context) (behind []Backfill, err error) {
 	for _, b := range backfills {
-		rows, err := collect(ctx, q.pool, pgx.RowToStructByPos[Progress], b.sql)
+		rows, err := stmt.Collect(ctx, q.pool, pgx.RowToStructByPos[Progress], b.sql)
 		if err != nil {
-			return nil, wrapPgError(err, "read the progress of the backfill %q", b.name)
+			return nil, stmt.Wrap(err, "read the progress of the backfill %q", b.name)
 		}
 		for _, progress := range rows {
 			behind = append(behind, Backfill{b.name, progress})

@@ -10,6 +10,8 @@ import (
 
 	"leat/eventstore"
 	"leat/eventstore/streamlog"
+	"leat/queries/internal/request"
+	"leat/queries/internal/stmt"
 )
 
 // StreamFilter selects messages of a stream.
@@ -54,7 +56,7 @@ type streamBounds struct {
 // StreamMessages reads a page of a stream. If it cannot begin at Start, the error is
 // epoch_changed, offset_gone or offset_ahead, and says where to continue.
 func (q *Queries) StreamMessages(ctx context.Context, name string, f StreamFilter) (page StreamPage, err error) {
-	limit, err := checkLimit(f.Limit)
+	limit, err := request.CheckLimit(f.Limit)
 	if err != nil {
 		return page, err
 	}
@@ -78,7 +80,7 @@ func (q *Queries) StreamMessages(ctx context.Context, name string, f StreamFilte
 		e.RetryAfter = time.Second
 		return e
 	})
-	return page, wrapPgError(err, "read stream %q", name)
+	return page, stmt.Wrap(err, "read stream %q", name)
 }
 
 // fill reads until the page is full. With a pattern, it searches MaxLimit messages.
@@ -88,7 +90,7 @@ func (p *StreamPage) fill(ctx context.Context, conn *pgx.Conn, s streamBounds, p
 		look = MaxLimit
 	}
 	cursor, below := streamlog.Cursor{Channel: s.id, Next: s.readFrom}, min(s.end, s.readFrom+eventstore.Offset(look))
-	for room := maxPageBytes; cursor.Next < below && room > 0 && len(p.Messages) < limit; {
+	for room := request.MaxPageBytes; cursor.Next < below && room > 0 && len(p.Messages) < limit; {
 		read, err := cursor.Read(ctx, conn, below, room)
 		if err != nil || len(read.Messages) == 0 {
 			return err
@@ -124,9 +126,9 @@ var startKinds = map[eventstore.StartKind]string{
 	eventstore.StartTime:     "time",
 }
 
-func findStream(ctx context.Context, tx querier, name string, start eventstore.Start) (streamBounds, error) {
-	if checkText("stream", name) != nil {
-		return streamBounds{}, channelNotFound(name)
+func findStream(ctx context.Context, tx stmt.Querier, name string, start eventstore.Start) (streamBounds, error) {
+	if request.CheckText("stream", name) != nil {
+		return streamBounds{}, request.ChannelNotFound(name)
 	}
 	rows, err := tx.Query(ctx, streamSQL, name, startKinds[start.Kind], start.Offset, start.Time, start.Epoch)
 	if err != nil {

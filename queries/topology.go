@@ -9,6 +9,8 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"leat/eventstore"
+	"leat/queries/internal/request"
+	"leat/queries/internal/stmt"
 )
 
 // edgesPerChannel limits a topology's edges, as a multiple of its channel limit.
@@ -69,13 +71,13 @@ order by s.name, t.name, e.links`
 
 // Topology returns the selected channels with what is upstream and downstream of them, the nearest first.
 func (q *Queries) Topology(ctx context.Context, f TopologyFilter) (Topology, error) {
-	limit, err := checkLimit(f.Limit)
+	limit, err := request.CheckLimit(f.Limit)
 	if err != nil {
 		return Topology{}, err
 	}
-	edges, err := collect(ctx, q.pool, pgx.RowToStructByPos[Edge], edgesSQL, int32s(f.Channels))
+	edges, err := stmt.Collect(ctx, q.pool, pgx.RowToStructByPos[Edge], edgesSQL, stmt.Int32s(f.Channels))
 	if err != nil {
-		return Topology{}, wrapPgError(err, "read the topology")
+		return Topology{}, stmt.Wrap(err, "read the topology")
 	}
 	graph := graphOf(edges)
 	search := strings.ToLower(f.Search)

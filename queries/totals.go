@@ -7,6 +7,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"leat/eventstore"
+	"leat/queries/internal/stmt"
 )
 
 // Totals count the messages of a channel since its declaration, or since the upgrade to release 1.4.0. They are part of the
@@ -36,14 +37,14 @@ where t.generation = (select p.generation from leat.projections p where p.name =
 func (q *Queries) Totals(ctx context.Context, channel string) (map[eventstore.ChannelID]Totals, error) {
 	id, err := q.optionalChannelID(ctx, channel)
 	if err != nil {
-		return nil, wrapPgError(err, "read totals")
+		return nil, stmt.Wrap(err, "read totals")
 	}
 	all := map[eventstore.ChannelID]Totals{}
-	_, err = collect(ctx, q.pool, func(row pgx.CollectableRow) (of eventstore.ChannelID, err error) {
+	_, err = stmt.Collect(ctx, q.pool, func(row pgx.CollectableRow) (of eventstore.ChannelID, err error) {
 		var t Totals
 		err = row.Scan(&of, &t.Published, &t.Delivered, &t.Acked, &t.Expired, &t.Outlived, &t.DeadLettered, &t.Processed, &t.ProcessingSeconds, &t.Failed)
 		all[of] = t
 		return of, err
 	}, totalsSQL, id)
-	return all, wrapPgError(err, "read totals")
+	return all, stmt.Wrap(err, "read totals")
 }

@@ -6,6 +6,7 @@ import (
 	"leat/eventstore"
 	"leat/queries/internal/history"
 	"leat/queries/internal/record"
+	"leat/queries/internal/stmt"
 	"leat/queries/internal/trace"
 )
 
@@ -19,7 +20,7 @@ func (q *Queries) Message(ctx context.Context, id eventstore.MessageID) (m Messa
 	if err == nil {
 		err = q.log.ReadCurrentState(func(db *history.Database) error { return fillDeadKinds(ctx, db.Pool, m.Channel, &m) })
 	}
-	return m, wrapPgError(err, "look at message %d", id)
+	return m, stmt.Wrap(err, "look at message %d", id)
 }
 
 // MessageAsOf returns where a message was at the moment.
@@ -28,7 +29,7 @@ func (q *Queries) MessageAsOf(ctx context.Context, id eventstore.MessageID, m Mo
 		message, err = trace.ReplayMessage(ctx, db.View(), id, &m, nil)
 		return err
 	})
-	return message, wrapPgError(err, "look at message %d as of %d", id, m.Position)
+	return message, stmt.Wrap(err, "look at message %d as of %d", id, m.Position)
 }
 
 // History returns all events that name a message, in order and in pages. The second result

@@ -13,6 +13,7 @@ import (
 	"leat/eventstore"
 	"leat/eventstore/domain"
 	"leat/queries/internal/request"
+	"leat/queries/internal/stmt"
 )
 
 // KeyFilter selects messages of a key.
@@ -52,15 +53,15 @@ select * from leat_core.key_page($1, $2, $3, $4, $5, $6, $7, $8)`
 
 // Key reads a page of a key in a versioned stream.
 func (q *Queries) Key(ctx context.Context, stream, key string, f KeyFilter) (page KeyPage, err error) {
-	if checkText("stream", stream) != nil {
-		return page, channelNotFound(stream)
+	if request.CheckText("stream", stream) != nil {
+		return page, request.ChannelNotFound(stream)
 	}
-	limit, err := checkLimit(f.Limit)
-	if err := errors.Join(err, checkText("key", key)); err != nil {
+	limit, err := request.CheckLimit(f.Limit)
+	if err := errors.Join(err, request.CheckText("key", key)); err != nil {
 		return page, err
 	}
 	if f.From < 0 {
-		return page, invalidFieldError("from", "must not be negative")
+		return page, request.InvalidField("from", "must not be negative")
 	}
 	known, err := f.parseSnapshotToken()
 	if err != nil {
@@ -74,7 +75,7 @@ func (q *Queries) Key(ctx context.Context, stream, key string, f KeyFilter) (pag
 		page, err = q.keyPage(ctx, stream, key, KeyFilter{Snapshot: new(int64)}, limit, nil)
 		page.SnapshotValid = false
 	}
-	return page, wrapPgError(err, "read a key of stream %q", stream)
+	return page, stmt.Wrap(err, "read a key of stream %q", stream)
 }
 
 func (q *Queries) keyPage(ctx context.Context, stream, key string, f KeyFilter, limit int, known []int64) (page KeyPage, err error) {
@@ -87,7 +88,7 @@ func (q *Queries) keyPage(ctx context.Context, stream, key string, f KeyFilter, 
 		basis                pgtype.FlatArray[int64]
 		valid, audited, gap  pgtype.Bool
 	)
-	rows, _ := q.pool.Query(ctx, keyPageSQL, stream, key, f.From, f.Backwards, limit, maxPageBytes, f.Snapshot, known)
+	rows, _ := q.pool.Query(ctx, keyPageSQL, stream, key, f.From, f.Backwards, limit, request.MaxPageBytes, f.Snapshot, known)
 	_, err = pgx.ForEachRow(rows, append(row.scanTargets(), &head, &first, &trimmed, &spent, &basis, &valid, &audited, &gap), func() error {
 		if head.Valid {
 			return nil
@@ -149,10 +150,10 @@ const streamKeysCursorPrefix = "v."
 
 // Keys lists the keys of a versioned stream in byte order. next is the cursor of the following page, or "".
 func (q *Queries) Keys(ctx context.Context, stream, cursor string, limit int) (keys []KeyHead, next string, err error) {
-	if checkText("stream", stream) != nil {
-		return nil, "", channelNotFound(stream)
+	if request.CheckText("stream", stream) != nil {
+		return nil, "", request.ChannelNotFound(stream)
 	}
-	limit, limitErr := checkLimit(limit)
+	limit, limitErr := request.CheckLimit(limit)
 	from, err := request.ParseKeysetCursor(streamKeysCursorPrefix, cursor)
 	if err := errors.Join(limitErr, err); err != nil {
 		return nil, "", err
@@ -167,11 +168,11 @@ func (q *Queries) Keys(ctx context.Context, stream, cursor string, limit int) (k
 		head.Message = last.message(head.RoutingKey)
 		return head, err
 	}
-	keys, err = queryWithGenericPlan(ctx, q.pool, scan, streamKeysSQL, stream, from.SortText, limit, maxPageBytes)
+	keys, err = stmt.WithGenericPlan(ctx, q.pool, scan, streamKeysSQL, stream, from.SortText, limit, request.MaxPageBytes)
 	if following != nil {
 		next = request.KeysetCursor{SortText: *following}.Encode(streamKeysCursorPrefix)
 	}
-	return keys, next, wrapPgError(err, "list the keys of stream %q", stream)
+	return keys, next, stmt.Wrap(err, "list the keys of stream %q", stream)
 }
 
 // streamKeyRow holds an entry of leat.stream_keys with its content. A tombstone has only a version.
@@ -204,18 +205,18 @@ func (r *streamKeyRow) message(key string) *eventstore.StreamMessage {
 func (f KeyFilter) parseSnapshotToken() (basis domain.Basis, err error) {
 	switch {
 	case f.Snapshot == nil && f.Basis != "":
-		return nil, invalidFieldError("basis", "needs the version of its snapshot")
+		return nil, request.InvalidField("basis", "needs the version of its snapshot")
 	case f.Snapshot == nil:
 		return nil, nil
 	case *f.Snapshot < 0:
-		return nil, invalidFieldError("snapshot", "must not be negative")
+		return nil, request.InvalidField("snapshot", "must not be negative")
 	case f.From != 0 || f.Backwards:
-		return nil, invalidFieldError("snapshot", "cannot be combined with from or backwards")
+		return nil, request.InvalidField("snapshot", "cannot be combined with from or backwards")
 	case f.Basis == "":
 		return nil, nil
 	}
 	if basis = domain.ParseBasis(f.Basis); basis == nil {
-		return nil, invalidFieldError("basis", "must be the basis of an earlier response")
+		return nil, request.InvalidField("basis", "must be the basis of an earlier response")
 	}
 	return basis, nil
 }
