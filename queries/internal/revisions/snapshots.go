@@ -14,17 +14,29 @@ import (
 // snapshotStatesSQL finds the objects of the events at $1 in the latest catalog snapshot before each, and returns them in
 // the form of their events, which reverses leat_core.catalog_effects. Points are not in the catalog: retention saves them
 // in its own event. An event gets no row if its object is not found, but may have been declared in a missing part of the log.
+//
+// Finding a snapshot reads all of its pages, so that is done only for the newest event that each snapshot serves.
 const snapshotStatesSQL = `-- queries.snapshotStates
-with wanted as materialized (
-    select e.position, e.at, e.channel_id, e.data, k.noun, s.base, s.after, s.last,
+with recursive snapshots as (
+    select w.newest, s.base, s.after, s.last, leat_core.catalog_known(w.newest - 1) as known
+    from (select max(p) as newest from unnest($1::bigint[]) p) w
+    cross join lateral leat_core.catalog_snapshot(w.newest - 1) s
+    union all
+    select w.newest, s.base, s.after, s.last, leat_core.catalog_known(w.newest - 1)
+    from snapshots later
+    cross join lateral (select p as newest from unnest($1::bigint[]) p where p <= later.base order by p desc limit 1) w
+    cross join lateral leat_core.catalog_snapshot(w.newest - 1) s
+    where later.base > 0
+), wanted as materialized (
+    select e.position, e.at, e.channel_id, e.data, k.noun, s.base, s.known,
            case k.noun when 'channel' then e.channel_id::text when 'link' then e.data ->> 'id' else e.data ->> k.noun end as key
     from unnest($1::bigint[]) w (position)
     cross join lateral (select * from leat_core.event(w.position) offset 0) e
     cross join lateral split_part(e.kind::text, '.', 1) k (noun)
-    cross join lateral leat_core.catalog_snapshot(e.position - 1) s
+    join snapshots s on w.position > s.base and w.position <= s.newest
 ), saved as materialized (
     select s.base, p.subject, k.key, r.state
-    from (select distinct w.base, w.after, w.last from wanted w) s
+    from snapshots s
     cross join lateral (
         select p.data ->> 'table' as subject, p.data -> 'rows' as states
         from leat_core.rare_log('{catalog.snapshot}', coalesce(s.after, 0), coalesce(s.last, 0)) p
@@ -58,7 +70,7 @@ left join saved s
     on (s.base, s.subject, s.key) = (w.base, w.noun || 's', w.key)
     and (w.noun <> 'point' or s.state @> jsonb_build_object('channel_id', w.channel_id, 'partition', 0))
 left join lateral (select * from leat.channels c where c.id = (s.state ->> 'channel_id')::integer offset 0) c on true
-where s.state is not null or leat_core.catalog_known(w.position - 1)`
+where s.state is not null or w.known or leat_core.catalog_known(w.position - 1)`
 
 // fillFromSnapshots finds the previous states of those changes whose previous events retention has dropped.
 func fillFromSnapshots(ctx context.Context, db *history.Database, changes []Change) error {
