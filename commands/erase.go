@@ -242,7 +242,8 @@ func (j *eraseJob) eraseFound(ctx context.Context, last bool) error {
 	if err != nil {
 		return err
 	}
-	if j.countArchivedOnly(s); j.DryRun {
+	j.countArchivedOnly(s)
+	if j.DryRun {
 		maps.Copy(j.countedInDryRun, erased)
 		j.result.Messages = int64(len(j.countedInDryRun))
 		return nil

@@ -132,7 +132,8 @@ func (r *eraseReader) relatedEventsReader() func(context.Context, eventVisitor, 
 	return func(ctx context.Context, visit eventVisitor, w logWindow) error {
 		var deliveries []eventstore.Position
 		err := r.readEvents(ctx, func(e *eventToErase) {
-			if visit(e); isDelivery(&e.Event) {
+			visit(e)
+			if isDelivery(&e.Event) {
 				deliveries = append(deliveries, e.Position)
 			}
 		}, `leat_core.echoes_of($1, $2, $3, $4, $5, $6)`, ids, channels, keys, producers, w.Low, w.High)

@@ -327,7 +327,8 @@ func (r *republisher) countForDryRun(ctx context.Context, req *RepublishRequest)
 				[]any{r.state.rowText, r.actor, size, nil, r.ids, planned, listing, nil, nil, destinations},
 				append(r.state.scanTargets(), nil, nil, &destinations, &selected, &described)...)
 		})
-		if req.Describe -= len(described); err == nil && len(selected) > 0 {
+		req.Describe -= len(described)
+		if err == nil && len(selected) > 0 {
 			err = req.Selected(selected, described)
 		}
 		if err != nil {

@@ -75,7 +75,8 @@ func (b Broker) runSchedules(ctx context.Context) (pause time.Duration, err erro
 			return scheduleCheckInterval, err
 		case err != nil:
 			b.recordScheduleError(ctx, s, err)
-			if pause = min(pause, scheduleRetryDelay); time.Since(began) > scheduleCheckInterval {
+			pause = min(pause, scheduleRetryDelay)
+			if time.Since(began) > scheduleCheckInterval {
 				return 0, nil // other schedules may be due now
 			}
 		default:

@@ -67,7 +67,8 @@ func (s *Sweeper) trimStreams(ctx context.Context) (pause time.Duration, err err
 	ctx, cancel := context.WithTimeout(ctx, core.BatchTimeout)
 	defer cancel()
 	var more bool
-	if err = stmt.QueryRow(ctx, s.Pool, trimStreamsSQL, []any{trimPageSize}, &more); more {
+	err = stmt.QueryRow(ctx, s.Pool, trimStreamsSQL, []any{trimPageSize}, &more)
+	if more {
 		return 0, nil
 	}
 	return trimInterval, err

@@ -109,7 +109,8 @@ func commitGroup(env *core.Env, group []*groupMember) error {
 		err := env.Commit(env.Metrics.PublishCommits, groupStatements(group)...)
 		if err == nil {
 			for _, m := range group {
-				if m.finish(); m.refused() {
+				m.finish()
+				if m.refused() {
 					m.err = errRefusalCommitted
 					env.Logger.Error("a transaction is not atomic", "error", m.err)
 				}

@@ -162,7 +162,8 @@ func (s *Store) Checkpoint(ctx context.Context, since int64) (c SignedCheckpoint
 	}
 	if err == nil && s.KeyFile != "" {
 		var keys evidence.Keys
-		if keys, err = evidence.ReadKeys(s.KeyFile); c.Text != "" {
+		keys, err = evidence.ReadKeys(s.KeyFile)
+		if c.Text != "" {
 			keys = keys.WithOrigin(c.parsed.Origin)
 		}
 		c.Keys = keys.Public()

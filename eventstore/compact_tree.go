@@ -34,7 +34,8 @@ func (c *compaction) planTree(ctx context.Context) error {
 		if !c.replacesPartitionOf(s.To) && len(lost) == 0 {
 			continue
 		}
-		if c.segments = append(c.segments, s); !c.replacesPartitionOf(s.To) || c.keepsAnyInRange(s.From, s.To) {
+		c.segments = append(c.segments, s)
+		if !c.replacesPartitionOf(s.To) || c.keepsAnyInRange(s.From, s.To) {
 			c.neededResealPositions = append(c.neededResealPositions, lost...)
 		}
 	}

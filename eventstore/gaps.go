@@ -19,7 +19,8 @@ func (s *Store) TrimGaps(ctx context.Context) error {
 	if err := s.pool.QueryRow(ctx, trimGapsSQL, *seen).Scan(&gaps); err != nil {
 		return fmt.Errorf("look for gaps of the log: %w", FromPg(err))
 	}
-	if s.lastSeenLogGaps.Store(&gaps); gaps != "" && gaps != *seen {
+	s.lastSeenLogGaps.Store(&gaps)
+	if gaps != "" && gaps != *seen {
 		s.logger().Error("positions are missing from the log, though retention has not dropped them: their partitions were dropped or detached by hand, or a restore has skipped them",
 			"positions", gaps)
 	}

@@ -60,7 +60,8 @@ func (l *ImportedLog) correctChannelIDs(ctx context.Context, tx pgx.Tx, tail Sea
 		if err != nil {
 			return err
 		}
-		if s.seal = seal; seal.Position == 0 {
+		s.seal = seal
+		if seal.Position == 0 {
 			s.seal = tail
 		}
 		if s.seal.Algorithm == sealAlgorithm { // no search needed: with the current algorithm, the Merkle tree data has the IDs
@@ -136,7 +137,8 @@ func (s *sealSearch) trySplitPositions(more int, before Position) bool {
 		return s.matches()
 	}
 	for end := before - 1; end >= max(s.seal.From, before-maxEventsPerSeal) && s.hashBytesLeft > 0; end-- {
-		if s.splitPositions = slices.Insert(s.splitPositions, 0, end); s.trySplitPositions(more-1, end) {
+		s.splitPositions = slices.Insert(s.splitPositions, 0, end)
+		if s.trySplitPositions(more-1, end) {
 			return true
 		}
 		s.splitPositions = s.splitPositions[1:]
@@ -165,7 +167,8 @@ func (s *sealSearch) eachRenumberedRow(after, to Position, limit int, visit func
 	var row [columnCount][]byte
 	var channel [4]byte
 	for _, loaded := range s.rows[index(after):min(index(to), index(after)+limit)] {
-		if copy(row[:], loaded); row[channelColumn] != nil {
+		copy(row[:], loaded)
+		if row[channelColumn] != nil {
 			if id, guessed := s.candidateIDs[ChannelID(binary.BigEndian.Uint32(row[channelColumn]))]; guessed {
 				row[channelColumn] = binary.BigEndian.AppendUint32(channel[:0], uint32(id))
 			}

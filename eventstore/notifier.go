@@ -264,7 +264,8 @@ func (n *Notifier) serve(ctx context.Context, conn *pgx.Conn, task *supervise.Ta
 		if heard == nil || heard.PID == conn.PgConn().PID() {
 			continue
 		}
-		if n.Heard(parseChannels(heard.Payload)...); heard.Channel != sqlCallerNotifyChannel {
+		n.Heard(parseChannels(heard.Payload)...)
+		if heard.Channel != sqlCallerNotifyChannel {
 			continue
 		}
 		if high, err := load.isHigh(ctx, conn); err != nil {

@@ -41,7 +41,8 @@ select exists (
 func (l *notifyLoad) isHigh(ctx context.Context, conn *pgx.Conn) (bool, error) {
 	now := time.Now()
 	lone := now.Sub(l.heard) > lonePause
-	if l.heard = now; now.Sub(l.windowBegan) > burstWindow {
+	l.heard = now
+	if now.Sub(l.windowBegan) > burstWindow {
 		l.windowBegan, l.count = now, 0
 	}
 	l.count++

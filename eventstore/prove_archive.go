@@ -56,7 +56,8 @@ func (s *Store) proveLive(ctx context.Context, req *ProofRequest) (proof *eviden
 	inLog := func(p *prover) error {
 		return s.withRepeatableRead(ctx, func(tx pgx.Tx) error {
 			checkpoint, err := lastCheckpoint(ctx, tx)
-			if p.tx = tx; err == nil {
+			p.tx = tx
+			if err == nil {
 				proof, err = p.prove(req, &checkpoint)
 			}
 			return err
@@ -119,7 +120,8 @@ func (p *prover) segmentsAt(positions []Position) (map[Position]*tree.Segment, e
 				return nil, err
 			}
 			if s != nil {
-				if found[position] = s; !slices.Contains(p.segments, s) {
+				found[position] = s
+				if !slices.Contains(p.segments, s) {
 					p.segments = append(p.segments, s)
 				}
 				continue

@@ -83,7 +83,8 @@ func (p *prover) addHistory(req *ProofRequest, history []*provableEvent) error {
 func (p *prover) add(e *provableEvent) {
 	sealed := e.currentCommitments
 	for _, c := range e.rewriteClaims {
-		if sealed[c.Index] = c.Sealed; !e.withheld[c.Index] {
+		sealed[c.Index] = c.Sealed
+		if !e.withheld[c.Index] {
 			p.resealedPositions = append(p.resealedPositions, c.Event)
 		}
 	}
@@ -103,7 +104,8 @@ func (p *prover) add(e *provableEvent) {
 	bare := e.Event
 	bare.Content, bare.Data, bare.RoutingKey = wire.Content{}, nil, nil
 	if e.archived && bare.Kind == string(MessagePublished) { // strip the API defaults, which archived events have but database rows lack
-		if bare.Messages = nil; bare.Priority != nil && *bare.Priority == 0 {
+		bare.Messages = nil
+		if bare.Priority != nil && *bare.Priority == 0 {
 			bare.Priority = nil
 		}
 	}

@@ -43,7 +43,8 @@ func (r *Redaction) Add(ctx context.Context, positions []Position) error {
 	}
 	var outside []Position
 	for _, position := range positions {
-		if r.added[position] = true; r.segments.At(position) == nil {
+		r.added[position] = true
+		if r.segments.At(position) == nil {
 			outside = append(outside, position)
 		}
 	}

@@ -331,7 +331,8 @@ func (r *Retention) countDroppable(state *logState, but ...string) (n int) {
 		}
 		size, count = size+p.Bytes, count+1
 		if p.Digest != nil || (!r.Sealed && !state.hasHashChain) {
-			if n = i + 1; size >= maxCompactionBytes || count >= maxCompactionPartitions {
+			n = i + 1
+			if size >= maxCompactionBytes || count >= maxCompactionPartitions {
 				break
 			}
 		}

@@ -69,7 +69,8 @@ func (s *Store) ChainStart(ctx context.Context) (start ChainPoint, err error) {
 	if err != nil {
 		return start, fmt.Errorf("find the beginning of the chain: %w", FromPg(err))
 	}
-	if start = dropped.chainStart(); len(dropped.Kept) > 0 {
+	start = dropped.chainStart()
+	if len(dropped.Kept) > 0 {
 		start.To, start.Seal = 0, dropped.eventPosition
 	}
 	return start, nil
@@ -314,7 +315,8 @@ func (p *chainCheck) verifyAndVisit(ctx context.Context, tx pgx.Tx, pending []se
 		} else if fault := d.add(&b, position, row); fault != "" {
 			p.addFault(ChainFault{Kind: FaultChanged, From: position, To: position, Seal: pending[0].sealPosition, Sealed: 1, Found: 1, Detail: fault})
 		}
-		if p.Events++; Kind(row[kindColumn]) == MessageErased {
+		p.Events++
+		if Kind(row[kindColumn]) == MessageErased {
 			p.noteErasure(position)
 		}
 		return use(row)

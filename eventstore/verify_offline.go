@@ -64,7 +64,8 @@ func (c *OfflineChain) Link(begin, end ChainPoint) (unsalted []Seal, broken Posi
 		if seal.From != last.To+1 || seal.Previous != last.Digest || sealDigest(&seal) != seal.Digest {
 			return nil, last.To + 1, fmt.Errorf("the seal after position %d does not continue the chain", last.To)
 		}
-		if last = chainPointOf(seal); seal.Algorithm == unsaltedAlgorithm {
+		last = chainPointOf(seal)
+		if seal.Algorithm == unsaltedAlgorithm {
 			unsalted = append(unsalted, seal)
 		}
 	}

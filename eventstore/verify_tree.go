@@ -22,7 +22,8 @@ func (p *chainCheck) checkSegments(ctx context.Context, tx pgx.Tx, d *blockDiges
 			continue
 		}
 		some, err := s.Verify()
-		if claims = append(claims, some...); err != nil {
+		claims = append(claims, some...)
+		if err != nil {
 			p.addFault(ChainFault{Kind: FaultSeal, From: s.From, To: s.To, Detail: err.Error()})
 		}
 	}
@@ -45,7 +46,8 @@ func eachSegmentRoot(ctx context.Context, tx pgx.Tx, from, to Position, visit fu
 	)
 	rows, _ := tx.Query(ctx, segmentRootsSQL, from, to)
 	_, err := pgx.ForEachRow(rows, []any{&this.From, &this.To, &this.First, &this.Size, &root, &this.Hashes}, func() error {
-		if copy(this.Root[:], root); this.To >= from {
+		copy(this.Root[:], root)
+		if this.To >= from {
 			s, err := tree.Open(this)
 			visit(&this, err == nil && s.Follows(&before))
 		}

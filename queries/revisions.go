@@ -64,7 +64,8 @@ func (q *Queries) revisionsOf(ctx context.Context, events []revisions.Change) ([
 				return nil, fmt.Errorf("event %d: %w", e.Position, err)
 			}
 			delete(from, "newPassword") // this flag describes one event, not the user's state
-			if r.Name = name; r.Action != spec.ActionDelete {
+			r.Name = name
+			if r.Action != spec.ActionDelete {
 				r.Settings = from.Until(to)
 			}
 		}

@@ -96,7 +96,8 @@ func (p *StreamPage) fill(ctx context.Context, conn *pgx.Conn, s streamBounds, p
 			return err
 		}
 		for _, m := range read.Messages {
-			if room -= len(m.Payload) + len(m.Headers); m.Headers == nil {
+			room -= len(m.Payload) + len(m.Headers)
+			if m.Headers == nil {
 				m.Headers = json.RawMessage("{}")
 			}
 		}

@@ -19,7 +19,8 @@ func (p *KeyPage) explainGaps(f KeyFilter, trimmed int64, spent [][]int64, lost 
 	}
 	for _, row := range spent {
 		version, highest := row[0], row[1]
-		if p.Version = max(p.Version, version); version < highest {
+		p.Version = max(p.Version, version)
+		if version < highest {
 			known = append(known, domain.KeyGap{From: version + 1, To: highest, Cause: domain.GapRestore})
 		} else {
 			known = slices.Insert(known, 0, domain.KeyGap{From: 1, To: highest, Cause: domain.GapErasure})
@@ -42,7 +43,8 @@ func (p *KeyPage) missingVersionRanges(f KeyFilter, known []domain.KeyGap) (gaps
 	for _, m := range messages {
 		gaps, low = appendGaps(gaps, low, m.Version-1, known), m.Version+1
 	}
-	if gaps = appendGaps(gaps, low, high, known); f.Backwards {
+	gaps = appendGaps(gaps, low, high, known)
+	if f.Backwards {
 		slices.Reverse(gaps)
 	}
 	return gaps

@@ -49,7 +49,8 @@ func (p *Points) heartbeat(ctx context.Context, members []*membership) error {
 			if left := time.Until(l.expiresAt); left < leaseSafetyMargin || left >= renewThreshold {
 				continue
 			}
-			if due = true; !l.renewedByHeartbeat {
+			due = true
+			if !l.renewedByHeartbeat {
 				channels, points = append(channels, int32(m.channel)), append(points, m.point)
 				partitions, leases = append(partitions, int16(partition)), append(leases, int64(l.id))
 			}

@@ -30,7 +30,8 @@ func names(out io.Writer, file string) error {
 	}
 	for _, object := range exported {
 		name := plainName(object)
-		if s.names[name] = true; isType(object) {
+		s.names[name] = true
+		if isType(object) {
 			s.addMembers(name, object.Type())
 		} else {
 			s.addReachable(name, object.Type())

@@ -47,7 +47,8 @@ func (c *connection) createQueueOrExchange(ctx context.Context, actor string, d 
 	}
 	t, a := d.vhost.Translate(d.Declaration), d.attributes
 	a.PolicyArguments, a.Keyed = append([]byte(nil), t.PolicyArguments...), d.exchangeType == commands.Headers
-	if a.VHost = c.vhost; t.Fallback.Name != "" {
+	a.VHost = c.vhost
+	if t.Fallback.Name != "" {
 		fallback, err := c.server.Commands.Resolve(ctx, t.Fallback)
 		if err != nil && !hasCode(err, eventstore.ChannelNotFound) {
 			return made, false, err

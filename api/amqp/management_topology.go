@@ -50,7 +50,8 @@ func (d localChannel) Declare(at rabbitmq.Address, r rabbitmq.Resource) (created
 	}
 	at.Name = rabbitmq.StripName(at.Name) // look up the same name that the declaration will use
 	found, err := d.find(at)
-	if created = isFault(err, notFound); err == nil {
+	created = isFault(err, notFound)
+	if err == nil {
 		err = d.connection.authorizeChange(rabbitmq.Configure, found) // unlike over AMQP, the right is required even for a no-op
 	}
 	if err != nil && !created {

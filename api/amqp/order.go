@@ -47,7 +47,8 @@ func splitIntoStages(batch []*incomingMessage, apart map[publishTarget]bool) []p
 			}
 			at, begun := places[p.channel]
 			if !begun || at.exchange != t.exchange {
-				if at.exchange = t.exchange; begun {
+				at.exchange = t.exchange
+				if begun {
 					at.stage++
 				}
 				places[p.channel] = at

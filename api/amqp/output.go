@@ -71,7 +71,8 @@ func (o *frameWriter) writeQueued() (more bool) {
 	_, err := o.conn.Write(b)
 	o.lastWriteAt.Store(time.Now().UnixNano())
 	o.mu.Lock()
-	if o.closed = o.closed || err != nil; cap(b) <= maxIdleBufferBytes {
+	o.closed = o.closed || err != nil
+	if cap(b) <= maxIdleBufferBytes {
 		o.spareBuffer = b
 	}
 	o.spaceAvailable.Broadcast()

@@ -191,8 +191,10 @@ func (c *connection) publishRequestOf(ctx context.Context, t publishTarget, grou
 	}
 	for i, p := range group {
 		m := &request.Messages[i]
-		if *m = p.message; delayed {
-			if m.Delay = p.delay; m.TTL > 0 {
+		*m = p.message
+		if delayed {
+			m.Delay = p.delay
+			if m.TTL > 0 {
 				m.TTL += p.delay
 			}
 		}

@@ -130,7 +130,8 @@ func (h *streamHandle) openFirstSubscription() error {
 	if wanted.Offset == newestOffsetSentinel {
 		wanted.Offset = bounds.End - 1
 	}
-	if h.request.Start.Offset = min(wanted.Offset, bounds.End); wanted.Offset <= bounds.First {
+	h.request.Start.Offset = min(wanted.Offset, bounds.End)
+	if wanted.Offset <= bounds.First {
 		h.request.Start = eventstore.Start{Kind: eventstore.StartEarliest}
 	}
 	return h.subscribe()
@@ -145,7 +146,8 @@ func (h *streamHandle) subscribe() error {
 		h.setResumePosition(s.Subscribed().Next)
 		h.mu.Lock()
 		defer h.mu.Unlock()
-		if h.subscription = s; h.closed {
+		h.subscription = s
+		if h.closed {
 			s.Close()
 		}
 		return nil

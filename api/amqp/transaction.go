@@ -90,7 +90,8 @@ func (ch *channel) releaseTxPrefetch(list []txSettlement) {
 func (ch *channel) markRequeued(list []txSettlement) {
 	first, count := map[*deliverySource]settlementKind{}, map[*deliverySource]int{}
 	for _, s := range list {
-		if count[s.source]++; count[s.source] == 1 {
+		count[s.source]++
+		if count[s.source] == 1 {
 			first[s.source] = s.kind
 		}
 	}

@@ -58,7 +58,8 @@ func decideOnDefaultCopy(state any, decide func(any) ([]api.Message, error)) (me
 		}
 	}
 	returned = true
-	if s.settle(); s.err != nil {
+	s.settle()
+	if s.err != nil {
 		return nil, s.err
 	}
 	return messages, err
@@ -75,7 +76,8 @@ func (s *sharing) lend(sentinel reflect.Value) reflect.Value {
 	if l == nil || l.users == 0 && !l.variable {
 		l = &loan{sentinel: sentinel, shallow: reflect.New(sentinel.Type().Elem()).Convert(sentinel.Type())}
 		l.shallow.Elem().Set(sentinel.Elem())
-		if l.before = comparableCopy(sentinel); l.differs(sentinel) {
+		l.before = comparableCopy(sentinel)
+		if l.differs(sentinel) {
 			return sentinel // it has a NaN, for example, so a change cannot be noticed
 		}
 		loans.of[at] = l

@@ -364,7 +364,8 @@ func (k *consumer) enqueueDeliveries(deliveries []api.Delivery, session int, lea
 		if !h.delivery.LeaseUntil.IsZero() { // a slow network or a suspended process may have used up part of the lease
 			left = min(left, h.delivery.LeaseUntil.Sub(now))
 		}
-		if h.leaseDeadline.Store(now.Add(left).UnixNano()); left < lease/2 {
+		h.leaseDeadline.Store(now.Add(left).UnixNano())
+		if left < lease/2 {
 			h.leaseRenewedAt = time.Time{}
 			k.mustExtendNow.Store(true)
 			notifyNonBlocking(k.wakeWriter)

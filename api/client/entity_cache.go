@@ -93,7 +93,8 @@ func (c *EntityCache[S]) Update(ctx context.Context, stream, key string, config 
 	e := c.take(entityName{stream, key})
 	var decided []api.Message
 	keepAndDecide := func(state S, refold func() (S, error)) ([]api.Message, error) {
-		if c.keep(&e, state); e.basis != "" {
+		c.keep(&e, state)
+		if e.basis != "" {
 			refold = func() (S, error) { return c.copyOf(e.state) }
 		}
 		messages, err := decide(state)
@@ -114,7 +115,8 @@ func (c *EntityCache[S]) Update(ctx context.Context, stream, key string, config 
 			return keepAndDecide(state, refold)
 		})
 	}
-	if e.appended(decided, result.Messages); e.basis != "" {
+	e.appended(decided, result.Messages)
+	if e.basis != "" {
 		c.put(e)
 	}
 	return result, err

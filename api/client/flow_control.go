@@ -110,7 +110,8 @@ func (k *consumer) handleLostLeases(receipts []string) {
 		return
 	}
 	for _, h := range k.dispatchQueue.drop(func(h *heldMessage) bool { return h.leaseLost || broken[lane{deliveryIDOf(h), h.delivery.RoutingKey}] }) {
-		if h.awaitingHandler = false; h.leaseLost {
+		h.awaitingHandler = false
+		if h.leaseLost {
 			k.removeHeld(h)
 		} else {
 			k.unsentSettlements = append(k.unsentSettlements, settlement{held: []*heldMessage{h}, isRelease: true})

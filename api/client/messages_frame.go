@@ -160,7 +160,8 @@ func (s *fastJSONScanner) readCauseIDs() (ids []domain.MessageID, ok bool) {
 		if !ok {
 			return nil, false
 		}
-		if ids = append(ids, domain.MessageID(id)); s.skipLiteral(`]`) {
+		ids = append(ids, domain.MessageID(id))
+		if s.skipLiteral(`]`) {
 			return ids, true
 		}
 	}

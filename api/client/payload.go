@@ -66,7 +66,8 @@ func Decode(content api.Content, into any) error {
 		}
 	case *any:
 		if !isJSON || !wire.Valid(text) {
-			if *target = raw; headerOf(content, stringPayloadHeader) != nil && utf8.Valid(raw) {
+			*target = raw
+			if headerOf(content, stringPayloadHeader) != nil && utf8.Valid(raw) {
 				*target = string(raw)
 			}
 			return nil

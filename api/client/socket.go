@@ -97,7 +97,8 @@ func (s *socket) read() ([]byte, error) {
 	}
 	s.idleTimer.Reset(s.idleTimeout)
 	data := bytes.Clone(s.readBuffer.Bytes())
-	if s.readBuffer.Reset(); s.readBuffer.Cap() > maxReusedBufferBytes {
+	s.readBuffer.Reset()
+	if s.readBuffer.Cap() > maxReusedBufferBytes {
 		s.readBuffer = bytes.Buffer{}
 	}
 	return data, nil

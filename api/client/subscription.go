@@ -107,7 +107,8 @@ func newSubscription(c *Client, stream string, config SubscribeConfig, handle ba
 	if s.memberName == "" && config.Point != "" {
 		s.memberName = rand.Text()
 	}
-	if s.log = config.Logger.With("stream", stream); config.Point != "" {
+	s.log = config.Logger.With("stream", stream)
+	if config.Point != "" {
 		s.log = s.log.With("point", config.Point)
 	}
 	s.entryAdded.L = &s.mu
@@ -368,7 +369,8 @@ func (s *subscription) takeBatch() (number int, batch []Message, withdrawn <-cha
 func (s *subscription) runHandler(ctx context.Context, number int, batch []Message, stop context.CancelCauseFunc) {
 	err := errGoexit
 	defer func() {
-		if s.recordResult(ctx, number, batch, err); err != nil {
+		s.recordResult(ctx, number, batch, err)
+		if err != nil {
 			stop(err)
 		}
 	}()

@@ -52,7 +52,8 @@ func init() { handled.Stops = isCleanStop } // the inbox and the projector follo
 
 // findVerdict returns the verdict of the outermost decision in an error, or the highest one among joined errors.
 func findVerdict(err error, budget *int) verdict {
-	if *budget--; *budget < 0 {
+	*budget--
+	if *budget < 0 {
 		panic("the handler's error wraps itself")
 	}
 	own := verdictWithoutUnwrap(err)

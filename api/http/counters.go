@@ -130,7 +130,8 @@ func (k *channelCounters) metrics(channels []queries.ChannelStatus, totals map[e
 	for i := range channels {
 		c := &channels[i]
 		now := counterValuesOf(c, totals[c.ID])
-		if count[c.Kind]++; count[c.Kind] <= maxSeriesPerMetric {
+		count[c.Kind]++
+		if count[c.Kind] <= maxSeriesPerMetric {
 			list = now.appendMetrics(list, c.Kind, c.Name)
 			continue
 		}

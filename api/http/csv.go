@@ -85,7 +85,8 @@ func (s *server) exportDeadLetters(c *call, filter queries.DeadLettersFilter) er
 	filter.Limit = cmp.Or(filter.Limit, queries.MaxLimit)
 	return s.streamCSV(c, func(ctx context.Context, table *spreadsheet.Writer) (bool, error) {
 		messages, next, err := s.Queries.DeadLetters(ctx, c.nameParam(), filter)
-		if filter.Cursor = next; err != nil {
+		filter.Cursor = next
+		if err != nil {
 			return false, err
 		}
 		return next != "", table.Write(storedMessages(messages, filter.Payload > 0))

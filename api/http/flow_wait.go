@@ -35,10 +35,12 @@ func (s *server) awaitFlow(c *call, wait time.Duration, ignorePoints bool, flow 
 		if err != nil {
 			return err
 		}
-		if s.setFlowOutcome(c, progress, flow); flow.Outcome != api.FlowPending {
+		s.setFlowOutcome(c, progress, flow)
+		if flow.Outcome != api.FlowPending {
 			return nil
 		}
-		if s.flushPointCommits(c.ctx(), progress.Steps); time.Now().After(deadline) { // flush auto-commits even on timeout, for the next poll
+		s.flushPointCommits(c.ctx(), progress.Steps) // flush auto-commits even on timeout, for the next poll
+		if time.Now().After(deadline) {
 			return nil
 		}
 		pause = backoff.Next(pause)

@@ -253,7 +253,8 @@ func (s *server) readGauges(ctx context.Context) []prometheus.Metric {
 		if err != nil {
 			return nil, err
 		}
-		if now = status.Now; status.Archive != nil {
+		now = status.Now
+		if status.Archive != nil {
 			archives = append(archives, *status.Archive)
 		}
 		disk, err := s.Disk(ctx)

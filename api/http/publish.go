@@ -136,7 +136,8 @@ func (s *server) parsePublishBody(c *call) (*publishBody, error) {
 func looksLikePublishRequest(data []byte) bool {
 	n := 0
 	err := strict.DecodeMessages(data, new(map[string]*int64), func(*json.RawMessage) error {
-		if n++; n > strict.MaxMessages {
+		n++
+		if n > strict.MaxMessages {
 			return strict.ErrTooManyMessages
 		}
 		return nil

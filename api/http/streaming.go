@@ -119,7 +119,8 @@ func (w *chunkWriter) writeNextBatch(ctx context.Context, f messageFraming, from
 		return err
 	}
 	w.messagesSent += int64(len(batch.Messages))
-	if w.buffer = out; cap(out) > 2*chunkBytes || len(batch.Messages) == 0 {
+	w.buffer = out
+	if cap(out) > 2*chunkBytes || len(batch.Messages) == 0 {
 		w.buffer = nil // an idle subscriber needs no memory for a buffer
 	}
 	return nil

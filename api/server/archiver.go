@@ -115,7 +115,8 @@ func (a *archiver) run(ctx context.Context) error {
 		if err := a.store.NoticeRestore(ctx, false); err != nil { // before archiving, detect whether this database is a restored copy
 			return err
 		}
-		if a.lastErr, a.lastRunAt = opaqueArchiveError(a.follower.Run(ctx)), time.Now(); a.lastErr != nil {
+		a.lastErr, a.lastRunAt = opaqueArchiveError(a.follower.Run(ctx)), time.Now()
+		if a.lastErr != nil {
 			a.retryDelay = supervise.Backoff{Min: a.pollInterval, Max: 24 * a.pollInterval}.Next(a.retryDelay)
 			a.retryAt = time.Now().Add(a.retryDelay)
 		}

@@ -89,7 +89,8 @@ func (s logSource) Events(ctx context.Context, kind eventstore.Kind, from events
 					return
 				}
 			}
-			if filter.Cursor = next; next == "" {
+			filter.Cursor = next
+			if next == "" {
 				return
 			}
 		}

@@ -96,7 +96,8 @@ func newBroker(pool *pgxpool.Pool, replica *eventstore.Replica, config Config, p
 	ready.tail, ready.tailRequired = b.tail, config.Tail == TailWAL
 	reader := queries.New(pool)
 	b.queries = reader
-	if b.replica = replica; replica != nil {
+	b.replica = replica
+	if replica != nil {
 		reader.ReadFrom(replica)
 	}
 	b.accessGuard = access.New(access.Config{

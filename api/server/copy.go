@@ -73,7 +73,8 @@ func isServed(ctx context.Context, pool *pgxpool.Pool) (bool, error) {
 		if until == nil || previous != nil && until.After(*previous) {
 			return until != nil, nil
 		}
-		if previous = until; !supervise.Sleep(ctx, heartbeatPollInterval) {
+		previous = until
+		if !supervise.Sleep(ctx, heartbeatPollInterval) {
 			return false, ctx.Err()
 		}
 	}

@@ -58,7 +58,8 @@ func (f *stalledSessionReaper) check(ctx context.Context) error {
 		if !seen {
 			first = time.Now()
 		}
-		if f.stalledSince[s] = first; !seen || time.Since(first) < f.timeout {
+		f.stalledSince[s] = first
+		if !seen || time.Since(first) < f.timeout {
 			continue
 		}
 		f.logger.Warn("ending a session that holds locks while its broker does not respond", "pid", s.PID, "since", s.Start)

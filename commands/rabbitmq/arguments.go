@@ -208,7 +208,8 @@ func (s *argumentParser) translatePolicy(p *spec.PolicyPatch, kind string) {
 	} else if limit == nil && kind == "quorum" {
 		p.MaxDeliveries = new(21)
 	}
-	if p.MaxPriority = new(0); kind == quorum {
+	p.MaxPriority = new(0)
+	if kind == quorum {
 		p.MaxPriority = new(quorumHighPriority)
 	}
 	if most := s.takeNumber("x-max-priority", 0, check.AMQPPriority); most != nil {

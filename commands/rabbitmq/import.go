@@ -160,7 +160,8 @@ func (c *converter) importExchange(e Resource) {
 	if of == e.Type {
 		delete(arguments, delayedTypeKey)
 	}
-	if e.Type = of; e.Name != "" {
+	e.Type = of
+	if e.Name != "" {
 		c.addChannel(at, e, arguments)
 	}
 }
@@ -234,7 +235,8 @@ func (c *converter) resolveFallbacks() {
 		if to.Name == "" || !eventstore.IsName(fallback) {
 			continue
 		}
-		if made.AMQP.Fallback = fallback; !exists {
+		made.AMQP.Fallback = fallback
+		if !exists {
 			c.channelNameHolders[fallback] = Holder{VHost: to.VHost, Exchange: to.Exchange}
 			c.warn("is connected to "+to.warningLabel()+" once a client declares that", d.warningLabel())
 		}

@@ -82,7 +82,8 @@ func oldVersionsWarning(location string, versioned, certain bool) string {
 func (e *Eraser) Apply(ctx context.Context, plan *ErasurePlan, end eventstore.Position, reason string) (left Leftovers, err error) {
 	var others bool
 	err = e.guard.withLockedArchive(ctx, e.location, func(dir storage.Store, m *layout.Manifest) (err error) {
-		if e.session.Manifest, e.session.Dir.Store = m, dir; e.guard.archiveClosed {
+		e.session.Manifest, e.session.Dir.Store = m, dir
+		if e.guard.archiveClosed {
 			left, err = e.session.ApplyClosed(ctx, e.log, plan, reason)
 		} else {
 			left, others, err = e.session.ApplyPlan(ctx, e.log, plan, end, reason)
@@ -170,7 +171,8 @@ func findUndoneErasures(ctx context.Context, all Erased, log messageLookup) (fou
 		if !e.At.Equal(all.Messages[id]) || eventdata.IsErased(e) && eventdata.OrZero(e.RoutingKey) == "" {
 			return
 		}
-		if found.Messages = append(found.Messages, id); !eventdata.IsErased(e) {
+		found.Messages = append(found.Messages, id)
+		if !eventdata.IsErased(e) {
 			found.Intact++
 		}
 	})

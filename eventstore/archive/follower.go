@@ -103,7 +103,8 @@ func (f *Follower) Run(ctx context.Context) error {
 	}
 	f.manifest, f.lastRunSucceeded, f.guard.matchedManifestDigest = layout.Manifest{}, false, ""
 	location, failure := dir.String(), err.Error()
-	if err = fmt.Errorf("archive to %s: %w", dir, err); f.previousLocation != "" {
+	err = fmt.Errorf("archive to %s: %w", dir, err)
+	if f.previousLocation != "" {
 		location, failure = f.previousLocation, err.Error()
 	}
 	if ctx.Err() == nil {
@@ -250,7 +251,8 @@ func (f *Follower) reconcileManifest(ctx context.Context, dir storage.Store, bef
 	if err := f.guard.claimOwnership(ctx, dir, m); err != nil {
 		return found, err
 	}
-	if m.Folds = true; !f.lastRunSucceeded || before.runUnfinished || erasing {
+	m.Folds = true
+	if !f.lastRunSucceeded || before.runUnfinished || erasing {
 		found, err = writer.Sweep(ctx, m, f.source, dir)
 	} else {
 		err = m.Fence(dir, false)

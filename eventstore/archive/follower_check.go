@@ -230,7 +230,8 @@ func (f *Follower) verifyFiles(ctx context.Context, dir storage.Store, files []l
 		if err != nil {
 			return false, err
 		}
-		if names = append(names, name); damage != nil {
+		names = append(names, name)
+		if damage != nil {
 			damaged = append(damaged, name)
 		}
 	}

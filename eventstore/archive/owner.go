@@ -90,7 +90,8 @@ func (g *ownerGuard) claimOwnership(ctx context.Context, dir storage.Store, m *l
 	if err != nil || next == m.Owner {
 		return err
 	}
-	if m.Owner = next; len(m.Files) == 0 { // the sweep saves the first manifest, once it knows that none is missing
+	m.Owner = next
+	if len(m.Files) == 0 { // the sweep saves the first manifest, once it knows that none is missing
 		return nil
 	}
 	return m.SaveEnd(dir)
@@ -104,7 +105,8 @@ func (g *ownerGuard) checkLogCoversArchive(ctx context.Context, dir storage.Stor
 	}
 	page, _, err := writer.NextPage(ctx, g.source, m.End())
 	diverged := err == nil && len(page.Faults) > 0 && page.Faults[0].From <= m.Last()
-	if g.archiveClosed = err != nil || len(page.Faults) > 0; err != nil && g.allowClosed { // retention may have overtaken the archive
+	g.archiveClosed = err != nil || len(page.Faults) > 0
+	if err != nil && g.allowClosed { // retention may have overtaken the archive
 		if dropped, _ := writer.LastDropped(ctx, g.source); dropped > m.Last() {
 			err = nil
 		}

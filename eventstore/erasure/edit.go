@@ -60,7 +60,8 @@ func (d *Edit) Apply(e *wire.Event) error {
 		} else {
 			d.applyToData(data)
 		}
-		if e.Data = nil; len(data) > 0 {
+		e.Data = nil
+		if len(data) > 0 {
 			e.Data = appendJSONB(nil, data)
 		}
 	default:
@@ -78,7 +79,8 @@ func (d *Edit) clearRoutingKeys(e *wire.Event, data map[string]any) {
 		}
 		listed[i] = keys[i]
 	}
-	if e.RoutingKey, data["keys"] = nil, listed; len(slices.Compact(keys)) == 1 {
+	e.RoutingKey, data["keys"] = nil, listed
+	if len(slices.Compact(keys)) == 1 {
 		e.RoutingKey = &keys[0]
 		delete(data, "keys")
 	}

@@ -167,7 +167,8 @@ func (e *ProofEvent) rebuildAndHash(records *tree.Segment) (v VerifiedEvent, err
 			if values[i], commitments[i], err = field.valueAndCommitment(); err != nil {
 				return v, fmt.Errorf("its %s %w", name, err)
 			}
-			if known++; values[i] == nil {
+			known++
+			if values[i] == nil {
 				v.Withheld = append(v.Withheld, name)
 			}
 		}
@@ -196,7 +197,8 @@ func (f *ProofField) valueAndCommitment() (value []byte, commitment domain.Diges
 	case f.Withheld != nil || len(f.Salt) != len(tree.Salt{}) || (f.Text == nil) == (f.Base64 == nil):
 		return nil, commitment, errors.New("must have one value and a salt")
 	}
-	if value = f.Base64; f.Text != nil {
+	value = f.Base64
+	if f.Text != nil {
 		value = append([]byte{}, *f.Text...)
 	}
 	return value, tree.Commit(tree.Salt(f.Salt), value), nil

@@ -75,7 +75,8 @@ func checkErasures(events []VerifiedEvent) error {
 			case c.Marker > 0:
 				return c.Unaccounted()
 			default:
-				if e.Withheld = append(e.Withheld, c.Field); c.Partial {
+				e.Withheld = append(e.Withheld, c.Field)
+				if c.Partial {
 					e.Data = nil
 				}
 			}

@@ -105,7 +105,8 @@ func (w *livenessWatcher) trackProtocol(data []byte) {
 		data, w.unreadBytes = data[w.unreadBytes:], 0
 		n := min(len(data), headerSize-len(w.partialHeader))
 		head := data[:n]
-		if data = data[n:]; n < headerSize {
+		data = data[n:]
+		if n < headerSize {
 			if w.partialHeader = append(w.partialHeader, head...); len(w.partialHeader) < headerSize {
 				return
 			}

@@ -49,7 +49,8 @@ func (s PointSettings) Complete() PointSettings {
 
 // WithPolicy returns a copy of s with the given failure policy, omitting values that equal the defaults.
 func (s PointSettings) WithPolicy(maxAttempts int, parkIn string, retry Retry) PointSettings {
-	if s.ParkIn = parkIn; maxAttempts != defaultPointAttempts {
+	s.ParkIn = parkIn
+	if maxAttempts != defaultPointAttempts {
 		s.MaxAttempts = maxAttempts
 	}
 	if retry != defaultPointRetry {

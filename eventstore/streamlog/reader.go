@@ -340,7 +340,8 @@ func (b *pageBuilder) addCopiedMessages() error {
 		if i < len(r.origins) {
 			m.OriginMessageID = eventstore.MessageID(r.origins[i])
 		}
-		if m.RoutingKey = b.stringCache.key(r.routingKey); i < len(keys) {
+		m.RoutingKey = b.stringCache.key(r.routingKey)
+		if i < len(keys) {
 			m.RoutingKey = keys[i]
 		}
 		b.pendingCopies = append(b.pendingCopies, pendingCopy{index: len(b.page.Messages) - 1, headerOverlay: overlay})

@@ -254,7 +254,8 @@ func (m *messageScanner) scan(chunk []byte, found func(kind byte)) {
 			continue
 		}
 		n := min(5-len(m.header), len(chunk))
-		if m.header, chunk = append(m.header, chunk[:n]...), chunk[n:]; len(m.header) == 5 {
+		m.header, chunk = append(m.header, chunk[:n]...), chunk[n:]
+		if len(m.header) == 5 {
 			found(m.header[0])
 			m.header, m.left = m.header[:0], int(binary.BigEndian.Uint32(m.header[1:]))-4
 		}

@@ -26,7 +26,8 @@ func Mutating[T string | []byte](target func(*testing.T, T)) func(*testing.T, T)
 		})
 		random := rand.New(rand.NewPCG(1, uint64(len(entry))))
 		for range 1 + mutationsPerEntry {
-			if target(t, input); t.Failed() {
+			target(t, input)
+			if t.Failed() {
 				return
 			}
 			data := slices.Clone([]byte(entry))

@@ -60,7 +60,8 @@ func (w *worker) resumeCheckpoint(ctx context.Context, s mirrorState, found targ
 	if err != nil {
 		return at, err
 	}
-	if at.nextToCopy = max(floor, copied); fresh && s.startMode != "latest" && copied != unknownPosition {
+	at.nextToCopy = max(floor, copied)
+	if fresh && s.startMode != "latest" && copied != unknownPosition {
 		at.nextToCopy = copied // may precede the mirror's start, if retention ran while no mirror was declared
 	}
 	if at.nextToCopy < s.sourceStart {

@@ -111,7 +111,8 @@ func (w *worker) copyLoop(ctx context.Context, from source, to target, history e
 			return err
 		}
 		if w.progress.nextToCopy = max(w.progress.nextToCopy, after); w.progress.nextToCopy > w.savedPosition && time.Since(savedAt) >= saveInterval {
-			if savedAt, err = time.Now(), w.saveCheckpoint(ctx); err != nil {
+			savedAt, err = time.Now(), w.saveCheckpoint(ctx)
+			if err != nil {
 				return err
 			}
 		}

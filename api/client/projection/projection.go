@@ -266,7 +266,8 @@ func (r *projector) apply(ctx context.Context, tx *apptx.Tx, batch []client.Mess
 		default:
 			passed++
 		}
-		if done++; len(fresh) == 0 || r.takesBatches && done < len(batch) {
+		done++
+		if len(fresh) == 0 || r.takesBatches && done < len(batch) {
 			continue
 		}
 		err := r.handle(ctx, tx, fresh)
@@ -276,7 +277,8 @@ func (r *projector) apply(ctx context.Context, tx *apptx.Tx, batch []client.Mess
 		if err != nil {
 			return 0, err
 		}
-		if fresh = fresh[:0]; tx.Interrupted(ctx) {
+		fresh = fresh[:0]
+		if tx.Interrupted(ctx) {
 			break
 		}
 	}

@@ -44,7 +44,8 @@ func checkItemLimit(from *jsontext.Decoder, _ any) error {
 func newValueLimitHook() func(*jsontext.Decoder, any) error {
 	values := 0
 	return func(from *jsontext.Decoder, into any) error {
-		if values++; values > maxItemsPerRequest {
+		values++
+		if values > maxItemsPerRequest {
 			return errTooManyValues
 		}
 		return checkItemLimit(from, into)

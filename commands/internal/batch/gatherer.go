@@ -32,7 +32,8 @@ func (g *Gatherer) Wait(have int, enough bool) (wait func()) {
 		return func() {}
 	}
 	full, limit := make(chan struct{}), g.lastBatchDuration/gatherWaitDivisor
-	if g.enoughCallers = full; g.queuedCallers > 0 {
+	g.enoughCallers = full
+	if g.queuedCallers > 0 {
 		limit = g.lastBatchDuration / mergeWaitDivisor
 	}
 	timer := time.NewTimer(min(limit, maxGatherWait))

@@ -28,7 +28,8 @@ func DeleteVHost(ctx context.Context, d catalog.Declarations, how Request, vhost
 			if err != nil {
 				return err
 			}
-			if done = len(changes) <= deleteBatchSize; len(changes) > 0 {
+			done = len(changes) <= deleteBatchSize
+			if len(changes) > 0 {
 				_, err = d.Change(ctx, how.Actor, changes[:min(len(changes), deleteBatchSize)]...)
 			} else if round == 0 && vhost != "/" {
 				err = eventstore.NewError(eventstore.NotFound, "There is no virtual host %.300q.", vhost)

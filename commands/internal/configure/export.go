@@ -30,7 +30,8 @@ func Export(c spec.Catalog, access bool) spec.Configuration {
 		} else if len(all.VHosts[vhost].Policies) > 0 {
 			bare := g.switchPolicies(name, s, g.currentVHosts[vhost], rabbitmq.VHost{})
 			bare.Policy = bare.Policy.Without(g.withChannelDefaults(spec.ChannelSpec{Kind: s.Kind, Mode: s.Mode}).Policy)
-			if all.Channels[name] = bare; bare.AMQP.Fallback != s.AMQP.Fallback {
+			all.Channels[name] = bare
+			if bare.AMQP.Fallback != s.AMQP.Fallback {
 				implied[name] = s.AMQP.Fallback
 			}
 		}

@@ -40,7 +40,8 @@ type currentCatalog struct{ spec.Catalog }
 // withChannelDefaults fills in the kind, the mode and the policy that a channel has by default. AMQP attributes count only
 // at creation, so they are omitted.
 func (d currentCatalog) withChannelDefaults(s spec.ChannelSpec) spec.ChannelSpec {
-	if s.Kind, s.AMQP = cmp.Or(s.Kind, catalog.Queue), nil; s.Kind == catalog.Queue {
+	s.Kind, s.AMQP = cmp.Or(s.Kind, catalog.Queue), nil
+	if s.Kind == catalog.Queue {
 		s.Mode = cmp.Or(s.Mode, catalog.Standard)
 	}
 	defaults := d.Defaults[s.Kind+s.Mode]

@@ -51,7 +51,8 @@ func (a appliedConfig) afterApplying(d currentCatalog, c spec.Configuration, fil
 	deleted := map[itemKey]bool{}
 	for _, change := range changes {
 		it := itemKey{change.Kind, change.Name}
-		if deleted[it] = change.Action == spec.ActionDelete; change.Action == spec.ActionKeep {
+		deleted[it] = change.Action == spec.ActionDelete
+		if change.Action == spec.ActionKeep {
 			next.Unlisted = append(next.Unlisted, it)
 		}
 	}

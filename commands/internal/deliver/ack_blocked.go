@@ -58,7 +58,8 @@ func (dl *Deliverer) joinBlockedAcks(queue eventstore.ChannelID) (held *blockedA
 	return held, func() {
 		dl.mu.Lock()
 		defer dl.mu.Unlock()
-		if held.callerCount--; held.callerCount == 0 {
+		held.callerCount--
+		if held.callerCount == 0 {
 			delete(dl.blockedAcks, queue)
 		}
 	}

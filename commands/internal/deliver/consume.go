@@ -294,7 +294,8 @@ func (c *Consumer) acceptDeliveries(w *waiter) bool {
 	defer c.mu.Unlock()
 	now := time.Now()
 	c.detectExternalRelease(w.deliveries)
-	if c.expireLeases(now); now.Before(c.coolDownUntil) || c.liveness != livenessActive {
+	c.expireLeases(now)
+	if now.Before(c.coolDownUntil) || c.liveness != livenessActive {
 		return false
 	}
 	timeout := c.ProcessingTimeout()
@@ -364,7 +365,8 @@ func (c *Consumer) NackAll(ctx context.Context, requests []NackRequest) ([]Settl
 	for i, req := range requests {
 		s, err := c.parseSettlement(req.Receipts)
 		err = cmp.Or(err, req.setDefaultsAndCheck())
-		if calls[i] = (nackCall{settlement: s, request: req, err: err}); err == nil {
+		calls[i] = (nackCall{settlement: s, request: req, err: err})
+		if err == nil {
 			valid = append(valid, &calls[i])
 		}
 	}
@@ -373,7 +375,8 @@ func (c *Consumer) NackAll(ctx context.Context, requests []NackRequest) ([]Settl
 	}
 	results, errs := make([]SettleResult, len(calls)), make([]error, len(calls))
 	for i, call := range calls {
-		if results[i], errs[i] = call.result, call.err; call.err == nil {
+		results[i], errs[i] = call.result, call.err
+		if call.err == nil {
 			c.removeOutstanding(call.receipts)
 		}
 	}

@@ -37,7 +37,8 @@ func (c *Consumer) ExtendPrefetched(
 	}
 	// A late extension must fail, as if the leases had expired. Otherwise the messages behind a FIFO key's expired one
 	// would overtake its redelivery.
-	if c.extensionMu.RLock(); c.hasOverduePrefetched() {
+	c.extensionMu.RLock()
+	if c.hasOverduePrefetched() {
 		c.extensionMu.RUnlock()
 		c.extensionMu.Lock()
 		defer c.extensionMu.Unlock()

@@ -101,8 +101,11 @@ func (c *Consumer) checkLongHeld() (changed bool) {
 	h, before := &c.longHeld, c.longHeld.reported
 	if oldest := c.outstanding.oldest(); oldest != h.oldest {
 		*h = longHeldDeliveries{oldest: oldest}
-	} else if h.unchangedChecks++; h.unchangedChecks%checksUntilLongHeld == 0 {
-		h.reported = heldMessages{c.outstanding.len(), oldest}
+	} else {
+		h.unchangedChecks++
+		if h.unchangedChecks%checksUntilLongHeld == 0 {
+			h.reported = heldMessages{c.outstanding.len(), oldest}
+		}
 	}
 	return h.reported != before
 }

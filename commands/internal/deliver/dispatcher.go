@@ -172,7 +172,8 @@ func (d *dispatcher) claimForAllWaiters() error {
 			continue // all polls of this group have stopped waiting
 		}
 		_, err := d.claimInOwnTransaction(&claimJob{channel: d.channel, waiters: group, roundRobinQuantum: 1})
-		if d.finishAttempt(group, err); isTemporary(err) {
+		d.finishAttempt(group, err)
+		if isTemporary(err) {
 			d.finishAttempt(filtering, err)
 			return err
 		}
@@ -301,7 +302,8 @@ func (d *dispatcher) serveUnfilteredWaiters(line []*waiter) error {
 func (d *dispatcher) recordClaim(served []*waiter, unserved int, took time.Duration, enough bool) {
 	d.deliverer.mu.Lock()
 	defer d.deliverer.mu.Unlock()
-	if d.unservedWaiterShare = 0; unserved > 0 {
+	d.unservedWaiterShare = 0
+	if unserved > 0 {
 		d.unservedWaiterShare = d.deliveryRate.quantum(time.Now(), len(served)+unserved)
 	}
 	d.lastClaimLarge = d.expectedMessages >= batch.MinItems

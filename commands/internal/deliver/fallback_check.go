@@ -158,7 +158,8 @@ func (dl *Deliverer) sleepingQueues() (queues, unchecked []eventstore.ChannelID)
 		if !d.fallbackChecked {
 			d.fallbackChecked, unchecked = true, append(unchecked, id)
 		}
-		if queues = append(queues, id); len(d.waiters) == 0 { // a publish has delivered directly to the last waiting poll
+		queues = append(queues, id)
+		if len(d.waiters) == 0 { // a publish has delivered directly to the last waiting poll
 			d.endPause()
 		}
 	}

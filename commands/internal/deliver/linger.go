@@ -40,7 +40,8 @@ func (c *Consumer) delayAckForBatching(ctx context.Context, receipts int) {
 func (c *Consumer) setWaiting(waiting bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.waitingInNext = waiting; c.ackFlushSignal != nil {
+	c.waitingInNext = waiting
+	if c.ackFlushSignal != nil {
 		close(c.ackFlushSignal)
 		c.ackFlushSignal = nil
 	}

@@ -81,7 +81,8 @@ func (dl *Deliverer) nack(ctx context.Context, calls ...*nackCall) {
 		r := &c.request
 		starts, job.receipts = append(starts, int32(len(job.receipts)+1)), append(job.receipts, c.receipts...)
 		actions, reasons, classes = append(actions, r.Action), append(reasons, r.Reason), append(classes, r.ErrorClass)
-		if stacks, requeues = append(stacks, r.Stack), append(requeues, r.Requeue); r.Delay != nil {
+		stacks, requeues = append(stacks, r.Stack), append(requeues, r.Requeue)
+		if r.Delay != nil {
 			delays[i] = stmt.Interval(*r.Delay)
 		}
 		if r.Action == RetryAction {
@@ -90,7 +91,8 @@ func (dl *Deliverer) nack(ctx context.Context, calls ...*nackCall) {
 	}
 	err := dl.settle(ctx, job, nackSQL, []any{starts, calls[0].actor, actions, delays, reasons, classes, stacks, requeues})
 	for i, c := range calls {
-		if c.err = err; err == nil {
+		c.err = err
+		if err == nil {
 			statuses := job.statuses[starts[i]-1:][:len(c.receipts)]
 			c.result, c.err = dl.buildSettleResult(ctx, c.settlement, statuses, job.position, nackOutcomes[c.request.Action]...)
 		}

@@ -121,7 +121,8 @@ func (o *outstandingDeliveries) decrementGroup(group *leaseGroup) {
 	if group == nil {
 		return
 	}
-	if group.remaining--; group.remaining == 0 {
+	group.remaining--
+	if group.remaining == 0 {
 		heap.Remove(&o.groups, group.heapIndex)
 	}
 }

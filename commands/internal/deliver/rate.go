@@ -12,7 +12,8 @@ func (d *dispatcher) reloadLimits() {
 	// will report the error.
 	ch, err := d.deliverer.env.Channels.Find(ctx, d.deliverer.env.Pool, d.channel.Name)
 	d.hasKeyConcurrency = ch.KeysBounded
-	if d.rateLimitRemaining = unlimited; err == nil && ch.DeliveryRate > 0 {
+	d.rateLimitRemaining = unlimited
+	if err == nil && ch.DeliveryRate > 0 {
 		d.rateLimitPerSecond = d.deliverer.env.Share(ch.DeliveryRate)
 		d.rateLimiter.Set(time.Now(), d.rateLimitPerSecond)
 		d.rateLimitRemaining = d.rateLimiter.Room()

@@ -160,7 +160,8 @@ func (dl *Deliverer) commitRound(r *round) (lockFailed bool, err error) {
 // from future shared transactions.
 func recordScanDurations(claims []*sharedTxClaim, clock []time.Time, total time.Duration) {
 	for i, c := range claims {
-		if c.fullScanDuration = 0; c.isFullScan() && len(claims) > 1 {
+		c.fullScanDuration = 0
+		if c.isFullScan() && len(claims) > 1 {
 			c.fullScanDuration = clock[i+1].Sub(clock[i])
 			total -= c.fullScanDuration
 		}

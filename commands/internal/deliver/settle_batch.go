@@ -56,7 +56,8 @@ func lockSettlements(acks []*ackJob, settles []*settleJob, lockTimeout string) [
 		queues, receipts = append(queues, int32(a.channel.ID)), append(receipts, a.receipts...)
 	}
 	for _, s := range settles {
-		if queues, receipts = append(queues, int32(s.queue)), append(receipts, s.receipts...); s.isNack {
+		queues, receipts = append(queues, int32(s.queue)), append(receipts, s.receipts...)
+		if s.isNack {
 			nacked = append(nacked, int32(s.queue))
 		}
 	}

@@ -22,10 +22,12 @@ func (dl *Probe) Polls() (all, atRest, waiting int) {
 	defer dl.mu.Unlock()
 	for _, d := range dl.dispatchers {
 		for _, w := range d.waiters {
-			if all++; w.claiming {
+			all++
+			if w.claiming {
 				continue
 			}
-			if atRest++; w.claimAttempted || !d.emptySince.IsZero() {
+			atRest++
+			if w.claimAttempted || !d.emptySince.IsZero() {
 				waiting++
 			}
 		}

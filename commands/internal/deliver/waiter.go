@@ -208,7 +208,8 @@ func (w *waiter) recordError(err error) {
 
 // removeWithoutResult removes a waiter without a result. The dispatcher exits when its last waiter is gone.
 func (d *dispatcher) removeWithoutResult(w *waiter) {
-	if d.remove(w); len(d.waiters) == 0 {
+	d.remove(w)
+	if len(d.waiters) == 0 {
 		d.endPause()
 	}
 }

@@ -129,7 +129,8 @@ func retryJSON(r *spec.RetryPatch) (*string, error) {
 	var f check.Faults
 	stored := map[string]any{}
 	if r.Strategy != nil {
-		if stored["strategy"] = *r.Strategy; *r.Strategy != "exponential" && *r.Strategy != "fixed" {
+		stored["strategy"] = *r.Strategy
+		if *r.Strategy != "exponential" && *r.Strategy != "fixed" {
 			f.Invalid(-1, "retry.strategy", "must be exponential or fixed")
 		}
 	}
@@ -137,14 +138,16 @@ func retryJSON(r *spec.RetryPatch) (*string, error) {
 		if d == nil {
 			return
 		}
-		if stored[name] = time.Duration(*d).Seconds(); *d < 0 || time.Duration(*d) > maxRetryBackoff {
+		stored[name] = time.Duration(*d).Seconds()
+		if *d < 0 || time.Duration(*d) > maxRetryBackoff {
 			f.Invalid(-1, "retry."+name, "must be from 0s to 24h")
 		}
 	}
 	delay("baseDelay", r.BaseDelay)
 	delay("maxDelay", r.MaxDelay)
 	if r.Jitter != nil {
-		if stored["jitter"] = *r.Jitter; !(*r.Jitter >= 0 && *r.Jitter <= 1) {
+		stored["jitter"] = *r.Jitter
+		if !(*r.Jitter >= 0 && *r.Jitter <= 1) {
 			f.Invalid(-1, "retry.jitter", "must be from 0 to 1")
 		}
 	}

@@ -103,7 +103,8 @@ func (pub *Publisher) commit(jobs []*publishJob, way lockWaitMode) error {
 	}
 	err := pub.env.Commit(pub.env.Metrics.PublishCommits, statements...)
 	for _, w := range writes {
-		if w.finishDirectDelivery(err); err == nil && !w.result.directDelivery.Valid {
+		w.finishDirectDelivery(err)
+		if err == nil && !w.result.directDelivery.Valid {
 			pub.wakeConsumers(w.jobs...)
 		}
 	}

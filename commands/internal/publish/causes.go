@@ -66,7 +66,8 @@ func (m *Message) moveForeignCauses(own, named eventstore.LogID) {
 		headers[domain.ForeignCausesHeader], _ = json.Marshal(domain.ForeignCauses{Log: named, MessageIDs: sortedUnique(m.CausedBy)}.String())
 		m.CausedBy = nil
 	}
-	if m.Headers = nil; len(headers) > 0 {
+	m.Headers = nil
+	if len(headers) > 0 {
 		m.Headers, _ = json.Marshal(headers)
 	}
 }

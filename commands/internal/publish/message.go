@@ -65,7 +65,8 @@ func withoutRejectedOptions(messages []Message, ch core.Channel) []Message {
 	}
 	messages = slices.Clone(messages)
 	for i := range messages {
-		if messages[i].Priority = 0; ch.Stream {
+		messages[i].Priority = 0
+		if ch.Stream {
 			messages[i].TTL = 0
 		}
 	}

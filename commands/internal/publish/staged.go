@@ -55,7 +55,8 @@ func (s *Staged) Write(ctx context.Context, tx pgx.Tx, input eventstore.MessageI
 		if err := stmt.Run(ctx, tx, publishStatement([]*publishJob{s.job}, lockWaitMode{waitForever: true})); err != nil {
 			return PublishResult{}, err
 		}
-		if p.recordResults(s.job.messageResults); p.channelGone && attempt == 0 {
+		p.recordResults(s.job.messageResults)
+		if p.channelGone && attempt == 0 {
 			if err := s.publisher.reloadChannel(ctx, p); err != nil {
 				return PublishResult{}, err
 			}

@@ -218,7 +218,8 @@ func (p *submission) switchChannel(ch core.Channel) {
 	still := p.pendingIndexes[:0:0]
 	for _, i := range p.pendingIndexes {
 		var f check.Faults
-		if p.messages[i].checkAllowedFields(&f, i, ch); len(f.List) > 0 {
+		p.messages[i].checkAllowedFields(&f, i, ch)
+		if len(f.List) > 0 {
 			p.refuse(i, f.List[0])
 		} else {
 			still = append(still, i)

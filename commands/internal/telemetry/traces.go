@@ -175,7 +175,8 @@ func (t *Traces) extractSpanContext(headers json.RawMessage) trace.SpanContext {
 // injectSpanContext adds the span of ctx to headers, which are a JSON object, or nothing.
 func (t *Traces) injectSpanContext(ctx context.Context, headers json.RawMessage) json.RawMessage {
 	carrier := propagation.MapCarrier{}
-	if t.Propagator.Inject(ctx, carrier); len(carrier) == 0 {
+	t.Propagator.Inject(ctx, carrier)
+	if len(carrier) == 0 {
 		return headers
 	}
 	var all map[string]json.RawMessage

@@ -78,7 +78,8 @@ func (s *Segment) Redact(before Commitments, e *wire.Event) error {
 		}
 		r := Rewrite{Position: e.Position, Field: FieldNames[field], Sealed: sealed[field]}
 		node := saltNode(index-s.First, field)
-		if s.salts.destroy(node); value != nil {
+		s.salts.destroy(node)
+		if value != nil {
 			salt := s.takeSpareSalt(index-s.First, field, e)
 			s.salts.set(node, salt)
 			r.Now = Commit(salt, value)

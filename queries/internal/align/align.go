@@ -156,7 +156,8 @@ func (a *aligner) uncheckedGaps() (gaps []unappliedRange, due []int) {
 				replayed = last.Offset >= g.high
 			}
 		}
-		if gaps = append(gaps, g); g.low < g.high || last.MessageID == 0 || replayed {
+		gaps = append(gaps, g)
+		if g.low < g.high || last.MessageID == 0 || replayed {
 			due = append(due, partition)
 		}
 	}

@@ -104,7 +104,8 @@ func (a *aligner) findFirstMissing(ctx context.Context, gaps []unappliedRange) (
 	var lows, highs []int64
 	all := unappliedRange{low: a.End}
 	for _, g := range gaps {
-		if lows, highs = append(lows, int64(min(g.low, g.high))), append(highs, int64(g.high)); g.low < g.high {
+		lows, highs = append(lows, int64(min(g.low, g.high))), append(highs, int64(g.high))
+		if g.low < g.high {
 			all = unappliedRange{min(all.low, g.low), max(all.high, g.high)}
 		}
 	}

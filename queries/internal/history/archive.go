@@ -139,7 +139,8 @@ func (l *Log) PlanErasure(
 		}
 		return nil
 	})
-	if selection.To = reached; err == nil { // later files may be those of another database, whose IDs mean other messages
+	selection.To = reached
+	if err == nil { // later files may be those of another database, whose IDs mean other messages
 		plan, err = l.archive.PlanErasure(ctx, selection)
 	}
 	return plan, "", err

@@ -64,7 +64,8 @@ func (a *Archive) PositionsFrom(begin eventstore.Position, f *EventsFilter) (all
 	if f.startsBeforeLog(begin, 0) {
 		return all, a.checkRetained(0)
 	}
-	if all = (Range{max(f.From, begin), a.End}); f.To > 0 {
+	all = (Range{max(f.From, begin), a.End})
+	if f.To > 0 {
 		all.High = min(all.High, f.To)
 	}
 	if !f.Since.IsZero() {

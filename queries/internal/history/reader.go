@@ -227,7 +227,8 @@ func (r *LogReader) openWindow(ctx context.Context) (err error) {
 		return nil
 	}
 	part, err := r.currentServer.LimitPartitionSpan(ctx, p.Range, f.Backwards)
-	if r.scanWindow, r.candidates = part, nil; err == nil && f.isSelective() {
+	r.scanWindow, r.candidates = part, nil
+	if err == nil && f.isSelective() {
 		r.scanWindow, err = r.nextWindow(ctx, part)
 	}
 	r.windowWasCheap = r.scanWindow == part && part != r.remaining

@@ -42,7 +42,8 @@ func (r *LogReader) chooseRange(ctx context.Context, after eventstore.Position) 
 		r.remaining, r.endPosition = old, old.High
 		return nil
 	default:
-		if live.From = 0; !live.Backwards {
+		live.From = 0
+		if !live.Backwards {
 			after = 0
 		}
 	}
@@ -216,7 +217,8 @@ func (r *LogReader) readArchivedChunk(ctx context.Context, visit func(*record.Ev
 		visit(e)
 		r.advanceTo(e.Position)
 	}
-	if r.scanned, r.eventsLeft = r.scanned[n:], r.eventsLeft-n; len(r.scanned) == 0 {
+	r.scanned, r.eventsLeft = r.scanned[n:], r.eventsLeft-n
+	if len(r.scanned) == 0 {
 		r.scanned = nil
 		r.advanceTo(r.scannedTo)
 	}
@@ -238,7 +240,8 @@ func (r *LogReader) scanArchive(ctx context.Context) (events []*record.Event, la
 	found, err := r.log.readArchive(ctx, func(a *Archive) error {
 		r.logBegin = a.End + 1 // retention may have moved it
 		low, high, scanned, size := r.remaining.Low, min(r.remaining.High, a.End), 0, 0
-		if events, last = nil, high; f.Backwards {
+		events, last = nil, high
+		if f.Backwards {
 			last = low
 		}
 		return a.Files.Scan(low, high, f.Backwards, f.Since, f.Until, f.Kinds, *cmp.Or(f.RoutingKey, new("")), func(w *wire.Event) (bool, error) {
@@ -251,7 +254,8 @@ func (r *LogReader) scanArchive(ctx context.Context) (events []*record.Event, la
 				}
 				events, size = append(events, e), size+record.VariableSizeBytes(e)+record.DecodedEventBytes
 			}
-			if scanned++; scanned < maxWindowEvents && len(events) < r.eventsLeft && size < min(r.maxBytes, request.MaxPageBytes) {
+			scanned++
+			if scanned < maxWindowEvents && len(events) < r.eventsLeft && size < min(r.maxBytes, request.MaxPageBytes) {
 				return true, nil
 			}
 			last = w.Position

@@ -161,7 +161,8 @@ func (l *liveEffectLog) arrivals(ctx context.Context, channels []string, r histo
 			return 0, err
 		}
 	}
-	if r.High = min(r.High, r.Low+reconcileWindowSize-1); r.Empty() {
+	r.High = min(r.High, r.Low+reconcileWindowSize-1)
+	if r.Empty() {
 		return r.High, nil
 	}
 	var all []int32
@@ -212,7 +213,8 @@ func (l *liveEffectLog) eachArrival(ctx context.Context, visit func(*record.Even
 	targets := []any{(*int64)(&e.Position), &at, (*int32)(&e.ChannelID), &offset, &ids, &origins, &key, &headers, &data}
 	return l.forEachRow(ctx, targets, func() {
 		e.At, e.Kind, e.MessageIDs, e.OriginIDs, e.Headers, e.Data = at.Time, eventstore.MessagePublished, ids, origins, []byte(headers), []byte(data)
-		if e.Offset, e.RoutingKey = nil, nil; offset.Valid {
+		e.Offset, e.RoutingKey = nil, nil
+		if offset.Valid {
 			e.Offset = (*eventstore.Offset)(&offset.Int64)
 		}
 		if key != nil {

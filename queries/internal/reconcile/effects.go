@@ -34,7 +34,8 @@ func (c *EffectCounts) Add(ctx context.Context, ids []eventstore.MessageID) (err
 	if c.effectLog == nil {
 		err = c.openEffectLog(ctx)
 	}
-	if slices.Sort(ids); err == nil {
+	slices.Sort(ids)
+	if err == nil {
 		err = c.add(ctx, ids)
 	}
 	return stmt.Wrap(err, "count the effects of messages")

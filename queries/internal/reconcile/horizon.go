@@ -67,7 +67,8 @@ func clampToCausesIndex(ctx context.Context, db *history.Database, bounds Bounds
 		return err
 	}
 	half, err := endOfFirstNEvents(ctx, db, history.Range{Low: indexed + 1, High: seen}, bounds.UnindexedEvents/2)
-	if h.Seen = seen; half < h.Judged {
+	h.Seen = seen
+	if half < h.Judged {
 		h.Judged, h.Behind = half, history.LagReasonProjection
 	}
 	return err

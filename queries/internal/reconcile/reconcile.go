@@ -191,7 +191,8 @@ func (r *reconciler) run(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	if c.Next, c.After = last+1, 0; judged < len(messages) {
+	c.Next, c.After = last+1, 0
+	if judged < len(messages) {
 		c.Next, c.After = messages[judged-1].position, messages[judged-1].id
 	}
 	if c.Next <= c.To {
@@ -214,7 +215,8 @@ func (r *reconciler) classifyInBatches(ctx context.Context, messages []arrival) 
 		if err := w.run(ctx, batch); err != nil {
 			return 0, err
 		}
-		if r.visitedCount += len(w.nodes); w.truncated && len(batch) > 1 {
+		r.visitedCount += len(w.nodes)
+		if w.truncated && len(batch) > 1 {
 			size = (len(batch) + 3) / 4
 			continue
 		}

@@ -86,7 +86,8 @@ func (w *effectWalk) mergeIntoSuperseded(run, child *effectNode, isCausal bool) 
 			pendingDescendantsReason: child.pendingDescendantsReason, stoppedExemption: child.stoppedExemption,
 		}
 	}
-	if run.mergeChildResults(child); child.channel != run.channel && !child.cameFromDeadLetter {
+	run.mergeChildResults(child)
+	if child.channel != run.channel && !child.cameFromDeadLetter {
 		w.runsOf(run).earlier.mergeChildResults(child)
 	}
 }

@@ -85,7 +85,8 @@ func CreationsOf(e *Event, d *ArrivalData) (list []Creation) {
 	b.Priority, b.RoutingKey = int(*cmp.Or(e.Priority, new(int16))), *cmp.Or(e.RoutingKey, new(""))
 	if e.Kind == eventstore.MessagePublished {
 		b.ID, b.Origin, b.Parent = eventstore.MessageID(e.Position), eventstore.MessageID(e.Position), d.Corrects
-		if b.CausedBy = d.CausedBy; b.Parent != 0 {
+		b.CausedBy = d.CausedBy
+		if b.Parent != 0 {
 			b.Cause = CauseCorrection
 		}
 		return []Creation{b}

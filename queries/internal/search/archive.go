@@ -68,7 +68,8 @@ func (m *archiveSearchMatcher) hits(ctx context.Context, e *record.Event) (hits 
 			if origin == nil {
 				continue
 			}
-			if headers = record.MergeObjects(origin.Headers, e.Headers); m.channels == nil || slices.Contains(m.channels, origin.Channel) {
+			headers = record.MergeObjects(origin.Headers, e.Headers)
+			if m.channels == nil || slices.Contains(m.channels, origin.Channel) {
 				dedupID = record.ArrivalDataOf(origin).DedupID
 			}
 		}

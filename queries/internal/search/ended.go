@@ -61,7 +61,8 @@ func foundMessage(ctx context.Context, v *history.View, f *FindFilter, id events
 	var events []record.Event
 	var previous, last record.Event // the last two that changed the state
 	m, err := trace.ReplayMessage(ctx, v, id, nil, func(e record.Event) {
-		if e = ownPartOf(e); f.Full {
+		e = ownPartOf(e)
+		if f.Full {
 			events = append(events, e)
 		}
 		if _, moves := record.Transitions[e.Kind]; moves {
@@ -152,7 +153,8 @@ func archivedEndings(ctx context.Context, a *history.Archive, f *FindFilter, all
 		if e := record.FromWire(w); history.FilterMatches(&endings, e) && (m.channels == nil || slices.Contains(m.channels, e.Channel)) {
 			hits = f.appendEndings(hits, e)
 		}
-		if scanned++; scanned < maxFindEvents && len(hits) < limit {
+		scanned++
+		if scanned < maxFindEvents && len(hits) < limit {
 			return true, nil
 		}
 		low = w.Position

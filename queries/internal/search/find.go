@@ -106,7 +106,8 @@ func Find(ctx context.Context, log *history.Log, f FindFilter, progress func(Fou
 		return found, err
 	}
 	arrivedSince := since
-	if f.endedSince = since; f.Ended != "" && f.selectsContent() && (!open || f.From == 0) { // they may have arrived at any time before
+	f.endedSince = since
+	if f.Ended != "" && f.selectsContent() && (!open || f.From == 0) { // they may have arrived at any time before
 		f.Since, events.Since, arrivedSince = time.Time{}, time.Time{}, time.Time{}
 	}
 	all, gaps, err := log.PositionsToSearch(ctx, &events, whole)
@@ -193,7 +194,8 @@ func continueSearch(ctx context.Context, v *history.View, f *FindFilter, before 
 	step.Messages, step.Searched, step.BeforeID = nil, low, 0
 	for i, h := range hits {
 		if i == examined || len(step.Messages) == limit || step.bytes >= maxFoundBytes {
-			if step.Searched = h.position + 1; hits[i-1].position == h.position {
+			step.Searched = h.position + 1
+			if hits[i-1].position == h.position {
 				step.BeforeID = hits[i-1].id
 			}
 			break

@@ -133,7 +133,8 @@ func (r *lineageNode) buildHistory(events []history.FamilyEvent, limit int) {
 	m := record.InitialMessage(&r.creation)
 	for _, e := range events {
 		before := m.State
-		if record.Apply(&m, &e.Event.Event); m.State != before {
+		record.Apply(&m, &e.Event.Event)
+		if m.State != before {
 			r.changedAt = e.At
 		}
 		if _, moves := record.Transitions[e.Kind]; moves {
@@ -145,7 +146,8 @@ func (r *lineageNode) buildHistory(events []history.FamilyEvent, limit int) {
 			r.Events = append(r.Events, e.Event)
 		}
 	}
-	if r.currentState = m; whole {
+	r.currentState = m
+	if whole {
 		record.ApplyImplicitChanges(&m, now, r.creation.Deleted)
 		r.State = m.State
 	}

@@ -159,7 +159,8 @@ func (t *failureDetails) applyEvent(e *eventstore.Event) {
 }
 
 func (t *failureDetails) recordBackoff(e *eventstore.Event, failure string) {
-	if *t = (failureDetails{lastFailureReason: failure}); e.DueAt != nil {
+	*t = (failureDetails{lastFailureReason: failure})
+	if e.DueAt != nil {
 		t.inRetryBackoff, t.retryAt = true, *e.DueAt
 	}
 }

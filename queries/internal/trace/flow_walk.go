@@ -52,7 +52,8 @@ func (w *flowWalk) readPage(ctx context.Context, start *record.Creation) (flow F
 	if err != nil {
 		return flow, err
 	}
-	if flow.Truncated = w.truncated; w.isPageFull() {
+	flow.Truncated = w.truncated
+	if w.isPageFull() {
 		w.pageKeys = w.pageKeys[:w.filter.Limit]
 		flow.Next = w.pageKeys[len(w.pageKeys)-1].cursor()
 	}
@@ -84,7 +85,8 @@ func (w *flowWalk) addAncestors(ctx context.Context, id eventstore.MessageID) (l
 		if err := w.addGeneration(ctx, flowSortKey{generation: len(line)}, ids); err != nil {
 			return nil, err
 		}
-		if line = append(line, ids); w.isPageFull() || w.filter.Scope == FlowDescendants {
+		line = append(line, ids)
+		if w.isPageFull() || w.filter.Scope == FlowDescendants {
 			break
 		}
 		begun, err := w.loadCreations(ctx, ids)
@@ -131,7 +133,8 @@ func (w *flowWalk) addDescendantBranch(ctx context.Context, branch int, ids []ev
 			room = 0
 		}
 		ids, w.limitReached = w.unvisited(ids, room)
-		if w.truncated = w.truncated || w.limitReached; len(ids) == 0 {
+		w.truncated = w.truncated || w.limitReached
+		if len(ids) == 0 {
 			return nil
 		}
 		if err := w.addGeneration(ctx, at, ids); err != nil {
@@ -186,7 +189,8 @@ func (w *flowWalk) unvisited(ids []eventstore.MessageID, room int) (_ []eventsto
 func (w *flowWalk) addGeneration(ctx context.Context, at flowSortKey, ids []eventstore.MessageID) error {
 	var later []eventstore.MessageID
 	for _, at.id = range ids {
-		if w.visited[at.id] = true; at.sortsAfter(w.after) {
+		w.visited[at.id] = true
+		if at.sortsAfter(w.after) {
 			later = append(later, at.id)
 		}
 	}

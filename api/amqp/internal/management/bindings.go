@@ -34,7 +34,8 @@ func matchesPropertiesKey(b rabbitmq.Binding, text string) bool {
 	if plain, err := url.QueryUnescape(key); err == nil {
 		key = plain
 	}
-	if key = escapeKey(key); hashed {
+	key = escapeKey(key)
+	if hashed {
 		key += "~" + hash
 	}
 	return key == propertiesKey(b)

@@ -171,11 +171,13 @@ func (c *call) health() (any, error) {
 	switch _, port := SplitAddress(c.Listener()); c.pathValue("check") {
 	case "node-is-quorum-critical", "node-is-mirror-sync-critical": // these checks always pass, because no queue depends on a single broker
 	case "port-listener":
-		if passed["port"] = port; port == 0 || strconv.Itoa(port) != c.nameInPath {
+		passed["port"] = port
+		if port == 0 || strconv.Itoa(port) != c.nameInPath {
 			reason = "no AMQP listener on this port"
 		}
 	case "protocol-listener":
-		if passed["protocol"] = c.nameInPath; port == 0 || !slices.Contains([]string{"amqp", "amqp091", "amqp0-9-1"}, c.nameInPath) {
+		passed["protocol"] = c.nameInPath
+		if port == 0 || !slices.Contains([]string{"amqp", "amqp091", "amqp0-9-1"}, c.nameInPath) {
 			reason = "no listener for this protocol"
 		}
 	case "", "alarms", "local-alarms", "virtual-hosts", "is-in-service", "ready-to-serve-clients":

@@ -103,7 +103,8 @@ func (j *job) runKeyCall(ctx context.Context, c keyCall, seen eventFields) (api.
 			events = append(events, []any{m.Version, m.Payload, headers.Type})
 		}
 		seen["version"], seen["first"], seen["events"], seen["gaps"] = h.Version, h.First, events, append([]api.KeyGap{}, h.Gaps...)
-		if seen["state"] = nil; h.Snapshot != nil {
+		seen["state"] = nil
+		if h.Snapshot != nil {
 			seen["state"] = h.Snapshot.State
 			if state, ok := h.Snapshot.State.(map[string]any); ok {
 				seen["state"] = maps.Clone(state)

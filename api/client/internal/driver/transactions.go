@@ -44,7 +44,8 @@ func (j *job) runTxScenarios(ctx context.Context) error {
 			for _, steps := range s.Attempts {
 				attempt, cancel := context.WithCancel(ctx)
 				first, err := once(attempt, entry, func(tx pgx.Tx) error { return j.runSteps(attempt, cancel, tx, entry, steps) })
-				if results = append(results, first); err != nil {
+				results = append(results, first)
+				if err != nil {
 					results[len(results)-1] = err.Error()
 				}
 				cancel()

@@ -88,7 +88,8 @@ func (s *Counter) RecordFailure(ctx context.Context, err error) (end bool) {
 		return true
 	}
 	s.mu.Lock()
-	if s.errors++; s.firstErr == nil {
+	s.errors++
+	if s.firstErr == nil {
 		s.firstErr = err
 	}
 	if s.failingSince.IsZero() {

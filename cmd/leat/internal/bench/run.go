@@ -298,11 +298,13 @@ func (l *Run) consumePolled(ctx context.Context, connected func()) {
 		acked := 0 // excludes receipts whose lease was lost, since those messages are redelivered
 		if result.Acked != nil {
 			acked = len(receipts) - len(result.Acked.Failed)
-			if receipts = nil; l.Subcommand == Consume {
+			receipts = nil
+			if l.Subcommand == Consume {
 				ages = []time.Duration{time.Since(polled)}
 			}
 		}
-		if l.ReleaseBacklog(acked); err == nil || acked > 0 {
+		l.ReleaseBacklog(acked)
+		if err == nil || acked > 0 {
 			l.ConsumeCounter.RecordSuccess(acked, ages...)
 		}
 		if err != nil {

@@ -143,7 +143,8 @@ func (a *Erasure) eraseInLog(ctx context.Context, request api.EraseRequest, reas
 		more, err = a.log.eraseAll(ctx, surplus, reason)
 		result.Messages, result.Purged = result.Messages+more.Messages, result.Purged+more.Purged
 	}
-	if result.Archived = max(result.Archived, lost); unsent != nil || a.plan.Truncated && (request.DryRun || request.WithEffects) {
+	result.Archived = max(result.Archived, lost)
+	if unsent != nil || a.plan.Truncated && (request.DryRun || request.WithEffects) {
 		all := cmp.Or(result.Effects, &api.ErasureEffects{Messages: []api.ErasureEffect{}, Complete: true})
 		all.Count, all.Complete, result.Effects = all.Count+int64(len(unsent)), all.Complete && !a.plan.Truncated, all
 		all.Messages = append(all.Messages, unsent[:min(len(unsent), max(0, 1000-len(all.Messages)))]...)

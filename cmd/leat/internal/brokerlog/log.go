@@ -28,7 +28,8 @@ func (l Log) Database(ctx context.Context) (archive.Database, error) {
 	status, err := l.Broker.Status(ctx)
 	db := archive.Database{Now: status.Database.Now}
 	if which := status.Copy; which != nil {
-		if db.ID = which.ID; which.NeedsTakeover {
+		db.ID = which.ID
+		if which.NeedsTakeover {
 			db.Forked = which.Position
 		} else if which.TakenOverAt != nil {
 			db.TakenOverAt = *which.TakenOverAt

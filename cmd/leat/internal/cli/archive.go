@@ -125,7 +125,8 @@ func readArchive(c *call, dir string, f client.EventsFilter, lines bool) error {
 		} else {
 			err = c.printEvent(e)
 		}
-		if left--; left == 0 {
+		left--
+		if left == 0 {
 			notes = append(notes, fmt.Sprintf("stopped at the --limit: --from %d reads on", e.Position+1))
 		}
 		return left != 0, err

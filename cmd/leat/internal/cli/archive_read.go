@@ -89,7 +89,8 @@ func (c *call) indexArchive(location string) error {
 	}
 	show, hide := showProgressBar("indexing")
 	manifest, added, err := archive.AddIndexes(c.ctx(), location, func(done, end eventstore.Position) { show(int64(done), int64(end)) })
-	if hide(); err != nil {
+	hide()
+	if err != nil {
 		return err
 	}
 	return c.show(manifest, func(t *table) { t.row(fmt.Sprintf("indexed %d of %d files", added, len(manifest.Files))) })
@@ -98,7 +99,8 @@ func (c *call) indexArchive(location string) error {
 func (c *call) repairArchive(location string) error {
 	done := showSpinner("checking files")
 	manifest, repaired, err := archive.Repair(c.ctx(), c.brokerLog(), location)
-	if done(); err != nil && !isArchiveDamaged(err) {
+	done()
+	if err != nil && !isArchiveDamaged(err) {
 		return err
 	}
 	return cmp.Or(c.show(manifest, func(t *table) { t.row(fmt.Sprintf("repaired %d of %d files", repaired, len(manifest.Files))) }), err)

@@ -138,7 +138,8 @@ func contextSaveCommand(c *cli) *cobra.Command {
 			if err := saved.applyFlags(cmd, token); err != nil {
 				return err
 			}
-			if f.Contexts[name] = saved; *use {
+			f.Contexts[name] = saved
+			if *use {
 				f.Current = name
 			}
 			info = f.info(name)
@@ -290,7 +291,8 @@ func contextDeleteCommand(c *cli) *cobra.Command {
 			text := "context %s is deleted"
 			err := changeContexts(func(f *contextFile) error {
 				_, err := f.get(args[0])
-				if delete(f.Contexts, args[0]); f.Current == args[0] {
+				delete(f.Contexts, args[0])
+				if f.Current == args[0] {
 					f.Current, text = "", text+"; there is no current context now"
 				}
 				return err

@@ -207,7 +207,8 @@ func (c *call) eraseInLog(request api.EraseRequest) (api.Erasure, error) {
 	printed := time.Now()
 	erasure, err := c.broker.Erase(c.ctx(), request, func(e api.Erasure) {
 		progress(int(e.Messages - last.Messages))
-		if last = e; !term.IsTerminal(int(os.Stderr.Fd())) && time.Since(printed) > 5*time.Second {
+		last = e
+		if !term.IsTerminal(int(os.Stderr.Fd())) && time.Since(printed) > 5*time.Second {
 			fmt.Fprintf(c.cmd.ErrOrStderr(), "%s: %d messages, at position %d of %d\n", step, e.Messages, min(e.Next, e.End), e.End)
 			printed = time.Now()
 		}

@@ -123,7 +123,8 @@ func (c *call) saveProof(proof any, withheld int) error {
 	if withheld > 0 {
 		c.cmd.PrintErrf("leat: the proof withholds fields of %d events: they are sealed together with those of other messages, or you may not read them\n", withheld)
 	}
-	if text = append(text, '\n'); len(c.args) > 1 {
+	text = append(text, '\n')
+	if len(c.args) > 1 {
 		return safefile.Overwrite(c.args[1], safefile.Bytes(text))
 	}
 	_, err = c.out.Write(text)
@@ -277,7 +278,8 @@ func verifyCheckpoint(ctx context.Context, k databaseMaintainer, t trustAnchors)
 	if last.Checkpoint == "" && t.olderCheckpoint == nil {
 		return c, last, errNoCheckpoint
 	}
-	if c, err = evidence.ParseCheckpoint(last.Checkpoint); t.publicKeys != nil {
+	c, err = evidence.ParseCheckpoint(last.Checkpoint)
+	if t.publicKeys != nil {
 		c, err = t.publicKeys.Open(last.Checkpoint)
 	}
 	if err == nil && t.olderCheckpoint != nil {

@@ -83,7 +83,8 @@ func (c *call) findPages(request api.FindRequest, visit func(api.Found) error) (
 			step.To = max(step.To, all.To)
 			failed = cmp.Or(failed, visit(step))
 		})
-		if count, page.Messages = count+len(page.Messages), nil; first {
+		count, page.Messages = count+len(page.Messages), nil
+		if first {
 			all = page
 		}
 		all.From, all.Searched, all.BeforeID, all.Complete = page.From, page.Searched, page.BeforeID, page.Complete
@@ -104,7 +105,8 @@ func (c *call) find(request api.FindRequest) error {
 	show, hide := showProgressBar("searching")
 	var kept []api.StoredMessage // JSON is one object
 	found, count, err := c.findPages(request, func(f api.Found) (err error) {
-		switch hide(); {
+		hide()
+		switch {
 		case c.csv != nil:
 			err = c.show(f.Messages, nil)
 		case c.machineReadable:
@@ -119,7 +121,8 @@ func (c *call) find(request api.FindRequest) error {
 		}
 		return err
 	})
-	if hide(); err != nil {
+	hide()
+	if err != nil {
 		return err
 	}
 	found.Messages = kept

@@ -195,7 +195,8 @@ func (w *lineCounter) Write(text []byte) (int, error) {
 // because the search for another event could take as long as the whole log.
 func (c *call) eventsBeyond(f client.EventsFilter, last eventstore.Position) []string {
 	next := fmt.Sprint("--from ", last+1)
-	if f.Cursor, f.Limit = "", 1; f.Backwards {
+	f.Cursor, f.Limit = "", 1
+	if f.Backwards {
 		f.To, next = last, fmt.Sprint("--to ", last-1)
 	} else {
 		f.From = last

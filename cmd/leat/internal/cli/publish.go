@@ -273,7 +273,8 @@ func (f *publishFlags) message(payload []byte) (api.Message, error) {
 		DedupID:     f.dedupID,
 	}
 	content := api.NewContent(payload, contentType, nil)
-	if m.Payload = content.Payload; content.PayloadBase64 != nil {
+	m.Payload = content.Payload
+	if content.PayloadBase64 != nil {
 		m.PayloadBase64 = *content.PayloadBase64
 	}
 	return m, nil

@@ -157,7 +157,8 @@ func (f *publishFlags) newLineEncoder() (lineEncoder, error) {
 func isJSONLines(payload []byte) bool {
 	n := 0
 	for line := range bytes.Lines(bytes.TrimSpace(literal.Text(payload))) {
-		if n++; !wire.Valid(line) || line[0] != '{' && line[0] != '[' {
+		n++
+		if !wire.Valid(line) || line[0] != '{' && line[0] != '[' {
 			return false
 		}
 	}

@@ -105,7 +105,8 @@ func (c *call) reconcile(request api.ReconcileRequest) error {
 	var total reconcileTotal
 	for more := true; more; more = request.Cursor != "" {
 		page, err := c.broker.Reconcile(c.ctx(), request)
-		if hide(); err != nil {
+		hide()
+		if err != nil {
 			return err
 		}
 		if err := out.writePage(&page); err != nil {

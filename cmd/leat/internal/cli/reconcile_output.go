@@ -53,7 +53,8 @@ func (o *reconcileOutput) writePage(page *api.Reconciliation) error {
 		if err != nil {
 			return err
 		}
-		if text[0] = ','; o.spools[i].empty() {
+		text[0] = ','
+		if o.spools[i].empty() {
 			text = text[1:]
 		}
 		if err := o.spools[i].write(text[:len(text)-1]); err != nil {

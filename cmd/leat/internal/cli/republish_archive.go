@@ -88,7 +88,8 @@ func (c *call) republishArchived(location string, request *api.RepublishRequest)
 	} else if err != nil {
 		return cmp.Or(skipped(), err)
 	}
-	if err = r.report(); skipped() != nil {
+	err = r.report()
+	if skipped() != nil {
 		return fmt.Errorf("%w The messages there were left out", skipped())
 	}
 	return err
@@ -196,7 +197,8 @@ func (r *archivedRepublish) flush() (err error) {
 		}
 		r.result.Messages, r.result.Copies = r.result.Messages+1, r.result.Copies+copies
 		r.result.Bytes += int64(len(r.batch[i].PayloadBase64))
-		if r.result.Dead += int64(len(m.DeadLetteredIn)); m.DeadLettered {
+		r.result.Dead += int64(len(m.DeadLetteredIn))
+		if m.DeadLettered {
 			r.result.Dead++
 		}
 	}

@@ -43,7 +43,8 @@ func (e *terminalEscaper) escape(text []byte) []byte {
 	safe := make([]byte, 0, len(text))
 	for utf8.FullRune(text) {
 		r, size := utf8.DecodeRune(text)
-		switch text = text[size:]; {
+		text = text[size:]
+		switch {
 		case r == '\r': // use a space: in JSON, a raw CR occurs only between tokens, where escapes are invalid
 			safe = append(safe, ' ')
 		case unicode.IsControl(r) && r != '\n' && r != '\t':

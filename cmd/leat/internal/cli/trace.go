@@ -136,7 +136,8 @@ func lineageTable(t *table, family api.Lineage) {
 		name := strings.Repeat("  ", m.Depth) + m.MessageID.String()
 		run := 0
 		for i, e := range m.Events {
-			if run++; i+1 < len(m.Events) && isRepeatedExtension(e, m.Events[i+1]) {
+			run++
+			if i+1 < len(m.Events) && isRepeatedExtension(e, m.Events[i+1]) {
 				continue
 			}
 			text := describeEvent(m, e)

@@ -30,7 +30,8 @@ func (c *call) readFlow(id eventstore.MessageID, f client.FlowFilter) (api.Flow,
 		if len(page.Missing) > len(flow.Missing) { // each page lists the gaps from its oldest message on
 			flow.Missing = page.Missing
 		}
-		if f.Cursor, f.Limit = page.NextCursor, f.Limit-len(page.Messages); f.Cursor == "" || f.Limit <= 0 {
+		f.Cursor, f.Limit = page.NextCursor, f.Limit-len(page.Messages)
+		if f.Cursor == "" || f.Limit <= 0 {
 			slices.SortFunc(flow.Messages, func(a, b api.FlowMessage) int { return cmp.Compare(a.MessageID, b.MessageID) })
 			return flow, nil
 		}

@@ -84,7 +84,8 @@ func (d directMaintainer) VerifyLog(ctx context.Context, cursor, expect string) 
 		digest *eventstore.Digest
 		err    error
 	)
-	if after, err = store.ChainStart(ctx); cursor != "" {
+	after, err = store.ChainStart(ctx)
+	if cursor != "" {
 		after, err = eventstore.ParseChainPoint(cursor)
 	}
 	if err != nil {

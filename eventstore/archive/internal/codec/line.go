@@ -30,7 +30,8 @@ func (d *lineDecoder) decode(line []byte) (*wire.Event, error) {
 }
 
 func (d *lineDecoder) decodeInOrder(line []byte, e *wire.Event) bool {
-	if d.rest = line; !d.skip(`{"position":`) {
+	d.rest = line
+	if !d.skip(`{"position":`) {
 		return false
 	}
 	e.Position = domain.Position(d.number())
@@ -76,7 +77,8 @@ func (d *lineDecoder) number() (n int64) {
 	for ; i < min(len(d.rest), maxDigits) && d.rest[i] >= '0' && d.rest[i] <= '9' && (i == 0 || n > 0); i++ {
 		n = 10*n + int64(d.rest[i]-'0')
 	}
-	if d.rest = d.rest[i:]; i == 0 {
+	d.rest = d.rest[i:]
+	if i == 0 {
 		d.rest = nil
 	}
 	return n
@@ -134,7 +136,8 @@ func (d *lineDecoder) beginValue() *jsontext.Decoder {
 }
 
 func (d *lineDecoder) finishValue(err error) {
-	if d.rest = d.rest[d.decoder.InputOffset():]; err != nil {
+	d.rest = d.rest[d.decoder.InputOffset():]
+	if err != nil {
 		d.rest = nil
 	}
 }

@@ -167,7 +167,8 @@ func (r *ndjsonReader) SkipTo(n int64) error {
 
 func (r *ndjsonReader) Next() (*wire.Event, error) {
 	for r.lines.Scan() {
-		if r.eventsRead++; r.skip == nil || !r.skip(r.lines.Bytes()) {
+		r.eventsRead++
+		if r.skip == nil || !r.skip(r.lines.Bytes()) {
 			e, err := r.decoder.decode(r.lines.Bytes())
 			if err != nil {
 				return nil, fmt.Errorf("read an event: %w", cmp.Or(r.lines.Err(), err)) // a failed read also yields its incomplete last line

@@ -34,7 +34,8 @@ func (w *Session) planArchiveOnlyEdits(
 	if err != nil {
 		return left, err
 	}
-	if w.unerasedDamagedFiles.Add(damage); r != nil {
+	w.unerasedDamagedFiles.Add(damage)
+	if r != nil {
 		all := map[erasure.Residue]bool{}
 		for _, residue := range append(s.Residues(math.MaxInt64), r.Residues...) {
 			all[residue] = true
@@ -116,7 +117,8 @@ func (s *relatedSearch) run(archive *lookup.Snapshot) error {
 func (s *relatedSearch) fileFilter() func(*index.Keys) bool {
 	named, streams := slices.Clone(s.sharedHeaderOrigins), map[string]bool{}
 	for _, m := range s.Messages() {
-		if named = append(named, m.ID); s.streamsWithProducers[m.Channel] { // matching messages to producers requires all of the stream's messages in order
+		named = append(named, m.ID)
+		if s.streamsWithProducers[m.Channel] { // matching messages to producers requires all of the stream's messages in order
 			streams[m.Channel] = true
 		}
 	}

@@ -156,7 +156,8 @@ func redactFile(ctx context.Context, m *layout.Manifest, from writer.Source, dir
 			if e.Position <= dropped && e.Kind == string(eventstore.MessagePublished) {
 				unrecorded = append(unrecorded, rewrites...)
 			}
-			if line = append(slices.Clip(line), '\n'); changed {
+			line = append(slices.Clip(line), '\n')
+			if changed {
 				line = e.AppendLine(nil)
 			}
 			_, err = w.Write(line)

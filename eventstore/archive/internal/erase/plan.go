@@ -219,14 +219,16 @@ func (p *planner) add(ids []eventstore.MessageID, effect bool) error {
 func (p *planner) addGeneration(ids []eventstore.MessageID, effect bool) (relatives []eventstore.MessageID, err error) {
 	places := map[erasure.Place][]eventstore.Position{} // events by stream name and offset; several if the name was reused
 	arrive := func(e *wire.Event, i int) {
-		if p.pendingCauseIDs = append(p.pendingCauseIDs, e.Messages[i]); e.Offset != nil {
+		p.pendingCauseIDs = append(p.pendingCauseIDs, e.Messages[i])
+		if e.Offset != nil {
 			place := erasure.Place{Channel: e.Channel, Offset: int64(*e.Offset) + int64(i)}
 			places[place] = append(places[place], e.Position)
 		}
 	}
 	for _, id := range ids {
 		e, err := p.Event(eventstore.Position(id))
-		if p.messagesByID[id] = nil; err != nil {
+		p.messagesByID[id] = nil
+		if err != nil {
 			return nil, err
 		} else if e == nil || e.Kind != string(eventstore.MessagePublished) || len(e.Messages) == 0 {
 			continue

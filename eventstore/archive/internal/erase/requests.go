@@ -94,7 +94,8 @@ func (w *Session) execute(ctx context.Context, log ErasingSource, requests []*Re
 	var failures []error
 	for _, r := range requests {
 		if err := b.planAndEraseInLog(ctx, r); err != nil {
-			if failures = append(failures, err); affectsAllRequests(ctx, err) {
+			failures = append(failures, err)
+			if affectsAllRequests(ctx, err) {
 				return nil, errors.Join(failures...)
 			}
 		} else if r.Due {

@@ -110,7 +110,8 @@ func (w *Session) markErasedUpTo(last eventstore.Position) error {
 // pendingErasureEvents returns the message.erased events that may not be applied to the files yet, and the last position examined.
 // Events after since are read from the log.
 func (w *Session) pendingErasureEvents(ctx context.Context, since eventstore.Position) (events []wire.Event, last eventstore.Position, err error) {
-	if last = max(w.Manifest.Last(), w.Manifest.Erased); w.Manifest.Erased < since && len(w.Manifest.Files) > 0 { // an earlier run was interrupted before it applied its erasures
+	last = max(w.Manifest.Last(), w.Manifest.Erased)
+	if w.Manifest.Erased < since && len(w.Manifest.Files) > 0 { // an earlier run was interrupted before it applied its erasures
 		err = w.Reader.ReadAt(ctx, w.Manifest, func(s *lookup.Snapshot) error {
 			return lookup.Each(s, lookup.Search{Low: w.Manifest.Erased + 1, High: since, May: (*index.Keys).MayErase}, func(e *wire.Event) (bool, error) {
 				if e.Kind == string(eventstore.MessageErased) {

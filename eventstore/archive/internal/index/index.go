@@ -50,7 +50,8 @@ func (x *Index) AddBlocks(n int, events codec.ChunkReader, channels map[string]b
 			return err
 		}
 		if e != nil {
-			if b.Events++; b.Events == 1 {
+			b.Events++
+			if b.Events == 1 {
 				b.First = e.Position
 			}
 			b.Last, channels[e.Channel], size = e.Position, true, size+eventdata.Weight(e)
@@ -58,7 +59,8 @@ func (x *Index) AddBlocks(n int, events codec.ChunkReader, channels map[string]b
 		}
 		if b.Events > 0 && (e == nil || size >= codec.BlockBytes) {
 			b.limitSpans(maxSpansPerBlock)
-			if b.Terms = NewFilter(terms, BlockFilterBits, b.Earliest); len(ofFile) <= FileFilterTerms {
+			b.Terms = NewFilter(terms, BlockFilterBits, b.Earliest)
+			if len(ofFile) <= FileFilterTerms {
 				maps.Copy(ofFile, terms)
 			}
 			clear(terms)

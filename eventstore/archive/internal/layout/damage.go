@@ -132,7 +132,8 @@ const maxDescribedFiles = 20
 func ErrDamaged(files ...*FileError) *eventstore.Error {
 	texts, causes := []string{}, []error{}
 	for i, f := range files {
-		if causes = append(causes, f); i < maxDescribedFiles {
+		causes = append(causes, f)
+		if i < maxDescribedFiles {
 			texts = append(texts, fmt.Sprintf("positions %d to %d (%v)", f.From, f.To, f))
 		}
 	}

@@ -57,7 +57,8 @@ func (f *File) BuildIndex(file io.ReaderAt) (x *index.Index, err error) {
 			return nil, err
 		}
 		err = x.AddBlocks(i, events, channels, terms)
-		if events.Close(); err != nil {
+		events.Close()
+		if err != nil {
 			return nil, err
 		}
 	}

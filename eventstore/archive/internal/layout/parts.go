@@ -64,7 +64,8 @@ func (m *Manifest) Refresh(dir storage.Store) (Manifest, error) {
 			return Manifest{}, fmt.Errorf("read the manifest: %w", err)
 		}
 		next, err := m.parse(dir, text)
-		if next.Version = version; !errors.Is(err, fs.ErrNotExist) || bytes.Equal(text, before) {
+		next.Version = version
+		if !errors.Is(err, fs.ErrNotExist) || bytes.Equal(text, before) {
 			return next, err
 		}
 		before = text // a part file is missing: retry, because a writer may just have replaced it
@@ -77,7 +78,8 @@ func (m *Manifest) parse(dir storage.Store, text []byte) (Manifest, error) {
 		return Manifest{}, fmt.Errorf("read %s: %w", dir.Path(ManifestName), err)
 	}
 	next := stored.Manifest
-	if next.Owner = stored.Owner; next.Format != manifestFormat && next.Format != multipartFormat {
+	next.Owner = stored.Owner
+	if next.Format != manifestFormat && next.Format != multipartFormat {
 		return next, fmt.Errorf("%s is of the format %q, not %q", dir.Path(ManifestName), next.Format, manifestFormat)
 	}
 	known, rest := map[Part][]File{}, m.Files
@@ -98,7 +100,8 @@ func (m *Manifest) parse(dir storage.Store, text []byte) (Manifest, error) {
 	if err := group.Wait(); err != nil {
 		return Manifest{}, fmt.Errorf("read the manifest: %w", err)
 	}
-	if next.Format = manifestFormat; len(lists) > 0 {
+	next.Format = manifestFormat
+	if len(lists) > 0 {
 		next.Parts, next.Files = stored.Parts, append(slices.Concat(lists...), next.Files...)
 	}
 	return next, next.normalizeAndValidate()
@@ -133,7 +136,8 @@ func (m *Manifest) Save(dir storage.Store) error {
 	rest := m.Files
 	for i, p := range m.Parts {
 		text, err := json.Marshal(rest[:p.Files])
-		if rest = rest[p.Files:]; err == nil && sha256.Sum256(text) != p.SHA256 {
+		rest = rest[p.Files:]
+		if err == nil && sha256.Sum256(text) != p.SHA256 {
 			replaced = append(replaced, p.Name)
 			m.Parts[i], err = writePart(dir, text, p.Files)
 		}
@@ -161,7 +165,8 @@ func (m *Manifest) SaveEnd(dir storage.Store) error {
 		}
 		m.Parts, stored.Files = append(m.Parts, p), []File{}
 	}
-	if stored.Parts = m.Parts; len(m.Parts) > 0 {
+	stored.Parts = m.Parts
+	if len(m.Parts) > 0 {
 		stored.Format = multipartFormat
 	}
 	text, err := json.MarshalIndent(stored, "", "  ")

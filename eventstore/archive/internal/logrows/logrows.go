@@ -74,7 +74,8 @@ func NewSurvey(ctx context.Context, dir storage.Store, files []layout.File, begi
 			return nil, err
 		}
 		reader := codec.Of(f.Format)
-		if whole, next = whole && f.From == next, f.To+1; whole && f.Format == codec.NDJSON { // elsewhere, a message may be the only trace of a channel
+		whole, next = whole && f.From == next, f.To+1
+		if whole && f.Format == codec.NDJSON { // elsewhere, a message may be the only trace of a channel
 			reader = codec.NDJSONCodec{Skip: isMessageEvent}
 		}
 		file, err := dir.Open(f.Name, f.Size)
@@ -347,7 +348,8 @@ func (r *Rows) appendIDRanges(ranges [][2]eventstore.MessageID) {
 func (r *Rows) Columns() (values [][]byte) {
 	for rest := r.Data[2:]; len(rest) > 0; {
 		size := int32(binary.BigEndian.Uint32(rest))
-		if rest = rest[4:]; size < 0 {
+		rest = rest[4:]
+		if size < 0 {
 			values = append(values, nil)
 		} else {
 			values, rest = append(values, rest[:size]), rest[size:]

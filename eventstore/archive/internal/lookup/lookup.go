@@ -283,7 +283,8 @@ func (s *Snapshot) Channel(name string, at eventstore.Position) (*Channel, error
 	outer, damage := s.skippedDamagedFiles, new(layout.DamageList)
 	s.skippedDamagedFiles = damage
 	c, err := s.findChannel(name, at)
-	if s.skippedDamagedFiles = outer; err == nil && (c.Declared > 0 || c.Kind == "" || s.reader.servesErasure) {
+	s.skippedDamagedFiles = outer
+	if err == nil && (c.Declared > 0 || c.Kind == "" || s.reader.servesErasure) {
 		if outer == nil {
 			err = s.recordFailure(damage.Err())
 		} else {

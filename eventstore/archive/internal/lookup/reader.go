@@ -106,7 +106,8 @@ func (r *Reader) Read(ctx context.Context, use func(*Snapshot) error) error {
 			return unreadableArchiveError(ctx, err)
 		}
 		err = use(s)
-		if s.closeCursor(); err == nil || s.lastReadErr == nil {
+		s.closeCursor()
+		if err == nil || s.lastReadErr == nil {
 			return err
 		}
 		if tries == 1 || !errors.Is(s.lastReadErr, fs.ErrNotExist) {

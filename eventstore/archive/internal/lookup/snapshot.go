@@ -123,7 +123,8 @@ func (s *Snapshot) recordFailure(err error) error {
 
 // skipDamagedFile returns nil if the snapshot may go on after a read error in a file, and otherwise records and returns the error.
 func (s *Snapshot) skipDamagedFile(f *indexedFile, failure error) error {
-	if failure = f.Blame(failure); s.skippedDamagedFiles == nil {
+	failure = f.Blame(failure)
+	if s.skippedDamagedFiles == nil {
 		return s.recordFailure(failure)
 	}
 	if errors.Is(failure, fs.ErrNotExist) && !s.skippedDamagedFiles.Has(&f.File) { // an erasure may have replaced the file, which is no damage
@@ -297,7 +298,8 @@ func VerifyFiles(s *Snapshot, positions []eventstore.Position) (intact []int, er
 			continue
 		}
 		err := s.skipDamagedFile(f, f.Verify(s.dir))
-		if Keep(s, f.From); err == nil {
+		Keep(s, f.From)
+		if err == nil {
 			_, err = archivedLogAdapter{s}.segments(i)
 		}
 		if err != nil {

@@ -252,7 +252,8 @@ func (r *Restore) reserveUndoneVersions(ctx context.Context, tx pgx.Tx) (loaded 
 		batch.Queue(`refresh materialized view leat.pseudonym_key`)
 	}
 	batch.Queue(reserveUndoneVersionsSQL, r.result.To).QueryRow(func(row pgx.Row) error { return row.Scan(&loaded, &pseudonyms) })
-	if err = tx.SendBatch(ctx, batch).Close(); pseudonyms && key == nil {
+	err = tx.SendBatch(ctx, batch).Close()
+	if pseudonyms && key == nil {
 		r.notef("Without --pseudonym-key, keys of versioned streams may get versions again that they had before an erasure or an earlier restore.")
 	}
 	return loaded, err

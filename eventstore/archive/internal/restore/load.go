@@ -171,11 +171,13 @@ func (r *Restore) encodeCopyBatches(ctx context.Context, loaded eventstore.Posit
 			if e.Position <= last || e.Position > f.To {
 				return fmt.Errorf("%s has position %d out of order", f.Name, e.Position)
 			}
-			if last, done = e.Position, done+1; e.Position <= loaded {
+			last, done = e.Position, done+1
+			if e.Position <= loaded {
 				return nil
 			}
 			e.Kind = eventdata.CurrentKind(e)
-			if rows.Add(e, channelOf(e)); len(rows.Data) < copyBatchBytes {
+			rows.Add(e, channelOf(e))
+			if len(rows.Data) < copyBatchBytes {
 				return nil
 			}
 			return flush()

@@ -92,7 +92,8 @@ func (r *Restore) verifyLoadedEvents(ctx context.Context, tx pgx.Tx) error {
 		if unprovable {
 			continue
 		}
-		if why = "do not match their seal"; r.config.Reseal {
+		why = "do not match their seal"
+		if r.config.Reseal {
 			break
 		}
 		cause := "The archive was changed"

@@ -44,7 +44,8 @@ func (o *object) Read(p []byte) (n int, err error) {
 		stalled := time.AfterFunc(requestTimeout, o.cancel)
 		n, err = o.body.Read(p[:min(int64(len(p)), o.size-o.offset)])
 		stalled.Stop()
-		if o.offset += int64(n); err != nil {
+		o.offset += int64(n)
+		if err != nil {
 			_ = o.Close()
 		}
 		if n > 0 || err == nil {

@@ -51,7 +51,8 @@ func (r *bookkeepingEvents) addEvent(e *wire.Event) (err error) {
 		}
 	case eventstore.LogDropped:
 		var d logDroppedData
-		if err = json.Unmarshal(e.Data, &d); d.To < e.Position {
+		err = json.Unmarshal(e.Data, &d)
+		if d.To < e.Position {
 			r.drops[e.Position], r.droppedTo = d, max(r.droppedTo, d.To)
 		}
 	case eventstore.LogRestored:
@@ -59,7 +60,8 @@ func (r *bookkeepingEvents) addEvent(e *wire.Event) (err error) {
 			Missing [][2]eventstore.Position `json:"missing"`
 		}
 		err = json.Unmarshal(e.Data, &data)
-		if r.lastRestore = e.Position; data.Missing != nil { // it repeats the gaps of earlier restores
+		r.lastRestore = e.Position
+		if data.Missing != nil { // it repeats the gaps of earlier restores
 			r.Missing = data.Missing
 		}
 	default:
@@ -83,7 +85,8 @@ func (v *Verifier) checkReceipts(context.Context) error {
 		if v.Keys == nil {
 			v.Result.UncheckedReceipts = append(v.Result.UncheckedReceipts, f.Name)
 		}
-		if v.rangesByChecksum[f.SHA256] = f.Archived(); v.Checkpoint != nil {
+		v.rangesByChecksum[f.SHA256] = f.Archived()
+		if v.Checkpoint != nil {
 			*v.Result.ErasuresSince++
 		}
 	}

@@ -237,7 +237,8 @@ func (v *Verifier) checkSegment(i int, s *tree.Segment) error {
 	if !s.Follows(&v.lastSegment) {
 		return fmt.Errorf("%s was changed: the events after position %d do not continue the tree", v.describeSuspectFiles(i), v.lastSegment.To)
 	}
-	if v.reachedCheckpoint = v.reachedCheckpoint || due; due && given != v.Checkpoint.Root {
+	v.reachedCheckpoint = v.reachedCheckpoint || due
+	if due && given != v.Checkpoint.Root {
 		first := v.manifest.Files[0].Name
 		return fmt.Errorf("the archive differs from the given checkpoint, in a file from %s to %s: it was changed, or belongs to another log", first, v.manifest.Files[i].Name)
 	}
@@ -262,7 +263,8 @@ func (v *Verifier) verifyCheckpoint(i int, s *tree.Segment) error {
 	case c.Size != s.Size || c.Root != s.Root:
 		return fmt.Errorf("%s was changed: the events up to position %d differ from their checkpoint", v.describeSuspectFiles(i), s.To)
 	}
-	if v.lastSegmentSigned, v.Result.Checkpoint, v.firstUnsignedFile = true, &c, i; s.To == v.manifest.Files[i].To {
+	v.lastSegmentSigned, v.Result.Checkpoint, v.firstUnsignedFile = true, &c, i
+	if s.To == v.manifest.Files[i].To {
 		v.firstUnsignedFile++
 	}
 	return nil

@@ -101,7 +101,8 @@ func (x *extension) begin(ctx context.Context, format codec.Format, page *events
 func (x *extension) commit(ctx context.Context, limit int) error {
 	for len(x.pending) > limit || len(x.pending) > 0 && len(x.pending[0]) > 0 {
 		w := <-x.pending[0]
-		if x.pending = x.pending[1:]; w.err != nil {
+		x.pending = x.pending[1:]
+		if w.err != nil {
 			return fmt.Errorf("archive positions %d to %d: %w", w.file.From, w.file.To, w.err)
 		}
 		x.manifest.Files = append(x.manifest.Files, w.file)

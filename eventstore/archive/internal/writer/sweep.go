@@ -126,7 +126,8 @@ func ReadExtent(ctx context.Context, from Source) (x Extent, err error) {
 // Repair checks the named files, and recreates the damaged ones from the log. It returns the damaged files whose
 // events are no longer in the log.
 func Repair(ctx context.Context, m *layout.Manifest, from Source, dir storage.Store, suspects []string) (lost *layout.DamageList, err error) {
-	if lost = new(layout.DamageList); len(suspects) == 0 {
+	lost = new(layout.DamageList)
+	if len(suspects) == 0 {
 		return lost, nil
 	}
 	if err := repairManifestParts(ctx, m, dir, suspects); err != nil {

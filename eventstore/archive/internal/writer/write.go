@@ -181,7 +181,8 @@ func readTxBoundsAndSeals(ctx context.Context, f *layout.File, from Source, t *l
 		if err := json.Unmarshal(e.Data, &seal); err != nil {
 			return err
 		}
-		if t.Seals[e.Position] = seal; e.Position >= f.Seal {
+		t.Seals[e.Position] = seal
+		if e.Position >= f.Seal {
 			break
 		}
 		f.SealEnds = append(f.SealEnds, seal.To)
@@ -219,7 +220,8 @@ func readSegments(ctx context.Context, from Source, f *layout.File, first bool) 
 			}
 			// Assign each Merkle segment to the file in which it starts, because a compacted one may extend into the
 			// next file.
-			if after = s.To; (first || open.Start() >= f.From) && open.Start() <= f.To {
+			after = s.To
+			if (first || open.Start() >= f.From) && open.Start() <= f.To {
 				all = append(all, s)
 			}
 		}

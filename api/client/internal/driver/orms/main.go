@@ -110,7 +110,8 @@ func (l library[T]) playInbox(ctx context.Context, j *job, mode string) error {
 		for _, steps := range s.Attempts {
 			attempt, cancel := context.WithCancel(ctx)
 			first, err := box.Once(attempt, entry, func(tx T) error { return l.runSteps(attempt, cancel, j, tx, entry, steps) })
-			if results = append(results, first); err != nil {
+			results = append(results, first)
+			if err != nil {
 				results[len(results)-1] = err.Error()
 			}
 			cancel()
