@@ -30,9 +30,11 @@ type FindRequest struct {
 // Advance changes the request so that it continues after its response. It returns false if the search has ended.
 func (r *FindRequest) Advance(f Found) bool {
 	if r.Since == nil && r.From == 0 { // keep the default period from moving with the clock
-		r.Since, r.AcrossGaps = f.Since, true
+		r.Since = f.Since
+		r.AcrossGaps = true
 	}
-	r.To, r.BeforeID = f.Searched-1, f.BeforeID
+	r.To = f.Searched - 1
+	r.BeforeID = f.BeforeID
 	return f.Searched > f.From
 }
 

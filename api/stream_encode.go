@@ -46,7 +46,8 @@ func AppendStreamLine(b []byte, m *domain.StreamMessage, lease domain.Lease) []b
 	encoded := m.Encoded(EncodeStreamMessage)
 	if !isSingleLine(encoded) {
 		wire := StreamMessageOf(m)
-		wire.Payload, wire.PayloadBase64 = nil, &m.Payload
+		wire.Payload = nil
+		wire.PayloadBase64 = &m.Payload
 		encoded = mustAppendJSON(nil, &wire)
 	}
 	if lease != (domain.Lease{}) {

@@ -148,7 +148,9 @@ func (b Broker) AuditRead(ctx context.Context, r Read) error {
 	rows, _ := b.env.Pool.Query(ctx, auditedChannelsSQL, r.Channels, !namesCopies)
 	_, err := pgx.ForEachRow(rows, []any{&id, &via}, func() error {
 		if needed, last := b.auditedReads.needsEvent(&r, id); needed {
-			ids, vias, more = append(ids, id), append(vias, via), append(more, last)
+			ids = append(ids, id)
+			vias = append(vias, via)
+			more = append(more, last)
 		}
 		return nil
 	})

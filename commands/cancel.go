@@ -78,7 +78,8 @@ func cancelAndPublish(
 		retry := false
 		for i, req := range t.Cancel {
 			if result.Cancel[i] > 0 && (allDuplicates(result.Publish) || hasDuplicateWithKey(t.Publish, result.Publish, req.RoutingKey)) {
-				skip[i], retry = true, true
+				skip[i] = true
+				retry = true
 			}
 		}
 		if !retry {
@@ -124,7 +125,8 @@ func cancelAll(ctx context.Context, tx pgx.Tx, requests []CancelRequest, skip []
 	slices.SortStableFunc(order, func(i, j int) int {
 		return cmp.Or(cmp.Compare(requests[i].Queue, requests[j].Queue), cmp.Compare(requests[i].RoutingKey, requests[j].RoutingKey))
 	})
-	counts, warnings := make([]int64, len(requests)), make([]string, len(requests))
+	counts := make([]int64, len(requests))
+	warnings := make([]string, len(requests))
 	for _, i := range order {
 		if skip[i] {
 			continue

@@ -184,7 +184,8 @@ func (w *deadLetterJob) processPages(ctx context.Context, f *DeadLettersFilter) 
 
 // runPass makes one pass over the selected dead letters, page by page. busy counts those locked by other transactions.
 func (w *deadLetterJob) runPass(ctx context.Context, filter []any) (busy int64, err error) {
-	w.result.CircuitOpen, w.result.Remaining = 0, 0
+	w.result.CircuitOpen = 0
+	w.result.Remaining = 0
 	for after := int64(0); ; {
 		if err := w.checkRunning(ctx); err != nil {
 			return 0, err

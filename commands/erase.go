@@ -227,7 +227,8 @@ func (j *eraseJob) findAndEraseNext(ctx context.Context, after eventstore.Positi
 			return after, err
 		}
 	}
-	j.pendingMessageIDs, j.result.Next = nil, searched+1
+	j.pendingMessageIDs = nil
+	j.result.Next = searched + 1
 	return searched, nil
 }
 
@@ -261,7 +262,9 @@ func (j *eraseJob) eraseFound(ctx context.Context, last bool) error {
 		case err != nil:
 			return err
 		default:
-			s.remainingMessageIDs, s.eventsNamingProducers, more = s.remainingMessageIDs[n:], nil, n < len(s.remainingMessageIDs)
+			more = n < len(s.remainingMessageIDs)
+			s.remainingMessageIDs = s.remainingMessageIDs[n:]
+			s.eventsNamingProducers = nil
 		}
 	}
 	return nil
@@ -322,7 +325,9 @@ func (req *EraseRequest) check() error {
 	case len(req.Residues) > 0 && (others || req.IDs != nil || req.Channel != "" || req.Archived != nil):
 		return eventstore.NewError(eventstore.InvalidRequest, "The request has residues, so it must not select messages.")
 	case len(req.Residues) > 0:
-		req.IDs, req.LogOnly, req.FindArchived = []eventstore.MessageID{}, true, nil
+		req.IDs = []eventstore.MessageID{}
+		req.LogOnly = true
+		req.FindArchived = nil
 	case req.IDs == nil && !others:
 		return eventstore.NewError(eventstore.InvalidRequest, "The request must select messages by messageIds, routingKey, withoutKey or headers.")
 	case req.IDs != nil && (others || req.Channel != ""):

@@ -31,13 +31,15 @@ func (j *eraseJob) loadArchivedMessages(ctx context.Context) (err error) {
 		}
 	}
 	a := &j.archived
-	a.uncountedIDs, a.causedMessageChannels = map[eventstore.MessageID]bool{}, map[eventstore.MessageID]string{}
+	a.uncountedIDs = map[eventstore.MessageID]bool{}
+	a.causedMessageChannels = map[eventstore.MessageID]string{}
 	for _, m := range found {
 		if m.Effect && (j.DryRun || j.WithEffects) {
 			a.causedMessageChannels[m.MessageID] = m.Channel
 		}
 		if !m.Effect || j.WithEffects {
-			a.remaining, a.uncountedIDs[m.MessageID] = append(a.remaining, m.MessageID), true
+			a.remaining = append(a.remaining, m.MessageID)
+			a.uncountedIDs[m.MessageID] = true
 		}
 	}
 	return nil

@@ -57,7 +57,8 @@ func (j *eraseJob) collectCausedMessages(ctx context.Context, s *eraseEventSearc
 		err = s.addCausedMessages(ctx, maxCountedEffects)
 	}
 	if !j.WithEffects && (errors.Is(err, &eventstore.Error{Code: eventstore.Busy}) || errors.Is(err, &eventstore.Error{Code: eventstore.BatchTooLarge})) {
-		j.causedMessages.truncated, err = true, nil
+		j.causedMessages.truncated = true
+		err = nil
 	}
 	for _, m := range s.subject.Messages() {
 		_, archived := j.archived.causedMessageChannels[m.ID]
@@ -93,7 +94,8 @@ func (s *eraseEventSearch) addCausedMessages(ctx context.Context, room int) erro
 				asked[id] = true
 			}
 			causes = s.subject.Add(effects...)
-			added, room = append(added, causes...), room-len(causes)
+			added = append(added, causes...)
+			room = room - len(causes)
 		}
 		if added == nil {
 			return nil

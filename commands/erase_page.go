@@ -80,7 +80,8 @@ var errNewCorrectionOrFork = errors.New("a message was corrected or forked durin
 // no further events. Otherwise it erases them from the log. All slow work is done before taking the locks that block
 // publishers.
 func (p *erasurePage) erase(ctx context.Context, tx pgx.Tx) error {
-	p.tx, p.db = tx, tx
+	p.tx = tx
+	p.db = tx
 	var (
 		settled eventstore.Position
 		queued  bool
@@ -231,7 +232,8 @@ func (p *erasurePage) routingKeysToErase(ctx context.Context) ([]keyErasureCandi
 			keys[erasure.Key{Channel: formatChannelID(id), Name: *key}] = true
 		}
 	}
-	all, needed := []keyErasureCandidate{}, p.subject.SealedKeys()
+	all := []keyErasureCandidate{}
+	needed := p.subject.SealedKeys()
 	for k := range keys {
 		all = append(all, keyErasureCandidate{Key: k, Selected: p.selection.SelectsKey(k) || p.job.residues != nil, Erased: p.eventSearch.messageCountByKey[k]})
 	}
@@ -321,7 +323,8 @@ func (p *erasurePage) applyEdits(ctx context.Context) error {
 		return err
 	}
 	p.hasUnsaltedHashes = slices.ContainsFunc(origins, func(id eventstore.MessageID) bool { return p.redaction.Limited(eventstore.Position(id)) })
-	actor, reason := p.job.Actor, p.job.selection.Conceal(p.job.Reason)
+	actor := p.job.Actor
+	reason := p.job.selection.Conceal(p.job.Reason)
 	ids, _, dropped := p.messageAndChannelIDs()
 	err := p.run(ctx,
 		stmt.OneRow(eraseSQL, []any{origins, actor, reason, jsonOf(p.plan.Edits)}, &p.erased),
@@ -356,7 +359,8 @@ func parseChannelID(name string) eventstore.ChannelID {
 
 func keyColumns(keys []erasure.Key) (channels []eventstore.ChannelID, names []string) {
 	for _, k := range keys {
-		channels, names = append(channels, parseChannelID(k.Channel)), append(names, k.Name)
+		channels = append(channels, parseChannelID(k.Channel))
+		names = append(names, k.Name)
 	}
 	return channels, names
 }

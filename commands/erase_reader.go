@@ -47,7 +47,8 @@ func (r *eraseReader) selectedKey() *string {
 func (r *eraseReader) messageAndChannelIDs() (ids []eventstore.MessageID, channels []eventstore.ChannelID, dropped []eventstore.MessageID) {
 	channels = []eventstore.ChannelID{}
 	for _, m := range r.subject.Messages() {
-		ids, channels = append(ids, m.ID), append(channels, parseChannelID(m.Channel))
+		ids = append(ids, m.ID)
+		channels = append(channels, parseChannelID(m.Channel))
 	}
 	dropped = slices.DeleteFunc(r.subject.Origins(), func(id eventstore.MessageID) bool {
 		_, found := slices.BinarySearch(ids, id)
@@ -158,7 +159,8 @@ func (r *eraseReader) correctionsAndForks(ctx context.Context) (parts []eventsto
 	)
 	for _, m := range r.subject.Messages() {
 		if m.Offset >= 0 {
-			streams, offsets = append(streams, parseChannelID(m.Channel)), append(offsets, m.Offset)
+			streams = append(streams, parseChannelID(m.Channel))
+			offsets = append(offsets, m.Offset)
 		}
 	}
 	if streams != nil {

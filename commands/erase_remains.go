@@ -23,8 +23,10 @@ type eraseFindings struct {
 
 func (f *eraseFindings) addPage(p *erasurePage) {
 	_, channels, _ := p.messageAndChannelIDs()
-	f.fieldsKeptInHashes, f.scheduleNames = union(f.fieldsKeptInHashes, p.plan.Sealed), union(f.scheduleNames, p.plan.Live)
-	f.channels, f.hasUnsaltedHashes = union(f.channels, channels), f.hasUnsaltedHashes || p.hasUnsaltedHashes
+	f.fieldsKeptInHashes = union(f.fieldsKeptInHashes, p.plan.Sealed)
+	f.scheduleNames = union(f.scheduleNames, p.plan.Live)
+	f.channels = union(f.channels, channels)
+	f.hasUnsaltedHashes = f.hasUnsaltedHashes || p.hasUnsaltedHashes
 	f.editedPositions = append(f.editedPositions, p.editedPositions()...)
 	if p.job.residues != nil { // a key may have been in a read model alone, whose range begins at 0
 		f.editedPositions = append(f.editedPositions, 0)

@@ -110,7 +110,8 @@ func (s *eraseEventSearch) search(ctx context.Context, added []eventstore.Messag
 			return err
 		}
 	}
-	s.relatedEvents, s.eventsNamingProducers = nil, nil
+	s.relatedEvents = nil
+	s.eventsNamingProducers = nil
 	if err := s.findProducers(ctx, keep(&s.relatedEvents)); err != nil {
 		return err
 	}
@@ -153,7 +154,8 @@ func (s *eraseEventSearch) findProducers(ctx context.Context, visit eventVisitor
 	origins := s.subject.Origins()
 	for _, m := range s.subject.Messages() {
 		if _, published := slices.BinarySearch(origins, m.ID); published && m.Offset >= 0 {
-			ids, streams = append(ids, m.ID), append(streams, parseChannelID(m.Channel))
+			ids = append(ids, m.ID)
+			streams = append(streams, parseChannelID(m.Channel))
 		}
 	}
 	if err := stmt.QueryRow(ctx, s.db, streamsPredatingLogSQL, []any{ids, streams}, &kept); err != nil {

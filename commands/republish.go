@@ -343,7 +343,9 @@ func (r *republisher) countForDryRun(ctx context.Context, req *RepublishRequest)
 
 // run publishes the remaining pages.
 func (r *republisher) run(ctx context.Context) error {
-	size, began, before := r.pageSize(), time.Now(), r.state.processedCount()
+	size := r.pageSize()
+	began := time.Now()
+	before := r.state.processedCount()
 	for r.reportProgress(); !r.state.Finished; r.reportProgress() {
 		if err := r.pause(ctx, 0); err != nil {
 			return err
@@ -356,7 +358,8 @@ func (r *republisher) run(ctx context.Context) error {
 		if r.state.Rate > 0 && !r.state.Finished {
 			early := time.Duration(r.state.processedCount()-before)*time.Second/time.Duration(r.state.Rate) - time.Since(began)
 			if early < -time.Second { // it was held up, and must not exceed its rate to catch up
-				began, before = time.Now(), r.state.processedCount()
+				began = time.Now()
+				before = r.state.processedCount()
 			}
 			if err := r.pause(ctx, early); err != nil {
 				return err
@@ -437,7 +440,8 @@ func (r *republisher) publishPage(ctx context.Context, size int) (int, error) {
 // Otherwise a recall that is too large would fill them with its last copies, and the next publish would evict messages.
 func (r *republisher) countRest(ctx context.Context) error {
 	dry := *r
-	dry.onProgress, r.rest = nil, map[string]RepublishDestination{}
+	dry.onProgress = nil
+	r.rest = map[string]RepublishDestination{}
 	return dry.countForDryRun(ctx, &RepublishRequest{Reached: func(all map[string]RepublishDestination) {
 		maps.Copy(r.rest, all)
 		maps.DeleteFunc(r.rest, func(_ string, d RepublishDestination) bool { return d.Full != "" })

@@ -157,7 +157,8 @@ func (b Broker) publishScheduled(ctx context.Context, tx pgx.Tx, run scheduleRun
 		return Published{}, err
 	}
 	request.Actor = cmp.Or(run.actor, request.Actor)
-	m.Headers, m.TTL = json.RawMessage(headers), time.Duration(ttl.Microseconds)*time.Microsecond
+	m.Headers = json.RawMessage(headers)
+	m.TTL = time.Duration(ttl.Microseconds) * time.Microsecond
 	result, err := b.publisher.PublishTx(ctx, tx, request)
 	if errors.Is(err, &eventstore.Error{Code: eventstore.ChannelNotFound}) {
 		b.env.Channels.Forget(request.Channel) // the channel may have been recreated

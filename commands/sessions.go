@@ -168,9 +168,11 @@ from unnest($1::text[], $2::text[]) d (actor, data)`
 
 // NoteDenials appends an access.denied event for each refused request.
 func (b Broker) NoteDenials(ctx context.Context, denials []Denial) error {
-	actors, data := make([]string, len(denials)), make([]string, len(denials))
+	actors := make([]string, len(denials))
+	data := make([]string, len(denials))
 	for i, d := range denials {
-		actors[i], data[i] = d.Actor, string(d.Data)
+		actors[i] = d.Actor
+		data[i] = string(d.Data)
 	}
 	_, err := b.env.Pool.Exec(ctx, recordAccessDenialsSQL, actors, data)
 	return eventstore.FromPg(err)

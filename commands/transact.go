@@ -225,7 +225,8 @@ func (b Broker) applyAcksAndCommits(ctx context.Context, tx pgx.Tx, t Transactio
 		if acked.AlreadySettled > 0 {
 			in.alreadyAppliedErr = withFieldPrefix("ack", i, eventstore.NewError(eventstore.AlreadySettled, "Some of the messages were acknowledged before."))
 		}
-		in.newlyApplied, in.afterCommit = in.newlyApplied || acked.Settled > 0, append(in.afterCommit, committed)
+		in.newlyApplied = in.newlyApplied || acked.Settled > 0
+		in.afterCommit = append(in.afterCommit, committed)
 	}
 	for i, c := range t.Commit {
 		var moved bool
@@ -268,7 +269,8 @@ func withFieldPrefix(list string, i int, err error) error {
 	}
 	path := func(field string) string { return strings.TrimSuffix(fmt.Sprintf("%s[%d].%s", list, i, field), ".") }
 	named := *e
-	named.Field, named.Errors = path(e.Field), slices.Clone(e.Errors)
+	named.Field = path(e.Field)
+	named.Errors = slices.Clone(e.Errors)
 	for n := range named.Errors {
 		named.Errors[n].Field = path(named.Errors[n].Field)
 	}

@@ -69,7 +69,8 @@ func (b Broker) asGroupMember(ctx context.Context, t Transaction, staged []*publ
 		if messages == 0 {
 			return nil
 		}
-		m.items, m.bytes = m.items+messages, m.bytes+bytes
+		m.items = m.items + messages
+		m.bytes = m.bytes + bytes
 	}
 	for _, req := range t.Ack {
 		m.items += len(req.Receipts)
@@ -130,7 +131,8 @@ func commitGroup(env *core.Env, group []*groupMember) error {
 
 // finish does what follows the commit. It runs even if the member's caller has left.
 func (m *groupMember) finish() {
-	m.committed, m.published = true, make([]PublishResult, len(m.publishes))
+	m.committed = true
+	m.published = make([]PublishResult, len(m.publishes))
 	for _, ack := range m.acks {
 		ack.Committed()
 	}
@@ -156,7 +158,8 @@ func groupStatements(group []*groupMember) []stmt.Statement {
 	for _, m := range group {
 		// A commit may be valid only because an earlier member has moved the same point. Its messages must then come later too.
 		follows := slices.ContainsFunc(commits, m.movesPointOf)
-		acks, commits = append(acks, m.acks...), append(commits, m.commits...)
+		acks = append(acks, m.acks...)
+		commits = append(commits, m.commits...)
 		publishes.Add(m.publishes, m.cause, follows)
 	}
 	statements := []stmt.Statement{stmt.NoRow(configureTransactSQL)}

@@ -151,7 +151,8 @@ func (c *compaction) mergedPartitions() (tables []replacementPartition) {
 			continue
 		}
 		if n := len(tables) - 1; n >= 0 && len(tables[n].Positions) < minEventsPerPartition && !c.keepsPartitionBetween(tables[n].High, part.Low) {
-			tables[n].High, tables[n].Positions = part.High, slices.Concat(tables[n].Positions, part.Positions)
+			tables[n].High = part.High
+			tables[n].Positions = slices.Concat(tables[n].Positions, part.Positions)
 		} else {
 			tables = append(tables, part)
 		}
@@ -204,7 +205,8 @@ func (c *compaction) stagePartition(ctx context.Context, part replacementPartiti
 			// boundaries, and must contain whole segments.
 			s := d.segments.At(last)
 			if len(rest) == 0 || (b.blockEvents >= maxEventsPerSeal || b.totalBytes >= maxBytesPerSeal) && (s == nil || Position(rest[0]) > s.To) {
-				c.nextDrop.Kept, b.totalBytes = append(c.nextDrop.Kept, b.finishBlock(last)), 0
+				c.nextDrop.Kept = append(c.nextDrop.Kept, b.finishBlock(last))
+				b.totalBytes = 0
 			}
 			return nil
 		})
@@ -282,7 +284,8 @@ func (c *compaction) swapPartitions(ctx context.Context) error {
 	for _, p := range c.state.Partitions {
 		if c.replacesPartitionOf(p.Low) {
 			c.nextDrop.Bytes += p.Bytes
-			lows, tables = append(lows, int64(p.Low)), append(tables, "leat."+p.Name)
+			lows = append(lows, int64(p.Low))
+			tables = append(tables, "leat."+p.Name)
 		}
 	}
 	data, err := json.Marshal(c.nextDrop)

@@ -81,7 +81,8 @@ func (c *compaction) pruneSegment(ctx context.Context, s *tree.Segment) error {
 		i, _ := slices.BinarySearch(part.Positions, int64(s.From))
 		for ; i < len(part.Positions) && part.Positions[i] <= int64(s.To); i++ {
 			if index, member := s.Index(Position(part.Positions[i])); member {
-				kept, leaves = append(kept, Position(part.Positions[i])), append(leaves, index)
+				kept = append(kept, Position(part.Positions[i]))
+				leaves = append(leaves, index)
 			}
 		}
 	}
@@ -120,7 +121,8 @@ func (c *compaction) addKeptToTree(ctx context.Context) error {
 			for i, p := range chunk {
 				positions[i] = Position(p)
 			}
-			g, unused := treeAppender{channelNames: names}, blockHasher{}
+			g := treeAppender{channelNames: names}
+			unused := blockHasher{}
 			err := g.begin(ctx, c.tx, positions[0])
 			if err == nil {
 				err = readEvents(ctx, c.tx, positions, func(_ Position, row [][]byte) error { g.add(&unused, row); return nil })

@@ -70,7 +70,8 @@ func tablesInUseError(ctx context.Context, pool poolOrTx, open []*tableLockHolde
 			return err
 		}
 	}
-	h.PID, h.Database = open[oldest].PID, open[oldest].Database
+	h.PID = open[oldest].PID
+	h.Database = open[oldest].Database
 	e := NewError(Busy, "An open transaction uses %s: %s. End it, or wait longer.", open[oldest].Table, &h)
 	e.RetryAfter = retryAfterBusy
 	return e

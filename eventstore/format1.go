@@ -70,7 +70,8 @@ func markFormat1(ctx context.Context, tx pgx.Tx, blocks []sealedBlock, erased er
 		var current Block
 		switch err := tx.QueryRow(ctx, resealedBlockSQL, end, b.sealPosition, b.To).Scan(&current); {
 		case err == nil:
-			b.format1, b.Digest = false, current.Digest
+			b.format1 = false
+			b.Digest = current.Digest
 		case !errors.Is(err, pgx.ErrNoRows):
 			return err
 		}

@@ -53,7 +53,8 @@ func (h *Head) Wait(ctx context.Context, after Position) (Position, error) {
 	h.wake() // catch events appended before this reader registered
 	for {
 		h.mu.Lock()
-		settled, moved := h.settled, h.advanced
+		settled := h.settled
+		moved := h.advanced
 		h.mu.Unlock()
 		if settled > after {
 			return settled, nil

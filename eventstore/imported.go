@@ -45,7 +45,8 @@ func (l *ImportedLog) VerifyTx(ctx context.Context, tx pgx.Tx) ([]ChainFault, er
 		return nil, err
 	}
 	if last.To <= l.Begin.To {
-		last.To, last.Digest = l.Begin.To, l.Begin.Digest
+		last.To = l.Begin.To
+		last.Digest = l.Begin.Digest
 	}
 	tail := Seal{From: last.To + 1, To: l.End.To, Previous: last.Digest, Digest: l.End.Digest, Position: l.End.Seal}
 	if err := l.correctChannelIDs(ctx, tx, tail); err != nil {

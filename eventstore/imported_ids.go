@@ -67,7 +67,8 @@ func (l *ImportedLog) correctChannelIDs(ctx context.Context, tx pgx.Tx, tail Sea
 		if s.seal.Algorithm == sealAlgorithm { // no search needed: with the current algorithm, the Merkle tree data has the IDs
 			break
 		}
-		s.format1, s.hashBytesLeft = s.seal.Position <= l.Format1End, maxSealSearchBytes
+		s.format1 = s.seal.Position <= l.Format1End
+		s.hashBytesLeft = maxSealSearchBytes
 		if err := s.load(ctx, tx); err != nil {
 			return err
 		}
@@ -82,7 +83,8 @@ func (l *ImportedLog) correctChannelIDs(ctx context.Context, tx pgx.Tx, tail Sea
 	var guesses, ids []ChannelID
 	for guess, id := range s.candidateIDs {
 		if guess != id {
-			guesses, ids = append(guesses, guess), append(ids, id)
+			guesses = append(guesses, guess)
+			ids = append(ids, id)
 		}
 	}
 	if len(ids) == 0 {

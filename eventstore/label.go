@@ -40,7 +40,8 @@ func IsActor(actor, name string) bool {
 		rest, found := strings.CutPrefix(actor, name)
 		return found && (rest == "" || rest[0] == '/')
 	}
-	rest, found := "/"+actor+"/", actor != ""
+	rest := "/" + actor + "/"
+	found := actor != ""
 	for part := range strings.SplitSeq("/"+name+"/", "*") {
 		if found {
 			_, rest, found = strings.Cut(rest, part)

@@ -145,7 +145,8 @@ func (n *Notifier) Committed(channels ...ChannelID) {
 // Heard reports a commit of another broker or of a SQL caller.
 func (n *Notifier) Heard(channels ...ChannelID) {
 	n.mu.Lock()
-	subscribers, followers := n.subscribers, n.logSubscribers
+	subscribers := n.subscribers
+	followers := n.logSubscribers
 	n.mu.Unlock()
 	for _, poke := range followers {
 		poke()
@@ -249,7 +250,9 @@ func (n *Notifier) serve(ctx context.Context, conn *pgx.Conn, task *supervise.Ta
 				n.Heard(AnyChannel) // notifications may have been missed
 			}
 			task.Report(nil)
-			entered, looks, alive = true, crowded, now
+			entered = true
+			looks = crowded
+			alive = now
 		}
 		if len(channels) > 0 {
 			if err := execWithTimeout(ctx, conn, notifyBrokersSQL, joinChannels(channels)); err != nil {

@@ -43,7 +43,8 @@ func (l *notifyLoad) isHigh(ctx context.Context, conn *pgx.Conn) (bool, error) {
 	lone := now.Sub(l.heard) > lonePause
 	l.heard = now
 	if now.Sub(l.windowBegan) > burstWindow {
-		l.windowBegan, l.count = now, 0
+		l.windowBegan = now
+		l.count = 0
 	}
 	l.count++
 	l.queued = l.queued && !lone

@@ -60,14 +60,16 @@ func (p Pattern) Match(key string) bool {
 		word, behind := at.cut()
 		switch {
 		case next < len(p.words) && p.words[next] == "#":
-			many, taken = next, at
+			many = next
+			taken = at
 			next++
 		case next < len(p.words) && (p.words[next] == "*" || p.words[next] == word):
 			at = behind
 			next++
 		case many >= 0:
 			_, taken = taken.cut()
-			at, next = taken, many+1
+			at = taken
+			next = many + 1
 		default:
 			return false
 		}

@@ -64,7 +64,8 @@ const channelDeclarationsSQL = `-- eventstore.channelDeclarations
 select e.position from leat.channels c, leat_core.event(c.epoch) e where c.id = any ($1) and e.kind = 'channel.declared'`
 
 func (p *prover) prove(req *ProofRequest, checkpoint *SignedCheckpoint) (*evidence.Proof, error) {
-	p.treeSize, p.treeEnd = checkpoint.parsed.Size, checkpoint.To
+	p.treeSize = checkpoint.parsed.Size
+	p.treeEnd = checkpoint.To
 	proof := &evidence.Proof{Format: evidence.ProofFormat, MessageID: req.MessageID, Checkpoint: checkpoint.Text, Since: req.Since}
 	events := slices.Compact(slices.Sorted(slices.Values(req.Events)))
 	history, err := p.readProvableEvents(events)

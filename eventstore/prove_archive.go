@@ -150,7 +150,8 @@ func (p *prover) findResealedEvents(e *provableEvent) error {
 			if err != nil {
 				return err
 			}
-			c.Event, recorded = record, recorded && record > 0 && record <= p.treeEnd
+			c.Event = record
+			recorded = recorded && record > 0 && record <= p.treeEnd
 		}
 	}
 	for _, c := range e.rewriteClaims {

@@ -41,7 +41,8 @@ func (p *prover) readProvableEvents(positions []Position) (events []*provableEve
 		var member bool
 		if e.leafIndex, member = e.segment.Index(e.Position); member {
 			e.currentCommitments, _ = e.segment.Current(&e.Event)
-			e.rewriteClaims, events = e.segment.Claims(&e.Event, &e.currentCommitments), append(events, e)
+			e.rewriteClaims = e.segment.Claims(&e.Event, &e.currentCommitments)
+			events = append(events, e)
 		}
 	})
 	for i := 0; err == nil && i < len(events) && events[i].Position < p.archiveEnd; i++ {
@@ -56,7 +57,8 @@ func (p *prover) addHistory(req *ProofRequest, history []*provableEvent) error {
 	var shown []*wire.Event
 	for _, e := range history {
 		if slices.Contains(req.WithoutData, e.Position) {
-			e.withheld[tree.Data], e.Data = true, nil
+			e.withheld[tree.Data] = true
+			e.Data = nil
 		}
 		shown = append(shown, &e.Event)
 	}
@@ -72,7 +74,9 @@ func (p *prover) addHistory(req *ProofRequest, history []*provableEvent) error {
 			if err := c.Check(); err != nil {
 				return unprovableError(err)
 			}
-			c.Event, c.After = 0, 0 // check as a verifier would, who does not have all log.resealed events
+			// Check as a verifier would, who does not have all log.resealed events.
+			c.Event = 0
+			c.After = 0
 			e.withheld[c.Index] = e.withheld[c.Index] || erasures.Account(&c) == 0
 		}
 		p.add(e)
@@ -90,7 +94,8 @@ func (p *prover) add(e *provableEvent) {
 	}
 	fields := map[string]evidence.ProofField{}
 	for i, value := range tree.ValuesOf(&e.Event) {
-		name, salt := tree.FieldNames[i], e.segment.Salt(e.leafIndex, i)
+		name := tree.FieldNames[i]
+		salt := e.segment.Salt(e.leafIndex, i)
 		switch {
 		case e.withheld[i] && sealed[i] != Digest{}:
 			fields[name] = evidence.ProofField{Withheld: sealed[i][:]}
@@ -102,7 +107,9 @@ func (p *prover) add(e *provableEvent) {
 		}
 	}
 	bare := e.Event
-	bare.Content, bare.Data, bare.RoutingKey = wire.Content{}, nil, nil
+	bare.Content = wire.Content{}
+	bare.Data = nil
+	bare.RoutingKey = nil
 	if e.archived && bare.Kind == string(MessagePublished) { // strip the API defaults, which archived events have but database rows lack
 		bare.Messages = nil
 		if bare.Priority != nil && *bare.Priority == 0 {

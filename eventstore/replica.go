@@ -126,7 +126,8 @@ var errReplicaBehind = errors.New("the standby has not replayed the last commits
 // may lead to several standbys, so each connection is checked separately.
 func (r *Replica) awaitReplay(ctx context.Context, conn *pgx.Conn) (usable bool, err error) {
 	const known = "mark"
-	mark, replayed := r.committedMarker.Load(), int64(0)
+	mark := r.committedMarker.Load()
+	replayed := int64(0)
 	if last, ok := conn.PgConn().CustomData()[known].(int64); ok && last >= mark {
 		return true, nil
 	}

@@ -329,7 +329,8 @@ func (r *Retention) countDroppable(state *logState, but ...string) (n int) {
 			}
 			continue
 		}
-		size, count = size+p.Bytes, count+1
+		size = size + p.Bytes
+		count = count + 1
 		if p.Digest != nil || (!r.Sealed && !state.hasHashChain) {
 			n = i + 1
 			if size >= maxCompactionBytes || count >= maxCompactionPartitions {
@@ -380,7 +381,8 @@ func (r *Retention) awaitLongReaders(ctx context.Context, tables []string) error
 
 func (r *Retention) compactThrough(ctx context.Context, state *logState, last *LogPartition) (Position, error) {
 	c := compaction{state: state, nextDrop: logDroppedData{From: state.Partitions[0].Low, To: max(last.High, state.Begin) - 1}}
-	c.nextDrop.Retention, c.nextDrop.Archived = r.Age.String(), r.Archived || state.archivedTo != nil
+	c.nextDrop.Retention = r.Age.String()
+	c.nextDrop.Archived = r.Archived || state.archivedTo != nil
 	if last.High > state.Begin && last.Digest != nil {
 		digest, err := ParseDigest(*last.Digest)
 		if err != nil {
@@ -393,7 +395,8 @@ func (r *Retention) compactThrough(ctx context.Context, state *logState, last *L
 		if p.High > state.Begin && p.High <= last.High {
 			tables = append(tables, "leat."+p.Name)
 			if p.FirstAt != nil && p.LastAt != nil {
-				c.nextDrop.FirstAt, c.nextDrop.LastAt = cmp.Or(c.nextDrop.FirstAt, p.FirstAt.UTC()), p.LastAt.UTC()
+				c.nextDrop.FirstAt = cmp.Or(c.nextDrop.FirstAt, p.FirstAt.UTC())
+				c.nextDrop.LastAt = p.LastAt.UTC()
 			}
 		}
 	}

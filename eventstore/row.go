@@ -24,7 +24,8 @@ type rowEvent struct {
 }
 
 func (e *rowEvent) decode(row [][]byte, names map[ChannelID]string) *wire.Event {
-	e.Position, e.Delivery = Position(decodeInteger(row[positionColumn])), Position(decodeInteger(row[deliveryColumn]))
+	e.Position = Position(decodeInteger(row[positionColumn]))
+	e.Delivery = Position(decodeInteger(row[deliveryColumn]))
 	e.At = timeOf(row[atColumn])
 	e.channel = ChannelID(decodeInteger(row[channelColumn]))
 	e.Channel = names[e.channel]
@@ -32,15 +33,22 @@ func (e *rowEvent) decode(row [][]byte, names map[ChannelID]string) *wire.Event 
 	setIfChanged(&e.Actor, row[actorColumn])
 	setIfChanged(&e.ContentType, row[contentTypeColumn])
 	setIfChanged(&e.routingKey, row[routingKeyColumn])
-	e.offset, e.priority = Offset(decodeInteger(row[offsetColumn])), int(decodeInteger(row[priorityColumn]))
-	e.dueAt, e.expiresAt = timeOf(row[dueAtColumn]), timeOf(row[expiresAtColumn])
-	e.Offset, e.Priority = unlessNull(row[offsetColumn], &e.offset), unlessNull(row[priorityColumn], &e.priority)
-	e.DueAt, e.ExpiresAt = unlessNull(row[dueAtColumn], &e.dueAt), unlessNull(row[expiresAtColumn], &e.expiresAt)
+	e.offset = Offset(decodeInteger(row[offsetColumn]))
+	e.priority = int(decodeInteger(row[priorityColumn]))
+	e.dueAt = timeOf(row[dueAtColumn])
+	e.expiresAt = timeOf(row[expiresAtColumn])
+	e.Offset = unlessNull(row[offsetColumn], &e.offset)
+	e.Priority = unlessNull(row[priorityColumn], &e.priority)
+	e.DueAt = unlessNull(row[dueAtColumn], &e.dueAt)
+	e.ExpiresAt = unlessNull(row[expiresAtColumn], &e.expiresAt)
 	e.RoutingKey = unlessNull(row[routingKeyColumn], &e.routingKey)
-	e.Messages, e.Origins = appendIDs(e.Messages[:0], row[messagesColumn]), appendIDs(e.Origins[:0], row[originsColumn])
+	e.Messages = appendIDs(e.Messages[:0], row[messagesColumn])
+	e.Origins = appendIDs(e.Origins[:0], row[originsColumn])
 	e.Ranges = appendRanges(e.Ranges[:0], row[eventRangesColumnIndex])
-	e.Headers, e.Data = jsonbText(row[headersColumn]), jsonbText(row[dataColumn])
-	e.payload, e.PayloadBase64 = row[payloadColumn], &e.payload
+	e.Headers = jsonbText(row[headersColumn])
+	e.Data = jsonbText(row[dataColumn])
+	e.payload = row[payloadColumn]
+	e.PayloadBase64 = &e.payload
 	return &e.Event
 }
 

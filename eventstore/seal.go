@@ -151,7 +151,8 @@ func hashEventsIntoSeal(ctx context.Context, tx pgx.Tx, s *Seal, high Position) 
 		return err
 	}
 	err = g.closeSegment(ctx, tx, s.To)
-	s.Size, s.Root = g.segment.Size, g.segment.Root
+	s.Size = g.segment.Size
+	s.Root = g.segment.Root
 	s.Digest = sealDigest(s)
 	return err
 }

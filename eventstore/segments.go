@@ -61,7 +61,8 @@ func queryStoredSegments(ctx context.Context, db querier, sql string, args ...an
 		copy(s.Root[:], root)
 		// Treat log.resealed data that cannot be parsed as missing, which verification then reports.
 		var events map[Position][]tree.Rewrite
-		_, _ = json.Unmarshal(channels, &s.Channels), json.Unmarshal(resealed, &events)
+		_ = json.Unmarshal(channels, &s.Channels)
+		_ = json.Unmarshal(resealed, &events)
 		for event, rewrites := range events {
 			for _, r := range rewrites {
 				r.Event = event

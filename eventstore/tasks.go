@@ -78,10 +78,13 @@ func (t *Tasks) recordResult(task *Task, began time.Time, err error) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	now := time.Now()
-	task.StartedAt, task.Took, task.Err = began, now.Sub(began), err
+	task.StartedAt = began
+	task.Took = now.Sub(began)
+	task.Err = err
 	switch {
 	case err == nil:
-		task.SucceededAt, task.Failed = now, 0
+		task.SucceededAt = now
+		task.Failed = 0
 	case !errors.Is(err, &Error{Code: ViewsRebuilding}):
 		task.Failed++
 	}

@@ -71,7 +71,8 @@ func (s *Store) ChainStart(ctx context.Context) (start ChainPoint, err error) {
 	}
 	start = dropped.chainStart()
 	if len(dropped.Kept) > 0 {
-		start.To, start.Seal = 0, dropped.eventPosition
+		start.To = 0
+		start.Seal = dropped.eventPosition
 	}
 	return start, nil
 }
@@ -266,7 +267,8 @@ func chainPointOf(s Seal) ChainPoint { return ChainPoint{To: s.To, Digest: s.Dig
 
 // isConsistentSeal reports whether a seal's blocks are in order, and together match its position range and event count.
 func isConsistentSeal(s *Seal) bool {
-	events, to := int64(0), s.From-1
+	events := int64(0)
+	to := s.From - 1
 	for _, b := range s.Blocks {
 		if b.Events < 0 || b.To < to {
 			return false
@@ -365,11 +367,14 @@ func (p *chainCheck) compareBlock(sealed sealedBlock, found Block) {
 	f := ChainFault{From: sealed.from, To: sealed.To, Seal: sealed.sealPosition, Sealed: sealed.Events, Found: found.Events}
 	switch {
 	case found.Events < sealed.Events:
-		f.Kind, f.Detail = FaultRemoved, fmt.Sprintf("%d of %d events are gone", sealed.Events-found.Events, sealed.Events)
+		f.Kind = FaultRemoved
+		f.Detail = fmt.Sprintf("%d of %d events are gone", sealed.Events-found.Events, sealed.Events)
 	case found.Events > sealed.Events:
-		f.Kind, f.Detail = FaultAdded, fmt.Sprintf("there are %d events more than the %d that were sealed", found.Events-sealed.Events, sealed.Events)
+		f.Kind = FaultAdded
+		f.Detail = fmt.Sprintf("there are %d events more than the %d that were sealed", found.Events-sealed.Events, sealed.Events)
 	default:
-		f.Kind, f.Detail = FaultChanged, "at least one event has changed"
+		f.Kind = FaultChanged
+		f.Detail = "at least one event has changed"
 	}
 	p.addFault(f)
 }

@@ -100,7 +100,8 @@ func (p *chainCheck) checkBegin(ctx context.Context, tx pgx.Tx) (kept *logDroppe
 	if len(dropped.Kept) > 0 && dropped.chainStart().Digest == p.Begin.Digest {
 		switch {
 		case p.Begin.To >= dropped.To:
-			p.Begin.Seal, p.End.Seal = 0, 0
+			p.Begin.Seal = 0
+			p.End.Seal = 0
 		case dropped.isLatest:
 			return &dropped, nil
 		default:

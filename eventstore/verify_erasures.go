@@ -73,7 +73,8 @@ func readResealExemption(ctx context.Context, tx pgx.Tx) (r resealExemption, err
 		return r, err
 	}
 	seal, err := sealOf(ctx, tx, dropped.eventPosition)
-	r.compactedEnd, r.firstSealAfterDrop = dropped.To, cmp.Or(seal.Position, endOfLog)
+	r.compactedEnd = dropped.To
+	r.firstSealAfterDrop = cmp.Or(seal.Position, endOfLog)
 	return r, err
 }
 

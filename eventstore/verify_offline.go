@@ -110,7 +110,8 @@ func (c *OfflineChain) MatchesKept(block Block, rows [][][]byte, leaves map[Posi
 func (c *OfflineChain) Matches(seal Seal, rows [][][]byte, ends []Position, guessed []GuessedChannel) bool {
 	s := &c.search
 	if s.candidateIDs == nil {
-		s.guessedChannels, s.candidateIDs = guessed, map[ChannelID]ChannelID{}
+		s.guessedChannels = guessed
+		s.candidateIDs = map[ChannelID]ChannelID{}
 		for _, g := range guessed {
 			s.candidateIDs[g.ID] = g.ID
 		}
@@ -120,7 +121,11 @@ func (c *OfflineChain) Matches(seal Seal, rows [][][]byte, ends []Position, gues
 			return false
 		}
 	}
-	s.seal, s.rows, s.erased, s.hashBytesLeft, s.splitPositions = seal, rows, c.erased, maxSealSearchBytes, nil
+	s.seal = seal
+	s.rows = rows
+	s.erased = c.erased
+	s.hashBytesLeft = maxSealSearchBytes
+	s.splitPositions = nil
 	if seal.Algorithm == "" {
 		s.splitPositions = slices.Clone(ends)
 	}

@@ -178,7 +178,8 @@ func restoreGrants(ctx context.Context, tx pgx.Tx, before []installedFunction) e
 	if err != nil {
 		return err
 	}
-	bySignature, byName := map[string][]string{}, map[string][]string{}
+	bySignature := map[string][]string{}
+	byName := map[string][]string{}
 	for _, f := range before {
 		bySignature[f.Signature] = f.Grantees
 		if !f.Applications {

@@ -68,7 +68,8 @@ func run(ctx context.Context, u upgrade, numbered fs.FS, functions []fs.FS) (Res
 		if res.Owner != "" {
 			return res, nil // a non-owner keeps the installed functions, which brokers of both versions can use
 		}
-		u.target, u.result = want, &res
+		u.target = want
+		u.result = &res
 		if err := u.run(ctx); err != nil {
 			return res, err
 		}
@@ -93,7 +94,8 @@ func withRoleState(ctx context.Context, pool *pgxpool.Pool, res Result) (Result,
 		return res, nil // privileges cannot be checked until the schema is migrated
 	}
 	rights, err := readRights(ctx, pool)
-	res.Missing, res.Rights = rights.missingRoles, rights.needsRepair
+	res.Missing = rights.missingRoles
+	res.Rights = rights.needsRepair
 	return res, err
 }
 

@@ -190,7 +190,8 @@ func readTarget(numbered fs.FS, folders []fs.FS) (t targetSchema, err error) {
 		}
 		// Normalize line endings, which a Git checkout may have converted to CRLF.
 		file := sqlFile{name: p, text: strings.ReplaceAll(string(text), "\r\n", "\n")}
-		t.version, t.migrations = version, append(t.migrations, migration{file, version})
+		t.version = version
+		t.migrations = append(t.migrations, migration{file, version})
 	}
 	if t.functions, err = readFunctions(folders); err != nil {
 		return t, err

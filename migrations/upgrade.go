@@ -224,7 +224,8 @@ func (u *upgrade) apply(ctx context.Context, pending []migration) error {
 		if err := u.exec(ctx, "apply migration "+m.name, addValuePattern.ReplaceAllString(m.text, "")); err != nil {
 			return err
 		}
-		u.result.Applied, last = append(u.result.Applied, m.name), m.version
+		u.result.Applied = append(u.result.Applied, m.name)
+		last = m.version
 	}
 	for _, m := range u.target.migrationsUpTo(last) {
 		if _, err := u.tx.Exec(ctx, recordMigrationSQL, m.version, m.checksum()); err != nil {

@@ -85,7 +85,9 @@ func (v *Views) MendSizes(ctx context.Context) error {
 		c.lastFullRecount = time.Now()
 	}
 	if settled >= c.lastAssignedPosition {
-		c.recountedTo, c.nextRecountedTo, c.lastAssignedPosition = c.nextRecountedTo, settled, drawn
+		c.recountedTo = c.nextRecountedTo
+		c.nextRecountedTo = settled
+		c.lastAssignedPosition = drawn
 	}
 	return nil
 }

@@ -237,9 +237,11 @@ func (q *Queries) Channels(ctx context.Context, f ChannelsFilter) (page ChannelP
 		return err
 	})
 	if err == nil && len(page.Channels) == 0 && f.Cursor != "" { // an empty page has no row to carry the totals, so get them from the first page
-		f.Cursor, f.Limit = "", 1
+		f.Cursor = ""
+		f.Limit = 1
 		page, err = q.Channels(ctx, f)
-		page.Channels, page.Next = nil, ""
+		page.Channels = nil
+		page.Next = ""
 	}
 	if f.Limit > 0 && len(page.Channels) > f.Limit {
 		page.Channels = page.Channels[:f.Limit]

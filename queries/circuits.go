@@ -147,9 +147,11 @@ func (q *Queries) fillDeadLetterCounts(ctx context.Context, page []Circuit) erro
 	if len(page) == 0 {
 		return nil
 	}
-	channels, keys := make([]int32, len(page)), make([]string, len(page))
+	channels := make([]int32, len(page))
+	keys := make([]string, len(page))
 	for i, c := range page {
-		channels[i], keys[i] = int32(c.ChannelID), c.RoutingKey
+		channels[i] = int32(c.ChannelID)
+		keys[i] = c.RoutingKey
 	}
 	err := q.readViews(ctx, func(tx pgx.Tx) error {
 		counts, err := stmt.Collect(ctx, tx, pgx.RowToStructByPos[CircuitCounts], circuitDeadLettersSQL, channels, keys)

@@ -38,17 +38,23 @@ func (d Declared) Catalog() spec.Catalog {
 	}
 	for _, l := range d.Links {
 		s := spec.LinkSpec{Source: l.Source, Target: l.Target, Match: spec.Match(l.Match), RewriteKey: l.RewriteKey}
-		s.Match.Type, s.Match.Mode = omitDefault(s.Match.Type, spec.DefaultMatch(c.Channels[l.Source].Type)), omitDefault(s.Match.Mode, "all")
+		s.Match.Type = omitDefault(s.Match.Type, spec.DefaultMatch(c.Channels[l.Source].Type))
+		s.Match.Mode = omitDefault(s.Match.Mode, "all")
 		if !l.Enabled {
 			s.Enabled = &l.Enabled
 		}
-		c.Links, c.LinkIDs = append(c.Links, s), append(c.LinkIDs, l.ID)
+		c.Links = append(c.Links, s)
+		c.LinkIDs = append(c.LinkIDs, l.ID)
 	}
-	c.Relays, c.Mirrors = specsByName(d.Relays, relaySpec), specsByName(d.Mirrors, mirrorSpec)
-	c.Schedules, c.Users = specsByName(d.Schedules, scheduleSpec), specsByName(d.Users, userSpec)
-	c.VHosts, c.Points = specsByName(d.VHosts, vhostSpec), d.Points
+	c.Relays = specsByName(d.Relays, relaySpec)
+	c.Mirrors = specsByName(d.Mirrors, mirrorSpec)
+	c.Schedules = specsByName(d.Schedules, scheduleSpec)
+	c.Users = specsByName(d.Users, userSpec)
+	c.VHosts = specsByName(d.VHosts, vhostSpec)
+	c.Points = d.Points
 	if a := d.Applied; a != nil {
-		c.Applied, c.AppliedData = &spec.Applied{Position: a.Position, At: a.At.UTC(), Actor: a.Actor}, a.Data
+		c.Applied = &spec.Applied{Position: a.Position, At: a.At.UTC(), Actor: a.Actor}
+		c.AppliedData = a.Data
 	}
 	return c
 }
@@ -92,7 +98,8 @@ func relaySpec(r DeclaredRelay) (string, spec.RelaySpec) {
 		Table: r.Table, Schema: r.Schema, Channel: r.Channel, Key: r.Key, Delete: r.Remove, Every: spec.Duration(omitDefault(r.Every, time.Second)),
 	}
 	if topic, ok := strings.CutPrefix(r.Table, spec.WatermillPrefix); ok {
-		s.Topic, s.Table = topic, ""
+		s.Topic = topic
+		s.Table = ""
 	}
 	return r.Name, s
 }
@@ -106,9 +113,11 @@ func scheduleSpec(r Schedule) (string, spec.ScheduleSpec) {
 		Cron: r.Cron, Zone: omitDefault(r.Zone, "UTC"), Channel: r.Channel, RoutingKey: r.RoutingKey, Priority: r.Priority, TTL: spec.Duration(r.TTL),
 	}
 	if wire.NewContent(r.Payload, r.ContentType, nil).Payload != nil {
-		s.Payload, s.ContentType = r.Payload, omitDefault(r.ContentType, spec.ContentJSON)
+		s.Payload = r.Payload
+		s.ContentType = omitDefault(r.ContentType, spec.ContentJSON)
 	} else {
-		s.PayloadBase64, s.ContentType = r.Payload, omitDefault(r.ContentType, spec.ContentBytes)
+		s.PayloadBase64 = r.Payload
+		s.ContentType = omitDefault(r.ContentType, spec.ContentBytes)
 	}
 	if string(r.Headers) != "{}" {
 		s.Headers = r.Headers

@@ -103,7 +103,8 @@ func DeclaredIn(ctx context.Context, tx pgx.Tx) (d Declared, err error) {
 		return d, err
 	}
 	for len(d.Channels) > 0 && d.Channels[0].Name == "" {
-		d.New, d.Channels = append(d.New, d.Channels[0]), d.Channels[1:]
+		d.New = append(d.New, d.Channels[0])
+		d.Channels = d.Channels[1:]
 	}
 	if d.Links, err = stmt.Collect(ctx, tx, scanLink, declaredLinksSQL); err != nil {
 		return d, err

@@ -311,7 +311,8 @@ func (q *Queries) currentMessages(
 		if err != nil {
 			return err
 		}
-		sql, args := messagesSQL, []any{
+		sql := messagesSQL
+		args := []any{
 			id, after, limit + 1, state, f.Payload, request.MaxPageBytes, f.deadLetterCauseArg(),
 			stmt.OptionalTime(f.DiedAfter), stmt.OptionalTime(f.DiedBefore),
 		}

@@ -203,7 +203,9 @@ func scanPoint(row pgx.CollectableRow) (p eventstore.Point, err error) {
 	if err != nil {
 		return p, err
 	}
-	p.MaxAttempts, p.ParkIn, p.Retry = policy.MaxAttempts, policy.ParkIn, policy.retrySpec()
+	p.MaxAttempts = policy.MaxAttempts
+	p.ParkIn = policy.ParkIn
+	p.Retry = policy.retrySpec()
 	p.Next.Offset = p.End
 	for i, next := range nexts {
 		p.Partitions = append(p.Partitions, eventstore.PointPartition{

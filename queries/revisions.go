@@ -48,11 +48,14 @@ func (q *Queries) revisionsOf(ctx context.Context, events []revisions.Change) ([
 	list := make([]spec.Revision, len(events))
 	for i, e := range events {
 		r := e.Revision
-		r.At, r.Action, r.Name = r.At.UTC(), e.Outcome(), e.After.Channel
+		r.At = r.At.UTC()
+		r.Action = e.Outcome()
+		r.Name = e.After.Channel
 		r.Kind, _, _ = strings.Cut(e.EventKind, ".")
 		switch {
 		case e.HasChannelState():
-			r.Settings, channels = channelChanges(&e, &channels[0], &channels[1]), channels[2:]
+			r.Settings = channelChanges(&e, &channels[0], &channels[1])
+			channels = channels[2:]
 		case r.Kind == "point":
 			if r.Name, r.Settings, err = pointChanges(&e); err != nil {
 				return nil, fmt.Errorf("event %d: %w", e.Position, err)
@@ -96,7 +99,8 @@ func (q *Queries) channelStates(ctx context.Context, events []revisions.Change) 
 }
 
 func channelChanges(e *revisions.Change, before, after *Channel) []spec.SettingChange {
-	before.Kind, before.Mode = after.Kind, after.Mode
+	before.Kind = after.Kind
+	before.Mode = after.Mode
 	from, to := spec.ChannelSpec{Policy: before.Policy().Patch()}, spec.ChannelSpec{Policy: after.Policy().Patch()}
 	if e.Before.Data == nil {
 		to = spec.ChannelSpec{Kind: after.Kind, Mode: omitDefault(after.Mode, "standard"), Type: after.Type, Policy: to.Policy.Without(from.Policy)}
@@ -148,7 +152,8 @@ func pointChanges(e *revisions.Change) (name string, changes []spec.SettingChang
 		after.Failures = before.Failures
 	}
 	if e.Alters() {
-		before.Match, before.Partitions = after.PreviousMatch, after.Partitions-len(after.Positions)
+		before.Match = after.PreviousMatch
+		before.Partitions = after.Partitions - len(after.Positions)
 		// An event that names the partitions, and adds none, has switched singleActive.
 		before.SingleActive = after.Partitions > 0 && len(after.Positions) == 0 && !after.SingleActive
 	}

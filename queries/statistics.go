@@ -201,7 +201,8 @@ func (q *Queries) Statistics(ctx context.Context, f StatisticsFilter) ([]Statist
 	if err != nil {
 		return nil, f, stmt.Wrap(err, "read statistics")
 	}
-	sql, args := statisticsSQL, []any{stmt.Int32s(channels), f.From, f.To}
+	sql := statisticsSQL
+	args := []any{stmt.Int32s(channels), f.From, f.To}
 	if f.Total {
 		sql, args = totalStatisticsSQL, append(args, f.Step, f.Channel)
 	}
@@ -259,7 +260,8 @@ func (s *intervalAggregator) read(rows pgx.Rows) error {
 		}
 		last := &s.intervals[len(s.intervals)-1]
 		last.add(&n)
-		last.Waiting, last.Dead = waiting, dead
+		last.Waiting = waiting
+		last.Dead = dead
 		if err := mergeSketch(&s.firstDeliveryLatency, first); err != nil {
 			return err
 		}
@@ -303,7 +305,8 @@ func (s *intervalAggregator) finishInterval() (err error) {
 		return err
 	}
 	last.Ack, err = latenciesOf(s.ackLatency)
-	s.firstDeliveryLatency, s.ackLatency = nil, nil
+	s.firstDeliveryLatency = nil
+	s.ackLatency = nil
 	return err
 }
 

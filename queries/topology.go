@@ -134,7 +134,8 @@ func graphOf(edges []Edge) map[eventstore.ChannelID]*channelNode {
 	}
 	for _, e := range edges {
 		from, to := at(e.SourceID, e.Source), at(e.TargetID, e.Target)
-		from.neighborsByDirection[0], to.neighborsByDirection[1] = append(from.neighborsByDirection[0], to), append(to.neighborsByDirection[1], from)
+		from.neighborsByDirection[0] = append(from.neighborsByDirection[0], to)
+		to.neighborsByDirection[1] = append(to.neighborsByDirection[1], from)
 	}
 	return graph
 }
@@ -153,7 +154,8 @@ func (s *channelSelection) add(n *channelNode) bool {
 	if len(s.ids) == s.limit || s.edgeCount >= edgesPerChannel*s.limit {
 		return false
 	}
-	n.chosen, s.ids = true, append(s.ids, n.id)
+	n.chosen = true
+	s.ids = append(s.ids, n.id)
 	for _, other := range slices.Concat(n.neighborsByDirection[0], n.neighborsByDirection[1]) {
 		if other.chosen {
 			s.edgeCount++

@@ -18,7 +18,8 @@ func (p *KeyPage) explainGaps(f KeyFilter, trimmed int64, spent [][]int64, lost 
 		known = append(known, domain.KeyGap{From: version, To: version, Cause: domain.GapRetention, Lost: true})
 	}
 	for _, row := range spent {
-		version, highest := row[0], row[1]
+		version := row[0]
+		highest := row[1]
 		p.Version = max(p.Version, version)
 		if version < highest {
 			known = append(known, domain.KeyGap{From: version + 1, To: highest, Cause: domain.GapRestore})
@@ -38,10 +39,13 @@ func (p *KeyPage) missingVersionRanges(f KeyFilter, known []domain.KeyGap) (gaps
 	low, high := max(f.From, 1), cmp.Or(p.Next, p.Version+1)-1
 	messages := slices.All(p.Messages)
 	if f.Backwards {
-		low, high, messages = p.Next+1, min(cmp.Or(f.From, p.Version), p.Version), slices.Backward(p.Messages)
+		low = p.Next + 1
+		high = min(cmp.Or(f.From, p.Version), p.Version)
+		messages = slices.Backward(p.Messages)
 	}
 	for _, m := range messages {
-		gaps, low = appendGaps(gaps, low, m.Version-1, known), m.Version+1
+		gaps = appendGaps(gaps, low, m.Version-1, known)
+		low = m.Version + 1
 	}
 	gaps = appendGaps(gaps, low, high, known)
 	if f.Backwards {
@@ -58,7 +62,9 @@ func appendGaps(gaps []domain.KeyGap, low, high int64, known []domain.KeyGap) []
 			if k.From > low {
 				gap.To = min(gap.To, k.From-1)
 			} else if k.To >= low {
-				gap.To, gap.Cause, gap.Lost = min(gap.To, k.To), k.Cause, k.Lost
+				gap.To = min(gap.To, k.To)
+				gap.Cause = k.Cause
+				gap.Lost = k.Lost
 				break
 			}
 		}

@@ -104,8 +104,12 @@ func (q *Queries) keyPage(ctx context.Context, stream, key string, f KeyFilter, 
 	if err != nil {
 		return KeyPage{}, err
 	}
-	page.Version, page.First, page.SnapshotValid, page.Audited = head.Int64, first.Int64, valid.Bool, audited.Bool
-	page.Basis, page.BeforeGap = domain.Basis(basis).String(), gap.Bool
+	page.Version = head.Int64
+	page.First = first.Int64
+	page.SnapshotValid = valid.Bool
+	page.Audited = audited.Bool
+	page.Basis = domain.Basis(basis).String()
+	page.BeforeGap = gap.Bool
 	switch {
 	case f.Backwards && last > page.First:
 		page.Next = last - 1

@@ -20,7 +20,8 @@ func partitionsToTake(member eventstore.Position, cursors []cursorState) (wanted
 	held := map[eventstore.Position]int{member: 0}
 	for i, c := range cursors {
 		if c.Left < 0 && c.Owner != member {
-			cursors[i].Owner, cursors[i].Successor = 0, 0
+			cursors[i].Owner = 0
+			cursors[i].Successor = 0
 		}
 		if reader := cursors[i].successorOrOwner(); reader != 0 {
 			held[reader]++
@@ -84,9 +85,11 @@ where c.channel_id = $1 and c.name = $2 and c.partition = h.partition`
 // acquirePartitions gives a member the wanted partitions that are free. For the others it becomes the successor, and takes them once
 // their owners have stopped reading. A partition that has changed since the last poll is left alone.
 func (p *Points) acquirePartitions(ctx context.Context, m *membership, wanted []cursorState) error {
-	partitions, leases := make([]int16, len(wanted)), make([]int64, len(wanted))
+	partitions := make([]int16, len(wanted))
+	leases := make([]int64, len(wanted))
 	for i, c := range wanted {
-		partitions[i], leases[i] = int16(c.Partition), int64(c.Lease)
+		partitions[i] = int16(c.Partition)
+		leases[i] = int64(c.Lease)
 	}
 	tag, err := p.pool.Exec(ctx, acquirePartitionsSQL, m.channel, m.point, partitions, leases, m.memberName, p.brokerID, m.memberNumber, leaseDuration, m.actor)
 	if tag.RowsAffected() > 0 {
@@ -129,8 +132,10 @@ func (p *Points) releasePartitions(ctx context.Context, members, leaving []*memb
 		partitions []*int16 // a nil entry means all partitions
 	)
 	add := func(m *membership, partition *int16) {
-		channels, points = append(channels, int32(m.channel)), append(points, m.point)
-		joins, partitions = append(joins, int64(m.memberNumber)), append(partitions, partition)
+		channels = append(channels, int32(m.channel))
+		points = append(points, m.point)
+		joins = append(joins, int64(m.memberNumber))
+		partitions = append(partitions, partition)
 	}
 	for _, m := range members {
 		for _, partition := range m.releasablePartitions() {
@@ -192,7 +197,9 @@ func (b *unackedOffsets) ack(offset eventstore.Offset) bool {
 	}
 	b.runs = b.runs[done:]
 	if len(b.runs) == 0 {
-		b.runs, b.sizes = nil, nil // release the memory after a burst
+		// Release the memory after a burst.
+		b.runs = nil
+		b.sizes = nil
 	} else if r := &b.runs[0]; r.first <= offset {
 		b.count -= int(offset - r.first + 1)
 		r.first = offset + 1

@@ -71,7 +71,8 @@ type offsetCommit struct {
 // database, the committer repeats it as long as a caller waits. If ctx ends first, the
 // caller does not know whether the commit was made.
 func (c *committer) submit(ctx context.Context, mine *offsetCommit) error {
-	mine.done, mine.abandoned = make(chan struct{}), make(chan struct{})
+	mine.done = make(chan struct{})
+	mine.abandoned = make(chan struct{})
 	c.enqueue(mine)
 	select {
 	case <-mine.done:
@@ -112,7 +113,8 @@ func (c *committer) flushAll() {
 				<-time.After(pauseAfterBatchedFlush)
 			}
 			task.Report(nil)
-			batch, delay = nil, minFlushBackoff
+			batch = nil
+			delay = minFlushBackoff
 		case isTemporary(err):
 			task.Report(err)
 			sleepBeforeRetry(batch, delay)
@@ -244,13 +246,26 @@ type commitResult struct {
 // the description.
 func (c *committer) execBatch(ctx context.Context, batch []*offsetCommit) ([]commitResult, error) {
 	n := len(batch)
-	channels, points, partitions := make([]int32, n), make([]string, n), make([]int16, n)
-	lasts, epochs, leases, actors := make([]*int64, n), make([]*int64, n), make([]*int64, n), make([]*string, n)
-	generations, floors, readers := make([]*int64, n), make([]int64, n), make([]*int64, n)
+	channels := make([]int32, n)
+	points := make([]string, n)
+	partitions := make([]int16, n)
+	lasts := make([]*int64, n)
+	epochs := make([]*int64, n)
+	leases := make([]*int64, n)
+	actors := make([]*string, n)
+	generations := make([]*int64, n)
+	floors := make([]int64, n)
+	readers := make([]*int64, n)
 	for i, one := range batch {
-		generations[i], floors[i], readers[i] = nullIfZero(int64(one.pointGeneration)), int64(one.minCursorOffset), nullIfZero(int64(one.subscriptionID))
-		channels[i], points[i], partitions[i] = int32(one.channel), one.point, int16(one.partition)
-		epochs[i], leases[i], actors[i] = nullIfZero(int64(one.epoch)), nullIfZero(int64(one.leaseID)), nullIfZero(one.actor)
+		generations[i] = nullIfZero(int64(one.pointGeneration))
+		floors[i] = int64(one.minCursorOffset)
+		readers[i] = nullIfZero(int64(one.subscriptionID))
+		channels[i] = int32(one.channel)
+		points[i] = one.point
+		partitions[i] = int16(one.partition)
+		epochs[i] = nullIfZero(int64(one.epoch))
+		leases[i] = nullIfZero(int64(one.leaseID))
+		actors[i] = nullIfZero(one.actor)
 		if one.lastOffset != renewOnlyOffset {
 			lasts[i] = new(int64(one.lastOffset))
 		}
@@ -292,7 +307,8 @@ func (c *offsetCommit) rejectionError(v commitResult) error {
 	case eventstore.PointTaken:
 		return pointTakenError(c.point)
 	default:
-		e.Code, e.Message = eventstore.Internal, "The point cannot be committed: "+string(v.Code)
+		e.Code = eventstore.Internal
+		e.Message = "The point cannot be committed: " + string(v.Code)
 	}
 	return e
 }

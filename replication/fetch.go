@@ -54,9 +54,12 @@ func (s *Subscription) advancePage() error {
 	if result.err != nil {
 		return result.err
 	}
-	s.page, s.currentPageBytes, s.pageCursor = result.page.Messages, result.page.Bytes, result.cursor
+	s.page = result.page.Messages
+	s.currentPageBytes = result.page.Bytes
+	s.pageCursor = result.cursor
 	if s.page[0].Offset != next { // the subscription has moved since the read began
-		s.page, s.pageCursor = nil, streamlog.Cursor{Channel: s.stream.channel, Next: next}
+		s.page = nil
+		s.pageCursor = streamlog.Cursor{Channel: s.stream.channel, Next: next}
 		return nil
 	}
 	s.ring.updateAndWake(func() { s.ring.recordDelivered(deliveredRowOfPage(result.page), result.hubGeneration) })

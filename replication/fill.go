@@ -29,9 +29,11 @@ func (h *Hub) Poke(channels ...eventstore.ChannelID) {
 	for _, id := range channels {
 		switch {
 		case id == eventstore.AnyChannel:
-			h.fullPollRequested, some = true, true
+			h.fullPollRequested = true
+			some = true
 		case h.rings[id] != nil && !h.tailLive:
-			h.pollRequested[id], some = true, true
+			h.pollRequested[id] = true
+			some = true
 		}
 	}
 	h.mu.Unlock()
@@ -119,10 +121,13 @@ func (h *Hub) pollStreams(ctx context.Context, channels []int32) error {
 		return nil
 	}
 	generation, live := h.tailState()
-	rings, marks := make([]*ring, len(channels)), make([]deliveredRow, len(channels))
+	rings := make([]*ring, len(channels))
+	marks := make([]deliveredRow, len(channels))
 	for i, id := range channels {
 		if r := h.ringOf(eventstore.ChannelID(id)); r != nil {
-			rings[i], marks[i], r.matchedDatabase = r, r.lastDeliveredRow(), false
+			rings[i] = r
+			marks[i] = r.lastDeliveredRow()
+			r.matchedDatabase = false
 		}
 	}
 	states, err := streamStates(ctx, h.config.Pool, channels, marks)
@@ -141,7 +146,8 @@ func (h *Hub) pollStreams(ctx context.Context, channels []int32) error {
 		if r == nil {
 			continue
 		}
-		s, m := byChannel[r.channel], marks[i] // zero state if a restore has removed the stream
+		s := byChannel[r.channel] // zero state if a restore has removed the stream
+		m := marks[i]
 		if r.epochIsStale(s) {
 			if err := h.failAfterRestore(ctx, r); err != nil {
 				return err
@@ -154,7 +160,8 @@ func (h *Hub) pollStreams(ctx context.Context, channels []int32) error {
 		}
 		h.applyState(r, s, m, generation, live)
 		r.mu.RLock()
-		r.matchedDatabase, r.checkedGeneration = r.end == s.end && s.hasAllDelivered(m), generation
+		r.matchedDatabase = r.end == s.end && s.hasAllDelivered(m)
+		r.checkedGeneration = generation
 		r.mu.RUnlock()
 		if r.invisibleTooLong(s.end, time.Now(), h.config.LostAfter) {
 			h.failAfterLostCommits(r, s)
@@ -179,7 +186,8 @@ func (h *Hub) evictStaleMessages(ctx context.Context) error {
 	if err := h.config.Pool.QueryRow(ctx, lastInvalidationsSQL, h.lastErasedEvent, h.lastIndexedEvent).Scan(&erased, &indexed); err != nil || erased == h.lastErasedEvent && indexed == h.lastIndexedEvent {
 		return err
 	}
-	h.lastErasedEvent, h.lastIndexedEvent = erased, indexed
+	h.lastErasedEvent = erased
+	h.lastIndexedEvent = indexed
 	h.mu.Lock()
 	rings := h.allRings()
 	h.mu.Unlock()
@@ -249,7 +257,8 @@ func (h *Hub) applyState(r *ring, s streamState, m deliveredRow, generation int,
 	}
 	r.updateAndWake(func() {
 		r.streamFirstOffset = max(r.streamFirstOffset, s.first)
-		r.streamClosed, r.closedAtOffset = s.closed, s.end
+		r.streamClosed = s.closed
+		r.closedAtOffset = s.end
 		late := r.lagging && r.end < s.end
 		r.lagging = r.end < s.end
 		if !live || r.syncedGeneration < generation || late {

@@ -108,7 +108,9 @@ func (p *Points) maintainLeases(ctx context.Context, move bool) error {
 	tending, cancel := context.WithTimeout(ctx, maintenanceTimeout)
 	defer cancel()
 	members, leaving := p.activeAndLeavingMembers()
-	beaten, renewed, released := p.heartbeat(tending, members), p.renewLeases(tending, members, leaving, move), leaving
+	beaten := p.heartbeat(tending, members)
+	renewed := p.renewLeases(tending, members, leaving, move)
+	released := leaving
 	if renewed != nil {
 		released = nil // departed members keep their leases until their final commits are stored
 	}
@@ -204,7 +206,8 @@ func (p *Points) refreshMembers(ctx context.Context, members, leaving []*members
 	for _, m := range readers {
 		at := point{m.channel, m.point}
 		if items[at] == 0 {
-			channels, points = append(channels, int32(m.channel)), append(points, m.point)
+			channels = append(channels, int32(m.channel))
+			points = append(points, m.point)
 			items[at] = len(points)
 		}
 	}

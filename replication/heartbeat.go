@@ -51,8 +51,10 @@ func (p *Points) heartbeat(ctx context.Context, members []*membership) error {
 			}
 			due = true
 			if !l.renewedByHeartbeat {
-				channels, points = append(channels, int32(m.channel)), append(points, m.point)
-				partitions, leases = append(partitions, int16(partition)), append(leases, int64(l.id))
+				channels = append(channels, int32(m.channel))
+				points = append(points, m.point)
+				partitions = append(partitions, int16(partition))
+				leases = append(leases, int64(l.id))
 			}
 		}
 		m.mu.Unlock()

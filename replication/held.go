@@ -63,8 +63,11 @@ func (h *heldRows) Batch(channel eventstore.ChannelID, first eventstore.Offset, 
 }
 
 func (h *heldRows) add(r heldRow) {
-	r.xid, r.since = h.xid, time.Now()
-	h.rows, h.bytes, h.arrived = append(h.rows, r), h.bytes+r.size(), h.arrived+1
+	r.xid = h.xid
+	r.since = time.Now()
+	h.rows = append(h.rows, r)
+	h.bytes = h.bytes + r.size()
+	h.arrived = h.arrived + 1
 }
 
 // release passes rows to the sink, up to the first one that is not visible yet. It takes at most one snapshot, for all

@@ -243,7 +243,8 @@ func (h *Hub) Flush() {
 		}
 	}
 	clear(h.dirtyRings)
-	h.dirtyRings, h.bytesStaged = h.dirtyRings[:0], 0
+	h.dirtyRings = h.dirtyRings[:0]
+	h.bytesStaged = 0
 	h.trimRings()
 }
 

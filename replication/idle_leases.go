@@ -33,12 +33,14 @@ func idlePointsOf(members []*membership) (idle idlePoints, all bool) {
 		channel eventstore.ChannelID
 		name    string
 	}
-	known, leases := make(map[point]bool, len(members)), 0
+	known := make(map[point]bool, len(members))
+	leases := 0
 	all = true
 	for _, m := range members {
 		if at := (point{m.channel, m.point}); !known[at] {
 			known[at] = true
-			idle.channels, idle.names = append(idle.channels, int32(m.channel)), append(idle.names, m.point)
+			idle.channels = append(idle.channels, int32(m.channel))
+			idle.names = append(idle.names, m.point)
 			idle.partitionCount += m.partitionCount
 		}
 		if idle.oldestMember == 0 || m.memberNumber < idle.oldestMember {

@@ -257,7 +257,9 @@ func (m *membership) dueCommits(move bool) (commits []*offsetCommit) {
 			// group, its cached committed offset may be stale, so send the commit anyway: the database makes the same
 			// check.
 			if from, to := m.skippedRange(partition, l.id); from <= l.nextOffset || m.hasLeft {
-				renewal.minCursorOffset, renewal.lastOffset, renewal.epoch = from, to-1, m.epoch
+				renewal.minCursorOffset = from
+				renewal.lastOffset = to - 1
+				renewal.epoch = m.epoch
 			}
 		}
 		if renewal.lastOffset >= l.nextOffset || time.Until(l.expiresAt) < leaseSafetyMargin {

@@ -90,7 +90,8 @@ func (s *Subscription) tryNextBatch() (batch eventstore.StreamBatch, w waitCondi
 	if reassigned, err := s.assignmentChanged(); err != nil || reassigned {
 		s.err = err
 		batch = s.newBatch(nil, nil)
-		batch.Assigned, batch.Held = reassigned, s.leases()
+		batch.Assigned = reassigned
+		batch.Held = s.leases()
 		batch.Partitions = partitionsOf(batch.Held)
 		return batch, waitCondition{hasResult: reassigned}, err
 	}
@@ -99,11 +100,13 @@ func (s *Subscription) tryNextBatch() (batch eventstore.StreamBatch, w waitCondi
 		return s.newBatch(nil, nil), waitCondition{hasResult: true}, nil
 	}
 	s.mu.Lock()
-	room, bytes := s.freeWindowSlots(), s.freeWindowBytes()
+	room := s.freeWindowSlots()
+	bytes := s.freeWindowBytes()
 	s.mu.Unlock()
 	if bytes <= 0 && !s.reportedFullWindow {
 		batch = s.newBatch(nil, nil)
-		s.reportedFullWindow, batch.WindowFull = true, true
+		s.reportedFullWindow = true
+		batch.WindowFull = true
 		return batch, waitCondition{hasResult: true}, nil
 	}
 	if room == 0 || s.isSuspended() {
@@ -189,7 +192,9 @@ func (s *Subscription) nextMessages(room int) ([]*eventstore.StreamMessage, wait
 	s.discardPrefetchedBelow(next)
 	if len(s.page) > 0 {
 		n := batchLength(s.page, room)
-		messages, at, err = s.page[:n:n], s.ring.bounds(), s.ring.endError()
+		messages = s.page[:n:n]
+		at = s.ring.bounds()
+		err = s.ring.endError()
 		s.page = s.page[len(messages):]
 	} else {
 		messages, at, err = s.ring.read(next, room)

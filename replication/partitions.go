@@ -41,9 +41,13 @@ func (s *Subscription) join(ctx context.Context) error {
 		m.leave()
 		return err
 	}
-	s.subscribedReply.Point, s.subscribedReply.Member, s.subscribedReply.Resumed = m.point, m.memberName, m.pointExisted
+	s.subscribedReply.Point = m.point
+	s.subscribedReply.Member = m.memberName
+	s.subscribedReply.Resumed = m.pointExisted
 	s.reportedPauseReason = m.currentPauseReason()
-	s.subscribedReply.Generation, s.subscribedReply.Filtered, s.subscribedReply.Paused = m.pointGeneration, m.filter != nil, s.reportedPauseReason
+	s.subscribedReply.Generation = m.pointGeneration
+	s.subscribedReply.Filtered = m.filter != nil
+	s.subscribedReply.Paused = s.reportedPauseReason
 	s.subscribedReply.Leases = s.leases()
 	s.subscribedReply.Partitions = partitionsOf(s.subscribedReply.Leases)
 	s.subscribedReply.AutoCommit = s.enableAutoCommit

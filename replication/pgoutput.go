@@ -102,7 +102,9 @@ func (p *pgoutput) decode(data []byte, to messageSink) error {
 }
 
 func (p *pgoutput) decodeRelation(in *fieldReader) error {
-	id, schema, table := in.uint32(), in.cString(), in.cString()
+	id := in.uint32()
+	schema := in.cString()
+	table := in.cString()
 	in.take(1) // replica identity
 	n := int(in.uint16())
 	if in.truncated || n > maxColumns {
@@ -193,9 +195,11 @@ func forwardInsertedRow(values *[columnCount]columnValue, to messageSink) error 
 	}
 	r.position = eventstore.Position(in.integer(values[columnPosition]))
 	r.at = in.time(values[columnAt])
-	r.key, r.contentType = values[columnKey].data, values[columnContentType].data
+	r.key = values[columnKey].data
+	r.contentType = values[columnContentType].data
 	r.headers = in.json(values[columnHeaders])
-	r.version, r.causes = in.keyVersion(values[columnData]), domain.CausesIn(values[columnData].data)
+	r.version = in.keyVersion(values[columnData])
+	r.causes = domain.CausesIn(values[columnData].data)
 	r.payload = in.bytes(values[columnPayload])
 	if origins := values[columnOriginIDs]; origins.data != nil {
 		r.origin = eventstore.MessageID(in.firstElement(origins))
@@ -215,7 +219,8 @@ type fieldReader struct {
 
 func (r *fieldReader) take(n int) []byte {
 	if n < 0 || n > len(r.rest) {
-		r.truncated, r.rest = true, nil
+		r.truncated = true
+		r.rest = nil
 		return nil
 	}
 	taken := r.rest[:n:n]

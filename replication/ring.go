@@ -82,11 +82,16 @@ func (r *ring) advanceEnd(end eventstore.Offset) {
 	switch {
 	case r.err != nil:
 	case !r.hasOffsets:
-		r.base, r.readableEnd, r.end, r.hasOffsets = end, end, end, true
+		r.base = end
+		r.readableEnd = end
+		r.end = end
+		r.hasOffsets = true
 	case end <= r.end:
 	case end-r.end >= eventstore.Offset(r.limits.messages):
 		r.evictBefore(r.end)
-		r.base, r.readableEnd, r.end = end, end, end
+		r.base = end
+		r.readableEnd = end
+		r.end = end
 	default:
 		r.grow(end)
 	}
@@ -163,7 +168,9 @@ func (r *ring) trimToBytes(bytes int) {
 // concerns them.
 func (r *ring) updateAndWake(change func()) {
 	r.mu.Lock()
-	ready, base, closed := r.readableEnd, r.base, r.streamClosed
+	ready := r.readableEnd
+	base := r.base
+	closed := r.streamClosed
 	change()
 	var wake chan struct{}
 	if r.readableEnd != ready || r.base != base || r.streamClosed != closed || r.err != nil {

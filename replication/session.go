@@ -131,7 +131,8 @@ func (s *walSession) streamWAL(ctx context.Context) error {
 		return taken, err
 	}}
 	s.stopReason = func() error { return context.Cause(ctx) }
-	s.lastReceived, s.walLastNeededAt = time.Now(), time.Now()
+	s.lastReceived = time.Now()
+	s.walLastNeededAt = time.Now()
 	// This ends a read that waits for data. It has to finish before close sets a deadline of its own.
 	watching.Go(func() {
 		<-ctx.Done()

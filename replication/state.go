@@ -69,9 +69,11 @@ func (t *Tail) setMode(slot, reason string) {
 		mode = ModeWAL
 	}
 	if t.state.Mode != mode {
-		t.state.Mode, t.state.Since = mode, time.Now()
+		t.state.Mode = mode
+		t.state.Since = time.Now()
 	}
-	t.state.Slot, t.state.Reason = slot, reason
+	t.state.Slot = slot
+	t.state.Reason = reason
 }
 
 // State returns the current state of the tail.

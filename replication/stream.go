@@ -97,10 +97,14 @@ func streamStates(ctx context.Context, pool *pgxpool.Pool, channels []int32, mar
 	var times []*time.Time
 	for _, m := range marks {
 		if m.position == 0 {
-			positions, rowsAt, times = append(positions, nil), append(rowsAt, nil), append(times, nil)
+			positions = append(positions, nil)
+			rowsAt = append(rowsAt, nil)
+			times = append(times, nil)
 			continue
 		}
-		positions, rowsAt, times = append(positions, new(int64(m.position))), append(rowsAt, new(int64(m.rowStartOffset))), append(times, new(m.at))
+		positions = append(positions, new(int64(m.position)))
+		rowsAt = append(rowsAt, new(int64(m.rowStartOffset)))
+		times = append(times, new(m.at))
 	}
 	rows, err := pool.Query(ctx, streamStatesSQL, channels, positions, rowsAt, times)
 	if err != nil {

@@ -142,8 +142,10 @@ func (s *Subscription) resolveStart(ctx context.Context) (err error) {
 		return err
 	}
 	s.pageCursor = streamlog.Cursor{Channel: s.stream.channel, Next: s.next}
-	s.subscribedReply.Stream, s.subscribedReply.Next = s.stream.name, s.positionAt(s.next)
-	s.subscribedReply.First, s.subscribedReply.End = s.stream.first, max(s.stream.end, s.next)
+	s.subscribedReply.Stream = s.stream.name
+	s.subscribedReply.Next = s.positionAt(s.next)
+	s.subscribedReply.First = s.stream.first
+	s.subscribedReply.End = max(s.stream.end, s.next)
 	return nil
 }
 
@@ -190,7 +192,8 @@ func (s *Subscription) Close() {
 	s.cancelPageRead()
 	s.hub.releaseRing(s.ring)
 	s.hub.pagesBytes.Add(-int64(s.heldPageBytes))
-	s.heldPageBytes, s.prefetchedPage = 0, nil
+	s.heldPageBytes = 0
+	s.prefetchedPage = nil
 }
 
 // messageFilter reports whether a message is for a point. leat_core.selects does the same for readers in SQL.

@@ -105,7 +105,8 @@ func load(file string) (*types.Package, error) {
 	}
 	// Read all packages before merging them, because reading one can add unexported types to the packages that it
 	// imports.
-	positions, loaded := token.NewFileSet(), map[string]*types.Package{}
+	positions := token.NewFileSet()
+	loaded := map[string]*types.Package{}
 	for _, s := range stored {
 		if _, err := gcexportdata.Read(bytes.NewReader(s.ExportData), positions, loaded, s.Path); err != nil {
 			return nil, fmt.Errorf("read %s: %w", file, err)
@@ -122,7 +123,8 @@ func load(file string) (*types.Package, error) {
 func merge(merged, p *types.Package, path string) {
 	importable := p.Name() != "main" && !strings.Contains(p.Path()+"/", "/internal/")
 	for _, name := range p.Scope().Names() {
-		object, prefix := p.Scope().Lookup(name), private
+		object := p.Scope().Lookup(name)
+		prefix := private
 		if importable && object.Exported() {
 			prefix = public
 		}

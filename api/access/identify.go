@@ -242,7 +242,8 @@ func (g *Guard) identifyByTicket(ctx context.Context, text string) (Identity, er
 	if err := g.refreshThrottled(ctx); err != nil { // another broker may have made the session a moment ago
 		return Identity{}, err
 	}
-	s, identity := g.snapshot.Load(), Identity{User: holder.User, loginID: holder.Login, mappedClaims: holder.Claims}
+	s := g.snapshot.Load()
+	identity := Identity{User: holder.User, loginID: holder.Login, mappedClaims: holder.Claims}
 	if holder.Until != nil {
 		identity.expiresAt = *holder.Until
 	}

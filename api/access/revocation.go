@@ -28,7 +28,8 @@ func (g *Guard) HoldCommand(parent context.Context, id Identity) (ctx context.Co
 		channel string
 	}
 	var grants []grant // guarded by g.mu
-	began, login := g.databaseNow(), g.snapshot.Load().loginsByID[id.loginID]
+	began := g.databaseNow()
+	login := g.snapshot.Load().loginsByID[id.loginID]
 	ctx, release = g.watch(parent, func() error {
 		if login != nil && login.checkActive(g.databaseNow()) != nil && g.snapshot.Load().loginsByID[id.loginID] == nil {
 			id.loginID = "" // an expired session was cleaned up, which is no revocation

@@ -66,7 +66,8 @@ func matchesUnderPrefix(pattern, prefix string) bool {
 		} else if !more || word != "*" && word != first {
 			return false
 		}
-		pattern, prefix = rest, others
+		pattern = rest
+		prefix = others
 	}
 	return true
 }

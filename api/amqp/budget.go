@@ -21,7 +21,8 @@ const (
 // indefinitely. Connections with a transaction or another incomplete message could deadlock each other, so they time
 // out and free the channel's memory.
 func (ch *channel) reserveMemory(p *incomingMessage) error {
-	c, share := ch.connection, ch.connection.server.Budget.Share()
+	c := ch.connection
+	share := ch.connection.server.Budget.Share()
 	cost := int64(p.bodySize + len(p.rawProperties) + len(p.message.Headers) + len(p.exchange) + len(p.routingKey) + len(p.ccKeys)*memoryPerCCKey + budget.Message)
 	if c.memoryAccount.Held()+cost <= share && ch.chargeMemory(cost) == nil {
 		return nil
@@ -58,7 +59,8 @@ func (ch *channel) releaseMemory() {
 		ch.tx.publishes = nil
 	}
 	ch.connection.memoryAccount.Release(ch.chargedBytes)
-	ch.partialMessage, ch.chargedBytes = nil, 0
+	ch.partialMessage = nil
+	ch.chargedBytes = 0
 	ch.bodyIdleTicks.Store(noBodyPending)
 }
 

@@ -83,7 +83,8 @@ func (m *outgoingMessage) addCauseHeaders(log eventstore.LogID) {
 
 // causeAuthorizer returns the AllowCause callback, which authorizes the causes that a publish names.
 func (c *connection) causeAuthorizer() func(channel string) error {
-	guard, user := c.server.Access, c.currentIdentity()
+	guard := c.server.Access
+	user := c.currentIdentity()
 	if guard.Check(user, access.NameCause, "") == nil {
 		return nil
 	}

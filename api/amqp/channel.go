@@ -200,7 +200,8 @@ func (ch *channel) closeWithFault(f *fault) {
 // may never send close-ok, so its messages are requeued now. Unlike fail, it may be called from any goroutine.
 func (ch *channel) closeOnAckTimeout(timeout time.Duration) {
 	ch.mu.Lock()
-	closing, consumers := ch.closing, slices.Collect(maps.Values(ch.consumers))
+	closing := ch.closing
+	consumers := slices.Collect(maps.Values(ch.consumers))
 	ch.closing = true
 	ch.mu.Unlock()
 	if closing {

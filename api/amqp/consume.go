@@ -163,7 +163,8 @@ func (c *consumer) deliverLoop(from *commands.Consumer) error {
 			c.flushAndWait()
 		}
 		limit, room := c.prefetchAndFreeSlots()
-		prefetch, wait := limit+ahead, idleWaitTimeout
+		prefetch := limit + ahead
+		wait := idleWaitTimeout
 		// Wait here if the prefetch window is full for a reason that the underlying queue consumer cannot see: the AMQP
 		// channel's global prefetch, or unacked messages whose leases were revoked.
 		if room == 0 && (limit < c.prefetch || ahead == 0 && len(from.Outstanding()) < limit) {
@@ -174,7 +175,10 @@ func (c *consumer) deliverLoop(from *commands.Consumer) error {
 			if found {
 				continue
 			}
-			prefetch, wait, count = 0, 0, 0 // fetch no messages; call Next only to learn of a processing timeout or a disconnect
+			// Fetch no messages; call Next only to learn of a processing timeout or a disconnect.
+			prefetch = 0
+			wait = 0
+			count = 0
 		}
 		from.SetPrefetch(prefetch)
 		deliveries, err := from.Next(c.ctx, wait)
@@ -189,7 +193,8 @@ func (c *consumer) deliverLoop(from *commands.Consumer) error {
 		}
 		now := time.Now()
 		ahead = int(min(float64(count)*readAheadWindow.Seconds()/now.Sub(last).Seconds(), maxReadAhead))
-		last, count = now, len(deliveries)
+		last = now
+		count = len(deliveries)
 		if unsent := c.deliver(c.toOutgoing(deliveries), slowClientThreshold); len(unsent) > 0 {
 			ahead = 0
 			if err := c.releaseUnsent(from, unsent); err != nil || c.ctx.Err() != nil {
@@ -264,7 +269,8 @@ func (ch *channel) cancelConsumer(m *codec.BasicCancel) error {
 		ch.closeDrainedConsumers()
 		c.autoDeleteQueueIfLast()
 		if ch.connection.queueName(c.queueChannelName) == ch.replyQueue {
-			ch.replyQueue, ch.lastProperties = "", propertiesCache{}
+			ch.replyQueue = ""
+			ch.lastProperties = propertiesCache{}
 		}
 	}
 	return ch.reply(m.NoWait, &codec.BasicCancelOK{ConsumerTag: m.ConsumerTag})

@@ -27,7 +27,8 @@ func (c *connection) addXDeathHeaders(p *codec.Properties, headers codec.Table, 
 	if len(deaths) == 0 {
 		return
 	}
-	list, first := make([]any, len(deaths)), codec.Table{}
+	list := make([]any, len(deaths))
+	first := codec.Table{}
 	for i, one := range deaths {
 		death, _ := one.(codec.Table)
 		queue, _ := death.Get("queue").(string)

@@ -45,8 +45,10 @@ func (c *connection) createQueueOrExchange(ctx context.Context, actor string, d 
 	if c.evicted.Load() {
 		return made, false, errEvicted
 	}
-	t, a := d.vhost.Translate(d.Declaration), d.attributes
-	a.PolicyArguments, a.Keyed = append([]byte(nil), t.PolicyArguments...), d.exchangeType == commands.Headers
+	t := d.vhost.Translate(d.Declaration)
+	a := d.attributes
+	a.PolicyArguments = append([]byte(nil), t.PolicyArguments...)
+	a.Keyed = d.exchangeType == commands.Headers
 	a.VHost = c.vhost
 	if t.Fallback.Name != "" {
 		fallback, err := c.server.Commands.Resolve(ctx, t.Fallback)

@@ -165,7 +165,8 @@ func (ch *channel) resolveBinding(ctx context.Context, from, to string, toExchan
 	if err != nil {
 		return b, err
 	}
-	b.target, b.spec = target.ID, commands.LinkSpec{Source: b.source.Name, Target: target.Name}
+	b.target = target.ID
+	b.spec = commands.LinkSpec{Source: b.source.Name, Target: target.Name}
 	if b.spec.Match, err = bindingMatchRule(b.source, key, normalizeBindingArguments(arguments)); err == nil {
 		b.legacyMatch, err = bindingMatchRule(b.source, key, arguments)
 	}
@@ -241,7 +242,8 @@ func (ch *channel) unbind(from, to string, toExchange bool, key string, argument
 // linkIDsOfBinding finds the Leat links that represent an AMQP binding, including those that earlier releases stored, perhaps
 // without the routing key.
 func (c *connection) linkIDsOfBinding(ctx context.Context, b binding) (ids []eventstore.LinkID, err error) {
-	filter, earlier := queries.LinksFilter{Source: b.spec.Source, Target: b.spec.Target, Limit: queries.MaxLimit}, b.legacyMatch
+	filter := queries.LinksFilter{Source: b.spec.Source, Target: b.spec.Target, Limit: queries.MaxLimit}
+	earlier := b.legacyMatch
 	if b.source.Type == commands.Headers && !parseAttributes(b.source.AMQP).Keyed {
 		earlier.Pattern = nil
 	}

@@ -15,7 +15,8 @@ func (ch *channel) handleBasicGet(m *codec.BasicGet) error {
 	if found.Kind != commands.Queue {
 		return newFault(notImplemented, "basic.get not supported by stream queue '%s' in vhost '%s'", m.Queue, ch.connection.vhost)
 	}
-	broker, c := ch.connection.server.Commands, ch.connection
+	broker := ch.connection.server.Commands
+	c := ch.connection
 	var deliveries []commands.Delivery
 	err = c.retryWhileUnavailable(func(ctx context.Context) error {
 		deliveries, err = broker.Poll(ctx, commands.PollRequest{Queue: found.Name, Consumer: c.actor, Max: 1, Lease: leaseDuration})

@@ -35,7 +35,8 @@ func (s *Server) describeConnections() (list []management.Connection) {
 			continue // skip a connection whose client has not logged in yet
 		}
 		c.mu.Lock()
-		channels, state := slices.Collect(maps.Values(c.channels)), "running"
+		channels := slices.Collect(maps.Values(c.channels))
+		state := "running"
 		if c.blockedOperations > 0 {
 			state = "blocked"
 		}

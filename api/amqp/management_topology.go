@@ -89,7 +89,8 @@ func (d localChannel) Bind(b rabbitmq.Binding) (rabbitmq.Binding, error) {
 	if err != nil {
 		return b, err
 	}
-	c, toExchange := d.connection, b.DestinationType == commands.Exchange
+	c := d.connection
+	toExchange := b.DestinationType == commands.Exchange
 	link, err := d.resolveBinding(c.workCtx, b.Source, b.Destination, toExchange, b.RoutingKey, arguments)
 	if err == nil {
 		err = d.bind(b.Source, b.Destination, toExchange, b.RoutingKey, arguments, true, nil)

@@ -31,7 +31,8 @@ func (c *connection) resolve(ctx context.Context, at rabbitmq.Address) (found co
 	found, err = c.server.Commands.Resolve(ctx, at)
 	vhost := parseAttributes(found.AMQP).VHost
 	if hasCode(err, eventstore.ChannelNotFound) {
-		vhost, err = c.vhost, newFault(notFound, "no %s", at)
+		vhost = c.vhost
+		err = newFault(notFound, "no %s", at)
 	} else if err != nil {
 		return found, err
 	}

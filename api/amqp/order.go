@@ -122,7 +122,9 @@ func (c *connection) publish(batch []*incomingMessage) {
 		all.Wait()
 	}
 	for more, p := range originals {
-		p.unrouted, p.queueFull, p.err = p.unrouted && more.unrouted, p.queueFull || more.queueFull, cmp.Or(p.err, more.err)
+		p.unrouted = p.unrouted && more.unrouted
+		p.queueFull = p.queueFull || more.queueFull
+		p.err = cmp.Or(p.err, more.err)
 	}
 	c.sendConfirmsAndReturns(batch)
 }

@@ -66,7 +66,8 @@ func (o *frameWriter) drainLoop() {
 // writeQueued writes the queued frames, and reports whether more were queued meanwhile. The caller holds mu.
 func (o *frameWriter) writeQueued() (more bool) {
 	b := o.queuedFrames
-	o.queuedFrames, o.spareBuffer = o.spareBuffer[:0], nil
+	o.queuedFrames = o.spareBuffer[:0]
+	o.spareBuffer = nil
 	o.mu.Unlock()
 	_, err := o.conn.Write(b)
 	o.lastWriteAt.Store(time.Now().UnixNano())

@@ -24,7 +24,8 @@ func (c *connection) currentIdentity() access.Identity {
 // authorize authorizes an operation if the user has either Leat's right on the channel, or the virtual host permission
 // that RabbitMQ would require.
 func (c *connection) authorize(need access.Right, channel string, op rabbitmq.Operation, at rabbitmq.Address) error {
-	guard, user := c.server.Access, c.currentIdentity()
+	guard := c.server.Access
+	user := c.currentIdentity()
 	if guard.Permits(user, op, at) {
 		return nil
 	}
@@ -77,7 +78,8 @@ func (c *connection) checkVHostAccess() error {
 func (c *connection) recordDenial(m codec.Method, err error) {
 	denied := access.Denied{Route: "AMQP " + reflect.TypeOf(m).Elem().Name()}
 	if refused, ok := errors.AsType[*refusalError](err); ok {
-		denied.Channel, err = refused.channel, refused.reason
+		denied.Channel = refused.channel
+		err = refused.reason
 	}
 	c.server.Access.NoteConnection(c.conn, err, c.currentIdentity(), c.actor, denied)
 }

@@ -72,7 +72,8 @@ func (ch *channel) receiveContentFrame(frame codec.Frame) error {
 			ch.partialMessage = nil
 			return newFault(preconditionFailed, "message size %d is larger than configured max size %d", size, maxBodyBytes)
 		}
-		p.hasContentHeader, p.bodySize = true, int(size)
+		p.hasContentHeader = true
+		p.bodySize = int(size)
 		if err := ch.readProperties(p, list); err != nil {
 			ch.partialMessage = nil
 			return err
@@ -143,8 +144,11 @@ func (ch *channel) readProperties(p *incomingMessage, list []byte) error {
 		}
 		ch.lastProperties = propertiesCache{bytes.Clone(list), message, copies, xDelayOf(properties.Headers)}
 	}
-	p.message, p.rawProperties, p.ccKeys = ch.lastProperties.message, ch.lastProperties.rawProperties, ch.lastProperties.ccKeys
-	p.message.RoutingKey, p.delay = p.routingKey, ch.lastProperties.delay
+	p.message = ch.lastProperties.message
+	p.rawProperties = ch.lastProperties.rawProperties
+	p.ccKeys = ch.lastProperties.ccKeys
+	p.message.RoutingKey = p.routingKey
+	p.delay = ch.lastProperties.delay
 	if len(list)+len(p.message.Headers) > maxCachedPropertyBytes {
 		ch.lastProperties = propertiesCache{}
 	}
@@ -222,15 +226,18 @@ func (c *connection) tryStoreMessages(ctx context.Context, t publishTarget, grou
 		outcome := &result.Messages[i]
 		switch {
 		case outcome.Err == nil:
-			p.done, p.unrouted = true, t.exchange != "" && len(outcome.RoutedTo) == 0
+			p.done = true
+			p.unrouted = t.exchange != "" && len(outcome.RoutedTo) == 0
 		case outcome.Err.Code == eventstore.QueueFull:
-			p.done, p.queueFull = true, true
+			p.done = true
+			p.queueFull = true
 		case isTemporary(outcome.Err):
 			if err := c.handleUnknownOutcome(outcome.Err, left[i:i+1]); err != nil {
 				wait = err
 			}
 		default:
-			p.done, p.err = true, outcome.Err
+			p.done = true
+			p.err = outcome.Err
 		}
 	}
 	return wait
@@ -245,7 +252,8 @@ func (c *connection) handleUnknownOutcome(err error, left []*incomingMessage) er
 	open := false
 	for _, p := range left {
 		if p.confirmTag != 0 {
-			p.done, p.queueFull = true, true
+			p.done = true
+			p.queueFull = true
 		}
 		open = open || !p.done
 	}
@@ -268,7 +276,8 @@ func (c *connection) handleMissingTarget(ctx context.Context, t publishTarget, l
 		return eventstore.NewError(eventstore.Busy, "The queue %s may have been declared again as another channel.", t.queue)
 	}
 	for _, p := range left {
-		p.done, p.unrouted = true, true
+		p.done = true
+		p.unrouted = true
 	}
 	return nil
 }

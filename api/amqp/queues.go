@@ -186,7 +186,8 @@ func (ch *channel) ensureQueue(ctx context.Context, name string, m *codec.QueueD
 
 // queueDeclaration adds the default queue type of the virtual host, unless the queue exists with another type.
 func (c *connection) queueDeclaration(name string, m *codec.QueueDeclare, found commands.Declared) declaration {
-	d, arguments := declaration{channelName: found.Name, vhost: c.server.Access.VHost(c.vhost)}, m.Arguments
+	d := declaration{channelName: found.Name, vhost: c.server.Access.VHost(c.vhost)}
+	arguments := m.Arguments
 	if kind := d.vhost.QueueType(); kind != "classic" && m.Durable && !m.Exclusive && !m.AutoDelete && arguments.Get("x-queue-type") == nil &&
 		(found.ID == 0 || rabbitmq.QueueType(parseAttributes(found.AMQP).Arguments) == kind) {
 		arguments = append(codec.Table{{Name: "x-queue-type", Value: kind}}, arguments...)
@@ -194,7 +195,8 @@ func (c *connection) queueDeclaration(name string, m *codec.QueueDeclare, found 
 	d.Declaration = rabbitmq.Declaration{Address: c.queueAddress(name), Arguments: rabbitMQArguments(arguments), AutoDelete: m.AutoDelete, Exclusive: m.Exclusive}
 	d.attributes = declareAttributes{Durable: m.Durable, Exclusive: m.Exclusive, AutoDelete: m.AutoDelete, Arguments: comparableArguments(arguments)}
 	if m.Exclusive {
-		d.attributes.Owner, d.attributes.Connection = c.server.ID, c.id
+		d.attributes.Owner = c.server.ID
+		d.attributes.Connection = c.id
 	}
 	return d
 }
@@ -242,7 +244,8 @@ func (ch *channel) consumeReplies(m *codec.BasicConsume) error {
 	if ch.replyQueue != "" {
 		return newFault(preconditionFailed, "reply consumer already set")
 	}
-	name, last := directReplyQueue+"."+rand.Text(), ch.lastDeclaredQueue
+	name := directReplyQueue + "." + rand.Text()
+	last := ch.lastDeclaredQueue
 	err := ch.connection.retryWhileUnavailable(func(ctx context.Context) error {
 		_, err := ch.ensureQueue(ctx, name, &codec.QueueDeclare{Exclusive: true, AutoDelete: true})
 		return err
@@ -250,7 +253,8 @@ func (ch *channel) consumeReplies(m *codec.BasicConsume) error {
 	if err != nil {
 		return err
 	}
-	ch.replyQueue, ch.lastDeclaredQueue = name, last
+	ch.replyQueue = name
+	ch.lastDeclaredQueue = last
 	replies := *m
 	replies.Queue = name
 	return ch.consume(&replies)

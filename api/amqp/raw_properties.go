@@ -76,7 +76,8 @@ func applyHeaderEdits(exact, then, now codec.Table) codec.Table {
 		if was, known := outdated[f.Name]; known && sameJSON(was, f.Value) {
 			delete(outdated, f.Name)
 		} else {
-			outdated[f.Name], changed = nil, append(changed, f)
+			outdated[f.Name] = nil
+			changed = append(changed, f)
 		}
 	}
 	return append(slices.DeleteFunc(exact, func(f codec.Field) bool { _, found := outdated[f.Name]; return found }), changed...)

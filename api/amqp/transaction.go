@@ -26,7 +26,8 @@ func (ch *channel) commit() error {
 	if ch.tx == nil {
 		return newFault(preconditionFailed, "channel is not transactional")
 	}
-	done, c := *ch.tx, ch.connection
+	done := *ch.tx
+	c := ch.connection
 	defer ch.releaseMemory()
 	u := atomicBatch{publishGroups: c.groupTxPublishes(done.publishes), acks: c.ackRequestsOf(done.settlements), recordAckAsCause: allAcksTrackCauses(done.settlements)}
 	switch err := c.retryWhileUnavailable(func(ctx context.Context) error { return c.commitAtomicBatch(ctx, &u) }); {
@@ -88,7 +89,8 @@ func (ch *channel) releaseTxPrefetch(list []txSettlement) {
 // queue consumers whose first settlement in the list is a requeue, and whose prefetch window was full before it. The
 // caller holds mu.
 func (ch *channel) markRequeued(list []txSettlement) {
-	first, count := map[*deliverySource]settlementKind{}, map[*deliverySource]int{}
+	first := map[*deliverySource]settlementKind{}
+	count := map[*deliverySource]int{}
 	for _, s := range list {
 		count[s.source]++
 		if count[s.source] == 1 {
@@ -129,7 +131,8 @@ func (c *connection) groupTxPublishes(published []*incomingMessage) (parts []*tx
 					part = &txPublishGroup{publishTarget: t}
 					parts = append(parts, part)
 				}
-				part.messages, part.bytes = append(part.messages, p), part.bytes+p.requestBytes()
+				part.messages = append(part.messages, p)
+				part.bytes = part.bytes + p.requestBytes()
 			}
 		}
 	}

@@ -58,7 +58,8 @@ func (o *jsonObjectBuilder) add(name string, value any) {
 		if err != nil {
 			o.err = err
 		}
-		o.text, o.lossy = append(o.text, text...), o.lossy || !same
+		o.text = append(o.text, text...)
+		o.lossy = o.lossy || !same
 	}
 }
 

@@ -96,7 +96,8 @@ func (c *Client) CopyEvents(ctx context.Context, w io.Writer, f EventsFilter, co
 			_ = response.Body.Close()
 		}
 		if copied.lastPosition > 0 {
-			f.From, f.Cursor = copied.lastPosition+1, ""
+			f.From = copied.lastPosition + 1
+			f.Cursor = ""
 		}
 		if err == nil || !f.Follow || ctx.Err() != nil || copied.writeFailed || !canResume(err, resumed) && !history.mayPass(err) {
 			return copied.lastPosition, err

@@ -35,10 +35,12 @@ func (c *Client) AppendIf(ctx context.Context, stream, key string, expected int6
 	if err := validateMessageJSON(messages...); err != nil {
 		return api.PublishResult{}, err
 	}
-	body, id := api.PublishRequest{Messages: append([]api.Message{}, c.withCauses(ctx, messages)...), ExpectedVersions: others}, rand.Text()
+	body := api.PublishRequest{Messages: append([]api.Message{}, c.withCauses(ctx, messages)...), ExpectedVersions: others}
+	id := rand.Text()
 	for i := range body.Messages {
 		m := &body.Messages[i]
-		m.RoutingKey, m.ExpectedVersion = key, new(expected+int64(i))
+		m.RoutingKey = key
+		m.ExpectedVersion = new(expected + int64(i))
 		if m.DedupID == "" {
 			m.DedupID = id + "/" + strconv.Itoa(i)
 		}

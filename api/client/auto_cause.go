@@ -98,7 +98,8 @@ func (c *Client) linesWithCauses(ctx context.Context, lines []byte) []byte {
 	if len(causes) == 0 {
 		return lines
 	}
-	member, result := []byte(`"causedBy":[`+api.FormatCauses(causes)+"],"), make([]byte, 0, len(lines))
+	member := []byte(`"causedBy":[` + api.FormatCauses(causes) + "],")
+	result := make([]byte, 0, len(lines))
 	for line := range bytes.Lines(lines) {
 		var members map[string]json.RawMessage
 		if json.Unmarshal(line, &members) == nil && len(members) > 0 && members["causedBy"] == nil {

@@ -83,7 +83,8 @@ func New(baseURL string, options Options) (*Client, error) {
 	}
 	socket := ""
 	if base.Scheme == "unix" && base.Path != "" {
-		socket, base = base.Path, &url.URL{Scheme: "http", Host: "localhost"}
+		socket = base.Path
+		base = &url.URL{Scheme: "http", Host: "localhost"}
 	}
 	if (base.Scheme != "http" && base.Scheme != "https") || base.Host == "" {
 		return nil, errNotURL

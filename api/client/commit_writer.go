@@ -64,7 +64,8 @@ func newCommitWriter(s *subscription, sock *socket, frame *api.SubscribedFrame) 
 	}
 	if !s.inGroup {
 		// Treat everything before the offset at which this connection starts as already acked and committed.
-		p.committed[domain.Lease{}], p.acked[domain.Lease{}] = frame.Next, frame.Next
+		p.committed[domain.Lease{}] = frame.Next
+		p.acked[domain.Lease{}] = frame.Next
 	}
 	return p
 }
@@ -100,9 +101,12 @@ func (p *commitWriter) run(running context.Context) {
 		case <-p.subscription.wakeWriter:
 		case <-timer.C:
 		case <-ending:
-			ending, idle = nil, p.subscription.handlersDone
+			ending = nil
+			idle = p.subscription.handlersDone
 		case <-idle:
-			idle, last, deadline = nil, true, time.After(shutdownDrainTimeout)
+			idle = nil
+			last = true
+			deadline = time.After(shutdownDrainTimeout)
 		case <-deadline:
 			p.sock.closeNow()
 			return
@@ -129,7 +133,8 @@ func (p *commitWriter) nextFrame(last bool) (frame any, wait time.Duration) {
 	}
 	if len(p.pendingFrames) == 0 && ack {
 		for by, next := range p.handledOffsetsBeyond(p.acked) {
-			p.acked[by], p.ackedAt = next, time.Now()
+			p.acked[by] = next
+			p.ackedAt = time.Now()
 			p.pendingFrames = append(p.pendingFrames, api.AckFrame{Type: api.FrameAck, Lease: by, Offset: next - 1})
 		}
 		p.subscription.handledAtLastAck = p.subscription.handledCount
@@ -151,12 +156,16 @@ func (p *commitWriter) queueDueCommits(last bool) (wait time.Duration) {
 		if wait = p.untilNextCommit(last); wait > 0 {
 			return wait
 		}
-		p.unconfirmed[by], p.acked[by] = next, next
+		p.unconfirmed[by] = next
+		p.acked[by] = next
 		p.pendingFrames = append(p.pendingFrames, api.CommitFrame{Type: api.FrameCommit, Lease: by, Offset: next - 1, Epoch: p.subscription.epoch})
 	}
 	if len(p.unconfirmed) > 0 {
 		p.lastCommitWasBatch = p.subscription.handledCount-p.handledAtLastCommit > 1
-		p.handledAtLastCommit, p.subscription.handledAtLastAck, p.lastCommitAt, p.mustRetry = p.subscription.handledCount, p.subscription.handledCount, time.Now(), false
+		p.handledAtLastCommit = p.subscription.handledCount
+		p.subscription.handledAtLastAck = p.subscription.handledCount
+		p.lastCommitAt = time.Now()
+		p.mustRetry = false
 	}
 	return idleTimerDuration
 }
@@ -239,7 +248,8 @@ func (p *commitWriter) onCommitted(by domain.Lease, offset domain.Offset, err er
 		p.committed[by] = next
 		p.subscription.committedOffset = next
 	} else {
-		p.mustRetry, p.retryAt = true, time.Now().Add(commitRetryDelay)
+		p.mustRetry = true
+		p.retryAt = time.Now().Add(commitRetryDelay)
 	}
 	notifyNonBlocking(p.subscription.wakeWriter)
 }

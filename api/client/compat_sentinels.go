@@ -104,7 +104,9 @@ func (s *sharing) recall() (changed bool) {
 	defer loans.Unlock()
 	for l, standIn := range s.standIns {
 		if !standIn.IsValid() && (l.variable || l.differs(l.sentinel)) {
-			s.standIns[l], l.variable, changed = l.shallow, true, true
+			s.standIns[l] = l.shallow
+			l.variable = true
+			changed = true
 		}
 	}
 	return changed

@@ -63,7 +63,8 @@ func (c *Client) postConfigAction(ctx context.Context, what string, file []byte,
 		query: url.Values{"prune": {strconv.FormatBool(options.Prune)}, "force": {strconv.FormatBool(options.Force)}},
 	}
 	if file != nil {
-		r.rawBody, r.contentType = file, api.ContentYAML
+		r.rawBody = file
+		r.contentType = api.ContentYAML
 	}
 	return call[api.Plan](ctx, c, r)
 }

@@ -210,7 +210,8 @@ func (k *consumer) startIfStillLeased(batch []*heldMessage, cancel context.Cance
 			k.removeHeld(h)
 			continue
 		}
-		h.cancel, h.awaitingHandler = cancel, false
+		h.cancel = cancel
+		h.awaitingHandler = false
 		ours = append(ours, h)
 		deliveries = append(deliveries, h.delivery)
 	}
@@ -222,7 +223,8 @@ func (k *consumer) startIfStillLeased(batch []*heldMessage, cancel context.Cance
 func (k *consumer) queueSettlement(h *heldMessage, err error, cancelled bool) (nacked bool) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	h.cancel, h.awaitingHandler = nil, false
+	h.cancel = nil
+	h.awaitingHandler = false
 	k.workingReporter.recordHandlerDone(h)
 	s := settlement{held: []*heldMessage{h}}
 	switch v := verdictOf(err); {
@@ -236,7 +238,8 @@ func (k *consumer) queueSettlement(h *heldMessage, err error, cancelled bool) (n
 		k.removeHeld(h) // the server has already requeued the message
 		return false
 	case cancelled || v.kind == verdictRelease:
-		s.isRelease, s.snoozeDelay = true, v.snoozeDelay
+		s.isRelease = true
+		s.snoozeDelay = v.snoozeDelay
 	default:
 		frame := nackOf(err)
 		s.nack = &frame
@@ -290,11 +293,15 @@ func (k *consumer) beginSession(sock *socket, frame *api.ConsumingFrame) int {
 	k.fifo = frame.Mode == modeFIFO
 	clear(k.failedKeys)
 	if frame.Working {
-		k.workingReporter.sock, k.workingReporter.rateLimitTokens, k.workingReporter.finishedReceipts = sock, workingReportBurst, nil
+		k.workingReporter.sock = sock
+		k.workingReporter.rateLimitTokens = workingReportBurst
+		k.workingReporter.finishedReceipts = nil
 	}
 	for _, h := range k.heldByReceipt {
 		if !h.leaseLost {
-			h.session, h.leaseRenewedAt, h.startReported = k.sessionCount, time.Time{}, false
+			h.session = k.sessionCount
+			h.leaseRenewedAt = time.Time{}
+			h.startReported = false
 			k.scheduleWorkingReport()
 		}
 	}

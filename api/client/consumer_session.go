@@ -31,7 +31,9 @@ func (k *consumer) runSession(running context.Context, sock *socket) (began bool
 		k.config.OnConsuming(frame)
 	}
 	c := newSettlementWriter(k, sock, session, time.Duration(frame.Lease))
-	c.supportsFlowControl, c.supportsSnooze, c.supportsStackTraces = frame.Flow, frame.Snooze, frame.Stacks
+	c.supportsFlowControl = frame.Flow
+	c.supportsSnooze = frame.Snooze
+	c.supportsStackTraces = frame.Stacks
 	written := make(chan struct{})
 	go func() {
 		defer close(written)

@@ -75,10 +75,12 @@ func NewEntityCache[S any](c *Client, config EntityCacheConfig[S]) (*EntityCache
 		return nil, errors.New("new entity cache: Initial needs Fold and Clone")
 	}
 	if config.Fold != nil {
-		config.Snapshots.Fold, config.Snapshots.Initial = config.Fold, config.Initial
+		config.Snapshots.Fold = config.Fold
+		config.Snapshots.Initial = config.Initial
 	}
 	config.Snapshots.Strict = config.Snapshots.Strict || config.Strict
-	config.MaxKeys, config.TTL = cmp.Or(config.MaxKeys, 10_000), cmp.Or(config.TTL, 5*time.Minute)
+	config.MaxKeys = cmp.Or(config.MaxKeys, 10_000)
+	config.TTL = cmp.Or(config.TTL, 5*time.Minute)
 	return &EntityCache[S]{client: c, config: config, entities: map[entityName]*list.Element{}}, nil
 }
 
@@ -152,7 +154,10 @@ func (c *EntityCache[S]) loaded(e *entity[S], h KeyHistory) {
 	} else {
 		e.loadsDue = loadsAfterConflict
 	}
-	e.version, e.basis, e.expires, e.unsaved = h.Version, h.Basis, time.Now().Add(c.config.TTL), len(h.Messages)
+	e.version = h.Version
+	e.basis = h.Basis
+	e.expires = time.Now().Add(c.config.TTL)
+	e.unsaved = len(h.Messages)
 	if c.config.Snapshots.isDue(e.unsaved) { // this update stores one
 		e.unsaved = 0
 	}
@@ -202,15 +207,19 @@ func (e *entity[S]) appended(messages []api.Message, results []api.Published) {
 			e.basis = ""
 			return
 		}
-		e.version, e.unsaved, e.events = r.Version, e.unsaved+1, append(e.events, eventOf(e.key, messages[i], r))
+		e.version = r.Version
+		e.unsaved = e.unsaved + 1
+		e.events = append(e.events, eventOf(e.key, messages[i], r))
 	}
 }
 
 // eventOf returns an appended message as a load would.
 func eventOf(key string, m api.Message, r api.Published) api.StreamMessage {
-	payload, contentType := bytes.TrimSpace(m.Payload), api.ContentJSON
+	payload := bytes.TrimSpace(m.Payload)
+	contentType := api.ContentJSON
 	if len(payload) == 0 {
-		payload, contentType = m.PayloadBase64, "application/octet-stream"
+		payload = m.PayloadBase64
+		contentType = "application/octet-stream"
 	}
 	return api.StreamMessageOf(&domain.StreamMessage{
 		Offset: *r.Offset, MessageID: r.MessageID, OriginMessageID: r.OriginMessageID, RoutingKey: key, Version: r.Version,

@@ -79,14 +79,17 @@ func (k *consumer) releaseStalePrefetched(timeout time.Duration) {
 	)
 	for _, h := range k.heldByReceipt {
 		if h.awaitingHandler && !h.leaseLost {
-			waiting, overdue = append(waiting, h), overdue || time.Since(h.receivedAt) >= timeout
+			waiting = append(waiting, h)
+			overdue = overdue || time.Since(h.receivedAt) >= timeout
 		}
 	}
 	if !overdue {
 		return
 	}
 	for _, h := range waiting {
-		h.awaitingHandler, h.leaseLost, h.releasedAsStale = false, true, true // setting lost also stops a worker that is about to handle the message
+		h.awaitingHandler = false
+		h.leaseLost = true // this also stops a worker that is about to handle the message
+		h.releasedAsStale = true
 		k.markKeyFailed(h)
 	}
 	k.pendingReleases += len(waiting)

@@ -71,7 +71,9 @@ func (c *Client) WaitForFlowWith(ctx context.Context, id domain.MessageID, confi
 		if err != nil {
 			return flow, err
 		}
-		flow.Messages, flow.NextCursor, flow.Truncated = append(flow.Messages, page.Messages...), page.NextCursor, flow.Truncated || page.Truncated
+		flow.Messages = append(flow.Messages, page.Messages...)
+		flow.NextCursor = page.NextCursor
+		flow.Truncated = flow.Truncated || page.Truncated
 		flow.Behind = cmp.Or(flow.Behind, page.Behind)
 	}
 	slices.SortFunc(flow.Messages, func(a, b api.FlowMessage) int { return cmp.Compare(a.MessageID, b.MessageID) })

@@ -27,7 +27,9 @@ func recoverPanic(do func() error) (err error) {
 		}
 	}()
 	if err = do(); err != nil {
-		_, _, _ = verdictOf(err), err.Error(), errors.Is(err, errGoexit)
+		_ = verdictOf(err)
+		_ = err.Error()
+		_ = errors.Is(err, errGoexit)
 	}
 	return err
 }
@@ -63,10 +65,12 @@ func stackOf(err error) string {
 		switch cause := cause.(type) { //nolint:errorlint // this loop unwraps the chain itself
 		case nil, *NackError: // left out of the trace: a NackError only says how to settle the message
 		case *panicError:
-			lines, detailed = append(lines, fmt.Sprintf("%v\n\n%s", cause, cause.stack)), true
+			lines = append(lines, fmt.Sprintf("%v\n\n%s", cause, cause.stack))
+			detailed = true
 		default:
 			text := fmt.Sprintf("%+v", cause) // some libraries print a stack for this verb
-			lines, detailed = append(lines, fmt.Sprintf("%T: %s", cause, text)), detailed || text != fmt.Sprint(cause)
+			lines = append(lines, fmt.Sprintf("%T: %s", cause, text))
+			detailed = detailed || text != fmt.Sprint(cause)
 		}
 	}
 	if len(lines) < 2 && !detailed {

@@ -13,7 +13,8 @@ import (
 func (s *subscription) setAssignedLeases(leases []domain.Lease) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	before, dropped := s.leases, offsetsByLease{}
+	before := s.leases
+	dropped := offsetsByLease{}
 	s.leases = leases
 	s.offsetChecker.retainLeases(leases)
 	s.dropWaitingEntries(func(e *bufferEntry) bool {

@@ -45,7 +45,8 @@ func (c *Client) LoadFrom(ctx context.Context, stream, key string, version int64
 // if the broker reports that an append with the given dedup ID is already stored.
 func (c *Client) loadKeyPages(ctx context.Context, stream, key string, version int64, snapshot *Snapshot, dedupID string) (all api.KeyPage, err error) {
 	for from := version; ; {
-		first, v := from == version, url.Values{"limit": {"1000"}}
+		first := from == version
+		v := url.Values{"limit": {"1000"}}
 		setIfNotEmpty(v, "dedupId", dedupID)
 		if first && snapshot != nil {
 			v.Set("snapshot", strconv.FormatInt(snapshot.Version, 10))
@@ -67,8 +68,11 @@ func (c *Client) loadKeyPages(ctx context.Context, stream, key string, version i
 			from = version
 			continue
 		default:
-			all.Version, all.BeforeGap, all.Next = page.Version, page.BeforeGap, page.Next
-			all.Messages, all.Gaps = append(all.Messages, page.Messages...), append(all.Gaps, page.Gaps...)
+			all.Version = page.Version
+			all.BeforeGap = page.BeforeGap
+			all.Next = page.Next
+			all.Messages = append(all.Messages, page.Messages...)
+			all.Gaps = append(all.Gaps, page.Gaps...)
 		}
 		if from = page.Next; from == 0 {
 			return all, nil
@@ -80,7 +84,8 @@ func (c *Client) loadKeyPages(ctx context.Context, stream, key string, version i
 func inferGaps(page api.KeyPage, from int64) (gaps []api.KeyGap) {
 	upTo := func(next int64, cause string) {
 		if next > from {
-			gaps, from = append(gaps, api.KeyGap{From: from, To: next - 1, Cause: cause}), next
+			gaps = append(gaps, api.KeyGap{From: from, To: next - 1, Cause: cause})
+			from = next
 		}
 	}
 	upTo(page.First, domain.GapRetention)

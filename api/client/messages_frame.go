@@ -79,7 +79,8 @@ func (s *fastJSONScanner) readKeyPage() (page api.KeyPage, ok bool) {
 	if ok && s.skipLiteral(`,"basis":`) {
 		var basis []byte
 		basis, ok = s.readString(`"`)
-		page.Basis, page.SnapshotValid = string(basis), s.skipLiteral(`,"snapshotValid":true`)
+		page.Basis = string(basis)
+		page.SnapshotValid = s.skipLiteral(`,"snapshotValid":true`)
 	}
 	return page, ok && string(s.rest) == "}\n"
 }
@@ -119,7 +120,9 @@ func (s *fastJSONScanner) readMessage(m *api.StreamMessage) bool {
 	if !ok1 || !ok2 || !ok3 || !ok4 {
 		return false
 	}
-	m.Offset, m.MessageID, m.OriginMessageID = domain.Offset(offset), domain.MessageID(id), domain.MessageID(origin)
+	m.Offset = domain.Offset(offset)
+	m.MessageID = domain.MessageID(id)
+	m.OriginMessageID = domain.MessageID(origin)
 	m.RoutingKey = string(key)
 	if s.skipLiteral(`,"payload":`) {
 		if m.Payload, ok1 = s.readRawValue(); !ok1 {

@@ -45,21 +45,24 @@ func (e *NackError) action() string {
 // RetryAfter retries the message after this delay.
 func RetryAfter(delay time.Duration, err error) error {
 	nack := toNackError(err)
-	nack.Action, nack.Delay = "retry", &delay
+	nack.Action = "retry"
+	nack.Delay = &delay
 	return nack
 }
 
 // DeadLetter makes the message a dead letter at once.
 func DeadLetter(err error) error {
 	nack := toNackError(err)
-	nack.Action, nack.Delay = "deadLetter", nil
+	nack.Action = "deadLetter"
+	nack.Delay = nil
 	return nack
 }
 
 // Discard deletes the message.
 func Discard(err error) error {
 	nack := toNackError(err)
-	nack.Action, nack.Delay = "discard", nil
+	nack.Action = "discard"
+	nack.Delay = nil
 	return nack
 }
 
@@ -88,7 +91,9 @@ const maxReasonBytes = 16 << 10
 func nackOf(err error) api.NackFrame {
 	frame := api.NackFrame{Type: api.FrameNack, Action: "retry", Reason: reasonOf(err), Stack: stackOf(err)}
 	if nack := verdictOf(err).nack; nack != nil {
-		frame.Action, frame.Delay, frame.ErrorClass = nack.action(), (*api.Duration)(nack.Delay), strings.ToValidUTF8(nack.Class, "\uFFFD")
+		frame.Action = nack.action()
+		frame.Delay = (*api.Duration)(nack.Delay)
+		frame.ErrorClass = strings.ToValidUTF8(nack.Class, "\uFFFD")
 	} else if _, ok := errors.AsType[*panicError](err); ok {
 		frame.ErrorClass = "panic"
 	}

@@ -31,7 +31,8 @@ func Encode(value any, contentType string) (api.Message, error) {
 		if !utf8.ValidString(text) {
 			return api.Message{}, errors.New("encode payload: the text is not UTF-8")
 		}
-		m.PayloadBase64, m.Headers = append([]byte{}, text...), []byte(`{"`+stringPayloadHeader+`":true}`)
+		m.PayloadBase64 = append([]byte{}, text...)
+		m.Headers = []byte(`{"` + stringPayloadHeader + `":true}`)
 		return m, nil
 	}
 	data, err := jsonv2.Marshal(value, jsonv1.DefaultOptionsV1(), jsontext.AllowInvalidUTF8(false), jsontext.EscapeForHTML(false))

@@ -66,7 +66,8 @@ func validateMessageJSON(messages ...api.Message) error {
 func (c *Client) publishBatch(ctx context.Context, channel string, batch Batch, headers http.Header) (api.PublishResult, error) {
 	r := request{headers: headers}
 	if batch.Lines != nil {
-		r.rawBody, r.contentType = c.linesWithCauses(ctx, batch.Lines), "application/x-ndjson"
+		r.rawBody = c.linesWithCauses(ctx, batch.Lines)
+		r.contentType = "application/x-ndjson"
 		c = c.withLogID(handled.LogOf(ctx, c.Causes(ctx)))
 	} else {
 		r.body = api.PublishRequest{Messages: c.withCauses(ctx, batch.Messages)}
@@ -80,7 +81,8 @@ func (c *Client) publishBatch(ctx context.Context, channel string, batch Batch, 
 // publishWithRetries sends a publish, and retries on backpressure while the context's deadline allows. silence is the
 // timeout of each attempt, or 0 for none.
 func (c *Client) publishWithRetries(ctx context.Context, r request, channel string, silence time.Duration) (api.PublishResult, error) {
-	r.method, r.path = http.MethodPost, []string{"v1", "channels", channel, "messages"}
+	r.method = http.MethodPost
+	r.path = []string{"v1", "channels", channel, "messages"}
 	attempt := func(ctx context.Context) (api.PublishResult, error) {
 		if silence > 0 {
 			var cancel context.CancelFunc

@@ -124,7 +124,8 @@ const (
 func NewPublisher(c *Client, channel string, config PublisherConfig) *Publisher {
 	config = config.withDefaults()
 	p := &Publisher{client: c, channel: channel, config: config, pendingBytesLimit: semaphore.NewWeighted(int64(config.PendingBytes))}
-	p.inFlightByKey, p.pausedKeys = map[string]*inFlightBatch{}, map[string]bool{}
+	p.inFlightByKey = map[string]*inFlightBatch{}
+	p.pausedKeys = map[string]bool{}
 	ctx, stop := context.WithCancel(context.Background())
 	p.cancelRequests = stop
 	p.startSender = func() { p.requestsDone.Go(func() { p.sendBatches(ctx) }) }
@@ -273,7 +274,8 @@ func (p *Publisher) complete(m *pendingPublish, result api.Published, err error)
 	if m.state == publishCancelled {
 		return
 	}
-	m.result, m.err = result, err
+	m.result = result
+	m.err = err
 	close(m.done)
 }
 

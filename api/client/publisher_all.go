@@ -13,7 +13,8 @@ import (
 // PublishAll stores all messages or none, in this order, with a request of their own. Like
 // Publish, it repeats the request after a lost response only if each message has a dedupId.
 func (p *Publisher) PublishAll(ctx context.Context, messages []api.Message) ([]api.Published, error) {
-	weight, deduplicated := int64(0), true
+	weight := int64(0)
+	deduplicated := true
 	for i := range messages {
 		if err := validateMessage(&messages[i]); err != nil {
 			return nil, fmt.Errorf("message %d: %w", i, err)

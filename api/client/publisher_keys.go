@@ -48,7 +48,8 @@ func (p *Publisher) takeBatch() *inFlightBatch {
 	)
 	for ; seen < len(p.queue) && len(f.messages) < p.config.BatchMessages; seen++ {
 		m := p.queue[seen]
-		key, size := m.message.RoutingKey, sizeOf(&m.message)
+		key := m.message.RoutingKey
+		size := sizeOf(&m.message)
 		if other := p.inFlightByKey[key]; p.pausedKeys[key] || (m.ordered && other != nil && other != f) {
 			skipped = append(skipped, m)
 			continue
@@ -59,7 +60,8 @@ func (p *Publisher) takeBatch() *inFlightBatch {
 		if m.ordered {
 			p.inFlightByKey[key] = f
 		}
-		f.messages, bytes = append(f.messages, m), bytes+size
+		f.messages = append(f.messages, m)
+		bytes = bytes + size
 	}
 	if len(f.messages) == 0 {
 		p.runningSenders--
@@ -94,7 +96,8 @@ func (p *Publisher) completeBatch(ctx context.Context, f *inFlightBatch) {
 		})
 	}
 	for _, m := range back {
-		m.causedKeyPause, p.pausedKeys[m.message.RoutingKey] = true, true
+		m.causedKeyPause = true
+		p.pausedKeys[m.message.RoutingKey] = true
 		p.queuedBytes += sizeOf(&m.message)
 	}
 	p.queue = append(back, p.queue...)

@@ -21,7 +21,8 @@ func (c *Client) Ack(ctx context.Context, queue string, receipts ...string) (api
 
 // Nack reports that messages were not processed.
 func (c *Client) Nack(ctx context.Context, queue string, r api.NackRequest) (api.SettleResult, error) {
-	r.Reason, r.Stack = truncateReason(r.Reason), truncateStack(r.Stack)
+	r.Reason = truncateReason(r.Reason)
+	r.Stack = truncateStack(r.Stack)
 	return call[api.SettleResult](ctx, c, queueActionRequest(queue, "nack", r))
 }
 

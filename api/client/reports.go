@@ -70,7 +70,8 @@ func (k *consumer) scheduleWorkingReport() {
 	k.workingReporter.reportScheduled = true
 	time.AfterFunc(workingReportInterval, func() {
 		k.sendWorkingReport(func() []*heldMessage {
-			k.workingReporter.reportScheduled, k.workingReporter.rateLimitTokens = false, min(k.workingReporter.rateLimitTokens+1, workingReportBurst)
+			k.workingReporter.reportScheduled = false
+			k.workingReporter.rateLimitTokens = min(k.workingReporter.rateLimitTokens+1, workingReportBurst)
 			return slices.Collect(maps.Values(k.heldByReceipt))
 		})
 	})
@@ -82,7 +83,8 @@ func (k *consumer) sendWorkingReport(candidates func() []*heldMessage) {
 	k.workingReportMu.Lock()
 	defer k.workingReportMu.Unlock()
 	k.mu.Lock()
-	sock, frame := k.workingReporter.sock, api.WorkingFrame{Type: api.FrameWorking, Finished: k.workingReporter.finishedReceipts}
+	sock := k.workingReporter.sock
+	frame := api.WorkingFrame{Type: api.FrameWorking, Finished: k.workingReporter.finishedReceipts}
 	k.workingReporter.finishedReceipts = nil
 	for _, h := range candidates() {
 		if sock != nil && h.cancel != nil && !h.startReported && !h.leaseLost {

@@ -38,7 +38,8 @@ func (c *Client) Request(ctx context.Context, channel string, m api.Message, con
 	ctx, cancel := context.WithTimeout(ctx, positiveOr(config.Timeout, 30*time.Second))
 	defer cancel()
 	deadline, _ := ctx.Deadline()
-	queue, id := cmp.Or(config.ReplyTo, channel+".replies"), rand.Text()
+	queue := cmp.Or(config.ReplyTo, channel+".replies")
+	id := rand.Text()
 	var err error
 	if m.Headers, err = withHeaders(m.Headers, map[string]string{replyToHeader: queue, correlationHeader: id}); err != nil {
 		return api.Delivery{}, err
@@ -102,7 +103,9 @@ func (c *Client) Reply(ctx context.Context, request api.Delivery, m api.Message)
 	if queue == "" || id == "" {
 		return errors.New("reply: the message is not a request: it lacks the header reply-to or correlation-id")
 	}
-	m.RoutingKey, m.DedupID, m.TTL = id, id, api.Duration(replyTTL)
+	m.RoutingKey = id
+	m.DedupID = id
+	m.TTL = api.Duration(replyTTL)
 	if err := validateMessage(&m); err != nil {
 		return err
 	}

@@ -97,12 +97,15 @@ func (c *settlementWriter) run(running context.Context) {
 				return
 			}
 		case <-ending:
-			ending, idle = nil, c.consumer.handlersDone
+			ending = nil
+			idle = c.consumer.handlersDone
 			if c.supportsFlowControl { // an older broker would deliver the released messages again at once
 				c.consumer.drain()
 			}
 		case <-idle:
-			idle, last, deadline = nil, true, time.After(shutdownDrainTimeout)
+			idle = nil
+			last = true
+			deadline = time.After(shutdownDrainTimeout)
 		case <-deadline:
 			c.sock.closeNow()
 			return
@@ -142,7 +145,8 @@ func (c *settlementWriter) nextFrame() any {
 	switch {
 	case s.nack != nil:
 		frame := *s.nack
-		frame.ID, frame.Receipts = c.lastFrameID, s.receipts()
+		frame.ID = c.lastFrameID
+		frame.Receipts = s.receipts()
 		if !c.supportsStackTraces {
 			frame.Stack = ""
 		}
@@ -159,7 +163,8 @@ func (c *settlementWriter) canSend() bool {
 	if len(c.consumer.unsentSettlements) == 0 || len(c.unconfirmed) >= maxUnconfirmedSettlements {
 		return false
 	}
-	next, acks := c.consumer.unsentSettlements[0], 0
+	next := c.consumer.unsentSettlements[0]
+	acks := 0
 	sameKey := func(h *heldMessage) bool { return h.delivery.RoutingKey == next.held[0].delivery.RoutingKey }
 	for _, s := range c.unconfirmed {
 		if !s.isAck() {
@@ -271,7 +276,9 @@ func (c *settlementWriter) onRefused(id int64, problem *api.Problem) {
 	case s.snoozeDelay > 0: // resend a rejected snooze as a delayed nack; the next case handles a rejection of that
 		c.consumer.unsentSettlements = append(c.consumer.unsentSettlements, s.snoozeAsRetry())
 	case s.nack != nil && (s.nack.Action != "retry" || s.nack.Delay != nil): // the handler's NackError is invalid
-		s.nack.Action, s.nack.Delay, s.nack.Reason = "retry", nil, s.nack.Reason+" ("+problem.Error()+")"
+		s.nack.Action = "retry"
+		s.nack.Delay = nil
+		s.nack.Reason = s.nack.Reason + " (" + problem.Error() + ")"
 		c.consumer.unsentSettlements = append(c.consumer.unsentSettlements, s)
 	default:
 		c.consumer.config.Logger.Warn("the server refused a settlement: the messages come again",

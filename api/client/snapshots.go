@@ -117,7 +117,9 @@ func updateState[S any](
 		unstored error
 	)
 	result, err := c.UpdateWith(ctx, stream, key, config, func(h KeyHistory) (_ []api.Message, err error) {
-		fresh, unstored = api.Message{}, nil // that of an earlier attempt may have data that has been erased since
+		// That of an earlier attempt may have data that has been erased since.
+		fresh = api.Message{}
+		unstored = nil
 		fold := func() (S, error) {
 			var s storedSnapshot[S]
 			if h.Snapshot != nil { // decode anew, because a decision may have changed the state
@@ -140,7 +142,8 @@ func updateState[S any](
 		return decide(h, state, fold)
 	})
 	if err == nil && unstored == nil && fresh.Payload != nil {
-		fresh.RoutingKey, fresh.ExpectedVersion = key, &latest.Version
+		fresh.RoutingKey = key
+		fresh.ExpectedVersion = &latest.Version
 		storing, cancel := context.WithTimeout(WithCauses(ctx), appendAttemptTimeout)
 		defer cancel()
 		_, unstored = c.Publish(storing, snapshots.Stream, fresh)

@@ -126,25 +126,30 @@ func (s *subscription) beginSession(frame *api.SubscribedFrame) error {
 	defer s.mu.Unlock()
 	switch {
 	case s.epoch == 0:
-		s.epoch, s.nextReceiveOffset = frame.Epoch, frame.Next
+		s.epoch = frame.Epoch
+		s.nextReceiveOffset = frame.Next
 	case s.inGroup && !frame.Resumed:
 		return &permanentError{api.NewProblem(domain.PointNotFound, fmt.Sprintf("The point %s was deleted.", s.config.Point))}
 	case !s.inGroup && s.config.Point == "" && frame.Next != s.nextReceiveOffset:
 		return &permanentError{&GapError{Want: s.nextReceiveOffset, Got: frame.Next}}
 	}
 	// Accept a changed epoch: the database was restored, but the stream still has all messages received so far.
-	s.epoch, s.logID = frame.Epoch, frame.Log
+	s.epoch = frame.Epoch
+	s.logID = frame.Log
 	s.inGroup = frame.Leases != nil // an operator can change this, which also begins a new generation
 	s.sessionCount++
 	if frame.PartitionCount != s.partitionCount {
-		s.partitionCount, s.splitSession = frame.PartitionCount, s.sessionCount
+		s.partitionCount = frame.PartitionCount
+		s.splitSession = s.sessionCount
 	}
 	// A changed generation means that an operator has reset the replication point. With older servers, the only sign of
 	// a reset is a start offset before the last commit.
 	renewed := frame.Resumed && s.pointGeneration != 0 && frame.Generation != s.pointGeneration
 	moved := s.pointMoved || renewed || (!s.inGroup && frame.Next < s.committedOffset)
-	s.pointMoved, s.pointGeneration = false, frame.Generation
-	s.memberName, s.readerID = frame.Member, frame.Reader
+	s.pointMoved = false
+	s.pointGeneration = frame.Generation
+	s.memberName = frame.Member
+	s.readerID = frame.Reader
 	s.leases = frame.Leases
 	clear(s.pendingHandovers)
 	s.offsetChecker = newOffsetChecker(s.config.Key != "" || frame.Filtered, s.inGroup, frame.Next)
@@ -156,7 +161,8 @@ func (s *subscription) beginSession(frame *api.SubscribedFrame) error {
 		s.invalidated = make(chan struct{})
 	}
 	if moved {
-		s.nextReceiveOffset, s.committedOffset = frame.Next, 0
+		s.nextReceiveOffset = frame.Next
+		s.committedOffset = 0
 	} else if frame.Next > s.nextReceiveOffset {
 		s.nextReceiveOffset = frame.Next // an operator has moved the point forward
 	}
@@ -386,7 +392,8 @@ func (s *subscription) recordResult(ctx context.Context, number int, batch []Mes
 	} else if s.handlerErr == nil && !errors.Is(err, errEndedWhilePaused) && (ctx.Err() == nil || !errors.Is(err, context.Canceled)) {
 		offset := batch[0].Offset
 		if one, ok := errors.AsType[offsetError](err); ok {
-			offset, err = one.offset, one.error
+			offset = one.offset
+			err = one.error
 		}
 		s.handlerErr = fmt.Errorf("handle offset %d: %w", offset, err)
 	}

@@ -73,7 +73,9 @@ func (s *Server) resolveForkPoint(r *Request, spec *streamSpec) error {
 		return err
 	}
 	fork.Offset = page.Next - eventstore.Offset(len(page.Messages))
-	spec.Source, spec.First, spec.End = source.ID, source.First, fork.Offset
+	spec.Source = source.ID
+	spec.First = source.First
+	spec.End = fork.Offset
 	if err := spec.applySubOffset(&page, source.ContentType); err != nil {
 		return err
 	}

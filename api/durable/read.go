@@ -24,7 +24,8 @@ func (s *Server) serveHead(w http.ResponseWriter, r *Request) error {
 
 func (s *Server) serveRead(w http.ResponseWriter, r *Request) error {
 	query := r.URL.Query()
-	offsets, live := query["offset"], query.Get("live")
+	offsets := query["offset"]
+	live := query.Get("live")
 	if len(offsets) > 1 {
 		return invalidFieldError("offset", "is given twice")
 	}

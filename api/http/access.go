@@ -35,7 +35,8 @@ func (s *server) authorizeRequest(c *call, r route) (err error) {
 	if c.actor, err = c.actorFor("Leat-Client", client); err != nil {
 		return err
 	}
-	c.requiredRight, c.channel = r.requiredRight, r.channel(c)
+	c.requiredRight = r.requiredRight
+	c.channel = r.channel(c)
 	if err := s.Access.Check(c.identity, c.requiredRight, c.channel); err != nil || !r.op.readsMessages {
 		return err
 	}

@@ -66,7 +66,8 @@ func (s *server) streamAllEvents(c *call, f eventFraming, filter queries.EventsF
 		err = r.streamTo(ctx, &w)
 	}
 	info := requestInfoOf(c.r)
-	info.messagesSent, info.endReason = w.messagesSent, "complete"
+	info.messagesSent = w.messagesSent
+	info.endReason = "complete"
 	if err == nil {
 		return nil
 	}

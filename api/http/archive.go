@@ -33,7 +33,8 @@ const (
 func (c *call) applySkipDamagedHeader() {
 	if c.r.Header.Get(headerSkipDamaged) == "true" && !c.op.cacheable {
 		ctx, skipped := archive.SkipDamaged(c.ctx())
-		c.r, c.skippedFilesError = c.r.WithContext(ctx), skipped
+		c.r = c.r.WithContext(ctx)
+		c.skippedFilesError = skipped
 	}
 }
 

@@ -47,7 +47,8 @@ func (s *server) getFlow(c *call) error {
 	}
 	q := &c.query
 	filter := queries.FlowFilter{Scope: q.keyword("scope", queries.FlowScopes()...), Cursor: q.text("cursor"), Limit: q.limit(queries.MaxLimit)}
-	wait, ignorePoints := s.parseFlowWait(q), q.boolean("ignorePoints", false)
+	wait := s.parseFlowWait(q)
+	ignorePoints := q.boolean("ignorePoints", false)
 	if q.err != nil {
 		return q.err
 	}
@@ -65,7 +66,9 @@ func (s *server) getFlow(c *call) error {
 	if err != nil {
 		return err
 	}
-	response.NextCursor, response.Truncated, response.Behind = c.cursorWithLogID(flow.Next), flow.Truncated, flow.Behind
+	response.NextCursor = c.cursorWithLogID(flow.Next)
+	response.Truncated = flow.Truncated
+	response.Behind = flow.Behind
 	var channels []string
 	oldest := id
 	for _, step := range response.Unfinished {
@@ -73,7 +76,8 @@ func (s *server) getFlow(c *call) error {
 	}
 	for i := range flow.Messages {
 		m := &flow.Messages[i]
-		response.Messages, channels = append(response.Messages, flowMessageOf(m)), append(channels, m.Channel)
+		response.Messages = append(response.Messages, flowMessageOf(m))
+		channels = append(channels, m.Channel)
 		oldest = slices.Min(append([]eventstore.MessageID{oldest, m.OriginID}, m.CausedBy...))
 	}
 	response.Missing = flow.Missing

@@ -65,7 +65,8 @@ func (s *server) listChannels(c *call) error {
 		}
 	}
 	if paged {
-		list.Total, list.Counts = &page.Total, countsOf(page.Sum)
+		list.Total = &page.Total
+		list.Counts = countsOf(page.Sum)
 	}
 	return c.respond(http.StatusOK, list)
 }

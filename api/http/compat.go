@@ -42,12 +42,15 @@ type Queries = *queries.Queries
 func (s *server) withAliases(routes []route) []route {
 	alias := func(id, method, path, successor string) route {
 		r := routes[slices.IndexFunc(routes, func(r route) bool { return r.method == method && r.path == successor })]
-		r.path, r.op.id, r.op.deprecated = path, id, true
+		r.path = path
+		r.op.id = id
+		r.op.deprecated = true
 		r.op.description = fmt.Sprintf("Use %s %s.", method, successor)
 		return r
 	}
 	list := alias("listReplays", get, "/v1/replays", "/v1/republishes")
-	list.handler, list.op.responses = s.listReplays, okResponses[api.ReplayPage]("A page of republishes.")
+	list.handler = s.listReplays
+	list.op.responses = okResponses[api.ReplayPage]("A page of republishes.")
 	return append(routes, list,
 		alias("replay", post, "/v1/replays", "/v1/republishes"),
 		alias("getReplay", get, "/v1/replays/{id}", "/v1/republishes/{id}"),
@@ -75,7 +78,8 @@ func fillLegacyTailFields(status *api.Status) {
 		tail = api.Tail{Mode: "notify", Reason: "every broker uses LISTEN; its own status shows whether it also reads the WAL"}
 	}
 	for i := range status.Brokers {
-		status.Brokers[i].Tail, status.Brokers[i].Reason = tail.Mode, tail.Reason
+		status.Brokers[i].Tail = tail.Mode
+		status.Brokers[i].Reason = tail.Reason
 	}
 }
 

@@ -126,7 +126,8 @@ func newChannelCounters() *channelCounters {
 
 // metrics returns the Prometheus counters of the channels, which must be sorted by id.
 func (k *channelCounters) metrics(channels []queries.ChannelStatus, totals map[eventstore.ChannelID]queries.Totals) (list []prometheus.Metric) {
-	count, beyond := map[string]int{}, map[eventstore.ChannelID]counterValues{}
+	count := map[string]int{}
+	beyond := map[eventstore.ChannelID]counterValues{}
 	for i := range channels {
 		c := &channels[i]
 		now := counterValuesOf(c, totals[c.ID])

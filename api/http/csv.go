@@ -70,7 +70,9 @@ func (s *server) exportEvents(c *call, filter queries.EventsFilter) error {
 	var log *queries.LogReader
 	return s.streamCSV(c, func(ctx context.Context, table *spreadsheet.Writer) (more bool, err error) {
 		if log == nil {
-			filter.Limit, filter.Follow, filter.OnOmitted = 0, false, func(o api.Omission) { table.Lacks(o.Detail) }
+			filter.Limit = 0
+			filter.Follow = false
+			filter.OnOmitted = func(o api.Omission) { table.Lacks(o.Detail) }
 			if log, err = s.Queries.ReadLog(ctx, filter); err != nil {
 				return false, err
 			}

@@ -147,7 +147,8 @@ var listDeadLettersDoc = operation{
 func (s *server) listDeadLetters(c *call) error {
 	q := &c.query
 	filter := q.deadLettersFilter()
-	filter.Cursor, filter.Payload = q.text("cursor"), q.payloadLimit()
+	filter.Cursor = q.text("cursor")
+	filter.Payload = q.payloadLimit()
 	if q.err != nil {
 		return q.err
 	}

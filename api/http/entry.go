@@ -74,7 +74,8 @@ func (s *server) authorizeDeadLetterRoute(c *call, p *api.PolicyPatch) error {
 	}
 	var amqp api.AMQPSpec
 	_ = json.Unmarshal(queue.AMQP, &amqp) // fails only if the queue has no AMQP attributes
-	to, key := *cmp.Or(p.DeadLetterTo, &queue.DeadLetterTo), *cmp.Or(p.DeadLetterKey, &queue.DeadLetterKey)
+	to := *cmp.Or(p.DeadLetterTo, &queue.DeadLetterTo)
+	key := *cmp.Or(p.DeadLetterKey, &queue.DeadLetterKey)
 
 	// Without either setting, the arguments apply again, and they may send each dead letter to the queue that its own key names.
 	byKey := rabbitmq.DeadLettersByKey(rabbitmq.ParseArguments(amqp.Arguments)) || rabbitmq.DeadLettersByKey(rabbitmq.ParseArguments(amqp.PolicyArguments))

@@ -164,7 +164,8 @@ func parseEventKinds(q *queryValues) (list []eventstore.Kind) {
 	if !q.has("kind") {
 		return nil
 	}
-	known, names := literal.List(eventKindNames()), literal.List(q.text("kind"))
+	known := literal.List(eventKindNames())
+	names := literal.List(q.text("kind"))
 	if len(names) == 0 {
 		q.addError("kind", "must not be empty")
 	}

@@ -32,7 +32,8 @@ func (s *server) findMessages(c *call) error {
 		return err
 	}
 	if c.wantsCSV() {
-		wire.Full, wire.Limit = true, cmp.Or(wire.Limit, queries.MaxLimit)
+		wire.Full = true
+		wire.Limit = cmp.Or(wire.Limit, queries.MaxLimit)
 	}
 	channels, names, err := s.permittedChannels(c, access.Read, wire.Channels)
 	if err != nil {
@@ -110,7 +111,8 @@ func (s *server) permittedChannels(c *call, need access.Right, text string) (ids
 	ids = []eventstore.ChannelID{}
 	for _, channel := range channels {
 		if pattern.Match(channel.Name) && s.Access.Check(c.identity, need, channel.Name) == nil {
-			ids, names = append(ids, channel.ID), append(names, channel.Name)
+			ids = append(ids, channel.ID)
+			names = append(names, channel.Name)
 		}
 	}
 	return ids, names, nil
@@ -124,7 +126,8 @@ func (s *server) searchResultOf(c *call, f queries.Found, full bool) api.Found {
 	for i, m := range f.Messages {
 		found.Messages[i].History = eventsWithoutPayloads(s.visibleEvents(c, m.History))
 		if m.End != nil {
-			found.Messages[i].EndedAt, found.Messages[i].EndedBy = utcOrNil(&m.End.At), m.End.Actor
+			found.Messages[i].EndedAt = utcOrNil(&m.End.At)
+			found.Messages[i].EndedBy = m.End.Actor
 		}
 	}
 	if !f.Since.IsZero() {

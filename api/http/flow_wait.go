@@ -83,19 +83,26 @@ func (s *server) setFlowOutcome(c *call, progress queries.FlowProgress, flow *ap
 	const foreign = "A message in a channel that the user may not read "
 	switch failed, pending := first(queries.StepFailed), first(queries.StepPending); {
 	case failed >= 0:
-		flow.Outcome, flow.Summary = api.FlowFailed, stepSummary(flow.Unfinished[failed])
+		flow.Outcome = api.FlowFailed
+		flow.Summary = stepSummary(flow.Unfinished[failed])
 	case hidden[queries.StepFailed]:
-		flow.Outcome, flow.Summary = api.FlowFailed, foreign+"has failed."
+		flow.Outcome = api.FlowFailed
+		flow.Summary = foreign + "has failed."
 	case progress.TooLarge:
-		flow.Outcome, flow.Summary = api.FlowFailed, "The flow is too large to follow to all its ends: wait for some of its later messages."
+		flow.Outcome = api.FlowFailed
+		flow.Summary = "The flow is too large to follow to all its ends: wait for some of its later messages."
 	case pending >= 0:
-		flow.Outcome, flow.Summary = api.FlowPending, stepSummary(flow.Unfinished[pending])
+		flow.Outcome = api.FlowPending
+		flow.Summary = stepSummary(flow.Unfinished[pending])
 	case hidden[queries.StepPending]:
-		flow.Outcome, flow.Summary = api.FlowPending, foreign+"is not finished."
+		flow.Outcome = api.FlowPending
+		flow.Summary = foreign + "is not finished."
 	case progress.Unconfirmed:
-		flow.Outcome, flow.Summary = api.FlowPending, "The flow may have more messages: it still grows, a transaction that has published is open, or the projection causes is far behind."
+		flow.Outcome = api.FlowPending
+		flow.Summary = "The flow may have more messages: it still grows, a transaction that has published is open, or the projection causes is far behind."
 	default:
-		flow.Outcome, flow.Summary = api.FlowFinished, "The flow is finished."
+		flow.Outcome = api.FlowFinished
+		flow.Summary = "The flow is finished."
 	}
 }
 

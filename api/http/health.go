@@ -31,7 +31,8 @@ var getReadinessDoc = operation{
 }
 
 func (s *server) getReadiness(c *call) error {
-	verbose, views := c.query.boolean("verbose", false), c.query.boolean("views", true)
+	verbose := c.query.boolean("verbose", false)
+	views := c.query.boolean("views", true)
 	if c.query.err != nil {
 		return c.query.err
 	}

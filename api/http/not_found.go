@@ -19,7 +19,8 @@ func (s *server) noRoute(c *call) error {
 
 // noMethod responds with 405 to a method that the path does not accept.
 func (s *server) noMethod(c *call) error {
-	path, method := c.r.URL.EscapedPath(), c.r.Method
+	path := c.r.URL.EscapedPath()
+	method := c.r.Method
 	suggestedRoute := s.suggestedRoute(method, path)
 	if method == http.MethodPost && !strings.HasPrefix(suggestedRoute, method) {
 		suggestedRoute = s.putRouteForCollection(path)

@@ -65,7 +65,8 @@ func readRanking[T any](
 	}
 	omitted, err := s.Queries.Pruned(c.ctx(), time.Time{}, time.Time{})
 	if len(items) > limit || len(items) == queries.MaxLimit {
-		items, omitted = items[:limit], append(omitted, omittedByLimit(limit))
+		items = items[:limit]
+		omitted = append(omitted, omittedByLimit(limit))
 	}
 	return items, omitted, err
 }

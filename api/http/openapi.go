@@ -69,7 +69,8 @@ func Document(version string) []byte {
 func openResponseSchemas(registry huma.Registry) {
 	sent := huma.NewMapRegistry("#/components/schemas/", huma.DefaultSchemaNamer)
 	for _, r := range new(server).routes() {
-		r.op.bodies, r.op.example = nil, ""
+		r.op.bodies = nil
+		r.op.example = ""
 		r.openAPIOperation(sent)
 	}
 	for name := range sent.Map() {

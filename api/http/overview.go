@@ -38,9 +38,12 @@ func (s *server) getOverview(c *call) error {
 	} else {
 		state = s.visibleState(c, state)
 	}
-	overview.Alerts, overview.Queues = state.Firing(""), len(state.Queues)
-	backlogs, lags := longestBacklogs(state), greatestLags(state)
-	overview.Backlogs, overview.Lags = backlogs[:min(len(backlogs), maxOverviewRows)], lags[:min(len(lags), maxOverviewRows)]
+	overview.Alerts = state.Firing("")
+	overview.Queues = len(state.Queues)
+	backlogs := longestBacklogs(state)
+	lags := greatestLags(state)
+	overview.Backlogs = backlogs[:min(len(backlogs), maxOverviewRows)]
+	overview.Lags = lags[:min(len(lags), maxOverviewRows)]
 	overview.AlertBacklogs, overview.AlertLags = filterByAlerts(overview.Alerts, backlogs, lags)
 	overview.DeadLetterBacklogs = mostDeadLetters(backlogs)
 	for _, b := range state.Queues {

@@ -21,7 +21,8 @@ var pointWaitParameters = []parameter{
 
 // awaitPoint responds when the point has committed minOffset. It polls, because SQL callers commit without a broker.
 func (s *server) awaitPoint(c *call) error {
-	offset, wait := eventstore.Offset(c.query.number("minOffset")), cmp.Or(c.query.duration("wait"), 5*time.Second)
+	offset := eventstore.Offset(c.query.number("minOffset"))
+	wait := cmp.Or(c.query.duration("wait"), 5*time.Second)
 	if wait > maxPointWait {
 		c.query.addError("wait", "must be at most %v", maxPointWait)
 	}
@@ -58,7 +59,8 @@ func (s *server) respondWithWaitOutcome(c *call, offset eventstore.Offset, outco
 	if point.Paused != "" {
 		e.Message += " It is paused: " + point.Paused
 	}
-	e.RetryAfter, e.Resume = time.Second, &point.Next
+	e.RetryAfter = time.Second
+	e.Resume = &point.Next
 	return e
 }
 

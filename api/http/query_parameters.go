@@ -182,14 +182,16 @@ func parseStreamStart(from string, epoch eventstore.Position) (eventstore.Start,
 		return start, nil
 	}
 	if offset, err := literal.Int(from); err == nil && offset >= 0 {
-		start.Kind, start.Offset = eventstore.StartOffset, eventstore.Offset(offset)
+		start.Kind = eventstore.StartOffset
+		start.Offset = eventstore.Offset(offset)
 		return start, nil
 	}
 	at, err := literal.Time(from, time.UTC)
 	if err != nil {
 		return start, invalidFieldError("from", "is neither earliest, latest nor an offset, so it %v%s", err, unescapedPlusHint(from))
 	}
-	start.Kind, start.Time = eventstore.StartTime, at
+	start.Kind = eventstore.StartTime
+	start.Time = at
 	return start, nil
 }
 

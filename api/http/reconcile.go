@@ -61,7 +61,9 @@ func reconciliationOf(page *queries.Reconciliation) api.Reconciliation {
 		From: page.From, To: page.To, Reached: page.Reached, Dropped: page.Dropped,
 		AsOf: page.AsOf.At.UTC(), AsOfPosition: page.AsOf.Position, Behind: page.Behind, NextCursor: page.Next,
 	}
-	r.Missing, r.Repeated, r.Late = reconciledMessages(page.Missing), reconciledMessages(page.Repeated), reconciledMessages(page.Late)
+	r.Missing = reconciledMessages(page.Missing)
+	r.Repeated = reconciledMessages(page.Repeated)
+	r.Late = reconciledMessages(page.Late)
 	counts := map[string]*int64{
 		"underWay": &r.UnderWay, "dead": &r.Dead, "expired": &r.Expired, "cancelled": &r.Cancelled, "recalled": &r.Recalled,
 		"withdrawn": &r.Withdrawn, "undecided": &r.Undecided,

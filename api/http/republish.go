@@ -98,10 +98,12 @@ func (s *server) previewRecall(c *call, req commands.RepublishRequest, limit int
 	if err := s.auditRead(c, 0, req.Source); err != nil {
 		return err
 	}
-	preview, effects := &api.RecallPreview{Messages: []api.RecalledMessage{}, Effects: []api.ChannelEffects{}}, s.Queries.CountEffects()
+	preview := &api.RecallPreview{Messages: []api.RecalledMessage{}, Effects: []api.ChannelEffects{}}
+	effects := s.Queries.CountEffects()
 	counting, ctx := errgroup.WithContext(c.ctx()) // counts the effects of one page while the next is selected
 	counting.SetLimit(1)
-	req.Describe, req.Selected = limit, func(ids []eventstore.MessageID, described []commands.SelectedMessage) error {
+	req.Describe = limit
+	req.Selected = func(ids []eventstore.MessageID, described []commands.SelectedMessage) error {
 		for _, m := range described {
 			if m.AckedAt != nil {
 				m.AckedAt = new(m.AckedAt.UTC())
@@ -132,14 +134,16 @@ func (s *server) previewRecall(c *call, req commands.RepublishRequest, limit int
 			preview.Effects = append(preview.Effects, api.ChannelEffects{Messages: hidden})
 		}
 		result := toWire(done)
-		result.Preview, preview.Behind = preview, effects.Behind
+		result.Preview = preview
+		preview.Behind = effects.Behind
 		return result, err
 	})
 }
 
 // visibleDestinations lists the channels that the caller may see, and adds up the copies in the others.
 func (s *server) visibleDestinations(c *call, all map[string]commands.RepublishDestination) []api.RecallDestination {
-	visible, hidden := []api.RecallDestination{}, api.RecallDestination{}
+	visible := []api.RecallDestination{}
+	hidden := api.RecallDestination{}
 	for _, channel := range slices.Sorted(maps.Keys(all)) {
 		if d := all[channel]; s.hasRight(c, access.OnChannel, channel) {
 			visible = append(visible, api.RecallDestination{Channel: channel, Copies: d.Copies, Waiting: d.Waiting, Full: d.Full})

@@ -59,7 +59,8 @@ func (s *responseCache) put(key string, response *cachedResponse) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.entries == nil || s.totalBytes+response.body.Len() > cacheMaxBytes {
-		s.entries, s.totalBytes = map[string]*cachedResponse{}, 0
+		s.entries = map[string]*cachedResponse{}
+		s.totalBytes = 0
 	}
 	s.entries[key] = response
 	s.totalBytes = 0
@@ -108,8 +109,12 @@ func (s *server) serveCached(c *call, run func(*call) error) error {
 // waiting for the result.
 func (s *responseCache) runAndCache(key string, c *call, run func(*call) error) (*cachedResponse, error) {
 	response := &cachedResponse{computedAt: time.Now(), header: http.Header{}}
-	defer func(w http.ResponseWriter, r *http.Request) { c.w, c.r = w, r }(c.w, c.r)
-	c.w, c.r = response, c.r.WithContext(context.WithoutCancel(c.ctx()))
+	defer func(w http.ResponseWriter, r *http.Request) {
+		c.w = w
+		c.r = r
+	}(c.w, c.r)
+	c.w = response
+	c.r = c.r.WithContext(context.WithoutCancel(c.ctx()))
 	if err := run(c); err != nil {
 		return nil, err
 	}

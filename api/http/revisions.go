@@ -34,7 +34,8 @@ func (s *server) configurationHistory(c *call) error {
 	}
 	var hidden []api.Omission
 	if len(kinds) == 0 {
-		kinds, hidden = []string{""}, s.omittedByRights(c, access.Review)
+		kinds = []string{""}
+		hidden = s.omittedByRights(c, access.Review)
 		if filter.Channel != "" { // users and tokens belong to no channel
 			hidden = s.omittedByRights(c, access.Read)
 		}
@@ -55,13 +56,15 @@ func (s *server) configurationHistory(c *call) error {
 	if err != nil {
 		return err
 	}
-	page.NextCursor, page.Omitted = c.cursorWithLogID(page.NextCursor), append(page.Omitted, hidden...)
+	page.NextCursor = c.cursorWithLogID(page.NextCursor)
+	page.Omitted = append(page.Omitted, hidden...)
 	return c.respond(http.StatusOK, page)
 }
 
 // permittedRevisionKinds returns the requested kinds of objects whose configuration history the caller may see, or nil for all.
 func (s *server) permittedRevisionKinds(c *call, kind, channel string) ([]string, error) {
-	notReviewer, notReader := s.Access.Check(c.identity, access.Review, ""), s.Access.Check(c.identity, access.Read, "")
+	notReviewer := s.Access.Check(c.identity, access.Review, "")
+	notReader := s.Access.Check(c.identity, access.Read, "")
 	switch {
 	case kind == "user", kind == "vhost", kind == "token":
 		return []string{kind}, notReviewer

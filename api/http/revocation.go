@@ -15,7 +15,8 @@ func (s *server) untilRevoked(handler func(*call) error) func(*call) error {
 		ctx, watch, release := s.Access.HoldCommand(c.ctx(), c.identity)
 		defer release()
 		watch(c.requiredRight, c.channel)
-		c.r, c.watchRight = c.r.WithContext(ctx), watch
+		c.r = c.r.WithContext(ctx)
+		c.watchRight = watch
 		err := handler(c)
 		refusal, revoked := errors.AsType[*eventstore.Error](context.Cause(ctx))
 		if err == nil || !revoked {

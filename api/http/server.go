@@ -209,7 +209,9 @@ func consoleMiddleware() gin.HandlerFunc {
 func (s *server) handle(r route) gin.HandlerFunc {
 	return func(c *gin.Context) {
 		info := requestInfoOf(c.Request)
-		info.highTraffic, info.method, info.route = r.op.highTraffic, r.method, r.path
+		info.highTraffic = r.op.highTraffic
+		info.method = r.method
+		info.route = r.path
 		call := &call{w: c.Writer, r: c.Request, params: c.Params, op: r.op, servedLogID: s.LogID, idleTimeout: s.Stuck, memoryAccount: s.Budget.Account()}
 		defer call.memoryAccount.Close()
 		call.extendReadDeadline()

@@ -19,7 +19,9 @@ func (s *server) getSession(c *call) error { return c.respond(http.StatusOK, s.s
 func (s *server) sessionOf(c *call) api.Session {
 	session := api.Session{Role: commands.RoleAdmin, Permissions: []api.Permission{}, Features: []string{api.FeatureCauses}}
 	if user, found := s.Access.User(c.identity); found {
-		session.User, session.Role, session.Permissions = user.Name, user.Role, permissionsOf(user.Permissions)
+		session.User = user.Name
+		session.Role = user.Role
+		session.Permissions = permissionsOf(user.Permissions)
 	}
 	return session
 }

@@ -25,7 +25,8 @@ func minPositionParameters(more ...parameter) []parameter {
 // awaitMinPosition waits for minPosition, and returns the position of the projection.
 func (s *server) awaitMinPosition(c *call, projection string) (eventstore.Position, error) {
 	q := &c.query
-	at, timeout := q.position("minPosition"), q.duration("wait")
+	at := q.position("minPosition")
+	timeout := q.duration("wait")
 	if timeout > maxPositionWait {
 		q.addError("wait", "must be at most 1m")
 	}
@@ -100,7 +101,8 @@ var listConsumersDoc = operation{
 }
 
 func (s *server) listConsumers(c *call) error {
-	channel, limit := c.query.nonEmptyText("channel"), c.query.limit(queries.MaxLimit)
+	channel := c.query.nonEmptyText("channel")
+	limit := c.query.limit(queries.MaxLimit)
 	position, err := s.awaitMinPosition(c, "consumers")
 	if err != nil {
 		return err
@@ -111,10 +113,13 @@ func (s *server) listConsumers(c *call) error {
 	}
 	list := api.ConsumerList{Position: position, Consumers: make([]api.ConsumerActivity, len(found)), Omitted: omitted}
 	for i, a := range found {
-		a.FirstSeen, a.LastSeen, a.HeldSince = a.FirstSeen.UTC(), a.LastSeen.UTC(), utcOrNil(a.HeldSince)
+		a.FirstSeen = a.FirstSeen.UTC()
+		a.LastSeen = a.LastSeen.UTC()
+		a.HeldSince = utcOrNil(a.HeldSince)
 		for k := range a.Connections {
 			one := &a.Connections[k]
-			one.Since, one.HeldSince = one.Since.UTC(), utcOrNil(one.HeldSince)
+			one.Since = one.Since.UTC()
+			one.HeldSince = utcOrNil(one.HeldSince)
 		}
 		list.Consumers[i] = api.ConsumerActivity(a)
 	}
@@ -130,7 +135,8 @@ var listFailuresDoc = operation{
 }
 
 func (s *server) listFailures(c *call) error {
-	channel, limit := c.query.nonEmptyText("channel"), c.query.limit(queries.MaxLimit)
+	channel := c.query.nonEmptyText("channel")
+	limit := c.query.limit(queries.MaxLimit)
 	position, err := s.awaitMinPosition(c, "failures")
 	if err != nil {
 		return err
@@ -141,7 +147,8 @@ func (s *server) listFailures(c *call) error {
 	}
 	list := api.FailureList{Position: position, Failures: make([]api.Failure, len(found)), Omitted: omitted}
 	for i, f := range found {
-		f.FirstAt, f.LastAt = f.FirstAt.UTC(), f.LastAt.UTC()
+		f.FirstAt = f.FirstAt.UTC()
+		f.LastAt = f.LastAt.UTC()
 		list.Failures[i] = api.Failure(f)
 	}
 	return c.respond(http.StatusOK, list)

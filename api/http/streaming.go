@@ -55,7 +55,8 @@ func (s *server) streamSubscription(c *call, f messageFraming, request eventstor
 		err = w.writeNextBatch(ctx, f, subscription, s.Heartbeat)
 	}
 	info := requestInfoOf(c.r)
-	info.messagesSent, info.endReason = w.messagesSent, reasonClientClosed
+	info.messagesSent = w.messagesSent
+	info.endReason = reasonClientClosed
 	if err = contextCauseOr(ctx, err); w.writeFailed || errors.Is(err, context.Canceled) {
 		return nil
 	}
@@ -281,7 +282,8 @@ func (f *sse) appendEventID(b []byte, last eventstore.Offset) []byte {
 func startAfterEventID(id string) (eventstore.Start, error) {
 	step := eventstore.Offset(1)
 	if epoch, atBeginning := strings.CutSuffix(id, ":-1"); atBeginning {
-		id, step = epoch+":0", 0
+		id = epoch + ":0"
+		step = 0
 	}
 	last, err := eventstore.ParseStreamPosition(id)
 	if err != nil || last.Epoch == 0 {

@@ -148,7 +148,8 @@ func (s *server) publishRequestsOf(c *call, body transactionBody) (requests []co
 			}
 			if len(all.itemErrors) > 0 {
 				e := &all.itemErrors[0]
-				e.Index, e.Field = n, strings.TrimSuffix(fmt.Sprintf("publish[%d].%s", i, e.Field), ".")
+				e.Index = n
+				e.Field = strings.TrimSuffix(fmt.Sprintf("publish[%d].%s", i, e.Field), ".")
 				return nil, e
 			}
 		}

@@ -78,7 +78,8 @@ func (s *server) createUser(c *call) error {
 	token := ""
 	if wire.Token {
 		secret := commands.NewSecret()
-		spec.Token, token = &secret, secret.Reveal()
+		spec.Token = &secret
+		token = secret.Reveal()
 	}
 	created, err := s.Commands.CreateUser(c.ctx(), c.actor, spec)
 	if err != nil {

@@ -48,7 +48,8 @@ var readKeyDoc = operation{
 }
 
 func (s *server) readStreamKey(c *call) error {
-	q, key := &c.query, c.pathParam("key")
+	q := &c.query
+	key := c.pathParam("key")
 	if q.has("routingKey") {
 		key = q.text("routingKey")
 	}
@@ -68,7 +69,9 @@ func (s *server) readStreamKey(c *call) error {
 	for i, m := range page.Messages {
 		wire.Messages[i] = api.StreamMessageOf(m)
 	}
-	wire.Basis, wire.SnapshotValid, wire.BeforeGap = page.Basis, page.SnapshotValid, page.BeforeGap
+	wire.Basis = page.Basis
+	wire.SnapshotValid = page.SnapshotValid
+	wire.BeforeGap = page.BeforeGap
 	if dedupID != "" { // look up the dedup id after reading the page, so that no append in the page is missed
 		if wire.Appended, err = s.resultsForDedupID(c, key, dedupID); err != nil {
 			return err
@@ -84,7 +87,8 @@ func (s *server) resultsForDedupID(c *call, key, dedupID string) (results []api.
 	for _, m := range found {
 		result := commands.Published{MessageID: m.MessageID, OriginMessageID: m.MessageID, Offset: &m.Offset, Version: m.Version, Duplicate: true}
 		if s.hasRight(c, access.Publish, c.nameParam()) {
-			result.RoutedTo, result.DeadLetteredIn = m.RoutedTo, m.DeadLetteredIn
+			result.RoutedTo = m.RoutedTo
+			result.DeadLetteredIn = m.DeadLetteredIn
 		}
 		results = append(results, publishedOf(result))
 	}

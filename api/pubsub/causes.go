@@ -33,6 +33,7 @@ func setCausesMetadata(metadata message.Metadata, causes []domain.MessageID) {
 	delete(metadata, CausedByHeader) // a user-set header of this name must not be mistaken for recorded causes
 	if len(causes) > 0 {
 		text := api.FormatCauses(causes)
-		metadata[CausedByHeader], metadata[receivedCausesKey] = text, text
+		metadata[CausedByHeader] = text
+		metadata[receivedCausesKey] = text
 	}
 }

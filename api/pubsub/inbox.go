@@ -66,7 +66,9 @@ func (b *Inbox) entryOf(msg *message.Message) (entry apptx.Entry, err error) {
 	switch {
 	case ok && b.idFunc == nil && (id == "" || id == own && !bytes.Contains(received.Headers, []byte(`"`+UUIDHeader+`"`))):
 		// Check the delivered copy's id as well as the original's, because older releases recorded only the former.
-		entry.Kind, entry.Log, entry.Keys = apptx.MessageID, received.Log, slices.Compact([]string{originScopedID(msg.Context(), received), own})
+		entry.Kind = apptx.MessageID
+		entry.Log = received.Log
+		entry.Keys = slices.Compact([]string{originScopedID(msg.Context(), received), own})
 	case ok && b.idFunc != nil && (id == own || id == received.OriginMessageID.String()):
 		entry.Log = received.Log // without a kind, because a business key may equal the id by chance
 	case ok && b.idFunc == nil:

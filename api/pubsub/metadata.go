@@ -57,12 +57,14 @@ func headersOf(msg *message.Message) (json.RawMessage, error) {
 }
 
 func encodeHeaders(uuid string, metadata message.Metadata) (json.RawMessage, error) {
-	headers, exact := make(map[string]string, len(metadata)+1), url.Values{}
+	headers := make(map[string]string, len(metadata)+1)
+	exact := url.Values{}
 	for name, value := range metadata {
 		if name == CausedByHeader || name == receivedCausesKey { // causes are not stored as headers
 			continue
 		}
-		text, named := sanitizeUTF8(value), sanitizeUTF8(name) == name
+		text := sanitizeUTF8(value)
+		named := sanitizeUTF8(name) == name
 		if named {
 			headers[name] = text
 		}

@@ -145,7 +145,8 @@ func (p *Publisher) marshal(topic string, messages []*message.Message) ([]api.Me
 		handled.Cause(msg.Context(), &batch[i], causes)
 		p.leat.AddTrace(msg.Context(), &batch[i])
 		if p.config.Topics.Kind == Streams && isPoisoned(msg) { // drop the delay that DelayOnError set: streams reject delays
-			batch[i].Delay, batch[i].DeliverAt = 0, nil
+			batch[i].Delay = 0
+			batch[i].DeliverAt = nil
 		}
 	}
 	return batch, nil

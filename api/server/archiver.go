@@ -25,7 +25,8 @@ func (c *Config) checkArchive() (err error) {
 	case c.ArchiveInterval < 0:
 		return errors.New("--archive-interval must not be negative")
 	case strings.EqualFold(c.Archive, ArchiveOff):
-		c.Archive, c.disableArchiving = "", true
+		c.Archive = ""
+		c.disableArchiving = true
 	case c.Archive != "":
 		if c.Archive, err = archive.Locate(c.Archive); err != nil {
 			return fmt.Errorf("--archive: %w", err)
@@ -110,12 +111,14 @@ func (a *archiver) run(ctx context.Context) error {
 	a.lastState = *state
 	due := state.Due || a.previousLocation != "" || state.DamagedFiles > 0 && time.Since(a.lastRunAt) > min(damageRecheckInterval, 10*state.Interval)
 	if !due {
-		a.lastErr, a.retryDelay = nil, 0
+		a.lastErr = nil
+		a.retryDelay = 0
 	} else if a.lastErr == nil || !time.Now().Before(a.retryAt) {
 		if err := a.store.NoticeRestore(ctx, false); err != nil { // before archiving, detect whether this database is a restored copy
 			return err
 		}
-		a.lastErr, a.lastRunAt = opaqueArchiveError(a.follower.Run(ctx)), time.Now()
+		a.lastErr = opaqueArchiveError(a.follower.Run(ctx))
+		a.lastRunAt = time.Now()
 		if a.lastErr != nil {
 			a.retryDelay = supervise.Backoff{Min: a.pollInterval, Max: 24 * a.pollInterval}.Next(a.retryDelay)
 			a.retryAt = time.Now().Add(a.retryDelay)

@@ -71,7 +71,9 @@ func newBroker(pool *pgxpool.Pool, replica *eventstore.Replica, config Config, p
 		store: eventstore.New(pool),
 		views: projections.New(pool, logger),
 	}
-	b.store.Logger, b.store.PartitionAge, b.store.KeyFile = logger, config.Partition, config.SigningKey
+	b.store.Logger = logger
+	b.store.PartitionAge = config.Partition
+	b.store.KeyFile = config.SigningKey
 	ready := b.setUpDiskMonitor(config, private)
 	b.retention = &eventstore.Retention{Store: b.store, Age: config.Retention, Sealed: config.Seal > 0, Archived: config.Archived}
 	id := newBrokerID()
@@ -93,7 +95,8 @@ func newBroker(pool *pgxpool.Pool, replica *eventstore.Replica, config Config, p
 		URL: config.DirectURL, Pool: pool, Decoder: config.Decoder, Off: config.Tail == TailNotify,
 		Wanted: wanted, Sink: b.hub, Logger: logger,
 	})
-	ready.tail, ready.tailRequired = b.tail, config.Tail == TailWAL
+	ready.tail = b.tail
+	ready.tailRequired = config.Tail == TailWAL
 	reader := queries.New(pool)
 	b.queries = reader
 	b.replica = replica
@@ -152,7 +155,8 @@ func (b *broker) setUpDiskMonitor(config Config, private *pgserver.Server) readi
 	b.disk = &diskMonitor{store: b.store, views: b.views, logger: b.logger, maxDatabaseBytes: config.DiskBudget, reservePercent: config.DiskReserve}
 	ready := readinessChecker{views: b.views, disk: &cachedDiskCheck{check: b.store.CheckDisk}}
 	if private != nil {
-		b.disk.measureSpace, ready.postgresErr = private.Space, private.Failure
+		b.disk.measureSpace = private.Space
+		ready.postgresErr = private.Failure
 	}
 	if b.disk.isSpaceKnown() {
 		ready.disk.readUsage = b.disk.State

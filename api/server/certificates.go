@@ -92,7 +92,8 @@ func (c *certificateReloader) read() (*tls.Config, error) {
 	if err != nil {
 		return nil, fmt.Errorf("read the authorities of clients: %w", err)
 	}
-	config.ClientCAs, config.ClientAuth = x509.NewCertPool(), tls.VerifyClientCertIfGiven
+	config.ClientCAs = x509.NewCertPool()
+	config.ClientAuth = tls.VerifyClientCertIfGiven
 	if !config.ClientCAs.AppendCertsFromPEM(literal.Text(text)) {
 		return nil, fmt.Errorf("read the authorities of clients: %s has no certificate in PEM", c.files[2])
 	}

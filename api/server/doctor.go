@@ -52,7 +52,8 @@ type doctor struct {
 
 // Examine runs the diagnostic checks on a database. It needs no broker.
 func Examine(ctx context.Context, pool *pgxpool.Pool) api.Examination {
-	store, views := eventstore.New(pool), projections.New(pool, slog.New(slog.DiscardHandler))
+	store := eventstore.New(pool)
+	views := projections.New(pool, slog.New(slog.DiscardHandler))
 	d := doctor{
 		pool: pool, store: store, views: views, queries: queries.New(pool), disk: &diskMonitor{store: store, views: views},
 		tasks: &eventstore.Tasks{},
@@ -255,7 +256,8 @@ func (d *doctor) checkStandbyFeedback(ctx context.Context) {
 
 // checkMaintenance checks the maintenance tasks of this broker. Without a broker there are none.
 func (d *doctor) checkMaintenance() {
-	tasks, failed := d.tasks.List(), d.reportAlerts("tasks")
+	tasks := d.tasks.List()
+	failed := d.reportAlerts("tasks")
 	for _, t := range tasks {
 		if t.Failed > 0 {
 			failed = true

@@ -32,7 +32,8 @@ func (d *doctor) loadAlertState(ctx context.Context) {
 		d.fail("alerts", "", "the alert rules cannot be evaluated: %v", err)
 		return
 	}
-	d.alertState, d.hasAlertState = *state, true
+	d.alertState = *state
+	d.hasAlertState = true
 	d.alertState.Tasks = d.tasks.List()
 	d.alertState.Status.Now = d.alertState.Status.Now.Add(d.extraTxAgeForTests)
 }
@@ -97,7 +98,8 @@ order by c.name, p.name, a.times[f.attempts]`
 
 // reportRetryingPoints adds only notices, because an outage may end by itself. The lag alert fails the check later.
 func (d *doctor) reportRetryingPoints(ctx context.Context) {
-	names, detail := []string{}, ""
+	names := []string{}
+	detail := ""
 	rows, _ := d.pool.Query(ctx, retryingPointsSQL, d.alertState.Status.Now) // ForEachRow returns the error
 	if _, err := pgx.ForEachRow(rows, []any{&names, &detail}, func() error {
 		d.checks = append(d.checks, api.Check{Name: "readers", OK: true, Alert: "LeatStreamLag", Detail: detail, Mend: literal.ShellCommand("leat point show", names)})

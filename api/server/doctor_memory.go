@@ -60,7 +60,8 @@ func (d *doctor) checkMemory(ctx context.Context) {
 	if limit := debug.SetMemoryLimit(-1); limit < math.MaxInt64 && len(d.tasks.List()) > 0 { // only in a broker, not in a standalone leat doctor
 		live := []metrics.Sample{{Name: "/gc/heap/live:bytes"}}
 		metrics.Read(live)
-		use.heap, use.heapLimit = int64(live[0].Value.Uint64()), limit
+		use.heap = int64(live[0].Value.Uint64())
+		use.heapLimit = limit
 	}
 	d.reportMemoryUse(use)
 }

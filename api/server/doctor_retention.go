@@ -48,7 +48,8 @@ func (d *doctor) checkRetention(ctx context.Context) {
 // describeRetentionPins describes the pins (reasons to keep events) in complete log partitions: all that block retention, and the
 // five oldest others.
 func describeRetentionPins(partitions []eventstore.LogPartition) (notes []string) {
-	seen, others := map[string]bool{"young": true, "checkpoint": true}, 0
+	seen := map[string]bool{"young": true, "checkpoint": true}
+	others := 0
 	for _, p := range partitions {
 		for _, pin := range p.Pins {
 			name := strings.TrimSuffix(pin.What+" of "+pin.Channel, " of ")

@@ -40,7 +40,8 @@ func (b *broker) serveMetrics(ctx context.Context, listener net.Listener) error 
 	routes := http.NewServeMux()
 	routes.Handle("GET /metrics", b.api.Metrics())
 	server := b.newServer(routes)
-	server.ReadTimeout, server.WriteTimeout = 10*time.Second, time.Minute
+	server.ReadTimeout = 10 * time.Second
+	server.WriteTimeout = time.Minute
 	defer context.AfterFunc(ctx, func() { _ = server.Close() })()
 	b.logger.Info("metrics are served without credentials", "address", listener.Addr().String())
 	if err := server.Serve(listener); !errors.Is(err, http.ErrServerClosed) {

@@ -64,7 +64,8 @@ func (d *cachedDiskCheck) Ready(ctx context.Context) api.Check {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), probeTimeout)
 	defer cancel()
 	err := d.check(ctx)
-	d.last, d.lastAt = api.Check{Name: "disk", OK: true}, time.Now()
+	d.last = api.Check{Name: "disk", OK: true}
+	d.lastAt = time.Now()
 	if full, ok := errors.AsType[*eventstore.Error](err); ok && full.Code == eventstore.DiskFull {
 		d.last = api.Check{Name: "disk", Detail: full.Message}
 	} else if err != nil {

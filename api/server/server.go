@@ -179,7 +179,8 @@ func withDatabase(ctx context.Context, config Config, run func(context.Context, 
 	defer stopWatching()
 	var group errgroup.Group
 	group.Go(func() error { return database.Run(watching) })
-	config.DatabaseURL, config.DirectURL = database.URL(), database.URL()
+	config.DatabaseURL = database.URL()
+	config.DirectURL = database.URL()
 	err = run(ctx, config, database)
 	stopWatching()
 	return errors.Join(err, group.Wait())

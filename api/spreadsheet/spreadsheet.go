@@ -39,7 +39,8 @@ func (w *Writer) Write(items any) (err error) {
 	var text []byte
 	list := reflect.ValueOf(items)
 	if w.columns == nil {
-		w.columns, text = columnsOf(list.Type().Elem(), "", nil), []byte(byteOrderMark)
+		w.columns = columnsOf(list.Type().Elem(), "", nil)
+		text = []byte(byteOrderMark)
 		for _, c := range w.columns {
 			text = append(text, c.name...)
 			text = append(text, w.separator)
@@ -99,7 +100,8 @@ type column struct {
 func columnsOf(t reflect.Type, prefix string, index []int) (columns []column) {
 	for f := range t.Fields() {
 		name, options, _ := strings.Cut(f.Tag.Get("json"), ",")
-		at, inner := slices.Concat(index, f.Index), f.Type
+		at := slices.Concat(index, f.Index)
+		inner := f.Type
 		if inner.Kind() == reflect.Pointer {
 			inner = inner.Elem()
 		}
@@ -129,7 +131,9 @@ func (c column) valueIn(row reflect.Value) any {
 	if !isPayload {
 		return value
 	}
-	switch payload, encoded := content.Bytes(), strings.HasSuffix(c.name, "Base64"); {
+	payload := content.Bytes()
+	encoded := strings.HasSuffix(c.name, "Base64")
+	switch {
 	case isText(payload) == encoded:
 		return nil
 	case encoded:

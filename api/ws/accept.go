@@ -49,7 +49,8 @@ func (s *session) accept(w http.ResponseWriter, r *http.Request) error {
 		return fmt.Errorf("%w: %w", errConnectionGone, err)
 	}
 	conn.SetReadLimit(-1) // readFrame has its own limit, with an error for the client
-	s.conn, s.netConn = conn, lean.conn
+	s.conn = conn
+	s.netConn = lean.conn
 	return nil
 }
 

@@ -68,7 +68,8 @@ func (l *leaseTracker) Next(ctx context.Context, idle time.Duration) (eventstore
 	for i, lease := range batch.Leases {
 		l.sent = append(l.sent, sentMessage{lease, batch.Messages[i].Offset, batch.Messages[i].Offset})
 	}
-	end, n := batch.Next.Offset-1, len(l.sent)
+	end := batch.Next.Offset - 1
+	n := len(l.sent)
 	switch {
 	case len(batch.Leases) > 0:
 		l.sent[n-1].lastCoveredOffset = end
@@ -142,7 +143,9 @@ func (l *leaseTracker) Commit(ctx context.Context, by eventstore.Lease, last eve
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	n := min(max(through-l.compactedCount, 0), len(l.sent))
-	l.sent, l.compactedCount, l.firstUncommitted = l.sent[n:], l.compactedCount+n, max(l.firstUncommitted, last.Offset+1)
+	l.sent = l.sent[n:]
+	l.compactedCount = l.compactedCount + n
+	l.firstUncommitted = max(l.firstUncommitted, last.Offset+1)
 	close(taken)
 	return <-taken
 }
@@ -153,7 +156,8 @@ func (l *leaseTracker) hasSeenLease(by eventstore.Lease) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if by != (eventstore.Lease{}) {
-		l.clientSendsLeases, l.sent = true, nil
+		l.clientSendsLeases = true
+		l.sent = nil
 	}
 	return l.clientSendsLeases
 }

@@ -50,7 +50,8 @@ func (s *poisonSuspects) flagDeliveries(deliveries []api.Delivery, maxDeliveries
 		if !known {
 			handled, known = s.previous[d.MessageID]
 		}
-		d.Suspect, d.Alone = known, handled && d.Attempt >= min(firstIsolatedAttempt, cmp.Or(maxDeliveries, firstIsolatedAttempt))
+		d.Suspect = known
+		d.Alone = handled && d.Attempt >= min(firstIsolatedAttempt, cmp.Or(maxDeliveries, firstIsolatedAttempt))
 	}
 }
 

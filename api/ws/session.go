@@ -152,7 +152,8 @@ func (s *session) close(cause error) {
 		return
 	}
 	p := s.logAndBuildProblem(cause)
-	s.closeCode, s.closeReason = api.CloseCodeOf(p.Code), string(p.Code)
+	s.closeCode = api.CloseCodeOf(p.Code)
+	s.closeReason = string(p.Code)
 	if s.closeCode != api.CloseNoPong && s.closeCode != api.CloseTooSlow {
 		s.writeFinalFrame(api.ErrorFrame{Type: api.FrameError, Problem: p, Close: s.closeCode})
 	}

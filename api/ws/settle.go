@@ -121,7 +121,8 @@ func runConcurrently(ctx context.Context, batch []settlement) []settleOutcome {
 
 // runNacks runs nacks in one transaction. They keep their order, which is that of their dead letters.
 func (c *consumer) runNacks(ctx context.Context, batch []settlement) []settleOutcome {
-	requests, outcomes := make([]commands.NackRequest, len(batch)), make([]settleOutcome, len(batch))
+	requests := make([]commands.NackRequest, len(batch))
+	outcomes := make([]settleOutcome, len(batch))
 	for i, one := range batch {
 		requests[i] = *one.nack
 	}

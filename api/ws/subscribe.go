@@ -80,7 +80,8 @@ func sendBatch(ctx context.Context, s *session, batch *eventstore.StreamBatch) e
 		if err := sendFrame(ctx, s, rest[:n], leases, next); err != nil {
 			return err
 		}
-		rest, leases = rest[n:], leases[min(n, len(leases)):]
+		rest = rest[n:]
+		leases = leases[min(n, len(leases)):]
 	}
 	return nil
 }

@@ -188,7 +188,8 @@ func (s *argumentParser) translateQueue(vhost string) (c spec.ChannelSpec, fallb
 	kind := *cmp.Or(s.takeText("x-queue-type"), new("classic"))
 	switch kind {
 	case "stream":
-		c.Kind, c.Policy.Retention = catalog.Stream, s.translateRetention()
+		c.Kind = catalog.Stream
+		c.Policy.Retention = s.translateRetention()
 		return c, ""
 	case "classic", "quorum":
 	default:
@@ -220,7 +221,8 @@ func (s *argumentParser) translatePolicy(p *spec.PolicyPatch, kind string) {
 	p.ProcessingTimeout = s.takeTimeout("x-consumer-timeout")
 	s.takeDelayedRetry()
 	p.DeadLetterRetention = new(deadLetterRetention)
-	p.Limit.Messages, p.Limit.Bytes = s.takeLengthLimit("x-max-length"), s.takeLengthLimit("x-max-length-bytes")
+	p.Limit.Messages = s.takeLengthLimit("x-max-length")
+	p.Limit.Bytes = s.takeLengthLimit("x-max-length-bytes")
 	if p.Limit.Messages != nil || p.Limit.Bytes != nil {
 		p.Limit.Overflow = new("dropOldest")
 	}
@@ -248,13 +250,15 @@ func (s *argumentParser) translateRetention() (r spec.RetentionPatch) {
 
 // translateDeadLetters returns where the dead letters of a queue go. That channel may be declared later.
 func (s *argumentParser) translateDeadLetters(p *spec.PolicyPatch, prefix string) (fallback string) {
-	to, key := s.takeText("x-dead-letter-exchange"), s.takeText("x-dead-letter-routing-key")
+	to := s.takeText("x-dead-letter-exchange")
+	key := s.takeText("x-dead-letter-routing-key")
 	switch {
 	case to == nil && key != nil:
 		s.fail("x-dead-letter-routing-key", "goes with x-dead-letter-exchange only")
 	case to == nil:
 	case *to == "" && key == nil: // default exchange: each dead letter goes to the queue that its routing key names
-		p.DeadLetterExpired, p.DeadLetterKeep = new(true), new(false)
+		p.DeadLetterExpired = new(true)
+		p.DeadLetterKeep = new(false)
 	case *to == "" && *key == "": // dead letters would go to the queue named "", which cannot exist
 	case *to == "":
 		fallback = prefix + *key
@@ -262,7 +266,9 @@ func (s *argumentParser) translateDeadLetters(p *spec.PolicyPatch, prefix string
 		fallback = prefix + *to + ExchangeSuffix
 	}
 	if fallback != "" {
-		p.DeadLetterExpired, p.DeadLetterKeep, p.DeadLetterKey = new(true), new(false), key
+		p.DeadLetterExpired = new(true)
+		p.DeadLetterKeep = new(false)
+		p.DeadLetterKey = key
 	}
 	return fallback
 }

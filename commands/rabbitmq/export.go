@@ -39,7 +39,8 @@ func Warning(c spec.ChannelSpec) string {
 
 // ResourceOf describes a channel as a queue or an exchange.
 func ResourceOf(vhost, channel string, c spec.ChannelSpec) Resource {
-	a, d := cmp.Or(c.AMQP, &spec.AMQPSpec{}), DeclarationOf(vhost, channel, c)
+	a := cmp.Or(c.AMQP, &spec.AMQPSpec{})
+	d := DeclarationOf(vhost, channel, c)
 	r := Resource{Name: d.Name, VHost: vhost, Type: c.Type, Durable: cmp.Or(a.Durable, new(true)), Internal: a.Internal, AutoDelete: a.AutoDelete}
 	r.Arguments, _ = json.Marshal(d.Arguments) // cannot fail: the values were decoded from JSON
 	if !d.Exchange {

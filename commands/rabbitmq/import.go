@@ -70,7 +70,8 @@ func Import(data []byte, vhost string, current spec.Configuration) (spec.Configu
 	if c.Queues == nil && c.Exchanges == nil && c.Bindings == nil && c.Policies == nil && c.VHosts == nil && c.Users == nil && c.Permissions == nil {
 		return c.result, nil, errors.New("read the definitions: there are no queues, exchanges, bindings, policies, virtual hosts, users or permissions")
 	}
-	c.result.Channels, c.result.VHosts = map[string]spec.ChannelSpec{}, map[string]spec.VHostSpec{}
+	c.result.Channels = map[string]spec.ChannelSpec{}
+	c.result.VHosts = map[string]spec.VHostSpec{}
 	c.channelNameHolders.Add(current.Channels)
 	for _, l := range current.Links {
 		c.seenLinks[l.Name()] = true
@@ -151,7 +152,8 @@ func ExchangeType(declared string, arguments map[string]any) string {
 const delayedExchangeType = "x-delayed-message"
 
 func (c *converter) importExchange(e Resource) {
-	at, arguments := c.address(e.VHost, e.Name, true), ParseArguments(e.Arguments)
+	at := c.address(e.VHost, e.Name, true)
+	arguments := ParseArguments(e.Arguments)
 	of := ExchangeType(e.Type, arguments)
 	if of == "" {
 		c.warn("type "+e.Type+" has no equivalent, and neither have its bindings", at.warningLabel())
@@ -167,7 +169,8 @@ func (c *converter) importExchange(e Resource) {
 }
 
 func (c *converter) importQueue(q Resource) {
-	at, arguments := c.address(q.VHost, q.Name, false), map[string]any{}
+	at := c.address(q.VHost, q.Name, false)
+	arguments := map[string]any{}
 	maps.Copy(arguments, ParseArguments(q.Arguments))
 	if _, known := queueTypes[q.Type]; !known {
 		q.Type = ""
@@ -221,7 +224,8 @@ func (c *converter) addChannel(at Address, r Resource, arguments map[string]any)
 	if len(arguments) > 0 {
 		made.AMQP.Arguments, _ = json.Marshal(arguments) // cannot fail: the values were decoded from JSON
 	}
-	c.result.Channels[name], c.channelNameHolders[name] = made, Holder{at.VHost, at.Exchange, true}
+	c.result.Channels[name] = made
+	c.channelNameHolders[name] = Holder{at.VHost, at.Exchange, true}
 }
 
 // resolveFallbacks resolves the dead-letter or alternate exchange of each imported channel to a Leat channel name. Call it
@@ -269,9 +273,12 @@ func (c *converter) importBinding(b Binding) {
 		return
 	}
 	match = Keyed(match, c.channelNameHolders[source].VHost, b.RoutingKey)
-	match.Type, match.Mode = "", strings.TrimPrefix(match.Mode, catalog.AllHeaders) // omit default values
+	// Omit default values.
+	match.Type = ""
+	match.Mode = strings.TrimPrefix(match.Mode, catalog.AllHeaders)
 	if made := (spec.LinkSpec{Source: source, Target: target, Match: match}); !c.seenLinks[made.Name()] {
-		c.result.Links, c.seenLinks[made.Name()] = append(c.result.Links, made), true
+		c.result.Links = append(c.result.Links, made)
+		c.seenLinks[made.Name()] = true
 	}
 }
 

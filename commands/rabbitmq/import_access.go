@@ -31,7 +31,8 @@ func (c *converter) importVHosts() {
 // importSingleVHost imports the virtual host's own settings from an export of a single virtual host. If that host already
 // exists, it keeps its default queue type.
 func (c *converter) importSingleVHost() {
-	name, kind := c.targetVHost(""), c.VHostMetadata.DefaultQueueType
+	name := c.targetVHost("")
+	kind := c.VHostMetadata.DefaultQueueType
 	if _, declared := c.current.VHosts[name]; !declared && (kind == quorum || kind == stream) {
 		c.setDefaultQueueType(name, kind)
 	}
@@ -64,7 +65,8 @@ func (c *converter) warnAboutLimits(limits any, about string) {
 
 func (c *converter) importPolicies() {
 	for _, p := range c.Policies {
-		about, definition := warningLabel("policy", p.Name, p.VHost), ParseArguments(p.Definition)
+		about := warningLabel("policy", p.Name, p.VHost)
+		definition := ParseArguments(p.Definition)
 		for key, value := range definition {
 			if rule := policyEntryError(key, value); rule != "" {
 				c.warn(key+" was left out: "+rule, about)
@@ -88,7 +90,8 @@ func (c *converter) importUsers() {
 			continue
 		}
 		about := "user " + u.Name
-		users[u.Name], c.result.Users = spec.UserSettings{}, users
+		users[u.Name] = spec.UserSettings{}
+		c.result.Users = users
 		for tag := range strings.FieldsFuncSeq(fmt.Sprint(u.Tags), func(r rune) bool { return strings.ContainsRune("[], ", r) }) {
 			if tag == "administrator" { // map to Leat's admin role, since RabbitMQ administrators can grant themselves any right
 				users[u.Name] = spec.UserSettings{Role: catalog.RoleAdmin}
@@ -111,7 +114,8 @@ func (c *converter) importUsers() {
 }
 
 func (c *converter) importPermission(p PermissionDefinition) {
-	about, patterns := warningLabel("permission of", p.User, p.VHost), []string{p.Configure, p.Write, p.Read}
+	about := warningLabel("permission of", p.User, p.VHost)
+	patterns := []string{p.Configure, p.Write, p.Read}
 	for op := range patterns {
 		patterns[op] = c.excludeTopicRestricted(p, Operation(op), patterns[op], about)
 		if _, err := Compile(patterns[op]); err != nil {

@@ -98,9 +98,11 @@ func ParseArguments(text json.RawMessage) (arguments map[string]any) {
 // policyOf returns the policy that applies, or the zero value. As in RabbitMQ, a policy does not match a queue whose
 // type rejects one of its keys.
 func (v VHost) policyOf(at Address, kind string) policy {
-	classes, rejected := []string{"all", "queues", queueTypes[kind].applyTo}, queueTypes[kind].unsupportedPolicyKeys
+	classes := []string{"all", "queues", queueTypes[kind].applyTo}
+	rejected := queueTypes[kind].unsupportedPolicyKeys
 	if at.Exchange {
-		classes, rejected = []string{"all", "exchanges"}, nil
+		classes = []string{"all", "exchanges"}
+		rejected = nil
 	}
 	for _, p := range v.policies {
 		unfit := slices.ContainsFunc(rejected, func(key string) bool { return p.definition[key] != nil })

@@ -58,12 +58,14 @@ func QueueType(arguments map[string]any) string {
 // Inequivalent returns the first argument in which a declaration differs from the current one, or "". As in RabbitMQ,
 // arguments without a meaning for this type of queue or exchange are not compared.
 func Inequivalent(exchange bool, received, current map[string]any) string {
-	prefix, names := "", []string{alternateExchangeKey, delayedTypeKey}
+	prefix := ""
+	names := []string{alternateExchangeKey, delayedTypeKey}
 	if !exchange {
 		if QueueType(received) != QueueType(current) {
 			return queueTypeKey
 		}
-		prefix, names = "x-", queueTypes[QueueType(current)].comparedArguments
+		prefix = "x-"
+		names = queueTypes[QueueType(current)].comparedArguments
 	}
 	for _, name := range names {
 		if name = prefix + name; name != queueTypeKey && !reflect.DeepEqual(received[name], current[name]) {

@@ -92,7 +92,8 @@ func archiveLogWhile(ctx context.Context, m *layout.Manifest, from Source, dir s
 	}
 	since := m.Last()
 	if len(m.Files) == 0 { // new files already reflect all earlier erasures
-		since, m.Erased = sealed, sealed
+		since = sealed
+		m.Erased = sealed
 	}
 	goal.Sealed = sealed
 	if added, err = writer.Extend(ctx, m, from, dir, format, goal, progress); err != nil {

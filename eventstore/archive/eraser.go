@@ -82,7 +82,8 @@ func oldVersionsWarning(location string, versioned, certain bool) string {
 func (e *Eraser) Apply(ctx context.Context, plan *ErasurePlan, end eventstore.Position, reason string) (left Leftovers, err error) {
 	var others bool
 	err = e.guard.withLockedArchive(ctx, e.location, func(dir storage.Store, m *layout.Manifest) (err error) {
-		e.session.Manifest, e.session.Dir.Store = m, dir
+		e.session.Manifest = m
+		e.session.Dir.Store = dir
 		if e.guard.archiveClosed {
 			left, err = e.session.ApplyClosed(ctx, e.log, plan, reason)
 		} else {

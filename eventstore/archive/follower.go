@@ -101,11 +101,15 @@ func (f *Follower) Run(ctx context.Context) error {
 		_, err = f.runDueChecks(ctx, false)
 		return err
 	}
-	f.manifest, f.lastRunSucceeded, f.guard.matchedManifestDigest = layout.Manifest{}, false, ""
-	location, failure := dir.String(), err.Error()
+	f.manifest = layout.Manifest{}
+	f.lastRunSucceeded = false
+	f.guard.matchedManifestDigest = ""
+	location := dir.String()
+	failure := err.Error()
 	err = fmt.Errorf("archive to %s: %w", dir, err)
 	if f.previousLocation != "" {
-		location, failure = f.previousLocation, err.Error()
+		location = f.previousLocation
+		failure = err.Error()
 	}
 	if ctx.Err() == nil {
 		_, _ = f.pool.Exec(ctx, recordFailureSQL, location, failure) // the caller reports the error in any case
@@ -192,7 +196,8 @@ func (f *Follower) runLocked(ctx context.Context, dir storage.Store) (err error)
 		return err
 	}
 	_, err = f.pool.Exec(ctx, finishRunSQL, dir.String(), m.Last(), len(m.Files), m.Erased)
-	f.lastRunSucceeded, f.guard.matchedManifestDigest = err == nil, m.Digest()
+	f.lastRunSucceeded = err == nil
+	f.guard.matchedManifestDigest = m.Digest()
 	return eventstore.FromPg(err)
 }
 
@@ -220,7 +225,8 @@ func (f *Follower) reloadManifest(dir storage.Store) error {
 	} else if m.Version != f.manifest.Version { // another writer has taken over the manifest
 		return fmt.Errorf("%s %w", dir.Path(layout.ManifestName), storage.ErrChanged)
 	}
-	m.Writer, m.Folds = f.manifest.Writer, true
+	m.Writer = f.manifest.Writer
+	m.Folds = true
 	f.manifest = m
 	return nil
 }

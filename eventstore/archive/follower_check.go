@@ -158,7 +158,9 @@ func (f *Follower) checkKeptEventFiles(ctx context.Context, dir storage.Store, c
 		if len(wanted) == 0 || wanted[0].Lower > high {
 			continue
 		}
-		files, lows, highs = append(files, file), append(lows, low), append(highs, high)
+		files = append(files, file)
+		lows = append(lows, low)
+		highs = append(highs, high)
 		if size += file.Size; size >= maxKeptCheckBytes {
 			upTo = &high
 			break
@@ -214,7 +216,8 @@ func (f *Follower) recordDamagedFiles(ctx context.Context, inspected, damaged []
 // verifyFiles reads some files and the parts of the manifest that list them, and records their damage.
 func (f *Follower) verifyFiles(ctx context.Context, dir storage.Store, files []layout.File) (intact bool, err error) {
 	var names, damaged []string
-	m, checks := &f.checker.manifest, map[string]func(context.Context, storage.Store) (damage, err error){}
+	m := &f.checker.manifest
+	checks := map[string]func(context.Context, storage.Store) (damage, err error){}
 	for i := range files {
 		checks[files[i].Name] = files[i].Inspect
 	}

@@ -192,7 +192,8 @@ func (f *Follower) checkOwnerAndRegister(ctx context.Context, dir storage.Store)
 		return err
 	}
 	if !moving {
-		f.previousLocation, err = "", f.manifest.CheckEnd(archivedTo)
+		f.previousLocation = ""
+		err = f.manifest.CheckEnd(archivedTo)
 	} else if len(f.manifest.Files) == 0 && restored <= archivedTo && !f.formerArchiveTakenOver(ctx) { // probably a mistyped location
 		err = fmt.Errorf("there is no archive here, and the log already has one in %s: correct --archive, copy the archive here, "+
 			"or start a broker once with --archive off to give up the former one", f.previousLocation)

@@ -39,7 +39,8 @@ func (s *Subject) trackDelivery(e *wire.Event, sealed bool) {
 	if !isKeyedDelivery(e) {
 		return
 	}
-	c, id := &s.dequeues, dequeueIDOf(e)
+	c := &s.dequeues
+	id := dequeueIDOf(e)
 	c.recent[id] = append(c.recent[id], &editCandidate{position: e.Position, kind: eventstore.MessageDelivered, channel: e.Channel, uneditable: sealed})
 	if s.erasesDeliveryKey(e) {
 		for _, kept := range append(c.older[id], c.recent[id]...) {

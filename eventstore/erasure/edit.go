@@ -79,7 +79,8 @@ func (d *Edit) clearRoutingKeys(e *wire.Event, data map[string]any) {
 		}
 		listed[i] = keys[i]
 	}
-	e.RoutingKey, data["keys"] = nil, listed
+	e.RoutingKey = nil
+	data["keys"] = listed
 	if len(slices.Compact(keys)) == 1 {
 		e.RoutingKey = &keys[0]
 		delete(data, "keys")

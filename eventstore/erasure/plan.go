@@ -145,7 +145,9 @@ func (p *planner) addEditsUnlessSealed(e *editCandidate, field string, edits ...
 		id := fmt.Sprintf("%s %q %s %v %d", d.Op, d.Path, d.Value, d.Indexes, d.Size)
 		i, known := p.editIndex[id]
 		if !known {
-			i, p.editIndex[id], p.edits = len(p.edits), len(p.edits), append(p.edits, d)
+			i = len(p.edits)
+			p.editIndex[id] = len(p.edits)
+			p.edits = append(p.edits, d)
 		}
 		p.edits[i].Events = append(p.edits[i].Events, e.position)
 	}
@@ -306,13 +308,15 @@ func (s *Subject) eachProducerPath(e *editCandidate, visit func(channel string, 
 func (p *planner) exemptProducersOfUneditableEvent(e *editCandidate) {
 	p.eachProducerPath(e, func(channel string, path ...string) {
 		if k := (Key{channel, asText(valueAtPath(e.data, appendPath(path, "producer")...))}); e.uneditable && p.producersToErase[k] {
-			p.unerasableFields[fieldProducers], p.producersToErase[k] = true, false
+			p.unerasableFields[fieldProducers] = true
+			p.producersToErase[k] = false
 		}
 	})
 }
 
 func (p *planner) planProducerErasure(e *editCandidate, channel string, path []string) {
-	name, seq := asText(valueAtPath(e.data, appendPath(path, "producer")...)), asText(valueAtPath(e.data, appendPath(path, "seq")...))
+	name := asText(valueAtPath(e.data, appendPath(path, "producer")...))
+	seq := asText(valueAtPath(e.data, appendPath(path, "seq")...))
 	if alias := p.pseudonym(name); p.producersToErase[Key{channel, name}] && p.addEditsUnlessSealed(e, fieldProducers, newSetEdit(alias, appendPath(path, "producer")...)) {
 		p.renames[Rename{Table: "producers", Channel: channel, Old: name, New: alias}] = true
 	}

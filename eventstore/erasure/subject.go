@@ -83,7 +83,8 @@ func NewSubject(selection Selection) *Subject {
 func (s *Subject) Add(ids ...eventstore.MessageID) (added []eventstore.MessageID) {
 	for _, id := range ids {
 		if !s.erasingNowByOrigin[id] {
-			s.erasingNowByOrigin[id], added = true, append(added, id)
+			s.erasingNowByOrigin[id] = true
+			added = append(added, id)
 		}
 	}
 	return added
@@ -179,10 +180,12 @@ func (s *Subject) hasMessageInRange(ends [2]eventstore.MessageID) bool {
 }
 
 func (s *Subject) trackMessages(e *wire.Event, kept *editCandidate) {
-	kept.ids, kept.origins = slices.Clone(e.Messages), slices.Clone(e.Origins)
+	kept.ids = slices.Clone(e.Messages)
+	kept.origins = slices.Clone(e.Origins)
 	versions := valueAtPath(kept.data, "keyVersions")
 	if kept.kind == eventstore.MessagePublished {
-		kept.origins, versions = kept.ids, []any{valueAtPath(kept.data, "keyVersion")}
+		kept.origins = kept.ids
+		versions = []any{valueAtPath(kept.data, "keyVersion")}
 		kept.hasContentType = e.ContentType != "" && e.ContentType != wire.ContentJSON
 		if name := asText(valueAtPath(decodeJSON(e.Headers), scheduleHeader)); name != "" {
 			s.schedules.nameByMessage[e.Position] = name
@@ -231,7 +234,8 @@ func (s *Subject) Messages() []*Message {
 		if e.kind != eventstore.StreamIndexed {
 			continue
 		}
-		first, versions := asInteger(valueAtPath(e.data, "offset")), asList(valueAtPath(e.data, "keyVersions"))
+		first := asInteger(valueAtPath(e.data, "offset"))
+		versions := asList(valueAtPath(e.data, "keyVersions"))
 		for _, m := range all {
 			if i := m.Offset - first; m.Channel == e.channel && i >= 0 && i < int64(len(versions)) {
 				m.Version = asInteger(versions[i])

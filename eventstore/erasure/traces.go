@@ -84,7 +84,9 @@ func (s *Subject) addStateTraces(t *Traces, e *editCandidate) {
 // Traces returns the attributes by which to search for further relevant events. The result can grow with each call of
 // Learn.
 func (s *Subject) Traces() Traces {
-	t, keys, streams := Traces{Topics: topicReaderErrors}, map[string]bool{}, map[string]bool{}
+	t := Traces{Topics: topicReaderErrors}
+	keys := map[string]bool{}
+	streams := map[string]bool{}
 	if key := s.selection.RoutingKey; key != nil && *key != "" {
 		keys[*key] = true
 	} else if key != nil || s.selection.Headers != nil { // with no routing key to search for, all schedule events must be read
@@ -95,7 +97,9 @@ func (s *Subject) Traces() Traces {
 			keys[m.Key] = true
 		}
 		if m.Offset >= 0 && !streams[m.Channel] {
-			streams[m.Channel], t.Streams, t.Topics = true, append(t.Streams, m.Channel), t.Topics|topicPausedPoints
+			streams[m.Channel] = true
+			t.Streams = append(t.Streams, m.Channel)
+			t.Topics = t.Topics | topicPausedPoints
 		}
 	}
 	for key := range keys {

@@ -77,7 +77,8 @@ func ParseCheckpoint(signed string) (c Checkpoint, err error) {
 	if err != nil || len(root) != len(c.Root) {
 		return c, bad
 	}
-	c.Origin, c.Root = lines[0], domain.Digest(root)
+	c.Origin = lines[0]
+	c.Root = domain.Digest(root)
 	if c.Size, err = strconv.ParseInt(lines[1], 10, 62); err != nil || c.Size < 0 {
 		return c, bad
 	}

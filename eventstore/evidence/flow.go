@@ -88,7 +88,8 @@ func ProveFlow(own *Proof, others []domain.MessageID, prove func(id domain.Messa
 		if shown[id] {
 			continue
 		}
-		proof, err := own, error(nil)
+		proof := own
+		err := error(nil)
 		if i > 0 {
 			proof, err = prove(id, own.Since)
 		}
@@ -125,7 +126,8 @@ func (p *FlowProof) Verify(keys *Trusted, older *Checkpoint) (VerifiedFlow, erro
 		return VerifiedFlow{}, errors.New("the proof of a message is missing")
 	}
 	flow := VerifiedFlow{MessageID: p.Proofs[0].MessageID, Truncated: p.Truncated}
-	parts, shown := make([]flowFamily, len(p.Proofs)), map[domain.MessageID]bool{}
+	parts := make([]flowFamily, len(p.Proofs))
+	shown := map[domain.MessageID]bool{}
 	for i, proof := range p.Proofs {
 		v, err := proof.Verify(keys, older)
 		switch {
@@ -141,7 +143,8 @@ func (p *FlowProof) Verify(keys *Trusted, older *Checkpoint) (VerifiedFlow, erro
 			}
 		}
 		parts[i].collectMessageIDs(shown)
-		flow.Proofs, flow.Truncated = append(flow.Proofs, v), flow.Truncated || v.Truncated
+		flow.Proofs = append(flow.Proofs, v)
+		flow.Truncated = flow.Truncated || v.Truncated
 	}
 	var err error
 	if flow.Checkpoint, err = p.verifyLatestCheckpoint(keys, flow.Proofs); err != nil {
@@ -196,7 +199,8 @@ func newFlowFamily(proof *Proof, events []VerifiedEvent) flowFamily {
 	for i := range events {
 		all[i] = &events[i].Event
 	}
-	p, relatives := flowFamily{proof: proof, parents: map[domain.MessageID]domain.MessageID{}}, family.Of(proof.MessageID, all)
+	p := flowFamily{proof: proof, parents: map[domain.MessageID]domain.MessageID{}}
+	relatives := family.Of(proof.MessageID, all)
 	for i := range events {
 		switch e := &events[i]; e.Kind {
 		case "message.published":
@@ -226,7 +230,8 @@ func messageFromPublishEvent(e *VerifiedEvent) VerifiedMessage {
 		CausedBy []domain.MessageID `json:"causedBy"`
 	}
 	if json.Unmarshal(e.Data, &data) == nil {
-		m.Corrects, m.CausedBy = data.Corrects, data.CausedBy
+		m.Corrects = data.Corrects
+		m.CausedBy = data.CausedBy
 	}
 	m.Rewritten = slices.Contains(e.Erased, field)
 	return m

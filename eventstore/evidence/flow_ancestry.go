@@ -27,13 +27,16 @@ func checkDirectLineage(parts []flowFamily) (relatives int, missing []domain.Mes
 	if len(parts) == 0 {
 		return 0, nil
 	}
-	up, down, shown := messageGraph{}, messageGraph{}, map[domain.MessageID]bool{}
+	up := messageGraph{}
+	down := messageGraph{}
+	shown := map[domain.MessageID]bool{}
 	for _, p := range parts {
 		p.collectMessageIDs(shown)
 		for _, m := range p.messages {
 			for _, from := range append([]domain.MessageID{m.CopyOf, m.Corrects, p.parents[m.MessageID]}, m.CausedBy...) {
 				if from != 0 {
-					up[m.MessageID], down[from] = append(up[m.MessageID], from), append(down[from], m.MessageID)
+					up[m.MessageID] = append(up[m.MessageID], from)
+					down[from] = append(down[from], m.MessageID)
 				}
 			}
 		}
@@ -67,7 +70,8 @@ func (e messageGraph) reachable(id domain.MessageID) map[domain.MessageID]bool {
 	reached := map[domain.MessageID]bool{}
 	for next := []domain.MessageID{id}; len(next) > 0; next = next[1:] {
 		if !reached[next[0]] {
-			reached[next[0]], next = true, append(next, e[next[0]]...)
+			reached[next[0]] = true
+			next = append(next, e[next[0]]...)
 		}
 	}
 	return reached

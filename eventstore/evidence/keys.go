@@ -137,7 +137,8 @@ func Trust(keys ...string) (*Trusted, error) {
 			return nil, errors.New("a public key looks like NAME+8 hexadecimal digits+44 characters")
 		}
 		if !seen[key] {
-			list, seen[key] = append(list, verifier), true
+			list = append(list, verifier)
+			seen[key] = true
 		}
 	}
 	if len(list) == 0 {

@@ -184,7 +184,8 @@ func (e *ProofEvent) rebuildAndHash(records *tree.Segment) (v VerifiedEvent, err
 		if err := c.Check(); err != nil {
 			return v, err
 		}
-		commitments[c.Index], v.erasureClaims = c.Sealed, append(v.erasureClaims, c)
+		commitments[c.Index] = c.Sealed
+		v.erasureClaims = append(v.erasureClaims, c)
 	}
 	v.Leaf = tree.AppendLeaf(nil, &e.Event, &commitments)
 	return v, nil

@@ -41,9 +41,11 @@ func (p *Proof) recordedRewrites() (*tree.Segment, error) {
 // checkFamily verifies that each event concerns the message's family (its origin, copies and corrections), or records
 // the rewrite of such an event.
 func checkFamily(id domain.MessageID, events []VerifiedEvent) error {
-	all, rewritten := make([]*wire.Event, len(events)), map[domain.Position]bool{}
+	all := make([]*wire.Event, len(events))
+	rewritten := map[domain.Position]bool{}
 	for i := range events {
-		all[i], rewritten[events[i].Position] = &events[i].Event, len(events[i].erasureClaims) > 0
+		all[i] = &events[i].Event
+		rewritten[events[i].Position] = len(events[i].erasureClaims) > 0
 	}
 	relatives := family.Of(id, all)
 	for _, e := range all {

@@ -40,7 +40,8 @@ func parseShortTime(text string, zone *time.Location) (t time.Time, cause string
 	case m == nil, m[4] == "" && strings.HasPrefix(m[6], "-"):
 		return t, "it is neither RFC 3339 nor a short form of it"
 	}
-	layout, clock := "2006-1-2 ", m[4]+m[5]
+	layout := "2006-1-2 "
+	clock := m[4] + m[5]
 	if m[4] != "" {
 		layout += "15:04"
 	}

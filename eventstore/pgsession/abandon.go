@@ -42,7 +42,8 @@ func (c *Config) prepareToAbandon(ctx context.Context, conn *pgconn.PgConn, pins
 	if err != nil {
 		return err
 	}
-	conn.CustomData()[abandonKey], pins["client_connection_check_interval"] = true, connectionCheckInterval
+	conn.CustomData()[abandonKey] = true
+	pins["client_connection_check_interval"] = connectionCheckInterval
 	if waiting == 0 {
 		c.abandoned.Store(0)
 	}
@@ -50,7 +51,8 @@ func (c *Config) prepareToAbandon(ctx context.Context, conn *pgconn.PgConn, pins
 		c.stalled.Store(false)
 		return nil
 	}
-	pins["leat.stalled"], pins["default_transaction_read_only"] = "on", "on"
+	pins["leat.stalled"] = "on"
+	pins["default_transaction_read_only"] = "on"
 	if pooled { // the settings arrive when the transaction has already begun
 		pins["transaction_read_only"] = "on"
 	}

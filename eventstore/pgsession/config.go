@@ -70,7 +70,8 @@ func ParseStandby(url string) (*Config, error) {
 	if err != nil {
 		return nil, fmt.Errorf("parse database URL: %w", redact(err))
 	}
-	pool, conn := c.Pool, &c.Pool.ConnConfig.Config
+	pool := c.Pool
+	conn := &c.Pool.ConnConfig.Config
 	pool.MaxConns = max(pool.MaxConns, minPoolSize)
 	if !c.hasPoolSize {
 		pool.MaxConns = max(pool.MaxConns, defaultPoolSize)
@@ -133,7 +134,8 @@ func (c *Config) Connect(ctx context.Context, application string) (*pgx.Conn, er
 func (c *Config) connect(ctx context.Context, application string, timeout time.Duration) (*pgx.Conn, error) {
 	for {
 		config := c.Pool.ConnConfig.Copy()
-		config.RuntimeParams["application_name"], config.ConnectTimeout = application, timeout
+		config.RuntimeParams["application_name"] = application
+		config.ConnectTimeout = timeout
 		c.configureConnection(ctx, config)
 		if conn, err := pgx.ConnectConfig(ctx, config); !errors.Is(err, errPoolerDetected) {
 			return conn, err
@@ -146,7 +148,8 @@ func (c *Config) connect(ctx context.Context, application string, timeout time.D
 func (c *Config) Replication(application string) *pgconn.Config {
 	config := c.Pool.ConnConfig.Config.Copy()
 	c.rotateCredentials(context.Background(), config)
-	config.RuntimeParams["application_name"], config.RuntimeParams["replication"] = application, "database"
+	config.RuntimeParams["application_name"] = application
+	config.RuntimeParams["replication"] = "database"
 	config.AfterConnect = c.enforceSettingsHook(sessionDedicated)
 	return config
 }

@@ -41,7 +41,8 @@ func readCredentials(source string) (url string, _ *credentials, err error) {
 	}
 	read := &credentials{parsed: parsed, server: &tls.Config{}}
 	if all := tlsConfigs(parsed); len(all) > 0 {
-		read.server, read.client = all[0], loadClientCertificate(url)
+		read.server = all[0]
+		read.client = loadClientCertificate(url)
 	}
 	return url, read, nil
 }
@@ -62,7 +63,8 @@ func (c *Config) rotateCredentials(ctx context.Context, config *pgconn.Config) {
 // reloadCredentials adopts changed credentials once the server has accepted them in a trial connection. A file may be
 // half written, or may have a password that the server does not know yet.
 func (c *Config) reloadCredentials(ctx context.Context, config *pgconn.Config) (changed bool, err error) {
-	last, initial := c.currentCredentials.Load(), c.initialCredentials.parsed
+	last := c.currentCredentials.Load()
+	initial := c.initialCredentials.parsed
 	_, read, err := readCredentials(c.source)
 	switch {
 	case err != nil:
@@ -73,7 +75,8 @@ func (c *Config) reloadCredentials(ctx context.Context, config *pgconn.Config) (
 		return false, nil
 	}
 	trial := config.Copy()
-	trial.AfterConnect, trial.ValidateConnect = nil, nil
+	trial.AfterConnect = nil
+	trial.ValidateConnect = nil
 	read.applyTo(trial, c.initialCredentials)
 	preferEndpoint(trial, c.primaryTrackerFor(config).lastAddress().endpoint)
 	conn, err := pgconn.ConnectConfig(ctx, trial)

@@ -21,7 +21,8 @@ const (
 //   - A host that dies silently is detected within seconds rather than minutes.
 //   - A session is closed if it can no longer write, or if a commit was not replicated as required.
 func Survive(config *pgconn.Config) {
-	config.OnPgError, config.OnNotice = isReusable, closeIfUnreplicated
+	config.OnPgError = isReusable
+	config.OnNotice = closeIfUnreplicated
 	if config.ConnectTimeout == 0 {
 		config.ConnectTimeout = defaultConnectTimeout
 	}

@@ -109,7 +109,9 @@ func (p libpqParameters) applyHostAddresses(config *pgconn.Config) error {
 	if list == "" {
 		return nil
 	}
-	addresses, hosts, byHost := strings.Split(list, ","), endpoints(config), map[string][]string{}
+	addresses := strings.Split(list, ",")
+	hosts := endpoints(config)
+	byHost := map[string][]string{}
 	for i, address := range addresses {
 		if len(addresses) != len(hosts) || strings.HasPrefix(hosts[i].host, "/") || net.ParseIP(address) == nil {
 			return errors.New("hostaddr must have one IP address for each host name")

@@ -86,7 +86,8 @@ func (c *Config) Fit(ctx context.Context) (*Limit, error) {
 		return nil, nil
 	}
 	c.Pool.MaxConns = max(room, minPoolSize)
-	c.Pool.MinConns, c.Pool.MinIdleConns = min(c.Pool.MinConns, c.Pool.MaxConns), min(c.Pool.MinIdleConns, c.Pool.MaxConns)
+	c.Pool.MinConns = min(c.Pool.MinConns, c.Pool.MaxConns)
+	c.Pool.MinIdleConns = min(c.Pool.MinIdleConns, c.Pool.MaxConns)
 	return &limit, nil
 }
 

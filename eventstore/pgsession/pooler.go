@@ -69,7 +69,8 @@ func (w *preambleInjector) Write(request []byte) (int, error) {
 	if !w.idle.Swap(false) {
 		return w.w.Write(request)
 	}
-	p, out := w.preamble.Load(), request
+	p := w.preamble.Load()
+	out := request
 	switch kind := request[0]; {
 	case kind == 'Q' && !vacuumPattern.Match(request[headerSize:]): // a Query message (simple protocol)
 		out = slices.Concat(request[:headerSize], []byte(p.simpleQuery), request[headerSize:])

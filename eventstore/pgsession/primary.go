@@ -67,7 +67,8 @@ type trackedConn struct {
 func (c *Config) followPrimary(config *pgconn.Config) (l *trackedConn, established func(*pgconn.PgConn, serverSession)) {
 	alive, sever := context.WithCancel(context.Background())
 	l = &trackedConn{began: time.Now(), closeSockets: sever}
-	known, hosts := c.primaryTrackerFor(config), endpoints(config)
+	known := c.primaryTrackerFor(config)
+	hosts := endpoints(config)
 	if c.balancesHosts {
 		preferEndpoint(config, hosts[rand.IntN(len(hosts))])
 	}
@@ -77,7 +78,9 @@ func (c *Config) followPrimary(config *pgconn.Config) (l *trackedConn, establish
 		preferEndpoint(config, last.endpoint)
 	}
 	resolved := map[string][]string{}
-	lookup, dial, timeout := config.LookupFunc, config.DialFunc, config.ConnectTimeout
+	lookup := config.LookupFunc
+	dial := config.DialFunc
+	timeout := config.ConnectTimeout
 	config.LookupFunc = func(ctx context.Context, host string) ([]string, error) {
 		ctx, cancel := context.WithTimeout(ctx, max(timeout, defaultConnectTimeout)) // limit each DNS lookup, because pgx resolves all hosts before it tries any
 		defer cancel()
@@ -108,7 +111,8 @@ func (c *Config) followPrimary(config *pgconn.Config) (l *trackedConn, establish
 		return conn, err
 	}
 	return l, func(conn *pgconn.PgConn, s serverSession) {
-		l.session, l.closed = s, conn.CleanupDone()
+		l.session = s
+		l.closed = conn.CleanupDone()
 		l.established.Store(true)
 		if !s.onStandby {
 			known.noteConnected(l)
@@ -150,7 +154,8 @@ func (p *primaryTracker) noteConnected(l *trackedConn) {
 		if l.began.Before(p.firstReachedAt) {
 			return // this connection began before the last failover, so its server may be the old primary
 		}
-		p.serverStartTime, p.firstReachedAt = l.session.serverStartTime, time.Now()
+		p.serverStartTime = l.session.serverStartTime
+		p.firstReachedAt = time.Now()
 	}
 	p.address = l.address
 	for _, old := range p.conns {
@@ -182,7 +187,10 @@ func serverAddressOf(address string, hosts []endpoint, resolved map[string][]str
 func preferEndpoint(config *pgconn.Config, first endpoint) {
 	all := append([]*pgconn.FallbackConfig{{Host: config.Host, Port: config.Port, TLSConfig: config.TLSConfig}}, config.Fallbacks...)
 	all = moveToFront(all, func(f *pgconn.FallbackConfig) bool { return first == endpoint{f.Host, f.Port} })
-	config.Host, config.Port, config.TLSConfig, config.Fallbacks = all[0].Host, all[0].Port, all[0].TLSConfig, all[1:]
+	config.Host = all[0].Host
+	config.Port = all[0].Port
+	config.TLSConfig = all[0].TLSConfig
+	config.Fallbacks = all[1:]
 }
 
 // moveToFront returns a copy of a list that begins with the chosen items, and otherwise keeps their order.

@@ -35,7 +35,8 @@ const (
 func (c *Config) detectLostRequests(config *pgconn.Config, pooled bool) {
 	var wire *livenessWatcher
 	link, established := c.followPrimary(config)
-	build, pin := config.BuildFrontend, config.AfterConnect
+	build := config.BuildFrontend
+	pin := config.AfterConnect
 	config.BuildFrontend = func(r io.Reader, w io.Writer) *pgproto3.Frontend {
 		wire = &livenessWatcher{r: r, w: w, config: c, tracked: link}
 		wire.checking.Store(true) // suppress liveness checks while connecting, when the connect timeout applies
@@ -102,7 +103,8 @@ func (w *livenessWatcher) Read(into []byte) (int, error) {
 // trackProtocol scans bytes from the server for PostgreSQL message headers, to track the connection's protocol state.
 func (w *livenessWatcher) trackProtocol(data []byte) {
 	for len(data) > w.unreadBytes {
-		data, w.unreadBytes = data[w.unreadBytes:], 0
+		data = data[w.unreadBytes:]
+		w.unreadBytes = 0
 		n := min(len(data), headerSize-len(w.partialHeader))
 		head := data[:n]
 		data = data[n:]

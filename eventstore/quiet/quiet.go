@@ -44,7 +44,8 @@ func (s *Scan) Due(ctx context.Context, pool *pgxpool.Pool, items int) bool {
 	if still && time.Since(s.lastScanStart) < maxScanInterval {
 		return false
 	}
-	s.scannedTo, s.lastScanStart = settled, time.Now()
+	s.scannedTo = settled
+	s.lastScanStart = time.Now()
 	return true
 }
 

@@ -30,16 +30,22 @@ func (s PointSettings) Name() string { return fmt.Sprintf("%s %q", s.Stream, s.P
 
 // Complete fills in the defaults of the filter and of the failure policy.
 func (s PointSettings) Complete() PointSettings {
-	match, retry, usual := *cmp.Or(s.Match, &Match{}), *cmp.Or(s.Retry, &RetryPatch{}), defaultPointRetry
+	match := *cmp.Or(s.Match, &Match{})
+	retry := *cmp.Or(s.Retry, &RetryPatch{})
+	usual := defaultPointRetry
 	switch {
 	case match.Headers != nil && string(match.Headers) != "null":
-		match.Type, match.Mode = cmp.Or(match.Type, "headers"), cmp.Or(match.Mode, "all")
+		match.Type = cmp.Or(match.Type, "headers")
+		match.Mode = cmp.Or(match.Mode, "all")
 	case match.Pattern != nil:
-		match.Type, match.Headers = cmp.Or(match.Type, "topic"), nil
+		match.Type = cmp.Or(match.Type, "topic")
+		match.Headers = nil
 	default:
-		match.Type, match.Headers = cmp.Or(match.Type, "all"), nil
+		match.Type = cmp.Or(match.Type, "all")
+		match.Headers = nil
 	}
-	s.Match, s.MaxAttempts = &match, cmp.Or(s.MaxAttempts, defaultPointAttempts)
+	s.Match = &match
+	s.MaxAttempts = cmp.Or(s.MaxAttempts, defaultPointAttempts)
 	s.Retry = &RetryPatch{
 		Strategy: cmp.Or(retry.Strategy, &usual.Strategy), Jitter: cmp.Or(retry.Jitter, &usual.Jitter),
 		BaseDelay: cmp.Or(retry.BaseDelay, &usual.BaseDelay), MaxDelay: cmp.Or(retry.MaxDelay, &usual.MaxDelay),

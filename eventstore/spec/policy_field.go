@@ -37,9 +37,11 @@ var (
 
 func policyFields(t reflect.Type, group PolicyField) (fields []PolicyField) {
 	for field := range t.Fields() {
-		f, tag := group, field.Tag.Get
+		f := group
+		tag := field.Tag.Get
 		name, _, _ := strings.Cut(tag("json"), ",")
-		f.Path, f.Index = strings.TrimPrefix(group.Path+"."+name, "."), slices.Concat(group.Index, field.Index)
+		f.Path = strings.TrimPrefix(group.Path+"."+name, ".")
+		f.Index = slices.Concat(group.Index, field.Index)
 		f.Topic = cmp.Or(tag("topic"), group.Topic)
 		if tag("for") != "" {
 			f.For = strings.Split(tag("for"), ",")
@@ -51,7 +53,8 @@ func policyFields(t reflect.Type, group PolicyField) (fields []PolicyField) {
 		f.Column = cmp.Or(tag("column"), strings.ToLower(wordStartPattern.ReplaceAllString(f.Path, "_$1")))
 		f.Flag = cmp.Or(tag("flag"), strings.ReplaceAll(f.Column, "_", "-"))
 		f.Min, f.Max, _ = strings.Cut(cmp.Or(tag("range"), tag("minimum")+","+tag("maximum")), ",")
-		f.Enum, f.Rule = strings.Fields(strings.ReplaceAll(tag("enum"), ",", " ")), tag("rule")
+		f.Enum = strings.Fields(strings.ReplaceAll(tag("enum"), ",", " "))
+		f.Rule = tag("rule")
 		f.Doc, f.Default = splitDefault(tag("doc"))
 		fields = append(fields, f)
 	}

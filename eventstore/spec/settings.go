@@ -100,7 +100,8 @@ func formatJSONBNumber(token string) string {
 // Settings returns all settings of the schedule. JSON that differs only in its formatting is equal.
 func (s ScheduleSpec) Settings() Settings {
 	if s.PayloadBase64 != nil && sameJSON(s.Payload, s.PayloadBase64) { // both are set if copied from an API response; only the exact bytes are stored
-		s.Payload, s.ContentType = nil, cmp.Or(s.ContentType, ContentJSON)
+		s.Payload = nil
+		s.ContentType = cmp.Or(s.ContentType, ContentJSON)
 	}
 	if s.PayloadBase64 != nil {
 		s.ContentType = cmp.Or(s.ContentType, ContentBytes)
@@ -108,13 +109,18 @@ func (s ScheduleSpec) Settings() Settings {
 	if s.Payload == nil && wire.NewContent(s.PayloadBase64, ContentJSON, nil).Payload != nil { // the database does not record whether Payload or PayloadBase64 was used
 		s.Payload, s.PayloadBase64 = s.PayloadBase64, nil
 	}
-	payload, headers := canonicalJSON(s.Payload), canonicalJSON(s.Headers)
+	payload := canonicalJSON(s.Payload)
+	headers := canonicalJSON(s.Headers)
 	if headers == "null" || headers == "{}" {
 		headers = ""
 	}
-	s.Zone, s.ContentType, s.Payload, s.Headers = cmp.Or(s.Zone, "UTC"), cmp.Or(s.ContentType, ContentJSON), nil, nil
+	s.Zone = cmp.Or(s.Zone, "UTC")
+	s.ContentType = cmp.Or(s.ContentType, ContentJSON)
+	s.Payload = nil
+	s.Headers = nil
 	all := SettingsOf(s)
-	all["payload"], all["headers"] = payload, headers
+	all["payload"] = payload
+	all["headers"] = headers
 	return all
 }
 
@@ -129,7 +135,8 @@ func (s LinkSpec) Settings() Settings {
 
 // Name identifies the link by its channels and its match, whose type must be set.
 func (s LinkSpec) Name() string {
-	m, name := s.Match, s.Source+" -> "+s.Target
+	m := s.Match
+	name := s.Source + " -> " + s.Target
 	if m.Type != "all" {
 		name += " " + m.Type
 	}

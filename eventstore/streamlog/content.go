@@ -70,7 +70,8 @@ func (b *pageBuilder) fetchContent(ctx context.Context, conn *pgx.Conn) error {
 	origins := make([]int64, len(b.pendingCopies))
 	overlays := make([]*string, len(b.pendingCopies))
 	for i, c := range b.pendingCopies {
-		origins[i], overlays[i] = int64(b.page.Messages[c.index].OriginMessageID), c.headerOverlay
+		origins[i] = int64(b.page.Messages[c.index].OriginMessageID)
+		overlays[i] = c.headerOverlay
 	}
 	sql, args := contentSQL, []any{origins, overlays, b.maxBytes}
 	if low, high := slices.Min(origins), slices.Max(origins); len(origins) >= minRangeScanMessages && high-low < rangeScanSpanFactor*int64(len(origins)) {

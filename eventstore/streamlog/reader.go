@@ -47,7 +47,8 @@ type Cursor struct {
 // message's event without a search. A copy is ignored, because its event may contain further messages.
 func (c *Cursor) After(m *eventstore.StreamMessage) {
 	if m != nil && m.Offset == c.Next-1 && m.MessageID == m.OriginMessageID {
-		c.minRowOffset, c.minRowPosition = c.Next, eventstore.Position(m.MessageID)+1
+		c.minRowOffset = c.Next
+		c.minRowPosition = eventstore.Position(m.MessageID) + 1
 	}
 }
 
@@ -88,7 +89,8 @@ func (c *Cursor) Read(ctx context.Context, conn *pgx.Conn, below eventstore.Offs
 	if err != nil || !found.found {
 		return Page{}, err
 	}
-	c.minRowOffset, c.minRowPosition = found.offset, found.position
+	c.minRowOffset = found.offset
+	c.minRowPosition = found.position
 	return readSpan(ctx, conn, c, below, bytes)
 }
 
@@ -310,7 +312,8 @@ func (b *pageBuilder) addRow() error {
 		m.CausedBy, r.causes = r.causes, nil
 		m.Payload = append(make([]byte, 0, len(r.payload)), r.payload...)
 		b.page.Bytes += m.Size()
-		b.cursor.minRowOffset, b.cursor.minRowPosition = b.cursor.Next, r.position+1
+		b.cursor.minRowOffset = b.cursor.Next
+		b.cursor.minRowPosition = r.position + 1
 	}
 	return nil // skip a row before the cursor, or one that would leave a gap in the offsets
 }
@@ -345,7 +348,8 @@ func (b *pageBuilder) addCopiedMessages() error {
 			m.RoutingKey = keys[i]
 		}
 		b.pendingCopies = append(b.pendingCopies, pendingCopy{index: len(b.page.Messages) - 1, headerOverlay: overlay})
-		b.cursor.minRowOffset, b.cursor.minRowPosition = r.offset, r.position
+		b.cursor.minRowOffset = r.offset
+		b.cursor.minRowPosition = r.position
 	}
 	return nil
 }
@@ -357,7 +361,9 @@ func (b *pageBuilder) appendMessage(offset eventstore.Offset, id eventstore.Mess
 	}
 	m := &b.slab[0]
 	b.slab = b.slab[1:]
-	m.Offset, m.MessageID, m.PublishedAt = offset, id, b.row.at
+	m.Offset = offset
+	m.MessageID = id
+	m.PublishedAt = b.row.at
 	if b.row.keyVersions != nil {
 		m.Version = b.row.keyVersions[offset-b.row.offset]
 	}
@@ -370,7 +376,8 @@ func (b *pageBuilder) appendMessage(offset eventstore.Offset, id eventstore.Mess
 func (b *pageBuilder) truncateAt(index int) {
 	cut := b.page.Messages[index]
 	b.page.Messages = b.page.Messages[:index:index]
-	b.cursor.Next, b.cursor.minRowPosition = cut.Offset, 0
+	b.cursor.Next = cut.Offset
+	b.cursor.minRowPosition = 0
 	if index > 0 {
 		b.cursor.After(b.page.Messages[index-1])
 	}

@@ -42,7 +42,8 @@ func (t *Task) Report(err error) {
 	t.consecutiveFailures++
 	quiet := time.Since(t.loggedAt)
 	if t.consecutiveFailures == 1 || quiet >= sameErrorLogInterval || quiet >= changedErrorLogInterval && err.Error() != t.lastLoggedError {
-		t.lastLoggedError, t.loggedAt = err.Error(), time.Now()
+		t.lastLoggedError = err.Error()
+		t.loggedAt = time.Now()
 		logger.Warn("a maintenance task fails, and is retried", "task", t.Name, "error", err, "failed", t.consecutiveFailures)
 	}
 }
@@ -63,7 +64,8 @@ func (t *Task) Repeat(ctx context.Context, step func(context.Context) (pause tim
 		}
 		wake := t.Wake
 		if err != nil {
-			backoff, wake = t.Backoff.Next(backoff), nil
+			backoff = t.Backoff.Next(backoff)
+			wake = nil
 		}
 		select {
 		case <-ctx.Done():

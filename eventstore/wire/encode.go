@@ -24,7 +24,8 @@ func Append(b []byte, v any) ([]byte, error) {
 	if err := json.MarshalWrite(&e.text, v, e.options); err != nil {
 		return nil, err
 	}
-	text, begin := e.text.Bytes(), 0
+	text := e.text.Bytes()
+	begin := 0
 	for _, r := range e.raws {
 		b = append(append(b, text[begin:r.placeholderOffset]...), r.value...)
 		begin = r.placeholderOffset + len("null")

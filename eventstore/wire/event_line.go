@@ -16,7 +16,8 @@ import (
 func (e Event) AppendLine(b []byte) []byte {
 	if bytes.IndexByte(e.Payload, '\n') >= 0 || bytes.IndexByte(e.Payload, '\r') >= 0 {
 		payload := []byte(e.Payload)
-		e.Payload, e.PayloadBase64 = nil, &payload
+		e.Payload = nil
+		e.PayloadBase64 = &payload
 	}
 	b = appendNumber(b, `{"position":`, &e.Position)
 	b = appendTime(b, `,"at":`, &e.At)
@@ -66,7 +67,8 @@ func appendNumbers[T ~int64](b []byte, prefix string, list []T) []byte {
 		return b
 	}
 	for i := range list {
-		b, prefix = appendNumber(b, prefix, &list[i]), ","
+		b = appendNumber(b, prefix, &list[i])
+		prefix = ","
 	}
 	return append(b, ']')
 }

@@ -285,7 +285,8 @@ func connect(ctx context.Context, admin *pgxpool.Pool, database string) (*pgxpoo
 		query := address.Query()
 		query.Del("user")
 		query.Del("password")
-		address.User, address.RawQuery = url.UserPassword(hostedOwnerRole, hostedOwnerRole), query.Encode()
+		address.User = url.UserPassword(hostedOwnerRole, hostedOwnerRole)
+		address.RawQuery = query.Encode()
 	}
 	return openPool(ctx, address.String())
 }
@@ -296,7 +297,9 @@ func openPool(ctx context.Context, address string) (*pgxpool.Pool, error) {
 		return nil, err
 	}
 	config.MaxConns = 10
-	config.ConnConfig.ConnectTimeout, config.PingTimeout = defaultTimeout, defaultTimeout // long timeouts, so that a busy machine is not mistaken for a dead server
+	// Long timeouts, so that a busy machine is not mistaken for a dead server.
+	config.ConnConfig.ConnectTimeout = defaultTimeout
+	config.PingTimeout = defaultTimeout
 	return pgxpool.NewWithConfig(ctx, config)
 }
 

@@ -95,7 +95,8 @@ func (p *Proxy) takeActiveConns() []*proxiedConn {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	taken := p.activeConns
-	p.activeConns, p.brokenConns = nil, append(p.brokenConns, taken...)
+	p.activeConns = nil
+	p.brokenConns = append(p.brokenConns, taken...)
 	return taken
 }
 

@@ -55,7 +55,10 @@ func (k *sessionKeeper) serve(ctx context.Context, listener *net.UnixListener) {
 		clients.Go(func() {
 			defer client.Close()
 			// A Terminate that the client has already sent can still be read, so its session is kept.
-			defer context.AfterFunc(ctx, func() { _, _ = client.CloseRead(), client.CloseWrite() })()
+			defer context.AfterFunc(ctx, func() {
+				_ = client.CloseRead()
+				_ = client.CloseWrite()
+			})()
 			_ = k.serveClient(client) // the client sees a closed connection, as it would without the keeper
 		})
 	}
@@ -210,7 +213,8 @@ func (s *session) relay(client net.Conn, keep bool) (kept bool) {
 			})
 			return true
 		})
-		_, _ = client.Close(), s.SetWriteDeadline(time.Now()) // a server whose responses nobody reads stops reading too
+		_ = client.Close()
+		_ = s.SetWriteDeadline(time.Now()) // a server whose responses nobody reads stops reading too
 	})
 	forward(client, s, func(chunk []byte) bool {
 		kept = keep && bytes.Equal(chunk, terminate) && requests.between() && synced && unanswered.Load() == 0
@@ -221,7 +225,8 @@ func (s *session) relay(client net.Conn, keep bool) (kept bool) {
 		})
 		return !kept
 	})
-	_, _ = client.Close(), s.SetReadDeadline(time.Now()) // ends the responder
+	_ = client.Close()
+	_ = s.SetReadDeadline(time.Now()) // ends the responder
 	responder.Wait()
 	return kept && responses.between() && s.SetDeadline(time.Time{}) == nil
 }
@@ -250,14 +255,17 @@ type messageScanner struct {
 func (m *messageScanner) scan(chunk []byte, found func(kind byte)) {
 	for len(chunk) > 0 {
 		if n := min(m.left, len(chunk)); n > 0 {
-			m.left, chunk = m.left-n, chunk[n:]
+			m.left = m.left - n
+			chunk = chunk[n:]
 			continue
 		}
 		n := min(5-len(m.header), len(chunk))
-		m.header, chunk = append(m.header, chunk[:n]...), chunk[n:]
+		m.header = append(m.header, chunk[:n]...)
+		chunk = chunk[n:]
 		if len(m.header) == 5 {
 			found(m.header[0])
-			m.header, m.left = m.header[:0], int(binary.BigEndian.Uint32(m.header[1:]))-4
+			m.left = int(binary.BigEndian.Uint32(m.header[1:])) - 4
+			m.header = m.header[:0]
 		}
 	}
 }

@@ -17,7 +17,8 @@ var hbaTrustRulePattern = regexp.MustCompile(`(?m)^(host[ \t]+(?:all|replication
 // adoptExternalCluster secures and configures a cluster that Leat did not initialize. pg_upgrade leaves one, because it copies no
 // configuration files.
 func (c *cluster) adoptExternalCluster(log *slog.Logger) error {
-	confFile, hbaFile := filepath.Join(c.pgdata, "postgresql.conf"), filepath.Join(c.pgdata, "pg_hba.conf")
+	confFile := filepath.Join(c.pgdata, "postgresql.conf")
+	hbaFile := filepath.Join(c.pgdata, "pg_hba.conf")
 	conf, err := os.ReadFile(confFile)
 	if err != nil {
 		return err

@@ -102,6 +102,7 @@ func scramVerifier(password string) (string, error) {
 		mac.Write([]byte(name))
 		return mac.Sum(nil)
 	}
-	storedKey, encode := sha256.Sum256(key("Client Key")), base64.StdEncoding.EncodeToString
+	storedKey := sha256.Sum256(key("Client Key"))
+	encode := base64.StdEncoding.EncodeToString
 	return fmt.Sprintf("SCRAM-SHA-256$%d:%s$%s:%s", iterations, encode(salt), encode(storedKey[:]), encode(key("Server Key"))), nil
 }

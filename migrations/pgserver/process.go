@@ -144,7 +144,9 @@ func (t *logTail) clear() {
 func (t *logTail) forwardToLogger(from io.Reader, log *slog.Logger) {
 	lines := bufio.NewReaderSize(from, 8192)
 	// Until the server is ready, every line is kept: the reason for a failed start may have the severity LOG, or none.
-	level, keep, starting := slog.LevelDebug, true, true
+	level := slog.LevelDebug
+	keep := true
+	starting := true
 	for {
 		// ReadLine splits a line that is longer than the buffer.
 		text, _, err := lines.ReadLine()
@@ -157,7 +159,8 @@ func (t *logTail) forwardToLogger(from io.Reader, log *slog.Logger) {
 			t.clear()
 		}
 		if s, ok := severityOf(line); ok {
-			level, keep = s.level, (s.keepInTail || starting) && !strings.HasPrefix(line, notReadyPrefix)
+			level = s.level
+			keep = (s.keepInTail || starting) && !strings.HasPrefix(line, notReadyPrefix)
 		}
 		if keep || strings.Contains(line, diskFullMessage) { // keep a disk-full line, because later lines may only report a failed checkpoint
 			t.add(line)

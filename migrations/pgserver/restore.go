@@ -175,7 +175,8 @@ func (s *Server) load(ctx context.Context, dump string, input io.Reader) error {
 
 func (s *Server) runPgRestore(ctx context.Context, dump string, input io.Reader, args ...string) ([]byte, error) {
 	cmd := exec.CommandContext(ctx, s.bin.path("pg_restore"), args...)
-	cmd.Env, cmd.Stdin = serverEnv(), input
+	cmd.Env = serverEnv()
+	cmd.Stdin = input
 	if input == nil {
 		cmd.Args = append(cmd.Args, "--", dump)
 	}

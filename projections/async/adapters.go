@@ -97,9 +97,11 @@ left join lateral (
 // SelectQuery locks the checkpoints, and chooses the range after them.
 func (s schemaAdapter) SelectQuery(wsql.SelectQueryParams) (wsql.Query, error) {
 	r := s.runner
-	names, versions := make([]string, len(r.Projections)), make([]int, len(r.Projections))
+	names := make([]string, len(r.Projections))
+	versions := make([]int, len(r.Projections))
 	for i, p := range r.Projections {
-		names[i], versions[i] = p.Name(), p.Version()
+		names[i] = p.Name()
+		versions[i] = p.Version()
 	}
 	return wsql.Query{Query: nextBatchSQL, Args: []any{names, versions, r.generationState, r.batchSize}}, nil
 }
@@ -165,7 +167,9 @@ func (b *batch) checkpointArgs() []any {
 		done        []eventstore.Position
 	)
 	for _, t := range b.targets {
-		names, generations, done = append(names, t.Name()), append(generations, t.generation), append(done, t.appliedTo)
+		names = append(names, t.Name())
+		generations = append(generations, t.generation)
+		done = append(done, t.appliedTo)
 	}
 	return []any{names, generations, done}
 }

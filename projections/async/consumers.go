@@ -57,12 +57,20 @@ func (Consumers) Apply(ctx context.Context, tx pgx.Tx, r Range) error {
 		return err
 	}
 	n := len(log.otherEvents)
-	channels, actors, ats := make([]int32, n), make([]string, n), make([]time.Time, n)
-	kinds, reasons, messages := make([]string, n), make([]string, n), make([]int64, n)
+	channels := make([]int32, n)
+	actors := make([]string, n)
+	ats := make([]time.Time, n)
+	kinds := make([]string, n)
+	reasons := make([]string, n)
+	messages := make([]int64, n)
 	for i := range log.otherEvents {
 		h := &log.otherEvents[i]
-		channels[i], actors[i], ats[i] = int32(h.Channel), h.Actor, h.At
-		kinds[i], reasons[i], messages[i] = string(h.Kind), h.Reason, int64(h.Named)
+		channels[i] = int32(h.Channel)
+		actors[i] = h.Actor
+		ats[i] = h.At
+		kinds[i] = string(h.Kind)
+		reasons[i] = h.Reason
+		messages[i] = int64(h.Named)
 	}
 	_, err = tx.Exec(ctx, applyConsumerActivitySQL, r.Generation, channels, actors, ats, kinds, reasons, messages)
 	return err

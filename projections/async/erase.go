@@ -72,7 +72,9 @@ func columnArraysOf(rows []failingKeyID) []any {
 		keys, reasons []string
 	)
 	for _, r := range rows {
-		channels, keys, reasons = append(channels, r.Channel), append(keys, r.Key), append(reasons, r.Reason)
+		channels = append(channels, r.Channel)
+		keys = append(keys, r.Key)
+		reasons = append(reasons, r.Reason)
 	}
 	return []any{channels, keys, reasons}
 }

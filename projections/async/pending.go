@@ -65,7 +65,8 @@ func (p pendingBlocks) put(m *minuteStats, channel eventstore.ChannelID, id int6
 // dead-lettered after expiring.
 func (p pendingBlocks) setDead(m *minuteStats, channel eventstore.ChannelID, id int64, dead bool) {
 	e := p[blockKeyOf(channel, id)].entries[id]
-	e.dead, e.leasedAtMicros = dead, 0
+	e.dead = dead
+	e.leasedAtMicros = 0
 	p.put(m, channel, id, e)
 }
 
@@ -93,7 +94,8 @@ func (p pendingBlocks) recordDelivery(channel eventstore.ChannelID, id, now int6
 		return 0, false
 	}
 	first = !e.delivered && e.waitStartMicros > 0
-	e.delivered, e.leasedAtMicros = true, now
+	e.delivered = true
+	e.leasedAtMicros = now
 	b.entries[id] = e
 	b.changed = true
 	return e.waitStartMicros, first
@@ -149,7 +151,9 @@ const hasLeasedAtFlag = idsPerBlock << 2
 // Most neighbours were published at the same time, so a waiting message takes two or three bytes.
 func (b *pendingBlock) encode(number int64) []byte {
 	data := make([]byte, 0, 3*len(b.entries)+16)
-	id, at, leased := number*idsPerBlock, int64(0), int64(0)
+	id := number * idsPerBlock
+	at := int64(0)
+	leased := int64(0)
 	for _, next := range slices.Sorted(maps.Keys(b.entries)) {
 		e := b.entries[next]
 		distance := uint64(next-id) << 2
@@ -165,9 +169,11 @@ func (b *pendingBlock) encode(number int64) []byte {
 		data = binary.AppendUvarint(data, distance)
 		data = binary.AppendVarint(data, e.waitStartMicros-at)
 		if e.leasedAtMicros != 0 {
-			data, leased = binary.AppendVarint(data, e.leasedAtMicros-leased), e.leasedAtMicros
+			data = binary.AppendVarint(data, e.leasedAtMicros-leased)
+			leased = e.leasedAtMicros
 		}
-		id, at = next, e.waitStartMicros
+		id = next
+		at = e.waitStartMicros
 	}
 	return data
 }
@@ -176,10 +182,13 @@ var errCorruptBlock = errors.New("a row of leat.pending_messages is damaged: reb
 
 // decode parses the result of encode.
 func (b *pendingBlock) decode(number int64, data []byte) error {
-	id, at, leased := number*idsPerBlock, int64(0), int64(0)
+	id := number * idsPerBlock
+	at := int64(0)
+	leased := int64(0)
 	advance := func(moment *int64) bool {
 		since, n := binary.Varint(data)
-		data, *moment = data[max(n, 0):], *moment+since
+		data = data[max(n, 0):]
+		*moment = *moment + since
 		return n > 0
 	}
 	for len(data) > 0 {

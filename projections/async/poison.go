@@ -20,10 +20,13 @@ func (t *targetProjection) applyUntilFailure(ctx context.Context, tx pgx.Tx, all
 		return all.UpTo, nil, nil
 	}
 	// Search for the failing event: all events up to lower are applied, and the failing one is at or before upper.
-	lower, upper, next := all.After, all.UpTo, all.UpTo
+	lower := all.After
+	upper := all.UpTo
+	next := all.UpTo
 	for {
 		part := all
-		part.After, part.UpTo = lower, next
+		part.After = lower
+		part.UpTo = next
 		err := t.applyInSavepoint(ctx, tx, part)
 		switch {
 		case err == nil && next == all.UpTo:

@@ -210,10 +210,12 @@ func (f *statsAccumulator) savePending(queries *pgx.Batch, generation int) {
 		switch {
 		case !b.changed:
 		case len(b.entries) > 0:
-			channels, blocks = append(channels, key.channel), append(blocks, key.block)
+			channels = append(channels, key.channel)
+			blocks = append(blocks, key.block)
 			data = append(data, b.encode(key.block))
 		case b.stored:
-			emptyChannels, empty = append(emptyChannels, key.channel), append(empty, key.block)
+			emptyChannels = append(emptyChannels, key.channel)
+			empty = append(empty, key.block)
 		}
 	}
 	if len(blocks) > 0 {

@@ -161,7 +161,8 @@ func verify(ctx context.Context, tx pgx.Tx, p Projection, limit int) ([]Differen
 		return nil, err
 	}
 	return pgx.CollectRows(rows, func(row pgx.CollectableRow) (Difference, error) {
-		d, logged := Difference{Projection: p.Name()}, false
+		d := Difference{Projection: p.Name()}
+		logged := false
 		err := row.Scan(&d.Channel, &d.View, &logged)
 		if logged {
 			d.Log, d.View = d.View, nil

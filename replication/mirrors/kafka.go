@@ -54,7 +54,8 @@ func (k *kafkaTarget) close() { k.client.Close() }
 // group's offset. It returns "" if the group has expired.
 func (k *kafkaTarget) lastCommittedID(ctx context.Context) (string, error) {
 	request := kmsg.NewPtrOffsetFetchRequest()
-	request.Group, request.RequireStable = k.transactionalID, true
+	request.Group = k.transactionalID
+	request.RequireStable = true
 	request.Topics = []kmsg.OffsetFetchRequestTopic{{Topic: k.topic, Partitions: []int32{0}}}
 	response, err := request.RequestWith(ctx, k.client)
 	if err != nil {
@@ -84,7 +85,8 @@ func (k *kafkaTarget) write(ctx context.Context, messages []message, ends []int6
 	if k.maxBytes == 0 { // keep batches within the usual limit, and let Kafka judge a single larger message
 		messages, _ = firstBatch(messages, kafkaDefaultMaxBytes)
 	}
-	records, now := make([]*kgo.Record, len(messages)), time.Now()
+	records := make([]*kgo.Record, len(messages))
+	now := time.Now()
 	for i, m := range messages {
 		records[i] = &kgo.Record{Key: []byte(m.key), Value: m.payload} // an empty key, unlike nil, also maps to one partition
 		for _, h := range m.headers(isPassthroughHeader) {
@@ -128,7 +130,10 @@ func (k *kafkaTarget) commitLastID(ctx context.Context, last message) error {
 		return err
 	}
 	add := kmsg.NewPtrAddOffsetsToTxnRequest()
-	add.TransactionalID, add.ProducerID, add.ProducerEpoch, add.Group = k.transactionalID, id, epoch, k.transactionalID
+	add.TransactionalID = k.transactionalID
+	add.ProducerID = id
+	add.ProducerEpoch = epoch
+	add.Group = k.transactionalID
 	added, err := add.RequestWith(ctx, k.client)
 	if err != nil {
 		return err
@@ -137,9 +142,13 @@ func (k *kafkaTarget) commitLastID(ctx context.Context, last message) error {
 		return err
 	}
 	partition := kmsg.NewTxnOffsetCommitRequestTopicPartition()
-	partition.Offset, partition.Metadata = int64(last.position.Offset), new(last.id())
+	partition.Offset = int64(last.position.Offset)
+	partition.Metadata = new(last.id())
 	commit := kmsg.NewPtrTxnOffsetCommitRequest()
-	commit.TransactionalID, commit.ProducerID, commit.ProducerEpoch, commit.Group = k.transactionalID, id, epoch, k.transactionalID
+	commit.TransactionalID = k.transactionalID
+	commit.ProducerID = id
+	commit.ProducerEpoch = epoch
+	commit.Group = k.transactionalID
 	commit.Topics = []kmsg.TxnOffsetCommitRequestTopic{{Topic: k.topic, Partitions: []kmsg.TxnOffsetCommitRequestTopicPartition{partition}}}
 	committed, err := commit.RequestWith(ctx, k.client)
 	if err != nil {

@@ -43,7 +43,8 @@ func (k *kafkaTarget) inspectTail(ctx context.Context) (found targetTail, err er
 	for _, r := range records {
 		found.endOffsets[r.Partition] = r.Offset + 1
 		if at, log := positionOf(r); at != nil && (found.lastPosition == nil || log != found.logID || at.Epoch != found.lastPosition.Epoch || at.Offset > found.lastPosition.Offset) {
-			found.lastPosition, found.logID = at, log
+			found.lastPosition = at
+			found.logID = log
 		}
 	}
 	found.noMirroredMessages = len(records) == 0
@@ -69,7 +70,8 @@ func positionOf(r *kgo.Record) (at *eventstore.StreamPosition, log eventstore.Lo
 // loadTopicMetadata finds the topic's partitions. Kafka creates a missing topic if its settings allow that.
 func (k *kafkaTarget) loadTopicMetadata(ctx context.Context) error {
 	request := kmsg.NewPtrMetadataRequest()
-	request.Topics, request.AllowAutoTopicCreation = []kmsg.MetadataRequestTopic{{Topic: &k.topic}}, true
+	request.Topics = []kmsg.MetadataRequestTopic{{Topic: &k.topic}}
+	request.AllowAutoTopicCreation = true
 	response, err := request.RequestWith(ctx, k.client)
 	if err != nil {
 		return err
@@ -91,7 +93,8 @@ func (k *kafkaTarget) listOffsets(ctx context.Context, which int64) ([]int64, er
 	request.Topics = []kmsg.ListOffsetsRequestTopic{{Topic: k.topic}}
 	for _, p := range k.metadata.Partitions {
 		partition := kmsg.NewListOffsetsRequestTopicPartition()
-		partition.Partition, partition.Timestamp = p.Partition, which
+		partition.Partition = p.Partition
+		partition.Timestamp = which
 		request.Topics[0].Partitions = append(request.Topics[0].Partitions, partition)
 	}
 	response, err := request.RequestWith(ctx, k.client)
@@ -141,9 +144,13 @@ func (k *kafkaTarget) lastRecords(ctx context.Context, starts []int64) ([]*kgo.R
 func (k *kafkaTarget) lastRecordBetween(ctx context.Context, p *kmsg.MetadataResponseTopicPartition, from, to int64) (last *kgo.Record, err error) {
 	for from < to {
 		partition := kmsg.NewFetchRequestTopicPartition()
-		partition.Partition, partition.FetchOffset, partition.PartitionMaxBytes = p.Partition, from, 1<<20
+		partition.Partition = p.Partition
+		partition.FetchOffset = from
+		partition.PartitionMaxBytes = 1 << 20
 		request := kmsg.NewPtrFetchRequest()
-		request.IsolationLevel, request.MinBytes, request.MaxWaitMillis = 1, 1, 1000 // read_committed
+		request.IsolationLevel = 1 // read_committed
+		request.MinBytes = 1
+		request.MaxWaitMillis = 1000
 		request.Topics = []kmsg.FetchRequestTopic{{Topic: k.topic, TopicID: k.metadata.TopicID, Partitions: []kmsg.FetchRequestTopicPartition{partition}}}
 		response, err := request.RequestWith(ctx, k.client.Broker(int(p.Leader)))
 		if err != nil {

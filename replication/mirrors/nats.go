@@ -112,7 +112,8 @@ func (n *natsTarget) writeOne(ctx context.Context, m *message, ends []int64) err
 		}
 		switch sequence := int64(ack.Sequence); {
 		case !ack.Duplicate, ends[0] < sequence && sequence <= n.lastSequence:
-			ends[0], n.lastSequence = sequence, max(n.lastSequence, sequence)
+			ends[0] = sequence
+			n.lastSequence = max(n.lastSequence, sequence)
 			return nil
 		case time.Now().Before(n.bypassDedupUntil):
 			return errDuplicate
@@ -131,18 +132,21 @@ func (n *natsTarget) writeMany(ctx context.Context, messages []message, ends []i
 		}
 		responses = append(responses, response)
 	}
-	end, displaced := n.lastSequence, false
+	end := n.lastSequence
+	displaced := false
 	for i, response := range responses {
 		switch ack, err := n.awaitAck(ctx, response); {
 		case err != nil || ack.Duplicate:
 			displaced = displaced || isPublishRejected(err)
 		case i == stored:
-			stored, end = stored+1, int64(ack.Sequence)
+			stored = stored + 1
+			end = int64(ack.Sequence)
 		case displaced: // stored after a rejected message, so it will be resent to restore the order
 			end = int64(ack.Sequence)
 		}
 	}
-	n.lastSequence, ends[0] = end, end
+	n.lastSequence = end
+	ends[0] = end
 	return stored
 }
 

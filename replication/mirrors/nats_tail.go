@@ -50,7 +50,9 @@ func (n *natsTarget) inspectTail(ctx context.Context) (found targetTail, err err
 			}
 		default:
 			if found.lastPosition, err = parsePosition(m.Header.Get(positionHeader)); err == nil {
-				found.noMirroredMessages, found.lastMirroredSequence, found.logID = false, sequence, eventstore.LogID(m.Header.Get(logIDHeader))
+				found.noMirroredMessages = false
+				found.lastMirroredSequence = sequence
+				found.logID = eventstore.LogID(m.Header.Get(logIDHeader))
 			} else if sequence == n.lastSequence {
 				return found, err
 			}
@@ -91,7 +93,8 @@ func (n *natsTarget) readHeaders(ctx context.Context, first, end int64) ([]*jets
 		readers.Go(func() error {
 			m, err := n.stream.GetMsg(ctx, uint64(first+int64(i)))
 			if err == nil {
-				messages[i], m.Data = m, nil
+				messages[i] = m
+				m.Data = nil
 			} else if !errors.Is(err, jetstream.ErrMsgNotFound) {
 				return err
 			}

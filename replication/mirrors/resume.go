@@ -28,18 +28,22 @@ func (w *worker) resumeCheckpoint(ctx context.Context, s mirrorState, found targ
 	}
 	at = checkpoint{epoch: s.epoch, rewindLimit: s.nextToCopy, endOffsets: found.endOffsets}
 	if s.ownsCheckpoint {
-		at.rewindLimit, at.lostToRetention = s.lastCheckpoint.rewindLimit, s.lastCheckpoint.lostToRetention
+		at.rewindLimit = s.lastCheckpoint.rewindLimit
+		at.lostToRetention = s.lastCheckpoint.lostToRetention
 	}
-	fresh, floor := s.nothingCopied && !s.ownsCheckpoint, s.nextToCopy
+	fresh := s.nothingCopied && !s.ownsCheckpoint
+	floor := s.nextToCopy
 	switch truncated := anyPartitionEndsEarlier(found.endOffsets, s.lastCheckpoint.endOffsets); {
 	case truncated && s.ownsCheckpoint:
 		if !found.neverWritten() && (found.noMirroredMessages || len(found.endOffsets) > 1) {
 			return at, errTargetTruncated
 		}
 		w.Logger.Warn("the target of a mirror has lost confirmed messages, which are sent again", "mirror", w.Name)
-		floor, s.lastCheckpoint = at.rewindLimit, checkpoint{}
+		floor = at.rewindLimit
+		s.lastCheckpoint = checkpoint{}
 	case fresh && s.startMode != "" && found.noMirroredMessages: // redeclared with a start position: fill the empty target again
-		found.lastPosition, s.lastCheckpoint = nil, checkpoint{}
+		found.lastPosition = nil
+		s.lastCheckpoint = checkpoint{}
 	case truncated || (found.neverWritten() && !s.ownsCheckpoint):
 		s.lastCheckpoint = checkpoint{}
 	case s.lastCheckpoint.endOffsets != nil && found.noMirroredMessages && !anyPartitionEndsEarlier(s.lastCheckpoint.endOffsets, found.endOffsets):
@@ -67,7 +71,8 @@ func (w *worker) resumeCheckpoint(ctx context.Context, s mirrorState, found targ
 	if at.nextToCopy < s.sourceStart {
 		w.Logger.Error("retention has removed messages that the target of a mirror lacks", "mirror", w.Name, "from", at.nextToCopy, "next", s.sourceStart)
 		at.lostToRetention += s.sourceStart - at.nextToCopy
-		at.rewindLimit, at.nextToCopy = s.sourceStart, s.sourceStart
+		at.rewindLimit = s.sourceStart
+		at.nextToCopy = s.sourceStart
 	}
 	return at, nil
 }

@@ -50,7 +50,8 @@ func (w *worker) openSource(ctx context.Context, s mirrorState) (source, error) 
 	subscription, err := w.Subscribe(ctx, request)
 	if e, ok := errors.AsType[*eventstore.Error](err); ok && e.Code == eventstore.OffsetAhead && e.Resume != nil {
 		w.Logger.Error("the target of a mirror has messages that the stream has lost", "mirror", w.Name, "error", err)
-		request.Start.Offset, w.progress.nextToCopy = e.Resume.Offset, int64(e.Resume.Offset)
+		request.Start.Offset = e.Resume.Offset
+		w.progress.nextToCopy = int64(e.Resume.Offset)
 		subscription, err = w.Subscribe(ctx, request)
 	}
 	return streamSource{subscription, w.Stream}, err

@@ -97,7 +97,8 @@ var errTargetHasOtherLog = errors.New("each mirror needs a target of its own")
 // parseID parses the result of message.id.
 func parseID(text string) (position *eventstore.StreamPosition, log eventstore.LogID, err error) {
 	if first, rest, _ := strings.Cut(text, ":"); strings.Contains(rest, ":") {
-		log, text = eventstore.LogID(first), rest
+		log = eventstore.LogID(first)
+		text = rest
 	}
 	position, err = parsePosition(text)
 	return position, log, err

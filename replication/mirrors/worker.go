@@ -99,19 +99,22 @@ func (w *worker) copyLoop(ctx context.Context, from source, to target, history e
 		}
 		for i := range messages {
 			m := &messages[i]
-			m.logID, m.position.Epoch = w.LogID, history.epochOf(m.position.Offset)
+			m.logID = w.LogID
+			m.position.Epoch = history.epochOf(m.position.Offset)
 		}
 		for err == nil && len(messages) > 0 {
 			messages, err = w.writeFirstBatch(ctx, to, messages)
 		}
 		if err == nil && time.Since(probedAt) >= probeInterval {
-			probedAt, err = time.Now(), w.checkTargetTruncation(ctx, to)
+			probedAt = time.Now()
+			err = w.checkTargetTruncation(ctx, to)
 		}
 		if err != nil {
 			return err
 		}
 		if w.progress.nextToCopy = max(w.progress.nextToCopy, after); w.progress.nextToCopy > w.savedPosition && time.Since(savedAt) >= saveInterval {
-			savedAt, err = time.Now(), w.saveCheckpoint(ctx)
+			savedAt = time.Now()
+			err = w.saveCheckpoint(ctx)
 			if err != nil {
 				return err
 			}
@@ -135,13 +138,15 @@ func (w *worker) writeFirstBatch(ctx context.Context, to target, messages []mess
 	if err != nil {
 		return nil, fmt.Errorf("copy the message with offset %d: %w", w.progress.nextToCopy, err)
 	}
-	w.progress.nextToCopy, w.batchByteLimit = int64(messages[n-1].position.Offset)+1, min(w.batchByteLimit+w.batchByteLimit/64+1, maxBatchBytes)
+	w.progress.nextToCopy = int64(messages[n-1].position.Offset) + 1
+	w.batchByteLimit = min(w.batchByteLimit+w.batchByteLimit/64+1, maxBatchBytes)
 	return messages[n:], nil
 }
 
 // firstBatch returns the first messages that fit into limit bytes, but at least one, and their size.
 func firstBatch(messages []message, limit int) (batch []message, size int) {
-	count, size := 1, messages[0].size()
+	count := 1
+	size = messages[0].size()
 	for ; count < min(len(messages), maxBatchMessages) && size+messages[count].size() <= limit; count++ {
 		size += messages[count].size()
 	}

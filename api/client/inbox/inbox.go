@@ -66,7 +66,9 @@ func entryForDelivery(d api.Delivery, key string) apptx.Entry {
 	message := handled.Message{ID: d.MessageID, Origin: d.OriginMessageID, Headers: d.Headers}
 	entry := apptx.Entry{Kind: apptx.BusinessKey, Keys: []string{key}, Message: message}
 	if key == "" {
-		entry.Kind, entry.Log, entry.Keys[0] = apptx.MessageID, d.Log, d.OriginMessageID.String()
+		entry.Kind = apptx.MessageID
+		entry.Log = d.Log
+		entry.Keys[0] = d.OriginMessageID.String()
 	}
 	return entry
 }
@@ -91,7 +93,8 @@ func entryForID(ctx context.Context, id string) apptx.Entry {
 	// A batch may have a message and its recalled copy. The copy is the later one, and must not be skipped.
 	for _, m := range slices.Backward(handled.In(ctx)) {
 		if m.Origin.String() == id || m.ID.String() == id {
-			entry.Log, entry.Message = m.Log, m
+			entry.Log = m.Log
+			entry.Message = m
 			break
 		}
 	}

@@ -50,7 +50,8 @@ func New(t testing.TB, configurationFile string) *Broker {
 	t.Helper()
 	b := &Broker{t: t, Timeout: 30 * time.Second}
 	working, fail := context.WithCancelCause(t.Context())
-	b.workerCtx, b.cancelWorkers = working, &fail
+	b.workerCtx = working
+	b.cancelWorkers = &fail
 	var configuration []byte
 	if configurationFile != "" {
 		var err error
@@ -62,7 +63,9 @@ func New(t testing.TB, configurationFile string) *Broker {
 	t.Cleanup(end)
 	l, err := requestBroker(ctx, configuration)
 	b.failOnError(err)
-	b.DatabaseURL, b.controlURL, b.urlFile = l.DatabaseURL, l.ControlURL, l.ApplicationURLFile
+	b.DatabaseURL = l.DatabaseURL
+	b.controlURL = l.ControlURL
+	b.urlFile = l.ApplicationURLFile
 	b.Client, err = client.New(l.URL, client.Options{Client: "test"})
 	b.failOnError(err)
 	t.Cleanup(b.Client.Close)
@@ -159,7 +162,8 @@ func (b *Broker) runWorkerUntil(action string, c controlRequest, worker func(ctx
 
 // Go runs a worker in the background. Its context ends with the test, which fails if the worker returns an error.
 func (b *Broker) Go(worker func(ctx context.Context) error) {
-	ctx, ended := b.t.Context(), make(chan struct{})
+	ctx := b.t.Context()
+	ended := make(chan struct{})
 	var failure error
 	go func() {
 		defer close(ended)
@@ -240,7 +244,8 @@ func (b *Broker) assertPayloads(action string, c controlRequest, payloads []any)
 	for _, payload := range payloads {
 		e := Expected{Payload: payload}
 		if given, ok := payload.(Expected); ok {
-			e, action = given, "assert-messages"
+			e = given
+			action = "assert-messages"
 		}
 		m := encodeMessage(b.t, e.Payload)
 		c.Expected = append(c.Expected, expectation{m.Payload, m.PayloadBase64, e.Key, e.Headers, (*api.Duration)(e.Delay)})
@@ -251,7 +256,8 @@ func (b *Broker) assertPayloads(action string, c controlRequest, payloads []any)
 // Delivery returns a message of a queue with this payload, for calling a handler without a broker.
 func Delivery(t testing.TB, payload any) api.Delivery {
 	t.Helper()
-	id, now := nextMessageID(), time.Now()
+	id := nextMessageID()
+	now := time.Now()
 	return api.Delivery{
 		MessageID: id, OriginMessageID: id, Content: encodeContent(t, payload), Attempt: 1, PublishedAt: now, LeaseUntil: now.Add(time.Hour),
 	}

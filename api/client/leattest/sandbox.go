@@ -34,7 +34,8 @@ var startSandboxOnce = sync.OnceValues(func() (string, error) {
 	}
 	var log bytes.Buffer // capture stderr: go test would wait for a child that inherited its output
 	cmd := exec.CommandContext(context.Background(), program, "sandbox", "--attached")
-	cmd.Dir, cmd.Stderr = os.TempDir(), &log
+	cmd.Dir = os.TempDir()
+	cmd.Stderr = &log
 	if _, err := cmd.StdinPipe(); err != nil {
 		return "", err
 	}

@@ -78,7 +78,8 @@ func (r *projector) alignOffsets(running, working context.Context, firsts map[in
 			if err != nil {
 				return err
 			}
-			stored, request.Offsets = held.rows, slices.Collect(maps.Values(held.rows))
+			stored = held.rows
+			request.Offsets = slices.Collect(maps.Values(held.rows))
 			if result, err = r.requestAlignment(running, request); err != nil {
 				return err
 			}

@@ -138,7 +138,8 @@ func (c offsetStore) save(ctx context.Context, tx *apptx.Tx, h lockedRows) error
 	}
 	var streamOffsets, ids []int64
 	for _, n := range h.lockedKeys {
-		streamOffsets, ids = append(streamOffsets, int64(h.rows[n].Offset)), append(ids, int64(h.rows[n].MessageID))
+		streamOffsets = append(streamOffsets, int64(h.rows[n].Offset))
+		ids = append(ids, int64(h.rows[n].MessageID))
 	}
 	err := tx.Exec(ctx, `-- projection.save
 		update `+c.table+` c set stream_offset = n.stream_offset, message_id = n.message_id

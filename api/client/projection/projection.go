@@ -116,7 +116,8 @@ func project(ctx context.Context, r *projector, config Config) error {
 	}
 	running, stop := context.WithCancel(ctx)
 	defer stop()
-	r.stopSubscription, r.partitionStates = stop, map[int]partitionState{}
+	r.stopSubscription = stop
+	r.partitionStates = map[int]partitionState{}
 	r.offsets = offsetStore{table: apptx.Quote(cmp.Or(config.Table, "leat_offsets")), stream: config.Stream, point: config.Point}
 	r.log = cmp.Or(config.Logger, slog.Default()).With("stream", config.Stream, "point", config.Point)
 	err := r.run(running, config)
@@ -259,7 +260,8 @@ func (r *projector) apply(ctx context.Context, tx *apptx.Tx, batch []client.Mess
 		}
 		switch partition := m.Lease.Partition; {
 		case m.Offset > h.rows[partition].Offset:
-			fresh, h.rows[partition] = append(fresh, m), domain.StoredOffset{Partition: partition, Offset: m.Offset, MessageID: m.MessageID}
+			fresh = append(fresh, m)
+			h.rows[partition] = domain.StoredOffset{Partition: partition, Offset: m.Offset, MessageID: m.MessageID}
 		case m.MessageID > h.rows[partition].MessageID: // a newer id at an applied offset means that the stream was replaced
 			r.stopWithError(ErrOffsetMismatch)
 			return 0, ErrOffsetMismatch
@@ -272,7 +274,9 @@ func (r *projector) apply(ctx context.Context, tx *apptx.Tx, batch []client.Mess
 		}
 		err := r.handle(ctx, tx, fresh)
 		if handled.Stops(err) {
-			r.stopping, err = true, nil // the whole batch counts as handled, so finish it before stopping
+			// The whole batch counts as handled, so finish it before stopping.
+			r.stopping = true
+			err = nil
 		}
 		if err != nil {
 			return 0, err

@@ -74,7 +74,8 @@ func (r *projector) transact(running, working context.Context, work func(*apptx.
 	defer r.grantShutdownGrace()
 	began := false
 	lost, err := apptx.Run(ctx, r.db, func(tx *apptx.Tx) error {
-		began, r.hasConnected = true, true
+		began = true
+		r.hasConnected = true
 		return work(tx)
 	})
 	switch {

@@ -37,12 +37,14 @@ type State struct {
 // messages.
 func Read(ctx context.Context, q *queries.Queries, partial bool) (*State, error) {
 	var errs [9]error
-	s, backlogs := State{Partial: partial}, q.Backlogs
+	s := State{Partial: partial}
+	backlogs := q.Backlogs
 	if partial {
 		backlogs = q.BacklogFronts
 	}
 	if s.Queues, errs[0] = backlogs(ctx, Recent); errors.Is(errs[0], &eventstore.Error{Code: eventstore.ViewsRebuilding}) {
-		s.Rebuilding, errs[0] = errs[0], nil
+		s.Rebuilding = errs[0]
+		errs[0] = nil
 	}
 	if errs[0] != nil {
 		return nil, errs[0] // skip the other queries, which would fail too

@@ -83,7 +83,9 @@ func (t *guardedTx) rollback(ctx context.Context) error { return t.Tx.Rollback(c
 func (t *guardedTx) interrupted(ctx context.Context) bool {
 	if t.Tx.Conn().PgConn().TxStatus() == 'I' {
 		_, err := t.Tx.Exec(context.WithoutCancel(ctx), "begin")
-		t.suspect, t.ended, t.err = true, true, cmp.Or(t.err, err)
+		t.suspect = true
+		t.ended = true
+		t.err = cmp.Or(t.err, err)
 	}
 	return t.ended || t.committed
 }

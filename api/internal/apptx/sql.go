@@ -73,7 +73,8 @@ func (t *adaptedTx) interrupted(context.Context) bool { return false }
 func (t *adaptedTx) rollback(context.Context) error   { return t.owner.Rollback() }
 
 func (t *adaptedTx) end(ctx context.Context, tx *Tx, err error) (lost bool, _ error) {
-	worked, committed := err == nil, false
+	worked := err == nil
+	committed := false
 	if worked && tx.shared {
 		if committed, err = tx.checkIntact(ctx); committed {
 			err = tx.Exec(ctx, "begin") // lib/pq refuses to commit outside a transaction
@@ -107,7 +108,8 @@ func (t *adaptedTx) commit(partial bool) (lost bool, err error) {
 		return false, nil
 	}
 	// An ORM's hook may have refused the commit, and left the transaction open.
-	state, open := SQLState(err), t.owner.Rollback() == nil
+	state := SQLState(err)
+	open := t.owner.Rollback() == nil
 	if partial {
 		err = fmt.Errorf("%w: %w", ErrPartialCommit, err)
 	}

@@ -48,7 +48,8 @@ func Run(ctx context.Context, db DB, work func(*Tx) error) (lost bool, err error
 			_ = tx.driver.rollback(ctx)
 		}
 	}()
-	err, returned = work(tx), true
+	err = work(tx)
+	returned = true
 	return tx.driver.end(ctx, tx, err)
 }
 
@@ -82,7 +83,8 @@ func (t *Tx) checkIntact(ctx context.Context) (committed bool, err error) {
 
 // hasCommitted rolls back, and reports whether the transaction had committed. It leaves an empty transaction open.
 func hasCommitted(ctx context.Context, q Query, id int64) bool {
-	_, _ = q.Exec(ctx, "rollback"), q.Exec(ctx, "begin")
+	_ = q.Exec(ctx, "rollback")
+	_ = q.Exec(ctx, "begin")
 	committed, _ := isCommitted(ctx, q, id)
 	return committed
 }

@@ -41,7 +41,8 @@ func New(logger *slog.Logger) *Log {
 // client. It also returns how long the client should wait before retrying, or 0 if unknown.
 func (l *Log) Problem(err error, path, id string, who ...slog.Attr) (*api.Problem, time.Duration) {
 	p, retryAfter := api.ProblemOf(err)
-	p.Instance, p.RequestID = path, id
+	p.Instance = path
+	p.RequestID = id
 	switch api.CloseCodeOf(p.Code) { // classify by close code, which also covers WebSocket-only errors
 	case api.CloseGoingAway:
 	case api.CloseNotReady:

@@ -56,8 +56,10 @@ func Start(t testing.TB, config server.Config) *Broker {
 		config.Listener = Listen(t)
 	}
 	serving := make(chan struct{})
-	config.DatabaseURL, config.Serving = dbtest.SmallPool(config.DatabaseURL), func() { close(serving) }
-	config.Tail, config.Logger = cmp.Or(config.Tail, server.TailNotify), cmp.Or(config.Logger, slog.New(slog.DiscardHandler))
+	config.DatabaseURL = dbtest.SmallPool(config.DatabaseURL)
+	config.Serving = func() { close(serving) }
+	config.Tail = cmp.Or(config.Tail, server.TailNotify)
+	config.Logger = cmp.Or(config.Logger, slog.New(slog.DiscardHandler))
 
 	b := &Broker{t: t, URL: "http://" + config.Listener.Addr().String()}
 	ctx, cancel := context.WithCancel(context.Background())

@@ -64,7 +64,8 @@ func (s *Stream) Assign(leases ...eventstore.Lease) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for sub := range s.subs {
-		sub.assignmentChanged, sub.leases = true, leases
+		sub.assignmentChanged = true
+		sub.leases = leases
 	}
 	s.wake()
 }
@@ -126,7 +127,8 @@ func (s *Stream) Subscribe(_ context.Context, r eventstore.SubscribeRequest) (ap
 	at := eventstore.Subscribed{Stream: s.name, End: end, Point: r.Point, Member: r.Member}
 	if r.Point != "" {
 		if next, ok := s.offsetByPoint[r.Point]; ok {
-			sub.nextOffset, at.Resumed = next, true
+			sub.nextOffset = next
+			at.Resumed = true
 		}
 		s.offsetByPoint[r.Point] = sub.nextOffset
 		if old := s.holderByPoint[r.Point]; old != nil {
@@ -199,7 +201,9 @@ func (u *Subscription) takeBatch() (batch eventstore.StreamBatch, ready bool, ch
 	for ; u.nextOffset < upto; u.nextOffset++ {
 		batch.Messages = append(batch.Messages, u.stream.messages[u.nextOffset])
 	}
-	batch.Assigned, batch.Held, u.assignmentChanged = u.assignmentChanged, u.leases, false
+	batch.Assigned = u.assignmentChanged
+	batch.Held = u.leases
+	u.assignmentChanged = false
 	for _, lease := range batch.Held {
 		batch.Partitions = append(batch.Partitions, lease.Partition)
 	}
@@ -226,7 +230,8 @@ func (u *Subscription) Ack(_ eventstore.Lease, offset eventstore.Offset) error {
 // Commit moves the point.
 func (u *Subscription) Commit(_ context.Context, by eventstore.Lease, last eventstore.StreamPosition) error {
 	u.stream.mu.Lock()
-	failing, point := u.stream.commitErr, u.stream.offsetByPoint[u.request.Point]
+	failing := u.stream.commitErr
+	point := u.stream.offsetByPoint[u.request.Point]
 	resume := &eventstore.StreamPosition{Epoch: u.stream.epoch, Offset: point}
 	u.stream.mu.Unlock()
 	switch {

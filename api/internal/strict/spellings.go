@@ -86,7 +86,8 @@ func unmarshalListAsMap(from *jsontext.Decoder, into any) error {
 	named := reflect.StructOf(append(fields, reflect.StructField{Name: "Name", Type: reflect.TypeFor[string](), Tag: `json:"name"`}))
 	byName.Set(reflect.MakeMap(byName.Type()))
 	return eachItem(from, func() error {
-		item, value := reflect.New(named).Elem(), reflect.New(byName.Type().Elem()).Elem()
+		item := reflect.New(named).Elem()
+		value := reflect.New(byName.Type().Elem()).Elem()
 		if err := json.UnmarshalDecode(from, item.Addr().Interface()); err != nil {
 			return err
 		}

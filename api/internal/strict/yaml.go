@@ -88,7 +88,8 @@ func decodeNodes[T any](file *yaml.Node) (v T, err error) {
 	t := yamlConverter{invalid: map[*yaml.Node]bool{}}
 	var faults []eventstore.Error
 	for total := 0; len(faults) < maxReportedErrors && total < maxConversionSteps; total += t.steps + len(t.output)/16 {
-		t.output, t.steps = t.output[:0], 0
+		t.output = t.output[:0]
+		t.steps = 0
 		t.write(file.Content[0], 0)
 		if t.exceedsLimits() {
 			return v, eventstore.NewError(eventstore.InvalidRequest,
@@ -105,7 +106,9 @@ func decodeNodes[T any](file *yaml.Node) (v T, err error) {
 			return v, fault
 		}
 		found := t.locatePointer(file.Content[0], at)
-		fault.Index, fault.Line, fault.Field = -1, found.line, truncateName(strings.Join(found.fieldPath, "."))
+		fault.Index = -1
+		fault.Line = found.line
+		fault.Field = truncateName(strings.Join(found.fieldPath, "."))
 		fault.Message = withSpaceHint(fault.Message, at.LastToken(), found)
 		faults = append(faults, *fault)
 		if at == "" {
@@ -198,7 +201,8 @@ func (t *yamlConverter) locatePointer(n *yaml.Node, at jsontext.Pointer) sourceL
 		}
 		for _, m := range t.appendMembers(nil, found.value, map[string]bool{}, 0) {
 			if mappingKeyText(m.key) == token {
-				found.value, found.line = m.value, m.key.Line
+				found.value = m.value
+				found.line = m.key.Line
 				if depth < len(tokens)-1 {
 					break
 				} // at the path's last name, keep looking: a duplicate key is reported at its last occurrence

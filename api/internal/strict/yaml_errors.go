@@ -34,9 +34,11 @@ var parserErrorRewrites = [][2]string{
 
 // yamlSyntaxError makes the error for text that is not YAML.
 func yamlSyntaxError(data []byte, err error) error {
-	text, line := err.Error(), 0
+	text := err.Error()
+	line := 0
 	if at, ok := errors.AsType[*yaml.LoadError](err); ok {
-		text, line = at.Message, at.Mark.Line
+		text = at.Message
+		line = at.Mark.Line
 	}
 	text = strings.TrimPrefix(text, "yaml: ")
 	for _, words := range parserErrorRewrites {
@@ -68,7 +70,8 @@ var (
 // syntaxErrorHint scans the file up to the given line number for common mistakes that the YAML parser does not explain,
 // including invisible characters. It returns the last one, with its line.
 func syntaxErrorHint(data []byte, last int) (at int, hint string) {
-	n, isJSON := 0, bytes.HasPrefix(bytes.TrimSpace(data), []byte("{")) // JSON may be indented with tabs
+	n := 0
+	isJSON := bytes.HasPrefix(bytes.TrimSpace(data), []byte("{")) // JSON may be indented with tabs
 	for line := range bytes.Lines(data) {
 		n++
 		line = bytes.TrimLeft(line, " ")
@@ -96,9 +99,11 @@ func syntaxErrorHint(data []byte, last int) (at int, hint string) {
 // withSpaceHint adds the cause to the error of a name or value that has an unusual space. YAML takes such a character for
 // text, so a line that is indented with it is valid, but has another meaning.
 func withSpaceHint(message, name string, at sourceLocation) string {
-	line, space := at.line, literal.UnusualSpace(name)
+	line := at.line
+	space := literal.UnusualSpace(name)
 	if space == "" {
-		line, space = at.value.Line, literal.UnusualSpace(at.value.Value)
+		line = at.value.Line
+		space = literal.UnusualSpace(at.value.Value)
 	}
 	if space == "" {
 		return message

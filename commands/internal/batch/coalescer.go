@@ -182,7 +182,8 @@ func (c *Coalescer[J]) takeBatch() []*call[J] {
 		if n > 0 && (items+i > c.MaxItems || weight+w > c.MaxWeight) {
 			break
 		}
-		items, weight = items+i, weight+w
+		items = items + i
+		weight = weight + w
 		c.queue[n].inBatch = true
 		n++
 	}

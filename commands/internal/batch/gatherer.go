@@ -31,7 +31,8 @@ func (g *Gatherer) Wait(have int, enough bool) (wait func()) {
 	if have == 0 || have >= g.lastBatchCallers+g.queuedCallers || enough || g.enoughCallers != nil {
 		return func() {}
 	}
-	full, limit := make(chan struct{}), g.lastBatchDuration/gatherWaitDivisor
+	full := make(chan struct{})
+	limit := g.lastBatchDuration / gatherWaitDivisor
 	g.enoughCallers = full
 	if g.queuedCallers > 0 {
 		limit = g.lastBatchDuration / mergeWaitDivisor
@@ -59,7 +60,8 @@ func (g *Gatherer) Begin() {
 	if g.enoughCallers != nil && g.queuedCallers > 0 {
 		g.mergeSkipsLeft = mergeSkipsAfterTimeout
 	}
-	g.enoughCallers, g.queuedCallers = nil, 0
+	g.enoughCallers = nil
+	g.queuedCallers = 0
 }
 
 // Merge records how many other callers are queued just before a batch completes. The next batch then waits for both
@@ -75,5 +77,6 @@ func (g *Gatherer) Merge(others int) {
 
 // Done records a batch's size and duration.
 func (g *Gatherer) Done(callers int, took time.Duration) {
-	g.lastBatchCallers, g.lastBatchDuration = callers, took
+	g.lastBatchCallers = callers
+	g.lastBatchDuration = took
 }

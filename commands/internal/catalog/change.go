@@ -105,7 +105,8 @@ type Changed struct {
 
 // scanTargets returns the scan destinations for changeSQL. Columns that do not apply to the change are skipped.
 func (r *Changed) scanTargets(change Change) []any {
-	channel, link := channelScanTargets(&r.Channel), linkScanTargets(&r.Link)
+	channel := channelScanTargets(&r.Channel)
+	link := linkScanTargets(&r.Link)
 	switch change.(type) {
 	case DeclareChannel, AlterChannel, RequireChannel:
 		clear(link)

@@ -124,7 +124,8 @@ type AlterLink struct {
 }
 
 func (c AlterLink) encode(f *check.Faults) changeRequest {
-	patch, columns := c.Patch, changeRequest{}
+	patch := c.Patch
+	columns := changeRequest{}
 	if patch.RewriteKey != nil {
 		f.Key(-1, "rewriteKey", *patch.RewriteKey)
 		if patch.KeepKey {

@@ -99,7 +99,8 @@ var userNamePattern = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._@-]*$`)
 
 // encode validates the patch, and adds it to a request.
 func (p UserPatch) encode(f *check.Faults, r changeRequest) changeRequest {
-	r["role"], r["disabled"] = p.Role, p.Disabled
+	r["role"] = p.Role
+	r["disabled"] = p.Disabled
 	if p.Role != nil && !slices.Contains(roles, *p.Role) {
 		f.Invalid(-1, "role", "must be one of %s", strings.Join(roles, ", "))
 	}

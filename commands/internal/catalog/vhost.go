@@ -13,7 +13,8 @@ import (
 // DeclareVHost creates or replaces a virtual host. Only package configure uses it, which validates the settings and
 // applies the policies to existing channels.
 func DeclareVHost(name string, s spec.VHostSpec) Change {
-	permissions, policies := map[string]spec.VHostPermission{}, map[string]spec.VHostPolicy{}
+	permissions := map[string]spec.VHostPermission{}
+	policies := map[string]spec.VHostPolicy{}
 	maps.Copy(permissions, s.Permissions)
 	maps.Copy(policies, s.Policies)
 	return changeRequest{

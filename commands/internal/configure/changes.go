@@ -156,7 +156,8 @@ func rejectedChangesError(changes []spec.Change) error {
 		return nil
 	}
 	refusal := faults[0]
-	refusal.Code, refusal.Errors = eventstore.ConfigRefused, faults
+	refusal.Code = eventstore.ConfigRefused
+	refusal.Errors = faults
 	return &refusal
 }
 
@@ -302,7 +303,9 @@ func (c *planExecutor) applySchedule(ctx context.Context, action string, change 
 func (c *planExecutor) applyUser(ctx context.Context, action string, change *spec.Change) error {
 	name := change.Name
 	s := c.desired.Users[name]
-	role, permissions, claims := cmp.Or(s.Role, catalog.RoleApplication), Permissions(s.Permissions), append([]string{}, s.Claims...)
+	role := cmp.Or(s.Role, catalog.RoleApplication)
+	permissions := Permissions(s.Permissions)
+	claims := append([]string{}, s.Claims...)
 	switch action {
 	case spec.ActionDelete:
 		return c.DeleteUser(ctx, c.actor, name)

@@ -51,9 +51,11 @@ func Run(ctx context.Context, d catalog.Declarations, how Request) (plan spec.Pl
 		if err != nil {
 			return err
 		}
-		to, digest := before.Configuration, before.currentFileDigest()
+		to := before.Configuration
+		digest := before.currentFileDigest()
 		if how.File != nil {
-			to, digest = *how.File, digestOf(*how.File)
+			to = *how.File
+			digest = digestOf(*how.File)
 		} else if digest == "" {
 			return eventstore.NewError(eventstore.NotFound, "No configuration was applied yet.")
 		}
@@ -61,7 +63,8 @@ func Run(ctx context.Context, d catalog.Declarations, how Request) (plan spec.Pl
 			return err
 		}
 		if !how.Users {
-			to.Users, to.VHosts = nil, nil
+			to.Users = nil
+			to.VHosts = nil
 		}
 		if err := now.checkLinks(to); err != nil {
 			return err

@@ -37,7 +37,9 @@ func ChannelSpec(name string, s spec.ChannelSpec) (c catalog.ChannelSpec, err er
 // checkAMQP validates a channel's AMQP attributes, and returns them with defaults filled in.
 func checkAMQP(name string, s spec.ChannelSpec) (spec.AMQPSpec, error) {
 	a := *s.AMQP
-	a.Durable, a.Arguments, a.PolicyArguments = cmp.Or(a.Durable, new(true)), nilIfJSONNull(a.Arguments), nilIfJSONNull(a.PolicyArguments)
+	a.Durable = cmp.Or(a.Durable, new(true))
+	a.Arguments = nilIfJSONNull(a.Arguments)
+	a.PolicyArguments = nilIfJSONNull(a.PolicyArguments)
 	switch err := check.Headers(a.Arguments); {
 	case err != nil:
 		return a, invalidFieldError("amqp.arguments", "%v", err)

@@ -18,12 +18,18 @@ import (
 // file can create the first user, and an export from a broker without access control must not prune those of another.
 func Export(c spec.Catalog, access bool) spec.Configuration {
 	all := c.Configuration
-	all.Channels, all.Links, all.VHosts = cloneSection(c.Channels), append([]spec.LinkSpec{}, c.Links...), cloneSection(c.VHosts)
-	all.Relays, all.Mirrors, all.Schedules = cloneSection(c.Relays), cloneSection(c.Mirrors), cloneSection(c.Schedules)
+	all.Channels = cloneSection(c.Channels)
+	all.Links = append([]spec.LinkSpec{}, c.Links...)
+	all.VHosts = cloneSection(c.VHosts)
+	all.Relays = cloneSection(c.Relays)
+	all.Mirrors = cloneSection(c.Mirrors)
+	all.Schedules = cloneSection(c.Schedules)
 	if !access {
-		all.Users, all.VHosts = nil, nil
+		all.Users = nil
+		all.VHosts = nil
 	}
-	g, implied := currentCatalog{c}.newPolicyResolver(), map[string]string{} // implied holds the alternate exchanges set by policies
+	g := currentCatalog{c}.newPolicyResolver()
+	implied := map[string]string{} // implied holds the alternate exchanges set by policies
 	for name, s := range c.Channels {
 		if vhost := vhostOf(s); c.Exclusive[name] {
 			delete(all.Channels, name)
@@ -67,7 +73,8 @@ func cloneSection[S any](section map[string]S) map[string]S {
 func withoutDependents(c spec.Configuration, gone func(channel string) bool) spec.Configuration {
 	c.Links = slices.DeleteFunc(slices.Clone(c.Links), func(s spec.LinkSpec) bool { return gone(s.Source) || gone(s.Target) })
 	c.Points = slices.DeleteFunc(slices.Clone(c.Points), func(s spec.PointSettings) bool { return gone(s.Stream) })
-	c.Mirrors, c.Schedules = maps.Clone(c.Mirrors), maps.Clone(c.Schedules)
+	c.Mirrors = maps.Clone(c.Mirrors)
+	c.Schedules = maps.Clone(c.Schedules)
 	maps.DeleteFunc(c.Mirrors, func(_ string, s spec.MirrorSpec) bool { return !s.Log && gone(s.Stream) })
 	maps.DeleteFunc(c.Schedules, func(_ string, s spec.ScheduleSpec) bool { return gone(s.Channel) })
 	return c

@@ -40,7 +40,8 @@ type currentCatalog struct{ spec.Catalog }
 // withChannelDefaults fills in the kind, the mode and the policy that a channel has by default. AMQP attributes count only
 // at creation, so they are omitted.
 func (d currentCatalog) withChannelDefaults(s spec.ChannelSpec) spec.ChannelSpec {
-	s.Kind, s.AMQP = cmp.Or(s.Kind, catalog.Queue), nil
+	s.Kind = cmp.Or(s.Kind, catalog.Queue)
+	s.AMQP = nil
 	if s.Kind == catalog.Queue {
 		s.Mode = cmp.Or(s.Mode, catalog.Standard)
 	}
@@ -86,7 +87,9 @@ func (d currentCatalog) declaredItems(c spec.Configuration) map[itemKey]spec.Set
 		items[itemKey{kindPoint, s.Name()}] = s.Settings()
 	}
 	for name, s := range c.Relays {
-		s.Table, s.Topic, s.From = relayTable(s), "", ""
+		s.Table = relayTable(s)
+		s.Topic = ""
+		s.From = ""
 		s.Every = cmp.Or(s.Every, spec.Duration(catalog.RelayEvery))
 		s.Schema = cmp.Or(s.Schema, d.Relays[name].Schema)
 		items[itemKey{kindRelay, name}] = spec.SettingsOf(s)
@@ -169,11 +172,15 @@ func (c *planExecutor) applyPoint(ctx context.Context, action string, change *sp
 		if changed.Setting == "partitions" {
 			patch.Partitions = new(s.Partitions)
 		} else if changed.Setting != "singleActive" && !strings.HasPrefix(changed.Setting, "match.") {
-			patch.MaxAttempts, patch.ParkIn, patch.Retry = &s.MaxAttempts, &s.ParkIn, s.Retry
+			patch.MaxAttempts = &s.MaxAttempts
+			patch.ParkIn = &s.ParkIn
+			patch.Retry = s.Retry
 		}
 	}
 	if action == spec.ActionChange {
-		s.Match, s.Partitions = nil, 0 // Alter changes these; Declare would reject them
+		// Alter changes these; Declare would reject them.
+		s.Match = nil
+		s.Partitions = 0
 	}
 	if err := points.Declare(ctx, c.db, c.actor, s); err != nil {
 		return err

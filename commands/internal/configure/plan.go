@@ -99,14 +99,16 @@ func (a appliedConfig) afterApplying(d currentCatalog, c spec.Configuration, fil
 // plan diffs the current catalog against a configuration. before is the last applied configuration. With prune, objects
 // that are no longer listed are deleted. governed is the configuration with its RabbitMQ policies applied.
 func (d currentCatalog) plan(before appliedConfig, c spec.Configuration, prune bool) (changes []spec.Change, governed spec.Configuration) {
-	changes, governed = []spec.Change{}, d.withPolicies(before, c, prune)
+	changes = []spec.Change{}
+	governed = d.withPolicies(before, c, prune)
 	live, wanted := d.declaredItems(d.Configuration), d.declaredItems(governed)
 	blanks := map[spec.ChannelSpec]spec.Settings{}
 	for it, to := range wanted {
 		change := spec.Change{Action: spec.ActionChange, Kind: it.Kind, Name: it.Name}
 		from, exists := live[it]
 		if !exists {
-			change.Action, from = spec.ActionCreate, spec.Settings{}
+			change.Action = spec.ActionCreate
+			from = spec.Settings{}
 			if it.Kind == kindPoint {
 				from = spec.PointSettings{}.Settings()
 			}

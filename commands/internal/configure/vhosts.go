@@ -139,7 +139,8 @@ func (g policyResolver) switchPolicies(name string, s spec.ChannelSpec, from, to
 		return s
 	}
 	s.AMQP = new(*s.AMQP)
-	s.AMQP.Fallback, s.Policy.DeadLetterTo = "", nil
+	s.AMQP.Fallback = ""
+	s.Policy.DeadLetterTo = nil
 	if is.Fallback.Name != "" {
 		var exists bool
 		if s.AMQP.Fallback, exists = g.channelNameHolders.Resolve(is.Fallback); exists && !d.Exchange {

@@ -19,7 +19,9 @@ func (d currentCatalog) warnings(before appliedConfig, c spec.Configuration, cha
 		deleted[itemKey{change.Kind, change.Name}] = change.Action == spec.ActionDelete
 	}
 	gone := func(channel string) bool { return deleted[itemKey{kindChannel, channel}] }
-	live, listed, managed := d.outline(d.Configuration), d.outline(c), before.managedItems(d)
+	live := d.outline(d.Configuration)
+	listed := d.outline(c)
+	managed := before.managedItems(d)
 	remaining := live
 	if how.Prune {
 		remaining = d.outline(withoutDependents(d.Configuration, gone))

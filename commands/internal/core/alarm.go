@@ -91,7 +91,8 @@ func (a *Alarm) Arrived(channels ...eventstore.ChannelID) {
 func (a *Alarm) Unknown() (channels []eventstore.ChannelID, learn func(short []eventstore.ChannelID)) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	channels, altered := slices.Collect(maps.Keys(a.unknownTTLChannels)), a.invalidations
+	channels = slices.Collect(maps.Keys(a.unknownTTLChannels))
+	altered := a.invalidations
 	return channels, func(short []eventstore.ChannelID) {
 		a.mu.Lock()
 		defer a.mu.Unlock()

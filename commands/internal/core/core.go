@@ -44,8 +44,10 @@ type Env struct {
 // Open initializes an Env whose configuration fields are set.
 func Open(e *Env) *Env {
 	e.DB = e.Pool
-	e.Channels, e.Stopping = NewChannelCache(), make(chan struct{})
-	e.Workers, e.Alarm = batch.NewWorkers(e.Stopping), NewAlarm()
+	e.Channels = NewChannelCache()
+	e.Stopping = make(chan struct{})
+	e.Workers = batch.NewWorkers(e.Stopping)
+	e.Alarm = NewAlarm()
 	return e
 }
 

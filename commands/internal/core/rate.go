@@ -21,7 +21,8 @@ func (r *Rate) Set(now time.Time, perSecond float64) {
 	} else {
 		r.tokens = min(r.tokensAt(now), perSecond)
 	}
-	r.updatedAt, r.perSecond = now, perSecond
+	r.updatedAt = now
+	r.perSecond = perSecond
 }
 
 func (r *Rate) tokensAt(now time.Time) float64 {

@@ -91,7 +91,9 @@ func ackBatchStatement(jobs []*ackJob, wait bool) stmt.Statement {
 			return fmt.Errorf("ack %d receipts: got %d statuses", len(order), len(statuses))
 		}
 		for _, job := range jobs {
-			job.statuses, job.unblockedKeys, job.position = make([]receiptStatus, len(job.receipts)), freed, eventstore.Position(position)
+			job.statuses = make([]receiptStatus, len(job.receipts))
+			job.unblockedKeys = freed
+			job.position = eventstore.Position(position)
 		}
 		for i, s := range statuses {
 			jobs[order[i].settlement].statuses[order[i].receipt] = receiptStatus(s)

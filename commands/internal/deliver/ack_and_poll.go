@@ -122,7 +122,8 @@ func (d *dispatcher) ackAndPollResultOf(ctx context.Context, w *waiter) ackAndPo
 	}
 	if err := ctx.Err(); err != nil {
 		d.removeAndRelease(w)
-		tried.deliveries, tried.err = nil, err
+		tried.deliveries = nil
+		tried.err = err
 	}
 	return tried
 }

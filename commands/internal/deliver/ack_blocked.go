@@ -68,7 +68,8 @@ func (dl *Deliverer) joinBlockedAcks(queue eventstore.ChannelID) (held *blockedA
 func (dl *Deliverer) commitBlockedAcks(jobs []batch.Job) error {
 	dl.blockedAckSlots <- struct{}{}
 	defer func() { <-dl.blockedAckSlots }()
-	acks, settles := jobsOfType[*ackJob](jobs), jobsOfType[*settleJob](jobs)
+	acks := jobsOfType[*ackJob](jobs)
+	settles := jobsOfType[*settleJob](jobs)
 	statements := append([]stmt.Statement{stmt.NoRow(shortLockTimeoutSQL, blockedAckTimeout)}, lockSettlements(acks, settles, blockedAckTimeout)...)
 	if len(acks) > 0 {
 		statements = append(statements, ackBatchStatement(acks, true))

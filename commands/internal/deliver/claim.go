@@ -307,7 +307,8 @@ func (b *scanStartIDs) advance(waiters []*waiter, fifo bool, settled eventstore.
 	for _, w := range waiters {
 		for i := range w.deliveries {
 			d := &w.deliveries[i]
-			rank, id := check.MaxPriority-d.Priority, int64(d.MessageID)
+			rank := check.MaxPriority - d.Priority
+			id := int64(d.MessageID)
 			if fifo {
 				rank = 0
 			}

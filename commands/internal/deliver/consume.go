@@ -128,7 +128,8 @@ func (c *Consumer) validateAndRegister(ctx context.Context) error {
 
 // loadQueueSettings loads the ID and settings of the consumer's queue from the database.
 func (c *Consumer) loadQueueSettings(ctx context.Context) error {
-	name, ch := c.request.Queue, &c.channel
+	name := c.request.Queue
+	ch := &c.channel
 	if !eventstore.IsName(name) {
 		return core.ChannelNotFound(name)
 	}
@@ -216,7 +217,8 @@ func (c *Consumer) Next(ctx context.Context, idle time.Duration) ([]Delivery, er
 		c.notifyUnresponsive()
 		var done, failed <-chan struct{}
 		if c.waiter != nil {
-			done, failed = c.waiter.done, c.waiter.errChanged
+			done = c.waiter.done
+			failed = c.waiter.errChanged
 		}
 		select {
 		case <-done:
@@ -361,7 +363,8 @@ func (c *Consumer) Nack(ctx context.Context, req NackRequest) (SettleResult, err
 
 // NackAll is like a Nack for each request, in order, but the nacks share a commit. It returns a result and an error for each.
 func (c *Consumer) NackAll(ctx context.Context, requests []NackRequest) ([]SettleResult, []error) {
-	calls, valid := make([]nackCall, len(requests)), make([]*nackCall, 0, len(requests))
+	calls := make([]nackCall, len(requests))
+	valid := make([]*nackCall, 0, len(requests))
 	for i, req := range requests {
 		s, err := c.parseSettlement(req.Receipts)
 		err = cmp.Or(err, req.setDefaultsAndCheck())
@@ -373,9 +376,11 @@ func (c *Consumer) NackAll(ctx context.Context, requests []NackRequest) ([]Settl
 	if len(valid) > 0 {
 		c.deliverer.nack(ctx, valid...)
 	}
-	results, errs := make([]SettleResult, len(calls)), make([]error, len(calls))
+	results := make([]SettleResult, len(calls))
+	errs := make([]error, len(calls))
 	for i, call := range calls {
-		results[i], errs[i] = call.result, call.err
+		results[i] = call.result
+		errs[i] = call.err
 		if call.err == nil {
 			c.removeOutstanding(call.receipts)
 		}

@@ -51,7 +51,9 @@ func (u *consumerRegistry) add(c *Consumer) error {
 	if len(q.consumers) > 0 && (c.request.Exclusive || q.consumers[0].request.Exclusive) {
 		return queueInUseError(c)
 	}
-	q.consumers, q.needsSave, c.queueConsumers = append(q.consumers, c), true, q
+	q.consumers = append(q.consumers, c)
+	q.needsSave = true
+	c.queueConsumers = q
 	u.addedSinceCount = true
 	return nil
 }
@@ -67,7 +69,8 @@ func (u *consumerRegistry) remove(c *Consumer) (found bool) {
 	if q.firstSingleActive() == c {
 		q.ownsSingleActive = false // the next single active consumer may be on another broker
 	}
-	q.consumers, q.needsSave = slices.Delete(q.consumers, i, i+1), true
+	q.consumers = slices.Delete(q.consumers, i, i+1)
+	q.needsSave = true
 	return true
 }
 
@@ -160,7 +163,9 @@ func (dl *Deliverer) saveQueueConsumers(ctx context.Context, q *queueConsumers) 
 	}
 	u := &dl.registry
 	u.mu.Lock()
-	stale, consumers, since := q.needsSave, slices.Clone(q.consumers), q.singleActiveSince()
+	stale := q.needsSave
+	consumers := slices.Clone(q.consumers)
+	since := q.singleActiveSince()
 	single := q.firstSingleActive() != nil
 	q.needsSave = false
 	u.mu.Unlock()
@@ -348,7 +353,8 @@ func (dl *Deliverer) reconcileConsumers(ctx context.Context) error {
 func (u *consumerRegistry) counts() (queues, consumers int, steady bool) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	steady, u.addedSinceCount = !u.addedSinceCount, false
+	steady = !u.addedSinceCount
+	u.addedSinceCount = false
 	for _, q := range u.queues {
 		consumers += len(q.consumers)
 		steady = steady && !q.needsSave && q.firstSingleActive() == nil
@@ -366,7 +372,8 @@ func (u *consumerRegistry) outOfSyncQueues(rows []registrationRow) (wrong []*que
 		u.consumersOf(row.Queue) // creates an entry even if the queue has no local consumers
 	}
 	for id, q := range u.queues {
-		row, since := known[id], q.singleActiveSince()
+		row := known[id]
+		since := q.singleActiveSince()
 		for _, c := range q.consumers {
 			if row.Queue != 0 {
 				c.setProcessingTimeout(row.Timeout)

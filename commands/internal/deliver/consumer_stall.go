@@ -98,7 +98,8 @@ const checksUntilLongHeld = 3
 func (c *Consumer) checkLongHeld() (changed bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	h, before := &c.longHeld, c.longHeld.reported
+	h := &c.longHeld
+	before := c.longHeld.reported
 	if oldest := c.outstanding.oldest(); oldest != h.oldest {
 		*h = longHeldDeliveries{oldest: oldest}
 	} else {

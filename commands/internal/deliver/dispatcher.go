@@ -140,7 +140,8 @@ func (d *dispatcher) markAsleep() (pause time.Duration, needed bool) {
 	pause = d.sleepDuration()
 	d.deliverer.mu.Lock()
 	defer d.deliverer.mu.Unlock()
-	d.running, d.fallbackChecked = len(d.waiters) > 0, false
+	d.running = len(d.waiters) > 0
+	d.fallbackChecked = false
 	if d.asleep = d.running && pause == forever; d.asleep {
 		d.deliverer.ensureFallbackCheck()
 	}
@@ -229,7 +230,8 @@ func (d *dispatcher) takeWaiters(line []*waiter) (group, rest []*waiter) {
 			break
 		}
 		sure += share
-		w.claiming, w.wantedMessages = true, min(w.req.Max, d.maxPerWaiter)
+		w.claiming = true
+		w.wantedMessages = min(w.req.Max, d.maxPerWaiter)
 		group = append(group, w)
 	}
 	capRequestedMessages(group)
@@ -353,9 +355,11 @@ func (d *dispatcher) finishAttempt(waiters []*waiter, err error) {
 		d.wake() // polls that arrived meanwhile must also learn that the queue is gone
 	}
 	d.commitUncertain = d.commitUncertain || mayHaveCommitted(err)
-	now, delivered := time.Now(), 0
+	now := time.Now()
+	delivered := 0
 	for _, w := range waiters {
-		w.claiming, w.claimAttempted = false, true
+		w.claiming = false
+		w.claimAttempted = true
 		delivered += len(w.deliveries)
 		d.releaseExcess(w)
 		switch {
@@ -409,7 +413,8 @@ func (d *dispatcher) releaseUndelivered(w *waiter, receipts []eventstore.Receipt
 
 func (d *dispatcher) completeWaiter(w *waiter, err error) {
 	d.remove(w)
-	w.completed, w.err = true, err
+	w.completed = true
+	w.err = err
 	close(w.done)
 }
 

@@ -74,7 +74,9 @@ func (dl *Deliverer) extendLeases(ctx context.Context, s settlement, lease pgtyp
 	if e.SettleResult, err = dl.buildSettleResult(ctx, s, job.statuses, job.position); err != nil {
 		return e, err
 	}
-	e.earliestLeaseEnd, e.receiptsByLeaseEnd, e.pastProcessingTimeout = asked, map[leaseEnd][]eventstore.Receipt{}, map[eventstore.Receipt]bool{}
+	e.earliestLeaseEnd = asked
+	e.receiptsByLeaseEnd = map[leaseEnd][]eventstore.Receipt{}
+	e.pastProcessingTimeout = map[eventstore.Receipt]bool{}
 	for i, r := range s.receipts {
 		until := asked
 		if ends != nil {

@@ -101,7 +101,8 @@ func (dl *Deliverer) fallbackCheckLoop() {
 		if known && time.Since(full) < fallbackInterval {
 			queues = changed
 		} else {
-			full, queues = time.Now(), append(queues, changed...)
+			full = time.Now()
+			queues = append(queues, changed...)
 		}
 		if len(queues) == 0 {
 			continue
@@ -140,7 +141,8 @@ func (dl *Deliverer) changedQueues(seen *eventstore.Position, most int) (queues 
 	if err != nil {
 		return nil, false
 	}
-	known, *seen = known && *seen > 0, settled
+	known = known && *seen > 0
+	*seen = settled
 	dl.mu.Lock()
 	defer dl.mu.Unlock()
 	return slices.DeleteFunc(queues, func(id eventstore.ChannelID) bool { return dl.dispatchers[id] == nil }), known
@@ -156,7 +158,8 @@ func (dl *Deliverer) sleepingQueues() (queues, unchecked []eventstore.ChannelID)
 			continue
 		}
 		if !d.fallbackChecked {
-			d.fallbackChecked, unchecked = true, append(unchecked, id)
+			d.fallbackChecked = true
+			unchecked = append(unchecked, id)
 		}
 		queues = append(queues, id)
 		if len(d.waiters) == 0 { // a publish has delivered directly to the last waiting poll

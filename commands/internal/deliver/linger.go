@@ -22,7 +22,8 @@ func (c *Consumer) delayAckForBatching(ctx context.Context, receipts int) {
 	if idle && c.ackFlushSignal == nil {
 		c.ackFlushSignal = make(chan struct{})
 	}
-	hurry, leaseEnds := c.ackFlushSignal, c.outstanding.earliestLeaseEnd()
+	hurry := c.ackFlushSignal
+	leaseEnds := c.outstanding.earliestLeaseEnd()
 	c.mu.Unlock()
 	if !idle {
 		return

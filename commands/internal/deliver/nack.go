@@ -79,9 +79,13 @@ func (dl *Deliverer) nack(ctx context.Context, calls ...*nackCall) {
 	)
 	for i, c := range calls {
 		r := &c.request
-		starts, job.receipts = append(starts, int32(len(job.receipts)+1)), append(job.receipts, c.receipts...)
-		actions, reasons, classes = append(actions, r.Action), append(reasons, r.Reason), append(classes, r.ErrorClass)
-		stacks, requeues = append(stacks, r.Stack), append(requeues, r.Requeue)
+		starts = append(starts, int32(len(job.receipts)+1))
+		job.receipts = append(job.receipts, c.receipts...)
+		actions = append(actions, r.Action)
+		reasons = append(reasons, r.Reason)
+		classes = append(classes, r.ErrorClass)
+		stacks = append(stacks, r.Stack)
+		requeues = append(requeues, r.Requeue)
 		if r.Delay != nil {
 			delays[i] = stmt.Interval(*r.Delay)
 		}
@@ -133,6 +137,8 @@ func (r *NackRequest) setDefaultsAndCheck() error {
 	}
 	// Sanitize the error details instead of rejecting them. If the nack failed, the message would be redelivered again
 	// and again.
-	r.Reason, r.ErrorClass, r.Stack = check.ToStorable(r.Reason), check.ToStorable(r.ErrorClass), check.ToStorable(r.Stack)
+	r.Reason = check.ToStorable(r.Reason)
+	r.ErrorClass = check.ToStorable(r.ErrorClass)
+	r.Stack = check.ToStorable(r.Stack)
 	return f.Err()
 }

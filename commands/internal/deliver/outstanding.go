@@ -61,7 +61,8 @@ func (o *outstandingDeliveries) addDeliveries(deliveries []Delivery, end leaseEn
 	for i := range deliveries {
 		d := &deliveries[i]
 		h := o.byMessage[d.MessageID]
-		h.prefetched, h.prefetchedBytes = true, len(d.Payload)+len(d.Headers)
+		h.prefetched = true
+		h.prefetchedBytes = len(d.Payload) + len(d.Headers)
 		o.byMessage[d.MessageID] = h
 		total += h.prefetchedBytes
 	}
@@ -96,7 +97,9 @@ func (o *outstandingDeliveries) add(receipts []eventstore.Receipt, end leaseEnd,
 			o.prefetchedBytes -= h.prefetchedBytes
 			h = heldDelivery{delivery: r.Delivery}
 		}
-		h.attempt, h.group, h.clientDeadline = attempt(i), group, time.Time{}
+		h.attempt = attempt(i)
+		h.group = group
+		h.clientDeadline = time.Time{}
 		o.byMessage[r.Message] = h
 	}
 	if group.remaining > 0 {

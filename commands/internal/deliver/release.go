@@ -33,7 +33,8 @@ func (dl *Deliverer) releaseSettlement(ctx context.Context, s settlement, delay 
 		return SettleResult{}, err
 	}
 	dl.rewindScan(s.channel.ID, s.receipts)
-	began, job := time.Now(), &settleJob{queue: s.channel.ID, receipts: s.receipts}
+	began := time.Now()
+	job := &settleJob{queue: s.channel.ID, receipts: s.receipts}
 	var result SettleResult
 	err := dl.settle(ctx, job, releaseSQL, []any{s.actor, stmt.Interval(delay)})
 	if err == nil {

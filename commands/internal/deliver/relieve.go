@@ -119,7 +119,8 @@ func (dl *Deliverer) disconnectReader(ctx context.Context, stream core.Channel, 
 // sendReleaseRequest sends the request to the consumer's brokers, and waits for their responses. silent counts the brokers that did
 // not respond.
 func (dl *Deliverer) sendReleaseRequest(ctx context.Context, ch core.Channel, req RelieveRequest) (result RelieveResult, silent int, err error) {
-	id, pool := rand.Text(), dl.env.Pool
+	id := rand.Text()
+	pool := dl.env.Pool
 	err = stmt.Run(ctx, pool, stmt.NoRow(sendReleaseRequestSQL, id, ch.ID, req.Consumer, req.Address, req.Disconnect, req.Actor,
 		stmt.Interval(releaseRequestTimeout), dl.env.Notifier.Broker()))
 	if err != nil {
@@ -260,7 +261,8 @@ func (dl *Deliverer) releaseConsumers(ctx context.Context, consumers []*Consumer
 func (c *Consumer) beginCoolDown(relieving bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.coolDownUntil, c.operatorReleasing = time.Now().Add(revokeCoolDown), relieving
+	c.coolDownUntil = time.Now().Add(revokeCoolDown)
+	c.operatorReleasing = relieving
 	c.signalWindowChanged()
 }
 

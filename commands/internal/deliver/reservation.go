@@ -40,7 +40,8 @@ func (dl *Deliverer) Reserve(queue eventstore.ChannelID, messages int, blocking 
 	var attempted chan struct{}
 	if blocking && d.emptySince.IsZero() && messages <= d.unservedWaiterShare {
 		attempted = make(chan struct{})
-		d.attemptDone, d.unservedWaiterShare = attempted, 0
+		d.attemptDone = attempted
+		d.unservedWaiterShare = 0
 	}
 	dl.mu.Unlock()
 	if attempted != nil {
@@ -126,7 +127,8 @@ func (r *Reservation) Deliver(deliveries []Delivery, err error) {
 }
 
 func (r *Reservation) end(err error) {
-	d, waiters := r.dispatcher, []*waiter{r.waiter}
+	d := r.dispatcher
+	waiters := []*waiter{r.waiter}
 	defer r.endCommand()
 	defer d.deliverMu.Unlock()
 	d.commitUncertain = mayHaveCommitted(r.commitWatch.finish(waiters, err))

@@ -115,7 +115,8 @@ select clock_timestamp(), set_config('lock_timeout', '` + roundLockTimeout + `',
 
 // commitRound runs a round in one transaction. lockFailed says that it did not get the locks for its settlements.
 func (dl *Deliverer) commitRound(r *round) (lockFailed bool, err error) {
-	acks, claims := slices.Clip(r.acks), r.claims
+	acks := slices.Clip(r.acks)
+	claims := r.claims
 	for _, c := range claims {
 		acks = append(acks, c.acks...)
 	}

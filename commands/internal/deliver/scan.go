@@ -45,7 +45,8 @@ func (d *dispatcher) claimUnfiltered(group []*waiter, full bool) error {
 		d.fullScanPacer.Ran(start)
 	}
 	d.claimCount++
-	d.evictedFromSharedTx, d.expectedMessages = false, 0
+	d.evictedFromSharedTx = false
+	d.expectedMessages = 0
 	for _, w := range group {
 		d.expectedMessages += len(w.deliveries)
 	}

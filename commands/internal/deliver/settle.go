@@ -96,7 +96,8 @@ func receiptColumns(receipts []eventstore.Receipt) (deliveries, messages []int64
 	deliveries = make([]int64, len(receipts))
 	messages = make([]int64, len(receipts))
 	for i, r := range receipts {
-		deliveries[i], messages[i] = int64(r.Delivery), int64(r.Message)
+		deliveries[i] = int64(r.Delivery)
+		messages[i] = int64(r.Message)
 	}
 	return deliveries, messages
 }

@@ -53,10 +53,12 @@ func lockSettlements(acks []*ackJob, settles []*settleJob, lockTimeout string) [
 		receipts       []eventstore.Receipt
 	)
 	for _, a := range acks {
-		queues, receipts = append(queues, int32(a.channel.ID)), append(receipts, a.receipts...)
+		queues = append(queues, int32(a.channel.ID))
+		receipts = append(receipts, a.receipts...)
 	}
 	for _, s := range settles {
-		queues, receipts = append(queues, int32(s.queue)), append(receipts, s.receipts...)
+		queues = append(queues, int32(s.queue))
+		receipts = append(receipts, s.receipts...)
 		if s.isNack {
 			nacked = append(nacked, int32(s.queue))
 		}

@@ -179,7 +179,8 @@ func (d *dispatcher) updateWaiterLimits(w *waiter, most int, lease time.Duration
 	case w.completed || w.claiming:
 		w.prefetchWindowClosed = most <= 0
 	case most > 0:
-		w.req.Max, w.req.Lease = most, lease
+		w.req.Max = most
+		w.req.Lease = lease
 	default:
 		d.removeWithoutResult(w)
 		return true

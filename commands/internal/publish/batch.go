@@ -99,7 +99,9 @@ func (pub *Publisher) commit(jobs []*publishJob, way lockWaitMode) error {
 		}
 		w := newBatchWrite(jobs[:n])
 		w.reserveConsumer(pub.deliverer, len(writes) == 0)
-		writes, statements, jobs = append(writes, w), append(statements, w.statement(way)), jobs[n:]
+		writes = append(writes, w)
+		statements = append(statements, w.statement(way))
+		jobs = jobs[n:]
 	}
 	err := pub.env.Commit(pub.env.Metrics.PublishCommits, statements...)
 	for _, w := range writes {
@@ -139,7 +141,9 @@ func (x *batchWrite) statement(way lockWaitMode) stmt.Statement {
 		}
 		for _, job := range x.jobs {
 			n := len(job.pendingIndexes)
-			job.messageResults, responses, job.routesStale = responses[:n:n], responses[n:], w.routesStale
+			job.messageResults = responses[:n:n]
+			responses = responses[n:]
+			job.routesStale = w.routesStale
 		}
 		return nil
 	})
@@ -175,7 +179,8 @@ func (w *writeResult) messageResults(messages int) ([]messageResult, error) {
 			a.offset = new(eventstore.Offset(offset.Int64))
 		}
 		a.status = cmp.Or(publishStatus(getCell(w.statuses, i)), stored)
-		a.version, a.publishedAt = getCell(w.versions, i).Int64, w.deliveredAt.Time
+		a.version = getCell(w.versions, i).Int64
+		a.publishedAt = w.deliveredAt.Time
 		if note := getCell(w.statusDetails, i); a.status != duplicate {
 			a.refusingQueueOrKey = note.String
 		} else if note.Valid {

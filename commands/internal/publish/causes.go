@@ -47,7 +47,8 @@ func (p *submission) moveForeignCauses(own, named eventstore.LogID) {
 			continue
 		}
 		if !cloned { // leave the caller's messages unchanged
-			p.messages, cloned = slices.Clone(p.messages), true
+			p.messages = slices.Clone(p.messages)
+			cloned = true
 		}
 		p.messages[i].moveForeignCauses(own, named)
 	}
@@ -92,7 +93,8 @@ func (pub *Publisher) authorizeCauses(ctx context.Context, db stmt.Querier, p *s
 	}
 	ids = sortedUnique(ids)
 	slices.Reverse(ids) // newest first, so that messages dropped by retention come last
-	refused, verdicts := map[eventstore.MessageID]bool{}, map[eventstore.ChannelID]error{}
+	refused := map[eventstore.MessageID]bool{}
+	verdicts := map[eventstore.ChannelID]error{}
 	for missing := 0; len(ids) > 0 && missing < maxMissingCauses; missing++ {
 		var channels []eventstore.ChannelID
 		if err := stmt.QueryRow(ctx, db, causeChannelsSQL, []any{ids}, &channels); err != nil {

@@ -75,7 +75,8 @@ func newPublishColumns(jobs []*publishJob) *publishColumns {
 		}
 	}
 	if jobs[0].channel.Exchange && c.hasSingleTarget() {
-		c.singleTarget, c.copies = c.copies[0].Target, nil
+		c.singleTarget = c.copies[0].Target
+		c.copies = nil
 	}
 	return c
 }

@@ -14,7 +14,8 @@ const maxDirectDeliveryBytes = 256 << 10
 // reserveConsumer looks for a waiting consumer to deliver these messages to directly. If blocking is true, it may wait briefly
 // for one (see Deliverer.Reserve).
 func (x *batchWrite) reserveConsumer(consumers *deliver.Deliverer, blocking bool) {
-	ch, weight := x.jobs[0].channel, 0
+	ch := x.jobs[0].channel
+	weight := 0
 	for _, job := range x.jobs {
 		weight += job.approxBytes
 	}

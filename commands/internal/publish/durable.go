@@ -118,7 +118,8 @@ func (pub *Publisher) AppendDurable(ctx context.Context, a DurableAppend) (s Dur
 		return s, err
 	}
 	defer leave()
-	deadline, delay := time.Now().Add(pub.maxLockWait), blockedBackoff.Min
+	deadline := time.Now().Add(pub.maxLockWait)
+	delay := blockedBackoff.Min
 	for {
 		s, err = pub.tryAppendDurable(ctx, &a)
 		if !errors.Is(err, &eventstore.Error{Code: eventstore.Busy}) || time.Now().After(deadline) {
@@ -178,7 +179,8 @@ func (pub *Publisher) appendDurable(ctx context.Context, tx pgx.Tx, a *DurableAp
 	}
 	var notes []stmt.Statement
 	if a.Producer != "" {
-		s.Epoch, s.Seq = a.Epoch, a.Seq
+		s.Epoch = a.Epoch
+		s.Seq = a.Seq
 		notes = append(notes, stmt.NoRow(advanceProducerSQL, s.Channel, a.Producer, a.Epoch, strconv.FormatInt(a.Seq, 10), a.Actor))
 	}
 	if a.StreamSeq != "" {

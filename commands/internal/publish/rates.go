@@ -81,7 +81,8 @@ func (pub *Publisher) rateLimitRefunder(p *submission, actor string) func(error)
 	if p.channel.PublishRate == 0 {
 		return func(error) {}
 	}
-	who, charged := producer{p.channel.ID, producerOf(actor)}, len(p.pendingIndexes)
+	who := producer{p.channel.ID, producerOf(actor)}
+	charged := len(p.pendingIndexes)
 	return func(err error) {
 		if e, ok := errors.AsType[*eventstore.Error](err); err != nil && (!ok || e.Uncertain) {
 			return

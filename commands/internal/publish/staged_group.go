@@ -48,7 +48,8 @@ func (g *Group) Statements() (statements []stmt.Statement) {
 		for n < len(all) && all[n].job.channel.ID == all[0].job.channel.ID && all[n].job.viaAMQP == all[0].job.viaAMQP {
 			n++
 		}
-		statements, all = append(statements, groupStatement(all[:n])), all[n:]
+		statements = append(statements, groupStatement(all[:n]))
+		all = all[n:]
 	}
 	return statements
 }

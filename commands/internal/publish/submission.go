@@ -109,7 +109,8 @@ func (p *submission) initPending(now time.Time) {
 
 // recordResults records the per-message results of a transaction.
 func (p *submission) recordResults(responses []messageResult) {
-	asked, still := p.pendingIndexes, p.pendingIndexes[:0:0]
+	asked := p.pendingIndexes
+	still := p.pendingIndexes[:0:0]
 	for n, i := range asked {
 		if !p.recordOutcome(i, responses[n]) {
 			still = append(still, i)
@@ -127,7 +128,8 @@ func (p *submission) keepPendingForRetry(asked, still []int) {
 	case !p.allowPartial && len(still) > 0:
 		still = asked
 	}
-	p.pendingIndexes, p.pendingCount = still, len(still)
+	p.pendingIndexes = still
+	p.pendingCount = len(still)
 }
 
 // recordOutcome records the outcome of a message. It returns false if the message is still pending.
@@ -161,7 +163,8 @@ func (p *submission) recordOutcome(i int, a messageResult) bool {
 			Code: eventstore.DedupConflict, Index: i, Field: "dedupId",
 			Message: "was used for message " + a.id.String() + ", which has other content",
 		})
-		p.outcomes[i].MessageID, p.outcomes[i].OriginMessageID = a.id, a.id
+		p.outcomes[i].MessageID = a.id
+		p.outcomes[i].OriginMessageID = a.id
 		return true
 	case versionConflict:
 		p.refuse(i, p.messages[i].conflictError(i, a.refusingQueueOrKey, a.version))
@@ -211,7 +214,8 @@ func (p *submission) refuseRequest(i int, e *eventstore.Error) (settled bool) {
 // switchChannel switches to a channel that was recreated under the same name, which may reject messages that the old one
 // allowed.
 func (p *submission) switchChannel(ch core.Channel) {
-	p.channel, p.channelGone = ch, false
+	p.channel = ch
+	p.channelGone = false
 	if p.viaAMQP {
 		p.messages = withoutRejectedOptions(p.messages, ch)
 	}

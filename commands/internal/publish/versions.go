@@ -63,7 +63,8 @@ func basisArray(basis string) string {
 func (m *Message) conflictError(i int, key string, version int64) eventstore.Error {
 	e := versionConflictError(i, key, version)
 	if m.ExpectedBasis != "" && key == m.RoutingKey && version == *m.ExpectedVersion {
-		e.Field, e.Message = "expectedBasis", fmt.Sprintf("is outdated: the history of the key %q may have changed since it was loaded", key)
+		e.Field = "expectedBasis"
+		e.Message = fmt.Sprintf("is outdated: the history of the key %q may have changed since it was loaded", key)
 	}
 	return e
 }

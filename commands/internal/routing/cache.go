@@ -64,7 +64,8 @@ func (c *Cache) Outdated(source eventstore.ChannelID, table *Table) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if e := c.entries[source]; e != nil && e.table == table {
-		e.table, e.upToDate = nil, false
+		e.table = nil
+		e.upToDate = false
 	}
 }
 

@@ -81,7 +81,8 @@ func (r *Router) Route(key string, headers []byte) []Route {
 		r.reached = map[*node]bool{}
 	}
 	clear(r.reached)
-	r.routes, r.nextHops = r.routes[:0], r.nextHops[:0]
+	r.routes = r.routes[:0]
+	r.nextHops = r.nextHops[:0]
 	r.followLinks(r.Table.source, key, h.Keys, h)
 	for len(r.nextHops) > 0 {
 		r.hops, r.nextHops = r.nextHops, r.hops[:0]
@@ -92,7 +93,8 @@ func (r *Router) Route(key string, headers []byte) []Route {
 			}
 			r.reached[hop.target] = true
 			if hop.rewriteKey != nil {
-				hop.key, hop.moreKeys = *hop.rewriteKey, nil
+				hop.key = *hop.rewriteKey
+				hop.moreKeys = nil
 			}
 			if hop.target.storesMessages {
 				r.routes = append(r.routes, Route{hop.target.id, hop.key})

@@ -19,7 +19,8 @@ func (t *trie) add(pattern string, l *link) {
 		if word != "#" || last != "#" {
 			t = t.child(word, nested)
 		}
-		last, nested = word, nested || word == "#"
+		last = word
+		nested = nested || word == "#"
 	}
 	t.links = append(t.links, l)
 }

@@ -74,7 +74,8 @@ func (t Timetable) Next(after time.Time) time.Time {
 func (t Timetable) nextRunAtCurrentOffset(from time.Time) time.Time {
 	changed, _ := from.ZoneBounds()
 	offset, before := zoneOffsetAt(from), zoneOffsetAt(changed.Add(-time.Second))
-	run, settled := t.firstRunAtOffset(from, offset), changed.Add((offset - before).Abs())
+	run := t.firstRunAtOffset(from, offset)
+	settled := changed.Add((offset - before).Abs())
 	switch {
 	case changed.IsZero() || run.IsZero() || !from.Before(settled):
 	case offset > before:

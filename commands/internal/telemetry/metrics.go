@@ -38,7 +38,8 @@ func NewMetrics(nackActions ...string) *Metrics {
 	for _, action := range nackActions {
 		m.Nacked[action] = nacked.WithLabelValues(action)
 	}
-	m.PublishCommits, m.ConsumeCommits = commits.WithLabelValues("publish"), commits.WithLabelValues("consume")
+	m.PublishCommits = commits.WithLabelValues("publish")
+	m.ConsumeCommits = commits.WithLabelValues("consume")
 	m.All = append(m.All, nacked, commits)
 	return m
 }

@@ -59,7 +59,8 @@ func (s *shop) placeOrder(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, "cents must be a positive integer", http.StatusBadRequest)
 		return
 	}
-	ctx, name := r.Context(), r.PathValue("name")
+	ctx := r.Context()
+	name := r.PathValue("name")
 	stored, err := s.leat.Update(ctx, "orders", name, func(h api.KeyPage) ([]api.Message, error) { return decide(h, name, body.Cents) })
 	if err != nil {
 		fail(w, err)

@@ -29,14 +29,16 @@ func Of(id domain.MessageID, events []*wire.Event) *Family {
 	f := &Family{members: map[domain.MessageID]bool{}, membersByChannel: map[string][]domain.MessageID{}}
 	for next := []domain.MessageID{id}; len(next) > 0; next = next[1:] {
 		if !f.members[next[0]] {
-			f.members[next[0]], next = true, append(next, relatives[next[0]]...)
+			f.members[next[0]] = true
+			next = append(next, relatives[next[0]]...)
 		}
 	}
 	placed := map[domain.MessageID]bool{}
 	for _, e := range events {
 		for _, id := range referencedIDs(e) {
 			if f.members[id] && !placed[id] {
-				placed[id], f.membersByChannel[e.Channel] = true, append(f.membersByChannel[e.Channel], id)
+				placed[id] = true
+				f.membersByChannel[e.Channel] = append(f.membersByChannel[e.Channel], id)
 			}
 		}
 	}

@@ -196,10 +196,12 @@ func (s *Segment) nodesToKeepFor(offsets []int64) (nodes map[int64]tlog.Hash, er
 }
 
 func encodeNodes(nodes map[int64]tlog.Hash) []byte {
-	b, last := make([]byte, 0, len(nodes)*(2+tlog.HashSize)), int64(0)
+	b := make([]byte, 0, len(nodes)*(2+tlog.HashSize))
+	last := int64(0)
 	for _, index := range slices.Sorted(maps.Keys(nodes)) {
 		hash := nodes[index]
-		b, last = append(binary.AppendUvarint(b, uint64(index-last)), hash[:]...), index
+		b = append(binary.AppendUvarint(b, uint64(index-last)), hash[:]...)
+		last = index
 	}
 	return b
 }
@@ -208,7 +210,8 @@ func (s *Segment) decodeNodes() error {
 	if s.subtreeHashes != nil {
 		return nil
 	}
-	nodes, index := make(map[int64]tlog.Hash, len(s.Hashes)/tlog.HashSize), int64(0)
+	nodes := make(map[int64]tlog.Hash, len(s.Hashes)/tlog.HashSize)
+	index := int64(0)
 	for rest := s.Hashes; len(rest) > 0; {
 		step, size := binary.Uvarint(rest)
 		if size <= 0 || len(rest) < size+tlog.HashSize {

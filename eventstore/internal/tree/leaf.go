@@ -69,7 +69,8 @@ func Commit(salt Salt, value []byte) (d domain.Digest) {
 
 // AppendLeaf appends the leaf of an event. eventstore/evidence/doc.go specifies it; released proofs depend on it.
 func AppendLeaf(b []byte, e *wire.Event, c *Commitments) []byte {
-	priority, messages := e.Priority, e.Messages
+	priority := e.Priority
+	messages := e.Messages
 	if e.Kind == kindPublished {
 		if priority != nil && *priority == 0 {
 			priority = nil
@@ -133,7 +134,9 @@ func appendTime(b []byte, t *time.Time) []byte {
 // Into sets the payload, routing key, headers, data and content type of an event that lacks them. It is the inverse of
 // ValuesOf.
 func (v *Values) Into(e *wire.Event) {
-	e.Headers, e.Data, e.ContentType = v[Headers], v[Data], string(v[ContentType])
+	e.Headers = v[Headers]
+	e.Data = v[Data]
+	e.ContentType = string(v[ContentType])
 	if v[RoutingKey] != nil {
 		e.RoutingKey = new(string(v[RoutingKey]))
 	}

@@ -34,12 +34,14 @@ type rewriteKey struct {
 
 func (s *Segment) indexRewrite(r Rewrite) {
 	if s.rewrites == nil {
-		s.rewrites, s.resealedAt = map[rewriteKey]Claim{}, map[eventField]domain.Position{}
+		s.rewrites = map[rewriteKey]Claim{}
+		s.resealedAt = map[eventField]domain.Position{}
 	}
 	key := rewriteKey{r.Position, r.Field, r.Now}
 	if _, known := s.rewrites[key]; !known && r.Allowed() {
 		at := eventField{r.Position, r.Field}
-		s.rewrites[key], s.resealedAt[at] = Claim{Rewrite: r, After: s.resealedAt[at]}, r.Event
+		s.rewrites[key] = Claim{Rewrite: r, After: s.resealedAt[at]}
+		s.resealedAt[at] = r.Event
 	}
 }
 
@@ -70,7 +72,8 @@ func (s *Segment) Current(e *wire.Event) (Commitments, bool) {
 // Rewrites. Call SaveSalts after the last event.
 func (s *Segment) Redact(before Commitments, e *wire.Event) error {
 	index, _ := s.Index(e.Position)
-	sealed, after := before, s.fieldCommitments(index, e)
+	sealed := before
+	after := s.fieldCommitments(index, e)
 	s.restorePreErasureCommitments(e.Position, &sealed)
 	for field, value := range ValuesOf(e) {
 		if after[field] == before[field] {

@@ -48,7 +48,8 @@ func saltNode(offset int64, field int) uint32 {
 func depthOf(node uint32) int { return bits.Len32(node) - 1 }
 
 func (s *saltTree) set(node uint32, seed Salt) {
-	s.seeds[node], s.maxSeedDepth = seed, max(s.maxSeedDepth, depthOf(node))
+	s.seeds[node] = seed
+	s.maxSeedDepth = max(s.maxSeedDepth, depthOf(node))
 }
 
 // seed returns the seed of a node, or false if it was destroyed.
@@ -65,7 +66,8 @@ func (s *saltTree) seed(node uint32) (Salt, bool) {
 		if !known {
 			return Salt{}, false
 		}
-		pair.parent, pair.children = node/2, sha256.Sum256(parent[:])
+		pair.parent = node / 2
+		pair.children = sha256.Sum256(parent[:])
 	}
 	return Salt(pair.children[node%2*uint32(len(Salt{})):]), true
 }

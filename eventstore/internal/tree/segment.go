@@ -98,7 +98,8 @@ func Next(previous *Segment, from domain.Position) (*Segment, error) {
 	if previous == nil {
 		return s, nil
 	}
-	s.First, s.Size = previous.Size, previous.Size
+	s.First = previous.Size
+	s.Size = previous.Size
 	for level, n := range subtrees(0, s.First, maxLevel) {
 		hash, err := previous.nodeHash(level, n, previous.leaves)
 		if err != nil {
@@ -138,7 +139,8 @@ func (s *Segment) appendLeaf(e *wire.Event, c Commitments) tlog.Hash {
 func (s *Segment) collapseLeafGroup() {
 	rest := s.leaves
 	for level, n := range subtrees(s.Size-int64(len(rest)), s.Size, leafGroupLevel) {
-		s.subtreeHashes[tlog.StoredHashIndex(level, n)], rest = fullSubtreeHash(rest[:1<<level]), rest[1<<level:]
+		s.subtreeHashes[tlog.StoredHashIndex(level, n)] = fullSubtreeHash(rest[:1<<level])
+		rest = rest[1<<level:]
 	}
 	s.leaves = s.leaves[:0]
 }
@@ -165,7 +167,9 @@ func (s *Segment) Close(to domain.Position) error {
 }
 
 func (s *Segment) encode() {
-	s.Members, s.Salts, s.Hashes = []byte{}, s.salts.encode(), encodeNodes(s.subtreeHashes)
+	s.Members = []byte{}
+	s.Salts = s.salts.encode()
+	s.Hashes = encodeNodes(s.subtreeHashes)
 	end := positionRun{position: s.From}
 	for _, r := range s.positionRuns {
 		for _, n := range []int64{int64(r.position - end.position), r.leafOffset - end.leafOffset, r.length} {
@@ -229,7 +233,11 @@ func (s *Segment) hashAndRecordLeaf(index int64, e *wire.Event, c Commitments) t
 }
 
 // Forget discards the leaves and other state that calls to Hash have accumulated.
-func (s *Segment) Forget() { s.leaves, s.rewriteClaims, s.foreignEventPosition = nil, nil, 0 }
+func (s *Segment) Forget() {
+	s.leaves = nil
+	s.rewriteClaims = nil
+	s.foreignEventPosition = 0
+}
 
 // Salt returns the current salt of a field.
 func (s *Segment) Salt(index int64, field int) Salt {
@@ -253,7 +261,8 @@ func (s *Segment) fieldCommitments(index int64, e *wire.Event) (c Commitments) {
 func (s *Segment) Prune(keep []domain.Position) error {
 	leaves := s.leaves
 	s.leaves = nil
-	whole, changed := s.checkRoot() == nil, s.changedEvents(leaves)
+	whole := s.checkRoot() == nil
+	changed := s.changedEvents(leaves)
 	s.leaves = leaves
 	var offsets []int64
 	kept := Segment{}
@@ -267,7 +276,9 @@ func (s *Segment) Prune(keep []domain.Position) error {
 	if err != nil {
 		return cmp.Or(changed, err)
 	}
-	s.positionRuns, s.subtreeHashes, s.leaves = kept.positionRuns, maps.Clone(nodes), nil
+	s.positionRuns = kept.positionRuns
+	s.subtreeHashes = maps.Clone(nodes)
+	s.leaves = nil
 	if whole && s.checkRoot() != nil { // a segment that has already lost its root must not stop retention for good
 		return cmp.Or(changed, ErrDamaged)
 	}

@@ -27,7 +27,10 @@ type Claim struct {
 func (s *Segment) Claims(e *wire.Event, c *Commitments) (claims []Claim) {
 	for field := 0; field < FieldCount && s.rewrites != nil; field++ {
 		if claim, found := s.rewrites[rewriteKey{e.Position, FieldNames[field], c[field]}]; found {
-			claim.Index, claim.Marker, claim.Partial, claim.looksErased = field, erasureEventPosition(e), field == Data && len(e.Data) > 0, looksErased(e, field)
+			claim.Index = field
+			claim.Marker = erasureEventPosition(e)
+			claim.Partial = field == Data && len(e.Data) > 0
+			claim.looksErased = looksErased(e, field)
 			claims = append(claims, claim)
 		}
 	}
@@ -51,7 +54,8 @@ func (c *Claim) Unaccounted() error {
 // their checked claims (field changes attributed to erasures), and forgets the events.
 func (s *Segment) Verify() ([]Claim, error) {
 	defer s.Forget()
-	claims, gone := s.rewriteClaims, s.Events()-int64(len(s.leaves))
+	claims := s.rewriteClaims
+	gone := s.Events() - int64(len(s.leaves))
 	if s.foreignEventPosition > 0 {
 		return nil, fmt.Errorf("event %d was not sealed", s.foreignEventPosition)
 	}
@@ -103,7 +107,8 @@ func (x *Erasures) Note(e *wire.Event) {
 		return
 	}
 	if x.messageErasurePairs == nil {
-		x.messageErasurePairs, x.edits = map[[2]domain.Position]bool{}, map[eventField][]domain.Position{}
+		x.messageErasurePairs = map[[2]domain.Position]bool{}
+		x.edits = map[eventField][]domain.Position{}
 	}
 	for _, id := range e.Messages {
 		x.messageErasurePairs[[2]domain.Position{domain.Position(id), e.Position}] = true

@@ -148,7 +148,8 @@ func (a *aligner) rowsToLock(rows ...int) []int {
 // result of checking that range must be stored.
 func (a *aligner) uncheckedGaps() (gaps []unappliedRange, due []int) {
 	for partition, cursor := range a.Cursors {
-		g, last := unappliedRange{a.completeBelowOffset(partition), cursor}, a.storedOffset(progressRowNumber(partition))
+		g := unappliedRange{a.completeBelowOffset(partition), cursor}
+		last := a.storedOffset(progressRowNumber(partition))
 		replayed := false // the caller is rereading offsets that were already checked, so that check is outdated
 		for _, next := range a.request.Next {
 			if next.Partition == partition {
@@ -235,7 +236,9 @@ func (a *aligner) repartition(ctx context.Context, before int) (result domain.Al
 		result.Store = a.split(before)
 		return result, nil
 	}
-	newest, gaps, complete := a.newestApplied(), make([]unappliedRange, before), a.End
+	newest := a.newestApplied()
+	gaps := make([]unappliedRange, before)
+	complete := a.End
 	for partition := range gaps {
 		gaps[partition] = unappliedRange{a.completeBelowOffset(partition), min(newest.Offset+1, a.End)}
 		complete = min(complete, max(gaps[partition].low, gaps[partition].high))
@@ -256,9 +259,11 @@ func (a *aligner) repartition(ctx context.Context, before int) (result domain.Al
 	for _, n := range result.Lock {
 		row := domain.StoredOffset{Partition: n, Offset: noOffset}
 		if n >= 0 && n < now {
-			row.Offset, row.MessageID = newest.Offset, newest.MessageID
+			row.Offset = newest.Offset
+			row.MessageID = newest.MessageID
 		} else if n < 0 && n >= -now {
-			row.Offset, row.MessageID = complete-1, eventstore.MessageID(now)
+			row.Offset = complete - 1
+			row.MessageID = eventstore.MessageID(now)
 		}
 		result.Store = append(result.Store, row)
 	}
@@ -273,8 +278,10 @@ func (a *aligner) repartition(ctx context.Context, before int) (result domain.Al
 func (a *aligner) split(before int) (rows []domain.StoredOffset) {
 	complete := a.End
 	for partition := range a.Cursors {
-		applied, below := a.storedOffset(partition%before), a.completeBelowOffset(partition%before)
-		applied.Partition, complete = partition, min(complete, below)
+		applied := a.storedOffset(partition % before)
+		below := a.completeBelowOffset(partition % before)
+		applied.Partition = partition
+		complete = min(complete, below)
 		rows = append(rows, applied,
 			domain.StoredOffset{Partition: progressRowNumber(partition), Offset: below - 1, MessageID: eventstore.MessageID(len(a.Cursors))})
 	}
@@ -308,7 +315,8 @@ func (a *aligner) storedPartitionCount(ctx context.Context) (int, error) {
 	passed := func(row domain.StoredOffset) bool {
 		return past.Created <= row.Offset && row.Offset < a.Cursors[row.Partition]
 	}
-	fitsNow, fitsDeleted := slices.Contains(past.Fitting, now), slices.Contains(past.Fitting, past.Partitions)
+	fitsNow := slices.Contains(past.Fitting, now)
+	fitsDeleted := slices.Contains(past.Fitting, past.Partitions)
 	a.defaultStartOffset = a.First
 	switch {
 	case len(a.appliedOffsets) == 0, len(past.Fitting) == 0, fitsNow && (!fitsDeleted || slices.ContainsFunc(a.appliedOffsets, passed)):

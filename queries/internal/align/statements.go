@@ -37,7 +37,8 @@ func (a *aligner) loadPointState(ctx context.Context) (err error) {
 	var offsets []int64
 	for _, row := range a.request.Offsets {
 		if row.Partition >= 0 && row.Offset >= 0 {
-			a.appliedOffsets, offsets = append(a.appliedOffsets, row), append(offsets, int64(row.Offset))
+			a.appliedOffsets = append(a.appliedOffsets, row)
+			offsets = append(offsets, int64(row.Offset))
 		}
 	}
 	a.pointState, err = query[pointState](ctx, a, pointStateSQL, a.stream, a.point, offsets)
@@ -104,7 +105,8 @@ func (a *aligner) findFirstMissing(ctx context.Context, gaps []unappliedRange) (
 	var lows, highs []int64
 	all := unappliedRange{low: a.End}
 	for _, g := range gaps {
-		lows, highs = append(lows, int64(min(g.low, g.high))), append(highs, int64(g.high))
+		lows = append(lows, int64(min(g.low, g.high)))
+		highs = append(highs, int64(g.high))
 		if g.low < g.high {
 			all = unappliedRange{min(all.low, g.low), max(all.high, g.high)}
 		}
@@ -114,7 +116,8 @@ func (a *aligner) findFirstMissing(ctx context.Context, gaps []unappliedRange) (
 	}
 	end := min(all.high, all.low+maxMessagesPerSearch)
 	found, err := query[searchResult](ctx, a, firstMissingSQL, a.Channel, a.point, lows, highs, all.low, end)
-	found.searchedUpTo, found.hasMore = end, end < all.high
+	found.searchedUpTo = end
+	found.hasMore = end < all.high
 	return found, err
 }
 

@@ -29,7 +29,8 @@ func (a *Archive) FillChannelState(ctx context.Context, b *record.Creation) (who
 	if err != nil {
 		return false, err
 	}
-	b.Exchange, b.Deleted = c.Kind == "exchange", c.Deleted > 0
+	b.Exchange = c.Kind == "exchange"
+	b.Deleted = c.Deleted > 0
 	if b.Offset != nil {
 		first, err := a.Files.FirstOffset(c)
 		b.Trimmed = *b.Offset < first
@@ -74,9 +75,12 @@ func (a *Archive) findCreation(ctx context.Context, id eventstore.MessageID) (*r
 // republish events and to all other events.
 func (a *Archive) histories(ctx context.Context, list []record.Creation, after eventstore.Position, limit int) ([][]record.Event, error) {
 	type tally struct{ n, republished, others int }
-	all, tallies, ids := make([][]record.Event, len(list)), map[eventstore.MessageID]*tally{}, make([]eventstore.MessageID, len(list))
+	all := make([][]record.Event, len(list))
+	tallies := map[eventstore.MessageID]*tally{}
+	ids := make([]eventstore.MessageID, len(list))
 	for n := range list {
-		tallies[list[n].ID], ids[n] = &tally{n: n}, list[n].ID
+		tallies[list[n].ID] = &tally{n: n}
+		ids[n] = list[n].ID
 	}
 	erasures := make([]eventstore.Position, len(list))
 	err := a.Files.Naming(ids, a.End, func(id eventstore.MessageID, w *wire.Event) bool {
@@ -84,14 +88,16 @@ func (a *Archive) histories(ctx context.Context, list []record.Creation, after e
 		if w.Channel != list[t.n].Channel || w.Kind == string(eventstore.MessageErased) {
 			return true
 		}
-		e, count := record.FromWire(w), &t.others
+		e := record.FromWire(w)
+		count := &t.others
 		if e.Kind == eventstore.MessagePublished {
 			erasures[t.n] = record.ErasureEventPosition(e)
 		} else if e.Kind == eventstore.MessageRouted && record.RoutingReason(e.Data) == record.CauseRepublish {
 			count = &t.republished
 		}
 		if e.Position > after && *count < limit {
-			all[t.n], *count = append(all[t.n], *e), *count+1
+			all[t.n] = append(all[t.n], *e)
+			*count = *count + 1
 		}
 		return true
 	})

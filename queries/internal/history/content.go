@@ -58,12 +58,15 @@ func (a *Archive) FillContent(ctx context.Context, b *record.Creation, m *record
 	if err != nil || origin == nil {
 		return time.Time{}, cmp.Or(err, a.notFoundError(b.Origin))
 	}
-	m.PublishedAt, m.Payload, m.ContentType = origin.At, origin.Payload, *cmp.Or(origin.ContentType, new(wire.ContentJSON))
+	m.PublishedAt = origin.At
+	m.Payload = origin.Payload
+	m.ContentType = *cmp.Or(origin.ContentType, new(wire.ContentJSON))
 	own, err := a.Event(ctx, b.Position)
 	if err != nil || own == nil {
 		return time.Time{}, cmp.Or(err, a.notFoundError(b.ID))
 	}
-	m.Headers, m.CausedBy = record.MergeObjects(origin.Headers, own.Headers), record.ArrivalDataOf(origin).CausedBy
+	m.Headers = record.MergeObjects(origin.Headers, own.Headers)
+	m.CausedBy = record.ArrivalDataOf(origin).CausedBy
 	return a.now(ctx)
 }
 
@@ -84,9 +87,11 @@ left join lateral leat_core.event(nullif(m.position, m.origin)) e on true
 order by m.n`
 
 func (db *Database) excerpts(ctx context.Context, list []record.Creation, size int) ([]Excerpt, error) {
-	origins, positions := make([]int64, len(list)), make([]int64, len(list))
+	origins := make([]int64, len(list))
+	positions := make([]int64, len(list))
 	for i := range list {
-		origins[i], positions[i] = int64(list[i].Origin), int64(list[i].Position)
+		origins[i] = int64(list[i].Origin)
+		positions[i] = int64(list[i].Position)
 	}
 	return stmt.WithGenericPlan(ctx, db.Pool, pgx.RowToStructByPos[Excerpt], excerptsSQL, origins, positions, size)
 }

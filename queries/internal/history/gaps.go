@@ -149,7 +149,8 @@ func (r *LogReader) stopAtGap(ctx context.Context) (bool, error) {
 		gap = gaps[len(gaps)-1]
 		r.remaining.Low = gap[1] + 1
 	} else {
-		r.remaining.High, r.mayAwaitOpenTx = gap[0]-1, false
+		r.remaining.High = gap[0] - 1
+		r.mayAwaitOpenTx = false
 	}
 	if r.remaining.Empty() {
 		return true, gapError(gap)

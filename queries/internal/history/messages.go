@@ -138,7 +138,8 @@ func (v *View) FamilyEvents(ctx context.Context, list []record.Creation, limit i
 		)
 		for i := range list {
 			if v.inArchive(&list[i]) == archived {
-				part, numbers = append(part, list[i]), append(numbers, i+1)
+				part = append(part, list[i])
+				numbers = append(numbers, i+1)
 			}
 		}
 		if len(part) == 0 {

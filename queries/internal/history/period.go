@@ -91,7 +91,8 @@ func (l *Log) PositionsToSearch(ctx context.Context, f *EventsFilter, whole bool
 	})
 	// The previous page has sent the caller on to the archive, which has nothing older.
 	if gone, ok := errors.AsType[*eventstore.Error](err); ok && whole && l.archive != nil && gone.Code == eventstore.EventsGone && gone.First == f.To+1 {
-		all, err = Range{gone.First, f.To}, nil
+		all = Range{gone.First, f.To}
+		err = nil
 	}
 	return all, gaps, err
 }

@@ -108,7 +108,8 @@ func (r *LogReader) awaitOpenTransactions(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	r.remaining.High, r.mayAwaitOpenTx = min(settled, durable, r.endPosition), false
+	r.remaining.High = min(settled, durable, r.endPosition)
+	r.mayAwaitOpenTx = false
 	return r.chooseServer(ctx)
 }
 
@@ -227,7 +228,8 @@ func (r *LogReader) openWindow(ctx context.Context) (err error) {
 		return nil
 	}
 	part, err := r.currentServer.LimitPartitionSpan(ctx, p.Range, f.Backwards)
-	r.scanWindow, r.candidates = part, nil
+	r.scanWindow = part
+	r.candidates = nil
 	if err == nil && f.isSelective() {
 		r.scanWindow, err = r.nextWindow(ctx, part)
 	}
@@ -256,9 +258,11 @@ func (r *LogReader) openIndexedWindow(p SearchRange) {
 // positions down to last.
 func (r *LogReader) advanceTo(last eventstore.Position) {
 	if r.filter.Backwards {
-		r.remaining.High, r.scanWindow.High = last-1, last-1
+		r.remaining.High = last - 1
+		r.scanWindow.High = last - 1
 	} else {
-		r.remaining.Low, r.scanWindow.Low = last+1, last+1
+		r.remaining.Low = last + 1
+		r.scanWindow.Low = last + 1
 	}
 }
 

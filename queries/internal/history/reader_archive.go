@@ -25,7 +25,8 @@ func (a *Archive) start(ofLog historyStart) (historyStart, error) {
 
 // chooseRange sets the positions that the reader covers in the archive and in the database.
 func (r *LogReader) chooseRange(ctx context.Context, after eventstore.Position) (err error) {
-	live, old := r.filter, Range{1, 0}
+	live := r.filter
+	old := Range{1, 0}
 	if live.WithArchive {
 		if old, err = r.archivedRange(ctx, after); err != nil {
 			return err
@@ -39,7 +40,8 @@ func (r *LogReader) chooseRange(ctx context.Context, after eventstore.Position) 
 	case live.MessageID != 0: // the database cannot tell the positions of archived times
 		live.Since, live.Until = time.Time{}, time.Time{}
 	case old.High < r.logBegin-1 || live.To == old.High || live.Backwards && after == r.logBegin:
-		r.remaining, r.endPosition = old, old.High
+		r.remaining = old
+		r.endPosition = old.High
 		return nil
 	default:
 		live.From = 0
@@ -210,14 +212,16 @@ func (r *LogReader) readArchivedChunk(ctx context.Context, visit func(*record.Ev
 		if err != nil {
 			return err
 		}
-		r.scanned, r.scannedTo = events, last
+		r.scanned = events
+		r.scannedTo = last
 	}
 	n := min(len(r.scanned), archivedChunkEvents)
 	for _, e := range r.scanned[:n] {
 		visit(e)
 		r.advanceTo(e.Position)
 	}
-	r.scanned, r.eventsLeft = r.scanned[n:], r.eventsLeft-n
+	r.scanned = r.scanned[n:]
+	r.eventsLeft = r.eventsLeft - n
 	if len(r.scanned) == 0 {
 		r.scanned = nil
 		r.advanceTo(r.scannedTo)
@@ -239,8 +243,12 @@ func (r *LogReader) scanArchive(ctx context.Context) (events []*record.Event, la
 	f := &r.filter
 	found, err := r.log.readArchive(ctx, func(a *Archive) error {
 		r.logBegin = a.End + 1 // retention may have moved it
-		low, high, scanned, size := r.remaining.Low, min(r.remaining.High, a.End), 0, 0
-		events, last = nil, high
+		low := r.remaining.Low
+		high := min(r.remaining.High, a.End)
+		scanned := 0
+		size := 0
+		events = nil
+		last = high
 		if f.Backwards {
 			last = low
 		}
@@ -252,7 +260,8 @@ func (r *LogReader) scanArchive(ctx context.Context) (events []*record.Event, la
 				if f.WithoutPayload {
 					e.Payload = nil
 				}
-				events, size = append(events, e), size+record.VariableSizeBytes(e)+record.DecodedEventBytes
+				events = append(events, e)
+				size = size + record.VariableSizeBytes(e) + record.DecodedEventBytes
 			}
 			scanned++
 			if scanned < maxWindowEvents && len(events) < r.eventsLeft && size < min(r.maxBytes, request.MaxPageBytes) {

@@ -49,7 +49,8 @@ func (db *Database) positionRangeFor(ctx context.Context, f *EventsFilter, after
 	if f.startsBeforeLog(begin, after) {
 		return Range{}, 0, eventsGoneError(begin)
 	}
-	low, to = max(f.From, eventstore.Position(f.MessageID), begin), drawn
+	low = max(f.From, eventstore.Position(f.MessageID), begin)
+	to = drawn
 	if f.To > 0 {
 		to = min(to, f.To)
 	}
@@ -72,7 +73,8 @@ func (db *Database) positionRangeFor(ctx context.Context, f *EventsFilter, after
 			return Range{}, 0, err
 		}
 		if end <= high { // no open transaction can still add events to the range
-			high, to = end-1, end-1
+			high = end - 1
+			to = end - 1
 		}
 	}
 	if !f.AcrossGaps {
@@ -142,12 +144,15 @@ const fromBatchEventsSQL = `
 // nextWindow returns the next positions that one statement reads. In reverse order, these
 // are the last positions that are left.
 func (r *LogReader) nextWindow(ctx context.Context, all Range) (Range, error) {
-	sql, size := windowEndSQL, maxWindowEvents
+	sql := windowEndSQL
+	size := maxWindowEvents
 	switch {
 	case r.filter.matchesOnlyBatchEvents() && r.filter.Backwards:
-		sql, size = batchWindowEndDescSQL, maxWindowBatchEvents
+		sql = batchWindowEndDescSQL
+		size = maxWindowBatchEvents
 	case r.filter.matchesOnlyBatchEvents():
-		sql, size = batchWindowEndSQL, maxWindowBatchEvents
+		sql = batchWindowEndSQL
+		size = maxWindowBatchEvents
 	case r.filter.Backwards:
 		sql = windowEndDescSQL
 	}

@@ -32,10 +32,12 @@ func newArchivedEffectLog(a *history.Archive, r history.Range, judged eventstore
 }
 
 func (a *archivedEffectLog) arrivals(_ context.Context, channels []string, r history.Range, _ bool, visit func(*record.Event)) (eventstore.Position, error) {
-	last, begun := r.High, false
+	last := r.High
+	begun := false
 	err := a.Files.Arrivals(channels, r.Low, r.High, func(e *wire.Event) (bool, error) {
 		if !begun {
-			last, begun = min(last, e.Position+reconcileWindowSize-1), true
+			last = min(last, e.Position+reconcileWindowSize-1)
+			begun = true
 		}
 		if e.Position <= last {
 			visit(record.FromWire(e))

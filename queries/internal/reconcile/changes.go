@@ -92,7 +92,8 @@ func (l *liveEffectLog) eachStateChange(ctx context.Context, c *channelIncarnati
 		for _, group := range near {
 			first, last := eventstore.Position(group[0].id), eventstore.Position(group[len(group)-1].id)
 			if r := (history.Range{Low: max(first, p.Low), High: min(last+lateEventDistance, p.High)}); !r.Empty() {
-				lows, highs = append(lows, int64(r.Low)), append(highs, int64(r.High))
+				lows = append(lows, int64(r.Low))
+				highs = append(highs, int64(r.High))
 			}
 		}
 		if len(lows) > 0 {
@@ -132,7 +133,8 @@ func splitAtGaps(nodes []*effectNode, gap eventstore.MessageID) (groups [][]*eff
 	first := 0
 	for i := range nodes {
 		if i+1 == len(nodes) || nodes[i+1].id-nodes[i].id > gap {
-			groups, first = append(groups, nodes[first:i+1]), i+1
+			groups = append(groups, nodes[first:i+1])
+			first = i + 1
 		}
 	}
 	return groups
@@ -145,7 +147,10 @@ func (l *liveEffectLog) eachChange(ctx context.Context, visit func(*record.Event
 		ids, ranges, lone stmt.ReusableIDArray
 	)
 	return l.forEachRow(ctx, []any{(*int64)(&e.Position), &kind, &ids, &ranges, &data, &lone}, func() {
-		e.Kind, e.MessageIDs, e.MessageRanges, e.Data = eventstore.Kind(stmt.ReuseString(string(e.Kind), kind)), ids, e.MessageRanges[:0], []byte(data)
+		e.Kind = eventstore.Kind(stmt.ReuseString(string(e.Kind), kind))
+		e.MessageIDs = ids
+		e.MessageRanges = e.MessageRanges[:0]
+		e.Data = []byte(data)
 		for i := 0; i+1 < len(ranges); i += 2 {
 			e.MessageRanges = append(e.MessageRanges, eventstore.MessageRange{First: ranges[i], Last: ranges[i+1]})
 		}
@@ -153,7 +158,8 @@ func (l *liveEffectLog) eachChange(ctx context.Context, visit func(*record.Event
 			visit(&e)
 		}
 		for i, position := range lone {
-			e.Position, e.MessageIDs = eventstore.Position(position), ids[i:i+1]
+			e.Position = eventstore.Position(position)
+			e.MessageIDs = ids[i : i+1]
 			visit(&e)
 		}
 	}, sql, args...)

@@ -173,7 +173,8 @@ func (l *liveEffectLog) arrivals(ctx context.Context, channels []string, r histo
 			return 0, err
 		}
 		for _, id := range ids {
-			all, names[eventstore.ChannelID(id)] = append(all, id), name
+			all = append(all, id)
+			names[eventstore.ChannelID(id)] = name
 		}
 	}
 	return r.High, l.eachArrival(ctx, func(e *record.Event) {
@@ -212,8 +213,14 @@ func (l *liveEffectLog) eachArrival(ctx context.Context, visit func(*record.Even
 	)
 	targets := []any{(*int64)(&e.Position), &at, (*int32)(&e.ChannelID), &offset, &ids, &origins, &key, &headers, &data}
 	return l.forEachRow(ctx, targets, func() {
-		e.At, e.Kind, e.MessageIDs, e.OriginIDs, e.Headers, e.Data = at.Time, eventstore.MessagePublished, ids, origins, []byte(headers), []byte(data)
-		e.Offset, e.RoutingKey = nil, nil
+		e.At = at.Time
+		e.Kind = eventstore.MessagePublished
+		e.MessageIDs = ids
+		e.OriginIDs = origins
+		e.Headers = []byte(headers)
+		e.Data = []byte(data)
+		e.Offset = nil
+		e.RoutingKey = nil
 		if offset.Valid {
 			e.Offset = (*eventstore.Offset)(&offset.Int64)
 		}
@@ -260,7 +267,9 @@ func (l *liveEffectLog) indexedCausalPairs(ctx context.Context, ids []eventstore
 		}, sql, append([]any{l.causesGeneration, l.Low, min(l.causesIndexedTo, l.High)}, args...)...)
 		return err
 	}
-	first, last, most := ids[0], ids[len(ids)-1], min(lookupCostInEntries*len(ids), 2*l.bounds.WalkSize)
+	first := ids[0]
+	last := ids[len(ids)-1]
+	most := min(lookupCostInEntries*len(ids), 2*l.bounds.WalkSize)
 	dense := int(last-first) < 4*most
 	if dense {
 		err = read(causalPairsInRangeSQL, most, first, last)

@@ -69,7 +69,8 @@ func clampToCausesIndex(ctx context.Context, db *history.Database, bounds Bounds
 	half, err := endOfFirstNEvents(ctx, db, history.Range{Low: indexed + 1, High: seen}, bounds.UnindexedEvents/2)
 	h.Seen = seen
 	if half < h.Judged {
-		h.Judged, h.Behind = half, history.LagReasonProjection
+		h.Judged = half
+		h.Behind = history.LagReasonProjection
 	}
 	return err
 }

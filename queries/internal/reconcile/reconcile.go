@@ -142,7 +142,9 @@ func beginReconcile(ctx context.Context, log *history.Log, bounds Bounds, f *Fil
 		if err != nil {
 			return err
 		}
-		c.From, c.To, c.Next = period.Low, min(period.High, c.Judged), period.Low
+		c.From = period.Low
+		c.To = min(period.High, c.Judged)
+		c.Next = period.Low
 		c.Dropped, err = v.IsPeriodStartDropped(ctx, f.periodFilter(), period.Low)
 		return err
 	})
@@ -191,12 +193,15 @@ func (r *reconciler) run(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	c.Next, c.After = last+1, 0
+	c.Next = last + 1
+	c.After = 0
 	if judged < len(messages) {
-		c.Next, c.After = messages[judged-1].position, messages[judged-1].id
+		c.Next = messages[judged-1].position
+		c.After = messages[judged-1].id
 	}
 	if c.Next <= c.To {
-		r.page.Reached, r.page.Next = c.Next-1, c.String()
+		r.page.Reached = c.Next - 1
+		r.page.Next = c.String()
 	}
 	for _, t := range r.tiers {
 		if err := t.checkUnchanged(ctx); err != nil {

@@ -93,10 +93,12 @@ func stateChangeOf(e *record.Event) stateChange {
 	switch e.Kind {
 	case eventstore.MessageRouted:
 		d := record.ArrivalDataOf(e)
-		c.reason, c.copyPositions = d.Cause, d.To
+		c.reason = d.Cause
+		c.copyPositions = d.To
 	case eventstore.MessageRedriven:
 		if id := record.CorrectionIDOf(e.Data); id != 0 {
-			c.reason, c.copyPositions = record.CauseCorrection, []eventstore.Position{eventstore.Position(id)}
+			c.reason = record.CauseCorrection
+			c.copyPositions = []eventstore.Position{eventstore.Position(id)}
 		}
 	case eventstore.MessagePurged:
 		var d struct {
@@ -119,11 +121,15 @@ func (n *effectNode) apply(c *stateChange, judged eventstore.Position) {
 	if c.position <= n.statePosition || c.kind == eventstore.MessageRouted && (!n.channel.isExchange || c.reason == record.CauseRepublish) {
 		return
 	}
-	n.state, n.statePosition, n.historyEnd = stateByEventKind[c.kind], c.position, history.Infinity
+	n.state = stateByEventKind[c.kind]
+	n.statePosition = c.position
+	n.historyEnd = history.Infinity
 	n.withdrawn = n.state == record.Expired || n.state == record.Purged && (c.reason == "" || c.reason == "cancelled")
 	switch n.state {
 	case record.Acked, record.Discarded, record.Purged, record.Redriven:
-		n.historyEnd, n.evicted, n.deadLettered = c.position, c.reason == "queue_full" || c.reason == "lost", c.reason == "retention"
+		n.historyEnd = c.position
+		n.evicted = c.reason == "queue_full" || c.reason == "lost"
+		n.deadLettered = c.reason == "retention"
 	case record.Expired:
 		n.historyEnd = c.position + lateEventDistance // the transaction that expired the message may also dead-letter it
 	default:
@@ -205,7 +211,9 @@ func (n *effectNode) recordOwnExemption(hidden bool) {
 }
 
 func (n *effectNode) mergeChildResults(child *effectNode) {
-	n.descendantsTruncated, n.pendingDescendantsReason, n.stoppedExemption = n.descendantsTruncated || child.descendantsTruncated, strongerExemption(n.pendingDescendantsReason, child.pendingDescendantsReason), strongerExemption(n.stoppedExemption, child.stoppedExemption)
+	n.descendantsTruncated = n.descendantsTruncated || child.descendantsTruncated
+	n.pendingDescendantsReason = strongerExemption(n.pendingDescendantsReason, child.pendingDescendantsReason)
+	n.stoppedExemption = strongerExemption(n.stoppedExemption, child.stoppedExemption)
 	n.effectWithdrawnUndelivered = n.effectWithdrawnUndelivered || child.effectWithdrawnUndelivered
 	n.keepsEffect = n.keepsEffect || child.keepsEffect
 	for _, e := range child.targetEffects {

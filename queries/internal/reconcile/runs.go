@@ -53,7 +53,8 @@ func (w *effectWalk) runsOf(n *effectNode) *messageRuns {
 // in that queue: elsewhere on the way it is one more path to the target, as in a trial or along a link.
 func (w *effectWalk) linkCopy(parent, child *effectNode, m *arrival) {
 	c := child.channel
-	child.copyOf, child.cameFromDeadLetter = parent, w.deadLetterCopies[m.position]
+	child.copyOf = parent
+	child.cameFromDeadLetter = w.deadLetterCopies[m.position]
 	child.isUpstream = parent.isUpstream && c.name != w.Source
 	if m.recallPosition == 0 {
 		return

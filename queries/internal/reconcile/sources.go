@@ -69,14 +69,19 @@ type arrival struct {
 func eachArrival(e *record.Event, visit func(m arrival, key string)) {
 	m := arrival{position: e.Position, atMicros: e.At.UnixMicro(), channelName: e.Channel, channelID: e.ChannelID, inStream: e.Offset != nil}
 	if e.Kind == eventstore.MessagePublished && len(e.Data) == 0 && e.RoutingKey == nil { // allocation-free fast path for most events
-		m.id, m.origin = eventstore.MessageID(e.Position), eventstore.MessageID(e.Position)
+		m.id = eventstore.MessageID(e.Position)
+		m.origin = eventstore.MessageID(e.Position)
 		visit(m, "")
 		return
 	}
 	d := record.ArrivalDataOf(e)
-	m.correctedOrigin, m.hasDedupID = d.CorrectedOrigin, d.DedupID != nil
+	m.correctedOrigin = d.CorrectedOrigin
+	m.hasDedupID = d.DedupID != nil
 	for _, b := range record.CreationsOf(e, &d) {
-		m.id, m.parent, m.origin, m.recallPosition = b.ID, b.Parent, b.Origin, d.Recall
+		m.id = b.ID
+		m.parent = b.Parent
+		m.origin = b.Origin
+		m.recallPosition = d.Recall
 		visit(m, b.RoutingKey)
 	}
 }
@@ -123,7 +128,8 @@ func (r *reconciler) tierAt(p eventstore.Position) storageTier {
 func (r *reconciler) eachArrivalAt(ctx context.Context, positions []eventstore.Position, content bool, visit func(*record.Event)) error {
 	slices.Sort(positions)
 	for positions = slices.Compact(positions); len(positions) > 0; {
-		t, n := r.tierAt(positions[0]), len(positions)
+		t := r.tierAt(positions[0])
+		n := len(positions)
 		if positions[0] <= t.High {
 			n, _ = slices.BinarySearch(positions, t.High+1)
 		}

@@ -49,7 +49,8 @@ func (w *effectWalk) run(ctx context.Context, batch []arrival) error {
 		return err
 	}
 	w.nodes = make(map[eventstore.MessageID]*effectNode, len(batch))
-	w.sources, w.nextGeneration = make([]effectNode, len(batch)), make([]*effectNode, 0, len(batch))
+	w.sources = make([]effectNode, len(batch))
+	w.nextGeneration = make([]*effectNode, 0, len(batch))
 	for i := range batch {
 		c, err := w.tierAt(batch[i].position).channelOf(ctx, &batch[i])
 		if err != nil {
@@ -58,7 +59,8 @@ func (w *effectWalk) run(ctx context.Context, batch []arrival) error {
 		w.sources[i] = effectNodeOf(&batch[i], c)
 		w.add(&w.sources[i])
 	}
-	w.runs, w.deadLetterCopies = map[runsKey]*messageRuns{}, map[eventstore.Position]bool{}
+	w.runs = map[runsKey]*messageRuns{}
+	w.deadLetterCopies = map[eventstore.Position]bool{}
 	for _, m := range ancestors {
 		c, err := w.tierAt(m.position).channelOf(ctx, &m)
 		if err != nil {
@@ -110,7 +112,8 @@ func (w *effectWalk) readTargetWithdrawals(ctx context.Context) error {
 }
 
 func (w *effectWalk) add(n *effectNode) {
-	w.nodes[n.id], w.nextGeneration = n, append(w.nextGeneration, n)
+	w.nodes[n.id] = n
+	w.nextGeneration = append(w.nextGeneration, n)
 }
 
 // capacityLeft is how many more messages or edges the walk may hold.
@@ -268,7 +271,8 @@ func (w *effectWalk) readCausalPairs(ctx context.Context, generation []*effectNo
 	}
 	slices.SortFunc(claims, func(a, b causalPair) int { return cmp.Compare(a.effect, b.effect) })
 	for n := len(claims); n > 0 && eventstore.Position(claims[n-1].effect) > w.cursor.Judged; n-- {
-		w.nodes[claims[n-1].cause].activeAfterCutoff, claims = true, claims[:n-1]
+		w.nodes[claims[n-1].cause].activeAfterCutoff = true
+		claims = claims[:n-1]
 	}
 	return claims, nil
 }

@@ -82,9 +82,12 @@ func ArrivalDataOf(e *Event) (d ArrivalData) {
 // describe the channel's state and why a copy was made.
 func CreationsOf(e *Event, d *ArrivalData) (list []Creation) {
 	b := Creation{Position: e.Position, Channel: e.Channel, At: e.At, DueAt: e.DueAt, ExpiresAt: e.ExpiresAt, Offset: e.Offset}
-	b.Priority, b.RoutingKey = int(*cmp.Or(e.Priority, new(int16))), *cmp.Or(e.RoutingKey, new(""))
+	b.Priority = int(*cmp.Or(e.Priority, new(int16)))
+	b.RoutingKey = *cmp.Or(e.RoutingKey, new(""))
 	if e.Kind == eventstore.MessagePublished {
-		b.ID, b.Origin, b.Parent = eventstore.MessageID(e.Position), eventstore.MessageID(e.Position), d.Corrects
+		b.ID = eventstore.MessageID(e.Position)
+		b.Origin = eventstore.MessageID(e.Position)
+		b.Parent = d.Corrects
 		b.CausedBy = d.CausedBy
 		if b.Parent != 0 {
 			b.Cause = CauseCorrection
@@ -92,7 +95,9 @@ func CreationsOf(e *Event, d *ArrivalData) (list []Creation) {
 		return []Creation{b}
 	}
 	for i := 0; e.Kind == eventstore.MessageCopied && i < min(len(e.MessageIDs), len(e.OriginIDs)); i++ {
-		b.ID, b.Origin, b.Parent = e.MessageIDs[i], e.OriginIDs[i], e.OriginIDs[i]
+		b.ID = e.MessageIDs[i]
+		b.Origin = e.OriginIDs[i]
+		b.Parent = e.OriginIDs[i]
 		if i < len(d.Parents) {
 			b.Parent = d.Parents[i]
 		}

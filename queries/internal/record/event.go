@@ -74,11 +74,18 @@ func VariableSizeBytes(e *Event) int {
 // CloneEvent copies the event, because its memory belongs to the row that was read.
 func CloneEvent(e *Event) Event {
 	c := *e
-	c.Delivery, c.Offset, c.Priority = copyOf(e.Delivery), copyOf(e.Offset), copyOf(e.Priority)
-	c.DueAt, c.ExpiresAt = copyOf(e.DueAt), copyOf(e.ExpiresAt)
-	c.RoutingKey, c.ContentType = copyOf(e.RoutingKey), copyOf(e.ContentType)
-	c.Payload, c.Headers, c.Data = bytes.Clone(e.Payload), bytes.Clone(e.Headers), bytes.Clone(e.Data)
-	c.MessageIDs, c.OriginIDs = slices.Clone(e.MessageIDs), slices.Clone(e.OriginIDs)
+	c.Delivery = copyOf(e.Delivery)
+	c.Offset = copyOf(e.Offset)
+	c.Priority = copyOf(e.Priority)
+	c.DueAt = copyOf(e.DueAt)
+	c.ExpiresAt = copyOf(e.ExpiresAt)
+	c.RoutingKey = copyOf(e.RoutingKey)
+	c.ContentType = copyOf(e.ContentType)
+	c.Payload = bytes.Clone(e.Payload)
+	c.Headers = bytes.Clone(e.Headers)
+	c.Data = bytes.Clone(e.Data)
+	c.MessageIDs = slices.Clone(e.MessageIDs)
+	c.OriginIDs = slices.Clone(e.OriginIDs)
 	c.MessageRanges = slices.Clone(e.MessageRanges)
 	return c
 }
@@ -107,7 +114,9 @@ func FromWire(w *wire.Event) *Event {
 		e.MessageRanges = append(e.MessageRanges, eventstore.MessageRange{First: r[0], Last: r[1]})
 	}
 	if published {
-		e.MessageIDs, e.Payload, e.ContentType = nil, append([]byte{}, w.Bytes()...), stmt.NullIfEmpty(w.ContentType)
+		e.MessageIDs = nil
+		e.Payload = append([]byte{}, w.Bytes()...)
+		e.ContentType = stmt.NullIfEmpty(w.ContentType)
 		if string(e.Headers) == "{}" {
 			e.Headers = nil
 		}

@@ -108,10 +108,15 @@ func Apply(m *Message, e *eventstore.Event) {
 	if e.Priority != nil {
 		m.Priority = int(*e.Priority)
 	}
-	m.DueAt, m.LeaseUntil = nil, nil
-	m.Reason, m.Detail, m.ErrorClass, m.DiedAt = "", "", "", nil
+	m.DueAt = nil
+	m.LeaseUntil = nil
+	m.Reason = ""
+	m.Detail = ""
+	m.ErrorClass = ""
+	m.DiedAt = nil
 	if does.Attempts == nil {
-		m.Attempts, m.ExpiresAt = 0, e.ExpiresAt
+		m.Attempts = 0
+		m.ExpiresAt = e.ExpiresAt
 	} else {
 		m.Attempts += *does.Attempts
 	}
@@ -122,7 +127,9 @@ func Apply(m *Message, e *eventstore.Event) {
 	}
 	switch {
 	case e.Kind == eventstore.MessageDelivered:
-		m.LeaseUntil, m.Owner, m.Delivery = e.DueAt, e.Actor, e.Position
+		m.LeaseUntil = e.DueAt
+		m.Owner = e.Actor
+		m.Delivery = e.Position
 		return
 	case m.State == InFlight:
 		m.LeaseUntil = e.DueAt
@@ -138,7 +145,8 @@ func Apply(m *Message, e *eventstore.Event) {
 		reason, _, _ := FailureOf(e.Data)
 		m.Cancelled = reason == "cancelled"
 	}
-	m.Owner, m.Delivery = "", 0
+	m.Owner = ""
+	m.Delivery = 0
 }
 
 // ApplyImplicitChanges applies the state changes that are not in a message's own events: it becomes Deleted if its channel was
@@ -151,7 +159,8 @@ func ApplyImplicitChanges(m *Message, now time.Time, deleted bool) {
 		}
 	}
 	if m.State == Delayed && (m.DueAt == nil || !m.DueAt.After(now)) {
-		m.State, m.DueAt = Ready, nil
+		m.State = Ready
+		m.DueAt = nil
 	}
 }
 
@@ -167,7 +176,10 @@ type Transition struct {
 //
 // kinds: moves
 var Transitions = func() map[eventstore.Kind]Transition {
-	ready, delayed, inFlight, dead := new(int16(0)), new(int16(1)), new(int16(2)), new(int16(3))
+	ready := new(int16(0))
+	delayed := new(int16(1))
+	inFlight := new(int16(2))
+	dead := new(int16(3))
 	known := map[eventstore.Kind]Transition{}
 	for _, e := range []Transition{
 		{eventstore.MessageDelivered, inFlight, new(1)},

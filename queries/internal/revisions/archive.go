@@ -92,7 +92,9 @@ func (a *archivedRevisions) add(e Change) {
 // learn converts an event, and makes it the previous state of its object's next event.
 func (a *archivedRevisions) learn(e *record.Event) Change {
 	c := Change{EventKind: string(e.Kind), After: ObjectState{Channel: e.Channel, Data: e.Data}}
-	c.Position, c.At, c.Actor = e.Position, e.At, e.Actor
+	c.Position = e.Position
+	c.At = e.At
+	c.Actor = e.Actor
 	var ttl pgtype.Interval
 	if text, found := record.TextAt(e.Data, "ttl"); found && ttl.Scan(text) == nil {
 		c.After.TTL = time.Duration(ttl.Microseconds)*time.Microsecond + time.Duration(ttl.Days+30*ttl.Months)*24*time.Hour

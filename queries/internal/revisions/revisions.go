@@ -205,7 +205,8 @@ func Read(ctx context.Context, log *history.Log, f Filter) (events []Change, pag
 	}
 	page.Omitted = older.Omitted
 	if len(events) > limit {
-		events, page.NextCursor = events[:limit], request.Cursor(events[limit-1].Position).String()
+		events = events[:limit]
+		page.NextCursor = request.Cursor(events[limit-1].Position).String()
 	}
 	if i := slices.IndexFunc(events, func(e Change) bool { return e.Alters() && !e.hasPrevious }); i >= 0 {
 		page.Omitted = append(page.Omitted, spec.Omission{Reason: "retention", Detail: fmt.Sprintf(

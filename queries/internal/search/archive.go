@@ -60,7 +60,9 @@ func (m *archiveSearchMatcher) hits(ctx context.Context, e *record.Event) (hits 
 		if m.RoutingKey != nil && b.RoutingKey != *m.RoutingKey || m.log.IsErased(b.Origin) {
 			continue
 		}
-		origin, headers, dedupID := e, e.Headers, d.DedupID
+		origin := e
+		headers := e.Headers
+		dedupID := d.DedupID
 		if e.Kind == eventstore.MessageCopied {
 			if origin, err = m.log.Event(ctx, eventstore.Position(b.Origin)); err != nil {
 				return nil, err

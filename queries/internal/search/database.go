@@ -137,7 +137,8 @@ func hitsIn(ctx context.Context, db *history.Database, f *FindFilter, p history.
 	}
 	var names, values []string
 	for name, value := range f.Content.Headers {
-		names, values = append(names, name), append(values, value)
+		names = append(names, name)
+		values = append(values, value)
 	}
 	search := parseSearchTerms(f.Text)
 	var part *string

@@ -85,9 +85,13 @@ func foundMessage(ctx context.Context, v *history.View, f *FindFilter, id events
 // ownPartOf returns an event without the payload, and without what it says about the other messages of its batch, which
 // may be those of other people.
 func ownPartOf(e record.Event) record.Event {
-	e.Payload, e.MessageIDs, e.MessageRanges, e.OriginIDs = nil, nil, nil, nil
+	e.Payload = nil
+	e.MessageIDs = nil
+	e.MessageRanges = nil
+	e.OriginIDs = nil
 	if e.Kind == eventstore.MessageCopied {
-		e.Data, e.Offset = nil, nil
+		e.Data = nil
+		e.Offset = nil
 	}
 	if e.Kind == eventstore.MessageErased {
 		reason, _, _ := record.FailureOf(e.Data)
@@ -147,7 +151,8 @@ func archivedEndings(ctx context.Context, a *history.Archive, f *FindFilter, all
 		return nil, 0, err
 	}
 	kind, _ := endingKind(f.Ended)
-	endings, scanned := history.EventsFilter{Since: f.Since, Until: f.Until, Kinds: []eventstore.Kind{kind}}, 0
+	endings := history.EventsFilter{Since: f.Since, Until: f.Until, Kinds: []eventstore.Kind{kind}}
+	scanned := 0
 	low = all.Low
 	err = a.Files.Scan(all.Low, all.High, true, f.Since, f.Until, endings.Kinds, "", func(w *wire.Event) (bool, error) {
 		if e := record.FromWire(w); history.FilterMatches(&endings, e) && (m.channels == nil || slices.Contains(m.channels, e.Channel)) {

@@ -97,7 +97,8 @@ func Find(ctx context.Context, log *history.Log, f FindFilter, progress func(Fou
 		if since, err = log.SetDefaultSearchStart(ctx, &events, whole); err != nil {
 			return found, err
 		}
-		f.From, f.Since = events.From, events.Since
+		f.From = events.From
+		f.Since = events.Since
 	}
 	if _, err := history.CheckFilter(&events); err != nil {
 		return found, err
@@ -108,7 +109,9 @@ func Find(ctx context.Context, log *history.Log, f FindFilter, progress func(Fou
 	arrivedSince := since
 	f.endedSince = since
 	if f.Ended != "" && f.selectsContent() && (!open || f.From == 0) { // they may have arrived at any time before
-		f.Since, events.Since, arrivedSince = time.Time{}, time.Time{}, time.Time{}
+		f.Since = time.Time{}
+		events.Since = time.Time{}
+		arrivedSince = time.Time{}
 	}
 	all, gaps, err := log.PositionsToSearch(ctx, &events, whole)
 	found = Found{Since: since, From: all.Low, To: all.High, Searched: all.High + 1, Missing: gaps}
@@ -134,7 +137,8 @@ func Find(ctx context.Context, log *history.Log, f FindFilter, progress func(Fou
 		found.From = gone.First
 		found.Omitted, err = log.Unsearched(ctx, 0, since, open)
 		if found.Searched <= found.From {
-			found.Searched, found.BeforeID = found.From, 0
+			found.Searched = found.From
+			found.BeforeID = 0
 		}
 	}
 	// Callers continue an incomplete search before its start, and a position of 0 would begin it again.
@@ -174,7 +178,9 @@ func searchInSteps(ctx context.Context, log *history.Log, f FindFilter, found *F
 			progress(step)
 		}
 		step.Messages = append(found.Messages, step.Messages...)
-		*found, f.To, f.BeforeID = step, step.Searched-1, step.BeforeID
+		*found = step
+		f.To = step.Searched - 1
+		f.BeforeID = step.BeforeID
 	}
 	return nil
 }
@@ -191,7 +197,9 @@ func continueSearch(ctx context.Context, v *history.View, f *FindFilter, before 
 		return step, err
 	}
 	step = before
-	step.Messages, step.Searched, step.BeforeID = nil, low, 0
+	step.Messages = nil
+	step.Searched = low
+	step.BeforeID = 0
 	for i, h := range hits {
 		if i == examined || len(step.Messages) == limit || step.bytes >= maxFoundBytes {
 			step.Searched = h.position + 1
@@ -218,7 +226,8 @@ func continueSearch(ctx context.Context, v *history.View, f *FindFilter, before 
 			continue
 		}
 		// A result shows its ID, channel and routing key anyway. Only a match in the dedup ID or the headers displaces the payload.
-		terms, texts := parseSearchTerms(f.Text), [][]byte{m.Payload}
+		terms := parseSearchTerms(f.Text)
+		texts := [][]byte{m.Payload}
 		if !terms.allOccurIn(fmt.Appendf(nil, "%d\n%s\n%s", m.ID, m.Channel, m.RoutingKey)) {
 			texts = append(texts, bytes.Split(h.searchableMetadata, []byte("\n"))...)
 		}

@@ -56,7 +56,8 @@ func PastMessages(ctx context.Context, log *history.Log, f PastFilter, visit fun
 					!errors.Is(err, &eventstore.Error{Code: eventstore.MessageNotFound}) { // the origin is in a skipped file, or in a gap of the log
 					return false, err
 				}
-				m.Gone, last = m.Payload == nil, searchHit{position: e.Position, id: b.ID}
+				m.Gone = m.Payload == nil
+				last = searchHit{position: e.Position, id: b.ID}
 				if err := visit(&m); err != nil {
 					return false, err
 				}

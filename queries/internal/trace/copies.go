@@ -79,9 +79,11 @@ order by r.n, i.id
 limit $5`
 
 func liveCopies(ctx context.Context, db *history.Database, routes []routedEventRef, known []eventstore.MessageID, after eventstore.MessageID, limit int) ([]record.Creation, error) {
-	parents, routed := make([]int64, len(routes)), make([]int64, len(routes))
+	parents := make([]int64, len(routes))
+	routed := make([]int64, len(routes))
 	for i, r := range routes {
-		parents[i], routed[i] = int64(r.parent), int64(r.position)
+		parents[i] = int64(r.parent)
+		routed[i] = int64(r.position)
 	}
 	return stmt.WithGenericPlan(ctx, db.Pool, record.ScanCreation, copiesSQL, parents, routed, stmt.Int64s(known), after, limit)
 }

@@ -82,7 +82,8 @@ func (f *family) addMembers(generation []record.Creation) []*lineageNode {
 		r := &lineageNode{creation: b, Member: Member{
 			ID: b.ID, OriginID: b.Origin, ParentID: b.Parent, Cause: b.Cause, Channel: b.Channel, RoutingKey: b.RoutingKey,
 		}}
-		entered[i], f.members[b.ID] = r, r
+		entered[i] = r
+		f.members[b.ID] = r
 		if parent := f.members[b.Parent]; parent != nil {
 			parent.copies = append(parent.copies, r)
 		}
@@ -114,7 +115,8 @@ func (f *family) readEvents(ctx context.Context, members []*lineageNode) error {
 
 // buildHistory builds the message's history from its events, which were read with the given limit.
 func (r *lineageNode) buildHistory(events []history.FamilyEvent, limit int) {
-	now, whole := events[0].Now, len(events) < limit
+	now := events[0].Now
+	whole := len(events) < limit
 	for _, e := range events {
 		if e.Kind == eventstore.MessageRouted && !e.MarksSearchEnd {
 			r.copyPositions = append(r.copyPositions, e.Position)
@@ -126,7 +128,8 @@ func (r *lineageNode) buildHistory(events []history.FamilyEvent, limit int) {
 	// If the event search stopped early, truncate the history there and mark it incomplete. Anything after that point
 	// is a later republish.
 	if cut := slices.IndexFunc(events, func(e history.FamilyEvent) bool { return e.MarksSearchEnd }); cut >= 0 {
-		whole, events = false, events[:cut]
+		whole = false
+		events = events[:cut]
 	} else if !whole {
 		events = events[:limit-1]
 	}

@@ -160,7 +160,9 @@ func (r *lineageNode) toFlowMessage() FlowMessage {
 	}
 	switch r.State {
 	case record.Dead, record.Acked, record.Discarded, record.Purged, record.Expired, record.Redriven:
-		m.SettledAt, m.Reason, m.Cancelled = &r.changedAt, r.currentState.Reason, r.currentState.Cancelled
+		m.SettledAt = &r.changedAt
+		m.Reason = r.currentState.Reason
+		m.Cancelled = r.currentState.Cancelled
 	default:
 	}
 	return m
@@ -197,7 +199,8 @@ func preview(data []byte) string {
 		for end > 0 && !utf8.RuneStart(data[end]) {
 			end--
 		}
-		data, more = data[:end], "…"
+		data = data[:end]
+		more = "…"
 	}
 	if len(data) == 0 || !utf8.Valid(data) || slices.Contains(data, 0) {
 		return ""

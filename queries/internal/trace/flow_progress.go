@@ -82,10 +82,13 @@ func flowProgress(
 		if err != nil {
 			return err
 		}
-		progress, found, streamed = FlowProgress{Unconfirmed: w.causesIndexLags, TooLarge: w.limitReached}, w.visited, nil
+		progress = FlowProgress{Unconfirmed: w.causesIndexLags, TooLarge: w.limitReached}
+		found = w.visited
+		streamed = nil
 		clear(ready)
 		for _, r := range members {
-			m, t := r.currentState, r.failures
+			m := r.currentState
+			t := r.failures
 			if r.State == "" { // the state is unknown, because only the start of a long history was read
 				if m, err = ReplayMessage(ctx, v, r.ID, nil, nil); err != nil {
 					return err
@@ -161,7 +164,8 @@ func (t *failureDetails) applyEvent(e *eventstore.Event) {
 func (t *failureDetails) recordBackoff(e *eventstore.Event, failure string) {
 	*t = (failureDetails{lastFailureReason: failure})
 	if e.DueAt != nil {
-		t.inRetryBackoff, t.retryAt = true, *e.DueAt
+		t.inRetryBackoff = true
+		t.retryAt = *e.DueAt
 	}
 }
 
@@ -218,13 +222,17 @@ func fillDeliveryBlockers(ctx context.Context, db *history.Database, steps []Flo
 		ids               []int64
 	)
 	for i, b := range ready {
-		indexes, channels = append(indexes, int32(i)), append(channels, int32(b.ChannelID))
-		keys, ids = append(keys, b.RoutingKey), append(ids, int64(b.ID))
+		indexes = append(indexes, int32(i))
+		channels = append(channels, int32(b.ChannelID))
+		keys = append(keys, b.RoutingKey)
+		ids = append(ids, int64(b.ID))
 	}
 	_, err := stmt.WithGenericPlan(ctx, db.Pool, func(row pgx.CollectableRow) (i int, err error) {
 		var found FlowStep
 		if err = row.Scan(&i, &found.Paused, &found.Behind, &found.BehindUntil); err == nil {
-			steps[i].Paused, steps[i].Behind, steps[i].BehindUntil = found.Paused, found.Behind, found.BehindUntil
+			steps[i].Paused = found.Paused
+			steps[i].Behind = found.Behind
+			steps[i].BehindUntil = found.BehindUntil
 		}
 		return i, err
 	}, deliveryBlockersSQL, indexes, channels, keys, ids)
@@ -260,9 +268,13 @@ order by m.n, p.name`
 // unfinishedPointSteps returns a FlowStep for each replication point that has yet to process one of the given stream messages,
 // or has parked it (set it aside after a failure).
 func unfinishedPointSteps(ctx context.Context, db *history.Database, list []record.Creation) ([]FlowStep, error) {
-	channels, offsets, positions := make([]int32, len(list)), make([]int64, len(list)), make([]int64, len(list))
+	channels := make([]int32, len(list))
+	offsets := make([]int64, len(list))
+	positions := make([]int64, len(list))
 	for i, b := range list {
-		channels[i], offsets[i], positions[i] = int32(b.ChannelID), int64(*b.Offset), int64(b.Position)
+		channels[i] = int32(b.ChannelID)
+		offsets[i] = int64(*b.Offset)
+		positions[i] = int64(b.Position)
 	}
 	return stmt.WithGenericPlan(ctx, db.Pool, func(row pgx.CollectableRow) (step FlowStep, err error) {
 		var (
@@ -274,16 +286,21 @@ func unfinishedPointSteps(ctx context.Context, db *history.Database, list []reco
 		if err := row.Scan(&n, &step.Point, &parked, &point.Paused, &reason); err != nil {
 			return step, err
 		}
-		step.ID, step.Channel, step.Status = list[n-1].ID, list[n-1].Channel, StepPending
+		step.ID = list[n-1].ID
+		step.Channel = list[n-1].Channel
+		step.Status = StepPending
 		switch _, stopped := point.StoppedAt(); {
 		case parked:
-			step.Status, step.Error = StepFailed, failureText("parked", reason.String)
+			step.Status = StepFailed
+			step.Error = failureText("parked", reason.String)
 		case stopped:
-			step.Status, step.Error = StepFailed, point.Paused
+			step.Status = StepFailed
+			step.Error = point.Paused
 		case point.Paused != "":
 			step.Error = failureText("paused", point.Paused)
 		case reason.Valid:
-			step.Error, step.pointWillRetry = failureText("retrying", reason.String), true
+			step.Error = failureText("retrying", reason.String)
+			step.pointWillRetry = true
 		}
 		return step, nil
 	}, unfinishedPointStepsSQL, channels, offsets, positions)

@@ -68,7 +68,8 @@ func (w *flowWalk) readPage(ctx context.Context, start *record.Creation) (flow F
 	}
 	list := make([]record.Creation, len(members))
 	for i, r := range members {
-		list[i], flow.Messages = r.creation, append(flow.Messages, r.toFlowMessage())
+		list[i] = r.creation
+		flow.Messages = append(flow.Messages, r.toFlowMessage())
 	}
 	excerpts, err := w.view.Excerpts(ctx, list, previewBytes+1) // the extra byte shows whether a preview is cut
 	for i, e := range excerpts {
@@ -111,7 +112,9 @@ func (w *flowWalk) addDescendants(ctx context.Context, line [][]eventstore.Messa
 	if err != nil {
 		return err
 	}
-	w.findCausedMessages, w.causesIndexLags, w.truncated = effectsOf, !complete, w.truncated || !complete
+	w.findCausedMessages = effectsOf
+	w.causesIndexLags = !complete
+	w.truncated = w.truncated || !complete
 	if cmp.Or(w.filter.Scope, FlowAll) != FlowAll {
 		return w.addDescendantBranch(ctx, 1, line[0])
 	}
@@ -167,7 +170,8 @@ func (w *flowWalk) children(ctx context.Context, ids []eventstore.MessageID, eff
 	}
 	children, err := w.findCausedMessages(ctx, ids, effects) // finds the messages they caused, even if they themselves have left the log
 	for i := range copies {
-		children, w.creationByID[copies[i].ID] = append(children, copies[i].ID), &copies[i]
+		children = append(children, copies[i].ID)
+		w.creationByID[copies[i].ID] = &copies[i]
 	}
 	for _, r := range members {
 		children = append(children, r.correctionID)
@@ -228,7 +232,8 @@ func (w *flowWalk) loadCreations(ctx context.Context, ids []eventstore.MessageID
 	var unread []eventstore.MessageID
 	for _, id := range ids {
 		if _, known := w.creationByID[id]; !known {
-			w.creationByID[id], unread = nil, append(unread, id)
+			w.creationByID[id] = nil
+			unread = append(unread, id)
 		}
 	}
 	if len(unread) > 0 {

@@ -126,7 +126,8 @@ func pauseChanges(all []pauseStateEvent) (list []pauseStateEvent) {
 	reason := ""
 	for _, e := range all {
 		if e.reason != reason {
-			list, reason = append(list, e), e.reason
+			list = append(list, e)
+			reason = e.reason
 		}
 	}
 	return list

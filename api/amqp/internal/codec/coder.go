@@ -37,7 +37,8 @@ func (c *coder) readBytes(n int) []byte {
 
 func (c *coder) octet(v *uint8) {
 	if c.writing {
-		c.bitsUsed, c.data = 0, append(c.data, *v)
+		c.bitsUsed = 0
+		c.data = append(c.data, *v)
 	} else if b := c.readBytes(1); b != nil {
 		*v = b[0]
 	}
@@ -45,7 +46,8 @@ func (c *coder) octet(v *uint8) {
 
 func (c *coder) short(v *uint16) {
 	if c.writing {
-		c.bitsUsed, c.data = 0, binary.BigEndian.AppendUint16(c.data, *v)
+		c.bitsUsed = 0
+		c.data = binary.BigEndian.AppendUint16(c.data, *v)
 	} else if b := c.readBytes(2); b != nil {
 		*v = binary.BigEndian.Uint16(b)
 	}
@@ -53,7 +55,8 @@ func (c *coder) short(v *uint16) {
 
 func (c *coder) long(v *uint32) {
 	if c.writing {
-		c.bitsUsed, c.data = 0, binary.BigEndian.AppendUint32(c.data, *v)
+		c.bitsUsed = 0
+		c.data = binary.BigEndian.AppendUint32(c.data, *v)
 	} else if b := c.readBytes(4); b != nil {
 		*v = binary.BigEndian.Uint32(b)
 	}
@@ -61,7 +64,8 @@ func (c *coder) long(v *uint32) {
 
 func (c *coder) longlong(v *uint64) {
 	if c.writing {
-		c.bitsUsed, c.data = 0, binary.BigEndian.AppendUint64(c.data, *v)
+		c.bitsUsed = 0
+		c.data = binary.BigEndian.AppendUint64(c.data, *v)
 	} else if b := c.readBytes(8); b != nil {
 		*v = binary.BigEndian.Uint64(b)
 	}
@@ -85,7 +89,8 @@ func (c *coder) bit(v *bool) {
 			if b == nil {
 				return
 			}
-			c.bitsUsed, c.packedBits = bits, b[0]
+			c.bitsUsed = bits
+			c.packedBits = b[0]
 		}
 		*v = c.packedBits&(1<<place) != 0
 	}
@@ -98,7 +103,8 @@ func (c *coder) shortstr(v *string) {
 			c.err = errStringTooLong
 			return
 		}
-		c.bitsUsed, c.data = 0, append(append(c.data, byte(len(*v))), *v...)
+		c.bitsUsed = 0
+		c.data = append(append(c.data, byte(len(*v))), *v...)
 		return
 	}
 	var size uint8

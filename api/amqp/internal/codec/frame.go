@@ -127,7 +127,9 @@ func (r *Reader) fill(size int) error {
 // switchBuffer switches to another buffer, keeping the unread bytes.
 func (r *Reader) switchBuffer(buffer, rest []byte) {
 	old := r.buffer
-	r.unreadStart, r.unreadEnd, r.buffer = 0, copy(buffer, rest), buffer
+	r.unreadStart = 0
+	r.unreadEnd = copy(buffer, rest)
+	r.buffer = buffer
 	if len(old) == largeBufferSize {
 		largeBufferPool.Put((*[largeBufferSize]byte)(old))
 	}

@@ -74,7 +74,8 @@ func ReadProperties(list []byte) (p Properties, err error) {
 
 // Flags returns a bit for each property that is present.
 func (p *Properties) Flags() uint16 {
-	flags, bit := p.Empty&allPropertyFlags, HasContentType
+	flags := p.Empty & allPropertyFlags
+	bit := HasContentType
 	p.encodeOrDecode(nil, func(set bool) bool {
 		if set {
 			flags |= bit

@@ -52,7 +52,9 @@ func (c *call) selectBindings() ([]rabbitmq.Binding, error) {
 			VHost: q.VHost, Destination: q.Name, DestinationType: commands.Queue, RoutingKey: q.Name, Arguments: map[string]json.RawMessage{},
 		})
 	}
-	source, anywhere, key := c.pathValue("source"), c.pathValue("queue")+c.pathValue("exchange") == "", c.pathValue("key")
+	source := c.pathValue("source")
+	anywhere := c.pathValue("queue")+c.pathValue("exchange") == ""
+	key := c.pathValue("key")
 	list := slices.DeleteFunc(d.Bindings, func(b rabbitmq.Binding) bool {
 		return source != "" && source != cmp.Or(b.Source, "amq.default") || !anywhere && c.pathValue(b.DestinationType) != b.Destination ||
 			key != "" && !matchesPropertiesKey(b, key)

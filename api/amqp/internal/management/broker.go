@@ -112,7 +112,8 @@ func (c *call) overview() (any, error) {
 	for i := range queues {
 		sum.add(queues[i].stats)
 	}
-	connections, channels := c.visibleConnections(), 0
+	connections := c.visibleConnections()
+	channels := 0
 	for _, k := range connections {
 		channels += k.Channels
 	}
@@ -167,7 +168,8 @@ func (c *call) whoami() (any, error) {
 
 // health responds with the readiness of the broker, or with the state of its listener.
 func (c *call) health() (any, error) {
-	reason, passed := "", object{"status": "ok"}
+	reason := ""
+	passed := object{"status": "ok"}
 	switch _, port := SplitAddress(c.Listener()); c.pathValue("check") {
 	case "node-is-quorum-critical", "node-is-mirror-sync-critical": // these checks always pass, because no queue depends on a single broker
 	case "port-listener":

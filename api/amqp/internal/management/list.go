@@ -47,7 +47,8 @@ func asString(value any) string {
 
 // paginate filters by name, ignoring case, and returns one page.
 func (c *call) paginate(items []object, key string) (any, error) {
-	query, total := c.r.URL.Query(), len(items)
+	query := c.r.URL.Query()
+	total := len(items)
 	page, _ := strconv.Atoi(query.Get("page")) // an invalid number becomes 0
 	size, _ := strconv.Atoi(cmp.Or(query.Get("page_size"), "100"))
 	if page < 1 || size < 1 || size > maxPageSize {

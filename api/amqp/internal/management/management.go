@@ -138,7 +138,8 @@ func (config *Config) handle(to route) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		c := &call{Config: config, w: w, r: r, memoryAccount: config.Budget.Account()}
 		defer c.memoryAccount.Close()
-		c.vhost, c.nameInPath = c.pathValue("vhost"), c.pathValue("name")
+		c.vhost = c.pathValue("vhost")
+		c.nameInPath = c.pathValue("name")
 		var response any
 		err := c.authorize(to.requiredRight)
 		if err == nil {

@@ -35,14 +35,17 @@ func (n *queueStats) add(m queueStats) {
 }
 
 func (n *queueStats) addDepthFields(o object) object {
-	o["messages"], o["messages_ready"], o["messages_unacknowledged"] = n.ready+n.unacked, n.ready, n.unacked
+	o["messages"] = n.ready + n.unacked
+	o["messages_ready"] = n.ready
+	o["messages_unacknowledged"] = n.unacked
 	return o
 }
 
 func (n *queueStats) messageStats() object {
 	o := object{}
 	for name, f := range map[string]countAndRate{"publish": n.published, "deliver_get": n.delivered, "ack": n.acked} {
-		o[name], o[name+"_details"] = f.total, object{"rate": f.rate}
+		o[name] = f.total
+		o[name+"_details"] = object{"rate": f.rate}
 	}
 	return o
 }
@@ -109,14 +112,19 @@ func (c *call) readQueues(name string) (list []queue, err error) {
 		}
 		s := spec.ChannelSpec{Kind: ch.Kind, AMQP: &a.AMQPSpec}
 		q := queue{Resource: rabbitmq.ResourceOf(cmp.Or(c.vhost, vhost), ch.Name, s), stats: rates[ch.Name], Exclusive: a.Exclusive}
-		rules, declared := c.Access.VHost(a.VHost), rabbitmq.DeclarationOf(vhost, ch.Name, s)
+		rules := c.Access.VHost(a.VHost)
+		declared := rabbitmq.DeclarationOf(vhost, ch.Name, s)
 		governed := rules.Translate(declared)
-		q.channel, q.Policy, q.Definition = ch.Name, governed.Policy, map[string]any{}
+		q.channel = ch.Name
+		q.Policy = governed.Policy
+		q.Definition = map[string]any{}
 		q.Limit = deliveryLimit(ch, q.Type)
 		maps.Copy(q.Definition, rules.Definition(declared))
 		q.stats.add(queueStats{ready: ch.Ready + int64(ch.Stream.End-ch.Stream.First), unacked: ch.InFlight, consumers: *cmp.Or(ch.Consumers, new(int64))})
 		t := totals[ch.ID]
-		q.stats.published.total, q.stats.delivered.total, q.stats.acked.total = t.Published, t.Delivered, t.Acked
+		q.stats.published.total = t.Published
+		q.stats.delivered.total = t.Delivered
+		q.stats.acked.total = t.Acked
 		list = append(list, q)
 	}
 	return list, err
@@ -143,7 +151,8 @@ func (c *call) readChannels(name string) (channels []queries.ChannelStatus, only
 func (c *call) readRates(channel string) (map[string]queueStats, error) {
 	now := time.Now()
 	list, span, err := c.Queries.Statistics(c.r.Context(), queries.StatisticsFilter{Channel: channel, From: now.Add(-time.Minute), To: now})
-	rates, seconds := map[string]queueStats{}, now.Sub(span.From).Seconds()
+	rates := map[string]queueStats{}
+	seconds := now.Sub(span.From).Seconds()
 	rate := func(n int64) countAndRate { return countAndRate{rate: float64(n) / seconds} }
 	for _, s := range list {
 		rates[s.Channel] = queueStats{published: rate(s.Published + s.Copied), delivered: rate(s.Delivered), acked: rate(s.Acked)}

@@ -18,15 +18,19 @@ func (c *call) visibleDefinitions(export bool) (d rabbitmq.Definitions, err erro
 		return d, err
 	}
 	all := declared.Catalog()
-	d.Queues, d.Exchanges, d.Bindings = []rabbitmq.Resource{}, []rabbitmq.Resource{}, []rabbitmq.Binding{}
-	vhosts, seen := map[string]bool{}, map[string]rabbitmq.Address{}
+	d.Queues = []rabbitmq.Resource{}
+	d.Exchanges = []rabbitmq.Resource{}
+	d.Bindings = []rabbitmq.Binding{}
+	vhosts := map[string]bool{}
+	seen := map[string]rabbitmq.Address{}
 	for _, name := range slices.Sorted(maps.Keys(all.Channels)) {
 		s := all.Channels[name]
 		vhost := cmp.Or(cmp.Or(s.AMQP, &spec.AMQPSpec{}).VHost, c.Access.Home(name))
 		if !c.matchesVHost(vhost) || !c.Access.Sees(c.identity, vhost, name) || export && all.Exclusive[name] {
 			continue
 		}
-		vhosts[vhost], seen[name] = true, rabbitmq.AddressOf(vhost, name, s.Kind == commands.Exchange)
+		vhosts[vhost] = true
+		seen[name] = rabbitmq.AddressOf(vhost, name, s.Kind == commands.Exchange)
 		if r := rabbitmq.ResourceOf(vhost, name, s); s.Kind != commands.Exchange {
 			d.Queues = append(d.Queues, r)
 		} else if rabbitmq.BuiltIn(r.Name) == "" {
@@ -157,7 +161,9 @@ func (c *call) permissions() (any, error) {
 func (c *call) exportDefinitions() (any, error) {
 	d, err := c.visibleDefinitions(true)
 	if c.vhost != "" {
-		d.VHosts, d.Users, d.Permissions = nil, nil, nil
+		d.VHosts = nil
+		d.Users = nil
+		d.Permissions = nil
 	}
 	return struct {
 		Version string `json:"rabbit_version"`

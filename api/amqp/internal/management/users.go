@@ -40,7 +40,8 @@ func (c *call) putUser() (any, error) {
 	} else if r.Tags == nil {
 		return nil, invalidRequestError("A user needs tags, which may be empty.")
 	}
-	ctx, role := c.r.Context(), commands.RoleApplication
+	ctx := c.r.Context()
+	role := commands.RoleApplication
 	if slices.Contains(strings.FieldsFunc(fmt.Sprint(r.Tags), func(r rune) bool { return strings.ContainsRune("[], ", r) }), "administrator") {
 		role = commands.RoleAdmin
 	}

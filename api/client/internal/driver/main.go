@@ -71,7 +71,8 @@ var outputMu sync.Mutex
 func emit(event string, more eventFields) {
 	outputMu.Lock()
 	defer outputMu.Unlock()
-	more["event"], more["at"] = event, float64(time.Now().UnixMicro())/1e6
+	more["event"] = event
+	more["at"] = float64(time.Now().UnixMicro()) / 1e6
 	_ = json.NewEncoder(os.Stdout).Encode(more)
 }
 

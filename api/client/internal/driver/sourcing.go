@@ -55,7 +55,8 @@ func (j *job) book(ctx context.Context, c keyCall, seen eventFields) (_ api.Publ
 	return j.cache.Update(ctx, j.Channel, c.Key, client.UpdateConfig{DedupID: c.DedupID}, func(a *account) ([]api.Message, error) {
 		a = cmp.Or(a, &account{})
 		states = append(states, append([]int{}, a.amounts...))
-		seen["states"], seen["last"] = states, a.last
+		seen["states"] = states
+		seen["last"] = a.last
 		balance := c.Amount
 		for _, amount := range a.amounts {
 			balance += amount
@@ -102,7 +103,10 @@ func (j *job) runKeyCall(ctx context.Context, c keyCall, seen eventFields) (api.
 			_ = json.Unmarshal(m.Headers, &headers)
 			events = append(events, []any{m.Version, m.Payload, headers.Type})
 		}
-		seen["version"], seen["first"], seen["events"], seen["gaps"] = h.Version, h.First, events, append([]api.KeyGap{}, h.Gaps...)
+		seen["version"] = h.Version
+		seen["first"] = h.First
+		seen["events"] = events
+		seen["gaps"] = append([]api.KeyGap{}, h.Gaps...)
 		seen["state"] = nil
 		if h.Snapshot != nil {
 			seen["state"] = h.Snapshot.State
@@ -129,7 +133,8 @@ func (j *job) runKeyCall(ctx context.Context, c keyCall, seen eventFields) (api.
 			return append(amounts, amount), err
 		}
 		return client.UpdateState(ctx, j.leat, j.Channel, c.Key, snapshots, client.UpdateConfig{}, func(amounts []int) ([]api.Message, error) {
-			seen["state"], seen["folded"] = append([]int{}, amounts...), folded
+			seen["state"] = append([]int{}, amounts...)
+			seen["folded"] = folded
 			clear(amounts) // must not reach the snapshot
 			return c.Events, nil
 		})

@@ -40,7 +40,8 @@ func (j *job) runTxScenarios(ctx context.Context) error {
 	}
 	for mode, once := range modes {
 		for _, s := range j.Scenarios {
-			entry, results := mode+"/"+s.Name, []any{}
+			entry := mode + "/" + s.Name
+			results := []any{}
 			for _, steps := range s.Attempts {
 				attempt, cancel := context.WithCancel(ctx)
 				first, err := once(attempt, entry, func(tx pgx.Tx) error { return j.runSteps(attempt, cancel, tx, entry, steps) })
@@ -53,7 +54,8 @@ func (j *job) runTxScenarios(ctx context.Context) error {
 			emit("inbox", eventFields{"result": []any{entry, results}})
 		}
 	}
-	config, attempts := projection.Config{Stream: j.Channel, Point: "p", MaxBatch: 1}, map[int]int{}
+	config := projection.Config{Stream: j.Channel, Point: "p", MaxBatch: 1}
+	attempts := map[int]int{}
 	err = projection.Run(ctx, j.leat, pool, config, func(ctx context.Context, tx pgx.Tx, m client.Message) error {
 		ctx, cancel := context.WithCancel(ctx)
 		defer cancel()

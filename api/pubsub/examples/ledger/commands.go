@@ -46,7 +46,8 @@ func handle(ctx context.Context, leat *client.Client, command *Book) error {
 		}
 		decided := accountEvent{Command: command.ID, Amount: command.Amount}
 		if balance+command.Amount < 0 {
-			decided.Amount, decided.Declined = 0, true
+			decided.Amount = 0
+			decided.Declined = true
 		}
 		payload, err := json.Marshal(decided)
 		return []api.Message{{Payload: payload}}, err

@@ -67,7 +67,8 @@ func NewRun(config Config, broker *client.Client) *Run {
 	case config.Subcommand == Consume:
 		l.ConsumeCounter.latencyLabel = "poll to ack"
 	}
-	l.Send, l.RunConsumer = l.PublishBatch, l.consumePolled
+	l.Send = l.PublishBatch
+	l.RunConsumer = l.consumePolled
 	switch {
 	case config.Subcommand == Stream:
 		l.RunConsumer = l.subscribe
@@ -111,7 +112,9 @@ func (l *Run) Measure(ctx context.Context) (err error) {
 // FillBacklog publishes the backlog that the benchmark's consumers will then drain.
 func (l *Run) FillBacklog(ctx context.Context) error {
 	filling := NewRun(l.Config, l.Broker)
-	filling.Send, filling.ShowProgress, filling.Duration = l.Send, l.ShowProgress, 0
+	filling.Send = l.Send
+	filling.ShowProgress = l.ShowProgress
+	filling.Duration = 0
 	filling.BatchSize = min(MaxBatch, MaxRequestBytes/l.PayloadSize)
 	filling.publishAll(ctx)
 	l.expectedDeliveries = filling.PublishCounter.Count()
@@ -290,7 +293,8 @@ func (l *Run) consumePolled(ctx context.Context, connected func()) {
 		polled   time.Time
 	)
 	for {
-		began, request := time.Now(), api.PollRequest{Max: l.BatchSize, Wait: api.Duration(time.Second), Ack: receipts}
+		began := time.Now()
+		request := api.PollRequest{Max: l.BatchSize, Wait: api.Duration(time.Second), Ack: receipts}
 		if len(receipts) > 0 {
 			request.Wait = api.Duration(benchAckingPollWait)
 		}
@@ -313,9 +317,11 @@ func (l *Run) consumePolled(ctx context.Context, connected func()) {
 			}
 			continue
 		}
-		ages, polled = nil, began
+		ages = nil
+		polled = began
 		for _, d := range result.Deliveries {
-			ages, receipts = append(ages, MessageAge(d.Content)), append(receipts, d.Receipt)
+			ages = append(ages, MessageAge(d.Content))
+			receipts = append(receipts, d.Receipt)
 		}
 	}
 }

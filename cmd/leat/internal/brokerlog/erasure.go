@@ -130,7 +130,8 @@ func (a *Erasure) eraseInLog(ctx context.Context, request api.EraseRequest, reas
 		}
 	}
 	if result, err = a.Send(request); hasCode(err, eventstore.ChannelNotFound) && len(a.plan.Messages) > 0 { // a restored database may lack the channel
-		result, err = api.Erasure{Finished: true}, nil
+		result = api.Erasure{Finished: true}
+		err = nil
 		if i := slices.IndexFunc(request.Archived, func(m api.ArchivedMessage) bool { return !m.Effect }); i >= 0 {
 			result, err = a.Send(api.EraseRequest{
 				MessageIDs: []eventstore.MessageID{request.Archived[i].MessageID}, Archived: request.Archived,
@@ -141,12 +142,15 @@ func (a *Erasure) eraseInLog(ctx context.Context, request api.EraseRequest, reas
 	if err == nil && !request.DryRun {
 		var more api.Erasure
 		more, err = a.log.eraseAll(ctx, surplus, reason)
-		result.Messages, result.Purged = result.Messages+more.Messages, result.Purged+more.Purged
+		result.Messages = result.Messages + more.Messages
+		result.Purged = result.Purged + more.Purged
 	}
 	result.Archived = max(result.Archived, lost)
 	if unsent != nil || a.plan.Truncated && (request.DryRun || request.WithEffects) {
 		all := cmp.Or(result.Effects, &api.ErasureEffects{Messages: []api.ErasureEffect{}, Complete: true})
-		all.Count, all.Complete, result.Effects = all.Count+int64(len(unsent)), all.Complete && !a.plan.Truncated, all
+		all.Count = all.Count + int64(len(unsent))
+		all.Complete = all.Complete && !a.plan.Truncated
+		result.Effects = all
 		all.Messages = append(all.Messages, unsent[:min(len(unsent), max(0, 1000-len(all.Messages)))]...)
 	}
 	return result, err
@@ -216,7 +220,8 @@ func (a *Erasure) awaitArchiver(ctx context.Context, end eventstore.Position) er
 // EraseRevived repeats in the log the erasures that an archive records.
 func (l Log) EraseRevived(ctx context.Context, found archive.Revived, reason string) (api.Erasure, error) {
 	sum, err := l.eraseAll(ctx, found.Messages, cmp.Or(reason, "the archive records the erasure"))
-	sum.Finished, sum.Remains = err == nil, cmp.Or(sum.Remains, &api.Remains{Places: []api.Remnant{}})
+	sum.Finished = err == nil
+	sum.Remains = cmp.Or(sum.Remains, &api.Remains{Places: []api.Remnant{}})
 	sum.Remains.Places = slices.DeleteFunc(sum.Remains.Places, func(r api.Remnant) bool { return r.Kind == "archive" })
 	for _, name := range found.Schedules {
 		sum.Remains.Places = append(sum.Remains.Places, api.Remnant{Kind: "schedule", Name: name, Detail: fmt.Sprintf(

@@ -51,7 +51,8 @@ func detailWithFlagNames(cmd *cobra.Command, p *api.Problem) string {
 	if len(p.Errors) != 1 || p.Errors[0].Line > 0 {
 		return p.Detail
 	}
-	item, detail := p.Errors[0], p.Detail
+	item := p.Errors[0]
+	detail := p.Detail
 	flag := flagFor(cmd, item.Field)
 	if flag != nil || slices.Contains([]string{"publish", "schedule declare"}, canonicalCommandPath(cmd)) {
 		detail = strings.TrimPrefix(detail, "Item 0: ")
@@ -90,7 +91,9 @@ var adviceByErrorCode = map[eventstore.Code]string{
 
 // adviceFor returns what the user can do about a problem, or "".
 func (c *cli) adviceFor(cmd *cobra.Command, p *api.Problem) string {
-	command, field, first := canonicalCommandPath(cmd), "", cmd.Flags().Arg(0)
+	command := canonicalCommandPath(cmd)
+	field := ""
+	first := cmd.Flags().Arg(0)
 	if len(p.Errors) > 0 {
 		field = p.Errors[0].Field
 	}

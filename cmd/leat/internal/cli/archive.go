@@ -114,7 +114,8 @@ func archiveFormat(cmd *cobra.Command, name string) (archive.Format, error) {
 
 // readArchive writes the selected events of an archive.
 func readArchive(c *call, dir string, f client.EventsFilter, lines bool) error {
-	left, notes := f.Limit, c.droppedBeforeArchive(dir, &f)
+	left := f.Limit
+	notes := c.droppedBeforeArchive(dir, &f)
 	defer func() { c.reportIncomplete(notes...) }()
 	visit := func(e *api.Event, line []byte) (more bool, err error) {
 		if !eventMatches(&f, e) {
@@ -134,7 +135,8 @@ func readArchive(c *call, dir string, f client.EventsFilter, lines bool) error {
 	var damage []error
 	err := archive.Read(dir, f.From, f.To, visit)
 	for e := new(eventstore.Error); errors.As(err, &e) && e.Code == eventstore.ArchiveDamaged; { // go on after a damaged file
-		damage, err = append(damage, err), archive.Read(dir, e.First, f.To, visit)
+		damage = append(damage, err)
+		err = archive.Read(dir, e.First, f.To, visit)
 	}
 	if err = errors.Join(append(damage, err)...); err == nil && left == f.Limit && !c.machineReadable {
 		c.reportEmpty("events")

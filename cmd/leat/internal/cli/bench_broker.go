@@ -57,7 +57,8 @@ func (c *cli) startBroker(ctx context.Context, tempDir string) (stop func() erro
 		end()
 		return errors.Join(<-ended, os.RemoveAll(dir))
 	}
-	c.url, c.savedContext = "http://"+listener.Addr().String(), &savedContext{} // a saved context must not redirect the load
+	c.url = "http://" + listener.Addr().String()
+	c.savedContext = &savedContext{} // a saved context must not redirect the load
 	// The request waits in the listen backlog until the broker serves.
 	if err := c.awaitLive(ctx); err != nil {
 		if failed := stop(); failed != nil && ctx.Err() == nil {

@@ -80,7 +80,8 @@ func (c *call) applyCausedByFlag(values []string) error {
 		if i > 0 && of != log {
 			return usageErrorf(c.cmd, "--caused-by: all causes have to belong to the same log")
 		}
-		ids, log = append(ids, named...), of
+		ids = append(ids, named...)
+		log = of
 	}
 	if log != "" { // an older broker would take the causes for its own
 		if _, err := c.broker.LogIdentity(c.ctx()); err != nil {

@@ -165,9 +165,12 @@ func (r *chainResult) addPage(page api.ChainPage) {
 	r.Seals += page.Seals
 	r.Events += page.Events
 	r.Bytes += page.Bytes
-	r.To, r.Digest = int64(page.To), page.Digest
-	r.Erased, r.erasurePositions = r.Erased+page.ErasedEvents, append(r.erasurePositions, page.Erasures...)
-	r.Faults, r.Missing = append(r.Faults, page.Faults...), append(r.Missing, page.Missing...)
+	r.To = int64(page.To)
+	r.Digest = page.Digest
+	r.Erased = r.Erased + page.ErasedEvents
+	r.erasurePositions = append(r.erasurePositions, page.Erasures...)
+	r.Faults = append(r.Faults, page.Faults...)
+	r.Missing = append(r.Missing, page.Missing...)
 	r.met = r.met || page.Met
 	r.Unsealed = int64(page.SettledPosition - page.To)
 }

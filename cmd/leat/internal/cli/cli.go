@@ -87,7 +87,8 @@ func (c *cli) newClient() (*client.Client, error) {
 	}
 	options := client.Options{Client: c.clientName, Token: strings.TrimSpace(os.Getenv(tokenVariable)), TokenFile: c.tokenFile, TLS: secure}
 	if options.Token == "" && options.TokenFile == "" {
-		options.Token, options.TokenFile = c.savedContext.Token, c.savedContext.TokenFile
+		options.Token = c.savedContext.Token
+		options.TokenFile = c.savedContext.TokenFile
 	}
 	broker, err := client.New(c.url, options)
 	if err != nil {

@@ -18,8 +18,10 @@ import (
 // addDeprecatedAliases adds the commands and flags of earlier releases. Help hides them.
 func addDeprecatedAliases(c *cli, root *cobra.Command) {
 	alias := func(name, successor string, cmd *cobra.Command) *cobra.Command {
-		cmd.Use, cmd.Hidden = name+strings.TrimPrefix(cmd.Use, cmd.Name()), true
-		cmd.Long, cmd.Example = "Deprecated: use leat "+successor+".", ""
+		cmd.Use = name + strings.TrimPrefix(cmd.Use, cmd.Name())
+		cmd.Hidden = true
+		cmd.Long = "Deprecated: use leat " + successor + "."
+		cmd.Example = ""
 		cmd.Annotations = map[string]string{successorAnnotation: successor}
 		return cmd
 	}
@@ -185,9 +187,11 @@ func (s *legacyBenchFlags) parseCase(cmd *cobra.Command, text string) (config be
 	case bench.Consume:
 		config.MessageCount = cmp.Or(config.MessageCount, 20_000)
 	case bench.Latency:
-		config.Rate, config.PushConsumers = 200, true
+		config.Rate = 200
+		config.PushConsumers = true
 	case bench.Stream:
-		config.Subscribers, config.QueueMode = 10, ""
+		config.Subscribers = 10
+		config.QueueMode = ""
 	}
 	if config.Duration, err = cmd.Flags().GetDuration("duration"); err != nil {
 		return config, err

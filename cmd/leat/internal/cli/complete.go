@@ -78,7 +78,8 @@ func (c *cli) completeFlags(cmd *cobra.Command) {
 }
 
 func (c *cli) completeFlag(cmd *cobra.Command, args []string, flag *pflag.Flag) ([]string, cobra.ShellCompDirective) {
-	values, ofCommand := enumFlagChoices(), canonicalCommandPath(cmd)+" --"+flag.Name
+	values := enumFlagChoices()
+	ofCommand := canonicalCommandPath(cmd) + " --" + flag.Name
 	switch {
 	case slices.Contains(fileArguments, ofCommand):
 		return nil, cobra.ShellCompDirectiveDefault

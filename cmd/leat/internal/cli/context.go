@@ -57,7 +57,8 @@ func (c *cli) applyContext() error {
 		c.contextName = ""
 		return nil
 	}
-	c.savedContext, c.url = &saved, saved.URL
+	c.savedContext = &saved
+	c.url = saved.URL
 	if !c.isGlobalFlagSet("client") {
 		c.clientName = cmp.Or(saved.Client, c.clientName)
 	}
@@ -118,7 +119,8 @@ func contextSaveCommand(c *cli) *cobra.Command {
 	flags.String("client-key", "", "file with the private key of --client-cert")
 	use := flags.Bool("use", false, "also make it the current context")
 	cmd.RunE = func(cmd *cobra.Command, args []string) (err error) {
-		name, token := args[0], ""
+		name := args[0]
+		token := ""
 		switch {
 		case terminalSafe(name) != name || strings.ContainsRune(name, ' '):
 			return usageErrorf(cmd, "the name of a context is one word, such as prod")
@@ -173,7 +175,8 @@ func (s *savedContext) applyFlags(cmd *cobra.Command, token string) (err error) 
 		}
 	}
 	if token != "" {
-		s.Token, s.TokenFile = token, ""
+		s.Token = token
+		s.TokenFile = ""
 	} else if flags.Changed("token-file") {
 		s.Token = ""
 	}
@@ -293,7 +296,8 @@ func contextDeleteCommand(c *cli) *cobra.Command {
 				_, err := f.get(args[0])
 				delete(f.Contexts, args[0])
 				if f.Current == args[0] {
-					f.Current, text = "", text+"; there is no current context now"
+					f.Current = ""
+					text = text + "; there is no current context now"
 				}
 				return err
 			})

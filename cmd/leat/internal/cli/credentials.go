@@ -22,13 +22,19 @@ const (
 // tlsConfig loads the CA and client certificate files named by the environment variables, falling back to the saved CLI
 // context. It returns nil if none are configured.
 func tlsConfig(saved *savedContext) (*tls.Config, error) {
-	authorities, cert, key := os.Getenv(caFileVariable), os.Getenv(clientCertVariable), os.Getenv(clientKeyVariable)
-	ofAuthorities, ofPair := caFileVariable, clientCertVariable+" and "+clientKeyVariable
+	authorities := os.Getenv(caFileVariable)
+	cert := os.Getenv(clientCertVariable)
+	key := os.Getenv(clientKeyVariable)
+	ofAuthorities := caFileVariable
+	ofPair := clientCertVariable + " and " + clientKeyVariable
 	if authorities == "" {
-		authorities, ofAuthorities = saved.CAFile, "the CA file of the context"
+		authorities = saved.CAFile
+		ofAuthorities = "the CA file of the context"
 	}
 	if cert == "" && key == "" {
-		cert, key, ofPair = saved.ClientCert, saved.ClientKey, "the certificate of the context"
+		cert = saved.ClientCert
+		key = saved.ClientKey
+		ofPair = "the certificate of the context"
 	}
 	if authorities == "" && cert == "" && key == "" {
 		return nil, nil

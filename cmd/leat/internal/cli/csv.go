@@ -42,7 +42,8 @@ func (c *cli) prepareCSV(cmd *cobra.Command) error {
 	if limit := cmd.Flags().Lookup("limit"); limit != nil && !limit.Changed && limit.DefValue != "0" {
 		_ = limit.Value.Set("1000") // the largest page
 	}
-	run, out := cmd.RunE, rawUnlessTerminal(cmd.OutOrStdout())
+	run := cmd.RunE
+	out := rawUnlessTerminal(cmd.OutOrStdout())
 	c.csv = &csvExport{Writer: spreadsheet.NewWriter(out), cmd: cmd, countRows: func(int) {}}
 	if c.output == semicolonOutput {
 		c.csv.Writer = spreadsheet.NewSemicolonWriter(out)

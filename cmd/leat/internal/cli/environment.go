@@ -138,7 +138,8 @@ func (c *parsedFlag[T]) Set(text string) error {
 	if err != nil {
 		return err
 	}
-	*c.value, c.text = value, text
+	*c.value = value
+	c.text = text
 	return nil
 }
 

@@ -84,7 +84,8 @@ func (c *call) erase(request api.EraseRequest, dir string, yes bool) error {
 			return err
 		}
 		defer a.Close()
-		a.Send, a.Waiting = c.eraseInLog, func() func() { return showSpinner("waiting for the broker to erase in the archive") }
+		a.Send = c.eraseInLog
+		a.Waiting = func() func() { return showSpinner("waiting for the broker to erase in the archive") }
 		run = func(request api.EraseRequest) (api.Erasure, error) { return a.Run(c.ctx(), request) }
 	}
 	if ask {

@@ -77,7 +77,8 @@ func (s *fieldSelection) path(t reflect.Type) ([]string, error) {
 		found, ok := lookUpField(known, step)
 		switch {
 		case ok:
-			path[i], t = found, elementType(known[found])
+			path[i] = found
+			t = elementType(known[found])
 			known = fieldsOf(t)
 		case len(known) == 0:
 			return nil, usageErrorf(s.cmd, "--field %s: %s has no fields", s.name, path[i-1])

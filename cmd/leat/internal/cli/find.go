@@ -62,7 +62,9 @@ func findCommand(c *cli) *cobra.Command {
 		if len(c.args) > 0 {
 			request.Channels = c.args[0]
 		}
-		request.RoutingKey, request.Headers, request.Payload = flagIfSet(cmd, "key", key), headers, payload
+		request.RoutingKey = flagIfSet(cmd, "key", key)
+		request.Headers = headers
+		request.Payload = payload
 		request.Since, request.Until = flagIfSet(cmd, "since", &since.Time), flagIfSet(cmd, "until", &until.Time)
 		request.From, request.To = eventstore.Position(from), eventstore.Position(to)
 		request.Full = request.Full || c.csv != nil
@@ -75,7 +77,8 @@ func findCommand(c *cli) *cobra.Command {
 func (c *call) findPages(request api.FindRequest, visit func(api.Found) error) (all api.Found, count int, err error) {
 	limit := request.Limit
 	if request.Full && !c.cmd.Flags().Changed("limit") {
-		limit, request.Limit = math.MaxInt, 1000
+		limit = math.MaxInt
+		request.Limit = 1000
 	}
 	for first := true; ; first = false {
 		var failed error // error from writing the output
@@ -83,11 +86,15 @@ func (c *call) findPages(request api.FindRequest, visit func(api.Found) error) (
 			step.To = max(step.To, all.To)
 			failed = cmp.Or(failed, visit(step))
 		})
-		count, page.Messages = count+len(page.Messages), nil
+		count = count + len(page.Messages)
+		page.Messages = nil
 		if first {
 			all = page
 		}
-		all.From, all.Searched, all.BeforeID, all.Complete = page.From, page.Searched, page.BeforeID, page.Complete
+		all.From = page.From
+		all.Searched = page.Searched
+		all.BeforeID = page.BeforeID
+		all.Complete = page.Complete
 		for _, o := range page.Omitted {
 			if !slices.Contains(all.Omitted, o) {
 				all.Omitted = append(all.Omitted, o)

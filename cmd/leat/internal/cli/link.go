@@ -100,7 +100,8 @@ func linkShowCommand(c *cli) *cobra.Command {
 func linkToggleCommand(c *cli, on bool) *cobra.Command {
 	cmd := &cobra.Command{Use: "enable <link>", Short: "Enable a disabled link"}
 	if !on {
-		cmd.Use, cmd.Short = "disable <link>", "Disable a link"
+		cmd.Use = "disable <link>"
+		cmd.Short = "Disable a link"
 	}
 	cmd.RunE = c.withBroker(func(c *call) error {
 		id, err := c.linkID()

@@ -195,9 +195,11 @@ func (w *lineCounter) Write(text []byte) (int, error) {
 // because the search for another event could take as long as the whole log.
 func (c *call) eventsBeyond(f client.EventsFilter, last eventstore.Position) []string {
 	next := fmt.Sprint("--from ", last+1)
-	f.Cursor, f.Limit = "", 1
+	f.Cursor = ""
+	f.Limit = 1
 	if f.Backwards {
-		f.To, next = last, fmt.Sprint("--to ", last-1)
+		f.To = last
+		next = fmt.Sprint("--to ", last-1)
 	} else {
 		f.From = last
 	}
@@ -216,7 +218,8 @@ func (c *call) printEvents(filter client.EventsFilter) (last eventstore.Position
 		if err := c.printEvent(&e); err != nil {
 			return last, count, err
 		}
-		last, count = e.Position, count+1
+		last = e.Position
+		count = count + 1
 	}
 	return last, count, nil
 }

@@ -31,7 +31,8 @@ func planMigration(ctx context.Context, pool *pgxpool.Pool) (migrationResult, er
 	}
 	err = eventstore.AwaitUnused(ctx, pool, time.Second)
 	if busy, ok := errors.AsType[*eventstore.Error](err); ok && busy.Code == eventstore.Busy {
-		m.WaitsFor, err = busy.Message, nil
+		m.WaitsFor = busy.Message
+		err = nil
 	}
 	return m, err
 }

@@ -31,7 +31,8 @@ func pointAlterCommand(c *cli) *cobra.Command {
 			return err
 		}
 		patch := api.PointPatch{Match: match, MaxAttempts: flagIfSet(cmd, "max-attempts", attempts), ParkIn: flagIfSet(cmd, "park-in", queue)}
-		patch.Partitions, patch.SingleActive = flagIfSet(cmd, "partitions", partitions), flagIfSet(cmd, "single-active", singleActive)
+		patch.Partitions = flagIfSet(cmd, "partitions", partitions)
+		patch.SingleActive = flagIfSet(cmd, "single-active", singleActive)
 		retry := api.RetryPatch{
 			Strategy: flagIfSet(cmd, "retry-strategy", strategy), Jitter: flagIfSet(cmd, "jitter", jitter),
 			BaseDelay: flagIfSet(cmd, "base-delay", (*api.Duration)(baseDelay)), MaxDelay: flagIfSet(cmd, "max-delay", (*api.Duration)(maxDelay)),

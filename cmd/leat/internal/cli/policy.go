@@ -91,7 +91,8 @@ var policyFieldLabels = map[string]struct{ label, zero string }{
 func policyTable(t *table, p *api.Policy) {
 	patch := reflect.ValueOf(p.Patch())
 	for _, field := range spec.PolicyFields() {
-		v, wording := patch.FieldByIndex(field.Index).Elem(), policyFieldLabels[field.Flag]
+		v := patch.FieldByIndex(field.Index).Elem()
+		wording := policyFieldLabels[field.Flag]
 		if !v.IsValid() || field.Topic == "" {
 			continue
 		}

@@ -200,7 +200,9 @@ func publishBatch(c *call, b lineBatch, partial bool, sum *publishTotals) error 
 // the line as a whole message instead of as a payload.
 func (b lineBatch) applyLocalDiagnosis(item *api.ProblemItem, index int) {
 	if item != nil && b.errorByIndex[index] != "" {
-		item.Field, item.Code, item.Detail = "", eventstore.InvalidRequest, b.errorByIndex[index]
+		item.Field = ""
+		item.Code = eventstore.InvalidRequest
+		item.Detail = b.errorByIndex[index]
 	} else if item != nil {
 		item.Detail = legacyJSONErrorPattern.ReplaceAllString(item.Detail, "$1, from byte $2.")
 	}

@@ -146,7 +146,9 @@ func (t *reconcileTotal) add(page api.Reconciliation) {
 	for i, list := range differencesOf(&page) {
 		t.differenceCounts[i] += int64(len(list))
 	}
-	page.Missing, page.Repeated, page.Late = []api.ReconciledMessage{}, []api.ReconciledMessage{}, []api.ReconciledMessage{}
+	page.Missing = []api.ReconciledMessage{}
+	page.Repeated = []api.ReconciledMessage{}
+	page.Late = []api.ReconciledMessage{}
 	page.Messages += t.Messages
 	page.Matched += t.Matched
 	page.UnderWay += t.UnderWay

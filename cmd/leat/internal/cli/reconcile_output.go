@@ -124,7 +124,8 @@ func (o *reconcileOutput) end(total *reconcileTotal) error {
 	for i, name := range differenceNames {
 		opening := []byte(`"` + name + `":[`)
 		n := bytes.Index(rest, opening) + len(opening)
-		pieces, rest = append(pieces, bytes.NewReader(rest[:n]), o.spools[i].reader()), rest[n:]
+		pieces = append(pieces, bytes.NewReader(rest[:n]), o.spools[i].reader())
+		rest = rest[n:]
 	}
 	_, err = io.Copy(o.out, io.MultiReader(append(pieces, bytes.NewReader(append(rest, '\n')))...))
 	return err
@@ -159,7 +160,8 @@ func (s *spool) write(text []byte) (err error) {
 		_ = os.Remove(s.file.Name()) // unlink now, so that a kill leaves no file; if that fails, close removes it
 	}
 	n, err := s.file.Write(s.buffered)
-	s.size, s.buffered = s.size+int64(n), s.buffered[:0]
+	s.size = s.size + int64(n)
+	s.buffered = s.buffered[:0]
 	return err
 }
 

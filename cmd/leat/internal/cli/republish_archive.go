@@ -159,7 +159,8 @@ func (r *archivedRepublish) add(m *queries.PastMessage) error {
 	if len(r.batch) == 0 {
 		r.batchPosition = m.Position
 	}
-	r.batch, r.batchBytes = append(r.batch, message), r.batchBytes+len(m.Payload)+len(m.Headers)
+	r.batch = append(r.batch, message)
+	r.batchBytes = r.batchBytes + len(m.Payload) + len(m.Headers)
 	if rate := r.request.Rate; len(r.batch) == archivedBatchMessages || rate > 0 && len(r.batch) >= rate/10 {
 		return r.flush()
 	}
@@ -195,7 +196,8 @@ func (r *archivedRepublish) flush() (err error) {
 			r.result.Unroutable++
 			continue
 		}
-		r.result.Messages, r.result.Copies = r.result.Messages+1, r.result.Copies+copies
+		r.result.Messages = r.result.Messages + 1
+		r.result.Copies = r.result.Copies + copies
 		r.result.Bytes += int64(len(r.batch[i].PayloadBase64))
 		r.result.Dead += int64(len(m.DeadLetteredIn))
 		if m.DeadLettered {
@@ -203,13 +205,16 @@ func (r *archivedRepublish) flush() (err error) {
 		}
 	}
 	r.addProgress(len(r.batch))
-	r.batch, r.batchBytes = r.batch[:0], 0
+	r.batch = r.batch[:0]
+	r.batchBytes = 0
 	return nil
 }
 
 func (r *archivedRepublish) report() error {
 	result := r.result
-	result.Done, result.Finished, result.ChangedAt = 1, true, time.Now().UTC()
+	result.Done = 1
+	result.Finished = true
+	result.ChangedAt = time.Now().UTC()
 	text := republishText(result)
 	if !r.request.DryRun {
 		text = fmt.Sprintf("%d messages of %s republished into %s from the archive%s", result.Messages, terminalSafe(result.Source), terminalSafe(result.Target), republishCountsText(result))

@@ -69,7 +69,9 @@ func restoreCommand(c *cli) *cobra.Command {
 			return err
 		}
 		progress, done := stepProgress(cmd)
-		from.Until, from.UntilTime, from.Progress = until.position, until.Time, progress
+		from.Until = until.position
+		from.UntilTime = until.Time
+		from.Progress = progress
 		config.Logger = newLogger(os.Stderr, slog.LevelWarn)
 		var result archive.Restored
 		if dump != "" {
@@ -147,7 +149,8 @@ func stepProgress(cmd *cobra.Command) (progress func(step string, done, total in
 		if step != current {
 			hide()
 			show, hide = showProgressBar(step)
-			current, printed = step, time.Time{}
+			current = step
+			printed = time.Time{}
 		}
 		show(done, total)
 		if !term.IsTerminal(int(os.Stderr.Fd())) && time.Since(printed) > 5*time.Second {

@@ -39,7 +39,8 @@ func sandboxCommand(c *cli) *cobra.Command {
 				stop()
 			}()
 		}
-		config.Logger, config.Version = newLogger(c.logOutput, slog.LevelWarn), version
+		config.Logger = newLogger(c.logOutput, slog.LevelWarn)
+		config.Version = version
 		config.Serving = func(url string) { fmt.Fprintln(cmd.OutOrStdout(), url) }
 		return sandbox.Run(ctx, config)
 	}

@@ -58,8 +58,13 @@ func scheduleDeclareCommand(c *cli) *cobra.Command {
 		if err != nil {
 			return &usageError{cmd, err}
 		}
-		spec.RoutingKey, spec.Payload, spec.PayloadBase64, spec.ContentType = m.RoutingKey, m.Payload, m.PayloadBase64, m.ContentType
-		spec.Headers, spec.Priority, spec.TTL = m.Headers, m.Priority, m.TTL
+		spec.RoutingKey = m.RoutingKey
+		spec.Payload = m.Payload
+		spec.PayloadBase64 = m.PayloadBase64
+		spec.ContentType = m.ContentType
+		spec.Headers = m.Headers
+		spec.Priority = m.Priority
+		spec.TTL = m.TTL
 		schedule, err := c.broker.DeclareSchedule(c.ctx(), c.args[0], spec)
 		if err == nil {
 			f.warnOfInvalidJSON(c, payload)

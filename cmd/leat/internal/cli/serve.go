@@ -91,7 +91,8 @@ func serveCommand(c *cli) *cobra.Command {
 		config.Durable = flagIfSet(cmd, "durable-views", durable)
 		config.NoSeal = flags.Changed("seal") || os.Getenv("LEAT_SEAL") != ""
 		config.Idle = !*projections
-		config.Logger, config.Version = newLogger(c.logOutput, level), version
+		config.Logger = newLogger(c.logOutput, level)
+		config.Version = version
 		config.Serving = systemdNotifier(config.Logger)
 		return server.Run(cmd.Context(), config)
 	}

@@ -132,7 +132,8 @@ func distinctPublicKeys(last *api.LogCheckpoint, origin bool) (keys []string) {
 		name, rest, _ := strings.Cut(key, "+")
 		_, public, _ := strings.Cut(rest, "+")
 		if !seen[public] && (!origin || name == log) {
-			keys, seen[public] = append(keys, key), true
+			keys = append(keys, key)
+			seen[public] = true
 		}
 	}
 	return keys

@@ -174,7 +174,8 @@ func (p printer) appendStreamMessage(text []byte, m *api.StreamMessage) ([]byte,
 func singleLineContent(c api.Content) api.Content {
 	if bytes.ContainsAny(c.Payload, "\r\n") {
 		payload := []byte(c.Payload)
-		c.Payload, c.PayloadBase64 = nil, &payload
+		c.Payload = nil
+		c.PayloadBase64 = &payload
 	}
 	return c
 }

@@ -28,7 +28,8 @@ func (e *terminalEscaper) Write(p []byte) (int, error) {
 	defer e.mu.Unlock()
 	text := p
 	if len(e.partialRune) > 0 {
-		text, e.partialRune = slices.Concat(e.partialRune, p), nil
+		text = slices.Concat(e.partialRune, p)
+		e.partialRune = nil
 	}
 	if slices.ContainsFunc(text, func(c byte) bool { return c > '~' || c < ' ' && c != '\n' }) {
 		text = e.escape(text)

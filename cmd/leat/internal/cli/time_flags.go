@@ -70,7 +70,8 @@ func (m *timeFlag) String() string {
 func (m *timeFlag) Set(text string) error {
 	ago, noAge := literal.Duration(strings.TrimSuffix(text, " ago"))
 	if noAge == nil {
-		m.Time, m.ago = time.Now().Add(-ago), ago
+		m.Time = time.Now().Add(-ago)
+		m.ago = ago
 		return nil
 	}
 	t, err := literal.Time(text, time.Local)
@@ -80,7 +81,8 @@ func (m *timeFlag) Set(text string) error {
 		}
 		return fmt.Errorf("neither a time such as 2026-03-01T12:00 nor an age: %w", err)
 	}
-	m.Time, m.ago = t, 0
+	m.Time = t
+	m.ago = 0
 	return nil
 }
 

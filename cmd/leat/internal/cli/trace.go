@@ -114,7 +114,11 @@ func (c *call) fetchFullHistory(m *api.LineageMessage) error {
 		return err
 	}
 	for _, e := range history {
-		e.Content, e.Messages, e.Ranges, e.Origins = api.Content{}, nil, nil, nil // clear the fields that the events of a lineage response also omit
+		// Clear the fields that the events of a lineage response also omit.
+		e.Content = api.Content{}
+		e.Messages = nil
+		e.Ranges = nil
+		e.Origins = nil
 		m.Events = append(m.Events, e)
 	}
 	// Merge the fetched events with those of the lineage response instead of replacing them, because only the latter

@@ -22,15 +22,18 @@ func (c *call) readFlow(id eventstore.MessageID, f client.FlowFilter) (api.Flow,
 		if err != nil {
 			return flow, err
 		}
-		flow.Messages, flow.NextCursor = append(flow.Messages, page.Messages...), page.NextCursor
-		flow.Truncated, flow.Behind = flow.Truncated || page.Truncated, cmp.Or(flow.Behind, page.Behind)
+		flow.Messages = append(flow.Messages, page.Messages...)
+		flow.NextCursor = page.NextCursor
+		flow.Truncated = flow.Truncated || page.Truncated
+		flow.Behind = cmp.Or(flow.Behind, page.Behind)
 		if len(page.Omitted) > len(flow.Omitted) {
 			flow.Omitted = page.Omitted
 		}
 		if len(page.Missing) > len(flow.Missing) { // each page lists the gaps from its oldest message on
 			flow.Missing = page.Missing
 		}
-		f.Cursor, f.Limit = page.NextCursor, f.Limit-len(page.Messages)
+		f.Cursor = page.NextCursor
+		f.Limit = f.Limit - len(page.Messages)
 		if f.Cursor == "" || f.Limit <= 0 {
 			slices.SortFunc(flow.Messages, func(a, b api.FlowMessage) int { return cmp.Compare(a.MessageID, b.MessageID) })
 			return flow, nil
@@ -57,7 +60,9 @@ func (c *call) showFlow(id eventstore.MessageID, f client.FlowFilter, wait clien
 	read := func(cursor string) (api.Flow, string, error) {
 		f.Cursor = cursor
 		flow, err := c.readFlow(id, f)
-		flow.Outcome, flow.Summary, flow.Unfinished = awaited.Outcome, awaited.Summary, awaited.Unfinished
+		flow.Outcome = awaited.Outcome
+		flow.Summary = awaited.Summary
+		flow.Unfinished = awaited.Unfinished
 		return flow, flow.NextCursor, err
 	}
 	return cmp.Or(showPages(c, f.Cursor, read, func(t *table, flow api.Flow) {
@@ -87,7 +92,8 @@ func flowTable(t *table, flow api.Flow) {
 	t.row("MESSAGE", "CHANNEL", "TIME", "WAITED", "TOOK", "STATE", "SOURCE", "KEY", "PUBLISHER", "CONTENT")
 	for _, line := range drawTree(nodes) {
 		m := flow.Messages[line.index]
-		waited, took := elapsedText(&m.PublishedAt, cmp.Or(m.DeliveredAt, m.SettledAt)), elapsedText(m.DeliveredAt, m.SettledAt)
+		waited := elapsedText(&m.PublishedAt, cmp.Or(m.DeliveredAt, m.SettledAt))
+		took := elapsedText(m.DeliveredAt, m.SettledAt)
 		t.row(line.text, m.Channel, m.PublishedAt, waited, took, flowState(m), parentAndCausesText(derivationText(m.Via), m.ParentMessageID, m.CausedBy),
 			textOrDash(m.RoutingKey), textOrDash(m.Publisher), flowContentText(m))
 	}
@@ -168,7 +174,8 @@ const maxTreeIndentDepth = 12
 // drawTree puts each node below its parent, or else below its latest cause. The nodes are in the order of their ids.
 func drawTree(nodes []flowNode) (lines []treeLine) {
 	const top = -1
-	index, below := map[eventstore.MessageID]int{}, map[int][]int{}
+	index := map[eventstore.MessageID]int{}
+	below := map[int][]int{}
 	for i, n := range nodes {
 		above := top
 		for _, id := range slices.Concat(n.causes, []eventstore.MessageID{n.parent}) {
@@ -176,7 +183,8 @@ func drawTree(nodes []flowNode) (lines []treeLine) {
 				above = j
 			}
 		}
-		index[n.id], below[above] = i, append(below[above], i)
+		index[n.id] = i
+		below[above] = append(below[above], i)
 	}
 	var draw func(above, depth int, indent string)
 	draw = func(above, depth int, indent string) {

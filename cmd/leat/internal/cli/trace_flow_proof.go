@@ -108,7 +108,8 @@ func verifiedTreeRows(t *table, messages []evidence.VerifiedMessage) {
 	}
 	t.row("MESSAGE", "CHANNEL", "TIME", "SOURCE")
 	for _, line := range drawTree(nodes) {
-		m, how := messages[line.index], "copy of"
+		m := messages[line.index]
+		how := "copy of"
 		if m.CopyOf == 0 {
 			how = "correction of"
 		}

@@ -63,7 +63,8 @@ func Go(t *testing.T, args ...string) *Process {
 func Start(t *testing.T, program string, environment []string, args ...string) *Process {
 	t.Helper()
 	p := &Process{T: t, Cmd: exec.CommandContext(t.Context(), program, args...), Done: make(chan struct{})}
-	p.Cmd.Env, p.Cmd.Dir = environment, "/"
+	p.Cmd.Env = environment
+	p.Cmd.Dir = "/"
 	p.Cmd.Stdout, p.Cmd.Stderr = &p.stdout, &p.stderr
 	p.Cmd.Cancel = func() error { return p.Cmd.Process.Signal(syscall.SIGTERM) }
 	p.Cmd.WaitDelay = Timeout

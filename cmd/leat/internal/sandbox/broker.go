@@ -35,7 +35,8 @@ type brokerURLs struct {
 
 // serveBroker runs a broker on a new database for as long as the request lasts.
 func (s *sandbox) serveBroker(w http.ResponseWriter, r *http.Request, configuration []byte) error {
-	ctx, name := r.Context(), "sandbox_"+strconv.FormatInt(s.lastBrokerID.Add(1), 10)
+	ctx := r.Context()
+	name := "sandbox_" + strconv.FormatInt(s.lastBrokerID.Add(1), 10)
 	if err := s.createDatabase(ctx, name, templateDatabase); err != nil {
 		return fmt.Errorf("create a database: %w", err)
 	}
@@ -85,7 +86,8 @@ func (s *sandbox) startBroker(ctx context.Context, database string) (url string,
 		return "", nil, err
 	}
 	ctx, cancel := context.WithCancel(ctx)
-	serving, ended := make(chan struct{}), make(chan error, 1)
+	serving := make(chan struct{})
+	ended := make(chan error, 1)
 	go func() {
 		ended <- server.Run(ctx, server.Config{
 			Listener: listener, Logger: s.Logger.With("database", database), Version: s.Version, Serving: func() { close(serving) },
@@ -120,7 +122,9 @@ func (b broker) configure(ctx context.Context, file []byte) error {
 	}
 	// Send an invalid file unchanged, so that the broker reports its errors with the original line numbers.
 	if c, invalid := httpapi.ParseConfiguration(file); invalid == nil && (c.Users != nil || c.Mirrors != nil || c.Relays != nil) {
-		c.Users, c.Mirrors, c.Relays = nil, nil, map[string]api.RelaySpec{} // keep Relays non-nil, because a file without any section is rejected
+		c.Users = nil
+		c.Mirrors = nil
+		c.Relays = map[string]api.RelaySpec{} // keep Relays non-nil, because a file without any section is rejected
 		for _, vhost := range c.VHosts {
 			clear(vhost.Permissions) // permissions refer to the removed users
 		}
@@ -161,7 +165,9 @@ func (s *sandbox) handleAction(w http.ResponseWriter, r *http.Request, body []by
 	if err := json.Unmarshal(body, &c); err != nil {
 		return fmt.Errorf("read the command: %w", err)
 	}
-	ctx, timeout, done := r.Context(), time.Duration(c.Timeout*float64(time.Second)), actionResponse{Messages: []receivedMessage{}}
+	ctx := r.Context()
+	timeout := time.Duration(c.Timeout * float64(time.Second))
+	done := actionResponse{Messages: []receivedMessage{}}
 	switch action := r.PathValue("action"); action {
 	case "drain":
 		err = b.awaitQueueDrained(ctx, c.Channel, timeout)

@@ -46,7 +46,8 @@ func (b broker) receivedMessages(ctx context.Context, channel string) ([]receive
 			return nil, err
 		}
 		for i := range page.Events {
-			e, delay := &page.Events[i], time.Duration(0)
+			e := &page.Events[i]
+			delay := time.Duration(0)
 			if e.DueAt != nil {
 				delay = max(e.DueAt.Sub(e.At), 0)
 			}
@@ -230,9 +231,11 @@ func formatHeadersAndDelay(headers json.RawMessage, delay *api.Duration) (text s
 }
 
 func formatPayload(payload []byte) string {
-	start, more := payload, ""
+	start := payload
+	more := ""
 	if len(payload) > maxShownPayloadBytes {
-		start, more = payload[:maxShownPayloadBytes], "…"
+		start = payload[:maxShownPayloadBytes]
+		more = "…"
 	}
 	if !utf8.Valid(payload) {
 		return fmt.Sprintf("%q%s", start, more)

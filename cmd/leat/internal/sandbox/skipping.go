@@ -79,15 +79,18 @@ func (b broker) advanceTime(ctx context.Context, by time.Duration) (due int, err
 		return 0, err
 	}
 	slices.SortStableFunc(delayed, func(x, y api.StoredMessage) int { return x.DueAt.Compare(*y.DueAt) })
-	now, last := time.Now(), time.Time{}
+	now := time.Now()
+	last := time.Time{}
 	for i := range delayed {
 		switch m := &delayed[i]; {
 		case slices.ContainsFunc(t.entries, func(e skippedMessage) bool { return e.held && e.MessageID == m.MessageID }):
 		case m.DueAt.Sub(now) <= by:
 			if m.DueAt.Sub(last) > dueTimeTolerance {
-				t.dueGroupCount, last = t.dueGroupCount+1, *m.DueAt
+				t.dueGroupCount = t.dueGroupCount + 1
+				last = *m.DueAt
 			}
-			t.entries, due = append(t.entries, skippedMessage{*m, t.dueGroupCount, true}), due+1
+			t.entries = append(t.entries, skippedMessage{*m, t.dueGroupCount, true})
+			due = due + 1
 		case m.State != stateBackoff: // a new time would turn a backoff into a deliberate delay, which drain does not skip
 			if err := b.reschedule(ctx, m, api.MessagePatch{DeliverAt: new(m.DueAt.Add(-by))}); err != nil {
 				return 0, err
@@ -154,7 +157,8 @@ func sameDueTime(now, then *api.StoredMessage) bool {
 // unfinishedAndHeld returns all messages of the timeline's queues, and those that are unfinished or held. It also says which of
 // those queues have workers.
 func (b broker) unfinishedAndHeld(ctx context.Context) (all, open map[domain.MessageID]*api.StoredMessage, served map[string]bool, err error) {
-	open, served = map[domain.MessageID]*api.StoredMessage{}, map[string]bool{}
+	open = map[domain.MessageID]*api.StoredMessage{}
+	served = map[string]bool{}
 	all = map[domain.MessageID]*api.StoredMessage{}
 	for i := range b.skippedMessages.entries {
 		e := &b.skippedMessages.entries[i]

@@ -38,8 +38,11 @@ func (d *lineDecoder) decodeInOrder(line []byte, e *wire.Event) bool {
 	if d.skip(`,"at":`) {
 		e.At = d.time()
 	}
-	e.Kind, e.Channel, e.Actor = d.textMember(`,"kind":`), d.textMember(`,"channel":`), d.textMember(`,"actor":`)
-	e.Messages, e.Origins = d.idsMember(`,"messageIds":[`), d.idsMember(`,"originMessageIds":[`)
+	e.Kind = d.textMember(`,"kind":`)
+	e.Channel = d.textMember(`,"channel":`)
+	e.Actor = d.textMember(`,"actor":`)
+	e.Messages = d.idsMember(`,"messageIds":[`)
+	e.Origins = d.idsMember(`,"originMessageIds":[`)
 	if d.skip(`,"delivery":`) {
 		e.Delivery = domain.Position(d.number())
 	}
@@ -62,7 +65,9 @@ func (d *lineDecoder) decodeInOrder(line []byte, e *wire.Event) bool {
 	if d.skip(`,"payloadBase64":`) {
 		d.finishValue(json.UnmarshalDecode(d.beginValue(), &e.PayloadBase64))
 	}
-	e.ContentType, e.Headers, e.Data = d.textMember(`,"contentType":`), d.rawMember(`,"headers":`), d.rawMember(`,"data":`)
+	e.ContentType = d.textMember(`,"contentType":`)
+	e.Headers = d.rawMember(`,"headers":`)
+	e.Data = d.rawMember(`,"data":`)
 	return string(d.rest) == "}"
 }
 

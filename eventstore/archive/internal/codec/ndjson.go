@@ -57,7 +57,8 @@ func (w *ndjsonWriter) Write(text []byte) (n int, err error) {
 		if _, err := w.compressor.Write(line); err != nil {
 			return n, err
 		}
-		n, w.frameBytes = n+len(line), w.frameBytes+len(line)
+		n = n + len(line)
+		w.frameBytes = w.frameBytes + len(line)
 		w.frameFull = w.frameBytes >= BlockBytes && line[len(line)-1] == '\n'
 	}
 	return n, nil
@@ -115,12 +116,14 @@ func (NDJSONCodec) Chunks(file io.ReaderAt, size int64) (list []Chunk, at int64,
 			if header>>1&3 == 1 { // an RLE block, which stores a single byte
 				content = 1
 			}
-			last, end = header&1 == 1, end+3+content
+			last = header&1 == 1
+			end = end + 3 + content
 		}
 		if frame.HasCheckSum {
 			end += 4
 		}
-		list, at = append(list, Chunk{Offset: at, Size: end - at}), end
+		list = append(list, Chunk{Offset: at, Size: end - at})
+		at = end
 	}
 	return list, at, nil
 }

@@ -105,7 +105,8 @@ func (w *parquetWriter) flushRows() error {
 		}
 		w.groupRows += len(w.rows)
 		w.groupBytes += w.bufferedBytes
-		w.rows, w.bufferedBytes = w.rows[:0], 0
+		w.rows = w.rows[:0]
+		w.bufferedBytes = 0
 		if w.groupRows < GroupRows && w.groupBytes < maxRowGroupBytes {
 			return nil
 		}
@@ -304,7 +305,8 @@ func (r *rowGroupReader) SkipTo(n int64) error {
 	if n == r.rowsRead {
 		return nil
 	}
-	r.rowsRead, r.unread = n, nil
+	r.rowsRead = n
+	r.unread = nil
 	return recoverPanic(func() error { return r.rows.SeekToRow(n) })
 }
 
@@ -320,7 +322,8 @@ func (r *rowGroupReader) Next() (*wire.Event, error) {
 		r.unread = r.buffer[:n]
 	}
 	row := r.unread[0].Clone()
-	r.unread, r.rowsRead = r.unread[1:], r.rowsRead+1
+	r.unread = r.unread[1:]
+	r.rowsRead = r.rowsRead + 1
 	return eventOf(row)
 }
 

@@ -38,7 +38,8 @@ func (s closedArchiveSource) requireReceipt(ctx context.Context, f *layout.File)
 // EraseClosed erases messages in a closed archive, and has the log confirm each rewritten file with a receipt.
 func (w *Session) EraseClosed(ctx context.Context, from ReceiptSource, ids []eventstore.MessageID, r *Selection) (left Leftovers, err error) {
 	m := w.Manifest
-	recorded, last := newErasures(), m.Last()+1
+	recorded := newErasures()
+	last := m.Last() + 1
 	for e, err := range from.Events(ctx, eventstore.MessageErased, 0) {
 		if err = cmp.Or(err, recorded.addEvent(&e)); err != nil {
 			return left, fmt.Errorf("ask which messages were erased: %w", err)
@@ -144,7 +145,8 @@ func (m *unusedLogIDs) isUnused(id eventstore.MessageID) bool {
 
 // lookUpMessagesInLog looks up the plan's messages in the log. An event counts as the same only if its timestamp matches.
 func (plan *ErasurePlan) lookUpMessagesInLog(ctx context.Context, log ErasingLog) error {
-	lost, positions := map[eventstore.Position]*PlannedMessage{}, make([]eventstore.Position, len(plan.Messages))
+	lost := map[eventstore.Position]*PlannedMessage{}
+	positions := make([]eventstore.Position, len(plan.Messages))
 	for i := range plan.Messages {
 		positions[i] = eventstore.Position(plan.Messages[i].MessageID)
 		lost[positions[i]] = &plan.Messages[i]
@@ -167,7 +169,8 @@ func (plan *ErasurePlan) lookUpMessagesInLog(ctx context.Context, log ErasingLog
 	}
 	plan.unusedIDs.skipped = missing.Undone
 	for _, m := range lost {
-		m.Lost, m.Foreign = true, m.Foreign || !plan.unusedIDs.isUnused(m.MessageID)
+		m.Lost = true
+		m.Foreign = m.Foreign || !plan.unusedIDs.isUnused(m.MessageID)
 	}
 	return nil
 }

@@ -40,7 +40,8 @@ func (w *Session) planArchiveOnlyEdits(
 		for _, residue := range append(s.Residues(math.MaxInt64), r.Residues...) {
 			all[residue] = true
 		}
-		r.damageErr, r.Residues = errors.Join(r.damageErr, damage), slices.Collect(maps.Keys(all))
+		r.damageErr = errors.Join(r.damageErr, damage)
+		r.Residues = slices.Collect(maps.Keys(all))
 	}
 	plan := s.Plan(nil)
 	x.add(plan.Edits, dropped)
@@ -58,7 +59,8 @@ func (w *Session) planArchiveOnlyEdits(
 		}
 		k := erasure.Key{Channel: m.Channel, Name: m.Key}
 		if m.Version > 0 && m.Key != "" && !s.Holds(k) && !listed[k] {
-			left.Keys, listed[k] = append(left.Keys, k), true
+			left.Keys = append(left.Keys, k)
+			listed[k] = true
 		}
 	}
 	return left, nil
@@ -115,7 +117,8 @@ func (s *relatedSearch) run(archive *lookup.Snapshot) error {
 
 // fileFilter returns a filter for the files and blocks that may be relevant, given what the last pass found.
 func (s *relatedSearch) fileFilter() func(*index.Keys) bool {
-	named, streams := slices.Clone(s.sharedHeaderOrigins), map[string]bool{}
+	named := slices.Clone(s.sharedHeaderOrigins)
+	streams := map[string]bool{}
 	for _, m := range s.Messages() {
 		named = append(named, m.ID)
 		if s.streamsWithProducers[m.Channel] { // matching messages to producers requires all of the stream's messages in order
@@ -124,7 +127,8 @@ func (s *relatedSearch) fileFilter() func(*index.Keys) bool {
 	}
 	slices.Sort(named)
 	slices.Sort(s.deliveryTimestamps)
-	traced, produced := index.MayTrace(s.Traces()), index.ChannelKeys(slices.Collect(maps.Keys(streams)))
+	traced := index.MayTrace(s.Traces())
+	produced := index.ChannelKeys(slices.Collect(maps.Keys(streams)))
 	return func(k *index.Keys) bool {
 		return index.HasAny(k.Named, named...) || index.HasAny(k.Arrivals, produced...) || index.HasAny(index.Spans{{k.Earliest, k.Latest}}, s.deliveryTimestamps...) || traced(k)
 	}
@@ -133,7 +137,11 @@ func (s *relatedSearch) fileFilter() func(*index.Keys) bool {
 // replayBlocks replays the blocks of events selected so far, in log order, into a new erasure.Subject, which collects the data
 // to erase.
 func (s *relatedSearch) replayBlocks(archive *lookup.Snapshot) error {
-	s.Subject, s.erasedAppendTimes, s.streamsWithProducers, s.deliveryTimestamps, s.sharedHeaderOrigins = erasure.NewSubject(s.selection), map[string]time.Time{}, map[string]bool{}, nil, nil
+	s.Subject = erasure.NewSubject(s.selection)
+	s.erasedAppendTimes = map[string]time.Time{}
+	s.streamsWithProducers = map[string]bool{}
+	s.deliveryTimestamps = nil
+	s.sharedHeaderOrigins = nil
 	s.Add(s.ids...)
 	for _, r := range s.residues {
 		s.AddResidue(r)
@@ -209,7 +217,8 @@ func (s *relatedSearch) preserveKeysInUse(archive *lookup.Snapshot) error {
 			if !erased && !s.Holds(k) && (open[k] || s.selection.SelectsKey(k)) {
 				s.Hold(k)
 				delete(open, k)
-				s.keysStillInUse, terms = append(s.keysStillInUse, k), nil
+				s.keysStillInUse = append(s.keysStillInUse, k)
+				terms = nil
 			}
 		}
 		return true, nil

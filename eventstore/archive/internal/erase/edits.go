@@ -69,7 +69,8 @@ func (x *erasures) add(edits []erasure.Edit, upTo eventstore.Position) {
 // headers are erased, because digests written by an earlier release depend on the other fields.
 func (x *erasures) apply(e *wire.Event, limited bool) (changed bool, err error) {
 	if event := x.erasedEventByMessage[eventstore.MessageID(e.Position)]; event > 0 && e.Kind == string(eventstore.MessagePublished) && !eventdata.IsErased(e) {
-		e.Content, changed = wire.NewContent(nil, e.ContentType, fmt.Appendf(nil, `{"leat-erased": %d}`, event)), true
+		e.Content = wire.NewContent(nil, e.ContentType, fmt.Appendf(nil, `{"leat-erased": %d}`, event))
+		changed = true
 	}
 	edits := x.edits[e.Position]
 	if limited || edits == nil {
@@ -144,7 +145,8 @@ func redactFile(ctx context.Context, m *layout.Manifest, from writer.Source, dir
 	}
 	var unrecorded []tree.Rewrite
 	f := old
-	f.Erased, f.Receipt = max(last, old.Erased+1), "" // the rewritten file needs a different name
+	f.Erased = max(last, old.Erased+1) // the rewritten file needs a different name
+	f.Receipt = ""
 	f.Writer = m.Writer
 	f.Name = f.WantedName()
 	err = f.Pack(dir, old.Events, func(w io.Writer) error {
@@ -186,7 +188,8 @@ func redactFile(ctx context.Context, m *layout.Manifest, from writer.Source, dir
 }
 
 func redactEvent(open tree.Segments, e *wire.Event, edit func(*wire.Event, bool) bool) (changed bool, added []tree.Rewrite, err error) {
-	s, before := open.At(e.Position), *e
+	s := open.At(e.Position)
+	before := *e
 	if !edit(e, s == nil) {
 		return false, nil, nil
 	}

@@ -134,7 +134,8 @@ func (plan *ErasurePlan) extendSearchTo(s *lookup.Snapshot, last eventstore.Posi
 	if err != nil {
 		return err
 	}
-	plan.selected, plan.searchedTo = append(plan.selected, more...), min(last, s.Last)
+	plan.selected = append(plan.selected, more...)
+	plan.searchedTo = min(last, s.Last)
 	if err := p.add(plan.selected, false); err != nil {
 		return err
 	}
@@ -147,7 +148,8 @@ func (plan *ErasurePlan) extendSearchTo(s *lookup.Snapshot, last eventstore.Posi
 	if err := p.add(others, false); err != nil {
 		return err
 	}
-	plan.Messages, plan.relatedIDs = nil, slices.Sorted(maps.Keys(p.messagesByID))
+	plan.Messages = nil
+	plan.relatedIDs = slices.Sorted(maps.Keys(p.messagesByID))
 	for _, id := range plan.relatedIDs {
 		if m := p.messagesByID[id]; m != nil {
 			plan.Messages = append(plan.Messages, *m)
@@ -166,7 +168,8 @@ type planner struct {
 
 // findMatchingOrigins returns the origin IDs of the messages between positions low and high that match the selection r.
 func (p *planner) findMatchingOrigins(r *Selection, low, high eventstore.Position) (origins []eventstore.MessageID, err error) {
-	ids, headers := slices.Sorted(slices.Values(r.MessageIDs)), erasure.ParseHeaders(r.Headers)
+	ids := slices.Sorted(slices.Values(r.MessageIDs))
+	headers := erasure.ParseHeaders(r.Headers)
 	q := lookup.Search{Low: low, High: high, May: index.MayArrive(r.toErasureSelection().Channels, r.RoutingKey)}
 	if r.MessageIDs != nil {
 		q.May = func(k *index.Keys) bool { return len(k.Arrivals) > 0 && index.HasAny(k.Named, ids...) }

@@ -297,7 +297,8 @@ func (b *requestBatch) addPendingErasures(ctx context.Context, x *erasures, afte
 	events, last, err := b.pendingErasureEvents(ctx, b.endBeforeCatchUp)
 	for i := 0; err == nil && i < len(events); i++ {
 		if e := &events[i]; e.Position > after {
-			ids, err = append(ids, e.Messages...), x.addEvent(e)
+			ids = append(ids, e.Messages...)
+			err = x.addEvent(e)
 		}
 	}
 	return ids, last, err

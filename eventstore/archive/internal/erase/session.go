@@ -56,7 +56,8 @@ func (w *Session) ReadIntact(ctx context.Context, use func(*lookup.Snapshot) err
 
 // ApplySelection is like Apply, and also erases what matches a selection in the events that the log has dropped.
 func ApplySelection(ctx context.Context, m *layout.Manifest, from writer.Source, dir storage.Store, r *Selection) (_ Leftovers, err error) {
-	b, selected := newRequestBatch(m, from, dir, m.Last()), &Request{Selection: *r}
+	b := newRequestBatch(m, from, dir, m.Last())
+	selected := &Request{Selection: *r}
 	defer b.Close()
 	if b.droppedTo, err = writer.LastDropped(ctx, from); err == nil {
 		err = b.applyToFiles(ctx, []*Request{selected})
@@ -133,7 +134,8 @@ func (w *Session) pendingErasureEvents(ctx context.Context, since eventstore.Pos
 		} else if err != nil {
 			return nil, 0, fmt.Errorf("ask which messages were erased: %w", err)
 		}
-		events, last = append(events, e), max(last, e.Position)
+		events = append(events, e)
+		last = max(last, e.Position)
 	}
 	return events, last, nil
 }

@@ -43,7 +43,9 @@ type Block struct {
 // AddBlocks divides a chunk's events into index blocks. It also collects their terms (hashed routing keys and cause
 // IDs) in ofFile, until there are too many for a file-level Bloom filter.
 func (x *Index) AddBlocks(n int, events codec.ChunkReader, channels map[string]bool, ofFile map[Term]bool) error {
-	b, size, terms := Block{Chunk: n}, 0, map[Term]bool{}
+	b := Block{Chunk: n}
+	size := 0
+	terms := map[Term]bool{}
 	for {
 		e, err := events.Next()
 		if err != nil {
@@ -54,7 +56,9 @@ func (x *Index) AddBlocks(n int, events codec.ChunkReader, channels map[string]b
 			if b.Events == 1 {
 				b.First = e.Position
 			}
-			b.Last, channels[e.Channel], size = e.Position, true, size+eventdata.Weight(e)
+			b.Last = e.Position
+			channels[e.Channel] = true
+			size = size + eventdata.Weight(e)
 			b.add(e, terms)
 		}
 		if b.Events > 0 && (e == nil || size >= codec.BlockBytes) {
@@ -65,7 +69,8 @@ func (x *Index) AddBlocks(n int, events codec.ChunkReader, channels map[string]b
 			}
 			clear(terms)
 			x.Blocks = append(x.Blocks, b)
-			b, size = Block{Chunk: n, Skip: b.Skip + b.Events}, 0
+			b = Block{Chunk: n, Skip: b.Skip + b.Events}
+			size = 0
 		}
 		if e == nil {
 			return nil
@@ -142,7 +147,8 @@ func (k *Keys) MayErase() bool { return k.Erasures || !k.Detailed() }
 // MayTrace returns an index filter for the files and blocks whose events may involve the routing keys, streams or event
 // categories in t, which an erasure has to examine.
 func MayTrace(t erasure.Traces) func(*Keys) bool {
-	terms, streams := KeyTerms(t.Keys...), ChannelKeys(t.Streams)
+	terms := KeyTerms(t.Keys...)
+	streams := ChannelKeys(t.Streams)
 	return func(k *Keys) bool {
 		return !k.Detailed() || k.Topics&t.Topics != 0 || HasAny(k.Streams, streams...) || k.MayHaveTerm(terms)
 	}
@@ -202,7 +208,9 @@ func (k *Keys) add(e *wire.Event, terms map[Term]bool) {
 
 func (d *Details) addDetails(e *wire.Event, terms map[Term]bool) {
 	t := erasure.TracesOf(e)
-	d.Version, d.Topics, d.Erasures = detailsVersion, d.Topics|t.Topics, d.Erasures || e.Kind == string(eventstore.MessageErased)
+	d.Version = detailsVersion
+	d.Topics = d.Topics | t.Topics
+	d.Erasures = d.Erasures || e.Kind == string(eventstore.MessageErased)
 	d.Blanks = d.Blanks || eventdata.IsBlank(e)
 	for _, key := range t.Keys {
 		terms[KeyTerm(key)] = true
@@ -231,7 +239,10 @@ func (k *Keys) spanSets() []*Spans {
 
 // merge adds another index summary to k, except for its Bloom filter.
 func (k *Keys) merge(other *Keys) {
-	k.Version, k.Topics, k.Erasures, k.Blanks = other.Version, k.Topics|other.Topics, k.Erasures || other.Erasures, k.Blanks || other.Blanks
+	k.Version = other.Version
+	k.Topics = k.Topics | other.Topics
+	k.Erasures = k.Erasures || other.Erasures
+	k.Blanks = k.Blanks || other.Blanks
 	k.addTimes(other.Earliest, other.Latest)
 	more := other.spanSets()
 	for i, set := range k.spanSets() {
@@ -369,7 +380,8 @@ func (f Filter) hasAny(terms []Term, seed int64) bool {
 // MayArrive returns an index filter for the files and blocks whose events may publish or copy messages with the given
 // routing key into the given channels. A nil argument matches anything.
 func MayArrive(channels []string, key *string) func(*Keys) bool {
-	hashes, terms := ChannelKeys(channels), KeyTerms(eventdata.OrZero(key))
+	hashes := ChannelKeys(channels)
+	terms := KeyTerms(eventdata.OrZero(key))
 	return func(k *Keys) bool {
 		return len(k.Arrivals) > 0 && (channels == nil || HasAny(k.Arrivals, hashes...)) && (eventdata.OrZero(key) == "" || k.MayHaveTerm(terms))
 	}

@@ -130,7 +130,8 @@ const maxDescribedFiles = 20
 
 // ErrDamaged returns the ArchiveDamaged error that names some files.
 func ErrDamaged(files ...*FileError) *eventstore.Error {
-	texts, causes := []string{}, []error{}
+	texts := []string{}
+	causes := []error{}
 	for i, f := range files {
 		causes = append(causes, f)
 		if i < maxDescribedFiles {

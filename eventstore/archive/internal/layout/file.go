@@ -160,14 +160,17 @@ func (f *File) Pack(dir storage.Store, events int64, lines func(io.Writer) error
 		if err != nil {
 			return err
 		}
-		text, plain := sha256.New(), &Counter{To: packed}
+		text := sha256.New()
+		plain := &Counter{To: packed}
 		if f.Format == codec.Parquet {
 			plain.To = io.MultiWriter(packed, text)
 		}
 		if err := errors.Join(lines(plain), packed.Close()); err != nil {
 			return err
 		}
-		f.Events, f.Bytes, f.Size = plain.Lines, plain.bytes, size.bytes
+		f.Events = plain.Lines
+		f.Bytes = plain.bytes
+		f.Size = size.bytes
 		sum.Sum(f.SHA256[:0])
 		if f.Events != events {
 			return fmt.Errorf("the log gave %d events, and %d were sealed", f.Events, events)

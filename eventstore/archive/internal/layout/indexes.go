@@ -46,7 +46,8 @@ func (f *File) BuildIndex(file io.ReaderAt) (x *index.Index, err error) {
 	if err != nil {
 		return nil, err
 	}
-	channels, terms := map[string]bool{}, map[index.Term]bool{}
+	channels := map[string]bool{}
+	terms := map[index.Term]bool{}
 	for i := range x.Chunks {
 		c := &x.Chunks[i]
 		if c.Sum, err = ChunkSum(tail, io.NewSectionReader(file, c.Offset, c.Size)); err != nil {

@@ -207,9 +207,11 @@ func (m *Manifest) Fence(dir storage.Store, fresh bool) error {
 
 // Leftovers returns the files that a run has written and the manifest does not list, in the order of their names.
 func (m *Manifest) Leftovers(sizes map[string]int64) (left []string) {
-	listed, starts := map[string]bool{}, map[eventstore.Position]bool{}
+	listed := map[string]bool{}
+	starts := map[eventstore.Position]bool{}
 	for _, f := range m.Files {
-		listed[f.Name], starts[f.From] = true, true
+		listed[f.Name] = true
+		starts[f.From] = true
 	}
 	for _, p := range m.Parts {
 		listed[p.Name] = true

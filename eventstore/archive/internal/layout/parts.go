@@ -82,7 +82,8 @@ func (m *Manifest) parse(dir storage.Store, text []byte) (Manifest, error) {
 	if next.Format != manifestFormat && next.Format != multipartFormat {
 		return next, fmt.Errorf("%s is of the format %q, not %q", dir.Path(ManifestName), next.Format, manifestFormat)
 	}
-	known, rest := map[Part][]File{}, m.Files
+	known := map[Part][]File{}
+	rest := m.Files
 	for _, p := range m.Parts {
 		known[p], rest = rest[:p.Files], rest[p.Files:]
 	}
@@ -102,7 +103,8 @@ func (m *Manifest) parse(dir storage.Store, text []byte) (Manifest, error) {
 	}
 	next.Format = manifestFormat
 	if len(lists) > 0 {
-		next.Parts, next.Files = stored.Parts, append(slices.Concat(lists...), next.Files...)
+		next.Parts = stored.Parts
+		next.Files = append(slices.Concat(lists...), next.Files...)
 	}
 	return next, next.normalizeAndValidate()
 }
@@ -163,7 +165,8 @@ func (m *Manifest) SaveEnd(dir storage.Store) error {
 		if err != nil {
 			return err
 		}
-		m.Parts, stored.Files = append(m.Parts, p), []File{}
+		m.Parts = append(m.Parts, p)
+		stored.Files = []File{}
 	}
 	stored.Parts = m.Parts
 	if len(m.Parts) > 0 {

@@ -66,15 +66,19 @@ type channelHints struct {
 func NewSurvey(ctx context.Context, dir storage.Store, files []layout.File, begin eventstore.Position, progress func(events int64)) (*Survey, error) {
 	s := &Survey{byName: map[string][]*Channel{}, channelByPosition: map[eventstore.Position]*Channel{}, channelByRelay: map[string]*Channel{}}
 	if files[0].Kept() {
-		s.retentionBoundary, s.earlierChannels = begin, map[string][]*Channel{}
+		s.retentionBoundary = begin
+		s.earlierChannels = map[string][]*Channel{}
 	}
-	whole, next, done := begin == 1, eventstore.Position(1), int64(0)
+	whole := begin == 1
+	next := eventstore.Position(1)
+	done := int64(0)
 	for _, f := range files {
 		if err := ctx.Err(); err != nil {
 			return nil, err
 		}
 		reader := codec.Of(f.Format)
-		whole, next = whole && f.From == next, f.To+1
+		whole = whole && f.From == next
+		next = f.To + 1
 		if whole && f.Format == codec.NDJSON { // elsewhere, a message may be the only trace of a channel
 			reader = codec.NDJSONCodec{Skip: isMessageEvent}
 		}
@@ -146,7 +150,8 @@ func (s *Survey) channelByName(name string, position eventstore.Position, declar
 		c.Declared = position
 	}
 	if name != "" {
-		s.byName[name], s.Channels = append(lives, c), append(s.Channels, c)
+		s.byName[name] = append(lives, c)
+		s.Channels = append(s.Channels, c)
 	}
 	return c
 }
@@ -222,7 +227,8 @@ func (s *Survey) Guess() (guessed []eventstore.GuessedChannel) {
 			for taken[next] {
 				next++
 			}
-			c.ID, taken[next] = next, true
+			c.ID = next
+			taken[next] = true
 			guessed = append(guessed, eventstore.GuessedChannel{ID: c.ID, First: c.First})
 		} else if c.Declared > 0 {
 			next = c.ID

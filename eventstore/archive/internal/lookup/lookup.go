@@ -169,7 +169,8 @@ func (s *Snapshot) searchWindowStart(may func(*index.Keys) bool, low, high event
 // ChannelNames returns the names of all channels that were declared or got messages. They are in the order of their first
 // files, so each keeps its place when the archive grows.
 func (s *Snapshot) ChannelNames() (names []string, err error) {
-	listed, hashes := map[string]bool{}, map[int64]bool{}
+	listed := map[string]bool{}
+	hashes := map[int64]bool{}
 	declares := func(r [2]int64) bool { return r[1] != index.ChannelKey("") }
 	// unknown reports whether a range of name hashes may include a channel not seen yet, because it was declared before
 	// the archive begins, or in a skipped file.
@@ -186,7 +187,9 @@ func (s *Snapshot) ChannelNames() (names []string, err error) {
 		whole = whole && x.Chunks != nil
 		for _, name := range x.Channels {
 			if !listed[name] {
-				names, listed[name], hashes[index.ChannelKey(name)] = append(names, name), true, true
+				names = append(names, name)
+				listed[name] = true
+				hashes[index.ChannelKey(name)] = true
 			}
 		}
 	}
@@ -280,7 +283,8 @@ func (s *Snapshot) Channel(name string, at eventstore.Position) (*Channel, error
 	}
 	// The oldest file has most declarations. Its damage must not fail the lookups of all later messages, if a catalog
 	// snapshot knows the channel too.
-	outer, damage := s.skippedDamagedFiles, new(layout.DamageList)
+	outer := s.skippedDamagedFiles
+	damage := new(layout.DamageList)
 	s.skippedDamagedFiles = damage
 	c, err := s.findChannel(name, at)
 	s.skippedDamagedFiles = outer
@@ -300,12 +304,15 @@ func (s *Snapshot) findChannel(name string, at eventstore.Position) (*Channel, e
 	q := Search{High: at, backwards: true, May: func(k *index.Keys) bool { return index.HasAny(k.Settings, index.ChannelKey(name)) }}
 	err := Each(s, q, func(e *wire.Event) (bool, error) {
 		if e.Channel == name && e.Kind == string(eventstore.ChannelDeclared) {
-			c.Declared, c.namedSince = e.Position, e.Position
+			c.Declared = e.Position
+			c.namedSince = e.Position
 		}
 		return c.Declared == 0, nil
 	})
 	if err == nil {
-		q.Low, q.High, q.backwards = c.Declared, s.Last, false
+		q.Low = c.Declared
+		q.High = s.Last
+		q.backwards = false
 		err = Each(s, q, func(e *wire.Event) (bool, error) { return c.applyEvent(e), nil })
 	}
 	if err == nil && c.Declared == 0 {
@@ -325,7 +332,8 @@ func (c *Channel) applyEvent(e *wire.Event) bool {
 	case kind == eventstore.ChannelDeleted, kind == eventstore.ChannelDeclared && e.Position != c.Declared:
 		c.Deleted = e.Position
 	case (kind == eventstore.ChannelDeclared || kind == eventstore.ChannelAltered) && json.Unmarshal(e.Data, &data) == nil:
-		c.Kind, c.Settings = data.Kind, append(c.Settings, e)
+		c.Kind = data.Kind
+		c.Settings = append(c.Settings, e)
 	}
 	return c.Deleted == 0
 }
@@ -351,7 +359,9 @@ func (s *Snapshot) fillFromCatalogSnapshot(c *Channel, at eventstore.Position) e
 		}
 		for _, row := range data.Rows {
 			if row.Name == c.name && row.Epoch <= at && row.Epoch >= c.namedSince {
-				c.Kind, c.namedSince, asOf = row.Kind, row.Epoch, data.AsOf
+				c.Kind = row.Kind
+				c.namedSince = row.Epoch
+				asOf = data.AsOf
 			}
 		}
 		return true, nil

@@ -250,5 +250,6 @@ func (r *lruCache[T]) put(key Fragment, value T, size, most int) {
 func (r *lruCache[T]) clear() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.entries, r.bytes = nil, 0
+	r.entries = nil
+	r.bytes = 0
 }

@@ -172,7 +172,8 @@ func (s *Snapshot) readBlock(f *indexedFile, x *index.Index, n int) ([]*wire.Eve
 	if events, found := s.reader.blocks.get(Fragment{f, n}); found || n >= len(x.Blocks) {
 		return events, nil
 	}
-	b, c := &x.Blocks[n], &s.cursor
+	b := &x.Blocks[n]
+	c := &s.cursor
 	if c.Fragment != (Fragment{f, b.Chunk}) || c.eventsRead > b.Skip {
 		if err := s.openCursor(f, x, b.Chunk); err != nil {
 			return nil, s.skipDamagedFile(f, err)
@@ -190,7 +191,8 @@ func (s *Snapshot) readBlock(f *indexedFile, x *index.Index, n int) ([]*wire.Eve
 			break
 		}
 		e.Kind = eventdata.CurrentKind(e)
-		events, size = append(events, e), size+eventdata.Weight(e)
+		events = append(events, e)
+		size = size + eventdata.Weight(e)
 	}
 	if err != nil {
 		s.closeCursor()

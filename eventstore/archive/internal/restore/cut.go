@@ -88,7 +88,8 @@ func (r *Restore) truncateLog(ctx context.Context, tx pgx.Tx) error {
 	inferred := false
 	for _, f := range r.manifest.Files {
 		if f.From <= wanted {
-			spans, inferred = append(spans, cmp.Or(f.Transactions, "{}")), f.Transactions == ""
+			spans = append(spans, cmp.Or(f.Transactions, "{}"))
+			inferred = f.Transactions == ""
 		}
 	}
 	last := wanted
@@ -225,7 +226,9 @@ func (r *Restore) inferredChannelArgs(before eventstore.Position) []any {
 			if guessed[id] {
 				id = 0 // treat a guessed channel ID as unknown, because verification may have corrected it
 			}
-			names, ids, firsts = append(names, c.Name), append(ids, id), append(firsts, c.First)
+			names = append(names, c.Name)
+			ids = append(ids, id)
+			firsts = append(firsts, c.First)
 		}
 	}
 	return []any{before, names, ids, firsts}
@@ -245,7 +248,8 @@ from leat_core.spend_undone($1)`
 // reserveUndoneVersions prevents the reuse of key versions that were assigned after the restore point. It appends events to
 // record that, and returns the last position before them.
 func (r *Restore) reserveUndoneVersions(ctx context.Context, tx pgx.Tx) (loaded eventstore.Position, err error) {
-	key, pseudonyms := r.config.PseudonymKey, false
+	key := r.config.PseudonymKey
+	pseudonyms := false
 	batch := &pgx.Batch{}
 	if key != nil {
 		batch.Queue(setPseudonymKeySQL, hex.EncodeToString(key))

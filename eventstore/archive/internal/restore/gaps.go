@@ -60,7 +60,8 @@ func (r *Restore) findGaps(ctx context.Context, v *verify.Verifier) {
 	}
 	// Without the log.dropped event that describes its beginning, the log has to begin at position 1.
 	if r.damagedFiles.Err() != nil && v.CheckBegin(ctx) != nil {
-		r.result.From, r.gaps = 1, slices.DeleteFunc(r.gaps, func(gap [2]eventstore.Position) bool { return gap[1] < r.survey.First })
+		r.result.From = 1
+		r.gaps = slices.DeleteFunc(r.gaps, func(gap [2]eventstore.Position) bool { return gap[1] < r.survey.First })
 		r.gaps = append(r.gaps, [2]eventstore.Position{1, r.survey.First - 1})
 	}
 	slices.SortFunc(r.gaps, func(a, b [2]eventstore.Position) int { return cmp.Compare(a[0], b[0]) })
@@ -98,13 +99,16 @@ where t.last_position >= $2 and t.last_position > (select coalesce(max(s.covered
 
 // dropUnverifiableSeals drops the seals that cannot be verified without the damaged files. The broker seals those events again.
 func (r *Restore) dropUnverifiableSeals(ctx context.Context, tx pgx.Tx) error {
-	first, from, spared := r.manifest.Files[0], r.damagedFiles.List()[0].From, r.result.From
+	first := r.manifest.Files[0]
+	from := r.damagedFiles.List()[0].From
+	spared := r.result.From
 	for _, fault := range r.overriddenFaults {
 		r.notef("Positions %d to %d do not match their seal: %s.", fault.From, fault.To, fault.Detail)
 		from = min(from, fault.From)
 	}
 	if from < r.result.From || r.result.From < r.manifest.CompleteFrom() || !first.Tree { // the tree cannot be continued, or the seals are unverified
-		from, spared = 0, 0
+		from = 0
+		spared = 0
 	}
 	r.notef("%s The events from position %d on get new seals, so later checkpoints of the original no longer verify. Start a new archive.",
 		layout.ErrDamaged(r.damagedFiles.List()...).Message, max(from, 1))

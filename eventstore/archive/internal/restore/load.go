@@ -147,7 +147,8 @@ func (r *Restore) load(ctx context.Context) error {
 }
 
 func (r *Restore) encodeCopyBatches(ctx context.Context, loaded eventstore.Position, chunks chan<- copyBatch) error {
-	rows, done := logrows.Rows{Data: []byte(logrows.CopyHeader)}, int64(0)
+	rows := logrows.Rows{Data: []byte(logrows.CopyHeader)}
+	done := int64(0)
 	flush := func() error {
 		select {
 		case chunks <- copyBatch{append(rows.Data, logrows.CopyTrailer...), done}:
@@ -171,7 +172,8 @@ func (r *Restore) encodeCopyBatches(ctx context.Context, loaded eventstore.Posit
 			if e.Position <= last || e.Position > f.To {
 				return fmt.Errorf("%s has position %d out of order", f.Name, e.Position)
 			}
-			last, done = e.Position, done+1
+			last = e.Position
+			done = done + 1
 			if e.Position <= loaded {
 				return nil
 			}
@@ -197,7 +199,8 @@ insert into leat.log_origin (origin, restored) values ($1, -1)`
 // loadTree stores the Merkle tree segments of all files. The seals (log digests) of this release cannot be verified
 // without them.
 func (r *Restore) loadTree(ctx context.Context, tx pgx.Tx) error {
-	origin, named := "", map[eventstore.ChannelID]bool{}
+	origin := ""
+	named := map[eventstore.ChannelID]bool{}
 	for i := range r.readableFiles {
 		t, _, err := r.readableFiles[i].OpenTree(r.dir)
 		if err != nil {
@@ -211,7 +214,8 @@ func (r *Restore) loadTree(ctx context.Context, tx pgx.Tx) error {
 		for _, s := range t.Segments {
 			for id, name := range s.Channels {
 				if len(r.gaps) > 0 && !named[id] {
-					named[id], r.treeFileChannels = true, append(r.treeFileChannels, &logrows.Channel{Name: name, ID: id, First: s.To})
+					named[id] = true
+					r.treeFileChannels = append(r.treeFileChannels, &logrows.Channel{Name: name, ID: id, First: s.To})
 				}
 			}
 			if err := eventstore.ImportSegmentTx(ctx, tx, &s); err != nil {

@@ -109,7 +109,8 @@ func New(ctx context.Context, config Config) (r *Restore, err error) {
 // Run restores the log into a migrated database, as its owner, and calls rebuild for the read
 // models. After an error or a kill, another Run continues; it may call rebuild again.
 func (r *Restore) Run(ctx context.Context, pool *pgxpool.Pool, rebuild func(context.Context) error) (Restored, error) {
-	r.pool, r.dir = pool, r.dir.With(ctx)
+	r.pool = pool
+	r.dir = r.dir.With(ctx)
 	if err := r.runLockedStep(ctx, r.reserveDatabase); err != nil {
 		return Restored{}, err
 	}
@@ -153,7 +154,8 @@ update leat.archive_restore set until = $1, last_position = $2, notes = $3`
 
 // verifyAndTruncate verifies the loaded events and truncates the log at the restore point, unless an earlier attempt has done so.
 func (r *Restore) verifyAndTruncate(ctx context.Context, tx pgx.Tx) error {
-	until, earlier := "the end", ""
+	until := "the end"
+	earlier := ""
 	if r.config.Until > 0 {
 		until = r.config.Until.String()
 	} else if !r.config.UntilTime.IsZero() {

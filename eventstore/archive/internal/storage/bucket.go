@@ -176,7 +176,9 @@ func (b *s3Store) put(name string, content *io.SectionReader, options minio.PutO
 	defer cancel()
 	// Buckets with Object Lock require the MD5. Multipart upload is disabled, so that a killed process leaves no
 	// orphaned parts.
-	options.SendContentMd5, options.DisableContentSha256, options.DisableMultipart = true, true, content.Size() <= maxPutBytes
+	options.SendContentMd5 = true
+	options.DisableContentSha256 = true
+	options.DisableMultipart = content.Size() <= maxPutBytes
 	info, err := b.client().Client.PutObject(ctx, b.name, b.prefix+name, content, content.Size(), options)
 	return Version(info.ETag), b.wrapError("write", name, err)
 }

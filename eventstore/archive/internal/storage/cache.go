@@ -53,7 +53,8 @@ func (c Cache) Open(name string, size int64) (File, error) {
 			return nil, err
 		}
 	}
-	c.files, c.bytes = append(c.files, d), c.bytes+d.size
+	c.files = append(c.files, d)
+	c.bytes = c.bytes + d.size
 	for len(c.files) > minCachedFiles && (c.bytes > maxCachedBytes || len(c.files) > maxCachedFiles) {
 		spare := slices.IndexFunc(c.files[:len(c.files)-minCachedFiles], func(d *cachedFile) bool { return !d.evictLast })
 		c.drop(c.files[max(spare, 0)].name)
@@ -104,7 +105,8 @@ func (c *downloadCache) take(name string) *cachedFile {
 		return nil
 	}
 	d := c.files[i]
-	c.files, c.bytes = slices.Delete(c.files, i, i+1), c.bytes-d.size
+	c.files = slices.Delete(c.files, i, i+1)
+	c.bytes = c.bytes - d.size
 	return d
 }
 

@@ -78,7 +78,8 @@ func (p *processProvider) RetrieveWithCredContext(*credentials.CredContext) (cre
 	defer cancel()
 	var complaint bytes.Buffer
 	cmd := exec.CommandContext(ctx, words[0], words[1:]...)
-	cmd.Stderr, cmd.WaitDelay = &complaint, time.Second
+	cmd.Stderr = &complaint
+	cmd.WaitDelay = time.Second
 	output, err := cmd.Output()
 	if err != nil && !errors.Is(err, exec.ErrWaitDelay) { // an agent that it has started may keep its output open
 		return credentials.Value{}, fmt.Errorf("run credential_process %s: %w: %.500s", words[0], err, bytes.TrimSpace(complaint.Bytes()))

@@ -25,7 +25,8 @@ func (b *s3Store) Lock() (unlock func() error, err error) {
 	}
 	// The lease is also released after ctx has ended, so that the next writer need not wait.
 	ctx, cancel := context.WithCancel(context.WithoutCancel(b.ctx))
-	stop, ended := make(chan struct{}), make(chan struct{})
+	stop := make(chan struct{})
+	ended := make(chan struct{})
 	version, probed := b.checkConditionalPut(version)
 	go func() {
 		defer close(ended)

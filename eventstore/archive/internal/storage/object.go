@@ -73,7 +73,8 @@ func (o *object) requestRemainingBytes() error {
 		cancel()
 		return err
 	}
-	o.body, o.cancel = body, cancel
+	o.body = body
+	o.cancel = cancel
 	switch {
 	case o.version != "" && o.version != Version(info.ETag):
 		err = ErrChanged

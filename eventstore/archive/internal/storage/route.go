@@ -36,10 +36,12 @@ func (r *regionTransport) RoundTrip(req *http.Request) (*http.Response, error) {
 	if signed == nil { // pass non-S3 requests, such as those that fetch credentials, through unchanged
 		return r.next.RoundTrip(req)
 	}
-	region, host := signed[1], req.URL.Host
+	region := signed[1]
+	host := req.URL.Host
 	chosen, _ := r.region.Load().(string)
 	if chosen != "" {
-		region, host = chosen, r.host(chosen)
+		region = chosen
+		host = r.host(chosen)
 	}
 	unquote := req.Context().Value(unquoteETag{}) != nil && req.Header.Get("If-Match") != ""
 	if host != req.URL.Host || region != signed[1] || unquote {
@@ -48,7 +50,8 @@ func (r *regionTransport) RoundTrip(req *http.Request) (*http.Response, error) {
 			return nil, err
 		}
 		req = req.Clone(req.Context())
-		req.URL.Host, req.Host = host, host
+		req.URL.Host = host
+		req.Host = host
 		if unquote {
 			req.Header.Set("If-Match", strings.Trim(req.Header.Get("If-Match"), `"`))
 		}
@@ -84,7 +87,8 @@ func regionOf(response *http.Response) string {
 
 // amazonHost returns the host of Amazon S3 in a region.
 func amazonHost(region string, fips, dualStack bool) string {
-	service, domain := "s3", "amazonaws.com"
+	service := "s3"
+	domain := "amazonaws.com"
 	if fips {
 		service += "-fips"
 	}

@@ -56,9 +56,11 @@ func newClient(bucket string, transport http.RoundTripper) (*minio.Client, error
 	if err != nil {
 		return nil, err
 	}
-	lookup, subdomain := minio.BucketLookupPath, ""
+	lookup := minio.BucketLookupPath
+	subdomain := ""
 	if style := profile["s3.addressing_style"]; style == "virtual" || style != "path" && s3utils.IsVirtualHostSupported(*endpoint, bucket) {
-		lookup, subdomain = minio.BucketLookupDNS, bucket+"."
+		lookup = minio.BucketLookupDNS
+		subdomain = bucket + "."
 	}
 	route := &regionTransport{next: transport, creds: credentials.New(provider), host: func(region string) string {
 		if amazon {
@@ -96,7 +98,8 @@ func newTransport(secure bool, bundle string) (*http.Transport, error) {
 func readProfile() (map[string]string, error) {
 	home, _ := os.UserHomeDir() // without a home directory, there are no default files
 	name := cmp.Or(os.Getenv("AWS_PROFILE"), "default")
-	settings, found := map[string]string{}, name == "default"
+	settings := map[string]string{}
+	found := name == "default"
 	for _, shared := range [][2]string{{"AWS_CONFIG_FILE", "config"}, {"AWS_SHARED_CREDENTIALS_FILE", "credentials"}} {
 		path := os.Getenv(shared[0])
 		named := path != ""

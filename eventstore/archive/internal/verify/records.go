@@ -42,7 +42,8 @@ func (r *bookkeepingEvents) addEvent(e *wire.Event) (err error) {
 	case eventstore.LogArchived:
 		var file eventstore.ArchivedRange
 		err = json.Unmarshal(e.Data, &file)
-		r.rangesByChecksum[file.SHA256], r.rewrittenFileEnds[file.To] = file, r.rewrittenFileEnds[file.To] || file.Erased > 0
+		r.rangesByChecksum[file.SHA256] = file
+		r.rewrittenFileEnds[file.To] = r.rewrittenFileEnds[file.To] || file.Erased > 0
 	case eventstore.LogResealed:
 		var data tree.Resealed
 		err = json.Unmarshal(e.Data, &data)
@@ -53,7 +54,8 @@ func (r *bookkeepingEvents) addEvent(e *wire.Event) (err error) {
 		var d logDroppedData
 		err = json.Unmarshal(e.Data, &d)
 		if d.To < e.Position {
-			r.drops[e.Position], r.droppedTo = d, max(r.droppedTo, d.To)
+			r.drops[e.Position] = d
+			r.droppedTo = max(r.droppedTo, d.To)
 		}
 	case eventstore.LogRestored:
 		var data struct {
@@ -105,13 +107,15 @@ func (v *Verifier) mayLackErasure(c *tree.Claim) bool {
 // because the archive hashes rewritten fields with its own salts.
 func (v *Verifier) checkRewrittenFields(context.Context) error {
 	for i := range v.manifest.Files {
-		f, claims := &v.manifest.Files[i], v.rewriteClaimsByFile[i]
+		f := &v.manifest.Files[i]
+		claims := v.rewriteClaimsByFile[i]
 		for n := range claims {
 			c := &claims[n]
 			if n == 0 || claims[n-1].Position != c.Position {
 				v.Result.Erased++
 			}
-			accounted, confirmed := v.erasures.Account(c) > 0, v.rewrites[c.Rewrite] || v.rangesByChecksum[f.SHA256].Erased > 0
+			accounted := v.erasures.Account(c) > 0
+			confirmed := v.rewrites[c.Rewrite] || v.rangesByChecksum[f.SHA256].Erased > 0
 			switch {
 			case accounted && (confirmed || !c.Partial), confirmed && (v.mayLackErasure(c) || f.Receipt != ""):
 			case c.Position < v.damagedTo: // the erasure's events may be in a damaged file

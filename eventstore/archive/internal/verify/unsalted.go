@@ -177,7 +177,8 @@ func (k *retainedEventsCheck) checkFile(ctx context.Context, i int) error {
 // check, the file checksum in the log has to suffice.
 func (k *retainedEventsCheck) checkBlocksUpTo(to eventstore.Position) error {
 	for ; len(k.pendingBlocks) > 0 && k.pendingBlocks[0].To <= to; k.pendingBlocks, k.rows, k.rangeHasErasure = k.pendingBlocks[1:], nil, false {
-		block, i := k.pendingBlocks[0], k.fileIndexOf(k.pendingBlocks[0].To)
+		block := k.pendingBlocks[0]
+		i := k.fileIndexOf(k.pendingBlocks[0].To)
 		f := &k.manifest.Files[i]
 		switch _, noted := k.rangesByChecksum[f.SHA256]; {
 		case int64(len(k.rows)) != block.Events:

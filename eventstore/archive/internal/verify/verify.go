@@ -226,7 +226,8 @@ func (v *Verifier) checkSegment(i int, s *tree.Segment) error {
 		v.lastSegment.Root, _ = s.RootAt(s.First) // Follows reports an error
 		v.reachedCheckpoint = v.reachedCheckpoint || v.Checkpoint != nil && v.Checkpoint.Size < s.First
 	}
-	given, due := eventstore.Digest{}, v.Checkpoint != nil && !v.reachedCheckpoint && v.Checkpoint.Size <= s.Size
+	given := eventstore.Digest{}
+	due := v.Checkpoint != nil && !v.reachedCheckpoint && v.Checkpoint.Size <= s.Size
 	if due {
 		given, _ = s.RootAt(v.Checkpoint.Size) // must run before Verify discards the leaf hashes
 	}
@@ -242,12 +243,14 @@ func (v *Verifier) checkSegment(i int, s *tree.Segment) error {
 		first := v.manifest.Files[0].Name
 		return fmt.Errorf("the archive differs from the given checkpoint, in a file from %s to %s: it was changed, or belongs to another log", first, v.manifest.Files[i].Name)
 	}
-	v.lastSegment, v.rewriteClaimsByFile[i] = tree.Stored{To: s.To, Size: s.Size, Root: s.Root}, append(v.rewriteClaimsByFile[i], claims...)
+	v.lastSegment = tree.Stored{To: s.To, Size: s.Size, Root: s.Root}
+	v.rewriteClaimsByFile[i] = append(v.rewriteClaimsByFile[i], claims...)
 	return v.verifyCheckpoint(i, s)
 }
 
 func (v *Verifier) verifyCheckpoint(i int, s *tree.Segment) error {
-	v.lastSegmentSigned, v.Result.Checkpoint = false, nil
+	v.lastSegmentSigned = false
+	v.Result.Checkpoint = nil
 	if s.Checkpoint == "" {
 		return nil
 	}
@@ -263,7 +266,9 @@ func (v *Verifier) verifyCheckpoint(i int, s *tree.Segment) error {
 	case c.Size != s.Size || c.Root != s.Root:
 		return fmt.Errorf("%s was changed: the events up to position %d differ from their checkpoint", v.describeSuspectFiles(i), s.To)
 	}
-	v.lastSegmentSigned, v.Result.Checkpoint, v.firstUnsignedFile = true, &c, i
+	v.lastSegmentSigned = true
+	v.Result.Checkpoint = &c
+	v.firstUnsignedFile = i
 	if s.To == v.manifest.Files[i].To {
 		v.firstUnsignedFile++
 	}
@@ -309,7 +314,8 @@ func checkJSONMembers(line []byte) error {
 	if err := json.Unmarshal(line, new(wire.Event), codec.AnyPayload, json.RejectUnknownMembers(true)); err != nil {
 		return err
 	}
-	decoder, seen := jsontext.NewDecoder(bytes.NewReader(line), codec.AnyPayload), map[string]bool{}
+	decoder := jsontext.NewDecoder(bytes.NewReader(line), codec.AnyPayload)
+	seen := map[string]bool{}
 	_, err := decoder.ReadToken()
 	for err == nil && decoder.PeekKind() == '"' {
 		var name jsontext.Token
@@ -342,7 +348,8 @@ func Index(f *layout.File, dir storage.Store) (indexed bool, err error) {
 		same := func(a, b any) bool { return bytes.Equal(wire.MustAppend(nil, a), wire.MustAppend(nil, b)) }
 		whole := built.Summary()
 		if summary != nil && !summary.Detailed() {
-			whole.Details, summary.Details = index.Details{}, index.Details{}
+			whole.Details = index.Details{}
+			summary.Details = index.Details{}
 		}
 		if stored != nil && !slices.ContainsFunc(stored.Blocks, func(b index.Block) bool { return b.Detailed() }) {
 			stored.ForgetDetails()

@@ -78,7 +78,8 @@ func (x *extension) run(ctx context.Context, format codec.Format, goal Goal) err
 		if err := x.commit(ctx, concurrency-1); err != nil {
 			return err
 		}
-		cursor, more = page.End, page.More && !goal.reachedAt(page.End.To)
+		cursor = page.End
+		more = page.More && !goal.reachedAt(page.End.To)
 	}
 	return x.commit(ctx, 0)
 }
@@ -89,7 +90,8 @@ func (x *extension) begin(ctx context.Context, format codec.Format, page *events
 		Format: format, From: page.Begin.To + 1, To: page.End.To,
 		Seal: page.End.Seal, Digest: page.End.Digest, Previous: page.Begin.Digest, Writer: x.manifest.Writer, Missing: page.Missing,
 	}
-	first, result := len(x.manifest.Files)+len(x.pending) == 0, make(chan written, 1)
+	first := len(x.manifest.Files)+len(x.pending) == 0
+	result := make(chan written, 1)
 	x.pending = append(x.pending, result)
 	go func() {
 		err := copyFromLog(ctx, &f, x.from, export, x.dir, page.Events, first)

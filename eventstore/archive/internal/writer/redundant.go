@@ -18,7 +18,8 @@ import (
 // isRedundantFile reports whether intact files of the manifest, or the log, have all events of an unlisted file. The
 // file's range does not prove that: the log may have a gap there, or the file may be from before a restore, or from a clone.
 func isRedundantFile(ctx context.Context, m *layout.Manifest, from Source, dir storage.Store, f *layout.File) (bool, error) {
-	sought, damage := eventSet{}, new(layout.DamageList)
+	sought := eventSet{}
+	damage := new(layout.DamageList)
 	failure := f.Each(dir, func(e *wire.Event, _ []byte) error {
 		sought[eventID{e.Position, e.At.UnixMicro()}] = struct{}{}
 		f.Events++ // Each compares the count at the end, and no manifest has it

@@ -100,7 +100,8 @@ func ReadExtent(ctx context.Context, from Source) (x Extent, err error) {
 			} else if err != nil {
 				return x, fmt.Errorf("read the event at position %d: %w", e.Position, err)
 			}
-			x.droppedTo, x.dropEventPosition = data.To, e.Position
+			x.droppedTo = data.To
+			x.dropEventPosition = e.Position
 			begins[eventstore.ChainPoint{Seal: e.Position}] = x // where the hash chain starts if retention has kept some events
 			if data.Digest == "" {
 				data.To = 0 // the log had no hash chain yet when these events were dropped
@@ -118,7 +119,8 @@ func ReadExtent(ctx context.Context, from Source) (x Extent, err error) {
 		return x, fmt.Errorf("ask where the log begins: %w", err)
 	}
 	if then, known := begins[eventstore.ChainPoint{To: page.Begin.To, Seal: page.Begin.Seal}]; known {
-		x.droppedTo, x.dropEventPosition = then.droppedTo, then.dropEventPosition
+		x.droppedTo = then.droppedTo
+		x.dropEventPosition = then.dropEventPosition
 	}
 	return x, nil
 }
@@ -201,7 +203,9 @@ func verifyLog(ctx context.Context, m *layout.Manifest, from Source, i int) erro
 // recopyFileFromLog replaces a file with a new copy of its events in the log.
 func recopyFileFromLog(ctx context.Context, m *layout.Manifest, from Source, dir storage.Store, i int) error {
 	f := m.Files[i]
-	f.Erased, f.Writer, f.Receipt = max(m.Erased, f.Erased+1), m.Writer, "" // the new copy needs a different file name
+	f.Erased = max(m.Erased, f.Erased+1) // the new copy needs a different file name
+	f.Writer = m.Writer
+	f.Receipt = ""
 	if err := copyFromLog(ctx, &f, from, nil, dir, f.Events, i == 0); err != nil {
 		return fmt.Errorf("archive positions %d to %d again: %w", f.From, f.To, err)
 	}

@@ -172,7 +172,8 @@ func readTxBoundsAndSeals(ctx context.Context, f *layout.File, from Source, t *l
 		}
 		f.Transactions = "{" + strings.Join(ranges, ",") + "}"
 	}
-	t.Seals, f.SealEnds = map[eventstore.Position]eventstore.Seal{}, nil
+	t.Seals = map[eventstore.Position]eventstore.Seal{}
+	f.SealEnds = nil
 	for e, err := range from.Events(ctx, eventstore.LogSealed, f.To+1) {
 		if err != nil {
 			return err

@@ -106,7 +106,8 @@ func (l library[T]) playInbox(ctx context.Context, j *job, mode string) error {
 		if slices.Contains(needsGuard, s.Name) {
 			continue
 		}
-		entry, results := mode+"/"+s.Name, []any{}
+		entry := mode + "/" + s.Name
+		results := []any{}
 		for _, steps := range s.Attempts {
 			attempt, cancel := context.WithCancel(ctx)
 			first, err := box.Once(attempt, entry, func(tx T) error { return l.runSteps(attempt, cancel, j, tx, entry, steps) })
@@ -129,7 +130,8 @@ func (l library[T]) playProjector(ctx context.Context, j *job, mode string) erro
 	if _, err := j.leat.AlterPoint(ctx, j.Channel, mode, api.PointPatch{Retry: &api.RetryPatch{BaseDelay: quick, MaxDelay: quick}}); err != nil {
 		return err
 	}
-	name, seen := "projector-"+mode, map[int]bool{}
+	name := "projector-" + mode
+	seen := map[int]bool{}
 	config := projection.Config{Stream: j.Channel, Point: mode, MaxBatch: 1}
 	err := projection.RunSQL(ctx, j.leat, l.adapter, config, func(ctx context.Context, tx T, m client.Message) error {
 		ctx, cancel := context.WithCancel(ctx)
