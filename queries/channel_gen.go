@@ -38,7 +38,7 @@ type Channel struct {
 	Circuit             bool          // whether dead letters open the circuit breaker of their routing key, which dead-letters all other messages of the key
 	CircuitCoolDown     time.Duration // time after which an open circuit is half-open, and delivers one message as a probe; 0s: never. A new value holds for circuits that open later
 	CircuitThreshold    int           // number of dead letters in a row that open the circuit of a routing key
-	CircuitSkipExpired  bool          // with deadLetterExpired: whether a routing key goes on when one of its messages expires, instead of waiting for an operator A new value holds for messages that expire later
+	CircuitSkipExpired  bool          // with deadLetterExpired: whether a routing key goes on when one of its messages expires, instead of waiting for an operator. A new value holds for messages that expire later
 	Audited             bool          // whether non-consuming reads are logged as access.read events; only operators may change this
 	Paused              string        // reason for pausing delivery; "": not paused
 	RetentionAge        time.Duration // how long a stream keeps messages; 0s: forever

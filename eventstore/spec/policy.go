@@ -58,7 +58,7 @@ type CircuitPatch struct {
 	CoolDown  *Duration `json:"coolDown,omitempty" doc:"time after which an open circuit is half-open, and delivers one message as a probe; default 5m; 0s: never. A new value holds for circuits that open later"`
 	Threshold *int      `json:"threshold,omitempty" minimum:"1" maximum:"1000" doc:"number of dead letters in a row that open the circuit of a routing key; default 1"`
 
-	SkipExpired *bool `json:"skipExpired,omitempty" required:"false" doc:"with deadLetterExpired: whether a routing key goes on when one of its messages expires, instead of waiting for an operator; default false. A new value holds for messages that expire later"`
+	SkipExpired *bool `json:"skipExpired,omitempty" required:"false" doc:"with deadLetterExpired: whether a routing key goes on when one of its messages expires, instead of waiting for an operator. A new value holds for messages that expire later; default false"`
 }
 
 // RetryPatch sets some settings of retries.

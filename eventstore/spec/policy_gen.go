@@ -49,7 +49,7 @@ type Circuit struct {
 	Enabled     bool     `json:"enabled" doc:"whether dead letters open the circuit breaker of their routing key, which dead-letters all other messages of the key"`
 	CoolDown    Duration `json:"coolDown" doc:"time after which an open circuit is half-open, and delivers one message as a probe; 0s: never. A new value holds for circuits that open later"`
 	Threshold   int      `json:"threshold" doc:"number of dead letters in a row that open the circuit of a routing key"`
-	SkipExpired bool     `json:"skipExpired" required:"false" doc:"with deadLetterExpired: whether a routing key goes on when one of its messages expires, instead of waiting for an operator A new value holds for messages that expire later"`
+	SkipExpired bool     `json:"skipExpired" required:"false" doc:"with deadLetterExpired: whether a routing key goes on when one of its messages expires, instead of waiting for an operator. A new value holds for messages that expire later"`
 }
 
 // Retention is the group retention of a Policy.
