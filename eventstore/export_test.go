@@ -10,7 +10,7 @@ import (
 func Statements() []string {
 	return []string{
 		makePartitionsSQL, extendLogSQL, closePartitionsSQL, endPartitionSQL, reloadPartitionsSQL, logSizeSQL, databaseSizeSQL, tableLockHoldersSQL, oldestLockHolderSQL, detectRestoreSQL, durablePositionSQL, trimGapsSQL, settledPositionSQL, oldestOpenAppendSQL, firstUnsettledTimeSQL,
-		readRangeSQL, forceIndexScansSQL, trySealLockSQL, nextUnsealedRangeSQL, appendSealSQL, sealsSQL, blockPartitionDropsSQL, lastSealSQL,
+		readRangeSQL, readUnsealedSQL, commitPayloadsSQL, forceIndexScansSQL, trySealLockSQL, nextUnsealedRangeSQL, appendSealSQL, sealsSQL, blockPartitionDropsSQL, lastSealSQL,
 		appendResealedSQL, sealOfSQL, format1EndSQL, insertSealSQL, markFormat1SQL, sealsToRehashSQL, renumberChannelsSQL, resealedBlockSQL, transactionsSQL,
 		segmentsSQL, segmentsAtPositionsSQL, segmentOfLeafSQL, lastSegmentSQL, channelNamesSQL, insertSegmentSQL, readEventsSQL, unsaltedPositionsSQL, recordRewritesSQL,
 		expiredSegmentsSQL, pruneSegmentSQL, segmentRootsSQL, segmentToSignSQL, setLogOriginSQL, saveCheckpointSQL, lastCheckpointSQL, channelDeclarationsSQL,
