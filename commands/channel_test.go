@@ -157,7 +157,7 @@ func TestAlterEveryField(t *testing.T) {
 		commands.FIFO: {
 			Lease: time.Hour, ProcessingTimeout: 2 * time.Hour, MaxDeliveries: 9, Retry: commands.Retry{Strategy: "fixed", BaseDelay: time.Minute, MaxDelay: time.Hour, Jitter: 0.7},
 			NonRetryable: []string{"bad"}, DeadLetterExpired: true, DedupWindow: time.Hour, DeadLetterTo: "dead", DeadLetterRetention: time.Hour,
-			Circuit: commands.Circuit{Enabled: true, CoolDown: time.Hour, Threshold: 7}, Audited: true, Paused: "repair",
+			Circuit: commands.Circuit{Enabled: true, CoolDown: time.Hour, Threshold: 7, SkipExpired: true}, Audited: true, Paused: "repair",
 			Limit: commands.Limit{Messages: 9, Bytes: 99, Overflow: commands.Reject}, Producers: []string{"shop"}, PublishRate: 0.5, DeliveryRate: 5,
 			DeadLetterKey: "died", MessageTTL: time.Hour, DeleteAfter: time.Hour,
 		},
