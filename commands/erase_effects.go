@@ -95,7 +95,7 @@ func (s *eraseEventSearch) addCausedMessages(ctx context.Context, room int) erro
 			}
 			causes = s.subject.Add(effects...)
 			added = append(added, causes...)
-			room = room - len(causes)
+			room -= len(causes)
 		}
 		if added == nil {
 			return nil

@@ -69,8 +69,8 @@ func (b Broker) asGroupMember(ctx context.Context, t Transaction, staged []*publ
 		if messages == 0 {
 			return nil
 		}
-		m.items = m.items + messages
-		m.bytes = m.bytes + bytes
+		m.items += messages
+		m.bytes += bytes
 	}
 	for _, req := range t.Ack {
 		m.items += len(req.Receipts)

@@ -329,8 +329,8 @@ func (r *Retention) countDroppable(state *logState, but ...string) (n int) {
 			}
 			continue
 		}
-		size = size + p.Bytes
-		count = count + 1
+		size += p.Bytes
+		count++
 		if p.Digest != nil || (!r.Sealed && !state.hasHashChain) {
 			n = i + 1
 			if size >= maxCompactionBytes || count >= maxCompactionPartitions {

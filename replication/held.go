@@ -66,8 +66,8 @@ func (h *heldRows) add(r heldRow) {
 	r.xid = h.xid
 	r.since = time.Now()
 	h.rows = append(h.rows, r)
-	h.bytes = h.bytes + r.size()
-	h.arrived = h.arrived + 1
+	h.bytes += r.size()
+	h.arrived++
 }
 
 // release passes rows to the sink, up to the first one that is not visible yet. It takes at most one snapshot, for all

@@ -132,7 +132,7 @@ func (c *connection) groupTxPublishes(published []*incomingMessage) (parts []*tx
 					parts = append(parts, part)
 				}
 				part.messages = append(part.messages, p)
-				part.bytes = part.bytes + p.requestBytes()
+				part.bytes += p.requestBytes()
 			}
 		}
 	}

@@ -208,7 +208,7 @@ func (e *entity[S]) appended(messages []api.Message, results []api.Published) {
 			return
 		}
 		e.version = r.Version
-		e.unsaved = e.unsaved + 1
+		e.unsaved++
 		e.events = append(e.events, eventOf(e.key, messages[i], r))
 	}
 }

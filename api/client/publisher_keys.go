@@ -61,7 +61,7 @@ func (p *Publisher) takeBatch() *inFlightBatch {
 			p.inFlightByKey[key] = f
 		}
 		f.messages = append(f.messages, m)
-		bytes = bytes + size
+		bytes += size
 	}
 	if len(f.messages) == 0 {
 		p.runningSenders--

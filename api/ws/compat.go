@@ -144,7 +144,7 @@ func (l *leaseTracker) Commit(ctx context.Context, by eventstore.Lease, last eve
 	defer l.mu.Unlock()
 	n := min(max(through-l.compactedCount, 0), len(l.sent))
 	l.sent = l.sent[n:]
-	l.compactedCount = l.compactedCount + n
+	l.compactedCount += n
 	l.firstUncommitted = max(l.firstUncommitted, last.Offset+1)
 	close(taken)
 	return <-taken

@@ -99,7 +99,7 @@ func (s *Subject) Traces() Traces {
 		if m.Offset >= 0 && !streams[m.Channel] {
 			streams[m.Channel] = true
 			t.Streams = append(t.Streams, m.Channel)
-			t.Topics = t.Topics | topicPausedPoints
+			t.Topics |= topicPausedPoints
 		}
 	}
 	for key := range keys {

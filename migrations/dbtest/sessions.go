@@ -255,7 +255,7 @@ type messageScanner struct {
 func (m *messageScanner) scan(chunk []byte, found func(kind byte)) {
 	for len(chunk) > 0 {
 		if n := min(m.left, len(chunk)); n > 0 {
-			m.left = m.left - n
+			m.left -= n
 			chunk = chunk[n:]
 			continue
 		}

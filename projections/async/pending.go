@@ -188,7 +188,7 @@ func (b *pendingBlock) decode(number int64, data []byte) error {
 	advance := func(moment *int64) bool {
 		since, n := binary.Varint(data)
 		data = data[max(n, 0):]
-		*moment = *moment + since
+		*moment += since
 		return n > 0
 	}
 	for len(data) > 0 {

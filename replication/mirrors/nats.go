@@ -139,7 +139,7 @@ func (n *natsTarget) writeMany(ctx context.Context, messages []message, ends []i
 		case err != nil || ack.Duplicate:
 			displaced = displaced || isPublishRejected(err)
 		case i == stored:
-			stored = stored + 1
+			stored++
 			end = int64(ack.Sequence)
 		case displaced: // stored after a rejected message, so it will be resent to restore the order
 			end = int64(ack.Sequence)

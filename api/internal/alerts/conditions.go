@@ -61,7 +61,7 @@ func longWaitQueues(s *State) (found []finding) {
 		}
 		f := finding{queueLabels(&b), b.Wait.Seconds(), fmt.Sprintf("a message in queue %s has waited for %s", b.Queue, formatDuration(b.Wait)), shellCommand("trace", b.Oldest.String())}
 		if b.Paused {
-			f.detail = f.detail + ", because the queue is paused"
+			f.detail += ", because the queue is paused"
 			f.fix = shellCommand("resume", b.Queue)
 		}
 		if s.Progress[b.Queue].Throttled {

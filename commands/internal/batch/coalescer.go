@@ -182,8 +182,8 @@ func (c *Coalescer[J]) takeBatch() []*call[J] {
 		if n > 0 && (items+i > c.MaxItems || weight+w > c.MaxWeight) {
 			break
 		}
-		items = items + i
-		weight = weight + w
+		items += i
+		weight += w
 		c.queue[n].inBatch = true
 		n++
 	}

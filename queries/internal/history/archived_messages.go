@@ -97,7 +97,7 @@ func (a *Archive) histories(ctx context.Context, list []record.Creation, after e
 		}
 		if e.Position > after && *count < limit {
 			all[t.n] = append(all[t.n], *e)
-			*count = *count + 1
+			*count++
 		}
 		return true
 	})

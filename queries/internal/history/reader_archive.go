@@ -221,7 +221,7 @@ func (r *LogReader) readArchivedChunk(ctx context.Context, visit func(*record.Ev
 		r.advanceTo(e.Position)
 	}
 	r.scanned = r.scanned[n:]
-	r.eventsLeft = r.eventsLeft - n
+	r.eventsLeft -= n
 	if len(r.scanned) == 0 {
 		r.scanned = nil
 		r.advanceTo(r.scannedTo)

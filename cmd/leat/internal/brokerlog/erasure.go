@@ -142,13 +142,13 @@ func (a *Erasure) eraseInLog(ctx context.Context, request api.EraseRequest, reas
 	if err == nil && !request.DryRun {
 		var more api.Erasure
 		more, err = a.log.eraseAll(ctx, surplus, reason)
-		result.Messages = result.Messages + more.Messages
-		result.Purged = result.Purged + more.Purged
+		result.Messages += more.Messages
+		result.Purged += more.Purged
 	}
 	result.Archived = max(result.Archived, lost)
 	if unsent != nil || a.plan.Truncated && (request.DryRun || request.WithEffects) {
 		all := cmp.Or(result.Effects, &api.ErasureEffects{Messages: []api.ErasureEffect{}, Complete: true})
-		all.Count = all.Count + int64(len(unsent))
+		all.Count += int64(len(unsent))
 		all.Complete = all.Complete && !a.plan.Truncated
 		result.Effects = all
 		all.Messages = append(all.Messages, unsent[:min(len(unsent), max(0, 1000-len(all.Messages)))]...)

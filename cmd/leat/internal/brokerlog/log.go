@@ -158,8 +158,8 @@ func (l Log) eraseAll(ctx context.Context, all []eventstore.MessageID, reason st
 		if err != nil {
 			return sum, err
 		}
-		one.Messages = one.Messages + sum.Messages
-		one.Purged = one.Purged + sum.Purged
+		one.Messages += sum.Messages
+		one.Purged += sum.Purged
 		sum = one
 	}
 	return sum, nil

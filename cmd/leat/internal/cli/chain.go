@@ -167,7 +167,7 @@ func (r *chainResult) addPage(page api.ChainPage) {
 	r.Bytes += page.Bytes
 	r.To = int64(page.To)
 	r.Digest = page.Digest
-	r.Erased = r.Erased + page.ErasedEvents
+	r.Erased += page.ErasedEvents
 	r.erasurePositions = append(r.erasurePositions, page.Erasures...)
 	r.Faults = append(r.Faults, page.Faults...)
 	r.Missing = append(r.Missing, page.Missing...)

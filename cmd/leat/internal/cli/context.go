@@ -297,7 +297,7 @@ func contextDeleteCommand(c *cli) *cobra.Command {
 				delete(f.Contexts, args[0])
 				if f.Current == args[0] {
 					f.Current = ""
-					text = text + "; there is no current context now"
+					text += "; there is no current context now"
 				}
 				return err
 			})

@@ -86,7 +86,7 @@ func (c *call) findPages(request api.FindRequest, visit func(api.Found) error) (
 			step.To = max(step.To, all.To)
 			failed = cmp.Or(failed, visit(step))
 		})
-		count = count + len(page.Messages)
+		count += len(page.Messages)
 		page.Messages = nil
 		if first {
 			all = page

@@ -219,7 +219,7 @@ func (c *call) printEvents(filter client.EventsFilter) (last eventstore.Position
 			return last, count, err
 		}
 		last = e.Position
-		count = count + 1
+		count++
 	}
 	return last, count, nil
 }

@@ -160,7 +160,7 @@ func (s *spool) write(text []byte) (err error) {
 		_ = os.Remove(s.file.Name()) // unlink now, so that a kill leaves no file; if that fails, close removes it
 	}
 	n, err := s.file.Write(s.buffered)
-	s.size = s.size + int64(n)
+	s.size += int64(n)
 	s.buffered = s.buffered[:0]
 	return err
 }

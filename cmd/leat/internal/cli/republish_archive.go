@@ -196,8 +196,8 @@ func (r *archivedRepublish) flush() (err error) {
 			r.result.Unroutable++
 			continue
 		}
-		r.result.Messages = r.result.Messages + 1
-		r.result.Copies = r.result.Copies + copies
+		r.result.Messages++
+		r.result.Copies += copies
 		r.result.Bytes += int64(len(r.batch[i].PayloadBase64))
 		r.result.Dead += int64(len(m.DeadLetteredIn))
 		if m.DeadLettered {

@@ -33,7 +33,7 @@ func (c *call) readFlow(id eventstore.MessageID, f client.FlowFilter) (api.Flow,
 			flow.Missing = page.Missing
 		}
 		f.Cursor = page.NextCursor
-		f.Limit = f.Limit - len(page.Messages)
+		f.Limit -= len(page.Messages)
 		if f.Cursor == "" || f.Limit <= 0 {
 			slices.SortFunc(flow.Messages, func(a, b api.FlowMessage) int { return cmp.Compare(a.MessageID, b.MessageID) })
 			return flow, nil

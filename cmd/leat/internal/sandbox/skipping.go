@@ -86,11 +86,11 @@ func (b broker) advanceTime(ctx context.Context, by time.Duration) (due int, err
 		case slices.ContainsFunc(t.entries, func(e skippedMessage) bool { return e.held && e.MessageID == m.MessageID }):
 		case m.DueAt.Sub(now) <= by:
 			if m.DueAt.Sub(last) > dueTimeTolerance {
-				t.dueGroupCount = t.dueGroupCount + 1
+				t.dueGroupCount++
 				last = *m.DueAt
 			}
 			t.entries = append(t.entries, skippedMessage{*m, t.dueGroupCount, true})
-			due = due + 1
+			due++
 		case m.State != stateBackoff: // a new time would turn a backoff into a deliberate delay, which drain does not skip
 			if err := b.reschedule(ctx, m, api.MessagePatch{DeliverAt: new(m.DueAt.Add(-by))}); err != nil {
 				return 0, err

@@ -57,8 +57,8 @@ func (w *ndjsonWriter) Write(text []byte) (n int, err error) {
 		if _, err := w.compressor.Write(line); err != nil {
 			return n, err
 		}
-		n = n + len(line)
-		w.frameBytes = w.frameBytes + len(line)
+		n += len(line)
+		w.frameBytes += len(line)
 		w.frameFull = w.frameBytes >= BlockBytes && line[len(line)-1] == '\n'
 	}
 	return n, nil

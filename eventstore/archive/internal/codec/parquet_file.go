@@ -323,7 +323,7 @@ func (r *rowGroupReader) Next() (*wire.Event, error) {
 	}
 	row := r.unread[0].Clone()
 	r.unread = r.unread[1:]
-	r.rowsRead = r.rowsRead + 1
+	r.rowsRead++
 	return eventOf(row)
 }
 

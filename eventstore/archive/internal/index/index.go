@@ -58,7 +58,7 @@ func (x *Index) AddBlocks(n int, events codec.ChunkReader, channels map[string]b
 			}
 			b.Last = e.Position
 			channels[e.Channel] = true
-			size = size + eventdata.Weight(e)
+			size += eventdata.Weight(e)
 			b.add(e, terms)
 		}
 		if b.Events > 0 && (e == nil || size >= codec.BlockBytes) {
@@ -209,7 +209,7 @@ func (k *Keys) add(e *wire.Event, terms map[Term]bool) {
 func (d *Details) addDetails(e *wire.Event, terms map[Term]bool) {
 	t := erasure.TracesOf(e)
 	d.Version = detailsVersion
-	d.Topics = d.Topics | t.Topics
+	d.Topics |= t.Topics
 	d.Erasures = d.Erasures || e.Kind == string(eventstore.MessageErased)
 	d.Blanks = d.Blanks || eventdata.IsBlank(e)
 	for _, key := range t.Keys {
@@ -240,7 +240,7 @@ func (k *Keys) spanSets() []*Spans {
 // merge adds another index summary to k, except for its Bloom filter.
 func (k *Keys) merge(other *Keys) {
 	k.Version = other.Version
-	k.Topics = k.Topics | other.Topics
+	k.Topics |= other.Topics
 	k.Erasures = k.Erasures || other.Erasures
 	k.Blanks = k.Blanks || other.Blanks
 	k.addTimes(other.Earliest, other.Latest)

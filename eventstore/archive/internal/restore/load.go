@@ -173,7 +173,7 @@ func (r *Restore) encodeCopyBatches(ctx context.Context, loaded eventstore.Posit
 				return fmt.Errorf("%s has position %d out of order", f.Name, e.Position)
 			}
 			last = e.Position
-			done = done + 1
+			done++
 			if e.Position <= loaded {
 				return nil
 			}

@@ -54,7 +54,7 @@ func (c Cache) Open(name string, size int64) (File, error) {
 		}
 	}
 	c.files = append(c.files, d)
-	c.bytes = c.bytes + d.size
+	c.bytes += d.size
 	for len(c.files) > minCachedFiles && (c.bytes > maxCachedBytes || len(c.files) > maxCachedFiles) {
 		spare := slices.IndexFunc(c.files[:len(c.files)-minCachedFiles], func(d *cachedFile) bool { return !d.evictLast })
 		c.drop(c.files[max(spare, 0)].name)
@@ -106,7 +106,7 @@ func (c *downloadCache) take(name string) *cachedFile {
 	}
 	d := c.files[i]
 	c.files = slices.Delete(c.files, i, i+1)
-	c.bytes = c.bytes - d.size
+	c.bytes -= d.size
 	return d
 }
 
