@@ -85,16 +85,7 @@ func newBroker(pool *pgxpool.Pool, replica *eventstore.Replica, config Config, p
 		Pool: pool, LogID: config.logID, Logger: logger, Notifier: b.notifier, Tasks: b.tasks, Work: work, Traces: telemetry.traces,
 	})
 	b.asyncProjections = async.New(async.Config{Pool: pool, Logger: logger, Off: config.Idle})
-	b.points = replication.NewPoints(replication.PointsConfig{Pool: pool, Logger: logger, Broker: id})
-	b.hub = replication.NewHub(replication.HubConfig{Pool: pool, Logger: logger, Points: b.points, Notifier: b.notifier})
-	wanted := b.hub.Reading
-	if config.Tail == TailWAL {
-		wanted = nil // read the write-ahead log all the time, not only while streams have readers
-	}
-	b.tail = replication.NewTail(replication.TailConfig{
-		URL: config.DirectURL, Pool: pool, Decoder: config.Decoder, Off: config.Tail == TailNotify,
-		Wanted: wanted, Sink: b.hub, Logger: logger,
-	})
+	b.setUpStreams(config, id)
 	ready.tail = b.tail
 	ready.tailRequired = config.Tail == TailWAL
 	reader := queries.New(pool)
@@ -148,6 +139,20 @@ func newBroker(pool *pgxpool.Pool, replica *eventstore.Replica, config Config, p
 	b.httpServer = b.newServer(telemetry.traceMiddleware(b.api))
 	b.httpServer.BaseContext = func(net.Listener) context.Context { return work }
 	return b
+}
+
+// setUpStreams sets up the replication points, the hub that serves subscribers, and the WAL tail that feeds it.
+func (b *broker) setUpStreams(config Config, id string) {
+	b.points = replication.NewPoints(replication.PointsConfig{Pool: b.pool, Logger: b.logger, Broker: id})
+	b.hub = replication.NewHub(replication.HubConfig{Pool: b.pool, Logger: b.logger, Points: b.points, Notifier: b.notifier})
+	wanted := b.hub.Reading
+	if config.Tail == TailWAL {
+		wanted = nil // read the write-ahead log all the time, not only while streams have readers
+	}
+	b.tail = replication.NewTail(replication.TailConfig{
+		URL: config.DirectURL, Pool: b.pool, Decoder: config.Decoder, Off: config.Tail == TailNotify,
+		Wanted: wanted, Sink: b.hub, Logger: b.logger,
+	})
 }
 
 // setUpDiskMonitor sets up the disk monitor, and returns the readiness check that consults it.
