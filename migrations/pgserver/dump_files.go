@@ -84,7 +84,7 @@ func contentEnd(file *os.File, extension string) ([]byte, error) {
 		content = io.NewSectionReader(file, max(0, info.Size()-tailBytes), tailBytes)
 	}
 	var end tailWriter
-	_, err = io.Copy(&end, content)
+	_, err = io.Copy(&end, content) //nolint:gosec // only the last bytes are kept, however large the table is
 	return end, err
 }
 
