@@ -56,6 +56,7 @@ func (m *model) remember(t *rapid.T) {
 	require.NoError(t, err)
 	for i := range r.circuits {
 		r.circuits[i].Dead = nil // documented as absent in the past
+		r.circuits[i].Counts = nil
 	}
 	m.past = append(m.past, r)
 }
@@ -134,6 +135,7 @@ func TestPastCircuitsKeepTheirOpening(t *testing.T) {
 	live, _, err := q.Circuits(t.Context(), queries.CircuitsFilter{})
 	require.NoError(t, err)
 	live[0].Dead = nil
+	live[0].Counts = nil
 	var now queries.Moment
 	require.NoError(t, pool.QueryRow(t.Context(), `select leat_core.settled_position()`).Scan(&now.Position))
 	for range 2 {
