@@ -93,7 +93,7 @@ type PolicyPatch = policy.Patch
 //	Enabled     bool          // whether dead letters open the circuit breaker of their routing key, which dead-letters all other messages of the key
 //	CoolDown    time.Duration // time after which an open circuit is half-open, and delivers one message as a probe; 0s: never. A new value holds for circuits that open later
 //	Threshold   int           // number of dead letters in a row that open the circuit of a routing key
-//	SkipExpired bool          // with deadLetterExpired: whether a routing key goes on when one of its messages expires, instead of waiting for an operator A new value holds for messages that expire later
+//	SkipExpired bool          // with deadLetterExpired: whether a routing key goes on when one of its messages expires, instead of waiting for an operator. A new value holds for messages that expire later
 type Circuit = policy.Circuit
 
 // CircuitPatch is a group of fields in a Patch.

@@ -354,7 +354,7 @@ class Circuit(TypedDict):
     enabled: bool
     """whether dead letters open the circuit breaker of their routing key, which dead-letters all other messages of the key"""
     skipExpired: NotRequired[bool]
-    """with deadLetterExpired: whether a routing key goes on when one of its messages expires, instead of waiting for an operator A new value holds for messages that expire later"""
+    """with deadLetterExpired: whether a routing key goes on when one of its messages expires, instead of waiting for an operator. A new value holds for messages that expire later"""
     threshold: int
     """number of dead letters in a row that open the circuit of a routing key"""
 
@@ -386,7 +386,7 @@ class CircuitPatch(TypedDict):
     enabled: NotRequired[bool]
     """whether dead letters open the circuit breaker of their routing key, which dead-letters all other messages of the key; default true"""
     skipExpired: NotRequired[bool]
-    """with deadLetterExpired: whether a routing key goes on when one of its messages expires, instead of waiting for an operator; default false. A new value holds for messages that expire later"""
+    """with deadLetterExpired: whether a routing key goes on when one of its messages expires, instead of waiting for an operator. A new value holds for messages that expire later; default false"""
     threshold: NotRequired[int]
     """number of dead letters in a row that open the circuit of a routing key; default 1"""
 
