@@ -122,12 +122,13 @@ export async function callForText<M extends Method, P extends PathOf<M>>(
   } catch {
     // The body is not JSON, perhaps because it came from a proxy. Fall back to a generic error.
   }
-  throw new Refusal(
-    problem?.status ?? response.status,
-    problem?.code ?? 'no_problem',
-    problem?.detail ?? `The broker responded with status ${response.status}.`,
-    problem,
-  )
+  const status = problem?.status ?? response.status
+  let detail = problem?.detail ?? `The broker responded with status ${response.status}.`
+  // Only a login sends credentials. Other requests rely on the session's cookie, so the broker's advice about headers does not apply.
+  if (status === 401 && !options.headers?.Authorization) {
+    detail = 'Your session has ended. Log in again to continue.'
+  }
+  throw new Refusal(status, problem?.code ?? 'no_problem', detail, problem)
 }
 
 /** Begins the line with the problem that has interrupted a streamed response. */

@@ -57,7 +57,11 @@ test('the console and the broker agree on rights, and a reader is offered no com
     }
   }
 
+  await page.goto(broker.url)
   await page.context().clearCookies()
+  await expect(page.getByText('Your session has ended.').filter({ visible: true })).toHaveCount(1)
   await page.getByRole('button', { name: 'Log in again' }).click()
-  await expect(page.getByLabel('Password or token')).toBeVisible()
+  await page.getByLabel('Password or token').fill('wrong')
+  await page.keyboard.press('Enter')
+  await expect(page.getByRole('alert')).not.toContainText('Your session has ended.')
 })

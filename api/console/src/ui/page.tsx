@@ -109,7 +109,7 @@ export function Loading({ replaces }: { replaces?: boolean }) {
 /**
  * Shows the result of a query, and what it leaves out.
  *
- * While the broker is unreachable, it keeps the last result with its time, and the
+ * While the broker is unreachable or the session has ended, it keeps the last result with its time, and the
  * page shows a single notice. In a form, it is a preview, for which the form waits.
  */
 export function Response<T>({ of, children }: { of: UseQueryResult<T, Refusal>; children: (data: T) => ComponentChildren }) {
@@ -126,7 +126,7 @@ export function Response<T>({ of, children }: { of: UseQueryResult<T, Refusal>; 
     ))
   return (
     <>
-      {fault?.status === 0 ? <div class="away">{note}</div> : note}
+      {fault?.status === 0 || fault?.status === 401 ? <div class="away">{note}</div> : note}
       {(of.data === undefined ? !fault : of.isPlaceholderData) && <Loading replaces={of.data !== undefined} />}
       {of.data !== undefined && children(of.data)}
       <Omitted of={(of.data as { omitted?: Schemas['Omission'][] } | undefined)?.omitted} />
