@@ -57,6 +57,7 @@ func (c *Client) sendFailure(ctx context.Context, stream, point string, m Messag
 type failureReporter struct {
 	subscription *subscription
 	handle       batchHandler
+	callerDone   <-chan struct{} // closed when the context passed to Subscribe ends
 	// revoked holds the partitions or replication points that, according to the server, are no longer assigned to this
 	// reader. Their buffered messages are dropped, so that they do not overtake an earlier message whose handler
 	// failed.
@@ -108,6 +109,12 @@ func (p failureReporter) isRevoked(m Message) bool {
 	return p.revoked[assignment{m.Lease, m.Generation}]
 }
 
+// isStopping reports whether the subscription has been told to end. A context ends a moment before those derived from it,
+// so a handler that watches the caller's context can return before the subscription's own context has ended.
+func (p failureReporter) isStopping() bool {
+	return isClosed(p.callerDone) || isClosed(p.subscription.stopping)
+}
+
 // retryMessage retries the handler on a single message until it succeeds, or the replication point's failure policy gives up on
 // the message.
 func (p failureReporter) retryMessage(ctx context.Context, m Message) error {
@@ -120,7 +127,7 @@ func (p failureReporter) retryMessage(ctx context.Context, m Message) error {
 		if failure == nil || isCleanStop(failure) || ctx.Err() != nil {
 			return failure
 		}
-		if isClosed(p.subscription.stopping) { // do not report the failure, because the shutdown may have caused it
+		if p.isStopping() { // do not report the failure, because the shutdown may have caused it
 			return failure
 		}
 		log := p.subscription.log.With("offset", m.Offset, "message", m.MessageID)

@@ -64,16 +64,23 @@ func TestSubscriberFollowsASplit_Long(t *testing.T) {
 	require.Len(t, g.handled, g.published)
 }
 
-func TestErrorNamesTheFailedOffset(t *testing.T) {
-	t.Parallel()
+// newGroupWithOneAttempt returns a stream with messages, and a point that stops at the first failure.
+func newGroupWithOneAttempt(t *testing.T) *group {
+	t.Helper()
 	g := newGroup(t)
 	g.publish()
 	_, err := g.DeclarePoint(t.Context(), "s", "g", api.PointSpec{From: "earliest"})
 	require.NoError(t, err)
 	_, err = g.AlterPoint(t.Context(), "s", "g", api.PointPatch{MaxAttempts: new(1)})
 	require.NoError(t, err)
+	return g
+}
+
+func TestErrorNamesTheFailedOffset(t *testing.T) {
+	t.Parallel()
+	g := newGroupWithOneAttempt(t)
 	poison := errors.New("poison")
-	err = g.SubscribeBatches(t.Context(), "s", client.SubscribeConfig{Point: "g", ReportFailures: true}, func(_ context.Context, batch []client.Message) error {
+	err := g.SubscribeBatches(t.Context(), "s", client.SubscribeConfig{Point: "g", ReportFailures: true}, func(_ context.Context, batch []client.Message) error {
 		if slices.ContainsFunc(batch, func(m client.Message) bool { return m.Offset == 7 }) {
 			return poison
 		}
@@ -81,4 +88,27 @@ func TestErrorNamesTheFailedOffset(t *testing.T) {
 	})
 	require.ErrorIs(t, err, poison)
 	require.EqualError(t, err, "handle offset 7: poison")
+}
+
+// unpropagated is a context whose cancellation has yet to reach the contexts that are derived from it.
+type unpropagated struct{ context.Context }
+
+func (unpropagated) Value(any) any                { return nil } // hides the inner context, which would cancel them
+func (unpropagated) AfterFunc(func()) func() bool { return func() bool { return true } }
+
+func TestShutdownCountsNoAttempt(t *testing.T) {
+	t.Parallel()
+	g := newGroupWithOneAttempt(t)
+	ctx, shutDown := context.WithCancel(t.Context())
+	defer shutDown()
+	interrupted := errors.New("interrupted")
+	err := g.Subscribe(unpropagated{ctx}, "s", client.SubscribeConfig{Point: "g", ReportFailures: true}, func(context.Context, client.Message) error {
+		shutDown()
+		return interrupted
+	})
+	require.ErrorIs(t, err, interrupted)
+	point, err := g.Point(t.Context(), "s", "g")
+	require.NoError(t, err)
+	require.Empty(t, point.Paused)
+	require.Zero(t, point.Next)
 }

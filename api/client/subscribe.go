@@ -180,7 +180,7 @@ func (c *Client) subscribe(ctx context.Context, stream string, config SubscribeC
 	defer stop(nil)
 	s.stopping = running.Done()
 	if config.ReportFailures {
-		s.handle = failureReporter{s, handle, map[assignment]bool{}}.handleBatch
+		s.handle = failureReporter{subscription: s, handle: handle, callerDone: ctx.Done(), revoked: map[assignment]bool{}}.handleBatch
 	}
 	workers := s.startHandlers(working, stop)
 	ended := context.AfterFunc(running, func() {

@@ -120,7 +120,7 @@ func project(ctx context.Context, r *projector, config Config) error {
 	r.partitionStates = map[int]partitionState{}
 	r.offsets = offsetStore{table: apptx.Quote(cmp.Or(config.Table, "leat_offsets")), stream: config.Stream, point: config.Point}
 	r.log = cmp.Or(config.Logger, slog.Default()).With("stream", config.Stream, "point", config.Point)
-	err := r.run(running, config)
+	err := r.run(ctx, running, config)
 	if failure := r.fatalErr.Load(); failure != nil {
 		return *failure
 	}
@@ -153,7 +153,7 @@ type projector struct {
 
 var errInterrupted = errors.New("the runner ended while it waited")
 
-func (r *projector) run(running context.Context, config Config) error {
+func (r *projector) run(caller, running context.Context, config Config) error {
 	// Reach the database before subscribing, so that a projector that cannot connect does not take the replication
 	// point from a working one.
 	if err := r.transactWithRetry(running, running, nil, func(tx *apptx.Tx) error { return r.offsets.ensureTable(running, tx) }); err != nil {
@@ -165,7 +165,11 @@ func (r *projector) run(running context.Context, config Config) error {
 		Point: config.Point, From: "earliest", Partitions: config.Partitions, MaxBatch: config.MaxBatch, ReportFailures: true, Logger: config.Logger,
 	}
 	err := r.leat.SubscribeBatches(running, config.Stream, subscription, func(working context.Context, batch []client.Message) error {
-		return r.handleBatch(running, working, batch)
+		err := r.handleBatch(running, working, batch)
+		if caller.Err() != nil {
+			r.stopSubscription() // the cancellation may not have reached running yet, and the error would count as an attempt
+		}
+		return err
 	})
 	r.stopSubscription()
 	watching.Wait()
