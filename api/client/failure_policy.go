@@ -77,7 +77,8 @@ func (p failureReporter) handleBatch(ctx context.Context, batch []Message) error
 		batch = slices.DeleteFunc(slices.Clone(batch), p.isRevoked)
 	}
 	if len(batch) > 1 {
-		if err := recoverPanic(func() error { return p.handle(ctx, batch) }); err == nil || isCleanStop(err) {
+		// The handler gets a copy, because it may sort it, and the retries must follow the stream's order.
+		if err := recoverPanic(func() error { return p.handle(ctx, slices.Clone(batch)) }); err == nil || isCleanStop(err) {
 			return err
 		}
 	}

@@ -112,3 +112,19 @@ func TestShutdownCountsNoAttempt(t *testing.T) {
 	require.Empty(t, point.Paused)
 	require.Zero(t, point.Next)
 }
+
+func TestRetriesKeepTheOrderOfAReorderedBatch(t *testing.T) {
+	t.Parallel()
+	g := newGroupWithOneAttempt(t)
+	var retried []int
+	err := g.SubscribeBatches(t.Context(), "s", client.SubscribeConfig{Point: "g", ReportFailures: true}, func(_ context.Context, batch []client.Message) error {
+		slices.Reverse(batch)
+		if len(batch) > 1 || batch[0].Offset == 3 {
+			return errors.New("poison")
+		}
+		retried = append(retried, int(batch[0].Offset))
+		return nil
+	})
+	require.EqualError(t, err, "handle offset 3: poison")
+	require.Equal(t, []int{0, 1, 2}, retried)
+}

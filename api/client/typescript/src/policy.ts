@@ -59,7 +59,7 @@ export class FailurePolicy<T> {
     const messages = batch.filter((message) => !this.revoked.has(tenure(message)))
     try {
       if (messages.length > 1) {
-        await this.handler(messages, gate)
+        await this.handler([...messages], gate) // a copy, because the handler may sort it or take messages out
         return
       }
     } catch {

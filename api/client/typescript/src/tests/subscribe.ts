@@ -211,3 +211,24 @@ test('the time that a token takes does not count', async (t) => {
   }
   assert.equal(calls, 2)
 })
+
+test('a failed batch is retried whole, even if its handler has emptied the array', async () => {
+  const leat = quiet()
+  await leat.declare('emptied', { kind: 'stream' })
+  await Promise.all(numbers(0, 5).map((n) => leat.publish('emptied', n)))
+  const stop = new AbortController()
+  const handled: number[] = []
+  const reading = leat.subscribeBatches(
+    'emptied',
+    (messages) => {
+      const offsets = messages.splice(0).map(({ offset }) => offset)
+      assert.equal(offsets.length, 1, 'this handler fails every batch')
+      handled.push(...offsets)
+    },
+    { from: 'earliest', point: 'p', reportFailures: true, signal: stop.signal },
+  )
+  await until(async () => (await next('emptied', 'p')) === 5)
+  stop.abort()
+  await reading
+  assert.deepEqual(handled, numbers(0, 5))
+})
