@@ -16,7 +16,8 @@ func statsCommand(c *cli) *cobra.Command {
 		Short: "Show channel statistics and latencies",
 		Long: "Show statistics of channels in the last hour, or in another period: counts, and the time from the publish, or\n" +
 			"from the due time, to the first delivery and to the ack. Percentiles have an error of at most 1 %.\n" +
-			"FAILED counts all failed attempts, including those that made a dead letter. -o json has all counts.",
+			"FAILED counts all failed attempts, including those that made a dead letter. -o json has all counts.\n" +
+			"Unless the period has an end, a note below the table says how many messages are waiting for a retry now.",
 	}
 	var since, until timeFlag
 	flags := cmd.Flags()
@@ -36,7 +37,7 @@ func statsCommand(c *cli) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return c.show(list, func(t *table) {
+		err = c.show(list, func(t *table) {
 			t.startList("statistics", "CHANNEL", "FROM", "PUBLISHED", "COPIED", "DELIVERED", "ACKED", "FAILED", "RETRIED", "EXPIRED", "DEAD-LETTERED", "WAITING", "DEAD",
 				"FIRST DELIVERY P50", "P99", "ACK P50", "P99")
 			for _, s := range list.Statistics {
@@ -47,8 +48,29 @@ func statsCommand(c *cli) *cobra.Command {
 					percentileText(s.Ack, s.Ack.P50), percentileText(s.Ack, s.Ack.P99))
 			}
 		})
+		if err == nil && !c.machineReadable && f.To.IsZero() {
+			c.reportRetrying(f.Channel)
+		}
+		return err
 	})
 	return cmd
+}
+
+// reportRetrying says how many messages wait for a retry, in one channel or in all. The statistics include them in WAITING.
+func (c *call) reportRetrying(channel string) {
+	// An error only costs the note: a deleted channel, for example, has statistics but no counts.
+	if counts, err := c.currentCounts(channel); err == nil && counts != nil && counts.Retrying > 0 {
+		fmt.Fprintf(c.errOut, "leat: retrying now: %s\n", pluralize(counts.Retrying, "message"))
+	}
+}
+
+func (c *call) currentCounts(channel string) (*api.Counts, error) {
+	if channel == "" {
+		all, err := c.broker.ChannelPage(c.ctx(), client.ChannelsFilter{Limit: 1})
+		return all.Counts, err
+	}
+	one, err := c.broker.Channel(c.ctx(), channel)
+	return one.Counts, err
 }
 
 func percentileText(l api.Latencies, s api.Seconds) string {
