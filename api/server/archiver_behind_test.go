@@ -5,12 +5,15 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"iter"
+	"regexp"
 	"strings"
 	"sync"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
+	"leat/api"
 	"leat/commands"
 	"leat/eventstore"
 	"leat/eventstore/archive"
@@ -246,4 +249,46 @@ func TestErasureEarlyInABacklogReachesEarlierVersions_Long(t *testing.T) {
 	require.NoError(t, s.archiveFrom(s.backlog(20, func(int) error { return nil })))
 	require.Zero(t, s.state().Erasures)
 	require.NotContains(t, s.archived(), "Ada")
+}
+
+// watched is an archive source that runs a callback before each read of the erasures or drops in the log.
+type watched struct {
+	logSource
+	beforeRead func()
+}
+
+func (s watched) Events(ctx context.Context, kind eventstore.Kind, from eventstore.Position) iter.Seq2[api.Event, error] {
+	if kind == eventstore.MessageErased || kind == eventstore.LogDropped {
+		s.beforeRead()
+	}
+	return s.logSource.Events(ctx, kind, from)
+}
+
+// At each step of a run that erases Bob, retention drops Ada's message, and then that is erased too.
+func TestErasureOfAMessageThatIsDroppedDuringARun_Long(t *testing.T) {
+	t.Parallel()
+	s := newTiers(t)
+	for step, reached := 1, true; reached; step++ {
+		s.add("Ada")
+		ada := s.id(`select position from leat.events where kind = 'message.published' and routing_key = 'Ada'`)
+		s.endPartition()
+		s.add("Bob")
+		s.eraseKey("Bob")
+		dropAndErase := sync.OnceFunc(func() {
+			require.Greater(t, s.drop(), eventstore.Position(ada))
+			s.mustErase(commands.EraseRequest{IDs: []eventstore.MessageID{ada}})
+		})
+		reads := 0
+		require.NoError(t, s.archiveFrom(watched{s.source(), func() {
+			reads++
+			if reads == step {
+				dropAndErase()
+			}
+		}}))
+		reached = reads >= step
+		dropAndErase()
+		require.NoError(t, s.archive())
+		require.Zero(t, s.state().Erasures)
+		require.Empty(t, regexp.MustCompile(`.*(Ada|Bob).*`).FindString(s.archived()), "step %d", step)
+	}
 }

@@ -114,6 +114,8 @@ type residueSource interface {
 	EraseResidues(ctx context.Context, actor, reason string, residues []erasure.Residue) error
 }
 
+func (left Leftovers) needErasing() bool { return len(left.Copies)+len(left.residues) > 0 }
+
 // erase erases the leftovers in the log.
 func (left Leftovers) erase(ctx context.Context, log ErasingSource, actor, reason string) error {
 	if source, ok := log.(residueSource); ok {

@@ -201,7 +201,7 @@ func (b *requestBatch) planAndEraseInLog(ctx context.Context, r *Request) error 
 
 // eraseInLog erases messages in the log, and waits until the erasure is visible to readers.
 func (b *requestBatch) eraseInLog(ctx context.Context, r *Request, left Leftovers) error {
-	if len(left.Copies)+len(left.residues) == 0 || b.log == nil {
+	if !left.needErasing() || b.log == nil {
 		return nil
 	}
 	if err := left.erase(ctx, b.log, r.Actor, r.Reason); err != nil {
@@ -220,7 +220,9 @@ func (b *requestBatch) applyToFiles(ctx context.Context, requests []*Request) er
 		return err
 	}
 	handled := map[eventstore.MessageID]bool{}
-	for _, r := range append(slices.Clip(requests), &Request{Actor: "leat"}) { // the last one takes the messages that no request has planned
+	withLeftovers := map[*Request][]eventstore.MessageID{}
+	unplanned := &Request{Actor: "leat"} // takes the messages that no request has planned
+	for _, r := range append(slices.Clip(requests), unplanned) {
 		if i := slices.IndexFunc(r.plannedIDs, func(id eventstore.MessageID) bool { return x.erasedEventByMessage[id] == 0 }); i >= 0 {
 			return fmt.Errorf("the log has not recorded the erasure of message %d", r.plannedIDs[i])
 		}
@@ -237,16 +239,31 @@ func (b *requestBatch) applyToFiles(ctx context.Context, requests []*Request) er
 		if err := b.eraseInLog(ctx, r, r.leftovers); err != nil { // must precede the rewrite, after which these copies and keys cannot be found
 			return err
 		}
+		if r.leftovers.needErasing() {
+			withLeftovers[r] = ids
+		}
 		for _, id := range slices.Concat(ids, r.leftovers.Copies) {
 			handled[id] = true
 		}
 	}
+	plannedTo := b.droppedTo
 	if rest, last, err = b.addPendingErasures(ctx, x, last); err != nil {
 		return err
 	}
+	if b.droppedTo > plannedTo { // the log may have dropped events before it could erase the leftovers in them
+		for r, ids := range withLeftovers {
+			if _, err := b.planArchiveOnlyEdits(ctx, b.droppedTo, x, ids, r.Selection.toErasureSelection(), r); err != nil {
+				return err
+			}
+		}
+	}
 	if rest = slices.DeleteFunc(rest, func(id eventstore.MessageID) bool { return handled[id] }); len(rest) > 0 {
 		slices.Sort(rest)
-		if _, err := b.planArchiveOnlyEdits(ctx, b.droppedTo, x, rest, erasure.Selection{}, nil); err != nil {
+		left, err := b.planArchiveOnlyEdits(ctx, b.droppedTo, x, rest, erasure.Selection{}, nil)
+		if err != nil {
+			return err
+		}
+		if err := b.eraseInLog(ctx, unplanned, left); err != nil {
 			return err
 		}
 	}
@@ -293,6 +310,9 @@ func (b *requestBatch) markDamagedRequests(ctx context.Context, requests []*Requ
 
 // addPendingErasures adds the erasures after a position that may not be applied to the files yet. It returns their messages, and
 // the last position examined.
+//
+// An erasure records no edits for the events that retention dropped before it. So this updates droppedTo after it has read the
+// erasures: an older value would leave those events to neither the log's edits nor the archive's.
 func (b *requestBatch) addPendingErasures(ctx context.Context, x *erasures, after eventstore.Position) (ids []eventstore.MessageID, last eventstore.Position, err error) {
 	events, last, err := b.pendingErasureEvents(ctx, b.endBeforeCatchUp)
 	for i := 0; err == nil && i < len(events); i++ {
@@ -300,6 +320,9 @@ func (b *requestBatch) addPendingErasures(ctx context.Context, x *erasures, afte
 			ids = append(ids, e.Messages...)
 			err = x.addEvent(e)
 		}
+	}
+	if err == nil {
+		b.droppedTo, err = writer.LastDropped(ctx, b.From)
 	}
 	return ids, last, err
 }

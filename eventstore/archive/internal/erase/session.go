@@ -59,9 +59,7 @@ func ApplySelection(ctx context.Context, m *layout.Manifest, from writer.Source,
 	b := newRequestBatch(m, from, dir, m.Last())
 	selected := &Request{Selection: *r}
 	defer b.Close()
-	if b.droppedTo, err = writer.LastDropped(ctx, from); err == nil {
-		err = b.applyToFiles(ctx, []*Request{selected})
-	}
+	err = b.applyToFiles(ctx, []*Request{selected})
 	return selected.leftovers, err
 }
 
@@ -76,21 +74,15 @@ func Apply(ctx context.Context, m *layout.Manifest, from writer.Source, dir stor
 	} else if len(events) == 0 {
 		return b.markErasedUpTo(last)
 	}
-	if b.droppedTo, err = writer.LastDropped(ctx, from); err != nil {
-		return err
-	}
 	return b.applyToFiles(ctx, nil)
 }
 
 // ApplyArchived applies the erasures whose own events are in the archive. They cannot concern later events, so further files
 // may be written meanwhile.
-func ApplyArchived(ctx context.Context, m *layout.Manifest, from writer.Source, dir storage.Store) (err error) {
+func ApplyArchived(ctx context.Context, m *layout.Manifest, from writer.Source, dir storage.Store) error {
 	b := newRequestBatch(m, from, dir, m.Last())
 	defer b.Close()
 	b.onlyArchived = true
-	if b.droppedTo, err = writer.LastDropped(ctx, from); err != nil {
-		return err
-	}
 	return b.applyToFiles(ctx, nil)
 }
 
