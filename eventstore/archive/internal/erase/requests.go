@@ -199,16 +199,12 @@ func (b *requestBatch) planAndEraseInLog(ctx context.Context, r *Request) error 
 	return b.eraseInLog(ctx, r, Leftovers{Copies: ids})
 }
 
-// eraseInLog erases messages in the log, and waits until the erasure is visible to readers.
+// eraseInLog erases messages in the log. The next read of the pending erasures waits until that is visible.
 func (b *requestBatch) eraseInLog(ctx context.Context, r *Request, left Leftovers) error {
 	if !left.needErasing() || b.log == nil {
 		return nil
 	}
-	if err := left.erase(ctx, b.log, r.Actor, r.Reason); err != nil {
-		return err
-	}
-	_, err := b.sealLog(ctx)
-	return err
+	return left.erase(ctx, b.log, r.Actor, r.Reason)
 }
 
 // applyToFiles rewrites the intact files for the given requests and for all erasures in the log. It sets the damage of the
