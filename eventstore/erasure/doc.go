@@ -24,7 +24,7 @@
 //     plan over them (requests.go there). A second Subject plans the edits of the events that retention
 //     has dropped (dropped.go). Their Residues, such as the key of a circuit, go through step 4.
 //  6. Rewrite. Each affected file is written again under a new name, the manifest lists it, the log records its digest, and
-//     the old file is deleted (edits.go).
+//     the old file is deleted (rewrite.go).
 //
 // The log always comes first, so an interrupted erasure resumes from its message.erased events. In the other direction, an
 // erasure that only an archive records reaches the log only through an operator (archive.FindRevived).

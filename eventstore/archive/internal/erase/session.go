@@ -132,7 +132,7 @@ func (w *Session) pendingErasureEvents(ctx context.Context, since eventstore.Pos
 	return events, last, nil
 }
 
-// rewriteAll rewrites every intact file that the erasures affect, and adds the others to w.unapplied. Once a message's
+// rewriteAll rewrites every intact file that the erasures affect, and adds the others to unerasedDamagedFiles. Once a message's
 // routing key is erased, the key's other occurrences can no longer be found. So it goes from newest to oldest, in case
 // it is interrupted. dropped is the position up to which the log has dropped events.
 func (w *Session) rewriteAll(ctx context.Context, to writer.Source, x *erasures, last, dropped eventstore.Position) error {
@@ -150,18 +150,13 @@ func (w *Session) rewriteAll(ctx context.Context, to writer.Source, x *erasures,
 		return err
 	})
 	w.unerasedDamagedFiles.Add(damage)
-	for _, i := range slices.Backward(changed) {
+	slices.Reverse(changed)
+	files := rewriter{manifest: w.Manifest, log: to, dir: w.Dir, erasures: x, erasedTo: last, droppedTo: dropped}
+	for some := range slices.Chunk(changed, min(writer.Concurrency(to), storage.MaxOpenCachedFiles)) {
 		if err = cmp.Or(err, ctx.Err()); err != nil {
 			break
 		}
-		name := w.Manifest.Files[i].Name
-		err = redactFile(ctx, w.Manifest, to, w.Dir, i, last, dropped, func(e *wire.Event, limited bool) bool {
-			changed, _ := x.apply(e, limited) // cannot fail: the same call has just succeeded
-			return changed
-		})
-		if err != nil {
-			return fmt.Errorf("erase messages in %s: %w", name, err)
-		}
+		err = files.rewriteFiles(ctx, some)
 	}
 	return err
 }

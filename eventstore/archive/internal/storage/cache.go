@@ -6,23 +6,27 @@ import (
 	"io"
 	"os"
 	"slices"
+	"sync"
 )
 
-// Cache size limits. The most recently opened files are never evicted, because they may still be in use.
+// Cache size limits.
 const (
 	maxCachedBytes = 1 << 30
 	maxCachedFiles = 1000
-	minCachedFiles = 4
 )
 
+// MaxOpenCachedFiles is how many of the most recently opened files are never evicted, because they may still be in use.
+const MaxOpenCachedFiles = 4
+
 // Cache is a Store that downloads each file of a bucket once, as a whole, for a caller that reads it several times. The copies are
-// temporary files without names. A Cache is not safe for concurrent use.
+// temporary files without names.
 type Cache struct {
 	Store
 	*downloadCache
 }
 
 type downloadCache struct {
+	mu    sync.Mutex
 	files []*cachedFile // in LRU order, most recently opened last
 	bytes int64
 }
@@ -46,6 +50,8 @@ func (c Cache) Open(name string, size int64) (File, error) {
 	if !c.Leased() {
 		return c.Store.Open(name, size)
 	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	d := c.take(name)
 	if d == nil {
 		var err error
@@ -55,8 +61,8 @@ func (c Cache) Open(name string, size int64) (File, error) {
 	}
 	c.files = append(c.files, d)
 	c.bytes += d.size
-	for len(c.files) > minCachedFiles && (c.bytes > maxCachedBytes || len(c.files) > maxCachedFiles) {
-		spare := slices.IndexFunc(c.files[:len(c.files)-minCachedFiles], func(d *cachedFile) bool { return !d.evictLast })
+	for len(c.files) > MaxOpenCachedFiles && (c.bytes > maxCachedBytes || len(c.files) > maxCachedFiles) {
+		spare := slices.IndexFunc(c.files[:len(c.files)-MaxOpenCachedFiles], func(d *cachedFile) bool { return !d.evictLast })
 		c.drop(c.files[max(spare, 0)].name)
 	}
 	return localFile{io.NewSectionReader(d.file, 0, d.size), io.NopCloser(nil)}, nil
@@ -81,6 +87,8 @@ func (c Cache) download(name string) (*cachedFile, error) {
 
 // Keep marks a cached file to be evicted last.
 func (c Cache) Keep(name string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	for _, d := range c.files {
 		d.evictLast = d.evictLast || d.name == name
 	}
@@ -88,12 +96,16 @@ func (c Cache) Keep(name string) {
 
 // Remove deletes the file and its cached copy.
 func (c Cache) Remove(name string) error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	c.drop(name)
 	return c.Store.Remove(name)
 }
 
 // Close deletes all cached copies.
 func (c Cache) Close() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	for len(c.files) > 0 {
 		c.drop(c.files[0].name)
 	}

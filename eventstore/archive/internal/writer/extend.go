@@ -19,6 +19,14 @@ type ConcurrentSource interface {
 	Concurrency() int
 }
 
+// Concurrency returns how many files may be written at once.
+func Concurrency(from Source) int {
+	if source, ok := from.(ConcurrentSource); ok {
+		return max(1, source.Concurrency())
+	}
+	return 1
+}
+
 // Goal says when Extend stops. Under load, it may never reach the end of the log's hash chain.
 type Goal struct {
 	Sealed eventstore.Position // what Source.Seal has returned; 0 is no limit
@@ -64,10 +72,7 @@ type written struct {
 }
 
 func (x *extension) run(ctx context.Context, format codec.Format, goal Goal) error {
-	concurrency := 1
-	if source, ok := x.from.(ConcurrentSource); ok {
-		concurrency = max(1, source.Concurrency())
-	}
+	concurrency := Concurrency(x.from)
 	for cursor, more := x.manifest.End(), true; more; {
 		page, export, err := NextPage(ctx, x.from, cursor)
 		err = cmp.Or(err, faultError(page.Faults))
