@@ -264,6 +264,34 @@ func (s watched) Events(ctx context.Context, kind eventstore.Kind, from eventsto
 	return s.logSource.Events(ctx, kind, from)
 }
 
+// overtaken is an archive source whose every other read of the drops is overtaken by retention.
+type overtaken struct {
+	logSource
+	reads *int
+}
+
+func (s overtaken) Events(ctx context.Context, kind eventstore.Kind, from eventstore.Position) iter.Seq2[api.Event, error] {
+	if kind != eventstore.LogDropped {
+		return s.logSource.Events(ctx, kind, from)
+	}
+	*s.reads++
+	if *s.reads%2 == 0 {
+		return s.logSource.Events(ctx, kind, from)
+	}
+	return func(yield func(api.Event, error) bool) {
+		yield(api.Event{}, eventstore.NewError(eventstore.EventsGone, "Retention has dropped these events."))
+	}
+}
+
+func TestADropDuringAnErasureFailsNoRun_Long(t *testing.T) {
+	t.Parallel()
+	s := newTiers(t)
+	s.add("Ada")
+	s.eraseKey("Ada")
+	require.NoError(t, s.archiveFrom(overtaken{s.source(), new(0)}))
+	require.NotContains(t, s.archived(), "Ada")
+}
+
 // At each step of a run that erases Bob, retention drops Ada's message, and then that is erased too.
 func TestErasureOfAMessageThatIsDroppedDuringARun_Long(t *testing.T) {
 	t.Parallel()

@@ -215,6 +215,16 @@ func recopyFileFromLog(ctx context.Context, m *layout.Manifest, from Source, dir
 
 // LastDropped returns the position up to which retention has dropped events, or 0.
 func LastDropped(ctx context.Context, from Source) (eventstore.Position, error) {
+	for attempt := 1; ; attempt++ {
+		dropped, err := readLastDropped(ctx, from)
+		overtaken := errors.Is(err, &eventstore.Error{Code: eventstore.EventsGone}) // the read begins where retention drops
+		if !overtaken || attempt == maxCopyAttempts {
+			return dropped, err
+		}
+	}
+}
+
+func readLastDropped(ctx context.Context, from Source) (eventstore.Position, error) {
 	var dropped struct {
 		To eventstore.Position `json:"to"`
 	}
