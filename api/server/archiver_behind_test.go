@@ -292,19 +292,31 @@ func TestADropDuringAnErasureFailsNoRun_Long(t *testing.T) {
 	require.NotContains(t, s.archived(), "Ada")
 }
 
-// At each step of a run that erases Bob, retention drops Ada's message, and then that is erased too.
+// quoteInPauseReason stops a point at a message with an error text, ends the partition, and returns the trimmed message.
+func (s *tiers) quoteInPauseReason(stream, text string) eventstore.MessageID {
+	s.exec(fmt.Sprintf(`select leat_core.declare_channel('%s', 'stream', 'stream', '{"retention_messages": 1}', 'test')`, stream))
+	s.exec(fmt.Sprintf(`select leat.create_point('%s', 'p'), leat_core.set_failure_policy('%[1]s', 'p', 1, null, null, 'test')`, stream))
+	id := s.id(`select leat.publish($1, '1')`, stream)
+	s.exec(fmt.Sprintf(`select leat.fail_point('%s', 'p', 0, '%s')`, stream, text))
+	s.endPartition()
+	s.exec(fmt.Sprintf(`select leat.publish('%s', '2')`, stream))
+	s.exec(`select leat_core.trim_streams(100)`)
+	return id
+}
+
+// At each step of a run that erases Bob, retention drops Ada's messages, and then those are erased too.
 func TestErasureOfAMessageThatIsDroppedDuringARun_Long(t *testing.T) {
 	t.Parallel()
 	s := newTiers(t)
 	for step, reached := 1, true; reached; step++ {
 		s.add("Ada")
 		ada := s.id(`select position from leat.events where kind = 'message.published' and routing_key = 'Ada'`)
-		s.endPartition()
+		quoted := s.quoteInPauseReason(fmt.Sprint("s", step), "Ada")
 		s.add("Bob")
 		s.eraseKey("Bob")
 		dropAndErase := sync.OnceFunc(func() {
 			require.Greater(t, s.drop(), eventstore.Position(ada))
-			s.mustErase(commands.EraseRequest{IDs: []eventstore.MessageID{ada}})
+			s.mustErase(commands.EraseRequest{IDs: []eventstore.MessageID{ada, quoted}})
 		})
 		reads := 0
 		require.NoError(t, s.archiveFrom(watched{s.source(), func() {
@@ -318,5 +330,6 @@ func TestErasureOfAMessageThatIsDroppedDuringARun_Long(t *testing.T) {
 		require.NoError(t, s.archive())
 		require.Zero(t, s.state().Erasures)
 		require.Empty(t, regexp.MustCompile(`.*(Ada|Bob).*`).FindString(s.archived()), "step %d", step)
+		s.exec(fmt.Sprintf(`select leat_core.delete_channel('s%d', true, 'test')`, step))
 	}
 }

@@ -51,7 +51,7 @@ func (w *Session) EraseClosed(ctx context.Context, from ReceiptSource, ids []eve
 	for _, id := range m.Erasing { // m.Erasing is saved with each rewritten file, so an interrupted call can resume
 		x.erasedEventByMessage[id] = cmp.Or(recorded.erasedEventByMessage[id], last) // use the latest erasure's position if retention has dropped this message's erasure event
 	}
-	if left, err = w.planArchiveOnlyEdits(ctx, m.Last(), x, m.Erasing, r.toErasureSelection(), nil); err != nil {
+	if left, err = w.planArchiveOnlyEdits(ctx, writer.Drop{To: m.Last()}, x, m.Erasing, r.toErasureSelection(), nil); err != nil {
 		return left, err
 	}
 	source := closedArchiveSource{from}

@@ -12,17 +12,19 @@ import (
 	"leat/eventstore/archive/internal/eventdata"
 	"leat/eventstore/archive/internal/index"
 	"leat/eventstore/archive/internal/lookup"
+	"leat/eventstore/archive/internal/writer"
 	"leat/eventstore/erasure"
 	"leat/eventstore/internal/kinds"
 	"leat/eventstore/wire"
 )
 
-// planArchiveOnlyEdits adds to x the erasure edits for events that exist only in the archive (positions <= dropped), which an
+// planArchiveOnlyEdits adds to x the erasure edits for events that exist only in the archive (positions <= drop.To), which an
 // erasure in the log cannot see. The edits remove data related to the messages in ids, and other data that matches the
 // selection. r may be nil. Otherwise the search follows and extends its residues, and sets its damage.
 func (w *Session) planArchiveOnlyEdits(
-	ctx context.Context, dropped eventstore.Position, x *erasures, ids []eventstore.MessageID, selection erasure.Selection, r *Request,
+	ctx context.Context, drop writer.Drop, x *erasures, ids []eventstore.MessageID, selection erasure.Selection, r *Request,
 ) (left Leftovers, err error) {
+	dropped := drop.To
 	if len(w.Manifest.Files) == 0 || dropped < w.Manifest.Files[0].From {
 		return left, nil
 	}
@@ -46,8 +48,9 @@ func (w *Session) planArchiveOnlyEdits(
 	plan := s.Plan(nil)
 	x.add(plan.Edits, dropped)
 	left.Sealed = plan.Sealed
-	// If no later event needs an edit, the log has nothing left of these messages but the lanes of their keys.
-	later := dropped >= w.Manifest.Last() || slices.ContainsFunc(plan.Edits, func(d erasure.Edit) bool { return slices.Max(d.Events) > dropped })
+	// If no later event needs an edit, the log has nothing left of these messages but the lanes of their keys. A drop
+	// repeats some state of the dropped events in new ones, so that holds only if the archive has those too.
+	later := max(dropped, drop.Event) >= w.Manifest.Last() || slices.ContainsFunc(plan.Edits, func(d erasure.Edit) bool { return slices.Max(d.Events) > dropped })
 	left.residues = slices.DeleteFunc(s.Residues(dropped), func(r erasure.Residue) bool { return !later && r.Kind != "key" })
 	listed := map[erasure.Key]bool{}
 	for _, m := range s.Messages() {

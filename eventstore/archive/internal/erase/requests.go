@@ -75,7 +75,7 @@ type requestBatch struct {
 	*Session
 	log              ErasingSource       // nil if the source cannot erase; the caller then gets the Leftovers
 	endBeforeCatchUp eventstore.Position // the archive's last position before this batch archived new events
-	droppedTo        eventstore.Position
+	drop             writer.Drop
 }
 
 // execute executes erasure requests, and returns those that are complete in all files. A failed request does not stop
@@ -88,7 +88,7 @@ func (w *Session) execute(ctx context.Context, log ErasingSource, requests []*Re
 	if err := b.archiveNewEvents(ctx); err != nil { // this also rejects another log's archive, whose IDs refer to different messages
 		return nil, err
 	}
-	if b.droppedTo, err = writer.LastDropped(ctx, log); err != nil {
+	if b.drop, err = writer.LastDrop(ctx, log); err != nil {
 		return nil, err
 	}
 	var failures []error
@@ -159,7 +159,7 @@ func (b *requestBatch) archiveNewEvents(ctx context.Context) error {
 
 // planAndEraseInLog plans a request, and has the log erase any of its messages that it has not yet recorded as erased.
 func (b *requestBatch) planAndEraseInLog(ctx context.Context, r *Request) error {
-	if r.plan == nil && b.droppedTo < b.Manifest.Files[0].From { // retention has dropped nothing, so the log's own erasure found every message
+	if r.plan == nil && b.drop.To < b.Manifest.Files[0].From { // retention has dropped nothing, so the log's own erasure found every message
 		return nil
 	} else if r.plan == nil {
 		r.plan = &ErasurePlan{selection: r.Selection, selected: r.Selected}
@@ -192,7 +192,7 @@ func (b *requestBatch) planAndEraseInLog(ctx context.Context, r *Request) error 
 	r.damageErr = errors.Join(r.plan.Damaged, damage)
 	var ids []eventstore.MessageID
 	for _, m := range r.plan.Messages { // skip messages that the erasure still running in the log will erase and count itself
-		if !recorded[m.MessageID] && (r.Due || m.Effect || eventstore.Position(m.MessageID) <= b.droppedTo) {
+		if !recorded[m.MessageID] && (r.Due || m.Effect || eventstore.Position(m.MessageID) <= b.drop.To) {
 			ids = append(ids, m.MessageID)
 		}
 	}
@@ -215,10 +215,22 @@ func (b *requestBatch) applyToFiles(ctx context.Context, requests []*Request) er
 	if err != nil {
 		return err
 	}
+	plannedTo := b.drop.To
 	handled := map[eventstore.MessageID]bool{}
 	withLeftovers := map[*Request][]eventstore.MessageID{}
-	unplanned := &Request{Actor: "leat"} // takes the messages that no request has planned
-	for _, r := range append(slices.Clip(requests), unplanned) {
+	planEdits := func(r *Request, ids []eventstore.MessageID) (err error) {
+		if r.leftovers, err = b.planArchiveOnlyEdits(ctx, b.drop, x, ids, r.Selection.toErasureSelection(), r); err != nil {
+			return err
+		}
+		if r.leftovers.needErasing() {
+			withLeftovers[r] = ids
+		}
+		for _, id := range slices.Concat(ids, r.leftovers.Copies) {
+			handled[id] = true
+		}
+		return b.eraseInLog(ctx, r, r.leftovers) // must precede the rewrite, after which these copies and keys cannot be found
+	}
+	for _, r := range append(slices.Clip(requests), &Request{Actor: "leat"}) { // the last one takes the messages that no request has planned
 		if i := slices.IndexFunc(r.plannedIDs, func(id eventstore.MessageID) bool { return x.erasedEventByMessage[id] == 0 }); i >= 0 {
 			return fmt.Errorf("the log has not recorded the erasure of message %d", r.plannedIDs[i])
 		}
@@ -229,38 +241,27 @@ func (b *requestBatch) applyToFiles(ctx context.Context, requests []*Request) er
 		if len(ids) == 0 && len(requests) > 0 && !slices.Contains(requests, r) {
 			continue
 		}
-		if r.leftovers, err = b.planArchiveOnlyEdits(ctx, b.droppedTo, x, ids, r.Selection.toErasureSelection(), r); err != nil {
+		if err := planEdits(r, ids); err != nil {
 			return err
-		}
-		if err := b.eraseInLog(ctx, r, r.leftovers); err != nil { // must precede the rewrite, after which these copies and keys cannot be found
-			return err
-		}
-		if r.leftovers.needErasing() {
-			withLeftovers[r] = ids
-		}
-		for _, id := range slices.Concat(ids, r.leftovers.Copies) {
-			handled[id] = true
 		}
 	}
-	plannedTo := b.droppedTo
 	if rest, last, err = b.addPendingErasures(ctx, x, last); err != nil {
 		return err
 	}
-	if b.droppedTo > plannedTo { // the log may have dropped events before it could erase the leftovers in them
-		for r, ids := range withLeftovers {
-			if _, err := b.planArchiveOnlyEdits(ctx, b.droppedTo, x, ids, r.Selection.toErasureSelection(), r); err != nil {
-				return err
-			}
-		}
-	}
 	if rest = slices.DeleteFunc(rest, func(id eventstore.MessageID) bool { return handled[id] }); len(rest) > 0 {
 		slices.Sort(rest)
-		left, err := b.planArchiveOnlyEdits(ctx, b.droppedTo, x, rest, erasure.Selection{}, nil)
-		if err != nil {
+		if err := planEdits(&Request{Actor: "leat"}, rest); err != nil {
 			return err
 		}
-		if err := b.eraseInLog(ctx, unplanned, left); err != nil {
+		if b.drop, err = writer.LastDrop(ctx, b.From); err != nil {
 			return err
+		}
+	}
+	if b.drop.To > plannedTo { // the log may have dropped events before it could erase the leftovers in them
+		for r, ids := range withLeftovers {
+			if _, err := b.planArchiveOnlyEdits(ctx, b.drop, x, ids, r.Selection.toErasureSelection(), r); err != nil {
+				return err
+			}
 		}
 	}
 	for _, r := range requests {
@@ -270,7 +271,7 @@ func (b *requestBatch) applyToFiles(ctx context.Context, requests []*Request) er
 			}
 		}
 	}
-	if err := b.rewriteAll(ctx, b.From, x, last, b.droppedTo); err != nil {
+	if err := b.rewriteAll(ctx, b.From, x, last, b.drop.To); err != nil {
 		return err
 	}
 	return cmp.Or(b.markDamagedRequests(ctx, requests), b.markErasedUpTo(last))
@@ -307,7 +308,7 @@ func (b *requestBatch) markDamagedRequests(ctx context.Context, requests []*Requ
 // addPendingErasures adds the erasures after a position that may not be applied to the files yet. It returns their messages, and
 // the last position examined.
 //
-// An erasure records no edits for the events that retention dropped before it. So this updates droppedTo after it has read the
+// An erasure records no edits for the events that retention dropped before it. So this updates b.drop after it has read the
 // erasures: an older value would leave those events to neither the log's edits nor the archive's.
 func (b *requestBatch) addPendingErasures(ctx context.Context, x *erasures, after eventstore.Position) (ids []eventstore.MessageID, last eventstore.Position, err error) {
 	events, last, err := b.pendingErasureEvents(ctx, b.endBeforeCatchUp)
@@ -318,7 +319,7 @@ func (b *requestBatch) addPendingErasures(ctx context.Context, x *erasures, afte
 		}
 	}
 	if err == nil {
-		b.droppedTo, err = writer.LastDropped(ctx, b.From)
+		b.drop, err = writer.LastDrop(ctx, b.From)
 	}
 	return ids, last, err
 }

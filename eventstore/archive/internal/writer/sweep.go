@@ -215,25 +215,35 @@ func recopyFileFromLog(ctx context.Context, m *layout.Manifest, from Source, dir
 
 // LastDropped returns the position up to which retention has dropped events, or 0.
 func LastDropped(ctx context.Context, from Source) (eventstore.Position, error) {
+	drop, err := LastDrop(ctx, from)
+	return drop.To, err
+}
+
+// Drop describes a log.dropped event.
+type Drop struct {
+	To    eventstore.Position `json:"to"` // retention has dropped the events up to here
+	Event eventstore.Position `json:"-"`
+}
+
+// LastDrop returns the newest drop, or the zero value.
+func LastDrop(ctx context.Context, from Source) (Drop, error) {
 	for attempt := 1; ; attempt++ {
-		dropped, err := readLastDropped(ctx, from)
+		drop, err := readLastDrop(ctx, from)
 		overtaken := errors.Is(err, &eventstore.Error{Code: eventstore.EventsGone}) // the read begins where retention drops
 		if !overtaken || attempt == maxCopyAttempts {
-			return dropped, err
+			return drop, err
 		}
 	}
 }
 
-func readLastDropped(ctx context.Context, from Source) (eventstore.Position, error) {
-	var dropped struct {
-		To eventstore.Position `json:"to"`
-	}
+func readLastDrop(ctx context.Context, from Source) (drop Drop, _ error) {
 	for e, err := range from.Events(ctx, eventstore.LogDropped, 0) {
-		if err = cmp.Or(err, json.Unmarshal(e.Data, &dropped)); err != nil {
-			return 0, fmt.Errorf("ask what the log has dropped: %w", err)
+		if err = cmp.Or(err, json.Unmarshal(e.Data, &drop)); err != nil {
+			return Drop{}, fmt.Errorf("ask what the log has dropped: %w", err)
 		}
+		drop.Event = e.Position
 	}
-	return dropped.To, nil
+	return drop, nil
 }
 
 // Supersede puts a rewritten file in the place of an old one, which it deletes.
