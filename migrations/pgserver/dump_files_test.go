@@ -43,3 +43,13 @@ func TestDumpFilesCutAnywhere(t *testing.T) {
 		}
 	}
 }
+
+func TestACrashOfPgRestoreBlamesTheDump(t *testing.T) {
+	t.Parallel()
+	s := &Server{bin: binaries{dir: t.TempDir()}}
+	require.NoError(t, os.Symlink("/bin/sh", s.bin.path("pg_restore")))
+	for signal, says := range map[string]string{"SEGV": "is damaged", "KILL": "to pg_restore: signal: killed"} {
+		_, err := s.runPgRestore(t.Context(), "dump", nil, "-c", "ulimit -c 0; kill -"+signal+" $$")
+		require.ErrorContains(t, err, says)
+	}
+}

@@ -13,6 +13,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"slices"
+	"syscall"
 
 	"github.com/jackc/pgx/v5"
 
@@ -186,10 +187,22 @@ func (s *Server) runPgRestore(ctx context.Context, dump string, input io.Reader,
 	switch {
 	case err == nil || ctx.Err() != nil:
 		return out, ctx.Err()
+	case hasCrashed(err): // pg_restore does that on some damaged tables of contents
+		fmt.Fprintf(&complaints, "pg_restore crashed (%v)", err)
 	case complaints.Len() == 0:
 		return nil, fmt.Errorf("pass the dump %s to pg_restore: %w", dump, err)
 	}
 	return nil, fmt.Errorf("nothing was restored: the dump %s is damaged, or PostgreSQL %s cannot load it: %s", dump, s.bin.version, bytes.TrimSpace(complaints.Bytes()))
+}
+
+// hasCrashed reports whether a program has ended by a fault of its own, as opposed to being killed.
+func hasCrashed(err error) bool {
+	exit, ok := errors.AsType[*exec.ExitError](err)
+	if !ok {
+		return false
+	}
+	status, ok := exit.Sys().(syscall.WaitStatus)
+	return ok && slices.Contains([]syscall.Signal{syscall.SIGSEGV, syscall.SIGBUS, syscall.SIGABRT}, status.Signal())
 }
 
 // checkRestore keeps a server from starting on an unfinished restore, and a restore from replacing any other cluster.
