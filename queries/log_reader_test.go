@@ -208,3 +208,42 @@ func TestEventsFilterAsJSON(t *testing.T) {
 	require.NoError(t, json.Unmarshal(text, &f))
 	require.Equal(t, queries.EventsFilter{Channel: "orders"}, f)
 }
+
+// A scan would need two pages for this log.
+func TestRareKindsAreFoundWithoutAScan_Long(t *testing.T) {
+	t.Parallel()
+	b := setup(t)
+	b.declare("q", commands.ChannelSpec{})
+	kinds := []eventstore.Kind{eventstore.MessageErased, eventstore.LogSealed, eventstore.LogArchived, eventstore.LogDropped}
+	want := map[eventstore.Kind][]eventstore.Position{}
+	for range 3 {
+		b.sql(`insert into leat.events (kind) select 'access.denied' from generate_series(1, 20000)`)
+		for _, kind := range kinds {
+			var p eventstore.Position
+			require.NoError(t, b.pool.QueryRow(t.Context(), `select leat_core.append($1::text::leat.event_kind, null, 'test', '{}', '{"to": 0}')`, string(kind)).Scan(&p))
+			want[kind] = append(want[kind], p)
+		}
+	}
+	for kind, all := range want {
+		read := func(f queries.EventsFilter) (found []eventstore.Position, next string) {
+			f.Kinds = []eventstore.Kind{kind}
+			f.Actor = "test"
+			page, next, err := b.Events(t.Context(), f)
+			require.NoError(t, err)
+			for _, e := range page {
+				found = append(found, e.Position)
+			}
+			return found, next
+		}
+		found, next := read(queries.EventsFilter{})
+		require.Equal(t, all, found, kind)
+		require.Empty(t, next, kind)
+		found, _ = read(queries.EventsFilter{From: all[0], To: all[1]})
+		require.Equal(t, all[:2], found, kind)
+		found, _ = read(queries.EventsFilter{From: all[0] + 1, To: all[2] - 1})
+		require.Equal(t, all[1:2], found, kind)
+		_, next = read(queries.EventsFilter{Limit: 1})
+		found, _ = read(queries.EventsFilter{Cursor: next})
+		require.Equal(t, all[1:], found, kind)
+	}
+}

@@ -210,16 +210,21 @@ func (r *LogReader) readNextChunk(ctx context.Context, visit func(*record.Event)
 	return err
 }
 
-// openWindow chooses the events that the next statements read. The window stays empty if the key index has ruled out all
+// openWindow chooses the events that the next statements read. The window stays empty if an index has ruled out all
 // events of a range.
 func (r *LogReader) openWindow(ctx context.Context) (err error) {
 	f := &r.filter
 	p := SearchRange{Range: Range{max(r.remaining.Low, r.logBegin), r.remaining.High}}
-	if s := (KeyIndexQuery{f.RoutingKey, f.DedupID, r.channels}); s.HasKeyOrDedupID() || (f.Channel != "" && !f.matchesOnlyBatchEvents()) {
-		// Fetch more index candidates each time, in case the other conditions reject most of them.
-		if p, err = r.currentServer.SearchKeyIndex(ctx, s, p.Range, f.Backwards, min(max(r.eventsLeft, r.indexCandidateCount), maxChunkEvents)); err != nil {
-			return err
-		}
+	// Fetch more index candidates each time, in case the other conditions reject most of them.
+	enough := min(max(r.eventsLeft, r.indexCandidateCount), maxChunkEvents)
+	switch s := (KeyIndexQuery{f.RoutingKey, f.DedupID, r.channels}); {
+	case s.HasKeyOrDedupID() || (f.Channel != "" && !f.matchesOnlyBatchEvents()):
+		p, err = r.currentServer.SearchKeyIndex(ctx, s, p.Range, f.Backwards, enough)
+	case f.hasIndexedKind():
+		p, err = r.currentServer.searchKindIndex(ctx, f.Kinds[0], p.Range, enough)
+	}
+	if err != nil {
+		return err
 	}
 	if p.Indexed {
 		r.indexCandidateCount += len(p.candidates)
