@@ -6,18 +6,29 @@ import (
 	"leat/eventstore"
 )
 
-const erasurePositionsSQL = `-- queries.erasurePositions
-select array(
-    select e.position from leat_core.rare_log(array[$1::text::leat.event_kind], $2::bigint - 1, $3) e
-    where e.position between $2 and $3
-    order by e.position
-    limit $4)`
+// fromFirstPartSQL ends a search with the first partitions that may have the kind, so that reading the results locks only those.
+const fromFirstPartSQL = `
+from (
+    select f.parts, coalesce(upper(f.parts[1]) - 1, $3::bigint) as last
+    from (select (leat_core.parts($2::bigint - 1, $3::bigint, array[$1::text::leat.event_kind]))[1:1] offset 0) f (parts)
+) p`
 
+const erasurePositionsSQL = `-- queries.erasurePositions
+select p.last, array(
+    select e.position from leat_core.rare_log('{message.erased}', $2::bigint - 1, p.last) e
+    order by e.position
+    limit $4)` + fromFirstPartSQL
+
+// notePositionsSQL is like leat_core.log_notes, but has an upper bound.
 const notePositionsSQL = `-- queries.notePositions
-select array(
-    select n.position from leat_core.log_notes($1::text::leat.event_kind, $2::bigint - 1, $4) n
-    where n.position <= $3
-    order by n.position)`
+select p.last, array(
+    select n.position
+    from leat_core.walk($q$
+        select e.position from leat_core.events_in($1, $2) e
+        where e.channel_id is null and e.message_ids is not null and e.kind = ($3)[1]::leat.event_kind
+        order by e.channel_id, e.position
+        limit ($3)[2]::bigint
+    $q$, p.parts, array[$1::text, $4::bigint::text]) n (position bigint))` + fromFirstPartSQL
 
 // positionsOfKindSQL finds the kinds of events that an archiver keeps asking for. They are so few among a busy log's events
 // that scanning for them would take longer than archiving.
@@ -40,10 +51,7 @@ func (db *Database) searchKindIndex(ctx context.Context, kind eventstore.Kind, a
 	if all.High-all.Low < minIndexedRange {
 		return SearchRange{Range: all}, nil
 	}
-	if p.Range, err = db.LimitPartitionSpan(ctx, all, false); err != nil {
-		return p, err
-	}
-	p.Indexed = true
-	err = db.Pool.QueryRow(ctx, positionsOfKindSQL[kind], string(kind), p.Low, p.High, enough).Scan(&p.candidates)
+	p = SearchRange{Range: all, Indexed: true}
+	err = db.Pool.QueryRow(ctx, positionsOfKindSQL[kind], string(kind), all.Low, all.High, enough).Scan(&p.High, &p.candidates)
 	return p, err
 }
