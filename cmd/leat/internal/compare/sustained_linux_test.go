@@ -82,7 +82,7 @@ func BenchmarkSustained(b *testing.B) {
 	require.True(b, *sustainedBaseline == 0 || *sustainedBaseline >= 2*sampleInterval, "BASELINE is too short")
 	require.True(b, *sustainedRate >= 0 && *sustainedErase >= 0, "RATE and ERASE must not be negative")
 	if *comparePage != "" {
-		require.True(b, *sustainedRate == 0 && *sustainedErase == 0, "the page gets a run without RATE and ERASE")
+		require.True(b, *sustainedBatch == 1 && *sustainedRate == 0 && *sustainedErase == 0, "the page gets a run without BATCH, RATE and ERASE")
 		require.True(b, *sustainedTime >= 20*time.Minute && *sustainedPayload == 256 && *sustainedRetention == 30*time.Second,
 			"the page gets 20 minutes or more, with the default PAYLOAD and RETENTION")
 		pageWithSustained(b, *comparePage, *sustainedBatch, "") // fails now, and not after the run, if the page lacks a marker
@@ -113,8 +113,6 @@ func BenchmarkSustained(b *testing.B) {
 	fmt.Print("\n", run.summary())
 	if *comparePage != "" {
 		require.NoError(b, os.WriteFile(*comparePage, []byte(pageWithSustained(b, *comparePage, load.BatchSize, run.summary())), 0o644))
-	}
-	if *comparePage != "" && load.BatchSize == 1 {
 		require.NoError(b, os.WriteFile(filepath.Join(filepath.Dir(*comparePage), "sustained.svg"), []byte(run.chart()), 0o644))
 	}
 }
