@@ -37,7 +37,7 @@ func statsCommand(c *cli) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		err = c.show(list, func(t *table) {
+		return c.show(list, func(t *table) {
 			t.startList("statistics", "CHANNEL", "FROM", "PUBLISHED", "COPIED", "DELIVERED", "ACKED", "FAILED", "RETRIED", "EXPIRED", "DEAD-LETTERED", "WAITING", "DEAD",
 				"FIRST DELIVERY P50", "P99", "ACK P50", "P99")
 			for _, s := range list.Statistics {
@@ -47,20 +47,19 @@ func statsCommand(c *cli) *cobra.Command {
 					percentileText(s.FirstDelivery, s.FirstDelivery.P50), percentileText(s.FirstDelivery, s.FirstDelivery.P99),
 					percentileText(s.Ack, s.Ack.P50), percentileText(s.Ack, s.Ack.P99))
 			}
+			if f.To.IsZero() {
+				c.addRetryingNote(t, f.Channel)
+			}
 		})
-		if err == nil && !c.machineReadable && f.To.IsZero() {
-			c.reportRetrying(f.Channel)
-		}
-		return err
 	})
 	return cmd
 }
 
-// reportRetrying says how many messages wait for a retry, in one channel or in all. The statistics include them in WAITING.
-func (c *call) reportRetrying(channel string) {
+// addRetryingNote says how many messages wait for a retry, in one channel or in all. The statistics include them in WAITING.
+func (c *call) addRetryingNote(t *table, channel string) {
 	// An error only costs the note: a deleted channel, for example, has statistics but no counts.
 	if counts, err := c.currentCounts(channel); err == nil && counts != nil && counts.Retrying > 0 {
-		fmt.Fprintf(c.errOut, "leat: retrying now: %s\n", pluralize(counts.Retrying, "message"))
+		t.row("retrying now: " + pluralize(counts.Retrying, "message"))
 	}
 }
 
