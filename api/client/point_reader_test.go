@@ -91,9 +91,15 @@ func TestErrorNamesTheFailedOffset(t *testing.T) {
 }
 
 // unpropagated is a context whose cancellation has yet to reach the contexts that are derived from it.
-type unpropagated struct{ context.Context }
+type unpropagated struct {
+	done <-chan struct{}
+	err  func() error
+}
 
-func (unpropagated) Value(any) any                { return nil } // hides the inner context, which would cancel them
+func (c unpropagated) Done() <-chan struct{}      { return c.done }
+func (c unpropagated) Err() error                 { return c.err() }
+func (unpropagated) Deadline() (time.Time, bool)  { return time.Time{}, false }
+func (unpropagated) Value(any) any                { return nil }
 func (unpropagated) AfterFunc(func()) func() bool { return func() bool { return true } }
 
 func TestShutdownCountsNoAttempt(t *testing.T) {
@@ -102,7 +108,7 @@ func TestShutdownCountsNoAttempt(t *testing.T) {
 	ctx, shutDown := context.WithCancel(t.Context())
 	defer shutDown()
 	interrupted := errors.New("interrupted")
-	err := g.Subscribe(unpropagated{ctx}, "s", client.SubscribeConfig{Point: "g", ReportFailures: true}, func(context.Context, client.Message) error {
+	err := g.Subscribe(unpropagated{ctx.Done(), ctx.Err}, "s", client.SubscribeConfig{Point: "g", ReportFailures: true}, func(context.Context, client.Message) error {
 		shutDown()
 		return interrupted
 	})
