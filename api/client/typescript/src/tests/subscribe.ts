@@ -227,7 +227,7 @@ test('a failed batch is retried whole, even if its handler has emptied the array
     },
     { from: 'earliest', point: 'p', reportFailures: true, signal: stop.signal },
   )
-  await until(async () => (await next('emptied', 'p')) === 5)
+  await until(async () => handled.length > 0 && (await next('emptied', 'p')) === 5)
   stop.abort()
   await reading
   assert.deepEqual(handled, numbers(0, 5))
