@@ -3,6 +3,7 @@ package cli
 import (
 	"context"
 	"io"
+	"iter"
 	"os"
 	"path/filepath"
 	"strings"
@@ -11,6 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"leat/api"
 	"leat/api/client"
 	"leat/cmd/leat/internal/brokerlog"
 	"leat/cmd/leat/internal/clitest"
@@ -117,4 +119,50 @@ func TestEraseByReceipts_Long(t *testing.T) {
 	clitest.WriteFile(t, manifest, strings.ReplaceAll(clitest.ReadFile(t, manifest), `"receipt"`, `"other"`))
 	a.Leat("archive", "--to", dir)
 	require.Contains(t, a.verify(exitDifferent, "", "--archive", dir), "was changed")
+}
+
+// unawareOfDrops is the log as the archiver of 1.8.0 saw it when retention overtook an erasure.
+type unawareOfDrops struct{ brokerlog.Log }
+
+func (s unawareOfDrops) Events(ctx context.Context, kind eventstore.Kind, from eventstore.Position) iter.Seq2[api.Event, error] {
+	if kind == eventstore.LogDropped {
+		return func(func(api.Event, error) bool) {}
+	}
+	return s.Log.Events(ctx, kind, from)
+}
+
+// This follows the repair that the upgrade notes describe.
+func TestEraseRemovesTheKeyOfAnErasedMessage_Long(t *testing.T) {
+	t.Parallel()
+	for name, closed := range map[string]bool{"continued archive": false, "closed archive": true} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			a := newAudited(t, "")
+			dir := filepath.Join(a.dir, "archive")
+			a.closePartition()
+			a.Leat("archive", "--to", dir)
+			a.dropClosed()
+			a.Leat("erase", "--id", a.eve, "--yes")
+			broker, err := client.New(a.URL, client.Options{})
+			require.NoError(t, err)
+			_, _, err = archive.Write(t.Context(), unawareOfDrops{brokerlog.Log{Broker: broker}}, dir, "", func(_, _ eventstore.Position) {})
+			require.NoError(t, err)
+			if closed {
+				a.closePartition()
+				a.Leat("archive", "--to", t.TempDir())
+				a.dropClosed()
+			}
+			isClosed, err := archive.CheckErasable(t.Context(), brokerlog.Log{Broker: broker}, dir)
+			require.NoError(t, err)
+			require.Equal(t, closed, isClosed)
+			require.NotContains(t, a.Leat("log", "--archive", dir), "DE03")
+			require.Contains(t, a.Leat("log", "--archive", dir, "--key", "eve@example.org"), "eve@example.org")
+
+			a.Leat("erase", "--id", a.eve, "--archive", dir, "--yes")
+			events := a.Leat("log", "--archive", dir)
+			require.NotContains(t, events, "eve@example.org")
+			require.Contains(t, events, "bob@example.org")
+			a.verify(exitOK, "", "--archive", dir)
+		})
+	}
 }

@@ -107,7 +107,8 @@ func (w *Session) Plan(ctx context.Context, log ErasingLog, selection Selection,
 
 // ApplyClosed applies a plan to a closed archive, and erases its leftovers in the log.
 func (w *Session) ApplyClosed(ctx context.Context, log ErasingLog, plan *ErasurePlan, reason string) (left Leftovers, err error) {
-	left, err = w.EraseClosed(ctx, log, Targets(plan), &plan.selection)
+	ids := slices.Concat(Targets(plan), plan.selected) // a message without its payload may still have its routing key
+	left, err = w.EraseClosed(ctx, log, ids, &plan.selection)
 	if err != nil && !layout.IsDamage(err) { // despite damage, the intact files have lost the keys, so a later run could not find them
 		return left, err
 	}
