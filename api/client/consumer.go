@@ -365,6 +365,7 @@ func (k *consumer) enqueueDeliveries(deliveries []api.Delivery, session int, lea
 	defer k.mu.Unlock()
 	setMessageLogIDs(deliveries, k.logID)
 	now := time.Now()
+	accepted := make([]keyedItem[*heldMessage], 0, len(deliveries))
 	for i := range deliveries {
 		h := &heldMessage{delivery: deliveries[i], session: session, receivedAt: now, leaseRenewedAt: now}
 		left := lease
@@ -389,8 +390,9 @@ func (k *consumer) enqueueDeliveries(deliveries []api.Delivery, session int, lea
 			continue
 		}
 		h.awaitingHandler = true
-		k.dispatchQueue.push(h.delivery.RoutingKey, k.fifo, h)
+		accepted = append(accepted, keyedItem[*heldMessage]{item: h, key: h.delivery.RoutingKey, hasKey: k.fifo})
 	}
+	k.dispatchQueue.pushAll(accepted)
 }
 
 func deliveryIDOf(h *heldMessage) string {

@@ -33,17 +33,24 @@ func newKeyedQueue[T any]() *keyedQueue[T] {
 
 // push adds an item. Items without a key do not wait for each other.
 func (l *keyedQueue[T]) push(key string, keyed bool, item T) {
+	l.pushAll([]keyedItem[T]{{item, key, keyed}})
+}
+
+// pushAll adds items in one step, so that a waiting worker can take them as one batch.
+func (l *keyedQueue[T]) pushAll(items []keyedItem[T]) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if keyed {
-		if behind, busy := l.waitingByKey[key]; busy {
-			l.waitingByKey[key] = append(behind, item)
-			return
+	for _, next := range items {
+		if next.hasKey {
+			if behind, busy := l.waitingByKey[next.key]; busy {
+				l.waitingByKey[next.key] = append(behind, next.item)
+				continue
+			}
+			l.waitingByKey[next.key] = nil
 		}
-		l.waitingByKey[key] = nil
+		l.ready = append(l.ready, next)
+		l.itemAdded.Signal()
 	}
-	l.ready = append(l.ready, keyedItem[T]{item, key, keyed})
-	l.itemAdded.Signal()
 }
 
 // takeBatch waits for items, and returns at most the given number. Items of one key are in order.
