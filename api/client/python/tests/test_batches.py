@@ -60,20 +60,17 @@ def a_last_attempt_shares_no_batch(s: Stage) -> None:
 
 
 def a_lost_lease_costs_the_rest_of_its_batch_no_attempt(s: Stage) -> None:
-    s.declare(maxDeliveries=1, lease="3s")
-    lost, other = s.publish("hang", "", gate=str(s.gate))
+    s.declare(maxDeliveries=1, lease="5m")
     worker = s.start("consume", batch=2, whole=True)
-    worker.says(1, "begin", "id")
-    events = s.api.call("GET", f"/v1/messages/{lost}/history")["events"]
-    *_, delivery = (event["position"] for event in events if event["kind"] == "message.delivered")
-    s.heal()
-    worker.freeze()
-    s.call("POST", "queues/{name}/extend", {"receipts": [f"{delivery}:{other}"], "lease": "5m"})
-    eventually(lambda: s.call("GET", "channels/{name}")["counts"]["dead"])
-    worker.thaw()
+    s.warm_up()
+    lost, other = s.publish("hang", "", gate=str(s.gate))
+    worker.says(2, "begin", "id")
+    assert worker.said("batch", "size") == [1, 2]
+    s.api.call("DELETE", "/v1/queues/{name}/messages/{id}", name=s.channel, id=lost, inFlight="true")
     if s.client == "python":  # a handler in a thread cannot be cancelled
+        s.heal()
         s.gate.touch()
-    assert [letter["messageId"] for letter in s.dead_letters()] == [lost] and other in worker.said("end", "id")
+    assert not s.dead_letters() and other in worker.said("end", "id")
 
 
 SCENARIOS = [

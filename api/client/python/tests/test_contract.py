@@ -149,6 +149,12 @@ class Stage:
         counts = self.call("GET", "channels/{name}")["counts"]
         return not counts["ready"] + counts["inFlight"] + counts["delayed"]
 
+    def warm_up(self) -> int:
+        """Has the worker ack one message. From then on, the broker knows that it can send that worker revocations."""
+        [first] = self.publish("")
+        eventually(self.drained)
+        return first
+
     def dead_letters(self) -> list[dict[str, Any]]:
         """Returns the dead letters when the queue has no other messages."""
         eventually(self.drained)
@@ -297,10 +303,11 @@ def a_stopping_worker_releases_what_it_has_not_started(s: Stage) -> None:
     old.says(1, "begin", "id")
     eventually(lambda: s.call("GET", "channels/{name}")["counts"]["inFlight"] == 4)
     old.process.terminate()
-    new = s.start("consume")
-    assert new.says(3, "begin", "id") == prefetched and new.said("begin", "attempt") == [1, 1, 1]
+    eventually(lambda: s.call("GET", "channels/{name}")["counts"]["ready"] == 3)
     s.gate.touch()
     assert old.process.wait(60) == 0 and old.said("end", "id") == [running]
+    new = s.start("consume")
+    assert new.says(3, "begin", "id") == prefetched and new.said("begin", "attempt") == [1, 1, 1]
 
 
 def a_stopping_worker_takes_nothing_for_its_free_handlers(s: Stage) -> None:
@@ -461,16 +468,17 @@ def a_timeout_cancels_the_handler(s: Stage) -> None:
 
 def an_operator_cancels_a_running_job(s: Stage) -> None:
     s.declare(mode="fifo", lease="5m", maxDeliveries=1)
-    stuck, behind = s.publish("hang", "", gate=str(s.gate))
     worker = s.start("consume")
-    worker.says(1, "begin", "id")
+    first = s.warm_up()
+    stuck, behind = s.publish("hang", "", gate=str(s.gate))
+    worker.says(2, "begin", "id")
     s.api.call("DELETE", "/v1/queues/{name}/messages/{id}", name=s.channel, id=stuck, inFlight="true")
     if s.client == "python":  # a handler in a thread cannot be cancelled
         s.heal()
         s.gate.touch()
     else:
         assert worker.says(1, "cancelled", "id") == [stuck]
-    assert worker.says(2, "begin", "id") == [stuck, behind]
+    assert worker.says(3, "begin", "id") == [first, stuck, behind]
     assert not s.dead_letters()
 
 

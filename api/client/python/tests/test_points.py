@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import json
 import re
 import signal
 import time
 from collections.abc import Callable
 from pathlib import Path
-from threading import Barrier
+from threading import Barrier, Event
 
 import psycopg
 import pytest
@@ -66,9 +67,21 @@ def a_pause_holds_back_a_retry(s: Stage) -> None:
     s.call("PUT", POINT, {"from": "earliest"})
     s.call("PATCH", POINT, {"maxAttempts": 100, "retry": {"strategy": "fixed", "baseDelay": "3s", "jitter": 0}})
     _, later = s.publish("throw", "")
-    reader = s.start("subscribe", report=True)
+    paused = Event()
+
+    def respond_after_the_pause(request: bytes) -> bytes | None:
+        if b"/points/p/fail" not in request:
+            return None
+        outcome = s.call("POST", POINT + "/fail", json.loads(request.partition(b"\r\n\r\n")[2]))
+        paused.wait(60)
+        return response(200, json.dumps(outcome).encode(), "Content-Type: application/json")
+
+    network = s.network()
+    network.respond = respond_after_the_pause
+    reader = s.start("subscribe", report=True, url=network.url)
     eventually(lambda: s.point().get("retrying"))
     s.pause(reader)
+    paused.set()
     attempts = reader.said("begin", "id")
     time.sleep(3.5)  # longer than the backoff
     assert reader.said("begin", "id") == attempts and not reader.ended()
