@@ -95,7 +95,8 @@ func TestCloseCircuitsInPages(t *testing.T) {
 // An open publish keeps only its own circuit from closing.
 func TestCloseCircuitsPassesABusyKey_Long(t *testing.T) {
 	t.Parallel()
-	b := orders(t, `{}`)
+	b := setupOwn(t) // a borrowed database has a lock timeout of a minute
+	b.declare("f", commands.FIFO, commands.PolicyPatch{})
 	exec(t, b.pool, `select leat.open_circuit('f', 'a'), leat.open_circuit('f', 'b')`)
 	tx, err := b.pool.Begin(ctx)
 	require.NoError(t, err)
