@@ -87,11 +87,11 @@ func TestUndoneWorkIsReported_System(t *testing.T) {
 		dbtest.Missing(t, "there is no Prometheus: make tools installs it")
 	}
 	broker := clitest.Serve(t, "--data", clitest.DataFolder(t))
-	prometheus := scrape(t, strings.TrimPrefix(broker.URL, "http://"))
 	broker.Leat("channel", "declare", "history", "--kind", "stream")
 	broker.Leat("channel", "declare", "sink")
 	broker.Leat("pause", "sink") // so that it needs no consumer
 	want := runWorkloads(t, broker, slices.Concat(healthyWorkloads, troubledWorkloads))
+	prometheus := scrape(t, strings.TrimPrefix(broker.URL, "http://")) // only now, because the broker caches its gauges
 	requireAlerts(t, broker, prometheus, want)
 
 	doctor := broker.Exits(1, "", "doctor").Out

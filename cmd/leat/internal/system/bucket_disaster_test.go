@@ -82,7 +82,8 @@ func bucketDisaster(t *testing.T, p prefix) {
 	broker.Leat("channel", "declare", "orders")
 	publish("erased-old-succeeds", "erased-old-fails", "erased-old-killed", "acked")
 	broker.Leat("consume", "orders", "--count", "4")
-	clitest.InDatabase(t, database, `select leat_core.make_partitions(1000), leat_core.end_partition('0')`)
+	clitest.InDatabase(t, database, `select pg_advisory_xact_lock(leat_core.lock_class('partitions'), 1); -- the broker may be holding it
+		select leat_core.make_partitions(1000), leat_core.end_partition('0')`)
 	publish("waiting")
 	catchUp()
 	dropExpired(t, pool)
