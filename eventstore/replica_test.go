@@ -215,9 +215,9 @@ func TestReplica_System(t *testing.T) {
 	slices.Sort(asked.names)
 	require.Equal(t, []string{
 		"eventstore.durablePosition", "eventstore.localSyncCommit", "eventstore.writeReplayMarker", "queries.canReconstructQueues", "queries.channelAt",
-		"queries.checkSettingsKnown", "queries.logBegin", "queries.logBounds", "queries.logHeadAndTime", "queries.logStart",
+		"queries.checkSettingsKnown", "queries.deadKinds", "queries.logBegin", "queries.logBounds", "queries.logHeadAndTime", "queries.logStart",
 		"queries.overlappingLogGap", "queries.timeOfPosition",
-	}, asked.names, "the primary says only how far the log is, and what it still has")
+	}, asked.names, "the primary says only how far the log is, what it still has, and the kind of a dead letter")
 
 	// A lagging replica never returns a stale result.
 	var positions []eventstore.Position
