@@ -15,8 +15,13 @@ import (
 //
 // Methods:
 //
+//	// GoString returns the ID, so that debug formatting does not reveal the secret.
 //	GoString() string
+//
+//	// Reveal returns the secret's value, for the one response that shows it.
 //	Reveal() string
+//
+//	// String returns the ID, so that the secret is never logged by accident.
 //	String() string
 type Secret = access.Secret
 

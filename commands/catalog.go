@@ -26,27 +26,77 @@ import (
 //
 // Methods:
 //
+//	// AlterChannel implements commands.Broker.AlterChannel.
 //	AlterChannel(ctx context.Context, actor, name string, patch policy.Patch) (c Channel, err error)
+//
+//	// AlterLink implements commands.Broker.AlterLink.
 //	AlterLink(ctx context.Context, actor string, id eventstore.LinkID, patch LinkPatch) (l Link, err error)
+//
+//	// AlterUser changes a user. A new password ends the sessions and tickets of the user.
 //	AlterUser(ctx context.Context, actor, name string, patch UserPatch) error
+//
+//	// Change makes the changes in order, in one durable transaction, and returns a result for each. If
+//	// one is refused or its precondition fails, none is made.
 //	Change(ctx context.Context, actor string, changes ...Change) ([]Changed, error)
+//
+//	// CreateToken makes a token for a user. It returns when the token was made, and when it expires.
 //	CreateToken(ctx context.Context, actor string, spec TokenSpec) (created time.Time, expires *time.Time, err error)
+//
+//	// CreateUser creates a user, and returns the creation time. The first user must be an administrator who can log in.
 //	CreateUser(ctx context.Context, actor string, spec UserSpec) (created time.Time, err error)
+//
+//	// DeclareChannel implements commands.Broker.DeclareChannel.
 //	DeclareChannel(ctx context.Context, actor string, spec ChannelSpec) (c Channel, created bool, err error)
+//
+//	// DeclareLink implements commands.Broker.DeclareLink.
 //	DeclareLink(ctx context.Context, actor string, spec LinkSpec) (l Link, created bool, err error)
+//
+//	// DeclareMirror creates or updates a mirror. An existing mirror keeps its offset, unless its source changes.
 //	DeclareMirror(ctx context.Context, actor string, spec MirrorSpec) (created bool, err error)
+//
+//	// DeclareRelay creates a relay, and is idempotent. If the relay exists with other settings, the error is
+//	// relay_conflict. It waits for transactions that write to the table, and returns busy if they take too long.
 //	DeclareRelay(ctx context.Context, actor string, spec RelaySpec) (created bool, err error)
+//
+//	// DeclareSchedule makes a schedule, or gives an existing one these settings. The messages have the user that declared
+//	// it as their actor.
 //	DeclareSchedule(ctx context.Context, actor string, spec ScheduleSpec) (created bool, err error)
+//
+//	// DeleteChannel implements commands.Broker.DeleteChannel.
 //	DeleteChannel(ctx context.Context, actor, name string, force bool) error
+//
+//	// DeleteLink implements commands.Broker.DeleteLink.
 //	DeleteLink(ctx context.Context, actor string, id eventstore.LinkID) error
+//
+//	// DeleteMirror stops a mirror for good. What it has copied stays at the target.
 //	DeleteMirror(ctx context.Context, actor, name string) error
+//
+//	// DeleteRelay deletes a relay and its position. The table and the channel stay as they are.
 //	DeleteRelay(ctx context.Context, actor, name string) error
+//
+//	// DeleteSchedule deletes a schedule. Its messages stay.
 //	DeleteSchedule(ctx context.Context, actor, name string) error
+//
+//	// DeleteUser deletes a user with its permissions, tokens and sessions.
 //	DeleteUser(ctx context.Context, actor, name string) error
+//
+//	// NoteConfiguration records that a configuration was applied. data holds the configuration and the state needed to diff
+//	// later ones against it.
 //	NoteConfiguration(ctx context.Context, actor string, data []byte) (at eventstore.Position, err error)
+//
+//	// RelayWarning returns a warning if a relay that has just been created may publish rows that Watermill's SQL subscribers
+//	// have already handled, and otherwise "".
 //	RelayWarning(ctx context.Context, spec RelaySpec) (warning string, err error)
+//
+//	// RevokeToken revokes a token, and ends its sessions. It is idempotent.
 //	RevokeToken(ctx context.Context, actor, id string) error
+//
+//	// SkipMirror makes a mirror skip its next message, which must have this offset. Use it to resume a mirror that has
+//	// stopped at a message that the target rejects.
 //	SkipMirror(ctx context.Context, actor, name string, offset int64) error
+//
+//	// SkipRelay skips the next row, which must have this offset. Use it to resume a relay that has stopped at a row that
+//	// the channel rejects. A relay that deletes rows deletes this row too.
 //	SkipRelay(ctx context.Context, actor, name string, offset int64) error
 type Declarations = catalog.Declarations
 

@@ -98,32 +98,109 @@ type ConsumeRequest = deliver.ConsumeRequest
 //
 // Methods:
 //
+//	// Ack is Broker.Ack for the consumer's queue. Once it returns a result, the receipts are no longer outstanding, even
+//	// those that failed.
 //	Ack(ctx context.Context, receipts []string) (SettleResult, error)
+//
+//	// AckReceipts is Ack for receipts of this consumer's deliveries.
 //	AckReceipts(ctx context.Context, receipts []eventstore.Receipt) error
+//
+//	// Close releases the outstanding deliveries, at once and without counting an attempt. Do
+//	// not begin a settlement after it. Close may be called again.
 //	Close()
+//
+//	// Extend extends the leases of deliveries from the consumer's queue. If lease is 0, it uses the consumer's lease
+//	// duration. Receipts that could not be extended free their prefetch slots.
 //	Extend(ctx context.Context, receipts []string, lease time.Duration) (SettleResult, time.Time, error)
-//	ExtendPrefetched( ctx context.Context, receipts []string, lease time.Duration, running func(eventstore.Receipt) time.Duration, ) (SettleResult, time.Time, error)
+//
+//	// ExtendPrefetched extends leases for a consumer that buffers messages before passing them to a handler. Time in the
+//	// buffer does not count towards the processing timeout. The callback returns how long a message's handler has been
+//	// running, or 0 if it has not started.
+//	ExtendPrefetched(
+//		ctx context.Context, receipts []string, lease time.Duration, running func(eventstore.Receipt) time.Duration,
+//	) (SettleResult, time.Time, error)
+//
+//	// FIFO reports whether the queue keeps the order of each routing key.
 //	FIFO() bool
+//
+//	// Free releases a delivery's slot in the prefetch window before it is settled.
 //	Free(receipt eventstore.Receipt)
+//
+//	// Heard notes a sign of life from the client.
 //	Heard()
+//
+//	// Hold extends the lease of each unsettled delivery that has less than half of the consumer's lease duration left.
+//	// Calling it frequently keeps messages leased until the client settles them, or until the processing timeout.
 //	Hold(ctx context.Context) error
+//
+//	// Independent reports whether a message in flight has no effect on the others of its queue, so that its ack is not urgent.
 //	Independent() bool
+//
+//	// Lease returns how long a delivery belongs to the consumer. If the request had no lease,
+//	// this is the lease that the queue had when the consumer began. It is never longer than ProcessingTimeout.
 //	Lease() time.Duration
+//
+//	// LeaseOutdated reports whether a new consumer would get a shorter lease, because the queue's policy has changed.
 //	LeaseOutdated() bool
+//
+//	// MaxDeliveries returns the queue's limit on delivery attempts. It reflects a policy change within about a second.
 //	MaxDeliveries() int
+//
+//	// Nack is Broker.Nack for the consumer's queue. Once it returns a result, all its receipts free their prefetch slots,
+//	// even failed ones.
 //	Nack(ctx context.Context, req NackRequest) (SettleResult, error)
+//
+//	// NackAll is like a Nack for each request, in order, but the nacks share a commit. It returns a result and an error for each.
 //	NackAll(ctx context.Context, requests []NackRequest) ([]SettleResult, []error)
+//
+//	// Next waits until the prefetch window has room and messages arrive. After the idle timeout, it returns no messages and
+//	// no error.
+//	//
+//	// The errors views_rebuilding, database_unavailable and busy are temporary: Next reports each once, and the caller
+//	// should call it again. After any other error, or when ctx has ended, the caller must close the consumer.
 //	Next(ctx context.Context, idle time.Duration) ([]Delivery, error)
+//
+//	// OnRevoke sets a function that Next calls when it learns of lost deliveries. Call it before Next.
 //	OnRevoke(revoked func(Revocation))
+//
+//	// OnSilence enables detection of unresponsive clients: whenever one of the consumer's leases expires, deliveries are
+//	// suspended until Heard reports a sign of life. Next invokes the given callback at the start of each suspension. Call
+//	// OnSilence before Next.
 //	OnSilence(ask func())
+//
+//	// OnTimeoutChange sets a callback that runs in its own goroutine when ProcessingTimeout changes. Existing leases keep
+//	// the old timeout until they are extended, so a caller that extends them with Hold must call Hold again after a change.
 //	OnTimeoutChange(changed func())
+//
+//	// Outstanding returns the deliveries that the consumer has not settled.
 //	Outstanding() []eventstore.Receipt
+//
+//	// Pause stops or resumes deliveries to the consumer. A delivery query that is already running may still deliver
+//	// messages.
 //	Pause(paused bool)
+//
+//	// ProcessingTimeout returns the queue's processing timeout, or 0. It reflects a policy change within about a second.
 //	ProcessingTimeout() time.Duration
+//
+//	// Release is Broker.Release for the consumer's queue. Once it returns a result, all its receipts free their prefetch
+//	// slots, even failed ones.
 //	Release(ctx context.Context, receipts []string) (SettleResult, error)
+//
+//	// SetPrefetch changes how many deliveries may be outstanding. Call it between two calls of Next.
 //	SetPrefetch(n int)
+//
+//	// Snooze is Broker.Snooze for the consumer's queue. Once it returns a result, all its receipts free their prefetch
+//	// slots, even failed ones.
 //	Snooze(ctx context.Context, receipts []string, delay time.Duration) (SettleResult, error)
+//
+//	// Started notes that handlers have begun these deliveries. From its first call on, even with no receipts, the other
+//	// deliveries count as prefetched, which has two effects:
+//	//
+//	//   - While 16 MiB of them wait, the consumer gets no more.
+//	//   - If their lease runs out, they are released, so that a stalled client costs them no attempt.
 //	Started(receipts []eventstore.Receipt)
+//
+//	// Stop ends deliveries to the consumer, which can still settle the outstanding ones. Call it after Next has returned.
 //	Stop()
 type Consumer = deliver.Consumer
 

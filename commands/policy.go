@@ -51,7 +51,10 @@ const (
 //
 // Methods:
 //
+//	// Patch returns a patch that sets each field of a queue to its value in the policy.
 //	Patch() (patch Patch)
+//
+//	// Spec returns the JSON form of the policy, with the fields that a channel of this kind and mode has.
 //	Spec(kind, mode string) *spec.Policy
 type Policy = policy.Policy
 

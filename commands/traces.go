@@ -15,7 +15,10 @@ import (
 //
 // Methods:
 //
+//	// Receive makes a span for messages that a consumer got. began is when it asked for them.
 //	Receive(ctx context.Context, channel string, began time.Time, messages []Received)
+//
+//	// Settle records a span for a settlement that started at began. operation is ack, nack, release or commit.
 //	Settle(ctx context.Context, operation, channel string, began time.Time, receipts []eventstore.Receipt, err error)
 type Traces = telemetry.Traces
 

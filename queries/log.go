@@ -144,9 +144,21 @@ type EventsFilter = history.EventsFilter
 //
 // Methods:
 //
+//	// Complete reports whether no more events can match, even if the log grows.
 //	Complete() bool
+//
+//	// Done reports whether everything was read, up to the end of the log when ReadLog was called,
+//	// or up to the limit.
 //	Done() bool
+//
+//	// Extend moves the end of the reader's range to a newer settled position, up to which no transaction can still add
+//	// events.
 //	Extend(ctx context.Context, settled eventstore.Position) error
+//
+//	// Next reads the next events, and calls visit for each. An event is valid until visit
+//	// returns. There may be no event, because each call reads only a bounded part of the log.
 //	Next(ctx context.Context, visit func(*record.Event)) error
+//
+//	// Settled returns the upper bound of the reader's range of log positions, which Extend can raise.
 //	Settled() eventstore.Position
 type LogReader = history.LogReader

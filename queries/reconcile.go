@@ -82,5 +82,6 @@ type ReconciledApart = reconcile.ReconciledApart
 //
 // Methods:
 //
+//	// Add counts the effects of more messages, as far as they existed at the first call. It sorts ids.
 //	Add(ctx context.Context, ids []eventstore.MessageID) (err error)
 type EffectCounts = reconcile.EffectCounts

@@ -17,6 +17,14 @@ import (
 // Origins are the origins of pages that may connect.
 //
 // Deprecated: Use httpapi.Origins.
+//
+// Methods:
+//
+//	// Allow reports whether the request comes from a non-browser client, a same-origin page or an allowed origin.
+//	Allow(r *http.Request) bool
+//
+//	// Match reports whether a pattern allows the origin.
+//	Match(origin string) bool
 type Origins = origin.Origins
 
 // ParseOrigins parses origin patterns.

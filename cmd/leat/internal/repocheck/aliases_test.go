@@ -17,38 +17,75 @@ import (
 )
 
 // aliasDeclaration matches a type alias, with the list of members that ends its comment.
-var aliasDeclaration = regexp.MustCompile(`(?m)^(?://\n// (?:Fields|Methods):\n//\n(?://\t.*\n)+)*(type \w+ = (\w+)\.(\w+))$`)
+var aliasDeclaration = regexp.MustCompile(`(?m)^(?://\n// (?:Fields|Methods):\n(?://\n|//\t.*\n)+)*(type \w+ = (\w+)\.(\w+))$`)
 
-// go doc does not follow an alias, so the comment of each alias of an internal type in commands and queries lists the
-// type's fields and methods. To rewrite the lists: go test ./cmd/leat/internal/repocheck -run TestAliases -update.
+// aliasGroup matches a group of type declarations.
+var aliasGroup = regexp.MustCompile(`(?ms)^type \(\n.*?^\)$`)
+
+// go doc does not follow an alias, and users cannot import an internal package. So in each public package, the comment
+// of an alias of an internal type lists the type's fields and methods, with their comments.
+// To rewrite the lists: go test ./cmd/leat/internal/repocheck -run TestAliases -update.
 func TestAliasesListTheirMembers(t *testing.T) {
 	t.Parallel()
-	checkAliases(t, "../../../../commands")
-	checkAliases(t, "../../../../queries")
-}
-
-func checkAliases(t *testing.T, folder string) {
-	t.Helper()
 	listed := 0
-	for _, path := range sourcesIn(t, folder) {
-		text, err := os.ReadFile(path)
-		require.NoError(t, err)
-		fresh := aliasDeclaration.ReplaceAllStringFunc(string(text), func(alias string) string {
-			parts := aliasDeclaration.FindStringSubmatch(alias)
-			files := sourcesIn(t, filepath.Join(folder, "internal", parts[2]))
-			if len(files) == 0 {
-				return alias // a type of a public package
-			}
-			listed++
-			return membersComment(t, files, parts[3]) + parts[1]
-		})
-		if *update && fresh != string(text) {
-			require.NoError(t, os.WriteFile(path, []byte(fresh), 0o600))
+	for _, p := range listPackages(t) {
+		if strings.Contains(p.ImportPath, "/internal/") {
 			continue
 		}
-		require.Equal(t, fresh, string(text), "%s is outdated: go test ./cmd/leat/internal/repocheck -run TestAliases -update", path)
+		folder := filepath.Join("../../../..", strings.TrimPrefix(p.ImportPath, p.Module.Path))
+		for _, path := range sourcesIn(t, folder) {
+			listed += checkAliases(t, path, p.Module.Path)
+		}
 	}
 	require.NotZero(t, listed)
+}
+
+// checkAliases checks or updates one file, and returns the number of its aliases of internal types.
+func checkAliases(t *testing.T, path, module string) (listed int) {
+	t.Helper()
+	text, err := os.ReadFile(path)
+	require.NoError(t, err)
+	internal := internalImports(t, path, module)
+	for _, group := range aliasGroup.FindAllString(string(text), -1) {
+		for name := range internal {
+			require.NotContains(t, group, "= "+name+".", "%s: declare each alias of an internal type alone, so that it can list its members", path)
+		}
+	}
+	fresh := aliasDeclaration.ReplaceAllStringFunc(string(text), func(alias string) string {
+		parts := aliasDeclaration.FindStringSubmatch(alias)
+		folder, ok := internal[parts[2]]
+		if !ok {
+			return alias // a type of a public package, which has its own documentation
+		}
+		listed++
+		return membersComment(t, sourcesIn(t, folder), parts[3]) + parts[1]
+	})
+	if *update && fresh != string(text) {
+		require.NoError(t, os.WriteFile(path, []byte(fresh), 0o600))
+		return listed
+	}
+	require.Equal(t, fresh, string(text), "%s is outdated: go test ./cmd/leat/internal/repocheck -run TestAliases -update", path)
+	return listed
+}
+
+// internalImports returns the folders of the internal packages that a file imports, by their names in that file.
+func internalImports(t *testing.T, path, module string) map[string]string {
+	t.Helper()
+	file, err := parser.ParseFile(token.NewFileSet(), path, nil, parser.ImportsOnly)
+	require.NoError(t, err)
+	folders := map[string]string{}
+	for _, imported := range file.Imports {
+		folder, ours := strings.CutPrefix(strings.Trim(imported.Path.Value, `"`), module+"/")
+		if !ours || !strings.Contains(folder, "/internal/") {
+			continue
+		}
+		name := filepath.Base(folder)
+		if imported.Name != nil {
+			name = imported.Name.Name
+		}
+		folders[name] = filepath.Join("../../../..", folder)
+	}
+	return folders
 }
 
 // sourcesIn lists the Go files of a package, without its tests.
@@ -85,9 +122,18 @@ func membersComment(t *testing.T, paths []string, name string) string {
 			fields = append(fields, strings.TrimSpace(field))
 		}
 	}
-	for _, method := range pkg.Types[index].Methods {
+	if _, isInterface := pkg.Types[index].Decl.Specs[0].(*ast.TypeSpec).Type.(*ast.InterfaceType); isInterface {
+		return commentBlock("Methods", fields)
+	}
+	for i, method := range pkg.Types[index].Methods {
+		if i > 0 {
+			methods = append(methods, "")
+		}
+		for line := range strings.Lines(method.Doc) {
+			methods = append(methods, strings.TrimSpace("// "+line))
+		}
 		signature := method.Name + strings.TrimPrefix(source(method.Decl.Type), "func")
-		methods = append(methods, strings.Join(strings.Fields(signature), " "))
+		methods = append(methods, strings.Split(signature, "\n")...)
 	}
 	return commentBlock("Fields", fields) + commentBlock("Methods", methods)
 }
@@ -96,5 +142,10 @@ func commentBlock(title string, lines []string) string {
 	if len(lines) == 0 {
 		return ""
 	}
-	return "//\n// " + title + ":\n//\n//\t" + strings.Join(lines, "\n//\t") + "\n"
+	var block strings.Builder
+	block.WriteString("//\n// " + title + ":\n//\n")
+	for _, line := range lines {
+		block.WriteString(strings.TrimSpace("//\t"+line) + "\n")
+	}
+	return block.String()
 }
