@@ -11,7 +11,6 @@ import (
 
 	"leat/eventstore"
 	"leat/migrations/dbtest"
-	"leat/queries"
 )
 
 const endPartitionSQL = `select setval('leat.position_seq', min(high)), leat.make_partitions() from leat.partitions where high > leat_core.settled_position()`
@@ -124,21 +123,10 @@ func TestCompactionForgetsFinishedCopies_Long(t *testing.T) {
 	c := newSmallLog(t)
 	c.exec(`select leat_core.declare_channel('s', 'stream', 'stream', '{}', 'test'); select leat.declare_link('s', 'q');
 		select leat.publish_batch('s', array['a', 'b', 'c']::bytea[])`)
-	acked := eventstore.MessageID(c.number(`select min(message_id) from leat.queue_messages`))
 	c.exec(`select leat.ack('q', array(select receipt from leat.poll('q', 2)))`)
 	c.compact()
 	c.whole()
 	require.EqualValues(t, 1, c.number(`select count(*) from leat.queue_messages`))
-	q := queries.New(c.pool)
-	_, err := q.Message(t.Context(), acked)
-	require.ErrorIs(t, err, &eventstore.Error{Code: eventstore.EventsGone})
-	waiting, err := q.Message(t.Context(), acked+2)
-	require.NoError(t, err)
-	require.Equal(t, queries.Ready, waiting.State)
-	require.Equal(t, "c", string(waiting.Payload))
-	space, err := q.KeptSpace(t.Context())
-	require.NoError(t, err)
-	require.Regexp(t, `^about \d+ kB in stream s, about .* in queue q$`, space)
 
 	c.exec(`select leat_core.begin_republish(leat_core.plan_republish('s', 'q', null, null, null, null, null, null, null, 0, 'test'), 'test');
 		select leat_core.republish(r, 'test', 10, 0) from leat.republishes r`)

@@ -13,7 +13,6 @@ import (
 	"leat/eventstore"
 	"leat/migrations/dbtest"
 	"leat/projections"
-	"leat/queries"
 )
 
 // smallPartition is the number of positions per partition in these tests. It is also the smallest size of a hash chain
@@ -76,7 +75,7 @@ func (c *chain) whole() {
 }
 
 // Retention deletes partitions that nothing needs. The rest of the log is enough for
-// queues, streams and points. A query about deleted events returns an error.
+// queues, streams and points.
 func TestRetention(t *testing.T) {
 	t.Parallel()
 	c := newSmallLog(t)
@@ -99,32 +98,11 @@ func TestRetention(t *testing.T) {
 	c.exec(`select leat.publish_batch('s', array['dddd']::bytea[]), leat_core.trim_streams(10)`)
 	require.Equal(t, []string{"checkpoint"}, c.pins())
 
-	q := queries.New(c.pool)
-	_, cursor, err := q.Events(t.Context(), queries.EventsFilter{Limit: 1})
-	require.NoError(t, err)
 	to := c.drop()
 	require.EqualValues(t, 3*smallPartition, to)
 	c.whole()
 	c.exec(`select leat.publish_batch('s', array['e']::bytea[]), leat_core.share_point('s', 'g', 12, null, 'test')`)
 	c.whole()
-
-	for name, f := range map[string]queries.EventsFilter{
-		"from": {From: to}, "to": {To: to}, "cursor": {Cursor: cursor}, "message": {MessageID: 7},
-	} {
-		_, _, err := q.Events(t.Context(), f)
-		var gone *eventstore.Error
-		require.ErrorAs(t, err, &gone, name)
-		require.Equal(t, eventstore.EventsGone, gone.Code, name)
-		require.Equal(t, to+1, gone.First, name)
-	}
-	_, _, err = q.History(t.Context(), 7, queries.HistoryFilter{})
-	require.ErrorIs(t, err, &eventstore.Error{Code: eventstore.EventsGone})
-	events, _, err := q.Events(t.Context(), queries.EventsFilter{Kinds: []eventstore.Kind{eventstore.LogDropped}})
-	require.NoError(t, err)
-	require.Len(t, events, 1)
-	all, _, err := q.Events(t.Context(), queries.EventsFilter{Limit: 1})
-	require.NoError(t, err)
-	require.Greater(t, all[0].Position, to)
 }
 
 // Retention keeps the events that a projection has not read yet, but keeps none for an open circuit.

@@ -13,15 +13,14 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"leat/commands"
 	"leat/eventstore"
 	"leat/migrations/dbtest"
 	"leat/projections"
-	"leat/replication"
 )
 
 func TestMain(m *testing.M) {
-	os.Exit(dbtest.Main(m, eventstore.SQL, projections.SQL, commands.SQL, replication.SQL))
+	// Importing the higher packages for their SQL would compile them a second time, against this package and its test hooks.
+	os.Exit(dbtest.Main(m, eventstore.SQL, projections.SQL, os.DirFS("../commands"), os.DirFS("../replication")))
 }
 
 // follower reads the log repeatedly, up to the settled position (up to which no append is still open).

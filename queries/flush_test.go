@@ -1,4 +1,4 @@
-package eventstore_test
+package queries_test
 
 import (
 	"testing"
@@ -33,7 +33,9 @@ func TestReadersFlushTheLog(t *testing.T) {
 			last, err := read()
 			require.NoError(t, err, name)
 			require.Equal(t, appended, last, name)
-			require.True(t, one[bool](t, pool, `select pg_current_wal_flush_lsn() > $1::text::pg_lsn`, lsn), name)
+			var flushed bool
+			require.NoError(t, pool.QueryRow(t.Context(), `select pg_current_wal_flush_lsn() > $1::text::pg_lsn`, lsn).Scan(&flushed))
+			require.True(t, flushed, name)
 		}
 	}
 }

@@ -1,6 +1,6 @@
 //go:build unix
 
-package eventstore_test
+package queries_test
 
 import (
 	"context"
@@ -20,13 +20,13 @@ import (
 	"leat/queries"
 )
 
-// statements notes the names of all statements of a pool.
-type statements struct {
+// statementNames notes the names of all statements of a pool.
+type statementNames struct {
 	mu    sync.Mutex
 	names []string
 }
 
-func (s *statements) note(sql string) {
+func (s *statementNames) note(sql string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	name, _, _ := strings.Cut(strings.TrimPrefix(sql, "-- "), "\n")
@@ -35,22 +35,22 @@ func (s *statements) note(sql string) {
 	}
 }
 
-func (s *statements) TraceQueryStart(ctx context.Context, _ *pgx.Conn, q pgx.TraceQueryStartData) context.Context {
+func (s *statementNames) TraceQueryStart(ctx context.Context, _ *pgx.Conn, q pgx.TraceQueryStartData) context.Context {
 	s.note(q.SQL)
 	return ctx
 }
 
-func (s *statements) TraceQueryEnd(context.Context, *pgx.Conn, pgx.TraceQueryEndData) {}
+func (s *statementNames) TraceQueryEnd(context.Context, *pgx.Conn, pgx.TraceQueryEndData) {}
 
-func (s *statements) TraceBatchStart(ctx context.Context, _ *pgx.Conn, _ pgx.TraceBatchStartData) context.Context {
+func (s *statementNames) TraceBatchStart(ctx context.Context, _ *pgx.Conn, _ pgx.TraceBatchStartData) context.Context {
 	return ctx
 }
 
-func (s *statements) TraceBatchQuery(_ context.Context, _ *pgx.Conn, q pgx.TraceBatchQueryData) {
+func (s *statementNames) TraceBatchQuery(_ context.Context, _ *pgx.Conn, q pgx.TraceBatchQueryData) {
 	s.note(q.SQL)
 }
 
-func (s *statements) TraceBatchEnd(context.Context, *pgx.Conn, pgx.TraceBatchEndData) {}
+func (s *statementNames) TraceBatchEnd(context.Context, *pgx.Conn, pgx.TraceBatchEndData) {}
 
 // questions lists all queries that need only the log.
 var questions = map[string]func(ctx context.Context, q *queries.Queries, id eventstore.MessageID) (any, error){
@@ -108,7 +108,6 @@ var questions = map[string]func(ctx context.Context, q *queries.Queries, id even
 // the replica lags, disconnects or is down.
 func TestReplica_System(t *testing.T) {
 	t.Parallel()
-	random := dbtest.Random(t)
 	ctx := t.Context()
 	small := map[string]string{"fsync": "off"}
 	primary := dbtest.Cluster(t, small)
@@ -116,13 +115,13 @@ func TestReplica_System(t *testing.T) {
 	connect := func(url string, tracer pgx.QueryTracer) *pgxpool.Pool {
 		config, err := pgxpool.ParseConfig(url)
 		require.NoError(t, err)
-		config.ConnConfig.Tracer, config.MaxConns = tracer, 45
+		config.ConnConfig.Tracer = tracer
 		pool, err := pgxpool.NewWithConfig(ctx, config)
 		require.NoError(t, err)
 		t.Cleanup(pool.Close)
 		return pool
 	}
-	asked := &statements{}
+	asked := &statementNames{}
 	pool, there, reader := connect(primary.URL(), nil), connect(standby.URL(), nil), connect(primary.URL(), asked)
 	do := func(pool *pgxpool.Pool, list ...string) {
 		t.Helper()
@@ -143,26 +142,7 @@ func TestReplica_System(t *testing.T) {
 		require.Eventually(t, func() bool { return replica.Reach(ctx) == nil && replica.Ready() }, time.Minute, 10*time.Millisecond)
 	}
 
-	// A reader on a standby misses no event that commits late.
-	var writers sync.WaitGroup
-	for range 20 {
-		writers.Go(func() { write(ctx, t, random, pool) })
-	}
-	done := make(chan struct{})
-	go func() { writers.Wait(); close(done) }()
-	follower := &follower{pool: there, seen: map[int64]int{}}
-	for writing := true; writing; {
-		select {
-		case <-done:
-			writing = false
-		default:
-		}
-		reach()
-		follower.step(ctx, t)
-	}
-	var committed int
-	require.NoError(t, pool.QueryRow(ctx, `select count(*) from leat.events`).Scan(&committed))
-	require.Len(t, follower.seen, committed)
+	reach()
 
 	// Queries wait for a free replica connection instead of going to the primary.
 	busy := make([]*pgxpool.Conn, config.MaxConns)

@@ -11,18 +11,17 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/stretchr/testify/require"
 
-	"leat/commands"
 	"leat/eventstore"
 	"leat/eventstore/streamlog"
 	"leat/migrations/dbtest"
 	"leat/projections"
-	"leat/replication"
 )
 
 // The contents of stream pages are tested in the packages that use them: TestReader_Long in replication, and
 // TestStreamMessages in queries.
 func TestMain(m *testing.M) {
-	os.Exit(dbtest.Main(m, eventstore.SQL, projections.SQL, commands.SQL, replication.SQL))
+	// Importing the higher packages for their SQL would compile them a second time, against this package and its test hooks.
+	os.Exit(dbtest.Main(m, eventstore.SQL, projections.SQL, os.DirFS("../../commands"), os.DirFS("../../replication")))
 }
 
 func TestStatements(t *testing.T) {

@@ -164,20 +164,20 @@ func prepareServer(dir string, prepare func(context.Context, *pgxpool.Pool) erro
 	return prepare(ctx, pool)
 }
 
-// checksum identifies the content of folders.
+// checksum identifies the SQL files of folders, which may be embedded or on disk.
 func checksum(folders []fs.FS) ([]byte, error) {
 	hash := sha256.New()
 	for _, folder := range folders {
-		err := fs.WalkDir(folder, ".", func(path string, entry fs.DirEntry, err error) error {
-			if err != nil || entry.IsDir() {
-				return err
-			}
-			text, err := fs.ReadFile(folder, path)
-			hash.Write(text)
-			return err
-		})
+		paths, err := fs.Glob(folder, "*.sql")
 		if err != nil {
 			return nil, err
+		}
+		for _, path := range paths {
+			text, err := fs.ReadFile(folder, path)
+			if err != nil {
+				return nil, err
+			}
+			hash.Write(text)
 		}
 	}
 	return hash.Sum(nil), nil

@@ -13,19 +13,18 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/stretchr/testify/require"
 
-	"leat/commands"
 	"leat/eventstore"
 	"leat/migrations/dbtest"
 	"leat/projections"
 	"leat/projections/async"
-	"leat/replication"
 )
 
 // forgiving is the timeout for an expected event, long enough for a busy machine.
 const forgiving = 60 * time.Second
 
 func TestMain(m *testing.M) {
-	os.Exit(dbtest.Main(m, eventstore.SQL, projections.SQL, commands.SQL, replication.SQL))
+	// Importing the higher packages for their SQL would compile them a second time, against this package and its test hooks.
+	os.Exit(dbtest.Main(m, eventstore.SQL, projections.SQL, os.DirFS("../../commands"), os.DirFS("../../replication")))
 }
 
 func TestStatements(t *testing.T) {
