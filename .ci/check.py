@@ -120,6 +120,8 @@ class Selection:
         client = next((name for prefix, name in CLIENTS.items() if file.startswith(prefix)), None)
         if file == "README.md" or file.startswith("docs/") and file.endswith(".md"):
             self.pages |= {file} if read(file) else set()
+        elif re.fullmatch(r"\w+/README\.md", file):
+            return  # REPOCHECK checks its links
         elif file.startswith(("docs/examples/", ".ci/shops", ".ci/examples/shop")):
             self.shops = True
         elif file in ("go.mod", "go.sum"):

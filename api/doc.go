@@ -22,7 +22,4 @@
 //
 // It does not check requests; package httpapi does. It knows nothing of HTTP except the statuses
 // of problems.
-//
-// Reading order: message.go, content.go, channel.go, queue.go, stream.go, frames.go,
-// close.go, event.go, status.go, problem.go, encode.go.
 package api

@@ -151,12 +151,4 @@
 // for it. An archive rewrites its files by itself, so a log.archived event has to confirm what remains of an edited data
 // object. The new values of a published message take spare salts of its leaf, which the log and its archives share. So one
 // record proves the rewrite in all of them. If the log has dropped the message, the continuous archiver appends that record.
-//
-// # Reading order
-//
-// event.go, kind.go, internal/kinds, package domain, pattern.go, sqlstate.go, locks.sql, append.sql, stream.sql, streams.sql, times.sql,
-// store.go, blocking_session.go, notifier.go, notifier.sql, head.go, tasks.go, partitions.go, exclusive.go, gaps.go, gaps.sql,
-// restore.go, restore.sql, erase.sql, erase.go, chain.go, canonical.go, seal.go, segments.go, verify.go, redact.go,
-// checkpoint.go, prove.go, retention.go, retention.sql, compact.go, verify_compacted.go, archive.go, replica.go. Connections are in
-// pgsession, and go through Survive, which notices failovers. Retries are in supervise.
 package eventstore

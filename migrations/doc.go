@@ -60,7 +60,4 @@
 // enforces this. Older brokers then refuse to start, and so never restore their own functions.
 // Running ones stop (Watch); until they do, leat_core.fence refuses their sessions by name, so such a
 // release also changes the name in pgsession. There are no down migrations.
-//
-// Reading order: migrations.go, state.go, releases.go, upgrade.go, functions.go, dependents.go,
-// rights.go, format1.go, plan.go, statements.go.
 package migrations

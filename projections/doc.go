@@ -1,6 +1,6 @@
 // Package projections is the queue engine: the SQL that changes queues and the catalog, and rebuilds them
 // from the log. It also makes the decisions that need locks, such as deduplication, limits, retries and
-// circuits. Package async has the read models that follow the log after the commit, such as statistics.
+// circuits.
 //
 // Read docs/internals/queue-engine.md first. It explains runs, lanes, their states and the
 // idioms of the SQL, and follows one claim row by row.
@@ -94,8 +94,4 @@
 //   - channels, links and other declarations: catalog*.sql
 //   - the same state from the log: fold.sql, rebuild*.sql, lanes_verify.sql, streams.sql, sample.sql, snapshots*.sql, lost_versions.sql
 //   - what retention must keep: retention.sql, compaction.sql
-//
-// # Reading order
-//
-// runs.sql, claim.sql, pick_standard.sql, settle.sql, fail.sql, write.sql, fold.sql, snapshots.sql.
 package projections

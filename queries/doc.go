@@ -1,18 +1,6 @@
 // Package queries answers questions about channels, messages and the log. It only reads, and never waits for new events.
 // If the caller can react to an error, it is an *eventstore.Error.
 //
-// The plain reads of the queue views and the catalog are here, with a file for each subject. Questions about history
-// have their methods here, and their logic in internal packages. Each of those imports only packages further down:
-//
-//	revisions.go   internal/revisions   the history of the configuration
-//	reconcile.go   internal/reconcile   reconciliation
-//	search.go      internal/search      finding messages
-//	trace.go       internal/trace       a message's history, lineage, causes and flow
-//	log.go         internal/history     where events are, reading them, and what an answer lacks
-//	               internal/record      events and messages
-//	               internal/request     limits, cursors and validation
-//	               internal/stmt        running SQL
-//
 // docs/operations/postgresql.md says which queries a standby serves, and when the primary takes over.
 //
 // # Queue views

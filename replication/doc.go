@@ -150,11 +150,4 @@
 // sweep draws one for it. Consumer registrations, requests for partitions and lease heartbeats draw none, so a count of
 // their rows is compared every second. A broker that shares a group with other brokers, or has single consumers, always
 // checks those in full.
-//
-// # Reading order
-//
-// tail.go, session.go, slot.go, publication.go; decoder.go, pgoutput.go, wal2json.go; held.go, snapshot.go, confirm.go; state.go;
-// hub.go, ring.go, fill.go, lost_commits.go, divergence.go,
-// subscription.go, next.go, fetch.go, partitions.go; points.sql, points.go, commits.go,
-// members.sql, membership.go, group.go, auto_commit.go.
 package replication

@@ -1,5 +1,4 @@
-// Command leat is the broker and its command line. The commands are in internal/cli, tests of the built program in
-// internal/system, and checks of the repository's layering and manual in internal/repocheck.
+// Command leat is the broker and its command line.
 package main
 
 import (

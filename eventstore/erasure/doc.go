@@ -15,16 +15,17 @@
 //  2. Select in the archive. archive.ErasurePlan has the matching messages, with their corrections, forks and effects
 //     (eventstore/archive/internal/erase/plan.go). The broker makes that plan for its continuous archive. For leat erase --archive,
 //     an archive.Eraser makes it, once it has checked the archive's owner, and cmd/leat/internal/brokerlog sends it along.
-//  3. Select in the log. The broker adds the log's matches (commands/erase.go) and their effects (erase_effects.go), and
-//     feeds a Subject with all events about these messages (erase_survey.go).
+//  3. Select in the log. The broker adds the log's matches (commands/erase.go) and their effects (commands/erase_effects.go), and
+//     feeds a Subject with all events about these messages (commands/erase_survey.go).
 //  4. Erase in the log. Each transaction purges some messages from their queues, applies the Subject's Plan, and appends
 //     message.erased (commands/erase_page.go, eventstore/erase.sql). With a continuous archive, leat.archive_erasures keeps
 //     the request until step 6 has ended (commands/erase_archive.go).
 //  5. Plan the archive's edits. The broker's archive.Follower, or the Eraser, archives the log's new events and extends the
-//     plan over them (requests.go there). A second Subject plans the edits of the events that retention
-//     has dropped (dropped.go). Their Residues, such as the key of a circuit, go through step 4.
+//     plan over them (eventstore/archive/internal/erase/requests.go). A second Subject plans the edits of the events that
+//     retention has dropped (eventstore/archive/internal/erase/dropped.go). Their Residues, such as the key of a circuit, go
+//     through step 4.
 //  6. Rewrite. Each affected file is written again under a new name, the manifest lists it, the log records its digest, and
-//     the old file is deleted (rewrite.go).
+//     the old file is deleted (eventstore/archive/internal/erase/rewrite.go).
 //
 // The log always comes first, so an interrupted erasure resumes from its message.erased events. In the other direction, an
 // erasure that only an archive records reaches the log only through an operator (archive.FindRevived).

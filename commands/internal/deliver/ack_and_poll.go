@@ -105,7 +105,8 @@ func (dl *Deliverer) tryAckWithPoll(ctx context.Context, s settlement, req PollR
 }
 
 // hasLargeClaims reports whether a FIFO queue is busy with large claims, which run one at a time. FIFO acks cost almost as
-// much, so they then run in a separate transaction, in parallel with the claim instead of before it.
+// much, because both change a lane for each key. So they then run in a separate transaction, in parallel with the claim instead
+// of before it. A claim is large from batch.MinItems messages on.
 func (dl *Deliverer) hasLargeClaims(ch core.Channel) bool {
 	dl.mu.Lock()
 	defer dl.mu.Unlock()

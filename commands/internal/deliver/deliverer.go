@@ -1,5 +1,3 @@
-// Package deliver leases queue messages to polls and consumers, and settles them. A query that leases messages is
-// called a claim.
 package deliver
 
 import (

@@ -109,7 +109,7 @@ func (d *dispatcher) attemptDelivery() {
 }
 
 // awaitMorePolls waits briefly for the callers served by the last delivery query to poll again, so that one query can serve
-// them all.
+// them all. A small claim costs about the same for eight polls as for four. The limits of the wait are those of batch.Gatherer.
 func (d *dispatcher) awaitMorePolls() {
 	d.deliverer.mu.Lock()
 	wait := d.gatherer.Wait(len(d.waiters), false)

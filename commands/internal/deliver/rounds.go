@@ -11,12 +11,13 @@ import (
 	"leat/commands/internal/stmt"
 )
 
-// Limits of a round: a transaction shared by settlements and claims.
+// Limits of a round: a transaction shared by settlements and claims. If a job exceeds a timeout, the round is repeated
+// without it. The limit on failures keeps the round's acks from waiting for one timeout after another.
 const (
 	maxClaimsPerSharedTx   = 64                     // maximum number of claims, nacks, releases and extensions in one shared transaction
 	sharedClaimTimeout     = 500 * time.Millisecond // statement timeout of each of them
-	roundLockTimeout       = "100ms"
-	maxFailuresPerSharedTx = 4 // after this many of them fail, a shared transaction commits only acks
+	roundLockTimeout       = "100ms"                // how long a statement of the round waits for a lock
+	maxFailuresPerSharedTx = 4                      // after this many of them fail, a shared transaction commits only acks
 )
 
 // newSharedTxBatcher creates the batcher for settlements and short claims, which consumers send constantly. Each batch, or round,

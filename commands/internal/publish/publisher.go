@@ -1,4 +1,8 @@
 // Package publish validates, routes and batches messages, and hands them to the one SQL function that writes them.
+//
+// A stream is like a FIFO queue with a single key, whose append lock also orders the version checks of a versioned stream.
+// A broker sends the publishes of a stream in one batch at a time, and waits in line for those of other brokers
+// (leat_core.hold_keys). The same holds for a queue with a limit, whose size is in leat.queue_sizes.
 package publish
 
 import (

@@ -28,6 +28,6 @@
 //
 // # Reading order
 //
-// root.go, cli.go, exit.go, usage.go, output.go, then serve.go or any noun. follow_test.go uses
-// most of the commands, from top to bottom.
+// root.go, cli.go, exit.go, usage.go, output.go, then serve.go or any noun. cmd/leat/follow_test.go
+// uses most of the commands, from top to bottom.
 package cli

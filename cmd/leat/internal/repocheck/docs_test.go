@@ -10,21 +10,24 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"leat/cmd/leat/internal/clitest"
 )
 
 var (
-	testName    = regexp.MustCompile(`\b(Test[A-Z]\w+)(…|\.\*)?`)
-	faultNumber = regexp.MustCompile(`[a-z\d]FS?\d`)
-	linkTarget  = regexp.MustCompile(`\]\(([^)\s]+)\)`)
-	heading     = regexp.MustCompile(`(?m)^#+ (.+)$`)
-	sourceFile  = regexp.MustCompile("`(\\w+/[\\w/]+\\.(?:go|sql))`")
-	notInAnchor = regexp.MustCompile(`[^\p{L}\p{N} _-]`)
+	testName        = regexp.MustCompile(`\b(Test[A-Z]\w+)(…|\.\*)?`)
+	faultNumber     = regexp.MustCompile(`[a-z\d]FS?\d`)
+	linkTarget      = regexp.MustCompile(`\]\(([^)\s]+)\)`)
+	heading         = regexp.MustCompile(`(?m)^#+ (.+)$`)
+	sourceFile      = regexp.MustCompile("`(\\w+/[\\w/]+\\.(?:go|sql))`")
+	fileName        = regexp.MustCompile(`\b[\w/]+\.(?:go|sql)\b`)
+	packageOverview = regexp.MustCompile(`(?m)^(?://.*\n)+package \w+$`)
+	notInAnchor     = regexp.MustCompile(`[^\p{L}\p{N} _-]`)
 )
 
-// documentation has the text of the top-level pages and all pages of docs, by path.
+// documentation has the text of the top-level pages, the READMEs of the top-level folders and all pages of docs, by path.
 func documentation(t *testing.T) map[string]string {
 	t.Helper()
 	pages, err := filepath.Glob("../../../../docs/*.md")
@@ -35,7 +38,21 @@ func documentation(t *testing.T) map[string]string {
 	require.NoError(t, err)
 	top, err := filepath.Glob("../../../../*.md")
 	require.NoError(t, err)
-	return clitest.ReadFiles(t, slices.Concat(top, pages, parts, examples))
+	texts := clitest.ReadFiles(t, slices.Concat(top, pages, parts, examples))
+	maps.Copy(texts, folderReadmes(t))
+	return texts
+}
+
+// folderReadmes has the README of each top-level code folder, by path.
+func folderReadmes(t *testing.T) map[string]string {
+	t.Helper()
+	var paths []string
+	for folder := range arrows {
+		if !strings.Contains(folder, "/") {
+			paths = append(paths, filepath.Join("../../../..", folder, "README.md"))
+		}
+	}
+	return clitest.ReadFiles(t, paths)
 }
 
 // sources lists all files of Go and SQL.
@@ -53,7 +70,8 @@ func sources(t *testing.T) (paths []string) {
 	return paths
 }
 
-// Comments and pages name only SQL functions that exist. A doc.go names only files that exist.
+// Comments and pages name only SQL functions that exist. A package's overview names only files that exist: by their
+// path from the package's folder, or from the top of the repository.
 func TestNamesExist(t *testing.T) {
 	t.Parallel()
 	schema, err := os.ReadFile("../../../../migrations/testdata/schema.golden")
@@ -62,12 +80,7 @@ func TestNamesExist(t *testing.T) {
 	for _, made := range regexp.MustCompile(`(?m)^function (leat\w*\.\w+)\(`).FindAllStringSubmatch(string(schema), -1) {
 		functions[made[1]] = true
 	}
-	paths := sources(t)
-	files := map[string]bool{}
-	for _, path := range paths {
-		files[filepath.Base(path)] = true
-	}
-	texts := clitest.ReadFiles(t, paths)
+	texts := clitest.ReadFiles(t, sources(t))
 	maps.Copy(texts, documentation(t))
 	for path, text := range texts {
 		if strings.HasSuffix(path, "_test.go") || strings.HasPrefix(path, "../../../../migrations/0") || strings.HasPrefix(path, "../../../../migrations/releases/") {
@@ -76,12 +89,18 @@ func TestNamesExist(t *testing.T) {
 		for _, name := range regexp.MustCompile(`\bleat_core\.\w*[a-z0-9]\b|\bleat\.[a-z]\w*\(`).FindAllString(text, -1) {
 			require.True(t, functions[strings.TrimSuffix(name, "(")], "%s: there is no function %s", path, name)
 		}
-		if filepath.Base(path) == "doc.go" {
-			for _, name := range regexp.MustCompile(`\b[a-z_0-9]+\.(?:go|sql)\b`).FindAllString(text, -1) {
-				require.True(t, files[name], "%s: there is no file %s", path, name)
-			}
+		if filepath.Ext(path) != ".go" {
+			continue
+		}
+		for _, name := range fileName.FindAllString(packageOverview.FindString(text), -1) {
+			assert.True(t, exists(filepath.Join(filepath.Dir(path), name)) || exists(filepath.Join("../../../..", name)), "%s: there is no file %s", path, name)
 		}
 	}
+}
+
+func exists(path string) bool {
+	_, err := os.Stat(path)
+	return err == nil
 }
 
 // Every test that the documentation or a doc.go names exists. Test names say what they check, without the number
@@ -139,7 +158,7 @@ func TestDocsLinks(t *testing.T) {
 			if file != "" {
 				path = filepath.Join(filepath.Dir(page), file)
 			}
-			require.FileExists(t, path, "%s: %s", page, m[1])
+			require.True(t, exists(path), "%s: there is no %s", page, m[1])
 			linked[page] = append(linked[page], path)
 			if anchor != "" {
 				require.Contains(t, anchors(texts[path]), anchor, "%s: %s", page, m[1])
@@ -150,7 +169,21 @@ func TestDocsLinks(t *testing.T) {
 	const examples = "../../../../docs/examples/README.md" // the index of the example applications
 	from = slices.Concat(from, []string{examples}, linked[examples])
 	for page := range texts {
-		require.True(t, filepath.Dir(page) == "../../../.." || slices.Contains(from, page), "docs/README.md does not list %s", page)
+		require.True(t, !within(page, "../../../../docs") || slices.Contains(from, page), "docs/README.md does not list %s", page)
+	}
+}
+
+// The README of a top-level code folder links to each of its subfolders.
+func TestDocsNameSubfolders(t *testing.T) {
+	t.Parallel()
+	for page, text := range folderReadmes(t) {
+		entries, err := os.ReadDir(filepath.Dir(page))
+		require.NoError(t, err)
+		for _, entry := range entries {
+			if entry.IsDir() && !isGenerated(entry) && entry.Name() != "testdata" {
+				assert.Regexp(t, `\]\(`+regexp.QuoteMeta(entry.Name())+`[/)]`, text, "%s does not link to %s", page, entry.Name())
+			}
+		}
 	}
 }
 
