@@ -1,24 +1,109 @@
 package client
 
-import "sync/atomic"
+import "sync"
 
-// retryIsolation decides which retried messages get a batch of their own, so that a message that fails its whole batch does not
-// use up the attempts of the others. Once a full batch of retries has succeeded in a row, as after an outage, retries share
-// batches again. A last attempt never does.
-type retryIsolation struct {
-	maxBatch  int
-	successes atomic.Int64 // of retried messages, since the latest message that was not acked
+// outageAfter is how many calls with one message have to fail, without a success between, to count as an outage.
+const outageAfter = 3
+
+const lastAttemptsWarning = "last attempts keep failing, each in a call of its own. " +
+	"If the handler's service limits its calls, set ConsumeConfig.FullRetryBatches, or snooze when the service refuses one"
+
+// retryBatches sizes the batches of retries: small while a poison message is likely, so that it does not use up the attempts of
+// the others, and full during an outage, so that a backlog takes few calls. See "When a batch fails" in
+// docs/reference/client-contract.md.
+type retryBatches struct {
+	maxBatch   int
+	alwaysFull bool
+	warn       func() // logs lastAttemptsWarning, once
+
+	mu            sync.Mutex
+	size          int // of the next batch of retries
+	outage        bool
+	justSucceeded bool
+	failedAlone   int // calls with one message since the latest success
+	diedAlone     int // how many of them were last attempts
 }
 
-func (r *retryIsolation) isolates(h *heldMessage) bool {
-	return h.delivery.Attempt > 1 && (!h.delivery.MoreAttempts || r.successes.Load() < int64(r.maxBatch))
-}
-
-// record counts the result of a handler.
-func (r *retryIsolation) record(h *heldMessage, result error) {
-	if result != nil {
-		r.successes.Store(0)
-	} else if h.delivery.Attempt > 1 {
-		r.successes.Add(1)
+func newRetryBatches(queue string, config ConsumeConfig) *retryBatches {
+	return &retryBatches{
+		maxBatch: config.MaxBatch, alwaysFull: config.FullRetryBatches || config.MaxBatch == 1, size: 1,
+		warn: sync.OnceFunc(func() { config.Logger.Warn(lastAttemptsWarning, "queue", queue) }),
 	}
+}
+
+// limit returns the size of the largest batch that a message may be in.
+func (r *retryBatches) limit(h *heldMessage) int {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	switch {
+	case h.delivery.Alone:
+		return 1
+	case r.alwaysFull:
+		return r.maxBatch
+	case h.isLastRetry():
+		return 1
+	case h.isRetry():
+		return r.size
+	default:
+		return r.maxBatch
+	}
+}
+
+// record takes note of a handler's result. A BatchError counts as a success, because it leaves nothing to isolate.
+func (r *retryBatches) record(batch []*heldMessage, result verdictKind, cancelled bool) {
+	switch {
+	case r.alwaysFull:
+	case result == verdictAck || result == verdictStop || result == verdictPerMessage:
+		r.succeeded(batch)
+	case result != verdictRelease && !cancelled:
+		if r.failed(batch) {
+			r.warn()
+		}
+	}
+}
+
+func (r *retryBatches) succeeded(batch []*heldMessage) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.justSucceeded = true
+	r.failedAlone = 0
+	r.diedAlone = 0
+	retries := countHeld(batch, (*heldMessage).isRetry)
+	r.size = min(r.maxBatch, r.size+retries)
+	if r.outage && retries > 0 {
+		r.size = r.maxBatch
+	}
+}
+
+// failed reports whether the outage is making dead letters. One poison message that fails again and again does not count as that.
+func (r *retryBatches) failed(batch []*heldMessage) (killing bool) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.size = 1
+	if len(batch) == 1 {
+		r.failedAlone++
+		r.diedAlone += countHeld(batch, (*heldMessage).isLastRetry)
+		r.outage = r.outage || r.failedAlone >= outageAfter
+		if r.outage {
+			r.size = r.maxBatch
+		}
+	} else if r.justSucceeded {
+		r.outage = false
+	}
+	r.justSucceeded = false
+	return r.diedAlone >= outageAfter
+}
+
+func (h *heldMessage) isRetry() bool { return h.delivery.Attempt > 1 }
+
+// isLastRetry is true for every retry if the broker is older than 1.9.0.
+func (h *heldMessage) isLastRetry() bool { return h.delivery.Attempt > 1 && !h.delivery.MoreAttempts }
+
+func countHeld(batch []*heldMessage, match func(*heldMessage) bool) (n int) {
+	for _, h := range batch {
+		if match(h) {
+			n++
+		}
+	}
+	return n
 }

@@ -27,6 +27,9 @@ type ConsumeConfig struct {
 	Prefetch int
 	// MaxBatch is the maximum batch size of ConsumeBatches. Default: 100.
 	MaxBatch int
+	// FullRetryBatches makes ConsumeBatches keep all retries in full batches, for a handler whose service limits its calls. A
+	// message that fails its whole batch then makes dead letters of the others too, unless the handler returns a BatchError.
+	FullRetryBatches bool
 	// Lease is the lease time of each message. The client extends the lease while the
 	// message waits or is processed. Default: the lease time of the queue.
 	Lease time.Duration
@@ -133,7 +136,8 @@ func (e BatchError) Unwrap() []error { return e }
 // result holds for all of them, unless it is a BatchError. In a FIFO queue, the messages of a
 // routing key are in order, and only one handler has messages of the key.
 //
-// The messages of a failed batch are retried one at a time, so that only the one at fault runs out of attempts.
+// The messages of a failed batch are retried in smaller batches, and alone on their last attempt, so that only the one at fault
+// runs out of attempts. See ConsumeConfig.FullRetryBatches.
 func (c *Client) ConsumeBatches(ctx context.Context, queue string, config ConsumeConfig,
 	handle func(context.Context, []api.Delivery) error,
 ) error {

@@ -27,7 +27,7 @@ type consumer struct {
 	wakeWriter    chan struct{}
 	handlersDone  chan struct{} // closed after all handlers have ended
 	stallDetector *stallDetector
-	retries       retryIsolation
+	retries       *retryBatches
 	// mustExtendNow says that a lease has to be extended before the next tick.
 	mustExtendNow atomic.Bool
 	// soloHandlerMu is read-locked by running handlers, and write-locked for a message that must be handled alone.
@@ -100,10 +100,10 @@ func newConsumer(queue string, config ConsumeConfig, handle func(context.Context
 	k := &consumer{
 		queue: queue, config: config, handle: handle, dispatchQueue: newKeyedQueue[*heldMessage](),
 		wakeWriter: make(chan struct{}, 1), handlersDone: make(chan struct{}), heldByReceipt: map[string]*heldMessage{},
-		failedKeys: map[string]bool{}, retries: retryIsolation{maxBatch: config.MaxBatch},
+		failedKeys: map[string]bool{}, retries: newRetryBatches(queue, config),
 	}
 	k.stallDetector = newStallDetector(config.Concurrency, k.wakeWriter)
-	k.dispatchQueue.needsOwnBatch = func(h *heldMessage) bool { return h.delivery.Alone || k.retries.isolates(h) }
+	k.dispatchQueue.batchLimit = k.retries.limit
 	k.dispatchQueue.mustWait = (*heldMessage).mayHaveExpired
 	return k
 }
@@ -184,13 +184,14 @@ func (k *consumer) queueBatchSettlements(batch []*heldMessage, err error, cancel
 		k.config.Logger.Error("handler panicked", "queue", k.queue, "message", batch[0].delivery.MessageID,
 			"panic", failure.value, "stack", string(failure.stack))
 	}
-	each := verdictOf(err).perMessage
+	whole := verdictOf(err)
+	k.retries.record(batch, whole.kind, cancelled)
+	each := whole.perMessage
 	for i, h := range batch {
 		result := err
 		if i < len(each) {
 			result = each[i]
 		}
-		k.retries.record(h, result)
 		if !k.queueSettlement(h, result, cancelled) || panicked {
 			continue
 		}

@@ -1,19 +1,16 @@
 package client
 
-import (
-	"slices"
-	"sync"
-)
+import "sync"
 
 // keyedQueue distributes items to workers. Items with the same key are processed in order, one
 // after another.
 type keyedQueue[T any] struct {
-	mu            sync.Mutex
-	itemAdded     sync.Cond // uses mu; signaled on a new item and on close
-	ready         []keyedItem[T]
-	waitingByKey  map[string][]T // waiting items by key; a key exists while one of its items is ready or in process
-	closed        bool
-	needsOwnBatch func(T) bool // reports whether an item needs a batch of its own; may be nil
+	mu           sync.Mutex
+	itemAdded    sync.Cond // uses mu; signaled on a new item and on close
+	ready        []keyedItem[T]
+	waitingByKey map[string][]T // waiting items by key; a key exists while one of its items is ready or in process
+	closed       bool
+	batchLimit   func(T) int // returns the size of the largest batch that an item may be in; may be nil
 	// mustWait, if not nil, reports whether an item must not be given to a worker yet, for example because its lease may
 	// have expired. Such an item also blocks those behind it. Call wake once it may proceed.
 	mustWait func(T) bool
@@ -64,31 +61,26 @@ func (l *keyedQueue[T]) takeBatch(most int) (items []T) {
 	if l.closed {
 		return nil
 	}
-	for more := true; more && len(items) < most; more = l.hasReadyItem() {
-		first := l.ready[0]
-		if l.needsOwnBatch != nil && l.needsOwnBatch(first.item) {
-			most = 1
-			if len(items) > 0 {
-				break
-			}
+	// admit adds an item to the batch if it may join it.
+	admit := func(item T) bool {
+		if l.batchLimit != nil {
+			most = min(most, l.batchLimit(item))
 		}
+		if len(items) >= most {
+			return false
+		}
+		items = append(items, item)
+		return true
+	}
+	for more := true; more && admit(l.ready[0].item); more = l.hasReadyItem() {
+		first := l.ready[0]
 		l.ready[0] = keyedItem[T]{}
 		l.ready = l.ready[1:]
-		items = append(items, first.item)
-		if behind := l.waitingByKey[first.key]; first.hasKey && len(behind) > 0 {
-			n := min(len(behind), most-len(items))
-			if l.needsOwnBatch != nil {
-				if i := slices.IndexFunc(behind[:n], l.needsOwnBatch); i >= 0 {
-					n = i
-				}
+		if behind := l.waitingByKey[first.key]; first.hasKey {
+			for len(behind) > 0 && (l.mustWait == nil || !l.mustWait(behind[0])) && admit(behind[0]) {
+				behind = behind[1:]
 			}
-			if l.mustWait != nil {
-				if i := slices.IndexFunc(behind[:n], l.mustWait); i >= 0 {
-					n = i
-				}
-			}
-			items = append(items, behind[:n]...)
-			l.waitingByKey[first.key] = behind[n:]
+			l.waitingByKey[first.key] = behind
 		}
 	}
 	return items

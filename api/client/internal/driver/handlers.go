@@ -20,7 +20,7 @@ import (
 )
 
 func (j *job) consume(ctx context.Context) error {
-	config := client.ConsumeConfig{Concurrency: j.Concurrency, MaxBatch: j.Batch, Grace: time.Millisecond}
+	config := client.ConsumeConfig{Concurrency: j.Concurrency, MaxBatch: j.Batch, FullRetryBatches: j.FullRetryBatches, Grace: time.Millisecond}
 	if j.Batch == 0 {
 		return j.leat.Consume(ctx, j.Channel, config, j.handle)
 	}
@@ -115,6 +115,10 @@ func (j *job) runInstruction(ctx context.Context, d api.Delivery, o handlerInstr
 	case "snooze":
 		if _, err := os.Stat(o.Gate); err != nil {
 			return client.Snooze(50 * time.Millisecond)
+		}
+	case "down":
+		if _, err := os.Stat(o.Gate); err != nil {
+			return errors.New("the service is down")
 		}
 	case "odd":
 		return unusualFailures[o.Odd%len(unusualFailures)]()

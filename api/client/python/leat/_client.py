@@ -404,14 +404,21 @@ class AsyncClient(EventStore, DeadLetters):
         max_batch: int = 100,
         concurrency: int = 1,
         decode: Decoder | None = None,
+        full_retry_batches: bool = False,
         **options: Unpack[ConsumeOptions],
     ) -> None:
         """Does the same as consume, but handle gets a list of the available messages, those of a FIFO key in order.
 
         An exception applies to the whole batch, unless it is a BatchError. Messages that decode refuses are left out.
-        The messages of a failed batch are retried one at a time, so that only the one at fault runs out of attempts.
+        The messages of a failed batch are retried in smaller batches, and alone on their last attempt, so that only the
+        one at fault runs out of attempts.
+
+        :param full_retry_batches: keep all retries in full batches, for a handler whose service limits its calls. A
+            message that fails its whole batch then makes dead letters of the others too, unless handle raises a
+            BatchError.
         """
-        await self._consume(queue, Work(handle, concurrency, max_batch, decode), **options)
+        work = Work(handle, concurrency, max_batch, decode)
+        await self._consume(queue, work, full_retry_batches=full_retry_batches, **options)
 
     async def _consume(
         self,
@@ -423,6 +430,7 @@ class AsyncClient(EventStore, DeadLetters):
         exclusive: bool = False,
         single: bool = False,
         priority: int = 0,
+        full_retry_batches: bool = False,
     ) -> None:
         parameters = {
             "name": queue,
@@ -433,7 +441,7 @@ class AsyncClient(EventStore, DeadLetters):
             "single": single or None,
             "priority": priority or None,
         }
-        await Consumer(self, work, parameters).run()
+        await Consumer(self, work, parameters, full_retry_batches).run()
 
     async def subscribe(
         self,

@@ -8,6 +8,7 @@ from contextlib import suppress
 from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
+from leat._batch_retries import RetryBatches
 from leat._errors import BatchError, Error, Nack, Snooze, Stop, decisive, reason, refusal, stack
 from leat._message import Message, read
 from leat._payload import PayloadError
@@ -36,7 +37,7 @@ class Consumer(Reader):
 
     listed = "deliveries"
 
-    def __init__(self, client: Transport, work: Work, parameters: Mapping[str, Any]) -> None:
+    def __init__(self, client: Transport, work: Work, parameters: Mapping[str, Any], full_retry_batches: bool) -> None:
         super().__init__(client, "/v1/queues/{name}/consume", work, parameters)
         self.working = False
         """whether the broker wants to know which messages are in handlers"""
@@ -78,8 +79,7 @@ class Consumer(Reader):
         self.stalled = False
         self.returning = False
         """whether prefetched messages are on their way back to the queue"""
-        self.good_retries = 0
-        """how many retried messages have succeeded since the latest message that was not acked"""
+        self.retries = RetryBatches(self.name(), work.max_batch or 1, full_retry_batches)
 
     def begin(self, frame: ConsumingFrame) -> None:
         if self.log not in ("", frame.get("log")):  # in another log, earlier receipts mean something else
@@ -219,13 +219,8 @@ class Consumer(Reader):
                 self.push(item)
         self.start()
 
-    def needs_own_batch(self, item: Item) -> bool:
-        """Also isolates retries, so that a message that fails its whole batch does not use up the others' attempts.
-
-        Once a full batch of retries has succeeded in a row, as after an outage, only last attempts stay isolated.
-        """
-        may_share = item.message.fields.get("moreAttempts") and self.good_retries >= (self.work.max_batch or 1)
-        return super().needs_own_batch(item) or (item.message.attempt > 1 and not may_share)
+    def batch_limit(self, item: Item) -> int:
+        return min(super().batch_limit(item), self.retries.limit(item.message))
 
     async def handle(self, batch: list[Item]) -> BaseException | None:
         await self._tell_working([item.message.fields["receipt"] for item in batch])
@@ -262,16 +257,23 @@ class Consumer(Reader):
             self.stall.cancel()
         self.stall, self.stalled = None, False
         found = None if error is None else decisive(error)
+        self._record_call(batch, found)
         results = iter(found.results if isinstance(found, BatchError) else ())
         for item in batch:
             result: object = next(results, error) if item.verdict is None else item.verdict
             if result is not None and not isinstance(result, BaseException):
                 result = TypeError(f"no exception: {result!r}")
-            if result is not None:
-                self.good_retries = 0
-            elif item.message.attempt > 1:
-                self.good_retries += 1
             self._finish(item, result)
+
+    def _record_call(self, batch: list[Item], error: BaseException | None) -> None:
+        """Tells self.retries how a call has ended. A release, a snooze or a cancellation tells it nothing."""
+        given = [item.message for item in batch if item.verdict is None and item.undecodable is None]
+        if not given:
+            return
+        if error is None or isinstance(error, BatchError):
+            self.retries.succeeded(given)
+        elif not batch[0].cancelled and not (isinstance(error, Nack) and error.action == "release"):
+            self.retries.failed(given)
 
     def _finish(self, item: Item, raised: BaseException | None) -> None:
         receipt, error = item.message.fields["receipt"], None if raised is None else decisive(raised)

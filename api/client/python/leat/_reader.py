@@ -162,8 +162,9 @@ class Reader(ABC):
     async def await_room(self) -> None:  # noqa: B027  optional
         """Returns when the client can take the messages of a new connection."""
 
-    def needs_own_batch(self, item: Item) -> bool:
-        return item.alone or item.undecodable is not None
+    def batch_limit(self, item: Item) -> int:
+        """Returns the size of the largest batch that a message may be in."""
+        return 1 if item.alone or item.undecodable is not None else self.work.max_batch or 1
 
     # Connection management.
 
@@ -360,11 +361,14 @@ class Reader(ABC):
     def _take(self) -> list[Item]:
         """Returns the next batch. The messages of a lane are in order."""
         batch = [self.ready.popleft()]
-        most = 1 if self.needs_own_batch(batch[0]) else self.work.max_batch or 1
+        most = self.batch_limit(batch[0])
         while len(batch) < most:
             lane = batch[-1].lane
             source = (lane is not None and self.behind[lane]) or self.ready
-            if not source or self.needs_own_batch(source[0]) or source[0].until <= time.time():
+            if not source or source[0].until <= time.time():
+                break
+            most = min(most, self.batch_limit(source[0]))
+            if len(batch) >= most:
                 break
             batch.append(source.popleft())
         return batch

@@ -108,6 +108,8 @@ def fail(message: leat.Message) -> None:
             raise NoSuchOrder("no order 7") from ValueError("ü" * 9000 + "the first cause")
         case "snooze" if not os.path.exists(message.headers["gate"]):
             raise leat.Snooze(0.05)
+        case "down" if not os.path.exists(message.headers["gate"]):
+            raise ConnectionError("the service is down")
         case "odd":
             raise ODD[message.headers["odd"] % len(ODD)]
         case "compose" if message.headers["error"] != "overdue" or next(overdue) <= 3:
@@ -233,6 +235,8 @@ def read() -> Any:
         options |= {"auto_commit": not job.get("manual"), "report_failures": job.get("report", False)}
     if job.get("typed"):
         options["decode"] = order
+    if job.get("fullRetryBatches"):
+        options["full_retry_batches"] = True
     handler: Any = handle
     method = job["do"]
     if "batch" in job:

@@ -1,6 +1,9 @@
 """The contract's scenarios for batch handlers of queues that fail as a whole. See test_contract.py.
 
 With the option "whole", a driver's handler fails for its whole batch at the first message that fails.
+
+A worker prefetches 20 messages. Scenarios that assert the sizes of two rounds have at most 10, so that the second round
+arrives at once, even if the broker still counts the first.
 """
 
 from __future__ import annotations
@@ -10,16 +13,28 @@ from pathlib import Path
 
 import pytest
 from conftest import Broker
-from test_contract import CLIENTS, QUICK, Stage, eventually, together
+from test_contract import CLIENTS, QUICK, Driver, Stage, eventually, together
 
 IN_STEP = {**QUICK, "jitter": 0}
+ON_REQUEST = {"baseDelay": "1h", "maxDelay": "1h", "jitter": 0}
 
 
 def fail_once(s: Stage, count: int) -> None:
     """Makes the waiting messages fail together, as in an outage."""
     receipts = [d["receipt"] for d in s.call("POST", "queues/{name}/poll", {"max": count})["deliveries"]]
-    s.call("POST", "queues/{name}/nack", {"receipts": receipts})
+    s.call("POST", "queues/{name}/nack", {"receipts": receipts, "delay": "0s"})
     eventually(lambda: s.call("GET", "channels/{name}")["counts"]["ready"] == count)
+
+
+def sizes(s: Stage, worker: Driver) -> list[int]:
+    """Returns the sizes of the worker's batches, once it has settled all messages that are due."""
+
+    def idle() -> bool:
+        counts = s.call("GET", "channels/{name}")["counts"]
+        return not counts["ready"] + counts["inFlight"]
+
+    eventually(idle)
+    return worker.said("batch", "size")
 
 
 def only_the_message_at_fault_dies(s: Stage, mode: str = "standard") -> None:
@@ -43,12 +58,58 @@ def endless_retries_hold_up_no_other_message(s: Stage) -> None:
     assert sorted(worker.says(3, "end", "id")) == sound
 
 
-def batches_return_after_an_outage(s: Stage) -> None:
-    s.declare(maxDeliveries=3, retry=IN_STEP)
-    s.publish(*[""] * 12)
+def batches_of_retries_double(s: Stage) -> None:
+    s.declare(retry=ON_REQUEST)
+    s.publish("", "", "", "throw", *[""] * 12)
+    fail_once(s, 16)
+    worker = s.start("consume", batch=8, whole=True)
+    assert sizes(s, worker) == [1, 2, 4, 1, 2, 4, 2]  # the third call fails
+
+
+def a_batch_error_is_no_failed_batch(s: Stage) -> None:
+    s.declare(retry=ON_REQUEST)
+    s.publish(*["throw"] * 12)
     fail_once(s, 12)
+    assert sizes(s, s.start("consume", batch=4)) == [1, 2, 4, 4, 1]
+
+
+def a_snooze_is_no_failed_batch(s: Stage) -> None:
+    s.declare(retry=ON_REQUEST)
+    s.publish("", "compose", *[""] * 10, error="snooze")
+    fail_once(s, 12)
+    assert sizes(s, s.start("consume", batch=4, whole=True)) == [1, 2, 2, 4, 3]
+
+
+def an_outage_takes_few_calls(s: Stage) -> None:
+    s.declare(retry=ON_REQUEST)
+    s.publish("down", "throw", *["down"] * 8, gate=str(s.gate))
+    fail_once(s, 10)
+    worker = s.start("consume", batch=3, whole=True)
+    during = sizes(s, worker)
+    assert during == [1, 1, 1, 3, 1, 3]
+    s.gate.touch()
+    s.call("POST", "queues/{name}/retry", {})
+    assert sizes(s, worker) == [*during, 1, 3, 1, 2, 3]  # the second call fails, which ends the outage
+
+
+def an_option_keeps_retries_in_full_batches(s: Stage) -> None:
+    s.declare(maxDeliveries=3, retry=ON_REQUEST)
+    s.publish(*["throw"] * 8)
+    fail_once(s, 8)
+    worker = s.start("consume", batch=4, whole=True, fullRetryBatches=True)
+    assert sizes(s, worker) == [4, 4]
+    s.call("POST", "queues/{name}/retry", {})
+    assert sizes(s, worker) == [4, 4, 4, 4] and len(s.dead_letters()) == 8
+
+
+def last_attempts_that_fail_alone_cause_one_warning(s: Stage) -> None:
+    option = {"go": "FullRetryBatches", "typescript": "fullRetryBatches"}.get(s.client, "full_retry_batches")
+    s.declare(maxDeliveries=5, retry=IN_STEP)
+    s.publish("throw")
     worker = s.start("consume", batch=4, whole=True)
-    assert not s.dead_letters() and worker.said("batch", "size") == [1, 1, 1, 1, 4, 4]
+    assert len(s.dead_letters()) == 1 and option not in worker.err.read_text(), "one poison message is no outage"
+    s.publish(*["throw"] * 6)
+    assert len(s.dead_letters()) == 7 and worker.err.read_text().count(option) == 1
 
 
 def a_last_attempt_shares_no_batch(s: Stage) -> None:
@@ -77,7 +138,12 @@ SCENARIOS = [
     only_the_message_at_fault_dies,
     only_the_key_at_fault_is_blocked,
     endless_retries_hold_up_no_other_message,
-    batches_return_after_an_outage,
+    batches_of_retries_double,
+    a_batch_error_is_no_failed_batch,
+    a_snooze_is_no_failed_batch,
+    an_outage_takes_few_calls,
+    an_option_keeps_retries_in_full_batches,
+    last_attempts_that_fail_alone_cause_one_warning,
     a_last_attempt_shares_no_batch,
     a_lost_lease_costs_the_rest_of_its_batch_no_attempt,
 ]

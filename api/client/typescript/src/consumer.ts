@@ -1,3 +1,4 @@
+import { RetryBatches } from './batch_retries.js'
 import { type Decode, type DecodeOptions, decoding } from './decode.js'
 import { milliseconds } from './duration.js'
 import { type LeatError, refusal } from './error.js'
@@ -7,13 +8,14 @@ import {
   BatchError,
   decisive,
   failureOf,
+  isBatchError,
   Nack,
   release,
   type Settlement,
   Snooze,
   settlementOf,
 } from './failure.js'
-import { deliveryOf, type Held } from './held.js'
+import { deliveryOf, type Held, messagesOf } from './held.js'
 import { opened, type Received, unopened } from './payload.js'
 import { Reader, retryDelayMs } from './reader.js'
 import type { Transport } from './transport.js'
@@ -43,6 +45,11 @@ export interface ConsumeOptions {
   single?: boolean
   /** Consumers with a higher one get messages first. */
   priority?: number
+  /**
+   * Makes consumeBatches keep all retries in full batches, for a handler whose service limits its calls. A message that fails its
+   * whole batch then makes dead letters of the others too, unless the handler throws a BatchError.
+   */
+  fullRetryBatches?: boolean
 }
 
 export interface BatchOptions {
@@ -108,8 +115,7 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
   private stalled = false
   /** Whether prefetched messages are on their way back to the queue. */
   private returning = false
-  /** How many retried messages have succeeded since the latest message that was not acked. */
-  private goodRetries = 0
+  private readonly retries: RetryBatches
 
   constructor(
     client: Transport,
@@ -122,6 +128,7 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
     atLeastOne('concurrency', options.concurrency ?? 1)
     atLeastOne('maxBatch', maxBatch)
     this.decode = decoding(options.decode)
+    this.retries = new RetryBatches(maxBatch, options.fullRetryBatches ?? false, (text) => client.warn(`${queue}: ${text}`))
   }
 
   async run(): Promise<void> {
@@ -159,7 +166,7 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
   }
 
   protected override query() {
-    const { signal: _, decode: __, concurrency = 1, keys, ...others } = this.options
+    const { signal: _, decode: __, fullRetryBatches: ___, concurrency = 1, keys, ...others } = this.options
     const { prefetch = Math.min(Math.max(20, 2 * concurrency * this.maxBatch), 1000) } = others
     return { consumer: this.client.options.name, routingKeys: keys, ...others, prefetch }
   }
@@ -344,16 +351,17 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
     const lane = ({ message }: Held<T>) => (this.fifo ? message.key : message.messageId)
     const busy = new Set(Array.from(this.running.keys(), lane))
     const batch: Held<T>[] = []
+    let most = this.maxBatch
     for (const held of this.waiting) {
       if (busy.has(lane(held))) {
         continue
       }
-      const ownBatch = held.message.alone || this.isolates(held.message)
-      if (held.until <= Date.now() || (ownBatch && batch.length > 0) || (held.message.alone && this.handlers > 0)) {
+      most = Math.min(most, held.message.alone ? 1 : this.retries.limit(held.message))
+      if (held.until <= Date.now() || batch.length >= most || (held.message.alone && this.handlers > 0)) {
         break
       }
       this.alone = held.message.alone ?? false
-      if (batch.push(held) >= this.maxBatch || ownBatch) {
+      if (batch.push(held) >= most) {
         break
       }
     }
@@ -361,14 +369,6 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
       this.waiting.splice(this.waiting.indexOf(held), 1)
     }
     return batch
-  }
-
-  /**
-   * Whether a retry gets a batch of its own, so that a message that fails its whole batch does not use up the attempts of the
-   * others. Once a full batch of retries has succeeded in a row, as after an outage, only last attempts stay isolated.
-   */
-  private isolates({ attempt, moreAttempts }: Delivery<T>): boolean {
-    return attempt > 1 && !(moreAttempts && this.goodRetries >= this.maxBatch)
   }
 
   private async handle(batch: Held<T>[]): Promise<void> {
@@ -388,14 +388,17 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
         given = await this.decodeAll(batch, this.decode, outcomes)
       }
       if (given.length > 0) {
-        await this.handler(
-          given.map(({ message }) => message),
-          lost.signal,
-        )
+        await this.handler(messagesOf(given), lost.signal)
+        this.retries.succeeded(messagesOf(given))
       }
     } catch (error) {
       for (const [i, held] of given.entries()) {
         outcomes.set(held, this.outcome(held, error, i))
+      }
+      if (isBatchError(error)) {
+        this.retries.succeeded(messagesOf(given))
+      } else if (given.some((held) => outcomes.get(held)?.type === 'nack')) {
+        this.retries.failed(messagesOf(given))
       }
     }
     this.handlers--
@@ -471,12 +474,7 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
   }
 
   private settle(held: Held<T>, how: Settlement): void {
-    const { receipt, key, log, attempt } = held.message
-    if (how !== ack) {
-      this.goodRetries = 0
-    } else if (attempt > 1) {
-      this.goodRetries++
-    }
+    const { receipt, key, log } = held.message
     if (log && log !== this.log) {
       return // in the present log, its receipt may name another message
     }

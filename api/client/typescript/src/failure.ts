@@ -92,6 +92,15 @@ export function decisive(error: unknown, outer: unknown[] = []): unknown {
   }
 }
 
+/** Whether a thrown value has a result for each message. It never throws. */
+export function isBatchError(thrown: unknown): boolean {
+  try {
+    return decisive(thrown) instanceof BatchError
+  } catch {
+    return false // as for a revoked Proxy
+  }
+}
+
 /** Orders the members of a group, so that one's discard or snooze never hides another's failure. */
 function precedes(a: unknown, b: unknown): boolean {
   const ranks: Record<string, number> = { discard: 1, release: 2, retry: 4, deadLetter: 5 }

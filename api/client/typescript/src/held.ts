@@ -18,3 +18,7 @@ export interface Held<T> {
 export function deliveryOf(receipt: string): string {
   return receipt.slice(0, receipt.indexOf(':'))
 }
+
+export function messagesOf<T>(batch: Held<T>[]): Delivery<T>[] {
+  return batch.map(({ message }) => message)
+}

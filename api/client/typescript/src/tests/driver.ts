@@ -54,6 +54,7 @@ interface Job {
   trustEnv?: boolean
   typed?: boolean
   whole?: boolean
+  fullRetryBatches?: boolean
   brief?: boolean
   batches?: boolean
   cache?: { maxKeys?: number; ttl?: number }
@@ -125,6 +126,7 @@ async function handle(message: Delivery | StreamMessage, lost?: AbortSignal): Pr
     throw: () => Promise.reject(new NoSuchOrder('no order 7')),
     nested: () => Promise.reject(new NoSuchOrder('no order 7', { cause: new Error(`${'ü'.repeat(9000)}the first cause`) })),
     snooze: () => existsSync(String(headers.gate)) || Promise.reject(new Snooze('50ms')),
+    down: () => existsSync(String(headers.gate)) || Promise.reject(new Error('the service is down')),
     odd: () => Promise.reject(odd[Number(headers.odd) % odd.length]),
     compose: () => (headers.error === 'overdue' && ++overdue > 3) || Promise.reject(compose(headers.error)),
     crash: () => process.kill(process.pid, 'SIGKILL'),
@@ -196,7 +198,7 @@ async function consume(): Promise<void> {
     throw new BatchError(results)
   }
   await (job.batch
-    ? client.consumeBatches(channel, handleBatch, { ...options, maxBatch: job.batch })
+    ? client.consumeBatches(channel, handleBatch, { ...options, maxBatch: job.batch, fullRetryBatches: job.fullRetryBatches })
     : client.consume(channel, handle, options))
 }
 
