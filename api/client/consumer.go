@@ -424,8 +424,8 @@ func (k *consumer) handleRejectedReceipts(failed []api.FailedReceipt, settling b
 			continue
 		}
 		if settling {
-			k.config.Logger.Warn("handled, but not settled: the message comes again", "queue", k.queue,
-				"message", h.delivery.MessageID, "receipt", f.Receipt, "code", f.Code)
+			k.config.Logger.Warn("handled, but not settled", "queue", k.queue,
+				"message", h.delivery.MessageID, "receipt", f.Receipt, "code", f.Code, "detail", f.Detail)
 		} else if f.Code != domain.AlreadySettled || h.awaitingHandler { // AlreadySettled is not a lost lease if the handler may have settled the message itself
 			lost = append(lost, f.Receipt)
 		}

@@ -281,7 +281,7 @@ func (c *settlementWriter) onRefused(id int64, problem *api.Problem) {
 		s.nack.Reason = s.nack.Reason + " (" + problem.Error() + ")"
 		c.consumer.unsentSettlements = append(c.consumer.unsentSettlements, s)
 	default:
-		c.consumer.config.Logger.Warn("the server refused a settlement: the messages come again",
+		c.consumer.config.Logger.Warn("the server refused a settlement: the messages may come again",
 			"queue", c.consumer.queue, "receipts", s.receipts(), "problem", problem.Error())
 		for _, h := range s.held {
 			c.consumer.removeHeld(h)

@@ -368,10 +368,10 @@ class Consumer(Reader):
                 self.settlements.update(dict.fromkeys(receipts, invalid))
                 self._forget_frame(response["id"])
                 return
-            log.warning("%s: not settled, so the messages come again: %s", self.name(), error)
+            log.warning("%s: not settled, so the messages may come again: %s", self.name(), error)
         else:
             for failed in response["failed"]:
-                log.warning("%s: handled, but not settled, so it comes again: %s", self.name(), failed["detail"])
+                log.warning("%s: handled, but not settled: %s", self.name(), failed["detail"])
         for receipt in receipts:
             self.settlements.pop(receipt, None)
             self.held.pop(receipt, None)

@@ -482,6 +482,18 @@ def an_operator_cancels_a_running_job(s: Stage) -> None:
     assert not s.dead_letters()
 
 
+def a_cancelled_job_is_not_said_to_come_again(s: Stage) -> None:
+    s.declare(lease="5m")
+    [job] = s.publish("", until=str(s.gate))
+    worker = s.start("consume")
+    worker.says(1, "begin", "id")
+    s.api.call("DELETE", "/v1/queues/{name}/messages/{id}", name=s.channel, id=job, inFlight="true")
+    s.heal()
+    s.gate.touch()
+    eventually(lambda: "It is not delivered again" in worker.err.read_text())
+    assert "comes again" not in worker.err.read_text()
+
+
 def an_operator_relieves_a_worker(s: Stage) -> None:
     s.declare(lease="5m")
     stuck, behind = s.publish("hang", "", gate=str(s.gate))
@@ -693,6 +705,7 @@ SCENARIOS = [
     a_handler_outlasts_its_own_ack,
     a_timeout_cancels_the_handler,
     an_operator_cancels_a_running_job,
+    a_cancelled_job_is_not_said_to_come_again,
     an_operator_relieves_a_worker,
     a_partition_moves_after_its_handlers,
     a_full_queue_keeps_the_order_of_a_key,

@@ -117,7 +117,7 @@ def readers_notice_that_their_url_has_another_log(s: Stage, second: Broker) -> N
     queues[1].publish("")
     assert not queues[1].dead_letters()
     worker.stop()
-    assert "comes again" not in worker.err.read_text(), "the receipt of the first log was not sent"
+    assert "not settled" not in worker.err.read_text(), "the receipt of the first log was not sent"
 
 
 def a_recalled_message_is_processed_once_more(s: Stage, _: Broker) -> None:

@@ -542,7 +542,7 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
 
   private settled({ id, failed }: Schemas['SettledFrame']): void {
     for (const { receipt, detail } of failed) {
-      this.client.warn(`${this.name}: the message of ${receipt} was handled, but it comes again: ${detail}`)
+      this.client.warn(`${this.name}: the message of ${receipt} was handled, but not settled: ${detail}`)
     }
     this.forget(id)
   }
@@ -562,7 +562,7 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
       }
       this.endFrame(id)
     } else {
-      this.client.warn(`${this.name}: messages were handled, but they come again: ${error.message}`)
+      this.client.warn(`${this.name}: messages were handled, but they may come again: ${error.message}`)
       this.forget(id)
     }
   }
