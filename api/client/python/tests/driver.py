@@ -121,7 +121,11 @@ def fail(message: leat.Message) -> None:
 async def handle(message: leat.Message) -> None:
     say("begin", id=message.id, key=message.key, attempt=message.attempt)
     while not os.path.exists(message.headers.get("until", "/")):
-        await asyncio.sleep(0.01)
+        try:
+            await asyncio.sleep(0.01)
+        except asyncio.CancelledError:
+            if not message.headers.get("stubborn"):  # the other drivers always wait on
+                raise
     fail(message)
     match message.headers.get("do"):
         case "slow":

@@ -2,7 +2,8 @@
 
 Each client has a driver, which takes a job as JSON and prints what it sees as lines of JSON. A job has "do": consume,
 subscribe, publish, replace, triage, request or ledger. The header "do" of a message tells its handler what to do, after
-it has waited for the file in the header "until". LEAT_CLIENTS selects clients, as in LEAT_CLIENTS=go,python.
+it has waited for the file in the header "until". With the header "stubborn", no cancellation ends that wait.
+LEAT_CLIENTS selects clients, as in LEAT_CLIENTS=go,python.
 
 LEAT_FAULTS is a seed that puts each driver behind the proxy of network.py; make test-network sets it. That proxy cuts
 only where the contract hides a cut from the application. test_network.py has the scenarios for the other cuts.
@@ -281,7 +282,7 @@ def a_slow_nack_holds_up_no_other_settlement(s: Stage) -> None:
 
 def a_stopping_worker_keeps_its_key(s: Stage) -> None:
     s.declare(mode="fifo", lease="5s")
-    [first] = s.publish("", key="a", until=str(s.gate))
+    [first] = s.publish("", key="a", until=str(s.gate), stubborn=True)
     old = s.start("consume")
     old.says(1, "begin", "id")
     [second] = s.publish("", key="a")
@@ -297,7 +298,7 @@ def a_stopping_worker_keeps_its_key(s: Stage) -> None:
 
 def a_stopping_worker_releases_what_it_has_not_started(s: Stage) -> None:
     s.declare(lease="5m")
-    [running] = s.publish("", until=str(s.gate))
+    [running] = s.publish("", until=str(s.gate), stubborn=True)
     prefetched = s.publish("", "", "")
     old = s.start("consume")
     old.says(1, "begin", "id")
@@ -312,7 +313,7 @@ def a_stopping_worker_releases_what_it_has_not_started(s: Stage) -> None:
 
 def a_stopping_worker_takes_nothing_for_its_free_handlers(s: Stage) -> None:
     s.declare(mode="fifo", lease="5m")
-    running, behind = s.publish("", "", key="a", until=str(s.gate))
+    running, behind = s.publish("", "", key="a", until=str(s.gate), stubborn=True)
     old = s.start("consume", concurrency=4)
     old.says(1, "begin", "id")
     old.process.terminate()
