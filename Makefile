@@ -1,4 +1,4 @@
-# make help lists what there is.
+# make help lists the targets that have a ## comment, under the headings that begin with ##@.
 
 SHELL := /bin/sh
 .DEFAULT_GOAL := help
@@ -116,9 +116,12 @@ having = $(sort $(dir $(shell grep -rlE --include='*_test.go' --exclude-dir=node
 # Otherwise each process with the race detector sleeps for a second before it exits.
 export GORACE := atexit_sleep_ms=0 $(GORACE)
 
+##@ Everyday
+
 .PHONY: help
 help: ## list the targets
-	@awk -F ':.*## ' '/^[a-z][a-z\/-]*:.*## / { printf "  %-12s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' '/^##@ / { printf "%s%s\n", groups++ ? "\n" : "", substr($$0, 5) } \
+		/^[a-z][a-z\/-]*:.*## / { printf "  %-12s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 .PHONY: run
 run: postgres build ## start a broker on ./data with an embedded PostgreSQL
@@ -128,6 +131,36 @@ run: postgres build ## start a broker on ./data with an embedded PostgreSQL
 build: ## build bin/leat
 	$(if $(wildcard $(BINARY)),,@echo 'Compiling Leat, which takes a few minutes the first time.' >&2)
 	@.ci/go build -ldflags '-w $(if $(filter-out $(shell cat cmd/leat/VERSION),$(VERSION)),-X main.version=$(VERSION)) -X main.commit=$(COMMIT)' -o $(BINARY) ./cmd/leat
+
+.PHONY: check
+check: wal2json build ## lint and test what has changed since the upstream branch, or since BASE
+	@python3 -B .ci/check.py
+
+.PHONY: test
+test: wal2json ## run the in-process tests against a real PostgreSQL, and one walk with the real binary
+	$(if $(PKG),,@echo 'The tests take a few minutes. The first run also compiles them, which takes longer.')
+ifeq ($(if $(PKG),,$(RACE)),)
+	@$(call in_process,$(RACE_TEST),$(or $(PKG),$(IN_PROCESS)))
+else
+	@status=0; $(call in_process,$(RACE_TEST),$(filter-out $(SEQUENTIAL),$(IN_PROCESS))) || status=$$?; \
+		$(call in_process,$(GO_TEST),$(filter $(SEQUENTIAL),$(IN_PROCESS))) && exit $$status
+endif
+
+.PHONY: lint
+lint: ## check the code and its format without running it
+	$(LINTER) run $(PKG)
+	$(if $(PKG),,$(foreach module,$(MODULES),(cd $(module) && $(LINTER) run) &&) true)
+
+.PHONY: fmt
+fmt: ## format the code
+	$(LINTER) fmt
+
+.PHONY: clean
+clean: ## remove what was built; data stays
+	rm -rf bin
+	go clean -testcache
+
+##@ Setup and packaging
 
 .PHONY: install
 install: build ## install leat into PREFIX/bin: make install PREFIX=~/.local
@@ -146,19 +179,31 @@ wal2json: postgres
 tools: ## install the programs that some tests skip without; with CI=true they fail
 	@.ci/tools
 
-.PHONY: check
-check: wal2json build ## lint and test what has changed since the upstream branch, or since BASE
-	@python3 -B .ci/check.py
+.PHONY: rename
+rename: ## name the module, as in: make rename MODULE=github.com/owner/leat
+	@test -n '$(MODULE)' || { echo 'make rename needs MODULE=github.com/owner/leat' >&2; exit 1; }
+	@# Only import declarations change: other strings, such as the session name "leat/4", are not paths.
+	@old=$$(go list -m) && path="s#\"$$old/#\"$(MODULE)/#" && \
+	grep -rlIF --null $(addprefix --exclude-dir=,.git bin data node_modules) "\"$$old/" . | \
+		xargs -0 sed -i -e "/^import ($$/,/^)$$/$$path" -e "/^import [^(]/$$path" && \
+	sed -i "s#-replace $$old=#-replace $(MODULE)=#" docs/guides/clients.md && \
+	sed -i "s#module-path: $$old\$$#module-path: $(MODULE)#" .golangci.yml && \
+	sed -i -E "s#^(replace |require |\t)$$old( =>| v0)#\1$(MODULE)\2#" $(MODULES:=/go.mod) && \
+	go mod edit -module '$(MODULE)'
 
-.PHONY: test
-test: wal2json ## run the in-process tests against a real PostgreSQL, and one walk with the real binary
-	$(if $(PKG),,@echo 'The tests take a few minutes. The first run also compiles them, which takes longer.')
-ifeq ($(if $(PKG),,$(RACE)),)
-	@$(call in_process,$(RACE_TEST),$(or $(PKG),$(IN_PROCESS)))
-else
-	@status=0; $(call in_process,$(RACE_TEST),$(filter-out $(SEQUENTIAL),$(IN_PROCESS))) || status=$$?; \
-		$(call in_process,$(GO_TEST),$(filter $(SEQUENTIAL),$(IN_PROCESS))) && exit $$status
-endif
+.PHONY: release
+release: ## build the archives and client packages in bin/release; CLIENTS=no omits the packages
+	@COMMIT=$(COMMIT) .ci/release $(VERSION) $(PLATFORMS)
+
+.PHONY: image
+image: postgres ## build the Dockerfile with buildah on stand-ins for its base images, and send a message through it; needs root
+	@.ci/image
+
+##@ Before a merge or a release
+
+.PHONY: ci
+ci: ## run what CI runs for every change; .ci/run all checks a release
+	.ci/run
 
 .PHONY: test-cost
 test-cost: postgres ## run the tests that count blocks and locks in a grown database
@@ -178,14 +223,12 @@ test-concurrent: postgres
 test-upgrade: postgres ## run the system tests that upgrade from each release; RELEASES=last takes only the last
 	@$(GO_TEST) -timeout=20m -run '^Test(Upgrade|ArchiveOfOldAndNewPrograms)' -skip '^TestUpgradeKeepsMirrorsOfARestoredDatabase$$' $(TESTFLAGS) $(SYSTEM)
 
-.PHONY: stress
-stress: wal2json ## repeat the changed tests under CPU load: make stress BASE=HEAD~3 TIMES=10, or COMMAND='make test'
-	@.ci/stress
-
 .PHONY: compat
 compat: postgres build ## check that programs for the releases still work: make compat GATES='go sql'
 	@go test -C .ci/gates -vet=off .
 	@python=$$(.ci/python) && "$$python" .ci/gates/gates.py $(GATES)
+
+##@ Console, clients and examples
 
 .PHONY: console
 console: build ## rebuild and test the web console (needs Node.js)
@@ -196,13 +239,13 @@ console: build ## rebuild and test the web console (needs Node.js)
 pictures: console ## retake the screenshots of docs/guides/console.md
 	@cd api/console && npm run --silent pictures
 
-.PHONY: release
-release: ## build the archives and client packages in bin/release; CLIENTS=no omits the packages
-	@COMMIT=$(COMMIT) .ci/release $(VERSION) $(PLATFORMS)
+.PHONY: test-network
+test-network: ## test the clients behind a proxy that delays, goes silent and cuts: make test-network SEED=7
+	LEAT_FAULTS=$(SEED) .ci/clients
 
-.PHONY: image
-image: postgres ## build the Dockerfile with buildah on stand-ins for its base images, and send a message through it; needs root
-	@.ci/image
+.PHONY: shops
+shops: ## test the example applications, also under faults: make shops SHOPS='django gorm'
+	@.ci/shops $(SHOPS)
 
 .PHONY: amqp
 amqp: postgres ## make random calls to a RabbitMQ and to Leat, and compare the responses: make amqp CALLS=5000 SEED=7
@@ -213,13 +256,19 @@ amqp: postgres ## make random calls to a RabbitMQ and to Leat, and compare the r
 shovel: build postgres ## move a queue from a RabbitMQ to Leat with the commands of the manual; needs pika
 	.ci/rabbitmq sh -c '.ci/restartable /usr/bin/python3 api/amqp/testdata/clients/shovel_move.py "$$AMQP_URL"'
 
-.PHONY: shops
-shops: ## test the example applications, also under faults: make shops SHOPS='django gorm'
-	@.ci/shops $(SHOPS)
+##@ Stress and fault injection
 
-.PHONY: test-network
-test-network: ## test the clients behind a proxy that delays, goes silent and cuts: make test-network SEED=7
-	LEAT_FAULTS=$(SEED) .ci/clients
+.PHONY: stress
+stress: wal2json ## repeat the changed tests under CPU load: make stress BASE=HEAD~3 TIMES=10, or COMMAND='make test'
+	@.ci/stress
+
+.PHONY: test-full
+test-full: wal2json ## run all tiers with long random runs and the race detector, which takes most of an hour
+	$(RACE_TEST) -short=false -count=1 -p=1 -timeout=1h $(TESTFLAGS) $(or $(PKG),./...)
+
+.PHONY: test-hostile
+test-hostile: wal2json ## run the guarantee tests without superuser, on aged databases with unusual settings and a publication for all tables
+	@LEAT_TEST_HOSTILE=1 LEAT_TEST_AGED=$(PARTITIONS) $(RACE_TEST) -run 'G[1-9]' $(TESTFLAGS) $(or $(PKG),$(call having,Test\w*G[1-9]))
 
 .PHONY: torture
 torture: postgres ## load brokers, break everything at random, check every response: make torture TIME=1h SEED=7 STACK=patroni
@@ -230,26 +279,12 @@ torture: postgres ## load brokers, break everything at random, check every respo
 soak: postgres ## run a broker under steady load, and compare the end of the run with its start: make soak TIME=6h RATE=1000
 	$(GO_TEST) -count=1 -timeout=0 -v -run '^TestSoak$$' $(SYSTEM) -soak.time=$(TIME) -soak.rate=$(RATE)
 
-.PHONY: history
-history: postgres ## measure questions about the past in a long log: make history EVENTS=1000000 VERIFY=false
-	$(GO_TEST) -count=1 -timeout=0 -v -run '^TestHistory$$' $(SYSTEM) -history.events=$(EVENTS) -history.verify=$(VERIFY)
-
-.PHONY: upgrade
-upgrade: postgres ## measure the pause of an upgrade from the last release under traffic: make upgrade MESSAGES=100000
-	$(GO_TEST) -count=1 -timeout=0 -v -run '^TestUpgradePause$$' $(SYSTEM) -upgrade.messages=$(MESSAGES)
-
-.PHONY: test-full
-test-full: wal2json ## run all tiers with long random runs and the race detector, which takes most of an hour
-	$(RACE_TEST) -short=false -count=1 -p=1 -timeout=1h $(TESTFLAGS) $(or $(PKG),./...)
-
-.PHONY: test-hostile
-test-hostile: wal2json ## run the guarantee tests without superuser, on aged databases with unusual settings and a publication for all tables
-	@LEAT_TEST_HOSTILE=1 LEAT_TEST_AGED=$(PARTITIONS) $(RACE_TEST) -run 'G[1-9]' $(TESTFLAGS) $(or $(PKG),$(call having,Test\w*G[1-9]))
-
 .PHONY: faults
 faults: wal2json ## plant faults, one at a time, and show that make test finds each
 	.ci/faults $(FAULTS)
 	$(if $(FAULTS),,.ci/shops --faults)
+
+##@ Measurements
 
 .PHONY: bench
 bench: postgres ## run the benchmarks
@@ -271,32 +306,10 @@ sustained: postgres build ## measure the throughput that a broker sustains with 
 		$(RETENTION:%=-sustained.retention=%) $(BASELINE:%=-sustained.baseline=%) $(RATE:%=-sustained.rate=%) $(ERASE:%=-sustained.erase=%) \
 		-compare.out=bin/compare $(if $(UPDATE),-compare.page=docs/operations/performance.md)
 
-.PHONY: lint
-lint: ## check the code and its format without running it
-	$(LINTER) run $(PKG)
-	$(if $(PKG),,$(foreach module,$(MODULES),(cd $(module) && $(LINTER) run) &&) true)
+.PHONY: history
+history: postgres ## measure questions about the past in a long log: make history EVENTS=1000000 VERIFY=false
+	$(GO_TEST) -count=1 -timeout=0 -v -run '^TestHistory$$' $(SYSTEM) -history.events=$(EVENTS) -history.verify=$(VERIFY)
 
-.PHONY: fmt
-fmt: ## format the code
-	$(LINTER) fmt
-
-.PHONY: ci
-ci: ## run what CI runs for every change; .ci/run all checks a release
-	.ci/run
-
-.PHONY: rename
-rename: ## name the module, as in: make rename MODULE=github.com/owner/leat
-	@test -n '$(MODULE)' || { echo 'make rename needs MODULE=github.com/owner/leat' >&2; exit 1; }
-	@# Only import declarations change: other strings, such as the session name "leat/4", are not paths.
-	@old=$$(go list -m) && path="s#\"$$old/#\"$(MODULE)/#" && \
-	grep -rlIF --null $(addprefix --exclude-dir=,.git bin data node_modules) "\"$$old/" . | \
-		xargs -0 sed -i -e "/^import ($$/,/^)$$/$$path" -e "/^import [^(]/$$path" && \
-	sed -i "s#-replace $$old=#-replace $(MODULE)=#" docs/guides/clients.md && \
-	sed -i "s#module-path: $$old\$$#module-path: $(MODULE)#" .golangci.yml && \
-	sed -i -E "s#^(replace |require |\t)$$old( =>| v0)#\1$(MODULE)\2#" $(MODULES:=/go.mod) && \
-	go mod edit -module '$(MODULE)'
-
-.PHONY: clean
-clean: ## remove what was built; data stays
-	rm -rf bin
-	go clean -testcache
+.PHONY: upgrade
+upgrade: postgres ## measure the pause of an upgrade from the last release under traffic: make upgrade MESSAGES=100000
+	$(GO_TEST) -count=1 -timeout=0 -v -run '^TestUpgradePause$$' $(SYSTEM) -upgrade.messages=$(MESSAGES)
