@@ -107,8 +107,12 @@ IN_PROCESS = ./commands ./api/http ./cmd/leat/internal/cli ./api/amqp ./replicat
 # These test SQL, file formats and one command after another, so make test leaves out the race detector for them.
 SEQUENTIAL := ./projections ./queries ./migrations ./eventstore/archive% ./cmd/%
 
+# Only go test -v names the tests that have passed. SUMMARY counts them, and hides their output unless TESTFLAGS asks for it.
+RAW_OUTPUT = $(filter -json -list% -bench% -fuzz%,$(TESTFLAGS))
+SUMMARY    = $(if $(RAW_OUTPUT),cat,go run ./cmd/leat/internal/testsummary $(filter -v -v=true,$(TESTFLAGS)))
+
 # $(call in_process,GO_TEST,PACKAGES) runs the tier of make test.
-in_process = $(if $2,$1 -timeout=20m $(if $(ONLY),-run '^($(ONLY))$$',-skip '_(System|Cost$(if $(LONG),,|Long))$$') $(TESTFLAGS) $2,true)
+in_process = $(if $2,$1 $(if $(RAW_OUTPUT),,-v) -timeout=20m $(if $(ONLY),-run '^($(ONLY))$$',-skip '_(System|Cost$(if $(LONG),,|Long))$$') $(TESTFLAGS) $2,true)
 
 # $(call having,PATTERN) lists the packages with a test of such a name, which spares linking the others.
 having = $(sort $(dir $(shell grep -rlE --include='*_test.go' --exclude-dir=node_modules '^func $1' ./*/)))
@@ -137,13 +141,14 @@ check: wal2json build ## lint and test what has changed since the upstream branc
 	@python3 -B .ci/check.py
 
 .PHONY: test
+test: SHELL := bash
 test: wal2json ## run the in-process tests against a real PostgreSQL, and one walk with the real binary
 	$(if $(PKG),,@echo 'The tests take a few minutes. The first run also compiles them, which takes longer.')
 ifeq ($(if $(PKG),,$(RACE)),)
-	@$(call in_process,$(RACE_TEST),$(or $(PKG),$(IN_PROCESS)))
+	@set -o pipefail; $(call in_process,$(RACE_TEST),$(or $(PKG),$(IN_PROCESS))) | $(SUMMARY)
 else
-	@status=0; $(call in_process,$(RACE_TEST),$(filter-out $(SEQUENTIAL),$(IN_PROCESS))) || status=$$?; \
-		$(call in_process,$(GO_TEST),$(filter $(SEQUENTIAL),$(IN_PROCESS))) && exit $$status
+	@set -o pipefail; { status=0; $(call in_process,$(RACE_TEST),$(filter-out $(SEQUENTIAL),$(IN_PROCESS))) || status=$$?; \
+		$(call in_process,$(GO_TEST),$(filter $(SEQUENTIAL),$(IN_PROCESS))) && exit $$status; } | $(SUMMARY)
 endif
 
 .PHONY: lint
