@@ -59,11 +59,29 @@ func TestG4AckAndPollInOneTransaction(t *testing.T) {
 }
 
 // G4: while a FIFO queue is polled in large batches, acks run in their own transactions instead of in the ones that
-// lease messages.
+// lease messages. Each key's messages still arrive once and in order.
 func TestG4AckAndPollInLargeBatches(t *testing.T) {
 	t.Parallel()
 	const keys, perKey = 200, 5
 	b := setup(t)
+
+	// A poll that waits for another key keeps the queue's dispatcher running, as other consumers would.
+	b.declare("busy", commands.FIFO, commands.PolicyPatch{})
+	b.publish("busy", benchMessages(2*keys, keys)...)
+	other := b.pollInBackground(nil, commands.PollRequest{Queue: "busy", Max: 1, RoutingKeys: []string{"other"}, Wait: time.Minute})
+	require.Eventually(t, func() bool { return b.Waiting() == 1 }, timeout, time.Millisecond)
+	large := commands.PollRequest{Queue: "busy", Max: keys, Lease: time.Hour}
+	first := b.poll(large)
+	require.Len(t, first, keys)
+	second, err := b.AckAndPoll(ctx, receipts(first), large)
+	require.NoError(t, err)
+	require.Equal(t, keys, second.Acked.Settled)
+	require.Len(t, second.Deliveries, keys)
+	require.Equal(t, 2, b.transactions(first[keys-1].Receipt.Delivery), "one for the acks, and one for the claim")
+	b.publishTexts("busy", "other", "x")
+	_, err = other()
+	require.NoError(t, err)
+
 	b.declare("q", commands.FIFO, commands.PolicyPatch{})
 	for range perKey {
 		b.publish("q", benchMessages(keys, keys)...)
