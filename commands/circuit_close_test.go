@@ -3,6 +3,7 @@ package commands_test
 import (
 	"fmt"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -63,6 +64,28 @@ func TestCircuitsInSQLKeepTheirColumns(t *testing.T) {
 	require.Equal(t, []string{"(t,2,1,1,0)"}, texts(t, b.pool, `select leat.recover_circuit('f', 'k', except_skipped => true)::text`))
 }
 
+// closeFullPage closes req.Limit circuits, or all that are left. A page that has taken two seconds ends early, so on a busy
+// machine this takes several, whose results it adds up.
+func (b broker) closeFullPage(req commands.CloseCircuitsRequest) (sum commands.CloseCircuitsResult) {
+	b.t.Helper()
+	for {
+		began := time.Now()
+		page, err := b.CloseCircuits(ctx, req)
+		require.NoError(b.t, err)
+		sum = commands.CloseCircuitsResult{
+			Closed: sum.Closed + page.Closed, Busy: sum.Busy + page.Busy, Messages: sum.Messages + page.Messages,
+			Expired: sum.Expired + page.Expired, Skipped: sum.Skipped + page.Skipped, Remaining: sum.Remaining + page.Remaining,
+			NextCursor: page.NextCursor,
+		}
+		req.Limit -= int(page.Closed)
+		if req.Limit <= 0 || page.NextCursor == "" {
+			return sum
+		}
+		require.Greater(b.t, time.Since(began), 2*time.Second, "a quick page is full")
+		req.Cursor = page.NextCursor
+	}
+}
+
 // The pages close each circuit once, even if it opens again meanwhile.
 func TestCloseCircuitsInPages(t *testing.T) {
 	t.Parallel()
@@ -70,15 +93,12 @@ func TestCloseCircuitsInPages(t *testing.T) {
 	const openSQL = `select leat.open_circuit('f', k), leat.publish('f', 'x'::text, k) from unnest($1::text[]) k`
 	exec(t, b.pool, openSQL, []string{"", "a", "b"})
 	req := commands.CloseCircuitsRequest{Queue: "f", Recover: true, Limit: 2}
-	page, err := b.CloseCircuits(ctx, req)
-	require.NoError(t, err)
+	page := b.closeFullPage(req)
 	require.EqualValues(t, 2, page.Closed)
 
 	exec(t, b.pool, openSQL, []string{"", "a"})
 	req.Cursor = page.NextCursor
-	page, err = b.CloseCircuits(ctx, req)
-	require.NoError(t, err)
-	require.Equal(t, commands.CloseCircuitsResult{Closed: 1, Messages: 1}, page)
+	require.Equal(t, commands.CloseCircuitsResult{Closed: 1, Messages: 1}, b.closeFullPage(req))
 
 	require.Equal(t, []string{"a"}, texts(t, b.pool, `select routing_key from leat.close_circuits('f', true, after => '', max => 1)`))
 	require.Equal(t, []string{""}, texts(t, b.pool, `select routing_key from leat.close_circuits('f', true)`))
