@@ -1,7 +1,8 @@
 -- The circuit of a FIFO key opens when a message of the key dies. Until the circuit is closed, waiting and new messages
 -- of the key go to the dead letters. The circuit admits only two kinds of messages: dead letters that a user recovers
 -- by id, and the probe. The probe is a dead letter that the broker delivers again, to try whether the key works: see
--- probes.sql. key_order.sql says which dead letters belong to a circuit, and in which order.
+-- probes.sql. key_order.sql says which dead letters belong to a circuit, and in which order. circuit_states.sql has the
+-- state machine.
 --
 -- A transaction that changes the state of a circuit holds the row lock of the key's lane. Only a rebuild locks the
 -- whole table instead, and leat_core.resume_probes and leat_core.forget_places only the circuit. Publishers read the
@@ -113,39 +114,19 @@ create function leat_core.trip_circuit(
 ) returns bigint
 language plpgsql as $$ -- runs under its callers' settings
 declare
-    -- Whether this transaction is sure to see all messages of the key. That needs read committed and the append lock,
-    -- which is only tried, because a settlement must not wait for an open publish. If false, the sweeper looks for
-    -- missed messages later.
-    has_append_lock boolean := leat_core.try_append_lock(leat_core.append_lock(channel.id, key))
-        and current_setting('transaction_isolation') = 'read committed';
-    probe           timestamptz := case when culprit is not null then now_ + nullif(channel.circuit_cool_down, '0') end;
-    moved           bigint;
-    since           timestamptz; -- when the circuit was first opened, if that was earlier
+    circuit leat.circuits;
 begin
-    insert into leat.circuits as c (channel_id, routing_key, state, message_id, reason, opened_at, changed_at, probe_at,
-        admitted, late_arrivals, skipped_until)
-    values (channel.id, key, 'open', culprit, why, now_, now_, probe, trip_circuit.admitted, not has_append_lock, leat_core.return_position() - 1)
-    on conflict on constraint circuits_pkey do update
-        set state = 'open', failures = 0, message_id = excluded.message_id, reason = excluded.reason,
-            opened_at = coalesce(c.opened_at, excluded.opened_at), changed_at = excluded.changed_at,
-            probe_at = excluded.probe_at, admitted = excluded.admitted, late_arrivals = excluded.late_arrivals,
-            admissions = (select jsonb_object_agg(a, c.admissions -> a::text) from unnest(excluded.admitted) a),
-            skipped_until = case when c.state = 'closed' and c.failures = 0 then excluded.skipped_until else c.skipped_until end
-    returning nullif(c.opened_at, now_) into since;
-    moved := leat_core.dead_letter_waiting(channel.id, now_, actor, array[key]);
-    if leat_core.is_final(why) and (leat_core.first_behind(leat_core.circuit_of(channel.id, key))).id = culprit
-        and not leat_core.is_in_flight_before(leat_core.circuit_of(channel.id, key), culprit)
-    then
-        probe := null; -- until a user deals with the culprit: see leat_core.resume_probes
-        update leat.circuits c set probe_at = null where c.channel_id = channel.id and c.routing_key = key;
-    end if;
-    perform leat_core.fence();
-    insert into leat.events (at, kind, channel_id, routing_key, actor, due_at, message_ids, data)
-    values (now_, 'circuit.opened', channel.id, key, actor, probe, case when culprit is not null then array[culprit] end,
-        jsonb_strip_nulls(jsonb_build_object('reason', why, 'messages', moved, 'openedAt', since))
-            || case when culprit is null then '{"by": "hand"}' else '{}' end::jsonb
-            || leat_core.circuit_notes(leat_core.circuit_of(channel.id, key)));
-    return moved;
+    circuit.channel_id := channel.id;
+    circuit.routing_key := key;
+    circuit.message_id := culprit;
+    circuit.reason := why;
+    circuit.admitted := admitted;
+    circuit.probe_at := case when culprit is not null then now_ + nullif(channel.circuit_cool_down, '0') end;
+    -- This transaction is sure to see all messages of the key only with read committed and the append lock, which is only
+    -- tried, because a settlement must not wait for an open publish. Otherwise the sweeper looks for missed messages later.
+    circuit.late_arrivals := not (leat_core.try_append_lock(leat_core.append_lock(channel.id, key))
+        and current_setting('transaction_isolation') = 'read committed');
+    return leat_core.change_circuit(circuit, 'trip', now_, actor);
 end
 $$;
 
@@ -193,7 +174,6 @@ create function leat_core.leave_circuits(now_ timestamptz, channels integer[], k
 language plpgsql as $$ -- runs under its callers' settings
 declare
     circuit leat.circuits;
-    probe   boolean;
 begin
     for circuit in
         select c.*
@@ -212,22 +192,17 @@ begin
             perform leat_core.reset_circuit(circuit, now_);
             continue;
         end if;
-        probe := circuit.state = 'half_open' and ids @> circuit.message_id;
-        update leat.circuits c
-        set admitted = array(select a from unnest(c.admitted) a where not ids @> a order by a),
-            admissions = leat_core.without_messages(c.admissions, ids),
-            state = case when not probe then c.state when acked then 'closing' else 'open' end,
-            changed_at = case when probe then now_ else c.changed_at end,
-            probe_at = case when probe and not acked then now_ else c.probe_at end
-        where c.channel_id = circuit.channel_id and c.routing_key = circuit.routing_key
-        returning c.* into circuit;
-        if probe and acked then
+        circuit.admitted := array(select a from unnest(circuit.admitted) a where not ids @> a order by a);
+        circuit.admissions := leat_core.without_messages(circuit.admissions, ids);
+        if circuit.state <> 'half_open' or not ids @> circuit.message_id then
+            update leat.circuits c set admitted = circuit.admitted, admissions = circuit.admissions
+            where c.channel_id = circuit.channel_id and c.routing_key = circuit.routing_key;
+        elsif acked then
+            perform leat_core.change_circuit(circuit, 'probe_acked', now_, actor);
             perform leat_core.try_probe(circuit, now_);
-        elsif probe then
-            perform leat_core.fence();
-            insert into leat.events (at, kind, channel_id, routing_key, actor, due_at, message_ids, data)
-            values (now_, 'circuit.opened', circuit.channel_id, circuit.routing_key, actor, now_, array[circuit.message_id],
-                jsonb_build_object('reason', 'probe_gone', 'messages', 0, 'openedAt', circuit.opened_at) || leat_core.circuit_notes(circuit));
+        else
+            circuit.probe_at := now_;
+            perform leat_core.change_circuit(circuit, 'probe_gone', now_, actor, '{"reason": "probe_gone"}');
         end if;
     end loop;
 end

@@ -11,10 +11,11 @@ create function leat_core.end_circuit(circuit leat.circuits, now_ timestamptz, a
     out messages bigint, out skipped bigint, out expired bigint)
 language plpgsql as $$ -- runs under its callers' settings
 declare
-    times text := case when by <> 'hand' then 'circuit' when renew_ttl then 'recover' else 'close' end; -- see leat_core.recover_fifo
-    dead  tid[];
-    page  bigint;
-    moved bigint := 0;
+    times   text := case when by <> 'hand' then 'circuit' when renew_ttl then 'recover' else 'close' end; -- see leat_core.recover_fifo
+    dead    tid[];
+    page    bigint;
+    held    bigint := 0; -- late arrivals
+    details jsonb;
 begin
     messages := 0;
     skipped := 0;
@@ -26,7 +27,7 @@ begin
     while circuit.late_arrivals and (kinds = '{}' or by = 'hand') loop
         page := leat_core.dead_letter_waiting(circuit.channel_id, now_, actor, array[circuit.routing_key]);
         exit when page = 0;
-        moved := moved + page;
+        held := held + page;
         perform leat_core.hold_lanes(circuit.channel_id, array[circuit.routing_key]); -- that may have given up the empty lane
     end loop;
     if kinds <> '{}' then
@@ -45,15 +46,15 @@ begin
             where r.ctid = any (dead)
         ) d
         where d.kind = any (kinds);
-        update leat.circuits c set state = 'closed' where c.channel_id = circuit.channel_id and c.routing_key = circuit.routing_key;
-        moved := (leat_core.recover_fifo(circuit.channel_id, now_, actor, dead, times)).size;
-        messages := moved - expired;
     end if;
-    perform leat_core.reset_circuit(circuit, now_);
-    perform leat_core.fence();
-    insert into leat.events (at, kind, channel_id, routing_key, actor, message_ids, data)
-    values (now_, 'circuit.closed', circuit.channel_id, circuit.routing_key, actor, case when by = 'probe' then array[circuit.message_id] end,
-        jsonb_strip_nulls(jsonb_build_object('by', by, 'messages', moved, 'expired', nullif(expired, 0), 'renewTtl', nullif(renew_ttl, false))));
+    if by <> 'probe' then -- the event names only a probe that has closed the circuit
+        circuit.message_id := null;
+    end if;
+    details := jsonb_build_object('by', by, 'expired', nullif(expired, 0), 'renewTtl', nullif(renew_ttl, false));
+    if kinds = '{}' then
+        details := details || jsonb_build_object('messages', held);
+    end if;
+    messages := leat_core.change_circuit(circuit, 'close', now_, actor, details, dead, times) - expired;
     if by = 'hand' and kinds <> '{}' then
         perform leat_core.skip_expired(circuit.channel_id, circuit.routing_key, now_);
     end if;

@@ -90,7 +90,7 @@
 //   - delivery: claim.sql, pick_*.sql, floors.sql, count.sql, leases.sql
 //   - settlement and other changes: settle.sql, runs.sql, lanes.sql, alter_message.sql, sweep.sql, erase.sql, cancel.sql, mixed_runs.sql
 //   - failures: fail.sql, retry_now.sql, processing_timeout.sql, dead_letters.sql, copy_dead.sql
-//   - circuits: circuits.sql, close_circuit.sql, key_order.sql, probes.sql, kept_times.sql, infer_circuits.sql
+//   - circuits: circuit_states.sql, circuits.sql, close_circuit.sql, key_order.sql, probes.sql, kept_times.sql, infer_circuits.sql
 //   - channels, links and other declarations: catalog*.sql
 //   - the same state from the log: fold.sql, rebuild*.sql, lanes_verify.sql, streams.sql, sample.sql, snapshots*.sql, lost_versions.sql
 //   - what retention must keep: retention.sql, compaction.sql

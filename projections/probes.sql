@@ -19,7 +19,6 @@ declare
     front record;
     runs  tid[]; -- held messages that return although the circuit cannot close yet
     trial bigint[] := circuit.admitted;
-    probe bigint;
 begin
     circuit := leat_core.circuit_of(circuit.channel_id, circuit.routing_key);
     if trial = '{}' then
@@ -32,9 +31,11 @@ begin
         if first.id is null or first.kind = 'held' and (circuit.state = 'closing' or not leat_core.is_timely(first.tid, circuit.inferred, now_)) then
             front := leat_core.held_in_front(circuit, first.first_correction);
             if front.whole then
-                update leat.circuits c
-                set state = 'closing', message_id = null, probe_at = null, changed_at = now_
-                where c.channel_id = circuit.channel_id and c.routing_key = circuit.routing_key and c.state = 'open';
+                if circuit.state = 'open' then
+                    circuit.message_id := null;
+                    circuit.probe_at := null;
+                    perform leat_core.change_circuit(circuit, 'nothing_to_probe', now_, 'leat');
+                end if;
                 return true;
             end if;
             runs := front.runs;
@@ -54,14 +55,11 @@ begin
             return true;
         end if;
     end if;
-    probe := (select t.id from unnest(trial) t (id) order by leat_core.place_of(t.id, circuit.places) desc limit 1);
-    update leat.circuits c
-    set state = 'half_open', message_id = probe, probe_repeats = false, probe_at = null, changed_at = now_, admitted = trial
-    where c.channel_id = circuit.channel_id and c.routing_key = circuit.routing_key;
-    perform leat_core.fence();
-    insert into leat.events (at, kind, channel_id, routing_key, actor, message_ids, data)
-    values (now_, 'circuit.half_opened', circuit.channel_id, circuit.routing_key, 'leat', array[probe], jsonb_strip_nulls(jsonb_build_object(
-        'messages', cardinality(trial), 'openedAt', circuit.opened_at, 'reason', case when circuit.state = 'closing' then circuit.reason end)));
+    circuit.admitted := trial;
+    circuit.message_id := (select t.id from unnest(trial) t (id) order by leat_core.place_of(t.id, circuit.places) desc limit 1);
+    circuit.probe_at := null;
+    circuit.probe_repeats := false;
+    perform leat_core.change_circuit(circuit, 'probe_chosen', now_, 'leat');
     if runs is not null then
         perform leat_core.recover_fifo(circuit.channel_id, now_, 'leat', runs, 'circuit', data => '{"admitted": true}');
     end if;
@@ -145,24 +143,38 @@ begin
 end
 $$;
 
+-- Cancels the cool-down of a circuit that has just tripped, if its culprit comes first and only a user may recover it.
+-- Returns the circuit. The caller has locked the key in leat.lanes.
+create function leat_core.suspend_probes(circuit leat.circuits) returns leat.circuits
+language plpgsql as $$ -- runs under its callers' settings
+begin
+    if leat_core.is_final(circuit.reason) and (leat_core.first_behind(circuit)).id = circuit.message_id
+        and not leat_core.is_in_flight_before(circuit, circuit.message_id)
+    then
+        update leat.circuits c set probe_at = null where c.channel_id = circuit.channel_id and c.routing_key = circuit.routing_key;
+        circuit.probe_at := null;
+    end if;
+    return circuit;
+end
+$$;
+
 -- Starts the cool-down of open circuits that could not schedule a probe because of one of these
 -- messages, now that they are no longer dead letters. Purges and redrives do not lock the key in leat.lanes, so it is
 -- the circuit's row lock that keeps the resulting event in order with the key's other events.
 create function leat_core.resume_probes(queue integer, keys text[], ids int8multirange, now_ timestamptz, actor text) returns void
 language plpgsql as $$ -- runs under its callers' settings
 declare
-    due timestamptz := (select now_ + nullif(c.circuit_cool_down, '0') from leat.channels c where c.id = queue);
+    due     timestamptz := (select now_ + nullif(c.circuit_cool_down, '0') from leat.channels c where c.id = queue);
+    circuit leat.circuits;
 begin
-    with resumed as (
+    for circuit in
         update leat.circuits c
         set probe_at = due, changed_at = now_
         where c.channel_id = queue and c.routing_key = any (keys) and c.state = 'open' and c.probe_at is null and ids @> c.message_id
           and due is not null
-        returning c.routing_key, c.message_id, c.reason, c.opened_at, leat_core.circuit_notes(c) as notes
-    )
-    insert into leat.events (at, kind, channel_id, routing_key, actor, due_at, message_ids, data)
-    select now_, 'circuit.opened', queue, r.routing_key, actor, due, array[r.message_id],
-        jsonb_build_object('reason', r.reason, 'messages', 0, 'openedAt', r.opened_at) || r.notes
-    from resumed r;
+        returning c.*
+    loop
+        perform leat_core.change_circuit(circuit, 'culprit_gone', now_, actor);
+    end loop;
 end
 $$;
