@@ -39,6 +39,7 @@ type Delivery struct {
 	Alone   bool `json:"alone,omitzero" doc:"push consumers: a consumer was lost while it handled this message. Handle it alone, so that another crash counts only for its cause"`
 
 	MoreAttempts bool `json:"moreAttempts,omitzero" doc:"push consumers: this is a retry, and not the last attempt. Give any other retry a batch of its own, so that it cannot become a dead letter because of another message"`
+	ProbeFailed  bool `json:"probeFailed,omitzero" doc:"this is the probe of a circuit, and the previous probe of its key has failed. Give it a batch of its own, so that one poison message cannot keep the circuits of other keys open"`
 }
 
 // PollResult is the response to a poll.

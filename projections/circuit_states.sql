@@ -36,13 +36,14 @@ begin
 
     if trigger = 'trip' then
         insert into leat.circuits as c (channel_id, routing_key, state, message_id, reason, opened_at, changed_at, probe_at,
-            admitted, late_arrivals, skipped_until)
+            admitted, late_arrivals, probe_failed, skipped_until)
         values (circuit.channel_id, circuit.routing_key, next_state, circuit.message_id, circuit.reason, now_, now_, circuit.probe_at,
-            circuit.admitted, circuit.late_arrivals, leat_core.return_position() - 1)
+            circuit.admitted, circuit.late_arrivals, circuit.probe_failed, leat_core.return_position() - 1)
         on conflict on constraint circuits_pkey do update
             set state = excluded.state, failures = 0, message_id = excluded.message_id, reason = excluded.reason,
                 opened_at = coalesce(c.opened_at, excluded.opened_at), changed_at = excluded.changed_at,
                 probe_at = excluded.probe_at, admitted = excluded.admitted, late_arrivals = excluded.late_arrivals,
+                probe_failed = c.probe_failed or excluded.probe_failed,
                 admissions = (select jsonb_object_agg(a, c.admissions -> a::text) from unnest(excluded.admitted) a),
                 skipped_until = case when c.state = 'closed' and c.failures = 0 then excluded.skipped_until else c.skipped_until end;
         moved := leat_core.dead_letter_waiting(circuit.channel_id, now_, actor, array[circuit.routing_key]);
@@ -57,7 +58,7 @@ begin
     elsif next_state <> circuit.state then
         update leat.circuits c
         set state = next_state, changed_at = now_, message_id = circuit.message_id, probe_at = circuit.probe_at,
-            probe_repeats = circuit.probe_repeats, admitted = circuit.admitted, admissions = circuit.admissions
+            probe_repeats = circuit.probe_repeats, probe_failed = circuit.probe_failed, admitted = circuit.admitted, admissions = circuit.admissions
         where c.channel_id = circuit.channel_id and c.routing_key = circuit.routing_key;
     end if;
 

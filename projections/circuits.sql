@@ -47,7 +47,8 @@ begin
                 update leat.circuits c set admitted = staying where c.channel_id = channel.id and c.routing_key = failed.key;
                 perform leat_core.dead_letter_waiting(channel.id, now_, actor, array[failed.key]);
             else
-                perform leat_core.trip_circuit(channel, now_, actor, failed.key, failed.ids[1], reason, staying);
+                perform leat_core.trip_circuit(channel, now_, actor, failed.key, failed.ids[1], reason, staying,
+                    probe_failed => circuit.state = 'half_open' and circuit.message_id = any (failed.ids));
             end if;
         end if;
     end loop;
@@ -104,13 +105,14 @@ $$;
 -- culprit is the message whose failure opens the circuit; null means that a user opened it, and then only a user can
 -- close it. The caller has locked the key in leat.lanes.
 create function leat_core.trip_circuit(
-    channel  leat.channels,
-    now_     timestamptz,
-    actor    text,
-    key      text,
-    culprit  bigint,
-    why      text,
-    admitted bigint[]
+    channel      leat.channels,
+    now_         timestamptz,
+    actor        text,
+    key          text,
+    culprit      bigint,
+    why          text,
+    admitted     bigint[],
+    probe_failed boolean default false
 ) returns bigint
 language plpgsql as $$ -- runs under its callers' settings
 declare
@@ -121,6 +123,7 @@ begin
     circuit.message_id := culprit;
     circuit.reason := why;
     circuit.admitted := admitted;
+    circuit.probe_failed := probe_failed;
     circuit.probe_at := case when culprit is not null then now_ + nullif(channel.circuit_cool_down, '0') end;
     -- This transaction is sure to see all messages of the key only with read committed and the append lock, which is only
     -- tried, because a settlement must not wait for an open publish. Otherwise the sweeper looks for missed messages later.
@@ -198,6 +201,7 @@ begin
             update leat.circuits c set admitted = circuit.admitted, admissions = circuit.admissions
             where c.channel_id = circuit.channel_id and c.routing_key = circuit.routing_key;
         elsif acked then
+            circuit.probe_failed := false;
             perform leat_core.change_circuit(circuit, 'probe_acked', now_, actor);
             perform leat_core.try_probe(circuit, now_);
         else

@@ -68,7 +68,8 @@ create function leat_core.claim(
     headers      text,
     payload      bytea,
     published_to integer, -- the channel that the original message was published to
-    causes       jsonb    -- the causedBy ids of the original message
+    causes       jsonb,   -- the causedBy ids of the original message
+    probe_failed boolean  -- true for a probe whose key's previous probe has failed; otherwise false or null
 )
 language plpgsql
 set search_path = ''
@@ -82,6 +83,8 @@ declare
     known               record;
     channel             leat.channels;
     picks               leat.pick[];
+    fifo                record;
+    suspect_probes      bigint[];
     now_                timestamptz := clock_timestamp();
     delivery_ids        bigint[];      -- for each request that gets messages: its delivery, which is the position of its event
     lease_ends          timestamptz[]; -- the lease deadline of each delivery
@@ -118,7 +121,9 @@ begin
         perform leat_core.unmix_ready(channel, routing_keys, from_ids, wants, not may_stay_open or routing_keys is null);
     end if;
     if channel.mode = 'fifo' then
-        picks := leat_core.pick_fifo(queue, now_, wants, routing_keys, coalesce(from_ids[1], 0), grain);
+        fifo := leat_core.pick_fifo(queue, now_, wants, routing_keys, coalesce(from_ids[1], 0), grain);
+        picks := fifo.picks;
+        suspect_probes := fifo.suspect_probes;
     elsif channel.key_concurrency > 0 then
         picks := leat_core.pick_round_robin(channel, now_, wants, routing_keys, from_ids, floor.delivery, grain);
         last := (select r.routing_key from leat.queue_runs r where r.ctid = picks[cardinality(picks)].tid);
@@ -189,7 +194,7 @@ begin
         values (delivery_ids[1], now_, 'message.delivered', queue, last, run.owner, delivery_ids[1], lease_ends[1], run.ids);
         return query
         select 1, delivery_ids[1], lease_ends[1], m.id, m.origin, coalesce(m.key, run.routing_key), (9 - run.rank)::smallint, run.deliveries,
-            e.at, e.content_type, e.headers, e.payload, e.channel_id, e.causes
+            e.at, e.content_type, e.headers, e.payload, e.channel_id, e.causes, m.id = any (suspect_probes)
         from (select unnest(run.ids) as id, unnest(coalesce(run.origins, run.ids)) as origin, unnest(run.keys) as key) m
         cross join lateral leat_core.contents(m.origin, run.headers) e
         where leat_core.active_from() = 1 or leat_core.active_from() <= all (coalesce(run.origins, run.ids));
@@ -228,7 +233,7 @@ begin
             group by m.n
         )
         select m.n, delivery_ids[m.n], lease_ends[m.n], m.id, m.origin, m.routing_key, (9 - m.rank)::smallint, m.attempt,
-            e.at, e.content_type, e.headers, e.payload, e.channel_id, e.causes
+            e.at, e.content_type, e.headers, e.payload, e.channel_id, e.causes, m.id = any (suspect_probes)
         from messages m
         cross join lateral leat_core.contents(m.origin, m.extra) e
         where leat_core.active_from() = 1 or not exists (select from messages o where o.origin < leat_core.active_from());
@@ -237,7 +242,7 @@ begin
     if not found then -- some payloads are in older, closed partitions of the log
         return query
         select m.n, delivery_ids[m.n], lease_ends[m.n], m.id, m.origin, m.routing_key, (9 - m.rank)::smallint, m.attempt,
-            m.at, m.content_type, e.headers, e.payload, m.channel_id, m.causes
+            m.at, m.content_type, e.headers, e.payload, m.channel_id, m.causes, m.id = any (suspect_probes)
         from rows from (leat_core.delivered(delivery_ids), leat_core.contents_at(array(select o.origin from leat_core.delivered(delivery_ids) o))) m
         cross join lateral leat_core.delivery_content(m.headers, m.payload, m.extra) e
         where m.at is not null;

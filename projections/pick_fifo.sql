@@ -5,14 +5,18 @@
 --
 -- If the first message of a key has expired, it is dropped or dead-lettered before the following ones are picked. If a
 -- later message has expired, only those before it are picked.
+--
+-- suspect_probes lists the probes of keys whose previous probe has failed, or is null.
 create function leat_core.pick_fifo(
     queue        integer,
     now_         timestamptz,
     wants        integer[],
     routing_keys text[],
     from_id      bigint,
-    grain        integer
-) returns leat.pick[]
+    grain        integer,
+    out picks          leat.pick[],
+    out suspect_probes bigint[]
+)
 language plpgsql
 set enable_sort = off as $$ -- leat_core.claim provides the other planner settings
 declare
@@ -48,7 +52,6 @@ declare
     behind          bigint[];
     expired         tid[];
     budget          integer := 100; -- most rows of expired messages to handle in one call; the sweeper does the rest
-    picks           leat.pick[] := '{}';
     needs           integer[] := wants;
     open            integer[] := leat_core.series(cardinality(wants)); -- requests that want more messages
     turn            integer := 1;                                      -- the request being served, as an index into the array open
@@ -61,6 +64,7 @@ declare
     empty           text[];
     due             timestamptz;
 begin
+    picks := '{}';
     foreach part in array wants loop
         total := total + part;
         largest_request := greatest(largest_request, part);
@@ -90,7 +94,7 @@ begin
         behind := null;
 
         for lane in
-            select k.key, k.head, c.admitted, c.probe, c.places, array(
+            select k.key, k.head, c.admitted, c.probe, c.probe_failed, c.places, array(
                 select row(r.tid, r.size, r.expires_at <= now_, r.due_at > now_)::leat.lane_run
                 from leat_core.lane_runs(queue, k.key, k.head) r
                 limit largest_request + case when budget < 100 then budget else 0 end) as runs,
@@ -98,7 +102,8 @@ begin
                     select l.ctid from leat.lanes l where l.channel_id = queue and l.routing_key = k.key order by l.turn desc limit 1)) as tid
             from (select unnest(keys) as key, unnest(heads) as head, unnest(tids) as tid) k
             left join lateral (
-                select case when c.state <> 'closed' then c.admitted end as admitted, case when c.state = 'half_open' then c.message_id end as probe, c.places
+                select case when c.state <> 'closed' then c.admitted end as admitted, case when c.state = 'half_open' then c.message_id end as probe,
+                    c.probe_failed, c.places
                 from leat.circuits c
                 where c.channel_id = queue and c.routing_key = k.key
                   and exists (select from leat.circuits o where o.channel_id = queue) -- shortcut: evaluated only once, and most queues have no circuit rows
@@ -117,6 +122,9 @@ begin
                     where l.channel_id = queue and l.routing_key = lane.key
                     order by l.turn desc
                     limit 1;
+                end if;
+                if lane.probe is not null and lane.probe_failed then
+                    suspect_probes := suspect_probes || lane.probe;
                 end if;
             end if;
             if lane.admitted is not null or lane.places is not null then
@@ -188,6 +196,5 @@ begin
     if empty is not null then
         perform leat_core.free_lanes(now_, array[queue], empty);
     end if;
-    return picks;
 end
 $$;

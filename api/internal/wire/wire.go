@@ -26,6 +26,7 @@ func Delivery(d *commands.Delivery) api.Delivery {
 		PublishedAt:     d.PublishedAt.UTC(),
 		LeaseUntil:      d.LeaseUntil.UTC(),
 		CausedBy:        d.CausedBy,
+		ProbeFailed:     d.ProbeFailed,
 	}
 	if d.PublishedTo != d.Channel {
 		delivery.PublishedTo = d.PublishedTo

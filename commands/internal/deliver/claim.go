@@ -34,7 +34,7 @@ func (c *claimJob) isFullScan() bool { return c.scanStart == nil }
 
 const claimSQL = `-- commands.claim
 select c.request, c.delivery, c.lease_until, c.message_id, c.origin_id, c.key, c.priority, c.attempt, c.published_at,
-    c.content_type, c.headers, c.payload, c.published_to, c.causes, clock_timestamp(),
+    c.content_type, c.headers, c.payload, c.published_to, c.causes, c.probe_failed, clock_timestamp(),
     coalesce((select greatest(h.restored, h.unrecorded) from leat.home h), 0)
 from leat_core.claim($1, $2, $3, $4, $5, $6, $7, $8) c`
 
@@ -131,6 +131,7 @@ type claimedRow struct {
 	headers                         []byte // nil: there are none, or they are loaded later along with a large payload
 	payload                         []byte // nil for a large payload, which is loaded by a separate query
 	causes                          []byte
+	probeFailed                     pgtype.Bool
 	restoreAffectedUpTo             int64 // a database restore may have lost the delivery records of messages up to this ID
 }
 
@@ -138,7 +139,7 @@ func (c *claimJob) scan(rows pgx.Rows) error {
 	var row claimedRow
 	targets := []any{
 		&row.waiterNumber, &row.delivery, &row.leaseUntil, &row.id, &row.origin, &row.key, &row.priority, &row.attempt, &row.publishedAt,
-		&row.contentType, &row.headers, &row.payload, &row.sourceChannelID, &row.causes, &row.readAt, &row.restoreAffectedUpTo,
+		&row.contentType, &row.headers, &row.payload, &row.sourceChannelID, &row.causes, &row.probeFailed, &row.readAt, &row.restoreAffectedUpTo,
 	}
 	_, err := pgx.ForEachRow(rows, targets, func() error {
 		if row.waiterNumber < 1 || int(row.waiterNumber) > len(c.waiters) {
@@ -170,6 +171,7 @@ func (c *claimedRow) toDelivery(ch core.Channel) (d Delivery, err error) {
 		Priority:        int(c.priority),
 		Attempt:         int(c.attempt),
 		Redelivered:     c.attempt > 1 || c.id <= c.restoreAffectedUpTo,
+		ProbeFailed:     c.probeFailed.Bool,
 		PublishedAt:     c.publishedAt,
 		LeaseUntil:      c.leaseUntil,
 	}
