@@ -59,6 +59,8 @@ type RecoverResult struct {
 	Remaining   int64           `json:"remaining" doc:"with filter or all: selected dead letters that stay, circuitOpen included"`
 	Failed      []FailedMessage `json:"failed" nullable:"false" doc:"with ids: messages that stay as they were, and why"`
 	Position    domain.Position `json:"position" doc:"position of the log; a query with this minPosition sees the change"`
+
+	Warning string `json:"warning,omitempty" doc:"with ids: present if a recovered message overtakes earlier dead letters of its key, which its circuit may still deliver"`
 }
 
 // CorrectRequest replaces a dead letter with a corrected message. Omitted fields keep the dead letter's values.

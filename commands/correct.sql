@@ -85,7 +85,7 @@ begin
         admitted := leat_core.is_next_in_order(leat_core.circuit_of(queue, routing_key), id);
     end if;
     if admitted then
-        if leat_core.settle_dead_ids(queue, 'message.recovered', array[id], ttl, actor) <> '{0}' then
+        if (leat_core.settle_dead_ids(queue, 'message.recovered', array[id], ttl, actor)).statuses <> '{0}' then
             raise exception 'Another transaction holds the routing key.' using errcode = 'lock_not_available';
         end if;
         dead_lettered := false;

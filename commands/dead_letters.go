@@ -1,6 +1,7 @@
 package commands
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"strings"
@@ -47,6 +48,7 @@ type DeadLettersResult struct {
 	Remaining   int64               // dead letters left that match Filter or All, including those skipped for an open circuit
 	Failed      []FailedMessage     // failures among the messages selected by IDs
 	Position    eventstore.Position // upper bound on the positions of the command's events
+	Warning     string              // set if a message recovered by ID overtakes earlier dead letters that its circuit may still deliver
 }
 
 // FailedMessage is a selected message that the command could not process.
@@ -75,8 +77,8 @@ select d.done, d.circuit_open, d.busy, d.remaining, coalesce(d.next, 0), pg_sequ
 from leat_core.settle_dead($1, $11::text::leat.event_kind, ` + deadLetterFilterSQL + `, $10, $12, nullif($13, ''), $14, nullif($15, '')) d`
 
 const settleDeadIDsSQL = `-- commands.settleDeadIDs
-select d.statuses, pg_sequence_last_value('leat.position_seq')
-from leat_core.settle_dead_ids($1, $3::text::leat.event_kind, $2, $4, nullif($5, ''), nullif($6, '')) d (statuses)`
+select d.statuses, leat_core.overtaking_warning(d.overtaken), pg_sequence_last_value('leat.position_seq')
+from leat_core.settle_dead_ids($1, $3::text::leat.event_kind, $2, $4, nullif($5, ''), nullif($6, '')) d`
 
 // deadLetterCommand says what to do with the selected dead letters.
 type deadLetterCommand struct {
@@ -261,10 +263,12 @@ func (w *deadLetterJob) processIDs(ctx context.Context, named []eventstore.Messa
 // hold.
 func (w *deadLetterJob) processIDsOnce(ctx context.Context, ids []int64) (busy []int64, err error) {
 	var statuses []int16
+	var warning string
 	args := []any{w.ch.ID, ids, string(w.eventKind), w.ttl, w.actor, w.redriveTarget}
-	if err := stmt.QueryRow(ctx, w.broker.env.DB, settleDeadIDsSQL, args, &statuses, &w.result.Position); err != nil {
+	if err := stmt.QueryRow(ctx, w.broker.env.DB, settleDeadIDsSQL, args, &statuses, &warning, &w.result.Position); err != nil {
 		return nil, err
 	}
+	w.result.Warning = cmp.Or(w.result.Warning, warning)
 	before := w.result.Done
 	for i, s := range statuses {
 		switch s {

@@ -14,7 +14,7 @@ language plpgsql security definer set search_path = '' as $$
 declare
     id       integer := (leat_core.live_channel(queue, kind => 'queue')).id;
     kind     leat.event_kind := case when target is null then 'message.recovered' else 'message.redriven' end;
-    statuses smallint[];
+    settled  record;
 begin
     if coalesce(cardinality(message_ids), 0) not between 1 and 1000 then
         raise exception 'message_ids must have 1 to 1,000 ids' using errcode = 'LE003', column = 'message_ids';
@@ -23,11 +23,14 @@ begin
     elsif ttl <= interval '0' or ttl > interval '10 years' then
         raise exception 'ttl must be greater than 0 and at most 10 years' using errcode = 'LE003', column = 'ttl';
     end if;
-    statuses := leat_core.settle_dead_ids(id, kind, message_ids, ttl, ('sql:' || session_user) collate "default", target);
+    settled := leat_core.settle_dead_ids(id, kind, message_ids, ttl, ('sql:' || session_user) collate "default", target);
     perform leat_core.wake(array[id]);
+    if settled.overtaken is not null then
+        raise notice '%', leat_core.overtaking_warning(settled.overtaken);
+    end if;
     return query
     select u.id, (array['recovered', 'not_dead', 'not_found', 'busy', 'unroutable'])[u.status + 1]
-    from unnest(message_ids, statuses) with ordinality u (id, status, n)
+    from unnest(message_ids, settled.statuses) with ordinality u (id, status, n)
     order by u.n;
 end
 $$;

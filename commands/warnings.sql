@@ -25,6 +25,16 @@ begin
 end
 $$;
 
+-- Returns the warning for a recovery by ID that passes earlier dead letters, given the first of these for each key.
+create function leat_core.overtaking_warning(overtaken bigint[]) returns text
+language sql stable as $$
+    select case when overtaken is null then '' else
+        format('A recovered message overtakes earlier dead letters of its key, beginning with %s%s. They do not count as skipped, '
+            'so a probe or closing the circuit can still deliver them, after the newer message. Purge those that it replaces.',
+            overtaken[1], case when cardinality(overtaken) > 1 then format(' (%s keys are affected)', cardinality(overtaken)) end)
+    end
+$$;
+
 -- Returns the warning for switching off the circuits of a queue.
 create function leat_core.open_circuits_warning(queue integer) returns text
 language sql stable set search_path = '' set enable_seqscan = off as $$

@@ -109,9 +109,10 @@ $$;
 
 -- Settles dead letters by id, even if the circuit of their key is not closed. Returns a status
 -- for each message: 0 settled, 1 not dead, 2 not of this queue, 3 held by another transaction,
--- 4 no route into the target.
+-- 4 no route into the target. overtaken has, for each key on which a recovered message passes earlier dead letters that
+-- its circuit may still deliver, the first of those.
 create function leat_core.settle_dead_ids(queue integer, kind leat.event_kind, message_ids bigint[], ttl interval, actor text,
-    target text default null) returns smallint[]
+    target text default null, out statuses smallint[], out overtaken bigint[])
 language plpgsql set search_path = '' set enable_seqscan = off set enable_bitmapscan = off as $$
 declare
     channel        leat.channels := leat_core.hold_queue(queue);
@@ -163,9 +164,12 @@ begin
         behind_circuit := leat_core.admit_by_hand(queue, runs);
         done := (leat_core.recover_fifo(queue, now_, actor, behind_circuit, 'recover', ttl, '{"admitted": true}')).ids
             + (leat_core.recover_fifo(queue, now_, actor, array(select unnest(runs) except select unnest(behind_circuit)), 'recover', ttl)).ids;
+        if behind_circuit <> '{}' then
+            overtaken := leat_core.first_overtaken(queue, held, done);
+        end if;
         perform leat_core.free_lanes(now_, array[queue], held); -- locking the FIFO keys may have created empty rows in leat.lanes
     end if;
-    return array(
+    statuses := array(
         select case
             when done @> u.id then 0
             when unroutable @> u.id then 4

@@ -72,6 +72,20 @@ begin
 end
 $$;
 
+-- Returns the first failed or held dead letter of each key on which one of these admitted messages comes later, or null.
+create function leat_core.first_overtaken(queue integer, keys text[], ids int8multirange) returns bigint[]
+language plpgsql stable as $$ -- runs under its callers' settings
+begin
+    return (
+        select array_agg(f.id order by f.id)
+        from leat.circuits c
+        cross join lateral leat_core.first_behind(c) f
+        where c.channel_id = queue and c.routing_key = any (keys) and c.state <> 'closed' and exists (
+            select from unnest(c.admitted) a (id)
+            where ids @> a.id and leat_core.place_of(a.id, c.places) > leat_core.place_of(f.id, c.places)));
+end
+$$;
+
 -- Reports whether a message in flight comes before this one, so that it may yet become the circuit's first dead letter.
 create function leat_core.is_in_flight_before(circuit leat.circuits, id bigint) returns boolean
 language plpgsql stable as $$ -- runs under its callers' settings

@@ -77,7 +77,9 @@ func (c *Client) DeadLetterGroups(ctx context.Context, f DeadLetterGroupsFilter)
 func (c *Client) Recover(
 	ctx context.Context, queue string, r api.RecoverRequest, progress func(api.RecoverResult),
 ) (api.RecoverResult, error) {
-	return callWithProgress(ctx, c, deadLettersRequest(queue, "recover", r), progress)
+	result, err := callWithProgress(ctx, c, deadLettersRequest(queue, "recover", r), progress)
+	c.warn(queue, result.Warning)
+	return result, err
 }
 
 // Correct replaces a dead letter with a corrected message. The log keeps both, and their lineage joins them.

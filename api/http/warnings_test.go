@@ -103,3 +103,31 @@ func TestWarningsOfSettings(t *testing.T) {
 	require.Empty(t, alter("renders", `{"priorityAgeing": "1s"}`))
 	require.Contains(t, alter("renders", `{"keyConcurrency": 2}`), "priorityAgeing")
 }
+
+func TestWarningOfARecoveryThatOvertakes(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	notices := s.listenForNotices()
+	s.declare("q", `{"mode": "fifo"}`)
+	held := func(key string) string {
+		s.must(200, "POST", "/v1/queues/q/circuits/"+key+"/open", "{}")
+		return s.publish("q", `{"routingKey": "`+key+`", "payload": 1}`).String()
+	}
+	recoverByID := func(ids ...string) string {
+		return read[api.RecoverResult](s.must(200, "POST", "/v1/queues/q/dead-letters/recover", `{"ids": [`+strings.Join(ids, ",")+`]}`)).Warning
+	}
+	first, second, third, fourth := held("ann"), held("ann"), held("ann"), held("ann")
+	require.Contains(t, recoverByID(fourth), "beginning with "+first+". ")
+	require.Empty(t, recoverByID(first), "it passes nothing, although an admitted message does")
+	require.Contains(t, notices(`select leat.recover('q', '{`+third+`}')`), "beginning with "+second+". ")
+	require.Empty(t, notices(`select leat.recover('q', '{`+second+`}')`))
+
+	require.Empty(t, recoverByID(held("bob"), held("bob")), "they come in order")
+	first = held("cy")
+	held("di")
+	require.Contains(t, recoverByID(held("cy"), held("di")), "beginning with "+first+" (2 keys")
+
+	held("eve")
+	s.must(200, "POST", "/v1/queues/q/circuits/eve/close", "{}")
+	require.Empty(t, recoverByID(held("eve")), "the earlier one was skipped")
+}

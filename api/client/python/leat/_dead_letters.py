@@ -11,6 +11,7 @@ from leat._history import key_of
 from leat._message import Message, read
 from leat._transport import Transport
 from leat._values import Duration, Key, duration, moment
+from leat._warnings import log_warnings
 from leat.types import PurgeDeadLettersResult, RecoverResult
 
 
@@ -86,6 +87,7 @@ class DeadLetters(Transport):
         """
         body = selection(messages, all, filter) | {"to": to, "ttl": duration("ttl", ttl or 0)}
         result: RecoverResult = await self.call("POST", "/v1/queues/{name}/dead-letters/recover", body, name=queue)
+        log_warnings(queue, [result])
         return result
 
     async def purge_dead_letters(

@@ -19,3 +19,13 @@ def test_warnings_of_the_broker_are_logged(broker: Broker, name: str, caplog: py
     assert published.startswith(f"{name}: The message expires")
     assert "open circuit" in cancelled
     assert replaced == cancelled
+
+
+def test_a_recovery_out_of_order_is_logged(broker: Broker, name: str, caplog: pytest.LogCaptureFixture) -> None:
+    with leat.Client(broker.url) as client:
+        client.declare(name, mode="fifo")
+        client.call("POST", "/v1/queues/{name}/circuits/ann/open", {}, name=name)
+        client.publish(name, "old", key="ann")
+        client.recover(name, [client.publish(name, "new", key="ann")["messageId"]])
+    (recovered,) = caplog.messages
+    assert "overtakes earlier dead letters" in recovered

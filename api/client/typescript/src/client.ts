@@ -164,7 +164,9 @@ export class Client extends EventStore {
     options: { to?: string; ttl?: string } = {},
   ): Promise<Schemas['RecoverResult']> {
     const body = { ...options, ...selectionOf(which) }
-    return this.call('post', '/v1/queues/{name}/dead-letters/recover', { path: { name: queue }, body })
+    const result = await this.call('post', '/v1/queues/{name}/dead-letters/recover', { path: { name: queue }, body })
+    logWarnings(this, queue, [result])
+    return result
   }
 
   /** Deletes dead letters. */

@@ -383,13 +383,14 @@ function selectionOf({ channel: _, ...filter }: Chosen, picked: DeadLetter[], gr
 /** What a command did, and which messages stay. */
 function resultOf(
   done: ComponentChildren,
-  { circuitOpen = 0, remaining = 0, failed = [] }: Partial<Schemas['RecoverResult']> = {},
+  { circuitOpen = 0, remaining = 0, failed = [], warning }: Partial<Schemas['RecoverResult']> = {},
   expired = 0,
 ) {
   const others = remaining - circuitOpen
   return (
-    <Note kind={remaining + failed.length + expired > 0 ? 'warn' : 'good'}>
+    <Note kind={remaining + failed.length + expired > 0 || warning ? 'warn' : 'good'}>
       <p>{done}</p>
+      {warning && <p>{warning}</p>}
       {expired > 0 && <p>{many(expired, 'held message')} expired instead, at the end of the TTL.</p>}
       {circuitOpen > 0 && (
         <p>
