@@ -32,6 +32,8 @@ type CircuitResult struct {
 	Remaining int64 // after closing: the key's remaining dead letters, which newer messages will overtake
 	Expired   int64 // held messages that closing has let expire, because their TTL had ended; not in Messages
 	Skipped   int64 // those of the recovered Messages that had been skipped
+
+	Warning string // set if the queue's DeadLetterRetention will remove dead letters that this close has skipped
 }
 
 // OpenCircuit opens a circuit by hand. The waiting messages of the key go to the dead
@@ -74,12 +76,12 @@ func (b Broker) findFIFOQueue(ctx context.Context, queue string) (core.Channel, 
 }
 
 const setCircuitSQL = `-- commands.setCircuit
-select c.changed, c.messages, c.remaining, c.expired, c.skipped
+select c.changed, c.messages, c.remaining, c.expired, c.skipped, c.warning
 from leat_core.set_circuit($1, $2, $3, $4, nullif($5, ''), $6, $7) c`
 
 func (b Broker) changeCircuit(ctx context.Context, queue eventstore.ChannelID, req CircuitRequest, state string, recoverDead bool) (result CircuitResult, err error) {
 	err = stmt.QueryRow(ctx, b.env.DB, setCircuitSQL, []any{req.Queue, req.RoutingKey, state, recoverDead, req.Actor, req.ExceptSkipped, req.RenewTTL},
-		&result.Changed, &result.Messages, &result.Remaining, &result.Expired, &result.Skipped)
+		&result.Changed, &result.Messages, &result.Remaining, &result.Expired, &result.Skipped, &result.Warning)
 	if core.IsGone(err) {
 		b.env.Channels.Forget(req.Queue)
 	}
@@ -128,6 +130,7 @@ type CloseCircuitsResult struct {
 	Skipped    int64
 	Remaining  int64
 	NextCursor string // "" on the last page
+	Warning    string
 }
 
 const (
@@ -180,6 +183,7 @@ func (b Broker) CloseCircuits(ctx context.Context, req CloseCircuitsRequest) (re
 			result.Expired += closed.Expired
 			result.Skipped += closed.Skipped
 			result.Remaining += closed.Remaining
+			result.Warning = cmp.Or(result.Warning, closed.Warning)
 		}
 	}
 	return result, nil

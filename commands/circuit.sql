@@ -3,10 +3,11 @@
 --
 -- Opening dead-letters the waiting messages of the key, and counts them in messages. Closing returns its dead letters to
 -- the queue if recover is true: leat_core.end_circuit explains messages, expired and skipped. The column remaining counts the
--- dead letters left after closing, which newer messages will overtake. Closing waits at most 2 seconds for uncommitted publishes.
+-- dead letters left after closing, which newer messages will overtake, and warning is '' unless retention threatens those that
+-- this call has skipped. Closing waits at most 2 seconds for uncommitted publishes.
 create function leat_core.set_circuit(queue text, routing_key text, state text, recover boolean, actor text,
     except_skipped boolean default false, renew_ttl boolean default false,
-    out changed boolean, out messages bigint, out remaining bigint, out expired bigint, out skipped bigint)
+    out changed boolean, out messages bigint, out remaining bigint, out expired bigint, out skipped bigint, out warning text)
 language plpgsql
 set search_path = ''
 set lock_timeout = '2s'
@@ -33,6 +34,7 @@ begin
     remaining := 0;
     expired := 0;
     skipped := 0;
+    warning := '';
     if state = 'closed' then
         if circuit.state is not null then
             select e.messages, e.expired, e.skipped into messages, expired, skipped
@@ -42,6 +44,9 @@ begin
         select coalesce(sum(cardinality(r.ids)), 0) into remaining
         from leat.queue_runs r
         where r.channel_id = channel.id and r.routing_key = set_circuit.routing_key and r.state = $DEAD and r.fifo;
+        if changed and kinds = '{}' and remaining > 0 then
+            warning := leat_core.skipping_warning(channel);
+        end if;
     elsif changed then
         messages := leat_core.trip_circuit(channel, now_, actor, set_circuit.routing_key, null, 'by hand', '{}');
     end if;
@@ -81,15 +86,25 @@ comment on function leat.open_circuit is 'Opens the circuit of a routing key: it
 
 create function leat.close_circuit(queue text, routing_key text, recover boolean default false, actor text default null,
     out changed boolean, out messages bigint, out remaining bigint)
-language sql security definer set search_path = '' as $$
-    select c.changed, c.messages, c.remaining from leat_core.set_circuit(queue, routing_key, 'closed', recover, leat_core.sql_actor(actor)) c
+language plpgsql security definer set search_path = '' as $$
+declare
+    closed record := leat_core.set_circuit(queue, routing_key, 'closed', recover, leat_core.sql_actor(actor));
+begin
+    if closed.warning <> '' then
+        raise notice '%', closed.warning;
+    end if;
+    changed := closed.changed;
+    messages := closed.messages;
+    remaining := closed.remaining;
+end
 $$;
 comment on function leat.close_circuit is 'Closes the circuit of a routing key, and recovers its dead letters if recover is true.';
 
 create function leat.recover_circuit(queue text, routing_key text, except_skipped boolean default false, renew_ttl boolean default false,
     actor text default null, out changed boolean, out messages bigint, out remaining bigint, out expired bigint, out skipped bigint)
 language sql security definer set search_path = '' as $$
-    select c.* from leat_core.set_circuit(queue, routing_key, 'closed', true, leat_core.sql_actor(actor), except_skipped, renew_ttl) c
+    select c.changed, c.messages, c.remaining, c.expired, c.skipped
+    from leat_core.set_circuit(queue, routing_key, 'closed', true, leat_core.sql_actor(actor), except_skipped, renew_ttl) c
 $$;
 comment on function leat.recover_circuit is 'Closes the circuit of a routing key, recovers its dead letters, and also counts those that have expired or had been skipped.';
 
@@ -101,6 +116,8 @@ language plpgsql security definer set search_path = '' set lock_timeout = '2s' a
 declare
     channel leat.channels := leat_core.hold_queue((leat_core.live_channel(queue, kind => 'queue')).id);
     keys    text[];
+    closed  record;
+    warning text;
 begin
     perform leat_core.recovered_kinds(recover, except_skipped, renew_ttl);
     if channel.mode <> 'fifo' then
@@ -111,10 +128,14 @@ begin
     keys := (array_remove(leat_core.blocked_keys(channel.id, coalesce(after, ''), max + 1), after))[:max];
     -- The lock order puts all append locks before the first lane.
     perform leat_core.take_append_locks(array(select distinct leat_core.append_lock(channel.id, k) from unnest(keys) k order by 1), true);
-    return query
-    select k.key, c.*
-    from unnest(keys) k (key)
-    cross join lateral leat_core.set_circuit(queue, k.key, 'closed', recover, leat_core.sql_actor(actor), except_skipped, renew_ttl) c;
+    foreach routing_key in array keys loop
+        closed := leat_core.set_circuit(queue, routing_key, 'closed', recover, leat_core.sql_actor(actor), except_skipped, renew_ttl);
+        return query select routing_key, closed.changed, closed.messages, closed.remaining, closed.expired, closed.skipped;
+        warning := coalesce(warning, nullif(closed.warning, ''));
+    end loop;
+    if warning is not null then
+        raise notice '%', warning;
+    end if;
 end
 $$;
 comment on function leat.close_circuits is 'Closes up to max circuits of a queue as leat.close_circuit does, and returns a row for each.';

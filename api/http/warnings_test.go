@@ -131,3 +131,35 @@ func TestWarningOfARecoveryThatOvertakes(t *testing.T) {
 	s.must(200, "POST", "/v1/queues/q/circuits/eve/close", "{}")
 	require.Empty(t, recoverByID(held("eve")), "the earlier one was skipped")
 }
+
+func TestWarningOfRetentionAfterSkipping(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	notices := s.listenForNotices()
+	hold := func(keys ...string) {
+		for _, key := range keys {
+			s.must(200, "POST", "/v1/queues/q/circuits/"+key+"/open", "{}")
+			s.publish("q", `{"routingKey": "`+key+`", "payload": 1}`)
+		}
+	}
+	closeAnn := func(body string) string {
+		return read[api.CircuitResult](s.must(200, "POST", "/v1/queues/q/circuits/ann/close", body)).Warning
+	}
+	s.declare("q", `{"mode": "fifo"}`)
+	hold("ann")
+	require.Empty(t, closeAnn(`{}`), "the dead letters stay for ever")
+
+	s.must(200, "PATCH", "/v1/channels/q", `{"policy": {"deadLetterRetention": "48h"}}`)
+	require.Empty(t, closeAnn(`{}`), "it was closed before")
+	hold("ann")
+	require.Empty(t, closeAnn(`{"recover": true, "exceptSkipped": true}`), "nothing more is skipped")
+	hold("ann")
+	warning := closeAnn(`{}`)
+	require.Contains(t, warning, "deadLetterRetention (2 days) counts from")
+
+	hold("ann", "bob")
+	require.Equal(t, warning, read[api.CloseCircuitsResult](s.must(200, "POST", "/v1/queues/q/circuits/close-all", `{}`)).Warning)
+	hold("ann", "bob", "cy")
+	require.Equal(t, warning, notices(`select leat.close_circuit('q', 'ann')`))
+	require.Equal(t, warning, notices(`select leat.close_circuits('q')`), "once for all keys")
+}

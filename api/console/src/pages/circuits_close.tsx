@@ -8,6 +8,7 @@ import { Ago } from '../ui/value'
 type Circuit = Schemas['KeyCircuit']
 type Closing = Schemas['CloseCircuitRequest']
 type Closed = Omit<Schemas['CloseCircuitsResult'], 'nextCursor'>
+type Counts = Omit<Closed, 'warning'>
 
 /** The request for a dialog with Expiries. Skipped dead letters stay, so that an old message cannot overwrite a newer one. */
 export const closingOf = (recover: boolean, shown: FormData): Closing =>
@@ -93,15 +94,17 @@ export function Close({ allowed, circuits, allOf, partial, done }: CloseProps) {
       stoppable
       run={async (progress, signal, shown) => {
         const body = closingOf(recover, shown)
-        const sum: Closed = { closed: 0, busy: 0, messages: 0, expired: 0, skipped: 0, remaining: 0 }
+        const sum: Counts = { closed: 0, busy: 0, messages: 0, expired: 0, skipped: 0, remaining: 0 }
+        let warning: string | undefined
         for await (const part of allOf ? closeAll(allOf, body, signal) : closeEach(circuits, body, signal)) {
-          for (const field of Object.keys(sum) as (keyof Closed)[]) {
+          for (const field of Object.keys(sum) as (keyof Counts)[]) {
             sum[field] += part[field] ?? 0
           }
+          warning ??= part.warning
           progress(`${many(sum.closed, 'circuit')} closed`)
         }
         done()
-        return resultOf(sum)
+        return resultOf({ ...sum, warning })
       }}
     >
       <p>
@@ -132,12 +135,13 @@ export function Close({ allowed, circuits, allOf, partial, done }: CloseProps) {
   )
 }
 
-function resultOf({ closed, busy, messages, expired, remaining }: Closed) {
+function resultOf({ closed, busy, messages, expired, remaining, warning }: Closed) {
   return (
     <Note kind={remaining + expired + busy > 0 ? 'warn' : 'good'}>
       {many(closed, 'circuit')} closed, {many(messages, 'dead letter')} recovered.
       {expired > 0 && ` ${many(expired, 'message')} expired instead.`}
       {remaining > 0 && ` ${many(remaining, 'dead letter stays', 'dead letters stay')}, and newer messages overtake them.`}
+      {warning && ` ${warning}`}
       {busy > 0 && ` ${many(busy, 'circuit stays', 'circuits stay')} open, because a transaction holds the key. Try again.`}
     </Note>
   )

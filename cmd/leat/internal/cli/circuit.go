@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"fmt"
 	"strconv"
 	"strings"
@@ -170,6 +171,7 @@ func closeCircuit(c *call, req api.CloseCircuitRequest) error {
 		text += fmt.Sprintf("\n%d dead letters of the key remain, and newer messages overtake them. Recover them with:\n"+
 			"  %s", result.Remaining, shellCommand("leat dead-letters recover", c.args[0], "--key", c.args[1]))
 	}
+	c.warn(c.args[0], result.Warning)
 	return c.printResult(result, "%s", text)
 }
 
@@ -177,6 +179,9 @@ func closeAllCircuits(c *call, each api.CloseCircuitRequest) error {
 	var total api.CloseCircuitsResult
 	summary := func() string {
 		return pluralize(total.Closed, "circuit") + " closed; " + closeOutcomeText(total.Messages, total.Skipped, total.Expired)
+	}
+	if !each.Recover {
+		defer warnOfSkipped(c, &total) // also after an error, because the circuits of earlier pages stay closed
 	}
 	req := api.CloseCircuitsRequest{CloseCircuitRequest: each}
 	for {
@@ -193,6 +198,7 @@ func closeAllCircuits(c *call, each api.CloseCircuitRequest) error {
 		total.Expired += page.Expired
 		total.Skipped += page.Skipped
 		total.Remaining += page.Remaining
+		total.Warning = cmp.Or(total.Warning, page.Warning)
 		if page.NextCursor == "" {
 			break
 		}
@@ -209,6 +215,17 @@ func closeAllCircuits(c *call, each api.CloseCircuitRequest) error {
 		return fmt.Errorf("open transactions kept %s from closing: run the command again when they have ended", pluralize(total.Busy, "circuit"))
 	}
 	return nil
+}
+
+// warnOfSkipped tells a user who has closed all circuits without --recover that this has not resumed their messages.
+func warnOfSkipped(c *call, total *api.CloseCircuitsResult) {
+	if total.Remaining == 0 {
+		return
+	}
+	queue := c.args[0]
+	c.warn(queue, fmt.Sprintf("Without --recover, the keys skip %s, and newer messages overtake them. To deliver those of a key, run:\n  %s",
+		pluralize(total.Remaining, "dead letter"), shellCommand("leat dead-letters recover", queue, "--key", "KEY")))
+	c.warn(queue, total.Warning)
 }
 
 // closeOutcomeText says what has become of the dead letters that a close was to recover.
