@@ -93,6 +93,10 @@ begin
     if closed.warning <> '' then
         raise notice '%', closed.warning;
     end if;
+    if closed.expired > 0 then -- the columns of this function cannot say that, because programs rely on their number
+        raise warning 'The TTL of % held message(s) had ended, so they expire now. leat.recover_circuit counts such messages, '
+            'and delivers them if you pass renew_ttl => true.', closed.expired;
+    end if;
     changed := closed.changed;
     messages := closed.messages;
     remaining := closed.remaining;

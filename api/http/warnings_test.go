@@ -163,3 +163,19 @@ func TestWarningOfRetentionAfterSkipping(t *testing.T) {
 	require.Equal(t, warning, notices(`select leat.close_circuit('q', 'ann')`))
 	require.Equal(t, warning, notices(`select leat.close_circuits('q')`), "once for all keys")
 }
+
+func TestWarningOfHeldMessagesThatExpireInSQL(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	notices := s.listenForNotices()
+	s.declare("q", `{"mode": "fifo"}`)
+	for key, ttl := range map[string]string{"late": "1ms", "timely": "1h"} {
+		s.must(200, "POST", "/v1/queues/q/circuits/"+key+"/open", "{}")
+		s.publish("q", `{"routingKey": "`+key+`", "payload": 1, "ttl": "`+ttl+`"}`)
+	}
+	require.Eventually(t, func() bool {
+		return s.sql(`select count(*)::text from leat.fifo_dead_letters where expires_at < clock_timestamp()`) == "1"
+	}, timeout, time.Millisecond)
+	require.Empty(t, notices(`select leat.close_circuit('q', 'timely', true)`))
+	require.Regexp(t, `TTL of 1 held message.* leat\.recover_circuit `, notices(`select leat.close_circuit('q', 'late', true)`))
+}
