@@ -89,7 +89,7 @@ func circuitDeadText(k api.KeyCircuit) string {
 func addExpiryAdvice(t *table, circuits []api.KeyCircuit) {
 	for _, k := range circuits {
 		if k.Counts != nil && k.Counts.HeldExpired > 0 {
-			t.row("Held messages that have expired will not be delivered. To keep them, close their circuit with a new TTL:\n  " +
+			t.row("Held messages that have expired will not be delivered. To keep them, close their circuit with a new TTL before its next try:\n  " +
 				literal.ShellCommand("leat circuit close", []string{k.Channel, k.RoutingKey}, "--recover", "--except-skipped", "--renew-ttl"))
 			return
 		}
