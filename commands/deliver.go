@@ -39,6 +39,8 @@ type PollRequest = deliver.PollRequest
 //	// Redelivered says that a consumer may have seen the message. It is also true at the first attempt if the message is
 //	// older than the last restore or asynchronous failover of the database, which can lose the record of a delivery.
 //	Redelivered bool
+//	// ProbeFailed says that the message is the probe of a circuit, and that the previous probe of its key has failed.
+//	ProbeFailed bool
 type Delivery = deliver.Delivery
 
 // Poll leases up to req.Max messages, in the order of the queue, and returns as soon as there is one. Settle each of

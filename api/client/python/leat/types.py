@@ -402,6 +402,8 @@ class CircuitResult(TypedDict):
     """close: dead letters that the key still has; newer messages overtake them until they are recovered"""
     skipped: NotRequired[int]
     """close: those of messages that had been skipped"""
+    warning: NotRequired[str]
+    """close: present if the queue's deadLetterRetention will remove dead letters that were skipped now"""
 
 
 class CloseCircuitRequest(TypedDict):
@@ -441,6 +443,8 @@ class CloseCircuitsResult(TypedDict):
     """dead letters that the keys of the closed circuits still have"""
     skipped: int
     """those of messages that had been skipped"""
+    warning: NotRequired[str]
+    """present if the queue's deadLetterRetention will remove dead letters that were skipped now"""
 
 
 class CommitFrame(TypedDict):
@@ -703,6 +707,8 @@ class Delivery(TypedDict):
     payloadBase64: NotRequired[str]
     """the published bytes, if payload is absent or lacks their white space"""
     priority: int
+    probeFailed: NotRequired[bool]
+    """this is the probe of a circuit, and the previous probe of its key has failed. Give it a batch of its own, so that one poison message cannot keep the circuits of other keys open"""
     publishedAt: str
     publishedTo: NotRequired[str]
     """of a copy: the channel to which the message was published first"""
@@ -2291,6 +2297,8 @@ class RecoverResult(TypedDict):
     recovered: int
     remaining: int
     """with filter or all: selected dead letters that stay, circuitOpen included"""
+    warning: NotRequired[str]
+    """with ids: present if a recovered message overtakes earlier dead letters of its key, which its circuit may still deliver"""
 
 
 class Relay(TypedDict):
