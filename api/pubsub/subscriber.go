@@ -89,6 +89,7 @@ type Subscriber struct {
 	logger watermill.LoggerAdapter
 
 	stop             context.CancelFunc                                          // ends all subscriptions
+	closing          <-chan struct{}                                             // closed by stop
 	withCancelOnStop func(context.Context) (context.Context, context.CancelFunc) // derives a context that is also canceled when the subscriber stops
 
 	mu            sync.Mutex
@@ -122,7 +123,7 @@ func NewSubscriber(leat *client.Client, config SubscriberConfig, logger watermil
 			cancel()
 		}
 	}
-	return &Subscriber{leat: leat, config: config.withDefaults(), logger: logger, stop: stop, withCancelOnStop: joined}, nil
+	return &Subscriber{leat: leat, config: config.withDefaults(), logger: logger, stop: stop, closing: root.Done(), withCancelOnStop: joined}, nil
 }
 
 // initializeTimeout is the timeout of declarations for which the caller passes no context.
@@ -184,7 +185,7 @@ func (s *Subscriber) Subscribe(ctx context.Context, topic string) (<-chan *messa
 	}
 	running, stop := s.withCancelOnStop(ctx)
 	one := &subscription{
-		subscriber: s, topic: topic, callerDone: ctx.Done(), stopping: running.Done(),
+		subscriber: s, topic: topic, callerDone: ctx.Done(), closing: s.closing,
 		out: make(chan *message.Message), connected: make(chan struct{}),
 		logger: s.logger.With(watermill.LogFields{"topic": topic, "group": s.config.Group}),
 	}

@@ -21,7 +21,7 @@ type subscription struct {
 	subscriber    *Subscriber
 	topic         string
 	callerDone    <-chan struct{} // closed when the caller's context ends
-	stopping      <-chan struct{} // closed when the subscription must stop delivering messages
+	closing       <-chan struct{} // closed by the subscriber's Close
 	out           chan *message.Message
 	connected     chan struct{} // closed after the first connection
 	connectedOnce sync.Once
@@ -57,7 +57,7 @@ func (s *subscription) logUnexpectedEnd(err error) {
 	}
 }
 
-func (s *subscription) isStopping() bool { return isClosed(s.stopping) }
+func (s *subscription) isStopping() bool { return isClosed(s.callerDone) || isClosed(s.closing) }
 
 func isClosed(c <-chan struct{}) bool {
 	select {
@@ -165,23 +165,42 @@ func (s *subscription) deliver(ctx context.Context, received Received) (acked bo
 		return false, errHeldBack
 	case <-paused:
 		return false, errHeldBack
-	case <-s.stopping:
+	case <-s.callerDone:
+		return false, errNotSettled
+	case <-s.closing:
 		return false, errNotSettled
 	case <-ctx.Done():
 		return false, errNotSettled
 	}
 }
 
-// awaitAckOrNack waits for the message's ack or nack. If the context passed to Subscribe ends, it cancels the message's context
-// but keeps waiting, because the handler may still ack.
+// awaitAckOrNack waits for the message's ack or nack. If the subscription begins to stop first, only an ack counts.
 func (s *subscription) awaitAckOrNack(ctx context.Context, msg *message.Message, cancel context.CancelFunc) (acked bool, err error) {
+	if !s.isStopping() {
+		select {
+		case <-msg.Acked():
+			return true, nil
+		case <-msg.Nacked():
+			return false, nil
+		case <-s.callerDone:
+		case <-s.closing:
+		case <-ctx.Done():
+			return false, errNotSettled
+		}
+	}
+	return s.awaitAckWhileStopping(ctx, msg, cancel)
+}
+
+// awaitAckWhileStopping lets the handler finish. A nack leaves the message unsettled, because the stop may have caused it. If
+// the context passed to Subscribe ends, it cancels the message's context but keeps waiting, because the handler may still ack.
+func (s *subscription) awaitAckWhileStopping(ctx context.Context, msg *message.Message, cancel context.CancelFunc) (acked bool, err error) {
 	given := s.callerDone
 	for {
 		select {
 		case <-msg.Acked():
 			return true, nil
 		case <-msg.Nacked():
-			return false, nil
+			return false, errNotSettled
 		case <-given:
 			cancel()
 			given = nil
@@ -191,12 +210,14 @@ func (s *subscription) awaitAckOrNack(ctx context.Context, msg *message.Message,
 	}
 }
 
-func (*subscription) sleep(ctx context.Context, d time.Duration) {
+func (s *subscription) sleep(ctx context.Context, d time.Duration) {
 	timer := time.NewTimer(d)
 	defer timer.Stop()
 	select {
 	case <-timer.C:
 	case <-handled.StreamBatchIn(ctx).Withdrawn():
+	case <-s.callerDone:
+	case <-s.closing:
 	case <-ctx.Done():
 	}
 }
