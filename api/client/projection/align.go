@@ -112,7 +112,7 @@ func (r *projector) bindOffsetsToLog(ctx context.Context, tx *apptx.Tx, firsts m
 	defer cancel()
 	log, err := r.leat.LogIdentity(limited)
 	if problem, ok := errors.AsType[*api.Problem](err); err != nil && (!ok || problem.Status != http.StatusNotFound) {
-		return &outageError{"the broker to check the stored offsets", err}
+		return newBrokerOutage(err)
 	}
 	return r.offsets.bindToLog(ctx, tx, log.ID)
 }
@@ -127,7 +127,7 @@ func (r *projector) requestAlignment(ctx context.Context, request domain.AlignRe
 		return domain.Alignment{Discard: problem.Code == domain.PointNotFound || problem.Code == domain.ChannelNotFound}, nil
 	}
 	if err != nil {
-		return result, &outageError{"the broker to check the stored offsets", err}
+		return result, newBrokerOutage(err)
 	}
 	return result, nil
 }

@@ -54,8 +54,8 @@ var ErrOffsetMismatch = errors.New("the stream has other messages than those tha
 
 // Run reads a stream from a replication point and applies its messages to the read model, skipping erased ones. A
 // message that fails is retried on its own, according to the point's failure policy. While the database is unavailable
-// or locked, Run waits without using up attempts. If the read model is restored from a backup, the messages that it
-// lost are redelivered.
+// or locked, Run waits without using up attempts. If batches outlast a time limit of the database, it makes them
+// smaller. If the read model is restored from a backup, the messages that it lost are redelivered.
 //
 // Run returns nil when the context ends or the handler returns client.ErrStop. It returns the handler's error if that
 // stops the point. Its other errors are ErrOffsetMismatch, those of client.Subscribe, a failure to create or access
@@ -95,6 +95,8 @@ func RunSQLBatches[T any](ctx context.Context, leat *client.Client, db pgtx.Adap
 	return project(ctx, &projector{leat: leat, db: apptx.Adapted(db.Begin), handle: sharing(handle), takesBatches: true}, config)
 }
 
+const defaultMaxBatch = 100
+
 var errNoDatabase = errors.New("run projection: there is no database")
 
 // handler is the application's handler, whatever its kind of transaction.
@@ -118,6 +120,10 @@ func project(ctx context.Context, r *projector, config Config) error {
 	defer stop()
 	r.stopSubscription = stop
 	r.partitionStates = map[int]partitionState{}
+	if config.MaxBatch <= 0 {
+		config.MaxBatch = defaultMaxBatch
+	}
+	r.limit = batchLimit{size: config.MaxBatch, most: config.MaxBatch}
 	r.offsets = offsetStore{table: apptx.Quote(cmp.Or(config.Table, "leat_offsets")), stream: config.Stream, point: config.Point}
 	r.log = cmp.Or(config.Logger, slog.Default()).With("stream", config.Stream, "point", config.Point)
 	err := r.run(ctx, running, config)
@@ -149,6 +155,8 @@ type projector struct {
 	// Only the subscription's handler uses these fields.
 	partitionStates map[int]partitionState // each partition's connection, lease and offset after its last batch
 	stopping        bool                   // the handler has returned client.ErrStop
+	limit           batchLimit
+	handed          []client.Message // what the handler has had in the running transaction
 }
 
 var errInterrupted = errors.New("the runner ended while it waited")
@@ -223,14 +231,14 @@ func (r *projector) alignAndApply(running, working context.Context, batch []clie
 	partitions := slices.Collect(maps.Keys(firsts))
 	for follows := false; !follows; {
 		var h lockedRows
-		err := r.transactWithRetry(running, working, partitions, func(tx *apptx.Tx) (err error) {
+		err := r.applyWithRetry(running, working, partitions, func(tx *apptx.Tx) (err error) {
 			if h, err = r.offsets.lock(running, tx, partitions); err != nil {
 				return err
 			}
 			if follows = !slices.ContainsFunc(partitions, func(n int) bool { return r.partitionStates[n] != partitionStateOf(firsts[n], h.rows) }); !follows {
 				return nil
 			}
-			done, err = r.apply(working, tx, batch, h)
+			done, err = r.apply(working, tx, batch[:min(len(batch), r.limit.size)], h)
 			return err
 		})
 		if err != nil {
@@ -252,14 +260,15 @@ func (r *projector) alignAndApply(running, working context.Context, batch []clie
 	return done, nil
 }
 
-// apply calls the handler for the messages that are new to the read model, and stores their offsets. It stops early at a pause,
-// and if a handler has committed, so that the offset of its message is stored before another message can fail.
+// apply calls the handler for the messages that are new to the read model, and stores their offsets. It stops early if the
+// point is paused or moved, and if a handler has committed, so that the offset of its message is stored before another message
+// can fail.
 func (r *projector) apply(ctx context.Context, tx *apptx.Tx, batch []client.Message, h lockedRows) (done int, err error) {
 	r.grantShutdownGrace()
 	passed := 0
 	var fresh []client.Message
 	for _, m := range batch {
-		if len(fresh) == 0 && isPaused(ctx) {
+		if len(fresh) == 0 && isHeldBack(ctx) {
 			break
 		}
 		switch partition := m.Lease.Partition; {
@@ -276,6 +285,7 @@ func (r *projector) apply(ctx context.Context, tx *apptx.Tx, batch []client.Mess
 		if len(fresh) == 0 || r.takesBatches && done < len(batch) {
 			continue
 		}
+		r.handed = append(r.handed, fresh...)
 		err := r.handle(ctx, tx, fresh)
 		if handled.Stops(err) {
 			// The whole batch counts as handled, so finish it before stopping.
@@ -297,9 +307,12 @@ func (r *projector) apply(ctx context.Context, tx *apptx.Tx, batch []client.Mess
 	return done, r.offsets.save(ctx, tx, h)
 }
 
-func isPaused(ctx context.Context) bool {
+func isHeldBack(ctx context.Context) bool {
+	batch := handled.StreamBatchIn(ctx)
 	select {
-	case <-handled.StreamBatchIn(ctx).Paused():
+	case <-batch.Paused():
+		return true
+	case <-batch.Withdrawn():
 		return true
 	default:
 		return false

@@ -113,8 +113,7 @@ func (t *adaptedTx) commit(partial bool) (lost bool, err error) {
 	if partial {
 		err = fmt.Errorf("%w: %w", ErrPartialCommit, err)
 	}
-	const idleTimeout = "25P03" // it ends the session
-	return !open && (state == "" || state == idleTimeout), err
+	return !open && state == "", err
 }
 
 // hasStored reports whether a transaction that is about to be rolled back has stored anything. After a ROLLBACK statement

@@ -54,7 +54,7 @@ func (j *job) runTxScenarios(ctx context.Context) error {
 			emit("inbox", eventFields{"result": []any{entry, results}})
 		}
 	}
-	config := projection.Config{Stream: j.Channel, Point: "p", MaxBatch: 1}
+	config := projection.Config{Stream: j.Channel, Point: "p", MaxBatch: max(j.Batch, 1)}
 	attempts := map[int]int{}
 	err = projection.Run(ctx, j.leat, pool, config, func(ctx context.Context, tx pgx.Tx, m client.Message) error {
 		ctx, cancel := context.WithCancel(ctx)
@@ -152,6 +152,8 @@ func (j *job) runSteps(ctx context.Context, cancel func(), tx pgx.Tx, entry stri
 				_, err = tx.Exec(short, "select pg_sleep(0.3)")
 				stop()
 			}
+		case "idle":
+			time.Sleep(50 * time.Millisecond)
 		case "cancel":
 			cancel()
 		default:

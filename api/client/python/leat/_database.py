@@ -21,6 +21,8 @@ T = TypeVar("T")
 TEMPORARY = re.compile("08|40|53|57P|55P03|25006")
 """the SQLSTATEs for which no message is to blame: a lost connection, a deadlock or serialization failure, a lack of
 resources, a shutdown, a lock timeout, and a primary that has become read-only"""
+TIME_LIMIT = re.compile("25P0[34]")
+"""the SQLSTATEs with which idle_in_transaction_session_timeout and transaction_timeout end a session"""
 WRONG_PASSWORD = re.compile("password authentication failed|SASL authentication failed|no password supplied")
 """ends only a runner that has never connected, because passwords are rotated. libpq gives no SQLSTATE here"""
 CONNECTION_ERRORS = {"OperationalError", "OSError", "TimeoutError", "PostgresError"}
@@ -40,6 +42,10 @@ class Outage(Exception):
 
     def __init__(self, error: Exception, of: str = "the database of the read model") -> None:
         super().__init__(f"waiting for {of}: {error}")
+
+
+class ConnectionLost(Outage):
+    """The connection has broken during the transaction."""
 
 
 class Database:
@@ -83,7 +89,9 @@ class Database:
             if await self.run(self.tx.rollback):
                 raise PartialCommit from error
             invalidated = any(getattr(cause, "connection_invalidated", False) for cause in causes(error))  # SQLAlchemy
-            if self.tx.lost or invalidated or TEMPORARY.match(state_of(error)):
+            if self.tx.lost or invalidated or TIME_LIMIT.match(state_of(error)):
+                raise ConnectionLost(error) from error
+            if TEMPORARY.match(state_of(error)):
                 raise Outage(error) from error
             raise
 

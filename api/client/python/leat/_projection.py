@@ -5,12 +5,13 @@ from __future__ import annotations
 import asyncio
 import itertools
 from collections import deque
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from contextlib import suppress
 from functools import partial
 from typing import Any, TypeVar, cast
 
-from leat._database import Database, Interrupted, Outage, Refused
+from leat._batch_limit import BatchLimit
+from leat._database import ConnectionLost, Database, Interrupted, Outage, Refused
 from leat._errors import Error, Stop
 from leat._failures import Withdrawn
 from leat._message import Message, dumps, pauses
@@ -64,6 +65,9 @@ class Projection(Subscription):
         """whether the handler has raised Stop"""
         self.applying = False
         """whether the running transaction has called the handler"""
+        self.limit = BatchLimit(max_batch)
+        self.handed: list[Message] = []
+        """what the handler has had in the running transaction"""
 
     async def run(self) -> None:
         try:
@@ -82,7 +86,7 @@ class Projection(Subscription):
     async def _read(self) -> None:
         # Reach the database before subscribing, so that a projector that cannot connect does not
         # take the replication point from a working one.
-        task = asyncio.create_task(self.persist([], partial(self.database.run, self.offsets.create)))
+        task = asyncio.create_task(self.persist([], partial(self.transact, self.offsets.create)))
         try:
             await asyncio.wait({task, self.stopped}, return_when=asyncio.FIRST_COMPLETED)
             if task.done():
@@ -106,12 +110,15 @@ class Projection(Subscription):
                 await self.align({})
                 await asyncio.wait({self.stopped}, timeout=WATCH_EVERY)
 
-    async def persist(self, rows: list[int], work: Callable[[], Awaitable[T]]) -> T:
+    async def transact(self, step: Callable[..., Coroutine[Any, Any, T]], *arguments: object) -> T:
+        return await self.database.transact(partial(self.database.run, step, *arguments))
+
+    async def persist(self, rows: list[int], transaction: Callable[[], Awaitable[T]]) -> T:
         """Repeats a transaction that locks these rows until it ends without an outage."""
         backoff, idle = pauses(), FROZEN_AFTER
         while True:
             try:
-                return await self.database.transact(work)
+                return await transaction()
             except (Refused, PartialCommit, WrongHandler) as error:
                 cause = error.__cause__ if isinstance(error, Refused) else error
                 self.fail(cause or error)  # stop the projector first, so that no message is blamed for the error
@@ -127,7 +134,7 @@ class Projection(Subscription):
 
     async def evict(self, rows: list[int], idle: float) -> bool:
         try:
-            if await self.database.transact(partial(self.database.run, self.offsets.evict, rows, idle)):
+            if await self.transact(self.offsets.evict, rows, idle):
                 log.warning("point %s: ended the database session of a frozen runner", self.point)
                 return True
         except Exception as error:
@@ -142,7 +149,8 @@ class Projection(Subscription):
         locked: list[int] = []
         try:
             while True:
-                rows, result = await self.persist(locked, partial(self.check, firsts, locked))
+                check = partial(self.check, firsts, locked)
+                rows, result = await self.persist(locked, partial(self.database.transact, check))
                 if "warning" in result:
                     log.warning("point %s: %s", self.point, result["warning"])
                 if "mismatch" in result:
@@ -196,7 +204,7 @@ class Projection(Subscription):
                 rest = list(messages)
                 while rest:
                     await self.await_turn(rest[0], withdrawn)
-                    rest = await self.project(rest)
+                    rest = await self.project(rest, withdrawn)
         except Withdrawn:
             pass  # nothing commits the rest of the batch
         except Fatal as fatal:
@@ -207,14 +215,14 @@ class Projection(Subscription):
         if self.stopping:
             raise Stop
 
-    async def project(self, batch: list[Message]) -> list[Message]:
+    async def project(self, batch: list[Message], withdrawn: asyncio.Future[None]) -> list[Message]:
         """Applies messages of one source, after a check if they may not follow the stored offsets.
 
-        Returns those that a pause has kept from the handler.
+        Returns those that are left for another transaction.
         """
         firsts = {partition_of(message): message for message in reversed(batch)}
         while True:
-            applied, rest = await self.persist(list(firsts), partial(self.database.run, self.apply, batch, firsts))
+            applied, rest = await self.persist(list(firsts), partial(self.attempt, batch, firsts, withdrawn))
             if (rows := applied or await self.align(firsts)) is None:
                 self.bases.clear()
                 return []
@@ -222,14 +230,61 @@ class Projection(Subscription):
             if applied:
                 return rest
 
-    async def apply(self, batch: list[Message], firsts: Mapping[int, Message]) -> tuple[Rows | None, list[Message]]:
-        """Applies a batch up to a pause. Returns the new rows, or None if it needs a check, and the rest of it."""
+    async def attempt(
+        self, batch: list[Message], firsts: Mapping[int, Message], withdrawn: asyncio.Future[None]
+    ) -> tuple[Rows | None, list[Message]]:
+        """Runs apply in a transaction, for as many messages as the batch limit allows, and adjusts that limit."""
+        size = self.limit.size
+        self.handed = []
+        try:
+            rows, rest = await self.transact(self.apply, batch[:size], firsts, withdrawn)
+        except ConnectionLost:
+            if self.handed and not self.stopped.done():
+                await self.shrink_batches()
+            raise
+        if self.handed:
+            self.limit.grow()
+        return rows, rest + batch[size:]
+
+    async def shrink_batches(self) -> None:
+        if not self.limit.shrink(len(self.handed)):
+            return
+        if len(self.handed) > 1:
+            text = (
+                "point %s: a batch may have outlasted a time limit of the database; going on with smaller batches of %d"
+            )
+            log.warning(text, self.point, self.limit.size)
+            return
+        await self.report_slow(self.handed[0])
+
+    async def report_slow(self, message: Message) -> None:
+        """Logs a message that is too slow on its own.
+
+        It first commits the messages before it, because only a point's next message can be skipped.
+        """
+        if message.offset > 0:
+            commit = self.client._commit(self.parameters["name"], self.point, message, message.offset - 1, ())
+            with suppress(Exception):  # the next report tries again
+                await self.database.unless_stopped(commit)
+        text = (
+            "point %s: offset %d (message %d): the database session keeps ending during one message, which may be too "
+            "slow for transaction_timeout or idle_in_transaction_session_timeout; raise the limit, or skip the message"
+        )
+        log.warning(text, self.point, message.offset, message.id)
+
+    async def apply(
+        self, batch: list[Message], firsts: Mapping[int, Message], withdrawn: asyncio.Future[None]
+    ) -> tuple[Rows | None, list[Message]]:
+        """Applies a batch until the point is paused or moved.
+
+        Returns the new rows, or None if the batch needs a check, and the rest of it.
+        """
         tx, held, passed = self.database.tx, await self.offsets.lock(list(firsts)), 0
         if any(self.bases.get(n) != basis_of(message, held.rows) for n, message in firsts.items()):
             return None, batch
         new: list[Message] = []
         rest = deque(batch)
-        while rest and (new or not self.paused):
+        while rest and (new or not (self.paused or withdrawn.done())):
             message = rest.popleft()
             offset, id = held.rows[partition_of(message)]
             if message.offset > offset:
@@ -243,6 +298,7 @@ class Projection(Subscription):
             if not new or (self.takes_batches and rest):
                 continue
             self.applying = True
+            self.handed += new
             await tx.call(self.handler, new if self.takes_batches else new.pop())
             if tx.stop:  # the whole batch counts as handled, so finish it before stopping
                 self.stopping, tx.stop = True, None

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Callable, Coroutine
 from contextlib import closing
 from functools import partial
@@ -38,6 +39,8 @@ async def play(client: Any, mode: Mode, channel: str, entry: str, steps: list[st
                 case "time out":
                     await mode.execute(tx, "set local statement_timeout = 20")
                     await mode.execute(tx, "select pg_sleep(10)")
+                case "idle":
+                    time.sleep(0.05)
                 case "cancel":
                     raise asyncio.CancelledError
                 case _:
@@ -103,7 +106,7 @@ async def in_projector(job: dict[str, Any], client: Any, name: str, mode: Mode, 
         await settled(client.call(method, "/v1/streams/{name}/points/" + name, body, name=job["channel"]))
     connect = partial(mode.connect, job["database"])
     try:
-        await settled(client.project(job["channel"], name, apply, connect=connect, max_batch=1))
+        await settled(client.project(job["channel"], name, apply, connect=connect, max_batch=job.get("batch", 1)))
     except Exception as error:
         say("projector", result=[f"projector-{name}", repr(error)])
 

@@ -156,7 +156,7 @@ def modes_of(kind: Any) -> dict[str, Mode]:
     return {
         "psycopg": Mode(partial(kind.connect, row_factory=scalar_row, prepare_threshold=0)),
         "autocommit": Mode(partial(kind.connect, autocommit=True, row_factory=dict_row)),
-        "pipeline": Mode(kind.connect, kind.pipeline),
+        "pipeline": Mode(kind.connect, kind.pipeline, ("outlasts a time limit",)),  # an open pipeline is never idle
     }
 
 

@@ -50,6 +50,7 @@ SCENARIOS: dict[str, tuple[list[str], list[Any]]] = {
     "closes its connection": (["close the connection"], FAILS),
     "times out": (["time out"], FAILS),
     "swallows a timeout": (["try time out"], FAILS),
+    "outlasts a time limit": (["set local idle_in_transaction_session_timeout = 1", "idle"], FAILS),
     "is cancelled": (["cancel"], FAILS),
     "is refused at the commit": ([REFUSE], FAILS),
     "is cut off before the commit": (["try select pg_terminate_backend(pg_backend_pid())"], FAILS),

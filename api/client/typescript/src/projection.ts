@@ -1,8 +1,9 @@
 // Keeps a read model in a PostgreSQL database up to date.
 
-import type { BuiltIn } from './adapter.js'
+import { type BuiltIn, ignore } from './adapter.js'
 import { accepted, adaptOrm } from './adapters/index.js'
 import { fromPool, type Pool } from './adapters/node-postgres.js'
+import { BatchLimit } from './batch_limit.js'
 import { atLeastOne, type BatchOptions } from './consumer.js'
 import { erased } from './decode.js'
 import { LeatError } from './error.js'
@@ -30,6 +31,12 @@ type Firsts = Map<number, StreamMessage<unknown>>
 /** The work of a transaction. It calls spare before the handler, so that a shutdown lets it finish. */
 type Work<R> = (tx: Transaction, spare: () => void) => Promise<R>
 
+/** The offsets after a transaction, and the messages that it has left for another. */
+interface Applied<T> {
+  rows: Rows
+  rest: StreamMessage<T>[]
+}
+
 const watchEvery = 5000
 const alignTimeout = 15_000
 const grace = 10_000 // ms for which a shutdown waits for a transaction that has called the handler
@@ -42,6 +49,12 @@ const lockNotAvailable = '55P03'
  * a wrong number of parameters.
  */
 const temporary = /^(08(?!P01)|40|53|57P|55P03|25006)/
+
+/** The SQLSTATEs with which idle_in_transaction_session_timeout and transaction_timeout end a session. */
+const timeLimit = /^25P0[34]/
+
+/** The connection has broken during the transaction. */
+class ConnectionLost extends Outage {}
 
 // Waiting cannot fix these failures to connect. The text decides, since some have no SQLSTATE. A wrong password ends only a runner
 // that has never connected, because later it may be in the middle of a rotation.
@@ -59,6 +72,9 @@ export class Projection<T> {
   /** What has ended the runner, other than a message. */
   private failure: unknown
   private connected = false
+  private readonly limit: BatchLimit
+  /** What the handler has had in the running transaction. */
+  private handed: StreamMessage<T>[] = []
 
   constructor(
     private readonly client: EventStore,
@@ -77,11 +93,14 @@ export class Projection<T> {
     expect('handler', handler, 'function')
     this.offsets = new Offsets(options.table ?? 'leat_offsets', stream, point)
     this.signal = AbortSignal.any([this.stop.signal, options.signal ?? this.stop.signal])
+    const { maxBatch = 100 } = options
+    this.limit = new BatchLimit(maxBatch)
   }
 
   async run(): Promise<void> {
     const { stream, point, signal } = this
-    const { partitions, maxBatch = 100 } = this.options
+    const { partitions } = this.options
+    const maxBatch = this.limit.most
     atLeastOne('maxBatch', maxBatch)
     let watching: Promise<unknown> | undefined
     try {
@@ -125,10 +144,14 @@ export class Projection<T> {
   }
 
   /** Repeats a transaction that locks these rows until it ends without an outage. */
-  private async persist<R>(rows: number[], work: Work<R>): Promise<R> {
+  private persist<R>(rows: number[], work: Work<R>): Promise<R> {
+    return this.retry(rows, () => this.transact(work))
+  }
+
+  private async retry<R>(rows: number[], transaction: () => Promise<R>): Promise<R> {
     for (let pause = pauses(), idle = frozenAfter; !this.signal.aborted; await sleep(pause(), this.signal)) {
       try {
-        return await this.transact(work)
+        return await transaction()
       } catch (error) {
         if (!(error instanceof Outage)) {
           throw error
@@ -141,6 +164,50 @@ export class Projection<T> {
       }
     }
     throw interrupted
+  }
+
+  /** Runs a transaction that may call the handler, and adjusts the batch limit. */
+  private async attempt<R>(work: Work<R>): Promise<R> {
+    this.handed = []
+    try {
+      const result = await this.transact(work)
+      if (this.handed.length > 0) {
+        this.limit.grow()
+      }
+      return result
+    } catch (error) {
+      if (error instanceof ConnectionLost) {
+        await this.shrinkBatches()
+      }
+      throw error
+    }
+  }
+
+  private async shrinkBatches(): Promise<void> {
+    const [first] = this.handed
+    if (!first || !this.limit.shrink(this.handed.length)) {
+      return
+    }
+    if (this.handed.length > 1) {
+      this.warn(`a batch may have outlasted a time limit of the database; going on with smaller batches of ${this.limit.size}`)
+      return
+    }
+    await this.reportSlow(first)
+  }
+
+  /**
+   * Logs a message that is too slow on its own. It first commits the messages before it, because only a point's next message can be
+   * skipped. If that fails, the next report tries again.
+   */
+  private async reportSlow(message: StreamMessage<T>): Promise<void> {
+    const { offset, messageId } = message
+    if (offset > 0) {
+      await abortable(this.client.commit(this.stream, this.point, { ...message, offset: offset - 1 }), this.signal).catch(ignore)
+    }
+    this.warn(
+      `offset ${offset} (message ${messageId}): the database session keeps ending during one message, which may be too ` +
+        'slow for transaction_timeout or idle_in_transaction_session_timeout; raise the limit, or skip the message',
+    )
   }
 
   private evict(rows: number[], idle: number): Promise<unknown> {
@@ -167,10 +234,14 @@ export class Projection<T> {
       if (error instanceof PartialCommit || (!transaction.begun && this.isHopeless(error))) {
         this.fail(error)
       }
-      if (error instanceof Outage || (transaction.begun && !transaction.lost && !temporary.test(stateOf(error)))) {
+      const lost = transaction.lost || timeLimit.test(stateOf(error))
+      if (error instanceof Outage || (transaction.begun && !lost && !temporary.test(stateOf(error)))) {
         throw error
       }
-      throw this.signal.aborted ? interrupted : new Outage(error)
+      if (this.signal.aborted) {
+        throw interrupted
+      }
+      throw lost ? new ConnectionLost(error) : new Outage(error)
     } finally {
       this.connected ||= transaction.begun
       this.signal.removeEventListener('abort', stop)
@@ -260,12 +331,13 @@ export class Projection<T> {
     for (let rest = batch; rest[0] && (await gate.awaitTurn(rest[0])); ) {
       const firsts: Firsts = new Map([...rest].reverse().map((message) => [partitionOf(message), message]))
       const partitions = [...firsts.keys()]
-      const applied = await this.persist(partitions, async (tx, spare) => {
+      const work: Work<Applied<T> | undefined> = async (tx, spare) => {
         const held = await this.offsets.lock(tx.sql, partitions)
         const follows = [...firsts].every(([n, message]) => this.bases.get(n) === basisOf(message, held.rows))
         spare()
         return follows ? this.apply(tx, rest, held, gate) : undefined
-      })
+      }
+      const applied = await this.retry(partitions, () => this.attempt(work))
       rest = applied?.rest ?? rest
       const rows = applied?.rows ?? (await this.align(firsts).catch((error) => Promise.reject(this.fail(error))))
       if (!rows) {
@@ -281,19 +353,15 @@ export class Projection<T> {
   /**
    * Calls the handler for the messages that are new to the read model, and stores their offsets. If a handler has committed, it
    * leaves the rest to a new transaction, where a failure cannot cost the offsets of what is already stored. It does the same
-   * at a pause.
+   * at the batch limit, and if the point is paused or moved.
    */
-  private async apply(
-    tx: Transaction,
-    batch: StreamMessage<T>[],
-    held: Held,
-    gate: Gate,
-  ): Promise<{ rows: Rows; rest: StreamMessage<T>[] }> {
+  private async apply(tx: Transaction, batch: StreamMessage<T>[], held: Held, gate: Gate): Promise<Applied<T>> {
     const shared = (await tx.share()) as never
-    const rest = [...batch]
+    const rest = batch.slice(0, this.limit.size)
+    const later = batch.slice(this.limit.size)
     const fresh: StreamMessage<T>[] = []
     let passed = 0
-    while (rest.length > 0 && !tx.committed && !gate.isPaused()) {
+    while (rest.length > 0 && !tx.committed && !gate.isPaused() && !gate.withdrawn.aborted) {
       const message = rest.shift() as StreamMessage<T>
       const { offset, messageId } = message
       const partition = partitionOf(message)
@@ -308,6 +376,7 @@ export class Projection<T> {
         throw this.fail(new LeatError('offset_mismatch', detail))
       }
       if (fresh.length > 0 && !(this.takesBatches && rest.length > 0)) {
+        this.handed.push(...fresh)
         await this.handler(shared, fresh.splice(0))
       }
     }
@@ -316,7 +385,7 @@ export class Projection<T> {
       const advice = `to rebuild, delete its offsets in ${this.offsets.table}`
       this.warn(`passed ${passed} messages that were applied before, or that the point gave up on; ${advice}`)
     }
-    return { rows: held.rows, rest }
+    return { rows: held.rows, rest: [...rest, ...later] }
   }
 }
 

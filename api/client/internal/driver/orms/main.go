@@ -28,6 +28,7 @@ import (
 
 type job struct {
 	URL, Database, Channel string
+	Batch                  int
 	Scenarios              []struct {
 		Name     string
 		Attempts [][]string
@@ -132,7 +133,7 @@ func (l library[T]) playProjector(ctx context.Context, j *job, mode string) erro
 	}
 	name := "projector-" + mode
 	seen := map[int]bool{}
-	config := projection.Config{Stream: j.Channel, Point: mode, MaxBatch: 1}
+	config := projection.Config{Stream: j.Channel, Point: mode, MaxBatch: max(j.Batch, 1)}
 	err := projection.RunSQL(ctx, j.leat, l.adapter, config, func(ctx context.Context, tx T, m client.Message) error {
 		ctx, cancel := context.WithCancel(ctx)
 		defer cancel()
@@ -172,6 +173,8 @@ func (l library[T]) runSteps(ctx context.Context, cancel func(), j *job, tx T, e
 				err = l.exec(short, tx, "select pg_sleep(0.3)")
 				stop()
 			}
+		case "idle":
+			time.Sleep(50 * time.Millisecond)
 		case "cancel":
 			cancel()
 		default:

@@ -1,5 +1,6 @@
 // The jobs of python/tests/test_transactions.py and test_two_logs.py, which describe their steps.
 
+import { setTimeout as sleep } from 'node:timers/promises'
 import pg from 'pg'
 import { Client, type Database, type Delivery, Inbox } from '../index.js'
 import type { Any, Library } from './databases.js'
@@ -13,6 +14,7 @@ interface Job {
   url: string
   database: string
   channel: string
+  batch?: number
   scenarios: Scenario[]
 }
 
@@ -39,6 +41,7 @@ async function play(job: Job, client: Client, mode: Mode, tx: Any, entry: string
         await query('select pg_sleep(0.3)') // after a stall, Node.js reads the response before it runs the timer
       }
     },
+    idle: () => sleep(50),
     // The effect is abandoned, as by Promise.race, and goes on.
     cancel: () => {
       const late = () => query(`insert into effects values ('${entry}', 'late')`).catch(() => {})
@@ -117,7 +120,7 @@ export async function run(job: Job, client: Client, say: (event: string, more: o
       seen.add(offset)
       return play(job, client, mode, tx, `${path.point}/${scenario.name}`, steps)
     }
-    const options = { pool: mode.open() as pg.Pool, maxBatch: 1 }
+    const options = { pool: mode.open() as pg.Pool, maxBatch: job.batch ?? 1 }
     say('projector', { result: [path.point, await client.project(job.channel, path.point, apply, options).catch(String)] })
   }
   await Promise.all(Object.entries({ ...pooled, ...single }).map(([name, mode]) => enter(name, mode)))
