@@ -45,14 +45,16 @@ begin
 end
 $$;
 
--- Moves a cursor that the caller has locked past an offset.
-create function leat_core.move_cursor(p leat.points, stream text, part integer, last bigint, actor text) returns void
+-- Moves a cursor that the caller has locked past an offset. Without was_read, the messages that retention has removed
+-- count as lost.
+create function leat_core.move_cursor(p leat.points, stream text, part integer, last bigint, actor text, was_read boolean default true) returns void
 language plpgsql set search_path = '' as $$
 declare
     code text;
 begin
     select r.code into code
-    from leat_core.commit_points(array[p.channel_id], array[p.name], array[part::smallint], array[last], null, null, array[actor]) r;
+    from leat_core.commit_points(array[p.channel_id], array[p.name], array[part::smallint], array[last], null, null, array[actor],
+        generations => array[case when was_read then p.generation end]) r;
     if code is distinct from '' then
         raise exception 'Point % of stream % refused the commit: %.', p.name, stream, code using errcode = 'LE037';
     end if;
@@ -92,7 +94,7 @@ begin
         raise exception 'Point % of stream % is at offset %, not %.', point, stream, now_.next_offset, first
             using errcode = 'LE037', detail = stream_start.epoch || ':' || now_.next_offset;
     end if;
-    perform leat_core.move_cursor(p, stream, part, last, actor);
+    perform leat_core.move_cursor(p, stream, part, last, actor, was_read => coalesce(held, generation, reader) is not null);
     return true;
 end
 $$;

@@ -6,20 +6,24 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
+// requireOutcomes checks what the point "p" has done with the first six messages of the stream "s".
+func (c *chain) requireOutcomes(want string) {
+	c.t.Helper()
+	var all string
+	require.NoError(c.t, c.pool.QueryRow(c.t.Context(), `
+		select string_agg(leat.point_outcome('s', 'p', n), ' ' order by n) from generate_series(0, 5) n`).Scan(&all))
+	require.Equal(c.t, want, all)
+}
+
 func TestRetentionKeepsOutcomesOfPoints(t *testing.T) {
 	t.Parallel()
 	c := newSmallLog(t)
 	requireAcrossDrop := func(want string) {
 		t.Helper()
-		outcomes := func() (all string) {
-			require.NoError(t, c.pool.QueryRow(t.Context(), `
-				select string_agg(leat.point_outcome('s', 'p', n), ' ' order by n) from generate_series(0, 5) n`).Scan(&all))
-			return all
-		}
-		require.Equal(t, want, outcomes())
+		c.requireOutcomes(want)
 		c.fill()
 		require.NotZero(t, c.drop())
-		require.Equal(t, want, outcomes())
+		c.requireOutcomes(want)
 	}
 	const reset = `select leat_core.reset_point('s', 'p', 'offset', $1, null, null, 'test')`
 	c.exec(`select leat_core.declare_channel('s', 'stream', 'stream', '{}', 'test')`)
@@ -37,5 +41,22 @@ func TestRetentionKeepsOutcomesOfPoints(t *testing.T) {
 
 	c.exec(`select leat_core.alter_channel('s', '{"retention_messages": 1}', 'test'), leat_core.trim_streams(10)`)
 	requireAcrossDrop("parked committed skipped skipped committed pending")
+	c.whole()
+}
+
+func TestRetentionKeepsLossesOfPoints(t *testing.T) {
+	t.Parallel()
+	c := newSmallLog(t)
+	c.exec(`select leat_core.declare_channel('s', 'stream', 'stream', '{"retention_messages": 1}', 'test')`)
+	c.exec(`select leat.create_point('s', 'p')`)
+	for first := 0; first < 6; first += 3 { // the second loss joins one that only the log.dropped event has
+		c.exec(`select leat.publish_batch('s', '{a,b,c}'::bytea[])`)
+		c.exec(`select leat.commit_point('s', 'p', $1, $1)`, first)
+		c.exec(`select leat_core.trim_streams(10)`)
+		c.exec(`select leat.commit_point('s', 'p', $1, $2)`, first+1, first+2)
+		c.fill()
+		require.NotZero(t, c.drop())
+	}
+	c.requireOutcomes("committed skipped committed committed skipped committed")
 	c.whole()
 }

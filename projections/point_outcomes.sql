@@ -4,6 +4,8 @@
 -- A point's history is a series of passes. A pass begins where the point was created or reset, and moves forward until
 -- the next reset or the point's deletion. The last pass over a message decides its outcome. If none has covered it, the
 -- point has jumped over it. A point that is created again under its name continues the history.
+--
+-- A pass does not cover its losses: the messages that retention had removed when an operator committed them.
 
 -- Returns the passes of the points of some streams, or of those with one name, from the events in (after, upto]. They are
 -- complete only for the messages that were published from the position after on.
@@ -16,7 +18,8 @@ returns table (
     next_offsets  bigint[], -- where each partition was at the end; null if all were at the end of the stream
     applied_below bigint,   -- a projector may end a pass with a jump over what its read model has already
     parked        int8multirange,
-    skipped       int8multirange
+    skipped       int8multirange,
+    losses        jsonb     -- each has lostFrom, the first offset by partition, and lostBelow; null if there are none
 )
 language plpgsql stable set search_path = '' set enable_seqscan = off set jit = off set plan_cache_mode = force_generic_plan as $$
 #variable_conflict use_column
@@ -30,15 +33,15 @@ begin
     with dropped as materialized (
         select d.*
         from jsonb_to_recordset(base) d (channel_id integer, name text, ended bigint, first_offset bigint, next_offsets bigint[],
-            applied_below bigint, parked int8multirange, skipped int8multirange)
+            applied_below bigint, parked int8multirange, skipped int8multirange, losses jsonb)
         where d.channel_id = any (channels) and d.name = coalesce(point, d.name)
     ), logged as materialized (
         select e.channel_id, d.point as name, e.position, e.kind, d.next, d.behind, d."skipsFrom" as skips_from, d.outcome,
-            (d.failures ->> 'offset')::bigint as failed
+            (d.failures ->> 'offset')::bigint as failed, case when d.outcome = 'lost' then e.data - 'point' - 'outcome' end as loss
         from leat_core.rare_events('{point.created,point.reset,point.altered,point.deleted}', channels, after) e
         cross join jsonb_to_record(e.data) d (point text, next bigint, behind bigint[], "skipsFrom" bigint, outcome text, failures jsonb)
         where e.position - upto <= 0 and (point_passes.point is null or e.data ->> 'point' = point_passes.point)
-          and (e.kind <> 'point.altered' or e.data ->> 'outcome' in ('parked', 'skipped'))
+          and (e.kind <> 'point.altered' or e.data ->> 'outcome' in ('parked', 'skipped', 'lost'))
     ), names as (
         select d.channel_id, d.name from dropped d
         union
@@ -47,7 +50,7 @@ begin
         select unnest(channels), point where point is not null
     ), assigned as ( -- each event with its pass, and a row without an event for the current pass
         select e.*, min(e.position) filter (where e.kind <> 'point.altered') over (partition by e.channel_id, e.name order by e.position desc) as ended
-        from (select * from logged union all select n.channel_id, n.name, null, null, null, null, null, null, null from names n) e
+        from (select * from logged union all select n.channel_id, n.name, null, null, null, null, null, null, null, null from names n) e
     ), passes as (
         select a.channel_id, a.name, a.ended,
             row_number() over in_order = 1 as is_first,
@@ -57,7 +60,8 @@ begin
             max(coalesce(a.behind, case when a.skips_from < a.next then array[a.skips_from] end)) as next_offsets,
             max(a.skips_from) as applied_below,
             coalesce(range_agg(int8range(a.failed, a.failed + 1)) filter (where a.outcome = 'parked'), '{}') as parked,
-            coalesce(range_agg(int8range(a.failed, a.failed + 1)) filter (where a.outcome = 'skipped'), '{}') as skipped
+            coalesce(range_agg(int8range(a.failed, a.failed + 1)) filter (where a.outcome = 'skipped'), '{}') as skipped,
+            jsonb_agg(a.loss order by a.position) filter (where a.loss is not null) as losses
         from assigned a
         group by a.channel_id, a.name, a.ended
         window in_order as (partition by a.channel_id, a.name order by a.ended)
@@ -65,7 +69,7 @@ begin
     select d.* from dropped d where d.ended is not null
     union all
     select s.channel_id, s.name, s.ended, coalesce(s.first_offset, d.first_offset, 0), s.next_offsets, s.applied_below,
-        s.parked + coalesce(d.parked, '{}'), s.skipped + coalesce(d.skipped, '{}')
+        s.parked + coalesce(d.parked, '{}'), s.skipped + coalesce(d.skipped, '{}'), coalesce(d.losses || s.losses, d.losses, s.losses)
     from passes s
     left join dropped d on s.is_first and d.ended is null and d.channel_id = s.channel_id and d.name = s.name
     where s.before_creation is not true;
@@ -93,6 +97,13 @@ language sql stable set search_path = '' set jit = off as $$
     join points p on p.channel_id = s.channel_id and p.name = s.name
 $$;
 
+-- Returns the element of an array by partition that applies to a routing key. A message that is erased or has left the log
+-- has no key, and may belong to any partition, so it gets the lowest offset.
+create function leat_core.offset_for_key(offsets bigint[], key text) returns bigint
+language sql immutable set search_path = '' as $$
+    select coalesce(offsets[1 + leat_core.partition_of(key, cardinality(offsets))], (select min(n) from unnest(offsets) n))
+$$;
+
 -- Returns what a point has done with the message at an offset that it has passed: committed, parked or skipped. A message
 -- that the point's filter omits needs no handler, so it is committed.
 create function leat_core.passed_outcome(p leat.points, place bigint) returns text
@@ -104,7 +115,10 @@ declare
     reached   bigint;
     outcome   text := 'skipped';
 begin
-    if p.generation < published and not p.failures ? 'offset' then -- the point has not been moved since, and has never given up
+    -- The point has not been moved since, has never given up, and cannot have lost the message.
+    if p.generation < published and not p.failures ? 'offset'
+        and place >= (select s.first_offset from leat.streams s where s.channel_id = p.channel_id)
+    then
         return 'committed';
     end if;
     select m.routing_key, m.headers into message from leat_core.matching_messages(p.channel_id, null, place, 1) m where m.payload is not null;
@@ -114,13 +128,16 @@ begin
     for pass in
         select s.* from leat_core.point_passes(array[p.channel_id], p.name, published) s where s.first_offset <= place order by s.ended desc
     loop
-        reached := coalesce( -- a message that is erased or has left the log may belong to any partition
-            pass.next_offsets[1 + leat_core.partition_of(message.routing_key, cardinality(pass.next_offsets))],
-            (select min(n) from unnest(pass.next_offsets) n));
+        reached := leat_core.offset_for_key(pass.next_offsets, message.routing_key);
         if pass.parked @> place then
             return 'parked';
         elsif pass.skipped @> place then
             return 'skipped';
+        elsif exists (
+            select from jsonb_to_recordset(pass.losses) l ("lostFrom" bigint[], "lostBelow" bigint)
+            where place >= leat_core.offset_for_key(l."lostFrom", message.routing_key) and place < l."lostBelow")
+        then
+            continue; -- a reader may have committed it in an earlier pass
         elsif reached is null or place < reached then
             return 'committed';
         elsif place < pass.applied_below then

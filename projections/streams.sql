@@ -128,7 +128,7 @@ language sql stable set search_path = '' as $$
     ), paused as (
         select distinct on (t.channel_id, t.name) t.channel_id, t.name, t.data ->> 'paused' as reason
         from told t
-        where t.kind in ('point.created', 'point.altered')
+        where t.kind in ('point.created', 'point.altered') and not t.data ? 'lostBelow' -- a loss does not repeat the pause
         order by t.channel_id, t.name, t.position desc
     ), failed as (
         select distinct on (t.channel_id, t.name) t.channel_id, t.name, t.data -> 'failures' as failures

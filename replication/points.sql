@@ -83,6 +83,9 @@ $$;
 -- delivery. If an item has an offset in floors, it moves the cursor only if the cursor is already at or past that
 -- offset.
 --
+-- An item without a lease, generation or reader number is an operator's, and has to cover all partitions. If it passes
+-- messages that retention has removed, a second event records them as lost, for leat_core.point_passes.
+--
 -- The returned code is '' if the commit is valid, even if nothing changes, and otherwise the reason for rejecting it.
 -- The function never waits for a cursor that another transaction has locked. Items for such a cursor change nothing,
 -- and get the code busy.
@@ -141,6 +144,7 @@ begin
     ), judged as materialized (
         select a.n, a.channel, a.point, t.partitions, c.partition, c.place, a.last, a.actor, c.next_offset, s.epoch, s.end_offset,
                a.lease = c.lease as renews,
+               coalesce(a.lease, a.generation, a.reader) is not null as by_reader,
                case
                    when s.id is null then 'channel_not_found'
                    when t.name is null then 'point_not_found'
@@ -162,6 +166,7 @@ begin
     ), settled as materialized (
         select j.channel, j.point, j.partitions, j.partition, j.place,
                max(j.last) filter (where j.code = '' and j.last >= j.next_offset) as last,
+               greatest(min(j.next_offset), max(j.last + 1) filter (where j.code = '' and j.by_reader)) as unread,
                bool_or(j.renews) as renewed,
                (array_agg(j.actor order by j.last desc nulls last))[1] as actor
         from judged j
@@ -185,6 +190,19 @@ begin
         where s.last is not null
         group by s.channel, s.point, s.partitions
         order by s.channel, s.point
+    ), unread as ( -- what operators have committed beyond the readers
+        select s.channel, s.point, array_agg(s.unread order by s.partition) as firsts, min(s.unread) as first,
+               max(s.last) filter (where s.last >= s.unread) as last,
+               min(s.actor) filter (where s.last >= s.unread) as actor
+        from settled s
+        group by s.channel, s.point
+        having bool_or(s.last >= s.unread)
+    ), lost as (
+        insert into leat.events (kind, at, channel_id, actor, data)
+        select 'point.altered', now_, u.channel, u.actor,
+               jsonb_build_object('point', u.point, 'outcome', 'lost', 'lostFrom', u.firsts, 'lostBelow', least(s.first_offset, u.last + 1))
+        from unread u
+        join leat.streams s on s.channel_id = u.channel and s.first_offset > u.first
     )
     -- A commit for all partitions is valid if it is valid for any of them. min() achieves this, because the success
     -- code is the empty string, which sorts first.

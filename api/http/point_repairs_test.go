@@ -10,6 +10,7 @@ import (
 	"leat/api"
 	"leat/eventstore"
 	"leat/eventstore/domain"
+	"leat/eventstore/spec"
 )
 
 func TestRepairsReservePartitions(t *testing.T) {
@@ -90,6 +91,57 @@ func TestOutcomesOfAGroupAfterAReset(t *testing.T) {
 	s.resetPoint("latest")
 	s.must(200, "PATCH", pointP, `{"partitions":6}`)
 	require.Equal(t, "skipped committed skipped committed skipped", s.outcomes())
+}
+
+// keepLast has retention remove all messages of the stream "s" but so many.
+func (s site) keepLast(messages int) {
+	s.must(200, "PATCH", "/v1/channels/s", fmt.Sprintf(`{"policy":{"retention":{"messages":%d}}}`, messages))
+	s.sql("select leat_core.trim_streams(100)")
+}
+
+func TestOutcomesOfAGroupAfterALoss(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	s.declare("s", `{"kind":"stream"}`)
+	s.must(201, "PUT", pointP, `{"from":"earliest","partitions":2}`)
+	s.publish("s", keyed("a a b a b a a b"))
+	_, member := s.joinPoint(t, "partitions=2")
+	s.must(200, "POST", pointP+"/commit", fmt.Sprintf(`{"offset":0,"lease":%q}`, member.Leases[0]))
+	s.must(200, "PATCH", pointP, `{"paused":"repair"}`)
+	s.keepLast(2)
+	s.must(200, "POST", pointP+"/commit", fmt.Sprintf(`{"offset":4,"lease":%q}`, member.Leases[1])) // its handlers were still running
+
+	s.must(200, "POST", pointP+"/commit", `{"offset":1}`)
+	s.must(200, "POST", pointP+"/commit", fmt.Sprintf(`{"offset":3,"lease":%q}`, member.Leases[0]))
+	s.must(200, "POST", pointP+"/commit", `{"offset":6}`)
+	const want = "committed skipped committed committed committed skipped committed pending"
+	require.Equal(t, want, s.outcomes())
+	require.Equal(t, "skipped", read[api.Point](s.must(200, "GET", pointP+"?minOffset=5", "")).Outcome)
+
+	s.requireRestored("update leat.points set paused = ''")
+	require.Equal(t, want, s.outcomes())
+	s.must(200, "PATCH", pointP, `{"paused":""}`)
+	resumed := read[spec.RevisionPage](s.must(200, "GET", "/v1/config/history?limit=1", "")).Revisions[0]
+	require.JSONEq(t, `"repair"`, string(resumed.Settings[0].From), "a loss does not hide the settings before it")
+}
+
+func TestOutcomesOfCommitsAfterRetention(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	s.declare("s", `{"kind":"stream"}`)
+	s.must(201, "PUT", pointP, `{"from":"earliest","match":{"pattern":"a"}}`)
+	s.publish("s", keyed("a a a a x a a a"))
+	s.must(200, "POST", pointP+"/commit", `{"offset":0}`)
+	generation := s.resetPoint("earliest").Generation
+	s.keepLast(1)
+
+	s.must(200, "POST", pointP+"/commit", `{"offset":1}`)
+	s.must(200, "POST", pointP+"/commit", fmt.Sprintf(`{"offset":2,"generation":%d}`, generation))
+	s.must(200, "POST", "/v1/transactions", `{"commit":[{"stream":"s","point":"p","from":3,"offset":4}]}`)
+	s.sql(fmt.Sprintf("select leat.commit_point('s', 'p', 5, 5, %d)", generation))
+	s.sql("select leat.commit_point('s', 'p', 6, 7)")
+	require.Equal(t, "committed skipped committed skipped committed committed skipped committed", s.outcomes(),
+		"a message stays committed if it was so before the reset, if a reader has had it, or if the filter omits it")
 }
 
 func TestErasedMessageBlocksNoCommit(t *testing.T) {

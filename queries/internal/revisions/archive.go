@@ -102,6 +102,9 @@ func (a *archivedRevisions) learn(e *record.Event) Change {
 	if e.Kind == eventstore.ChannelDeleted {
 		a.deleted[e.Channel] = e.Position
 	}
+	if outcome, _ := record.TextAt(e.Data, "outcome"); outcome == "lost" { // a point's loss has no settings
+		return c
+	}
 	o := c.object()
 	waiting := a.waiting[o]
 	delete(a.waiting, o)

@@ -76,7 +76,7 @@ with page as materialized (
 ), points as materialized (
     select p.position, p.kind, p.channel_id, p.data
     from leat_core.rare_log('{point.created,point.altered}', 0, $4, array(select e.channel_id from page e where e.kind = 'point.altered')) p
-    where exists (select from page e where e.kind = 'point.altered')
+    where exists (select from page e where e.kind = 'point.altered') and not p.data ? 'lostBelow' -- a loss has no settings
 ), others as materialized (
     select p.position, p.kind, p.channel_id, p.data
     from leat_core.rare_log('{user.created,user.altered,schedule.declared,schedule.deleted,mirror.declared,mirror.deleted,vhost.declared,vhost.deleted}', 0, $4) p
