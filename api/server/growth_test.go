@@ -25,7 +25,7 @@ const (
 )
 
 // An operation's cost, summed over all its result pages, stays the same after the log history, the queue backlog or the
-// channel catalog has grown tenfold. The only exceptions are listed in docs/operations/performance.md, and the cost of
+// channel catalog has grown tenfold. The only exceptions are listed in docs/reference/costs.md, and the cost of
 // each of those must really grow.
 //
 // With -v, the test lists the round trips and plans of each step, the steps whose cost grew as permitted, and those that
@@ -63,7 +63,7 @@ func TestOperationsDoNotGrow_System(t *testing.T) { // not parallel: other tests
 	}
 	for exception, dimensions := range allowed {
 		for _, dimension := range dimensions {
-			assert.Contains(t, grown[exception], dimension, "performance.md says that %q grows with the %s, and no step does", exception, dimension)
+			assert.Contains(t, grown[exception], dimension, "costs.md says that %q grows with the %s, and no step does", exception, dimension)
 		}
 	}
 }
@@ -125,7 +125,7 @@ func (c change) String() string {
 // operation's dimensions of growth, which are in bold there.
 func exceptions(t *testing.T) map[string][]string {
 	t.Helper()
-	_, section, _ := strings.Cut(readFile(t, "../../docs/operations/performance.md"), "\n## What still grows\n")
+	_, section, _ := strings.Cut(readFile(t, "../../docs/reference/costs.md"), "\n## What still grows\n")
 	section, _, _ = strings.Cut(section, "\n## ")
 	allowed, bold := map[string][]string{}, regexp.MustCompile(`\*\*(history|backlog|catalog)\*\*`)
 	for _, row := range regexp.MustCompile(`(?m)^\| ([^:|]+?)(?::[^|]*)? \|(.*)`).FindAllStringSubmatch(section, -1) {
@@ -133,7 +133,7 @@ func exceptions(t *testing.T) map[string][]string {
 			allowed[row[1]] = append(allowed[row[1]], dimension[1])
 		}
 	}
-	require.NotEmpty(t, allowed, "performance.md has no table of what still grows")
+	require.NotEmpty(t, allowed, "costs.md has no table of what still grows")
 	return allowed
 }
 
@@ -150,7 +150,7 @@ func TestTourTakesEveryRoute(t *testing.T) {
 	var requests []string
 	for _, line := range tourLines(t) {
 		if line.exception != "" {
-			assert.Contains(t, allowed, line.exception, "performance.md does not list the exception of %s", line.line)
+			assert.Contains(t, allowed, line.exception, "costs.md does not list the exception of %s", line.line)
 		}
 		requests = append(requests, strings.Replace(line.verb, "SOCKET", "GET", 1)+" "+line.rest)
 	}

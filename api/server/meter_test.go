@@ -68,7 +68,7 @@ func (c cost) String() string {
 // of statements depends on timing.
 type step struct {
 	line      string
-	exception string // the row of docs/operations/performance.md that lets this step's cost grow, if any
+	exception string // the row of docs/reference/costs.md that lets this step's cost grow, if any
 	timed     bool   // timing-dependent, so each statement is judged separately
 	statement string // the SQL statement; set only if the step's statements are measured separately
 }

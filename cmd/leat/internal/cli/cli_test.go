@@ -217,7 +217,7 @@ func checkPublishLines(t *testing.T, p *clitest.Process) {
 // checkTasks checks that maintenance tasks fail while a SQL function is missing, and that the manual describes them
 // all.
 func checkTasks(t *testing.T, p *clitest.Process, pool *pgxpool.Pool) {
-	page := clitest.ReadFiles(t, []string{"../../../../docs/operations/monitoring.md"})["../../../../docs/operations/monitoring.md"]
+	page := clitest.ReadFile(t, "../../../../docs/reference/tasks.md")
 	tasks := clitest.Value[api.Status](p, "status").Tasks
 	require.NotEmpty(t, tasks)
 	for _, task := range tasks {
