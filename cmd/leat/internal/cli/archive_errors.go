@@ -4,7 +4,6 @@ import (
 	"crypto/tls"
 	"errors"
 	"net"
-	"strings"
 	"syscall"
 
 	"github.com/spf13/cobra"
@@ -15,6 +14,12 @@ import (
 )
 
 const s3CredentialsAdvice = "check AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_SESSION_TOKEN, or the profile in AWS_PROFILE"
+
+// s3Error is an error response of an object store.
+type s3Error interface {
+	error
+	S3Code() string
+}
 
 // s3ErrorAdvice says what to do about the error codes of S3.
 var s3ErrorAdvice = map[string]string{
@@ -38,10 +43,8 @@ func archiveAdvice(cmd *cobra.Command, err error) string {
 	if !errors.Is(err, archive.ErrUnavailable) {
 		return ""
 	}
-	for code, next := range s3ErrorAdvice {
-		if strings.Contains(err.Error(), ": "+code+": ") {
-			return next
-		}
+	if refusal, ok := errors.AsType[s3Error](err); ok && s3ErrorAdvice[refusal.S3Code()] != "" {
+		return s3ErrorAdvice[refusal.S3Code()]
 	}
 	if _, ok := errors.AsType[*tls.CertificateVerificationError](err); ok {
 		return "name the CA of the object store in AWS_CA_BUNDLE"

@@ -105,7 +105,7 @@ func (b *s3Store) wrapError(op, name string, err error) error {
 	case code == "InvalidRange", errors.Is(err, errEmptyRange): // a bad byte range does not mean that the bucket is unavailable
 		err = fmt.Errorf("it is shorter than the manifest says: %w", io.ErrUnexpectedEOF)
 	case code != "":
-		err = fmt.Errorf("%w: %s: %w", ErrUnavailable, code, err)
+		err = fmt.Errorf("%w: %w", ErrUnavailable, &refusalError{code: code, err: err})
 	case errors.Is(err, fs.ErrNotExist): // a missing local file, such as the credentials file
 		err = fmt.Errorf("%w: %s", ErrUnavailable, err.Error())
 	default:
@@ -116,6 +116,19 @@ func (b *s3Store) wrapError(op, name string, err error) error {
 	}
 	return &fs.PathError{Op: op, Path: b.Path(name), Err: err}
 }
+
+// refusalError is an error response of the object store.
+type refusalError struct {
+	code string
+	err  error
+}
+
+func (e *refusalError) Error() string { return e.code + ": " + e.err.Error() }
+
+func (e *refusalError) Unwrap() error { return e.err }
+
+// S3Code returns the error code of S3, such as NoSuchBucket. The CLI chooses its advice by it.
+func (e *refusalError) S3Code() string { return e.code }
 
 func (b *s3Store) Open(name string, size int64) (File, error) {
 	if size == UnknownSize {
