@@ -239,22 +239,19 @@ end
 $$;
 
 -- Deletes a channel and its links, and returns how many messages it held. The log keeps its events.
--- Without force, the function refuses a channel that holds messages, or that takes the dead letters
--- of other queues.
+-- leat_core.deletion_refusal says which channels need force.
 create function leat_core.delete_channel(name text, force boolean, actor text, precondition jsonb default '{}') returns bigint
 language plpgsql set search_path = '' set lock_timeout = '2s' set enable_seqscan = off as $$
 declare
     channel leat.channels := leat_core.hold_channel(name, precondition, true, actor);
     held    bigint := leat_core.held_messages(channel, true);
-    users   text[] := array(select c.name from leat.channels c
-        where c.dead_letter_to = channel.id and c.deleted_at is null and c.id <> channel.id order by c.name);
+    refusal record := leat_core.deletion_refusal(channel, held);
 begin
-    if users <> '{}' and not force then
-        raise exception 'Channel % takes the dead letters of %. Alter those first, or force it.', name, array_to_string(users, ', ') using errcode = 'LE024';
-    elsif held > 0 and not force then
-        raise exception 'Channel % holds % messages. Settle or purge them first, or force it.', name, held using errcode = 'LE005';
+    if refusal.errcode is not null and not force then
+        raise exception using errcode = refusal.errcode, message = refusal.message;
     end if;
-    perform leat_core.alter_channel(u.name, '{"dead_letter_to": null}', actor) from unnest(users) u (name);
+    perform leat_core.alter_channel(u.name, '{"dead_letter_to": null}', actor)
+    from (select s.name from leat_core.dead_letter_sources(channel.id) s order by 1) u;
     perform leat_core.change_link('link.deleted', u.id, '{}', actor)
     from (
         select l.id from leat.links l where l.source_id = channel.id

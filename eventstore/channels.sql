@@ -18,6 +18,29 @@ begin
 end
 $$;
 
+-- Returns the other queues that forward their dead letters to a channel.
+create function leat_core.dead_letter_sources(target integer) returns table (id integer, name text)
+language sql stable as $$ -- no SET clause, so that it is inlined
+    select c.id, c.name from leat.channels c where c.dead_letter_to = target and c.deleted_at is null and c.id <> target
+$$;
+
+-- Returns the error with which the deletion of a channel is refused unless it is forced, or nulls. The parameter held is
+-- the number of its messages: a deletion counts them under lock, and a preview does not.
+create function leat_core.deletion_refusal(channel leat.channels, held bigint, out errcode text, out message text)
+language plpgsql stable as $$ -- inherits the planner settings and search path of its caller
+declare
+    sources text := (select string_agg(s.name, ', ' order by s.name) from leat_core.dead_letter_sources(channel.id) s);
+begin
+    if sources is not null then
+        errcode := 'LE024';
+        message := format('Channel %s takes the dead letters of %s. Alter those first, or force it.', channel.name, sources);
+    elsif held > 0 then
+        errcode := 'LE005';
+        message := format('Channel %s holds %s messages. Settle or purge them first, or force it.', channel.name, held);
+    end if;
+end
+$$;
+
 -- Returns the highest ids that the log has given to a channel and to a link.
 create function leat_core.catalog_ids(out channel integer, out link integer)
 language sql stable set search_path = '' set enable_seqscan = off as $$

@@ -35,7 +35,7 @@ cross join lateral (
     union all
     select 'relay', r.name, c.id from leat.relays r where r.channel_id = c.id
     union all
-    select 'deadLetters', o.name, o.id from leat.channels o where o.dead_letter_to = c.id and o.deleted_at is null and o.id <> c.id
+    select 'deadLetters', o.name, o.id from leat_core.dead_letter_sources(c.id) o
     union all
     select 'parking', p.name, p.channel_id from leat.points p where p.failures ->> 'parkIn' = c.name
 ) d (kind, name, channel)
@@ -46,4 +46,14 @@ order by 1, 2, 3`
 func (q *Queries) Dependents(ctx context.Context, channel eventstore.ChannelID) ([]Dependent, error) {
 	dependents, err := stmt.Collect(ctx, q.pool, pgx.RowToStructByPos[Dependent], dependentsSQL, channel)
 	return dependents, stmt.Wrap(err, "list what depends on channel %d", channel)
+}
+
+const deletionNeedsForceSQL = `-- queries.DeletionNeedsForce
+select exists (select from leat.channels c, leat_core.deletion_refusal(c, $2) r where c.id = $1 and r.errcode is not null)`
+
+// DeletionNeedsForce reports whether a channel that holds so many messages can be deleted only with force. It applies
+// the rule of the deletion itself, but takes no locks.
+func (q *Queries) DeletionNeedsForce(ctx context.Context, channel eventstore.ChannelID, messages int64) (needed bool, err error) {
+	err = q.pool.QueryRow(ctx, deletionNeedsForceSQL, channel, messages).Scan(&needed)
+	return needed, stmt.Wrap(err, "check the deletion of channel %d", channel)
 }

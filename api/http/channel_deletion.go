@@ -24,9 +24,12 @@ func (s *server) planChannelDeletion(c *call) error {
 		return err
 	}
 	held := channel.Ready + channel.Delayed + channel.InFlight + channel.Dead + int64(channel.Stream.End-channel.Stream.First)
-	plan := api.ChannelDeletion{Messages: held, NeedsForce: held > 0, Effects: directEffects(&channel, held)}
+	needsForce, err := s.Queries.DeletionNeedsForce(c.ctx(), channel.ID, held)
+	if err != nil {
+		return err
+	}
+	plan := api.ChannelDeletion{Messages: held, NeedsForce: needsForce, Effects: directEffects(&channel, held)}
 	for _, d := range dependents {
-		plan.NeedsForce = plan.NeedsForce || d.Kind == "deadLetters"
 		plan.Effects = append(plan.Effects, s.effectOn(c, d))
 	}
 	return c.respond(http.StatusOK, plan)
