@@ -46,6 +46,7 @@ type Problem struct { //nolint:errname // the name is that of RFC 9457
 
 	Current *KeyVersion   `json:"current,omitempty" doc:"version_conflict: the key and its current version"`
 	Acked   *SettleResult `json:"acked,omitempty" doc:"a poll that failed after its acks took effect: their result"`
+	Subcode string        `json:"subcode,omitempty" doc:"tells apart some errors that share a code, such as gap for events_gone"`
 }
 
 // Error formats the code and the detail.

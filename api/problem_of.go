@@ -25,6 +25,7 @@ func ProblemOf(err error) (*Problem, time.Duration) {
 		return NewProblem(domain.Internal, "The broker failed; its log tells why."), 0
 	}
 	p := NewProblem(e.Code, errorSentence(e))
+	p.Subcode = e.Subcode
 	p.Uncertain = e.Uncertain
 	p.FirstPosition = e.First
 	p.Current = e.Current

@@ -108,7 +108,7 @@ begin
     order by s.name
     limit 1;
     if found then
-        raise exception '%', setting.fault using errcode = 'LE003', column = setting.key;
+        raise exception '%', setting.fault using errcode = 'LE003', column = setting.key, datatype = 'wrong_kind';
     elsif mode = 'fifo' and policy ->> 'overflow' <> 'reject' then
         raise exception 'must be reject in a FIFO queue, where no message may overtake another one' using errcode = 'LE003', column = 'overflow';
     elsif not policy ? 'dead_letter_to' then

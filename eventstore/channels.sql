@@ -12,7 +12,7 @@ begin
             when 'stream' then format(': it is a stream. Subscribe to it (/v1/streams/%s/subscribe, leat tail) instead.', name)
             when 'exchange' then ': it is an exchange, which stores nothing.'
             else '.' end
-            using errcode = 'LE002', column = field;
+            using errcode = 'LE002', column = field, datatype = case when found then 'wrong_kind' else '' end;
     end if;
     return channel;
 end

@@ -16,6 +16,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/puddle/v2"
 
+	"leat/eventstore/domain"
 	"leat/eventstore/pgsession"
 )
 
@@ -93,6 +94,7 @@ func FromPg(err error) error {
 func errorFromSQLState(pg *pgconn.PgError, err error) error {
 	if code, ok := codeBySQLState[pg.Code]; ok {
 		e := &Error{Code: code, Message: pg.Message, Field: pg.ColumnName, Index: -1, Cause: err}
+		e.Subcode = pg.DataTypeName // raised as datatype, because RAISE has no custom fields
 		if i, bad := strconv.Atoi(pg.ConstraintName); bad == nil {
 			e.Index = i
 			e.Message = strings.TrimPrefix(e.Message, fmt.Sprintf("message %d: ", i))
@@ -245,13 +247,15 @@ func Unreachable(err error) bool {
 
 // NoQueue is the error for a channel that is not a queue. It says what to use instead.
 func NoQueue(name, kind string) *Error {
+	e := NewError(ChannelNotFound, "There is no queue %q: it is ", name)
+	e.Subcode = domain.SubcodeWrongKind
 	switch kind {
 	case "stream":
-		return NewError(ChannelNotFound,
-			"There is no queue %q: it is a stream. Subscribe to it (/v1/streams/%s/subscribe, leat tail) instead.", name, name)
+		e.Message += fmt.Sprintf("a stream. Subscribe to it (/v1/streams/%s/subscribe, leat tail) instead.", name)
 	case "exchange":
-		return NewError(ChannelNotFound, "There is no queue %q: it is an exchange, which stores nothing. Link it to a queue (leat link declare), and use that.", name)
+		e.Message += "an exchange, which stores nothing. Link it to a queue (leat link declare), and use that."
 	default:
-		return NewError(ChannelNotFound, "There is no queue %q: it is a channel of kind %s.", name, kind)
+		e.Message += fmt.Sprintf("a channel of kind %s.", kind)
 	}
+	return e
 }

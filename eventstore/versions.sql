@@ -7,7 +7,8 @@ begin
     select c.* into channel from leat.channels c where c.name = stream and c.deleted_at is null and c.versioned;
     if not found then
         perform leat_core.live_channel(stream, kind => 'stream');
-        raise exception 'The stream % has no index by key. Set its policy versioned to true.', to_json(stream) using errcode = 'LE003', column = 'stream';
+        raise exception 'The stream % has no index by key. Set its policy versioned to true.', to_json(stream)
+            using errcode = 'LE003', column = 'stream', datatype = 'not_versioned';
     end if;
 end
 $$;

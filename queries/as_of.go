@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/queries/internal/history"
 	"leat/queries/internal/request"
 	"leat/queries/internal/stmt"
@@ -42,7 +43,9 @@ func (q *Queries) channelAt(ctx context.Context, name string, m Moment) (channel
 func (q *Queries) queueAt(ctx context.Context, name string, m Moment) (eventstore.ChannelID, error) {
 	c, err := q.channelAt(ctx, name, m)
 	if err == nil && (c.Kind == kindExchange || c.Kind == kindStream) {
-		err = eventstore.NewError(eventstore.ChannelNotFound, "There was no queue %q at position %d: it was of the kind %s.", name, m.Position, c.Kind)
+		e := eventstore.NewError(eventstore.ChannelNotFound, "There was no queue %q at position %d: it was of the kind %s.", name, m.Position, c.Kind)
+		e.Subcode = domain.SubcodeWrongKind
+		return c.ID, e
 	}
 	return c.ID, err
 }

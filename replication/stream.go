@@ -8,6 +8,7 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // streamState describes a stream as it is in the table.
@@ -131,7 +132,9 @@ func streamByID(ctx context.Context, pool *pgxpool.Pool, name string, channel ev
 		return s, gone
 	}
 	if s.kind != "stream" {
-		return s, eventstore.NewError(eventstore.ChannelNotFound, "There is no stream %q: it is a channel of kind %s.", name, s.kind)
+		e := eventstore.NewError(eventstore.ChannelNotFound, "There is no stream %q: it is a channel of kind %s.", name, s.kind)
+		e.Subcode = domain.SubcodeWrongKind
+		return s, e
 	}
 	return s, nil
 }

@@ -1,11 +1,13 @@
 package httpapi
 
 import (
+	"errors"
 	"net/http"
 	"slices"
 	"strings"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // noRoute responds with 404 to an unknown path.
@@ -15,6 +17,15 @@ func (s *server) noRoute(c *call) error {
 		return eventstore.NewError(eventstore.NotFound, "There is nothing at %.300s. Use %.300s.", path, suggestedRoute)
 	}
 	return eventstore.NewError(eventstore.NotFound, "There is nothing at %.300s. GET /openapi.json lists all addresses.", path)
+}
+
+// markNoRoute adds a subcode to the error of a request that has matched no route. Such a request fails with unknown_field
+// if it has a query, because the query is checked before the handler runs.
+func markNoRoute(err error) {
+	e, ok := errors.AsType[*eventstore.Error](err)
+	if ok && slices.Contains([]eventstore.Code{eventstore.NotFound, eventstore.MethodNotAllowed, eventstore.UnknownField}, e.Code) {
+		e.Subcode = domain.SubcodeNoRoute
+	}
 }
 
 // noMethod responds with 405 to a method that the path does not accept.

@@ -229,6 +229,9 @@ func (s *server) handle(r route) gin.HandlerFunc {
 		if err == nil {
 			err = s.serveCached(call, r.handler)
 		}
+		if r.path == "" {
+			markNoRoute(err)
+		}
 		if err != nil {
 			s.recordDenial(call, r, err)
 		}

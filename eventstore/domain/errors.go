@@ -106,6 +106,15 @@ func (c Code) Temporary() bool {
 	return slices.Contains([]Code{ViewsRebuilding, DatabaseUnavailable, DiskFull, DiskLow, Busy, Overloaded}, c)
 }
 
+// Subcodes tell apart some errors that share a code. Like codes, they are never renamed.
+const (
+	SubcodeWrongKind    = "wrong_kind"    // the channel exists, but its kind or mode does not fit the call or the setting
+	SubcodeNotVersioned = "not_versioned" // the call needs a stream with the policy versioned
+	SubcodeGap          = "gap"           // the events were in a gap of the log, and not dropped by retention
+	SubcodeNoConsumer   = "no_consumer"   // the queue has no consumer of this name
+	SubcodeNoRoute      = "no_route"      // the HTTP API has no such route
+)
+
 // Error is the error of every command and query that refuses a call. Find it with
 // errors.As.
 type Error struct {
@@ -124,6 +133,7 @@ type Error struct {
 	Cause  error    // the underlying error, for logs; not for clients
 
 	Current *KeyVersion // for VersionConflict
+	Subcode string      // one of the Subcode constants; "" for most errors
 }
 
 // Error formats the code, the bad item and the message.

@@ -14,10 +14,13 @@ type Faults struct {
 
 // Add records an error. index is -1 if the error concerns no particular item.
 func (f *Faults) Add(code eventstore.Code, index int, field, format string, args ...any) {
-	if len(f.List) < MaxFaults {
-		f.List = append(f.List, eventstore.Error{
-			Code: code, Index: index, Field: field, Message: fmt.Sprintf(format, args...),
-		})
+	f.Append(eventstore.Error{Code: code, Index: index, Field: field, Message: fmt.Sprintf(format, args...)})
+}
+
+// Append records an error that the caller has built.
+func (f *Faults) Append(fault eventstore.Error) {
+	if !f.Full() {
+		f.List = append(f.List, fault)
 	}
 }
 

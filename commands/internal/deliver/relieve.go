@@ -14,6 +14,7 @@ import (
 	"leat/commands/internal/points"
 	"leat/commands/internal/stmt"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/supervise"
 )
 
@@ -98,7 +99,9 @@ func (dl *Deliverer) Relieve(ctx context.Context, req RelieveRequest) (result Re
 	case result == RelieveResult{} && req.Address != "":
 		return result, eventstore.NewError(eventstore.NotFound, "The consumer %q of %s has no connection from %q.", req.Consumer, req.Queue, req.Address)
 	case result == RelieveResult{}:
-		return result, eventstore.NewError(eventstore.NotFound, "No consumer %q is connected to %s, or has messages of it.", req.Consumer, req.Queue)
+		e := eventstore.NewError(eventstore.NotFound, "No consumer %q is connected to %s, or has messages of it.", req.Consumer, req.Queue)
+		e.Subcode = domain.SubcodeNoConsumer
+		return result, e
 	}
 	return result, nil
 }

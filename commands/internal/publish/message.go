@@ -112,7 +112,7 @@ func (m *Message) checkAllowedFields(f *check.Faults, i int, ch core.Channel) {
 		f.Invalid(i, "priority", "must be 0 in a FIFO queue")
 	}
 	if m.ExpectedVersion != nil && !ch.Stream {
-		f.Invalid(i, "expectedVersion", needsVersionedReason)
+		f.Append(notVersionedError(i, "expectedVersion"))
 	}
 	if field := m.queueOnlyField(); ch.Stream && field != "" {
 		f.Invalid(i, field, queueOnlyFieldReason)

@@ -170,7 +170,7 @@ func (p *submission) recordOutcome(i int, a messageResult) bool {
 		p.refuse(i, p.messages[i].conflictError(i, a.refusingQueueOrKey, a.version))
 		return true
 	case notVersioned:
-		p.refuse(i, eventstore.Error{Code: eventstore.InvalidField, Index: i, Field: "expectedVersion", Message: needsVersionedReason})
+		p.refuse(i, notVersionedError(i, "expectedVersion"))
 		return true
 	case causeUnknown:
 		p.refuse(i, eventstore.Error{Code: eventstore.InvalidField, Index: i, Field: "causedBy", Message: "has an id that no earlier message can have"})

@@ -12,10 +12,15 @@ import (
 	"leat/eventstore/domain"
 )
 
-const (
-	maxExpectedVersions  = 1000
-	needsVersionedReason = "needs a stream with the policy versioned"
-)
+const maxExpectedVersions = 1000
+
+// notVersionedError refuses an expected version in a channel that has no versions.
+func notVersionedError(index int, field string) eventstore.Error {
+	return eventstore.Error{
+		Code: eventstore.InvalidField, Subcode: domain.SubcodeNotVersioned, Index: index, Field: field,
+		Message: "needs a stream with the policy versioned",
+	}
+}
 
 // checkExpectedVersions validates the ExpectedVersions of a request, and returns them as JSON, or "" if there are none.
 func checkExpectedVersions(f *check.Faults, ch core.Channel, req PublishRequest) string {
@@ -23,7 +28,7 @@ func checkExpectedVersions(f *check.Faults, ch core.Channel, req PublishRequest)
 	case len(req.ExpectedVersions) == 0:
 		return ""
 	case !ch.Stream:
-		f.Invalid(-1, "expectedVersions", needsVersionedReason)
+		f.Append(notVersionedError(-1, "expectedVersions"))
 	case req.Partial:
 		f.Invalid(-1, "expectedVersions", "cannot be given with partial")
 	case len(req.ExpectedVersions) > maxExpectedVersions:

@@ -8,6 +8,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/queries/internal/record"
 	"leat/queries/internal/stmt"
 )
@@ -162,6 +163,7 @@ func gapError(gap [2]eventstore.Position) error {
 	e := eventstore.NewError(eventstore.EventsGone,
 		"Positions %d to %d are missing from the log: their partition was dropped or detached by hand, or a restore has skipped their damaged file. "+
 			"The log ends before them at position %d, and begins again at %d.", gap[0], gap[1], gap[0]-1, gap[1]+1)
+	e.Subcode = domain.SubcodeGap
 	e.First = gap[1] + 1
 	return e
 }

@@ -1952,6 +1952,8 @@ class Problem(TypedDict):
     resume: NotRequired[StreamPosition]
     """streams: the place where the client can continue to read or commit"""
     status: int
+    subcode: NotRequired[str]
+    """tells apart some errors that share a code, such as gap for events_gone"""
     title: str
     """the same for every problem with this code"""
     type: str

@@ -10,13 +10,14 @@ import (
 	"iter"
 	"net/http"
 	"slices"
-	"strings"
 
 	"leat/api"
 	"leat/api/client"
+	"leat/cmd/leat/internal/oldbroker"
 	"leat/commands"
 	"leat/eventstore"
 	"leat/eventstore/archive"
+	"leat/eventstore/domain"
 	"leat/eventstore/erasure"
 )
 
@@ -215,5 +216,6 @@ func (l Log) streamAcrossGaps(ctx context.Context, filter client.EventsFilter) i
 // isGapError reports whether a broker has refused to read across a gap of its log. Older brokers reject acrossGaps, so it is
 // sent only then. The seals still show whether events were removed.
 func isGapError(err error) bool {
-	return hasCode(err, eventstore.EventsGone) && strings.Contains(err.Error(), "are missing from the log")
+	p, ok := errors.AsType[*api.Problem](err)
+	return ok && oldbroker.Subcode(p) == domain.SubcodeGap
 }

@@ -59,3 +59,13 @@ func isArchiveDamaged(err error) bool {
 	p, ok := errors.AsType[*api.Problem](err)
 	return ok && p.Code == eventstore.ArchiveDamaged || errors.Is(err, &eventstore.Error{Code: eventstore.ArchiveDamaged})
 }
+
+// archiveRefusalError is a problem that comes from an archive, in a command that also calls a broker.
+type archiveRefusalError struct{ *api.Problem }
+
+func (e *archiveRefusalError) Unwrap() error { return e.Problem }
+
+func isArchiveRefusal(err error) bool {
+	_, ok := errors.AsType[*archiveRefusalError](err)
+	return ok
+}

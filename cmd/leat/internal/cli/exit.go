@@ -126,7 +126,7 @@ func (c *cli) printError(w io.Writer, cmd *cobra.Command, err error) {
 	fmt.Fprintln(w, "leat:", maskPasswords(text))
 	if refused {
 		_, lines := errors.AsType[*linesError](err)
-		printProblemItems(w, problem, lines, maskPasswords(c.adviceFor(cmd, problem)))
+		printProblemItems(w, problem, lines, maskPasswords(c.adviceFor(cmd, err, problem)))
 	}
 	if tooOld {
 		fmt.Fprintf(w, "  the broker may be too old for this: %s\n", old.versionsText())

@@ -13,7 +13,9 @@ import (
 
 	"leat/api"
 	"leat/api/client"
+	"leat/cmd/leat/internal/oldbroker"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/literal"
 	"leat/queries"
 )
@@ -43,11 +45,7 @@ func (c *call) wrapIfOldBroker(broker *client.Client, err error) error {
 	if !ok {
 		return err
 	}
-	// Detect an unknown route. A broker validates the query string even for such a route, so the error may be about the
-	// first parameter instead.
-	noRoute := p.Code == eventstore.MethodNotAllowed ||
-		p.Code == eventstore.NotFound && strings.HasPrefix(p.Detail, "There is nothing at ") ||
-		p.Code == eventstore.UnknownField && strings.HasSuffix(p.Detail, "it takes none")
+	noRoute := p.Code == eventstore.MethodNotAllowed || oldbroker.Subcode(p) == domain.SubcodeNoRoute
 	if value, found := c.rejectedNewValue(p); found {
 		status, statusErr := broker.Status(c.ctx()) // the user may not be allowed to read it
 		if value.alwaysValid || statusErr == nil && isOlderVersion(status.Version, value.since) {
@@ -111,7 +109,7 @@ func (c *call) rejectedNewValue(p *api.Problem) (newValue, bool) {
 		return newValue{feature: "--by-cause", since: "1.9.0"}, is("by-cause", "true")
 	case "stats: from":
 		step, _ := c.cmd.Flags().GetDuration("step") // the flag is a duration
-		return newValue{feature: "statistics of more than 31 days", since: "1.8.0"}, step >= 24*time.Hour && strings.Contains(p.Detail, "31 days")
+		return newValue{feature: "statistics of more than 31 days", since: "1.8.0"}, step >= 24*time.Hour && oldbroker.IsStatisticsLimit(p)
 	}
 	return newValue{}, false
 }

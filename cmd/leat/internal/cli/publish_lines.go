@@ -8,7 +8,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -18,6 +17,7 @@ import (
 
 	"leat/api"
 	"leat/api/client"
+	"leat/cmd/leat/internal/oldbroker"
 	"leat/eventstore"
 	"leat/eventstore/literal"
 	"leat/eventstore/wire"
@@ -204,13 +204,9 @@ func (b lineBatch) applyLocalDiagnosis(item *api.ProblemItem, index int) {
 		item.Code = eventstore.InvalidRequest
 		item.Detail = b.errorByIndex[index]
 	} else if item != nil {
-		item.Detail = legacyJSONErrorPattern.ReplaceAllString(item.Detail, "$1, from byte $2.")
+		item.Detail = oldbroker.WithoutParserMessage(item.Detail)
 	}
 }
-
-// legacyJSONErrorPattern matches the invalid-JSON error of brokers up to 1.2.0, so that the CLI can strip the raw parser message
-// from it.
-var legacyJSONErrorPattern = regexp.MustCompile(`^(This is not JSON): .*, at byte (\d+)\.$`)
 
 func (t *publishTotals) add(result api.PublishResult) {
 	for _, m := range result.Messages {

@@ -81,7 +81,7 @@ func (c *call) republishArchived(location string, request *api.RepublishRequest)
 	}
 	done()
 	if refusal, ok := errors.AsType[*eventstore.Error](err); ok { // convert the error to the API problem that a broker would return
-		err = api.NewProblem(refusal.Code, strings.TrimSpace(refusal.Field+" "+refusal.Message))
+		err = &archiveRefusalError{api.NewProblem(refusal.Code, strings.TrimSpace(refusal.Field+" "+refusal.Message))}
 	}
 	if err != nil && r.batchPosition > 0 && !request.DryRun {
 		return fmt.Errorf("%d messages done (go on with --from %d, which may repeat some): %w", r.result.Messages, r.batchPosition, err)
