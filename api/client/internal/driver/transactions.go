@@ -153,7 +153,7 @@ func (j *job) runSteps(ctx context.Context, cancel func(), tx pgx.Tx, entry stri
 				stop()
 			}
 		case "idle":
-			time.Sleep(50 * time.Millisecond)
+			<-time.After(50 * time.Millisecond) // outlasts a time limit of a millisecond
 		case "cancel":
 			cancel()
 		default:

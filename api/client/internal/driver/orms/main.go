@@ -174,7 +174,7 @@ func (l library[T]) runSteps(ctx context.Context, cancel func(), j *job, tx T, e
 				stop()
 			}
 		case "idle":
-			time.Sleep(50 * time.Millisecond)
+			<-time.After(50 * time.Millisecond) // outlasts a time limit of a millisecond
 		case "cancel":
 			cancel()
 		default:
