@@ -1,9 +1,17 @@
 package client
 
-import "sync"
+import (
+	"sync"
+
+	"leat/eventstore/domain"
+)
 
 // outageAfter is how many calls with one message have to fail, without a success between, to count as an outage.
 const outageAfter = 3
+
+// mostSharedFailures is how often in a row a probe fails in a shared batch before it gets its own call even in an outage. Without
+// this limit, poison probes that look like an outage would keep the other keys blocked for ever.
+const mostSharedFailures = 3
 
 const lastAttemptsWarning = "last attempts keep failing, each in a call of its own. " +
 	"If the handler's service limits its calls, set ConsumeConfig.FullRetryBatches, or snooze when the service refuses one"
@@ -22,12 +30,15 @@ type retryBatches struct {
 	justSucceeded bool
 	failedAlone   int // calls with one message since the latest success
 	diedAlone     int // how many of them were last attempts
+	// sharedFailures counts the failures of each probe since its last call of its own.
+	sharedFailures map[domain.MessageID]int
 }
 
 func newRetryBatches(queue string, config ConsumeConfig) *retryBatches {
 	return &retryBatches{
 		maxBatch: config.MaxBatch, alwaysFull: config.FullRetryBatches || config.MaxBatch == 1, size: 1,
-		warn: sync.OnceFunc(func() { config.Logger.Warn(lastAttemptsWarning, "queue", queue) }),
+		sharedFailures: map[domain.MessageID]int{},
+		warn:           sync.OnceFunc(func() { config.Logger.Warn(lastAttemptsWarning, "queue", queue) }),
 	}
 }
 
@@ -40,12 +51,36 @@ func (r *retryBatches) limit(h *heldMessage) int {
 		return 1
 	case r.alwaysFull:
 		return r.maxBatch
-	case h.isLastRetry():
+	case h.isLastRetry(), r.isolatesProbe(h):
 		return 1
 	case h.isRetry():
 		return r.size
 	default:
 		return r.maxBatch
+	}
+}
+
+// isolatesProbe reports whether a message is a probe that needs a call of its own. The caller holds mu.
+func (r *retryBatches) isolatesProbe(h *heldMessage) bool {
+	most := mostSharedFailures
+	if r.justSucceeded {
+		most++ // the outage may be over, which is worth one more batch
+	}
+	return h.delivery.ProbeFailed && (!r.outage || r.sharedFailures[h.delivery.MessageID] >= most)
+}
+
+// countProbes updates sharedFailures after a call. The caller holds mu.
+func (r *retryBatches) countProbes(batch []*heldMessage, failed bool) {
+	for _, h := range batch {
+		switch {
+		case !h.delivery.ProbeFailed:
+		case len(batch) == 1:
+			delete(r.sharedFailures, h.delivery.MessageID)
+		case failed:
+			r.sharedFailures[h.delivery.MessageID]++
+		default:
+			clear(r.sharedFailures) // also forgets the probes that have gone to other consumers
+		}
 	}
 }
 
@@ -65,6 +100,7 @@ func (r *retryBatches) record(batch []*heldMessage, result verdictKind, cancelle
 func (r *retryBatches) succeeded(batch []*heldMessage) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	r.countProbes(batch, false)
 	r.justSucceeded = true
 	r.failedAlone = 0
 	r.diedAlone = 0
@@ -79,6 +115,7 @@ func (r *retryBatches) succeeded(batch []*heldMessage) {
 func (r *retryBatches) failed(batch []*heldMessage) (killing bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	r.countProbes(batch, true)
 	r.size = 1
 	if len(batch) == 1 {
 		r.failedAlone++
@@ -94,7 +131,7 @@ func (r *retryBatches) failed(batch []*heldMessage) (killing bool) {
 	return r.diedAlone >= outageAfter
 }
 
-func (h *heldMessage) isRetry() bool { return h.delivery.Attempt > 1 }
+func (h *heldMessage) isRetry() bool { return h.delivery.Attempt > 1 || h.delivery.ProbeFailed }
 
 // isLastRetry is true for every retry if the broker is older than 1.9.0.
 func (h *heldMessage) isLastRetry() bool { return h.delivery.Attempt > 1 && !h.delivery.MoreAttempts }

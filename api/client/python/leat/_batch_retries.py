@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from collections import Counter
 
 from leat._message import Message
 
@@ -10,6 +11,9 @@ log = logging.getLogger("leat")
 
 OUTAGE_AFTER = 3
 """how many calls with one message have to fail, without a success between, to count as an outage"""
+MOST_SHARED_FAILURES = 3
+"""how often in a row a probe fails in a shared batch before it gets its own call even in an outage. Without this limit,
+poison probes that look like an outage would keep the other keys blocked for ever"""
 LAST_ATTEMPTS_WARNING = (
     "%s: last attempts keep failing, each in a call of its own. "
     "If the handler's service limits its calls, set full_retry_batches=True, or snooze when the service refuses one"
@@ -32,17 +36,33 @@ class RetryBatches:
         self.died_alone = 0
         """how many of them were last attempts"""
         self.warned = False
+        self.shared_failures: Counter[int] = Counter()
+        """of probes, by message id, since their last call of their own"""
 
     def limit(self, message: Message) -> int:
         """Returns the size of the largest batch that a message may be in."""
         if self.always_full:
             return self.max_batch
-        if is_last_retry(message):
+        if is_last_retry(message) or self._isolates_probe(message):
             return 1
         return self.size if is_retry(message) else self.max_batch
 
+    def _isolates_probe(self, message: Message) -> bool:
+        most = MOST_SHARED_FAILURES + self.just_succeeded  # the outage may be over, which is worth one more batch
+        return is_failed_probe(message) and (not self.outage or self.shared_failures[message.id] >= most)
+
+    def _count_probes(self, batch: list[Message], failed: bool) -> None:
+        probes = [message.id for message in batch if is_failed_probe(message)]
+        if len(batch) == 1:
+            self.shared_failures.pop(batch[0].id, None)
+        elif failed:
+            self.shared_failures.update(probes)
+        elif probes:
+            self.shared_failures.clear()  # also forgets the probes that have gone to other consumers
+
     def succeeded(self, batch: list[Message]) -> None:
         """Takes note of a call that has returned, or raised a BatchError, which leaves nothing to isolate."""
+        self._count_probes(batch, failed=False)
         self.just_succeeded = True
         self.failed_alone = self.died_alone = 0
         if retries := sum(map(is_retry, batch)):
@@ -52,6 +72,7 @@ class RetryBatches:
         """Takes note of a call that has failed as a whole."""
         if self.always_full:
             return
+        self._count_probes(batch, failed=True)
         self.size = 1
         if len(batch) == 1:
             self._failed_alone(batch[0])
@@ -71,8 +92,12 @@ class RetryBatches:
             log.warning(LAST_ATTEMPTS_WARNING, self.name)
 
 
+def is_failed_probe(message: Message) -> bool:
+    return bool(message.fields.get("probeFailed"))
+
+
 def is_retry(message: Message) -> bool:
-    return message.attempt > 1
+    return message.attempt > 1 or is_failed_probe(message)
 
 
 def is_last_retry(message: Message) -> bool:

@@ -120,6 +120,53 @@ def a_last_attempt_shares_no_batch(s: Stage) -> None:
     assert [letter["messageId"] for letter in s.dead_letters()] == [poison]
 
 
+def circuits(s: Stage, field: str) -> list[object]:
+    """Returns a field of each circuit that is not closed."""
+    return [circuit[field] for circuit in s.api.call("GET", "/v1/circuits", channel=s.channel)["circuits"]]
+
+
+def block_keys(s: Stage, *orders: str, failed_probes: int) -> list[int]:
+    """Gives each message a key of its own, fails it and some of its probes, and waits until all next probes are due."""
+    s.declare(mode="fifo", maxDeliveries=1, circuit={"coolDown": "100ms"})
+    ids = [s.publish(do, key=f"key-{n}", gate=str(s.gate))[0] for n, do in enumerate(orders)]
+    for _ in range(1 + failed_probes):
+        deliveries = s.call("POST", "queues/{name}/poll", {"max": len(orders)})["deliveries"]
+        assert len(deliveries) == len(orders)
+        s.call("POST", "queues/{name}/nack", {"receipts": [d["receipt"] for d in deliveries]})
+        eventually(lambda: circuits(s, "state") == ["halfOpen"] * len(orders))
+    return ids
+
+
+def a_poison_probe_keeps_no_other_key_blocked(s: Stage) -> None:
+    block_keys(s, "throw", "", "", "", failed_probes=0)
+    worker = s.start("consume", batch=10, whole=True)
+    eventually(lambda: circuits(s, "routingKey") == ["key-0"])
+    assert worker.said("batch", "size")[:5] == [4, 1, 1, 1, 1]
+
+
+def probes_share_batches_during_an_outage(s: Stage) -> None:
+    block_keys(s, *["down"] * 10, failed_probes=1)
+    worker = s.start("consume", batch=3, whole=True)
+    assert worker.says(6, "batch", "size")[:6] == [1, 1, 1, 3, 1, 3]
+    s.gate.touch()
+    eventually(lambda: not circuits(s, "state"))
+
+
+def poison_probes_are_no_endless_outage(s: Stage) -> None:
+    *_, sound, _, other, _ = block_keys(s, *["throw"] * 5, "", "throw", "", "throw", failed_probes=1)
+    s.start("consume", batch=10, whole=True)
+    eventually(lambda: not {"key-5", "key-7"}.intersection(circuits(s, "routingKey")))
+    for id in sound, other:
+        kinds = [event["kind"] for event in s.api.call("GET", f"/v1/messages/{id}/history")["events"]]
+        assert 3 <= kinds.count("message.delivered") <= 7, "two before the worker, at most four shared calls, one alone"
+
+
+def the_option_keeps_probes_in_full_batches(s: Stage) -> None:
+    block_keys(s, *[""] * 6, failed_probes=1)
+    worker = s.start("consume", batch=3, whole=True, fullRetryBatches=True)
+    assert worker.says(2, "batch", "size") == [3, 3]
+
+
 def a_lost_lease_costs_the_rest_of_its_batch_no_attempt(s: Stage) -> None:
     s.declare(maxDeliveries=1, lease="5m")
     worker = s.start("consume", batch=2, whole=True)
@@ -145,6 +192,10 @@ SCENARIOS = [
     an_option_keeps_retries_in_full_batches,
     last_attempts_that_fail_alone_cause_one_warning,
     a_last_attempt_shares_no_batch,
+    a_poison_probe_keeps_no_other_key_blocked,
+    probes_share_batches_during_an_outage,
+    poison_probes_are_no_endless_outage,
+    the_option_keeps_probes_in_full_batches,
     a_lost_lease_costs_the_rest_of_its_batch_no_attempt,
 ]
 

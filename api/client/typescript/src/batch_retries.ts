@@ -2,10 +2,15 @@
 
 import type { Schemas } from './types.js'
 
-type Message = Pick<Schemas['Delivery'], 'attempt' | 'moreAttempts'>
+type Message = Pick<Schemas['Delivery'], 'messageId' | 'attempt' | 'moreAttempts' | 'probeFailed'>
 
 /** How many calls with one message have to fail, without a success between, to count as an outage. */
 const outageAfter = 3
+/**
+ * How often in a row a probe fails in a shared batch before it gets its own call even in an outage. Without this limit, poison
+ * probes that look like an outage would keep the other keys blocked for ever.
+ */
+const mostSharedFailures = 3
 const lastAttemptsWarning =
   'last attempts keep failing, each in a call of its own. ' +
   "If the handler's service limits its calls, set fullRetryBatches, or snooze when the service refuses one"
@@ -22,6 +27,8 @@ export class RetryBatches {
   /** How many of them were last attempts. */
   private diedAlone = 0
   private warned = false
+  /** Of probes, by message id, since their last call of their own. */
+  private readonly sharedFailures = new Map<Message['messageId'], number>()
 
   constructor(
     private readonly maxBatch: number,
@@ -36,14 +43,32 @@ export class RetryBatches {
     if (this.alwaysFull) {
       return this.maxBatch
     }
-    if (isLastRetry(message)) {
+    if (isLastRetry(message) || this.isolatesProbe(message)) {
       return 1
     }
     return isRetry(message) ? this.size : this.maxBatch
   }
 
+  private isolatesProbe({ messageId, probeFailed = false }: Message): boolean {
+    const most = mostSharedFailures + Number(this.justSucceeded) // the outage may be over, which is worth one more batch
+    return probeFailed && (!this.outage || (this.sharedFailures.get(messageId) ?? 0) >= most)
+  }
+
+  private countProbes(batch: Message[], failed: boolean): void {
+    for (const { messageId } of batch.filter(({ probeFailed }) => probeFailed)) {
+      if (batch.length === 1) {
+        this.sharedFailures.delete(messageId)
+      } else if (failed) {
+        this.sharedFailures.set(messageId, (this.sharedFailures.get(messageId) ?? 0) + 1)
+      } else {
+        this.sharedFailures.clear() // also forgets the probes that have gone to other consumers
+      }
+    }
+  }
+
   /** Takes note of a call that has returned, or thrown a BatchError, which leaves nothing to isolate. */
   succeeded(batch: Message[]): void {
+    this.countProbes(batch, false)
     this.justSucceeded = true
     this.failedAlone = 0
     this.diedAlone = 0
@@ -58,6 +83,7 @@ export class RetryBatches {
     if (this.alwaysFull) {
       return
     }
+    this.countProbes(batch, true)
     this.size = 1
     if (batch.length === 1) {
       this.countLoneFailure(batch[0] as Message)
@@ -82,8 +108,8 @@ export class RetryBatches {
   }
 }
 
-function isRetry({ attempt }: Message): boolean {
-  return attempt > 1
+function isRetry({ attempt, probeFailed = false }: Message): boolean {
+  return attempt > 1 || probeFailed
 }
 
 /** Is true for every retry if the broker is older than 1.9.0. */
