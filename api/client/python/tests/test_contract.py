@@ -485,7 +485,7 @@ def an_operator_cancels_a_running_job(s: Stage) -> None:
 
 def a_cancelled_job_is_not_said_to_come_again(s: Stage) -> None:
     s.declare(lease="5m")
-    [job] = s.publish("", until=str(s.gate))
+    [job] = s.publish("", until=str(s.gate), stubborn=True)
     worker = s.start("consume")
     worker.says(1, "begin", "id")
     s.api.call("DELETE", "/v1/queues/{name}/messages/{id}", name=s.channel, id=job, inFlight="true")
