@@ -65,7 +65,7 @@ type CloseCircuitsResult struct {
 	Remaining  int64  `json:"remaining" doc:"dead letters that the keys of the closed circuits still have"`
 	NextCursor string `json:"nextCursor,omitempty" doc:"absent on the last page"`
 
-	Warning string `json:"warning,omitempty" doc:"present if the queue's deadLetterRetention will remove dead letters that were skipped now"`
+	Warning string `json:"warning,omitempty" doc:"present if the queue's deadLetterRetention will remove the remaining dead letters of a close without recover"`
 }
 
 // CircuitResult is the response to a request to open or close a circuit.
@@ -76,5 +76,5 @@ type CircuitResult struct {
 	Expired   int64 `json:"expired,omitempty" doc:"close: messages that have expired instead of being recovered, because their TTL had ended. With deadLetterExpired, they are skipped dead letters now"`
 	Skipped   int64 `json:"skipped,omitempty" doc:"close: those of messages that had been skipped"`
 
-	Warning string `json:"warning,omitempty" doc:"close: present if the queue's deadLetterRetention will remove dead letters that were skipped now"`
+	Warning string `json:"warning,omitempty" doc:"close: present if the queue's deadLetterRetention will remove the remaining dead letters of a close without recover"`
 }

@@ -33,7 +33,7 @@ type CircuitResult struct {
 	Expired   int64 // held messages that closing has let expire, because their TTL had ended; not in Messages
 	Skipped   int64 // those of the recovered Messages that had been skipped
 
-	Warning string // set if the queue's DeadLetterRetention will remove dead letters that this close has skipped
+	Warning string // set if the queue's DeadLetterRetention will remove the Remaining of a close that has recovered nothing
 }
 
 // OpenCircuit opens a circuit by hand. The waiting messages of the key go to the dead

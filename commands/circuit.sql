@@ -3,8 +3,8 @@
 --
 -- Opening dead-letters the waiting messages of the key, and counts them in messages. Closing returns its dead letters to
 -- the queue if recover is true: leat_core.end_circuit explains messages, expired and skipped. The column remaining counts the
--- dead letters left after closing, which newer messages will overtake, and warning is '' unless retention threatens those that
--- this call has skipped. Closing waits at most 2 seconds for uncommitted publishes.
+-- dead letters left after closing, which newer messages will overtake, and warning is '' unless the call has closed the circuit
+-- without them, and retention will remove them. Closing waits at most 2 seconds for uncommitted publishes.
 create function leat_core.set_circuit(queue text, routing_key text, state text, recover boolean, actor text,
     except_skipped boolean default false, renew_ttl boolean default false,
     out changed boolean, out messages bigint, out remaining bigint, out expired bigint, out skipped bigint, out warning text)
@@ -94,8 +94,8 @@ begin
         raise notice '%', closed.warning;
     end if;
     if closed.expired > 0 then -- the columns of this function cannot say that, because programs rely on their number
-        raise warning 'The TTL of % held message(s) had ended, so they expire now. leat.recover_circuit counts such messages, '
-            'and delivers them if you pass renew_ttl => true.', closed.expired;
+        raise warning 'The TTL of % held message(s) had ended, so they have expired. To deliver such messages instead, '
+            'close their circuit with leat.recover_circuit and renew_ttl => true. For these, that takes a rollback.', closed.expired;
     end if;
     changed := closed.changed;
     messages := closed.messages;

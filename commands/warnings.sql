@@ -30,7 +30,7 @@ create function leat_core.overtaking_warning(overtaken bigint[]) returns text
 language sql stable as $$
     select case when overtaken is null then '' else
         format('A recovered message overtakes earlier dead letters of its key, beginning with %s%s. They do not count as skipped, '
-            'so a probe or closing the circuit can still deliver them, after the newer message. Purge those that it replaces.',
+            'so a probe or closing the circuit can still deliver them, after the newer message. Purge those that it replaces now.',
             overtaken[1], case when cardinality(overtaken) > 1 then format(' (%s keys are affected)', cardinality(overtaken)) end)
     end
 $$;

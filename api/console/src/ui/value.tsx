@@ -107,7 +107,7 @@ export function State({ of, cancelled }: { of: string; cancelled?: boolean }) {
 
 /** What the kinds of dead letters in a FIFO queue mean. */
 export const deadKinds = {
-  failed: 'It has failed itself, and nothing of its key has passed it.',
+  failed: 'It has failed itself, and has not been skipped.',
   held: 'It is only held, and returns in its turn when the circuit closes.',
   skipped: 'It is skipped: its key has gone on without it, and it returns only if somebody recovers it.',
 }

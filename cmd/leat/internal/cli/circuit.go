@@ -223,8 +223,9 @@ func warnOfSkipped(c *call, total *api.CloseCircuitsResult) {
 		return
 	}
 	queue := c.args[0]
-	c.warn(queue, fmt.Sprintf("Without --recover, the keys skip %s, and newer messages overtake them. To deliver those of a key, run:\n  %s",
-		pluralize(total.Remaining, "dead letter"), shellCommand("leat dead-letters recover", queue, "--key", "KEY")))
+	// Recovering by key or with --all would also bring back what the keys had skipped long ago.
+	c.warn(queue, fmt.Sprintf("Without --recover, the keys go on without their %s. List them, and recover those that you still want:\n  %s\n  %s",
+		pluralize(total.Remaining, "dead letter"), shellCommand("leat dead-letters list", queue), shellCommand("leat dead-letters recover", queue, "--id", "ID")))
 	c.warn(queue, total.Warning)
 }
 
