@@ -39,8 +39,8 @@
 //   - Each message is delivered at least once. A nacked message comes again. In a queue, this
 //     follows the retry policy, and other messages do not wait. In a stream, it happens after
 //     NackDelay, and later messages wait. After Close, handlers may still ack their messages
-//     (TestCloseWaitsForAcks). A nack after Close, or after the end of the context, counts no
-//     attempt (TestStopCountsNoAttempt).
+//     (TestCloseWaitsForAcks). A nack counts no attempt once the context passed to Subscribe
+//     has ended, as it does when a router stops (TestStopCountsNoAttempt).
 //
 //   - Streams deliver messages in the order of their commits. FIFO queues do so for each
 //     routing key. Other queues deliver messages to a single subscriber in the order of their

@@ -174,33 +174,20 @@ func (s *subscription) deliver(ctx context.Context, received Received) (acked bo
 	}
 }
 
-// awaitAckOrNack waits for the message's ack or nack. If the subscription begins to stop first, only an ack counts.
+// awaitAckOrNack waits for the message's ack or nack. If the context passed to Subscribe ends, it cancels the message's
+// context but keeps waiting, because the handler may still ack. A nack then leaves the message unsettled, because the
+// cancellation has probably caused it.
 func (s *subscription) awaitAckOrNack(ctx context.Context, msg *message.Message, cancel context.CancelFunc) (acked bool, err error) {
-	if !s.isStopping() {
-		select {
-		case <-msg.Acked():
-			return true, nil
-		case <-msg.Nacked():
-			return false, nil
-		case <-s.callerDone:
-		case <-s.closing:
-		case <-ctx.Done():
-			return false, errNotSettled
-		}
-	}
-	return s.awaitAckWhileStopping(ctx, msg, cancel)
-}
-
-// awaitAckWhileStopping lets the handler finish. A nack leaves the message unsettled, because the stop may have caused it. If
-// the context passed to Subscribe ends, it cancels the message's context but keeps waiting, because the handler may still ack.
-func (s *subscription) awaitAckWhileStopping(ctx context.Context, msg *message.Message, cancel context.CancelFunc) (acked bool, err error) {
 	given := s.callerDone
 	for {
 		select {
 		case <-msg.Acked():
 			return true, nil
 		case <-msg.Nacked():
-			return false, errNotSettled
+			if isClosed(s.callerDone) || ctx.Err() != nil {
+				return false, errNotSettled
+			}
+			return false, nil
 		case <-given:
 			cancel()
 			given = nil
