@@ -41,7 +41,7 @@ const (
 	PointCreated        Kind = "point.created"         // a replication point was created
 	PointCommitted      Kind = "point.committed"       // a consumer has processed all messages up to an offset
 	PointReset          Kind = "point.reset"           // an operator moved a replication point
-	PointAltered        Kind = "point.altered"         // a replication point was paused or resumed, its settings or attempt count changed, or a message was skipped
+	PointAltered        Kind = "point.altered"         // a replication point was paused or resumed, its settings or attempt count changed, or it skipped a failed message or removed ones
 	PointDeleted        Kind = "point.deleted"         // a replication point was deleted
 	LogSealed           Kind = "log.sealed"            // the digest of the log up to here
 	LogResealed         Kind = "log.resealed"          // sealed events got new digests, for an erasure

@@ -121,6 +121,7 @@ export function Happened({ of: event, took, times: repeats = 1 }: { of: Event; t
       {took !== undefined ? `, for ${span(took)}` : event.dueAt && `, ${times[event.kind] ?? 'due'} ${near(event.dueAt)}`}
       {event.expiresAt && `, expires ${near(event.expiresAt)}`}
       {event.priority ? `, priority ${event.priority}` : ''}
+      {outcome === 'lost' && ': it has skipped messages that retention had removed'}
       {paused && `: ${paused}`}
       {!pausedSaysWhy && (detail || errorClass || reason) && (
         <>
