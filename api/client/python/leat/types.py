@@ -403,7 +403,7 @@ class CircuitResult(TypedDict):
     skipped: NotRequired[int]
     """close: those of messages that had been skipped"""
     warning: NotRequired[str]
-    """close: present if the queue's deadLetterRetention will remove dead letters that were skipped now"""
+    """close: present if the queue's deadLetterRetention will remove the remaining dead letters of a close without recover"""
 
 
 class CloseCircuitRequest(TypedDict):
@@ -444,7 +444,7 @@ class CloseCircuitsResult(TypedDict):
     skipped: int
     """those of messages that had been skipped"""
     warning: NotRequired[str]
-    """present if the queue's deadLetterRetention will remove dead letters that were skipped now"""
+    """present if the queue's deadLetterRetention will remove the remaining dead letters of a close without recover"""
 
 
 class CommitFrame(TypedDict):
