@@ -157,6 +157,15 @@ type projector struct {
 	stopping        bool                   // the handler has returned client.ErrStop
 	limit           batchLimit
 	handed          []client.Message // what the handler has had in the running transaction
+	stored          storedParts
+}
+
+// storedParts is what the earlier transactions of a divided batch have committed. If a later one fails, the failure policy
+// repeats every message of the batch, and these must not be taken for messages that the broker has redelivered.
+type storedParts struct {
+	batch    handled.StreamBatch
+	messages map[domain.MessageID]bool
+	stopping bool // the handler has returned client.ErrStop for one of them
 }
 
 var errInterrupted = errors.New("the runner ended while it waited")
@@ -196,9 +205,14 @@ func (r *projector) stopWithError(err error) {
 // transactions. Of the two contexts, running ends when shutdown begins, and working ends after the shutdown grace
 // period.
 func (r *projector) handleBatch(running, working context.Context, batch []client.Message) error {
-	r.stopping = false
-	for batch = slices.DeleteFunc(slices.Clone(batch), isErased); len(batch) > 0; {
-		if ok, err := handled.StreamBatchIn(working).AwaitTurn(batch[0].Offset); err != nil {
+	whole := handled.StreamBatchIn(working)
+	if r.stored.batch != whole {
+		r.stored = storedParts{batch: whole, messages: map[domain.MessageID]bool{}}
+	}
+	r.stopping = r.stored.stopping
+	needsNoWork := func(m client.Message) bool { return isErased(m) || r.stored.messages[m.MessageID] }
+	for batch = slices.DeleteFunc(slices.Clone(batch), needsNoWork); len(batch) > 0; {
+		if ok, err := whole.AwaitTurn(batch[0].Offset); err != nil {
 			return err
 		} else if !ok {
 			break
@@ -212,6 +226,12 @@ func (r *projector) handleBatch(running, working context.Context, batch []client
 			return working.Err() // the subscription has ended, and reports the real cause itself
 		} else if err != nil {
 			return err
+		}
+		if n < len(batch) {
+			for _, m := range batch[:n] {
+				r.stored.messages[m.MessageID] = true
+			}
+			r.stored.stopping = r.stopping
 		}
 		batch = batch[n:]
 	}

@@ -68,6 +68,11 @@ class Projection(Subscription):
         self.limit = BatchLimit(max_batch)
         self.handed: list[Message] = []
         """what the handler has had in the running transaction"""
+        self.stored: list[Message] = []
+        """what the earlier transactions of a failed batch have committed. The failure policy repeats these messages
+        too, and they must not be taken for ones that the broker has redelivered"""
+        self.stored_stop = False
+        """whether the handler has raised Stop for one of them"""
 
     async def run(self) -> None:
         try:
@@ -196,15 +201,25 @@ class Projection(Subscription):
         return str(identity["id"])
 
     async def handle_batch(self, batch: list[Message]) -> None:
+        kept = [message for message in batch if message.raw or "leat-erased" not in message.headers]
+        if not kept:
+            return
+        if any(message is kept[0] for message in self.stored):
+            if self.stored_stop:
+                raise Stop
+            return
+        self.stored = []
         self.stopping = False
-        kept = (message for message in batch if message.raw or "leat-erased" not in message.headers)
         withdrawn = self.withdrawn
         try:
             for _, messages in itertools.groupby(kept, source_of):
                 rest = list(messages)
                 while rest:
                     await self.await_turn(rest[0], withdrawn)
-                    rest = await self.project(rest, withdrawn)
+                    left = await self.project(rest, withdrawn)
+                    self.stored += rest[: len(rest) - len(left)]
+                    self.stored_stop = self.stopping
+                    rest = left
         except Withdrawn:
             pass  # nothing commits the rest of the batch
         except Fatal as fatal:
@@ -212,6 +227,7 @@ class Projection(Subscription):
             raise
         finally:
             self.applying = False
+        self.stored = []
         if self.stopping:
             raise Stop
 

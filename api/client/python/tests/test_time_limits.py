@@ -59,6 +59,27 @@ def a_slow_batch_is_divided(s: Stage, limit: str, batches: bool) -> None:
     assert max(sizes.values()) == 4, "the batches grow back"
 
 
+def a_failure_after_a_stored_part_advises_no_rebuild(s: Stage, batches: bool) -> None:
+    model = ReadModel(s, maxAttempts=1)
+    limit_time(model, "applied", LIMITS[0], 2)
+    *before, thrown, last = s.publish("", "", "", "slow", "throw", "")
+    runner = model.run(batches=batches)
+    assert model.applied() == [*before, last] and model.parked() == [thrown]
+    assert "smaller batches" in runner.err.read_text() and "applied before" not in runner.err.read_text()
+
+    s.call("POST", "streams/{name}/points/p/reset", {"from": "earliest"})
+    eventually(lambda: "applied before" in runner.err.read_text())
+    assert model.applied() == [*before, last]
+
+
+def a_stop_in_a_stored_part_survives_a_failure(s: Stage) -> None:
+    model = ReadModel(s, maxAttempts=1)
+    limit_time(model, "applied", LIMITS[0], 2)
+    *before, thrown, last = s.publish("compose", "", "", "slow", "throw", "", error="stop")
+    assert model.run().process.wait(60) == 0
+    assert model.applied() == [*before, last] and model.parked() == [thrown]
+
+
 def one_broken_connection_divides_no_batch(s: Stage) -> None:
     model = ReadModel(s, maxAttempts=1)
     ids = s.publish(*[""] * 4, until=str(s.gate))
@@ -96,6 +117,19 @@ def test_a_slow_batch(limit: str, batches: bool, broker: Broker, name: str, tmp_
 
     require(limit, broker)
     together(scenario, [Stage(client, broker, name, tmp_path) for client in CLIENTS])
+
+
+@pytest.mark.parametrize("batches", [False, True])
+def test_a_failure_after_a_stored_part(batches: bool, broker: Broker, name: str, tmp_path: Path) -> None:
+    def scenario(s: Stage) -> None:
+        a_failure_after_a_stored_part_advises_no_rebuild(s, batches)
+
+    together(scenario, [Stage(client, broker, name, tmp_path) for client in CLIENTS])
+
+
+def test_a_stop_in_a_stored_part(broker: Broker, name: str, tmp_path: Path) -> None:
+    stages = [Stage(client, broker, name, tmp_path) for client in CLIENTS if client != "typescript"]  # it has no Stop
+    together(a_stop_in_a_stored_part_survives_a_failure, stages)
 
 
 def test_a_broken_connection(broker: Broker, name: str, tmp_path: Path) -> None:

@@ -75,6 +75,11 @@ export class Projection<T> {
   private readonly limit: BatchLimit
   /** What the handler has had in the running transaction. */
   private handed: StreamMessage<T>[] = []
+  /**
+   * What the earlier transactions of a divided batch have committed. If a later one fails, the failure policy repeats every message
+   * of the batch, and these must not be taken for messages that the broker has redelivered.
+   */
+  private readonly stored = new WeakSet<StreamMessage<T>>()
 
   constructor(
     private readonly client: EventStore,
@@ -317,7 +322,7 @@ export class Projection<T> {
   }
 
   private async handle(messages: StreamMessage<T>[], gate: Gate): Promise<void> {
-    const batch = messages.filter((message) => !erased(message))
+    const batch = messages.filter((message) => !erased(message) && !this.stored.has(message))
     for (const source of new Set(batch.map(sourceOf))) {
       await this.project(
         batch.filter((message) => sourceOf(message) === source),
@@ -338,7 +343,12 @@ export class Projection<T> {
         return follows ? this.apply(tx, rest, held, gate) : undefined
       }
       const applied = await this.retry(partitions, () => this.attempt(work))
-      rest = applied?.rest ?? rest
+      if (applied) {
+        for (const message of rest.slice(0, rest.length - applied.rest.length)) {
+          this.stored.add(message)
+        }
+        rest = applied.rest
+      }
       const rows = applied?.rows ?? (await this.align(firsts).catch((error) => Promise.reject(this.fail(error))))
       if (!rows) {
         this.bases.clear()
