@@ -211,7 +211,8 @@ export class Projection<T> {
     }
     this.warn(
       `offset ${offset} (message ${messageId}): the database session keeps ending during one message, which may be too ` +
-        'slow for transaction_timeout or idle_in_transaction_session_timeout; raise the limit, or skip the message',
+        "slow for transaction_timeout, idle_in_transaction_session_timeout or a library's own transaction timeout, such as " +
+        "Prisma's; raise the limit, or skip the message",
     )
   }
 

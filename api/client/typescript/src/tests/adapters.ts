@@ -10,7 +10,7 @@ import { CamelCasePlugin, Kysely, PostgresDialect } from 'kysely'
 import pg from 'pg'
 import { type Client, type Database, Inbox, type StreamMessage } from '../index.js'
 import type { TestBroker } from '../testing.js'
-import { quiet } from './broker.js'
+import { broker, quiet, until } from './broker.js'
 import { type Any, libraries, prisma } from './databases.js'
 
 /** Makes a schema with a table orders, and a queue and a stream, all named after the test. */
@@ -185,6 +185,34 @@ test('a handler gets a transaction of Prisma', { skip: !prisma && '.ci/clients i
     tx.order.create({ data: { id: payload } }).then(() => seen(payload))
   await client.project('models_prisma.log', 'p', apply, { pool: db, signal })
   assert.deepEqual(await orders(), [1, 2, 3])
+})
+
+test("a batch that outlasts Prisma's timeout is divided", { skip: !prisma && '.ci/clients installs Prisma' }, async (t) => {
+  const name = 'timeout_prisma'
+  const { pool, orders } = await setup(t, name)
+  const warnings: string[] = []
+  const client = quiet(broker.url, { warn: (text) => void warnings.push(text) })
+  const db = (await import(String(prisma))).open(pool, name)
+  const impatient = new Proxy(db, {
+    get: (_, key) => (key === '$transaction' ? (work: unknown) => db.$transaction(work, { timeout: 500 }) : db[key]),
+  })
+  for (const n of [1, 2, 3]) {
+    await client.publish(`${name}.log`, n)
+  }
+  const reported = () => warnings.find((text) => /offset 2 .*too slow/.test(text))
+  const apply = async (tx: Any, batch: StreamMessage<number>[]) => {
+    await tx.order.createMany({ data: batch.map(({ payload }) => ({ id: payload })) })
+    if (batch.some(({ payload }) => payload === 3) && !reported()) {
+      await until(() => tx.order.count().then(() => false))
+    }
+  }
+  const stop = new AbortController()
+  const running = client.projectBatches(`${name}.log`, 'p', apply, { pool: impatient, signal: stop.signal })
+  await Promise.race([running, until(async () => (await orders()).length === 3)]).finally(() => stop.abort())
+  await running
+  assert.deepEqual(await orders(), [1, 2, 3])
+  assert.ok(warnings.some((text) => text.includes('smaller batches')))
+  assert.match(String(reported()), /Prisma/)
 })
 
 test('calls take turns on Drizzle with one connection, which a projector refuses', async (t) => {
