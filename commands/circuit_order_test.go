@@ -314,16 +314,18 @@ func TestG5HeldReturnWithinTheLimit(t *testing.T) {
 func TestG5ManyExpiries_Long(t *testing.T) {
 	t.Parallel()
 	b := orders(t, `{}`)
+	// A full page takes seconds of CPU time, so whether it fits a settlement's timeout would depend on the machine's load.
+	exec(t, b.pool, `create or replace function leat_core.timed_page() returns integer language sql immutable as 'select 1000'`)
 	b.publishTexts("f", "k", "x")
 	exec(t, b.pool, `
 		select leat.publish_batch('f', array_agg(n::text::bytea order by n), array_agg('k'::text), expires_ats => array_agg(now() + (1000 + n) * interval '1 min'))
-		from generate_series(0, 10199) n group by n / 200 order by n / 200`)
+		from generate_series(0, 1199) n group by n / 200 order by n / 200`)
 	b.reject(b.take("f", "k"))
-	require.Equal(t, 10000, counted(t, b.pool, `select (data -> 'messages')::bigint from leat.events where kind = 'circuit.opened'`))
-	b.waitStates("f", "dead:10201")
+	require.Equal(t, 1000, counted(t, b.pool, `select (data -> 'messages')::bigint from leat.events where kind = 'circuit.opened'`))
+	b.waitStates("f", "dead:1201")
 	b.coolDown()
 	b.drain("f", "k", 1)
-	require.Equal(t, "dead:9700 ready:500", b.states("f"))
+	require.Equal(t, "dead:700 ready:500", b.states("f"))
 	var order []string
 	for len(order) < 600 {
 		b.coolDown()
@@ -335,7 +337,7 @@ func TestG5ManyExpiries_Long(t *testing.T) {
 		b.ack("f", got...)
 	}
 	require.Equal(t, numbered(600), order)
-	require.Equal(t, "ready:9600", b.states("f"))
+	require.Equal(t, "ready:600", b.states("f"))
 }
 
 // G5: a new messageTtl affects only later messages, even if the earlier ones are behind a circuit.
