@@ -1,11 +1,14 @@
 """Compares this checkout with the releases in .ci/releases: gates.py [GATE...]
 
+Without arguments, it runs all gates except those that the environment variable SKIP_GATES names.
+
 A gate yields one line for each break. accepted/RELEASE.txt lists exceptions, as a gate and a part of such a line.
 Each release has passed the gates against the one before it, so a comparison with the newest covers them all. Only the
 command line is compared with every release, because a later one hides deprecated commands and flags.
 """
 
 import json
+import os
 import re
 import shutil
 import subprocess
@@ -182,7 +185,7 @@ def passes(name: str, gate: str, current: Version) -> bool:
 
 
 if __name__ == "__main__":
-    chosen = sys.argv[1:] or list(GATES)
+    chosen = sys.argv[1:] or [gate for gate in GATES if gate not in os.environ.get("SKIP_GATES", "").split()]
     if not set(chosen) <= set(GATES):
         sys.exit(f"the gates are: {', '.join(GATES)}")
     with tempfile.TemporaryDirectory() as work:
