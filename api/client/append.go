@@ -56,7 +56,7 @@ func (c *Client) AppendIf(ctx context.Context, stream, key string, expected int6
 	}
 	began := time.Now()
 	result, lost, err := retryUnknownOutcome(ctx, func() (api.PublishResult, error) {
-		return c.publishWithRetries(ctx, request{rawBody: data, contentType: api.ContentJSON}, stream, appendAttemptTimeout)
+		return c.publishWithRetries(ctx, request{rawBody: data, contentType: api.ContentJSON}, stream, callUnlessStalled)
 	})
 	switch {
 	case err == nil || lost == nil || len(messages) == 0 || hasErrorCode(err, domain.DedupConflict):
@@ -73,10 +73,7 @@ func (c *Client) AppendIf(ctx context.Context, stream, key string, expected int6
 	return result, err
 }
 
-const (
-	appendAttemptTimeout = 45 * time.Second // timeout per attempt; exceeds the broker's 30 s wait for a locked stream
-	appendRetryTimeout   = time.Minute
-)
+const appendRetryTimeout = time.Minute
 
 // retryUnknownOutcome makes an idempotent call. If the outcome is unknown, it retries until the call succeeds or fails
 // permanently. lost is the error that left the outcome unknown.

@@ -42,8 +42,8 @@ type Options struct {
 	// system's CAs.
 	TLS *tls.Config
 	// HTTP sends the requests. By default, the client makes its own http.Client, which uses the proxy in HTTP_PROXY,
-	// HTTPS_PROXY and NO_PROXY, and has no timeout: only the context of a call ends it. With any client, a redirect that
-	// would change the method of a request is an error.
+	// HTTPS_PROXY and NO_PROXY, and has TCP keep-alives but no timeout. With any client, a Publisher, Append and Replace give
+	// up an attempt after 45 s without progress, and a redirect that would change the method of a request is an error.
 	HTTP *http.Client
 	// MaxConnections limits the idle connections that the default HTTP client keeps. Default: 256.
 	MaxConnections int
@@ -171,7 +171,8 @@ type request struct {
 	contentType        string // content type of the raw body
 	headers            http.Header
 	accept             string
-	extraSuccessStatus int // an additional HTTP status that counts as success
+	extraSuccessStatus int         // an additional HTTP status that counts as success
+	watch              *stallWatch // if not nil, it is told of the request's progress
 }
 
 // call sends the request and decodes the response into a T.
@@ -221,12 +222,18 @@ func (c *Client) send(ctx context.Context, r request) (*http.Response, error) {
 	if err := c.setIdentityHeaders(req.Header); err != nil {
 		return nil, err
 	}
+	if r.watch != nil {
+		r.watch.watchRequest(req)
+	}
 	response, err := c.httpClient().Do(req)
 	if r.method == http.MethodGet && ctx.Err() == nil && isConnectionBroken(err) {
 		response, err = c.httpClient().Do(req) // net/http repeats a read by itself only on an idle HTTP/1 connection
 	}
 	if err != nil {
 		return nil, fmt.Errorf("call %s: %w", r.methodAndPath(), err)
+	}
+	if r.watch != nil {
+		response.Body = watchedBody{response.Body, r.watch}
 	}
 	if detail, err := strconv.Unquote(response.Header.Get("Leat-Damaged")); err == nil && c.onDamagedData != nil {
 		(*c.onDamagedData)(api.NewProblem(domain.ArchiveDamaged, detail))

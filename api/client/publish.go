@@ -45,7 +45,7 @@ func (c *Client) PublishBatch(ctx context.Context, channel string, batch Batch) 
 	if err := validateMessageJSON(batch.Messages...); err != nil {
 		return api.PublishResult{}, err
 	}
-	return c.publishBatch(ctx, channel, batch, nil)
+	return c.publishBatch(ctx, channel, batch, nil, call)
 }
 
 // validateMessageJSON refuses a payload or headers that are not one JSON value. Their bytes go into the request as they are, where
@@ -63,7 +63,8 @@ func validateMessageJSON(messages ...api.Message) error {
 	return nil
 }
 
-func (c *Client) publishBatch(ctx context.Context, channel string, batch Batch, headers http.Header) (api.PublishResult, error) {
+func (c *Client) publishBatch(ctx context.Context, channel string, batch Batch, headers http.Header, attempt attemptFunc[api.PublishResult],
+) (api.PublishResult, error) {
 	r := request{headers: headers}
 	if batch.Lines != nil {
 		r.rawBody = c.linesWithCauses(ctx, batch.Lines)
@@ -75,24 +76,16 @@ func (c *Client) publishBatch(ctx context.Context, channel string, batch Batch, 
 	if batch.Partial {
 		r.query = url.Values{"partial": {"true"}}
 	}
-	return c.publishWithRetries(ctx, r, channel, 0)
+	return c.publishWithRetries(ctx, r, channel, attempt)
 }
 
-// publishWithRetries sends a publish, and retries on backpressure while the context's deadline allows. silence is the
-// timeout of each attempt, or 0 for none.
-func (c *Client) publishWithRetries(ctx context.Context, r request, channel string, silence time.Duration) (api.PublishResult, error) {
+// publishWithRetries sends a publish, and retries on backpressure while the context's deadline allows.
+func (c *Client) publishWithRetries(ctx context.Context, r request, channel string, attempt attemptFunc[api.PublishResult],
+) (api.PublishResult, error) {
 	r.method = http.MethodPost
 	r.path = []string{"v1", "channels", channel, "messages"}
-	attempt := func(ctx context.Context) (api.PublishResult, error) {
-		if silence > 0 {
-			var cancel context.CancelFunc
-			ctx, cancel = context.WithTimeout(ctx, silence)
-			defer cancel()
-		}
-		return call[api.PublishResult](ctx, c, r)
-	}
 	for {
-		result, err := attempt(ctx)
+		result, err := attempt(ctx, c, r)
 		problem, refused := errors.AsType[*api.Problem](err)
 		deadline, bounded := ctx.Deadline()
 		if !refused || !isThrottled(problem) || !bounded || time.Until(deadline) <= problem.RetryAfter {

@@ -142,7 +142,8 @@ func NewPublisher(c *Client, channel string, config PublisherConfig) *Publisher 
 
 // Publish stores one message, and returns when the server has stored it. An *api.Problem means that the server rejected
 // it. Publish retries temporary errors for up to RetryFor. After a lost response, it retries only if the message has a
-// dedupId, and otherwise returns an *UnansweredError.
+// dedupId, and otherwise returns an *UnansweredError. A response counts as lost once its request has made no progress
+// for 45 s.
 //
 // If the context ends before the message was sent, the publisher does not send it. If the context ends later, the error
 // is an *UnansweredError.

@@ -51,7 +51,7 @@ func (p *Publisher) publishAllWithRetries(ctx context.Context, messages []api.Me
 	unsure := false
 	var wait backoff
 	for {
-		result, err := p.client.PublishBatch(ctx, p.channel, Batch{Messages: messages})
+		result, err := p.client.publishBatch(ctx, p.channel, Batch{Messages: messages}, nil, callUnlessStalled)
 		if err == nil {
 			return result.Messages, nil
 		}

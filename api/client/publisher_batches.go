@@ -74,7 +74,7 @@ func (p *Publisher) send(ctx context.Context, f *inFlightBatch, batch []*pending
 	if p.config.RetryFor > 0 { // ask the server not to wait, because the publisher does its own backoff per routing key
 		headers = http.Header{"Prefer": {api.PreferNoWait}}
 	}
-	result, err := p.client.publishBatch(ctx, p.channel, request, headers)
+	result, err := p.client.publishBatch(ctx, p.channel, request, headers, callUnlessStalled)
 	if err == nil && len(result.Messages) != len(batch) {
 		err = fmt.Errorf("publish %d messages: %d results", len(batch), len(result.Messages))
 	}

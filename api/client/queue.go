@@ -106,9 +106,7 @@ func (c *Client) Replace(ctx context.Context, queue string, message api.Message)
 		Publish: []api.TransactionPublish{{Channel: queue, PublishRequest: api.PublishRequest{Messages: []api.Message{message}}}},
 	}
 	result, lost, err := retryUnknownOutcome(ctx, func() (api.TransactionResult, error) {
-		ctx, cancel := context.WithTimeout(ctx, appendAttemptTimeout)
-		defer cancel()
-		return c.Transact(ctx, t)
+		return c.transact(ctx, t, callUnlessStalled)
 	})
 	switch {
 	case err == nil:

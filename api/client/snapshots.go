@@ -144,7 +144,7 @@ func updateState[S any](
 	if err == nil && unstored == nil && fresh.Payload != nil {
 		fresh.RoutingKey = key
 		fresh.ExpectedVersion = &latest.Version
-		storing, cancel := context.WithTimeout(WithCauses(ctx), appendAttemptTimeout)
+		storing, cancel := context.WithTimeout(WithCauses(ctx), stallSeconds*time.Second)
 		defer cancel()
 		_, unstored = c.Publish(storing, snapshots.Stream, fresh)
 	}

@@ -46,6 +46,10 @@ func (c *Client) Keys(ctx context.Context, stream, cursor string, limit int) (ap
 // Transact publishes, acks and commits points atomically. It is idempotent if it has an ack or a commit, or
 // if all its messages have a DedupID.
 func (c *Client) Transact(ctx context.Context, t api.Transaction) (api.TransactionResult, error) {
+	return c.transact(ctx, t, call)
+}
+
+func (c *Client) transact(ctx context.Context, t api.Transaction, attempt attemptFunc[api.TransactionResult]) (api.TransactionResult, error) {
 	if t.NoAutoCause {
 		ctx = withoutAutoCause(ctx)
 	}
@@ -56,7 +60,7 @@ func (c *Client) Transact(ctx context.Context, t api.Transaction) (api.Transacti
 		}
 		t.Publish[i].Messages = c.withCauses(ctx, part.Messages)
 	}
-	return call[api.TransactionResult](ctx, c, request{method: http.MethodPost, path: []string{"v1", "transactions"}, body: t})
+	return attempt(ctx, c, request{method: http.MethodPost, path: []string{"v1", "transactions"}, body: t})
 }
 
 // WaitForPoint blocks until a replication point has committed the given offset. The wait parameter is the timeout, at
