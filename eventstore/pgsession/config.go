@@ -38,6 +38,7 @@ type Config struct {
 	lastReloadError    atomic.Value // its text, so that it is logged once
 
 	enforcedSettings    settings
+	serverTCP           settings                         // what the URL chooses for the server's end of a connection
 	hasPoolSize         bool                             // the URL has pool_max_conns
 	balancesHosts       bool                             // the URL has load_balance_hosts=random
 	usesNamedStatements bool                             // the URL asks for named prepared statements, even through a pooler
@@ -179,7 +180,11 @@ func (c *Config) enforceSettingsHook(way sessionMode) pgconn.AfterConnectFunc {
 		case err != nil:
 			return err
 		case way == sessionDedicated, way == sessionAutoDetect && !pooled:
-			return conn.Exec(ctx, "set statement_timeout = 0; "+pins.join("set %s = %s", "; ")).Close()
+			sql := "set statement_timeout = 0; " + pins.join("set %s = %s; ", "")
+			if !pooled {
+				sql += c.serverTCPStatements(way)
+			}
+			return conn.Exec(ctx, sql).Close()
 		}
 		if err := c.setPreamble(pins); err != nil || way == sessionShared {
 			return err

@@ -11,6 +11,9 @@
 //   - A request that is lost on its way fails, also without a deadline: usually within 30 s, and after 10 minutes if the
 //     server cannot be asked about it (TestSilentConnectionsFail, TestSilenceInOtherSetups_System). Long statements, slow
 //     uploads and listeners are unaffected (TestQuietConnectionsStay_Long, TestSlowUploadStays_Long).
+//   - The server ends the session of a vanished host after about a minute, unless a pooler is between them
+//     (TestServerLimitsSilence_System). On Linux, it also ends one whose result stays unread for that long, so do not wait for
+//     anything slow between two rows.
 //   - Once a new connection has reached another primary, the connections to the earlier one end, and new ones try its host
 //     first. Requests leave a hung primary within 30 s of the promotion (TestRequestsLeaveAHungPrimary_System).
 //   - A context that ends never cancels a commit's wait for a synchronous standby, unless the server runs on Windows. The caller

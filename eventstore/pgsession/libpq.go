@@ -66,7 +66,9 @@ func (c *Config) warnOfIgnoredVariables(ctx context.Context) {
 	}
 }
 
+// applyTCPParameters configures Leat's end of the connections, and notes the same values for the server's end.
 func (c *Config) applyTCPParameters(p libpqParameters, config *pgconn.Config) error {
+	c.serverTCP = p.takeServerTCPSettings()
 	numbers := map[string]int{"keepalives": 1, "keepalives_idle": 0, "keepalives_interval": 0, "keepalives_count": 0}
 	for name, otherwise := range numbers {
 		n, err := strconv.Atoi(cmp.Or(p.take(name), strconv.Itoa(otherwise)))
@@ -74,6 +76,9 @@ func (c *Config) applyTCPParameters(p libpqParameters, config *pgconn.Config) er
 			return fmt.Errorf("%s must be a whole number", name)
 		}
 		numbers[name] = max(n, 0)
+		if setting := "tcp_" + name; n > 0 && slices.Contains(serverTCPSettings, setting) {
+			c.serverTCP[setting] = cmp.Or(c.serverTCP[setting], strconv.Itoa(n))
+		}
 	}
 	keep := net.KeepAliveConfig{
 		Enable:   numbers["keepalives"] != 0,
@@ -81,11 +86,7 @@ func (c *Config) applyTCPParameters(p libpqParameters, config *pgconn.Config) er
 		Interval: cmp.Or(time.Duration(numbers["keepalives_interval"])*time.Second, defaultKeepAlive.Interval),
 		Count:    cmp.Or(numbers["keepalives_count"], defaultKeepAlive.Count),
 	}
-	timeout := p.take("tcp_user_timeout")
-	if timeout != "" { // the server has a setting of this name for its own end, and also accepts units there
-		c.enforcedSettings["tcp_user_timeout"] = timeout
-	}
-	milliseconds, _ := strconv.Atoi(timeout) // 0 for a value that only the server understands
+	milliseconds, _ := strconv.Atoi(c.serverTCP["tcp_user_timeout"]) // 0 for a value with a unit, which only the server understands
 	config.DialFunc = newDialer(config.ConnectTimeout, keep, cmp.Or(time.Duration(max(milliseconds, 0))*time.Millisecond, deadHostTimeout))
 	return nil
 }
