@@ -135,6 +135,9 @@ type ConsumeRequest = deliver.ConsumeRequest
 //	// Calling it frequently keeps messages leased until the client settles them, or until the processing timeout.
 //	Hold(ctx context.Context) error
 //
+//	// Holds reports whether a delivery still belongs to the consumer: it is not settled or taken back, and its lease has not ended.
+//	Holds(receipt eventstore.Receipt) bool
+//
 //	// Independent reports whether a message in flight has no effect on the others of its queue, so that its ack is not urgent.
 //	Independent() bool
 //

@@ -30,6 +30,9 @@ func (s *server) respondWithError(c *call, err error) {
 		seconds := max(1, math.Ceil(retryAfter.Seconds()))
 		c.w.Header().Set("Retry-After", strconv.Itoa(int(seconds)))
 	}
+	if p.Code == eventstore.DatabaseUnavailable {
+		c.w.Header().Set("Connection", "close") // a new connection may reach a broker that has its database
+	}
 	if p.Status == http.StatusUnauthorized {
 		c.w.Header().Set("WWW-Authenticate", `Bearer realm="leat"`)
 	}

@@ -162,6 +162,7 @@ func TestFailures(t *testing.T) {
 			require.Equal(t, "my-id", p.RequestID)
 			require.Equal(t, test.retryAfter, r.header.Get("Retry-After"))
 			require.NotContains(t, string(r.body), "secret")
+			require.Equal(t, test.code == eventstore.DatabaseUnavailable, r.closes, "the connection is closed")
 			if test.status == 500 {
 				require.Contains(t, out.String(), "secret detail")
 			}

@@ -166,6 +166,11 @@ func (h *Handler) Shutdown(ctx context.Context) error {
 	return h.server.webSockets.Shutdown(ctx)
 }
 
+// DismissWebSockets is [ws.Server.Dismiss] for the handler's WebSockets.
+func (h *Handler) DismissWebSockets(cause error) (closed int) {
+	return h.server.webSockets.Dismiss(cause)
+}
+
 // newRouter makes the router.
 func (s *server) newRouter() *gin.Engine {
 	gin.SetMode(gin.ReleaseMode)

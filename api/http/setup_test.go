@@ -77,6 +77,7 @@ type reply struct {
 	status int
 	header http.Header
 	body   []byte
+	closes bool // the response has ended its connection
 }
 
 type header map[string]string
@@ -109,7 +110,7 @@ func doWith(t testing.TB, client *http.Client, req *http.Request) reply {
 	defer func() { require.NoError(t, response.Body.Close()) }()
 	data, err := io.ReadAll(response.Body)
 	require.NoError(t, err)
-	return reply{t, response.StatusCode, response.Header, data}
+	return reply{t, response.StatusCode, response.Header, data, response.Close}
 }
 
 // must makes a request that has to return this status.

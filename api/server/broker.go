@@ -43,6 +43,7 @@ type broker struct {
 	retention        *eventstore.Retention
 	archiver         *archiver // nil: this broker does not archive
 	disk             *diskMonitor
+	outage           *outageWatch
 	logHead          *eventstore.Head
 	views            *projections.Views
 	replica          *eventstore.Replica // nil without a read replica
@@ -135,6 +136,7 @@ func newBroker(pool *pgxpool.Pool, replica *eventstore.Replica, config Config, p
 		LogID:       config.logID,
 		DatabaseURL: redactDatabaseURL(config.DirectURL),
 	})
+	b.outage = &outageWatch{views: b.views, databaseURL: config.DatabaseURL, limit: outageLimit, dismiss: b.api.DismissWebSockets, logger: logger}
 	telemetry.metrics.MustRegister(b.collectors(pool, config)...)
 	b.httpServer = b.newServer(telemetry.traceMiddleware(b.api))
 	b.httpServer.BaseContext = func(net.Listener) context.Context { return work }
@@ -190,6 +192,7 @@ func (b *broker) run(ctx context.Context, config Config, maintenance []task) err
 	for _, task := range maintenance {
 		group.Go(func() error { return b.tasks.Every(failed, task.interval, task.name, task.run) })
 	}
+	group.Go(func() error { return b.tasks.Run(failed, "outages", b.outage.check) })
 	group.Go(func() error { return b.logHead.Run(failed) })
 	group.Go(func() error { return b.notifier.Run(failed) })
 	group.Go(func() error { return b.tail.Run(failed) })

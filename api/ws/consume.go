@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"net/http"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -101,6 +102,12 @@ func (h *consumeHandler) run(ctx context.Context, s *session) (err error) {
 			return err
 		}
 	}
+}
+
+// holdsLeases reports whether the consumer has deliveries whose leases have not expired.
+func (h *consumeHandler) holdsLeases() bool {
+	c := h.consumer.Load()
+	return c != nil && slices.ContainsFunc(c.Outstanding(), c.Holds)
 }
 
 // pingAndAwaitPong pings a silent consumer and marks it as alive on the pong, even if it has nothing else to send. It also

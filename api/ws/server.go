@@ -100,6 +100,22 @@ func (s *Server) Shutdown(ctx context.Context) error {
 	return ctx.Err()
 }
 
+// Dismiss closes the connections whose clients can reconnect without a loss, and returns their number. It spares a consumer
+// with an unexpired lease, whose prefetched messages would lose an attempt if the broker cannot release them.
+func (s *Server) Dismiss(cause error) (closed int) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for session := range s.sessions {
+		if consuming, ok := session.handler.(*consumeHandler); ok && consuming.holdsLeases() {
+			continue
+		}
+		if session.end(cause) {
+			closed++
+		}
+	}
+	return closed
+}
+
 // add registers a session. After Shutdown, it ends the session at once.
 func (s *Server) add(session *session) {
 	s.mu.Lock()

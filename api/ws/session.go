@@ -48,6 +48,7 @@ type Summary struct {
 // it, the first one wins.
 type session struct {
 	server    *Server
+	handler   handler
 	conn      *websocket.Conn
 	netConn   net.Conn
 	path      string // URL path of the request
@@ -78,6 +79,7 @@ func (s *Server) serve(life context.Context, w http.ResponseWriter, r *http.Requ
 	ctx, cancel := context.WithCancelCause(context.Background())
 	session := &session{
 		server:        s,
+		handler:       h,
 		path:          r.URL.EscapedPath(),
 		requestID:     w.Header().Get("X-Request-Id"),
 		cancel:        cancel,
@@ -97,18 +99,18 @@ func (s *Server) serve(life context.Context, w http.ResponseWriter, r *http.Requ
 		stop := context.AfterFunc(life, func() { session.end(context.Cause(life)) })
 		go func() {
 			defer stop()
-			session.run(ctx, h, done)
+			session.run(ctx, done)
 		}()
 	}
 	return nil
 }
 
 // run serves the connection until it ends.
-func (s *session) run(ctx context.Context, h handler, done func(Summary)) {
+func (s *session) run(ctx context.Context, done func(Summary)) {
 	defer s.server.remove(s)
-	s.goroutines.Go(func() { s.readLoop(ctx, h) })
+	s.goroutines.Go(func() { s.readLoop(ctx) })
 	s.pinger.start(s)
-	s.end(recoverPanic(func() error { return h.run(ctx, s) }))
+	s.end(recoverPanic(func() error { return s.handler.run(ctx, s) }))
 	s.pinger.stop(s)
 	s.goroutines.Wait()
 	done(Summary{
@@ -130,12 +132,14 @@ func recoverPanic(work func() error) (err error) {
 	return work()
 }
 
-// end ends the session, unless it has already ended for another reason.
-func (s *session) end(cause error) {
+// end ends the session, unless it has already ended for another reason. It reports whether this call has ended it.
+func (s *session) end(cause error) (ended bool) {
 	s.endOnce.Do(func() {
+		ended = true
 		s.cancel(cause)
 		s.goroutines.Go(func() { s.close(cause) })
 	})
+	return ended
 }
 
 // interrupt interrupts all reads and writes.
@@ -250,14 +254,14 @@ const blockedWriteThreshold = 50 * time.Millisecond
 const minBytesPerSecond = 64 << 10
 
 // readLoop handles frames until the connection ends.
-func (s *session) readLoop(ctx context.Context, h handler) {
+func (s *session) readLoop(ctx context.Context) {
 	for {
 		// Do not pass ctx: on cancellation, the WebSocket library would close the connection without a close code.
 		kind, frame, err := s.readFrame(context.Background())
 		if err == nil {
 			s.pinger.sawActivity.Store(true)
 			s.framesReceived.Add(1)
-			err = recoverPanic(func() error { return h.receive(ctx, s, kind, frame) })
+			err = recoverPanic(func() error { return s.handler.receive(ctx, s, kind, frame) })
 		}
 		s.memoryAccount.Close()
 		if err != nil {

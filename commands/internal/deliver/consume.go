@@ -184,6 +184,14 @@ func (c *Consumer) Outstanding() []eventstore.Receipt {
 	return c.outstanding.all()
 }
 
+// Holds reports whether a delivery still belongs to the consumer: it is not settled or taken back, and its lease has not ended.
+func (c *Consumer) Holds(receipt eventstore.Receipt) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	h := c.outstanding.find(receipt)
+	return h.group != nil && time.Now().Before(cmp.Or(h.clientDeadline, h.group.end.at))
+}
+
 // FIFO reports whether the queue keeps the order of each routing key.
 func (c *Consumer) FIFO() bool { return c.channel.FIFO }
 

@@ -185,6 +185,9 @@ func (c *call) errorResponse(err error) object {
 		c.Logger.ErrorContext(c.r.Context(), "a management request failed", "route", c.r.Pattern, "error", err)
 	}
 	c.w.Header().Set("Content-Type", api.ContentProblem)
+	if problem.Code == eventstore.DatabaseUnavailable {
+		c.w.Header().Set("Connection", "close") // a new connection may reach a broker that has its database
+	}
 	name := string(problem.Code)
 	switch c.responseStatus {
 	case http.StatusNotFound:
