@@ -42,13 +42,13 @@ type outgoingMessage struct {
 // maxBytesBeforeYield is roughly how many bytes a consumer writes before it yields the connection to other consumers.
 const maxBytesBeforeYield = 128 << 10
 
-// deliver sends messages as the prefetch window allows. It returns the unsent messages if the consumer ends or the
-// window stays full until the timeout.
+// deliver sends messages as the prefetch window allows. It returns the unsent messages if the consumer ends, the
+// window stays full until the timeout, or the next message was taken back while it waited for a slow link.
 func (c *consumer) deliver(list []outgoingMessage, timeout time.Duration) (unsent []outgoingMessage) {
 	until := time.Now().Add(timeout)
 	for len(list) > 0 {
 		room := c.awaitFreeSlots(until)
-		if room <= 0 || c.peekRequeuedFlag() {
+		if room <= 0 || c.peekRequeuedFlag() || !c.handle.holds(list[0].unackedDelivery) {
 			return list
 		}
 		n, size := 0, 0

@@ -73,6 +73,7 @@ type deliverySource struct {
 
 // consumerHandle is the broker-side object through which deliveries are settled: a queue consumer or a stream subscription.
 type consumerHandle interface {
+	holds(d unackedDelivery) bool          // reports whether the delivery still belongs to the consumer
 	releasePrefetchSlot(d unackedDelivery) // frees a prefetch slot
 	settle(ctx context.Context, how settlementKind, list []settlement) error
 	extendLeases(ctx context.Context) error
@@ -322,6 +323,7 @@ func (h queueHandle) settle(ctx context.Context, how settlementKind, list []sett
 	return err
 }
 
+func (h queueHandle) holds(d unackedDelivery) bool           { return h.Holds(d.receipt) }
 func (h queueHandle) releasePrefetchSlot(d unackedDelivery)  { h.Free(d.receipt) }
 func (h queueHandle) extendLeases(ctx context.Context) error { return h.Hold(ctx) }
 func (h queueHandle) close()                                 { h.Close() }

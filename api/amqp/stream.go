@@ -170,6 +170,9 @@ func (h *streamHandle) next(ctx context.Context) (eventstore.StreamBatch, error)
 	return batch, err
 }
 
+// holds is always true, because a stream takes no message back.
+func (h *streamHandle) holds(unackedDelivery) bool { return true }
+
 func (h *streamHandle) releasePrefetchSlot(d unackedDelivery) {
 	h.mu.Lock()
 	defer h.mu.Unlock()

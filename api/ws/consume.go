@@ -177,6 +177,10 @@ func (c *consumer) sendDeliveries(ctx context.Context, s *session, deliveries []
 			return err
 		}
 		deliveries = deliveries[n:]
+		// On a slow link, the deliveries' common lease may end before all are written. The rest would only delay the next ones.
+		if len(deliveries) > 0 && !c.Holds(deliveries[0].Receipt) {
+			return nil
+		}
 	}
 	return nil
 }
