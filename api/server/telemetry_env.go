@@ -7,6 +7,7 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/go-logr/logr/funcr"
 	"go.opentelemetry.io/contrib/propagators/autoprop"
@@ -20,6 +21,8 @@ import (
 	"go.opentelemetry.io/otel/propagation"
 	"go.opentelemetry.io/otel/sdk/metric"
 	"go.opentelemetry.io/otel/sdk/trace"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/keepalive"
 )
 
 // otelEnv reads the standard variables that OpenTelemetry's Go SDK leaves to the program. As the specification
@@ -74,12 +77,17 @@ func insecureIfDefault[Option any](signal string, insecure Option) []Option {
 	return []Option{insecure}
 }
 
+// grpcKeepAlive makes an exporter leave a collector whose host has vanished, because gRPC turns Go's keep-alives off. On Linux,
+// Timeout also limits how long data may stay unacknowledged. By default, servers refuse more frequent pings.
+var grpcKeepAlive = grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 5 * time.Minute, Timeout: 30 * time.Second})
+
 func (e otelEnv) spanExporter(ctx context.Context, name string) (trace.SpanExporter, error) {
 	switch {
 	case name == "console":
 		return stdouttrace.New()
 	case e.usesGRPC("TRACES", "http/json"):
-		return otlptracegrpc.New(ctx, insecureIfDefault("TRACES", otlptracegrpc.WithInsecure())...)
+		options := insecureIfDefault("TRACES", otlptracegrpc.WithInsecure())
+		return otlptracegrpc.New(ctx, append(options, otlptracegrpc.WithDialOption(grpcKeepAlive))...)
 	default:
 		return otlptracehttp.New(ctx, insecureIfDefault("TRACES", otlptracehttp.WithInsecure())...)
 	}
@@ -90,7 +98,8 @@ func (e otelEnv) metricExporter(ctx context.Context, name string) (metric.Export
 	case name == "console":
 		return stdoutmetric.New()
 	case e.usesGRPC("METRICS"):
-		return otlpmetricgrpc.New(ctx, insecureIfDefault("METRICS", otlpmetricgrpc.WithInsecure())...)
+		options := insecureIfDefault("METRICS", otlpmetricgrpc.WithInsecure())
+		return otlpmetricgrpc.New(ctx, append(options, otlpmetricgrpc.WithDialOption(grpcKeepAlive))...)
 	default:
 		return otlpmetrichttp.New(ctx, insecureIfDefault("METRICS", otlpmetrichttp.WithInsecure())...)
 	}
