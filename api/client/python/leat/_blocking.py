@@ -110,7 +110,8 @@ class BlockingClient(AsyncClient):
         if self.cookies and (cookie := self.cookies.header(request.url)):
             request = request._replace(headers={**request.headers, "Cookie": cookie})
         try:
-            response = self.pool.exchange(request._replace(silence=at_most(request.silence)), fresh)
+            limited = request._replace(silence=at_most(request.silence), deadline=deadline.get())
+            response = self.pool.exchange(limited, fresh)
         except Error:
             at_most(0)
             raise

@@ -1,4 +1,4 @@
-"""Blocking TCP connections to a name with several addresses, of which some may be dead."""
+"""TCP connections: their keep-alives, and a blocking connect to a name of whose addresses some may be dead."""
 
 from __future__ import annotations
 
@@ -7,10 +7,21 @@ import os
 import selectors
 import socket
 import time
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 
 HEAD_START = 0.25
 """how long an attempt runs alone, in seconds, as RFC 8305 (Happy Eyeballs) recommends"""
+KEEP_ALIVE = {"TCP_KEEPIDLE": 30, "TCP_KEEPALIVE": 30, "TCP_KEEPINTVL": 15, "TCP_KEEPCNT": 9}
+"""as in Go's HTTP client. TCP_KEEPALIVE is the name of TCP_KEEPIDLE on macOS"""
+
+
+def keep_alive(connection: socket.socket) -> None:
+    """Makes the kernel probe a silent connection, so that a NAT remembers it and a vanished host is noticed."""
+    with suppress(OSError):  # the connection has broken, or the system lacks an option
+        connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        for name, value in KEEP_ALIVE.items():
+            if hasattr(socket, name):
+                connection.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
 
 
 def connect(address: tuple[str, int], timeout: float, *_: object) -> socket.socket:
@@ -39,6 +50,7 @@ def connect(address: tuple[str, int], timeout: float, *_: object) -> socket.sock
                 if not (code := attempt.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)):
                     connected = socket.socket(fileno=attempt.detach())  # so that only the others are closed
                     connected.settimeout(timeout)
+                    keep_alive(connected)
                     return connected
                 failure = OSError(code, os.strerror(code))
     raise failure

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import json
+import math
 import re
 import ssl
 from contextlib import suppress
@@ -62,6 +63,8 @@ class Request(NamedTuple):
     body: bytes | None
     silence: float
     """how long the broker may be silent, in seconds"""
+    deadline: float = math.inf
+    """the monotonic time at which a blocking call ends, even if its body is still being sent"""
 
 
 class Response(NamedTuple):

@@ -10,6 +10,7 @@ import ssl
 import threading
 import time
 from _thread import get_native_id
+from collections.abc import Iterator
 from contextlib import suppress
 from functools import cached_property
 from typing import Any
@@ -30,6 +31,8 @@ from leat._http import (
 
 IDLE_FOR = 15.0
 """how long an idle connection is reused, in seconds. Firewalls drop older ones without notice"""
+PIECE = 32 << 10
+"""the bytes of a body that are sent at a time, because the timeout of sendall limits its total time"""
 BROKEN = ConnectionError, ssl.SSLEOFError, ssl.SSLZeroReturnError
 
 
@@ -81,15 +84,26 @@ class Connection(http.client.HTTPConnection):
             parts = urlsplit(target)
             target = f"{parts.path}?{parts.query}" if parts.query else parts.path
         headers = {"User-Agent": "leat-python", **request.headers, **(self.proxy_headers or {})}
+        body: bytes | Iterator[bytes] | None = request.body
+        if request.body and len(request.body) > PIECE:
+            headers["Content-Length"] = str(len(request.body))
+            body = self.pieces(request.body, request)
         self.sock.settimeout(request.silence)
         try:
             with suppress(*BROKEN):  # a server may refuse a large body, and respond without reading it
-                self.request(request.method, target, request.body, {k: v.encode() for k, v in headers.items()})
+                self.request(request.method, target, body, {k: v.encode() for k, v in headers.items()})
             response = self.getresponse()
         except BROKEN as error:
             raise Stale from error
         with response:
             return Response(response.status, response.reason, response.headers, response.read())
+
+    def pieces(self, body: bytes, request: Request) -> Iterator[bytes]:
+        for start in range(0, len(body), PIECE):
+            if (left := request.deadline - time.monotonic()) <= 0:
+                raise TimeoutError("timed out")
+            self.sock.settimeout(min(request.silence, left))
+            yield body[start : start + PIECE]
 
     def is_stale(self) -> bool:
         """An idle connection is readable only if the other side has closed it."""

@@ -13,6 +13,7 @@ from typing import Any
 import aiohttp
 from yarl import URL
 
+from leat._connect import keep_alive
 from leat._errors import Error, refusal
 from leat._http import (
     CONNECT_TIMEOUT,
@@ -91,13 +92,29 @@ class Sessions:
             connector = (
                 aiohttp.UnixConnector(self.route.socket, limit=0, force_close=fresh)
                 if self.route.socket
-                else aiohttp.TCPConnector(limit=0, force_close=fresh, resolver=Resolver(), **tls)
+                else Connector(limit=0, force_close=fresh, resolver=Resolver(), **tls)
             )
             jar = self._session(False).cookie_jar if fresh else None
             self.sessions[fresh] = aiohttp.ClientSession(
                 connector=connector, cookie_jar=jar, raise_for_status=check_handshake
             )
         return self.sessions[fresh]
+
+
+class Connector(aiohttp.TCPConnector):
+    """Sets the TCP options that aiohttp lacks."""
+
+    async def connect(self, req: Any, traces: Any, timeout: aiohttp.ClientTimeout) -> Any:
+        connection = await super().connect(req, traces, timeout)
+        if not connection.transport or not (end := connection.transport.get_extra_info("socket")):
+            return connection
+        with suppress(OSError):  # the request reports a broken connection
+            if not end.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE):
+                keep_alive(end)
+            # aiohttp's read timeout begins only after the whole body is written. Until then, the kernel applies it.
+            if hasattr(socket, "TCP_USER_TIMEOUT"):
+                end.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, int(1000 * (timeout.sock_read or 0)))
+        return connection
 
 
 class Resolver(aiohttp.ThreadedResolver):
