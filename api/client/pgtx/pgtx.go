@@ -31,11 +31,13 @@ import (
 // If the broker rejects the message, Publish returns the driver's error, with one of Leat's SQLSTATEs, and the
 // transaction is aborted.
 func Publish(ctx context.Context, leat *client.Client, tx pgx.Tx, channel string, message api.Message) (domain.MessageID, error) {
+	defer apptx.Watch(ctx).Stop()
 	return publish(ctx, leat, channel, message, func(args ...any) pgx.Row { return tx.QueryRow(ctx, publishSQL, args...) })
 }
 
 // PublishSQL is Publish for a transaction of database/sql, with any PostgreSQL driver.
 func PublishSQL(ctx context.Context, leat *client.Client, tx *sql.Tx, channel string, message api.Message) (domain.MessageID, error) {
+	defer apptx.Watch(ctx).Stop()
 	return publish(ctx, leat, channel, message, func(args ...any) pgx.Row { return tx.QueryRowContext(ctx, publishSQL, args...) })
 }
 
@@ -52,11 +54,13 @@ func PublishIn(ctx context.Context, leat *client.Client, tx Tx, channel string, 
 // Publish after it replaces them, unless it repeats the DedupID of one: then it stores nothing. The transaction
 // has to be read committed, and needs the right to call leat.cancel.
 func Cancel(ctx context.Context, tx pgx.Tx, queue, key string) (int64, error) {
+	defer apptx.Watch(ctx).Stop()
 	return scanCancelCount(queue, tx.QueryRow(ctx, cancelSQL, queue, key))
 }
 
 // CancelSQL is Cancel for a transaction of database/sql.
 func CancelSQL(ctx context.Context, tx *sql.Tx, queue, key string) (int64, error) {
+	defer apptx.Watch(ctx).Stop()
 	return scanCancelCount(queue, tx.QueryRowContext(ctx, cancelSQL, queue, key))
 }
 

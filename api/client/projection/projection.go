@@ -116,7 +116,8 @@ func project(ctx context.Context, r *projector, config Config) error {
 	if config.Stream == "" || config.Point == "" {
 		return errors.New("run projection: it needs a stream and a point")
 	}
-	running, stop := context.WithCancel(ctx)
+	r.log = cmp.Or(config.Logger, slog.Default()).With("stream", config.Stream, "point", config.Point)
+	running, stop := context.WithCancel(apptx.WithLogger(ctx, r.log))
 	defer stop()
 	r.stopSubscription = stop
 	r.partitionStates = map[int]partitionState{}
@@ -125,7 +126,6 @@ func project(ctx context.Context, r *projector, config Config) error {
 	}
 	r.limit = batchLimit{size: config.MaxBatch, most: config.MaxBatch}
 	r.offsets = offsetStore{table: apptx.Quote(cmp.Or(config.Table, "leat_offsets")), stream: config.Stream, point: config.Point}
-	r.log = cmp.Or(config.Logger, slog.Default()).With("stream", config.Stream, "point", config.Point)
 	err := r.run(ctx, running, config)
 	if failure := r.fatalErr.Load(); failure != nil {
 		return *failure

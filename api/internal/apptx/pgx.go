@@ -49,6 +49,7 @@ func PgxQuery(db interface {
 },
 ) Query {
 	return func(ctx context.Context, each func(pgx.Row) error, sql string, args ...any) error {
+		defer Watch(ctx).Stop()
 		rows, err := db.Query(ctx, sql, args...)
 		if err != nil {
 			return err
@@ -77,12 +78,22 @@ func (t *guardedTx) handle() any {
 	return t
 }
 
-func (t *guardedTx) rollback(ctx context.Context) error { return t.Tx.Rollback(ctx) }
+func (t *guardedTx) rollback(ctx context.Context) error {
+	defer Watch(ctx).Stop()
+	return t.Tx.Rollback(ctx)
+}
+
+// execOwn runs statements of the client that begin or end a transaction.
+func (t *guardedTx) execOwn(ctx context.Context, sql string) error {
+	defer Watch(ctx).Stop()
+	_, err := t.Tx.Exec(ctx, sql)
+	return err
+}
 
 // interrupted begins a new transaction if this one has ended, so that later statements can be rolled back.
 func (t *guardedTx) interrupted(ctx context.Context) bool {
 	if t.Tx.Conn().PgConn().TxStatus() == 'I' {
-		_, err := t.Tx.Exec(context.WithoutCancel(ctx), "begin")
+		err := t.execOwn(context.WithoutCancel(ctx), "begin")
 		t.suspect = true
 		t.ended = true
 		t.err = cmp.Or(t.err, err)
@@ -98,11 +109,11 @@ func (t *guardedTx) end(ctx context.Context, tx *Tx, err error) (lost bool, _ er
 	}
 	switch {
 	case err == nil && !t.committed:
-		err = t.Tx.Commit(ctx)
+		err = watched(ctx, func() error { return t.Tx.Commit(ctx) })
 		pgErr, refused := errors.AsType[*pgconn.PgError](err)
 		return err != nil && (!refused || pgErr.SeverityUnlocalized == "FATAL"), err
 	case err == nil: // The beginning is stored, so the rest must be too, whatever becomes of a caller's transaction.
-		if _, err = t.Tx.Exec(ctx, "commit; begin"); err == nil {
+		if err = t.execOwn(ctx, "commit; begin"); err == nil {
 			if !t.nested {
 				_ = t.rollback(ctx) // of the empty transaction; it releases the connection
 			}

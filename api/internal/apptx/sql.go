@@ -35,6 +35,7 @@ func SQLQuery(object any) (Query, error) {
 		}
 	}
 	return func(ctx context.Context, each func(pgx.Row) error, query string, args ...any) error {
+		defer Watch(ctx).Stop()
 		rows, err := tx.QueryContext(ctx, query, args...) //nolint:rowserrcheck // forEachRow returns rows.Err()
 		if err != nil {
 			return err
@@ -68,9 +69,9 @@ type adaptedTx struct {
 	db          DB
 }
 
-func (t *adaptedTx) handle() any                      { return t.application }
-func (t *adaptedTx) interrupted(context.Context) bool { return false }
-func (t *adaptedTx) rollback(context.Context) error   { return t.owner.Rollback() }
+func (t *adaptedTx) handle() any                        { return t.application }
+func (t *adaptedTx) interrupted(context.Context) bool   { return false }
+func (t *adaptedTx) rollback(ctx context.Context) error { return watched(ctx, t.owner.Rollback) }
 
 func (t *adaptedTx) end(ctx context.Context, tx *Tx, err error) (lost bool, _ error) {
 	worked := err == nil
@@ -81,7 +82,7 @@ func (t *adaptedTx) end(ctx context.Context, tx *Tx, err error) (lost bool, _ er
 		}
 	}
 	if err == nil {
-		return t.commit(committed)
+		return t.commit(ctx, committed)
 	}
 	partial := committed || tx.shared && hasStored(ctx, tx)
 	failure := t.rollback(ctx)
@@ -103,13 +104,13 @@ func (t *adaptedTx) end(ctx context.Context, tx *Tx, err error) (lost bool, _ er
 }
 
 // commit returns the results of Run. partial says that the application has committed a part already.
-func (t *adaptedTx) commit(partial bool) (lost bool, err error) {
-	if err = t.owner.Commit(); err == nil {
+func (t *adaptedTx) commit(ctx context.Context, partial bool) (lost bool, err error) {
+	if err = watched(ctx, t.owner.Commit); err == nil {
 		return false, nil
 	}
 	// An ORM's hook may have refused the commit, and left the transaction open.
 	state := SQLState(err)
-	open := t.owner.Rollback() == nil
+	open := t.rollback(ctx) == nil
 	if partial {
 		err = fmt.Errorf("%w: %w", ErrPartialCommit, err)
 	}

@@ -38,7 +38,9 @@ type driver interface {
 // Run commits everything that work does, or fails. With an error, lost reports that the connection has failed, and that
 // work is not to blame.
 func Run(ctx context.Context, db DB, work func(*Tx) error) (lost bool, err error) {
+	beginning := Watch(ctx)
 	tx, err := db(ctx)
+	beginning.Stop()
 	if err != nil {
 		return true, err
 	}

@@ -17,6 +17,7 @@ from leat._adapter import Adapter, is_idle
 from leat._adapter import settled as settled
 from leat._adapter import to_its_end as to_its_end
 from leat._errors import Nack, Stop, decisive
+from leat._long_waits import Watched
 
 T = TypeVar("T")
 
@@ -77,7 +78,9 @@ class Transaction:
         try:
             await self.begin()
             result = await work()
-            if (intact := await self.adapter._commit_unless_aborted(self.id) if self.id else None) is None:
+            with Watched():
+                intact = await self.adapter._commit_unless_aborted(self.id) if self.id else None
+            if intact is None:
                 await self.commit()
             elif not intact:
                 raise RuntimeError(ROLLED_BACK)
@@ -101,7 +104,7 @@ class Transaction:
 
     async def begin(self) -> None:
         self.adapter._tx = self
-        await settled(self.adapter.begin())
+        await watched(self.adapter.begin)
 
     async def begin_with_id(self) -> None:
         await self.begin()
@@ -141,7 +144,7 @@ class Transaction:
         if self.id:
             await self.check()
         self.id = 0
-        await settled(self.adapter.commit())
+        await watched(self.adapter.commit)
         self.committed = False
 
     async def rollback(self) -> bool:
@@ -149,11 +152,11 @@ class Transaction:
         self.lost, committed = True, self.committed
         try:
             with suppress(Exception):
-                await settled(self.adapter.rollback())
+                await watched(self.adapter.rollback)
                 if self.id and not committed:
                     await self.begin()
                     committed = bool(await self.rows(COMMITTED, self.id))
-                    await settled(self.adapter.rollback())
+                    await watched(self.adapter.rollback)
                 self.lost = False
         finally:
             if self.lost:
@@ -162,7 +165,7 @@ class Transaction:
         return committed
 
     async def rows(self, statement: str, *values: object) -> list[Any]:
-        return list(await settled(self.adapter.query(statement, values)))
+        return list(await watched(self.adapter.query, statement, values))
 
 
 class Table:
@@ -182,6 +185,12 @@ class Table:
             # Workers start together, and "if not exists" alone lets one of them fail.
             await self.query(tx, "select pg_advisory_xact_lock(hashtext(%(lock)s))::text", lock=lock)
             await self.query(tx, f"create table if not exists {{0}} ({columns})")
+
+
+async def watched(step: Callable[..., Any], *arguments: object) -> Any:
+    """Calls a method of an adapter that waits for the database."""
+    with Watched():
+        return await settled(step(*arguments))
 
 
 @lru_cache(256)

@@ -7,14 +7,15 @@ from collections.abc import Mapping
 from datetime import datetime
 from typing import Any, TypedDict
 
-from leat._adapter import settled
 from leat._causes import Causes, causes_of
 from leat._drivers import adapter_for
 from leat._history import key_of
+from leat._long_waits import Watched
 from leat._payload import dumps, encode
 from leat._psycopg import is_async
 from leat._sqlalchemy import report_if_lost
 from leat._tracing import with_trace
+from leat._transaction import watched
 from leat._transport import Transport
 from leat._values import Duration, Key, duration, moment, seconds
 
@@ -99,21 +100,24 @@ def execute(tx: Any, statement: Statement) -> int:
     if adapter._asynchronous if adapter else is_async(tx):
         raise TypeError("an asynchronous connection needs an AsyncClient")
     if adapter:
-        return id_in(adapter.query(*statement)[0])
+        with Watched():
+            return id_in(adapter.query(*statement)[0])
     if not hasattr(tx, "fetchone"):
         with tx.cursor() as cursor:
             return execute(cursor, statement)
-    tx.execute(*statement)
-    return result_of(statement, tx, tx.fetchone())
+    with Watched():
+        tx.execute(*statement)
+        return result_of(statement, tx, tx.fetchone())
 
 
 async def execute_async(tx: Any, statement: Statement) -> int:
     if adapter := adapter_for(tx):
-        return id_in((await settled(adapter.query(*statement)))[0])
+        return id_in((await watched(adapter.query, *statement))[0])
     if not is_async(tx):
         return execute(tx, statement)
-    cursor = await tx.execute(*statement)
-    return result_of(statement, cursor, await cursor.fetchone())
+    with Watched():
+        cursor = await tx.execute(*statement)
+        return result_of(statement, cursor, await cursor.fetchone())
 
 
 def result_of(statement: Statement, cursor: Any, row: Any) -> int:

@@ -8,7 +8,7 @@ import { stringify } from './json.js'
 import { type ContentOptions, encode, type Received, received } from './payload.js'
 import { FailurePolicy, needs } from './policy.js'
 import { Projection, type ProjectOptions } from './projection.js'
-import { logWarnings, Publisher, randomId, responseTimeout } from './publisher.js'
+import { logWarnings, Publisher, randomId } from './publisher.js'
 import { awaitReply, correlationHeader, persist, type RequestOptions, replyToHeader, replyTtl, within } from './requests.js'
 import { type StreamMessage, type SubscribeOptions, subscribe } from './subscription.js'
 import { withTrace } from './tracing.js'
@@ -16,6 +16,7 @@ import { expect } from './transaction.js'
 import { turn } from './turns.js'
 import { cancelTx, publishTx } from './tx.js'
 import type { Published, Schemas } from './types.js'
+import { unlessStalled } from './upload.js'
 import { EventStore, retryUntilKnown } from './versions.js'
 
 export interface PublishOptions extends Omit<Schemas['Message'], 'payload' | 'payloadBase64' | 'routingKey' | 'headers'> {
@@ -92,6 +93,7 @@ export class Client extends EventStore {
       channel,
       payload,
       { ...options, causedBy, headers: withLog(causedBy, withTrace(options.headers)) },
+      (text) => this.warn(text),
       this.options.name,
     )
   }
@@ -106,8 +108,8 @@ export class Client extends EventStore {
     const { key, dedupId, json } = this.prepare(payload, options)
     const cancel = stringify([{ queue, routingKey: key }])
     const body = `{"cancel":${cancel},"publish":[{"channel":${stringify(queue)},"messages":[${await json}]}]}`
-    const sending = () => ({ body, signal: AbortSignal.timeout(responseTimeout) })
-    const send = () => this.send<Schemas['TransactionResult']>('post', '/v1/transactions', {}, sending())
+    const send = () =>
+      unlessStalled(body, (upload) => this.send<Schemas['TransactionResult']>('post', '/v1/transactions', {}, upload))
     const lost: LeatError[] = []
     const result = await (dedupId ? retryUntilKnown(send, lost) : send()).catch((error) => {
       throw lost.length > 0 ? Object.assign(error, { uncertain: true }) : error
@@ -134,7 +136,7 @@ export class Client extends EventStore {
    * @param tx as for publishTx. It has to be read committed, and needs the right to call leat.cancel.
    */
   cancelTx(tx: Database | Orm, queue: string, key: string): Promise<number> {
-    return cancelTx(tx, queue, key)
+    return cancelTx(tx, queue, key, (text) => this.warn(text))
   }
 
   /** Resolves to the dead letters of a queue, by ascending id: all that match, or the first limit of them. */

@@ -3,6 +3,7 @@
 import { type BuiltIn, type Database, type Orm, type Row, type Sql, sqlOf, type TransactionOf } from './adapter.js'
 import { adapt } from './adapters/index.js'
 import { guard } from './adapters/node-postgres.js'
+import { watchedSql } from './long_waits.js'
 import { createTable, disconnected, expect, expectName, quoted, stateOf, transact } from './transaction.js'
 import type { Schemas } from './types.js'
 
@@ -65,7 +66,7 @@ export class Inbox {
 
   /** Creates the table if it does not exist. */
   async create(database: Database | Orm): Promise<void> {
-    await createTable(sqlOf(open(database)), this.table, missing, 'leat_inbox', columns)
+    await createTable(watchedSql(sqlOf(open(database))), this.table, missing, 'leat_inbox', columns)
   }
 
   /**
@@ -152,7 +153,7 @@ export class Inbox {
         select from ${this.table} tag where tag.consumer = $2 and tag.message in ('id:' || entry.message, 'key:' || entry.message)
           and tag.at >= ${cutoff}) returning 1)
       select count(*)::text as count from pruned`
-    return Number((await sqlOf(open(database))(prune, [this.consumer, this.notes, age]))[0]?.count)
+    return Number((await watchedSql(sqlOf(open(database)))(prune, [this.consumer, this.notes, age]))[0]?.count)
   }
 
   /** Records a message or its business key. Resolves to whether it is new, and to the ID of the transaction. */

@@ -223,7 +223,7 @@ export class Projection<T> {
 
   /** Runs a transaction, and tells an Outage from a failure of the work. A shutdown ends it: the database may be silent. */
   private async transact<R>(work: Work<R>): Promise<R> {
-    const transaction = new Transaction(this.database)
+    const transaction = new Transaction(this.database, (text) => this.warn(text))
     const cut = new AbortController()
     let patience = 0
     let timer: ReturnType<typeof setTimeout> | undefined

@@ -3,13 +3,13 @@ import { pauses, sleep } from './pauses.js'
 import { activeContext, type Context, onBehalfOf } from './tracing.js'
 import type { Transport } from './transport.js'
 import type { Published, Schemas } from './types.js'
+import { unlessStalled } from './upload.js'
 
 type PublishResult = Schemas['PublishResult']
 
 const mostMessages = 1000 // maximum messages per request
 const mostCharacters = 1 << 20
 export const retryFor = 60_000
-export const responseTimeout = 45_000 // in ms; older brokers wait up to 30 s for a locked stream
 const longestPause = 1000 // maximum backoff of a routing key, in ms
 
 /** crypto.randomUUID is missing on pages without TLS. */
@@ -170,12 +170,10 @@ export class Publisher {
     try {
       const body = `{"messages":[${batch.map(({ json }) => json)}]}`
       const input = { path: { name: this.channel }, query: { partial: true } }
-      const signal = AbortSignal.timeout(responseTimeout)
-      const { messages } = await this.client.send<PublishResult>('post', '/v1/channels/{name}/messages', input, {
-        body,
-        signal,
-        headers: { Prefer: 'wait=0' },
-      })
+      const headers = { Prefer: 'wait=0' }
+      const { messages } = await unlessStalled(body, (upload) =>
+        this.client.send<PublishResult>('post', '/v1/channels/{name}/messages', input, { ...upload, headers }),
+      )
       logWarnings(this.client, this.channel, messages)
       return messages.map(({ error, ...published }) =>
         error

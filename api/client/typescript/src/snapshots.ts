@@ -4,9 +4,9 @@ import { LeatError } from './error.js'
 import type { History, HistoryAfter, Snapshot } from './history.js'
 import { parse, stringify } from './json.js'
 import { received } from './payload.js'
-import { responseTimeout } from './publisher.js'
 import type { Transport } from './transport.js'
 import type { Schemas } from './types.js'
+import { unlessStalled } from './upload.js'
 
 /** How update derives the state of a key from its events, and where it keeps snapshots of that state. */
 export interface Snapshots<T = unknown, S = unknown> {
@@ -72,10 +72,11 @@ export class Folding<T, S> {
   /** Stores the new snapshot, if there is one. A failure only makes the next update load more events. */
   async store(): Promise<void> {
     if (this.fresh) {
-      const sending = { body: this.fresh, signal: AbortSignal.timeout(responseTimeout) }
-      await this.client
-        .send('post', '/v1/channels/{name}/messages', { path: { name: this.snapshots.stream } }, sending)
-        .catch((error) => this.warn(error))
+      const input = { path: { name: this.snapshots.stream } }
+      const storing = unlessStalled(this.fresh, (upload) =>
+        this.client.send('post', '/v1/channels/{name}/messages', input, upload),
+      )
+      await storing.catch((error) => this.warn(error))
     }
   }
 

@@ -3,6 +3,7 @@
 import { type BuiltIn, ignore, type Sql, sqlOf } from './adapter.js'
 import { asyncStorage } from './causes.js'
 import { Nack } from './failure.js'
+import { type Warn, watched, watchWait } from './long_waits.js'
 import { abortable } from './pauses.js'
 
 /** A retry cannot repair this failure: it would skip the rest of the effect, or repeat its beginning. */
@@ -124,7 +125,7 @@ export class Transaction {
   /** Whether the application is known to have committed by itself. */
   committed = false
   adapter: BuiltIn
-  readonly sql: Sql = (text, values) => sqlOf(this.adapter)(text, values)
+  readonly sql: Sql = (text, values) => watched(sqlOf(this.adapter)(text, values), this.warn)
   /** PostgreSQL's ID of the transaction, once the application has a share in it. */
   private id?: string
   private open = true
@@ -134,7 +135,10 @@ export class Transaction {
   /** Why the work failed. A library whose rollback fails too would report that instead. */
   private failure?: { error: unknown }
 
-  constructor(private readonly source: BuiltIn) {
+  constructor(
+    private readonly source: BuiltIn,
+    private readonly warn?: Warn,
+  ) {
     this.adapter = source
   }
 
@@ -146,7 +150,17 @@ export class Transaction {
   /** Runs work and commits. The signal stops waiting for the database. */
   async run<R>(work: (tx: Transaction) => Promise<R>, signal?: AbortSignal): Promise<R> {
     const { source } = this
-    const attempt = (tx: BuiltIn) => this.attempt(tx, work, signal)
+    // Before the attempt, the library connects and begins. After it, the library commits or rolls back.
+    let endWait = watchWait(this.warn)
+    let settled = false
+    const attempt = async (tx: BuiltIn) => {
+      endWait()
+      try {
+        return await this.attempt(tx, work, signal)
+      } finally {
+        endWait = settled ? ignore : watchWait(this.warn)
+      }
+    }
     try {
       return await abortable(source.transaction ? source.transaction(attempt, signal) : savepoint(source, attempt), signal)
     } catch (thrown) {
@@ -154,6 +168,9 @@ export class Transaction {
       this.lost ||= !this.failure && !stateOf(thrown)
       const { error } = this.failure ?? { error: thrown }
       throw this.committed ? new PartialCommit(error) : error
+    } finally {
+      settled = true
+      endWait()
     }
   }
 
@@ -203,7 +220,8 @@ export class Transaction {
     if (this.adapter.commitAfter) {
       this.committing = true
       const marker = 'rolled back by the handler: ' // the cast fails, and its error repeats this text in any language
-      await this.adapter.commitAfter(`select ('${marker}' || txid_current())::integer where not (${intact})`).catch((error) => {
+      const commit = this.adapter.commitAfter(`select ('${marker}' || txid_current())::integer where not (${intact})`)
+      await watched(commit, this.warn).catch((error) => {
         this.committing = !mentions(error, marker)
         throw this.committing ? error : new Error(rolledBack)
       })

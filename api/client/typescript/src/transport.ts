@@ -29,7 +29,7 @@ export interface ClientOptions {
 }
 
 interface Sending {
-  body?: string
+  body?: string | Blob
   signal?: AbortSignal
   headers?: Record<string, string>
   /** Whether the response contains messages, whose payloads must keep their exact JSON text. */

@@ -4,6 +4,7 @@ import { type Sql, sqlOf } from './adapter.js'
 import { adapt } from './adapters/index.js'
 import type { PublishOptions } from './client.js'
 import { stringify } from './json.js'
+import { type Warn, watchedSql } from './long_waits.js'
 import { encode, toBase64 } from './payload.js'
 import { expectName } from './transaction.js'
 
@@ -21,11 +22,12 @@ export async function publishTx(
   channel: string,
   payload: unknown,
   options: PublishOptions,
+  warn: Warn,
   name = '',
 ): Promise<number> {
   const { routingKey } = options as { routingKey?: string }
   const { key = routingKey, priority = 0, delay, deliverAt, ttl, expiresAt, dedupId, causedBy } = options
-  const sql = within(tx)
+  const sql = within(tx, warn)
   expectName('channel', channel)
   refuseObject('key', key)
   refuseObject('dedupId', dedupId)
@@ -55,8 +57,8 @@ export async function publishTx(
 }
 
 /** Cancels the waiting messages of a key, and returns their number. */
-export async function cancelTx(tx: unknown, queue: string, key: string): Promise<number> {
-  const sql = within(tx)
+export async function cancelTx(tx: unknown, queue: string, key: string, warn: Warn): Promise<number> {
+  const sql = within(tx, warn)
   expectName('queue', queue)
   refuseObject('key', key)
   const rows = await sql('select leat.cancel($1::text, $2::text)::text as cancelled', [queue, key])
@@ -64,13 +66,13 @@ export async function cancelTx(tx: unknown, queue: string, key: string): Promise
 }
 
 /** Only the application knows whether a Client of node-postgres is in a transaction. */
-function within(tx: unknown): Sql {
+function within(tx: unknown, warn: Warn): Sql {
   const adapter = adapt(tx)
   if (!adapter.inTransaction && adapter.single !== tx) {
     const instead = "pass the ORM's transaction, or the client that has begun it"
     throw new TypeError(`A pool or a database object would work outside your transaction: ${instead}.`)
   }
-  return sqlOf(adapter)
+  return watchedSql(sqlOf(adapter), warn)
 }
 
 /** The driver would turn an object into JSON, and so into a key that nothing else has. It has a spelling for a few classes. */

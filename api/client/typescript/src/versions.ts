@@ -9,11 +9,12 @@ import { checkKey, EventData, type History, type HistoryAfter, loadAfter, loadFr
 import { stringify } from './json.js'
 import { pauses, sleep } from './pauses.js'
 import { type ContentOptions, encode } from './payload.js'
-import { randomId, responseTimeout, retryFor } from './publisher.js'
+import { randomId, retryFor } from './publisher.js'
 import { Folding, type Snapshots } from './snapshots.js'
 import { withTrace } from './tracing.js'
 import { Transport } from './transport.js'
 import type { Published, Schemas } from './types.js'
+import { unlessStalled } from './upload.js'
 
 export interface LoadOptions<S = unknown> {
   /** The version of the first message to load. Default: 1. */
@@ -149,10 +150,9 @@ export class EventStore extends Transport {
 
   /** @internal Without a dedupId, the body has a random one. */
   private async sendAppend(stream: string, body: string, dedupId: string | undefined, stores: boolean): Promise<Published[]> {
-    const send = () => {
-      const sending = { body, signal: AbortSignal.timeout(responseTimeout) }
-      return this.send<Schemas['PublishResult']>('post', '/v1/channels/{name}/messages', { path: { name: stream } }, sending)
-    }
+    const input = { path: { name: stream } }
+    const send = () =>
+      unlessStalled(body, (upload) => this.send<Schemas['PublishResult']>('post', '/v1/channels/{name}/messages', input, upload))
     const lost: LeatError[] = []
     const began = performance.now()
     try {
