@@ -26,8 +26,7 @@ type shop struct {
 }
 
 func open(leat *client.Client, databaseURL, paymentsURL string) (*shop, error) {
-	// With a DriverName, each new connection reads the password file again, so the password can be rotated.
-	db, err := gorm.Open(postgres.New(postgres.Config{DriverName: "pgx", DSN: databaseURL}))
+	db, err := gorm.Open(postgres.New(postgres.Config{Conn: connect(databaseURL)}))
 	if err != nil {
 		return nil, err
 	}

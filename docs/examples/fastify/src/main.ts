@@ -12,7 +12,14 @@ const {
 } = process.env
 const role = process.argv[2]
 const client = new Client(LEAT_URL, { name: role })
-const db = drizzle({ connection: { connectionString: DATABASE_URL, allowExitOnIdle: true } })
+// Without these, a statement can wait forever if the database's host vanishes. A migration may take long, so it has no query_timeout.
+const timeouts = {
+  connectionTimeoutMillis: 10_000,
+  keepAlive: true,
+  keepAliveInitialDelayMillis: 10_000,
+  query_timeout: role === 'migrate' ? 0 : 30_000,
+}
+const db = drizzle({ connection: { connectionString: DATABASE_URL, allowExitOnIdle: true, ...timeouts } })
 db.$client.on('error', console.error) // without a listener, node-postgres ends the process when an idle connection breaks
 
 const stop = new AbortController()
