@@ -63,14 +63,25 @@ begin
 end
 $$;
 
+-- Returns the certain differences. After a step back of the clock, an id that the sweeper has deleted may seem not to have
+-- expired yet. It is no difference if later events show that the clock had passed its expiry.
 create function leat_core.verify_dedup() returns table (message_id bigint, channel_id integer, log jsonb, view jsonb)
 language sql stable set search_path = '' as $$
+    with differences as materialized (
+        select d.* from leat_core.dedup_differences() d where d.certain
+    ), ahead as materialized ( -- the events that are dated in the future
+        select max(e.position) as position, max(e.at) as at
+        from leat_core.walk($q$
+            select max(e.position), max(e.at) from leat.events e where e.position >= $1 and e.position < $2 and e.at > now()
+        $q$, (select case when count(d.message_id) = 0 then '{}' else leat_core.parts(min(d.message_id) - 1) end from differences d))
+            e (position bigint, at timestamptz)
+    )
     select coalesce(d.message_id, (d.held).message_id), d.channel_id,
         case when d.message_id is not null then
             jsonb_build_object('table', 'dedup', 'dedup_id', d.dedup_id, 'message_id', d.message_id, 'expires_at', d.expires_at) end,
         to_jsonb(d.held) - '{channel_id,answer}'::text[] || '{"table": "dedup"}'
-    from leat_core.dedup_differences() d
-    where d.certain
+    from differences d, ahead a
+    where ((d.held).message_id is null and d.message_id < a.position and d.expires_at <= a.at) is not true
 $$;
 
 -- Rebuilds leat.dedup from the log. Publishes continue meanwhile, and their rows take precedence. The stored publish

@@ -159,7 +159,7 @@ language sql stable set search_path = '' as $$
     join paused s on s.channel_id = m.channel_id and s.name = m.name
     cross join lateral generate_series(0, h.partitions - 1) g (partition)
     left join lateral (
-        select max(c.last) + 1 as next_offset, max(c.at) as at
+        select max(c.last) + 1 as next_offset, (array_agg(c.at order by c.last desc, c.position desc))[1] as at -- the clock may have stepped back
         from committed c
         where c.channel_id = m.channel_id and c.name = m.name and c.partition = g.partition and c.position > p.position
     ) c on true
@@ -243,7 +243,8 @@ begin
           and least(h.next_offset, m.next) > s.first_offset
           and ((c.retention_messages > 0 and h.next_offset - s.first_offset > c.retention_messages)
             or (c.retention_bytes > 0 and h.bytes - s.first_bytes > c.retention_bytes)
-            or (c.retention_age > '0' and coalesce(s.first_at, '-infinity') < now_ - c.retention_age))
+            -- A first message from the future, dated by a clock that was ahead, must not keep those after it.
+            or (c.retention_age > '0' and coalesce(s.first_at, '-infinity') not between now_ - c.retention_age and now_))
         for update of s skip locked
     loop
         read_limit := greatest(stream.first_kept - stream.first_offset + 1, 16); -- read only slightly more than will be trimmed
