@@ -30,7 +30,8 @@ end
 $$;
 
 -- Records that a broker is serving, and which channels its clients have waited on since its last
--- report. interrupted says that the previous report failed.
+-- report. interrupted says that the previous report failed. Times from a clock that was ahead count as an interruption
+-- too, because the broker would otherwise seem not to serve until then.
 create function leat_core.report_service(broker text, used text[], interrupted boolean) returns void
 language plpgsql set search_path = '' as $$
 declare
@@ -38,8 +39,9 @@ declare
 begin
     if exists (select from leat.views_alive) then -- nobody can consume during a rebuild
         update leat.brokers b
-        set resumed_at = now_, downtime = b.downtime + greatest(now_ - b.served_at, '0')
-        where b.id = broker and (interrupted or b.served_at < greatest(now_ - leat_core.outage_threshold(), pg_postmaster_start_time()));
+        set since = least(b.since, now_), resumed_at = now_, downtime = b.downtime + greatest(now_ - b.served_at, '0')
+        where b.id = broker and (interrupted or greatest(b.since, b.resumed_at) > now_
+            or b.served_at < greatest(now_ - leat_core.outage_threshold(), pg_postmaster_start_time()));
         update leat.brokers b set served_at = now_ where b.id = broker;
     end if;
     perform leat_core.record_use(array(

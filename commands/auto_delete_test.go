@@ -37,6 +37,7 @@ func TestDeletionNeedsProof(t *testing.T) {
 		forget = `; delete from leat.queue_uses`
 		mirror = `insert into leat.mirrors (name, channel_id, target, next) select 'm', id, 'nats://127.0.0.1/S', 0 from leat.channels where name = 's'`
 	)
+	const corrected = `select leat_core.report_service('a', '{}', false); update leat.brokers set resumed_at = resumed_at - interval '10 min'` + report
 	exec(t, b.pool, join+`('a', false, now() - interval '2 h', 'infinity', 'infinity')`)
 	for name, c := range map[string]struct{ change, expired string }{
 		"idle":                  {`select`, "q s"},
@@ -46,6 +47,7 @@ func TestDeletionNeedsProof(t *testing.T) {
 		"report failed":         {`update leat.brokers set served_at = now(); select leat_core.report_service('a', '{}', true)` + report, ""},
 		"after a long outage":   {`update leat.brokers set resumed_at = now() - interval '10 min', downtime = '90 min'`, ""},
 		"after a short outage":  {`update leat.brokers set resumed_at = now() - interval '10 min', downtime = '1 min'`, "q s"},
+		"clock was ahead":       {`update leat.brokers set served_at = now(), resumed_at = now() + interval '1 year'; ` + corrected, "q s"},
 		"another broker frozen": {join + `('b', false, now() - interval '2 h', 'infinity', now() - interval '3 s')`, ""},
 		"another broker gone":   {join + `('b', false, now() - interval '2 h', now() - interval '2 min', now() - interval '3 min')`, "q s"},
 		"subscribed":            {`select leat_core.report_service('b', '{s}', false)`, "q"},

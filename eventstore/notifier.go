@@ -339,7 +339,7 @@ func joinChannels(channels []ChannelID) string {
 }
 
 // registerBrokerSQL upserts the broker's heartbeat row, which may disappear at any time because leat.brokers is unlogged. It
-// also removes the rows of dead brokers.
+// also removes the rows of dead brokers, and shortens heartbeats from a clock that was ahead, whose brokers may have died since.
 const registerBrokerSQL = `-- eventstore.registerBroker
 with gone as (
     delete from leat.brokers b
@@ -351,6 +351,10 @@ with gone as (
         for update skip locked
     ) d
     where b.id = d.id
+), misdated as (
+    update leat.brokers b
+    set until = clock_timestamp() + interval '1 minute'
+    where b.id in (select m.id from leat.brokers m where m.until > clock_timestamp() + interval '5 minutes' and m.id <> $1 for update skip locked)
 ), own as (
     insert into leat.brokers (id, looks, since, until)
     values ($1, $2, clock_timestamp(), clock_timestamp() + $3::interval)

@@ -100,6 +100,7 @@ $$;
 
 -- Rolls over to the next partition if the current one's first event is older than age, and returns whether it did. The
 -- skipped positions remain a gap. Without this, a log with little traffic would have to keep a partition for years.
+-- A first event that lies as far in the future was dated by a clock that was ahead, and ends the partition too.
 --
 -- It skips them with leat_core.leap. If an open append prevents that, it consumes up to a few million with nextval, like any
 -- publisher, which takes seconds but waits for nobody. It appends no event, so it needs no fence.
@@ -118,7 +119,9 @@ begin
     into upper, began
     from leat_core.open_partitions() p
     where last >= p.low and last < p.high - 1;
-    if began is null or began > clock_timestamp() - age or not exists (select from leat_core.open_partitions() p where p.low = upper) then
+    if began is null or began between clock_timestamp() - age and clock_timestamp() + age
+        or not exists (select from leat_core.open_partitions() p where p.low = upper)
+    then
         return false;
     elsif upper - last > 8388609 then
         return leat_core.leap(upper - 1);

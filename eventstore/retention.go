@@ -53,7 +53,7 @@ select coalesce((select b.first_position from leat.log_begin b), 1),
        clock_timestamp(),
        leat_core.settled_position(),
        (select a.archived_to from leat.archiver a),
-       coalesce((select a.checked_to from leat.archiver a where a.checked_at > clock_timestamp() - interval '5 minutes'), 0),
+       coalesce((select a.checked_to from leat.archiver a where clock_timestamp() between a.checked_at and a.checked_at + interval '5 minutes'), 0),
        exists (select from leat.archiver a where a.wanted_kept <> '{}')`
 
 // logPartitionsSQL lists the log's partitions up to its readable end, $1. To keep a retention step cheap, it looks for
@@ -170,7 +170,7 @@ func (r *Retention) recordPinReasons(state *logState, p *LogPartition) {
 	}
 	if p.High > state.Begin {
 		add(!p.Settled, "open")
-		add(r.Age <= 0 || (p.LastAt != nil && state.now.Sub(*p.LastAt) < r.Age), "young")
+		add(r.Age <= 0 || (p.LastAt != nil && state.ageOf(p) < r.Age), "young")
 		add((r.Sealed || state.hasHashChain) && !p.Sealed, "unsealed")
 		add((r.Archived || state.archivedTo != nil) && !p.Archived, "unarchived")
 	}
@@ -179,6 +179,22 @@ func (r *Retention) recordPinReasons(state *logState, p *LogPartition) {
 			p.Pins = append(p.Pins, pin)
 		}
 	}
+}
+
+// ageOf returns the age of a partition's last event. If that is dated in the future, by a clock that was ahead, the event is
+// at least as old as a later one with a plausible date.
+func (s *logState) ageOf(p *LogPartition) time.Duration {
+	if !p.LastAt.After(s.now) {
+		return s.now.Sub(*p.LastAt)
+	}
+	for _, later := range s.Partitions {
+		for _, at := range []*time.Time{later.FirstAt, later.LastAt} {
+			if later.Low >= p.High && at != nil && !at.After(s.now) {
+				return s.now.Sub(*at)
+			}
+		}
+	}
+	return 0
 }
 
 const renewViewCheckpointSQL = `-- eventstore.renewCheckpoint
@@ -235,7 +251,8 @@ with firsts as materialized (
 )
 select exists (
            select from firsts f, leat_core.partition_times(f.part) t, leat.position_seq s
-           where not f.compacted and (f.part).high <= s.last_value + 1 and (t.ended > clock_timestamp() - $1::interval) is not true),
+           where not f.compacted and (f.part).high <= s.last_value + 1
+             and (t.ended between clock_timestamp() - $1::interval and clock_timestamp()) is not true),
        coalesce((select leat_core.log_is_held((f.part).high) from firsts f where f.compacted), true)`
 
 // compactOnce runs one compaction, which removes unneeded events from expired partitions. If check is set and only

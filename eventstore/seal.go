@@ -115,7 +115,8 @@ func sealTx(ctx context.Context, tx pgx.Tx, age time.Duration) (*Seal, error) {
 	if err := tx.QueryRow(ctx, nextUnsealedRangeSQL, settled).Scan(&to, &previous, &high, &oldest, &ended); err != nil {
 		return nil, err
 	}
-	if !ended && (oldest == nil || (*oldest < age && high-to < maxEventsPerSeal)) {
+	// An event from the future was dated by a clock that was ahead, and may have any age.
+	if !ended && (oldest == nil || (*oldest >= 0 && *oldest < age && high-to < maxEventsPerSeal)) {
 		return nil, nil
 	}
 	seal := &Seal{From: to + 1, Algorithm: sealAlgorithm}

@@ -32,3 +32,10 @@ begin
     return low;
 end
 $$;
+
+-- Reports whether the archiver may carry out an erasure of leat.archive_erasures. A running erasure holds it back for
+-- minutes at a time, so a due_at that is over a day away comes from a clock that was ahead.
+create function leat_core.erasure_is_due(due_at timestamptz) returns boolean
+language sql as $$
+    select due_at <= clock_timestamp() or due_at > clock_timestamp() + interval '1 day'
+$$;

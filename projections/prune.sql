@@ -4,7 +4,7 @@ create function leat_core.prune_history(page integer) returns boolean
 language plpgsql set search_path = '' set plan_cache_mode = force_custom_plan set jit = off as $$
 declare
     begins  bigint := (select b.first_position from leat.log_begin b);
-    horizon timestamptz := (select e.at from leat_core.next_event(begins) e);
+    horizon timestamptz := (select e.at from leat_core.next_event(begins) e where e.at <= clock_timestamp()); -- null if misdated
     removed bigint;
 begin
     with minutes as (

@@ -30,9 +30,12 @@ type Archive struct {
 
 // archiveStatusSQL reads the state of archiving. An archiver run is due
 //   - when an event has waited for the archive interval. For a new archive, the interval is shortened to one second
-//     per file written so far, so that problems show up at once;
+//     per file written so far, so that problems show up at once. An event from the future, dated by a clock that was
+//     ahead, may have waited for any time;
 //   - when a million positions are unarchived, or a log partition has ended, which retention may be waiting to drop;
 //   - after an erasure, and after a run that did not finish.
+//
+// Events behind an open transaction count for the lag, but make no run due, because it could not archive them.
 const archiveStatusSQL = `-- queries.Archive
 with lagging as materialized (
     select a.*, s.settled, clock_timestamp() - leat_core.first_to_seal(a.archived_to + 1, s.settled) as lag
@@ -42,13 +45,17 @@ select a.location,
        a.every,
        a.archived_to,
        a.files,
-       greatest(a.lag, '0'),
+       greatest(coalesce(a.lag, (
+           select clock_timestamp() - leat_core.first_to_seal(greatest(a.archived_to, a.settled) + 1, s.last_value)
+           from leat.position_seq s
+           where s.last_value > a.settled)), '0'),
        (select count(*) from leat.archive_erasures),
        (select coalesce(max(x.last_position), 0) from leat.archive_erasures x),
        a.failure,
        a.unfinished or a.failure <> ''
-           or exists (select from leat.archive_erasures x where x.due_at <= clock_timestamp())
-           or a.lag is not null and (a.lag >= least(a.every, make_interval(secs => a.files)) or a.settled - a.archived_to >= 1000000
+           or exists (select from leat.archive_erasures x where leat_core.erasure_is_due(x.due_at))
+           or a.lag is not null and (a.lag >= least(a.every, make_interval(secs => a.files)) or a.lag < '0'
+               or a.settled - a.archived_to >= 1000000
                or a.erased_to > a.archived_to) -- the files have an erasure, but lack its event, which verification needs
            or exists (
                select from (select c.low, c.high from leat.closed_partitions c union all select o.low, o.high from leat_core.open_partitions() o) p

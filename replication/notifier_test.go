@@ -296,6 +296,10 @@ func TestBrokersEnterThemselves(t *testing.T) {
 	}
 	a := listen(t, address, "a")
 	brokers("a, died")
+	exec(t, pool, `update leat.brokers set until = now() + interval '1 year' where id = 'died'`)
+	require.Eventually(t, func() bool {
+		return ask[bool](t, pool, `select until < now() + interval '2 min' from leat.brokers where id = 'died'`)
+	}, timeout, 5*time.Millisecond, "a heartbeat from a clock that was ahead keeps a dead broker alive")
 	exec(t, pool, `truncate leat.brokers`)
 	brokers("a")
 	a.stop()

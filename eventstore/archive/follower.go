@@ -274,7 +274,7 @@ func (f *Follower) reconcileManifest(ctx context.Context, dir storage.Store, bef
 }
 
 const erasureRequestsSQL = `-- archive.erasureRequests
-select x.id, x.selection, x.last_position, x.actor, x.reason, x.due_at <= clock_timestamp(), x.due_at, x.selected, x.residues
+select x.id, x.selection, x.last_position, x.actor, x.reason, leat_core.erasure_is_due(x.due_at), x.due_at, x.selected, x.residues
 from leat.archive_erasures x
 order by x.id`
 

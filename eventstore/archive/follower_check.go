@@ -30,12 +30,14 @@ type integrityChecker struct {
 	guard    ownerGuard
 }
 
+// After a large file, scrubbed_at lies some minutes in the future. More than a day means that the clock was ahead.
 const checksDueSQL = `-- archive.checksDue
 select a.archived_to,
        coalesce((select b.first_position from leat.log_begin b), 1),
        coalesce((select b.event from leat.log_begin b), 0),
        case when a.wanted_to <= a.archived_to then a.wanted_to else 0 end,
-       a.files > 0 and a.scrubbed_at + a.every * $2::float8 / greatest(a.files, 1) <= clock_timestamp(),
+       a.files > 0 and (a.scrubbed_at + a.every * $2::float8 / greatest(a.files, 1) <= clock_timestamp()
+           or a.scrubbed_at > clock_timestamp() + interval '1 day'),
        a.scrubbed_from,
        a.damaged,
        a.wanted_kept

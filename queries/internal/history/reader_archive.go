@@ -232,7 +232,7 @@ func (r *LogReader) readArchivedChunk(ctx context.Context, visit func(*record.Ev
 
 // An erasure stays queued for as long as a file is damaged, although it has reached all others.
 const archiveIsErasingSQL = `-- queries.archiveIsErasing
-select exists (select from leat.archive_erasures x, leat.archiver a where x.due_at <= clock_timestamp() and a.damaged = '{}')`
+select exists (select from leat.archive_erasures x, leat.archiver a where leat_core.erasure_is_due(x.due_at) and a.damaged = '{}')`
 
 // scanArchive returns the matching events of a bounded part of the archive, and the last position of that part.
 func (r *LogReader) scanArchive(ctx context.Context) (events []*record.Event, last eventstore.Position, err error) {
