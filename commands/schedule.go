@@ -171,10 +171,10 @@ func (b Broker) publishScheduled(ctx context.Context, tx pgx.Tx, run scheduleRun
 }
 
 const lockScheduleSQL = `-- commands.lockSchedule
-select s.next_at, clock_timestamp() from leat.schedules s where s.name = $1 for update`
+select s.cron, s.zone, s.next_at, clock_timestamp() from leat.schedules s where s.name = $1 for update`
 
 // RunSchedule publishes the message of a schedule now, in the name of the actor. The schedule's regular times stay as they
-// are. The error is schedule_not_found, or that of a publish.
+// are, and it returns to them if it is misdated (see ScheduleIsMisdated). The error is schedule_not_found, or that of a publish.
 func (b Broker) RunSchedule(ctx context.Context, actor, name string) (published Published, err error) {
 	leave, err := b.env.Enter()
 	if err != nil {
@@ -184,8 +184,9 @@ func (b Broker) RunSchedule(ctx context.Context, actor, name string) (published 
 	ctx, cancel := context.WithTimeout(ctx, scheduleTimeout)
 	defer cancel()
 	err = pgx.BeginFunc(ctx, b.env.Pool, func(tx pgx.Tx) error {
+		var cron, zone string
 		run := scheduleRun{schedule: name, actor: actor}
-		err := stmt.QueryRow(ctx, tx, lockScheduleSQL, []any{check.ToStorable(name)}, &run.oldNextAt, &run.due)
+		err := stmt.QueryRow(ctx, tx, lockScheduleSQL, []any{check.ToStorable(name)}, &cron, &zone, &run.oldNextAt, &run.due)
 		if errors.Is(err, pgx.ErrNoRows) {
 			return eventstore.NewError(eventstore.ScheduleNotFound, "There is no schedule %q.", name)
 		} else if err != nil {
@@ -193,11 +194,33 @@ func (b Broker) RunSchedule(ctx context.Context, actor, name string) (published 
 		}
 		// Keep the next due time, but record this manual run like a regular one, because an erasure uses that event to
 		// find the schedule that published a message.
-		run.newNextAt = run.oldNextAt
+		run.newNextAt = correctedNextRun(cron, zone, run.oldNextAt, run.due)
 		published, err = b.publishScheduled(ctx, tx, run)
 		return err
 	})
 	return published, eventstore.FromPg(err)
+}
+
+// scheduleClockTolerance is the step back of the clock that a schedule simply waits out.
+const scheduleClockTolerance = 5 * time.Minute
+
+// ScheduleIsMisdated reports whether a schedule's next run was set by a clock that was ahead, so that the schedule will miss
+// runs. The first run after now does not count, because it may be the one that has fired early.
+func ScheduleIsMisdated(cron, zone string, next, now time.Time) bool {
+	return !correctedNextRun(cron, zone, next, now).Equal(next)
+}
+
+// correctedNextRun returns next, or the first run after now if next is misdated.
+func correctedNextRun(cron, zone string, next, now time.Time) time.Time {
+	timetable, err := schedule.Parse(cron, zone)
+	if err != nil {
+		return next // the scheduler reports the error when the run is due
+	}
+	first := timetable.Next(now.Add(scheduleClockTolerance))
+	if first.IsZero() || !next.After(first) || !next.After(timetable.Next(first)) {
+		return next
+	}
+	return timetable.Next(now)
 }
 
 func rfc3339(t time.Time) string { return t.UTC().Format(time.RFC3339) }

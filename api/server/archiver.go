@@ -139,7 +139,13 @@ func opaqueArchiveError(err error) error {
 
 // checkArchive reports the state of continuous archiving, if it is on.
 func (d *doctor) checkArchive() {
-	if a := d.alertState.Status.Archive; a != nil && !d.reportAlerts("archive") {
-		d.pass("archive", "%s has the log up to position %d, lag %s", a.Location, a.To, a.Lag.Round(time.Second))
+	a := d.alertState.Status.Archive
+	if a == nil || d.reportAlerts("archive") {
+		return
 	}
+	if blocker := d.alertState.ArchiveBlocker(); blocker != nil {
+		d.pass("archive", "%s has the log up to position %d; later events wait for the end of %s", a.Location, a.To, blocker)
+		return
+	}
+	d.pass("archive", "%s has the log up to position %d, lag %s", a.Location, a.To, a.Lag.Round(time.Second))
 }

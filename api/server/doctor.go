@@ -74,6 +74,7 @@ func (d doctor) runChecks(ctx context.Context) api.Examination {
 		d.checkQueueViews(ctx)
 		d.reportIfUnserved()
 		d.checkConsumers(ctx)
+		d.reportMisdatedSchedules()
 		d.checkMessageLoops(ctx)
 		d.checkDiskSpace(ctx)
 		d.checkMemory(ctx)

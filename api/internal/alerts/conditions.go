@@ -295,18 +295,35 @@ func archiveWithinGrace(s *State) bool {
 	return a.Failure == "" && a.Lag <= a.Interval+archiveLagGrace
 }
 
+// archiveBlockedThreshold keeps ordinary, short transactions from being named as the cause of a lag.
+const archiveBlockedThreshold = 5 * time.Second
+
+// ArchiveBlocker returns the open transaction that the archiver cannot pass, or nil.
+func (s *State) ArchiveBlocker() *eventstore.Holder {
+	holder := s.Status.SettledHolder
+	if holder == nil || holder.Since == nil || s.Status.Now.Sub(*holder.Since) < archiveBlockedThreshold {
+		return nil
+	}
+	return holder
+}
+
 func laggingArchive(s *State) []finding {
 	a := s.Status.Archive
 	if a == nil || archiveWithinGrace(s) && a.Lag <= max(archiveLagIntervals*a.Interval, archiveLagFloor) {
 		return nil
 	}
 	f := finding{magnitude: a.Lag.Seconds(), detail: fmt.Sprintf("the archive %s is %s behind, and retention waits for it", a.Location, formatDuration(a.Lag))}
-	switch {
+	if a.Lag < time.Second { // a run has failed, but no committed event is waiting
+		f.detail = fmt.Sprintf("the archive %s has stalled", a.Location)
+	}
+	switch blocker := s.ArchiveBlocker(); {
 	case a.NeedsTakeover:
 		f.detail = fmt.Sprintf("this database is a copy, and does not write to the archive %s of its original; retention and erasures wait", a.Location)
 		f.fix = takeoverCommand + " -- only if this database replaces the original; otherwise use another --archive, or --archive off"
 	case a.Failure != "":
 		f.detail += ": " + a.Failure
+	case blocker != nil:
+		f.detail += ": it cannot go on until the end of " + blocker.String()
 	default:
 		f.detail += "; its interval is " + formatDuration(a.Interval)
 		f.fix = "leat serve --archive " + literal.ShellWord(a.Location) + " -- if no broker archives. If one does, and the lag keeps growing, " +
