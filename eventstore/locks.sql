@@ -20,6 +20,7 @@
 --   key          append_lock, below   adds messages to a FIFO key or a stream, changes a circuit, or
 --                                     cancels the messages of a key
 --   filter       id of the queue      claims by routing key from a standard queue, for a broker
+--   hours        1                    rolls statistics up into hours, or replaces their generation
 --   fence        last position,       appends events; the lock is always shared, so no transaction
 --                modulo 2^31          waits for it (leat_core.fence)
 --
@@ -64,6 +65,7 @@ language sql immutable as $$
         when 'snapshots' then 20
         when 'index' then 16
         when 'recall' then 24
+        when 'hours' then 25
         else ('no class of locks is named ' || name)::integer
     end
 $$;

@@ -34,6 +34,8 @@ type Retention struct {
 	// Archived keeps partitions until they are archived. It is implied while brokers archive continuously. Then only
 	// their archive counts, and they must also have verified a partition's files.
 	Archived bool
+	// StatsAge is the time for which the hourly statistics of dropped events are kept at least. 0 keeps them for ever.
+	StatsAge time.Duration
 }
 
 // logState extends LogState with the details that retention needs to drop partitions.
@@ -201,12 +203,12 @@ const renewViewCheckpointSQL = `-- eventstore.renewCheckpoint
 select leat_core.checkpoint(0)`
 
 // Drop drops the expired events that nothing needs, and returns the position up to which it did so,
-// or 0 if it dropped nothing. The statistics of these events go too. Call it every minute.
+// or 0 if it dropped nothing. It rolls the statistics of these events up into hours. Call it every minute.
 func (r *Retention) Drop(ctx context.Context) (dropped Position, err error) {
 	for r.Age > 0 {
 		to, err := r.checkArchiveAndCompact(ctx)
 		if err != nil || to == 0 {
-			return dropped, cmp.Or(err, r.Store.pruneHistory(ctx))
+			return dropped, cmp.Or(err, r.Store.pruneHistory(ctx, r.StatsAge))
 		}
 		dropped = to
 	}
@@ -217,19 +219,19 @@ const firstPositionSQL = `-- eventstore.firstPosition
 select coalesce((select b.first_position from leat.log_begin b), 0)`
 
 const pruneHistorySQL = `-- eventstore.pruneHistory
-select leat_core.prune_history(50000)`
+select leat_core.prune_history(50000, nullif($1::interval, '0'))`
 
 const pruneCausesSQL = `-- eventstore.pruneCauses
 select leat_core.prune_causes($1, 50000)`
 
-// pruneHistory deletes the data derived from dropped events. It runs once each time that the log's beginning moves,
+// pruneHistory deletes or rolls up the data derived from dropped events. It runs once each time that the log's beginning moves,
 // even if another process dropped the events.
-func (s *Store) pruneHistory(ctx context.Context) error {
+func (s *Store) pruneHistory(ctx context.Context, statsAge time.Duration) error {
 	var begin int64
 	err := s.pool.QueryRow(ctx, firstPositionSQL).Scan(&begin)
 	due := begin != s.prunedTo.Load()
 	for more := due; more && err == nil; {
-		err = s.pool.QueryRow(ctx, pruneHistorySQL).Scan(&more)
+		err = s.pool.QueryRow(ctx, pruneHistorySQL, statsAge).Scan(&more)
 	}
 	for after := new(int64); due && after != nil && err == nil; {
 		err = s.pool.QueryRow(ctx, pruneCausesSQL, *after).Scan(&after)
@@ -377,6 +379,13 @@ func (r *Retention) snapshotQueues(ctx context.Context, to Position) error {
 	return nil
 }
 
+// noteStatisticsStartSQL records where the statistics begin, before the first drop that they outlast. They lack what earlier
+// releases have dropped, and what precedes a restored archive.
+const noteStatisticsStartSQL = `-- eventstore.noteStatisticsStart
+insert into leat.statistics_bounds (complete_from)
+values ((select date_trunc('minute', e.at) from leat.log_begin b, leat_core.next_event(b.first_position) e))
+on conflict do nothing`
+
 const snapshotCatalogSQL = `-- eventstore.snapshotCatalog
 select leat_core.snapshot_catalog($1)`
 
@@ -421,6 +430,9 @@ func (r *Retention) compactThrough(ctx context.Context, state *logState, last *L
 		return 0, err
 	}
 	err := r.awaitLongReaders(ctx, tables)
+	if err == nil {
+		_, err = r.Store.pool.Exec(ctx, noteStatisticsStartSQL)
+	}
 	if err == nil {
 		_, err = r.Store.pool.Exec(ctx, snapshotCatalogSQL, c.nextDrop.To)
 	}

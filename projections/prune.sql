@@ -1,22 +1,20 @@
--- Deletes summary rows whose events retention has dropped, up to page rows per table. Returns whether there may be
--- more. It skips rows that a projection has locked.
-create function leat_core.prune_history(page integer) returns boolean
+-- Deletes summary rows whose events retention has dropped, up to page rows per table, and rolls up their statistics. Those are kept
+-- for stats_age, or for ever if it is null. Returns whether there may be more. It skips rows that a projection has locked.
+create function leat_core.prune_history(page integer, stats_age interval default null) returns boolean
 language plpgsql set search_path = '' set plan_cache_mode = force_custom_plan set jit = off as $$
 declare
     begins  bigint := (select b.first_position from leat.log_begin b);
     horizon timestamptz := (select e.at from leat_core.next_event(begins) e where e.at <= clock_timestamp()); -- null if misdated
     removed bigint;
 begin
-    with minutes as (
-        delete from leat.channel_minutes m
-        where m.ctid = any (array(
-            select x.ctid from leat.channel_minutes x
-            where x.generation = any (array(select p.generation from leat.projections p where p.name = 'statistics'))
-              and x.channel_id = any (array(select c.id from leat.channels c) || 0) and x.minute <= horizon - interval '1 minute'
-            limit page
-            for update skip locked))
-        returning 1
-    ), failures as (
+    if begins is not null and horizon is not null then
+        if leat_core.roll_up_minutes(horizon, page) then
+            return true;
+        elsif leat_core.expire_hours(stats_age, page) then
+            return true;
+        end if;
+    end if;
+    with failures as (
         delete from leat.failing_keys k
         where k.ctid = any (array(select x.ctid from leat.failing_keys x where x.last_at < horizon limit page for update skip locked))
         returning 1
@@ -40,7 +38,7 @@ begin
             where x.id < begins and x.changed_at < horizon and (x.finished or (not x.by_offset and x.next < begins))
             for update skip locked)
     )
-    select greatest((select count(*) from minutes), (select count(*) from failures), (select count(*) from consumers),
+    select greatest((select count(*) from failures), (select count(*) from consumers),
         (select count(*) from flows), (select count(*) from counters)) into removed;
     return leat_core.prune_snapshots(page) or removed >= page;
 end

@@ -91,29 +91,74 @@ order by s.name,
 
 const liveStatisticsSQL = `(select p.generation from leat.projections p where p.name = 'statistics' and p.state = 'live')`
 
-// A queue that was deleted with messages gets a last row, in which they count as purged.
+// countsSQL selects the counts of a minute or an hour. noCountsSQL stands for all but the last three.
+const (
+	countsSQL = `m.published, m.copied, m.delivered, m.acked, m.retried, m.lease_expired, m.released, m.dead_lettered,
+               m.recovered - m.corrected as recovered, m.expired, m.discarded, m.corrected, m.redriven,
+               m.retried + m.lease_expired + m.rejected as failed, m.purged, m.waiting, m.dead`
+	noCountsSQL = `0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0`
+)
+
+// hourlyUntilSQL is the time before which retention has rolled the minutes up into hours.
+const hourlyUntilSQL = `(select coalesce(max(b.hourly_until), '-infinity') from leat.statistics_bounds b)`
+
+// fromChannelMinutesSQL has the counts of the period, and the changes of depth after it. A recent period gets those from all
+// later minutes. A queue that was deleted with messages gets a last row, in which they count as purged.
 const fromChannelMinutesSQL = `
     from (
-        select m.channel_id, m.minute, m.published, m.copied, m.delivered, m.acked, m.retried, m.lease_expired, m.released, m.dead_lettered,
-               m.recovered - m.corrected as recovered, m.expired, m.discarded, m.corrected, m.redriven, m.purged, m.waiting, m.dead,
-               m.first_delivery, m.ack, m.retried + m.lease_expired + m.rejected as failed
+        select m.channel_id, m.minute, ` + countsSQL + `, m.first_delivery, m.ack
         from leat.channel_minutes m
-        where m.generation = ` + liveStatisticsSQL + `
+        where $2::timestamptz >= ` + hourlyUntilSQL + `
+          and m.generation = ` + liveStatisticsSQL + `
           and ($1::integer[] is null or m.channel_id = any ($1))
           and m.minute >= $2
         union all
-        select c.id, date_trunc('minute', c.deleted_at), 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, n.waiting + n.dead, -n.waiting, -n.dead, null, null, 0
+        select c.id, r.*
         from leat.channels c
-        cross join lateral (
-            select greatest(sum(m.waiting), 0)::bigint as waiting, greatest(sum(m.dead), 0)::bigint as dead
-            from leat.channel_minutes m
-            where m.generation = ` + liveStatisticsSQL + ` and m.channel_id = c.id
-        ) n
-        where c.deleted_at >= $2
+        cross join leat.projections live
+        cross join lateral (` + oldPeriodSQL + `
+        ) r
+        where $2 < ` + hourlyUntilSQL + `
+          and live.name = 'statistics' and live.state = 'live'
+          and ($1 is null or c.id = any ($1))
+          and (c.deleted_at is null or c.deleted_at >= $2 and (c.declared_at < $3 or not leat_core.is_temporary(c)))
+        union all
+        select c.id, date_trunc('minute', c.deleted_at), ` + noCountsSQL + `, n.waiting + n.dead, -n.waiting, -n.dead, null, null
+        from leat.channels c
+        cross join leat.projections live
+        cross join lateral leat_core.depth_at_deletion(c.id, live.generation) n
+        where live.name = 'statistics' and live.state = 'live'
+          and c.deleted_at >= $2
+          and (c.deleted_at < $3 or $2 >= ` + hourlyUntilSQL + `)
           and ($1 is null or c.id = any ($1))
           and n.waiting + n.dead > 0
     ) m
     join leat.channels c on c.id = m.channel_id`
+
+// oldPeriodSQL selects the rows of the channel c for a period that begins among the hours. It has four parts:
+//   - the period's minutes;
+//   - its hours, each at its first minute within the period;
+//   - for a temporary queue, which has no hours, the depth with which its minutes begin;
+//   - one row for all changes of depth after the period, which therefore are not read.
+const oldPeriodSQL = `
+            select m.minute, ` + countsSQL + `, m.first_delivery, m.ack
+            from leat.channel_minutes m
+            where m.generation = live.generation and m.channel_id = c.id and m.minute >= $2 and m.minute < $3::timestamptz
+            union all
+            select greatest(m.hour, $2), ` + countsSQL + `, null, null
+            from leat.channel_hours m
+            where m.channel_id = c.id and m.hour > $2 - interval '1 hour' and m.hour < $3
+            union all
+            select ` + hourlyUntilSQL + `, ` + noCountsSQL + `, 0, d.waiting - coalesce(h.waiting, 0), d.dead - coalesce(h.dead, 0), null, null
+            from leat_core.depth_by_minutes(c, live.generation, '-infinity') d
+            left join leat_core.depth_by_hours(c.id, 'infinity') h on true
+            where leat_core.is_temporary(c) and $3 > ` + hourlyUntilSQL + ` and (d.waiting, d.dead) <> (coalesce(h.waiting, 0), coalesce(h.dead, 0))
+            union all
+            select $3, ` + noCountsSQL + `, 0, coalesce(n.waiting, 0) - d.waiting, coalesce(n.dead, 0) - d.dead, null, null
+            from leat_core.depth_at(c, live.generation, $3) d
+            left join leat.queue_depths n on n.generation = live.generation and n.channel_id = c.id and c.deleted_at is null
+            where c.kind = 'queue' and (c.deleted_at < $3) is not true
+            offset 0`
 
 // totalStatisticsSQL sums the statistics per interval. Past queue depths are computed backwards from the current ones,
 // so the minutes after the selected period form one extra interval, which is not returned.
@@ -180,6 +225,9 @@ order by s.begin`
 // Statistics lists the statistics of channels, by name and time. Intervals without events
 // are left out. With Total, there is a row for each interval, without a name and without
 // latencies. The second result is the filter with rounded times.
+//
+// Where retention has dropped the events, only the counts of whole hours are left. Each hour counts in the first
+// interval that it touches. StatisticsOmissions says so.
 func (q *Queries) Statistics(ctx context.Context, f StatisticsFilter) ([]Statistics, StatisticsFilter, error) {
 	if f.To.IsZero() {
 		_, _, now, err := q.db.HeadAndTime(ctx)

@@ -1,7 +1,6 @@
 package httpapi
 
 import (
-	"cmp"
 	"net/http"
 	"time"
 
@@ -69,7 +68,7 @@ func (s *server) getStatistics(c *call) error {
 	for i := range found {
 		list.Statistics[i] = statisticsOf(&found[i])
 	}
-	if list.Omitted, err = s.Queries.Pruned(c.ctx(), cmp.Or(q.time("from"), f.From), f.To); err != nil {
+	if list.Omitted, err = s.Queries.StatisticsOmissions(c.ctx(), f); err != nil {
 		return err
 	}
 	return c.respond(http.StatusOK, list)

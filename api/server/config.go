@@ -21,7 +21,10 @@ const (
 	TailNotify = "notify"
 )
 
-const week = 7 * 24 * time.Hour
+const (
+	week                  = 7 * 24 * time.Hour
+	defaultStatsRetention = 400 * 24 * time.Hour // a year, and the time to audit it
+)
 
 // Config has the settings of a broker. With the zero value, the broker serves on 127.0.0.1:8080 and
 // has a private PostgreSQL in the folder data.
@@ -47,6 +50,7 @@ type Config struct {
 	Tail            string          // how the broker learns of new messages in streams; default TailAuto: from the write-ahead log while streams are read
 	Decoder         string          // output plugin for the write-ahead log; default PostgreSQL's own, pgoutput
 	Retention       time.Duration   // minimum time that the log keeps events; default forever
+	StatsRetention  time.Duration   // minimum time that the hourly statistics of dropped events are kept; default 400 days
 	Partition       time.Duration   // how long new events go to the same partition of the log; default a quarter of Retention, from an hour to a week
 	InputBudget     int64           // memory limit for input being read or stored, over all transports; default 96 MiB
 	DiskBudget      int64           // size limit of the database in bytes; default: the disk of a private PostgreSQL, no limit for another server
@@ -92,6 +96,9 @@ func (c Config) withDefaults() Config {
 		if c.Retention > 0 { // retention drops only whole partitions
 			c.Partition = min(week, max(c.Retention/4, time.Hour))
 		}
+	}
+	if c.StatsRetention <= 0 {
+		c.StatsRetention = defaultStatsRetention
 	}
 	if c.ArchiveInterval == 0 {
 		c.ArchiveInterval = time.Hour

@@ -35,7 +35,7 @@ func Statements() []string {
 		nextBatchSQL, advanceCheckpointsSQL, markFailedSQL, retireGenerationSQL, promoteGenerationSQL, registerProjectionSQL, retiredGenerationSQL, deleteGenerationSQL, lockProjectionSQL, stopProjectionSQL, resumeSQL, gaplessLogStartSQL, rebuildSQL,
 		verifiableGenerationSQL, verifyStatisticsSQL, verifyConsumersSQL, verifyFailuresSQL,
 		publishGroupsSQL, batchEventsSQL, loadMinutesSQL, loadPendingSQL, loadBlockRangeSQL, saveMinutesSQL, savePendingSQL, deleteEmptyBlocksSQL,
-		deleteChannelSQL, dropMinutesSQL, dropDepthsSQL, dropPendingSQL, saveDepthsSQL, applyConsumerActivitySQL, dropConsumersSQL, applyFailuresSQL, dropFailuresSQL,
+		deleteChannelSQL, inheritMinutesSQL, dropMinutesSQL, dropDepthsSQL, dropPendingSQL, saveDepthsSQL, applyConsumerActivitySQL, dropConsumersSQL, applyFailuresSQL, dropFailuresSQL,
 		saveTotalsSQL, dropTotalsSQL,
 		applyCausesSQL, dropCausesSQL, dropFlowsSQL, verifyCausesSQL,
 		lockFailuresSQL, failureContributionSQL, deleteFailingKeysSQL, otherContributionsSQL, affectedFailingKeysSQL, addFailuresSQL,

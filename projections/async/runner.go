@@ -2,6 +2,7 @@ package async
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"time"
@@ -154,7 +155,8 @@ where (p.name, p.generation) = (
     where l.name = $1
       and l.state = 'live'
       and l.position <= $2
-    for update skip locked)`
+    for update skip locked)
+returning p.generation`
 	promoteGenerationSQL = `-- async.promoteGeneration
 with replaced as (
     update leat.projections p
@@ -175,12 +177,30 @@ func (r *runner) promoteGeneration(ctx context.Context, tx pgx.Tx, b *batch, t *
 	if _, err := tx.Exec(ctx, advanceCheckpointsSQL, b.checkpointArgs()...); err != nil {
 		return err
 	}
-	if _, err := tx.Exec(ctx, retireGenerationSQL, t.Name(), t.appliedTo); err != nil {
+	if err := retireLiveGeneration(ctx, tx, t); err != nil {
 		return err
 	}
 	replaced, err := tx.Exec(ctx, promoteGenerationSQL, t.Name(), t.generation)
 	if err == nil && replaced.RowsAffected() > 0 {
 		r.Logger.Info("projection rebuilt", "projection", t.Name(), "generation", t.generation, "position", t.appliedTo)
+	}
+	return err
+}
+
+// inheritor is a projection whose new generation takes over rows from the one that it replaces.
+type inheritor interface {
+	inherit(ctx context.Context, tx pgx.Tx, retired, generation int) error
+}
+
+// retireLiveGeneration retires the generation that t replaces, unless that is further ahead or locked.
+func retireLiveGeneration(ctx context.Context, tx pgx.Tx, t *targetProjection) error {
+	var retired int
+	err := tx.QueryRow(ctx, retireGenerationSQL, t.Name(), t.appliedTo).Scan(&retired)
+	if errors.Is(err, pgx.ErrNoRows) {
+		return nil
+	}
+	if heir, ok := t.Projection.(inheritor); ok && err == nil {
+		return heir.inherit(ctx, tx, retired, t.generation)
 	}
 	return err
 }

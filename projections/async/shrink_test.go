@@ -25,11 +25,12 @@ var (
 	bounded = strings.Fields(`access archive_erasures archive_restore archiver brokers checkpoints configuration consumer_orders format1_log home key_spans lease_heartbeats
 		links log_begin log_identity log_origin mirrors notifications passwords permissions point_cursors points projections queue_depths queue_floors queue_sizes queue_uses relays
 		route_versions schedules schema_versions sessions settled slow_commits sql_functions stream_heads streams tickets topology_writer unplaced users
-		vhosts views_alive channel_totals witness erasure_count`)
+		vhosts views_alive channel_totals statistics_bounds witness erasure_count`)
 
 	growing = map[string]string{
 		"lane_checks":        "filled once, by the upgrade from a release up to 1.8.0; the sweeper empties it",
 		"wide_runs":          "filled once, after the upgrade from a release up to 1.3.0; a rebuild empties it",
+		"channel_hours":      "one row for each channel and hour with events, until Retention.StatsAge",
 		"channels":           "a deleted channel keeps its row, because seals, archives and kept events name it",
 		"epochs":             "one row for each stream and restore tells returning readers what they have lost",
 		"mirror_checkpoints": "one row for each target lets a later mirror resume",

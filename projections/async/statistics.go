@@ -36,6 +36,15 @@ func (Statistics) Apply(ctx context.Context, tx pgx.Tx, r Range) error {
 	return f.save(ctx, tx, r.Generation)
 }
 
+const inheritMinutesSQL = `-- async.inheritMinutes
+select leat_core.inherit_minutes($1, $2)`
+
+// inherit takes over the minutes whose events retention has dropped, and that it has not rolled up yet.
+func (Statistics) inherit(ctx context.Context, tx pgx.Tx, retired, generation int) error {
+	_, err := tx.Exec(ctx, inheritMinutesSQL, retired, generation)
+	return err
+}
+
 const (
 	dropMinutesSQL = `-- async.dropMinutes
 delete from leat.channel_minutes m

@@ -70,6 +70,8 @@ func serveCommand(c *cli) *cobra.Command {
 		"(default: signing.key in --data, which a new installation gets; none with --database-url)")
 	flags.Var(newParsedFlag(&config.Retention, "0", parseAge), "log-retention", "minimum retention of log events, such as 2160h; the broker drops older partitions "+
 		"when nothing needs them any more (see leat log partitions); 0: forever")
+	flags.Var(newParsedFlag(&config.StatsRetention, "400d", parsePositiveAge), "stats-retention", "with --log-retention: minimum retention of the hourly counts "+
+		"into which the statistics of dropped events are rolled up")
 	flags.Var(newParsedFlag(&config.Partition, "0", parseAge), "log-partition-age", "how long new events go to the same partition of the log; "+
 		"0: a quarter of --log-retention, from an hour to a week; retention drops whole partitions, and a partition also ends when it is full")
 	flags.Var(newParsedFlag(&config.InputBudget, "96MiB", parseInputBudget), "input-budget", "limit on in-flight input across all connections; "+
@@ -86,7 +88,7 @@ func serveCommand(c *cli) *cobra.Command {
 	flags.Var(newParsedFlag(&level, "info", parseLevel), "log-level", "log level: debug, info, warn or error; debug includes every request")
 	bindFlagsToEnv(flags, "config", "listen", "amqp", "metrics-listen", "token-file", "tls-cert", "tls-key", "tls-client-ca", "oidc-issuer", "oidc-client", "oidc-audiences", "oidc-access-clients", "oidc-secret-file", "oidc-name", "oidc-scopes", "oidc-ca", "oidc-token-file",
 		"data", "database-url", "direct-url", "replica-url", "copy", "tail", "decoder", "projections", "allow-origin", "allow-host",
-		"seal", "signing-key", "log-retention", "log-partition-age", "input-budget", "disk-budget", "disk-reserve", "log-retention-archived", "archive", "archive-interval", "log-level")
+		"seal", "signing-key", "log-retention", "stats-retention", "log-partition-age", "input-budget", "disk-budget", "disk-reserve", "log-retention-archived", "archive", "archive-interval", "log-level")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		config.Durable = flagIfSet(cmd, "durable-views", durable)
 		config.NoSeal = flags.Changed("seal") || os.Getenv("LEAT_SEAL") != ""
@@ -130,6 +132,14 @@ func listParser[T any](parse func([]string) (T, error)) func(string) (T, error) 
 
 // parseAge parses a duration that may be 0.
 func parseAge(text string) (time.Duration, error) { return rejectNegative(literal.Duration(text)) }
+
+func parsePositiveAge(text string) (time.Duration, error) {
+	age, err := literal.Duration(text)
+	if err == nil && age <= 0 {
+		err = errors.New("must be positive")
+	}
+	return age, err
+}
 
 func parseBytes(text string) (int64, error) { return rejectNegative(literal.Size(text)) }
 
