@@ -79,6 +79,10 @@ const (
 
 	ConfigApplied Kind = "config.applied" // a configuration file was applied; the event holds it
 
+	BrokerStarted       Kind = "broker.started"        // a broker was started; the event has its version, and the settings on which the record depends
+	BrokerStopped       Kind = "broker.stopped"        // a broker has shut down
+	ViewsRebuildStarted Kind = "views.rebuild_started" // an operator had the queue views emptied, to rebuild the read models from the log
+
 	CatalogSnapshot  Kind = "catalog.snapshot"  // a page of the catalog as of a position, where a rebuild can start
 	ProducerAdvanced Kind = "producer.advanced" // a stream accepted a numbered request of a Durable Streams producer
 	RelayAdvanced    Kind = "relay.advanced"    // a relay moved its position in its table

@@ -122,7 +122,7 @@ language sql stable as $$
 $$;
 
 -- Returns the time of the first event from low to high that calls for a new hash chain seal, or null. log.sealed and
--- log.archived events do not.
+-- log.archived events do not, and neither do those of an unused log.
 create function leat_core.first_to_seal(low bigint, high bigint) returns timestamptz
 language sql stable set search_path = '' set enable_seqscan = off set enable_bitmapscan = off as $$
     with recursive walk (position, at, needs) as (
@@ -132,5 +132,5 @@ language sql stable set search_path = '' set enable_seqscan = off set enable_bit
         from walk w, leat_core.next_event(w.position + 1) e
         where not w.needs and e.position <= high
     )
-    select w.at from walk w where w.needs
+    select w.at from walk w where case when w.needs then not leat_core.log_is_unused() end
 $$;

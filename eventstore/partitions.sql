@@ -123,6 +123,8 @@ begin
         or not exists (select from leat_core.open_partitions() p where p.low = upper)
     then
         return false;
+    elsif leat_core.log_is_unused() then
+        return false;
     elsif upper - last > 8388609 then
         return leat_core.leap(upper - 1);
     end if;

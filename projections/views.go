@@ -170,7 +170,29 @@ from leat.queue_runs r`
 // First, Rebuild waits for open transactions that have used the views. No other transaction
 // waits during that time. After wait, which is 5 seconds by default, the error names the
 // session.
+//
+// Rebuild appends no event of its own. RebuildAs does.
 func (v *Views) Rebuild(ctx context.Context, wait time.Duration) (int64, error) {
+	return v.rebuild(ctx, wait, func(pgx.Tx) error { return nil })
+}
+
+// recordRebuildSQL appends nothing to a log that a restore is still loading, or whose release does not know the kind: leat rebuild
+// can be pointed at any database.
+const recordRebuildSQL = `-- projections.recordRebuild
+select leat_core.append(k.kind, null, nullif($1, ''))
+from unnest(enum_range(null::leat.event_kind)) k (kind)
+where k.kind::text = 'views.rebuild_started' and not exists (select from leat.archive_restore)`
+
+// RebuildAs is like Rebuild, and records the actor in a views.rebuild_started event. That commits with the emptying of
+// the views, so an interrupted rebuild is recorded too, and a refused one is not.
+func (v *Views) RebuildAs(ctx context.Context, wait time.Duration, actor string) (int64, error) {
+	return v.rebuild(ctx, wait, func(tx pgx.Tx) error {
+		_, err := tx.Exec(ctx, recordRebuildSQL, actor)
+		return err
+	})
+}
+
+func (v *Views) rebuild(ctx context.Context, wait time.Duration, record func(pgx.Tx) error) (int64, error) {
 	wait = cmp.Or(wait, defaultRebuildWait)
 	if err := v.repairCatalog(ctx, wait); err != nil {
 		return 0, fmt.Errorf("restore the catalog: %w", err)
@@ -183,9 +205,11 @@ func (v *Views) Rebuild(ctx context.Context, wait time.Duration) (int64, error) 
 		if _, err := v.pool.Exec(ctx, checkCheckpointSQL); err != nil {
 			return 0, fmt.Errorf("verify the checkpoint: %w", err)
 		}
-		if err := v.markLost(ctx, wait); err != nil {
+		if err := v.markLost(ctx, wait, record); err != nil {
 			return 0, fmt.Errorf("give up queue views: %w", err)
 		}
+	} else if err := pgx.BeginFunc(ctx, v.pool, record); err != nil {
+		return 0, fmt.Errorf("record the rebuild: %w", err)
 	}
 	messages, err := v.refillLostViews(ctx)
 	if err != nil {
@@ -236,10 +260,12 @@ func (v *Views) repairStreams(ctx context.Context, wait time.Duration) error {
 // viewTables are the tables that a rebuild empties.
 var viewTables = []string{"leat.views_alive", "leat.queue_runs", "leat.lanes", "leat.queue_sizes"}
 
-func (v *Views) markLost(ctx context.Context, wait time.Duration) error {
+func (v *Views) markLost(ctx context.Context, wait time.Duration, record func(pgx.Tx) error) error {
 	return eventstore.Exclusive(ctx, v.pool, wait, viewTables, func(tx pgx.Tx) error {
-		_, err := tx.Exec(ctx, markViewsLostSQL)
-		return err
+		if _, err := tx.Exec(ctx, markViewsLostSQL); err != nil {
+			return err
+		}
+		return record(tx)
 	})
 }
 

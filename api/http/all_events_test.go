@@ -73,6 +73,7 @@ func TestFollowEvents(t *testing.T) {
 	s.declare("q", "")
 	s.publish("q", `{"payload":0}`)
 	all := s.follow("follow=true")
+	require.Equal(t, "broker.started", all.event().Kind)
 	require.Equal(t, "channel.declared", all.event().Kind)
 	last := all.event().Position
 
@@ -116,7 +117,7 @@ func TestFollowEndsWithTheBroker(t *testing.T) {
 	t.Parallel()
 	s := setup(t)
 	s.declare("q", "")
-	l := s.follow("follow=true")
+	l := s.follow("follow=true&channel=q")
 	l.event()
 	s.stop()
 	require.Contains(t, l.next(), `{"error":{"type":"urn:leat:problem:shutting_down"`)
@@ -130,6 +131,7 @@ func TestReadLogBreaksOff_Long(t *testing.T) {
 	s := setup(t)
 	s.declare("q", "")
 	lines := s.follow("follow=true")
+	require.Equal(t, "broker.started", lines.event().Kind)
 	require.Equal(t, "channel.declared", lines.event().Kind)
 	tx, err := s.pool.Begin(t.Context())
 	require.NoError(t, err)
@@ -174,8 +176,8 @@ func TestFollowInPages(t *testing.T) {
 	}
 	s.publish("q", `{"payload":0},{"payload":1}`)
 	payloads, kinds := newer()
-	require.Equal(t, []string{"1", "0", ""}, payloads)
-	require.Equal(t, []string{"message.published", "message.published", "channel.declared"}, kinds)
+	require.Equal(t, []string{"1", "0", "", ""}, payloads)
+	require.Equal(t, []string{"message.published", "message.published", "channel.declared", "broker.started"}, kinds)
 
 	tx, err := s.pool.Begin(t.Context())
 	require.NoError(t, err)
@@ -209,9 +211,9 @@ func TestEventsBackwards(t *testing.T) {
 			break
 		}
 	}
-	require.Equal(t, []string{"2", "1", "0", ""}, seen)
+	require.Equal(t, []string{"2", "1", "0", "", ""}, seen)
 	body := string(s.must(200, "GET", "/v1/events?order=desc", "", header{"Accept": "application/x-ndjson"}).body)
-	require.Equal(t, 4, strings.Count(body, "\n"))
+	require.Equal(t, 5, strings.Count(body, "\n"))
 	require.Greater(t, strings.Index(body, "channel.declared"), strings.Index(body, `"payload":0`))
 }
 

@@ -175,7 +175,7 @@ func (s site) events() (n int) {
 	s.t.Helper()
 	require.NoError(s.t, s.pool.QueryRow(s.t.Context(), `
 		select count(*) from leat.events e -- skips background events, and those of the fixture channels that simulate an old log
-		where e.kind::text !~ '^(log|projection)\.' and not exists (select from leat.channels c where c.id = e.channel_id and c.name ~ '^aged')`).Scan(&n))
+		where e.kind::text !~ '^(log|projection|broker)\.' and not exists (select from leat.channels c where c.id = e.channel_id and c.name ~ '^aged')`).Scan(&n))
 	return n
 }
 

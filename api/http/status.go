@@ -178,7 +178,7 @@ func (s *server) rebuildViews(c *call) error {
 		return err
 	}
 	started := time.Now()
-	messages, err := s.Views.Rebuild(c.ctx(), wait)
+	messages, err := s.Views.RebuildAs(c.ctx(), wait, c.actor)
 	if err != nil {
 		return err
 	}

@@ -35,6 +35,7 @@ import (
 // broker holds the components of a running broker.
 type broker struct {
 	logger           *slog.Logger
+	id               string
 	version          string
 	pool             *pgxpool.Pool
 	store            *eventstore.Store
@@ -78,6 +79,7 @@ func newBroker(pool *pgxpool.Pool, replica *eventstore.Replica, config Config, p
 	ready := b.setUpDiskMonitor(config, private)
 	b.retention = &eventstore.Retention{Store: b.store, Age: config.Retention, Sealed: config.Seal > 0, Archived: config.Archived, StatsAge: config.StatsRetention}
 	id := newBrokerID()
+	b.id = id
 	b.notifier = eventstore.NewNotifier(eventstore.NotifierConfig{URL: config.DirectURL, Broker: id, Logger: logger})
 	b.logHead = eventstore.NewHead(b.store, b.notifier)
 	work, cancel := context.WithCancel(context.Background())

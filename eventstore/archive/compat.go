@@ -309,7 +309,8 @@ func Verify(ctx context.Context, c VerifyConfig) (Verified, error) { return veri
 // NewRestore verifies an archive, as Verify does, before it is restored. It needs no database.
 func NewRestore(ctx context.Context, c RestoreConfig) (*Restore, error) { return restore.New(ctx, c) }
 
-// CheckEmpty returns an error if a database has events, except those of an unfinished restore.
+// CheckEmpty returns an error if a database has events, except those of an unfinished restore, and the starts and stops
+// of brokers that have done nothing else.
 func CheckEmpty(ctx context.Context, pool *pgxpool.Pool) error { return restore.CheckEmpty(ctx, pool) }
 
 // CheckFinished returns an error if the database holds an unfinished restore.

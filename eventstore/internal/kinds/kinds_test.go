@@ -24,6 +24,7 @@ var ownLists = map[string]string{
 	"catalog.snapshot channel.declared":                                            "where an archive learns of a channel",
 	"log.advanced log.archived log.dropped log.restored log.sealed message.erased": "what an archiver looks up by kind",
 	"catalog.snapshot channel.declared log.archived log.named":                     "what records the ID of the log",
+	"broker.started broker.stopped views.rebuild_started":                          "what leaves a log unused",
 	"catalog.snapshot channel.declared link.declared":                              "where the catalog has its highest IDs",
 	"channel.altered channel.declared link.altered link.declared":                  "what a revision of the topology is compared with",
 	"channel.altered link.altered":                                                 "the revisions that are compared with those",

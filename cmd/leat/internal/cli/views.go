@@ -47,6 +47,7 @@ func (r remoteMaintainer) Progress(ctx context.Context) (done, total int64, err 
 type directMaintainer struct {
 	pool  *pgxpool.Pool
 	views *projections.Views
+	actor string
 }
 
 // Verify compares the log with the live views.
@@ -62,7 +63,7 @@ func (d directMaintainer) Verify(ctx context.Context, fromCheckpoint bool, limit
 // Rebuild fills the live views from the log.
 func (d directMaintainer) Rebuild(ctx context.Context, wait time.Duration) (api.RebuildResult, error) {
 	began := time.Now()
-	messages, err := d.views.Rebuild(ctx, wait)
+	messages, err := d.views.RebuildAs(ctx, wait, d.actor)
 	took := time.Since(began)
 	return api.RebuildResult{Messages: messages, TookSeconds: api.SecondsOf(took), Took: api.Duration(took)}, eventstore.FromPg(err)
 }
@@ -144,7 +145,7 @@ func (c *cli) databaseMaintainer(cmd *cobra.Command, url string) (databaseMainta
 	if err != nil {
 		return nil, err
 	}
-	return directMaintainer{pool, projections.New(pool, newLogger(os.Stderr, slog.LevelInfo))}, nil
+	return directMaintainer{pool, projections.New(pool, newLogger(os.Stderr, slog.LevelInfo)), c.clientName}, nil
 }
 
 func rebuildCommand(c *cli) *cobra.Command {

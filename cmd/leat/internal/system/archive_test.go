@@ -43,7 +43,7 @@ func TestArchive(t *testing.T) {
 			require.Equal(t, broker.Leat("log", "--to", last), broker.Leat("log", "--archive", dir))
 			for _, filter := range []string{
 				"--channel orders", "--kind message.published", "--key k", "--from 2 --to 3", "--actor tester", "--since 1h", "--until 1h", "-n 2",
-				"--message 2", "-o table --kind channel.declared",
+				"--message 3", "-o table --kind channel.declared",
 			} {
 				args := strings.Fields("log " + filter)
 				if !strings.Contains(filter, "--to") {

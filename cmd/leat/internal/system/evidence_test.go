@@ -156,7 +156,7 @@ func TestVerifyArchive(t *testing.T) {
 	restored.Leat("log", "seal")
 	origin, _, _ := strings.Cut(clitest.ReadFile(t, checkpoints[0]), "\n")
 	require.Contains(t, restored.Leat("verify", "--chain", "--key", key, "--checkpoint", checkpoints[1]), "restored from: "+origin)
-	offline(t, exitOK, "verify", "--key", key, "--proof", fileWith(t, restored.Leat("trace", "2", "--proof")))
+	offline(t, exitOK, "verify", "--key", key, "--proof", fileWith(t, restored.Leat("trace", "3", "--proof")))
 }
 
 // After an upgrade, archives of earlier releases still verify against those releases' seals (log hashes), and the

@@ -24,11 +24,20 @@ const (
 
 const targetDatabaseStateSQL = `-- archive.targetDatabaseState
 select (select r.archive from leat.archive_restore r),
-       exists (select from leat.events) or exists (select from leat.channels),
+       not leat_core.log_is_unused(),
        exists (select from leat.brokers b where b.until > clock_timestamp())`
 
 const beginRestoreSQL = `-- archive.beginRestore
 insert into leat.archive_restore (archive) values ($1)`
+
+// forgetUnusedLogSQL removes what brokers have derived from the events of an unused log, whose positions the archive's events take.
+const forgetUnusedLogSQL = `-- archive.forgetUnusedLog
+with pages as (
+    delete from leat.key_pages
+), spans as (
+    delete from leat.key_spans
+)
+delete from leat.projections`
 
 // reserveDatabase reserves an empty database for restoring this archive, unless an earlier attempt has done so.
 func (r *Restore) reserveDatabase(ctx context.Context, tx pgx.Tx) error {
@@ -49,6 +58,9 @@ func (r *Restore) reserveDatabase(ctx context.Context, tx pgx.Tx) error {
 		return errors.New("a broker is running on the database: stop it first")
 	}
 	if _, err := tx.Exec(ctx, beginRestoreSQL, r.archiveFingerprint()); err != nil {
+		return err
+	}
+	if _, err := tx.Exec(ctx, forgetUnusedLogSQL); err != nil {
 		return err
 	}
 	return r.createPartitions(ctx, tx)

@@ -186,13 +186,24 @@ func (r *Restore) verifyAndTruncate(ctx context.Context, tx pgx.Tx) error {
 
 var errNotEmpty = errors.New("the database is not empty: restore into a new database or data folder")
 
-// CheckEmpty returns an error if a database of any release has events, except those of an
-// unfinished restore. Call it before migrating, so that a mistaken restore upgrades nothing.
+const logIsUnusedSQL = `-- archive.logIsUnused
+select leat_core.log_is_unused()`
+
+// CheckEmpty returns an error if a database of any release has events, except those of an unfinished restore, and
+// the starts and stops of brokers that have done nothing else. Call it before migrating, so that a mistaken restore upgrades nothing.
 func CheckEmpty(ctx context.Context, pool *pgxpool.Pool) error {
 	if filled, err := hasRows(ctx, pool, "leat.events"); err != nil || !filled {
 		return err
 	}
 	if unfinished, err := hasRows(ctx, pool, "leat.archive_restore"); err != nil || unfinished {
+		return err
+	}
+	var unused bool
+	err := pool.QueryRow(ctx, `select to_regproc('leat_core.log_is_unused') is not null`).Scan(&unused) // earlier releases lack it, and such events
+	if err == nil && unused {
+		err = pool.QueryRow(ctx, logIsUnusedSQL).Scan(&unused)
+	}
+	if err != nil || unused {
 		return err
 	}
 	return errNotEmpty
