@@ -32,14 +32,31 @@ const maxDualEncodedBytes = 1 << 20
 // bytes, and Payload the compacted value.
 func ResponseContent(payload []byte, contentType string, headers json.RawMessage) Content {
 	c := NewContent(payload, contentType, headers)
-	if c.Payload != nil || len(payload) > maxDualEncodedBytes || len(bytes.TrimSpace(payload)) == len(payload) || !IsJSON(contentType) {
-		return c
-	}
-	var value bytes.Buffer
-	if json.Compact(&value, payload) == nil {
-		c.Payload = NewContent(value.Bytes(), ContentJSON, nil).Payload
+	if c.Payload == nil && len(bytes.TrimSpace(payload)) < len(payload) && IsJSON(contentType) {
+		c.Payload = compactPayload(payload)
 	}
 	return c
+}
+
+// SingleLineContent returns the content in a form whose JSON has no line breaks. If Payload has any, its bytes move to
+// PayloadBase64. Up to 1 MiB, Payload then has the compacted value.
+func SingleLineContent(c Content) Content {
+	if isSingleLine(c.Payload) {
+		return c
+	}
+	exact := c.Bytes()
+	c.PayloadBase64 = &exact
+	c.Payload = compactPayload(exact)
+	return c
+}
+
+// compactPayload returns the value to send beside a payload's exact bytes. It is nil if they are too many, or not JSON.
+func compactPayload(payload []byte) json.RawMessage {
+	var value bytes.Buffer
+	if len(payload) > maxDualEncodedBytes || json.Compact(&value, payload) != nil {
+		return nil
+	}
+	return NewContent(value.Bytes(), ContentJSON, nil).Payload
 }
 
 // IsJSON reports whether a content type stands for JSON: application/json or a +json suffix,

@@ -16,7 +16,7 @@
 //
 // NewContent puts a payload into the field payload if the content type is JSON, and the bytes are JSON that stays the
 // same inside another document. All other bytes go into payloadBase64. A message whose JSON begins or ends with white
-// space has both fields, and payloadBase64 has the exact bytes.
+// space has both fields, and payloadBase64 has the exact bytes. So has JSON of several lines, where a message must fit on one.
 //
 // # What it does not do
 //

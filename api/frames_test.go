@@ -73,6 +73,19 @@ func TestStreamLineIsOneLine(t *testing.T) {
 	require.Contains(t, string(api.AppendStreamLine(nil, m, eventstore.Lease{})), base64.StdEncoding.EncodeToString(m.Payload))
 }
 
+// A script reads indented JSON from payload, and a client its exact bytes from payloadBase64.
+func TestStreamLineOfIndentedJSON(t *testing.T) {
+	t.Parallel()
+	large := "[\n\"" + strings.Repeat("x", 1<<20) + "\"]"
+	for payload, value := range map[string]string{"{\r\n  \"a <\": 1.10\n}": `{"a <":1.10}`, "[\n1]\n": "[1]", large: ""} {
+		m := &eventstore.StreamMessage{Payload: []byte(payload), ContentType: api.ContentJSON}
+		var wire api.StreamMessage
+		require.NoError(t, json.Unmarshal(api.AppendStreamLine(nil, m, eventstore.Lease{}), &wire))
+		require.Equal(t, value, string(wire.Payload))
+		require.Equal(t, payload, string(wire.Bytes()))
+	}
+}
+
 // Every close code has a meaning, and every problem has a close code.
 func TestCloseCodes(t *testing.T) {
 	t.Parallel()

@@ -40,14 +40,13 @@ func appendWithLease(b []byte, lease domain.Lease, message []byte) []byte {
 	return append(b, message[1:]...)
 }
 
-// AppendStreamLine appends the JSON of a message without line breaks. A payload that contains
-// line breaks is written in base64. Without a group, the lease is zero.
+// AppendStreamLine appends the JSON of a message without line breaks; see SingleLineContent. Without a group, the
+// lease is zero.
 func AppendStreamLine(b []byte, m *domain.StreamMessage, lease domain.Lease) []byte {
 	encoded := m.Encoded(EncodeStreamMessage)
 	if !isSingleLine(encoded) {
 		wire := StreamMessageOf(m)
-		wire.Payload = nil
-		wire.PayloadBase64 = &m.Payload
+		wire.Content = SingleLineContent(wire.Content)
 		encoded = mustAppendJSON(nil, &wire)
 	}
 	if lease != (domain.Lease{}) {

@@ -207,7 +207,7 @@ func (p printer) deliveryLine(d api.Delivery) ([]byte, error) {
 	if !p.machineReadable {
 		return fmt.Appendf(nil, "%d  %s  %d  %s\n", d.MessageID, textOrDash(d.RoutingKey), d.Attempt, fullPayloadText(d.Content)), nil
 	}
-	d.Content = singleLineContent(d.Content)
+	d.Content = api.SingleLineContent(d.Content)
 	text, err := api.Marshal(&d)
 	return append(text, '\n'), err
 }

@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -165,19 +164,9 @@ func (p printer) appendStreamMessage(text []byte, m *api.StreamMessage) ([]byte,
 		return append(text, '\n'), nil
 	}
 	line := *m
-	line.Content = singleLineContent(m.Content)
+	line.Content = api.SingleLineContent(m.Content)
 	text, err := api.Append(text, &line)
 	return append(text, '\n'), err
-}
-
-// singleLineContent returns the content in a form whose JSON has no line breaks.
-func singleLineContent(c api.Content) api.Content {
-	if bytes.ContainsAny(c.Payload, "\r\n") {
-		payload := []byte(c.Payload)
-		c.Payload = nil
-		c.PayloadBase64 = &payload
-	}
-	return c
 }
 
 // fullPayloadText returns a payload in a form that is safe for a terminal.
