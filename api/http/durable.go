@@ -32,16 +32,6 @@ func (s *server) durableRoutes() []route {
 	return routes
 }
 
-// serveCORSPreflight handles CORS preflight requests. setCORSHeaders decides whether the origin is allowed at all.
-func serveCORSPreflight(c *call) error {
-	header := c.w.Header()
-	header.Set("Access-Control-Allow-Methods", "GET, HEAD")
-	header.Set("Access-Control-Allow-Headers", "Authorization, If-None-Match, Leat-Client, Leat-Log")
-	header.Set("Access-Control-Max-Age", "600")
-	c.w.WriteHeader(http.StatusNoContent)
-	return nil
-}
-
 func (s *server) serveDurable(c *call) error {
 	request := &durable.Request{Request: c.r, Name: c.nameParam(), Actor: c.actor}
 	if c.r.Body != http.NoBody {

@@ -9,7 +9,10 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/gin-gonic/gin"
+
 	"leat/api"
+	"leat/api/access"
 	"leat/api/durable"
 	"leat/api/internal/origin"
 	"leat/eventstore"
@@ -104,11 +107,36 @@ func ParseOrigins(patterns []string) (Origins, error) { return origin.Parse(patt
 
 // allowsCrossOriginRead reports whether pages of allowed origins may read the responses of a route.
 func (r route) allowsCrossOriginRead() bool {
-	return r.method == http.MethodGet && strings.HasPrefix(r.path, "/v1/streams/") ||
-		slices.Contains([]string{http.MethodGet, http.MethodHead, http.MethodOptions}, r.method) && strings.HasPrefix(r.path, durable.Root)
+	return slices.Contains([]string{http.MethodGet, http.MethodHead, http.MethodOptions}, r.method) &&
+		(strings.HasPrefix(r.path, streamsRoot) || strings.HasPrefix(r.path, durable.Root))
 }
 
-// setCORSHeaders sets the CORS headers if the origin is allowed. These requests carry no cookies, and need no preflight.
+const streamsRoot = "/v1/streams/"
+
+// streamPreflights returns middleware that serves the CORS preflights of the routes that read streams, and passes other
+// requests on.
+func (s *server) streamPreflights() gin.HandlerFunc {
+	serve := s.handle(route{http.MethodOptions, streamsRoot, access.Everyone, serveCORSPreflight, operation{ignoresUnknownQuery: true}})
+	return func(c *gin.Context) {
+		r := c.Request
+		if r.Method == http.MethodOptions && r.Header.Get("Access-Control-Request-Method") != "" && strings.HasPrefix(r.URL.Path, streamsRoot) {
+			serve(c)
+			c.Abort()
+		}
+	}
+}
+
+// serveCORSPreflight handles CORS preflight requests. setCORSHeaders decides whether the origin is allowed at all.
+func serveCORSPreflight(c *call) error {
+	header := c.w.Header()
+	header.Set("Access-Control-Allow-Methods", "GET, HEAD")
+	header.Set("Access-Control-Allow-Headers", "Authorization, Cache-Control, If-None-Match, Last-Event-ID, Leat-Client, Leat-Log")
+	header.Set("Access-Control-Max-Age", "600")
+	c.w.WriteHeader(http.StatusNoContent)
+	return nil
+}
+
+// setCORSHeaders sets the CORS headers if the origin is allowed. These requests carry no cookies.
 func (s *server) setCORSHeaders(w http.ResponseWriter, r *http.Request) {
 	w.Header().Add("Vary", "Origin")
 	origin := r.Header.Get("Origin")

@@ -194,7 +194,7 @@ func (s *server) newRouter() *gin.Engine {
 		engine.Any("/api/*path", gin.WrapH(s.RabbitMQ))
 	}
 	engine.NoRoute(consoleMiddleware(), s.handle(route{requiredRight: access.SignedIn, handler: s.noRoute}))
-	engine.NoMethod(s.handle(route{requiredRight: access.SignedIn, handler: s.noMethod}))
+	engine.NoMethod(s.streamPreflights(), s.handle(route{requiredRight: access.SignedIn, handler: s.noMethod}))
 	return engine
 }
 
