@@ -66,6 +66,9 @@ func (s *server) consume(c *call) error {
 	if request.Consumer, err = c.consumerActor(request.Consumer); err != nil {
 		return err
 	}
+	if lostItsUpgrade(c.r) {
+		return errUpgradeLost
+	}
 	if !ws.IsUpgrade(c.r) {
 		return eventstore.NewError(eventstore.InvalidRequest, "This address serves WebSockets only. To take messages without one, POST to %s.", "/v1/queues/{name}/poll")
 	}

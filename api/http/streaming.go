@@ -215,7 +215,20 @@ type messageFraming interface {
 	message(b []byte, m *eventstore.StreamMessage, lease eventstore.Lease) []byte
 	// heartbeatOrAssignment writes a heartbeat, or the new partitions of a group's member.
 	heartbeatOrAssignment(b []byte, batch *eventstore.StreamBatch) []byte
+	heartbeatFrame(b []byte, next eventstore.Offset, frame []byte) []byte
 	end(b []byte, p *api.Problem) []byte
+}
+
+// withHeartbeatFrames writes heartbeats that a script can read. Subscribers have to ask for them, because one that does
+// not expect them could take them for messages.
+type withHeartbeatFrames struct{ messageFraming }
+
+func (f withHeartbeatFrames) heartbeatOrAssignment(b []byte, batch *eventstore.StreamBatch) []byte {
+	if batch.Assigned {
+		return f.messageFraming.heartbeatOrAssignment(b, batch)
+	}
+	frame := api.HeartbeatFrame{Type: api.FrameHeartbeat, Next: &batch.Next.Offset, End: &batch.End, Paused: batch.Paused}
+	return f.heartbeatFrame(b, batch.Next.Offset, appendJSON(nil, frame))
 }
 
 // ndjson writes one message in each line.
@@ -231,6 +244,10 @@ func (ndjson) message(b []byte, m *eventstore.StreamMessage, lease eventstore.Le
 
 func (ndjson) heartbeatOrAssignment(b []byte, _ *eventstore.StreamBatch) []byte {
 	return append(b, '\n')
+}
+
+func (ndjson) heartbeatFrame(b []byte, _ eventstore.Offset, frame []byte) []byte {
+	return append(append(b, frame...), '\n')
 }
 
 func (ndjson) end(b []byte, p *api.Problem) []byte {
@@ -303,6 +320,12 @@ func (f *sse) heartbeatOrAssignment(b []byte, batch *eventstore.StreamBatch) []b
 		b = f.appendEventID(b, batch.Next.Offset-1)
 	}
 	return append(b, '\n')
+}
+
+func (f *sse) heartbeatFrame(b []byte, next eventstore.Offset, frame []byte) []byte {
+	b = f.appendEventID(b, next-1)
+	b = append(b, "event: heartbeat\ndata: "...)
+	return append(append(b, frame...), "\n\n"...)
 }
 
 func (sse) end(b []byte, p *api.Problem) []byte {

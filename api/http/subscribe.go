@@ -32,8 +32,10 @@ var subscribeDoc = operation{
 		queryParameter[int]("windowBytes", "WebSocket only: no more is sent while unacknowledged messages have this many bytes of payloads and headers; default: no limit"),
 		queryParameter[bool]("handover", "WebSocket only: whether a member of a group keeps each partition that it loses until it sends a HandoverFrame"),
 		ticketParameter,
+		queryParameter[bool]("heartbeatFrames", "whether each heartbeat of Server-Sent Events or NDJSON is a HeartbeatFrame, as over a WebSocket. Its next says where to resume after messages that do not match key"),
 	},
-	headers: []parameter{headerParameter[string]("Last-Event-ID", "not for WebSockets: id of the event after which to continue, instead of from and epoch; browsers send it")},
+	headers:    []parameter{headerParameter[string]("Last-Event-ID", "not for WebSockets: id of the event after which to continue, instead of from and epoch; browsers send it")},
+	addedLater: []string{"heartbeatFrames"},
 	responses: []responseSpec{
 		{http.StatusSwitchingProtocols, "A WebSocket that carries frames.", nil, ""},
 		{http.StatusOK, "A streaming response, in the format that Accept asks for. The default is NDJSON.", nil, ndjsonType},
@@ -58,6 +60,7 @@ var subscribeDescription = "With Upgrade: websocket, the response is a WebSocket
 	"subscribed, with a SubscribedFrame; its id has the offset before the start, which may be -1. Members of a group get events of the type assigned. The last event has the type error, with a Problem.\n\n" +
 	"Otherwise the response is NDJSON, with one message in each line. An empty line comes after 15 s without messages, and the last line is " +
 	"{\"error\": Problem}.\n\n" +
+	"With heartbeatFrames, a heartbeat is an event of the type heartbeat, or a line, with a HeartbeatFrame.\n\n" +
 	"In both forms, the headers " + headerStreamEpoch + " and " + headerNextOffset + " say where the subscription begins. " +
 	"It holds its replication point as a WebSocket does. POST .../points/{point}/commit moves the point, with the generation from the header " +
 	headerPointGeneration + ", and with the reader from " + headerPointReader + " or, in a group, the lease of the message."
@@ -79,6 +82,7 @@ func describeCloseCodes() string {
 
 // subscribe serves a subscription over WebSocket, SSE or NDJSON, as the Upgrade and Accept headers request.
 func (s *server) subscribe(c *call) error {
+	heartbeatFrames := c.query.boolean("heartbeatFrames", false)
 	request, err := subscribeRequest(c)
 	if err != nil {
 		return err
@@ -94,9 +98,15 @@ func (s *server) subscribe(c *call) error {
 			return s.webSockets.Subscribe(life, c.w, c.r, request, done)
 		})
 	}
+	if lostItsUpgrade(c.r) {
+		return errUpgradeLost
+	}
 	f, err := framingOf(c.r, request.Pattern != "")
 	if err != nil {
 		return err
+	}
+	if heartbeatFrames {
+		f = withHeartbeatFrames{f}
 	}
 	if request.Window > 0 {
 		return invalidFieldError("window", "is only for WebSockets, where clients acknowledge messages")
@@ -116,6 +126,14 @@ func (s *server) subscribe(c *call) error {
 		return s.serveSubscribeHead(c, f, request)
 	}
 	return s.streamSubscription(c, f, request)
+}
+
+var errUpgradeLost = eventstore.NewError(eventstore.InvalidRequest,
+	"This WebSocket request has arrived without its Upgrade header. A proxy in front of the broker has to pass on the headers Upgrade and Connection.")
+
+// lostItsUpgrade reports whether a request began as a WebSocket handshake. Proxies remove Upgrade by default, but keep the key.
+func lostItsUpgrade(r *http.Request) bool {
+	return !ws.IsUpgrade(r) && r.Header.Get("Sec-WebSocket-Key") != ""
 }
 
 // serveSubscribeHead responds to HEAD with the headers of GET. It does not subscribe, so the current reader keeps the

@@ -266,6 +266,43 @@ func TestSubscribeBadInput(t *testing.T) {
 	s.must(422, http.MethodHead, at+"?from=x", "")
 }
 
+// A script learns from heartbeats how far its subscription has skipped the messages of other keys.
+func TestSubscribeWithHeartbeatFrames(t *testing.T) {
+	t.Parallel()
+	s := setupFake(t, httpapi.Config{Heartbeat: 100 * time.Millisecond})
+	s.stream.Publish(`1`, `2`, `3`)
+	const (
+		at    = "/v1/streams/s/subscribe?key=a.%23&heartbeatFrames=true"
+		frame = `{"type":"heartbeat","next":3,"end":3}`
+	)
+	events := s.open(at, "text/event-stream")
+	events.block()
+	require.Equal(t, "id: 7:2\nevent: heartbeat\ndata: "+frame+"\n", events.block())
+
+	lines := s.open(at, "application/x-ndjson")
+	require.True(t, lines.scanner.Scan())
+	require.JSONEq(t, frame, lines.scanner.Text())
+}
+
+// Before a fetch with Last-Event-ID, a browser asks for permission, and sends no credentials with that question.
+func TestPreflightOfASubscription(t *testing.T) {
+	t.Parallel()
+	origins, err := httpapi.ParseOrigins([]string{"https://shop.example"})
+	require.NoError(t, err)
+	s := setupFake(t, httpapi.Config{Origins: origins})
+	preflight := func(path, origin string) reply {
+		return s.call(http.MethodOptions, path, "", header{"Origin": origin, "Access-Control-Request-Method": "GET", "Access-Control-Request-Headers": "last-event-id"})
+	}
+	r := preflight("/v1/streams/s/subscribe?key=a&ticket=unused", "https://shop.example")
+	require.Equal(t, http.StatusNoContent, r.status)
+	require.Equal(t, "https://shop.example", r.header.Get("Access-Control-Allow-Origin"))
+	require.Contains(t, r.header.Get("Access-Control-Allow-Headers"), "Last-Event-ID")
+	require.Equal(t, "GET, HEAD", r.header.Get("Access-Control-Allow-Methods"))
+
+	require.Empty(t, preflight("/v1/streams/s/subscribe", "https://other.example").header.Get("Access-Control-Allow-Origin"))
+	require.Equal(t, http.StatusMethodNotAllowed, preflight("/v1/channels", "https://shop.example").status)
+}
+
 // Pages of other hosts may read streams if the operator allows it, and nothing else.
 func TestSubscribeOrigins(t *testing.T) {
 	t.Parallel()

@@ -5,6 +5,9 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"net/http/httptest"
+	"net/http/httputil"
+	"net/url"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -46,6 +49,21 @@ func TestTail(t *testing.T) {
 	require.Equal(t, exitInterrupted, tailing.Interrupt())
 	require.Equal(t, 2, strings.Count(tailing.Output(), "\n"))
 	require.Empty(t, tailing.Log())
+
+	// Like nginx without further settings, this proxy drops the header Upgrade.
+	target, err := url.Parse(broker.URL)
+	require.NoError(t, err)
+	proxy := httptest.NewServer(&httputil.ReverseProxy{Rewrite: func(r *httputil.ProxyRequest) {
+		r.SetURL(target)
+		r.Out.Header.Del("Upgrade")
+	}})
+	defer proxy.Close()
+	broker.Leat("channel", "declare", "jobs")
+	for _, args := range [][]string{{"tail", "prices"}, {"consume", "jobs"}} {
+		got := command(t.Context(), "", append(args, "--url", proxy.URL)...)
+		require.Equal(t, exitFailed, got.Code)
+		require.Contains(t, got.Errs, "A proxy in front of the broker has to pass on the headers Upgrade and Connection")
+	}
 
 	// The reader of the output may close it at any time.
 	in, out := io.Pipe()
