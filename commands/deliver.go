@@ -107,6 +107,9 @@ type ConsumeRequest = deliver.ConsumeRequest
 //	// AckReceipts is Ack for receipts of this consumer's deliveries.
 //	AckReceipts(ctx context.Context, receipts []eventstore.Receipt) error
 //
+//	// Active reports whether it is this consumer's turn. That is false only for a Single consumer that waits behind another.
+//	Active() bool
+//
 //	// Close releases the outstanding deliveries, at once and without counting an attempt. Do
 //	// not begin a settlement after it. Close may be called again.
 //	Close()

@@ -52,16 +52,27 @@ func (s *Server) describeConnections() (list []management.Connection) {
 		one.Properties, _ = toJSON(c.clientProperties)
 		for _, ch := range channels {
 			ch.mu.Lock()
-			for _, k := range ch.consumers {
-				arguments, _ := toJSON(k.arguments)
-				one.Consumers = append(one.Consumers, management.Consumer{
-					Tag: k.tag, Channel: k.queueChannelName, VHost: k.vhost, Number: ch.id, Ack: !k.noAck, Prefetch: k.prefetch % maxUnacked,
-					Exclusive: k.exclusive, Arguments: arguments,
-				})
-			}
+			consumers := slices.Collect(maps.Values(ch.consumers))
 			ch.mu.Unlock()
+			for _, k := range consumers {
+				one.Consumers = append(one.Consumers, k.describe(ch.id))
+			}
 		}
 		list = append(list, one)
 	}
 	return list
+}
+
+// describe describes a consumer of the AMQP channel with this number.
+func (c *consumer) describe(number uint16) management.Consumer {
+	arguments, _ := toJSON(c.arguments)
+	one := management.Consumer{
+		Tag: c.tag, Channel: c.queueChannelName, VHost: c.vhost, Number: number, Ack: !c.noAck, Prefetch: c.prefetch % maxUnacked,
+		Exclusive: c.exclusive, Arguments: arguments, Active: true,
+	}
+	if queue, ok := c.handle.(queueHandle); ok {
+		one.Active = queue.Active()
+		one.Timeout = queue.ProcessingTimeout().Milliseconds()
+	}
+	return one
 }

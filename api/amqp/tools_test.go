@@ -1,10 +1,15 @@
 package amqp_test
 
 import (
+	"bytes"
 	"encoding/json"
+	"io"
+	"mime/multipart"
 	"net/http"
 	"net/netip"
 	"net/url"
+	"os/exec"
+	"strings"
 	"testing"
 	"time"
 
@@ -14,6 +19,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/api/client"
+	"leat/migrations/dbtest"
 )
 
 func (u tenant) hole() *rabbithole.Client {
@@ -152,4 +158,97 @@ func TestKEDAReadsItsMetrics_Long(t *testing.T) {
 		require.LessOrEqual(t, page.Pages, 1)
 	}
 	require.Equal(t, 2, must(clerk.in("shop").QueueDeclarePassive("orders", false, false, false, false, rabbit.Table{})).Messages)
+}
+
+// Terraform's provider makes these calls of rabbit-hole to create, read and update a virtual host.
+func TestTerraformManagesAVHost(t *testing.T) {
+	t.Parallel()
+	admin := administer(t, start(t))
+	hole := admin.hole()
+	admin.changed(hole.PutVhost("shop", rabbithole.VhostSettings{}))
+	require.Empty(t, must(hole.GetVhostLimits("shop")))
+	admin.changed(hole.DeleteVhostLimits("shop", rabbithole.VhostLimits{"max-connections", "max-queues"}))
+
+	require.JSONEq(t, `[]`, admin.expect(200, "GET /api/vhost-limits", ""))
+	require.Contains(t, admin.expect(400, "PUT /api/vhost-limits/shop/max-queues", `{"value":9}`), "cannot limit")
+	admin.script("404 GET vhost-limits/none\n404 DELETE vhost-limits/none/max-queues")
+}
+
+// rabbitmqadmin 2 rejects a whole response if one of these fields is absent.
+func TestRabbitmqadminFindsItsFields_Long(t *testing.T) {
+	t.Parallel()
+	admin, clerk := shop(t)
+	for path, fields := range map[string]string{
+		"overview": `cluster_name node erlang_version erlang_full_version rabbitmq_version product_name product_version statistics_db_event_queue
+			churn_rates.connection_created churn_rates.connection_closed churn_rates.channel_created churn_rates.channel_closed
+			churn_rates.queue_declared churn_rates.queue_created churn_rates.queue_deleted
+			queue_totals.messages queue_totals.messages_details.rate queue_totals.messages_ready_details.rate
+			queue_totals.messages_unacknowledged_details.rate object_totals.consumers message_stats`,
+		"consumers": "consumer_tag active ack_required prefetch_count exclusive arguments consumer_timeout queue.vhost channel_details.peer_port",
+		"users":     "name tags password_hash",
+	} {
+		var response any
+		require.NoError(t, json.Unmarshal([]byte(admin.expect(200, "GET /api/"+path, "")), &response))
+		if list, ok := response.([]any); ok {
+			response = list[0]
+		}
+		for field := range strings.FieldsSeq(fields) {
+			value := response
+			for name := range strings.SplitSeq(field, ".") {
+				parent, _ := value.(map[string]any)
+				value = parent[name]
+			}
+			require.NotNil(t, value, "%s has no %s", path, field)
+		}
+	}
+
+	ch := clerk.in("shop")
+	declare(t, ch, "turns", rabbit.Table{"x-single-active-consumer": true, "x-consumer-timeout": 600_000})
+	for _, tag := range []string{"first", "second"} {
+		must(ch.Consume("turns", tag, false, false, false, false, nil))
+	}
+	const want = `[{"active":true,"consumer_tag":"first","consumer_timeout":600000},{"active":false,"consumer_tag":"second","consumer_timeout":600000},
+		{"active":true,"consumer_tag":"till","consumer_timeout":0}]`
+	assert.JSONEq(t, want, admin.expect(200, "GET /api/consumers?columns=active,consumer_tag,consumer_timeout", ""))
+}
+
+func TestDefinitionsAreUploadedAsAForm(t *testing.T) {
+	t.Parallel()
+	admin := administer(t, start(t))
+	upload := func(field string) int {
+		var body bytes.Buffer
+		form := multipart.NewWriter(&body)
+		require.NoError(t, form.WriteField("redirect", "/"))
+		must(io.WriteString(must(form.CreateFormFile(field, "definitions.json")), `{"queues": [{"name": "uploaded", "vhost": "/", "durable": true}]}`))
+		require.NoError(t, form.Close())
+		request := must(http.NewRequestWithContext(t.Context(), http.MethodPost, admin.URL()+"/api/definitions", &body))
+		request.Header.Set("Content-Type", form.FormDataContentType())
+		request.SetBasicAuth("any", admin.token)
+		response, err := http.DefaultClient.Do(request)
+		require.NoError(t, err)
+		defer response.Body.Close()
+		return response.StatusCode
+	}
+	require.Equal(t, http.StatusBadRequest, upload("other"))
+	require.Equal(t, http.StatusNoContent, upload("file"))
+	admin.script("200 GET queues/%2F/uploaded")
+}
+
+// The checks send their password only after a challenge, and only for RabbitMQ's realm.
+func TestNagiosChecks_System(t *testing.T) {
+	t.Parallel()
+	if _, err := exec.LookPath("check_rabbitmq_overview"); err != nil {
+		dbtest.Missing(t, "Nagios's checks, because nagios-plugins-rabbitmq is not installed")
+	}
+	_, clerk := shop(t)
+	address := must(url.Parse(clerk.URL()))
+	for check, want := range map[string]string{
+		"overview": "messages=3", "aliveness --vhost shop": "vhost: shop",
+		"queue --vhost shop --queue orders": "messages_ready=2", "connections": "connections=1",
+	} {
+		args := append(strings.Fields("check_rabbitmq_"+check), "-H", address.Hostname(), "--port", address.Port(), "-u", "clerk", "-p", clerk.token)
+		output, err := exec.CommandContext(t.Context(), args[0], args[1:]...).CombinedOutput()
+		assert.NoError(t, err, "%s: %s", check, output)
+		assert.Contains(t, string(output), want, check)
+	}
 }

@@ -192,6 +192,9 @@ func (c *Consumer) Holds(receipt eventstore.Receipt) bool {
 	return h.group != nil && time.Now().Before(cmp.Or(h.clientDeadline, h.group.end.at))
 }
 
+// Active reports whether it is this consumer's turn. That is false only for a Single consumer that waits behind another.
+func (c *Consumer) Active() bool { return !c.request.Single || c.deliverer.registry.isActive(c) }
+
 // FIFO reports whether the queue keeps the order of each routing key.
 func (c *Consumer) FIFO() bool { return c.channel.FIFO }
 
@@ -264,7 +267,7 @@ func (c *Consumer) freeSlots() (room int, next <-chan time.Time) {
 	if !end.IsZero() {
 		next = time.After(end.Sub(now))
 	}
-	if away || c.liveness != livenessActive || c.paused.Load() || c.request.Single && !c.deliverer.registry.isActive(c) {
+	if away || c.liveness != livenessActive || c.paused.Load() || !c.Active() {
 		return 0, next
 	}
 	return min(c.request.Prefetch-c.outstanding.len(), c.slotsByBytes()), next

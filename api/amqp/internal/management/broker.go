@@ -2,6 +2,7 @@ package management
 
 import (
 	"fmt"
+	"maps"
 	"net"
 	"net/http"
 	"slices"
@@ -51,9 +52,11 @@ type Consumer struct {
 	Prefetch  int    `json:"prefetch_count"`
 	Exclusive bool   `json:"exclusive"`
 	Arguments any    `json:"arguments"`
-	Channel   string `json:"-"` // Leat's name for the queue
-	VHost     string `json:"-"` // virtual host recorded with the queue
-	Number    uint16 `json:"-"` // AMQP channel number
+	Active    bool   `json:"active"`           // false while it waits behind a single active consumer
+	Timeout   int64  `json:"consumer_timeout"` // processing timeout in milliseconds; 0 if there is none
+	Channel   string `json:"-"`                // Leat's name for the queue
+	VHost     string `json:"-"`                // virtual host recorded with the queue
+	Number    uint16 `json:"-"`                // AMQP channel number
 }
 
 // visibleConnections returns the user's own connections, or all connections if the user may read every channel.
@@ -117,14 +120,34 @@ func (c *call) overview() (any, error) {
 	for _, k := range connections {
 		channels += k.Channels
 	}
-	return object{
+	overview := object{
 		"product_name": "Leat", "product_version": c.Version, "rabbitmq_version": c.Compatible, "management_version": c.Compatible,
 		"exchange_types": exchangeTypes(), "listeners": c.listeners(), "disable_stats": false,
-		"cluster_name": clusterName, "node": c.Node, "rates_mode": "basic", "message_stats": sum.messageStats(), "queue_totals": sum.addDepthFields(object{}),
+		"cluster_name": clusterName, "node": c.Node, "rates_mode": "basic", "message_stats": sum.messageStats(),
+		"queue_totals": sum.addDepthFields(unmeasuredDepthRates()),
 		"object_totals": object{
 			"queues": len(queues), "exchanges": len(allExchanges(d)), "consumers": sum.consumers, "connections": len(connections), "channels": channels,
 		},
-	}, err
+	}
+	maps.Copy(overview, unmeasuredOverview())
+	return overview, err
+}
+
+// unmeasuredOverview returns the fields for which Leat has no value, but without which rabbitmqadmin 2 rejects an overview.
+func unmeasuredOverview() object {
+	return object{
+		"erlang_version": "", "erlang_full_version": "", "statistics_db_event_queue": 0,
+		"churn_rates": object{
+			"connection_created": 0, "connection_closed": 0, "channel_created": 0, "channel_closed": 0,
+			"queue_declared": 0, "queue_created": 0, "queue_deleted": 0,
+		},
+	}
+}
+
+// unmeasuredDepthRates returns such fields of the overview's queue_totals.
+func unmeasuredDepthRates() object {
+	none := object{"rate": 0}
+	return object{"messages_details": none, "messages_ready_details": none, "messages_unacknowledged_details": none}
 }
 
 const clusterName = "leat"

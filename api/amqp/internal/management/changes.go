@@ -1,10 +1,13 @@
 package management
 
 import (
+	"bytes"
 	"cmp"
 	"encoding/json"
 	"errors"
 	"io"
+	"mime"
+	"mime/multipart"
 	"net/http"
 	"strings"
 	"sync"
@@ -42,6 +45,34 @@ func (c *call) readBody() ([]byte, error) {
 		return nil, eventstore.NewError(eventstore.PayloadTooLarge, "The body has more than %d MiB.", maxBodyBytes>>20)
 	}
 	return body, c.memoryAccount.Take(strict.YAMLCost(body))
+}
+
+// readUpload returns the request body, or its field "file" if it is a form, as from curl -F.
+func (c *call) readUpload() ([]byte, error) {
+	body, err := c.readBody()
+	if err != nil {
+		return nil, err
+	}
+	_, parameters, _ := mime.ParseMediaType(c.r.Header.Get("Content-Type")) // the body is JSON unless the header says otherwise
+	boundary := parameters["boundary"]
+	if boundary == "" || json.Valid(body) {
+		return body, nil
+	}
+	form := multipart.NewReader(bytes.NewReader(body), boundary)
+	for {
+		part, err := form.NextPart()
+		if err != nil {
+			return nil, invalidRequestError("The form needs the field file, as in curl -F file=@definitions.json.")
+		}
+		if part.FormName() != "file" {
+			continue
+		}
+		file, err := io.ReadAll(part)
+		if err != nil {
+			return nil, invalidRequestError("The form is incomplete: %v.", err)
+		}
+		return file, nil
+	}
 }
 
 // decodeBody reads the body, if there is one. As in RabbitMQ, unknown fields are ignored.
@@ -157,7 +188,7 @@ func deleteOrNotFound[T any](from map[string]T, name string) error {
 
 // importDefinitions imports RabbitMQ definitions, and responds with notes on any differences.
 func (c *call) importDefinitions() (any, error) {
-	body, err := c.readBody()
+	body, err := c.readUpload()
 	if err != nil {
 		return nil, err
 	}

@@ -84,6 +84,9 @@ var routes = []route{
 	{"GET", "vhosts vhosts/{name}", access.SignedIn, (*call).vhosts},
 	{"PUT", "vhosts/{vhost}", access.Administer, (*call).putVHost},
 	{"DELETE", "vhosts/{vhost}", access.Administer, (*call).deleteVHost},
+	{"GET", "vhost-limits vhost-limits/{vhost}", access.SignedIn, (*call).vhostLimits},
+	{"PUT", "vhost-limits/{vhost}/{name}", access.Administer, (*call).putVHostLimit},
+	{"DELETE", "vhost-limits/{vhost}/{name}", access.Administer, (*call).deleteVHostLimit},
 	{"GET", "policies policies/{vhost} policies/{vhost}/{name}", access.SignedIn, (*call).policies},
 	{"PUT", "policies/{vhost}/{name}", access.Administer, (*call).putPolicy},
 	{"DELETE", "policies/{vhost}/{name}", access.Administer, (*call).deletePolicy},
@@ -192,8 +195,8 @@ func (c *call) errorResponse(err error) object {
 	switch c.responseStatus {
 	case http.StatusNotFound:
 		name = "Object Not Found"
-	case http.StatusUnauthorized: // some tools send their password only after a challenge
-		c.w.Header().Set("WWW-Authenticate", `Basic realm="Leat"`)
+	case http.StatusUnauthorized: // some tools send their password only after a challenge, and only for this realm
+		c.w.Header().Set("WWW-Authenticate", `Basic realm="RabbitMQ Management"`)
 	}
 	return mergeStructFields(problem, object{"error": name, "reason": problem.Detail})
 }

@@ -20,7 +20,7 @@ func (c *call) users() (any, error) {
 	}
 	var items []object
 	for _, u := range users {
-		items = append(items, mergeStructFields(rabbitmq.UserDefinition{Name: u.Name, Tags: userTagsOfRole(u.Role)}, object{}))
+		items = append(items, mergeStructFields(rabbitmq.UserDefinition{Name: u.Name, Tags: userTagsOfRole(u.Role)}, object{"password_hash": ""})) // rabbitmqadmin 2 requires the field
 	}
 	return c.listResponse(items, "name")
 }
