@@ -70,7 +70,10 @@ func parseIDList(text string) (ids []eventstore.MessageID, err error) {
 	if start := strings.TrimSpace(text); strings.HasPrefix(start, "[") || strings.HasPrefix(start, "{") {
 		return parseJSONIDs(text)
 	}
-	lines := strings.Split(strings.NewReplacer("\r\n", "\n", "\r", "\n").Replace(strings.TrimRightFunc(text, unicode.IsSpace)), "\n")
+	lines := strings.Split(strings.NewReplacer("\r\n", "\n", "\r", "\n").Replace(text), "\n")
+	for len(lines) > 1 && strings.TrimSpace(lines[len(lines)-1]) == "" { // keep the tabs that end the last row: they are empty cells
+		lines = lines[:len(lines)-1]
+	}
 	if err := keepIDColumn(lines); err != nil {
 		return nil, err
 	}

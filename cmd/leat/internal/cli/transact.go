@@ -1,12 +1,30 @@
 package cli
 
 import (
+	"errors"
+	"time"
+
 	"github.com/go-json-experiment/json"
+	"github.com/go-json-experiment/json/jsontext"
 	"github.com/spf13/cobra"
 
 	"leat/api"
+	"leat/eventstore/literal"
 	"leat/eventstore/wire"
 )
+
+// routeTimes reads times in all the spellings that the HTTP API accepts. As there, a time without an offset is in UTC.
+var routeTimes = json.WithUnmarshalers(json.UnmarshalFromFunc(func(from *jsontext.Decoder, into *time.Time) error {
+	if from.PeekKind() != jsontext.KindString {
+		return errors.ErrUnsupported
+	}
+	token, err := from.ReadToken()
+	if err != nil {
+		return err
+	}
+	*into, err = literal.Time(token.String(), time.UTC)
+	return err
+}))
 
 func transactCommand(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
@@ -22,7 +40,7 @@ func transactCommand(c *cli) *cobra.Command {
 			return err
 		}
 		var transaction api.Transaction
-		if err := json.Unmarshal(data, &transaction, wire.Any, json.RejectUnknownMembers(true)); err != nil {
+		if err := json.Unmarshal(data, &transaction, wire.Any, json.RejectUnknownMembers(true), routeTimes); err != nil {
 			return usageErrorf(cmd, "the input is not a transaction: %v", explainJSONError(data, err))
 		}
 		c.inheritCause()
