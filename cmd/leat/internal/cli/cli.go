@@ -22,6 +22,7 @@ type cli struct {
 	tokenFile    string        // file with the token
 	contextName  string        // name of a saved context
 	savedContext *savedContext // the loaded context; nil until the first connect
+	commandLine  []string      // the program's arguments
 	flags        *pflag.FlagSet
 	output       outputFormat
 	field        *fieldSelection // nil without --field
@@ -46,6 +47,8 @@ func (c *cli) addFlags(cmd *cobra.Command) {
 
 // prepare completes and checks the flags that all commands share.
 func (c *cli) prepare(cmd *cobra.Command) (err error) {
+	warnOfRepeatedFlags(cmd, c.commandLine)
+	warnOfEmptyPeriod(cmd)
 	if flag := cmd.Flags().Lookup("field"); flag != nil && flag.Changed {
 		if c.field, err = selectField(cmd, flag.Value.String()); err != nil {
 			return err

@@ -30,7 +30,7 @@ func Main(buildVersion string) int {
 // Run executes a leat command line with the given streams, and returns the exit code. It leaves signal handling and
 // exiting to the caller.
 func Run(ctx context.Context, args []string, in io.Reader, out, errs io.Writer) int {
-	c := &cli{logOutput: errs}
+	c := &cli{logOutput: errs, commandLine: args}
 	cmd := rootCommand(c)
 	allowLenientFlagValues(cmd, args)
 	out, errs = &terminalEscaper{to: out}, &terminalEscaper{to: errs}
