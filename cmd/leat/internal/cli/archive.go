@@ -64,7 +64,7 @@ func archiveCommand(c *cli) *cobra.Command {
 		})
 		done()
 		if err != nil {
-			return err
+			return withInterruptionNote(err, "the archive is incomplete, with "+pluralize(added, "new file"), "run the command again to add the rest")
 		}
 		fresh := manifest.Files[len(manifest.Files)-added:]
 		return c.show(manifest, func(t *table) {

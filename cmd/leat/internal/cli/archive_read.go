@@ -91,7 +91,7 @@ func (c *call) indexArchive(location string) error {
 	manifest, added, err := archive.AddIndexes(c.ctx(), location, func(done, end eventstore.Position) { show(int64(done), int64(end)) })
 	hide()
 	if err != nil {
-		return err
+		return withInterruptionNote(err, pluralize(added, "file")+" indexed", "run the command again for the others")
 	}
 	return c.show(manifest, func(t *table) { t.row(fmt.Sprintf("indexed %d of %d files", added, len(manifest.Files))) })
 }
@@ -101,7 +101,7 @@ func (c *call) repairArchive(location string) error {
 	manifest, repaired, err := archive.Repair(c.ctx(), c.brokerLog(), location)
 	done()
 	if err != nil && !isArchiveDamaged(err) {
-		return err
+		return withInterruptionNote(err, pluralize(repaired, "file")+" repaired", "run the command again to check the others")
 	}
 	return cmp.Or(c.show(manifest, func(t *table) { t.row(fmt.Sprintf("repaired %d of %d files", repaired, len(manifest.Files))) }), err)
 }

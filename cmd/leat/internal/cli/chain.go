@@ -64,7 +64,8 @@ func verifyChain(ctx context.Context, k databaseMaintainer, p printer, expect st
 	})
 	done()
 	if err != nil {
-		return err
+		progress := fmt.Sprintf("the log is verified only up to position %d, with %s", at.Load(), pluralize(len(result.Faults), "fault"))
+		return withInterruptionNote(err, progress, "run the command again for a verdict")
 	}
 	met := result.met
 	result.Took = api.SecondsOf(time.Since(began))

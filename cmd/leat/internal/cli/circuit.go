@@ -187,10 +187,10 @@ func closeAllCircuits(c *call, each api.CloseCircuitRequest) error {
 	for {
 		page, err := c.broker.CloseCircuits(c.ctx(), c.args[0], req)
 		if err != nil {
-			if total.Closed > 0 {
+			if total.Closed > 0 && c.ctx().Err() == nil {
 				c.printNote("before the error, at least %s", summary())
 			}
-			return err
+			return withInterruptionNote(err, summary(), batchInFlight, "run the command again for the others")
 		}
 		total.Closed += page.Closed
 		total.Busy += page.Busy

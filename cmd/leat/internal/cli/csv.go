@@ -70,7 +70,9 @@ func showPages[Page any, Start comparable](c *call, start Start, read func(Start
 	var end Start
 	for {
 		page, next, err := read(start)
-		if err != nil {
+		if err != nil && allPages {
+			return withInterruptionNote(err, "the export is incomplete", "run the command again for a whole file")
+		} else if err != nil {
 			return err
 		}
 		if !allPages || next == end {

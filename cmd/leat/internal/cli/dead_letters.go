@@ -391,8 +391,9 @@ func deadLettersPurgeCommand(c *cli) *cobra.Command {
 	return cmd
 }
 
-// withProcessedCount wraps err with the number of messages that were processed before the failure, if any.
+// withProcessedCount wraps err with the number of messages that were processed before the failure or interruption.
 func withProcessedCount(err error, n int64, verb string) error {
+	err = withInterruptionNote(err, pluralize(n, "message")+" "+verb, batchInFlight, "run the command again for the others")
 	if n == 0 {
 		return err
 	}

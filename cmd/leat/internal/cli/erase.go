@@ -107,7 +107,9 @@ func (c *call) erase(request api.EraseRequest, dir string, yes bool) error {
 		}
 	}
 	result, err := run(request)
-	if err != nil {
+	if err != nil && !request.DryRun {
+		return withInterruptionNote(err, "the erasure is incomplete", "run the command again to finish it")
+	} else if err != nil {
 		return err
 	}
 	return c.showErasure(result, request, "No message matches, or those that did were erased before. leat find --payload searches by the exact value of a field.")
@@ -133,7 +135,7 @@ func (c *call) replayErasures(request api.EraseRequest, dir string, yes bool) er
 	}
 	erasure, err := c.brokerLog().EraseRevived(c.ctx(), found, request.Reason)
 	if err != nil {
-		return err
+		return withInterruptionNote(err, "the erasure is incomplete", "run the command again to finish it")
 	}
 	return errors.Join(c.showErasure(erasure, request, nothing), damage)
 }
@@ -214,6 +216,9 @@ func (c *call) eraseInLog(request api.EraseRequest) (api.Erasure, error) {
 			printed = time.Now()
 		}
 	})
+	if !request.DryRun {
+		err = withInterruptionNote(err, pluralize(last.Messages, "message")+" erased", batchInFlight, "run the command again for the others")
+	}
 	if err != nil && last.Messages > 0 && !request.DryRun {
 		err = fmt.Errorf("%d messages erased, repeat the command for the others: %w", last.Messages, err)
 	}

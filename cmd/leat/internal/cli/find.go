@@ -111,8 +111,10 @@ func (c *call) findPages(request api.FindRequest, visit func(api.Found) error) (
 func (c *call) find(request api.FindRequest) error {
 	show, hide := showProgressBar("searching")
 	var kept []api.StoredMessage // JSON is one object
+	var last api.Found
 	found, count, err := c.findPages(request, func(f api.Found) (err error) {
 		hide()
+		last = f
 		switch {
 		case c.csv != nil:
 			err = c.show(f.Messages, nil)
@@ -129,8 +131,10 @@ func (c *call) find(request api.FindRequest) error {
 		return err
 	})
 	hide()
-	if err != nil {
-		return err
+	if err != nil && last.Searched > 0 && kept == nil {
+		return withInterruptionNote(err, searchedRangeText(last))
+	} else if err != nil {
+		return withInterruptionNote(err, "the search is incomplete", "run the command again, or with a shorter --since")
 	}
 	found.Messages = kept
 	if c.machineReadable {

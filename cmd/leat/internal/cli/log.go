@@ -171,13 +171,14 @@ func readLog(c *call, filter client.EventsFilter, lines bool) (err error) {
 	case err == nil && last == 0 && !c.machineReadable && c.ctx().Err() == nil:
 		c.reportEmpty("events")
 		return nil
-	case err == nil, last == 0, c.ctx().Err() != nil:
+	case err == nil, last == 0, c.ctx().Err() != nil && filter.Follow:
 		return err
-	case filter.Backwards:
-		return fmt.Errorf("read the log (go on with --to %d): %w", last-1, err)
-	default:
-		return fmt.Errorf("read the log (go on with --from %d): %w", last+1, err)
 	}
+	next := fmt.Sprint("go on with --from ", last+1)
+	if filter.Backwards {
+		next = fmt.Sprint("go on with --to ", last-1)
+	}
+	return withInterruptionNote(fmt.Errorf("read the log (%s): %w", next, err), pluralize(printed.lines, "event")+" printed", next)
 }
 
 // lineCounter counts the lines that it writes.

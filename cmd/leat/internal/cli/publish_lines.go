@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"bytes"
 	"cmp"
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -50,23 +51,30 @@ type publishTotals struct {
 
 // publishLines publishes the lines of in, batch by batch.
 func publishLines(c *call, in io.Reader, partial bool, format lineEncoder) error {
-	reader := bufio.NewReaderSize(literal.TextReader(in), 1<<16)
+	input := interruptibleReader(c.ctx(), in)
+	defer input.Close()
+	reader := bufio.NewReaderSize(literal.TextReader(input), 1<<16)
 	began := time.Now()
 	add, done := showCounter("publishing", progressbar.OptionShowCount(), progressbar.OptionShowIts())
 	defer done()
 	var sum publishTotals
 	isOneArray := false // an array on one line is a valid payload, but seldom meant as one
 	for line := 0; ; {
+		next := line + 1
 		b, err := readBatch(reader, &line, format)
-		if err != nil {
-			return fmt.Errorf("read lines: %w", err)
+		// Ctrl-C also ends the program that writes the input, which must not pass for the end of the input.
+		if err := cmp.Or(context.Cause(c.ctx()), err); err != nil {
+			return withInterruptionNote(fmt.Errorf("read lines: %w", err), sum.progressText(), "no batch was in flight", goOnAtLine(next))
 		}
 		if len(b.lineNumbers) == 0 {
 			break
 		}
 		if err := publishBatch(c, b, partial, &sum); err != nil {
-			return fmt.Errorf("publish lines %d to %d, after %d messages were published: %w",
-				b.lineNumbers[0], b.lineNumbers[len(b.lineNumbers)-1], sum.published, err)
+			first := b.lineNumbers[0]
+			last := b.lineNumbers[len(b.lineNumbers)-1]
+			err = fmt.Errorf("publish lines %d to %d, after %d messages were published: %w", first, last, sum.published, err)
+			return withInterruptionNote(err, sum.progressText(), fmt.Sprintf("%s: lines %d to %d", batchInFlight, first, last),
+				fmt.Sprintf("%s; or from line %d, if the channel has that batch", goOnAtLine(first), last+1))
 		}
 		add(len(b.lineNumbers))
 		isOneArray = sum.published+sum.refused == 1 && literal.JSONLineFault(b.firstLine) != ""
@@ -90,6 +98,18 @@ func publishLines(c *call, in io.Reader, partial bool, format lineEncoder) error
 		return errSomeMessagesRefused
 	}
 	return nil
+}
+
+func goOnAtLine(n int) string {
+	return fmt.Sprintf("go on with the input from line %d, as in tail -n +%[1]d FILE", n)
+}
+
+func (t *publishTotals) progressText() string {
+	text := pluralize(t.published, "message") + " published"
+	if t.refused > 0 {
+		text += fmt.Sprintf(", %d refused", t.refused)
+	}
+	return text
 }
 
 // readBatch reads the next lines. An empty batch means the end of the input. Blank lines

@@ -33,7 +33,7 @@ func purgeCommand(c *cli) *cobra.Command {
 		var warning string
 		purged, err := c.broker.OnWarning(func(_, text string) { warning = text }).Purge(c.ctx(), c.args[0])
 		if err != nil {
-			return err
+			return withInterruptionNote(err, "some or all of the messages may be removed", "run the command again for the others")
 		}
 		c.warn(c.args[0], warning)
 		if purged == 0 {

@@ -56,6 +56,7 @@ func republishStartCommand(c *cli) *cobra.Command {
 			"  - Each new message names the archived one as its cause, if the archive is of this broker's log. So it appears\n" +
 			"    in that message's flow and not in its lineage, and an erasure of the old message reaches it only with\n" +
 			"    --with-effects. From the archive of another log, that cause is foreign: it is shown, and never looked up.\n" +
+			"    The message then has its original time in the header " + publishedAtHeader + ".\n" +
 			"  - The user needs the right to publish to the target, and to read the whole log. The command looks there for\n" +
 			"    erasures that have not reached the archive yet, and skips those messages. It looks once, when it starts.\n" +
 			"  - The target's limits and rules for producers apply. A dry run does not follow its links.\n" +
@@ -162,7 +163,11 @@ func (c *call) republish(hasBeginning bool, run func(progress func(api.Republish
 	done()
 	switch {
 	case err != nil && last.ID != 0:
+		err = withInterruptionNote(err, pluralize(last.Messages, "message")+" republished", batchInFlight,
+			fmt.Sprintf("go on with leat republish resume %d, which repeats nothing", last.ID))
 		return fmt.Errorf("%d messages done (go on with leat republish resume %d): %w", last.Messages, last.ID, err)
+	case err != nil && !c.cmd.Flags().Changed("dry-run"):
+		return withInterruptionNote(err, "the first batch may be stored", "if leat republish list shows the republish, go on with leat republish resume")
 	case err != nil:
 		return err
 	}

@@ -2,6 +2,7 @@ package cli
 
 import (
 	"cmp"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"slices"
@@ -39,7 +40,9 @@ type archivedRepublish struct {
 
 	batch         []api.Message
 	batchBytes    int
-	batchPosition eventstore.Position // log position of the batch's first message
+	batchPosition eventstore.Position // where a later run has to begin if the batch is not stored
+	afterBatch    eventstore.Position // where it has to begin if the batch is stored
+	inFlight      bool                // the batch has been sent, and the broker has not answered
 }
 
 func (c *call) republishArchived(location string, request *api.RepublishRequest) error {
@@ -84,6 +87,7 @@ func (c *call) republishArchived(location string, request *api.RepublishRequest)
 		err = &archiveRefusalError{api.NewProblem(refusal.Code, strings.TrimSpace(refusal.Field+" "+refusal.Message))}
 	}
 	if err != nil && r.batchPosition > 0 && !request.DryRun {
+		err = withInterruptionNote(err, r.progressLines()...)
 		return fmt.Errorf("%d messages done (go on with --from %d, which may repeat some): %w", r.result.Messages, r.batchPosition, err)
 	} else if err != nil {
 		return cmp.Or(skipped(), err)
@@ -93,6 +97,38 @@ func (c *call) republishArchived(location string, request *api.RepublishRequest)
 		return fmt.Errorf("%w The messages there were left out", skipped())
 	}
 	return err
+}
+
+// progressLines says how far an interrupted republish has come.
+func (r *archivedRepublish) progressLines() []string {
+	done := pluralize(r.result.Messages, "message") + " republished"
+	next := fmt.Sprintf("go on with --from %d", r.batchPosition)
+	const repeats = "messages that came to the source as one batch of copies may be repeated"
+	if !r.inFlight {
+		return []string{done, "no batch was in flight", next, repeats}
+	}
+	return []string{
+		done, batchInFlight + ": " + pluralize(len(r.batch), "message"),
+		fmt.Sprintf("%s; or with --from %d, if the target has that batch", next, r.afterBatch), repeats,
+	}
+}
+
+// publishedAtHeader has the time at which a message from another log was first published.
+const publishedAtHeader = "leat-first-published-at"
+
+// maxHeadersWithTime leaves room for a foreign cause and publishedAtHeader within the 32 KiB that a broker accepts.
+const maxHeadersWithTime = 32<<10 - 256
+
+// withPublishedAt adds publishedAtHeader to a message's headers, unless an earlier move has added it, or they have no room.
+func withPublishedAt(headers json.RawMessage, at time.Time) json.RawMessage {
+	members := map[string]json.RawMessage{}
+	_ = json.Unmarshal(headers, &members) // stored headers are an object, or absent
+	if members[publishedAtHeader] != nil || len(headers) > maxHeadersWithTime {
+		return headers
+	}
+	members[publishedAtHeader], _ = json.Marshal(at.UTC())
+	headers, _ = api.Marshal(members)
+	return headers
 }
 
 func archivedMessageFilter(r *api.RepublishRequest) (f queries.PastFilter, err error) {
@@ -156,8 +192,15 @@ func (r *archivedRepublish) add(m *queries.PastMessage) error {
 	} else if r.foreignLogID != "" {
 		message.Headers = withForeignCause(m.Headers, r.foreignLogID, m.ID)
 	}
+	if !r.logComparison.Same {
+		message.Headers = withPublishedAt(message.Headers, m.PublishedAt)
+	}
 	if len(r.batch) == 0 {
 		r.batchPosition = m.Position
+	}
+	r.afterBatch = m.Position
+	if m.ID == m.OriginID { // only copies share their event with further messages
+		r.afterBatch++
 	}
 	r.batch = append(r.batch, message)
 	r.batchBytes = r.batchBytes + len(m.Payload) + len(m.Headers)
@@ -180,9 +223,11 @@ func (r *archivedRepublish) flush() (err error) {
 				return r.ctx().Err()
 			}
 		}
+		r.inFlight = true
 		if response, err = r.broker.PublishBatch(r.ctx(), r.request.Target, client.Batch{Messages: r.batch}); err != nil {
 			return err
 		}
+		r.inFlight = false
 	}
 	if len(response.Messages) != len(r.batch) {
 		return errors.New("the broker has not answered for each message")
@@ -205,6 +250,7 @@ func (r *archivedRepublish) flush() (err error) {
 		}
 	}
 	r.addProgress(len(r.batch))
+	r.batchPosition = r.afterBatch
 	r.batch = r.batch[:0]
 	r.batchBytes = 0
 	return nil

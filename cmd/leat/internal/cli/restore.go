@@ -80,7 +80,9 @@ func restoreCommand(c *cli) *cobra.Command {
 			result, err = server.Restore(cmd.Context(), config, from)
 		}
 		done()
-		if err != nil {
+		if err != nil && dump == "" {
+			return withInterruptionNote(err, "the restore is incomplete, and keeps what it has loaded", "run the command again to resume it")
+		} else if err != nil {
 			return err
 		}
 		return c.printer(cmd).show(result, func(t *table) {

@@ -46,6 +46,7 @@ func Run(ctx context.Context, args []string, in io.Reader, out, errs io.Writer) 
 		return exitOK
 	}
 	if ctx.Err() != nil && isOnlyContextError(ctx, err) {
+		printInterruption(errs, err)
 		return exitInterrupted
 	}
 	c.printError(errs, ran, err)

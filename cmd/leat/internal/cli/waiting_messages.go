@@ -104,7 +104,7 @@ func cancelCommand(c *cli) *cobra.Command {
 			var warning string
 			cancelled, err := c.broker.OnWarning(func(_, text string) { warning = text }).Cancel(c.ctx(), c.args[0], *key)
 			if err != nil {
-				return err
+				return withInterruptionNote(err, "some or all of the messages may be cancelled", "run the command again for the others")
 			}
 			c.warn(c.args[0], warning)
 			return c.printResult(api.CancelResult{Cancelled: cancelled, Warning: warning}, "cancelled %s", pluralize(cancelled, "message"))
