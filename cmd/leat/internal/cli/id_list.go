@@ -101,7 +101,14 @@ func keepIDColumn(lines []string) error {
 	if at < 0 || len(lines) == 1 {
 		return nil
 	}
-	table := csv.NewReader(strings.NewReader(strings.Join(lines, "\n")))
+	var text strings.Builder
+	for _, line := range lines {
+		if strings.TrimSpace(line) != "" { // the reader skips only lines that are empty
+			text.WriteString(line)
+		}
+		text.WriteString("\n")
+	}
+	table := csv.NewReader(strings.NewReader(text.String()))
 	table.Comma = rune(lines[0][at])
 	headings, _ := table.Read() // a faulty first line is reported as no id
 	isID := func(heading string) bool { return idHeadingPattern.MatchString(strings.TrimSpace(heading)) }

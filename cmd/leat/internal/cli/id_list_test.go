@@ -14,7 +14,7 @@ func TestIDFiles(t *testing.T) {
 	for _, text := range []string{
 		"12\n345\n", "\uFEFF12\r\n\r\n 345\t\r\n", "12\r345", "12, 345\n", "12;345", "12 345", "12\t345", "\xff\xfe1\x002\x00\n\x003\x004\x005\x00",
 		"\uFEFFdifference,messageId\r\nmissing,12\r\nmissing,345\r\n", "note,id\nlate,12\nrepeated,345\n",
-		"messageId\tnote\treason\r\n12\t\"a\tb\"\t\r\n345\t\t\r\n\r\n", "12\t345\t\n \n",
+		"messageId\tnote\treason\r\n12\t\"a\tb\"\t\r\n  \r\n345\t\t\r\n\r\n", "12\t345\t\n \n",
 		"note;Message ID\n\"a;\nb\";12\n;345\n",
 		"# orders\nmessageId\n\"12\",\n'345';\n", `["12", 345]`, `{"messageId":"12","state":"acked"}` + "\n" + `{"messageId":"345"}`,
 	} {
