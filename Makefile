@@ -44,7 +44,7 @@ endif
 torture: TIME ?= 10m
 SEED ?= 0
 
-# What make torture runs on: a single PostgreSQL, or patroni.
+# What make torture runs on: a single PostgreSQL, patroni, or hosts, which needs root.
 STACK ?=
 
 # How many partitions the logs of make test-hostile begin with.
@@ -278,7 +278,9 @@ test-hostile: wal2json ## run the guarantee tests without superuser, on aged dat
 .PHONY: torture
 torture: postgres ## load brokers, break everything at random, check every response: make torture TIME=1h SEED=7 STACK=patroni
 	$(if $(filter patroni,$(STACK)),@.ci/patroni)
-	$(RACE_TEST) -count=1 -timeout=0 -v -run '^TestTorture$$' $(SYSTEM) -torture.time=$(TIME) -torture.seed=$(SEED) -torture.stack=$(STACK)
+	$(if $(filter hosts,$(STACK)),@.ci/apt iproute2 nftables)
+	$(RACE_TEST) $(if $(filter hosts,$(STACK)),-exec $(CURDIR)/.ci/isolated) -count=1 -timeout=0 -v -run '^TestTorture$$' $(SYSTEM) \
+		-torture.time=$(TIME) -torture.seed=$(SEED) -torture.stack=$(STACK)
 
 .PHONY: soak
 soak: postgres ## run a broker under steady load, and compare the end of the run with its start: make soak TIME=6h RATE=1000

@@ -17,7 +17,7 @@ func (t *torture) dialAMQP(r *rand.Rand) (*rabbit.Connection, *rabbit.Channel, e
 }
 
 func (b *node) dialAMQP() (*rabbit.Connection, *rabbit.Channel, error) {
-	conn, err := rabbit.DialConfig("amqp://guest:guest@"+b.amqp.Addr(), rabbit.Config{
+	conn, err := rabbit.DialConfig(b.amqpURL, rabbit.Config{
 		Heartbeat: 2 * time.Second, Dial: func(network, address string) (net.Conn, error) {
 			conn, err := net.DialTimeout(network, address, callWithin)
 			if err == nil {

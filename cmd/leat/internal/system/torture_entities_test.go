@@ -56,7 +56,9 @@ func (t *torture) startEntities(ctx context.Context, running *sync.WaitGroup) *e
 	r := t.random("erase entities")
 	running.Go(func() {
 		for ; ctx.Err() == nil; t.pause(ctx, 300*time.Millisecond) {
-			e.erase(ctx, r)
+			if !t.erasuresPaused.Load() {
+				e.erase(ctx, r)
+			}
 		}
 	})
 	return e

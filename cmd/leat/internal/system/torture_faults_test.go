@@ -215,6 +215,8 @@ type node struct {
 	way  *dbtest.Proxy // forwards to the broker's current HTTP port
 	amqp *dbtest.Proxy // forwards to the broker's current AMQP port
 
+	amqpURL string // for clients
+
 	held sync.Mutex // locked by a fault that keeps the broker from starting again
 
 	mu      sync.Mutex
@@ -225,6 +227,7 @@ type node struct {
 func newNode(t *testing.T, database string, flags ...string) *node {
 	t.Helper()
 	b := &node{way: dbtest.NewProxy(t, "tcp", "127.0.0.1:1"), amqp: dbtest.NewProxy(t, "tcp", "127.0.0.1:1")}
+	b.amqpURL = "amqp://guest:guest@" + b.amqp.Addr()
 	ctx, cancel := context.WithCancel(t.Context())
 	args := []string{"serve", "--listen", "127.0.0.1:0", "--amqp", "127.0.0.1:0", "--database-url", database, "--seal", "500ms"}
 	args = append(args, flags...)

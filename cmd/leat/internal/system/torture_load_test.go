@@ -179,14 +179,17 @@ func (t *torture) refused(err error) (certain bool) {
 func (t *torture) erase(ctx context.Context) {
 	r := t.random("erase")
 	for ctx.Err() == nil {
-		if ids := t.responses.erasable(); ids != nil {
-			t.eraseAll(ids, r)
+		if !t.erasuresPaused.Load() {
+			t.eraseAll(t.responses.erasable(), r)
 		}
 		t.pause(ctx, time.Duration(r.Int64N(int64(500*time.Millisecond))))
 	}
 }
 
 func (t *torture) eraseAll(ids []eventstore.MessageID, r *rand.Rand) {
+	if len(ids) == 0 {
+		return
+	}
 	for began := time.Now(); t.Context().Err() == nil; t.pause(t.Context(), 20*time.Millisecond) {
 		_, err := within(t.Context(), eraseWithin, func(ctx context.Context) (api.Erasure, error) {
 			return t.any(r).Erase(ctx, api.EraseRequest{MessageIDs: ids}, nil)

@@ -64,7 +64,7 @@ func (l *tailing) one(lifetime time.Duration) (again bool) {
 	defer out.Close()
 	l.lives = append(l.lives, life{from, len(l.printed())})
 	tail := exec.CommandContext(l.Context(), clitest.Program(l.T), "tail", "events", "--point", "p", "--from", "earliest", "-o", "json", "--url", l.clients[0].URL())
-	tail.Env = clitest.Environ()
+	tail.Env = clitest.Environ("LEAT_TOKEN=" + l.token)
 	tail.Stdout = out
 	if err := tail.Start(); err != nil {
 		l.Error(err)

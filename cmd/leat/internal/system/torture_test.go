@@ -12,6 +12,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -28,7 +29,7 @@ import (
 var (
 	tortureSeed  = flag.Uint64("torture.seed", 0, "of the random choices of TestTorture; 0 draws one, and CI uses 1")
 	tortureTime  = flag.Duration("torture.time", 0, "how long TestTorture begins new rounds; 0 is one short round")
-	tortureStack = flag.String("torture.stack", "", "patroni runs TestTorture on Patroni, etcd and HAProxy instead of a single PostgreSQL")
+	tortureStack = flag.String("torture.stack", "", "patroni runs TestTorture on Patroni, etcd and HAProxy, and hosts in network namespaces")
 
 	// tortureTotals adds up the rounds of TestTorture.
 	tortureTotals summary
@@ -42,8 +43,8 @@ var (
 // torture_load_test.go publishes and consumes, torture_streams_test.go reads the stream, torture_topology_test.go
 // declares, binds and deletes, torture_log_test.go follows the log, torture_faults_test.go injects the faults, and
 // torture_check_test.go checks all responses against the log. Every fourth round adds a second database
-// (torture_databases_test.go). torture_repairs_test.go has an operator who repairs a consumer group, and
-// torture_patroni_test.go the rounds on Patroni.
+// (torture_databases_test.go). torture_repairs_test.go has an operator who repairs a consumer group,
+// torture_patroni_test.go the rounds on Patroni, and torture_hosts_test.go those on several hosts.
 type torture struct {
 	*testing.T
 	seed     uint64
@@ -53,11 +54,14 @@ type torture struct {
 	database *dbtest.Proxy    // proxy between the brokers and PostgreSQL
 	brokers  []*node
 	clients  []*client.Client // one for each broker
+	token    string           // of the clients; empty if the brokers have no users
 
 	summary
 	pace      int // stretches the pauses of the clients, for a lighter load
 	responses responses
 	calm      chan struct{} // closed when the faults are over: consumers ack everything from then on
+
+	erasuresPaused atomic.Bool // the load begins no new erasure
 
 	mu     sync.Mutex
 	faults []string // injected so far, in order
@@ -86,7 +90,12 @@ func TestTorture(t *testing.T) {
 	case seed == 0:
 		seed = 1
 	}
-	require.Contains(t, []string{"", "patroni"}, *tortureStack, "STACK is patroni, or empty for a single PostgreSQL")
+	require.Contains(t, []string{"", "patroni", "hosts"}, *tortureStack, "STACK is patroni, hosts, or empty for a single PostgreSQL")
+	hangsAfter := roundWithin
+	if *tortureStack == "hosts" {
+		hangsAfter = hostsRoundWithin
+		defer recoveryTimes.print(t.Output())
+	}
 	title, began := fmt.Sprintf("make torture STACK=%s TIME=%v SEED=%d", *tortureStack, *tortureTime, seed), time.Now()
 	defer func() {
 		tortureTotals.print(t.Output(), fmt.Sprintf("%s ran for %v:", title, time.Since(began).Round(time.Second)))
@@ -95,12 +104,16 @@ func TestTorture(t *testing.T) {
 		name := fmt.Sprintf("SEED=%d", seed)
 		fmt.Fprintf(t.Output(), "make torture STACK=%s %s\n", *tortureStack, name)
 		if !t.Run(name, func(t *testing.T) {
-			defer time.AfterFunc(roundWithin, func() {
+			defer time.AfterFunc(hangsAfter, func() {
 				debug.SetTraceback("all")
 				panic("the round " + name + " hangs")
 			}).Stop()
-			if *tortureStack != "" {
+			switch *tortureStack {
+			case "patroni":
 				torturePatroni(t, seed)
+				return
+			case "hosts":
+				tortureHosts(t, seed)
 				return
 			}
 			passed := t.Run("faults", func(t *testing.T) {
