@@ -43,37 +43,36 @@ func TestMaintenanceGoesOnAfterTheClockWasAhead(t *testing.T) {
 	s.add("Ada")
 	s.exec(`update leat.archiver set every = '1 hour'`)
 
-	t.Run("archive and seals", func(t *testing.T) {
-		s.appendFromTheFuture()
-		require.True(t, s.state().Due)
-		seal, err := s.store.Seal(t.Context(), time.Hour)
-		require.NoError(t, err)
-		require.NotNil(t, seal)
-	})
-	t.Run("erasures in the archive", func(t *testing.T) {
-		s.eraseKey("Ada")
-		s.exec(`update leat.archive_erasures set due_at = now() + '1 year'`)
-		require.NoError(t, s.archive())
-		require.Zero(t, s.state().Erasures)
-		require.NotContains(t, s.archived(), "Ada")
-	})
-	t.Run("scrub", func(t *testing.T) {
-		s.exec(`update leat.archiver set scrubbed_at = now() + '1 year'`)
-		_, err := s.archiver.follower.Check(t.Context())
-		require.NoError(t, err)
-		require.Equal(t, "true", s.text(`select (scrubbed_at < now() + '1 hour')::text from leat.archiver`))
-	})
-	t.Run("retention of streams", func(t *testing.T) {
-		s.exec(`select leat_core.declare_channel('s', 'stream', 'stream', '{"retention_age": "1 hour"}', 'test'), leat.publish('s', '0')`)
-		s.misdate("message.published", "1 year")
-		s.exec(`select leat_core.trim_streams(100)`)
-		for _, age := range []string{"-3 hours", "-2 hours", "0"} {
-			s.exec(`select leat.publish('s', '1')`)
-			s.misdate("message.published", age)
-		}
-		s.exec(`select leat_core.trim_streams(100)`)
-		require.Equal(t, "3", s.text(`select first_offset::text from leat.streams`))
-	})
+	// The archive and seals.
+	s.appendFromTheFuture()
+	require.True(t, s.state().Due)
+	seal, err := s.store.Seal(t.Context(), time.Hour)
+	require.NoError(t, err)
+	require.NotNil(t, seal)
+
+	// Erasures in the archive.
+	s.eraseKey("Ada")
+	s.exec(`update leat.archive_erasures set due_at = now() + '1 year'`)
+	require.NoError(t, s.archive())
+	require.Zero(t, s.state().Erasures)
+	require.NotContains(t, s.archived(), "Ada")
+
+	// The scrub of the archive.
+	s.exec(`update leat.archiver set scrubbed_at = now() + '1 year'`)
+	_, err = s.archiver.follower.Check(t.Context())
+	require.NoError(t, err)
+	require.Equal(t, "true", s.text(`select (scrubbed_at < now() + '1 hour')::text from leat.archiver`))
+
+	// The retention of streams.
+	s.exec(`select leat_core.declare_channel('s', 'stream', 'stream', '{"retention_age": "1 hour"}', 'test'), leat.publish('s', '0')`)
+	s.misdate("message.published", "1 year")
+	s.exec(`select leat_core.trim_streams(100)`)
+	for _, age := range []string{"-3 hours", "-2 hours", "0"} {
+		s.exec(`select leat.publish('s', '1')`)
+		s.misdate("message.published", age)
+	}
+	s.exec(`select leat_core.trim_streams(100)`)
+	require.Equal(t, "3", s.text(`select first_offset::text from leat.streams`))
 }
 
 func TestRetentionGoesOnAfterTheClockWasAhead(t *testing.T) {
