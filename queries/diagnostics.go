@@ -313,9 +313,10 @@ func (s *Status) Held(vacuum, log time.Duration) (faults []Fault) {
 // endTransactionCommand returns the SQL that ends a transaction.
 func endTransactionCommand(h *eventstore.Holder) string {
 	if h.PID == 0 {
-		return fmt.Sprintf("rollback prepared '%s' -- in the database %s", strings.ReplaceAll(h.Application, "'", "''"), h.Database)
+		return fmt.Sprintf("rollback prepared '%s' -- in the database %s, and only if its coordinator will not commit it",
+			strings.ReplaceAll(h.Application, "'", "''"), h.Database)
 	}
-	return fmt.Sprintf("select pg_terminate_backend(%d)", h.PID)
+	return fmt.Sprintf("select pg_terminate_backend(%d) -- rolls its work back, so let a backup or a migration finish instead", h.PID)
 }
 
 // The size on disk is apportioned to channels by a sample of about 16 MB.
