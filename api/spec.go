@@ -6,27 +6,28 @@ import "leat/eventstore/spec"
 //
 //nolint:revive // documented at their definitions
 type (
-	VHostSpec       = spec.VHostSpec
-	VHostPermission = spec.VHostPermission
-	VHostPolicy     = spec.VHostPolicy
-	AMQPSpec        = spec.AMQPSpec
-	ChannelSpec     = spec.ChannelSpec
-	LinkSpec        = spec.LinkSpec
-	Match           = spec.Match
-	MirrorSpec      = spec.MirrorSpec
-	RelaySpec       = spec.RelaySpec
-	ScheduleSpec    = spec.ScheduleSpec
-	UserSettings    = spec.UserSettings
-	Permission      = spec.Permission
-	Configuration   = spec.Configuration
-	Plan            = spec.Plan
-	Change          = spec.Change
-	SettingChange   = spec.SettingChange
-	Applied         = spec.Applied
-	Revision        = spec.Revision
-	Omission        = spec.Omission
-	RevisionPage    = spec.RevisionPage
-	ProblemItem     = spec.ProblemItem
+	VHostSpec        = spec.VHostSpec
+	VHostPermission  = spec.VHostPermission
+	VHostPolicy      = spec.VHostPolicy
+	VHostExpectation = spec.VHostExpectation
+	AMQPSpec         = spec.AMQPSpec
+	ChannelSpec      = spec.ChannelSpec
+	LinkSpec         = spec.LinkSpec
+	Match            = spec.Match
+	MirrorSpec       = spec.MirrorSpec
+	RelaySpec        = spec.RelaySpec
+	ScheduleSpec     = spec.ScheduleSpec
+	UserSettings     = spec.UserSettings
+	Permission       = spec.Permission
+	Configuration    = spec.Configuration
+	Plan             = spec.Plan
+	Change           = spec.Change
+	SettingChange    = spec.SettingChange
+	Applied          = spec.Applied
+	Revision         = spec.Revision
+	Omission         = spec.Omission
+	RevisionPage     = spec.RevisionPage
+	ProblemItem      = spec.ProblemItem
 
 	Duration       = spec.Duration
 	Policy         = spec.Policy

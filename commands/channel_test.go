@@ -165,7 +165,7 @@ func TestAlterEveryField(t *testing.T) {
 			Lease: time.Minute, MaxDeliveries: 8, Retry: commands.Retry{Strategy: "fixed", BaseDelay: time.Minute, MaxDelay: time.Hour, Jitter: 0.6},
 			NonRetryable: []string{}, DedupWindow: time.Minute, PriorityAgeing: time.Hour, DeadLetterRetention: time.Minute,
 			Limit: commands.Limit{Overflow: commands.DropOldest}, Producers: []string{}, KeyConcurrency: 3,
-			DeadLetterKeep: true, MaxPriority: 3,
+			DeadLetterKeep: true, MaxPriority: 3, ExpectedAlerts: []string{"LeatNoConsumers"}, ExpectedWait: time.Hour,
 		},
 	}
 	covered := map[string]bool{}

@@ -5,7 +5,8 @@ create function leat_core.declare_vhost(vhost leat.vhosts, actor text) returns v
 language sql set search_path = '' as $$
     select leat_core.find_user(u.name) from jsonb_object_keys(vhost.permissions) u (name);
     select leat_core.record_catalog('vhost.declared', null, actor, jsonb_build_object('vhost', vhost.name,
-        'default_queue_type', vhost.default_queue_type, 'permissions', vhost.permissions, 'policies', vhost.policies));
+        'default_queue_type', vhost.default_queue_type, 'permissions', vhost.permissions, 'policies', vhost.policies)
+        || jsonb_strip_nulls(jsonb_build_object('expectations', vhost.expectations)));
 $$;
 
 -- Removes the permissions of a user, so that a later user of this name does not inherit them.

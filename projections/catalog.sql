@@ -29,7 +29,7 @@ language sql immutable as $$
             '{user_name}', '{user.created,user.altered,user.deleted}'),
         ('tokens', '{id}', '{user_name,label,created_at,expires_at,revoked_at}',
             '{user_name}', '{token.created,token.revoked,user.created,user.deleted}'),
-        ('vhosts', '{name}', '{default_queue_type,permissions,policies,revision}',
+        ('vhosts', '{name}', '{default_queue_type,permissions,policies,expectations,revision}',
             '{name}', '{vhost.declared,vhost.deleted}'),
         ('configuration', '{singleton}', '{position,applied_at,actor,data}',
             '{}', '{config.applied}')
@@ -100,7 +100,7 @@ language sql stable as $$
     select 'tokens', 'patch', jsonb_build_object('id', data -> 'token', 'revoked_at', at)
     where kind = 'token.revoked'
     union all
-    select 'vhosts', 'put', data || jsonb_build_object('name', data -> 'vhost', 'revision', "position")
+    select 'vhosts', 'put', '{"expectations": null}' || data || jsonb_build_object('name', data -> 'vhost', 'revision', "position")
     where kind = 'vhost.declared'
     union all
     select 'configuration', 'put', jsonb_build_object('singleton', true, 'position', "position", 'applied_at', at, 'actor', actor,

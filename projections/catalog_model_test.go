@@ -102,7 +102,8 @@ func (w *world) steps() (adding, removing []func() error) {
 			return failure(w.CreateUser(ctx, "ann", commands.UserSpec{Name: w.name(), Role: "admin", Permissions: permissions(), Token: new(commands.NewSecret())}))
 		},
 		func() error {
-			return w.sql(`select leat_core.declare_vhost(($1::text, 'quorum', jsonb_object_agg(u.name, '{"read": "^q"}'::jsonb), '{}', 0), 'ann')
+			return w.sql(`select leat_core.declare_vhost(($1::text, 'quorum', jsonb_object_agg(u.name, '{"read": "^q"}'::jsonb), '{}', 0,
+				'{"e": {"pattern": "^q", "expectedWait": "1h0m0s"}}'), 'ann')
 				from leat.users u having count(*) > 0`, w.name())
 		},
 		func() error {

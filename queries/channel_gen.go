@@ -53,6 +53,8 @@ type Channel struct {
 	DeliveryRate        float64       // rate limit: messages per second that a queue delivers; 0: no limit
 	KeyConcurrency      int           // messages of one routing key that a standard queue has in flight at once; 0: no limit
 	ProcessingTimeout   time.Duration // time after which an attempt fails, however often its lease was extended; 0s: never
+	ExpectedAlerts      []string      // alerts that are normal for this channel, such as LeatNoConsumers; they stay visible, but do not fire
+	ExpectedWait        time.Duration // how long messages may wait, with or without a consumer, before an alert fires; 0s: the usual thresholds
 
 	DeclaredAt time.Time
 	Epoch      eventstore.Position
@@ -94,7 +96,9 @@ const policyColumns = `c.lease,
        c.publish_rate,
        c.delivery_rate,
        c.key_concurrency,
-       c.processing_timeout`
+       c.processing_timeout,
+       nullif(c.expected_alerts, '{}'),
+       c.expected_wait`
 
 // channelScanTargets returns the scan targets for channelColumnsSQL.
 func (p *Channel) channelScanTargets() []any {
@@ -135,6 +139,8 @@ func (p *Channel) channelScanTargets() []any {
 		&p.DeliveryRate,
 		&p.KeyConcurrency,
 		&p.ProcessingTimeout,
+		&p.ExpectedAlerts,
+		&p.ExpectedWait,
 		&p.DeclaredAt, &p.Epoch, &p.AMQP,
 	}
 }
@@ -156,6 +162,8 @@ func (p *Channel) Policy() *spec.Policy {
 	}
 	s.Producers = append([]string{}, p.Producers...)
 	s.PublishRate = p.PublishRate
+	s.ExpectedAlerts = append([]string(nil), p.ExpectedAlerts...)
+	s.ExpectedWait = spec.Duration(p.ExpectedWait)
 	if kind != "queue" {
 		return s
 	}

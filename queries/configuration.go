@@ -23,7 +23,7 @@ func (*Queries) CatalogTx(ctx context.Context, tx pgx.Tx) (spec.Catalog, error) 
 func (d Declared) Catalog() spec.Catalog {
 	c := spec.Catalog{Defaults: map[string]spec.PolicyPatch{}, Exclusive: map[string]bool{}}
 	for _, n := range d.New {
-		c.Defaults[n.Kind+n.Mode] = n.Policy().Patch()
+		c.Defaults[n.Kind+n.Mode] = n.completePatch()
 	}
 	c.Channels = make(map[string]spec.ChannelSpec, len(d.Channels))
 	for _, ch := range d.Channels {
@@ -57,6 +57,15 @@ func (d Declared) Catalog() spec.Catalog {
 		c.AppliedData = a.Data
 	}
 	return c
+}
+
+// completePatch also has the settings that Policy.Patch omits while they are unset, so that a change can lead from or to that value.
+func (p *Channel) completePatch() spec.PolicyPatch {
+	unset := spec.PolicyPatch{ExpectedAlerts: &[]string{}}
+	if p.Kind != "exchange" {
+		unset.ExpectedWait = new(spec.Duration)
+	}
+	return p.Policy().Patch().Or(unset)
 }
 
 // omitDefault returns the zero value in place of the default.

@@ -101,7 +101,7 @@ func (q *Queries) channelStates(ctx context.Context, events []revisions.Change) 
 func channelChanges(e *revisions.Change, before, after *Channel) []spec.SettingChange {
 	before.Kind = after.Kind
 	before.Mode = after.Mode
-	from, to := spec.ChannelSpec{Policy: before.Policy().Patch()}, spec.ChannelSpec{Policy: after.Policy().Patch()}
+	from, to := spec.ChannelSpec{Policy: before.completePatch()}, spec.ChannelSpec{Policy: after.completePatch()}
 	if e.Before.Data == nil {
 		to = spec.ChannelSpec{Kind: after.Kind, Mode: omitDefault(after.Mode, "standard"), Type: after.Type, Policy: to.Policy.Without(from.Policy)}
 		from = spec.ChannelSpec{}

@@ -21,12 +21,13 @@ select v.name,
        v.default_queue_type,
        v.permissions,
        v.policies,
+       v.expectations,
        v.revision
 from leat.vhosts v
 order by v.name`
 
 func scanVHost(row pgx.CollectableRow) (v VHost, err error) {
-	err = row.Scan(&v.Name, &v.DefaultQueueType, &v.Permissions, &v.Policies, &v.Revision)
+	err = row.Scan(&v.Name, &v.DefaultQueueType, &v.Permissions, &v.Policies, &v.Expectations, &v.Revision)
 	return v, err
 }
 

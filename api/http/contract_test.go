@@ -492,6 +492,11 @@ func TestPolicyFieldsMatchTheDatabase(t *testing.T) {
 				require.NotContains(t, values, field.Path)
 				continue
 			}
+			columns = append(columns, field.Column)
+			if strings.HasPrefix(field.Path, "expected") {
+				require.NotContains(t, values, field.Path, "it is omitted while it is unset")
+				continue
+			}
 			want := field.Default
 			if d, err := time.ParseDuration(want); err == nil && want != "0" {
 				want = d.String()
@@ -499,7 +504,6 @@ func TestPolicyFieldsMatchTheDatabase(t *testing.T) {
 				want = "[]"
 			}
 			require.Equal(t, strings.Trim(want, `"`), strings.Trim(values[field.Path], `"`), field.Path)
-			columns = append(columns, field.Column)
 		}
 		require.NoError(t, s.pool.QueryRow(t.Context(), `
 			select array_agg(s.name) from leat_core.channel_settings() s where leat_core.why_inapplicable($1, $2, s.scope) is null`,

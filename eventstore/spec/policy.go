@@ -5,6 +5,9 @@ package spec
 // This struct is the only definition of the policy's fields. Validation, flags, the console's forms and the
 // other policy structs derive from it; PolicyField describes the tags. After a change, run
 // go test ./eventstore/spec -update.
+//
+// A field with the tag omit:"unset" is left out of responses and of Policy.Patch while it has its zero value. A program that
+// sends a policy back then neither resets the field nor fails on a broker that lacks it.
 type PolicyPatch struct {
 	Lease             *Duration  `json:"lease,omitempty" topic:"Delivery" range:"100ms,24h" doc:"lease of a delivery, unless the poll names another one; default 30s"`
 	MaxDeliveries     *int       `json:"maxDeliveries,omitempty" topic:"Failures" minimum:"0" maximum:"1000000" doc:"number of failed attempts after which a message becomes a dead letter; default 5; 0: never"`
@@ -36,6 +39,9 @@ type PolicyPatch struct {
 	KeyConcurrency *int       `json:"keyConcurrency,omitempty" topic:"Delivery" for:"standard" minimum:"0" maximum:"10000" doc:"messages of one routing key that a standard queue has in flight at once; default 0: no limit"`
 
 	ProcessingTimeout *Duration `json:"processingTimeout,omitempty" topic:"Failures" rule:"timeout" doc:"time after which an attempt fails, however often its lease was extended; default 0s: never"`
+
+	ExpectedAlerts *[]string `json:"expectedAlerts,omitempty" topic:"Alerts" for:"queue,stream,exchange" omit:"unset" nullable:"false" keywords:"LeatNoConsumers,LeatMessagesWait,LeatMessagesStayInFlight,LeatAttemptsFail,LeatMessagesExpire,LeatQueueAlmostFull,LeatNoReaders,LeatStreamLag,LeatReaderLostMessages,LeatPointStopped,LeatDeadLetters,LeatCircuitOpen,LeatMessagesKeepFailing,LeatMessagesDropped,LeatUnroutable,LeatScheduleExpired" doc:"alerts that are normal for this channel, such as LeatNoConsumers; they stay visible, but do not fire"`
+	ExpectedWait   *Duration `json:"expectedWait,omitempty" topic:"Alerts" for:"queue,stream" omit:"unset" doc:"how long messages may wait, with or without a consumer, before an alert fires; default 0s: the usual thresholds"`
 }
 
 // LimitPatch sets some limits of a queue.

@@ -20,7 +20,7 @@ type PolicyField struct {
 	Doc      string   // the doc tag, without the default value
 	Default  string   // as tag doc states it, after "; default "
 	Min, Max string   // tags minimum and maximum, or tag range of a duration; "" if there is no bound
-	Enum     []string // allowed values, from the enum tag
+	Enum     []string // allowed values, from the enum or keywords tag
 	Rule     string   // validation of text: tag rule, one of channel, key, classes and producers; "" for a label. A duration has timeout, or ""
 	Index    []int    // the field's index path in PolicyPatch, for reflection
 }
@@ -53,7 +53,7 @@ func policyFields(t reflect.Type, group PolicyField) (fields []PolicyField) {
 		f.Column = cmp.Or(tag("column"), strings.ToLower(wordStartPattern.ReplaceAllString(f.Path, "_$1")))
 		f.Flag = cmp.Or(tag("flag"), strings.ReplaceAll(f.Column, "_", "-"))
 		f.Min, f.Max, _ = strings.Cut(cmp.Or(tag("range"), tag("minimum")+","+tag("maximum")), ",")
-		f.Enum = strings.Fields(strings.ReplaceAll(tag("enum"), ",", " "))
+		f.Enum = strings.Fields(strings.ReplaceAll(cmp.Or(tag("enum"), tag("keywords")), ",", " "))
 		f.Rule = tag("rule")
 		f.Doc, f.Default = splitDefault(tag("doc"))
 		fields = append(fields, f)

@@ -5,13 +5,15 @@ package spec
 // Policy says how a channel treats its messages.
 type Policy struct {
 	*QueuePolicy
-	DedupWindow Duration   `json:"dedupWindow" doc:"deduplication window: how long the channel remembers a dedupId"`
-	DeleteAfter *Duration  `json:"deleteAfter,omitempty" doc:"the queue or stream is deleted after this time without use; 0s: never"`
-	Audited     bool       `json:"audited" doc:"whether non-consuming reads are logged as access.read events; only operators may change this"`
-	Retention   *Retention `json:"retention,omitempty" doc:"limits of a stream; the oldest messages that exceed a limit are removed"`
-	Versioned   *bool      `json:"versioned,omitempty" doc:"whether a stream numbers and indexes the messages of each routing key, for expectedVersion and key reads; it cannot be switched off"`
-	Producers   []string   `json:"producers" nullable:"false" doc:"names that may publish to the channel: users, or else names that clients give themselves; none: everybody"`
-	PublishRate float64    `json:"publishRate" doc:"rate limit: messages per second that each producer may publish to the channel; 0: no limit"`
+	DedupWindow    Duration   `json:"dedupWindow" doc:"deduplication window: how long the channel remembers a dedupId"`
+	DeleteAfter    *Duration  `json:"deleteAfter,omitempty" doc:"the queue or stream is deleted after this time without use; 0s: never"`
+	Audited        bool       `json:"audited" doc:"whether non-consuming reads are logged as access.read events; only operators may change this"`
+	Retention      *Retention `json:"retention,omitempty" doc:"limits of a stream; the oldest messages that exceed a limit are removed"`
+	Versioned      *bool      `json:"versioned,omitempty" doc:"whether a stream numbers and indexes the messages of each routing key, for expectedVersion and key reads; it cannot be switched off"`
+	Producers      []string   `json:"producers" nullable:"false" doc:"names that may publish to the channel: users, or else names that clients give themselves; none: everybody"`
+	PublishRate    float64    `json:"publishRate" doc:"rate limit: messages per second that each producer may publish to the channel; 0: no limit"`
+	ExpectedAlerts []string   `json:"expectedAlerts,omitempty" nullable:"false" doc:"alerts that are normal for this channel, such as LeatNoConsumers; they stay visible, but do not fire"`
+	ExpectedWait   Duration   `json:"expectedWait,omitempty" doc:"how long messages may wait, with or without a consumer, before an alert fires; 0s: the usual thresholds"`
 }
 
 // QueuePolicy has the fields that only queues have.
@@ -66,7 +68,7 @@ type Limit struct {
 	Overflow string `json:"overflow" enum:"reject,deadLetterOldest,dropOldest" doc:"what a full queue does: reject refuses publishes; deadLetterOldest makes dead letters of its oldest messages; dropOldest removes them, or sends them to deadLetterTo"`
 }
 
-// Patch returns a patch that points to each field that the policy has.
+// Patch returns a patch that points to each field that the policy has. It omits expectedAlerts and expectedWait while they are unset.
 func (p *Policy) Patch() (patch PolicyPatch) {
 	patch.DedupWindow = &p.DedupWindow
 	patch.DeleteAfter = p.DeleteAfter
@@ -79,6 +81,12 @@ func (p *Policy) Patch() (patch PolicyPatch) {
 	patch.Versioned = p.Versioned
 	patch.Producers = &p.Producers
 	patch.PublishRate = &p.PublishRate
+	if len(p.ExpectedAlerts) != 0 {
+		patch.ExpectedAlerts = &p.ExpectedAlerts
+	}
+	if p.ExpectedWait != 0 {
+		patch.ExpectedWait = &p.ExpectedWait
+	}
 	if p.QueuePolicy == nil {
 		return patch
 	}

@@ -88,6 +88,11 @@ func (m member) QueueOnly() bool { return !m.Of("stream") && !m.Of("exchange") }
 // to.
 func (m member) Optional() bool { return !m.Of("queue") || m.Of("stream") != m.Of("exchange") }
 
+// Sparse reports whether the field is left out while it has its zero value.
+func (m member) Sparse() bool {
+	return m.Index != nil && reflect.TypeFor[spec.PolicyPatch]().FieldByIndex(m.Index).Tag.Get("omit") == "unset"
+}
+
 // AddedLater reports whether the field is younger than its group, so that the responses of older brokers lack it.
 func (m member) AddedLater() bool {
 	return reflect.TypeFor[spec.PolicyPatch]().FieldByIndex(m.Index).Tag.Get("required") == "false"

@@ -11,6 +11,8 @@ type VHostSpec struct {
 	DefaultQueueType string                     `json:"defaultQueueType,omitempty" enum:"classic,quorum,stream" doc:"x-queue-type of durable queues that clients declare without one; default classic"`
 	Permissions      map[string]VHostPermission `json:"permissions,omitempty" doc:"what users may do over AMQP, by user, besides their other rights"`
 	Policies         map[string]VHostPolicy     `json:"policies,omitempty" doc:"RabbitMQ policies by name"`
+
+	Expectations map[string]VHostExpectation `json:"expectations,omitempty" doc:"what is normal for queues, by a name of your choice; unlike policies, all that match a queue apply"`
 }
 
 // VHostPermission has RabbitMQ's regular expressions for names of queues and exchanges. An empty one matches nothing.
@@ -28,7 +30,14 @@ type VHostPolicy struct {
 	Definition json.RawMessage `json:"definition" doc:"a JSON object, such as {\"max-length\": 1000}"`
 }
 
-// Settings returns the settings of the virtual host, with one for each permission and policy.
+// VHostExpectation tells the alerts what is normal for the queues whose names match. It changes no setting of a queue.
+type VHostExpectation struct {
+	Pattern        string   `json:"pattern" doc:"regular expression for the names that AMQP clients give their queues"`
+	ExpectedAlerts []string `json:"expectedAlerts,omitempty" nullable:"false" doc:"alerts that are normal for these queues, besides their own expectedAlerts"`
+	ExpectedWait   Duration `json:"expectedWait,omitempty" doc:"how long messages may wait, unless the queue has its own expectedWait; the longest of all matches applies"`
+}
+
+// Settings returns the settings of the virtual host, with one for each permission, policy and expectation.
 func (s VHostSpec) Settings() Settings {
 	all := Settings{}
 	set := func(path string, value any) {
@@ -43,12 +52,15 @@ func (s VHostSpec) Settings() Settings {
 		p.ApplyTo = cmp.Or(p.ApplyTo, "all")
 		set("policies."+name, p)
 	}
+	for name, e := range s.Expectations {
+		set("expectations."+name, e)
+	}
 	return all
 }
 
-// Clone returns a copy with its own maps, which are not nil.
+// Clone returns a copy with its own maps. Those of permissions and policies are not nil.
 func (s VHostSpec) Clone() VHostSpec {
-	c := VHostSpec{s.DefaultQueueType, map[string]VHostPermission{}, map[string]VHostPolicy{}}
+	c := VHostSpec{s.DefaultQueueType, map[string]VHostPermission{}, map[string]VHostPolicy{}, maps.Clone(s.Expectations)}
 	maps.Copy(c.Permissions, s.Permissions)
 	maps.Copy(c.Policies, s.Policies)
 	return c

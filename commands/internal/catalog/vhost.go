@@ -17,10 +17,14 @@ func DeclareVHost(name string, s spec.VHostSpec) Change {
 	policies := map[string]spec.VHostPolicy{}
 	maps.Copy(permissions, s.Permissions)
 	maps.Copy(policies, s.Policies)
-	return changeRequest{
+	request := changeRequest{
 		"op": "declare_vhost", "name": name, "default_queue_type": cmp.Or(s.DefaultQueueType, "classic"),
 		"permissions": permissions, "policies": policies,
 	}
+	if len(s.Expectations) > 0 {
+		request["expectations"] = s.Expectations
+	}
+	return request
 }
 
 // DeleteVHost removes the permissions and policies of a virtual host. Its channels stay.

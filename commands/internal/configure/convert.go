@@ -118,16 +118,18 @@ func Permissions(list []spec.Permission) []catalog.Permission {
 }
 
 // InPolicy rewrites the policy field names in an error as JSON paths in the request body, such as policy.lease.
-func InPolicy(err error) error {
+func InPolicy(err error) error { return renameFields(err, withPolicyPrefix) }
+
+func renameFields(err error, rename func(field string) string) error {
 	e, ok := errors.AsType[*eventstore.Error](err)
 	if !ok {
 		return err
 	}
 	renamed := *e
-	renamed.Field = withPolicyPrefix(e.Field)
+	renamed.Field = rename(e.Field)
 	renamed.Errors = slices.Clone(e.Errors)
 	for i := range renamed.Errors {
-		renamed.Errors[i].Field = withPolicyPrefix(renamed.Errors[i].Field)
+		renamed.Errors[i].Field = rename(renamed.Errors[i].Field)
 	}
 	return &renamed
 }

@@ -10,8 +10,10 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"leat/commands/internal/catalog"
+	"leat/commands/internal/check"
 	"leat/commands/internal/policy"
 	"leat/commands/rabbitmq"
+	"leat/eventstore"
 	"leat/eventstore/spec"
 )
 
@@ -156,10 +158,33 @@ func (c *planExecutor) applyVHost(ctx context.Context, action string, change *sp
 		if _, err := rabbitmq.NewVHost(change.Name, s); err != nil {
 			return err
 		}
+		if err := checkExpectations(s.Expectations); err != nil {
+			return err
+		}
 		command = catalog.DeclareVHost(change.Name, s)
 	}
 	_, err := c.Change(ctx, c.actor, command)
 	return err
+}
+
+func checkExpectations(all map[string]spec.VHostExpectation) error {
+	for _, name := range slices.Sorted(maps.Keys(all)) {
+		if !eventstore.IsName(name) {
+			return invalidFieldError("expectations", eventstore.NameRule)
+		}
+		e := all[name]
+		var f check.Faults
+		if _, err := rabbitmq.Compile(e.Pattern); err != nil {
+			f.Invalid(-1, "pattern", "%v", err)
+		} else if e.Pattern == "" { // a forgotten pattern would silence all queues
+			f.Invalid(-1, "pattern", `must be given; ".*" matches all queues`)
+		}
+		policy.Check(&f, policy.PatchOf(spec.PolicyPatch{ExpectedAlerts: &e.ExpectedAlerts, ExpectedWait: &e.ExpectedWait}))
+		if err := f.Err(); err != nil {
+			return renameFields(err, func(field string) string { return "expectations." + name + "." + field })
+		}
+	}
+	return nil
 }
 
 // updateAMQPAttributes updates an existing channel's virtual host, or its dead-letter or alternate exchange.

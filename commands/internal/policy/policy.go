@@ -133,9 +133,12 @@ func checkList(f *check.Faults, field spec.PolicyField, list []string) {
 		f.Invalid(-1, field.Path, "has more than %d names", maxProducers)
 	}
 	for _, s := range list {
-		if field.Rule != "producers" {
+		switch {
+		case len(field.Enum) > 0:
+			checkText(f, field, s)
+		case field.Rule != "producers":
 			f.Text(-1, field.Path, s, check.MaxLabel)
-		} else if s == "" || strings.Contains(s, "/") || !eventstore.IsLabel(s) {
+		case s == "" || strings.Contains(s, "/") || !eventstore.IsLabel(s):
 			f.Invalid(-1, field.Path, "must have names of users or clients, without slashes and control characters, not %.300q", s)
 		}
 	}

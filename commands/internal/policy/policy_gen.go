@@ -35,6 +35,8 @@ type Policy struct {
 	DeliveryRate        float64       // rate limit: messages per second that a queue delivers; 0: no limit
 	KeyConcurrency      int           // messages of one routing key that a standard queue has in flight at once; 0: no limit
 	ProcessingTimeout   time.Duration // time after which an attempt fails, however often its lease was extended; 0s: never
+	ExpectedAlerts      []string      // alerts that are normal for this channel, such as LeatNoConsumers; they stay visible, but do not fire
+	ExpectedWait        time.Duration // how long messages may wait, with or without a consumer, before an alert fires; 0s: the usual thresholds
 }
 
 // Patch sets fields of a Policy. A nil field keeps its current value or default.
@@ -64,6 +66,8 @@ type Patch struct {
 	DeliveryRate        *float64
 	KeyConcurrency      *int
 	ProcessingTimeout   *time.Duration
+	ExpectedAlerts      *[]string
+	ExpectedWait        *time.Duration
 }
 
 // Retry is a group of fields in a Policy.
@@ -161,7 +165,9 @@ const SelectList = `c.lease,
     c.publish_rate,
     c.delivery_rate,
     c.key_concurrency,
-    c.processing_timeout`
+    c.processing_timeout,
+    nullif(c.expected_alerts, '{}'),
+    c.expected_wait`
 
 // Targets returns the scan targets for SelectList.
 func Targets(p *Policy) []any {
@@ -201,6 +207,8 @@ func Targets(p *Policy) []any {
 		&p.DeliveryRate,
 		&p.KeyConcurrency,
 		&p.ProcessingTimeout,
+		&p.ExpectedAlerts,
+		&p.ExpectedWait,
 	}
 }
 
@@ -242,6 +250,8 @@ func (p Patch) fieldPointers() []any {
 		p.DeliveryRate,
 		p.KeyConcurrency,
 		p.ProcessingTimeout,
+		p.ExpectedAlerts,
+		p.ExpectedWait,
 	}
 }
 
@@ -282,10 +292,12 @@ func PatchOf(s spec.PolicyPatch) (p Patch) {
 	p.DeliveryRate = s.DeliveryRate
 	p.KeyConcurrency = s.KeyConcurrency
 	p.ProcessingTimeout = (*time.Duration)(s.ProcessingTimeout)
+	p.ExpectedAlerts = s.ExpectedAlerts
+	p.ExpectedWait = (*time.Duration)(s.ExpectedWait)
 	return p
 }
 
-// Patch returns a patch that sets each field of a queue to its value in the policy.
+// Patch returns a patch that sets each field of a queue to its value in the policy. It omits ExpectedAlerts and ExpectedWait while they are unset.
 func (p Policy) Patch() (patch Patch) {
 	patch.Lease = &p.Lease
 	patch.MaxDeliveries = &p.MaxDeliveries
@@ -322,6 +334,12 @@ func (p Policy) Patch() (patch Patch) {
 		patch.KeyConcurrency = &p.KeyConcurrency
 	}
 	patch.ProcessingTimeout = &p.ProcessingTimeout
+	if len(p.ExpectedAlerts) != 0 {
+		patch.ExpectedAlerts = &p.ExpectedAlerts
+	}
+	if p.ExpectedWait != 0 {
+		patch.ExpectedWait = &p.ExpectedWait
+	}
 	return patch
 }
 
@@ -341,6 +359,8 @@ func (p Policy) Spec(kind, mode string) *spec.Policy {
 	}
 	s.Producers = append([]string{}, p.Producers...)
 	s.PublishRate = p.PublishRate
+	s.ExpectedAlerts = append([]string(nil), p.ExpectedAlerts...)
+	s.ExpectedWait = spec.Duration(p.ExpectedWait)
 	if kind != "queue" {
 		return s
 	}
