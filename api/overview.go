@@ -8,7 +8,7 @@ import (
 
 // Overview says whether anything is stuck.
 type Overview struct {
-	Alerts   []Alert     `json:"alerts" nullable:"false" doc:"the rules of docs/monitoring/alerts.yml whose condition holds now"`
+	Alerts   []Alert     `json:"alerts" nullable:"false" doc:"the rules of docs/monitoring/alerts.yml whose condition holds now, unless the channel expects that"`
 	Queues   int         `json:"queues" doc:"number of queues"`
 	Ready    int64       `json:"ready" doc:"ready messages of all queues"`
 	Delayed  int64       `json:"delayed"`
@@ -19,10 +19,13 @@ type Overview struct {
 	Lags     []ReaderLag `json:"lags" nullable:"false" doc:"up to 10 replication points and mirrors that are behind, the oldest unread message first"`
 	At       time.Time   `json:"at" doc:"time by the database's clock"`
 
-	AlertBacklogs []Backlog   `json:"alertBacklogs,omitempty" nullable:"false" doc:"the queues that the findings of the alerts name"`
-	AlertLags     []ReaderLag `json:"alertLags,omitempty" nullable:"false" doc:"the replication points that the findings of the alerts name"`
+	AlertBacklogs []Backlog   `json:"alertBacklogs,omitempty" nullable:"false" doc:"the queues that the findings name"`
+	AlertLags     []ReaderLag `json:"alertLags,omitempty" nullable:"false" doc:"the replication points that the findings name"`
 
 	DeadLetterBacklogs []Backlog `json:"deadLetterBacklogs,omitempty" nullable:"false" doc:"up to 10 queues with dead letters of any age, the most first"`
+
+	Expected []Alert  `json:"expected,omitempty" nullable:"false" doc:"findings that raise no alert, because expectedAlerts or expectedWait declares them normal"`
+	Managed  []string `json:"managed,omitempty" nullable:"false" doc:"the channels with a finding or with dead letters that the last applied configuration lists; applying it again resets settings that were changed by hand"`
 }
 
 // Alert is an alert rule whose condition holds.
@@ -31,7 +34,7 @@ type Alert struct {
 	Title    string    `json:"title"`
 	Notice   bool      `json:"notice,omitempty" doc:"true: it needs attention, but may be intended or harmless, so leat doctor passes"`
 	Count    int       `json:"count" doc:"number of all findings"`
-	Findings []Finding `json:"findings" nullable:"false" doc:"up to 10, the worst first"`
+	Findings []Finding `json:"findings" nullable:"false" doc:"up to 10, or to the limit of the request; the worst first"`
 }
 
 // Finding is one instance of an alert, such as a stuck queue.
@@ -40,6 +43,8 @@ type Finding struct {
 	Detail string            `json:"detail"`
 	Value  float64           `json:"value,omitempty" doc:"what the rule measures, such as seconds, messages or the used part of a limit"`
 	Fix    string            `json:"fix,omitempty" doc:"SQL, or a command of leat, that fixes the problem or shows its cause"`
+
+	FiringSeconds Seconds `json:"firingSeconds,omitempty" doc:"by how much a duration exceeds its threshold, which tells new findings from old ones; absent if the rule has no such threshold"`
 }
 
 // Backlog says whether the messages of a queue are being consumed.
@@ -61,6 +66,7 @@ type Backlog struct {
 	Error        string  `json:"error,omitempty" doc:"the commonest error, while an alert reports failing attempts, for a user who may read the queue"`
 	DeliveryRate float64 `json:"deliveryRate,omitempty" doc:"the queue's rate limit, in deliveries per second"`
 	Throttled    bool    `json:"throttled,omitempty" doc:"true: messages wait because of deliveryRate, so more consumers would not help"`
+	ForwardsDead bool    `json:"forwardsDead,omitempty" doc:"true: dead letters move to another channel, as in a retry loop, and do not stay in the queue"`
 }
 
 // ReaderLag is the consumer lag of a replication point or a mirror.

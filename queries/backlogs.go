@@ -29,7 +29,15 @@ type Backlog struct {
 	FailedWaiting  int64   // ready or delayed messages that have failed before
 	FailedInFlight int64   // messages in flight that have failed before
 	DeliveryRate   float64 // 0: there is no limit
+	ForwardsDead   bool    // dead letters move to another channel, and do not stay in the queue
 }
+
+// hasDeadLetterTargetSQL reports whether the queue c sends its dead letters to a fixed channel, or to the queue that their key names.
+const hasDeadLetterTargetSQL = `(c.dead_letter_to is not null or leat_core.dead_letters_by_key(c))`
+
+// isDelayQueueSQL reports whether the queue c only serves to delay messages: it forwards them when they expire, and none was ever acked.
+const isDelayQueueSQL = `(c.dead_letter_expired and ` + hasDeadLetterTargetSQL + ` and coalesce((
+    select t.acked from leat.channel_totals t where t.generation = ` + liveStatisticsSQL + ` and t.channel_id = c.id), 0) = 0)`
 
 const backlogsSQL = `-- queries.Backlogs
 with runs as (select r.* from leat.queue_runs r),` + backlogsOfRunsSQL
@@ -83,10 +91,9 @@ with runs as (
     where c.kind = 'queue' and c.deleted_at is null
 ),` + backlogsOfRunsSQL
 
-// backlogsOfRunsSQL computes the backlogs from runs. A run keeps its due_at when it becomes ready. A delay queue, which
-// forwards messages when they expire and has never had a consumer, does not count as a backlog. The full join prevents
-// a nested loop, whose cost would be quadratic in the number of queues; coalesce keeps the planner from turning it into
-// a left join.
+// backlogsOfRunsSQL computes the backlogs from runs. A run keeps its due_at when it becomes ready. Messages in a delay
+// queue do not count as waiting. The full join prevents a nested loop, whose cost would be quadratic in the number of
+// queues; coalesce keeps the planner from turning it into a left join.
 const backlogsOfRunsSQL = `
 counts as materialized (
     select r.channel_id, ` + messageCountColumnsSQL + `,
@@ -117,8 +124,13 @@ select c.name,
        coalesce(n.retrying, 0),
        coalesce(n.failed_waiting, 0),
        coalesce(n.failed_in_flight, 0),
-       c.delivery_rate
-from (select c.* from leat.channels c where c.kind = 'queue' and c.deleted_at is null) c
+       c.delivery_rate,
+       c.forwards_dead
+from (
+    select c.*, ` + isDelayQueueSQL + ` as delays, not c.dead_letter_keep and ` + hasDeadLetterTargetSQL + ` as forwards_dead
+    from leat.channels c
+    where c.kind = 'queue' and c.deleted_at is null
+) c
 full join counts n on n.channel_id = c.id
 left join lateral (
     select max(a.last_seen) as last_seen
@@ -132,8 +144,7 @@ left join lateral (
     select o.id,
            greatest(o.due_at, (select e.at from leat_core.next_event(o.id) e)) as since
     from (values (n.first_ready, null), (n.first_due[2], to_timestamp(n.first_due[1] / 1000.0))) o (id, due_at)
-    where o.id is not null
-      and not (c.dead_letter_expired and c.dead_letter_to is not null and a.last_seen is null)
+    where o.id is not null and not c.delays
     order by 2
     limit 1
 ) w on true

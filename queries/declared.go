@@ -88,6 +88,19 @@ func (q *Queries) Configured(ctx context.Context) (yes bool, err error) {
 	return yes, stmt.Wrap(err, "look for a configuration")
 }
 
+const managedChannelsSQL = `-- queries.ManagedChannels
+select k.name
+from leat.configuration c
+cross join jsonb_object_keys(c.data #> '{configuration,channels}') k (name)
+where k.name in (select unnest($1::text[]))
+order by k.name`
+
+// ManagedChannels returns those of the channels that the last applied configuration lists.
+func (q *Queries) ManagedChannels(ctx context.Context, channels []string) ([]string, error) {
+	managed, err := stmt.Collect(ctx, q.pool, pgx.RowTo[string], managedChannelsSQL, channels)
+	return managed, stmt.Wrap(err, "look for channels in the configuration")
+}
+
 // Declared reads everything that is declared. It works without the queue views.
 func (q *Queries) Declared(ctx context.Context) (d Declared, err error) {
 	err = pgx.BeginTxFunc(ctx, q.pool, pgx.TxOptions{IsoLevel: pgx.RepeatableRead, AccessMode: pgx.ReadOnly}, func(tx pgx.Tx) error {

@@ -39,6 +39,8 @@ type Queries struct {
 	deadLetterScanBudget time.Duration
 
 	reconcileBounds reconcile.Bounds
+
+	endedRuns *endedRuns
 }
 
 // New makes Queries for a pool.
@@ -47,6 +49,7 @@ func New(pool *pgxpool.Pool) *Queries {
 	return &Queries{
 		pool: pool, store: db.Store, db: db, log: history.OfDatabase(db), asOfSemaphore: make(chan struct{}, 1),
 		deadLetterSampleRows: 100_000, deadLetterScanBudget: time.Second, reconcileBounds: reconcile.DefaultBounds,
+		endedRuns: &endedRuns{},
 	}
 }
 

@@ -19,7 +19,7 @@ type QueueMinute struct {
 	Failed         int64 // failed attempts
 	FailedAfterAck int64 // those of Failed that followed the minute's last ack
 	Died           int64 // messages whose last attempt failed
-	Recovered      int64
+	Recovered      int64 // dead letters that were put back or corrected; not those that went to another channel
 	Expired        int64 // 0 for a delay queue, whose purpose is to forward expired messages
 	Overflowed     int64 // dropped, because the queue was full
 	Discarded      int64
@@ -37,8 +37,7 @@ with statistics as materialized (
     select c.id,
            c.name,
            coalesce((select d.waiting from leat.queue_depths d where d.generation = s.generation and d.channel_id = c.id), 0) as waiting,
-           c.dead_letter_expired and (c.dead_letter_to is not null or leat_core.dead_letters_by_key(c))
-               and (select t.delivered from leat.channel_totals t where t.generation = s.generation and t.channel_id = c.id) = 0 as delays
+           ` + isDelayQueueSQL + ` as delays
     from statistics s
     cross join leat.channels c
     where c.kind = 'queue' and c.deleted_at is null
@@ -60,7 +59,7 @@ select c.name,
        m.retried + m.lease_expired + m.rejected,
        m.failed_after_ack,
        least(m.dead_lettered, m.rejected + m.lease_expired),
-       m.recovered,
+       m.recovered - m.redriven,
        case when c.delays then 0 else m.expired end,
        m.overflowed,
        m.discarded,
@@ -114,6 +113,79 @@ cross join lateral (
 func (q *Queries) CommonestErrors(ctx context.Context, queues []string) (map[string]string, error) {
 	found, err := valuesByChannel[string](ctx, q, commonestErrorsSQL, queues)
 	return found, stmt.Wrap(err, "read the errors of queues")
+}
+
+// A message is postponed if a consumer snoozes it, or an operator changes its due time. Either replaces an earlier backoff.
+const postponedQueuesSQL = `-- queries.PostponedQueues
+select c.name, f.postponed
+from unnest($1::text[]) n (name)
+join leat.channels c on c.name = n.name and c.deleted_at is null
+cross join lateral (
+    select coalesce(bool_or(m.postponed is not null) and not bool_or(coalesce(m.retried, 0) > coalesce(m.postponed, 0)), false) as postponed
+    from (
+        select max(e.position) filter (where e.kind = 'message.altered') as postponed,
+               max(e.position) filter (where e.kind <> 'message.altered' and e.due_at > statement_timestamp()) as retried
+        from (select e.* ` + fromNewestBatchesSQL + ` limit 200) e
+        cross join unnest(e.message_ids) i (id)
+        where e.kind in ('message.retried', 'message.lease_expired', 'message.altered') -- kinds: fails - message.dead_lettered + message.altered
+        group by i.id
+    ) m
+) f`
+
+// PostponedQueues reports, by queue, whether its delayed messages wait because they were postponed, and none for the end of a
+// backoff. It samples the last 200 events of each queue.
+func (q *Queries) PostponedQueues(ctx context.Context, queues []string) (map[string]bool, error) {
+	found, err := valuesByChannel[bool](ctx, q, postponedQueuesSQL, queues)
+	return found, stmt.Wrap(err, "look for snoozed messages")
+}
+
+// Death describes a message whose last attempt has failed, together with those of its copies that died in the same queue.
+type Death struct {
+	Queue     string
+	Copies    int64         // more than 1 if the message goes round a retry loop
+	Age       time.Duration // since the message was published; 0 if the log no longer says
+	BeforeAck bool          // the queue has acked a message since the last of these deaths
+}
+
+// A copy arrives before it dies, so arrivals are sampled further back than deaths.
+const recentDeathsSQL = `-- queries.RecentDeaths
+select c.name,
+       d.copies,
+       coalesce(statement_timestamp() - (select e.at from leat_core.event(d.origin) e), '0'),
+       d.before_ack
+from unnest($1::text[]) n (name)
+join leat.channels c on c.name = n.name and c.deleted_at is null
+cross join lateral (
+    with sample as materialized (
+        select e.position, e.kind, e.message_ids, e.origin_ids, e.data ->> 'reason' as reason ` + fromNewestBatchesSQL + ` limit 400
+    ), died as materialized (
+        select i.id, e.position
+        from (select s.* from sample s order by s.position desc limit 200) e
+        cross join unnest(e.message_ids) i (id)
+        where e.kind = 'message.dead_lettered' and e.reason not in ('expired', 'queue_full', 'circuit_open')
+        order by e.position desc
+        limit 200
+    ), traced as (
+        select coalesce(max(m.origin), m.id) as origin, max(m.died) as died
+        from (
+            select d.id, null::bigint as origin, d.position as died from died d
+            union all
+            select i.id, i.origin, null from sample e cross join unnest(e.message_ids, e.origin_ids) i (id, origin) where e.kind = 'message.copied'
+        ) m
+        group by m.id
+        having max(m.died) is not null
+    )
+    select t.origin,
+           count(*) as copies,
+           max(t.died) < (select coalesce(max(e.position), 0) from sample e where e.kind = 'message.acked') as before_ack
+    from traced t
+    group by t.origin
+) d`
+
+// RecentDeaths returns the messages that have died in the last 200 events of each queue, at most 200 for a queue.
+func (q *Queries) RecentDeaths(ctx context.Context, queues []string) ([]Death, error) {
+	list, err := stmt.WithGenericPlan(ctx, q.pool, pgx.RowToStructByPos[Death], recentDeathsSQL, queues)
+	return list, stmt.Wrap(err, "read the recent dead letters of queues")
 }
 
 // An exchange has no events with message_ids but those of routing, and rarely of an erasure. Closed partitions are not searched, so the

@@ -418,8 +418,9 @@ type Activity struct {
 	OldestMessageID     eventstore.MessageID // the first message that the consumer received at HeldSince
 }
 
-// hasConsumedSQL leaves out an operator who has only released the messages of a consumer.
-const hasConsumedSQL = `(a.released = 0 or a.delivered + a.acked + a.failed > 0)`
+// hasConsumedSQL leaves out an operator who has only released the messages of a consumer, and the broker itself, which extends
+// and releases leases under the name leat.
+const hasConsumedSQL = `(a.released = 0 and a.consumer <> 'leat' or a.delivered + a.acked + a.failed > 0)`
 
 const consumersSQL = `-- queries.Consumers
 select c.name,

@@ -28,7 +28,7 @@ func TestCounterOfOthersOnlyGrows(t *testing.T) {
 	channels[maxSeriesPerMetric+2].DeclaredAt = k.started.Add(time.Second)
 	acked := func() float64 {
 		registry := prometheus.NewRegistry()
-		registry.MustRegister(&gaugeCollector{read: func(context.Context) []prometheus.Metric { return k.metrics(channels, totals) }})
+		registry.MustRegister(&gaugeCollector{read: func(context.Context) ([]prometheus.Metric, bool) { return k.metrics(channels, totals), true }})
 		families, err := registry.Gather()
 		require.NoError(t, err)
 		require.Equal(t, "leat_queue_acked_total", families[0].GetName())

@@ -16,7 +16,7 @@ const MostLabels = maxSeriesPerMetric
 func GinRoutes() gin.RoutesInfo { return (&server{}).newRouter().Routes() }
 
 // NewGauges returns a Prometheus collector that gets its metrics from the given function.
-func NewGauges(read func(context.Context) []prometheus.Metric) prometheus.Collector {
+func NewGauges(read func(context.Context) ([]prometheus.Metric, bool)) prometheus.Collector {
 	return &gaugeCollector{read: read}
 }
 

@@ -119,6 +119,12 @@ func scheduleGauges(now time.Time) []gauge[queries.Schedule] {
 	}
 }
 
+func expiredRunGauges(expiredIn map[string]string) []gauge[queries.Schedule] {
+	return []gauge[queries.Schedule]{
+		{"schedule_expired", "1: a run has expired in this queue, and none has succeeded since. With 0, the label queue is empty.", func(s *queries.Schedule) float64 { return boolToFloat(expiredIn[s.Name] != "") }},
+	}
+}
+
 var projectionGauges = []gauge[queries.Projection]{
 	{"projection_lag_seconds", "Projection lag: age of the first unapplied event.", func(p *queries.Projection) float64 { return p.Lag.Seconds() }},
 	{"projection_failed", "1: the projection waits at an event that it cannot apply.", func(p *queries.Projection) float64 { return boolToFloat(p.FailedPosition != nil) }},
@@ -213,14 +219,15 @@ func blockingSeconds(d *databaseStatus, h *eventstore.Holder) float64 {
 
 // gaugeCollector collects metrics from the database, and caches them across scrapes.
 type gaugeCollector struct {
-	read func(ctx context.Context) []prometheus.Metric
+	read func(ctx context.Context) (metrics []prometheus.Metric, databaseUp bool)
 	// stopping keeps the last reading from then on. The broker's final export follows the closing of its connections, so a
 	// new reading would say that the database is down.
 	stopping atomic.Bool
 
 	mu        sync.Mutex
 	cached    []prometheus.Metric
-	refreshAt time.Time // when to read again
+	refreshAt time.Time     // when to read again
+	lastTook  time.Duration // how long the last reading took; 0 if it did not reach the database
 }
 
 // Describe sends no descriptors, which makes this an unchecked Prometheus collector. The set of metrics depends on the
@@ -231,20 +238,32 @@ func (g *gaugeCollector) Describe(chan<- *prometheus.Desc) {}
 func (g *gaugeCollector) Collect(to chan<- prometheus.Metric) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if began := time.Now(); !began.Before(g.refreshAt) && !g.stopping.Load() {
-		ctx, cancel := context.WithTimeout(context.Background(), gaugesTimeout)
-		defer cancel()
-		g.cached = g.read(ctx)
-		ended := time.Now()
-		g.refreshAt = ended.Add(max(gaugesTTL, gaugesBackoffFactor*ended.Sub(began)))
+	if !time.Now().Before(g.refreshAt) && !g.stopping.Load() {
+		g.refresh()
 	}
 	for _, metric := range g.cached {
 		to <- metric
 	}
 }
 
+// refresh backs off only if readings stay slow, and never after one that found the database down. Otherwise, a passing delay would be
+// reported for long enough to raise an alert.
+func (g *gaugeCollector) refresh() {
+	began := time.Now()
+	ctx, cancel := context.WithTimeout(context.Background(), gaugesTimeout)
+	defer cancel()
+	metrics, databaseUp := g.read(ctx)
+	var took time.Duration
+	if databaseUp {
+		took = time.Since(began)
+	}
+	g.cached = metrics
+	g.refreshAt = time.Now().Add(max(gaugesTTL, gaugesBackoffFactor*min(took, g.lastTook)))
+	g.lastTook = took
+}
+
 // readGauges reads the state of the database. It leaves out what it cannot read now.
-func (s *server) readGauges(ctx context.Context) []prometheus.Metric {
+func (s *server) readGauges(ctx context.Context) (metrics []prometheus.Metric, databaseUp bool) {
 	r := &gaugeSamples{logger: s.Logger}
 	var now time.Time
 	var archives []queries.Archive
@@ -266,34 +285,10 @@ func (s *server) readGauges(ctx context.Context) []prometheus.Metric {
 	collectGauges(r, taskGauges, []string{"task"}, func() ([]eventstore.Task, error) { return s.Tasks.List(), nil },
 		func(t *eventstore.Task) []string { return []string{t.Name} })
 	if !up {
-		return r.metrics // skip the other queries, which would fail too
+		return r.metrics, false // skip the other queries, which would fail too
 	}
 	collectGauges(r, archiveGauges, nil, func() ([]queries.Archive, error) { return archives, nil }, func(*queries.Archive) []string { return nil })
-	page, err := s.Queries.Channels(ctx, queries.ChannelsFilter{})
-	channels := page.Channels
-	s.metrics.vhostByChannel.Store(new(vhostsOf(channels)))
-	of := func(kind string) func() ([]queries.ChannelStatus, error) {
-		return func() ([]queries.ChannelStatus, error) {
-			return slices.DeleteFunc(slices.Clone(channels), func(c queries.ChannelStatus) bool { return c.Kind != kind }), err
-		}
-	}
-	slices.SortFunc(channels, func(a, b queries.ChannelStatus) int { return cmp.Compare(a.ID, b.ID) }) // oldest first, so that only the newest fall beyond the cardinality limit
-	name := func(c *queries.ChannelStatus) []string { return []string{c.Name} }
-	collectGauges(r, queueGauges, []string{"queue"}, of(commands.Queue), name)
-	s.collectBacklogGauges(ctx, r)
-	if unrouted, err := s.Queries.Unrouted(ctx, alerts.Recent); r.succeededOrLog(err) {
-		collectGauges(r, exchangeGauges(unrouted), []string{"exchange"}, of(commands.Exchange), name)
-	}
-	collectGauges(r, streamGauges, []string{"stream"}, of(commands.Stream), name)
-	if err == nil {
-		totals, err := s.Queries.Totals(ctx, "")
-		if r.succeededOrLog(err) {
-			s.addStreamDeliveries(channels, totals)
-			r.metrics = append(r.metrics, s.metrics.counters.metrics(channels, totals)...)
-		}
-	}
-	collectGauges(r, pointGauges(now), []string{"stream", "point"}, func() ([]eventstore.Point, error) { return s.Queries.AllPoints(ctx) },
-		func(p *eventstore.Point) []string { return []string{p.Stream, p.Name} })
+	s.collectChannelGauges(ctx, r, now)
 	collectGauges(r, relayGauges, []string{"relay"}, func() ([]queries.Relay, error) { return s.Queries.Relays(ctx) },
 		func(r *queries.Relay) []string { return []string{r.Name} })
 	collectGauges(r, mirrorGauges, []string{"mirror"}, func() ([]queries.Mirror, error) { return s.Queries.Mirrors(ctx) },
@@ -305,24 +300,75 @@ func (s *server) readGauges(ctx context.Context) []prometheus.Metric {
 		}
 		return []api.Applied{*applied}, err
 	}, func(*api.Applied) []string { return nil })
-	collectGauges(r, scheduleGauges(now), []string{"schedule"}, func() ([]queries.Schedule, error) { return s.Queries.Schedules(ctx) },
-		func(s *queries.Schedule) []string { return []string{s.Name} })
 	collectGauges(r, projectionGauges, []string{"projection"}, func() ([]queries.Projection, error) {
 		all, err := s.Queries.Projections(ctx)
 		return slices.DeleteFunc(all, func(p queries.Projection) bool { return p.State != "live" }), err
 	}, func(p *queries.Projection) []string { return []string{p.Name} })
-	return r.metrics
+	return r.metrics, true
 }
 
-func (s *server) collectBacklogGauges(ctx context.Context, r *gaugeSamples) {
+// collectChannelGauges adds the gauges of channels and of their points and schedules, and says which of their alerts are expected.
+func (s *server) collectChannelGauges(ctx context.Context, r *gaugeSamples, now time.Time) {
+	expectations, err := alerts.ReadExpectations(ctx, s.Queries)
+	if !r.succeededOrLog(err) {
+		return // without them, the other gauges would raise alerts that are expected
+	}
+	state := &alerts.State{Status: queries.Status{Now: now}, Expectations: expectations}
+	page, err := s.Queries.Channels(ctx, queries.ChannelsFilter{})
+	channels := page.Channels
+	s.metrics.vhostByChannel.Store(new(vhostsOf(channels)))
+	of := func(kind string) func() ([]queries.ChannelStatus, error) {
+		return func() ([]queries.ChannelStatus, error) {
+			return slices.DeleteFunc(slices.Clone(channels), func(c queries.ChannelStatus) bool { return c.Kind != kind }), err
+		}
+	}
+	slices.SortFunc(channels, func(a, b queries.ChannelStatus) int { return cmp.Compare(a.ID, b.ID) }) // oldest first, so that only the newest fall beyond the cardinality limit
+	name := func(c *queries.ChannelStatus) []string { return []string{c.Name} }
+	collectGauges(r, queueGauges, []string{"queue"}, of(commands.Queue), name)
+	s.collectBacklogGauges(ctx, r, state)
+	if unrouted, err := s.Queries.Unrouted(ctx, alerts.Recent); r.succeededOrLog(err) {
+		state.Unrouted = unrouted
+		collectGauges(r, exchangeGauges(unrouted), []string{"exchange"}, of(commands.Exchange), name)
+	}
+	collectGauges(r, streamGauges, []string{"stream"}, of(commands.Stream), name)
+	if err == nil {
+		totals, err := s.Queries.Totals(ctx, "")
+		if r.succeededOrLog(err) {
+			s.addStreamDeliveries(channels, totals)
+			r.metrics = append(r.metrics, s.metrics.counters.metrics(channels, totals)...)
+		}
+	}
+	collectGauges(r, pointGauges(now), []string{"stream", "point"}, func() (_ []eventstore.Point, err error) {
+		state.Points, err = s.Queries.AllPoints(ctx)
+		return state.Points, err
+	}, func(p *eventstore.Point) []string { return []string{p.Stream, p.Name} })
+	s.collectScheduleGauges(ctx, r, state)
+	r.addExpectations(state, channels)
+}
+
+func (s *server) collectBacklogGauges(ctx context.Context, r *gaugeSamples, state *alerts.State) {
 	backlogs, err := s.Queries.Backlogs(ctx, alerts.Recent)
 	if !r.succeededOrLog(err) {
 		return
 	}
+	state.Queues = backlogs
 	name := func(b *queries.Backlog) []string { return []string{b.Queue} }
 	collectGauges(r, backlogGauges, []string{"queue"}, func() ([]queries.Backlog, error) { return backlogs, nil }, name)
-	progress, err := alerts.ReadProgress(ctx, s.Queries, backlogs)
-	collectGauges(r, progressGauges(progress), []string{"queue"}, func() ([]queries.Backlog, error) { return backlogs, err }, name)
+	state.Progress, err = alerts.ReadProgress(ctx, s.Queries, backlogs)
+	collectGauges(r, progressGauges(state.Progress), []string{"queue"}, func() ([]queries.Backlog, error) { return backlogs, err }, name)
+}
+
+func (s *server) collectScheduleGauges(ctx context.Context, r *gaugeSamples, state *alerts.State) {
+	schedules, err := s.Queries.Schedules(ctx)
+	if !r.succeededOrLog(err) {
+		return
+	}
+	state.Schedules = schedules
+	collectGauges(r, scheduleGauges(state.Status.Now), []string{"schedule"}, func() ([]queries.Schedule, error) { return schedules, nil },
+		func(s *queries.Schedule) []string { return []string{s.Name} })
+	state.ExpiredRuns, err = s.Queries.ExpiredRuns(ctx)
+	collectGauges(r, expiredRunGauges(state.ExpiredRuns), []string{"schedule", "queue"}, func() ([]queries.Schedule, error) { return schedules, err },
+		func(s *queries.Schedule) []string { return []string{s.Name, state.ExpiredRuns[s.Name]} })
 }
 
 // gaugeSamples holds the samples of one collection from the database.

@@ -136,17 +136,19 @@ func TestMetricsAreBounded(t *testing.T) {
 	require.NotContains(t, got, `leat_queue_messages_ready{queue="`+last+`"}`)
 }
 
-// Scrapes in quick succession share one database reading. Slow readings are cached for longer.
+// Scrapes in quick succession share one database reading. Readings that stay slow are cached for longer, unless they find
+// the database down.
 func TestScrapesShareReadings(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		var (
 			readings = 0
 			takes    = time.Millisecond
-			gauges   = httpapi.NewGauges(func(context.Context) []prometheus.Metric {
+			up       = true
+			gauges   = httpapi.NewGauges(func(context.Context) ([]prometheus.Metric, bool) {
 				readings++
 				<-time.After(takes)
-				return nil
+				return nil, up
 			})
 			after = func(pause time.Duration) int {
 				<-time.After(pause)
@@ -158,8 +160,12 @@ func TestScrapesShareReadings(t *testing.T) {
 		require.Equal(t, 1, after(4*time.Second))
 		takes = time.Second
 		require.Equal(t, 2, after(2*time.Second))
-		require.Equal(t, 2, after(19*time.Second))
-		require.Equal(t, 3, after(2*time.Second))
+		require.Equal(t, 3, after(6*time.Second), "one slow reading is no reason to back off")
+		require.Equal(t, 3, after(19*time.Second))
+		up = false
+		require.Equal(t, 4, after(2*time.Second))
+		require.Equal(t, 5, after(6*time.Second))
+		require.Equal(t, 6, after(6*time.Second))
 	})
 }
 

@@ -13,15 +13,25 @@ import (
 	"leat/queries"
 )
 
-const maxOverviewRows = 10
+// Limits on the length of each list in the overview.
+const (
+	defaultOverviewRows = 10
+	maxOverviewRows     = 1_000_000
+)
 
 var getOverviewDoc = operation{
 	id: "getOverview", cacheable: true, summary: "Get what is stuck: firing alerts, the longest backlogs and consumer lag",
 	description: "A user who may not read all channels gets only what concerns their own.",
+	query:       []parameter{queryParameter[int]("limit", "maximum number of findings of each alert, and of entries in the other lists, 1 to 1000000; default 10")},
+	addedLater:  []string{"limit"},
 	responses:   okResponses[api.Overview]("The overview."),
 }
 
 func (s *server) getOverview(c *call) error {
+	limit := cmp.Or(c.query.limit(maxOverviewRows), defaultOverviewRows)
+	if c.query.err != nil {
+		return c.query.err
+	}
 	state, err := alerts.Read(c.ctx(), s.Queries, false)
 	if err != nil {
 		return err
@@ -38,14 +48,20 @@ func (s *server) getOverview(c *call) error {
 	} else {
 		state = s.visibleState(c, state)
 	}
-	overview.Alerts = state.Firing("")
+	overview.Alerts = withFirstFindings(state.Firing(""), limit)
+	overview.Expected = withFirstFindings(state.Expected(""), limit)
 	overview.Queues = len(state.Queues)
 	backlogs := longestBacklogs(state)
 	lags := greatestLags(state)
-	overview.Backlogs = backlogs[:min(len(backlogs), maxOverviewRows)]
-	overview.Lags = lags[:min(len(lags), maxOverviewRows)]
-	overview.AlertBacklogs, overview.AlertLags = filterByAlerts(overview.Alerts, backlogs, lags)
-	overview.DeadLetterBacklogs = mostDeadLetters(backlogs)
+	overview.Backlogs = backlogs[:min(len(backlogs), limit)]
+	overview.Lags = lags[:min(len(lags), limit)]
+	overview.AlertBacklogs, overview.AlertLags = filterByAlerts(slices.Concat(overview.Alerts, overview.Expected), backlogs, lags)
+	overview.DeadLetterBacklogs = mostDeadLetters(backlogs, limit)
+	if troubled := troubledChannels(&overview); len(troubled) > 0 {
+		if overview.Managed, err = s.Queries.ManagedChannels(c.ctx(), troubled); err != nil {
+			return err
+		}
+	}
 	for _, b := range state.Queues {
 		overview.Ready += b.Ready
 		overview.Delayed += b.Delayed
@@ -54,6 +70,28 @@ func (s *server) getOverview(c *call) error {
 		overview.Dead += b.Dead
 	}
 	return c.respond(http.StatusOK, overview)
+}
+
+func withFirstFindings(list []api.Alert, limit int) []api.Alert {
+	for i, alert := range list {
+		list[i].Findings = alert.Findings[:min(len(alert.Findings), limit)]
+	}
+	return list
+}
+
+// troubledChannels returns the channels that have a finding or dead letters, some of them more than once.
+func troubledChannels(o *api.Overview) (channels []string) {
+	for _, alert := range slices.Concat(o.Alerts, o.Expected) {
+		for _, f := range alert.Findings {
+			if channel := alerts.ChannelOf(&f); channel != "" {
+				channels = append(channels, channel)
+			}
+		}
+	}
+	for _, b := range o.DeadLetterBacklogs {
+		channels = append(channels, b.Queue)
+	}
+	return channels
 }
 
 // visibleState reduces the state to what concerns a user who may not read all channels.
@@ -65,14 +103,17 @@ func (s *server) visibleState(c *call, all *alerts.State) *alerts.State {
 		}
 	}
 	maps.DeleteFunc(all.Unrouted, func(exchange string, _ int64) bool { return !s.hasRight(c, access.OnChannel, exchange) })
+	maps.DeleteFunc(all.ExpiredRuns, func(_, queue string) bool { return !s.hasRight(c, access.OnChannel, queue) })
 	return &alerts.State{
-		Status:      queries.Status{Now: all.Status.Now},
-		Queues:      slices.DeleteFunc(all.Queues, func(b queries.Backlog) bool { return !s.hasRight(c, access.OnChannel, b.Queue) }),
-		Points:      slices.DeleteFunc(all.Points, func(p eventstore.Point) bool { return !s.hasRight(c, access.Consume|access.Read, p.Stream) }),
-		Schedules:   slices.DeleteFunc(all.Schedules, func(d queries.Schedule) bool { return !s.hasRight(c, access.Publish|access.Read, d.Channel) }),
-		Progress:    all.Progress,
-		Unrouted:    all.Unrouted,
-		Projections: statisticsLag(all.Projections),
+		Status:       queries.Status{Now: all.Status.Now},
+		Queues:       slices.DeleteFunc(all.Queues, func(b queries.Backlog) bool { return !s.hasRight(c, access.OnChannel, b.Queue) }),
+		Points:       slices.DeleteFunc(all.Points, func(p eventstore.Point) bool { return !s.hasRight(c, access.Consume|access.Read, p.Stream) }),
+		Schedules:    slices.DeleteFunc(all.Schedules, func(d queries.Schedule) bool { return !s.hasRight(c, access.Publish|access.Read, d.Channel) }),
+		Progress:     all.Progress,
+		Unrouted:     all.Unrouted,
+		ExpiredRuns:  all.ExpiredRuns,
+		Expectations: all.Expectations,
+		Projections:  statisticsLag(all.Projections),
 	}
 }
 
@@ -86,17 +127,17 @@ func statisticsLag(all []queries.Projection) []queries.Projection {
 	return nil
 }
 
-func mostDeadLetters(backlogs []api.Backlog) []api.Backlog {
+func mostDeadLetters(backlogs []api.Backlog, limit int) []api.Backlog {
 	list := slices.DeleteFunc(slices.Clone(backlogs), func(b api.Backlog) bool { return b.Dead == 0 })
 	slices.SortStableFunc(list, func(a, b api.Backlog) int { return cmp.Compare(b.Dead, a.Dead) })
-	return list[:min(len(list), maxOverviewRows)]
+	return list[:min(len(list), limit)]
 }
 
-// filterByAlerts filters the backlogs and lags down to the queues and replication points that a firing alert refers to.
-func filterByAlerts(firing []api.Alert, backlogs []api.Backlog, lags []api.ReaderLag) ([]api.Backlog, []api.ReaderLag) {
+// filterByAlerts filters the backlogs and lags down to the queues and replication points that a finding refers to.
+func filterByAlerts(list []api.Alert, backlogs []api.Backlog, lags []api.ReaderLag) ([]api.Backlog, []api.ReaderLag) {
 	type subject struct{ queue, stream, point string }
 	named := map[subject]bool{}
-	for _, alert := range firing {
+	for _, alert := range list {
 		for _, f := range alert.Findings {
 			named[subject{f.Labels["queue"], f.Labels["stream"], f.Labels["point"]}] = true
 		}
@@ -116,6 +157,7 @@ func longestBacklogs(state *alerts.State) []api.Backlog {
 			Queue: b.Queue, Ready: b.Ready, Delayed: b.Delayed, InFlight: b.InFlight, Dead: b.Dead,
 			OldestMessageID: b.Oldest, WaitSeconds: api.SecondsOf(b.Wait), Consumers: b.Consumers, Paused: b.Paused,
 			Retrying: b.Retrying, Failed: p.Failed, Expired: p.Expired, Error: p.Error, DeliveryRate: b.DeliveryRate, Throttled: p.Throttled,
+			ForwardsDead: b.ForwardsDead,
 		}
 		if b.Idle != nil {
 			wire.IdleSeconds = new(api.SecondsOf(max(*b.Idle, 0)))

@@ -2,6 +2,7 @@ package httpapi_test
 
 import (
 	"fmt"
+	"slices"
 	"testing"
 	"time"
 
@@ -55,6 +56,182 @@ func TestOverviewHasTheFiguresOfAlerts(t *testing.T) {
 	require.Len(t, overview.Backlogs, 10)
 	require.Equal(t, []api.Backlog{{Queue: "full", Delayed: 1}}, overview.AlertBacklogs)
 	require.InDelta(t, 1, overview.Alerts[0].Findings[0].Value, 0)
+}
+
+// The overview has ten findings of an alert, unless it is asked for more. The doctor has all.
+func TestOldFindingsHideNoNewOne(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	for i := range 11 {
+		s.declare(fmt.Sprint("q", i), `{}`)
+		s.publish(fmt.Sprint("q", i), `{"payload":1}`)
+	}
+	s.letPass(2 * time.Minute)
+	require.Len(t, s.overview("").Alerts[0].Findings, 10)
+	require.Len(t, s.overview("?limit=11").Alerts[0].Findings, 11)
+	require.Len(t, s.overview("?limit=11").Backlogs, 11)
+	s.must(422, "GET", "/v1/overview?limit=0", "")
+	require.Contains(t, fmt.Sprint(read[api.Examination](s.must(200, "GET", "/v1/doctor", ""))), "queue q10 has")
+}
+
+func (s site) overview(query string) api.Overview {
+	s.awaitProjections()
+	return read[api.Overview](s.must(200, "GET", "/v1/overview"+query, ""))
+}
+
+func (s site) awaitProjections() {
+	var position int64
+	require.NoError(s.t, s.pool.QueryRow(s.t.Context(), `select max(position) from leat.events`).Scan(&position))
+	s.must(200, "GET", fmt.Sprint("/v1/stats?wait=1m&minPosition=", position), "")
+}
+
+// letPass makes the log and the statistics older.
+func (s site) letPass(d time.Duration) {
+	s.awaitProjections()
+	_, err := s.pool.Exec(s.t.Context(), fmt.Sprintf(`set local session_replication_role = replica;
+		update leat.events set at = at - interval '%[1]f s';
+		update leat.channel_minutes set minute = minute - interval '%[1]f s'`, d.Seconds()))
+	require.NoError(s.t, err)
+}
+
+// settleNext receives messages one by one, and settles each.
+func (s site) settleNext(queue string, n int, verb, fields string) {
+	for range n {
+		deliveries := read[api.PollResult](s.must(200, "POST", "/v1/queues/"+queue+"/poll", `{"max":1}`)).Deliveries
+		require.Len(s.t, deliveries, 1)
+		s.must(200, "POST", "/v1/queues/"+queue+"/"+verb, fmt.Sprintf(`{"receipts":[%q]%s}`, deliveries[0].Receipt, fields))
+	}
+}
+
+// findingsOf names each finding by its alert and its channel.
+func findingsOf(alerts []api.Alert) (found []string) {
+	for _, alert := range alerts {
+		for _, f := range alert.Findings {
+			found = append(found, alert.Name+" "+f.Labels["queue"]+f.Labels["stream"]+f.Labels["exchange"])
+		}
+	}
+	return found
+}
+
+// A forwarded dead letter is no recovery, and a message that goes round a loop is one message.
+func TestOverviewReportsAnOutageInARetryLoop(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	messages := map[string]int{"one": 1, "three": 3}
+	for queue, n := range messages {
+		s.declare(queue, `{}`)
+		s.declare(queue+".wait", `{"policy":{"messageTtl":"1ms","deadLetterExpired":true,"deadLetterKeep":false,"deadLetterTo":"`+queue+`"}}`)
+		s.must(200, "PATCH", "/v1/channels/"+queue, `{"policy":{"deadLetterKeep":false,"deadLetterTo":"`+queue+`.wait"}}`)
+		for range n {
+			s.publish(queue, `{"payload":1}`)
+		}
+	}
+	round := func() {
+		for queue, n := range messages {
+			s.settleNext(queue, n, "nack", `,"action":"deadLetter"`)
+		}
+		s.sweepUntil(func() bool { return s.ready("one") == 1 && s.ready("three") == 3 })
+	}
+	round()
+	s.letPass(7 * time.Minute)
+	round()
+	round()
+
+	alerts := slices.DeleteFunc(s.overview("").Alerts, func(a api.Alert) bool { return a.Name == "LeatNoConsumers" })
+	require.Equal(t, []string{"LeatAttemptsFail three", "LeatMessagesKeepFailing one"}, findingsOf(alerts))
+	require.Contains(t, alerts[0].Findings[0].Detail, "(3 messages)")
+	require.Regexp(t, "^leat failures three -- .* retry loop", alerts[0].Findings[0].Fix)
+}
+
+func (s site) ready(queue string) int64 {
+	return read[api.Channel](s.must(200, "GET", "/v1/channels/"+queue, "")).Counts.Ready
+}
+
+func (s site) sweepUntil(done func() bool) {
+	require.Eventually(s.t, func() bool {
+		s.runTask("sweep")
+		return done()
+	}, time.Minute, 10*time.Millisecond)
+}
+
+// Only a backoff extends an outage beyond its last failure.
+func TestSnoozedJobsAreNoOutage(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	for _, queue := range []string{"snoozed", "mixed"} {
+		s.declare(queue, `{}`)
+		s.publish(queue, `{"payload":1},{"payload":2},{"payload":3}`)
+		s.settleNext(queue, 1, "nack", `,"delay":"0s"`)
+		s.settleNext(queue, 1, "release", `,"delay":"1h"`)
+	}
+	for range 2 {
+		s.settleNext("snoozed", 1, "nack", `,"delay":"0s"`)
+		s.settleNext("snoozed", 1, "release", `,"delay":"1h"`)
+		s.settleNext("mixed", 1, "nack", `,"delay":"1h"`)
+	}
+	s.letPass(7 * time.Minute)
+	overview := s.overview("")
+	require.Equal(t, []string{"LeatAttemptsFail mixed"}, findingsOf(overview.Alerts))
+	require.EqualValues(t, 6, overview.Retrying)
+}
+
+// A delay queue forwards to a fixed target or by key, and stays one until it acks a message.
+func TestDelayQueueHasNeverAcked(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	s.declare("target", `{}`)
+	const fixed = `{"policy":{"deadLetterExpired":true,"deadLetterKeep":false,"deadLetterTo":"target"}}`
+	s.declare("peeked", fixed)
+	s.declare("worked", fixed)
+	s.declare("by-key", `{"policy":{"deadLetterExpired":true},"amqp":{"vhost":"/","arguments":{"x-dead-letter-exchange":""}}}`)
+	for _, queue := range []string{"peeked", "worked", "by-key"} {
+		s.publish(queue, `{"payload":1},{"payload":2}`)
+	}
+	s.settleNext("peeked", 1, "release", "")
+	s.settleNext("worked", 1, "ack", "")
+	s.letPass(time.Hour)
+	alerts := slices.DeleteFunc(s.overview("").Alerts, func(a api.Alert) bool { return a.Name == "LeatNoConsumers" })
+	require.Equal(t, []string{"LeatMessagesWait worked"}, findingsOf(alerts))
+}
+
+func TestExpiredRunIsANoticeUntilOneSucceeds(t *testing.T) {
+	t.Parallel()
+	s := setupUsers(t)
+	s.declare("jobs", `{}`)
+	s.declare("clock", `{"kind":"exchange","type":"fanout"}`)
+	s.must(201, "PUT", "/v1/links", `{"source":"clock","target":"jobs"}`)
+	run := func(ttl string) {
+		for name, channel := range map[string]string{"direct": "jobs", "routed": "clock"} {
+			s.must(200, "POST", "/v1/config/apply", fmt.Sprintf(`{"schedules":{%q:{"cron":"0 3 29 2 *","channel":%q,"payload":1,"ttl":%q}}}`, name, channel, ttl))
+			s.must(201, "POST", "/v1/schedules/"+name+"/run", "")
+		}
+	}
+	run("1ms")
+	s.sweepUntil(func() bool { return s.ready("jobs") == 0 })
+	s.letPass(5 * time.Hour)
+	want := []string{"LeatScheduleExpired jobs", "LeatScheduleExpired jobs"}
+	require.Equal(t, want, findingsOf(s.overview("").Alerts))
+	require.True(t, s.overview("").Alerts[0].Notice)
+	require.Empty(t, read[api.Overview](s.user("clerk", "", may("clock", "publish")).must(200, "GET", "/v1/overview", "")).Alerts)
+
+	run("1h")
+	require.Equal(t, want, findingsOf(s.overview("").Alerts), "the next run has not succeeded yet")
+	s.settleNext("jobs", 2, "ack", "")
+	require.Empty(t, s.overview("").Alerts)
+}
+
+func TestTheBrokerIsNoConsumer(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	s.declare("q", `{}`)
+	s.publish("q", `{"payload":1}`)
+	s.poll("q", 1)
+	_, err := s.pool.Exec(t.Context(), `select leat_core.move_runs(clock_timestamp(), 'message.extended', r.channel_id, 'leat', array[r.ctid], r.due_at) from leat.queue_runs r`)
+	require.NoError(t, err)
+	var position int64
+	require.NoError(t, s.pool.QueryRow(t.Context(), `select max(position) from leat.events`).Scan(&position))
+	consumers := read[api.ConsumerList](s.must(200, "GET", fmt.Sprint("/v1/consumers?wait=1m&minPosition=", position), "")).Consumers
+	require.Len(t, consumers, 1)
 }
 
 // The alert names the commonest error since the last ack, but only to users who may read the queue. The next ack ends it.

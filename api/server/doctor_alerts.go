@@ -3,6 +3,8 @@ package server
 import (
 	"context"
 	"fmt"
+	"slices"
+	"strings"
 
 	"github.com/jackc/pgx/v5"
 
@@ -38,18 +40,34 @@ func (d *doctor) loadAlertState(ctx context.Context) {
 	d.alertState.Status.Now = d.alertState.Status.Now.Add(d.extraTxAgeForTests)
 }
 
-// reportAlerts adds the named check's firing alerts to the doctor's report, and reports whether there were any.
+// reportAlerts adds the named check's firing and expected alerts to the doctor's report, and reports whether there were any.
 func (d *doctor) reportAlerts(name string) bool {
 	firing := d.alertState.Firing(name)
 	for _, alert := range firing {
 		for _, f := range alert.Findings {
 			d.checks = append(d.checks, api.Check{Name: name, OK: alert.Notice, Alert: alert.Name, Detail: f.Detail, Mend: f.Fix})
 		}
-		if more := alert.Count - len(alert.Findings); more > 0 {
-			d.checks = append(d.checks, api.Check{Name: name, OK: alert.Notice, Alert: alert.Name, Detail: fmt.Sprintf("and %d more like these", more)})
-		}
 	}
-	return len(firing) > 0
+	expected := d.alertState.Expected(name)
+	for _, alert := range expected {
+		d.pass(name, "%s is expected in %s", alert.Name, summarizeChannels(alert.Findings))
+	}
+	return len(firing)+len(expected) > 0
+}
+
+// summarizeChannels names only the first channels, because one pattern may cover thousands.
+func summarizeChannels(findings []api.Finding) string {
+	const named = 10
+	var channels []string
+	for _, f := range findings {
+		channels = append(channels, alerts.ChannelOf(&f))
+	}
+	slices.Sort(channels)
+	channels = slices.Compact(channels)
+	if len(channels) > named {
+		return fmt.Sprintf("%s and %d more", strings.Join(channels[:named], ", "), len(channels)-named)
+	}
+	return strings.Join(channels, ", ")
 }
 
 // reportIfUnserved says that all brokers have ended or hang. That is only a notice, because a database is also examined before its first
@@ -65,7 +83,7 @@ func (d *doctor) checkConsumers(ctx context.Context) {
 	if d.hasAlertState && d.alertState.Rebuilding == nil {
 		firing := d.reportAlerts("queues")
 		if old := d.alertState.OldDeadLetters(); old != "" {
-			d.notice("queues", "leat dead-letters count -- then recover or purge them", "%s", old)
+			d.notice("queues", "leat dead-letters count -- fix the cause, then recover them; purge only what nobody needs", "%s", old)
 		} else if !firing {
 			d.pass("queues", "")
 		}

@@ -27,14 +27,20 @@ groups:
           summary: The broker {{ $labels.instance }} fails {{ $value | humanizePercentage }} of its requests.
 
       - alert: LeatNoConsumers
-        expr: max by (queue) (leat_queue_unattended_seconds) > 60
+        expr: >
+          (max by (queue) (leat_queue_unattended_seconds) > on (queue) group_left () max by (queue) (leat_queue_expected_wait_seconds)
+          or max by (queue) (leat_queue_unattended_seconds) > 60 unless on (queue) max by (queue) (leat_queue_expected_wait_seconds))
+          unless on (queue) leat_queue_alert_expected{alert="LeatNoConsumers"}
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: The queue {{ $labels.queue }} has had messages and no consumer for {{ $value | humanizeDuration }}.
 
       - alert: LeatMessagesWait
-        expr: max by (queue) (leat_queue_longest_wait_seconds) > 300
+        expr: >
+          (max by (queue) (leat_queue_longest_wait_seconds) > on (queue) group_left () max by (queue) (leat_queue_expected_wait_seconds)
+          or max by (queue) (leat_queue_longest_wait_seconds) > 300 unless on (queue) max by (queue) (leat_queue_expected_wait_seconds))
+          unless on (queue) leat_queue_alert_expected{alert="LeatMessagesWait"}
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -42,41 +48,54 @@ groups:
 
       - alert: LeatMessagesStayInFlight
         expr: >
-          max by (queue) (leat_queue_oldest_unacked_seconds)
-          > max by (queue) (leat_queue_processing_timeout_seconds) + 900
+          (max by (queue) (leat_queue_oldest_unacked_seconds)
+          > max by (queue) (leat_queue_processing_timeout_seconds) + 900)
+          unless on (queue) leat_queue_alert_expected{alert="LeatMessagesStayInFlight"}
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: A consumer of the queue {{ $labels.queue }} has held a message for {{ $value | humanizeDuration }}.
 
       - alert: LeatAttemptsFail
-        expr: max by (queue) (leat_queue_failing_seconds) > 300
+        expr: >
+          (max by (queue) (leat_queue_failing_seconds) > 300)
+          unless on (queue) leat_queue_alert_expected{alert="LeatAttemptsFail"}
         labels: {severity: warning}
         annotations:
           summary: Every attempt in the queue {{ $labels.queue }} has failed for at least {{ $value | humanizeDuration }}.
 
       - alert: LeatMessagesExpire
-        expr: max by (queue) (leat_queue_expiring_seconds) > 300
+        expr: >
+          (max by (queue) (leat_queue_expiring_seconds) > 300)
+          unless on (queue) leat_queue_alert_expected{alert="LeatMessagesExpire"}
         labels: {severity: warning}
         annotations:
           summary: Messages of the queue {{ $labels.queue }} have been expiring for at least {{ $value | humanizeDuration }}, and none was acked.
 
       - alert: LeatQueueAlmostFull
-        expr: max by (queue) (leat_queue_limit_used_ratio) > 0.9
+        expr: >
+          (max by (queue) (leat_queue_limit_used_ratio) > 0.9)
+          unless on (queue) leat_queue_alert_expected{alert="LeatQueueAlmostFull"}
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: The queue {{ $labels.queue }} has used {{ $value | humanizePercentage }} of its limit.
 
       - alert: LeatNoReaders
-        expr: max by (stream, point) (leat_stream_point_unattended_seconds) > 60
+        expr: >
+          (max by (stream, point) (leat_stream_point_unattended_seconds) > on (stream) group_left () max by (stream) (leat_stream_expected_wait_seconds)
+          or max by (stream, point) (leat_stream_point_unattended_seconds) > 60 unless on (stream) max by (stream) (leat_stream_expected_wait_seconds))
+          unless on (stream) leat_stream_alert_expected{alert="LeatNoReaders"}
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: The point {{ $labels.point }} of the stream {{ $labels.stream }} has had messages and no reader for {{ $value | humanizeDuration }}.
 
       - alert: LeatStreamLag
-        expr: max by (stream, point) (leat_stream_point_lag_seconds) > 300
+        expr: >
+          (max by (stream, point) (leat_stream_point_lag_seconds) > on (stream) group_left () max by (stream) (leat_stream_expected_wait_seconds)
+          or max by (stream, point) (leat_stream_point_lag_seconds) > 300 unless on (stream) max by (stream) (leat_stream_expected_wait_seconds))
+          unless on (stream) leat_stream_alert_expected{alert="LeatStreamLag"}
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -91,14 +110,17 @@ groups:
 
       - alert: LeatReaderLostMessages
         expr: >
-          max by (stream, point) (leat_stream_point_lost_messages) > 0
-          or max by (mirror) (leat_mirror_lost_messages) > 0
+          (max by (stream, point) (leat_stream_point_lost_messages) > 0
+          or max by (mirror) (leat_mirror_lost_messages) > 0)
+          unless on (stream) leat_stream_alert_expected{alert="LeatReaderLostMessages"}
         labels: {severity: warning}
         annotations:
           summary: The point or mirror {{ $labels.point }}{{ $labels.mirror }} has lost {{ $value }} messages to retention.
 
       - alert: LeatPointStopped
-        expr: max by (stream, point) (leat_stream_point_stopped) > 0
+        expr: >
+          (max by (stream, point) (leat_stream_point_stopped) > 0)
+          unless on (stream) leat_stream_alert_expected{alert="LeatPointStopped"}
         labels: {severity: warning}
         annotations:
           summary: The point {{ $labels.point }} of the stream {{ $labels.stream }} has stopped at a poison message.
@@ -173,38 +195,56 @@ groups:
           summary: The disk of {{ $labels.instance }} is almost full, or will be within three days.
 
       - alert: LeatDeadLetters
-        expr: max by (queue) (leat_queue_new_dead_letters) > 0
+        expr: >
+          (max by (queue) (leat_queue_new_dead_letters) > 0)
+          unless on (queue) leat_queue_alert_expected{alert="LeatDeadLetters"}
         labels: {severity: warning}
         annotations:
           summary: The queue {{ $labels.queue }} has new dead letters.
 
       - alert: LeatCircuitOpen
-        expr: max by (queue) (leat_queue_open_circuits) > 0
+        expr: >
+          (max by (queue) (leat_queue_open_circuits) > 0)
+          unless on (queue) leat_queue_alert_expected{alert="LeatCircuitOpen"}
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: Circuit breakers block {{ $value }} routing keys of the queue {{ $labels.queue }}.
 
       - alert: LeatMessagesKeepFailing
-        expr: max by (queue) (leat_queue_partly_failing_seconds) > 300
+        expr: >
+          (max by (queue) (leat_queue_partly_failing_seconds) > 300)
+          unless on (queue) leat_queue_alert_expected{alert="LeatMessagesKeepFailing"}
         for: 5m
         labels: {severity: info}
         annotations:
           summary: Some messages of the queue {{ $labels.queue }} keep failing.
 
       - alert: LeatMessagesDropped
-        expr: max by (queue) (leat_queue_dropped_messages) > 0
+        expr: >
+          (max by (queue) (leat_queue_dropped_messages) > 0)
+          unless on (queue) leat_queue_alert_expected{alert="LeatMessagesDropped"}
         for: 5m
         labels: {severity: info}
         annotations:
           summary: Most messages leave the queue {{ $labels.queue }} unprocessed.
 
       - alert: LeatUnroutable
-        expr: max by (exchange) (leat_exchange_unroutable_messages) > 0
+        expr: >
+          (max by (exchange) (leat_exchange_unroutable_messages) > 0)
+          unless on (exchange) leat_exchange_alert_expected{alert="LeatUnroutable"}
         for: 5m
         labels: {severity: info}
         annotations:
           summary: All recent messages of the exchange {{ $labels.exchange }} were unroutable.
+
+      - alert: LeatScheduleExpired
+        expr: >
+          (max by (schedule, queue) (leat_schedule_expired) > 0)
+          unless on (queue) leat_queue_alert_expected{alert="LeatScheduleExpired"}
+        labels: {severity: warning}
+        annotations:
+          summary: A run of the schedule {{ $labels.schedule }} has expired in the queue {{ $labels.queue }}, and none has succeeded since.
 
       - alert: LeatScheduleLate
         expr: max by (schedule) (leat_schedule_overdue_seconds) > 300

@@ -2,6 +2,7 @@ package alerts
 
 import (
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -44,7 +45,7 @@ func PointUnattended(p *eventstore.Point, now time.Time) time.Duration {
 
 func unattendedQueues(s *State) (found []finding) {
 	for _, b := range s.Queues {
-		if d := QueueUnattended(&b); d > unattendedThreshold {
+		if d := QueueUnattended(&b); d > s.waitThreshold(b.Queue, unattendedThreshold) {
 			found = append(found, finding{
 				queueLabels(&b), d.Seconds(), fmt.Sprintf("queue %s has %s, and has had no consumer for %s", b.Queue, s.formatMessageCount(b.Ready, "ready message"), formatDuration(d)),
 				shellCommand("consumers", b.Queue),
@@ -56,13 +57,13 @@ func unattendedQueues(s *State) (found []finding) {
 
 func longWaitQueues(s *State) (found []finding) {
 	for _, b := range s.Queues {
-		if b.Wait <= longWaitThreshold {
+		if b.Wait <= s.waitThreshold(b.Queue, longWaitThreshold) {
 			continue
 		}
 		f := finding{queueLabels(&b), b.Wait.Seconds(), fmt.Sprintf("a message in queue %s has waited for %s", b.Queue, formatDuration(b.Wait)), shellCommand("trace", b.Oldest.String())}
 		if b.Paused {
 			f.detail += ", because the queue is paused"
-			f.fix = shellCommand("resume", b.Queue)
+			f.fix = pauseFix(b.Queue)
 		}
 		if s.Progress[b.Queue].Throttled {
 			f.detail += fmt.Sprintf(", because its deliveryRate allows only %g per second", b.DeliveryRate)
@@ -71,6 +72,11 @@ func longWaitQueues(s *State) (found []finding) {
 		found = append(found, f)
 	}
 	return found
+}
+
+// pauseFix does not begin with the resume, because somebody has paused the queue for a reason.
+func pauseFix(queue string) string {
+	return shellCommand("channel show", queue) + " -- says why it is paused; once that is over, " + shellCommand("resume", queue)
 }
 
 func longInFlightQueues(s *State) (found []finding) {
@@ -103,9 +109,15 @@ func newDeadLetters(s *State) (found []finding) {
 				queueLabels(&b), float64(b.NewDead), fmt.Sprintf("queue %s has %s from the last %s", b.Queue, s.formatMessageCount(b.NewDead, "dead letter"), formatDuration(Recent)),
 				shellCommand("dead-letters count", b.Queue),
 			})
+		} else if b.Dead > 0 && s.expectsDeadLetters(b.Queue) { // instead of OldDeadLetters
+			found = append(found, finding{labels: queueLabels(&b), detail: fmt.Sprintf("queue %s has %s", b.Queue, s.formatMessageCount(b.Dead, "dead letter"))})
 		}
 	}
 	return found
+}
+
+func (s *State) expectsDeadLetters(queue string) bool {
+	return slices.Contains(s.Expectations[queue].Alerts, "LeatDeadLetters")
 }
 
 // OldDeadLetters describes the dead letters of the queues that LeatDeadLetters no longer names, or returns "". They are work that is
@@ -114,7 +126,7 @@ func (s *State) OldDeadLetters() string {
 	var most queries.Backlog
 	var queues int64
 	for _, b := range s.Queues {
-		if b.Dead == 0 || b.NewDead > 0 {
+		if b.Dead == 0 || b.NewDead > 0 || s.expectsDeadLetters(b.Queue) {
 			continue
 		}
 		queues++
@@ -146,7 +158,7 @@ func openCircuits(s *State) (found []finding) {
 
 func unattendedPoints(s *State) (found []finding) {
 	for _, p := range s.Points {
-		if d := PointUnattended(&p, s.Status.Now); d > unattendedThreshold {
+		if d := PointUnattended(&p, s.Status.Now); d > s.waitThreshold(p.Stream, unattendedThreshold) {
 			found = append(found, finding{
 				pointLabels(&p), d.Seconds(),
 				fmt.Sprintf("point %s of stream %s is %s behind, and has had no reader for %s", p.Name, p.Stream, pluralize(p.Lag, "message"), formatDuration(d)),
@@ -159,7 +171,7 @@ func unattendedPoints(s *State) (found []finding) {
 
 func laggingPoints(s *State) (found []finding) {
 	for _, p := range s.Points {
-		if p.Age > longWaitThreshold {
+		if p.Age > s.waitThreshold(p.Stream, longWaitThreshold) {
 			found = append(found, finding{
 				pointLabels(&p), p.Age.Seconds(), fmt.Sprintf("point %s of stream %s is %s behind", p.Name, p.Stream, formatDuration(p.Age)),
 				shellCommand("point show", p.Stream, p.Name),

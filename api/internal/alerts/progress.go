@@ -3,6 +3,7 @@ package alerts
 import (
 	"cmp"
 	"context"
+	"slices"
 	"time"
 
 	"leat/queries"
@@ -22,11 +23,14 @@ type Progress struct {
 	Outage          time.Duration // how long all attempts have failed
 	PartlyFailing   time.Duration // without an outage: how long a few messages, or most attempts, have failed
 	FailingMessages int64         // the messages behind either of the two
+	Looping         bool          // they keep coming back as copies, and each is counted once
 	Error           string        // their commonest error; only Read sets it, and only once an alert fires
 
 	Expiring  time.Duration // how long messages have kept expiring without an ack
 	Throttled bool          // the deliveryRate is why messages wait
 }
+
+func (p Progress) isFailing() bool { return max(p.Outage, p.PartlyFailing) > noProgressThreshold }
 
 // Dropped returns how many messages have recently left the queue unprocessed, or 0 if at least as many were acked. A consumer that acks
 // some messages is taken to discard the others on purpose.
@@ -58,18 +62,68 @@ func ReadProgress(ctx context.Context, q *queries.Queries, queues []queries.Back
 		histories[m.Queue] = append(histories[m.Queue], m)
 	}
 	progress := map[string]Progress{}
+	var failing []queries.Backlog
 	for _, b := range queues {
 		if h := histories[b.Queue]; h != nil {
-			progress[b.Queue] = h.progress(&b)
+			progress[b.Queue] = h.progress(&b, sample{})
+		}
+		if progress[b.Queue].isFailing() {
+			failing = append(failing, b)
 		}
 	}
+	samples, err := readSamples(ctx, q, failing)
+	if err != nil {
+		return nil, err
+	}
+	for _, b := range failing {
+		progress[b.Queue] = histories[b.Queue].progress(&b, samples[b.Queue])
+	}
 	return progress, nil
+}
+
+// sample is what a queue's newest events say, and its statistics cannot. It only ever weakens a finding, so it is read only for
+// the queues that have one without it.
+type sample struct {
+	postponed bool // the delayed messages that have failed before wait for a snooze, and not for a backoff
+	deaths    []queries.Death
+}
+
+func readSamples(ctx context.Context, q *queries.Queries, queues []queries.Backlog) (map[string]sample, error) {
+	if len(queues) == 0 {
+		return nil, nil
+	}
+	var names []string
+	for _, b := range queues {
+		names = append(names, b.Queue)
+	}
+	postponed, err := q.PostponedQueues(ctx, names)
+	if err != nil {
+		return nil, err
+	}
+	deaths, err := q.RecentDeaths(ctx, names)
+	if err != nil {
+		return nil, err
+	}
+	samples := map[string]sample{}
+	for _, name := range names {
+		samples[name] = sample{postponed: postponed[name]}
+	}
+	for _, d := range deaths {
+		s := samples[d.Queue]
+		s.deaths = append(s.deaths, d)
+		samples[d.Queue] = s
+	}
+	return samples, nil
+}
+
+func (s sample) deathsSinceAck() []queries.Death {
+	return slices.DeleteFunc(slices.Clone(s.deaths), func(d queries.Death) bool { return d.BeforeAck })
 }
 
 // history has the last minutes in which a queue had events, the newest first.
 type history []queries.QueueMinute
 
-func (h history) progress(b *queries.Backlog) Progress {
+func (h history) progress(b *queries.Backlog, s sample) Progress {
 	p := Progress{Expiring: h.expiring(), Throttled: h.throttled(b)}
 	for _, m := range h {
 		if m.Age < Recent {
@@ -84,18 +138,23 @@ func (h history) progress(b *queries.Backlog) Progress {
 		return p
 	}
 	all := h.failuresSinceAck()
+	all.countLoopsOnce(s.deathsSinceAck())
 	most := h.failuresAmongAcks()
+	most.countLoopsOnce(s.deaths)
+	inBackoff := b.Retrying > 0 && !s.postponed
+	p.Looping = all.looping
 	switch messages := all.messages(b); {
 	case !all.failedAgain && messages <= all.acked: // most messages have succeeded, and the others await their retry
 	case messages > 1 && (all.arrived > 1 || float64(messages) > stragglerShare*float64(all.acked)):
-		p.Outage = all.duration(b)
+		p.Outage = all.duration(inBackoff)
 		p.FailingMessages = messages
 	case messages > 0:
-		p.PartlyFailing = all.duration(b)
+		p.PartlyFailing = all.duration(inBackoff)
 		p.FailingMessages = messages
 	}
 	if messages := most.messages(b); p.Outage <= noProgressThreshold && messages > most.acked && most.length() > p.PartlyFailing {
 		p.PartlyFailing = most.length()
+		p.Looping = most.looping
 		p.FailingMessages = messages
 	}
 	return p
@@ -128,6 +187,26 @@ type failures struct {
 	died        int64 // less the recovered ones, so that the probes of a circuit do not count one message many times
 	acked       int64 // the successes to compare the failures with
 	failedAgain bool  // an attempt has failed in a minute without an ack
+
+	ackAge  time.Duration // since the end of the last minute with an ack; 0 if there is none
+	looping bool          // countLoopsOnce has corrected arrived and died
+}
+
+// countLoopsOnce corrects the counts for a retry loop, in which a message arrives and dies as a new copy in each round. If none has
+// died twice in the sample, there is no loop, or it holds more messages than the sample.
+func (f *failures) countLoopsOnce(deaths []queries.Death) {
+	f.looping = slices.ContainsFunc(deaths, func(d queries.Death) bool { return d.Copies > 1 })
+	if !f.looping {
+		return
+	}
+	var published int64
+	for _, d := range deaths {
+		if f.ackAge == 0 || d.Age < f.ackAge {
+			published++
+		}
+	}
+	f.arrived = min(f.arrived, published)
+	f.died = min(f.died, int64(len(deaths)))
 }
 
 // messages returns how many messages are failing, or have died of these failures.
@@ -138,10 +217,11 @@ func (f *failures) messages(b *queries.Backlog) int64 {
 	return b.FailedWaiting + b.FailedInFlight + max(0, f.died)
 }
 
-// duration includes the current backoff, but not an attempt that still runs: a long job may well succeed at its second attempt.
-func (f *failures) duration(b *queries.Backlog) time.Duration {
+// duration goes beyond the last failure only during a backoff. A message that is ready, snoozed or in flight may well succeed at its
+// next attempt.
+func (f *failures) duration(inBackoff bool) time.Duration {
 	switch {
-	case b.FailedWaiting > 0:
+	case inBackoff:
 		return f.first
 	case f.last < Recent:
 		return f.length()
@@ -161,6 +241,7 @@ func (h history) failuresSinceAck() (f failures) {
 			if m.FailedAfterAck > 0 {
 				f.extendTo(&m)
 			}
+			f.ackAge = max(0, m.Age-time.Minute)
 			f.acked = h[i:].ackedWithin(m.Age + noProgressThreshold)
 			break
 		}

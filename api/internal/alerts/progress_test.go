@@ -30,7 +30,7 @@ func once(ago int, m minute) history { return during(ago, ago, m) }
 func TestProgress(t *testing.T) {
 	t.Parallel()
 	const outage, notice = "LeatAttemptsFail", "LeatMessagesKeepFailing"
-	retrying := func(n int64) queries.Backlog { return queries.Backlog{FailedWaiting: n} }
+	retrying := func(n int64) queries.Backlog { return queries.Backlog{FailedWaiting: n, Retrying: n} }
 	failed := func(n int64) minute { return minute{Failed: n, Waiting: n} }
 	death := minute{Arrived: 1, Failed: 5, Died: 1}
 	busy := minute{Acked: 1000, Waiting: 3}
@@ -52,6 +52,8 @@ func TestProgress(t *testing.T) {
 		"an outage long ago":           {retrying(0), []history{during(20, 30, death)}, ""},
 		"a failure long after a death": {retrying(1), []history{once(0, failed(1)), once(180, death)}, ""},
 		"long second attempts":         {queries.Backlog{FailedInFlight: 4}, []history{once(8, failed(4))}, ""},
+		"a worker that has closed":     {queries.Backlog{FailedWaiting: 20}, []history{once(7, minute{Acked: 10, Failed: 20, FailedAfterAck: 20, Waiting: 20})}, ""},
+		"failures without a backoff":   {queries.Backlog{FailedWaiting: 30}, []history{during(0, 6, failed(30))}, outage},
 		"a poison message":             {retrying(1), []history{during(0, 9, failed(1))}, notice},
 		"the stragglers of a batch":    {retrying(3), []history{during(0, 6, failed(3)), once(7, busy)}, notice},
 		"a batch that awaits retries":  {retrying(20), []history{once(7, minute{Acked: 80, Failed: 20, FailedAfterAck: 20, Waiting: 20})}, ""},
@@ -68,12 +70,33 @@ func TestProgress(t *testing.T) {
 		"all are discarded":            {retrying(0), []history{once(0, minute{Discarded: 9})}, "LeatMessagesDropped"},
 		"a consumer that filters":      {retrying(0), []history{once(0, minute{Discarded: 9, Acked: 1})}, ""},
 	} {
-		s := State{Queues: []queries.Backlog{c.queue}, Progress: map[string]Progress{"": slices.Concat(c.history...).progress(&c.queue)}}
-		var names []string
-		for _, alert := range s.Firing("") {
-			names = append(names, alert.Name)
-		}
-		assert.Equal(t, c.want, strings.Join(names, " "), name)
+		s := State{Queues: []queries.Backlog{c.queue}, Progress: map[string]Progress{"": slices.Concat(c.history...).progress(&c.queue, sample{})}}
+		assert.Equal(t, c.want, namesOf(s.Firing("")), name)
+	}
+}
+
+// In a retry loop, the statistics count a message once in each round.
+func TestRetryLoopCountsMessagesOnce(t *testing.T) {
+	t.Parallel()
+	loop := during(0, 6, minute{Arrived: 60, Failed: 60, Died: 60})
+	afterBatch := slices.Concat(loop, once(7, minute{Acked: 1000}))
+	deaths := func(n int, d queries.Death) []queries.Death { return slices.Repeat([]queries.Death{d}, n) }
+	for name, c := range map[string]struct {
+		history history
+		deaths  []queries.Death
+		want    string
+	}{
+		"one message":                 {loop, deaths(1, queries.Death{Copies: 50}), "LeatMessagesKeepFailing"},
+		"one message, and old deaths": {loop, append(deaths(5, queries.Death{Copies: 1, BeforeAck: true}), queries.Death{Copies: 9}), "LeatMessagesKeepFailing"},
+		"five messages":               {loop, deaths(5, queries.Death{Copies: 10}), "LeatAttemptsFail"},
+		"more than the sample holds":  {afterBatch, deaths(50, queries.Death{Copies: 1, Age: time.Hour}), "LeatAttemptsFail"},
+		"the stragglers of a batch":   {afterBatch, deaths(5, queries.Death{Copies: 10, Age: time.Hour}), "LeatMessagesKeepFailing"},
+		"new messages after a batch":  {afterBatch, deaths(5, queries.Death{Copies: 10, Age: time.Minute}), "LeatAttemptsFail"},
+		"one message among successes": {during(0, 9, minute{Arrived: 65, Acked: 5, Failed: 60, Died: 60}), deaths(1, queries.Death{Copies: 40}), ""},
+	} {
+		b := queries.Backlog{ForwardsDead: true}
+		s := State{Queues: []queries.Backlog{b}, Progress: map[string]Progress{"": c.history.progress(&b, sample{deaths: c.deaths})}}
+		assert.Equal(t, c.want, namesOf(s.Firing("")), name)
 	}
 }
 
@@ -90,7 +113,7 @@ func TestLongWaitBlamesTheRateOnlyIfItIsTheCause(t *testing.T) {
 		"a hung consumer":       {1000, 0, time.Hour, false},
 	} {
 		b := queries.Backlog{Ready: c.ready, Idle: &c.idle, Wait: time.Hour, Consumers: 1, DeliveryRate: 2}
-		s := State{Queues: []queries.Backlog{b}, Progress: map[string]Progress{"": once(1, minute{Delivered: c.delivered}).progress(&b)}}
+		s := State{Queues: []queries.Backlog{b}, Progress: map[string]Progress{"": once(1, minute{Delivered: c.delivered}).progress(&b, sample{})}}
 		assert.Equal(t, c.blamed, strings.Contains(s.Firing("")[0].Findings[0].Detail, "deliveryRate allows only 2 per second"), name)
 	}
 }

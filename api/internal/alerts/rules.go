@@ -30,7 +30,7 @@ type Rule struct {
 	Name     string
 	Critical bool
 	Info     bool          // the severity in Prometheus is info, and not warning
-	Expr     string        // PromQL; all brokers of a database return the same figures of its channels, hence "max by"
+	Expr     string        // PromQL, without expectedAlerts; all brokers of a database return the same figures of its channels, hence "max by"
 	For      time.Duration // how long Prometheus waits before it fires
 	Summary  string        // a Prometheus annotation template
 
@@ -39,6 +39,9 @@ type Rule struct {
 	informational bool   // informational: does not fail leat doctor
 	find          func(*State) []finding
 	tolerable     func(*State) bool // optional: whether the findings are informational for now
+	channelLabel  string            // the label that names the channel which may expect the alert: queue, stream or exchange
+	measuresWait  bool              // the magnitude of a finding is a wait in seconds, which expectedWait governs
+	threshold     time.Duration     // optional: the magnitude of a finding is a number of seconds above this
 }
 
 // exceedsExpr returns the PromQL condition that a gauge in seconds exceeds limit.
@@ -66,15 +69,17 @@ var Rules = []Rule{
 	},
 	{
 		Name: "LeatNoConsumers", For: 5 * time.Minute,
-		Expr:    exceedsExpr("queue", "queue_unattended_seconds", unattendedThreshold),
+		Expr:    waitsTooLongExpr("queue", "queue", "queue_unattended_seconds", unattendedThreshold),
 		Summary: "The queue {{ $labels.queue }} has had messages and no consumer for {{ $value | humanizeDuration }}.",
 		title:   "Queues without consumers", doctorCheck: "queues", find: unattendedQueues,
+		channelLabel: "queue", measuresWait: true, threshold: unattendedThreshold,
 	},
 	{
 		Name: "LeatMessagesWait", For: 5 * time.Minute,
-		Expr:    exceedsExpr("queue", "queue_longest_wait_seconds", longWaitThreshold),
+		Expr:    waitsTooLongExpr("queue", "queue", "queue_longest_wait_seconds", longWaitThreshold),
 		Summary: "A message in the queue {{ $labels.queue }} has waited for {{ $value | humanizeDuration }}.",
 		title:   "Messages wait too long", doctorCheck: "queues", find: longWaitQueues,
+		channelLabel: "queue", measuresWait: true, threshold: longWaitThreshold,
 	},
 	{
 		Name: "LeatMessagesStayInFlight", For: 5 * time.Minute,
@@ -82,36 +87,41 @@ var Rules = []Rule{
 			fmt.Sprintf("\n> max by (queue) (leat_queue_processing_timeout_seconds) + %.0f", processingTimeoutGrace.Seconds()),
 		Summary: "A consumer of the queue {{ $labels.queue }} has held a message for {{ $value | humanizeDuration }}.",
 		title:   "Messages stay in flight", doctorCheck: "queues", find: longInFlightQueues,
+		channelLabel: "queue", threshold: processingTimeoutGrace,
 	},
 	{
 		Name:    "LeatAttemptsFail", // fires without delay: the gauge has measured the time
 		Expr:    exceedsExpr("queue", "queue_failing_seconds", noProgressThreshold),
 		Summary: "Every attempt in the queue {{ $labels.queue }} has failed for at least {{ $value | humanizeDuration }}.",
 		title:   "Every attempt fails", doctorCheck: "queues", find: failingQueues,
+		channelLabel: "queue", threshold: noProgressThreshold,
 	},
 	{
 		Name:    "LeatMessagesExpire",
 		Expr:    exceedsExpr("queue", "queue_expiring_seconds", noProgressThreshold),
 		Summary: "Messages of the queue {{ $labels.queue }} have been expiring for at least {{ $value | humanizeDuration }}, and none was acked.",
 		title:   "All messages expire", doctorCheck: "queues", find: expiringQueues,
+		channelLabel: "queue", threshold: noProgressThreshold,
 	},
 	{
 		Name: "LeatQueueAlmostFull", For: 5 * time.Minute,
 		Expr:    fmt.Sprint("max by (queue) (leat_queue_limit_used_ratio) > ", almostFullRatio),
 		Summary: "The queue {{ $labels.queue }} has used {{ $value | humanizePercentage }} of its limit.",
-		title:   "Queues almost full", doctorCheck: "queues", find: almostFullQueues,
+		title:   "Queues almost full", doctorCheck: "queues", find: almostFullQueues, channelLabel: "queue",
 	},
 	{
 		Name: "LeatNoReaders", For: 5 * time.Minute,
-		Expr:    exceedsExpr("stream, point", "stream_point_unattended_seconds", unattendedThreshold),
+		Expr:    waitsTooLongExpr("stream", "stream, point", "stream_point_unattended_seconds", unattendedThreshold),
 		Summary: "The point {{ $labels.point }} of the stream {{ $labels.stream }} has had messages and no reader for {{ $value | humanizeDuration }}.",
 		title:   "Replication points without readers", doctorCheck: "readers", find: unattendedPoints,
+		channelLabel: "stream", measuresWait: true, threshold: unattendedThreshold,
 	},
 	{
 		Name: "LeatStreamLag", For: 5 * time.Minute,
-		Expr:    exceedsExpr("stream, point", "stream_point_lag_seconds", longWaitThreshold),
+		Expr:    waitsTooLongExpr("stream", "stream, point", "stream_point_lag_seconds", longWaitThreshold),
 		Summary: "The point {{ $labels.point }} of the stream {{ $labels.stream }} is {{ $value | humanizeDuration }} behind.",
 		title:   "Replication points lag", doctorCheck: "readers", find: laggingPoints,
+		channelLabel: "stream", measuresWait: true, threshold: longWaitThreshold,
 	},
 	{
 		Name: "LeatMirrorLag", For: 5 * time.Minute,
@@ -123,13 +133,13 @@ var Rules = []Rule{
 		Name:    "LeatReaderLostMessages",
 		Expr:    "max by (stream, point) (leat_stream_point_lost_messages) > 0\nor max by (mirror) (leat_mirror_lost_messages) > 0",
 		Summary: "The point or mirror {{ $labels.point }}{{ $labels.mirror }} has lost {{ $value }} messages to retention.",
-		title:   "Messages lost to retention", doctorCheck: "readers", find: lostMessages,
+		title:   "Messages lost to retention", doctorCheck: "readers", find: lostMessages, channelLabel: "stream",
 	},
 	{
 		Name:    "LeatPointStopped", // fires without delay: a stopped point stays stopped until an operator acts
 		Expr:    "max by (stream, point) (leat_stream_point_stopped) > 0",
 		Summary: "The point {{ $labels.point }} of the stream {{ $labels.stream }} has stopped at a poison message.",
-		title:   "Replication points stopped", doctorCheck: "readers", find: stoppedPoints,
+		title:   "Replication points stopped", doctorCheck: "readers", find: stoppedPoints, channelLabel: "stream",
 	},
 	{
 		Name: "LeatReaderStopped", For: 5 * time.Minute,
@@ -193,31 +203,38 @@ var Rules = []Rule{
 		Name:    "LeatDeadLetters",
 		Expr:    "max by (queue) (leat_queue_new_dead_letters) > 0",
 		Summary: "The queue {{ $labels.queue }} has new dead letters.",
-		title:   "New dead letters", doctorCheck: "queues", informational: true, find: newDeadLetters,
+		title:   "New dead letters", doctorCheck: "queues", informational: true, find: newDeadLetters, channelLabel: "queue",
 	},
 	{
 		Name: "LeatCircuitOpen", For: 5 * time.Minute,
 		Expr:    "max by (queue) (leat_queue_open_circuits) > 0",
 		Summary: "Circuit breakers block {{ $value }} routing keys of the queue {{ $labels.queue }}.",
-		title:   "Open circuit breakers", doctorCheck: "queues", informational: true, find: openCircuits,
+		title:   "Open circuit breakers", doctorCheck: "queues", informational: true, find: openCircuits, channelLabel: "queue",
 	},
 	{
 		Name: "LeatMessagesKeepFailing", Info: true, For: 5 * time.Minute,
 		Expr:    exceedsExpr("queue", "queue_partly_failing_seconds", noProgressThreshold),
 		Summary: "Some messages of the queue {{ $labels.queue }} keep failing.",
 		title:   "Messages keep failing", doctorCheck: "queues", informational: true, find: partlyFailingQueues,
+		channelLabel: "queue", threshold: noProgressThreshold,
 	},
 	{
 		Name: "LeatMessagesDropped", Info: true, For: 5 * time.Minute,
 		Expr:    "max by (queue) (leat_queue_dropped_messages) > 0",
 		Summary: "Most messages leave the queue {{ $labels.queue }} unprocessed.",
-		title:   "Messages are dropped", doctorCheck: "queues", informational: true, find: droppingQueues,
+		title:   "Messages are dropped", doctorCheck: "queues", informational: true, find: droppingQueues, channelLabel: "queue",
 	},
 	{
 		Name: "LeatUnroutable", Info: true, For: 5 * time.Minute,
 		Expr:    "max by (exchange) (leat_exchange_unroutable_messages) > 0",
 		Summary: "All recent messages of the exchange {{ $labels.exchange }} were unroutable.",
-		title:   "Exchanges route nothing", doctorCheck: "queues", informational: true, find: unroutingExchanges,
+		title:   "Exchanges route nothing", doctorCheck: "queues", informational: true, find: unroutingExchanges, channelLabel: "exchange",
+	},
+	{
+		Name:    "LeatScheduleExpired",
+		Expr:    "max by (schedule, queue) (leat_schedule_expired) > 0",
+		Summary: "A run of the schedule {{ $labels.schedule }} has expired in the queue {{ $labels.queue }}, and none has succeeded since.",
+		title:   "Scheduled runs have expired", doctorCheck: "readers", informational: true, find: expiredSchedules, channelLabel: "queue",
 	},
 	// The next two are only notices for the doctor, which also examines databases that no broker serves yet.
 	{

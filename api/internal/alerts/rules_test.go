@@ -25,7 +25,7 @@ func TestShippedRules(t *testing.T) {
 		"# The console and leat doctor use the same rules. Generated: go test ./api/internal/alerts -update\n" +
 		"groups:\n  - name: leat\n    rules:")
 	for _, rule := range Rules {
-		expr, severity := rule.Expr, "warning"
+		expr, severity := rule.PromQL(), "warning"
 		if strings.Contains(expr, "\n") {
 			expr = strings.ReplaceAll(">\n"+expr, "\n", "\n          ")
 		}
@@ -141,12 +141,14 @@ func TestWorstFindingsComeFirst(t *testing.T) {
 	}
 	alert := s.Firing("queues")[0]
 	require.Equal(t, 100, alert.Count)
-	require.Len(t, alert.Findings, maxFindings)
+	require.Len(t, alert.Findings, 100)
 	require.Equal(t, api.Finding{
 		Labels: map[string]string{"queue": "-it's 99"},
 		Detail: "queue -it's 99 has 1 ready message, and has had no consumer for 4 days",
 		Value:  100 * 3600,
 		Fix:    `leat consumers -- '-it'\''s 99'`,
+
+		FiringSeconds: api.SecondsOf(100*time.Hour - time.Minute),
 	}, alert.Findings[0])
 }
 

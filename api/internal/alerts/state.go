@@ -5,14 +5,12 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"time"
 
 	"leat/api"
 	"leat/eventstore"
 	"leat/queries"
 )
-
-// maxFindings is the maximum number of findings per alert.
-const maxFindings = 10
 
 // State is the input for evaluating the alert rules.
 type State struct {
@@ -27,6 +25,9 @@ type State struct {
 	Projections []queries.Projection
 	Progress    map[string]Progress // by queue
 	Unrouted    map[string]int64    // by exchange: its recent messages, if it has routed none
+	ExpiredRuns map[string]string   // by schedule: the queue in which a run has expired
+
+	Expectations map[string]Expectation // by channel
 
 	// Only a running broker knows Tasks and Disk, so Read leaves them empty.
 	Tasks []eventstore.Task
@@ -36,7 +37,7 @@ type State struct {
 // Read reads the state of a database. With partial, it reads only the head of each queue instead of counting all
 // messages.
 func Read(ctx context.Context, q *queries.Queries, partial bool) (*State, error) {
-	var errs [9]error
+	var errs [11]error
 	s := State{Partial: partial}
 	backlogs := q.Backlogs
 	if partial {
@@ -57,6 +58,8 @@ func Read(ctx context.Context, q *queries.Queries, partial bool) (*State, error)
 	s.Status, errs[6] = q.Status(ctx)
 	s.Unrouted, errs[7] = q.Unrouted(ctx, Recent)
 	s.Progress, errs[8] = ReadProgress(ctx, q, s.Queues)
+	s.ExpiredRuns, errs[9] = q.ExpiredRuns(ctx)
+	s.Expectations, errs[10] = ReadExpectations(ctx, q)
 	if err := cmp.Or(errs[:]...); err != nil {
 		return nil, err
 	}
@@ -67,7 +70,7 @@ func Read(ctx context.Context, q *queries.Queries, partial bool) (*State, error)
 func (s *State) readErrors(ctx context.Context, q *queries.Queries) error {
 	var failing []string
 	for queue, p := range s.Progress {
-		if max(p.Outage, p.PartlyFailing) > noProgressThreshold {
+		if p.isFailing() {
 			failing = append(failing, queue)
 		}
 	}
@@ -95,24 +98,48 @@ type finding struct {
 	detail, fix string
 }
 
-// Firing returns the alerts that belong to a check of the doctor, or all of them if check is "".
-func (s *State) Firing(check string) []api.Alert {
-	firing := []api.Alert{}
+// Firing returns the alerts that belong to a check of the doctor, or all of them if check is "". It leaves out expected findings.
+func (s *State) Firing(check string) []api.Alert { return s.alerts(check, false) }
+
+// Expected returns the findings that Firing leaves out, in the same form.
+func (s *State) Expected(check string) []api.Alert { return s.alerts(check, true) }
+
+func (s *State) alerts(check string, expected bool) []api.Alert {
+	list := []api.Alert{}
 	for _, rule := range Rules {
-		if rule.find == nil || check != "" && check != rule.doctorCheck {
+		if rule.find == nil || check != "" && check != rule.doctorCheck || expected && rule.channelLabel == "" {
 			continue
 		}
-		found := rule.find(s)
+		found := slices.DeleteFunc(rule.find(s), func(f finding) bool { return s.isExpected(&rule, &f) != expected })
 		if len(found) == 0 {
 			continue
 		}
 		slices.SortStableFunc(found, func(a, b finding) int { return cmp.Compare(b.magnitude, a.magnitude) })
 		notice := rule.informational || rule.tolerable != nil && rule.tolerable(s)
 		alert := api.Alert{Name: rule.Name, Title: rule.title, Notice: notice, Count: len(found)}
-		for _, f := range found[:min(len(found), maxFindings)] {
-			alert.Findings = append(alert.Findings, api.Finding{Labels: f.labels, Detail: f.detail, Value: f.magnitude, Fix: f.fix})
+		for _, f := range found {
+			wire := api.Finding{Labels: f.labels, Detail: f.detail + s.waitRemark(&rule, &f), Value: f.magnitude}
+			if !expected {
+				wire.Fix = f.fix
+				wire.FiringSeconds = api.SecondsOf(s.firingFor(&rule, &f))
+			}
+			alert.Findings = append(alert.Findings, wire)
 		}
-		firing = append(firing, alert)
+		list = append(list, alert)
 	}
-	return firing
+	return list
+}
+
+// firingFor returns how long ago a finding has passed its threshold, or 0 if that is not known.
+func (s *State) firingFor(rule *Rule, f *finding) time.Duration {
+	threshold := cmp.Or(s.expectedWait(rule, f), rule.threshold)
+	if threshold == 0 {
+		return 0
+	}
+	return time.Duration(f.magnitude*float64(time.Second)) - threshold
+}
+
+// ChannelOf returns the queue, stream or exchange that a finding is about, or "".
+func ChannelOf(f *api.Finding) string {
+	return cmp.Or(f.Labels["queue"], f.Labels["stream"], f.Labels["exchange"])
 }

@@ -16,7 +16,7 @@ import (
 func failingQueues(s *State) (found []finding) {
 	for _, b := range s.Queues {
 		if p := s.Progress[b.Queue]; p.Outage > noProgressThreshold {
-			detail := fmt.Sprintf("every attempt in queue %s has failed for at least %s (%s)", b.Queue, formatDuration(p.Outage), s.formatMessageCount(p.FailingMessages, "message"))
+			detail := fmt.Sprintf("every attempt in queue %s has failed for at least %s (%s)", b.Queue, formatDuration(p.Outage), s.formatFailing(&b, &p))
 			found = append(found, finding{queueLabels(&b), p.Outage.Seconds(), withError(detail, p.Error), failuresFix(&b)})
 		}
 	}
@@ -27,10 +27,21 @@ func partlyFailingQueues(s *State) (found []finding) {
 	for _, b := range s.Queues {
 		if p := s.Progress[b.Queue]; p.PartlyFailing > noProgressThreshold {
 			detail := fmt.Sprintf("%s of queue %s kept failing for at least %s", s.formatMessageCount(p.FailingMessages, "message"), b.Queue, formatDuration(p.PartlyFailing))
+			if b.ForwardsDead && !p.Looping {
+				detail = fmt.Sprintf("messages of queue %s kept failing for at least %s (%s)", b.Queue, formatDuration(p.PartlyFailing), s.formatFailing(&b, &p))
+			}
 			found = append(found, finding{queueLabels(&b), p.PartlyFailing.Seconds(), withError(detail, p.Error), failuresFix(&b)})
 		}
 	}
 	return found
+}
+
+// formatFailing counts failures where it cannot tell how often the same message has come back.
+func (s *State) formatFailing(b *queries.Backlog, p *Progress) string {
+	if b.ForwardsDead && !p.Looping {
+		return s.formatMessageCount(p.FailingMessages, "failure")
+	}
+	return s.formatMessageCount(p.FailingMessages, "message")
 }
 
 func withError(detail, commonest string) string {
@@ -42,6 +53,9 @@ func withError(detail, commonest string) string {
 
 // failuresFix does not begin with the retry, which would use up attempts while the cause lasts.
 func failuresFix(b *queries.Backlog) string {
+	if b.ForwardsDead && b.Retrying == 0 {
+		return shellCommand("failures", b.Queue) + " -- fix the cause. The queue forwards its dead letters: a retry loop brings them back by itself, and an error queue keeps them"
+	}
 	if b.FailedWaiting+b.FailedInFlight == 0 {
 		return shellCommand("dead-letters count", b.Queue) + " -- fix the cause, then recover the dead letters"
 	}
@@ -55,7 +69,7 @@ func expiringQueues(s *State) (found []finding) {
 			fix := shellCommand("consumers", b.Queue) + " -- start or repair a consumer, or give the messages a longer TTL"
 			if b.Paused {
 				detail += ", because the queue is paused"
-				fix = shellCommand("resume", b.Queue)
+				fix = pauseFix(b.Queue)
 			}
 			found = append(found, finding{queueLabels(&b), p.Expiring.Seconds(), detail, fix})
 		}
@@ -105,6 +119,19 @@ func missedSchedules(s *State) (found []finding) {
 				labels: map[string]string{"schedule": schedule.Name},
 				detail: fmt.Sprintf("the last run of schedule %s was unroutable: no link of exchange %s took it", schedule.Name, schedule.Channel),
 				fix:    linksCommand(schedule.Channel) + " -- add or correct a link, then repeat the run with " + shellCommand("schedule run", schedule.Name),
+			})
+		}
+	}
+	return found
+}
+
+func expiredSchedules(s *State) (found []finding) {
+	for _, schedule := range s.Schedules {
+		if queue := s.ExpiredRuns[schedule.Name]; queue != "" {
+			found = append(found, finding{
+				labels: map[string]string{"schedule": schedule.Name, "queue": queue},
+				detail: fmt.Sprintf("a run of schedule %s has expired in queue %s, and none has succeeded since", schedule.Name, queue),
+				fix:    shellCommand("consumers", queue) + " -- start or repair a consumer. If the run is still wanted, repeat it with " + shellCommand("schedule run", schedule.Name),
 			})
 		}
 	}

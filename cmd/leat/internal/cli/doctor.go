@@ -19,7 +19,8 @@ func doctorCommand(c *cli) *cobra.Command {
 		Short: "Diagnose problems of the database, queues and consumers, and suggest fixes",
 		Long: "Examine a database, its server, and the rights of the role in its URL. There is a line for each check: ok, or what\n" +
 			"is wrong, why it matters, and the SQL or the command that fixes it. The exit code is 0 only if nothing is wrong.\n\n" +
-			"It also evaluates the alert rules, and so finds stuck queues, replication points and mirrors.\n\n" +
+			"It also evaluates the alert rules, and so finds stuck queues, replication points and mirrors. If a finding is\n" +
+			"normal for its channel, say so with leat channel alter --expected-wait or --expected-alerts.\n\n" +
 			"With --database-url, the command needs no broker. A broker also knows its disk and its background tasks.\n\n" +
 			"The check 'views' compares only a sample of up to 1,500 recent messages with the log; leat verify compares all.\n" +
 			"With a large backlog, the check 'queues' reads only the front of each queue, and reports a lower bound.\n\n" +
@@ -44,7 +45,7 @@ func doctorCommand(c *cli) *cobra.Command {
 			"  views        queue views that are lost, or differ from the log\n" +
 			"  brokers      a broker that hangs; with --database-url, a notice if none is alive\n" +
 			"  queues       alerts about queues and exchanges; dead letters, open circuits, and poison, dropped or unroutable messages are only notices\n" +
-			"  readers      alerts about points, projections, relays, mirrors and schedules; a point that has been retrying for 2 minutes is a notice\n" +
+			"  readers      alerts about points, projections, relays, mirrors and schedules; an expired run, and a point that has been retrying for 2 minutes, are notices\n" +
 			"  schedules    a schedule whose next run was set by a clock that was ahead\n" +
 			"  flows        a chain of causes that has grown by 100 messages within five minutes\n" +
 			"  disk         low disk space\n" +

@@ -63,7 +63,11 @@ func brokerWithAll(t *testing.T, flags ...string) *clitest.Process {
 // on.
 func metricsOf(t *testing.T) map[string]*metric {
 	t.Helper()
-	text := string(brokerWithAll(t, "--archive", t.TempDir()).Get("/metrics"))
+	broker := brokerWithAll(t, "--archive", t.TempDir())
+	broker.Leat("channel", "alter", "q", "--expected-alerts", "LeatNoConsumers", "--expected-wait", "1h")
+	broker.Leat("channel", "alter", "s", "--expected-alerts", "LeatNoReaders", "--expected-wait", "1h")
+	broker.Leat("channel", "alter", "x", "--expected-alerts", "LeatUnroutable")
+	text := string(broker.Get("/metrics"))
 	found := map[string]*metric{}
 	for _, about := range regexp.MustCompile(`(?m)^# HELP (\w+) (.*)\n# TYPE \w+ (\w+)\n((?:[^#].*\n)+)`).FindAllStringSubmatch(text, -1) {
 		m := &metric{help: about[2], kind: about[3]}
@@ -149,7 +153,7 @@ func TestAlertsAndDashboard_Long(t *testing.T) {
 		}
 	}
 	require.NoError(t, yaml.Load([]byte(texts["../../../../docs/monitoring/alerts.yml"]), &alerts, yaml.WithKnownFields()))
-	require.Len(t, alerts.Groups[0].Rules, 30)
+	require.Len(t, alerts.Groups[0].Rules, 31)
 	for _, rule := range alerts.Groups[0].Rules {
 		query{rule.Alert, rule.Expr, rule.Annotations["summary"]}.check(t, metrics)
 		require.NotEmpty(t, rule.Annotations["summary"], rule.Alert)

@@ -3,9 +3,6 @@ package repocheck
 import (
 	"encoding/json"
 	"fmt"
-	"io"
-	"net/http"
-	"net/http/httptest"
 	"os/exec"
 	"slices"
 	"strings"
@@ -80,6 +77,11 @@ var troubledWorkloads = []workload{
 		a.publish(1, `,"routingKey":"wanted"`)
 		a.runSchedule("misspelt")
 	}, []string{"LeatScheduleMissed map[schedule:nightly]"}},
+	{"backup", "--message-ttl 1ms", func(a actor) {
+		if a.earlier {
+			a.runSchedule("backup")
+		}
+	}, []string{"LeatScheduleExpired map[queue:backup schedule:backup]", "LeatMessagesDropped map[queue:backup]"}},
 }
 
 // Each way in which work silently does not get done raises its alert in the overview, the doctor and Prometheus, and what only looks
@@ -94,53 +96,22 @@ func TestUndoneWorkIsReported_System(t *testing.T) {
 	broker.Leat("channel", "declare", "sink")
 	broker.Leat("pause", "sink") // so that it needs no consumer
 	want := runWorkloads(t, broker, slices.Concat(healthyWorkloads, troubledWorkloads))
-	gauges := freshMetrics(t, broker)
-	requireAlerts(t, broker, scrapeText(t, gauges), want)
+	prometheus := scrape(t, strings.TrimPrefix(broker.URL, "http://"))
+	requireAlerts(t, broker, prometheus, want)
 
 	doctor := broker.Exits(1, "", "doctor").Out
 	require.Regexp(t, `WRONG: every attempt in queue outage has failed for at least \d+ minutes \(30 messages\); `+
 		`the commonest error is "connection refused". Fix: leat failures outage -- .* leat retry outage\n`, doctor)
 	require.Regexp(t, `WRONG: every attempt in queue crashes .* "the lease expired"`, doctor)
 	require.Contains(t, doctor, "notice: 1 message of queue poison kept failing")
-	require.Contains(t, string(broker.Get("/metrics")), `leat_queue_failed_attempts_total{queue="all-die"} 6`)
+	gauges := string(broker.Get("/metrics"))
+	require.Contains(t, gauges, `leat_queue_failed_attempts_total{queue="all-die"} 6`)
 	require.Contains(t, gauges, `leat_queue_messages_retrying{queue="outage"} 30`)
 
 	for _, w := range troubledWorkloads {
 		deleteChannel(t, broker, w.channel)
 	}
-	requireAlerts(t, broker, scrapeText(t, freshMetrics(t, broker)), nil)
-}
-
-// freshMetrics returns the metrics of a new broker on the same database. A broker caches its gauges for 20 times as long as
-// it took to read them, so after one slow reading they would stay outdated for minutes.
-func freshMetrics(t *testing.T, broker *clitest.Process) string {
-	t.Helper()
-	const gaugesTimeout = 5 * time.Second // a reading that takes this long is incomplete
-	database := clitest.Value[api.Status](broker, "status").DatabaseURL
-	for deadline := time.Now().Add(clitest.Timeout); ; {
-		other := clitest.Serve(t, "--database-url", database)
-		began := time.Now()
-		metrics := other.Get("/metrics")
-		took := time.Since(began)
-		other.Interrupt()
-		if took < gaugesTimeout {
-			return string(metrics)
-		}
-		require.True(t, time.Now().Before(deadline), "the gauges take %s to read", took)
-	}
-}
-
-// scrapeText starts a Prometheus that finds these metrics in every scrape, and returns its URL once it has them.
-func scrapeText(t *testing.T, metrics string) string {
-	t.Helper()
-	target := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-		w.Header().Set("Content-Type", "text/plain; version=0.0.4")
-		_, _ = io.WriteString(w, metrics)
-	}))
-	t.Cleanup(target.Close)
-	prometheus := scrape(t, target.Listener.Addr().String())
-	require.Eventually(t, func() bool { return len(ask(t, prometheus, "leat_database_up == 1")) == 1 }, clitest.Timeout, 100*time.Millisecond)
-	return prometheus
+	requireAlerts(t, broker, prometheus, nil)
 }
 
 // deleteChannel also waits for a background task that holds the channel beyond the deletion's lock timeout.

@@ -1,0 +1,118 @@
+package alerts
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"leat/commands/rabbitmq"
+	"leat/eventstore/spec"
+	"leat/queries"
+)
+
+// Expectation says what is normal for a channel.
+type Expectation struct {
+	Alerts []string
+	Wait   time.Duration // replaces the thresholds of the rules about waiting messages; 0: it does not
+}
+
+// ReadExpectations returns the expectations by channel: its own, combined with those of all patterns that match its name.
+func ReadExpectations(ctx context.Context, q *queries.Queries) (map[string]Expectation, error) {
+	channels, vhosts, err := q.Expectations(ctx)
+	if err != nil {
+		return nil, err
+	}
+	patterns := compilePatterns(vhosts)
+	all := make(map[string]Expectation, len(channels))
+	for _, c := range channels {
+		var matched Expectation
+		for _, p := range patterns[c.VHost] {
+			if p.matches(rabbitmq.AddressOf(c.VHost, c.Channel, false).Name) {
+				matched.Alerts = append(matched.Alerts, p.ExpectedAlerts...)
+				matched.Wait = max(matched.Wait, time.Duration(p.ExpectedWait))
+			}
+		}
+		names := slices.Concat(c.Alerts, matched.Alerts)
+		slices.Sort(names)
+		all[c.Channel] = Expectation{Alerts: slices.Compact(names), Wait: cmp.Or(c.Wait, matched.Wait)}
+	}
+	return all, nil
+}
+
+type pattern struct {
+	spec.VHostExpectation
+	matches rabbitmq.Pattern
+}
+
+func compilePatterns(vhosts []queries.VHost) map[string][]pattern {
+	patterns := map[string][]pattern{}
+	for _, v := range vhosts {
+		for _, e := range v.Expectations {
+			matches, _ := rabbitmq.Compile(e.Pattern) // validated when stored; an invalid pattern would match nothing
+			patterns[v.Name] = append(patterns[v.Name], pattern{e, matches})
+		}
+	}
+	return patterns
+}
+
+// waitThreshold returns the wait above which a channel has a finding. Up to a longer expectedWait, that finding is an expected one.
+func (s *State) waitThreshold(channel string, usual time.Duration) time.Duration {
+	return min(usual, cmp.Or(s.Expectations[channel].Wait, usual))
+}
+
+// expectedWait returns the expectedWait that governs a finding, or 0.
+func (s *State) expectedWait(rule *Rule, f *finding) time.Duration {
+	if !rule.measuresWait {
+		return 0
+	}
+	return s.Expectations[f.labels[rule.channelLabel]].Wait
+}
+
+// isExpected reports whether the channel of a finding has declared it normal.
+func (s *State) isExpected(rule *Rule, f *finding) bool {
+	if wait := s.expectedWait(rule, f); wait > 0 && f.magnitude <= wait.Seconds() {
+		return true
+	}
+	return slices.Contains(s.Expectations[f.labels[rule.channelLabel]].Alerts, rule.Name)
+}
+
+// waitRemark completes the detail of a finding that an expectedWait governs.
+func (s *State) waitRemark(rule *Rule, f *finding) string {
+	wait := s.expectedWait(rule, f)
+	if wait == 0 {
+		return ""
+	}
+	return "; messages may wait for " + formatDuration(wait)
+}
+
+// OnlyExpected returns the alerts about one kind of channel that have findings, all of which are expected.
+func (s *State) OnlyExpected(kind string) (names []string) {
+	for _, rule := range Rules {
+		if rule.channelLabel != kind {
+			continue
+		}
+		found := rule.find(s)
+		if len(found) > 0 && !slices.ContainsFunc(found, func(f finding) bool { return !s.isExpected(&rule, &f) }) {
+			names = append(names, rule.Name)
+		}
+	}
+	return names
+}
+
+// waitsTooLongExpr returns the PromQL condition that a gauge in seconds exceeds the channel's expectedWait, or else the usual threshold.
+func waitsTooLongExpr(kind, labels, gauge string, usual time.Duration) string {
+	expected := fmt.Sprintf("max by (%s) (leat_%[1]s_expected_wait_seconds)", kind)
+	return fmt.Sprintf("max by (%s) (leat_%s) > on (%s) group_left () %s", labels, gauge, kind, expected) +
+		fmt.Sprintf("\nor %s unless on (%s) %s", exceedsExpr(labels, gauge, usual), kind, expected)
+}
+
+// PromQL returns the rule's whole condition. The gauges of expectations exist only for channels that have some, so it also works for
+// a broker that lacks them.
+func (r *Rule) PromQL() string {
+	if r.channelLabel == "" {
+		return r.Expr
+	}
+	return fmt.Sprintf("(%s)\nunless on (%s) leat_%[2]s_alert_expected{alert=%[3]q}", r.Expr, r.channelLabel, r.Name)
+}
