@@ -21,9 +21,9 @@ test('an outage shows on the overview, and ends with Retry now', async ({ page, 
     [/payments.*Every attempt has failed for .*: connection refused/, /mails.*1 dead letter/],
     eventually,
   )
-  const row = page.getByRole('region', { name: 'Queues' }).getByRole('row', { name: /payments/ })
-  await expect(row.locator('[data-label=Retrying]')).toHaveText('12')
-  await expect(row.locator('[data-label=Delayed]')).toHaveText('1')
+  await expect(page.getByRole('row', { name: /payments/ })).toHaveCount(1)
+  await expect(page.locator('.card', { hasText: 'Retrying' })).toContainText('12')
+  await expect(page.locator('.card', { hasText: 'Ready' })).toContainText('and 1 delayed')
   await expect(page.getByRole('img', { name: /Peak: .*failed attempts 3/ })).toBeVisible()
   await expectFits(page)
 

@@ -12,14 +12,7 @@ test("a stream's dead reader is not well, until it has caught up", async ({ page
   await broker.publish('prices', { payload: 1 }, { payload: 2 })
   await broker.age('2 min')
   const alert = page.getByRole('region', { name: 'Needs attention' }).locator('tbody tr')
-  await expect(alert.getByRole('cell')).toHaveText([
-    'prices',
-    /^No reader of cache for \d min/,
-    '2',
-    /^\d min/,
-    '–',
-    'Check readers',
-  ])
+  await expect(alert.getByRole('cell')).toHaveText(['prices', /^No reader of cache for \d min/, '2', '0', /^Check readers/])
   await expect(page.getByText('All is well.')).toBeHidden()
   await expect(broker.leat('doctor')).rejects.toMatchObject({
     stdout: expect.stringContaining('WRONG: point cache of stream prices'),
@@ -73,19 +66,18 @@ test('on a phone, the overview shows what is stuck, and leads there', async ({ p
   await page.setViewportSize(phone)
   await page.goto(broker.url)
   const alert = (name: string) => page.getByRole('region', { name, exact: true }).getByRole('listitem')
-  // Each channel has one row, however many alerts name it. Rows are sorted by severity, so the queue without consumers
+  // Each channel has one row and one problem, however many alerts name it. Rows are sorted by severity, so the queue without consumers
   // comes before the one with a dead letter.
   const troubled = page.getByRole('region', { name: 'Needs attention' }).locator('tbody tr')
   await expect(troubled).toHaveCount(2)
   await expect(troubled.first().getByRole('cell')).toHaveText([
     forgotten,
-    /^No consumer for 3 h.*Messages wait too long$/,
+    /^No consumer for 3 h[\w\s]*$/,
     '1',
-    /^3 h/,
     '0',
-    'Check consumers',
+    /^Check consumers/,
   ])
-  await expect(troubled.last().getByRole('cell')).toHaveText(['busy', '1 new dead letter', '0', '–', '1', 'Review dead letters'])
+  await expect(troubled.last().getByRole('cell')).toHaveText(['busy', '1 new dead letter', '0', '1', /^Review dead letters/])
   await expect(alert('Mirrors lag')).toHaveText([/Mirror edge is 3 hours behind leat mirror show edge/])
   await expect(page.getByRole('row', { name: /^edge mirror/ })).toBeVisible()
   await page.getByLabel('How far back').selectOption('Last day')
@@ -101,4 +93,49 @@ test('on a phone, the overview shows what is stuck, and leads there', async ({ p
   await troubled.getByRole('link', { name: 'Review dead letters' }).click()
   await expect(page.getByText('no stock').first()).toBeVisible()
   noNATS.close()
+})
+
+test('a new problem comes before old ones, which can be marked as expected', async ({ page, own: broker }) => {
+  const errors = Array.from({ length: 11 }, (_, n) => `errors${n}`)
+  await broker.api('POST', '/v1/config/apply', { channels: { nightly: {} } })
+  for (const name of [...errors, 'payments']) {
+    await broker.api('PUT', `/v1/channels/${name}`, {})
+  }
+  for (const name of ['nightly', ...errors]) {
+    await broker.publish(name, { payload: 1 })
+  }
+  await broker.age('3 hours')
+  await broker.publish('payments', { payload: 1 })
+  await broker.age('2 min')
+  await page.goto(broker.url)
+  const rows = (region: string) => page.getByRole('region', { name: region, exact: true }).locator('tbody tr')
+  const troubled = rows('Needs attention')
+  await expect(troubled).toHaveCount(10)
+  await expect(troubled.first()).toContainText('payments')
+  await page.getByRole('button', { name: 'Show all 13' }).click()
+  await expect(troubled).toHaveCount(13)
+
+  const dialog = page.getByRole('dialog')
+  const mark = { name: 'Mark as expected' }
+  await troubled.filter({ hasText: 'errors7' }).getByRole('button', mark).click()
+  await expect(dialog).toContainText('LeatNoConsumers and LeatMessagesWait will no longer fire')
+  await expect(dialog).not.toContainText('configuration file')
+  await dialog.getByRole('button', mark).click()
+  await expect(rows('Expected')).toHaveText([/^errors7No consumer for 3 h/])
+
+  await troubled.filter({ hasText: 'nightly' }).getByRole('button', mark).click()
+  await expect(dialog.locator('pre')).toHaveText('expectedAlerts: [LeatNoConsumers, LeatMessagesWait]')
+  await dialog.getByLabel('Messages may wait for').fill('25h')
+  await expect(dialog.locator('pre')).toHaveText('expectedWait: 25h')
+  await expectAccessible(page)
+  await dialog.getByRole('button', mark).click()
+  await expect(rows('Expected')).toHaveCount(2)
+
+  for (const name of [...errors, 'payments']) {
+    await broker.api('PATCH', `/v1/channels/${name}`, { policy: { expectedWait: '72h' } })
+  }
+  await expect(page.getByText('All is well.')).toBeVisible()
+  await expectAccessible(page)
+  await broker.age('23 hours')
+  await expect(troubled).toHaveText([/^nightlyNo consumer for/])
 })

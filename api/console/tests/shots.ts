@@ -73,9 +73,10 @@ async function fill(broker: Broker): Promise<void> {
       payments: { mode: 'fifo' },
       invoices: { policy: { maxDeliveries: 3 } },
       emails: {},
+      accounting: { policy: { expectedWait: '25h' } },
       'orders.history': { kind: 'stream' },
     },
-    links: ['payments', 'invoices', 'emails', 'orders.history'].map((target) => ({
+    links: ['payments', 'invoices', 'emails', 'accounting', 'orders.history'].map((target) => ({
       source: 'orders',
       target,
       match: { type: 'topic', pattern: '#' },

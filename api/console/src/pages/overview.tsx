@@ -1,20 +1,39 @@
+import { useEffect, useState } from 'preact/hooks'
 import { Link } from 'wouter-preact'
 import type { Schemas } from '../api'
-import { brief, bytes, many, moment, span } from '../format'
+import { brief, bytes, moment, span } from '../format'
 import { useFault, useGet } from '../live'
 import { useRights } from '../rights'
 import { Chart, overTime } from '../ui/chart'
 import { Page, Response, Section } from '../ui/page'
 import { SpanChoice, useTime } from '../ui/past'
 import { Facts } from '../ui/table'
-import { Ago, Card, ChannelLink } from '../ui/value'
+import { Ago, Card, ChannelLink, Figure } from '../ui/value'
 import { Verdict } from './overview_alerts'
+import { problemsOf } from './overview_problems'
 import { Backlogs, Lags } from './overview_tables'
+import { Expected } from './overview_trouble'
+
+/** Fetches the overview with all findings of its alerts, because the newest may be the last. */
+function useOverview(allExpected: boolean) {
+  const [limit, setLimit] = useState(100)
+  const overview = useGet('/v1/overview', { query: { limit } }, { every: 5 })
+  const { alerts = [], expected = [] } = overview.data ?? {}
+  const needed = Math.max(0, ...[...alerts, ...(allExpected ? expected : [])].map(({ count }) => count))
+  useEffect(() => {
+    if (needed > limit) {
+      setLimit(2 * needed)
+    }
+  }, [needed, limit])
+  return overview
+}
 
 /** The dashboard, which shows at a glance whether anything is stuck and what to do. */
 export default function Overview() {
   const may = useRights()
-  const overview = useGet('/v1/overview', {}, { every: 5 })
+  const [allExpected, setAllExpected] = useState(false)
+  const overview = useOverview(allExpected)
+  const { troubled = [], expected = [] } = overview.data ? problemsOf(overview.data) : {}
   const limited = !may('read')
   const status = useGet('/v1/status', {}, { every: 15, enabled: !limited })
   const stale = useFault(overview) !== undefined
@@ -27,6 +46,7 @@ export default function Overview() {
           <>
             <Verdict
               of={overview}
+              troubled={troubled}
               stale={stale}
               examination={limited ? undefined : examination}
               paused={status.data?.paused ?? overview.backlogs.filter((b) => b.paused).map((b) => b.queue)}
@@ -36,7 +56,8 @@ export default function Overview() {
         )}
       </Response>
       {!limited && <Throughput />}
-      {overview.data && <Backlogs of={overview.data} />}
+      {overview.data && <Expected of={overview.data} problems={expected} all={allExpected} onAll={setAllExpected} />}
+      {overview.data && <Backlogs of={overview.data} listed={[...troubled, ...expected]} />}
       {overview.data && <Lags of={overview.data} />}
       {!limited && <Response of={status}>{(status) => <System of={status} />}</Response>}
     </Page>
@@ -47,9 +68,9 @@ function Numbers({ of: { ready, delayed, retrying, inFlight, dead, backlogs } }:
   const oldest = backlogs.find((backlog) => backlog.oldestMessageId)
   return (
     <div class="cards">
-      <Card name="Ready" value={brief(ready)} about={delayed > retrying && `and ${brief(delayed - retrying)} delayed`} />
-      <Card name="Retrying" value={brief(retrying)} about="after a failed attempt" />
-      <Card name="In flight" value={brief(inFlight)} about="not acked yet" />
+      <Card name="Ready" value={<Figure of={ready} />} about={delayed > retrying && `and ${brief(delayed - retrying)} delayed`} />
+      <Card name="Retrying" value={<Figure of={retrying} />} about="after a failed attempt" />
+      <Card name="In flight" value={<Figure of={inFlight} />} about="not acked yet" />
       <Card
         name="Oldest waiting message"
         value={oldest ? <Link href={`/messages/${oldest.oldestMessageId}`}>{span(oldest.waitSeconds)}</Link> : '–'}
@@ -57,8 +78,8 @@ function Numbers({ of: { ready, delayed, retrying, inFlight, dead, backlogs } }:
       />
       <Card
         name="Dead letters"
-        value={brief(dead)}
-        about={dead > 0 && <Link href="/dead-letters">See why {many(dead, 'message')} failed</Link>}
+        value={<Figure of={dead} />}
+        about={dead > 0 && <Link href="/dead-letters">See why they failed</Link>}
       />
     </div>
   )
@@ -86,9 +107,9 @@ function Throughput() {
                 { name: 'published', colour: 'text', values: rate((s) => s.published) },
                 { name: 'copied', colour: 'delayed', values: rate((s) => s.copied) },
                 { name: 'acked', colour: 'done', values: rate((s) => s.acked) },
-                { name: 'failed attempts', colour: 'flight', values: rate((s) => s.failed ?? 0) },
-                { name: 'expired', colour: 'gone', values: rate((s) => s.expired) },
-                { name: 'dead-lettered', colour: 'dead', values: rate((s) => s.deadLettered) },
+                { name: 'failed attempts', colour: 'flight', sparse: true, values: rate((s) => s.failed ?? 0) },
+                { name: 'expired', colour: 'gone', sparse: true, values: rate((s) => s.expired) },
+                { name: 'dead-lettered', colour: 'dead', sparse: true, values: rate((s) => s.deadLettered) },
               ]}
             />
           )

@@ -3,7 +3,8 @@ import { Link } from 'wouter-preact'
 import { address, type Refusal, type Schemas } from '../api'
 import { count, many } from '../format'
 import { Note } from '../ui/page'
-import { ofChannel, Trouble } from './overview_trouble'
+import { expecting, ofChannel, type Problem } from './overview_problems'
+import { Trouble } from './overview_trouble'
 
 const shown = 3 // findings shown per alert until the user expands it
 
@@ -11,15 +12,23 @@ interface VerdictProps {
   of: Schemas['Overview']
   /** Absent for a user who may not read it. */
   examination?: UseQueryResult<Schemas['Examination'], Refusal>
+  troubled: Problem[]
   paused: string[]
   /** Whether the overview could not be renewed. */
   stale: boolean
 }
 
 /** Says that all is well, or what is not. The broker decides, by the rules that leat doctor and Prometheus use. */
-export function Verdict({ of, examination, paused: all, stale }: VerdictProps) {
+export function Verdict({ of, troubled, examination, paused: all, stale }: VerdictProps) {
   const { alerts, alertLags = [] } = of
-  const paused = all.filter((name) => !alertLags.some(({ stream, point, failed }) => failed && name === `${stream}/${point}`))
+  // A pause needs no remark if its row already reports it, or if the wait that it causes is expected.
+  const waiting = expecting(of, 'LeatMessagesWait', 'LeatStreamLag')
+  const paused = all.filter(
+    (name) =>
+      !waiting.has(name.split('/')[0]) &&
+      !troubled.some(({ channel, alert }) => channel === name && alert === 'LeatMessagesWait') &&
+      !alertLags.some(({ stream, point, failed }) => failed && name === `${stream}/${point}`),
+  )
   const faults = examination?.data?.checks.filter((check) => !check.ok && !check.alert) ?? []
   const findings = faults.map(({ detail = '', mend }) => ({ detail, fix: mend }))
   // Findings about a channel appear in its table row instead.
@@ -35,7 +44,7 @@ export function Verdict({ of, examination, paused: all, stale }: VerdictProps) {
   const calm = faults.length + alerts.length === 0
   return (
     <>
-      {calm && <Calm of={of} examination={examination} paused={paused} stale={stale} />}
+      {calm && <Calm of={of} troubled={troubled} examination={examination} paused={paused} stale={stale} />}
       {others.length > 0 && (
         <Note kind={others.every(({ notice }: Schemas['Alert']) => notice) ? 'warn' : 'bad'}>
           <div class="alerts">
@@ -45,14 +54,14 @@ export function Verdict({ of, examination, paused: all, stale }: VerdictProps) {
           </div>
         </Note>
       )}
-      <Trouble of={of} />
+      <Trouble of={of} problems={troubled} />
       {remark && <Note kind="warn">{remark}</Note>}
     </>
   )
 }
 
-/** The verdict while no alert is firing. All is well only if that is fresh, and nothing is paused or has failed. */
-function Calm({ of: { dead, retrying }, examination, paused, stale }: VerdictProps) {
+/** The verdict while no alert is firing. All is well only if that is fresh, and nothing is paused or has failed unexpectedly. */
+function Calm({ of, troubled, examination, paused, stale }: VerdictProps) {
   if (stale) {
     return <Note kind="warn">The present state is not known. No alert was firing at the last response.</Note>
   }
@@ -61,7 +70,10 @@ function Calm({ of: { dead, retrying }, examination, paused, stale }: VerdictPro
       <Note>No alert is firing. {examination.error ? 'The database could not be examined.' : 'Examining the database…'}</Note>
     )
   }
-  if (paused.length + dead + retrying > 0) {
+  const failing = expecting(of, 'LeatAttemptsFail', 'LeatMessagesKeepFailing')
+  const excused = (of.alertBacklogs ?? []).filter(({ queue }) => failing.has(queue))
+  const retrying = excused.reduce((rest, b) => rest - (b.retrying ?? 0), of.retrying)
+  if (paused.length + troubled.length + retrying > 0) {
     return <Note>No alert is firing. {retrying > 0 && `${many(retrying, 'message waits', 'messages wait')} for a retry.`}</Note>
   }
   return <Note kind="good">All is well.</Note>

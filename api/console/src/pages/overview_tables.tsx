@@ -4,12 +4,21 @@ import type { Schemas } from '../api'
 import { brief, span } from '../format'
 import { Section } from '../ui/page'
 import { Table } from '../ui/table'
-import { ChannelLink, pointPath } from '../ui/value'
+import { ChannelLink, Figure, pointPath } from '../ui/value'
+import type { Problem } from './overview_problems'
 
-/** The queues whose messages have waited longest. */
-export function Backlogs({ of: { backlogs, queues } }: { of: Schemas['Overview'] }) {
+const shown = 10 // rows of each table
+
+/** The queues whose messages have waited longest, except those that the page has listed already. */
+export function Backlogs({ of, listed }: { of: Schemas['Overview']; listed: Problem[] }) {
+  const names = new Set(listed.map(({ channel }) => channel))
+  const backlogs = of.backlogs.filter(({ queue }) => !names.has(queue)).slice(0, shown)
+  const others = of.backlogs.some(({ queue }) => names.has(queue))
+  if (others && backlogs.length === 0) {
+    return null
+  }
   return (
-    <Section title="Queues" actions={<Link href="/channels?sort=oldest">All channels</Link>}>
+    <Section title={others ? 'Other queues' : 'Queues'} actions={<Link href="/channels?sort=oldest">All channels</Link>}>
       <Table
         stacked
         label="Queues, the longest wait first"
@@ -25,7 +34,7 @@ export function Backlogs({ of: { backlogs, queues } }: { of: Schemas['Overview']
           '#Expired*',
           '#Dead letters',
         ]}
-        empty={queues === 0 ? 'There is no queue yet. Declare one under Channels.' : 'All queues are empty.'}
+        empty={of.queues === 0 ? 'There is no queue yet. Declare one under Channels.' : 'All queues are empty.'}
       >
         {backlogs.map((b) => (
           <tr key={b.queue}>
@@ -38,25 +47,25 @@ export function Backlogs({ of: { backlogs, queues } }: { of: Schemas['Overview']
               {b.oldestMessageId ? span(b.waitSeconds) : '–'}
             </td>
             <td data-label="Ready" class="number">
-              {brief(b.ready)}
+              <Figure of={b.ready} />
             </td>
             <td data-label="Delayed" class="number">
-              {brief(b.delayed - (b.retrying ?? 0))}
+              <Figure of={b.delayed - (b.retrying ?? 0)} />
             </td>
             <td data-label="Retrying" class="number">
-              {brief(b.retrying ?? 0)}
+              <Figure of={b.retrying ?? 0} />
             </td>
             <td data-label="In flight" class="number">
-              {brief(b.inFlight)}
+              <Figure of={b.inFlight} />
             </td>
             <td data-label="Failed*" class="number">
-              {brief(b.failed ?? 0)}
+              <Figure of={b.failed ?? 0} />
             </td>
             <td data-label="Expired*" class="number">
-              {brief(b.expired ?? 0)}
+              <Figure of={b.expired ?? 0} />
             </td>
             <td data-label="Dead letters" class="number">
-              {brief(b.dead)}
+              <Figure of={b.dead} />
             </td>
           </tr>
         ))}
@@ -100,15 +109,18 @@ function useTrend({ at, lags }: Schemas['Overview']): (of: Schemas['ReaderLag'])
 /** The replication points and mirrors that are furthest behind. */
 export function Lags({ of }: { of: Schemas['Overview'] }) {
   const trendOf = useTrend(of)
+  if (of.lags.length === 0) {
+    return null
+  }
   return (
     <Section title="Consumer lag">
       <Table
         stacked
         label="Replication points and mirrors, the oldest unread message first"
         head={['Point or mirror', 'Stream', 'Readers', '#Oldest unread', '#Lag', 'Trend']}
-        empty="No replication point or mirror is behind."
+        empty=""
       >
-        {of.lags.map((lag) => {
+        {of.lags.slice(0, shown).map((lag) => {
           const { stream, point, mirror, readers, paused, failed, retrying } = lag
           const trend = trendOf(lag)
           return (

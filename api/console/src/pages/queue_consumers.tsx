@@ -55,11 +55,7 @@ export function Consumers({ of: channel }: { of: string }) {
                 '#Failed',
                 '',
               ]}
-              empty={
-                <>
-                  Nobody is connected, or has taken a message. Try <code>leat consume {channel}</code>.
-                </>
-              }
+              empty="Nobody is connected, or has taken a message. Start the program that consumes this queue, or check its log."
             >
               {rows.map((c) => (
                 <tr key={c.consumer}>

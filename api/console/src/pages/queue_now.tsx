@@ -266,7 +266,7 @@ function History({ of: channel }: { of: string }) {
                   times={times}
                   series={[
                     { name: 'waiting', colour: 'ready', values: values((s) => s.waiting) },
-                    { name: 'dead', colour: 'dead', values: values((s) => s.dead) },
+                    { name: 'dead', colour: 'dead', sparse: true, values: values((s) => s.dead) },
                   ]}
                 />
               </Section>
@@ -275,11 +275,11 @@ function History({ of: channel }: { of: string }) {
                   label={`Messages per minute, ${text}`}
                   times={times}
                   series={[
-                    { name: 'in', colour: 'ready', values: rate((s) => s.published + s.copied) },
+                    { name: 'in', colour: 'delayed', values: rate((s) => s.published + s.copied) },
                     { name: 'acked', colour: 'done', values: rate((s) => s.acked) },
-                    { name: 'failed attempts', colour: 'flight', values: rate((s) => s.failed ?? 0) },
-                    { name: 'expired', colour: 'gone', values: rate((s) => s.expired) },
-                    { name: 'dead-lettered', colour: 'dead', values: rate((s) => s.deadLettered) },
+                    { name: 'failed attempts', colour: 'flight', sparse: true, values: rate((s) => s.failed ?? 0) },
+                    { name: 'expired', colour: 'gone', sparse: true, values: rate((s) => s.expired) },
+                    { name: 'dead-lettered', colour: 'dead', sparse: true, values: rate((s) => s.deadLettered) },
                   ]}
                 />
               </Section>

@@ -31,7 +31,6 @@ export function Schedules({ channel, search = '' }: { channel?: string; search?:
   const schedules = useGet('/v1/schedules', { query: { lastRun: true } }, { every: 10 })
   const wanted = (one: Schedule): boolean =>
     (!channel || one.channel === channel) && one.schedule.toLowerCase().includes(search.toLowerCase())
-  const example = `leat schedule declare nightly '{"report":"sales"}' --cron '0 3 * * *' --to ${channel ?? 'reports'}`
   return (
     <Response of={schedules}>
       {({ schedules }) => (
@@ -44,7 +43,8 @@ export function Schedules({ channel, search = '' }: { channel?: string; search?:
               'There is no such schedule.'
             ) : (
               <>
-                {channel ? 'No schedule publishes here.' : 'There is no schedule.'} Try <code>{example}</code>
+                {channel ? 'No schedule publishes here.' : 'There is no schedule.'} <code>leat schedule declare --help</code>{' '}
+                shows how to add one.
               </>
             )
           }

@@ -9,7 +9,12 @@ export interface Series {
   /** A colour of style.css, such as ready, flight, delayed, dead or done. */
   colour: string
   values: (number | null)[]
+  /** For what is normally zero, such as failures. No line is drawn while it is. */
+  sparse?: boolean
 }
+
+/** Keeps the zeros beside other values, so that a peak still rises from the axis. */
+const withoutZeros = (values: Series['values']) => values.map((v, i) => (v || values[i - 1] || values[i + 1] ? v : null))
 
 /** A time series chart. times are in seconds, and write formats the values. */
 export function Chart({
@@ -27,7 +32,7 @@ export function Chart({
 }) {
   const box = useRef<HTMLDivElement>(null)
   const plot = useRef<uPlot>()
-  const data: uPlot.AlignedData = [times, ...series.map((s) => s.values)]
+  const data: uPlot.AlignedData = [times, ...series.map((s) => (s.sparse ? withoutZeros(s.values) : s.values))]
   const shape = series.map((s) => `${s.name} ${s.colour}`).join()
   const dark = useDark() // redraw on a theme change: a canvas does not update its colours itself
 
@@ -55,7 +60,7 @@ export function Chart({
             stroke: colour(s.colour),
             width: 2,
             points: { show: false },
-            value: (_: uPlot, v: number | null) => (v === null ? '–' : write(v)),
+            value: (_: uPlot, v: number | null) => (v === null && !s.sparse ? '–' : write(v ?? 0)),
           })),
         ],
         axes: [

@@ -47,7 +47,7 @@ function settingOf(policy: object | undefined, path: string): unknown {
 /** Writes a value in words. The description of a setting says what 0 means: "default 0s: for ever". */
 function say(path: string, value: unknown): string {
   const { description } = SETTINGS[path] as (typeof SETTINGS)[string]
-  if (value === 0 || value === '0s' || value === '' || (Array.isArray(value) && value.length === 0)) {
+  if (value === undefined || value === 0 || value === '0s' || value === '' || (Array.isArray(value) && value.length === 0)) {
     return /(?:0s|0|""|none): ([^;.]+)/.exec(description)?.[1] ?? (value === 0 || value === '0s' ? String(value) : 'none')
   }
   if (typeof value === 'boolean') {
@@ -177,7 +177,8 @@ export function patchOf(changes: Changes): Schemas['PolicyPatch'] {
       part[name] ??= {}
       part = part[name] as Record<string, unknown>
     }
-    part[last] = read(text.trim(), SETTINGS[path]?.type)
+    // The form shows an unset expectedWait as an empty field, so emptying the field unsets it.
+    part[last] = read(text.trim() || (path === 'expectedWait' ? '0s' : ''), SETTINGS[path]?.type)
   }
   return patch
 }

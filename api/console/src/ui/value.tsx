@@ -2,7 +2,7 @@ import type { ComponentChildren } from 'preact'
 import { useEffect, useState } from 'preact/hooks'
 import { Link } from 'wouter-preact'
 import { address, type Schemas } from '../api'
-import { count, moment, span } from '../format'
+import { brief, count, moment, span } from '../format'
 
 /** What a channel is, in words: FIFO queue, topic exchange. */
 export const kindOf = ({ kind, mode, type }: Pick<Schemas['Channel'], 'kind' | 'mode' | 'type'>) =>
@@ -82,6 +82,11 @@ export function Card({ name, value, about }: { name: string; value: ComponentChi
       <small>{about || '\u00a0'}</small>
     </div>
   )
+}
+
+/** A number of messages. A zero recedes, so that the other numbers stand out. */
+export function Figure({ of }: { of: number }) {
+  return <span class={of === 0 ? 'zero' : 'figure'}>{brief(of)}</span>
 }
 
 const states: Record<string, [string, string]> = {
