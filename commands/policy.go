@@ -48,10 +48,12 @@ const (
 //	DeliveryRate        float64       // rate limit: messages per second that a queue delivers; 0: no limit
 //	KeyConcurrency      int           // messages of one routing key that a standard queue has in flight at once; 0: no limit
 //	ProcessingTimeout   time.Duration // time after which an attempt fails, however often its lease was extended; 0s: never
+//	ExpectedAlerts      []string      // alerts that are normal for this channel, such as LeatNoConsumers; they stay visible, but do not fire
+//	ExpectedWait        time.Duration // how long messages may wait, with or without a consumer, before an alert fires; 0s: the usual thresholds
 //
 // Methods:
 //
-//	// Patch returns a patch that sets each field of a queue to its value in the policy.
+//	// Patch returns a patch that sets each field of a queue to its value in the policy. It omits ExpectedAlerts and ExpectedWait while they are unset.
 //	Patch() (patch Patch)
 //
 //	// Spec returns the JSON form of the policy, with the fields that a channel of this kind and mode has.
@@ -87,6 +89,8 @@ type Policy = policy.Policy
 //	DeliveryRate        *float64
 //	KeyConcurrency      *int
 //	ProcessingTimeout   *time.Duration
+//	ExpectedAlerts      *[]string
+//	ExpectedWait        *time.Duration
 type PolicyPatch = policy.Patch
 
 // Circuit is a group of fields in a Policy.

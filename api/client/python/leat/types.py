@@ -33,7 +33,7 @@ class Alert(TypedDict):
     count: int
     """number of all findings"""
     findings: list[Finding]
-    """up to 10, the worst first"""
+    """up to 10, or to the limit of the request; the worst first"""
     name: str
     """name of the rule in Prometheus"""
     notice: NotRequired[bool]
@@ -164,6 +164,8 @@ class Backlog(TypedDict):
     """messages that expired in the last 10 minutes, unless the queue only serves to delay them"""
     failed: NotRequired[int]
     """attempts that failed in the last 10 minutes"""
+    forwardsDead: NotRequired[bool]
+    """true: dead letters move to another channel, as in a retry loop, and do not stay in the queue"""
     idleSeconds: NotRequired[float]
     """time since a consumer last took or settled a message; absent if none has, or if no message is ready"""
     inFlight: int
@@ -971,6 +973,8 @@ FindRequest = TypedDict(
 
 class Finding(TypedDict):
     detail: str
+    firingSeconds: NotRequired[float]
+    """by how much a duration exceeds its threshold, which tells new findings from old ones; absent if the rule has no such threshold"""
     fix: NotRequired[str]
     """SQL, or a command of leat, that fixes the problem or shows its cause"""
     labels: NotRequired[dict[str, str]]
@@ -1575,11 +1579,11 @@ class Omission(TypedDict):
 
 class Overview(TypedDict):
     alertBacklogs: NotRequired[list[Backlog]]
-    """the queues that the findings of the alerts name"""
+    """the queues that the findings name"""
     alertLags: NotRequired[list[ReaderLag]]
-    """the replication points that the findings of the alerts name"""
+    """the replication points that the findings name"""
     alerts: list[Alert]
-    """the rules of docs/monitoring/alerts.yml whose condition holds now"""
+    """the rules of docs/monitoring/alerts.yml whose condition holds now, unless the channel expects that"""
     at: str
     """time by the database's clock"""
     backlogs: list[Backlog]
@@ -1588,9 +1592,13 @@ class Overview(TypedDict):
     deadLetterBacklogs: NotRequired[list[Backlog]]
     """up to 10 queues with dead letters of any age, the most first"""
     delayed: int
+    expected: NotRequired[list[Alert]]
+    """findings that raise no alert, because expectedAlerts or expectedWait declares them normal"""
     inFlight: int
     lags: list[ReaderLag]
     """up to 10 replication points and mirrors that are behind, the oldest unread message first"""
+    managed: NotRequired[list[str]]
+    """the channels with a finding or with dead letters that the last applied configuration lists; applying it again resets settings that were changed by hand"""
     queues: int
     """number of queues"""
     ready: int
@@ -1828,6 +1836,10 @@ class Policy(TypedDict):
     """the queue or stream is deleted after this time without use; 0s: never"""
     deliveryRate: NotRequired[float]
     """rate limit: messages per second that a queue delivers; 0: no limit"""
+    expectedAlerts: NotRequired[list[str]]
+    """alerts that are normal for this channel, such as LeatNoConsumers; they stay visible, but do not fire"""
+    expectedWait: NotRequired[str]
+    """how long messages may wait, with or without a consumer, before an alert fires; 0s: the usual thresholds"""
     keyConcurrency: NotRequired[int]
     """messages of one routing key that a standard queue has in flight at once; 0: no limit"""
     lease: NotRequired[str]
@@ -1880,6 +1892,10 @@ class PolicyPatch(TypedDict):
     """the queue or stream is deleted after this time without use; default 0s: never"""
     deliveryRate: NotRequired[float]
     """rate limit: messages per second that a queue delivers; default 0: no limit"""
+    expectedAlerts: NotRequired[list[str]]
+    """alerts that are normal for this channel, such as LeatNoConsumers; they stay visible, but do not fire"""
+    expectedWait: NotRequired[str | timedelta]
+    """how long messages may wait, with or without a consumer, before an alert fires; default 0s: the usual thresholds"""
     keyConcurrency: NotRequired[int]
     """messages of one routing key that a standard queue has in flight at once; default 0: no limit"""
     lease: NotRequired[str | timedelta]
@@ -3212,6 +3228,15 @@ class UserSpec(TypedDict):
     """whether to make a token, too; only this response shows it"""
 
 
+class VHostExpectation(TypedDict):
+    expectedAlerts: NotRequired[list[str]]
+    """alerts that are normal for these queues, besides their own expectedAlerts"""
+    expectedWait: NotRequired[str]
+    """how long messages may wait, unless the queue has its own expectedWait; the longest of all matches applies"""
+    pattern: str
+    """regular expression for the names that AMQP clients give their queues"""
+
+
 class VHostPermission(TypedDict):
     configure: NotRequired[str]
     """regular expression for what the user may declare and delete"""
@@ -3235,6 +3260,8 @@ class VHostPolicy(TypedDict):
 class VHostSpec(TypedDict):
     defaultQueueType: NotRequired[Literal["classic", "quorum", "stream"]]
     """x-queue-type of durable queues that clients declare without one; default classic"""
+    expectations: NotRequired[dict[str, VHostExpectation]]
+    """what is normal for queues, by a name of your choice; unlike policies, all that match a queue apply"""
     permissions: NotRequired[dict[str, VHostPermission]]
     """what users may do over AMQP, by user, besides their other rights"""
     policies: NotRequired[dict[str, VHostPolicy]]
