@@ -128,7 +128,7 @@ async function fill(broker: Broker): Promise<void> {
   await broker.sql(`insert into leat.channel_minutes
     select earlier.* from leat.channel_minutes m, generate_series(1, 55) n,
       lateral (select 1 + 0.3 * sin(n / 6.0) + 0.1 * sin(n * 1.7) as f) s,
-      jsonb_populate_record(m, jsonb_build_object('minute', m.minute - n * interval '1 min', 'waiting', 0, 'dead', 0, 'dead_lettered', 0,
+      jsonb_populate_record(m, jsonb_build_object('minute', m.minute - n * interval '1 min', 'waiting', 0, 'dead', 0, 'dead_lettered', 0, 'rejected', 0,
         'published', round(m.published * f), 'copied', round(m.copied * f), 'acked', round(m.acked * f))) earlier
     where m.minute = (select min(minute) from leat.channel_minutes)`)
   await broker.publish('payments', order(1))
