@@ -70,7 +70,6 @@ func (s *server) getFlow(c *call) error {
 	response.Truncated = flow.Truncated
 	response.Behind = flow.Behind
 	var channels []string
-	oldest := id
 	for _, step := range response.Unfinished {
 		channels = append(channels, step.Channel)
 	}
@@ -78,16 +77,10 @@ func (s *server) getFlow(c *call) error {
 		m := &flow.Messages[i]
 		response.Messages = append(response.Messages, flowMessageOf(m))
 		channels = append(channels, m.Channel)
-		oldest = slices.Min(append([]eventstore.MessageID{oldest, m.OriginID}, m.CausedBy...))
 	}
 	response.Missing = flow.Missing
 	response.Truncated = response.Truncated || len(response.Missing) > 0
-	if filter.Scope == queries.FlowDescendants {
-		oldest = id
-	}
-	if response.Omitted, err = s.omittedRelatives(c, oldest); err != nil {
-		return err
-	}
+	response.Omitted = slices.Concat(flow.Omitted, s.omittedByRights(c, access.Read))
 	if err := s.authorizeAndAuditRead(c, id, channels...); err != nil {
 		return err
 	}

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"leat/api"
+	"leat/api/access"
 	"leat/queries"
 )
 
@@ -47,9 +48,7 @@ func (s *server) getHistory(c *call) error {
 		s.hideUnreadableMessages(c, &family)
 		channels = append(channels, lineageChannels(&family)...)
 		lineage := lineageOf(&family)
-		if lineage.Omitted, err = s.omittedFromLineage(c, &family); err != nil {
-			return err
-		}
+		lineage.Omitted = slices.Concat(family.Omitted, s.omittedByRights(c, access.Read))
 		response.Lineage = &lineage
 	}
 	if err := s.authorizeAndAuditRead(c, id, channels...); err != nil {
@@ -85,9 +84,7 @@ func (s *server) getLineage(c *call) error {
 		return err
 	}
 	lineage := lineageOf(&family)
-	if lineage.Omitted, err = s.omittedFromLineage(c, &family); err != nil {
-		return err
-	}
+	lineage.Omitted = slices.Concat(family.Omitted, s.omittedByRights(c, access.Read))
 	for _, step := range family.PointFailures {
 		shown := func(m queries.Member) bool { return m.ID == step.ID }
 		if len(lineage.PointFailures) < maxUnfinishedSteps && slices.ContainsFunc(family.Members, shown) {

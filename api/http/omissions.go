@@ -10,7 +10,6 @@ import (
 
 	"leat/api"
 	"leat/api/access"
-	"leat/eventstore"
 	"leat/queries"
 )
 
@@ -30,21 +29,6 @@ func (s *server) omittedByRights(c *call, need access.Right) []api.Omission {
 		return nil
 	}
 	return []api.Omission{{Reason: "rights", Detail: "Anything that your rights do not cover is left out. The role auditor sees everything."}}
-}
-
-// omittedRelatives says what may be missing among the relatives of a message, from the oldest one on. Retention keeps
-// a message that is still needed, but not its finished causes, effects or copies.
-func (s *server) omittedRelatives(c *call, oldest eventstore.MessageID) ([]api.Omission, error) {
-	dropped, err := s.Queries.Dropped(c.ctx(), eventstore.Position(oldest), time.Time{})
-	return append(dropped, s.omittedByRights(c, access.Read)...), err
-}
-
-func (s *server) omittedFromLineage(c *call, family *queries.Lineage) ([]api.Omission, error) {
-	copies := func(e queries.Event) bool { return e.Kind == eventstore.MessageRouted }
-	if m := family.Members; len(m) == 1 && m[0].ParentID == 0 && !slices.ContainsFunc(m[0].Events, copies) {
-		return s.omittedByRights(c, access.Read), nil // it has no copies to lose
-	}
-	return s.omittedRelatives(c, family.OriginID)
 }
 
 func omittedByLimit(limit int) api.Omission {

@@ -133,7 +133,7 @@ func (r *LogReader) readChunk(ctx context.Context, limit int, visit func(*record
 	args = append(args, r.mustBeRetained())
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	rows, err := r.currentServer.Pool.Query(ctx, sql, args...)
+	rows, err := r.view.db.Pool.Query(ctx, sql, args...)
 	if err != nil {
 		return c, err
 	}

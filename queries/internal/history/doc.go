@@ -6,8 +6,11 @@
 // [Database] or the [Archive] and the positions to read there. The responses are the same for both places
 // (TestArchiveAnswersAsTheLog_Long).
 //
-// A [LogReader] returns every matching event once and in order, in either direction (TestReadLogIsWhole_Long,
-// TestReadLogGoesOn), in pieces of bounded size (TestReadLogOfHeavyEvents_Long).
+// A query of a period gets a [Period] from the view. That has the positions to read, among them those of the events that
+// retention has kept if the query wants them, together with the gaps and the omissions.
+//
+// A [LogReader] steps through such a period. It returns every matching event once and in order, in either direction
+// (TestReadLogIsWhole_Long, TestReadLogGoesOn), in pieces of bounded size (TestReadLogOfHeavyEvents_Long).
 //
 // # Beyond retention
 //

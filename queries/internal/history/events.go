@@ -38,8 +38,11 @@ type EventsFilter struct {
 	OnOmitted   func(spec.Omission) `json:"-"`
 }
 
-func (f *EventsFilter) omit(o spec.Omission) {
-	if f.OnOmitted != nil {
+func (f *EventsFilter) omit(omitted []spec.Omission) {
+	if f.OnOmitted == nil {
+		return
+	}
+	for _, o := range omitted {
 		f.OnOmitted(o)
 	}
 }
@@ -53,13 +56,14 @@ func (l *Log) Events(ctx context.Context, f EventsFilter) (page []record.Event, 
 	f.Limit = limit + 1 // one more, to see whether there is another page
 	stopsAtGap := !f.AcrossGaps && f.MessageID == 0
 	f.AcrossGaps = f.AcrossGaps || stopsAtGap
-	r, err := l.openLog(ctx, f)
-	if err == nil && stopsAtGap {
-		stopsAtGap, err = r.stopAtGap(ctx)
-	} else if err == nil {
-		err = r.reportGaps(ctx)
-	}
+	r, period, err := l.openLog(ctx, f)
 	if err != nil {
+		return nil, "", err
+	}
+	f.omit(period.Omitted)
+	if !stopsAtGap {
+		f.omit(gapOmissions(period.Gaps))
+	} else if stopsAtGap, err = r.stopAtGap(period.Gaps); err != nil {
 		return nil, "", err
 	}
 	for weight, first := 0, true; !r.Done() && weight < request.MaxPageBytes && (first || r.windowWasCheap || !r.scanWindow.Empty() || r.remaining.Empty()); first = false {
@@ -136,6 +140,11 @@ func hasDedupID(e *record.Event, id string) bool {
 // isSelective reports whether many events may lie between two events that match.
 func (f *EventsFilter) isSelective() bool {
 	return f.Channel != "" || len(f.Kinds) > 0 || f.Actor != "" || f.RoutingKey != nil || f.DedupID != ""
+}
+
+// matchesMessageEvents reports whether the filter's kinds include some that retention keeps for messages in use.
+func (f *EventsFilter) matchesMessageEvents() bool {
+	return len(f.Kinds) == 0 || slices.ContainsFunc(f.Kinds, func(k eventstore.Kind) bool { return strings.HasPrefix(string(k), "message.") })
 }
 
 // matchesOnlyBatchEvents reports whether the filter matches only a channel's batch events (those with a list of message IDs), and

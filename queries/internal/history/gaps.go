@@ -1,8 +1,8 @@
 package history
 
 import (
-	"cmp"
 	"context"
+	"errors"
 	"slices"
 
 	"github.com/jackc/pgx/v5"
@@ -99,58 +99,18 @@ func (db *Database) checkGaps(ctx context.Context, low, high eventstore.Position
 	return gapError(gaps[0])
 }
 
-// gaps returns the gaps on the reader's way, in the archive and in the log.
-func (r *LogReader) gaps(ctx context.Context) ([][2]eventstore.Position, error) {
-	gaps, err := r.log.primary.gaps(ctx, r.remaining.Low, r.remaining.High)
-	return slices.Compact(slices.Concat(r.archivedGaps, gaps)), err
-}
-
-// reportGaps tells the filter's OnOmitted of the gaps that the reader will pass over.
-func (r *LogReader) reportGaps(ctx context.Context) error {
-	if !r.filter.AcrossGaps || r.filter.OnOmitted == nil {
-		return nil
-	}
-	gaps, err := r.gaps(ctx)
-	for _, o := range gapOmissions(gaps) {
-		r.filter.omit(o)
-	}
-	return err
-}
-
-// reportArchivedGapsOfMessage tells the filter's OnOmitted of the archive's gaps that may have had events of its message.
-func (r *LogReader) reportArchivedGapsOfMessage(ctx context.Context) error {
-	f := &r.filter
-	var gaps [][2]eventstore.Position
-	err := r.log.ReadOnPrimary(ctx, func(v *View) error {
-		b, err := v.findCreation(ctx, f.MessageID)
-		if err != nil || !v.isOld(f.MessageID) || b != nil && !v.inArchive(b) {
-			return err
-		}
-		a, err := v.OpenArchive()
-		if err == nil {
-			gaps = a.Files.Missing(max(f.From, eventstore.Position(f.MessageID)), min(cmp.Or(f.To, a.End), a.End))
-		}
-		return err
-	})
-	for _, o := range gapOmissions(gaps) {
-		f.omit(o)
-	}
-	return err
-}
-
 // stopAtGap makes a reader end at the first gap on its way, and reports whether there is one. It fails if the reader
 // has reached the gap.
-func (r *LogReader) stopAtGap(ctx context.Context) (bool, error) {
-	gaps, err := r.gaps(ctx)
-	if err != nil || len(gaps) == 0 || r.remaining.Empty() {
-		return false, err
+func (r *LogReader) stopAtGap(gaps [][2]eventstore.Position) (bool, error) {
+	if len(gaps) == 0 || r.remaining.Empty() {
+		return false, nil
 	}
 	gap := gaps[0]
 	if r.filter.Backwards {
 		gap = gaps[len(gaps)-1]
 		r.remaining.Low = gap[1] + 1
 	} else {
-		r.remaining.High = gap[0] - 1
+		r.remaining.High = min(r.remaining.High, gap[0]-1)
 		r.mayAwaitOpenTx = false
 	}
 	if r.remaining.Empty() {
@@ -218,6 +178,14 @@ func eventsGoneError(begin eventstore.Position) *eventstore.Error {
 		"The log begins at position %d: retention has dropped the events before it.", begin)
 	e.First = begin
 	return e
+}
+
+// AsDropped returns the error if it says that retention has dropped events, and otherwise nil, also for a gap.
+func AsDropped(err error) *eventstore.Error {
+	if e, ok := errors.AsType[*eventstore.Error](err); ok && e.Code == eventstore.EventsGone && e.Subcode != domain.SubcodeGap {
+		return e
+	}
+	return nil
 }
 
 // startsBeforeLog reports whether the filter asks for events before the beginning of the log.

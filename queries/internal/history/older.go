@@ -21,25 +21,25 @@ type OlderEvents struct {
 // ReadNewer calls inDatabase to read a period's events after a position, and returns a reader of the others. It may call
 // inDatabase more than once.
 func (l *Log) ReadNewer(ctx context.Context, f EventsFilter, inDatabase func(db *Database, after eventstore.Position) error) (_ *OlderEvents, err error) {
-	o := &OlderEvents{}
 	f.Backwards = true
 	f.AcrossGaps = true
 	f.WithArchive = true
-	f.OnOmitted = func(omission spec.Omission) { o.Omitted = append(o.Omitted, omission) }
-	if o.Omitted, err = l.primary.gapsIn(ctx, f.Since, f.Until); err != nil {
-		return nil, err
-	}
-	r := l.newLogReader(f)
-	err = r.atOneBoundary(ctx, func() error {
-		if r.remaining, err = r.archivedRange(ctx, 0); err != nil {
+	var p Period
+	err = l.locateForReader(ctx, &f, func(v *View, how reach) error {
+		period := f
+		if v.boundary == 0 { // an end before the log gives an empty page with a note, instead of an error
+			period.To = 0
+		}
+		if p, err = v.locate(ctx, period, 0, how); err != nil {
 			return err
 		}
-		return inDatabase(l.primary, max(0, r.logBegin-1))
+		return inDatabase(v.db, max(0, p.boundary-1))
 	})
-	o.reader = r
-	o.unseen = r.remaining.High
-	o.Omitted = append(o.Omitted, gapOmissions(r.archivedGaps)...)
-	return o, err
+	if err != nil {
+		return nil, err
+	}
+	p.High = min(p.High, p.boundary-1)
+	return &OlderEvents{reader: l.newLogReader(f, p), unseen: p.High, Omitted: append(p.Omitted, gapOmissions(p.Gaps)...)}, nil
 }
 
 // Done reports whether all events were read.

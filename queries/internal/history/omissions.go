@@ -33,9 +33,23 @@ func (db *Database) logStart(ctx context.Context) (s historyStart, err error) {
 	return s, err
 }
 
+// start returns where the archive begins, or the given start of the log if the archive has nothing older.
+func (a *Archive) start(ofLog historyStart) (historyStart, error) {
+	if a.Files.First > a.End {
+		return ofLog, nil
+	}
+	at, err := a.Files.FirstAt()
+	return historyStart{a.Files.First, at}, err
+}
+
 // cuts reports whether events before s are gone that a request from this position and time on asks for. Either may be zero.
 func (s historyStart) cuts(from eventstore.Position, since time.Time) bool {
 	return s.position > 1 && from < s.position && since.Before(s.at)
+}
+
+// mayCut is like cuts, but allows for events whose times are out of order.
+func (s historyStart) mayCut(f *EventsFilter) bool {
+	return s.cuts(f.From, f.Since.Add(-eventstore.ClockSlack))
 }
 
 func (s historyStart) String() string {
@@ -49,11 +63,62 @@ func (s historyStart) dropped() spec.Omission {
 	}
 }
 
+func (s historyStart) droppedExceptKept() spec.Omission {
+	return spec.Omission{
+		Reason: "retention",
+		Detail: fmt.Sprintf("Retention has dropped the events before %v, but has kept those of messages that are still in use. "+
+			"Only an archive of that time can have the others.", s),
+	}
+}
+
 func (s historyStart) unread() spec.Omission {
 	return spec.Omission{
 		Reason: "period", Parameter: "since",
 		Detail: fmt.Sprintf("Retention has dropped the events before %v from the database. To read them from the archive, give an earlier start.", s),
 	}
+}
+
+// unsearched is the note of a search that has stopped at its default start.
+func unsearched(since time.Time, archived bool) spec.Omission {
+	older := "older messages"
+	if archived {
+		older += ", including those that retention has left to the archive"
+	}
+	return spec.Omission{
+		Reason: "period", Parameter: "since",
+		Detail: fmt.Sprintf("By default, the search goes back to %s. Give an earlier start to find %s.", since.UTC().Format(time.RFC3339), older),
+	}
+}
+
+const oldestEventSQL = `-- queries.oldestEvent
+select coalesce((select e.position from leat_core.next_event(1) e), $1)`
+
+// explainStart records what a period lacks before its start, and where the events begin that retention has kept there.
+func (v *View) explainStart(ctx context.Context, p *Period, f *EventsFilter, how reach) error {
+	if f.MessageID != 0 || !p.start.mayCut(f) { // a message that retention has dropped is refused
+		return nil
+	}
+	leftInArchive := v.boundary > 0 && p.boundary == 0
+	if v.db != nil && !leftInArchive && p.oldest == 0 && f.matchesMessageEvents() {
+		var first eventstore.Position
+		if err := v.db.Pool.QueryRow(ctx, oldestEventSQL, p.start.position).Scan(&first); err != nil {
+			return err
+		}
+		p.noteOldest(first)
+	}
+	switch {
+	case !p.start.cuts(f.From, f.Since):
+	case leftInArchive:
+		p.Omitted = []spec.Omission{p.start.unread()}
+	case p.oldest == 0:
+		p.Omitted = []spec.Omission{p.start.dropped()}
+	default:
+		p.Omitted = []spec.Omission{p.start.droppedExceptKept()}
+		if how == archiveIfNamed && !f.Kept {
+			p.Omitted[0].Parameter = "kept"
+		}
+	}
+	return nil
 }
 
 // Pruned says what the summaries of a period lack.
@@ -79,7 +144,7 @@ func (db *Database) gapsIn(ctx context.Context, since, until time.Time) ([]spec.
 	if len(gaps) == 0 {
 		return nil, err
 	}
-	period, _, err := db.positionRangeFor(ctx, &EventsFilter{Since: since, Until: until, AcrossGaps: true}, 0)
+	period, _, err := db.positionRangeFor(ctx, &EventsFilter{Since: since, Until: until}, 0)
 	if err == nil {
 		gaps, err = db.gaps(ctx, period.Low, period.High)
 	}
@@ -94,35 +159,33 @@ func gapOmissions(gaps [][2]eventstore.Position) (omitted []spec.Omission) {
 }
 
 // Dropped says if events from a position and a time on are in neither the database nor the archive.
-func (l *Log) Dropped(ctx context.Context, from eventstore.Position, since time.Time) ([]spec.Omission, error) {
-	omitted, err := l.Unsearched(ctx, from, since, false)
+func (l *Log) Dropped(ctx context.Context, from eventstore.Position, since time.Time) (omitted []spec.Omission, err error) {
+	err = l.ReadOnPrimary(ctx, func(v *View) error {
+		omitted, err = v.Dropped(ctx, from, since)
+		return err
+	})
 	return omitted, stmt.Wrap(err, "find the beginning of the history")
 }
 
-// Unsearched says what a search leaves out before its start. byDefault means that the caller has not chosen that start.
-func (l *Log) Unsearched(ctx context.Context, from eventstore.Position, since time.Time, byDefault bool) (_ []spec.Omission, err error) {
+// Dropped is like Log.Dropped.
+func (v *View) Dropped(ctx context.Context, from eventstore.Position, since time.Time) (_ []spec.Omission, err error) {
 	var start historyStart
-	if l.primary != nil {
-		start, err = l.primary.logStart(ctx)
-	}
-	if err == nil && (l.primary == nil || start.cuts(from, since)) {
-		_, err = l.readArchive(ctx, func(a *Archive) (err error) {
-			start, err = a.start(start)
-			return err
-		})
-	}
-	switch {
-	case err != nil:
-		return nil, err
-	case start.cuts(from, since):
-		return []spec.Omission{start.dropped()}, nil
-	case byDefault && !since.IsZero() && (start.position > 1 || !start.at.IsZero() && start.at.Before(since)):
-		older := "older messages"
-		if start.position > 1 && l.archive != nil {
-			older += ", including those that retention has left to the archive"
+	if v.db != nil {
+		if start, err = v.db.logStart(ctx); err != nil || !start.cuts(from, since) {
+			return nil, err
 		}
-		detail := fmt.Sprintf("By default, the search goes back to %s. Give an earlier start to find %s.", since.UTC().Format(time.RFC3339), older)
-		return []spec.Omission{{Reason: "period", Parameter: "since", Detail: detail}}, nil
 	}
-	return nil, nil
+	if v.isArchived(from) {
+		a, err := v.OpenArchive()
+		if err != nil {
+			return nil, err
+		}
+		if start, err = a.start(start); err != nil {
+			return nil, err
+		}
+	}
+	if !start.cuts(from, since) {
+		return nil, nil
+	}
+	return []spec.Omission{start.droppedExceptKept()}, nil
 }

@@ -1,59 +1,173 @@
 package history
 
 import (
+	"cmp"
 	"context"
-	"errors"
 	"time"
 
-	"github.com/jackc/pgx/v5"
-
 	"leat/eventstore"
+	"leat/eventstore/spec"
 )
 
-// SearchablePositions returns the positions in which the events of a filter can lie.
-func (v *View) SearchablePositions(ctx context.Context, f *EventsFilter) (Range, error) {
-	if v.db == nil {
-		return v.archived.searchablePositions(f)
-	}
-	if f.From >= v.boundary || v.boundary <= 1 {
-		return v.db.searchablePositions(ctx, f)
-	}
-	var all Range
-	first := v.boundary // the first event of the log
-	if f.To == 0 || f.To >= v.boundary {
-		recent := *f
-		recent.From = 0
-		var err error
-		if all, err = v.db.searchablePositions(ctx, &recent); err != nil {
-			return all, err
+// Period is the part of the history in which the events of a filter can lie, with what it lacks.
+type Period struct {
+	Range
+	Gaps    [][2]eventstore.Position // the gaps that it passes over, in either place
+	Omitted []spec.Omission          // what it lacks before its first position
+
+	end      eventstore.Position // what High will be once open transactions have ended
+	boundary eventstore.Position // positions before it are read from the archive; 0 if the period does not use that
+	start    historyStart        // from where the places that it uses have all events
+	oldest   eventstore.Position // the first event that retention has kept, if that is known and precedes start; otherwise 0
+}
+
+// reach says which events a query reads from before the log's beginning.
+type reach int
+
+const (
+	// logOnly reads none, unless the filter says Kept, and does not report them as omitted.
+	logOnly reach = iota
+	// archiveIfNamed reads the archive if the filter names a time, position or message before the log. Other requests must
+	// not become slow, or depend on the archive, when retention runs.
+	archiveIfNamed
+	// wholeArchive reads the archive unless the filter's start excludes it.
+	wholeArchive
+	// archiveAndKept also reads the events that retention has kept from the time before the archive, or before a log without one.
+	archiveAndKept
+)
+
+// Period returns the positions of a filter's events in the archive and the log. It extends to the very end of the log,
+// where open transactions may still add events.
+func (v *View) Period(ctx context.Context, f EventsFilter) (Period, error) {
+	p, err := v.locate(ctx, f, 0, wholeArchive)
+	p.High = p.end
+	return p, err
+}
+
+// locate divides what follows a cursor between the archive and the database. Every query of a period gets its positions, gaps
+// and omissions here.
+func (v *View) locate(ctx context.Context, f EventsFilter, after eventstore.Position, how reach) (p Period, err error) {
+	p.Range = Range{1, 0}
+	if v.db != nil && how != logOnly {
+		if p.start, err = v.db.logStart(ctx); err != nil {
+			return p, err
 		}
-		if first, err = v.db.firstPositionSince(ctx, time.Time{}, v.boundary, all.High+1); err != nil || all.Low > first {
-			return all, err
+	}
+	rest := f.following(after)
+	if v.reachesArchive(&rest, p.start, how) {
+		if err := v.locateInArchive(&p, rest, how); err != nil {
+			return p, err
 		}
 	}
+	if err := v.explainStart(ctx, &p, &rest, how); err != nil {
+		return p, err
+	}
+	p.end = p.High
+	if v.db != nil && !p.endsInArchive(&rest) {
+		if err := v.locateInDatabase(ctx, &p, f, after, how); err != nil {
+			return p, err
+		}
+	}
+	if p.Gaps, err = v.Gaps(ctx, p.Low, p.end); err != nil || f.AcrossGaps {
+		return p, err
+	}
+	for _, gap := range p.Gaps {
+		// Only a reader of the log in order refuses a gap of the archive. Other queries list it.
+		if gap[1] >= p.boundary || how == archiveIfNamed && f.MessageID == 0 {
+			return p, gapError(gap)
+		}
+	}
+	return p, nil
+}
+
+// following returns the filter for the events that follow a cursor's position, which may be 0.
+func (f *EventsFilter) following(after eventstore.Position) EventsFilter {
+	rest := *f
+	switch {
+	case after > 0 && !f.Backwards:
+		rest.From = max(f.From, after+1)
+	case after > 1:
+		rest.To = min(cmp.Or(f.To, after), after-1)
+	}
+	return rest
+}
+
+// reachesArchive reports whether a query needs the archive, given the start of the log.
+func (v *View) reachesArchive(f *EventsFilter, start historyStart, how reach) bool {
+	switch {
+	case v.db == nil:
+		return true
+	case v.boundary <= 1 || how == logOnly || f.Kept:
+		return false
+	case f.MessageID != 0:
+		return v.isOld(f.MessageID)
+	case f.startsBeforeLog(v.boundary, 0):
+		return true
+	case !start.mayCut(f):
+		return false
+	}
+	return how != archiveIfNamed || !f.Since.IsZero() || !f.Until.IsZero() && !f.Until.After(start.at)
+}
+
+func (v *View) locateInArchive(p *Period, f EventsFilter, how reach) error {
 	a, err := v.OpenArchive()
 	if err != nil {
-		return all, err
+		return err
 	}
-	old, err := a.searchablePositions(f)
-	if all.High < first { // the range ends before the log begins
-		return old, err
+	p.boundary = a.End + 1
+	if f.MessageID != 0 { // the message's events are looked up by its ID
+		return nil
 	}
-	if old.Low <= a.End {
-		all.Low = old.Low
+	if p.start, err = a.start(p.start); err != nil {
+		return err
 	}
-	return all, err
+	begin := a.Files.First
+	if how == archiveAndKept && f.From == 0 && begin > 1 {
+		if begin, err = a.Files.FirstSince(time.Time{}, 1, begin-1); err != nil {
+			return err
+		}
+		p.noteOldest(begin)
+	}
+	if how == archiveIfNamed && len(a.Files.Missing(f.From, a.End)) == 0 { // a scan skips the files of other times anyway
+		f.Since, f.Until = time.Time{}, time.Time{}
+	}
+	p.Range, err = a.PositionsFrom(begin, &f)
+	return err
 }
 
-// SearchablePositions returns the range of positions to search. It may extend to the very end of the log, because a search need
-// not wait for open transactions.
-func (db *Database) searchablePositions(ctx context.Context, f *EventsFilter) (Range, error) {
-	all, to, err := db.positionRangeFor(ctx, f, 0)
-	return Range{all.Low, to}, err
+func (p *Period) noteOldest(first eventstore.Position) {
+	if first < p.start.position {
+		p.oldest = first
+	}
 }
 
-func (a *Archive) searchablePositions(f *EventsFilter) (Range, error) {
-	return a.PositionsFrom(a.Files.First, f)
+func (p *Period) endsInArchive(f *EventsFilter) bool {
+	return f.MessageID == 0 && p.boundary > 0 && (p.High < p.boundary-1 || f.To > 0 && f.To < p.boundary)
+}
+
+// locateInDatabase adds the positions in the database to those in the archive, if the period has any.
+func (v *View) locateInDatabase(ctx context.Context, p *Period, f EventsFilter, after eventstore.Position, how reach) (err error) {
+	if how == archiveIfNamed && !f.Backwards && after >= f.From { // earlier pages may have come from the archive
+		f.From = 0
+	}
+	switch {
+	case p.boundary > 0 && f.MessageID != 0: // the database cannot tell the positions of archived times
+		f.Since, f.Until = time.Time{}, time.Time{}
+	case p.boundary > 0:
+		f.From = 0
+		if !f.Backwards {
+			after = 0
+		}
+	case how == archiveAndKept && p.oldest > 0 && f.From == 0 && (f.To == 0 || f.To >= p.oldest):
+		f.Kept = true
+		f.From = p.oldest
+	}
+	archived := p.Range
+	p.Range, p.end, err = v.db.positionRangeFor(ctx, &f, after)
+	if !archived.Empty() {
+		p.Low = archived.Low
+	}
+	return err
 }
 
 // PositionsFrom returns the positions that a filter covers, given that the wanted events are archived from begin on.
@@ -78,94 +192,4 @@ func (a *Archive) PositionsFrom(begin eventstore.Position, f *EventsFilter) (all
 		return Range{all.Low, end - 1}, err
 	}
 	return all, nil
-}
-
-// PositionsToSearch returns the positions that a search covers, and the gaps that it passes over. whole means that the
-// search goes back page by page until the history ends.
-func (l *Log) PositionsToSearch(ctx context.Context, f *EventsFilter, whole bool) (all Range, gaps [][2]eventstore.Position, err error) {
-	err = l.ReadOnPrimary(ctx, func(v *View) error {
-		if all, err = v.SearchablePositions(ctx, f); err == nil {
-			gaps, err = v.Gaps(ctx, all.Low, all.High)
-		}
-		return err
-	})
-	// The previous page has sent the caller on to the archive, which has nothing older.
-	if gone, ok := errors.AsType[*eventstore.Error](err); ok && whole && l.archive != nil && gone.Code == eventstore.EventsGone && gone.First == f.To+1 {
-		all = Range{gone.First, f.To}
-		err = nil
-	}
-	return all, gaps, err
-}
-
-// defaultFindLookback is how far back Find scans by default.
-const defaultFindLookback = 24 * time.Hour
-
-const firstEventSQL = `-- queries.firstEvent
-select b.first_position, e.at from leat.log_begin b, leat_core.next_event(b.first_position) e`
-
-// SetDefaultSearchStart sets the default start of a search, and returns its time, or zero for all history. An unindexed search
-// goes back one day. A search by key covers the whole live log, but at most the last day of the archive, which is
-// slower to read.
-func (l *Log) SetDefaultSearchStart(ctx context.Context, f *EventsFilter, byKey bool) (since time.Time, err error) {
-	var (
-		first   eventstore.Position
-		firstAt time.Time
-	)
-	if byKey {
-		if l.archive == nil || l.primary == nil {
-			return since, nil
-		}
-		err = l.primary.Pool.QueryRow(ctx, firstEventSQL).Scan(&first, &firstAt)
-		if errors.Is(err, pgx.ErrNoRows) || (f.To > 0 && f.To < first) {
-			return since, nil
-		}
-	}
-	if since = f.Until; since.IsZero() && err == nil {
-		err = l.ReadEnd(ctx, func(db *Database) error {
-			since, err = db.now(ctx)
-			return err
-		}, func(a *Archive) error {
-			since, err = a.now(ctx)
-			return err
-		})
-	}
-	if since = since.Add(-defaultFindLookback); first > 0 && firstAt.Before(since) {
-		f.From = first
-		return firstAt, err
-	}
-	f.Since = since
-	return since, err
-}
-
-// IsPeriodStartDropped reports whether retention has cut off the start of a period, by dropping the events
-// before its first position, low.
-func (v *View) IsPeriodStartDropped(ctx context.Context, f *EventsFilter, low eventstore.Position) (bool, error) {
-	if f.From > 0 || low <= 1 {
-		return false, nil
-	}
-	begin, first, err := v.beginAndFirstEventPosition(ctx, low)
-	if err != nil {
-		return false, err
-	}
-	if first == low { // no retained event precedes the period, so report whether retention has dropped any
-		return begin > 1, nil
-	}
-	if err = v.CheckRetained(ctx, low-1); errors.Is(err, &eventstore.Error{Code: eventstore.EventsGone}) {
-		return true, nil
-	}
-	return false, err
-}
-
-// beginAndFirstEventPosition returns the lowest position that the log or archive covers, and the position of its first actual event.
-// The latter is capped at the end argument.
-func (v *View) beginAndFirstEventPosition(ctx context.Context, end eventstore.Position) (begin, first eventstore.Position, err error) {
-	if a := v.archived; a != nil {
-		first, err = a.Files.FirstSince(time.Time{}, a.Files.First, end-1)
-		return a.Files.First, first, err
-	}
-	if begin, err = v.db.Begin(ctx); err != nil {
-		return 0, 0, err
-	}
-	first, err = v.db.firstPositionSince(ctx, time.Time{}, begin, end)
-	return begin, first, err
 }

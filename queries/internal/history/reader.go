@@ -17,7 +17,7 @@ import (
 // LogReader reads the log in order, or in reverse order, piece by piece.
 type LogReader struct {
 	log                 *Log
-	currentServer       *Database // where the next events are read: the primary or the replica
+	view                *View // where the next events are read: in the archive, or on the primary or the replica
 	filter              EventsFilter
 	channels            []eventstore.ChannelID
 	eventsLeft          int                   // how many more events the reader may return
@@ -35,38 +35,53 @@ type LogReader struct {
 	pendingRestoreEvent *record.Event         // a pending log.restored event, which a tailing reader gets despite its filter
 	row                 eventScanner          // scan buffer, reused for every row
 
-	logBegin     eventstore.Position // positions before it are read from the archive; 0 if the reader does not use that
-	chunkFrom    eventstore.Position // where the current forward read of the database has begun
-	archivedGaps [][2]eventstore.Position
-	scanned      []*record.Event     // what the last scan of the archive has found, and Next has yet to return
-	scannedTo    eventstore.Position // where that scan has ended
+	chunkFrom eventstore.Position // where the current forward read of the database has begun
+	scanned   []*record.Event     // what the last scan of the archive has found, and Next has yet to return
+	scannedTo eventstore.Position // where that scan has ended
 }
 
 // ReadLog begins to read the log up to its current end.
 func (l *Log) ReadLog(ctx context.Context, f EventsFilter) (*LogReader, error) {
-	r, err := l.openLog(ctx, f)
+	r, period, err := l.openLog(ctx, f)
 	if err != nil {
 		return nil, err
 	}
-	return r, r.reportGaps(ctx)
+	f.omit(period.Omitted)
+	f.omit(gapOmissions(period.Gaps))
+	return r, nil
 }
 
-func (l *Log) newLogReader(f EventsFilter) *LogReader {
+// locateForReader calls locate with the view in which a reader of the filter finds its events, possibly more than once.
+func (l *Log) locateForReader(ctx context.Context, f *EventsFilter, locate func(*View, reach) error) error {
+	switch {
+	case !f.WithArchive:
+		return locate(l.primary.View(), logOnly)
+	case f.Kept:
+		return locate(l.primary.View(), archiveIfNamed)
+	}
+	return l.ReadOnPrimary(ctx, func(v *View) error { return locate(v, archiveIfNamed) })
+}
+
+func (l *Log) newLogReader(f EventsFilter, p Period) *LogReader {
 	return &LogReader{
-		log: l, currentServer: l.primary, filter: f, eventsLeft: cmp.Or(f.Limit, math.MaxInt),
-		nextRowLimit: firstChunkRows, maxBytes: maxChunkBytes, scanWindow: Range{1, 0},
+		log: l, view: &View{db: l.primary, boundary: p.boundary}, filter: f, eventsLeft: cmp.Or(f.Limit, math.MaxInt),
+		remaining: p.Range, endPosition: p.end, nextRowLimit: firstChunkRows, maxBytes: maxChunkBytes, scanWindow: Range{1, 0},
 	}
 }
 
-func (l *Log) openLog(ctx context.Context, f EventsFilter) (*LogReader, error) {
+func (l *Log) openLog(ctx context.Context, f EventsFilter) (_ *LogReader, period Period, err error) {
 	after, err := CheckFilter(&f)
 	if err != nil {
-		return nil, err
+		return nil, period, err
 	}
-	r := l.newLogReader(f)
-	if err = r.atOneBoundary(ctx, func() error { return r.chooseRange(ctx, after) }); err != nil {
-		return nil, stmt.Wrap(err, "read the log")
+	err = l.locateForReader(ctx, &f, func(v *View, how reach) error {
+		period, err = v.locate(ctx, f, after, how)
+		return err
+	})
+	if err != nil {
+		return nil, period, stmt.Wrap(err, "read the log")
 	}
+	r := l.newLogReader(f, period)
 	r.mayAwaitOpenTx = r.remaining.High < r.endPosition && !f.Follow
 	if r.mayAwaitOpenTx && f.Backwards {
 		err = r.awaitOpenTransactions(ctx)
@@ -76,17 +91,14 @@ func (l *Log) openLog(ctx context.Context, f EventsFilter) (*LogReader, error) {
 	if err == nil && (f.From > 0 || after > 0) {
 		err = r.findRestoreEvent(ctx)
 	}
-	if err != nil {
-		return nil, stmt.Wrap(err, "read the log")
-	}
-	return r, nil
+	return r, period, stmt.Wrap(err, "read the log")
 }
 
 // chooseServer selects the server that returns the next events: the standby or the primary. It also looks up the
 // channels of the filter again, because a new channel may have the name.
 func (r *LogReader) chooseServer(ctx context.Context) error {
 	return r.log.ReadDatabase(ctx, func(db *Database) (err error) {
-		r.currentServer = db
+		r.view.db = db
 		r.channels, err = db.ChannelsNamed(ctx, r.filter.Channel)
 		return err
 	})
@@ -144,8 +156,8 @@ func (r *LogReader) Next(ctx context.Context, visit func(*record.Event)) error {
 		visit(e)
 	}
 	err := r.readMore(ctx, low, inOrder)
-	if r.currentServer.isReplicaFailure(ctx, err) { // if the replica fails, resume on the primary after the last event
-		r.currentServer = r.log.primary
+	if r.view.db.isReplicaFailure(ctx, err) { // if the replica fails, resume on the primary after the last event
+		r.view.db = r.log.primary
 		err = r.readMore(ctx, low, inOrder)
 	}
 	r.emitRestoreEvent(r.remaining.Low, visit)
@@ -171,15 +183,15 @@ func (r *LogReader) readMore(ctx context.Context, low eventstore.Position, visit
 	default:
 		err = r.readNextChunk(ctx, visit)
 		if err == nil && r.filter.Backwards && r.filter.WithArchive && !r.filter.Kept { // retention may have overtaken the reader
-			err = r.currentServer.checkNotBeforeLogStart(ctx, r.lastRead())
+			err = r.view.db.checkNotBeforeLogStart(ctx, r.lastRead())
 		}
 	}
 	if err == nil && !r.filter.Backwards && !r.filter.Kept {
 		if !r.followsRetention() {
-			err = r.currentServer.checkNotBeforeLogStart(ctx, low)
+			err = r.view.db.checkNotBeforeLogStart(ctx, low)
 		}
 		if err == nil && !r.filter.AcrossGaps {
-			err = r.currentServer.checkGaps(ctx, low, low)
+			err = r.view.db.checkGaps(ctx, low, low)
 		}
 	}
 	return err
@@ -214,14 +226,14 @@ func (r *LogReader) readNextChunk(ctx context.Context, visit func(*record.Event)
 // events of a range.
 func (r *LogReader) openWindow(ctx context.Context) (err error) {
 	f := &r.filter
-	p := SearchRange{Range: Range{max(r.remaining.Low, r.logBegin), r.remaining.High}}
+	p := SearchRange{Range: Range{max(r.remaining.Low, r.view.boundary), r.remaining.High}}
 	// Fetch more index candidates each time, in case the other conditions reject most of them.
 	enough := min(max(r.eventsLeft, r.indexCandidateCount), maxChunkEvents)
 	switch s := (KeyIndexQuery{f.RoutingKey, f.DedupID, r.channels}); {
 	case s.HasKeyOrDedupID() || (f.Channel != "" && !f.matchesOnlyBatchEvents()):
-		p, err = r.currentServer.SearchKeyIndex(ctx, s, p.Range, f.Backwards, enough)
+		p, err = r.view.db.SearchKeyIndex(ctx, s, p.Range, f.Backwards, enough)
 	case f.hasIndexedKind():
-		p, err = r.currentServer.searchKindIndex(ctx, f.Kinds[0], p.Range, enough)
+		p, err = r.view.db.searchKindIndex(ctx, f.Kinds[0], p.Range, enough)
 	}
 	if err != nil {
 		return err
@@ -232,7 +244,7 @@ func (r *LogReader) openWindow(ctx context.Context) (err error) {
 		r.openIndexedWindow(p)
 		return nil
 	}
-	part, err := r.currentServer.LimitPartitionSpan(ctx, p.Range, f.Backwards)
+	part, err := r.view.db.LimitPartitionSpan(ctx, p.Range, f.Backwards)
 	r.scanWindow = part
 	r.candidates = nil
 	if err == nil && f.isSelective() {
@@ -384,7 +396,7 @@ func (r *LogReader) findRestoreEvent(ctx context.Context) error {
 	if err := r.log.primary.Pool.QueryRow(ctx, findRestoreEventSQL, pgx.QueryExecModeCacheDescribe, r.remaining.Low).Scan(&at); err != nil || at == 0 {
 		return err
 	}
-	unfiltered := LogReader{currentServer: r.log.primary, scanWindow: Range{at, at}, maxBytes: maxChunkBytes}
+	unfiltered := LogReader{view: r.log.primary.View(), scanWindow: Range{at, at}, maxBytes: maxChunkBytes}
 	_, err := unfiltered.readChunk(ctx, 1, func(e *record.Event) {
 		if r.filter.MessageID != 0 || !FilterMatches(&r.filter, e) {
 			r.pendingRestoreEvent = new(record.CloneEvent(e))

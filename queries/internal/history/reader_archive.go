@@ -7,141 +7,15 @@ import (
 	"time"
 
 	"leat/eventstore"
-	"leat/eventstore/spec"
 	"leat/eventstore/supervise"
 	"leat/eventstore/wire"
 	"leat/queries/internal/record"
 	"leat/queries/internal/request"
 )
 
-// start returns where the archive begins, or the given start of the log if the archive has nothing older.
-func (a *Archive) start(ofLog historyStart) (historyStart, error) {
-	if a.Files.First > a.End {
-		return ofLog, nil
-	}
-	at, err := a.Files.FirstAt()
-	return historyStart{a.Files.First, at}, err
-}
-
-// chooseRange sets the positions that the reader covers in the archive and in the database.
-func (r *LogReader) chooseRange(ctx context.Context, after eventstore.Position) (err error) {
-	live := r.filter
-	old := Range{1, 0}
-	if live.WithArchive {
-		if old, err = r.archivedRange(ctx, after); err != nil {
-			return err
-		}
-		if !live.Backwards && after >= live.From { // earlier pages may have come from the archive
-			live.From = 0
-		}
-	}
-	switch {
-	case r.logBegin == 0:
-	case live.MessageID != 0: // the database cannot tell the positions of archived times
-		live.Since, live.Until = time.Time{}, time.Time{}
-	case old.High < r.logBegin-1 || live.To == old.High || live.Backwards && after == r.logBegin:
-		r.remaining = old
-		r.endPosition = old.High
-		return nil
-	default:
-		live.From = 0
-		if !live.Backwards {
-			after = 0
-		}
-	}
-	r.remaining, r.endPosition, err = r.log.primary.positionRangeFor(ctx, &live, after)
-	if !old.Empty() {
-		r.remaining.Low = old.Low
-	}
-	return err
-}
-
-// archivedRange returns the positions to read from the archive, and reports those that the reader will leave out. It sets
-// r.logBegin if the reader uses the archive. That takes a request that names a time or position before the log: other
-// requests must not become slow, or depend on the archive, when retention runs.
-func (r *LogReader) archivedRange(ctx context.Context, after eventstore.Position) (old Range, err error) {
-	f := r.filter
-	old = Range{1, 0}
-	switch {
-	case after > 0 && !f.Backwards:
-		f.From = max(f.From, after+1)
-	case after > 1:
-		f.To = min(cmp.Or(f.To, after), after-1)
-	}
-	start, err := r.log.primary.logStart(ctx)
-	if err != nil {
-		return old, err
-	}
-	if f.MessageID != 0 { // a message has its whole history, or is refused
-		if r.log.archive != nil && !f.Kept && eventstore.Position(f.MessageID) < start.position {
-			r.logBegin = start.position
-			err = r.reportArchivedGapsOfMessage(ctx)
-		}
-		return old, err
-	}
-	byPosition := f.startsBeforeLog(start.position, 0)
-	if !byPosition && !start.cuts(f.From, f.Since) {
-		return old, nil
-	}
-	byTime := !f.Since.IsZero() || !f.Until.IsZero() && !f.Until.After(start.at)
-	switch {
-	case f.Kept:
-		f.omit(start.dropped())
-		return old, nil
-	case r.log.archive != nil && !byPosition && !byTime:
-		f.omit(start.unread())
-		return old, nil
-	}
-	_, err = r.log.readArchive(ctx, func(a *Archive) (err error) {
-		r.logBegin = a.End + 1
-		if old, r.archivedGaps, err = a.rangeAndGaps(f); err == nil {
-			start, err = a.start(start)
-		}
-		return err
-	})
-	if err == nil && len(r.archivedGaps) > 0 && !f.AcrossGaps {
-		err = gapError(r.archivedGaps[0])
-	}
-	if err == nil && start.cuts(f.From, f.Since) {
-		f.omit(start.dropped())
-	}
-	return old, err
-}
-
-// rangeAndGaps returns the positions in which a filter's events can lie, and the gaps among them. It looks up the positions
-// of times only if there are gaps, because a scan skips the files of other periods anyway.
-func (a *Archive) rangeAndGaps(f EventsFilter) (Range, [][2]eventstore.Position, error) {
-	if len(a.Files.Missing(f.From, a.End)) == 0 {
-		f.Since, f.Until = time.Time{}, time.Time{}
-	}
-	all, err := a.searchablePositions(&f)
-	return all, a.Files.Missing(all.Low, all.High), err
-}
-
 // followsRetention reports whether the reader turns to the archive if retention overtakes it.
 func (r *LogReader) followsRetention() bool {
 	return r.filter.WithArchive && !r.filter.Kept && r.log.archive != nil
-}
-
-// atOneBoundary calls prepare, which divides the reader's range between the archive and the database. If retention moves
-// the boundary meanwhile, it starts over. Only the omissions of the last attempt are reported.
-func (r *LogReader) atOneBoundary(ctx context.Context, prepare func() error) error {
-	if !r.followsRetention() {
-		return prepare()
-	}
-	var omitted []spec.Omission
-	fresh := *r
-	err := r.log.primary.withBoundary(ctx, func(eventstore.Position) error {
-		*r = fresh
-		omitted = nil
-		r.filter.OnOmitted = func(o spec.Omission) { omitted = append(omitted, o) }
-		return prepare()
-	})
-	r.filter.OnOmitted = fresh.filter.OnOmitted
-	for _, o := range omitted {
-		r.filter.omit(o)
-	}
-	return err
 }
 
 // mustBeRetained returns the position that the database must still have for the next chunk to be complete, or nil. The
@@ -170,7 +44,7 @@ func (r *LogReader) readChunkOrTurnToArchive(ctx context.Context, visit func(*re
 	if r.filter.Backwards {
 		lowest = r.lastRead()
 	}
-	begin, err := r.currentServer.Begin(ctx)
+	begin, err := r.view.db.Begin(ctx)
 	if err == nil && lowest >= begin {
 		return nil
 	}
@@ -180,16 +54,16 @@ func (r *LogReader) readChunkOrTurnToArchive(ctx context.Context, visit func(*re
 	if err != nil {
 		return err
 	}
-	r.logBegin = begin
+	r.view.boundary = begin
 	return r.log.ReadOnPrimary(ctx, func(v *View) error { return v.CheckRetained(ctx, unread.Low) }) // the archive may begin later
 }
 
 // nextIsArchived reports whether the next position to read is before the log's beginning.
 func (r *LogReader) nextIsArchived() bool {
 	if r.filter.Backwards {
-		return r.remaining.High < r.logBegin
+		return r.view.isArchived(r.remaining.High)
 	}
-	return r.remaining.Low < r.logBegin
+	return r.view.isArchived(r.remaining.Low)
 }
 
 var errArchiveErasing = &eventstore.Error{
@@ -242,7 +116,7 @@ func (r *LogReader) scanArchive(ctx context.Context) (events []*record.Event, la
 	}
 	f := &r.filter
 	found, err := r.log.readArchive(ctx, func(a *Archive) error {
-		r.logBegin = a.End + 1 // retention may have moved it
+		r.view.boundary = a.End + 1 // retention may have moved it
 		low := r.remaining.Low
 		high := min(r.remaining.High, a.End)
 		scanned := 0
@@ -272,15 +146,15 @@ func (r *LogReader) scanArchive(ctx context.Context) (events []*record.Event, la
 		})
 	})
 	if err == nil && !found {
-		err = eventsGoneError(r.logBegin)
+		err = eventsGoneError(r.view.boundary)
 	}
 	return events, last, err
 }
 
 // onMessageSource runs a query about the filter's message where its history is.
 func (r *LogReader) onMessageSource(ctx context.Context, ask func(*View) error) error {
-	if r.logBegin == 0 {
-		return ask(r.currentServer.View())
+	if r.view.boundary == 0 {
+		return ask(r.view)
 	}
 	return r.log.ReadOnPrimary(ctx, ask)
 }

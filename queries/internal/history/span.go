@@ -77,10 +77,7 @@ func (db *Database) positionRangeFor(ctx context.Context, f *EventsFilter, after
 			to = end - 1
 		}
 	}
-	if !f.AcrossGaps {
-		err = db.checkGaps(ctx, low, high)
-	}
-	return Range{low, high}, to, err
+	return Range{low, high}, to, nil
 }
 
 const firstPositionSinceSQL = `-- queries.firstPositionSince
@@ -161,7 +158,7 @@ func (r *LogReader) nextWindow(ctx context.Context, all Range) (Range, error) {
 		args = append(args, stmt.Int32s(r.channels))
 	}
 	var end eventstore.Position
-	err := r.currentServer.Pool.QueryRow(ctx, sql, args...).Scan(&end)
+	err := r.view.db.Pool.QueryRow(ctx, sql, args...).Scan(&end)
 	switch {
 	case errors.Is(err, pgx.ErrNoRows):
 		return all, nil

@@ -138,14 +138,19 @@ func beginReconcile(ctx context.Context, log *history.Log, bounds Bounds, f *Fil
 		return c, err
 	}
 	err = log.ReadOnPrimary(ctx, func(v *history.View) error {
-		period, err := v.SearchablePositions(ctx, f.periodFilter())
+		period, err := v.Period(ctx, *f.periodFilter())
 		if err != nil {
 			return err
 		}
 		c.From = period.Low
 		c.To = min(period.High, c.Judged)
 		c.Next = period.Low
-		c.Dropped, err = v.IsPeriodStartDropped(ctx, f.periodFilter(), period.Low)
+		c.Dropped = len(period.Omitted) > 0
+		if c.Dropped || f.From > 0 {
+			return nil
+		}
+		gaps, err := v.Gaps(ctx, period.Low-1, period.Low-1) // the period may have begun in a gap
+		c.Dropped = len(gaps) > 0
 		return err
 	})
 	return c, err

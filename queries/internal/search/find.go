@@ -7,6 +7,7 @@ package search
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -92,9 +93,9 @@ func Find(ctx context.Context, log *history.Log, f FindFilter, progress func(Fou
 	open := f.Since.IsZero() && f.From == 0
 	whole := open && f.toKeyIndexQuery().HasKeyOrDedupID()
 	events := history.EventsFilter{From: f.From, To: f.To, Since: f.Since, Until: f.Until, RoutingKey: f.RoutingKey, Backwards: true, AcrossGaps: open || f.AcrossGaps}
-	since := f.Since
+	var defaultStart time.Time
 	if open {
-		if since, err = log.SetDefaultSearchStart(ctx, &events, whole); err != nil {
+		if defaultStart, err = log.SetDefaultSearchStart(ctx, &events, whole); err != nil {
 			return found, err
 		}
 		f.From = events.From
@@ -106,21 +107,14 @@ func Find(ctx context.Context, log *history.Log, f FindFilter, progress func(Fou
 	if err := f.check(); err != nil {
 		return found, err
 	}
-	arrivedSince := since
+	since := cmp.Or(defaultStart, f.Since)
 	f.endedSince = since
 	if f.Ended != "" && f.selectsContent() && (!open || f.From == 0) { // they may have arrived at any time before
 		f.Since = time.Time{}
 		events.Since = time.Time{}
-		arrivedSince = time.Time{}
 	}
-	all, gaps, err := log.PositionsToSearch(ctx, &events, whole)
-	found = Found{Since: since, From: all.Low, To: all.High, Searched: all.High + 1, Missing: gaps}
-	if err == nil {
-		found.Omitted, err = log.Unsearched(ctx, f.From, since, open)
-	}
-	if err == nil && len(found.Omitted) == 0 && !arrivedSince.Equal(since) {
-		found.Omitted, err = log.Unsearched(ctx, f.From, arrivedSince, false)
-	}
+	period, err := log.PeriodToSearch(ctx, events, defaultStart, whole)
+	found = Found{Since: since, From: period.Low, To: period.High, Searched: period.High + 1, Missing: period.Gaps, Omitted: period.Omitted}
 	if err != nil {
 		return found, err
 	}
@@ -130,16 +124,9 @@ func Find(ctx context.Context, log *history.Log, f FindFilter, progress func(Fou
 	if err := searchInSteps(ctx, log, f, &found, progress); err != nil {
 		return found, err
 	}
-	err = log.ReadOnPrimary(ctx, func(v *history.View) error { return v.CheckRetained(ctx, found.From) })
-	// A search of the whole log has no fixed start, so it simply moves its start if retention runs meanwhile.
-	if gone, ok := errors.AsType[*eventstore.Error](err); whole && ok && gone.Code == eventstore.EventsGone &&
-		gone.First > found.From && gone.First <= found.To {
-		found.From = gone.First
-		found.Omitted, err = log.Unsearched(ctx, 0, since, open)
-		if found.Searched <= found.From {
-			found.Searched = found.From
-			found.BeforeID = 0
-		}
+	err = log.CheckStillRetained(ctx, period)
+	if whole && history.AsDropped(err) != nil { // a search of the whole log has no fixed start, so it only says what it has missed
+		found.Omitted, err = log.Dropped(ctx, 0, since)
 	}
 	// Callers continue an incomplete search before its start, and a position of 0 would begin it again.
 	archiveLeft := whole && found.From > 1 && slices.ContainsFunc(found.Omitted, func(o spec.Omission) bool { return o.Reason == "period" })
@@ -212,6 +199,8 @@ func continueSearch(ctx context.Context, v *history.View, f *FindFilter, before 
 		switch {
 		case !f.selectsContent() && errors.Is(err, &eventstore.Error{Code: eventstore.EventsGone}):
 			step.Omitted = slices.Compact(append(slices.Clone(step.Omitted), omittedBeginnings))
+			continue
+		case history.AsDropped(err) != nil: // retention has kept its first event, but only for another message's sake
 			continue
 		case err != nil:
 			return step, err

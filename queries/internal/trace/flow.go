@@ -12,6 +12,7 @@ import (
 
 	"leat/eventstore"
 	"leat/eventstore/domain"
+	"leat/eventstore/spec"
 	"leat/queries/internal/history"
 	"leat/queries/internal/record"
 	"leat/queries/internal/request"
@@ -50,6 +51,7 @@ type Flow struct {
 	Behind    string        // why the newest effects are missing: "transaction", "projection" or ""
 
 	Missing [][2]eventstore.Position // the gaps of the log since the oldest message that the page shows or names
+	Omitted []spec.Omission          // says so if retention may have dropped messages of the flow
 }
 
 // FlowMessage is one message in a Flow, the graph of causes and copies. The embedded Member's Depth and NextCopies are
@@ -95,9 +97,16 @@ func ReadFlow(ctx context.Context, log *history.Log, id eventstore.MessageID, f 
 			oldest = slices.Min(append([]eventstore.MessageID{oldest, m.OriginID}, m.CausedBy...))
 		}
 		gaps, err := v.Gaps(ctx, eventstore.Position(oldest), math.MaxInt64)
+		if err != nil {
+			return err
+		}
 		if len(gaps) > 0 {
 			flow.Missing = gaps
 		}
+		if f.Scope == FlowDescendants {
+			oldest = id
+		}
+		flow.Omitted, err = v.Dropped(ctx, eventstore.Position(oldest), time.Time{})
 		return err
 	})
 	return flow, stmt.Wrap(err, "read the flow of message %d", id)

@@ -4,9 +4,11 @@ import (
 	"context"
 	"math"
 	"slices"
+	"time"
 
 	"leat/eventstore"
 	"leat/eventstore/domain"
+	"leat/eventstore/spec"
 	"leat/queries/internal/history"
 	"leat/queries/internal/record"
 	"leat/queries/internal/request"
@@ -24,6 +26,7 @@ type Lineage struct {
 	PointFailures []FlowStep
 	ForeignCauses *domain.ForeignCauses    // of the origin
 	Missing       [][2]eventstore.Position // the gaps of the log since the origin, whose events and copies are lost
+	Omitted       []spec.Omission          // says so if retention may have dropped relatives or events
 }
 
 // Member is one message in a lineage: the original, a copy or a correction.
@@ -74,6 +77,9 @@ func ReadLineage(ctx context.Context, log *history.Log, id eventstore.MessageID,
 		if err == nil {
 			l.Missing, err = v.Gaps(ctx, eventstore.Position(l.OriginID), math.MaxInt64)
 		}
+		if err == nil && l.mayLackEvents() {
+			l.Omitted, err = v.Dropped(ctx, eventstore.Position(l.OriginID), time.Time{})
+		}
 		if err != nil || after != 0 {
 			return err
 		}
@@ -90,6 +96,15 @@ func ReadLineage(ctx context.Context, log *history.Log, id eventstore.MessageID,
 		})
 	}
 	return l, stmt.Wrap(err, "read lineage of message %d", id)
+}
+
+// mayLackEvents reports whether the family has more than retention keeps of a message in use, which is the message's own
+// events. It keeps neither finished copies, nor the circuit events of a dead letter.
+func (l *Lineage) mayLackEvents() bool {
+	first := l.Members[0]
+	return len(l.Members) > 1 || first.ParentID != 0 || slices.ContainsFunc(first.Events, func(e record.Event) bool {
+		return e.Kind == eventstore.MessageRouted || e.Kind == eventstore.MessageDeadLettered
+	})
 }
 
 // fillLineageMembers fills in the members of a lineage, and returns those that have entered a stream.
