@@ -14,11 +14,22 @@ import (
 
 func (v *View) isOld(id eventstore.MessageID) bool { return v.isArchived(eventstore.Position(id)) }
 
-// inArchive reports whether some of a message's events may exist only in the archive. That applies to a message found
-// in the archive, and to an old stream message: only in streams can retention keep a message but drop some of its
-// events.
+// ShowEvents says that the query returns the events of messages, and not only their state. The history of a message that
+// retention has kept then comes from the archive, which also has the circuit events that name it.
+func (v *View) ShowEvents() { v.showsEvents = true }
+
+// inArchive reports whether some of the events that a query wants of a message may exist only in the archive. Only in
+// streams can retention keep a message but drop events that change its state.
 func (v *View) inArchive(b *record.Creation) bool {
-	return v.isOld(b.ID) && (b.Archived || b.Offset != nil)
+	switch {
+	case !v.isOld(b.ID):
+		return false
+	case b.Archived || b.Offset != nil:
+		return true
+	case v.archived != nil && v.archived.IsErased(b.Origin): // the archive would refuse it until its files are rewritten
+		return false
+	}
+	return v.showsEvents && !b.Exchange
 }
 
 // Ancestry returns a message, the message that it was copied from, and so on. It ends at the origin, or after the given

@@ -156,5 +156,8 @@ func (r *LogReader) onMessageSource(ctx context.Context, ask func(*View) error) 
 	if r.view.boundary == 0 {
 		return ask(r.view)
 	}
-	return r.log.ReadOnPrimary(ctx, ask)
+	return r.log.ReadOnPrimary(ctx, func(v *View) error {
+		v.ShowEvents()
+		return ask(v)
+	})
 }

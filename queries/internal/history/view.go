@@ -24,6 +24,7 @@ type View struct {
 	boundary     eventstore.Position // positions before it are read from the archive; 0 unless there are both places
 	archived     *Archive            // nil during a query's first attempt, which uses only the database
 	needsArchive bool                // the first attempt has asked for the archive
+	showsEvents  bool                // see ShowEvents
 }
 
 // isArchived reports whether a position is read from the archive.

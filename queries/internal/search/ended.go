@@ -58,6 +58,9 @@ func foundMessage(ctx context.Context, v *history.View, f *FindFilter, id events
 	if !f.Full && f.Ended == "" {
 		return trace.ReplayMessage(ctx, v, id, nil, nil)
 	}
+	if f.Full {
+		v.ShowEvents()
+	}
 	var events []record.Event
 	var previous, last record.Event // the last two that changed the state
 	m, err := trace.ReplayMessage(ctx, v, id, nil, func(e record.Event) {

@@ -63,6 +63,7 @@ func ReadLineage(ctx context.Context, log *history.Log, id eventstore.MessageID,
 		streamed []record.Creation
 	)
 	err = log.Read(ctx, func(v *history.View) error {
+		v.ShowEvents()
 		path, err := v.Ancestry(ctx, id, MaxAncestors)
 		if err == nil && len(path) == 0 {
 			return v.MessageNotFound(ctx, id)

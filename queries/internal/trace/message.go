@@ -70,6 +70,7 @@ func ReadHistory(ctx context.Context, log *history.Log, id eventstore.MessageID,
 		return h, "", err
 	}
 	err = log.Read(ctx, func(v *history.View) error {
+		v.ShowEvents()
 		b, err := v.RequireCreation(ctx, id)
 		if err == nil {
 			h.OriginID = b.Origin
