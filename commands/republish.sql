@@ -63,7 +63,16 @@ begin
     end if;
     -- Nobody can tell what dropped or lost events held, so the plan says up to when the range lacks some.
     select max(later.at) into plan.gone_until
-    from (select 1, b.first_position - 1 from leat.log_begin b union all select l.low, l.high from leat.log_gaps l) g (low, high)
+    from (
+        -- Retention keeps all messages from a stream's first offset on, so only those before it can be missing.
+        select 1, least(b.first_position, (select e.position from leat_core.stream_event(s.channel_id, s.first_offset) e
+            join leat.stream_ends h on h.channel_id = s.channel_id and h.next_offset > s.first_offset)) - 1
+        from leat.log_begin b
+        left join leat.streams s on s.channel_id = channel.id and plan.by_offset
+        where s.first_offset is distinct from 0
+        union all
+        select l.low, l.high from leat.log_gaps l
+    ) g (low, high)
     cross join lateral leat_core.next_event(g.high + 1) later
     where from_offset is null and (ids is null or acked_by is not null and g.high > ids[1])
       and g.high >= coalesce(from_position, 1) and g.low <= plan.to_position and later.at > greatest(since, channel.declared_at)
