@@ -5,7 +5,7 @@
 // such place. Edits hold none of the erased values. The message.erased event records them, so that the log
 // (leat_core.apply_edits), an archive (Edit.Apply) and a restore all reach the same result.
 //
-// The package reads no database and no file. Reading order: subject.go, plan.go, schedules.go, deliveries.go, residues.go, edit.go, selection.go.
+// The package reads no database and no file. Reading order: subject.go, plan.go, schedules.go, deliveries.go, residues.go, sieve.go, edit.go, selection.go.
 //
 // # From a request to a rewritten file
 //

@@ -70,6 +70,17 @@ func (s *Subject) Names() []string {
 // Plan computes the event edits that the erasure needs. An identifier that is missing from pseudonyms is replaced by a
 // constant.
 func (s *Subject) Plan(pseudonyms map[string]string) Plan {
+	p := s.newPlanner(pseudonyms)
+	for _, e := range s.editCandidates {
+		p.exemptProducersOfUneditableEvent(e)
+	}
+	for _, position := range slices.Sorted(maps.Keys(s.editCandidates)) {
+		p.planEvent(s.editCandidates[position])
+	}
+	return Plan{Edits: p.edits, Renames: slices.Collect(maps.Keys(p.renames)), Sealed: slices.Sorted(maps.Keys(p.unerasableFields)), Live: s.schedules.unerasableNames()}
+}
+
+func (s *Subject) newPlanner(pseudonyms map[string]string) *planner {
 	p := &planner{
 		Subject: s, pseudonyms: pseudonyms, erasedMessageKeys: s.Keys(), unerasableKeys: s.SealedKeys(), messageByOffset: map[Place]*Message{},
 		configDigestsToErase: s.schedules.configDigestsToErase(s), editIndex: map[string]int{}, renames: map[Rename]bool{}, unerasableFields: map[string]bool{},
@@ -82,13 +93,7 @@ func (s *Subject) Plan(pseudonyms map[string]string) Plan {
 	for _, place := range s.residuePlaces {
 		p.messageByOffset[place] = &Message{Place: place}
 	}
-	for _, e := range s.editCandidates {
-		p.exemptProducersOfUneditableEvent(e)
-	}
-	for _, position := range slices.Sorted(maps.Keys(s.editCandidates)) {
-		p.planEvent(s.editCandidates[position])
-	}
-	return Plan{Edits: p.edits, Renames: slices.Collect(maps.Keys(p.renames)), Sealed: slices.Sorted(maps.Keys(p.unerasableFields)), Live: s.schedules.unerasableNames()}
+	return p
 }
 
 // planEvent adds the edits that the erasure needs in one event. Failure and circuit breaker events are handled generically,

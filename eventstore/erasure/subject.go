@@ -47,6 +47,14 @@ type editCandidate struct {
 	hasHeaderOverlay bool // the event's message copies add headers to those of their originals
 }
 
+func candidateOf(e *wire.Event, sealed bool) *editCandidate {
+	c := &editCandidate{position: e.Position, kind: eventstore.Kind(e.Kind), channel: e.Channel, data: decodeJSON(e.Data), uneditable: sealed}
+	if e.RoutingKey != nil {
+		c.routingKey = *e.RoutingKey
+	}
+	return c
+}
+
 // Subject collects all data that belongs to the messages of an erasure. Feed it the messages' own events before the
 // events that refer to them, as log order does. Irrelevant or repeated events are harmless.
 type Subject struct {
@@ -116,10 +124,7 @@ func (s *Subject) Learn(e *wire.Event, sealed bool) {
 	if !s.isRelevantEvent(kind, e) {
 		return
 	}
-	kept := &editCandidate{position: e.Position, kind: kind, channel: e.Channel, data: decodeJSON(e.Data), uneditable: sealed}
-	if e.RoutingKey != nil {
-		kept.routingKey = *e.RoutingKey
-	}
+	kept := candidateOf(e, sealed)
 	switch kind {
 	case eventstore.MessagePublished, eventstore.MessageCopied:
 		s.trackMessages(e, kept)

@@ -71,7 +71,7 @@ func (w *Session) planArchiveOnlyEdits(
 
 // relatedSearch searches an archive for data related to the messages being erased. It feeds the relevant blocks of events to an
 // erasure.Subject, in log order. A finding can make other blocks relevant, including earlier ones, so it repeats until
-// no blocks are added.
+// no blocks are added. Those blocks can be most of the archive, so later passes keep only the events that concern the erasure.
 type relatedSearch struct {
 	recordedErasures *erasures
 	selection        erasure.Selection
@@ -82,6 +82,8 @@ type relatedSearch struct {
 
 	// State of the most recent pass.
 	*erasure.Subject
+	isUnrelated          func(*wire.Event) bool // judges by what the pass before has found
+	mayHaveMissed        bool                   // it has left events out, and then found more messages or producers
 	erasedAppendTimes    map[string]time.Time   // by stream: the time of its latest append request, if that contained an erased message
 	streamsWithProducers map[string]bool        // the streams that have producers
 	deliveryTimestamps   []int64                // timestamps of deliveries with an erased key; deliveries leased together share a timestamp
@@ -101,7 +103,8 @@ func (s *relatedSearch) run(archive *lookup.Snapshot) error {
 	if err := lookup.AddBlocks(archive, lookup.Search{Low: first, High: archive.Last, May: arrivals}, s.blocks); err != nil {
 		return err
 	}
-	if err := s.replayBlocks(archive); err != nil {
+	s.mayHaveMissed = false
+	if err := s.replayBlocks(archive, func(*wire.Event) bool { return false }); err != nil {
 		return err
 	}
 	if err := s.preserveKeysInUse(archive); err != nil {
@@ -109,13 +112,31 @@ func (s *relatedSearch) run(archive *lookup.Snapshot) error {
 	}
 	for {
 		known := len(s.blocks)
-		if err := lookup.AddBlocks(archive, lookup.Search{High: archive.Last, May: s.fileFilter()}, s.blocks); err != nil || len(s.blocks) == known {
+		if err := lookup.AddBlocks(archive, lookup.Search{High: archive.Last, May: s.fileFilter()}, s.blocks); err != nil {
 			return err
 		}
-		if err := s.replayBlocks(archive); err != nil {
+		if len(s.blocks) == known && !s.mayHaveMissed {
+			return nil
+		}
+		if err := s.replayRelated(archive); err != nil {
 			return err
 		}
 	}
+}
+
+// replayRelated is like replayBlocks, but leaves out the events that do not concern what the last pass has found.
+func (s *relatedSearch) replayRelated(archive *lookup.Snapshot) error {
+	findings := func() int { return len(s.Messages()) + len(s.Producers()) }
+	before := findings()
+	sieve := s.Sieve()
+	leftOut := false
+	err := s.replayBlocks(archive, func(e *wire.Event) bool {
+		unrelated := sieve(e)
+		leftOut = leftOut || unrelated
+		return unrelated
+	})
+	s.mayHaveMissed = leftOut && findings() > before
+	return err
 }
 
 // fileFilter returns a filter for the files and blocks that may be relevant, given what the last pass found.
@@ -139,7 +160,8 @@ func (s *relatedSearch) fileFilter() func(*index.Keys) bool {
 
 // replayBlocks replays the blocks of events selected so far, in log order, into a new erasure.Subject, which collects the data
 // to erase.
-func (s *relatedSearch) replayBlocks(archive *lookup.Snapshot) error {
+func (s *relatedSearch) replayBlocks(archive *lookup.Snapshot, isUnrelated func(*wire.Event) bool) error {
+	s.isUnrelated = isUnrelated
 	s.Subject = erasure.NewSubject(s.selection)
 	s.erasedAppendTimes = map[string]time.Time{}
 	s.streamsWithProducers = map[string]bool{}
@@ -188,7 +210,9 @@ func (s *relatedSearch) observeEvent(e *wire.Event, limited bool) error {
 	if e.Kind == string(eventstore.MessageDelivered) && s.Concerns(e) {
 		s.deliveryTimestamps = append(s.deliveryTimestamps, e.At.UnixMicro())
 	}
-	s.Learn(e, limited)
+	if !s.isUnrelated(e) {
+		s.Learn(e, limited)
+	}
 	return err
 }
 

@@ -302,7 +302,7 @@ func VerifyFiles(s *Snapshot, positions []eventstore.Position) (intact []int, er
 		err := s.skipDamagedFile(f, f.Verify(s.dir))
 		Keep(s, f.From)
 		if err == nil {
-			_, err = archivedLogAdapter{s}.segments(i)
+			_, err = SegmentsAt(s, f.From)
 		}
 		if err != nil {
 			return nil, fmt.Errorf("erase messages in %s: %w", f.Name, err)

@@ -1,6 +1,7 @@
 package lookup
 
 import (
+	"maps"
 	"slices"
 
 	"leat/eventstore"
@@ -126,7 +127,10 @@ func (s archivedLogAdapter) Record(r *tree.Rewrite) (record eventstore.Position,
 	return record, err
 }
 
-// SegmentsAt returns the Merkle tree segments of the file that has a position.
+// SegmentsAt returns the Merkle tree segments of the file that has a position. An erasure goes through any number of files
+// in order, so the snapshot forgets the trees of all others.
 func SegmentsAt(s *Snapshot, p eventstore.Position) (tree.Segments, error) {
-	return archivedLogAdapter{s}.segments(s.fileIndexAt(p))
+	n := s.fileIndexAt(p)
+	maps.DeleteFunc(s.trees, func(file int, _ tree.Segments) bool { return file != n })
+	return archivedLogAdapter{s}.segments(n)
 }

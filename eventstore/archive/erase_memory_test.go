@@ -1,0 +1,106 @@
+package archive_test
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"runtime"
+	"runtime/metrics"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"leat/eventstore"
+	"leat/eventstore/archive"
+	"leat/eventstore/wire"
+)
+
+// producedLog is a lateLog with one stream, each of whose appends records its producer. The producer ann has made only
+// the append in the middle.
+type producedLog struct{ lateLog }
+
+func (l *producedLog) annsMessage() eventstore.Position {
+	return eventstore.Position(l.files/2) * l.perFile()
+}
+
+func (l *producedLog) Copy(_ context.Context, w io.Writer, from, to eventstore.Position, _ bool) error {
+	var lines []byte
+	for p := from; p <= to; p++ {
+		if p > l.dropped() {
+			lines = l.event(p).AppendLine(lines)
+			continue
+		}
+		e := wire.Event{Position: p, At: time.UnixMicro(1_700_000_000_000_000 + 97*int64(p)).UTC(), Kind: "producer.advanced", Channel: "s"}
+		switch {
+		case p == 1:
+			e.Kind = "channel.declared"
+			e.Data = []byte(`{"kind": "stream"}`)
+		case p%2 == 0:
+			e.Kind = "message.published"
+			e.Messages = []eventstore.MessageID{eventstore.MessageID(p)}
+			e.Offset = new(eventstore.Offset(p/2 - 1))
+			e.Content = wire.NewContent([]byte(`1`), wire.ContentJSON, []byte(`{}`))
+		case p == l.annsMessage()+1:
+			e.Data = []byte(`{"seq": "0", "producer": "ann"}`)
+		default:
+			e.Data = []byte(`{"seq": "0", "producer": "other"}`)
+		}
+		lines = e.AppendLine(lines)
+	}
+	_, err := w.Write(lines)
+	return err
+}
+
+// producedArchive archives a producedLog. appends is per file, and a multiple of 3.
+func producedArchive(t testing.TB, files, appends int) (l *producedLog, dir string) {
+	t.Helper()
+	l = &producedLog{lateLog{files: files, orders: 2 * appends / 3}}
+	dir = t.TempDir()
+	_, err := archive.Downloads{}.Follow(t.Context(), l, dir)
+	require.NoError(t, err)
+	return l, dir
+}
+
+func (l *producedLog) eraseAnnsMessage(t testing.TB, dir string) {
+	t.Helper()
+	_, err := archive.Downloads{}.Follow(t.Context(), l, dir, archive.Selection{MessageIDs: []eventstore.MessageID{eventstore.MessageID(l.annsMessage())}})
+	require.NoError(t, err)
+}
+
+// BenchmarkErasureMemory reports the highest live heap while one message is erased from archives of different sizes.
+func BenchmarkErasureMemory(b *testing.B) {
+	for _, files := range []int{10, 100} {
+		b.Run(fmt.Sprint(files*12_000, " events"), func(b *testing.B) {
+			var peak uint64
+			for b.Loop() {
+				l, dir := producedArchive(b, files, 6000)
+				peak = max(peak, peakLiveHeap(func() { l.eraseAnnsMessage(b, dir) }))
+			}
+			b.ReportMetric(float64(peak)/1e6, "MB")
+		})
+	}
+}
+
+func peakLiveHeap(work func()) uint64 {
+	runtime.GC()
+	done := make(chan struct{})
+	result := make(chan uint64)
+	go func() {
+		var peak uint64
+		sample := []metrics.Sample{{Name: "/gc/heap/live:bytes"}}
+		for {
+			select {
+			case <-done:
+				result <- peak
+				return
+			case <-time.After(5 * time.Millisecond):
+				metrics.Read(sample)
+				peak = max(peak, sample[0].Value.Uint64())
+			}
+		}
+	}()
+	work()
+	close(done)
+	return <-result
+}
