@@ -42,21 +42,46 @@ $$;
 
 create aggregate leat_core.merged(jsonb) (sfunc = pg_catalog.jsonb_concat, stype = jsonb);
 
+-- Returns the events of some kinds that a fold reads: those of the log or, unless archived is null, those among archived.
+-- That has events from the broker's archive, as rows of leat.events in JSON, but with the name of a channel instead of
+-- its id. The planner inlines this.
+create function leat_core.events_to_fold(kinds leat.event_kind[], after bigint, upto bigint, archived jsonb[]) returns setof leat.events
+language sql stable as $$
+    select * from leat_core.rare_log(kinds, after, upto) where archived is null
+    union all
+    select e.*
+    from unnest(archived) a (event)
+    cross join lateral jsonb_populate_record(null::leat.events, a.event || jsonb_build_object('channel_id', (
+        select c.id from leat.channels c
+        where c.name = a.event ->> 'channel' and c.epoch <= (a.event ->> 'position')::bigint
+        order by c.epoch desc, c.id desc
+        limit 1))) e
+    where (a.event ->> 'kind')::leat.event_kind = any (kinds) and e.position > after and e.position <= upto
+$$;
+
 -- Returns the rows of a catalog table at a position, as values by column. A row exists if nothing
--- has removed it since it was last put.
-create function leat_core.fold_catalog(subject text, upto bigint default 9223372036854775807) returns table (state jsonb)
+-- has removed it since it was last put. archived, if given, has at most one snapshot, and all later events up to upto.
+create function leat_core.fold_catalog(subject text, upto bigint default 9223372036854775807, archived jsonb[] default null)
+returns table (state jsonb)
 language plpgsql stable set search_path = '' set work_mem = '8MB' set plan_cache_mode = force_custom_plan
 set enable_nestloop = off set jit = off as $$
 declare
-    snapshot record := leat_core.catalog_snapshot(upto);
-    base     bigint := snapshot.base;
+    base     bigint;
+    after    bigint; -- the snapshot's pages are in (after, last]
+    last     bigint;
     defaults jsonb := case when subject = 'channels' then leat_core.channel_defaults() else '{}' end;
     t        record;
 begin
     select c.keys, c.ends, c.kinds::leat.event_kind[] into strict t from leat_core.catalog_tables() c where c.name = subject;
+    if archived is null then
+        select s.base, s.after, s.last into base, after, last from leat_core.catalog_snapshot(upto) s;
+    else
+        select coalesce(max((e.data ->> 'as_of')::bigint), 0), 0, max(e.position) into base, after, last
+        from leat_core.events_to_fold('{catalog.snapshot}', 0, 9223372036854775807, archived) e;
+    end if;
     -- If no event ever created a row, there is nothing to remove, so skip reading the many deletions of temporary
     -- queues.
-    if base = 0 and not exists (
+    if base = 0 and archived is null and not exists (
         select from leat_core.walk('select true from leat_core.events_in($1, $2) e where e.kind = $3 and leat_core.is_rare(e.kind, e.data) limit 1',
             leat_core.parts(0, upto, t.kinds[1:1]), t.kinds[1], 1) e (present boolean))
     then
@@ -65,12 +90,12 @@ begin
     return query
     with effects as materialized (
         select base as position, 'put' as effect, defaults || r.value as state
-        from leat_core.rare_log('{catalog.snapshot}', coalesce(snapshot.after, 0), coalesce(snapshot.last, 0)) e
+        from leat_core.events_to_fold('{catalog.snapshot}', coalesce(after, 0), coalesce(last, 0), archived) e
         cross join lateral jsonb_array_elements(e.data -> 'rows') r
         where e.data @> jsonb_build_object('as_of', base, 'table', fold_catalog.subject)
         union all
         select e.position, x.effect, x.state
-        from leat_core.rare_log(t.kinds, base, upto) e
+        from leat_core.events_to_fold(t.kinds, base, upto, archived) e
         cross join lateral leat_core.catalog_effects(e.kind, e.position, e.at, e.channel_id, e.actor, e.data) x
         where x.subject = fold_catalog.subject
     ), merged as materialized (
@@ -90,24 +115,24 @@ begin
     where m.put is not null and not exists (select from removed r where r.n = m.n)
       -- A user who was inserted by hand is not in the log, so leave out the permissions and tokens of that user too.
       and case when 'user_name' = any (t.ends)
-          then m.state ->> 'user_name' in (select u.state ->> 'name' from leat_core.fold_catalog('users', upto) u) else true end;
+          then m.state ->> 'user_name' in (select u.state ->> 'name' from leat_core.fold_catalog('users', upto, archived) u) else true end;
 end
 $$;
 
 -- Returns a table of the catalog as it was at a position: leat_core.catalog_at(null::leat.links, 42).
--- Columns that no event decides are null.
-create function leat_core.catalog_at(shape anyelement, upto bigint) returns setof anyelement
+-- Columns that no event decides are null. archived is as for leat_core.fold_catalog.
+create function leat_core.catalog_at(shape anyelement, upto bigint, archived jsonb[] default null) returns setof anyelement
 language plpgsql stable set search_path = '' as $$
 declare
     first bigint;
 begin
-    if not leat_core.catalog_known(upto) then
+    if archived is null and not leat_core.catalog_known(upto) then
         first := greatest(leat_core.catalog_base(), (select max(g.high) + 1 from leat.log_gaps g));
         raise exception 'The log no longer has the catalog as of position %.', upto using errcode = 'LE053', detail = first;
     end if;
     return query
     select r.*
-    from leat_core.fold_catalog(substring(pg_typeof(shape)::text from '\w+$'), upto) f
+    from leat_core.fold_catalog(substring(pg_typeof(shape)::text from '\w+$'), upto, archived) f
     cross join lateral jsonb_populate_record(shape, f.state) r;
 end
 $$;

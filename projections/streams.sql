@@ -59,8 +59,11 @@ language sql stable set search_path = '' set jit = off as $$
 $$;
 
 -- Returns the replication points as the log has them, with a row for each partition. With settings_only, it does not read
--- the commits, so the offsets are wrong. It then also returns the points of deleted streams, which may have existed at upto.
-create function leat_core.fold_points(upto bigint default 9223372036854775807, settings_only boolean default false) returns table (
+-- the commits, so the offsets are wrong. It then also returns the points of streams that were deleted before upto.
+-- archived, if given, has at most one log.dropped event, and the events of points from there up to upto.
+create function leat_core.fold_points(
+    upto bigint default 9223372036854775807, settings_only boolean default false, archived jsonb[] default null
+) returns table (
     channel_id   integer,
     name         text,
     partitions   smallint,
@@ -75,17 +78,23 @@ create function leat_core.fold_points(upto bigint default 9223372036854775807, s
     single_active boolean
 )
 language sql stable set search_path = '' as $$
-    with before as materialized (
+    with dropped as (
+        select s.data from leat_core.dropped_state() s where archived is null
+        union all
+        select e.data from leat_core.events_to_fold('{log.dropped}', 0, 9223372036854775807, archived) e where archived is not null
+    ), deleted_later as materialized (
+        select e.channel_id from leat_core.rare_log('{channel.deleted}', upto) e where upto < 9223372036854775807 and not settings_only
+    ), before as materialized (
         select d.*
-        from jsonb_to_recordset((select s.data -> 'points' from leat_core.dropped_state() s)) d (channel_id integer, name text, partitions smallint,
+        from jsonb_to_recordset((select s.data -> 'points' from dropped s)) d (channel_id integer, name text, partitions smallint,
             created_at timestamptz, generation bigint, partition smallint, next_offset bigint, committed_at timestamptz, paused text, failures jsonb,
             match jsonb, single_active boolean)
-        join leat.channels c on c.id = d.channel_id and (c.deleted_at is null or settings_only)
+        join leat.channels c on c.id = d.channel_id and (c.deleted_at is null or settings_only or c.id in (table deleted_later))
     ), told as materialized (
         select e.channel_id, e.data ->> 'point' as name, e.kind, e.position, e.at, e.data
-        from leat_core.rare_log(array_remove('{point.created,point.committed,point.reset,point.altered,point.deleted}'::leat.event_kind[],
-            case when settings_only then 'point.committed'::leat.event_kind end), 0, upto) e
-        join leat.channels c on c.id = e.channel_id and (c.deleted_at is null or settings_only)
+        from leat_core.events_to_fold(array_remove('{point.created,point.committed,point.reset,point.altered,point.deleted}'::leat.event_kind[],
+            case when settings_only then 'point.committed'::leat.event_kind end), 0, upto, archived) e
+        join leat.channels c on c.id = e.channel_id and (c.deleted_at is null or settings_only or c.id in (table deleted_later))
         union all -- synthetic events that recreate the state from before the start of the retained log
         select b.channel_id, b.name, 'point.created', 0, b.created_at, jsonb_build_object('partitions', b.partitions, 'paused', b.paused,
             'failures', coalesce(b.failures, '{}'), 'match', b.match, 'singleActive', b.single_active)

@@ -138,7 +138,7 @@ func DeclaredIn(ctx context.Context, tx pgx.Tx) (d Declared, err error) {
 		return d, err
 	}
 	if past, ok := tx.(catalogAsOfTx); ok {
-		d.Points, err = stmt.Collect(ctx, tx, scanDeclaredPoint, declaredPointsAsOfSQL, past.position)
+		d.Points, err = stmt.Collect(ctx, tx, scanDeclaredPoint, declaredPointsAsOfSQL, past.position, past.archived)
 	} else {
 		d.Points, err = stmt.Collect(ctx, tx, scanDeclaredPoint, declaredPointsSQL)
 	}

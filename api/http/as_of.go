@@ -1,6 +1,7 @@
 package httpapi
 
 import (
+	"context"
 	"time"
 
 	"leat/eventstore"
@@ -22,27 +23,48 @@ const asOfDescription = "With asOf, you get what this query would have returned 
 	"A moment in the future is refused as position_ahead. If an open transaction may still publish before the moment, " +
 	"the response waits for it. After 5 seconds it is busy, and names the session."
 
-// resolveAsOf resolves the resolveAsOf query parameter, a log position or a time, to a moment in the log. It returns nil if the
+// resolveAsOf resolves the asOf query parameter, a log position or a time, to a moment in the log. It returns nil if the
 // parameter is absent, which means now.
 func (s *server) resolveAsOf(c *call) (*queries.Moment, error) {
+	return c.resolveAsOfWith(s.momentInLog)
+}
+
+// resolveCatalogAsOf is like resolveAsOf for a query of the catalog, which continues into the archive.
+func (s *server) resolveCatalogAsOf(c *call) (*queries.Moment, error) {
+	return c.resolveAsOfWith(s.Queries.CatalogMoment)
+}
+
+func (s *server) momentInLog(ctx context.Context, m queries.Moment) (queries.Moment, error) {
+	if m.Position > 0 {
+		return s.Queries.MomentAt(ctx, m.Position)
+	}
+	return s.Queries.MomentOf(ctx, m.At)
+}
+
+// resolveAsOfWith calls resolve with a moment that has either the parameter's position or its time.
+func (c *call) resolveAsOfWith(resolve func(context.Context, queries.Moment) (queries.Moment, error)) (*queries.Moment, error) {
 	if !c.query.has("asOf") {
 		return nil, nil
 	}
-	text := c.query.text("asOf")
-	var m queries.Moment
-	p, err := literal.Int(text)
-	if err == nil && p > 0 {
-		m, err = s.Queries.MomentAt(c.ctx(), eventstore.Position(p))
-	} else {
-		at, bad := literal.Time(text, time.UTC)
-		if bad != nil {
-			return nil, invalidFieldError("asOf", "is not a position of the log, so it %v%s", bad, unescapedPlusHint(text))
-		}
-		m, err = s.Queries.MomentOf(c.ctx(), at)
+	asked, err := parseAsOf(c.query.text("asOf"))
+	if err != nil {
+		return nil, err
 	}
+	m, err := resolve(c.ctx(), asked)
 	if err != nil {
 		return nil, err
 	}
 	c.w.Header().Set(headerAsOf, m.Position.String())
 	return &m, nil
+}
+
+func parseAsOf(text string) (queries.Moment, error) {
+	if p, err := literal.Int(text); err == nil && p > 0 {
+		return queries.Moment{Position: eventstore.Position(p)}, nil
+	}
+	at, err := literal.Time(text, time.UTC)
+	if err != nil {
+		return queries.Moment{}, invalidFieldError("asOf", "is not a position of the log, so it %v%s", err, unescapedPlusHint(text))
+	}
+	return queries.Moment{At: at}, nil
 }

@@ -36,7 +36,7 @@ var getConfigurationDoc = operation{
 
 func (s *server) getConfiguration(c *call) error {
 	var declared queries.Declared
-	moment, err := s.resolveAsOf(c)
+	moment, err := s.resolveCatalogAsOf(c)
 	if moment != nil {
 		declared, err = s.Queries.DeclaredAsOf(c.ctx(), *moment)
 	} else if err == nil {

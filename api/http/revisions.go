@@ -49,7 +49,7 @@ func (s *server) configurationHistory(c *call) error {
 		filter.Kinds = append(filter.Kinds, permitted...)
 	}
 	var err error
-	if filter.Until, err = s.resolveAsOf(c); err != nil {
+	if filter.Until, err = s.resolveCatalogAsOf(c); err != nil {
 		return err
 	}
 	page, err := s.Queries.Revisions(c.ctx(), filter)

@@ -20,7 +20,7 @@ var listUsersDoc = operation{
 }
 
 func (s *server) listUsers(c *call) error {
-	moment, err := s.resolveAsOf(c)
+	moment, err := s.resolveCatalogAsOf(c)
 	if err != nil {
 		return err
 	}

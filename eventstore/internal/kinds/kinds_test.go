@@ -20,22 +20,25 @@ import (
 // ownLists has the lists of event kinds that only one source file uses, each with its meaning. If a second file needs
 // such a list, make it a property in Table.
 var ownLists = map[string]string{
-	"catalog.snapshot channel.altered channel.declared channel.deleted":            "what an archive indexes as the settings of a channel",
-	"catalog.snapshot channel.declared":                                            "where an archive learns of a channel",
-	"log.advanced log.archived log.dropped log.restored log.sealed message.erased": "what an archiver looks up by kind",
-	"catalog.snapshot channel.declared log.archived log.named":                     "what records the ID of the log",
-	"broker.started broker.stopped views.rebuild_started":                          "what leaves a log unused",
-	"catalog.snapshot channel.declared link.declared":                              "where the catalog has its highest IDs",
-	"channel.altered channel.declared link.altered link.declared":                  "what a revision of the topology is compared with",
-	"channel.altered link.altered":                                                 "the revisions that are compared with those",
-	"mirror.declared schedule.declared user.altered vhost.declared":                "the other revisions that have a predecessor",
-	"channel.declared stream.indexed":                                              "what begins the versions of a stream",
-	"config.applied relay.advanced":                                                "what closes a transaction with subtransactions",
-	"message.copied message.delivered":                                             "what an exchange never has",
-	"message.erased message.routed":                                                "what can name messages of a deleted channel",
-	"access.read republish.advanced republish.finished republish.resumed":          "what can refer to a deleted channel in its data",
-	"message.dead_lettered message.recovered":                                      "what turns a message dead or alive in the statistics",
-	"message.altered message.dead_lettered message.delivered message.recovered":    "what the statistics follow between arrival and end",
+	"catalog.snapshot log.advanced log.archived log.dropped log.restored log.sealed message.erased": "what a reader of the log looks up by kind",
+
+	"message.dead_lettered message.routed": "what ties a kept message to events that retention drops",
+
+	"catalog.snapshot channel.altered channel.declared channel.deleted":         "what an archive indexes as the settings of a channel",
+	"catalog.snapshot channel.declared":                                         "where an archive learns of a channel",
+	"catalog.snapshot channel.declared log.archived log.named":                  "what records the ID of the log",
+	"broker.started broker.stopped views.rebuild_started":                       "what leaves a log unused",
+	"catalog.snapshot channel.declared link.declared":                           "where the catalog has its highest IDs",
+	"channel.altered channel.declared link.altered link.declared":               "what a revision of the topology is compared with",
+	"channel.altered link.altered":                                              "the revisions that are compared with those",
+	"mirror.declared schedule.declared user.altered vhost.declared":             "the other revisions that have a predecessor",
+	"channel.declared stream.indexed":                                           "what begins the versions of a stream",
+	"config.applied relay.advanced":                                             "what closes a transaction with subtransactions",
+	"message.copied message.delivered":                                          "what an exchange never has",
+	"message.erased message.routed":                                             "what can name messages of a deleted channel",
+	"access.read republish.advanced republish.finished republish.resumed":       "what can refer to a deleted channel in its data",
+	"message.dead_lettered message.recovered":                                   "what turns a message dead or alive in the statistics",
+	"message.altered message.dead_lettered message.delivered message.recovered": "what the statistics follow between arrival and end",
 
 	"mirror.declared mirror.deleted schedule.declared schedule.deleted user.altered user.created vhost.declared vhost.deleted": "their predecessors",
 

@@ -18,7 +18,7 @@
 //     event of the log.
 //   - At most two requests per broker read the archive at a time. Others wait up to 30 s, and then fail with overloaded.
 //   - If the archive cannot be read, has lost its files or belongs to another log, a request that needs it fails. That
-//     includes the trace of an old dead letter, whose copies may be there.
+//     includes the history of an old dead letter, whose copies and circuit events may be there.
 //   - Between an erasure and the rewrite of its file, a request for that message fails with busy, and searches skip it.
 //
 // # Costs

@@ -13,9 +13,9 @@ from (
     from (select (leat_core.parts($2::bigint - 1, $3::bigint, array[$1::text::leat.event_kind]))[1:1] offset 0) f (parts)
 ) p`
 
-const erasurePositionsSQL = `-- queries.erasurePositions
+const rarePositionsSQL = `-- queries.rarePositions
 select p.last, array(
-    select e.position from leat_core.rare_log('{message.erased}', $2::bigint - 1, p.last) e
+    select e.position from leat_core.rare_log(array[$1::text::leat.event_kind], $2::bigint - 1, p.last) e
     order by e.position
     limit $4)` + fromFirstPartSQL
 
@@ -30,15 +30,16 @@ select p.last, array(
         limit ($3)[2]::bigint
     $q$, p.parts, array[$1::text, $4::bigint::text]) n (position bigint))` + fromFirstPartSQL
 
-// positionsOfKindSQL finds the kinds of events that an archiver keeps asking for. They are so few among a busy log's events
-// that scanning for them would take longer than archiving.
+// positionsOfKindSQL finds the kinds of events that an archiver keeps asking for, and catalog snapshots. They are so few among a
+// busy log's events that scanning for them would take longer than the work that needs them.
 var positionsOfKindSQL = map[eventstore.Kind]string{
-	eventstore.MessageErased: erasurePositionsSQL,
-	eventstore.LogSealed:     notePositionsSQL,
-	eventstore.LogArchived:   notePositionsSQL,
-	eventstore.LogDropped:    notePositionsSQL,
-	eventstore.LogRestored:   notePositionsSQL,
-	eventstore.LogAdvanced:   notePositionsSQL,
+	eventstore.MessageErased:   rarePositionsSQL,
+	eventstore.CatalogSnapshot: rarePositionsSQL,
+	eventstore.LogSealed:       notePositionsSQL,
+	eventstore.LogArchived:     notePositionsSQL,
+	eventstore.LogDropped:      notePositionsSQL,
+	eventstore.LogRestored:     notePositionsSQL,
+	eventstore.LogAdvanced:     notePositionsSQL,
 }
 
 // hasIndexedKind reports whether searchKindIndex can find the filter's events.

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"leat/eventstore"
+	"leat/eventstore/wire"
 	"leat/queries/internal/stmt"
 )
 
@@ -71,7 +72,63 @@ func (db *Database) MomentOf(ctx context.Context, at time.Time) (m Moment, err e
 
 // CheckPositionRetained refuses positions before the beginning of the log.
 func (db *Database) CheckPositionRetained(ctx context.Context, p eventstore.Position) error {
-	return db.CheckRetained(ctx, p+1)
+	err := db.CheckRetained(ctx, p+1)
+	if gone := AsDropped(err); gone != nil {
+		gone.Message += " For an earlier moment, the statistics (leat stats) have the numbers of messages, " +
+			"and leat restore --until brings the messages back from an archive into another database."
+	}
+	return err
+}
+
+// CatalogMoment returns the moment of m's position or, if that is 0, of its time, also if only the archive has it. An
+// archived position gets no time.
+func (l *Log) CatalogMoment(ctx context.Context, m Moment) (found Moment, err error) {
+	if m.Position > 0 {
+		found, err = l.primary.MomentAt(ctx, m.Position)
+	} else {
+		found, err = l.primary.MomentOf(ctx, m.At)
+	}
+	gone := AsDropped(err)
+	if gone == nil {
+		return found, err
+	}
+	archived, err := l.readArchive(ctx, func(a *Archive) (err error) {
+		found = m
+		if m.Position == 0 {
+			if found.Position, err = a.positionAtTime(m.At); err != nil {
+				return err
+			}
+		}
+		return a.checkRetained(found.Position + 1)
+	})
+	if err == nil && !archived {
+		err = eventsGoneError(gone.First)
+	}
+	return found, stmt.Wrap(err, "find a moment in the archive")
+}
+
+// positionAtTime is the Go equivalent of positionAtTimeSQL.
+func (a *Archive) positionAtTime(at time.Time) (p eventstore.Position, err error) {
+	end, err := a.Files.FirstSince(at.Add(eventstore.ClockSlack), 1, a.End)
+	if err != nil {
+		return 0, err
+	}
+	err = a.Files.Scan(1, end-1, true, time.Time{}, at.Add(time.Microsecond), nil, "", func(e *wire.Event) (bool, error) {
+		if !e.At.After(at) {
+			p = e.Position
+		}
+		return p == 0, nil
+	})
+	return p, err
+}
+
+// IsArchived reports whether the state at a position can be known only from the archive.
+func (l *Log) IsArchived(ctx context.Context, p eventstore.Position) (bool, error) {
+	if l.archive == nil {
+		return false, nil
+	}
+	begin, err := l.primary.Begin(ctx)
+	return p+1 < begin, err
 }
 
 // ChannelExistedSQL is true if channel c is $2 or, if $2 is null, if c existed at position $1.

@@ -1,5 +1,6 @@
 // Package revisions finds the changes of the catalog, each with the state of its object before and after. Package queries
-// puts them into words, with the code that also exports a configuration.
+// puts them into words, with the code that also exports a configuration. It also collects the changes from which the catalog
+// at an archived moment is computed.
 package revisions
 
 import (

@@ -17,9 +17,11 @@ func (s *Snapshot) Scan(
 ) error {
 	terms := index.KeyTerms(key)
 	onlySettings := len(kinds) > 0 && !slices.ContainsFunc(kinds, func(k eventstore.Kind) bool { return !strings.HasPrefix(string(k), "channel.") })
+	onlySnapshots := slices.Equal(kinds, []eventstore.Kind{eventstore.CatalogSnapshot})
 	may := func(k *index.Keys) bool {
 		return k.Latest >= since.UnixMicro() && (until.IsZero() || time.UnixMicro(k.Earliest).Before(until)) &&
-			(key == "" || k.MayHaveTerm(terms)) && (!onlySettings || len(k.Settings) > 0)
+			(key == "" || k.MayHaveTerm(terms)) && (!onlySettings || len(k.Settings) > 0) &&
+			(!onlySnapshots || index.HasAny(k.Settings, index.ChannelKey("")))
 	}
 	return Each(s, Search{Low: low, High: high, backwards: backwards, May: may}, visit)
 }
