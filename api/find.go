@@ -25,6 +25,7 @@ type FindRequest struct {
 	Full        bool   `json:"full,omitempty" doc:"return whole payloads instead of excerpts, and each message's history. At 16 MiB, the search ends as at its limit"`
 	Ended       string `json:"ended,omitempty" enum:"acked,dead,discarded,expired,purged,redriven" doc:"only messages that have ended in this state. since and until then refer to their end"`
 	DeadLetters bool   `json:"deadLetters,omitempty" doc:"with ended: only messages that were dead letters then"`
+	All         bool   `json:"all,omitempty" doc:"select all messages of the channels and the period. It needs channels, and cannot be combined with a condition on the messages. A request with neither is refused"`
 }
 
 // Advance changes the request so that it continues after its response. It returns false if the search has ended.

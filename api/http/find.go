@@ -31,6 +31,9 @@ func (s *server) findMessages(c *call) error {
 	if err := c.decodeBody(&wire); err != nil {
 		return err
 	}
+	if wire.All && wire.Channels == "" {
+		return invalidFieldError("all", "needs a pattern of channels; # matches all of them")
+	}
 	if c.wantsCSV() {
 		wire.Full = true
 		wire.Limit = cmp.Or(wire.Limit, queries.MaxLimit)
@@ -88,7 +91,7 @@ func findFilterOf(r *api.FindRequest, channels []eventstore.ChannelID) queries.F
 		Channels: channels, Text: r.Text, RoutingKey: r.RoutingKey, DedupID: r.DedupID, Content: queries.Content{Headers: r.Headers, Payload: r.Payload},
 		From: r.From, To: r.To, BeforeID: r.BeforeID, Limit: r.Limit, AcrossGaps: r.AcrossGaps,
 		Since: *cmp.Or(r.Since, new(time.Time)), Until: *cmp.Or(r.Until, new(time.Time)),
-		Full: r.Full, Ended: queries.State(r.Ended), DeadLetters: r.DeadLetters,
+		Full: r.Full, Ended: queries.State(r.Ended), DeadLetters: r.DeadLetters, All: r.All,
 	}
 }
 

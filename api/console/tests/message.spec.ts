@@ -103,6 +103,11 @@ test('search on where a search has ended, and by exact fields', async ({ page, b
   await expect(page.getByRole('row')).toHaveCount(2)
   await expect(page).toHaveURL(/find\?payload=seat%3D42$/)
   await expectAccessible(page)
+
+  await page.goto('/find?channels=life.many')
+  await expect(page.getByRole('row')).toHaveCount(0)
+  await page.getByLabel('Show').selectOption('All messages of these channels')
+  await expect(page.getByRole('row')).toHaveCount(101)
 })
 
 test('download a proof that verifies without the broker', async ({ page, broker }) => {

@@ -61,11 +61,14 @@ from (
 ) w
 where w.after < $4`
 
+// maxIndexedChannels is the number of channels up to which looking each up in the key index is cheaper than a scan.
+const maxIndexedChannels = 100
+
 // nextSearchRange returns the newest part of a position range, small enough for one statement to search.
 func nextSearchRange(ctx context.Context, db *history.Database, f *FindFilter, all history.Range, limit int) (p history.SearchRange, err error) {
 	p.Range = all
-	if s := f.toKeyIndexQuery(); s.HasKeyOrDedupID() {
-		if f.DedupID != "" || f.Text != "" || len(f.Content.Headers)+len(f.Content.Payload) > 0 { // these conditions may reject many index hits
+	if s := f.toKeyIndexQuery(); s.HasKeyOrDedupID() || f.All && len(f.Channels) > 0 && len(f.Channels) <= maxIndexedChannels {
+		if f.All || f.DedupID != "" || f.Text != "" || len(f.Content.Headers)+len(f.Content.Payload) > 0 { // these conditions may reject many index hits
 			limit = max(limit, maxFindCandidates)
 		}
 		if p, err = db.SearchKeyIndex(ctx, s, all, true, limit); err != nil || p.Indexed {

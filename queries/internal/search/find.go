@@ -47,9 +47,13 @@ type FindFilter struct {
 	Full        bool         // return payloads and histories; large ones end the search before the limit
 	Ended       record.State // only messages that have ended so; Since and Until then refer to their end
 	DeadLetters bool         // with Ended: only messages that were dead letters then
+	All         bool         // select all messages of the channels and the period; it excludes other conditions
 
 	endedSince time.Time
 }
+
+// selectsArrivals reports whether the search looks for the events that published or copied messages, or else for their ends.
+func (f *FindFilter) selectsArrivals() bool { return f.All || f.selectsContent() }
 
 func (f *FindFilter) selectsContent() bool {
 	return f.RoutingKey != nil || f.DedupID != "" || len(parseSearchTerms(f.Text))+len(f.Content.Headers)+len(f.Content.Payload) > 0
@@ -134,7 +138,7 @@ func Find(ctx context.Context, log *history.Log, f FindFilter, progress func(Fou
 	return found, err
 }
 
-// check refuses a filter without a condition on the messages themselves.
+// check refuses a filter without a condition on the messages themselves, unless it says All, because scripts erase what they find.
 func (f *FindFilter) check() error {
 	err := errors.Join(request.CheckText("text", f.Text), request.CheckText("dedupId", f.DedupID), f.checkEnding())
 	for name, value := range f.Content.Headers {
@@ -143,8 +147,12 @@ func (f *FindFilter) check() error {
 	if f.BeforeID < 0 || (f.BeforeID > 0 && f.To == 0) {
 		err = errors.Join(err, request.InvalidField("beforeId", "must be a message id, and needs to"))
 	}
-	if err == nil && !f.selectsContent() && f.Ended == "" {
-		err = eventstore.NewError(eventstore.InvalidRequest, "The request must select messages by text, routingKey, dedupId, headers or payload, or by how they ended.")
+	if f.All && (f.selectsContent() || f.Text != "" || f.Ended != "") {
+		err = errors.Join(err, request.InvalidField("all", "cannot be combined with a condition on the messages"))
+	}
+	if err == nil && !f.selectsArrivals() && f.Ended == "" {
+		err = eventstore.NewError(eventstore.InvalidRequest,
+			"The request must select messages by text, routingKey, dedupId, headers or payload, or by how they ended, or ask for all.")
 	}
 	return err
 }
@@ -197,7 +205,7 @@ func continueSearch(ctx context.Context, v *history.View, f *FindFilter, before 
 		}
 		m, err := foundMessage(ctx, v, f, h.id)
 		switch {
-		case !f.selectsContent() && errors.Is(err, &eventstore.Error{Code: eventstore.EventsGone}):
+		case !f.selectsArrivals() && errors.Is(err, &eventstore.Error{Code: eventstore.EventsGone}):
 			step.Omitted = slices.Compact(append(slices.Clone(step.Omitted), omittedBeginnings))
 			continue
 		case history.AsDropped(err) != nil: // retention has kept its first event, but only for another message's sake
@@ -240,7 +248,7 @@ type searchHit struct {
 func findHits(ctx context.Context, v *history.View, f *FindFilter, all history.Range, limit int) (hits []searchHit, low eventstore.Position, err error) {
 	err = v.ReadNewest(all, history.Readers{
 		InDatabase: func(db *history.Database, part history.Range) error {
-			if f.selectsContent() {
+			if f.selectsArrivals() {
 				hits, low, err = liveHits(ctx, v, db, f, part, limit)
 			} else {
 				hits, low, err = liveEndings(ctx, db, f, part, limit)
@@ -248,7 +256,7 @@ func findHits(ctx context.Context, v *history.View, f *FindFilter, all history.R
 			return err
 		},
 		InArchive: func(a *history.Archive, part history.Range) error {
-			if f.selectsContent() {
+			if f.selectsArrivals() {
 				hits, low, err = archivedHits(ctx, a, f, part, limit)
 			} else {
 				hits, low, err = archivedEndings(ctx, a, f, part, limit)

@@ -14,7 +14,7 @@ import { Ago, ChannelLink, MessageLink, State, Why } from '../ui/value'
 type Request = Schemas['FindRequest']
 type Message = Schemas['StoredMessage']
 
-const exact = ['channels', 'routingKey', 'dedupId', 'header', 'payload', 'since', 'until']
+const exact = ['channels', 'all', 'routingKey', 'dedupId', 'header', 'payload', 'since', 'until']
 
 /** The message search page. */
 export default function Find() {
@@ -34,7 +34,7 @@ export default function Find() {
       ) : (
         <p class="empty">
           Without a time, the search goes back a day. It can go on from there. A search by the exact routing key or dedup ID
-          covers the whole log.
+          covers the whole log. To list a channel's messages, name it under "Exact fields and time", and show all.
         </p>
       )}
     </Page>
@@ -48,6 +48,10 @@ function Exact({ open }: { open: boolean }) {
       <summary>Exact fields and time</summary>
       <div class="fields wide">
         <Filter name="channels" label="Channels" placeholder="orders.#" />
+        <Filter name="all" label="Show">
+          <option value="">Matching messages</option>
+          <option value="true">All messages of these channels</option>
+        </Filter>
         <Filter name="routingKey" label="Routing key" />
         <Filter name="dedupId" label="Dedup ID" />
         <Filter name="header" label="Header" placeholder="customer=42" pattern="[^=]+=.*" />
@@ -59,7 +63,7 @@ function Exact({ open }: { open: boolean }) {
   )
 }
 
-/** The search request in the URL, or undefined if it has only a channel or a time. */
+/** The search request in the URL, or undefined if it has only a channel or a time and does not ask for all messages. */
 function requestOf(query: URLSearchParams): Request | undefined {
   const { text, routingKey, dedupId, header, payload, ...range } = Object.fromEntries(query)
   const pair = (text = '') => {
@@ -68,6 +72,9 @@ function requestOf(query: URLSearchParams): Request | undefined {
   }
   const content = { text, routingKey, dedupId, headers: pair(header), payload: pair(payload) }
   const { channels, since, until } = range
+  if (range.all === 'true') {
+    return { ...content, all: true, channels, since, until }
+  }
   return Object.values(content).some(Boolean) ? { ...content, channels, since, until } : undefined
 }
 
@@ -104,6 +111,7 @@ function Results({ of: request }: { of: Request }) {
   const rows = byId && !messages.some((m) => m.messageId === id) ? [byId, ...messages] : messages
   const start = part.until === request.until ? request.since : part.since // the search may have been extended
   const since = found?.since && moment(found.since)
+  const none = `No message ${since || request.until ? 'of this time ' : ''}has it.`
   return (
     <>
       {found && (
@@ -126,7 +134,7 @@ function Results({ of: request }: { of: Request }) {
       <Table
         label="Messages"
         head={['Message', 'State', 'Channel', 'Routing key', 'Content', 'Published']}
-        empty={running ? 'Searching…' : `No message ${since || request.until ? 'of this time ' : ''}has it.`}
+        empty={running ? 'Searching…' : request.all ? 'No message came in this time.' : none}
       >
         {rows.map((m) => (
           <tr key={m.messageId}>
@@ -169,11 +177,9 @@ function Older({ of, part, onSearch }: { of: Schemas['Found']; part: Request; on
       </button>
     )
   }
-  if (of.omitted?.some(({ reason }) => reason === 'retention')) {
-    return null
-  }
+  // A search goes on past the retention, which keeps the messages that are still in use.
   if (!since || Date.parse(since) <= 0) {
-    return <p class="quiet">The whole log is searched.</p>
+    return of.omitted?.some(({ reason }) => reason === 'retention') ? null : <p class="quiet">The whole log is searched.</p>
   }
   const month = new Date(Date.parse(since) - 30 * day).toISOString()
   const before = (since: string) => onSearch({ ...part, since, until: of.since, to: undefined, beforeId: undefined })

@@ -114,7 +114,7 @@ func (c *cli) adviceFor(cmd *cobra.Command, err error, p *api.Problem) string {
 	case p.Code == eventstore.ChannelConflict && flag != nil && strings.HasPrefix(field, "policy."):
 		return "to change it, run " + shellCommand("leat channel alter", first, flagArguments(flag)...)
 	case command == "find" && (p.Code == eventstore.ChannelNotFound || p.Code == eventstore.InvalidRequest):
-		return "the argument is a pattern of channels; say what to find with --text, --key, --dedup-id, --header or --payload"
+		return "the argument is a pattern of channels; say what to find with --text, --key, --dedup-id, --header or --payload, or give --all"
 	case command == "publish" && p.Code == eventstore.UnknownField && cmd.Flags().Changed("ndjson"):
 		return "with --ndjson, a line has the fields of a message; if each line is a payload, give --lines instead"
 	case command == "user create" && p.Code == eventstore.NoAdmin:

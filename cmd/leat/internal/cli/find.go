@@ -24,6 +24,8 @@ func findCommand(c *cli) *cobra.Command {
 			"back a day unless you give --since or --from.\n\n" +
 			"--text ignores case, and also matches inside longer words: eve@example.org finds steve@example.org. To export or\n" +
 			"erase one person's messages, use --payload, --header or --key, which compare whole values.\n\n" +
+			"--all lists the messages of the channels in a period, instead of searching for some. Without it, a search that has no\n" +
+			"condition is refused.\n\n" +
 			"--full and -o csv export all matching messages, with their payloads and histories.\n" +
 			"Exit code 4: no message was found.",
 		Example: `  leat find --key order-4711
@@ -31,6 +33,7 @@ func findCommand(c *cli) *cobra.Command {
   leat find --payload order.id=4711
   leat find 'orders.#' --header customer=42 --since 720h
   leat find --payload email=ann@example.org --since 2020-01-01 -o csv > ann.csv
+  leat find orders --all --since 2026-03-01 --until 2026-04-01
   leat find --ended purged --dead-letters --since 2026-03-01 --until 2026-04-01`,
 	}
 	request := api.FindRequest{}
@@ -53,11 +56,17 @@ func findCommand(c *cli) *cobra.Command {
 	flags.BoolVar(&request.AcrossGaps, "across-gaps", false, "with --since or --from: search on where positions are missing from the log")
 	flags.StringVar(&request.Ended, "ended", "", "only messages that ended as acked, dead, discarded, expired, purged or redriven; --since and --until then refer to their end")
 	flags.BoolVar(&request.DeadLetters, "dead-letters", false, "with --ended: only messages that were dead letters then; for forwarded ones, search their target without this flag")
+	flags.BoolVar(&request.All, "all", false, "all messages of the channels in the period, unless you give --limit")
 	flags.BoolVar(&request.Full, "full", false, "show whole payloads and histories, and all messages unless you give --limit")
 	flags.IntVarP(&request.Limit, "limit", "n", 20, "show at most this many messages, 1 to 1000")
 	cmd.RunE = c.withBrokerOrArchive(cmd, func(c *call) error {
 		if err := checkPositive(cmd, "from", "to", "before-id", "limit"); err != nil {
 			return err
+		}
+		for _, condition := range []string{"text", "payload", "header", "dedup-id", "key", "ended"} {
+			if request.All && flags.Changed(condition) { // even an empty one, which the broker would not see
+				return usageErrorf(cmd, "--all does not go with --%s", condition)
+			}
 		}
 		if len(c.args) > 0 {
 			request.Channels = c.args[0]
@@ -76,7 +85,7 @@ func findCommand(c *cli) *cobra.Command {
 // findPages calls visit with each step of a search, and returns how it ended. A full search may take many requests.
 func (c *call) findPages(request api.FindRequest, visit func(api.Found) error) (all api.Found, count int, err error) {
 	limit := request.Limit
-	if request.Full && !c.cmd.Flags().Changed("limit") {
+	if (request.Full || request.All) && !c.cmd.Flags().Changed("limit") {
 		limit = math.MaxInt
 		request.Limit = 1000
 	}
