@@ -254,3 +254,40 @@ begin
     end loop;
 end
 $$;
+
+-- Returns the version of a key at a position (upto) or at a time (moment); the other one is null. A version without a
+-- message has no date, so it counts as earlier unless it follows a later message. This needs only what the stream keeps.
+create function leat_core.key_version_at(stream text, key text, upto bigint, moment timestamptz) returns bigint
+language plpgsql stable set enable_seqscan = off set enable_sort = off set enable_bitmapscan = off set plan_cache_mode = force_generic_plan as $$
+declare
+    channel leat.channels := leat_core.versioned_stream(stream);
+    reached bigint := (select s.version from leat_core.key_state(channel.id, key) s);
+    low     bigint := 1;
+    high    bigint := reached;
+    middle  bigint;
+    probe   record;
+begin
+    if channel.epoch > upto or channel.declared_at > moment then
+        raise exception 'The stream % was declared after that moment. Only the log has the messages of an earlier one.', to_json(stream)
+            using errcode = 'LE002';
+    end if;
+    while low <= high loop
+        middle := low + (high - low) / 2;
+        select k.version, coalesce(k.copied, k.message_id) > upto or c.at > moment as is_later into probe
+        from leat.stream_keys k
+        cross join lateral leat_core.key_content(k.message_id, k.origin_id, k.copied) c
+        where k.channel_id = channel.id and k.routing_key = key and k.version between middle and high and k.stream_offset is not null
+        order by k.version
+        limit 1;
+        if not found then
+            high := middle - 1;
+        elsif probe.is_later then
+            reached := probe.version - 1;
+            high := middle - 1;
+        else
+            low := probe.version + 1;
+        end if;
+    end loop;
+    return reached;
+end
+$$;

@@ -27,6 +27,10 @@ type KeyFilter struct {
 	// the oldest message.
 	Snapshot *int64
 	Basis    string // validity token from the KeyPage that the snapshot was built from
+
+	// AsOf leaves out the messages that came after its position or, if that is 0, after its time. The moment may be older
+	// than the log. It cannot be combined with Snapshot.
+	AsOf *Moment
 }
 
 // KeyPage is a page of one routing key's messages in a versioned stream, read in a single database snapshot.
@@ -66,6 +70,10 @@ func (q *Queries) Key(ctx context.Context, stream, key string, f KeyFilter) (pag
 	known, err := f.parseSnapshotToken()
 	if err != nil {
 		return page, err
+	}
+	if f.AsOf != nil {
+		page, err = q.keyPageAsOf(ctx, stream, key, f, limit)
+		return page, stmt.Wrap(err, "read a key of stream %q as of a moment", stream)
 	}
 	if f.Snapshot != nil {
 		f.From = min(*f.Snapshot, math.MaxInt64-1) + 1
@@ -214,6 +222,8 @@ func (f KeyFilter) parseSnapshotToken() (basis domain.Basis, err error) {
 		return nil, nil
 	case *f.Snapshot < 0:
 		return nil, request.InvalidField("snapshot", "must not be negative")
+	case f.AsOf != nil:
+		return nil, request.InvalidField("snapshot", "cannot be combined with asOf")
 	case f.From != 0 || f.Backwards:
 		return nil, request.InvalidField("snapshot", "cannot be combined with from or backwards")
 	case f.Basis == "":

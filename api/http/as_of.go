@@ -2,6 +2,7 @@ package httpapi
 
 import (
 	"context"
+	"errors"
 	"time"
 
 	"leat/eventstore"
@@ -32,6 +33,17 @@ func (s *server) resolveAsOf(c *call) (*queries.Moment, error) {
 // resolveCatalogAsOf is like resolveAsOf for a query of the catalog, which continues into the archive.
 func (s *server) resolveCatalogAsOf(c *call) (*queries.Moment, error) {
 	return c.resolveAsOfWith(s.Queries.CatalogMoment)
+}
+
+// resolveKeyAsOf is like resolveAsOf, but leaves a moment as it was given if the log no longer has it. A stream keeps its
+// messages for longer, and each has its position and time.
+func (s *server) resolveKeyAsOf(c *call) (*queries.Moment, error) {
+	m, err := s.resolveAsOf(c)
+	if !errors.Is(err, &eventstore.Error{Code: eventstore.EventsGone}) {
+		return m, err
+	}
+	asked, err := parseAsOf(c.query.text("asOf"))
+	return &asked, err
 }
 
 func (s *server) momentInLog(ctx context.Context, m queries.Moment) (queries.Moment, error) {

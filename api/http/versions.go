@@ -35,6 +35,7 @@ func (s *server) listStreamKeys(c *call) error {
 
 var readKeyDoc = operation{
 	id: "readKey", summary: "Read the version and the messages of one routing key in a versioned stream", highTraffic: true,
+	addedLater: []string{"asOf"},
 	query: []parameter{
 		queryParameter[int64]("from", "version of the page's first message; default: the oldest, or the newest with backwards"),
 		queryParameter[bool]("backwards", "newest first; default false"),
@@ -43,6 +44,8 @@ var readKeyDoc = operation{
 		queryParameter[int64]("snapshot", "instead of from: the version of the application's snapshot of the key, or 0 to get a basis for the first one"),
 		queryParameter[string]("basis", "the basis that was stored with the snapshot"),
 		queryParameter[string]("dedupId", "looks up an append whose messages have this dedupId, followed by /0, /1 and so on"),
+		queryParameter[string]("asOf", "a position of the log, or a time (RFC 3339), which may be older than the log: leave out the later messages, "+
+			"and return the version of that moment. Not with snapshot or dedupId"),
 	},
 	responses: okResponses[api.KeyPage]("A page from one snapshot. A key without messages has version 0."),
 }
@@ -58,7 +61,14 @@ func (s *server) readStreamKey(c *call) error {
 		filter.Snapshot = new(q.number("snapshot"))
 	}
 	dedupID := q.text("dedupId")
-	if err := s.checkQueryAndMarkUsed(c); err != nil {
+	if dedupID != "" && q.has("asOf") {
+		q.addError("dedupId", "cannot be combined with asOf")
+	}
+	err := s.checkQueryAndMarkUsed(c)
+	if err == nil {
+		filter.AsOf, err = s.resolveKeyAsOf(c)
+	}
+	if err != nil {
 		return s.auditPageRead(c, false, err)
 	}
 	page, err := s.Queries.Key(c.ctx(), c.nameParam(), key, filter)

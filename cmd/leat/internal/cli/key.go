@@ -47,7 +47,9 @@ func streamKeyShowCommand(c *cli) *cobra.Command {
 	cmd.Flags().Int64Var(&f.From, "from", 0, "version of the first message")
 	cmd.Flags().BoolVar(&f.Backwards, "backwards", false, "show the newest messages first")
 	cmd.Flags().IntVar(&f.Limit, "limit", 100, "maximum number of messages, 1 to 1000")
+	past := addAsOfFlag(cmd)
 	cmd.RunE = c.withBroker(func(c *call) error {
+		past.apply(c)
 		read := func(from int64) (api.KeyPage, int64, error) {
 			f.From = from
 			page, err := c.broker.ReadKey(c.ctx(), c.args[0], c.args[1], f)
@@ -64,7 +66,11 @@ func streamKeyShowCommand(c *cli) *cobra.Command {
 				}
 				t.row(fmt.Sprintf("versions %d to %d are missing: %s", gap.From, gap.To, gap.Cause))
 			}
-			t.row(fmt.Sprintf("the key is at version %d", page.Version))
+			if past.String() == "" {
+				t.row(fmt.Sprintf("the key is at version %d", page.Version))
+			} else {
+				t.row(fmt.Sprintf("the key was at version %d", page.Version))
+			}
 			if page.BeforeGap {
 				t.row("it may have had later versions: the stream has lost messages in a gap of the log since then")
 			}

@@ -1,0 +1,50 @@
+package queries
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"time"
+
+	"leat/eventstore"
+	"leat/eventstore/domain"
+)
+
+const keyVersionAtSQL = `-- queries.keyVersionAt
+select leat_core.key_version_at($1, $2, $3, $4)`
+
+func (q *Queries) keyPageAsOf(ctx context.Context, stream, key string, f KeyFilter, limit int) (KeyPage, error) {
+	var (
+		position *eventstore.Position
+		at       *time.Time
+		version  int64
+	)
+	if f.AsOf.Position > 0 {
+		position = &f.AsOf.Position
+	} else {
+		at = &f.AsOf.At
+	}
+	if err := q.pool.QueryRow(ctx, keyVersionAtSQL, stream, key, position, at).Scan(&version); err != nil {
+		return KeyPage{}, err
+	}
+	if f.Backwards {
+		f.From = max(1, min(cmp.Or(f.From, version), version))
+	}
+	page, err := q.keyPage(ctx, stream, key, f, limit, nil)
+	page.endAt(version)
+	return page, err
+}
+
+// endAt removes all that a page says about later versions.
+func (p *KeyPage) endAt(version int64) {
+	p.BeforeGap = p.BeforeGap && version >= p.Version
+	p.Version = min(p.Version, version)
+	if p.Next > version {
+		p.Next = 0
+	}
+	p.Messages = slices.DeleteFunc(p.Messages, func(m *eventstore.StreamMessage) bool { return m.Version > version })
+	p.Gaps = slices.DeleteFunc(p.Gaps, func(gap domain.KeyGap) bool { return gap.From > version })
+	for i := range p.Gaps {
+		p.Gaps[i].To = min(p.Gaps[i].To, version)
+	}
+}
