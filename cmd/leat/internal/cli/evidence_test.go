@@ -31,7 +31,8 @@ type audited struct {
 	*clitest.Process
 	pool       *pgxpool.Pool
 	dir        string
-	key, older string // files with the public key and an older checkpoint
+	key, older string   // files with the public key and an older checkpoint
+	login      []string // the flags that log an administrator in, once there are users
 
 	ada, bob, eve string // the ids of three customers' orders
 	correction    string // id of the correction of Ada's dead letter
@@ -120,7 +121,7 @@ func (a *audited) dropClosed() {
 	a.T.Helper()
 	retention := eventstore.Retention{Store: eventstore.New(a.pool), Age: 1}
 	for deadline := time.Now().Add(clitest.Timeout); ; <-time.After(20 * time.Millisecond) { // retry: the broker's background work may delay retention
-		a.Leat("log", "seal")
+		a.run("log seal")
 		dropped, err := retention.Drop(a.T.Context())
 		if !errors.Is(err, &eventstore.Error{Code: eventstore.Busy}) {
 			require.NoError(a.T, err)

@@ -57,6 +57,7 @@ var questions = []question{
 	{`POST /v1/find {"text":"order","since":"{since}"}`, "find --key ada --since {since}", "messages", true, true},
 	{`POST /v1/find {"ended":"purged","since":"{since}"}`, "find --ended redriven --dead-letters --full --since {since}", "messages", true, true},
 	{`POST /v1/find {"text":"order","full":true,"since":"{since}"}`, "find --text order --ended purged --since {until}", "messages", true, true},
+	{`POST /v1/find {"all":true,"channels":"orders","since":"{since}"}`, "find orders --all --since {since}", "messages", true, true},
 	{`POST /v1/reconcile {"source":"orders","target":"sales","since":"{since}"}`, "reconcile orders sales --since {since}", "from", false, false},
 	{"GET /v1/stats?from={since}&to={later}", "stats --since {since} --until {later} --total", "statistics", false, false},
 	{"GET /v1/failures", "failures", "failures", true, false},
@@ -74,11 +75,12 @@ var questions = []question{
 	{"GET /v1/queues/{name}/messages?asOf={cut}", "peek orders --as-of {cut}", "messages", true, false},
 	{"GET /v1/queues/{name}/dead-letters?asOf={cut}", "dead-letters list orders --as-of {cut}", "deadLetters", true, false},
 	{"GET /v1/circuits?asOf={cut}", "circuit list --as-of {cut}", "circuits", false, false},
-	{"GET /v1/config?asOf={cut}", "config export --as-of {cut}", "channels", false, false},
+	{"GET /v1/config?asOf={cut}", "config export --as-of {cut}", "channels", false, true},
 	{"GET /v1/streams/sales/messages?from=earliest", "peek sales --from earliest", "messages", true, true},
 	{"GET /v1/streams/sales/keys", "key list sales", "keys", true, true},
 	{"GET /v1/streams/sales/keys/ada", "key show sales ada", "messages", true, true},
-	{"GET /v1/users?asOf={cut}", "user list --as-of {cut}", "users", false, false},
+	{"GET /v1/streams/sales/keys/ada?asOf={to}", "key show sales ada --as-of {recent}", "messages", true, true},
+	{"GET /v1/users?asOf={cut}", "user list --as-of {cut}", "users", false, true},
 	{"", "verify --chain", "digest", false, false},
 }
 
