@@ -39,6 +39,7 @@ func (q *Queries) PastMessages(ctx context.Context, f PastFilter, visit func(*Pa
 //	Full        bool         // return payloads and histories; large ones end the search before the limit
 //	Ended       record.State // only messages that have ended so; Since and Until then refer to their end
 //	DeadLetters bool         // with Ended: only messages that were dead letters then
+//	All         bool         // select all messages of the channels and the period; it excludes other conditions
 type FindFilter = search.FindFilter
 
 // Content lists values that a message's headers and payload must have. Values are compared as text, so the number 1

@@ -113,6 +113,7 @@ type HistoryFilter = trace.HistoryFilter
 //	PointFailures []FlowStep
 //	ForeignCauses *domain.ForeignCauses    // of the origin
 //	Missing       [][2]eventstore.Position // the gaps of the log since the origin, whose events and copies are lost
+//	Omitted       []spec.Omission          // says so if retention may have dropped relatives or events
 type Lineage = trace.Lineage
 
 // Member is one message in a lineage: the original, a copy or a correction.
@@ -176,6 +177,7 @@ type FlowFilter = trace.FlowFilter
 //	Truncated bool          // the flow may have messages that no page includes
 //	Behind    string        // why the newest effects are missing: "transaction", "projection" or ""
 //	Missing [][2]eventstore.Position // the gaps of the log since the oldest message that the page shows or names
+//	Omitted []spec.Omission          // says so if retention may have dropped messages of the flow
 type Flow = trace.Flow
 
 // FlowMessage is one message in a Flow, the graph of causes and copies. The embedded Member's Depth and NextCopies are

@@ -128,7 +128,7 @@ func newTransport(options Options, socket string) *http.Transport {
 }
 
 // AsOf returns a client for point-in-time queries, at a log position or a time (RFC 3339). It supports Users, Channels,
-// Channel, Messages, DeadLetters, Circuits and Message. The server rejects other calls.
+// Channel, Messages, DeadLetters, Circuits, Message and ReadKey. The server rejects other calls.
 func (c *Client) AsOf(moment string) *Client {
 	past := *c
 	past.asOf = moment

@@ -939,6 +939,8 @@ FindRequest = TypedDict(
     {
         # search on where positions are missing from the log, instead of events_gone; implied without since and from
         "acrossGaps": "NotRequired[bool]",
+        # select all messages of the channels and the period. It needs channels, and cannot be combined with a condition on the messages. A request with neither is refused
+        "all": "NotRequired[bool]",
         # beforeId of the response before: leaves out the messages of the event at the position to that it had
         "beforeId": "NotRequired[int]",
         # pattern of the names of channels where the messages were published or copied, and which may be deleted: words with dots between them, where * is one word and # is any number of words; default: all channels that you may read
