@@ -185,8 +185,14 @@ func TestRecipeMoveJobs(t *testing.T) {
 		copyTable := recipe(t, movingGuide, "river.tsv")
 		m.run(copyTable)
 		m.moveJobs(river, "select id, scheduled_at from river_job")
+		clitest.InDatabase(t, m.old, `insert into river_job (id, kind, args, max_attempts) values (2007, 'too late for the copy', '{}', 25)`)
 		require.Contains(t, m.fails(copyTable), "already exists")
 		require.Equal(t, "6", clitest.InDatabase(t, m.database, "select count(*) from river_job"))
+
+		deleteMoved := recipe(t, movingGuide, "moved.tsv")
+		m.run(deleteMoved)
+		m.run(deleteMoved)
+		require.Equal(t, "2001 2002 2003 2004 2005 2006 2007", clitest.InDatabase(t, m.old, "select string_agg(id::text, ' ' order by id) from river_job"))
 	})
 	t.Run("pgmq", func(t *testing.T) {
 		t.Parallel()
