@@ -21,6 +21,7 @@ type csvExport struct {
 	*spreadsheet.Writer
 	cmd       *cobra.Command
 	countRows func(int)
+	rows      int // written so far
 }
 
 // listsThings reports whether a command's result is a table. Commands that change something have none.
@@ -71,7 +72,7 @@ func showPages[Page any, Start comparable](c *call, start Start, read func(Start
 	for {
 		page, next, err := read(start)
 		if err != nil && allPages {
-			return withInterruptionNote(err, "the export is incomplete", "run the command again for a whole file")
+			return withInterruptionNote(err, "the export is incomplete, with "+pluralize(c.csv.rows, "row"), "run the command again for a whole file")
 		} else if err != nil {
 			return err
 		}
@@ -91,7 +92,9 @@ func (p printer) writeRows(result any) error {
 	if err := p.csv.Write(rows); err != nil {
 		return fmt.Errorf("write output: %w", err)
 	}
-	p.csv.countRows(reflect.ValueOf(rows).Len())
+	n := reflect.ValueOf(rows).Len()
+	p.csv.rows += n
+	p.csv.countRows(n)
 	p.reportIncomplete(cutsOf(result)...)
 	p.reportIncomplete(omissionsOf(result)...)
 	return nil

@@ -33,7 +33,8 @@ func purgeCommand(c *cli) *cobra.Command {
 		var warning string
 		purged, err := c.broker.OnWarning(func(_, text string) { warning = text }).Purge(c.ctx(), c.args[0])
 		if err != nil {
-			return withInterruptionNote(err, "some or all of the messages may be removed", "run the command again for the others")
+			return withInterruptionNote(err, "either all of the messages are removed or none, because that is one transaction",
+				"if leat peek still lists them, run the command again, which also removes those that have come since")
 		}
 		c.warn(c.args[0], warning)
 		if purged == 0 {

@@ -107,7 +107,8 @@ func (c *call) reconcile(request api.ReconcileRequest) error {
 		page, err := c.broker.Reconcile(c.ctx(), request)
 		hide()
 		if err != nil {
-			return withInterruptionNote(err, "the comparison is incomplete", "run the command again, or in parts with --since and --until")
+			return withInterruptionNote(err, "the comparison is incomplete, after "+pluralize(total.Messages, "message"),
+				"run the command again, or in parts with --since and --until")
 		}
 		if err := out.writePage(&page); err != nil {
 			return err

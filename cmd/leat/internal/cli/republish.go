@@ -60,8 +60,9 @@ func republishStartCommand(c *cli) *cobra.Command {
 			"  - The user needs the right to publish to the target, and to read the whole log. The command looks there for\n" +
 			"    erasures that have not reached the archive yet, and skips those messages. It looks once, when it starts.\n" +
 			"  - The target's limits and rules for producers apply. A dry run does not follow its links.\n" +
-			"  - The broker keeps no progress, so leat republish list does not show it. After a failure, the error names the\n" +
-			"    --from with which to continue. That can repeat the messages of the last request, and of one batch of copies.",
+			"  - The broker keeps no progress, so leat republish list does not show it. After a failure or an interruption,\n" +
+			"    the command says how to continue. From a stream into a stream that has no other publisher, that repeats\n" +
+			"    nothing. Otherwise it can repeat the messages of the last request, and of one batch of copies.",
 		Example: `  leat republish start orders orders-check --since 24h --until 12h --dry-run
   leat republish start orders orders-check --since 24h --until 12h --rate 500
   leat republish start prices prices-copy --from-offset 1000 --key 'eu.#'

@@ -38,11 +38,37 @@ type archivedRepublish struct {
 	foreignLogID  eventstore.LogID // the log of the archive, if that is known and is not the broker's
 	addProgress   func(int)
 
-	batch         []api.Message
-	batchBytes    int
-	batchPosition eventstore.Position // where a later run has to begin if the batch is not stored
-	afterBatch    eventstore.Position // where it has to begin if the batch is stored
-	inFlight      bool                // the batch has been sent, and the broker has not answered
+	batch      []api.Message
+	batchBytes int
+	atBatch    resumePoint        // where a later run has to begin if the batch is not stored
+	afterBatch resumePoint        // where it has to begin if the batch is stored
+	inFlight   bool               // the batch has been sent, and the broker has not answered
+	targetEnd  *eventstore.Offset // the end of the target without the batch, if it is a stream
+}
+
+// resumePoint is a place among the archived messages. Copies share their event, so only an offset tells them apart.
+type resumePoint struct {
+	position eventstore.Position
+	offset   *eventstore.Offset // nil unless the source is a stream
+}
+
+func resumePointAfter(m *queries.PastMessage) resumePoint {
+	after := resumePoint{position: m.Position}
+	if m.ID == m.OriginID { // only copies share their event with further messages
+		after.position++
+	}
+	if m.Offset != nil {
+		after.offset = new(*m.Offset + 1)
+	}
+	return after
+}
+
+// flags returns the flags with which a run begins at p.
+func (p resumePoint) flags() string {
+	if p.offset == nil {
+		return fmt.Sprintf("--from %d", p.position)
+	}
+	return fmt.Sprintf("--from %d --from-offset %d", p.position, *p.offset)
 }
 
 func (c *call) republishArchived(location string, request *api.RepublishRequest) error {
@@ -57,6 +83,9 @@ func (c *call) republishArchived(location string, request *api.RepublishRequest)
 	r := &archivedRepublish{call: c, request: request}
 	if r.target, err = c.broker.Channel(c.ctx(), request.Target); err != nil {
 		return err
+	}
+	if r.target.Stream != nil {
+		r.targetEnd = new(r.target.Stream.End)
 	}
 	if r.logComparison, err = reader.Compare(c.ctx(), c.brokerLog()); err != nil {
 		return err
@@ -86,9 +115,9 @@ func (c *call) republishArchived(location string, request *api.RepublishRequest)
 	if refusal, ok := errors.AsType[*eventstore.Error](err); ok { // convert the error to the API problem that a broker would return
 		err = &archiveRefusalError{api.NewProblem(refusal.Code, strings.TrimSpace(refusal.Field+" "+refusal.Message))}
 	}
-	if err != nil && r.batchPosition > 0 && !request.DryRun {
+	if err != nil && r.atBatch.position > 0 && !request.DryRun {
 		err = withInterruptionNote(err, r.progressLines()...)
-		return fmt.Errorf("%d messages done (go on with --from %d, which may repeat some): %w", r.result.Messages, r.batchPosition, err)
+		return fmt.Errorf("%d messages done (%s): %w", r.result.Messages, strings.Join(r.resumeLines(), "; "), err)
 	} else if err != nil {
 		return cmp.Or(skipped(), err)
 	}
@@ -99,18 +128,37 @@ func (c *call) republishArchived(location string, request *api.RepublishRequest)
 	return err
 }
 
-// progressLines says how far an interrupted republish has come.
+// progressLines says how far an interrupted republish has come, and how to go on.
 func (r *archivedRepublish) progressLines() []string {
 	done := pluralize(r.result.Messages, "message") + " republished"
-	next := fmt.Sprintf("go on with --from %d", r.batchPosition)
-	const repeats = "messages that came to the source as one batch of copies may be repeated"
-	if !r.inFlight {
-		return []string{done, "no batch was in flight", next, repeats}
+	if r.result.Gone > 0 {
+		done += fmt.Sprintf(", %d left out as erased or gone", r.result.Gone)
 	}
-	return []string{
-		done, batchInFlight + ": " + pluralize(len(r.batch), "message"),
-		fmt.Sprintf("%s; or with --from %d, if the target has that batch", next, r.afterBatch), repeats,
+	batch := "no batch was in flight"
+	if r.inFlight {
+		batch = batchInFlight + ": " + pluralize(len(r.batch), "message")
 	}
+	return append([]string{done, batch}, r.resumeLines()...)
+}
+
+// resumeLines says how to go on. A batch is stored whole or not at all, so the end of a target stream tells which it was.
+func (r *archivedRepublish) resumeLines() []string {
+	next := "go on with " + r.atBatch.flags()
+	lines := []string{next}
+	if r.inFlight && r.targetEnd == nil {
+		lines = []string{next + ", which repeats the last batch if it was stored"}
+	} else if r.inFlight {
+		lines = []string{
+			fmt.Sprintf("wait a minute, and then run leat channel show %s --field stream.end", terminalSafe(r.request.Target)),
+			fmt.Sprintf("if it prints %d, %s", *r.targetEnd, next),
+			fmt.Sprintf("if it prints %d, go on with %s", *r.targetEnd+eventstore.Offset(len(r.batch)), r.afterBatch.flags()),
+			"this holds only if nothing else publishes to the stream",
+		}
+	}
+	if r.atBatch.offset == nil {
+		lines = append(lines, "messages that came to the source as one batch of copies may be repeated")
+	}
+	return lines
 }
 
 // publishedAtHeader has the time at which a message from another log was first published.
@@ -196,12 +244,9 @@ func (r *archivedRepublish) add(m *queries.PastMessage) error {
 		message.Headers = withPublishedAt(message.Headers, m.PublishedAt)
 	}
 	if len(r.batch) == 0 {
-		r.batchPosition = m.Position
+		r.atBatch = resumePoint{m.Position, m.Offset}
 	}
-	r.afterBatch = m.Position
-	if m.ID == m.OriginID { // only copies share their event with further messages
-		r.afterBatch++
-	}
+	r.afterBatch = resumePointAfter(m)
 	r.batch = append(r.batch, message)
 	r.batchBytes = r.batchBytes + len(m.Payload) + len(m.Headers)
 	if rate := r.request.Rate; len(r.batch) == archivedBatchMessages || rate > 0 && len(r.batch) >= rate/10 {
@@ -250,7 +295,10 @@ func (r *archivedRepublish) flush() (err error) {
 		}
 	}
 	r.addProgress(len(r.batch))
-	r.batchPosition = r.afterBatch
+	if last := response.Messages[len(r.batch)-1]; last.Offset != nil {
+		r.targetEnd = new(*last.Offset + 1)
+	}
+	r.atBatch = r.afterBatch
 	r.batch = r.batch[:0]
 	r.batchBytes = 0
 	return nil

@@ -71,7 +71,11 @@ func restoreCommand(c *cli) *cobra.Command {
 		progress, done := stepProgress(cmd)
 		from.Until = until.position
 		from.UntilTime = until.Time
-		from.Progress = progress
+		var reached restoreProgress
+		from.Progress = func(step string, done, total int64) {
+			reached = restoreProgress{step, done, total}
+			progress(step, done, total)
+		}
 		config.Logger = newLogger(os.Stderr, slog.LevelWarn)
 		var result archive.Restored
 		if dump != "" {
@@ -81,9 +85,9 @@ func restoreCommand(c *cli) *cobra.Command {
 		}
 		done()
 		if err != nil && dump == "" {
-			return withInterruptionNote(err, "the restore is incomplete, and keeps what it has loaded", "run the command again to resume it")
+			return withInterruptionNote(err, reached.text(), "it keeps what it has loaded, and "+batchInFlight, "run the command again to resume it")
 		} else if err != nil {
-			return err
+			return withInterruptionNote(err, "the restore is incomplete", "run the command again, which starts it over")
 		}
 		return c.printer(cmd).show(result, func(t *table) {
 			t.row(fmt.Sprintf("Restored positions %d to %d, as of %s. Streams have the new epoch %d.",
@@ -94,6 +98,23 @@ func restoreCommand(c *cli) *cobra.Command {
 		})
 	}
 	return cmd
+}
+
+// restoreProgress is the last progress that the restore of an archive has reported.
+type restoreProgress struct {
+	step        string
+	done, total int64
+}
+
+func (p restoreProgress) text() string {
+	switch p.step {
+	case "":
+		return "the restore is incomplete"
+	case "loading":
+		return fmt.Sprintf("the restore is incomplete, with %d of %s loaded", p.done, pluralize(p.total, "event"))
+	default:
+		return fmt.Sprintf("the restore is incomplete, at %d%% of the step %q", 100*p.done/max(p.total, 1), p.step)
+	}
 }
 
 // checkRestoreFlags requires one source and one target that go together, and completes config.

@@ -104,7 +104,8 @@ func cancelCommand(c *cli) *cobra.Command {
 			var warning string
 			cancelled, err := c.broker.OnWarning(func(_, text string) { warning = text }).Cancel(c.ctx(), c.args[0], *key)
 			if err != nil {
-				return withInterruptionNote(err, "some or all of the messages may be cancelled", "run the command again for the others")
+				return withInterruptionNote(err, "either all of the messages are cancelled or none, because that is one transaction",
+					"if leat peek still lists them, run the command again, which also cancels those that have come since")
 			}
 			c.warn(c.args[0], warning)
 			return c.printResult(api.CancelResult{Cancelled: cancelled, Warning: warning}, "cancelled %s", pluralize(cancelled, "message"))
