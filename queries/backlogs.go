@@ -36,8 +36,9 @@ type Backlog struct {
 const hasDeadLetterTargetSQL = `(c.dead_letter_to is not null or leat_core.dead_letters_by_key(c))`
 
 // isDelayQueueSQL reports whether the queue c only serves to delay messages: it forwards them when they expire, and none was ever acked.
+// A queue that the statistics do not know yet may have acked some.
 const isDelayQueueSQL = `(c.dead_letter_expired and ` + hasDeadLetterTargetSQL + ` and coalesce((
-    select t.acked from leat.channel_totals t where t.generation = ` + liveStatisticsSQL + ` and t.channel_id = c.id), 0) = 0)`
+    select t.acked = 0 from leat.channel_totals t where t.generation = ` + liveStatisticsSQL + ` and t.channel_id = c.id), false))`
 
 const backlogsSQL = `-- queries.Backlogs
 with runs as (select r.* from leat.queue_runs r),` + backlogsOfRunsSQL
@@ -91,9 +92,9 @@ with runs as (
     where c.kind = 'queue' and c.deleted_at is null
 ),` + backlogsOfRunsSQL
 
-// backlogsOfRunsSQL computes the backlogs from runs. A run keeps its due_at when it becomes ready. Messages in a delay
-// queue do not count as waiting. The full join prevents a nested loop, whose cost would be quadratic in the number of
-// queues; coalesce keeps the planner from turning it into a left join.
+// backlogsOfRunsSQL computes the backlogs from runs. A run keeps its due_at when it becomes ready. In a delay queue, only
+// messages without a TTL count as waiting. The full join prevents a nested loop, whose cost would be quadratic in the
+// number of queues; coalesce keeps the planner from turning it into a left join.
 const backlogsOfRunsSQL = `
 counts as materialized (
     select r.channel_id, ` + messageCountColumnsSQL + `,
@@ -102,7 +103,10 @@ counts as materialized (
            sum(cardinality(r.ids)) filter (where r.state = ` + stmt.InFlight + ` and r.deliveries > 1) as failed_in_flight,
            min(r.first_id) filter (where r.state = ` + stmt.Ready + ` and r.due_at is null) as first_ready,
            min(array[(date_part('epoch', r.due_at) * 1000)::bigint, r.first_id])
-               filter (where r.state <= ` + stmt.Delayed + ` and r.due_at <= statement_timestamp()) as first_due
+               filter (where r.state <= ` + stmt.Delayed + ` and r.due_at <= statement_timestamp()) as first_due,
+           min(r.first_id) filter (where r.state = ` + stmt.Ready + ` and r.due_at is null and r.expires_at is null) as first_ready_without_ttl,
+           min(array[(date_part('epoch', r.due_at) * 1000)::bigint, r.first_id])
+               filter (where r.state <= ` + stmt.Delayed + ` and r.due_at <= statement_timestamp() and r.expires_at is null) as first_due_without_ttl
     from runs r
     group by r.channel_id
 )
@@ -143,8 +147,12 @@ left join lateral (
 left join lateral (
     select o.id,
            greatest(o.due_at, (select e.at from leat_core.next_event(o.id) e)) as since
-    from (values (n.first_ready, null), (n.first_due[2], to_timestamp(n.first_due[1] / 1000.0))) o (id, due_at)
-    where o.id is not null and not c.delays
+    from (
+        select case when c.delays then n.first_ready_without_ttl else n.first_ready end,
+               case when c.delays then n.first_due_without_ttl else n.first_due end
+    ) f (ready, due)
+    cross join lateral (values (f.ready, null), (f.due[2], to_timestamp(f.due[1] / 1000.0))) o (id, due_at)
+    where o.id is not null
     order by 2
     limit 1
 ) w on true
