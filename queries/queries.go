@@ -40,7 +40,7 @@ type Queries struct {
 
 	reconcileBounds reconcile.Bounds
 
-	endedRuns *endedRuns
+	knownRuns *knownRuns
 }
 
 // New makes Queries for a pool.
@@ -49,7 +49,7 @@ func New(pool *pgxpool.Pool) *Queries {
 	return &Queries{
 		pool: pool, store: db.Store, db: db, log: history.OfDatabase(db), asOfSemaphore: make(chan struct{}, 1),
 		deadLetterSampleRows: 100_000, deadLetterScanBudget: time.Second, reconcileBounds: reconcile.DefaultBounds,
-		endedRuns: &endedRuns{},
+		knownRuns: &knownRuns{},
 	}
 }
 

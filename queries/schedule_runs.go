@@ -4,23 +4,30 @@ import (
 	"context"
 	"errors"
 	"maps"
+	"slices"
 	"sync"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 
 	"leat/eventstore"
+	"leat/queries/internal/record"
 	"leat/queries/internal/stmt"
 )
 
+// maxRereadRuns is how many provisional outcomes one call of ExpiredRuns reads again.
+const maxRereadRuns = 20
+
 // runOutcome says what has become of the message of a schedule, and of its copies.
 type runOutcome struct {
-	expiredIn string // a queue in which one of them has expired
-	failed    bool   // one was discarded, removed or unroutable
-	open      bool   // one is still in a queue, so the outcome may change
+	expiredIn   string // a queue in which one of them has expired
+	unfinished  bool   // one has failed, was removed or unroutable, or is still in a queue
+	provisional bool   // the outcome may change
+	readAt      time.Time
 }
 
-// endedRuns remembers the outcomes that cannot change, because the alerts ask for them every few seconds.
-type endedRuns struct {
+// knownRuns remembers outcomes, because the alerts ask for them every few seconds.
+type knownRuns struct {
 	mu        sync.Mutex
 	byMessage map[eventstore.MessageID]runOutcome
 }
@@ -60,7 +67,7 @@ func (q *Queries) ExpiredRuns(ctx context.Context) (map[string]string, error) {
 	expired := map[string]string{}
 	for _, s := range schedules {
 		run := outcomes[s.Last]
-		if run.expiredIn == "" && (run.open || run.failed) {
+		if run.expiredIn == "" && run.unfinished {
 			run = outcomes[s.Previous]
 		}
 		if run.expiredIn != "" {
@@ -72,22 +79,34 @@ func (q *Queries) ExpiredRuns(ctx context.Context) (map[string]string, error) {
 
 // runOutcomes also remembers what it has read before an error, so that a caller with a short timeout gets further each time.
 func (q *Queries) runOutcomes(ctx context.Context, runs []eventstore.MessageID) (map[eventstore.MessageID]runOutcome, error) {
-	outcomes := q.endedRuns.among(runs)
-	defer q.endedRuns.replace(outcomes)
-	for _, id := range runs {
-		if _, known := outcomes[id]; known || id == 0 {
-			continue
-		}
+	outcomes := q.knownRuns.among(runs)
+	defer q.knownRuns.replace(outcomes)
+	for _, id := range runsToRead(runs, outcomes) {
 		outcome, err := q.readRunOutcome(ctx, id)
 		if refusal, ok := errors.AsType[*eventstore.Error](err); ok && !refusal.Code.Temporary() {
-			continue // the log has lost a part of the message's history, which must not hide all other alerts
-		}
-		if err != nil {
+			outcome = runOutcome{provisional: true} // the log has lost a part of the message's history, which must not hide all other alerts
+		} else if err != nil {
 			return nil, err
 		}
+		outcome.readAt = time.Now()
 		outcomes[id] = outcome
 	}
 	return outcomes, nil
+}
+
+// runsToRead returns the new runs, and those provisional ones that were read longest ago.
+func runsToRead(runs []eventstore.MessageID, known map[eventstore.MessageID]runOutcome) []eventstore.MessageID {
+	var unknown, provisional []eventstore.MessageID
+	for _, id := range runs {
+		switch outcome, ok := known[id]; {
+		case !ok && id != 0:
+			unknown = append(unknown, id)
+		case outcome.provisional:
+			provisional = append(provisional, id)
+		}
+	}
+	slices.SortStableFunc(provisional, func(a, b eventstore.MessageID) int { return known[a].readAt.Compare(known[b].readAt) })
+	return append(unknown, provisional[:min(len(provisional), maxRereadRuns)]...)
 }
 
 func (q *Queries) readRunOutcome(ctx context.Context, id eventstore.MessageID) (outcome runOutcome, err error) {
@@ -95,10 +114,11 @@ func (q *Queries) readRunOutcome(ctx context.Context, id eventstore.MessageID) (
 	if err != nil {
 		return outcome, err
 	}
-	forwarded := map[eventstore.MessageID]bool{} // such a copy stays in its dead-letter channel, even if the message succeeds later
+	ended := map[eventstore.MessageID]bool{} // the dead-letter copies of these do not count: they stay, even if the message succeeds later
+	ignored := map[eventstore.MessageID]bool{}
 	for _, m := range family.Members {
-		forwarded[m.ID] = m.Cause == CauseDeadLetter || forwarded[m.ParentID]
-		if forwarded[m.ID] {
+		ignored[m.ID] = ignored[m.ParentID] || m.Cause == CauseDeadLetter && ended[m.ParentID]
+		if ignored[m.ID] {
 			continue
 		}
 		if m.State == "" { // a lineage does not tell the state after a long history
@@ -108,33 +128,87 @@ func (q *Queries) readRunOutcome(ctx context.Context, id eventstore.MessageID) (
 			}
 			m.State = message.State
 		}
-		switch m.State {
+		state, err := q.stateInRun(ctx, &family, &m)
+		if err != nil {
+			return outcome, err
+		}
+		ended[m.ID] = state != Routed
+		switch state {
 		case Expired:
 			outcome.expiredIn = m.Channel
+			outcome.provisional = outcome.provisional || m.State == Redriven // the statistics may not have known a new delay queue
+		case Ready, Delayed, InFlight, Dead, Discarded, Purged, Deleted, Unroutable:
+			outcome.unfinished = true
+		}
+		switch m.State {
 		case Ready, Delayed, InFlight, Dead:
-			outcome.open = true
-		case Discarded, Purged, Deleted, Unroutable:
-			outcome.failed = true
+			outcome.provisional = true
 		}
 	}
 	return outcome, nil
 }
 
-func (e *endedRuns) among(runs []eventstore.MessageID) map[eventstore.MessageID]runOutcome {
-	e.mu.Lock()
-	defer e.mu.Unlock()
+// stateInRun returns what the state of a message means for its run. A dead letter, kept or forwarded, is Expired if that is why it
+// died, Routed if a delay queue has passed it on, and otherwise Dead.
+func (q *Queries) stateInRun(ctx context.Context, family *Lineage, m *Member) (State, error) {
+	hasCopy := func(causes ...string) bool {
+		return slices.ContainsFunc(family.Members, func(c Member) bool { return c.ParentID == m.ID && slices.Contains(causes, c.Cause) })
+	}
+	if m.State != Dead && m.State != Redriven || hasCopy("redrive", CauseCorrection) { // an operator's copy decides
+		return m.State, nil
+	}
+	reason, err := q.reasonOfDeath(ctx, m)
+	if err != nil || reason != "expired" {
+		return Dead, err
+	}
+	if !hasCopy(CauseDeadLetter) {
+		return Expired, nil
+	}
+	delays, err := valuesByChannel[bool](ctx, q, delaysSQL, m.Channel)
+	if delays[m.Channel] {
+		return Routed, nil
+	}
+	return Expired, stmt.Wrap(err, "find out whether %s is a delay queue", m.Channel)
+}
+
+const delaysSQL = `-- queries.delays
+select c.name, ` + isDelayQueueSQL + ` from leat.channels c where c.name = $1 and c.deleted_at is null`
+
+// reasonOfDeath returns why a message was last dead-lettered.
+func (q *Queries) reasonOfDeath(ctx context.Context, m *Member) (reason string, err error) {
+	events := m.Events
+	next := m.NextEvents
+	for {
+		for _, e := range events {
+			if e.Kind == eventstore.MessageDeadLettered {
+				reason, _, _ = record.FailureOf(e.Data)
+			}
+		}
+		if next == "" {
+			return reason, nil
+		}
+		var page History
+		if page, next, err = q.History(ctx, m.ID, HistoryFilter{Cursor: next, Limit: MaxLimit}); err != nil {
+			return "", err
+		}
+		events = page.Events
+	}
+}
+
+func (k *knownRuns) among(runs []eventstore.MessageID) map[eventstore.MessageID]runOutcome {
+	k.mu.Lock()
+	defer k.mu.Unlock()
 	known := map[eventstore.MessageID]runOutcome{}
 	for _, id := range runs {
-		if outcome, ok := e.byMessage[id]; ok {
+		if outcome, ok := k.byMessage[id]; ok {
 			known[id] = outcome
 		}
 	}
 	return known
 }
 
-func (e *endedRuns) replace(outcomes map[eventstore.MessageID]runOutcome) {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	e.byMessage = maps.Clone(outcomes)
-	maps.DeleteFunc(e.byMessage, func(_ eventstore.MessageID, o runOutcome) bool { return o.open })
+func (k *knownRuns) replace(outcomes map[eventstore.MessageID]runOutcome) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	k.byMessage = maps.Clone(outcomes)
 }
