@@ -54,10 +54,12 @@ var queueGauges = []gauge[queries.ChannelStatus]{
 	{"queue_limit_used_ratio", "Queue utilization as a fraction of its limit. 1: full.", limitUsedRatio},
 }
 
-var backlogGauges = []gauge[queries.Backlog]{
-	{"queue_longest_wait_seconds", "Longest wait of a ready message, since its publish or the end of its delay or backoff.", func(b *queries.Backlog) float64 { return b.Wait.Seconds() }},
-	{"queue_unattended_seconds", "How long the queue has had a ready message and no consumer.", func(b *queries.Backlog) float64 { return alerts.QueueUnattended(b).Seconds() }},
-	{"queue_new_dead_letters", "Dead letters from the last 10 minutes.", func(b *queries.Backlog) float64 { return float64(b.NewDead) }},
+func backlogGauges(state *alerts.State) []gauge[queries.Backlog] {
+	return []gauge[queries.Backlog]{
+		{"queue_longest_wait_seconds", "Longest wait of a ready message, since its publish or the end of its delay or backoff.", func(b *queries.Backlog) float64 { return b.Wait.Seconds() }},
+		{"queue_unattended_seconds", "How long the queue has had a ready message and no consumer.", func(b *queries.Backlog) float64 { return state.QueueUnattended(b).Seconds() }},
+		{"queue_new_dead_letters", "Dead letters from the last 10 minutes.", func(b *queries.Backlog) float64 { return float64(b.NewDead) }},
+	}
 }
 
 func progressGauges(of map[string]alerts.Progress) []gauge[queries.Backlog] {
@@ -288,7 +290,7 @@ func (s *server) readGauges(ctx context.Context) (metrics []prometheus.Metric, d
 		return r.metrics, false // skip the other queries, which would fail too
 	}
 	collectGauges(r, archiveGauges, nil, func() ([]queries.Archive, error) { return archives, nil }, func(*queries.Archive) []string { return nil })
-	s.collectChannelGauges(ctx, r, now)
+	state, channels := s.collectChannelGauges(ctx, r, now)
 	collectGauges(r, relayGauges, []string{"relay"}, func() ([]queries.Relay, error) { return s.Queries.Relays(ctx) },
 		func(r *queries.Relay) []string { return []string{r.Name} })
 	collectGauges(r, mirrorGauges, []string{"mirror"}, func() ([]queries.Mirror, error) { return s.Queries.Mirrors(ctx) },
@@ -304,14 +306,18 @@ func (s *server) readGauges(ctx context.Context) (metrics []prometheus.Metric, d
 		all, err := s.Queries.Projections(ctx)
 		return slices.DeleteFunc(all, func(p queries.Projection) bool { return p.State != "live" }), err
 	}, func(p *queries.Projection) []string { return []string{p.Name} })
+	if state != nil {
+		s.collectScheduleGauges(ctx, r, state) // last, because reading many new runs can use up the timeout
+		r.addExpectations(state, channels)
+	}
 	return r.metrics, true
 }
 
-// collectChannelGauges adds the gauges of channels and of their points and schedules, and says which of their alerts are expected.
-func (s *server) collectChannelGauges(ctx context.Context, r *gaugeSamples, now time.Time) {
+// collectChannelGauges adds the gauges of channels and of their points. It returns what it has read, or nil if it has added none.
+func (s *server) collectChannelGauges(ctx context.Context, r *gaugeSamples, now time.Time) (*alerts.State, []queries.ChannelStatus) {
 	expectations, err := alerts.ReadExpectations(ctx, s.Queries)
 	if !r.succeededOrLog(err) {
-		return // without them, the other gauges would raise alerts that are expected
+		return nil, nil // without them, the other gauges would raise alerts that are expected
 	}
 	state := &alerts.State{Status: queries.Status{Now: now}, Expectations: expectations}
 	page, err := s.Queries.Channels(ctx, queries.ChannelsFilter{})
@@ -342,8 +348,7 @@ func (s *server) collectChannelGauges(ctx context.Context, r *gaugeSamples, now 
 		state.Points, err = s.Queries.AllPoints(ctx)
 		return state.Points, err
 	}, func(p *eventstore.Point) []string { return []string{p.Stream, p.Name} })
-	s.collectScheduleGauges(ctx, r, state)
-	r.addExpectations(state, channels)
+	return state, channels
 }
 
 func (s *server) collectBacklogGauges(ctx context.Context, r *gaugeSamples, state *alerts.State) {
@@ -353,8 +358,8 @@ func (s *server) collectBacklogGauges(ctx context.Context, r *gaugeSamples, stat
 	}
 	state.Queues = backlogs
 	name := func(b *queries.Backlog) []string { return []string{b.Queue} }
-	collectGauges(r, backlogGauges, []string{"queue"}, func() ([]queries.Backlog, error) { return backlogs, nil }, name)
 	state.Progress, err = alerts.ReadProgress(ctx, s.Queries, backlogs)
+	collectGauges(r, backlogGauges(state), []string{"queue"}, func() ([]queries.Backlog, error) { return backlogs, nil }, name)
 	collectGauges(r, progressGauges(state.Progress), []string{"queue"}, func() ([]queries.Backlog, error) { return backlogs, err }, name)
 }
 

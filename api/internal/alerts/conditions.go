@@ -19,14 +19,21 @@ const takeoverCommand = "leat archive --takeover"
 
 // QueueUnattended returns how long a queue has had a ready message and no consumer. A polling consumer has no
 // connection, so the time restarts whenever it takes or settles a message.
-func QueueUnattended(b *queries.Backlog) time.Duration {
+//
+// In a buffer that drops its oldest messages, none may ever wait long. LeatMessagesDropped then tells that the consumer is gone. Where
+// that alert is expected, the wait of the dropped messages counts here instead.
+func (s *State) QueueUnattended(b *queries.Backlog) time.Duration {
+	wait := b.Wait
+	if wait > 0 && slices.Contains(s.Expectations[b.Queue].Alerts, "LeatMessagesDropped") {
+		wait = max(wait, s.Progress[b.Queue].Overflowing)
+	}
 	switch {
 	case b.Paused || b.Consumers > 0 || b.InFlight > 0:
 		return 0
 	case b.Idle == nil:
-		return b.Wait
+		return wait
 	default:
-		return max(0, min(b.Wait, *b.Idle))
+		return max(0, min(wait, *b.Idle))
 	}
 }
 
@@ -45,7 +52,7 @@ func PointUnattended(p *eventstore.Point, now time.Time) time.Duration {
 
 func unattendedQueues(s *State) (found []finding) {
 	for _, b := range s.Queues {
-		if d := QueueUnattended(&b); d > s.waitThreshold(b.Queue, unattendedThreshold) {
+		if d := s.QueueUnattended(&b); d > s.waitThreshold(b.Queue, unattendedThreshold) {
 			found = append(found, finding{
 				queueLabels(&b), d.Seconds(), fmt.Sprintf("queue %s has %s, and has had no consumer for %s", b.Queue, s.formatMessageCount(b.Ready, "ready message"), formatDuration(d)),
 				shellCommand("consumers", b.Queue),

@@ -26,8 +26,9 @@ type Progress struct {
 	Looping         bool          // they keep coming back as copies, and each is counted once
 	Error           string        // their commonest error; only Read sets it, and only once an alert fires
 
-	Expiring  time.Duration // how long messages have kept expiring without an ack
-	Throttled bool          // the deliveryRate is why messages wait
+	Expiring    time.Duration // how long messages have kept expiring without an ack
+	Overflowing time.Duration // how long the queue has been at its limit without a delivery
+	Throttled   bool          // the deliveryRate is why messages wait
 }
 
 func (p Progress) isFailing() bool { return max(p.Outage, p.PartlyFailing) > noProgressThreshold }
@@ -124,7 +125,7 @@ func (s sample) deathsSinceAck() []queries.Death {
 type history []queries.QueueMinute
 
 func (h history) progress(b *queries.Backlog, s sample) Progress {
-	p := Progress{Expiring: h.expiring(), Throttled: h.throttled(b)}
+	p := Progress{Expiring: h.expiring(), Overflowing: h.overflowing(b), Throttled: h.throttled(b)}
 	for _, m := range h {
 		if m.Age < Recent {
 			p.Failed += m.Failed
@@ -298,6 +299,23 @@ func (h history) expiring() time.Duration {
 		return 0
 	}
 	return p.length()
+}
+
+// overflowing returns how long ago the queue first dropped a message at its limit, since it last delivered one or was empty.
+func (h history) overflowing(b *queries.Backlog) time.Duration {
+	var p period
+	for _, m := range h {
+		if m.Delivered > 0 || m.Waiting == 0 {
+			return p.first
+		}
+		if m.Overflowed > 0 {
+			p.extendTo(&m)
+		}
+	}
+	if len(h) == historyMinutes && h[len(h)-1].Overflowed > 0 && b.Idle != nil { // it began before the minutes that were read
+		return max(p.first, *b.Idle)
+	}
+	return p.first
 }
 
 // throttled reports whether the queue delivers about as fast as its deliveryRate allows, or has more messages than that rate can
