@@ -30,7 +30,7 @@ func TestOverviewMeasuresWaits(t *testing.T) {
 		update leat.queue_runs set due_at = due_at - interval '3 hours'`)
 	require.NoError(t, err)
 
-	overview := read[api.Overview](s.must(200, "GET", "/v1/overview", ""))
+	overview := s.overview("")
 	var got []string
 	for _, b := range overview.Backlogs {
 		got = append(got, fmt.Sprint(b.Queue, " ", b.OldestMessageID, " ", b.WaitSeconds.Duration().Round(time.Hour)))
@@ -175,7 +175,7 @@ func TestSnoozedJobsAreNoOutage(t *testing.T) {
 	require.EqualValues(t, 6, overview.Retrying)
 }
 
-// A delay queue forwards to a fixed target or by key, and stays one until it acks a message.
+// A delay queue forwards to a fixed target or by key, and stays one until it acks a message. It delays no message without a TTL.
 func TestDelayQueueHasNeverAcked(t *testing.T) {
 	t.Parallel()
 	s := setup(t)
@@ -183,15 +183,80 @@ func TestDelayQueueHasNeverAcked(t *testing.T) {
 	const fixed = `{"policy":{"deadLetterExpired":true,"deadLetterKeep":false,"deadLetterTo":"target"}}`
 	s.declare("peeked", fixed)
 	s.declare("worked", fixed)
+	s.declare("no-ttl", fixed)
 	s.declare("by-key", `{"policy":{"deadLetterExpired":true},"amqp":{"vhost":"/","arguments":{"x-dead-letter-exchange":""}}}`)
 	for _, queue := range []string{"peeked", "worked", "by-key"} {
-		s.publish(queue, `{"payload":1},{"payload":2}`)
+		s.publish(queue, `{"payload":1,"ttl":"1d"},{"payload":2,"ttl":"1d"}`)
 	}
+	s.publish("no-ttl", `{"payload":1,"ttl":"1d"},{"payload":2}`)
 	s.settleNext("peeked", 1, "release", "")
 	s.settleNext("worked", 1, "ack", "")
 	s.letPass(time.Hour)
-	alerts := slices.DeleteFunc(s.overview("").Alerts, func(a api.Alert) bool { return a.Name == "LeatNoConsumers" })
-	require.Equal(t, []string{"LeatMessagesWait worked"}, findingsOf(alerts))
+	waiting := func() []string {
+		return findingsOf(slices.DeleteFunc(s.overview("").Alerts, func(a api.Alert) bool { return a.Name == "LeatNoConsumers" }))
+	}
+	require.ElementsMatch(t, []string{"LeatMessagesWait worked", "LeatMessagesWait no-ttl"}, waiting())
+
+	_, err := s.pool.Exec(t.Context(), `delete from leat.channel_totals`)
+	require.NoError(t, err)
+	require.Contains(t, waiting(), "LeatMessagesWait worked", "missing statistics do not say that it has never acked")
+}
+
+// No message waits long in a buffer that turns over quickly. Expecting the drops must not hide that its worker has stopped.
+func TestBufferWithoutItsWorker(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	const limit = `"limit":{"messages":1,"overflow":"dropOldest"}`
+	queues := []string{"plain", "stopped", "working"}
+	s.declare("plain", `{"policy":{`+limit+`}}`)
+	for _, queue := range queues[1:] {
+		s.declare(queue, `{"policy":{`+limit+`,"expectedAlerts":["LeatQueueAlmostFull","LeatMessagesDropped"]}}`)
+	}
+	overflow := func() {
+		for _, queue := range queues {
+			s.publish(queue, `{"payload":1}`)
+			s.publish(queue, `{"payload":2}`)
+		}
+	}
+	overflow()
+	s.letPass(7 * time.Minute)
+	s.settleNext("working", 1, "ack", "")
+	overflow()
+	require.Equal(t, []string{"LeatNoConsumers stopped", "LeatQueueAlmostFull plain", "LeatMessagesDropped plain"}, findingsOf(s.overview("").Alerts))
+}
+
+func TestExpiredRunThatBecomesADeadLetter(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	s.declare("errors", `{}`)
+	s.declare("later", `{}`)
+	s.declare("kept", `{"policy":{"deadLetterExpired":true}}`)
+	s.declare("forwarded", `{"policy":{"deadLetterExpired":true,"deadLetterKeep":false,"deadLetterTo":"errors"}}`)
+	s.declare("delay", `{"policy":{"deadLetterExpired":true,"deadLetterKeep":false,"deadLetterTo":"later"}}`)
+	s.publish("forwarded", `{"payload":1}`)
+	s.settleNext("forwarded", 1, "ack", "")
+	run := func(queue, ttl string) {
+		s.must(200, "POST", "/v1/config/apply", fmt.Sprintf(`{"schedules":{%q:{"cron":"0 3 29 2 *","channel":%[1]q,"payload":1,"ttl":%q}}}`, queue, ttl))
+		s.must(201, "POST", "/v1/schedules/"+queue+"/run", "")
+	}
+	expired := func() []string {
+		return findingsOf(slices.DeleteFunc(s.overview("").Alerts, func(a api.Alert) bool { return a.Name != "LeatScheduleExpired" }))
+	}
+	for _, queue := range []string{"kept", "forwarded", "delay"} {
+		run(queue, "1ms")
+	}
+	s.sweepUntil(func() bool { return s.ready("errors") == 1 && s.ready("later") == 1 })
+	require.ElementsMatch(t, []string{"LeatScheduleExpired kept", "LeatScheduleExpired forwarded"}, expired())
+
+	s.must(200, "POST", "/v1/queues/kept/dead-letters/recover", `{"all":true}`)
+	s.settleNext("kept", 1, "ack", "")
+	run("forwarded", "1h")
+	s.settleNext("forwarded", 1, "nack", `,"action":"deadLetter"`)
+	require.Equal(t, []string{"LeatScheduleExpired forwarded"}, expired(), "a recovered run has succeeded, and a rejected one has not")
+
+	run("forwarded", "1h")
+	s.settleNext("forwarded", 1, "ack", "")
+	require.Empty(t, expired())
 }
 
 func TestExpiredRunIsANoticeUntilOneSucceeds(t *testing.T) {

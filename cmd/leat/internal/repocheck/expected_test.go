@@ -102,6 +102,15 @@ var healthySystems = []healthySystem{
 		breaks:  func(a actor) { a.letPass(20 * time.Minute) }, alarms: "LeatMessagesWait LeatMessagesStayInFlight",
 	},
 	{
+		channel: "live-positions", falseAlarms: "LeatMessagesDropped",
+		run: func(a actor) {
+			a.succeed(1)
+			a.publish(5, `,"ttl":"1ms"`)
+		},
+		setting: "--expected-alerts=LeatMessagesDropped",
+		breaks:  onlyProduce(`,"ttl":"1ms"`), alarms: "LeatMessagesExpire",
+	},
+	{
 		channel: "poller", falseAlarms: "LeatNoConsumers",
 		run: func(a actor) {
 			a.succeed(1)
@@ -110,6 +119,34 @@ var healthySystems = []healthySystem{
 		setting: "--expected-wait=10m",
 		breaks:  waitFor(10 * time.Minute), alarms: unattended,
 	},
+	{
+		channel: "fast-buffer", flags: "--limit-messages 2 --limit-overflow dropOldest --lease 1h", falseAlarms: "LeatQueueAlmostFull LeatMessagesDropped",
+		run: func(a actor) {
+			a.take(1)
+			for range 4 {
+				a.publish(1, "")
+			}
+		},
+		setting: "--expected-alerts=LeatQueueAlmostFull,LeatMessagesDropped",
+		breaks: func(a actor) {
+			worker := a.SQL(`select r.owner from leat.queue_runs r join leat.channels c on c.id = r.channel_id where c.name = 'fast-buffer' and r.state = 2`)
+			a.Sendf("POST /v1/queues/fast-buffer/consumers/release", `{"consumer":%q}`, worker)
+			onlyProduce("")(a)
+		},
+		alarms: "LeatNoConsumers",
+	},
+}
+
+// onlyProduce lets the producer go on after the worker has stopped.
+func onlyProduce(fields string) func(actor) {
+	return func(a actor) {
+		for _, d := range []time.Duration{20 * time.Minute, 7 * time.Minute} {
+			a.letPass(d)
+			for range 3 {
+				a.publish(1, fields)
+			}
+		}
+	}
 }
 
 func failForMinutes(a actor) {
