@@ -49,7 +49,7 @@ func TestExchanges(t *testing.T) {
 	require.Equal(t, commands.Exchange, e.Kind)
 	require.Equal(t, commands.Topic, e.Type)
 	require.Empty(t, e.Mode)
-	require.Equal(t, []string{`{"kind": "exchange", "mode": "topic", "name": "e", "audited": false}`}, texts(t, b.pool, `
+	require.Equal(t, []string{`{"kind": "exchange", "mode": "topic", "name": "e", "audited": false, "expected_alerts": []}`}, texts(t, b.pool, `
 		select (e.data - '{version,id,declared_at,dedup_window,producers,publish_rate}'::text[])::text from leat.events e where e.kind = 'channel.declared'`))
 
 	minute := time.Minute

@@ -191,7 +191,7 @@ func TestStreamDeclare(t *testing.T) {
 	altered, err := b.AlterChannel(ctx, "", "s", commands.PolicyPatch{Retention: commands.RetentionPatch{Bytes: new(int64(5))}})
 	require.NoError(t, err)
 	require.Equal(t, commands.Retention{Age: age, Bytes: 5, Messages: 10}, altered.Policy.Retention)
-	require.Equal(t, []string{`{"kind": "stream", "mode": "stream", "name": "s", "audited": false, "producers": [], "versioned": false, "dedup_window": "00:10:00", "delete_after": "00:00:00", "publish_rate": 0, "retention_age": "01:00:00", "retention_bytes": 5, "retention_messages": 10}`},
+	require.Equal(t, []string{`{"kind": "stream", "mode": "stream", "name": "s", "audited": false, "producers": [], "versioned": false, "dedup_window": "00:10:00", "delete_after": "00:00:00", "publish_rate": 0, "expected_wait": "00:00:00", "retention_age": "01:00:00", "expected_alerts": [], "retention_bytes": 5, "retention_messages": 10}`},
 		texts(t, b.pool, `select (data - 'version')::text from leat.events where kind = 'channel.altered'`))
 
 	lease := time.Second
