@@ -16,9 +16,12 @@ import (
 	"leat/eventstore/wire"
 )
 
-// producedLog is a lateLog with one stream, each of whose appends records its producer. The producer ann has made only
+// producedLog is a lateLog with one stream, each of whose appends records its producer. The producer ann has made
 // the append in the middle.
-type producedLog struct{ lateLog }
+type producedLog struct {
+	lateLog
+	others string // the producer of all other appends
+}
 
 func (l *producedLog) annsMessage() eventstore.Position {
 	return eventstore.Position(l.files/2) * l.perFile()
@@ -44,7 +47,7 @@ func (l *producedLog) Copy(_ context.Context, w io.Writer, from, to eventstore.P
 		case p == l.annsMessage()+1:
 			e.Data = []byte(`{"seq": "0", "producer": "ann"}`)
 		default:
-			e.Data = []byte(`{"seq": "0", "producer": "other"}`)
+			e.Data = fmt.Appendf(nil, `{"seq": "0", "producer": %q}`, l.others)
 		}
 		lines = e.AppendLine(lines)
 	}
@@ -53,9 +56,9 @@ func (l *producedLog) Copy(_ context.Context, w io.Writer, from, to eventstore.P
 }
 
 // producedArchive archives a producedLog. appends is per file, and a multiple of 3.
-func producedArchive(t testing.TB, files, appends int) (l *producedLog, dir string) {
+func producedArchive(t testing.TB, files, appends int, others string) (l *producedLog, dir string) {
 	t.Helper()
-	l = &producedLog{lateLog{files: files, orders: 2 * appends / 3}}
+	l = &producedLog{lateLog{files: files, orders: 2 * appends / 3}, others}
 	dir = t.TempDir()
 	_, err := archive.Downloads{}.Follow(t.Context(), l, dir)
 	require.NoError(t, err)
@@ -68,17 +71,20 @@ func (l *producedLog) eraseAnnsMessage(t testing.TB, dir string) {
 	require.NoError(t, err)
 }
 
-// BenchmarkErasureMemory reports the highest live heap while one message is erased from archives of different sizes.
+// BenchmarkErasureMemory reports the highest live heap while one message is erased from archives of different sizes. Its producer
+// has made either no other append, or all of them.
 func BenchmarkErasureMemory(b *testing.B) {
-	for _, files := range []int{10, 100} {
-		b.Run(fmt.Sprint(files*12_000, " events"), func(b *testing.B) {
-			var peak uint64
-			for b.Loop() {
-				l, dir := producedArchive(b, files, 6000)
-				peak = max(peak, peakLiveHeap(func() { l.eraseAnnsMessage(b, dir) }))
-			}
-			b.ReportMetric(float64(peak)/1e6, "MB")
-		})
+	for _, others := range []string{"other", "ann"} {
+		for _, files := range []int{10, 100} {
+			b.Run(fmt.Sprint(files*12_000, " events by ", others), func(b *testing.B) {
+				var peak uint64
+				for b.Loop() {
+					l, dir := producedArchive(b, files, 6000, others)
+					peak = max(peak, peakLiveHeap(func() { l.eraseAnnsMessage(b, dir) }))
+				}
+				b.ReportMetric(float64(peak)/1e6, "MB")
+			})
+		}
 	}
 }
 

@@ -77,10 +77,14 @@ func (s *Subject) Plan(pseudonyms map[string]string) Plan {
 	for _, position := range slices.Sorted(maps.Keys(s.editCandidates)) {
 		p.planEvent(s.editCandidates[position])
 	}
+	for _, d := range p.edits {
+		slices.Sort(d.Events)
+	}
 	return Plan{Edits: p.edits, Renames: slices.Collect(maps.Keys(p.renames)), Sealed: slices.Sorted(maps.Keys(p.unerasableFields)), Live: s.schedules.unerasableNames()}
 }
 
 func (s *Subject) newPlanner(pseudonyms map[string]string) *planner {
+	s.sortRepeats()
 	p := &planner{
 		Subject: s, pseudonyms: pseudonyms, erasedMessageKeys: s.Keys(), unerasableKeys: s.SealedKeys(), messageByOffset: map[Place]*Message{},
 		configDigestsToErase: s.schedules.configDigestsToErase(s), editIndex: map[string]int{}, renames: map[Rename]bool{}, unerasableFields: map[string]bool{},
@@ -117,11 +121,11 @@ func (p *planner) planEvent(e *editCandidate) {
 		p.planPauseReasonErasure(e, e.channel, "paused")
 	case eventstore.MirrorSkipped:
 		offset := asInteger(valueAtPath(e.data, "offset"))
-		if p.messageByOffset[Place{e.channel, offset}] != nil || (e.channel == "" && p.editCandidates[eventstore.Position(offset)] != nil) {
+		if p.messageByOffset[Place{e.channel, offset}] != nil || (e.channel == "" && p.isCandidate(eventstore.Position(offset))) {
 			p.planFreeTextErasure(e)
 		}
 	case eventstore.ProjectionFailed, eventstore.ProjectionRetried, eventstore.ProjectionSkipped:
-		if p.editCandidates[eventstore.Position(asInteger(valueAtPath(e.data, "position")))] != nil {
+		if p.isCandidate(eventstore.Position(asInteger(valueAtPath(e.data, "position")))) {
 			p.planFreeTextErasure(e)
 		}
 	case eventstore.LogDropped:
@@ -155,6 +159,7 @@ func (p *planner) addEditsUnlessSealed(e *editCandidate, field string, edits ...
 			p.edits = append(p.edits, d)
 		}
 		p.edits[i].Events = append(p.edits[i].Events, e.position)
+		p.edits[i].Events = append(p.edits[i].Events, e.repeats...)
 	}
 	return true
 }

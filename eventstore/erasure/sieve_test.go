@@ -58,3 +58,24 @@ func TestSieveKeepsOnlyWhatThePlanEdits(t *testing.T) {
 		require.Equal(t, whole.Plan(nil).Edits, sieved.Plan(nil).Edits)
 	}
 }
+
+// The appends of the erased message's own producer all need an edit, for which their positions are enough.
+func TestAppendsOfOneProducerAreKeptAsPositions(t *testing.T) {
+	t.Parallel()
+	s := NewSubject(Selection{})
+	advanced := stateOf("ann", 0)[0]
+	s.Blame(&advanced)
+	for _, advanced.Position = range []eventstore.Position{3, 5, 2, 5, 3, 4} {
+		s.Learn(&advanced, false)
+	}
+	require.Len(t, s.editCandidates, 1)
+	s.Learn(&wire.Event{Position: 6, Kind: string(eventstore.ProjectionFailed), Data: []byte(`{"position": 4, "error": "ann"}`)}, false)
+	edits := s.Plan(nil).Edits
+	require.Len(t, edits, 2)
+	require.Equal(t, []eventstore.Position{2, 3, 4, 5}, edits[0].Events)
+	require.Equal(t, []eventstore.Position{6}, edits[1].Events)
+
+	advanced.Position = 1
+	s.Learn(&advanced, true)
+	require.Equal(t, []string{fieldProducers}, s.Plan(nil).Sealed)
+}

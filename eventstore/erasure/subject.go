@@ -41,6 +41,7 @@ type editCandidate struct {
 	routingKey string
 	data       any
 	uneditable bool
+	repeats    []eventstore.Position // further events that need the same edits; see mergeAdvance
 
 	ids, origins     []eventstore.MessageID
 	hasContentType   bool // the event has a content type
@@ -62,6 +63,7 @@ type Subject struct {
 	erasingNowByOrigin map[eventstore.MessageID]bool // true: the message is being erased now; false: an earlier erasure removed it
 	messages           map[eventstore.MessageID]*Message
 	editCandidates     map[eventstore.Position]*editCandidate
+	firstAdvances      map[advanceGroup]*editCandidate
 	channelNameByID    map[string]string // maps channel IDs to names, if the events identify channels by name
 	keysStillInUse     map[Key]bool
 	producersToErase   map[Key]bool
@@ -80,7 +82,7 @@ func NewSubject(selection Selection) *Subject {
 	return &Subject{
 		selection:          selection,
 		erasingNowByOrigin: map[eventstore.MessageID]bool{}, messages: map[eventstore.MessageID]*Message{},
-		editCandidates: map[eventstore.Position]*editCandidate{}, channelNameByID: map[string]string{},
+		editCandidates: map[eventstore.Position]*editCandidate{}, firstAdvances: map[advanceGroup]*editCandidate{}, channelNameByID: map[string]string{},
 		keysStillInUse: map[Key]bool{}, producersToErase: map[Key]bool{}, streamSeqsToErase: map[Key]bool{}, residueKeys: map[Key]bool{},
 		schedules: scheduleTracker{nameByMessage: map[eventstore.Position]string{}, currentByName: map[string]*scheduleVersion{}, definitionsToErase: map[definition]bool{}},
 		dequeues:  dequeueTracker{deliveredErased: map[dequeueID]bool{}, recent: map[dequeueID][]*editCandidate{}},
@@ -128,6 +130,10 @@ func (s *Subject) Learn(e *wire.Event, sealed bool) {
 	switch kind {
 	case eventstore.MessagePublished, eventstore.MessageCopied:
 		s.trackMessages(e, kept)
+	case eventstore.ProducerAdvanced:
+		if s.mergeAdvance(kept) {
+			return
+		}
 	case eventstore.ChannelDeclared:
 		s.channelNameByID[asText(valueAtPath(kept.data, "id"))] = e.Channel
 		return

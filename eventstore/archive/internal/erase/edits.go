@@ -23,10 +23,11 @@ import (
 type erasures struct {
 	erasedEventByMessage map[eventstore.MessageID]eventstore.Position // maps each message to the position of its message.erased event
 	edits                map[eventstore.Position][]*erasure.Edit      // the edits to apply to each event, in order
+	longRenames          []*erasure.Edit                              // kept out of edits, to save memory; see isLongRename
 }
 
 func newErasures() *erasures {
-	return &erasures{map[eventstore.MessageID]eventstore.Position{}, map[eventstore.Position][]*erasure.Edit{}}
+	return &erasures{erasedEventByMessage: map[eventstore.MessageID]eventstore.Position{}, edits: map[eventstore.Position][]*erasure.Edit{}}
 }
 
 // addEvent adds a message.erased event, and ignores all others.
@@ -52,12 +53,35 @@ func (x *erasures) addEvent(e *wire.Event) error {
 // add collects the given erasure edits, but only for events up to the position upTo.
 func (x *erasures) add(edits []erasure.Edit, upTo eventstore.Position) {
 	for i := range edits {
+		if d := edits[i]; isLongRename(&d) {
+			d.Events = slices.DeleteFunc(slices.Clone(d.Events), func(p eventstore.Position) bool { return p > upTo })
+			slices.Sort(d.Events)
+			x.longRenames = append(x.longRenames, &d)
+			continue
+		}
 		for _, position := range edits[i].Events {
 			if position <= upTo {
 				x.edits[position] = append(x.edits[position], &edits[i])
 			}
 		}
 	}
+}
+
+// isLongRename reports whether an edit replaces a producer's ID in many events. A producer has one for each append, which can
+// be a large part of the archive. No other edit touches that field, so the order of the edits does not matter.
+func isLongRename(d *erasure.Edit) bool {
+	return len(d.Events) >= 1000 && d.Op == erasure.OpData && slices.Equal(d.Path, []string{"producer"})
+}
+
+// editsAt returns the edits of the event at a position.
+func (x *erasures) editsAt(p eventstore.Position) []*erasure.Edit {
+	edits := slices.Clip(x.edits[p])
+	for _, d := range x.longRenames {
+		if _, found := slices.BinarySearch(d.Events, p); found {
+			edits = append(edits, d)
+		}
+	}
+	return edits
 }
 
 // apply applies the erasures to an event, and reports whether it changed. If limited is true, only the payload and
@@ -67,7 +91,7 @@ func (x *erasures) apply(e *wire.Event, limited bool) (changed bool, err error) 
 		e.Content = wire.NewContent(nil, e.ContentType, fmt.Appendf(nil, `{"leat-erased": %d}`, event))
 		changed = true
 	}
-	edits := x.edits[e.Position]
+	edits := x.editsAt(e.Position)
 	if limited || edits == nil {
 		return changed, nil
 	}
@@ -88,6 +112,9 @@ func (x *erasures) ids() []eventstore.MessageID {
 // affectedPositions returns the events that may change, in ascending order.
 func (x *erasures) affectedPositions() []eventstore.Position {
 	all := slices.AppendSeq(PositionsOf(x.ids()), maps.Keys(x.edits))
+	for _, d := range x.longRenames {
+		all = append(all, d.Events...)
+	}
 	slices.Sort(all)
 	return slices.Compact(all)
 }
