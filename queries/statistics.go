@@ -121,7 +121,8 @@ const fromChannelMinutesSQL = `
         where $2 < ` + hourlyUntilSQL + `
           and live.name = 'statistics' and live.state = 'live'
           and ($1 is null or c.id = any ($1))
-          and (c.deleted_at is null or c.deleted_at >= $2 and (c.declared_at < $3 or not leat_core.is_temporary(c)))
+          and (c.deleted_at is null or c.deleted_at >= $2 and (c.declared_at < $3
+              or c.declared_at < $3 + interval '1 hour' and not leat_core.is_temporary(c))) -- the period's last hour counts in full
         union all
         select c.id, date_trunc('minute', c.deleted_at), ` + noCountsSQL + `, n.waiting + n.dead, -n.waiting, -n.dead, null, null
         from leat.channels c

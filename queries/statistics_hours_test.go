@@ -221,7 +221,8 @@ func TestStatisticsLostBeforeTheUpgrade(t *testing.T) {
 	require.Regexp(t, lost, notes)
 }
 
-// A query for an old day reads about as much in a year of hours and a week of minutes as in a month and a day.
+// A query for an old day reads about as much in a year of hours and a week of minutes as in a month and a day, and
+// nothing of the queues that came and went after that day.
 func TestStatisticsOfAnOldPeriod_Cost(t *testing.T) {
 	b := setup(t)
 	b.declare("q", commands.ChannelSpec{})
@@ -241,5 +242,13 @@ func TestStatisticsOfAnOldPeriod_Cost(t *testing.T) {
 		return b.buffers(queries.Statements["queries.totalStatistics"], args...)
 	}
 	small := blocks(30*24, 24*60)
-	require.LessOrEqual(t, blocks(400*24, 7*24*60), small+10)
+	large := blocks(400*24, 7*24*60)
+	require.LessOrEqual(t, large, small+10)
+
+	const passing = 30
+	for range passing {
+		b.declare("passing", commands.ChannelSpec{})
+		require.NoError(t, b.broker.DeleteChannel(t.Context(), "test", "passing", true))
+	}
+	require.Less(t, blocks(0, 0), large+passing)
 }
