@@ -7,6 +7,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/jackc/pgx/v5"
+
 	"leat/eventstore"
 	"leat/eventstore/evidence"
 	"leat/eventstore/supervise"
@@ -60,7 +62,8 @@ func (b *broker) runRecorded(ctx context.Context, config Config) error {
 	var recorder sync.WaitGroup
 	recording, stopRecording := context.WithCancel(ctx)
 	tried := make(chan struct{})
-	recorder.Go(func() { b.recordStart(recording, started, sync.OnceFunc(func() { close(tried) })) })
+	began := time.Now()
+	recorder.Go(func() { b.recordStart(recording, began, started, sync.OnceFunc(func() { close(tried) })) })
 	select { // so that the start precedes all that the broker does
 	case <-tried:
 	case <-time.After(lifecycleWait):
@@ -115,10 +118,9 @@ const recordLifecycleSQL = `-- server.recordLifecycle
 select leat_core.append($1::text::leat.event_kind, null, 'leat', null, $2::jsonb)`
 
 // recordStart appends broker.started, and tries again until ctx ends. It calls tried after each attempt.
-func (b *broker) recordStart(ctx context.Context, data startedData, tried func()) {
-	began := time.Now()
+func (b *broker) recordStart(ctx context.Context, began time.Time, data startedData, tried func()) {
 	for pause := startRecordBackoff.Min; ; pause = startRecordBackoff.Next(pause) {
-		_, err := b.pool.Exec(ctx, recordLifecycleSQL, string(eventstore.BrokerStarted), data)
+		err := b.appendStart(ctx, began, data)
 		tried()
 		if err == nil || ctx.Err() != nil {
 			return
@@ -129,9 +131,34 @@ func (b *broker) recordStart(ctx context.Context, data startedData, tried func()
 		if !supervise.Sleep(ctx, pause) {
 			return
 		}
-		data.Delay = time.Since(began).Round(time.Second).String()
+		data.Delay = delaySince(began)
 	}
 }
+
+// appendStart makes one attempt. If the database has kept it waiting, the delay in data is outdated, so it takes the event back
+// and appends another.
+func (b *broker) appendStart(ctx context.Context, began time.Time, data startedData) error {
+	attempted := began
+	if data.Delay != "" {
+		attempted = time.Now()
+	}
+	err := pgx.BeginFunc(ctx, b.pool, func(tx pgx.Tx) error {
+		_, err := tx.Exec(ctx, recordLifecycleSQL, string(eventstore.BrokerStarted), data)
+		if err == nil && time.Since(attempted) >= lifecycleWait {
+			return errStartIsLate
+		}
+		return err
+	})
+	if errors.Is(err, errStartIsLate) {
+		data.Delay = delaySince(began)
+		_, err = b.pool.Exec(ctx, recordLifecycleSQL, string(eventstore.BrokerStarted), data)
+	}
+	return err
+}
+
+var errStartIsLate = errors.New("the start is late")
+
+func delaySince(began time.Time) string { return time.Since(began).Round(time.Second).String() }
 
 // recordStop appends broker.stopped, unless the database is no longer this broker's to write to. failure is the error with which
 // the broker ends, or nil.

@@ -122,6 +122,7 @@ func TestLifecycleEventsHoldNothingUp(t *testing.T) {
 			require.Empty(t, queryText(t, pool, kindsSQL))
 			set(heal)
 			awaitText(t, pool, "broker.started", kindsSQL)
+			require.Regexp(t, `^[1-9]\w*s$`, queryText(t, pool, `select coalesce(data ->> 'delay', '') from leat.events`))
 			set(fail)
 			b.Stop()
 			require.Equal(t, "broker.started", queryText(t, pool, kindsSQL))
