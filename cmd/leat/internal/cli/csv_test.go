@@ -157,4 +157,7 @@ func TestBrokenExportSaysSo(t *testing.T) {
 func TestEventSummaryNamesItsSubject(t *testing.T) {
 	t.Parallel()
 	assert.Equal(t, "- user=carol role=admin", eventSummary(api.Event{Data: []byte(`{"user":"carol","role":"admin","disabled":false}`)}))
+	assert.Equal(t, "- broker=web-1 version=1.10.0 retention=0s",
+		eventSummary(api.Event{Kind: "broker.started", Data: []byte(`{"retention":"0s","version":"1.10.0","broker":"web-1"}`)}))
+	assert.Equal(t, "- user=carol", eventSummary(api.Event{Kind: "user.deleted", Data: []byte(`{"user":"carol","version":2}`)}))
 }

@@ -263,7 +263,11 @@ var subjectKeys = []string{
 func eventSubject(e api.Event) (text string) {
 	var data map[string]json.RawMessage
 	_ = json.Unmarshal(e.Data, &data) // many events have no data
-	for _, key := range subjectKeys {
+	keys := subjectKeys
+	if strings.HasPrefix(e.Kind, "broker.") { // in other events, version is that of the data's format
+		keys = slices.Concat([]string{"broker", "version", "failed", "delay"}, keys)
+	}
+	for _, key := range keys {
 		if value := string(data[key]); value != "" && (value != "false" || strings.HasSuffix(e.Kind, ".altered")) {
 			_ = json.Unmarshal(data[key], &value) // a string loses its quotes, and other values stay JSON
 			text += " " + key + "=" + terminalSafe(value)
