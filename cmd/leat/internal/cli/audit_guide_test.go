@@ -94,10 +94,13 @@ func newAuditedYear(t *testing.T, archiving bool) *auditedYear {
 	require.Eventually(t, func() bool {
 		return y.SQL(`select count(*) from leat.projections where name = 'statistics' and position >= (select max(position) from leat.events where kind = 'message.published')`) == "1"
 	}, timeout, 20*time.Millisecond)
-	day := func(offset int) string { return time.Now().UTC().AddDate(0, 0, offset).Format("2006-01-02T00:00:00Z") }
+	today := time.Now().UTC()
+	day := func(offset int) string { return today.AddDate(0, 0, offset).Format("2006-01-02T00:00:00Z") }
+	// Retention rolls up only the hours before the log's first event. The events are sealed, so only their counts move to an earlier day.
+	y.SQL(`update leat.channel_minutes set minute = minute + (timestamptz '` + day(-3) + `' - (select min(minute) from leat.channel_minutes))`)
 	y.values = strings.NewReplacer("PERIOD", "--since "+day(-1)+" --until "+end, "2026-04-01", end, "ID", retried.MessageID.String(),
 		"KEY", y.file(t, "key", public), "FILE", checkpoint)
-	y.days = strings.NewReplacer("PERIOD", "--since "+day(-1)+" --until "+day(1), "2026-03-31", day(0), "2026-04-01", day(1))
+	y.days = strings.NewReplacer("PERIOD", "--since "+day(-4)+" --until "+day(-2), "2026-03-31", day(-3), "2026-04-01", day(-2))
 	return y
 }
 
@@ -106,6 +109,9 @@ var searchedPositions = regexp.MustCompile(`(?m)^searched positions .*$`)
 
 // latencyColumns follow the counts in a row of statistics as CSV. Retention keeps only the counts.
 var latencyColumns = regexp.MustCompile(`(?m)^((?:[^,\n]*,){17}).*$`)
+
+// hourlyNote is the row with which a CSV file says that.
+var hourlyNote = regexp.MustCompile(`(?m)^.*retention has kept only hourly counts.*\n`)
 
 func (y *auditedYear) ask(line string) answer {
 	y.T.Helper()
@@ -117,13 +123,14 @@ func (y *auditedYear) ask(line string) answer {
 	admits := strings.Contains(got.Errs, "leat: incomplete: ") || strings.Contains(got.Errs, "events_gone")
 	require.True(y.T, admits || got.Code == 0, "%s: %s", line, got.Errs)
 	if strings.HasPrefix(line, "stats") {
+		got.Out = hourlyNote.ReplaceAllString(got.Out, "")
 		got.Out = latencyColumns.ReplaceAllString(got.Out, "$1")
 	}
 	return answer{searchedPositions.ReplaceAllString(got.Out, ""), admits}
 }
 
 // After retention, an auditor gets the same answer to each question of the guide, or is told what it lacks. With an archive
-// nothing lacks, except that verifying the database cannot cover the archive.
+// nothing lacks, except that verifying the database cannot cover the archive, and that the statistics keep only their counts.
 func TestAuditGuideAfterRetention_Long(t *testing.T) {
 	t.Parallel()
 	for name, archiving := range map[string]bool{"without an archive": false, "with an archive": true} {
@@ -139,10 +146,13 @@ func TestAuditGuideAfterRetention_Long(t *testing.T) {
 				assert.False(t, before[question].admits, question)
 			}
 			y.expireAll()
+			require.Equal(t, "0", y.SQL(`select count(*) from leat.channel_minutes`), "the statistics are rolled up")
 			for question, line := range commands {
 				verb, _, _ := strings.Cut(line, " ")
-				mustBeWhole := verb == "stats" || verb == "key" || archiving && verb != "verify"
-				if after := y.ask(line); mustBeWhole || !after.admits {
+				mustBeWhole := verb == "key" || archiving && verb != "verify"
+				if after := y.ask(line); verb == "stats" {
+					assert.Equal(t, answer{before[question].items, true}, after, question)
+				} else if mustBeWhole || !after.admits {
 					assert.Equal(t, before[question], after, question)
 				}
 			}
