@@ -23,6 +23,7 @@ type History struct {
 	Lineage         *Lineage         `json:"lineage,omitempty" doc:"the family of the message; only on the first page"`
 
 	Missing [][2]domain.Position `json:"missing,omitempty" nullable:"false" doc:"first and last positions of the gaps of the log since the message was created. Events in them are not shown"`
+	Omitted []Omission           `json:"omitted,omitempty" nullable:"false" doc:"what the response leaves out, apart from further pages"`
 }
 
 // Lineage is a published message and all copies and corrections derived from it, directly or indirectly.

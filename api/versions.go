@@ -23,6 +23,8 @@ type KeyPage struct {
 	Appended      []Published `json:"appended,omitempty" doc:"with dedupId: the result of that append, if it was stored within the dedupWindow"`
 
 	BeforeGap bool `json:"beforeGap,omitempty" doc:"true if the stream has lost messages in a gap of the log after the last message of the key, so the key may have had later versions"`
+
+	Omitted []Omission `json:"omitted,omitempty" nullable:"false" doc:"with asOf: a note with the reason undated if version is only an upper bound, because its message is gone"`
 }
 
 // KeyHead is a routing key with its last message.

@@ -90,6 +90,7 @@ const (
 //	OriginID eventstore.MessageID
 //	Events   []record.Event
 //	Missing  [][2]eventstore.Position // the gaps of the log since the message was created
+//	Omitted  []spec.Omission          // says so if the archive could not be read
 type History = trace.History
 
 // HistoryFilter selects a page of a history.

@@ -12,6 +12,7 @@ import (
 
 	"leat/eventstore"
 	"leat/eventstore/domain"
+	"leat/eventstore/spec"
 	"leat/queries/internal/request"
 	"leat/queries/internal/stmt"
 )
@@ -43,6 +44,8 @@ type KeyPage struct {
 	Gaps []domain.KeyGap
 	// BeforeGap is set if the stream has lost messages in a gap of the log after the key's last one. Some may have been the key's.
 	BeforeGap bool
+	// Omitted says so if the filter has AsOf, and Version is only an upper bound.
+	Omitted []spec.Omission
 
 	// Basis and SnapshotValid are set only if the filter has a Snapshot.
 	Basis         string

@@ -3,11 +3,13 @@ package queries
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"slices"
 	"time"
 
 	"leat/eventstore"
 	"leat/eventstore/domain"
+	"leat/eventstore/spec"
 )
 
 const keyVersionAtSQL = `-- queries.keyVersionAt
@@ -31,8 +33,28 @@ func (q *Queries) keyPageAsOf(ctx context.Context, stream, key string, f KeyFilt
 		f.From = max(1, min(cmp.Or(f.From, version), version))
 	}
 	page, err := q.keyPage(ctx, stream, key, f, limit, nil)
+	if err != nil {
+		return KeyPage{}, err
+	}
 	page.endAt(version)
+	page.Omitted, err = q.undatedVersion(ctx, stream, key, &page)
 	return page, err
+}
+
+// undatedVersion returns a note if the page's version has no message, which alone could date it.
+func (q *Queries) undatedVersion(ctx context.Context, stream, key string, page *KeyPage) ([]spec.Omission, error) {
+	isLast := func(m *eventstore.StreamMessage) bool { return m.Version == page.Version }
+	if page.Version == 0 || slices.ContainsFunc(page.Messages, isLast) {
+		return nil, nil
+	}
+	last, err := q.keyPage(ctx, stream, key, KeyFilter{From: page.Version}, 1, nil)
+	if err != nil || slices.ContainsFunc(last.Messages, isLast) {
+		return nil, err
+	}
+	return []spec.Omission{{
+		Reason: "undated",
+		Detail: fmt.Sprintf("Version %d is an upper bound: its message is gone, and with it its date. The key may have been at an earlier version.", page.Version),
+	}}, nil
 }
 
 // endAt removes all that a page says about later versions.

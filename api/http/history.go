@@ -35,6 +35,7 @@ func (s *server) getHistory(c *call) error {
 	}
 	response := api.History{
 		MessageID: id, OriginMessageID: history.OriginID, Events: eventsOf(history.Events), NextCursor: c.cursorWithLogID(next), Missing: history.Missing,
+		Omitted: history.Omitted,
 	}
 	var channels []string
 	for i := range history.Events {

@@ -82,6 +82,7 @@ func (s *server) readStreamKey(c *call) error {
 	wire.Basis = page.Basis
 	wire.SnapshotValid = page.SnapshotValid
 	wire.BeforeGap = page.BeforeGap
+	wire.Omitted = page.Omitted
 	if dedupID != "" { // look up the dedup id after reading the page, so that no append in the page is missed
 		if wire.Appended, err = s.resultsForDedupID(c, key, dedupID); err != nil {
 			return err

@@ -99,18 +99,27 @@ func (l *Log) runWithArchiveFallback(ctx context.Context, onServer func(context.
 	if l.primary == nil {
 		return l.ReadWholeArchive(ctx, func(a *Archive) error { return ask(&View{archived: a}) })
 	}
-	needsArchive := false
-	err := onServer(ctx, func(db *Database) error {
+	v := &View{}
+	withoutArchive := func(db *Database) error {
 		return db.withBoundary(ctx, func(boundary eventstore.Position) error {
-			v := &View{db: db, boundary: boundary}
-			err := ask(v)
-			needsArchive = v.needsArchive
-			return err
+			v = &View{db: db, boundary: boundary}
+			return ask(v)
 		})
-	})
-	if !needsArchive {
+	}
+	if err := onServer(ctx, withoutArchive); !v.needsArchive && !v.wantsArchive {
 		return err
 	}
+	err := l.runWithArchive(ctx, ask)
+	if err == nil || v.needsArchive || ctx.Err() != nil {
+		return err
+	}
+	if last := onServer(ctx, withoutArchive); !v.needsArchive {
+		return last
+	}
+	return err
+}
+
+func (l *Log) runWithArchive(ctx context.Context, ask func(*View) error) error {
 	return l.primary.withBoundary(ctx, func(boundary eventstore.Position) error {
 		var reached eventstore.Position // the archiver's progress; read first, so the archive's manifest must cover it
 		if err := l.primary.Pool.QueryRow(ctx, archivedToSQL).Scan(&reached); err != nil {

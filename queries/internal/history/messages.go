@@ -2,6 +2,7 @@ package history
 
 import (
 	"context"
+	"maps"
 	"slices"
 
 	"leat/eventstore"
@@ -14,22 +15,55 @@ import (
 
 func (v *View) isOld(id eventstore.MessageID) bool { return v.isArchived(eventstore.Position(id)) }
 
-// ShowEvents says that the query returns the events of messages, and not only their state. The history of a message that
-// retention has kept then comes from the archive, which also has the circuit events that name it.
+// ShowEvents says that the query returns the events of messages, and not only their state. The history of a dead letter that
+// retention has kept then comes from the archive, which also has the circuit events that name it. The query has to report Omitted.
 func (v *View) ShowEvents() { v.showsEvents = true }
 
-// inArchive reports whether some of the events that a query wants of a message may exist only in the archive. Only in
-// streams can retention keep a message but drop events that change its state.
+// inArchive reports whether some of the events that decide a message's state may exist only in the archive. Only in
+// streams can retention keep a message but drop such events.
 func (v *View) inArchive(b *record.Creation) bool {
-	switch {
-	case !v.isOld(b.ID):
-		return false
-	case b.Archived || b.Offset != nil:
-		return true
-	case v.archived != nil && v.archived.IsErased(b.Origin): // the archive would refuse it until its files are rewritten
+	return v.isOld(b.ID) && (b.Archived || b.Offset != nil)
+}
+
+// mayLackCircuitEvents reports whether the query wants more of a kept message than the database has, if it was dead-lettered.
+func (v *View) mayLackCircuitEvents(b *record.Creation) bool {
+	if v.archived != nil && v.archived.IsErased(b.Origin) { // the archive would refuse it until its files are rewritten
 		return false
 	}
-	return v.showsEvents && !b.Exchange
+	return v.showsEvents && v.isOld(b.ID) && !b.Exchange
+}
+
+// wasDeadLettered looks at all kept events of a message, so that each page of its history comes from the same place.
+func (v *View) wasDeadLettered(ctx context.Context, b *record.Creation) (bool, error) {
+	found, known := v.deadLettered[b.ID]
+	if known {
+		return found, nil
+	}
+	err := v.db.View().EachEvent(ctx, b, func(e record.Event) bool {
+		found = e.Kind == eventstore.MessageDeadLettered
+		return !found
+	})
+	if err != nil {
+		return false, err
+	}
+	if v.deadLettered == nil {
+		v.deadLettered = map[eventstore.MessageID]bool{}
+	}
+	v.deadLettered[b.ID] = found
+	return found, nil
+}
+
+// archiveFor returns the archive if a message's events are read from there, and otherwise nil.
+func (v *View) archiveFor(ctx context.Context, b *record.Creation) (*Archive, error) {
+	if v.inArchive(b) {
+		return v.OpenArchive()
+	}
+	if v.mayLackCircuitEvents(b) {
+		if dead, err := v.wasDeadLettered(ctx, b); err != nil || dead {
+			return v.optionalArchive(), err
+		}
+	}
+	return nil, nil
 }
 
 // Ancestry returns a message, the message that it was copied from, and so on. It ends at the origin, or after the given
@@ -106,12 +140,12 @@ func (v *View) MessageNotFound(ctx context.Context, id eventstore.MessageID) err
 
 // MessageEvents returns a page of a message's events, and the cursor of the next page.
 func (v *View) MessageEvents(ctx context.Context, b *record.Creation, after request.Cursor, limit int) (page []record.Event, next string, err error) {
+	a, err := v.archiveFor(ctx, b)
+	if err != nil {
+		return nil, "", err
+	}
 	read := v.db.history
-	if v.inArchive(b) {
-		a, err := v.OpenArchive()
-		if err != nil {
-			return nil, "", err
-		}
+	if a != nil {
 		read = a.history
 	}
 	if page, err = read(ctx, b, after, limit+1); err != nil || len(page) <= limit {
@@ -142,37 +176,56 @@ func (v *View) EachEvent(ctx context.Context, b *record.Creation, visit func(rec
 // FamilyEvents returns the events of the given messages, sorted by message and position. If there are more than limit
 // events, some messages' events may be omitted.
 func (v *View) FamilyEvents(ctx context.Context, list []record.Creation, limit int) (rows []FamilyEvent, err error) {
-	for _, archived := range []bool{false, true} {
-		var (
-			part    []record.Creation
-			numbers []int
-		)
-		for i := range list {
-			if v.inArchive(&list[i]) == archived {
-				part = append(part, list[i])
-				numbers = append(numbers, i+1)
-			}
-		}
-		if len(part) == 0 {
-			continue
-		}
-		read := v.db.familyEvents
-		if archived {
-			a, err := v.OpenArchive()
-			if err != nil {
-				return nil, err
-			}
-			read = a.familyEvents
-		}
-		events, err := read(ctx, part, limit)
-		if err != nil {
-			return nil, err
-		}
-		for _, e := range events {
-			e.MessageOrdinal = numbers[e.MessageOrdinal-1]
-			rows = append(rows, e)
+	var kept, archived []int // indexes of list
+	for i := range list {
+		if v.inArchive(&list[i]) {
+			archived = append(archived, i)
+		} else {
+			kept = append(kept, i)
 		}
 	}
+	if rows, err = readFamilyPart(ctx, v.db.familyEvents, list, kept, limit); err != nil {
+		return nil, err
+	}
+	dead := map[int]bool{}
+	for _, e := range rows {
+		i := e.MessageOrdinal - 1
+		if e.Kind == eventstore.MessageDeadLettered && !e.MarksSearchEnd && v.mayLackCircuitEvents(&list[i]) && v.optionalArchive() != nil {
+			dead[i] = true
+		}
+	}
+	if archived = slices.AppendSeq(archived, maps.Keys(dead)); len(archived) == 0 {
+		return rows, nil
+	}
+	a, err := v.OpenArchive()
+	if err != nil {
+		return nil, err
+	}
+	slices.Sort(archived)
+	more, err := readFamilyPart(ctx, a.familyEvents, list, archived, limit)
+	if err != nil {
+		return nil, err
+	}
+	rows = slices.DeleteFunc(rows, func(e FamilyEvent) bool { return dead[e.MessageOrdinal-1] })
+	rows = append(rows, more...)
 	slices.SortStableFunc(rows, func(a, b FamilyEvent) int { return a.MessageOrdinal - b.MessageOrdinal })
 	return rows, nil
+}
+
+// readFamilyPart reads the events of the messages at some indexes of a list. Their ordinals refer to the whole list.
+func readFamilyPart(
+	ctx context.Context, read func(context.Context, []record.Creation, int) ([]FamilyEvent, error), list []record.Creation, indexes []int, limit int,
+) ([]FamilyEvent, error) {
+	if len(indexes) == 0 {
+		return nil, nil
+	}
+	part := make([]record.Creation, len(indexes))
+	for n, i := range indexes {
+		part[n] = list[i]
+	}
+	rows, err := read(ctx, part, limit)
+	for n := range rows {
+		rows[n].MessageOrdinal = indexes[rows[n].MessageOrdinal-1] + 1
+	}
+	return rows, err
 }

@@ -167,6 +167,25 @@ func (l *Log) Dropped(ctx context.Context, from eventstore.Position, since time.
 	return omitted, stmt.Wrap(err, "find the beginning of the history")
 }
 
+// Omitted says so if the query has had to do without the archive. Call it after the query's other reads.
+func (v *View) Omitted() []spec.Omission {
+	if !v.wantsArchive {
+		return nil
+	}
+	return []spec.Omission{{
+		Reason: "retention",
+		Detail: "The archive cannot be read now. Events that only the archive has, such as the circuit events of a dead letter, are left out.",
+	}}
+}
+
+// DroppedSince is like Dropped for the events since a message was created, but does not fail for want of the archive.
+func (v *View) DroppedSince(ctx context.Context, id eventstore.MessageID) ([]spec.Omission, error) {
+	if v.isOld(id) && v.optionalArchive() == nil {
+		return v.Omitted(), nil
+	}
+	return v.Dropped(ctx, eventstore.Position(id), time.Time{})
+}
+
 // Dropped is like Log.Dropped.
 func (v *View) Dropped(ctx context.Context, from eventstore.Position, since time.Time) (_ []spec.Omission, err error) {
 	var start historyStart

@@ -19,6 +19,8 @@ type Period struct {
 	boundary eventstore.Position // positions before it are read from the archive; 0 if the period does not use that
 	start    historyStart        // from where the places that it uses have all events
 	oldest   eventstore.Position // the first event that retention has kept, if that is known and precedes start; otherwise 0
+
+	withoutArchive bool // Omitted says that the history of a kept message lacks what only the archive has
 }
 
 // reach says which events a query reads from before the log's beginning.
@@ -55,7 +57,7 @@ func (v *View) locate(ctx context.Context, f EventsFilter, after eventstore.Posi
 	}
 	rest := f.following(after)
 	if v.reachesArchive(&rest, p.start, how) {
-		if err := v.locateInArchive(&p, rest, how); err != nil {
+		if err := v.locateInArchive(ctx, &p, rest, how); err != nil {
 			return p, err
 		}
 	}
@@ -109,7 +111,27 @@ func (v *View) reachesArchive(f *EventsFilter, start historyStart, how reach) bo
 	return how != archiveIfNamed || !f.Since.IsZero() || !f.Until.IsZero() && !f.Until.After(start.at)
 }
 
-func (v *View) locateInArchive(p *Period, f EventsFilter, how reach) error {
+// locateKeptMessage reports whether the database has the state of an old message. If so, the period notes whether its history
+// lacks something, because a streamed response has to say that before its first event.
+func (v *View) locateKeptMessage(ctx context.Context, p *Period, id eventstore.MessageID) (kept bool, err error) {
+	b, err := v.db.View().findCreation(ctx, id)
+	if err != nil || b == nil || v.inArchive(b) {
+		return false, err
+	}
+	v.ShowEvents()
+	_, _, err = v.MessageEvents(ctx, b, 0, 1)
+	p.boundary = v.boundary
+	p.Omitted = v.Omitted()
+	p.withoutArchive = v.wantsArchive
+	return true, err
+}
+
+func (v *View) locateInArchive(ctx context.Context, p *Period, f EventsFilter, how reach) error {
+	if f.MessageID != 0 && v.db != nil {
+		if kept, err := v.locateKeptMessage(ctx, p, f.MessageID); kept || err != nil {
+			return err
+		}
+	}
 	a, err := v.OpenArchive()
 	if err != nil {
 		return err

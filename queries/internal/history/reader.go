@@ -31,6 +31,7 @@ type LogReader struct {
 	nextRowLimit        int                   // how many rows to ask for next
 	maxBytes            int                   // bytes that the next chunk may have
 	filterMessage       *record.Creation      // the message whose events the filter selects, if any
+	withoutArchive      bool                  // when filtering by message: see Period
 	historyCursor       request.Cursor        // when filtering by message: the last event read from its history
 	pendingRestoreEvent *record.Event         // a pending log.restored event, which a tailing reader gets despite its filter
 	row                 eventScanner          // scan buffer, reused for every row
@@ -66,6 +67,7 @@ func (l *Log) newLogReader(f EventsFilter, p Period) *LogReader {
 	return &LogReader{
 		log: l, view: &View{db: l.primary, boundary: p.boundary}, filter: f, eventsLeft: cmp.Or(f.Limit, math.MaxInt),
 		remaining: p.Range, endPosition: p.end, nextRowLimit: firstChunkRows, maxBytes: maxChunkBytes, scanWindow: Range{1, 0},
+		withoutArchive: p.withoutArchive,
 	}
 }
 

@@ -157,7 +157,13 @@ func (r *LogReader) onMessageSource(ctx context.Context, ask func(*View) error) 
 		return ask(r.view)
 	}
 	return r.log.ReadOnPrimary(ctx, func(v *View) error {
-		v.ShowEvents()
-		return ask(v)
+		if !r.withoutArchive {
+			v.ShowEvents()
+		}
+		if err := ask(v); err != nil || !v.wantsArchive {
+			return err
+		}
+		_, err := v.OpenArchive() // it is too late for a note, so the archive's error is the result
+		return err
 	})
 }

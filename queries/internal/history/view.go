@@ -24,7 +24,10 @@ type View struct {
 	boundary     eventstore.Position // positions before it are read from the archive; 0 unless there are both places
 	archived     *Archive            // nil during a query's first attempt, which uses only the database
 	needsArchive bool                // the first attempt has asked for the archive
+	wantsArchive bool                // the attempt has left out what only the archive has; see optionalArchive
 	showsEvents  bool                // see ShowEvents
+
+	deadLettered map[eventstore.MessageID]bool // the results of wasDeadLettered
 }
 
 // isArchived reports whether a position is read from the archive.
@@ -42,6 +45,13 @@ func (v *View) OpenArchive() (*Archive, error) {
 		return nil, errNeedsArchive
 	}
 	return v.archived, nil
+}
+
+// optionalArchive returns the archive to a query that can answer without it. During the first attempt it returns nil. The query
+// is then run again with the archive and, if that fails, once more without. Such a query has to report Omitted.
+func (v *View) optionalArchive() *Archive {
+	v.wantsArchive = v.archived == nil
+	return v.archived
 }
 
 // ArchivedOrigins returns the positions at which a copy in the database may have its origin in the archive.

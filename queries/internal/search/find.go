@@ -164,6 +164,11 @@ func searchInSteps(ctx context.Context, log *history.Log, f FindFilter, found *F
 		var step Found
 		err := log.Read(ctx, func(v *history.View) (err error) {
 			step, err = continueSearch(ctx, v, &f, *found, lookAhead)
+			for _, o := range v.Omitted() {
+				if !slices.Contains(step.Omitted, o) {
+					step.Omitted = append(slices.Clip(step.Omitted), o)
+				}
+			}
 			return err
 		})
 		if err != nil {

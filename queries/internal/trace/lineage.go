@@ -4,7 +4,6 @@ import (
 	"context"
 	"math"
 	"slices"
-	"time"
 
 	"leat/eventstore"
 	"leat/eventstore/domain"
@@ -79,7 +78,7 @@ func ReadLineage(ctx context.Context, log *history.Log, id eventstore.MessageID,
 			l.Missing, err = v.Gaps(ctx, eventstore.Position(l.OriginID), math.MaxInt64)
 		}
 		if err == nil && l.mayLackEvents() {
-			l.Omitted, err = v.Dropped(ctx, eventstore.Position(l.OriginID), time.Time{})
+			l.Omitted, err = v.DroppedSince(ctx, l.OriginID)
 		}
 		if err != nil || after != 0 {
 			return err

@@ -5,6 +5,7 @@ import (
 	"math"
 
 	"leat/eventstore"
+	"leat/eventstore/spec"
 	"leat/queries/internal/history"
 	"leat/queries/internal/record"
 	"leat/queries/internal/request"
@@ -55,6 +56,7 @@ type History struct {
 	OriginID eventstore.MessageID
 	Events   []record.Event
 	Missing  [][2]eventstore.Position // the gaps of the log since the message was created
+	Omitted  []spec.Omission          // says so if the archive could not be read
 }
 
 // HistoryFilter selects a page of a history.
@@ -82,6 +84,7 @@ func ReadHistory(ctx context.Context, log *history.Log, id eventstore.MessageID,
 		if err == nil {
 			h.Missing, err = v.Gaps(ctx, eventstore.Position(id), math.MaxInt64)
 		}
+		h.Omitted = v.Omitted()
 		return err
 	})
 	return h, next, stmt.Wrap(err, "read history of message %d", id)

@@ -1128,6 +1128,8 @@ class History(TypedDict):
     """first and last positions of the gaps of the log since the message was created. Events in them are not shown"""
     nextCursor: NotRequired[str]
     """absent on the last page"""
+    omitted: NotRequired[list[Omission]]
+    """what the response leaves out, apart from further pages"""
     originMessageId: int
 
 
@@ -1206,6 +1208,8 @@ class KeyPage(TypedDict):
     messages: list[StreamMessage]
     next: NotRequired[int]
     """the value of from for the next page; absent on the last page"""
+    omitted: NotRequired[list[Omission]]
+    """with asOf: a note with the reason undated if version is only an upper bound, because its message is gone"""
     snapshotValid: NotRequired[bool]
     """with snapshot: true if the messages follow it; otherwise it is outdated, and they begin with the oldest"""
     version: int

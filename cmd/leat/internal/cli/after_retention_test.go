@@ -3,6 +3,8 @@ package cli
 import (
 	"encoding/json"
 	"fmt"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -24,7 +26,7 @@ func newAging(t *testing.T, archiving bool, flags ...string) *audited {
 	a.pool, url = dbtest.NewURL(t)
 	flags = append(flags, "--database-url", url)
 	if archiving {
-		flags = append(flags, "--archive", t.TempDir(), "--archive-interval", "200ms")
+		flags = append(flags, "--archive", filepath.Join(a.dir, "continuous"), "--archive-interval", "200ms")
 	}
 	a.Process = clitest.Serve(t, flags...)
 	return a
@@ -187,6 +189,7 @@ func TestKeyAsOf(t *testing.T) {
 			for _, moment := range both {
 				page := show(moment)
 				assert.Equal(t, []int{version, version, 0, 0}, []int{int(page.Version), len(page.Messages), int(page.Next), len(page.Gaps)}, moment)
+				assert.Empty(t, page.Omitted, moment)
 			}
 		}
 		page := show(moments[3][1], "--backwards", "--limit", "2")
@@ -204,6 +207,12 @@ func TestKeyAsOf(t *testing.T) {
 	page := show(moments[4][1])
 	assert.Equal(t, []int64{1, 2, 4}, versions(page))
 	assert.Len(t, page.Gaps, 1)
+	assert.Empty(t, show(moments[4][1], "--limit", "1").Omitted)
+	for _, limit := range []string{"1", "100"} { // version 3 may have come before that moment, for all that the stream knows
+		undated := a.Exits(0, "", "key", "show", "accounts", "ann", "--as-of", moments[2][1], "--limit", limit)
+		assert.Contains(t, undated.Out, "at version 3 or an earlier one")
+		assert.Contains(t, undated.Errs, "Version 3 is an upper bound")
+	}
 	for _, query := range []string{"snapshot=0", "dedupId=d"} {
 		status, _ := a.Try("GET /v1/streams/accounts/keys/ann?asOf=1&"+query, "")
 		assert.Equal(t, 422, status, query)
@@ -277,6 +286,33 @@ func TestDeadLetterAfterRetention(t *testing.T) {
 	}
 }
 
+// While the archive cannot be read, a kept message still has its history. That of a dead letter says what it lacks.
+func TestKeptMessagesWhileTheArchiveIsAway(t *testing.T) {
+	t.Parallel()
+	a := newAging(t, true)
+	a.run("channel declare keyed --mode fifo", "publish keyed 1 --key ann")
+	dead := a.Take("keyed")
+	a.run("nack keyed " + dead.Receipt + " --action deadLetter")
+	waiting := strings.TrimSpace(a.Leat("publish", "keyed", "2", "--key", "bob", "--field", "messageId"))
+	a.expireAll()
+	dir := filepath.Join(a.dir, "continuous")
+	require.NoError(t, os.Rename(dir, dir+".away"))
+	clitest.WriteFile(t, dir, "")
+
+	for id, lacks := range map[string]bool{waiting: false, dead.MessageID.String(): true} {
+		history := string(a.Get("/v1/messages/" + id + "/history?lineage=false"))
+		answers := []string{history}
+		for _, line := range []string{"log --message " + id, "log --reverse --message " + id, "trace -o json " + id} {
+			got := a.Exits(0, "", strings.Fields(line)...)
+			answers = append(answers, got.Out+got.Errs)
+		}
+		for _, answer := range answers {
+			assert.Contains(t, answer, string(eventstore.MessagePublished))
+			assert.Equal(t, lacks, strings.Contains(answer, "The archive cannot be read now."), answer)
+		}
+	}
+}
+
 // The record of who has appended a message is in a later file. So the search learns the producer only after it has passed
 // over that producer's earlier record.
 func TestErasureReturnsToEventsThatItLeftOut_Long(t *testing.T) {
@@ -289,6 +325,8 @@ func TestErasureReturnsToEventsThatItLeftOut_Long(t *testing.T) {
 		}
 		a.run("archive --to " + a.dir)
 	}
+	a.SQL(`select leat_core.append('producer.advanced', c.id, 'test', '{}', '{"producer": "ann", "epoch": 0, "seq": "0"}')
+		from leat.channels c, generate_series(1, 1000)`) // so many are edited in a way of their own
 	archiveWith("ann", "bob")
 	id := strings.TrimSpace(a.Leat("publish", "chat", "1", "--field", "messageId"))
 	archiveWith()

@@ -2,6 +2,7 @@ package cli
 
 import (
 	"fmt"
+	"slices"
 
 	"github.com/spf13/cobra"
 
@@ -66,9 +67,12 @@ func streamKeyShowCommand(c *cli) *cobra.Command {
 				}
 				t.row(fmt.Sprintf("versions %d to %d are missing: %s", gap.From, gap.To, gap.Cause))
 			}
-			if past.String() == "" {
+			switch {
+			case past.String() == "":
 				t.row(fmt.Sprintf("the key is at version %d", page.Version))
-			} else {
+			case slices.ContainsFunc(page.Omitted, func(o api.Omission) bool { return o.Reason == "undated" }):
+				t.row(fmt.Sprintf("the key was at version %d or an earlier one", page.Version))
+			default:
 				t.row(fmt.Sprintf("the key was at version %d", page.Version))
 			}
 			if page.BeforeGap {
