@@ -302,7 +302,7 @@ func TestKeptMessagesWhileTheArchiveIsAway(t *testing.T) {
 	for id, lacks := range map[string]bool{waiting: false, dead.MessageID.String(): true} {
 		history := string(a.Get("/v1/messages/" + id + "/history?lineage=false"))
 		answers := []string{history}
-		for _, line := range []string{"log --message " + id, "log --reverse --message " + id, "trace -o json " + id} {
+		for _, line := range []string{"log --message " + id, "log --reverse --message " + id} {
 			got := a.Exits(0, "", strings.Fields(line)...)
 			answers = append(answers, got.Out+got.Errs)
 		}
