@@ -177,9 +177,9 @@ func (c *consumer) sendDeliveries(ctx context.Context, s *session, deliveries []
 			return err
 		}
 		deliveries = deliveries[n:]
-		// On a slow link, the deliveries' common lease may end before all are written. The rest would only delay the next ones.
-		if len(deliveries) > 0 && !c.Holds(deliveries[0].Receipt) {
-			return nil
+		// On a slow link, deliveries may be taken back before they are written. They would only delay the next ones.
+		for len(deliveries) > 0 && !c.Holds(deliveries[0].Receipt) {
+			deliveries = deliveries[1:]
 		}
 	}
 	return nil

@@ -35,6 +35,26 @@ func TestSlowLinkSkipsWhatWasTakenBack(t *testing.T) {
 	require.Less(t, sent, messages)
 }
 
+// Cancelling some deliveries that wait for a slow link does not keep back the others.
+func TestSlowLinkSendsWhatIsStillHeld(t *testing.T) {
+	t.Parallel()
+	const messages = 16
+	f := newFarm(t, dbtest.Borrow(t), ws.Config{})
+	f.declare("q", commands.Standard, commands.PolicyPatch{})
+	f.publish("q", slices.Repeat([]string{strings.Repeat("x", 1_000_000)}, messages)...)
+	p := f.consume("/q?lease=1h")
+	frame := p.expect(api.FrameDeliveries)
+	first := frame.Deliveries[0].MessageID
+	last := first + messages - 1
+	for id := first + 1; id < last; id++ {
+		require.NoError(t, f.broker.CancelInFlight(t.Context(), "ann", "q", id))
+	}
+
+	for !slices.ContainsFunc(frame.Deliveries, func(d api.Delivery) bool { return d.MessageID == last }) {
+		frame = p.any()
+	}
+}
+
 // claimOf returns the part of a receipt that the deliveries of one claim share.
 func claimOf(d api.Delivery) string {
 	claim, _, _ := strings.Cut(d.Receipt, ":")
