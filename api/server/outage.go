@@ -4,7 +4,10 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"strings"
 	"time"
+
+	"github.com/jackc/pgx/v5/pgconn"
 
 	"leat/eventstore"
 	"leat/eventstore/pgsession"
@@ -67,8 +70,18 @@ func (w *outageWatch) probe(ctx context.Context) error {
 		return err
 	}
 	conn, err := database.Connect(ctx, "leat probe")
+	if refusesOnlyNewSessions(err) {
+		return nil
+	}
 	if err != nil {
 		return err
 	}
 	return conn.Close(ctx)
+}
+
+// refusesOnlyNewSessions reports whether the server has no free connection, or does not accept the credentials, as during
+// their rotation. The pool's sessions still work then.
+func refusesOnlyNewSessions(err error) bool {
+	refusal, ok := errors.AsType[*pgconn.PgError](err)
+	return ok && (refusal.Code == "53300" || strings.HasPrefix(refusal.Code, "28"))
 }

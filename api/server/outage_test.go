@@ -189,6 +189,8 @@ func TestBusyPoolIsNoOutage_Long(t *testing.T) {
 		defer conn.Release()
 	}
 	require.NoError(t, s.checkOutages())
+	s.outage.databaseURL += "&user=unknown"
+	require.NoError(t, s.checkOutages(), "a server that refuses a new session has responded")
 	s.cut()
 	require.True(t, eventstore.Unreachable(s.checkOutages()))
 	s.mend()
