@@ -164,5 +164,6 @@ func TestDoctorOfABlockedArchive(t *testing.T) {
 	require.False(t, found.OK)
 	require.Contains(t, found.Detail, "is 3 hours behind")
 	require.Contains(t, found.Detail, blocker)
+	require.Contains(t, found.Mend, "leat serve --archive", "the transaction is younger than the lag")
 	require.False(t, s.state().Due, "a run could not archive anything")
 }

@@ -341,10 +341,13 @@ func laggingArchive(s *State) []finding {
 		f.fix = takeoverCommand + " -- only if this database replaces the original; otherwise use another --archive, or --archive off"
 	case a.Failure != "":
 		f.detail += ": " + a.Failure
-	case blocker != nil:
+	case blocker != nil && a.Lag <= s.Status.Now.Sub(*blocker.Since)+max(archiveLagIntervals*a.Interval, archiveLagFloor):
 		f.detail += ": it cannot go on until the end of " + blocker.String()
 	default:
 		f.detail += "; its interval is " + formatDuration(a.Interval)
+		if blocker != nil { // too young to be the only cause
+			f.detail += ", and the newest events wait for the end of " + blocker.String()
+		}
 		f.fix = "leat serve --archive " + literal.ShellWord(a.Location) + " -- if no broker archives. If one does, and the lag keeps growing, " +
 			"it needs more CPU or faster storage. --archive off ends archiving"
 	}
