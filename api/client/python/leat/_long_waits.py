@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import logging
 import os
+import sys
 import threading
 import time
 
@@ -31,9 +32,9 @@ class Watched:
 
     def __enter__(self) -> None:
         waits[self] = time.monotonic()
-        if watching.acquire(blocking=False):
+        if not sys.is_finalizing() and watching.acquire(blocking=False):
             try:
-                threading.Thread(target=watch, name="leat", daemon=True).start()
+                threading.Thread(target=watch, args=(watching,), name="leat", daemon=True).start()
             except RuntimeError:  # there are too many threads, or Python is exiting
                 watching.release()
 
@@ -41,15 +42,16 @@ class Watched:
         waits.pop(self, None)
 
 
-def watch() -> None:
+def watch(lock: threading.Lock) -> None:
+    """Gets its own lock, because under gevent it outlives a fork, after which the child has another."""
     while True:
         try:
             threading.Event().wait(LOOK_EVERY)  # the application's tests may have replaced time.sleep
             report()
         finally:
-            watching.release()
+            lock.release()
         # A statement that begins after this check finds the lock free, and starts another thread.
-        if not waits or not watching.acquire(blocking=False):
+        if not waits or lock is not watching or not lock.acquire(blocking=False):
             return
 
 
