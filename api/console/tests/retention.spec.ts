@@ -23,8 +23,13 @@ test('after retention, pages say what they lack, and a period reads on in the ar
     await expectAccessible(page)
   }
 
+  // Counts outlast their events, but consumers and failures do not.
+  const note = page.getByText('Retention has dropped the summaries')
   await page.goto(own.url)
-  await expect(page.getByText('Retention has dropped the summaries')).toBeVisible()
+  await expect(page.getByRole('img', { name: /^Messages per minute/ })).toBeVisible()
+  await expect(note).toHaveCount(0)
+  await page.goto(`${own.url}/channels/orders`)
+  await expect(note).toHaveCount(2)
 
   await page.goto(`${own.url}/audit`)
   await page.getByLabel('Digest that you wrote down').fill(seal.digest)
