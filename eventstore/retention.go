@@ -380,11 +380,16 @@ func (r *Retention) snapshotQueues(ctx context.Context, to Position) error {
 }
 
 // noteStatisticsStartSQL records where the statistics begin, before the first drop that they outlast. They lack what earlier
-// releases have dropped, and what precedes a restored archive.
+// releases have dropped, and what precedes a restored archive. They also lack the events of a gap, which the database forgets
+// when a drop up to position $1 passes it.
 const noteStatisticsStartSQL = `-- eventstore.noteStatisticsStart
-insert into leat.statistics_bounds (complete_from)
-values ((select date_trunc('minute', e.at) from leat.log_begin b, leat_core.next_event(b.first_position) e))
-on conflict do nothing`
+with gaps as (
+    select max(e.at) as ended from leat.log_gaps g, leat_core.next_event(g.high + 1) e where g.low <= $1
+)
+insert into leat.statistics_bounds as s (complete_from)
+select greatest(g.ended, (select date_trunc('minute', e.at) from leat.log_begin b, leat_core.next_event(b.first_position) e))
+from gaps g
+on conflict (singleton) do update set complete_from = greatest(s.complete_from, (select g.ended from gaps g))`
 
 const snapshotCatalogSQL = `-- eventstore.snapshotCatalog
 select leat_core.snapshot_catalog($1)`
@@ -431,7 +436,7 @@ func (r *Retention) compactThrough(ctx context.Context, state *logState, last *L
 	}
 	err := r.awaitLongReaders(ctx, tables)
 	if err == nil {
-		_, err = r.Store.pool.Exec(ctx, noteStatisticsStartSQL)
+		_, err = r.Store.pool.Exec(ctx, noteStatisticsStartSQL, c.nextDrop.To)
 	}
 	if err == nil {
 		_, err = r.Store.pool.Exec(ctx, snapshotCatalogSQL, c.nextDrop.To)

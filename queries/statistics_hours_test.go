@@ -176,7 +176,7 @@ func TestStatisticsOutlastRetention(t *testing.T) {
 	l.retain(time.Since(l.start.Add(oneDay)))
 	rows, notes = l.ask("q", true, 0, oneDay, 0)
 	require.Contains(t, rows[0], "{0 0 0 0 0 0 0 0 0 0 0 0 0 0 0}")
-	require.Regexp(t, `^Retention has dropped the statistics before \S+T00:00:00Z.\n$`, notes)
+	require.Regexp(t, `^Retention has dropped the statistics before \S+T00:00:00Z, or a gap in the log has left them incomplete.\n$`, notes)
 	rows, _ = l.ask("", true, oneDay, 5*oneDay, oneDay)
 	require.Equal(t, want[fmt.Sprint(true, oneDay, 5*oneDay)], strings.Join(rows, "\n"), "later depths do not need the expired hours")
 }

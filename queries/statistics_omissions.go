@@ -44,7 +44,7 @@ func (b statisticsBounds) omissions(f StatisticsFilter) (omitted []spec.Omission
 		omitted = append(omitted, spec.Omission{Reason: "retention", Detail: fmt.Sprintf(format, at.UTC().Format(time.RFC3339))})
 	}
 	if f.From.Before(b.completeFrom) {
-		note("Retention has dropped the statistics before %s.", b.completeFrom)
+		note("Retention has dropped the statistics before %s, or a gap in the log has left them incomplete.", b.completeFrom)
 	}
 	if !f.From.Before(b.hourlyUntil) || !b.completeFrom.Before(f.To) || !b.completeFrom.Before(b.hourlyUntil) {
 		return omitted
