@@ -26,9 +26,10 @@ $$;
 -- Records a run of a schedule, in the transaction that has locked its row and published the message.
 create function leat_core.advance_schedule(schedule text, next timestamptz, due timestamptz, message bigint) returns void
 language sql set search_path = '' as $$
-    update leat.schedules s set failure = null, failed_at = null, previous_message_id = s.message_id where s.name = schedule;
+    update leat.schedules s set failure = null, failed_at = null where s.name = schedule and s.failure is not null;
     select leat_core.record_catalog('schedule.advanced', s.channel_id, 'leat',
-        jsonb_build_object('schedule', s.name, 'next_at', next, 'due_at', due, 'message_id', message::text))
+        jsonb_build_object('schedule', s.name, 'next_at', next, 'due_at', due, 'message_id', message::text,
+            'previous_message_id', s.message_id::text))
     from leat.schedules s
     where s.name = schedule;
 $$;

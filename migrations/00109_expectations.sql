@@ -10,4 +10,4 @@ alter table leat.vhosts add expectations jsonb;
 comment on column leat.vhosts.expectations is 'by name: expected alerts and waits of the queues that match a pattern';
 
 alter table leat.schedules add previous_message_id bigint;
-comment on column leat.schedules.previous_message_id is 'the message of the run before the last. Only an alert reads it, so a rebuild does not restore it';
+comment on column leat.schedules.previous_message_id is 'the message of the run before the last';

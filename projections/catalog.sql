@@ -17,7 +17,7 @@ language sql immutable as $$
             '{id,source_id,target_id}', '{link.declared,link.altered,link.deleted,channel.deleted}'),
         ('stream_producers', '{channel_id,producer}', '{epoch,seq}',
             '{channel_id}', '{producer.advanced,channel.deleted}'),
-        ('schedules', '{name}', '{channel_id,cron,zone,routing_key,payload,content_type,headers,priority,ttl,actor,declared_at,next_at,due_at,message_id}',
+        ('schedules', '{name}', '{channel_id,cron,zone,routing_key,payload,content_type,headers,priority,ttl,actor,declared_at,next_at,due_at,message_id,previous_message_id}',
             '{name,channel_id}', '{schedule.declared,schedule.advanced,schedule.deleted,channel.deleted}'),
         ('relays', '{name}', '{source,channel_id,key,remove,every,declared_at,parts,max_offset,cluster,relation,node,moved,moved_at,restored_at}',
             '{name}', '{relay.declared,relay.advanced,relay.deleted}'),
@@ -60,7 +60,7 @@ language sql stable as $$
     where kind = 'producer.advanced'
     union all
     select 'schedules', 'put', data || jsonb_build_object('name', data -> 'schedule', 'channel_id', channel, 'declared_at', at,
-        'payload', '\x' || encode(decode(data ->> 'payload', 'base64'), 'hex'))
+        'previous_message_id', null, 'payload', '\x' || encode(decode(data ->> 'payload', 'base64'), 'hex'))
     where kind = 'schedule.declared' and data ? 'version' -- skip events in the old format, which lack the message to publish
     union all
     select 'schedules', 'patch', data || jsonb_build_object('name', data -> 'schedule')
