@@ -72,7 +72,7 @@ def tested_in(package: str) -> set[str]:
 
     >>> sorted(tested_in("commands/internal/deliver"))
     ['commands', 'commands/internal/deliver']
-    >>> "commands" in tested_in("eventstore/erasure")
+    >>> "eventstore" in tested_in("eventstore/safefile")
     True
     """
     if tested := {package, package.split("/internal/")[0]} & packages("_test.go"):
