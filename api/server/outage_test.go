@@ -81,9 +81,9 @@ func (r *outageReader) lost(err error, _ time.Duration) {
 	}
 }
 
-func awaitCount(t *testing.T, count *atomic.Int32, want int32, what string) {
+func awaitFirst(t *testing.T, count *atomic.Int32, what string) {
 	t.Helper()
-	require.Eventually(t, func() bool { return count.Load() >= want }, time.Minute, 5*time.Millisecond, what)
+	require.Eventually(t, func() bool { return count.Load() > 0 }, time.Minute, 5*time.Millisecond, what)
 }
 
 // A broker without its database closes the WebSockets that hold no lease. If it is the only broker, and the database returns,
@@ -120,11 +120,11 @@ func TestBrokerWithoutDatabaseLetsClientsGo(t *testing.T) {
 				return ctx.Err()
 			}))
 		})
-		awaitCount(t, &r.connected, 1, queue)
+		awaitFirst(t, &r.connected, queue)
 		return r
 	}
 	busy := consume("busy", 5*time.Minute)
-	awaitCount(t, &busy.started, 1, "a handler runs, and four messages are prefetched")
+	awaitFirst(t, &busy.started, "a handler runs, and four messages are prefetched")
 	idle := consume("idle", 5*time.Minute)
 	subscriber := &outageReader{}
 	readers.Go(func() {
@@ -134,14 +134,14 @@ func TestBrokerWithoutDatabaseLetsClientsGo(t *testing.T) {
 			return nil
 		}))
 	})
-	awaitCount(t, &subscriber.connected, 1, "the subscriber")
+	awaitFirst(t, &subscriber.connected, "the subscriber")
 	request, err := http.NewRequestWithContext(ctx, http.MethodGet, s.url+"/v1/streams/s/subscribe", http.NoBody)
 	require.NoError(t, err)
 	ndjson, err := http.DefaultClient.Do(request)
 	require.NoError(t, err)
 	defer ndjson.Body.Close()
 	expiring := consume("expiring", 2*time.Second)
-	awaitCount(t, &expiring.started, 1, "a handler with a short lease")
+	awaitFirst(t, &expiring.started, "a handler with a short lease")
 
 	s.cut()
 	dismiss := s.outage.dismiss
@@ -153,8 +153,8 @@ func TestBrokerWithoutDatabaseLetsClientsGo(t *testing.T) {
 	s.outage.dismiss = dismiss
 	s.outage.failingSince = s.outage.failingSince.Add(-outageLimit)
 	require.Error(t, s.checkOutages())
-	awaitCount(t, &idle.dismissed, 1, "the idle consumer is let go")
-	awaitCount(t, &subscriber.dismissed, 1, "the subscriber is let go")
+	awaitFirst(t, &idle.dismissed, "the idle consumer is let go")
+	awaitFirst(t, &subscriber.dismissed, "the subscriber is let go")
 	require.Eventually(t, func() bool {
 		return s.checkOutages() != nil && expiring.dismissed.Load() > 0
 	}, time.Minute, 50*time.Millisecond, "a consumer is let go when its leases have expired")
@@ -165,8 +165,8 @@ func TestBrokerWithoutDatabaseLetsClientsGo(t *testing.T) {
 	require.Zero(t, busy.dismissed.Load())
 	close(handlersMayEnd)
 	execute(t, s.admin, `select leat.publish('idle', '1'), leat.publish('s', '"after"')`)
-	awaitCount(t, &idle.handled, 1, "the idle consumer is back")
-	awaitCount(t, &subscriber.handled, 1, "the subscriber is back")
+	awaitFirst(t, &idle.handled, "the idle consumer is back")
+	awaitFirst(t, &subscriber.handled, "the subscriber is back")
 	require.Eventually(t, func() (empty bool) {
 		err := s.admin.QueryRow(ctx, `select not exists (select from leat.queue_messages where channel = 'busy')`).Scan(&empty)
 		return err == nil && empty

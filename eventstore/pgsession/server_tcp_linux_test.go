@@ -1,7 +1,6 @@
 package pgsession_test
 
 import (
-	"runtime"
 	"testing"
 
 	"github.com/jackc/pgx/v5/pgconn"
@@ -17,9 +16,6 @@ const showTCP = `select concat_ws(' ', current_setting('tcp_keepalives_idle'), c
 
 func TestServerLimitsSilence_System(t *testing.T) {
 	t.Parallel()
-	if runtime.GOOS != "linux" {
-		t.Skip("only Linux has tcp_user_timeout")
-	}
 	server := dbtest.Cluster(t, nil)
 	execute(t, open(t, server.URL()), "create database tuned",
 		"alter database tuned set tcp_keepalives_idle = 300", "alter database tuned set tcp_keepalives_interval = 2",

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"io"
 	"net/http"
-	"runtime"
 	"strings"
 	"testing"
 	"time"
@@ -19,9 +18,6 @@ import (
 // PostgreSQL ends a session whose result stays unread for tcp_user_timeout. An export leaves none unread while its reader stalls.
 func TestExportOutlastsAStalledReader_System(t *testing.T) {
 	t.Parallel()
-	if runtime.GOOS != "linux" {
-		t.Skip("only Linux has tcp_user_timeout")
-	}
 	database := dbtest.Cluster(t, map[string]string{"fsync": "off"}).TCPURL() + "?tcp_user_timeout=5s"
 	s := site{t: t, url: servertest.Start(t, server.Config{DatabaseURL: database}).URL, client: &http.Client{Transport: &http.Transport{}}}
 	t.Cleanup(s.client.CloseIdleConnections)
