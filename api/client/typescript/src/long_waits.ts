@@ -13,7 +13,8 @@ const warning =
 /** Begins to watch a wait, and returns the function that ends it. */
 export function watchWait(warn: Warn = (text) => console.warn(`leat: ${text}`)): () => void {
   const timer = setTimeout(warn, warnAfter, warning)
-  timer.unref?.() // a shutdown may abandon the statement
+  const inNode = timer as unknown as { unref?: () => void } // in a browser, a timer is a number
+  inNode.unref?.() // a shutdown may abandon the statement
   return () => clearTimeout(timer)
 }
 

@@ -9,10 +9,17 @@ export interface Upload {
   signal: AbortSignal
 }
 
+/** The client compiles without the types of Node.js. */
+interface Runtime {
+  process?: { versions?: { undici?: string } }
+}
+
+const hasUndici = Boolean((globalThis as unknown as Runtime).process?.versions?.undici)
+
 /** Calls send with a body, and with a signal that times out after 45 s in which fetch has taken no piece of that body. */
 export async function unlessStalled<R>(text: string, send: (upload: Upload) => Promise<R>): Promise<R> {
   // A browser reads a Blob without calling its methods, so there the limit is on the total time.
-  if (text.length <= pieceBytes || !globalThis.process?.versions?.undici) {
+  if (text.length <= pieceBytes || !hasUndici) {
     return send({ body: text, signal: AbortSignal.timeout(stallTimeout) })
   }
   const stalled = new AbortController()
