@@ -85,6 +85,7 @@ type archiver struct {
 	lastErr    error
 	retryDelay time.Duration
 	retryAt    time.Time
+	blockedAt  *eventstore.Position // the settled position, if the last run failed behind an open transaction
 }
 
 const (
@@ -108,24 +109,62 @@ func (a *archiver) run(ctx context.Context) error {
 	if a.lastState.NeedsTakeover && !state.NeedsTakeover || state.LastErasureEnd > a.lastState.LastErasureEnd { // skip the backoff after a takeover or an erasure: an operator is waiting
 		a.retryAt = time.Time{}
 	}
+	if unblocked, err := a.isUnblocked(ctx); err != nil {
+		return err
+	} else if unblocked {
+		a.retryAt = time.Time{}
+	}
 	a.lastState = *state
 	due := state.Due || a.previousLocation != "" || state.DamagedFiles > 0 && time.Since(a.lastRunAt) > min(damageRecheckInterval, 10*state.Interval)
 	if !due {
-		a.lastErr = nil
-		a.retryDelay = 0
+		a.clearFailure()
 	} else if a.lastErr == nil || !time.Now().Before(a.retryAt) {
-		if err := a.store.NoticeRestore(ctx, false); err != nil { // before archiving, detect whether this database is a restored copy
+		if err := a.attempt(ctx); err != nil {
 			return err
-		}
-		a.lastErr = opaqueArchiveError(a.follower.Run(ctx))
-		a.lastRunAt = time.Now()
-		if a.lastErr != nil {
-			a.retryDelay = supervise.Backoff{Min: a.pollInterval, Max: 24 * a.pollInterval}.Next(a.retryDelay)
-			a.retryAt = time.Now().Add(a.retryDelay)
 		}
 	}
 	_, err = a.follower.Check(ctx)
 	return cmp.Or(a.lastErr, opaqueArchiveError(err))
+}
+
+// attempt runs the follower once. If that fails, it records the error and schedules a retry.
+func (a *archiver) attempt(ctx context.Context) error {
+	if err := a.store.NoticeRestore(ctx, false); err != nil { // before archiving, detect whether this database is a restored copy
+		return err
+	}
+	settled, err := a.store.SettledPosition(ctx)
+	if err != nil {
+		return err
+	}
+	failure := a.follower.Run(ctx)
+	a.lastRunAt = time.Now()
+	if failure == nil {
+		a.clearFailure()
+		return nil
+	}
+	a.lastErr = opaqueArchiveError(failure)
+	a.retryDelay = supervise.Backoff{Min: a.pollInterval, Max: 24 * a.pollInterval}.Next(a.retryDelay)
+	a.retryAt = time.Now().Add(a.retryDelay)
+	a.blockedAt = nil
+	if errors.Is(failure, &eventstore.Error{Code: eventstore.Busy}) {
+		a.blockedAt = &settled
+	}
+	return nil
+}
+
+func (a *archiver) clearFailure() {
+	a.lastErr = nil
+	a.retryDelay = 0
+	a.blockedAt = nil
+}
+
+// isUnblocked reports whether the open transaction that failed the last run has ended, so that a retry need not wait.
+func (a *archiver) isUnblocked(ctx context.Context) (bool, error) {
+	if a.blockedAt == nil {
+		return false, nil
+	}
+	settled, err := a.store.SettledPosition(ctx)
+	return settled > *a.blockedAt, err
 }
 
 // opaqueArchiveError hides the wrapped cause of an archive error, so that a timeout or truncated file is not mistaken for a
