@@ -42,7 +42,7 @@ type onHosts struct {
 // brokerHost is a host with a broker.
 type brokerHost struct {
 	host
-	process *process
+	process *process // nil after a fault has killed it
 }
 
 // hostFault drops packets around the broker that the probes use. It lasts until work has resumed. do returns the address of the
@@ -57,6 +57,7 @@ var hostFaults = []hostFault{
 	{"A broker's host vanishes", func(h *onHosts, broker *brokerHost, _ *probes) string {
 		h.network.partition(broker.address, subnet)
 		broker.process.Stop(syscall.SIGKILL)
+		broker.process = nil
 		return broker.address
 	}},
 	{"Packets from a broker to PostgreSQL are lost", func(h *onHosts, broker *brokerHost, _ *probes) string {
@@ -212,8 +213,12 @@ func (h *onHosts) survive(f hostFault, probeName string, broker, other *brokerHo
 	h.erasuresPaused.Store(false)
 
 	h.network.heal()
-	if broker.process.Ended() {
+	require.True(h, h.network.hasDropped(), "%s: the fault has dropped no packet", f.name)
+	if broker.process == nil {
 		h.startBroker(broker)
+	}
+	for _, each := range h.servers {
+		require.False(h, each.process.Ended(), "%s: %s has ended:\n%s", f.name, each.name, each.process.Log())
 	}
 	h.ready()
 	if _, ended := h.await(time.Now(), h.noSessionIsLeft("")); !ended {

@@ -21,6 +21,7 @@ const (
 )
 
 const routerRules = `table ip leat {
+	counter dropped {}
 	chain faults { type filter hook forward priority 0; }
 	chain service { type nat hook prerouting priority -100; }
 }`
@@ -80,7 +81,7 @@ func (n *network) connect(name string) host {
 
 // drop makes the router discard the packets from one address or subnet to another. Neither end is told.
 func (n *network) drop(from, to string) {
-	n.changeRules(fmt.Sprintf("add rule leat faults ip saddr %s ip daddr %s drop", from, to))
+	n.changeRules(fmt.Sprintf("add rule leat faults ip saddr %s ip daddr %s counter name dropped drop", from, to))
 }
 
 // partition drops the packets of both directions.
@@ -90,6 +91,11 @@ func (n *network) partition(one, other string) {
 }
 
 func (n *network) heal() { n.changeRules("flush chain leat faults") }
+
+// hasDropped reports whether the router has discarded a packet since the last call.
+func (n *network) hasDropped() bool {
+	return !strings.Contains(n.runOn(n.router, "", "nft", "reset", "counter", "leat", "dropped"), "packets 0 ")
+}
 
 // serveAt sends new connections for serviceAddress to a host. Existing ones stay where they are, as with a Kubernetes Service.
 func (n *network) serveAt(h host) {

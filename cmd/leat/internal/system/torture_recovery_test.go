@@ -166,14 +166,14 @@ func (p *probes) pointIsAt(offset int) condition {
 		exists (select from leat.point_cursors o join leat.channels c on c.id = o.channel_id where c.name = $1 and o.next_offset = $2)`, p.stream, offset)
 }
 
-// publishes reports whether the publisher confirms a new message.
+// publishes reports whether the publisher confirms a new message. It has to retry by itself, so an error is a violation.
 func (p *probes) publishes(ctx context.Context) bool {
 	m := p.source.message("jobs")
-	published, err := bounded(ctx, func(ctx context.Context) (api.Published, error) {
-		return p.publisher.Publish(ctx, api.Message{RoutingKey: m.key, Payload: json.RawMessage(m.name), DedupID: m.name})
-	})
+	published, err := p.publisher.Publish(ctx, api.Message{RoutingKey: m.key, Payload: json.RawMessage(m.name), DedupID: m.name})
 	if err == nil {
 		p.responses.stored([]string{m.name}, []api.Published{published})
+	} else if ctx.Err() == nil {
+		p.violation(0, "the publisher gives up %s: %v", m.name, err)
 	}
 	return err == nil
 }
