@@ -1,5 +1,5 @@
 // Package oldbroker recognizes the errors of released brokers by their wording, where they lack a field for the case.
-// No other part of the CLI matches a broker's wording. To tell a new case apart, give its error a subcode.
+// No other part of the CLI branches on a broker's wording. To tell a new case apart, give its error a subcode.
 package oldbroker
 
 import (
