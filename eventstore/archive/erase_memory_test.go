@@ -74,6 +74,7 @@ func (l *producedLog) eraseAnnsMessage(t testing.TB, dir string) {
 // BenchmarkErasureMemory reports the highest live heap while one message is erased from archives of different sizes. Its producer
 // has made either no other append, or all of them.
 func BenchmarkErasureMemory(b *testing.B) {
+	archive.UseRealSizes(b)
 	for _, others := range []string{"other", "ann"} {
 		for _, files := range []int{10, 100} {
 			b.Run(fmt.Sprint(files*12_000, " events by ", others), func(b *testing.B) {

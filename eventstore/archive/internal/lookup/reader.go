@@ -39,6 +39,10 @@ const (
 	maxCachedTreeBytes  = 8 << 20
 )
 
+// decodedEventOverhead is the memory of a decoded event beyond eventdata.Weight, which cannot change because it delimits the
+// blocks of an index. For small events, it is more than half of the total.
+const decodedEventOverhead = 256
+
 // Reader holds the manifest and the caches that the lookups in an archive share. It is safe for concurrent use.
 type Reader struct {
 	dir               storage.Store

@@ -192,7 +192,7 @@ func (s *Snapshot) readBlock(f *indexedFile, x *index.Index, n int) ([]*wire.Eve
 		}
 		e.Kind = eventdata.CurrentKind(e)
 		events = append(events, e)
-		size += eventdata.Weight(e)
+		size += eventdata.Weight(e) + decodedEventOverhead
 	}
 	if err != nil {
 		s.closeCursor()
