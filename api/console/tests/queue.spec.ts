@@ -235,7 +235,9 @@ test('settings do not change while their preview cannot be loaded', async ({ pag
 test('the settings of channels: in words, changed after the plan of the broker', async ({ page, broker }) => {
   const kinds = { queue: {}, fifo: { mode: 'fifo' }, stream: { kind: 'stream' }, exchange: { kind: 'exchange', type: 'fanout' } }
   for (const [name, spec] of Object.entries(kinds)) {
-    const { policy } = await broker.api('PUT', `/v1/channels/set.${name}`, spec)
+    // The page lists these two settings in any case, but a response has them only if they are set.
+    const expected = { expectedAlerts: ['LeatNoConsumers'], ...(name === 'exchange' ? {} : { expectedWait: '1h' }) }
+    const { policy } = await broker.api('PUT', `/v1/channels/set.${name}`, { ...spec, policy: expected })
     delete policy.paused // pausing is a separate command, not a field of the form
     const settings = Object.values(policy).flatMap((v) =>
       v && typeof v === 'object' && !Array.isArray(v) ? Object.keys(v) : [v],
