@@ -190,6 +190,10 @@ func (v *View) DroppedSince(ctx context.Context, id eventstore.MessageID) ([]spe
 func (v *View) Dropped(ctx context.Context, from eventstore.Position, since time.Time) (_ []spec.Omission, err error) {
 	var start historyStart
 	if v.db != nil {
+		// Only logStart opens the oldest partition, which a question about later events must not need.
+		if begin, err := v.db.Begin(ctx); err != nil || begin <= max(from, 1) {
+			return nil, err
+		}
 		if start, err = v.db.logStart(ctx); err != nil || !start.cuts(from, since) {
 			return nil, err
 		}
