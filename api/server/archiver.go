@@ -114,6 +114,10 @@ func (a *archiver) run(ctx context.Context) error {
 	} else if unblocked {
 		a.retryAt = time.Time{}
 	}
+	// A run that yields to another writer returns no error either, so only the database knows that one has succeeded.
+	if a.lastErr == nil && state.Failure == "" {
+		a.retryDelay = 0
+	}
 	a.lastState = *state
 	due := state.Due || a.previousLocation != "" || state.DamagedFiles > 0 && time.Since(a.lastRunAt) > min(damageRecheckInterval, 10*state.Interval)
 	if !due {
@@ -154,7 +158,6 @@ func (a *archiver) attempt(ctx context.Context) error {
 
 func (a *archiver) clearFailure() {
 	a.lastErr = nil
-	a.retryDelay = 0
 	a.blockedAt = nil
 }
 

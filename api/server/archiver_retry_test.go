@@ -2,6 +2,7 @@ package server
 
 import (
 	"os"
+	"syscall"
 	"testing"
 	"time"
 
@@ -50,4 +51,28 @@ func TestASuccessfulRunResetsTheArchiversBackoff(t *testing.T) {
 		require.NoError(t, os.Rename(s.dir+".away", s.dir))
 		require.NoError(t, s.archiver.run(t.Context()))
 	}
+}
+
+func TestAnotherWriterDoesNotResetTheArchiversBackoff(t *testing.T) {
+	t.Parallel()
+	s := newTiers(t)
+	s.add("Ada")
+	s.exec(`select leat.publish('q', '1')`)
+	fail := func() {
+		require.NoError(t, os.Rename(s.dir, s.dir+".away"))
+		require.Error(t, s.archiver.run(t.Context()))
+		require.NoError(t, os.RemoveAll(s.dir))
+		require.NoError(t, os.Rename(s.dir+".away", s.dir))
+	}
+	fail()
+
+	folder, err := os.Open(s.dir)
+	require.NoError(t, err)
+	defer func() { require.NoError(t, folder.Close()) }()
+	require.NoError(t, syscall.Flock(int(folder.Fd()), syscall.LOCK_EX))
+	require.NoError(t, s.archiver.run(t.Context()))
+	require.NoError(t, syscall.Flock(int(folder.Fd()), syscall.LOCK_UN))
+
+	fail()
+	require.Equal(t, 2*s.archiver.pollInterval, s.archiver.retryDelay)
 }
