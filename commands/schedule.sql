@@ -17,7 +17,8 @@ begin
             'schedule', s.name, 'cron', s.cron, 'zone', s.zone, 'routing_key', s.routing_key, 'payload', spec -> 'payload',
             'content_type', s.content_type, 'headers', s.headers, 'priority', s.priority, 'ttl', s.ttl, 'actor', s.actor,
             'next_at', case when (s.cron, s.zone) = (existing.cron, existing.zone) then existing.next_at else s.next_at end,
-            'due_at', existing.due_at, 'message_id', existing.message_id::text));
+            'due_at', existing.due_at, 'message_id', existing.message_id::text,
+            'previous_message_id', existing.previous_message_id::text));
     end if;
     return existing.name is null;
 end

@@ -60,7 +60,8 @@ language sql stable as $$
     where kind = 'producer.advanced'
     union all
     select 'schedules', 'put', data || jsonb_build_object('name', data -> 'schedule', 'channel_id', channel, 'declared_at', at,
-        'previous_message_id', null, 'payload', '\x' || encode(decode(data ->> 'payload', 'base64'), 'hex'))
+        'previous_message_id', data -> 'previous_message_id', -- null for the events of earlier releases, which lack it
+        'payload', '\x' || encode(decode(data ->> 'payload', 'base64'), 'hex'))
     where kind = 'schedule.declared' and data ? 'version' -- skip events in the old format, which lack the message to publish
     union all
     select 'schedules', 'patch', data || jsonb_build_object('name', data -> 'schedule')

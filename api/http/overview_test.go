@@ -265,9 +265,15 @@ func TestExpiredRunIsANoticeUntilOneSucceeds(t *testing.T) {
 	s.declare("jobs", `{}`)
 	s.declare("clock", `{"kind":"exchange","type":"fanout"}`)
 	s.must(201, "PUT", "/v1/links", `{"source":"clock","target":"jobs"}`)
-	run := func(ttl string) {
-		for name, channel := range map[string]string{"direct": "jobs", "routed": "clock"} {
+	channels := map[string]string{"direct": "jobs", "routed": "clock"}
+	declare := func(ttl string) {
+		for name, channel := range channels {
 			s.must(200, "POST", "/v1/config/apply", fmt.Sprintf(`{"schedules":{%q:{"cron":"0 3 29 2 *","channel":%q,"payload":1,"ttl":%q}}}`, name, channel, ttl))
+		}
+	}
+	run := func(ttl string) {
+		declare(ttl)
+		for name := range channels {
 			s.must(201, "POST", "/v1/schedules/"+name+"/run", "")
 		}
 	}
@@ -281,6 +287,8 @@ func TestExpiredRunIsANoticeUntilOneSucceeds(t *testing.T) {
 
 	run("1h")
 	require.Equal(t, want, findingsOf(s.overview("").Alerts), "the next run has not succeeded yet")
+	declare("2h")
+	require.Equal(t, want, findingsOf(s.overview("").Alerts), "a change of the schedule is no success")
 	s.settleNext("jobs", 2, "ack", "")
 	require.Empty(t, s.overview("").Alerts)
 }
