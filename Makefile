@@ -218,8 +218,9 @@ test-cost: postgres ## run the tests that count blocks and locks in a grown data
 test-system: test-servers test-program test-concurrent ## run the tests that start, kill or upgrade processes
 test-servers: wal2json
 	@$(RACE_TEST) -timeout=20m -run '_System$$' $(TESTFLAGS) $(call having,Test\w+_System)
+# The timeout only ends a run that hangs. The upgrade tests run once for each release, so a healthy run keeps getting longer.
 test-program: postgres
-	@$(GO_TEST) -timeout=20m -skip '$(CONCURRENT)' $(TESTFLAGS) $(SYSTEM)
+	@$(GO_TEST) -timeout=1h -skip '$(CONCURRENT)' $(TESTFLAGS) $(SYSTEM)
 test-concurrent: postgres
 	@$(RACE_TEST) -timeout=20m -run '$(CONCURRENT)' $(TESTFLAGS) $(SYSTEM)
 
