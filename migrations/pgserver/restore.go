@@ -140,10 +140,17 @@ func (s *Server) readLocale(ctx context.Context, dump string, input io.Reader) (
 		input = io.TeeReader(input, &consumed)
 	}
 	script, err := s.runPgRestore(ctx, dump, input, "--create", "--use-list", os.DevNull, "--file", "-")
+	if err != nil {
+		return "", nil, err
+	}
+	// Every dump lists its database. pg_restore takes a file with some kinds of damage to its header for an empty dump.
+	if !bytes.Contains(script, []byte("\nCREATE DATABASE ")) {
+		return "", nil, fmt.Errorf("nothing was restored: the dump %s is damaged: its table of contents lists no database", dump)
+	}
 	if options := localeOptions.FindSubmatch(script); options != nil {
 		locale = string(bytes.TrimSpace(options[1]))
 	}
-	return locale, again, err
+	return locale, again, nil
 }
 
 // recreateDatabase replaces the database by an empty one with a locale. It returns that locale, or "" if the server lacks it.

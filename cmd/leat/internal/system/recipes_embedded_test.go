@@ -104,6 +104,7 @@ func TestRestoreOfOddDumps(t *testing.T) {
 		`head -c -200 good`:                       "is damaged",
 		`true`:                                    "is damaged",
 		`sed 's/$/\r/' good`:                      "is damaged",
+		`(head -c11 good; head -c99 /dev/zero)`:   "is damaged", // pg_restore sees an empty dump
 		`iconv -f latin1 -t utf-16 good`:          "UTF-16",
 		`pg_dump "$DATABASE"`:                     "SQL script",
 		`pg_dump "$DATABASE" | gzip`:              "SQL script",
