@@ -370,7 +370,9 @@ func continuousArchive(t *testing.T, p prefix) {
 	clitest.InDatabase(t, database, `select setval('leat.position_seq', last_value + 1000) from leat.position_seq; select leat_core.make_partitions(1000)`)
 	broker.Leat("publish", "orders", `{"name": "Dan"}`)
 	broker.Leat("log", "seal")
-	await("the failure", func(a *api.Archive) bool { return strings.Contains(a.Failure, "AccessDenied") })
+	await("the failure", func(a *api.Archive) bool { // the doctor reports a lag only once it has reached a second
+		return strings.Contains(a.Failure, "AccessDenied") && a.LagSeconds >= 1
+	})
 	require.Contains(t, broker.Leat("status"), "; fails: ")
 	require.Contains(t, command(t.Context(), "", broker.Args("doctor")...).Out, "and retention waits for it")
 	require.Contains(t, string(second.Get("/metrics")), "leat_archive_failed 1")
