@@ -33,7 +33,7 @@ type RevisionsFilter struct {
 	Since, Until time.Time // a period, which continues into the broker's archive; Since is inclusive
 }
 
-// ConfigurationHistory returns who changed what, newest first. Only administrators get users and tokens.
+// ConfigurationHistory returns who changed what, newest first. Only administrators and auditors get users and tokens.
 func (c *Client) ConfigurationHistory(ctx context.Context, f RevisionsFilter) (api.RevisionPage, error) {
 	query := url.Values{}
 	setIfNotEmpty(query, "channel", f.Channel)

@@ -21,7 +21,7 @@ type task struct {
 }
 
 // maintenanceTasks returns the tasks of this broker. commands.Sweeper has more of them. All brokers of a
-// database have the same tasks, and do not disturb each other. docs/operations/monitoring.md describes each task.
+// database have the same tasks, and do not disturb each other. docs/reference/tasks.md describes each task.
 func (b *broker) maintenanceTasks(config Config) []task {
 	tasks := []task{
 		{"idle check", idleTasksCheckInterval, b.findIdleTasks},
