@@ -21,9 +21,7 @@ import programs
 from pages import ROOT, Failure, Page, Step
 
 TIMEOUT = 120  # seconds allowed for a code block to run, or for a broker to start
-PORTS: tuple[str, ...] = "8080", "8443", "8444", "9099", "5672", "4222", "9092"  # ports used by the examples
-PORTS += tuple(map(str, range(8331, 8339)))  # ports of the SeaweedFS object store
-SEAWEEDFS = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "leat/seaweedfs/bin"
+PORTS = "8080", "8443", "8444", "9099", "5672", "4222", "9092"  # ports used by the examples
 MAKE = re.compile(r"^make (run|build|test\S*|torture)\b.*\n", re.M)
 PROGRAM = re.compile(r"(?:go run|go test -v|python|pytest|node) _try/[\w-]+\.\w+")
 
@@ -61,7 +59,7 @@ class Broker:
             "LEAT_DATA": str(self.work / "data"),
             "XDG_CONFIG_HOME": str(self.work / "config"),
             "LEAT_CONTEXT_FILE": str(self.work / "config/leat/contexts.json"),
-            "PATH": f"{ROOT}/bin/prometheus/usr/bin:{os.environ['PATH']}:{SEAWEEDFS}",
+            "PATH": f"{ROOT}/bin/prometheus/usr/bin:{os.environ['PATH']}",
         }
         self.log = self.work / "log"
         self.process: subprocess.Popen[bytes] | None = None
@@ -181,9 +179,6 @@ class Terminal:
 
 def follow(page: Page, broker: Broker, commands: Callable[[], dict[str, str]]) -> None:
     began = time.monotonic()
-    if any("\nweed " in step.script for step in page.steps) and not shutil.which("weed", path=broker.env["PATH"]):
-        programs.unchecked(f"{page.name}, because there is no SeaweedFS")
-        return
     with contextlib.closing(Terminal(broker)) as terminal:
         for step in page.steps:
             if "prometheus" in step.options and not shutil.which("prometheus", path=broker.env["PATH"]):

@@ -77,6 +77,8 @@ func bucketCommands(t *testing.T, p prefix, broker *process) {
 	broker.Leat("publish", "orders", `{"name": "Bob"}`, "--key", "c2")
 	broker.Leat("archive", "--to", "S3"+p.url[2:]+"/", "--format", "parquet")
 	require.Len(t, requireWhole(t, p, broker).Files, 2)
+	trace := broker.Leat("trace", messageOf(broker, "Ada"), "--archive", p.url)
+	require.Regexp(t, `published +orders, key c1`, trace)
 
 	require.NotContains(t, broker.Leat("erase", "--key", "c1", "--archive", p.url, "--yes"), "versioned")
 	require.NotContains(t, broker.Leat("log", "--archive", p.url), "Ada")
