@@ -23,7 +23,7 @@ const (
 	verdictDeadLetter
 )
 
-// verdict is the meaning of a handler's result, by the rules of "Wrapped and joined errors" in docs/guides/retries.md.
+// verdict is the meaning of a handler's result, by the rules of "Several errors of a handler" in docs/reference/errors.md.
 type verdict struct {
 	kind        verdictKind
 	nack        *NackError

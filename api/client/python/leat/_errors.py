@@ -114,7 +114,7 @@ class BatchError(Exception):
 
 
 def decisive(error: BaseException, depth: int = 0) -> BaseException:
-    """Returns the exception that decides what happens to a message, by the rules in docs/guides/retries.md."""
+    """Returns the exception that decides what happens to a message, by the rules in docs/reference/errors.md."""
     decision = Nack | Stop | BatchError
     if not isinstance(error, BaseExceptionGroup) or isinstance(error, decision) or depth > 50:
         return error

@@ -76,7 +76,7 @@ function membersOf(error: Error): unknown[] {
   return (error instanceof AggregateError || error.name === 'AggregateError') && Array.isArray(errors) ? errors : []
 }
 
-/** Returns the value that decides what happens to a message, by the rules in docs/guides/retries.md. */
+/** Returns the value that decides what happens to a message, by the rules in docs/reference/errors.md. */
 export function decisive(error: unknown, outer: unknown[] = []): unknown {
   const decides = (value: unknown) => value instanceof Nack || value instanceof BatchError
   try {
