@@ -1,8 +1,11 @@
 package client
 
 import (
+	"slices"
 	"sync"
+	"time"
 
+	"leat/api"
 	"leat/eventstore/domain"
 )
 
@@ -143,4 +146,35 @@ func countHeld(batch []*heldMessage, match func(*heldMessage) bool) (n int) {
 		}
 	}
 	return n
+}
+
+// mergeEqualNacks merges equal nacks in place. The broker draws one jitter for a frame, so their messages come back together. A merged
+// nack takes the place of its last message, so that it overtakes no earlier ack of a FIFO key.
+func mergeEqualNacks(list []settlement) []settlement {
+	latest := map[nackKey]*settlement{}
+	for i := range list {
+		s := &list[i]
+		if s.nack == nil {
+			continue
+		}
+		key := nackKeyOf(s.nack)
+		if earlier := latest[key]; earlier != nil && len(earlier.held)+len(s.held) <= maxReceiptsPerFrame {
+			earlier.held = append(earlier.held, s.held...)
+			s.held = earlier.held
+			earlier.held = nil
+		}
+		latest[key] = s
+	}
+	return slices.DeleteFunc(list, func(s settlement) bool { return len(s.held) == 0 })
+}
+
+// nackKey is what nacks must have in common to share a frame.
+type nackKey struct{ action, delay, reason, class, stack string }
+
+func nackKeyOf(nack *api.NackFrame) nackKey {
+	key := nackKey{action: nack.Action, reason: nack.Reason, class: nack.ErrorClass, stack: nack.Stack}
+	if nack.Delay != nil {
+		key.delay = time.Duration(*nack.Delay).String()
+	}
+	return key
 }

@@ -81,6 +81,14 @@ type settlement struct {
 
 func (s settlement) isAck() bool { return s.nack == nil && !s.isRelease }
 
+func (s settlement) sharesKeyWith(other settlement) bool {
+	keys := map[string]bool{}
+	for _, h := range s.held {
+		keys[h.delivery.RoutingKey] = true
+	}
+	return slices.ContainsFunc(other.held, func(h *heldMessage) bool { return keys[h.delivery.RoutingKey] })
+}
+
 // snoozeAsRetry converts a snooze to a delayed retry, for brokers that do not support snoozing. The retry counts an attempt.
 func (s settlement) snoozeAsRetry() settlement {
 	nack := nackOf(RetryAfter(s.snoozeDelay, Snooze(s.snoozeDelay)))
@@ -186,19 +194,34 @@ func (k *consumer) queueBatchSettlements(batch []*heldMessage, err error, cancel
 	}
 	whole := verdictOf(err)
 	k.retries.record(batch, whole.kind, cancelled)
-	each := whole.perMessage
-	for i, h := range batch {
-		result := err
-		if i < len(each) {
-			result = each[i]
+	resultOf := func(i int) error {
+		if i < len(whole.perMessage) {
+			return whole.perMessage[i]
 		}
-		if !k.queueSettlement(h, result, cancelled) || panicked {
-			continue
-		}
-		if verdictOf(result).nack == nil {
-			k.config.Logger.Warn("the message was not handled", "queue", k.queue, "message", h.delivery.MessageID, "error", result)
+		return err
+	}
+	for _, i := range k.queueSettlements(batch, resultOf, cancelled) {
+		if result := resultOf(i); !panicked && verdictOf(result).nack == nil {
+			k.config.Logger.Warn("the message was not handled", "queue", k.queue, "message", batch[i].delivery.MessageID, "error", result)
 		}
 	}
+}
+
+// queueSettlements queues the settlements of a whole batch before the writer sees any. It returns the indexes of the nacked messages.
+func (k *consumer) queueSettlements(batch []*heldMessage, resultOf func(i int) error, cancelled bool) (nacked []int) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	earlier := len(k.unsentSettlements)
+	for i, h := range batch {
+		if k.queueSettlement(h, resultOf(i), cancelled) {
+			nacked = append(nacked, i)
+		}
+	}
+	if k.config.FullRetryBatches && len(nacked) > 1 {
+		merged := mergeEqualNacks(k.unsentSettlements[earlier:])
+		k.unsentSettlements = append(k.unsentSettlements[:earlier], merged...)
+	}
+	return nacked
 }
 
 // startIfStillLeased returns the messages of a batch that are still leased, and whether the server must be told that their handler is
@@ -221,9 +244,8 @@ func (k *consumer) startIfStillLeased(batch []*heldMessage, cancel context.Cance
 
 // queueSettlement queues an ack, nack or release for sending, according to the handler's result. If a handler fails after it
 // was cancelled, by a stop or by the lost lease of another message in its batch, the message is not to blame and is released.
+// The caller holds mu.
 func (k *consumer) queueSettlement(h *heldMessage, err error, cancelled bool) (nacked bool) {
-	k.mu.Lock()
-	defer k.mu.Unlock()
 	h.cancel = nil
 	h.awaitingHandler = false
 	k.workingReporter.recordHandlerDone(h)

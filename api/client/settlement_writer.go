@@ -165,12 +165,11 @@ func (c *settlementWriter) canSend() bool {
 	}
 	next := c.consumer.unsentSettlements[0]
 	acks := 0
-	sameKey := func(h *heldMessage) bool { return h.delivery.RoutingKey == next.held[0].delivery.RoutingKey }
 	for _, s := range c.unconfirmed {
 		if !s.isAck() {
 			continue
 		}
-		if c.consumer.fifo && next.nack != nil && slices.ContainsFunc(s.held, sameKey) {
+		if c.consumer.fifo && next.nack != nil && next.sharesKeyWith(s) {
 			return false // if the nack overtook the ack, that would reset the failures that the key's circuit counts
 		}
 		acks++

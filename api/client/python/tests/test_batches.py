@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from pathlib import Path
+from typing import Any
 
 import pytest
 from conftest import Broker
@@ -102,6 +103,34 @@ def an_option_keeps_retries_in_full_batches(s: Stage) -> None:
     assert sizes(s, worker) == [4, 4, 4, 4] and len(s.dead_letters()) == 8
 
 
+def event_of(s: Stage, message: int, kind: str) -> Any:
+    [event] = [e for e in s.api.call("GET", f"/v1/messages/{message}/history")["events"] if e["kind"] == kind]
+    return event
+
+
+def due_times(s: Stage, messages: list[int]) -> set[str]:
+    return {event_of(s, message, "message.retried")["dueAt"] for message in messages}
+
+
+def a_full_batch_becomes_due_together(s: Stage) -> None:
+    s.declare(retry={**ON_REQUEST, "jitter": 0.2})
+    failed = s.publish(*["throw"] * 8)
+    assert sizes(s, s.start("consume", batch=8, whole=True, fullRetryBatches=True)) == [8]
+    assert len(due_times(s, failed)) == 1
+
+
+def a_shared_nack_follows_the_acks_of_all_its_keys(s: Stage) -> None:
+    s.declare(mode="fifo", retry={**ON_REQUEST, "jitter": 0.2})
+    [other] = s.publish("down", key="a", gate=str(s.gate))
+    [first] = s.publish("throw", key="b")
+    acked, second = s.publish("", "throw", key="c")
+    assert sizes(s, s.start("consume", batch=8, fullRetryBatches=True)) == [4]
+    assert event_of(s, acked, "message.acked")["position"] < event_of(s, second, "message.retried")["position"]
+    assert len(due_times(s, [other, first])) == 2, "different errors share no nack"
+    if s.client in ("go", "typescript"):  # Python sends the nack of key b ahead
+        assert len(due_times(s, [first, second])) == 1
+
+
 def last_attempts_that_fail_alone_cause_one_warning(s: Stage) -> None:
     option = {"go": "FullRetryBatches", "typescript": "fullRetryBatches"}.get(s.client, "full_retry_batches")
     s.declare(maxDeliveries=5, retry=IN_STEP)
@@ -190,6 +219,8 @@ SCENARIOS = [
     a_snooze_is_no_failed_batch,
     an_outage_takes_few_calls,
     an_option_keeps_retries_in_full_batches,
+    a_full_batch_becomes_due_together,
+    a_shared_nack_follows_the_acks_of_all_its_keys,
     last_attempts_that_fail_alone_cause_one_warning,
     a_last_attempt_shares_no_batch,
     a_poison_probe_keeps_no_other_key_blocked,

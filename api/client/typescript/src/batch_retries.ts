@@ -1,5 +1,6 @@
 // The sizes of the batches of retries. See "When a batch fails" in docs/reference/client-contract.md.
 
+import type { Settlement } from './failure.js'
 import type { Schemas } from './types.js'
 
 type Message = Pick<Schemas['Delivery'], 'messageId' | 'attempt' | 'moreAttempts' | 'probeFailed'>
@@ -115,4 +116,18 @@ function isRetry({ attempt, probeFailed = false }: Message): boolean {
 /** Is true for every retry if the broker is older than 1.9.0. */
 function isLastRetry({ attempt, moreAttempts }: Message): boolean {
   return attempt > 1 && !moreAttempts
+}
+
+/**
+ * Makes equal outcomes the same object, which puts them into one frame. The broker draws one jitter for a frame, so their
+ * messages come back together.
+ */
+export function shareEqualOutcomes<K>(outcomes: Map<K, Settlement>): void {
+  const byText = new Map<string, Settlement>()
+  for (const [message, how] of outcomes) {
+    const text = JSON.stringify(how)
+    const shared = byText.get(text) ?? how
+    byText.set(text, shared)
+    outcomes.set(message, shared)
+  }
 }

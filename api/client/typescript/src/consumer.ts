@@ -1,4 +1,4 @@
-import { RetryBatches } from './batch_retries.js'
+import { RetryBatches, shareEqualOutcomes } from './batch_retries.js'
 import { type Decode, type DecodeOptions, decoding } from './decode.js'
 import { milliseconds } from './duration.js'
 import { type LeatError, refusal } from './error.js'
@@ -401,6 +401,9 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
         this.retries.failed(messagesOf(given))
       }
     }
+    if (this.options.fullRetryBatches) {
+      shareEqualOutcomes(outcomes)
+    }
     this.handlers--
     clearTimeout(this.stall)
     this.stall = undefined
@@ -521,15 +524,10 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
   /** Returns the first settlement that may be sent now, with all receipts that share it. */
   private nextSettlement(): { how: Settlement; receipts: string[] } | undefined {
     const sent = this.sentReceipts()
-    const ackedKeys = new Set<string>()
+    const behindAcks = this.fifo ? this.nacksBehindAcks() : undefined
     let next: { how: Settlement; receipts: string[] } | undefined
     for (const [receipt, how] of this.settlements) {
-      const key = this.fifo ? this.held.get(receipt)?.message.key : undefined
-      if (key !== undefined && how === ack) {
-        ackedKeys.add(key)
-      }
-      // If a nack overtook an ack, that would reset the failures that the key's circuit counts.
-      const waits = how === ack ? this.acking : how.type === 'nack' && key !== undefined && ackedKeys.has(key)
+      const waits = how === ack ? this.acking : behindAcks?.has(how)
       if (!waits && !sent.has(receipt)) {
         next ??= { how, receipts: [] }
         if (how === next.how && next.receipts.push(receipt) === mostReceipts) {
@@ -538,6 +536,27 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
       }
     }
     return next
+  }
+
+  /**
+   * Returns the nacks that have to wait for an earlier ack of one of their FIFO keys. If a nack overtook the ack, that would
+   * reset the failures that the key's circuit counts.
+   */
+  private nacksBehindAcks(): Set<Settlement> {
+    const ackedKeys = new Set<string>()
+    const nacks = new Set<Settlement>()
+    for (const [receipt, how] of this.settlements) {
+      const key = this.held.get(receipt)?.message.key
+      if (key === undefined) {
+        continue
+      }
+      if (how === ack) {
+        ackedKeys.add(key)
+      } else if (how.type === 'nack' && ackedKeys.has(key)) {
+        nacks.add(how)
+      }
+    }
+    return nacks
   }
 
   private settled({ id, failed }: Schemas['SettledFrame']): void {
