@@ -16,6 +16,13 @@ const outageAfter = 3
 // this limit, poison probes that look like an outage would keep the other keys blocked for ever.
 const mostSharedFailures = 3
 
+// poisonFromAttempt is the first attempt at which a message can count as known poison. Behind a rate limit, healthy messages
+// also fail between successes, so an earlier verdict would cost them attempts.
+const poisonFromAttempt = 5
+
+// mostSuspects is how many messages that have failed alone a consumer remembers.
+const mostSuspects = 10_000
+
 const lastAttemptsWarning = "last attempts keep failing, each in a call of its own. " +
 	"If the handler's service limits its calls, set ConsumeConfig.FullRetryBatches, or snooze when the service refuses one"
 
@@ -31,8 +38,9 @@ type retryBatches struct {
 	size          int // of the next batch of retries
 	outage        bool
 	justSucceeded bool
-	failedAlone   int // calls with one message since the latest success
-	diedAlone     int // how many of them were last attempts
+	failedAlone   int // calls with one message since the latest success, apart from known poison
+	diedAlone     int // failed last attempts since the latest success
+	suspects      suspects
 	// sharedFailures counts the failures of each probe since its last call of its own.
 	sharedFailures map[domain.MessageID]int
 }
@@ -40,6 +48,7 @@ type retryBatches struct {
 func newRetryBatches(queue string, config ConsumeConfig) *retryBatches {
 	return &retryBatches{
 		maxBatch: config.MaxBatch, alwaysFull: config.FullRetryBatches || config.MaxBatch == 1, size: 1,
+		suspects:       suspects{successesBefore: map[domain.MessageID]int64{}},
 		sharedFailures: map[domain.MessageID]int{},
 		warn:           sync.OnceFunc(func() { config.Logger.Warn(lastAttemptsWarning, "queue", queue) }),
 	}
@@ -104,6 +113,7 @@ func (r *retryBatches) succeeded(batch []*heldMessage) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.countProbes(batch, false)
+	r.suspects.successes++
 	r.justSucceeded = true
 	r.failedAlone = 0
 	r.diedAlone = 0
@@ -121,17 +131,53 @@ func (r *retryBatches) failed(batch []*heldMessage) (killing bool) {
 	r.countProbes(batch, true)
 	r.size = 1
 	if len(batch) == 1 {
-		r.failedAlone++
-		r.diedAlone += countHeld(batch, (*heldMessage).isLastRetry)
-		r.outage = r.outage || r.failedAlone >= outageAfter
-		if r.outage {
-			r.size = r.maxBatch
-		}
+		r.countLoneFailure(batch[0])
 	} else if r.justSucceeded {
 		r.outage = false
 	}
 	r.justSucceeded = false
 	return r.diedAlone >= outageAfter
+}
+
+// countLoneFailure takes note of a failed call with one message. The caller holds mu.
+func (r *retryBatches) countLoneFailure(h *heldMessage) {
+	if h.isLastRetry() {
+		r.diedAlone++
+	}
+	if r.suspects.isKnownPoison(h) {
+		return
+	}
+	r.suspects.add(h.delivery.MessageID)
+	r.failedAlone++
+	r.outage = r.outage || r.failedAlone >= outageAfter
+	if r.outage {
+		r.size = r.maxBatch
+	}
+}
+
+// suspects remembers the latest messages that have failed alone. If one still fails after another call has succeeded, the
+// fault is probably its own.
+type suspects struct {
+	successes       int64                      // all successful calls
+	successesBefore map[domain.MessageID]int64 // their number when a message first failed alone
+	oldestFirst     []domain.MessageID
+}
+
+func (s *suspects) add(id domain.MessageID) {
+	if _, known := s.successesBefore[id]; known {
+		return
+	}
+	s.successesBefore[id] = s.successes
+	s.oldestFirst = append(s.oldestFirst, id)
+	if len(s.oldestFirst) > mostSuspects {
+		delete(s.successesBefore, s.oldestFirst[0])
+		s.oldestFirst = s.oldestFirst[1:]
+	}
+}
+
+func (s *suspects) isKnownPoison(h *heldMessage) bool {
+	before, known := s.successesBefore[h.delivery.MessageID]
+	return known && before < s.successes && h.delivery.Attempt >= poisonFromAttempt
 }
 
 func (h *heldMessage) isRetry() bool { return h.delivery.Attempt > 1 || h.delivery.ProbeFailed }

@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/api"
+	"leat/eventstore/domain"
 )
 
 // settleBatch settles a batch of a FIFO queue that has a message for each key. Their receipts are their indexes.
@@ -66,4 +67,18 @@ func TestNacksOfABatch(t *testing.T) {
 		w.onSettled(api.SettledFrame{ID: 1})
 		require.Equal(t, [][]string{{"0", "2", "3"}}, sendableNacks(w))
 	})
+}
+
+func TestTheOldestSuspectIsForgotten(t *testing.T) {
+	t.Parallel()
+	retry := func(id domain.MessageID) *heldMessage {
+		return &heldMessage{delivery: api.Delivery{MessageID: id, Attempt: poisonFromAttempt, MoreAttempts: true}}
+	}
+	r := newRetryBatches("q", ConsumeConfig{}.withDefaults())
+	for id := range domain.MessageID(mostSuspects + 1) {
+		r.failed([]*heldMessage{retry(id)})
+	}
+	r.succeeded(nil)
+	require.False(t, r.suspects.isKnownPoison(retry(0)))
+	require.True(t, r.suspects.isKnownPoison(retry(1)))
 }

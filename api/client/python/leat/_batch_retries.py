@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections import Counter
+from collections import Counter, OrderedDict
 
 from leat._message import Message
 
@@ -14,6 +14,11 @@ OUTAGE_AFTER = 3
 MOST_SHARED_FAILURES = 3
 """how often in a row a probe fails in a shared batch before it gets its own call even in an outage. Without this limit,
 poison probes that look like an outage would keep the other keys blocked for ever"""
+POISON_FROM_ATTEMPT = 5
+"""the first attempt at which a message can count as known poison. Behind a rate limit, healthy messages also fail
+between successes, so an earlier verdict would cost them attempts"""
+MOST_SUSPECTS = 10_000
+"""how many messages that have failed alone a consumer remembers"""
 LAST_ATTEMPTS_WARNING = (
     "%s: last attempts keep failing, each in a call of its own. "
     "If the handler's service limits its calls, set full_retry_batches=True, or snooze when the service refuses one"
@@ -32,9 +37,10 @@ class RetryBatches:
         self.outage = False
         self.just_succeeded = False
         self.failed_alone = 0
-        """calls with one message since the latest success"""
+        """calls with one message since the latest success, apart from known poison"""
         self.died_alone = 0
-        """how many of them were last attempts"""
+        """failed last attempts since the latest success"""
+        self.suspects = Suspects()
         self.warned = False
         self.shared_failures: Counter[int] = Counter()
         """of probes, by message id, since their last call of their own"""
@@ -63,6 +69,7 @@ class RetryBatches:
     def succeeded(self, batch: list[Message]) -> None:
         """Takes note of a call that has returned, or raised a BatchError, which leaves nothing to isolate."""
         self._count_probes(batch, failed=False)
+        self.suspects.successes += 1
         self.just_succeeded = True
         self.failed_alone = self.died_alone = 0
         if retries := sum(map(is_retry, batch)):
@@ -81,15 +88,40 @@ class RetryBatches:
         self.just_succeeded = False
 
     def _failed_alone(self, message: Message) -> None:
-        self.failed_alone += 1
         self.died_alone += is_last_retry(message)
-        self.outage = self.outage or self.failed_alone >= OUTAGE_AFTER
-        if self.outage:
-            self.size = self.max_batch
         # One poison message that fails again and again is no reason to warn.
         if self.died_alone >= OUTAGE_AFTER and not self.warned:
             self.warned = True
             log.warning(LAST_ATTEMPTS_WARNING, self.name)
+        if self.suspects.is_known_poison(message):
+            return
+        self.suspects.add(message)
+        self.failed_alone += 1
+        self.outage = self.outage or self.failed_alone >= OUTAGE_AFTER
+        if self.outage:
+            self.size = self.max_batch
+
+
+class Suspects:
+    """Remembers the latest messages that have failed alone.
+
+    If one still fails after another call has succeeded, the fault is probably its own.
+    """
+
+    def __init__(self) -> None:
+        self.successes = 0
+        """all successful calls"""
+        self.successes_before: OrderedDict[int, int] = OrderedDict()
+        """by message id: their number when the message first failed alone"""
+
+    def add(self, message: Message) -> None:
+        self.successes_before.setdefault(message.id, self.successes)
+        if len(self.successes_before) > MOST_SUSPECTS:
+            self.successes_before.popitem(last=False)
+
+    def is_known_poison(self, message: Message) -> bool:
+        before = self.successes_before.get(message.id)
+        return before is not None and before < self.successes and message.attempt >= POISON_FROM_ATTEMPT
 
 
 def is_failed_probe(message: Message) -> bool:

@@ -93,6 +93,46 @@ def an_outage_takes_few_calls(s: Stage) -> None:
     assert sizes(s, worker) == [*during, 1, 3, 1, 2, 3]  # the second call fails, which ends the outage
 
 
+def retry_now(s: Stage, worker: Driver) -> list[int]:
+    """Makes all retries due, and returns the sizes of their batches."""
+    before = len(sizes(s, worker))
+    s.call("POST", "queues/{name}/retry", {})
+    return sizes(s, worker)[before:]
+
+
+def retries_behind_poison(s: Stage, first_attempt: int, success: bool) -> list[int]:
+    """Returns the sizes of the batches in which a poison message and then four healthy ones are retried.
+
+    Before that, the poison message fails alone four times. With success, another call succeeds after the first of them.
+    """
+    s.declare(maxDeliveries=20, retry=ON_REQUEST)
+    s.publish("throw")
+    for _ in range(1, first_attempt):
+        fail_once(s, 1)
+    worker = s.start("consume", batch=4, whole=True)
+    assert sizes(s, worker) == [1]
+    if success:
+        s.publish("")
+    for _ in range(3):
+        assert retry_now(s, worker) == [1]
+    s.publish(*["down"] * 4, gate=str(s.gate))
+    assert sizes(s, worker)[-1] == 4
+    s.gate.touch()
+    return retry_now(s, worker)
+
+
+def known_poison_is_no_outage(s: Stage) -> None:
+    assert retries_behind_poison(s, first_attempt=2, success=True) == [1, 1, 2, 1]
+
+
+def no_full_batch_follows_known_poison_in_an_outage(s: Stage) -> None:
+    assert retries_behind_poison(s, first_attempt=1, success=True) == [1, 1, 3]  # attempts 2 to 4 count as an outage
+
+
+def no_poison_is_known_without_a_success(s: Stage) -> None:
+    assert retries_behind_poison(s, first_attempt=5, success=False) == [1, 4]
+
+
 def an_option_keeps_retries_in_full_batches(s: Stage) -> None:
     s.declare(maxDeliveries=3, retry=ON_REQUEST)
     s.publish(*["throw"] * 8)
@@ -218,6 +258,9 @@ SCENARIOS = [
     a_batch_error_is_no_failed_batch,
     a_snooze_is_no_failed_batch,
     an_outage_takes_few_calls,
+    known_poison_is_no_outage,
+    no_full_batch_follows_known_poison_in_an_outage,
+    no_poison_is_known_without_a_success,
     an_option_keeps_retries_in_full_batches,
     a_full_batch_becomes_due_together,
     a_shared_nack_follows_the_acks_of_all_its_keys,

@@ -12,6 +12,13 @@ const outageAfter = 3
  * probes that look like an outage would keep the other keys blocked for ever.
  */
 const mostSharedFailures = 3
+/**
+ * The first attempt at which a message can count as known poison. Behind a rate limit, healthy messages also fail between
+ * successes, so an earlier verdict would cost them attempts.
+ */
+const poisonFromAttempt = 5
+/** How many messages that have failed alone a consumer remembers. */
+const mostSuspects = 10_000
 const lastAttemptsWarning =
   'last attempts keep failing, each in a call of its own. ' +
   "If the handler's service limits its calls, set fullRetryBatches, or snooze when the service refuses one"
@@ -23,10 +30,11 @@ export class RetryBatches {
   private size = 1
   private outage = false
   private justSucceeded = false
-  /** Calls with one message since the latest success. */
+  /** Calls with one message since the latest success, apart from known poison. */
   private failedAlone = 0
-  /** How many of them were last attempts. */
+  /** Failed last attempts since the latest success. */
   private diedAlone = 0
+  private readonly suspects = new Suspects()
   private warned = false
   /** Of probes, by message id, since their last call of their own. */
   private readonly sharedFailures = new Map<Message['messageId'], number>()
@@ -70,6 +78,7 @@ export class RetryBatches {
   /** Takes note of a call that has returned, or thrown a BatchError, which leaves nothing to isolate. */
   succeeded(batch: Message[]): void {
     this.countProbes(batch, false)
+    this.suspects.successes++
     this.justSucceeded = true
     this.failedAlone = 0
     this.diedAlone = 0
@@ -95,17 +104,48 @@ export class RetryBatches {
   }
 
   private countLoneFailure(message: Message): void {
-    this.failedAlone++
     this.diedAlone += Number(isLastRetry(message))
-    this.outage ||= this.failedAlone >= outageAfter
-    if (this.outage) {
-      this.size = this.maxBatch
-    }
     // One poison message that fails again and again is no reason to warn.
     if (this.diedAlone >= outageAfter && !this.warned) {
       this.warned = true
       this.warn(lastAttemptsWarning)
     }
+    if (this.suspects.isKnownPoison(message)) {
+      return
+    }
+    this.suspects.add(message)
+    this.failedAlone++
+    this.outage ||= this.failedAlone >= outageAfter
+    if (this.outage) {
+      this.size = this.maxBatch
+    }
+  }
+}
+
+/**
+ * Remembers the latest messages that have failed alone. If one still fails after another call has succeeded, the fault is
+ * probably its own.
+ */
+class Suspects {
+  /** All successful calls. */
+  successes = 0
+  /** By message id, oldest first: their number when the message first failed alone. */
+  private readonly successesBefore = new Map<Message['messageId'], number>()
+
+  add({ messageId }: Message): void {
+    if (this.successesBefore.has(messageId)) {
+      return
+    }
+    this.successesBefore.set(messageId, this.successes)
+    if (this.successesBefore.size > mostSuspects) {
+      const [oldest] = this.successesBefore.keys()
+      this.successesBefore.delete(oldest as Message['messageId'])
+    }
+  }
+
+  isKnownPoison({ messageId, attempt }: Message): boolean {
+    const before = this.successesBefore.get(messageId)
+    return before !== undefined && before < this.successes && attempt >= poisonFromAttempt
   }
 }
 
