@@ -32,6 +32,7 @@ const lastAttemptsWarning = "last attempts keep failing, each in a call of its o
 type retryBatches struct {
 	maxBatch   int
 	alwaysFull bool
+	isolate    bool
 	warn       func() // logs lastAttemptsWarning, once
 
 	mu            sync.Mutex
@@ -47,7 +48,7 @@ type retryBatches struct {
 
 func newRetryBatches(queue string, config ConsumeConfig) *retryBatches {
 	return &retryBatches{
-		maxBatch: config.MaxBatch, alwaysFull: config.FullRetryBatches || config.MaxBatch == 1, size: 1,
+		maxBatch: config.MaxBatch, alwaysFull: config.FullRetryBatches || config.MaxBatch == 1, isolate: config.IsolateRetries, size: 1,
 		suspects:       suspects{successesBefore: map[domain.MessageID]int64{}},
 		sharedFailures: map[domain.MessageID]int{},
 		warn:           sync.OnceFunc(func() { config.Logger.Warn(lastAttemptsWarning, "queue", queue) }),
@@ -63,7 +64,7 @@ func (r *retryBatches) limit(h *heldMessage) int {
 		return 1
 	case r.alwaysFull:
 		return r.maxBatch
-	case h.isLastRetry(), r.isolatesProbe(h):
+	case r.isolate && h.isRetry(), h.isLastRetry(), r.isolatesProbe(h):
 		return 1
 	case h.isRetry():
 		return r.size
@@ -99,7 +100,7 @@ func (r *retryBatches) countProbes(batch []*heldMessage, failed bool) {
 // record takes note of a handler's result. A BatchError counts as a success, because it leaves nothing to isolate.
 func (r *retryBatches) record(batch []*heldMessage, result verdictKind, cancelled bool) {
 	switch {
-	case r.alwaysFull:
+	case r.alwaysFull, r.isolate:
 	case result == verdictAck || result == verdictStop || result == verdictPerMessage:
 		r.succeeded(batch)
 	case result != verdictRelease && !cancelled:

@@ -30,6 +30,9 @@ type ConsumeConfig struct {
 	// FullRetryBatches makes ConsumeBatches keep all retries in full batches, for a handler whose service limits its calls. A
 	// message that fails its whole batch then makes dead letters of the others too, unless the handler returns a BatchError.
 	FullRetryBatches bool
+	// IsolateRetries makes ConsumeBatches pass each retry to the handler alone, so that a poison message costs the others only one
+	// attempt. Use it if messages have little time for retries, as with a TTL. It cannot be combined with FullRetryBatches.
+	IsolateRetries bool
 	// Lease is the lease time of each message. The client extends the lease while the
 	// message waits or is processed. Default: the lease time of the queue.
 	Lease time.Duration
@@ -137,10 +140,13 @@ func (e BatchError) Unwrap() []error { return e }
 // routing key are in order, and only one handler has messages of the key.
 //
 // The messages of a failed batch are retried in smaller batches, and alone on their last attempt, so that only the one at fault
-// runs out of attempts. See ConsumeConfig.FullRetryBatches.
+// runs out of attempts. See ConsumeConfig.FullRetryBatches and ConsumeConfig.IsolateRetries.
 func (c *Client) ConsumeBatches(ctx context.Context, queue string, config ConsumeConfig,
 	handle func(context.Context, []api.Delivery) error,
 ) error {
+	if config.FullRetryBatches && config.IsolateRetries {
+		return errors.New("set either FullRetryBatches or IsolateRetries, not both")
+	}
 	config = config.withDefaults()
 	k := newConsumer(queue, config, handle)
 	k.recordsCauses = c.recordsCauses

@@ -20,7 +20,10 @@ import (
 )
 
 func (j *job) consume(ctx context.Context) error {
-	config := client.ConsumeConfig{Concurrency: j.Concurrency, MaxBatch: j.Batch, FullRetryBatches: j.FullRetryBatches, Grace: time.Millisecond}
+	config := client.ConsumeConfig{
+		Concurrency: j.Concurrency, MaxBatch: j.Batch, Grace: time.Millisecond,
+		FullRetryBatches: j.FullRetryBatches, IsolateRetries: j.IsolateRetries,
+	}
 	if j.Batch == 0 {
 		return j.leat.Consume(ctx, j.Channel, config, j.handle)
 	}

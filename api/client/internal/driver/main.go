@@ -25,7 +25,7 @@ type job struct {
 	Concurrency, Batch, Partitions    int
 	Manual, Report, NoAutoCause       bool
 	Typed, Brief, Batches, Whole      bool
-	FullRetryBatches                  bool
+	FullRetryBatches, IsolateRetries  bool
 	TokenFile                         string
 	Steps                             []struct{ Method string }
 	Timeout                           float64

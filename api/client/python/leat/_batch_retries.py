@@ -28,10 +28,13 @@ LAST_ATTEMPTS_WARNING = (
 class RetryBatches:
     """Keeps batches of retries small while a poison message is likely, and full during an outage."""
 
-    def __init__(self, name: str, max_batch: int, always_full: bool) -> None:
+    def __init__(self, name: str, max_batch: int, always_full: bool, isolate: bool) -> None:
+        if always_full and isolate:
+            raise ValueError("set either full_retry_batches or isolate_retries, not both")
         self.name = name
         self.max_batch = max_batch
         self.always_full = always_full or max_batch == 1
+        self.isolate = isolate
         self.size = 1
         """of the next batch of retries"""
         self.outage = False
@@ -49,7 +52,7 @@ class RetryBatches:
         """Returns the size of the largest batch that a message may be in."""
         if self.always_full:
             return self.max_batch
-        if is_last_retry(message) or self._isolates_probe(message):
+        if (self.isolate and is_retry(message)) or is_last_retry(message) or self._isolates_probe(message):
             return 1
         return self.size if is_retry(message) else self.max_batch
 
@@ -77,7 +80,7 @@ class RetryBatches:
 
     def failed(self, batch: list[Message]) -> None:
         """Takes note of a call that has failed as a whole."""
-        if self.always_full:
+        if self.always_full or self.isolate:
             return
         self._count_probes(batch, failed=True)
         self.size = 1

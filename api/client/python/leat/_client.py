@@ -405,6 +405,7 @@ class AsyncClient(EventStore, DeadLetters):
         concurrency: int = 1,
         decode: Decoder | None = None,
         full_retry_batches: bool = False,
+        isolate_retries: bool = False,
         **options: Unpack[ConsumeOptions],
     ) -> None:
         """Does the same as consume, but handle gets a list of the available messages, those of a FIFO key in order.
@@ -416,9 +417,14 @@ class AsyncClient(EventStore, DeadLetters):
         :param full_retry_batches: keep all retries in full batches, for a handler whose service limits its calls. A
             message that fails its whole batch then makes dead letters of the others too, unless handle raises a
             BatchError.
+        :param isolate_retries: pass each retry to handle alone, so that a poison message costs the others only one
+            attempt. Use it if messages have little time for retries, as with a TTL. It cannot be combined with
+            full_retry_batches.
         """
         work = Work(handle, concurrency, max_batch, decode)
-        await self._consume(queue, work, full_retry_batches=full_retry_batches, **options)
+        await self._consume(
+            queue, work, full_retry_batches=full_retry_batches, isolate_retries=isolate_retries, **options
+        )
 
     async def _consume(
         self,
@@ -431,6 +437,7 @@ class AsyncClient(EventStore, DeadLetters):
         single: bool = False,
         priority: int = 0,
         full_retry_batches: bool = False,
+        isolate_retries: bool = False,
     ) -> None:
         parameters = {
             "name": queue,
@@ -441,7 +448,7 @@ class AsyncClient(EventStore, DeadLetters):
             "single": single or None,
             "priority": priority or None,
         }
-        await Consumer(self, work, parameters, full_retry_batches).run()
+        await Consumer(self, work, parameters, full_retry_batches, isolate_retries).run()
 
     async def subscribe(
         self,

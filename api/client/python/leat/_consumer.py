@@ -37,7 +37,14 @@ class Consumer(Reader):
 
     listed = "deliveries"
 
-    def __init__(self, client: Transport, work: Work, parameters: Mapping[str, Any], full_retry_batches: bool) -> None:
+    def __init__(
+        self,
+        client: Transport,
+        work: Work,
+        parameters: Mapping[str, Any],
+        full_retry_batches: bool,
+        isolate_retries: bool,
+    ) -> None:
         super().__init__(client, "/v1/queues/{name}/consume", work, parameters)
         self.working = False
         """whether the broker wants to know which messages are in handlers"""
@@ -79,7 +86,7 @@ class Consumer(Reader):
         self.stalled = False
         self.returning = False
         """whether prefetched messages are on their way back to the queue"""
-        self.retries = RetryBatches(self.name(), work.max_batch or 1, full_retry_batches)
+        self.retries = RetryBatches(self.name(), work.max_batch or 1, full_retry_batches, isolate_retries)
 
     def begin(self, frame: ConsumingFrame) -> None:
         if self.log not in ("", frame.get("log")):  # in another log, earlier receipts mean something else

@@ -241,6 +241,8 @@ def read() -> Any:
         options["decode"] = order
     if job.get("fullRetryBatches"):
         options["full_retry_batches"] = True
+    if job.get("isolateRetries"):
+        options["isolate_retries"] = True
     handler: Any = handle
     method = job["do"]
     if "batch" in job:

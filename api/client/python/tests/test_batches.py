@@ -171,6 +171,24 @@ def a_shared_nack_follows_the_acks_of_all_its_keys(s: Stage) -> None:
         assert len(due_times(s, [first, second])) == 1
 
 
+def an_option_isolates_retries(s: Stage) -> None:
+    s.declare(maxDeliveries=3, retry=ON_REQUEST)
+    ids = s.publish(*["throw"] * 4, *[""] * 6)
+    worker = s.start("consume", batch=10, whole=True, isolateRetries=True)
+    assert sizes(s, worker) == [10]
+    assert retry_now(s, worker) == [1] * 10
+    assert worker.said("end", "id") == ids[4:]
+    assert retry_now(s, worker) == [1] * 4
+    assert "last attempts keep failing" not in worker.err.read_text()
+
+
+def the_options_exclude_each_other(s: Stage) -> None:
+    s.declare()
+    worker = s.start("consume", batch=10, fullRetryBatches=True, isolateRetries=True)
+    eventually(worker.ended)
+    assert "not both" in worker.err.read_text()
+
+
 def last_attempts_that_fail_alone_cause_one_warning(s: Stage) -> None:
     option = {"go": "FullRetryBatches", "typescript": "fullRetryBatches"}.get(s.client, "full_retry_batches")
     s.declare(maxDeliveries=5, retry=IN_STEP)
@@ -264,6 +282,8 @@ SCENARIOS = [
     an_option_keeps_retries_in_full_batches,
     a_full_batch_becomes_due_together,
     a_shared_nack_follows_the_acks_of_all_its_keys,
+    an_option_isolates_retries,
+    the_options_exclude_each_other,
     last_attempts_that_fail_alone_cause_one_warning,
     a_last_attempt_shares_no_batch,
     a_poison_probe_keeps_no_other_key_blocked,

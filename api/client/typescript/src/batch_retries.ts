@@ -26,6 +26,7 @@ const lastAttemptsWarning =
 /** Keeps batches of retries small while a poison message is likely, and full during an outage. */
 export class RetryBatches {
   private readonly alwaysFull: boolean
+  private readonly isolate: boolean
   /** Of the next batch of retries. */
   private size = 1
   private outage = false
@@ -41,10 +42,14 @@ export class RetryBatches {
 
   constructor(
     private readonly maxBatch: number,
-    alwaysFull: boolean,
+    { fullRetryBatches = false, isolateRetries = false }: { fullRetryBatches?: boolean; isolateRetries?: boolean },
     private readonly warn: (text: string) => void,
   ) {
-    this.alwaysFull = alwaysFull || maxBatch === 1
+    if (fullRetryBatches && isolateRetries) {
+      throw new TypeError('Set either fullRetryBatches or isolateRetries, not both.')
+    }
+    this.alwaysFull = fullRetryBatches || maxBatch === 1
+    this.isolate = isolateRetries
   }
 
   /** Returns the size of the largest batch that a message may be in. */
@@ -52,7 +57,7 @@ export class RetryBatches {
     if (this.alwaysFull) {
       return this.maxBatch
     }
-    if (isLastRetry(message) || this.isolatesProbe(message)) {
+    if ((this.isolate && isRetry(message)) || isLastRetry(message) || this.isolatesProbe(message)) {
       return 1
     }
     return isRetry(message) ? this.size : this.maxBatch
@@ -90,7 +95,7 @@ export class RetryBatches {
 
   /** Takes note of a call that has failed as a whole. */
   failed(batch: Message[]): void {
-    if (this.alwaysFull) {
+    if (this.alwaysFull || this.isolate) {
       return
     }
     this.countProbes(batch, true)

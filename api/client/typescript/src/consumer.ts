@@ -50,6 +50,11 @@ export interface ConsumeOptions {
    * whole batch then makes dead letters of the others too, unless the handler throws a BatchError.
    */
   fullRetryBatches?: boolean
+  /**
+   * Makes consumeBatches pass each retry to the handler alone, so that a poison message costs the others only one attempt. Use it
+   * if messages have little time for retries, as with a TTL. It cannot be combined with fullRetryBatches.
+   */
+  isolateRetries?: boolean
 }
 
 export interface BatchOptions {
@@ -128,7 +133,7 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
     atLeastOne('concurrency', options.concurrency ?? 1)
     atLeastOne('maxBatch', maxBatch)
     this.decode = decoding(options.decode)
-    this.retries = new RetryBatches(maxBatch, options.fullRetryBatches ?? false, (text) => client.warn(`${queue}: ${text}`))
+    this.retries = new RetryBatches(maxBatch, options, (text) => client.warn(`${queue}: ${text}`))
   }
 
   async run(): Promise<void> {
@@ -166,7 +171,7 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
   }
 
   protected override query() {
-    const { signal: _, decode: __, fullRetryBatches: ___, concurrency = 1, keys, ...others } = this.options
+    const { signal, decode, fullRetryBatches, isolateRetries, concurrency = 1, keys, ...others } = this.options
     const { prefetch = Math.min(Math.max(20, 2 * concurrency * this.maxBatch), 1000) } = others
     return { consumer: this.client.options.name, routingKeys: keys, ...others, prefetch }
   }

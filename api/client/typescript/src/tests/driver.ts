@@ -55,6 +55,7 @@ interface Job {
   typed?: boolean
   whole?: boolean
   fullRetryBatches?: boolean
+  isolateRetries?: boolean
   brief?: boolean
   batches?: boolean
   cache?: { maxKeys?: number; ttl?: number }
@@ -197,8 +198,9 @@ async function consume(): Promise<void> {
     }
     throw new BatchError(results)
   }
+  const { fullRetryBatches, isolateRetries } = job
   await (job.batch
-    ? client.consumeBatches(channel, handleBatch, { ...options, maxBatch: job.batch, fullRetryBatches: job.fullRetryBatches })
+    ? client.consumeBatches(channel, handleBatch, { ...options, maxBatch: job.batch, fullRetryBatches, isolateRetries })
     : client.consume(channel, handle, options))
 }
 
