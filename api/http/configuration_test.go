@@ -52,7 +52,7 @@ func planned(r reply) string {
 	for _, c := range read[api.Plan](r).Changes {
 		fmt.Fprintf(&b, "%s %s %s", c.Action, c.Kind, c.Name)
 		for _, s := range c.Settings {
-			fmt.Fprintf(&b, " %s:%s>%s", s.Setting, s.From, s.To)
+			fmt.Fprintf(&b, " %s:%s>%s", s.Setting, string(s.From), string(s.To))
 		}
 		for _, refused := range c.Refused {
 			fmt.Fprintf(&b, " %s", refused.Code)

@@ -20,7 +20,7 @@ func (s site) revisions(query string) (api.RevisionPage, string) {
 	for _, r := range slices.Backward(page.Revisions) {
 		fmt.Fprintf(&b, "\n%s %s %s", r.Action, r.Kind, r.Name)
 		for _, c := range r.Settings {
-			fmt.Fprintf(&b, " %s:%s>%s", c.Setting, c.From, c.To)
+			fmt.Fprintf(&b, " %s:%s>%s", c.Setting, string(c.From), string(c.To))
 		}
 	}
 	return page, b.String()

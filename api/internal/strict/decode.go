@@ -74,8 +74,12 @@ func decode(data []byte, v any, with json.Options) (at jsontext.Pointer, err err
 	return "", err
 }
 
+// rawMessageOptions turn off the caller's unmarshal hooks. Go 1.27 makes RawMessage and jsontext.Value one type, for which
+// unmarshalRawMessage would otherwise recurse forever.
+var rawMessageOptions = json.JoinOptions(Any, json.WithUnmarshalers(nil))
+
 func unmarshalRawMessage(from *jsontext.Decoder, into *stdjson.RawMessage) error {
-	return json.UnmarshalDecode(from, (*jsontext.Value)(into), Any)
+	return json.UnmarshalDecode(from, (*jsontext.Value)(into), rawMessageOptions)
 }
 
 var errNull = errors.New("must not contain null")
