@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 	"unicode"
@@ -21,7 +22,7 @@ var expectedInputByError = [][2]string{
 	{"array element", "a comma or ]"},
 	{"top-level value", "nothing more"},
 	{"escape", `an escape such as \n, \\ or \u00fc`},
-	{"string literal", `a closing quote, or an escape such as \n`},
+	{"in string", `a closing quote, or an escape such as \n`},
 	{"numeric literal", "a digit"},
 	{"in literal", "true, false, null, or text in double quotes"},
 }
@@ -29,16 +30,18 @@ var expectedInputByError = [][2]string{
 // JSONFault returns the line and a description of the first JSON syntax error in data. For valid JSON, fault is "".
 func JSONFault(data []byte) (line int, fault string) {
 	// The appended space distinguishes an invalid last character from truncated input.
-	e, ok := errors.AsType[*json.SyntaxError](json.Unmarshal(append(slices.Clip(data), ' '), new(json.RawMessage)))
-	switch {
-	case !ok:
+	padded := append(slices.Clip(data), ' ')
+	e, ok := errors.AsType[*json.SyntaxError](json.Unmarshal(padded, new(json.RawMessage)))
+	if !ok {
 		return 0, ""
+	}
+	before := validPrefix(padded[:e.Offset], e)
+	switch {
 	case len(bytes.TrimSpace(data)) == 0:
 		return 1, "it is empty"
-	case e.Offset > int64(len(data)):
+	case len(before) >= len(data):
 		return 1 + bytes.Count(bytes.TrimRight(data, " \t\r\n"), []byte("\n")), "it ends too early"
 	}
-	before := data[:max(e.Offset-1, 0)]
 	line, column := 1+bytes.Count(before, []byte("\n")), 1+utf8.RuneCount(before[bytes.LastIndexByte(before, '\n')+1:])
 	found, _ := utf8.DecodeRune(data[len(before):])
 	if (found == '}' || found == ']') && bytes.HasSuffix(bytes.TrimSpace(before), []byte(",")) {
@@ -47,7 +50,8 @@ func JSONFault(data []byte) (line int, fault string) {
 	if strings.Contains(e.Error(), "max depth") {
 		return line, fmt.Sprintf("it is nested too deeply in column %d", column)
 	}
-	if cause := pastedCause(found, data[len(before):], strings.Contains(e.Error(), "in string literal")); cause != "" {
+	inString := strings.Contains(e.Error(), "in string") && !strings.Contains(e.Error(), "escape")
+	if cause := pastedCause(found, data[len(before):], inString); cause != "" {
 		return line, fmt.Sprintf("column %d has %s", column, cause)
 	}
 	fault = fmt.Sprintf("unexpected %q in column %d", string(found), column)
@@ -58,6 +62,19 @@ func JSONFault(data []byte) (line int, fault string) {
 	}
 	return line, fault
 }
+
+// validPrefix returns the text before the first wrong character. read is the input up to the error's offset, which Go 1.26
+// puts after that character's first byte. Go 1.27 puts it after the whole character, or the whole escape sequence.
+func validPrefix(read []byte, e *json.SyntaxError) []byte {
+	if strings.Contains(e.Error(), "escape") {
+		return beforeWrongEscape.Find(read)
+	}
+	_, size := utf8.DecodeLastRune(read)
+	return read[:len(read)-size]
+}
+
+// beforeWrongEscape matches text with valid escape sequences, followed by the valid beginning of another one.
+var beforeWrongEscape = regexp.MustCompile(`^(?:[^\\]|\\["\\/bfnrt]|\\u[[:xdigit:]]{4})*\\(?:u[[:xdigit:]]*)?`)
 
 // pastedCause explains an unexpected character that comes with text from a document or a chat. rest begins with it.
 func pastedCause(found rune, rest []byte, inString bool) string {
