@@ -165,6 +165,7 @@ func (b *broker) setUpDiskMonitor(config Config, private *pgserver.Server) readi
 	ready := readinessChecker{views: b.views, disk: &cachedDiskCheck{check: b.store.CheckDisk}}
 	if private != nil {
 		b.disk.measureSpace = private.Space
+		b.disk.mayUnderstate = !private.SpaceIsExact()
 		ready.postgresErr = private.Failure
 	}
 	if b.disk.isSpaceKnown() {

@@ -29,8 +29,10 @@ type diskMonitor struct {
 	maxDatabaseBytes int64                                 // size limit of the database in bytes; 0: the whole disk
 	reservePercent   int                                   // percentage of the space to keep free
 	measureSpace     func() (total, free int64, err error) // measures the disk of a private PostgreSQL; nil for another server
+	mayUnderstate    bool                                  // measureSpace may report too little, so only maxDatabaseBytes can refuse publishes
 
 	lowOnSpace bool // space was low at the last check
+	hasWarned  bool // space seemed low at the last check, but publishes went on
 }
 
 // isSpaceKnown reports whether the broker can tell how much space is left.
@@ -49,7 +51,9 @@ func (d *diskMonitor) State(ctx context.Context) (state api.Disk, err error) {
 	if state.TotalBytes, state.FreeBytes, err = d.capacity(size.Database); err != nil {
 		return state, err
 	}
-	state.ReserveBytes = d.minFree(state.TotalBytes)
+	if !d.mayUnderstate || d.maxDatabaseBytes > 0 {
+		state.ReserveBytes = d.minFree(state.TotalBytes)
+	}
 	if state.TotalBytes > 0 && size.PerDay > 0 {
 		days := float64(state.FreeBytes) / float64(size.PerDay)
 		if days < 3650 {
@@ -112,7 +116,16 @@ func (d *diskMonitor) check(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	low := free < d.minFree(total)
+	seemsLow := free < d.minFree(total)
+	low := seemsLow
+	if d.mayUnderstate {
+		low = d.maxDatabaseBytes > 0 && d.maxDatabaseBytes-used < d.minFree(total)
+	}
+	warn := seemsLow && !low
+	if warn && !d.hasWarned {
+		d.logger.Warn("the disk of the database is almost full: PostgreSQL stops if it runs out of space", "freeBytes", free, "totalBytes", total)
+	}
+	d.hasWarned = warn
 	if !low {
 		if !d.lowOnSpace && supervise.Idle(ctx, clearBlockTask) { // there is no block to clear
 			return nil

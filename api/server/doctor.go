@@ -228,7 +228,10 @@ func (d *doctor) checkDiskSpace(ctx context.Context) {
 		d.fail("disk", alerts.MoreSpace, "PostgreSQL cannot write a file: %v", full)
 	case err != nil:
 		d.fail("disk", "", "the size of the log cannot be read: %v", err)
-	case !d.reportAlerts("disk"):
+	case d.reportAlerts("disk"):
+	case state.FreeBytes < d.disk.minFree(state.TotalBytes):
+		d.notice("disk", alerts.MoreSpace, "the disk is almost full: %s", state.String())
+	default:
 		d.pass("disk", "%s", state.String())
 	}
 }

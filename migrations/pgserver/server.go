@@ -222,6 +222,10 @@ func (s *Server) Restarts() int {
 // are 0 on systems where that is not known.
 func (s *Server) Space() (total, free int64, err error) { return diskSpace(s.cfg.DataDir) }
 
+// SpaceIsExact reports whether Space counts all the free space. macOS leaves out purgeable files, such as local snapshots,
+// which it deletes when the space is needed.
+func (s *Server) SpaceIsExact() bool { return freeSpaceIsExact }
+
 // startChild starts the server process and waits until it accepts connections. The caller
 // holds mu, or no other goroutine knows s yet. Without loopback, the server listens only on its socket.
 func (s *Server) startChild(ctx context.Context, loopback bool) error {

@@ -1,17 +1,3 @@
 package pgserver
 
-import (
-	"fmt"
-	"syscall"
-)
-
-// diskSpace returns the size of the disk with a folder, and its free part, in bytes. Both are 0 on
-// systems where that is not known.
-func diskSpace(dir string) (total, free int64, err error) {
-	var disk syscall.Statfs_t
-	if err := syscall.Statfs(dir, &disk); err != nil {
-		return 0, 0, fmt.Errorf("look at the disk of %s: %w", dir, err)
-	}
-	used := disk.Blocks - disk.Bfree // the total is used + available, which leaves out the blocks reserved for root
-	return int64(used+disk.Bavail) * disk.Bsize, int64(disk.Bavail) * disk.Bsize, nil
-}
+const freeSpaceIsExact = true
