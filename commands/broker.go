@@ -45,6 +45,9 @@ type Config struct {
 	// whose consumer went away. Cancel it when a stop takes too long. Default:
 	// context.Background().
 	Work context.Context //nolint:containedctx // it belongs to the batches, not to a call
+	// OutageGrace is how long after an outage of the database this broker leaves expired leases alone, so that any broker
+	// can restart them with [Broker.Hold]. Default: 0, which ends them at once.
+	OutageGrace time.Duration
 }
 
 // Broker runs commands: [Broker.Publish], [Broker.Poll], [Broker.Ack] and the others. The embedded [Declarations]
@@ -65,6 +68,7 @@ type Broker struct {
 	transactSemaphore  chan struct{} // limits the transactions that run alone, so that lookups and other commands get connections
 	maxPublishLockWait time.Duration
 	deadLetterPageSize int
+	outageGrace        time.Duration
 }
 
 // New makes a Broker. It does not connect to the database.
@@ -91,6 +95,7 @@ func New(cfg Config) *Broker {
 		transactSemaphore:  make(chan struct{}, max(1, cfg.Pool.Config().MaxConns/4)),
 		maxPublishLockWait: cmp.Or(cfg.PublishWait, 30*time.Second),
 		deadLetterPageSize: cmp.Or(cfg.DeadLetterPage, 100_000),
+		outageGrace:        cfg.OutageGrace,
 	}
 	b.deliverer = deliver.New(env, b.usageTracker)
 	b.Declarations = catalog.New(&catalog.Host{Env: env, Deleted: b.deliverer.Gone, CheckMessage: checkScheduleMessage, Outdate: b.invalidateCaches})
@@ -110,7 +115,7 @@ func (b Broker) invalidateCaches(channel string) {
 // Run runs the time-driven background tasks until the context ends. After that, new commands and waiting polls fail
 // with shutting_down. Run returns nil when all running commands have finished. Call it once.
 func (b Broker) Run(ctx context.Context) error {
-	sweeper := Sweeper{Pool: b.env.Pool, Tasks: b.env.Tasks, Wake: b.env.Notifier.Committed, alarm: b.env.Alarm}
+	sweeper := Sweeper{Pool: b.env.Pool, Tasks: b.env.Tasks, Wake: b.env.Notifier.Committed, alarm: b.env.Alarm, grace: outageGrace{length: b.outageGrace}}
 	b.env.Notifier.Subscribe(b.env.Alarm.Arrived)
 	relayer := Relayer{Pool: b.env.Pool, Logger: b.env.Logger}
 	var parts errgroup.Group

@@ -94,6 +94,9 @@ func (b Broker) AckAndPoll(ctx context.Context, receipts []string, req PollReque
 //	// Single makes this a single active consumer: it gets messages only once all earlier Single consumers of the queue,
 //	// on any broker, have left.
 //	Single bool
+//	// Held says that the caller maintains the leases for its client, with Consumer.Hold. That method then restarts expired
+//	// leases as Broker.Hold does, and AckReceipts reports them with lease_lost.
+//	Held bool
 type ConsumeRequest = deliver.ConsumeRequest
 
 // Consumer gets messages from its method Next, and settles them.

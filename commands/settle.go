@@ -106,3 +106,10 @@ type ExtendRequest = deliver.ExtendRequest
 func (b Broker) Extend(ctx context.Context, req ExtendRequest) (result SettleResult, until time.Time, err error) {
 	return b.deliverer.Extend(ctx, req)
 }
+
+// Hold is [Broker.Extend] for a server whose protocol has no leases, and that knows that its client still has the messages.
+// It also restarts leases that have expired, as in an outage of the database, unless a sweep has already ended them or
+// they have reached the processing timeout. See [Config.OutageGrace].
+func (b Broker) Hold(ctx context.Context, req ExtendRequest) (SettleResult, error) {
+	return b.deliverer.Hold(ctx, req)
+}

@@ -5,6 +5,7 @@
 --   discard     removes the message
 --   release     makes the message ready after span, or at once; the attempt does not count
 --   extend      begins a new lease of span now; null is the lease of the queue's policy
+--   hold        like extend, but also for a lease that has expired, as long as no sweep has ended it
 -- If error_class is on the queue's nonRetryable list, retry and discard make a dead letter too.
 create function leat_core.settle(
     queue       integer,
@@ -42,12 +43,13 @@ begin
     if error_class = any (channel.non_retryable) and action in ('retry', 'deadLetter', 'discard') then
         action := 'non_retryable';
     end if;
-    if channel.dead_letter_to is not null and action not in ('release', 'extend') then
+    if channel.dead_letter_to is not null and action not in ('release', 'extend', 'hold') then
         -- Lock the dead-letter channel before the rows of leat.queue_runs. leat_core.delete_channel uses the same
         -- order, which avoids a deadlock.
         perform pg_advisory_xact_lock_shared(leat_core.lock_class('channel'), channel.dead_letter_to);
     end if;
-    select h.* into held from leat_core.hold_receipts(now_, queue, channel.mode = 'fifo', deliveries, message_ids) h;
+    select h.* into held
+    from leat_core.hold_receipts(case when action = 'hold' then '-infinity' else now_ end, queue, channel.mode = 'fifo', deliveries, message_ids) h;
     statuses := held.statuses;
     case action
         when 'retry' then
@@ -64,7 +66,7 @@ begin
             else
                 perform leat_core.move_runs(now_, 'message.released', queue, actor, held.runs);
             end if;
-        when 'extend' then
+        when 'extend', 'hold' then
             lease_until := now_ + coalesce(span, channel.lease);
             if channel.processing_timeout = '0' then
                 perform leat_core.move_runs(now_, 'message.extended', queue, actor, held.runs, lease_until);

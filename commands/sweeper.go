@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5/pgtype"
+	"github.com/jackc/pgx/v5/pgtype/zeronull"
 	"github.com/jackc/pgx/v5/pgxpool"
 	"golang.org/x/sync/errgroup"
 
@@ -36,6 +37,7 @@ type Sweeper struct {
 	Wake func(channels ...eventstore.ChannelID)
 
 	alarm          *core.Alarm
+	grace          outageGrace
 	fullSweepPacer core.Pacer // limits full sweeps, which are slow while any session holds an old snapshot
 	nextFullSweep  time.Time  // there is no full sweep before this time
 	lastSweepAt    time.Time  // time of the last successful sweep, by the server's clock
@@ -82,7 +84,7 @@ select s.channels, coalesce(s.next_due - clock_timestamp(), interval '1 hour'), 
     array(
         select u.id from unnest((select $3::integer[])) u (id)
         where (select c.message_ttl > '0' and c.message_ttl < $2 from leat.channels c where c.id = u.id))
-from leat_core.sweep($1, $2) s`
+from leat_core.sweep($1, $2, $4) s`
 
 // sweep processes one batch of due messages, expired leases and expired messages, and returns the delay before the next
 // sweep.
@@ -101,7 +103,8 @@ func (s *Sweeper) sweep(ctx context.Context) (pause time.Duration, err error) {
 		short    []eventstore.ChannelID
 	)
 	unknown, learn := s.alarm.Unknown()
-	if err := stmt.QueryRow(ctx, s.Pool, sweepSQL, []any{since, sweepInterval, unknown}, &channels, &due, &more, &wasted, &now, &short); err != nil {
+	expiredBy := zeronull.Timestamptz(s.grace.beginSweep(start))
+	if err := stmt.QueryRow(ctx, s.Pool, sweepSQL, []any{since, sweepInterval, unknown, expiredBy}, &channels, &due, &more, &wasted, &now, &short); err != nil {
 		return sweepInterval, err
 	}
 	learn(short)
@@ -111,14 +114,18 @@ func (s *Sweeper) sweep(ctx context.Context) (pause time.Duration, err error) {
 			s.nextFullSweep = start.Add(sweepLookback)
 		}
 	}
-	s.lastSweepAt = now
+	s.grace.recordSuccess(time.Now(), now)
+	sparedLeases := s.grace.isActive(start)
+	if !sparedLeases { // otherwise, a later sweep has to look back to them
+		s.lastSweepAt = now
+	}
 	if len(channels) > 0 && s.Wake != nil {
 		s.Wake(channels...)
 	}
 	switch {
 	case more:
 		return 0, nil
-	case due.Days > 0 || due.Months > 0:
+	case sparedLeases, due.Days > 0 || due.Months > 0:
 		return sweepInterval, nil
 	default:
 		return min(max(time.Duration(due.Microseconds)*time.Microsecond, minSweepInterval), sweepInterval), nil

@@ -42,12 +42,12 @@ begin
     for part in
         select u.ends, array_agg(u.delivery) as deliveries, array_agg(u.id) as ids
         from unnest(deliveries, message_ids, statuses, lease_ends) u (delivery, id, status, ends)
-        where u.status = 0
+        where u.status = 0 and u.ends > now_ -- an expired lease is not restarted after its timeout
         group by 1
         order by 1
     loop
         perform leat_core.move_runs(now_, 'message.extended', channel.id, actor,
-            (leat_core.hold_receipts(now_, channel.id, false, part.deliveries, part.ids)).runs, part.ends);
+            (leat_core.hold_receipts('-infinity', channel.id, false, part.deliveries, part.ids)).runs, part.ends);
     end loop;
 end
 $$;

@@ -4,9 +4,12 @@
 -- Two arguments bound the scans, to skip the dead index entries that pile up while a session holds an old snapshot.
 -- "since" is the earliest due time to scan, and "ahead" limits how far into the future to look for next_due. Null means
 -- no bound.
+--
+-- Leases that expired after expired_by are left for a later sweep, so that brokers can restart them after an outage.
 create function leat_core.sweep(
     since timestamptz,
     ahead interval,
+    expired_by timestamptz default null,
     out channels integer[],      -- channels with messages that have become deliverable
     out next_due timestamptz,    -- the next time at which something is due; null: nothing waits
     out more     boolean,        -- a page was full: call again
@@ -37,7 +40,8 @@ begin
     -- Most sweeps find nothing due, and one lookup costs less than starting all the steps.
     next_due := leat_core.next_due(low, high, now_);
     if next_due <= now_ then
-        select sweep.channels || w.channels, w.more into channels, more from leat_core.sweep_due(now_, low, page) w;
+        select sweep.channels || w.channels, w.more into channels, more
+        from leat_core.sweep_due(now_, low, least(expired_by, now_), page) w;
     end if;
 
     if exists (select from leat.lane_checks) then
@@ -94,7 +98,7 @@ end
 $$;
 
 -- Handles a page each of the delays, lanes, leases, times to live and circuits that are due.
-create function leat_core.sweep_due(now_ timestamptz, low timestamptz, page integer, out channels integer[], out more boolean)
+create function leat_core.sweep_due(now_ timestamptz, low timestamptz, expired_by timestamptz, page integer, out channels integer[], out more boolean)
 language plpgsql as $$ -- runs under its callers' settings
 declare
     n       integer;
@@ -136,11 +140,11 @@ begin
     channels := channels || coalesce(changed, '{}');
     more := more or n >= page;
 
-    select w.n, w.changed into n, changed from leat_core.sweep_runs(now_, low, page, false) w;
+    select w.n, w.changed into n, changed from leat_core.sweep_runs(now_, low, expired_by, page, false) w;
     channels := channels || changed;
     more := more or n >= page;
 
-    select w.n, w.changed into n, changed from leat_core.sweep_runs(now_, low, page, true) w;
+    select w.n, w.changed into n, changed from leat_core.sweep_runs(now_, low, expired_by, page, true) w;
     channels := channels || changed;
     more := more or n >= page;
 
@@ -155,7 +159,9 @@ $$;
 -- Ends leases that are over, which counts as a failed attempt. Removes waiting messages after their time to live. fifo
 -- chooses between FIFO queues and standard queues. If one page had both, FIFO runs whose keys other transactions have
 -- locked could fill the page, and standard runs would wait. n counts the runs, and changed has their channels.
-create function leat_core.sweep_runs(now_ timestamptz, low timestamptz, page integer, fifo boolean, out n integer, out changed integer[])
+create function leat_core.sweep_runs(
+    now_ timestamptz, low timestamptz, expired_by timestamptz, page integer, fifo boolean, out n integer, out changed integer[]
+)
 language plpgsql as $$ -- runs under its callers' settings
 declare
     due     record;
@@ -171,7 +177,7 @@ begin
     with leased as materialized (
         select r.ctid as tid, r.channel_id, r.routing_key
         from leat.queue_runs r
-        where (r.state = $IN_FLIGHT or (r.state = $DELAYED and not r.fifo)) and r.state = $IN_FLIGHT and r.due_at >= low and r.due_at <= now_
+        where (r.state = $IN_FLIGHT or (r.state = $DELAYED and not r.fifo)) and r.state = $IN_FLIGHT and r.due_at >= low and r.due_at <= expired_by
           and r.fifo = sweep_runs.fifo
           -- Skip leases that ran out after a slow commit began: the consumer may not have the messages yet (see
           -- leat_core.restart_leases).

@@ -115,7 +115,7 @@ func (c *consumer) prepareDeliveryLoop(m *codec.BasicConsume, found commands.Dec
 	}
 	request := commands.ConsumeRequest{
 		Queue: found.Name, Consumer: c.connection.actor, Client: c.connection.conn.RemoteAddr().String(),
-		Prefetch: prefetch, Lease: leaseDuration, Exclusive: m.Exclusive, Priority: int(priority), Single: single,
+		Prefetch: prefetch, Lease: leaseDuration, Held: true, Exclusive: m.Exclusive, Priority: int(priority), Single: single,
 	}
 	var opened *commands.Consumer
 	err = c.connection.retryWhileUnavailable(func(ctx context.Context) error {
@@ -205,11 +205,13 @@ func (c *consumer) deliverLoop(from *commands.Consumer) error {
 }
 
 func (c *consumer) releaseUnsent(from *commands.Consumer, unsent []outgoingMessage) error {
-	receipts := make([]string, len(unsent))
+	list := make([]settlement, len(unsent))
 	for i := range unsent {
-		receipts[i] = unsent[i].receipt.String()
+		list[i].unackedDelivery = unsent[i].unackedDelivery
 	}
-	return c.connection.retrySettle(func(ctx context.Context) error { _, err := from.Release(ctx, receipts); return err })
+	return c.connection.retrySettle(func(ctx context.Context) error {
+		return c.settleEvenIfExpired(ctx, list, func() error { return lostLeaseAsError(from.Release(ctx, receiptStrings(list))) })
+	})
 }
 
 const (

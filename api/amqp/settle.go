@@ -1,9 +1,7 @@
 package amqp
 
 import (
-	"cmp"
 	"context"
-	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -256,7 +254,9 @@ func (s *deliverySource) storeByKind(all []settlement) {
 		}
 		for len(list) > 0 {
 			n := min(len(list), maxReceiptsPerRequest)
-			err := retry(func(ctx context.Context) error { return s.storeSettlements(ctx, how, list[:n]) })
+			err := retry(func(ctx context.Context) error {
+				return s.settleEvenIfExpired(ctx, list[:n], func() error { return s.storeSettlements(ctx, how, list[:n]) })
+			})
 			if err != nil && !hasCode(err, eventstore.ChannelNotFound) { // if the queue was deleted, there is nothing left to settle
 				s.connection.server.Logger.Warn("settle deliveries of an AMQP client: they are delivered again when their lease ends",
 					"queue", s.queueChannelName, "messages", n, "error", err)
@@ -280,13 +280,15 @@ func (s *deliverySource) storeSettlements(ctx context.Context, how settlementKin
 	if s.handle != nil {
 		return s.handle.settle(ctx, how, list)
 	}
-	request := commands.SettleRequest{Queue: s.queueChannelName, Actor: s.connection.actor, Receipts: receiptStrings(list)}
+	request := s.settleRequestOf(list)
 	if how == acked {
-		_, err := s.connection.server.Commands.Ack(ctx, request)
-		return err
+		return lostLeaseAsError(s.connection.server.Commands.Ack(ctx, request))
 	}
-	_, err := s.connection.server.Commands.Nack(ctx, nackRequestOf(how, request))
-	return err
+	return lostLeaseAsError(s.connection.server.Commands.Nack(ctx, nackRequestOf(how, request)))
+}
+
+func (s *deliverySource) settleRequestOf(list []settlement) commands.SettleRequest {
+	return commands.SettleRequest{Queue: s.queueChannelName, Actor: s.connection.actor, Receipts: receiptStrings(list)}
 }
 
 func nackRequestOf(how settlementKind, request commands.SettleRequest) commands.NackRequest {
@@ -319,58 +321,10 @@ func (h queueHandle) settle(ctx context.Context, how settlementKind, list []sett
 		}
 		return h.AckReceipts(ctx, receipts)
 	}
-	_, err := h.Nack(ctx, nackRequestOf(how, commands.SettleRequest{Receipts: receiptStrings(list)}))
-	return err
+	return lostLeaseAsError(h.Nack(ctx, nackRequestOf(how, commands.SettleRequest{Receipts: receiptStrings(list)})))
 }
 
 func (h queueHandle) holds(d unackedDelivery) bool           { return h.Holds(d.receipt) }
 func (h queueHandle) releasePrefetchSlot(d unackedDelivery)  { h.Free(d.receipt) }
 func (h queueHandle) extendLeases(ctx context.Context) error { return h.Hold(ctx) }
 func (h queueHandle) close()                                 { h.Close() }
-
-// extendLeases extends the leases of unsettled messages and keeps exclusive queues alive. It also expires the cached exchanges,
-// which a client of another broker may have redeclared as internal.
-func (c *connection) extendLeases() {
-	c.mu.Lock()
-	maps.DeleteFunc(c.channelNameByTarget, func(t publishTarget, _ string) bool { return t.exchange != "" })
-	channels := slices.Collect(maps.Values(c.channels))
-	queues := maps.Clone(c.exclusiveQueues)
-	c.mu.Unlock()
-	for name, queue := range queues {
-		if err := c.keepExclusiveAlive(name, queue); err != nil && !isTemporary(err) && !hasCode(err, eventstore.ChannelNotFound) {
-			c.server.Logger.Warn("note that an AMQP client uses its queue", "queue", name, "error", err)
-		}
-	}
-	for _, ch := range channels {
-		for _, s := range ch.deliverySources() {
-			var err error
-			if s.handle != nil {
-				err = s.handle.extendLeases(c.workCtx)
-			} else if list := ch.unsettledBasicGets(s); len(list) > 0 {
-				_, _, err = c.server.Commands.Extend(c.workCtx, commands.ExtendRequest{
-					SettleRequest: commands.SettleRequest{Queue: s.queueChannelName, Actor: c.actor, Receipts: receiptStrings(list)}, Lease: leaseDuration,
-				})
-			}
-			if err != nil && !isTemporary(err) && c.workCtx.Err() == nil {
-				c.server.Logger.Warn("extend the leases of an AMQP client: its deliveries may come again", "queue", s.queueChannelName, "error", err)
-			}
-		}
-	}
-}
-
-// unsettledBasicGets returns the basic.get deliveries that are unsettled, or settled only in an open transaction.
-func (ch *channel) unsettledBasicGets(from *deliverySource) (list []settlement) {
-	ch.mu.Lock()
-	defer ch.mu.Unlock()
-	for _, d := range ch.unacked {
-		if d.source == from && len(list) < maxReceiptsPerRequest {
-			list = append(list, settlement{unackedDelivery: d})
-		}
-	}
-	for _, s := range cmp.Or(ch.tx, &transaction{}).settlements {
-		if s.source == from && len(list) < maxReceiptsPerRequest {
-			list = append(list, s.settlement)
-		}
-	}
-	return list
-}

@@ -30,7 +30,7 @@ func (ch *channel) commit() error {
 	c := ch.connection
 	defer ch.releaseMemory()
 	u := atomicBatch{publishGroups: c.groupTxPublishes(done.publishes), acks: c.ackRequestsOf(done.settlements), recordAckAsCause: allAcksTrackCauses(done.settlements)}
-	switch err := c.retryWhileUnavailable(func(ctx context.Context) error { return c.commitAtomicBatch(ctx, &u) }); {
+	switch err := c.retryWhileUnavailable(func(ctx context.Context) error { return c.commitEvenIfExpired(ctx, &u) }); {
 	case hasCode(err, eventstore.QueueFull):
 		return newFault(preconditionFailed, "transaction rolled back: a full queue has refused a message")
 	case hasCode(err, eventstore.LeaseLost), hasCode(err, eventstore.AlreadySettled):
@@ -152,10 +152,20 @@ func (c *connection) ackRequestsOf(list []txSettlement) (acks []commands.SettleR
 	}
 	for from, all := range by {
 		for some := range slices.Chunk(all, maxReceiptsPerRequest) {
-			acks = append(acks, commands.SettleRequest{Queue: from.queueChannelName, Actor: c.actor, Receipts: receiptStrings(some)})
+			acks = append(acks, from.settleRequestOf(some))
 		}
 	}
 	return acks
+}
+
+// commitEvenIfExpired commits a transaction, with new leases for its acks if theirs have expired.
+func (c *connection) commitEvenIfExpired(ctx context.Context, u *atomicBatch) error {
+	commit := func() error { return c.commitAtomicBatch(ctx, u) }
+	err := commit()
+	if hasCode(err, eventstore.LeaseLost) {
+		return c.retryWithNewLeases(ctx, commit, u.acks...)
+	}
+	return err
 }
 
 // commitAtomicBatch stores a transaction's publishes and acks atomically. It drops those whose queue is gone, which is not an

@@ -86,6 +86,7 @@ func newBroker(pool *pgxpool.Pool, replica *eventstore.Replica, config Config, p
 	b.cancelRequests = cancel
 	b.commands = commands.New(commands.Config{
 		Pool: pool, LogID: config.logID, Logger: logger, Notifier: b.notifier, Tasks: b.tasks, Work: work, Traces: telemetry.traces,
+		OutageGrace: config.outageGrace(),
 	})
 	b.asyncProjections = async.New(async.Config{Pool: pool, Logger: logger, Off: config.Idle})
 	b.setUpStreams(config, id)

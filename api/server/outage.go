@@ -85,3 +85,12 @@ func refusesOnlyNewSessions(err error) bool {
 	refusal, ok := errors.AsType[*pgconn.PgError](err)
 	return ok && (refusal.Code == "53300" || strings.HasPrefix(refusal.Code, "28"))
 }
+
+// outageGrace returns the time that all brokers get after an outage to reconnect, and to restart the leases of their AMQP
+// clients. Other clients choose a lease that outlasts an outage, so without AMQP there is nothing to wait for.
+func (c *Config) outageGrace() time.Duration {
+	if c.AMQPListener == nil {
+		return 0
+	}
+	return 10 * time.Second
+}

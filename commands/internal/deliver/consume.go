@@ -32,6 +32,9 @@ type ConsumeRequest struct {
 	// Single makes this a single active consumer: it gets messages only once all earlier Single consumers of the queue,
 	// on any broker, have left.
 	Single bool
+	// Held says that the caller maintains the leases for its client, with Consumer.Hold. That method then restarts expired
+	// leases as Broker.Hold does, and AckReceipts reports them with lease_lost.
+	Held bool
 }
 
 // Consumer is a push consumer. Whenever its prefetch window has room, it waits on the queue like a long poll, so one
@@ -98,6 +101,9 @@ func (dl *Deliverer) Consume(ctx context.Context, req ConsumeRequest) (*Consumer
 		return nil, err
 	}
 	c := &Consumer{deliverer: dl, request: req, endCommand: leave, windowChanged: make(chan struct{}, 1), outstanding: newOutstandingDeliveries()}
+	if req.Held {
+		c.outstanding.expired = map[eventstore.Receipt]int{}
+	}
 	if err := c.validateAndRegister(ctx); err != nil {
 		leave()
 		return nil, err
@@ -463,8 +469,16 @@ func (c *Consumer) Free(receipt eventstore.Receipt) {
 
 // AckReceipts is Ack for receipts of this consumer's deliveries.
 func (c *Consumer) AckReceipts(ctx context.Context, receipts []eventstore.Receipt) error {
-	_, err := c.ack(ctx, settlement{channel: c.channel, actor: c.request.Consumer, receipts: receipts})
-	return err
+	result, err := c.ack(ctx, settlement{channel: c.channel, actor: c.request.Consumer, receipts: receipts})
+	if err != nil || !c.request.Held {
+		return err
+	}
+	for _, failed := range result.Failed {
+		if failed.Code == eventstore.LeaseLost {
+			return eventstore.NewError(failed.Code, "%s", failed.Message)
+		}
+	}
+	return nil
 }
 
 // OnTimeoutChange sets a callback that runs in its own goroutine when ProcessingTimeout changes. Existing leases keep

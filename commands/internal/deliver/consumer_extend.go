@@ -2,6 +2,7 @@ package deliver
 
 import (
 	"context"
+	"maps"
 	"slices"
 	"time"
 
@@ -66,7 +67,7 @@ func (c *Consumer) extend(
 			}
 		}
 	}
-	e, err := c.deliverer.extendLeases(ctx, s, span, times)
+	e, err := c.deliverer.extendLeases(ctx, extendAction, s, span, times)
 	if err == nil {
 		c.recordExtension(e, mine)
 	}
@@ -76,12 +77,17 @@ func (c *Consumer) extend(
 // Hold extends the lease of each unsettled delivery that has less than half of the consumer's lease duration left.
 // Calling it frequently keeps messages leased until the client settles them, or until the processing timeout.
 func (c *Consumer) Hold(ctx context.Context) error {
+	action := extendAction
+	if c.request.Held {
+		action = holdAction
+	}
 	c.mu.Lock()
 	receipts := c.outstanding.endingBefore(time.Now().Add(c.lease / 2))
+	receipts = slices.AppendSeq(receipts, maps.Keys(c.outstanding.expired))
 	c.mu.Unlock()
 	for part := range slices.Chunk(receipts, check.MaxReceipts) {
 		s := settlement{channel: c.channel, actor: c.request.Consumer, receipts: part}
-		e, err := c.deliverer.extendLeases(ctx, s, stmt.Interval(c.lease), nil)
+		e, err := c.deliverer.extendLeases(ctx, action, s, stmt.Interval(c.lease), nil)
 		if err != nil {
 			return err
 		}
@@ -90,7 +96,7 @@ func (c *Consumer) Hold(ctx context.Context) error {
 	return nil
 }
 
-// attemptsByReceipt returns the attempt number of each receipt that is still outstanding.
+// attemptsByReceipt returns the attempt number of each receipt that is still outstanding, or whose lease may be restarted.
 func (c *Consumer) attemptsByReceipt(receipts []eventstore.Receipt) map[eventstore.Receipt]int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -98,6 +104,8 @@ func (c *Consumer) attemptsByReceipt(receipts []eventstore.Receipt) map[eventsto
 	for _, r := range receipts {
 		if h := c.outstanding.find(r); h.group != nil {
 			mine[r] = h.attempt
+		} else if attempt, found := c.outstanding.expired[r]; found {
+			mine[r] = attempt
 		}
 	}
 	return mine

@@ -17,12 +17,28 @@ type ExtendRequest struct {
 	Lease time.Duration // counted from now; 0: the queue's lease
 }
 
+// The actions of leat_core.settle that extend leases.
+const (
+	extendAction = "extend"
+	holdAction   = "hold" // also restarts expired leases
+)
+
 const extendSQL = `-- commands.extend
 select e.statuses, pg_sequence_last_value('leat.position_seq'), e.lease_until, e.lease_ends, clock_timestamp()
-from leat_core.settle($1, $2, $3, 'extend', nullif($5, ''), $4, running => $6) e`
+from leat_core.settle($1, $2, $3, $7, nullif($5, ''), $4, running => $6) e`
 
 // Extend implements commands.Broker.Extend.
 func (dl *Deliverer) Extend(ctx context.Context, req ExtendRequest) (result SettleResult, until time.Time, err error) {
+	return dl.extendByName(ctx, extendAction, req)
+}
+
+// Hold implements commands.Broker.Hold.
+func (dl *Deliverer) Hold(ctx context.Context, req ExtendRequest) (SettleResult, error) {
+	result, _, err := dl.extendByName(ctx, holdAction, req)
+	return result, err
+}
+
+func (dl *Deliverer) extendByName(ctx context.Context, action string, req ExtendRequest) (result SettleResult, until time.Time, err error) {
 	leave, err := dl.env.Enter()
 	if err != nil {
 		return SettleResult{}, time.Time{}, err
@@ -33,7 +49,7 @@ func (dl *Deliverer) Extend(ctx context.Context, req ExtendRequest) (result Sett
 		return SettleResult{}, time.Time{}, err
 	}
 	result, err = dl.settleByName(ctx, req.SettleRequest, func(s settlement) (SettleResult, error) {
-		e, err := dl.extendLeases(ctx, s, lease, nil)
+		e, err := dl.extendLeases(ctx, action, s, lease, nil)
 		until = e.earliestLeaseEnd
 		return e.SettleResult, err
 	})
@@ -61,16 +77,23 @@ type extendResult struct {
 
 // extendLeases extends leases. running is nil, or gives for each receipt how long a handler has had the message
 // (see leat_core.extend_to_timeout).
-func (dl *Deliverer) extendLeases(ctx context.Context, s settlement, lease pgtype.Interval, running []pgtype.Interval) (e extendResult, err error) {
+func (dl *Deliverer) extendLeases(
+	ctx context.Context, action string, s settlement, lease pgtype.Interval, running []pgtype.Interval,
+) (e extendResult, err error) {
 	var (
 		asked, now time.Time
 		ends       []time.Time // nil: the queue has no processing timeout
 	)
 	job := &settleJob{queue: s.channel.ID, receipts: s.receipts}
-	if err := dl.settle(ctx, job, extendSQL, []any{lease, s.actor, running}, &asked, &ends, &now); err != nil {
+	if err := dl.settle(ctx, job, extendSQL, []any{lease, s.actor, running, action}, &asked, &ends, &now); err != nil {
 		return e, err
 	}
 	local := time.Now() // for converting deadlines to the broker's clock, which may differ from the database's
+	for i, end := range ends {
+		if action == holdAction && !end.After(now) { // past the processing timeout, so the lease was not restarted
+			job.statuses[i] = statusNotInFlight
+		}
+	}
 	if e.SettleResult, err = dl.buildSettleResult(ctx, s, job.statuses, job.position); err != nil {
 		return e, err
 	}

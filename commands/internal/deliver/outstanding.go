@@ -12,6 +12,9 @@ import (
 type outstandingDeliveries struct {
 	groups    leaseHeap
 	byMessage map[eventstore.MessageID]heldDelivery
+	// expired has the attempt numbers of the unsettled deliveries whose expired leases Hold will try to restart. It is nil
+	// unless ConsumeRequest.Held is set.
+	expired map[eventstore.Receipt]int
 
 	prefetchedBytes int // sum of heldDelivery.prefetchedBytes
 	latestMeanSize  int // of the messages in the latest call of addDeliveries, in bytes
@@ -91,6 +94,7 @@ func (o *outstandingDeliveries) forget(id eventstore.MessageID) {
 func (o *outstandingDeliveries) add(receipts []eventstore.Receipt, end leaseEnd, attempt func(int) int) {
 	group := &leaseGroup{end: end, receipts: receipts, remaining: len(receipts)}
 	for i, r := range receipts {
+		delete(o.expired, r)
 		h := o.byMessage[r.Message]
 		o.decrementGroup(h.group)
 		if h.delivery != r.Delivery {
@@ -107,13 +111,16 @@ func (o *outstandingDeliveries) add(receipts []eventstore.Receipt, end leaseEnd,
 	}
 }
 
-// remove removes receipts, and returns how many of them were outstanding.
+// remove removes receipts, and returns how many of them were outstanding or in expired.
 func (o *outstandingDeliveries) remove(receipts []eventstore.Receipt) (n int) {
 	for _, r := range receipts {
 		if group := o.find(r).group; group != nil {
 			n++
 			o.forget(r.Message)
 			o.decrementGroup(group)
+		} else if _, found := o.expired[r]; found {
+			n++
+			delete(o.expired, r)
 		}
 	}
 	return n
@@ -143,10 +150,12 @@ func (o *outstandingDeliveries) expire(now time.Time) (next time.Time, timedOut 
 			if o.find(r).group != group {
 				continue
 			}
-			o.forget(r.Message)
 			if group.end.isProcessingTimeout {
 				timedOut = append(timedOut, r)
+			} else if o.expired != nil {
+				o.expired[r] = o.find(r).attempt
 			}
+			o.forget(r.Message)
 		}
 	}
 	return time.Time{}, timedOut
