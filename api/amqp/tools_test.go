@@ -252,3 +252,19 @@ func TestNagiosChecks_System(t *testing.T) {
 		assert.Contains(t, string(output), want, check)
 	}
 }
+
+// rabbitmqadmin 2 cannot decode definitions that lack one of these lists.
+func TestDefinitionsHaveEmptyLists(t *testing.T) {
+	t.Parallel()
+	anonymous := tenant{broker: start(t), t: t}
+	for path, lists := range map[string]string{
+		"definitions":     "users vhosts permissions parameters policies queues exchanges bindings",
+		"definitions/%2F": "parameters policies queues exchanges bindings",
+	} {
+		exported := anonymous.expect(200, "GET /api/"+path, "")
+		for name := range strings.FieldsSeq(lists) {
+			assert.Contains(t, exported, `"`+name+`":[`, path)
+		}
+		anonymous.expect(204, "POST /api/"+path, exported)
+	}
+}

@@ -18,6 +18,8 @@ func (c *call) visibleDefinitions(export bool) (d rabbitmq.Definitions, err erro
 		return d, err
 	}
 	all := declared.Catalog()
+	d.Users = []rabbitmq.UserDefinition{}
+	d.Permissions = []rabbitmq.PermissionDefinition{}
 	d.Queues = []rabbitmq.Resource{}
 	d.Exchanges = []rabbitmq.Resource{}
 	d.Bindings = []rabbitmq.Binding{}
@@ -158,6 +160,7 @@ func (c *call) permissions() (any, error) {
 	return c.listResponse(toJSONObjects(d.Permissions), "user")
 }
 
+// exportDefinitions includes empty lists, because rabbitmqadmin 2 cannot decode definitions that lack one.
 func (c *call) exportDefinitions() (any, error) {
 	d, err := c.visibleDefinitions(true)
 	if c.vhost != "" {
@@ -168,5 +171,6 @@ func (c *call) exportDefinitions() (any, error) {
 	return struct {
 		Version string `json:"rabbit_version"`
 		rabbitmq.Definitions
-	}{c.Compatible, d}, err
+		Parameters []object `json:"parameters"`
+	}{c.Compatible, d, []object{}}, err
 }
