@@ -187,6 +187,7 @@ func TestManagementOfUsersAndVHosts(t *testing.T) {
 		404 GET users/bad/permissions
 		404 DELETE users/bad`)
 	require.Contains(t, admin.expect(400, "PUT /api/users/guest", `{"password":"guest","tags":[]}`), "8 to 1000 bytes")
+	require.Contains(t, admin.expect(400, "PUT /api/users/bad", `{"password_hash":"c2FsdA==","tags":""}`), "leat user create")
 	require.JSONEq(t, `[{"vhost":"v"}]`, admin.expect(200, "GET /api/users/app/permissions?columns=vhost", ""))
 	conn := must(rabbit.Dial("amqp://app:long%20enough@" + admin.address + "/v"))
 	closed, ch := conn.NotifyClose(make(chan *rabbit.Error, 1)), open(t, conn)

@@ -36,7 +36,8 @@ func (c *call) putUser() (any, error) {
 	if err := c.decodeBody(&r); err != nil {
 		return nil, err
 	} else if r.PasswordHash != "" {
-		return nil, invalidRequestError("RabbitMQ's password hashes are not supported: send the password.")
+		return nil, invalidRequestError("RabbitMQ's password hashes are not supported: send the password. rabbitmqadmin 2 always sends a hash, " +
+			"so use leat user create NAME --password instead, or leat user alter for an existing user.")
 	} else if r.Tags == nil {
 		return nil, invalidRequestError("A user needs tags, which may be empty.")
 	}
