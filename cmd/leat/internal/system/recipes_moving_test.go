@@ -169,6 +169,7 @@ func TestRecipeMoveJobs(t *testing.T) {
 		clitest.InDatabase(m, database, riverJobsSQL)
 	}
 	river := recipe(t, movingGuide, "-- river.sql")
+	statement := regexp.MustCompile(`(?s)with moved.*batch;`)
 
 	t.Run("River", func(t *testing.T) {
 		t.Parallel()
@@ -198,8 +199,20 @@ func TestRecipeMoveJobs(t *testing.T) {
 		t.Parallel()
 		m := newMover(t)
 		clitest.InDatabase(t, m.database, pgmqJobsSQL)
-		script := regexp.MustCompile(`(?s)with moved.*batch;`).ReplaceAllLiteralString(river, recipe(t, movingGuide, "pgmq.q_jobs"))
+		script := statement.ReplaceAllLiteralString(river, recipe(t, movingGuide, "pgmq.q_jobs"))
 		m.moveJobs(script, "select msg_id, vt from pgmq.q_jobs")
+	})
+	t.Run("pgmq with groups", func(t *testing.T) {
+		t.Parallel()
+		m := newMover(t)
+		// Jobs n and n + 1000 share a group, which is the default one for job 1. Of the first batch, only job 2 is due.
+		clitest.InDatabase(t, m.database, pgmqJobsSQL+`;
+			update pgmq.q_jobs
+			set headers = case when msg_id % 1000 <> 1 then jsonb_build_object('x-pgmq-group', msg_id % 1000) end,
+			    vt = case when msg_id = 2 or msg_id > 1000 then now() else now() + interval '1 hour' end`)
+		clitest.WriteFile(t, m.path("river.sql"), statement.ReplaceAllLiteralString(river, recipe(t, movingGuide, "x-pgmq-group")))
+		m.run(recipe(t, movingGuide, "--mode fifo"))
+		require.Equal(t, "2\n1002", m.run("leat poll jobs -n 10 --field headers.oldId"))
 	})
 }
 
