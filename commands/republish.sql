@@ -107,6 +107,9 @@ begin
                 leat_core.offset_at(channel.id, 'infinity', 0, range_end, coalesce((select b.first_position from leat.log_begin b), 1))));
         end if;
         plan.last := least(to_offset + 1, leat_core.offset_at(channel.id, until, 0, range_end), leat_core.offset_at(channel.id, 'infinity', 0, range_end, to_position + 1), range_end) - 1;
+        if from_position is null and plan.next <= plan.last then -- retention keeps a stream's messages from before the log's beginning
+            plan.from_position := least(plan.from_position, (select e.position from leat_core.stream_event(channel.id, plan.next) e));
+        end if;
     else
         plan.next := coalesce(leat_core.position_at(since - interval '1 minute', plan.from_position, plan.to_position + 1), plan.from_position);
         plan.last := coalesce(leat_core.position_at(until + interval '1 minute', plan.next, plan.to_position + 1) - 1, plan.to_position);

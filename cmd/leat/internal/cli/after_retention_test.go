@@ -113,6 +113,12 @@ func TestKeptMessagesAreNotCalledDropped(t *testing.T) {
 	assert.NotContains(t, a.Exits(0, "", "log", "--channel", "accounts", "--kept").Errs, "--kept")
 	assert.NotContains(t, a.Exits(0, "", "config", "history").Errs, "kept")
 
+	const dryRun = `{"source":"accounts","target":"again","dryRun":true,"from":%d,"to":%v}`
+	for to, want := range map[string]int{a.head(): 3, accounts[1]: 2} {
+		plan := clitest.Decode[api.Republish](t, a.Sendf("POST /v1/republishes", dryRun, 0, to))
+		again := clitest.Decode[api.Republish](t, a.Sendf("POST /v1/republishes", dryRun, plan.From, plan.To))
+		assert.EqualValues(t, want, again.Messages, "the range of a dry run selects its messages")
+	}
 	republished := a.Exits(0, "", "republish", "start", "accounts", "again")
 	assert.Contains(t, republished.Out, "3 messages")
 	assert.Empty(t, republished.Errs)
