@@ -105,6 +105,10 @@ func Find(ctx context.Context, log *history.Log, f FindFilter, progress func(Fou
 		f.From = events.From
 		f.Since = events.Since
 	}
+	empty := f.To > 0 && f.To == f.From-1 // as a response names a period without events, or the rest of a complete search
+	if empty {
+		events.To = 0
+	}
 	if _, err := history.CheckFilter(&events); err != nil {
 		return found, err
 	}
@@ -112,6 +116,9 @@ func Find(ctx context.Context, log *history.Log, f FindFilter, progress func(Fou
 		return found, err
 	}
 	since := cmp.Or(defaultStart, f.Since)
+	if empty {
+		return Found{Since: since, From: f.From, To: f.To, Searched: f.From, Complete: true}, nil
+	}
 	f.endedSince = since
 	if f.Ended != "" && f.selectsContent() && (!open || f.From == 0) { // they may have arrived at any time before
 		f.Since = time.Time{}
@@ -123,7 +130,7 @@ func Find(ctx context.Context, log *history.Log, f FindFilter, progress func(Fou
 		return found, err
 	}
 	if len(found.Missing) > 0 && found.Missing[0][0] <= found.From {
-		found.From = found.Missing[0][1] + 1
+		found.From = min(found.Missing[0][1], found.To) + 1
 	}
 	if err := searchInSteps(ctx, log, f, &found, progress); err != nil {
 		return found, err

@@ -69,6 +69,22 @@ func (a *audited) foundIDs(search string) (ids []string, notes string) {
 	return strings.Fields(got.Out), got.Errs
 }
 
+// checkRangeIsAcceptedBack repeats a search within the range that it has named, and then asks for its empty rest.
+func (a *audited) checkRangeIsAcceptedBack(search string) {
+	a.T.Helper()
+	find := func(flags string) api.Found {
+		got := clitest.Command(a.T.Context(), "", a.Args(strings.Fields("find -o json "+search+flags)...)...)
+		require.Contains(a.T, []int{exitOK, exitNoResult}, got.Code, "%s%s: %s", search, flags, got.Errs)
+		return clitest.Decode[api.Found](a.T, []byte(got.Out))
+	}
+	first := find("")
+	again := find(fmt.Sprintf(" --from %d --to %d", first.From, first.To))
+	assert.Equal(a.T, first.Messages, again.Messages, search)
+	rest := find(fmt.Sprintf(" --from %d --to %d", first.From, first.Searched-1))
+	assert.Empty(a.T, rest.Messages, search)
+	assert.True(a.T, rest.Complete, search)
+}
+
 // Retention keeps a stream's messages, a waiting job and a dead letter, and every query finds them without an archive.
 func TestKeptMessagesAreNotCalledDropped(t *testing.T) {
 	t.Parallel()
@@ -92,6 +108,9 @@ func TestKeptMessagesAreNotCalledDropped(t *testing.T) {
 			got, notes := a.foundIDs(search + more)
 			assert.Equal(t, want, got, search)
 			assert.Contains(t, notes, "but has kept those of messages that are still in use", search)
+		}
+		for _, search := range []string{"--key ann", "--key ann --to " + accounts[1], "--key ann --since 2100-01-01", "--key ann --until 2020-01-01"} {
+			a.checkRangeIsAcceptedBack(search + more)
 		}
 	}
 	check("")
