@@ -46,6 +46,12 @@ func (r *Reader) Read(ctx context.Context, use func(*Snapshot) error) error {
 	return r.reader.Read(ctx, use)
 }
 
+// ReadOptional is like Read, for a caller that can do without the archive. It fails when a bucket has sent nothing for 5 seconds,
+// either to this call or to one that it has to wait for. A slow download and the work of use have no time limit.
+func (r *Reader) ReadOptional(ctx context.Context, use func(*Snapshot) error) error {
+	return r.reader.ReadOptional(ctx, use)
+}
+
 // ReadSealed is like Read, but gives the archive the form that eventstore.Store.Archive requires.
 func (r *Reader) ReadSealed(ctx context.Context, use func(eventstore.ArchivedLog) error) error {
 	return r.Read(ctx, func(s *Snapshot) error { return use(lookup.ArchivedLog(s)) })

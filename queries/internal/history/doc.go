@@ -17,8 +17,8 @@
 //   - Questions about recent messages never touch the archive, so their traces lack a pause that began before the oldest
 //     event of the log.
 //   - At most two requests per broker read the archive at a time. Others wait up to 30 s, and then fail with overloaded.
-//   - If the archive cannot be read, has lost its files or belongs to another log, a request that needs it fails. That
-//     includes the history of an old dead letter, whose copies and circuit events may be there.
+//   - If the archive cannot be read, has lost its files or belongs to another log, a request that needs it fails. The
+//     history of a kept dead letter does without its circuit events instead, also if the bucket is silent for 5 s.
 //   - Between an erasure and the rewrite of its file, a request for that message fails with busy, and searches skip it.
 //
 // # Costs

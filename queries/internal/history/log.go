@@ -109,8 +109,11 @@ func (l *Log) runWithArchiveFallback(ctx context.Context, onServer func(context.
 	if err := onServer(ctx, withoutArchive); !v.needsArchive && !v.wantsArchive {
 		return err
 	}
-	err := l.runWithArchive(ctx, ask)
-	if err == nil || v.needsArchive || ctx.Err() != nil {
+	if v.needsArchive {
+		return l.runWithArchive(ctx, l.archive.Read, ask)
+	}
+	err := l.runWithArchive(ctx, l.archive.ReadOptional, ask)
+	if err == nil || ctx.Err() != nil {
 		return err
 	}
 	if last := onServer(ctx, withoutArchive); !v.needsArchive {
@@ -119,13 +122,13 @@ func (l *Log) runWithArchiveFallback(ctx context.Context, onServer func(context.
 	return err
 }
 
-func (l *Log) runWithArchive(ctx context.Context, ask func(*View) error) error {
+func (l *Log) runWithArchive(ctx context.Context, read func(context.Context, func(*archive.Snapshot) error) error, ask func(*View) error) error {
 	return l.primary.withBoundary(ctx, func(boundary eventstore.Position) error {
 		var reached eventstore.Position // the archiver's progress; read first, so the archive's manifest must cover it
 		if err := l.primary.Pool.QueryRow(ctx, archivedToSQL).Scan(&reached); err != nil {
 			return err
 		}
-		return l.archive.Read(ctx, func(s *archive.Snapshot) error {
+		return read(ctx, func(s *archive.Snapshot) error {
 			v, err := l.primary.viewWithArchive(ctx, s, boundary, reached)
 			if err != nil {
 				return err

@@ -48,7 +48,7 @@ func (v *View) OpenArchive() (*Archive, error) {
 }
 
 // optionalArchive returns the archive to a query that can answer without it. During the first attempt it returns nil. The query
-// is then run again with the archive and, if that fails, once more without. Such a query has to report Omitted.
+// is then run again with the archive and, if that fails or stalls, once more without. Such a query has to report Omitted.
 func (v *View) optionalArchive() *Archive {
 	v.wantsArchive = v.archived == nil
 	return v.archived

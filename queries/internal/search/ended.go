@@ -58,7 +58,7 @@ func foundMessage(ctx context.Context, v *history.View, f *FindFilter, id events
 	if !f.Full && f.Ended == "" {
 		return trace.ReplayMessage(ctx, v, id, nil, nil)
 	}
-	if f.Full {
+	if f.Full && !f.withoutArchive {
 		v.ShowEvents()
 	}
 	var events []record.Event

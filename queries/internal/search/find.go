@@ -49,7 +49,8 @@ type FindFilter struct {
 	DeadLetters bool         // with Ended: only messages that were dead letters then
 	All         bool         // select all messages of the channels and the period; it excludes other conditions
 
-	endedSince time.Time
+	endedSince     time.Time
+	withoutArchive bool // a step has left out what only the archive has, so later ones do not wait for it again
 }
 
 // selectsArrivals reports whether the search looks for the events that published or copied messages, or else for their ends.
@@ -169,17 +170,18 @@ func searchInSteps(ctx context.Context, log *history.Log, f FindFilter, found *F
 	// Look further beyond the limit with each step, in case most events with a key are not messages.
 	for lookAhead := 1; found.Searched > found.From && len(found.Messages) < f.Limit && found.bytes < maxFoundBytes; lookAhead = min(4*lookAhead, maxFindCandidates) {
 		var step Found
+		var omitted []spec.Omission
 		err := log.Read(ctx, func(v *history.View) (err error) {
 			step, err = continueSearch(ctx, v, &f, *found, lookAhead)
-			for _, o := range v.Omitted() {
-				if !slices.Contains(step.Omitted, o) {
-					step.Omitted = append(slices.Clip(step.Omitted), o)
-				}
-			}
+			omitted = v.Omitted()
 			return err
 		})
 		if err != nil {
 			return err
+		}
+		if len(omitted) > 0 {
+			step.Omitted = slices.Concat(step.Omitted, omitted)
+			f.withoutArchive = true
 		}
 		if progress != nil {
 			progress(step)

@@ -46,7 +46,9 @@ const decodedEventOverhead = 256
 // Reader holds the manifest and the caches that the lookups in an archive share. It is safe for concurrent use.
 type Reader struct {
 	dir               storage.Store
-	readSlots         chan struct{}
+	readSlots         semaphore
+	manifestSlot      semaphore // taken before mu to read the manifest, because a wait for mu cannot be given up
+	stalls            stalls
 	Bytes             atomic.Int64 // bytes read so far, for tests and benchmarks
 	cachedIndexBlocks atomic.Int64 // number of blocks in the cached indexes
 	servesErasure     bool         // the reader serves an erasure, which searches repeatedly, so upgrade outdated indexes
@@ -70,7 +72,13 @@ type indexedFile struct {
 
 // NewReader returns a reader of an archive. One for an erasure replaces outdated indexes in memory.
 func NewReader(dir storage.Store, erasing bool) *Reader {
-	return &Reader{dir: dir, readSlots: make(chan struct{}, maxConcurrentReads), servesErasure: erasing}
+	return &Reader{
+		dir:           dir,
+		readSlots:     make(semaphore, maxConcurrentReads),
+		manifestSlot:  make(semaphore, 1),
+		stalls:        stalls{signal: make(chan struct{})},
+		servesErasure: erasing,
+	}
 }
 
 // Check returns an error unless the archive has events.
@@ -92,22 +100,30 @@ func (r *Reader) Pin(ctx context.Context) error {
 
 // Read calls use with the archive as it is now. If an erasure replaces a file meanwhile, it calls use again.
 func (r *Reader) Read(ctx context.Context, use func(*Snapshot) error) error {
-	timeout := time.NewTimer(readerTimeout)
-	defer timeout.Stop()
-	select {
-	case r.readSlots <- struct{}{}:
-		defer func() { <-r.readSlots }()
-	case <-ctx.Done():
-		return ctx.Err()
-	case <-timeout.C:
-		busy := eventstore.NewError(eventstore.Overloaded, "Too many requests are reading the archive; try again soon.")
-		busy.RetryAfter = time.Second
-		return busy
+	return r.read(r.stalls.watch(ctx, func() {}), nil, use)
+}
+
+// ReadOptional is like Read, but fails as soon as it stalls, or would have to wait for a lookup that has stalled.
+func (r *Reader) ReadOptional(ctx context.Context, use func(*Snapshot) error) error {
+	reading, giveUp := context.WithCancel(ctx)
+	defer giveUp()
+	err := r.read(r.stalls.watch(reading, giveUp), r.stalls.next(), use)
+	if err != nil && reading.Err() != nil && ctx.Err() == nil {
+		return stalledError()
 	}
+	return err
+}
+
+// read stops waiting for other lookups when stalled is closed.
+func (r *Reader) read(ctx context.Context, stalled <-chan struct{}, use func(*Snapshot) error) error {
+	if err := r.acquireReadSlot(ctx, stalled); err != nil {
+		return err
+	}
+	defer r.readSlots.release()
 	for tries := 3; ; tries-- {
-		s, err := r.snapshot(ctx, tries < 3)
+		s, err := r.snapshotInTurn(ctx, stalled, tries < 3)
 		if err != nil {
-			return unreadableArchiveError(ctx, err)
+			return err
 		}
 		err = use(s)
 		s.closeCursor()
@@ -118,6 +134,31 @@ func (r *Reader) Read(ctx context.Context, use func(*Snapshot) error) error {
 			return unreadableArchiveError(ctx, s.lastReadErr)
 		}
 	}
+}
+
+func (r *Reader) acquireReadSlot(ctx context.Context, stalled <-chan struct{}) error {
+	waiting, cancel := context.WithTimeout(ctx, readerTimeout)
+	defer cancel()
+	err := r.readSlots.acquire(waiting, stalled)
+	if errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil {
+		busy := eventstore.NewError(eventstore.Overloaded, "Too many requests are reading the archive; try again soon.")
+		busy.RetryAfter = time.Second
+		return busy
+	}
+	return err
+}
+
+// snapshotInTurn takes a snapshot once no other lookup is reading the manifest.
+func (r *Reader) snapshotInTurn(ctx context.Context, stalled <-chan struct{}, stale bool) (*Snapshot, error) {
+	if err := r.manifestSlot.acquire(ctx, stalled); err != nil {
+		return nil, err
+	}
+	defer r.manifestSlot.release()
+	s, err := r.snapshot(ctx, stale)
+	if err != nil {
+		return nil, unreadableArchiveError(ctx, err)
+	}
+	return s, nil
 }
 
 func unreadableArchiveError(ctx context.Context, err error) error {

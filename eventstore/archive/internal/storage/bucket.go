@@ -134,6 +134,7 @@ func (b *s3Store) Open(name string, size int64) (File, error) {
 	if size == UnknownSize {
 		ctx, cancel := context.WithTimeout(b.ctx, requestTimeout)
 		defer cancel()
+		defer b.watchForStall()()
 		info, err := b.client().StatObject(ctx, b.name, b.prefix+name, minio.StatObjectOptions{})
 		if err != nil {
 			return nil, b.wrapError("open", name, err)

@@ -41,9 +41,7 @@ func (o *object) Read(p []byte) (n int, err error) {
 		if o.offset == o.size {
 			return 0, io.EOF
 		}
-		stalled := time.AfterFunc(requestTimeout, o.cancel)
-		n, err = o.body.Read(p[:min(int64(len(p)), o.size-o.offset)])
-		stalled.Stop()
+		n, err = o.readBody(p)
 		o.offset += int64(n)
 		if err != nil {
 			_ = o.Close()
@@ -58,6 +56,13 @@ func (o *object) Read(p []byte) (n int, err error) {
 	return 0, o.bucket.wrapError("read", o.name, err)
 }
 
+// readBody waits for the next bytes of the open response.
+func (o *object) readBody(p []byte) (int, error) {
+	defer time.AfterFunc(requestTimeout, o.cancel).Stop()
+	defer o.bucket.watchForStall()()
+	return o.body.Read(p[:min(int64(len(p)), o.size-o.offset)])
+}
+
 // requestRemainingBytes asks for the rest of the object.
 func (o *object) requestRemainingBytes() error {
 	var options minio.GetObjectOptions
@@ -68,6 +73,7 @@ func (o *object) requestRemainingBytes() error {
 	}
 	ctx, cancel := context.WithCancel(o.bucket.ctx)
 	defer time.AfterFunc(requestTimeout, cancel).Stop()
+	defer o.bucket.watchForStall()()
 	body, info, header, err := o.bucket.client().GetObject(ctx, o.bucket.name, o.bucket.prefix+o.name, options)
 	if err != nil {
 		cancel()
