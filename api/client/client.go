@@ -300,7 +300,8 @@ func (c *Client) setIdentityHeaders(header http.Header) error {
 
 func (r request) encodeBody() (io.Reader, string, error) {
 	if r.contentType != "" {
-		return bytes.NewReader(r.rawBody), r.contentType, nil
+		// A transport may still read the body after the call has returned, when the caller reuses its slice.
+		return bytes.NewReader(bytes.Clone(r.rawBody)), r.contentType, nil
 	}
 	if r.body == nil {
 		return http.NoBody, "", nil

@@ -1,6 +1,7 @@
 package client
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -146,7 +147,7 @@ func NewPublisher(c *Client, channel string, config PublisherConfig) *Publisher 
 // for 45 s.
 //
 // If the context ends before the message was sent, the publisher does not send it. If the context ends later, the error
-// is an *UnansweredError.
+// is an *UnansweredError. Either way, the caller may reuse the message's slices once Publish has returned.
 func (p *Publisher) Publish(ctx context.Context, m api.Message) (api.Published, error) {
 	// Concurrent blocking calls have no defined order, so messages without a key may be sent in parallel.
 	mine, err := p.submit(ctx, m, m.RoutingKey != "")
@@ -157,7 +158,8 @@ func (p *Publisher) Publish(ctx context.Context, m api.Message) (api.Published, 
 }
 
 // PublishAsync is like Publish, but returns as soon as the message is queued in order. wait returns the result.
-// Cancelling ctx withdraws the message only if wait is called.
+// Cancelling ctx withdraws the message only if wait is called. The publisher keeps a copy of the message, so the caller
+// may reuse its slices at once.
 func (p *Publisher) PublishAsync(ctx context.Context, m api.Message) (wait func() (api.Published, error)) {
 	mine, err := p.submit(ctx, m, true)
 	if err != nil {
@@ -172,12 +174,32 @@ func (p *Publisher) submit(ctx context.Context, m api.Message, ordered bool) (*p
 	}
 	handled.Cause(ctx, &m, p.client.Causes(ctx))
 	p.client.AddTrace(ctx, &m)
-	mine := &pendingPublish{message: m, ordered: ordered, done: make(chan struct{}), retryDeadline: time.Now().Add(p.config.RetryFor)}
+	mine := &pendingPublish{ordered: ordered, done: make(chan struct{}), retryDeadline: time.Now().Add(p.config.RetryFor)}
 	mine.reservedBytes = min(int64(sizeOf(&m)+messageOverheadBytes), int64(p.config.PendingBytes))
 	if err := p.pendingBytesLimit.Acquire(ctx, mine.reservedBytes); err != nil {
 		return nil, fmt.Errorf("publish: nothing was sent: %w", err)
 	}
+	mine.message = cloneMessage(m)
 	return mine, p.enqueue(mine)
+}
+
+// cloneMessage returns a message that shares no memory with m.
+func cloneMessage(m api.Message) api.Message {
+	m.Payload = bytes.Clone(m.Payload)
+	m.PayloadBase64 = bytes.Clone(m.PayloadBase64)
+	m.Headers = bytes.Clone(m.Headers)
+	m.CausedBy = slices.Clone(m.CausedBy)
+	m.DeliverAt = clonePointer(m.DeliverAt)
+	m.ExpiresAt = clonePointer(m.ExpiresAt)
+	m.ExpectedVersion = clonePointer(m.ExpectedVersion)
+	return m
+}
+
+func clonePointer[T any](p *T) *T {
+	if p == nil {
+		return nil
+	}
+	return new(*p)
 }
 
 func (p *Publisher) await(ctx context.Context, mine *pendingPublish) (api.Published, error) {
