@@ -117,8 +117,8 @@ type Published = publish.Published
 //   - database_unavailable: if the error is Uncertain, the messages may have been stored. With a DedupID it is
 //     safe to publish them again.
 //
-// When the context has ended, a batch may still send the messages, so do not change their payloads. While the batch
-// runs, Publish may ignore the end of a context that has no deadline.
+// When the context has ended, a batch may still store the messages. It has copies, so the caller may reuse their slices.
+// While the batch runs, Publish may ignore the end of a context that has no deadline.
 func (b Broker) Publish(ctx context.Context, req PublishRequest) (PublishResult, error) {
 	return b.publisher.Publish(ctx, req)
 }

@@ -42,6 +42,12 @@ type stagedCommit struct {
 
 func (m *groupMember) Size() (items, weight int) { return m.items, m.bytes }
 
+func (m *groupMember) detach() {
+	for _, s := range m.publishes {
+		s.Detach()
+	}
+}
+
 func (m *groupMember) refused() bool {
 	return slices.ContainsFunc(m.acks, (*deliver.StagedAck).Refused) || slices.ContainsFunc(m.publishes, (*publish.Staged).Refused) ||
 		slices.ContainsFunc(m.commits, func(c *stagedCommit) bool { return c.refused })
@@ -56,6 +62,7 @@ func newTransactionGroups(env *core.Env) *batch.Coalescer[*groupMember] {
 		MaxWeight: batch.MaxBytes,
 		Run:       func(group []*groupMember) error { return commitGroup(env, group) },
 		Separable: func(error) bool { return false }, // commitGroup has done that
+		Detach:    (*groupMember).detach,
 		Start:     env.Workers.Run,
 	}
 }

@@ -29,6 +29,9 @@ type Coalescer[J Job] struct {
 	// Separable reports whether an error means that the batch changed nothing and that one
 	// request may be the cause. Then each request runs alone.
 	Separable func(error) bool
+	// Detach, if set, makes a job copy what it shares with its caller, who may leave while the batch runs. It is called
+	// when a batch on another goroutine takes the job, so a queued request or a lone caller costs no copy.
+	Detach func(J)
 	// Start runs a function on another goroutine, and does not wait for it.
 	Start func(func())
 
@@ -134,11 +137,22 @@ func (c *Coalescer[J]) runBatches() {
 		c.awaitMoreCallers()
 		c.mu.Lock()
 		batch := c.takeBatch()
+		c.detach(batch)
 		c.mu.Unlock()
 		if batch == nil {
 			return
 		}
 		c.runBatch(batch)
+	}
+}
+
+// detach detaches the jobs of a batch. The caller holds mu, which keeps their callers from leaving meanwhile.
+func (c *Coalescer[J]) detach(batch []*call[J]) {
+	if c.Detach == nil {
+		return
+	}
+	for _, one := range batch {
+		c.Detach(one.job)
 	}
 }
 

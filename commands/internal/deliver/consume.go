@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -100,6 +101,7 @@ func (dl *Deliverer) Consume(ctx context.Context, req ConsumeRequest) (*Consumer
 	if err != nil {
 		return nil, err
 	}
+	req.RoutingKeys = slices.Clone(req.RoutingKeys)
 	c := &Consumer{deliverer: dl, request: req, endCommand: leave, windowChanged: make(chan struct{}, 1), outstanding: newOutstandingDeliveries()}
 	if req.Held {
 		c.outstanding.expired = map[eventstore.Receipt]int{}

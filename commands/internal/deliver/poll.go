@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"slices"
 	"time"
 
 	"leat/commands/internal/check"
@@ -110,6 +111,7 @@ func (dl *Deliverer) checkPoll(req *PollRequest) error {
 	if req.Lease != 0 {
 		f.Between(-1, "lease", req.Lease, check.MinLease, check.MaxLease)
 	}
+	req.RoutingKeys = slices.Clone(req.RoutingKeys) // a claim may outlast the call
 	if len(req.RoutingKeys) > check.MaxPollKeys {
 		f.Invalid(-1, "routingKeys", "has more than %d keys", check.MaxPollKeys)
 	}

@@ -79,6 +79,7 @@ func (pub *Publisher) newCoalescer(parallel, maxItems int, timeout time.Duration
 		MaxWeight: batch.MaxBytes,
 		Run:       func(jobs []*publishJob) error { return pub.commit(jobs, lockWaitMode{streamLockTimeout: timeout}) },
 		Separable: batch.Separable,
+		Detach:    (*publishJob).detach,
 		Start:     pub.env.Workers.Run,
 	}
 }

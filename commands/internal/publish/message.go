@@ -42,6 +42,31 @@ func (m *Message) approxBytes() int {
 	return len(m.Payload) + len(m.Headers) + len(m.RoutingKey) + 16*len(m.CausedBy) + 64
 }
 
+// cloneMessages returns a deep copy, with one allocation for all payloads and headers.
+func cloneMessages(messages []Message) []Message {
+	size := 0
+	for i := range messages {
+		size += len(messages[i].Payload) + len(messages[i].Headers)
+	}
+	buffer := make([]byte, 0, size)
+	keep := func(data []byte) []byte {
+		start := len(buffer)
+		buffer = append(buffer, data...)
+		return slices.Clip(buffer[start:])
+	}
+	messages = slices.Clone(messages)
+	for i := range messages {
+		m := &messages[i]
+		m.Payload = keep(m.Payload)
+		m.Headers = keep(m.Headers)
+		m.CausedBy = slices.Clone(m.CausedBy)
+		if m.ExpectedVersion != nil {
+			m.ExpectedVersion = new(*m.ExpectedVersion)
+		}
+	}
+	return messages
+}
+
 // CheckMessage validates message i, and adds its errors to f.
 func CheckMessage(m *Message, f *check.Faults, i int, ch core.Channel, now time.Time, maxPayload int) {
 	m.check(f, i, ch, now, PublishRequest{MaxPayload: maxPayload}.limits())

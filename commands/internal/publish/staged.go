@@ -34,6 +34,9 @@ func (s *Staged) Size() (messages, bytes int) {
 	return s.submission.pendingCount, s.submission.approxBytes
 }
 
+// Detach replaces the caller's messages with copies, for a group that may outlast the call.
+func (s *Staged) Detach() { s.submission.detach() }
+
 // Refused reports whether the publish has failed in a Group.
 func (s *Staged) Refused() bool { return s.refused }
 

@@ -18,6 +18,7 @@ type submission struct {
 	channel          core.Channel
 	actor            string
 	messages         []Message
+	detached         bool // messages shares no memory with the caller
 	allowPartial     bool
 	viaAMQP          bool
 	defaultCause     eventstore.MessageID // default cause for messages without CausedBy; 0: none
@@ -80,6 +81,14 @@ func newSubmission(ch core.Channel, req PublishRequest) *submission {
 		allowPartial: req.Partial,
 		viaAMQP:      req.AMQP,
 		outcomes:     make([]Published, len(req.Messages)),
+	}
+}
+
+// detach replaces the caller's messages with copies.
+func (p *submission) detach() {
+	if !p.detached {
+		p.messages = cloneMessages(p.messages)
+		p.detached = true
 	}
 }
 
