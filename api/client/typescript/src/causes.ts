@@ -64,7 +64,8 @@ export function withoutCause<R>(handler: () => R): R {
 /** Returns the causes that the caller has named, or else the message of the running handler. */
 export function causesOf(client: Transport, given?: number[] | null): number[] | undefined {
   if (given) {
-    return given.length === 0 ? undefined : given
+    const copy = Array.isArray(given) ? [...given] : given // the broker refuses anything else
+    return copy.length === 0 ? undefined : copy
   }
   const call = storage?.getStore()
   // Record the handled message as the cause only when publishing to the same broker as the same user: ids are per

@@ -5,10 +5,10 @@ import { type Decode, type DecodeOptions, decoding, erased } from './decode.js'
 import { LeatError } from './error.js'
 import { awaitFlow, complete, pageOf, type WaitForFlowOptions } from './flows.js'
 import { stringify } from './json.js'
-import { type ContentOptions, encode, type Received, received } from './payload.js'
+import { type ContentOptions, messageJson, type Received, received } from './payload.js'
 import { FailurePolicy, needs } from './policy.js'
 import { Projection, type ProjectOptions } from './projection.js'
-import { logWarnings, Publisher, randomId } from './publisher.js'
+import { logWarnings, type Prepared, Publisher, randomId } from './publisher.js'
 import { awaitReply, correlationHeader, persist, type RequestOptions, replyToHeader, replyTtl, within } from './requests.js'
 import { type StreamMessage, type SubscribeOptions, subscribe } from './subscription.js'
 import { withTrace } from './tracing.js'
@@ -69,7 +69,7 @@ export class Client extends EventStore {
    * retries for a minute, and the message is still stored only once.
    */
   async publish(channel: string, payload: unknown, options: PublishOptions = {}): Promise<Published> {
-    return this.submit(channel, payload, options)
+    return this.submit(channel, this.prepare(payload, options))
   }
 
   /**
@@ -177,20 +177,18 @@ export class Client extends EventStore {
   }
 
   /** Returns a message as the HTTP API takes it. */
-  private prepare(payload: unknown, options: PublishOptions) {
+  private prepare(payload: unknown, options: PublishOptions): Prepared {
     // Accept routingKey, the HTTP API's name, as an alias of the key option. Otherwise it would be silently ignored
     // when untyped code passes it.
     const { routingKey } = options as { routingKey?: string }
     const { key = routingKey, dedupId = `${this.id}-${++this.published}`, ...others } = options
     const causedBy = causesOf(this, options.causedBy)
-    const line = (content: object) =>
-      stringify({ ...others, ...content, causedBy, routingKey: key, dedupId: dedupId || undefined })
-    const content = encode(payload, { ...options, headers: withLog(causedBy, withTrace(options.headers)) })
-    return { key: key ?? '', dedupId, json: content instanceof Promise ? content.then(line) : line(content) }
+    const content = { ...options, headers: withLog(causedBy, withTrace(options.headers)) }
+    const json = messageJson(payload, content, { ...others, causedBy, routingKey: key, dedupId: dedupId || undefined })
+    return { key: key ?? '', dedupId, json }
   }
 
-  private submit(channel: string, payload: unknown, options: PublishOptions, signal?: AbortSignal): Promise<Published> {
-    const { key, dedupId, json } = this.prepare(payload, options)
+  private submit(channel: string, { key, dedupId, json }: Prepared, signal?: AbortSignal): Promise<Published> {
     let publisher = this.publishers.get(channel)
     if (!publisher) {
       publisher = new Publisher(this, channel)
@@ -238,8 +236,9 @@ export class Client extends EventStore {
     const headers = { ...others.headers, [replyToHeader]: replyTo, [correlationHeader]: id }
     return within(timeout, channel, async (signal) => {
       try {
-        await this.declareReplies(replyTo, signal)
-        await this.submit(channel, payload, { ...others, headers, ttl: `${timeout}ms` }, signal)
+        const message = this.prepare(payload, { ...others, headers, ttl: `${timeout}ms` })
+        await Promise.all([message.json, this.declareReplies(replyTo, signal)])
+        await this.submit(channel, message, signal)
         return await awaitReply<T>(this, replyTo, id, signal)
       } catch (error) {
         this.replyQueues.delete(replyTo) // the reply queue may have been deleted

@@ -1,6 +1,6 @@
 // Encoding and decoding of payloads.
 
-import { parse, unsendable } from './json.js'
+import { parse, stringify, unsendable } from './json.js'
 import type { Schemas } from './types.js'
 
 /** The header of a payload that was a string, although its content type is not JSON. */
@@ -33,9 +33,10 @@ export function isJson(contentType?: string): boolean {
 /** Returns the fields of a message that have its content. Only a Blob needs a promise. */
 export function encode(payload: unknown, { contentType, headers }: ContentOptions): Content | Promise<Content> {
   if (payload instanceof Blob) {
+    const copy = headers && (parse(stringify(headers), true) as typeof headers) // the caller may change them meanwhile
     return payload
       .arrayBuffer()
-      .then((bytes) => encode(bytes, { contentType: contentType || payload.type || undefined, headers }))
+      .then((bytes) => encode(bytes, { contentType: contentType || payload.type || undefined, headers: copy }))
   }
   if (typeof payload === 'string' && !isJson(contentType)) {
     if (!payload.isWellFormed()) {
@@ -48,6 +49,13 @@ export function encode(payload: unknown, { contentType, headers }: ContentOption
   }
   const bytes = bytesOf(payload)
   return bytes ? { payloadBase64: toBase64(bytes), contentType, headers } : { payload, contentType, headers }
+}
+
+/** Returns the JSON of a message. Nothing that the caller changes after this call gets into it. */
+export function messageJson(payload: unknown, options: ContentOptions, fields: object): string | Promise<string> {
+  const content = encode(payload, options)
+  const json = (encoded: Content) => stringify({ ...fields, ...encoded })
+  return content instanceof Promise ? content.then(json) : json(content)
 }
 
 function bytesOf(value: unknown): Uint8Array | undefined {

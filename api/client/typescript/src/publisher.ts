@@ -21,6 +21,13 @@ export function randomId(): string {
 const blocking = ['queue_full', 'busy']
 const temporary = [...blocking, 'views_rebuilding', 'database_unavailable', 'shutting_down', 'overloaded', 'disk_low']
 
+/** A message as the HTTP API takes it. */
+export interface Prepared {
+  json: string | Promise<string>
+  key: string
+  dedupId: string
+}
+
 /** A message whose publish is not confirmed yet. */
 interface Publication {
   /** A promise while a Blob is being read. It has its place in the order already. */

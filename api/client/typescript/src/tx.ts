@@ -37,7 +37,8 @@ export async function publishTx(
   if (options.expectedVersion !== undefined) {
     throw new TypeError('An expectedVersion needs the SQL function leat.append_message.')
   }
-  const content = await encode(payload, options)
+  const encoded = encode(payload, options)
+  const content = encoded instanceof Promise ? await encoded : encoded // during an await, the caller could change the payload
   const rows = await sql(statement, [
     channel,
     content.payloadBase64 ?? toBase64(new TextEncoder().encode(stringify(content.payload))),

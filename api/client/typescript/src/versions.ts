@@ -8,7 +8,7 @@ import { Nack } from './failure.js'
 import { checkKey, EventData, type History, type HistoryAfter, loadAfter, loadFrom, type Snapshot } from './history.js'
 import { stringify } from './json.js'
 import { pauses, sleep } from './pauses.js'
-import { type ContentOptions, encode } from './payload.js'
+import { type ContentOptions, messageJson } from './payload.js'
 import { randomId, retryFor } from './publisher.js'
 import { Folding, type Snapshots } from './snapshots.js'
 import { withTrace } from './tracing.js'
@@ -118,7 +118,9 @@ export class EventStore extends Transport {
     if (options.expectedBasis && payloads.length === 0) {
       throw new TypeError('expectedBasis needs a payload.')
     }
-    return this.sendAppend(stream, await this.appendBody(key, payloads, options), options.dedupId, payloads.length > 0)
+    const { dedupId } = options
+    const stores = payloads.length > 0
+    return this.sendAppend(stream, await this.appendBody(key, payloads, options), dedupId, stores)
   }
 
   /** @internal */
@@ -129,23 +131,22 @@ export class EventStore extends Transport {
       throw new TypeError('expectedVersion must be an integer') // JSON turns NaN into null, which disables the check
     }
     const causedBy = causesOf(this, options.causedBy)
-    const contents = await Promise.all(
-      payloads.map(async (given) => {
-        const { payload, options: own } = given instanceof EventData ? given : new EventData(given)
-        const headers = withTrace((options.headers || own.headers) && { ...options.headers, ...own.headers })
-        return encode(payload, { contentType: own.contentType || options.contentType, headers: withLog(causedBy, headers) })
-      }),
-    )
-    const messages = contents.map((content, n) => ({
-      ...content,
-      causedBy,
-      routingKey: key,
-      expectedVersion: expectedVersion + n,
-      expectedBasis: (n === 0 && expectedBasis) || undefined,
-      dedupId: dedupId ? `${dedupId}/${n}` : undefined,
-    }))
-    const checked = messages.length > 0 ? expectedVersions : { ...expectedVersions, [key]: expectedVersion }
-    return stringify({ messages, expectedVersions: checked })
+    // Encode everything before the first await, after which the caller may change its objects.
+    const checked = stringify(payloads.length > 0 ? expectedVersions : { ...expectedVersions, [key]: expectedVersion })
+    const messages = payloads.map(async (given, n) => {
+      const { payload, options: own } = given instanceof EventData ? given : new EventData(given)
+      const headers = withTrace((options.headers || own.headers) && { ...options.headers, ...own.headers })
+      const content = { contentType: own.contentType || options.contentType, headers: withLog(causedBy, headers) }
+      return messageJson(payload, content, {
+        causedBy,
+        routingKey: key,
+        expectedVersion: expectedVersion + n,
+        expectedBasis: (n === 0 && expectedBasis) || undefined,
+        dedupId: dedupId ? `${dedupId}/${n}` : undefined,
+      })
+    })
+    const versions = checked ? `,"expectedVersions":${checked}` : ''
+    return `{"messages":[${await Promise.all(messages)}]${versions}}`
   }
 
   /** @internal Without a dedupId, the body has a random one. */
@@ -213,7 +214,8 @@ export class EventStore extends Transport {
     decide: DecideOnState<T, S>,
     given: UpdateOptions<S> & DecodeOptions<T> & { snapshots?: Snapshots<T, S>; cache?: EntityCache<T, S> } = {},
   ): Promise<Published[]> {
-    const { cache, snapshots = cache?.options.snapshots, dedupId, causedBy, allowTrimmed } = given
+    const { cache, snapshots = cache?.options.snapshots, dedupId, allowTrimmed } = given
+    const causedBy = given.causedBy && (causesOf(this, given.causedBy) ?? []) // a copy, since it is used after the load
     if (cache && (given.snapshot || given.snapshots)) {
       throw new TypeError('cache cannot be given together with snapshot or snapshots. Give the cache its snapshots.')
     }

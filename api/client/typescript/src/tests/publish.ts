@@ -92,3 +92,36 @@ test('warnings of the broker are logged, once for a batch', async () => {
     ['expires', 'open circuit', 'open circuit'],
   )
 })
+
+test('a call sends what it was given, although the caller changes that before the promise settles', async (t) => {
+  const leat = quiet()
+  const sent: string[] = []
+  t.mock.method(globalThis, 'fetch', async (_: unknown, { method, body }: RequestInit) => {
+    sent.push(String(body))
+    return new Response('{}', { status: method === 'PUT' ? 200 : 404 })
+  })
+  const query = async (_: string, values: unknown[] = []) => {
+    sent.push(atob(String(values[1])), JSON.stringify(values))
+    throw new Error('404')
+  }
+  const calls: Record<string, (payload: unknown, options: object) => Promise<unknown>> = {
+    publish: (payload, options) => leat.publish('q', payload, options),
+    replace: (payload, options) => leat.replace('q', payload, { ...options, key: 'k' }),
+    request: (payload, options) => leat.request('q', payload, options),
+    append: (payload, options) => leat.append('s', 'k', [payload], { ...options, expectedVersion: 0 }),
+    publishTx: (payload, options) => leat.publishTx({ query }, 'q', payload, options),
+  }
+  for (const [name, call] of Object.entries(calls)) {
+    for (const blob of [false, true]) {
+      const order = { state: 'as given' }
+      const causedBy = [1]
+      const called = call(blob ? new Blob(['bytes']) : order, { headers: { order }, causedBy })
+      order.state = 'changed later'
+      causedBy[0] = 2
+      await assert.rejects(called, /404/)
+      const text = sent.splice(0).join()
+      assert.match(text, /as given/, name)
+      assert.doesNotMatch(text, /changed later|\[2]/, name)
+    }
+  }
+})
