@@ -354,6 +354,10 @@ func decodeErrorResponse(response *http.Response) error {
 		moved.User = nil // a relative location inherits the name and password of the request's URL
 		detail += ": the new address is " + moved.String()
 	}
+	if response.StatusCode == http.StatusRequestEntityTooLarge {
+		detail += ": the request exceeds the size limit of a proxy in front of the broker; " +
+			"raise that limit (client_max_body_size in nginx), or send less at once"
+	}
 	return &api.Problem{
 		Title:      http.StatusText(response.StatusCode),
 		Status:     response.StatusCode,

@@ -124,6 +124,9 @@ export async function callForText<M extends Method, P extends PathOf<M>>(
   }
   const status = problem?.status ?? response.status
   let detail = problem?.detail ?? `The broker responded with status ${response.status}.`
+  if (status === 413 && !problem?.detail) {
+    detail = 'The request exceeds the size limit of a proxy in front of the broker, such as client_max_body_size in nginx.'
+  }
   // Only a login sends credentials. Other requests rely on the session's cookie, so the broker's advice about headers does not apply.
   if (status === 401 && !options.headers?.Authorization) {
     detail = 'Your session has ended. Log in again to continue.'

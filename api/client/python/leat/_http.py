@@ -14,6 +14,10 @@ from urllib.parse import SplitResult, unquote_to_bytes, urljoin, urlsplit
 from leat._errors import Error, refusal
 
 CONNECT_TIMEOUT = 10.0
+PROXY_LIMIT = (
+    ": the request exceeds the size limit of a proxy in front of the broker; "
+    "raise that limit (client_max_body_size in nginx), or send less at once"
+)
 
 
 class Route:
@@ -94,7 +98,7 @@ def error_of(url: str, response: Response) -> Error:
             problem = json.loads(response.body)
             if "type" not in problem or problem["type"].startswith("urn:leat:problem:"):
                 return refusal(problem, retry_after(response))
-    return unexpected(url, response)
+    return unexpected(url, response, PROXY_LIMIT if response.status == 413 else "")
 
 
 def unexpected(url: str, response: Response, more: str = "") -> Error:

@@ -385,3 +385,8 @@ def test_dead_addresses_of_a_name_hold_up_no_request(monkeypatch: pytest.MonkeyP
         addresses[:] = [silent.getsockname()]
         with leat.Client("http://broker.test") as client, pytest.raises(leat.Error, match="unreachable: .*timed out"):
             client.call("GET", "/")
+
+
+def test_the_size_limit_of_a_proxy_is_named(call: Callable[..., Any]) -> None:
+    with serving(lambda _: (413, {}, b"")) as url, pytest.raises(leat.Error, match="size limit of a proxy"):
+        call(url, "POST", "/v1/transactions", {})

@@ -68,14 +68,23 @@ export function refused(response: Response, text: string, requested: string): Le
   }
   // The response came from a proxy, not the broker.
   const url = response.url || requested
-  const target = targetOf(response, url)
-  const more = target ? `: the new address is ${target}` : response.ok ? ', but not as a broker does' : ''
+  const more = explanation(response, url)
   return new LeatError('unexpected_answer', `${new URL(url).host} responded with ${`${status} ${statusText}`.trim()}${more}`, {
     retryable: temporary(status) || status >= 500,
     uncertain: response.ok || status >= 500,
     retryAfter,
     status,
   })
+}
+
+/** Returns what to add to the status of a proxy's response. */
+function explanation(response: Response, url: string): string {
+  if (response.status === 413) {
+    const advice = 'raise that limit (client_max_body_size in nginx), or send less at once'
+    return `: the request exceeds the size limit of a proxy in front of the broker; ${advice}`
+  }
+  const target = targetOf(response, url)
+  return target ? `: the new address is ${target}` : response.ok ? ', but not as a broker does' : ''
 }
 
 /** Returns a problem document if it is Leat's. Some proxies send their own. */

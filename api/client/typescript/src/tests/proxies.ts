@@ -71,3 +71,8 @@ test('the global dispatcher of the latest undici leads requests and WebSockets t
   const { stdout } = await promisify(execFile)(process.execPath, ['-e', behindProxy(url)], options)
   assert.equal(stdout, 'arrived\n')
 })
+
+test("a proxy's size limit is named", async (t) => {
+  const url = await proxy(t, (_, response) => response.writeHead(413).end())
+  await assert.rejects(quiet(url).publish('q', 1), { status: 413, uncertain: false, message: /size limit of a proxy/ })
+})
