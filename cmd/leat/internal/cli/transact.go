@@ -2,6 +2,9 @@ package cli
 
 import (
 	"errors"
+	"fmt"
+	"maps"
+	"slices"
 	"time"
 
 	"github.com/go-json-experiment/json"
@@ -43,6 +46,7 @@ func transactCommand(c *cli) *cobra.Command {
 		if err := json.Unmarshal(data, &transaction, wire.Any, json.RejectUnknownMembers(true), routeTimes); err != nil {
 			return usageErrorf(cmd, "the input is not a transaction: %v", explainJSONError(data, err))
 		}
+		warnOfNullVersions(c, data)
 		c.inheritCause()
 		result, err := c.broker.Transact(c.ctx(), transaction)
 		if err != nil {
@@ -64,4 +68,25 @@ func transactCommand(c *cli) *cobra.Command {
 		})
 	})
 	return cmd
+}
+
+// warnOfNullVersions warns of each null in expectedVersions, which this command and its route read differently.
+func warnOfNullVersions(c *call, data []byte) {
+	var transaction struct {
+		Publish []struct {
+			Channel          string            `json:"channel"`
+			ExpectedVersions map[string]*int64 `json:"expectedVersions"`
+		} `json:"publish"`
+	}
+	if json.Unmarshal(data, &transaction, wire.Any) != nil {
+		return
+	}
+	for _, part := range transaction.Publish {
+		for _, key := range slices.Sorted(maps.Keys(part.ExpectedVersions)) {
+			if part.ExpectedVersions[key] == nil {
+				c.warn(part.Channel, fmt.Sprintf("expectedVersions has null for %q, which this command reads as 0 (a new key), "+
+					"while POST /v1/transactions skips the check; write 0, or leave the key out", key))
+			}
+		}
+	}
 }
