@@ -8,13 +8,13 @@ import math
 import threading
 import time
 from collections import deque
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
-from contextlib import AbstractAsyncContextManager, ExitStack, asynccontextmanager, contextmanager, suppress
+from collections.abc import Awaitable, Callable, Iterator, Mapping
+from contextlib import ExitStack, contextmanager, suppress
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from leat._client import AsyncClient
-from leat._errors import Error
+from leat._errors import Error, Expired
 from leat._http import Request, Response, connection_lost
 from leat._loop import LINGER, LoopThread
 from leat._pool import Pool
@@ -32,19 +32,10 @@ deadline: ContextVar[float] = ContextVar("leat.deadline", default=math.inf)
 
 
 def at_most(seconds: float) -> float:
-    """Shortens a wait to the deadline of the call. Raises TimeoutError if that has passed."""
+    """Shortens a wait to the deadline of the call. Raises Expired if that has passed."""
     if (left := deadline.get() - time.monotonic()) <= 0:
-        raise TimeoutError
+        raise Expired
     return min(seconds, left)
-
-
-@asynccontextmanager
-async def timeout(seconds: float) -> AsyncIterator[None]:
-    before = deadline.set(time.monotonic() + seconds)
-    try:
-        yield
-    finally:
-        deadline.reset(before)
 
 
 @contextmanager
@@ -72,8 +63,8 @@ class BlockingClient(AsyncClient):
         self.loop: LoopThread | None = None
         # The locks are reentrant, because a signal handler may call the client.
         self.loop_lock, self.token_lock, self.publish_lock, self.close_lock = (threading.RLock() for _ in range(4))
-        self.shared: dict[str | Publication, SharedPublisher] = {}
-        """by channel, or by the publication of a caller who sends alone"""
+        self.shared: dict[tuple[str, bool] | Publication, SharedPublisher] = {}
+        """by channel and whether the callers have deadlines, or by the publication of a caller who sends alone"""
 
     def in_loop(self, call: Callable[[AsyncClient], Awaitable[T]]) -> T:
         """Makes a call that needs an event loop, and waits for it."""
@@ -112,8 +103,9 @@ class BlockingClient(AsyncClient):
         try:
             limited = request._replace(silence=at_most(request.silence), deadline=deadline.get())
             response = self.pool.exchange(limited, fresh)
-        except Error:
-            at_most(0)
+        except Error as error:
+            if time.monotonic() >= deadline.get():
+                raise Expired(error.uncertain) from error
             raise
         if "Set-Cookie" in response.headers:
             import_late("leat._cookies")
@@ -127,8 +119,12 @@ class BlockingClient(AsyncClient):
         if self.closed.wait(at_most(seconds)):
             raise asyncio.CancelledError
 
-    def _timeout(self, seconds: float) -> AbstractAsyncContextManager[object]:
-        return timeout(seconds)
+    async def _until(self, end: float, call: Callable[[], Awaitable[T]]) -> T:
+        before = deadline.set(end)
+        try:
+            return await call()
+        finally:
+            deadline.reset(before)
 
     async def _decide(self, decide: Callable[[], Any]) -> Any:
         if asyncio._get_running_loop():  # as in a notebook, where Django and asyncio.run refuse to work
@@ -148,7 +144,10 @@ class BlockingClient(AsyncClient):
         # as from a log handler, must not wait for the one that it has interrupted.
         me = threading.get_ident()
         alone = me == threading.main_thread().ident or self.callers.count(me) > 1
-        key, lock = (publication, threading.RLock()) if alone else (channel, self.publish_lock)
+        # A sender's deadline ends the request of all, so it may carry only messages that can be sent again.
+        limited = deadline.get() < math.inf
+        alone = alone or (limited and not publication.repeatable)
+        key, lock = (publication, threading.RLock()) if alone else ((channel, limited), self.publish_lock)
         publisher = None
         try:
             with lock:
@@ -227,12 +226,19 @@ class SharedPublisher(Publisher):
             self.changed.notify_all()
         return not self.pending
 
+    def _begin_attempt(self, batch: list[Publication]) -> list[Publication]:
+        with self.changed:  # a caller who leaves must either see this attempt, or be left out of it
+            return super()._begin_attempt(batch)
+
     async def _post(self, batch: list[Publication]) -> list[Published | Error]:
         try:
             return await super()._post(batch)
         except BaseException as error:
             # A timeout, or the kill of a greenlet, concerns only the sender. For the others, the response is lost.
-            if not isinstance(error, Error) and not is_from_token(error):
+            if is_from_token(error) or (isinstance(error, Expired) and not error.uncertain):
+                for publication in batch:
+                    publication.end_attempt()
+            elif not isinstance(error, Error):
                 for publication in batch:
                     self._settle(publication, connection_lost(error))
             raise

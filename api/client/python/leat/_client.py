@@ -3,6 +3,7 @@ from __future__ import annotations
 import asyncio
 import functools
 import ssl
+import time
 import uuid
 from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime
@@ -23,6 +24,7 @@ from leat._reader import Work
 from leat._requests import CORRELATION, REPLY_TO, REPLY_TTL, await_reply, persist
 from leat._signals import readers
 from leat._subscription import Subscription
+from leat._time_limit import TimeLimit
 from leat._tracing import with_trace
 from leat._tx import TxOptions, cancel_statement, execute_async, publish_statement
 from leat._values import Duration, Key, duration, moment, seconds
@@ -131,6 +133,7 @@ class AsyncClient(EventStore, DeadLetters):
         expires_at: datetime | None = None,
         dedup_id: Key | None = None,
         caused_by: Causes | None = None,
+        timeout: Duration | None = None,
     ) -> Published:
         """Stores a message, and returns when it is durable.
 
@@ -148,7 +151,10 @@ class AsyncClient(EventStore, DeadLetters):
             Without one ("") publishing is faster, but a lost response is an error.
         :param caused_by: up to 100 earlier messages, or their ids. Default: in a handler of consume or subscribe, its
             message.
+        :param timeout: how long until it gives up, and raises the Error timeout. If that is uncertain, the message may
+            be stored. Otherwise it is not, and will not be sent later.
         """
+        limit = TimeLimit(self, timeout, idempotent=bool(dedup_id))
         message = self._message(
             payload,
             key=key,
@@ -162,29 +168,41 @@ class AsyncClient(EventStore, DeadLetters):
             dedup_id=dedup_id,
             caused_by=caused_by,
         )
-        publication = Publication(dumps(message).encode(), message.get("routingKey", ""), repeatable=dedup_id != "")
-        return await self._publish(channel, publication)
+        body = dumps(message).encode()
+        publication = Publication(body, message.get("routingKey", ""), repeatable=dedup_id != "", attempts=limit.attempts)
+        try:
+            return await limit.run(lambda: self._publish(channel, publication))
+        except Error as error:
+            if error.code == "timeout" and channel in self._publishers:
+                self._publishers[channel].drop_abandoned_batch()
+            raise
 
     async def _publish(self, channel: str, publication: Publication) -> Published:
         if channel not in self._publishers:
             self._publishers[channel] = TaskPublisher(self, channel, on_idle=self._publishers.pop)
         return await self._publishers[channel].publish(publication)
 
-    async def replace(self, queue: str, payload: Any, **options: Unpack[TxOptions]) -> Published:
+    async def replace(
+        self, queue: str, payload: Any, *, timeout: Duration | None = None, **options: Unpack[TxOptions]
+    ) -> Published:
         """Cancels the waiting messages of a key and publishes a new one, atomically. With a delay, that debounces.
 
         A message that a consumer has received or prefetched is in flight, and stays. It needs the right cancel or
         recover besides publish. If the response is lost, it repeats the request for up to a minute.
 
+        :param timeout: see publish.
         :param options: those of publish. key is required.
         """
+        limit = TimeLimit(self, timeout, idempotent=bool(options.get("dedup_id")))
         message = self._message(payload, **options)
         cancel = {"queue": queue, "routingKey": message.get("routingKey", "")}
         body = dumps({"cancel": [cancel], "publish": [{"channel": queue, "messages": [message]}]}).encode()
-        send = functools.partial(self._send, "POST", "/v1/transactions", {}, body, silence=45)
+        send = functools.partial(limit.write, lambda: self._send("POST", "/v1/transactions", {}, body, silence=45))
         lost: list[Error] = []
         try:
-            result: TransactionResult = await (retry_until_known(self, send, lost) if "dedupId" in message else send())
+            result: TransactionResult = await limit.run(
+                lambda: retry_until_known(self, send, lost) if "dedupId" in message else send()
+            )
         except Error as error:
             error.uncertain |= bool(lost)
             raise
@@ -224,8 +242,8 @@ class AsyncClient(EventStore, DeadLetters):
     async def publish_tx(self, tx: Any, channel: str, payload: Any, **options: Unpack[TxOptions]) -> int:
         """Stores a message in the caller's database transaction, and returns its id. It commits or rolls back with it.
 
-        The options are those of publish, but there is no dedup_id by default. If the message is refused, the driver
-        raises its own error, with one of Leat's SQLSTATEs, and the transaction is aborted.
+        The options are those of publish without timeout, and there is no dedup_id by default. If the message is
+        refused, the driver raises its own error, with one of Leat's SQLSTATEs, and the transaction is aborted.
 
         :param tx: a connection to the broker's database, with the role leat_publisher: one of psycopg 2 or 3 (or its
             cursor), asyncpg or Django, a session or connection of SQLAlchemy, or an Adapter. Only AsyncClient takes an
@@ -301,19 +319,16 @@ class AsyncClient(EventStore, DeadLetters):
             raise ValueError("timeout must be greater than 0")
         queue, correlation = reply_to or f"{channel}.replies", uuid.uuid4().hex
         headers = {**(headers or {}), REPLY_TO: queue, CORRELATION: correlation}
+
+        async def ask() -> Message:
+            await self._declare_replies(queue)
+            await self.publish(
+                channel, payload, key=key, headers=headers, content_type=content_type, ttl=timeout, caused_by=caused_by
+            )
+            return await await_reply(self, queue, correlation)
+
         try:
-            async with self._timeout(timeout):
-                await self._declare_replies(queue)
-                await self.publish(
-                    channel,
-                    payload,
-                    key=key,
-                    headers=headers,
-                    content_type=content_type,
-                    ttl=timeout,
-                    caused_by=caused_by,
-                )
-                return await await_reply(self, queue, correlation)
+            return await self._until(time.monotonic() + timeout, ask)
         except TimeoutError:
             raise Error("timeout", f"no reply came from {channel} within {timeout:g} s", uncertain=True) from None
         except Error:

@@ -39,6 +39,15 @@ class Error(Exception):
         return f"{self.code}: {self.detail}"
 
 
+class Expired(TimeoutError):
+    """The deadline of a call has passed. The application gets an Error instead."""
+
+    def __init__(self, uncertain: bool = False) -> None:
+        """:param uncertain: whether that has ended a blocking request which the broker may have got."""
+        super().__init__("timed out")
+        self.uncertain = uncertain
+
+
 def refusal(problem: Problem, retry_after: float = 0) -> Error:
     """Converts the broker's error response to an Error."""
     status = problem["status"]

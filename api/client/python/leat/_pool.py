@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import encodings.idna  # noqa: F401  otherwise the first connection imports it, and a fork meanwhile inherits its lock
 import http.client
+import io
+import math
 import select
 import socket
 import ssl
@@ -12,7 +14,7 @@ import time
 from _thread import get_native_id
 from collections.abc import Iterator
 from contextlib import suppress
-from functools import cached_property
+from functools import cached_property, partial
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -36,10 +38,45 @@ PIECE = 32 << 10
 BROKEN = ConnectionError, ssl.SSLEOFError, ssl.SSLZeroReturnError
 
 
+def next_wait(request: Request) -> float:
+    """Returns the timeout for the next operation on a request's socket."""
+    if (left := request.deadline - time.monotonic()) <= 0:
+        raise TimeoutError("timed out")
+    return min(request.silence, left)
+
+
+class DeadlineReader(io.RawIOBase):
+    """Reads a response until the request's deadline. A socket's own timeout starts anew whenever bytes arrive."""
+
+    def __init__(self, request: Request, sock: socket.socket) -> None:
+        self.request = request
+        self.sock = sock
+        self.source = sock.makefile("rb", buffering=0)
+
+    def readable(self) -> bool:
+        return True
+
+    def readinto(self, buffer: Any) -> int | None:
+        self.sock.settimeout(next_wait(self.request))
+        return self.source.readinto(buffer)
+
+    def close(self) -> None:
+        self.source.close()
+        super().close()
+
+
+class DeadlineResponse(http.client.HTTPResponse):
+    def __init__(self, request: Request, sock: socket.socket, *arguments: Any, **options: Any) -> None:
+        super().__init__(sock, *arguments, **options)
+        self.fp.close()
+        self.fp = io.BufferedReader(DeadlineReader(request, sock))
+
+
 class Connection(http.client.HTTPConnection):
     """One connection over TCP or a Unix socket, perhaps with TLS or through a proxy."""
 
     auto_open = False
+    response_class: Any
 
     def __init__(self, route: Route, url: str, place: object) -> None:
         scheme, host, port = origin(urlsplit(url))
@@ -63,16 +100,17 @@ class Connection(http.client.HTTPConnection):
             super().__init__(host, port)
         self._create_connection = connect
 
-    def open(self, timeout: float, context: ssl.SSLContext | None) -> None:
-        self.timeout = timeout
+    def open(self, request: Request, context: ssl.SSLContext | None) -> None:
         try:
+            self.timeout = min(CONNECT_TIMEOUT, next_wait(request))
             if self.route.socket:
                 self.sock = socket.socket(socket.AF_UNIX)
-                self.sock.settimeout(timeout)
+                self.sock.settimeout(self.timeout)
                 self.sock.connect(self.route.socket)
             else:
                 self.connect()
             if context:
+                self.sock.settimeout(min(CONNECT_TIMEOUT, next_wait(request)))
                 self.sock = context.wrap_socket(self.sock, server_hostname=self.tls_host)
         except (OSError, http.client.HTTPException) as error:
             address = self.route.socket or f"{self.host}:{self.port}"
@@ -88,21 +126,28 @@ class Connection(http.client.HTTPConnection):
         if request.body and len(request.body) > PIECE:
             headers["Content-Length"] = str(len(request.body))
             body = self.pieces(request.body, request)
-        self.sock.settimeout(request.silence)
+        self.sock.settimeout(next_wait(request))
         try:
             with suppress(*BROKEN):  # a server may refuse a large body, and respond without reading it
                 self.request(request.method, target, body, {k: v.encode() for k, v in headers.items()})
-            response = self.getresponse()
+            response = self.response_to(request)
         except BROKEN as error:
             raise Stale from error
         with response:
             return Response(response.status, response.reason, response.headers, response.read())
 
+    def response_to(self, request: Request) -> http.client.HTTPResponse:
+        if request.deadline == math.inf:
+            return self.getresponse()
+        self.response_class = partial(DeadlineResponse, request)
+        try:
+            return self.getresponse()
+        finally:
+            del self.response_class
+
     def pieces(self, body: bytes, request: Request) -> Iterator[bytes]:
         for start in range(0, len(body), PIECE):
-            if (left := request.deadline - time.monotonic()) <= 0:
-                raise TimeoutError("timed out")
-            self.sock.settimeout(min(request.silence, left))
+            self.sock.settimeout(next_wait(request))
             yield body[start : start + PIECE]
 
     def is_stale(self) -> bool:
@@ -151,7 +196,7 @@ class Pool:
         sock, reusable = connection.sock, False
         try:
             if sock is None:
-                connection.open(min(CONNECT_TIMEOUT, request.silence), self._context if connection.tls_host else None)
+                connection.open(request, self._context if connection.tls_host else None)
                 sock = connection.sock
             with self.lock:
                 if self.closed:

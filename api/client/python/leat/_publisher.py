@@ -10,6 +10,7 @@ from collections.abc import Callable
 
 from leat._errors import Error
 from leat._message import pauses
+from leat._time_limit import Attempts
 from leat._tracing import current_span, on_behalf_of
 from leat._transport import Transport
 from leat._warnings import log_warnings
@@ -34,6 +35,8 @@ class Publication:
     key: str
     repeatable: bool
     """whether it has a dedupId, which makes retries idempotent"""
+    attempts: Attempts
+    """for the error of the caller's timeout"""
     until: float = dataclasses.field(default_factory=lambda: time.monotonic() + RETRY_FOR)
     outcome: Published | Exception | None = None
     abandoned: bool = False
@@ -49,6 +52,13 @@ class Publication:
 
     def is_done(self) -> bool:
         return self.outcome is not None or self.abandoned or (self.waiter is not None and self.waiter.done())
+
+    def end_attempt(self, error: Error | None = None) -> None:
+        """Records that an attempt has failed, or without an error, that it was never sent."""
+        if error:
+            self.uncertain |= error.uncertain
+            self.attempts.last_error = error
+        self.attempts.may_be_stored = self.uncertain
 
     def resolve(self, outcome: Published | Exception) -> None:
         self.outcome = outcome
@@ -117,7 +127,7 @@ class Publisher(ABC):
         self.postponed += (publication for publication in batch if publication.key in self.paused)
         batch = [publication for publication in batch if publication.key not in self.paused]
         for pause in pauses():
-            batch = [publication for publication in batch if not publication.is_done()]
+            batch = self._begin_attempt(batch)
             if not batch:
                 return
             try:
@@ -125,6 +135,8 @@ class Publisher(ABC):
                     responses = await self._post(batch)
             except Error as error:
                 if len(batch) > 1 and error.status in (400, 409, 413, 422):
+                    for publication in batch:
+                        publication.end_attempt(error)
                     # A single message may have caused the rejection, so split the batch.
                     await self._deliver(batch[: len(batch) // 2])
                     await self._deliver(batch[len(batch) // 2 :])
@@ -140,6 +152,13 @@ class Publisher(ABC):
                 if failure := self._settle(publication, response):
                     self._postpone(publication, failure)
             return
+
+    def _begin_attempt(self, batch: list[Publication]) -> list[Publication]:
+        """Returns the messages whose callers still wait, and marks them as in flight."""
+        batch = [publication for publication in batch if not publication.is_done()]
+        for publication in batch:
+            publication.attempts.may_be_stored = True
+        return batch
 
     async def _post(self, batch: list[Publication]) -> list[Published | Error]:
         body = b'{"messages":[' + b",".join(publication.message for publication in batch) + b"]}"
@@ -163,7 +182,7 @@ class Publisher(ABC):
             if publication.paused:
                 self.backoff = pauses(longest=1)
             return None
-        publication.uncertain |= response.uncertain
+        publication.end_attempt(response)
         safe = publication.repeatable or not response.uncertain
         if response.retryable and safe and time.monotonic() < publication.until:
             return response
@@ -181,6 +200,8 @@ class TaskPublisher(Publisher):
         """whether the pause is over"""
         self.more = asyncio.Event()
         self.task: asyncio.Task[None] | None = None
+        self.delivery: tuple[list[Publication], asyncio.Timeout] | None = None
+        """the batch that is being sent, and the means to interrupt that"""
 
     async def publish(self, publication: Publication) -> Published:
         publication.waiter = asyncio.get_running_loop().create_future()
@@ -191,6 +212,26 @@ class TaskPublisher(Publisher):
         await publication.waiter
         return publication.result()
 
+    def drop_abandoned_batch(self) -> None:
+        """Ends a request or backoff for which nobody waits. It would hold up later messages, and the client's close."""
+        if self.delivery is None:
+            return
+        batch, scope = self.delivery
+        if all(publication.is_done() for publication in reversed(batch)):  # the newest is the last to give up
+            self.delivery = None
+            scope.reschedule(0)
+
+    async def _deliver_unless_dropped(self, batch: list[Publication]) -> None:
+        try:
+            async with asyncio.timeout(None) as scope:
+                self.delivery = batch, scope
+                await self._deliver(batch)
+        except TimeoutError:
+            if not scope.expired():
+                raise
+        finally:
+            self.delivery = None
+
     async def _send(self) -> None:
         batch: list[Publication] = []
         failure: Exception | None = None
@@ -200,7 +241,7 @@ class TaskPublisher(Publisher):
                     self.due = False
                     self._resume()
                 if batch := self._take():
-                    await self._deliver(batch)
+                    await self._deliver_unless_dropped(batch)
                 elif self.postponed:
                     self.more.clear()
                     await self.more.wait()

@@ -16,6 +16,7 @@ from leat._errors import Error
 from leat._history import History, Snapshot
 from leat._message import Message
 from leat._payload import dumps
+from leat._time_limit import TimeLimit
 from leat._transport import Transport
 
 log = logging.getLogger("leat")
@@ -89,14 +90,15 @@ class Folding:
                 log.warning("%s: the snapshot was not stored: %s", self.snapshots.stream, error)
         return replace(history, state=state)
 
-    async def store(self) -> None:
+    async def store(self, limit: TimeLimit) -> None:
         """Stores the new snapshot, if there is one. A failure only makes the next update load more events."""
         if self.fresh is None:
             return
         message = {"routingKey": self.key, "payload": self.fresh, "expectedVersion": self.version}
         body = dumps({"messages": [message]}).encode()
+        names = {"name": self.snapshots.stream}
         try:
-            await self.client._send("POST", "/v1/channels/{name}/messages", {"name": self.snapshots.stream}, body, 45)
+            await limit.run(lambda: self.client._send("POST", "/v1/channels/{name}/messages", names, body, 45))
         except Error as error:
             if error.code != "version_conflict":  # after a conflict, a concurrent update has stored one
                 log.warning("%s: the snapshot was not stored: %s", self.snapshots.stream, error)

@@ -1,6 +1,7 @@
 from __future__ import annotations
 
 import functools
+import math
 import os
 import ssl
 import threading
@@ -36,7 +37,8 @@ def blocking(
         try:
             if client is not self._current():  # a close has missed this call
                 return call(self, *args, **kwargs)
-            return to_its_end(lambda: method(client, *args, **kwargs))
+            # A nested call, as from decide or a signal handler, does not inherit the deadline of the outer one.
+            return to_its_end(lambda: client._until(math.inf, lambda: method(client, *args, **kwargs)))
         finally:
             client.callers.remove(me)
 

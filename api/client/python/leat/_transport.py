@@ -6,16 +6,17 @@ import json
 import os
 import re
 import ssl
+import time
 import traceback
-from collections.abc import Callable, Mapping
-from contextlib import AbstractAsyncContextManager, suppress
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
 from datetime import datetime, timedelta
 from functools import cache, cached_property, partial
 from importlib import import_module
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar
 from urllib.parse import quote, urlencode
 
-from leat._errors import Error
+from leat._errors import Error, Expired
 from leat._http import Request, Response, Route, Stale, connection_lost, redirected, unexpected
 from leat._payload import dumps, parse
 from leat._threads import in_thread
@@ -23,6 +24,8 @@ from leat._values import jsonable
 
 if TYPE_CHECKING:
     from leat._sessions import Sessions, Socket
+
+T = TypeVar("T")
 
 MOST_REDIRECTS = 10
 FROM_TOKEN = "raised by the token function of Leat's client"
@@ -72,8 +75,15 @@ class Transport:
     async def _sleep(self, seconds: float) -> None:
         await asyncio.sleep(seconds)
 
-    def _timeout(self, seconds: float) -> AbstractAsyncContextManager[object]:
-        return asyncio.timeout(seconds)
+    async def _until(self, end: float, call: Callable[[], Awaitable[T]]) -> T:
+        """Makes a call, and raises Expired at the monotonic time end."""
+        try:
+            async with asyncio.timeout(end - time.monotonic()) as scope:
+                return await call()
+        except TimeoutError:
+            if scope.expired():
+                raise Expired from None
+            raise  # from a function of the application
 
     async def _decide(self, decide: Callable[[], Any]) -> Any:
         """Calls a function of the application, which may block or return an awaitable."""

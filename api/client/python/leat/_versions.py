@@ -20,6 +20,7 @@ from leat._message import Message, dumps, pauses
 from leat._payload import PayloadError, encode
 from leat._publisher import RETRY_FOR
 from leat._snapshots import Folding, Snapshots, isolated
+from leat._time_limit import TimeLimit
 from leat._tracing import current_span, with_trace
 from leat._transport import Transport, log_header
 from leat._values import Duration, Key, duration, seconds
@@ -91,6 +92,7 @@ class EventStore(Transport):
         from_version: int = 1,
         snapshot: Snapshot | None = None,
         decode: Decoder | None = None,
+        timeout: Duration | None = None,
     ) -> History:
         """Returns the messages of a key that a versioned stream keeps, and the gaps among them.
 
@@ -99,13 +101,16 @@ class EventStore(Transport):
             erasure, a restore or the deletion of the stream has outdated it, so start from History.snapshot.
         :param decode: turns each payload into your own type, as in consume. A payload that it refuses raises
             PayloadError.
+        :param timeout: how long until it gives up, and raises the Error timeout.
         """
+        limit = TimeLimit(self, timeout)
         decoded = decoding_history(decode)
         if from_version == 1:
-            return decoded((await load_after(self, stream, key_of(key), snapshot))[0])
+            history, _ = await limit.run(lambda: load_after(self, stream, key_of(key), snapshot))
+            return decoded(history)
         if snapshot is not None:
             raise ValueError("from_version and snapshot cannot be given together")
-        return decoded(await load_from(self, stream, key_of(key), from_version))
+        return decoded(await limit.run(lambda: load_from(self, stream, key_of(key), from_version)))
 
     async def append(
         self,
@@ -119,6 +124,7 @@ class EventStore(Transport):
         content_type: str | None = None,
         dedup_id: Key | None = None,
         caused_by: Causes | None = None,
+        timeout: Duration | None = None,
     ) -> list[Published]:
         """Stores payloads under a key, all or none. Raises version_conflict if the key has moved on.
 
@@ -134,7 +140,9 @@ class EventStore(Transport):
         :param dedup_id: names the call, so that it can be repeated after an uncertain error. Default: a new id.
             Without one ("") appending is faster, but a lost response is an error.
         :param caused_by: see publish.
+        :param timeout: see publish.
         """
+        limit = TimeLimit(self, timeout, idempotent=bool(dedup_id))
         if len(payloads) == 1 and type(payloads[0]) in (list, tuple):
             log.warning(LIST_AS_PAYLOAD, stream)
         if expected_basis and not payloads:
@@ -142,7 +150,7 @@ class EventStore(Transport):
         events = [event_of(payload) for payload in payloads]
         options = expected_basis, dedup_id, caused_by, expected_versions, headers, content_type
         body = self._append_body(key_of(key), events, expected_version, *options)
-        return await self._send_append(stream, body, dedup_id, bool(payloads))
+        return await limit.run(lambda: self._send_append(stream, body, dedup_id, bool(payloads), limit))
 
     def _append_body(
         self,
@@ -173,9 +181,13 @@ class EventStore(Transport):
             versions[key] = expected_version
         return dumps({"messages": messages, "expectedVersions": versions}).encode()
 
-    async def _send_append(self, stream: str, body: bytes, dedup_id: Key | None, stores: bool) -> list[Published]:
+    async def _send_append(
+        self, stream: str, body: bytes, dedup_id: Key | None, stores: bool, limit: TimeLimit
+    ) -> list[Published]:
+        post = partial(self._send, "POST", "/v1/channels/{name}/messages", {"name": stream}, body, silence=45)
+
         async def send() -> list[Published]:
-            result = await self._send("POST", "/v1/channels/{name}/messages", {"name": stream}, body, silence=45)
+            result = await (limit.write(post) if stores else post())
             return list(result["messages"])
 
         lost: list[Error] = []
@@ -186,6 +198,7 @@ class EventStore(Transport):
             if not (lost and stores) or error.code == "dedup_conflict":
                 raise
             if error.code == "version_conflict" and await self._remembers(stream, began):
+                limit.attempts.may_be_stored = False
                 raise
             raise dataclasses.replace(lost[0], retryable=dedup_id is not None and error.retryable) from error
 
@@ -211,6 +224,7 @@ class EventStore(Transport):
         cache: EntityCache | None = None,
         decode: Decoder | None = None,
         clone: Callable[[Any], Any] | None = None,
+        timeout: Duration | None = None,
     ) -> list[Published]:
         """Loads a key and appends the payloads that decide returns.
 
@@ -232,7 +246,10 @@ class EventStore(Transport):
         :param decode: as in load. If it refuses a new event, nothing is stored.
         :param clone: returns a copy of the state in snapshot that shares nothing that decide changes, as copy.deepcopy
             does. Without it, the client guesses which parts are constants, and shares them.
+        :param timeout: as in publish, for all loads, decisions and appends together. Client does not interrupt decide,
+            but appends nothing once the time is over.
         """
+        limit = TimeLimit(self, timeout, idempotent=bool(dedup_id))
         if clone and (cache or snapshots):
             raise ValueError("clone is for a snapshot that you keep yourself. An EntityCache takes its own")
         if cache and (snapshot or snapshots):
@@ -256,7 +273,7 @@ class EventStore(Transport):
             if decode is not None:
                 await self._decide(partial(check_events, decode, body))  # where decide runs, since decode may block
             try:
-                stored = await self._send_append(stream, body, dedup_id, True)
+                stored = await self._send_append(stream, body, dedup_id, True, limit)
             except Error as error:
                 if error.uncertain and not dedup_id:
                     error.retryable = False  # a retry could apply the update twice
@@ -267,7 +284,7 @@ class EventStore(Transport):
                 caching.appended(stored, body, self._log)
             return stored
 
-        try:
+        async def decide_and_append() -> list[Published]:
             if caching and self._no_basis_until < time.monotonic() and (remembered := caching.remembered()):
                 stored = await self._try_remembered(
                     remembered, sharing, lambda: decide(caching.resume(decoded(sharing.untouched(remembered)))), append
@@ -275,16 +292,18 @@ class EventStore(Transport):
                 if stored and not (dedup_id and stored[0]["duplicate"]):  # the first call may have stored more events
                     return stored
                 caching.entity = None
-            if folding:
-                snapshot = await retry_until_known(self, folding.load, [])
-            stored = await self._load_and_append(
-                stream, key, sharing, decide_on_loaded, append, snapshot, allow_trimmed, dedup_id
+            start = await retry_until_known(self, folding.load, []) if folding else snapshot
+            return await self._load_and_append(
+                stream, key, sharing, decide_on_loaded, append, start, allow_trimmed, dedup_id
             )
+
+        try:
+            stored = await limit.run(decide_and_append)
         finally:
             if caching:
                 caching.close()
         if folding:
-            await folding.store()
+            await folding.store(limit)
         return stored
 
     async def _try_remembered(
@@ -352,9 +371,13 @@ class EventStore(Transport):
                     raise
             await self._sleep(next(backoff))
 
-    async def transact(self, transaction: Transaction) -> TransactionResult:
-        """Publishes, acks and commits points atomically. With an ack or a commit, the call is idempotent."""
+    async def transact(self, transaction: Transaction, *, timeout: Duration | None = None) -> TransactionResult:
+        """Publishes, acks and commits points atomically. With an ack or a commit, the call is idempotent.
+
+        :param timeout: see publish.
+        """
         body: dict[str, Any] = dict(transaction)
+        limit = TimeLimit(self, timeout, idempotent=bool(body.get("ack") or body.get("commit")))
         causes, their_log = causes_of(self, None)
 
         def completed(message: Mapping[str, Any]) -> Mapping[str, Any]:
@@ -367,7 +390,8 @@ class EventStore(Transport):
             body["publish"] = [
                 {**part, "messages": [*map(completed, part.get("messages", ()))]} for part in body["publish"]
             ]
-        result: TransactionResult = await self.call("POST", "/v1/transactions", body)
+        post = partial(self.call, "POST", "/v1/transactions", body)
+        result: TransactionResult = await limit.run(lambda: limit.write(post))
         return result
 
     async def commit(self, stream: str, point: str, message: Message) -> None:
