@@ -11,6 +11,7 @@ import { Projection, type ProjectOptions } from './projection.js'
 import { logWarnings, type Prepared, Publisher, randomId } from './publisher.js'
 import { awaitReply, correlationHeader, persist, type RequestOptions, replyToHeader, replyTtl, within } from './requests.js'
 import { type StreamMessage, type SubscribeOptions, subscribe } from './subscription.js'
+import { checkTimeout, TimeLimit, type TimeLimitOptions } from './time_limit.js'
 import { withTrace } from './tracing.js'
 import { expect } from './transaction.js'
 import { turn } from './turns.js'
@@ -19,7 +20,9 @@ import type { Published, Schemas } from './types.js'
 import { unlessStalled } from './upload.js'
 import { EventStore, retryUntilKnown } from './versions.js'
 
-export interface PublishOptions extends Omit<Schemas['Message'], 'payload' | 'payloadBase64' | 'routingKey' | 'headers'> {
+export interface PublishOptions
+  extends Omit<Schemas['Message'], 'payload' | 'payloadBase64' | 'routingKey' | 'headers'>,
+    TimeLimitOptions {
   /** The routing key. */
   key?: string
   headers?: Record<string, unknown>
@@ -66,17 +69,18 @@ export class Client extends EventStore {
    * with a content type other than JSON. Anything else is stored as JSON, with bigints, or refused.
    *
    * Concurrent calls are batched into one request. If the broker is unreachable or does not respond, the client
-   * retries for a minute, and the message is still stored only once.
+   * retries for a minute, and the message is still stored only once. The options timeout and signal end that sooner.
    */
   async publish(channel: string, payload: unknown, options: PublishOptions = {}): Promise<Published> {
-    return this.submit(channel, this.prepare(payload, options))
+    const limit = new TimeLimit(options, Boolean(options.dedupId))
+    return limit.run(() => this.submit(channel, this.prepare(payload, options), limit))
   }
 
   /**
    * Stores a message in the caller's database transaction, and resolves to its id. It commits or rolls back with it.
    *
-   * The options are those of publish, but there is no dedupId by default. If the message is refused, the driver throws its own
-   * error, with one of Leat's SQLSTATEs, and the transaction is aborted.
+   * The options are those of publish without timeout and signal, and there is no dedupId by default. If the message is refused,
+   * the driver throws its own error, with one of Leat's SQLSTATEs, and the transaction is aborted.
    *
    * @param tx a transaction of Drizzle, Kysely, Knex or Prisma, a client of node-postgres, or an Adapter. It is connected to the
    * broker's database, with the role leat_publisher.
@@ -85,7 +89,7 @@ export class Client extends EventStore {
     tx: Database | Orm,
     channel: string,
     payload: unknown,
-    options: Omit<PublishOptions, 'expectedVersion'> = {},
+    options: Omit<PublishOptions, 'expectedVersion' | 'timeout' | 'signal'> = {},
   ): Promise<number> {
     const causedBy = causesOf(this, options.causedBy)
     return publishTx(
@@ -105,15 +109,23 @@ export class Client extends EventStore {
    * If the response is lost, it repeats the request for up to a minute. Calls that overlap are stored in any order.
    */
   async replace(queue: string, payload: unknown, options: PublishOptions & { key: string }): Promise<Published> {
+    const limit = new TimeLimit(options, Boolean(options.dedupId))
     const { key, dedupId, json } = this.prepare(payload, options)
     const cancel = stringify([{ queue, routingKey: key }])
     const body = `{"cancel":${cancel},"publish":[{"channel":${stringify(queue)},"messages":[${await json}]}]}`
-    const send = () =>
-      unlessStalled(body, (upload) => this.send<Schemas['TransactionResult']>('post', '/v1/transactions', {}, upload))
+    const post = () =>
+      unlessStalled(
+        body,
+        (upload) => this.send<Schemas['TransactionResult']>('post', '/v1/transactions', {}, upload),
+        limit.signal,
+      )
+    const send = () => limit.write(post)
     const lost: LeatError[] = []
-    const result = await (dedupId ? retryUntilKnown(send, lost) : send()).catch((error) => {
-      throw lost.length > 0 ? Object.assign(error, { uncertain: true }) : error
-    })
+    const result = await limit
+      .run(() => (dedupId ? retryUntilKnown(send, lost, limit.signal) : send()))
+      .catch((error) => {
+        throw lost.length > 0 ? Object.assign(error, { uncertain: true }) : error
+      })
     const published = result.publish[0]?.messages[0] as Published
     logWarnings(this, queue, [...(result.cancel ?? []), published])
     return published
@@ -181,21 +193,21 @@ export class Client extends EventStore {
     // Accept routingKey, the HTTP API's name, as an alias of the key option. Otherwise it would be silently ignored
     // when untyped code passes it.
     const { routingKey } = options as { routingKey?: string }
-    const { key = routingKey, dedupId = `${this.id}-${++this.published}`, ...others } = options
+    const { key = routingKey, dedupId = `${this.id}-${++this.published}`, timeout, signal, ...others } = options
     const causedBy = causesOf(this, options.causedBy)
     const content = { ...options, headers: withLog(causedBy, withTrace(options.headers)) }
     const json = messageJson(payload, content, { ...others, causedBy, routingKey: key, dedupId: dedupId || undefined })
     return { key: key ?? '', dedupId, json }
   }
 
-  private submit(channel: string, { key, dedupId, json }: Prepared, signal?: AbortSignal): Promise<Published> {
+  private submit(channel: string, { key, dedupId, json }: Prepared, limit: TimeLimit): Promise<Published> {
     let publisher = this.publishers.get(channel)
     if (!publisher) {
       publisher = new Publisher(this, channel)
       this.publishers.set(channel, publisher)
       void publisher.run(() => this.publishers.delete(channel))
     }
-    return publisher.publish({ json, key, repeatable: dedupId !== '', signal })
+    return publisher.publish({ json, key, repeatable: dedupId !== '', limit })
   }
 
   /**
@@ -229,16 +241,15 @@ export class Client extends EventStore {
   /** Publishes a message, and resolves to the reply of its consumer. */
   async request<T = unknown>(channel: string, payload: unknown, options: RequestOptions = {}): Promise<Delivery<T>> {
     const { timeout = 30_000, replyTo = `${channel}.replies`, ...others } = options
-    if (!(timeout > 0 && timeout < 2 ** 31)) {
-      throw new RangeError(`timeout must be a number of milliseconds, not ${timeout}.`)
-    }
+    checkTimeout(timeout)
     const id = `${this.id}-${++this.published}`
     const headers = { ...others.headers, [replyToHeader]: replyTo, [correlationHeader]: id }
     return within(timeout, channel, async (signal) => {
       try {
         const message = this.prepare(payload, { ...others, headers, ttl: `${timeout}ms` })
         await Promise.all([message.json, this.declareReplies(replyTo, signal)])
-        await this.submit(channel, message, signal)
+        const limit = new TimeLimit({ signal })
+        await limit.run(() => this.submit(channel, message, limit))
         return await awaitReply<T>(this, replyTo, id, signal)
       } catch (error) {
         this.replyQueues.delete(replyTo) // the reply queue may have been deleted

@@ -5,7 +5,7 @@ import type { Schemas } from './types.js'
 export class LeatError extends Error {
   override readonly name = 'LeatError'
   /**
-   * Machine-readable. The client adds unreachable, connection_lost, unexpected_answer, timeout, history_trimmed,
+   * Machine-readable. The client adds unreachable, connection_lost, unexpected_answer, timeout, aborted, history_trimmed,
    * flow_failed and offset_mismatch to the codes of the broker.
    */
   readonly code: string

@@ -3,7 +3,7 @@
 import { shareClass } from './copies.js'
 import { LeatError } from './error.js'
 import { type ContentOptions, type Received, received } from './payload.js'
-import type { Transport } from './transport.js'
+import type { Sender } from './transport.js'
 import type { Published, Schemas } from './types.js'
 
 /** A payload for append or update, with headers or a content type of its own. */
@@ -61,8 +61,9 @@ export function checkKey(key: unknown): void {
   }
 }
 
+/** @internal */
 export async function loadAfter<T, S>(
-  client: Transport,
+  client: Sender,
   stream: string,
   key: string,
   snapshot?: Snapshot<S>,
@@ -86,9 +87,9 @@ export async function loadAfter<T, S>(
   }
 }
 
-/** Joins the pages of a key from a version on, or those after a snapshot. It stops at a page that reports the append with dedupId. */
+/** @internal Joins the pages of a key from a version on, or those after a snapshot. It stops at a page that reports the append with dedupId. */
 export async function loadFrom<T, S = unknown>(
-  client: Transport,
+  client: Sender,
   stream: string,
   key: string,
   version: number,
@@ -146,7 +147,7 @@ function inferGaps(page: Schemas['KeyPage'], from: number): Gap[] {
 
 /** Judges a snapshot by the gaps after it, for a broker that does not validate snapshots. */
 async function loadFromOlderBroker<T, S>(
-  client: Transport,
+  client: Sender,
   stream: string,
   key: string,
   snapshot: Snapshot<S>,

@@ -1,5 +1,6 @@
 import { LeatError } from './error.js'
 import { pauses, sleep } from './pauses.js'
+import type { TimeLimit } from './time_limit.js'
 import { activeContext, type Context, onBehalfOf } from './tracing.js'
 import type { Transport } from './transport.js'
 import type { Published, Schemas } from './types.js'
@@ -40,8 +41,8 @@ interface Publication {
   uncertain: boolean
   /** Whether it made its routing key back off. */
   paused?: boolean
-  /** Withdraws it before the next attempt. */
-  signal?: AbortSignal
+  /** Withdraws it before the next attempt, and learns whether it may be stored. */
+  limit: TimeLimit
   /** The caller's, of OpenTelemetry. */
   context?: Context
   resolve: (response: Published) => void
@@ -62,13 +63,16 @@ export class Publisher {
   /** Whether the pause is over. */
   private due = false
   private wake = () => {}
+  /** The batch that is being sent, if all its callers can give up, and the means to interrupt that. */
+  private delivery?: { batch: Publication[]; dropped: AbortController }
 
   constructor(
     private readonly client: Transport,
     private readonly channel: string,
   ) {}
 
-  publish(message: Pick<Publication, 'json' | 'key' | 'repeatable' | 'signal'>): Promise<Published> {
+  publish(message: Pick<Publication, 'json' | 'key' | 'repeatable' | 'limit'>): Promise<Published> {
+    message.limit.signal?.addEventListener('abort', () => this.dropAbandonedBatch())
     return new Promise((resolve, reject) => {
       Promise.resolve(message.json).catch(reject)
       this.waiting.push({ ...message, until: Date.now() + retryFor, uncertain: false, context: activeContext(), resolve, reject })
@@ -98,6 +102,22 @@ export class Publisher {
     idle()
   }
 
+  /** Ends a request or backoff for which nobody waits. It would hold up later messages, and keep the process alive. */
+  private dropAbandonedBatch(): void {
+    if (this.delivery?.batch.every(isAbandoned)) {
+      this.delivery.dropped.abort()
+    }
+  }
+
+  /** Marks a batch as in flight, and returns the signal with which it can be dropped. */
+  private beginAttempt(batch: Publication[]): AbortSignal | undefined {
+    for (const { limit } of batch) {
+      limit.mayBeStored = true
+    }
+    this.delivery = batch.every(({ limit }) => limit.signal) ? { batch, dropped: new AbortController() } : undefined
+    return this.delivery?.dropped.signal
+  }
+
   private async take(): Promise<Publication[]> {
     const batch: Publication[] = []
     let size = 0
@@ -124,15 +144,19 @@ export class Publisher {
     this.postponed.push(...all.filter(({ key }) => this.paused.has(key)))
     let batch = all.filter(({ key }) => !this.paused.has(key))
     for (const pause = pauses(); ; ) {
-      batch = batch.filter(({ signal, reject }) => !signal?.aborted || reject(signal.reason))
+      batch = batch.filter((publication) => !isAbandoned(publication))
       if (batch.length === 0) {
         return
       }
-      const responses = await onBehalfOf(batch, () => this.post(batch))
+      const dropped = this.beginAttempt(batch)
+      const responses = await onBehalfOf(batch, () => this.post(batch, dropped))
       if (!(responses instanceof LeatError) || blocking.includes(responses.code)) {
         return this.respond(batch, responses)
       }
       if (batch.length > 1 && [400, 409, 413, 422].includes(responses.status)) {
+        for (const publication of batch) {
+          endAttempt(publication, responses)
+        }
         // A single message may have caused the rejection, so split the batch.
         const half = batch.length >> 1
         await this.deliver(batch.slice(0, half))
@@ -140,7 +164,7 @@ export class Publisher {
       }
       batch = batch.filter((publication) => settle(publication, responses))
       if (batch.length > 0) {
-        await sleep(this.warn(responses, Math.max(pause(), responses.retryAfter)))
+        await sleep(this.warn(responses, Math.max(pause(), responses.retryAfter)), dropped)
       }
     }
   }
@@ -173,13 +197,15 @@ export class Publisher {
     return wait
   }
 
-  private async post(batch: Publication[]): Promise<(Published | LeatError)[] | LeatError> {
+  private async post(batch: Publication[], signal?: AbortSignal): Promise<(Published | LeatError)[] | LeatError> {
     try {
       const body = `{"messages":[${batch.map(({ json }) => json)}]}`
       const input = { path: { name: this.channel }, query: { partial: true } }
       const headers = { Prefer: 'wait=0' }
-      const { messages } = await unlessStalled(body, (upload) =>
-        this.client.send<PublishResult>('post', '/v1/channels/{name}/messages', input, { ...upload, headers }),
+      const { messages } = await unlessStalled(
+        body,
+        (upload) => this.client.send<PublishResult>('post', '/v1/channels/{name}/messages', input, { ...upload, headers }),
+        signal,
       )
       logWarnings(this.client, this.channel, messages)
       return messages.map(({ error, ...published }) =>
@@ -204,13 +230,25 @@ export function logWarnings(client: Transport, channel: string, results: readonl
   }
 }
 
+/** Whether the caller has given up, and has its error already. */
+function isAbandoned({ limit }: Publication): boolean {
+  return limit.signal?.aborted ?? false
+}
+
+/** Records that an attempt has failed. */
+function endAttempt(publication: Publication, error: LeatError): void {
+  publication.uncertain ||= error.uncertain
+  publication.limit.mayBeStored = publication.uncertain
+  publication.limit.lastError = error
+}
+
 /** Passes the result to the caller, or returns the error if the message has to be retried. */
 function settle(publication: Publication, response: Published | LeatError | undefined): LeatError | undefined {
   if (!(response instanceof LeatError)) {
     publication.resolve(response as Published)
     return
   }
-  publication.uncertain ||= response.uncertain
+  endAttempt(publication, response)
   const safe = publication.repeatable || !response.uncertain
   if (response.retryable && safe && Date.now() < publication.until) {
     return response

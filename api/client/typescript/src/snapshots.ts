@@ -4,9 +4,10 @@ import { LeatError } from './error.js'
 import type { History, HistoryAfter, Snapshot } from './history.js'
 import { parse, stringify } from './json.js'
 import { received } from './payload.js'
+import type { TimeLimit } from './time_limit.js'
 import type { Transport } from './transport.js'
 import type { Schemas } from './types.js'
-import { unlessStalled } from './upload.js'
+import { type Upload, unlessStalled } from './upload.js'
 
 /** How update derives the state of a key from its events, and where it keeps snapshots of that state. */
 export interface Snapshots<T = unknown, S = unknown> {
@@ -41,9 +42,12 @@ export class Folding<T, S> {
   }
 
   /** Returns the latest snapshot, unless its payload is something else. */
-  async load(): Promise<Snapshot<S> | undefined> {
+  async load(signal?: AbortSignal): Promise<Snapshot<S> | undefined> {
     const address = { path: { name: this.snapshots.stream }, query: { routingKey: this.key, backwards: true, limit: 1 } }
-    const page = await this.client.send<Schemas['KeyPage']>('get', '/v1/streams/{name}/keys/-', address, { messages: true })
+    const page = await this.client.send<Schemas['KeyPage']>('get', '/v1/streams/{name}/keys/-', address, {
+      messages: true,
+      signal,
+    })
     this.version = page.version
     const [last] = page.messages.map((wire) => received<Snapshot<S>, typeof wire>(wire, this.client.options.bigints).payload)
     return Number.isInteger(last?.version) && last?.state !== undefined ? last : undefined
@@ -70,13 +74,12 @@ export class Folding<T, S> {
   }
 
   /** Stores the new snapshot, if there is one. A failure only makes the next update load more events. */
-  async store(): Promise<void> {
-    if (this.fresh) {
+  async store(limit: TimeLimit): Promise<void> {
+    const { fresh } = this
+    if (fresh) {
       const input = { path: { name: this.snapshots.stream } }
-      const storing = unlessStalled(this.fresh, (upload) =>
-        this.client.send('post', '/v1/channels/{name}/messages', input, upload),
-      )
-      await storing.catch((error) => this.warn(error))
+      const post = (upload: Upload) => this.client.send('post', '/v1/channels/{name}/messages', input, upload)
+      await limit.run(() => unlessStalled(fresh, post, limit.signal)).catch((error) => this.warn(error))
     }
   }
 

@@ -172,6 +172,17 @@ export class Transport {
   }
 }
 
+/** @internal What a load needs of a client. */
+export type Sender = Pick<Transport, 'send' | 'options'>
+
+/** @internal Returns a sender whose requests end when the signal aborts. */
+export function withSignal(client: Transport, signal?: AbortSignal): Sender {
+  return {
+    options: client.options,
+    send: (method, path, input, sending) => client.send(method, path, input, { ...sending, signal }),
+  }
+}
+
 /** @internal The failures of connections whose token function lacks its secret, and has thrown their cause. */
 export const withoutToken = new WeakSet<LeatError>()
 

@@ -16,10 +16,16 @@ interface Runtime {
 
 const hasUndici = Boolean((globalThis as unknown as Runtime).process?.versions?.undici)
 
-/** Calls send with a body, and with a signal that times out after 45 s in which fetch has taken no piece of that body. */
-export async function unlessStalled<R>(text: string, send: (upload: Upload) => Promise<R>): Promise<R> {
+/**
+ * Calls send with a body, and with a signal that times out after 45 s in which fetch has taken no piece of that body.
+ *
+ * @param signal ends the request sooner.
+ */
+export async function unlessStalled<R>(text: string, send: (upload: Upload) => Promise<R>, signal?: AbortSignal): Promise<R> {
+  signal?.throwIfAborted()
   // A browser reads a Blob without calling its methods, so there the limit is on the total time.
-  if (text.length <= pieceBytes || !hasUndici) {
+  const whole = text.length <= pieceBytes || !hasUndici
+  if (whole && !signal) {
     return send({ body: text, signal: AbortSignal.timeout(stallTimeout) })
   }
   const stalled = new AbortController()
@@ -31,11 +37,14 @@ export async function unlessStalled<R>(text: string, send: (upload: Upload) => P
       timer = setTimeout(abort, stallTimeout)
     }
   }
+  const giveUp = () => stalled.abort()
+  signal?.addEventListener('abort', giveUp)
   try {
-    return await send({ body: inPieces(text, progress), signal: stalled.signal })
+    return await send({ body: whole ? text : inPieces(text, progress), signal: stalled.signal })
   } finally {
     clearTimeout(timer)
     timer = undefined
+    signal?.removeEventListener('abort', giveUp)
   }
 }
 

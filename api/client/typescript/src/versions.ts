@@ -11,12 +11,13 @@ import { pauses, sleep } from './pauses.js'
 import { type ContentOptions, messageJson } from './payload.js'
 import { randomId, retryFor } from './publisher.js'
 import { Folding, type Snapshots } from './snapshots.js'
+import { TimeLimit, type TimeLimitOptions } from './time_limit.js'
 import { withTrace } from './tracing.js'
-import { Transport } from './transport.js'
+import { Transport, withSignal } from './transport.js'
 import type { Published, Schemas } from './types.js'
 import { unlessStalled } from './upload.js'
 
-export interface LoadOptions<S = unknown> {
+export interface LoadOptions<S = unknown> extends TimeLimitOptions {
   /** The version of the first message to load. Default: 1. */
   fromVersion?: number
   /**
@@ -26,7 +27,7 @@ export interface LoadOptions<S = unknown> {
   snapshot?: Snapshot<S>
 }
 
-export interface AppendOptions extends ContentOptions, CauseOptions {
+export interface AppendOptions extends ContentOptions, CauseOptions, TimeLimitOptions {
   /** The version that the key must have; 0 for a new key. */
   expectedVersion: number
   /**
@@ -43,7 +44,7 @@ export interface AppendOptions extends ContentOptions, CauseOptions {
   dedupId?: string
 }
 
-export interface UpdateOptions<S = unknown> extends Pick<LoadOptions<S>, 'snapshot'>, CauseOptions {
+export interface UpdateOptions<S = unknown> extends Pick<LoadOptions<S>, 'snapshot'>, CauseOptions, TimeLimitOptions {
   /**
    * Returns a copy of the state in snapshot that shares nothing that decide changes, as structuredClone does for plain data. Without
    * it, the client guesses which parts are constants, and shares them.
@@ -101,9 +102,11 @@ export class EventStore extends Transport {
     if (snapshot && fromVersion !== 1) {
       throw new TypeError('fromVersion and snapshot cannot be given together.')
     }
-    return decoded(
-      await (fromVersion === 1 ? loadAfter<T, S>(this, stream, key, snapshot) : loadFrom<T, S>(this, stream, key, fromVersion)),
-    )
+    const limit = new TimeLimit(options)
+    const sender = withSignal(this, limit.signal)
+    const load = () =>
+      fromVersion === 1 ? loadAfter<T, S>(sender, stream, key, snapshot) : loadFrom<T, S>(sender, stream, key, fromVersion)
+    return decoded(await limit.run(load))
   }
 
   /**
@@ -120,7 +123,8 @@ export class EventStore extends Transport {
     }
     const { dedupId } = options
     const stores = payloads.length > 0
-    return this.sendAppend(stream, await this.appendBody(key, payloads, options), dedupId, stores)
+    const limit = new TimeLimit(options, Boolean(dedupId))
+    return limit.run(async () => this.sendAppend(stream, await this.appendBody(key, payloads, options), dedupId, stores, limit))
   }
 
   /** @internal */
@@ -150,18 +154,32 @@ export class EventStore extends Transport {
   }
 
   /** @internal Without a dedupId, the body has a random one. */
-  private async sendAppend(stream: string, body: string, dedupId: string | undefined, stores: boolean): Promise<Published[]> {
+  private async sendAppend(
+    stream: string,
+    body: string,
+    dedupId: string | undefined,
+    stores: boolean,
+    limit: TimeLimit,
+  ): Promise<Published[]> {
     const input = { path: { name: stream } }
-    const send = () =>
-      unlessStalled(body, (upload) => this.send<Schemas['PublishResult']>('post', '/v1/channels/{name}/messages', input, upload))
+    const post = () =>
+      unlessStalled(
+        body,
+        (upload) => this.send<Schemas['PublishResult']>('post', '/v1/channels/{name}/messages', input, upload),
+        limit.signal,
+      )
+    const send = stores ? () => limit.write(post) : post
     const lost: LeatError[] = []
     const began = performance.now()
     try {
-      return (await (dedupId || dedupId === undefined ? retryUntilKnown(send, lost) : send())).messages
+      return (await (dedupId || dedupId === undefined ? retryUntilKnown(send, lost, limit.signal) : send())).messages
     } catch (error) {
       const { code, retryable } = error as LeatError
       const settled = code === 'dedup_conflict' || !stores
-      if (!lost[0] || settled || (code === 'version_conflict' && (await this.remembers(stream, began)))) {
+      if (!lost[0] || settled || (code === 'version_conflict' && (await this.remembers(stream, began, limit.signal)))) {
+        if (code === 'version_conflict') {
+          limit.mayBeStored = false
+        }
         throw error
       }
       throw new LeatError(lost[0].code, lost[0].detail, { ...lost[0], retryable: retryable && !!dedupId, cause: error })
@@ -169,8 +187,12 @@ export class EventStore extends Transport {
   }
 
   /** Whether a stream still knows dedup ids of that time. If not, a retry conflicts with its original. */
-  private remembers(stream: string, since: number): Promise<boolean> {
-    return retryUntilKnown(() => this.call('get', '/v1/channels/{name}', { path: { name: stream } })).then(
+  private remembers(stream: string, since: number, signal?: AbortSignal): Promise<boolean> {
+    return retryUntilKnown(
+      () => this.call('get', '/v1/channels/{name}', { path: { name: stream } }, { signal }),
+      [],
+      signal,
+    ).then(
       ({ policy }) => performance.now() - since < milliseconds(policy?.dedupWindow ?? ''),
       () => false,
     )
@@ -226,6 +248,8 @@ export class EventStore extends Transport {
       throw new TypeError('clone is for a snapshot that you keep yourself. An EntityCache takes its own.')
     }
     checkKey(key)
+    const limit = new TimeLimit(given, Boolean(dedupId))
+    const { signal } = limit
     const decoded = decodingHistory(given.decode)
     const decode = decoding(given.decode)
     const folding = snapshots && new Folding(this, snapshots, key)
@@ -256,7 +280,7 @@ export class EventStore extends Transport {
           throw error instanceof PayloadError ? new PayloadError(`The new events were not stored: ${message}`, { cause }) : error
         })
       }
-      const stored = await this.sendAppend(stream, body, dedupId, true).catch((error) => {
+      const stored = await this.sendAppend(stream, body, dedupId, true, limit).catch((error) => {
         if (error instanceof LeatError && error.code === 'unknown_field' && expectedBasis) {
           this.noBasisUntil = performance.now() + 60_000 // only for a minute, since the broker may be upgraded
         }
@@ -266,25 +290,23 @@ export class EventStore extends Transport {
       caching?.appended(stored, body)
       return stored
     }
-    let stored: Published[]
-    try {
+    const decideAndAppend = async () => {
       const entity = caching?.take()
       if (caching && entity && this.noBasisUntil <= performance.now()) {
         const decideOnCached = () =>
           caching.decide(entity.history, decoded, (history) => decide(caching.resume({ ...entity, history })))
-        stored = await tryRemembered(entity.history, decideOnCached, append)
+        const stored = await tryRemembered(entity.history, decideOnCached, append)
         // The first call with this dedupId may have stored more events.
         if (stored[0] && !(dedupId && stored[0].duplicate)) {
           return stored
         }
         caching.entity = undefined
       }
-      const snapshot = folding ? await retryUntilKnown(() => folding.load()) : given.snapshot
-      stored = await this.loadAndAppend(stream, key, decideOnLoaded, append, { snapshot, allowTrimmed, dedupId })
-    } finally {
-      caching?.close()
+      const snapshot = folding ? await retryUntilKnown(() => folding.load(signal), [], signal) : given.snapshot
+      return this.loadAndAppend(stream, key, decideOnLoaded, append, { snapshot, allowTrimmed, dedupId, signal })
     }
-    await folding?.store()
+    const stored = await limit.run(() => decideAndAppend().finally(() => caching?.close()))
+    await folding?.store(limit)
     return stored
   }
 
@@ -294,11 +316,12 @@ export class EventStore extends Transport {
     key: string,
     decide: Decide<T, S>,
     append: Append,
-    { snapshot, allowTrimmed, dedupId }: UpdateOptions<S>,
+    { snapshot, allowTrimmed, dedupId, signal }: UpdateOptions<S>,
   ): Promise<Published[]> {
+    const sender = withSignal(this, signal)
     const pause = pauses()
     for (let conflict: LeatError | undefined; ; ) {
-      const history = await retryUntilKnown(() => loadAfter<T, S>(this, stream, key, snapshot, dedupId))
+      const history = await retryUntilKnown(() => loadAfter<T, S>(sender, stream, key, snapshot, dedupId), [], signal)
       if (history.appended) {
         return history.appended
       }
@@ -338,7 +361,8 @@ export class EventStore extends Transport {
   }
 
   /** Publishes, acks and commits points atomically. With an ack or a commit, the call is idempotent. */
-  transact(transaction: Schemas['Transaction']): Promise<Schemas['TransactionResult']> {
+  transact(transaction: Schemas['Transaction'], options: TimeLimitOptions = {}): Promise<Schemas['TransactionResult']> {
+    const limit = new TimeLimit(options, Boolean(transaction.ack?.length || transaction.commit?.length))
     const causedBy = transaction.noAutoCause ? undefined : causesOf(this)
     const caused = (m: Schemas['Message']) => ({
       ...m,
@@ -350,7 +374,8 @@ export class EventStore extends Transport {
       ...part,
       messages: part.messages?.map((m) => traced(causedBy ? caused(m) : m)),
     }))
-    return this.call('post', '/v1/transactions', { body: { ...transaction, publish } })
+    const post = () => this.call('post', '/v1/transactions', { body: { ...transaction, publish } }, { signal: limit.signal })
+    return limit.run(() => limit.write(post))
   }
 
   /**
