@@ -59,12 +59,13 @@ func (s *shop) placeOrder(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, "cents must be a positive integer", http.StatusBadRequest)
 		return
 	}
-	ctx := r.Context()
+	ctx, cancel := context.WithTimeout(r.Context(), 10*time.Second)
+	defer cancel()
 	name := r.PathValue("name")
 	stored, err := s.leat.Update(ctx, "orders", name, func(h api.KeyPage) ([]api.Message, error) { return decide(h, name, body.Cents) })
 	if err != nil {
-		fail(w, err)
-	} else if _, err := s.leat.WaitForPoint(ctx, "orders", "customers", *stored.Messages[0].Offset, 20*time.Second); err != nil {
+		failOrder(w, err)
+	} else if _, err := s.leat.WaitForPoint(r.Context(), "orders", "customers", *stored.Messages[0].Offset, 20*time.Second); err != nil {
 		w.WriteHeader(http.StatusAccepted) // the order is placed, but the read model may not have it yet
 	} else {
 		s.showCustomer(w, r, http.StatusCreated)
@@ -82,10 +83,21 @@ func (s *shop) showCustomer(w http.ResponseWriter, r *http.Request, status int) 
 	_ = json.NewEncoder(w).Encode(found) // the caller may be gone
 }
 
+func failOrder(w http.ResponseWriter, err error) {
+	if errors.Is(err, errOverLimit) {
+		http.Error(w, err.Error(), http.StatusConflict)
+		return
+	}
+	log.Print(err)
+	detail := "the order was not placed"
+	if errors.As(err, new(*client.UnansweredError)) {
+		detail = "the order may have been placed"
+	}
+	http.Error(w, detail, http.StatusServiceUnavailable)
+}
+
 func fail(w http.ResponseWriter, err error) {
 	switch {
-	case errors.Is(err, errOverLimit):
-		http.Error(w, err.Error(), http.StatusConflict)
 	case errors.Is(err, gorm.ErrRecordNotFound):
 		http.Error(w, "no such customer", http.StatusNotFound)
 	default:

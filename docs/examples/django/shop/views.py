@@ -1,3 +1,5 @@
+import logging
+
 import leat
 from django.conf import settings
 from django.forms import model_to_dict
@@ -11,6 +13,7 @@ from shop.models import Customer
 
 CREDIT_LIMIT = 100_000
 client = leat.Client(settings.LEAT_URL, name="shop")
+log = logging.getLogger(__name__)
 
 
 class NewOrder(BaseModel):
@@ -29,7 +32,13 @@ def place_order(request: HttpRequest, name: str) -> HttpResponse:
         order = OrderPlaced(order=f"{name}-{history.version + 1}", cents=cents)
         return [order] if spent + cents <= CREDIT_LIMIT else []
 
-    if not (stored := client.update("orders", name, decide, decode=OrderPlaced)):
+    try:
+        stored = client.update("orders", name, decide, decode=OrderPlaced, timeout="10s")
+    except leat.Error as error:
+        log.exception("place an order")
+        detail = "the order may have been placed" if error.uncertain else "the order was not placed"
+        return JsonResponse({"detail": detail}, status=503)
+    if not stored:
         return JsonResponse({"detail": "over the credit limit"}, status=409)
     try:
         client.wait_for_point("orders", "customers", stored[0]["offset"], wait="20s")

@@ -1,3 +1,4 @@
+import logging
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import asdict
@@ -13,6 +14,7 @@ from shop.settings import LEAT_URL
 
 CREDIT_LIMIT = 100_000
 client = leat.AsyncClient(LEAT_URL, name="shop")
+log = logging.getLogger(__name__)
 
 
 @asynccontextmanager
@@ -32,7 +34,12 @@ async def place_order(name: str, cents: Annotated[int, Body(embed=True, gt=0)]) 
             raise HTTPException(409, "over the credit limit")
         return [OrderPlaced(order=f"{name}-{history.version + 1}", cents=cents)]
 
-    [stored] = await client.update("orders", name, decide, decode=OrderPlaced)
+    try:
+        [stored] = await client.update("orders", name, decide, decode=OrderPlaced, timeout="10s")
+    except leat.Error as error:
+        log.exception("place an order")
+        detail = "the order may have been placed" if error.uncertain else "the order was not placed"
+        raise HTTPException(503, detail) from error
     try:
         await client.wait_for_point("orders", "customers", stored["offset"], wait="20s")
     except leat.Error:

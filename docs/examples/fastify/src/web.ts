@@ -1,7 +1,7 @@
 import { eq } from 'drizzle-orm'
 import type { NodePgDatabase } from 'drizzle-orm/node-postgres'
 import Fastify from 'fastify'
-import type { Client, History } from 'leat-client'
+import { type Client, type History, LeatError } from 'leat-client'
 import { OrderPlaced } from './events.js'
 import { customers } from './schema.js'
 
@@ -12,6 +12,12 @@ export function web(client: Client, db: NodePgDatabase) {
   const app = Fastify()
   const customer = async (name: string) => (await db.select().from(customers).where(eq(customers.name, name)))[0]
 
+  app.setErrorHandler((error, _, reply) => {
+    if (!(error instanceof LeatError)) throw error
+    console.error(error)
+    return reply.code(503).send({ detail: error.uncertain ? 'the order may have been placed' : 'the order was not placed' })
+  })
+
   app.post<{ Params: { name: string }; Body: { cents: number } }>(
     '/customers/:name/orders',
     { schema: { body: newOrder } },
@@ -20,7 +26,7 @@ export function web(client: Client, db: NodePgDatabase) {
         const spent = history.messages.reduce((sum, event) => sum + event.payload.cents, 0)
         return spent + cents <= creditLimit ? [{ type: 'OrderPlaced.v2', order: `${name}-${history.version + 1}`, cents }] : []
       }
-      const [stored] = await client.update('orders', name, decide, { decode: OrderPlaced })
+      const [stored] = await client.update('orders', name, decide, { decode: OrderPlaced, timeout: 10_000 })
       if (!stored) return reply.code(409).send({ detail: 'over the credit limit' })
       try {
         await client.waitForPoint('orders', 'customers', stored.offset as number, '20s')
