@@ -248,7 +248,7 @@ func (req *RepublishRequest) check() error {
 		}
 	}
 	for field, early := range map[string]bool{
-		"to":       req.To != 0 && req.To < req.From,
+		"to":       req.To != 0 && req.To < req.From-1, // a response names an empty range with to = from - 1
 		"toOffset": req.FromOffset != nil && req.ToOffset != nil && *req.ToOffset < *req.FromOffset,
 		"until":    !req.Until.IsZero() && req.Until.Before(req.Since),
 	} {

@@ -75,6 +75,7 @@ begin
     ) g (low, high)
     cross join lateral leat_core.next_event(g.high + 1) later
     where from_offset is null and (ids is null or acked_by is not null and g.high > ids[1])
+      and (to_position < from_position) is not true -- an empty range lacks nothing
       and g.high >= coalesce(from_position, 1) and g.low <= plan.to_position and later.at > greatest(since, channel.declared_at)
       and not exists (select from leat_core.events_before(g.low - 1, 1) earlier where earlier.at >= until);
     if ids <> '{}' then
@@ -113,6 +114,12 @@ begin
     else
         plan.next := coalesce(leat_core.position_at(since - interval '1 minute', plan.from_position, plan.to_position + 1), plan.from_position);
         plan.last := coalesce(leat_core.position_at(until + interval '1 minute', plan.next, plan.to_position + 1) - 1, plan.to_position);
+    end if;
+    -- An empty range ends just before its start, so that a request can repeat it. The caller's own bound stays.
+    if from_position is null then
+        plan.from_position := least(plan.from_position, plan.to_position + 1);
+    else
+        plan.to_position := greatest(plan.to_position, from_position - 1);
     end if;
     plan.first := plan.next;
     perform from leat_core.republished(plan, plan.next, 1, ids); -- fails if a part of the range has left the log

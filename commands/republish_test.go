@@ -176,7 +176,7 @@ func TestRepublishRefusals(t *testing.T) {
 		"bad name":       {whole("..", "q"), eventstore.InvalidField, "source"},
 		"ahead":          {commands.RepublishRequest{Source: "q", Target: "q", From: 1 << 40}, eventstore.PositionAhead, "from"},
 		"to come":        {commands.RepublishRequest{Source: "q", Target: "q", Since: time.Now().Add(time.Hour)}, eventstore.PositionAhead, "since"},
-		"ends early":     {commands.RepublishRequest{Source: "q", Target: "q", From: 2, To: 1}, eventstore.InvalidField, "to"},
+		"ends early":     {commands.RepublishRequest{Source: "q", Target: "q", From: 5, To: 3}, eventstore.InvalidField, "to"},
 		"offset early":   {commands.RepublishRequest{Source: "s", Target: "q", FromOffset: new(eventstore.Offset(2)), ToOffset: new(eventstore.Offset(1))}, eventstore.InvalidField, "toOffset"},
 		"over too soon":  {commands.RepublishRequest{Source: "q", Target: "q", Since: time.Unix(2, 0), Until: time.Unix(1, 0)}, eventstore.InvalidField, "until"},
 		"negative":       {commands.RepublishRequest{Source: "q", Target: "q", From: -1}, eventstore.InvalidField, "from"},
@@ -406,4 +406,22 @@ func TestRepublishWaitsForOpenTransactions(t *testing.T) {
 	require.EqualValues(t, 2, b.republish(whole("from", "to")).Messages)
 	require.NoError(t, <-ended)
 	b.verify()
+}
+
+func TestRepublishAcceptsItsEmptyRange(t *testing.T) {
+	t.Parallel()
+	b := setup(t)
+	b.declare("q", commands.Standard, commands.PolicyPatch{})
+	b.publishTexts("q", "key", "before")
+	var unused eventstore.Position
+	require.NoError(t, b.pool.QueryRow(ctx, `select nextval('leat.position_seq')`).Scan(&unused))
+	plan, err := b.Republish(ctx, commands.RepublishRequest{Source: "q", Target: "q", From: unused + 1, DryRun: true})
+	require.NoError(t, err)
+	require.Equal(t, unused, plan.To)
+
+	b.publishTexts("q", "key", "after")
+	done, err := b.Republish(ctx, commands.RepublishRequest{Source: "q", Target: "q", From: plan.From, To: plan.To})
+	require.NoError(t, err)
+	require.True(t, done.Finished)
+	require.Zero(t, done.Messages)
 }

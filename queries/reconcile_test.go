@@ -476,7 +476,7 @@ func (b books) checkBadRequests() {
 			{Source: "orders", Target: "orders"},
 			{Source: "orders"},
 			{Within: new(-time.Second)},
-			{From: 5, To: 4},
+			{From: 5, To: 3},
 			{Cursor: "e30"},
 			{Match: &spec.Match{Type: "exact"}},
 			{Match: &spec.Match{Headers: json.RawMessage(`[]`)}},

@@ -259,7 +259,7 @@ func TestBadInput(t *testing.T) {
 		"relay NUL":              {"GET", "/v1/relays/%00", ``, nil, "relay_not_found", "", none},
 		"no relay NUL":           {"DELETE", "/v1/relays/%00", ``, nil, "invalid_field", "name", none},
 		"republish of tomorrow":  {"POST", "/v1/republishes", `{"source":"q","target":"q","since":"2100-01-01T00:00:00Z"}`, nil, "position_ahead", "since", none},
-		"republish to < from":    {"POST", "/v1/republishes", `{"source":"q","target":"q","from":5,"to":4}`, nil, "invalid_field", "to", none},
+		"republish to < from":    {"POST", "/v1/republishes", `{"source":"q","target":"q","from":5,"to":3}`, nil, "invalid_field", "to", none},
 		"stats of what":          {"GET", "/v1/stats?bogus=1", ``, nil, "unknown_field", "bogus", none},
 		"stats from 99999":       {"GET", "/v1/stats?from=99999-01-01T00:00:00Z", ``, nil, "invalid_field", "from", none},
 		"stats from year 0":      {"GET", "/v1/stats?from=0000-01-01T00:00:00Z", ``, nil, "invalid_field", "from", none},

@@ -108,6 +108,18 @@ func CheckFilter(f *EventsFilter) (after eventstore.Position, err error) {
 	return eventstore.Position(last), err
 }
 
+// NamesEmptyRange reports whether two bounds of a request are an empty range, as [Range.ForResponse] writes it.
+func NamesEmptyRange(from, to eventstore.Position) bool { return to > 0 && to == from-1 }
+
+// CheckPeriod is CheckFilter for a query whose response names its range, and which therefore accepts an empty one.
+func CheckPeriod(f EventsFilter) error {
+	if NamesEmptyRange(f.From, f.To) {
+		f.To = 0
+	}
+	_, err := CheckFilter(&f)
+	return err
+}
+
 // cursorPrefix distinguishes the cursors of the two orders.
 func (f *EventsFilter) cursorPrefix() string {
 	if f.Backwards {

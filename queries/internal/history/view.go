@@ -14,6 +14,16 @@ type Range struct{ Low, High eventstore.Position }
 // Empty reports whether the range has no position.
 func (r Range) Empty() bool { return r.Low > r.High }
 
+// ForResponse returns the range in a form that a request can repeat. An empty one ends just before its start, but not at 0,
+// which a request takes for no limit.
+func (r Range) ForResponse() Range {
+	if !r.Empty() {
+		return r
+	}
+	low := max(r.Low, 2)
+	return Range{low, low - 1}
+}
+
 // Infinity is a sentinel log position, higher than any real one, for an event that has not happened, such as the
 // dead-lettering of a live message.
 const Infinity = eventstore.Position(math.MaxInt64)

@@ -105,7 +105,7 @@ func (f *Filter) periodFilter() *history.EventsFilter {
 
 func (f *Filter) check() (matching.Filter, error) {
 	selects, badMatch := matching.NewFilter(f.Match)
-	_, badPeriod := history.CheckFilter(f.periodFilter())
+	badPeriod := history.CheckPeriod(*f.periodFilter())
 	faults := []error{badMatch, badPeriod}
 	require := func(holds bool, field, rule string) {
 		if !holds {
@@ -137,14 +137,16 @@ func beginReconcile(ctx context.Context, log *history.Log, bounds Bounds, f *Fil
 	if err != nil {
 		return c, err
 	}
+	if history.NamesEmptyRange(f.From, f.To) {
+		c.setRange(history.Range{Low: f.From, High: f.To})
+		return c, nil
+	}
 	err = log.ReadOnPrimary(ctx, func(v *history.View) error {
 		period, err := v.Period(ctx, *f.periodFilter())
 		if err != nil {
 			return err
 		}
-		c.From = period.Low
-		c.To = min(period.High, c.Judged)
-		c.Next = period.Low
+		c.setRange(history.Range{Low: period.Low, High: min(period.High, c.Judged)}.ForResponse())
 		c.Dropped = len(period.Omitted) > 0
 		if c.Dropped || f.From > 0 {
 			return nil
@@ -310,6 +312,12 @@ type reconcileCursor struct {
 	Dropped bool                 `json:"d,omitempty"`
 	Next    eventstore.Position  `json:"p"`
 	After   eventstore.MessageID `json:"a,omitempty"` // within the event at Next, the last message already checked
+}
+
+func (c *reconcileCursor) setRange(r history.Range) {
+	c.From = r.Low
+	c.To = r.High
+	c.Next = r.Low
 }
 
 // maxCursorPosition is the highest position allowed in a cursor, low enough that adding to it cannot overflow.

@@ -106,18 +106,14 @@ func Find(ctx context.Context, log *history.Log, f FindFilter, progress func(Fou
 		f.From = events.From
 		f.Since = events.Since
 	}
-	empty := f.To > 0 && f.To == f.From-1 // as a response names a period without events, or the rest of a complete search
-	if empty {
-		events.To = 0
-	}
-	if _, err := history.CheckFilter(&events); err != nil {
+	if err := history.CheckPeriod(events); err != nil {
 		return found, err
 	}
 	if err := f.check(); err != nil {
 		return found, err
 	}
 	since := cmp.Or(defaultStart, f.Since)
-	if empty {
+	if history.NamesEmptyRange(f.From, f.To) {
 		return Found{Since: since, From: f.From, To: f.To, Searched: f.From, Complete: true}, nil
 	}
 	f.endedSince = since
@@ -143,6 +139,11 @@ func Find(ctx context.Context, log *history.Log, f FindFilter, progress func(Fou
 	// Callers continue an incomplete search before its start, and a position of 0 would begin it again.
 	archiveLeft := whole && found.From > 1 && slices.ContainsFunc(found.Omitted, func(o spec.Omission) bool { return o.Reason == "period" })
 	found.Complete = found.Searched <= found.From && !archiveLeft
+	if found.Complete && found.From > found.To {
+		empty := history.Range{Low: found.From, High: found.To}.ForResponse()
+		found.From, found.To = empty.Low, empty.High
+		found.Searched = empty.Low
+	}
 	return found, err
 }
 

@@ -70,7 +70,7 @@ func PastMessages(ctx context.Context, log *history.Log, f PastFilter, visit fun
 
 func rangeForPastFilter(a *history.Archive, f *PastFilter) (all history.Range, err error) {
 	events := history.EventsFilter{From: f.From, To: f.To, Since: f.Since, Until: f.Until}
-	if _, err := history.CheckFilter(&events); err != nil {
+	if err := history.CheckPeriod(events); err != nil {
 		return all, err
 	}
 	if f.FromOffset != nil && f.ToOffset != nil && *f.ToOffset < *f.FromOffset {
@@ -88,6 +88,8 @@ func rangeForPastFilter(a *history.Archive, f *PastFilter) (all history.Range, e
 		return all, eventstore.NewError(eventstore.ChannelNotFound, "The archive has no channel %q.", f.Channel)
 	case c.Kind != "stream" && c.Kind != "" && (f.FromOffset != nil || f.ToOffset != nil):
 		return all, eventstore.NewError(eventstore.InvalidField, "Offsets are for streams, which %q is not.", f.Channel)
+	case history.NamesEmptyRange(f.From, f.To):
+		return history.Range{Low: f.From, High: f.To}, nil
 	}
 	begin, err := a.Files.Begin(c)
 	if err != nil {
@@ -95,7 +97,7 @@ func rangeForPastFilter(a *history.Archive, f *PastFilter) (all history.Range, e
 	}
 	all, err = a.PositionsFrom(begin, &events)
 	all.Low = max(all.Low, c.Declared)
-	return all, err
+	return all.ForResponse(), err
 }
 
 func (f *PastFilter) matches(b *record.Creation) bool {

@@ -196,7 +196,8 @@ func archivedMessageFilter(r *api.RepublishRequest) (f queries.PastFilter, err e
 // findGonePeriod sets GoneUntil if the filter reaches back before an archive that was begun after retention. Such an
 // archive may still have all that is wanted of a stream, because retention keeps a stream's messages.
 func (r *archivedRepublish) findGonePeriod(s *archive.Snapshot, f *queries.PastFilter) error {
-	if max(f.From, 1) >= s.First {
+	isEmpty := f.To > 0 && f.To < f.From
+	if isEmpty || max(f.From, 1) >= s.First {
 		return nil
 	}
 	source, err := s.Channel(f.Channel, s.Last)
