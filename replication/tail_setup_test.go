@@ -61,7 +61,7 @@ func (s *sink) Message(channel eventstore.ChannelID, m *eventstore.StreamMessage
 		version += fmt.Sprint(m.CausedBy, " ")
 	}
 	s.take(taken{Channel: channel, Offset: m.Offset, Text: version + fmt.Sprintf("%d %d %q %q %s %s %q", m.MessageID, m.OriginMessageID,
-		m.RoutingKey, m.ContentType, m.Headers, m.PublishedAt.Format(time.RFC3339Nano), m.Payload)})
+		m.RoutingKey, m.ContentType, string(m.Headers), m.PublishedAt.Format(time.RFC3339Nano), m.Payload)})
 }
 
 func (s *sink) Batch(channel eventstore.ChannelID, first eventstore.Offset, n int) {
