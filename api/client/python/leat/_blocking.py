@@ -144,9 +144,8 @@ class BlockingClient(AsyncClient):
         # as from a log handler, must not wait for the one that it has interrupted.
         me = threading.get_ident()
         alone = me == threading.main_thread().ident or self.callers.count(me) > 1
-        # A sender's deadline ends the request of all, so it may carry only messages that can be sent again.
+        # A caller with a deadline must not wait behind the long backoff or the silent request of one without.
         limited = deadline.get() < math.inf
-        alone = alone or (limited and not publication.repeatable)
         key, lock = (publication, threading.RLock()) if alone else ((channel, limited), self.publish_lock)
         publisher = None
         try:
@@ -186,14 +185,14 @@ class SharedPublisher(Publisher):
     def __init__(self, client: BlockingClient, channel: str, lock: threading.RLock) -> None:
         super().__init__(client, channel)
         self.changed = threading.Condition(lock)
-        self.pending: dict[Publication, None] = {}
-        """those whose callers have not left, in order"""
+        self.pending: dict[Publication, float] = {}
+        """those whose callers have not left, in order, with their deadlines"""
         self.sender: Publication | None = None
         """that of the caller who has the turn. Only this caller uses the backoff and the paused keys meanwhile"""
         self.resume_at = 0.0
 
     def enqueue(self, publication: Publication) -> None:
-        self.pending[publication] = None
+        self.pending[publication] = deadline.get()
         super().enqueue(publication)
 
     def await_turn(self, mine: Publication) -> list[Publication]:
@@ -201,7 +200,7 @@ class SharedPublisher(Publisher):
         with self.changed:
             while not mine.is_done():
                 pause = self.resume_at - time.monotonic()
-                if self.sender is None:
+                if self.sender is None and self._waits_longest(mine):
                     self.sender = mine
                     if self.paused and pause <= 0:
                         self._resume()
@@ -210,6 +209,13 @@ class SharedPublisher(Publisher):
                     self.sender = None
                 self.changed.wait(at_most(pause if self.paused and pause > 0 else 1))
         return []
+
+    def _waits_longest(self, mine: Publication) -> bool:
+        """Only the caller with the latest deadline may send, because its deadline ends the request of all."""
+        my_end = self.pending[mine]
+        if my_end == math.inf:
+            return True
+        return all(end <= my_end or other.is_done() for other, end in reversed(self.pending.items()))
 
     async def send(self, batch: list[Publication]) -> None:
         await self._deliver(batch)
@@ -223,6 +229,8 @@ class SharedPublisher(Publisher):
         self.pending.pop(mine, None)
         if self.sender is mine:  # an exception has ended its turn, so the next caller starts over
             self.waiting, self.postponed, self.paused, self.sender = deque(self.pending), [], set(), None
+            self.changed.notify_all()
+        elif self.sender is None and mine.outcome is None:  # the others may have left the turn to this caller
             self.changed.notify_all()
         return not self.pending
 

@@ -17,6 +17,8 @@ from conftest import Broker
 from test_requests import Gate, Stub, serving, until, waiting
 
 import leat
+from leat._http import Request, Response
+from leat._pool import Connection
 
 Call = Callable[[Any, Any], Any]
 """takes a client and a timeout"""
@@ -179,16 +181,34 @@ def test_a_task_that_gives_up_spares_its_batch_and_is_not_sent_later() -> None:
     assert gate.batches == [[1, 2], [4]]
 
 
-def test_a_thread_that_gives_up_is_not_sent_later_and_shares_no_request_that_it_could_spoil() -> None:
+def test_a_thread_that_gives_up_is_not_sent_later_and_holds_up_none_without_a_timeout() -> None:
     gate = Gate()
     with serving(gate) as url, leat.Client(url) as client, ThreadPoolExecutor(4) as threads:
         published = [threads.submit(client.publish, "q", 1, timeout="1h")]
         until(lambda: gate.batches)
         assert "nothing was stored" in str(threads.submit(client.publish, "q", 2, timeout=SHORT).exception())
         published.append(threads.submit(client.publish, "q", 3))
-        published.append(threads.submit(client.publish, "q", 4, dedup_id="", timeout="1h"))
-        published.append(threads.submit(client.publish, "q", 5, timeout="1h"))
-        until(lambda: waiting(client) == 4)
-        gate.passes.release(4)
-        assert [each.result()["messageId"] for each in published] == [1, 3, 4, 5]
-    assert sorted(gate.batches) == [[1], [3], [4], [5]]
+        published.append(threads.submit(client.publish, "q", 4, timeout="1h"))
+        until(lambda: waiting(client) == 3)
+        gate.passes.release(3)
+        assert [each.result()["messageId"] for each in published] == [1, 3, 4]
+    assert sorted(gate.batches) == [[1], [3], [4]]
+
+
+def test_a_shared_request_lasts_until_the_latest_deadline_of_its_threads(monkeypatch: pytest.MonkeyPatch) -> None:
+    def exchange(connection: Connection, request: Request) -> Response:
+        hours_left.append(round((request.deadline - time.monotonic()) / 3600))
+        return original(connection, request)
+
+    hours_left: list[int] = []
+    gate, original = Gate(), Connection.exchange
+    monkeypatch.setattr(Connection, "exchange", exchange)
+    timeouts = ["2h"] * 15 + ["3h"] + ["2h"] * 15
+    with serving(gate) as url, leat.Client(url) as client, ThreadPoolExecutor(32) as threads:
+        published = [threads.submit(client.publish, "q", 1, timeout="1h")]
+        until(lambda: gate.batches)
+        published += [threads.submit(client.publish, "q", 1, dedup_id="", timeout=timeout) for timeout in timeouts]
+        until(lambda: waiting(client) == 32)
+        gate.passes.release(32)
+        assert [each.result()["messageId"] for each in published] == [1] * 32
+    assert hours_left == [1, 3]
