@@ -84,7 +84,7 @@ func (r *Relayer) moveRows(ctx context.Context, t relayTask) {
 		case err == nil:
 			page = relayPageSize
 			return t.pollInterval, nil
-		case ctx.Err() == nil:
+		case ctx.Err() == nil && !errors.As(err, new(rejectedRowError)):
 			r.recordError(ctx, t, err)
 		}
 		return relayDiscoveryInterval, err
@@ -95,6 +95,12 @@ func (r *Relayer) moveRows(ctx context.Context, t relayTask) {
 func isRowError(err error) bool {
 	return batch.Separable(err) && !errors.Is(err, &eventstore.Error{Code: eventstore.Busy})
 }
+
+// rejectedRowError says why the channel has rejected a row. leat_core.relay_step stores it under the relay's lock, because a
+// later statement could bring it back after an operator has skipped the row.
+type rejectedRowError string
+
+func (e rejectedRowError) Error() string { return string(e) }
 
 const relayStepSQL = `-- commands.relayStep
 select s.more, s.restored, coalesce(s.failure, '') from leat_core.relay_step($1, $2) s`
@@ -115,7 +121,7 @@ func (r *Relayer) relayNextPage(ctx context.Context, t relayTask, page int) (mor
 			"the relay finds the rows that it has not moved by their offsets", "relay", t.name)
 	}
 	if failure != "" {
-		return false, errors.New(failure)
+		return false, rejectedRowError(failure)
 	}
 	return more, nil
 }

@@ -342,8 +342,10 @@ begin
     if relay is distinct from old_relay then
         perform leat_core.record_catalog('relay.advanced', relay.channel_id, 'leat', leat_core.relay_progress(relay));
     end if;
-    if relay.failure is not null and failure is null then
-        update leat.relays r set failure = null, failed_at = null where r.name = relay.name;
+    if relay.failure is distinct from failure then
+        update leat.relays r
+        set failure = relay_step.failure, failed_at = case when relay_step.failure is not null then clock_timestamp() end
+        where r.name = relay.name;
     end if;
 end
 $$;

@@ -111,6 +111,20 @@ func TestRelay(t *testing.T) {
 	require.Equal(t, eventstore.RelayNotFound, refusal(t, b.SkipRelay(ctx, "test", "r", 1)).Code)
 }
 
+func TestRelayStepStoresARejection(t *testing.T) {
+	t.Parallel()
+	b := still(t)
+	b.declare("q", commands.Standard, commands.PolicyPatch{})
+	b.outbox("t", "json")
+	exec(t, b.pool, `insert into watermill_t (uuid, payload, metadata, transaction_id) values ('1', '1', '{"a": "\u0000"}', pg_current_xact_id())`)
+	b.relay(commands.RelaySpec{Name: "r", Table: "watermill_t", Channel: "q", Remove: true})
+	const storedSQL = `select failure from leat.relays where failed_at is not null`
+	rejection := texts(t, b.pool, `select failure from leat_core.relay_step('r', 1)`)
+	require.Equal(t, rejection, texts(t, b.pool, storedSQL))
+	require.NoError(t, b.SkipRelay(ctx, "test", "r", 1))
+	require.Empty(t, texts(t, b.pool, storedSQL))
+}
+
 func TestRelayRefusals(t *testing.T) {
 	t.Parallel()
 	b := still(t)
