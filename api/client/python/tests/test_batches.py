@@ -93,10 +93,10 @@ def an_outage_takes_few_calls(s: Stage) -> None:
     assert sizes(s, worker) == [*during, 1, 3, 1, 2, 3]  # the second call fails, which ends the outage
 
 
-def retry_now(s: Stage, worker: Driver) -> list[int]:
-    """Makes all retries due, and returns the sizes of their batches."""
+def retry_now(s: Stage, worker: Driver, **selection: str) -> list[int]:
+    """Makes retries due, and returns the sizes of their batches."""
     before = len(sizes(s, worker))
-    s.call("POST", "queues/{name}/retry", {})
+    s.call("POST", "queues/{name}/retry", selection)
     return sizes(s, worker)[before:]
 
 
@@ -106,7 +106,7 @@ def retries_behind_poison(s: Stage, first_attempt: int, success: bool) -> list[i
     Before that, the poison message fails alone four times. With success, another call succeeds after the first of them.
     """
     s.declare(maxDeliveries=20, retry=ON_REQUEST)
-    s.publish("throw")
+    s.publish("throw", key="poison")
     for _ in range(1, first_attempt):
         fail_once(s, 1)
     worker = s.start("consume", batch=4, whole=True)
@@ -115,10 +115,10 @@ def retries_behind_poison(s: Stage, first_attempt: int, success: bool) -> list[i
         s.publish("")
     for _ in range(3):
         assert retry_now(s, worker) == [1]
-    s.publish(*["down"] * 4, gate=str(s.gate))
+    s.publish(*["down"] * 4, key="healthy", gate=str(s.gate))
     assert sizes(s, worker)[-1] == 4
     s.gate.touch()
-    return retry_now(s, worker)
+    return retry_now(s, worker, routingKey="poison") + retry_now(s, worker, routingKey="healthy")
 
 
 def known_poison_is_no_outage(s: Stage) -> None:
