@@ -1,8 +1,8 @@
 package system
 
 import (
-	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -14,10 +14,10 @@ import (
 // Go's JSON encoder and its Unicode tables change between versions. What one build has hashed or signed must still be valid in another.
 func TestBuildsOfTwoToolchainsAgree(t *testing.T) {
 	t.Parallel()
-	other := os.Getenv("LEAT_TEST_OTHER_BUILD")
-	if other == "" {
-		t.Skip("needs a build by another version of Go, which .ci/run newest_go makes")
-	}
+	newest := strings.TrimSpace(outputOf(t, "sed", "-n", "s/^newest_go=//p", "../../../../.ci/run"))
+	require.NotEmpty(t, newest)
+	other := filepath.Join(t.TempDir(), "leat")
+	outputOf(t, "env", "GOTOOLCHAIN="+newest, "go", "build", "-ldflags=-w", "-o", other, "../..")
 	t.Run("this one writes", func(t *testing.T) { testBuildsAgree(t, clitest.Program(t), other) })
 	t.Run("the other one writes", func(t *testing.T) { testBuildsAgree(t, other, clitest.Program(t)) })
 }
