@@ -37,8 +37,8 @@ func testBuildsAgree(t *testing.T, writing, reading string) {
 
 	configuration := fileWith(t, `{"channels":{"jobs":{}},"schedules":{"yearly":{"cron":"0 0 1 1 *","channel":"jobs",`+content+`}}}`)
 	const appliedSQL = `select count(*) from leat.events where kind = 'config.applied'`
-	writer.cli("apply", configuration)
-	reader.cli("apply", configuration)
+	writer.cli("config", "apply", configuration)
+	reader.cli("config", "apply", configuration)
 	require.Equal(t, "1", reader.SQL(appliedSQL), "the file has the same digest")
 
 	writer.Publishf("jobs", "%s", message)
