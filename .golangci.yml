@@ -142,7 +142,7 @@ linters:
         linters:
           - staticcheck
         text: SA1019 # deprecated names are their subject
-      - path: (dbtest/missing|amqp/compare_random_test|pubsub/suite_test|pgserver/owner_test)\.go$
+      - path: (dbtest/missing|amqp/compare_random_test|pubsub/internal/integration/suite_test|pgserver/owner_test)\.go$
         linters:
           - forbidigo
         text: t.Skip # by make target, operating system or user

@@ -70,12 +70,17 @@ def package_of(file: str) -> str | None:
 def tested_in(package: str) -> set[str]:
     """Returns the packages whose tests run a package: itself and the owner of an internal one, or else its importers.
 
+    A client library has further tests in the nearest internal/integration.
+
+    >>> sorted(tested_in("api/client")), tested_in("api/client/pgtx")
+    (['api/client', 'api/client/internal/integration'], {'api/client/internal/integration'})
     >>> sorted(tested_in("commands/internal/deliver"))
     ['commands', 'commands/internal/deliver']
     >>> "eventstore" in tested_in("eventstore/safefile")
     True
     """
-    if tested := {package, package.split("/internal/")[0]} & packages("_test.go"):
+    integration = {f"{home}/internal/integration" for home in (package, folder(package))}
+    if tested := {package, package.split("/internal/")[0], *integration} & packages("_test.go"):
         return tested
     path = f'"{read("go.mod").split()[1]}/{package}"'
     importers = {folder(file) for file in sources(".go") if path in read(file)} - {package}

@@ -19,6 +19,8 @@ from surface import HERE, ROOT, Version, lines, run
 
 CLIENT = Path("api/client")
 PYTHON, TYPESCRIPT, DRIVER = CLIENT / "python/tests", CLIENT / "typescript/src/tests", CLIENT / "internal/driver"
+INTEGRATION = CLIENT / "internal/integration"
+"""has the Go tests that need the broker's packages. Up to 1.10.0, they were beside the code that they test"""
 COPY = ROOT / "bin/released-clients"
 """has today's clients with the released tests, which find the program and the drivers by relative paths"""
 
@@ -75,6 +77,7 @@ def read_tests(root: Path) -> dict[Path, str]:
         f"{DRIVER}/**/*.go",
         f"{CLIENT}/*_test.go",
         f"{CLIENT}/*/*_test.go",
+        f"{INTEGRATION}/*_test.go",
     )
     return {file.relative_to(root): file.read_text() for pattern in patterns for file in root.glob(pattern)}
 
@@ -95,6 +98,16 @@ def needs(file: Path, texts: dict[Path, str]) -> set[Path]:
     return found
 
 
+def current_text(file: Path, new: dict[Path, str]) -> str:
+    r"""Returns today's text of a released file, which may have moved to INTEGRATION as a whole or in part.
+
+    >>> file, moved = CLIENT / "pgtx/a_test.go", INTEGRATION / "a_test.go"
+    >>> current_text(file, {moved: "b"}), current_text(file, {file: "a", moved: "b"}), current_text(file, {})
+    ('b', 'a\n\nb', '')
+    """
+    return "\n\n".join(new[place] for place in (file, INTEGRATION / file.name) if place in new)
+
+
 def choose(old: dict[Path, str], new: dict[Path, str], left_out: set[str]) -> Chosen:
     r"""Returns the released tests that today's suites do not run.
 
@@ -105,7 +118,7 @@ def choose(old: dict[Path, str], new: dict[Path, str], left_out: set[str]) -> Ch
     >>> choose(old, old | {b: "", helper: "CUT = 0"}, set()) == {a: {WHOLE}, b: {"test_b"}}
     True
     """
-    changed = {file: changes(text, new.get(file, "")) - left_out for file, text in old.items()}
+    changed = {file: changes(text, current_text(file, new)) - left_out for file, text in old.items()}
     chosen = {}
     for file, text in old.items():
         if TEST.search(text) or f"import './{file.stem}.js'" in old.get(TYPESCRIPT / "index.ts", ""):

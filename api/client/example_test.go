@@ -8,12 +8,12 @@ import (
 
 	"leat/api"
 	"leat/api/client"
+	"leat/api/internal/exampletest"
 )
 
 // A publisher combines the messages of many goroutines into few requests.
 func ExamplePublisher() {
-	leat, end := start()
-	defer end()
+	leat := exampletest.Client()
 	ctx := context.Background()
 	_, err := leat.DeclareChannel(ctx, "orders", api.ChannelSpec{})
 	check(err)
@@ -42,8 +42,7 @@ func ExamplePublisher() {
 
 // The result of the handler decides what happens to the message.
 func ExampleClient_Consume() {
-	leat, end := start()
-	defer end()
+	leat := exampletest.Client()
 	ctx := context.Background()
 	_, err := leat.DeclareChannel(ctx, "mails", api.ChannelSpec{Policy: api.PolicyPatch{
 		Retry: api.RetryPatch{BaseDelay: new(api.Duration(0)), MaxDelay: new(api.Duration(0))},
@@ -85,8 +84,7 @@ func ExampleClient_Consume() {
 // A subscriber with a replication point continues where the last subscriber with this point
 // ended.
 func ExampleClient_Subscribe() {
-	leat, end := start()
-	defer end()
+	leat := exampletest.Client()
 	ctx := context.Background()
 	_, err := leat.DeclareChannel(ctx, "prices", api.ChannelSpec{Kind: "stream"})
 	check(err)
@@ -119,8 +117,7 @@ func ExampleClient_Subscribe() {
 
 // The members of a group share a stream by routing key.
 func ExampleClient_Subscribe_group() {
-	leat, end := start()
-	defer end()
+	leat := exampletest.Client()
 	ctx, stop := context.WithCancel(context.Background())
 	defer stop()
 	_, err := leat.DeclareChannel(ctx, "clicks", api.ChannelSpec{Kind: "stream"})

@@ -8,14 +8,15 @@ import (
 	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill/message"
 
+	"leat/api/internal/exampletest"
 	"leat/api/pubsub"
 )
 
 // A router reads one topic and publishes to another. The topics here are streams. Two
 // groups read them, each at its own position.
 func Example() {
-	leat, end := start() // client.New("http://127.0.0.1:8080", client.Options{})
-	defer end()
+	leat := exampletest.Client() // client.New("http://127.0.0.1:8080", client.Options{})
+
 	logger := watermill.NopLogger{} // for log output, use watermill.NewSlogLogger(slog.Default())
 	topics := pubsub.Topics{Kind: pubsub.Streams}
 	publisher, err := pubsub.NewPublisher(leat, pubsub.PublisherConfig{Topics: topics}, logger)

@@ -57,11 +57,11 @@ var homes = map[string][]string{
 	"github.com/minio/":                      {"eventstore/archive/internal/storage"},
 	"golang.org/x/term":                      {"cmd"},
 	"github.com/stretchr/":                   {"migrations/dbtest", "api/internal/servertest", "cmd/leat/internal/clitest"},
-	"go.uber.org/goleak":                     {"migrations/dbtest"},
+	"go.uber.org/goleak":                     {"migrations/dbtest", "api/internal/exampletest"},
 	"github.com/rabbitmq/":                   {},
 	"pgregory.net/rapid":                     {},
 	"github.com/santhosh-tekuri/jsonschema/": {},
-	"testing":                                {"migrations/dbtest", "api/internal/servertest", "migrations/fuzztest", "cmd/leat/internal/clitest", "api/client/leattest"},
+	"testing":                                {"migrations/dbtest", "api/internal/servertest", "migrations/fuzztest", "cmd/leat/internal/clitest", "api/client/leattest", "api/internal/exampletest"},
 }
 
 // goPackage is what go list says of a package.
