@@ -33,6 +33,11 @@ func (s *server) durableRoutes() []route {
 }
 
 func (s *server) serveDurable(c *call) error {
+	if c.r.Method == post {
+		if err := c.admitPublish(); err != nil {
+			return err
+		}
+	}
 	request := &durable.Request{Request: c.r, Name: c.nameParam(), Actor: c.actor}
 	if c.r.Body != http.NoBody {
 		var err error

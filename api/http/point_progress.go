@@ -9,6 +9,7 @@ import (
 	"leat/api/internal/entry"
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/priority"
 	"leat/eventstore/supervise"
 )
 
@@ -96,6 +97,8 @@ func (s *server) patchPoint(c *call, patch api.PointPatch) error {
 var failPointDoc = operation{
 	id: "failPoint", summary: "Count a failed attempt at the next message of a point, and apply its failure policy",
 	bodies: jsonBody[api.PointFailure](), responses: okResponses[api.PointOutcome]("What became of the message."),
+
+	inputClass: priority.Settlement,
 }
 
 func (s *server) failPoint(c *call) error {

@@ -6,6 +6,7 @@ import (
 	"leat/api"
 	"leat/eventstore"
 	"leat/eventstore/domain"
+	"leat/eventstore/priority"
 )
 
 var listPointsDoc = operation{
@@ -107,6 +108,8 @@ var commitPointDoc = operation{
 	bodies:    jsonBody[api.PointCommit](),
 	responses: okResponses[api.Point]("The point as it is now."),
 	example:   `{"offset":0}`,
+
+	inputClass: priority.Settlement,
 }
 
 func (s *server) commitPoint(c *call) error {

@@ -8,6 +8,7 @@ import (
 	"leat/api"
 	"leat/api/internal/wire"
 	"leat/commands"
+	"leat/eventstore/priority"
 )
 
 var pollDoc = operation{
@@ -15,6 +16,8 @@ var pollDoc = operation{
 	bodies:    optionalJSONBody[api.PollRequest](),
 	responses: okResponses[api.PollResult]("The messages. The list is empty if no message came in time."),
 	example:   `{"max":10,"wait":"5s"}`,
+
+	inputClass: priority.CarriesAcks,
 }
 
 // defaultPollMessages is how many messages a poll takes at most, unless the request says.
@@ -24,6 +27,11 @@ func (s *server) poll(c *call) error {
 	body := api.PollRequest{Max: defaultPollMessages, Lease: wire.NoLease}
 	if err := c.decodeBody(&body); err != nil {
 		return err
+	}
+	if len(body.Ack) == 0 {
+		if err := c.admitWithoutAcks(); err != nil {
+			return err
+		}
 	}
 	request := commands.PollRequest{
 		Queue: c.nameParam(), Consumer: body.Consumer, Max: body.Max,

@@ -74,6 +74,9 @@ func (s *server) publish(c *call) error {
 	if c.query.err != nil {
 		return c.query.err
 	}
+	if err := c.admitPublish(); err != nil {
+		return err
+	}
 	p, err := s.parsePublishBody(c)
 	if err != nil {
 		return err

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"leat/api/access"
+	"leat/eventstore/priority"
 )
 
 // route is a method and a path, with their handler and their description.
@@ -42,7 +43,8 @@ type operation struct {
 	responses           []responseSpec
 	webSocketFrameTypes []reflect.Type // WebSocket frame types to list in the OpenAPI document
 
-	deprecated bool // an alias for clients of an earlier release
+	inputClass priority.Class // decides how much of the input budget is open to the body
+	deprecated bool           // an alias for clients of an earlier release
 }
 
 // parameter is a query parameter or a header.

@@ -217,7 +217,7 @@ func (s *server) handle(r route) gin.HandlerFunc {
 		info.highTraffic = r.op.highTraffic
 		info.method = r.method
 		info.route = r.path
-		call := &call{w: c.Writer, r: c.Request, params: c.Params, op: r.op, servedLogID: s.LogID, idleTimeout: s.Stuck, memoryAccount: s.Budget.Account()}
+		call := &call{w: c.Writer, r: c.Request, params: c.Params, op: r.op, servedLogID: s.LogID, idleTimeout: s.Stuck, memoryAccount: s.Budget.AccountFor(r.op.inputClass)}
 		defer call.memoryAccount.Close()
 		call.extendReadDeadline()
 		call.applySkipDamagedHeader()

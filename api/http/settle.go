@@ -7,6 +7,7 @@ import (
 	"leat/api"
 	"leat/api/internal/wire"
 	"leat/commands"
+	"leat/eventstore/priority"
 )
 
 const settleResponseDoc = "The result for all receipts. Receipts in failed changed nothing."
@@ -15,6 +16,8 @@ var ackDoc = operation{
 	id: "ack", summary: "Acknowledge messages as processed", highTraffic: true,
 	bodies: jsonBody[api.SettleRequest](), responses: okResponses[api.SettleResult](settleResponseDoc),
 	example: `{"receipts":["57:12"]}`,
+
+	inputClass: priority.Settlement,
 }
 
 func (s *server) ack(c *call) error {
@@ -33,6 +36,8 @@ var nackDoc = operation{
 	id: "nack", summary: "Negatively acknowledge messages: retry, dead-letter or discard them", highTraffic: true,
 	bodies: jsonBody[api.NackRequest](), responses: okResponses[api.SettleResult](settleResponseDoc),
 	example: `{"receipts":["57:12"],"reason":"the warehouse does not respond"}`,
+
+	inputClass: priority.Settlement,
 }
 
 func (s *server) nack(c *call) error {
@@ -61,6 +66,8 @@ var extendDoc = operation{
 	id: "extend", summary: "Extend the leases of messages", highTraffic: true,
 	bodies: jsonBody[api.ExtendRequest](), responses: okResponses[api.SettleResult](settleResponseDoc),
 	example: `{"receipts":["57:12"],"lease":"1m"}`,
+
+	inputClass: priority.Settlement,
 }
 
 func (s *server) extend(c *call) error {
@@ -84,6 +91,8 @@ func (s *server) extend(c *call) error {
 var releaseDoc = operation{
 	id: "release", summary: "Release messages without counting the attempt, at once or after a delay", highTraffic: true,
 	bodies: jsonBody[api.ReleaseRequest](), responses: okResponses[api.SettleResult](settleResponseDoc),
+
+	inputClass: priority.Settlement,
 }
 
 func (s *server) release(c *call) (err error) {

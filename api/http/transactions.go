@@ -14,6 +14,7 @@ import (
 	"leat/api/internal/strict"
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/priority"
 )
 
 const maxTransactionParts = 100
@@ -24,6 +25,8 @@ var transactDoc = operation{
 		"any other is idempotent if it has messages, all with a dedupId.",
 	bodies: jsonBody[api.Transaction](), responses: okResponses[api.TransactionResult]("The transaction is committed."),
 	example: `{"publish":[{"channel":"events","messages":[{"payload":{"order":4711}}]}],"ack":[{"queue":"orders","receipts":["57:12"]}]}`,
+
+	inputClass: priority.CarriesAcks,
 }
 
 // transactionBody mirrors api.Transaction, but keeps the messages as raw JSON, so that they can be decoded one by one
@@ -74,6 +77,9 @@ func (s *server) transact(c *call) error {
 	if len(body.Publish)+len(body.Ack)+len(body.Commit)+len(body.Cancel) > maxTransactionParts {
 		return eventstore.NewError(eventstore.BatchTooLarge, "A transaction has at most %d parts.", maxTransactionParts)
 	}
+	if err := admitTransaction(c, &body); err != nil {
+		return err
+	}
 	t, err := s.parseAcksAndCommits(c, body)
 	if err != nil {
 		return err
@@ -99,6 +105,17 @@ func (s *server) transact(c *call) error {
 		wire.Cancel = append(wire.Cancel, api.CancelResult{Cancelled: cancelled, Warning: result.CancelWarnings[i]})
 	}
 	return c.respond(http.StatusOK, wire)
+}
+
+// admitTransaction treats a transaction without acks or commits like any other publish.
+func admitTransaction(c *call, body *transactionBody) error {
+	if len(body.Ack)+len(body.Commit) > 0 {
+		return nil
+	}
+	if err := c.admitWithoutAcks(); err != nil || len(body.Publish) == 0 {
+		return err
+	}
+	return c.admitPublish()
 }
 
 func (s *server) parseAcksAndCommits(c *call, body transactionBody) (t commands.Transaction, err error) {

@@ -23,6 +23,7 @@ import (
 	"leat/api/internal/strict"
 	"leat/eventstore"
 	"leat/eventstore/literal"
+	"leat/eventstore/priority"
 )
 
 // handler implements one kind of connection.
@@ -83,7 +84,7 @@ func (s *Server) serve(life context.Context, w http.ResponseWriter, r *http.Requ
 		path:          r.URL.EscapedPath(),
 		requestID:     w.Header().Get("X-Request-Id"),
 		cancel:        cancel,
-		memoryAccount: s.config.Budget.Account(),
+		memoryAccount: s.config.Budget.AccountFor(priority.Settlement), // no frame publishes
 		writeLock:     make(chan struct{}, 1),
 	}
 	err := session.accept(w, r)

@@ -5,6 +5,9 @@
 //
 // The more an account holds, the earlier it is refused: bulk input may fill three quarters of the pool, medium input
 // all of it, and small input a reserve on top. So ordinary clients continue while large ones are held back.
+// Above all of these lies a reserve for input that finishes accepted work, as package priority defines it.
+//
+// Publishes over HTTP are also limited in number, because a waiting request costs memory however small its body is.
 package budget
 
 import (
@@ -13,6 +16,7 @@ import (
 	"time"
 
 	"leat/eventstore"
+	"leat/eventstore/priority"
 )
 
 // Sizes in bytes.
@@ -22,6 +26,9 @@ const (
 	Message = 512       // memory overhead counted per message, on top of its own size
 )
 
+// bytesPerPublish is the part of a pool that allows one waiting publish. Its connection and goroutines take about twice as much.
+const bytesPerPublish = 16 << 10
+
 // ErrExhausted is returned when the memory budget has no room for the requested bytes.
 var ErrExhausted = &eventstore.Error{
 	Code: eventstore.Overloaded, Index: -1, RetryAfter: time.Second,
@@ -30,8 +37,9 @@ var ErrExhausted = &eventstore.Error{
 
 // Pool is a broker's memory budget for input that is not yet stored.
 type Pool struct {
-	size int64
-	used atomic.Int64
+	size      int64
+	used      atomic.Int64
+	publishes atomic.Int64
 }
 
 // New returns a pool of size bytes, or of Default for 0.
@@ -53,10 +61,35 @@ func (p *Pool) Share() int64 { return p.size / 2 }
 // Account returns an empty account.
 func (p *Pool) Account() Account { return Account{pool: p} }
 
+// AccountFor returns an empty account that may use the reserve of a class.
+func (p *Pool) AccountFor(class priority.Class) Account { return Account{pool: p, class: class} }
+
 // Account tracks the memory that one client has reserved in a pool. It is not safe for concurrent use.
 type Account struct {
 	pool      *Pool
+	class     priority.Class
 	heldBytes int64
+	inReserve bool // a charge would have been refused without the reserve of the class
+	isPublish bool // counted in pool.publishes
+}
+
+// CountPublish counts the account as one waiting publish until it is closed, or returns ErrExhausted.
+func (a *Account) CountPublish() error {
+	if a.pool.publishes.Add(1) > max(1, a.pool.size/bytesPerPublish) {
+		a.pool.publishes.Add(-1)
+		return ErrExhausted
+	}
+	a.isPublish = true
+	return nil
+}
+
+// LeaveReserve makes the account an ordinary one. It returns ErrExhausted if that would have been refused by now.
+func (a *Account) LeaveReserve() error {
+	a.class = priority.Ordinary
+	if a.inReserve {
+		return ErrExhausted
+	}
+	return nil
 }
 
 // Held returns the bytes that were taken and not released.
@@ -70,11 +103,10 @@ func (a *Account) Take(n int64) error { return a.take(n, a.heldBytes+n > a.pool.
 func (a *Account) TakeBulk(n int64) error { return a.take(n, true) }
 
 func (a *Account) take(n int64, bulk bool) error {
-	ceiling := a.pool.size
-	if a.heldBytes+n <= Small {
-		ceiling += ceiling / 4
-	} else if bulk {
-		ceiling -= ceiling / 4
+	ordinary := a.pool.ceiling(a.heldBytes+n, bulk)
+	ceiling := ordinary
+	if reserve, largest := a.class.InputReserve(a.pool.size); a.heldBytes+n <= largest {
+		ceiling = a.pool.ceiling(Small, false) + reserve
 	}
 	for charge := a.poolUsageDelta(n); charge > 0; {
 		used := a.pool.used.Load()
@@ -82,11 +114,24 @@ func (a *Account) take(n int64, bulk bool) error {
 			return ErrExhausted
 		}
 		if a.pool.used.CompareAndSwap(used, used+charge) {
+			a.inReserve = a.inReserve || used+charge > ordinary
 			break
 		}
 	}
 	a.heldBytes += n
 	return nil
+}
+
+// ceiling returns how far an ordinary account that holds so many bytes may fill the pool.
+func (p *Pool) ceiling(held int64, bulk bool) int64 {
+	switch {
+	case held <= Small:
+		return p.size + p.size/4
+	case bulk:
+		return p.size - p.size/4
+	default:
+		return p.size
+	}
 }
 
 // poolUsageDelta returns how much the pool's usage changes when the account changes by n bytes.
@@ -102,8 +147,15 @@ func (a *Account) Release(n int64) {
 	}
 }
 
-// Close returns all of the account's bytes to the pool. The account can be reused.
-func (a *Account) Close() { a.Release(a.heldBytes) }
+// Close returns all that the account holds to the pool. The account can be reused.
+func (a *Account) Close() {
+	a.Release(a.heldBytes)
+	if a.isPublish {
+		a.pool.publishes.Add(-1)
+	}
+	a.isPublish = false
+	a.inReserve = false
+}
 
 // ReadAll reads r to its end, reserving memory from the budget before each allocation. size is the expected length, or
 // -1 if unknown. The caller must limit both size and the actual length of r.

@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/api/internal/budget"
+	"leat/eventstore/priority"
 )
 
 func TestLargeAccountsLeaveRoomForSmallerOnes(t *testing.T) {
@@ -22,6 +23,35 @@ func TestLargeAccountsLeaveRoomForSmallerOnes(t *testing.T) {
 	require.ErrorIs(t, new(pool.Account()).TakeBulk(1<<20), budget.ErrExhausted)
 	require.Equal(t, 16, fill(1<<20))
 	require.Equal(t, 64, fill(budget.Small))
+}
+
+func TestAcceptedWorkHasAReserve(t *testing.T) {
+	t.Parallel()
+	pool := budget.New(64 << 20)
+	fill := func(class priority.Class, size int64) (bytes int64) {
+		for new(pool.AccountFor(class)).Take(size) == nil {
+			bytes += size
+		}
+		return bytes
+	}
+	require.EqualValues(t, 80<<20, fill(priority.Ordinary, budget.Small))
+	require.Zero(t, fill(priority.CarriesAcks, budget.Small+1))
+	require.EqualValues(t, 8<<20, fill(priority.CarriesAcks, budget.Small))
+	require.EqualValues(t, 8<<20, fill(priority.Settlement, 1<<20))
+}
+
+func TestPublishesAreCountedApartFromTheirBytes(t *testing.T) {
+	t.Parallel()
+	pool := budget.New(0)
+	for range 6144 {
+		require.NoError(t, new(pool.Account()).CountPublish())
+	}
+	for range 2 {
+		refused := pool.Account()
+		require.ErrorIs(t, refused.CountPublish(), budget.ErrExhausted)
+		refused.Close()
+	}
+	require.Zero(t, pool.Used())
 }
 
 func TestAnyRequestFitsAQuietPool(t *testing.T) {

@@ -1,0 +1,30 @@
+package httpapi
+
+import (
+	"context"
+
+	"leat/eventstore/priority"
+)
+
+// scanContext returns the request's context for a scan or a report, which waits for its turn in the connection pool.
+func (c *call) scanContext() context.Context { return priority.With(c.ctx(), priority.Scan) }
+
+// admitPublish counts the request as a waiting publish until it ends. A refused one loses its connection, which takes most
+// of its memory.
+func (c *call) admitPublish() error {
+	err := c.memoryAccount.CountPublish()
+	if err != nil {
+		c.discardBody()
+	}
+	return err
+}
+
+// admitWithoutAcks is for a poll or a transaction that turns out to finish no work. It refuses one that could only be read
+// thanks to the budget's reserve.
+func (c *call) admitWithoutAcks() error {
+	err := c.memoryAccount.LeaveReserve()
+	if err != nil {
+		c.discardBody()
+	}
+	return err
+}
