@@ -91,7 +91,6 @@ type eventStreamer struct {
 	omitPayloads      bool // omit payloads
 	heartbeatInterval time.Duration
 	freeBuffers       chan []byte
-	lastSent          time.Time // when a chunk was last sent
 }
 
 // eventChunk is a chunk of encoded events.
@@ -114,23 +113,40 @@ func (r *eventStreamer) streamTo(ctx context.Context, w *chunkWriter) error {
 		defer close(pieces)
 		failed <- r.readChunks(ctx, pieces)
 	}()
-	for p := range pieces {
-		if err := w.writeAndFlush(ctx, p.text); err != nil {
-			cancel()
-			for range pieces {
-				continue // drain the channel until the reader exits
-			}
-			return err
+	if err := r.writeChunks(ctx, w, pieces); err != nil {
+		cancel()
+		for range pieces {
+			continue // drain the channel until the reader exits
 		}
-		w.messagesSent += p.eventCount
-		r.freeBuffers <- p.text
+		return err
 	}
 	return <-failed
 }
 
+// writeChunks writes chunks until there are no more. It writes heartbeats while the reader finds nothing, or waits for its
+// turn or for new events.
+func (r *eventStreamer) writeChunks(ctx context.Context, w *chunkWriter, from <-chan eventChunk) error {
+	for {
+		select {
+		case <-time.After(r.heartbeatInterval):
+			if err := w.writeAndFlush(ctx, r.framing.heartbeat(nil)); err != nil {
+				return err
+			}
+		case p, more := <-from:
+			if !more {
+				return nil
+			}
+			if err := w.writeAndFlush(ctx, p.text); err != nil {
+				return err
+			}
+			w.messagesSent += p.eventCount
+			r.freeBuffers <- p.text
+		}
+	}
+}
+
 // readChunks sends chunks until all events are read. With follow, it waits for new events.
 func (r *eventStreamer) readChunks(ctx context.Context, to chan<- eventChunk) error {
-	r.lastSent = time.Now()
 	for {
 		for !r.Done() {
 			if err := r.sendNext(ctx, to); err != nil {
@@ -140,13 +156,13 @@ func (r *eventStreamer) readChunks(ctx context.Context, to chan<- eventChunk) er
 		if !r.follow || r.Complete() {
 			return nil
 		}
-		if err := r.waitForEvents(ctx, to); err != nil {
+		if err := r.waitForEvents(ctx); err != nil {
 			return err
 		}
 	}
 }
 
-// sendNext sends the next events. If it finds none for a while, it sends a heartbeat.
+// sendNext sends the next events, if it finds any.
 func (r *eventStreamer) sendNext(ctx context.Context, to chan<- eventChunk) error {
 	var p eventChunk
 	select {
@@ -166,18 +182,10 @@ func (r *eventStreamer) sendNext(ctx context.Context, to chan<- eventChunk) erro
 	if err != nil {
 		return err
 	}
-	if p.eventCount == 0 && time.Since(r.lastSent) >= r.heartbeatInterval {
-		p.text = r.framing.heartbeat(p.text)
-	}
 	if len(p.text) == 0 {
 		r.freeBuffers <- p.text
 		return nil
 	}
-	return r.send(ctx, to, p)
-}
-
-func (r *eventStreamer) send(ctx context.Context, to chan<- eventChunk, p eventChunk) error {
-	r.lastSent = time.Now()
 	select {
 	case to <- p:
 		return nil
@@ -186,17 +194,10 @@ func (r *eventStreamer) send(ctx context.Context, to chan<- eventChunk, p eventC
 	}
 }
 
-// waitForEvents waits for new events in the log, and sends heartbeats meanwhile.
-func (r *eventStreamer) waitForEvents(ctx context.Context, to chan<- eventChunk) error {
-	waiting, cancel := context.WithTimeout(ctx, r.heartbeatInterval)
-	defer cancel()
-	settled, err := r.logHead.Wait(waiting, r.Settled())
-	switch {
-	case ctx.Err() != nil:
-		return ctx.Err()
-	case errors.Is(err, context.DeadlineExceeded):
-		return r.send(ctx, to, eventChunk{text: r.framing.heartbeat((<-r.freeBuffers)[:0])})
-	case err != nil:
+// waitForEvents waits for new events in the log.
+func (r *eventStreamer) waitForEvents(ctx context.Context) error {
+	settled, err := r.logHead.Wait(ctx, r.Settled())
+	if err != nil {
 		return err
 	}
 	return r.Extend(ctx, settled)
