@@ -17,6 +17,7 @@ import (
 	"leat/commands/internal/publish"
 	"leat/commands/internal/stmt"
 	"leat/eventstore"
+	"leat/eventstore/priority"
 )
 
 // RepublishRequest selects a channel's past messages to publish again. The range can be limited by positions, times and
@@ -323,7 +324,7 @@ func (r *republisher) countForDryRun(ctx context.Context, req *RepublishRequest)
 		listing := pgtype.Int4{Int32: int32(min(req.Describe, dryRunPageSize)), Valid: req.Selected != nil}
 		planned, size := r.plan.page(&r.state, dryRunPageSize)
 		err := r.withViews(ctx, func() error {
-			return stmt.QueryRow(ctx, r.broker.env.Pool, republishPageSQL,
+			return stmt.QueryRow(priority.With(ctx, priority.Scan), r.broker.env.Pool, republishPageSQL,
 				[]any{r.state.rowText, r.actor, size, nil, r.ids, planned, listing, nil, nil, destinations},
 				append(r.state.scanTargets(), nil, nil, &destinations, &selected, &described)...)
 		})

@@ -11,6 +11,7 @@ import (
 
 	"leat/eventstore"
 	"leat/eventstore/domain"
+	"leat/eventstore/priority"
 	"leat/queries/internal/history"
 	"leat/queries/internal/request"
 	"leat/queries/internal/stmt"
@@ -219,7 +220,7 @@ func (q *Queries) withAsOfTx(ctx context.Context, m Moment, read func(pgx.Tx) er
 		return ctx.Err()
 	}
 	err := q.runPreferringReplica(ctx, func(q *Queries) error {
-		err := pgx.BeginTxFunc(ctx, q.pool, pgx.TxOptions{AccessMode: pgx.ReadOnly}, func(tx pgx.Tx) error {
+		err := pgx.BeginTxFunc(priority.With(ctx, priority.Scan), q.pool, pgx.TxOptions{AccessMode: pgx.ReadOnly}, func(tx pgx.Tx) error {
 			if _, err := tx.Exec(ctx, setupAsOfTxSQL, strconv.FormatInt(asOfTimeout.Milliseconds(), 10)); err != nil {
 				return err
 			}

@@ -4,12 +4,13 @@ import (
 	"context"
 
 	"leat/eventstore"
+	"leat/eventstore/priority"
 )
 
 // VerifyChain verifies a page of the log's hash chain, as eventstore.Store does.
 func (q *Queries) VerifyChain(ctx context.Context, after eventstore.ChainPoint, expect *eventstore.Digest) (page eventstore.ChainPage, err error) {
 	err = q.runPreferringReplica(ctx, func(q *Queries) error {
-		page, err = q.store.VerifyChain(ctx, after, expect)
+		page, err = q.store.VerifyChain(priority.With(ctx, priority.Verification), after, expect)
 		return err
 	})
 	return page, err

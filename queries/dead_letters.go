@@ -9,6 +9,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"leat/eventstore"
+	"leat/eventstore/priority"
 	"leat/queries/internal/request"
 	"leat/queries/internal/stmt"
 )
@@ -159,9 +160,8 @@ func (q *Queries) DeadLetterGroups(ctx context.Context, f DeadLetterGroupsFilter
 		return DeadLetterGroups{}, err
 	}
 	for most := q.deadLetterSampleRows; ; {
-		begin := time.Now()
-		groups, err := q.deadLetterGroups(ctx, &f, messages.deadLetterCauseArg(), most)
-		possible := int(float64(most) * float64(q.deadLetterScanBudget) / float64(time.Since(begin)))
+		groups, took, err := q.deadLetterGroups(ctx, &f, messages.deadLetterCauseArg(), most)
+		possible := int(float64(most) * float64(q.deadLetterScanBudget) / float64(max(took, 1)))
 		if err != nil || groups.Complete || most > q.deadLetterSampleRows || possible < 2*most {
 			return groups, stmt.Wrap(err, "count dead letters")
 		}
@@ -169,9 +169,13 @@ func (q *Queries) DeadLetterGroups(ctx context.Context, f DeadLetterGroupsFilter
 	}
 }
 
-// deadLetterGroups counts dead letters, reading at most the given number of rows of leat.queue_runs.
-func (q *Queries) deadLetterGroups(ctx context.Context, f *DeadLetterGroupsFilter, cause []*string, most int) (found DeadLetterGroups, err error) {
-	err = q.readViews(ctx, func(tx pgx.Tx) error {
+// deadLetterGroups counts dead letters, reading at most the given number of rows of leat.queue_runs. took does not include the
+// wait for a connection.
+func (q *Queries) deadLetterGroups(
+	ctx context.Context, f *DeadLetterGroupsFilter, cause []*string, most int,
+) (found DeadLetterGroups, took time.Duration, err error) {
+	err = q.readViews(priority.With(ctx, priority.Scan), func(tx pgx.Tx) error {
+		began := time.Now()
 		channels := stmt.Int32s(f.Channels)
 		if f.Queue != "" {
 			id, err := queueID(ctx, tx, f.Queue)
@@ -202,9 +206,10 @@ func (q *Queries) deadLetterGroups(ctx context.Context, f *DeadLetterGroupsFilte
 			f.ByCause, f.Like)
 		found.Groups = largestGroups(divided, f.Limit)
 		found.Complete = runs < most
+		took = time.Since(began)
 		return err
 	})
-	return found, err
+	return found, took, err
 }
 
 func largestGroups(divided [][]DeadLetterGroup, limit int) []DeadLetterGroup {

@@ -12,6 +12,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"leat/eventstore"
+	"leat/eventstore/priority"
 	"leat/queries/internal/history"
 	"leat/queries/internal/revisions"
 	"leat/queries/internal/stmt"
@@ -48,9 +49,10 @@ func (q *Queries) foldArchived(ctx context.Context, p eventstore.Position, refus
 
 // foldDeclared computes the configuration from archived events or, if they are nil, from the log.
 func (q *Queries) foldDeclared(ctx context.Context, p eventstore.Position, archived []string) (d Declared, err error) {
-	ctx, cancel := context.WithTimeout(ctx, asOfTimeout)
-	defer cancel()
+	ctx = priority.With(ctx, priority.Scan)
 	err = pgx.BeginTxFunc(ctx, q.pool, pgx.TxOptions{IsoLevel: pgx.RepeatableRead, AccessMode: pgx.ReadOnly}, func(tx pgx.Tx) error {
+		ctx, cancel := context.WithTimeout(ctx, asOfTimeout)
+		defer cancel()
 		if _, err := tx.Exec(ctx, asOfPlannerSettingsSQL); err != nil {
 			return err
 		}

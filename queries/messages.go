@@ -9,6 +9,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"leat/eventstore"
+	"leat/eventstore/priority"
 	"leat/queries/internal/record"
 	"leat/queries/internal/request"
 	"leat/queries/internal/stmt"
@@ -306,6 +307,9 @@ func (f *MessagesFilter) check() error {
 func (q *Queries) currentMessages(
 	ctx context.Context, queue string, f MessagesFilter, after request.Cursor, limit int, state *int16,
 ) (rows []rowWithTotal[Message], err error) {
+	if f.RoutingKey == nil {
+		ctx = priority.With(ctx, priority.Scan)
+	}
 	err = q.readViews(ctx, func(tx pgx.Tx) error {
 		id, err := queueID(ctx, tx, queue)
 		if err != nil {

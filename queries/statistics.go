@@ -9,6 +9,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"leat/eventstore"
+	"leat/eventstore/priority"
 	"leat/queries/internal/request"
 	"leat/queries/internal/stmt"
 )
@@ -521,6 +522,6 @@ func queryRanking[T any](ctx context.Context, q *Queries, what, sql, channel str
 	if err != nil {
 		return nil, stmt.Wrap(err, "%s", what)
 	}
-	list, err := stmt.Collect(ctx, q.pool, pgx.RowToStructByPos[T], sql, id, limit)
+	list, err := stmt.Collect(priority.With(ctx, priority.Scan), q.pool, pgx.RowToStructByPos[T], sql, id, limit)
 	return list, stmt.Wrap(err, "%s", what)
 }

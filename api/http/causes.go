@@ -129,7 +129,7 @@ func (s *server) listFlows(c *call) (err error) {
 	if filter.Channels, _, err = s.permittedChannels(c, access.Configure|access.Read, ""); err != nil {
 		return err
 	}
-	flows, complete, err := s.Queries.ObservedFlows(c.ctx(), filter)
+	flows, complete, err := s.Queries.ObservedFlows(c.scanContext(), filter)
 	if err != nil {
 		return err
 	}

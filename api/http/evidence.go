@@ -91,7 +91,7 @@ func (s *server) listLogSegments(c *call) error {
 	if err != nil {
 		return err
 	}
-	page, err := s.Log.Store.ExportSegments(c.ctx(), from-1, to)
+	page, err := s.Log.Store.ExportSegments(c.scanContext(), from-1, to)
 	if err != nil {
 		return err
 	}

@@ -125,7 +125,7 @@ func (s *server) listLogTransactions(c *call) error {
 	if err != nil {
 		return err
 	}
-	spans, err := s.Log.Store.Transactions(c.ctx(), from, to)
+	spans, err := s.Log.Store.Transactions(c.scanContext(), from, to)
 	if err != nil {
 		return err
 	}

@@ -110,7 +110,7 @@ func (s *server) previewRecall(c *call, req commands.RepublishRequest, limit int
 			}
 			preview.Messages = append(preview.Messages, api.RecalledMessage{MessageID: m.ID, RoutingKey: m.RoutingKey, AckedBy: m.AckedBy, AckedAt: m.AckedAt, Recalled: m.Recalled})
 		}
-		counting.Go(func() error { return effects.Add(c.ctx(), ids) })
+		counting.Go(func() error { return effects.Add(c.scanContext(), ids) })
 		return context.Cause(ctx)
 	}
 	req.Reached = func(all map[string]commands.RepublishDestination) {

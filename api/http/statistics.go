@@ -60,7 +60,7 @@ func (s *server) getStatistics(c *call) error {
 	if err != nil {
 		return err
 	}
-	found, f, err := s.Queries.Statistics(c.ctx(), f)
+	found, f, err := s.Queries.Statistics(c.scanContext(), f)
 	if err != nil {
 		return err
 	}

@@ -7,6 +7,7 @@ import (
 
 	"leat/api"
 	"leat/eventstore"
+	"leat/eventstore/priority"
 	"leat/projections"
 )
 
@@ -138,7 +139,7 @@ func (s *server) verifyViews(c *call) error {
 	if err := c.decodeBody(&none); err != nil {
 		return err
 	}
-	differences, err := s.Views.Verify(c.ctx(), fromCheckpoint, limit)
+	differences, err := s.Views.Verify(priority.With(c.ctx(), priority.Verification), fromCheckpoint, limit)
 	if err != nil {
 		return err
 	}

@@ -11,6 +11,7 @@ import (
 
 	"leat/eventstore"
 	"leat/eventstore/archive"
+	"leat/eventstore/priority"
 	"leat/eventstore/supervise"
 	"leat/queries"
 )
@@ -94,6 +95,7 @@ const (
 )
 
 func (a *archiver) run(ctx context.Context) error {
+	ctx = priority.With(ctx, priority.Ordinary) // retention waits for the archiver, which has its own limit on connections
 	state, err := a.queries.Archive(ctx)
 	switch {
 	case err != nil:

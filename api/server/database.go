@@ -20,6 +20,7 @@ import (
 	"leat/eventstore"
 	"leat/eventstore/archive"
 	"leat/eventstore/pgsession"
+	"leat/eventstore/priority"
 	"leat/migrations"
 	"leat/projections"
 	"leat/replication"
@@ -78,6 +79,7 @@ func poolConfig(ctx context.Context, config Config, gate *restoreGate) (*pgxpool
 		database.Pool.MinConns = size // keep the connections open, so that brokers starting later see them as taken
 	}
 	database.Pool.AfterConnect = gate.check
+	database.Pool.ConnConfig.Tracer = &poolMonitor{turns: priority.NewTurns(int(database.Pool.MaxConns))}
 	return database.Pool, nil
 }
 

@@ -13,6 +13,7 @@ import (
 	"leat/commands/internal/check"
 	"leat/commands/internal/stmt"
 	"leat/eventstore"
+	"leat/eventstore/priority"
 	"leat/eventstore/supervise"
 )
 
@@ -71,12 +72,13 @@ func (pub *Publisher) Publish(ctx context.Context, req PublishRequest) (PublishR
 		return PublishResult{}, err
 	}
 	defer leave()
-	p, err := pub.preparePublish(ctx, pub.env.Pool, req)
+	checking := priority.With(ctx, priority.PublishCheck)
+	p, err := pub.preparePublish(checking, pub.env.Pool, req)
 	if err != nil {
 		return PublishResult{}, stmt.NotExecuted(err)
 	}
 	if len(p.messages) == 0 {
-		return p.checkVersionsOnly(ctx, pub.env.Pool, false)
+		return p.checkVersionsOnly(checking, pub.env.Pool, false)
 	}
 	ctx, end := p.startSpan(ctx, pub.env.Traces)
 	refund := pub.rateLimitRefunder(p, req.Actor)

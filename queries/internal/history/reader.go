@@ -24,6 +24,7 @@ type LogReader struct {
 	remaining           Range                 // positions that are still to be read
 	endPosition         eventstore.Position   // end of the log when ReadLog was called; readable once earlier transactions have ended
 	mayAwaitOpenTx      bool                  // open transactions may hold some events back
+	hasCaughtUp         bool                  // the reader follows the log, and has reached its end before
 	scanWindow          Range                 // the range of log positions that one filtered query scans
 	candidates          []eventstore.Position // the only events of the window that may match; nil: any
 	indexCandidateCount int                   // number of candidate events that the key index has returned so far
@@ -138,6 +139,7 @@ func (r *LogReader) Settled() eventstore.Position { return r.remaining.High }
 // Extend moves the end of the reader's range to a newer settled position, up to which no transaction can still add
 // events.
 func (r *LogReader) Extend(ctx context.Context, settled eventstore.Position) error {
+	r.hasCaughtUp = r.hasCaughtUp || r.remaining.Empty()
 	r.remaining.High = max(r.remaining.High, settled)
 	if r.filter.To > 0 {
 		r.remaining.High = min(r.remaining.High, r.filter.To)
@@ -200,6 +202,9 @@ func (r *LogReader) readMore(ctx context.Context, low eventstore.Position, visit
 }
 
 func (r *LogReader) readNextChunk(ctx context.Context, visit func(*record.Event)) (err error) {
+	if r.isScanning() {
+		ctx = r.view.ScanContext(ctx)
+	}
 	if r.scanWindow.Empty() {
 		if err := r.openWindow(ctx); err != nil || r.scanWindow.Empty() {
 			r.scanWindow = Range{1, 0} // leave the window empty, so that the next call opens a new one

@@ -91,7 +91,7 @@ func Page(ctx context.Context, log *history.Log, bounds Bounds, f Filter) (page 
 	if err == nil {
 		err = log.Read(ctx, func(v *history.View) error {
 			r := &reconciler{Filter: &f, messageFilter: selects, cursor: c, view: v, bounds: bounds}
-			err := r.run(ctx)
+			err := r.run(v.ScanContext(ctx))
 			page = r.page
 			return err
 		})

@@ -166,6 +166,14 @@ func (f *FindFilter) check() error {
 	return err
 }
 
+// stepContext makes a step wait for its turn, unless it looks up a key.
+func (f *FindFilter) stepContext(ctx context.Context, v *history.View) context.Context {
+	if f.toKeyIndexQuery().HasKeyOrDedupID() {
+		return ctx
+	}
+	return v.ScanContext(ctx)
+}
+
 // searchInSteps searches the range of found until its end or the limit.
 func searchInSteps(ctx context.Context, log *history.Log, f FindFilter, found *Found, progress func(Found)) error {
 	// Look further beyond the limit with each step, in case most events with a key are not messages.
@@ -173,7 +181,7 @@ func searchInSteps(ctx context.Context, log *history.Log, f FindFilter, found *F
 		var step Found
 		var omitted []spec.Omission
 		err := log.Read(ctx, func(v *history.View) (err error) {
-			step, err = continueSearch(ctx, v, &f, *found, lookAhead)
+			step, err = continueSearch(f.stepContext(ctx, v), v, &f, *found, lookAhead)
 			omitted = v.Omitted()
 			return err
 		})

@@ -2,6 +2,7 @@ package management
 
 import (
 	"cmp"
+	"context"
 	"encoding/json"
 	"errors"
 	"maps"
@@ -10,6 +11,7 @@ import (
 	"leat/commands"
 	"leat/commands/rabbitmq"
 	"leat/eventstore"
+	"leat/eventstore/priority"
 	"leat/eventstore/spec"
 	"leat/queries"
 )
@@ -90,15 +92,19 @@ func (c *call) queues() (any, error) {
 
 // readQueues returns the queues and streams that the user sees, or only the one with this name.
 func (c *call) readQueues(name string) (list []queue, err error) {
-	channels, only, err := c.readChannels(name)
+	ctx := c.r.Context()
+	if name == "" {
+		ctx = priority.With(ctx, priority.Scan)
+	}
+	channels, only, err := c.readChannels(ctx, name)
 	if err != nil {
 		return nil, err
 	}
-	totals, err := c.Queries.Totals(c.r.Context(), only)
+	totals, err := c.Queries.Totals(ctx, only)
 	if err != nil {
 		return nil, err
 	}
-	rates, err := c.readRates(only)
+	rates, err := c.readRates(ctx, only)
 	for i := range channels {
 		ch := &channels[i]
 		var a struct {
@@ -130,8 +136,7 @@ func (c *call) readQueues(name string) (list []queue, err error) {
 	return list, err
 }
 
-func (c *call) readChannels(name string) (channels []queries.ChannelStatus, only string, err error) {
-	ctx := c.r.Context()
+func (c *call) readChannels(ctx context.Context, name string) (channels []queries.ChannelStatus, only string, err error) {
 	if name == "" {
 		page, err := c.Queries.Channels(ctx, queries.ChannelsFilter{})
 		return page.Channels, "", err
@@ -148,9 +153,9 @@ func (c *call) readChannels(name string) (channels []queries.ChannelStatus, only
 }
 
 // readRates returns message rates, averaged over the previous and the current minute.
-func (c *call) readRates(channel string) (map[string]queueStats, error) {
+func (c *call) readRates(ctx context.Context, channel string) (map[string]queueStats, error) {
 	now := time.Now()
-	list, span, err := c.Queries.Statistics(c.r.Context(), queries.StatisticsFilter{Channel: channel, From: now.Add(-time.Minute), To: now})
+	list, span, err := c.Queries.Statistics(ctx, queries.StatisticsFilter{Channel: channel, From: now.Add(-time.Minute), To: now})
 	rates := map[string]queueStats{}
 	seconds := now.Sub(span.From).Seconds()
 	rate := func(n int64) countAndRate { return countAndRate{rate: float64(n) / seconds} }
