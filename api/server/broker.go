@@ -163,7 +163,12 @@ func (b *broker) setUpStreams(config Config, id string) {
 // setUpDiskMonitor sets up the disk monitor, and returns the readiness check that consults it.
 func (b *broker) setUpDiskMonitor(config Config, private *pgserver.Server) readinessChecker {
 	b.disk = &diskMonitor{store: b.store, views: b.views, logger: b.logger, maxDatabaseBytes: config.DiskBudget, reservePercent: config.DiskReserve}
-	ready := readinessChecker{views: b.views, disk: &cachedDiskCheck{check: b.store.CheckDisk}}
+	database := &databaseCheck{
+		viewsIntact: b.views.Alive,
+		isPoolBusy:  func() bool { return isPoolBusy(b.pool) },
+		nextSuccess: monitorOf(b.pool).nextSuccess,
+	}
+	ready := readinessChecker{database: database, disk: &cachedDiskCheck{check: b.store.CheckDisk}}
 	if private != nil {
 		b.disk.measureSpace = private.Space
 		b.disk.mayUnderstate = !private.SpaceIsExact()
