@@ -7,6 +7,7 @@ import (
 
 	"leat/commands/internal/stmt"
 	"leat/eventstore"
+	"leat/eventstore/priority"
 )
 
 // Staged is a validated publish that is ready to be written in a broker-managed transaction.
@@ -21,7 +22,7 @@ type Staged struct {
 
 // Stage validates a request. The caller must call Finish.
 func (pub *Publisher) Stage(ctx context.Context, req PublishRequest) (*Staged, error) {
-	p, err := pub.preparePublish(ctx, pub.env.Pool, req)
+	p, err := pub.preparePublish(priority.With(ctx, priority.PublishCheck), pub.env.Pool, req)
 	if err != nil {
 		return nil, stmt.NotExecuted(err)
 	}
