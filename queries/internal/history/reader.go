@@ -24,7 +24,6 @@ type LogReader struct {
 	remaining           Range                 // positions that are still to be read
 	endPosition         eventstore.Position   // end of the log when ReadLog was called; readable once earlier transactions have ended
 	mayAwaitOpenTx      bool                  // open transactions may hold some events back
-	hasCaughtUp         bool                  // the reader follows the log, and has reached its end before
 	scanWindow          Range                 // the range of log positions that one filtered query scans
 	candidates          []eventstore.Position // the only events of the window that may match; nil: any
 	indexCandidateCount int                   // number of candidate events that the key index has returned so far
@@ -139,7 +138,6 @@ func (r *LogReader) Settled() eventstore.Position { return r.remaining.High }
 // Extend moves the end of the reader's range to a newer settled position, up to which no transaction can still add
 // events.
 func (r *LogReader) Extend(ctx context.Context, settled eventstore.Position) error {
-	r.hasCaughtUp = r.hasCaughtUp || r.remaining.Empty()
 	r.remaining.High = max(r.remaining.High, settled)
 	if r.filter.To > 0 {
 		r.remaining.High = min(r.remaining.High, r.filter.To)

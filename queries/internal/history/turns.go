@@ -23,9 +23,9 @@ func (r *LogReader) isScanning() bool {
 		return false
 	case !f.Follow:
 		return true
-	case f.Backwards: // a follower may begin with the newest events
-		return f.Cursor != "" || f.isSelective()
+	case f.Backwards && f.Cursor == "" && !f.isSelective(): // a follower may begin with the newest events
+		return false
 	default:
-		return !r.hasCaughtUp && r.remaining.High-r.remaining.Low > maxWindowEvents
+		return r.remaining.High-r.remaining.Low > maxWindowEvents
 	}
 }
