@@ -131,7 +131,7 @@ func TestOnlyScansTakeTurns(t *testing.T) {
 		"GET /v1/streams/s/messages", "GET /v1/streams/s/keys/k", "GET /v1/channels/q", "GET /v1/queues/q/messages?routingKey=k",
 		"GET /v1/messages/$id", "GET /v1/messages/$id/history", "GET /v1/messages/$id/flow?wait=1ns", `POST /v1/find {"routingKey":"k"}`,
 		"GET /v1/events?messageId=$id", "GET /v1/events?routingKey=k", "GET /v1/events?dedupId=d", "GET /v1/events?follow=true&from=$id",
-		"GET /v1/overview", "GET /metrics", "GET /v1/status", "POST /v1/queues/q/poll",
+		"GET /v1/overview", "GET /api/overview", "GET /metrics", "GET /v1/status", "POST /v1/queues/q/poll",
 	} {
 		assert.False(t, takesTurns(request), request)
 	}

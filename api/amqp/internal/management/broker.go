@@ -110,7 +110,7 @@ func (c *call) overview() (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	queues, err := c.readQueues("")
+	queues, err := c.readQueues(c.r.Context(), "")
 	var sum queueStats
 	for i := range queues {
 		sum.add(queues[i].stats)

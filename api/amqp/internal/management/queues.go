@@ -75,7 +75,11 @@ func deliveryLimit(ch *queries.ChannelStatus, queueType string) any {
 }
 
 func (c *call) queues() (any, error) {
-	list, err := c.readQueues(c.nameInPath)
+	ctx := c.r.Context()
+	if c.nameInPath == "" {
+		ctx = priority.With(ctx, priority.Scan)
+	}
+	list, err := c.readQueues(ctx, c.nameInPath)
 	if err != nil {
 		return nil, err
 	}
@@ -91,11 +95,7 @@ func (c *call) queues() (any, error) {
 }
 
 // readQueues returns the queues and streams that the user sees, or only the one with this name.
-func (c *call) readQueues(name string) (list []queue, err error) {
-	ctx := c.r.Context()
-	if name == "" {
-		ctx = priority.With(ctx, priority.Scan)
-	}
+func (c *call) readQueues(ctx context.Context, name string) (list []queue, err error) {
 	channels, only, err := c.readChannels(ctx, name)
 	if err != nil {
 		return nil, err

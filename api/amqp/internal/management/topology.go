@@ -120,7 +120,7 @@ func (c *call) vhosts() (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	queues, err := c.readQueues("")
+	queues, err := c.readQueues(c.r.Context(), "")
 	if err != nil {
 		return nil, err
 	}
