@@ -23,8 +23,9 @@ type databaseCheck struct {
 	isPoolBusy  func() bool
 	nextSuccess func() <-chan struct{}
 
-	probes    singleflight.Group
-	viewsLost atomic.Bool // the result of the last probe that succeeded
+	probes      singleflight.Group
+	probeQueued atomic.Bool // the pool was busy before the last probe, and not only because of it
+	viewsLost   atomic.Bool // the result of the last probe that succeeded
 }
 
 // Ready returns the checks of the database and of the views, within probeTimeout.
@@ -72,7 +73,8 @@ func (d *databaseCheck) awaitEvidence(ctx context.Context, success <-chan struct
 		case <-ticker.C:
 		case <-ctx.Done():
 		}
-		if isClosed(success) && (d.isPoolBusy() || refusesOnlyNewSessions(failure)) {
+		waitsForConnection := d.probeQueued.Load() && d.isPoolBusy()
+		if isClosed(success) && (waitsForConnection || refusesOnlyNewSessions(failure)) {
 			return nil
 		}
 	}
@@ -84,6 +86,7 @@ func (d *databaseCheck) startProbe(ctx context.Context) <-chan singleflight.Resu
 	return d.probes.DoChan("", func() (any, error) {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), probeTimeout)
 		defer cancel()
+		d.probeQueued.Store(d.isPoolBusy())
 		intact, err := d.viewsIntact(ctx)
 		if err == nil {
 			d.viewsLost.Store(!intact)

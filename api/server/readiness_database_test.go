@@ -30,15 +30,15 @@ func TestReadinessWhileTheProbeWaits(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			synctest.Test(t, func(t *testing.T) {
+				var running atomic.Int32
 				success := make(chan struct{})
 				check := &databaseCheck{
 					viewsIntact: func(context.Context) (bool, error) { return !c.viewsWereLost, nil },
-					isPoolBusy:  func() bool { return c.busy },
+					isPoolBusy:  func() bool { return c.busy || running.Load() > 0 }, // the probe takes the last connection
 					nextSuccess: func() <-chan struct{} { return success },
 				}
 				require.Equal(t, !c.viewsWereLost, check.Ready(t.Context())[1].OK)
 
-				var running atomic.Int32
 				check.viewsIntact = func(ctx context.Context) (bool, error) {
 					assert.EqualValues(t, 1, running.Add(1), "checks share a probe")
 					defer running.Add(-1)
