@@ -186,7 +186,7 @@ type ConsumeRequest = deliver.ConsumeRequest
 //	// Outstanding returns the deliveries that the consumer has not settled.
 //	Outstanding() []eventstore.Receipt
 //
-//	// Pause stops or resumes deliveries to the consumer. A delivery query that is already running may still deliver
+//	// Pause stops or resumes deliveries to the consumer. A claim that is already running may still deliver
 //	// messages.
 //	Pause(paused bool)
 //

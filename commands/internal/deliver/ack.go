@@ -52,7 +52,7 @@ func (dl *Deliverer) afterAck(ctx context.Context, done *ackJob, began time.Time
 // retries in a batch that does wait. Acks are idempotent.
 func (dl *Deliverer) ack(ctx context.Context, s settlement) (*ackJob, error) {
 	job := &ackJob{settlement: s}
-	err := dl.sharedTxBatcher.Submit(ctx, job)
+	err := dl.rounds.Submit(ctx, job)
 	if mustRetryBlocked(err) {
 		err = dl.retryBlocked(ctx, s.channel.ID, job, err)
 	}

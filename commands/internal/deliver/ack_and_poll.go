@@ -10,7 +10,7 @@ import (
 )
 
 // piggybackAckWait is how long acks that were sent with a poll wait to share its transaction. The queue's dispatcher may be
-// busy with a slow query.
+// busy with a slow claim.
 const piggybackAckWait = 100 * time.Millisecond
 
 // PollResult is the result of a poll that carries acks.

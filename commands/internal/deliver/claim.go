@@ -26,8 +26,8 @@ type claimJob struct {
 	scanStart         *scanStartIDs        // where the scan begins; nil: a full scan
 	roundRobinQuantum int                  // round-robin quantum: earlier waiters get at least this many messages, even if later ones get none
 	expectedMessages  int                  // how many messages the claim will probably find
-	settledPosition   *eventstore.Position // if not nil, receives the position up to which the log was final before the query
-	commitWatch       *commitWatch         // detects a slow commit; nil before the query starts, or if the caller commits
+	settledPosition   *eventstore.Position // if not nil, receives the position up to which the log was final before the claim
+	commitWatch       *commitWatch         // detects a slow commit; nil before the claim starts, or if the caller commits
 }
 
 func (c *claimJob) isFullScan() bool { return c.scanStart == nil }
@@ -265,7 +265,7 @@ func readLargePayloads(ctx context.Context, db stmt.Querier, waiters []*waiter) 
 	return err
 }
 
-// scanStartIDs holds the message ID at which a delivery query starts its scan for each priority, indexed by 9 - priority.
+// scanStartIDs holds the message ID at which a claim starts its scan for each priority, indexed by 9 - priority.
 // Starting there skips the dead index entries of messages delivered long ago, which PostgreSQL keeps while any session
 // holds an old snapshot.
 type scanStartIDs [check.MaxPriority + 1]int64
@@ -301,7 +301,7 @@ func (b *scanStartIDs) rewindTo(message int64) {
 // advance advances each priority's scan start to the first message just leased at that priority. Earlier messages are
 // gone or leased to another consumer. A FIFO queue has only one priority.
 //
-// The start is capped at the given position, up to which the log was final before the query, because later messages may
+// The start is capped at the given position, up to which the log was final before the claim, because later messages may
 // still be uncommitted. Otherwise a scan could miss such a message, and deliver a later one from the same publisher
 // first.
 func (b *scanStartIDs) advance(waiters []*waiter, fifo bool, settled eventstore.Position) {

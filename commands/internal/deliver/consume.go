@@ -39,7 +39,7 @@ type ConsumeRequest struct {
 }
 
 // Consumer is a push consumer. Whenever its prefetch window has room, it waits on the queue like a long poll, so one
-// query can lease messages to both consumers and polls on this broker.
+// claim can lease messages to both consumers and polls on this broker.
 //
 // Next must not be called concurrently with itself, but the other methods may run alongside it. A Consumer belongs to
 // one queue, and ends when that queue is deleted.

@@ -6,7 +6,7 @@ import (
 	"leat/eventstore"
 )
 
-// Pause stops or resumes deliveries to the consumer. A delivery query that is already running may still deliver
+// Pause stops or resumes deliveries to the consumer. A claim that is already running may still deliver
 // messages.
 func (c *Consumer) Pause(paused bool) {
 	if c.paused.Swap(paused) && !paused {

@@ -20,12 +20,12 @@ type Deliverer struct {
 	registry          consumerRegistry
 	stallStrikes      stallStrikes
 	registryScan      quiet.Scan                  // skips scans of leat.queue_uses while the log is idle; used only by reconcileConsumers
-	sharedTxBatcher   *batch.Coalescer[batch.Job] // batches acks and fast delivery queries into shared transactions
+	rounds            *batch.Coalescer[batch.Job] // batches acks and fast claims into rounds
 	blockedAckSlots   chan struct{}               // semaphore for transactions of acks that are blocked by a lock
-	slowClaimSlots    chan struct{}               // semaphore for slow delivery queries, so that other commands still get connections
+	slowClaimSlots    chan struct{}               // semaphore for slow claims, so that other commands still get connections
 	releaseRequestsMu sync.Mutex                  // held while processing leat.consumer_orders
 
-	sharedClaimTimeout time.Duration // statement timeout of a delivery query in a shared transaction
+	roundStatementTimeout time.Duration // statement timeout of a claim in a round
 
 	mu               sync.Mutex
 	dispatchers      map[eventstore.ChannelID]*dispatcher
@@ -43,19 +43,19 @@ func New(env *core.Env, tracker *usage.Tracker) *Deliverer {
 		slowClaimSlots:   make(chan struct{}, max(1, env.Pool.Config().MaxConns/2)),
 		dispatchers:      map[eventstore.ChannelID]*dispatcher{},
 		blockedAcks:      map[eventstore.ChannelID]*blockedAcks{},
-		blockedAckSlots:  make(chan struct{}, maxConcurrentSharedTxs),
+		blockedAckSlots:  make(chan struct{}, maxConcurrentRounds),
 		fallbackCheckNow: make(chan struct{}, 1),
 
-		sharedClaimTimeout: sharedClaimTimeout,
+		roundStatementTimeout: roundStatementTimeout,
 	}
-	dl.sharedTxBatcher = dl.newSharedTxBatcher()
+	dl.rounds = dl.newRoundBatcher()
 	env.Notifier.Subscribe(dl.wake)
 	return dl
 }
 
-// maxConcurrentSharedTxs limits the concurrent rounds (transactions shared by acks and deliveries), and also the concurrent
+// maxConcurrentRounds limits the concurrent rounds (transactions shared by acks and deliveries), and also the concurrent
 // batches of acks that wait for a lock.
-const maxConcurrentSharedTxs = 2
+const maxConcurrentRounds = 2
 
 // Run keeps the other brokers informed of this one's consumers, until the context ends.
 func (dl *Deliverer) Run(ctx context.Context) error {

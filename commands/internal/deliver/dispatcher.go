@@ -19,9 +19,9 @@ const (
 	retryInterval        = 250 * time.Millisecond // retry interval while the views or the database are unavailable
 	claimTimeout         = 10 * time.Second
 	maxClaimWaiters      = 100  // maximum waiting polls served by one claim
-	maxClaimMessages     = 2000 // maximum messages that one query leases for a group of polls
+	maxClaimMessages     = 2000 // maximum messages that one claim leases for a group of polls
 	minMessagesPerWaiter = 100  // each waiting poll's guaranteed share of the maxClaimMessages limit
-	claimsPerSettledRead = 64   // every nth delivery query also reads how far the log is final, which takes 0.1 ms
+	claimsPerSettledRead = 64   // every nth claim also reads how far the log is final, which takes 0.1 ms
 	unlimited            = 1 << 30
 )
 
@@ -38,31 +38,31 @@ type dispatcher struct {
 	running          bool
 	asleep           bool      // asleep until woken; meanwhile a periodic check of all queues looks for messages
 	fallbackChecked  bool      // the periodic check of all queues has covered this one since it went to sleep
-	lastClaimLarge   bool      // the last delivery query found enough messages to justify its own commit
+	lastClaimLarge   bool      // the last claim found enough messages to justify its own commit
 	maxPerWaiter     int       // maximum messages per waiter; lower if messages are large
-	lowestReleasedID int64     // lowest ID of the messages released since the last delivery query
-	emptySince       time.Time // when a delivery query last emptied the queue; zero after a wake-up
+	lowestReleasedID int64     // lowest ID of the messages released since the last claim
+	emptySince       time.Time // when a claim last emptied the queue; zero after a wake-up
 	gatherer         batch.Gatherer
 
 	// State for direct delivery, in which a publish hands messages straight to a waiting poll (Reservation). Guarded by
 	// the Deliverer's mu.
-	unservedWaiterShare   int           // fair share of messages for a poll that the last query left unserved; 0 if none was
+	unservedWaiterShare   int           // fair share of messages for a poll that the last claim left unserved; 0 if none was
 	noDirectDeliveryUntil time.Time     // publishes may not deliver directly to a waiting poll before this time
 	attemptDone           chan struct{} // closed when the dispatcher's current or next delivery attempt ends
 
 	// These fields belong to the dispatcher's goroutine. A publish that delivers directly (Reservation) may use those
 	// that change only under deliverMu.
-	scanStart           scanStartIDs
-	settledPosition     eventstore.Position // no uncommitted message is at or below this position
-	claimCount          int
-	pendingReleases     sync.WaitGroup // pending releases of messages that were claimed but not handed over
-	fullScanPacer       core.Pacer
-	deliveryRate        deliveryRate
-	lastAttemptFailed   bool // the last attempt met a temporary error
-	commitUncertain     bool // a delivery's commit had an unknown outcome, and no commit has succeeded since
-	scanFellShort       bool // the last scan skipped the start of the queue, and found fewer messages than requested
-	expectedMessages    int  // messages found by the last delivery query, as an estimate for the next
-	evictedFromSharedTx bool // a delivery query was dropped from a shared transaction, and none has succeeded since
+	scanStart         scanStartIDs
+	settledPosition   eventstore.Position // no uncommitted message is at or below this position
+	claimCount        int
+	pendingReleases   sync.WaitGroup // pending releases of messages that were claimed but not handed over
+	fullScanPacer     core.Pacer
+	deliveryRate      deliveryRate
+	lastAttemptFailed bool // the last attempt met a temporary error
+	commitUncertain   bool // a delivery's commit had an unknown outcome, and no commit has succeeded since
+	scanFellShort     bool // the last scan skipped the start of the queue, and found fewer messages than requested
+	expectedMessages  int  // messages found by the last claim, as an estimate for the next
+	evictedFromRound  bool // a claim was dropped from a round, and none has succeeded since
 
 	hasKeyConcurrency bool // the queue has keyConcurrency now
 
@@ -108,7 +108,7 @@ func (d *dispatcher) attemptDelivery() {
 	d.lastAttemptFailed = d.claimForAllWaiters() != nil
 }
 
-// awaitMorePolls waits briefly for the callers served by the last delivery query to poll again, so that one query can serve
+// awaitMorePolls waits briefly for the callers served by the last claim to poll again, so that one claim can serve
 // them all. A small claim costs about the same for eight polls as for four. The limits of the wait are those of batch.Gatherer.
 func (d *dispatcher) awaitMorePolls() {
 	d.deliverer.mu.Lock()
@@ -183,7 +183,7 @@ func (d *dispatcher) claimForAllWaiters() error {
 }
 
 // splitByFilter separates the waiting polls that filter by the same routing keys as the first one from the others. A single
-// query can serve that group.
+// claim can serve that group.
 func splitByFilter(filtering []*waiter) (same, others []*waiter) {
 	for _, w := range filtering {
 		if slices.Equal(w.req.RoutingKeys, filtering[0].req.RoutingKeys) {
@@ -210,7 +210,7 @@ func (d *dispatcher) partitionWaiters() (open, filtering []*waiter) {
 	return open, filtering
 }
 
-// takeWaiters selects and marks the next waiting polls to serve with one query, all of the same priority. rest are the polls
+// takeWaiters selects and marks the next waiting polls to serve with one claim, all of the same priority. rest are the polls
 // behind them.
 func (d *dispatcher) takeWaiters(line []*waiter) (group, rest []*waiter) {
 	d.deliverer.mu.Lock()
@@ -260,7 +260,7 @@ func capRequestedMessages(group []*waiter) {
 func (d *dispatcher) serveUnfilteredWaiters(line []*waiter) error {
 	_, full := d.fullScanPacer.Due(time.Now())
 	for len(line) > 0 {
-		if !d.sharesTransaction(full) {
+		if !d.joinsRound(full) {
 			line = d.completePollsWithAcks(line)
 		}
 		group, rest := d.takeWaiters(line)
@@ -270,7 +270,7 @@ func (d *dispatcher) serveUnfilteredWaiters(line []*waiter) error {
 		}
 		start := time.Now()
 		err := d.claimUnfiltered(group, full)
-		if errors.Is(err, errEvictedFromSharedTx) {
+		if errors.Is(err, errEvictedFromRound) {
 			line = slices.Concat(group, rest)
 			continue
 		}
@@ -299,7 +299,7 @@ func (d *dispatcher) serveUnfilteredWaiters(line []*waiter) error {
 	return nil
 }
 
-// recordClaim records the outcome of a delivery query. If it found fewer messages than requested, the queue counts as empty
+// recordClaim records the outcome of a claim. If it found fewer messages than requested, the queue counts as empty
 // until the next wake-up.
 func (d *dispatcher) recordClaim(served []*waiter, unserved int, took time.Duration, enough bool) {
 	d.deliverer.mu.Lock()
@@ -384,7 +384,7 @@ func (d *dispatcher) finishAttempt(waiters []*waiter, err error) {
 	d.chargeRateLimit(delivered)
 }
 
-// releaseExcess releases the leased messages that did not fit into a poll's response. It limits the next delivery query to as
+// releaseExcess releases the leased messages that did not fit into a poll's response. It limits the next claim to as
 // many messages as did fit, and raises that limit gradually afterwards.
 func (d *dispatcher) releaseExcess(w *waiter) {
 	switch {
@@ -397,7 +397,7 @@ func (d *dispatcher) releaseExcess(w *waiter) {
 	}
 }
 
-// releaseUndelivered releases messages that were leased for a waiting poll but not handed to it. The next delivery query waits
+// releaseUndelivered releases messages that were leased for a waiting poll but not handed to it. The next claim waits
 // for the release, so that it does not deliver later messages first. The caller holds the Deliverer's mu.
 func (d *dispatcher) releaseUndelivered(w *waiter, receipts []eventstore.Receipt) {
 	if len(receipts) == 0 {
@@ -423,10 +423,10 @@ select leat_core.ready_keys($1, $2)`
 
 // waitersWithReadyKeys takes the waiting polls that filter by routing key, and returns those whose keys may have ready messages.
 // It ends the delivery attempt for the others. One statement checks all their keys, so that a new message does not
-// trigger a delivery query for every consumer of another key. A poll that must respond now is always included.
+// trigger a claim for every consumer of another key. A poll that must respond now is always included.
 func (d *dispatcher) waitersWithReadyKeys(filtering []*waiter) []*waiter {
 	if !slices.ContainsFunc(filtering, func(w *waiter) bool { return !slices.Equal(w.req.RoutingKeys, filtering[0].req.RoutingKeys) }) {
-		return filtering // all polls want the same keys, so one delivery query serves them
+		return filtering // all polls want the same keys, so one claim serves them
 	}
 	var keys, found []string
 	for _, w := range filtering {
@@ -436,7 +436,7 @@ func (d *dispatcher) waitersWithReadyKeys(filtering []*waiter) []*waiter {
 	ctx, cancel := dl.env.BatchContext()
 	defer cancel()
 	if err := stmt.QueryRow(ctx, dl.env.Pool, readyKeysSQL, []any{d.channel.ID, keys}, &found); err != nil {
-		return filtering // ignore the error: the delivery queries for these polls will report it
+		return filtering // ignore the error: the claims for these polls will report it
 	}
 	ready := make(map[string]bool, len(found))
 	for _, key := range found {

@@ -8,7 +8,7 @@ import (
 func (d *dispatcher) reloadLimits() {
 	ctx, cancel := d.deliverer.env.BatchContext()
 	defer cancel()
-	// Look up the current settings, because d.channel may be stale. Ignore a failure: the delivery query that follows
+	// Look up the current settings, because d.channel may be stale. Ignore a failure: the claim that follows
 	// will report the error.
 	ch, err := d.deliverer.env.Channels.Find(ctx, d.deliverer.env.Pool, d.channel.Name)
 	d.hasKeyConcurrency = ch.KeysBounded

@@ -9,13 +9,13 @@ import (
 
 // Limits of direct delivery, in which a publish hands its messages straight to a waiting consumer.
 const (
-	maxDirectMessages = 100                   // largest publish delivered directly; above it, a separate query adds little cost
+	maxDirectMessages = 100                   // largest publish delivered directly; above it, a separate claim adds little cost
 	reserveTimeout    = 10 * time.Millisecond // how long Reserve waits for the queue's pending delivery attempt
 	reserveBackoff    = 50 * time.Millisecond // pause after the database has refused a direct delivery
 )
 
 // Reservation sets aside a waiting consumer, so that a publish can deliver messages to it within the publishing
-// transaction (leat_core.deliver_parcel). That saves a separate query to lease them. The publish takes the place of one
+// transaction (leat_core.deliver_parcel). That saves a separate claim to lease them. The publish takes the place of one
 // delivery attempt by the queue's dispatcher, which waits meanwhile. A nil Reservation means that no consumer was
 // reserved.
 type Reservation struct {
@@ -28,8 +28,8 @@ type Reservation struct {
 // Reserve reserves the waiting consumer that would get all of a queue's next messages, so that a publish can deliver to
 // it directly. It returns nil if there is none. The caller must call Deliver.
 //
-// If blocking is true, it first waits for a pending delivery query that will probably leave such a consumer. Otherwise,
-// on a busy queue, the query triggered by each publish would prevent direct delivery of the next.
+// If blocking is true, it first waits for a pending claim that will probably leave such a consumer. Otherwise,
+// on a busy queue, the claim triggered by each publish would prevent direct delivery of the next.
 func (dl *Deliverer) Reserve(queue eventstore.ChannelID, messages int, blocking bool) *Reservation {
 	dl.mu.Lock()
 	d := dl.dispatchers[queue]

@@ -14,54 +14,54 @@ import (
 // Limits of a round: a transaction shared by settlements and claims. If a job exceeds a timeout, the round is repeated
 // without it. The limit on failures keeps the round's acks from waiting for one timeout after another.
 const (
-	maxClaimsPerSharedTx   = 64                     // maximum number of claims, nacks, releases and extensions in one shared transaction
-	sharedClaimTimeout     = 500 * time.Millisecond // statement timeout of each of them
-	roundLockTimeout       = "100ms"                // how long a statement of the round waits for a lock
-	maxFailuresPerSharedTx = 4                      // after this many of them fail, a shared transaction commits only acks
+	maxClaimsPerRound     = 64                     // maximum number of claims, nacks, releases and extensions in one round
+	roundStatementTimeout = 500 * time.Millisecond // statement timeout of each of them
+	roundLockTimeout      = "100ms"                // how long a statement of the round waits for a lock
+	maxFailuresPerRound   = 4                      // after this many of them fail, a round commits only acks
 )
 
-// newSharedTxBatcher creates the batcher for settlements and short claims, which consumers send constantly. Each batch, or round,
+// newRoundBatcher creates the batcher for settlements and short claims, which consumers send constantly. Each batch, or round,
 // shares a transaction and a round trip, which cost as much as the jobs themselves. Claims run last, so that no claimed
 // messages are held up while a settlement waits for a lock. Claims thus also see the FIFO keys that were just unblocked.
-func (dl *Deliverer) newSharedTxBatcher() *batch.Coalescer[batch.Job] {
+func (dl *Deliverer) newRoundBatcher() *batch.Coalescer[batch.Job] {
 	return &batch.Coalescer[batch.Job]{
-		Parallel:  maxConcurrentSharedTxs,
+		Parallel:  maxConcurrentRounds,
 		MinItems:  batch.MinItems,
 		MaxItems:  batch.MaxItems,
-		MaxWeight: maxClaimsPerSharedTx,
-		Run:       dl.runSharedTransaction,
+		MaxWeight: maxClaimsPerRound,
+		Run:       dl.runRound,
 		Separable: batch.Separable,
 		Start:     dl.env.Workers.Run,
 	}
 }
 
-// sharedTxClaim is one queue's claim in a shared transaction, with the acks sent along with its polls.
-type sharedTxClaim struct {
+// roundClaim is one queue's claim in a round, with the acks sent along with its polls.
+type roundClaim struct {
 	*claimJob
 	acks              []*ackJob
 	hasKeyConcurrency bool          // the queue has keyConcurrency
 	fullScanDuration  time.Duration // for a full scan: the transaction's duration, minus the full scans of other queues
-	evicted           bool          // this query failed or timed out, so the transaction was retried without it and its acks
+	evicted           bool          // this claim failed or timed out, so the transaction was retried without it and its acks
 }
 
-// Size weights a queue with keyConcurrency so heavily that a shared transaction holds only one, because delivering from
+// Size weights a queue with keyConcurrency so heavily that a round holds only one, because delivering from
 // it takes up to 1,024 locks.
-func (c *sharedTxClaim) Size() (items, weight int) {
+func (c *roundClaim) Size() (items, weight int) {
 	items = c.expectedMessages
 	for _, a := range c.acks {
 		items += len(a.receipts)
 	}
 	if c.hasKeyConcurrency {
-		return items, maxClaimsPerSharedTx/2 + 1
+		return items, maxClaimsPerRound/2 + 1
 	}
 	return items, 1
 }
 
-// round is the work of one shared transaction.
+// round is the work that shares one transaction.
 type round struct {
 	acks    []*ackJob
 	settles []*settleJob
-	claims  []*sharedTxClaim
+	claims  []*roundClaim
 	culprit *bool // the evicted field of the job whose statement has failed
 }
 
@@ -74,23 +74,23 @@ func jobsOfType[J batch.Job](jobs []batch.Job) (found []J) {
 	return found
 }
 
-// runSharedTransaction runs settlements and claims in one transaction. If a job other than an ack fails, it retries the transaction
+// runRound runs settlements and claims in one transaction. If a job other than an ack fails, it retries the transaction
 // without it.
-func (dl *Deliverer) runSharedTransaction(jobs []batch.Job) error {
-	r := round{acks: jobsOfType[*ackJob](jobs), settles: jobsOfType[*settleJob](jobs), claims: jobsOfType[*sharedTxClaim](jobs)}
+func (dl *Deliverer) runRound(jobs []batch.Job) error {
+	r := round{acks: jobsOfType[*ackJob](jobs), settles: jobsOfType[*settleJob](jobs), claims: jobsOfType[*roundClaim](jobs)}
 	for run := 1; r.dropEvicted(); run++ { // when a failed batch is retried job by job, some jobs are evicted from the start
 		lockFailed, err := dl.commitRound(&r)
-		if r.culprit == nil && timedOut(err) && len(r.claims) > 0 { // on a busy server, a timeout can fire between or after the queries; blame the last
+		if r.culprit == nil && timedOut(err) && len(r.claims) > 0 { // on a busy server, a timeout can fire between or after the claims; blame the last
 			r.culprit = &r.claims[len(r.claims)-1].evicted
 		}
 		if r.culprit == nil && !lockFailed || !batch.Separable(err) && !timedOut(err) {
 			return err
 		}
 		for _, s := range r.settles {
-			s.evicted = r.culprit == &s.evicted || run == maxFailuresPerSharedTx || lockFailed
+			s.evicted = r.culprit == &s.evicted || run == maxFailuresPerRound || lockFailed
 		}
 		for _, c := range r.claims {
-			c.evicted = r.culprit == &c.evicted || run == maxFailuresPerSharedTx
+			c.evicted = r.culprit == &c.evicted || run == maxFailuresPerRound
 		}
 	}
 	return nil
@@ -99,7 +99,7 @@ func (dl *Deliverer) runSharedTransaction(jobs []batch.Job) error {
 // dropEvicted removes the evicted jobs, and reports whether any job is left.
 func (r *round) dropEvicted() bool {
 	r.settles = slices.DeleteFunc(r.settles, func(s *settleJob) bool { return s.evicted })
-	r.claims = slices.DeleteFunc(r.claims, func(c *sharedTxClaim) bool { return c.evicted })
+	r.claims = slices.DeleteFunc(r.claims, func(c *roundClaim) bool { return c.evicted })
 	r.culprit = nil
 	return len(r.acks)+len(r.settles)+len(r.claims) > 0
 }
@@ -109,7 +109,7 @@ func timedOut(err error) bool {
 	return ok && pg.Code == "57014" // query_canceled
 }
 
-// These timeouts keep a blocked or slow queue from holding up the others in a shared transaction. They apply to each
+// These timeouts keep a blocked or slow queue from holding up the others in a round. They apply to each
 // later statement in it.
 const setClaimTimeoutsSQL = `-- commands.setClaimTimeouts
 select clock_timestamp(), set_config('lock_timeout', '` + roundLockTimeout + `', true), set_config('statement_timeout', $1::bigint::text, true)`
@@ -128,7 +128,7 @@ func (dl *Deliverer) commitRound(r *round) (lockFailed bool, err error) {
 	if len(acks) > 0 {
 		statements = append(statements, ackBatchStatement(acks, false))
 	}
-	timeout := []any{dl.sharedClaimTimeout.Milliseconds()}
+	timeout := []any{dl.roundStatementTimeout.Milliseconds()}
 	if len(r.settles) > 0 {
 		statements = append(statements, stmt.NoRow(setClaimTimeoutsSQL, timeout...))
 	}
@@ -136,7 +136,7 @@ func (dl *Deliverer) commitRound(r *round) (lockFailed bool, err error) {
 		statements = append(statements, job.statement.OnError(func() { r.culprit = &job.evicted }))
 	}
 	needsTimeouts := len(r.settles) == 0 && len(r.acks)+len(claims) > 1 // a lone claim holds nobody up
-	clock := make([]time.Time, len(claims)+1)                           // database time before each delivery query; read only around full scans
+	clock := make([]time.Time, len(claims)+1)                           // database time before each claim; read only around full scans
 	for i, c := range claims {
 		if c.commitWatch == nil { // on a retry, keep the existing slow-commit timer
 			c.commitWatch = dl.watchCommit(c.channel.ID)
@@ -158,9 +158,9 @@ func (dl *Deliverer) commitRound(r *round) (lockFailed bool, err error) {
 	return lockFailed, err
 }
 
-// recordScanDurations attributes a shared transaction's duration to its full queue scans, so that only the slow queue is excluded
-// from future shared transactions.
-func recordScanDurations(claims []*sharedTxClaim, clock []time.Time, total time.Duration) {
+// recordScanDurations attributes a round's duration to its full queue scans, so that only the slow queue is excluded
+// from future rounds.
+func recordScanDurations(claims []*roundClaim, clock []time.Time, total time.Duration) {
 	for i, c := range claims {
 		c.fullScanDuration = 0
 		if c.isFullScan() && len(claims) > 1 {

@@ -13,16 +13,16 @@ import (
 // with other queues.
 const maxSharedScanDuration = 50 * time.Millisecond
 
-// errEvictedFromSharedTx means that a claim and its acks were dropped from a shared transaction without effect, and must run
+// errEvictedFromRound means that a claim and its acks were dropped from a round without effect, and must run
 // separately.
-var errEvictedFromSharedTx = errors.New("the claim has left its round")
+var errEvictedFromRound = errors.New("the claim has left its round")
 
-// sharesTransaction reports whether the queue's next scan runs in a shared transaction, where it can delay other queues.
-func (d *dispatcher) sharesTransaction(full bool) bool {
-	return !d.evictedFromSharedTx && (!full || d.fullScanPacer.Took <= maxSharedScanDuration)
+// joinsRound reports whether the queue's next scan runs in a round, where it can delay other queues.
+func (d *dispatcher) joinsRound(full bool) bool {
+	return !d.evictedFromRound && (!full || d.fullScanPacer.Took <= maxSharedScanDuration)
 }
 
-// claimUnfiltered runs one query that leases messages for waiting polls without a key filter.
+// claimUnfiltered runs one claim that leases messages for waiting polls without a key filter.
 func (d *dispatcher) claimUnfiltered(group []*waiter, full bool) error {
 	d.pendingReleases.Wait()
 	job := &claimJob{channel: d.channel, waiters: group, expectedMessages: d.expectedMessages, roundRobinQuantum: d.deliveryRate.quantum(time.Now(), len(group))}
@@ -33,19 +33,19 @@ func (d *dispatcher) claimUnfiltered(group []*waiter, full bool) error {
 		job.scanStart = &d.scanStart
 	}
 	claim := d.claimInOwnTransaction
-	if d.sharesTransaction(full) {
-		claim = d.claimInSharedTransaction
+	if d.joinsRound(full) {
+		claim = d.claimInRound
 	}
 	start, err := claim(job)
 	if err != nil {
-		d.evictedFromSharedTx = d.evictedFromSharedTx || errors.Is(err, errEvictedFromSharedTx)
+		d.evictedFromRound = d.evictedFromRound || errors.Is(err, errEvictedFromRound)
 		return err
 	}
 	if full {
 		d.fullScanPacer.Ran(start)
 	}
 	d.claimCount++
-	d.evictedFromSharedTx = false
+	d.evictedFromRound = false
 	d.expectedMessages = 0
 	for _, w := range group {
 		d.expectedMessages += len(w.deliveries)
@@ -55,20 +55,20 @@ func (d *dispatcher) claimUnfiltered(group []*waiter, full bool) error {
 	return nil
 }
 
-// claimInSharedTransaction leases messages with a fast query, in a transaction shared with acks and other queues. The returned
+// claimInRound leases messages with a fast claim, in a transaction shared with acks and other queues. The returned
 // start time is adjusted to exclude time spent waiting for other queues.
-func (d *dispatcher) claimInSharedTransaction(job *claimJob) (start time.Time, err error) {
+func (d *dispatcher) claimInRound(job *claimJob) (start time.Time, err error) {
 	dl := d.deliverer
-	c := &sharedTxClaim{claimJob: job, acks: d.pendingAcks(job.waiters), hasKeyConcurrency: d.hasKeyConcurrency}
+	c := &roundClaim{claimJob: job, acks: d.pendingAcks(job.waiters), hasKeyConcurrency: d.hasKeyConcurrency}
 	if d.claimCount == 0 {
 		for _, w := range job.waiters {
 			c.expectedMessages += w.wantedMessages
 		}
 	}
-	err = dl.sharedTxBatcher.Submit(context.Background(), c)
+	err = dl.rounds.Submit(context.Background(), c)
 	start = time.Now().Add(-c.fullScanDuration)
 	if c.evicted || batch.Separable(err) {
-		err = errEvictedFromSharedTx
+		err = errEvictedFromRound
 	}
 	for _, a := range c.acks {
 		a.committed = err == nil
@@ -78,7 +78,7 @@ func (d *dispatcher) claimInSharedTransaction(job *claimJob) (start time.Time, e
 	return start, job.completeDeliveries(ctx, dl, err)
 }
 
-// claimInOwnTransaction leases messages in a separate transaction, for a query that may be slow. It waits until the broker can
+// claimInOwnTransaction leases messages in a separate transaction, for a claim that may be slow. It waits until the broker can
 // spare a connection; start is when that wait ended.
 func (d *dispatcher) claimInOwnTransaction(job *claimJob) (start time.Time, err error) {
 	dl := d.deliverer

@@ -32,7 +32,7 @@ func (dl *Deliverer) settle(ctx context.Context, j *settleJob, sql string, args 
 	if dl.env.DB != stmt.Querier(dl.env.Pool) { // the caller's transaction
 		return stmt.Run(ctx, dl.env.DB, j.statement)
 	}
-	err := dl.sharedTxBatcher.Submit(ctx, j)
+	err := dl.rounds.Submit(ctx, j)
 	if mustRetryBlocked(err) || err == nil && j.evicted {
 		return dl.retryBlocked(ctx, j.queue, j, err)
 	}

@@ -15,7 +15,7 @@ const (
 	LookSQL  = findReadySQL
 )
 
-// Polls returns three counts: all pending polls, those with no delivery query in progress (atRest), and those at rest
+// Polls returns three counts: all pending polls, those with no claim in progress (atRest), and those at rest
 // that have already found the queue empty (waiting).
 func (dl *Probe) Polls() (all, atRest, waiting int) {
 	dl.mu.Lock()
@@ -35,12 +35,12 @@ func (dl *Probe) Polls() (all, atRest, waiting int) {
 	return all, atRest, waiting
 }
 
-// HoldRounds blocks the transactions shared by acks and fast delivery queries until release is called.
-func (dl *Probe) HoldRounds() (waiting func() int, release func()) { return dl.sharedTxBatcher.Hold() }
+// HoldRounds blocks all rounds until release is called.
+func (dl *Probe) HoldRounds() (waiting func() int, release func()) { return dl.rounds.Hold() }
 
-// KeepSlowClaims raises the timeout of delivery queries, so that they stay in their shared transaction even on a very
+// KeepSlowClaims raises the timeout of claims, so that they stay in their round even on a very
 // busy machine. Call it before the first poll.
-func (dl *Probe) KeepSlowClaims() { dl.sharedClaimTimeout = time.Hour }
+func (dl *Probe) KeepSlowClaims() { dl.roundStatementTimeout = time.Hour }
 
 // HoldIdleAcks makes the acks of idle consumers wait for an hour, or until their next deliveries.
 // state reports whether a consumer is in Next, and whether one of its acks waits.
@@ -55,8 +55,8 @@ func (dl *Probe) HoldIdleAcks(c *Consumer) (state func() (inNext, lingers bool))
 	}
 }
 
-// HoldClaims blocks all delivery queries until release is called: it pauses the shared transactions, and takes all
-// connection slots for slow queries.
+// HoldClaims blocks all claims until release is called: it pauses the rounds, and takes all
+// connection slots for slow claims.
 func (dl *Probe) HoldClaims() (release func()) {
 	_, releaseRounds := dl.HoldRounds()
 	for range cap(dl.slowClaimSlots) {

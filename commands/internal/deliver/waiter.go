@@ -18,12 +18,12 @@ type waiter struct {
 	ack                  *ackJob // acks to commit with the first delivery attempt, after which this waiter completes
 	priority             int     // higher priorities are served first
 	deadline             time.Time
-	wantedMessages       int // how many messages the current delivery query asks for; at most req.Max
+	wantedMessages       int // how many messages the current claim asks for; at most req.Max
 	deliveries           []Delivery
 	receiptsToRelease    []eventstore.Receipt // leased messages to release, because their payloads exceeded the total size limit
 	leaseEnd             time.Time            // end of the lease, by this broker's clock
 	err                  error                // error of the last attempt
-	claiming             bool                 // a query is leasing messages for this waiter right now
+	claiming             bool                 // a claim is leasing messages for this waiter right now
 	prefetchWindowClosed bool                 // the consumer's prefetch window closed while messages were being leased for it
 	claimAttempted       bool                 // at least one attempt was made
 	removed              bool                 // the waiter has been removed from the dispatcher
@@ -46,7 +46,7 @@ func newConsumerWaiter(req PollRequest, priority int) *waiter {
 
 const forever = 100 * 365 * 24 * time.Hour
 
-// hasKeyFilter reports whether the waiting consumer accepts only certain routing keys. If so, it can share a delivery query
+// hasKeyFilter reports whether the waiting consumer accepts only certain routing keys. If so, it can share a claim
 // only with waiters that want the same keys.
 func (w *waiter) hasKeyFilter() bool { return len(w.req.RoutingKeys) > 0 }
 
@@ -137,8 +137,8 @@ func (dl *Deliverer) enqueue(ch core.Channel, w *waiter) (d *dispatcher, first b
 	return d, first
 }
 
-// removeTimedOut removes a waiting poll that has timed out. It returns false, and leaves the poll waiting, if a delivery query
-// for it is running or none has been tried yet. The dispatcher then responds once that query has run.
+// removeTimedOut removes a waiting poll that has timed out. It returns false, and leaves the poll waiting, if a claim
+// for it is running or none has been tried yet. The dispatcher then responds once that claim has run.
 func (d *dispatcher) removeTimedOut(w *waiter) bool {
 	d.deliverer.mu.Lock()
 	defer d.deliverer.mu.Unlock()
@@ -158,8 +158,8 @@ func (d *dispatcher) removeAndRelease(w *waiter) {
 	d.deliverer.releaseWithRetry(d.channel, w.req.Consumer, receiptsOf(d.withdraw(w)))
 }
 
-// withdraw removes a waiting consumer, and returns any messages already leased to it. If a delivery query for it is
-// still running, the dispatcher releases the messages that this query leases.
+// withdraw removes a waiting consumer, and returns any messages already leased to it. If a claim for it is
+// still running, the dispatcher releases the messages that this claim leases.
 func (d *dispatcher) withdraw(w *waiter) []Delivery {
 	d.deliverer.mu.Lock()
 	defer d.deliverer.mu.Unlock()
@@ -170,8 +170,8 @@ func (d *dispatcher) withdraw(w *waiter) []Delivery {
 	return nil
 }
 
-// updateWaiterLimits changes how many messages a waiting consumer wants, and their lease, unless a delivery query for it is
-// running. A waiter that wants none is removed, at once or when that query ends.
+// updateWaiterLimits changes how many messages a waiting consumer wants, and their lease, unless a claim for it is
+// running. A waiter that wants none is removed, at once or when that claim ends.
 func (d *dispatcher) updateWaiterLimits(w *waiter, most int, lease time.Duration) (out bool) {
 	d.deliverer.mu.Lock()
 	defer d.deliverer.mu.Unlock()
