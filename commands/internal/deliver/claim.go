@@ -27,7 +27,14 @@ type claimJob struct {
 	roundRobinQuantum int                  // round-robin quantum: earlier waiters get at least this many messages, even if later ones get none
 	expectedMessages  int                  // how many messages the claim will probably find
 	settledPosition   *eventstore.Position // if not nil, receives the position up to which the log was final before the claim
-	commitWatch       *commitWatch         // detects a slow commit; nil before the claim starts, or if the caller commits
+	handover          handover
+}
+
+// newHandover returns the claim's part in a new transaction.
+func (c *claimJob) newHandover() *handover {
+	c.handover.awaitWatch() // the watch of a failed transaction must not remove the record of the next one
+	c.handover = handover{queue: c.channel.ID, waiters: c.waiters}
+	return &c.handover
 }
 
 func (c *claimJob) isFullScan() bool { return c.scanStart == nil }
@@ -80,7 +87,8 @@ func (c *claimJob) statements(mayStayOpen bool) (statements []stmt.Statement) {
 // After an error, the polls get no messages. If the transaction did commit, its messages are redelivered when their
 // leases expire.
 func (c *claimJob) completeDeliveries(ctx context.Context, dl *Deliverer, err error) error {
-	if err = c.commitWatch.finish(c.waiters, err); err != nil {
+	if err = c.handover.await(err); err != nil {
+		discardDeliveries(c.waiters)
 		return eventstore.FromPg(err)
 	}
 	err = errors.Join(c.fillPublishedTo(ctx, dl), readLargePayloads(ctx, dl.env.DB, c.waiters))
@@ -88,6 +96,12 @@ func (c *claimJob) completeDeliveries(ctx context.Context, dl *Deliverer, err er
 		w.dropUnloadedDeliveries(err != nil)
 	}
 	return eventstore.FromPg(err)
+}
+
+func discardDeliveries(waiters []*waiter) {
+	for _, w := range waiters {
+		w.deliveries = nil
+	}
 }
 
 // dropUnloadedDeliveries truncates the waiter's deliveries at the first one whose payload was not loaded. If all is true, it keeps none.

@@ -19,14 +19,14 @@ const (
 // delivery attempt by the queue's dispatcher, which waits meanwhile. A nil Reservation means that no consumer was
 // reserved.
 type Reservation struct {
-	dispatcher  *dispatcher
-	waiter      *waiter
-	commitWatch *commitWatch
-	endCommand  func()
+	dispatcher *dispatcher
+	waiter     *waiter
+	handover   handover
+	endCommand func()
 }
 
 // Reserve reserves the waiting consumer that would get all of a queue's next messages, so that a publish can deliver to
-// it directly. It returns nil if there is none. The caller must call Deliver.
+// it directly. It returns nil if there is none. The caller must call CommitPublish.
 //
 // If blocking is true, it first waits for a pending claim that will probably leave such a consumer. Otherwise,
 // on a busy queue, the claim triggered by each publish would prevent direct delivery of the next.
@@ -55,7 +55,7 @@ func (dl *Deliverer) Reserve(queue eventstore.ChannelID, messages int, blocking 
 	}
 	if leave, err := dl.env.Enter(); err == nil {
 		if w := d.reserveWaiter(messages); w != nil {
-			return &Reservation{dispatcher: d, waiter: w, commitWatch: dl.watchCommit(queue), endCommand: leave}
+			return &Reservation{dispatcher: d, waiter: w, handover: handover{queue: queue, waiters: []*waiter{w}}, endCommand: leave}
 		}
 		leave()
 	}
@@ -112,26 +112,44 @@ func (r *Reservation) AppendArgs(args []any) []any {
 	return append(args, r.dispatcher.scanStart.scannedUpToID()-1, consumer, lease)
 }
 
-// Deliver ends the reservation. err is the result of the publish's commit. If there are no deliveries, the consumer
-// keeps waiting.
-func (r *Reservation) Deliver(deliveries []Delivery, err error) {
-	if len(deliveries) > 0 {
-		r.waiter.deliveries = deliveries
-		r.waiter.leaseEnd = r.commitWatch.began.Add(deliveries[0].LeaseUntil.Sub(deliveries[0].PublishedAt))
+// Assign sets the messages that the consumer gets if the publish commits. Without any, it keeps waiting.
+func (r *Reservation) Assign(deliveries []Delivery) { r.waiter.deliveries = deliveries }
+
+// CommitPublish runs the statements of a batch of publishes in one transaction, and ends the batch's reservations.
+func (dl *Deliverer) CommitPublish(reservations []*Reservation, statements []stmt.Statement) error {
+	if len(reservations) == 0 {
+		return dl.env.Commit(dl.env.Metrics.PublishCommits, statements...)
 	}
-	if r.commitWatch.wasSlow() {
-		go r.end(err) // restarting the lease after a slow commit must not block the publisher
-	} else {
-		r.end(err)
+	watch := &commitWatch{deliverer: dl, handovers: make([]*handover, len(reservations))}
+	for i, r := range reservations {
+		watch.handovers[i] = &r.handover
 	}
+	err := watch.commit(dl.env.Metrics.PublishCommits, statements)
+	for _, r := range reservations {
+		if w := r.waiter; len(w.deliveries) > 0 {
+			w.leaseEnd = watch.began.Add(w.deliveries[0].LeaseUntil.Sub(w.deliveries[0].PublishedAt))
+		}
+	}
+	slow := watch.end(err)
+	for _, r := range reservations {
+		if slow {
+			go r.end(err) // restarting the leases must not block the publisher
+		} else {
+			r.end(err)
+		}
+	}
+	return err
 }
 
 func (r *Reservation) end(err error) {
 	d := r.dispatcher
-	waiters := []*waiter{r.waiter}
+	waiters := r.handover.waiters
 	defer r.endCommand()
 	defer d.deliverMu.Unlock()
-	d.commitUncertain = mayHaveCommitted(r.commitWatch.finish(waiters, err))
+	if err = r.handover.await(err); err != nil {
+		discardDeliveries(waiters)
+	}
+	d.commitUncertain = mayHaveCommitted(err)
 	retryAt := time.Now()
 	if n := len(r.waiter.deliveries); n == 0 {
 		retryAt = retryAt.Add(reserveBackoff)

@@ -62,6 +62,7 @@ type round struct {
 	acks    []*ackJob
 	settles []*settleJob
 	claims  []*roundClaim
+	watch   *commitWatch
 	culprit *bool // the evicted field of the job whose statement has failed
 }
 
@@ -74,12 +75,22 @@ func jobsOfType[J batch.Job](jobs []batch.Job) (found []J) {
 	return found
 }
 
-// runRound runs settlements and claims in one transaction. If a job other than an ack fails, it retries the transaction
-// without it.
+// runRound runs settlements and claims in one transaction.
 func (dl *Deliverer) runRound(jobs []batch.Job) error {
 	r := round{acks: jobsOfType[*ackJob](jobs), settles: jobsOfType[*settleJob](jobs), claims: jobsOfType[*roundClaim](jobs)}
+	r.watch = &commitWatch{deliverer: dl, handovers: make([]*handover, len(r.claims))}
+	for i, c := range r.claims {
+		r.watch.handovers[i] = c.newHandover()
+	}
+	err := dl.commitOrEvict(&r)
+	r.watch.end(err)
+	return err
+}
+
+// commitOrEvict commits a round. If a job other than an ack fails, it retries the transaction without it.
+func (dl *Deliverer) commitOrEvict(r *round) error {
 	for run := 1; r.dropEvicted(); run++ { // when a failed batch is retried job by job, some jobs are evicted from the start
-		lockFailed, err := dl.commitRound(&r)
+		lockFailed, err := dl.commitRound(r)
 		if r.culprit == nil && timedOut(err) && len(r.claims) > 0 { // on a busy server, a timeout can fire between or after the claims; blame the last
 			r.culprit = &r.claims[len(r.claims)-1].evicted
 		}
@@ -90,6 +101,7 @@ func (dl *Deliverer) runRound(jobs []batch.Job) error {
 			s.evicted = r.culprit == &s.evicted || run == maxFailuresPerRound || lockFailed
 		}
 		for _, c := range r.claims {
+			discardDeliveries(c.waiters)
 			c.evicted = r.culprit == &c.evicted || run == maxFailuresPerRound
 		}
 	}
@@ -138,9 +150,6 @@ func (dl *Deliverer) commitRound(r *round) (lockFailed bool, err error) {
 	needsTimeouts := len(r.settles) == 0 && len(r.acks)+len(claims) > 1 // a lone claim holds nobody up
 	clock := make([]time.Time, len(claims)+1)                           // database time before each claim; read only around full scans
 	for i, c := range claims {
-		if c.commitWatch == nil { // on a retry, keep the existing slow-commit timer
-			c.commitWatch = dl.watchCommit(c.channel.ID)
-		}
 		if c.isFullScan() || i == 0 && needsTimeouts || i > 0 && claims[i-1].isFullScan() {
 			statements = append(statements, stmt.OneRow(setClaimTimeoutsSQL, timeout, &clock[i], nil, nil))
 		}
@@ -152,7 +161,7 @@ func (dl *Deliverer) commitRound(r *round) (lockFailed bool, err error) {
 		statements = append(statements, stmt.OneRow(setClaimTimeoutsSQL, timeout, &clock[n], nil, nil))
 	}
 	began := time.Now()
-	if err = dl.env.Commit(dl.env.Metrics.ConsumeCommits, statements...); err == nil {
+	if err = r.watch.commit(dl.env.Metrics.ConsumeCommits, statements); err == nil {
 		recordScanDurations(claims, clock, time.Since(began))
 	}
 	return lockFailed, err

@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"leat/commands/internal/batch"
-	"leat/commands/internal/stmt"
 )
 
 // maxSharedScanDuration is the longest that a queue's last full scan may have taken for the next one to share a transaction
@@ -85,10 +84,11 @@ func (d *dispatcher) claimInOwnTransaction(job *claimJob) (start time.Time, err 
 	dl.slowClaimSlots <- struct{}{}
 	defer func() { <-dl.slowClaimSlots }()
 	start = time.Now()
-	job.commitWatch = dl.watchCommit(d.channel.ID)
+	watch := &commitWatch{deliverer: dl, handovers: []*handover{job.newHandover()}}
 	claiming, stop := context.WithTimeout(dl.env.Work, claimTimeout)
 	defer stop()
-	err = stmt.Run(claiming, dl.env.Pool, job.statements(false)...)
+	err = dl.runTransaction(claiming, watch.start, job.statements(false))
+	watch.end(err)
 	ctx, cancel := dl.env.BatchContext()
 	defer cancel()
 	return start, job.completeDeliveries(ctx, dl, err)

@@ -1,177 +1,169 @@
 package deliver
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
 	"time"
 
-	"github.com/jackc/pgx/v5"
-	"github.com/jackc/pgx/v5/pgtype"
+	"github.com/prometheus/client_golang/prometheus"
 
+	"leat/commands/internal/batch"
 	"leat/commands/internal/stmt"
 	"leat/commands/internal/usage"
 	"leat/eventstore"
 )
 
-const (
-	slowCommitThreshold = 500 * time.Millisecond // a commit slower than this has its leases restarted
-	maxLeaseRestarts    = 3                      // maximum renewals of a lease, if the renewals also commit slowly
-)
+// slowCommitThreshold is how long a commit may take before its leases are restarted.
+const slowCommitThreshold = 500 * time.Millisecond
 
-// commitWatch follows a transaction that delivers messages of a queue. Their leases run while it commits, which can take
-// seconds, for example while a synchronous standby restarts. The watch keeps such leases from expiring, and restarts
-// them before the consumers get the messages. A fast commit costs only a timer.
+// handover is what one transaction delivers from one queue. The queue makes no other delivery until await has returned.
+type handover struct {
+	queue   eventstore.ChannelID
+	waiters []*waiter
+
+	ready      chan struct{} // closed when the watch of a slow commit is done with the queue; nil after a fast commit
+	restartErr error
+}
+
+// await takes the result of the commit, and waits until the waiters may get their messages.
+func (h *handover) await(err error) error {
+	h.awaitWatch()
+	return cmp.Or(err, h.restartErr)
+}
+
+func (h *handover) awaitWatch() {
+	if h.ready != nil {
+		<-h.ready
+	}
+}
+
+// commitWatch follows a transaction that delivers messages. Their leases run while it commits, which can take seconds,
+// for example while a synchronous standby restarts. The watch keeps such leases from expiring, and restarts them before
+// the consumers get the messages. Each of its statements covers all queues of the transaction. A fast commit costs only a timer.
 type commitWatch struct {
 	deliverer *Deliverer
-	queue     eventstore.ChannelID
-	began     time.Time
-	timer     *time.Timer   // fires to record the commit as slow; nil if it was stopped before firing
-	finished  chan struct{} // unbuffered; stops the goroutine that keeps the commit recorded as slow
+	handovers []*handover
+
+	began    time.Time
+	timer    *time.Timer      // fires to record the commit as slow
+	finished chan []*handover // takes the handovers that no longer need that record
 }
 
-func (dl *Deliverer) watchCommit(queue eventstore.ChannelID) *commitWatch {
-	c := &commitWatch{deliverer: dl, queue: queue, began: time.Now(), finished: make(chan struct{})}
-	c.timer = time.AfterFunc(slowCommitThreshold, c.recordSlowCommit)
-	return c
+// commit is core.Env.Commit under the watch. It may be repeated after a rollback. The caller must call end.
+func (c *commitWatch) commit(took prometheus.Observer, statements []stmt.Statement) error {
+	ctx, cancel := c.deliverer.env.BatchContext()
+	defer cancel()
+	began := time.Now()
+	defer func() { took.Observe(time.Since(began).Seconds()) }()
+	return c.deliverer.runTransaction(ctx, c.start, statements)
 }
 
-// wasSlow reports whether the commit has taken long. Call it only after the commit.
-func (c *commitWatch) wasSlow() bool {
-	if c != nil && c.timer != nil && c.timer.Stop() {
-		c.timer = nil
-	}
-	return c != nil && c.timer != nil
-}
-
-// finish must be called after the commit, with its result. If the commit was slow, it renews the leases, and drops any
-// messages whose lease was lost from the polls' results. After an error, it drops all of them. A nil receiver is
-// treated as a fast commit.
-func (c *commitWatch) finish(waiters []*waiter, err error) error {
-	if c.wasSlow() {
-		if err == nil {
-			err = c.restartLeases(waiters)
-		}
-		c.finished <- struct{}{}
-		c.execBestEffort(endSlowCommitSQL)
-	}
+// runTransaction is stmt.Run on the pool. It calls acquired once it has a connection: the wait for one costs no lease any time.
+func (dl *Deliverer) runTransaction(ctx context.Context, acquired func(), statements []stmt.Statement) error {
+	conn, err := dl.env.Pool.Acquire(ctx)
 	if err != nil {
-		for _, w := range waiters {
-			w.deliveries = nil
-		}
+		return eventstore.FromPg(err)
 	}
-	return err
+	defer conn.Release()
+	acquired()
+	return stmt.Run(ctx, conn, statements...)
+}
+
+func (c *commitWatch) start() {
+	if c.timer != nil || len(c.handovers) == 0 {
+		return
+	}
+	c.began = time.Now()
+	c.finished = make(chan []*handover)
+	c.timer = time.AfterFunc(slowCommitThreshold, c.recordSlowCommit)
+}
+
+// end takes the result of the commit, and reports whether it was slow. It does not block, so that the transaction's
+// acks and publishes need not wait for the restart of leases.
+func (c *commitWatch) end(err error) (slow bool) {
+	if c.timer == nil || c.timer.Stop() {
+		return false
+	}
+	for _, h := range c.handovers {
+		h.ready = make(chan struct{})
+	}
+	if err == nil {
+		go c.restart(c.handovers)
+	} else {
+		go func() { c.finished <- c.handovers }()
+	}
+	return true
+}
+
+// restart restarts the leases of several queues together. If one of them is blocked or fails, it bisects them, so that
+// the others neither wait for it nor need a transaction each.
+func (c *commitWatch) restart(handovers []*handover) {
+	err := c.deliverer.restartLeases(handovers)
+	if half := len(handovers) / 2; half > 0 && batch.Separable(err) {
+		go c.restart(handovers[:half])
+		c.restart(handovers[half:])
+		return
+	}
+	for _, h := range handovers {
+		h.restartErr = err
+	}
+	c.finished <- handovers
 }
 
 const (
 	recordSlowCommitSQL = `-- commands.recordSlowCommit
 insert into leat.slow_commits (channel_id, broker, began, until)
-values ($1, $2, clock_timestamp() - $3::interval, clock_timestamp() + interval '5 s')
+select q.id, $2, clock_timestamp() - $3::interval, clock_timestamp() + interval '5 s'
+from unnest($1::integer[]) q (id)
 on conflict (channel_id, broker) do update set began = excluded.began, until = excluded.until`
 
+	// Waiting for the expired rows of other commits could deadlock with their renewal.
 	endSlowCommitSQL = `-- commands.endSlowCommit
-delete from leat.slow_commits s
-where (s.channel_id = $1 and s.broker = $2) or s.until < clock_timestamp()`
+delete from leat.slow_commits
+where ctid = any (array(
+    select s.ctid from leat.slow_commits s
+    where (s.channel_id = any ($1::integer[]) and s.broker = $2) or s.until < clock_timestamp()
+    for update skip locked))`
 )
 
-// recordSlowCommit records the slow commit in leat.slow_commits until finish, so that no broker's sweeper expires its leases.
-// If this broker dies, the record expires.
+// recordSlowCommit keeps each queue in leat.slow_commits until its handover is finished, so that no broker's sweeper
+// expires its leases. If this broker dies, the records expire.
 func (c *commitWatch) recordSlowCommit() {
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
-	for {
-		c.execBestEffort(recordSlowCommitSQL, stmt.Interval(time.Since(c.began)))
+	pending := slices.Clone(c.handovers)
+	record := func() { c.execBestEffort(recordSlowCommitSQL, pending, stmt.Interval(time.Since(c.began))) }
+	record()
+	for len(pending) > 0 {
 		select {
-		case <-c.finished:
-			return
 		case <-tick.C:
+			record()
+		case finished := <-c.finished:
+			c.execBestEffort(endSlowCommitSQL, finished)
+			pending = slices.DeleteFunc(pending, func(h *handover) bool { return slices.Contains(finished, h) })
+			for _, h := range finished {
+				close(h.ready)
+			}
 		}
 	}
 }
 
 // execBestEffort runs a statement that updates leat.slow_commits, without waiting for the disk or a standby. A failure is only
 // logged. A lease may then expire before it is renewed, in which case the consumer does not get those messages.
-func (c *commitWatch) execBestEffort(sql string, args ...any) {
+func (c *commitWatch) execBestEffort(sql string, handovers []*handover, args ...any) {
 	env := c.deliverer.env
 	ctx, cancel := context.WithTimeout(env.Work, 3*time.Second)
 	defer cancel()
-	args = append([]any{c.queue, env.Notifier.Broker()}, args...)
+	queues := make([]int32, len(handovers))
+	for i, h := range handovers {
+		queues[i] = int32(h.queue)
+	}
+	args = append([]any{queues, env.Notifier.Broker()}, args...)
 	if err := stmt.Run(ctx, env.Pool, stmt.NoRow(usage.AsyncSQL), stmt.NoRow(sql, args...)); err != nil {
-		env.Logger.Debug("note a slow commit of deliveries", "queue", c.queue, "error", err)
+		env.Logger.Debug("note a slow commit of deliveries", "queues", queues, "error", err)
 	}
-}
-
-// restartLeases resets the waiters' leases to their full length. If that commit is slow too, the next restart adds an
-// allowance for the delay.
-func (c *commitWatch) restartLeases(waiters []*waiter) error {
-	waiters = slices.DeleteFunc(slices.Clone(waiters), func(w *waiter) bool { return len(w.deliveries) == 0 })
-	var allowance time.Duration
-	for n := 0; n < maxLeaseRestarts && len(waiters) > 0; n++ {
-		began := time.Now()
-		if err := c.restartLeasesOnce(waiters, allowance); err != nil {
-			return err
-		}
-		took := time.Since(began)
-		if took < allowance+slowCommitThreshold {
-			break
-		}
-		allowance = took
-		waiters = slices.DeleteFunc(waiters, func(w *waiter) bool { return len(w.deliveries) == 0 })
-	}
-	return nil
-}
-
-const restartLeasesSQL = `-- commands.restartLeases
-select l.delivery, l.message_ids, l.lease_until, extract(epoch from l.lease_until - clock_timestamp())::float8
-from leat_core.restart_leases($1, $2, $3, $4) l`
-
-// renewedLease describes a delivery's renewed lease, as returned by leat_core.restart_leases.
-type renewedLease struct {
-	Delivery eventstore.Position
-	Messages []eventstore.MessageID
-	Until    time.Time
-	Left     float64 // remaining lease time in seconds
-}
-
-// restartLeasesOnce resets the leases of these polls' deliveries in one transaction. Each poll must have a delivery.
-func (c *commitWatch) restartLeasesOnce(waiters []*waiter, allowance time.Duration) error {
-	var (
-		env        = c.deliverer.env
-		deliveries = make([]eventstore.Position, len(waiters))
-		leases     = make(pgtype.FlatArray[pgtype.Interval], len(waiters))
-		held       []renewedLease
-		began      = time.Now()
-	)
-	for i, w := range waiters {
-		deliveries[i] = w.deliveries[0].Receipt.Delivery
-		if w.req.Lease > 0 {
-			leases[i] = stmt.Interval(w.req.Lease)
-		}
-	}
-	ctx, cancel := env.BatchContext()
-	defer cancel()
-	err := stmt.Run(ctx, env.Pool, stmt.Statement{
-		SQL: restartLeasesSQL, Args: []any{c.queue, deliveries, leases, stmt.Interval(allowance)},
-		Read: func(rows pgx.Rows) (err error) {
-			held, err = pgx.CollectRows(rows, pgx.RowToStructByPos[renewedLease])
-			return err
-		},
-	})
-	if err != nil {
-		return err
-	}
-	for i, w := range waiters {
-		var lease renewedLease // stays zero if the delivery has ended
-		if at := slices.IndexFunc(held, func(l renewedLease) bool { return l.Delivery == deliveries[i] }); at >= 0 {
-			lease = held[at]
-		}
-		w.deliveries = slices.DeleteFunc(w.deliveries, func(d Delivery) bool { return !slices.Contains(lease.Messages, d.MessageID) })
-		for j := range w.deliveries {
-			w.deliveries[j].LeaseUntil = lease.Until
-		}
-		w.leaseEnd = began.Add(time.Duration(lease.Left * float64(time.Second)))
-	}
-	return nil
 }
 
 // mayHaveCommitted reports whether a transaction may have been committed in spite of the error.

@@ -89,8 +89,9 @@ func (pub *Publisher) commit(jobs []*publishJob, way lockWaitMode) error {
 	// Sort by channel, so that concurrent batches take their locks in the same order.
 	slices.SortStableFunc(jobs, func(a, b *publishJob) int { return cmp.Compare(a.channel.ID, b.channel.ID) })
 	var (
-		writes     []*batchWrite
-		statements []stmt.Statement
+		writes       []*batchWrite
+		statements   []stmt.Statement
+		reservations []*deliver.Reservation
 	)
 	for len(jobs) > 0 {
 		n := 1
@@ -100,13 +101,15 @@ func (pub *Publisher) commit(jobs []*publishJob, way lockWaitMode) error {
 		}
 		w := newBatchWrite(jobs[:n])
 		w.reserveConsumer(pub.deliverer, len(writes) == 0)
+		if w.reservation != nil {
+			reservations = append(reservations, w.reservation)
+		}
 		writes = append(writes, w)
 		statements = append(statements, w.statement(way))
 		jobs = jobs[n:]
 	}
-	err := pub.env.Commit(pub.env.Metrics.PublishCommits, statements...)
+	err := pub.deliverer.CommitPublish(reservations, statements)
 	for _, w := range writes {
-		w.finishDirectDelivery(err)
 		if err == nil && !w.result.directDelivery.Valid {
 			pub.wakeConsumers(w.jobs...)
 		}
@@ -146,6 +149,7 @@ func (x *batchWrite) statement(way lockWaitMode) stmt.Statement {
 			responses = responses[n:]
 			job.routesStale = w.routesStale
 		}
+		x.assignDirectDelivery()
 		return nil
 	})
 }

@@ -24,31 +24,28 @@ func (x *batchWrite) reserveConsumer(consumers *deliver.Deliverer, blocking bool
 	}
 }
 
-// finishDirectDelivery completes a direct delivery, if a waiting consumer was reserved for these messages. If the write committed,
-// the consumer gets the payloads from memory. The reservation ends either way.
-func (x *batchWrite) finishDirectDelivery(err error) {
-	if x.reservation == nil {
+// assignDirectDelivery assigns the messages to the reserved consumer, if the write has leased them. Their payloads come from memory.
+func (x *batchWrite) assignDirectDelivery() {
+	c, w := x.columns, &x.result
+	if x.reservation == nil || !w.directDelivery.Valid {
 		return
 	}
-	var deliveries []deliver.Delivery
-	if c, w := x.columns, &x.result; err == nil && w.directDelivery.Valid {
-		deliveries = make([]deliver.Delivery, len(w.ids))
-		for i, origin := range w.ids {
-			id := eventstore.MessageID(cmp.Or(getCell(w.copyIDs, i), origin))
-			headers := getCell(w.headers, i)
-			if headers == nil {
-				headers = json.RawMessage(`{}`)
-			}
-			deliveries[i] = deliver.Delivery{
-				Receipt:   eventstore.Receipt{Delivery: eventstore.Position(w.directDelivery.Int64), Message: id},
-				MessageID: id, OriginMessageID: eventstore.MessageID(origin),
-				Channel: x.reservation.Queue(), PublishedTo: x.jobs[0].channel.Name, RoutingKey: c.keys[i],
-				Payload:     append([]byte{}, c.payloads[i]...), // copied, because the publisher may reuse its buffer
-				ContentType: cmp.Or(getCell(c.contentTypes, i).String, JSON), Headers: headers,
-				Priority: int(w.priority.Int16), Attempt: 1, PublishedAt: w.deliveredAt.Time, LeaseUntil: w.leaseUntil.Time,
-				CausedBy: getCell(c.causes, i),
-			}
+	deliveries := make([]deliver.Delivery, len(w.ids))
+	for i, origin := range w.ids {
+		id := eventstore.MessageID(cmp.Or(getCell(w.copyIDs, i), origin))
+		headers := getCell(w.headers, i)
+		if headers == nil {
+			headers = json.RawMessage(`{}`)
+		}
+		deliveries[i] = deliver.Delivery{
+			Receipt:   eventstore.Receipt{Delivery: eventstore.Position(w.directDelivery.Int64), Message: id},
+			MessageID: id, OriginMessageID: eventstore.MessageID(origin),
+			Channel: x.reservation.Queue(), PublishedTo: x.jobs[0].channel.Name, RoutingKey: c.keys[i],
+			Payload:     append([]byte{}, c.payloads[i]...), // copied, because the publisher may reuse its buffer
+			ContentType: cmp.Or(getCell(c.contentTypes, i).String, JSON), Headers: headers,
+			Priority: int(w.priority.Int16), Attempt: 1, PublishedAt: w.deliveredAt.Time, LeaseUntil: w.leaseUntil.Time,
+			CausedBy: getCell(c.causes, i),
 		}
 	}
-	x.reservation.Deliver(deliveries, err)
+	x.reservation.Assign(deliveries)
 }
