@@ -109,7 +109,7 @@ func (s *Sweeper) sweep(ctx context.Context) (pause time.Duration, err error) {
 	}
 	learn(short)
 	if !since.Valid {
-		s.fullSweepPacer.Ran(start)
+		s.fullSweepPacer.Ran(time.Since(start), time.Since(start))
 		if wasted > maxDeadIndexEntries && !more {
 			s.nextFullSweep = start.Add(sweepLookback)
 		}

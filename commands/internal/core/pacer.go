@@ -9,17 +9,27 @@ import (
 // FullScanShare is the length of the pause after a scan, as a multiple of the scan's duration.
 const FullScanShare = 20
 
+// SlowScan is the duration above which a scan cannot run every second within its share of the time.
+const SlowScan = time.Second / FullScanShare
+
 // Pacer limits expensive scans to 1/20 of the time.
 type Pacer struct {
 	lastScanEnd time.Time
 	Took        time.Duration
 }
 
-// Ran notes how long a scan took.
-func (p *Pacer) Ran(start time.Time) {
+// Ran notes how long a scan took: in all, and by the database's clock (0 if unknown). The waits for a connection, the network and
+// the commit count only up to SlowScan. So they space out cheap scans, but never make one slow, or put it off for over a second.
+func (p *Pacer) Ran(total, inDatabase time.Duration) {
 	p.lastScanEnd = time.Now()
-	p.Took = p.lastScanEnd.Sub(start)
+	p.Took = max(inDatabase, min(total, SlowScan))
 }
+
+// IsSlow reports whether the last scan itself was slow.
+func (p *Pacer) IsSlow() bool { return p.Took > SlowScan }
+
+// IsFast reports whether the last scan was fast even with its waits.
+func (p *Pacer) IsFast() bool { return p.Took > 0 && p.Took < SlowScan }
 
 // Due reports whether the next scan may run now, and when it may.
 func (p *Pacer) Due(now time.Time) (at time.Time, ok bool) {

@@ -27,6 +27,7 @@ type claimJob struct {
 	roundRobinQuantum int                  // round-robin quantum: earlier waiters get at least this many messages, even if later ones get none
 	expectedMessages  int                  // how many messages the claim will probably find
 	settledPosition   *eventstore.Position // if not nil, receives the position up to which the log was final before the claim
+	timing            scanTiming
 	handover          handover
 }
 

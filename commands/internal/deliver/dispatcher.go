@@ -128,7 +128,7 @@ func (d *dispatcher) sleepDuration() time.Duration {
 	case d.scanFellShort:
 		at, _ := d.fullScanPacer.Due(time.Now())
 		return min(fallbackInterval, time.Until(at))
-	case d.fullScanPacer.Took > fallbackBudget:
+	case d.fullScanPacer.IsSlow():
 		return fallbackInterval
 	default:
 		return forever
@@ -172,7 +172,7 @@ func (d *dispatcher) claimForAllWaiters() error {
 		if len(group) == 0 {
 			continue // all polls of this group have stopped waiting
 		}
-		_, err := d.claimInOwnTransaction(&claimJob{channel: d.channel, waiters: group, roundRobinQuantum: 1})
+		err := d.claimInOwnTransaction(&claimJob{channel: d.channel, waiters: group, roundRobinQuantum: 1})
 		d.finishAttempt(group, err)
 		if isTemporary(err) {
 			d.finishAttempt(filtering, err)

@@ -8,7 +8,8 @@
 // divides them evenly. Under load, each poll gets several messages in turn (round_robin.go).
 //
 // A poll that finds no message waits for a wake-up by eventstore.Notifier. The fallback check finds messages that came
-// without one. It asks in one statement for all queues with waiting polls (TestOneLookForAllQueues_Long).
+// without one. It asks in one statement for all queues with waiting polls (TestOneLookForAllQueues_Long). Only a queue whose
+// own scan is slow, by the database's clock, leaves that check and polls by itself.
 //
 // A publish can deliver directly to a waiting poll (reservation.go). The database refuses that whenever a claim could have
 // another result (TestDirectDeliveryEqualsAClaim_Long, TestDirectDeliveryOvertakesNothing).
@@ -22,6 +23,8 @@
 // without the round's limits. So do polls by routing key, and slow full scans (scan.go). Acks never join such a transaction.
 // A settlement that meets a lock also leaves its round, and then shares a transaction only with those of its own queue
 // (ack_blocked.go).
+//
+// After a slow commit, the leases of all its queues are restarted together (slow_commit.go).
 //
 // # The consumer registry
 //

@@ -4,21 +4,16 @@ import (
 	"slices"
 	"time"
 
-	"leat/commands/internal/core"
 	"leat/commands/internal/stmt"
 	"leat/eventstore"
 	"leat/eventstore/quiet"
 )
 
-// fallbackBudget is the time budget of a fallback check: 1/20 of its interval.
-const fallbackBudget = fallbackInterval / core.FullScanShare
-
-// fallbackBudgetPerQueue is how much each queue adds to the time budget (fallbackBudget) of the periodic check for deliverable
-// messages. It is less than querying the queue separately would cost.
-const fallbackBudgetPerQueue = 200 * time.Microsecond
+// slowLookup is core.SlowScan in SQL.
+const slowLookup = `interval '50 ms'`
 
 // The check costs a few index lookups per queue, whatever the table statistics say. Without the LIMIT clauses, the
-// planner might read all messages of all queues.
+// planner might read all messages of all queues. The subquery q reads the clock just before the lookups of each queue.
 const (
 	forceIndexScanSQL = `-- commands.forceIndexScan
 select set_config('enable_seqscan', 'off', true),
@@ -27,8 +22,11 @@ select set_config('enable_seqscan', 'off', true),
 	findReadySQL = `-- commands.findReady
 select array(
     select q.id
-    from unnest($1::integer[]) q (id)
-    left join leat.channels c on c.id = q.id and c.deleted_at is null
+    from (
+        select u.id, c.id is null as gone, c.mode, c.paused, c.max_priority, clock_timestamp() as began
+        from unnest($1::integer[]) u (id)
+        left join leat.channels c on c.id = u.id and c.deleted_at is null
+    ) q
     left join lateral (
         select (leat_core.floor_of(q.id)).ids from leat.queue_floors f where f.channel_id = q.id order by f.turn desc limit 1
     ) f on true
@@ -36,22 +34,23 @@ select array(
         (
             select true as found
             from leat.queue_runs r
-            where r.channel_id = q.id and r.state = ` + stmt.Ready + ` and not r.fifo and c.mode = 'standard' and c.paused = '' and f.ids is null
+            where r.channel_id = q.id and r.state = ` + stmt.Ready + ` and not r.fifo and q.mode = 'standard' and q.paused = '' and f.ids is null
             order by r.rank, r.first_id
             limit 1
         )
         union all
-        select true from leat_core.ready_runs(q.id, c.max_priority, f.ids) r where c.mode = 'standard' and c.paused = '' and f.ids is not null
+        select true from leat_core.ready_runs(q.id, q.max_priority, f.ids) r where q.mode = 'standard' and q.paused = '' and f.ids is not null
         limit 1
     ) r on true
     left join lateral (
         select true as found
         from leat.lanes l
-        where l.channel_id = q.id and l.state = ` + stmt.LaneReady + ` and l.head_id >= coalesce(f.ids[1], 0) and c.mode = 'fifo' and c.paused = ''
+        where l.channel_id = q.id and l.state = ` + stmt.LaneReady + ` and l.head_id >= coalesce(f.ids[1], 0) and q.mode = 'fifo' and q.paused = ''
         order by l.head_id
         limit 1
     ) l on true
-    where c.id is null or r.found or l.found or not exists (select from leat.views_alive))`
+    where q.gone or r.found or l.found or clock_timestamp() - q.began > ` + slowLookup + `
+       or not exists (select from leat.views_alive))`
 )
 
 // ensureFallbackCheck starts the fallback check if it does not run. The caller holds mu.
@@ -172,17 +171,16 @@ func (dl *Deliverer) sleepingQueues() (queues, unchecked []eventstore.ChannelID)
 
 // findReady returns the queues whose dispatchers must be woken: those with deliverable messages, and deleted ones. If
 // the views are lost or the check fails, it returns all queues, so that each dispatcher reports the error to its
-// waiters. It does the same after a slow check, so that the dispatcher of the slow queue takes over polling it.
+// waiters. It also returns a queue whose own lookups were slow, so that its dispatcher takes over polling it.
 func (dl *Deliverer) findReady(queues []eventstore.ChannelID) (found []eventstore.ChannelID) {
 	ctx, cancel := dl.env.BatchContext()
 	defer cancel()
-	start := time.Now()
 	ids := make([]int32, len(queues))
 	for i, id := range queues {
 		ids[i] = int32(id)
 	}
 	err := stmt.Run(ctx, dl.env.Pool, stmt.NoRow(forceIndexScanSQL), stmt.OneRow(findReadySQL, []any{ids}, &found))
-	if err != nil || time.Since(start) > fallbackBudget+time.Duration(len(queues))*fallbackBudgetPerQueue {
+	if err != nil {
 		return queues
 	}
 	return found

@@ -39,9 +39,8 @@ func (dl *Deliverer) newRoundBatcher() *batch.Coalescer[batch.Job] {
 type roundClaim struct {
 	*claimJob
 	acks              []*ackJob
-	hasKeyConcurrency bool          // the queue has keyConcurrency
-	fullScanDuration  time.Duration // for a full scan: the transaction's duration, minus the full scans of other queues
-	evicted           bool          // this claim failed or timed out, so the transaction was retried without it and its acks
+	hasKeyConcurrency bool // the queue has keyConcurrency
+	evicted           bool // this claim failed or timed out, so the transaction was retried without it and its acks
 }
 
 // Size weights a queue with keyConcurrency so heavily that a round holds only one, because delivering from
@@ -157,8 +156,8 @@ func (dl *Deliverer) commitRound(r *round) (lockFailed bool, err error) {
 			statements = append(statements, s.OnError(func() { r.culprit = &c.evicted }))
 		}
 	}
-	if n := len(claims); n > 1 && claims[n-1].isFullScan() {
-		statements = append(statements, stmt.OneRow(setClaimTimeoutsSQL, timeout, &clock[n], nil, nil))
+	if n := len(claims); n > 1 && claims[n-1].isFullScan() || n == 1 && claims[0].timing.mayBeSlow {
+		statements = append(statements, stmt.OneRow(claimEndSQL, nil, nil, &clock[n]))
 	}
 	began := time.Now()
 	if err = r.watch.commit(dl.env.Metrics.ConsumeCommits, statements); err == nil {
@@ -171,13 +170,12 @@ func (dl *Deliverer) commitRound(r *round) (lockFailed bool, err error) {
 // from future rounds.
 func recordScanDurations(claims []*roundClaim, clock []time.Time, total time.Duration) {
 	for i, c := range claims {
-		c.fullScanDuration = 0
-		if c.isFullScan() && len(claims) > 1 {
-			c.fullScanDuration = clock[i+1].Sub(clock[i])
-			total -= c.fullScanDuration
+		if c.isFullScan() && !clock[i+1].IsZero() {
+			c.timing.inDatabase = clock[i+1].Sub(clock[i])
+			total -= c.timing.inDatabase
 		}
 	}
 	for _, c := range claims {
-		c.fullScanDuration += total
+		c.timing.total = total + c.timing.inDatabase
 	}
 }

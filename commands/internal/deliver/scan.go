@@ -6,11 +6,18 @@ import (
 	"time"
 
 	"leat/commands/internal/batch"
+	"leat/commands/internal/stmt"
 )
 
-// maxSharedScanDuration is the longest that a queue's last full scan may have taken for the next one to share a transaction
-// with other queues.
-const maxSharedScanDuration = 50 * time.Millisecond
+// scanTiming is the duration of a full scan, for core.Pacer.
+type scanTiming struct {
+	mayBeSlow  bool          // reading the database's clock is worth a statement, even if the claim is alone in its transaction
+	total      time.Duration // of the transaction, minus the full scans of other queues
+	inDatabase time.Duration // 0: not measured
+}
+
+const claimEndSQL = `-- commands.claimEnd
+select transaction_timestamp(), clock_timestamp()`
 
 // errEvictedFromRound means that a claim and its acks were dropped from a round without effect, and must run
 // separately.
@@ -18,7 +25,7 @@ var errEvictedFromRound = errors.New("the claim has left its round")
 
 // joinsRound reports whether the queue's next scan runs in a round, where it can delay other queues.
 func (d *dispatcher) joinsRound(full bool) bool {
-	return !d.evictedFromRound && (!full || d.fullScanPacer.Took <= maxSharedScanDuration)
+	return !d.evictedFromRound && (!full || !d.fullScanPacer.IsSlow())
 }
 
 // claimUnfiltered runs one claim that leases messages for waiting polls without a key filter.
@@ -28,20 +35,21 @@ func (d *dispatcher) claimUnfiltered(group []*waiter, full bool) error {
 	if d.claimCount%claimsPerSettledRead == 0 {
 		job.settledPosition = &d.settledPosition
 	}
-	if !full {
+	if full {
+		job.timing.mayBeSlow = d.evictedFromRound || !d.fullScanPacer.IsFast()
+	} else {
 		job.scanStart = &d.scanStart
 	}
 	claim := d.claimInOwnTransaction
 	if d.joinsRound(full) {
 		claim = d.claimInRound
 	}
-	start, err := claim(job)
-	if err != nil {
+	if err := claim(job); err != nil {
 		d.evictedFromRound = d.evictedFromRound || errors.Is(err, errEvictedFromRound)
 		return err
 	}
 	if full {
-		d.fullScanPacer.Ran(start)
+		d.fullScanPacer.Ran(job.timing.total, job.timing.inDatabase)
 	}
 	d.claimCount++
 	d.evictedFromRound = false
@@ -54,9 +62,8 @@ func (d *dispatcher) claimUnfiltered(group []*waiter, full bool) error {
 	return nil
 }
 
-// claimInRound leases messages with a fast claim, in a transaction shared with acks and other queues. The returned
-// start time is adjusted to exclude time spent waiting for other queues.
-func (d *dispatcher) claimInRound(job *claimJob) (start time.Time, err error) {
+// claimInRound leases messages with a fast claim, in a transaction shared with acks and other queues.
+func (d *dispatcher) claimInRound(job *claimJob) error {
 	dl := d.deliverer
 	c := &roundClaim{claimJob: job, acks: d.pendingAcks(job.waiters), hasKeyConcurrency: d.hasKeyConcurrency}
 	if d.claimCount == 0 {
@@ -64,8 +71,7 @@ func (d *dispatcher) claimInRound(job *claimJob) (start time.Time, err error) {
 			c.expectedMessages += w.wantedMessages
 		}
 	}
-	err = dl.rounds.Submit(context.Background(), c)
-	start = time.Now().Add(-c.fullScanDuration)
+	err := dl.rounds.Submit(context.Background(), c)
 	if c.evicted || batch.Separable(err) {
 		err = errEvictedFromRound
 	}
@@ -74,22 +80,29 @@ func (d *dispatcher) claimInRound(job *claimJob) (start time.Time, err error) {
 	}
 	ctx, cancel := dl.env.BatchContext()
 	defer cancel()
-	return start, job.completeDeliveries(ctx, dl, err)
+	return job.completeDeliveries(ctx, dl, err)
 }
 
 // claimInOwnTransaction leases messages in a separate transaction, for a claim that may be slow. It waits until the broker can
-// spare a connection; start is when that wait ended.
-func (d *dispatcher) claimInOwnTransaction(job *claimJob) (start time.Time, err error) {
+// spare a connection.
+func (d *dispatcher) claimInOwnTransaction(job *claimJob) error {
 	dl := d.deliverer
 	dl.slowClaimSlots <- struct{}{}
 	defer func() { <-dl.slowClaimSlots }()
-	start = time.Now()
+	var scanBegan, scanEnded time.Time
+	statements := job.statements(false)
+	if job.timing.mayBeSlow {
+		statements = append(statements, stmt.OneRow(claimEndSQL, nil, &scanBegan, &scanEnded))
+	}
+	start := time.Now()
 	watch := &commitWatch{deliverer: dl, handovers: []*handover{job.newHandover()}}
 	claiming, stop := context.WithTimeout(dl.env.Work, claimTimeout)
 	defer stop()
-	err = dl.runTransaction(claiming, watch.start, job.statements(false))
+	err := dl.runTransaction(claiming, watch.start, statements)
 	watch.end(err)
+	job.timing.total = time.Since(start)
+	job.timing.inDatabase = scanEnded.Sub(scanBegan)
 	ctx, cancel := dl.env.BatchContext()
 	defer cancel()
-	return start, job.completeDeliveries(ctx, dl, err)
+	return job.completeDeliveries(ctx, dl, err)
 }

@@ -84,7 +84,7 @@ func (dl *Probe) SkipFullScans(queue eventstore.ChannelID) bool {
 	defer dl.mu.Unlock()
 	d := dl.dispatchers[queue]
 	if !d.running {
-		d.fullScanPacer.Ran(time.Now().Add(-time.Hour))
+		d.fullScanPacer.Ran(time.Hour, time.Hour)
 	}
 	return !d.running
 }
