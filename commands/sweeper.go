@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5/pgtype"
-	"github.com/jackc/pgx/v5/pgtype/zeronull"
 	"github.com/jackc/pgx/v5/pgxpool"
 	"golang.org/x/sync/errgroup"
 
@@ -18,12 +17,10 @@ import (
 
 // Sweeper intervals and limits.
 const (
-	sweepInterval       = core.SweepEvery
-	minSweepInterval    = core.SweepAtMost
-	sweepLookback       = 10 * time.Second // an incremental sweep looks back to this long before the previous sweep
-	maxDeadIndexEntries = 1000             // if a full sweep reads more dead index entries, delay the next full one by sweepLookback
-	trimInterval        = time.Second
-	trimPageSize        = 5000 // messages trimmed per transaction
+	sweepInterval    = core.SweepEvery
+	minSweepInterval = core.SweepAtMost
+	trimInterval     = time.Second
+	trimPageSize     = 5000 // messages trimmed per transaction
 )
 
 // Sweeper does the work that depends on time: due messages become ready, leases end,
@@ -36,11 +33,9 @@ type Sweeper struct {
 	// Wake gets the channels that have new messages to deliver. It may be nil.
 	Wake func(channels ...eventstore.ChannelID)
 
-	alarm          *core.Alarm
-	grace          outageGrace
-	fullSweepPacer core.Pacer // limits full sweeps, which are slow while any session holds an old snapshot
-	nextFullSweep  time.Time  // there is no full sweep before this time
-	lastSweepAt    time.Time  // time of the last successful sweep, by the server's clock
+	alarm     *core.Alarm
+	grace     outageGrace
+	scanRange sweepRange
 }
 
 // Run sweeps until the context ends. While the database is unavailable, it tries again.
@@ -80,54 +75,51 @@ func (s *Sweeper) trimStreams(ctx context.Context) (pause time.Duration, err err
 // The last column lists the channels in $3 whose TTL is short enough for messages to expire between two sweeps.
 // Wrapping $3 in a subquery hides its length from the planner, which would otherwise replan every call.
 const sweepSQL = `-- commands.sweep
-select s.channels, coalesce(s.next_due - clock_timestamp(), interval '1 hour'), s.more, s.wasted, clock_timestamp(),
+select s.channels, coalesce(s.next_due - clock_timestamp(), interval '1 hour'), s.more, s.wasted, s.backlog,
+    statement_timestamp(), clock_timestamp(),
     array(
         select u.id from unnest((select $3::integer[])) u (id)
         where (select c.message_ttl > '0' and c.message_ttl < $2 from leat.channels c where c.id = u.id))
 from leat_core.sweep($1, $2, $4) s`
+
+// sweepCall has the bounds and the result of a call of leat_core.sweep. Its times are by the database's clock.
+type sweepCall struct {
+	since, expiredBy time.Time // zero: no bound
+
+	channels     []eventstore.ChannelID
+	untilDue     pgtype.Interval
+	more         bool
+	wasted       int64
+	backlog      pgtype.Timestamptz
+	began, ended time.Time
+	shortTTL     []eventstore.ChannelID
+}
 
 // sweep processes one batch of due messages, expired leases and expired messages, and returns the delay before the next
 // sweep.
 func (s *Sweeper) sweep(ctx context.Context) (pause time.Duration, err error) {
 	ctx, cancel := context.WithTimeout(ctx, core.BatchTimeout)
 	defer cancel()
-	var (
-		start    = time.Now()
-		_, full  = s.fullSweepPacer.Due(start)
-		since    = pgtype.Timestamptz{Time: s.lastSweepAt.Add(-sweepLookback), Valid: (!full || start.Before(s.nextFullSweep)) && !s.lastSweepAt.IsZero()}
-		channels []eventstore.ChannelID
-		due      pgtype.Interval
-		more     bool
-		wasted   int64
-		now      time.Time
-		short    []eventstore.ChannelID
-	)
+	start := time.Now()
+	c := sweepCall{since: s.scanRange.next(start), expiredBy: s.grace.beginSweep(start)}
 	unknown, learn := s.alarm.Unknown()
-	expiredBy := zeronull.Timestamptz(s.grace.beginSweep(start))
-	if err := stmt.QueryRow(ctx, s.Pool, sweepSQL, []any{since, sweepInterval, unknown, expiredBy}, &channels, &due, &more, &wasted, &now, &short); err != nil {
+	err = stmt.QueryRow(ctx, s.Pool, sweepSQL, []any{stmt.Time(c.since), sweepInterval, unknown, stmt.Time(c.expiredBy)},
+		&c.channels, &c.untilDue, &c.more, &c.wasted, &c.backlog, &c.began, &c.ended, &c.shortTTL)
+	if err != nil {
 		return sweepInterval, err
 	}
-	learn(short)
-	if !since.Valid {
-		s.fullSweepPacer.Ran(time.Since(start), time.Since(start))
-		if wasted > maxDeadIndexEntries && !more {
-			s.nextFullSweep = start.Add(sweepLookback)
-		}
-	}
-	s.grace.recordSuccess(time.Now(), now)
-	sparedLeases := s.grace.isActive(start)
-	if !sparedLeases { // otherwise, a later sweep has to look back to them
-		s.lastSweepAt = now
-	}
-	if len(channels) > 0 && s.Wake != nil {
-		s.Wake(channels...)
+	learn(c.shortTTL)
+	s.scanRange.record(start, &c)
+	s.grace.recordSuccess(time.Now(), c.ended)
+	if len(c.channels) > 0 && s.Wake != nil {
+		s.Wake(c.channels...)
 	}
 	switch {
-	case more:
+	case c.more, s.scanRange.resumesNext:
 		return 0, nil
-	case sparedLeases, due.Days > 0 || due.Months > 0:
+	case s.grace.isActive(start), c.untilDue.Days > 0 || c.untilDue.Months > 0:
 		return sweepInterval, nil
 	default:
-		return min(max(time.Duration(due.Microseconds)*time.Microsecond, minSweepInterval), sweepInterval), nil
+		return min(max(time.Duration(c.untilDue.Microseconds)*time.Microsecond, minSweepInterval), sweepInterval), nil
 	}
 }

@@ -52,17 +52,23 @@ func (b broker) runTask(name string) {
 
 func (b broker) tryTask(name string) error {
 	b.t.Helper()
+	_, err := b.pauseAfterTask(name)
+	return err
+}
+
+// pauseAfterTask runs a task once, and returns the pause that it asks for.
+func (b broker) pauseAfterTask(name string) (time.Duration, error) {
+	b.t.Helper()
 	var run any
 	if !assert.Eventually(b.t, func() (found bool) {
 		run, found = b.tasks.byName.Load(name)
 		return found
 	}, timeout, time.Millisecond, "the broker has no task %q", name) {
-		return nil
+		return 0, nil
 	}
 	b.tasks.turn.Lock()
 	defer b.tasks.turn.Unlock()
-	_, err := run.(task)(ctx)
-	return err
+	return run.(task)(ctx)
 }
 
 // sweepMeanwhile sweeps at the usual interval, for a test that waits until a lease or a delay has ended. No sweep runs

@@ -12,8 +12,9 @@ create function leat_core.sweep(
     expired_by timestamptz default null,
     out channels integer[],      -- channels with messages that have become deliverable
     out next_due timestamptz,    -- the next time at which something is due; null: nothing waits
-    out more     boolean,        -- a page was full: call again
-    out wasted   bigint          -- how many dead index entries the scans read
+    out more     boolean,        -- a page was full, or a circuit or a lane check has taken a step: call again
+    out wasted   bigint,         -- how many dead index entries the scans read
+    out backlog  timestamptz     -- a call with this "since" finds what the full pages have left; null: no page was full
 )
 language plpgsql security definer
 set search_path = ''
@@ -28,6 +29,7 @@ declare
     before  bigint := leat_core.sweep_dead_entries();
     n       integer;
     mended  integer;
+    oldest  timestamptz;
 begin
     perform leat_core.need_read_committed('leat.sweep');
     perform leat_core.need_views();
@@ -40,7 +42,7 @@ begin
     -- Most sweeps find nothing due, and one lookup costs less than starting all the steps.
     next_due := leat_core.next_due(low, high, now_);
     if next_due <= now_ then
-        select sweep.channels || w.channels, w.more into channels, more
+        select sweep.channels || w.channels, w.more, w.backlog into channels, more, backlog
         from leat_core.sweep_due(now_, low, least(expired_by, now_), page) w;
     end if;
 
@@ -51,16 +53,22 @@ begin
     end if;
 
     n := leat_core.sweep_dead(now_, low, page);
-    more := more or n >= page;
+    if n >= page then
+        backlog := least(backlog, leat_core.next_dead_purge(low), now_);
+    end if;
     if next_due <= now_ or n > 0 then
         next_due := leat_core.next_due(low, high, now_ + interval '100 ms');
     end if;
 
-    delete from leat.dedup d
-    where d.ctid = any (array(
-        select x.ctid from leat.dedup x where x.expires_at between low and now_ order by x.expires_at limit 10 * page for update skip locked));
-    get diagnostics n = row_count;
-    more := more or n >= 10 * page;
+    with gone as (
+        delete from leat.dedup d
+        where d.ctid = any (array(
+            select x.ctid from leat.dedup x where x.expires_at between low and now_ order by x.expires_at limit 10 * page for update skip locked))
+        returning d.expires_at
+    )
+    select min(g.expires_at) into oldest from gone g having count(*) >= 10 * page;
+    backlog := least(backlog, oldest);
+    more := more or backlog is not null;
 
     channels := array(select distinct c from unnest(channels) c order by 1);
     -- Advance the log position, although the end of a delay has no event: a broker that misses the wake-up checks its
@@ -97,17 +105,34 @@ begin
 end
 $$;
 
--- Handles a page each of the delays, lanes, leases, times to live and circuits that are due.
-create function leat_core.sweep_due(now_ timestamptz, low timestamptz, expired_by timestamptz, page integer, out channels integer[], out more boolean)
+-- Returns the earliest time, from low on, at which the retention of a dead letter ends (see leat_core.sweep_dead), or null.
+create function leat_core.next_dead_purge(low timestamptz) returns timestamptz
+language sql as $$ -- runs under its callers' settings
+    select min(d.died_at + c.dead_letter_retention)
+    from leat.channels c
+    cross join lateral (
+        select r.died_at from leat.queue_runs r
+        where r.channel_id = c.id and r.state = $DEAD and r.died_at >= low - c.dead_letter_retention and not (r.fifo and leat_core.is_held(r))
+        order by r.died_at
+        limit 1
+    ) d
+    where c.deleted_at is null and c.dead_letter_retention > '0'
+$$;
+
+-- Handles a page each of the delays, lanes, leases, times to live and circuits that are due. backlog is the earliest due time
+-- in any full page, and more says that the circuits need another sweep.
+create function leat_core.sweep_due(
+    now_ timestamptz, low timestamptz, expired_by timestamptz, page integer, out channels integer[], out more boolean, out backlog timestamptz
+)
 language plpgsql as $$ -- runs under its callers' settings
 declare
     n       integer;
     changed integer[];
+    oldest  timestamptz;
 begin
     channels := '{}';
-    more := false;
     with due as (
-        select r.ctid as tid from leat.queue_runs r
+        select r.ctid as tid, r.due_at from leat.queue_runs r
         where (r.state = $IN_FLIGHT or (r.state = $DELAYED and not r.fifo)) and r.state = $DELAYED and r.due_at >= low and r.due_at <= now_
         order by r.due_at
         limit page
@@ -118,12 +143,12 @@ begin
         where r.ctid = d.tid
         returning r.channel_id
     )
-    select count(*), array_agg(distinct m.channel_id) into n, changed from moved m;
+    select (select min(d.due_at) from due d having count(*) >= page), array_agg(distinct m.channel_id) into oldest, changed from moved m;
     channels := channels || coalesce(changed, '{}');
-    more := more or n >= page;
+    backlog := least(backlog, oldest);
 
     with due as (
-        select l.ctid as tid, l.state from leat.lanes l
+        select l.ctid as tid, l.state, l.due_at from leat.lanes l
         where l.due_at >= low and l.due_at <= now_
         order by l.due_at
         limit page
@@ -136,31 +161,32 @@ begin
         where l.ctid = d.tid and d.state = $LANE_WAITING
         returning l.channel_id
     )
-    select count(*), array_agg(distinct m.channel_id) into n, changed from moved m;
+    select (select min(d.due_at) from due d having count(*) >= page), array_agg(distinct m.channel_id) into oldest, changed from moved m;
     channels := channels || coalesce(changed, '{}');
-    more := more or n >= page;
+    backlog := least(backlog, oldest);
 
-    select w.n, w.changed into n, changed from leat_core.sweep_runs(now_, low, expired_by, page, false) w;
+    select w.backlog, w.changed into oldest, changed from leat_core.sweep_runs(now_, low, expired_by, page, false) w;
     channels := channels || changed;
-    more := more or n >= page;
+    backlog := least(backlog, oldest);
 
-    select w.n, w.changed into n, changed from leat_core.sweep_runs(now_, low, expired_by, page, true) w;
+    select w.backlog, w.changed into oldest, changed from leat_core.sweep_runs(now_, low, expired_by, page, true) w;
     channels := channels || changed;
-    more := more or n >= page;
+    backlog := least(backlog, oldest);
 
     select w.n, w.changed into n, changed from leat_core.sweep_circuits(now_, page) w;
     channels := channels || coalesce(changed, '{}');
     -- Sweep again if any circuit was handled: it may need another step, or have had so many messages that other
     -- circuits were skipped.
-    more := more or n > 0;
+    more := n > 0;
 end
 $$;
 
 -- Ends leases that are over, which counts as a failed attempt. Removes waiting messages after their time to live. fifo
 -- chooses between FIFO queues and standard queues. If one page had both, FIFO runs whose keys other transactions have
--- locked could fill the page, and standard runs would wait. n counts the runs, and changed has their channels.
+-- locked could fill the page, and standard runs would wait. changed has the channels of the runs. backlog is the earliest
+-- due time of a full page, unless all its runs were blocked.
 create function leat_core.sweep_runs(
-    now_ timestamptz, low timestamptz, expired_by timestamptz, page integer, fifo boolean, out n integer, out changed integer[]
+    now_ timestamptz, low timestamptz, expired_by timestamptz, page integer, fifo boolean, out backlog timestamptz, out changed integer[]
 )
 language plpgsql as $$ -- runs under its callers' settings
 declare
@@ -170,12 +196,11 @@ declare
     overdue record;
     channel leat.channels;
 begin
-    n := 0;
     changed := '{}';
     -- This function locks runs before lanes, the reverse of the usual lock order. It therefore never waits for a lane,
     -- so a transaction that holds one and needs its runs is blocked only briefly.
     with leased as materialized (
-        select r.ctid as tid, r.channel_id, r.routing_key
+        select r.ctid as tid, r.channel_id, r.routing_key, r.due_at
         from leat.queue_runs r
         where (r.state = $IN_FLIGHT or (r.state = $DELAYED and not r.fifo)) and r.state = $IN_FLIGHT and r.due_at >= low and r.due_at <= expired_by
           and r.fifo = sweep_runs.fifo
@@ -186,7 +211,7 @@ begin
         limit page
         for update skip locked
     ), mortal as materialized (
-        select r.ctid as tid, r.channel_id, r.routing_key
+        select r.ctid as tid, r.channel_id, r.routing_key, r.expires_at
         from leat.queue_runs r
         where r.expires_at is not null and r.state <= $DELAYED and r.expires_at >= low and r.expires_at <= now_
           and r.fifo = sweep_runs.fifo
@@ -194,7 +219,7 @@ begin
         limit page
         for update skip locked
     )
-    select array_agg(d.tid) as runs, array_agg(d.channel_id) as channels, array_agg(d.routing_key) as keys into due
+    select array_agg(d.tid) as runs, array_agg(d.channel_id) as channels, array_agg(d.routing_key) as keys, min(d.due_at) as oldest into due
     from (select * from leased union all select * from mortal) d;
     if due.runs is null then
         return;
@@ -228,9 +253,11 @@ begin
         else
             perform leat_core.expire_runs(channel, now_, overdue.runs);
         end if;
-        n := n + cardinality(overdue.runs);
         changed := changed || channel.id;
     end loop;
+    if cardinality(due.runs) >= page and changed <> '{}' then
+        backlog := due.oldest;
+    end if;
 end
 $$;
 
