@@ -28,6 +28,14 @@ func (b *Broker) SkipFullScans(queue eventstore.ChannelID) bool {
 
 func (b *Broker) HoldRounds() (waiting func() int, release func()) { return b.probe().HoldRounds() }
 
+func (b *Broker) HoldPublishes() (waiting func() int, release func()) {
+	return b.publisher.HoldBatches()
+}
+
+func (b *Broker) FindReady(queues ...eventstore.ChannelID) []eventstore.ChannelID {
+	return b.probe().FindReady(queues)
+}
+
 func (b *Broker) HoldTransactions() (waiting func() int, release func()) {
 	return b.transactionGroups.Hold()
 }

@@ -88,3 +88,8 @@ func (dl *Probe) SkipFullScans(queue eventstore.ChannelID) bool {
 	}
 	return !d.running
 }
+
+// FindReady returns the queues that a fallback check would wake.
+func (dl *Probe) FindReady(queues []eventstore.ChannelID) []eventstore.ChannelID {
+	return (*Deliverer)(dl).findReady(queues)
+}
