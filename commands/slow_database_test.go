@@ -150,6 +150,21 @@ func TestBlockedRestartHoldsUpOnlyItsQueue(t *testing.T) {
 	}
 }
 
+func TestSlowRestartIsNotRepeatedForALongLease_Long(t *testing.T) {
+	t.Parallel()
+	b, _, queues := withSlowPool(t)
+	b.atCommit(`while not exists (select from leat.slow_commits) loop perform pg_sleep(0.02); end loop`)
+	exec(t, b.pool, `create sequence public.restarts;
+		drop function leat_core.restart_leases;
+		create function leat_core.restart_leases(integer, bigint[], interval[], interval)
+		returns table (delivery bigint, message_ids bigint[], lease_until timestamptz) language sql as $$
+			select nextval('public.restarts'), pg_sleep(0.5);
+			select delivery, ids, due_at from leat.queue_runs
+		$$`)
+	require.Len(t, <-b.pollInOneRound(queues[:1]), 1)
+	require.Equal(t, []string{"1"}, texts(t, b.pool, `select pg_sequence_last_value('public.restarts')::text`))
+}
+
 // The poll is repeated, because on a busy machine a commit can really be slow.
 func TestBusyPoolIsNoSlowCommit_Long(t *testing.T) {
 	t.Parallel()

@@ -9,6 +9,7 @@ create function leat_core.restart_leases(queue integer, deliveries bigint[], lea
 returns table (delivery bigint, message_ids bigint[], lease_until timestamptz)
 language plpgsql
 set search_path = ''
+set plan_cache_mode = force_generic_plan
 set enable_seqscan = off
 set enable_bitmapscan = off
 set enable_mergejoin = off as $$
@@ -28,7 +29,8 @@ begin
     from unnest(restart_leases.deliveries, leases) d (delivery, lease)
     join leat.queue_runs r on r.delivery = d.delivery and r.state = $IN_FLIGHT
     cross join lateral unnest(r.ids) i (id)
-    where coalesce(r.due_at < now_ + 0.9 * d.lease, false); -- coalesce keeps the planner off the index runs_due
+    where r.delivery = any (restart_leases.deliveries) -- or a hash join could read all runs in flight
+      and coalesce(r.due_at < now_ + 0.9 * d.lease, false); -- coalesce keeps the planner off the index runs_due
     if late.deliveries is not null then
         perform leat_core.lock_lanes(late.deliveries, late.ids);
         perform leat_core.lock_receipts(array[queue], late.deliveries, late.ids);

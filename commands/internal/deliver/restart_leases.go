@@ -15,13 +15,27 @@ import (
 const maxLeaseRestarts = 3
 
 // restartLeases resets the waiters' leases to their full length, and drops the messages whose lease was lost. If that
-// commit is slow too, the next restart adds an allowance for the delay.
-func (dl *Deliverer) restartLeases(handovers []*handover) error {
+// commit is slow too, the next restart adds an allowance for the delay. No lease has begun before leasedAt.
+func (dl *Deliverer) restartLeases(handovers []*handover, leasedAt time.Time) error {
 	var allowance time.Duration
 	for range maxLeaseRestarts {
-		took, err := dl.restartLeasesOnce(handovers, allowance)
-		if err != nil || took < allowance+slowCommitThreshold {
+		served, args := servedWaiters(handovers)
+		if len(served) == 0 {
+			return nil
+		}
+		held, began, err := dl.restartLeasesOnce(append(args, stmt.Interval(allowance)), len(handovers) > 1)
+		if err != nil {
 			return err
+		}
+		atRisk := false
+		for _, w := range served {
+			changed := w.applyRenewedLease(held, began)
+			lostATenth := time.Since(leasedAt) > w.leaseEnd.Sub(leasedAt)/10 // as in leat_core.restart_leases
+			atRisk = atRisk || changed || lostATenth
+		}
+		took := time.Since(began)
+		if !atRisk || took < allowance+slowCommitThreshold {
+			return nil
 		}
 		allowance = took
 	}
@@ -47,22 +61,14 @@ type renewedLease struct {
 	Left     float64 // remaining lease time in seconds
 }
 
-// restartLeasesOnce resets the leases in one transaction, and returns its duration.
-func (dl *Deliverer) restartLeasesOnce(handovers []*handover, allowance time.Duration) (time.Duration, error) {
-	served, args := servedWaiters(handovers)
-	if len(served) == 0 {
-		return 0, nil
-	}
-	var (
-		statements []stmt.Statement
-		held       []renewedLease
-		began      time.Time
-	)
-	if len(handovers) > 1 {
+// restartLeasesOnce runs restartLeasesSQL. If it is shared by several queues, it waits only briefly for a lock.
+func (dl *Deliverer) restartLeasesOnce(args []any, shared bool) (held []renewedLease, began time.Time, err error) {
+	var statements []stmt.Statement
+	if shared {
 		statements = append(statements, stmt.NoRow(shortLockTimeoutSQL, roundLockTimeout))
 	}
 	statements = append(statements, stmt.Statement{
-		SQL: restartLeasesSQL, Args: append(args, stmt.Interval(allowance)),
+		SQL: restartLeasesSQL, Args: args,
 		Read: func(rows pgx.Rows) (err error) {
 			held, err = pgx.CollectRows(rows, pgx.RowToStructByPos[renewedLease])
 			return err
@@ -70,13 +76,8 @@ func (dl *Deliverer) restartLeasesOnce(handovers []*handover, allowance time.Dur
 	})
 	ctx, cancel := dl.env.BatchContext()
 	defer cancel()
-	if err := dl.runTransaction(ctx, func() { began = time.Now() }, statements); err != nil {
-		return 0, err
-	}
-	for _, w := range served {
-		w.applyRenewedLease(held, began)
-	}
-	return time.Since(began), nil
+	err = dl.runTransaction(ctx, func() { began = time.Now() }, statements)
+	return held, began, err
 }
 
 // servedWaiters returns the waiters that have a delivery, and the array parameters of restartLeasesSQL for them.
@@ -105,15 +106,18 @@ func servedWaiters(handovers []*handover) (served []*waiter, args []any) {
 }
 
 // applyRenewedLease updates the waiter's deliveries from the result of a restart that began at the given time.
-func (w *waiter) applyRenewedLease(held []renewedLease, began time.Time) {
+// It reports whether the lease has changed.
+func (w *waiter) applyRenewedLease(held []renewedLease, began time.Time) (changed bool) {
 	var lease renewedLease // stays zero if the delivery has ended
 	delivery := w.deliveries[0].Receipt.Delivery
 	if at := slices.IndexFunc(held, func(l renewedLease) bool { return l.Delivery == delivery }); at >= 0 {
 		lease = held[at]
 	}
+	changed = !lease.Until.Equal(w.deliveries[0].LeaseUntil)
 	w.deliveries = slices.DeleteFunc(w.deliveries, func(d Delivery) bool { return !slices.Contains(lease.Messages, d.MessageID) })
 	for i := range w.deliveries {
 		w.deliveries[i].LeaseUntil = lease.Until
 	}
 	w.leaseEnd = began.Add(time.Duration(lease.Left * float64(time.Second)))
+	return changed
 }

@@ -100,7 +100,7 @@ func (c *commitWatch) end(err error) (slow bool) {
 // restart restarts the leases of several queues together. If one of them is blocked or fails, it bisects them, so that
 // the others neither wait for it nor need a transaction each.
 func (c *commitWatch) restart(handovers []*handover) {
-	err := c.deliverer.restartLeases(handovers)
+	err := c.deliverer.restartLeases(handovers, c.began)
 	if half := len(handovers) / 2; half > 0 && batch.Separable(err) {
 		go c.restart(handovers[:half])
 		c.restart(handovers[half:])
