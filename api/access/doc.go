@@ -9,7 +9,7 @@
 //     not allowed any more end within the same time (TestConnectionsEnd_Long).
 //   - Secrets are in no log, event, error or status (TestSecretsStaySecret_Long).
 //   - Wrong passwords are limited for each address and each user, but one attacker cannot lock a user out
-//     (TestWrongPasswords).
+//     (TestWrongPasswords). Correct passwords never count as wrong, however many arrive at once (TestLoginsWait).
 //   - A token of the issuer authenticates only its owner, and only at this broker
 //     (TestWrongTokensOfIssuer). An issuer outage is tolerated (TestIssuerIsAway).
 //
@@ -49,6 +49,6 @@
 // /v1/session logs out of Leat only. A login whose groups scope is rejected is retried without it; --oidc-scopes sets
 // the scopes.
 //
-// Reading order: rights.go, guard.go, visibility.go, identify.go, revocation.go, issuer.go, oidc_login.go, denials.go,
-// limiter.go.
+// Reading order: rights.go, guard.go, visibility.go, identify.go, login_gate.go, revocation.go, issuer.go, oidc_login.go,
+// denials.go, limiter.go.
 package access

@@ -163,7 +163,11 @@ func (g *Guard) loadSnapshot(ctx context.Context) error {
 // refreshThrottled does a rate-limited refresh, because another broker may have just created a user or token. If it fails, the
 // guard cannot tell whether an unknown token is invalid.
 func (g *Guard) refreshThrottled(ctx context.Context) error {
-	asked := time.Now()
+	return g.refreshSince(ctx, time.Now())
+}
+
+// refreshSince is refreshThrottled for a request that has waited: any refresh that began after its arrival is enough.
+func (g *Guard) refreshSince(ctx context.Context, asked time.Time) error {
 	g.refreshMu.Lock()
 	defer g.refreshMu.Unlock()
 	if g.lastRefresh.After(asked) {

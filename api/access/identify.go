@@ -19,7 +19,6 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
-	"golang.org/x/sync/singleflight"
 
 	"leat/api"
 	"leat/commands"
@@ -261,21 +260,14 @@ const passwordCacheTTL = 5 * time.Minute
 // passwordChecker caches verified passwords for a few minutes, because verifying one takes 30 ms.
 type passwordChecker struct {
 	cacheKeySecret []byte // secret that makes the cache keys useless outside this process
-	inFlightChecks singleflight.Group
-	addressLimiter *limiter
-	userLimiter    *limiter
+	gate           *loginGate
 
 	mu    sync.Mutex
 	cache map[[sha256.Size]byte]time.Time // expiry of each cache entry
 }
 
-// newPasswordChecker allows each address a burst of 10 wrong passwords, then one every 6 seconds. The limit per user is
-// higher, so that a single attacker cannot lock the user out.
 func newPasswordChecker() passwordChecker {
-	return passwordChecker{
-		cacheKeySecret: []byte(rand.Text()), addressLimiter: newLimiter(10, 6*time.Second), userLimiter: newLimiter(100, time.Second),
-		cache: map[[sha256.Size]byte]time.Time{},
-	}
+	return passwordChecker{cacheKeySecret: []byte(rand.Text()), gate: newLoginGate(), cache: map[[sha256.Size]byte]time.Time{}}
 }
 
 // cacheKey returns the cache key of a user's password. The key changes with the user's stored hash.
@@ -293,9 +285,7 @@ func (p *passwordChecker) isCached(key [sha256.Size]byte) bool {
 	return time.Now().Before(p.cache[key])
 }
 
-func (p *passwordChecker) recordSuccess(key [sha256.Size]byte, name, address string) {
-	p.addressLimiter.refund(address)
-	p.userLimiter.refund(name)
+func (p *passwordChecker) recordSuccess(key [sha256.Size]byte) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if len(p.cache) >= maxLimiterKeys {
@@ -310,12 +300,12 @@ var errWrongPassword = unauthenticated("The name or the password is wrong.")
 func (g *Guard) identifyByPassword(ctx context.Context, name, password, address string) (Identity, error) {
 	id := g.unverifiedIdentity(name)
 	if key := g.passwords.cacheKey(name, id.passwordHash, password); !g.passwords.isCached(key) {
-		// Concurrent requests with the same credentials share one password verification.
-		checked, err, _ := g.passwords.inFlightChecks.Do(string(key[:]), func() (any, error) { return g.checkPassword(ctx, name, password, address) })
-		id, _ = checked.(Identity)
+		arrived := time.Now()
+		checked, err := g.passwords.gate.do(ctx, key, name, address, func() (Identity, error) { return g.checkPassword(ctx, name, password, arrived) })
 		if err != nil {
-			return id, err
+			return g.unverifiedIdentity(name), err
 		}
+		id = checked
 	}
 	_, err := g.snapshot.Load().authenticatedUser(id, g.databaseNow())
 	return id, err
@@ -330,33 +320,15 @@ func (g *Guard) unverifiedIdentity(name string) Identity {
 	return Identity{}
 }
 
-func (g *Guard) checkPassword(ctx context.Context, name, password, address string) (Identity, error) {
-	p := &g.passwords
-	if err := p.chargeAttempt(name, address); err != nil {
-		return g.unverifiedIdentity(name), err
-	}
-	looked := g.refreshThrottled(ctx) // reload users even if this one is known, so that timing does not reveal who exists
+// checkPassword verifies a password against users that were read after the login arrived.
+func (g *Guard) checkPassword(ctx context.Context, name, password string, arrived time.Time) (Identity, error) {
+	looked := g.refreshSince(ctx, arrived) // reload users even if this one is known, so that timing does not reveal who exists
 	id := g.unverifiedIdentity(name)
 	if !commands.CheckPassword(id.passwordHash, password) {
-		return id, cmp.Or(looked, errWrongPassword)
+		return Identity{}, cmp.Or(looked, errWrongPassword)
 	}
-	p.recordSuccess(p.cacheKey(name, id.passwordHash, password), name, address)
+	g.passwords.recordSuccess(g.passwords.cacheKey(name, id.passwordHash, password))
 	return id, nil
-}
-
-// chargeAttempt charges a login attempt to the per-address and per-user rate limits before the password is checked. The charge
-// is refunded if the password turns out to be correct.
-func (p *passwordChecker) chargeAttempt(name, address string) error {
-	wait := p.addressLimiter.take(address)
-	if wait == 0 {
-		wait = p.userLimiter.take(name)
-	}
-	if wait == 0 {
-		return nil
-	}
-	e := eventstore.NewError(api.TooManyAttempts, "There were too many wrong passwords from this address, or for this user; wait %v.", wait.Round(time.Second))
-	e.RetryAfter = wait
-	return e
 }
 
 // Address returns the address of a client without its port. For a proxy on this machine, it is the address that the

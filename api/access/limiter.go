@@ -47,9 +47,10 @@ func (l *limiter) take(key string) time.Duration {
 	return 0
 }
 
-// refund refunds the last action of a key.
-func (l *limiter) refund(key string) {
+// remaining returns how many actions take would allow now. If there are none, wait is the time until the next.
+func (l *limiter) remaining(key string) (actions int, wait time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.fullAt[key] = l.fullAt[key].Add(-l.refillInterval)
+	credit := time.Duration(l.burst)*l.refillInterval - max(0, time.Until(l.fullAt[key]))
+	return int(credit / l.refillInterval), max(0, l.refillInterval-credit)
 }
