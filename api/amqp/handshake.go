@@ -3,9 +3,11 @@ package amqp
 import (
 	"cmp"
 	"context"
+	"errors"
 	"io"
 	"net"
 	"strings"
+	"sync"
 	"time"
 	"unicode/utf8"
 
@@ -56,7 +58,7 @@ func (c *connection) handshake() error {
 	}
 	c.clientProperties = start.ClientProperties
 	c.clientName, _ = c.clientProperties.Get("connection_name").(string)
-	if err := c.logIn(start.Mechanism, string(start.Response)); err != nil {
+	if err := c.logInWhileConnected(start.Mechanism, string(start.Response)); err != nil {
 		return err
 	}
 	c.sendMethod(0, &codec.ConnectionTune{ChannelMax: maxChannels, FrameMax: maxFrameSize, Heartbeat: uint16(defaultHeartbeatInterval / time.Second)})
@@ -129,8 +131,29 @@ func parseCredentials(mechanism, response string) (name, password string, err er
 	}
 }
 
+// logInWhileConnected is logIn for the handshake. A login may have to wait for others. That time does not count against
+// the handshake's timeout, and the wait ends if the client leaves.
+func (c *connection) logInWhileConnected(mechanism, response string) error {
+	ctx, cancel := context.WithCancel(c.sessionCtx)
+	defer cancel()
+	_ = c.conn.SetDeadline(time.Time{}) // the next read reports any error
+	var watcher sync.WaitGroup
+	if c.reader.Waiting() {
+		watcher.Go(func() {
+			c.reader.ReadOnce() // before connection.tune, a client sends something only to close the connection
+			cancel()
+		})
+	}
+	defer func() {
+		_ = c.conn.SetReadDeadline(time.Unix(1, 0)) // interrupts the watcher
+		watcher.Wait()
+		_ = c.conn.SetDeadline(time.Now().Add(handshakeTimeout))
+	}()
+	return c.logIn(ctx, mechanism, response)
+}
+
 // logIn authenticates the user as the HTTP API does. A password may also be a token.
-func (c *connection) logIn(mechanism, response string) error {
+func (c *connection) logIn(ctx context.Context, mechanism, response string) error {
 	name, password, err := parseCredentials(mechanism, response)
 	if err != nil {
 		return err
@@ -139,7 +162,10 @@ func (c *connection) logIn(mechanism, response string) error {
 	if mechanism == "EXTERNAL" {
 		identity, err = c.server.Access.IdentifyCertificate(c.conn)
 	} else {
-		identity, err = c.server.Access.IdentifyConnection(c.sessionCtx, c.conn, name, password)
+		identity, err = c.server.Access.IdentifyConnection(ctx, c.conn, name, password)
+	}
+	if hasCode(err, eventstore.Overloaded) || errors.Is(err, context.Canceled) { // the password may be correct
+		return newFault(connectionForced, "too many logins are waiting to be verified; connect again")
 	}
 	if c.actor == "" { // set only once, because other goroutines read it later
 		c.actor = actorOf(identity.User, c.clientName, c.conn)
@@ -186,7 +212,7 @@ func actorOf(user, client string, conn net.Conn) string {
 func (c *connection) updateSecret(secret string) error {
 	user := c.identity.User
 	c.stopRevocationWatch()
-	if err := c.logIn("PLAIN", "\x00"+user+"\x00"+secret); err != nil {
+	if err := c.logIn(c.sessionCtx, "PLAIN", "\x00"+user+"\x00"+secret); err != nil {
 		return err
 	}
 	if c.identity.User != user {
