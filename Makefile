@@ -314,6 +314,13 @@ sustained: postgres build ## measure the throughput that a broker sustains with 
 		$(RETENTION:%=-sustained.retention=%) $(BASELINE:%=-sustained.baseline=%) $(RATE:%=-sustained.rate=%) $(ERASE:%=-sustained.erase=%) \
 		-compare.out=bin/compare $(if $(UPDATE),-compare.page=docs/operations/performance.md)
 
+.PHONY: peak
+peak: postgres build ## measure an overloaded broker, and with RELEASE=1 the last release too: make peak ROWS=flood TIME=1m SCALE=4
+	@go test -vet=off -c -o bin/compare/run ./cmd/leat/internal/compare
+	@$(if $(RELEASE),release=$$(.ci/released $$(.ci/released | tail -n 1)) &&) bin/compare/run -test.run='^$$' -test.bench='^BenchmarkPeak$$' \
+		-test.benchtime=1x -compare.leat='$(abspath $(BINARY))' $(if $(RELEASE),-compare.release="$$release/leat") -compare.rows='$(ROWS)' \
+		$(TIME:%=-peak.time=%) $(SCALE:%=-peak.scale=%) -compare.out=bin/compare
+
 .PHONY: history
 history: postgres ## measure questions about the past in a long log: make history EVENTS=1000000 VERIFY=false
 	$(GO_TEST) -count=1 -timeout=0 -v -run '^TestHistory$$' $(SYSTEM) -history.events=$(EVENTS) -history.verify=$(VERIFY)
