@@ -74,13 +74,17 @@ func WithClass(class string, err error) error {
 }
 
 // toNackError returns a copy of the NackError in err, or a new one that wraps err. This lets helpers such as WithClass
-// and Discard be nested in any order.
+// and Discard be nested in any order. Its reason is the whole of err, including the text around an inner NackError.
 func toNackError(err error) *NackError {
-	if inner := verdictOf(err).nack; inner != nil {
-		nack := *inner
-		return &nack
+	inner := verdictOf(err).nack
+	if inner == nil {
+		return &NackError{Err: err}
 	}
-	return &NackError{Err: err}
+	nack := *inner
+	if err != error(inner) { //nolint:errorlint // asks whether anything wraps inner
+		nack.Err = err
+	}
+	return &nack
 }
 
 // maxReasonBytes limits the length of a nack's reason in a request. The broker truncates it further, and marks the
