@@ -187,10 +187,10 @@ func (k *consumer) runHandler(ctx context.Context, batch []*heldMessage) error {
 
 // queueBatchSettlements settles a batch with the result of its handler.
 func (k *consumer) queueBatchSettlements(batch []*heldMessage, err error, cancelled bool) {
-	failure, panicked := err.(*panicError) //nolint:errorlint // one result of a BatchError does not stand for the others
+	failure, panicked := err.(*handled.PanicError) //nolint:errorlint // one result of a BatchError does not stand for the others
 	if panicked {
 		k.config.Logger.Error("handler panicked", "queue", k.queue, "message", batch[0].delivery.MessageID,
-			"panic", failure.value, "stack", string(failure.stack))
+			"panic", failure.Value, "stack", failure.Stack)
 	}
 	whole := verdictOf(err)
 	k.retries.record(batch, whole.kind, cancelled)

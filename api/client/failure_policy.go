@@ -78,8 +78,12 @@ func (p failureReporter) handleBatch(ctx context.Context, batch []Message) error
 	}
 	if len(batch) > 1 {
 		// The handler gets a copy, because it may sort it, and the retries must follow the stream's order.
-		if err := recoverPanic(func() error { return p.handle(ctx, slices.Clone(batch)) }); err == nil || isCleanStop(err) {
+		err := p.subscription.callHandler(ctx, p.handle, slices.Clone(batch))
+		if err == nil || isCleanStop(err) {
 			return err
+		}
+		if !p.isStopping() {
+			p.subscription.log.Warn("a batch failed: retrying its messages one by one", "offset", batch[0].Offset, "error", reasonOf(err))
 		}
 	}
 	var stop error
@@ -124,7 +128,7 @@ func (p failureReporter) retryMessage(ctx context.Context, m Message) error {
 		if ok, err := batch.AwaitTurn(m.Offset); !ok {
 			return cmp.Or(err, errAssignmentLost)
 		}
-		failure := recoverPanic(func() error { return p.handle(ctx, []Message{m}) })
+		failure := p.subscription.callHandler(ctx, p.handle, []Message{m})
 		if failure == nil || isCleanStop(failure) || ctx.Err() != nil {
 			return failure
 		}

@@ -3,18 +3,11 @@ package client
 import (
 	"errors"
 	"fmt"
-	"runtime/debug"
 	"strings"
 	"sync"
+
+	"leat/api/internal/handled"
 )
-
-// panicError is a handler's panic.
-type panicError struct {
-	value any
-	stack []byte
-}
-
-func (e *panicError) Error() string { return fmt.Sprintf("panic: %v", e.value) }
 
 // errGoexit is the result of a handler that did not return.
 var errGoexit = errors.New("the handler called runtime.Goexit")
@@ -23,7 +16,7 @@ var errGoexit = errors.New("the handler called runtime.Goexit")
 func recoverPanic(do func() error) (err error) {
 	defer func() {
 		if value := recover(); value != nil {
-			err = &panicError{value, debug.Stack()}
+			err = handled.Recovered(value)
 		}
 	}()
 	if err = do(); err != nil {
@@ -64,8 +57,8 @@ func stackOf(err error) string {
 		todo = append(unwrapErrors(cause), todo[1:]...)
 		switch cause := cause.(type) { //nolint:errorlint // this loop unwraps the chain itself
 		case nil, *NackError: // left out of the trace: a NackError only says how to settle the message
-		case *panicError:
-			lines = append(lines, fmt.Sprintf("%v\n\n%s", cause, cause.stack))
+		case *handled.PanicError:
+			lines = append(lines, fmt.Sprintf("%v\n\n%s", cause, cause.Stack))
 			detailed = true
 		default:
 			text := fmt.Sprintf("%+v", cause) // some libraries print a stack for this verb

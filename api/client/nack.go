@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"leat/api"
+	"leat/api/internal/handled"
 )
 
 // NackError is an error with which a handler decides what happens to its message. After any
@@ -98,8 +99,8 @@ func nackOf(err error) api.NackFrame {
 		frame.Action = nack.action()
 		frame.Delay = (*api.Duration)(nack.Delay)
 		frame.ErrorClass = strings.ToValidUTF8(nack.Class, "\uFFFD")
-	} else if _, ok := errors.AsType[*panicError](err); ok {
-		frame.ErrorClass = "panic"
+	} else if _, ok := errors.AsType[*handled.PanicError](err); ok {
+		frame.ErrorClass = handled.PanicClass
 	}
 	return frame
 }

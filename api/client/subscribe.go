@@ -87,8 +87,8 @@ type SubscribeConfig struct {
 	// OnPaused gets the reason when the point is paused or stopped, and "" when it delivers again. No handler starts
 	// in between. It must return soon. Default: the client logs this.
 	OnPaused func(reason string)
-	// Logger gets failed attempts, parked messages and a disconnect by an operator. It also gets the events of OnAssigned,
-	// OnLost and OnPaused, where these are nil. Default: slog.Default().
+	// Logger gets failed attempts, panics with their stacks, parked messages and a disconnect by an operator. It also gets
+	// the events of OnAssigned, OnLost and OnPaused, where these are nil. Default: slog.Default().
 	Logger *slog.Logger
 }
 

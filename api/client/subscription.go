@@ -380,7 +380,16 @@ func (s *subscription) runHandler(ctx context.Context, number int, batch []Messa
 			stop(err)
 		}
 	}()
-	err = recoverPanic(func() error { return s.handle(handled.With(ctx, batch, messageIdentity), batch) })
+	err = s.callHandler(handled.With(ctx, batch, messageIdentity), s.handle, batch)
+}
+
+// callHandler converts a handler's panic to an error, and logs what the text of its error does not tell.
+func (s *subscription) callHandler(ctx context.Context, handle batchHandler, batch []Message) error {
+	err := recoverPanic(func() error { return handle(ctx, batch) })
+	if failure, ok := err.(*handled.PanicError); ok { //nolint:errorlint // a wrapped one was logged by the call that recovered it
+		s.log.Error("handler panicked", "offset", batch[0].Offset, "message", batch[0].MessageID, "panic", failure.Value, "stack", failure.Stack)
+	}
+	return err
 }
 
 // recordResult notes the result of a handler.

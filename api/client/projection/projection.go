@@ -40,7 +40,7 @@ type Config struct {
 	MaxBatch int
 	// Table has the offsets, and is created if it is missing. It may have a schema. Default: leat_offsets.
 	Table string
-	// Logger reports failed attempts, and why the runner waits or skips messages. Default: slog.Default().
+	// Logger reports failed attempts, panics with their stacks, and why the runner waits or skips messages. Default: slog.Default().
 	Logger *slog.Logger
 }
 

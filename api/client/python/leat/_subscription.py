@@ -285,6 +285,8 @@ class Subscription(Reader):
             result = await handle(batch)
             if result is None or isinstance(result, Stop | SystemExit | KeyboardInterrupt) or self.stopped.done():
                 return result
+            text = "%s: a batch failed; retrying its messages one by one from offset %d"
+            log.warning(text, self.name(), batch[0].message.offset, exc_info=result)
         stop = None
         for item in batch:  # one by one, to find the message that fails
             if tenure(item) in self.revoked:
@@ -319,6 +321,8 @@ class Subscription(Reader):
                 self._advance(item.message.fields.get("lease", ""))
         elif not batch[0].cancelled or isinstance(error, Exception):
             self.fail(error)
+            if self.work.concurrency > 1 and error is not self.failure:  # the caller gets only the first failure
+                log.warning("%s: offset %d failed too", self.name(), batch[0].message.offset, exc_info=error)
 
     async def _hand_over(self, socket: Socket) -> bool:
         """Gives up a lost partition on which no handler works, and returns whether there was one."""

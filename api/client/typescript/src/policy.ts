@@ -62,8 +62,11 @@ export class FailurePolicy<T> {
         await this.handler([...messages], gate) // a copy, because the handler may sort it or take messages out
         return
       }
-    } catch {
-      // Retry the messages one by one, to find the one that fails.
+    } catch (failure) {
+      if (!this.signal?.aborted) {
+        const from = messages[0]?.offset
+        this.client.warn(`${this.stream}: a batch failed; retrying its messages one by one from offset ${from}:`, failure)
+      }
     }
     for (const message of messages) {
       if (messages.length > 1) {
