@@ -89,6 +89,8 @@ var ErrRelease = errors.New("release")
 
 // Snooze is ErrRelease with a delay: no consumer gets the message until the delay is over, and the attempt does not
 // count. In a FIFO queue, the later messages of its key wait too.
+//
+// Snoozes are only for queues. In a subscription or a projector, a snooze is an ordinary failure, and its delay is ignored.
 func Snooze(delay time.Duration) error { return snoozeError(max(delay, 0)) }
 
 type snoozeError time.Duration

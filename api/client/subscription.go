@@ -31,6 +31,7 @@ type subscription struct {
 	dispatchQueue *keyedQueue[int] // one FIFO of entry numbers per routing key; nil if messages are handled sequentially
 	stopping      <-chan struct{}  // closed when the subscription begins to end
 	pause         atomic.Pointer[pointPause]
+	snoozeLogged  atomic.Bool
 
 	mu              sync.Mutex
 	entryAdded      sync.Cond // uses mu; signaled on new messages, after a pause and on close
@@ -383,11 +384,17 @@ func (s *subscription) runHandler(ctx context.Context, number int, batch []Messa
 	err = s.callHandler(handled.With(ctx, batch, messageIdentity), s.handle, batch)
 }
 
+const snoozeWarning = "snoozes and releases are only for queues: in a stream, they count as failures. " +
+	"Wait in the handler, or give the point a longer backoff and more attempts"
+
 // callHandler converts a handler's panic to an error, and logs what the text of its error does not tell.
 func (s *subscription) callHandler(ctx context.Context, handle batchHandler, batch []Message) error {
 	err := recoverPanic(func() error { return handle(ctx, batch) })
 	if failure, ok := err.(*handled.PanicError); ok { //nolint:errorlint // a wrapped one was logged by the call that recovered it
 		s.log.Error("handler panicked", "offset", batch[0].Offset, "message", batch[0].MessageID, "panic", failure.Value, "stack", failure.Stack)
+	}
+	if verdictOf(err).kind == verdictRelease && !s.snoozeLogged.Swap(true) {
+		s.log.Warn(snoozeWarning)
 	}
 	return err
 }

@@ -9,7 +9,7 @@ from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
 from leat._batch_retries import RetryBatches
-from leat._errors import BatchError, Error, Nack, Snooze, Stop, decisive, reason, refusal, stack
+from leat._errors import BatchError, Error, Nack, Snooze, Stop, decisive, is_release, reason, refusal, stack
 from leat._message import Message, read
 from leat._payload import PayloadError
 from leat._reader import Item, Reader, Work
@@ -279,7 +279,7 @@ class Consumer(Reader):
             return
         if error is None or isinstance(error, BatchError):
             self.retries.succeeded(given)
-        elif not batch[0].cancelled and not (isinstance(error, Nack) and error.action == "release"):
+        elif not batch[0].cancelled and not is_release(error):
             self.retries.failed(given)
 
     def _finish(self, item: Item, raised: BaseException | None) -> None:

@@ -131,6 +131,12 @@ def decisive(error: BaseException, depth: int = 0) -> BaseException:
     return found if isinstance(found, decision) or type(error) in (ExceptionGroup, BaseExceptionGroup) else error
 
 
+def is_release(error: BaseException) -> bool:
+    """Returns whether an exception asks for a snooze or a release."""
+    found = decisive(error)
+    return isinstance(found, Nack) and found.action == "release"
+
+
 def precedence(error: BaseException) -> tuple[int, float]:
     """Orders the members of a group, so that one's ack, discard or snooze never hides another's failure."""
     kind, delay = "stop" if isinstance(error, Stop) else "batch" if isinstance(error, BatchError) else "failure", 0.0

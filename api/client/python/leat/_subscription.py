@@ -8,7 +8,7 @@ from collections import deque
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any
 
-from leat._errors import Error, Stop, refusal
+from leat._errors import Error, Stop, is_release, refusal
 from leat._failures import NEEDS, EndedWhilePaused, Withdrawn, until_given_up
 from leat._message import Message, read
 from leat._reader import Item, Reader, Work, log
@@ -25,6 +25,10 @@ ACK_GAP = 0.005
 """the least time between acks that count as commits, so that a busy subscription sends one for many messages"""
 OPTIONAL = "windowBytes", "handover"
 """the parameters that older brokers lack, the newest first"""
+SNOOZE_WARNING = (
+    "snoozes and releases are only for queues: in a stream, they count as failures. "
+    "Wait in the handler, or give the point a longer backoff and more attempts"
+)
 
 
 def tenure(item: Item) -> tuple[str | None, int]:
@@ -100,6 +104,7 @@ class Subscription(Reader):
         self.moved = False
         """whether the next connection starts over at the point's offset, as after a reset"""
         self.marked = 0.0
+        self.snooze_logged = False
 
     def begin(self, frame: SubscribedFrame) -> None:
         leases = frame.get("leases")
@@ -275,14 +280,13 @@ class Subscription(Reader):
         return [decode(item.message) for item in batch if item.message.raw or "leat-erased" not in item.message.headers]
 
     async def handle(self, batch: list[Item]) -> BaseException | None:
-        handle = super().handle
         if not self.report_failures:
-            return await handle(batch)
+            return await self._call_handler(batch)
         withdrawn = self.withdrawn
         self.revoked.discard((None, 0))  # older brokers do not identify assignments: a revocation lasts one batch
         batch = [item for item in batch if tenure(item) not in self.revoked]
         if len(batch) > 1:
-            result = await handle(batch)
+            result = await self._call_handler(batch)
             if result is None or isinstance(result, Stop | SystemExit | KeyboardInterrupt) or self.stopped.done():
                 return result
             text = "%s: a batch failed; retrying its messages one by one from offset %d"
@@ -310,7 +314,14 @@ class Subscription(Reader):
             await self.await_turn(item.message, withdrawn)
         except (Withdrawn, EndedWhilePaused) as error:
             return error
-        return await super().handle([item])
+        return await self._call_handler([item])
+
+    async def _call_handler(self, batch: list[Item]) -> BaseException | None:
+        result = await super().handle(batch)
+        if result is not None and not self.snooze_logged and is_release(result):
+            self.snooze_logged = True
+            log.warning("%s: %s", self.name(), SNOOZE_WARNING)
+        return result
 
     def finish(self, batch: list[Item], error: BaseException | None) -> None:
         if isinstance(error, EndedWhilePaused):

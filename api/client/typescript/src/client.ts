@@ -3,10 +3,11 @@ import { type CauseOptions, causesOf, handling, withLog, withoutCause } from './
 import { atLeastOne, type BatchOptions, type ConsumeOptions, Consumer, type Delivery } from './consumer.js'
 import { type Decode, type DecodeOptions, decoding, erased } from './decode.js'
 import { LeatError } from './error.js'
+import { isRelease } from './failure.js'
 import { awaitFlow, complete, pageOf, type WaitForFlowOptions } from './flows.js'
 import { stringify } from './json.js'
 import { type ContentOptions, messageJson, type Received, received } from './payload.js'
-import { FailurePolicy, needs } from './policy.js'
+import { FailurePolicy, needs, snoozeWarning } from './policy.js'
 import { Projection, type ProjectOptions } from './projection.js'
 import { logWarnings, type Prepared, Publisher, randomId } from './publisher.js'
 import { awaitReply, correlationHeader, persist, type RequestOptions, replyToHeader, replyTtl, within } from './requests.js'
@@ -442,7 +443,14 @@ export class Client extends EventStore {
       return new FailurePolicy<T>(this, stream, (messages) => handle(messages), options).run(maxBatch)
     }
     for await (const { messages } of subscribe<T>(this, stream, options, maxBatch)) {
-      await withoutCause(() => handle(messages))
+      try {
+        await withoutCause(() => handle(messages))
+      } catch (failure) {
+        if (isRelease(failure)) {
+          this.warn(`${stream}: ${snoozeWarning}`)
+        }
+        throw failure
+      }
     }
   }
 }

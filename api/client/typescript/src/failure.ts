@@ -101,6 +101,16 @@ export function isBatchError(thrown: unknown): boolean {
   }
 }
 
+/** Whether a thrown value asks for a snooze or a release. It never throws. */
+export function isRelease(thrown: unknown): boolean {
+  try {
+    const error = decisive(thrown)
+    return error instanceof Nack && error.how.action === 'release'
+  } catch {
+    return false // as for a revoked Proxy
+  }
+}
+
 /** Orders the members of a group, so that one's discard or snooze never hides another's failure. */
 function precedes(a: unknown, b: unknown): boolean {
   const ranks: Record<string, number> = { discard: 1, release: 2, retry: 4, deadLetter: 5 }

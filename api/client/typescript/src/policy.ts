@@ -2,7 +2,7 @@
 
 import { withoutCause } from './causes.js'
 import { LeatError, outlasts } from './error.js'
-import { decisive, describe } from './failure.js'
+import { decisive, describe, isRelease } from './failure.js'
 import { endedWhilePaused, type Gate } from './gate.js'
 import { pauses, sleep } from './pauses.js'
 import { type StreamMessage, type SubscribeOptions, subscribe } from './subscription.js'
@@ -13,6 +13,10 @@ import type { EventStore } from './versions.js'
 type Handler<T> = (messages: StreamMessage<T>[], gate: Gate) => unknown
 
 export const needs = 'reportFailures needs a handler, a point, and autoCommit.'
+
+export const snoozeWarning =
+  'snoozes and releases are only for queues: in a stream, they count as failures. ' +
+  'Wait in the handler, or give the point a longer backoff and more attempts'
 
 /** Identifies the assignment of the point or partition under which a message was received. */
 function tenure({ lease = '', generation = 0 }: { lease?: string; generation?: number }): string {
@@ -25,6 +29,7 @@ export class FailurePolicy<T> {
   private readonly signal?: AbortSignal
   /** Assignments that the broker has rejected. Their buffered messages must not overtake a failed one. */
   private readonly revoked = new Set<string>()
+  private snoozeLogged = false
 
   constructor(
     private readonly client: EventStore,
@@ -59,7 +64,7 @@ export class FailurePolicy<T> {
     const messages = batch.filter((message) => !this.revoked.has(tenure(message)))
     try {
       if (messages.length > 1) {
-        await this.handler([...messages], gate) // a copy, because the handler may sort it or take messages out
+        await this.callHandler([...messages], gate) // a copy, because the handler may sort it or take messages out
         return
       }
     } catch (failure) {
@@ -78,13 +83,25 @@ export class FailurePolicy<T> {
     }
   }
 
+  private async callHandler(messages: StreamMessage<T>[], gate: Gate): Promise<void> {
+    try {
+      await this.handler(messages, gate)
+    } catch (failure) {
+      if (!this.snoozeLogged && isRelease(failure)) {
+        this.snoozeLogged = true
+        this.client.warn(`${this.stream}: ${snoozeWarning}`)
+      }
+      throw failure
+    }
+  }
+
   /** Resolves to false if the message is no longer this reader's: the point was reset, or another member has its partition. */
   private async one(message: StreamMessage<T>, gate: Gate): Promise<boolean> {
     const { signal } = this
     const { withdrawn } = gate
     for (const pause = pauses(); await gate.awaitTurn(message); ) {
       try {
-        await this.handler([message], gate)
+        await this.callHandler([message], gate)
         return true
       } catch (failure) {
         const result = signal?.aborted ? { outcome: 'stopped', retryAfterSeconds: 0 } : await this.report(message, failure)
