@@ -145,16 +145,18 @@ func (p failureReporter) retryMessage(ctx context.Context, m Message) error {
 		case hasErrorCode(err, domain.PointTaken) && m.Lease != domain.Lease{}, hasErrorCode(err, domain.PointMoved):
 			p.revoked[assignment{m.Lease, m.Generation}] = true
 			return errAssignmentLost
-		case err != nil && !classifyPublishError(err).temporary && !isForeignResponse(err):
-			return errors.Join(failure, err)
 		case result.Outcome == "stopped":
 			return failure
+		case p.isStopping():
+			return errEndedWhileWaiting
+		case err != nil && !classifyPublishError(err).temporary && !isForeignResponse(err):
+			return errors.Join(failure, err)
 		}
 		select {
 		case <-time.After(cmp.Or(result.RetryAfterSeconds.Duration(), wait.next())):
 		case <-batch.Withdrawn():
 		case <-p.subscription.stopping:
-			return failure
+			return errEndedWhileWaiting
 		}
 	}
 }

@@ -7,8 +7,8 @@ import (
 	"leat/eventstore/domain"
 )
 
-// errEndedWhilePaused leaves the rest of a batch unhandled, without being a failure of the subscription.
-var errEndedWhilePaused = errors.New("the subscription ended while its point was paused")
+// errEndedWhileWaiting leaves the rest of a batch unhandled, without being a failure of the subscription.
+var errEndedWhileWaiting = errors.New("the subscription ended during a pause or a backoff")
 
 // pointPause is the present or the next pause of a replication point. Its channels are closed when it begins and ends.
 type pointPause struct {
@@ -66,7 +66,7 @@ func (b *runningBatch) AwaitTurn(offset domain.Offset) (bool, error) {
 		case <-pause.ended:
 		case <-b.withdrawn:
 		case <-s.stopping:
-			return false, errEndedWhilePaused
+			return false, errEndedWhileWaiting
 		}
 	}
 	return false, nil

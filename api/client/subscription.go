@@ -405,7 +405,7 @@ func (s *subscription) recordResult(ctx context.Context, number int, batch []Mes
 	s.mu.Lock()
 	if succeeded {
 		s.markHandled(number, len(batch))
-	} else if s.handlerErr == nil && !errors.Is(err, errEndedWhilePaused) && (ctx.Err() == nil || !errors.Is(err, context.Canceled)) {
+	} else if s.handlerErr == nil && !errors.Is(err, errEndedWhileWaiting) && (ctx.Err() == nil || !errors.Is(err, context.Canceled)) {
 		offset := batch[0].Offset
 		if one, ok := errors.AsType[offsetError](err); ok {
 			offset = one.offset

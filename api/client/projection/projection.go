@@ -58,8 +58,9 @@ var ErrOffsetMismatch = errors.New("the stream has other messages than those tha
 // smaller. If the read model is restored from a backup, the messages that it lost are redelivered.
 //
 // Run returns nil when the context ends or the handler returns client.ErrStop. It returns the handler's error if that
-// stops the point. Its other errors are ErrOffsetMismatch, those of client.Subscribe, a failure to create or access
-// the offsets table, a closed pool, and a wrong password at the first connection.
+// stops the point, and may do so if a running handler fails after the context has ended. Its other errors are
+// ErrOffsetMismatch, those of client.Subscribe, a failure to create or access the offsets table, a closed pool, and a
+// wrong password at the first connection.
 func Run(ctx context.Context, leat *client.Client, db DB, config Config, handle Handler) error {
 	conn, _ := db.(*pgx.Conn)
 	return project(ctx, &projector{leat: leat, db: apptx.Pgx(db), conn: conn, handle: sharingSingly(handle)}, config)

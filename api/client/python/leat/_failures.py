@@ -22,7 +22,7 @@ class Withdrawn(Exception):
     """
 
 
-class EndedWhilePaused(Exception):
+class EndedWhileWaiting(Exception):
     """Leaves the rest of a batch unhandled, without being a failure of the subscription."""
 
 
@@ -60,6 +60,8 @@ async def until_given_up(
         if result["outcome"] == "retry":
             delay = result.get("retryAfterSeconds") or next(backoff)
             await asyncio.wait({stopped, withdrawn}, timeout=delay, return_when=asyncio.FIRST_COMPLETED)
-        if result["outcome"] == "stopped" or stopped.done():
+        if result["outcome"] == "stopped":
             return failure
+        if stopped.done():
+            return EndedWhileWaiting()
     return Withdrawn()
