@@ -174,6 +174,7 @@ func (c *Client) ConsumeBatches(ctx context.Context, queue string, config Consum
 	stop(nil)
 	k.dispatchQueue.close()
 	workers.Wait()
+	k.logUnsettled()
 	return err
 }
 

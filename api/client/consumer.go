@@ -454,3 +454,22 @@ func (k *consumer) handleRejectedReceipts(failed []api.FailedReceipt, settling b
 	}
 	k.handleLostLeases(lost)
 }
+
+// logUnsettled logs the acks and nacks that are still unconfirmed when the consumer has ended.
+func (k *consumer) logUnsettled() {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	var ids []domain.MessageID
+	for _, s := range k.unsentSettlements {
+		if s.isRelease {
+			continue
+		}
+		for _, h := range s.held {
+			ids = append(ids, h.delivery.MessageID)
+		}
+	}
+	if len(ids) > 0 {
+		k.config.Logger.Warn("handled, but not settled", "queue", k.queue, "messages", ids,
+			"detail", "the consumer ended without the broker's confirmation, so the messages may be delivered again")
+	}
+}

@@ -88,6 +88,21 @@ class Consumer(Reader):
         """whether prefetched messages are on their way back to the queue"""
         self.retries = RetryBatches(self.name(), work.max_batch or 1, full_retry_batches, isolate_retries)
 
+    async def _run(self) -> None:
+        try:
+            await super()._run()
+        finally:
+            self._log_unsettled()
+
+    def _log_unsettled(self) -> None:
+        """Logs the acks and nacks that are still unconfirmed when the consumer has ended."""
+        if receipts := [receipt for receipt, how in self.settlements.items() if how["type"] != "release"]:
+            text = (
+                "%s: handled, but not settled: the consumer ended without the broker's confirmation, "
+                "so the messages may be delivered again (receipts %s)"
+            )
+            log.warning(text, self.name(), ", ".join(receipts))
+
     def begin(self, frame: ConsumingFrame) -> None:
         if self.log not in ("", frame.get("log")):  # in another log, earlier receipts mean something else
             self._take_back(list(self.held))

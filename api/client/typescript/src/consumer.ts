@@ -151,6 +151,18 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
       this.drop()
       await Promise.all(this.running.values())
       clearTimeout(this.graceTimer)
+      this.logUnsettled()
+    }
+  }
+
+  /** Logs the acks and nacks that are still unconfirmed when the consumer has ended. */
+  private logUnsettled(): void {
+    const receipts = [...this.settlements].filter(([, how]) => how.type !== 'release').map(([receipt]) => receipt)
+    if (receipts.length > 0) {
+      this.client.warn(
+        `${this.name}: handled, but not settled: the consumer ended without the broker's confirmation, ` +
+          `so the messages may be delivered again (receipts ${receipts.join(', ')})`,
+      )
     }
   }
 
