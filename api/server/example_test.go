@@ -21,10 +21,15 @@ func ExampleRun() {
 	check(err)
 	ctx, stop := context.WithCancel(context.Background())
 	ended := make(chan error, 1)
-	config := server.Config{Listener: listener, Data: data, Logger: slog.New(slog.DiscardHandler)}
+	serving := make(chan struct{})
+	config := server.Config{Listener: listener, Data: data, Serving: func() { close(serving) }, Logger: slog.New(slog.DiscardHandler)}
 	go func() { ended <- server.Run(ctx, config) }()
+	select {
+	case <-serving:
+	case err := <-ended:
+		panic(err)
+	}
 
-	// Requests wait in the listen backlog until the broker serves.
 	broker, err := client.New("http://"+listener.Addr().String(), client.Options{})
 	check(err)
 	_, err = broker.DeclareChannel(ctx, "mails", api.ChannelSpec{})

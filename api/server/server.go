@@ -40,8 +40,13 @@ const (
 // collector runs each time that the heap has doubled. Without ballast, it would run after every 3 MB.
 const gcBallastBytes = 32 << 20
 
-// Run runs a broker until ctx ends. Then it stops the parts in an order in which no message is lost.
+// Run runs a broker until ctx ends. Then it stops the parts in an order in which no message is lost. It closes
+// the listeners in config before it returns, also if the broker cannot start.
+//
+// Run changes two settings of the whole process. It puts Gin into release mode, and it sets Go's memory limit to about 75%
+// of the memory of the container or systemd unit, unless GOMEMLIMIT or debug.SetMemoryLimit has set a limit already.
 func Run(ctx context.Context, config Config) error {
+	defer config.closeListeners()
 	if debug.SetMemoryLimit(-1) == math.MaxInt64 { // no ballast if GOMEMLIMIT is set, since it would count towards that limit
 		defer runtime.KeepAlive(make([]byte, gcBallastBytes))
 		debug.SetMemoryLimit(heapLimit(os.DirFS("/")))
@@ -65,7 +70,6 @@ func Run(ctx context.Context, config Config) error {
 		}
 		config.Listener = listener
 	}
-	defer func() { _ = config.Listener.Close() }() // ignore the error: a graceful shutdown has already closed the listener
 	if config.AMQPListener == nil && config.AMQP != "" {
 		listener, err := listen(ctx, "--amqp", config.AMQP)
 		if err != nil {
@@ -73,15 +77,11 @@ func Run(ctx context.Context, config Config) error {
 		}
 		config.AMQPListener = listener
 	}
-	if config.AMQPListener != nil {
-		defer func() { _ = config.AMQPListener.Close() }()
-	}
 	if config.MetricsListen != "" {
 		listener, err := listen(ctx, "--metrics-listen", config.MetricsListen)
 		if err != nil {
 			return err
 		}
-		defer func() { _ = listener.Close() }()
 		config.metricsListener = listener
 	}
 	if config.TLSCert != "" || config.TLSKey != "" || config.TLSClientCA != "" {
@@ -95,6 +95,15 @@ func Run(ctx context.Context, config Config) error {
 		}
 	}
 	return withDatabase(ctx, config, runWithShutdownTimeout)
+}
+
+// closeListeners closes the caller's listeners, and those that Run has opened.
+func (c *Config) closeListeners() {
+	for _, listener := range []net.Listener{c.Listener, c.AMQPListener, c.metricsListener} {
+		if listener != nil {
+			_ = listener.Close() // a graceful shutdown has already closed it
+		}
+	}
 }
 
 // listen opens the address that a flag of leat serve names.
