@@ -83,6 +83,7 @@ func (s *subscription) consume(ctx context.Context) error {
 		if d.PublishedTo != "" {
 			ctx = context.WithValue(ctx, copyQueueContextKey{}, queue)
 		}
+		ctx, result := withHandlerResult(ctx)
 		acked, err := s.deliver(ctx, Received{
 			Topic: s.topic, RoutingKey: d.RoutingKey, Content: d.Content, MessageID: d.MessageID, CausedBy: d.CausedBy,
 			OriginMessageID: d.OriginMessageID, PublishedAt: d.PublishedAt, Attempt: d.Attempt, Priority: d.Priority, Log: d.Log,
@@ -94,7 +95,7 @@ func (s *subscription) consume(ctx context.Context) error {
 			s.logger.Error("a message cannot be read, and becomes a dead letter", err, watermill.LogFields{"message": d.MessageID})
 			return client.DeadLetter(client.WithClass("unmarshal", err))
 		case !acked:
-			return errNacked
+			return result.nack()
 		default:
 			return nil
 		}
