@@ -78,7 +78,7 @@ func (s *subscription) consume(ctx context.Context) error {
 	return s.subscriber.leat.Consume(ctx, queue, client.ConsumeConfig{
 		Concurrency: config.Concurrency, Prefetch: config.Prefetch, Grace: config.CloseTimeout, FailFast: true,
 		OnConsuming: func(api.ConsumingFrame) { s.markConnected() }, OnLost: s.logDisconnect,
-		Logger: slog.New(slog.DiscardHandler), // silenced, because Watermill already logs handler failures
+		Logger: slog.New(clientLog{s.logger}),
 	}, func(ctx context.Context, d api.Delivery) error {
 		if d.PublishedTo != "" {
 			ctx = context.WithValue(ctx, copyQueueContextKey{}, queue)
