@@ -44,6 +44,9 @@ type SubscriberConfig struct {
 	// NackDelay is the time until a nacked message of a stream is redelivered. Later messages wait for it, and the
 	// failure policy of the group's point does not apply. For queues, the retry policy applies. Default: 10 ms.
 	NackDelay time.Duration
+	// MaxNackDelay turns on exponential backoff in streams: the delay begins at NackDelay, and doubles with each nack of
+	// the same message, up to this limit. Default: 0, a constant delay.
+	MaxNackDelay time.Duration
 
 	// CloseTimeout is how long handlers may still ack messages after Close, or after the
 	// end of the context. Default: 10 s.
@@ -77,6 +80,8 @@ func (c SubscriberConfig) check() error {
 		return errors.New("an exchange keeps no messages: its subscribers need a group")
 	case c.Group == "" && c.Partitions != 0:
 		return errors.New("partitions need a group")
+	case c.MaxNackDelay != 0 && c.MaxNackDelay < c.NackDelay:
+		return fmt.Errorf("MaxNackDelay (%v) must be at least NackDelay (%v)", c.MaxNackDelay, c.NackDelay)
 	default:
 		return nil
 	}
@@ -108,6 +113,7 @@ func NewSubscriber(leat *client.Client, config SubscriberConfig, logger watermil
 	if leat == nil {
 		return nil, errors.New("new subscriber: there is no client")
 	}
+	config = config.withDefaults()
 	if err := config.check(); err != nil {
 		return nil, fmt.Errorf("new subscriber: %w", err)
 	}
@@ -123,7 +129,7 @@ func NewSubscriber(leat *client.Client, config SubscriberConfig, logger watermil
 			cancel()
 		}
 	}
-	return &Subscriber{leat: leat, config: config.withDefaults(), logger: logger, stop: stop, closing: root.Done(), withCancelOnStop: joined}, nil
+	return &Subscriber{leat: leat, config: config, logger: logger, stop: stop, closing: root.Done(), withCancelOnStop: joined}, nil
 }
 
 // initializeTimeout is the timeout of declarations for which the caller passes no context.

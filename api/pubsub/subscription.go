@@ -14,6 +14,7 @@ import (
 	"leat/api/client"
 	"leat/api/internal/handled"
 	"leat/eventstore/domain"
+	"leat/eventstore/supervise"
 )
 
 // subscription delivers the messages for one channel.
@@ -25,6 +26,7 @@ type subscription struct {
 	out           chan *message.Message
 	connected     chan struct{} // closed after the first connection
 	connectedOnce sync.Once
+	adviceOnce    sync.Once
 	logger        watermill.LoggerAdapter
 }
 
@@ -111,28 +113,46 @@ func (s *subscription) subscribe(ctx context.Context, partitions int) error {
 		Grace: config.CloseTimeout, FailFast: true,
 		OnSubscribed: func(api.SubscribedFrame) { s.markConnected() }, OnLost: s.logDisconnect, OnAssigned: s.logAssignment,
 	}, func(ctx context.Context, m client.Message) error {
-		received := Received{
+		return s.deliverUntilAcked(ctx, Received{
 			Topic: s.topic, RoutingKey: m.RoutingKey, Content: m.Content, MessageID: m.MessageID, CausedBy: m.CausedBy,
 			OriginMessageID: m.OriginMessageID, PublishedAt: m.PublishedAt, Position: new(m.Position()), Log: m.Log,
-		}
-		batch := handled.StreamBatchIn(ctx)
-		for {
-			if ok, err := batch.AwaitTurn(m.Offset); !ok {
-				return err
-			}
-			acked, err := s.deliver(ctx, received)
-			switch {
-			case errors.Is(err, errHeldBack):
-				continue
-			case errors.Is(err, errNotSettled):
-				return context.Canceled // the message counts as not handled and is redelivered
-			case err != nil || acked:
-				return err
-			}
-			s.sleep(ctx, config.NackDelay)
-		}
+		})
 	})
 }
+
+// deliverUntilAcked delivers a message of a stream, and again after each nack.
+func (s *subscription) deliverUntilAcked(ctx context.Context, received Received) error {
+	config := &s.subscriber.config
+	backoff := supervise.Backoff{Min: config.NackDelay, Max: max(config.NackDelay, config.MaxNackDelay)}
+	batch := handled.StreamBatchIn(ctx)
+	offset := received.Position.Offset
+	var delay time.Duration
+	for nacks := 0; ; {
+		if ok, err := batch.AwaitTurn(offset); !ok {
+			return err
+		}
+		acked, err := s.deliver(ctx, received)
+		switch {
+		case errors.Is(err, errHeldBack):
+			continue
+		case errors.Is(err, errNotSettled):
+			return context.Canceled // the message counts as not handled and is redelivered
+		case err != nil || acked:
+			return err
+		}
+		delay = backoff.Next(delay)
+		nacks++
+		if nacks == adviceAfterNacks && config.MaxNackDelay == 0 {
+			s.adviceOnce.Do(func() { s.logger.Info(backoffAdvice, watermill.LogFields{"offset": offset, "delay": delay}) })
+		}
+		s.sleep(ctx, delay)
+	}
+}
+
+const (
+	adviceAfterNacks = 10
+	backoffAdvice    = "a message keeps failing, and is redelivered without a backoff: set SubscriberConfig.MaxNackDelay"
+)
 
 var (
 	errHeldBack   = errors.New("the point was paused or moved before the delivery")
