@@ -121,7 +121,7 @@ func consume(c *call, f consumeFlags) error {
 	n := &connectionNotices{to: c.cmd.ErrOrStderr()}
 	f.FailFast = true
 	f.OnLost = n.reportDisconnected
-	f.Logger = slog.New(slog.DiscardHandler) // the handlers report their own failures
+	f.Logger = newLogger(c.cmd.ErrOrStderr(), slog.LevelWarn)
 	ctx, enough := context.WithCancel(c.ctx())
 	defer enough()
 	e := &consumer{call: c, consumeFlags: f, stop: enough}
@@ -277,7 +277,8 @@ func (e *consumer) runExecCommand(ctx context.Context, d api.Delivery) error {
 	}
 	if err != nil {
 		e.printNote("message %d: %v", d.MessageID, failure)
-		return errors.New(err.Error()) // flatten the error, or the nack would store its chain as a useless stack trace
+		// The client does not log a NackError. Flatten its cause, or the nack would store the chain as a useless stack trace.
+		return &client.NackError{Err: errors.New(err.Error())}
 	}
 	return nil
 }

@@ -8,6 +8,7 @@ import (
 	"net/http/httptest"
 	"net/http/httputil"
 	"net/url"
+	"os"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -108,4 +109,14 @@ func TestConsumeCommand(t *testing.T) {
 	require.Contains(t, lines, `jobs k1 1 {"a": "b"} "good"`)
 	require.Contains(t, lines, `jobs  2 {} "bad"`)
 	require.Contains(t, broker.Exits(exitNoResult, "", "consume", "none").Errs, "channel_not_found")
+	require.Equal(t, 2, strings.Count(ran.Errs, "exit status 1"), "each failure is reported once")
+
+	// An ack that cannot be sent is reported.
+	broker.Leat("publish", "jobs", "1")
+	last := broker.Go("consume", "jobs", "-n", "1", "--exec", "echo began; while [ -e "+made+" ]; do sleep 0.05; done")
+	require.Eventually(t, func() bool { return last.Output() != "" }, timeout, time.Millisecond)
+	broker.Interrupt()
+	require.NoError(t, os.Remove(made))
+	require.Equal(t, exitOK, last.Wait())
+	require.Contains(t, last.Log(), "handled, but not settled")
 }
