@@ -22,7 +22,7 @@ class Withdrawn(Exception):
     """
 
 
-class EndedWhileWaiting(Exception):
+class EndedWhilePaused(Exception):
     """Leaves the rest of a batch unhandled, without being a failure of the subscription."""
 
 
@@ -60,8 +60,6 @@ async def until_given_up(
         if result["outcome"] == "retry":
             delay = result.get("retryAfterSeconds") or next(backoff)
             await asyncio.wait({stopped, withdrawn}, timeout=delay, return_when=asyncio.FIRST_COMPLETED)
-        if result["outcome"] == "stopped":
+        if result["outcome"] == "stopped" or stopped.done():
             return failure
-        if stopped.done():
-            return EndedWhileWaiting()
     return Withdrawn()

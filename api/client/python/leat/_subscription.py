@@ -9,7 +9,7 @@ from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any
 
 from leat._errors import Error, Stop, is_release, refusal
-from leat._failures import NEEDS, EndedWhileWaiting, Withdrawn, until_given_up
+from leat._failures import NEEDS, EndedWhilePaused, Withdrawn, until_given_up
 from leat._message import Message, read
 from leat._reader import Item, Reader, Work, log
 from leat._transport import is_transient
@@ -153,7 +153,7 @@ class Subscription(Reader):
             super().start()
 
     async def await_turn(self, message: Message, withdrawn: asyncio.Future[None]) -> None:
-        """Waits in the middle of a batch while the point is paused. Raises Withdrawn or EndedWhileWaiting.
+        """Waits in the middle of a batch while the point is paused. Raises Withdrawn or EndedWhilePaused.
 
         The batch's earlier messages must be finished, because a pause commits them.
         """
@@ -161,7 +161,7 @@ class Subscription(Reader):
             self.finish(list(itertools.takewhile(lambda item: item.message is not message, self.running)), None)
             self.changed.set()
             if self.stopped.done():
-                raise EndedWhileWaiting
+                raise EndedWhilePaused
             await asyncio.wait({self.resumed, self.stopped, withdrawn}, return_when=asyncio.FIRST_COMPLETED)
         if withdrawn.done():
             raise Withdrawn
@@ -312,7 +312,7 @@ class Subscription(Reader):
     async def _attempt(self, item: Item, withdrawn: asyncio.Future[None]) -> BaseException | None:
         try:
             await self.await_turn(item.message, withdrawn)
-        except (Withdrawn, EndedWhileWaiting) as error:
+        except (Withdrawn, EndedWhilePaused) as error:
             return error
         return await self._call_handler([item])
 
@@ -324,7 +324,7 @@ class Subscription(Reader):
         return result
 
     def finish(self, batch: list[Item], error: BaseException | None) -> None:
-        if isinstance(error, EndedWhileWaiting):
+        if isinstance(error, EndedWhilePaused):
             return
         if error is None:
             for item in batch:

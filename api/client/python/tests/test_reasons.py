@@ -35,7 +35,7 @@ def a_failure_that_ends_a_subscription_has_a_stack(s: Stage) -> None:
     assert_located(s, reader.err.read_text())
 
 
-def a_projector_explains_its_failures_and_stops_cleanly_in_a_backoff(s: Stage) -> None:
+def a_projector_explains_its_failures_and_stops_in_a_backoff(s: Stage) -> None:
     model = ReadModel(s, maxAttempts=2)
     publish_bug(s)
     s.publish("snooze", "snooze", gate=str(s.gate))
@@ -49,7 +49,8 @@ def a_projector_explains_its_failures_and_stops_cleanly_in_a_backoff(s: Stage) -
     s.call("PATCH", "streams/{name}/points/p", {"retry": {"baseDelay": "1h", "maxDelay": "1h"}})
     s.publish("throw")
     eventually(lambda: s.point().get("retrying"))
-    runner.stop()
+    runner.process.terminate()
+    assert (runner.process.wait(60) == 0) == (s.client == "go"), "the other clients raise the last error"
     assert s.point()["next"] == 3
 
 
@@ -83,7 +84,7 @@ def a_stopping_worker_logs_an_ack_that_it_cannot_send(s: Stage) -> None:
 
 SCENARIOS = [
     a_failure_that_ends_a_subscription_has_a_stack,
-    a_projector_explains_its_failures_and_stops_cleanly_in_a_backoff,
+    a_projector_explains_its_failures_and_stops_in_a_backoff,
     a_snooze_that_ends_a_subscription_is_explained,
     a_stopping_worker_logs_an_ack_that_it_cannot_send,
 ]

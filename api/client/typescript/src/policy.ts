@@ -3,7 +3,7 @@
 import { withoutCause } from './causes.js'
 import { LeatError, outlasts } from './error.js'
 import { decisive, describe, isRelease } from './failure.js'
-import { endedWhileWaiting, type Gate } from './gate.js'
+import { endedWhilePaused, type Gate } from './gate.js'
 import { pauses, sleep } from './pauses.js'
 import { type StreamMessage, type SubscribeOptions, subscribe } from './subscription.js'
 import { turn } from './turns.js'
@@ -51,7 +51,7 @@ export class FailurePolicy<T> {
       try {
         await withoutCause(() => this.handle(messages, gate))
       } catch (error) {
-        if (error === endedWhileWaiting) {
+        if (error === endedWhilePaused) {
           return
         }
         throw error
@@ -111,11 +111,8 @@ export class FailurePolicy<T> {
         if (result.outcome === 'retry') {
           await sleep(1000 * (result.retryAfterSeconds ?? 0) || pause(), AbortSignal.any([withdrawn, signal ?? withdrawn]))
         }
-        if (result.outcome === 'stopped') {
+        if (result.outcome === 'stopped' || signal?.aborted) {
           throw failure
-        }
-        if (signal?.aborted) {
-          throw endedWhileWaiting
         }
       }
     }

@@ -1,6 +1,6 @@
 import { atLeastOne } from './consumer.js'
 import { LeatError, refusal } from './error.js'
-import { endedWhileWaiting, type Gate } from './gate.js'
+import { endedWhilePaused, type Gate } from './gate.js'
 import { opened, type Received, unopened } from './payload.js'
 import { Reader } from './reader.js'
 import type { Transport } from './transport.js'
@@ -202,7 +202,7 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
         this.handled(this.running.splice(0, finished))
       }
       if (this.options.signal?.aborted) {
-        throw endedWhileWaiting
+        throw endedWhilePaused
       }
       await this.changed()
     }
