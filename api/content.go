@@ -7,12 +7,55 @@ import (
 	"leat/eventstore/wire"
 )
 
-type (
-	// Event is an event of the log.
-	Event = wire.Event
-	// Content is the part of a stored message that its publisher wrote.
-	Content = wire.Content
-)
+// Event is an event of the log.
+//
+// Fields:
+//
+//	Position   domain.Position       `json:"position"`
+//	At         time.Time             `json:"at"`
+//	Kind       string                `json:"kind"`
+//	Channel    string                `json:"channel,omitempty"`
+//	Actor      string                `json:"actor,omitempty"`
+//	Messages   []domain.MessageID    // ids of the event's messages; the id of a published message is the position of its event
+//	Ranges     [][2]domain.MessageID // pairs of a first and a last message id, instead of messageIds if there are very many
+//	Origins    []domain.MessageID    // origins of the messages, if they differ from messageIds
+//	Delivery   domain.Position       `json:"delivery,omitempty"`
+//	Offset     *domain.Offset        // offset of the message in a stream; for a batch of copies, offset of the first copy
+//	DueAt      *time.Time            // the message is not delivered before this time; for a delivery, the end of the lease
+//	ExpiresAt  *time.Time            `json:"expiresAt,omitempty"`
+//	RoutingKey *string               `json:"routingKey,omitempty"`
+//	Priority   *int                  `json:"priority,omitempty"`
+//	Content
+//	Data json.RawMessage // further data, which depends on the kind of event
+//
+// Methods:
+//
+//	// AppendJSON implements Appender.
+//	//
+//	// Deprecated: Use Append.
+//	AppendJSON(b []byte) []byte
+//
+//	// AppendLine appends the event as one line. A payload that contains line breaks is written in
+//	// base64.
+//	//
+//	// The JSON is that of Append, whose reflection would take a large part of the time of an export.
+//	AppendLine(b []byte) []byte
+type Event = wire.Event
+
+// Content is the part of a stored message that its publisher wrote.
+//
+// Fields:
+//
+//	Payload       json.RawMessage // the published bytes, if they are a JSON value with a JSON content type
+//	PayloadBase64 *[]byte         // the published bytes, if payload is absent or lacks their white space
+//	ContentType   string          `json:"contentType,omitempty"`
+//	Headers       json.RawMessage `json:"headers,omitempty"`
+//
+// Methods:
+//
+//	// Bytes returns the payload as it was published.
+//	Bytes() []byte
+type Content = wire.Content
 
 // ContentJSON is the content type of a message whose publisher gave none.
 const ContentJSON = wire.ContentJSON

@@ -8,6 +8,7 @@ import (
 	"go/token"
 	"os"
 	"path/filepath"
+	"reflect"
 	"regexp"
 	"slices"
 	"strings"
@@ -23,7 +24,8 @@ var aliasDeclaration = regexp.MustCompile(`(?m)^(?://\n// (?:Fields|Methods):\n(
 var aliasGroup = regexp.MustCompile(`(?ms)^type \(\n.*?^\)$`)
 
 // go doc does not follow an alias, and users cannot import an internal package. So in each public package, the comment
-// of an alias of an internal type lists the type's fields and methods, with their comments.
+// of an alias of an internal type lists the type's fields and methods, with their comments. So do the aliases in package
+// api of the types in spec and wire, which applications know only by those aliases.
 // To rewrite the lists: go test ./cmd/leat/internal/repocheck -run TestAliases -update.
 func TestAliasesListTheirMembers(t *testing.T) {
 	t.Parallel()
@@ -68,7 +70,8 @@ func checkAliases(t *testing.T, path, module string) (listed int) {
 	return listed
 }
 
-// internalImports returns the folders of the internal packages that a file imports, by their names in that file.
+// internalImports returns the folders of the internal packages that a file imports, by their names in that file. For
+// package api, spec and wire count as internal.
 func internalImports(t *testing.T, path, module string) map[string]string {
 	t.Helper()
 	file, err := parser.ParseFile(token.NewFileSet(), path, nil, parser.ImportsOnly)
@@ -76,7 +79,8 @@ func internalImports(t *testing.T, path, module string) map[string]string {
 	folders := map[string]string{}
 	for _, imported := range file.Imports {
 		folder, ours := strings.CutPrefix(strings.Trim(imported.Path.Value, `"`), module+"/")
-		if !ours || !strings.Contains(folder, "/internal/") {
+		isBehindAPI := file.Name.Name == "api" && (folder == "eventstore/spec" || folder == "eventstore/wire")
+		if !ours || !strings.Contains(folder, "/internal/") && !isBehindAPI {
 			continue
 		}
 		name := filepath.Base(folder)
@@ -119,7 +123,7 @@ func membersComment(t *testing.T, paths []string, name string) string {
 	var fields, methods []string
 	for line := range strings.Lines(source(pkg.Types[index].Decl.Specs[0])) {
 		if field, ok := strings.CutPrefix(line, "\t"); ok && !strings.Contains(field, "contains filtered") {
-			fields = append(fields, strings.TrimSpace(field))
+			fields = append(fields, tagAsComment(strings.TrimSpace(field)))
 		}
 	}
 	if _, isInterface := pkg.Types[index].Decl.Specs[0].(*ast.TypeSpec).Type.(*ast.InterfaceType); isInterface {
@@ -136,6 +140,20 @@ func membersComment(t *testing.T, paths []string, name string) string {
 		methods = append(methods, strings.Split(signature, "\n")...)
 	}
 	return commentBlock("Fields", fields) + commentBlock("Methods", methods)
+}
+
+// tagAsComment replaces the tag of a documented field with its description and its allowed values.
+func tagAsComment(field string) string {
+	declaration, rest, _ := strings.Cut(field, "`")
+	tag := reflect.StructTag(strings.TrimSuffix(rest, "`"))
+	description := tag.Get("doc")
+	if description == "" {
+		return field
+	}
+	if values := tag.Get("enum"); values != "" {
+		description += "; one of " + strings.ReplaceAll(values, ",", ", ")
+	}
+	return declaration + "// " + description
 }
 
 func commentBlock(title string, lines []string) string {
