@@ -201,7 +201,7 @@ func (k *consumer) queueBatchSettlements(batch []*heldMessage, err error, cancel
 		return err
 	}
 	for _, i := range k.queueSettlements(batch, resultOf, cancelled) {
-		if result := resultOf(i); !panicked && verdictOf(result).nack == nil {
+		if result := resultOf(i); !panicked && needsLogging(result) {
 			k.config.Logger.Warn("the message was not handled", "queue", k.queue, "message", batch[i].delivery.MessageID, "error", result)
 		}
 	}

@@ -46,7 +46,7 @@ func Encode(value any, contentType string) (api.Message, error) {
 // Decode unmarshals a message's payload into the given pointer, reversing Encode. A *[]byte receives the raw payload. A
 // *any receives a string, bytes, or a JSON value whose numbers are json.Number. If a handler returns Decode's error,
 // the failure gets the error class PayloadError. To make the message a dead letter without retries, pass the error to
-// DeadLetter:
+// DeadLetter, as [Typed] does for you:
 //
 //	var order Order
 //	if err := client.Decode(d.Content, &order); err != nil {

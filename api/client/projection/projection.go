@@ -4,7 +4,6 @@
 package projection
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -211,7 +210,7 @@ func (r *projector) handleBatch(running, working context.Context, batch []client
 		r.stored = storedParts{batch: whole, messages: map[domain.MessageID]bool{}}
 	}
 	r.stopping = r.stored.stopping
-	needsNoWork := func(m client.Message) bool { return isErased(m) || r.stored.messages[m.MessageID] }
+	needsNoWork := func(m client.Message) bool { return handled.IsErased(m.Content) || r.stored.messages[m.MessageID] }
 	for batch = slices.DeleteFunc(slices.Clone(batch), needsNoWork); len(batch) > 0; {
 		if ok, err := whole.AwaitTurn(batch[0].Offset); err != nil {
 			return err
@@ -338,8 +337,4 @@ func isHeldBack(ctx context.Context) bool {
 	default:
 		return false
 	}
-}
-
-func isErased(m client.Message) bool {
-	return len(m.Bytes()) == 0 && bytes.Contains(m.Headers, []byte(`"leat-erased"`))
 }
