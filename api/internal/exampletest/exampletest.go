@@ -92,7 +92,7 @@ func leatCommand(args ...string) *exec.Cmd {
 		program = "go"
 		args = append([]string{"run", info.Main.Path + "/cmd/leat"}, args...)
 	}
-	return exec.CommandContext(context.Background(), program, args...)
+	return exec.CommandContext(context.Background(), program, args...) //nolint:gosec // the program is the developer's own setting
 }
 
 // exampleTB stands in for the testing.TB that examples do not have.
