@@ -5,9 +5,9 @@ go 1.26.0
 replace leat => ../../..
 
 require (
+	github.com/jackc/pgx/v5 v5.13.0
 	github.com/stretchr/testify v1.12.1
 	golang.org/x/sync v0.25.0
-	github.com/jackc/pgx/v5 v5.13.0
 	gorm.io/driver/postgres v1.6.3
 	gorm.io/gorm v1.31.2
 	leat v0.0.0
