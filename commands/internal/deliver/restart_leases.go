@@ -23,6 +23,7 @@ func (dl *Deliverer) restartLeases(handovers []*handover, leasedAt time.Time) er
 		if len(served) == 0 {
 			return nil
 		}
+		asked := time.Now()
 		held, began, err := dl.restartLeasesOnce(append(args, stmt.Interval(allowance)), len(handovers) > 1)
 		if err != nil {
 			return err
@@ -33,7 +34,7 @@ func (dl *Deliverer) restartLeases(handovers []*handover, leasedAt time.Time) er
 			lostATenth := time.Since(leasedAt) > w.leaseEnd.Sub(leasedAt)/10 // as in leat_core.restart_leases
 			atRisk = atRisk || changed || lostATenth
 		}
-		took := time.Since(began)
+		took := time.Since(asked) // includes the wait for a connection, because the handover needs one more
 		if !atRisk || took < allowance+slowCommitThreshold {
 			return nil
 		}

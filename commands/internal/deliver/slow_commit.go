@@ -107,7 +107,9 @@ func (c *commitWatch) restart(handovers []*handover) {
 		return
 	}
 	for _, h := range handovers {
-		h.restartErr = err
+		if slices.ContainsFunc(h.waiters, func(w *waiter) bool { return len(w.deliveries) > 0 }) {
+			h.restartErr = err
+		}
 	}
 	c.finished <- handovers
 }
