@@ -45,6 +45,8 @@ type Guard struct {
 	createdAt        time.Time
 	createdAtDBNanos atomic.Int64 // the database's time when the guard was created, in Unix nanoseconds
 
+	freshAt atomic.Pointer[time.Time] // start of the last refresh that succeeded
+
 	refreshMu   sync.Mutex // held during a refresh; protects the next two fields
 	lastRefresh time.Time  // start of the last refresh
 	refreshErr  error      // error of the last refresh
@@ -115,6 +117,9 @@ func (g *Guard) refresh(ctx context.Context) error {
 		g.refreshTask.Report(err)
 	}
 	g.refreshErr = err
+	if err == nil {
+		g.freshAt.Store(new(g.lastRefresh))
+	}
 	return err
 }
 
@@ -168,6 +173,9 @@ func (g *Guard) refreshThrottled(ctx context.Context) error {
 
 // refreshSince is refreshThrottled for a request that has waited: any refresh that began after its arrival is enough.
 func (g *Guard) refreshSince(ctx context.Context, asked time.Time) error {
+	if fresh := g.freshAt.Load(); fresh != nil && fresh.After(asked) { // on a slow database, the lock is nearly always held
+		return nil
+	}
 	g.refreshMu.Lock()
 	defer g.refreshMu.Unlock()
 	if g.lastRefresh.After(asked) {
