@@ -455,7 +455,7 @@ func (k *consumer) handleRejectedReceipts(failed []api.FailedReceipt, settling b
 	k.handleLostLeases(lost)
 }
 
-// logUnsettled logs the acks and nacks that are still unconfirmed when the consumer has ended.
+// logUnsettled logs the settlements that are still unconfirmed when the consumer has ended. A lost connection keeps only acks.
 func (k *consumer) logUnsettled() {
 	k.mu.Lock()
 	defer k.mu.Unlock()
