@@ -18,6 +18,8 @@ type Archive struct {
 	End    eventstore.Position    // the last position that it takes from the archive
 	db     *Database              // has the events after that; nil for an archive alone
 	erased []eventstore.MessageID // sorted IDs of erased messages, whose content may still be in the archive
+
+	channels map[string]namedChannel // the last result of channelAt for each name
 }
 
 // checkIdentity refuses the archive of another log, in which the same ids stand for other messages. It compares the first event that

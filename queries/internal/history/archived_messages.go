@@ -3,10 +3,7 @@ package history
 import (
 	"cmp"
 	"context"
-	"errors"
 	"slices"
-
-	"github.com/jackc/pgx/v5"
 
 	"leat/eventstore"
 	"leat/eventstore/wire"
@@ -39,8 +36,8 @@ func (a *Archive) FillChannelState(ctx context.Context, b *record.Creation) (who
 	return true, nil
 }
 
-// findCreation returns how a message entered its channel, or nil if it is not in the archive.
-func (a *Archive) findCreation(ctx context.Context, id eventstore.MessageID) (*record.Creation, error) {
+// batchOf returns the creations in the event that created a message, without the state of their channel.
+func (a *Archive) batchOf(ctx context.Context, id eventstore.MessageID) ([]record.Creation, error) {
 	var first *record.Event
 	err := a.Files.Naming([]eventstore.MessageID{id}, a.End, func(_ eventstore.MessageID, e *wire.Event) bool {
 		if kind := eventstore.Kind(e.Kind); kind == eventstore.MessagePublished || kind == eventstore.MessageCopied {
@@ -53,50 +50,53 @@ func (a *Archive) findCreation(ctx context.Context, id eventstore.MessageID) (*r
 	}
 	d := record.ArrivalDataOf(first)
 	list := record.CreationsOf(first, &d)
-	i := slices.IndexFunc(list, func(b record.Creation) bool { return b.ID == id })
-	if i < 0 {
-		return nil, nil
-	}
-	b := &list[i]
 	if first.Kind == eventstore.MessageCopied {
 		routed, err := a.Event(ctx, d.From)
 		if err != nil {
 			return nil, err
 		}
-		b.Cause = record.ArrivalDataOf(routed).Cause
+		cause := record.ArrivalDataOf(routed).Cause
+		for i := range list {
+			list[i].Cause = cause
+		}
 	}
-	if whole, err := a.FillChannelState(ctx, b); !whole {
-		return nil, err
+	return list, nil
+}
+
+// eachEventOf visits the archived events of messages in order, except their erasures. n is the message's index in the list.
+func (a *Archive) eachEventOf(list []record.Creation, visit func(n int, e *wire.Event) (more bool)) error {
+	indexes := map[eventstore.MessageID]int{}
+	ids := make([]eventstore.MessageID, len(list))
+	for n := range list {
+		indexes[list[n].ID] = n
+		ids[n] = list[n].ID
 	}
-	return b, nil
+	return a.Files.Naming(ids, a.End, func(id eventstore.MessageID, e *wire.Event) bool {
+		n := indexes[id]
+		if e.Channel != list[n].Channel || e.Kind == string(eventstore.MessageErased) {
+			return true
+		}
+		return visit(n, e)
+	})
 }
 
 // histories returns the events of the listed messages after a position. Per message, the limit applies separately to
 // republish events and to all other events.
 func (a *Archive) histories(ctx context.Context, list []record.Creation, after eventstore.Position, limit int) ([][]record.Event, error) {
-	type tally struct{ n, republished, others int }
 	all := make([][]record.Event, len(list))
-	tallies := map[eventstore.MessageID]*tally{}
-	ids := make([]eventstore.MessageID, len(list))
-	for n := range list {
-		tallies[list[n].ID] = &tally{n: n}
-		ids[n] = list[n].ID
-	}
+	tallies := make([]struct{ republished, others int }, len(list))
 	erasures := make([]eventstore.Position, len(list))
-	err := a.Files.Naming(ids, a.End, func(id eventstore.MessageID, w *wire.Event) bool {
-		t := tallies[id]
-		if w.Channel != list[t.n].Channel || w.Kind == string(eventstore.MessageErased) {
-			return true
-		}
+	err := a.eachEventOf(list, func(n int, w *wire.Event) bool {
+		t := &tallies[n]
 		e := record.FromWire(w)
 		count := &t.others
 		if e.Kind == eventstore.MessagePublished {
-			erasures[t.n] = record.ErasureEventPosition(e)
+			erasures[n] = record.ErasureEventPosition(e)
 		} else if e.Kind == eventstore.MessageRouted && record.RoutingReason(e.Data) == record.CauseRepublish {
 			count = &t.republished
 		}
 		if e.Position > after && *count < limit {
-			all[t.n] = append(all[t.n], *e)
+			all[n] = append(all[n], *e)
 			*count++
 		}
 		return true
@@ -139,41 +139,52 @@ func (a *Archive) history(ctx context.Context, b *record.Creation, after request
 	return all[0][:min(limit, len(all[0]))], nil
 }
 
+// creations returns how messages entered their channels, sorted by ID. It omits those that are not in the archive.
 func (a *Archive) creations(ctx context.Context, ids []eventstore.MessageID) (list []record.Creation, err error) {
-	for _, id := range slices.Sorted(slices.Values(ids)) { // sorted, so that neighboring IDs are read from the same archive file blocks
-		b, err := a.findCreation(ctx, id)
+	ids = slices.Sorted(slices.Values(ids)) // so that neighboring IDs are read from the same archive file blocks
+	found := map[eventstore.MessageID]record.Creation{}
+	for _, id := range ids {
+		if _, known := found[id]; known {
+			continue
+		}
+		batch, err := a.batchOf(ctx, id)
 		if err != nil {
 			return nil, err
 		}
-		if b != nil {
-			list = append(list, *b)
+		for _, b := range batch {
+			if _, wanted := slices.BinarySearch(ids, b.ID); wanted {
+				found[b.ID] = b
+			}
 		}
 	}
+	for _, id := range slices.Backward(ids) { // what channelAt finds for one message also holds for earlier ones
+		b, known := found[id]
+		if !known {
+			continue
+		}
+		whole, err := a.FillChannelState(ctx, &b)
+		if err != nil {
+			return nil, err
+		}
+		if whole {
+			list = append(list, b)
+		}
+	}
+	slices.Reverse(list)
 	return list, nil
 }
-
-const archivedMessageChannelSQL = `-- queries.archivedMessageChannel
-select c.id,
-       c.kind = 'exchange',
-       c.deleted_at is not null,
-       coalesce($3::bigint < s.first_offset, false)
-from leat.channels c
-left join leat.streams s on s.channel_id = c.id
-where c.name = $1
-  and c.epoch <= $2
-order by c.epoch desc, c.id desc
-limit 1`
 
 // fillFromCatalog fills in the current state of a message's channel, if the catalog has the channel.
 func (a *Archive) fillFromCatalog(ctx context.Context, b *record.Creation) (known bool, err error) {
 	if err := a.checkNotErased(b); err != nil && b.Archived {
 		return false, err
 	}
-	err = a.db.Pool.QueryRow(ctx, archivedMessageChannelSQL, b.Channel, b.Position, b.Offset).Scan(&b.ChannelID, &b.Exchange, &b.Deleted, &b.Trimmed)
-	if errors.Is(err, pgx.ErrNoRows) {
-		return false, nil
+	c, err := a.channelAt(ctx, b.Channel, b.Position)
+	if err != nil || c.id == 0 {
+		return false, err
 	}
-	return err == nil, err
+	c.fill(b)
+	return true, nil
 }
 
 // laterEvents returns up to limit events of an archived message that are in the live log and follow the given position. A
@@ -194,11 +205,12 @@ func (a *Archive) laterEvents(ctx context.Context, b *record.Creation, after eve
 // CatalogID returns the ID that the database has for the channel of an archived event, or 0. forgotten means that the
 // channel was deleted so long ago that the database no longer lists it.
 func (a *Archive) CatalogID(ctx context.Context, name string, p eventstore.Position) (id eventstore.ChannelID, forgotten bool, err error) {
-	if a.db != nil {
-		err = a.db.Pool.QueryRow(ctx, archivedMessageChannelSQL, name, p, nil).Scan(&id, nil, nil, nil)
+	if a.db == nil {
+		return 0, false, nil
 	}
-	if errors.Is(err, pgx.ErrNoRows) {
-		return 0, true, nil
+	c, err := a.channelAt(ctx, name, p)
+	if err != nil {
+		return 0, false, err
 	}
-	return id, false, err
+	return c.id, c.id == 0, nil
 }

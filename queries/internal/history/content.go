@@ -58,16 +58,21 @@ func (a *Archive) FillContent(ctx context.Context, b *record.Creation, m *record
 	if err != nil || origin == nil {
 		return time.Time{}, cmp.Or(err, a.notFoundError(b.Origin))
 	}
-	m.PublishedAt = origin.At
-	m.Payload = origin.Payload
-	m.ContentType = *cmp.Or(origin.ContentType, new(wire.ContentJSON))
 	own, err := a.Event(ctx, b.Position)
 	if err != nil || own == nil {
 		return time.Time{}, cmp.Or(err, a.notFoundError(b.ID))
 	}
+	setContent(m, origin, own)
+	return a.now(ctx)
+}
+
+// setContent is the Go equivalent of contentSQL.
+func setContent(m *record.Message, origin, own *record.Event) {
+	m.PublishedAt = origin.At
+	m.Payload = origin.Payload
+	m.ContentType = *cmp.Or(origin.ContentType, new(wire.ContentJSON))
 	m.Headers = record.MergeObjects(origin.Headers, own.Headers)
 	m.CausedBy = record.ArrivalDataOf(origin).CausedBy
-	return a.now(ctx)
 }
 
 // Excerpt is the part of a message's content that a flow needs.

@@ -27,6 +27,9 @@
 // end (TestHistoryStopsAtTheEnd_Cost). An index finds later events (TestHistoryOfWhatIsLate), so the cost grows neither
 // with the log nor with the time that the message has waited.
 //
+// A [Page] loads many messages with a few statements, and gives the same results (TestPagesEqualSingleMessages). Neighbors in
+// a channel share one scan of its events, and others are searched as above (TestExport_Cost).
+//
 // A copy is searched in the 100,000 message.copied events, and 10,000,000 positions, after its
 // id. This is also the cost of an id that does not exist.
 //
@@ -34,5 +37,5 @@
 // are planned for their parameters each time (TestPlansThatAreKept).
 //
 // Reading order: log.go, view.go, database.go, archive.go; then period.go, gaps.go and omissions.go for what is where;
-// messages.go for the events of a message; events.go and reader.go for the log in order.
+// messages.go for the events of a message, and page.go for those of many; events.go and reader.go for the log in order.
 package history

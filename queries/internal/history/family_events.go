@@ -69,6 +69,16 @@ const (
 )
 
 func (db *Database) familyEvents(ctx context.Context, list []record.Creation, limit int) ([]FamilyEvent, error) {
+	args, err := db.searchArguments(ctx, list)
+	if err != nil {
+		return nil, err
+	}
+	args = append(args, max(minScanEventsPerMessage, maxCopyScanEvents/len(list)), limit)
+	return stmt.WithGenericPlan(ctx, db.Pool, scanFamilyEvent, familyEventsSQL, args...)
+}
+
+// searchArguments returns what scanNearbyEventsSQL needs of each message, as the arrays id, channel, unsettled and death.
+func (db *Database) searchArguments(ctx context.Context, list []record.Creation) ([]any, error) {
 	unsettled := make([]bool, len(list))
 	for i := range list {
 		unsettled[i] = list[i].InExchangeOrStream()
@@ -78,8 +88,7 @@ func (db *Database) familyEvents(ctx context.Context, list []record.Creation, li
 		return nil, err
 	}
 	ids, channels, _ := record.MessageParameters(list)
-	return stmt.WithGenericPlan(ctx, db.Pool, scanFamilyEvent, familyEventsSQL,
-		ids, channels, unsettled, stmt.Int64s(deaths), max(minScanEventsPerMessage, maxCopyScanEvents/len(list)), limit)
+	return []any{ids, channels, unsettled, stmt.Int64s(deaths)}, nil
 }
 
 func (a *Archive) familyEvents(ctx context.Context, list []record.Creation, limit int) (rows []FamilyEvent, err error) {

@@ -16,6 +16,9 @@ import (
 // the message's ID. lateEventsSQL looks up the later ones in an index.
 const lateEventDistanceSQL = "16384" // distance in log positions from a message's ID; must match the index events_late
 
+// lateEventDistance is lateEventDistanceSQL as a number.
+const lateEventDistance = 16384
+
 // scanNearbyEventsSQL is a recursive query that finds the events of message m that closely follow it in the log, using the index
 // events_batches. It starts at m.after, which is the message's ID or one of its events. Each step finds the channel's
 // next event that lists the message's ID. It takes only as many steps as the outer query needs, and stops at the
@@ -29,6 +32,8 @@ const lateEventDistanceSQL = "16384" // distance in log positions from a message
 // later event.
 //
 // Republish events can occur at any time, so this query skips them, and republishEventsSQL finds them.
+//
+// The scan for many messages has to stop at the same events; see neighbor.follow.
 const scanNearbyEventsSQL = `
     with recursive steps as (
         select m.after as position, e.kind, e.at, e.data, true as named, false as cut,
@@ -87,8 +92,9 @@ const nearbyEventPositionsSQL = `
 // eventListsMessageSQL tests whether event b lists the ID of message m. It excludes republishes and erasures, which republishEventsSQL
 // and erasureEventSQL find.
 const eventListsMessageSQL = `((m.id = any (b.message_ids) or coalesce(b.message_ranges @> m.id, false))
-                        and b.kind <> 'message.erased'
-                        and (b.kind <> 'message.routed' or b.data ->> 'cause' <> 'republish'))`
+                        and ` + isOrdinaryEventSQL + `)`
+
+const isOrdinaryEventSQL = `b.kind <> 'message.erased' and (b.kind <> 'message.routed' or b.data ->> 'cause' <> 'republish')`
 
 // lateEventsSQL uses the index events_late to find the events of message m that occurred long after its publish. It is
 // skipped if the scan of nearby events (scanNearbyEventsSQL) has already found the message's final event. The condition compares a

@@ -96,16 +96,24 @@ func (v *View) creationsWithAncestors(ctx context.Context, ids []eventstore.Mess
 	for i := range list {
 		found[list[i].ID] = true
 	}
-	missing := slices.DeleteFunc(slices.Clone(ids), func(id eventstore.MessageID) bool { return found[id] || !v.isOld(id) })
-	if err != nil || len(missing) == 0 {
+	if err != nil {
 		return list, err
+	}
+	more, err := v.archivedCreations(ctx, slices.DeleteFunc(slices.Clone(ids), func(id eventstore.MessageID) bool { return found[id] }))
+	return append(list, more...), err
+}
+
+// archivedCreations looks for messages that the database lacks in the archive, if they are old enough.
+func (v *View) archivedCreations(ctx context.Context, ids []eventstore.MessageID) ([]record.Creation, error) {
+	old := slices.DeleteFunc(slices.Clone(ids), func(id eventstore.MessageID) bool { return !v.isOld(id) })
+	if len(old) == 0 {
+		return nil, nil
 	}
 	a, err := v.OpenArchive()
 	if err != nil {
 		return nil, err
 	}
-	more, err := a.creations(ctx, missing)
-	return append(list, more...), err
+	return a.creations(ctx, old)
 }
 
 // findCreation returns how a message entered its channel, or nil if the message does not exist.

@@ -57,10 +57,16 @@ func ScanEvent(row pgx.CollectableRow) (e Event, err error) {
 		&e.Position, &e.At, &e.Kind, &e.ChannelID, &e.Delivery, &e.Offset, &e.DueAt, &e.ExpiresAt, &e.Priority,
 		&e.RoutingKey, &e.Payload, &e.ContentType, &e.Headers, &e.Actor, &e.MessageIDs, &ends, &e.OriginIDs, &e.Data, &e.Channel,
 	)
-	for i := 0; i+1 < len(ends); i += 2 {
-		e.MessageRanges = append(e.MessageRanges, eventstore.MessageRange{First: ends[i], Last: ends[i+1]})
-	}
+	e.MessageRanges = RangesOf(ends)
 	return e, err
+}
+
+// RangesOf returns the ranges whose first and last IDs alternate in a list.
+func RangesOf(ends []eventstore.MessageID) (ranges []eventstore.MessageRange) {
+	for i := 0; i+1 < len(ends); i += 2 {
+		ranges = append(ranges, eventstore.MessageRange{First: ends[i], Last: ends[i+1]})
+	}
+	return ranges
 }
 
 // DecodedEventBytes is roughly the memory of an event without its variable-length fields.
@@ -95,6 +101,24 @@ func copyOf[T any](p *T) *T {
 		return nil
 	}
 	return new(*p)
+}
+
+// OwnPartOf returns an event without the payload, and without what it says about the other messages of its batch, which
+// may be those of other people.
+func OwnPartOf(e Event) Event {
+	e.Payload = nil
+	e.MessageIDs = nil
+	e.MessageRanges = nil
+	e.OriginIDs = nil
+	if e.Kind == eventstore.MessageCopied {
+		e.Data = nil
+		e.Offset = nil
+	}
+	if e.Kind == eventstore.MessageErased {
+		reason, _, _ := FailureOf(e.Data)
+		e.Data, _ = json.Marshal(map[string]string{"reason": reason}) // strings cannot fail
+	}
+	return e
 }
 
 // FromWire converts an event from its API format, and removes the defaults that the API has filled in.

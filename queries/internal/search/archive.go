@@ -16,7 +16,27 @@ func archivedHits(ctx context.Context, a *history.Archive, f *FindFilter, all hi
 	if err != nil {
 		return nil, 0, err
 	}
-	low, err = a.Files.LastArrivals(m.channels, f.RoutingKey, all.Low, all.High, maxFindEvents, func(e *wire.Event) (bool, error) {
+	if !f.All {
+		return m.lastHits(ctx, all, maxFindEvents, limit)
+	}
+	// Every message is a hit, so the end of the window probably has enough. Each page would otherwise decode all of it.
+	if all.Low, err = a.Files.Window(m.channels, all.Low, all.High, maxFindEvents); err != nil {
+		return nil, 0, err
+	}
+	for !all.Empty() && len(hits) < limit {
+		more, from, err := m.lastHits(ctx, all, int64(limit), limit-len(hits))
+		if err != nil {
+			return nil, 0, err
+		}
+		hits = append(hits, more...)
+		all.High = from - 1
+	}
+	return hits, all.Low, nil
+}
+
+// lastHits searches roughly so many events at the end of a range, and returns the newest hits and the lowest position searched.
+func (m *archiveSearchMatcher) lastHits(ctx context.Context, all history.Range, events int64, limit int) (hits []searchHit, low eventstore.Position, err error) {
+	low, err = m.log.Files.LastArrivals(m.channels, m.RoutingKey, all.Low, all.High, events, func(e *wire.Event) (bool, error) {
 		more, err := m.hits(ctx, record.FromWire(e))
 		hits = append(hits, more...)
 		hits = hits[max(0, len(hits)-limit):]

@@ -2,7 +2,6 @@ package search
 
 import (
 	"context"
-	"encoding/json"
 	"slices"
 
 	"leat/eventstore"
@@ -54,17 +53,14 @@ var omittedBeginnings = spec.Omission{
 }
 
 // foundMessage returns a message with as much of its history as a search asks for.
-func foundMessage(ctx context.Context, v *history.View, f *FindFilter, id eventstore.MessageID) (record.Message, error) {
+func foundMessage(ctx context.Context, page *history.Page, f *FindFilter, id eventstore.MessageID) (record.Message, error) {
 	if !f.Full && f.Ended == "" {
-		return trace.ReplayMessage(ctx, v, id, nil, nil)
-	}
-	if f.Full && !f.withoutArchive {
-		v.ShowEvents()
+		return trace.ReplayMessage(ctx, page, id, nil, nil)
 	}
 	var events []record.Event
 	var previous, last record.Event // the last two that changed the state
-	m, err := trace.ReplayMessage(ctx, v, id, nil, func(e record.Event) {
-		e = ownPartOf(e)
+	m, err := trace.ReplayMessage(ctx, page, id, nil, func(e record.Event) {
+		e = record.OwnPartOf(e)
 		if f.Full {
 			events = append(events, e)
 		}
@@ -83,24 +79,6 @@ func foundMessage(ctx context.Context, v *history.View, f *FindFilter, id events
 		}
 	}
 	return m, err
-}
-
-// ownPartOf returns an event without the payload, and without what it says about the other messages of its batch, which
-// may be those of other people.
-func ownPartOf(e record.Event) record.Event {
-	e.Payload = nil
-	e.MessageIDs = nil
-	e.MessageRanges = nil
-	e.OriginIDs = nil
-	if e.Kind == eventstore.MessageCopied {
-		e.Data = nil
-		e.Offset = nil
-	}
-	if e.Kind == eventstore.MessageErased {
-		reason, _, _ := record.FailureOf(e.Data)
-		e.Data, _ = json.Marshal(map[string]string{"reason": reason}) // strings cannot fail
-	}
-	return e
 }
 
 // appendEndings appends a hit for each message of an event, the newest first.

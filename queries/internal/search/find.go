@@ -218,6 +218,7 @@ func continueSearch(ctx context.Context, v *history.View, f *FindFilter, before 
 	step.Messages = nil
 	step.Searched = low
 	step.BeforeID = 0
+	pages := hitPages{view: v, filter: f, hits: hits[:min(examined, len(hits))]}
 	for i, h := range hits {
 		if i == examined || len(step.Messages) == limit || step.bytes >= maxFoundBytes {
 			step.Searched = h.position + 1
@@ -226,7 +227,11 @@ func continueSearch(ctx context.Context, v *history.View, f *FindFilter, before 
 			}
 			break
 		}
-		m, err := foundMessage(ctx, v, f, h.id)
+		page, err := pages.pageOf(ctx, i, limit-len(step.Messages), maxFoundBytes-step.bytes)
+		if err != nil {
+			return step, err
+		}
+		m, err := foundMessage(ctx, page, f, h.id)
 		switch {
 		case !f.selectsArrivals() && errors.Is(err, &eventstore.Error{Code: eventstore.EventsGone}):
 			step.Omitted = slices.Compact(append(slices.Clone(step.Omitted), omittedBeginnings))

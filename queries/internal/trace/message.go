@@ -3,6 +3,7 @@ package trace
 import (
 	"context"
 	"math"
+	"time"
 
 	"leat/eventstore"
 	"leat/eventstore/spec"
@@ -12,8 +13,16 @@ import (
 	"leat/queries/internal/stmt"
 )
 
+// MessageSource is a history.View, or a history.Page that has loaded many messages in advance.
+type MessageSource interface {
+	RequireCreation(ctx context.Context, id eventstore.MessageID) (*record.Creation, error)
+	EachEvent(ctx context.Context, b *record.Creation, visit func(record.Event) (more bool)) error
+	FillContent(ctx context.Context, b *record.Creation, m *record.Message) (now time.Time, err error)
+	ReadCurrentState(read func(*history.Database) error) error
+}
+
 // ReplayMessage returns a message at a moment, or now if asOf is nil. visit, if not nil, gets each event that it applies.
-func ReplayMessage(ctx context.Context, v *history.View, id eventstore.MessageID, asOf *history.Moment, visit func(record.Event)) (record.Message, error) {
+func ReplayMessage(ctx context.Context, v MessageSource, id eventstore.MessageID, asOf *history.Moment, visit func(record.Event)) (record.Message, error) {
 	b, err := v.RequireCreation(ctx, id)
 	if err != nil {
 		return record.Message{}, err
