@@ -1,7 +1,9 @@
 package client
 
 import (
+	"bufio"
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -12,12 +14,15 @@ import (
 	"strconv"
 	"time"
 
+	jsonv2 "github.com/go-json-experiment/json"
+
 	"leat/api"
 	"leat/eventstore/domain"
 	"leat/eventstore/supervise"
+	"leat/eventstore/wire"
 )
 
-// lineBufferSize is the buffer size of CopyEvents. A longer line makes the buffer grow.
+// lineBufferSize is the buffer size of CopyEvents and StreamEvents. Lines may be longer.
 const lineBufferSize = 256 << 10
 
 // requestEvents requests all selected events.
@@ -44,27 +49,47 @@ func (c *Client) StreamEvents(ctx context.Context, f EventsFilter) iter.Seq2[api
 			return
 		}
 		defer func() { _ = response.Body.Close() }()
-		decoder := json.NewDecoder(response.Body)
+		lines := bufio.NewReaderSize(response.Body, lineBufferSize)
 		for {
-			var line struct {
-				api.Event
-				Error *api.Problem `json:"error"`
-			}
-			err := decoder.Decode(&line)
+			e, err := readEvent(lines)
 			if errors.Is(err, io.EOF) {
 				return
-			}
-			if err == nil && line.Error != nil {
-				err = line.Error
 			}
 			if err != nil {
 				yield(api.Event{}, fmt.Errorf("read events: %w", err))
 				return
 			}
-			if !yield(line.Event, nil) {
+			if !yield(e, nil) {
 				return
 			}
 		}
+	}
+}
+
+// readEvent decodes the next line that is not a heartbeat. It returns io.EOF at the end of a complete response.
+func readEvent(lines *bufio.Reader) (api.Event, error) {
+	for {
+		text, readErr := lines.ReadBytes('\n')
+		if len(bytes.TrimSpace(text)) == 0 {
+			if readErr != nil {
+				return api.Event{}, readErr
+			}
+			continue
+		}
+		var line struct {
+			api.Event
+			Error *api.Problem `json:"error"`
+		}
+		err := jsonv2.Unmarshal(text, &line, wire.Any) // faster than encoding/json
+		switch {
+		case err != nil && errors.Is(readErr, io.EOF):
+			return api.Event{}, io.ErrUnexpectedEOF
+		case err != nil:
+			return api.Event{}, cmp.Or(readErr, err)
+		case line.Error != nil:
+			return api.Event{}, line.Error
+		}
+		return line.Event, nil
 	}
 }
 
