@@ -3,12 +3,16 @@ package spreadsheet
 import (
 	"bytes"
 	"encoding/json"
+	"reflect"
 	"regexp"
+	"slices"
+	"strconv"
 	"strings"
 	"time"
 	"unicode/utf8"
 
 	"leat/api"
+	"leat/eventstore/domain"
 )
 
 // maxDigits is how many digits of a number spreadsheet programs keep.
@@ -23,6 +27,14 @@ func (w *Writer) appendCell(row []byte, value any) ([]byte, error) {
 		return appendText(row, v), nil
 	case time.Time: // of a fixed width, so that it also sorts as text
 		return v.UTC().AppendFormat(row, "2006-01-02T15:04:05.000000Z"), nil
+	case int, int64, domain.Position, domain.MessageID, domain.Offset: // most numbers need no JSON encoder
+		if longer := strconv.AppendInt(row, reflect.ValueOf(v).Int(), 10); len(longer)-len(row) <= maxDigits {
+			return longer, nil
+		}
+	case json.RawMessage:
+		if bytes.HasPrefix(v, []byte("{")) {
+			return appendText(row, string(v)), nil
+		}
 	}
 	data, err := api.Marshal(value)
 	var text string
@@ -41,13 +53,18 @@ func (w *Writer) appendCell(row []byte, value any) ([]byte, error) {
 	}
 }
 
-const months = `(jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov|dec)(uary|ruary|ch|il|e|y|ust|t|tember|ober|ember)?`
+const (
+	shortMonths = `jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov|dec`
+	months      = `(` + shortMonths + `)(uary|ruary|ch|il|e|y|ust|t|tember|ober|ember)?`
+)
 
 var (
 	// interpreted matches text that a spreadsheet program would take for a formula, a truth value, a number, an amount or
 	// a date. It also matches a leading apostrophe, so that a reader can always remove one.
 	interpreted = regexp.MustCompile(`(?i)^(['\t\r\n]|\s*[=+\-@＝＋－＠]|\s*(true|false)\s*$|` +
 		`[\s(.,\p{Sc}]*(` + months + `[\s./-]*)?\d([\d\s().,:/%+\-et\p{Sc}]|[ap]m|` + months + `)*$)`)
+	// interpretedStarts are the first three letters of the words with which such text can begin.
+	interpretedStarts = strings.Split(shortMonths+"|tru|fal", "|")
 	// plainNumber matches text that looks the same as a number. Excel shows longer numbers with an exponent.
 	plainNumber = regexp.MustCompile(`^(0|[1-9]\d{0,10})$`)
 )
@@ -58,13 +75,28 @@ func appendText(row []byte, text string) []byte {
 		return row
 	}
 	row = append(row, '"')
-	if interpreted.MatchString(text) && !plainNumber.MatchString(text) {
+	if mayBeInterpreted(text) && interpreted.MatchString(text) && !plainNumber.MatchString(text) {
 		row = append(row, '\'')
 	}
-	return append(append(row, strings.ReplaceAll(text, `"`, `""`)...), '"')
+	for _, c := range []byte(text) {
+		if c == '"' {
+			row = append(row, '"')
+		}
+		row = append(row, c)
+	}
+	return append(row, '"')
+}
+
+// mayBeInterpreted spares most cells the slow pattern: JSON, and words that begin like no month and no truth value.
+func mayBeInterpreted(text string) bool {
+	start := strings.ToLower(text[:min(3, len(text))])
+	if 'a' <= start[0] && start[0] <= 'z' {
+		return slices.Contains(interpretedStarts, start)
+	}
+	return start[0] != '{' && start[0] != '['
 }
 
 // isText reports whether a cell can hold a payload as it is.
 func isText(payload []byte) bool {
-	return utf8.Valid(payload) && !bytes.ContainsFunc(payload, func(r rune) bool { return r < ' ' && r != '\t' && r != '\n' && r != '\r' })
+	return utf8.Valid(payload) && !slices.ContainsFunc(payload, func(c byte) bool { return c < ' ' && c != '\t' && c != '\n' && c != '\r' })
 }

@@ -24,6 +24,7 @@ type Writer struct {
 	separator byte
 	columns   []column // nil until the header is written
 	notes     []string
+	buffer    []byte // reused by each call of Write
 }
 
 // NewWriter returns a Writer. It writes nothing before the first call of Write.
@@ -36,7 +37,7 @@ func NewSemicolonWriter(to io.Writer) *Writer { return &Writer{to: to, separator
 // Write writes a row for each struct of a slice. The first call also writes the header, even if its slice is empty.
 // All slices must have the same type.
 func (w *Writer) Write(items any) (err error) {
-	var text []byte
+	text := w.buffer[:0]
 	list := reflect.ValueOf(items)
 	if w.columns == nil {
 		w.columns = columnsOf(list.Type().Elem(), "", nil)
@@ -56,6 +57,7 @@ func (w *Writer) Write(items any) (err error) {
 		}
 		text = endRow(text)
 	}
+	w.buffer = text
 	_, err = w.to.Write(text)
 	return err
 }
