@@ -88,15 +88,22 @@ func showPages[Page any, Start comparable](c *call, start Start, read func(Start
 
 // writeRows writes the items of a result as CSV, and reports what is missing among them.
 func (p printer) writeRows(result any) error {
-	rows := p.csv.rowsOf(result)
-	if err := p.csv.Write(rows); err != nil {
-		return fmt.Errorf("write output: %w", err)
+	if err := p.csv.writeItems(p.csv.rowsOf(result)); err != nil {
+		return err
 	}
-	n := reflect.ValueOf(rows).Len()
-	p.csv.rows += n
-	p.csv.countRows(n)
 	p.reportIncomplete(cutsOf(result)...)
 	p.reportIncomplete(omissionsOf(result)...)
+	return nil
+}
+
+// writeItems writes and counts a row for each item of a slice.
+func (x *csvExport) writeItems(items any) error {
+	if err := x.Write(items); err != nil {
+		return fmt.Errorf("write output: %w", err)
+	}
+	n := reflect.ValueOf(items).Len()
+	x.rows += n
+	x.countRows(n)
 	return nil
 }
 
@@ -109,8 +116,6 @@ type traceRow struct {
 // rowsOf returns the slice that holds the items of a result.
 func (x *csvExport) rowsOf(result any) any {
 	switch r := result.(type) {
-	case *api.Event:
-		return []api.Event{*r}
 	case api.KeyPage:
 		return r.Messages
 	case api.Lineage:

@@ -226,6 +226,9 @@ func (c *call) printEvents(filter client.EventsFilter) (last eventstore.Position
 }
 
 func (c *call) printEvent(e *api.Event) error {
+	if c.csv != nil { // an event has no cursor or omissions, which show would look for by reflection
+		return c.csv.writeItems([]api.Event{*e})
+	}
 	if c.machineReadable {
 		return c.show(e, nil)
 	}
