@@ -61,14 +61,20 @@ func (a *arena) startAudited(program string, orders int) *contestant {
 		_, err = on.http.Ack(ctx, "orders", receipts...)
 		require.NoError(b, err)
 	}
-	require.Eventually(b, func() bool {
+	a.awaitIndexes(on, end)
+	return on
+}
+
+// awaitIndexes waits until a broker has indexed its log up to a position.
+func (a *arena) awaitIndexes(on *contestant, end eventstore.Position) {
+	ctx := a.b.Context()
+	require.Eventually(a.b, func() bool {
 		if status, err := on.http.Status(ctx); err != nil || len(status.Backfills) > 0 {
 			return false
 		}
 		list, err := on.http.Projections(ctx)
 		return err == nil && !slices.ContainsFunc(list.Projections, func(p api.Projection) bool { return p.Position < end })
 	}, 3*time.Minute, time.Second, "the indexes do not catch up with the log")
-	return on
 }
 
 // auditQuery returns a function for the load generator to call instead of publishing. Each call runs a history query

@@ -66,6 +66,9 @@ var workloads = append([]workload{
 	{"audit-queue", "a queue at a past moment", bench.Config{Subcommand: bench.Publish, Workers: 1, BatchSize: 1}},
 	{"audit-key", "search by key", bench.Config{Subcommand: bench.Publish, Workers: 1, BatchSize: 1}},
 	{"audit-flow", "a flow of 20", bench.Config{Subcommand: bench.Publish, Workers: 1, BatchSize: 1}},
+	{"read-stream", "a subscriber catches up", bench.Config{}},
+	{"read-log", "read the whole log", bench.Config{}},
+	{"read-export", "export a queue as CSV", bench.Config{}},
 }, scenarioWorkloads()...)
 
 func scenarioWorkloads() (all []workload) {
@@ -96,6 +99,7 @@ var stages = []stage{
 	{"^features", 60},
 	{"^load-closed", 25},
 	{"^stream", 30},
+	{"^read-", 75},
 	{"^history", 65}, // the last three have no row on the page, so a short budget costs them first
 	{"^archiving", 150},
 	{"^idle", 80},
@@ -122,6 +126,9 @@ var furtherRows = []comparison{
 	{"audit-queue", "log-10x", "log-1x", latency, 2},
 	{"audit-key", "log-10x", "log-1x", latency, 2},
 	{"audit-flow", "log-10x", "log-1x", latency, 2},
+	{"read-stream", "http", "jetstream", throughput, 0},
+	{"read-log", leatLog, sqlCopy, throughput, 0},
+	{"read-export", leatFind, leatLog, throughput, 0},
 	{"mixed", "http", "amqp", throughput, 1},
 	{"batches", "fifo", "http", throughput, 0.75},
 	{"drain-100", "fifo", "http", throughput, 0},
@@ -327,6 +334,8 @@ func (a *arena) turn(workload, name string) (got figures, ok bool) {
 			got = a.measureArchiving(w, name)
 		case "history":
 			got = a.measureHistory(w, name, 5*length)
+		case "read-stream", "read-log", "read-export":
+			got = a.measureReading(workload, name)
 		default:
 			for messages := int64(0); messages == 0; length *= 2 {
 				got, messages = a.measureLoad(w, name, length)

@@ -25,6 +25,7 @@ import (
 
 	"leat/api/client"
 	"leat/cmd/leat/internal/bench"
+	"leat/eventstore"
 	"leat/eventstore/supervise"
 	"leat/migrations/pgserver"
 )
@@ -51,6 +52,9 @@ type contestant struct {
 	loadKey      bench.PublishFunc // loads one of the stored entities
 	statementLog string            // PostgreSQL's log file
 	program      string            // the broker to start for each turn
+
+	filled   bool                // it has the messages of the workloads that read
+	exportTo eventstore.Position // the end of those that are exported
 
 	// Counters at the end of the last turn.
 	history      historyWork
