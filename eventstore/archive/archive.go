@@ -5,10 +5,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
+	"time"
 
 	"leat/eventstore"
 	"leat/eventstore/archive/internal/erase"
 	"leat/eventstore/archive/internal/eventdata"
+	"leat/eventstore/archive/internal/index"
 	"leat/eventstore/archive/internal/layout"
 	"leat/eventstore/archive/internal/storage"
 	"leat/eventstore/archive/internal/writer"
@@ -146,6 +149,14 @@ func Open(dir string) (Manifest, error) {
 // digest of a file before it visits the events of the file. It stops at a damaged file with ArchiveDamaged, whose field
 // First says where to continue.
 func Read(location string, first, last eventstore.Position, visit func(e *wire.Event, line []byte) (more bool, err error)) error {
+	return Scan(location, first, last, time.Time{}, time.Time{}, "", visit)
+}
+
+// Scan is like Read, but skips the files that have no event from since (inclusive) to until (exclusive), or none with the
+// routing key. Zero values select all. The caller still has to check each event, and skipped files are not checked for damage.
+func Scan(
+	location string, first, last eventstore.Position, since, until time.Time, key string, visit func(e *wire.Event, line []byte) (more bool, err error),
+) error {
 	ctx := context.Background()
 	dir, m, damage, err := layout.OpenDamaged(ctx, location)
 	if err != nil {
@@ -155,7 +166,7 @@ func Read(location string, first, last eventstore.Position, visit func(e *wire.E
 		return fmt.Errorf("the archive begins at position %d", begin)
 	}
 	for _, f := range m.Files {
-		if f.To < first || (last > 0 && f.From > last) {
+		if f.To < first || (last > 0 && f.From > last) || !mayMatch(dir, &f, since, until, key) {
 			continue
 		}
 		if err := damage.Absorb(ctx, f.Verify(dir)); err != nil {
@@ -183,6 +194,23 @@ func Read(location string, first, last eventstore.Position, visit func(e *wire.E
 		}
 	}
 	return nil
+}
+
+// mayMatch reports whether a file may have an event of a period and a routing key.
+func mayMatch(dir storage.Store, f *layout.File, since, until time.Time, key string) bool {
+	may := index.MayMatch(since, until, key)
+	summary := f.ReadSummary()
+	switch {
+	case summary == nil:
+		return true
+	case !may(summary):
+		return false
+	case key == "" || len(summary.Terms) > 0 || !summary.Detailed():
+		return true
+	}
+	// The file has too many keys for a filter in the manifest, but its index has one for each block.
+	x, err := f.ReadIndex(dir)
+	return err != nil || x == nil || slices.ContainsFunc(x.Blocks, func(b index.Block) bool { return may(&b.Keys) })
 }
 
 // ErrUnavailable marks the errors of a request to a bucket, apart from a missing file.

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -133,10 +134,11 @@ func readArchive(c *call, dir string, f client.EventsFilter, lines bool) error {
 		return left != 0, err
 	}
 	var damage []error
-	err := archive.Read(dir, f.From, f.To, visit)
+	key := *cmp.Or(f.RoutingKey, new(""))
+	err := archive.Scan(dir, f.From, f.To, f.Since, f.Until, key, visit)
 	for e := new(eventstore.Error); errors.As(err, &e) && e.Code == eventstore.ArchiveDamaged; { // go on after a damaged file
 		damage = append(damage, err)
-		err = archive.Read(dir, e.First, f.To, visit)
+		err = archive.Scan(dir, e.First, f.To, f.Since, f.Until, key, visit)
 	}
 	if err = errors.Join(append(damage, err)...); err == nil && left == f.Limit && !c.machineReadable {
 		c.reportEmpty("events")

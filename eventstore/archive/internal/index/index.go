@@ -8,6 +8,7 @@ import (
 	"maps"
 	"math/bits"
 	"slices"
+	"time"
 
 	"leat/eventstore"
 	"leat/eventstore/archive/internal/codec"
@@ -384,6 +385,15 @@ func MayArrive(channels []string, key *string) func(*Keys) bool {
 	terms := KeyTerms(eventdata.OrZero(key))
 	return func(k *Keys) bool {
 		return len(k.Arrivals) > 0 && (channels == nil || HasAny(k.Arrivals, hashes...)) && (eventdata.OrZero(key) == "" || k.MayHaveTerm(terms))
+	}
+}
+
+// MayMatch returns an index filter for the files and blocks that may have an event of any kind in a period and with a
+// routing key. Zero values match anything; the empty key is not indexed.
+func MayMatch(since, until time.Time, key string) func(*Keys) bool {
+	terms := KeyTerms(key)
+	return func(k *Keys) bool {
+		return k.Latest >= since.UnixMicro() && (until.IsZero() || time.UnixMicro(k.Earliest).Before(until)) && (key == "" || k.MayHaveTerm(terms))
 	}
 }
 

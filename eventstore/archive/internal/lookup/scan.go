@@ -15,12 +15,11 @@ import (
 func (s *Snapshot) Scan(
 	low, high eventstore.Position, backwards bool, since, until time.Time, kinds []eventstore.Kind, key string, visit func(*wire.Event) (more bool, err error),
 ) error {
-	terms := index.KeyTerms(key)
+	mayMatch := index.MayMatch(since, until, key)
 	onlySettings := len(kinds) > 0 && !slices.ContainsFunc(kinds, func(k eventstore.Kind) bool { return !strings.HasPrefix(string(k), "channel.") })
 	onlySnapshots := slices.Equal(kinds, []eventstore.Kind{eventstore.CatalogSnapshot})
 	may := func(k *index.Keys) bool {
-		return k.Latest >= since.UnixMicro() && (until.IsZero() || time.UnixMicro(k.Earliest).Before(until)) &&
-			(key == "" || k.MayHaveTerm(terms)) && (!onlySettings || len(k.Settings) > 0) &&
+		return mayMatch(k) && (!onlySettings || len(k.Settings) > 0) &&
 			(!onlySnapshots || index.HasAny(k.Settings, index.ChannelKey("")))
 	}
 	return Each(s, Search{Low: low, High: high, backwards: backwards, May: may}, visit)
