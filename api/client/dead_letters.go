@@ -11,6 +11,8 @@ import (
 	"net/url"
 	"time"
 
+	jsonv1 "github.com/go-json-experiment/json/v1"
+
 	"leat/api"
 	"leat/eventstore/domain"
 )
@@ -125,10 +127,10 @@ func callWithProgress[T any](ctx context.Context, c *Client, r request, progress
 		return result, err
 	}
 	defer drainBody(response)
-	decoder := json.NewDecoder(response.Body)
+	decoder := jsonv1.NewDecoder(response.Body) // like encoding/json, but faster for the long lines of an export
 	for {
 		var (
-			line json.RawMessage
+			line jsonv1.RawMessage
 			step T
 			last struct{ Error *api.Problem }
 		)
@@ -138,12 +140,12 @@ func callWithProgress[T any](ctx context.Context, c *Client, r request, progress
 		} else if err != nil {
 			err = interruptionOr(io.MultiReader(decoder.Buffered(), response.Body), err)
 		}
-		if c.onDamagedData != nil && json.Unmarshal(line, &last) == nil && last.Error != nil {
+		if c.onDamagedData != nil && jsonv1.Unmarshal(line, &last) == nil && last.Error != nil {
 			(*c.onDamagedData)(last.Error)
 			continue
 		}
 		if err == nil {
-			err = json.Unmarshal(line, &step)
+			err = jsonv1.Unmarshal(line, &step)
 		}
 		if err != nil {
 			return result, fmt.Errorf("read response of %s: %w", r.methodAndPath(), err)
