@@ -121,10 +121,21 @@ func (s *server) respondWithPlan(c *call, apply bool) error {
 	plan.Changes = slices.DeleteFunc(plan.Changes, func(change api.Change) bool {
 		return change.Action == api.ActionKeep && s.Access.Check(c.identity, access.Configure, change.Name) != nil
 	})
+	if s.Access.Check(c.identity, access.Operate, "") != nil {
+		plan.PruneWarning = anonymousPruneWarning(plan.Changes)
+	}
 	if apply {
 		s.refreshAccess(c)
 	}
 	return c.respond(http.StatusOK, plan)
+}
+
+// anonymousPruneWarning is for a limited user, who learns neither of other users nor of the changes that are hidden from them.
+func anonymousPruneWarning(visible []api.Change) string {
+	if !slices.ContainsFunc(visible, func(change api.Change) bool { return change.Action == api.ActionKeep }) {
+		return ""
+	}
+	return api.Applied{}.PruneWarning()
 }
 
 // authorizePlan lets operators plan any configuration, and other users only the resources that they could declare directly.

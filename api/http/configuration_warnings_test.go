@@ -60,3 +60,21 @@ func TestPlanSaysWhatStays(t *testing.T) {
 	require.Equal(t, []string{paused}, s.user("olga", "operator").warnings(earlier, "prune=true"))
 	require.Empty(t, s.user("zoe", "application", may("a", "configure")).warnings(`channels: {a: {policy: {paused: false}}}`, ""))
 }
+
+func TestPruningWarnsOfOtherFiles(t *testing.T) {
+	t.Parallel()
+	s := setupUsers(t)
+	const billing, mailer = `channels: {billing: {}}`, `channels: {mailer: {}}`
+	warning := func(as site, verb, file string) string {
+		return read[api.Plan](as.must(200, "POST", "/v1/config/"+verb, file)).PruneWarning
+	}
+	require.Empty(t, warning(s.user("olga", "operator"), "apply?prune=true", billing))
+	require.Empty(t, warning(s, "plan?prune=true", billing))
+
+	require.Empty(t, warning(s.user("max", "application", may("mailer", "configure")), "plan", mailer))
+	require.Regexp(t, "other files have declared$", warning(s.user("zoe", "application", may("#", "configure")), "plan", mailer))
+	for _, verb := range []string{"plan", "plan?prune=true", "apply?prune=true"} {
+		require.Regexp(t, "^a broker has one configuration, .* last applied by olga", warning(s, verb, mailer), verb)
+	}
+	s.must(404, "GET", "/v1/channels/billing", "")
+}

@@ -100,6 +100,9 @@ func (b *broker) logConfigured(name string, plan api.Plan, instead *queries.Conf
 			b.logger.Warn(warning, "file", name, change.Kind, change.Name)
 		}
 	}
+	if plan.PruneWarning != "" && instead == nil {
+		b.logger.Warn(plan.PruneWarning, "file", name)
+	}
 	created, changed := counts[api.ActionCreate], counts[api.ActionChange]
 	switch {
 	case plan.Position > 0:
@@ -127,7 +130,8 @@ func (d *doctor) checkConfigFile(ctx context.Context) {
 	case err != nil:
 		d.fail("config", "", "the configuration cannot be read: %v", err)
 	case !commands.IsLastApplied(catalog, *d.configFile):
-		d.notice("config", "leat config plan FILE --prune -- and then apply it",
+		warning := cmp.Or(applied, &api.Applied{}).PruneWarning()
+		d.notice("config", "leat config plan FILE --prune -- and then apply it. Read the plan first: "+warning,
 			"this broker's --config is not in effect: it is not the file that was applied last, and a start applies each file only once")
 	case applied.Drift > 0:
 		d.notice("config", "leat config plan", "objects that were changed since this broker's --config was applied: %d", applied.Drift)

@@ -31,6 +31,8 @@ type Plan struct {
 
 	UnmanagedLinks []string `json:"unmanagedLinks,omitempty" nullable:"false" doc:"links between the channels of the configuration that no configuration has declared; they stay, even with prune"`
 	Warnings       []string `json:"warnings,omitempty" nullable:"false" doc:"what the changes do not show, such as objects that are taken over, are deleted with a channel or stay paused, and settings that have no effect"`
+
+	PruneWarning string `json:"pruneWarning,omitempty" doc:"present if a change is delete or keep: pruning also deletes the objects of other files. It tells an operator who applied the configuration last"`
 }
 
 // Actions of a Change.
@@ -67,6 +69,15 @@ type Applied struct {
 	Drift    int             `json:"drift" doc:"how many channels, links, relays, mirrors, schedules and users differ from it now"`
 
 	ReplacesStartupFile bool `json:"replacesStartupFile,omitempty" doc:"this broker was started with another file in --config, which is not in effect"`
+}
+
+// PruneWarning says that pruning spares no other file, and who has applied the configuration, if that is known.
+func (a Applied) PruneWarning() string {
+	const warning = "a broker has one configuration, so --prune also deletes the objects that other files have declared"
+	if a.Actor == "" {
+		return warning
+	}
+	return fmt.Sprintf("%s; it was last applied by %s at %s", warning, a.Actor, a.At.UTC().Format(time.RFC3339))
 }
 
 // ProblemItem is one thing that is wrong with a request.

@@ -75,6 +75,7 @@ func Run(ctx context.Context, d catalog.Declarations, how Request) (plan spec.Pl
 		var wanted spec.Configuration
 		plan.Changes, wanted = now.plan(before, to, how.Prune)
 		plan.UnmanagedLinks = now.unmanagedLinks(before, to, wanted)
+		plan.PruneWarning = now.pruneWarning(plan.Changes)
 		_, plan.Warnings = now.withKeptPartitions(to.Points)
 		if how.Once && !slices.Contains(before.Files, digest) {
 			// Earlier releases hashed a file without its empty sections. Check that digest too, so that a file they

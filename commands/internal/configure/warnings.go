@@ -61,6 +61,16 @@ func (d currentCatalog) warnings(before appliedConfig, c spec.Configuration, cha
 	return warnings
 }
 
+// pruneWarning returns "" unless the changes prune something, or would do so on request.
+func (d currentCatalog) pruneWarning(changes []spec.Change) string {
+	for _, change := range changes {
+		if change.Action == spec.ActionDelete || change.Action == spec.ActionKeep {
+			return d.Applied.PruneWarning() // only an applied configuration leaves something to prune
+		}
+	}
+	return ""
+}
+
 // outline is declaredItems with only the pause and the dead-letter target of each channel, because flattening whole
 // policies takes most of a plan's time.
 func (d currentCatalog) outline(c spec.Configuration) map[itemKey]spec.Settings {

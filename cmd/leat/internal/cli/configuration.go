@@ -29,7 +29,8 @@ func configCommand(c *cli) *cobra.Command {
 		Use:   "config",
 		Short: "Declare channels, links, points, relays, mirrors, schedules and users in a file",
 		Long: "Declare channels, links, points, relays, mirrors, schedules and users in a file, in YAML or JSON. Settings that\n" +
-			"the file leaves out have their defaults. docs/operations/configuration.md has an example.",
+			"the file leaves out have their defaults. docs/operations/configuration.md has an example.\n\n" +
+			"A broker has one configuration, so keep one file for each broker, even if several services share it.",
 	}
 	cmd.AddCommand(configPlanCommand(c), configApplyCommand(c), configExportCommand(c), configHistoryCommand(c), configImportCommand(c), configSchemaCommand())
 	return cmd
@@ -82,7 +83,7 @@ func configApplyCommand(c *cli) *cobra.Command {
 
 func addConfigFlags(cmd *cobra.Command) *client.ConfigurationOptions {
 	options := &client.ConfigurationOptions{}
-	cmd.Flags().BoolVar(&options.Prune, "prune", false, "delete what earlier files have declared, and this one does not list")
+	cmd.Flags().BoolVar(&options.Prune, "prune", false, "delete what any earlier file has declared, even that of another service, and this one does not list")
 	cmd.Flags().BoolVar(&options.Force, "force", false, "do so even if messages are lost")
 	return options
 }
@@ -103,6 +104,7 @@ func (c *call) sendConfiguration(send func(context.Context, []byte, client.Confi
 	if err != nil {
 		return plan, err
 	}
+	c.warn("configuration", plan.PruneWarning)
 	for _, warning := range plan.Warnings {
 		c.warn("configuration", warning)
 	}
