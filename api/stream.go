@@ -97,6 +97,8 @@ type Point struct {
 	Retrying []domain.PointRetry `json:"retrying,omitempty" nullable:"false" doc:"failed messages that the point is retrying, at most one for each partition; absent while it is paused"`
 
 	Warning string `json:"warning,omitempty" doc:"only after a reset or the creation: its time is in the future, or it returns to parked or skipped messages, which a projector may not apply"`
+
+	ExpectedWait Duration `json:"expectedWait,omitempty" doc:"how long messages may wait for this point before an alert fires; absent: the stream's expectedWait applies"`
 }
 
 // PoisonMessage is a message of a stream that has failed until its point stopped.
@@ -133,6 +135,8 @@ type PointSpec struct {
 	Match      *Match          `json:"match,omitempty" doc:"filter for all readers, with a pattern or headers as in a link. An existing point must have the same one; default: the filter that the point has, or none"`
 
 	SingleActive bool `json:"singleActive,omitempty" doc:"true: one reader is active, and the others wait and take over when it leaves. This also changes an existing point"`
+
+	ExpectedWait *Duration `json:"expectedWait,omitempty" doc:"how long messages may wait for this point before an alert fires; 0s: the stream's expectedWait applies. This also changes an existing point, and needs the right configure too"`
 }
 
 // PointStart resets a point to a new start position.
@@ -153,6 +157,8 @@ type PointPatch struct {
 
 	Partitions   *int  `json:"partitions,omitempty" minimum:"1" maximum:"64" doc:"a multiple of the current number. The readers connect again, and each key continues where it was"`
 	SingleActive *bool `json:"singleActive,omitempty" doc:"one reader is active, and the others wait and take over when it leaves. With several partitions, that holds for each of them anyway. The readers connect again"`
+
+	ExpectedWait *Duration `json:"expectedWait,omitempty" doc:"how long messages may wait for this point before an alert fires; 0s: the stream's expectedWait applies. It needs the right configure, whereas the other fields need consume"`
 }
 
 // PointCommit commits an offset to a point.

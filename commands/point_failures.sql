@@ -18,6 +18,21 @@ begin
 end
 $$;
 
+-- Changes how long messages may wait for a point before the alerts report it. 0 removes the setting. It is stored with the
+-- failure policy, and likewise starts no new generation.
+create function leat_core.set_expected_wait(stream text, point text, seconds float8, actor text) returns void
+language plpgsql set search_path = '' as $$
+declare
+    p      leat.points := leat_core.hold_point(stream, point);
+    wanted jsonb := jsonb_set_lax(p.failures, '{expectedWait}', to_jsonb(nullif(seconds, 0)), true, 'delete_key');
+begin
+    if wanted <> p.failures then
+        p.failures := wanted;
+        perform leat_core.record_point(p, actor);
+    end if;
+end
+$$;
+
 -- Returns the delay after a failed attempt, as leat_core.fail_runs computes it for queues.
 create function leat_core.point_backoff(p leat.points, attempts integer) returns interval
 language sql set search_path = '' as $$

@@ -45,7 +45,12 @@ type PointPatch struct {
 
 	Partitions   *int  // a multiple of the current number
 	SingleActive *bool // further readers wait, instead of taking over
+
+	ExpectedWait *time.Duration // how long messages may wait before an alert fires; 0: the stream's setting applies
 }
+
+// CheckExpectedWait returns the error with which AlterPoint would refuse ExpectedWait, or nil.
+func (p PointPatch) CheckExpectedWait() error { return points.CheckExpectedWait(p.ExpectedWait) }
 
 // AlterPoint applies a patch atomically. A change of Match, Partitions or SingleActive ends the point's subscriptions with
 // point_moved. A new filter applies to all uncommitted messages.

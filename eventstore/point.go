@@ -34,6 +34,8 @@ type Point struct {
 	StoppedMessageID MessageID // the message at the offset of StoppedAt; 0 if there is none, or the stream no longer has it
 
 	Retrying []domain.PointRetry // by offset; empty while the point is paused
+
+	ExpectedWait time.Duration // how long messages may wait before an alert fires; 0: the stream's setting applies
 }
 
 // StoppedAt returns the offset of the poison message, if the failure policy has paused the point.

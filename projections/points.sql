@@ -146,12 +146,13 @@ begin
 end
 $$;
 
--- Returns the failure policy of a point, with its defaults. Delays are in seconds.
+-- Returns the failure policy of a point, with its defaults. Durations are in seconds.
 create function leat_core.failure_policy(p leat.points) returns jsonb
 language sql stable as $$
     select jsonb_build_object(
         'maxAttempts', coalesce(p.failures -> 'maxAttempts', '5'),
         'parkIn', coalesce(p.failures ->> 'parkIn', ''),
+        'expectedWait', coalesce(p.failures -> 'expectedWait', '0'),
         'retry', '{"strategy": "exponential", "baseDelay": 1, "maxDelay": 30, "jitter": 0.2}' || coalesce(p.failures -> 'retry', '{}'))
 $$;
 

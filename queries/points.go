@@ -169,6 +169,7 @@ func scanDeclaredPoint(row pgx.CollectableRow) (s spec.PointSettings, err error)
 	var policy failurePolicy
 	err = row.Scan(&s.Stream, &s.Point, &s.Partitions, &s.SingleActive, &s.Match, &policy)
 	s.Partitions = omitDefault(s.Partitions, 1)
+	s.ExpectedWait = durationOfSeconds(policy.ExpectedWait)
 	return s.WithPolicy(policy.MaxAttempts, policy.ParkIn, policy.retrySpec()), err
 }
 
@@ -181,11 +182,15 @@ type failurePolicy struct {
 		Strategy                    string
 		BaseDelay, MaxDelay, Jitter float64
 	}
+	ExpectedWait float64
+}
+
+func durationOfSeconds(seconds float64) spec.Duration {
+	return spec.Duration(math.Round(seconds * float64(time.Second)))
 }
 
 func (f failurePolicy) retrySpec() spec.Retry {
-	delay := func(seconds float64) spec.Duration { return spec.Duration(math.Round(seconds * float64(time.Second))) }
-	return spec.Retry{Strategy: f.Retry.Strategy, BaseDelay: delay(f.Retry.BaseDelay), MaxDelay: delay(f.Retry.MaxDelay), Jitter: f.Retry.Jitter}
+	return spec.Retry{Strategy: f.Retry.Strategy, BaseDelay: durationOfSeconds(f.Retry.BaseDelay), MaxDelay: durationOfSeconds(f.Retry.MaxDelay), Jitter: f.Retry.Jitter}
 }
 
 func scanPoint(row pgx.CollectableRow) (p eventstore.Point, err error) {
@@ -206,6 +211,7 @@ func scanPoint(row pgx.CollectableRow) (p eventstore.Point, err error) {
 	p.MaxAttempts = policy.MaxAttempts
 	p.ParkIn = policy.ParkIn
 	p.Retry = policy.retrySpec()
+	p.ExpectedWait = time.Duration(durationOfSeconds(policy.ExpectedWait))
 	p.Next.Offset = p.End
 	for i, next := range nexts {
 		p.Partitions = append(p.Partitions, eventstore.PointPartition{

@@ -6,7 +6,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"maps"
-	"math"
 	"strings"
 	"time"
 
@@ -124,6 +123,7 @@ type pointPayload struct {
 			Strategy                    *string
 			BaseDelay, MaxDelay, Jitter *float64
 		}
+		ExpectedWait float64
 	}
 }
 
@@ -132,12 +132,13 @@ func (p *pointPayload) settings() spec.Settings {
 		if seconds == nil {
 			return nil
 		}
-		return new(spec.Duration(math.Round(*seconds * float64(time.Second))))
+		return new(durationOfSeconds(*seconds))
 	}
 	retry := p.Failures.Retry
 	all := spec.PointSettings{
 		Match: p.Match, Partitions: p.Partitions, SingleActive: p.SingleActive, MaxAttempts: p.Failures.MaxAttempts, ParkIn: p.Failures.ParkIn,
-		Retry: &spec.RetryPatch{Strategy: retry.Strategy, BaseDelay: delay(retry.BaseDelay), MaxDelay: delay(retry.MaxDelay), Jitter: retry.Jitter},
+		Retry:        &spec.RetryPatch{Strategy: retry.Strategy, BaseDelay: delay(retry.BaseDelay), MaxDelay: delay(retry.MaxDelay), Jitter: retry.Jitter},
+		ExpectedWait: durationOfSeconds(p.Failures.ExpectedWait),
 	}.Settings()
 	maps.Copy(all, spec.SettingsOf(map[string]string{"paused": p.Paused}))
 	return all

@@ -7,6 +7,7 @@ import (
 
 	"leat/api/internal/alerts"
 	"leat/commands"
+	"leat/eventstore"
 	"leat/queries"
 )
 
@@ -27,6 +28,7 @@ func (r *gaugeSamples) addExpectations(state *alerts.State, channels []queries.C
 	others.Points = state.Points[points:]
 	for _, p := range state.Points[:points] {
 		labelled[p.Stream] = true
+		r.addPointExpectation(&p)
 	}
 	schedules := min(len(state.Schedules), maxSeriesPerMetric)
 	others.Schedules = state.Schedules[schedules:]
@@ -61,4 +63,13 @@ func (r *gaugeSamples) addExpectation(kind, channel string, e alerts.Expectation
 		desc := prometheus.NewDesc("leat_"+kind+"_expected_wait_seconds", "How long messages may wait before an alert fires. Absent without an expectedWait.", []string{kind}, nil)
 		r.metrics = append(r.metrics, prometheus.MustNewConstMetric(desc, prometheus.GaugeValue, e.Wait.Seconds(), channel))
 	}
+}
+
+func (r *gaugeSamples) addPointExpectation(p *eventstore.Point) {
+	if p.ExpectedWait == 0 {
+		return
+	}
+	const help = "How long messages may wait for the replication point before an alert fires. Absent without an expectedWait of its own."
+	desc := prometheus.NewDesc("leat_stream_point_expected_wait_seconds", help, []string{"stream", "point"}, nil)
+	r.metrics = append(r.metrics, prometheus.MustNewConstMetric(desc, prometheus.GaugeValue, p.ExpectedWait.Seconds(), p.Stream, p.Name))
 }

@@ -69,7 +69,7 @@ func (s *server) respondWithWaitOutcome(c *call, offset eventstore.Offset, outco
 // to publish to it.
 func (s *server) patchPoint(c *call, patch api.PointPatch) error {
 	if patch == (api.PointPatch{}) {
-		return invalidFieldError("paused", "must be given, or match, maxAttempts, parkIn, retry, partitions or singleActive")
+		return invalidFieldError("paused", "must be given, or match, maxAttempts, parkIn, retry, partitions, singleActive or expectedWait")
 	}
 	if patch.Paused != nil && !eventstore.IsLabel(*patch.Paused) {
 		return invalidFieldError("paused", eventstore.LabelRule)
@@ -81,6 +81,7 @@ func (s *server) patchPoint(c *call, patch api.PointPatch) error {
 	}
 	settings := commands.PointPatch{
 		Match: patch.Match, MaxAttempts: patch.MaxAttempts, ParkIn: patch.ParkIn, Retry: patch.Retry, Partitions: patch.Partitions, SingleActive: patch.SingleActive,
+		ExpectedWait: (*time.Duration)(patch.ExpectedWait),
 	}
 	if settings != (commands.PointPatch{}) {
 		s.Points.Flush(c.ctx(), c.nameParam(), c.pathParam("point")) // store pending commits first: a new generation ends the readers' leases

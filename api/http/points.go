@@ -2,8 +2,11 @@ package httpapi
 
 import (
 	"net/http"
+	"time"
 
 	"leat/api"
+	"leat/api/access"
+	"leat/commands"
 	"leat/eventstore"
 	"leat/eventstore/domain"
 	"leat/eventstore/priority"
@@ -45,10 +48,17 @@ func (s *server) declarePoint(c *call) error {
 	if err != nil {
 		return err
 	}
+	if err := s.checkExpectedWait(c, spec.ExpectedWait); err != nil {
+		return err
+	}
+	patch := api.PointPatch{ExpectedWait: spec.ExpectedWait}
+	if spec.SingleActive {
+		patch.SingleActive = new(true)
+	}
 	created, err := s.Points.DeclareMatching(c.ctx(), c.actor, c.nameParam(), c.pathParam("point"), spec.Partitions, start, spec.Match)
-	if err == nil && spec.SingleActive {
+	if err == nil && patch != (api.PointPatch{}) {
 		c.mayHaveCommitted = true
-		err = s.patchPoint(c, api.PointPatch{SingleActive: new(true)})
+		err = s.patchPoint(c, patch)
 	}
 	if err != nil {
 		return err
@@ -80,13 +90,35 @@ var alterPointDoc = operation{
 
 func (s *server) alterPoint(c *call) error {
 	var patch api.PointPatch
-	if err := c.decodeBody(&patch); err != nil {
+	invalid := c.decodeBody(&patch)
+	onlyExpectedWait := patch.ExpectedWait != nil && patch == api.PointPatch{ExpectedWait: patch.ExpectedWait}
+	if !onlyExpectedWait {
+		if err := s.authorize(c, access.Consume, c.nameParam()); err != nil {
+			return err
+		}
+	}
+	if invalid != nil {
+		return invalid
+	}
+	if err := s.checkExpectedWait(c, patch.ExpectedWait); err != nil {
 		return err
 	}
 	if err := s.patchPoint(c, patch); err != nil {
 		return err
 	}
 	return s.respondWithPoint(c)
+}
+
+// checkExpectedWait requires the right configure, so that a reader cannot silence the alerts about itself. It also checks the value, so
+// that a refused declaration creates no point.
+func (s *server) checkExpectedWait(c *call, wait *api.Duration) error {
+	if wait == nil {
+		return nil
+	}
+	if err := s.authorize(c, access.Configure, c.nameParam()); err != nil {
+		return err
+	}
+	return commands.PointPatch{ExpectedWait: (*time.Duration)(wait)}.CheckExpectedWait()
 }
 
 var deletePointDoc = operation{
@@ -205,6 +237,7 @@ func pointOf(p *eventstore.Point) api.Point {
 		LagSeconds: api.SecondsOf(p.Age), Age: api.Duration(p.Age), MaxAttempts: p.MaxAttempts, ParkIn: p.ParkIn,
 		Paused: p.Paused, CreatedAt: p.CreatedAt.UTC(), Members: make([]api.PointMember, len(p.Members)),
 		Retry: &p.Retry, Match: p.Match, Generation: p.Generation, SingleActive: p.SingleActive, Retrying: p.Retrying,
+		ExpectedWait: api.Duration(p.ExpectedWait),
 	}
 	if len(p.Partitions) > 1 {
 		wire.Partitions = make([]api.PointPartition, len(p.Partitions))

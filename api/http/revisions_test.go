@@ -55,7 +55,7 @@ func TestRollbackOfPoints_Long(t *testing.T) {
 	t.Parallel()
 	s := setup(t)
 	plan := read[api.Plan](s.must(200, "POST", "/v1/config/apply", `{channels: {sales: {kind: stream}, old: {kind: stream}, parked: {}}, points: [
-		{stream: sales, point: revenue, partitions: 4, match: {pattern: "paid.#"}, maxAttempts: 8, parkIn: parked}, {stream: old, point: audit}]}`))
+		{stream: sales, point: revenue, partitions: 4, match: {pattern: "paid.#"}, maxAttempts: 8, parkIn: parked, expectedWait: 25h}, {stream: old, point: audit}]}`))
 	before := s.export("")
 	s.converge(`{channels: {sales: {kind: stream}}, points: [{stream: sales, point: revenue}, {stream: sales, point: later}]}`)
 	s.requireRollback(before, s.export("?asOf="+plan.Position.String()))

@@ -66,7 +66,7 @@ func (s *server) routes() []route { //nolint:funlen // a table is long, not comp
 		{get, "/v1/streams/{name}/points", access.Consume | access.Read, s.listPoints, listPointsDoc},
 		{put, "/v1/streams/{name}/points/{point}", access.Consume, s.declarePoint, declarePointDoc},
 		{get, "/v1/streams/{name}/points/{point}", access.Consume | access.Read, s.getPoint, getPointDoc},
-		{patch, "/v1/streams/{name}/points/{point}", access.Consume, s.alterPoint, alterPointDoc},
+		{patch, "/v1/streams/{name}/points/{point}", access.Consume | access.Configure, s.alterPoint, alterPointDoc},
 		{methodDelete, "/v1/streams/{name}/points/{point}", access.Consume, s.deletePoint, deletePointDoc},
 		{post, "/v1/streams/{name}/points/{point}/commit", access.Consume, s.commitPoint, commitPointDoc},
 		{post, "/v1/streams/{name}/points/{point}/fail", access.Consume, s.failPoint, failPointDoc},

@@ -60,7 +60,11 @@ func summarizeChannels(findings []api.Finding) string {
 	const named = 10
 	var channels []string
 	for _, f := range findings {
-		channels = append(channels, alerts.ChannelOf(&f))
+		name := alerts.ChannelOf(&f)
+		if point := f.Labels["point"]; point != "" {
+			name += " (point " + point + ")"
+		}
+		channels = append(channels, name)
 	}
 	slices.Sort(channels)
 	channels = slices.Compact(channels)

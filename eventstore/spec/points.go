@@ -18,6 +18,8 @@ type PointSettings struct {
 	Retry       *RetryPatch `json:"retry,omitempty" doc:"backoff between attempts"`
 
 	SingleActive bool `json:"singleActive,omitempty" doc:"one reader is active, and the others wait and take over when it leaves. With several partitions, that holds for each of them anyway; default: a new reader ends the one before it"`
+
+	ExpectedWait Duration `json:"expectedWait,omitempty" doc:"how long messages may wait for this point before an alert fires; default: the stream's expectedWait"`
 }
 
 // defaultPointAttempts and defaultPointRetry are the defaults of leat_core.failure_policy.

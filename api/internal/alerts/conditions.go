@@ -165,7 +165,7 @@ func openCircuits(s *State) (found []finding) {
 
 func unattendedPoints(s *State) (found []finding) {
 	for _, p := range s.Points {
-		if d := PointUnattended(&p, s.Status.Now); d > s.waitThreshold(p.Stream, unattendedThreshold) {
+		if d := PointUnattended(&p, s.Status.Now); d > s.pointThreshold(&p, unattendedThreshold) {
 			found = append(found, finding{
 				pointLabels(&p), d.Seconds(),
 				fmt.Sprintf("point %s of stream %s is %s behind, and has had no reader for %s", p.Name, p.Stream, pluralize(p.Lag, "message"), formatDuration(d)),
@@ -178,7 +178,7 @@ func unattendedPoints(s *State) (found []finding) {
 
 func laggingPoints(s *State) (found []finding) {
 	for _, p := range s.Points {
-		if p.Age > s.waitThreshold(p.Stream, longWaitThreshold) {
+		if p.Age > s.pointThreshold(&p, longWaitThreshold) {
 			found = append(found, finding{
 				pointLabels(&p), p.Age.Seconds(), fmt.Sprintf("point %s of stream %s is %s behind", p.Name, p.Stream, formatDuration(p.Age)),
 				shellCommand("point show", p.Stream, p.Name),

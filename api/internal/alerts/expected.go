@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"leat/commands/rabbitmq"
+	"leat/eventstore"
 	"leat/eventstore/spec"
 	"leat/queries"
 )
@@ -62,12 +63,30 @@ func (s *State) waitThreshold(channel string, usual time.Duration) time.Duration
 	return min(usual, cmp.Or(s.Expectations[channel].Wait, usual))
 }
 
+// pointThreshold is like waitThreshold, but a point's own expectedWait comes before that of its stream.
+func (s *State) pointThreshold(p *eventstore.Point, usual time.Duration) time.Duration {
+	return min(usual, cmp.Or(p.ExpectedWait, s.waitThreshold(p.Stream, usual)))
+}
+
+type pointName struct{ stream, point string }
+
+// ownWait returns the expectedWait of the point that a finding is about, or 0.
+func (s *State) ownWait(f *finding) time.Duration {
+	if s.pointWaits == nil {
+		s.pointWaits = map[pointName]time.Duration{}
+		for _, p := range s.Points {
+			s.pointWaits[pointName{p.Stream, p.Name}] = p.ExpectedWait
+		}
+	}
+	return s.pointWaits[pointName{f.labels["stream"], f.labels["point"]}]
+}
+
 // expectedWait returns the expectedWait that governs a finding, or 0.
 func (s *State) expectedWait(rule *Rule, f *finding) time.Duration {
 	if !rule.measuresWait {
 		return 0
 	}
-	return s.Expectations[f.labels[rule.channelLabel]].Wait
+	return cmp.Or(s.ownWait(f), s.Expectations[f.labels[rule.channelLabel]].Wait)
 }
 
 // isExpected reports whether the channel of a finding has declared it normal.
@@ -106,6 +125,13 @@ func waitsTooLongExpr(kind, labels, gauge string, usual time.Duration) string {
 	expected := fmt.Sprintf("max by (%s) (leat_%[1]s_expected_wait_seconds)", kind)
 	return fmt.Sprintf("max by (%s) (leat_%s) > on (%s) group_left () %s", labels, gauge, kind, expected) +
 		fmt.Sprintf("\nor %s unless on (%s) %s", exceedsExpr(labels, gauge, usual), kind, expected)
+}
+
+// pointWaitsTooLongExpr is like waitsTooLongExpr, but a point's own expectedWait comes before that of its stream.
+func pointWaitsTooLongExpr(gauge string, usual time.Duration) string {
+	const own = "max by (stream, point) (leat_stream_point_expected_wait_seconds)"
+	return fmt.Sprintf("max by (stream, point) (leat_%s) > %s", gauge, own) +
+		fmt.Sprintf("\nor (%s)\nunless %s", waitsTooLongExpr("stream", "stream, point", gauge, usual), own)
 }
 
 // PromQL returns the rule's whole condition. The gauges of expectations exist only for channels that have some, so it also works for

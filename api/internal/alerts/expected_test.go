@@ -40,6 +40,9 @@ func TestExpectations(t *testing.T) {
 	const both = "LeatNoConsumers LeatMessagesWait"
 	waits := func(d time.Duration) State { return State{Queues: []queries.Backlog{{Queue: "c", Wait: d}}} }
 	lags := func(d time.Duration) State { return State{Points: []eventstore.Point{{Stream: "c", Age: d}}} }
+	lagsWithOwn := func(d, own time.Duration) State {
+		return State{Points: []eventstore.Point{{Stream: "c", Name: "p", Age: d, ExpectedWait: own}}}
+	}
 	for name, c := range map[string]struct {
 		state            State
 		expectation      Expectation
@@ -52,6 +55,8 @@ func TestExpectations(t *testing.T) {
 		"one of two alerts":     {waits(time.Hour), Expectation{Alerts: []string{"LeatMessagesWait"}}, "LeatNoConsumers", "LeatMessagesWait"},
 		"a stream within":       {lags(time.Hour), Expectation{Wait: time.Hour}, "", "LeatNoReaders LeatStreamLag"},
 		"a stream beyond":       {lags(2 * time.Hour), Expectation{Wait: time.Hour}, "LeatNoReaders LeatStreamLag", ""},
+		"a point's longer wait": {lagsWithOwn(time.Hour, time.Hour), Expectation{Wait: time.Second}, "", "LeatNoReaders LeatStreamLag"},
+		"a point's short wait":  {lagsWithOwn(2*time.Second, time.Second), Expectation{Wait: time.Hour}, "LeatNoReaders LeatStreamLag", ""},
 		"a wait is no excuse":   {State{Queues: []queries.Backlog{{Queue: "c", InFlightFor: time.Hour}}}, Expectation{Wait: 9 * time.Hour}, "LeatMessagesStayInFlight", ""},
 		"old dead letters":      {State{Queues: []queries.Backlog{{Queue: "c", Dead: 1}}}, Expectation{Alerts: []string{"LeatDeadLetters"}}, "", "LeatDeadLetters"},
 		"a mirror of that name": {State{Mirrors: []queries.Mirror{{Name: "c", Lost: 1}}}, Expectation{Alerts: []string{"LeatReaderLostMessages"}}, "LeatReaderLostMessages", ""},

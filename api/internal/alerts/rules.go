@@ -111,14 +111,14 @@ var Rules = []Rule{
 	},
 	{
 		Name: "LeatNoReaders", For: 5 * time.Minute,
-		Expr:    waitsTooLongExpr("stream", "stream, point", "stream_point_unattended_seconds", unattendedThreshold),
+		Expr:    pointWaitsTooLongExpr("stream_point_unattended_seconds", unattendedThreshold),
 		Summary: "The point {{ $labels.point }} of the stream {{ $labels.stream }} has had messages and no reader for {{ $value | humanizeDuration }}.",
 		title:   "Replication points without readers", doctorCheck: "readers", find: unattendedPoints,
 		channelLabel: "stream", measuresWait: true, threshold: unattendedThreshold,
 	},
 	{
 		Name: "LeatStreamLag", For: 5 * time.Minute,
-		Expr:    waitsTooLongExpr("stream", "stream, point", "stream_point_lag_seconds", longWaitThreshold),
+		Expr:    pointWaitsTooLongExpr("stream_point_lag_seconds", longWaitThreshold),
 		Summary: "The point {{ $labels.point }} of the stream {{ $labels.stream }} is {{ $value | humanizeDuration }} behind.",
 		title:   "Replication points lag", doctorCheck: "readers", find: laggingPoints,
 		channelLabel: "stream", measuresWait: true, threshold: longWaitThreshold,

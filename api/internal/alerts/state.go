@@ -32,6 +32,8 @@ type State struct {
 	// Only a running broker knows Tasks and Disk, so Read leaves them empty.
 	Tasks []eventstore.Task
 	Disk  api.Disk
+
+	pointWaits map[pointName]time.Duration // an index of Points, which ownWait builds
 }
 
 // Read reads the state of a database. With partial, it reads only the head of each queue instead of counting all

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"leat/commands/internal/catalog"
 	"leat/commands/internal/points"
@@ -169,9 +170,12 @@ func (c *planExecutor) applyPoint(ctx context.Context, action string, change *sp
 	change.Warning = cmp.Or(patternWarning(*s.Match), s.Retry.Warning())
 	patch := points.Patch{Match: s.Match, SingleActive: &s.SingleActive}
 	for _, changed := range change.Settings {
-		if changed.Setting == "partitions" {
+		switch {
+		case changed.Setting == "partitions":
 			patch.Partitions = new(s.Partitions)
-		} else if changed.Setting != "singleActive" && !strings.HasPrefix(changed.Setting, "match.") {
+		case changed.Setting == "expectedWait":
+			patch.ExpectedWait = new(time.Duration(s.ExpectedWait))
+		case changed.Setting != "singleActive" && !strings.HasPrefix(changed.Setting, "match."):
 			patch.MaxAttempts = &s.MaxAttempts
 			patch.ParkIn = &s.ParkIn
 			patch.Retry = s.Retry

@@ -27,6 +27,8 @@ type Patch struct {
 
 	Partitions   *int
 	SingleActive *bool
+
+	ExpectedWait *time.Duration
 }
 
 const (
@@ -36,6 +38,8 @@ select leat_core.share_point($1, $2, $3, $4, nullif($5, ''))`
 select leat_core.set_match($1, $2, leat_core.parsed_match($3), nullif($4, ''))`
 	setFailurePolicySQL = `-- commands.setFailurePolicy
 select leat_core.set_failure_policy($1, $2, $3, $4, $5::text::jsonb, nullif($6, ''))`
+	setExpectedWaitSQL = `-- commands.setExpectedWait
+select leat_core.set_expected_wait($1, $2, $3, nullif($4, ''))`
 )
 
 // Alter applies a patch atomically.
@@ -50,6 +54,9 @@ func Alter(ctx context.Context, db stmt.Querier, actor, stream, point string, p 
 	if err != nil {
 		return err
 	}
+	if err := CheckExpectedWait(p.ExpectedWait); err != nil {
+		return err
+	}
 	var statements []stmt.Statement
 	if p.Partitions != nil || p.SingleActive != nil {
 		statements = append(statements, stmt.NoRow(sharePointSQL, stream, point, p.Partitions, p.SingleActive, actor))
@@ -61,10 +68,22 @@ func Alter(ctx context.Context, db stmt.Querier, actor, stream, point string, p 
 		}
 		statements = append(statements, stmt.NoRow(setMatchSQL, stream, point, string(match), actor))
 	}
+	if p.ExpectedWait != nil {
+		statements = append(statements, stmt.NoRow(setExpectedWaitSQL, stream, point, p.ExpectedWait.Seconds(), actor))
+	}
 	if len(statements) == 0 || p.MaxAttempts != nil || p.ParkIn != nil || p.Retry != nil {
 		statements = append(statements, stmt.NoRow(setFailurePolicySQL, stream, point, p.MaxAttempts, p.ParkIn, retry, actor))
 	}
 	return stmt.Run(ctx, db, statements...)
+}
+
+// CheckExpectedWait allows the same range as a channel's policy does.
+func CheckExpectedWait(wait *time.Duration) error {
+	var f check.Faults
+	if wait != nil {
+		f.Between(-1, "expectedWait", *wait, 0, check.MaxAhead)
+	}
+	return f.Err()
 }
 
 const declareSQL = `-- commands.declare

@@ -58,7 +58,10 @@ func pointShowCommand(c *cli) *cobra.Command {
 	}
 }
 
-const singleActiveUsage = "one reader is active, and the others wait and take over when it leaves"
+const (
+	singleActiveUsage = "one reader is active, and the others wait and take over when it leaves"
+	pointWaitUsage    = "how long messages may wait for this point before an alert fires; 0s: the stream's expectedWait applies"
+)
 
 func pointCreateCommand(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
@@ -68,6 +71,7 @@ func pointCreateCommand(c *cli) *cobra.Command {
 	start := addPointStartFlags(cmd, "latest")
 	partitions := cmd.Flags().Int("partitions", 0, "2 to 64 partitions make a consumer group, whose members share the stream by routing key; an existing point may have any multiple (default 1)")
 	singleActive := cmd.Flags().Bool("single-active", false, singleActiveUsage)
+	expectedWait := cmd.Flags().Duration("expected-wait", 0, pointWaitUsage)
 	filter := addPointFilterFlags(cmd)
 	cmd.RunE = c.withBroker(func(c *call) error {
 		match, err := filter()
@@ -75,6 +79,7 @@ func pointCreateCommand(c *cli) *cobra.Command {
 			return err
 		}
 		spec := api.PointSpec{From: start.From, Epoch: start.Epoch, Partitions: *partitions, Match: match, SingleActive: *singleActive}
+		spec.ExpectedWait = flagIfSet(cmd, "expected-wait", (*api.Duration)(expectedWait))
 		if _, missing := c.broker.Point(c.ctx(), c.args[0], c.args[1]); missing != nil { // an existing point ignores --from
 			c.warnIfTrimmed(c.args[0], start.From)
 		}
@@ -254,6 +259,9 @@ func (c *call) printPoint(p *api.Point, err error) error {
 		}
 		if r := p.Retry; r != nil {
 			t.row("backoff", fmt.Sprintf("%s, %v to %v", r.Strategy, time.Duration(r.BaseDelay), time.Duration(r.MaxDelay)))
+		}
+		if p.ExpectedWait > 0 {
+			t.row("expected wait", p.ExpectedWait.String())
 		}
 		t.row("created at", p.CreatedAt)
 		for _, q := range p.Partitions {

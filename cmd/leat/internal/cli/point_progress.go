@@ -24,6 +24,7 @@ func pointAlterCommand(c *cli) *cobra.Command {
 	jitter := flags.Float64("jitter", 0, "fraction of the backoff that is random, from 0 to 1; 0.2 for a new point")
 	partitions := flags.Int("partitions", 0, "a multiple of the current number of partitions, up to 64")
 	singleActive := flags.Bool("single-active", false, singleActiveUsage+"; =false turns this off")
+	expectedWait := flags.Duration("expected-wait", 0, pointWaitUsage)
 	filter := addPointFilterFlags(cmd)
 	cmd.RunE = c.withBroker(func(c *call) error {
 		match, err := filter()
@@ -33,6 +34,7 @@ func pointAlterCommand(c *cli) *cobra.Command {
 		patch := api.PointPatch{Match: match, MaxAttempts: flagIfSet(cmd, "max-attempts", attempts), ParkIn: flagIfSet(cmd, "park-in", queue)}
 		patch.Partitions = flagIfSet(cmd, "partitions", partitions)
 		patch.SingleActive = flagIfSet(cmd, "single-active", singleActive)
+		patch.ExpectedWait = flagIfSet(cmd, "expected-wait", (*api.Duration)(expectedWait))
 		retry := api.RetryPatch{
 			Strategy: flagIfSet(cmd, "retry-strategy", strategy), Jitter: flagIfSet(cmd, "jitter", jitter),
 			BaseDelay: flagIfSet(cmd, "base-delay", (*api.Duration)(baseDelay)), MaxDelay: flagIfSet(cmd, "max-delay", (*api.Duration)(maxDelay)),
@@ -41,7 +43,7 @@ func pointAlterCommand(c *cli) *cobra.Command {
 			patch.Retry = &retry
 		}
 		if patch == (api.PointPatch{}) {
-			return usageErrorf(cmd, "give --partitions, --single-active, --max-attempts or --park-in, a flag of the backoff, or a filter")
+			return usageErrorf(cmd, "give --partitions, --single-active, --expected-wait, --max-attempts or --park-in, a flag of the backoff, or a filter")
 		}
 		point, err := c.broker.AlterPoint(c.ctx(), c.args[0], c.args[1], patch)
 		if r := point.Retry; err == nil && r != nil {

@@ -66,6 +66,7 @@ func metricsOf(t *testing.T) map[string]*metric {
 	broker := brokerWithAll(t, "--archive", t.TempDir())
 	broker.Leat("channel", "alter", "q", "--expected-alerts", "LeatNoConsumers", "--expected-wait", "1h")
 	broker.Leat("channel", "alter", "s", "--expected-alerts", "LeatNoReaders", "--expected-wait", "1h")
+	broker.Leat("point", "alter", "s", "p", "--expected-wait", "1h")
 	broker.Leat("channel", "alter", "x", "--expected-alerts", "LeatUnroutable")
 	text := string(broker.Get("/metrics"))
 	found := map[string]*metric{}
