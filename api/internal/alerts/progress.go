@@ -19,6 +19,7 @@ const (
 // Progress says whether the work of a queue gets done. Its durations are lower bounds, because the statistics count by the minute.
 type Progress struct {
 	Failed, Acked, Expired, Overflowed, Discarded int64 // within the time Recent
+	Forwarded                                     int64 // messages that have failed in that time, and moved to an error queue
 
 	Outage          time.Duration // how long all attempts have failed
 	PartlyFailing   time.Duration // without an outage: how long a few messages, or most attempts, have failed
@@ -79,7 +80,27 @@ func ReadProgress(ctx context.Context, q *queries.Queries, queues []queries.Back
 	for _, b := range failing {
 		progress[b.Queue] = histories[b.Queue].progress(&b, samples[b.Queue])
 	}
-	return progress, nil
+	return progress, addForwarded(ctx, q, queues, progress)
+}
+
+// addForwarded counts the failures that leave no dead letter behind.
+func addForwarded(ctx context.Context, q *queries.Queries, queues []queries.Backlog, progress map[string]Progress) error {
+	var names []string
+	for _, b := range queues {
+		if b.ForwardsDead && progress[b.Queue].Failed > 0 {
+			names = append(names, b.Queue)
+		}
+	}
+	if len(names) == 0 {
+		return nil
+	}
+	forwarded, err := q.ForwardedFailures(ctx, Recent, names)
+	for queue, n := range forwarded {
+		p := progress[queue]
+		p.Forwarded = n
+		progress[queue] = p
+	}
+	return err
 }
 
 // sample is what a queue's newest events say, and its statistics cannot. It only ever weakens a finding, so it is read only for

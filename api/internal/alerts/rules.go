@@ -219,6 +219,12 @@ var Rules = []Rule{
 		channelLabel: "queue", threshold: noProgressThreshold,
 	},
 	{
+		Name: "LeatFailuresForwarded", Info: true,
+		Expr:    "max by (queue) (leat_queue_forwarded_failures) > 0",
+		Summary: "The queue {{ $labels.queue }} has forwarded {{ $value }} failed messages to its dead-letter target.",
+		title:   "Failed messages are forwarded", doctorCheck: "queues", informational: true, find: forwardingQueues, channelLabel: "queue",
+	},
+	{
 		Name: "LeatMessagesDropped", Info: true, For: 5 * time.Minute,
 		Expr:    "max by (queue) (leat_queue_dropped_messages) > 0",
 		Summary: "Most messages leave the queue {{ $labels.queue }} unprocessed.",

@@ -62,6 +62,18 @@ func failuresFix(b *queries.Backlog) string {
 	return shellCommand("failures", b.Queue) + " -- fix the cause, then end the backoff with " + shellCommand("retry", b.Queue)
 }
 
+func forwardingQueues(s *State) (found []finding) {
+	for _, b := range s.Queues {
+		if p := s.Progress[b.Queue]; p.Forwarded > 0 {
+			detail := fmt.Sprintf("queue %s has forwarded %s to its dead-letter target in the last %s, and acked %d",
+				b.Queue, pluralize(p.Forwarded, "failed message"), formatDuration(Recent), p.Acked)
+			fix := shellCommand("failures", b.Queue) + " -- fix the cause, then deal with the messages in the error queue"
+			found = append(found, finding{queueLabels(&b), float64(p.Forwarded), detail, fix})
+		}
+	}
+	return found
+}
+
 func expiringQueues(s *State) (found []finding) {
 	for _, b := range s.Queues {
 		if p := s.Progress[b.Queue]; p.Expiring > noProgressThreshold {

@@ -63,6 +63,10 @@ var troubledWorkloads = []workload{
 			a.fail(1, "retry")
 		}
 	}, []string{"LeatMessagesKeepFailing map[queue:poison]"}},
+	{"forwards", "--dead-letter-to sink --dead-letter-keep=false", func(a actor) {
+		a.fail(2, "deadLetter")
+		a.succeed(3)
+	}, []string{"LeatFailuresForwarded map[queue:forwards]"}},
 	{"all-expire", "", func(a actor) { a.publish(5, `,"ttl":"1ms"`) }, []string{"LeatMessagesExpire map[queue:all-expire]"}},
 	{"discards", "", func(a actor) { a.fail(5, "discard") }, []string{"LeatMessagesDropped map[queue:discards]"}},
 	{"overflows", "--limit-messages 1 --limit-overflow dropOldest", func(a actor) {

@@ -1,0 +1,60 @@
+package queries
+
+import (
+	"context"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"leat/eventstore"
+	"leat/queries/internal/stmt"
+)
+
+// The statistics count the dead letters that a nack has caused, but not those of an expired lease. The latter are the remaining
+// ones that have not expired, provided that as many leases have, and that the queue has ever run out of attempts.
+const forwardedFailuresSQL = `-- queries.ForwardedFailures
+select c.id,
+       c.name,
+       coalesce(c.dead_letter_to, 0),
+       coalesce(c.dead_letter_key, ''),
+       f.messages
+from unnest($1::text[]) n (name)
+join leat.channels c on c.name = n.name and c.deleted_at is null
+cross join lateral (
+    select sum(least(m.redriven, m.rejected + case
+        when t.dead_lettered ?| '{retries_exhausted,non_retryable}' then least(m.lease_expired, greatest(o.others, 0))
+        else 0 end))::bigint as messages
+    from leat.channel_totals t
+    join leat.channel_minutes m on m.generation = t.generation and m.channel_id = t.channel_id
+    cross join lateral (select m.dead_lettered - m.rejected - case when c.dead_letter_expired then m.expired else 0 end) o (others)
+    where t.generation = ` + liveStatisticsSQL + ` and t.channel_id = c.id and m.minute > statement_timestamp() - $2::interval
+) f
+where f.messages > 0`
+
+type forwardingQueue struct {
+	ID       eventstore.ChannelID
+	Name     string
+	Target   eventstore.ChannelID
+	Key      string
+	Messages int64
+}
+
+// ForwardedFailures returns, by queue, how many messages have failed their last attempt within the time recent, and have moved to its
+// dead-letter target. It leaves out the queues that have none, or that get them back through a retry loop.
+func (q *Queries) ForwardedFailures(ctx context.Context, recent time.Duration, queues []string) (map[string]int64, error) {
+	list, err := stmt.WithGenericPlan(ctx, q.pool, pgx.RowToStructByPos[forwardingQueue], forwardedFailuresSQL, queues, recent)
+	if err != nil || len(list) == 0 {
+		return nil, stmt.Wrap(err, "count the failures that queues have forwarded")
+	}
+	routes, err := q.readOnwardRoutes(ctx)
+	if err != nil {
+		return nil, stmt.Wrap(err, "read the routes of dead letters")
+	}
+	counts := map[string]int64{}
+	for _, queue := range list {
+		if !routes.mayReach(waypoint{queue.Target, queue.Key}, queue.ID) {
+			counts[queue.Name] = queue.Messages
+		}
+	}
+	return counts, nil
+}
