@@ -30,6 +30,11 @@ type Backlog struct {
 	FailedInFlight int64   // messages in flight that have failed before
 	DeliveryRate   float64 // 0: there is no limit
 	ForwardsDead   bool    // dead letters move to another channel, and do not stay in the queue
+
+	// Unless AlertOldest is 0, these replace Oldest and Wait for the alerts. There, a recovered dead letter waits since its recovery,
+	// and all messages of a delay queue wait if it has an expectedWait.
+	AlertOldest eventstore.MessageID
+	AlertWait   time.Duration
 }
 
 // hasDeadLetterTargetSQL reports whether the queue c sends its dead letters to a fixed channel, or to the queue that their key names.
@@ -92,6 +97,15 @@ with runs as (
     where c.kind = 'queue' and c.deleted_at is null
 ),` + backlogsOfRunsSQL
 
+// longestWaitingSQL chooses between the message f.ready, and f.due, which is a due time in milliseconds and a message.
+const longestWaitingSQL = `
+        select o.id,
+               greatest(o.due_at, (select e.at from leat_core.next_event(o.id) e)) as since
+        from (values (f.ready, null), (f.due[2], to_timestamp(f.due[1] / 1000.0))) o (id, due_at)
+        where o.id is not null
+        order by 2
+        limit 1`
+
 // backlogsOfRunsSQL computes the backlogs from runs. A run keeps its due_at when it becomes ready. In a delay queue, only
 // messages without a TTL count as waiting. The full join prevents a nested loop, whose cost would be quadratic in the
 // number of queues; coalesce keeps the planner from turning it into a left join.
@@ -129,7 +143,9 @@ select c.name,
        coalesce(n.failed_waiting, 0),
        coalesce(n.failed_in_flight, 0),
        c.delivery_rate,
-       c.forwards_dead
+       c.forwards_dead,
+       coalesce(x.id, 0),
+       greatest(clock_timestamp() - x.since, interval '0')
 from (
     select c.*, ` + isDelayQueueSQL + ` as delays, not c.dead_letter_keep and ` + hasDeadLetterTargetSQL + ` as forwards_dead
     from leat.channels c
@@ -145,17 +161,18 @@ left join lateral (
       and ` + hasConsumedSQL + `
 ) a on true
 left join lateral (
-    select o.id,
-           greatest(o.due_at, (select e.at from leat_core.next_event(o.id) e)) as since
+    select o.*
     from (
         select case when c.delays then n.first_ready_without_ttl else n.first_ready end,
                case when c.delays then n.first_due_without_ttl else n.first_due end
     ) f (ready, due)
-    cross join lateral (values (f.ready, null), (f.due[2], to_timestamp(f.due[1] / 1000.0))) o (id, due_at)
-    where o.id is not null
-    order by 2
-    limit 1
+    cross join lateral (` + longestWaitingSQL + `) o
 ) w on true
+left join lateral (
+    select o.*
+    from (select n.first_ready, n.first_due where c.expected_wait > '0' and c.delays offset 0) f (ready, due)
+    cross join lateral (` + longestWaitingSQL + `) o
+) x on true
 where coalesce(c.id, 0) > 0
 order by c.id`
 
@@ -176,7 +193,10 @@ func (q *Queries) backlogs(ctx context.Context, sql string, recent time.Duration
 			return err
 		}
 		list, err = stmt.Collect(ctx, tx, pgx.RowToStructByPos[Backlog], sql, recent)
-		return err
+		if err != nil {
+			return err
+		}
+		return restartRecoveredWaits(ctx, tx, list)
 	})
 	return list, stmt.Wrap(err, "read the backlogs of queues")
 }

@@ -58,6 +58,8 @@ func backlogGauges(state *alerts.State) []gauge[queries.Backlog] {
 	return []gauge[queries.Backlog]{
 		{"queue_longest_wait_seconds", "Longest wait of a ready message, since its publish or the end of its delay or backoff.", func(b *queries.Backlog) float64 { return b.Wait.Seconds() }},
 		{"queue_unattended_seconds", "How long the queue has had a ready message and no consumer.", func(b *queries.Backlog) float64 { return state.QueueUnattended(b).Seconds() }},
+		{"queue_alert_wait_seconds", "Like leat_queue_longest_wait_seconds, but a recovery restarts the wait, and a delay queue with its own expectedWait counts.", func(b *queries.Backlog) float64 { return alerts.WithAlertWait(*b).Wait.Seconds() }},
+		{"queue_alert_unattended_seconds", "Like leat_queue_unattended_seconds, but based on leat_queue_alert_wait_seconds.", func(b *queries.Backlog) float64 { return state.QueueUnattended(alerts.WithAlertWait(*b)).Seconds() }},
 		{"queue_new_dead_letters", "Dead letters from the last 10 minutes.", func(b *queries.Backlog) float64 { return float64(b.NewDead) }},
 	}
 }

@@ -17,6 +17,15 @@ const MoreSpace = "leat log partitions -- shows what keeps the log. Set a shorte
 
 const takeoverCommand = "leat archive --takeover"
 
+// WithAlertWait returns the backlog with the wait that counts for LeatNoConsumers and LeatMessagesWait.
+func WithAlertWait(b queries.Backlog) *queries.Backlog {
+	if b.AlertOldest != 0 {
+		b.Oldest = b.AlertOldest
+		b.Wait = b.AlertWait
+	}
+	return &b
+}
+
 // QueueUnattended returns how long a queue has had a ready message and no consumer. A polling consumer has no
 // connection, so the time restarts whenever it takes or settles a message.
 //
@@ -52,7 +61,7 @@ func PointUnattended(p *eventstore.Point, now time.Time) time.Duration {
 
 func unattendedQueues(s *State) (found []finding) {
 	for _, b := range s.Queues {
-		if d := s.QueueUnattended(&b); d > s.waitThreshold(b.Queue, unattendedThreshold) {
+		if d := s.QueueUnattended(WithAlertWait(b)); d > s.waitThreshold(b.Queue, unattendedThreshold) {
 			found = append(found, finding{
 				queueLabels(&b), d.Seconds(), fmt.Sprintf("queue %s has %s, and has had no consumer for %s", b.Queue, s.formatMessageCount(b.Ready, "ready message"), formatDuration(d)),
 				shellCommand("consumers", b.Queue),
@@ -64,6 +73,7 @@ func unattendedQueues(s *State) (found []finding) {
 
 func longWaitQueues(s *State) (found []finding) {
 	for _, b := range s.Queues {
+		b = *WithAlertWait(b)
 		if b.Wait <= s.waitThreshold(b.Queue, longWaitThreshold) {
 			continue
 		}

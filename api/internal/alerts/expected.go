@@ -127,6 +127,11 @@ func waitsTooLongExpr(kind, labels, gauge string, usual time.Duration) string {
 		fmt.Sprintf("\nor %s unless on (%s) %s", exceedsExpr(labels, gauge, usual), kind, expected)
 }
 
+// queueWaitsTooLongExpr is waitsTooLongExpr for a gauge that brokers before 1.11.0 lack. For them, it reads the gauge fallback.
+func queueWaitsTooLongExpr(gauge, fallback string, usual time.Duration) string {
+	return waitsTooLongExpr("queue", "queue", gauge+" or leat_"+fallback, usual)
+}
+
 // pointWaitsTooLongExpr is like waitsTooLongExpr, but a point's own expectedWait comes before that of its stream.
 func pointWaitsTooLongExpr(gauge string, usual time.Duration) string {
 	const own = "max by (stream, point) (leat_stream_point_expected_wait_seconds)"

@@ -200,6 +200,41 @@ func TestRedMeansAct_System(t *testing.T) {
 	requireAlerts(t, broker, prometheus, alarms)
 }
 
+// The overview, the doctor and Prometheus agree on which expectedWait applies, and on when a wait has begun.
+func TestSameWaitsEverywhere_System(t *testing.T) {
+	t.Parallel()
+	if _, err := exec.LookPath("prometheus"); err != nil {
+		dbtest.Missing(t, "there is no Prometheus: make tools installs it")
+	}
+	broker := clitest.Serve(t, "--data", clitest.DataFolder(t))
+	for _, command := range []string{
+		"channel declare plain --kind stream",
+		"point create plain nightly --expected-wait 25h",
+		"point create plain dead",
+		"channel declare slow --kind stream --expected-wait 25h",
+		"point create slow nightly",
+		"point create slow dead --expected-wait 10m",
+		"channel declare recovered --expected-wait 30m",
+		"channel declare new --message-ttl 72h --dead-letter-expired --dead-letter-to recovered --expected-wait 10m",
+	} {
+		broker.Leat(strings.Fields(command)...)
+	}
+	for _, channel := range []string{"plain", "slow", "new"} {
+		waitFor(time.Hour)(actor{Process: broker, t: t, channel: channel})
+	}
+	broker.SQL(`update leat.point_cursors set committed_at = committed_at - interval '1 hour'`)
+	worker := actor{Process: broker, t: t, channel: "recovered"}
+	worker.fail(1, "deadLetter")
+	worker.letPass(time.Hour)
+	broker.Leat("dead-letters", "recover", "recovered", "--all")
+
+	want := alertsOfQueue("new", unattended)
+	for _, labels := range []string{"map[point:dead stream:plain]", "map[point:dead stream:slow]"} {
+		want = append(want, "LeatNoReaders "+labels, "LeatStreamLag "+labels)
+	}
+	requireAlerts(t, broker, scrape(t, strings.TrimPrefix(broker.URL, "http://")), want)
+}
+
 func alertsOfQueue(queue, names string) (alerts []string) {
 	for name := range strings.FieldsSeq(names) {
 		alerts = append(alerts, name+" map[queue:"+queue+"]")
