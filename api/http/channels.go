@@ -196,7 +196,7 @@ func channelOf(c commands.Channel) api.Channel {
 		Name: c.Name, Kind: c.Kind, Mode: c.Mode, Type: c.Type, Policy: c.Policy.Spec(c.Kind, c.Mode), DeclaredAt: c.DeclaredAt.UTC(), Epoch: c.Epoch,
 	}
 	if channel.Policy != nil {
-		channel.Warning = new(channel.Policy.Patch()).Warning()
+		channel.Warning = api.ChannelSpec{Kind: c.Kind, Policy: channel.Policy.Patch()}.Warning()
 	}
 	return channel
 }

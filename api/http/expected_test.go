@@ -94,3 +94,19 @@ func TestExpectationsBeyondTheCardinalityLimit_Long(t *testing.T) {
 	expected := regexp.MustCompile(`(?m)^leat_\w*expected.*`).FindAllString(string(s.must(200, "GET", "/metrics", "").body), -1)
 	require.Equal(t, []string{`leat_queue_alert_expected{alert="LeatNoConsumers",queue="(others)"} 1`}, expected)
 }
+
+func TestWarningNamesTheRightAlert(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	declared := read[api.Channel](s.must(201, "PUT", "/v1/channels/s", `{"kind":"stream","policy":{"expectedAlerts":["LeatNoConsumers"]}}`))
+	require.Equal(t, "Expecting LeatNoConsumers has no effect, because only queues raise it. The alert for streams is LeatNoReaders.", declared.Warning)
+	altered := read[api.Channel](s.must(200, "PATCH", "/v1/channels/s", `{"policy":{"expectedAlerts":["LeatMessagesWait"]}}`))
+	require.Contains(t, altered.Warning, "is LeatStreamLag")
+	for file, advice := range map[string]string{
+		`channels: {q: {policy: {expectedAlerts: [LeatNoReaders]}}}`:                               "is LeatNoConsumers",
+		`channels: {x: {kind: exchange, type: fanout, policy: {expectedAlerts: [LeatNoReaders]}}}`: "can raise LeatUnroutable",
+		`vhosts: {/: {expectations: {e: {pattern: x, expectedAlerts: [LeatUnroutable]}}}}`:         "the exchange's own",
+	} {
+		require.Contains(t, fmt.Sprint(s.warnings(file, "")), advice)
+	}
+}

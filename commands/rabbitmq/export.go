@@ -26,7 +26,7 @@ func Warning(c spec.ChannelSpec) string {
 	if c.Mode == "fifo" && c.Policy.Circuit.Enabled == nil {
 		c.Policy.Circuit.Enabled = new(true) // the default, which the policy alone does not show
 	}
-	warning := c.Policy.Warning()
+	warning := c.Warning()
 	if c.AMQP == nil {
 		return warning
 	}

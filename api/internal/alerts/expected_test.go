@@ -35,6 +35,19 @@ func TestChannelsCanExpectTheirAlerts(t *testing.T) {
 	assert.ElementsMatch(t, aboutChannels, setting.Enum)
 }
 
+func TestOnlyAlertsOfAnotherKindGetAWarning(t *testing.T) {
+	t.Parallel()
+	for _, rule := range Rules {
+		if rule.channelLabel == "" {
+			continue
+		}
+		for _, kind := range []string{"queue", "stream", "exchange"} {
+			channel := spec.ChannelSpec{Kind: kind, Policy: spec.PolicyPatch{ExpectedAlerts: &[]string{rule.Name}}}
+			assert.Equal(t, kind == rule.channelLabel, channel.Warning() == "", "%s in a %s", rule.Name, kind)
+		}
+	}
+}
+
 func TestExpectations(t *testing.T) {
 	t.Parallel()
 	const both = "LeatNoConsumers LeatMessagesWait"
