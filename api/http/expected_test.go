@@ -110,3 +110,22 @@ func TestWarningNamesTheRightAlert(t *testing.T) {
 		require.Contains(t, fmt.Sprint(s.warnings(file, "")), advice)
 	}
 }
+
+func TestDoctorNamesTheSettings(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	s.apply(`{channels: {q: {policy: {limit: {messages: 1}, expectedAlerts: [LeatDeadLetters]}}, s: {kind: stream}},
+		points: [{stream: s, point: p}, {stream: s, point: nightly, expectedWait: 25h}]}`)
+	s.publish("q", `{"payload":1}`)
+	s.publish("s", `{"payload":1}`)
+	s.letPass(time.Hour)
+	report := string(s.must(200, "GET", "/v1/doctor", "").body)
+	for _, text := range []string{
+		"leat channel alter q --expected-wait DURATION",
+		"leat channel alter q --expected-alerts 'LeatDeadLetters,LeatQueueAlmostFull'",
+		"leat point alter s p --expected-wait DURATION",
+		"LeatStreamLag is expected in s (point nightly)",
+	} {
+		require.Equal(t, 1, strings.Count(report, text), "%s in %s", text, report)
+	}
+}

@@ -48,11 +48,25 @@ func (d *doctor) reportAlerts(name string) bool {
 			d.checks = append(d.checks, api.Check{Name: name, OK: alert.Notice, Alert: alert.Name, Detail: f.Detail, Mend: f.Fix})
 		}
 	}
+	d.adviseExpectations(name, firing)
 	expected := d.alertState.Expected(name)
 	for _, alert := range expected {
 		d.pass(name, "%s is expected in %s", alert.Name, summarizeChannels(alert.Findings))
 	}
 	return len(firing)+len(expected) > 0
+}
+
+// adviseExpectations names the settings by which the alerts would be expected. It adds lines of its own, so that the fix of a finding
+// remains a command that can be run as it is, and silences nothing.
+func (d *doctor) adviseExpectations(name string, firing []api.Alert) {
+	advised := map[string]bool{}
+	for _, alert := range firing {
+		when, command := d.alertState.HowToExpect(&alert)
+		if command != "" && !advised[command] {
+			advised[command] = true
+			d.notice(name, command, "if %s, mark it as expected", when)
+		}
+	}
 }
 
 // summarizeChannels names only the first channels, because one pattern may cover thousands.

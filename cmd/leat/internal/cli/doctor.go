@@ -20,7 +20,8 @@ func doctorCommand(c *cli) *cobra.Command {
 		Long: "Examine a database, its server, and the rights of the role in its URL. There is a line for each check: ok, or what\n" +
 			"is wrong, why it matters, and the SQL or the command that fixes it. The exit code is 0 only if nothing is wrong.\n\n" +
 			"It also evaluates the alert rules, and so finds stuck queues, replication points and mirrors. If a finding is\n" +
-			"normal for its channel, say so with leat channel alter --expected-wait or --expected-alerts.\n\n" +
+			"normal for its channel, say so with leat channel alter --expected-wait or --expected-alerts. For a single\n" +
+			"replication point, use leat point alter --expected-wait.\n\n" +
 			"With --database-url, the command needs no broker. A broker also knows its disk and its background tasks.\n\n" +
 			"The check 'views' compares only a sample of up to 1,500 recent messages with the log; leat verify compares all.\n" +
 			"With a large backlog, the check 'queues' reads only the front of each queue, and reports a lower bound.\n\n" +
