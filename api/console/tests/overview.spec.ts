@@ -139,3 +139,29 @@ test('a new problem comes before old ones, which can be marked as expected', asy
   await broker.age('23 hours')
   await expect(troubled).toHaveText([/^nightlyNo consumer for/])
 })
+
+test('marking a reader as expected excuses no other, and a pause says how long it lasts', async ({ page, own: broker }) => {
+  await broker.api('POST', '/v1/config/apply', {
+    channels: { ledger: { kind: 'stream' }, mail: { policy: { paused: 'repair' } } },
+    points: [{ stream: 'ledger', point: 'nightly' }],
+  })
+  await broker.publish('ledger', { payload: 1 })
+  await broker.publish('mail', { payload: 1 })
+  await broker.age('3 hours')
+  await page.goto(broker.url)
+  const troubled = page.getByRole('region', { name: 'Needs attention', exact: true }).locator('tbody tr')
+  const dialog = page.getByRole('dialog')
+  const mark = { name: 'Mark as expected' }
+
+  await troubled.filter({ hasText: 'mail' }).getByRole('button', mark).click()
+  await expect(dialog).toContainText('The setting does not end with the pause')
+  await dialog.getByRole('button', mark).click()
+  await troubled.filter({ hasText: 'nightly' }).getByRole('button', mark).click()
+  await dialog.getByLabel('Messages may wait for').fill('25h')
+  await expect(dialog).toContainText('expectedWait: 25h')
+  await dialog.getByRole('button', mark).click()
+  await expect(page.getByText('All is well.')).toBeVisible()
+
+  await broker.api('PUT', '/v1/streams/ledger/points/balances', { from: 'earliest' })
+  await expect(troubled).toHaveText([/balances/])
+})

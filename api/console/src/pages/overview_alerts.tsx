@@ -25,7 +25,7 @@ export function Verdict({ of, troubled, examination, paused: all, stale }: Verdi
   const waiting = expecting(of, 'LeatMessagesWait', 'LeatStreamLag')
   const paused = all.filter(
     (name) =>
-      !waiting.has(name.split('/')[0]) &&
+      !waiting.has(name) &&
       !troubled.some(({ channel, alert }) => channel === name && alert === 'LeatMessagesWait') &&
       !alertLags.some(({ stream, point, failed }) => failed && name === `${stream}/${point}`),
   )

@@ -6,17 +6,24 @@ import { Command, Field } from '../ui/command'
 import { Snippets } from '../ui/copy'
 import { Note, Response } from '../ui/page'
 import type { Problem } from './overview_problems'
+import { PointWait } from './point_wait'
 
 /** The alerts that the same state raises sooner or later. They are marked together, or the row would come back. */
 const companions: Record<string, string[]> = {
   LeatNoConsumers: ['LeatMessagesWait'],
-  LeatNoReaders: ['LeatStreamLag'],
   LeatAttemptsFail: ['LeatMessagesKeepFailing'],
   LeatMessagesExpire: ['LeatMessagesDropped'],
 }
 
-/** The alerts that expectedWait governs. */
-const aboutWaiting = ['LeatNoConsumers', 'LeatMessagesWait', 'LeatNoReaders', 'LeatStreamLag']
+/** The alerts that a queue's expectedWait governs. */
+const aboutWaiting = ['LeatNoConsumers', 'LeatMessagesWait']
+
+/** What a channel's setting covers, where the row names only a part of that. */
+const scopes: Record<string, string> = {
+  LeatPointStopped: 'any point of this stream',
+  LeatReaderLostMessages: 'any point of this stream',
+  LeatScheduleExpired: 'any schedule of this queue',
+}
 
 const alertsFor = (alert: string) => [alert, ...(companions[alert] ?? [])]
 
@@ -26,9 +33,13 @@ function patchFor(alert: string, wait: string, { policy }: Schemas['Channel']): 
     : { expectedAlerts: [...new Set([...(policy?.expectedAlerts ?? []), ...alertsFor(alert)])] }
 }
 
-/** Declares a problem normal for its channel. managed says that a configuration file lists the channel. */
-export function MarkExpected({ problem: { channel, alert }, managed }: { problem: Problem; managed: boolean }) {
+/** Declares a problem normal for its channel or point. managed says that a configuration file lists the channel. */
+export function MarkExpected({ problem, managed }: { problem: Problem; managed: boolean }) {
   const may = useRights()
+  const { channel, alert, laggingPoint } = problem
+  if (laggingPoint !== undefined) {
+    return <PointWait key={laggingPoint} label="Mark as expected" stream={channel} point={laggingPoint} />
+  }
   const path = { name: channel }
   return (
     <Command
@@ -42,12 +53,12 @@ export function MarkExpected({ problem: { channel, alert }, managed }: { problem
         return 'This state is expected now.'
       }}
     >
-      <Choice channel={channel} alert={alert} managed={managed} />
+      <Choice problem={problem} managed={managed} />
     </Command>
   )
 }
 
-function Choice({ channel, alert, managed }: { channel: string; alert: string; managed: boolean }) {
+function Choice({ problem: { channel, alert, paused }, managed }: { problem: Problem; managed: boolean }) {
   const current = useGet('/v1/channels/{name}', { path: { name: channel } })
   const [wait, setWait] = useState('')
   return (
@@ -59,10 +70,17 @@ function Choice({ channel, alert, managed }: { channel: string; alert: string; m
       )}
       <p>
         {wait
-          ? `The alerts about waiting messages will fire only after ${wait}.`
-          : `${alertsFor(alert).join(' and ')} will no longer fire for this channel.`}{' '}
-        That holds here, in <code>leat doctor</code> and in Prometheus. The state stays visible under Expected.
+          ? `${aboutWaiting.join(' and ')} will fire for this channel only after ${wait}.`
+          : `${alertsFor(alert).join(' and ')} will no longer fire for ${scopes[alert] ?? 'this channel'}, however bad it gets.`}{' '}
+        That holds here, in <code>leat doctor</code> and in Prometheus, until you change it in the channel's settings. The state
+        stays visible under Expected.
       </p>
+      {paused && (
+        <Note kind="warn">
+          The setting does not end with the pause. Remove it when you resume the queue, or it will hide consumers that fall
+          behind.
+        </Note>
+      )}
       {managed && (
         <Response of={current}>
           {(current) => {

@@ -90,6 +90,11 @@ const wordings: Record<string, Wording> = {
     action: 'Review failures',
     path: channelPath,
   },
+  LeatFailuresForwarded: {
+    problem: (n) => `${many(n, 'failed message')} forwarded`,
+    action: 'Review failures',
+    path: channelPath,
+  },
   LeatMessagesDropped: {
     problem: (n) => `${many(n, 'message')} dropped unprocessed`,
     action: 'Review the log',
@@ -143,6 +148,10 @@ export interface Problem {
   firingSeconds: number
   action: string
   path: string
+  /** The replication point, if its own expectedWait governs the alert. */
+  laggingPoint?: string
+  /** Whether the channel is a paused queue. */
+  paused?: boolean
 }
 
 /** The age of a finding whose rule measures no time. It then comes after those that are known to be new. */
@@ -166,15 +175,32 @@ function firstProblems(alerts: Schemas['Alert'][], backlogs: Schemas['Backlog'][
       const queue = queues.get(channel)
       const { problem, action, path } = wordingOf(name, queue)
       const text = problem(value, labels, detail, queue)
-      problems.set(channel, { channel, alert: name, text, detail, notice, firingSeconds, action, path: path(channel, labels) })
+      const laggingPoint = ['LeatNoReaders', 'LeatStreamLag'].includes(name) ? labels.point : undefined
+      problems.set(channel, {
+        channel,
+        alert: name,
+        text,
+        detail,
+        notice,
+        firingSeconds,
+        action,
+        path: path(channel, labels),
+        laggingPoint,
+        paused: queue?.paused,
+      })
     }
   }
   return problems
 }
 
-/** Returns the channels in which an alert is expected. */
+function subjectOf(finding: Schemas['Finding']): string | undefined {
+  const { stream, point } = finding.labels ?? {}
+  return point === undefined ? channelOf(finding) : `${stream}/${point}`
+}
+
+/** Returns where an alert is expected: channels by name, and points as stream/point. */
 export function expecting({ expected = [] }: Schemas['Overview'], ...alerts: string[]): Set<string | undefined> {
-  return new Set(expected.filter(({ name }) => alerts.includes(name)).flatMap(({ findings }) => findings.map(channelOf)))
+  return new Set(expected.filter(({ name }) => alerts.includes(name)).flatMap(({ findings }) => findings.map(subjectOf)))
 }
 
 export interface Problems {

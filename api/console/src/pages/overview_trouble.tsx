@@ -62,7 +62,7 @@ export function Expected({ of, problems, all, onAll }: Props & { all: boolean; o
           <tr key={problem.channel} class="expected">
             <Cells of={of} problem={problem} colour="gone" />
             <td class="whole number">
-              <Link href={toSettings(problem.channel)}>Settings</Link>
+              <Link href={problem.laggingPoint ? problem.path : toSettings(problem.channel)}>Settings</Link>
             </td>
           </tr>
         ))}
@@ -81,7 +81,7 @@ function ShowAll({ label, all, onChange }: { label: string; all: boolean; onChan
 
 function Cells({
   of,
-  problem: { channel, text, detail },
+  problem: { channel, text, detail, laggingPoint },
   colour,
 }: {
   of: Schemas['Overview']
@@ -90,7 +90,8 @@ function Cells({
 }) {
   const named = ({ queue }: Schemas['Backlog']) => queue === channel
   const queue = of.alertBacklogs?.find(named) ?? of.deadLetterBacklogs?.find(named)
-  const point = of.alertLags?.find((lag) => lag.stream === channel) // the stream's most lagging replication point
+  const lags = of.alertLags?.filter((lag) => lag.stream === channel) ?? [] // the most lagging first
+  const point = lags.find((lag) => lag.point === laggingPoint) ?? lags[0]
   return (
     <>
       <td class="lead">

@@ -13,6 +13,7 @@ import { Beginning, Content } from '../ui/payload'
 import { Place, Trimmed } from '../ui/place'
 import { Table } from '../ui/table'
 import { Ago, channelPath, MessageLink } from '../ui/value'
+import { PointWait } from './point_wait'
 
 type Point = Schemas['Point']
 
@@ -125,6 +126,7 @@ function Detail({ point }: { point: Point }) {
           <Skip point={point} />
           <Move point={point} />
           <Scale point={point} />
+          <PointWait label="Expected wait" stream={point.stream} point={point.point} current={point.expectedWait} />
           <Command
             allowed={may('consume', point.stream)}
             label="Delete"
@@ -155,6 +157,7 @@ function Detail({ point }: { point: Point }) {
       {point.singleActive && partitions.length > 0 && (
         <Note kind="warn">Single-active has no effect, because each partition can have its own active reader.</Note>
       )}
+      {point.expectedWait && <p>Messages may wait for {point.expectedWait} before an alert fires.</p>}
       {point.match && <p>The readers get only messages {describeMatch(point.match)}.</p>}
       {point.singleActive && partitions.length === 0 && <p>One reader is active. Any others wait, and are not listed.</p>}
       <Table label="Readers" head={['Client', 'Reader', 'Broker', '#Partitions']} empty="Nobody reads with this point now.">
