@@ -28,8 +28,8 @@ groups:
 
       - alert: LeatNoConsumers
         expr: >
-          (max by (queue) (leat_queue_unattended_seconds) > on (queue) group_left () max by (queue) (leat_queue_expected_wait_seconds)
-          or max by (queue) (leat_queue_unattended_seconds) > 60 unless on (queue) max by (queue) (leat_queue_expected_wait_seconds))
+          (max by (queue) (leat_queue_alert_unattended_seconds or leat_queue_unattended_seconds) > on (queue) group_left () max by (queue) (leat_queue_expected_wait_seconds)
+          or max by (queue) (leat_queue_alert_unattended_seconds or leat_queue_unattended_seconds) > 60 unless on (queue) max by (queue) (leat_queue_expected_wait_seconds))
           unless on (queue) leat_queue_alert_expected{alert="LeatNoConsumers"}
         for: 5m
         labels: {severity: warning}
@@ -38,8 +38,8 @@ groups:
 
       - alert: LeatMessagesWait
         expr: >
-          (max by (queue) (leat_queue_longest_wait_seconds) > on (queue) group_left () max by (queue) (leat_queue_expected_wait_seconds)
-          or max by (queue) (leat_queue_longest_wait_seconds) > 300 unless on (queue) max by (queue) (leat_queue_expected_wait_seconds))
+          (max by (queue) (leat_queue_alert_wait_seconds or leat_queue_longest_wait_seconds) > on (queue) group_left () max by (queue) (leat_queue_expected_wait_seconds)
+          or max by (queue) (leat_queue_alert_wait_seconds or leat_queue_longest_wait_seconds) > 300 unless on (queue) max by (queue) (leat_queue_expected_wait_seconds))
           unless on (queue) leat_queue_alert_expected{alert="LeatMessagesWait"}
         for: 5m
         labels: {severity: warning}
@@ -83,8 +83,10 @@ groups:
 
       - alert: LeatNoReaders
         expr: >
-          (max by (stream, point) (leat_stream_point_unattended_seconds) > on (stream) group_left () max by (stream) (leat_stream_expected_wait_seconds)
+          (max by (stream, point) (leat_stream_point_unattended_seconds) > max by (stream, point) (leat_stream_point_expected_wait_seconds)
+          or (max by (stream, point) (leat_stream_point_unattended_seconds) > on (stream) group_left () max by (stream) (leat_stream_expected_wait_seconds)
           or max by (stream, point) (leat_stream_point_unattended_seconds) > 60 unless on (stream) max by (stream) (leat_stream_expected_wait_seconds))
+          unless max by (stream, point) (leat_stream_point_expected_wait_seconds))
           unless on (stream) leat_stream_alert_expected{alert="LeatNoReaders"}
         for: 5m
         labels: {severity: warning}
@@ -93,8 +95,10 @@ groups:
 
       - alert: LeatStreamLag
         expr: >
-          (max by (stream, point) (leat_stream_point_lag_seconds) > on (stream) group_left () max by (stream) (leat_stream_expected_wait_seconds)
+          (max by (stream, point) (leat_stream_point_lag_seconds) > max by (stream, point) (leat_stream_point_expected_wait_seconds)
+          or (max by (stream, point) (leat_stream_point_lag_seconds) > on (stream) group_left () max by (stream) (leat_stream_expected_wait_seconds)
           or max by (stream, point) (leat_stream_point_lag_seconds) > 300 unless on (stream) max by (stream) (leat_stream_expected_wait_seconds))
+          unless max by (stream, point) (leat_stream_point_expected_wait_seconds))
           unless on (stream) leat_stream_alert_expected{alert="LeatStreamLag"}
         for: 5m
         labels: {severity: warning}
@@ -219,6 +223,14 @@ groups:
         labels: {severity: info}
         annotations:
           summary: Some messages of the queue {{ $labels.queue }} keep failing.
+
+      - alert: LeatFailuresForwarded
+        expr: >
+          (max by (queue) (leat_queue_forwarded_failures) > 0)
+          unless on (queue) leat_queue_alert_expected{alert="LeatFailuresForwarded"}
+        labels: {severity: info}
+        annotations:
+          summary: The queue {{ $labels.queue }} has forwarded {{ $value }} failed messages to its dead-letter target.
 
       - alert: LeatMessagesDropped
         expr: >

@@ -1624,6 +1624,8 @@ class Plan(TypedDict):
     changes: list[Change]
     position: NotRequired[int]
     """of the config.applied event; absent if nothing was applied, or nothing was to be done"""
+    pruneWarning: NotRequired[str]
+    """present if a change is delete or keep: pruning also deletes the objects of other files. It tells an operator who applied the configuration last"""
     unmanagedLinks: NotRequired[list[str]]
     """links between the channels of the configuration that no configuration has declared; they stay, even with prune"""
     warnings: NotRequired[list[str]]
@@ -1637,6 +1639,8 @@ class Point(TypedDict):
     end: int
     """offset that the stream's next message will get"""
     epoch: int
+    expectedWait: NotRequired[str]
+    """how long messages may wait for this point before an alert fires; absent: the stream's expectedWait applies"""
     generation: NotRequired[int]
     """changes with each reset or skip, and with match, partitions and singleActive"""
     lag: int
@@ -1731,6 +1735,8 @@ class PointPartition(TypedDict):
 
 
 class PointPatch(TypedDict):
+    expectedWait: NotRequired[str]
+    """how long messages may wait for this point before an alert fires; 0s: the stream's expectedWait applies. It needs the right configure, whereas the other fields need consume"""
     match: NotRequired[Match]
     """new filter, for all messages that are not committed; {} removes it. The readers connect again"""
     maxAttempts: NotRequired[int]
@@ -1762,6 +1768,8 @@ class PointRetry(TypedDict):
 PointSettings = TypedDict(
     "PointSettings",
     {
+        # how long messages may wait for this point before an alert fires; default: the stream's expectedWait
+        "expectedWait": "NotRequired[str]",
         # where a new point begins; default latest. An existing point does not move
         "from": "NotRequired[Literal[\"earliest\", \"latest\"]]",
         # filter for all readers, with a pattern or headers as in a link; default: all messages
@@ -1793,6 +1801,8 @@ PointSpec = TypedDict(
     {
         # epoch of the offset; the request is refused if the stream has another epoch now
         "epoch": "NotRequired[int]",
+        # how long messages may wait for this point before an alert fires; 0s: the stream's expectedWait applies. This also changes an existing point, and needs the right configure too
+        "expectedWait": "NotRequired[str]",
         # where the point begins: earliest, latest (the default), an offset, or a time (RFC 3339)
         "from": "NotRequired[str]",
         # filter for all readers, with a pattern or headers as in a link. An existing point must have the same one; default: the filter that the point has, or none
