@@ -73,6 +73,12 @@ type AMQPSpec = spec.AMQPSpec
 //	Type   string      // type of an exchange, which fixes the match type of its links; one of direct, fanout, topic, headers
 //	Policy PolicyPatch // settings of a queue; streams and exchanges have only some of them
 //	AMQP   *AMQPSpec   // what AMQP clients must say to declare the channel again; an existing channel keeps its own
+//
+// Methods:
+//
+//	// Warning describes settings that are valid but probably unintended, such as an expected alert that this kind of channel cannot
+//	// raise, or returns "".
+//	Warning() string
 type ChannelSpec = spec.ChannelSpec
 
 // LinkSpec declares a link.
@@ -193,6 +199,7 @@ type Configuration = spec.Configuration
 //	Position domain.Position // of the config.applied event; absent if nothing was applied, or nothing was to be done
 //	UnmanagedLinks []string // links between the channels of the configuration that no configuration has declared; they stay, even with prune
 //	Warnings       []string // what the changes do not show, such as objects that are taken over, are deleted with a channel or stay paused, and settings that have no effect
+//	PruneWarning string // present if a change is delete or keep: pruning also deletes the objects of other files. It tells an operator who applied the configuration last
 type Plan = spec.Plan
 
 // Change is a part of a Plan.
@@ -226,6 +233,11 @@ type SettingChange = spec.SettingChange
 //	Actor    string          `json:"actor,omitempty"`
 //	Drift    int             // how many channels, links, relays, mirrors, schedules and users differ from it now
 //	ReplacesStartupFile bool // this broker was started with another file in --config, which is not in effect
+//
+// Methods:
+//
+//	// PruneWarning says that pruning spares no other file, and who has applied the configuration, if that is known.
+//	PruneWarning() string
 type Applied = spec.Applied
 
 // Revision is a change of the catalog, as the log records it.
@@ -452,6 +464,7 @@ type Retry = spec.Retry
 //	ParkIn      string      // queue that gets a copy of such a message, while the point moves on; default: the point stops
 //	Retry       *RetryPatch // backoff between attempts
 //	SingleActive bool // one reader is active, and the others wait and take over when it leaves. With several partitions, that holds for each of them anyway; default: a new reader ends the one before it
+//	ExpectedWait Duration // how long messages may wait for this point before an alert fires; default: the stream's expectedWait
 //
 // Methods:
 //
