@@ -52,7 +52,7 @@ func (q *Queries) ForwardedFailures(ctx context.Context, recent time.Duration, q
 	}
 	counts := map[string]int64{}
 	for _, queue := range list {
-		if !routes.mayReach(waypoint{queue.Target, queue.Key}, queue.ID) {
+		if !routes.mayReach(waypoint{queue.Target, queue.Key}, queue.ID, queue.Name) {
 			counts[queue.Name] = queue.Messages
 		}
 	}

@@ -3,6 +3,8 @@ package queries
 import (
 	"cmp"
 	"context"
+	"net/url"
+	"slices"
 	"strings"
 
 	"github.com/jackc/pgx/v5"
@@ -11,7 +13,7 @@ import (
 	"leat/queries/internal/stmt"
 )
 
-// queueOfKey stands for the queue that a message's routing key names, which can be any.
+// queueOfKey stands for the queue that a message's routing key names.
 const queueOfKey eventstore.ChannelID = 0
 
 // waypoint is a channel that a message reaches, with its routing key there. The key is "" if it is not known.
@@ -39,10 +41,13 @@ func (r *onwardRoute) mayTake(key string) bool {
 	}
 }
 
+// keysByChannel has the routing keys with which a message can arrive in each channel.
+type keysByChannel map[eventstore.ChannelID][]string
+
 // onwardRoutes tells a retry loop from an error queue.
 type onwardRoutes struct {
 	bySource map[eventstore.ChannelID][]onwardRoute
-	reached  map[waypoint]map[eventstore.ChannelID]bool // cached, because many queues may share a dead-letter exchange
+	reached  map[waypoint]keysByChannel // cached, because many queues may share a dead-letter exchange
 }
 
 const onwardRoutesSQL = `-- queries.onwardRoutes
@@ -56,7 +61,7 @@ where c.deleted_at is null and c.dead_letter_expired and c.message_ttl > '0' and
 
 func (q *Queries) readOnwardRoutes(ctx context.Context) (onwardRoutes, error) {
 	list, err := stmt.WithGenericPlan(ctx, q.pool, scanOnwardRoute, onwardRoutesSQL)
-	routes := onwardRoutes{bySource: map[eventstore.ChannelID][]onwardRoute{}, reached: map[waypoint]map[eventstore.ChannelID]bool{}}
+	routes := onwardRoutes{bySource: map[eventstore.ChannelID][]onwardRoute{}, reached: map[waypoint]keysByChannel{}}
 	for _, r := range list {
 		routes.bySource[r.source] = append(routes.bySource[r.source], r)
 	}
@@ -77,15 +82,25 @@ func scanOnwardRoute(row pgx.CollectableRow) (r onwardRoute, err error) {
 }
 
 // mayReach reports whether a message can get from start to a queue by itself.
-func (o onwardRoutes) mayReach(start waypoint, queue eventstore.ChannelID) bool {
+func (o onwardRoutes) mayReach(start waypoint, queue eventstore.ChannelID, name string) bool {
 	if o.reached[start] == nil {
 		o.reached[start] = o.walk(start)
 	}
-	return o.reached[start][queue] || o.reached[start][queueOfKey]
+	reached := o.reached[start]
+	return reached[queue] != nil || slices.ContainsFunc(reached[queueOfKey], func(key string) bool { return mayName(key, name) })
 }
 
-func (o onwardRoutes) walk(start waypoint) map[eventstore.ChannelID]bool {
-	channels := map[eventstore.ChannelID]bool{start.channel: true}
+// mayName reports whether a routing key can be the AMQP name of a channel in some virtual host; see leat_core.hold_amqp_queue.
+func mayName(key, channel string) bool {
+	name, suffix, _ := strings.Cut(channel, ".@queue")
+	if unescaped, err := url.PathUnescape(name); err == nil && strings.HasPrefix(suffix, "-escaped") {
+		name = unescaped
+	}
+	return key == "" || strings.HasSuffix("."+name, "."+key)
+}
+
+func (o onwardRoutes) walk(start waypoint) keysByChannel {
+	channels := keysByChannel{start.channel: {start.key}}
 	seen := map[waypoint]bool{start: true}
 	for pending := []waypoint{start}; len(pending) > 0; pending = pending[1:] {
 		at := pending[0]
@@ -93,7 +108,7 @@ func (o onwardRoutes) walk(start waypoint) map[eventstore.ChannelID]bool {
 			next := waypoint{r.target, cmp.Or(r.newKey, r.onlyKey, at.key)}
 			if r.mayTake(at.key) && !seen[next] {
 				seen[next] = true
-				channels[next.channel] = true
+				channels[next.channel] = append(channels[next.channel], next.key)
 				pending = append(pending, next)
 			}
 		}
