@@ -55,6 +55,11 @@ func (m *loadedMessage) ownEvent() *record.Event {
 	return nil
 }
 
+// hasErasedContent reports whether an erasure has come between the reads of the content and of the history.
+func (m *loadedMessage) hasErasedContent() bool {
+	return m.origin.Payload != nil && slices.ContainsFunc(m.events, func(e *record.Event) bool { return e.Kind == eventstore.MessageErased })
+}
+
 // errPageTooLarge ends the attempt to load messages whose histories exceed MaxBytes.
 var errPageTooLarge = errors.New("the histories are too large for one page")
 

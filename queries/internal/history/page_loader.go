@@ -36,7 +36,7 @@ func (l *pageLoader) load(ctx context.Context) (*Page, error) {
 		return nil, err
 	}
 	for _, m := range list {
-		if m.ownEvent() != nil {
+		if m.ownEvent() != nil && !m.hasErasedContent() {
 			page.messages[m.ID] = m
 		}
 	}
