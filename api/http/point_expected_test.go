@@ -54,5 +54,8 @@ func TestExpectedWaitOfAPointNeedsConfigure(t *testing.T) {
 	reader.must(403, "PATCH", pointP, `{"expectedWait":"0s"}`)
 	owner.must(403, "PATCH", pointP, `{"expectedWait":"2h","paused":"repair"}`)
 	owner.must(422, "PATCH", pointP, `{"expectedWait":"soon"}`)
-	owner.must(200, "PATCH", pointP, `{"expectedWait":"2h"}`)
+	s.must(200, "PATCH", pointP, `{"paused":"card 4711 has expired"}`)
+	altered := read[api.Point](owner.must(200, "PATCH", pointP, `{"expectedWait":"2h"}`))
+	require.Equal(t, api.Duration(2*time.Hour), altered.ExpectedWait)
+	require.Empty(t, altered.Paused, "configure does not allow reading the point")
 }

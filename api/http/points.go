@@ -85,7 +85,7 @@ func (s *server) getPoint(c *call) error {
 var alterPointDoc = operation{
 	id: "alterPoint", summary: "Pause or resume a replication point, or change its settings",
 	bodies:    jsonBody[api.PointPatch](),
-	responses: okResponses[api.Point]("The point as it is now."),
+	responses: okResponses[api.Point]("The point as it is now. A user who may only configure the stream gets its name and expectedWait."),
 }
 
 func (s *server) alterPoint(c *call) error {
@@ -105,6 +105,11 @@ func (s *server) alterPoint(c *call) error {
 	}
 	if err := s.patchPoint(c, patch); err != nil {
 		return err
+	}
+	if onlyExpectedWait && !s.hasRight(c, access.Consume|access.Read, c.nameParam()) { // the point's errors may quote a message
+		return c.respond(http.StatusOK, api.Point{
+			Stream: c.nameParam(), Point: c.pathParam("point"), Members: []api.PointMember{}, ExpectedWait: *patch.ExpectedWait,
+		})
 	}
 	return s.respondWithPoint(c)
 }
