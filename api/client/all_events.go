@@ -81,9 +81,12 @@ func readEvent(lines *bufio.Reader) (api.Event, error) {
 			Error *api.Problem `json:"error"`
 		}
 		err := jsonv2.Unmarshal(text, &line, wire.Any) // faster than encoding/json
+		if err != nil {                                // callers may test for the error types of encoding/json
+			err = json.NewDecoder(bytes.NewReader(text)).Decode(&line)
+		}
 		switch {
 		case err != nil && errors.Is(readErr, io.EOF):
-			return api.Event{}, io.ErrUnexpectedEOF
+			return api.Event{}, err
 		case err != nil:
 			return api.Event{}, cmp.Or(readErr, err)
 		case line.Error != nil:

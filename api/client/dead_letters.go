@@ -113,6 +113,10 @@ func interruptionOr(rest io.Reader, err error) error {
 	if line, found := bytes.CutPrefix(bytes.TrimSpace(text), []byte("error: ")); found && json.Unmarshal(line, &p) == nil {
 		return &p
 	}
+	// Callers may test for the error types of encoding/json.
+	if syntax, ok := errors.AsType[*json.SyntaxError](json.NewDecoder(bytes.NewReader(text)).Decode(new(any))); ok {
+		return syntax
+	}
 	return err
 }
 
@@ -144,8 +148,8 @@ func callWithProgress[T any](ctx context.Context, c *Client, r request, progress
 			(*c.onDamagedData)(last.Error)
 			continue
 		}
-		if err == nil {
-			err = jsonv1.Unmarshal(line, &step)
+		if err == nil && jsonv1.Unmarshal(line, &step) != nil {
+			err = json.Unmarshal(line, &step) // for its error type
 		}
 		if err != nil {
 			return result, fmt.Errorf("read response of %s: %w", r.methodAndPath(), err)
