@@ -44,22 +44,23 @@ func (a *arena) besideSearches(database *contestant) (rows []peakRow) {
 		var finished, failed atomic.Int64
 		stopSearches := a.inBackground(24, func(ctx context.Context, _ int) {
 			for ctx.Err() == nil {
-				_, err := on.http.Find(ctx, api.FindRequest{Text: "nowhere"}, func(api.Found) {})
+				_, err := on.http.Find(a.b.Context(), api.FindRequest{Text: "nowhere"}, func(api.Found) {}) // may outlast the phase
 				if err == nil {
 					finished.Add(1)
-				} else if ctx.Err() == nil {
+				} else {
 					failed.Add(1)
 				}
 			}
 		})
-		defer stopSearches()
+		began := time.Now()
 		stopChecks := a.watchReadiness(on)
 		beside := f.offer(a.b.Context(), scaled(300), *peakTime, smallPayload)
+		stopSearches()
 		rows = []peakRow{
 			ratioRow("deliveries, beside 24 searches ÷ alone", throughput, beside.deliveries, alone.deliveries).
 				withAim("at least 0.9", beside.deliveries/alone.deliveries >= 0.9),
 			ratioRow("median latency, beside 24 searches ÷ alone", latency, beside.latency(), alone.latency()),
-			countRow("finished searches", finished.Load()),
+			countRow("searches per minute", int64(float64(finished.Load())/time.Since(began).Minutes())),
 			zeroRow("failed searches", failed.Load()),
 			zeroRow("failed `/readyz`", stopChecks()),
 		}
