@@ -23,11 +23,11 @@ func TestStartupFileThatIsNotInEffect_Long(t *testing.T) {
 		return p.Leat("status") + command(t.Context(), "", p.Args("doctor")...).Out
 	}
 	require.NotContains(t, verdicts(serve("order.#")), "--config")
-	require.Regexp(t, `still routes.*order\.#`, serve("order.paid").Log())
+	require.Regexp(t, `still routes.*order\.#.*\n.*has one configuration`, serve("order.paid").Log())
 
 	reverted := serve("order.#")
-	require.Regexp(t, `(?s)--config is another file.*config +notice: this broker's --config is not in effect`, verdicts(reverted))
-	reverted.Leat("config", "apply", file, "--prune")
+	require.Regexp(t, `(?s)--config is another file.*config +notice: this broker's --config is not in effect.*has one configuration`, verdicts(reverted))
+	require.Contains(t, reverted.Exits(exitOK, "", "config", "apply", file, "--prune").Errs, "has one configuration")
 	require.NotContains(t, verdicts(reverted), "--config")
 	reverted.Leat("channel", "alter", "shipping", "--lease", "7s")
 	require.Regexp(t, `config +notice: objects that were changed .*: 1`, verdicts(reverted))
