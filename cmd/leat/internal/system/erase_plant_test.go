@@ -209,7 +209,7 @@ func (g *gardener) bySchedules() {
 	apply := func(schedules string) {
 		file := filepath.Join(g.T.TempDir(), "leat.json")
 		require.NoError(g.T, os.WriteFile(file, []byte(marked(`{"schedules":{`+schedules+`}}`)), 0o600))
-		g.Leat("config", "apply", file, "--prune")
+		g.Exits(exitOK, "", "config", "apply", file, "--prune")
 	}
 	const other = `"other":{"cron":"0 3 1 1 *","channel":"reminders","payload":"innocent"}`
 	apply(other + `,"yearly":{"cron":"0 3 1 1 *","channel":"reminders","routingKey":"@key","payload":{"to": "@payload"},"headers":{"who":"@header"}}`)
