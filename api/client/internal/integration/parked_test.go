@@ -3,7 +3,6 @@ package integration_test
 import (
 	"context"
 	"encoding/json"
-	"fmt"
 	"testing"
 	"time"
 
@@ -19,13 +18,10 @@ import (
 	"leat/migrations/dbtest"
 )
 
-// addSale is a projector's handler that decodes a sale's total as a T.
-func addSale[T any](ctx context.Context, tx pgx.Tx, m client.Message) error {
-	var sale struct{ Total T }
-	if err := client.Decode(m.Content, &sale); err != nil {
-		return err
-	}
-	_, err := tx.Exec(ctx, "insert into public.sales values ($1, $2)", m.RoutingKey, fmt.Sprint(sale.Total))
+type saleOf[T any] struct{ Total T }
+
+func addSale[T any](ctx context.Context, tx pgx.Tx, m client.Message, sale saleOf[T]) error {
+	_, err := tx.Exec(ctx, "insert into public.sales values ($1, $2)", m.RoutingKey, sale.Total)
 	return err
 }
 
@@ -59,24 +55,24 @@ func TestApplyParkedMessage(t *testing.T) {
 	}
 
 	config := projection.Config{Stream: "sales", Point: "totals", Table: "public.offsets"}
-	require.NoError(t, projection.Run(ctx, leat, pool, config, func(ctx context.Context, tx pgx.Tx, m client.Message) error {
-		if err := addSale[int](ctx, tx, m); err != nil {
+	require.NoError(t, projection.Run(ctx, leat, pool, config, projection.Typed(func(ctx context.Context, tx pgx.Tx, m client.Message, sale saleOf[int]) error {
+		if err := addSale(ctx, tx, m, sale); err != nil {
 			return err
 		}
 		return client.ErrStop
-	}))
+	})))
 	require.Equal(t, 42, total())
 
 	applied, err := inbox.New("parked", "public.inbox")
 	require.NoError(t, err)
 	require.NoError(t, applied.Create(ctx, pool))
-	require.NoError(t, leat.Consume(ctx, "parked", client.ConsumeConfig{}, func(ctx context.Context, parked api.Delivery) error {
-		sale := client.Message{StreamMessage: api.StreamMessage{RoutingKey: parked.RoutingKey, Content: parked.Content}}
-		_, err := applied.OnceDelivery(ctx, pool, parked, "", func(tx pgx.Tx) error { return addSale[json.Number](ctx, tx, sale) })
+	require.NoError(t, leat.Consume(ctx, "parked", client.ConsumeConfig{}, client.Typed(func(ctx context.Context, parked api.Delivery, sale saleOf[json.Number]) error {
+		m := client.Message{StreamMessage: api.StreamMessage{RoutingKey: parked.RoutingKey, Content: parked.Content}}
+		_, err := applied.OnceDelivery(ctx, pool, parked, "", func(tx pgx.Tx) error { return addSale(ctx, tx, m, sale) })
 		if err != nil {
 			return err
 		}
 		return client.ErrStop
-	}))
+	})))
 	require.Equal(t, 50, total())
 }
