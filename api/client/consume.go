@@ -141,8 +141,8 @@ func (e BatchError) Unwrap() []error { return e }
 // result holds for all of them, unless it is a BatchError. In a FIFO queue, the messages of a
 // routing key are in order, and only one handler has messages of the key.
 //
-// The messages of a failed batch are retried in smaller batches, and alone on their last attempt, so that only the one at fault
-// runs out of attempts. See ConsumeConfig.FullRetryBatches and ConsumeConfig.IsolateRetries.
+// The messages of a failed batch are retried in smaller batches, and alone on their last attempt, so that a poison message
+// does not make dead letters of the others. See ConsumeConfig.FullRetryBatches and ConsumeConfig.IsolateRetries.
 func (c *Client) ConsumeBatches(ctx context.Context, queue string, config ConsumeConfig,
 	handle func(context.Context, []api.Delivery) error,
 ) error {

@@ -426,8 +426,8 @@ class AsyncClient(EventStore, DeadLetters):
         """Does the same as consume, but handle gets a list of the available messages, those of a FIFO key in order.
 
         An exception applies to the whole batch, unless it is a BatchError. Messages that decode refuses are left out.
-        The messages of a failed batch are retried in smaller batches, and alone on their last attempt, so that only the
-        one at fault runs out of attempts.
+        The messages of a failed batch are retried in smaller batches, and alone on their last attempt, so that a poison
+        message does not make dead letters of the others.
 
         :param full_retry_batches: keep all retries in full batches, for a handler whose service limits its calls. A
             message that fails its whole batch then makes dead letters of the others too, unless handle raises a

@@ -297,7 +297,8 @@ export class Client extends EventStore {
   /**
    * Does the same as consume, but the handler gets the available messages at once, those of a FIFO key in order. What it throws
    * holds for all of them, unless it is a BatchError. The messages of a failed batch are retried in smaller batches, and alone on
-   * their last attempt, so that only the one at fault runs out of attempts. See fullRetryBatches and isolateRetries.
+   * their last attempt, so that a poison message does not make dead letters of the others.
+   * See fullRetryBatches and isolateRetries.
    */
   async consumeBatches<T = unknown>(
     queue: string,
