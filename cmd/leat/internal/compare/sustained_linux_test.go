@@ -254,23 +254,23 @@ func (r sustainedRun) checkpoints() (spans [][2]float64) {
 func (r sustainedRun) summary() string {
 	end := len(r.Samples) - 1
 	first, last, delivery := r.Samples[0], r.Samples[end], r.Sides[1].Latency
-	early, late, share := peakOf(r.Samples[:end/2+1]), peakOf(r.Samples[end/2+1:]), ""
+	peak := peakOf(r.Samples)
+	walPerMessage := float64(last.WALBytes-first.WALBytes) / float64(last.Consumed-first.Consumed)
+	share := ""
 	if r.Baseline > 0 {
 		share = fmt.Sprintf(",\nor %.2f of the throughput without archive and retention", r.meanRate()/r.Baseline)
 	}
 	text := fmt.Sprintf("On %s, %d producers and %[2]d consumers sustained **%.0f messages/s** for %.3g minutes%s.\n"+
-		"The slowest minute had %.0f/s. From publish to delivery, the median was %.0f ms, and p99 %.0f ms. PostgreSQL wrote %.1f GB of WAL.\n"+
-		"In the first and second half, the database peaked at %.2f and %.2f GB, the archive lag at %.0f and %.0f s, and the broker's memory at %d and %d MB.\n",
+		"The slowest minute had %.0f/s. From publish to delivery, the median was %.0f ms, and p99 %.0f ms. PostgreSQL wrote %.1f kB of WAL per message.\n"+
+		"The database peaked at %.2f GB, the archive lag at %.0f s, and the broker's memory at %d MB.\n",
 		r.Machine, r.Load.Workers, r.meanRate(), r.Load.Duration.Minutes(), share,
 		slices.Min(r.rates(min(samplesPerMinute, end))), delivery.P50.Duration().Seconds()*1000, delivery.P99.Duration().Seconds()*1000,
-		float64(last.WALBytes-first.WALBytes)/1e9, float64(early.DiskBytes)/1e9, float64(late.DiskBytes)/1e9,
-		early.ArchiveLag, late.ArchiveLag, early.MemoryBytes/1e6, late.MemoryBytes/1e6)
+		walPerMessage/1e3, float64(peak.DiskBytes)/1e9, peak.ArchiveLag, peak.MemoryBytes/1e6)
 	if r.Load.Rate > 0 {
 		text += fmt.Sprintf("The producers were limited to %d messages/s.\n", r.Load.Rate)
 	}
 	if r.Erasures > 0 && r.Retention > 0 {
-		text += fmt.Sprintf("All %d erasures reached the archive. The longest wait for that was %.0f s in the first half, and %.0f s in the second.\n",
-			r.Erasures, early.ErasureWait, late.ErasureWait)
+		text += fmt.Sprintf("All %d erasures reached the archive. The longest wait for that was %.0f s.\n", r.Erasures, peak.ErasureWait)
 	}
 	return text
 }
@@ -326,12 +326,14 @@ func TestSustainedReport_Long(t *testing.T) {
 		if !stalled {
 			consumed += 500
 		}
-		run.Samples = append(run.Samples, sustainedSample{Seconds: seconds, Consumed: consumed, Checkpointing: stalled, DiskBytes: int64(seconds * 5e6)})
+		run.Samples = append(run.Samples, sustainedSample{
+			Seconds: seconds, Consumed: consumed, Checkpointing: stalled, DiskBytes: int64(seconds * 5e6), WALBytes: consumed * 1500,
+		})
 	}
 	require.Equal(t, [][2]float64{{45, 75}}, run.checkpoints())
 	page := pageWithSustained(t, performancePage, 1, run.summary())
 	require.Contains(t, page, "**75 messages/s** for 2 minutes,\nor 0.75 of the throughput without archive and retention.\nThe slowest minute had 50/s.")
-	require.Contains(t, page, "the database peaked at 0.30 and 0.60 GB")
+	require.Contains(t, page, "1.5 kB of WAL per message.\nThe database peaked at 0.60 GB")
 	require.Contains(t, run.chart(), " 750,265 780,260 ", "the size reaches the top at the end")
 	require.Contains(t, run.chart(), " 327,30 357,220 ", "the curve drops from the top to the bottom after 45 s")
 	require.NotContains(t, page+run.chart(), "%!", "a format is wrong")
