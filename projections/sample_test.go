@@ -4,6 +4,7 @@ import (
 	"log/slog"
 	"testing"
 
+	"github.com/jackc/pgx/v5"
 	"github.com/stretchr/testify/require"
 
 	"leat/migrations/dbtest"
@@ -67,11 +68,19 @@ func TestSample(t *testing.T) {
 
 // Sampling reads no more data when the backlog is ten times as large.
 func TestSampleIsBounded_Cost(t *testing.T) {
+	// Random windows can coincide, which makes a sample up to three times cheaper. With this seed, they do not.
+	const seed, sample = `select setseed(0)`, `select count(*) from leat_core.sample_views(20)`
 	pool := dbtest.NewYoung(t)
 	exec(t, pool, `select leat_core.declare_channel('s', 'queue', 'standard', '{}', 'test')`)
 	measure := func(messages int) dbtest.Cost {
 		exec(t, pool, `select leat.publish_batch('s', array_fill(repeat('x', 200), '{10}')) from generate_series(1, $1::integer / 10)`, messages)
-		return dbtest.Measure(t, pool, ``, `select count(*) from leat_core.sample_views(20)`)
+		var compared int
+		var batch pgx.Batch
+		batch.Queue(seed)
+		batch.Queue(sample).QueryRow(func(row pgx.Row) error { return row.Scan(&compared) })
+		require.NoError(t, pool.SendBatch(t.Context(), &batch).Close())
+		require.Equal(t, 3*20, compared, "messages in three windows")
+		return dbtest.Measure(t, pool, seed, sample)
 	}
 	dbtest.RequireFlat(t, "sample", measure(1000), measure(9000))
 }
