@@ -71,7 +71,7 @@ ROWS      ?=
 TURNS     ?= 5
 MAX_TURNS ?= 20
 TURN      ?= 300ms
-BUDGET    ?= 15m
+BUDGET    ?= 30m
 UPDATE    ?=
 
 export GOFLAGS := $(shell .ci/goflags)

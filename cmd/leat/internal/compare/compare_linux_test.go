@@ -24,7 +24,7 @@ var (
 	compareRows    = flag.String("compare.rows", "", "regular expression for the names of the rows")
 	compareTurns   = flag.Int("compare.turns", 5, "turns of each contender in each workload")
 	compareMost    = flag.Int("compare.most", 20, "turns at most, for a row that is unclear")
-	compareBudget  = flag.Duration("compare.budget", 15*time.Minute, "time after which no round begins")
+	compareBudget  = flag.Duration("compare.budget", 30*time.Minute, "time after which no round begins")
 	compareTurn    = flag.Duration("compare.turn", 300*time.Millisecond, "length of a turn")
 	compareOut     = flag.String("compare.out", "", "folder for the table and the chart")
 	comparePage    = flag.String("compare.page", "", "page of the manual that gets both")
@@ -101,8 +101,8 @@ var stages = []stage{
 	{"^stream", 30},
 	{"^read-", 75},
 	{"^history", 65}, // the last three have no row on the page, so a short budget costs them first
-	{"^archiving", 150},
-	{"^idle", 80},
+	{"^archiving", 190},
+	{"^idle", 150}, // needs 80, but three further rounds of archiving can overrun their share by 70
 }
 
 // leadingRows open the performance page: a user would choose a system by them.
