@@ -270,7 +270,7 @@ func (r sustainedRun) summary() string {
 		text += fmt.Sprintf("The producers were limited to %d messages/s.\n", r.Load.Rate)
 	}
 	if r.Erasures > 0 && r.Retention > 0 {
-		text += fmt.Sprintf("All %d erasures reached the archive. The longest wait for that was %.0f s.\n", r.Erasures, peak.ErasureWait)
+		text += fmt.Sprintf("All %d erasures reached the archive. While the load ran, one had waited for %.0f s.\n", r.Erasures, peak.ErasureWait)
 	}
 	return text
 }
