@@ -187,6 +187,24 @@ func TestDatabaseHangs_Long(t *testing.T) {
 	}
 }
 
+// A password that was wrong works as soon as another broker has made it right. The guard does not poll here.
+func TestWrongPasswordBecomesRight(t *testing.T) {
+	t.Parallel()
+	pool, guard, _ := setup(t)
+	other := commands.New(commands.Config{Pool: pool, Logger: slog.New(slog.DiscardHandler)})
+	r := httptest.NewRequest(http.MethodGet, "/", nil)
+	r.SetBasicAuth("bob", "correct horse")
+	id, err := guard.Identify(r, "")
+	require.ErrorIs(t, err, &eventstore.Error{Code: api.Unauthenticated})
+	require.Empty(t, id.User)
+
+	_, err = other.CreateUser(t.Context(), "test", commands.UserSpec{Name: "bob", Password: "correct horse"})
+	require.NoError(t, err)
+	id, err = guard.Identify(r, "")
+	require.NoError(t, err)
+	require.Equal(t, "bob", id.User)
+}
+
 // Only the common name of a client certificate identifies the user. Connections close when their certificate expires.
 func TestCertificates(t *testing.T) {
 	t.Parallel()
@@ -291,5 +309,21 @@ func BenchmarkIdentify(b *testing.B) {
 			}
 			b.ReportMetric(refresh.Seconds()*1000, "ms/refresh")
 		})
+	}
+}
+
+func BenchmarkCachedPassword(b *testing.B) {
+	pool, guard, _ := setup(b)
+	broker := commands.New(commands.Config{Pool: pool, Logger: slog.New(slog.DiscardHandler)})
+	_, err := broker.CreateUser(b.Context(), "test", commands.UserSpec{Name: "bob", Password: "correct horse"})
+	require.NoError(b, err)
+	r := httptest.NewRequest(http.MethodGet, "/", nil)
+	r.SetBasicAuth("bob", "correct horse")
+	_, err = guard.Identify(r, "")
+	require.NoError(b, err)
+	for b.Loop() {
+		if _, err := guard.Identify(r, ""); err != nil {
+			b.Fatal(err)
+		}
 	}
 }

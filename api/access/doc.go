@@ -9,7 +9,9 @@
 //     not allowed any more end within the same time (TestConnectionsEnd_Long).
 //   - Secrets are in no log, event, error or status (TestSecretsStaySecret_Long).
 //   - Wrong passwords are limited for each address and each user, but one attacker cannot lock a user out
-//     (TestWrongPasswords). Correct passwords never count as wrong, however many arrive at once (TestLoginsWait).
+//     (TestWrongPasswords). Correct passwords cause no lockout, however many arrive at once (TestLoginsWait).
+//   - A wrong password counts only once (TestRepeatedWrongPassword), and the cache of correct ones gives a guesser no
+//     way around the limits (TestLockedAddress, TestLockedUser, TestWaitingGuessesAreLimited).
 //   - A token of the issuer authenticates only its owner, and only at this broker
 //     (TestWrongTokensOfIssuer). An issuer outage is tolerated (TestIssuerIsAway).
 //
@@ -49,6 +51,6 @@
 // /v1/session logs out of Leat only. A login whose groups scope is rejected is retried without it; --oidc-scopes sets
 // the scopes.
 //
-// Reading order: rights.go, guard.go, visibility.go, identify.go, login_gate.go, revocation.go, issuer.go, oidc_login.go,
-// denials.go, limiter.go.
+// Reading order: rights.go, guard.go, visibility.go, identify.go, login_gate.go, password_cache.go, revocation.go, issuer.go,
+// oidc_login.go, denials.go, limiter.go.
 package access

@@ -53,7 +53,7 @@ type Guard struct {
 	refreshTask supervise.Task
 
 	oidcVerifier *oidcVerifier // nil unless OIDC is configured
-	passwords    passwordChecker
+	logins       *loginGate
 	denials      *denialLog
 
 	mu              sync.Mutex
@@ -82,7 +82,7 @@ func New(config Config) *Guard {
 	}
 	g := &Guard{
 		refreshTask: supervise.Task{Name: "users and tokens", Logger: config.Logger},
-		config:      config, createdAt: time.Now(), passwords: newPasswordChecker(), watchedAccesses: map[*watchedAccess]struct{}{},
+		config:      config, createdAt: time.Now(), logins: newLoginGate(), watchedAccesses: map[*watchedAccess]struct{}{},
 		denials: newDenialLog(),
 	}
 	g.oidcVerifier = newOIDCVerifier(config.Issuer, g.databaseNow)

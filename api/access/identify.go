@@ -3,9 +3,6 @@ package access
 import (
 	"cmp"
 	"context"
-	"crypto/hmac"
-	"crypto/rand"
-	"crypto/sha256"
 	"crypto/subtle"
 	"crypto/tls"
 	"encoding/base64"
@@ -15,7 +12,6 @@ import (
 	"net/netip"
 	"net/url"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -255,59 +251,28 @@ func (g *Guard) identifyByTicket(ctx context.Context, text string) (Identity, er
 	return identity, err
 }
 
-const passwordCacheTTL = 5 * time.Minute
-
-// passwordChecker caches verified passwords for a few minutes, because verifying one takes 30 ms.
-type passwordChecker struct {
-	cacheKeySecret []byte // secret that makes the cache keys useless outside this process
-	gate           *loginGate
-
-	mu    sync.Mutex
-	cache map[[sha256.Size]byte]time.Time // expiry of each cache entry
-}
-
-func newPasswordChecker() passwordChecker {
-	return passwordChecker{cacheKeySecret: []byte(rand.Text()), gate: newLoginGate(), cache: map[[sha256.Size]byte]time.Time{}}
-}
-
-// cacheKey returns the cache key of a user's password. The key changes with the user's stored hash.
-func (p *passwordChecker) cacheKey(name, hash, password string) (key [sha256.Size]byte) {
-	mac := hmac.New(sha256.New, p.cacheKeySecret)
-	for _, part := range []string{name, hash, password} {
-		_, _ = mac.Write([]byte(part + "\x00"))
-	}
-	return [sha256.Size]byte(mac.Sum(nil))
-}
-
-func (p *passwordChecker) isCached(key [sha256.Size]byte) bool {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return time.Now().Before(p.cache[key])
-}
-
-func (p *passwordChecker) recordSuccess(key [sha256.Size]byte) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if len(p.cache) >= maxLimiterKeys {
-		clear(p.cache)
-	}
-	p.cache[key] = time.Now().Add(passwordCacheTTL)
-}
-
 var errWrongPassword = unauthenticated("The name or the password is wrong.")
 
 // identifyByPassword verifies a password. An unknown user gets the same result and timing as a wrong password.
 func (g *Guard) identifyByPassword(ctx context.Context, name, password, address string) (Identity, error) {
-	id := g.unverifiedIdentity(name)
-	if key := g.passwords.cacheKey(name, id.passwordHash, password); !g.passwords.isCached(key) {
-		arrived := time.Now()
-		checked, err := g.passwords.gate.do(ctx, key, name, address, func() (Identity, error) { return g.checkPassword(ctx, name, password, arrived) })
-		if err != nil {
-			return g.unverifiedIdentity(name), err
-		}
-		id = checked
+	arrived := time.Now()
+	verify := func() (Identity, error) { return g.checkPassword(ctx, name, password, arrived) }
+	try := func(hash string) (Identity, error) {
+		return g.logins.do(ctx, g.logins.cache.key(name, hash, password), name, address, verify)
 	}
-	_, err := g.snapshot.Load().authenticatedUser(id, g.databaseNow())
+	hash := g.unverifiedIdentity(name).passwordHash
+	id, err := try(hash)
+	if errors.Is(err, errWrongPassword) {
+		// The verdict may be older than this login, and another broker may have changed the password since.
+		err = cmp.Or(g.refreshSince(ctx, arrived), err)
+		if current := g.unverifiedIdentity(name).passwordHash; current != hash {
+			id, err = try(current)
+		}
+	}
+	if err != nil {
+		return g.unverifiedIdentity(name), err
+	}
+	_, err = g.snapshot.Load().authenticatedUser(id, g.databaseNow())
 	return id, err
 }
 
@@ -320,14 +285,17 @@ func (g *Guard) unverifiedIdentity(name string) Identity {
 	return Identity{}
 }
 
-// checkPassword verifies a password against users that were read after the login arrived.
+// checkPassword verifies a password against users that were read after the login arrived, and caches the result.
 func (g *Guard) checkPassword(ctx context.Context, name, password string, arrived time.Time) (Identity, error) {
 	looked := g.refreshSince(ctx, arrived) // reload users even if this one is known, so that timing does not reveal who exists
 	id := g.unverifiedIdentity(name)
+	cache := g.logins.cache
+	key := cache.key(name, id.passwordHash, password)
 	if !commands.CheckPassword(id.passwordHash, password) {
+		cache.wrong.put(key, true)
 		return Identity{}, cmp.Or(looked, errWrongPassword)
 	}
-	g.passwords.recordSuccess(g.passwords.cacheKey(name, id.passwordHash, password))
+	cache.recordCorrect(key, id)
 	return id, nil
 }
 

@@ -90,3 +90,32 @@ func TestWaitingLoginLeaves(t *testing.T) {
 		require.Contains(t, <-replies, "ACCESS_REFUSED")
 	}
 }
+
+// Services that retry a stale password, or an unknown name, lock nobody out, whatever their transport.
+func TestStalePasswordsLockNobodyOut_Long(t *testing.T) {
+	t.Parallel()
+	listener := servertest.Listen(t)
+	web := servertest.Start(t, server.Config{AMQPListener: listener}).URL
+	anonymous := must(client.New(web, client.Options{}))
+	t.Cleanup(anonymous.Close)
+	_, err := anonymous.CreateUser(t.Context(), api.UserSpec{Name: "ann", Role: "admin", Password: "new-password"})
+	require.NoError(t, err)
+	status := func(method, path, name, password string) int {
+		request := must(http.NewRequest(method, web+path, nil))
+		request.SetBasicAuth(name, password)
+		response, err := http.DefaultClient.Do(request)
+		require.NoError(t, err)
+		defer response.Body.Close()
+		return response.StatusCode
+	}
+	for _, name := range []string{"ann", "nobody"} {
+		for range 5 {
+			_, err := rabbit.Dial("amqp://" + name + ":old-password@" + listener.Addr().String())
+			require.ErrorContains(t, err, "The name or the password is wrong.")
+			require.Equal(t, http.StatusUnauthorized, status(http.MethodGet, "/v1/channels", name, "old-password"))
+			require.Equal(t, http.StatusUnauthorized, status(http.MethodPost, "/v1/session", name, "old-password"))
+			require.Equal(t, http.StatusUnauthorized, status(http.MethodGet, "/api/whoami", name, "old-password"))
+		}
+	}
+	require.Equal(t, http.StatusOK, status(http.MethodGet, "/v1/channels", "ann", "new-password"))
+}
