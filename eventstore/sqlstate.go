@@ -171,7 +171,7 @@ func parseResumePosition(detail string) *StreamPosition {
 func unavailableError(err error) *Error {
 	return &Error{
 		Code:       DatabaseUnavailable,
-		Message:    cmp.Or(exhaustedResource(err), "The database cannot be reached or cannot serve now; try again."),
+		Message:    cmp.Or(exhaustedResource(err), readOnlyCause(err), "The database cannot be reached or cannot serve now; try again."),
 		Index:      -1,
 		RetryAfter: retryAfterUnavailable,
 		Uncertain:  mayHaveCommitted(err),
@@ -193,6 +193,14 @@ func exhaustedResource(err error) string {
 	default: // too many connections, or another configured limit
 		return fmt.Sprintf("PostgreSQL has reached a limit (%s); try again.", pg.Message)
 	}
+}
+
+// readOnlyCause says that the database refuses writes, or returns "". The error does not tell why it does.
+func readOnlyCause(err error) string {
+	if !pgsession.ReadOnly(err) {
+		return ""
+	}
+	return "The database is read-only: its disk may be almost full, or its primary or synchronous standby may be down. Try again, or run leat doctor."
 }
 
 // mayHaveCommitted reports whether the transaction of a failed statement may have been committed nevertheless.

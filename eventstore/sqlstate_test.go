@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/eventstore"
+	"leat/migrations/dbtest"
 )
 
 // FromPg returns a retryable Busy error if an upgrade has replaced a SQL function since the statement was planned. It
@@ -47,5 +48,18 @@ func TestFromPgNamesTheExhaustedResource(t *testing.T) {
 	} {
 		require.ErrorContains(t, eventstore.FromPg(pg), says)
 		require.NotContains(t, eventstore.FromPg(pg).Error(), "cannot be reached")
+	}
+}
+
+func TestFromPgNamesAReadOnlyDatabase(t *testing.T) {
+	t.Parallel()
+	_, url := dbtest.BorrowURL(t)
+	_, noWritableHost := pgconn.Connect(t.Context(), url+"&default_transaction_read_only=on&target_session_attrs=read-write")
+	for _, err := range []error{&pgconn.PgError{Code: "25006"}, &pgconn.PgError{Code: "0A000", Routine: "get_relation_info"}, noWritableHost} {
+		var e *eventstore.Error
+		require.ErrorAs(t, eventstore.FromPg(err), &e)
+		require.Equal(t, eventstore.DatabaseUnavailable, e.Code)
+		require.Contains(t, e.Message, "is read-only")
+		require.False(t, e.Uncertain)
 	}
 }

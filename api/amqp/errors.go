@@ -86,7 +86,8 @@ var replyCodeByErrorCode = map[eventstore.Code]uint16{
 	eventstore.OrderLost:       preconditionFailed,
 }
 
-// faultOf converts an error to an AMQP error. known is false for internal errors, whose details are only logged.
+// faultOf converts an error to an AMQP error. known is false for internal errors, which the caller logs. The client
+// learns their cause only if they are temporary.
 func faultOf(err error) (f *fault, known bool) {
 	if f, ok := errors.AsType[*fault](err); ok {
 		return f, true
@@ -94,6 +95,10 @@ func faultOf(err error) (f *fault, known bool) {
 	if e, ok := errors.AsType[*eventstore.Error](eventstore.FromPg(err)); ok && replyCodeByErrorCode[e.Code] != 0 {
 		problem, _ := api.ProblemOf(e)
 		return &fault{code: replyCodeByErrorCode[e.Code], text: problem.Detail}, true
+	}
+	if isTemporary(err) {
+		problem, _ := api.ProblemOf(err)
+		return &fault{code: internalError, text: problem.Detail}, false
 	}
 	return newFault(internalError, "the broker failed; its log tells why"), false
 }

@@ -102,28 +102,31 @@ func (d *doctor) fail(name, mend, format string, args ...any) {
 	d.checks = append(d.checks, api.Check{Name: name, Detail: fmt.Sprintf(format, args...), Mend: mend})
 }
 
+// Leat makes its own sessions read-only while a synchronous standby is away (leat.stalled). The check "durability" reports that.
 const connectionSQL = `-- server.connection
 select current_setting('server_version'),
        pg_is_in_recovery(),
+       current_setting('transaction_read_only')::boolean and current_setting('leat.stalled', true) is distinct from 'on',
        pg_backend_pid(),
        current_user,
        clock_timestamp(),
        current_setting('synchronous_standby_names') <> ''`
 
-// checkConnection checks whether the server is a standby or behind a transaction pooler, and measures clock skew.
+// checkConnection checks whether the server is a standby, read-only or behind a pooler, and measures clock skew.
 func (d *doctor) checkConnection(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, connectionTimeout)
 	defer cancel()
 	var (
-		version string
-		standby bool
-		session uint32
-		pooled  bool
-		now     time.Time
-		before  = time.Now()
+		version  string
+		standby  bool
+		readOnly bool
+		session  uint32
+		pooled   bool
+		now      time.Time
+		before   = time.Now()
 	)
 	err := pgx.BeginFunc(ctx, d.pool, func(tx pgx.Tx) error {
-		err := tx.QueryRow(ctx, connectionSQL, pgx.QueryExecModeExec).Scan(&version, &standby, &session, &d.databaseRole, &now, &d.namesStandby)
+		err := tx.QueryRow(ctx, connectionSQL, pgx.QueryExecModeExec).Scan(&version, &standby, &readOnly, &session, &d.databaseRole, &now, &d.namesStandby)
 		pooled = session != tx.Conn().PgConn().PID()
 		return err
 	})
@@ -135,8 +138,12 @@ func (d *doctor) checkConnection(ctx context.Context) bool {
 	case standby:
 		d.fail("connection", "", "the server is a standby, where nothing can be written: use the URL of its primary, or promote it if that is gone")
 		return false
+	case readOnly: // the other checks still work, and show what takes the space
+		d.fail("connection", "-- if the disk is almost full, enlarge it; otherwise ask the database's administrator why the setting is on",
+			"the database is read-only, so publishes and polls fail: default_transaction_read_only is on. "+
+				"Hosted services such as Azure and Supabase turn it on when the disk is almost full")
 	case pooled:
-		d.pass("connection", "PostgreSQL %s, through a transaction pooler: brokers also need --direct-url", version)
+		d.pass("connection", "PostgreSQL %s, through a pooler: if that is in transaction mode, brokers also need --direct-url", version)
 	default:
 		d.pass("connection", "PostgreSQL %s", version)
 	}
@@ -157,6 +164,8 @@ func connectionFault(err error) string {
 		return "transactions fail, as behind PgBouncer without pool_mode = transaction"
 	case refused && !strings.HasPrefix(refusal.Code, "08") && !strings.HasPrefix(refusal.Code, "57"): // not a lost connection or a shutdown
 		return "the database refuses the session"
+	case pgsession.ReadOnly(err):
+		return "every host that accepts a connection is read-only: the primary is down, or its disk is almost full"
 	case errors.Is(err, context.DeadlineExceeded):
 		return "the database does not respond, or all connections to it are busy"
 	default:

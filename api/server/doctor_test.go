@@ -380,13 +380,35 @@ func TestDoctorBlamesAPoolerOnlyForItsOwnError(t *testing.T) {
 	t.Parallel()
 	_, noServer := pgconn.Connect(t.Context(), "host="+t.TempDir())
 	for err, want := range map[error]string{
-		noServer:                 "cannot be reached",
-		context.DeadlineExceeded: "does not respond",
+		noServer:                     "cannot be reached",
+		context.DeadlineExceeded:     "does not respond",
+		pgconn.ErrReadOnlyConnection: "is read-only",
 		&pgconn.PgError{Code: "57P01", Message: "terminating connection due to administrator command"}:      "cannot be reached",
 		&pgconn.PgError{Code: "08P01", Message: "server conn crashed?"}:                                     "cannot be reached",
 		&pgconn.PgError{Code: "53300", Message: "sorry, too many clients already"}:                          "refuses the session",
 		&pgconn.PgError{Code: "08P01", Message: "transaction blocks not allowed in statement pooling mode"}: "pool_mode",
 	} {
 		require.Contains(t, connectionFault(err), want, err)
+	}
+}
+
+func TestDoctorNamesAReadOnlyDatabase(t *testing.T) {
+	t.Parallel()
+	url := dbtest.URL(dbtest.New(t)) + "&default_transaction_read_only=on"
+	checks := examined(t, url).Checks
+	require.False(t, checks[0].OK)
+	require.Contains(t, checks[0].Detail, "the database is read-only")
+	require.True(t, slices.ContainsFunc(checks, func(c api.Check) bool { return c.Name == "disk" }), "the other checks run too")
+	require.True(t, examined(t, url+"&leat.stalled=on").Checks[0].OK, "Leat's own setting is not the database's")
+}
+
+func TestDoctorAssumesNoPoolMode_System(t *testing.T) {
+	t.Parallel()
+	url := dbtest.URL(dbtest.New(t))
+	require.NotContains(t, examined(t, url).Checks[0].Detail, "pooler")
+	for _, mode := range []string{"session", "transaction"} {
+		check := examined(t, dbtest.PgBouncer(t, url, mode)).Checks[0]
+		require.True(t, check.OK, mode)
+		require.Contains(t, check.Detail, "through a pooler: if that is in transaction mode", mode)
 	}
 }

@@ -2,6 +2,7 @@ package pgsession
 
 import (
 	"context"
+	"errors"
 	"net"
 	"time"
 
@@ -50,10 +51,20 @@ func Recovering(pg *pgconn.PgError) bool {
 	return pg.Code == "0A000" && pg.Routine == "get_relation_info"
 }
 
+// ReadOnly reports whether a statement failed because its session cannot write, or a connection failed because the hosts
+// that accepted it are read-only.
+func ReadOnly(err error) bool {
+	if errors.Is(err, pgconn.ErrReadOnlyConnection) {
+		return true
+	}
+	pg, ok := errors.AsType[*pgconn.PgError](err)
+	return ok && (pg.Code == "25006" || Recovering(pg))
+}
+
 // isReusable reports whether a session is still usable after an error. It is not after a fatal error, or if the server is
 // read-only or in recovery. Otherwise the pool would keep its connections to the old primary after a failover.
 func isReusable(_ *pgconn.PgConn, err *pgconn.PgError) bool {
-	return err.SeverityUnlocalized != "FATAL" && err.Code != "25006" && !Recovering(err)
+	return err.SeverityUnlocalized != "FATAL" && !ReadOnly(err)
 }
 
 // closeIfUnreplicated closes a session if an operator has cancelled its wait for the synchronous standby. PostgreSQL

@@ -16,6 +16,7 @@ import (
 	"leat/commands/internal/deliver"
 	"leat/commands/internal/stmt"
 	"leat/eventstore"
+	"leat/eventstore/pgsession"
 )
 
 const publishSQL = `-- commands.publish
@@ -237,7 +238,7 @@ func publishError(err error) error {
 	case e.Uncertain:
 		said.Message = "The connection to the database was lost; it is not known whether the messages were stored. " +
 			"Publish again with the same dedupId to be safe."
-	case pg != nil && strings.HasPrefix(pg.Code, "53"): // the message names the resource that has run out
+	case pg != nil && strings.HasPrefix(pg.Code, "53"), pgsession.ReadOnly(e.Cause): // the message names the cause
 		said.Message += " Nothing was stored."
 	default:
 		said.Message = "The database cannot be reached; nothing was stored."

@@ -26,7 +26,7 @@ func doctorCommand(c *cli) *cobra.Command {
 			"The check 'views' compares only a sample of up to 1,500 recent messages with the log; leat verify compares all.\n" +
 			"With a large backlog, the check 'queues' reads only the front of each queue, and reports a lower bound.\n\n" +
 			"What the checks detect:\n" +
-			"  connection   a database that is down or hangs, or statement pooling\n" +
+			"  connection   a database that is down, hangs or is read-only, or statement pooling\n" +
 			"  clock        clock skew of more than a second\n" +
 			"  schema       an outdated server or schema\n" +
 			"  rights       missing roles or privileges\n" +
