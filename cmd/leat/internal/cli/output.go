@@ -131,12 +131,15 @@ func (t *table) row(cells ...any) {
 // emptyCell stands for an empty cell.
 const emptyCell = "-"
 
+// timeLayout has the log's full precision, so that a time that is copied into a flag such as --as-of selects its event.
+const timeLayout = "2006-01-02T15:04:05.000000Z07:00"
+
 func cellText(cell any) string {
 	switch v := cell.(type) {
 	case string:
 		return v
 	case time.Time:
-		return v.Local().Format("2006-01-02T15:04:05.000Z07:00")
+		return v.Local().Format(timeLayout)
 	case *time.Time:
 		if v == nil {
 			return emptyCell

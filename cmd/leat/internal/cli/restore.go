@@ -91,7 +91,7 @@ func restoreCommand(c *cli) *cobra.Command {
 		}
 		return c.printer(cmd).show(result, func(t *table) {
 			t.row(fmt.Sprintf("Restored positions %d to %d, as of %s. Streams have the new epoch %d.",
-				result.From, result.To, result.At.Format(time.RFC3339), result.Epoch))
+				result.From, result.To, result.At.Format(timeLayout), result.Epoch))
 			for _, note := range result.Notes {
 				t.row(terminalSafe(note))
 			}

@@ -4,10 +4,14 @@ import (
 	"fmt"
 	"net/http"
 	"net/http/httptest"
+	"regexp"
 	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"leat/cmd/leat/internal/clitest"
+	"leat/migrations/dbtest"
 )
 
 // The age of an event is computed by the clock of the database, which differs from the
@@ -29,5 +33,21 @@ func TestAgesByTheDatabasesClock(t *testing.T) {
 	} {
 		command(t.Context(), "", append(strings.Fields(args), "--url", broker.URL)...)
 		require.Contains(t, <-asked, "2001-02-03T11%3A00%3A00Z", args)
+	}
+}
+
+func TestATimeFromATableSelectsItsEvent(t *testing.T) {
+	t.Parallel()
+	_, database := dbtest.BorrowURL(t)
+	broker := clitest.Serve(t, "--database-url", database)
+	broker.Leat("channel", "declare", "orders")
+	id := strings.TrimSpace(broker.Leat("publish", "orders", "1", "--field", "messageId"))
+	shown := regexp.MustCompile(`\S+T\d\d:\S+`).FindString(broker.Leat("log", "--message", id, "-o", "table"))
+
+	broker.Leat("message", id, "--as-of", shown)
+	require.Contains(t, broker.Leat("log", "--channel", "orders", "--since", shown), "published")
+	require.NotContains(t, broker.Leat("log", "--channel", "orders", "--until", shown), "published")
+	for _, args := range [][]string{{"message", id}, {"trace", id}} {
+		require.Contains(t, broker.Leat(args...), shown, args)
 	}
 }
