@@ -66,3 +66,13 @@ test('the log stays short however fast it grows, and asks nothing while nobody l
   )
   expect(asked).toBe(0)
 })
+
+test('the log and the history of a message give the whole time in a tooltip', async ({ page, broker }) => {
+  await broker.api('PUT', '/v1/channels/log.times', {})
+  const [id] = await broker.publish('log.times', { payload: 1 })
+  const { publishedAt } = await broker.api('GET', `/v1/messages/${id}`)
+  await page.goto('/log?channel=log.times')
+  await expect(page.getByRole('row', { name: /published/ }).locator('time')).toHaveAttribute('title', publishedAt)
+  await page.goto(`/messages/${id}`)
+  await expect(page.locator('.life time')).toHaveAttribute('title', publishedAt)
+})

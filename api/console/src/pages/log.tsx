@@ -135,7 +135,7 @@ export default function Log() {
                     </Link>
                   </td>
                   <td>
-                    <time dateTime={e.at} title={moment(e.at)}>
+                    <time dateTime={e.at} title={e.at}>
                       {moment(e.at).replace(today, '')}
                     </time>
                   </td>

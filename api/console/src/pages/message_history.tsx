@@ -99,7 +99,7 @@ export function Life({ of, parent }: { of: Event[]; parent?: number }) {
     const sameDay = before && (hidden <= 1 || i !== head + hidden) && moment(before.event.at).slice(0, 10) === at.slice(0, 10)
     return (
       <li key={event.position} style={{ '--colour': `var(--${colourOf(event)})` }}>
-        <time class="quiet" dateTime={event.at} title={at}>
+        <time class="quiet" dateTime={event.at} title={event.at}>
           {sameDay ? at.slice(11) : at}
         </time>
         <span>
