@@ -48,16 +48,25 @@ func deadLettersCorrectCommand(c *cli) *cobra.Command {
 		if req.PayloadBase64, err = correctedPayload(c, f); err != nil {
 			return err
 		}
+		brokerChoosesType := false
 		if req.ContentType == "" && req.PayloadBase64 != nil && !json.Valid(req.PayloadBase64) {
 			// A non-JSON correction of a JSON dead letter needs a new content type. If the user may not read the dead
 			// letter, the broker chooses the type instead, although it cannot tell text from binary data.
-			if dead, unread := c.broker.Message(c.ctx(), id); unread == nil && api.IsJSON(dead.ContentType) {
+			dead, unread := c.broker.Message(c.ctx(), id)
+			brokerChoosesType = unread != nil
+			if unread == nil && api.IsJSON(dead.ContentType) {
 				req.ContentType = detectContentType(req.PayloadBase64)
 			}
 		}
 		result, err := c.broker.Correct(c.ctx(), c.args[0], id, req)
 		if err != nil {
 			return err
+		}
+		switch text := literal.Text(req.PayloadBase64); {
+		case req.PayloadBase64 != nil && req.ContentType != "":
+			f.warnOfInvalidJSON(c, req.PayloadBase64)
+		case brokerChoosesType && looksLikeJSON(text):
+			c.warnOfJSONFault(text)
 		}
 		if req.ContentType != f.contentType {
 			c.printNote("the payload is not JSON, so the correction has the content type %s", req.ContentType)

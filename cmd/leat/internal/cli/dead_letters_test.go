@@ -2,6 +2,8 @@ package cli
 
 import (
 	"fmt"
+	"net/http"
+	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"strings"
@@ -92,4 +94,40 @@ func TestCorrectADeadLetter(t *testing.T) {
 	require.Contains(t, broker.Exits(exitOK, "", "dead-letters", "correct", "orders", third.MessageID.String(), "{price:1}").Errs, "the payload is not JSON")
 	require.Equal(t, "text/plain; charset=utf-8", broker.Take("orders").ContentType)
 	broker.Leat("verify")
+}
+
+func TestCorrectWarnsOfMistypedJSON(t *testing.T) {
+	t.Parallel()
+	const mistyped = "{\n  \"order\": 7,,\n}\n"
+	for name, c := range map[string]struct {
+		deadType string // "" if the user may not read the dead letter
+		args     []string
+		warns    bool
+	}{
+		"argument":         {api.ContentJSON, []string{mistyped}, true},
+		"file":             {api.ContentJSON, []string{"--file", "-"}, true},
+		"unreadable":       {"", []string{mistyped}, true},
+		"declared as JSON": {"text/plain", []string{mistyped, "--content-type", api.ContentJSON}, true},
+		"declared as text": {api.ContentJSON, []string{mistyped, "--content-type", "text/plain"}, false},
+		"keeps its type":   {"application/yaml", []string{mistyped}, false},
+		"ordinary text":    {"", []string{"hello"}, false},
+		"valid":            {api.ContentJSON, []string{"{}"}, false},
+		"no payload":       {"text/plain", []string{"--content-type", api.ContentJSON}, false},
+	} {
+		broker := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if r.Method == http.MethodGet && c.deadType == "" {
+				w.WriteHeader(http.StatusForbidden)
+				return
+			}
+			fmt.Fprintf(w, `{"messageId":8,"contentType":%q}`, c.deadType)
+		}))
+		got := command(t.Context(), mistyped, append([]string{"dead-letters", "correct", "orders", "7", "--url", broker.URL}, c.args...)...)
+		broker.Close()
+		require.Equal(t, exitOK, got.Code, got.Errs)
+		if c.warns {
+			require.Contains(t, got.Errs, "warning: the payload is not JSON: line 2: ", name)
+		} else {
+			require.Empty(t, got.Errs, name)
+		}
+	}
 }

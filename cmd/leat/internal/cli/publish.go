@@ -208,22 +208,30 @@ func (f *publishFlags) publish(c *call, in io.Reader) error {
 // jsonLookalikePattern matches text that is probably meant as a JSON object or array, but not a log line such as "[INFO] started".
 var jsonLookalikePattern = regexp.MustCompile(`(?s)^\s*'?(\{|\[.*\]'?\s*$)`)
 
+func looksLikeJSON(text []byte) bool {
+	return utf8.Valid(text) && jsonLookalikePattern.Match(text) && !isJSONLines(text)
+}
+
 // warnOfInvalidJSON warns if a payload is meant as JSON, but is not. Usually the shell has removed its quotes.
 func (f *publishFlags) warnOfInvalidJSON(c *call, payload []byte) {
 	text := literal.Text(payload)
 	if json.Valid(text) {
 		return
 	}
-	guessed := f.contentType == "" && utf8.Valid(text) && jsonLookalikePattern.Match(text) && !isJSONLines(text)
+	guessed := f.contentType == "" && looksLikeJSON(text)
 	declared := f.contentType != "" && api.IsJSON(f.contentType)
 	if !guessed && !declared {
 		return
 	}
-	line, fault := literal.JSONFault(text)
-	c.warn("the payload is not JSON", fmt.Sprintf("line %d: %s", line, fault))
+	c.warnOfJSONFault(text)
 	if guessed {
 		c.printNote(`it is stored as text; in a shell, put JSON in single quotes, as in '{"order": 1}'; for text, give --content-type text/plain`)
 	}
+}
+
+func (c *call) warnOfJSONFault(text []byte) {
+	line, fault := literal.JSONFault(text)
+	c.warn("the payload is not JSON", fmt.Sprintf("line %d: %s", line, fault))
 }
 
 func publishedRows(t *table, result api.PublishResult) {
