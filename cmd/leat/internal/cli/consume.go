@@ -45,7 +45,9 @@ func consumeCommand(c *cli) *cobra.Command {
 			"With --snooze, exit code 75 (EX_TEMPFAIL) puts the message off for that time, without counting the attempt.\n" +
 			"What the command sends with leat publish or leat transact, to the same URL and with the same credentials,\n" +
 			"gets the message as its cause.\n" +
-			"If the connection is lost, leat says so on stderr and connects again.",
+			"If the connection is lost, leat says so on stderr and connects again.\n\n" +
+			"A pipe can lose messages: they are acked once they are printed, even if its reader, such as head, never\n" +
+			"uses them. Use --count to take only some messages, or --exec to ack each one after it was processed.",
 	}
 	var f consumeFlags
 	flags := cmd.Flags()
@@ -118,6 +120,9 @@ type consumer struct {
 }
 
 func consume(c *call, f consumeFlags) error {
+	if f.execCommand == "" { // with --exec, outliving a closed pipe would let the command fail for every message of the queue
+		defer catchSIGPIPE()()
+	}
 	n := &connectionNotices{to: c.cmd.ErrOrStderr()}
 	f.FailFast = true
 	f.OnLost = n.reportDisconnected
@@ -182,7 +187,7 @@ func (e *consumer) finishMessage() {
 	}
 }
 
-// printFailedError says that a message could not be printed, so it must not be acked.
+// printFailedError says that a message could not be printed, so it must not be acked or committed.
 type printFailedError struct{ error }
 
 func (e *printFailedError) Unwrap() error { return e.error }

@@ -27,6 +27,7 @@ const (
 	exitNoResult    = 4
 	exitRefused     = 5
 	exitInterrupted = 130 // as in a shell after SIGINT
+	exitClosedPipe  = 141 // as in a shell after SIGPIPE
 )
 
 const exitCodesHelp = `Exit codes:
@@ -36,7 +37,8 @@ const exitCodesHelp = `Exit codes:
   3    verify: the queue views differ from the log, or the log, a proof or an archive differs from its seals; config plan: there are changes; reconcile: there are differences
   4    nothing found: poll got no message, there is no such channel or message, or there are no seals to verify
   5    partly done: some receipts, ids, or messages of --partial were refused; config plan: some changes are impossible
-  130  interrupted`
+  130  interrupted
+  141  the output is a pipe that its reader has closed`
 
 // exitError ends leat with its own exit code.
 type exitError struct {

@@ -2,6 +2,7 @@ package cli
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"log/slog"
@@ -48,6 +49,9 @@ func Run(ctx context.Context, args []string, in io.Reader, out, errs io.Writer) 
 	if ctx.Err() != nil && isOnlyContextError(ctx, err) {
 		printInterruption(errs, err)
 		return exitInterrupted
+	}
+	if errors.Is(err, errClosedPipe) {
+		return exitClosedPipe
 	}
 	c.printError(errs, ran, err)
 	return exitCode(err)

@@ -23,10 +23,13 @@ func tailCommand(c *cli) *cobra.Command {
 		Short: "Print the messages of a stream as they arrive",
 		Long: "Print the messages of a stream as they arrive, until you interrupt the command. With --point, it\n" +
 			"continues after the last committed message of the point. It commits each message after it has printed it,\n" +
-			"so no message is missed, even after a crash. If the connection is lost, leat says so on stderr and\n" +
+			"so every message is printed, even after a crash. If the connection is lost, leat says so on stderr and\n" +
 			"connects again.\n\n" +
 			"Members of a group share a stream. Start all of them with the same --point, and the first one also with\n" +
-			"--partitions.",
+			"--partitions.\n\n" +
+			"A pipe can lose messages: they are committed once they are printed, even if its reader, such as head, never\n" +
+			"uses them. Use --count to take only some messages. To run a command for each message, link the stream\n" +
+			"to a queue, and use leat consume --exec.",
 	}
 	var config client.SubscribeConfig
 	flags := cmd.Flags()
@@ -71,6 +74,7 @@ func checkTailFlags(cmd *cobra.Command, config *client.SubscribeConfig, count in
 }
 
 func tail(c *call, config client.SubscribeConfig, count int) error {
+	defer catchSIGPIPE()()
 	n := &connectionNotices{to: c.cmd.ErrOrStderr()}
 	config.FailFast = true
 	config.Logger = slog.New(slog.DiscardHandler) // the command prints its own notices
@@ -107,7 +111,7 @@ func tail(c *call, config client.SubscribeConfig, count int) error {
 			}
 		}
 		if _, err := c.out.Write(text); err != nil {
-			return fmt.Errorf("write messages: %w", err)
+			return &printFailedError{fmt.Errorf("write messages: %w", err)}
 		}
 		if printed += len(batch); count > 0 && printed >= count {
 			return client.ErrStop
@@ -138,12 +142,15 @@ func (c *call) warnIfTrimmed(stream, from string) {
 	}
 }
 
-// followExitError decides which error a command reports when it stops following a stream or queue. A closed output pipe is
-// not an error, but cancellation before the command is complete is.
+// followExitError decides which error a command reports when it stops following a stream or queue. Cancellation before
+// the command is complete is an error.
 func followExitError(ctx context.Context, err error, complete bool) error {
+	_, unprinted := errors.AsType[*printFailedError](err) // the connection to the broker can fail with EPIPE too
 	switch {
-	case errors.Is(err, syscall.EPIPE), errors.Is(err, io.ErrClosedPipe):
-		return nil // the reader of the output has closed it
+	case unprinted && errors.Is(err, syscall.EPIPE):
+		return errClosedPipe
+	case errors.Is(err, io.ErrClosedPipe):
+		return nil // the caller of Run has closed its own io.Pipe
 	case err == nil && !complete:
 		return context.Cause(ctx)
 	default:

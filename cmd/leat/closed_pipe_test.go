@@ -1,0 +1,78 @@
+package main
+
+import (
+	"bufio"
+	"os"
+	"os/exec"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"leat/api"
+	"leat/cmd/leat/internal/clitest"
+	"leat/migrations/dbtest"
+)
+
+// startPiped starts the real program, because only a process's own stdout and stderr raise SIGPIPE.
+func startPiped(t *testing.T, stdout, stderr *os.File, args []string) *exec.Cmd {
+	t.Helper()
+	cmd := exec.CommandContext(t.Context(), clitest.Program(t), args...)
+	cmd.Env = clitest.Environ()
+	cmd.Stdout = stdout
+	cmd.Stderr = new(strings.Builder)
+	if stderr != nil {
+		cmd.Stderr = stderr
+	}
+	require.NoError(t, cmd.Start())
+	return cmd
+}
+
+func requireSilentExit(t *testing.T, cmd *exec.Cmd) {
+	t.Helper()
+	require.EqualError(t, cmd.Wait(), "exit status 141")
+	require.Empty(t, cmd.Stderr.(*strings.Builder).String())
+}
+
+func TestClosedPipe_Long(t *testing.T) {
+	t.Parallel()
+	_, database := dbtest.BorrowURL(t)
+	broker := clitest.Serve(t, "--database-url", database)
+	reader, pipe, err := os.Pipe()
+	require.NoError(t, err)
+	defer pipe.Close()
+
+	// tail commits the batch that it has written, but not the one during which the pipe is closed.
+	broker.Leat("channel", "declare", "prices", "--kind", "stream")
+	broker.Leat("publish", "prices", "1")
+	tailing := startPiped(t, pipe, nil, broker.Args("tail", "prices", "--point", "p", "--from", "earliest"))
+	output := bufio.NewReader(reader)
+	_, err = output.ReadString('\n')
+	require.NoError(t, err)
+	broker.Leat("publish", "prices", strings.Repeat("\t", 600_000)) // escaped, this is more than a pipe holds
+	_, err = output.ReadByte()
+	require.NoError(t, err)
+	require.NoError(t, reader.Close())
+	requireSilentExit(t, tailing)
+	broker.Leat("publish", "prices", "3")
+	require.Equal(t, "1\n", broker.Leat("tail", "prices", "--point", "p", "-n", "1", "--field", "offset"))
+
+	// consume releases its messages, without using up their only attempt.
+	for _, mode := range []string{"fifo", "standard"} {
+		broker.Leat("channel", "declare", mode, "--mode", mode, "--max-deliveries", "1")
+		broker.Exits(exitOK, "1\n2\n3\n", "publish", mode, "--lines", "--key", "k")
+		for _, flag := range []string{"--output=table", "--field=payload", "--count=1", "--no-ack"} {
+			requireSilentExit(t, startPiped(t, pipe, nil, broker.Args("consume", mode, flag)))
+			require.Zero(t, clitest.Value[api.Channel](broker, "channel", "show", mode).Counts.Dead, flag)
+		}
+		require.Equal(t, "1\n1\n1\n", broker.Leat("consume", mode, "-n", "3", "--field", "attempt"))
+	}
+
+	// With --exec, SIGPIPE ends leat before the command has failed for every message.
+	broker.Exits(exitOK, "1\n2\n3\n", "publish", "standard", "--lines")
+	running := startPiped(t, pipe, pipe, broker.Args("consume", "standard", "-n", "3", "--exec", "cat"))
+	require.Error(t, running.Wait())
+	require.Equal(t, syscall.SIGPIPE, running.ProcessState.Sys().(syscall.WaitStatus).Signal())
+	require.LessOrEqual(t, clitest.Value[api.Channel](broker, "channel", "show", "standard").Counts.Dead, int64(1))
+}
