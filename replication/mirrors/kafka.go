@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -16,6 +17,7 @@ import (
 // kafkaTarget is a topic of Kafka.
 type kafkaTarget struct {
 	client          *kgo.Client
+	closeOnce       sync.Once
 	topic           string
 	metadata        kmsg.MetadataResponseTopic
 	transactionalID string // transactional id, and the consumer group whose offset stores the last message's id
@@ -48,7 +50,7 @@ func openKafka(ctx context.Context, t Address) (_ target, err error) {
 	return k, nil
 }
 
-func (k *kafkaTarget) close() { k.client.Close() }
+func (k *kafkaTarget) close() { k.closeOnce.Do(k.client.Close) }
 
 // lastCommittedID returns the source position of the last mirrored message, which each transaction stores with the consumer
 // group's offset. It returns "" if the group has expired.
@@ -79,6 +81,10 @@ func (k *kafkaTarget) lastCommittedID(ctx context.Context) (string, error) {
 
 // write stores the messages in one transaction.
 func (k *kafkaTarget) write(ctx context.Context, messages []message, ends []int64) (int, error) {
+	// franz-go ignores ctx while it does not know whether Kafka has stored a record. Only closing the client ends that wait.
+	// The next producer fences this one and ends its transaction before it looks where to resume.
+	keepOpen := context.AfterFunc(ctx, k.close)
+	defer keepOpen()
 	if err := k.client.BeginTransaction(); err != nil {
 		return 0, err
 	}

@@ -3,8 +3,10 @@ package mirrors
 import (
 	"context"
 	"crypto/rand"
+	"net"
 	"os"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"testing"
@@ -266,5 +268,92 @@ func TestKafkaSmallLimitAdmitsCompressedMessage(t *testing.T) {
 	found, err := to.inspectTail(t.Context())
 	require.NoError(t, err)
 	_, err = to.write(t.Context(), []message{{payload: make([]byte, 200_000), time: time.Now()}}, found.endOffsets)
+	require.NoError(t, err)
+}
+
+// A write ends with its context, whichever request Kafka leaves unanswered. If Kafka still executes that request, before or
+// after the mirror has connected again, consumers get each message once and in order.
+func TestKafkaUnansweredWrite(t *testing.T) {
+	t.Parallel()
+	for _, key := range []kmsg.Key{kmsg.AddPartitionsToTxn, kmsg.Produce, kmsg.AddOffsetsToTxn, kmsg.TxnOffsetCommit, kmsg.EndTxn} {
+		for _, executed := range []string{"never", "before", "after"} {
+			t.Run(key.Name()+"/"+executed, func(t *testing.T) {
+				t.Parallel()
+				testUnansweredWrite(t, key, executed)
+			})
+		}
+	}
+}
+
+func testUnansweredWrite(t *testing.T, key kmsg.Key, executed string) {
+	t.Helper()
+	kafka, address := fakeKafka(t)
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	messages := make([]message, 6)
+	for i := range messages {
+		messages[i] = message{position: eventstore.StreamPosition{Epoch: 1, Offset: eventstore.Offset(i)}, payload: []byte(strconv.Itoa(i)), time: time.Now()}
+	}
+	connect := func() (target, targetTail) {
+		to, err := openKafka(ctx, address)
+		require.NoError(t, err)
+		t.Cleanup(to.close)
+		found, err := to.inspectTail(ctx)
+		require.NoError(t, err)
+		return to, found
+	}
+	to, found := connect()
+	w := worker{batchByteLimit: maxBatchBytes, progress: checkpoint{endOffsets: found.endOffsets}}
+	_, err := w.writeFirstBatch(ctx, to, messages[:2])
+	require.NoError(t, err)
+
+	writing, expire := context.WithCancelCause(ctx)
+	defer expire(nil)
+	unanswered := make(chan kmsg.Request, 1)
+	kafka.ControlKey(int16(key), func(r kmsg.Request) (kmsg.Response, error, bool) {
+		unanswered <- r
+		expire(errWriteTimeout)
+		return nil, nil, true
+	})
+	_, err = w.writeFirstBatch(writing, to, messages[2:4])
+	require.ErrorIs(t, err, errWriteTimeout)
+	require.Equal(t, checkpoint{nextToCopy: 2, endOffsets: []int64{2}}, w.progress)
+	if key == kmsg.Produce {
+		require.EqualValues(t, 3, kafka.PartitionInfo(address.Name, 0).HighWatermark, "the write has not waited for a retry")
+	}
+	to.close()
+
+	if executed == "before" {
+		resend(t, address, <-unanswered)
+	}
+	to, found = connect()
+	if executed == "after" {
+		resend(t, address, <-unanswered)
+	}
+	require.Equal(t, key == kmsg.EndTxn && executed == "before", found.lastPosition.Offset == 3, "whether the write was committed")
+	_, err = to.write(ctx, messages[found.lastPosition.Offset+1:], found.endOffsets)
+	require.NoError(t, err)
+
+	consumer, err := kgo.NewClient(kgo.SeedBrokers(address.Hosts...), kgo.ConsumeTopics(address.Name), kgo.FetchIsolationLevel(kgo.ReadCommitted()))
+	require.NoError(t, err)
+	defer consumer.Close()
+	var got []byte
+	for !slices.Contains(got, '5') {
+		fetches := consumer.PollFetches(ctx)
+		require.NoError(t, fetches.Err())
+		fetches.EachRecord(func(r *kgo.Record) { got = append(got, r.Value...) })
+	}
+	require.Equal(t, "012345", string(got))
+}
+
+// resend sends a request unchanged, and waits until Kafka has executed or refused it.
+func resend(t *testing.T, address Address, request kmsg.Request) {
+	t.Helper()
+	socket, err := net.Dial("tcp", address.Hosts[0])
+	require.NoError(t, err)
+	defer socket.Close()
+	_, err = socket.Write(kmsg.NewRequestFormatter().AppendRequest(nil, request, 1))
+	require.NoError(t, err)
+	_, err = socket.Read(make([]byte, 1))
 	require.NoError(t, err)
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"strings"
 	"time"
 
@@ -25,6 +26,7 @@ var errDuplicate = errors.New("the NATS stream has a message with this id alread
 // natsTarget is a stream of NATS JetStream.
 type natsTarget struct {
 	conn         *nats.Conn
+	closeSockets context.CancelFunc
 	js           jetstream.JetStream
 	stream       jetstream.Stream
 	streamName   string
@@ -48,16 +50,37 @@ func openNATS(ctx context.Context, t Address) (target, error) {
 	if t.User != "" {
 		options = append(options, nats.UserInfoHandler(func() (string, string) { return t.User, t.currentPassword() }))
 	}
+	lifetime, closeSockets := context.WithCancel(context.WithoutCancel(ctx))
+	options = append(options, nats.SetCustomDialer(newNATSDialer(lifetime)))
 	conn, err := nats.Connect(scheme+strings.Join(t.Hosts, ","+scheme), options...)
 	if err != nil {
+		closeSockets()
 		return nil, err
 	}
-	n := &natsTarget{conn: conn, streamName: t.Name}
+	n := &natsTarget{conn: conn, closeSockets: closeSockets, streamName: t.Name}
 	if err := n.ensureStream(ctx); err != nil {
-		conn.Close()
+		n.close()
 		return nil, err
 	}
 	return n, nil
+}
+
+// natsDialer implements nats.CustomDialer.
+type natsDialer func(network, address string) (net.Conn, error)
+
+func (d natsDialer) Dial(network, address string) (net.Conn, error) { return d(network, address) }
+
+// newNATSDialer returns a dialer whose sockets are closed when ctx ends.
+func newNATSDialer(ctx context.Context) natsDialer {
+	dialer := net.Dialer{Timeout: nats.DefaultTimeout}
+	return func(network, address string) (net.Conn, error) {
+		socket, err := dialer.DialContext(ctx, network, address)
+		if err != nil {
+			return nil, err
+		}
+		context.AfterFunc(ctx, func() { _ = socket.Close() })
+		return socket, nil
+	}
 }
 
 // ensureStream finds the stream, or makes it.
@@ -78,13 +101,19 @@ func (n *natsTarget) ensureStream(ctx context.Context) (err error) {
 	return err
 }
 
-func (n *natsTarget) close() { n.conn.Close() }
+func (n *natsTarget) close() {
+	n.closeSockets() // first, because Close waits for a write that is blocked
+	n.conn.Close()
+}
 
 // write sends the first message alone, then pipelines the rest, each with its expected sequence number. If another
 // writer takes one of those numbers, NATS rejects that message but accepts the next, leaving a gap, unless each message
 // also names its predecessor's ID. NATS itself is such a writer when the stream has delete markers enabled, so those
 // streams get only one message per call.
 func (n *natsTarget) write(ctx context.Context, messages []message, ends []int64) (int, error) {
+	// A publish takes no context, and blocks for a minute if the server has stopped reading.
+	keepOpen := context.AfterFunc(ctx, n.close)
+	defer keepOpen()
 	if err := n.writeOne(ctx, &messages[0], ends); err != nil {
 		return 0, err
 	}

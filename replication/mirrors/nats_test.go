@@ -1,7 +1,13 @@
 package mirrors
 
 import (
+	"bufio"
+	"context"
+	"fmt"
+	"net"
+	"strings"
 	"testing"
+	"time"
 
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
@@ -64,4 +70,56 @@ func TestNATSGapInBatch(t *testing.T) {
 		require.Equal(t, 1, n.writeMany(t.Context(), make([]message, len(c.script)), ends), name)
 		require.Equal(t, c.end, ends[0], name)
 	}
+}
+
+// serveUntilSecondMessage acts as a NATS server that has a stream and confirms one message. It stops reading within the next.
+func serveUntilSecondMessage(socket net.Conn) {
+	fmt.Fprint(socket, `INFO {"headers":true,"max_payload":67108864}`+"\r\n")
+	responses := []string{`{"config":{"name":"RATES"}}`, `{"stream":"RATES","seq":1}`}
+	var subscription string
+	for lines := bufio.NewScanner(socket); lines.Scan(); {
+		switch operation, arguments, _ := strings.Cut(lines.Text(), " "); operation {
+		case "PING":
+			fmt.Fprint(socket, "PONG\r\n")
+		case "SUB":
+			subscription = strings.Fields(arguments)[1]
+		case "PUB", "HPUB":
+			if len(responses) == 0 {
+				return
+			}
+			fmt.Fprintf(socket, "MSG %s %s %d\r\n%s\r\n", strings.Fields(arguments)[1], subscription, len(responses[0]), responses[0])
+			responses = responses[1:]
+		}
+	}
+}
+
+// A write ends with its context while the socket is full, and the checkpoint keeps what NATS has confirmed until then.
+func TestNATSStopsReading(t *testing.T) {
+	t.Parallel()
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	require.NoError(t, err)
+	defer listener.Close()
+	writing, expire := context.WithCancelCause(t.Context())
+	defer expire(nil)
+	patience, cancel := context.WithTimeout(t.Context(), nats.DefaultFlusherTimeout-time.Second)
+	defer cancel()
+	go func() {
+		socket, err := listener.Accept()
+		if err != nil {
+			return
+		}
+		defer socket.Close()
+		serveUntilSecondMessage(socket)
+		expire(errWriteTimeout)
+		<-patience.Done()
+	}()
+	to, err := openNATS(t.Context(), Address{Hosts: []string{listener.Addr().String()}, Name: "RATES"})
+	require.NoError(t, err)
+	defer to.close()
+
+	w := worker{batchByteLimit: 32 << 20, progress: checkpoint{endOffsets: []int64{0}}}
+	_, err = w.writeFirstBatch(writing, to, []message{{}, {payload: make([]byte, 16<<20)}})
+	require.NoError(t, patience.Err(), "only the server has ended the write")
+	require.ErrorIs(t, err, errWriteTimeout)
+	require.Equal(t, checkpoint{nextToCopy: 1, endOffsets: []int64{1}}, w.progress)
 }

@@ -61,7 +61,7 @@ type target interface {
 	// endOffsets returns a cheap upper bound of the end offsets that tail would report.
 	endOffsets(ctx context.Context) ([]int64, error)
 	// write appends messages in order at the given end offsets, one per partition, and advances those offsets in place.
-	// If it returns no error, it has stored at least one message.
+	// If it returns no error, it has stored at least one message. If ctx ends first, it closes the target.
 	write(ctx context.Context, messages []message, ends []int64) (n int, err error)
 	close()
 }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/twmb/franz-go/pkg/kerr"
 
 	"leat/eventstore/supervise"
 )
@@ -24,6 +25,8 @@ const (
 
 // errReconnect ends an attempt that has not failed, but must find its resume position again.
 var errReconnect = errors.New("reconnect")
+
+var errWriteTimeout = fmt.Errorf("the target has not confirmed the write within %v", writeTimeout)
 
 var errNeedsTakeover = errors.New("this database is a copy, and its original may still write to the target: " +
 	"if it replaces the original, run leat archive --takeover")
@@ -126,7 +129,7 @@ func (w *worker) copyLoop(ctx context.Context, from source, to target, history e
 
 // writeFirstBatch sends one batch, and returns the remaining messages.
 func (w *worker) writeFirstBatch(ctx context.Context, to target, messages []message) ([]message, error) {
-	ctx, cancel := context.WithTimeout(ctx, writeTimeout)
+	ctx, cancel := context.WithTimeoutCause(ctx, writeTimeout, errWriteTimeout)
 	defer cancel()
 	w.progress.nextToCopy = int64(messages[0].position.Offset)
 	batch, size := firstBatch(messages, w.batchByteLimit)
@@ -135,10 +138,15 @@ func (w *worker) writeFirstBatch(ctx context.Context, to target, messages []mess
 		w.batchByteLimit = size / 2
 		return nil, errReconnect
 	}
+	if n > 0 {
+		w.progress.nextToCopy = int64(messages[n-1].position.Offset) + 1
+	}
+	if ctx.Err() != nil && !kerr.IsRetriable(err) { // report the timeout instead of the closed connection, unless Kafka gave a reason
+		err = context.Cause(ctx)
+	}
 	if err != nil {
 		return nil, fmt.Errorf("copy the message with offset %d: %w", w.progress.nextToCopy, err)
 	}
-	w.progress.nextToCopy = int64(messages[n-1].position.Offset) + 1
 	w.batchByteLimit = min(w.batchByteLimit+w.batchByteLimit/64+1, maxBatchBytes)
 	return messages[n:], nil
 }
