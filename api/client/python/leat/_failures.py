@@ -22,7 +22,7 @@ class Withdrawn(Exception):
     """
 
 
-class EndedWhilePaused(Exception):
+class EndedInBatch(Exception):
     """Leaves the rest of a batch unhandled, without being a failure of the subscription."""
 
 

@@ -15,6 +15,7 @@ from functools import partial
 from typing import Any, TypeVar
 
 from leat._client import AsyncClient
+from leat._signals import readers
 from leat._threads import Threads, call_now, original_starter, start_real_thread
 
 T = TypeVar("T")
@@ -165,6 +166,9 @@ class LoopThread:
 
     def close(self) -> None:
         """Ends the calls, and the thread. No call may be submitted afterwards."""
+        for reader in readers.copy():
+            if reader.client is self.client:
+                reader.request_stop()
         self.loop.call_soon_threadsafe(lambda: self.loop.create_task(self._close()))
         if not self.is_current():
             self.ended.wait()

@@ -291,7 +291,7 @@ class Projection(Subscription):
     async def apply(
         self, batch: list[Message], firsts: Mapping[int, Message], withdrawn: asyncio.Future[None]
     ) -> tuple[Rows | None, list[Message]]:
-        """Applies a batch until the point is paused or moved.
+        """Applies a batch until the point is paused or moved, or the projector ends.
 
         Returns the new rows, or None if the batch needs a check, and the rest of it.
         """
@@ -300,7 +300,7 @@ class Projection(Subscription):
             return None, batch
         new: list[Message] = []
         rest = deque(batch)
-        while rest and (new or not (self.paused or withdrawn.done())):
+        while rest and (new or not (self.paused or withdrawn.done() or self.is_ending())):
             message = rest.popleft()
             offset, id = held.rows[partition_of(message)]
             if message.offset > offset:

@@ -10,6 +10,7 @@ import time
 from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
@@ -96,6 +97,10 @@ class Reader(ABC):
         self.parameters = dict(parameters)
         self.loop = asyncio.get_running_loop()
         self.stopped: asyncio.Future[None] = self.loop.create_future()
+        self.stop_requested = False
+        """set by any thread, before the event loop gets to stop"""
+        self.awaited: asyncio.Future[None] | None = None
+        """what the caller's task waits for. Task.cancel cancels it at once, whereas the task wakes only later"""
         self.ended = asyncio.Event()
         self.failure: BaseException | None = None
         self.changed = asyncio.Event()
@@ -178,8 +183,9 @@ class Reader(ABC):
         if standby.fired:
             self.stop()
         reading = asyncio.create_task(self._read())
+        self.awaited = asyncio.shield(reading)
         try:
-            await asyncio.shield(reading)
+            await self.awaited
         except asyncio.CancelledError:
             self.stop()
             await reading  # a second cancellation aborts this wait
@@ -193,6 +199,16 @@ class Reader(ABC):
             if self.threads:
                 self.threads.close()
             self.ended.set()
+
+    def request_stop(self) -> None:
+        """Stops the reader from any thread, or from a signal handler."""
+        self.stop_requested = True
+        with suppress(RuntimeError):  # the loop is closed
+            self.loop.call_soon_threadsafe(self.stop)
+
+    def is_ending(self) -> bool:
+        """Returns whether the reader has stopped or is about to, so that no handler may begin. Any thread may ask."""
+        return self.stop_requested or self.stopped.done() or (self.awaited is not None and self.awaited.cancelled())
 
     def stop(self) -> None:
         if not self.stopped.done():
@@ -352,7 +368,7 @@ class Reader(ABC):
             if self.ready[0].until <= time.time():
                 return
             batch = self._take()
-            task = asyncio.create_task(self.handle(batch))
+            task = asyncio.create_task(self._handle_unless_ending(batch))
             task.add_done_callback(functools.partial(self._done, batch))
             self.running.update(dict.fromkeys(batch, task))
             self.handlers += 1
@@ -380,6 +396,14 @@ class Reader(ABC):
             item.cancelled |= task in tasks  # the other messages of a batch are not to blame either
         for task in tasks:
             task.cancel()
+
+    async def _handle_unless_ending(self, batch: list[Item]) -> BaseException | None:
+        """Other tasks run between start and the first step of this one, and may have ended the reader."""
+        if not self.is_ending():
+            return await self.handle(batch)
+        for item in batch:
+            item.cancelled = True
+        return asyncio.CancelledError()
 
     async def handle(self, batch: list[Item]) -> BaseException | None:
         """Calls the handler, and returns what it raises."""

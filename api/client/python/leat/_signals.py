@@ -110,8 +110,7 @@ def _is_caught_in_c() -> bool:
 def _stop_readers() -> set[Reader]:
     stopping = set(readers)
     for reader in stopping:
-        with suppress(RuntimeError):  # its loop is closed
-            reader.loop.call_soon_threadsafe(reader.stop)
+        reader.request_stop()
     return stopping
 
 

@@ -9,7 +9,7 @@ from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any
 
 from leat._errors import Error, Stop, is_release, refusal
-from leat._failures import NEEDS, EndedWhilePaused, Withdrawn, until_given_up
+from leat._failures import NEEDS, EndedInBatch, Withdrawn, until_given_up
 from leat._message import Message, read
 from leat._reader import Item, Reader, Work, log
 from leat._transport import is_transient
@@ -153,15 +153,17 @@ class Subscription(Reader):
             super().start()
 
     async def await_turn(self, message: Message, withdrawn: asyncio.Future[None]) -> None:
-        """Waits in the middle of a batch while the point is paused. Raises Withdrawn or EndedWhilePaused.
+        """Waits in the middle of a batch while the point is paused. Raises Withdrawn or EndedInBatch.
 
-        The batch's earlier messages must be finished, because a pause commits them.
+        The batch's earlier messages must be finished, because a pause or the reader's end commits them.
         """
-        while self.paused and not withdrawn.done():
+        if self.is_ending():
+            self.stop()
+        while (self.paused or self.stopped.done()) and not withdrawn.done():
             self.finish(list(itertools.takewhile(lambda item: item.message is not message, self.running)), None)
             self.changed.set()
             if self.stopped.done():
-                raise EndedWhilePaused
+                raise EndedInBatch
             await asyncio.wait({self.resumed, self.stopped, withdrawn}, return_when=asyncio.FIRST_COMPLETED)
         if withdrawn.done():
             raise Withdrawn
@@ -312,7 +314,7 @@ class Subscription(Reader):
     async def _attempt(self, item: Item, withdrawn: asyncio.Future[None]) -> BaseException | None:
         try:
             await self.await_turn(item.message, withdrawn)
-        except (Withdrawn, EndedWhilePaused) as error:
+        except (Withdrawn, EndedInBatch) as error:
             return error
         return await self._call_handler([item])
 
@@ -324,7 +326,7 @@ class Subscription(Reader):
         return result
 
     def finish(self, batch: list[Item], error: BaseException | None) -> None:
-        if isinstance(error, EndedWhilePaused):
+        if isinstance(error, EndedInBatch):
             return
         if error is None:
             for item in batch:

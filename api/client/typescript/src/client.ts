@@ -15,7 +15,6 @@ import { type StreamMessage, type SubscribeOptions, subscribe } from './subscrip
 import { checkTimeout, TimeLimit, type TimeLimitOptions } from './time_limit.js'
 import { withTrace } from './tracing.js'
 import { expect } from './transaction.js'
-import { turn } from './turns.js'
 import { cancelTx, publishTx } from './tx.js'
 import type { Published, Schemas } from './types.js'
 import { unlessStalled } from './upload.js'
@@ -349,7 +348,13 @@ export class Client extends EventStore {
     }
     const decode = decoding(options.decode)
     for await (const { messages } of subscribe<T>(this, stream, options, 1)) {
-      yield* decode ? await decodeAll(messages, decode) : messages
+      const [message] = decode ? await decodeAll(messages, decode) : messages
+      if (options.signal?.aborted) {
+        return
+      }
+      if (message) {
+        yield message
+      }
     }
   }
 
@@ -394,7 +399,6 @@ export class Client extends EventStore {
     const decode = decoding(options.decode)
     const apply = async (tx: never, messages: StreamMessage<T>[]) => {
       const message = messages[0] as StreamMessage<T>
-      await turn()
       return handler(tx, decode ? await decode(message) : message)
     }
     return new Projection(this, stream, point, apply, options, false).run()
@@ -444,6 +448,9 @@ export class Client extends EventStore {
       return new FailurePolicy<T>(this, stream, (messages) => handle(messages), options).run(maxBatch)
     }
     for await (const { messages } of subscribe<T>(this, stream, options, maxBatch)) {
+      if (options.signal?.aborted) {
+        return // it has aborted while the batch was on its way here
+      }
       try {
         await withoutCause(() => handle(messages))
       } catch (failure) {

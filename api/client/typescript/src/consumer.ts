@@ -397,6 +397,10 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
     let given = batch
     try {
       await undefined // yield, so that the batch counts as running before the handler does
+      if (this.stopped) {
+        lost.abort() // releases the batch, as for a handler that was cancelled
+        throw lost.signal.reason
+      }
       this.tellWorking(batch)
       for (const { message } of batch) {
         opened(message, this.client.options.bigints)

@@ -1,5 +1,5 @@
 /** Leaves the rest of a batch unhandled, without being a failure of the subscription. */
-export const endedWhilePaused = Symbol('The subscription ended while its point was paused.')
+export const endedInBatch = Symbol('The subscription ended in the middle of a batch.')
 
 /**
  * Tells a subscription's handler whether to go on with its batch. It is for handlers that call the application several times: for
@@ -10,8 +10,8 @@ export interface Gate {
   readonly withdrawn: AbortSignal
   isPaused(): boolean
   /**
-   * Waits while the point is paused. Resolves to false if the batch was withdrawn, and may reject with endedWhilePaused. The
-   * batch's messages before this one must be finished, because a pause commits them.
+   * Waits while the point is paused. Resolves to false if the batch was withdrawn, and rejects with endedInBatch once the
+   * subscription ends. The batch's messages before this one must be finished, because a pause or the end commits them.
    */
   awaitTurn(message: { offset: number }): Promise<boolean>
 }

@@ -3,7 +3,7 @@
 import { withoutCause } from './causes.js'
 import { LeatError, outlasts } from './error.js'
 import { decisive, describe, isRelease } from './failure.js'
-import { endedWhilePaused, type Gate } from './gate.js'
+import { endedInBatch, type Gate } from './gate.js'
 import { pauses, sleep } from './pauses.js'
 import { type StreamMessage, type SubscribeOptions, subscribe } from './subscription.js'
 import { turn } from './turns.js'
@@ -51,7 +51,7 @@ export class FailurePolicy<T> {
       try {
         await withoutCause(() => this.handle(messages, gate))
       } catch (error) {
-        if (error === endedWhilePaused) {
+        if (error === endedInBatch) {
           return
         }
         throw error
@@ -68,10 +68,11 @@ export class FailurePolicy<T> {
         return
       }
     } catch (failure) {
-      if (!this.signal?.aborted) {
-        const from = messages[0]?.offset
-        this.client.warn(`${this.stream}: a batch failed; retrying its messages one by one from offset ${from}:`, failure)
+      if (this.signal?.aborted) {
+        throw failure
       }
+      const from = messages[0]?.offset
+      this.client.warn(`${this.stream}: a batch failed; retrying its messages one by one from offset ${from}:`, failure)
     }
     for (const message of messages) {
       if (messages.length > 1) {
@@ -84,6 +85,9 @@ export class FailurePolicy<T> {
   }
 
   private async callHandler(messages: StreamMessage<T>[], gate: Gate): Promise<void> {
+    if (this.signal?.aborted) {
+      throw endedInBatch
+    }
     try {
       await this.handler(messages, gate)
     } catch (failure) {

@@ -13,6 +13,7 @@ import { abortable, pauses, sleep } from './pauses.js'
 import { FailurePolicy } from './policy.js'
 import type { StreamMessage, SubscribeOptions } from './subscription.js'
 import { chainOf, expect, expectName, PartialCommit, stateOf, Transaction } from './transaction.js'
+import { turn } from './turns.js'
 import type { Schemas } from './types.js'
 import type { EventStore } from './versions.js'
 
@@ -324,11 +325,16 @@ export class Projection<T> {
 
   private async handle(messages: StreamMessage<T>[], gate: Gate): Promise<void> {
     const batch = messages.filter((message) => !erased(message) && !this.stored.has(message))
-    for (const source of new Set(batch.map(sourceOf))) {
-      await this.project(
-        batch.filter((message) => sourceOf(message) === source),
-        gate,
-      )
+    try {
+      for (const source of new Set(batch.map(sourceOf))) {
+        await this.project(
+          batch.filter((message) => sourceOf(message) === source),
+          gate,
+        )
+      }
+    } catch (error) {
+      // A shutdown leaves it to the next runner to find the message at fault in a batch.
+      throw this.signal.aborted && messages.length > 1 ? interrupted : error
     }
   }
 
@@ -364,7 +370,7 @@ export class Projection<T> {
   /**
    * Calls the handler for the messages that are new to the read model, and stores their offsets. If a handler has committed, it
    * leaves the rest to a new transaction, where a failure cannot cost the offsets of what is already stored. It does the same
-   * at the batch limit, and if the point is paused or moved.
+   * at the batch limit, at a shutdown, and if the point is paused or moved.
    */
   private async apply(tx: Transaction, batch: StreamMessage<T>[], held: Held, gate: Gate): Promise<Applied<T>> {
     const shared = (await tx.share()) as never
@@ -372,7 +378,7 @@ export class Projection<T> {
     const later = batch.slice(this.limit.size)
     const fresh: StreamMessage<T>[] = []
     let passed = 0
-    while (rest.length > 0 && !tx.committed && !gate.isPaused() && !gate.withdrawn.aborted) {
+    while (rest.length > 0 && !tx.committed && !gate.isPaused() && !gate.withdrawn.aborted && !this.signal.aborted) {
       const message = rest.shift() as StreamMessage<T>
       const { offset, messageId } = message
       const partition = partitionOf(message)
@@ -389,6 +395,9 @@ export class Projection<T> {
       if (fresh.length > 0 && !(this.takesBatches && rest.length > 0)) {
         this.handed.push(...fresh)
         await this.handler(shared, fresh.splice(0))
+        if (rest.length > 0) {
+          await turn()
+        }
       }
     }
     await this.offsets.save(tx.sql, held)

@@ -1,6 +1,6 @@
 import { atLeastOne } from './consumer.js'
 import { LeatError, refusal } from './error.js'
-import { endedWhilePaused, type Gate } from './gate.js'
+import { endedInBatch, type Gate } from './gate.js'
 import { opened, type Received, unopened } from './payload.js'
 import { Reader } from './reader.js'
 import type { Transport } from './transport.js'
@@ -196,13 +196,13 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
   }
 
   private async awaitTurn(offset: number, withdrawn: AbortSignal): Promise<boolean> {
-    while (this.paused && !withdrawn.aborted) {
+    while ((this.paused || this.options.signal?.aborted) && !withdrawn.aborted) {
       const finished = this.running.findIndex(({ message }) => message?.offset === offset)
       if (finished > 0) {
         this.handled(this.running.splice(0, finished))
       }
       if (this.options.signal?.aborted) {
-        throw endedWhilePaused
+        throw endedInBatch
       }
       await this.changed()
     }

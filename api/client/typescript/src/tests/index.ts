@@ -2,6 +2,7 @@
 import './publish.js'
 import './consume.js'
 import './subscribe.js'
+import './stopping.js'
 import './turns.js'
 import './proxies.js'
 import './silence.js'
