@@ -194,6 +194,8 @@ class SharedPublisher(Publisher):
     def enqueue(self, publication: Publication) -> None:
         self.pending[publication] = deadline.get()
         super().enqueue(publication)
+        if self.sender is None and not self._waits_longest(publication):
+            self.changed.notify_all()  # the caller who has to send it may be waiting out the backoff of another key
 
     def await_turn(self, mine: Publication) -> list[Publication]:
         """Returns a batch that the caller has to send, or nothing when it has its result."""
