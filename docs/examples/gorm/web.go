@@ -65,11 +65,15 @@ func (s *shop) placeOrder(w http.ResponseWriter, r *http.Request) {
 	stored, err := s.leat.Update(ctx, "orders", name, func(h api.KeyPage) ([]api.Message, error) { return decide(h, name, body.Cents) })
 	if err != nil {
 		failOrder(w, err)
-	} else if _, err := s.leat.WaitForPoint(r.Context(), "orders", "customers", *stored.Messages[0].Offset, 20*time.Second); err != nil {
-		w.WriteHeader(http.StatusAccepted) // the order is placed, but the read model may not have it yet
-	} else {
-		s.showCustomer(w, r, http.StatusCreated)
+		return
 	}
+	waiting, stopWaiting := context.WithTimeout(r.Context(), 25*time.Second)
+	defer stopWaiting()
+	if _, err := s.leat.WaitForPoint(waiting, "orders", "customers", *stored.Messages[0].Offset, 20*time.Second); err != nil {
+		w.WriteHeader(http.StatusAccepted) // the order is placed, but the read model may not have it yet
+		return
+	}
+	s.showCustomer(w, r, http.StatusCreated)
 }
 
 func (s *shop) showCustomer(w http.ResponseWriter, r *http.Request, status int) {

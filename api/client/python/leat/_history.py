@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from datetime import date, time, timedelta
 from enum import Enum
 from typing import Any, Literal
 
 from leat._errors import Error
-from leat._message import Message
+from leat._message import Message, read
+from leat._payload import PayloadError, dumps
 from leat._transport import Transport
 from leat._values import OMIT_NONE, Key, jsonable
 from leat.types import KeyGap, KeyPage, Published
@@ -65,6 +66,27 @@ def key_of(key: object) -> str:
     return str(key)
 
 
+def read_event(fields: Any, log: str) -> Message:
+    """Builds a stored event from the broker's JSON."""
+    event, error = read(fields, log=log)
+    if error:
+        raise naming(event, error) from error.__cause__
+    return event
+
+
+def decode_event(decode: Callable[[Message], Message], event: Message) -> Message:
+    """Applies a decoder to a stored event."""
+    try:
+        return decode(event)
+    except PayloadError as error:
+        raise naming(event, error) from error.__cause__
+
+
+def naming(event: Message, error: PayloadError) -> PayloadError:
+    """Returns an error that also says which event could not be decoded."""
+    return PayloadError(f"key {dumps(event.key)}, version {event.version}: {error}")
+
+
 async def load_from(client: Transport, stream: str, key: str, version: int) -> History:
     return (await load_pages(client, stream, key, version))[0]
 
@@ -109,7 +131,7 @@ async def load_pages(
             start, messages, gaps = version, [], []
             continue
         gaps += page.get("gaps") or ([] if snapshot else infer_gaps(page, max(start, 1)))
-        messages += (Message.of(fields, log=client._log) for fields in page["messages"])
+        messages += (read_event(fields, client._log) for fields in page["messages"])
         if "next" not in page or "appended" in page:
             before_gap = page.get("beforeGap", False)
             history = History(page["version"], first, messages, gaps, valid, basis, before_gap=before_gap)

@@ -27,14 +27,20 @@ class Attempts:
 class TimeLimit:
     """The time that is left for one call. Without a timeout, it never ends."""
 
-    def __init__(self, client: Transport, timeout: Duration | None, idempotent: bool = False) -> None:
-        """:param idempotent: whether the application may repeat the call after an unknown outcome."""
+    def __init__(
+        self, client: Transport, timeout: Duration | None, idempotent: bool = False, only_waits: bool = False
+    ) -> None:
+        """
+        :param idempotent: whether the application may repeat the call after an unknown outcome.
+        :param only_waits: whether the call waits for an earlier write, of which "nothing was stored" would be false.
+        """
         self.timeout = math.inf if timeout is None else seconds("timeout", timeout)
         if self.timeout <= 0:
             raise ValueError("timeout must be greater than 0")
         self.client = client
         self.deadline = time.monotonic() + self.timeout
         self.idempotent = idempotent
+        self.only_waits = only_waits
         self.attempts = Attempts()
 
     async def run(self, call: Callable[[], Awaitable[T]]) -> T:
@@ -63,7 +69,9 @@ class TimeLimit:
     def _error(self) -> Error:
         uncertain = self.attempts.may_be_stored
         outcome = "what it sent may be stored" if uncertain else "nothing was stored"
-        detail = f"the call did not finish within {self.timeout:g} s, and {outcome}"
+        detail = f"the call did not finish within {self.timeout:g} s"
+        if not self.only_waits:
+            detail += f", and {outcome}"
         if self.attempts.last_error:
             detail += f" (last error: {self.attempts.last_error})"
         return Error("timeout", detail, retryable=self.idempotent or not uncertain, uncertain=uncertain)

@@ -14,7 +14,7 @@ from leat._compat_sharing import Sharing
 from leat._decoders import Decoder, decoding
 from leat._entities import Caching, EntityCache, events_in
 from leat._errors import Error, Nack
-from leat._history import EventData, Snapshot, key_of, load_after, load_from
+from leat._history import EventData, Snapshot, decode_event, key_of, load_after, load_from
 from leat._history import History as History
 from leat._message import Message, dumps, pauses
 from leat._payload import PayloadError, encode
@@ -62,7 +62,7 @@ def decoding_history(decode: Decoder | None) -> Callable[[History], History]:
     """Returns a function that decodes the payloads of a history."""
     if decode is None:
         return lambda history: history
-    decoded = decoding(decode)
+    decoded = partial(decode_event, decoding(decode))
     return lambda history: dataclasses.replace(history, messages=[*map(decoded, history.messages)])
 
 
@@ -100,7 +100,7 @@ class EventStore(Transport):
         :param snapshot: loads only the messages that follow it. It is ignored if it is ahead of the key, or if an
             erasure, a restore or the deletion of the stream has outdated it, so start from History.snapshot.
         :param decode: turns each payload into your own type, as in consume. A payload that it refuses raises
-            PayloadError.
+            PayloadError, which names the event's key and version.
         :param timeout: how long until it gives up, and raises the Error timeout.
         """
         limit = TimeLimit(self, timeout)
@@ -442,15 +442,21 @@ class EventStore(Transport):
             raise
         return result
 
-    async def wait_for_point(self, stream: str, point: str, offset: int, *, wait: Duration = 5) -> Point:
+    async def wait_for_point(
+        self, stream: str, point: str, offset: int, *, wait: Duration = 5, timeout: Duration | None = None
+    ) -> Point:
         """Returns when a point has passed an offset. Raises busy after wait, which is at most 30 seconds.
 
         The outcome of the result says whether that message was committed, parked or skipped. In a consumer group, it
         waits only for that message's partition.
+
+        :param timeout: how long until it gives up, and raises the Error timeout. Unlike wait, which the broker
+            enforces, it also ends a call to a frozen broker. Make it longer than wait.
         """
+        limit = TimeLimit(self, timeout, only_waits=True)
         path = "/v1/streams/{name}/points/{point}"
         query = {"minOffset": offset, "wait": duration("wait", wait)}
-        found: Point = await self.call("GET", path, name=stream, point=point, **query)
+        found: Point = await limit.run(lambda: self.call("GET", path, name=stream, point=point, **query))
         return found
 
     async def fail_point(self, stream: str, point: str, offset: int, reason: str) -> str:

@@ -201,3 +201,23 @@ def test_a_snapshot_with_an_unknown_field_is_ignored(kit: Broker, name: str) -> 
         client.publish(snapshots.stream, leat.Snapshot(1, state, client.load(name, key).basis), key=key)
         client.update(name, key, lambda history: [history.state.cents], snapshots=snapshots)
         assert client.load(name, key).messages[-1].payload == cents
+
+
+def test_a_stored_event_that_does_not_decode_is_named_by_its_key_and_version(kit: Broker, name: str) -> None:
+    client, snapshots = kit.client, leat.Snapshots(name + ".snapshots", fold=lambda *_: 0)
+    for stream in name, snapshots.stream:
+        client.declare(stream, kind="stream", policy={"versioned": True})
+    client.append(name, "ann", ORDER, ORDER, "no order", ORDER, expected_version=0)
+    named = '^key "ann", version 3: decode payload: 1 validation error'
+    with pytest.raises(leat.PayloadError, match=named) as raised:
+        client.load(name, "ann", from_version=2, decode=Order)
+    assert isinstance(raised.value.__cause__, pydantic.ValidationError)
+    options: Any
+    for options in {}, {"snapshots": snapshots}, {"cache": leat.EntityCache(fold=snapshots.fold)}:
+        with pytest.raises(leat.PayloadError, match=named):
+            client.update(name, "ann", lambda _: [], decode=Order, **options)
+
+    too_many_digits = leat.EventData(b"9" * 5000, content_type="application/json")
+    client.append(name, "bob", 1, too_many_digits, expected_version=0)
+    with pytest.raises(leat.PayloadError, match=r'^key "bob", version 2: cannot decode the message'):
+        client.load(name, "bob")

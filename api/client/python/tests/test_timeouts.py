@@ -17,6 +17,7 @@ from conftest import Broker
 from test_requests import Gate, Stub, serving, until, waiting
 
 import leat
+from leat._blocking import at_most
 from leat._http import Request, Response
 from leat._pool import Connection
 
@@ -125,6 +126,14 @@ def test_a_load_that_trickles_ends_and_has_stored_nothing(run: Run) -> None:
             assert (error.code, error.uncertain, error.retryable) == ("timeout", False, True)
 
 
+def test_a_wait_for_a_point_gives_up_on_a_frozen_broker(run: Run) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as frozen:
+        url = f"http://127.0.0.1:{frozen.getsockname()[1]}"
+        error = run(url, lambda client, timeout: client.wait_for_point("s", "p", 0, timeout=timeout), SHORT)
+    assert (error.code, error.uncertain, error.retryable) == ("timeout", False, True)
+    assert "stored" not in error.detail
+
+
 def test_an_update_appends_no_late_decision(run: Run, silent: Silent) -> None:
     decided = threading.Event()
 
@@ -212,3 +221,29 @@ def test_a_shared_request_lasts_until_the_latest_deadline_of_its_threads(monkeyp
         gate.passes.release(32)
         assert [each.result()["messageId"] for each in published] == [1] * 32
     assert hours_left == [1, 3]
+
+
+def test_a_thread_does_not_wait_for_the_blocked_key_of_one_with_a_later_deadline(monkeypatch: pytest.MonkeyPatch) -> None:
+    def respond(request: Stub) -> Any:
+        [message] = json.loads(request.body)["messages"]
+        blocked = message["routingKey"] == "held" and not pausing.is_set()
+        result = {"error": {"code": "busy", "detail": "locked"}} if blocked else {"messageId": message["payload"]}
+        return 200, {}, json.dumps({"messages": [result]}).encode()
+
+    def note_pause(seconds: float) -> float:
+        if seconds > 3000:
+            pausing.set()  # the thread holds the publisher's lock until it waits
+        return at_most(seconds)
+
+    pausing = threading.Event()
+    monkeypatch.setattr("leat._publisher.pauses", lambda **_: iter([3600]))
+    monkeypatch.setattr("leat._blocking.at_most", note_pause)
+    with serving(respond) as url, leat.Client(url) as client, ThreadPoolExecutor(2) as threads:
+        held = threads.submit(client.publish, "q", 1, key="held", timeout="2m")
+        assert pausing.wait(60)
+        failure = threads.submit(client.publish, "q", 2, key="free", timeout="30s").exception()
+        [publisher] = client._current().shared.values()
+        with publisher.changed:  # end the pause
+            publisher.resume_at = 0
+            publisher.changed.notify_all()
+        assert (failure, held.result()["messageId"]) == (None, 1)

@@ -33,10 +33,14 @@ export class TimeLimit {
   private readonly options: TimeLimitOptions
   private began?: number
 
-  /** @param idempotent whether the application may repeat the call after an unknown outcome. */
+  /**
+   * @param idempotent whether the application may repeat the call after an unknown outcome.
+   * @param onlyWaits whether the call waits for an earlier write, of which "nothing was stored" would be false.
+   */
   constructor(
     { timeout, signal }: TimeLimitOptions,
     private readonly idempotent = false,
+    private readonly onlyWaits = false,
   ) {
     if (timeout !== undefined) {
       checkTimeout(timeout)
@@ -98,7 +102,8 @@ export class TimeLimit {
     const uncertain = this.mayBeStored
     const outcome = uncertain ? 'what it sent may be stored' : 'nothing was stored'
     const last = this.lastError ? ` (last error: ${this.lastError.message})` : ''
-    return new LeatError(code, `The call ${event}, and ${outcome}${last}.`, {
+    const detail = this.onlyWaits ? `The call ${event}.` : `The call ${event}, and ${outcome}${last}.`
+    return new LeatError(code, detail, {
       retryable: this.idempotent || !uncertain,
       uncertain,
       cause,

@@ -90,7 +90,10 @@ export async function retryUntilKnown<T>(call: () => Promise<T>, lost: LeatError
 export class EventStore extends Transport {
   /** Returns the messages of a key that a versioned stream keeps, and the gaps among them. */
   load<T = unknown>(stream: string, key: string): Promise<History<T>>
-  /** Does the same from a version or a snapshot on, or with a decoder. A payload that it refuses throws a PayloadError. */
+  /**
+   * Does the same from a version or a snapshot on, or with a decoder. A payload that it refuses throws a PayloadError, which names
+   * the event's key and version.
+   */
   load<T = unknown, S = unknown>(
     stream: string,
     key: string,
@@ -474,12 +477,20 @@ export class EventStore extends Transport {
   /**
    * Resolves when a point has passed an offset. The outcome of the result says whether that message was committed, parked or
    * skipped. Throws busy after wait, which is at most 30s. In a consumer group, it waits only for that message's partition.
+   *
+   * @param options unlike wait, which the broker enforces, these also end a call to a frozen broker. Make the timeout longer
+   * than wait.
    */
-  waitForPoint(stream: string, point: string, offset: number, wait = '5s'): Promise<Schemas['Point']> {
-    return this.call('get', '/v1/streams/{name}/points/{point}', {
-      path: { name: stream, point },
-      query: { minOffset: offset, wait },
-    })
+  async waitForPoint(
+    stream: string,
+    point: string,
+    offset: number,
+    wait = '5s',
+    options: TimeLimitOptions = {},
+  ): Promise<Schemas['Point']> {
+    const limit = new TimeLimit(options, true, true)
+    const input = { path: { name: stream, point }, query: { minOffset: offset, wait } }
+    return limit.run(() => this.call('get', '/v1/streams/{name}/points/{point}', input, { signal: limit.signal }))
   }
 
   /** Reports a failed attempt at the next message of a point, whose failure policy decides the outcome. */
@@ -506,5 +517,19 @@ async function tryRemembered(history: History<unknown>, decide: () => Promise<un
 /** Returns a function that decodes the payloads of a history. */
 function decodingHistory(decoder?: Decoder<unknown>): <H extends History<unknown>>(history: H) => Promise<H> {
   const decode = decoding(decoder)
-  return async (history) => (decode ? { ...history, messages: await Promise.all(history.messages.map(decode)) } : history)
+  return async (history) => {
+    if (!decode) {
+      return history
+    }
+    const events = history.messages.map((event) => decode(event).catch((error) => Promise.reject(naming(event, error))))
+    return { ...history, messages: await Promise.all(events) }
+  }
+}
+
+/** Returns a PayloadError that also says which event could not be decoded. Any other error stays as it is. */
+function naming({ key, version }: { key: string; version?: number }, error: unknown): unknown {
+  if (!(error instanceof PayloadError)) {
+    return error
+  }
+  return new PayloadError(`key ${JSON.stringify(key)}, version ${version}: ${error.message}`, { cause: error.cause })
 }

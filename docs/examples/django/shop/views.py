@@ -41,7 +41,7 @@ def place_order(request: HttpRequest, name: str) -> HttpResponse:
     if not stored:
         return JsonResponse({"detail": "over the credit limit"}, status=409)
     try:
-        client.wait_for_point("orders", "customers", stored[0]["offset"], wait="20s")
+        client.wait_for_point("orders", "customers", stored[0]["offset"], wait="20s", timeout="25s")
     except leat.Error:
         return HttpResponse(status=202)  # the order is placed, but the read model may not have it yet
     return JsonResponse(model_to_dict(Customer.objects.get(name=name)), status=201)

@@ -41,7 +41,7 @@ async def place_order(name: str, cents: Annotated[int, Body(embed=True, gt=0)]) 
         detail = "the order may have been placed" if error.uncertain else "the order was not placed"
         raise HTTPException(503, detail) from error
     try:
-        await client.wait_for_point("orders", "customers", stored["offset"], wait="20s")
+        await client.wait_for_point("orders", "customers", stored["offset"], wait="20s", timeout="25s")
     except leat.Error:
         return Response(status_code=202)  # the order is placed, but the read model may not have it yet
     return JSONResponse(await customer(name), 201)

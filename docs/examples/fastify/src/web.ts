@@ -29,7 +29,7 @@ export function web(client: Client, db: NodePgDatabase) {
       const [stored] = await client.update('orders', name, decide, { decode: OrderPlaced, timeout: 10_000 })
       if (!stored) return reply.code(409).send({ detail: 'over the credit limit' })
       try {
-        await client.waitForPoint('orders', 'customers', stored.offset as number, '20s')
+        await client.waitForPoint('orders', 'customers', stored.offset as number, '20s', { timeout: 25_000 })
       } catch {
         return reply.code(202).send() // the order is placed, but the read model may not have it yet
       }

@@ -127,3 +127,25 @@ test('update stores no event that its decoder refuses', async () => {
   const text = () => [new EventData(2, { contentType: 'text/plain' })]
   await assert.rejects(leat.update(name, 'bob', text, { decode: z.int() }), refused)
 })
+
+test('a stored event that does not decode is named by its key and version', async () => {
+  const leat = quiet()
+  const name = 'typed.old'
+  const fold = { initial: 0, fold: (count: number) => count + 1 }
+  const snapshots = { ...fold, stream: 'typed.old.snapshots' }
+  for (const stream of [name, snapshots.stream]) {
+    await leat.declare(stream, { kind: 'stream', policy: { versioned: true } })
+  }
+  await leat.append(name, 'ann', [1, 2, 'three', 4], { expectedVersion: 0 })
+  const cause = new RangeError('no number')
+  const decode = (payload: unknown) => (payload === 'three' ? Promise.reject(cause) : payload)
+  const named = { name: 'PayloadError', message: 'key "ann", version 3: decode payload: no number', cause }
+  await assert.rejects(leat.load(name, 'ann', { decode, fromVersion: 2 }), named)
+  for (const options of [{}, { snapshots }, { cache: new EntityCache(fold) }]) {
+    await assert.rejects(
+      leat.update(name, 'ann', () => [], { ...options, decode }),
+      named,
+    )
+  }
+  await assert.rejects(leat.load(name, 'ann', { decode: () => Promise.reject(new Snooze('1s')) }), Snooze)
+})

@@ -1,7 +1,7 @@
 // Calls that give up, and what they say about their outcome.
 
 import assert from 'node:assert/strict'
-import { getEventListeners } from 'node:events'
+import { getEventListeners, once } from 'node:events'
 import { createServer } from 'node:http'
 import { type TestContext, test } from 'node:test'
 import { setImmediate } from 'node:timers/promises'
@@ -60,6 +60,20 @@ test('a timeout holds against a silent broker', async (t) => {
   }
   await assert.rejects(leat.publish('q', 1, { timeout: 10, dedupId: 'mine' }), { uncertain: true, retryable: true })
   await assert.rejects(leat.load('s', 'k', { signal: AbortSignal.timeout(10) }), { code: 'timeout', uncertain: false })
+})
+
+test('a wait for a point gives up on a silent broker, and its request ends', { timeout: 60_000 }, async (t) => {
+  const silent = createServer(() => {})
+  t.after(() => silent.close().closeAllConnections())
+  const leat = quiet(`http://127.0.0.1:${await listen(silent)}`)
+  const stop = new AbortController()
+  const waiting = leat.waitForPoint('s', 'p', 0, '20s', { signal: stop.signal })
+  const [, response] = await once(silent, 'request')
+  stop.abort()
+  await Promise.all([assert.rejects(waiting, { code: 'aborted' }), once(response, 'close')])
+
+  const expired = { code: 'timeout', uncertain: false, retryable: true, detail: 'The call did not finish within 10 ms.' }
+  await assert.rejects(leat.waitForPoint('s', 'p', 0, '20s', { timeout: 10 }), expired)
 })
 
 test('a write that is given up in flight may be stored, and its request ends', async (t) => {
