@@ -166,3 +166,10 @@ func TestDiskText(t *testing.T) {
 		require.Equal(t, want, disk.String())
 	}
 }
+
+func TestMarshalWritesNumbersAsNumbers(t *testing.T) {
+	t.Parallel()
+	text, err := api.Marshal([]any{json.Number("19.90"), new(json.Number("9007199254740993"))})
+	require.NoError(t, err)
+	require.Equal(t, "[19.90,9007199254740993]", string(text))
+}

@@ -71,7 +71,12 @@ var encoders = sync.Pool{New: func() any {
 		jsontext.AllowInvalidUTF8(true), // invalid UTF-8 is written as U+FFFD instead of causing an error
 		jsonv1.OmitEmptyWithLegacySemantics(true),
 		json.Deterministic(true),
-		json.WithMarshalers(json.MarshalToFunc(raw)),
+		json.WithMarshalers(json.JoinMarshalers(json.MarshalToFunc(raw), json.MarshalToFunc(marshalNumber))),
 	)
 	return e
 }}
+
+// marshalNumber writes a number as encoding/json does. Before Go 1.27, the JSON library takes this type for a string.
+func marshalNumber(to *jsontext.Encoder, n stdjson.Number) error {
+	return jsonv1.Number(n).MarshalJSONTo(to)
+}
