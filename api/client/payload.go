@@ -20,7 +20,8 @@ import (
 const stringPayloadHeader = "leat-text"
 
 // Encode returns a message with a value as its payload. A []byte is stored as it is, and so is a string if the
-// content type is not JSON. Anything else becomes JSON, as with encoding/json. An empty content type is the default.
+// content type is not JSON. Anything else becomes JSON, as with encoding/json, except that HTML is not escaped and invalid
+// UTF-8 is an error. An empty content type is the default.
 func Encode(value any, contentType string) (api.Message, error) {
 	m := api.Message{ContentType: contentType}
 	if data, ok := value.([]byte); ok {
@@ -35,12 +36,39 @@ func Encode(value any, contentType string) (api.Message, error) {
 		m.Headers = []byte(`{"` + stringPayloadHeader + `":true}`)
 		return m, nil
 	}
-	data, err := jsonv2.Marshal(value, jsonv1.DefaultOptionsV1(), jsontext.AllowInvalidUTF8(false), jsontext.EscapeForHTML(false))
+	data, err := marshalPayload(value)
 	if err != nil {
 		return api.Message{}, fmt.Errorf("encode payload: %w", err)
 	}
 	m.Payload = data
 	return m, nil
+}
+
+// marshalPayload uses encoding/json itself, as Decode does. Before Go 1.27, jsonv2 differs from it even with the options of v1,
+// for example in json.Number. But only jsonv2 reports invalid UTF-8, so it checks the values that may have some.
+func marshalPayload(value any) ([]byte, error) {
+	var text bytes.Buffer
+	encoder := json.NewEncoder(&text)
+	encoder.SetEscapeHTML(false)
+	if err := encoder.Encode(value); err != nil {
+		return nil, err
+	}
+	data := bytes.TrimSuffix(text.Bytes(), []byte("\n"))
+	if !mayHideInvalidUTF8(data) {
+		return data, nil
+	}
+	return data, jsonv2.MarshalWrite(io.Discard, value, jsonv1.DefaultOptionsV1(), jsontext.AllowInvalidUTF8(false))
+}
+
+// mayHideInvalidUTF8 looks for what encoding/json makes of invalid text. It writes U+FFFD in a string, and copies the invalid bytes
+// and unpaired surrogates of raw JSON.
+func mayHideInvalidUTF8(data []byte) bool {
+	for _, sign := range []string{"\uFFFD", `\ufffd`, `\ud`, `\uD`} {
+		if bytes.Contains(data, []byte(sign)) {
+			return true
+		}
+	}
+	return !utf8.Valid(data)
 }
 
 // Decode unmarshals a message's payload into the given pointer, reversing Encode. A *[]byte receives the raw payload. A
@@ -88,9 +116,12 @@ func Decode(content api.Content, into any) error {
 
 const payloadErrorClass = "PayloadError"
 
+// isPayloadError reports whether err comes from Decode.
+func isPayloadError(err error) bool { return toNackError(err).Class == payloadErrorClass }
+
 // isDecodingError reports whether err comes from Decode, or is a syntax or type error of encoding/json.
 func isDecodingError(err error) bool {
-	return toNackError(err).Class == payloadErrorClass || errors.As(err, new(*json.UnmarshalTypeError)) || errors.As(err, new(*json.SyntaxError))
+	return isPayloadError(err) || errors.As(err, new(*json.UnmarshalTypeError)) || errors.As(err, new(*json.SyntaxError))
 }
 
 // headerOf returns a header of a message, or nil.

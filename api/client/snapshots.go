@@ -34,11 +34,19 @@ func (s Snapshots[S]) isDue(events int) bool {
 	return s.Stream != "" && events >= positiveOr(s.Every, 100)
 }
 
+// foldAll names an event that Decode has refused. It does not wrap the fold's own errors, which callers may compare with ==.
 func (s Snapshots[S]) foldAll(state S, events []api.StreamMessage) (_ S, err error) {
-	for i := 0; err == nil && i < len(events); i++ {
-		state, err = s.Fold(state, events[i])
+	for _, event := range events {
+		state, err = s.Fold(state, event)
+		if err == nil {
+			continue
+		}
+		if isPayloadError(err) {
+			err = fmt.Errorf("fold version %d of key %q: %w", event.Version, event.RoutingKey, err)
+		}
+		return state, err
 	}
-	return state, err
+	return state, nil
 }
 
 // check returns an error if Fold refuses one of the messages that are to follow a version. Once stored, that event would

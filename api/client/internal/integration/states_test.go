@@ -29,6 +29,34 @@ func oneEvent(payload any) ([]api.Message, error) {
 	return []api.Message{event}, err
 }
 
+func TestUpdateNamesTheEventThatItsFoldCannotDecode(t *testing.T) {
+	t.Parallel()
+	leat := withVersionedStreams(t, "accounts", "balances")
+	for _, amount := range []any{1, "2", 3} {
+		publishValue(t, leat, "accounts", "ann", amount)
+	}
+	update := func(decode func(api.Content, any) error) []error {
+		snapshots := client.Snapshots[int]{Stream: "balances", Fold: func(_ int, event api.StreamMessage) (int, error) {
+			return 0, decode(event.Content, new(int))
+		}}
+		cache, err := client.NewEntityCache(leat, client.EntityCacheConfig[int]{Fold: snapshots.Fold})
+		require.NoError(t, err)
+		decide := func(int) ([]api.Message, error) { return oneEvent(4) }
+		_, cached := cache.Update(t.Context(), "accounts", "ann", client.UpdateConfig{}, decide)
+		_, loaded := client.UpdateState(t.Context(), leat, "accounts", "ann", snapshots, client.UpdateConfig{}, decide)
+		return []error{cached, loaded}
+	}
+	for _, err := range update(client.Decode) {
+		require.ErrorContains(t, err, `fold version 2 of key "ann": decode payload: `)
+		require.ErrorAs(t, err, new(*json.UnmarshalTypeError))
+	}
+	for _, own := range []error{errors.New("closed"), json.Unmarshal([]byte("{"), new(int))} {
+		for _, err := range update(func(api.Content, any) error { return own }) {
+			require.Same(t, own, err)
+		}
+	}
+}
+
 func TestUpdateStoresNoEventThatItsFoldRefuses(t *testing.T) {
 	t.Parallel()
 	type account = map[string]int64
