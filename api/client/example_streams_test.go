@@ -46,6 +46,58 @@ func ExampleClient_Subscribe() {
 	// stopped
 }
 
+// A stream has two types of event, and an old version of one. Any of them would decode into the struct of another, with
+// zeros for the missing fields. So each event names its type and version, and the handler looks at that first.
+func ExampleTyped_eventTypes() {
+	type (
+		Event    struct{ Type string }
+		SoldV1   struct{ Euros int }
+		Sold     struct{ Cents int }
+		Refunded struct{ Cents int }
+	)
+	leat := exampletest.Client()
+	ctx := context.Background()
+	_, err := leat.DeclareChannel(ctx, "till", api.ChannelSpec{Kind: "stream"})
+	check(err)
+	for _, event := range []string{
+		`{"type": "Sold.v1", "euros": 20}`,
+		`{"type": "Sold.v2", "cents": 1250}`,
+		`{"type": "Refunded.v1", "cents": 500}`,
+	} {
+		_, err := leat.Publish(ctx, "till", api.Message{Payload: []byte(event)})
+		check(err)
+	}
+
+	sold := func(_ context.Context, _ client.Message, sale Sold) error {
+		fmt.Println("sold for", sale.Cents)
+		return nil
+	}
+	soldV1 := func(ctx context.Context, m client.Message, old SoldV1) error {
+		return sold(ctx, m, Sold{Cents: 100 * old.Euros})
+	}
+	refunded := func(_ context.Context, _ client.Message, refund Refunded) error {
+		fmt.Println("refunded", refund.Cents)
+		return client.ErrStop // a real reader would go on
+	}
+	dispatch := func(ctx context.Context, m client.Message, event Event) error {
+		switch event.Type {
+		case "Sold.v1":
+			return client.Typed(soldV1)(ctx, m)
+		case "Sold.v2":
+			return client.Typed(sold)(ctx, m)
+		case "Refunded.v1":
+			return client.Typed(refunded)(ctx, m)
+		default:
+			return fmt.Errorf("unknown event type %q", event.Type)
+		}
+	}
+	check(leat.Subscribe(ctx, "till", client.SubscribeConfig{From: "earliest"}, client.Typed(dispatch)))
+	// Output:
+	// sold for 2000
+	// sold for 1250
+	// refunded 500
+}
+
 // The members of a group share a stream by routing key.
 func ExampleClient_Subscribe_group() {
 	leat := exampletest.Client()

@@ -41,7 +41,8 @@ func (c *Client) PublishValue(ctx context.Context, channel, routingKey string, v
 //
 // As with encoding/json, unknown fields are ignored, and a missing field or null leaves the zero value, which is nil if
 // T is a pointer. To validate payloads, give the type an UnmarshalJSON method, and take it by value, so that null is
-// validated too. If that method returns a decision such as [Snooze] or [RetryAfter], a queue follows it.
+// validated too. If that method returns a decision such as [Snooze] or [RetryAfter], a queue follows it. Numbers in an
+// any are json.Number.
 func Typed[M api.Delivery | Message, T any](handle func(ctx context.Context, message M, payload T) error) func(context.Context, M) error {
 	return func(ctx context.Context, message M) error {
 		var payload T
