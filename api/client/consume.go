@@ -156,6 +156,7 @@ func (c *Client) ConsumeBatches(ctx context.Context, queue string, config Consum
 	defer cancel(nil)
 	running, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
+	k.stopSignal = stopSignal{callerDone: ctx.Done(), stopping: running.Done()}
 	workers := k.startHandlers(working, stop)
 	ended := context.AfterFunc(running, func() {
 		k.dispatchQueue.close()

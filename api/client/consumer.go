@@ -17,6 +17,8 @@ import (
 // consumer keeps the state that all its connections share: the messages that it has taken,
 // and the handlers that process them.
 type consumer struct {
+	stopSignal
+
 	queue         string
 	config        ConsumeConfig
 	handle        func(context.Context, []api.Delivery) error
@@ -112,9 +114,12 @@ func newConsumer(queue string, config ConsumeConfig, handle func(context.Context
 	}
 	k.stallDetector = newStallDetector(config.Concurrency, k.wakeWriter)
 	k.dispatchQueue.batchLimit = k.retries.limit
-	k.dispatchQueue.mustWait = (*heldMessage).mayHaveExpired
+	k.dispatchQueue.mustWait = k.mustNotStart
 	return k
 }
+
+// mustNotStart reports whether a message has to be kept from the handlers.
+func (k *consumer) mustNotStart(h *heldMessage) bool { return k.isStopping() || h.mayHaveExpired() }
 
 // startHandlers starts the handlers. It calls stop when a handler returns ErrStop.
 func (k *consumer) startHandlers(ctx context.Context, stop context.CancelCauseFunc) *sync.WaitGroup {
@@ -161,7 +166,7 @@ func (k *consumer) runHandler(ctx context.Context, batch []*heldMessage) error {
 	}
 	stage.Lock()
 	defer stage.Unlock()
-	if slices.ContainsFunc(batch, (*heldMessage).mayHaveExpired) { // a lease may have expired while this worker waited for the lock
+	if slices.ContainsFunc(batch, k.mustNotStart) { // this may have changed while the worker waited for the lock
 		k.queueBatchSettlements(batch, ErrRelease, false)
 		return nil
 	}

@@ -25,6 +25,22 @@ func TestNoHandlerBeginsAfterItsLease(t *testing.T) {
 	require.Equal(t, []settlement{{held: batch, isRelease: true}}, k.unsentSettlements)
 }
 
+// Nor does it start if the consumer was told to stop during that wait.
+func TestNoHandlerBeginsAfterAStop(t *testing.T) {
+	t.Parallel()
+	k := newConsumer("q", ConsumeConfig{}.withDefaults(), func(context.Context, []api.Delivery) error {
+		t.Error("the handler began")
+		return nil
+	})
+	ctx, cancel := context.WithCancel(t.Context())
+	k.callerDone = ctx.Done()
+	k.enqueueDeliveries([]api.Delivery{{Receipt: "2:1"}}, k.sessionCount, time.Hour)
+	batch := k.dispatchQueue.takeBatch(1)
+	cancel()
+	require.NoError(t, k.runHandler(t.Context(), batch))
+	require.Equal(t, []settlement{{held: batch, isRelease: true}}, k.unsentSettlements)
+}
+
 // In a FIFO queue, a nack waits for the earlier acks of its key, and for no others.
 func TestNackWaitsForAcksOfItsKey(t *testing.T) {
 	t.Parallel()

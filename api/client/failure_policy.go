@@ -57,7 +57,6 @@ func (c *Client) sendFailure(ctx context.Context, stream, point string, m Messag
 type failureReporter struct {
 	subscription *subscription
 	handle       batchHandler
-	callerDone   <-chan struct{} // closed when the context passed to Subscribe ends
 	// revoked holds the partitions or replication points that, according to the server, are no longer assigned to this
 	// reader. Their buffered messages are dropped, so that they do not overtake an earlier message whose handler
 	// failed.
@@ -79,12 +78,10 @@ func (p failureReporter) handleBatch(ctx context.Context, batch []Message) error
 	if len(batch) > 1 {
 		// The handler gets a copy, because it may sort it, and the retries must follow the stream's order.
 		err := p.subscription.callHandler(ctx, p.handle, slices.Clone(batch))
-		if err == nil || isCleanStop(err) {
+		if err == nil || isCleanStop(err) || p.subscription.isStopping() {
 			return err
 		}
-		if !p.isStopping() {
-			p.subscription.log.Warn("a batch failed: retrying its messages one by one", "offset", batch[0].Offset, "error", reasonOf(err))
-		}
+		p.subscription.log.Warn("a batch failed: retrying its messages one by one", "offset", batch[0].Offset, "error", reasonOf(err))
 	}
 	var stop error
 	for _, m := range batch {
@@ -114,12 +111,6 @@ func (p failureReporter) isRevoked(m Message) bool {
 	return p.revoked[assignment{m.Lease, m.Generation}]
 }
 
-// isStopping reports whether the subscription has been told to end. A context ends a moment before those derived from it,
-// so a handler that watches the caller's context can return before the subscription's own context has ended.
-func (p failureReporter) isStopping() bool {
-	return isClosed(p.callerDone) || isClosed(p.subscription.stopping)
-}
-
 // retryMessage retries the handler on a single message until it succeeds, or the replication point's failure policy gives up on
 // the message.
 func (p failureReporter) retryMessage(ctx context.Context, m Message) error {
@@ -132,7 +123,7 @@ func (p failureReporter) retryMessage(ctx context.Context, m Message) error {
 		if failure == nil || isCleanStop(failure) || ctx.Err() != nil {
 			return failure
 		}
-		if p.isStopping() { // do not report the failure, because the shutdown may have caused it
+		if p.subscription.isStopping() { // do not report the failure, because the shutdown may have caused it
 			return failure
 		}
 		log := p.subscription.log.With("offset", m.Offset, "message", m.MessageID)
@@ -147,7 +138,7 @@ func (p failureReporter) retryMessage(ctx context.Context, m Message) error {
 			return errAssignmentLost
 		case result.Outcome == "stopped":
 			return failure
-		case p.isStopping():
+		case p.subscription.isStopping():
 			return errEndedWhileWaiting
 		case err != nil && !classifyPublishError(err).temporary && !isForeignResponse(err):
 			return errors.Join(failure, err)

@@ -12,6 +12,16 @@ import (
 // errGoexit is the result of a handler that did not return.
 var errGoexit = errors.New("the handler called runtime.Goexit")
 
+// stopSignal tells a subscription or a consumer to start no further handler.
+type stopSignal struct {
+	callerDone <-chan struct{} // closed when the caller's context ends
+	stopping   <-chan struct{} // closed when the subscription or consumer begins to end, for any reason
+}
+
+// isStopping checks both channels, because a context ends a moment before those derived from it. A handler that watches the
+// caller's context can return in between.
+func (s *stopSignal) isStopping() bool { return isClosed(s.callerDone) || isClosed(s.stopping) }
+
 // recoverPanic converts a panic to an error, including a panic in the returned error's own methods, as with a nil pointer.
 func recoverPanic(do func() error) (err error) {
 	defer func() {

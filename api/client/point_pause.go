@@ -8,7 +8,7 @@ import (
 )
 
 // errEndedWhileWaiting leaves the rest of a batch unhandled, without being a failure of the subscription.
-var errEndedWhileWaiting = errors.New("the subscription ended during a pause or a backoff")
+var errEndedWhileWaiting = errors.New("the subscription ended while a message waited for its turn")
 
 // pointPause is the present or the next pause of a replication point. Its channels are closed when it begins and ends.
 type pointPause struct {
@@ -55,7 +55,7 @@ func (b *runningBatch) AwaitTurn(offset domain.Offset) (bool, error) {
 	s := b.subscription
 	for !isClosed(b.withdrawn) {
 		pause := s.pause.Load()
-		if !isClosed(pause.begun) {
+		if !isClosed(pause.begun) && !s.isStopping() {
 			return true, nil
 		}
 		finished := slices.IndexFunc(b.messages, func(m Message) bool { return m.Offset == offset })

@@ -148,6 +148,8 @@ func (e *GapError) Error() string {
 //   - the error of handle.
 //   - an *api.Problem, if it cannot continue. The problem's Resume, if not nil, is a position from which a new subscription can continue.
 //
+// Once the context has ended, no further message is taken for a handler.
+//
 // What handle publishes with its context gets the message as its cause. See Client.Causes.
 //
 // After a crash, messages come again that were handled but not committed. Committed messages never come again.
@@ -178,9 +180,9 @@ func (c *Client) subscribe(ctx context.Context, stream string, config SubscribeC
 	defer cancel(nil)
 	running, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
-	s.stopping = running.Done()
+	s.stopSignal = stopSignal{callerDone: ctx.Done(), stopping: running.Done()}
 	if config.ReportFailures {
-		s.handle = failureReporter{subscription: s, handle: handle, callerDone: ctx.Done(), revoked: map[assignment]bool{}}.handleBatch
+		s.handle = failureReporter{subscription: s, handle: handle, revoked: map[assignment]bool{}}.handleBatch
 	}
 	workers := s.startHandlers(working, stop)
 	ended := context.AfterFunc(running, func() {

@@ -20,6 +20,8 @@ type batchHandler func(context.Context, []Message) error
 // subscription keeps the state that all its connections share: the received messages, and
 // the handlers that process them.
 type subscription struct {
+	stopSignal
+
 	client *Client
 	stream string
 	config SubscribeConfig
@@ -29,7 +31,6 @@ type subscription struct {
 	wakeWriter    chan struct{}
 	handlersDone  chan struct{}    // closed after all handlers have ended
 	dispatchQueue *keyedQueue[int] // one FIFO of entry numbers per routing key; nil if messages are handled sequentially
-	stopping      <-chan struct{}  // closed when the subscription begins to end
 	pause         atomic.Pointer[pointPause]
 	snoozeLogged  atomic.Bool
 
@@ -116,7 +117,7 @@ func newSubscription(c *Client, stream string, config SubscribeConfig, handle ba
 	s.pause.Store(newPointPause())
 	if config.Concurrency > 1 {
 		s.dispatchQueue = newKeyedQueue[int]()
-		s.dispatchQueue.mustWait = func(int) bool { return s.isPaused() }
+		s.dispatchQueue.mustWait = func(int) bool { return s.isPaused() || s.isStopping() }
 	}
 	return s
 }
@@ -351,7 +352,7 @@ func (s *subscription) takeBatch() (number int, batch []Message, withdrawn <-cha
 		for s.nextDispatchSeq-s.firstEntrySeq < len(s.entries) && s.entries[s.nextDispatchSeq-s.firstEntrySeq].progressOnly {
 			s.nextDispatchSeq++
 		}
-		if s.closed {
+		if s.closed || s.isStopping() {
 			return 0, nil, nil
 		}
 		if s.nextDispatchSeq-s.firstEntrySeq < len(s.entries) && !s.isPaused() {

@@ -56,6 +56,8 @@ var ErrOffsetMismatch = errors.New("the stream has other messages than those tha
 // or locked, Run waits without using up attempts. If batches outlast a time limit of the database, it makes them
 // smaller. If the read model is restored from a backup, the messages that it lost are redelivered.
 //
+// Once the context has ended, the handler gets no further message, and those that it has applied are committed.
+//
 // Run returns nil when the context ends or the handler returns client.ErrStop. It returns the handler's error if that
 // stops the point, and may do so if a running handler fails after the context has ended. Its other errors are
 // ErrOffsetMismatch, those of client.Subscribe, a failure to create or access the offsets table, a closed pool, and a
@@ -120,6 +122,7 @@ func project(ctx context.Context, r *projector, config Config) error {
 	running, stop := context.WithCancel(apptx.WithLogger(ctx, r.log))
 	defer stop()
 	r.stopSubscription = stop
+	r.callerDone = ctx.Done()
 	r.partitionStates = map[int]partitionState{}
 	if config.MaxBatch <= 0 {
 		config.MaxBatch = defaultMaxBatch
@@ -145,6 +148,7 @@ type projector struct {
 	handle           handler
 	takesBatches     bool // handle gets all new messages of a transaction; otherwise one at a time
 	log              *slog.Logger
+	callerDone       <-chan struct{}       // closed when the context passed to Run ends
 	stopSubscription func()                // ends the subscription, so that an error is not reported as a message's failure
 	fatalErr         atomic.Pointer[error] // the error that ended the projector, unless it was a message's failure
 
@@ -280,15 +284,15 @@ func (r *projector) alignAndApply(running, working context.Context, batch []clie
 	return done, nil
 }
 
-// apply calls the handler for the messages that are new to the read model, and stores their offsets. It stops early if the
-// point is paused or moved, and if a handler has committed, so that the offset of its message is stored before another message
-// can fail.
+// apply calls the handler for the messages that are new to the read model, and stores their offsets. It stops early at a
+// shutdown, if the point is paused or moved, and if a handler has committed, so that the offset of its message is stored before
+// another message can fail.
 func (r *projector) apply(ctx context.Context, tx *apptx.Tx, batch []client.Message, h lockedRows) (done int, err error) {
 	r.grantShutdownGrace()
 	passed := 0
 	var fresh []client.Message
 	for _, m := range batch {
-		if len(fresh) == 0 && isHeldBack(ctx) {
+		if len(fresh) == 0 && r.isHeldBack(ctx) {
 			break
 		}
 		switch partition := m.Lease.Partition; {
@@ -327,9 +331,11 @@ func (r *projector) apply(ctx context.Context, tx *apptx.Tx, batch []client.Mess
 	return done, r.offsets.save(ctx, tx, h)
 }
 
-func isHeldBack(ctx context.Context) bool {
+func (r *projector) isHeldBack(ctx context.Context) bool {
 	batch := handled.StreamBatchIn(ctx)
 	select {
+	case <-r.callerDone:
+		return true
 	case <-batch.Paused():
 		return true
 	case <-batch.Withdrawn():

@@ -16,7 +16,7 @@ type StreamBatch interface {
 	Paused() <-chan struct{}
 	// AwaitTurn waits while the point is paused, and reports whether the message at this offset may be handled. If not, the
 	// handler has to return the error, which is nil for a withdrawn batch. It must have finished the batch's earlier messages,
-	// because a pause commits them.
+	// because a pause commits them. So does the end of the subscription, after which no message gets a turn.
 	AwaitTurn(offset domain.Offset) (bool, error)
 }
 

@@ -102,3 +102,22 @@ func TestStopDoesNotWaitForNackDelay(t *testing.T) {
 	require.Equal(t, "first", again.UUID)
 	again.Ack()
 }
+
+func TestNoMessageAfterCancel(t *testing.T) {
+	t.Parallel()
+	leat := setup(t)
+	for topic, config := range map[string]pubsub.SubscriberConfig{"q": {}, "s": {Topics: pubsub.Topics{Kind: pubsub.Streams}, Group: "g"}} {
+		require.NoError(t, publisher(t, leat, config.Topics).Publish(topic, message.NewMessage("1", nil), message.NewMessage("2", nil)))
+		for _, want := range []string{"1", "2"} {
+			ctx, cancel := context.WithCancel(t.Context())
+			messages, err := subscriber(t, leat, config).Subscribe(ctx, topic)
+			require.NoError(t, err)
+			msg := next(t, messages)
+			cancel()
+			msg.Ack()
+			require.Equal(t, want, msg.UUID)
+			require.LessOrEqual(t, attemptOf(t, msg), 1)
+			require.Nil(t, <-messages)
+		}
+	}
+}
