@@ -70,14 +70,15 @@
 // In a queue, a message becomes a dead letter after 1,000 nacks (the default of declared
 // queues), or if it cannot be unmarshalled (TestUnreadableMessages). A stream has no dead
 // letters, so its group waits. The middleware RecordErrors stores a handler's error with its
-// nack in a queue, and SubscriberConfig.MaxNackDelay makes a stream back off.
+// nack in a queue, and SubscriberConfig.MaxNackDelay makes a stream back off. With
+// SubscriberConfig.SkipErased, an erased message cannot block a stream (TestErasedMessages).
 //
 // # What it does not do
 //
 // A handler may keep a message without an ack or nack as long as its subscriber exists.
 // Watermill's Timeout middleware can bound this time. Publish does not take part in a
-// transaction of the application. SQL code can use leat.publish for that, or a relay can move
-// the rows that Watermill's SQL publisher has written.
+// transaction of the application. For that, pass a marshaled message to pgtx.Publish
+// (TestPublishInTransaction), or let a relay move the rows of Watermill's SQL publisher.
 //
 // Reading order: topics.go; publisher.go, marshaler.go, metadata.go, causes.go; subscriber.go,
 // subscription.go; inbox.go.

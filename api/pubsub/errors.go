@@ -18,7 +18,7 @@ import (
 //
 // The error means the same as in client.Consume, so a handler can return client.DeadLetter, client.RetryAfter or
 // client.Snooze, for example. Only client.ErrStop is an ordinary failure. The middleware has no effect on messages of
-// streams or of other transports.
+// streams or of other transports. A panic is recorded in the same way with and without Watermill's Recoverer.
 func RecordErrors(next message.HandlerFunc) message.HandlerFunc {
 	return func(msg *message.Message) ([]*message.Message, error) {
 		result, ok := msg.Context().Value(resultContextKey{}).(*handlerResult)
@@ -56,7 +56,7 @@ func (r *handlerResult) record(err error) { r.err.Store(&err) }
 func (r *handlerResult) nack() error {
 	err := errNacked
 	if recorded := r.err.Load(); recorded != nil && *recorded != nil {
-		err = *recorded
+		err = withPlainPanic(*recorded)
 	}
 	if errors.Is(err, client.ErrStop) { // it would ack the message, and end the subscription under a running router
 		err = errors.New(err.Error())

@@ -1,6 +1,7 @@
 package pubsub
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"log/slog"
@@ -113,6 +114,9 @@ func (s *subscription) subscribe(ctx context.Context, partitions int) error {
 		Grace: config.CloseTimeout, FailFast: true,
 		OnSubscribed: func(api.SubscribedFrame) { s.markConnected() }, OnLost: s.logDisconnect, OnAssigned: s.logAssignment,
 	}, func(ctx context.Context, m client.Message) error {
+		if config.SkipErased && handled.IsErased(m.Content) {
+			return nil
+		}
 		return s.deliverUntilAcked(ctx, Received{
 			Topic: s.topic, RoutingKey: m.RoutingKey, Content: m.Content, MessageID: m.MessageID, CausedBy: m.CausedBy,
 			OriginMessageID: m.OriginMessageID, PublishedAt: m.PublishedAt, Position: new(m.Position()), Log: m.Log,
@@ -137,7 +141,13 @@ func (s *subscription) deliverUntilAcked(ctx context.Context, received Received)
 			continue
 		case errors.Is(err, errNotSettled):
 			return context.Canceled // the message counts as not handled and is redelivered
-		case err != nil || acked:
+		case acked:
+			return nil
+		}
+		if nacks == 0 && handled.IsErased(received.Content) {
+			s.logger.Error(erasureAdvice, cmp.Or(err, errNacked), watermill.LogFields{"offset": offset})
+		}
+		if err != nil {
 			return err
 		}
 		delay = backoff.Next(delay)
@@ -152,6 +162,7 @@ func (s *subscription) deliverUntilAcked(ctx context.Context, received Received)
 const (
 	adviceAfterNacks = 10
 	backoffAdvice    = "a message keeps failing, and is redelivered without a backoff: set SubscriberConfig.MaxNackDelay"
+	erasureAdvice    = "an erased message was not handled, and blocks the stream: to skip such messages, set SubscriberConfig.SkipErased"
 )
 
 var (

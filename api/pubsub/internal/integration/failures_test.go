@@ -11,6 +11,7 @@ import (
 
 	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill/message"
+	"github.com/ThreeDotsLabs/watermill/message/router/middleware"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
@@ -39,12 +40,19 @@ func TestRecordErrors(t *testing.T) {
 	require.NoError(t, err)
 	expired := errors.New("card expired")
 	snoozed := false
+	recovered := func(msg *message.Message) error {
+		_, err := middleware.Recoverer(func(*message.Message) ([]*message.Message, error) { panic("caught") })(msg)
+		return err
+	}
 	// The keys are the expected detail, class and attempts.
 	handlers := map[string]message.NoPublishHandlerFunc{
-		"card expired,,2":     func(*message.Message) error { return expired },
-		"card expired,card,1": func(*message.Message) error { return client.DeadLetter(client.WithClass("card", expired)) },
-		"stop,,2":             func(*message.Message) error { return client.ErrStop },
-		"panic: bug,panic,2":  func(*message.Message) error { panic("bug") },
+		"card expired,,2":       func(*message.Message) error { return expired },
+		"card expired,card,1":   func(*message.Message) error { return client.DeadLetter(client.WithClass("card", expired)) },
+		"stop,,2":               func(*message.Message) error { return client.ErrStop },
+		"panic: bug,panic,2":    func(*message.Message) error { panic("bug") },
+		"panic: caught,panic,2": recovered,
+		"panic: caught,panic,1": func(msg *message.Message) error { return client.DeadLetter(recovered(msg)) },
+		"panic: caught,own,2":   func(msg *message.Message) error { return errors.Join(expired, client.WithClass("own", recovered(msg))) },
 		"nacked,,2": func(msg *message.Message) error {
 			msg.Nack()
 			return nil
@@ -84,6 +92,8 @@ func TestRecordErrors(t *testing.T) {
 	var hasStack bool
 	require.NoError(t, pool.QueryRow(ctx, `select bool_or(data::text like '%failures_test.go%') from leat.events`).Scan(&hasStack))
 	assert.True(t, hasStack)
+	require.NoError(t, pool.QueryRow(ctx, `select bool_or(data::text like '%middleware/recoverer.go%') from leat.events`).Scan(&hasStack))
+	assert.True(t, hasStack, "behind Recoverer")
 	assert.Zero(t, logged("card expired"), "only the router logs failures")
 }
 
