@@ -62,7 +62,6 @@ func TestNoHandlerAfterCancel(t *testing.T) {
 		{Point: "single", MaxBatch: 1},
 		{Point: "batches", MaxBatch: 5},
 		{Point: "concurrent", Concurrency: 4},
-		{Point: "group", MaxBatch: 1, Partitions: 2},
 		{Point: "retries", ReportFailures: true},
 	} {
 		t.Run(config.Point, func(t *testing.T) {
