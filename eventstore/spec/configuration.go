@@ -77,7 +77,7 @@ func (a Applied) PruneWarning() string {
 	if a.Actor == "" {
 		return warning
 	}
-	return fmt.Sprintf("%s; it was last applied by %s at %s", warning, a.Actor, a.At.UTC().Format(time.RFC3339))
+	return fmt.Sprintf("%s; it was last applied by %s at %s", warning, a.Actor, a.At.UTC().Format(time.RFC3339Nano))
 }
 
 // ProblemItem is one thing that is wrong with a request.

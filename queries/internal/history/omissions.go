@@ -53,7 +53,7 @@ func (s historyStart) mayCut(f *EventsFilter) bool {
 }
 
 func (s historyStart) String() string {
-	return fmt.Sprintf("%s (position %d)", s.at.UTC().Format(time.RFC3339), s.position)
+	return fmt.Sprintf("%s (position %d)", s.at.UTC().Format(time.RFC3339Nano), s.position)
 }
 
 func (s historyStart) dropped() spec.Omission {
