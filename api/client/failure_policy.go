@@ -78,8 +78,11 @@ func (p failureReporter) handleBatch(ctx context.Context, batch []Message) error
 	if len(batch) > 1 {
 		// The handler gets a copy, because it may sort it, and the retries must follow the stream's order.
 		err := p.subscription.callHandler(ctx, p.handle, slices.Clone(batch))
-		if err == nil || isCleanStop(err) || p.subscription.isStopping() {
+		if err == nil || isCleanStop(err) {
 			return err
+		}
+		if p.subscription.isStopping() {
+			return p.abandonBatch(batch[0].Offset, err)
 		}
 		p.subscription.log.Warn("a batch failed: retrying its messages one by one", "offset", batch[0].Offset, "error", reasonOf(err))
 	}
@@ -97,6 +100,15 @@ func (p failureReporter) handleBatch(ctx context.Context, batch []Message) error
 		}
 	}
 	return stop
+}
+
+// abandonBatch leaves a batch that has failed during a shutdown to the next reader. That is a clean end, because each of its
+// messages may succeed alone.
+func (p failureReporter) abandonBatch(offset domain.Offset, failure error) error {
+	if !errors.Is(failure, errEndedWhileWaiting) && !errors.Is(failure, context.Canceled) {
+		p.subscription.log.Warn("a batch failed during the shutdown, and is left to the next reader", "offset", offset, "error", reasonOf(failure))
+	}
+	return errEndedWhileWaiting
 }
 
 // offsetError is a handler's error for one message of a batch.

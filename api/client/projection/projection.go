@@ -172,7 +172,7 @@ type storedParts struct {
 	stopping bool // the handler has returned client.ErrStop for one of them
 }
 
-var errInterrupted = errors.New("the runner ended while it waited")
+var errInterrupted = fmt.Errorf("the runner ended while it waited: %w", context.Canceled)
 
 func (r *projector) run(caller, running context.Context, config Config) error {
 	// Reach the database before subscribing, so that a projector that cannot connect does not take the replication

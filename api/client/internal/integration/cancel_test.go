@@ -84,10 +84,21 @@ func TestNoHandlerAfterCancel(t *testing.T) {
 	t.Run("a batch that fails is not retried", func(t *testing.T) {
 		ctx, count, _ := cutOff(t)
 		config := client.SubscribeConfig{Point: "fails", From: "earliest", ReportFailures: true}
-		require.ErrorIs(t, c.SubscribeBatches(ctx, "s", config, func(context.Context, []client.Message) error {
+		require.NoError(t, c.SubscribeBatches(ctx, "s", config, func(context.Context, []client.Message) error {
 			return errors.Join(count(backlogSize), failure)
-		}), failure)
+		}))
 		requireCommitted(t, "fails", 0)
+	})
+
+	t.Run("a projector whose query is cancelled ends cleanly", func(t *testing.T) {
+		ctx, count, _ := cutOff(t)
+		config := projection.Config{Stream: "s", Point: "cancelled", Table: "public.offsets"}
+		require.NoError(t, projection.Run(ctx, c, pool, config, func(_ context.Context, tx pgx.Tx, _ client.Message) error {
+			assert.NoError(t, count(1))
+			_, err := tx.Exec(ctx, "select 1")
+			return err
+		}))
+		requireCommitted(t, "cancelled", 0)
 	})
 
 	t.Run("projector", func(t *testing.T) {

@@ -68,10 +68,14 @@ export class FailurePolicy<T> {
         return
       }
     } catch (failure) {
-      if (this.signal?.aborted) {
-        throw failure
-      }
       const from = messages[0]?.offset
+      if (this.signal?.aborted) {
+        // Symbols are the client's own interruptions.
+        if (typeof failure !== 'symbol' && failure !== this.signal.reason) {
+          this.client.warn(`${this.stream}: a batch failed during the shutdown, and is left to the next reader:`, failure)
+        }
+        throw endedInBatch // a clean end, because each of its messages may succeed alone
+      }
       this.client.warn(`${this.stream}: a batch failed; retrying its messages one by one from offset ${from}:`, failure)
     }
     for (const message of messages) {

@@ -325,16 +325,11 @@ export class Projection<T> {
 
   private async handle(messages: StreamMessage<T>[], gate: Gate): Promise<void> {
     const batch = messages.filter((message) => !erased(message) && !this.stored.has(message))
-    try {
-      for (const source of new Set(batch.map(sourceOf))) {
-        await this.project(
-          batch.filter((message) => sourceOf(message) === source),
-          gate,
-        )
-      }
-    } catch (error) {
-      // A shutdown leaves it to the next runner to find the message at fault in a batch.
-      throw this.signal.aborted && messages.length > 1 ? interrupted : error
+    for (const source of new Set(batch.map(sourceOf))) {
+      await this.project(
+        batch.filter((message) => sourceOf(message) === source),
+        gate,
+      )
     }
   }
 

@@ -85,7 +85,7 @@ test('a batch that fails after the abort is not retried', bounded, async (t) => 
     stop.abort()
     throw new Error('no order 7')
   })
-  await assert.rejects(leat.subscribeBatches('cut.batch', fail, { ...options, reportFailures: true }), /no order 7/)
+  await leat.subscribeBatches('cut.batch', fail, { ...options, reportFailures: true })
   assert.deepEqual([fail.mock.callCount(), await next()], [1, 0])
 })
 
