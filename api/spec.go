@@ -148,6 +148,8 @@ type RelaySpec = spec.RelaySpec
 //	Headers       json.RawMessage // a JSON object; the broker adds leat-schedule and leat-due-at
 //	Priority      int             `json:"priority,omitempty" minimum:"0" maximum:"255"`
 //	TTL           Duration        // time after which a message expires; default 0s: never
+//	Overlap string  // skip: publish nothing while the last regular run is unfinished; the channel must be a queue. Default allow; one of allow, skip
+//	Paused  *string // reason for pausing the schedule; "" resumes it. If absent, a pause stays as it is
 //
 // Methods:
 //

@@ -15,7 +15,7 @@ import (
 //
 //	channels   DeclareChannel, AlterChannel, DeleteChannel
 //	links      DeclareLink, AlterLink, DeleteLink
-//	schedules  DeclareSchedule, DeleteSchedule
+//	schedules  DeclareSchedule, PauseSchedule, DeleteSchedule
 //	relays     DeclareRelay, SkipRelay, DeleteRelay
 //	mirrors    DeclareMirror, SkipMirror, DeleteMirror
 //	users      CreateUser, AlterUser, DeleteUser, CreateToken, RevokeToken
@@ -83,6 +83,10 @@ import (
 //	// NoteConfiguration records that a configuration was applied. data holds the configuration and the state needed to diff
 //	// later ones against it.
 //	NoteConfiguration(ctx context.Context, actor string, data []byte) (at eventstore.Position, err error)
+//
+//	// PauseSchedule stops the regular runs of a schedule. The reason "" resumes it at its next regular time, without
+//	// catching up. It is idempotent. The error is schedule_not_found or invalid_field.
+//	PauseSchedule(ctx context.Context, actor, name, reason string) error
 //
 //	// RelayWarning returns a warning if a relay that has just been created may publish rows that Watermill's SQL subscribers
 //	// have already handled, and otherwise "".
@@ -279,6 +283,8 @@ type Match = catalog.Match
 //	Headers     json.RawMessage
 //	Priority    int
 //	TTL         time.Duration
+//	Overlap string  // allow (the default), or skip: publish nothing while the last regular run is unfinished; skip needs a queue
+//	Paused  *string // as the reason of PauseSchedule; nil leaves a pause as it is
 type ScheduleSpec = catalog.ScheduleSpec
 
 // RelaySpec declares a relay. A relay publishes each row of a table of Watermill's SQL

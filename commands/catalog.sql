@@ -57,6 +57,7 @@ begin
         when 'alter_link' then link := leat_core.change_link('link.altered', (c ->> 'id')::integer, c -> 'patch', actor);
         when 'delete_link' then link := leat_core.change_link('link.deleted', (c ->> 'id')::integer, '{}', actor);
         when 'declare_schedule' then created := leat_core.declare_schedule(c, actor);
+        when 'pause_schedule' then perform leat_core.pause_schedule(name, c ->> 'paused', (c ->> 'next_at')::timestamptz, actor);
         when 'delete_schedule' then perform leat_core.delete_schedule(name, actor);
         when 'declare_relay' then
             created := leat_core.declare_relay(name, c ->> 'schema', c ->> 'table', c ->> 'channel', c ->> 'key', (c ->> 'remove')::boolean,

@@ -31,7 +31,7 @@ const (
 const dueSchedulesSQL = `-- commands.dueSchedules
 select s.name, s.cron, s.zone, s.next_at, clock_timestamp()
 from leat.schedules s
-where s.next_at <= clock_timestamp() + $1
+where s.next_at <= clock_timestamp() + $1 and s.paused = ''
 order by s.failed_at nulls first, s.next_at`
 
 // dueSchedule is a schedule that is due soon.
@@ -55,7 +55,7 @@ func (b Broker) dueSchedules(ctx context.Context) ([]dueSchedule, error) {
 
 // The condition looks beyond the next idle check, so that the task can set its timer to the exact time.
 var schedulesTask = supervise.DeclareWork("schedules",
-	`exists (select from leat.schedules s where s.next_at < (select clock_timestamp() + '3 s'))`)
+	`exists (select from leat.schedules s where s.paused = '' and s.next_at < (select clock_timestamp() + '3 s'))`)
 
 // runSchedules publishes the messages of schedules that are due. Every broker does this.
 func (b Broker) runSchedules(ctx context.Context) (pause time.Duration, err error) {
@@ -73,6 +73,8 @@ func (b Broker) runSchedules(ctx context.Context) (pause time.Duration, err erro
 		switch err := b.runSchedule(ctx, s); {
 		case eventstore.Unreachable(err):
 			return scheduleCheckInterval, err
+		case errors.Is(err, errRebuilding):
+			pause = min(pause, scheduleRetryDelay)
 		case err != nil:
 			b.recordScheduleError(ctx, s, err)
 			pause = min(pause, scheduleRetryDelay)
@@ -86,17 +88,40 @@ func (b Broker) runSchedules(ctx context.Context) (pause time.Duration, err erro
 	return pause, nil
 }
 
-// Returns no row if another broker has published the message since the schedule was found due.
+// Returns no row if the schedule has moved on or was paused since it was found due, or if another transaction holds it.
 const claimScheduleRunSQL = `-- commands.claimScheduleRun
+with claimed as materialized (
+    select s as schedule from leat.schedules s where s.name = $1 and s.next_at = $2 and s.paused = '' for update skip locked
+)
+select case when (c.schedule).overlap = 'skip' then leat_core.has_unfinished_message(c.schedule) else false end
+from claimed c`
+
+// errRebuilding says that a schedule has to wait for a rebuild, which is no failure of the schedule.
+var errRebuilding = errors.New("the views are being rebuilt")
+
+// claimScheduleRun locks a schedule, and reports whether it has to skip the run. The error is pgx.ErrNoRows if the run
+// is not this transaction's to make.
+func claimScheduleRun(ctx context.Context, tx pgx.Tx, s dueSchedule) (skip bool, err error) {
+	err = stmt.Run(ctx, tx, stmt.NoRow(scheduleLockTimeoutSQL), stmt.OneRow(claimScheduleRunSQL, []any{s.Name, s.At}, &skip))
+	// The statement waits for no row, so busy means that a whole table is locked, as at the start of a rebuild.
+	if errors.Is(err, &eventstore.Error{Code: eventstore.ViewsRebuilding}) || errors.Is(err, &eventstore.Error{Code: eventstore.Busy}) {
+		return false, errRebuilding
+	}
+	return skip, err
+}
+
+const scheduledMessageSQL = `-- commands.scheduledMessage
 select c.name, s.routing_key, s.payload, s.content_type, s.priority, s.ttl, s.actor,
-    (s.headers || jsonb_build_object('leat-schedule', s.name, 'leat-due-at', $3::text))::text
+    (s.headers || jsonb_build_object('leat-schedule', s.name, 'leat-due-at', $2::text))::text
 from leat.schedules s
 join leat.channels c on c.id = s.channel_id
-where s.name = $1 and s.next_at = $2
-for update of s skip locked`
+where s.name = $1`
 
 const advanceScheduleSQL = `-- commands.advanceSchedule
-select leat_core.advance_schedule($1, $2, $3, $4)`
+select leat_core.advance_schedule($1, $2, $3, $4, $5)`
+
+const skipScheduleSQL = `-- commands.skipSchedule
+select leat_core.skip_schedule($1, $2, $3)`
 
 // Records a range of missed runs, for which no message was published.
 const recordMissedRunsSQL = `-- commands.recordMissedRuns
@@ -108,7 +133,7 @@ where s.name = $1`
 const scheduleLockTimeoutSQL = `-- commands.scheduleLockTimeout
 select set_config('lock_timeout', '250ms', true)`
 
-// runSchedule publishes the message of the last run that is due, and moves the schedule on, in one transaction.
+// runSchedule publishes or skips the last run that is due, and moves the schedule on, in one transaction.
 func (b Broker) runSchedule(ctx context.Context, s dueSchedule) error {
 	ctx, cancel := context.WithTimeout(ctx, scheduleTimeout)
 	defer cancel()
@@ -122,28 +147,33 @@ func (b Broker) runSchedule(ctx context.Context, s dueSchedule) error {
 		return errors.New("the cron expression is not due again")
 	}
 	err = pgx.BeginFunc(ctx, b.env.Pool, func(tx pgx.Tx) error {
-		_, err := b.publishScheduled(ctx, tx, scheduleRun{schedule: s.Name, oldNextAt: s.At, due: last, newNextAt: next})
-		switch {
+		switch skip, err := claimScheduleRun(ctx, tx, s); {
 		case errors.Is(err, pgx.ErrNoRows):
 			return nil
-		case err == nil && last.After(s.At):
-			return stmt.Run(ctx, tx, stmt.NoRow(recordMissedRunsSQL, s.Name, rfc3339(s.At), rfc3339(last)))
+		case err != nil:
+			return err
+		case skip:
+			return stmt.Run(ctx, tx, stmt.NoRow(skipScheduleSQL, s.Name, rfc3339(s.At), rfc3339(next)))
 		}
-		return err
+		_, err := b.publishScheduled(ctx, tx, scheduleRun{schedule: s.Name, due: last, next: next})
+		if err != nil || !last.After(s.At) {
+			return err
+		}
+		return stmt.Run(ctx, tx, stmt.NoRow(recordMissedRunsSQL, s.Name, rfc3339(s.At), rfc3339(last)))
 	})
 	return eventstore.FromPg(err)
 }
 
 // scheduleRun is one occurrence of a schedule.
 type scheduleRun struct {
-	schedule             string
-	actor                string    // "" is the user who declared the schedule
-	due                  time.Time // for the header leat-due-at
-	oldNextAt, newNextAt time.Time // next_at before and after the run
+	schedule string
+	actor    string // "" is the user who declared the schedule
+	manual   bool
+	due      time.Time // for the header leat-due-at
+	next     time.Time // next_at after the run
 }
 
-// publishScheduled publishes the message of a run, and records the run. The error is pgx.ErrNoRows if the schedule has
-// changed, or another transaction holds it.
+// publishScheduled publishes the message of a run, and records the run. The transaction has locked the schedule.
 func (b Broker) publishScheduled(ctx context.Context, tx pgx.Tx, run scheduleRun) (Published, error) {
 	var (
 		request = PublishRequest{Messages: make([]Message, 1)}
@@ -151,8 +181,8 @@ func (b Broker) publishScheduled(ctx context.Context, tx pgx.Tx, run scheduleRun
 		ttl     pgtype.Interval
 		headers string
 	)
-	err := stmt.Run(ctx, tx, stmt.NoRow(scheduleLockTimeoutSQL), stmt.OneRow(claimScheduleRunSQL, []any{run.schedule, run.oldNextAt, rfc3339(run.due)},
-		&request.Channel, &m.RoutingKey, &m.Payload, &m.ContentType, &m.Priority, &ttl, &request.Actor, &headers))
+	err := stmt.QueryRow(ctx, tx, scheduledMessageSQL, []any{run.schedule, rfc3339(run.due)},
+		&request.Channel, &m.RoutingKey, &m.Payload, &m.ContentType, &m.Priority, &ttl, &request.Actor, &headers)
 	if err != nil {
 		return Published{}, err
 	}
@@ -167,7 +197,7 @@ func (b Broker) publishScheduled(ctx context.Context, tx pgx.Tx, run scheduleRun
 		return Published{}, err
 	}
 	published := result.Messages[0]
-	return published, stmt.Run(ctx, tx, stmt.NoRow(advanceScheduleSQL, run.schedule, run.newNextAt, run.due, published.MessageID))
+	return published, stmt.Run(ctx, tx, stmt.NoRow(advanceScheduleSQL, run.schedule, run.next, run.due, published.MessageID, run.manual))
 }
 
 const lockScheduleSQL = `-- commands.lockSchedule
@@ -175,6 +205,7 @@ select s.cron, s.zone, s.next_at, clock_timestamp() from leat.schedules s where 
 
 // RunSchedule publishes the message of a schedule now, in the name of the actor. The schedule's regular times stay as they
 // are, and it returns to them if it is misdated (see ScheduleIsMisdated). The error is schedule_not_found, or that of a publish.
+// Neither a pause nor an unfinished run prevents it.
 func (b Broker) RunSchedule(ctx context.Context, actor, name string) (published Published, err error) {
 	leave, err := b.env.Enter()
 	if err != nil {
@@ -185,8 +216,9 @@ func (b Broker) RunSchedule(ctx context.Context, actor, name string) (published 
 	defer cancel()
 	err = pgx.BeginFunc(ctx, b.env.Pool, func(tx pgx.Tx) error {
 		var cron, zone string
-		run := scheduleRun{schedule: name, actor: actor}
-		err := stmt.QueryRow(ctx, tx, lockScheduleSQL, []any{check.ToStorable(name)}, &cron, &zone, &run.oldNextAt, &run.due)
+		run := scheduleRun{schedule: name, actor: actor, manual: true}
+		err := stmt.Run(ctx, tx, stmt.OneRow(lockScheduleSQL, []any{check.ToStorable(name)}, &cron, &zone, &run.next, &run.due),
+			stmt.NoRow(scheduleLockTimeoutSQL))
 		if errors.Is(err, pgx.ErrNoRows) {
 			return eventstore.NewError(eventstore.ScheduleNotFound, "There is no schedule %q.", name)
 		} else if err != nil {
@@ -194,7 +226,7 @@ func (b Broker) RunSchedule(ctx context.Context, actor, name string) (published 
 		}
 		// Keep the next due time, but record this manual run like a regular one, because an erasure uses that event to
 		// find the schedule that published a message.
-		run.newNextAt = correctedNextRun(cron, zone, run.oldNextAt, run.due)
+		run.next = correctedNextRun(cron, zone, run.next, run.due)
 		published, err = b.publishScheduled(ctx, tx, run)
 		return err
 	})
@@ -228,7 +260,7 @@ func rfc3339(t time.Time) string { return t.UTC().Format(time.RFC3339) }
 const recordScheduleErrorSQL = `-- commands.recordScheduleError
 update leat.schedules s
 set failure = $2, failed_at = clock_timestamp()
-where s.name = $1 and s.next_at = $3`
+where s.name = $1 and s.next_at = $3 and s.paused = ''`
 
 // recordScheduleError stores why a message could not be published, for the API to show.
 func (b Broker) recordScheduleError(ctx context.Context, s dueSchedule, failure error) {

@@ -60,8 +60,8 @@ const (
 	MirrorDeclared      Kind = "mirror.declared"       // a mirror was created, or got another source or target
 	MirrorSkipped       Kind = "mirror.skipped"        // an operator made a mirror leave out a message
 	MirrorDeleted       Kind = "mirror.deleted"        // a mirror was deleted
-	ScheduleDeclared    Kind = "schedule.declared"     // a schedule was created, or got other settings
-	ScheduleSkipped     Kind = "schedule.skipped"      // a schedule was due several times before a broker could publish, and has published one message
+	ScheduleDeclared    Kind = "schedule.declared"     // a schedule was created, got other settings, or was paused or resumed
+	ScheduleSkipped     Kind = "schedule.skipped"      // a schedule was due several times before a broker could publish, and has published one message; with the reason overlap, it has published none, because its last regular run was unfinished
 	ScheduleDeleted     Kind = "schedule.deleted"      // a schedule was deleted
 
 	UserCreated   Kind = "user.created"    // a user was created
@@ -86,7 +86,7 @@ const (
 	CatalogSnapshot  Kind = "catalog.snapshot"  // a page of the catalog as of a position, where a rebuild can start
 	ProducerAdvanced Kind = "producer.advanced" // a stream accepted a numbered request of a Durable Streams producer
 	RelayAdvanced    Kind = "relay.advanced"    // a relay moved its position in its table
-	ScheduleAdvanced Kind = "schedule.advanced" // a schedule published its message, and has a new due time
+	ScheduleAdvanced Kind = "schedule.advanced" // a schedule published its message or skipped a run, and has a new due time
 
 	ProjectionStopped        Kind = "projection.stopped"         // an operator stopped a projection
 	ProjectionStarted        Kind = "projection.started"         // an operator started a projection again

@@ -2,6 +2,12 @@
 -- tables. leat_core.record_catalog applies these effects as it appends an event, and
 -- leat_core.fold_catalog computes their result from the log.
 
+-- Returns the values of the columns of leat.schedules that the events and snapshots of earlier releases lack.
+create function leat_core.schedule_defaults() returns jsonb
+language sql immutable as $$
+    select '{"overlap": "allow", "paused": "", "regular_message_id": null, "skipped_since": null}'::jsonb
+$$;
+
 -- Lists the catalog's tables, each after the tables that it references.
 --   columns  the non-key columns that events determine; the rest are worker status or derived
 --   ends     the columns by which events remove rows
@@ -17,7 +23,8 @@ language sql immutable as $$
             '{id,source_id,target_id}', '{link.declared,link.altered,link.deleted,channel.deleted}'),
         ('stream_producers', '{channel_id,producer}', '{epoch,seq}',
             '{channel_id}', '{producer.advanced,channel.deleted}'),
-        ('schedules', '{name}', '{channel_id,cron,zone,routing_key,payload,content_type,headers,priority,ttl,actor,declared_at,next_at,due_at,message_id,previous_message_id}',
+        ('schedules', '{name}', '{channel_id,cron,zone,routing_key,payload,content_type,headers,priority,ttl,actor,declared_at,next_at,due_at,message_id,previous_message_id}'::text[]
+                || array(select jsonb_object_keys(leat_core.schedule_defaults())),
             '{name,channel_id}', '{schedule.declared,schedule.advanced,schedule.deleted,channel.deleted}'),
         ('relays', '{name}', '{source,channel_id,key,remove,every,declared_at,parts,max_offset,cluster,relation,node,moved,moved_at,restored_at}',
             '{name}', '{relay.declared,relay.advanced,relay.deleted}'),
@@ -59,7 +66,8 @@ language sql stable as $$
     select 'stream_producers', 'put', data || jsonb_build_object('channel_id', channel)
     where kind = 'producer.advanced'
     union all
-    select 'schedules', 'put', data || jsonb_build_object('name', data -> 'schedule', 'channel_id', channel, 'declared_at', at,
+    select 'schedules', 'put', leat_core.schedule_defaults() || data || jsonb_build_object('name', data -> 'schedule', 'channel_id', channel,
+        'declared_at', coalesce(data -> 'declared_at', to_jsonb(at)),
         'previous_message_id', data -> 'previous_message_id', -- null for the events of earlier releases, which lack it
         'payload', '\x' || encode(decode(data ->> 'payload', 'base64'), 'hex'))
     where kind = 'schedule.declared' and data ? 'version' -- skip events in the old format, which lack the message to publish

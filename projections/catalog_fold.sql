@@ -69,7 +69,7 @@ declare
     base     bigint;
     after    bigint; -- the snapshot's pages are in (after, last]
     last     bigint;
-    defaults jsonb := case when subject = 'channels' then leat_core.channel_defaults() else '{}' end;
+    defaults jsonb := case subject when 'channels' then leat_core.channel_defaults() when 'schedules' then leat_core.schedule_defaults() else '{}' end;
     t        record;
 begin
     select c.keys, c.ends, c.kinds::leat.event_kind[] into strict t from leat_core.catalog_tables() c where c.name = subject;

@@ -109,6 +109,7 @@ func (w *world) steps() (adding, removing []func() error) {
 		func() error {
 			return failure(w.DeclareSchedule(ctx, "ann", commands.ScheduleSpec{
 				Name: w.name(), Channel: w.queue(), Cron: w.pick("0 0 * * *", "5 0 * * *"), Payload: []byte{0, 255}, TTL: time.Hour,
+				Overlap: w.pick("allow", "skip"),
 			}))
 		},
 		func() error {
@@ -153,6 +154,10 @@ func (w *world) steps() (adding, removing []func() error) {
 		func() error { return w.DeleteUser(ctx, "ann", w.name()) },
 		func() error {
 			return w.sql(`select leat_core.change_catalog(jsonb_build_array(jsonb_build_object('op', 'delete_vhost', 'name', $1::text)), 'ann')`, w.name())
+		},
+		func() error { return w.PauseSchedule(ctx, "ann", w.name(), w.pick("", "audit")) },
+		func() error {
+			return w.sql(`select leat_core.skip_schedule(name, next_at::text, (next_at + '1 day')::text) from leat.schedules`)
 		},
 		func() error { return w.DeleteSchedule(ctx, "ann", w.name()) },
 		func() error { return w.DeleteRelay(ctx, "ann", w.name()) },
@@ -213,6 +218,7 @@ func (w *world) rebuild() {
 func (w *world) requireRebuildable() {
 	w.t.Helper()
 	require.Empty(w.t, w.differences())
+	exec(w.t, w.pool, `update leat.relays set failure = null, failed_at = null`) // a worker's status is not in the log
 	live := w.state()
 	exec(w.t, w.pool, w.texts(`select 'truncate ' || string_agg(c.oid::regclass::text, ', ') || ' restart identity cascade'
 		from pg_class c where starts_with(obj_description(c.oid, 'pg_class'), 'read model:')`)[0])

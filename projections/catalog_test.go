@@ -102,6 +102,27 @@ func TestCatalogOutlivesRetention_Long(t *testing.T) {
 	w.requireRebuildable()
 }
 
+func TestScheduleOfAnEarlierReleaseHasDefaults(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, dbtest.New(t), 0)
+	require.NoError(t, failure(w.Change(t.Context(), "ann", declaration("q1"))))
+	declare := func(name string) {
+		require.NoError(t, failure(w.DeclareSchedule(t.Context(), "ann", commands.ScheduleSpec{Name: name, Channel: "q1", Cron: "0 0 29 2 *"})))
+	}
+	declare("in-snapshot")
+	exec(t, w.pool, `select leat_core.snapshot_catalog(null)`)
+	declare("in-event")
+	before := w.state()
+	exec(t, w.pool, `begin; set local session_replication_role = replica;
+		update leat.events
+		set data = case kind when 'schedule.declared' then data - added else jsonb_set(data, '{rows,0}', (data #> '{rows,0}') - added) end
+		from (select '{overlap,paused,regular_message_id,skipped_since}'::text[]) k (added)
+		where kind = 'schedule.declared' or data ->> 'table' = 'schedules';
+		delete from leat.schedules; commit`)
+	w.rebuild()
+	require.Equal(t, before, w.state())
+}
+
 func TestRebuildKeepsWhatAGapHasLost(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, dbtest.New(t), 0)

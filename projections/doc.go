@@ -91,7 +91,7 @@
 //   - settlement and other changes: settle.sql, runs.sql, lanes.sql, alter_message.sql, sweep.sql, erase.sql, cancel.sql, mixed_runs.sql
 //   - failures: fail.sql, retry_now.sql, processing_timeout.sql, dead_letters.sql, copy_dead.sql
 //   - circuits: circuit_states.sql, circuits.sql, close_circuit.sql, key_order.sql, probes.sql, kept_times.sql, infer_circuits.sql
-//   - channels, links and other declarations: catalog*.sql
+//   - channels, links and other declarations: catalog*.sql, schedules.sql
 //   - the same state from the log: fold.sql, rebuild*.sql, lanes_verify.sql, streams.sql, sample.sql, snapshots*.sql, lost_versions.sql
 //   - what retention must keep: retention.sql, compaction.sql
 package projections

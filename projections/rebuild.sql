@@ -30,7 +30,9 @@ begin
             (f.own_key, f.state, f.deliveries, f.delivery, f.due_at, f.expires_at, f.owner, f.cause, f.died_at, f.headers, f.origin is null)
                 is distinct from (lag(f.own_key) over w, lag(f.state) over w, lag(f.deliveries) over w, lag(f.delivery) over w, lag(f.due_at) over w,
                     lag(f.expires_at) over w, lag(f.owner) over w, lag(f.cause) over w, lag(f.died_at) over w,
-                    lag(f.headers) over w, lag(f.origin) over w is null) as begins
+                    lag(f.headers) over w, lag(f.origin) over w is null)
+                -- leat_core.has_unfinished_message looks these up by first_id.
+                or f.id in (select s.regular_message_id from leat.schedules s where s.regular_message_id is not null) as begins
         from keyed f
         cross join lateral (
             select case when f.origin is null then 8 else 16 end

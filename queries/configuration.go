@@ -120,6 +120,10 @@ func mirrorSpec(m Mirror) (string, spec.MirrorSpec) {
 func scheduleSpec(r Schedule) (string, spec.ScheduleSpec) {
 	s := spec.ScheduleSpec{
 		Cron: r.Cron, Zone: omitDefault(r.Zone, "UTC"), Channel: r.Channel, RoutingKey: r.RoutingKey, Priority: r.Priority, TTL: spec.Duration(r.TTL),
+		Overlap: omitDefault(r.Overlap, "allow"),
+	}
+	if r.Paused != "" {
+		s.Paused = &r.Paused
 	}
 	if wire.NewContent(r.Payload, r.ContentType, nil).Payload != nil {
 		s.Payload = r.Payload

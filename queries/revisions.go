@@ -171,6 +171,7 @@ type catalogPayload struct {
 	Relay, Mirror, Schedule, User, Token string
 	Source, Target, Match, Table, Key    string
 	Cron, Zone, Role, Label              string
+	Overlap, Paused                      string
 	Pattern                              *string
 	Headers                              json.RawMessage
 	Payload                              []byte
@@ -222,7 +223,7 @@ func objectSettings(o revisions.ObjectState, kind string) (name string, s spec.S
 	case "schedule":
 		_, schedule := scheduleSpec(Schedule{
 			Channel: o.Channel, Cron: p.Cron, Zone: p.Zone, RoutingKey: p.RoutingKey, Payload: p.Payload, ContentType: p.ContentType,
-			Headers: p.Headers, Priority: p.Priority, TTL: o.TTL,
+			Headers: p.Headers, Priority: p.Priority, TTL: o.TTL, Overlap: p.Overlap, Paused: p.Paused,
 		})
 		return p.Schedule, schedule.Settings(), nil
 	case "user":

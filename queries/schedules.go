@@ -26,12 +26,17 @@ type Schedule struct {
 	TTL         time.Duration // 0: the messages do not expire
 	Actor       string        // the actor recorded for the schedule's messages
 	DeclaredAt  time.Time
-	NextAt      time.Time            // when the schedule is due next
+	NextAt      time.Time            // when the schedule is due next; during a pause, the current time, from which a resume would continue
 	DueAt       *time.Time           // when the last message was due; nil if there was none
 	MessageID   eventstore.MessageID // ID of the last published message; 0: none yet
 	Failure     string               // why the message that is due could not be published; "" if it was
 	FailedAt    *time.Time
 	Unroutable  bool // the channel is an exchange, and no link took the last message; set only by Schedules
+
+	Overlap      string               // allow or skip
+	Paused       string               // why the schedule is paused; "" if it is not
+	SkippedSince *time.Time           // since when each run was skipped; nil if the latest was not
+	SkippedFor   eventstore.MessageID // the message that was unfinished at these times
 }
 
 const scheduleColumns = `
@@ -47,11 +52,15 @@ select s.name,
        coalesce(s.ttl, '0'),
        s.actor,
        s.declared_at,
-       s.next_at,
+       case when s.paused = '' then s.next_at else now() end,
        s.due_at,
        coalesce(s.message_id, 0),
        coalesce(s.failure, ''),
-       s.failed_at
+       s.failed_at,
+       s.overlap,
+       s.paused,
+       s.skipped_since,
+       coalesce(case when s.skipped_since is not null then s.regular_message_id end, 0)
 from leat.schedules s
 join leat.channels c on c.id = s.channel_id`
 
@@ -120,6 +129,7 @@ func (q *Queries) Schedule(ctx context.Context, name string) (Schedule, error) {
 
 func scanSchedule(row pgx.CollectableRow) (s Schedule, err error) {
 	err = row.Scan(&s.Name, &s.Channel, &s.Cron, &s.Zone, &s.RoutingKey, &s.Payload, &s.ContentType, &s.Headers, &s.Priority, &s.TTL,
-		&s.Actor, &s.DeclaredAt, &s.NextAt, &s.DueAt, &s.MessageID, &s.Failure, &s.FailedAt)
+		&s.Actor, &s.DeclaredAt, &s.NextAt, &s.DueAt, &s.MessageID, &s.Failure, &s.FailedAt,
+		&s.Overlap, &s.Paused, &s.SkippedSince, &s.SkippedFor)
 	return s, err
 }

@@ -85,6 +85,9 @@ type ScheduleSpec struct {
 	Headers       json.RawMessage `json:"headers,omitempty" doc:"a JSON object; the broker adds leat-schedule and leat-due-at"`
 	Priority      int             `json:"priority,omitempty" minimum:"0" maximum:"255"`
 	TTL           Duration        `json:"ttl,omitempty" doc:"time after which a message expires; default 0s: never"`
+
+	Overlap string  `json:"overlap,omitempty" enum:"allow,skip" doc:"skip: publish nothing while the last regular run is unfinished; the channel must be a queue. Default allow"`
+	Paused  *string `json:"paused,omitempty" maxLength:"255" doc:"reason for pausing the schedule; \"\" resumes it. If absent, a pause stays as it is"`
 }
 
 // UserSettings says what a user may do.

@@ -114,6 +114,9 @@ func (s ScheduleSpec) Settings() Settings {
 	if headers == "null" || headers == "{}" {
 		headers = ""
 	}
+	if s.Overlap == "allow" {
+		s.Overlap = ""
+	}
 	s.Zone = cmp.Or(s.Zone, "UTC")
 	s.ContentType = cmp.Or(s.ContentType, ContentJSON)
 	s.Payload = nil

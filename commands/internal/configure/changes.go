@@ -294,9 +294,14 @@ func (c *planExecutor) applySchedule(ctx context.Context, action string, change 
 		return c.DeleteSchedule(ctx, c.actor, name)
 	}
 	s, err := ScheduleSpec(name, c.desired.Schedules[name])
-	if err == nil {
-		_, err = c.DeclareSchedule(ctx, c.actor, s)
+	if err != nil {
+		return err
 	}
+	// Declaring it would change the actor of its messages if the file only formats the payload differently.
+	if len(change.Settings) == 1 && change.Settings[0].Setting == schedulePausedSetting {
+		return c.PauseSchedule(ctx, c.actor, name, *s.Paused)
+	}
+	_, err = c.DeclareSchedule(ctx, c.actor, s)
 	return err
 }
 

@@ -63,6 +63,7 @@ func ScheduleSpec(name string, s spec.ScheduleSpec) (catalog.ScheduleSpec, error
 	return catalog.ScheduleSpec{
 		Name: name, Cron: s.Cron, Zone: s.Zone, Channel: s.Channel, RoutingKey: s.RoutingKey, Payload: payload,
 		ContentType: contentType, Headers: nilIfJSONNull(s.Headers), Priority: s.Priority, TTL: time.Duration(s.TTL),
+		Overlap: s.Overlap, Paused: s.Paused,
 	}, err
 }
 

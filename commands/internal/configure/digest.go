@@ -37,6 +37,13 @@ var userJSONPaths = []string{"/links/*/match/headers", "/schedules/*/payload", "
 
 // digestOf identifies a configuration file, regardless of the order of struct fields.
 func digestOf(c spec.Configuration) string {
+	c.Schedules = maps.Clone(c.Schedules)
+	for name, s := range c.Schedules {
+		if s.Overlap == "allow" { // spelling out the default makes no new file
+			s.Overlap = ""
+			c.Schedules[name] = s
+		}
+	}
 	text, err := json.Marshal(c)
 	if err != nil {
 		panic(err) // cannot happen: the configuration has been parsed

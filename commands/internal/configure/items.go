@@ -32,8 +32,11 @@ const (
 	kindVHost    = "vhost"
 )
 
-// pausedSetting is a temporary, operational setting, so a configuration that omits it leaves it unchanged.
-const pausedSetting = "policy.paused"
+// A pause is a temporary, operational setting, so a configuration that omits it leaves it unchanged.
+const (
+	pausedSetting         = "policy.paused"
+	schedulePausedSetting = "paused"
+)
 
 // currentCatalog is the current catalog.
 type currentCatalog struct{ spec.Catalog }

@@ -153,7 +153,7 @@ func (d currentCatalog) plan(before appliedConfig, c spec.Configuration, prune b
 // isNoChange reports whether a difference from the configuration c is not worth a change.
 func (d currentCatalog) isNoChange(s spec.SettingChange, c spec.Configuration) bool {
 	switch s.Setting {
-	case pausedSetting:
+	case pausedSetting, schedulePausedSetting:
 		return len(s.To) == 0 || len(s.From) == 0 && string(s.To) == `""`
 	case "parkIn": // a point whose parking queue was deleted stops like one that has none, and is exported as such
 		var queue string

@@ -43,6 +43,8 @@ func (d currentCatalog) warnings(before appliedConfig, c spec.Configuration, cha
 		note(visible && managed[it] && !hasSection(c, it.Kind), "kept from an earlier file, because this one has no section "+it.Kind+"s")
 		note(isListed && !managed[it], "taken over by this file, and pruned if a later one does not list them")
 		note(isListed && settings[pausedSetting] != "" && wanted[pausedSetting] == "", "still paused, until leat resume or paused: false")
+		note(isListed && settings[schedulePausedSetting] != "" && wanted[schedulePausedSetting] == "",
+			"still paused, until leat schedule resume or paused: false")
 		if isListed {
 			settings = wanted
 		}
