@@ -26,6 +26,8 @@ type Overview struct {
 
 	Expected []Alert  `json:"expected,omitempty" nullable:"false" doc:"findings that raise no alert, because expectedAlerts or expectedWait declares them normal"`
 	Managed  []string `json:"managed,omitempty" nullable:"false" doc:"the channels with a finding or with dead letters that the last applied configuration lists; applying it again resets settings that were changed by hand"`
+
+	PausedSchedules []string `json:"pausedSchedules,omitempty" nullable:"false" doc:"the names of all paused schedules"`
 }
 
 // Alert is an alert rule whose condition holds.

@@ -16,7 +16,7 @@ type Schedule struct {
 	Content
 	Priority   int              `json:"priority"`
 	TTL        Duration         `json:"ttl"`
-	Next       []time.Time      `json:"next" nullable:"false" doc:"the next times at which it is due, in its time zone"`
+	Next       []time.Time      `json:"next" nullable:"false" doc:"the next times at which it is due, in its time zone; during a pause, those that would follow a resume"`
 	DueAt      *time.Time       `json:"dueAt,omitempty" doc:"when the last message was due"`
 	MessageID  domain.MessageID `json:"messageId,omitempty" doc:"the last message"`
 	Failure    string           `json:"failure,omitempty" doc:"why the message that is due could not be published; the broker tries again"`
@@ -25,6 +25,16 @@ type Schedule struct {
 	DeclaredAt time.Time        `json:"declaredAt"`
 
 	LastRun *ScheduleRun `json:"lastRun,omitempty" doc:"absent if the schedule has not run, or the user may not read its channel; a list has it only with lastRun=true"`
+
+	Overlap      string           `json:"overlap,omitempty" enum:"allow,skip" doc:"skip: it publishes nothing while its last regular run is unfinished"`
+	Paused       string           `json:"paused,omitempty" doc:"why the schedule is paused"`
+	SkippedSince *time.Time       `json:"skippedSince,omitempty" doc:"each run since this time was skipped; absent once a regular run has published again"`
+	SkippedFor   domain.MessageID `json:"skippedFor,omitempty" doc:"the message that was unfinished when these runs were due"`
+}
+
+// SchedulePatch pauses or resumes a schedule.
+type SchedulePatch struct {
+	Paused *string `json:"paused,omitempty" maxLength:"255" doc:"reason for pausing the schedule; \"\" resumes it at its next regular time"`
 }
 
 // ScheduleRun says what has become of the message that a schedule published. If links have copied the message, the copy

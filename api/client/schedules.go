@@ -31,6 +31,11 @@ func (c *Client) DeclareSchedule(ctx context.Context, name string, spec api.Sche
 	return call[api.Schedule](ctx, c, request{method: http.MethodPut, path: []string{"v1", "schedules", name}, body: spec})
 }
 
+// AlterSchedule pauses a schedule, or resumes it at its next regular time.
+func (c *Client) AlterSchedule(ctx context.Context, name string, patch api.SchedulePatch) (api.Schedule, error) {
+	return call[api.Schedule](ctx, c, request{method: http.MethodPatch, path: []string{"v1", "schedules", name}, body: patch})
+}
+
 // RunSchedule publishes the message of a schedule now. Its regular times stay as they are.
 func (c *Client) RunSchedule(ctx context.Context, name string) (api.Published, error) {
 	return call[api.Published](ctx, c, request{method: http.MethodPost, path: []string{"v1", "schedules", name, "run"}})

@@ -112,6 +112,7 @@ POST /v1/mirrors/{name}/skip: operator
 GET /v1/schedules: operator auditor configure publish consume cancel recover read
 PUT /v1/schedules/{schedule}: operator auditor configure publish consume cancel recover read
 GET /v1/schedules/{schedule}: operator auditor configure publish consume cancel recover read
+PATCH /v1/schedules/{schedule}: operator auditor configure publish consume cancel recover read
 DELETE /v1/schedules/{schedule}: operator auditor configure publish consume cancel recover read
 POST /v1/schedules/{schedule}/run: operator auditor configure publish consume cancel recover read
 GET /v1/circuits: operator auditor
@@ -264,6 +265,7 @@ func TestChannelsInBodies(t *testing.T) {
 		{"DELETE", "/v1/links/" + other, ""},
 		{"GET", "/v1/schedules/theirs", ""},
 		{"PUT", "/v1/schedules/theirs", schedule + `orders.new"}`},
+		{"PATCH", "/v1/schedules/theirs", `{"paused":"x"}`},
 		{"DELETE", "/v1/schedules/theirs", ""},
 		{"POST", "/v1/schedules/theirs/run", ""},
 	} {

@@ -37,7 +37,8 @@ func drawConfiguration(t *rapid.T) string {
 			drawFields(t, "!type: headers", "!headers: "+objects, "mode: all | ANY"))
 	payload := rapid.SampledFrom([]string{"!payload: run | null | '' | " + objects, "!payloadBase64: '' | AAE= | e30= | IDE="}).Draw(t, "payload")
 	schedule := drawFields(t, "!cron: '@yearly' | ' 0  3 29 feb *'", "!channel: q", payload, "zone: '' | utc | europe/berlin", "routingKey: '' | 007",
-		"contentType: text/plain | application/json | application/octet-stream", "headers: {} | null | "+objects, "priority: 0 | 3", "ttl: 0 | "+long)
+		"contentType: text/plain | application/json | application/octet-stream", "headers: {} | null | "+objects, "priority: 0 | 3", "ttl: 0 | "+long,
+		"overlap: allow | Skip", "paused: '' | false | true | the bank")
 	user := drawFields(t, "role: Application | auditor", "claims: [] | [b=1, a=1, b=1]",
 		"permissions: [] | [{channels: b, rights: [read, publish, read]}, {channels: A, rights: Consume}]")
 	return fmt.Sprintf(`

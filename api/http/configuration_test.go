@@ -38,7 +38,7 @@ mirrors:
   copy: {stream: log, target: "nats://127.0.0.1:1/LOG", from: latest}
 schedules:
   nightly: {cron: 0 3 * * *, zone: Europe/Berlin, channel: jobs, payload: {do: report, all: [1, 2.50]}, headers: {b: 1, a: x}}
-  bytes: {cron: 0 * * * *, channel: dead, payloadBase64: AAE=, ttl: 1h}
+  bytes: {cron: 0 * * * *, channel: dead, payloadBase64: AAE=, ttl: 1h, overlap: skip, paused: audit}
   text: {cron: 0 0 * * *, channel: log, payload: [], contentType: application/cloudevents+json, priority: 0}
 users:
   shop: {permissions: [{channels: orders, rights: [publish, consume]}, {channels: events.#, rights: [configure]}]}
@@ -96,7 +96,7 @@ create link jobs -> dead headers any {"a":null,"b":1.50} enabled:>true rewriteKe
 create relay outbox channel:>"orders" every:>"5s" key:>"customer" table:>"watermill_out"
 create mirror audit log:>true target:>"kafka://127.0.0.1:1/audit"
 create mirror copy stream:>"log" target:>"nats://127.0.0.1:1/LOG"
-create schedule bytes channel:>"dead" contentType:>"application/octet-stream" cron:>"0 * * * *" payloadBase64:>"AAE=" ttl:>"1h0m0s" zone:>"UTC"
+create schedule bytes channel:>"dead" contentType:>"application/octet-stream" cron:>"0 * * * *" overlap:>"skip" paused:>"audit" payloadBase64:>"AAE=" ttl:>"1h0m0s" zone:>"UTC"
 create schedule nightly channel:>"jobs" contentType:>"application/json" cron:>"0 3 * * *" headers:>{"a":"x","b":1} payload:>{"all":[1,2.50],"do":"report"} zone:>"Europe/Berlin"
 create schedule text channel:>"log" contentType:>"application/cloudevents+json" cron:>"0 0 * * *" payload:>[] zone:>"UTC"
 create user olga claims:>["email=o@example.org","groups=platform"] role:>"operator"

@@ -69,6 +69,11 @@ func (s *server) getOverview(c *call) error {
 		overview.InFlight += b.InFlight
 		overview.Dead += b.Dead
 	}
+	for _, schedule := range state.Schedules {
+		if schedule.Paused != "" {
+			overview.PausedSchedules = append(overview.PausedSchedules, schedule.Name)
+		}
+	}
 	return c.respond(http.StatusOK, overview)
 }
 

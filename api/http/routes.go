@@ -89,6 +89,7 @@ func (s *server) routes() []route { //nolint:funlen // a table is long, not comp
 		{get, "/v1/schedules", access.SignedIn, s.listSchedules, listSchedulesDoc},
 		{put, "/v1/schedules/{schedule}", access.SignedIn, s.declareSchedule, declareScheduleDoc},
 		{get, "/v1/schedules/{schedule}", access.SignedIn, s.getSchedule, getScheduleDoc},
+		{patch, "/v1/schedules/{schedule}", access.SignedIn, s.alterSchedule, alterScheduleDoc},
 		{methodDelete, "/v1/schedules/{schedule}", access.SignedIn, s.deleteSchedule, deleteScheduleDoc},
 		{post, "/v1/schedules/{schedule}/run", access.SignedIn, s.runSchedule, runScheduleDoc},
 

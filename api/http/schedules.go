@@ -103,6 +103,31 @@ func (s *server) getSchedule(c *call) error {
 	return c.respond(http.StatusOK, response)
 }
 
+var alterScheduleDoc = operation{
+	id: "alterSchedule", summary: "Pause a schedule, or resume it at its next regular time",
+	description: "Who may publish to the channel may pause its schedules.",
+	bodies:      jsonBody[api.SchedulePatch](),
+	responses:   okResponses[api.Schedule]("The schedule."),
+}
+
+func (s *server) alterSchedule(c *call) error {
+	var patch api.SchedulePatch
+	if err := c.decodeBody(&patch); err != nil {
+		return err
+	}
+	if _, err := s.authorizedSchedule(c, access.Publish); err != nil {
+		return err
+	}
+	if patch.Paused == nil {
+		return invalidFieldError("paused", "must be given")
+	}
+	if err := s.Commands.PauseSchedule(c.ctx(), c.actor, c.pathParam("schedule"), *patch.Paused); err != nil {
+		return err
+	}
+	c.mayHaveCommitted = true
+	return s.getSchedule(c)
+}
+
 var deleteScheduleDoc = operation{
 	id: "deleteSchedule", summary: "Delete a schedule; its messages stay",
 	responses: []responseSpec{{status: http.StatusNoContent, doc: "The schedule is deleted."}},
@@ -148,15 +173,24 @@ func (s *server) authorizedSchedule(c *call, need access.Right) (queries.Schedul
 // upcomingRunCount is the number of upcoming run times in a response.
 const upcomingRunCount = 5
 
-func scheduleOf(s *queries.Schedule) api.Schedule {
-	next, err := commands.NextRuns(s.Cron, s.Zone, s.NextAt, upcomingRunCount)
+// upcomingRuns is never empty, because released clients read its first item.
+func upcomingRuns(s *queries.Schedule) []time.Time {
+	next, err := commands.NextRuns(s.Cron, s.Zone, s.NextAt, upcomingRunCount+1)
 	if err != nil { // declared by a newer release with unknown syntax; show only the stored next run
-		next = []time.Time{s.NextAt.UTC()}
+		return []time.Time{s.NextAt.UTC()}
 	}
+	if s.Paused != "" && len(next) > 1 {
+		return next[1:] // the first is the current time
+	}
+	return next[:min(len(next), upcomingRunCount)]
+}
+
+func scheduleOf(s *queries.Schedule) api.Schedule {
 	return api.Schedule{
 		Schedule: s.Name, Cron: s.Cron, Zone: s.Zone, Channel: s.Channel, RoutingKey: s.RoutingKey,
 		Content: api.ResponseContent(s.Payload, s.ContentType, s.Headers), Priority: s.Priority, TTL: api.Duration(s.TTL),
-		Next: next, DueAt: utcOrNil(s.DueAt), MessageID: s.MessageID, Failure: s.Failure, FailedAt: utcOrNil(s.FailedAt),
+		Next: upcomingRuns(s), DueAt: utcOrNil(s.DueAt), MessageID: s.MessageID, Failure: s.Failure, FailedAt: utcOrNil(s.FailedAt),
 		Actor: s.Actor, DeclaredAt: s.DeclaredAt.UTC(),
+		Overlap: s.Overlap, Paused: s.Paused, SkippedSince: utcOrNil(s.SkippedSince), SkippedFor: s.SkippedFor,
 	}
 }

@@ -140,6 +140,12 @@ func TestDoctorNamesAMisdatedSchedule(t *testing.T) {
 	require.Contains(t, found[0].Mend, "leat schedule run nightly --")
 	require.Equal(t, "0", runByHand())
 	require.Empty(t, s.findings("schedules"))
+
+	s.exec(`update leat.schedules set next_at = next_at + '8760 hours'`)
+	for _, reason := range []string{"wrong date", ""} {
+		require.NoError(t, s.commands.PauseSchedule(t.Context(), "test", "nightly", reason))
+		require.Empty(t, s.findings("schedules"))
+	}
 }
 
 func TestDoctorOfABlockedArchive(t *testing.T) {

@@ -10,11 +10,11 @@ import (
 // reportMisdatedSchedules names the schedules that wait for a date which a wrong clock has set.
 func (d *doctor) reportMisdatedSchedules() {
 	for _, s := range d.alertState.Schedules {
-		if !commands.ScheduleIsMisdated(s.Cron, s.Zone, s.NextAt, d.alertState.Status.Now) {
+		if s.Paused != "" || !commands.ScheduleIsMisdated(s.Cron, s.Zone, s.NextAt, d.alertState.Status.Now) {
 			continue
 		}
 		mend := literal.ShellCommand("leat schedule run", []string{s.Name}) +
-			" -- publishes its message once, and resumes the schedule. To publish nothing now, delete the schedule and declare it again"
+			" -- publishes its message once, and resumes the schedule. To publish nothing now, pause the schedule and resume it"
 		d.fail("schedules", mend, "schedule %s does not run until %s, because the clock of PostgreSQL was ahead when that date was set",
 			s.Name, s.NextAt.UTC().Format(time.RFC3339))
 	}

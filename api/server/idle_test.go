@@ -29,6 +29,8 @@ func TestIdleCheckFindsWork(t *testing.T) {
 		do $$ begin while leat_core.index_keys(1) loop end loop; end $$;
 		insert into leat.schedules (name, channel_id, cron, zone, routing_key, payload, content_type, headers, priority, actor, next_at)
 		select 'daily', id, '@daily', 'UTC', '', '', '', '{}', 0, 'test', now() + '1 day' from leat.channels where name = 's';
+		insert into leat.schedules (name, channel_id, cron, zone, routing_key, payload, content_type, headers, priority, actor, next_at, paused)
+		select 'paused', id, '@daily', 'UTC', '', '', '', '{}', 0, 'test', now(), 'audit' from leat.channels where name = 's';
 		insert into leat.projections (name, generation, version, state, actor, position)
 		select 'p', 1, 1, 'live', 'test', last_value from leat.position_seq`)
 	require.NoError(t, err)
@@ -44,6 +46,7 @@ func TestIdleCheckFindsWork(t *testing.T) {
 		{"unused queues", `update leat.channels set durable_stream = '{"expiresAt": "2100-01-01"}'`},
 		{"consumer registry", `insert into leat.queue_uses (channel_id, used_until) values (1, now())`},
 		{"schedules", `update leat.schedules set next_at = now() + '2 s'`},
+		{"schedules", `update leat.schedules set paused = ''`},
 		{"relays", `insert into leat.relays (name, source, channel_id, key, remove, every, parts, max_offset, cluster, relation, node)
 			select 'r', 't', id, '', false, '1 s', '{}', 0, 0, 0, 0 from leat.channels where name = 's'`},
 		{"mirrors", `insert into leat.mirrors (name, target, next) values ('m', '', 0)`},

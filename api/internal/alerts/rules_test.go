@@ -90,6 +90,8 @@ func TestConditions(t *testing.T) {
 		"a failed relay":          {State{Relays: []queries.Relay{{Failure: "x"}}}, "LeatReaderStopped"},
 		"a failed schedule":       {State{Schedules: []queries.Schedule{{Failure: "x"}}}, "LeatReaderStopped"},
 		"a schedule that is due":  {State{Schedules: []queries.Schedule{{NextAt: now.Add(-minute)}}}, ""},
+		"a paused schedule":       {State{Schedules: []queries.Schedule{{NextAt: now.Add(-time.Hour), Paused: "audit"}}}, ""},
+		"a skipping schedule":     {State{Schedules: []queries.Schedule{{NextAt: now, SkippedSince: new(now.Add(-time.Hour))}}}, ""},
 		"a late schedule":         {State{Schedules: []queries.Schedule{{NextAt: now.Add(-time.Hour)}}}, "LeatScheduleLate"},
 		"stale statistics":        {State{Projections: []queries.Projection{{State: "live", Lag: time.Hour}}}, "LeatProjectionLag"},
 		"a projection's rebuild":  {State{Projections: []queries.Projection{{State: "building", Lag: time.Hour}}}, ""},

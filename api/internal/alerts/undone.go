@@ -152,7 +152,7 @@ func expiredSchedules(s *State) (found []finding) {
 
 // ScheduleOverdue returns how long a schedule has been due without any broker trying to run it.
 func ScheduleOverdue(s *queries.Schedule, now time.Time) time.Duration {
-	if s.Failure != "" {
+	if s.Failure != "" || s.Paused != "" {
 		return 0
 	}
 	return max(0, now.Sub(s.NextAt))

@@ -1605,6 +1605,8 @@ class Overview(TypedDict):
     """up to 10 replication points and mirrors that are behind, the oldest unread message first"""
     managed: NotRequired[list[str]]
     """the channels with a finding or with dead letters that the last applied configuration lists; applying it again resets settings that were changed by hand"""
+    pausedSchedules: NotRequired[list[str]]
+    """the names of all paused schedules"""
     queues: int
     """number of queues"""
     ready: int
@@ -2641,7 +2643,11 @@ class Schedule(TypedDict):
     messageId: NotRequired[int]
     """the last message"""
     next: list[str]
-    """the next times at which it is due, in its time zone"""
+    """the next times at which it is due, in its time zone; during a pause, those that would follow a resume"""
+    overlap: NotRequired[Literal["allow", "skip"]]
+    """skip: it publishes nothing while its last regular run is unfinished"""
+    paused: NotRequired[str]
+    """why the schedule is paused"""
     payload: NotRequired[Any]
     """the published bytes, if they are a JSON value with a JSON content type"""
     payloadBase64: NotRequired[str]
@@ -2649,12 +2655,21 @@ class Schedule(TypedDict):
     priority: int
     routingKey: str
     schedule: str
+    skippedFor: NotRequired[int]
+    """the message that was unfinished when these runs were due"""
+    skippedSince: NotRequired[str]
+    """each run since this time was skipped; absent once a regular run has published again"""
     ttl: str
     zone: str
 
 
 class ScheduleList(TypedDict):
     schedules: list[Schedule]
+
+
+class SchedulePatch(TypedDict):
+    paused: NotRequired[str]
+    """reason for pausing the schedule; \"\" resumes it at its next regular time"""
 
 
 class ScheduleRun(TypedDict):
@@ -2684,6 +2699,10 @@ class ScheduleSpec(TypedDict):
     """when to publish: minute, hour, day of month, month and day of week. Six fields begin with the second"""
     headers: NotRequired[Any]
     """a JSON object; the broker adds leat-schedule and leat-due-at"""
+    overlap: NotRequired[Literal["allow", "skip"]]
+    """skip: publish nothing while the last regular run is unfinished; the channel must be a queue. Default allow"""
+    paused: NotRequired[str]
+    """reason for pausing the schedule; \"\" resumes it. If absent, a pause stays as it is"""
     payload: NotRequired[Any]
     """any JSON value, kept byte for byte"""
     payloadBase64: NotRequired[str]
