@@ -36,6 +36,7 @@ func enumFlagChoices() map[string][]string {
 		"kind":                  words("queue stream exchange"),
 		"log --kind":            literal.List(eventKindNames()),
 		"config history --kind": words("channel link relay mirror schedule user vhost token config"),
+		"overlap":               words("allow skip"),
 		"mode":                  words("standard fifo"),
 		"type":                  words("direct fanout topic headers"),
 		"sort":                  words("name dead ready oldest"),

@@ -270,6 +270,9 @@ func eventSubject(e api.Event) (text string) {
 	if strings.HasPrefix(e.Kind, "broker.") { // in other events, version is that of the data's format
 		keys = slices.Concat([]string{"broker", "version", "failed", "delay"}, keys)
 	}
+	if e.Kind == string(eventstore.ScheduleSkipped) {
+		keys = []string{"schedule", "message_id"}
+	}
 	for _, key := range keys {
 		if value := string(data[key]); value != "" && (value != "false" || strings.HasSuffix(e.Kind, ".altered")) {
 			_ = json.Unmarshal(data[key], &value) // a string loses its quotes, and other values stay JSON

@@ -15,11 +15,15 @@ func pauseCommand(c *cli) *cobra.Command {
 		Long: "Pause a queue, or a replication point of a stream: its consumers get no messages until leat resume. They\n" +
 			"stay connected, and can settle or commit what they have. Publishes go on.",
 	}
-	reason := cmd.Flags().String("reason", "", "reason for the pause (default: who paused it)")
-	cmd.RunE = c.withBroker(func(call *call) error {
-		return call.setPauseReason(cmp.Or(*reason, "by "+cmp.Or(c.clientName, "an unknown client")))
-	})
+	reason := c.addPauseReasonFlag(cmd)
+	cmd.RunE = c.withBroker(func(call *call) error { return call.setPauseReason(reason()) })
 	return cmd
+}
+
+// addPauseReasonFlag adds --reason, and returns a function that gives its value or its default.
+func (c *cli) addPauseReasonFlag(cmd *cobra.Command) func() string {
+	reason := cmd.Flags().String("reason", "", "reason for the pause (default: who paused it)")
+	return func() string { return cmp.Or(*reason, "by "+cmp.Or(c.clientName, "an unknown client")) }
 }
 
 func resumeCommand(c *cli) *cobra.Command {

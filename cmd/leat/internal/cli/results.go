@@ -53,7 +53,7 @@ var resultTypesByCommand = func() map[string][]resultType {
 	add(listResult[api.RelayList]("relays"), "relay list")
 	add(objectResult[api.Mirror](), "mirror declare", "mirror show", "mirror skip")
 	add(listResult[api.MirrorList]("mirrors"), "mirror list")
-	add(objectResult[api.Schedule](), "schedule declare", "schedule show")
+	add(objectResult[api.Schedule](), "schedule declare", "schedule show", "schedule pause", "schedule resume")
 	add(objectResult[api.Published](), "schedule run")
 	add(listResult[api.ScheduleList]("schedules"), "schedule list")
 	add(listResult[api.Plan]("changes"), "config plan", "config apply")

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"fmt"
 	"io"
 	"time"
@@ -15,9 +16,10 @@ func scheduleCommand(c *cli) *cobra.Command {
 		Use:   "schedule",
 		Short: "Publish recurring messages on a cron schedule",
 		Long: "Publish recurring messages on a cron schedule. The running brokers publish each\n" +
-			"message exactly once. These commands declare, list, run and delete the schedules.",
+			"message exactly once. These commands declare, list, run, pause and delete the schedules.",
 	}
-	cmd.AddCommand(scheduleDeclareCommand(c), scheduleListCommand(c), scheduleShowCommand(c), scheduleRunCommand(c), scheduleDeleteCommand(c))
+	cmd.AddCommand(scheduleDeclareCommand(c), scheduleListCommand(c), scheduleShowCommand(c), scheduleRunCommand(c),
+		schedulePauseCommand(c), scheduleResumeCommand(c), scheduleDeleteCommand(c))
 	return cmd
 }
 
@@ -37,6 +39,7 @@ func scheduleDeclareCommand(c *cli) *cobra.Command {
 	flags.StringVar(&spec.Cron, "cron", "", "minute, hour, day of month, month and day of week; six fields begin with the second")
 	flags.StringVar(&spec.Zone, "zone", "", "time zone of --cron, such as Europe/Berlin (default UTC)")
 	flags.StringVar(&spec.Channel, "to", "", "channel that gets the messages")
+	flags.StringVar(&spec.Overlap, "overlap", "", "allow, or skip a run while the last one is unfinished in its queue (default allow)")
 	f.addContentFlags(flags)
 	cmd.RunE = c.withBroker(func(c *call) error {
 		if spec.Cron == "" || spec.Channel == "" {
@@ -87,14 +90,18 @@ func scheduleListCommand(c *cli) *cobra.Command {
 				return err
 			}
 			return c.show(api.ScheduleList{Schedules: schedules}, func(t *table) {
-				t.startList("schedules", "SCHEDULE", "CHANNEL", "CRON", "ZONE", "NEXT", "LAST RUN", "OUTCOME", "LAST MESSAGE", "FAILURE")
+				t.startList("schedules", "SCHEDULE", "CHANNEL", "CRON", "ZONE", "NEXT", "LAST RUN", "OUTCOME", "LAST MESSAGE", "FAILURE", "STATE")
 				for i := range schedules {
 					s := &schedules[i]
 					outcome := emptyCell
 					if s.LastRun != nil {
 						outcome = s.LastRun.Outcome
 					}
-					t.row(s.Schedule, s.Channel, terminalSafe(s.Cron), s.Zone, s.Next[0], s.DueAt, outcome, lastMessageIDText(s), textOrDash(s.Failure))
+					next := &s.Next[0]
+					if s.Paused != "" {
+						next = nil
+					}
+					t.row(s.Schedule, s.Channel, terminalSafe(s.Cron), s.Zone, next, s.DueAt, outcome, lastMessageIDText(s), textOrDash(s.Failure), scheduleStateText(s))
 				}
 			})
 		}),
@@ -126,6 +133,32 @@ func scheduleRunCommand(c *cli) *cobra.Command {
 	}
 }
 
+func schedulePauseCommand(c *cli) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "pause <schedule>",
+		Short: "Pause a schedule: it publishes nothing until it is resumed",
+		Long: "Pause a schedule: it publishes nothing until leat schedule resume, even if it is\n" +
+			"declared again. Its messages stay in their queue, and leat schedule run still works.",
+	}
+	reason := c.addPauseReasonFlag(cmd)
+	cmd.RunE = c.withBroker(func(c *call) error { return c.setSchedulePause(reason()) })
+	return cmd
+}
+
+func scheduleResumeCommand(c *cli) *cobra.Command {
+	return &cobra.Command{
+		Use:   "resume <schedule>",
+		Short: "Resume a paused schedule at its next regular time, without catching up",
+		RunE:  c.withBroker(func(c *call) error { return c.setSchedulePause("") }),
+	}
+}
+
+// setSchedulePause pauses the schedule in the arguments. "" resumes it.
+func (c *call) setSchedulePause(reason string) error {
+	schedule, err := c.broker.AlterSchedule(c.ctx(), c.args[0], api.SchedulePatch{Paused: &reason})
+	return c.printSchedule(&schedule, err)
+}
+
 func scheduleDeleteCommand(c *cli) *cobra.Command {
 	return &cobra.Command{
 		Use:   "delete <schedule>",
@@ -146,6 +179,17 @@ func lastMessageIDText(s *api.Schedule) string {
 	return s.MessageID.String()
 }
 
+func scheduleStateText(s *api.Schedule) string {
+	switch {
+	case s.Paused != "":
+		return "paused: " + terminalSafe(s.Paused)
+	case s.SkippedSince != nil:
+		return fmt.Sprintf("runs skipped since %s: message %d was unfinished", cellText(s.SkippedSince), s.SkippedFor)
+	default:
+		return "active"
+	}
+}
+
 // printSchedule shows a schedule, unless there was an error.
 func (c *call) printSchedule(s *api.Schedule, err error) error {
 	if err != nil {
@@ -153,6 +197,7 @@ func (c *call) printSchedule(s *api.Schedule, err error) error {
 	}
 	return c.show(s, func(t *table) {
 		t.row("schedule", s.Schedule)
+		t.row("state", scheduleStateText(s))
 		t.row("cron", terminalSafe(s.Cron)+", "+s.Zone)
 		t.row("channel", s.Channel)
 		t.row("routing key", terminalSafe(s.RoutingKey))
@@ -160,8 +205,13 @@ func (c *call) printSchedule(s *api.Schedule, err error) error {
 		t.row("headers", textOrDash(string(s.Headers)))
 		t.row("priority", s.Priority)
 		t.row("time to live", valueOrText(s.TTL, "forever"))
+		t.row("overlap", cmp.Or(s.Overlap, "allow"))
+		nextLabel := "next"
+		if s.Paused != "" {
+			nextLabel = "next if resumed"
+		}
 		for _, next := range s.Next {
-			t.row("next", next.Format(time.RFC3339))
+			t.row(nextLabel, next.Format(time.RFC3339))
 		}
 		t.row("last due", s.DueAt)
 		t.row("last message", lastMessageIDText(s))

@@ -215,6 +215,7 @@ func (g *gardener) bySchedules() {
 	apply(other + `,"yearly":{"cron":"0 3 1 1 *","channel":"reminders","routingKey":"@key","payload":{"to": "@payload"},"headers":{"who":"@header"}}`)
 	g.send("PUT /v1/schedules/often", `{"cron":"* * * * * *","channel":"reminders","payload":"@payload","contentType":"application/json; n=@type"}`)
 	g.await(`select 1 from leat.queue_messages where channel = 'reminders'`)
+	g.Leat("schedule", "pause", "often") // this event repeats the message
 	g.SQL(`select leat_core.snapshot_catalog(leat_core.settled_position())`)
 	g.Leat("schedule", "delete", "often")
 	apply(other)
