@@ -96,6 +96,32 @@ test('a schedule shows that its run was unroutable, and is run again', async ({ 
   await runCommand(page, 'Delete channel', 'The schedule yearly', 'jobs is deleted')
 })
 
+test('a schedule shows why it skips runs, and is paused and resumed', async ({ page, own: broker }) => {
+  await broker.api('POST', '/v1/config/apply', {
+    channels: { reports: {} },
+    schedules: { often: { cron: '* * * * * *', channel: 'reports', payload: 1, overlap: 'skip' } },
+  })
+  const schedule = () => broker.api('GET', '/v1/schedules/often')
+  await expect.poll(schedule).toHaveProperty('skippedSince')
+  await page.goto(`${broker.url}/schedules`)
+  const row = page.locator('tbody tr')
+  await expect(row).toContainText(new RegExp(`Runs skipped since .+: message ${(await schedule()).messageId} was unfinished`))
+
+  const dialog = page.getByRole('dialog')
+  await page.getByRole('button', { name: 'Pause', exact: true }).click()
+  await dialog.getByLabel('Reason').fill('audit')
+  await dialog.getByRole('button', { name: 'Pause', exact: true }).click()
+  await expect(dialog).toContainText('often is paused')
+  await page.goto(broker.url)
+  await expect(page.getByText('Paused: schedule often')).toBeVisible()
+
+  await page.goto(`${broker.url}/schedules`)
+  await expect(row).toContainText('Paused: audit')
+  await expect(row).not.toContainText('Runs skipped')
+  await runCommand(page, 'Resume', 'does not catch up', 'runs at its regular times again')
+  expect(await schedule()).not.toHaveProperty('paused')
+})
+
 for (const renew of [false, true]) {
   test(`closing all circuits leaves skipped dead letters, and ${renew ? 'renews' : 'reports'} an ended TTL`, async ({
     page,

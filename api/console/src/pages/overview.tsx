@@ -49,7 +49,10 @@ export default function Overview() {
               troubled={troubled}
               stale={stale}
               examination={limited ? undefined : examination}
-              paused={status.data?.paused ?? overview.backlogs.filter((b) => b.paused).map((b) => b.queue)}
+              paused={[
+                ...(status.data?.paused ?? overview.backlogs.filter((b) => b.paused).map((b) => b.queue)),
+                ...(overview.pausedSchedules ?? []).map((name) => `schedule ${name}`),
+              ]}
             />
             <Numbers of={overview} />
           </>

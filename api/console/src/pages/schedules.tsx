@@ -6,6 +6,7 @@ import { useRights } from '../rights'
 import { Command, withWarning } from '../ui/command'
 import { Filter, Filters } from '../ui/filters'
 import { Note, Page, Response } from '../ui/page'
+import { Pause } from '../ui/pause'
 import { Content } from '../ui/payload'
 import { Table } from '../ui/table'
 import { Ago, ChannelLink, MessageLink, Why } from '../ui/value'
@@ -60,7 +61,7 @@ export function Schedules({ channel, search = '' }: { channel?: string; search?:
 
 function Row({ of }: { of: Schedule }) {
   const may = useRights()
-  const { schedule, cron, zone, channel, next, lastRun, failure } = of
+  const { schedule, cron, zone, channel, next, lastRun, failure, overlap, paused, skippedSince, skippedFor } = of
   const ranAt = lastRun?.at ?? of.dueAt
   return (
     <tr>
@@ -69,6 +70,7 @@ function Row({ of }: { of: Schedule }) {
       </td>
       <td data-label="When">
         <span class="name">{cron}</span> <small>{zone}</small>
+        {overlap === 'skip' && <div class="quiet">skips overlapping runs</div>}
       </td>
       <td data-label="Channel">
         <ChannelLink name={channel} />
@@ -79,12 +81,19 @@ function Row({ of }: { of: Schedule }) {
       </td>
       <td class="whole problems">
         {failure && <div class="state dead">Cannot publish: {failure}</div>}
+        {paused && <div class="state delayed">Paused: {paused}</div>}
+        {skippedSince && skippedFor && (
+          <div>
+            Runs skipped since {moment(skippedSince)}: message <MessageLink id={skippedFor} /> was unfinished
+          </div>
+        )}
         {lastRun && <Outcome of={lastRun} />}
       </td>
-      <td data-label="Next run">{next[0] ? <Ago at={next[0]} /> : 'never'}</td>
+      <td data-label="Next run">{paused ? 'paused' : next[0] ? <Ago at={next[0]} /> : 'never'}</td>
       <td class="whole">
         <div class="actions">
           <RunNow of={of} />
+          <PauseSchedule of={of} />
           <Delete of={of} />
         </div>
       </td>
@@ -129,7 +138,7 @@ function warningOf({ routedTo, deadLettered, deadLetteredIn, warning }: Schemas[
 
 function RunNow({ of }: { of: Schedule }) {
   const may = useRights()
-  const { schedule, channel, next, lastRun } = of
+  const { schedule, channel, next, lastRun, paused } = of
   return (
     <Command
       allowed={may('publish', channel)}
@@ -147,7 +156,8 @@ function RunNow({ of }: { of: Schedule }) {
       }}
     >
       <p>
-        This publishes the schedule's message to {channel} once.{next[0] && ` The next run stays at ${moment(next[0])}.`}
+        This publishes the schedule's message to {channel} once.
+        {paused ? ' The schedule stays paused.' : next[0] && ` The next run stays at ${moment(next[0])}.`}
       </p>
       {lastRun && ['waiting', 'running', 'retrying'].includes(lastRun.outcome) && (
         <Note kind="warn">The last run has not finished. This one comes in addition to it.</Note>
@@ -159,6 +169,23 @@ function RunNow({ of }: { of: Schedule }) {
       )}
       <Content of={of} />
     </Command>
+  )
+}
+
+function PauseSchedule({ of: { schedule, channel, paused } }: { of: Schedule }) {
+  const may = useRights()
+  return (
+    <Pause
+      name={schedule}
+      paused={paused}
+      allowed={may('publish', channel)}
+      set={(paused) => call('patch', '/v1/schedules/{schedule}', { path: { schedule }, body: { paused } })}
+      resumed={`${schedule} runs at its regular times again.`}
+    >
+      {paused
+        ? 'The schedule continues at its next regular time. It does not catch up on the runs that it has missed.'
+        : `The schedule publishes nothing until it is resumed, even if it is declared again. Its messages in ${channel} stay.`}
+    </Pause>
   )
 }
 

@@ -2,12 +2,13 @@ import type { ComponentChildren } from 'preact'
 import { useState } from 'preact/hooks'
 import { Command, Field } from './command'
 
-/** Pauses something that delivers messages, for a reason that everybody can read, or resumes it. */
+/** Pauses a queue, a point or a schedule, for a reason that everybody can read, or resumes it. */
 export function Pause({
   name,
   paused,
   allowed,
   set,
+  resumed = `${name} delivers messages again.`,
   children,
 }: {
   name: string
@@ -15,6 +16,8 @@ export function Pause({
   paused?: string
   allowed: boolean
   set: (reason: string) => Promise<unknown>
+  /** What to report after a resume. */
+  resumed?: string
   /** What the command will do. */
   children: ComponentChildren
 }) {
@@ -27,7 +30,7 @@ export function Pause({
       title={`${label} ${name}`}
       run={async () => {
         await set(paused ? '' : reason)
-        return paused ? `${name} delivers messages again.` : `${name} is paused.`
+        return paused ? resumed : `${name} is paused.`
       }}
     >
       <p>{children}</p>
