@@ -174,7 +174,7 @@ func (q *Queries) DeadLetterGroups(ctx context.Context, f DeadLetterGroupsFilter
 func (q *Queries) deadLetterGroups(
 	ctx context.Context, f *DeadLetterGroupsFilter, cause []*string, most int,
 ) (found DeadLetterGroups, took time.Duration, err error) {
-	err = q.readViews(priority.With(ctx, priority.Scan), func(tx pgx.Tx) error {
+	err = q.readViews(priority.With(ctx, priority.Listing), func(tx pgx.Tx) error {
 		began := time.Now()
 		channels := stmt.Int32s(f.Channels)
 		if f.Queue != "" {

@@ -308,7 +308,7 @@ func (q *Queries) currentMessages(
 	ctx context.Context, queue string, f MessagesFilter, after request.Cursor, limit int, state *int16,
 ) (rows []rowWithTotal[Message], err error) {
 	if f.RoutingKey == nil {
-		ctx = priority.With(ctx, priority.Scan)
+		ctx = priority.With(ctx, priority.Listing)
 	}
 	err = q.readViews(ctx, func(tx pgx.Tx) error {
 		id, err := queueID(ctx, tx, queue)

@@ -471,7 +471,7 @@ limit $2`
 // Consumers lists consumers that are connected, and then those that took or settled messages. The latest are first.
 // channel "" selects all.
 func (q *Queries) Consumers(ctx context.Context, channel string, limit int) ([]Activity, error) {
-	return queryRanking[Activity](ctx, q, "list consumers", consumersSQL, channel, limit)
+	return queryRanking[Activity](ctx, q, priority.Listing, "list consumers", consumersSQL, channel, limit)
 }
 
 // Failing counts the failures of one routing key's messages that share a reason.
@@ -507,13 +507,13 @@ limit $2`
 func (q *Queries) Failures(ctx context.Context, channel string, limit int) ([]Failing, error) {
 	var list []Failing
 	err := q.runPreferringReplica(ctx, func(q *Queries) (err error) {
-		list, err = queryRanking[Failing](ctx, q, "list failures", topFailingKeysSQL, channel, limit)
+		list, err = queryRanking[Failing](ctx, q, priority.Scan, "list failures", topFailingKeysSQL, channel, limit)
 		return err
 	})
 	return list, err
 }
 
-func queryRanking[T any](ctx context.Context, q *Queries, what, sql, channel string, limit int) ([]T, error) {
+func queryRanking[T any](ctx context.Context, q *Queries, class priority.Class, what, sql, channel string, limit int) ([]T, error) {
 	limit, err := request.CheckLimit(limit)
 	if err != nil {
 		return nil, err
@@ -522,6 +522,6 @@ func queryRanking[T any](ctx context.Context, q *Queries, what, sql, channel str
 	if err != nil {
 		return nil, stmt.Wrap(err, "%s", what)
 	}
-	list, err := stmt.Collect(priority.With(ctx, priority.Scan), q.pool, pgx.RowToStructByPos[T], sql, id, limit)
+	list, err := stmt.Collect(priority.With(ctx, class), q.pool, pgx.RowToStructByPos[T], sql, id, limit)
 	return list, stmt.Wrap(err, "%s", what)
 }

@@ -9,6 +9,9 @@ import (
 // scanContext returns the request's context for a scan or a report, which waits for its turn in the connection pool.
 func (c *call) scanContext() context.Context { return priority.With(c.ctx(), priority.Scan) }
 
+// listContext is like scanContext, for a list of the current state. Lists have turns of their own.
+func (c *call) listContext() context.Context { return priority.With(c.ctx(), priority.Listing) }
+
 // admitPublish counts the request as a waiting publish until it ends. A refused one loses its connection, which takes most
 // of its memory.
 func (c *call) admitPublish() error {

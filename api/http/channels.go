@@ -48,7 +48,7 @@ func (s *server) listChannels(c *call) error {
 	if moment != nil {
 		page.Channels, err = s.Queries.ChannelsAsOf(c.ctx(), *moment)
 	} else if filter.Channels, _, err = s.permittedChannels(c, access.OnChannel, ""); err == nil {
-		page, err = s.Queries.Channels(c.scanContext(), filter)
+		page, err = s.Queries.Channels(c.listContext(), filter)
 	}
 	if err != nil {
 		return err

@@ -29,7 +29,7 @@ func (s *server) getTopology(c *call) (err error) {
 	if filter.Channels, _, err = s.permittedChannels(c, access.Configure|access.Read, ""); err != nil {
 		return err
 	}
-	found, err := s.Queries.Topology(c.scanContext(), filter)
+	found, err := s.Queries.Topology(c.listContext(), filter)
 	if err != nil {
 		return err
 	}

@@ -140,6 +140,21 @@ func TestOnlyScansTakeTurns(t *testing.T) {
 	require.Zero(t, b.monitor.taken.Load(), "the archiver")
 }
 
+func TestListsDoNotWaitForScans(t *testing.T) {
+	t.Parallel()
+	b := newSmallBroker(t, "")
+	b.monitor.turns = priority.NewTurns(8)
+	for range 2 { // all turns of scans
+		defer b.monitor.turns.Take(priority.With(t.Context(), priority.Scan))()
+	}
+	for _, path := range []string{
+		"/v1/channels", "/v1/channels?sort=dead", "/v1/consumers", "/v1/topology", "/api/queues",
+		"/v1/queues/q/messages", "/v1/queues/q/dead-letters", "/v1/dead-letters",
+	} {
+		b.succeed("GET " + path)
+	}
+}
+
 func TestBlockedReportsLeaveAConnection(t *testing.T) {
 	t.Parallel()
 	b := newSmallBroker(t, "")

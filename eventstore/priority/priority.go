@@ -8,7 +8,7 @@ package priority
 // Class is a kind of work. The zero value is Ordinary.
 type Class int
 
-// The classes, from the highest priority to the lowest.
+// The classes. Their numbers do not give their order.
 const (
 	Settlement   Class = iota - 2 // only finishes or extends accepted work: acks, nacks, extensions and commits
 	CarriesAcks                   // finishes accepted work and asks for more: a poll or a transaction with acks
@@ -16,6 +16,7 @@ const (
 	PublishCheck                  // what a single publish reads before it joins a batch
 	Scan                          // searches, reports and exports
 	Verification                  // a scan that can keep its connection for minutes
+	Listing                       // a list of the current state, such as channels, consumers or dead letters
 )
 
 // InputReserve returns by how many bytes the class may exceed the ceilings of an input budget, and the size of the largest
@@ -31,7 +32,8 @@ func (c Class) InputReserve(budget int64) (reserve, largest int64) {
 	}
 }
 
-// connections returns how many of a pool's connections the class may use at once.
+// connections returns how many of a pool's connections the class may use at once. It returns 0 for Listing if the
+// pool is too small to give it any of its own.
 func (c Class) connections(pool int) int {
 	allButOne := max(1, pool-1)
 	switch c {
@@ -41,6 +43,9 @@ func (c Class) connections(pool int) int {
 		return min(max(2, pool/4), allButOne)
 	case Verification:
 		return max(1, Scan.connections(pool)/2)
+	case Listing: // together with scans, at most half of the pool
+		spare := max(0, pool/2-Scan.connections(pool))
+		return min(max(2, pool/8), spare)
 	default:
 		return pool
 	}

@@ -36,8 +36,13 @@ type Turns struct {
 func NewTurns(poolSize int) *Turns {
 	limitOf := func(class Class) chan struct{} { return make(chan struct{}, class.connections(poolSize)) }
 	scans := limitOf(Scan)
+	lists := limitOf(Listing)
+	if cap(lists) == 0 {
+		lists = scans
+	}
 	return &Turns{limits: map[Class]semaphores{
 		PublishCheck: {limitOf(PublishCheck)},
+		Listing:      {lists},
 		Scan:         {scans},
 		Verification: {limitOf(Verification), scans},
 	}}

@@ -43,6 +43,29 @@ func TestLowerClassesLeaveConnections(t *testing.T) {
 	})
 }
 
+func TestListsHaveTurnsOfTheirOwn(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		for size, lists := range map[int]int{6: 1, 8: 2, 16: 2, 64: 8} {
+			turns := priority.NewTurns(size)
+			scans := takeAll(t, turns, priority.Scan)
+			require.Len(t, takeAll(t, turns, priority.Listing), lists)
+			require.LessOrEqual(t, len(scans)+lists, size/2)
+		}
+	})
+}
+
+func TestListsShareTheTurnsOfScansInASmallPool(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		for size, shared := range map[int]int{2: 1, 3: 2, 5: 2} {
+			turns := priority.NewTurns(size)
+			require.Len(t, takeAll(t, turns, priority.Listing), shared)
+			require.Empty(t, takeAll(t, turns, priority.Scan))
+		}
+	})
+}
+
 func TestWorkNeverWaitsForItsOwnTurn(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

@@ -77,7 +77,7 @@ func deliveryLimit(ch *queries.ChannelStatus, queueType string) any {
 func (c *call) queues() (any, error) {
 	ctx := c.r.Context()
 	if c.nameInPath == "" {
-		ctx = priority.With(ctx, priority.Scan)
+		ctx = priority.With(ctx, priority.Listing)
 	}
 	list, err := c.readQueues(ctx, c.nameInPath)
 	if err != nil {
