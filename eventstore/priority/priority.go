@@ -2,6 +2,7 @@
 //
 // Work that the broker has accepted comes before new work, and new work before scans. This needs no scheduler: the highest
 // classes have a reserve of memory, and the lowest may use only a part of the connections.
+// Among publishes, a channel with little load comes before one with much (channels.go).
 // docs/internals/architecture.md lists what belongs to each class.
 package priority
 
@@ -17,16 +18,20 @@ const (
 	Scan                          // searches, reports and exports
 	Verification                  // a scan that can keep its connection for minutes
 	Listing                       // a list of the current state, such as channels, consumers or dead letters
+	QuietPublish                  // a publish to a channel for which little else waits
 )
 
 // InputReserve returns by how many bytes the class may exceed the ceilings of an input budget, and the size of the largest
 // request that may do so.
 func (c Class) InputReserve(budget int64) (reserve, largest int64) {
+	quiet := budget / 16 // the reserve for accepted work lies above this one
 	switch c {
 	case Settlement:
-		return budget / 4, 4 << 20 // a body or frame of the maximum size, with what is decoded from it
+		return quiet + budget/4, 4 << 20 // a body or frame of the maximum size, with what is decoded from it
 	case CarriesAcks: // these can wait as long as a publish, so they leave half of the reserve to settlements
-		return budget / 8, 256 << 10
+		return quiet + budget/8, 256 << 10
+	case QuietPublish:
+		return quiet, 256 << 10
 	default:
 		return 0, 0
 	}

@@ -35,6 +35,7 @@ func TestAcceptedWorkHasAReserve(t *testing.T) {
 		return bytes
 	}
 	require.EqualValues(t, 80<<20, fill(priority.Ordinary, budget.Small))
+	require.EqualValues(t, 4<<20, fill(priority.QuietPublish, budget.Small))
 	require.Zero(t, fill(priority.CarriesAcks, budget.Small+1))
 	require.EqualValues(t, 8<<20, fill(priority.CarriesAcks, budget.Small))
 	require.EqualValues(t, 8<<20, fill(priority.Settlement, 1<<20))
