@@ -34,12 +34,15 @@ type Coalescer[J Job] struct {
 	Detach func(J)
 	// Start runs a function on another goroutine, and does not wait for it.
 	Start func(func())
+	// Channel, if set, identifies the channel that a request names. The requests of light channels then pass a long queue.
+	Channel func(J) int
 
 	mu             sync.Mutex
 	queue          []*call[J]
 	queuedItems    int // total items of the queued requests
 	runningBatches int
 	lastBatchStart time.Time // when the last batch started
+	lastWasLight   bool      // the last batch was for light channels
 	gatherer       Gatherer
 }
 
@@ -190,6 +193,25 @@ func (c *Coalescer[J]) awaitMoreCallers() {
 // running. The caller holds mu.
 func (c *Coalescer[J]) takeBatch() []*call[J] {
 	c.gatherer.Begin()
+	if len(c.queue) == 0 {
+		c.runningBatches--
+		return nil
+	}
+	batch := c.takeLight()
+	c.lastWasLight = batch != nil
+	if batch == nil {
+		batch = c.takeOldest()
+	}
+	for _, one := range batch {
+		one.inBatch = true
+		c.queuedItems -= itemCount(one.job)
+	}
+	c.lastBatchStart = time.Now()
+	return batch
+}
+
+// takeOldest dequeues as many of the oldest requests as fit into a batch.
+func (c *Coalescer[J]) takeOldest() []*call[J] {
 	n, items, weight := 0, 0, 0
 	for n < len(c.queue) {
 		i, w := c.queue[n].job.Size()
@@ -198,15 +220,8 @@ func (c *Coalescer[J]) takeBatch() []*call[J] {
 		}
 		items += i
 		weight += w
-		c.queue[n].inBatch = true
 		n++
 	}
-	if n == 0 {
-		c.runningBatches--
-		return nil
-	}
-	c.queuedItems -= items
-	c.lastBatchStart = time.Now()
 	batch := c.queue[:n:n]
 	if c.queue = c.queue[n:]; len(c.queue) == 0 {
 		c.queue = nil

@@ -69,7 +69,7 @@ func (p *publishJob) Size() (items, weight int) {
 // lockWaitMode says how a batch waits for other transactions.
 type lockWaitMode struct {
 	waitForever       bool          // wait for every lock, as long as it takes
-	streamLockTimeout time.Duration // if wait is false: how long to wait for other publishes to the same stream
+	streamLockTimeout time.Duration // unless waitForever: how long to wait for other publishes to the same stream
 }
 
 func (pub *Publisher) newCoalescer(parallel, maxItems int, timeout time.Duration) *batch.Coalescer[*publishJob] {
@@ -82,6 +82,7 @@ func (pub *Publisher) newCoalescer(parallel, maxItems int, timeout time.Duration
 		Separable: batch.Separable,
 		Detach:    (*publishJob).detach,
 		Start:     pub.env.Workers.Run,
+		Channel:   func(p *publishJob) int { return int(p.channel.ID) },
 	}
 }
 

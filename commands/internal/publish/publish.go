@@ -257,7 +257,7 @@ func (pub *Publisher) publish(ctx context.Context, p *submission, wait time.Dura
 	return p.result()
 }
 
-// coalescerFor picks the group-commit batcher for a publish, by the kind of its channel. held means that a lock blocked an
+// coalescerFor picks the coalescer for a publish, by the kind of its channel. held means that a lock blocked an
 // earlier attempt.
 func (pub *Publisher) coalescerFor(p *publishJob, held bool) *batch.Coalescer[*publishJob] {
 	switch {
