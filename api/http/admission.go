@@ -12,10 +12,10 @@ func (c *call) scanContext() context.Context { return priority.With(c.ctx(), pri
 // listContext is like scanContext, for a list of the current state. Lists have turns of their own.
 func (c *call) listContext() context.Context { return priority.With(c.ctx(), priority.Listing) }
 
-// admitPublish counts the request as a waiting publish until it ends. A refused one loses its connection, which takes most
-// of its memory.
+// admitPublish counts the request as a waiting publish until it ends, for the channel in its path if it has one. A refused
+// request loses its connection, which takes most of its memory.
 func (c *call) admitPublish() error {
-	err := c.memoryAccount.CountPublish()
+	err := c.memoryAccount.CountPublishTo(c.nameParam())
 	if err != nil {
 		c.discardBody()
 	}

@@ -8,6 +8,7 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -199,6 +200,21 @@ func TestBlockedReportsLeaveAConnection(t *testing.T) {
 	require.Contains(t, string(events), "message.published")
 }
 
+// fillQuietReserve fills what a full budget has left for quiet channels: its bytes, or its number of publishes.
+func fillQuietReserve(input *budget.Pool, bytes bool) (empty func()) {
+	var accounts []*budget.Account
+	for full := false; !full; {
+		account := new(input.Account())
+		accounts = append(accounts, account)
+		full = account.CountPublishTo(strconv.Itoa(len(accounts))) != nil || bytes && account.Take(8<<10) != nil
+	}
+	return func() {
+		for _, account := range accounts {
+			account.Close()
+		}
+	}
+}
+
 func TestOverloadRefusesOnlyNewWork(t *testing.T) {
 	t.Parallel()
 	b := newSmallBroker(t, "")
@@ -214,6 +230,9 @@ func TestOverloadRefusesOnlyNewWork(t *testing.T) {
 		for fill(new(input.Account())) == nil {
 			continue
 		}
+		b.succeed(`POST /v1/channels/q/messages {"messages":[{"payload":1}]}`)
+		assert.NotEqual(t, http.StatusServiceUnavailable, b.send(`POST /ds/s [1]`).Code)
+		emptyReserve := fillQuietReserve(input, name == "bytes")
 		for request, refused := range map[string]bool{
 			`POST /v1/channels/q/messages {"messages":[{"payload":1}]}`: true,
 			`POST /ds/s [1]`: true,
@@ -246,6 +265,7 @@ func TestOverloadRefusesOnlyNewWork(t *testing.T) {
 		require.NoError(t, worker.Close(websocket.StatusNormalClosure, ""))
 		require.NoError(t, b.api.Shutdown(t.Context()))
 
+		emptyReserve()
 		last.Close()
 		for range 2 {
 			b.succeed(`POST /v1/transactions {` + publish + `}`)

@@ -5,7 +5,7 @@
 //
 // The more an account holds, the earlier it is refused: bulk input may fill three quarters of the pool, medium input
 // all of it, and small input a reserve on top. So ordinary clients continue while large ones are held back.
-// Above all of these lies a reserve for input that finishes accepted work, as package priority defines it.
+// Above all of these lie the reserves of package priority: one for quiet channels, and one for input that finishes accepted work.
 //
 // Publishes over HTTP are also limited in number, because a waiting request costs memory however small its body is.
 package budget
@@ -26,9 +26,6 @@ const (
 	Message = 512       // memory overhead counted per message, on top of its own size
 )
 
-// bytesPerPublish is the part of a pool that allows one waiting publish. Its connection and goroutines take about twice as much.
-const bytesPerPublish = 16 << 10
-
 // ErrExhausted is returned when the memory budget has no room for the requested bytes.
 var ErrExhausted = &eventstore.Error{
 	Code: eventstore.Overloaded, Index: -1, RetryAfter: time.Second,
@@ -39,7 +36,7 @@ var ErrExhausted = &eventstore.Error{
 type Pool struct {
 	size      int64
 	used      atomic.Int64
-	publishes atomic.Int64
+	publishes *waitingPublishes
 }
 
 // New returns a pool of size bytes, or of Default for 0.
@@ -47,7 +44,7 @@ func New(size int64) *Pool {
 	if size == 0 {
 		size = Default
 	}
-	return &Pool{size: size}
+	return &Pool{size: size, publishes: &waitingPublishes{channels: map[string]*channelLoad{}}}
 }
 
 // Used returns the number of bytes currently reserved in the pool.
@@ -69,18 +66,8 @@ type Account struct {
 	pool      *Pool
 	class     priority.Class
 	heldBytes int64
-	inReserve bool // a charge would have been refused without the reserve of the class
-	isPublish bool // counted in pool.publishes
-}
-
-// CountPublish counts the account as one waiting publish until it is closed, or returns ErrExhausted.
-func (a *Account) CountPublish() error {
-	if a.pool.publishes.Add(1) > max(1, a.pool.size/bytesPerPublish) {
-		a.pool.publishes.Add(-1)
-		return ErrExhausted
-	}
-	a.isPublish = true
-	return nil
+	inReserve bool         // a charge would have been refused without the reserve of the class
+	channel   *channelLoad // where the account is counted as a waiting publish; nil if it is none
 }
 
 // LeaveReserve makes the account an ordinary one. It returns ErrExhausted if that would have been refused by now.
@@ -118,8 +105,16 @@ func (a *Account) take(n int64, bulk bool) error {
 			break
 		}
 	}
-	a.heldBytes += n
+	a.hold(n)
 	return nil
+}
+
+// hold records that the account has grown by n bytes, or shrunk if n is negative.
+func (a *Account) hold(n int64) {
+	a.heldBytes += n
+	if a.channel != nil {
+		a.channel.bytes.Add(n)
+	}
 }
 
 // ceiling returns how far an ordinary account that holds so many bytes may fill the pool.
@@ -143,17 +138,16 @@ func (a *Account) poolUsageDelta(n int64) int64 {
 func (a *Account) Release(n int64) {
 	if n > 0 {
 		a.pool.used.Add(a.poolUsageDelta(-n))
-		a.heldBytes -= n
+		a.hold(-n)
 	}
 }
 
 // Close returns all that the account holds to the pool. The account can be reused.
 func (a *Account) Close() {
 	a.Release(a.heldBytes)
-	if a.isPublish {
-		a.pool.publishes.Add(-1)
+	if a.channel != nil {
+		a.endPublish()
 	}
-	a.isPublish = false
 	a.inReserve = false
 }
 
