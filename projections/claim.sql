@@ -1,5 +1,5 @@
 -- Returns the headers and payload that a delivery includes for a message, with the headers in extra overriding its own.
--- The planner inlines this function and the next two.
+-- The planner inlines this function and the next five.
 create function leat_core.delivery_content(own jsonb, body bytea, extra jsonb) returns table (headers text, payload bytea)
 language sql stable as $$
     select case
@@ -28,6 +28,73 @@ language sql stable as $$
     cross join lateral (select unnest(r.ids) as id, unnest(r.origins) as origin, unnest(r.keys) as key) i
     where r.delivery = any (delivered.deliveries) and r.state = $IN_FLIGHT
     order by 1, r.rank, i.id
+$$;
+
+-- Returns the same with the contents, which may be in older, closed partitions of the log.
+create function leat_core.delivered_from_any_partition(deliveries bigint[])
+returns table (n integer, id bigint, origin bigint, routing_key text, rank smallint, attempt integer,
+    at timestamptz, content_type text, headers text, payload bytea, channel_id integer, causes jsonb)
+language sql stable as $$
+    select m.n, m.id, m.origin, m.routing_key, m.rank, m.attempt, m.at, m.content_type, e.headers, e.payload, m.channel_id, m.causes
+    from rows from (leat_core.delivered(deliveries), leat_core.contents_at(array(select o.origin from leat_core.delivered(deliveries) o))) m
+    cross join lateral leat_core.delivery_content(m.headers, m.payload, m.extra) e
+    where m.at is not null
+$$;
+
+-- Returns the lease that a consumer gets, if it wants this one (null: the queue's).
+create function leat_core.lease_of(queue leat.channels, wanted interval) returns interval
+language sql immutable as $$
+    select least(coalesce(wanted, queue.lease), nullif(queue.processing_timeout, '0'))
+$$;
+
+-- Returns the time of a delivery. Other transactions may have published its messages, or made them ready, since the pick read
+-- the clock. The log must not date the delivery before that, nor after an expiry that the pick has already judged.
+create function leat_core.delivery_time(first_expiry timestamptz) returns timestamptz
+language sql as $$
+    select least(clock_timestamp(), first_expiry - interval '1 microsecond')
+$$;
+
+-- Puts picked messages in flight. The other arrays have an element for each request that the picks name. If a run has to be
+-- split, its row keeps the last part, whether picked or not. Every other part gets a new row.
+create function leat_core.lease_picks(picks leat.pick[], delivery_ids bigint[], lease_ends timestamptz[], consumers text[]) returns void
+language plpgsql as $$ -- runs under its callers' settings
+declare
+    pick          leat.pick;
+    parts         integer := 0; -- number of picks that stop short of the last message of their run
+    partial_picks leat.pick[];  -- the last picked slice of each run that is only partly claimed
+begin
+    foreach pick in array picks loop
+        if pick.start > 1 then
+            partial_picks := trim_array(partial_picks, 1);
+        end if;
+        if pick.upto < pick.size then
+            parts := parts + 1;
+            partial_picks := partial_picks || pick;
+        end if;
+    end loop;
+    if parts > 0 then
+        insert into leat.queue_runs (channel_id, fifo, first_id, state, rank, routing_key, expires_at, ids, origins, headers,
+            delivery, due_at, owner, deliveries, keys)
+        select r.channel_id, r.fifo, r.ids[p.start], $IN_FLIGHT, r.rank, r.routing_key, r.expires_at, r.ids[p.start:p.upto], r.origins[p.start:p.upto],
+            r.headers, delivery_ids[p.request], lease_ends[p.request], consumers[p.request], r.deliveries + 1, r.keys[p.start:p.upto]
+        from unnest(picks) p
+        join leat.queue_runs r on r.ctid = p.tid
+        where p.upto < p.size;
+    end if;
+    if parts < cardinality(picks) then
+        update leat.queue_runs r
+        set ids = r.ids[p.start:], origins = r.origins[p.start:], keys = r.keys[p.start:], first_id = r.ids[p.start], state = $IN_FLIGHT,
+            delivery = delivery_ids[p.request], deliveries = r.deliveries + 1, due_at = lease_ends[p.request], owner = consumers[p.request], returned = null
+        from unnest(picks) p
+        where r.ctid = p.tid and p.upto = p.size;
+    end if;
+    if cardinality(partial_picks) > 0 then
+        update leat.queue_runs r
+        set ids = r.ids[p.upto + 1:], origins = r.origins[p.upto + 1:], keys = r.keys[p.upto + 1:], first_id = r.ids[p.upto + 1]
+        from unnest(partial_picks) p
+        where r.ctid = p.tid;
+    end if;
+end
 $$;
 
 -- Delivers messages of one queue to several callers. Request i asks for wants[i] messages, at least one, under a lease
@@ -89,12 +156,10 @@ declare
     delivery_ids        bigint[];      -- for each request that gets messages: its delivery, which is the position of its event
     lease_ends          timestamptz[]; -- the lease deadline of each delivery
     pick                leat.pick;
-    parts               integer := 0;  -- number of picks that stop short of the last message of their queue row
-    partial_picks       leat.pick[];   -- the last picked slice of each run that is only partly claimed
     run                 leat.queue_runs;
     last                text; -- with key_concurrency: the last routing key that this call delivers from
     floor               record;
-    dead_entries_before bigint; -- dead index entries read so far; set if the scan starts at the low-water mark
+    dead_entries_before bigint; -- dead index entries read so far; set if the scan starts at the floor
     done                text;
 begin
     select c as channel, exists (select from leat.views_alive) as alive into known
@@ -108,8 +173,6 @@ begin
     channel := known.channel;
     if channel.paused <> '' then
         return;
-    elsif channel.processing_timeout > '0' then
-        leases := array(select least(coalesce(leases[n], channel.lease), channel.processing_timeout) from generate_subscripts(wants, 1) n order by n);
     end if;
 
     if from_ids is null or channel.key_concurrency > 0 or channel.priority_ageing > interval '0' then
@@ -131,7 +194,7 @@ begin
         picks := leat_core.pick_standard(channel, now_, wants, routing_keys, from_ids, grain);
     end if;
     if dead_entries_before is not null then
-        if leat_core.claim_dead_entries() - dead_entries_before + coalesce(floor.returns, 0) > 200 then
+        if leat_core.floor_is_behind(dead_entries_before, floor.returns) then
             perform leat_core.raise_floor(channel);
         end if;
     end if;
@@ -139,9 +202,7 @@ begin
         return;
     end if;
 
-    -- Other transactions may have published the picked messages, or made them ready, since the clock was read. The log must
-    -- not date the delivery before that, nor after an expiry that the pick has already judged.
-    select least(clock_timestamp(), min(r.expires_at) - interval '1 microsecond') into now_
+    select leat_core.delivery_time(min(r.expires_at)) into now_
     from unnest(picks) p
     join leat.queue_runs r on r.ctid = p.tid;
 
@@ -158,22 +219,13 @@ begin
     foreach pick in array picks loop
         if delivery_ids[pick.request] is null then
             delivery_ids[pick.request] := nextval('leat.position_seq');
-            lease_ends[pick.request] := now_ + coalesce(leases[pick.request], channel.lease);
-        end if;
-        if pick.start > 1 then
-            partial_picks := trim_array(partial_picks, 1);
-        end if;
-        if pick.upto < pick.size then
-            parts := parts + 1;
-            partial_picks := partial_picks || pick;
+            lease_ends[pick.request] := now_ + leat_core.lease_of(channel, leases[pick.request]);
         end if;
     end loop;
 
-    -- A queue row holds a batch of messages, which a claim may split. The existing row keeps the last part, whether
-    -- claimed or not. Every other part gets a new row.
     if cardinality(picks) = 1 then
-        -- If all messages come from one row of leat.queue_runs, simple statements are enough.
-        if parts = 0 then
+        -- If all messages come from one run, simple statements are enough.
+        if pick.upto = pick.size then
             update leat.queue_runs r
             set state = $IN_FLIGHT, delivery = delivery_ids[1], deliveries = r.deliveries + 1, due_at = lease_ends[1], owner = consumers[1], returned = null
             where r.ctid = pick.tid
@@ -199,28 +251,7 @@ begin
         cross join lateral leat_core.contents(m.origin, run.headers) e
         where leat_core.active_from() = 1 or leat_core.active_from() <= all (coalesce(run.origins, run.ids));
     else
-        if parts > 0 then
-            insert into leat.queue_runs (channel_id, fifo, first_id, state, rank, routing_key, expires_at, ids, origins, headers,
-                delivery, due_at, owner, deliveries, keys)
-            select r.channel_id, r.fifo, r.ids[p.start], $IN_FLIGHT, r.rank, r.routing_key, r.expires_at, r.ids[p.start:p.upto], r.origins[p.start:p.upto],
-                r.headers, delivery_ids[p.request], lease_ends[p.request], consumers[p.request], r.deliveries + 1, r.keys[p.start:p.upto]
-            from unnest(picks) p
-            join leat.queue_runs r on r.ctid = p.tid
-            where p.upto < p.size;
-        end if;
-        if parts < cardinality(picks) then
-            update leat.queue_runs r
-            set ids = r.ids[p.start:], origins = r.origins[p.start:], keys = r.keys[p.start:], first_id = r.ids[p.start], state = $IN_FLIGHT,
-                delivery = delivery_ids[p.request], deliveries = r.deliveries + 1, due_at = lease_ends[p.request], owner = consumers[p.request], returned = null
-            from unnest(picks) p
-            where r.ctid = p.tid and p.upto = p.size;
-        end if;
-        if cardinality(partial_picks) > 0 then
-            update leat.queue_runs r
-            set ids = r.ids[p.upto + 1:], origins = r.origins[p.upto + 1:], keys = r.keys[p.upto + 1:], first_id = r.ids[p.upto + 1]
-            from unnest(partial_picks) p
-            where r.ctid = p.tid;
-        end if;
+        done := leat_core.lease_picks(picks, delivery_ids, lease_ends, consumers);
 
         -- The messages are sorted before the payloads are read, so that payloads are copied only once.
         return query
@@ -242,10 +273,8 @@ begin
     if not found then -- some payloads are in older, closed partitions of the log
         return query
         select m.n, delivery_ids[m.n], lease_ends[m.n], m.id, m.origin, m.routing_key, (9 - m.rank)::smallint, m.attempt,
-            m.at, m.content_type, e.headers, e.payload, m.channel_id, m.causes, m.id = any (suspect_probes)
-        from rows from (leat_core.delivered(delivery_ids), leat_core.contents_at(array(select o.origin from leat_core.delivered(delivery_ids) o))) m
-        cross join lateral leat_core.delivery_content(m.headers, m.payload, m.extra) e
-        where m.at is not null;
+            m.at, m.content_type, m.headers, m.payload, m.channel_id, m.causes, m.id = any (suspect_probes)
+        from leat_core.delivered_from_any_partition(delivery_ids) m;
     end if;
 end
 $$;

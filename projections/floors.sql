@@ -1,5 +1,5 @@
 -- While a session holds an old snapshot, the indexes keep dead entries for removed messages, and a scan from the front
--- of a queue reads them all. To skip them, scans start at a floor: a stored low-water mark for the live entries. A row
+-- of a queue reads them all. To skip them, scans start at a floor: a stored lower bound for the live entries. A row
 -- that later becomes ready below the floor is still found, because its "returned" column is set to the current log
 -- position, and readers lower the floor to include such rows.
 
@@ -90,6 +90,13 @@ create function leat_core.sweep_dead_entries() returns bigint
 language sql as $$
     select leat_core.dead_entries('leat.runs_due') + leat_core.dead_entries('leat.runs_expires') + leat_core.dead_entries('leat.runs_died')
         + leat_core.dead_entries('leat.lanes_due')
+$$;
+
+-- Reports whether a scan from a floor has read so much in vain that the floor should be raised. It takes the result of
+-- leat_core.claim_dead_entries before the scan, and the floor's returns. The planner inlines this function.
+create function leat_core.floor_is_behind(dead_before bigint, returns bigint) returns boolean
+language sql as $$
+    select leat_core.claim_dead_entries() - dead_before + coalesce(returns, 0) > 200
 $$;
 
 -- Raises a queue's floor to its first live index entries. It never waits: if another transaction is already doing so,

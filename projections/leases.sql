@@ -21,8 +21,7 @@ declare
 begin
     perform leat_core.need_views();
     select c.* into channel from leat.channels c where c.id = queue;
-    leases := array(select least(coalesce(leases[n], channel.lease), nullif(channel.processing_timeout, '0'))
-        from generate_subscripts(deliveries, 1) n order by n);
+    leases := array(select leat_core.lease_of(channel, leases[n]) from generate_subscripts(deliveries, 1) n order by n);
     -- Lock only the deliveries whose lease needs a restart, because any row lock makes this commit wait for a disk
     -- flush too.
     select array_agg(distinct r.delivery) as deliveries, array_agg(i.id) as ids into late

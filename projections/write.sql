@@ -275,7 +275,7 @@ begin
 
     -- 6. Project: deliver directly to a waiting consumer, or else add the messages to the queues.
     if claimed_upto is not null and one_parcel and r.limited is null and views_lost is not true then
-        lease := least(coalesce(lease, target.lease), nullif(target.processing_timeout, '0'));
+        lease := leat_core.lease_of(target, lease);
         w.delivery := leat_core.deliver_parcel(now_, target, parcels[1], consumer, now_ + lease, claimed_upto);
     end if;
     if w.delivery is not null then

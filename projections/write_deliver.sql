@@ -1,6 +1,24 @@
 -- Direct delivery: new messages go to a waiting consumer in the transaction that publishes them, so they are never
 -- ready. The events and the read models are those of a publish followed by a claim.
 
+-- Reports whether a queue's settings let a parcel be delivered at once. It has to fit into one run, or one for each FIFO key.
+-- The planner inlines this function and the next.
+create function leat_core.is_deliverable(now_ timestamptz, queue leat.channels, p leat.parcel) returns boolean
+language sql immutable as $$
+    select (queue.paused <> '' or queue.key_concurrency > 0 or queue.max_priority > 9 or p.due_at > now_ or p.expires_at <= now_
+        or cardinality(p.ids) > case when queue.mode = 'fifo' then 100 else p.run_size end) is not true
+$$;
+
+-- Returns the first ready message of a standard queue above an id, if there is one. Listing each priority lets the scan skip
+-- the dead index entries of old messages.
+create function leat_core.first_ready_after(queue integer, claimed_upto bigint) returns table (id bigint)
+language sql stable as $$
+    select r.first_id from leat.queue_runs r
+    where r.channel_id = queue and r.state = $READY and not r.fifo and r.rank = any ('{0,1,2,3,4,5,6,7,8,9}') and r.first_id > claimed_upto
+    order by r.rank, r.first_id
+    limit 1
+$$;
+
 -- Leases a parcel to a consumer, and returns the delivery. Returns null and changes nothing if a claim
 -- could deliver other messages first, or could not deliver these yet. claimed_upto is the message id that the broker's
 -- claims have reached.
@@ -10,9 +28,7 @@ language plpgsql as $$ -- runs under its callers' settings
 declare
     drawn bigint;
 begin
-    if queue.paused <> '' or queue.key_concurrency > 0 or queue.max_priority > 9 or p.due_at > now_ or p.expires_at <= now_
-        or cardinality(p.ids) > (case when queue.mode = 'fifo' then 100 else p.run_size end) -- the batch must fit into one queue row, or one row per FIFO key
-    then
+    if not leat_core.is_deliverable(now_, queue, p) then
         return null;
     end if;
     drawn := nextval('leat.position_seq');
@@ -21,11 +37,7 @@ begin
             delivery, deliveries, due_at, owner)
         select queue.id, false, p.ids[1], $IN_FLIGHT, 9 - coalesce(p.priority, 0), p.routing_key, case when p.routing_key is null then p.keys end,
             p.expires_at, p.ids, p.origins, drawn, 1, until, consumer
-        where ( -- listing each priority lets the scan skip the dead index entries of old messages
-            select r.first_id from leat.queue_runs r
-            where r.channel_id = queue.id and r.state = $READY and not r.fifo and r.rank = any ('{0,1,2,3,4,5,6,7,8,9}') and r.first_id > claimed_upto
-            order by r.rank, r.first_id
-            limit 1) is null;
+        where (select r.id from leat_core.first_ready_after(queue.id, claimed_upto) r) is null;
     else
         -- The caller holds the append locks, so a FIFO key without a row in leat.lanes cannot get such a row or a
         -- circuit meanwhile.
