@@ -87,7 +87,7 @@
 // # Files
 //
 //   - publishing: write*.sql, routes.sql, dedup.sql, limits.sql, versions.sql, place.sql
-//   - delivery: claim.sql, pick_*.sql, floors.sql, count.sql, leases.sql
+//   - delivery: claim*.sql, pick_*.sql, floors.sql, count.sql, leases.sql
 //   - settlement and other changes: settle.sql, runs.sql, lanes.sql, alter_message.sql, sweep.sql, erase.sql, cancel.sql, mixed_runs.sql
 //   - failures: fail.sql, retry_now.sql, processing_timeout.sql, dead_letters.sql, copy_dead.sql
 //   - circuits: circuit_states.sql, circuits.sql, close_circuit.sql, key_order.sql, probes.sql, kept_times.sql, infer_circuits.sql

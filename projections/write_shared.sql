@@ -1,0 +1,305 @@
+-- The shared write stores common messages in many channels, with statements that cover all of them. It changes only the cost:
+-- leat_core.write_messages defines the result, and gets every group of messages that needs a decision.
+
+-- Reports whether a channel allows shared writes. TestChannelColumnsAreClassified says what each column means for them.
+-- The planner inlines this function.
+create function leat_core.shares_writes(c leat.channels) returns boolean
+language sql stable as $$
+    select c.deleted_at is null and c.mode in ('standard', 'stream') and not c.linked and not c.versioned
+        and c.limit_messages + c.limit_bytes = 0 and c.producers = '{}' and c.message_ttl = '0' and (c.erased_until > now()) is not true
+$$;
+
+-- Does for each group of messages what a broker's call of leat_core.write_messages does, and returns the results in order.
+-- The channels are ascending and distinct, and either all streams or all queues. Most parameters are those of that function.
+create function leat_core.write_shared(
+    streams       boolean,
+    timeout_ms    integer,
+    latest_cause  bigint,
+    -- One element for each group:
+    channels      integer[],
+    starts        integer[], -- the index of its first message; one more element marks the end of the last group
+    oversized     boolean[],
+    separately    boolean[],
+    claimed_upto  bigint[],
+    consumers     text[],
+    leases        interval[],
+    -- One element for each message:
+    requests      integer[],
+    routing_keys  text[],
+    payloads      bytea[],
+    actors        text[],
+    headers       jsonb[],
+    content_types text[],
+    dedup_ids     text[],
+    extras        jsonb[]
+) returns setof leat.written
+language plpgsql
+set search_path = ''
+set plan_cache_mode = force_generic_plan
+set enable_seqscan = off
+set enable_bitmapscan = off
+set enable_hashjoin = off
+set enable_mergejoin = off as $$
+#variable_conflict use_variable
+declare
+    locked     integer := leat_core.lock_groups(channels, streams, timeout_ms);
+    done       text := leat_core.fence();
+    now_       timestamptz := clock_timestamp();
+    admitted   record := leat_core.admit_groups(now_, channels[:locked], starts, latest_cause, claimed_upto, leases, routing_keys, headers);
+    parcels    leat.parcel[] := admitted.parcels; -- for each group; null: it is handed over
+    ids        bigint[] := admitted.ids;          -- for each message; likewise
+    lease_ends timestamptz[] := admitted.lease_ends;
+    deliveries bigint[];
+    offsets    bigint[];
+    data       jsonb[];
+    step       record;
+    w          leat.written;
+begin
+    if ids is not null then
+        if dedup_ids is not null then
+            step := leat_core.deduplicate_groups(channels, starts, admitted.dedup_ends, dedup_ids, parcels, ids);
+            parcels := step.parcels;
+            ids := step.ids;
+        end if;
+        if streams then
+            offsets := leat_core.take_group_offsets(channels, starts, ids, payloads);
+        end if;
+        if extras is not null then
+            data := leat_core.add_extras(cardinality(ids), extras, dedup_ids, null);
+        end if;
+        insert into leat.events (position, at, kind, channel_id, stream_offset, routing_key, payload, content_type, headers, actor, data)
+        select ids[n], now_, 'message.published', channels[width_bucket(n, starts)], offsets[n], routing_keys[n], payloads[n],
+            nullif(content_types[n], 'application/json'), nullif(headers[n], '{}'), actors[n],
+            coalesce(data[n], jsonb_set('{}', '{dedupId}', to_jsonb(dedup_ids[n])))
+        from generate_subscripts(ids, 1) n
+        where ids[n] is not null;
+        if not streams then
+            deliveries := leat_core.place_groups(now_, channels, parcels, consumers, lease_ends, claimed_upto);
+        end if;
+    end if;
+
+    for g in 1 .. cardinality(channels) loop
+        if ids[starts[g]] is null then
+            -- A slice would copy the whole array for each group. The first group without its locks has waited for them already.
+            w := (
+                select leat_core.write_messages(channels[g], false, array_agg(routing_keys[n]), array_agg(payloads[n]), array_agg(actors[n]),
+                    array_agg(headers[n]), array_agg(content_types[n]), dedup_ids => array_agg(dedup_ids[n]) filter (where dedup_ids is not null),
+                    requests => array_agg(requests[n]), extras => array_agg(extras[n]) filter (where extras is not null),
+                    timeout_ms => case when g = locked + 1 then 0 else timeout_ms end, oversized => oversized[g], separately => separately[g],
+                    drained => claimed_upto[g], consumer => consumers[g], lease => leases[g])
+                from generate_series(starts[g], starts[g + 1] - 1) n);
+            if g = admitted.unqualified then
+                w.stale := true; -- makes the broker read the channel again
+            end if;
+        else
+            w := null;
+            w.ids := (parcels[g]).ids;
+            if streams then
+                w.offsets := leat_core.elements(offsets, starts[g], starts[g + 1] - 1);
+            elsif deliveries[g] is not null then
+                w.delivery := deliveries[g];
+                w.delivered_at := now_;
+                w.lease_until := lease_ends[g];
+                w.headers := leat_core.elements(headers, starts[g], starts[g + 1] - 1)::text[];
+            end if;
+        end if;
+        return next w;
+    end loop;
+end
+$$;
+
+-- Returns whole[low:high], at a cost that does not grow with the whole array.
+create function leat_core.elements(whole anyarray, low integer, high integer, out part anyarray)
+language plpgsql immutable strict as $$
+begin
+    for n in low .. high loop
+        part[n - low + 1] := whole[n];
+    end loop;
+end
+$$;
+
+-- Takes the locks of leat_core.write_messages for one channel after another, and returns for how many it has succeeded.
+create function leat_core.lock_groups(channels integer[], streams boolean, timeout_ms integer) returns integer
+language plpgsql as $$ -- runs under its callers' settings
+begin
+    for g in 1 .. cardinality(channels) loop
+        if not pg_try_advisory_xact_lock_shared(leat_core.lock_class('channel'), channels[g]) then
+            return g - 1;
+        end if;
+        continue when not streams;
+        if 'busy' = any (leat_core.hold_keys(1, '{1}', array[channels[g]], null, null, array[channels[g]], false, timeout_ms)) then
+            return g - 1;
+        end if;
+    end loop;
+    return cardinality(channels);
+end
+$$;
+
+-- Draws the ids of the groups, whose channels the caller has locked, and makes a parcel of each. It stops at the first group
+-- that needs more. Leaving out only that one would take its locks after those of later channels.
+create function leat_core.admit_groups(
+    now_ timestamptz, channels integer[], starts integer[], latest_cause bigint, claimed_upto bigint[], leases interval[],
+    routing_keys text[], headers jsonb[],
+    out ids         bigint[],
+    out parcels     leat.parcel[],
+    out dedup_ends  timestamptz[],
+    out lease_ends  timestamptz[], -- only for the groups that can be delivered directly
+    out unqualified integer        -- the group at which it has stopped, if that was because of its channel
+)
+language plpgsql as $$ -- runs under its callers' settings
+#variable_conflict use_variable
+declare
+    drawn_before bigint := pg_sequence_last_value('leat.position_seq');
+    entry        leat.channels;
+    g            integer := 0;
+    own_ids      bigint[];
+    own_keys     text[];
+    parcel       leat.parcel;
+begin
+    if latest_cause > drawn_before or current_setting('transaction_isolation') <> 'read committed' then
+        return;
+    end if;
+    <<groups>>
+    for entry in
+        select c.* from leat.channels c
+        where c.id = any (channels) and exists (select from leat.views_alive v where v.low_until is null)
+        order by c.id
+    loop
+        g := g + 1;
+        if entry.id <> channels[g] or not leat_core.shares_writes(entry) then
+            unqualified := g;
+            exit;
+        end if;
+        own_ids := '{}';
+        own_keys := '{}';
+        for n in starts[g] .. starts[g + 1] - 1 loop
+            if headers[n] ? 'leat-recall' then
+                ids := nullif(ids[:starts[g] - 1], '{}');
+                exit groups;
+            end if;
+            ids[n] := nextval('leat.position_seq');
+            own_ids := own_ids || ids[n];
+            own_keys := own_keys || routing_keys[n];
+        end loop;
+        parcel := leat_core.parcel(entry.id, entry.mode, entry.key_concurrency, own_keys, own_ids);
+        parcels[g] := parcel;
+        dedup_ends[g] := now_ + entry.dedup_window;
+        if claimed_upto[g] is not null and leat_core.is_deliverable(now_, entry, parcel) then
+            lease_ends[g] := now_ + leat_core.lease_of(entry, leases[g]);
+        end if;
+    end loop;
+    if drawn_before / 65536 < (ids[cardinality(ids)] + g) / 65536 then
+        perform leat_core.make_partitions(ahead => 2);
+    end if;
+end
+$$;
+
+-- Stores the dedup ids of the groups, in the order of leat_core.dedup_rows within the order of the channels. If one is taken,
+-- it removes its whole group from parcels and ids. Other transactions still wait for the dedup ids of that group.
+create function leat_core.deduplicate_groups(
+    channels integer[], starts integer[], dedup_ends timestamptz[], dedup_ids text[], inout parcels leat.parcel[], inout ids bigint[]
+)
+language plpgsql as $$ -- runs under its callers' settings
+#variable_conflict use_variable
+declare
+    done     text := set_config('lock_timeout', '100ms', true);
+    clashing integer[];
+    g        integer;
+begin
+    with wanted as materialized (
+        select width_bucket(n, starts) as number, dedup_ids[n] collate "C" as dedup_id, ids[n] as id
+        from generate_subscripts(ids, 1) n
+        where dedup_ids[n] is not null
+        order by 1, 2, 3
+    ), stored as (
+        insert into leat.dedup (channel_id, dedup_id, message_id, expires_at)
+        select channels[w.number], w.dedup_id, w.id, dedup_ends[w.number] from wanted w
+        on conflict do nothing
+        returning message_id
+    )
+    select array_agg(distinct w.number) into clashing from wanted w where w.id not in (select s.message_id from stored s);
+
+    foreach g in array coalesce(clashing, '{}') loop
+        delete from leat.dedup d
+        where d.channel_id = channels[g] and d.dedup_id = any (leat_core.elements(dedup_ids, starts[g], starts[g + 1] - 1))
+          and d.message_id = any ((parcels[g]).ids);
+        parcels[g] := null;
+        for n in starts[g] .. starts[g + 1] - 1 loop
+            ids[n] := null;
+        end loop;
+    end loop;
+end
+$$;
+
+-- Does what leat_core.take_offsets does, for each group that has ids, and returns the offset of each message.
+create function leat_core.take_group_offsets(streams integer[], starts integer[], ids bigint[], payloads bytea[], out offsets bigint[])
+language plpgsql as $$ -- runs under its callers' settings
+declare
+    moved record;
+    head  bigint;
+begin
+    for moved in
+        with groups as materialized (
+            select streams[width_bucket(n, starts)] as stream, min(n) as low, count(*)::integer as messages, sum(octet_length(payloads[n])) as bytes
+            from generate_subscripts(ids, 1) n
+            where ids[n] is not null
+            group by 1
+        ), heads as (
+            update leat.stream_heads h
+            set next_offset = h.next_offset + g.messages, bytes = h.bytes + g.bytes
+            from groups g
+            cross join lateral (select s.ctid as tid from leat.stream_heads s where s.channel_id = g.stream order by s.next_offset desc limit 1) s
+            where h.ctid = s.tid and not h.closed
+            returning g.*, h.next_offset - g.messages as head
+        )
+        select * from heads
+        union all
+        select g.*, null from groups g where g.stream not in (select h.stream from heads h)
+    loop
+        -- The update misses a stream that is closed, or whose row a trim has just changed.
+        head := coalesce(moved.head, leat_core.take_offset(moved.stream, moved.messages, moved.bytes));
+        for i in 0 .. moved.messages - 1 loop
+            offsets[moved.low + i] := head + i;
+        end loop;
+    end loop;
+end
+$$;
+
+-- Does what leat_core.deliver_parcel does for the parcels that have a lease end, and adds all others to their queues. Returns
+-- the delivery of each group that has one.
+create function leat_core.place_groups(
+    now_ timestamptz, queues integer[], parcels leat.parcel[], consumers text[], lease_ends timestamptz[], claimed_upto bigint[],
+    out delivery_ids bigint[]
+)
+language plpgsql as $$ -- runs under its callers' settings
+declare
+    g        integer;
+    drawn    bigint;
+    unplaced integer := cardinality(parcels);
+    done     text;
+begin
+    if lease_ends is not null then
+        for g, drawn in
+            with runs as (
+                insert into leat.queue_runs (channel_id, fifo, first_id, state, rank, routing_key, keys, ids, delivery, deliveries, due_at, owner)
+                select p.channel_id, false, p.ids[1], $IN_FLIGHT, 9, p.routing_key, case when p.routing_key is null then p.keys end, p.ids,
+                    nextval('leat.position_seq'), 1, lease_ends[p.ordinality], consumers[p.ordinality]
+                from unnest(parcels) with ordinality p
+                where p.ids is not null and lease_ends[p.ordinality] is not null
+                  and (select r.id from leat_core.first_ready_after(p.channel_id, claimed_upto[p.ordinality]) r) is null
+                returning channel_id, owner, delivery, due_at, ids
+            )
+            insert into leat.events (position, at, kind, channel_id, actor, delivery, due_at, message_ids)
+            select r.delivery, now_, 'message.delivered', r.channel_id, r.owner, r.delivery, r.due_at, r.ids from runs r
+            returning width_bucket(channel_id, queues), delivery
+        loop
+            delivery_ids[g] := drawn;
+            parcels[g] := null;
+            unplaced := unplaced - 1;
+        end loop;
+    end if;
+    if unplaced > 0 then
+        done := leat_core.place_standard(now_, parcels, true);
+    end if;
+end
+$$;
