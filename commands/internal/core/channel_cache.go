@@ -23,6 +23,8 @@ type Channel struct {
 	Expires      bool    // the broker deletes the queue when it is unused
 	Limited      bool    // a queue that takes one publish at a time, because it has a limit
 	KeysBounded  bool    // keyConcurrency is set, so an ack may unblock other messages of its key
+	SharesWrites bool    // a hint that leat_core.write_shared can store its messages
+	SharesClaims bool    // likewise for leat_core.claim_shared
 	MaxPriority  int     // the setting maxPriority, at which a standard queue caps priorities
 	PublishRate  float64 // messages per second of each producer; 0: no limit
 	DeliveryRate float64 // messages per second; 0: no limit
@@ -45,7 +47,8 @@ func NewChannelCache() *ChannelCache {
 
 const findChannelSQL = `-- commands.findChannel
 select c.id, c.mode = 'fifo', c.kind = 'exchange', c.kind = 'stream', c.linked, c.delete_after > '0',
-    c.limit_messages + c.limit_bytes > 0, c.key_concurrency > 0, c.max_priority, c.publish_rate, c.delivery_rate
+    c.limit_messages + c.limit_bytes > 0, c.key_concurrency > 0, c.max_priority, c.publish_rate, c.delivery_rate,
+    leat_core.shares_writes(c), leat_core.shares_claims(c)
 from leat.channels c
 where c.name = $1 and c.deleted_at is null`
 
@@ -77,7 +80,7 @@ func (c *ChannelCache) Find(ctx context.Context, db stmt.Querier, name string) (
 	}
 	ch.Name = name
 	err := stmt.QueryRow(ctx, db, findChannelSQL, []any{name}, &ch.ID, &ch.FIFO, &ch.Exchange, &ch.Stream, &ch.Linked, &ch.Expires,
-		&ch.Limited, &ch.KeysBounded, &ch.MaxPriority, &ch.PublishRate, &ch.DeliveryRate)
+		&ch.Limited, &ch.KeysBounded, &ch.MaxPriority, &ch.PublishRate, &ch.DeliveryRate, &ch.SharesWrites, &ch.SharesClaims)
 	if errors.Is(err, pgx.ErrNoRows) {
 		return Channel{}, ChannelNotFound(name)
 	}

@@ -40,34 +40,46 @@ func (c *claimJob) newHandover() *handover {
 
 func (c *claimJob) isFullScan() bool { return c.scanStart == nil }
 
-const claimSQL = `-- commands.claim
-select c.request, c.delivery, c.lease_until, c.message_id, c.origin_id, c.key, c.priority, c.attempt, c.published_at,
+const claimedColumns = `c.request, c.delivery, c.lease_until, c.message_id, c.origin_id, c.key, c.priority, c.attempt, c.published_at,
     c.content_type, c.headers, c.payload, c.published_to, c.causes, c.probe_failed, clock_timestamp(),
-    coalesce((select greatest(h.restored, h.unrecorded) from leat.home h), 0)
+    coalesce((select greatest(h.restored, h.unrecorded) from leat.home h), 0)`
+
+const claimSQL = `-- commands.claim
+select ` + claimedColumns + `
 from leat_core.claim($1, $2, $3, $4, $5, $6, $7, $8) c`
 
 const settledPositionSQL = `-- commands.settledPosition
 select leat_core.settled_position()`
 
-// statements returns the statements that deliver messages to the waiters. They omit large payloads, which conclude loads
-// later.
-func (c *claimJob) statements(mayStayOpen bool) (statements []stmt.Statement) {
-	var (
-		n         = len(c.waiters)
-		wants     = make([]int32, n)
-		leases    = make(pgtype.FlatArray[pgtype.Interval], n)
-		consumers = make(pgtype.FlatArray[pgtype.Text], n)
-	)
-	for i, w := range c.waiters {
+// claimRequests are the parameters of a claim that have an element for each waiter.
+type claimRequests struct {
+	wants     []int32
+	leases    pgtype.FlatArray[pgtype.Interval]
+	consumers pgtype.FlatArray[pgtype.Text]
+}
+
+func (r *claimRequests) add(waiters []*waiter) {
+	for _, w := range waiters {
 		w.deliveries = nil // discard the results of a rolled-back transaction
-		wants[i] = int32(w.wantedMessages)
-		if w.req.Lease > 0 {
-			leases[i] = stmt.Interval(w.req.Lease)
-		}
-		if w.req.Consumer != "" {
-			consumers[i] = stmt.Text(w.req.Consumer)
-		}
+		r.wants = append(r.wants, int32(w.wantedMessages))
+		r.leases = append(r.leases, w.leaseArg())
+		r.consumers = append(r.consumers, w.consumerArg())
 	}
+}
+
+func (w *waiter) leaseArg() pgtype.Interval {
+	return pgtype.Interval{Microseconds: w.req.Lease.Microseconds(), Valid: w.req.Lease > 0}
+}
+
+func (w *waiter) consumerArg() pgtype.Text {
+	return pgtype.Text{String: w.req.Consumer, Valid: w.req.Consumer != ""}
+}
+
+// statements returns the statements that deliver messages to the waiters. They omit large payloads, which
+// completeDeliveries loads later.
+func (c *claimJob) statements(mayStayOpen bool) (statements []stmt.Statement) {
+	var requests claimRequests
+	requests.add(c.waiters)
 	var keys []string // nil becomes null, which means any key
 	if c.waiters[0].hasKeyFilter() {
 		keys = c.waiters[0].req.RoutingKeys
@@ -77,7 +89,7 @@ func (c *claimJob) statements(mayStayOpen bool) (statements []stmt.Statement) {
 	}
 	return append(statements, stmt.Statement{
 		SQL:  claimSQL,
-		Args: []any{c.channel.ID, wants, leases, consumers, keys, c.scanStart.array(), c.roundRobinQuantum, mayStayOpen},
+		Args: []any{c.channel.ID, requests.wants, requests.leases, requests.consumers, keys, c.scanStart.array(), c.roundRobinQuantum, mayStayOpen},
 		Read: c.scan,
 	})
 }
@@ -138,7 +150,7 @@ var noHeaders = json.RawMessage(`{}`)
 type claimedRow struct {
 	waiterNumber, sourceChannelID   int32
 	delivery, id, origin            int64
-	leaseUntil, publishedAt, readAt time.Time // the field read is the database's clock when the row was read
+	leaseUntil, publishedAt, readAt time.Time // readAt is the database's clock when the row was read
 	key                             string
 	priority                        int16
 	attempt                         int32
@@ -150,25 +162,32 @@ type claimedRow struct {
 	restoreAffectedUpTo             int64 // a database restore may have lost the delivery records of messages up to this ID
 }
 
+// fields returns the targets for claimedColumns.
+func (c *claimedRow) fields() []any {
+	return []any{
+		&c.waiterNumber, &c.delivery, &c.leaseUntil, &c.id, &c.origin, &c.key, &c.priority, &c.attempt, &c.publishedAt,
+		&c.contentType, &c.headers, &c.payload, &c.sourceChannelID, &c.causes, &c.probeFailed, &c.readAt, &c.restoreAffectedUpTo,
+	}
+}
+
 func (c *claimJob) scan(rows pgx.Rows) error {
 	var row claimedRow
-	targets := []any{
-		&row.waiterNumber, &row.delivery, &row.leaseUntil, &row.id, &row.origin, &row.key, &row.priority, &row.attempt, &row.publishedAt,
-		&row.contentType, &row.headers, &row.payload, &row.sourceChannelID, &row.causes, &row.probeFailed, &row.readAt, &row.restoreAffectedUpTo,
+	_, err := pgx.ForEachRow(rows, row.fields(), func() error { return c.assign(&row) })
+	return err
+}
+
+// assign gives a message to its waiter.
+func (c *claimJob) assign(row *claimedRow) error {
+	if row.waiterNumber < 1 || int(row.waiterNumber) > len(c.waiters) {
+		return fmt.Errorf("claim from %s: request %d of %d", c.channel.Name, row.waiterNumber, len(c.waiters))
 	}
-	_, err := pgx.ForEachRow(rows, targets, func() error {
-		if row.waiterNumber < 1 || int(row.waiterNumber) > len(c.waiters) {
-			return fmt.Errorf("claim from %s: request %d of %d", c.channel.Name, row.waiterNumber, len(c.waiters))
-		}
-		w := c.waiters[row.waiterNumber-1]
-		if w.deliveries == nil {
-			w.deliveries = make([]Delivery, 0, min(w.wantedMessages, c.expectedMessages+1))
-			w.leaseEnd = time.Now().Add(row.leaseUntil.Sub(row.readAt))
-		}
-		d, err := row.toDelivery(c.channel)
-		w.deliveries = append(w.deliveries, d)
-		return err
-	})
+	w := c.waiters[row.waiterNumber-1]
+	if w.deliveries == nil {
+		w.deliveries = make([]Delivery, 0, min(w.wantedMessages, c.expectedMessages+1))
+		w.leaseEnd = time.Now().Add(row.leaseUntil.Sub(row.readAt))
+	}
+	d, err := row.toDelivery(c.channel)
+	w.deliveries = append(w.deliveries, d)
 	return err
 }
 

@@ -48,7 +48,7 @@ func New(env *core.Env, tracker *usage.Tracker) *Deliverer {
 
 		roundStatementTimeout: roundStatementTimeout,
 	}
-	dl.rounds = dl.newRoundBatcher()
+	dl.rounds = dl.newRoundCoalescer()
 	env.Notifier.Subscribe(dl.wake)
 	return dl
 }

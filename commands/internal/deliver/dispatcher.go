@@ -41,7 +41,8 @@ type dispatcher struct {
 	lastClaimLarge   bool      // the last claim found enough messages to justify its own commit
 	maxPerWaiter     int       // maximum messages per waiter; lower if messages are large
 	lowestReleasedID int64     // lowest ID of the messages released since the last claim
-	emptySince       time.Time // when a claim last emptied the queue; zero after a wake-up
+	emptySince       time.Time // when the queue was last found empty; zero after a wake-up
+	checkedAt        time.Time // when the last fallback check that covered the queue began
 	gatherer         batch.Gatherer
 
 	// State for direct delivery, in which a publish hands messages straight to a waiting poll (Reservation). Guarded by
@@ -65,6 +66,7 @@ type dispatcher struct {
 	evictedFromRound  bool // a claim was dropped from a round, and none has succeeded since
 
 	hasKeyConcurrency bool // the queue has keyConcurrency now
+	sharesClaims      bool // core.Channel.SharesClaims, as it is now
 
 	rateLimiter        core.Rate // delivery rate limiter
 	rateLimitPerSecond float64   // this broker's share of the queue's delivery rate; 0: there is no limit
@@ -256,7 +258,7 @@ func capRequestedMessages(group []*waiter) {
 // serveUnfilteredWaiters leases messages for the waiting polls that have no key filter, until none are left.
 //
 // A scan that resumes from the previous position may miss messages. That is fine for polls that can wait for the next
-// full scan. If a poll needs its response now, serve runs a full scan at once.
+// full scan. If a poll needs its response now, a full scan runs at once.
 func (d *dispatcher) serveUnfilteredWaiters(line []*waiter) error {
 	_, full := d.fullScanPacer.Due(time.Now())
 	for len(line) > 0 {

@@ -87,6 +87,8 @@ func (dl *Deliverer) fallbackCheckLoop() {
 		if len(queues) == 0 {
 			return
 		}
+		began := time.Now()
+		covered := queues
 		if every < fallbackInterval {
 			scan.Reset()
 		} else if !dl.isScanDue(&scan, len(queues)) {
@@ -99,15 +101,25 @@ func (dl *Deliverer) fallbackCheckLoop() {
 		}
 		if known && time.Since(full) < fallbackInterval {
 			queues = changed
+			covered = changed
 		} else {
 			full = time.Now()
 			queues = append(queues, changed...)
 		}
-		if len(queues) == 0 {
-			continue
+		if len(queues) > 0 {
+			dl.wake(dl.findReady(queues)...)
 		}
-		if found := dl.findReady(queues); len(found) > 0 {
-			dl.wake(found...)
+		dl.recordCheck(covered, began)
+	}
+}
+
+// recordCheck notes that each of these queues was empty when a check began, or has been woken since.
+func (dl *Deliverer) recordCheck(queues []eventstore.ChannelID, began time.Time) {
+	dl.mu.Lock()
+	defer dl.mu.Unlock()
+	for _, id := range queues {
+		if d := dl.dispatchers[id]; d != nil {
+			d.checkedAt = began
 		}
 	}
 }

@@ -12,6 +12,7 @@ func (d *dispatcher) reloadLimits() {
 	// will report the error.
 	ch, err := d.deliverer.env.Channels.Find(ctx, d.deliverer.env.Pool, d.channel.Name)
 	d.hasKeyConcurrency = ch.KeysBounded
+	d.sharesClaims = ch.SharesClaims
 	d.rateLimitRemaining = unlimited
 	if err == nil && ch.DeliveryRate > 0 {
 		d.rateLimitPerSecond = d.deliverer.env.Share(ch.DeliveryRate)

@@ -3,6 +3,8 @@ package deliver
 import (
 	"time"
 
+	"github.com/jackc/pgx/v5/pgtype"
+
 	"leat/commands/internal/stmt"
 	"leat/eventstore"
 )
@@ -95,21 +97,23 @@ func (d *dispatcher) reserveWaiter(messages int) *waiter {
 // Queue returns the name of the queue.
 func (r *Reservation) Queue() string { return r.dispatcher.channel.Name }
 
-// AppendArgs appends the direct delivery arguments of leat_core.write_messages: the message ID that queue scans have
-// reached, the consumer and the lease.
-func (r *Reservation) AppendArgs(args []any) []any {
+// Recipient holds the arguments of leat_core.write_messages for direct delivery.
+type Recipient struct {
+	ClaimedUpTo pgtype.Int8 // the message ID that the queue's scans have reached
+	Consumer    pgtype.Text
+	Lease       pgtype.Interval
+}
+
+// Recipient describes the reserved consumer. Without one, all its fields are null.
+func (r *Reservation) Recipient() Recipient {
 	if r == nil {
-		return append(args, nil, nil, nil)
+		return Recipient{}
 	}
-	var consumer, lease any
-	req := &r.waiter.req
-	if req.Consumer != "" {
-		consumer = req.Consumer
+	return Recipient{
+		ClaimedUpTo: pgtype.Int8{Int64: r.dispatcher.scanStart.scannedUpToID() - 1, Valid: true},
+		Consumer:    r.waiter.consumerArg(),
+		Lease:       r.waiter.leaseArg(),
 	}
-	if req.Lease > 0 {
-		lease = stmt.Interval(req.Lease)
-	}
-	return append(args, r.dispatcher.scanStart.scannedUpToID()-1, consumer, lease)
 }
 
 // Assign sets the messages that the consumer gets if the publish commits. Without any, it keeps waiting.
@@ -155,9 +159,20 @@ func (r *Reservation) end(err error) {
 		retryAt = retryAt.Add(reserveBackoff)
 	} else {
 		d.deliveryRate.add(retryAt, n)
+		d.stayEmpty()
 	}
 	d.finishAttempt(waiters, nil)
 	d.deliverer.mu.Lock()
 	defer d.deliverer.mu.Unlock()
 	d.noDirectDeliveryUntil = retryAt
+}
+
+// stayEmpty spares the consumer of a direct delivery a claim when it waits again. The last claim may be long ago, but the fallback
+// check has looked for lost wake-ups since.
+func (d *dispatcher) stayEmpty() {
+	d.deliverer.mu.Lock()
+	defer d.deliverer.mu.Unlock()
+	if !d.emptySince.IsZero() && d.checkedAt.After(d.emptySince) {
+		d.emptySince = d.checkedAt
+	}
 }

@@ -20,10 +20,10 @@ const (
 	maxFailuresPerRound   = 4                      // after this many of them fail, a round commits only acks
 )
 
-// newRoundBatcher creates the batcher for settlements and short claims, which consumers send constantly. Each batch, or round,
+// newRoundCoalescer creates the coalescer for settlements and short claims, which consumers send constantly. Each batch, or round,
 // shares a transaction and a round trip, which cost as much as the jobs themselves. Claims run last, so that no claimed
 // messages are held up while a settlement waits for a lock. Claims thus also see the FIFO keys that were just unblocked.
-func (dl *Deliverer) newRoundBatcher() *batch.Coalescer[batch.Job] {
+func (dl *Deliverer) newRoundCoalescer() *batch.Coalescer[batch.Job] {
 	return &batch.Coalescer[batch.Job]{
 		Parallel:  maxConcurrentRounds,
 		MinItems:  batch.MinItems,
@@ -40,6 +40,7 @@ type roundClaim struct {
 	*claimJob
 	acks              []*ackJob
 	hasKeyConcurrency bool // the queue has keyConcurrency
+	mayShare          bool // the claim is fit for a sharedClaim
 	evicted           bool // this claim failed or timed out, so the transaction was retried without it and its acks
 }
 
@@ -62,7 +63,9 @@ type round struct {
 	settles []*settleJob
 	claims  []*roundClaim
 	watch   *commitWatch
-	culprit *bool // the evicted field of the job whose statement has failed
+	culprit *bool // the evicted field of the job whose statement has failed, or sharingFailed
+
+	sharingFailed bool // the shared claim has failed, so each claim gets its own statement, which shows the culprit
 }
 
 func jobsOfType[J batch.Job](jobs []batch.Job) (found []J) {
@@ -96,6 +99,7 @@ func (dl *Deliverer) commitOrEvict(r *round) error {
 		if r.culprit == nil && !lockFailed || !batch.Separable(err) && !timedOut(err) {
 			return err
 		}
+		r.sharingFailed = r.sharingFailed || r.culprit == &r.sharingFailed
 		for _, s := range r.settles {
 			s.evicted = r.culprit == &s.evicted || run == maxFailuresPerRound || lockFailed
 		}
@@ -128,8 +132,7 @@ select clock_timestamp(), set_config('lock_timeout', '` + roundLockTimeout + `',
 // commitRound runs a round in one transaction. lockFailed says that it did not get the locks for its settlements.
 func (dl *Deliverer) commitRound(r *round) (lockFailed bool, err error) {
 	acks := slices.Clip(r.acks)
-	claims := r.claims
-	for _, c := range claims {
+	for _, c := range r.claims {
 		acks = append(acks, c.acks...)
 	}
 	var statements []stmt.Statement
@@ -146,8 +149,32 @@ func (dl *Deliverer) commitRound(r *round) (lockFailed bool, err error) {
 	for _, job := range r.settles {
 		statements = append(statements, job.statement.OnError(func() { r.culprit = &job.evicted }))
 	}
-	needsTimeouts := len(r.settles) == 0 && len(r.acks)+len(claims) > 1 // a lone claim holds nobody up
-	clock := make([]time.Time, len(claims)+1)                           // database time before each claim; read only around full scans
+	shared, separate := r.splitClaims()
+	// A slow queue runs into the timeout twice, first in the shared claim and then by itself, so both have only one timeout together.
+	halfTimeout := dl.roundStatementTimeout.Milliseconds() / 2
+	if len(shared) > 0 {
+		statements = append(statements, stmt.NoRow(setClaimTimeoutsSQL, halfTimeout))
+		for _, s := range shared.statements() {
+			statements = append(statements, s.OnError(func() { r.culprit = &r.sharingFailed }))
+		}
+	} else if r.sharingFailed {
+		timeout = []any{halfTimeout}
+	}
+	clock := make([]time.Time, len(separate)+1)
+	statements = append(statements, r.separateClaimStatements(separate, timeout, clock)...)
+	began := time.Now()
+	if err = r.watch.commit(dl.env.Metrics.ConsumeCommits, statements); err == nil {
+		r.recordScanDurations(separate, clock, time.Since(began))
+	}
+	return lockFailed, err
+}
+
+// separateClaimStatements returns the statements of the claims that share none. clock gets the database's time before each claim and
+// after the last, but only around full scans.
+func (r *round) separateClaimStatements(claims []*roundClaim, timeout []any, clock []time.Time) (statements []stmt.Statement) {
+	isAlone := len(r.acks)+len(r.settles)+len(r.claims) == 1                              // and so holds nobody up
+	hasTimeouts := len(r.settles) > 0 && len(claims) == len(r.claims) && !r.sharingFailed // those of the settlements
+	needsTimeouts := !isAlone && !hasTimeouts
 	for i, c := range claims {
 		if c.isFullScan() || i == 0 && needsTimeouts || i > 0 && claims[i-1].isFullScan() {
 			statements = append(statements, stmt.OneRow(setClaimTimeoutsSQL, timeout, &clock[i], nil, nil))
@@ -156,26 +183,24 @@ func (dl *Deliverer) commitRound(r *round) (lockFailed bool, err error) {
 			statements = append(statements, s.OnError(func() { r.culprit = &c.evicted }))
 		}
 	}
-	if n := len(claims); n > 1 && claims[n-1].isFullScan() || n == 1 && claims[0].timing.mayBeSlow {
+	if n := len(claims); n > 0 && claims[n-1].isFullScan() && (len(r.claims) > 1 || claims[0].timing.mayBeSlow) {
 		statements = append(statements, stmt.OneRow(claimEndSQL, nil, nil, &clock[n]))
 	}
-	began := time.Now()
-	if err = r.watch.commit(dl.env.Metrics.ConsumeCommits, statements); err == nil {
-		recordScanDurations(claims, clock, time.Since(began))
-	}
-	return lockFailed, err
+	return statements
 }
 
 // recordScanDurations attributes a round's duration to its full queue scans, so that only the slow queue is excluded
 // from future rounds.
-func recordScanDurations(claims []*roundClaim, clock []time.Time, total time.Duration) {
-	for i, c := range claims {
+func (r *round) recordScanDurations(separate []*roundClaim, clock []time.Time, total time.Duration) {
+	for i, c := range separate {
 		if c.isFullScan() && !clock[i+1].IsZero() {
 			c.timing.inDatabase = clock[i+1].Sub(clock[i])
-			total -= c.timing.inDatabase
 		}
 	}
-	for _, c := range claims {
+	for _, c := range r.claims {
+		total -= c.timing.inDatabase
+	}
+	for _, c := range r.claims {
 		c.timing.total = total + c.timing.inDatabase
 	}
 }

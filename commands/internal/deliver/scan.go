@@ -71,6 +71,7 @@ func (d *dispatcher) claimInRound(job *claimJob) error {
 			c.expectedMessages += w.wantedMessages
 		}
 	}
+	c.mayShare = d.sharesClaims && d.expectedMessages <= maxSharedMessages
 	err := dl.rounds.Submit(context.Background(), c)
 	if c.evicted || batch.Separable(err) {
 		err = errEvictedFromRound

@@ -59,7 +59,7 @@ type publishJob struct {
 	*submission
 	routes
 	messageResults []messageResult
-	routesStale    bool // the database found the broker's routes stale and ignored them
+	routesStale    bool // the database found the broker's routes, or its cached channel, to be stale
 }
 
 func (p *publishJob) Size() (items, weight int) {
@@ -92,7 +92,6 @@ func (pub *Publisher) commit(jobs []*publishJob, way lockWaitMode) error {
 	slices.SortStableFunc(jobs, func(a, b *publishJob) int { return cmp.Compare(a.channel.ID, b.channel.ID) })
 	var (
 		writes       []*batchWrite
-		statements   []stmt.Statement
 		reservations []*deliver.Reservation
 	)
 	for len(jobs) > 0 {
@@ -107,10 +106,9 @@ func (pub *Publisher) commit(jobs []*publishJob, way lockWaitMode) error {
 			reservations = append(reservations, w.reservation)
 		}
 		writes = append(writes, w)
-		statements = append(statements, w.statement(way))
 		jobs = jobs[n:]
 	}
-	err := pub.deliverer.CommitPublish(reservations, statements)
+	err := pub.deliverer.CommitPublish(reservations, writeStatements(writes, way))
 	for _, w := range writes {
 		if err == nil && !w.result.directDelivery.Valid {
 			pub.wakeConsumers(w.jobs...)
@@ -137,23 +135,25 @@ func publishStatement(jobs []*publishJob, way lockWaitMode) stmt.Statement {
 }
 
 func (x *batchWrite) statement(way lockWaitMode) stmt.Statement {
-	w := &x.result
-	return stmt.Record(publishSQL, x.reservation.AppendArgs(x.columns.args(way)), &w.ids, &w.statuses, &w.offsets, &w.statusDetails,
-		&w.copyMessageIndexes, &w.copyChannelIDs, &w.copyDeadLettered, &w.targetIDs, &w.targetNames, &w.routesStale, &w.versions,
-		&w.copyIDs, &w.directDelivery, &w.deliveredAt, &w.leaseUntil, &w.priority, &w.headers).Then(func() error {
-		responses, err := w.messageResults(len(x.columns.keys))
-		if err != nil {
-			return err
-		}
-		for _, job := range x.jobs {
-			n := len(job.pendingIndexes)
-			job.messageResults = responses[:n:n]
-			responses = responses[n:]
-			job.routesStale = w.routesStale
-		}
-		x.assignDirectDelivery()
-		return nil
-	})
+	to := x.reservation.Recipient()
+	args := append(x.columns.args(way), to.ClaimedUpTo, to.Consumer, to.Lease)
+	return stmt.Record(publishSQL, args, x.result.fields()...).Then(x.distributeResult)
+}
+
+// distributeResult gives each job, and the reserved consumer, its part of the result.
+func (x *batchWrite) distributeResult() error {
+	responses, err := x.result.messageResults(len(x.columns.keys))
+	if err != nil {
+		return err
+	}
+	for _, job := range x.jobs {
+		n := len(job.pendingIndexes)
+		job.messageResults = responses[:n:n]
+		responses = responses[n:]
+		job.routesStale = x.result.routesStale
+	}
+	x.assignDirectDelivery()
+	return nil
 }
 
 // writeResult is the result of leat_core.write_messages (SQL type leat.written).
@@ -174,6 +174,14 @@ type writeResult struct {
 	deliveredAt, leaseUntil pgtype.Timestamptz
 	priority                pgtype.Int2
 	headers                 [][]byte
+}
+
+// fields returns the targets for the fields of leat.written.
+func (w *writeResult) fields() []any {
+	return []any{
+		&w.ids, &w.statuses, &w.offsets, &w.statusDetails, &w.copyMessageIndexes, &w.copyChannelIDs, &w.copyDeadLettered, &w.targetIDs,
+		&w.targetNames, &w.routesStale, &w.versions, &w.copyIDs, &w.directDelivery, &w.deliveredAt, &w.leaseUntil, &w.priority, &w.headers,
+	}
 }
 
 // messageResults unpacks the arrays into one result per message.

@@ -46,18 +46,20 @@ func OneRow(sql string, args []any, targets ...any) Statement {
 // this is cheaper than OneRow for a wide result that is mostly null.
 func Record(sql string, args []any, targets ...any) Statement {
 	return Statement{SQL: sql, Args: args, Read: func(rows pgx.Rows) error {
-		_, err := pgx.CollectExactlyOneRow(rows, func(row pgx.CollectableRow) (none struct{}, err error) {
-			var record pgtype.DriverBytes
-			if err := row.Scan(&record); err != nil {
-				return none, err
-			}
-			return none, scanFields(rows.Conn().TypeMap(), record, targets)
+		_, err := pgx.CollectExactlyOneRow(rows, func(pgx.CollectableRow) (none struct{}, err error) {
+			return none, ScanRecord(rows, targets)
 		})
 		return err
 	}}
 }
 
-func scanFields(types *pgtype.Map, record []byte, targets []any) error {
+// ScanRecord reads the current row as Record does.
+func ScanRecord(rows pgx.Rows, targets []any) error {
+	var record pgtype.DriverBytes
+	if err := rows.Scan(&record); err != nil {
+		return err
+	}
+	types := rows.Conn().TypeMap()
 	fields := pgtype.NewCompositeBinaryScanner(types, record)
 	for i, target := range targets {
 		if !fields.Next() {
