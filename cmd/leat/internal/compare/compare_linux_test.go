@@ -47,6 +47,7 @@ var workloads = append([]workload{
 	{"drain-100", "drain by 100, 8 consumers", bench.Config{Subcommand: bench.Consume, Workers: 8, BatchSize: 100, MessageCount: 25_000}},
 	{"drain-keys", "drain by 100 with 200 keys", bench.Config{Subcommand: bench.Consume, Workers: 8, BatchSize: 100, MessageCount: 25_000, KeyCount: 200}},
 	{"mixed", "8 producers and 8 consumers", bench.Config{Subcommand: bench.Both, Workers: 8, BatchSize: 1, PushConsumers: true, Prefetch: 100}},
+	{manyQueues, "100 queues, 256 producers", bench.Config{Subcommand: bench.Both, Workers: 256, BatchSize: 1, PushConsumers: true, Prefetch: 100}},
 	{"steady", "200 messages/s", bench.Config{Subcommand: bench.Latency, Workers: 8, BatchSize: 1, PushConsumers: true, Prefetch: 100, Rate: 200}},
 	{"lone", "a lone publish, poll and ack", bench.Config{Subcommand: bench.Publish, Workers: 1, BatchSize: 1}},
 	{"lone-carried", "a lone publish and poll with ack", bench.Config{Subcommand: bench.Publish, Workers: 1, BatchSize: 1}},
@@ -94,6 +95,7 @@ var stages = []stage{
 	{"^far-stream", 40},
 	{"^far-", 75},
 	{"^(publish|batches|drain|mixed|steady|lone)", 210},
+	{"^queues", 40},
 	{"^audit", 85},
 	{"^(load$|append|command)", 130},
 	{"^features", 60},
@@ -113,6 +115,7 @@ var leadingRows = []comparison{
 	{"drain-1", "amqp", "rabbitmq", throughput, 0},
 	{"drain-100", "amqp", "rabbitmq", throughput, 0},
 	{"mixed", "amqp", "rabbitmq", throughput, 1.1},
+	{manyQueues, "amqp", "rabbitmq", throughput, 1.3},
 	{"steady", "amqp", "rabbitmq", latency, 1.3},
 	{"stream-1", "http", "jetstream", throughput, 0},
 	{"stream-100", "http", "jetstream", throughput, 0},
@@ -191,7 +194,7 @@ func comparisons() []comparison {
 	}
 	for _, c := range slices.Concat(leadingRows, furtherRows, detailedRows, releaseRows) {
 		withRelease(c.workload, strings.Replace(c.of, "log-10x", "log-1x", 1), c.measure) // a second long log would take minutes to fill
-		if c.to == "rabbitmq" {
+		if c.to == "rabbitmq" && c.workload != manyQueues {
 			withRelease(c.workload, "http", c.measure)
 		}
 	}
@@ -351,7 +354,7 @@ func (a *arena) turn(workload, name string) (got figures, ok bool) {
 func (a *arena) measureLoad(w workload, name string, length time.Duration) (got figures, messages int64) {
 	b := a.b
 	config := w.Config
-	if config.Rate > 0 || scenarioNamed(w.name).commit > 0 {
+	if config.Rate > 0 || scenarioNamed(w.name).commit > 0 || w.name == manyQueues {
 		length *= 2 // run slow loads longer, to get enough samples
 	}
 	config.PayloadSize, config.Duration, config.MessageCount = 256, length, int(math.Ceil(float64(config.MessageCount)*length.Seconds()))

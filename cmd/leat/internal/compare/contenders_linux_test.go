@@ -30,6 +30,9 @@ func (a *arena) prepare(l *bench.Run, workload, contender string) (on *contestan
 		}
 		return on, s.setUp(a, l, on, way)
 	}
+	if workload == manyQueues {
+		return on, a.overManyQueues(l, on)
+	}
 	switch way {
 	case "postgresql":
 		return on, a.overSQL(l, on)
@@ -191,7 +194,7 @@ func (a *arena) overAMQP(l *bench.Run, on *contestant) (remove func()) {
 		return publishConfirmed(ctx, ch, exchange, messages)
 	}
 	l.RunConsumer = func(ctx context.Context, connected func()) {
-		l.ConsumeCounter.RecordFailure(ctx, ackEach(ctx, l, <-consumers, connected))
+		l.ConsumeCounter.RecordFailure(ctx, ackEach(ctx, l, <-consumers, l.Channel, connected))
 	}
 	return func() {
 		for _, connection := range connections[1:] {
@@ -226,8 +229,8 @@ func publishConfirmed(ctx context.Context, ch *amqp.Channel, exchange string, me
 	return nil
 }
 
-func ackEach(ctx context.Context, l *bench.Run, ch *amqp.Channel, connected func()) error {
-	deliveries, err := ch.Consume(l.Channel, "", false, false, false, false, nil)
+func ackEach(ctx context.Context, l *bench.Run, ch *amqp.Channel, queue string, connected func()) error {
+	deliveries, err := ch.Consume(queue, "", false, false, false, false, nil)
 	for connected(); err == nil; {
 		select {
 		case <-ctx.Done():
