@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"math"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -11,6 +12,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/api"
+	"leat/api/client"
+	"leat/cmd/leat/internal/bench"
 	"leat/eventstore/supervise"
 )
 
@@ -20,6 +23,7 @@ var peakScenarios = []peakScenario{
 	{"overdue", (*arena).overdueDelays},
 	{"flood-small", flood{rate: 4000, sizes: []int{smallPayload}}.run},
 	{"flood-large", flood{rate: 600, sizes: []int{smallPayload, 4000, largePayload}}.run},
+	{"import", (*arena).besideImport},
 	{"ceiling", (*arena).ceilings},
 }
 
@@ -206,27 +210,58 @@ func (a *arena) prepareAcks(on *contestant) (send func() int64) {
 	}
 }
 
+// besideImport measures a quiet queue while 32 clients keep publishing batches of 1,000 messages to another one.
+func (a *arena) besideImport(database *contestant) (rows []peakRow) {
+	const quietRate = 10
+	a.withFleet(database, 1, func(on *contestant, quiet *fleet) {
+		queue := a.declareQueues(on, "import", 1)[0]
+		batch := client.Batch{Messages: slices.Repeat([]api.Message{{Payload: bench.Payload(time.Now(), smallPayload)}}, 1000)}
+		var imported atomic.Int64
+		began := time.Now()
+		stopImport := a.inBackground(32, func(ctx context.Context, _ int) {
+			for ctx.Err() == nil {
+				if _, err := on.http.PublishBatch(ctx, queue, batch); err == nil {
+					imported.Add(int64(len(batch.Messages)))
+				}
+			}
+		})
+		beside := quiet.offer(a.b.Context(), quietRate, *peakTime, smallPayload)
+		stopImport()
+		rate := float64(imported.Load()) / time.Since(began).Seconds()
+		rows = []peakRow{{"a quiet queue's median latency, and the import's throughput", latency.format(beside.latency()) + ", " + throughput.format(rate)}}
+	})
+	return rows
+}
+
 // ceilings compares the highest throughput with 1, 100 and 1,000 busy queues.
 func (a *arena) ceilings(database *contestant) []peakRow {
-	one := a.ceiling(database, 1)
+	one, latencyOfOne := a.ceiling(database, 1)
+	hundred, latencyOfHundred := a.ceiling(database, 100)
+	thousand, latencyOfThousand := a.ceiling(database, 1000)
 	return []peakRow{
-		ratioRow("highest throughput, 100 queues ÷ one", throughput, a.ceiling(database, 100), one),
-		ratioRow("highest throughput, 1,000 queues ÷ one", throughput, a.ceiling(database, 1000), one),
+		ratioRow("highest throughput, 100 queues ÷ one", throughput, hundred, one),
+		ratioRow("median latency at that throughput, 100 queues ÷ one", latency, latencyOfHundred, latencyOfOne),
+		ratioRow("highest throughput, 1,000 queues ÷ one", throughput, thousand, one),
+		ratioRow("median latency at that throughput, 1,000 queues ÷ one", latency, latencyOfThousand, latencyOfOne),
 	}
 }
 
-// ceiling raises the rate in steps of 20%, and returns the most deliveries per second of any step. It stops when the
-// deliveries have fallen behind twice in a row, because a single stall can spoil one step.
-func (a *arena) ceiling(database *contestant, queues int) (highest float64) {
+// ceiling raises the rate in steps of 20%, and returns the most deliveries per second of any step, with its latency. It stops
+// when the deliveries have fallen behind twice in a row, because a single stall can spoil one step.
+func (a *arena) ceiling(database *contestant, queues int) (highest, medianLatency float64) {
 	a.withFleet(database, queues, func(_ *contestant, f *fleet) {
 		for rate, behind := scaled(1000), 0; behind < 2; rate += max(1, rate/5) {
 			step := f.offer(a.b.Context(), rate, *peakTime/5, smallPayload)
-			highest = max(highest, min(step.deliveries, float64(rate))) // any excess is a backlog from the step's start
+			delivered := min(step.deliveries, float64(rate)) // any excess is a backlog from the step's start
+			if delivered > highest {
+				highest = delivered
+				medianLatency = step.latency()
+			}
 			behind++
 			if step.deliveries >= 0.9*float64(rate) {
 				behind = 0
 			}
 		}
 	})
-	return highest
+	return highest, medianLatency
 }
