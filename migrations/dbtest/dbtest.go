@@ -63,6 +63,9 @@ func MainIgnoring(m *testing.M, goroutines []goleak.Option, functions ...fs.FS) 
 	if err := flag.Set("test.short", "true"); err != nil {
 		panic(err)
 	}
+	if isTestOfLeat() {
+		SkipSlowTiers()
+	}
 	seed := fixRapidSeed()
 	code := m.Run()
 	if code != 0 && seed != "" {

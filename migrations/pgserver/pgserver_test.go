@@ -27,6 +27,7 @@ func TestMain(m *testing.M) {
 	if dir := os.Getenv(helperEnv); dir != "" {
 		os.Exit(helper(dir))
 	}
+	dbtest.SkipSlowTiers()
 	goleak.VerifyTestMain(m)
 }
 

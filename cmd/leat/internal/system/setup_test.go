@@ -10,9 +10,13 @@ import (
 	"leat/api"
 	"leat/cmd/leat/internal/cli"
 	"leat/cmd/leat/internal/clitest"
+	"leat/migrations/dbtest"
 )
 
-func TestMain(m *testing.M) { os.Exit(clitest.Main(m, cli.Run)) }
+func TestMain(m *testing.M) {
+	dbtest.SkipSlowTiers("^Test") // all tests of this package are system tests
+	os.Exit(clitest.Main(m, cli.Run))
+}
 
 const timeout = clitest.Timeout
 

@@ -1,0 +1,12 @@
+package compare
+
+import (
+	"testing"
+
+	"leat/migrations/dbtest"
+)
+
+func TestMain(m *testing.M) {
+	dbtest.SkipSlowTiers()
+	m.Run()
+}
