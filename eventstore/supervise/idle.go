@@ -33,7 +33,7 @@ func DeclaredWork() map[string]string {
 
 type idleContextKey struct{}
 
-// idleReport names the tasks that have no work, until done is closed.
+// idleReport names the tasks that have no work, until expired is closed.
 type idleReport struct {
 	tasks   []string
 	expired <-chan struct{}

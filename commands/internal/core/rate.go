@@ -11,7 +11,7 @@ import (
 type Rate struct {
 	perSecond float64
 	tokens    float64   // available tokens; negative after a batch that overdrew them
-	updatedAt time.Time // when credit was last updated
+	updatedAt time.Time // when tokens was last updated
 }
 
 // Set refills the bucket up to now, and sets the rate to perSecond. Call it before the other methods.

@@ -44,7 +44,7 @@ type targetEdge struct {
 }
 
 func (w *effectWalk) run(ctx context.Context, batch []arrival) error {
-	ancestors, err := w.readAncestors(ctx, batch) // first, because new tiers have new channelIncarnations
+	ancestors, err := w.readAncestors(ctx, batch) // first, because it may replace the tiers, and with them their cached channels
 	if err != nil {
 		return err
 	}

@@ -20,7 +20,7 @@ import (
 	"leat/eventstore/archive"
 )
 
-// withBrokerOrArchive is like remote, for commands that also accept --archive. With that flag, the API's handlers serve the
+// withBrokerOrArchive is like withBroker, for commands that also accept --archive. With that flag, the API's handlers serve the
 // archive in this process, so the command cannot tell it from a broker.
 func (c *cli) withBrokerOrArchive(cmd *cobra.Command, do func(c *call) error) func(*cobra.Command, []string) error {
 	location := cmd.Flags().String("archive", "", "read this archive, a directory or s3://bucket/prefix, without a broker")

@@ -48,7 +48,7 @@ func (b *s3Store) Lock() (unlock func() error, err error) {
 // newLeaseJSON returns random content for the lease object, so that each write gives it a new version.
 func newLeaseJSON() []byte { return fmt.Appendf(nil, "{\"lease\": %q}\n", rand.Text()) }
 
-// acquireLease takes the archive's lease. If another writer holds it, acquire waits until it is released or expires, and
+// acquireLease takes the archive's lease. If another writer holds it, acquireLease waits until it is released or expires, and
 // returns ErrLocked if it is renewed instead.
 func (b *s3Store) acquireLease() (Version, error) {
 	var first Version
