@@ -37,9 +37,7 @@ language plpgsql
 set search_path = ''
 set plan_cache_mode = force_generic_plan
 set enable_seqscan = off
-set enable_bitmapscan = off
-set enable_hashjoin = off
-set enable_mergejoin = off as $$
+set enable_bitmapscan = off as $$ -- no further settings: leat_core.write_messages would inherit them, and keep those plans
 #variable_conflict use_variable
 declare
     locked     integer := leat_core.lock_groups(channels, streams, timeout_ms);
@@ -233,7 +231,9 @@ $$;
 
 -- Does what leat_core.take_offsets does, for each group that has ids, and returns the offset of each message.
 create function leat_core.take_group_offsets(streams integer[], starts integer[], ids bigint[], payloads bytea[], out offsets bigint[])
-language plpgsql as $$ -- runs under its callers' settings
+language plpgsql
+set enable_hashjoin = off
+set enable_mergejoin = off as $$ -- leat_core.write_shared provides the other planner settings
 declare
     moved record;
     head  bigint;
@@ -256,7 +256,7 @@ begin
         union all
         select g.*, null from groups g where g.stream not in (select h.stream from heads h)
     loop
-        -- The update misses a stream that is closed, or whose row a trim has just changed.
+        -- The update misses a stream that is closed, or whose row has just been replaced.
         head := coalesce(moved.head, leat_core.take_offset(moved.stream, moved.messages, moved.bytes));
         for i in 0 .. moved.messages - 1 loop
             offsets[moved.low + i] := head + i;
