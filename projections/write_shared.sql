@@ -154,7 +154,7 @@ declare
     own_keys     text[];
     parcel       leat.parcel;
 begin
-    if latest_cause > drawn_before or current_setting('transaction_isolation') <> 'read committed' then
+    if (latest_cause <= drawn_before) is not true or current_setting('transaction_isolation') <> 'read committed' then
         return;
     end if;
     <<groups>>
