@@ -17,6 +17,7 @@ const (
 	maxClaimsPerRound     = 64                     // maximum number of claims, nacks, releases and extensions in one round
 	roundStatementTimeout = 500 * time.Millisecond // statement timeout of each of them
 	roundLockTimeout      = "100ms"                // how long a statement of the round waits for a lock
+	halfRoundLockTimeout  = "50ms"                 // the same for a shared claim, and for the claims that repeat it
 	maxFailuresPerRound   = 4                      // after this many of them fail, a round commits only acks
 )
 
@@ -127,7 +128,7 @@ func timedOut(err error) bool {
 // These timeouts keep a blocked or slow queue from holding up the others in a round. They apply to each
 // later statement in it.
 const setClaimTimeoutsSQL = `-- commands.setClaimTimeouts
-select clock_timestamp(), set_config('lock_timeout', '` + roundLockTimeout + `', true), set_config('statement_timeout', $1::bigint::text, true)`
+select clock_timestamp(), set_config('lock_timeout', $2, true), set_config('statement_timeout', $1::bigint::text, true)`
 
 // commitRound runs a round in one transaction. lockFailed says that it did not get the locks for its settlements.
 func (dl *Deliverer) commitRound(r *round) (lockFailed bool, err error) {
@@ -142,7 +143,7 @@ func (dl *Deliverer) commitRound(r *round) (lockFailed bool, err error) {
 	if len(acks) > 0 {
 		statements = append(statements, ackBatchStatement(acks, false))
 	}
-	timeout := []any{dl.roundStatementTimeout.Milliseconds()}
+	timeout := []any{dl.roundStatementTimeout.Milliseconds(), roundLockTimeout}
 	if len(r.settles) > 0 {
 		statements = append(statements, stmt.NoRow(setClaimTimeoutsSQL, timeout...))
 	}
@@ -150,15 +151,15 @@ func (dl *Deliverer) commitRound(r *round) (lockFailed bool, err error) {
 		statements = append(statements, job.statement.OnError(func() { r.culprit = &job.evicted }))
 	}
 	shared, separate := r.splitClaims()
-	// A slow queue runs into the timeout twice, first in the shared claim and then by itself, so both have only one timeout together.
-	halfTimeout := dl.roundStatementTimeout.Milliseconds() / 2
+	// A slow or locked queue runs into a timeout twice, first in the shared claim and then by itself, so each gets half of it.
+	halfTimeout := []any{dl.roundStatementTimeout.Milliseconds() / 2, halfRoundLockTimeout}
 	if len(shared) > 0 {
-		statements = append(statements, stmt.NoRow(setClaimTimeoutsSQL, halfTimeout))
+		statements = append(statements, stmt.NoRow(setClaimTimeoutsSQL, halfTimeout...))
 		for _, s := range shared.statements() {
 			statements = append(statements, s.OnError(func() { r.culprit = &r.sharingFailed }))
 		}
 	} else if r.sharingFailed {
-		timeout = []any{halfTimeout}
+		timeout = halfTimeout
 	}
 	clock := make([]time.Time, len(separate)+1)
 	statements = append(statements, r.separateClaimStatements(separate, timeout, clock)...)
