@@ -285,6 +285,14 @@ func TestBadQueuesLeaveTheRound(t *testing.T) {
 	b.verify()
 }
 
+// timeOutInRounds is for inClaimsOf. It fails at once, and adds the milliseconds of a timeout to the sequence public.waited.
+func timeOutInRounds(setting, condition string) string {
+	return fmt.Sprintf(`if current_setting('statement_timeout') <> '0' then
+		perform setval('public.waited', w.last_value + s.setting::bigint) from public.waited w, pg_settings s where s.name = '%s';
+		raise %s;
+	end if`, setting, condition)
+}
+
 // A round batches acks and claims in one transaction. If all its claims time out, the acks must not wait for each
 // timeout in turn.
 func TestRoundGivesUpOnItsClaims(t *testing.T) {
@@ -292,16 +300,14 @@ func TestRoundGivesUpOnItsClaims(t *testing.T) {
 	b := setup(t)
 	queues := numbered(8)
 	for queue, poll := range b.pollTogether(queues, commands.PolicyPatch{}, func() {
-		exec(t, b.pool, `create sequence public.timeouts`)
+		exec(t, b.pool, `create sequence public.waited minvalue 0`)
 		for _, queue := range queues {
-			b.inClaimsOf(queue, `if current_setting('statement_timeout') <> '0' then
-				raise query_canceled using message = nextval('public.timeouts');
-			end if`)
+			b.inClaimsOf(queue, timeOutInRounds("statement_timeout", "query_canceled"))
 		}
 	}) {
 		requireOwnMessage(t, queue, poll)
 	}
-	require.Equal(t, []string{"true"}, texts(t, b.pool, `select (last_value <= 4)::text from public.timeouts`))
+	require.LessOrEqual(t, counted(t, b.pool, `select last_value from public.waited`), 4*500, "milliseconds of timeouts")
 }
 
 // If the statement timeout expires just as a claim ends, PostgreSQL reports it after the result. That must not fail the

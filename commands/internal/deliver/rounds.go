@@ -92,7 +92,7 @@ func (dl *Deliverer) runRound(jobs []batch.Job) error {
 
 // commitOrEvict commits a round. If a job other than an ack fails, it retries the transaction without it.
 func (dl *Deliverer) commitOrEvict(r *round) error {
-	for run := 1; r.dropEvicted(); run++ { // when a failed batch is retried job by job, some jobs are evicted from the start
+	for failures := 0; r.dropEvicted(); { // when a failed batch is retried job by job, some jobs are evicted from the start
 		lockFailed, err := dl.commitRound(r)
 		if r.culprit == nil && timedOut(err) && len(r.claims) > 0 { // on a busy server, a timeout can fire between or after the claims; blame the last
 			r.culprit = &r.claims[len(r.claims)-1].evicted
@@ -100,13 +100,17 @@ func (dl *Deliverer) commitOrEvict(r *round) error {
 		if r.culprit == nil && !lockFailed || !batch.Separable(err) && !timedOut(err) {
 			return err
 		}
-		r.sharingFailed = r.sharingFailed || r.culprit == &r.sharingFailed
+		if r.culprit == &r.sharingFailed {
+			r.sharingFailed = true // its cause fails again, and counts then
+		} else {
+			failures++
+		}
 		for _, s := range r.settles {
-			s.evicted = r.culprit == &s.evicted || run == maxFailuresPerRound || lockFailed
+			s.evicted = r.culprit == &s.evicted || failures == maxFailuresPerRound || lockFailed
 		}
 		for _, c := range r.claims {
 			discardDeliveries(c.waiters)
-			c.evicted = r.culprit == &c.evicted || run == maxFailuresPerRound
+			c.evicted = r.culprit == &c.evicted || failures == maxFailuresPerRound
 		}
 	}
 	return nil
