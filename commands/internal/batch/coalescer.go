@@ -193,7 +193,7 @@ func (c *Coalescer[J]) awaitMoreCallers() {
 // running. The caller holds mu.
 func (c *Coalescer[J]) takeBatch() []*call[J] {
 	c.gatherer.Begin()
-	if len(c.queue) == 0 {
+	if len(c.queue) == 0 || c.runningBatches > c.Parallel { // only Hold exceeds the limit
 		c.runningBatches--
 		return nil
 	}
