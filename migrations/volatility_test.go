@@ -46,7 +46,7 @@ select string_agg(distinct c.proname, ', ')
 from calls c
 join pg_language l on l.oid = c.prolang
 where l.lanname = 'sql' and c.proconfig is null and not c.prosecdef and c.body ~ '^\s*select' and c.body !~ '\mfrom\M' and c.volatility = 'v'
-  and c.name !~ '^(random|clock_timestamp|pg_stat_get_.*|dead_entries)$' -- these change nothing`
+  and c.name !~ '^(random|clock_timestamp|pg_stat_get_.*|(claim_)?dead_entries)$' -- these change nothing`
 
 // The planner may drop, repeat or move a call that it takes to have no side effect, and any part of an inlined function that the
 // result does not depend on. A function belongs on one of these lists only if no guarantee suffers from that.
