@@ -203,3 +203,36 @@ func TestDirectDeliveryTakesTurns(t *testing.T) {
 	b.publishTexts("q", "", "6")
 	require.Equal(t, []string{"6"}, payloads(next(t, second)))
 }
+
+// The queue's last claim is over a second old, but the fallback check has looked since.
+func TestNoEmptyClaimAfterDirectDelivery_Long(t *testing.T) {
+	t.Parallel()
+	b, sent := traced(t)
+	b.declare("q", commands.Standard, commands.PolicyPatch{Lease: new(time.Hour)})
+	wait := func() func() (commands.PollResult, error) {
+		poll := b.pollInBackground(nil, commands.PollRequest{Queue: "q", Max: 1, Wait: timeout})
+		b.waitWaitingFor(1)
+		return poll
+	}
+	poll := wait()
+	// Repeat, because a busy machine can delay the next poll until the check is too old as well.
+	deadline := time.Now().Add(timeout)
+	for claims := int64(-1); claims != sent.claims.Load(); {
+		require.True(t, time.Now().Before(deadline), "a claim follows each delivery")
+		claims = sent.claims.Load()
+		looks := sent.looks.Load()
+		require.Eventually(t, func() bool {
+			b.execute(`select nextval('leat.position_seq')`) // an idle log needs no check
+			return sent.looks.Load() >= looks+2
+		}, timeout, 50*time.Millisecond)
+		b.publishTexts("q", "", "q")
+		requireOwnMessage(t, "q", poll)
+		poll = wait()
+	}
+
+	b.execute(`select leat.publish('q', 'q')`) // without a notifier, its wake-up is lost
+	looks := sent.looks.Load()
+	require.Eventually(t, func() bool { return b.InLine() == 0 }, timeout/2, time.Millisecond)
+	requireOwnMessage(t, "q", poll)
+	require.LessOrEqual(t, sent.looks.Load(), looks+2, "the next check finds it, and one more may begin meanwhile")
+}

@@ -4,14 +4,18 @@ import (
 	"time"
 
 	"leat/commands/internal/deliver"
+	"leat/commands/internal/publish"
 	"leat/eventstore"
 )
 
 // Test hooks for observing and pausing deliveries; see deliver.Probe.
 
 const (
-	ClaimSQL = deliver.ClaimSQL
-	LookSQL  = deliver.LookSQL
+	ClaimSQL         = deliver.ClaimSQL
+	ClaimSharedSQL   = deliver.ClaimSharedSQL
+	PublishSQL       = publish.SeparateSQL
+	PublishSharedSQL = publish.SharedSQL
+	LookSQL          = deliver.LookSQL
 )
 
 func (b *Broker) probe() *deliver.Probe { return (*deliver.Probe)(b.deliverer) }

@@ -155,20 +155,33 @@ func TestShareProperties(t *testing.T) {
 	})
 }
 
-// statementCounter counts claims, and the periodic checks of all queues for missed wake-ups.
-type statementCounter struct{ claims, looks atomic.Int64 }
+// statementCounter counts claims, writes, and the periodic checks of all queues for missed wake-ups.
+type statementCounter struct {
+	claims       atomic.Int64 // a shared claim counts once for each of its queues
+	sharedClaims atomic.Int64
+	writes       atomic.Int64 // statements for one channel
+	sharedWrites atomic.Int64
+	looks        atomic.Int64
+}
 
-func (s *statementCounter) count(sql string) {
+func (s *statementCounter) count(sql string, args []any) {
 	switch sql {
 	case commands.ClaimSQL:
 		s.claims.Add(1)
+	case commands.ClaimSharedSQL:
+		s.claims.Add(int64(len(args[0].([]int32))))
+		s.sharedClaims.Add(1)
+	case commands.PublishSQL:
+		s.writes.Add(1)
+	case commands.PublishSharedSQL:
+		s.sharedWrites.Add(1)
 	case commands.LookSQL:
 		s.looks.Add(1)
 	}
 }
 
 func (s *statementCounter) TraceQueryStart(ctx context.Context, _ *pgx.Conn, data pgx.TraceQueryStartData) context.Context {
-	s.count(data.SQL)
+	s.count(data.SQL, data.Args)
 	return ctx
 }
 
@@ -176,7 +189,7 @@ func (s *statementCounter) TraceQueryEnd(context.Context, *pgx.Conn, pgx.TraceQu
 
 func (s *statementCounter) TraceBatchStart(ctx context.Context, _ *pgx.Conn, data pgx.TraceBatchStartData) context.Context {
 	for _, q := range data.Batch.QueuedQueries {
-		s.count(q.SQL)
+		s.count(q.SQL, q.Arguments)
 	}
 	return ctx
 }

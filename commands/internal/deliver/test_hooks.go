@@ -9,10 +9,11 @@ import (
 // Probe lets the tests of package commands observe and hold the dispatchers of a Deliverer.
 type Probe Deliverer
 
-// Statements whose plans are tested.
+// Statements that tests count.
 const (
-	ClaimSQL = claimSQL
-	LookSQL  = findReadySQL
+	ClaimSQL       = claimSQL
+	ClaimSharedSQL = claimSharedSQL
+	LookSQL        = findReadySQL
 )
 
 // Polls returns three counts: all pending polls, those with no claim in progress (atRest), and those at rest

@@ -63,8 +63,3 @@ const (
 	StreamLockTimeout = 100 * time.Millisecond
 	fifoLockTimeout   = 20 * time.Millisecond
 )
-
-// HoldBatches is a test hook that blocks publishes to standard queues until release is called.
-func (pub *Publisher) HoldBatches() (waiting func() int, release func()) {
-	return pub.standardCoalescer.Hold()
-}
