@@ -159,7 +159,10 @@ func (t *torture) check() {
 		}
 		cursor = page.NextCursor
 	}
-	l := &logCheck{torture: t, messages: map[int64]*logged{}, lanes: map[string][]int64{}, fates: map[string]fate{}, recorded: map[string]bool{}}
+	l := &logCheck{
+		torture: t, messages: map[int64]*logged{}, lanes: map[string][]int64{}, fates: map[string]fate{}, recorded: map[string]bool{},
+		heads: map[string]int64{},
+	}
 	checkedElsewhere := []string{scratchPrefix, "aged-", pairPrefix, repairPrefix}
 	for event, err := range c.StreamEvents(context.WithoutCancel(t.Context()), client.EventsFilter{}) {
 		require.NoError(t, err)
@@ -194,6 +197,7 @@ type logCheck struct {
 	*torture
 	messages map[int64]*logged
 	lanes    map[string][]int64 // waiting and in-flight messages of each FIFO key, in order
+	heads    map[string]int64   // the next offset of each stream
 	fates    map[string]fate    // logged settlements, by receipt
 	recorded map[string]bool    // receipts that consumers got, and whose delivery is in the log
 }
@@ -304,14 +308,16 @@ func (l *logCheck) enter(id int64, m *publication, channel, key string, offset *
 	l.Helper()
 	one := &logged{publication: m, channel: channel, key: key, state: "ready"}
 	l.messages[id] = one
+	if offset != nil {
+		if at := int64(*offset) + int64(place); at != l.heads[channel] {
+			l.violation(id, "it has offset %d of %s, where %d follows", at, channel, l.heads[channel])
+		}
+		l.heads[channel]++
+		one.state = "streamed"
+	}
 	switch channel {
 	case "events":
-		at := int64(*offset) + int64(place)
-		if at != int64(len(l.responses.stream)) {
-			l.violation(id, "it has offset %d of the stream, where %d follows", at, len(l.responses.stream))
-		}
-		l.responses.stream[at] = m.name
-		one.state = "streamed"
+		l.responses.stream[int64(*offset)+int64(place)] = m.name
 	case "all":
 		one.state = "routed"
 	case "orders":

@@ -21,11 +21,15 @@ import (
 	"leat/eventstore"
 )
 
+func torturePolicy() api.PolicyPatch {
+	lease, base, longest := api.Duration(callWithin), api.Duration(20*time.Millisecond), api.Duration(200*time.Millisecond)
+	return api.PolicyPatch{Lease: &lease, Retry: api.RetryPatch{BaseDelay: &base, MaxDelay: &longest}}
+}
+
 // declare creates the channels. The exchange "all" links to the other three.
 func (t *torture) declare() {
 	t.Helper()
-	lease, base, longest := api.Duration(callWithin), api.Duration(20*time.Millisecond), api.Duration(200*time.Millisecond)
-	policy := api.PolicyPatch{Lease: &lease, Retry: api.RetryPatch{BaseDelay: &base, MaxDelay: &longest}}
+	policy := torturePolicy()
 	for name, spec := range map[string]api.ChannelSpec{
 		"jobs":   {Policy: policy},
 		"orders": {Mode: "fifo", Policy: policy},
@@ -72,10 +76,16 @@ func (p *publisher) publish(ctx context.Context) {
 		p.byAMQP(ctx)
 		return
 	}
-	messages := make([]api.Message, 1)
+	size := 1
 	if p.r.IntN(3) == 0 {
-		messages = make([]api.Message, 1+p.r.IntN(30))
+		size += p.r.IntN(30)
 	}
+	p.byHTTP(p.any(p.r), channel, size)
+}
+
+// byHTTP publishes a batch. One in three has dedup IDs, and is repeated at any broker until it is confirmed.
+func (p *publisher) byHTTP(c *client.Client, channel string, size int) {
+	messages := make([]api.Message, size)
 	again := p.r.IntN(3) == 0
 	names := make([]string, len(messages))
 	for i := range messages {
@@ -90,9 +100,9 @@ func (p *publisher) publish(ctx context.Context) {
 			messages[i].DedupID = m.name
 		}
 	}
-	for began := time.Now(); p.Context().Err() == nil; {
+	for began := time.Now(); p.Context().Err() == nil; c = p.any(p.r) {
 		result, err := bounded(p.Context(), func(ctx context.Context) (api.PublishResult, error) {
-			return p.any(p.r).PublishBatch(ctx, channel, client.Batch{Messages: messages})
+			return c.PublishBatch(ctx, channel, client.Batch{Messages: messages})
 		})
 		if err == nil {
 			p.responses.stored(names, result.Messages)
@@ -211,7 +221,7 @@ func (t *torture) consumers(ctx context.Context, running *sync.WaitGroup) {
 			r := t.random(fmt.Sprint("poll ", queue, i))
 			running.Go(func() {
 				for ctx.Err() == nil {
-					t.poll(ctx, queue, r)
+					t.poll(ctx, t.any(r), queue, r)
 				}
 			})
 		}
@@ -264,10 +274,10 @@ func (t *torture) fate(r *rand.Rand) fate {
 }
 
 // poll receives messages and settles them in random ways.
-func (t *torture) poll(ctx context.Context, queue string, r *rand.Rand) {
+func (t *torture) poll(ctx context.Context, c *client.Client, queue string, r *rand.Rand) {
 	most := 1 + r.IntN(30)
 	deliveries, err := bounded(ctx, func(ctx context.Context) ([]api.Delivery, error) {
-		return t.any(r).Poll(ctx, queue, api.PollRequest{Max: most, Wait: api.Duration(300 * time.Millisecond)})
+		return c.Poll(ctx, queue, api.PollRequest{Max: most, Wait: api.Duration(300 * time.Millisecond)})
 	})
 	if err != nil {
 		if ctx.Err() == nil {
@@ -407,7 +417,7 @@ func (t *torture) drained() {
 		err := t.pool.QueryRow(t.Context(), `select exists (select from pg_stat_activity where xact_start < $1 and backend_type = 'client backend')`, now).Scan(&open)
 		return err == nil && !open
 	}, timeout, 50*time.Millisecond, "a transaction stays open")
-	for _, queue := range []string{"jobs", "orders"} {
+	for _, queue := range append([]string{"jobs", "orders"}, crowdQueues...) {
 		var counts string
 		require.Eventually(t, func() bool {
 			c, err := bounded(t.Context(), func(ctx context.Context) (api.Channel, error) { return t.clients[0].Channel(ctx, queue) })

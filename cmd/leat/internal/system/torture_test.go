@@ -44,7 +44,8 @@ var (
 // declares, binds and deletes, torture_log_test.go follows the log, torture_faults_test.go injects the faults, and
 // torture_check_test.go checks all responses against the log. Every fourth round adds a second database
 // (torture_databases_test.go). torture_repairs_test.go has an operator who repairs a consumer group,
-// torture_patroni_test.go the rounds on Patroni, and torture_hosts_test.go those on several hosts.
+// torture_crowd_test.go a load on many channels, torture_patroni_test.go the rounds on Patroni, and torture_hosts_test.go
+// those on several hosts.
 type torture struct {
 	*testing.T
 	seed     uint64
@@ -133,6 +134,11 @@ func TestTorture(t *testing.T) {
 		}
 		seed++
 	}
+	if *tortureStack == "" { // a short round on another stack may have too few bursts
+		for _, statements := range []string{sharedQueueWrites, sharedStreamWrites, sharedClaims} {
+			require.Positive(t, tortureTotals.counts[statements], statements)
+		}
+	}
 }
 
 // newTorture starts brokers against a PostgreSQL server, which may have a standby. The first broker is given both
@@ -207,6 +213,7 @@ func (t *torture) run(faults func()) {
 	repairs := t.startRepairs(publishing, reading, &publishers, &readers)
 	churn := t.startChurn(publishing, &publishers)
 	entities := t.startEntities(publishing, &publishers)
+	t.startCrowd(publishing, reading, &publishers, &readers)
 	t.publishers(publishing, &publishers)
 	publishers.Go(func() { t.erase(publishing) })
 	t.consumers(reading, &readers)
@@ -234,6 +241,7 @@ func (t *torture) run(faults func()) {
 	log.check()
 	churn.check()
 	entities.check()
+	t.countSharedStatements()
 	t.count("rounds", 1)
 }
 
