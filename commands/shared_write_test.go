@@ -187,38 +187,49 @@ func TestSharedWriteDoesNotBringBackAnErasedMessage(t *testing.T) {
 func TestSharedWriteDeliversDirectlyUnlessPaused(t *testing.T) {
 	t.Parallel()
 	c := newCrowd(t, "standard")
-	cause := c.publish("c0", commands.Message{})
-	c.ack("c0", c.receive("c0", 1)...)
+	c.declare("causes", commands.Standard, commands.PolicyPatch{})
+	cause := c.publish("causes", commands.Message{})
 	requests := c.toEach("")
-	var polls []func() (commands.PollResult, error)
 	for i, name := range c.names {
 		requests[i].Messages[0].Headers = fmt.Appendf(nil, `{"to": %q}`, name)
 		requests[i].Messages[0].CausedBy = cause
-		polls = append(polls, c.pollInBackground(nil, commands.PollRequest{Queue: name, Max: 1, Wait: timeout, Lease: time.Duration(i+1) * time.Hour}))
 	}
-	c.waitWaitingFor(len(polls))
-	c.execute(`select leat_core.alter_channel('c4', '{"paused": "maintenance"}', 'test')`)
-	outcomes := c.publishShared(requests)
-	direct := 0
-	for i, name := range c.names {
-		if name == "c4" {
-			continue
+	leaseOf := func(i int) time.Duration { return time.Duration(i+1) * time.Hour }
+	wait := func() (polls []func() (commands.PollResult, error)) {
+		for i, name := range c.names {
+			polls = append(polls, c.pollInBackground(nil, commands.PollRequest{Queue: name, Max: 2, Wait: timeout, Lease: leaseOf(i)}))
 		}
-		requireOwnMessage(t, name, polls[i])
-		result, _ := polls[i]()
-		got := result.Deliveries[0]
-		require.Equal(t, outcomes[i].MessageID, got.MessageID)
-		require.Equal(t, name, headers(t, got.Headers)["to"])
-		require.Equal(t, cause, got.CausedBy)
-		require.Equal(t, time.Duration(i+1)*time.Hour, got.LeaseUntil.Sub(got.PublishedAt).Round(time.Hour))
-		if c.direct(got) { // not if its dispatcher was just scanning
-			direct++
-		}
-		c.ack(name, got)
-		require.Empty(t, c.states(name))
+		c.waitWaitingFor(len(polls))
+		return polls
 	}
-	require.Positive(t, direct)
-	require.Equal(t, "ready:1", c.states("c4"))
+	// A queue's first delivery takes a claim, and so does one that comes while its dispatcher is scanning.
+	deadline := time.Now().Add(timeout)
+	for direct := 0; direct <= len(c.names)/2; {
+		require.True(t, time.Now().Before(deadline), "most deliveries take a claim")
+		direct = 0
+		polls := wait()
+		for i, published := range c.publishShared(requests) {
+			requireOwnMessage(t, c.names[i], polls[i])
+			result, _ := polls[i]()
+			got := result.Deliveries[0]
+			require.Equal(t, published.MessageID, got.MessageID)
+			require.Equal(t, c.names[i], headers(t, got.Headers)["to"])
+			require.Equal(t, cause, got.CausedBy)
+			require.Equal(t, leaseOf(i), got.LeaseUntil.Sub(got.PublishedAt).Round(time.Hour))
+			require.Empty(t, c.ack(c.names[i], got).Failed)
+			if c.direct(got) {
+				direct++
+			}
+		}
+	}
+
+	wait()
+	c.execute(`select leat_core.alter_channel(name, '{"paused": "maintenance"}', 'test') from unnest($1::text[]) name`, c.names)
+	c.waitWaitingFor(len(c.names)) // a claim that is under way may have read the old settings
+	c.publishShared(requests)
+	for _, name := range c.names {
+		require.Equal(t, "ready:1", c.states(name))
+	}
 	c.verify()
 }
 
