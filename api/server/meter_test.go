@@ -192,7 +192,7 @@ func (m *meter) TraceBatchStart(ctx context.Context, conn *pgx.Conn, data pgx.Tr
 	for _, q := range data.Batch.QueuedQueries {
 		// This timeout would also cover the meter's own queries, and on a busy machine cause a second attempt.
 		if strings.HasPrefix(q.SQL, "-- commands.setClaimTimeouts\n") {
-			q.Arguments = []any{time.Hour.Milliseconds()}
+			q.Arguments = []any{time.Hour.Milliseconds(), q.Arguments[1]}
 		}
 	}
 	m.before(ctx, conn, data.Batch.QueuedQueries)
