@@ -175,6 +175,7 @@ func (c *actorCheck) connectors() {
 
 	c.records("schedule.declared", "PUT /v1/schedules/leap", `{"cron":"0 0 29 2 *","channel":"q","payload":1}`)
 	c.records("message.published", "POST /v1/schedules/leap/run", "")
+	c.records("schedule.declared", "PATCH /v1/schedules/leap", `{"paused":"maintenance"}`)
 	c.records("schedule.deleted", "DELETE /v1/schedules/leap", "")
 }
 
