@@ -51,10 +51,18 @@ var (
 		rapid.SampledFrom(unusualValues))
 	unusualValues = []any{
 		json.Number("19.90"), json.Number("many"), namedNumber("1"), math.NaN(), math.Copysign(0, -1), big.NewInt(math.MaxInt64),
-		namedBytes("a"), []namedByte{1}, [2]byte{1, 2}, [][]byte{nil, {}, {255}}, []any{nil}, "<\u2028\uFFFD\\ufffd",
+		namedBytes("a"),
+		[]namedByte{1},
+		[2]byte{1, 2},
+		[][]byte{nil, {}, {255}},
+		[]any{nil},
+		"<\u2028\uFFFD\\ufffd",
 		json.RawMessage(nil), json.RawMessage("{"), json.RawMessage(` {"a": 1, "a": [1.0, 1e999, "\ud83d\ude00\ufffd"]} `),
-		time.Second, time.Date(2026, 1, 2, 3, 4, 5, 6, time.FixedZone("", 3600)), map[upperText]int{"a": 1},
-		maskedAddress{netip.IPv6Loopback()}, byPointer{1}, embedding{embedded{"1", "2"}, "outer"},
+		time.Second, time.Date(2026, 1, 2, 3, 4, 5, 6, time.FixedZone("", 3600)),
+		map[upperText]int{"a": 1},
+		maskedAddress{netip.IPv6Loopback()},
+		byPointer{1},
+		embedding{embedded{"1", "2"}, "outer"},
 	}
 	tags = rapid.SampledFrom([]string{"", "name", "-", "-,", ",omitempty", ",omitzero", ",string", "n,omitempty,string", ",inline", "€"})
 )
@@ -156,7 +164,10 @@ func TestEncodeRefusesInvalidUTF8(t *testing.T) {
 		Text string `json:",string"`
 	}
 	for _, value := range []any{
-		"\xff", []any{"a\xc3"}, map[string]int{"\xff": 1}, quoted{"\xff"},
+		"\xff",
+		[]any{"a\xc3"},
+		map[string]int{"\xff": 1},
+		quoted{"\xff"},
 		json.RawMessage("\"\xff\""), json.RawMessage(`"\ud800"`), json.RawMessage(`"\uDC00"`),
 	} {
 		_, err := client.Encode(value, "")
