@@ -139,7 +139,7 @@ func (w *worker) writeFirstBatch(ctx context.Context, to target, messages []mess
 		return nil, errReconnect
 	}
 	if n > 0 {
-		w.progress.nextToCopy = int64(messages[n-1].position.Offset) + 1
+		w.progress.nextToCopy = int64(batch[n-1].position.Offset) + 1
 	}
 	if ctx.Err() != nil && !kerr.IsRetriable(err) { // report the timeout instead of the closed connection, unless Kafka gave a reason
 		err = context.Cause(ctx)
