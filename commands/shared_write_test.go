@@ -79,11 +79,11 @@ func (c crowd) publishShared(requests []commands.PublishRequest) []commands.Publ
 	return outcomes
 }
 
-// requireStoredExcept checks that the results of toEach are new messages in the right channels, apart from one.
-func (c crowd) requireStoredExcept(except int, outcomes []commands.Published) {
+// requireOthersStored checks that the results of toEach are new messages in the right channels, apart from that of c4.
+func (c crowd) requireOthersStored(outcomes []commands.Published) {
 	c.t.Helper()
 	for i, name := range c.names {
-		if i == except {
+		if name == "c4" {
 			continue
 		}
 		require.Nil(c.t, outcomes[i].Err, name)
@@ -109,7 +109,7 @@ func TestHandoverIsNoLockConflict(t *testing.T) {
 		separate := c.sent.writes.Load()
 		outcomes := c.publishShared(append(requests, c.toEach("second")[4], c.toEach("")[4]))
 
-		c.requireStoredExcept(4, outcomes)
+		c.requireOthersStored(outcomes)
 		require.Equal(t, 9, c.sharedChannels("message.published"))
 		require.True(t, outcomes[4].Duplicate)
 		require.Equal(t, original, outcomes[4].MessageID)
@@ -158,7 +158,7 @@ func TestSharedWriteObeysChangesOfAnotherBroker(t *testing.T) {
 			test.change(serve(t, c.pool, commands.Config{}))
 			outcomes := c.publishShared(c.toEach(""))
 			require.Zero(t, c.sent.writes.Load())
-			c.requireStoredExcept(4, outcomes)
+			c.requireOthersStored(outcomes)
 			require.Equal(t, test.routedTo, outcomes[4].RoutedTo)
 			if test.refused != "" {
 				requireRefused(t, test.refused, outcomes[4])
@@ -175,7 +175,7 @@ func TestSharedWriteDoesNotBringBackAnErasedMessage(t *testing.T) {
 		erased := c.publish("c4", requests[4].Messages...)
 		serve(t, c.pool, commands.Config{}).erase(commands.EraseRequest{IDs: erased})
 		outcomes := c.publishShared(requests)
-		c.requireStoredExcept(4, outcomes)
+		c.requireOthersStored(outcomes)
 		require.True(t, outcomes[4].Duplicate)
 		require.EqualValues(t, 1, c.sent.writes.Load())
 
@@ -250,7 +250,7 @@ func TestFailedSharedWriteFailsOnlyItsCause(t *testing.T) {
 	outcomes := c.publishShared(c.toEach("once"))
 	c.execute(`update leat.stream_heads set closed = false`)
 	requireRefused(t, eventstore.StreamIsClosed, outcomes[4])
-	c.requireStoredExcept(4, outcomes)
+	c.requireOthersStored(outcomes)
 	require.Equal(t, 9, counted(t, c.pool, `select count(*) from leat.events where kind = 'message.published'`))
 }
 
@@ -268,7 +268,7 @@ func TestSharedWritePassesALockedChannel(t *testing.T) {
 			outcomes := c.publishShared(c.toEach("once"))
 			require.NoError(t, tx.Rollback(ctx))
 			requireRefused(t, eventstore.Busy, outcomes[4])
-			c.requireStoredExcept(4, outcomes)
+			c.requireOthersStored(outcomes)
 		})
 	}
 }
