@@ -39,6 +39,8 @@ type Status struct {
 	Projections     []Projection    `json:"projections" nullable:"false" doc:"projections, with their lag"`
 	Tasks           []Task          `json:"tasks" nullable:"false" doc:"maintenance tasks of this broker, by name"`
 	Sessions        []Sessions      `json:"sessions" nullable:"false" doc:"sessions of the database, by application name"`
+
+	PausedSchedules []string `json:"pausedSchedules,omitempty" nullable:"false" doc:"the names of all paused schedules"`
 }
 
 // Restored says when a broker detected that the database was restored or replaced.

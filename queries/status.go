@@ -38,6 +38,7 @@ type Status struct {
 	WALEnd          uint64     // end of the write-ahead log in bytes; 0 on a standby
 	Synchronous     bool       // commits wait for a synchronous standby
 	StandbyLostAt   *time.Time // when commits stopped waiting for one; nil if they wait, or never have
+	PausedSchedules []string
 }
 
 // Restored says when the broker last noticed that the database was restored.
@@ -101,7 +102,8 @@ select current_setting('server_version'),
        coalesce(h.needs_takeover, false),
        h.taken_over_at,
        coalesce(h.synchronous, false),
-       case when not h.synchronous then h.synchronous_until end
+       case when not h.synchronous then h.synchronous_until end,
+       array(select d.name from leat.schedules d where d.paused <> '' order by 1)
 from leat.rebuild_seq r
 cross join leat.position_seq s
 left join leat.home h on true
@@ -168,7 +170,7 @@ func (q *Queries) Status(ctx context.Context) (Status, error) {
 	)
 	err := q.pool.QueryRow(ctx, statusSQL).Scan(&s.ServerVersion, &s.Database, &s.StartedAt, &s.Now, &s.LastPosition,
 		&s.SettledPosition, &s.PartitionedTo, &s.Checkpoint, &s.CheckpointAt, &s.ViewsAlive, &s.Rebuild.Done, &s.Rebuild.Total, &s.Unplaced, &s.OpenCircuits, &s.Paused, &s.FullQueues, &s.WALEnd, &restored, &restoredAt,
-		&which.ID, &which.Position, &which.NeedsTakeover, &which.TakenOverAt, &s.Synchronous, &s.StandbyLostAt)
+		&which.ID, &which.Position, &which.NeedsTakeover, &which.TakenOverAt, &s.Synchronous, &s.StandbyLostAt, &s.PausedSchedules)
 	if err != nil {
 		return s, stmt.Wrap(err, "read status")
 	}

@@ -41,6 +41,7 @@ func (s *server) getStatus(c *call) error {
 		ViewsAlive:      status.ViewsAlive,
 		OpenCircuits:    status.OpenCircuits,
 		Paused:          status.Paused,
+		PausedSchedules: status.PausedSchedules,
 		FullQueues:      status.FullQueues,
 		Unplaced:        status.Unplaced,
 		Horizon:         blockingSessionOf(status.Horizon),

@@ -2892,6 +2892,8 @@ class Status(TypedDict):
     """the log has partitions for all positions below this one; the broker keeps it ahead of lastPosition"""
     paused: list[str]
     """paused queues, and paused replication points as stream/point"""
+    pausedSchedules: NotRequired[list[str]]
+    """the names of all paused schedules"""
     projections: list[Projection]
     """projections, with their lag"""
     rebuild: NotRequired[Progress]

@@ -2,6 +2,7 @@ package cli
 
 import (
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -93,7 +94,7 @@ func statusTable(t *table, s api.Status) {
 	for _, b := range s.Backfills {
 		t.row("backfill", fmt.Sprintf("%s: %d %%, %d of %d positions", terminalSafe(b.Name), 100*b.Done/max(b.Total, 1), b.Done, b.Total))
 	}
-	t.row("paused or stopped", textOrDash(strings.Join(s.Paused, ", ")))
+	t.row("paused or stopped", pausedText(s))
 	t.row("open circuits", countWithHint(s.OpenCircuits, "leat circuit list"))
 	t.row("full queues", countWithHint(s.FullQueues, "leat channel list"))
 	t.row("vacuum horizon", holdingSessionText(s.Horizon))
@@ -104,6 +105,14 @@ func statusTable(t *table, s api.Status) {
 	for _, task := range s.Tasks {
 		t.row("task "+task.Name, taskText(task))
 	}
+}
+
+func pausedText(s api.Status) string {
+	names := slices.Clone(s.Paused)
+	for _, name := range s.PausedSchedules {
+		names = append(names, "schedule "+name)
+	}
+	return textOrDash(strings.Join(names, ", "))
 }
 
 func archiveText(a *api.Archive) string {
