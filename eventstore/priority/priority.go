@@ -2,7 +2,8 @@
 //
 // Work that the broker has accepted comes before new work, and new work before scans. This needs no scheduler: the highest
 // classes have a reserve of memory, and the lowest may use only a part of the connections.
-// Among publishes, a channel with little load comes before one with much (channels.go).
+// Among publishes, a channel with little load comes before one with much (channels.go), and a flood waits in its line
+// instead of Go's scheduler (callers.go).
 // docs/internals/architecture.md lists what belongs to each class.
 package priority
 

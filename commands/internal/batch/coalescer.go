@@ -11,6 +11,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"leat/eventstore"
+	"leat/eventstore/priority"
 )
 
 // Coalescer merges concurrent requests into batches, with one commit for each batch (group
@@ -36,6 +37,8 @@ type Coalescer[J Job] struct {
 	Start func(func())
 	// Channel, if set, identifies the channel that a request names. The requests of light channels then pass a long queue.
 	Channel func(J) int
+	// Saturated, if set, reports whether the broker is short of CPU. A batch then takes fewer requests of a flooded Channel.
+	Saturated func() bool
 
 	mu             sync.Mutex
 	queue          []*call[J]
@@ -44,6 +47,7 @@ type Coalescer[J Job] struct {
 	lastBatchStart time.Time // when the last batch started
 	lastWasLight   bool      // the last batch was for light channels
 	gatherer       Gatherer
+	callerLimit    priority.CallerLimit
 }
 
 // blockedBatchThreshold is the running time after which a batch is assumed to be blocked by a lock.
@@ -213,7 +217,7 @@ func (c *Coalescer[J]) takeBatch() []*call[J] {
 // takeOldest dequeues as many of the oldest requests as fit into a batch.
 func (c *Coalescer[J]) takeOldest() []*call[J] {
 	n, items, weight := 0, 0, 0
-	for n < len(c.queue) {
+	for allowed := c.allowedCallers(); n < allowed; {
 		i, w := c.queue[n].job.Size()
 		if n > 0 && (items+i > c.MaxItems || weight+w > c.MaxWeight) {
 			break
@@ -227,6 +231,23 @@ func (c *Coalescer[J]) takeOldest() []*call[J] {
 		c.queue = nil
 	}
 	return batch
+}
+
+// allowedCallers returns how many of the oldest requests stay within the limit on the callers of each channel.
+func (c *Coalescer[J]) allowedCallers() int {
+	limit := c.callerLimit.Of(len(c.queue))
+	if limit == len(c.queue) || c.Channel == nil {
+		return len(c.queue)
+	}
+	callers := map[int]int{}
+	for n, one := range c.queue {
+		channel := c.Channel(one.job)
+		if callers[channel] == limit {
+			return n
+		}
+		callers[channel]++
+	}
+	return len(c.queue)
 }
 
 // runOrSplitBatch runs a batch. If one request made the batch fail, it runs the requests one by one.
@@ -258,6 +279,9 @@ func (c *Coalescer[J]) runOnce(calls []*call[J]) error {
 	}
 	c.mu.Lock()
 	c.gatherer.Merge(len(c.queue))
+	if c.Saturated != nil {
+		c.callerLimit.Adjust(len(calls)+len(c.queue), c.Saturated)
+	}
 	c.mu.Unlock()
 	for _, one := range calls {
 		close(one.done)

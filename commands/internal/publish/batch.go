@@ -17,6 +17,7 @@ import (
 	"leat/commands/internal/stmt"
 	"leat/eventstore"
 	"leat/eventstore/pgsession"
+	"leat/eventstore/priority"
 )
 
 const publishSQL = `-- commands.publish
@@ -83,6 +84,7 @@ func (pub *Publisher) newCoalescer(parallel, maxItems int, timeout time.Duration
 		Detach:    (*publishJob).detach,
 		Start:     pub.env.Workers.Run,
 		Channel:   func(p *publishJob) int { return int(p.channel.ID) },
+		Saturated: priority.Saturated,
 	}
 }
 
