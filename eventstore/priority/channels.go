@@ -5,6 +5,7 @@ import (
 	"iter"
 	"maps"
 	"slices"
+	"time"
 )
 
 // A channel is quiet while fewer publishes than this wait for it, and they hold fewer bytes. These limits are low, so that
@@ -28,6 +29,9 @@ const (
 	lightFactor = 4    // a light channel has at most a quarter of the typical load
 	lightMargin = 16   // keeps chance from making one of many equally busy channels light
 )
+
+// lightActivity is for how long a light channel counts as active after it has passed the line.
+const lightActivity = 5 * time.Second
 
 // LightChannels returns the channels whose publishes may pass the others in a line. line yields the channel and the
 // load of each waiting request. The lightest channels are chosen first, as long as they do not form a long line themselves.
@@ -56,6 +60,15 @@ func LightChannels(line iter.Seq2[int, int]) map[int]bool {
 		light[channel] = true
 	}
 	return light
+}
+
+// BatchDivisor returns by how much the largest batch shrinks, given the time since light channels last passed the line. They have
+// to wait for a running batch, so batches stay smaller while such channels are active.
+func BatchDivisor(sinceLight time.Duration) int {
+	if sinceLight > lightActivity {
+		return 1
+	}
+	return 2
 }
 
 // typicalLoad returns the load of a waiting message's channel, averaged over all messages. Unlike the average over the

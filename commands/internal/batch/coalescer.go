@@ -45,7 +45,8 @@ type Coalescer[J Job] struct {
 	queuedItems    int // total items of the queued requests
 	runningBatches int
 	lastBatchStart time.Time // when the last batch started
-	lastWasLight   bool      // the last batch was for light channels
+	lastLightStart time.Time // when the last batch for light channels started
+	lastWasLight   bool      // that was the last batch of all
 	gatherer       Gatherer
 	callerLimit    priority.CallerLimit
 }
@@ -203,7 +204,9 @@ func (c *Coalescer[J]) takeBatch() []*call[J] {
 	}
 	batch := c.takeLight()
 	c.lastWasLight = batch != nil
-	if batch == nil {
+	if c.lastWasLight {
+		c.lastLightStart = time.Now()
+	} else {
 		batch = c.takeOldest()
 	}
 	for _, one := range batch {
@@ -216,10 +219,11 @@ func (c *Coalescer[J]) takeBatch() []*call[J] {
 
 // takeOldest dequeues as many of the oldest requests as fit into a batch.
 func (c *Coalescer[J]) takeOldest() []*call[J] {
+	maxItems, maxWeight := c.sizeLimits()
 	n, items, weight := 0, 0, 0
 	for allowed := c.allowedCallers(); n < allowed; {
 		i, w := c.queue[n].job.Size()
-		if n > 0 && (items+i > c.MaxItems || weight+w > c.MaxWeight) {
+		if n > 0 && (items+i > maxItems || weight+w > maxWeight) {
 			break
 		}
 		items += i

@@ -2,6 +2,7 @@ package batch
 
 import (
 	"slices"
+	"time"
 
 	"leat/eventstore/priority"
 )
@@ -24,6 +25,12 @@ func (c *Coalescer[J]) takeLight() (batch []*call[J]) {
 	}
 	c.queue = slices.DeleteFunc(c.queue, isLight)
 	return batch
+}
+
+// sizeLimits returns the limits of the next batch of the oldest requests.
+func (c *Coalescer[J]) sizeLimits() (items, weight int) {
+	parts := priority.BatchDivisor(time.Since(c.lastLightStart))
+	return max(1, c.MaxItems/parts), c.MaxWeight / parts
 }
 
 // loads yields the channel and the load of each queued request. A heavy request counts for as many items as would fill the same

@@ -5,6 +5,7 @@ import (
 	"sync"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -112,5 +113,20 @@ func TestBatchesStayFullWithoutALightChannel(t *testing.T) {
 			l.submit(1, request{channel: n % 7, items: 1000})
 		}
 		require.Len(t, l.drain(), 1+20*1000/batch.MaxItems)
+	})
+}
+
+func TestBatchesAreHalvedWhileALightChannelIsActive(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		l := newLine(t)
+		l.submit(40, request{channel: busyChannel, items: 500})
+		l.submit(1, request{channel: quietChannel, items: 1})
+		l.finish()
+		require.Equal(t, quietChannel, l.finish()[0].channel)
+		time.Sleep(time.Minute) // on synctest's clock; the next batch has begun already
+		require.Len(t, l.finish(), 5)
+		require.Len(t, l.finish(), 10)
+		l.drain()
 	})
 }
