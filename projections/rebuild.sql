@@ -20,7 +20,7 @@ begin
     by_key := array(select c.id from leat.channels c where c.key_concurrency > 0 and c.deleted_at is null);
     with placed as (
         delete from leat.unplaced
-    ), keyed as ( -- adds the key that all messages in a queue row must share; null: keys may be mixed
+    ), keyed as ( -- adds the key that all messages in a run must share; null: keys may be mixed
         select f.*, case when f.fifo or f.state = $DEAD or f.channel_id = any (by_key) then f.routing_key end as own_key
         from leat_core.fold(count => true) f
     ), folded as (

@@ -204,7 +204,7 @@ const (
 	stateFilterSQL    = `($4::smallint is null or $4 = ` + effectiveStateSQL + `)`
 )
 
-// Conditions for queue rows whose message IDs straddle the cursor, and for those that start after it.
+// Conditions for runs whose message IDs straddle the cursor, and for those that start after it.
 const (
 	runSpansCursorSQL  = `$2::bigint > 0 and r.first_id <= $2 and r.ids[cardinality(r.ids)] > $2`
 	runsAfterCursorSQL = `r.first_id > $2 order by r.first_id limit $3`

@@ -21,7 +21,7 @@ const (
 	maxClaimWaiters      = 100  // maximum waiting polls served by one claim
 	maxClaimMessages     = 2000 // maximum messages that one claim leases for a group of polls
 	minMessagesPerWaiter = 100  // each waiting poll's guaranteed share of the maxClaimMessages limit
-	claimsPerSettledRead = 64   // every nth claim also reads how far the log is final, which takes 0.1 ms
+	claimsPerSettledRead = 64   // every nth claim also reads the settled position, which takes 0.1 ms
 	unlimited            = 1 << 30
 )
 

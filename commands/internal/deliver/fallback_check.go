@@ -141,7 +141,7 @@ select coalesce(array_agg(distinct e.channel_id) filter (where e.channel_id is n
 from (select e.channel_id from leat_core.active_events() e where e.position > $1 order by e.position limit $2) e`
 
 // changedQueues returns the queues that have a dispatcher on this broker and events after the position *seen. It then
-// advances *seen to the position up to which the log is final. known is false if the list may be incomplete, for
+// advances *seen to the settled position. known is false if the list may be incomplete, for
 // example because there were too many events to read.
 func (dl *Deliverer) changedQueues(seen *eventstore.Position, most int) (queues []eventstore.ChannelID, known bool) {
 	ctx, cancel := dl.env.BatchContext()
