@@ -107,7 +107,7 @@ var stages = []stage{
 	{"^idle", 150}, // needs 80, but three further rounds of archiving can overrun their share by 70
 }
 
-// leadingRows open the performance page: a user would choose a system by them.
+// leadingRows go to the performance page: a user would choose a system by them.
 var leadingRows = []comparison{
 	{"publish-1", "amqp", "rabbitmq", throughput, 0.9},
 	{"publish-64", "amqp", "rabbitmq", throughput, 1.5},
@@ -122,23 +122,19 @@ var leadingRows = []comparison{
 	{"append-64", "http", "messagedb", throughput, 0},
 	{"command-8", "http", "messagedb", throughput, 0},
 	{"load", "http", "messagedb", throughput, 0.3},
+	{"read-stream", "http", "jetstream", throughput, 0},
 }
 
-// furtherRows follow in a second table of the page.
-var furtherRows = []comparison{
+// detailedRows go to the README of this package.
+var detailedRows = []comparison{
 	{"audit-queue", "log-10x", "log-1x", latency, 2},
 	{"audit-key", "log-10x", "log-1x", latency, 2},
 	{"audit-flow", "log-10x", "log-1x", latency, 2},
-	{"read-stream", "http", "jetstream", throughput, 0},
 	{"read-log", leatLog, sqlCopy, throughput, 0},
 	{"read-export", leatFind, leatLog, throughput, 0},
 	{"mixed", "http", "amqp", throughput, 1},
 	{"batches", "fifo", "http", throughput, 0.75},
 	{"drain-100", "fifo", "http", throughput, 0},
-}
-
-// detailedRows go to the README of this package.
-var detailedRows = []comparison{
 	{"publish-8", "amqp", "rabbitmq", throughput, 1.1},
 	{"steady", "amqp", "rabbitmq", cpu, 1.4},
 	{"drain-1", "http", "postgresql", throughput, 0.8},
@@ -169,7 +165,7 @@ var releaseRows = []comparison{
 }
 
 // mainRows get extra turns first. The other rows only check for regressions.
-var mainRows = slices.Concat(leadingRows, furtherRows, detailedRows, releaseRows, scenarioRows(func(comparison) bool { return true }))
+var mainRows = slices.Concat(leadingRows, detailedRows, releaseRows, scenarioRows(func(comparison) bool { return true }))
 
 // scenarioRows returns some rows of the scenarios.
 func scenarioRows(keep func(comparison) bool) (rows []comparison) {
@@ -192,7 +188,7 @@ func comparisons() []comparison {
 			rows = append(rows, row)
 		}
 	}
-	for _, c := range slices.Concat(leadingRows, furtherRows, detailedRows, releaseRows) {
+	for _, c := range slices.Concat(leadingRows, detailedRows, releaseRows) {
 		withRelease(c.workload, strings.Replace(c.of, "log-10x", "log-1x", 1), c.measure) // a second long log would take minutes to fill
 		if c.to == "rabbitmq" && c.workload != manyQueues {
 			withRelease(c.workload, "http", c.measure)

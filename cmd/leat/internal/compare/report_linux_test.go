@@ -232,8 +232,7 @@ func readPage(tb testing.TB, path string) string {
 func (m *contest) newPage(tb testing.TB, path string) string {
 	tb.Helper()
 	const picture = "![The ratios of the table below, with their confidence intervals](compare.svg)\n\n"
-	page := replaceMarked(tb, readPage(tb, path), "make compare", picture+m.table(leadingRows, false))
-	return replaceMarked(tb, page, "make compare, further rows", m.table(furtherRows, false)+m.conditions(slices.Concat(leadingRows, furtherRows)))
+	return replaceMarked(tb, readPage(tb, path), "make compare", picture+m.table(leadingRows, false)+m.conditions(leadingRows))
 }
 
 // newReadme returns this package's README with the rows that the page leaves out, apart from those of the last release.
