@@ -21,7 +21,7 @@ var peakScenarios = []peakScenario{
 	{"searches", (*arena).besideSearches},
 	{"slow-database", (*arena).onSlowDatabase},
 	{"overdue", (*arena).overdueDelays},
-	{"flood-small", flood{rate: 4000, sizes: []int{smallPayload}}.run},
+	{"flood-small", flood{rate: 6000, sizes: []int{smallPayload}}.run},
 	{"flood-large", flood{rate: 600, sizes: []int{smallPayload, 4000, largePayload}}.run},
 	{"import", (*arena).besideImport},
 	{"ceiling", (*arena).ceilings},
