@@ -29,20 +29,20 @@ func (l *CallerLimit) Of(waiting int) int {
 	return min(waiting, mostCallers>>l.halvings)
 }
 
-// Adjust halves the limit if the broker is saturated, and doubles it otherwise. Call it when a batch has committed, before its
-// callers are woken. waiting includes those.
-func (l *CallerLimit) Adjust(waiting int, saturated func() bool) {
+// Adjust halves the limit if the broker is saturated, and doubles it otherwise. Call it after each batch, whose callers
+// count as waiting.
+func (l *CallerLimit) Adjust(waiting int, saturated bool) {
 	if waiting <= floodCallers {
 		return
 	}
-	if saturated() {
+	if saturated {
 		l.halvings = min(l.halvings+1, mostHalvings)
 	} else {
 		l.halvings = max(l.halvings-1, 0)
 	}
 }
 
-// Saturated reports whether several goroutines are waiting for each CPU of this process.
+// Saturated reports whether several goroutines are waiting for each CPU of this process. Ask it before waking any.
 func Saturated() bool {
 	sample := []metrics.Sample{{Name: "/sched/goroutines/runnable:goroutines"}}
 	metrics.Read(sample)

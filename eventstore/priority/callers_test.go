@@ -17,7 +17,7 @@ func TestOnlyAFloodIsLimited(t *testing.T) {
 	var limit priority.CallerLimit
 	adjust := func(waiting int) {
 		for range 10 {
-			limit.Adjust(waiting, func() bool { return true })
+			limit.Adjust(waiting, true)
 		}
 	}
 	adjust(500)

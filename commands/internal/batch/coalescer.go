@@ -37,7 +37,7 @@ type Coalescer[J Job] struct {
 	Start func(func())
 	// Channel, if set, identifies the channel that a request names. The requests of light channels then pass a long queue.
 	Channel func(J) int
-	// Saturated, if set, reports whether the broker is short of CPU. A batch then takes fewer requests of a flooded Channel.
+	// Saturated, if set, reports whether the last batch found the broker short of CPU. Batches then take fewer requests of a flooded Channel.
 	Saturated func() bool
 
 	mu             sync.Mutex
@@ -284,7 +284,7 @@ func (c *Coalescer[J]) runOnce(calls []*call[J]) error {
 	c.mu.Lock()
 	c.gatherer.Merge(len(c.queue))
 	if c.Saturated != nil {
-		c.callerLimit.Adjust(len(calls)+len(c.queue), c.Saturated)
+		c.callerLimit.Adjust(len(calls)+len(c.queue), c.Saturated())
 	}
 	c.mu.Unlock()
 	for _, one := range calls {

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
@@ -74,22 +75,25 @@ type lockWaitMode struct {
 }
 
 func (pub *Publisher) newCoalescer(parallel, maxItems int, timeout time.Duration) *batch.Coalescer[*publishJob] {
+	var saturated atomic.Bool
+	way := lockWaitMode{streamLockTimeout: timeout}
 	return &batch.Coalescer[*publishJob]{
 		Parallel:  parallel,
 		MinItems:  batch.MinItems,
 		MaxItems:  maxItems,
 		MaxWeight: batch.MaxBytes,
-		Run:       func(jobs []*publishJob) error { return pub.commit(jobs, lockWaitMode{streamLockTimeout: timeout}) },
+		Run:       func(jobs []*publishJob) error { return pub.commit(jobs, way, &saturated) },
 		Separable: batch.Separable,
 		Detach:    (*publishJob).detach,
 		Start:     pub.env.Workers.Run,
 		Channel:   func(p *publishJob) int { return int(p.channel.ID) },
-		Saturated: priority.Saturated,
+		Saturated: saturated.Load,
 	}
 }
 
-// commit stores a batch in one transaction.
-func (pub *Publisher) commit(jobs []*publishJob, way lockWaitMode) error {
+// commit stores a batch in one transaction. It records whether the broker is saturated when the database responds, because
+// afterwards the consumers that the batch wakes would make an idle broker look so.
+func (pub *Publisher) commit(jobs []*publishJob, way lockWaitMode, saturated *atomic.Bool) error {
 	// Sort by channel, so that concurrent batches take their locks in the same order.
 	slices.SortStableFunc(jobs, func(a, b *publishJob) int { return cmp.Compare(a.channel.ID, b.channel.ID) })
 	var (
@@ -110,7 +114,13 @@ func (pub *Publisher) commit(jobs []*publishJob, way lockWaitMode) error {
 		writes = append(writes, w)
 		jobs = jobs[n:]
 	}
-	err := pub.deliverer.CommitPublish(reservations, writeStatements(writes, way))
+	statements := writeStatements(writes, way)
+	last := &statements[len(statements)-1]
+	*last = last.Then(func() error {
+		saturated.Store(priority.Saturated())
+		return nil
+	})
+	err := pub.deliverer.CommitPublish(reservations, statements)
 	for _, w := range writes {
 		if err == nil && !w.result.directDelivery.Valid {
 			pub.wakeConsumers(w.jobs...)
