@@ -13,6 +13,7 @@ import (
 type groupMessage struct {
 	request                                            int
 	key, payload, actor, headers, contentType, dedupID string
+	expected, unchanged, basis                         string
 	cause                                              int64
 }
 
@@ -39,7 +40,8 @@ func columnOf[R, V any](rows []R, value func(R) V) (column []V) {
 }
 
 const messageParameters = `timeout_ms => 10, latest_cause => @cause, requests => @requests, routing_keys => @keys, payloads => @payloads,
-	actors => @actors, headers => @headers::text[]::jsonb[], content_types => @types, dedup_ids => @dedup, extras => @extras::text[]::jsonb[]`
+	actors => @actors, headers => @headers::text[]::jsonb[], content_types => @types, dedup_ids => @dedup, extras => @extras::text[]::jsonb[],
+	expected => @expected::text[]::bigint[], unchanged => @unchanged::text[]::jsonb[], bases => @bases`
 
 // messageArgs returns the arguments for messageParameters. As with a broker, an array that no message uses is null.
 func messageArgs(messages []groupMessage) pgx.NamedArgs {
@@ -65,6 +67,10 @@ func messageArgs(messages []groupMessage) pgx.NamedArgs {
 			}
 			return fmt.Sprintf(`{"causedBy": [%d]}`, m.cause)
 		}),
+
+		"expected":  optional(func(m groupMessage) string { return m.expected }),
+		"unchanged": optional(func(m groupMessage) string { return m.unchanged }),
+		"bases":     optional(func(m groupMessage) string { return m.basis }),
 	}
 }
 
@@ -174,4 +180,11 @@ func (b broker) sharedChannels(kind string) int {
 	b.t.Helper()
 	return len(texts(b.t, b.pool, `select distinct unnest(array_agg(channel_id))::text from leat.events
 		where kind::text = $1 group by xmin::text, cmin::text having count(distinct channel_id) > 1`, kind))
+}
+
+// sharedVersionedStreams is like sharedChannels, for the streams whose versions a shared write has indexed.
+func (b broker) sharedVersionedStreams() int {
+	b.t.Helper()
+	return len(texts(b.t, b.pool, `select distinct unnest(array_agg(channel_id))::text from leat.stream_keys
+		group by xmin::text, cmin::text having count(distinct channel_id) > 1`))
 }

@@ -34,7 +34,6 @@ var channelColumns = []channelColumn{
 	{"limit_messages", `6`, handedOver, handedOver},
 	{"limit_bytes", `40`, handedOver, handedOver},
 	{"linked", `true`, handedOver, irrelevant},
-	{"versioned", `true`, handedOver, irrelevant},
 	{"producers", `["ann"]`, handedOver, irrelevant},
 	{"message_ttl", `"07:00:00"`, handedOver, irrelevant},
 	{"erased_until", `"infinity"`, handedOver, irrelevant},
@@ -47,6 +46,7 @@ var channelColumns = []channelColumn{
 	{"processing_timeout", `"02:00:00"`, applied, applied},
 	{"max_priority", `20`, applied, applied},
 	{"dedup_window", `"05:00:00"`, applied, irrelevant},
+	{"versioned", `true`, applied, irrelevant},
 
 	{"kind", `"exchange"`, irrelevant, irrelevant},       // follows from the mode
 	{"overflow", `"dropOldest"`, irrelevant, irrelevant}, // needs a limit

@@ -55,6 +55,7 @@ func compareWrites(t *testing.T, passes int) {
 	}
 	require.Greater(t, l.sharedChannels("message.published"), l.declared/3)
 	require.Positive(t, l.sharedChannels("message.delivered"))
+	require.Positive(t, l.sharedVersionedStreams())
 }
 
 func compareClaims(t *testing.T, passes int) {
@@ -104,6 +105,8 @@ func (l *pathLab) drawPosition() (position int64) {
 const (
 	eraseKey  = "erase the key a" // done by the broker
 	ofChannel = ` from leat.channels c where c.id = $1 and c.deleted_at is null`
+
+	makeVersioned = `select leat_core.alter_channel(c.name, '{"versioned": true}', 'test')` + ofChannel
 )
 
 // labStates are the changes that are not settings.
@@ -151,6 +154,10 @@ func (l *pathLab) rounds(mode string, class func(channelColumn) columnClass, ste
 		l.changes = nil
 		l.channels = l.declareMany(fmt.Sprint("c", l.declared, "-"), mode, 5)[:4] // the last is the target of links
 		l.declared += len(l.channels)
+		if mode == "stream" {
+			l.change(makeVersioned)
+			l.change(makeVersioned)
+		}
 		l.change(l.oneOf(all...))
 		step()
 		l.change(l.oneOf(all...))
@@ -193,11 +200,15 @@ func (l *pathLab) randomWrites() (groups []writeGroup) {
 			g.consumer = l.oneOf("", "worker", "other")
 			g.lease = l.oneOf("", "3 hours")
 		}
+		expectsVersions := l.r.IntN(20) == 0 || l.mode == "stream" && l.r.IntN(3) == 0
 		request := 1
 		for range 1 + l.r.IntN([]int{1, 3, 3, 5, 5, 30}[l.r.IntN(6)]) {
 			m := l.randomMessage()
 			if isBare {
 				m = groupMessage{key: m.key, payload: m.payload}
+			}
+			if expectsVersions {
+				l.addExpectation(&m)
 			}
 			request += l.r.IntN(2)
 			m.request = request
@@ -229,6 +240,23 @@ func (l *pathLab) randomMessage() groupMessage {
 		return groupMessage{key: "a", payload: "same", actor: "ann", dedupID: l.oneOf("same1", "same2")}
 	}
 	return m
+}
+
+// addExpectation lets a message expect versions. In a versioned stream, most of these hold.
+func (l *pathLab) addExpectation(m *groupMessage) {
+	switch odds := l.r.IntN(20); {
+	case odds < 10:
+		m.key = fmt.Sprint("new", l.r.Uint64())
+		m.expected = "0"
+	case odds < 13:
+		m.expected = l.oneOf("0", "1", "2")
+	case odds < 16:
+		m.unchanged = l.oneOf(`{"unused": 0}`, `{"a": 0}`, `{"b": 1}`)
+	case odds < 18:
+		m.key = fmt.Sprint("new", l.r.Uint64())
+		m.expected = "0"
+		m.basis = "{1,1,0,-2}" // of another stream
+	}
 }
 
 // addBacklogs publishes to most queues, at times with priorities, delays, TTLs or large payloads, and retries some deliveries.

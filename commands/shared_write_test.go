@@ -119,6 +119,31 @@ func TestHandoverIsNoLockConflict(t *testing.T) {
 	})
 }
 
+func TestSharedWriteChecksVersions(t *testing.T) {
+	t.Parallel()
+	c := newCrowd(t, "stream")
+	c.execute(`select leat_core.alter_channel(name, '{"versioned": true}', 'test') from leat.channels`)
+	requests := c.toEach("once")
+	for _, request := range requests {
+		request.Messages[0].ExpectedVersion = new(int64(0))
+	}
+	c.publish("c4", commands.Message{RoutingKey: "k"})
+	outcomes := c.publishShared(requests)
+
+	c.requireOthersStored(outcomes)
+	require.Equal(t, 9, c.sharedVersionedStreams())
+	require.EqualValues(t, 1, outcomes[0].Version)
+	requireRefused(t, eventstore.VersionConflict, outcomes[4])
+
+	// A retry is a duplicate, although its version is outdated. The refused request has not used up its dedup ID.
+	requests[4].Messages[0].ExpectedVersion = new(int64(1))
+	outcomes = c.publishShared(requests)
+	require.True(t, outcomes[0].Duplicate)
+	require.False(t, outcomes[4].Duplicate)
+	require.EqualValues(t, 2, outcomes[4].Version)
+	c.verify()
+}
+
 // A session plans each statement of leat_core.write_messages once, under the settings of whichever call comes first.
 func TestHandoverKeepsThePlannerSettings(t *testing.T) {
 	t.Parallel()

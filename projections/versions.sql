@@ -121,15 +121,19 @@ begin
 end
 $$;
 
--- Adds the new messages that have a stream offset to the key version index (leat.stream_keys). Returns the event data
--- (keyVersion and dedupId) for each message.
-create function leat_core.index_messages(channel integer, keys text[], versions bigint[], offsets bigint[], ids bigint[], dedup_ids text[], out data jsonb[])
+-- Adds the new messages that have a version and a stream offset to the key version index (leat.stream_keys). starts has the
+-- index of each stream's first message. Returns the event data (keyVersion and dedupId) for each message.
+create function leat_core.index_messages(
+    streams integer[], starts integer[], keys text[], versions bigint[], offsets bigint[], ids bigint[], dedup_ids text[], out data jsonb[]
+)
 language plpgsql as $$ -- runs under its callers' settings
 begin
     insert into leat.stream_keys (channel_id, routing_key, version, stream_offset, message_id)
-    select channel, m.* from (select unnest(keys), unnest(versions), unnest(offsets) as place, unnest(ids)) m where m.place is not null;
+    select streams[width_bucket(n, starts)], keys[n], versions[n], offsets[n], ids[n]
+    from generate_subscripts(ids, 1) n
+    where versions[n] is not null and offsets[n] is not null;
     for n in 1 .. cardinality(ids) loop
-        data[n] := jsonb_strip_nulls(jsonb_build_object('keyVersion', versions[n], 'dedupId', dedup_ids[n]));
+        data[n] := nullif(jsonb_strip_nulls(jsonb_build_object('keyVersion', versions[n], 'dedupId', dedup_ids[n])), '{}');
     end loop;
 end
 $$;

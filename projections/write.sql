@@ -236,7 +236,7 @@ begin
         if entry.kind = 'stream' and cause is null then
             offsets := leat_core.take_offsets(channel, payloads, statuses);
             if entry.versioned then
-                data := leat_core.index_messages(channel, routing_keys, w.versions, offsets, ids, dedup_ids);
+                data := leat_core.index_messages(array[channel], '{1}', routing_keys, w.versions, offsets, ids, dedup_ids);
             end if;
         end if;
         arrival_ids := null;

@@ -5,7 +5,7 @@
 -- The planner inlines this function.
 create function leat_core.shares_writes(c leat.channels) returns boolean
 language sql stable as $$
-    select c.deleted_at is null and c.mode in ('standard', 'stream') and not c.linked and not c.versioned
+    select c.deleted_at is null and c.mode in ('standard', 'stream') and not c.linked
         and c.limit_messages + c.limit_bytes = 0 and c.producers = '{}' and c.message_ttl = '0' and (c.erased_until > now()) is not true
 $$;
 
@@ -31,7 +31,10 @@ create function leat_core.write_shared(
     headers       jsonb[],
     content_types text[],
     dedup_ids     text[],
-    extras        jsonb[]
+    extras        jsonb[],
+    expected      bigint[] default null,
+    unchanged     jsonb[] default null,
+    bases         text[] default null
 ) returns setof leat.written
 language plpgsql
 set search_path = ''
@@ -43,17 +46,24 @@ declare
     locked     integer := leat_core.lock_groups(channels, streams, timeout_ms);
     done       text := leat_core.fence();
     now_       timestamptz := clock_timestamp();
-    admitted   record := leat_core.admit_groups(now_, channels[:locked], starts, latest_cause, claimed_upto, leases, routing_keys, headers);
-    parcels    leat.parcel[] := admitted.parcels; -- for each group; null: it is handed over
-    ids        bigint[] := admitted.ids;          -- for each message; likewise
+    admitted   record := leat_core.admit_groups(now_, channels[:locked], starts, latest_cause, claimed_upto, leases, routing_keys, headers,
+        expected, unchanged);
+    parcels    leat.parcel[] := admitted.parcels; -- for each group
+    ids        bigint[] := admitted.ids;          -- for each message; null: its group is handed over
     lease_ends timestamptz[] := admitted.lease_ends;
     deliveries bigint[];
     offsets    bigint[];
+    versions   bigint[];
     data       jsonb[];
     step       record;
     w          leat.written;
 begin
     if ids is not null then
+        if admitted.versioned is not null then
+            step := leat_core.take_group_versions(admitted.versioned, starts, requests, routing_keys, expected, unchanged, bases, ids);
+            versions := step.versions;
+            ids := step.ids;
+        end if;
         if dedup_ids is not null then
             step := leat_core.deduplicate_groups(channels, starts, admitted.dedup_ends, dedup_ids, parcels, ids);
             parcels := step.parcels;
@@ -62,8 +72,11 @@ begin
         if streams then
             offsets := leat_core.take_group_offsets(channels, starts, ids, payloads);
         end if;
+        if versions is not null then
+            data := leat_core.index_messages(channels, starts, routing_keys, versions, offsets, ids, dedup_ids);
+        end if;
         if extras is not null then
-            data := leat_core.add_extras(cardinality(ids), extras, dedup_ids, null);
+            data := leat_core.add_extras(cardinality(ids), extras, dedup_ids, data);
         end if;
         insert into leat.events (position, at, kind, channel_id, stream_offset, routing_key, payload, content_type, headers, actor, data)
         select ids[n], now_, 'message.published', channels[width_bucket(n, starts)], offsets[n], routing_keys[n], payloads[n],
@@ -83,6 +96,9 @@ begin
                 select leat_core.write_messages(channels[g], false, array_agg(routing_keys[n]), array_agg(payloads[n]), array_agg(actors[n]),
                     array_agg(headers[n]), array_agg(content_types[n]), dedup_ids => array_agg(dedup_ids[n]) filter (where dedup_ids is not null),
                     requests => array_agg(requests[n]), extras => array_agg(extras[n]) filter (where extras is not null),
+                    expected => case when count(expected[n]) > 0 then array_agg(expected[n]) end,
+                    unchanged => case when count(unchanged[n]) > 0 then array_agg(unchanged[n]) end,
+                    bases => case when count(bases[n]) > 0 then array_agg(bases[n]) end,
                     timeout_ms => case when g = locked + 1 then 0 else timeout_ms end, oversized => oversized[g], separately => separately[g],
                     drained => claimed_upto[g], consumer => consumers[g], lease => leases[g])
                 from generate_series(starts[g], starts[g + 1] - 1) n);
@@ -94,6 +110,10 @@ begin
             w.ids := (parcels[g]).ids;
             if streams then
                 w.offsets := leat_core.elements(offsets, starts[g], starts[g + 1] - 1);
+                if versions[starts[g]] is not null then
+                    w.versions := leat_core.elements(versions, starts[g], starts[g + 1] - 1);
+                    w.delivered_at := now_;
+                end if;
             elsif deliveries[g] is not null then
                 w.delivery := deliveries[g];
                 w.delivered_at := now_;
@@ -137,12 +157,13 @@ $$;
 -- that needs more. Leaving out only that one would take its locks after those of later channels.
 create function leat_core.admit_groups(
     now_ timestamptz, channels integer[], starts integer[], latest_cause bigint, claimed_upto bigint[], leases interval[],
-    routing_keys text[], headers jsonb[],
+    routing_keys text[], headers jsonb[], expected bigint[], unchanged jsonb[],
     out ids         bigint[],
     out parcels     leat.parcel[],
     out dedup_ends  timestamptz[],
-    out lease_ends  timestamptz[], -- only for the groups that can be delivered directly
-    out unqualified integer        -- the group at which it has stopped, if that was because of its channel
+    out lease_ends  timestamptz[],   -- only for the groups that can be delivered directly
+    out versioned   leat.channels[], -- only for the groups of versioned streams
+    out unqualified integer          -- the group at which it has stopped, if that was because of its channel
 )
 language plpgsql as $$ -- runs under its callers' settings
 #variable_conflict use_variable
@@ -171,7 +192,7 @@ begin
         own_ids := '{}';
         own_keys := '{}';
         for n in starts[g] .. starts[g + 1] - 1 loop
-            if headers[n] ? 'leat-recall' then
+            if headers[n] ? 'leat-recall' or not entry.versioned and num_nonnulls(expected[n], unchanged[n]) > 0 then
                 ids := nullif(ids[:starts[g] - 1], '{}');
                 exit groups;
             end if;
@@ -182,13 +203,47 @@ begin
         parcel := leat_core.parcel(entry.id, entry.mode, entry.key_concurrency, own_keys, own_ids);
         parcels[g] := parcel;
         dedup_ends[g] := now_ + entry.dedup_window;
-        if claimed_upto[g] is not null and leat_core.is_deliverable(now_, entry, parcel) then
+        if entry.versioned then
+            versioned[g] := entry;
+        elsif claimed_upto[g] is not null and leat_core.is_deliverable(now_, entry, parcel) then
             lease_ends[g] := now_ + leat_core.lease_of(entry, leases[g]);
         end if;
     end loop;
     if drawn_before / 65536 < (ids[cardinality(ids)] + g) / 65536 then
         perform leat_core.make_partitions(ahead => 2);
     end if;
+end
+$$;
+
+-- Calls leat_core.take_versions for each versioned stream, and returns the version of each message. If that refuses a request,
+-- it removes the whole group from ids. Its dedup ids are then taken last, but the stream's lock keeps others from holding them.
+create function leat_core.take_group_versions(
+    versioned leat.channels[], starts integer[], requests integer[], routing_keys text[], expected bigint[], unchanged jsonb[], bases text[],
+    inout ids bigint[], out versions bigint[]
+)
+language plpgsql as $$ -- runs under its callers' settings
+declare
+    entry leat.channels;
+    low   integer;
+    high  integer;
+    taken record;
+begin
+    for g in array_lower(versioned, 1) .. array_upper(versioned, 1) loop
+        entry := versioned[g];
+        continue when entry.id is null;
+        low := starts[g];
+        high := starts[g + 1] - 1;
+        taken := leat_core.take_versions(entry, leat_core.elements(routing_keys, low, high), leat_core.elements(ids, low, high),
+            leat_core.elements(requests, low, high), leat_core.elements(expected, low, high), leat_core.elements(unchanged, low, high),
+            null, null, leat_core.elements(bases, low, high));
+        for n in low .. high loop
+            if taken.statuses is null then
+                versions[n] := taken.versions[n - low + 1];
+            else
+                ids[n] := null;
+            end if;
+        end loop;
+    end loop;
 end
 $$;
 
@@ -207,7 +262,7 @@ begin
     with wanted as materialized (
         select width_bucket(n, starts) as number, dedup_ids[n] collate "C" as dedup_id, ids[n] as id
         from generate_subscripts(ids, 1) n
-        where dedup_ids[n] is not null
+        where dedup_ids[n] is not null and ids[n] is not null
         order by 1, 2, 3
     ), stored as (
         insert into leat.dedup (channel_id, dedup_id, message_id, expires_at)

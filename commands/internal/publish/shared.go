@@ -55,8 +55,7 @@ func isOnlyWriteOfChannel(writes []*batchWrite, i int) bool {
 func (x *batchWrite) isCommon() bool {
 	c := x.columns
 	isScheduled := c.priorities != nil || c.delays != nil || c.ttls != nil || c.dueTimes != nil || c.expiryTimes != nil
-	expectsVersions := c.expectedVersions != nil || c.expectedKeyVersions != nil || c.expectedBases != nil
-	return x.jobs[0].channel.SharesWrites && len(c.keys) <= maxSharedMessages && !isScheduled && !expectsVersions
+	return x.jobs[0].channel.SharesWrites && len(c.keys) <= maxSharedMessages && !isScheduled
 }
 
 const publishSharedSQL = `-- commands.publishShared
@@ -78,7 +77,10 @@ select record_send(leat_core.write_shared(
     headers => $15::text[]::jsonb[],
     content_types => $16,
     dedup_ids => $17,
-    extras => $18::text[]::jsonb[]))`
+    extras => $18::text[]::jsonb[],
+    expected => $19,
+    unchanged => $20::text[]::jsonb[],
+    bases => $21))`
 
 func sharedStatement(writes []*batchWrite, way lockWaitMode) stmt.Statement {
 	var (
@@ -111,6 +113,7 @@ func sharedStatement(writes []*batchWrite, way lockWaitMode) stmt.Statement {
 			jobs[0].channel.Stream, way.streamLockTimeout.Milliseconds(), int64(all.latestCause),
 			channels, starts, oversized, separately, claimedUpTo, consumers, leases,
 			all.requestNumbers, all.keys, all.payloads, all.actors, all.headers, all.contentTypes, all.dedupIDs, all.causesJSON,
+			all.expectedVersions, all.expectedKeyVersions, all.expectedBases,
 		},
 		Read: func(rows pgx.Rows) error { return readSharedResults(rows, writes) },
 	}
