@@ -105,8 +105,6 @@ func (l *pathLab) drawPosition() (position int64) {
 const (
 	eraseKey  = "erase the key a" // done by the broker
 	ofChannel = ` from leat.channels c where c.id = $1 and c.deleted_at is null`
-
-	makeVersioned = `select leat_core.alter_channel(c.name, '{"versioned": true}', 'test')` + ofChannel
 )
 
 // labStates are the changes that are not settings.
@@ -155,8 +153,7 @@ func (l *pathLab) rounds(mode string, class func(channelColumn) columnClass, ste
 		l.channels = l.declareMany(fmt.Sprint("c", l.declared, "-"), mode, 5)[:4] // the last is the target of links
 		l.declared += len(l.channels)
 		if mode == "stream" {
-			l.change(makeVersioned)
-			l.change(makeVersioned)
+			l.makeMostVersioned()
 		}
 		l.change(l.oneOf(all...))
 		step()
@@ -179,6 +176,14 @@ func (b broker) declareMany(prefix, mode string, n int) (channels []int) {
 			leat_core.declare_channel($1::text || n, $2, $3, case when $2 = 'queue' then '{"lease": "01:00:00"}' else '{}' end::jsonb, 'test') d`,
 		prefix, kindOfMode(mode), mode, n).Scan(&channels))
 	return channels
+}
+
+// makeMostVersioned leaves at most two of the round's streams without versions.
+func (l *pathLab) makeMostVersioned() {
+	for _, i := range l.r.Perm(len(l.channels))[l.r.IntN(3):] {
+		l.execute(`select leat_core.alter_channel(c.name, '{"versioned": true}', 'test')`+ofChannel, l.channels[i])
+		l.changes = append(l.changes, fmt.Sprint(l.channels[i], ": versioned"))
+	}
 }
 
 func (l *pathLab) change(change string) {
