@@ -124,7 +124,7 @@ func TestBatchesAreHalvedWhileALightChannelIsActive(t *testing.T) {
 		l.submit(1, request{channel: quietChannel, items: 1})
 		l.finish()
 		require.Equal(t, quietChannel, l.finish()[0].channel)
-		time.Sleep(time.Minute) // on synctest's clock; the next batch has begun already
+		<-time.After(time.Minute) // on synctest's clock; the next batch has begun already
 		require.Len(t, l.finish(), 5)
 		require.Len(t, l.finish(), 10)
 		l.drain()
