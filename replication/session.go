@@ -250,7 +250,6 @@ func (s *walSession) checkConnection() error {
 	if now.Before(s.statusDueAt) {
 		return nil
 	}
-	s.statusDueAt = now.Add(s.tail.cfg.StatusEvery)
 	silence := now.Sub(s.lastReceived)
 	if silence >= s.tail.cfg.Silence {
 		return silenceError(silence)
@@ -264,6 +263,8 @@ func (s *walSession) checkConnection() error {
 	if err != nil {
 		return err
 	}
+	// The interval begins after the snapshot. Otherwise a slow one would leave no time to read before the next update.
+	s.statusDueAt = time.Now().Add(s.tail.cfg.StatusEvery)
 	return s.sendStandbyStatus(confirm, silence >= s.tail.cfg.StatusEvery)
 }
 
