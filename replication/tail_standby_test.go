@@ -100,7 +100,7 @@ func TestTailWaitsForStandby_System(t *testing.T) {
 		require.Equal(t, []eventstore.ChannelID{1, 2}, []eventstore.ChannelID{got[0].Channel, got[1].Channel})
 
 		// The tail stops reading when it holds too much, and keeps its connection.
-		const large = 100
+		const large = 60 // 6 MB exceed what the tail and its Unix socket hold
 		commitBehind(t, pool, insertRows(4, 0, large, 100_000))
 		commitBehind(t, pool, insertRows(5, 0, 1, 1))
 		end, err := pglogrepl.ParseLSN(ask[string](t, pool, `select pg_current_wal_flush_lsn()::text`))
