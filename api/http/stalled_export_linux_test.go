@@ -37,6 +37,10 @@ func TestExportOutlastsAStalledReader_System(t *testing.T) {
 		response, err := s.client.Do(request)
 		require.NoError(t, err)
 		defer response.Body.Close()
+		if response.StatusCode != http.StatusOK {
+			refusal, _ := io.ReadAll(response.Body)
+			t.Fatalf("%s: %s: %s", accept, response.Status, refusal)
+		}
 		require.True(t, strings.HasPrefix(response.Header.Get("Content-Type"), accept))
 		exports[accept] = response.Body
 	}
