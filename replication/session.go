@@ -263,9 +263,10 @@ func (s *walSession) checkConnection() error {
 	if err != nil {
 		return err
 	}
-	// The interval begins after the snapshot. Otherwise a slow one would leave no time to read before the next update.
-	s.statusDueAt = time.Now().Add(s.tail.cfg.StatusEvery)
-	return s.sendStandbyStatus(confirm, silence >= s.tail.cfg.StatusEvery)
+	// The snapshot may have been slow. With the earlier time, the tail would request a reply too late, and have no time to read it.
+	now = time.Now()
+	s.statusDueAt = now.Add(s.tail.cfg.StatusEvery)
+	return s.sendStandbyStatus(confirm, now.Sub(s.lastReceived) >= s.tail.cfg.StatusEvery)
 }
 
 func silenceError(silence time.Duration) error {

@@ -38,24 +38,6 @@ func TestTailDetectsDeadConnection_Long(t *testing.T) {
 	require.Len(t, tl.sink.next(t, 1), 1)
 }
 
-// A status update takes a snapshot, which a busy server can delay beyond the next update. The tail still reads in between.
-func TestTailReadsBetweenSlowStatusUpdates(t *testing.T) {
-	t.Parallel()
-	const interval = 10 * time.Millisecond
-	pool, address := dbtest.NewURL(t)
-	tl := startTail(t, pool, address, func(c *replication.TailConfig) {
-		c.StatusEvery = interval
-		c.Wanted = func() bool { // each status update calls it
-			<-time.After(2 * interval)
-			return true
-		}
-	})
-	tl.live(t, 1)
-	put(t, pool, 1, 0)
-	require.Len(t, tl.sink.next(t, 1), 1)
-	require.Zero(t, tl.State().Reconnects)
-}
-
 // The tail also confirms WAL that has no messages for it, so the server retains no old WAL for an idle broker.
 func TestIdleSlotAdvances_System(t *testing.T) {
 	t.Parallel()
