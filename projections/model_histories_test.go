@@ -268,10 +268,18 @@ func (h *history) arriveLate() {
 	require.NoError(h.t, err)
 	defer conn.Release()
 	h.callIn(conn, "begin")
+	began := h.lastPosition()
 	h.publishIn(conn)
+	written := h.lastPosition()
 	h.settle()
 	h.callIn(conn, "commit")
+	h.checker.CommittedLate(invariants.LatePublish{Began: began, Written: written, Committed: h.lastPosition()})
 	h.pass(oneOf(h, 0, 6*time.Minute))
+}
+
+// lastPosition returns the last position that any transaction has taken, committed or not.
+func (h *history) lastPosition() int64 {
+	return rowsOf[int64](h, `select last_value from leat.position_seq`)[0]
 }
 
 func (h *history) poll() {

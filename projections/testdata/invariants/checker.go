@@ -22,7 +22,12 @@ type Checker struct {
 	closes     map[string]*Event // by transaction, the event with which an operator closes a circuit
 	expiring   []*message        // failed dead letters that have expired in the current transaction, without a delivery
 	unfinished []*message        // dead letters whose forward has yet to be checked
+	late       []LatePublish
 }
+
+// LatePublish is a publish that committed after later events. Its fields are the last assigned position before the
+// publish, after it, and at its commit.
+type LatePublish struct{ Began, Written, Committed int64 }
 
 // Violation is a breach of a rule.
 type Violation struct {
@@ -106,6 +111,26 @@ func (c *Checker) EndTTLs(now time.Time) {
 	}
 }
 
+// CommittedLate tells the checker of a publish that the following transactions could not see. Call it before Read.
+func (c *Checker) CommittedLate(p LatePublish) { c.late = append(c.late, p) }
+
+// visibleSize returns how many messages and bytes wait in a queue, as far as the current transaction could see.
+func (c *Checker) visibleSize(q *queue) (messages, bytes int) {
+	messages, bytes = q.waiting, q.bytes
+	for _, p := range c.late {
+		if c.position <= p.Written || c.position > p.Committed {
+			continue
+		}
+		for id := p.Began + 1; id <= p.Written; id++ {
+			if m := c.messages[id]; m != nil && m.state == waiting && m.key.queue == q {
+				messages--
+				bytes -= m.bytes
+			}
+		}
+	}
+	return messages, bytes
+}
+
 func (c *Checker) take(e *Event) {
 	q := c.queues[e.Channel]
 	switch {
@@ -136,7 +161,8 @@ func (c *Checker) take(e *Event) {
 // checkLimits runs at the end of a transaction, since a publish may overfill a queue before it evicts.
 func (c *Checker) checkLimits() {
 	for _, q := range c.queues {
-		full := q.Limit.Messages > 0 && q.waiting > q.Limit.Messages || q.Limit.Bytes > 0 && q.bytes > q.Limit.Bytes
+		messages, bytes := c.visibleSize(q)
+		full := q.Limit.Messages > 0 && messages > q.Limit.Messages || q.Limit.Bytes > 0 && bytes > q.Limit.Bytes
 		for _, m := range q.added {
 			c.require(!full || m.state != waiting, 8, "the queue was filled beyond its limit", m)
 		}

@@ -32,5 +32,5 @@
 //  13. Reports are true. The result of closing a circuit, and the kinds of dead letters, agree with the log.
 //
 // The checker takes the order of positions for the order of commits. So a test that pauses or limits a queue, or corrects
-// dead letters, has to make one call at a time.
+// dead letters, has to make one call at a time. It may keep a publish open, if it reports that with CommittedLate.
 package invariants
