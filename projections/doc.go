@@ -86,12 +86,17 @@
 //
 // # Files
 //
-//   - publishing: write*.sql, routes.sql, dedup.sql, limits.sql, versions.sql, place.sql
+//   - publishing: write*.sql, routes.sql, dedup.sql, limits.sql, place.sql
 //   - delivery: claim*.sql, pick_*.sql, floors.sql, count.sql, leases.sql
 //   - settlement and other changes: settle.sql, runs.sql, lanes.sql, alter_message.sql, sweep.sql, erase.sql, cancel.sql, mixed_runs.sql
 //   - failures: fail.sql, retry_now.sql, processing_timeout.sql, dead_letters.sql, copy_dead.sql
 //   - circuits: circuit_states.sql, circuits.sql, close_circuit.sql, key_order.sql, probes.sql, kept_times.sql, infer_circuits.sql
-//   - channels, links and other declarations: catalog*.sql, schedules.sql
-//   - the same state from the log: fold.sql, rebuild*.sql, lanes_verify.sql, streams.sql, sample.sql, snapshots*.sql, lost_versions.sql
+//   - RabbitMQ's rules for TTLs and length limits: amqp.sql
+//   - versioned streams: versions.sql, key_page.sql, spent_versions.sql, erase_versions.sql
+//   - replication points: points.sql, point_outcomes.sql, point_gaps.sql
+//   - channels, links and other declarations: catalog*.sql, channel_settings.sql, policy_impact.sql, schedules.sql
+//   - the same state from the log: fold.sql, rebuild*.sql, dedup_rebuild.sql, lanes_verify.sql, streams.sql, sample.sql, snapshots*.sql,
+//     lost_versions.sql
 //   - what retention must keep: retention.sql, compaction.sql
+//   - statistics and summaries after retention: statistics.sql, prune.sql
 package projections
