@@ -58,6 +58,9 @@ func (b *Inbox) Once(ctx context.Context, db DB, id string, effect func(pgx.Tx) 
 
 // OnceDelivery is Once for a given message of a queue. A key other than "" is a business key that is recorded instead of
 // the message's id, so that a recall still repeats the effect.
+//
+// Without a key, it records the message's OriginMessageID, which all copies of a fan-out share. So give each queue its own
+// consumer name. With one name for two queues, the copy that arrives second is skipped.
 func (b *Inbox) OnceDelivery(ctx context.Context, db DB, d api.Delivery, key string, effect func(pgx.Tx) error) (first bool, err error) {
 	return applyOnce(ctx, b.store, apptx.Pgx(db), entryForDelivery(d, key), effect)
 }
