@@ -1,4 +1,4 @@
-package commands //nolint:testpackage // the test supplies both clocks
+package commands
 
 import (
 	"testing"

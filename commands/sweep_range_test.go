@@ -1,4 +1,4 @@
-package commands //nolint:testpackage // the tests supply the results of the sweeps
+package commands
 
 import (
 	"testing"

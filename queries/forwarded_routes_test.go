@@ -1,4 +1,4 @@
-package queries //nolint:testpackage // walks routes without a database
+package queries
 
 import (
 	"testing"

@@ -1,4 +1,4 @@
-package access //nolint:testpackage // replaces the verification, which takes 30 ms
+package access
 
 import (
 	"context"

@@ -1,4 +1,4 @@
-package access //nolint:testpackage // holds the lock of a running refresh
+package access
 
 import (
 	"testing"

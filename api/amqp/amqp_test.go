@@ -170,7 +170,7 @@ func TestRetryByDeadLetters(t *testing.T) {
 	deaths, ok := d.Headers["x-death"].([]any)
 	require.True(t, ok, "%v", d.Headers)
 	require.Len(t, deaths, 2)
-	newest := deaths[0].(rabbit.Table) //nolint:forcetypeassert // the library reads tables as this
+	newest := deaths[0].(rabbit.Table)
 	require.Equal(t, "expired", newest["reason"])
 	require.Equal(t, "waiting", newest["queue"])
 	require.EqualValues(t, rounds, newest["count"])

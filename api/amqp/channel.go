@@ -58,7 +58,7 @@ func (ch *channel) isClosing() bool {
 }
 
 // handleMethod handles an AMQP method.
-func (ch *channel) handleMethod(m codec.Method) error { //nolint:cyclop // one case for each method
+func (ch *channel) handleMethod(m codec.Method) error {
 	switch m := m.(type) {
 	case *codec.BasicPublish:
 		return ch.beginPublish(m)

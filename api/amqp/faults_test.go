@@ -57,7 +57,7 @@ func TestCutAtEveryByte_Long(t *testing.T) {
 	for n := 8; n < len(whole)-20; n++ {
 		wrong := bytes.Clone(whole)
 		wrong[n] ^= 0xFF
-		_ = raw(t, b, wrong).(*net.TCPConn).CloseWrite() //nolint:forcetypeassert // it is one
+		_ = raw(t, b, wrong).(*net.TCPConn).CloseWrite()
 	}
 	ch := b.channel(t)
 	declare(t, ch, "q", nil)

@@ -1,4 +1,4 @@
-package amqp //nolint:testpackage // the output has no other door
+package amqp
 
 import (
 	"net"

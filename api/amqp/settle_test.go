@@ -1,4 +1,4 @@
-package amqp //nolint:testpackage // a lease lasts too long to wait for its end
+package amqp
 
 import (
 	"testing"

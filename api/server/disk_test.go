@@ -1,4 +1,4 @@
-package server //nolint:testpackage // the test supplies the size of the disk
+package server
 
 import (
 	"log/slog"

@@ -1,4 +1,4 @@
-package server //nolint:testpackage // holds and counts the turns of the broker's pool
+package server
 
 import (
 	"bufio"

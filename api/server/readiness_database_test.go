@@ -1,4 +1,4 @@
-package server //nolint:testpackage // replaces the probe, to run on a simulated clock
+package server
 
 import (
 	"context"

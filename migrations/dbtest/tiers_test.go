@@ -1,4 +1,4 @@
-package dbtest //nolint:testpackage // the flags of the running tests must not change
+package dbtest
 
 import (
 	"flag"

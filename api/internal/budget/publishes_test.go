@@ -1,4 +1,4 @@
-package budget //nolint:testpackage // checks that the pool forgets channels
+package budget
 
 import (
 	"strconv"

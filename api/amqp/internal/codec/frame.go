@@ -108,7 +108,7 @@ func (r *Reader) fill(size int) error {
 	case size > largeBufferSize && size > len(r.buffer):
 		r.switchBuffer(make([]byte, size), rest)
 	case (full || size > len(r.inlineBuffer)) && len(r.buffer) < largeBufferSize:
-		large := largeBufferPool.Get().(*[largeBufferSize]byte) //nolint:forcetypeassert // the pool has nothing else
+		large := largeBufferPool.Get().(*[largeBufferSize]byte)
 		r.switchBuffer(large[:], rest)
 	case len(rest) == 0 && !full && len(r.buffer) != len(r.inlineBuffer):
 		r.switchBuffer(r.inlineBuffer[:], nil)

@@ -130,7 +130,7 @@ func (c *coder) readArray(depth int) any {
 }
 
 // readValue reads a type tag and the value that follows it.
-func (c *coder) readValue(depth int) any { //nolint:cyclop // one case for each type
+func (c *coder) readValue(depth int) any {
 	var (
 		kind uint8
 		b    uint8
@@ -195,7 +195,7 @@ func (c *coder) readValue(depth int) any { //nolint:cyclop // one case for each 
 	return nil
 }
 
-func (c *coder) writeValue(value any) { //nolint:cyclop // one case for each type
+func (c *coder) writeValue(value any) {
 	kind := func(letter byte) { c.octet(&letter) }
 	switch v := value.(type) {
 	case nil:

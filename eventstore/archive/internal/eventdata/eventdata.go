@@ -41,7 +41,7 @@ func CorrectedBy(e *wire.Event) eventstore.MessageID {
 // ScheduledBy returns the message of a schedule.advanced event, or 0.
 func ScheduledBy(e *wire.Event) eventstore.MessageID {
 	var data struct {
-		Message eventstore.MessageID `json:"message_id"` //nolint:tagliatelle // the column's name
+		Message eventstore.MessageID `json:"message_id"`
 	}
 	if e.Kind != string(eventstore.ScheduleAdvanced) || json.Unmarshal(e.Data, &data) != nil {
 		return 0
@@ -53,7 +53,7 @@ func ScheduledBy(e *wire.Event) eventstore.MessageID {
 // nil.
 func CutBy(e *wire.Event) *eventstore.Fork {
 	var data struct {
-		Stream eventstore.DurableStream `json:"durable_stream"` //nolint:tagliatelle // the column's name
+		Stream eventstore.DurableStream `json:"durable_stream"`
 	}
 	if e.Kind != string(eventstore.ChannelDeclared) || json.Unmarshal(e.Data, &data) != nil || data.Stream.Fork == nil || data.Stream.Fork.SubOffset == 0 {
 		return nil
