@@ -142,7 +142,7 @@ check: wal2json build ## lint and test what has changed since the upstream branc
 
 .PHONY: test
 test: SHELL := bash
-test: wal2json ## run the in-process tests against a real PostgreSQL, and one walk with the real binary
+test: wal2json ## run the in-process tests against a real PostgreSQL, and two walks with the real binary
 	$(if $(PKG),,@echo 'On two cores, the tests take about 8 minutes, or 13 if they have to be compiled first.')
 ifeq ($(if $(PKG),,$(RACE)),)
 	@set -o pipefail; $(call in_process,$(RACE_TEST),$(or $(PKG),$(IN_PROCESS))) | $(SUMMARY)

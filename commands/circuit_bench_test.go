@@ -9,7 +9,7 @@ import (
 	"leat/commands"
 )
 
-// A routing key with a million waiting messages is dead-lettered in one statement over its multi-message queue rows,
+// A routing key with a million waiting messages is dead-lettered in one statement over its runs,
 // and recovered in the same way.
 func BenchmarkG5MillionOfAKey(b *testing.B) {
 	for name, gap := range map[string]int{"neighbours": 1, "apart": 2} {

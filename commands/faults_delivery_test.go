@@ -26,7 +26,7 @@ func TestShortLeasesExpireBehindLongOnes(t *testing.T) {
 	const many = 2000
 	messages := make([]commands.Message, many)
 	for i := range messages {
-		messages[i].RoutingKey = fmt.Sprint(i) // distinct keys give each message its own queue row
+		messages[i].RoutingKey = fmt.Sprint(i) // distinct keys give each message its own run
 	}
 	b.publish("long", messages...)
 	held := 0

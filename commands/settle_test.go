@@ -176,7 +176,7 @@ func TestG3SettlementsOnce(t *testing.T) {
 	}
 }
 
-// Messages that were delivered together are acked and nacked at the same time. Each settlement splits the queue rows
+// Messages that were delivered together are acked and nacked at the same time. Each settlement splits the runs
 // that they share, and must still find its own messages.
 func TestSettlementsOfOneDeliveryMeet_Long(t *testing.T) {
 	t.Parallel()

@@ -8,7 +8,7 @@ language sql immutable as $$
     select 2048
 $$;
 
--- Reduces the number of messages per queue row (size) until the ids within any row would differ by less than
+-- Reduces the number of messages per run (size) until the ids within any run would differ by less than
 -- leat_core.mixed_width. ids must be in ascending order.
 create function leat_core.narrow_size(ids bigint[], inout size integer)
 language plpgsql immutable as $$

@@ -2,8 +2,8 @@
 -- So the sweeper finds these attempts as it finds all expired leases.
 
 -- Extends the leases of locked messages to the deadline "until", capped by their processing timeout. The "running"
--- array gives, per receipt, how long a handler has had the message; null means since delivery. The locked queue rows
--- (runs) and receipt statuses come from leat_core.hold_receipts. Returns each receipt's lease deadline. For a receipt
+-- array gives, per receipt, how long a handler has had the message; null means since delivery. The locked runs
+-- and receipt statuses come from leat_core.hold_receipts. Returns each receipt's lease deadline. For a receipt
 -- that is not in flight, a past deadline means that it has timed out.
 --
 -- The cap does not shorten a current lease, except to one timeout from now. This matters after a slow commit: the

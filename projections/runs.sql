@@ -101,11 +101,11 @@ create function leat_core.move_runs(
 language plpgsql as $$ -- runs under its callers' settings
 declare
     effect record;
-    part   record; -- the queue rows that one event covers: at most 10,000 messages
+    part   record; -- the runs that one event covers: at most 10,000 messages
     event  bigint;
     moved  tid[] := '{}';
-    keys   text[] := '{}'; -- the routing key of each affected FIFO queue row
-    counts integer[] := '{}'; -- how many messages of each affected FIFO queue row were in flight
+    keys   text[] := '{}'; -- the routing key of each affected FIFO run
+    counts integer[] := '{}'; -- how many messages of each affected FIFO run were in flight
     heads  bigint[] := '{}';
     dead   text[] := '{}'; -- routing keys of FIFO dead letters
 begin

@@ -52,8 +52,8 @@ func TestSample(t *testing.T) {
 		require.False(t, agrees(damage, `leat_core.sample_views()`), damage)
 	}
 
-	// The sample reports no false difference for events that come long after their messages, or for a queue row that
-	// begins far before the sampled IDs, with other rows in between.
+	// The sample reports no false difference for events that come long after their messages, or for a run that
+	// begins far before the sampled IDs, with other runs in between.
 	require.True(t, agrees(`
 		select setval('leat.position_seq', nextval('leat.position_seq') + 20000);
 		select leat.ack('s', array(select receipt from leat.poll('s', 2)))`,

@@ -46,7 +46,7 @@ begin
         done := set_config('lock_timeout', '100ms', true);
     end if;
     if not fifo and cardinality(message_ids) = 1 then
-        -- If the message has a queue row to itself, simple statements are enough.
+        -- If the message has a run to itself, simple statements are enough.
         delete from leat.queue_runs r
         where r.delivery = ack_many.deliveries[1] and r.state = $IN_FLIGHT and r.channel_id = channels[1] and not r.fifo and r.ids = message_ids
           and coalesce(r.due_at > clock_timestamp(), false); -- coalesce keeps the planner off the index runs_due
@@ -270,7 +270,7 @@ begin
         perform leat_core.lock_lanes(deliveries, message_ids);
     end if;
     perform leat_core.lock_receipts(array[queue], deliveries, message_ids);
-    -- For a join, the planner would compare each queue row with each message. With "is true", it hashes the messages.
+    -- For a join, the planner would compare each run with each message. With "is true", it hashes the messages.
     select coalesce(array_agg(distinct r.ctid), '{}') as runs, range_agg(int8range(i.id, i.id, '[]')) as ids,
         array_agg(r.delivery) as deliveries, array_agg(i.id) as message_ids
     into found_

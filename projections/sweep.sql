@@ -262,7 +262,7 @@ end
 $$;
 
 -- Returns those of the given queues whose dead-letter channel is being deleted. It does not wait for the deletion,
--- which could deadlock on queue rows that the caller has locked. For the other queues, it locks the dead-letter channel
+-- which could deadlock on runs that the caller has locked. For the other queues, it locks the dead-letter channel
 -- against deletion until the transaction ends.
 create function leat_core.queues_losing_target(queues integer[]) returns integer[]
 language sql volatile as $$ -- runs under its callers' settings

@@ -122,7 +122,7 @@ cross join (
 order by p.rank,
          p.name`
 
-// The conditions repeat those of the partial indexes, so that the statement reads only the queue rows of this channel.
+// The conditions repeat those of the partial indexes, so that the statement reads only the runs of this channel.
 // If the last trimmed message has left the log too, the log's beginning stands in for its time.
 const channelSQL = `-- queries.Channel
 with counts as materialized (

@@ -28,7 +28,7 @@ func (q *Queries) Death(ctx context.Context, id eventstore.MessageID) (eventstor
 // SetTimeouts sets how long readers wait for open transactions.
 func (q *Queries) SetTimeouts(d time.Duration) { q.db.OpenTxTimeout = d }
 
-// SetGroupLook sets how many queue rows DeadLetterGroups samples first, and its time limit.
+// SetGroupLook sets how many runs DeadLetterGroups samples first, and its time limit.
 func (q *Queries) SetGroupLook(runs int, within time.Duration) {
 	q.deadLetterSampleRows, q.deadLetterScanBudget = runs, within
 }

@@ -35,7 +35,7 @@ func TestPagesAreWhole_Long(t *testing.T) {
 	}
 }
 
-// stir leaves messages in every state, in queue rows whose ID ranges overlap.
+// stir leaves messages in every state, in runs whose ID ranges overlap.
 func stir(b bench, queue string) {
 	b.t.Helper()
 	random := rand.New(rand.NewPCG(1, 2))

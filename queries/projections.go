@@ -19,7 +19,7 @@ type Projection struct {
 	State          string // live, building or retired
 	Stopped        bool
 	Position       eventstore.Position // last position of the log that it includes
-	Settled        eventstore.Position // position up to which the log is final, and so available to the projection
+	Settled        eventstore.Position // the log's settled position, up to which the projection can read
 	MovedAt        time.Time
 	Lag            time.Duration // age of the first event that it does not include
 	FailedPosition *eventstore.Position

@@ -34,7 +34,7 @@ type Queries struct {
 
 	asOfSemaphore chan struct{} // held while a point-in-time query reads the log
 
-	// DeadLetterGroups first samples deadLetterSampleRows queue rows, and then reads as many as it can within deadLetterScanBudget.
+	// DeadLetterGroups first samples deadLetterSampleRows runs, and then reads as many as it can within deadLetterScanBudget.
 	deadLetterSampleRows int
 	deadLetterScanBudget time.Duration
 

@@ -168,7 +168,7 @@ func TestPagesAreStable(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
 	b.declare("q", commands.ChannelSpec{})
-	// Every third message has the same key and so shares a queue row, which makes the rows' ID ranges overlap.
+	// Every third message has the same key and so shares a run, which makes the runs' ID ranges overlap.
 	messages := numbered(60)
 	for i := range messages {
 		messages[i].RoutingKey = string(rune('a' + i%3))
@@ -185,7 +185,7 @@ func TestPagesAreStable(t *testing.T) {
 			break
 		}
 		filter.Cursor = next
-		// Acking the messages of the first page splits the queue rows that hold them.
+		// Acking the messages of the first page splits the runs that hold them.
 		b.ack("q", b.poll("q", 2))
 	}
 	require.True(t, slices.IsSorted(seen))

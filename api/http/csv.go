@@ -35,7 +35,7 @@ func (c *call) newCSVWriter(to io.Writer) *spreadsheet.Writer {
 }
 
 // streamCSV sends a table page by page. An error in the first page gets its status. A later one ends the table with a
-// note, and breaks the connection, so that neither a person nor a program takes the file for whole.
+// note, and breaks the connection, so that neither a person nor a program mistakes the file for a complete one.
 func (s *server) streamCSV(c *call, nextPage func(context.Context, *spreadsheet.Writer) (more bool, err error)) error {
 	w := chunkWriter{call: c, controller: http.NewResponseController(c.w), writeTimeout: s.Stuck}
 	ctx, release := s.streamingContext(c, func() { _ = w.controller.SetWriteDeadline(time.Now().Add(finalWriteTimeout)) })

@@ -41,7 +41,8 @@ func (s *Subject) Residues(upTo eventstore.Position) []Residue {
 	return slices.Collect(maps.Keys(all))
 }
 
-// AddResidue extends the erasure to what a residue leads to. It reports whether it knows the kind.
+// AddResidue adds the key, offset, producer, Stream-Seq value or schedule that a residue names to the erasure.
+// It returns false if the residue's kind is unknown.
 func (s *Subject) AddResidue(r Residue) bool {
 	switch k := (Key{r.Channel, r.Name}); r.Kind {
 	case "key":

@@ -201,8 +201,8 @@ func (db *Database) history(ctx context.Context, b *record.Creation, after reque
 	return stmt.WithGenericPlan(ctx, db.Pool, record.ScanEvent, historySQL, b.ID, deaths[0], after, b.ChannelID, b.InExchangeOrStream(), limit)
 }
 
-// deadLetterPositionsSQL finds the position of the event that dead-lettered each message, which is stored in its queue row. The
-// result only shortens a search of the log, so the statement checks just the 100 nearest rows.
+// deadLetterPositionsSQL finds the position of the event that dead-lettered each message, which is stored in its run. The
+// result only shortens a search of the log, so the statement checks just the 100 nearest runs.
 const deadLetterPositionsSQL = `-- queries.deadLetterPositions
 select m.n,
        d.position

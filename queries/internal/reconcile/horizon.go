@@ -26,8 +26,8 @@ type horizon struct {
 const timeAtSQL = `-- queries.timeAt
 select coalesce((select e.at from leat_core.events_before($1, 1) e), $2)`
 
-// liveHorizon chooses a reconciliation's cutoff. It waits briefly for open transactions, and then takes the position up
-// to which the log is final.
+// liveHorizon chooses a reconciliation's cutoff. It waits briefly for open transactions, and then takes the
+// settled position.
 func liveHorizon(ctx context.Context, db *history.Database, bounds Bounds) (h horizon, err error) {
 	_, drawn, now, err := db.HeadAndTime(ctx)
 	if err != nil {

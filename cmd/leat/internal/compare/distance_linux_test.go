@@ -26,7 +26,7 @@ type scenario struct {
 	// commit is how long a commit waits for the standby. With 0, the broker and its database are local. The name of any
 	// other scenario begins with "far-", or with "far-stream" if it has subscribers.
 	commit time.Duration
-	// setUp prepares one turn, and replaces l.send or l.runConsumer. way is the contender, without "-release".
+	// setUp prepares one turn, and replaces l.Send or l.RunConsumer. way is the contender, without "-release".
 	setUp func(a *arena, l *bench.Run, on *contestant, way string) (remove func())
 	// rows go to README.md, except those against the last release. The contenders' names are their labels.
 	rows []comparison

@@ -157,7 +157,8 @@ func (b *requestBatch) archiveNewEvents(ctx context.Context) error {
 	return err
 }
 
-// planAndEraseInLog plans a request, and has the log erase any of its messages that it has not yet recorded as erased.
+// planAndEraseInLog finds a request's messages in the archive. It then erases them in the log too, unless an erasure
+// event already lists them.
 func (b *requestBatch) planAndEraseInLog(ctx context.Context, r *Request) error {
 	if r.plan == nil && b.drop.To < b.Manifest.Files[0].From { // retention has dropped nothing, so the log's own erasure found every message
 		return nil
