@@ -124,6 +124,8 @@ begin
             using errcode = 'LE091';
     elsif 'queue_full' = any (w.statuses) then
         raise exception 'The queue % is full.', w.notes[array_position(w.statuses, 'queue_full')] using errcode = 'LE092';
+    elsif 'duplicate' < any (w.statuses) then
+        raise exception 'The messages were not stored: %.', w.statuses using errcode = 'lock_not_available';
     end if;
     select string_agg(distinct coalesce(d.name, channel), ', ') into open_circuit_queues
     from (

@@ -72,6 +72,19 @@ begin
 end
 $$;
 
+-- Deletes the rows that leat_core.deduplicate has inserted for messages that are not stored after all, whatever the reason.
+-- Otherwise a retry would be confirmed as the duplicate of a message that does not exist. The statuses are final. drawn has
+-- the ids that the write drew, so the row of an earlier original stays.
+create function leat_core.release_dedup_ids(channel integer, dedup_ids text[], drawn bigint[], statuses leat.write_status[]) returns void
+language plpgsql as $$
+declare
+    unused bigint[] := array(select drawn[n] from generate_subscripts(drawn, 1) n where statuses[n] <> 'stored');
+begin
+    delete from leat.dedup d
+    where d.channel_id = channel and d.dedup_id = any (dedup_ids) and (d.message_id in (select unnest(unused))) is true;
+end
+$$;
+
 -- Returns the rows of leat.dedup for new messages: in the order of the dedup ids, so that two batches cannot
 -- deadlock. The planner inlines this function.
 create function leat_core.dedup_rows(channel integer, dedup_ids text[], ids bigint[], until timestamptz, answers jsonb[], statuses leat.write_status[])

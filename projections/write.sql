@@ -1,4 +1,5 @@
--- The write path. Every message enters its channel here: publishes of brokers and SQL callers, copies
+-- The write path for one channel. A change here may need one in write_shared.sql, which stores the common publishes to many
+-- channels by itself. This file defines how a message enters its channel: publishes of brokers and SQL callers, copies
 -- along links, and messages that are dead-lettered to another channel, redriven or republished.
 --
 -- Starting a statement costs as much as writing several messages, and PostgreSQL initializes every
@@ -73,7 +74,8 @@ declare
     entry       leat.channels;
     target      leat.channels;       -- the single target, or else the channel published to
     r           leat.routing;        -- the routes; unset if all messages go to one target that needs no locks
-    ids         bigint[];
+    ids         bigint[];            -- a duplicate has the id of its original
+    drawn       bigint[];            -- with dedup ids: the ids as they were drawn
     statuses    leat.write_status[]; -- null: all messages are stored
     offsets     bigint[];
     data        jsonb[];
@@ -162,6 +164,7 @@ begin
             if entry.erased_until > now_ then
                 dedup_ids := leat_core.mask_dedup(channel, now_, dedup_ids);
             end if;
+            drawn := ids;
             step := leat_core.deduplicate(entry, now_, wait, dedup_ids, routing_keys, payloads, content_types, headers,
                 case
                     when single_target is not null then array_fill(leat_core.dedup_result(target.name), array[size])
@@ -176,7 +179,7 @@ begin
                 views_lost := false;
             end if;
             step := leat_core.check_limits(r.targets, views_lost is not true, wait, oversized, separately, channel, r.msg_indexes, r.channels, r.keys,
-                requests, payloads, leat_core.refuse_requests(channel, requests, dedup_ids, ids, statuses));
+                requests, payloads, leat_core.refuse_requests(requests, drawn, ids, statuses));
             statuses := step.statuses;
             if step.refusers is not null then
                 w.notes := step.refusers;
@@ -188,7 +191,7 @@ begin
         end if;
         if entry.versioned or expected is not null or unchanged is not null then -- checked last, because a later rejection would leave a gap in the versions
             step := leat_core.take_versions(entry, routing_keys, ids, requests, expected, unchanged,
-                leat_core.refuse_requests(channel, requests, dedup_ids, ids, statuses), w.notes, bases);
+                leat_core.refuse_requests(requests, drawn, ids, statuses), w.notes, bases);
             statuses := step.statuses;
             w.notes := step.notes;
             w.versions := step.versions;
@@ -228,7 +231,10 @@ begin
             single_target := null;
         end if;
         if statuses is not null then
-            statuses := leat_core.refuse_requests(channel, requests, dedup_ids, ids, statuses);
+            statuses := leat_core.refuse_requests(requests, drawn, ids, statuses);
+            if drawn is not null and 'duplicate' < any (statuses) then
+                done := leat_core.release_dedup_ids(channel, dedup_ids, drawn, statuses);
+            end if;
             select array_agg(a.n), array_agg(a.channel), array_agg(a.key) into r.msg_indexes, r.channels, r.keys
             from unnest(r.msg_indexes, r.channels, r.keys) a (n, channel, key)
             where statuses[a.n] = 'stored';

@@ -186,15 +186,15 @@ begin
 end
 $$;
 
--- Rejects every request that contains a rejected message, and deletes the dedup ids that those requests stored. A
--- duplicate of a message rejected here no longer has an original. It gets the status busy, so that the broker retries
--- it.
-create function leat_core.refuse_requests(channel integer, requests integer[], dedup_ids text[], ids bigint[], inout statuses leat.write_status[])
+-- Rejects every request that contains a rejected message. drawn has the ids that the write drew for its messages, and ids has
+-- the original's id instead wherever a dedup id was taken. If another request has that original and is rejected here, there is
+-- no original after all. The message then gets the status busy, so that the broker retries it.
+create function leat_core.refuse_requests(requests integer[], drawn bigint[], ids bigint[], inout statuses leat.write_status[])
 language plpgsql as $$
 declare
     size    integer := cardinality(statuses);
     refused integer[];
-    undone  bigint[];
+    orphans integer[]; -- the messages whose original is rejected
     before  leat.write_status[];
 begin
     if ('duplicate' < any (statuses)) is not true then
@@ -204,17 +204,16 @@ begin
     while statuses is distinct from before loop
         before := statuses;
         refused := array(select distinct requests[n] from generate_series(1, size) n where statuses[n] > 'duplicate');
-        undone := array(
-            select ids[n]
-            from generate_series(1, size) n
-            where statuses[n] in ('stored', 'queue_full', 'over_limit', 'version_conflict', 'not_versioned')
-              and dedup_ids[n] is not null and (requests[n] in (select unnest(refused))) is true);
-        delete from leat.dedup d
-        where undone <> '{}' and d.channel_id = channel and d.dedup_id = any (dedup_ids) and (d.message_id in (select unnest(undone))) is true;
+        if ids <> drawn then
+            orphans := array(
+                select n
+                from generate_series(1, size) n, width_bucket(ids[n], drawn) original
+                where drawn[original] = ids[n] and requests[original] <> requests[n] and statuses[original] <> 'stored');
+        end if;
         statuses := array(
             select case
+                when n in (select unnest(orphans)) then 'busy'
                 when statuses[n] <= 'duplicate' and requests[n] in (select unnest(refused)) then 'refused_with_request'
-                when statuses[n] = 'duplicate' and ids[n] in (select unnest(undone)) then 'busy'
                 else statuses[n] end
             from generate_series(1, size) n);
     end loop;

@@ -205,10 +205,7 @@ func (pub *Publisher) publishToLockedStream(ctx context.Context, tx pgx.Tx, stre
 	if err := stmt.Run(ctx, tx, publishStatement([]*publishJob{&job}, lockWaitMode{})); err != nil {
 		return job, err
 	}
-	job.recordResults(job.messageResults)
-	if len(job.pendingIndexes) > 0 && !job.channelGone {
-		job.refusePendingAsBusy()
-	}
+	job.recordFinalResults(job.messageResults)
 	_, err = job.result()
 	return job, err
 }

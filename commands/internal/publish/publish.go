@@ -108,7 +108,7 @@ func (pub *Publisher) PublishTx(ctx context.Context, tx pgx.Tx, req PublishReque
 		if err := stmt.Run(ctx, tx, publishStatement([]*publishJob{job}, lockWaitMode{waitForever: true})); err != nil {
 			return PublishResult{}, publishError(err)
 		}
-		p.recordResults(job.messageResults)
+		p.recordFinalResults(job.messageResults)
 	}
 	return p.result()
 }

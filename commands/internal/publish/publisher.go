@@ -1,4 +1,6 @@
-// Package publish validates, routes and batches messages, and hands them to the one SQL function that writes them.
+// Package publish validates, routes and batches messages, and hands them to one of two SQL functions, so a change to one may
+// need a change to the other. leat_core.write_messages writes to one channel, and defines the result. leat_core.write_shared
+// stores the common messages of many channels with the same statements (shared.go).
 //
 // A stream is like a FIFO queue with a single key, whose append lock also orders the version checks of a versioned stream.
 // A broker sends the publishes of a stream in one batch at a time, and waits in line for those of other brokers

@@ -1,6 +1,7 @@
 package publish
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -28,9 +29,10 @@ type submission struct {
 	pendingIndexes   []int // indexes of messages that have no outcome yet
 	pendingCount     int   // number of pending messages
 	approxBytes      int
-	hasUndelayed     bool // at least one message is not delayed
-	needsEarlySweep  bool // at least one message has a short TTL or delay
-	channelGone      bool // the cached channel ID no longer exists
+	hasUndelayed     bool   // at least one message is not delayed
+	needsEarlySweep  bool   // at least one message has a short TTL or delay
+	channelGone      bool   // the cached channel ID no longer exists
+	unsizedQueue     string // a queue with a limit whose size the last attempt could not know, because of a rebuild
 	position         eventstore.Position
 	refusalReasons   check.Faults // why the request was refused
 	storedCount      int          // number of messages that were stored
@@ -61,7 +63,7 @@ type messageResult struct {
 	deadLettered       bool               // the message went to the dead letters
 	offset             *eventstore.Offset // set only in a stream
 	routedTo           []routedCopy
-	refusingQueueOrKey string // the queue's name for queueFull and overLimit; the routing key for versionConflict
+	refusingQueueOrKey string // the queue's name for queueFull, overLimit and busy during a rebuild; the routing key for versionConflict
 	version            int64  // the message's version, or the key's current version for versionConflict
 	publishedAt        time.Time
 }
@@ -118,6 +120,7 @@ func (p *submission) initPending(now time.Time) {
 
 // recordResults records the per-message results of a transaction.
 func (p *submission) recordResults(responses []messageResult) {
+	p.unsizedQueue = ""
 	asked := p.pendingIndexes
 	still := p.pendingIndexes[:0:0]
 	for n, i := range asked {
@@ -126,6 +129,14 @@ func (p *submission) recordResults(responses []messageResult) {
 		}
 	}
 	p.keepPendingForRetry(asked, still)
+}
+
+// recordFinalResults is recordResults for a transaction that no retry follows, so that every message gets an outcome.
+func (p *submission) recordFinalResults(responses []messageResult) {
+	p.recordResults(responses)
+	if !p.channelGone {
+		p.refusePendingAsBusy()
+	}
 }
 
 // keepPendingForRetry decides which messages stay pending for a retry. A rejected request has none. Unless the request is partial, it
@@ -194,7 +205,9 @@ func (p *submission) recordOutcome(i int, a messageResult) bool {
 			"The channel %s does not take messages of the producer %q.", p.channel.Name, producerOf(p.actor)))
 	case channelGone:
 		p.channelGone = true
-	case busy, refusedWithRequest:
+	case busy:
+		p.unsizedQueue = cmp.Or(a.refusingQueueOrKey, p.unsizedQueue)
+	case refusedWithRequest:
 	}
 	return false
 }
@@ -243,11 +256,12 @@ func (p *submission) switchChannel(ch core.Channel) {
 
 // refusePendingAsBusy refuses the pending messages as busy.
 func (p *submission) refusePendingAsBusy() {
+	reason := "An open transaction holds its routing key, its stream or its dedupId."
+	if p.unsizedQueue != "" {
+		reason = "The queue " + p.unsizedQueue + " has a limit, and its size is unknown until the queue views are rebuilt."
+	}
 	for _, i := range p.pendingIndexes {
-		p.refuse(i, eventstore.Error{
-			Code: eventstore.Busy, Index: i, RetryAfter: time.Second,
-			Message: "An open transaction holds its routing key, its stream or its dedupId.",
-		})
+		p.refuse(i, eventstore.Error{Code: eventstore.Busy, Index: i, RetryAfter: time.Second, Message: reason})
 	}
 	p.pendingIndexes = nil
 }

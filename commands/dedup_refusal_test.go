@@ -1,0 +1,83 @@
+package commands_test
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"leat/commands"
+	"leat/eventstore"
+	"leat/migrations/dbtest"
+)
+
+// strayDedupIDs returns the dedup IDs whose message is not in the log.
+func (b broker) strayDedupIDs() []string {
+	b.t.Helper()
+	return texts(b.t, b.pool, `select d.dedup_id from leat.dedup d where not exists (select from leat.events e where e.position = d.message_id)`)
+}
+
+// G2: during a rebuild, a publish that reaches a queue with a limit waits. Its attempts must not use up its dedup ID, or the
+// next one would be confirmed as the duplicate of a message that does not exist.
+func TestG2DedupIDSurvivesARebuild(t *testing.T) {
+	t.Parallel()
+	b := serve(t, dbtest.Borrow(t), commands.Config{PublishWait: 20 * time.Millisecond})
+	b.declare("q", commands.Standard, limit(10))
+	b.declare("fifo", commands.FIFO, limit(10))
+	b.declare("source", commands.Standard, commands.PolicyPatch{})
+	b.exchange("exchange", commands.Topic)
+	b.link("source", "q", topic("#"))
+	b.link("exchange", "fifo", topic("#"))
+	channels := []string{"q", "fifo", "source", "exchange"}
+	earlier, later := commands.Message{DedupID: "earlier"}, commands.Message{DedupID: "later"}
+	originals := map[string]eventstore.MessageID{}
+	for _, channel := range channels {
+		originals[channel] = b.publish(channel, earlier)[0]
+	}
+
+	exec(t, b.pool, `select leat_core.lose_views()`)
+	for _, channel := range channels {
+		_, err := b.Publish(ctx, commands.PublishRequest{Channel: channel, Messages: []commands.Message{earlier, later}})
+		require.Equal(t, eventstore.Busy, refusal(t, err).Code, channel)
+		require.ErrorContains(t, err, "until the queue views are rebuilt", channel)
+	}
+	require.Empty(t, b.strayDedupIDs())
+
+	exec(t, b.pool, `select leat_core.rebuild_views()`)
+	for _, channel := range channels {
+		result, err := b.Publish(ctx, commands.PublishRequest{Channel: channel, Messages: []commands.Message{earlier, later}})
+		require.NoError(t, err)
+		require.Equal(t, originals[channel], result.Messages[0].MessageID, "a refused duplicate leaves its original's dedup ID alone")
+		require.False(t, result.Messages[1].Duplicate, channel)
+	}
+	require.Equal(t, "ready:4", b.states("q"))
+	require.Equal(t, "ready:4", b.states("fifo"))
+	b.verify()
+}
+
+// A message whose original is refused in the same write is neither a duplicate nor a conflict. The broker tries it again, and a
+// caller's own transaction gets an error for it.
+func TestDuplicateOfARefusedMessage(t *testing.T) {
+	t.Parallel()
+	b := setup(t)
+	b.declare("q", commands.Standard, limit(1))
+	b.publishTexts("q", "", "fills the queue")
+	request := commands.PublishRequest{Channel: "q", Partial: true, Messages: []commands.Message{
+		{DedupID: "1", Payload: []byte("a")}, {DedupID: "1", Payload: []byte("a")}, {DedupID: "1", Payload: []byte("b")},
+	}}
+	codes := func(result commands.PublishResult, err error) (list []eventstore.Code) {
+		require.NoError(t, err)
+		for _, m := range result.Messages {
+			require.NotNil(t, m.Err)
+			list = append(list, m.Err.Code)
+		}
+		return list
+	}
+	require.Equal(t, []eventstore.Code{eventstore.QueueFull, eventstore.QueueFull, eventstore.QueueFull}, codes(b.Publish(ctx, request)))
+
+	tx, err := b.pool.Begin(ctx)
+	require.NoError(t, err)
+	require.Equal(t, []eventstore.Code{eventstore.QueueFull, eventstore.Busy, eventstore.Busy}, codes(b.PublishTx(ctx, tx, request)))
+	require.NoError(t, tx.Commit(ctx))
+	require.Empty(t, b.strayDedupIDs())
+}
