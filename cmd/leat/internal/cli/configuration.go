@@ -145,7 +145,7 @@ func changeText(c *api.Change) string {
 		if c.Action != api.ActionCreate {
 			texts[i] += valueText(s.From) + " -> "
 		}
-		texts[i] += valueText(s.To)
+		texts[i] += valueText(s.To) + listDifference(s)
 	}
 	if c.Dropped > 0 {
 		texts = slices.Concat(texts, []string{"drops " + pluralize(c.Dropped, "message")})
@@ -153,11 +153,47 @@ func changeText(c *api.Change) string {
 	return strings.Join(texts, ", ")
 }
 
+// valueText returns a value in full, because a reviewer has to see what differs, which may be its end.
 func valueText(value json.RawMessage) string {
-	if len(value) == 0 {
-		return emptyCell
+	return textOrDash(string(value))
+}
+
+// listDifference names the entries that a long list loses and gains, which are hard to find among those that stay. It
+// returns "" for other changes.
+func listDifference(s api.SettingChange) string {
+	var from, to []json.RawMessage
+	if max(len(s.From), len(s.To)) <= previewRunes || json.Unmarshal(s.From, &from) != nil || json.Unmarshal(s.To, &to) != nil {
+		return ""
 	}
-	return truncateText(string(value))
+	removed, added := entriesNotIn(to, from), entriesNotIn(from, to)
+	if len(removed) == len(from) {
+		return ""
+	}
+	var parts []string
+	if len(removed) > 0 {
+		parts = append(parts, "removes "+strings.Join(removed, ", "))
+	}
+	if len(added) > 0 {
+		parts = append(parts, "adds "+strings.Join(added, ", "))
+	}
+	if len(parts) == 0 {
+		return ""
+	}
+	return " (" + strings.Join(parts, "; ") + ")"
+}
+
+// entriesNotIn returns the texts of those entries that a list lacks.
+func entriesNotIn(list, entries []json.RawMessage) (texts []string) {
+	listed := map[string]bool{}
+	for _, entry := range list {
+		listed[string(entry)] = true
+	}
+	for _, entry := range entries {
+		if !listed[string(entry)] {
+			texts = append(texts, valueText(entry))
+		}
+	}
+	return texts
 }
 
 func configExportCommand(c *cli) *cobra.Command {

@@ -49,3 +49,25 @@ func TestExportWarnsOfDisabledUsers(t *testing.T) {
 	broker.Leat("user", "delete", "bob", "--token-file", admin)
 	require.Regexp(t, warning, broker.Exits(exitOK, "", "config", "export", "--as-of", then, "--token-file", auditor).Errs)
 }
+
+func TestPlanAndHistoryShowLongValuesInFull(t *testing.T) {
+	t.Parallel()
+	_, database := dbtest.BorrowURL(t)
+	broker := clitest.Serve(t, "--database-url", database)
+	admin := filepath.Join(t.TempDir(), "admin")
+	clitest.WriteFile(t, admin, broker.Leat("user", "create", "ann", "--role", "admin", "--token"))
+	const (
+		kept   = `{"channels":"billing.incoming.invoices","rights":["consume"]}`
+		before = `{"channels":"billing.reminders","rights":["publish"]}`
+		after  = `{"channels":"billing.reminders","rights":["publish","recover"]}`
+	)
+	file := func(permission string) string {
+		return `{"users":{"billing":{"permissions":[` + kept + "," + permission + "]}}}"
+	}
+	broker.Exits(exitOK, file(before), "config", "apply", "-", "--token-file", admin)
+
+	const change = "permissions [" + kept + "," + before + "] -> [" + kept + "," + after + "] (removes " + before + "; adds " + after + ")\n"
+	require.Contains(t, broker.Exits(exitDifferent, file(after), "config", "plan", "-", "--token-file", admin).Out, change)
+	require.Contains(t, broker.Exits(exitOK, file(after), "config", "apply", "-", "--token-file", admin).Out, change)
+	require.Contains(t, broker.Leat("config", "history", "--kind", "user", "--token-file", admin), change)
+}
