@@ -20,7 +20,7 @@ from typing import Any
 
 import griffe
 from client_tests import clients
-from generated_clients import closed_responses, moved_parameters
+from generated_clients import closed_responses, go_client_errors, moved_parameters
 from surface import HERE, ROOT, Version, go_gate, help_text, lines, release, run
 
 OASDIFF = "github.com/oasdiff/oasdiff@v1.39.0"
@@ -64,6 +64,10 @@ def openapi(old: Version, new: Version) -> Iterator[str]:
     report = run("go", "run", OASDIFF, "breaking", *files, "-fjson", "--severity-levels=oasdiff-levels.txt")
     for change in json.loads(report):
         yield f"{change.get('operation')} {change.get('path')}: {change['text']}"
+
+
+def generated(_: Version, new: Version) -> Iterable[str]:
+    return go_client_errors(run(new.binary, "openapi"))
 
 
 def sql(old: Version, new: Version) -> Iterable[str]:
@@ -153,6 +157,7 @@ GATES: dict[str, Callable[[Version, Version], Iterable[str]]] = {
     "go": go,
     "exports": exports,
     "openapi": openapi,
+    "generated": generated,
     "cli": cli,
     "sql": sql,
     "migrations": migrations,

@@ -1,7 +1,13 @@
 """What clients that are generated from the OpenAPI document need, and oasdiff does not check."""
 
+import subprocess
+import tempfile
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
+
+OAPI_CODEGEN = "github.com/oapi-codegen/oapi-codegen/v2/cmd/oapi-codegen@v2.9.0"
+OAPI_RUNTIME = "github.com/oapi-codegen/runtime@v1.10.1"
 
 
 def operations(document: Any) -> dict[str, Any]:
@@ -46,3 +52,20 @@ def moved_parameters(old: Any, new: Any) -> Iterator[str]:
         if now[: len(was)] != was:
             added = [parameter for parameter in now if parameter not in was]
             yield f"{name}: parameters have moved; keep their order, and append {added} to the operation's addedLater"
+
+
+def go_client_errors(document: bytes) -> list[str]:
+    """Generates a Go client with oapi-codegen and compiles it. Returns the output of the step that fails, if any."""
+    steps = [
+        ["go", "run", OAPI_CODEGEN, "-generate=types,client", "-package=client", "-o=client.go", "openapi.json"],
+        ["go", "mod", "init", "client"],
+        ["go", "get", OAPI_RUNTIME],
+        ["go", "build", "-mod=mod", "client.go"],
+    ]
+    with tempfile.TemporaryDirectory() as work:
+        Path(work, "openapi.json").write_bytes(document)
+        for step in steps:
+            done = subprocess.run(step, cwd=work, capture_output=True, text=True, check=False)
+            if done.returncode:
+                return [f"{' '.join(step)}: {done.stderr.strip()}"]
+    return []

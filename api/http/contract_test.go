@@ -2,6 +2,7 @@ package httpapi_test
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/json"
 	"mime"
 	"net/http"
@@ -451,6 +452,35 @@ func TestDocumentListsErrorCodesOnce(t *testing.T) {
 		require.Regexp(t, " "+string(code)+"[,.]", doc.Components.Schemas["Problem"].Description)
 	}
 	require.Equal(t, 1, bytes.Count(text, []byte("mirror_not_found")))
+}
+
+// oapi-codegen names an inline enum after its schema and its property, and generates nothing if that name is taken.
+func TestDocumentGivesEachGoTypeItsOwnName(t *testing.T) {
+	t.Parallel()
+	type property struct {
+		Enum   []string
+		GoName string `json:"x-go-type-name"`
+	}
+	var doc struct {
+		Components struct {
+			Schemas map[string]struct{ Properties map[string]property }
+		}
+	}
+	require.NoError(t, json.Unmarshal(httpapi.Document("dev"), &doc))
+	taken := map[string]bool{}
+	for name := range doc.Components.Schemas {
+		taken[name] = true
+	}
+	for name, schema := range doc.Components.Schemas {
+		for field, p := range schema.Properties {
+			if p.Enum == nil {
+				continue
+			}
+			goName := cmp.Or(p.GoName, name+strings.ToUpper(field[:1])+field[1:])
+			require.False(t, taken[goName], "the enum %s.%s needs an x-go-type-name, because %s is taken", name, field, goName)
+			taken[goName] = true
+		}
+	}
 }
 
 func TestDocumentSaysWhichRoutesNeedCredentials(t *testing.T) {

@@ -55,6 +55,8 @@ func Document(version string) []byte {
 	}
 	annotatePolicySchema(registry)
 	openResponseSchemas(registry)
+	// oapi-codegen would call this enum PointOutcome, which is the name of a schema. Other generators ignore the extension.
+	registry.Map()["Point"].Properties["outcome"].Extensions = map[string]any{"x-go-type-name": "PointMessageOutcome"}
 	// The codes are not an enum, because generated clients would refuse those of a later release.
 	registry.Map()["Problem"].Description = "The body of every error response. Its code is one of: " + strings.Join(errorCodeNames(), ", ") + "."
 	data, err := doc.MarshalJSON()
