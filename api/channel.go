@@ -22,8 +22,16 @@ type Channel struct {
 	Epoch      domain.Position `json:"epoch" doc:"tells this channel from an earlier one of the same name"`
 	Counts     *Counts         `json:"counts,omitempty" doc:"messages of a queue by state; only in responses to GET"`
 	Stream     *StreamStatus   `json:"stream,omitempty" doc:"offsets and size of a stream; only in responses to GET"`
+	Rates      *Rates          `json:"rates,omitempty" doc:"only in the list of channels, with rates=true; absent if the user may not read the channel, or if the statistics are more than a minute behind"`
 	Dropped    int64           `json:"dropped,omitempty" doc:"how many messages the new limit or retention removes; only in responses to PATCH"`
 	Warning    string          `json:"warning,omitempty" doc:"about settings that are seldom meant together, such as versioned and retention; only in responses to PUT and PATCH"`
+}
+
+// Rates is the recent throughput of a channel, in messages per second. It is the average since the start of the previous minute.
+type Rates struct {
+	In float64 `json:"in" doc:"messages per second that were published or copied to the channel, since the start of the previous minute"`
+	// Out is nil for an exchange or a stream, because the statistics do not count what is routed or read.
+	Out *float64 `json:"out,omitempty" doc:"messages per second that consumers have acked in the same time; only for a queue"`
 }
 
 // StreamStatus says which messages a stream keeps.

@@ -21,6 +21,7 @@ type ChannelsFilter struct {
 	Sort   string // dead, ready, oldest or name; "" is by name
 	Cursor string // NextCursor of the previous page
 	Limit  int    // page size, 1 to 1000; 0 is the server's default
+	Rates  bool   // whether each channel has its recent messages per second
 }
 
 // ChannelPage returns a page of channels, with their number and the sum of their counts. With
@@ -32,6 +33,9 @@ func (c *Client) ChannelPage(ctx context.Context, f ChannelsFilter) (api.Channel
 	setIfNotEmpty(query, "sort", f.Sort)
 	setIfNotEmpty(query, "cursor", f.Cursor)
 	setIfNotZero(query, "limit", int64(f.Limit))
+	if f.Rates {
+		query.Set("rates", "true")
+	}
 	return call[api.ChannelList](ctx, c, request{method: http.MethodGet, path: []string{"v1", "channels"}, query: query})
 }
 

@@ -9,6 +9,7 @@ import (
 	"leat/api/internal/entry"
 	"leat/commands"
 	"leat/commands/rabbitmq"
+	"leat/eventstore"
 	"leat/queries"
 )
 
@@ -20,8 +21,10 @@ var listChannelsDoc = operation{
 		asOfParameter(),
 		queryParameter[string]("search", "only channels with this text in their name, in any case"),
 		queryParameter[string]("kind", "only channels of this kind: queue, stream or exchange"),
-		queryParameter[string]("sort", "name (the default); dead: most dead letters first; ready: most ready messages first; oldest: oldest ready message first")),
-	responses: okResponses[api.ChannelList]("All channels on which the user has any right, or a page of them."),
+		queryParameter[string]("sort", "name (the default); dead: most dead letters first; ready: most ready messages first; oldest: oldest ready message first"),
+		queryParameter[bool]("rates", "whether each channel has its recent messages per second; default false")),
+	addedLater: []string{"rates"},
+	responses:  okResponses[api.ChannelList]("All channels on which the user has any right, or a page of them."),
 }
 
 func (s *server) listChannels(c *call) error {
@@ -30,6 +33,7 @@ func (s *server) listChannels(c *call) error {
 		Search: q.nonEmptyText("search"), Cursor: q.text("cursor"), Limit: q.limit(queries.MaxLimit),
 		Kind: q.keyword("kind", "queue", "stream", "exchange"), Sort: q.keyword("sort", "name", "dead", "ready", "oldest"),
 	}
+	withRates := q.boolean("rates", false)
 	paged := len(q.raw) > 0 && !q.has("asOf")
 	if q.has("asOf") && len(q.raw) > 1 {
 		q.addError("asOf", "must be the only parameter: the past has no pages")
@@ -53,10 +57,18 @@ func (s *server) listChannels(c *call) error {
 	if err != nil {
 		return err
 	}
+	var rates map[string]*api.Rates
+	if withRates {
+		if rates, err = s.readableRates(c, page.Channels); err != nil {
+			return err
+		}
+	}
 	list := api.ChannelList{Channels: make([]api.Channel, 0, len(page.Channels)), NextCursor: c.cursorWithLogID(page.Next)}
 	for _, channel := range page.Channels {
 		if s.Access.Check(c.identity, access.OnChannel, channel.Name) == nil {
-			list.Channels = append(list.Channels, channelWithCounts(channel))
+			listed := channelWithCounts(channel)
+			listed.Rates = rates[channel.Name]
+			list.Channels = append(list.Channels, listed)
 		}
 	}
 	if moment != nil {
@@ -69,6 +81,25 @@ func (s *server) listChannels(c *call) error {
 		list.Counts = countsOf(page.Sum)
 	}
 	return c.respond(http.StatusOK, list)
+}
+
+// readableRates returns, by name, the rates of those channels whose statistics the user may read.
+func (s *server) readableRates(c *call, channels []queries.ChannelStatus) (map[string]*api.Rates, error) {
+	var ids []eventstore.ChannelID
+	for i := range channels {
+		if s.hasRight(c, access.Read, channels[i].Name) {
+			ids = append(ids, channels[i].ID)
+		}
+	}
+	found, err := s.Queries.Rates(c.listContext(), ids)
+	if err != nil {
+		return nil, err
+	}
+	rates := make(map[string]*api.Rates, len(found))
+	for _, r := range found {
+		rates[r.Channel] = &api.Rates{In: r.In, Out: r.Out}
+	}
+	return rates, nil
 }
 
 var declareChannelDoc = operation{

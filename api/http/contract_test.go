@@ -155,7 +155,7 @@ func TestContract(t *testing.T) {
 	call(200, "POST", "/v1/queues/q/ack", `{"receipts":["`+d.Receipt+`"]}`)
 	call(200, "GET", "/v1/queues/q/dead-letters", "")
 	call(200, "GET", "/v1/dead-letters?by=routingKey", "")
-	call(200, "GET", "/v1/channels?limit=1&sort=dead", "")
+	call(200, "GET", "/v1/channels?limit=1&sort=dead&rates=true", "")
 	call(200, "POST", "/v1/queues/q/dead-letters/recover", `{"ids":[`+id+`,`+id+`7]}`)
 	call(200, "POST", "/v1/queues/q/dead-letters/recover", `{"filter":{"routingKey":"k"},"ttl":"1h"}`)
 	call(422, "POST", "/v1/queues/q/dead-letters/recover", `{"ids":[]}`)

@@ -288,6 +288,8 @@ class Channel(TypedDict):
     name: str
     policy: NotRequired[Policy]
     """settings of the channel"""
+    rates: NotRequired[Rates]
+    """only in the list of channels, with rates=true; absent if the user may not read the channel, or if the statistics are more than a minute behind"""
     stream: NotRequired[StreamStatus]
     """offsets and size of a stream; only in responses to GET"""
     type: NotRequired[Literal["direct", "fanout", "topic", "headers"]]
@@ -2147,6 +2149,13 @@ class PurgeResult(TypedDict):
     """number of messages that were removed"""
     warning: NotRequired[str]
     """present if dead letters stay behind an open circuit, which may deliver them later"""
+
+
+class Rates(TypedDict):
+    in: float
+    """messages per second that were published or copied to the channel, since the start of the previous minute"""
+    out: NotRequired[float]
+    """messages per second that consumers have acked in the same time; only for a queue"""
 
 
 class ReaderLag(TypedDict):
