@@ -104,3 +104,17 @@ test('the history of a channel tells who changed what', async ({ page, broker })
   ])
   await expectAccessible(page)
 })
+
+test('the history shows long values in full, and small changes exactly', async ({ page, broker }) => {
+  const payload = (end: string) => ({ note: `${'x'.repeat(400)}${end}` })
+  await broker.api('PUT', '/v1/channels/exact', { policy: { limit: { bytes: 1_000_000 } } })
+  await broker.api('PATCH', '/v1/channels/exact', { policy: { limit: { bytes: 1_040_000 } } })
+  for (const end of ['before', 'after']) {
+    await broker.api('PUT', '/v1/schedules/exact', { cron: '0 0 29 2 *', channel: 'exact', payload: payload(end) })
+  }
+  await page.goto('/channels/exact?tab=history')
+  const changes = page.getByRole('table', { name: 'Changes' })
+  await expect(changes).toContainText(`${JSON.stringify(payload('before'))} → ${JSON.stringify(payload('after'))}`)
+  await expect(changes).toContainText('Limit bytes: 1000000 → 1040000')
+  await expectFits(page)
+})

@@ -65,13 +65,14 @@ const duration = (text: string) =>
     ? text.replace(/(?<=[hm])0[ms]/g, '').replace(/(?<=\d)[a-zµ]+/g, (unit) => ` ${unit === 'm' ? 'min' : unit} `)
     : text
 
-/** A setting with its values before and after a change. */
+/** A setting with its values before and after a change. Where rounding would hide the change, they are exact. */
 export function SettingChange({ of: { setting, from, to } }: { of: Schemas['SettingChange'] }) {
   const path = setting.replace(/^policy\./, '')
-  const text = (value: unknown): string =>
+  const inWords = (value: unknown): string =>
     value === undefined ? 'none' : path in SETTINGS ? say(path, value) : typeof value === 'string' ? value : writeJSON(value)
+  const text = from !== undefined && to !== undefined && inWords(from) === inWords(to) ? writeJSON : inWords
   return (
-    <div>
+    <div class="change">
       <span class="quiet">{words(path)}:</span> {from !== undefined && `${text(from)} → `}
       {text(to)}
     </div>
