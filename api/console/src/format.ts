@@ -8,6 +8,11 @@ export const count = (n: number) => whole.format(n)
 /** Writes a number briefly: 12.3K. */
 export const brief = (n: number) => (Math.abs(n) < 10_000 && Number.isInteger(n) ? whole.format(n) : short.format(n))
 
+const coarse = new Intl.NumberFormat('en', { maximumSignificantDigits: 2 })
+
+/** Writes a rate: 0.017, 4.2, 1,250 or 12.3K. */
+export const rate = (n: number) => (n < 10 ? coarse.format(n) : brief(Math.round(n)))
+
 /** Writes "1 message" or "2 messages". */
 export const many = (n: number, noun: string, nouns = `${noun}s`) => `${count(n)} ${n === 1 ? noun : nouns}`
 

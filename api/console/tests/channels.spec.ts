@@ -1,4 +1,4 @@
-import { expect, expectAccessible, expectFits, phone, test } from './broker'
+import { eventually, expect, expectAccessible, expectFits, laptop, phone, test } from './broker'
 
 test('a new channel appears in the list and in the graph', async ({ page, broker }) => {
   await broker.leat('channel', 'declare', 'topo.events', '--kind', 'exchange', '--type', 'fanout')
@@ -37,6 +37,44 @@ test('the bars of queues have one scale, and a phone shows their counts', async 
   const widths = await page.locator('.level span').evaluateAll((bars) => bars.map((bar) => bar.clientWidth))
   expect(widths).toEqual([3, 60, 120])
   await expectFits(page)
+})
+
+test('the list shows consumers and rates, without a request for each channel', async ({ page, own: broker }) => {
+  await broker.api('POST', '/v1/config/apply', {
+    channels: { events: { kind: 'exchange', type: 'fanout' }, trail: { kind: 'stream' }, orders: {}, idle: {} },
+    links: ['orders', 'trail'].map((target) => ({ source: 'events', target })),
+  })
+  await broker.publish('events', ...Array.from({ length: 600 }, (_, payload) => ({ payload })))
+  const { deliveries } = await broker.api('POST', '/v1/queues/orders/poll', { max: 30 })
+  const receipts = deliveries.map((d: { receipt: string }) => d.receipt)
+  const { position } = await broker.api('POST', '/v1/queues/orders/ack', { receipts })
+  await broker.api('GET', `/v1/stats?minPosition=${position}&wait=1m`)
+  const asked = new Set<string>()
+  page.on(
+    'request',
+    (request) => /^\/v1\/(channels|stats|consumers)/.test(new URL(request.url()).pathname) && asked.add(request.url()),
+  )
+
+  await page.setViewportSize(laptop)
+  await page.goto(`${broker.url}/channels`)
+  const cells = (name: string) => page.getByRole('row', { name }).locator('[data-label=Consumers], [data-label$="/s"]')
+  const some = /^([5-9](\.\d)?|10)$/ // 600 messages in 60 to 120 seconds
+  await expect(cells('orders')).toHaveText(['0', some, /^0\.[2-5]\d?$/])
+  await expect(cells('events')).toHaveText(['', some, ''])
+  await expect(cells('trail')).toHaveText(['', some, ''])
+  await expect(cells('idle')).toHaveText(['0', '0', '0'])
+  expect(asked.size).toBe(1)
+  await expectFits(page)
+  await expectAccessible(page)
+
+  const consumer = broker.leat('consume', 'idle', '--count', '1')
+  await expect(cells('idle').first()).toHaveText('1', eventually)
+  await broker.api('POST', '/v1/projections/statistics/stop')
+  await broker.publish('idle', { payload: 1 })
+  await consumer
+  await broker.age('2 min')
+  await expect(page.getByText('the statistics are more than a minute behind')).toBeVisible()
+  await expect(cells('orders')).toHaveText(['0', '', ''])
 })
 
 test('a name may have any characters', async ({ page, broker }) => {

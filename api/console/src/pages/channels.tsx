@@ -1,11 +1,13 @@
 import { Suspense } from 'preact/compat'
 import { useSearchParams } from 'wouter-preact'
+import type { Schemas } from '../api'
 import { many } from '../format'
 import { useGet } from '../live'
+import { useRights } from '../rights'
 import { ChannelTable } from '../ui/channels'
 import { Filter, Filters } from '../ui/filters'
 import { lazy } from '../ui/lazy'
-import { Loading, Page, Response, Tabs } from '../ui/page'
+import { Loading, Note, Page, Response, Tabs } from '../ui/page'
 import { Pages } from '../ui/table'
 import { Declare } from './declare'
 
@@ -59,7 +61,7 @@ function Choice({ none, of, ...filter }: { name: string; label: string; none: st
 function List() {
   const [query] = useSearchParams()
   const { search, kind, sort = 'name', cursor } = Object.fromEntries(query) as Record<string, string | undefined>
-  const input = { search, kind: kind as keyof typeof kinds, sort: sort as keyof typeof orders, cursor, limit: 50 }
+  const input = { search, kind: kind as keyof typeof kinds, sort: sort as keyof typeof orders, cursor, limit: 50, rates: true }
   const channels = useGet('/v1/channels', { query: input }, { every: 5 })
   return (
     <Response of={channels}>
@@ -73,8 +75,27 @@ function List() {
           <Pages next={nextCursor}>
             <span class="quiet">{many(total, 'channel')}</span>
           </Pages>
+          {channels.length > 0 && <Legend of={channels} />}
         </>
       )}
     </Response>
+  )
+}
+
+/** Explains the last columns, and why rates are missing. */
+function Legend({ of: channels }: { of: Schemas['Channel'][] }) {
+  const may = useRights()
+  const unknown = channels.filter(({ rates }) => !rates)
+  return (
+    <>
+      {unknown.some(({ name }) => may('read', name)) && (
+        <Note kind="warn">The rates are missing, because the statistics are more than a minute behind.</Note>
+      )}
+      <p class="quiet">
+        Consumers are those that are connected, not those that poll. In and Out are messages per second, on average since the
+        start of the previous minute. Out counts acks, so only queues have it.
+        {unknown.some(({ name }) => !may('read', name)) && ' You see the rates only of channels that you may read.'}
+      </p>
+    </>
   )
 }

@@ -1,20 +1,20 @@
 import type { Schemas } from '../api'
-import { brief, bytes, many, span } from '../format'
+import { brief, bytes, many, rate, span } from '../format'
 import { Table } from './table'
 import { ChannelLink, depthOf, kindOf, Level } from './value'
 
-/** Channels, with what they hold. */
+/** Channels, with what they hold and their traffic. */
 export function ChannelTable({ label, of, empty }: { label: string; of: Schemas['Channel'][]; empty: string }) {
   const deepest = Math.max(...of.map(({ counts }) => (counts ? depthOf(counts) : 0)))
   return (
     <Table
       stacked
       label={label}
-      head={['Name', 'Kind', 'Messages', '#Waiting', '#In flight', '#Dead letters', '#Oldest']}
+      head={['Name', 'Kind', 'Messages', '#Waiting', '#In flight', '#Dead letters', '#Oldest', '#Consumers', '#In/s', '#Out/s']}
       empty={empty}
     >
       {of.map((channel) => {
-        const { name, counts, stream, policy } = channel
+        const { name, counts, stream, policy, rates } = channel
         return (
           <tr key={name}>
             <td class="lead">
@@ -43,6 +43,15 @@ export function ChannelTable({ label, of, empty }: { label: string; of: Schemas[
             </td>
             <td data-label="Oldest" class="number">
               {counts && counts.oldestReadySeconds > 0 && span(counts.oldestReadySeconds)}
+            </td>
+            <td data-label="Consumers" class="number">
+              {counts?.consumers !== undefined && brief(counts.consumers)}
+            </td>
+            <td data-label="In/s" class="number">
+              {rates && rate(rates.in)}
+            </td>
+            <td data-label="Out/s" class="number">
+              {rates?.out !== undefined && rate(rates.out)}
             </td>
           </tr>
         )
