@@ -157,7 +157,9 @@ declare
     lease_ends          timestamptz[]; -- the lease deadline of each delivery
     pick                leat.pick;
     run                 leat.queue_runs;
-    last                text; -- with key_concurrency: the last routing key that this call delivers from
+    turn                record;
+    last                text;  -- with key_concurrency: the last routing key that this call delivers from
+    round               jsonb; -- and the round of that turn
     floor               record;
     dead_entries_before bigint; -- dead index entries read so far; set if the scan starts at the floor
     done                text;
@@ -188,8 +190,10 @@ begin
         picks := fifo.picks;
         suspect_probes := fifo.suspect_probes;
     elsif channel.key_concurrency > 0 then
-        picks := leat_core.pick_round_robin(channel, now_, wants, routing_keys, from_ids, floor.delivery, grain);
-        last := (select r.routing_key from leat.queue_runs r where r.ctid = picks[cardinality(picks)].tid);
+        turn := leat_core.pick_round_robin(channel, now_, wants, routing_keys, from_ids, floor.delivery, grain);
+        picks := turn.picks;
+        last := turn.last_key;
+        round := turn.data;
     else
         picks := leat_core.pick_standard(channel, now_, wants, routing_keys, from_ids, grain);
     end if;
@@ -242,8 +246,8 @@ begin
             set ids = r.ids[pick.upto + 1:], origins = r.origins[pick.upto + 1:], keys = r.keys[pick.upto + 1:], first_id = r.ids[pick.upto + 1]
             where r.ctid = pick.tid;
         end if;
-        insert into leat.events (position, at, kind, channel_id, routing_key, actor, delivery, due_at, message_ids)
-        values (delivery_ids[1], now_, 'message.delivered', queue, last, run.owner, delivery_ids[1], lease_ends[1], run.ids);
+        insert into leat.events (position, at, kind, channel_id, routing_key, actor, delivery, due_at, message_ids, data)
+        values (delivery_ids[1], now_, 'message.delivered', queue, last, run.owner, delivery_ids[1], lease_ends[1], run.ids, round);
         return query
         select 1, delivery_ids[1], lease_ends[1], m.id, m.origin, coalesce(m.key, run.routing_key), (9 - run.rank)::smallint, run.deliveries,
             e.at, e.content_type, e.headers, e.payload, e.channel_id, e.causes, m.id = any (suspect_probes)
@@ -258,8 +262,9 @@ begin
         with messages as materialized (
             select * from leat_core.delivered(delivery_ids)
         ), logged as (
-            insert into leat.events (position, at, kind, channel_id, routing_key, actor, delivery, due_at, message_ids)
-            select delivery_ids[m.n], now_, 'message.delivered', queue, last, consumers[m.n], delivery_ids[m.n], lease_ends[m.n], array_agg(m.id order by m.rank, m.id)
+            insert into leat.events (position, at, kind, channel_id, routing_key, actor, delivery, due_at, message_ids, data)
+            select delivery_ids[m.n], now_, 'message.delivered', queue, last, consumers[m.n], delivery_ids[m.n], lease_ends[m.n],
+                array_agg(m.id order by m.rank, m.id), round
             from messages m
             group by m.n
         )

@@ -1,0 +1,206 @@
+package commands_test
+
+import (
+	"fmt"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"leat/commands"
+	"leat/migrations/dbtest"
+)
+
+// document is a routing key that sorts by its number.
+func document(n int) string { return fmt.Sprintf("doc-%05d", n) }
+
+// serveNext handles the next message of the queue q, and returns its key.
+func (b broker) serveNext(keys ...string) string {
+	b.t.Helper()
+	deliveries := b.poll(commands.PollRequest{Queue: "q", Max: 1, RoutingKeys: keys})
+	require.Len(b.t, deliveries, 1)
+	b.ack("q", deliveries...)
+	return deliveries[0].RoutingKey
+}
+
+// publishDocuments publishes one message for each of n ascending keys.
+func (b broker) publishDocuments(first, n int) {
+	b.t.Helper()
+	messages := make([]commands.Message, n)
+	for i := range messages {
+		messages[i].RoutingKey = document(first + i)
+	}
+	b.publish("q", messages...)
+}
+
+// While ever higher keys keep arriving, a lower one waits for at most two rounds, in every kind of queue and across brokers.
+func TestAscendingKeysStarveNobody(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		mode    string
+		policy  commands.PolicyPatch
+		backlog int
+		floor   bool // only then is a short queue read without the index by key
+	}{
+		"one at a time":   {commands.Standard, commands.PolicyPatch{KeyConcurrency: new(1)}, 5, false},
+		"many at a time":  {commands.Standard, commands.PolicyPatch{KeyConcurrency: new(100)}, 5, false},
+		"a short queue":   {commands.Standard, commands.PolicyPatch{KeyConcurrency: new(1)}, 5, true},
+		"priority ageing": {commands.Standard, commands.PolicyPatch{PriorityAgeing: new(time.Minute)}, 5, false},
+		"FIFO":            {commands.FIFO, commands.PolicyPatch{}, 5, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			b := setup(t)
+			brokers := []broker{b, serve(t, b.pool, commands.Config{})}
+			b.declare("q", c.mode, c.policy)
+			b.publishDocuments(5000, c.backlog)
+			if c.floor {
+				exec(t, b.pool, `select leat_core.raise_floor(leat_core.live_channel('q'))`)
+			}
+			b.serveNext()
+			b.publishDocuments(1, 1)
+			var served []string
+			for n := range 2 * c.backlog {
+				b.publishDocuments(6000+n, 1)
+				served = append(served, brokers[n%2].serveNext())
+			}
+			require.Contains(t, served, document(1))
+			b.verify()
+		})
+	}
+}
+
+// Each key gets one turn in a round. A key that arrives during a round joins the next one, and passes the others' backlogs.
+func TestKeysTakeTurnsInRounds(t *testing.T) {
+	t.Parallel()
+	for _, floor := range []bool{false, true} {
+		b := setup(t)
+		b.declare("q", commands.Standard, commands.PolicyPatch{KeyConcurrency: new(1)})
+		b.publishTexts("q", "b", numbered(10)...)
+		b.publishTexts("q", "d", numbered(10)...)
+		if floor {
+			exec(t, b.pool, `select leat_core.raise_floor(leat_core.live_channel('q'))`)
+		}
+		require.Equal(t, "b", b.serveNext())
+		for _, key := range []string{"a", "c", "e"} {
+			b.publishTexts("q", key, "x")
+		}
+		b.publish("q", commands.Message{RoutingKey: "d", Priority: 9})
+		require.Equal(t, []string{"d", "a", "b"}, []string{b.serveNext(), b.serveNext(), b.serveNext()})
+
+		b.publishTexts("q", "f", "x")
+		var keys []string
+		for _, d := range b.poll(commands.PollRequest{Queue: "q"}) {
+			keys = append(keys, d.RoutingKey)
+		}
+		require.ElementsMatch(t, []string{"b", "c", "d", "e", "f"}, keys, "one poll finishes the round, and goes on to the next")
+	}
+}
+
+// A poll that names its keys does not move the round, and starves none of its own keys.
+func TestFilteredPollsStarveNobody(t *testing.T) {
+	t.Parallel()
+	b := setup(t)
+	b.declare("q", commands.Standard, commands.PolicyPatch{KeyConcurrency: new(1)})
+	for _, key := range []string{"a", "b", "z"} {
+		b.publishTexts("q", key, numbered(5)...)
+	}
+	require.Equal(t, []string{"a", "z", "b"}, []string{b.serveNext(), b.serveNext("z"), b.serveNext()})
+
+	for mode, policy := range map[string]commands.PolicyPatch{commands.Standard: {KeyConcurrency: new(1)}, commands.FIFO: {}} {
+		b := setup(t)
+		b.declare("q", mode, policy)
+		keys := []string{"c", "a", "d", "b"}
+		var served []string
+		for _, key := range keys {
+			b.publishTexts("q", key, "x")
+		}
+		for range keys {
+			served = append(served, b.serveNext(keys...))
+			b.publishTexts("q", served[len(served)-1], "x")
+		}
+		require.Equal(t, keys, served, mode)
+	}
+}
+
+// A claim holds only the keys that it serves, so a concurrent one neither waits for it nor passes a key that is left out.
+func TestConcurrentClaimsLeaveNoKeyOut(t *testing.T) {
+	t.Parallel()
+	b := setup(t)
+	b.declare("q", commands.Standard, commands.PolicyPatch{KeyConcurrency: new(100)})
+	for _, key := range []string{"a", "b", "c", "d"} {
+		b.publishTexts("q", key, "x")
+		b.publishTexts("q", key, "x", "x")
+	}
+	tx, err := b.pool.Begin(ctx)
+	require.NoError(t, err)
+	defer func() { require.NoError(t, tx.Rollback(ctx)) }()
+	var held []string
+	require.NoError(t, tx.QueryRow(ctx, `select array_agg(routing_key) from leat.poll('q', 3)`).Scan(&held))
+	require.Equal(t, []string{"a", "a", "a"}, held)
+	require.Equal(t, "b", b.serveNext())
+}
+
+// A round goes on, however many events of other channels lie between two of its claims.
+func TestRoundOutlastsOtherTraffic(t *testing.T) {
+	t.Parallel()
+	b := setupOwn(t)
+	b.declare("q", commands.Standard, commands.PolicyPatch{KeyConcurrency: new(1)})
+	b.publishTexts("q", "a", "x", "x")
+	b.publishTexts("q", "b", "x")
+	require.Equal(t, "a", b.serveNext())
+	exec(t, b.pool, `select setval('leat.position_seq', last_value + 2000000) from leat.position_seq`)
+	require.Equal(t, "b", b.serveNext())
+}
+
+// Under random arrivals, priorities and poll sizes, no key is served three times while another one waits.
+func TestNoKeyWaitsForThreeRounds_Long(t *testing.T) {
+	t.Parallel()
+	random := dbtest.Random(t)
+	b := setup(t)
+	b.declare("q", commands.Standard, commands.PolicyPatch{KeyConcurrency: new(1)})
+	exec(t, b.pool, `select leat_core.raise_floor(leat_core.live_channel('q'))`)
+	backlog := map[string]int{}
+	passedBy := map[string]map[string]int{} // for each waiting key, how often each other key was served since its last turn
+	for step := range 300 {
+		for range random.IntN(2 + step/30%2*9) { // the queue is long and short in turn
+			key := []string{document(random.IntN(8)), document(100 + step), document(9000 + random.IntN(3))}[random.IntN(3)]
+			b.publish("q", commands.Message{RoutingKey: key, Priority: random.IntN(3)})
+			if backlog[key]++; backlog[key] == 1 {
+				passedBy[key] = map[string]int{}
+			}
+		}
+		size := 1 + random.IntN(5)
+		deliveries := b.poll(commands.PollRequest{Queue: "q", Max: size})
+		require.Len(t, deliveries, min(size, len(passedBy)))
+		for _, d := range deliveries {
+			for key, counts := range passedBy {
+				if !slices.ContainsFunc(deliveries, func(o commands.Delivery) bool { return o.RoutingKey == key }) {
+					counts[d.RoutingKey]++
+					require.Less(t, counts[d.RoutingKey], 3, "%s has passed %s", d.RoutingKey, key)
+				}
+			}
+			passedBy[d.RoutingKey] = map[string]int{}
+			if backlog[d.RoutingKey]--; backlog[d.RoutingKey] == 0 {
+				delete(passedBy, d.RoutingKey)
+			}
+		}
+		if len(deliveries) > 0 {
+			b.ack("q", deliveries...)
+		}
+	}
+	b.verify()
+}
+
+// Polls that find only a full key do not read the backlog that it has got during the round.
+func TestFullKeyCostsNothing_Cost(t *testing.T) { // not parallel: it counts what the database reads
+	pool := dbtest.New(t)
+	exec(t, pool, `select leat_core.declare_channel('q', 'queue', 'standard', '{"key_concurrency": 1}', 'test');
+		select leat.publish('q', 'x', 'z'), leat.poll('q', 1, '1 hour');
+		select leat.publish('q', 'x', 'a'), leat.poll('q', 1, '1 hour')`)
+	requireFlatAfter(t, pool, 1000, func(n int) {
+		exec(t, pool, `select count(leat.publish('q', 'x', 'z')) from generate_series(1, $1)`, n)
+		exec(t, pool, `vacuum analyze leat.queue_runs`)
+	}, "", `select leat.poll('q', 10)`)
+}

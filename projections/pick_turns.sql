@@ -1,0 +1,283 @@
+-- Picks from a standard queue that limits the messages in flight for each routing key (keyConcurrency).
+--
+-- The keys take turns, in rounds. A round passes the keys in their sort order, and serves those that have a message from before
+-- its start. So it ends even if new keys keep arriving ahead of it, and a key with room gets its turn in this round or the next.
+-- Each message.delivered event records the round's start and the last key served, and the next claim at any broker continues
+-- from there.
+--
+-- A claim locks the keys that it serves, and counts their messages in flight in a later statement. It skips keys that
+-- another claim holds. These functions run under the settings of leat_core.claim.
+
+-- Returns the picks, and the routing key and the data for their events. The arguments from_ids and leased are the lower bounds
+-- of the scans, from leat_core.floor_of.
+--
+-- A claim that names its routing keys takes no part in the rounds. It serves the key with the oldest message first.
+create function leat_core.pick_round_robin(
+    channel leat.channels, now_ timestamptz, wants integer[], routing_keys text[], from_ids bigint[], leased bigint, grain integer,
+    out picks leat.pick[], out last_key text, out data jsonb
+)
+language plpgsql as $$
+declare
+    need   integer := (select sum(w) from unnest(wants) w);
+    ranks  integer[]; -- the ranks that have ready messages
+    lowest bigint;    -- the first ready message
+    keys   text[];
+    picked record;
+begin
+    perform leat_core.need_read_committed('Polling a queue with keyConcurrency');
+    select array_agg(k.rank), min(f.first_id) into ranks, lowest
+    from generate_series(least(0, 9 - channel.max_priority), 9) k (rank)
+    cross join lateral (
+        select r.first_id from leat.queue_runs r
+        where r.channel_id = channel.id and r.state = $READY and not r.fifo and r.rank = k.rank and r.first_id >= coalesce(from_ids[k.rank + 1], 0)
+        order by r.first_id
+        limit 1
+    ) f;
+    if ranks is null then
+        picks := '{}';
+        return;
+    elsif routing_keys is null then
+        picked := leat_core.take_turns(channel, now_, need, ranks, lowest, from_ids, leased);
+        data := jsonb_build_object('round', picked.round);
+        picks := picked.picks;
+        last_key := picked.last_key;
+    else
+        keys := array(
+            select k.key
+            from (
+                select unnest(routing_keys)
+                except
+                select f.routing_key from leat_core.in_flight(channel.id, now_, leased) f where f.messages >= channel.key_concurrency
+            ) k (key));
+        keys := array(select k.key from unnest(keys) k (key) where leat_core.try_turn_lock(channel.id, k.key));
+        select p.picks, p.last_key into picks, last_key from leat_core.pick_from_keys(channel, now_, need, keys, true, ranks, from_ids, leased) p;
+        data := '{"filtered": true}';
+    end if;
+    if picks <> '{}' then
+        picks := leat_core.divide_picks(picks, wants, grain);
+    end if;
+end
+$$;
+
+-- Picks from the keys whose turn it is: those that are left of the current round, and then those of a new one. Returns the start
+-- of the round that the last key belongs to.
+--
+-- It locks only as many keys as it expects to serve, because a concurrent claim passes the locked ones, and they would miss their turn.
+create function leat_core.take_turns(
+    channel leat.channels, now_ timestamptz, need integer, ranks integer[], lowest bigint, from_ids bigint[], leased bigint,
+    out picks leat.pick[], out last_key text, out round bigint
+)
+language plpgsql as $$
+declare
+    new_round  bigint := pg_sequence_last_value('leat.position_seq');
+    previous   record := leat_core.last_turn(channel.id, lowest, new_round);
+    -- For a short queue, avoid the index by key and its dead entries.
+    short      record := leat_core.short_line(channel, from_ids, previous.key, previous.round);
+    in_flight  jsonb;                          -- by key; only where it leaves less room than the claim needs
+    locks_left integer := need;
+    visited    integer := 0;                   -- keys of a short queue
+    key        text := previous.key;
+    wrapped    boolean := previous.key is null; -- the search has reached the new round
+    passed_new boolean := wrapped;             -- the current round has left out a key
+    exhausted  boolean := false;
+    closing    text[] := '{}';                 -- the locked keys of the current round
+    keys       text[];
+    supply     integer;                        -- the messages that these keys are expected to give
+    room       integer;
+    head       record;
+    picked     record;
+begin
+    picks := '{}';
+    select jsonb_object_agg(f.routing_key, f.messages) into in_flight
+    from leat_core.in_flight(channel.id, now_, leased) f
+    where f.messages > channel.key_concurrency - need;
+    -- A second pass is rare: it takes another claim that has just used a key's room.
+    while need > 0 and locks_left > 0 and not exhausted loop
+        keys := '{}';
+        supply := 0;
+        while supply < need and locks_left > 0 loop
+            if short.keys is not null then
+                visited := visited + 1;
+                key := short.keys[visited];
+                wrapped := visited > short.closing;
+            else
+                head := leat_core.key_after(channel.id, key, lowest);
+                key := head.key;
+                -- A full key needs no search, which polls that deliver nothing would repeat.
+                if not wrapped and head.first_id > previous.round and coalesce((in_flight -> key)::integer, 0) < channel.key_concurrency then
+                    passed_new := true;
+                    key := leat_core.key_from(channel.id, key, lowest, previous.round);
+                end if;
+                if key is null and not wrapped then
+                    wrapped := true;
+                    continue;
+                end if;
+            end if;
+            exhausted := key is null or short.keys is null and wrapped and not passed_new and key > previous.key;
+            exit when exhausted;
+
+            room := least(channel.key_concurrency - coalesce((in_flight -> key)::integer, 0), need);
+            continue when room <= 0 or wrapped and key = any (closing);
+            continue when not leat_core.try_turn_lock(channel.id, key);
+            locks_left := locks_left - 1;
+            keys := keys || key;
+            if not wrapped then
+                closing := closing || key;
+            end if;
+            supply := supply + least(room, case
+                when room = 1 then 1
+                when short.keys is not null then short.sizes[visited]
+                else leat_core.count_key(channel.id, key, lowest, room) end);
+        end loop;
+        exit when keys = '{}';
+        picked := leat_core.pick_from_keys(channel, now_, need, keys, false, ranks, from_ids, leased);
+        picks := picks || picked.picks;
+        need := picked.need;
+        last_key := coalesce(picked.last_key, last_key);
+    end loop;
+    round := case when last_key = any (closing) then previous.round else new_round end;
+end
+$$;
+
+-- Returns the last key that a queue has served, and the start of that round. If the event has none, the round starts at the
+-- newest position. The search reaches back at least to the first ready message, which a slow queue of a busy broker needs.
+create function leat_core.last_turn(queue integer, lowest bigint, newest bigint, out key text, out round bigint)
+language plpgsql as $$
+begin
+    select e.routing_key, coalesce((e.data -> 'round')::bigint, newest) into key, round
+    from (
+        select e.kind, e.routing_key, e.data
+        from leat_core.active_events() e
+        where e.channel_id = queue and e.message_ids is not null and e.position > least(lowest, newest - 1000000)
+        order by e.position desc
+        limit 1000000
+    ) e
+    where e.kind = 'message.delivered' and (e.data ? 'filtered') is not true
+    limit 1;
+end
+$$;
+
+-- If the ready messages of a queue take up only a few runs, returns their keys in the order of their turns, with their numbers
+-- of messages. closing says how many keys belong to the current round. Otherwise keys is null.
+create function leat_core.short_line(
+    channel leat.channels, from_ids bigint[], last_key text, round bigint, out keys text[], out sizes integer[], out closing integer
+)
+language plpgsql as $$
+begin
+    if from_ids is null then
+        return;
+    end if;
+    select array_agg(k.key) filter (where k.key is not null), array_agg(k.size) filter (where k.key is not null), count(*) filter (where k.closes)
+    into keys, sizes, closing
+    from (
+        select r.routing_key as key, count(*) as runs, sum(cardinality(r.ids)) as size,
+            (r.routing_key > last_key and min(r.first_id) <= round) is true as closes
+        from (select r.routing_key, r.first_id, r.ids from leat_core.ready_runs(channel.id, channel.max_priority, from_ids) r limit 50) r
+        group by r.routing_key
+        order by closes desc, key
+    ) k
+    having sum(k.runs) < 50;
+end
+$$;
+
+-- Returns a queue's next key with ready messages, and the id of the one that it would deliver first. If the argument after is null, it
+-- returns the first key.
+create function leat_core.key_after(queue integer, after text, lowest bigint, out key text, out first_id bigint)
+language plpgsql as $$
+begin
+    if after is null then
+        key := leat_core.key_from(queue, '', lowest, 9223372036854775807);
+        return;
+    end if;
+    select r.routing_key, r.first_id into key, first_id from leat.queue_runs r
+    where r.channel_id = queue and r.state <= $DELAYED and (r.state = $DELAYED and not r.fifo)::integer = 0 and r.routing_key > after and r.first_id >= lowest
+    order by r.routing_key
+    limit 1;
+end
+$$;
+
+-- Returns the first key, from the given one on, that has a ready message with an id up to highest. The index alone decides which
+-- newer messages it passes, and the next round passes none of them again.
+create function leat_core.key_from(queue integer, first_key text, lowest bigint, highest bigint, out key text)
+language plpgsql as $$
+begin
+    select r.routing_key into key from leat.queue_runs r
+    where r.channel_id = queue and r.state <= $DELAYED and (r.state = $DELAYED and not r.fifo)::integer = 0 and r.routing_key >= first_key
+      and r.first_id between lowest and highest
+    order by r.routing_key
+    limit 1;
+end
+$$;
+
+-- Counts the ready messages of a key, but reads no more runs than most.
+create function leat_core.count_key(queue integer, key text, lowest bigint, most integer, out messages integer)
+language plpgsql as $$
+begin
+    select coalesce(sum(cardinality(r.ids)), 0) into messages
+    from (
+        select r.ids from leat.queue_runs r
+        where r.channel_id = queue and r.state <= $DELAYED and (r.state = $DELAYED and not r.fifo)::integer = 0 and r.routing_key = key and r.first_id >= lowest
+        order by r.rank, r.first_id
+        limit most
+    ) r;
+end
+$$;
+
+-- Tries to lock a key for a claim. The planner inlines this function.
+create function leat_core.try_turn_lock(queue integer, key text) returns boolean
+language sql as $$
+    select pg_try_advisory_xact_lock(leat_core.lock_class('turn'), leat_core.append_lock(queue, key))
+$$;
+
+-- Picks as many messages from each of the locked keys as it has room for, until the need is met, and returns the need that is left.
+-- Within a key, higher priorities come first.
+create function leat_core.pick_from_keys(
+    channel leat.channels, now_ timestamptz, inout need integer, keys text[], oldest_first boolean, ranks integer[], from_ids bigint[], leased bigint,
+    out picks leat.pick[], out last_key text
+)
+language plpgsql as $$
+declare
+    run  record;
+    part integer;
+begin
+    picks := '{}';
+    for run in
+        select h.tid, h.size, k.key, channel.key_concurrency - coalesce(f.messages, 0)
+            - coalesce(sum(h.size) over (key_order rows between unbounded preceding and 1 preceding), 0) as free
+        from unnest(keys) with ordinality k (key, n)
+        left join leat_core.in_flight(channel.id, now_, leased) f on f.routing_key = k.key
+        cross join lateral (
+            select r.*
+            from unnest(ranks) p (rank)
+            cross join lateral (
+                select r.ctid as tid, cardinality(r.ids) as size, r.rank, r.first_id
+                from leat.queue_runs r
+                where r.channel_id = channel.id and r.state <= $DELAYED and (r.state = $DELAYED and not r.fifo)::integer = 0 and r.routing_key = k.key
+                  and r.rank = p.rank and r.first_id >= coalesce(from_ids[p.rank + 1], 0) and (r.expires_at is null or r.expires_at > now_)
+                order by r.first_id
+                for update skip locked
+            ) r
+            limit least(greatest(channel.key_concurrency - coalesce(f.messages, 0), 0), need)
+        ) h
+        window key_order as (partition by k.n order by h.rank, h.first_id)
+        order by case when oldest_first then first_value(h.first_id) over key_order end, k.n, h.rank, h.first_id
+    loop
+        part := least(need, run.free, run.size);
+        continue when part <= 0;
+        picks := picks || row(run.tid, 1, 1, part, run.size)::leat.pick;
+        last_key := run.key;
+        need := need - part;
+        exit when need = 0;
+    end loop;
+end
+$$;
+
+-- Returns how many messages of each routing key a queue has in flight, under leases that have not ended.
+create function leat_core.in_flight(queue integer, now_ timestamptz, from_delivery bigint) returns table (routing_key text, messages bigint)
+language sql stable as $$
+    select coalesce(r.routing_key, k.key), sum(case when r.keys is null then cardinality(r.ids) else 1 end)
+    from leat_core.leased_runs(queue, from_delivery) r
+    left join lateral unnest(r.keys) k (key) on true
+    where coalesce(r.due_at > now_, false) -- coalesce keeps the planner off the index runs_due
+    group by 1
+$$;
