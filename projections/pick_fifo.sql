@@ -31,7 +31,13 @@ declare
         for update skip locked;
     keyed cursor for
         select l.tid, k.key as routing_key, l.head_id, largest_request::bigint as estimated
-        from (select distinct u.key from unnest(routing_keys) u (key)) k
+        from (
+            -- The oldest key goes first here too, so that a backlog of one cannot starve the others.
+            select d.key
+            from (select distinct u.key from unnest(routing_keys) u (key)) d
+            order by case when cardinality(routing_keys) > 1 then (
+                select l.head_id from leat.lanes l where l.channel_id = queue and l.routing_key = d.key order by l.turn desc limit 1) end
+        ) k
         cross join lateral (
             select l.ctid as tid, l.head_id, l.state, l.due_at
             from leat.lanes l
