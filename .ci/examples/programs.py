@@ -9,6 +9,8 @@ from pathlib import Path
 from pages import ROOT, Failure
 
 TYPESCRIPT = ROOT / "api/client/typescript"
+# These Python programs are only run. All others are also linted and type-checked.
+ONLY_RUN = {"enrol.py", "orm.py", "reject.py", "shop.py", "test_shop.py", "tickets.py", "upcast.py"}
 
 
 def run(*command: str | Path, cwd: Path = ROOT) -> str:
@@ -74,17 +76,28 @@ def typescript(names: list[str], work: Path) -> dict[str, str]:
     return {f"node {name}": f"{node} {name.removesuffix('.mts')}.mjs" for name in names}
 
 
+def check_python(interpreter: str, files: list[Path]) -> None:
+    if not files:
+        return
+    run(interpreter, "-m", "ruff", "check", "--config", ".ci/ruff.toml", *files)
+    # In the client's folder, mypy finds the package leat, and reuses its cache of it.
+    run(interpreter, "-m", "mypy", "--config-file", ROOT / ".ci/examples/mypy.ini", *files, cwd=ROOT / "api/client/python")
+
+
 def python(names: list[str], work: Path) -> dict[str, str]:
     try:
         interpreter = run(ROOT / ".ci/python")
     except Failure:
         unchecked("the Python examples, because their packages could not be installed")
         return {}
+    check_python(interpreter, [work / name for name in names if Path(name).name not in ONLY_RUN])
     (work / "_try/leat").symlink_to(ROOT / "api/client/python/leat")
     commands = {}
     for name in names:
         if Path(name).name.startswith("test_"):  # the client is not installed, so pytest has to be told of its plugin
             commands[f"pytest {name}"] = f"PYTHONPATH=_try {interpreter} -B -m pytest -p leat.pytest_plugin {name}"
+        elif Path(name).name.startswith("http_"):  # -I -S leaves only the standard library
+            commands[f"python {name}"] = f"{interpreter} -I -S -Bu {name}"
         elif "import pika" not in (work / name).read_text():
             commands[f"python {name}"] = f"{interpreter} -Bu {name}"
         elif os.path.isdir("/usr/lib/python3/dist-packages/pika"):  # .ci/amqp installs Debian's package
