@@ -187,10 +187,18 @@ func routeRows(t *testing.T) string {
 }
 
 // problemRows lists the error codes.
-func problemRows(*testing.T) string {
+func problemRows(t *testing.T) string {
+	t.Helper()
+	field, found := reflect.TypeFor[api.FailedReceipt]().FieldByName("Code")
+	require.True(t, found)
+	receiptCodes := strings.Split(field.Tag.Get("enum"), ",")
 	var rows [][]string
 	for c, status := range api.Codes() {
-		rows = append(rows, []string{fmt.Sprint(status.Status), code(string(c)), status.Title})
+		meaning := status.Title
+		if slices.Contains(receiptCodes, string(c)) {
+			meaning += ". An ack, nack, release or extension gets **200** instead, with this code in `failed`"
+		}
+		rows = append(rows, []string{fmt.Sprint(status.Status), code(string(c)), meaning})
 	}
 	slices.SortFunc(rows, slices.Compare)
 	return tableOf([]string{"Status", "Code", "Meaning"}, rows)
