@@ -7,6 +7,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"leat/eventstore"
+	"leat/queries/internal/forwarding"
 	"leat/queries/internal/stmt"
 )
 
@@ -36,14 +37,6 @@ type Backlog struct {
 	AlertOldest eventstore.MessageID
 	AlertWait   time.Duration
 }
-
-// hasDeadLetterTargetSQL reports whether the queue c sends its dead letters to a fixed channel, or to the queue that their key names.
-const hasDeadLetterTargetSQL = `(c.dead_letter_to is not null or leat_core.dead_letters_by_key(c))`
-
-// isDelayQueueSQL reports whether the queue c only serves to delay messages: it forwards them when they expire, and none was ever acked.
-// A queue that the statistics do not know yet may have acked some.
-const isDelayQueueSQL = `(c.dead_letter_expired and ` + hasDeadLetterTargetSQL + ` and coalesce((
-    select t.acked = 0 from leat.channel_totals t where t.generation = ` + liveStatisticsSQL + ` and t.channel_id = c.id), false))`
 
 const backlogsSQL = `-- queries.Backlogs
 with runs as (select r.* from leat.queue_runs r),` + backlogsOfRunsSQL
@@ -147,7 +140,7 @@ select c.name,
        coalesce(x.id, 0),
        greatest(clock_timestamp() - x.since, interval '0')
 from (
-    select c.*, ` + isDelayQueueSQL + ` as delays, not c.dead_letter_keep and ` + hasDeadLetterTargetSQL + ` as forwards_dead
+    select c.*, ` + forwarding.IsDelayQueueSQL + ` as delays, not c.dead_letter_keep and ` + forwarding.HasTargetSQL + ` as forwards_dead
     from leat.channels c
     where c.kind = 'queue' and c.deleted_at is null
 ) c

@@ -7,11 +7,13 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"leat/eventstore"
+	"leat/queries/internal/forwarding"
 	"leat/queries/internal/stmt"
 )
 
-// The statistics count the dead letters that a nack has caused, but not those of an expired lease. The latter are the remaining
-// ones that have not expired, provided that as many leases have, and that the queue has ever run out of attempts.
+// forwardedFailuresSQL adds up two kinds of failure. The statistics count the dead letters that a nack has caused, but not those
+// whose last lease expired, so it estimates these: they are the dead letters that neither a nack nor a TTL explains. The estimate
+// is at most the number of expired leases, and 0 in a queue in which no message has ever run out of attempts.
 const forwardedFailuresSQL = `-- queries.ForwardedFailures
 select c.id,
        c.name,
@@ -46,13 +48,17 @@ func (q *Queries) ForwardedFailures(ctx context.Context, recent time.Duration, q
 	if err != nil || len(list) == 0 {
 		return nil, stmt.Wrap(err, "count the failures that queues have forwarded")
 	}
-	routes, err := q.readOnwardRoutes(ctx)
+	var targets []eventstore.ChannelID
+	for _, queue := range list {
+		targets = append(targets, queue.Target)
+	}
+	routes, err := forwarding.ReadRoutes(ctx, q.pool, targets)
 	if err != nil {
 		return nil, stmt.Wrap(err, "read the routes of dead letters")
 	}
 	counts := map[string]int64{}
 	for _, queue := range list {
-		if !routes.mayReach(waypoint{queue.Target, queue.Key}, queue.ID, queue.Name) {
+		if !routes.MayReach(forwarding.Waypoint{Channel: queue.Target, Key: queue.Key}, queue.ID, queue.Name) {
 			counts[queue.Name] = queue.Messages
 		}
 	}

@@ -6,6 +6,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"leat/queries/internal/forwarding"
 	"leat/queries/internal/stmt"
 )
 
@@ -37,7 +38,7 @@ with statistics as materialized (
     select c.id,
            c.name,
            coalesce((select d.waiting from leat.queue_depths d where d.generation = s.generation and d.channel_id = c.id), 0) as waiting,
-           ` + isDelayQueueSQL + ` as delays
+           ` + forwarding.IsDelayQueueSQL + ` as delays
     from statistics s
     cross join leat.channels c
     where c.kind = 'queue' and c.deleted_at is null

@@ -11,6 +11,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"leat/eventstore"
+	"leat/queries/internal/forwarding"
 	"leat/queries/internal/record"
 	"leat/queries/internal/stmt"
 )
@@ -172,7 +173,7 @@ func (q *Queries) stateInRun(ctx context.Context, family *Lineage, m *Member) (S
 }
 
 const delaysSQL = `-- queries.delays
-select c.name, ` + isDelayQueueSQL + ` from leat.channels c where c.name = $1 and c.deleted_at is null`
+select c.name, ` + forwarding.IsDelayQueueSQL + ` from leat.channels c where c.name = $1 and c.deleted_at is null`
 
 // reasonOfDeath returns why a message was last dead-lettered.
 func (q *Queries) reasonOfDeath(ctx context.Context, m *Member) (reason string, err error) {

@@ -90,7 +90,7 @@ where s.minute < $3
 order by s.name,
          s.minute`
 
-const liveStatisticsSQL = `(select p.generation from leat.projections p where p.name = 'statistics' and p.state = 'live')`
+const liveStatisticsSQL = stmt.LiveStatisticsSQL
 
 // countsSQL selects the counts of a minute or an hour. noCountsSQL stands for all but the last three.
 const (

@@ -28,7 +28,7 @@ var arrows = map[string][]string{
 }
 
 // queryLayers lists the packages in queries/internal from the bottom up. Each may import only those before it.
-var queryLayers = []string{"stmt", "request", "record", "history", "trace", "search", "reconcile", "revisions", "align"}
+var queryLayers = []string{"stmt", "request", "record", "history", "forwarding", "trace", "search", "reconcile", "revisions", "align"}
 
 // leaves are packages that know nothing of the domain, so that every folder may import them.
 var leaves = []string{"eventstore/supervise", "eventstore/pgsession", "eventstore/safefile"}

@@ -1,4 +1,4 @@
-package queries
+package forwarding
 
 import (
 	"cmp"
@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgxpool"
 
 	"leat/eventstore"
 	"leat/queries/internal/stmt"
@@ -16,10 +17,10 @@ import (
 // queueOfKey stands for the queue that a message's routing key names.
 const queueOfKey eventstore.ChannelID = 0
 
-// waypoint is a channel that a message reaches, with its routing key there. The key is "" if it is not known.
-type waypoint struct {
-	channel eventstore.ChannelID
-	key     string
+// Waypoint is a channel that a message reaches, with its routing key there. The key is "" if it is not known.
+type Waypoint struct {
+	Channel eventstore.ChannelID
+	Key     string
 }
 
 // onwardRoute moves messages on without a consumer. It is a link, or a queue that forwards them after its TTL.
@@ -44,24 +45,35 @@ func (r *onwardRoute) mayTake(key string) bool {
 // keysByChannel has the routing keys with which a message can arrive in each channel.
 type keysByChannel map[eventstore.ChannelID][]string
 
-// onwardRoutes tells a retry loop from an error queue.
-type onwardRoutes struct {
+// Routes tells a retry loop from an error queue. The zero value has no routes.
+type Routes struct {
 	bySource map[eventstore.ChannelID][]onwardRoute
-	reached  map[waypoint]keysByChannel // cached, because many queues may share a dead-letter exchange
+	reached  map[Waypoint]keysByChannel // cached, because many queues may share a dead-letter exchange
 }
 
-const onwardRoutesSQL = `-- queries.onwardRoutes
-select l.source_id, l.target_id, l.match, coalesce(l.pattern, ''), coalesce(l.rewrite_key, '')
-from leat.links l
-where l.enabled
-union all
-select c.id, coalesce(c.dead_letter_to, 0), 'all', '', coalesce(c.dead_letter_key, '')
-from leat.channels c
-where c.deleted_at is null and c.dead_letter_expired and c.message_ttl > '0' and ` + hasDeadLetterTargetSQL
+// routesOfChannelSQL selects the routes that lead on from the channel r.
+const routesOfChannelSQL = `(
+    select l.target_id as target, l.match, coalesce(l.pattern, '') as pattern, coalesce(l.rewrite_key, '') as new_key
+    from leat.links l
+    where l.source_id = r.id and l.enabled
+    union all
+    select coalesce(c.dead_letter_to, 0), 'all', '', coalesce(c.dead_letter_key, '')
+    from leat.channels c
+    where c.id = r.id and c.deleted_at is null and c.dead_letter_expired and c.message_ttl > '0' and ` + HasTargetSQL + `
+    offset 0)`
 
-func (q *Queries) readOnwardRoutes(ctx context.Context) (onwardRoutes, error) {
-	list, err := stmt.WithGenericPlan(ctx, q.pool, scanOnwardRoute, onwardRoutesSQL)
-	routes := onwardRoutes{bySource: map[eventstore.ChannelID][]onwardRoute{}, reached: map[waypoint]keysByChannel{}}
+const onwardRoutesSQL = `-- queries.onwardRoutes
+with recursive reached (id) as (
+    select unnest($1::integer[])
+    union
+    select o.target from reached r cross join lateral ` + routesOfChannelSQL + ` o
+)
+select r.id, o.target, o.match, o.pattern, o.new_key from reached r cross join lateral ` + routesOfChannelSQL + ` o`
+
+// ReadRoutes returns all routes that a message can take from the given channels.
+func ReadRoutes(ctx context.Context, pool *pgxpool.Pool, from []eventstore.ChannelID) (Routes, error) {
+	list, err := stmt.WithGenericPlan(ctx, pool, scanOnwardRoute, onwardRoutesSQL, stmt.Int32s(from))
+	routes := Routes{bySource: map[eventstore.ChannelID][]onwardRoute{}, reached: map[Waypoint]keysByChannel{}}
 	for _, r := range list {
 		routes.bySource[r.source] = append(routes.bySource[r.source], r)
 	}
@@ -81,8 +93,11 @@ func scanOnwardRoute(row pgx.CollectableRow) (r onwardRoute, err error) {
 	return r, nil
 }
 
-// mayReach reports whether a message can get from start to a queue by itself.
-func (o onwardRoutes) mayReach(start waypoint, queue eventstore.ChannelID, name string) bool {
+// MayReach reports whether a message can get from start to a queue by itself.
+func (o Routes) MayReach(start Waypoint, queue eventstore.ChannelID, name string) bool {
+	if o.reached == nil {
+		return start.Channel == queue
+	}
 	if o.reached[start] == nil {
 		o.reached[start] = o.walk(start)
 	}
@@ -99,16 +114,16 @@ func mayName(key, channel string) bool {
 	return key == "" || strings.HasSuffix("."+name, "."+key)
 }
 
-func (o onwardRoutes) walk(start waypoint) keysByChannel {
-	channels := keysByChannel{start.channel: {start.key}}
-	seen := map[waypoint]bool{start: true}
-	for pending := []waypoint{start}; len(pending) > 0; pending = pending[1:] {
+func (o Routes) walk(start Waypoint) keysByChannel {
+	channels := keysByChannel{start.Channel: {start.Key}}
+	seen := map[Waypoint]bool{start: true}
+	for pending := []Waypoint{start}; len(pending) > 0; pending = pending[1:] {
 		at := pending[0]
-		for _, r := range o.bySource[at.channel] {
-			next := waypoint{r.target, cmp.Or(r.newKey, r.onlyKey, at.key)}
-			if r.mayTake(at.key) && !seen[next] {
+		for _, r := range o.bySource[at.Channel] {
+			next := Waypoint{r.target, cmp.Or(r.newKey, r.onlyKey, at.Key)}
+			if r.mayTake(at.Key) && !seen[next] {
 				seen[next] = true
-				channels[next.channel] = append(channels[next.channel], next.key)
+				channels[next.Channel] = append(channels[next.Channel], next.Key)
 				pending = append(pending, next)
 			}
 		}

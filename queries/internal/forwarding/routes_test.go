@@ -1,4 +1,4 @@
-package queries
+package forwarding
 
 import (
 	"testing"
@@ -12,13 +12,13 @@ import (
 func TestRetryLoopExcusesOnlyTheQueueOfItsKey(t *testing.T) {
 	t.Parallel()
 	const exchange, wait, queue = 1, 2, 3
-	routes := onwardRoutes{
+	routes := Routes{
 		bySource: map[eventstore.ChannelID][]onwardRoute{exchange: {{target: wait, onlyKey: "e-mail"}}, wait: {{target: queueOfKey}}},
-		reached:  map[waypoint]keysByChannel{},
+		reached:  map[Waypoint]keysByChannel{},
 	}
 	for name, loops := range map[string]bool{
 		"e-mail": true, "shop.e-mail": true, "e-mail.@queue": true, "e%2Dmail.@queue-escaped": true, "payments": false, "voice-mail": false,
 	} {
-		assert.Equal(t, loops, routes.mayReach(waypoint{channel: exchange}, queue, name), name)
+		assert.Equal(t, loops, routes.MayReach(Waypoint{Channel: exchange}, queue, name), name)
 	}
 }
