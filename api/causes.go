@@ -49,13 +49,15 @@ type FlowStep struct {
 	MessageID domain.MessageID `json:"messageId"`
 	Channel   string           `json:"channel"`
 	Point     string           `json:"point,omitempty"`
-	Status    string           `json:"status" enum:"failed,pending,delayed" doc:"failed: a dead letter, or the point has stopped or parked the message; delayed: on purpose, so it is not awaited. A message in backoff is pending"`
+	Status    string           `json:"status" enum:"failed,pending,delayed" doc:"failed: a dead letter, also one that has moved to an error queue, or the point has stopped or parked the message; delayed: on purpose, so it is not awaited. A message in backoff is pending"`
 	State     string           `json:"state,omitempty" doc:"of the message in its queue"`
 	Error     string           `json:"error,omitempty" doc:"why it or its last attempt has failed, or why its point is paused"`
 
 	Behind      domain.MessageID `json:"behind,omitempty" doc:"ready in a FIFO queue: the delayed or in-flight message of its key that it waits for"`
 	BehindUntil *time.Time       `json:"behindUntil,omitempty" doc:"when that message is due; absent if it is in flight"`
 	Paused      string           `json:"paused,omitempty" doc:"ready: why its queue is paused"`
+
+	Forwarded *Forwarded `json:"forwarded,omitempty" doc:"failed: present if its queue has moved it to an error queue"`
 }
 
 // FlowMessage is one message of a flow, which is a set of messages connected by causes and copies.
@@ -81,6 +83,9 @@ type FlowMessage struct {
 	Erased    bool   `json:"erased,omitempty" doc:"true: its content was erased"`
 
 	ForeignCauses *domain.ForeignCauses `json:"foreignCauses,omitempty" doc:"causes of a published message that belong to another log, where the flow began"`
+
+	Forwarded *Forwarded `json:"forwarded,omitempty" doc:"redriven: present if its queue has moved it to its dead-letter target, and absent if an operator has moved it"`
+	Returned  *Returned  `json:"returned,omitempty" doc:"present if a return has removed it from an error queue, or has created it"`
 }
 
 // ObservedFlows lists the pairs of channels that are connected by message causes.

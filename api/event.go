@@ -53,4 +53,7 @@ type LineageMessage struct {
 	Events          []Event          `json:"events" nullable:"false" doc:"events of this message, and the pauses of its queue, without payloads and without the ids of other messages"`
 	NextEvents      string           `json:"nextEvents,omitempty" doc:"there are more events: the cursor for GET /v1/messages/{messageId}/history"`
 	NextCopies      string           `json:"nextCopies,omitempty" doc:"there may be more copies: the cursor for GET /v1/messages/{messageId}/lineage"`
+
+	Forwarded *Forwarded `json:"forwarded,omitempty" doc:"redriven: present if its queue has moved it to its dead-letter target, and absent if an operator has moved it"`
+	Returned  *Returned  `json:"returned,omitempty" doc:"present if a return has removed it from an error queue, or has created it"`
 }

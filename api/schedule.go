@@ -48,6 +48,8 @@ type ScheduleRun struct {
 	Channel   string           `json:"channel" doc:"the channel of that message"`
 	EndedAt   *time.Time       `json:"endedAt,omitempty" doc:"when it left its queue, or became a dead letter"`
 	Error     string           `json:"error,omitempty" doc:"its last failure, unless it was acked afterwards"`
+
+	Forwarded *Forwarded `json:"forwarded,omitempty" doc:"dead: present if its queue has moved it to an error queue; retrying: present if it is in a retry loop"`
 }
 
 // ScheduleList lists schedules by name.

@@ -116,10 +116,12 @@ func (q *Queries) readRunOutcome(ctx context.Context, id eventstore.MessageID) (
 		return outcome, err
 	}
 	ended := map[eventstore.MessageID]bool{} // the dead-letter copies of these do not count: they stay, even if the message succeeds later
+	returned := map[eventstore.MessageID]bool{}
 	ignored := map[eventstore.MessageID]bool{}
 	for _, m := range family.Members {
-		ignored[m.ID] = ignored[m.ParentID] || m.Cause == CauseDeadLetter && ended[m.ParentID]
-		if ignored[m.ID] {
+		ignored[m.ID] = ignored[m.ParentID] || m.Cause == CauseDeadLetter && ended[m.ParentID] || m.SideCopy && returned[m.ParentID]
+		returned[m.ID] = m.Forwarded != nil && m.Forwarded.Outcome == ForwardReturned // then the returned message decides
+		if ignored[m.ID] || returned[m.ID] {
 			continue
 		}
 		if m.State == "" { // a lineage does not tell the state after a long history
@@ -137,13 +139,14 @@ func (q *Queries) readRunOutcome(ctx context.Context, id eventstore.MessageID) (
 		switch state {
 		case Expired:
 			outcome.expiredIn = m.Channel
-			outcome.provisional = outcome.provisional || m.State == Redriven // the statistics may not have known a new delay queue
 		case Ready, Delayed, InFlight, Dead, Discarded, Purged, Deleted, Unroutable:
 			outcome.unfinished = true
 		}
 		switch m.State {
 		case Ready, Delayed, InFlight, Dead:
 			outcome.provisional = true
+		case Redriven: // it may be returned, or the statistics may learn of a new delay queue
+			outcome.provisional = outcome.provisional || state == Expired || state == Dead
 		}
 	}
 	return outcome, nil

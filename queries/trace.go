@@ -132,6 +132,11 @@ type Lineage = trace.Lineage
 //	Events     []record.Event // without the ids of other messages, and without content
 //	NextEvents string         // if Events is truncated, the cursor to pass to History for the rest
 //	NextCopies string         // if copies were omitted, the cursor to pass to Lineage for the rest
+//	Forwarded *Forwarded // set if its queue has moved it to its dead-letter target
+//	Returned  *Returned  // set if a return has removed it from an error queue, or has created it
+//	// SideCopy says that it is, or descends from, a dead-letter copy in which the failed message does not live on: one that
+//	// was not returned, and is neither in a retry loop nor from a delay queue.
+//	SideCopy bool
 type Member = trace.Member
 
 // LineageFilter selects a part of a family.
@@ -181,8 +186,8 @@ type FlowFilter = trace.FlowFilter
 //	Omitted []spec.Omission          // says so if retention may have dropped messages of the flow
 type Flow = trace.Flow
 
-// FlowMessage is one message in a Flow, the graph of causes and copies. The embedded Member's Depth and NextCopies are
-// not set.
+// FlowMessage is one message in a Flow, the graph of causes and copies. The embedded Member's Depth, NextCopies and
+// SideCopy are not set.
 //
 // Fields:
 //
@@ -229,8 +234,36 @@ type FlowProgress = trace.FlowProgress
 //	Status  string
 //	State   record.State // of the message in its queue; "" for a point
 //	Error   string       // why the message or its last attempt failed, or why the replication point is paused
+//	Forwarded *Forwarded // set if it has failed, and its queue has moved it to an error queue
 //	// These say what keeps a ready message from its consumers.
 //	Behind      eventstore.MessageID // an earlier message of its FIFO key that is delayed or in flight
 //	BehindUntil *time.Time           // when that message is due; nil if it is in flight
 //	Paused      string               // why the queue is paused
 type FlowStep = trace.FlowStep
+
+// What it means that a queue has moved a dead letter to its dead-letter target.
+const (
+	ForwardFailed   = trace.ForwardFailed
+	ForwardReturned = trace.ForwardReturned
+	ForwardRetrying = trace.ForwardRetrying
+	ForwardDelayed  = trace.ForwardDelayed
+)
+
+// Forwarded describes a dead letter that its queue has moved to its dead-letter target, instead of keeping it.
+//
+// Fields:
+//
+//	Outcome string   // ForwardFailed, ForwardReturned, ForwardRetrying or ForwardDelayed
+//	Reason  string   // why it was dead-lettered
+//	Error   string   // the error class and text that its last consumer gave
+//	To      []string // the queues and streams that got a copy, sorted
+type Forwarded = trace.Forwarded
+
+// Returned describes an operator's return of a message from an error queue to the queue in which it had failed.
+//
+// Fields:
+//
+//	By       string
+//	At       time.Time
+//	From, To string
+type Returned = trace.Returned

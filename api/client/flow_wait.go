@@ -37,8 +37,8 @@ func (e *FlowError) Is(target error) bool {
 // WaitForFlow waits until everything that a message has set off is finished: no descendant is ready, in flight or in backoff,
 // and the replication points of their streams have passed them. It does not wait for messages that are delayed on purpose.
 //
-// It returns the message and its descendants, in the order of their ids. After a dead letter, a stopped point, a parked message
-// or the timeout, it returns them with a *FlowError. A timeout of 0 is 30 s.
+// It returns the message and its descendants, in the order of their ids. After a dead letter (also one that has moved to an
+// error queue), a stopped point, a parked message or the timeout, it returns them with a *FlowError. A timeout of 0 is 30 s.
 func (c *Client) WaitForFlow(ctx context.Context, id domain.MessageID, timeout time.Duration) (flow api.Flow, err error) {
 	return c.WaitForFlowWith(ctx, id, FlowWaitConfig{Timeout: timeout})
 }

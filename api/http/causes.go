@@ -75,7 +75,7 @@ func (s *server) getFlow(c *call) error {
 	}
 	for i := range flow.Messages {
 		m := &flow.Messages[i]
-		response.Messages = append(response.Messages, flowMessageOf(m))
+		response.Messages = append(response.Messages, s.flowMessageOf(c, m))
 		channels = append(channels, m.Channel)
 	}
 	response.Missing = flow.Missing
@@ -87,7 +87,7 @@ func (s *server) getFlow(c *call) error {
 	return c.respond(http.StatusOK, response)
 }
 
-func flowMessageOf(m *queries.FlowMessage) api.FlowMessage {
+func (s *server) flowMessageOf(c *call, m *queries.FlowMessage) api.FlowMessage {
 	return api.FlowMessage{
 		MessageID:       m.ID,
 		OriginMessageID: m.OriginID,
@@ -108,6 +108,8 @@ func flowMessageOf(m *queries.FlowMessage) api.FlowMessage {
 		Preview:         m.Preview,
 		Erased:          m.Erased,
 		ForeignCauses:   m.ForeignCauses,
+		Forwarded:       s.forwardedOf(c, m.Forwarded),
+		Returned:        s.returnedOf(c, m.Returned),
 	}
 }
 

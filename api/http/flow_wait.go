@@ -1,9 +1,11 @@
 package httpapi
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"leat/api"
@@ -73,7 +75,7 @@ func (s *server) setFlowOutcome(c *call, progress queries.FlowProgress, flow *ap
 			case !s.hasRight(c, access.Read, step.Channel):
 				hidden[status] = true
 			case len(flow.Unfinished) < maxUnfinishedSteps:
-				flow.Unfinished = append(flow.Unfinished, flowStepOf(step))
+				flow.Unfinished = append(flow.Unfinished, s.flowStepOf(c, step))
 			}
 		}
 	}
@@ -106,10 +108,10 @@ func (s *server) setFlowOutcome(c *call, progress queries.FlowProgress, flow *ap
 	}
 }
 
-func flowStepOf(step queries.FlowStep) api.FlowStep {
+func (s *server) flowStepOf(c *call, step queries.FlowStep) api.FlowStep {
 	return api.FlowStep{
 		MessageID: step.ID, Channel: step.Channel, Point: step.Point, Status: step.Status, State: stateName(step.State), Error: step.Error,
-		Behind: step.Behind, BehindUntil: utcOrNil(step.BehindUntil), Paused: step.Paused,
+		Behind: step.Behind, BehindUntil: utcOrNil(step.BehindUntil), Paused: step.Paused, Forwarded: s.forwardedOf(c, step.Forwarded),
 	}
 }
 
@@ -123,6 +125,9 @@ func stepSummary(step api.FlowStep) string {
 		return fmt.Sprintf("%s waits for point %s, which is %s", message, step.Point, step.Error)
 	case step.Point != "":
 		return fmt.Sprintf("%s waits for point %s.", message, step.Point)
+	case step.Forwarded != nil:
+		to := cmp.Or(strings.Join(step.Forwarded.To, ", "), "a channel that the user may not read")
+		return fmt.Sprintf("%s has failed, and was moved to %s: %s", message, to, step.Error)
 	case failed && step.State != stateName(queries.Dead):
 		return fmt.Sprintf("%s was a dead letter until its retention ended: %s", message, step.Error)
 	case failed:

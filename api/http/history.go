@@ -48,7 +48,7 @@ func (s *server) getHistory(c *call) error {
 		}
 		s.hideUnreadableMessages(c, &family)
 		channels = append(channels, lineageChannels(&family)...)
-		lineage := lineageOf(&family)
+		lineage := s.lineageOf(c, &family)
 		lineage.Omitted = slices.Concat(family.Omitted, s.omittedByRights(c, access.Read))
 		response.Lineage = &lineage
 	}
@@ -84,12 +84,12 @@ func (s *server) getLineage(c *call) error {
 	if err := s.authorizeAndAuditRead(c, id, lineageChannels(&family)...); err != nil {
 		return err
 	}
-	lineage := lineageOf(&family)
+	lineage := s.lineageOf(c, &family)
 	lineage.Omitted = slices.Concat(family.Omitted, s.omittedByRights(c, access.Read))
 	for _, step := range family.PointFailures {
 		shown := func(m queries.Member) bool { return m.ID == step.ID }
 		if len(lineage.PointFailures) < maxUnfinishedSteps && slices.ContainsFunc(family.Members, shown) {
-			lineage.PointFailures = append(lineage.PointFailures, flowStepOf(step))
+			lineage.PointFailures = append(lineage.PointFailures, s.flowStepOf(c, step))
 		}
 	}
 	return c.respond(http.StatusOK, lineage)
@@ -104,7 +104,7 @@ func lineageChannels(family *queries.Lineage) []string {
 	return channels
 }
 
-func lineageOf(l *queries.Lineage) api.Lineage {
+func (s *server) lineageOf(c *call, l *queries.Lineage) api.Lineage {
 	family := api.Lineage{
 		MessageID:       l.MessageID,
 		OriginMessageID: l.OriginID,
@@ -127,6 +127,8 @@ func lineageOf(l *queries.Lineage) api.Lineage {
 			Events:          eventsWithoutPayloads(m.Events),
 			NextEvents:      m.NextEvents,
 			NextCopies:      m.NextCopies,
+			Forwarded:       s.forwardedOf(c, m.Forwarded),
+			Returned:        s.returnedOf(c, m.Returned),
 		}
 	}
 	return family

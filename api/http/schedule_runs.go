@@ -47,25 +47,48 @@ func (s *server) lastRun(c *call, schedule *queries.Schedule) (*api.ScheduleRun,
 	return &worst, nil
 }
 
-// outcomesOf returns the outcome of each member of a family that the caller may read. It leaves out what was forwarded to
-// a dead-letter channel, because such a copy stays there even if the message is recovered and succeeds.
+// outcomesOf returns the outcome of each member of a family that the caller may read. It leaves out the copies that stay in an
+// error queue, because they say nothing about the run: it has failed even if they are acked, and may succeed while they wait.
 func (s *server) outcomesOf(c *call, family *queries.Lineage) (runs []api.ScheduleRun, err error) {
-	forwarded := map[eventstore.MessageID]bool{}
+	retryOf := map[eventstore.MessageID]*api.Forwarded{} // by message, the last failure that a retry loop is repeating
 	for _, m := range family.Members {
-		forwarded[m.ID] = m.Cause == queries.CauseDeadLetter || forwarded[m.ParentID]
-		if forwarded[m.ID] || !s.hasRight(c, access.Read, m.Channel) {
+		retryOf[m.ID] = retryOf[m.ParentID]
+		if m.SideCopy || !s.hasRight(c, access.Read, m.Channel) {
 			continue
 		}
-		if m.State == "" { // a lineage does not tell the state after a long history
-			message, err := s.Queries.Message(c.ctx(), m.ID)
-			if err != nil {
-				return nil, err
-			}
-			m.State = message.State
+		run, err := s.outcomeOfMember(c, &m)
+		if err != nil {
+			return nil, err
 		}
-		runs = append(runs, outcomeOf(&m))
+		forwarded := s.forwardedOf(c, m.Forwarded)
+		switch retry := retryOf[m.ID]; {
+		case forwarded != nil && forwarded.Outcome == queries.ForwardFailed:
+			run.Outcome = "dead"
+			run.Forwarded = forwarded
+		case forwarded != nil && forwarded.Outcome == queries.ForwardRetrying:
+			retryOf[m.ID] = forwarded
+		case retry != nil && run.Outcome == "waiting":
+			run.Outcome = "retrying"
+			run.Error = cmp.Or(retry.Error, retry.Reason)
+			run.Forwarded = retry
+		}
+		runs = append(runs, run)
 	}
 	return runs, nil
+}
+
+// outcomeOfMember also looks up the state of a message with a long history, which a lineage does not tell.
+func (s *server) outcomeOfMember(c *call, m *queries.Member) (api.ScheduleRun, error) {
+	if m.State != "" {
+		return outcomeOf(m), nil
+	}
+	message, err := s.Queries.Message(c.ctx(), m.ID)
+	m.State = message.State
+	run := outcomeOf(m)
+	if m.State == queries.Redriven { // the lineage lacks its copies
+		run.Outcome = "unknown"
+	}
+	return run, err
 }
 
 func outcomeOf(m *queries.Member) api.ScheduleRun {

@@ -46,11 +46,12 @@ func ScanCreation(row pgx.CollectableRow) (b Creation, err error) {
 	return b, err
 }
 
-// Reasons why a message was derived from its parent, besides "link" and "redrive". CauseDeadLetter: the parent was
-// dead-lettered. CauseRepublish: the parent was published again. CauseCorrection: the message is not a copy, but a
+// Reasons why a message was derived from its parent, besides "link". CauseDeadLetter: the parent was dead-lettered. CauseRedrive:
+// an operator has moved it. CauseRepublish: the parent was published again. CauseCorrection: the message is not a copy, but a
 // corrected replacement for a dead-lettered parent.
 const (
 	CauseDeadLetter = "dead_letter"
+	CauseRedrive    = "redrive"
 	CauseRepublish  = "republish"
 	CauseCorrection = "correction"
 )

@@ -187,6 +187,14 @@ func FailureOf(data json.RawMessage) (reason, detail, class string) {
 	return d.Reason, d.Detail, d.ErrorClass
 }
 
+// MarksReturn reads from the data of a message.redriven event whether it records a return from an error queue.
+func MarksReturn(data json.RawMessage) bool {
+	var d struct {
+		Returned bool `json:"returned"`
+	}
+	return json.Unmarshal(data, &d) == nil && d.Returned
+}
+
 // CorrectionIDOf reads from the data of a message.redriven event which message replaces the dead letter. Without one, it is 0.
 func CorrectionIDOf(data json.RawMessage) eventstore.MessageID {
 	var d struct {

@@ -10,7 +10,9 @@
 // The projection "causes" indexes the effects of each message. A flow searches the newest 100,000 events itself, so it has a
 // message as soon as that is published. If the projection is further behind, the flow is truncated, and a wait for it stays
 // pending. A wait counts the messages that the user may not read, without naming them. Discarded, purged, skipped and expired
-// messages are finished, but a dead letter that retention has removed stays a failure.
+// messages are finished, but a dead letter that retention has removed stays a failure. So does one that its queue has moved to an
+// error queue, until it is returned.
 //
-// Reading order: message.go, lineage.go, family.go, copies.go, pauses.go, causes.go, flow.go, flow_walk.go, flow_progress.go.
+// Reading order: message.go, lineage.go, family.go, copies.go, pauses.go, departures.go, forwards.go, returns.go, causes.go, flow.go,
+// flow_walk.go, flow_progress.go.
 package trace

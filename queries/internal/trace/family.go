@@ -3,6 +3,7 @@ package trace
 import (
 	"cmp"
 	"context"
+	"maps"
 	"slices"
 	"time"
 
@@ -39,6 +40,7 @@ type lineageNode struct {
 	currentState record.Message // the message's state after the events read so far
 	changedAt    time.Time      // when its state changed last
 	failures     failureDetails
+	departure    departure
 }
 
 // walk visits a member and all members below it.
@@ -47,6 +49,7 @@ func (r *lineageNode) walk(depth int, visit func(Member)) {
 	visit(r.Member)
 	slices.SortFunc(r.copies, func(a, b *lineageNode) int { return cmp.Compare(a.ID, b.ID) })
 	for _, c := range r.copies {
+		c.SideCopy = r.SideCopy || c.isSideCopy(r.Forwarded)
 		c.walk(depth+1, visit)
 	}
 }
@@ -73,7 +76,18 @@ func (f *family) addWithDescendants(ctx context.Context, first []record.Creation
 		f.capacityLeft -= len(generation)
 		after = 0
 	}
+	if err := f.explainDepartures(ctx, slices.Collect(maps.Values(f.members))); err != nil {
+		return err
+	}
 	return f.addPauses(ctx)
+}
+
+// explainDepartures sets Forwarded and Returned for the given members.
+func (f *family) explainDepartures(ctx context.Context, members []*lineageNode) error {
+	if err := f.judgeForwards(ctx, members); err != nil {
+		return err
+	}
+	return f.describeReturns(ctx, members)
 }
 
 func (f *family) addMembers(generation []record.Creation) []*lineageNode {
@@ -143,6 +157,7 @@ func (r *lineageNode) buildHistory(events []history.FamilyEvent, limit int) {
 		if _, moves := record.Transitions[e.Kind]; moves {
 			r.failures.applyEvent(&e.Event.Event)
 		}
+		r.departure.applyEvent(&e.Event.Event)
 		r.lastPosition = e.Position
 		if len(r.Events) < maxEventsPerMember {
 			e.Channel = r.Channel

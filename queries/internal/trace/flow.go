@@ -54,8 +54,8 @@ type Flow struct {
 	Omitted []spec.Omission          // says so if retention may have dropped messages of the flow
 }
 
-// FlowMessage is one message in a Flow, the graph of causes and copies. The embedded Member's Depth and NextCopies are
-// not set.
+// FlowMessage is one message in a Flow, the graph of causes and copies. The embedded Member's Depth, NextCopies and
+// SideCopy are not set.
 type FlowMessage struct {
 	Member
 	CausedBy    []eventstore.MessageID // set for a published message; a copy has a parent instead

@@ -41,6 +41,8 @@ type FlowStep struct {
 	State   record.State // of the message in its queue; "" for a point
 	Error   string       // why the message or its last attempt failed, or why the replication point is paused
 
+	Forwarded *Forwarded // set if it has failed, and its queue has moved it to an error queue
+
 	// These say what keeps a ready message from its consumers.
 	Behind      eventstore.MessageID // an earlier message of its FIFO key that is delayed or in flight
 	BehindUntil *time.Time           // when that message is due; nil if it is in flight
@@ -86,7 +88,7 @@ func flowProgress(
 		found = w.visited
 		streamed = nil
 		clear(ready)
-		for _, r := range members {
+		for _, r := range withoutSpentCopies(members) {
 			m := r.currentState
 			t := r.failures
 			if r.State == "" { // the state is unknown, because only the start of a long history was read
@@ -100,7 +102,7 @@ func flowProgress(
 			}
 			if m.State == record.Streamed || m.State == record.Trimmed {
 				streamed = append(streamed, r.creation)
-			} else if step, open := queueFlowStep(&m, t); open {
+			} else if step, open := queueFlowStep(&m, t, r.Forwarded); open {
 				if step.State == record.Ready && len(ready) < maxBlockerLookups {
 					ready[len(progress.Steps)] = &r.creation
 				}
@@ -123,7 +125,7 @@ func flowProgress(
 	return progress, found, err
 }
 
-// descendants returns a message and all its descendants, in the order of their ids.
+// descendants returns a message and all its descendants, in the order of their ids, and judges their forwards.
 func (w *flowWalk) descendants(ctx context.Context, start *record.Creation) ([]*lineageNode, error) {
 	w.creationByID[start.ID] = start
 	line, err := w.addAncestors(ctx, start.ID)
@@ -133,7 +135,29 @@ func (w *flowWalk) descendants(ctx context.Context, start *record.Creation) ([]*
 	if err != nil {
 		return nil, err
 	}
-	return w.loadNodes(ctx, slices.Sorted(maps.Keys(w.visited)))
+	members, err := w.loadNodes(ctx, slices.Sorted(maps.Keys(w.visited)))
+	if err != nil {
+		return nil, err
+	}
+	return members, w.judgeForwards(ctx, members)
+}
+
+// withoutSpentCopies leaves out the copies of a failure that stayed in other error queues when one was returned, because the
+// returned message decides. Parents must precede their copies.
+func withoutSpentCopies(members []*lineageNode) (deciding []*lineageNode) {
+	returned := map[eventstore.MessageID]*Forwarded{}
+	spent := map[eventstore.MessageID]bool{}
+	for _, r := range members {
+		if parent := returned[r.ParentID]; spent[r.ParentID] || parent != nil && r.isSideCopy(parent) {
+			spent[r.ID] = true
+			continue
+		}
+		if r.Forwarded != nil && r.Forwarded.Outcome == ForwardReturned {
+			returned[r.ID] = r.Forwarded
+		}
+		deciding = append(deciding, r)
+	}
+	return deciding
 }
 
 // failureDetails holds the details of a message's failures and retries, collected from its events.
@@ -173,11 +197,14 @@ func failureText(parts ...string) string {
 	return strings.Join(slices.DeleteFunc(parts, func(part string) bool { return part == "" }), ": ")
 }
 
-func queueFlowStep(m *record.Message, t failureDetails) (step FlowStep, open bool) {
+func queueFlowStep(m *record.Message, t failureDetails, forwarded *Forwarded) (step FlowStep, open bool) {
 	step = FlowStep{ID: m.ID, Channel: m.Channel, Status: StepPending, State: m.State, Error: t.lastFailureReason}
 	switch {
 	case m.State == record.Dead || t.removedByRetention:
 		step.Status = StepFailed
+	case forwarded != nil && forwarded.Outcome == ForwardFailed:
+		step.Status = StepFailed
+		step.Forwarded = forwarded
 	case m.State == record.Delayed && !t.inRetryBackoff:
 		step.Status = StepDelayed
 	case m.State != record.Ready && m.State != record.InFlight && m.State != record.Delayed:

@@ -66,6 +66,9 @@ func (w *flowWalk) readPage(ctx context.Context, start *record.Creation) (flow F
 	if err != nil {
 		return flow, err
 	}
+	if err := w.explainDepartures(ctx, members); err != nil {
+		return flow, err
+	}
 	list := make([]record.Creation, len(members))
 	for i, r := range members {
 		list[i] = r.creation

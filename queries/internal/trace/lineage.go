@@ -41,6 +41,12 @@ type Member struct {
 	Events     []record.Event // without the ids of other messages, and without content
 	NextEvents string         // if Events is truncated, the cursor to pass to History for the rest
 	NextCopies string         // if copies were omitted, the cursor to pass to Lineage for the rest
+
+	Forwarded *Forwarded // set if its queue has moved it to its dead-letter target
+	Returned  *Returned  // set if a return has removed it from an error queue, or has created it
+	// SideCopy says that it is, or descends from, a dead-letter copy in which the failed message does not live on: one that
+	// was not returned, and is neither in a retry loop nor from a delay queue.
+	SideCopy bool
 }
 
 // LineageFilter selects a part of a family.
@@ -98,8 +104,8 @@ func ReadLineage(ctx context.Context, log *history.Log, id eventstore.MessageID,
 	return l, stmt.Wrap(err, "read lineage of message %d", id)
 }
 
-// mayLackEvents reports whether the family has more than retention keeps of a message in use, which is the message's own
-// events. It keeps neither finished copies, nor the circuit events of a dead letter.
+// mayLackEvents reports whether retention may have dropped a part of the lineage. For a message that is still in use, retention
+// keeps only the message's own events. So a family may have lost its finished copies, and a dead letter its circuit events.
 func (l *Lineage) mayLackEvents() bool {
 	first := l.Members[0]
 	return len(l.Members) > 1 || first.ParentID != 0 || slices.ContainsFunc(first.Events, func(e record.Event) bool {

@@ -1029,6 +1029,8 @@ class FlowMessage(TypedDict):
     """true: its content was erased"""
     foreignCauses: NotRequired[ForeignCauses]
     """causes of a published message that belong to another log, where the flow began"""
+    forwarded: NotRequired[Forwarded]
+    """redriven: present if its queue has moved it to its dead-letter target, and absent if an operator has moved it"""
     messageId: int
     originMessageId: int
     parentMessageId: NotRequired[int]
@@ -1041,6 +1043,8 @@ class FlowMessage(TypedDict):
     """client that published the message, or whose request made the copy"""
     reason: NotRequired[str]
     """dead: why the message became a dead letter"""
+    returned: NotRequired[Returned]
+    """present if a return has removed it from an error queue, or has created it"""
     routingKey: str
     settledAt: NotRequired[str]
     """when the message left its queue, or became a dead letter"""
@@ -1060,6 +1064,8 @@ class FlowStep(TypedDict):
     channel: str
     error: NotRequired[str]
     """why it or its last attempt has failed, or why its point is paused"""
+    forwarded: NotRequired[Forwarded]
+    """failed: present if its queue has moved it to an error queue"""
     messageId: int
     paused: NotRequired[str]
     """ready: why its queue is paused"""
@@ -1067,7 +1073,7 @@ class FlowStep(TypedDict):
     state: NotRequired[str]
     """of the message in its queue"""
     status: Literal["failed", "pending", "delayed"]
-    """failed: a dead letter, or the point has stopped or parked the message; delayed: on purpose, so it is not awaited. A message in backoff is pending"""
+    """failed: a dead letter, also one that has moved to an error queue, or the point has stopped or parked the message; delayed: on purpose, so it is not awaited. A message in backoff is pending"""
 
 
 class ForeignCauses(TypedDict):
@@ -1075,6 +1081,17 @@ class ForeignCauses(TypedDict):
     """ID of the log in which the flow began"""
     messageIds: list[int]
     """IDs of messages in that log"""
+
+
+class Forwarded(TypedDict):
+    error: NotRequired[str]
+    """the error class and text that its last consumer gave"""
+    outcome: Literal["failed", "returned", "retrying", "delayed"]
+    """failed: it went to an error queue, and has failed whatever becomes of the copy; returned: an operator has sent it back since, so the returned message decides; retrying: it went into a retry loop; delayed: a delay queue has passed it on"""
+    reason: str
+    """why the message became a dead letter"""
+    to: NotRequired[list[str]]
+    """the queues and streams that got a copy, without those that the user may not read"""
 
 Found = TypedDict(
     "Found",
@@ -1284,6 +1301,8 @@ class LineageMessage(TypedDict):
     """level in the tree; 0 for the origin"""
     events: list[Event]
     """events of this message, and the pauses of its queue, without payloads and without the ids of other messages"""
+    forwarded: NotRequired[Forwarded]
+    """redriven: present if its queue has moved it to its dead-letter target, and absent if an operator has moved it"""
     messageId: int
     nextCopies: NotRequired[str]
     """there may be more copies: the cursor for GET /v1/messages/{messageId}/lineage"""
@@ -1292,6 +1311,8 @@ class LineageMessage(TypedDict):
     originMessageId: int
     parentMessageId: NotRequired[int]
     """message that this one is a copy or a correction of; absent for the origin"""
+    returned: NotRequired[Returned]
+    """present if a return has removed it from an error queue, or has created it"""
     routingKey: str
     state: NotRequired[str]
     """as in GET /v1/messages/{id}; absent if there is a nextEvents"""
@@ -2605,6 +2626,19 @@ class RetryPatch(TypedDict):
     strategy: NotRequired[Literal["exponential", "fixed"]]
     """retry backoff: exponential doubles the delay after each attempt, fixed keeps it; default exponential"""
 
+Returned = TypedDict(
+    "Returned",
+    {
+        "at": "str",
+        # the actor that returned it
+        "by": "NotRequired[str]",
+        # the error queue; absent if the user may not read it
+        "from": "NotRequired[str]",
+        # the queue in which it had failed; absent if the user may not read it
+        "to": "NotRequired[str]",
+    },
+)
+
 
 class Revision(TypedDict):
     action: Literal["create", "change", "delete", "apply"]
@@ -2691,6 +2725,8 @@ class ScheduleRun(TypedDict):
     """when it left its queue, or became a dead letter"""
     error: NotRequired[str]
     """its last failure, unless it was acked afterwards"""
+    forwarded: NotRequired[Forwarded]
+    """dead: present if its queue has moved it to an error queue; retrying: present if it is in a retry loop"""
     manual: bool
     """true: the actor ran the schedule by hand"""
     messageId: int

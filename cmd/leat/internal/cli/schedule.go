@@ -231,6 +231,9 @@ func lastRunRows(t *table, run *api.ScheduleRun) {
 	}
 	t.row("last run", when)
 	t.row("outcome", fmt.Sprintf("%s (message %d in %s)", run.Outcome, run.MessageID, terminalSafe(run.Channel)))
+	if run.Forwarded != nil {
+		t.row("dead letter", forwardedText(run.Forwarded))
+	}
 	if run.EndedAt != nil {
 		t.row("ended at", run.EndedAt)
 	}

@@ -27,7 +27,8 @@ func traceCommand(c *cli) *cobra.Command {
 			"which discloses the payload of each message.\n\n" +
 			"With --flow --wait, first wait until everything that the message has set off is finished: no descendant is ready,\n" +
 			"in flight or in backoff, and the points of their streams have passed them. Messages that are delayed on purpose are\n" +
-			"not awaited. A dead letter, a stopped point, a parked message or the timeout ends the command with the exit code 1.\n\n" +
+			"not awaited. A dead letter, also one that has moved to an error queue, a stopped point, a parked message or the\n" +
+			"timeout ends the command with the exit code 1.\n\n" +
 			"With --proof, write these events with inclusion proofs and a signed checkpoint, to a file or to standard output.\n" +
 			"leat verify --proof checks them without a broker.",
 		Example: `  leat trace 4711
@@ -148,7 +149,7 @@ func lineageTable(t *table, family api.Lineage) {
 			if run > 1 {
 				text = fmt.Sprintf("lease extended %d times, until %s", run, cellText(e.DueAt))
 			}
-			t.row(name, e.At, text, eventLocation(m, e), textOrDash(e.Actor), eventReason(e))
+			t.row(name, e.At, text, eventLocation(m, e), textOrDash(e.Actor), reasonInTrace(m, e))
 			run = 0
 		}
 		if m.State == "deleted" && m.NextEvents == "" { // a channel's deletion is not among a message's events, so add a final row for it
@@ -235,6 +236,9 @@ func describeEvent(m api.LineageMessage, e api.Event) string {
 		}
 		return "published" + dueAndExpiryText(e)
 	case eventstore.MessageCopied:
+		if m.Returned != nil && m.Cause == "redrive" {
+			return fmt.Sprintf("%s, as a copy of %d%s", returnedFromText(m.Returned), m.ParentMessageID, dueAndExpiryText(e))
+		}
 		return fmt.Sprintf("%s %d%s", copyReason(m.Cause), m.ParentMessageID, dueAndExpiryText(e))
 	case eventstore.MessageAltered:
 		if data, _ := dataOf(e); data.Snoozed {
@@ -256,16 +260,11 @@ func describeEvent(m api.LineageMessage, e api.Event) string {
 	case eventstore.MessageDeadLettered:
 		return "dead-lettered"
 	case eventstore.MessageRouted:
-		return routeCauseText(e)
+		return routeCauseText(m, e)
 	case eventstore.MessageRecovered:
 		return recoveredText(e) + dueAndExpiryText(e)
 	case eventstore.MessageRedriven:
-		data, _ := dataOf(e)
-		if data.Correction != 0 {
-			return fmt.Sprintf("replaced by correction %d", data.Correction)
-		}
-		to, _ := data.To.(string)
-		return "redriven to " + terminalSafe(cmp.Or(to, "another channel")) + dueAndExpiryText(e)
+		return redrivenText(m, e)
 	case eventstore.ChannelAltered:
 		if data, _ := dataOf(e); data.Paused == "" {
 			return "queue resumed"
@@ -279,6 +278,21 @@ func describeEvent(m api.LineageMessage, e api.Event) string {
 		return "closed the circuit of its key"
 	default:
 		return shortKind(e.Kind)
+	}
+}
+
+// redrivenText describes the event with which a message has left for another channel.
+func redrivenText(m api.LineageMessage, e api.Event) string {
+	switch data, _ := dataOf(e); {
+	case data.Correction != 0:
+		return fmt.Sprintf("replaced by correction %d", data.Correction)
+	case m.Forwarded != nil:
+		return forwardedText(m.Forwarded)
+	case m.Returned != nil && m.Cause != "redrive":
+		return returnedToText(m.Returned)
+	default:
+		to, _ := data.To.(string)
+		return "redriven to " + terminalSafe(cmp.Or(to, hiddenChannel)) + dueAndExpiryText(e)
 	}
 }
 
@@ -324,12 +338,15 @@ func dataOf(e api.Event) (data eventData, ok bool) {
 	return data, len(e.Data) == 0 || json.Unmarshal(e.Data, &data) == nil
 }
 
-func routeCauseText(e api.Event) string {
+func routeCauseText(m api.LineageMessage, e api.Event) string {
 	data, _ := dataOf(e)
 	switch data.Cause {
 	case "dead_letter":
 		return "copied to the dead-letter channel of its queue"
 	case "redrive":
+		if m.Returned != nil && m.Cause != "redrive" {
+			return "copied to the queue in which it had failed"
+		}
 		return "copied to the channel of its recovery"
 	case "republish":
 		return "published again"
@@ -344,6 +361,14 @@ func recoveredText(e api.Event) string {
 		return "recovered, while its circuit is not closed"
 	}
 	return "recovered"
+}
+
+// reasonInTrace is eventReason, but repeats why a message has failed in the line that says where it went.
+func reasonInTrace(m api.LineageMessage, e api.Event) string {
+	if m.Forwarded != nil && e.Kind == string(eventstore.MessageRedriven) {
+		return cmp.Or(forwardedReason(m.Forwarded), emptyCell)
+	}
+	return eventReason(e)
 }
 
 // eventReason says why an event happened.

@@ -94,7 +94,7 @@ func flowTable(t *table, flow api.Flow) {
 		m := flow.Messages[line.index]
 		waited := elapsedText(&m.PublishedAt, cmp.Or(m.DeliveredAt, m.SettledAt))
 		took := elapsedText(m.DeliveredAt, m.SettledAt)
-		t.row(line.text, m.Channel, m.PublishedAt, waited, took, flowState(m), parentAndCausesText(derivationText(m.Via), m.ParentMessageID, m.CausedBy),
+		t.row(line.text, m.Channel, m.PublishedAt, waited, took, flowState(m), flowSource(m),
 			textOrDash(m.RoutingKey), textOrDash(m.Publisher), flowContentText(m))
 	}
 	for _, m := range flow.Messages {
@@ -123,13 +123,32 @@ func elapsedText(from, to *time.Time) string {
 
 func flowState(m api.FlowMessage) string {
 	state := stateText(cmp.Or(m.State, emptyCell), m.Cancelled)
+	reason := ""
+	switch {
+	case m.Forwarded != nil:
+		state = forwardedText(m.Forwarded)
+		reason = forwardedReason(m.Forwarded)
+	case m.Returned != nil && m.Via != "redrive":
+		state = returnedToText(m.Returned) + " by " + textOrDash(m.Returned.By)
+	case m.Reason != "":
+		reason = terminalSafe(m.Reason)
+	}
 	if m.Attempts > 1 {
 		state += fmt.Sprintf(", %d attempts", m.Attempts)
 	}
-	if m.Reason != "" {
-		state += ": " + terminalSafe(m.Reason)
+	if reason != "" {
+		state += ": " + reason
 	}
 	return state
+}
+
+// flowSource says where a message came from.
+func flowSource(m api.FlowMessage) string {
+	how := derivationText(m.Via)
+	if m.Returned != nil && m.Via == "redrive" {
+		how = returnedFromText(m.Returned) + ", as a copy of"
+	}
+	return parentAndCausesText(how, m.ParentMessageID, m.CausedBy)
 }
 
 // derivationText says how a message came from its parent.

@@ -1,0 +1,143 @@
+package httpapi_test
+
+import (
+	"fmt"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"leat/api"
+	"leat/eventstore"
+)
+
+const rejection = `,"action":"deadLetter","reason":"no account","errorClass":"Ledger"`
+
+// rejected publishes a message with the queue's name as its key, and lets it fail.
+func (s site) rejected(queue string) eventstore.MessageID {
+	id := s.publish(queue, `{"payload":1,"routingKey":"`+queue+`"}`)
+	s.settleNext(queue, 1, "nack", rejection)
+	return id
+}
+
+// forwarded returns what the lineage and the flow, which must agree, say about the forward of a message.
+func (s site) forwarded(id eventstore.MessageID) *api.Forwarded {
+	s.t.Helper()
+	alone := s.flow(id, "limit=1").Messages[0]
+	for _, m := range read[api.Lineage](s.must(200, "GET", fmt.Sprintf("/v1/messages/%d/lineage", id), "")).Messages {
+		if m.MessageID == id {
+			require.Equal(s.t, m.Forwarded, alone.Forwarded)
+		}
+	}
+	return alone.Forwarded
+}
+
+// passOn lets the only message of a queue with a long TTL expire.
+func (s site) passOn(queue string) {
+	_, err := s.pool.Exec(s.t.Context(), `update leat.queue_runs r set expires_at = now() from leat.channels c where c.id = r.channel_id and c.name = $1`, queue)
+	require.NoError(s.t, err)
+	s.sweepUntil(func() bool { return s.ready(queue) == 0 })
+}
+
+func TestAForwardedFailureIsAFailure(t *testing.T) {
+	t.Parallel()
+	s := setupUsers(t)
+	s.apply(forwardingQueues)
+	id := s.rejected("payments")
+	want := &api.Forwarded{Outcome: "failed", Reason: "rejected", Error: "Ledger: no account", To: []string{"errors"}}
+	require.Equal(t, want, s.forwarded(id))
+	summary := fmt.Sprintf("Message %d in payments has failed, and was moved to errors: rejected: Ledger: no account", id)
+	require.Equal(t,
+		api.FlowStep{MessageID: id, Channel: "payments", Status: "failed", State: "redriven", Error: "rejected: Ledger: no account", Forwarded: want},
+		s.awaited(id, "failed", summary).Unfinished[0])
+
+	clerk := s.user("clerk", "application", may("payments", "read"))
+	clerk.awaited(id, "failed", "was moved to a channel that the user may not read: rejected: Ledger: no account")
+	for _, path := range []string{"flow?wait=1ms", "lineage", "history"} {
+		require.NotContains(t, string(clerk.must(200, "GET", fmt.Sprintf("/v1/messages/%d/%s", id, path), "").body), "errors", path)
+	}
+
+	s.settleNext("errors", 1, "ack", "")
+	s.awaited(id, "failed", summary)
+	s.must(204, "DELETE", "/v1/channels/errors?force=true", "")
+	s.awaited(id, "failed", summary)
+}
+
+func TestAnOperatorsRedriveIsNoForward(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	s.apply(forwardingQueues)
+	redriven, corrected := s.rejected("keeps"), s.rejected("keeps")
+	require.Nil(t, s.forwarded(redriven))
+	s.must(200, "POST", "/v1/queues/keeps/dead-letters/recover", fmt.Sprintf(`{"ids":[%d],"to":"crashes"}`, redriven))
+	s.correct("keeps", corrected, `{"payload":2}`)
+	for _, id := range (ids{redriven, corrected}) {
+		require.Nil(t, s.forwarded(id))
+		s.awaited(id, "pending", "waits for a consumer")
+	}
+}
+
+func TestARetryLoopIsNoFailure(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	s.apply(forwardingQueues)
+	s.publish("wait", `{"payload":1}`)
+	s.settleNext("wait", 1, "ack", "") // now it does not look like a delay queue
+	s.awaitProjections()
+
+	id := s.rejected("loops")
+	require.Equal(t, "retrying", s.forwarded(id).Outcome)
+	s.awaited(id, "pending", "in wait waits for a consumer")
+	s.passOn("wait")
+	s.awaited(id, "pending", "in loops waits for a consumer")
+	s.settleNext("loops", 1, "ack", "")
+	s.awaited(id, "finished", "")
+
+	s.must(204, "DELETE", "/v1/channels/wait", "")
+	s.awaited(id, "finished", "") // the log still shows that it came back
+}
+
+func TestAnExpiryIsAFailureExceptInADelayQueue(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	s.apply(forwardingQueues)
+	s.declare("delay", `{"policy":{"deadLetterTo":"expires","deadLetterKeep":false,"deadLetterExpired":true,"messageTtl":"1h"}}`)
+	s.publish("expires", `{"payload":1}`)
+	s.settleNext("expires", 1, "ack", "")
+	id := s.publish("delay", `{"payload":1}`)
+	s.passOn("delay")
+	s.awaitProjections()
+	require.Equal(t, &api.Forwarded{Outcome: "delayed", Reason: "expired", To: []string{"expires"}}, s.forwarded(id))
+	s.awaited(id, "pending", "in expires waits for a consumer")
+
+	s.passOn("expires")
+	s.awaited(id, "failed", "in expires has failed, and was moved to errors: expired")
+}
+
+func TestLastRunThatItsQueueHasForwarded(t *testing.T) {
+	t.Parallel()
+	s := setupUsers(t)
+	s.apply(forwardingQueues)
+	for _, queue := range []string{"payments", "loops"} {
+		s.must(201, "PUT", "/v1/schedules/"+queue, fmt.Sprintf(`{"cron":"0 0 29 2 *","payload":1,"channel":%q,"routingKey":%[1]q}`, queue))
+		s.must(201, "POST", "/v1/schedules/"+queue+"/run", "")
+		s.settleNext(queue, 1, "nack", rejection)
+	}
+	s.settleNext("errors", 1, "ack", "")
+	run := s.lastRun("payments")
+	require.Equal(t, []string{"dead", "payments", "Ledger: no account"}, []string{run.Outcome, run.Channel, run.Error})
+	require.Equal(t, []string{"errors"}, run.Forwarded.To)
+	require.NotNil(t, run.EndedAt)
+	run = s.user("clerk", "application", may("payments", "read")).lastRun("payments")
+	require.Equal(t, "dead", run.Outcome)
+	require.Empty(t, run.Forwarded.To)
+
+	run = s.lastRun("loops")
+	require.Equal(t, []string{"retrying", "wait", "Ledger: no account"}, []string{run.Outcome, run.Channel, run.Error})
+	s.passOn("wait")
+	s.settleNext("loops", 1, "ack", "")
+	require.Equal(t, "acked", s.lastRun("loops").Outcome)
+}
+
+func (s site) lastRun(schedule string) *api.ScheduleRun {
+	return read[api.Schedule](s.must(200, "GET", "/v1/schedules/"+schedule, "")).LastRun
+}
