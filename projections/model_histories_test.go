@@ -31,7 +31,10 @@ var (
 func TestG4G5Histories(t *testing.T) {
 	t.Parallel()
 	seen := runHistories(t, 6, 5)
-	for _, event := range []string{"circuit.half_opened", "circuit.closed hand", "circuit.closed probe", "message.redriven", "message.routed dead_letter"} {
+	for _, event := range []string{
+		"circuit.half_opened", "circuit.closed hand", "circuit.closed probe", "message.redriven", "message.routed dead_letter",
+		"publish duplicate", "publish busy",
+	} {
 		assert.Positive(t, seen[event], "the histories have no %s", event)
 	}
 }
@@ -76,7 +79,7 @@ begin
 end
 $$`
 
-// runHistories runs the histories of consecutive seeds in one session, and counts their events.
+// runHistories runs the histories of consecutive seeds in one session, and counts their events and the statuses of their publishes.
 func runHistories(t *testing.T, first, count int) map[string]int {
 	t.Helper()
 	others := dbtest.New(t)
@@ -89,7 +92,7 @@ func runHistories(t *testing.T, first, count int) map[string]int {
 	seen := map[string]int{}
 	for seed := first; seed < first+count; seed++ {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
-			h := &history{t: t, pool: pool, others: others, Rand: rand.New(rand.NewPCG(uint64(seed), 0))}
+			h := &history{t: t, pool: pool, others: others, seen: seen, Rand: rand.New(rand.NewPCG(uint64(seed), 0))}
 			h.run()
 			reported := map[string]bool{}
 			for _, v := range h.checker.Violations {
@@ -114,6 +117,7 @@ type history struct {
 	pool     *pgxpool.Pool
 	others   *pgxpool.Pool // for a transaction that stays open
 	checker  *invariants.Checker
+	seen     map[string]int
 	id       int64 // of q
 	fifo     bool
 	receipts []string // not yet settled, though their leases may have ended
@@ -156,7 +160,7 @@ func (h *history) read() {
 func (h *history) run() {
 	h.declare()
 	// Each history has its own mix of actions: one that has them all rarely lets a circuit run its course.
-	actions := []func(){h.publish, h.publish, h.consume, h.consume, h.consume, h.consume, h.consume, h.wait}
+	actions := []func(){h.publish, h.publishTwice, h.consume, h.consume, h.consume, h.consume, h.consume, h.wait}
 	for _, action := range []func(){
 		h.poll, h.settle, h.correct, h.correct, h.recoverByID, h.recoverByFilter, h.removeDead, h.changeWaiting,
 		h.openCircuit, h.closeCircuit, h.alter, h.alter, h.rebuild, h.restore, h.arriveLate, h.correctSeveral,
@@ -193,6 +197,7 @@ func (h *history) json(value any) string {
 	return string(text)
 }
 
+// policy draws settings that a history reaches, and others that it never does.
 func (h *history) policy() map[string]any {
 	policy := map[string]any{
 		"max_deliveries":        oneOf(h, 0, 1, 1, 2, 2, 3),
@@ -200,13 +205,16 @@ func (h *history) policy() map[string]any {
 		"base_delay":            oneOf(h, "0 s", "10 s", "8 min"),
 		"max_delay":             "1 hour",
 		"non_retryable":         oneOf(h, []string{}, []string{"invalid"}),
-		"message_ttl":           oneOf(h, "0", "0", "0", "4 min", "15 min", "2 hours"),
+		"message_ttl":           oneOf(h, "0", "0", "10000 hours", "4 min", "15 min", "2 hours"),
 		"dead_letter_expired":   oneOf(h, false, true),
 		"dead_letter_to":        oneOf[any](h, nil, "d"),
 		"dead_letter_keep":      oneOf(h, true, true, true, false),
 		"dead_letter_retention": oneOf(h, "0", "0", "0", "3 min", "20 min"),
-		"limit_messages":        oneOf(h, 0, 0, 0, 3, 6),
-		"limit_bytes":           oneOf(h, 0, 0, 0, 0, 20),
+		"limit_messages":        oneOf(h, 0, 0, 1_000_000, 3, 6),
+		"limit_bytes":           oneOf(h, 0, 0, 0, 1_000_000, 20),
+		"producers":             oneOf(h, []string{}, listedProducers(h.pool)),
+		"processing_timeout":    oneOf(h, "0", "24 hours"),
+		"audited":               oneOf(h, false, true),
 	}
 	if h.fifo {
 		policy["circuit"] = h.IntN(8) > 0
@@ -215,7 +223,7 @@ func (h *history) policy() map[string]any {
 		policy["circuit_cool_down"] = oneOf(h, "0", "30 s", "30 s", "5 min", "5 min", "5 min", "5 min", "5 min")
 	} else {
 		policy["overflow"] = oneOf(h, "reject", "dropOldest", "deadLetterOldest")
-		policy["key_concurrency"] = oneOf(h, 0, 1, 2)
+		policy["key_concurrency"] = oneOf(h, 0, 1, 2, 10_000)
 	}
 	return policy
 }
@@ -258,6 +266,21 @@ func (h *history) publishIn(s session) {
 		select leat.publish_batch($1, array_agg('1234'::text), array_agg(m.key), deliver_ats => array_agg(now + m.delay),
 			expires_ats => array_agg(now + coalesce(m.delay, '0') + m.ttl))
 		from fake.clock() now, unnest($2::text[], $3::text[]::interval[], $4::text[]::interval[]) m (key, delay, ttl)`, channel, keys, delays, ttls)
+}
+
+// publishTwice publishes with dedup IDs that earlier messages may have, and then again. The first attempt may meet a rebuild.
+func (h *history) publishTwice() {
+	p := &brokerPublish{channel: oneOf(h, "q", "q", "x")}
+	request := 1
+	for range 1 + h.IntN(3) {
+		key := h.key()
+		p.add(key, fmt.Sprint(key, h.IntN(10)), oneOf(h, listedProducer, listedProducer, unlistedProducer), request)
+		request += h.IntN(2)
+	}
+	first := oneOf(h, p.write, p.write, p.writeDuringRebuild)(h.t, h.pool)
+	for _, result := range append(first, p.repeat(h.t, h.pool)...) {
+		h.seen["publish "+result.Status]++
+	}
 }
 
 // arriveLate publishes in a transaction that is still open while a consumer settles, which may open a circuit. The sweeper

@@ -51,6 +51,7 @@ func TestCompactionModel_Long(t *testing.T) {
 	checkModel(t, true, []string{
 		"publish", "drop", "poll", "ack", "publish", "poll", "deadLetter", "drop", "redrive", "trim", "erase", "republish", "recover",
 		"retry", "expire", "purge", "alter", "cancel", "rebuild", "checkpoint", "open", "close and recover", "point", "delete", "delete stream",
+		"publish twice",
 	})
 }
 

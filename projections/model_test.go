@@ -63,7 +63,7 @@ func (m *model) declare(t *rapid.T, queue string) {
 	if queue == "f" {
 		mode, policy = "fifo", `{"max_deliveries": 3, "base_delay": "0 s", "max_delay": "0 s", "dead_letter_expired": true}`
 	}
-	m.exec(t, `select leat_core.declare_channel($1, 'queue', $2, $3::jsonb, 'test')`, queue, mode, policy)
+	m.exec(t, `select leat_core.declare_channel($1, 'queue', $2, $3::jsonb || $4::jsonb, 'test')`, queue, mode, policy, m.settings(t, queue))
 	if queue != "d" {
 		m.exec(t, `select leat.declare_link('x', $1)`, queue)
 	}
@@ -111,21 +111,53 @@ func (m *model) publish(t *rapid.T, commit bool) {
 	}
 	require.NoError(t, tx.Commit(ctx))
 	for i, id := range ids {
-		if queue != "s" {
-			m.stream.enter(id, keys[i])
+		m.published(t, queue, keys[i], id, expiries[i] != nil)
+	}
+}
+
+// publishTwice publishes with new dedup IDs, and then again. The first attempt may be refused, or meet a rebuild.
+func (m *model) publishTwice(t *rapid.T) {
+	p := &brokerPublish{channel: rapid.SampledFrom([]string{"s", "f", "x", "t"}).Draw(t, "queue")}
+	batch := m.found(t, `select last_value from leat.position_seq`)[0]
+	for i, key := range rapid.SliceOfN(rapid.SampledFrom([]string{"a", "b", "c"}), 1, 4).Draw(t, "keys") {
+		producer := rapid.SampledFrom([]string{listedProducer, listedProducer, unlistedProducer}).Draw(t, "producer")
+		p.add(key, fmt.Sprint(batch, "-", i), producer, 1+i/2)
+	}
+	write := p.write
+	if rapid.Bool().Draw(t, "during a rebuild") {
+		write = p.writeDuringRebuild
+	}
+	first := write(t, m.pool)
+	second := p.repeat(t, m.pool)
+	var stored []int // in the order of their IDs, which is that of the stream
+	for i := range first {
+		if first[i].Status == "stored" {
+			require.Equal(t, publishResult{first[i].ID, "duplicate", true}, second[i])
+		} else {
+			require.Equal(t, "stored", second[i].Status, "after %s", first[i].Status)
 		}
-		if queue == "t" {
-			continue
-		}
-		if queue != "x" {
-			m.enter(queue, keys[i], id, id, expiries[i] != nil)
-			continue
-		}
-		m.through = append(m.through, modelMessage{id: id, key: keys[i]})
+		stored = append(stored, i)
+	}
+	slices.SortFunc(stored, func(a, b int) int { return int(second[a].ID - second[b].ID) })
+	for _, i := range stored {
+		m.published(t, p.channel, p.keys[i], second[i].ID, false)
+	}
+}
+
+// published adds a new message to its channel, and to those that its links reach.
+func (m *model) published(t *rapid.T, channel, key string, id int64, mortal bool) {
+	if channel != "s" {
+		m.stream.enter(id, key)
+	}
+	switch channel {
+	case "s", "f":
+		m.enter(channel, key, id, id, mortal)
+	case "x":
+		m.through = append(m.through, modelMessage{id: id, key: key})
 		for _, target := range []string{"s", "f"} {
 			copies := m.found(t, `select message_id from leat.queue_messages where channel = $1 and origin_message_id = $2`, target, id)
 			require.Len(t, copies, 1, "one copy of %d in %s", id, target)
-			m.enter(target, keys[i], copies[0], id, expiries[i] != nil)
+			m.enter(target, key, copies[0], id, mortal)
 		}
 	}
 }
@@ -327,7 +359,6 @@ func (m *model) deleteQueue(t *rapid.T) {
 		clear(m.open)
 		clear(m.byHand)
 	}
-	delete(m.mortal, queue)
 	m.declare(t, queue)
 }
 
@@ -519,15 +550,32 @@ func (m *model) change(t *rapid.T, what string) {
 	m.sweep(t)
 }
 
-// set randomly changes a queue's TTL and maximum priority, which affect only later messages. It also sets or removes a
-// limit too high to reach, so that queue size tracking is tested too.
+// settings draws a queue's TTL, which affects only later messages, and settings that the test never reaches. The model ignores
+// those, because they must change nothing.
+func (m *model) settings(t *rapid.T, queue string) map[string]any {
+	draw := func(setting string, values ...any) any { return rapid.SampledFrom(values).Draw(t, setting) }
+	settings := map[string]any{
+		"message_ttl":        draw("ttl", "0", "1 hour"),
+		"limit_messages":     draw("messages", 0, 1_000_000),
+		"limit_bytes":        draw("bytes", 0, 1_000_000),
+		"producers":          draw("producers", []string{}, listedProducers(m.pool)),
+		"processing_timeout": draw("timeout", "0", "24 hours"),
+		"audited":            draw("audited", false, true),
+	}
+	if queue != "f" {
+		settings["overflow"] = draw("overflow", "reject", "dropOldest", "deadLetterOldest")
+		settings["key_concurrency"] = draw("concurrency", 0, 10_000)
+	}
+	m.mortal[queue] = settings["message_ttl"] != "0"
+	return settings
+}
+
+// set randomly changes a queue's settings and its maximum priority.
 func (m *model) set(t *rapid.T) {
 	queue := rapid.SampledFrom(modelQueues).Draw(t, "queue")
-	limits := rapid.SliceOfN(rapid.SampledFrom([]int{0, 1_000_000}), 2, 2).Draw(t, "limits")
-	m.mortal[queue] = rapid.Bool().Draw(t, "mortal")
-	m.exec(t, `select leat_core.alter_channel($1, jsonb_build_object('limit_messages', $2::int, 'limit_bytes', $3::int,
-			'message_ttl', case when $4 then '1 hour' else '0' end, 'max_priority', $5::int), 'test')`,
-		queue, limits[0], limits[1], m.mortal[queue], rapid.SampledFrom([]int{0, 4, 9}).Draw(t, "most"))
+	settings := m.settings(t, queue)
+	settings["max_priority"] = rapid.SampledFrom([]int{0, 4, 9}).Draw(t, "most")
+	m.exec(t, `select leat_core.alter_channel($1, $2::jsonb, 'test')`, queue, settings)
 }
 
 // erase erases a message and all its copies. In a stream, an erased message still occupies its offset.
@@ -608,6 +656,7 @@ func TestG1G4G5G7Model_Long(t *testing.T) {
 		"release", "extend", "expire", "roll back", "purge", "alter", "alter", "cancel", "rebuild", "checkpoint",
 		"recover", "recover all", "open", "close", "close and recover", "delete", "age", "age",
 		"trim", "redrive", "republish", "point", "point", "delete stream", "drop", "erase", "erase", "set", "set",
+		"publish twice", "publish twice",
 	})
 }
 
@@ -650,6 +699,8 @@ func checkModel(t *testing.T, sealed bool, actions []string) {
 			switch action := rapid.SampledFrom(actions).Draw(rt, "action"); action {
 			case "publish", "roll back":
 				m.publish(rt, action == "publish")
+			case "publish twice":
+				m.publishTwice(rt)
 			case "poll":
 				m.poll(rt)
 			case "purge":
