@@ -3,6 +3,7 @@
 package system
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -23,11 +24,12 @@ type publication struct {
 	name         string // the payload, which identifies the message
 	channel, key string
 	outcome      outcome
-	id           int64  // message id from the publish response; 0 if there was none
-	offset       int64  // offset from the publish response; -1 outside of streams
-	logged       int64  // position of its event; 0 if there is none
-	erased       bool   // an erasure of it was requested
-	acks         string // the receipt that its transaction acks; empty for a plain publish
+	id           int64   // message id from the publish response; 0 if there was none
+	offset       int64   // offset from the publish response; -1 outside of streams
+	logged       int64   // position of its event; 0 if there is none
+	duplicates   []int64 // the ids of the responses that called it a duplicate
+	erased       bool    // an erasure of it was requested
+	acks         string  // the receipt that its transaction acks; empty for a plain publish
 }
 
 type outcome int
@@ -71,7 +73,10 @@ func (a *responses) stored(names []string, responded []api.Published) {
 		m := a.sent[name]
 		m.outcome = outcomeStored
 		if responded != nil {
-			m.id = int64(responded[i].MessageID)
+			m.id = cmp.Or(m.id, int64(responded[i].MessageID))
+			if responded[i].Duplicate {
+				m.duplicates = append(m.duplicates, int64(responded[i].MessageID))
+			}
 			if responded[i].Offset != nil {
 				m.offset = int64(*responded[i].Offset)
 			}
@@ -318,7 +323,7 @@ func (l *logCheck) enter(id int64, m *publication, channel, key string, offset *
 	switch channel {
 	case "events":
 		l.responses.stream[int64(*offset)+int64(place)] = m.name
-	case "all":
+	case "all", crowdExchange:
 		one.state = "routed"
 	case "orders":
 		l.lanes[key] = append(l.lanes[key], id)
@@ -385,6 +390,8 @@ func (l *logCheck) turn(kind eventstore.Kind, key string, id int64) {
 	}
 }
 
+const duplicatePublishes = "publishes answered as duplicates"
+
 // finish checks the responses against the final state of the log.
 func (l *logCheck) finish() {
 	l.Helper()
@@ -394,12 +401,18 @@ func (l *logCheck) finish() {
 		if m.outcome == outcomeStored && m.logged == 0 {
 			l.violation(m.id, "%s was answered as stored, and is not in the log", m.name)
 		}
+		for _, id := range m.duplicates {
+			if id != m.logged {
+				l.violation(id, "%s was answered as a duplicate of %d, and the log does not have it there", m.name, id)
+			}
+		}
+		l.count(duplicatePublishes, len(m.duplicates))
 	}
 	for id, m := range l.messages {
 		if m.state != "gone" && m.state != "streamed" && m.state != "routed" {
 			l.violation(id, "it is %s in the end", m.state)
 		}
-		if m.channel == "all" && len(m.copies) != 3 {
+		if len(m.copies) != len(exchangeTargets[m.channel]) {
 			l.violation(id, "it was copied to %v only", m.copies)
 		}
 	}

@@ -18,9 +18,16 @@ import (
 
 // The crowd is a load on so many channels at once that a broker uses its shared statements.
 var (
-	crowdQueues  = crowdNames("queue", 6)
-	crowdStreams = crowdNames("stream", 10) // a broker divides its streams between two batches
+	crowdPlainQueues   = crowdNames("queue", 6)
+	crowdLimitedQueues = crowdNames("limited", 3) // have a limit, and other settings that the seed chooses
+	crowdRandomQueues  = crowdNames("random", 2)  // have only what the seed chooses
+	crowdStreams       = crowdNames("stream", 10) // a broker divides its streams between two batches
+
+	crowdQueues   = slices.Concat(crowdPlainQueues, crowdLimitedQueues, crowdRandomQueues)
+	crowdChannels = slices.Concat(crowdQueues, crowdStreams, []string{crowdExchange})
 )
+
+const crowdExchange = "crowd-exchange"
 
 // What the summary says about the shared statements.
 const (
@@ -36,22 +43,39 @@ func crowdNames(kind string, n int) (names []string) {
 	return names
 }
 
-func (t *torture) startCrowd(publishing, reading context.Context, publishers, readers *sync.WaitGroup) {
+func (t *torture) declareCrowd() {
 	t.Helper()
-	channels := slices.Concat(crowdQueues, crowdStreams)
-	senders := map[string]*publisher{}
-	for _, name := range channels {
-		spec := api.ChannelSpec{Policy: torturePolicy()}
-		if slices.Contains(crowdStreams, name) {
-			spec = api.ChannelSpec{Kind: "stream"}
-		}
+	declare := func(name string, spec api.ChannelSpec) {
 		_, err := t.clients[0].DeclareChannel(t.Context(), name, spec)
 		require.NoError(t, err)
+	}
+	for _, name := range crowdPlainQueues {
+		declare(name, api.ChannelSpec{Policy: torturePolicy()})
+	}
+	for i, name := range crowdLimitedQueues {
+		policy := t.randomPolicy(name, false, true)
+		policy.Limit.Overflow = &overflows[i] // each round has all three
+		declare(name, api.ChannelSpec{Policy: policy})
+	}
+	for _, name := range crowdRandomQueues {
+		declare(name, api.ChannelSpec{Policy: t.randomPolicy(name, false, false)})
+	}
+	for _, name := range crowdStreams {
+		declare(name, api.ChannelSpec{Kind: "stream"})
+	}
+	t.declareExchange(crowdExchange)
+}
+
+func (t *torture) startCrowd(publishing, reading context.Context, publishers, readers *sync.WaitGroup) {
+	t.Helper()
+	t.declareCrowd()
+	senders := map[string]*publisher{}
+	for _, name := range crowdChannels {
 		senders[name] = &publisher{torture: t, name: name, r: t.random(name)}
 	}
 	publishers.Go(func() {
-		t.inBursts(publishing, "crowd publish", channels, func(c *client.Client, channel string, r *rand.Rand) {
-			senders[channel].byHTTP(c, channel, 1+r.IntN(2))
+		t.inBursts(publishing, "crowd publish", crowdChannels, func(c *client.Client, channel string, r *rand.Rand) {
+			senders[channel].byHTTP(c, channel, 1+r.IntN(2), r.IntN(3) == 0)
 		})
 	})
 	readers.Go(func() {
@@ -62,6 +86,15 @@ func (t *torture) startCrowd(publishing, reading context.Context, publishers, re
 			}
 		})
 	})
+}
+
+// startBurst publishes with dedup IDs to all channels of the crowd at once, through one broker.
+func (t *torture) startBurst(r *rand.Rand, burst *sync.WaitGroup) {
+	c := t.any(r)
+	for _, channel := range crowdChannels {
+		p := &publisher{torture: t, r: branch(r), name: fmt.Sprint("burst", r.Uint64())}
+		burst.Go(func() { p.byHTTP(c, channel, 1+p.r.IntN(2), true) })
+	}
 }
 
 // inBursts keeps choosing a broker, and calls it for all the channels at once.
@@ -85,7 +118,7 @@ const sharedStatementsSQL = `
 with crowd as (
     select e.xmin::text as transaction, e.cmin::text as command, e.at, e.kind, e.channel_id, c.mode
     from leat.events e
-    join leat.channels c on c.id = e.channel_id and c.name like 'crowd-%'
+    join leat.channels c on c.id = e.channel_id and c.name like 'crowd-%' and c.kind <> 'exchange'
 ), writes as (
     select mode from crowd where kind = 'message.published' group by transaction, at, mode having count(distinct channel_id) > 1
 ), claims as (

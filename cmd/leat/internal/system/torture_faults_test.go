@@ -4,12 +4,14 @@ package system
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"os"
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -199,15 +201,52 @@ func (t *torture) holdTransaction(r *rand.Rand) {
 	p.bySQL(t.Context(), "orders", 2*aWhile(r))
 }
 
+const burstsDuringRebuilds = "bursts of publishes during a rebuild"
+
+// rebuild rebuilds the views. That takes only a moment in a log as short as a round's, so it stalls the rebuild, and
+// publishes meanwhile.
 func (t *torture) rebuild(r *rand.Rand) {
 	for range 10 {
-		result, err := bounded(t.Context(), func(ctx context.Context) (api.RebuildResult, error) { return t.any(r).Rebuild(ctx, callWithin/2) })
-		t.note(fmt.Sprintf("rebuilt %d messages, error: %v", result.Messages, err))
+		err := t.stalledRebuild(r)
 		if err == nil {
+			t.count(burstsDuringRebuilds, 1)
 			return
 		}
-		pauseFor(t.Context(), aWhile(r)/4)
+		t.note("no stalled rebuild: " + err.Error())
+		pauseFor(t.Context(), aWhile(r)/2)
 	}
+}
+
+// stalledRebuild holds the lock under which the emptied views are filled again.
+func (t *torture) stalledRebuild(r *rand.Rand) error {
+	var running sync.WaitGroup
+	defer running.Wait()
+	ctx, cancel := context.WithTimeout(t.Context(), 2*callWithin)
+	defer cancel()
+	return pgx.BeginFunc(ctx, t.pool, func(tx pgx.Tx) error {
+		if _, err := tx.Exec(ctx, `select pg_advisory_xact_lock(leat_core.lock_class('views'), 1)`); err != nil {
+			return err
+		}
+		var ended atomic.Bool
+		c := t.any(r)
+		running.Go(func() {
+			result, err := within(t.Context(), 2*callWithin, func(ctx context.Context) (api.RebuildResult, error) { return c.Rebuild(ctx, callWithin/2) })
+			t.note(fmt.Sprintf("rebuilt %d messages, error: %v", result.Messages, err))
+			ended.Store(true)
+		})
+		// Ask in another session: a transaction that has read the table would keep the rebuild from emptying it.
+		for alive := true; alive; pauseFor(ctx, 20*time.Millisecond) {
+			if ended.Load() {
+				return errors.New("the rebuild has ended early")
+			}
+			if err := t.pool.QueryRow(ctx, `select exists (select from leat.views_alive)`).Scan(&alive); err != nil {
+				return err
+			}
+		}
+		t.startBurst(r, &running)
+		pauseFor(ctx, 500*time.Millisecond+aWhile(r)/4)
+		return nil
+	})
 }
 
 // node is a broker that is started again whenever it has ended.

@@ -26,21 +26,32 @@ func torturePolicy() api.PolicyPatch {
 	return api.PolicyPatch{Lease: &lease, Retry: api.RetryPatch{BaseDelay: &base, MaxDelay: &longest}}
 }
 
-// declare creates the channels. The exchange "all" links to the other three.
+// exchangeTargets has the channels that each exchange links to.
+var exchangeTargets = map[string][]string{
+	"all":         {"jobs", "orders", "events"},
+	crowdExchange: crowdLimitedQueues[:2],
+}
+
+// declare creates the channels of the main load.
 func (t *torture) declare() {
 	t.Helper()
-	policy := torturePolicy()
 	for name, spec := range map[string]api.ChannelSpec{
-		"jobs":   {Policy: policy},
-		"orders": {Mode: "fifo", Policy: policy},
+		"jobs":   {Policy: t.randomPolicy("jobs", false, false)},
+		"orders": {Mode: "fifo", Policy: t.randomPolicy("orders", true, false)},
 		"events": {Kind: "stream"},
-		"all":    {Kind: "exchange", Type: "fanout"},
 	} {
 		_, err := t.clients[0].DeclareChannel(t.Context(), name, spec)
 		require.NoError(t, err)
 	}
-	for _, target := range []string{"jobs", "orders", "events"} {
-		_, err := t.clients[0].DeclareLink(t.Context(), api.LinkSpec{Source: "all", Target: target})
+	t.declareExchange("all")
+}
+
+func (t *torture) declareExchange(name string) {
+	t.Helper()
+	_, err := t.clients[0].DeclareChannel(t.Context(), name, api.ChannelSpec{Kind: "exchange", Type: "fanout"})
+	require.NoError(t, err)
+	for _, target := range exchangeTargets[name] {
+		_, err := t.clients[0].DeclareLink(t.Context(), api.LinkSpec{Source: name, Target: target})
 		require.NoError(t, err)
 	}
 }
@@ -80,13 +91,14 @@ func (p *publisher) publish(ctx context.Context) {
 	if p.r.IntN(3) == 0 {
 		size += p.r.IntN(30)
 	}
-	p.byHTTP(p.any(p.r), channel, size)
+	p.byHTTP(p.any(p.r), channel, size, p.r.IntN(3) == 0)
 }
 
-// byHTTP publishes a batch. One in three has dedup IDs, and is repeated at any broker until it is confirmed.
-func (p *publisher) byHTTP(c *client.Client, channel string, size int) {
+// byHTTP publishes a batch. If again is true, it has dedup IDs, and is repeated at any broker until it is confirmed, or at times
+// until it is confirmed twice.
+func (p *publisher) byHTTP(c *client.Client, channel string, size int, again bool) {
 	messages := make([]api.Message, size)
-	again := p.r.IntN(3) == 0
+	twice := again && p.r.IntN(4) == 0
 	names := make([]string, len(messages))
 	for i := range messages {
 		m := p.message(channel)
@@ -106,7 +118,11 @@ func (p *publisher) byHTTP(c *client.Client, channel string, size int) {
 		})
 		if err == nil {
 			p.responses.stored(names, result.Messages)
-			return
+			if !twice {
+				return
+			}
+			twice = false
+			continue
 		}
 		certain := p.refused(err)
 		if !again {
@@ -352,7 +368,7 @@ func (t *torture) delivered(queue string, d api.Delivery) {
 	switch {
 	case m == nil:
 		t.violation(int64(d.MessageID), "%s gave out payload %s, which was never published", queue, d.Bytes())
-	case m.key != d.RoutingKey || (m.channel != queue && m.channel != "all"):
+	case m.key != d.RoutingKey || (m.channel != queue && !slices.Contains(exchangeTargets[m.channel], queue)):
 		t.violation(int64(d.MessageID), "%s gave out %s with key %q, which was published to %s with key %q", queue, m.name, d.RoutingKey, m.channel, m.key)
 	}
 }

@@ -44,8 +44,8 @@ var (
 // declares, binds and deletes, torture_log_test.go follows the log, torture_faults_test.go injects the faults, and
 // torture_check_test.go checks all responses against the log. Every fourth round adds a second database
 // (torture_databases_test.go). torture_repairs_test.go has an operator who repairs a consumer group,
-// torture_crowd_test.go a load on many channels, torture_patroni_test.go the rounds on Patroni, and torture_hosts_test.go
-// those on several hosts.
+// torture_crowd_test.go a load on many channels, torture_settings_test.go the settings of the queues, torture_patroni_test.go
+// the rounds on Patroni, and torture_hosts_test.go those on several hosts.
 type torture struct {
 	*testing.T
 	seed     uint64
@@ -135,8 +135,8 @@ func TestTorture(t *testing.T) {
 		seed++
 	}
 	if *tortureStack == "" { // a short round on another stack may have too few bursts
-		for _, statements := range []string{sharedQueueWrites, sharedStreamWrites, sharedClaims} {
-			require.Positive(t, tortureTotals.counts[statements], statements)
+		for _, what := range []string{sharedQueueWrites, sharedStreamWrites, sharedClaims, burstsDuringRebuilds, duplicatePublishes} {
+			require.Positive(t, tortureTotals.counts[what], what)
 		}
 	}
 }
@@ -186,7 +186,7 @@ func (t *torture) startBrokers(first, network, address string, flags ...string) 
 		}
 		b := newNode(t.T, url, append([]string{fmt.Sprint("--projections=", i == 0)}, flags...)...)
 		t.brokers = append(t.brokers, b)
-		c, err := client.New("http://"+b.way.Addr(), client.Options{Client: fmt.Sprint("client of broker ", i)})
+		c, err := client.New("http://"+b.way.Addr(), client.Options{Client: clientName(i)})
 		require.NoError(t, err)
 		t.Cleanup(c.Close)
 		t.clients = append(t.clients, c)
