@@ -44,6 +44,7 @@ type Options struct {
 	// HTTP sends the requests. By default, the client makes its own http.Client, which uses the proxy in HTTP_PROXY,
 	// HTTPS_PROXY and NO_PROXY, and has TCP keep-alives but no timeout. With any client, a Publisher, Append and Replace give
 	// up an attempt after 45 s without progress, and a redirect that would change the method of a request is an error.
+	// If your own transport uses HTTP/2, set its HTTP2.SendPingTimeout, or other calls keep using a connection that has gone silent.
 	HTTP *http.Client
 	// MaxConnections limits the idle connections that the default HTTP client keeps. Default: 256.
 	MaxConnections int
@@ -124,6 +125,7 @@ func newTransport(options Options, socket string) *http.Transport {
 	}
 	t.IdleConnTimeout = time.Minute
 	t.DisableCompression = true
+	pingSilentConnections(t)
 	return t
 }
 

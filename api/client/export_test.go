@@ -1,5 +1,10 @@
 package client
 
+import "net/http"
+
+// TransportOf returns the transport that a client has made for itself.
+func TransportOf(c *Client) *http.Transport { return c.http.Transport.(*http.Transport) }
+
 // Waiting returns the number of messages that the publisher has queued but not sent.
 func Waiting(p *Publisher) int {
 	p.mu.Lock()

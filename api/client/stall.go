@@ -21,9 +21,24 @@ const (
 	progressBytes = 32 << 10
 	// probeTimeout is how long a connection gets to show that it is alive, after an attempt has stalled.
 	probeTimeout = 2 * time.Second
+	// pingAfter is how long an HTTP/2 connection may be silent before it gets a ping. The response has the rest of
+	// stallSeconds, which is the larger part, because on a slow link a ping waits behind an upload.
+	pingAfter = 15 * time.Second
 )
 
 var errStalled = fmt.Errorf("no progress for %d s: %w", stallSeconds, context.DeadlineExceeded)
+
+// pingSilentConnections makes a transport close an HTTP/2 connection that has been silent for stallSeconds. A cancelled call
+// leaves such a connection in use, so all later calls would fail until the kernel gives up.
+func pingSilentConnections(t *http.Transport) {
+	if t.HTTP2 == nil {
+		t.HTTP2 = &http.HTTP2Config{}
+	}
+	if t.HTTP2.SendPingTimeout == 0 { // the program may have set it on http.DefaultTransport
+		t.HTTP2.SendPingTimeout = pingAfter
+		t.HTTP2.PingTimeout = stallSeconds*time.Second - pingAfter
+	}
+}
 
 // attemptFunc sends one request: it is call or callUnlessStalled.
 type attemptFunc[T any] func(context.Context, *Client, request) (T, error)

@@ -64,9 +64,29 @@ func (c *losableConn) Write(p []byte) (int, error) {
 	return c.Conn.Write(p)
 }
 
-// overPipes runs a test with HTTP/1 and with HTTP/2. The server calls handle, and then confirms one message. The client
-// has a transport of the caller's, which hides CloseIdleConnections as most wrappers do.
-func overPipes(t *testing.T, handle func(*http.Request), test func(*testing.T, *pipeNetwork, *client.Client)) {
+// connectFunc makes a client whose connections use the given network and protocols.
+type connectFunc func(*pipeNetwork, *http.Protocols) (*client.Client, error)
+
+// withCallersTransport hides CloseIdleConnections, as most wrappers do.
+func withCallersTransport(network *pipeNetwork, protocols *http.Protocols) (*client.Client, error) {
+	transport := struct{ http.RoundTripper }{&http.Transport{Protocols: protocols, DialContext: network.dial}}
+	return client.New("http://broker", client.Options{HTTP: &http.Client{Transport: transport}})
+}
+
+func withDefaultTransport(network *pipeNetwork, protocols *http.Protocols) (*client.Client, error) {
+	c, err := client.New("http://broker", client.Options{})
+	if err != nil {
+		return nil, err
+	}
+	transport := client.TransportOf(c)
+	transport.Protocols = protocols
+	transport.DialContext = network.dial
+	transport.Proxy = nil
+	return c, nil
+}
+
+// overPipes runs a test with HTTP/1 and with HTTP/2. The server calls handle, and then confirms one message.
+func overPipes(t *testing.T, connect connectFunc, handle func(*http.Request), test func(*testing.T, *pipeNetwork, *client.Client)) {
 	t.Helper()
 	for _, version := range []int{1, 2} {
 		t.Run(fmt.Sprint("HTTP", version), func(t *testing.T) {
@@ -83,8 +103,7 @@ func overPipes(t *testing.T, handle func(*http.Request), test func(*testing.T, *
 				server.HTTP2 = &http.HTTP2Config{MaxReceiveBufferPerStream: 64 << 10}
 				go func() { _ = server.Serve(network) }()
 				defer server.Close()
-				transport := struct{ http.RoundTripper }{&http.Transport{Protocols: protocols, DialContext: network.dial}}
-				c, err := client.New("http://broker", client.Options{HTTP: &http.Client{Transport: transport}})
+				c, err := connect(network, protocols)
 				require.NoError(t, err)
 				test(t, network, c)
 			})
@@ -99,9 +118,40 @@ func takeTime(r *http.Request, d time.Duration) {
 	}
 }
 
+func respondSoon(r *http.Request) { takeTime(r, time.Millisecond) }
+
+// A service gives each call 5 s. With HTTP/2, that does not end the connection.
+func TestCallsLeaveASilentConnection(t *testing.T) {
+	t.Parallel()
+	overPipes(t, withDefaultTransport, respondSoon, func(t *testing.T, network *pipeNetwork, c *client.Client) {
+		publish := func() error {
+			ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
+			defer cancel()
+			return errorOf(c.Publish(ctx, "q", message(0)))
+		}
+		require.NoError(t, publish())
+		network.vanish()
+		began := time.Now()
+		require.Error(t, publish())
+		for publish() != nil {
+			require.LessOrEqual(t, time.Since(began), 50*time.Second)
+		}
+	})
+}
+
+// A broker that takes minutes to respond is not silent, because the connection still responds to pings.
+func TestSlowCallKeepsItsConnection(t *testing.T) {
+	t.Parallel()
+	respondLate := func(r *http.Request) { takeTime(r, 10*time.Minute) }
+	overPipes(t, withDefaultTransport, respondLate, func(t *testing.T, network *pipeNetwork, c *client.Client) {
+		require.NoError(t, errorOf(c.Publish(t.Context(), "q", message(0))))
+		require.EqualValues(t, 1, network.dialled.Load())
+	})
+}
+
 func TestPublisherLeavesAVanishedBroker(t *testing.T) {
 	t.Parallel()
-	overPipes(t, func(r *http.Request) { takeTime(r, time.Millisecond) }, func(t *testing.T, network *pipeNetwork, c *client.Client) {
+	overPipes(t, withCallersTransport, respondSoon, func(t *testing.T, network *pipeNetwork, c *client.Client) {
 		ctx := t.Context()
 		p := client.NewPublisher(c, "q", client.PublisherConfig{})
 		defer p.Close(ctx)
@@ -140,12 +190,14 @@ func TestPublisherWaitsForASlowLink(t *testing.T) {
 		}
 		takeTime(r, 30*time.Second)
 	}
-	overPipes(t, readSlowly, func(t *testing.T, _ *pipeNetwork, c *client.Client) {
-		p := client.NewPublisher(c, "q", client.PublisherConfig{})
-		defer p.Close(t.Context())
-		_, err := p.Publish(t.Context(), api.Message{Payload: []byte(`"` + strings.Repeat("x", 1<<20) + `"`)})
-		require.NoError(t, err)
-	})
+	for _, connect := range []connectFunc{withCallersTransport, withDefaultTransport} {
+		overPipes(t, connect, readSlowly, func(t *testing.T, _ *pipeNetwork, c *client.Client) {
+			p := client.NewPublisher(c, "q", client.PublisherConfig{})
+			defer p.Close(t.Context())
+			_, err := p.Publish(t.Context(), api.Message{Payload: []byte(`"` + strings.Repeat("x", 1<<20) + `"`)})
+			require.NoError(t, err)
+		})
+	}
 }
 
 // A stalled publish does not end the calls that share its HTTP/2 connection, although its retry takes a new one.
@@ -157,7 +209,7 @@ func TestStalledPublishSparesOtherCalls(t *testing.T) {
 			takeTime(r, time.Hour)
 		}
 	}
-	overPipes(t, hang, func(t *testing.T, network *pipeNetwork, c *client.Client) {
+	overPipes(t, withCallersTransport, hang, func(t *testing.T, network *pipeNetwork, c *client.Client) {
 		other := make(chan error)
 		go func() { other <- errorOf(c.Publish(t.Context(), "q", message(0))) }()
 		synctest.Wait()
