@@ -1,6 +1,7 @@
 // One HTTP request, across redirects and stale connections.
 
 import { LeatError, reasonCode, targetOf } from './error.js'
+import { overHttp1 } from './http1.js'
 
 /** dispatcher is an option of fetch in Node.js. */
 type Init = RequestInit & { method: string; headers: Record<string, string>; dispatcher?: object }
@@ -18,7 +19,7 @@ export function exchange(url: string, init: Init): Promise<Response> {
 
 async function attempt(url: string, init: Init): Promise<Response> {
   idle = Math.max(idle - 1, 0)
-  const response = await fetch(url, init)
+  const response = await fetch(url, overHttp1(url, init))
   idle++
   return response
 }

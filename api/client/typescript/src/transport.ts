@@ -1,6 +1,7 @@
 import { LeatError, noResponse, refused } from './error.js'
 import { exchange } from './exchange.js'
 import { describe } from './failure.js'
+import { http1Dispatcher } from './http1.js'
 import { parseMessages, stringify } from './json.js'
 import { abortable } from './pauses.js'
 import type { Input, Method, Output, PathOf } from './types.js'
@@ -24,6 +25,7 @@ export interface ClientOptions {
   /**
    * In Node.js, a dispatcher for all requests and WebSockets. It has to come from the major version of the package undici in
    * process.versions.undici. For a proxy, undici's setGlobalDispatcher(new EnvHttpProxyAgent()) needs no such match.
+   * From undici 8 on, create it with allowH2: false, or requests can stay on an HTTP/2 connection that has gone silent.
    */
   dispatcher?: object
 }
@@ -117,9 +119,10 @@ export class Transport {
 
   /** @internal Opens a WebSocket. Browsers cannot set headers for it, so its address has a ticket. */
   async socket(path: string, input: Address, signal: AbortSignal): Promise<WebSocket> {
-    const { ticket: own, token, dispatcher, name } = this.options
+    const { ticket: own, token, name } = this.options
     const ticket = own ? (await credential('ticket', own, signal)) || undefined : token && (await this.ticket(signal))
     const address = this.address(path, { ...input, query: { ...input.query, ticket } }).replace('http', 'ws')
+    const dispatcher = this.options.dispatcher ?? http1Dispatcher(address)
     if (name) {
       try {
         return new WebSocket(address, { headers: { 'Leat-Client': name }, ...(dispatcher && { dispatcher }) } as never)
