@@ -20,8 +20,9 @@ import (
 const stringPayloadHeader = "leat-text"
 
 // Encode returns a message with a value as its payload. A []byte is stored as it is, and so is a string if the
-// content type is not JSON. Anything else becomes JSON, as with encoding/json, except that HTML is not escaped and invalid
-// UTF-8 is an error. An empty content type is the default.
+// content type is not JSON. Anything else becomes JSON, as with encoding/json, except that HTML is not escaped, invalid
+// UTF-8 is an error, and the keys of a map may also be floats, or strings and integers in an interface. An empty
+// content type is the default.
 func Encode(value any, contentType string) (api.Message, error) {
 	m := api.Message{ContentType: contentType}
 	if data, ok := value.([]byte); ok {
@@ -50,7 +51,11 @@ func marshalPayload(value any) ([]byte, error) {
 	var text bytes.Buffer
 	encoder := json.NewEncoder(&text)
 	encoder.SetEscapeHTML(false)
-	if err := encoder.Encode(value); err != nil {
+	err := encoder.Encode(value)
+	if _, ok := errors.AsType[*json.UnsupportedTypeError](err); ok {
+		return marshalFurtherTypes(value)
+	}
+	if err != nil {
 		return nil, err
 	}
 	data := bytes.TrimSuffix(text.Bytes(), []byte("\n"))
@@ -59,6 +64,21 @@ func marshalPayload(value any) ([]byte, error) {
 	}
 	return data, jsonv2.MarshalWrite(io.Discard, value, jsonv1.DefaultOptionsV1(), jsontext.AllowInvalidUTF8(false))
 }
+
+// marshalFurtherTypes encodes what encoding/json accepts only from Go 1.27 on, such as a map[float64]T or a map[any]any.
+func marshalFurtherTypes(value any) ([]byte, error) {
+	data, err := jsonv2.Marshal(value, jsonv1.DefaultOptionsV1(), jsontext.AllowInvalidUTF8(false), jsontext.EscapeForHTML(false),
+		jsonv2.WithMarshalers(numbersAsNumbers))
+	if refusal, ok := errors.AsType[*jsonv1.UnsupportedTypeError](err); ok { // callers may test for the error types of encoding/json
+		return nil, &json.UnsupportedTypeError{Type: refusal.Type}
+	}
+	return data, err
+}
+
+// numbersAsNumbers keeps jsonv2 from taking a json.Number for a string.
+var numbersAsNumbers = jsonv2.MarshalToFunc(func(to *jsontext.Encoder, n json.Number) error {
+	return jsonv1.Number(n).MarshalJSONTo(to)
+})
 
 // mayHideInvalidUTF8 looks for what encoding/json makes of invalid text. It writes U+FFFD in a string, and copies the invalid bytes
 // and unpaired surrogates of raw JSON.

@@ -151,6 +151,38 @@ func jsonValue(t require.TestingT, data []byte) (value any) {
 	return value
 }
 
+// Before Go 1.27, encoding/json refuses these keys.
+func TestEncodeTakesFurtherMapKeys(t *testing.T) {
+	t.Parallel()
+	type report struct {
+		Quantiles map[float64]json.Number
+		Price     *json.Number
+		Quoted    json.Number `json:",string"`
+		Took      time.Duration
+		None      []int
+	}
+	for want, value := range map[string]any{
+		`{"0.5":0.02,"0.99":0.4}`:       map[float64]float64{0.99: 0.4, 0.5: 0.02},
+		`[{"0.1":"<&>"}]`:               []any{map[float32]string{0.1: "<&>"}},
+		`{"1":19.90,"2":{"3":4},"a":1}`: map[any]any{"a": 1, 1: json.Number("19.90"), 2: map[any]any{json.Number("3"): 4}},
+
+		`{"Quantiles":{"0.5":1e3},"Price":2,"Quoted":"3","Took":4,"None":null}`: report{map[float64]json.Number{0.5: "1e3"}, new(json.Number("2")), "3", 4, nil},
+	} {
+		m, err := client.Encode(value, "")
+		require.NoError(t, err, want)
+		require.Equal(t, want, string(m.Payload))
+	}
+
+	for _, value := range []any{map[float64]string{1: "\xff"}, map[float64]json.Number{1: "many"}, map[any]int{[1]int{}: 1}, map[float64]int{math.NaN(): 1}} {
+		_, err := client.Encode(value, "")
+		require.ErrorContains(t, err, "encode payload", "%#v", value)
+	}
+	_, err := client.Encode(map[float64]any{1: make(chan int)}, "")
+	var unsupported *json.UnsupportedTypeError
+	require.ErrorAs(t, err, &unsupported)
+	require.Equal(t, reflect.TypeFor[chan int](), unsupported.Type)
+}
+
 func TestEncodeKeepsHTML(t *testing.T) {
 	t.Parallel()
 	m, err := client.Encode([]any{"<&>", json.RawMessage(`"<&>"`)}, "")
