@@ -133,6 +133,9 @@ func (c *Client) CopyEvents(ctx context.Context, w io.Writer, f EventsFilter, co
 		if f.Limit > 0 {
 			f.Limit -= copied.copiedLines
 			copied.copiedLines = 0
+			if f.Limit <= 0 { // only the end of the response was lost, and a limit of 0 would ask for all events
+				return copied.lastPosition, nil
+			}
 		}
 		d := wait.next()
 		if config.OnLost != nil {

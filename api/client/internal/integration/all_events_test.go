@@ -57,6 +57,23 @@ func TestCopyEvents(t *testing.T) {
 	}, queries)
 }
 
+// If the broker stops right after the last event of the limit, there is nothing left to ask for.
+func TestCopyEventsKeepsItsLimit(t *testing.T) {
+	t.Parallel()
+	const event = `{"position":1,"at":""}` + "\n"
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		_, _ = w.Write([]byte(event))
+		if r.URL.Query().Has("limit") {
+			_, _ = w.Write([]byte(`{"error":{"status":503,"code":"shutting_down","detail":"stops"}}` + "\n"))
+		}
+	}))
+	t.Cleanup(server.Close)
+	var text strings.Builder
+	_, err := connect(t, server.URL).CopyEvents(t.Context(), &text, client.EventsFilter{Follow: true, Limit: 1}, client.CopyConfig{})
+	require.NoError(t, err)
+	require.Equal(t, event, text.String())
+}
+
 // Without Follow, a broken response is an error, and the returned position is that of the
 // last line.
 func TestCopyEventsBreaksOff(t *testing.T) {
