@@ -21,10 +21,10 @@ func (i Issuer) Check() error {
 	return err
 }
 
-// transport trusts CAFile in addition to the system's CAs.
+// transport trusts CAFile in addition to the system's CAs. It uses each connection once.
 func (i Issuer) transport() (http.RoundTripper, error) {
 	if i.CAFile == "" {
-		return http.DefaultTransport, nil
+		return singleUseTransport{http.DefaultTransport}, nil
 	}
 	pem, err := os.ReadFile(i.CAFile)
 	if err != nil {
@@ -40,6 +40,17 @@ func (i Issuer) transport() (http.RoundTripper, error) {
 	return &http.Transport{
 		Proxy: http.ProxyFromEnvironment, DisableKeepAlives: true, TLSClientConfig: &tls.Config{RootCAs: roots, MinVersion: tls.VersionTLS12},
 	}, nil
+}
+
+// singleUseTransport keeps no connection for a later request. With HTTP/2, one that has gone silent would stay in use after a
+// timeout, and requests to an issuer are too rare to gain from reuse.
+type singleUseTransport struct{ next http.RoundTripper }
+
+// RoundTrip sends the request, and then closes its connection.
+func (t singleUseTransport) RoundTrip(r *http.Request) (*http.Response, error) {
+	r = r.Clone(r.Context())
+	r.Close = true
+	return t.next.RoundTrip(r)
 }
 
 func (i Issuer) readBearerToken() (string, error) {
