@@ -89,7 +89,11 @@ func (e otelEnv) spanExporter(ctx context.Context, name string) (trace.SpanExpor
 		options := insecureIfDefault("TRACES", otlptracegrpc.WithInsecure())
 		return otlptracegrpc.New(ctx, append(options, otlptracegrpc.WithDialOption(grpcKeepAlive))...)
 	default:
-		return otlptracehttp.New(ctx, insecureIfDefault("TRACES", otlptracehttp.WithInsecure())...)
+		exporter, err := otlptracehttp.New(ctx, insecureIfDefault("TRACES", otlptracehttp.WithInsecure())...)
+		if err != nil {
+			return nil, err
+		}
+		return httpSpanExporter{exporter}, nil
 	}
 }
 
@@ -101,7 +105,11 @@ func (e otelEnv) metricExporter(ctx context.Context, name string) (metric.Export
 		options := insecureIfDefault("METRICS", otlpmetricgrpc.WithInsecure())
 		return otlpmetricgrpc.New(ctx, append(options, otlpmetricgrpc.WithDialOption(grpcKeepAlive))...)
 	default:
-		return otlpmetrichttp.New(ctx, insecureIfDefault("METRICS", otlpmetrichttp.WithInsecure())...)
+		exporter, err := otlpmetrichttp.New(ctx, insecureIfDefault("METRICS", otlpmetrichttp.WithInsecure())...)
+		if err != nil {
+			return nil, err
+		}
+		return httpMetricExporter{exporter}, nil
 	}
 }
 
