@@ -129,6 +129,7 @@ func TestUnitIsHardened(t *testing.T) {
 	}
 	text, err := os.ReadFile("../../../../docs/systemd/leat.service")
 	require.NoError(t, err)
+	require.Contains(t, string(text), "\nSystemCallErrorNumber=EPERM\n", "or the filter kills a PostgreSQL that loads libnuma")
 	unit := filepath.Join(t.TempDir(), "leat.service")
 	clitest.WriteFile(t, unit, strings.Replace(string(text), "/usr/local/bin/leat", clitest.Program(t), 1)) // the unit's program must exist
 	require.Empty(t, clitest.RunIn(t, ".", "systemd-analyze", "verify", "--man=no", unit))
