@@ -2,13 +2,16 @@ package pgserver
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"io/fs"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
+	"syscall"
 )
 
 const (
@@ -51,6 +54,22 @@ func (e *VersionError) Error() string {
 		e.Dir, e.Major, e.Found, e.Major)
 }
 
+// brokenServerError says why the servers that were found do not run.
+type brokenServerError struct {
+	reasons []string
+	missing *NotFoundError
+}
+
+func (e *brokenServerError) Error() string {
+	return fmt.Sprintf("found a PostgreSQL server that does not run: %s; repair it, or set %s to another, or use --database-url",
+		strings.Join(e.reasons, "; "), BinEnv)
+}
+
+func (e *brokenServerError) Unwrap() error { return e.missing }
+
+// errNoServer says that a folder has no server at all.
+var errNoServer = errors.New("no server in the folder")
+
 // binaries is a folder with initdb and postgres.
 type binaries struct {
 	dir     string
@@ -71,12 +90,19 @@ func findBinaries(ctx context.Context, explicit, pgdata string, major int) (bina
 		folders = candidateBinDirs(ctx)
 	}
 	missing := &NotFoundError{Dir: explicit}
+	broken := &brokenServerError{missing: missing}
 	var found []int
 	for _, dir := range folders {
 		b, err := inspectBinaries(ctx, dir)
 		switch {
-		case err != nil:
+		case ctx.Err() != nil:
+			return binaries{}, ctx.Err()
+		case errors.Is(err, errNoServer):
 			continue
+		case err != nil:
+			if !slices.Contains(broken.reasons, err.Error()) { // a folder may be a candidate twice
+				broken.reasons = append(broken.reasons, err.Error())
+			}
 		case b.major < MinMajor:
 			missing.Older = append(missing.Older, b.version+" in "+dir)
 		case major == 0 || b.major == major:
@@ -85,10 +111,18 @@ func findBinaries(ctx context.Context, explicit, pgdata string, major int) (bina
 			found = append(found, b.major)
 		}
 	}
-	if major != 0 && len(found) > 0 {
-		return binaries{}, &VersionError{Dir: pgdata, Major: major, Found: found}
+	var unsuitable error = missing
+	if len(found) > 0 {
+		unsuitable = &VersionError{Dir: pgdata, Major: major, Found: found}
 	}
-	return binaries{}, missing
+	switch {
+	case len(broken.reasons) == 0:
+		return binaries{}, unsuitable
+	case len(found) == 0 && len(missing.Older) == 0:
+		return binaries{}, broken
+	default: // the broken server may or may not have the right version
+		return binaries{}, fmt.Errorf("%s. Apart from that, %w", broken.Error(), unsuitable)
+	}
 }
 
 // candidateBinDirs lists the folders that may have a server, the best first.
@@ -125,12 +159,18 @@ func candidateBinDirs(ctx context.Context) []string {
 // inspectBinaries asks the postgres program in a folder for its version.
 func inspectBinaries(ctx context.Context, dir string) (binaries, error) {
 	b := binaries{dir: dir}
-	if _, err := exec.LookPath(b.path("initdb")); err != nil {
-		return b, err
+	for _, name := range []string{"initdb", "postgres"} {
+		_, err := exec.LookPath(b.path(name))
+		if errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ENOTDIR) || errors.Is(err, exec.ErrNotFound) {
+			return b, errNoServer
+		}
+		if err != nil {
+			return b, err
+		}
 	}
 	out, err := exec.CommandContext(ctx, b.path("postgres"), "--version").Output()
 	if err != nil {
-		return b, err
+		return b, fmt.Errorf("%s --version: %w%s", b.path("postgres"), err, explainFailure(err))
 	}
 	// The output looks like "postgres (PostgreSQL) 15.14 (Debian 15.14-0+deb12u1)".
 	_, rest, _ := strings.Cut(string(out), "(PostgreSQL) ")
@@ -141,6 +181,23 @@ func inspectBinaries(ctx context.Context, dir string) (binaries, error) {
 	b.version = words[0]
 	b.major = firstNumber(b.version)
 	return b, nil
+}
+
+// explainFailure returns what is known about the failure of a program that exists, in parentheses, or "".
+func explainFailure(err error) string {
+	exit, ran := errors.AsType[*exec.ExitError](err)
+	switch {
+	case errors.Is(err, fs.ErrNotExist):
+		return " (its loader or interpreter is missing, so it may be built for another system)"
+	case !ran:
+		return ""
+	case strings.Contains(exit.Error(), "bad system call"): // SIGSYS, which not every system defines
+		return " (a system call filter has killed it; in a systemd unit, set SystemCallErrorNumber=EPERM)"
+	case len(exit.Stderr) > 0:
+		return fmt.Sprintf(" (%.500s)", strings.Join(strings.Fields(string(exit.Stderr)), " "))
+	default:
+		return ""
+	}
 }
 
 // firstNumber returns the first number in a string, or 0 if there is none.

@@ -53,6 +53,32 @@ func TestOldServerInstalled(t *testing.T) {
 	require.Equal(t, []string{"14.11 in " + cfg.BinDir}, missing.Older)
 }
 
+func TestServerDoesNotRun(t *testing.T) {
+	t.Parallel()
+	for program, reason := range map[string]string{
+		"#!/bin/sh\necho 'libicu.so.72: cannot open shared object file' >&2; exit 127": "exit status 127 (libicu.so.72: cannot open shared object file)",
+
+		"#!/bin/sh\nulimit -c 0; kill -SYS $$": "SystemCallErrorNumber=EPERM",
+		"#!/no/such/loader":                    "loader or interpreter is missing",
+		"#!/bin/sh\necho hello":                "unexpected version",
+		"for another processor":                "exec format error",
+	} {
+		cfg := config(filepath.Join(tempDir(t), "data"))
+		cfg.BinDir = fakeServer(t, "18.1")
+		postgres := filepath.Join(cfg.BinDir, "postgres")
+		writeProgram(t, postgres, []byte(program+"\n"))
+		_, err := pgserver.Start(t.Context(), cfg)
+		require.ErrorContains(t, err, reason)
+		require.ErrorContains(t, err, postgres)
+		require.NotContains(t, err.Error(), "install one")
+		require.ErrorAs(t, err, new(*pgserver.NotFoundError))
+
+		require.NoError(t, os.Chmod(postgres, 0o644))
+		_, err = pgserver.Start(t.Context(), cfg)
+		require.ErrorContains(t, err, "permission denied")
+	}
+}
+
 func TestOtherMajor_System(t *testing.T) {
 	t.Parallel()
 	dir := tempDir(t)
