@@ -38,8 +38,11 @@
 // # When things fail
 //
 // Run restarts a server that has ended by itself, with growing pauses, as long as the broker
-// lives. It never gives up, because the cause may be temporary: a full disk, or backends of the
-// dead server that still hold its memory.
+// lives. It never gives up, because the cause may be temporary, such as a full disk.
+//
+// Sessions of a dead server can keep its shared memory in use for ever. On Linux, a start kills
+// them after five seconds (TestOrphanedSessionsAreKilled_System). Where it cannot tell which
+// processes they are, its error says how to find them.
 //
 // If an owner was killed, its server may still run. It is stopped before a new server starts,
 // also on systems without /proc (TestOrphanIsStoppedWithoutProc_System).

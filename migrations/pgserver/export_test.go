@@ -26,6 +26,9 @@ func StartOrphan(ctx context.Context, dir string) (pid int, exited <-chan struct
 	return s.PID(), s.child.exited, nil
 }
 
+// OrphanedSessionsIn exports orphanedSessionsIn.
+var OrphanedSessionsIn = orphanedSessionsIn
+
 // StopOrphanWithoutProc does what Start does about an orphan on systems other than Linux.
 func StopOrphanWithoutProc(ctx context.Context, dir string) error {
 	c, err := inspectCluster(dir)

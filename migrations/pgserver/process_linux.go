@@ -16,16 +16,35 @@ func dieWithParent(cmd *exec.Cmd) { cmd.SysProcAttr.Pdeathsig = sigFastShutdown 
 // isPostgresInDir reports whether a process is a PostgreSQL server that works in a folder.
 func isPostgresInDir(pid int, folder string) bool {
 	proc := filepath.Join("/proc", strconv.Itoa(pid))
-	cwd, err := os.Readlink(filepath.Join(proc, "cwd"))
+	cwd, err := os.Stat(filepath.Join(proc, "cwd"))
 	if err != nil {
 		return false
 	}
-	resolved, err := filepath.EvalSymlinks(folder)
-	if err != nil || cwd != resolved {
+	ours, err := os.Stat(folder)
+	if err != nil || !os.SameFile(cwd, ours) { // in a container, another folder can have the same path
 		return false
 	}
 	comm, err := os.ReadFile(filepath.Join(proc, "comm"))
 	return err == nil && strings.TrimSpace(string(comm)) == "postgres"
+}
+
+// postgresProcessesIn lists the processes of PostgreSQL that work in a folder, as far as this user may see that.
+func postgresProcessesIn(folder string) []int {
+	entries, _ := filepath.Glob("/proc/[0-9]*") // the pattern is well formed
+	var pids []int
+	for _, entry := range entries {
+		if pid := firstNumber(entry); isPostgresInDir(pid, folder) {
+			pids = append(pids, pid)
+		}
+	}
+	return pids
+}
+
+// isMainProcess reports whether a process of PostgreSQL is a postmaster, or a server in single-user mode. All others replace their
+// command line with a title, and one that is exiting has none.
+func isMainProcess(pid int) bool {
+	title, _ := os.ReadFile(filepath.Join("/proc", strconv.Itoa(pid), "cmdline")) // empty if the process has ended meanwhile
+	return len(title) > 0 && !strings.HasPrefix(string(title), "postgres: ")
 }
 
 // childrenOf lists the children of a process.

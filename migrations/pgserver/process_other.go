@@ -10,6 +10,10 @@ func dieWithParent(*exec.Cmd) {}
 
 func isPostgresInDir(pid int, folder string) bool { return listensInDir(pid, folder) }
 
+func postgresProcessesIn(string) []int { return nil }
+
+func isMainProcess(int) bool { return true }
+
 func childrenOf(int) []int { return nil }
 
 func justWrittenInPlace(string) bool { return false }

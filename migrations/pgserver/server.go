@@ -138,7 +138,7 @@ func (s *Server) reloadCluster(ctx context.Context) (err error) {
 // messages about them: a dead process that is still listed, or backends that still hold shared memory.
 const staleProcessTimeout = 30 * time.Second
 
-var staleLockMessages = []string{`lock file "postmaster.pid" already exists`, "pre-existing shared memory block"}
+var staleLockMessages = []string{`lock file "postmaster.pid" already exists`, memoryInUseMessage}
 
 // startOnAvailablePort uses the last port of the server, or another port if that is in use. It tries
 // several ports: another program may take a free port before the server binds it.
@@ -229,6 +229,17 @@ func (s *Server) SpaceIsExact() bool { return freeSpaceIsExact }
 // startChild starts the server process and waits until it accepts connections. The caller
 // holds mu, or no other goroutine knows s yet. Without loopback, the server listens only on its socket.
 func (s *Server) startChild(ctx context.Context, loopback bool) error {
+	err := s.tryStartChild(ctx, loopback)
+	if memoryIsInUse(err) && s.endOrphanedSessions(ctx) {
+		err = s.tryStartChild(ctx, loopback)
+	}
+	if memoryIsInUse(err) {
+		return fmt.Errorf("%w; to find these processes, run as root: lsof %q", err, s.cluster.pgdata)
+	}
+	return err
+}
+
+func (s *Server) tryStartChild(ctx context.Context, loopback bool) error {
 	child, err := s.cluster.startPostgres(s.bin, s.settings(loopback), s.log)
 	if err != nil {
 		return err
