@@ -2,7 +2,9 @@ package pgsession_test
 
 import (
 	"crypto/tls"
+	"crypto/x509"
 	"fmt"
+	"net/http/httptest"
 	"net/url"
 	"os"
 	"path/filepath"
@@ -105,4 +107,15 @@ func TestLibpqParameters(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, "127.0.0.2", config.Pool.ConnConfig.Host)
 	}
+}
+
+// Anyone can get a certificate from a public authority. So without a root certificate, verify-ca has to check the host's name.
+func TestVerifyCAWithoutRootCertificate(t *testing.T) {
+	t.Parallel()
+	other := httptest.NewTLSServer(nil)
+	defer other.Close()
+	config, err := pgsession.Parse("postgres://db.invalid/shop?sslmode=verify-ca&sslrootcert=")
+	require.NoError(t, err)
+	err = config.Pool.ConnConfig.TLSConfig.VerifyPeerCertificate([][]byte{other.Certificate().Raw}, nil)
+	require.ErrorAs(t, err, new(x509.HostnameError))
 }
