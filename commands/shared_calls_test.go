@@ -97,7 +97,7 @@ func separateWrites(groups []writeGroup) *pgx.Batch {
 	return calls
 }
 
-func sharedWrite(streams bool, groups []writeGroup) *pgx.Batch {
+func sharedWrite(serial bool, groups []writeGroup) *pgx.Batch {
 	var messages []groupMessage
 	starts := []int{1}
 	for _, g := range groups {
@@ -105,7 +105,7 @@ func sharedWrite(streams bool, groups []writeGroup) *pgx.Batch {
 		starts = append(starts, len(messages)+1)
 	}
 	args := messageArgs(messages)
-	args["streams"] = streams
+	args["serial"] = serial
 	args["starts"] = starts
 	args["channels"] = columnOf(groups, func(g writeGroup) int { return g.channel })
 	args["oversized"] = columnOf(groups, func(g writeGroup) bool { return g.oversized })
@@ -114,7 +114,7 @@ func sharedWrite(streams bool, groups []writeGroup) *pgx.Batch {
 	args["consumers"] = columnOf(groups, func(g writeGroup) *string { return nullable(g.consumer) })
 	args["leases"] = columnOf(groups, func(g writeGroup) *string { return nullable(g.lease) })
 	calls := &pgx.Batch{}
-	calls.Queue(selectWritten+`leat_core.write_shared(streams => @streams, channels => @channels, starts => @starts, oversized => @oversized,
+	calls.Queue(selectWritten+`leat_core.write_shared(streams => @serial, channels => @channels, starts => @starts, oversized => @oversized,
 		separately => @separately, claimed_upto => @upto::text[]::bigint[], consumers => @consumers, leases => @leases::text[]::interval[], `+
 		messageParameters+`) w`, args)
 	return calls

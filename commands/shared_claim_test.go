@@ -64,7 +64,7 @@ func TestSharedClaimObeysChangesOfAnotherBroker(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, []string{c.names[i], c.names[i]}[:want], payloads(result.Deliveries))
 	}
-	require.Equal(t, 6, c.sharedChannels("message.delivered"))
+	require.Equal(t, 7, c.sharedChannels("message.delivered"))
 	other.publishTexts("c5", "k", "there is", "room again")
 	c.verify()
 }

@@ -31,11 +31,7 @@ func (c channelColumn) patch() string { return fmt.Sprintf(`{%q: %s}`, c.name, c
 var channelColumns = []channelColumn{
 	{"mode", `"fifo"`, handedOver, handedOver},
 	{"deleted_at", `"2020-01-01"`, handedOver, handedOver},
-	{"limit_messages", `6`, handedOver, handedOver},
-	{"limit_bytes", `40`, handedOver, handedOver},
 	{"linked", `true`, handedOver, irrelevant},
-	{"producers", `["ann"]`, handedOver, irrelevant},
-	{"message_ttl", `"07:00:00"`, handedOver, irrelevant},
 	{"erased_until", `"infinity"`, handedOver, irrelevant},
 	{"paused", `"maintenance"`, applied, handedOver},
 	{"key_concurrency", `1`, applied, handedOver},
@@ -45,12 +41,16 @@ var channelColumns = []channelColumn{
 	{"lease", `"04:00:00"`, applied, applied},
 	{"processing_timeout", `"02:00:00"`, applied, applied},
 	{"max_priority", `20`, applied, applied},
+	{"limit_messages", `6`, applied, applied},
+	{"limit_bytes", `40`, applied, applied},
+	{"producers", `["ann"]`, applied, irrelevant},
+	{"message_ttl", `"07:00:00"`, applied, irrelevant},
+	{"amqp", `{}`, applied, irrelevant}, // with a limit of 0, or a short TTL
 	{"dedup_window", `"05:00:00"`, applied, irrelevant},
 	{"versioned", `true`, applied, irrelevant},
 
 	{"kind", `"exchange"`, irrelevant, irrelevant},       // follows from the mode
-	{"overflow", `"dropOldest"`, irrelevant, irrelevant}, // needs a limit
-	{"amqp", `{}`, irrelevant, irrelevant},               // matters only for messages that expire
+	{"overflow", `"dropOldest"`, irrelevant, irrelevant}, // a write that reaches the limit is handed over
 	{"publish_rate", `1000`, irrelevant, irrelevant},     // the broker enforces both rates
 	{"delivery_rate", `1000`, irrelevant, irrelevant},
 	{"name", `"other"`, irrelevant, irrelevant},
@@ -99,6 +99,9 @@ func TestChannelColumnsAreClassified(t *testing.T) {
 	}
 	columns := texts(t, pool, `select attname::text from pg_attribute where attrelid = 'leat.channels'::regclass and attnum > 0 and not attisdropped`)
 	assert.ElementsMatch(t, columns, classified, "say in channelColumns what a new column means for leat_core.write_shared and leat_core.claim_shared")
+
+	writes, _ := shares(`{"amqp": {}, "message_ttl": "99 ms"}`)
+	assert.False(t, writes, "AMQP's extra time for a short TTL")
 
 	for _, mode := range []string{"stream", "direct", "fanout", "topic", "headers"} {
 		writes, claims := shares(fmt.Sprintf(`{"mode": %q}`, mode))

@@ -48,7 +48,7 @@ func compareWrites(t *testing.T, passes int) {
 		for _, mode := range []string{"standard", "stream"} {
 			write := func() {
 				groups := l.randomWrites()
-				l.compare(separateWrites(groups), sharedWrite(mode == "stream", groups))
+				l.compare(separateWrites(groups), sharedWrite(mode == "stream" || l.r.IntN(2) == 0, groups))
 			}
 			l.rounds(mode, func(c channelColumn) columnClass { return c.writes }, write)
 		}
@@ -64,7 +64,8 @@ func compareClaims(t *testing.T, passes int) {
 	for range passes {
 		l.rounds("standard", func(c channelColumn) columnClass { return c.claims }, func() {
 			l.addBacklogs()
-			groups := l.randomClaims()
+			linkTarget := l.channels[len(l.channels)-1] + 1
+			groups := l.randomClaims(append([]int{linkTarget}, l.channels...))
 			l.compare(separateClaims(groups), sharedClaim(groups))
 		})
 	}
@@ -291,10 +292,9 @@ func (l *pathLab) addBacklogs() {
 	}
 }
 
-func (l *pathLab) randomClaims() (groups []claimGroup) {
+func (l *pathLab) randomClaims(queues []int) (groups []claimGroup) {
 	positions := l.drawPosition() - l.began
-	linkTarget := l.channels[len(l.channels)-1] + 1
-	for _, queue := range append([]int{linkTarget}, l.channels...) {
+	for _, queue := range queues {
 		g := claimGroup{queue: queue, grain: 1 + l.r.IntN(3)}
 		for range 1 + l.r.IntN(3) {
 			g.wants = append(g.wants, []int{1, 1, 2, 3, 100}[l.r.IntN(5)])
@@ -348,11 +348,14 @@ func (l *pathLab) outcome(calls *pgx.Batch, end func(pgx.Tx, context.Context) er
 
 var timeOrPosition = regexp.MustCompile(`\d{4}-\d\d-\d\dT[^"]+|\b\d{7}\b`)
 
+// roundStart is a reading of the position counter, so it depends on how many other queues were served before.
+var roundStart = regexp.MustCompile(`"round": \d+`)
+
 // normalize rounds times to hours from now, and numbers the new positions as they appear. The order of the rows still shows the
 // order of positions within a channel.
 func (l *pathLab) normalize(outcome string, before int64) string {
 	numbers := map[int64]int{}
-	return timeOrPosition.ReplaceAllStringFunc(outcome, func(found string) string {
+	return timeOrPosition.ReplaceAllStringFunc(roundStart.ReplaceAllString(outcome, `"round"`), func(found string) string {
 		if at, err := time.Parse(time.RFC3339Nano, found); err == nil {
 			return time.Until(at).Round(time.Hour).String()
 		}

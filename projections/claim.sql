@@ -212,11 +212,7 @@ begin
 
     done := leat_core.fence();
     if channel.limit_messages + channel.limit_bytes > 0 then
-        perform leat_core.add_size(queue, -1, array(
-            select o.id
-            from unnest(picks) p
-            join leat.queue_runs r on r.ctid = p.tid
-            cross join lateral unnest((coalesce(r.origins, r.ids))[p.start:p.upto]) o (id)));
+        done := leat_core.subtract_picks(picks, array[queue], case when channel.limit_bytes > 0 then array[queue] end);
     end if;
     -- A pick is a slice of a run for one request. The picks of a run are adjacent, and start at its first message. Each
     -- request's first pick appears in request order.

@@ -6,7 +6,6 @@
 create function leat_core.shares_claims(c leat.channels) returns boolean
 language sql immutable as $$
     select c.deleted_at is null and c.mode = 'standard' and c.paused = '' and c.key_concurrency = 0 and c.priority_ageing = '0'
-        and c.limit_messages + c.limit_bytes = 0
 $$;
 
 -- Does for each queue what a broker's call of leat_core.claim without routing keys does. The queues are distinct, and their
@@ -62,6 +61,9 @@ begin
             lease_ends[n] := delivered_at[n] + durations[n];
             owners[n] := consumers[requests[n]];
         end loop;
+        if picked.limited is not null then
+            done := leat_core.subtract_picks(picks, picked.limited, picked.by_bytes);
+        end if;
         done := leat_core.lease_picks(picks, delivery_ids, lease_ends, owners);
 
         return query
@@ -115,6 +117,8 @@ create function leat_core.pick_shared(
     out requests    integer[],  -- for each delivery
     out durations   interval[], -- for each delivery: its lease
     out times       interval[], -- for each queue
+    out limited     integer[],  -- the queues that have a limit and deliver
+    out by_bytes    integer[],  -- those of them that limit bytes
     out unqualified integer[]   -- the numbers of the queues that need leat_core.claim
 )
 language plpgsql as $$ -- runs under its callers' settings
@@ -157,6 +161,12 @@ begin
             pick.request := earlier + pick.request;
             picks := picks || pick;
         end loop;
+        if cardinality(requests) > earlier and channel.limit_messages + channel.limit_bytes > 0 then
+            limited := limited || channel.id;
+            if channel.limit_bytes > 0 then
+                by_bytes := by_bytes || channel.id;
+            end if;
+        end if;
         if dead_before is not null and leat_core.floor_is_behind(dead_before, returns) then
             perform leat_core.raise_floor(channel);
         end if;

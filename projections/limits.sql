@@ -1,8 +1,64 @@
--- A queue can have a limit of the messages that wait in it: those that are ready or delayed. Messages in
--- flight and dead letters do not count. leat.queue_sizes has the sizes of these queues.
+-- A queue can have a limit of the messages that wait in it: those that are ready or delayed. Messages in flight and dead letters
+-- do not count. sizes.sql keeps the sizes of these queues. Publishes to such a queue wait for each other, so that the limit holds exactly.
 --
--- Publishes to such a queue wait for each other, so that the limit holds exactly. All other changes only
--- add a row to leat.queue_sizes. They need no lock of the queue.
+-- A write first asks, for all of its queues at once, whether everything fits. The rules of the limits apply only to the other
+-- queues, which are called tight.
+
+-- Returns the target queues that have a limit and get messages, and by how much each grows. It leaves out the messages that are
+-- rejected or dead-lettered on arrival. Bytes count only where they are limited. For copies, payloads is null.
+create function leat_core.growth(
+    targets leat.channels[], msg_indexes integer[], channels integer[], statuses leat.write_status[], dead boolean[], payloads bytea[], origins bigint[],
+    out queues leat.channels[], out messages bigint[], out bytes bigint[]
+)
+language plpgsql as $$ -- runs under its callers' settings
+declare
+    queue    leat.channels;
+    arriving integer[];
+    i        integer := 1;
+begin
+    foreach queue in array targets loop
+        arriving := null;
+        while channels[i] = queue.id loop
+            if coalesce(statuses[msg_indexes[i]], 'stored') = 'stored' and dead[i] is not true then
+                arriving := arriving || msg_indexes[i];
+            end if;
+            i := i + 1;
+        end loop;
+        continue when arriving is null or queue.limit_messages + queue.limit_bytes = 0;
+        queues := queues || queue;
+        messages := messages || cardinality(arriving)::bigint;
+        bytes := bytes || case when queue.limit_bytes = 0 then 0 else leat_core.payload_bytes(arriving, payloads, origins) end;
+    end loop;
+end
+$$;
+
+-- Returns the queues that may lack room for these further messages and bytes, with their present sizes, or null if everything
+-- fits. The caller has locked the queues in an earlier statement.
+create function leat_core.find_tight(
+    queues leat.channels[], more_messages bigint[], more_bytes bigint[], out tight integer[], out messages bigint[], out bytes bigint[]
+)
+language plpgsql as $$ -- runs under its callers' settings
+declare
+    queue leat.channels;
+    ids   integer[];
+    sizes record;
+    n     integer := 0;
+begin
+    foreach queue in array queues loop
+        ids := ids || queue.id;
+    end loop;
+    sizes := leat_core.merge_sizes(ids);
+    foreach queue in array queues loop
+        n := n + 1;
+        continue when 0 >= greatest(
+            leat_core.excess(greatest(sizes.messages[n], 0) + more_messages[n], queue.limit_messages, queue.amqp, 'x-max-length'),
+            leat_core.excess(greatest(sizes.bytes[n], 0) + more_bytes[n], queue.limit_bytes, queue.amqp, 'x-max-length-bytes'));
+        tight := tight || queue.id;
+        messages := messages || sizes.messages[n];
+        bytes := bytes || sizes.bytes[n];
+    end loop;
+end
+$$;
 
 -- Decides which publish requests fit into the target queues that have a size limit. A message gets the status
 -- queue_full if one of its queues is full, and over_limit if its request alone exceeds the limit. The refusers array
@@ -10,18 +66,19 @@
 --
 -- If separately is true, a queue rejects only its own copy, and the message is stored if it has another destination.
 -- Rejected copies are removed from the route arrays (msg_indexes, channels and keys), unless they are to be
--- dead-lettered. The bounced result lists those by queue id.
+-- dead-lettered. The bounced result lists those by queue id. The tight result is that of leat_core.find_tight.
 create function leat_core.check_limits(
     targets leat.channels[], alive boolean, wait boolean, oversized boolean, separately boolean, published_to integer,
     inout msg_indexes integer[], inout channels integer[], inout keys text[], requests integer[], payloads bytea[],
-    inout statuses leat.write_status[], out refusers text[], out bounced jsonb
+    inout statuses leat.write_status[], out refusers text[], out bounced jsonb, out tight integer[]
 )
 language plpgsql as $$ -- runs under its callers' settings
 declare
+    growth  record := leat_core.growth(targets, msg_indexes, channels, statuses, null, payloads, null);
+    sizes   record;
     queue   leat.channels;
-    size    record;
-    merged  boolean;
-    room    bigint := 0;
+    size    leat.queue_sizes;
+    room    bigint;
     refused integer[]; -- messages whose copy this queue rejects, without affecting their other copies
     stopped text[];    -- keys for which this queue has rejected a message, so that later, smaller ones cannot overtake it
     request record;
@@ -32,9 +89,26 @@ begin
     if not wait then
         done := set_config('lock_timeout', '100ms', true);
     end if;
-    foreach queue in array targets loop
-        continue when queue.limit_messages + queue.limit_bytes = 0;
-        merged := false; -- read the size only when needed: another transaction may have the queue locked
+    if growth.queues is null then -- all messages are rejected, perhaps because another transaction has the queues locked
+        return;
+    elsif alive then
+        sizes := leat_core.find_tight(growth.queues, growth.messages, growth.bytes);
+        tight := sizes.tight;
+        if tight is null then
+            return;
+        end if;
+    end if;
+    foreach queue in array growth.queues loop
+        continue when queue.id <> all (tight);
+        if alive and queue.amqp is not null and queue.overflow = 'reject' then
+            -- Read the size and the consumers' free capacity in one snapshot, because a claim changes both.
+            select sum(s.messages), sum(s.bytes), leat_core.consumer_room(queue) into size.messages, size.bytes, room
+            from leat_core.size_rows(queue.id) s;
+        elsif alive then
+            size.messages := sizes.messages[array_position(tight, queue.id)];
+            size.bytes := sizes.bytes[array_position(tight, queue.id)];
+            room := 0;
+        end if;
         stopped := null;
         for request in
             select array_agg(a.n) as msg_indexes, count(*) as messages, sum(octet_length(payloads[a.n])) as bytes,
@@ -44,17 +118,6 @@ begin
             group by requests[a.n]
             order by requests[a.n]
         loop
-            if alive and not merged then
-                size := leat_core.merge_size(queue.id);
-                room := 0;
-                if queue.amqp is not null and queue.overflow = 'reject' then -- read the size and the consumers' free capacity in one snapshot, because a claim changes both
-                    select sum(s.messages), sum(s.bytes), leat_core.consumer_room(queue) into size.messages, size.bytes, room
-                    from leat.queue_sizes s
-                    where s.channel_id = queue.id and s.position >= (
-                        select m.since from leat.queue_sizes m where m.channel_id = queue.id and m.since is not null order by m.position desc limit 1);
-                end if;
-                merged := true;
-            end if;
             if not alive then -- queue sizes are unknown until the queue views are rebuilt
                 status := 'busy';
             elsif not oversized and (request.messages > nullif(queue.limit_messages, 0) or request.bytes > nullif(queue.limit_bytes, 0)) then
@@ -112,20 +175,23 @@ end
 $$;
 
 -- Adds the incoming messages, except those dead-lettered on arrival, to the sizes of the target queues that have a
--- limit. If the overflow policy says so, it evicts older messages to make room for published ones. In AMQP queues, it
--- also does so for dead letters forwarded to the queue.
+-- limit. If the overflow policy of a tight queue says so, it evicts older messages to make room for published ones. In AMQP
+-- queues, it also does so for dead letters forwarded to the queue.
 create function leat_core.grow_queues(
-    now_ timestamptz, targets leat.channels[], msg_indexes integer[], channels integer[], dead boolean[], origins bigint[],
-    ids bigint[], cause text, bounced jsonb
+    now_ timestamptz, targets leat.channels[], tight integer[], msg_indexes integer[], channels integer[], dead boolean[], payloads bytea[],
+    origins bigint[], ids bigint[], cause text, bounced jsonb
 ) returns void
 language plpgsql as $$ -- runs under its callers' settings
 declare
-    queue leat.channels;
+    growth record := leat_core.growth(targets, msg_indexes, channels, null, dead, payloads, origins);
+    done   text := leat_core.add_sizes(growth.queues, growth.messages, growth.bytes);
+    queue  leat.channels;
 begin
+    if tight is null then
+        return;
+    end if;
     foreach queue in array targets loop
-        continue when queue.limit_messages + queue.limit_bytes = 0 or queue.id <> all (channels);
-        perform leat_core.add_size(queue.id, 1, array(
-            select origins[msg_indexes[i]] from unnest(array_positions(channels, queue.id)) i where dead[i] is not true));
+        continue when queue.id <> all (tight) or queue.id <> all (channels);
         if queue.overflow = 'reject' then
             continue when (bounced ? queue.id::text) is not true;
             perform leat_core.dead_letter_refused(queue, now_, (select min(i) from unnest(ids) i), (
@@ -138,50 +204,11 @@ begin
             -- Merge the size rows only if the append lock is free. Waiting could deadlock, because the caller has
             -- locked rows of leat.queue_runs.
             if leat_core.try_append_lock(leat_core.append_lock(queue.id, '')) then
-                perform leat_core.merge_size(queue.id);
+                perform leat_core.merge_sizes(array[queue.id]);
             end if;
             perform leat_core.drop_oldest(queue.id, now_, ids[1]);
         end if;
     end loop;
-end
-$$;
-
--- Merges a queue's rows in leat.queue_sizes into one, and returns the total. The caller has taken the queue's append
--- lock in an earlier statement. A transaction with an old snapshot sees a deleted row, and gets a serialization
--- failure.
---
--- While a session holds an old snapshot, the index keeps the deleted rows. So the scan starts at a lower bound stored
--- in the newest merged row, which is advanced from time to time.
-create function leat_core.merge_size(queue integer, out messages bigint, out bytes bigint)
-language plpgsql as $$ -- runs under its callers' settings
-declare
-    last_assigned bigint := (select s.last_value from leat.position_seq s);
-    first         bigint := coalesce((
-        select s.since from leat.queue_sizes s where s.channel_id = queue and s.since is not null order by s.position desc limit 1), 0);
-    next          bigint := first;
-begin
-    if last_assigned - first > 200 and current_setting('transaction_isolation') = 'read committed' then
-        next := leat_core.settled_position(); -- read this position first, so that the next statement sees all rows below it
-    end if;
-    with old as (
-        delete from leat.queue_sizes s where s.channel_id = queue and s.position >= first returning s.*
-    )
-    insert into leat.queue_sizes as s (channel_id, position, since, messages, bytes)
-    select queue, last_assigned, next, coalesce(sum(o.messages), 0), coalesce(sum(o.bytes), 0) from old o
-    returning s.messages, s.bytes into messages, bytes;
-end
-$$;
-
--- Adds messages to the size of a queue, or takes them away if sign is -1. Does nothing if the queue has
--- no limit. origins are the messages that have the payloads. The caller has called leat_core.fence.
-create function leat_core.add_size(queue integer, sign integer, origins bigint[]) returns void
-language plpgsql as $$ -- runs under its callers' settings
-begin
-    insert into leat.queue_sizes (channel_id, position, messages, bytes)
-    select c.id, (select s.last_value from leat.position_seq s), sign * cardinality(origins), case when c.limit_bytes = 0 then 0 else sign * (
-        select coalesce(sum(octet_length(e.payload)), 0) from leat_core.contents_at(origins) e) end
-    from leat.channels c
-    where c.id = queue and c.limit_messages + c.limit_bytes > 0 and origins <> '{}';
 end
 $$;
 
@@ -209,9 +236,7 @@ begin
             select sum(s.messages) as messages, sum(s.bytes) as bytes,
                 case when sum(s.messages) >= nullif(channel.limit_messages, 0) or sum(s.bytes) >= nullif(channel.limit_bytes, 0)
                     then leat_core.consumer_room(channel) else 0 end as room
-            from leat.queue_sizes s
-            where s.channel_id = queue and s.position >= coalesce((
-                select m.since from leat.queue_sizes m where m.channel_id = queue and m.since is not null order by m.position desc limit 1), 0)
+            from leat_core.size_rows(queue) s
         ) s;
         exit when greatest(excess.messages, excess.bytes) <= 0;
         most := greatest(2 * most, greatest(excess.messages, 1) + excess.room);
@@ -273,43 +298,5 @@ begin
             perform leat_core.dead_letter_runs(channel, now_, 'leat', 'queue_full', null, runs);
         end if;
     end loop;
-end
-$$;
-
--- Returns the queues with a limit whose size in leat.queue_sizes is wrong, with the right size. The noted
--- size is null if that table has no row of the queue.
-create function leat_core.wrong_sizes() returns table (channel_id integer, messages bigint, bytes bigint, noted_messages bigint, noted_bytes bigint)
-language sql stable as $$
-    select c.id, w.messages, w.bytes, s.messages, s.bytes
-    from leat.channels c
-    cross join lateral (
-        select coalesce(sum(cardinality(r.ids)), 0)::bigint as messages,
-            coalesce(sum(case when c.limit_bytes > 0 then (
-                select sum(octet_length(e.payload)) from leat_core.contents_at(coalesce(r.origins, r.ids)) e) end), 0)::bigint as bytes
-        from (
-            select q.ids, q.origins from leat.queue_runs q where q.channel_id = c.id and q.state <= $DELAYED
-            union all
-            select u.ids, u.origins from leat.unplaced u where u.channel_id = c.id and u.state <= $DELAYED
-        ) r
-    ) w
-    cross join lateral (
-        select sum(z.messages)::bigint as messages, sum(z.bytes)::bigint as bytes from leat.queue_sizes z where z.channel_id = c.id
-    ) s
-    where c.limit_messages + c.limit_bytes > 0 and c.deleted_at is null
-      and (w.messages, w.bytes) is distinct from (s.messages, s.bytes)
-$$;
-
--- Corrects the recorded sizes of queues with a limit, as needed after a rebuild or when a queue gets a limit. Requests
--- in progress at that moment may not have seen the limit and go uncounted, so brokers call this again later (sizes.go).
--- Calls must not overlap, or the same correction would be applied twice.
-create function leat_core.mend_sizes(queue integer default null) returns void
-language plpgsql as $$ -- runs under its callers' settings
-begin
-    perform leat_core.fence();
-    insert into leat.queue_sizes (channel_id, position, messages, bytes)
-    select w.channel_id, s.last_value, w.messages - coalesce(w.noted_messages, 0), w.bytes - coalesce(w.noted_bytes, 0)
-    from leat_core.wrong_sizes() w
-    cross join leat.position_seq s
-    where queue is null or w.channel_id = queue;
 end
 $$;

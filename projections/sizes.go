@@ -46,8 +46,7 @@ select s.channel_id
 from (select s.channel_id from leat.queue_sizes s group by 1 having count(*) > 1 offset 0) s
 where leat_core.try_append_lock(leat_core.append_lock(s.channel_id, ''))`
 	mergeSizesSQL = `-- projections.mergeSizes
-select leat_core.merge_size(q.id)
-from unnest($1::integer[]) q (id)`
+select leat_core.merge_sizes($1)`
 )
 
 // MendSizes corrects the recorded sizes of queues with a limit, and merges each queue's delta rows in leat.queue_sizes,

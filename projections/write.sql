@@ -82,6 +82,7 @@ declare
     arrival_ids bigint[];            -- the id of each message or copy in its destination channel
     one_parcel  boolean;             -- all messages go only to the target channel, as a single batch
     parcels     leat.parcel[];
+    tight       integer[];           -- the queues whose limit the write may reach
     bounced     jsonb;               -- by queue id: messages that the full queue rejected, to be dead-lettered
     now_        timestamptz;
     done        text;
@@ -181,6 +182,7 @@ begin
             step := leat_core.check_limits(r.targets, views_lost is not true, wait, oversized, separately, channel, r.msg_indexes, r.channels, r.keys,
                 requests, payloads, leat_core.refuse_requests(requests, drawn, ids, statuses));
             statuses := step.statuses;
+            tight := step.tight;
             if step.refusers is not null then
                 w.notes := step.refusers;
                 r.msg_indexes := step.msg_indexes;
@@ -280,7 +282,7 @@ begin
     end if;
 
     -- 6. Project: deliver directly to a waiting consumer, or else add the messages to the queues.
-    if claimed_upto is not null and one_parcel and r.limited is null and views_lost is not true then
+    if claimed_upto is not null and one_parcel and tight is null and views_lost is not true then
         lease := leat_core.lease_of(target, lease);
         w.delivery := leat_core.deliver_parcel(now_, target, parcels[1], consumer, now_ + lease, claimed_upto);
     end if;
@@ -299,7 +301,8 @@ begin
             done := leat_core.place_standard(now_, parcels, views_lost is not true);
         end if;
         if r.limited is not null then
-            done := leat_core.grow_queues(now_, r.targets, r.msg_indexes, r.channels, w.dead, coalesce(origins, ids), coalesce(arrival_ids, ids), cause, bounced);
+            done := leat_core.grow_queues(now_, r.targets, case when cause is null then tight else r.limited end, r.msg_indexes, r.channels, w.dead,
+                payloads, origins, coalesce(arrival_ids, ids), cause, bounced);
         end if;
     end if;
     -- Brokers send the wake-ups for their own publishes. They either do not wait for locks, or say so.

@@ -148,6 +148,9 @@ begin
             when lock_not_available then null;
         end;
     end if;
+    if refused = '{}' then
+        return null;
+    end if;
     return array(
         select case when m.n in (
             select a.n
@@ -173,12 +176,18 @@ begin
 end
 $$;
 
+-- Reports whether an actor may publish to a channel with this list of producers. The planner inlines this function.
+create function leat_core.is_producer(producers text[], actor text) returns boolean
+language sql immutable as $$
+    select cardinality(producers) = 0 or split_part(coalesce(actor, ''), '/', 1) = any (producers)
+$$;
+
 -- Refuses the messages of actors that are not among a channel's producers.
 create function leat_core.check_producers(producers text[], size integer, actors text[], inout statuses leat.write_status[])
 language plpgsql as $$
 begin
     for n in 1 .. size loop
-        if split_part(coalesce(actors[n], ''), '/', 1) <> all (producers) then
+        if not leat_core.is_producer(producers, actors[n]) then
             statuses := coalesce(statuses, leat_core.statuses(size));
             statuses[n] := 'producer_refused';
         end if;

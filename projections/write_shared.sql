@@ -5,14 +5,14 @@
 -- The planner inlines this function.
 create function leat_core.shares_writes(c leat.channels) returns boolean
 language sql stable as $$
-    select c.deleted_at is null and c.mode in ('standard', 'stream') and not c.linked
-        and c.limit_messages + c.limit_bytes = 0 and c.producers = '{}' and c.message_ttl = '0' and (c.erased_until > now()) is not true
+    select c.deleted_at is null and c.mode in ('standard', 'stream') and not c.linked and (c.erased_until > now()) is not true
+        and (c.amqp is not null and leat_core.expiry(now(), null, null, c.message_ttl) < leat_core.expiry_cutoff(now())) is not true
 $$;
 
 -- Does for each group of messages what a broker's call of leat_core.write_messages does, and returns the results in order.
--- The channels are ascending and distinct, and either all streams or all queues. Most parameters are those of that function.
+-- The channels are ascending and distinct. Most parameters are those of that function.
 create function leat_core.write_shared(
-    streams       boolean,
+    streams       boolean, -- see serial
     timeout_ms    integer,
     latest_cause  bigint,
     -- One element for each group:
@@ -43,34 +43,52 @@ set enable_seqscan = off
 set enable_bitmapscan = off as $$ -- no further settings: leat_core.write_messages would inherit them, and keep those plans
 #variable_conflict use_variable
 declare
-    locked     integer := leat_core.lock_groups(channels, streams, timeout_ms);
-    done       text := leat_core.fence();
-    now_       timestamptz := clock_timestamp();
-    admitted   record := leat_core.admit_groups(now_, channels[:locked], starts, latest_cause, claimed_upto, leases, routing_keys, headers,
-        expected, unchanged);
-    parcels    leat.parcel[] := admitted.parcels; -- for each group
-    ids        bigint[] := admitted.ids;          -- for each message; null: its group is handed over
-    lease_ends timestamptz[] := admitted.lease_ends;
-    deliveries bigint[];
-    offsets    bigint[];
-    versions   bigint[];
-    data       jsonb[];
-    step       record;
-    w          leat.written;
+    -- Whether to take the channels' append locks, which streams and queues with a limit need. The parameter keeps its old name,
+    -- because brokers of earlier releases pass it by name, and have to get as far as leat_core.fence.
+    serial alias for streams;
+
+    locks       record := leat_core.lock_groups(channels, serial, timeout_ms);
+    done        text := leat_core.fence();
+    now_        timestamptz := clock_timestamp();
+    admitted    record := leat_core.admit_groups(now_, channels[:locks.reached], serial, locks.busy, starts, latest_cause, claimed_upto, leases,
+        routing_keys, payloads, actors, headers, expected, unchanged);
+    parcels     leat.parcel[] := admitted.parcels; -- for each group
+    ids         bigint[] := admitted.ids;          -- for each message; null: its group is handed over
+    lease_ends  timestamptz[] := admitted.lease_ends;
+    expiries    timestamptz[] := admitted.expiries;
+    handed_over integer[] := admitted.handed_over; -- the groups that have drawn ids, but need a decision
+    deliveries  bigint[];
+    offsets     bigint[];
+    versions    bigint[];
+    data        jsonb[];
+    queue       integer;
+    g           integer;
+    step        record;
+    w           leat.written;
 begin
     if ids is not null then
+        if admitted.limited is not null then
+            step := leat_core.find_tight(admitted.limited, admitted.more_messages, admitted.more_bytes);
+            foreach queue in array coalesce(step.tight, '{}') loop
+                handed_over := handed_over || width_bucket(queue, channels);
+            end loop;
+        end if;
         if admitted.versioned is not null then
             step := leat_core.take_group_versions(admitted.versioned, starts, requests, routing_keys, expected, unchanged, bases, ids);
             versions := step.versions;
             ids := step.ids;
         end if;
         if dedup_ids is not null then
-            step := leat_core.deduplicate_groups(channels, starts, admitted.dedup_ends, dedup_ids, parcels, ids);
-            parcels := step.parcels;
-            ids := step.ids;
+            handed_over := leat_core.deduplicate_groups(channels, starts, admitted.dedup_ends, dedup_ids, parcels, ids, handed_over);
         end if;
-        if streams then
-            offsets := leat_core.take_group_offsets(channels, starts, ids, payloads);
+        foreach g in array coalesce(handed_over, '{}') loop
+            parcels[g] := null;
+            for n in starts[g] .. starts[g + 1] - 1 loop
+                ids[n] := null;
+            end loop;
+        end loop;
+        if admitted.streams is not null then
+            offsets := leat_core.take_group_offsets(admitted.streams, starts, ids, payloads);
         end if;
         if versions is not null then
             data := leat_core.index_messages(channels, starts, routing_keys, versions, offsets, ids, dedup_ids);
@@ -78,20 +96,23 @@ begin
         if extras is not null then
             data := leat_core.add_extras(cardinality(ids), extras, dedup_ids, data);
         end if;
-        insert into leat.events (position, at, kind, channel_id, stream_offset, routing_key, payload, content_type, headers, actor, data)
+        insert into leat.events (position, at, kind, channel_id, stream_offset, routing_key, payload, content_type, headers, expires_at, actor, data)
         select ids[n], now_, 'message.published', channels[width_bucket(n, starts)], offsets[n], routing_keys[n], payloads[n],
-            nullif(content_types[n], 'application/json'), nullif(headers[n], '{}'), actors[n],
+            nullif(content_types[n], 'application/json'), nullif(headers[n], '{}'), expiries[width_bucket(n, starts)], actors[n],
             coalesce(data[n], jsonb_set('{}', '{dedupId}', to_jsonb(dedup_ids[n])))
         from generate_subscripts(ids, 1) n
         where ids[n] is not null;
-        if not streams then
+        if admitted.has_queues then
             deliveries := leat_core.place_groups(now_, channels, parcels, consumers, lease_ends, claimed_upto);
+        end if;
+        if admitted.limited is not null then
+            done := leat_core.grow_groups(admitted.limited, admitted.more_messages, admitted.more_bytes, channels, handed_over, deliveries);
         end if;
     end if;
 
     for g in 1 .. cardinality(channels) loop
         if ids[starts[g]] is null then
-            -- A slice would copy the whole array for each group. The first group without its locks has waited for them already.
+            -- A slice would copy the whole array for each group. A busy group has waited for its lock already.
             w := (
                 select leat_core.write_messages(channels[g], false, array_agg(routing_keys[n]), array_agg(payloads[n]), array_agg(actors[n]),
                     array_agg(headers[n]), array_agg(content_types[n]), dedup_ids => array_agg(dedup_ids[n]) filter (where dedup_ids is not null),
@@ -99,7 +120,7 @@ begin
                     expected => case when count(expected[n]) > 0 then array_agg(expected[n]) end,
                     unchanged => case when count(unchanged[n]) > 0 then array_agg(unchanged[n]) end,
                     bases => case when count(bases[n]) > 0 then array_agg(bases[n]) end,
-                    timeout_ms => case when g = locked + 1 then 0 else timeout_ms end, oversized => oversized[g], separately => separately[g],
+                    timeout_ms => case when g = any (locks.busy) then 0 else timeout_ms end, oversized => oversized[g], separately => separately[g],
                     drained => claimed_upto[g], consumer => consumers[g], lease => leases[g])
                 from generate_series(starts[g], starts[g + 1] - 1) n);
             if g = admitted.unqualified then
@@ -108,7 +129,7 @@ begin
         else
             w := null;
             w.ids := (parcels[g]).ids;
-            if streams then
+            if offsets[starts[g]] is not null then
                 w.offsets := leat_core.elements(offsets, starts[g], starts[g + 1] - 1);
                 if versions[starts[g]] is not null then
                     w.versions := leat_core.elements(versions, starts[g], starts[g + 1] - 1);
@@ -136,34 +157,47 @@ begin
 end
 $$;
 
--- Takes the locks of leat_core.write_messages for one channel after another, and returns for how many it has succeeded.
-create function leat_core.lock_groups(channels integer[], streams boolean, timeout_ms integer) returns integer
+-- Takes the locks of leat_core.write_messages for one channel after another. It stops at a channel that is being deleted, and
+-- reached counts the groups before it. busy lists those whose append lock another transaction holds.
+create function leat_core.lock_groups(channels integer[], serial boolean, timeout_ms integer, out reached integer, out busy integer[])
 language plpgsql as $$ -- runs under its callers' settings
+declare
+    room boolean := case when serial then leat_core.room_for_locks(cardinality(channels)) end;
 begin
+    reached := 0;
     for g in 1 .. cardinality(channels) loop
-        if not pg_try_advisory_xact_lock_shared(leat_core.lock_class('channel'), channels[g]) then
-            return g - 1;
-        end if;
-        continue when not streams;
+        exit when not pg_try_advisory_xact_lock_shared(leat_core.lock_class('channel'), channels[g]);
+        reached := g;
+        continue when not serial or room and leat_core.try_append_lock(leat_core.append_lock(channels[g], ''), true);
         if 'busy' = any (leat_core.hold_keys(1, '{1}', array[channels[g]], null, null, array[channels[g]], false, timeout_ms)) then
-            return g - 1;
+            busy := busy || g;
         end if;
     end loop;
-    return cardinality(channels);
 end
 $$;
 
--- Draws the ids of the groups, whose channels the caller has locked, and makes a parcel of each. It stops at the first group
--- that needs more. Leaving out only that one would take its locks after those of later channels.
+-- Draws the ids of the groups, whose channels the caller has locked, and makes a parcel of each. It stops at the first channel
+-- that does not qualify. Leaving out only that one would take its locks after those of later channels. A group that is handed
+-- over because of its messages needs no further locks but those of its dedup ids, which leat_core.deduplicate_groups takes in order.
 create function leat_core.admit_groups(
-    now_ timestamptz, channels integer[], starts integer[], latest_cause bigint, claimed_upto bigint[], leases interval[],
-    routing_keys text[], headers jsonb[], expected bigint[], unchanged jsonb[],
-    out ids         bigint[],
-    out parcels     leat.parcel[],
-    out dedup_ends  timestamptz[],
-    out lease_ends  timestamptz[],   -- only for the groups that can be delivered directly
-    out versioned   leat.channels[], -- only for the groups of versioned streams
-    out unqualified integer          -- the group at which it has stopped, if that was because of its channel
+    now_ timestamptz, channels integer[], serial boolean, busy integer[], starts integer[], latest_cause bigint, claimed_upto bigint[],
+    leases interval[], routing_keys text[], payloads bytea[], actors text[], headers jsonb[], expected bigint[], unchanged jsonb[],
+    out ids           bigint[],
+    -- By group:
+    out parcels       leat.parcel[],
+    out dedup_ends    timestamptz[],
+    out expiries      timestamptz[],   -- only for the queues with a TTL
+    out lease_ends    timestamptz[],   -- only for the groups that can be delivered directly
+    out streams       integer[],       -- only for the groups of streams
+    out versioned     leat.channels[], -- only for the groups of versioned streams
+    -- One element for each queue with a limit:
+    out limited       leat.channels[],
+    out more_messages bigint[],
+    out more_bytes    bigint[],
+
+    out has_queues    boolean,
+    out handed_over   integer[],
+    out unqualified   integer          -- the group at which it has stopped, if that was because of its channel
 )
 language plpgsql as $$ -- runs under its callers' settings
 #variable_conflict use_variable
@@ -173,43 +207,72 @@ declare
     g            integer := 0;
     own_ids      bigint[];
     own_keys     text[];
+    own_bytes    bigint;
+    is_common    boolean;
     parcel       leat.parcel;
 begin
     if (latest_cause <= drawn_before) is not true or current_setting('transaction_isolation') <> 'read committed' then
         return;
     end if;
-    <<groups>>
+    ids := array_fill(null::bigint, array[cardinality(routing_keys)]);
+    parcels := array_fill(null::leat.parcel, array[cardinality(channels)]);
     for entry in
         select c.* from leat.channels c
         where c.id = any (channels) and exists (select from leat.views_alive v where v.low_until is null)
         order by c.id
     loop
         g := g + 1;
-        if entry.id <> channels[g] or not leat_core.shares_writes(entry) then
+        if entry.id <> channels[g] or not leat_core.shares_writes(entry)
+            or not serial and (entry.mode = 'stream' or entry.limit_messages + entry.limit_bytes > 0)
+        then
             unqualified := g;
             exit;
         end if;
+        continue when g = any (busy);
         own_ids := '{}';
         own_keys := '{}';
+        own_bytes := 0;
+        is_common := true;
         for n in starts[g] .. starts[g + 1] - 1 loop
-            if headers[n] ? 'leat-recall' or not entry.versioned and num_nonnulls(expected[n], unchanged[n]) > 0 then
-                ids := nullif(ids[:starts[g] - 1], '{}');
-                exit groups;
+            if headers[n] ? 'leat-recall' or not entry.versioned and num_nonnulls(expected[n], unchanged[n]) > 0
+                or not leat_core.is_producer(entry.producers, actors[n])
+            then
+                is_common := false;
             end if;
             ids[n] := nextval('leat.position_seq');
             own_ids := own_ids || ids[n];
             own_keys := own_keys || routing_keys[n];
+            if entry.limit_bytes > 0 then
+                own_bytes := own_bytes + octet_length(payloads[n]);
+            end if;
         end loop;
         parcel := leat_core.parcel(entry.id, entry.mode, entry.key_concurrency, own_keys, own_ids);
+        if entry.message_ttl > '0' then
+            expiries[g] := leat_core.expiry(now_, null, null, entry.message_ttl);
+            parcel.expires_at := expiries[g];
+        end if;
         parcels[g] := parcel;
         dedup_ends[g] := now_ + entry.dedup_window;
-        if entry.versioned then
-            versioned[g] := entry;
-        elsif claimed_upto[g] is not null and leat_core.is_deliverable(now_, entry, parcel) then
-            lease_ends[g] := now_ + leat_core.lease_of(entry, leases[g]);
+        if not is_common then
+            handed_over := handed_over || g;
+        elsif entry.mode = 'stream' then
+            streams[g] := entry.id;
+            if entry.versioned then
+                versioned[g] := entry;
+            end if;
+        else
+            has_queues := true;
+            if claimed_upto[g] is not null and leat_core.is_deliverable(now_, entry, parcel) then
+                lease_ends[g] := now_ + leat_core.lease_of(entry, leases[g]);
+            end if;
+            if entry.limit_messages + entry.limit_bytes > 0 then
+                limited := limited || entry;
+                more_messages := more_messages || cardinality(own_ids)::bigint;
+                more_bytes := more_bytes || own_bytes;
+            end if;
         end if;
     end loop;
-    if drawn_before / 65536 < (ids[cardinality(ids)] + g) / 65536 then
+    if drawn_before / 65536 < (own_ids[cardinality(own_ids)] + g) / 65536 then
         perform leat_core.make_partitions(ahead => 2);
     end if;
 end
@@ -248,9 +311,9 @@ end
 $$;
 
 -- Stores the dedup ids of the groups, in the order of leat_core.dedup_rows within the order of the channels. If one is taken,
--- it removes its whole group from parcels and ids. Other transactions still wait for the dedup ids of that group.
+-- its whole group is handed over too. It deletes the rows of all such groups again, but other transactions still wait for them.
 create function leat_core.deduplicate_groups(
-    channels integer[], starts integer[], dedup_ends timestamptz[], dedup_ids text[], inout parcels leat.parcel[], inout ids bigint[]
+    channels integer[], starts integer[], dedup_ends timestamptz[], dedup_ids text[], parcels leat.parcel[], ids bigint[], inout handed_over integer[]
 )
 language plpgsql as $$ -- runs under its callers' settings
 #variable_conflict use_variable
@@ -272,19 +335,16 @@ begin
     )
     select array_agg(distinct w.number) into clashing from wanted w where w.id not in (select s.message_id from stored s);
 
-    foreach g in array coalesce(clashing, '{}') loop
+    handed_over := handed_over || clashing;
+    foreach g in array coalesce(handed_over, '{}') loop
         delete from leat.dedup d
         where d.channel_id = channels[g] and d.dedup_id = any (leat_core.elements(dedup_ids, starts[g], starts[g + 1] - 1))
           and d.message_id = any ((parcels[g]).ids);
-        parcels[g] := null;
-        for n in starts[g] .. starts[g + 1] - 1 loop
-            ids[n] := null;
-        end loop;
     end loop;
 end
 $$;
 
--- Does what leat_core.take_offsets does, for each group that has ids, and returns the offset of each message.
+-- Does what leat_core.take_offsets does, for each group that has a stream and ids, and returns the offset of each message.
 create function leat_core.take_group_offsets(streams integer[], starts integer[], ids bigint[], payloads bytea[], out offsets bigint[])
 language plpgsql
 set enable_hashjoin = off
@@ -297,7 +357,7 @@ begin
         with groups as materialized (
             select streams[width_bucket(n, starts)] as stream, min(n) as low, count(*)::integer as messages, sum(octet_length(payloads[n])) as bytes
             from generate_subscripts(ids, 1) n
-            where ids[n] is not null
+            where ids[n] is not null and streams[width_bucket(n, starts)] is not null
             group by 1
         ), heads as (
             update leat.stream_heads h
@@ -336,8 +396,8 @@ begin
     if lease_ends is not null then
         for g, drawn in
             with runs as (
-                insert into leat.queue_runs (channel_id, fifo, first_id, state, rank, routing_key, keys, ids, delivery, deliveries, due_at, owner)
-                select p.channel_id, false, p.ids[1], $IN_FLIGHT, 9, p.routing_key, case when p.routing_key is null then p.keys end, p.ids,
+                insert into leat.queue_runs (channel_id, fifo, first_id, state, rank, routing_key, keys, expires_at, ids, delivery, deliveries, due_at, owner)
+                select p.channel_id, false, p.ids[1], $IN_FLIGHT, 9, p.routing_key, case when p.routing_key is null then p.keys end, p.expires_at, p.ids,
                     nextval('leat.position_seq'), 1, lease_ends[p.ordinality], consumers[p.ordinality]
                 from unnest(parcels) with ordinality p
                 where p.ids is not null and lease_ends[p.ordinality] is not null
@@ -355,6 +415,27 @@ begin
     end if;
     if unplaced > 0 then
         done := leat_core.place_standard(now_, parcels, true);
+    end if;
+end
+$$;
+
+-- Adds the groups that wait in a queue with a limit to its size. The first three arrays have an element for each such queue.
+create function leat_core.grow_groups(
+    limited leat.channels[], messages bigint[], bytes bigint[], channels integer[], handed_over integer[], deliveries bigint[]
+) returns void
+language plpgsql as $$ -- runs under its callers' settings
+declare
+    g    integer;
+    done text;
+begin
+    for n in 1 .. cardinality(limited) loop
+        g := width_bucket((limited[n]).id, channels);
+        if g = any (handed_over) or deliveries[g] is not null then
+            messages[n] := 0;
+        end if;
+    end loop;
+    if 0 < any (messages) then
+        done := leat_core.add_sizes(limited, messages, bytes);
     end if;
 end
 $$;

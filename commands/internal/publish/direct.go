@@ -19,7 +19,7 @@ func (x *batchWrite) reserveConsumer(consumers *deliver.Deliverer, blocking bool
 	for _, job := range x.jobs {
 		weight += job.approxBytes
 	}
-	if c := x.columns; weight <= maxDirectDeliveryBytes && c.delays == nil && (c.singleTarget != 0 || !ch.Linked && !ch.Limited && !ch.KeysBounded) {
+	if c := x.columns; weight <= maxDirectDeliveryBytes && c.delays == nil && (c.singleTarget != 0 || !ch.Linked && !ch.KeysBounded) {
 		x.reservation = consumers.Reserve(cmp.Or(c.singleTarget, ch.ID), len(c.keys), blocking)
 	}
 }

@@ -11,6 +11,7 @@ import (
 
 	"leat/commands/internal/batch"
 	"leat/commands/internal/check"
+	"leat/commands/internal/core"
 	"leat/commands/internal/stmt"
 	"leat/eventstore"
 	"leat/eventstore/priority"
@@ -263,7 +264,7 @@ func (pub *Publisher) coalescerFor(p *publishJob, held bool) *batch.Coalescer[*p
 	switch {
 	case held: // a separate batch, so that other publishes do not wait for the lock
 		return pub.blockedCoalescer
-	case p.channel.Stream || p.channel.Limited:
+	case isSerial(p.channel):
 		return pub.shardedCoalescers[int(p.channel.ID)%len(pub.shardedCoalescers)]
 	case p.channel.FIFO || p.channel.Linked && (p.table == nil || p.table.Ordered):
 		return pub.fifoCoalescer
@@ -271,6 +272,10 @@ func (pub *Publisher) coalescerFor(p *publishJob, held bool) *batch.Coalescer[*p
 		return pub.standardCoalescer
 	}
 }
+
+// isSerial reports whether publishes to a channel take its append lock. They have coalescers of their own, so this holds for all
+// channels of a batch or for none.
+func isSerial(ch core.Channel) bool { return ch.Stream || ch.Limited }
 
 // reloadChannel looks up the channel by name again, because its cached ID no longer exists.
 func (pub *Publisher) reloadChannel(ctx context.Context, p *submission) error {

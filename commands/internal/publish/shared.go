@@ -110,7 +110,7 @@ func sharedStatement(writes []*batchWrite, way lockWaitMode) stmt.Statement {
 	return stmt.Statement{
 		SQL: publishSharedSQL,
 		Args: []any{
-			jobs[0].channel.Stream, way.streamLockTimeout.Milliseconds(), int64(all.latestCause),
+			isSerial(jobs[0].channel), way.streamLockTimeout.Milliseconds(), int64(all.latestCause),
 			channels, starts, oversized, separately, claimedUpTo, consumers, leases,
 			all.requestNumbers, all.keys, all.payloads, all.actors, all.headers, all.contentTypes, all.dedupIDs, all.causesJSON,
 			all.expectedVersions, all.expectedKeyVersions, all.expectedBases,
