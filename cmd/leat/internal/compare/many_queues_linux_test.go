@@ -26,13 +26,15 @@ func (a *arena) overManyQueues(l *bench.Run, on *contestant) (remove func()) {
 		connections = append(connections, connection)
 	}
 
+	// As in production, each queue has a limit and a TTL, which the load never reaches.
+	settings := amqp.Table{"x-queue-type": "quorum", "x-max-length": 1_000_000, "x-overflow": "reject-publish", "x-message-ttl": 3_600_000}
 	names := make([]string, queues)
 	consumers := make(chan func(ctx context.Context, connected func()) error, queues)
 	for n := range names {
 		names[n] = fmt.Sprint("tenant-", n)
 		ch, err := connections[n%connectionsPerSide].Channel()
 		require.NoError(a.b, err)
-		_, err = ch.QueueDeclare(names[n], true, false, false, false, amqp.Table{"x-queue-type": "quorum"})
+		_, err = ch.QueueDeclare(names[n], true, false, false, false, settings)
 		require.NoError(a.b, err)
 		_, err = ch.QueuePurge(names[n], false) // the last acks of a turn can be lost with their connection
 		require.NoError(a.b, err)
