@@ -4,9 +4,12 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"regexp"
 	"strings"
 
 	"github.com/netresearch/go-cron"
+
+	"leat/eventstore/literal"
 )
 
 // parser reads expressions as Vixie cron does: if day of month and day of week are both given, one of them is
@@ -56,6 +59,29 @@ func parseCron(text string) (cron.Schedule, error) {
 		return nil, fmt.Errorf("is not valid (%w): it must have %s", err, cronFieldsHint)
 	}
 	return at, nil
+}
+
+// zoneLikePattern matches what is meant as a time zone, even if it is no valid one: a place, an abbreviation or an offset.
+var zoneLikePattern = regexp.MustCompile(
+	`^((?i:africa|america|antarctica|asia|atlantic|australia|etc|europe|indian|pacific|us)/.+|[A-Z]{2,3}T|(UTC|GMT)?[+-]\d\d?(:?\d\d)?)$`)
+
+// trailingZone returns the time zone that some schedulers write after the fields, or "".
+func trailingZone(text string) string {
+	fields := fieldsOf(text)
+	if len(fields) < 2 {
+		return ""
+	}
+	last := fields[len(fields)-1]
+	if _, err := parser.Parse("* * * * " + last); err == nil { // a day of the week, such as SAT
+		return ""
+	}
+	if _, err := literal.Zone(last); err == nil {
+		return last
+	}
+	if _, err := parseCron(strings.Join(fields[:len(fields)-1], " ")); err == nil && zoneLikePattern.MatchString(last) {
+		return last
+	}
+	return ""
 }
 
 // endsWithYear detects the AWS cron dialect, whose sixth field is a year: if the first field is read as seconds, its ?

@@ -19,6 +19,10 @@ type Timetable struct {
 
 // Check parses the cron expression and time zone of a declaration. The result is valid only if it adds no fault.
 func Check(f *check.Faults, expression, zone string) Timetable {
+	if name := trailingZone(expression); name != "" {
+		f.Invalid(-1, "cron", "ends with the time zone %q: move it to the setting zone, which is --zone on the command line", name)
+		return Timetable{}
+	}
 	if endsWithYear(expression) {
 		f.Invalid(-1, "cron", "seems to end with a year, but six fields begin with the second: leave out the year")
 		return Timetable{}

@@ -38,6 +38,24 @@ func TestOtherDialectsAreRefused(t *testing.T) {
 	require.NoError(t, err, "a stored schedule keeps running")
 }
 
+func TestAZoneAfterTheFieldsIsNamed(t *testing.T) {
+	t.Parallel()
+	refusal := func(cron string) error {
+		var f check.Faults
+		schedule.Check(&f, cron, "")
+		return f.Err()
+	}
+	for _, cron := range []string{"5 2 * * *", "0 5 2 * * SAT", "0 12 * * ?", "@daily"} {
+		for _, zone := range []string{"Europe/Lisbon", "america/new_york", "Europe/Lisboa", "UTC", "Japan", "CEST", "+01:00"} {
+			require.ErrorContains(t, refusal(cron+" "+zone), `ends with the time zone "`+zone+`": move it to the setting zone`)
+		}
+	}
+	for _, cron := range []string{"0 0 25 * * SAT", "0 3 * * * bin/backup", "0 3 * OCT"} {
+		require.NotContains(t, refusal(cron).Error(), "zone", cron)
+	}
+	require.NoError(t, refusal("0 0 3 * * SAT"))
+}
+
 func FuzzCron(f *testing.F) {
 	for _, seed := range []string{"15,45 2 * * *", "*/10 0 1-5 L JAN-MAR ?", "@weekly", "0 0 * * FRI#2"} {
 		f.Add(seed)
