@@ -119,14 +119,15 @@ var mirrorGauges = []gauge[queries.Mirror]{
 func scheduleGauges(now time.Time) []gauge[queries.Schedule] {
 	return []gauge[queries.Schedule]{
 		{"schedule_failed", "1: the message that is due could not be published.", func(s *queries.Schedule) float64 { return boolToFloat(s.Failure != "") }},
-		{"schedule_unroutable", "1: no link took the message of the last run.", func(s *queries.Schedule) float64 { return boolToFloat(s.Unroutable) }},
+		{"schedule_paused", "1: the schedule is paused.", func(s *queries.Schedule) float64 { return boolToFloat(s.Paused != "") }},
+		{"schedule_unroutable", "1: no link took the message of the last run. 0 while the schedule is paused.", func(s *queries.Schedule) float64 { return boolToFloat(alerts.ScheduleMissed(s)) }},
 		{"schedule_overdue_seconds", "How long the schedule has been due without a broker trying to run it.", func(s *queries.Schedule) float64 { return alerts.ScheduleOverdue(s, now).Seconds() }},
 	}
 }
 
-func expiredRunGauges(expiredIn map[string]string) []gauge[queries.Schedule] {
+func expiredRunGauges(state *alerts.State) []gauge[queries.Schedule] {
 	return []gauge[queries.Schedule]{
-		{"schedule_expired", "1: a run has expired in this queue, and none has succeeded since. With 0, the label queue is empty.", func(s *queries.Schedule) float64 { return boolToFloat(expiredIn[s.Name] != "") }},
+		{"schedule_expired", "1: a run has expired in this queue, and none has succeeded since. 0 while the schedule is paused. With 0, the label queue is empty.", func(s *queries.Schedule) float64 { return boolToFloat(state.ExpiredIn(s) != "") }},
 	}
 }
 
@@ -375,8 +376,8 @@ func (s *server) collectScheduleGauges(ctx context.Context, r *gaugeSamples, sta
 	collectGauges(r, scheduleGauges(state.Status.Now), []string{"schedule"}, func() ([]queries.Schedule, error) { return schedules, nil },
 		func(s *queries.Schedule) []string { return []string{s.Name} })
 	state.ExpiredRuns, err = s.Queries.ExpiredRuns(ctx)
-	collectGauges(r, expiredRunGauges(state.ExpiredRuns), []string{"schedule", "queue"}, func() ([]queries.Schedule, error) { return schedules, err },
-		func(s *queries.Schedule) []string { return []string{s.Name, state.ExpiredRuns[s.Name]} })
+	collectGauges(r, expiredRunGauges(state), []string{"schedule", "queue"}, func() ([]queries.Schedule, error) { return schedules, err },
+		func(s *queries.Schedule) []string { return []string{s.Name, state.ExpiredIn(s)} })
 }
 
 // gaugeSamples holds the samples of one collection from the database.

@@ -33,7 +33,7 @@ func (r *gaugeSamples) addExpectations(state *alerts.State, channels []queries.C
 	schedules := min(len(state.Schedules), maxSeriesPerMetric)
 	others.Schedules = state.Schedules[schedules:]
 	for _, s := range state.Schedules[:schedules] {
-		labelled[state.ExpiredRuns[s.Name]] = true
+		labelled[state.ExpiredIn(&s)] = true
 	}
 	exchanges := 0
 	for _, c := range channels {

@@ -75,6 +75,7 @@ func (d doctor) runChecks(ctx context.Context) api.Examination {
 		d.reportIfUnserved()
 		d.checkConsumers(ctx)
 		d.reportMisdatedSchedules()
+		d.reportPausedSchedules()
 		d.checkMessageLoops(ctx)
 		d.checkDiskSpace(ctx)
 		d.checkMemory(ctx)

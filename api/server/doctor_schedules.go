@@ -19,3 +19,13 @@ func (d *doctor) reportMisdatedSchedules() {
 			s.Name, s.NextAt.UTC().Format(time.RFC3339))
 	}
 }
+
+// reportPausedSchedules adds only notices, because a pause is intended. But it outlasts deployments, and so is easily forgotten.
+func (d *doctor) reportPausedSchedules() {
+	for _, s := range d.alertState.Schedules {
+		if s.Paused != "" {
+			mend := literal.ShellCommand("leat schedule resume", []string{s.Name}) + " -- if the pause is no longer needed"
+			d.notice("schedules", mend, "schedule %s is paused: %s", s.Name, s.Paused)
+		}
+	}
+}

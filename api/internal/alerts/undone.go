@@ -124,9 +124,21 @@ func linksCommand(source string) string {
 	return shellCommand("link list --source=" + literal.ShellWord(source))
 }
 
+// ScheduleMissed reports whether the last run of a schedule was unroutable. It is false while the schedule is paused,
+// because no run is expected then.
+func ScheduleMissed(s *queries.Schedule) bool { return s.Unroutable && s.Paused == "" }
+
+// ExpiredIn returns the queue in which a run of a schedule has expired. It is "" if none has, or the schedule is paused.
+func (s *State) ExpiredIn(schedule *queries.Schedule) string {
+	if schedule.Paused != "" {
+		return ""
+	}
+	return s.ExpiredRuns[schedule.Name]
+}
+
 func missedSchedules(s *State) (found []finding) {
 	for _, schedule := range s.Schedules {
-		if schedule.Unroutable {
+		if ScheduleMissed(&schedule) {
 			found = append(found, finding{
 				labels: map[string]string{"schedule": schedule.Name},
 				detail: fmt.Sprintf("the last run of schedule %s was unroutable: no link of exchange %s took it", schedule.Name, schedule.Channel),
@@ -139,7 +151,7 @@ func missedSchedules(s *State) (found []finding) {
 
 func expiredSchedules(s *State) (found []finding) {
 	for _, schedule := range s.Schedules {
-		if queue := s.ExpiredRuns[schedule.Name]; queue != "" {
+		if queue := s.ExpiredIn(&schedule); queue != "" {
 			found = append(found, finding{
 				labels: map[string]string{"schedule": schedule.Name, "queue": queue},
 				detail: fmt.Sprintf("a run of schedule %s has expired in queue %s, and none has succeeded since", schedule.Name, queue),
