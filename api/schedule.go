@@ -30,6 +30,8 @@ type Schedule struct {
 	Paused       string           `json:"paused,omitempty" doc:"why the schedule is paused"`
 	SkippedSince *time.Time       `json:"skippedSince,omitempty" doc:"each run since this time was skipped; absent once a regular run has published again"`
 	SkippedFor   domain.MessageID `json:"skippedFor,omitempty" doc:"the message that was unfinished when these runs were due"`
+
+	HeldMessageID domain.MessageID `json:"heldMessageId,omitempty" doc:"an unfinished run that the circuit of its key holds: skippedFor, or else the last run; present only where lastRun is"`
 }
 
 // SchedulePatch pauses or resumes a schedule.

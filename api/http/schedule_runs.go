@@ -40,11 +40,48 @@ func (s *server) lastRun(c *call, schedule *queries.Schedule) (*api.ScheduleRun,
 	worst := slices.MinFunc(runs, func(a, b api.ScheduleRun) int {
 		return slices.Index(runOutcomes, a.Outcome) - slices.Index(runOutcomes, b.Outcome)
 	})
-	published := origin.Events[0]
+	// The history begins with the pause of the queue, if the message arrived during one.
+	i := slices.IndexFunc(origin.Events, func(e queries.Event) bool { return e.Kind == eventstore.MessagePublished })
+	if i < 0 {
+		return &unknown, nil
+	}
+	published := origin.Events[i]
 	worst.At = published.At.UTC()
 	worst.Actor = published.Actor
 	worst.Manual = !strings.HasSuffix(published.Actor, "schedule:"+schedule.Name)
 	return &worst, nil
+}
+
+// scheduleWithRuns is scheduleOf, with what has become of the schedule's runs.
+func (s *server) scheduleWithRuns(c *call, schedule *queries.Schedule) (_ api.Schedule, err error) {
+	response := scheduleOf(schedule)
+	if response.LastRun, err = s.lastRun(c, schedule); err != nil {
+		return response, err
+	}
+	response.HeldMessageID = s.heldRun(c, &response)
+	return response, nil
+}
+
+// heldRun returns an unfinished run that a circuit holds, or 0. After a run by hand, the run that causes the skips is not the last.
+func (s *server) heldRun(c *call, schedule *api.Schedule) eventstore.MessageID {
+	var candidates []eventstore.MessageID
+	if schedule.SkippedFor != 0 {
+		candidates = append(candidates, schedule.SkippedFor)
+	}
+	if run := schedule.LastRun; run != nil && run.Outcome == "dead" && run.MessageID != schedule.SkippedFor {
+		candidates = append(candidates, run.MessageID)
+	}
+	for _, id := range candidates {
+		m, err := s.Queries.Message(c.ctx(), id)
+		if err != nil { // as for the last run, this must not hide the schedule itself
+			s.Logger.DebugContext(c.ctx(), "look up an unfinished run of a schedule", "schedule", schedule.Schedule, "error", err)
+			continue
+		}
+		if m.DeadKind == "held" && s.hasRight(c, access.Read, m.Channel) {
+			return id
+		}
+	}
+	return 0
 }
 
 // outcomesOf returns the outcome of each member of a family that the caller may read. It leaves out the copies that stay in an

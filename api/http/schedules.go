@@ -34,11 +34,13 @@ func (s *server) listSchedules(c *call) error {
 		if s.Access.Check(c.identity, access.Publish|access.Read, schedules[i].Channel) != nil {
 			continue
 		}
-		schedule := scheduleOf(&schedules[i])
-		if withLastRun {
-			if schedule.LastRun, err = s.lastRun(c, &schedules[i]); err != nil {
-				return err
-			}
+		if !withLastRun {
+			list.Schedules = append(list.Schedules, scheduleOf(&schedules[i]))
+			continue
+		}
+		schedule, err := s.scheduleWithRuns(c, &schedules[i])
+		if err != nil {
+			return err
 		}
 		list.Schedules = append(list.Schedules, schedule)
 	}
@@ -96,8 +98,8 @@ func (s *server) getSchedule(c *call) error {
 	if err != nil {
 		return err
 	}
-	response := scheduleOf(&schedule)
-	if response.LastRun, err = s.lastRun(c, &schedule); err != nil {
+	response, err := s.scheduleWithRuns(c, &schedule)
+	if err != nil {
 		return err
 	}
 	return c.respond(http.StatusOK, response)

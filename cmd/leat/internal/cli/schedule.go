@@ -183,6 +183,8 @@ func scheduleStateText(s *api.Schedule) string {
 	switch {
 	case s.Paused != "":
 		return "paused: " + terminalSafe(s.Paused)
+	case s.SkippedSince != nil && s.SkippedFor == s.HeldMessageID:
+		return fmt.Sprintf("runs skipped since %s: a circuit holds message %d", cellText(s.SkippedSince), s.SkippedFor)
 	case s.SkippedSince != nil:
 		return fmt.Sprintf("runs skipped since %s: message %d was unfinished", cellText(s.SkippedSince), s.SkippedFor)
 	default:
@@ -217,6 +219,9 @@ func (c *call) printSchedule(s *api.Schedule, err error) error {
 		t.row("last message", lastMessageIDText(s))
 		if s.LastRun != nil {
 			lastRunRows(t, s.LastRun)
+		}
+		if s.HeldMessageID != 0 {
+			t.row("circuit", fmt.Sprintf("holds message %d, so that run is unfinished: see leat circuit list", s.HeldMessageID))
 		}
 		t.row("failure", textOrDash(s.Failure))
 		t.row("client", terminalSafe(s.Actor))
