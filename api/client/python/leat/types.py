@@ -2681,6 +2681,8 @@ class Schedule(TypedDict):
     failure: NotRequired[str]
     """why the message that is due could not be published; the broker tries again"""
     headers: NotRequired[Any]
+    heldMessageId: NotRequired[int]
+    """an unfinished run that the circuit of its key holds: skippedFor, or else the last run; present only where lastRun is"""
     lastRun: NotRequired[ScheduleRun]
     """absent if the schedule has not run, or the user may not read its channel; a list has it only with lastRun=true"""
     messageId: NotRequired[int]
