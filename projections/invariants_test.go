@@ -63,6 +63,8 @@ func TestInvariantsCanFail(t *testing.T) {
 		opened  = died + "circuit.opened; "
 		held    = opened + "published 2; dead_lettered 2 circuit_open; "
 		forward = `routed 1 cause="dead_letter"; copied 9 from=1 origin=1 channel=2`
+		back    = `; routed 9 channel=2 cause="redrive"; copied 10 from=9 parents=[9] origin=1 hand`
+		left    = "; redriven 9 channel=2 hand returned=true"
 	)
 	choice := regexp.MustCompile(`<(.*?)\|(.*?)>`)
 	for _, c := range []struct {
@@ -111,6 +113,9 @@ func TestInvariantsCanFail(t *testing.T) {
 		{12, "by its TTL", "", "published 1 expires=4; dead_lettered 1 <rejected|circuit_open>; recovered 1; expired 1"},
 		{12, "retention", `dead_letter_retention="00:00:0<2|1>"`, died + "purged 1 retention"},
 		{12, "moved away", "dead_letter_to=2 <|dead_letter_keep=false>", died + forward + "; redriven 1"},
+		{10, "state", "dead_letter_keep=false", died + forward + "; redriven 1 too" + back + "; redriven 9 channel=2 hand <|returned=true>"},
+		{14, "kept", "dead_letter_keep=false", died + forward + "; redriven 1 <hand|too>" + back + left},
+		{14, "where it died", "dead_letter_keep=false", died + forward + "; redriven 1 too" + back + " <channel=2|>" + left},
 	} {
 		check := func(version string) []invariants.Violation {
 			checker := invariants.New(0)

@@ -31,6 +31,7 @@ type Data struct {
 	Reason, By, Cause string
 	Admitted, Kept    bool
 	RenewTTL          bool
+	Returned          bool
 	Cycle             any
 	Corrects, From    int64
 	Parents           []int64

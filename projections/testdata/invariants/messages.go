@@ -46,6 +46,10 @@ type message struct {
 	probing                bool   // Leat has recovered it as a failed dead letter, and has yet to deliver it
 	expiredAtClose         bool   // an operator has recovered it too late, by closing its circuit
 
+	forwardOf   *message   // the dead letter of which it is the forwarded copy
+	forwardedIn string     // the transaction of that forward
+	redriven    []*message // the copies in queues that an operator has made of it
+
 	place    int64   // in the order of its key
 	skipped  bool    // Leat must not recover it
 	passable bool    // it died without a circuit having to open, or its TTL ended before its probe
@@ -142,6 +146,9 @@ func (c *Checker) copied(q *queue, e *Event) {
 			q.mayEvict, q.added = true, append(q.added, m)
 		case routing.Data.Cause == "dead_letter" && parent.key != nil: // a point parks a message that is in no queue
 			c.forwarded(parent, e)
+			m.forwardOf, m.forwardedIn = parent, e.Transaction
+		case routing.Data.Cause == "redrive":
+			parent.redriven = append(parent.redriven, m)
 		}
 	}
 }
@@ -171,7 +178,12 @@ func (c *Checker) changed(q *queue, id int64, e *Event) {
 		c.require(false, 4, e.Kind+" of a message that is gone", m)
 		return
 	}
-	c.require(slices.Contains(transitions[e.Kind].from, m.state), 10, e.Kind+" in a state that does not allow it", m)
+	from := transitions[e.Kind].from
+	if e.Data.Returned {
+		from = []state{waiting}
+		c.returned(m, e)
+	}
+	c.require(slices.Contains(from, m.state), 10, e.Kind+" in a state that does not allow it", m)
 	if e.Data.Reason == "queue_full" && m.state == waiting {
 		q.evicted = append(q.evicted, m)
 	}
@@ -205,6 +217,18 @@ func (c *Checker) changed(q *queue, id int64, e *Event) {
 		c.removedByLeat(m, e)
 	}
 	m.move(transitions[e.Kind].to)
+}
+
+// returned checks rule 14.
+func (c *Checker) returned(m *message, e *Event) {
+	dead := m.forwardOf
+	if dead == nil {
+		c.require(false, 14, "a message that was no dead letter was returned", m)
+		return
+	}
+	c.require(dead.state == gone && dead.last.Transaction == m.forwardedIn, 14, "returned, although its queue had kept the dead letter", m)
+	c.require(len(m.redriven) == 1 && m.redriven[0].key == dead.key, 14, "not returned once, to the queue and key where it died", m)
+	c.require(!m.expiredAt(e.At), 2, "returned after its expiry", m)
 }
 
 // removedByLeat checks rule 12.
