@@ -86,9 +86,21 @@ type StoredMessage struct {
 
 	CausedBy []domain.MessageID `json:"causedBy,omitempty" nullable:"false" doc:"messages that caused this one, or the origin of this copy"`
 
+	ForwardedFrom *Forwarding `json:"forwardedFrom,omitempty" doc:"only in the lists of a queue's messages and dead letters, without asOf: where and why it died, if a queue has forwarded it as a dead letter. The user needs the right read or recover on that queue"`
+
 	EndedAt *time.Time `json:"endedAt,omitempty" doc:"only from a search with full or ended: when the message ended. If it was a dead letter then, it also has its reason, detail, errorClass and diedAt"`
 	EndedBy string     `json:"endedBy,omitempty" doc:"with endedAt: the actor that ended it"`
 	History []Event    `json:"history,omitempty" nullable:"false" doc:"only from a search with full: the message's events in order, without what they say about other messages"`
+}
+
+// Forwarding describes the dead letter of which a message is the forwarded copy.
+type Forwarding struct {
+	Channel    string           `json:"channel" doc:"the queue in which it died"`
+	MessageID  domain.MessageID `json:"messageId" doc:"its id in that queue"`
+	Reason     string           `json:"reason" doc:"why it became a dead letter"`
+	Detail     string           `json:"detail,omitempty" doc:"the reason that its last consumer gave"`
+	ErrorClass string           `json:"errorClass,omitempty" doc:"the error class that its last consumer gave"`
+	DiedAt     time.Time        `json:"diedAt"`
 }
 
 // MessagePage is a page of messages.

@@ -132,7 +132,7 @@ func (w *deadLetterJob) run(ctx context.Context, req DeadLetters) (DeadLettersRe
 const lockRetryTimeout = 5 * time.Second
 
 // awaitRetry backs off before the next retry. It returns false once the retry timeout has expired.
-func (w *deadLetterJob) awaitRetry(ctx context.Context, since time.Time, pause *time.Duration) (bool, error) {
+func (b Broker) awaitRetry(ctx context.Context, since time.Time, pause *time.Duration) (bool, error) {
 	if time.Since(since) > lockRetryTimeout {
 		return false, nil
 	}
@@ -142,7 +142,7 @@ func (w *deadLetterJob) awaitRetry(ctx context.Context, since time.Time, pause *
 	select {
 	case <-timer.C:
 		return true, nil
-	case <-w.broker.env.Stopping:
+	case <-b.env.Stopping:
 		return false, core.ShuttingDown()
 	case <-ctx.Done():
 		return false, ctx.Err()
@@ -150,9 +150,9 @@ func (w *deadLetterJob) awaitRetry(ctx context.Context, since time.Time, pause *
 }
 
 // checkRunning returns an error if the command has to stop before its next transaction.
-func (w *deadLetterJob) checkRunning(ctx context.Context) error {
+func (b Broker) checkRunning(ctx context.Context) error {
 	select {
-	case <-w.broker.env.Stopping:
+	case <-b.env.Stopping:
 		return core.ShuttingDown()
 	default:
 		return ctx.Err()
@@ -178,7 +178,7 @@ func (w *deadLetterJob) processPages(ctx context.Context, f *DeadLettersFilter) 
 		if busy == 0 {
 			return nil
 		}
-		if more, err := w.awaitRetry(ctx, begin, &pause); err != nil || !more {
+		if more, err := w.broker.awaitRetry(ctx, begin, &pause); err != nil || !more {
 			return err
 		}
 	}
@@ -189,7 +189,7 @@ func (w *deadLetterJob) runPass(ctx context.Context, filter []any) (busy int64, 
 	w.result.CircuitOpen = 0
 	w.result.Remaining = 0
 	for after := int64(0); ; {
-		if err := w.checkRunning(ctx); err != nil {
+		if err := w.broker.checkRunning(ctx); err != nil {
 			return 0, err
 		}
 		var done, open, others, remaining, next int64
@@ -245,7 +245,7 @@ func (w *deadLetterJob) processIDs(ctx context.Context, named []eventstore.Messa
 		if len(busy) == 0 {
 			return nil
 		}
-		more, err := w.awaitRetry(ctx, begin, &pause)
+		more, err := w.broker.awaitRetry(ctx, begin, &pause)
 		if err != nil {
 			return err
 		}
@@ -320,8 +320,20 @@ func (f *DeadLettersFilter) args(start time.Time) []any {
 func (b Broker) checkDeadLetterRequest(req *DeadLetters, removes bool) error {
 	var f check.Faults
 	f.Label("actor", req.Actor)
+	if err := checkSelection(&f, req.IDs, req.Filter != nil, req.All); err != nil {
+		return err
+	}
+	if req.Filter != nil {
+		req.Filter = new(*req.Filter) // copy, to leave the caller's filter unchanged
+		req.Filter.check(&f, removes)
+	}
+	return f.Err()
+}
+
+// checkSelection checks that a request selects in exactly one way. It adds the faults of single IDs to f.
+func checkSelection(f *check.Faults, ids []eventstore.MessageID, filtered, all bool) error {
 	ways := 0
-	for _, given := range []bool{req.IDs != nil, req.Filter != nil, req.All} {
+	for _, given := range []bool{ids != nil, filtered, all} {
 		if given {
 			ways++
 		}
@@ -329,22 +341,18 @@ func (b Broker) checkDeadLetterRequest(req *DeadLetters, removes bool) error {
 	switch {
 	case ways != 1:
 		return eventstore.NewError(eventstore.InvalidRequest, "The request must select dead letters by one of ids, filter and all; it has %d of them.", ways)
-	case req.IDs != nil && len(req.IDs) == 0:
+	case ids != nil && len(ids) == 0:
 		return eventstore.NewError(eventstore.BatchEmpty, "The request holds no ids.")
-	case len(req.IDs) > check.MaxMessageIDs:
+	case len(ids) > check.MaxMessageIDs:
 		return eventstore.NewError(eventstore.BatchTooLarge,
-			"The request holds %d ids, more than %d.", len(req.IDs), check.MaxMessageIDs)
+			"The request holds %d ids, more than %d.", len(ids), check.MaxMessageIDs)
 	}
-	for i, id := range req.IDs {
+	for i, id := range ids {
 		if id <= 0 {
 			f.Invalid(i, "ids", "must be greater than 0")
 		}
 	}
-	if req.Filter != nil {
-		req.Filter = new(*req.Filter) // copy, to leave the caller's filter unchanged
-		req.Filter.check(&f, removes)
-	}
-	return f.Err()
+	return nil
 }
 
 func (f *DeadLettersFilter) check(all *check.Faults, removes bool) {

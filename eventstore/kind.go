@@ -27,7 +27,7 @@ const (
 	MessageRouted       Kind = "message.routed"        // links copied the messages
 	MessageCopied       Kind = "message.copied"        // copies came into a channel; their origins hold the payloads
 	MessageRecovered    Kind = "message.recovered"     // dead letters came back to their queue
-	MessageRedriven     Kind = "message.redriven"      // dead letters left for another channel, as new messages
+	MessageRedriven     Kind = "message.redriven"      // dead letters, or returned messages of an error queue, left for another channel, as new messages
 	MessageErased       Kind = "message.erased"        // messages were erased; the event lists the edits of other events
 	CircuitOpened       Kind = "circuit.opened"        // the messages of a FIFO key go to the dead-letter queue
 	CircuitHalfOpened   Kind = "circuit.half_opened"   // the broker delivers one message of the key as a probe

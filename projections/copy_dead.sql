@@ -39,10 +39,7 @@ begin
         select row(m.n, m.n, entry.id, entry.mode, null, null, channel.id, m.id, coalesce(m.origin, m.id), null, expires_at, m.priority,
             m.routing_key, null, null, actor, m.headers)::leat.arrival
         from (
-            select row_number() over (order by i.id) as n, i.id, i.origin,
-                -- Restore the original priority, which the queue may have capped at its maximum.
-                greatest(9 - r.rank, case when 9 - r.rank = channel.max_priority then (
-                    select e.priority from leat_core.event(coalesce(i.origin, i.id)) e) end) as priority,
+            select row_number() over (order by i.id) as n, i.id, i.origin, p.priority,
                 case when reason is not null then coalesce(channel.dead_letter_key, r.routing_key) else r.routing_key end as routing_key,
                 case when reason is null then r.headers else coalesce(r.headers, '{}') || jsonb_build_object('leat-deaths',
                         case when (d.deaths #> '{0,count}') = '1' and o.headers ? 'CC'
@@ -65,6 +62,7 @@ begin
                 from jsonb_array_elements(r.headers -> 'leat-deaths') with ordinality d (death, n)
             ) d
             cross join lateral unnest(r.ids, r.origins) i (id, origin)
+            cross join lateral leat_core.uncapped_priority(r.rank, channel.max_priority, coalesce(i.origin, i.id)) p
             left join lateral ( -- messages with extra routing keys, which are dropped once a dead_letter_key applies
                 select e.headers
                 from leat_core.event(coalesce(i.origin, i.id)) e
@@ -89,4 +87,11 @@ begin
             data => jsonb_build_object('to', entry.name))).size;
     end if;
 end
+$$;
+
+-- Returns the priority with which a message leaves its queue. If the queue may have capped it at its maximum, that is
+-- the priority of its origin. The planner inlines this function.
+create function leat_core.uncapped_priority(rank smallint, max_priority smallint, origin bigint) returns table (priority smallint)
+language sql stable as $$
+    select greatest(9 - rank, case when 9 - rank = max_priority then (select e.priority from leat_core.event(origin) e) end)::smallint
 $$;

@@ -90,7 +90,7 @@ $$;
 -- Returns the net change in a queue's number of waiting and in-flight messages after each of two log positions: total
 -- counts from the argument since, and unsettled from the argument settled. total is null if an event does not reveal
 -- whether its messages were dead letters.
--- kinds: arrives + leaves - message.redriven + message.dead_lettered + message.recovered
+-- kinds: arrives + leaves + message.dead_lettered + message.recovered
 create function leat_core.held_change(queue integer, since bigint, settled bigint, out total bigint, out unsettled bigint)
 language plpgsql stable as $$ -- runs under its callers' settings
 begin
@@ -102,6 +102,7 @@ begin
                 when e.kind in ('message.published', 'message.copied', 'message.recovered') then 1
                 when e.kind in ('message.acked', 'message.expired') then -1
                 when e.kind = 'message.dead_lettered' then case when e.data ->> 'reason' = 'expired' then 0 else -1 end -- an expired message was already subtracted for its message.expired event
+                when e.kind = 'message.redriven' then case when e.data ? 'returned' then -1 else 0 end -- otherwise they were dead letters
                 when e.kind = 'message.discarded' then case when e.delivery is not null then -1 end
                 when e.kind = 'message.purged' then case e.data ->> 'reason' when 'queue_full' then -1 when 'cancelled' then -1 when 'retention' then 0 end
                 else 0

@@ -140,7 +140,8 @@ $$;
 -- never reach a FIFO queue or a non-AMQP stream, because declarations reject such routes.
 --
 -- Dead letters may cycle forever, for example between a work queue and a retry queue. But if no consumer has rejected
--- or failed a message since it was last here, the cycle is purely automatic, and the message is not copied again.
+-- or failed a message since it was last here, and no operator has returned it, the cycle is purely automatic, and the
+-- message is not copied again.
 create function leat_core.dead_letter_runs(channel leat.channels, now_ timestamptz, actor text, reason text, data jsonb, runs tid[]) returns void
 language plpgsql as $$ -- runs under its callers' settings
 declare
@@ -171,6 +172,9 @@ begin
                     from jsonb_array_elements(r.headers -> 'leat-deaths') with ordinality d (death, n)
                 ) d
                 where d.alone and d.queue in (channel.name, entry.name))));
+        if stuck <> '{}' and entry.id <> channel.id then
+            stuck := array(select unnest(stuck) except select leat_core.returned_runs(channel, stuck));
+        end if;
         if stuck <> '{}' then
             last.dead_letter_to := null;
             perform leat_core.dead_letter_runs(last, now_, actor, reason, data || '{"cycle": true}', stuck);

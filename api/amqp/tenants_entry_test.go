@@ -175,6 +175,15 @@ func TestMessagesEnterOnlyByRight_Long(t *testing.T) {
 		{"parking", calls("PUT "+point+` {"from":"earliest"}`, "PATCH "+point+` {"maxAttempts":1,"parkIn":"payouts"}`, "POST "+point+`/fail {"offset":0}`, "DELETE "+point)},
 		{"redrive", calls("kill team.own.jobs", `POST /v1/queues/team.own.jobs/dead-letters/recover {"ids":[DEAD],"to":"payouts"}`)},
 		{"correction", calls("kill team.own.jobs", `POST /v1/queues/team.own.jobs/dead-letters/DEAD/correct {"payload":2,"to":"payouts"}`)},
+		{"return", func(u tenant) {
+			admin.send(request{method: "PUT", path: "/v1/channels/team.own.errors"})
+			admin.expect(200, "PATCH /v1/channels/payouts", `{"policy":{"deadLetterTo":"team.own.errors","deadLetterKeep":false}}`)
+			if count("team.own.errors") == 0 {
+				d := decode[api.PollResult](t, admin.expect(200, "POST /v1/queues/payouts/poll", `{"max":1}`)).Deliveries[0]
+				admin.expect(200, "POST /v1/queues/payouts/nack", fmt.Sprintf(`{"receipts":[%q],"action":"deadLetter"}`, d.Receipt))
+			}
+			calls(`POST /v1/queues/team.own.errors/dead-letters/return {"all":true}`)(u)
+		}},
 		{"republish", calls(`POST /v1/republishes {"source":"team.orders","target":"payouts"}`)},
 		{"recall", func(u tenant) {
 			finishOrders()

@@ -84,6 +84,12 @@ func (c *Client) Recover(
 	return result, err
 }
 
+// Return moves messages of an error queue back to the queues that forwarded them as dead letters. The result counts those
+// that cannot return, with their reasons. If progress is not nil, Return calls it after each step with the counts so far.
+func (c *Client) Return(ctx context.Context, errorQueue string, r api.ReturnRequest, progress func(api.ReturnResult)) (api.ReturnResult, error) {
+	return callWithProgress(ctx, c, deadLettersRequest(errorQueue, "return", r), progress)
+}
+
 // Correct replaces a dead letter with a corrected message. The log keeps both, and their lineage joins them.
 func (c *Client) Correct(ctx context.Context, queue string, id domain.MessageID, r api.CorrectRequest) (api.CorrectResult, error) {
 	if err := validateMessageJSON(api.Message{Payload: r.Payload, Headers: r.Headers}); err != nil {

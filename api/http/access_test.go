@@ -83,6 +83,7 @@ DELETE /v1/queues/{name}/messages/{id}: operator cancel recover
 GET /v1/dead-letters: operator auditor configure publish consume cancel recover read
 GET /v1/queues/{name}/dead-letters: operator auditor recover read
 POST /v1/queues/{name}/dead-letters/recover: operator recover
+POST /v1/queues/{name}/dead-letters/return: operator recover
 POST /v1/queues/{name}/dead-letters/{id}/correct: operator recover
 POST /v1/queues/{name}/dead-letters/purge: operator recover
 GET /v1/streams/{name}/messages: operator auditor consume read

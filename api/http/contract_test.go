@@ -160,6 +160,15 @@ func TestContract(t *testing.T) {
 	call(200, "POST", "/v1/queues/q/dead-letters/recover", `{"filter":{"routingKey":"k"},"ttl":"1h"}`)
 	call(422, "POST", "/v1/queues/q/dead-letters/recover", `{"ids":[]}`)
 	call(200, "POST", "/v1/queues/q/dead-letters/purge", `{"all":true}`)
+	call(201, "PUT", "/v1/channels/errors", `{}`)
+	call(201, "PUT", "/v1/channels/moving", `{"policy":{"deadLetterTo":"errors","deadLetterKeep":false}}`)
+	call(201, "POST", "/v1/channels/moving/messages", `{"messages":[{"payload":1}]}`)
+	moved := read[api.PollResult](call(200, "POST", "/v1/queues/moving/poll", `{"wait":"5s"}`)).Deliveries[0]
+	call(200, "POST", "/v1/queues/moving/nack", `{"receipts":["`+moved.Receipt+`"],"action":"deadLetter","reason":"because"}`)
+	call(200, "GET", "/v1/queues/errors/messages", "")
+	call(200, "POST", "/v1/queues/errors/dead-letters/return", `{"ids":[`+id+`]}`)
+	call(200, "POST", "/v1/queues/errors/dead-letters/return", `{"filter":{"from":"moving","reason":"rejected"}}`)
+	call(422, "POST", "/v1/queues/errors/dead-letters/return", `{"filter":{"from":""}}`)
 	call(201, "PUT", "/v1/channels/wrong", `{}`)
 	call(201, "POST", "/v1/channels/wrong/messages", `{"messages":[{"payload":1}]}`)
 	wrong := read[api.PollResult](call(200, "POST", "/v1/queues/wrong/poll", `{"wait":"5s"}`)).Deliveries[0]

@@ -163,7 +163,7 @@ func (s *server) listDeadLetters(c *call) error {
 	if err != nil {
 		return err
 	}
-	return c.respond(http.StatusOK, api.DeadLetterPage{DeadLetters: storedMessages(messages, filter.Payload > 0), NextCursor: c.cursorWithLogID(next)})
+	return c.respond(http.StatusOK, api.DeadLetterPage{DeadLetters: s.queuedMessages(c, messages, filter.Payload > 0), NextCursor: c.cursorWithLogID(next)})
 }
 
 const progressResponseDoc = "If Accept asks for NDJSON: a line with the results so far after each step. The last line is the response."

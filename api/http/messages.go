@@ -43,7 +43,7 @@ func (s *server) peek(c *call) error {
 	if err != nil {
 		return err
 	}
-	return c.respond(http.StatusOK, api.MessagePage{Messages: storedMessages(messages, filter.Payload > 0), NextCursor: c.cursorWithLogID(next)})
+	return c.respond(http.StatusOK, api.MessagePage{Messages: s.queuedMessages(c, messages, filter.Payload > 0), NextCursor: c.cursorWithLogID(next)})
 }
 
 var alterMessageDoc = operation{
@@ -252,6 +252,20 @@ func (v *queryValues) payloadLimit() int {
 	default:
 		return queries.WholePayload
 	}
+}
+
+// queuedMessages is storedMessages for the list of a queue. It says where a forwarded message has died, if the caller may
+// see the dead letters of that queue.
+func (s *server) queuedMessages(c *call, messages []queries.Message, withPayload bool) []api.StoredMessage {
+	list := storedMessages(messages, withPayload)
+	for i := range messages {
+		if f := messages[i].ForwardedFrom; f != nil && s.hasRight(c, access.Recover|access.Read, f.Channel) {
+			list[i].ForwardedFrom = &api.Forwarding{
+				Channel: f.Channel, MessageID: f.MessageID, Reason: f.Reason, Detail: f.Detail, ErrorClass: f.ErrorClass, DiedAt: f.DiedAt.UTC(),
+			}
+		}
+	}
+	return list
 }
 
 func storedMessages(messages []queries.Message, withPayload bool) []api.StoredMessage {

@@ -56,6 +56,7 @@ func (s *server) routes() []route { //nolint:funlen // a table is long, not comp
 		{get, "/v1/dead-letters", access.SignedIn, s.groupDeadLetters, groupDeadLettersDoc},
 		{get, "/v1/queues/{name}/dead-letters", access.Recover | access.Read, s.listDeadLetters, listDeadLettersDoc},
 		{post, "/v1/queues/{name}/dead-letters/recover", access.Recover, s.untilRevoked(s.recoverDeadLetters), recoverDeadLettersDoc},
+		{post, "/v1/queues/{name}/dead-letters/return", access.Recover, s.untilRevoked(s.returnDeadLetters), returnDeadLettersDoc},
 		{post, "/v1/queues/{name}/dead-letters/{id}/correct", access.Recover, s.correctDeadLetter, correctDeadLetterDoc},
 		{post, "/v1/queues/{name}/dead-letters/purge", access.Recover, s.untilRevoked(s.purgeDeadLetters), purgeDeadLettersDoc},
 

@@ -28,6 +28,8 @@ var (
 	Park = Way{[]access.Right{access.Consume}, access.Publish}
 	// Redrive sends dead letters, or their corrections, to a channel.
 	Redrive = Way{[]access.Right{access.Recover}, access.Publish}
+	// Return sends the messages of an error queue back to the queues that forwarded them. The copies follow no link.
+	Return = Way{[]access.Right{access.Recover}, access.Recover}
 	// Republish copies past messages into a channel, and along its links.
 	Republish = Way{[]access.Right{access.Recover, access.Read}, access.Publish}
 	// Recall copies past messages back into their own queue. The copies must follow no link.

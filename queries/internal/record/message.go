@@ -67,8 +67,20 @@ type Message struct {
 	CausedBy    []eventstore.MessageID // a copy has the causes of its origin
 	Cancelled   bool                   // purged: it was cancelled, by ID or by routing key
 
+	ForwardedFrom *Forwarding // set only in a list of a queue's current messages
+
 	End     *Event  // the event with which it ended; set only by Find, with Full or Ended
 	History []Event // set only by Find, with Full
+}
+
+// Forwarding describes the dead letter of which a message is the forwarded copy.
+type Forwarding struct {
+	Channel    string               // the queue in which it died
+	MessageID  eventstore.MessageID // its ID in that queue
+	Reason     string
+	Detail     string // reason that the last consumer gave
+	ErrorClass string // error class that the last consumer gave
+	DiedAt     time.Time
 }
 
 // InitialMessage returns a message's initial state, without its content.

@@ -914,6 +914,15 @@ class FailedReceipt(TypedDict):
     receipt: str
 
 
+class FailedReturn(TypedDict):
+    channel: NotRequired[str]
+    """the queue in which it failed; absent if there is none, or if the user lacks the right recover on it"""
+    detail: str
+    """the reason in words"""
+    id: int
+    reason: Literal["not_dead_letter", "forbidden", "source_gone", "kept", "in_flight", "delayed", "dead", "busy", "not_found"]
+
+
 class Failure(TypedDict):
     channel: str
     dead: int
@@ -1092,6 +1101,20 @@ class Forwarded(TypedDict):
     """why the message became a dead letter"""
     to: NotRequired[list[str]]
     """the queues and streams that got a copy, without those that the user may not read"""
+
+
+class Forwarding(TypedDict):
+    channel: str
+    """the queue in which it died"""
+    detail: NotRequired[str]
+    """the reason that its last consumer gave"""
+    diedAt: str
+    errorClass: NotRequired[str]
+    """the error class that its last consumer gave"""
+    messageId: int
+    """its id in that queue"""
+    reason: str
+    """why it became a dead letter"""
 
 Found = TypedDict(
     "Found",
@@ -2626,6 +2649,39 @@ class RetryPatch(TypedDict):
     strategy: NotRequired[Literal["exponential", "fixed"]]
     """retry backoff: exponential doubles the delay after each attempt, fixed keeps it; default exponential"""
 
+ReturnFilter = TypedDict(
+    "ReturnFilter",
+    {
+        # the queue in which they failed
+        "from": "NotRequired[str]",
+        # why they failed there
+        "reason": "NotRequired[Literal[\"rejected\", \"non_retryable\", \"retries_exhausted\", \"expired\", \"circuit_open\", \"queue_full\"]]",
+    },
+)
+
+
+class ReturnRequest(TypedDict):
+    all: NotRequired[bool]
+    filter: NotRequired[ReturnFilter]
+    ids: NotRequired[list[int]]
+    """their ids in the error queue"""
+
+
+class ReturnResult(TypedDict):
+    circuitOpen: int
+    """those of returned that are now held as dead letters of their queue, because the circuit of their key is not closed"""
+    failed: list[FailedReturn]
+    """with ids: each of the remaining messages"""
+    position: int
+    """position of the log; a query with this minPosition sees the change"""
+    queues: list[ReturnedToQueue]
+    """returned by queue, in the order of their names"""
+    remaining: int
+    """selected messages that have not returned"""
+    returned: int
+    skipped: list[SkippedReturns]
+    """remaining by reason and queue"""
+
 Returned = TypedDict(
     "Returned",
     {
@@ -2638,6 +2694,11 @@ Returned = TypedDict(
         "to": "NotRequired[str]",
     },
 )
+
+
+class ReturnedToQueue(TypedDict):
+    channel: str
+    returned: int
 
 
 class Revision(TypedDict):
@@ -2846,6 +2907,15 @@ class SettledFrame(TypedDict):
     """receipts that this request has settled or extended"""
     type: Literal["settled"]
 
+
+class SkippedReturns(TypedDict):
+    channel: NotRequired[str]
+    """the queue in which it failed; absent if there is none, or if the user lacks the right recover on it"""
+    detail: str
+    """the reason in words"""
+    messages: int
+    reason: Literal["not_dead_letter", "forbidden", "source_gone", "kept", "in_flight", "delayed", "dead", "busy", "not_found"]
+
 Statistics = TypedDict(
     "Statistics",
     {
@@ -2996,6 +3066,8 @@ class StoredMessage(TypedDict):
     """only from POST /v1/find: a part of the payload, or of the dedupId or headers if the text was found only there"""
     expiresAt: NotRequired[str]
     """when its TTL ends. A dead letter keeps it only with the reason circuit_open, and expires if it returns later"""
+    forwardedFrom: NotRequired[Forwarding]
+    """only in the lists of a queue's messages and dead letters, without asOf: where and why it died, if a queue has forwarded it as a dead letter. The user needs the right read or recover on that queue"""
     headers: NotRequired[Any]
     history: NotRequired[list[Event]]
     """only from a search with full: the message's events in order, without what they say about other messages"""

@@ -17,8 +17,8 @@ import (
 
 func deadLettersCommand(c *cli) *cobra.Command {
 	cmd := &cobra.Command{Use: "dead-letters", Short: "Inspect, redrive and purge dead-letter queues"}
-	cmd.AddCommand(deadLettersCountCommand(c), deadLettersListCommand(c), deadLettersRecoverCommand(c), deadLettersCorrectCommand(c),
-		deadLettersPurgeCommand(c))
+	cmd.AddCommand(deadLettersCountCommand(c), deadLettersListCommand(c), deadLettersRecoverCommand(c), deadLettersReturnCommand(c),
+		deadLettersCorrectCommand(c), deadLettersPurgeCommand(c))
 	return cmd
 }
 
@@ -246,13 +246,7 @@ func (f *deadLetterSelectionFlags) toSelection(cmd *cobra.Command) (ids []events
 	for _, name := range []string{"key", "reason", "detail", "error-class", "before", "after"} {
 		filtered = filtered || cmd.Flags().Changed(name)
 	}
-	ways := 0
-	for _, given := range []bool{len(f.ids) > 0, filtered, f.all} {
-		if given {
-			ways++
-		}
-	}
-	if ways != 1 {
+	if !exactlyOne(len(f.ids) > 0, filtered, f.all) {
 		return nil, nil, usageErrorf(cmd, "say which dead letters: by --id, by --key, --without-key, --reason, --detail, --error-class, --before and --after, or --all")
 	}
 	if filtered {
@@ -262,6 +256,11 @@ func (f *deadLetterSelectionFlags) toSelection(cmd *cobra.Command) (ids []events
 		}
 	}
 	return f.ids, filter, nil
+}
+
+func exactlyOne(conditions ...bool) bool {
+	first := slices.Index(conditions, true)
+	return first >= 0 && !slices.Contains(conditions[first+1:], true)
 }
 
 func nilIfZero(t time.Time) *time.Time {

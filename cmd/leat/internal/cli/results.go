@@ -76,6 +76,7 @@ var resultTypesByCommand = func() map[string][]resultType {
 	add(listResult[api.DeadLetterGroups]("groups"), "dead-letters count")
 	add(listResult[api.DeadLetterPage]("deadLetters"), "dead-letters list")
 	add(objectResult[api.RecoverResult](), "dead-letters recover")
+	add(objectResult[api.ReturnResult](), "dead-letters return")
 	add(objectResult[api.CorrectResult](), "dead-letters correct")
 	add(objectResult[api.PurgeDeadLettersResult](), "dead-letters purge")
 	add(listResult[api.CircuitPage]("circuits"), "circuit list")

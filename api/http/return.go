@@ -1,0 +1,89 @@
+package httpapi
+
+import (
+	"cmp"
+	"maps"
+	"net/http"
+	"slices"
+
+	"leat/api"
+	"leat/api/internal/entry"
+	"leat/commands"
+)
+
+var returnDeadLettersDoc = operation{
+	id: "returnDeadLetters", summary: "Return the messages of an error queue to the queues in which they failed",
+	description: "The caller also needs the right recover on each of those queues. A message that cannot return stays, and is counted with its reason.",
+	bodies:      jsonBody[api.ReturnRequest](),
+	responses: []responseSpec{
+		jsonResponse[api.ReturnResult](http.StatusOK, "The result for all selected messages. If the request ends earlier, the steps before its end stay done."),
+		{http.StatusOK, progressResponseDoc, nil, ndjsonType},
+	},
+}
+
+func (s *server) returnDeadLetters(c *call) error {
+	var wire api.ReturnRequest
+	if err := c.decodeBody(&wire); err != nil {
+		return err
+	}
+	req := commands.ReturnRequest{Queue: c.nameParam(), Actor: c.actor, IDs: wire.IDs, All: wire.All}
+	if f := wire.Filter; f != nil {
+		// An empty field would select more than the caller meant.
+		if f.From != nil && *f.From == "" {
+			return invalidFieldError("filter.from", "must not be empty")
+		}
+		if f.Reason != nil && *f.Reason == "" {
+			return invalidFieldError("filter.reason", "must not be empty")
+		}
+		req.Filter = &commands.ReturnFilter{From: *cmp.Or(f.From, new("")), Reason: *cmp.Or(f.Reason, new(""))}
+	}
+	if req.Filter != nil && req.Filter.From != "" {
+		if err := s.authorizeEntry(c, entry.Return, req.Queue, req.Filter.From); err != nil {
+			return err
+		}
+	}
+	req.Permits = func(source string) bool { // a lacking right is no denial of the request, but a lost one ends it
+		return s.hasRight(c, entry.Return.Target(), source) && s.authorizeEntry(c, entry.Return, req.Queue, source) == nil
+	}
+	return runWithProgress(c, returnResultOf, func(progress func(commands.ReturnResult)) (commands.ReturnResult, error) {
+		req.Progress = progress
+		return s.Commands.Return(c.ctx(), req)
+	})
+}
+
+func returnResultOf(r commands.ReturnResult) api.ReturnResult {
+	result := api.ReturnResult{
+		CircuitOpen: r.CircuitOpen, Queues: []api.ReturnedToQueue{}, Skipped: []api.SkippedReturns{}, Failed: []api.FailedReturn{}, Position: r.Position,
+	}
+	for _, queue := range slices.Sorted(maps.Keys(r.Returned)) {
+		result.Returned += r.Returned[queue]
+		result.Queues = append(result.Queues, api.ReturnedToQueue{Channel: queue, Returned: r.Returned[queue]})
+	}
+	for obstacle, n := range r.Skipped {
+		result.Remaining += n
+		result.Skipped = append(result.Skipped, api.SkippedReturns{ReturnObstacle: returnObstacleOf(obstacle), Messages: n})
+	}
+	slices.SortFunc(result.Skipped, func(a, b api.SkippedReturns) int {
+		return cmp.Or(cmp.Compare(a.Channel, b.Channel), cmp.Compare(a.Reason, b.Reason))
+	})
+	for _, id := range slices.Sorted(maps.Keys(r.Failed)) {
+		result.Failed = append(result.Failed, api.FailedReturn{ID: id, ReturnObstacle: returnObstacleOf(r.Failed[id])})
+	}
+	return result
+}
+
+var returnObstacleDetails = map[string]string{
+	"not_dead_letter": "No queue has forwarded the message as a dead letter.",
+	"forbidden":       "The user lacks the right recover on the queue in which the message failed.",
+	"source_gone":     "The queue in which the message failed was deleted.",
+	"kept":            "Its queue has kept the dead letter, so a return would run the message twice. Use recover on that queue, unless that was done already.",
+	"in_flight":       "A consumer of the error queue has the message.",
+	"delayed":         "The message is delayed in the error queue.",
+	"dead":            "The message is a dead letter of the error queue itself. Recover it there first.",
+	"busy":            "Another transaction holds the message or its key. Try again.",
+	"not_found":       "There is no such message in this queue.",
+}
+
+func returnObstacleOf(o commands.ReturnObstacle) api.ReturnObstacle {
+	return api.ReturnObstacle{Reason: o.Reason, Channel: o.Source, Detail: returnObstacleDetails[o.Reason]}
+}

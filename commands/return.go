@@ -1,0 +1,346 @@
+package commands
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"math"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgtype"
+
+	"leat/commands/internal/check"
+	"leat/commands/internal/core"
+	"leat/commands/internal/stmt"
+	"leat/eventstore"
+	"leat/eventstore/domain"
+)
+
+// ReturnRequest selects messages of an error queue. Exactly one of IDs, Filter and All is set.
+type ReturnRequest struct {
+	Queue  string // the error queue
+	Actor  string // for the log; "" when not known
+	IDs    []eventstore.MessageID
+	Filter *ReturnFilter
+	All    bool
+	// Permits reports whether messages may return to a queue. Default: to any.
+	Permits func(queue string) bool
+	// Progress gets the result so far after each page; its maps change afterwards. Default: none.
+	Progress func(ReturnResult)
+}
+
+// ReturnFilter selects the messages that match each field that is set.
+type ReturnFilter struct {
+	From   string // the queue in which they failed
+	Reason string // why they failed, one of eventstore.DeathReasons
+}
+
+// ReturnResult says what Return did with the selected messages.
+type ReturnResult struct {
+	Returned    map[string]int64                        // by the queue that has got them
+	CircuitOpen int64                                   // those of Returned that an open circuit now holds as dead letters
+	Skipped     map[ReturnObstacle]int64                // messages that stay in the error queue
+	Failed      map[eventstore.MessageID]ReturnObstacle // those of Skipped that were selected by IDs
+	Position    eventstore.Position                     // upper bound on the positions of the command's events
+}
+
+// ReturnObstacle says why a message cannot return.
+type ReturnObstacle struct {
+	// Reason is one of:
+	//   - not_dead_letter: no queue has forwarded the message as a dead letter;
+	//   - forbidden: Permits has refused its source;
+	//   - source_gone: its source was deleted;
+	//   - kept: its source has kept the dead letter, so a return would run the message twice;
+	//   - in_flight, delayed or dead: it is not ready in the error queue;
+	//   - busy: another transaction holds it, or its FIFO key;
+	//   - not_found: the error queue has no message with its ID.
+	Reason string
+	Source string // the queue in which it failed; "" if there is none, or if it is forbidden
+}
+
+// returnPageSize is about how many messages Return plans at once. Each takes several lookups in the log.
+const returnPageSize = 2000
+
+// Return moves the ready messages of an error queue back to the queues that forwarded them as dead letters. There they
+// are new messages with the same origins, headers and priorities, and with the routing keys that they had before
+// deadLetterKey. They follow no links. Limits and circuits treat them like messages that Recover sends to another channel.
+//
+// Many messages take several transactions. After an error, or when the context has ended, call Return again for the rest.
+// Messages that fail again meanwhile stay in the error queue.
+func (b Broker) Return(ctx context.Context, req ReturnRequest) (ReturnResult, error) {
+	leave, err := b.env.Enter()
+	if err != nil {
+		return ReturnResult{}, err
+	}
+	defer leave()
+	if err := req.check(); err != nil {
+		return ReturnResult{}, err
+	}
+	job := returnJob{broker: b, req: req, permitted: map[string]bool{}}
+	err = job.run(ctx)
+	if core.IsGone(err) && len(job.result.Returned) == 0 {
+		b.env.Channels.Forget(req.Queue)
+		err = job.run(ctx)
+	}
+	return job.result, err
+}
+
+func (r *ReturnRequest) check() error {
+	var f check.Faults
+	f.Label("actor", r.Actor)
+	if err := checkSelection(&f, r.IDs, r.Filter != nil, r.All); err != nil {
+		return err
+	}
+	if r.Filter == nil {
+		return f.Err()
+	}
+	if *r.Filter == (ReturnFilter{}) {
+		f.Invalid(-1, "filter", "is empty: to select all messages, use all")
+	}
+	if r.Filter.From != "" {
+		f.Name("filter.from", r.Filter.From)
+	}
+	if r.Filter.Reason != "" && !eventstore.IsDeathReason(r.Filter.Reason) {
+		f.Invalid(-1, "filter.reason", "must be one of %s", strings.Join(eventstore.DeathReasons(), ", "))
+	}
+	return f.Err()
+}
+
+func (f *ReturnFilter) matches(m *plannedReturn) bool {
+	return f == nil || (f.From == "" || f.From == m.Source) && (f.Reason == "" || f.Reason == m.Reason)
+}
+
+// returnJob is the state of a running Return.
+type returnJob struct {
+	broker    Broker
+	req       ReturnRequest
+	queue     core.Channel
+	result    ReturnResult
+	permitted map[string]bool // what Permits has said
+	busySince time.Time       // since when each attempt has met a lock; zero if the last one met none
+}
+
+// returnPage selects messages by their IDs up to upTo, or else by the first IDs of their runs, which are in (after, upTo].
+type returnPage struct {
+	ids         []int64
+	after, upTo int64
+	size        int // the page ends with the run that reaches this many messages
+}
+
+const lastAssignedSQL = `-- commands.lastAssigned
+select coalesce(pg_sequence_last_value('leat.position_seq'), 0)`
+
+func (j *returnJob) run(ctx context.Context) error {
+	j.result = ReturnResult{Returned: map[string]int64{}, Skipped: map[ReturnObstacle]int64{}}
+	if err := j.findQueues(ctx); err != nil {
+		return err
+	}
+	if err := stmt.QueryRow(ctx, j.broker.env.DB, lastAssignedSQL, nil, &j.result.Position); err != nil {
+		return err
+	}
+	if j.req.IDs != nil {
+		return j.returnIDs(ctx)
+	}
+	// A message that fails again gets a new copy in the error queue, whose ID is beyond this position.
+	return j.returnUpTo(ctx, int64(j.result.Position))
+}
+
+func (j *returnJob) findQueues(ctx context.Context) (err error) {
+	env := j.broker.env
+	if j.queue, err = env.Channels.FindQueue(ctx, env.DB, j.req.Queue); err != nil {
+		return err
+	}
+	if j.queue.FIFO {
+		refusal := eventstore.NewError(eventstore.InvalidField,
+			"%s is a FIFO queue, so no dead letters are forwarded to it. Name the error queue, or recover this queue's own dead letters.", j.req.Queue)
+		refusal.Subcode = domain.SubcodeWrongKind
+		return refusal
+	}
+	if j.req.Filter != nil && j.req.Filter.From != "" {
+		_, err = env.Channels.FindQueue(ctx, env.DB, j.req.Filter.From)
+	}
+	return err
+}
+
+// returnUpTo returns the selected messages up to an ID, page by page.
+func (j *returnJob) returnUpTo(ctx context.Context, last int64) error {
+	counted := map[int64]bool{} // skipped messages beyond the end of their page, which the next has too if their run is split
+	for after := int64(0); ; {
+		plan, err := j.plan(ctx, returnPage{after: after, upTo: last, size: min(j.broker.deadLetterPageSize, returnPageSize)})
+		if err != nil || len(plan) == 0 {
+			return err
+		}
+		page := returnPage{after: after, upTo: plan[0].PageEnd, size: math.MaxInt32}
+		_, skipped, err := j.returnPage(ctx, page, plan)
+		if err != nil {
+			return err
+		}
+		for id, obstacle := range skipped {
+			if !counted[id] {
+				j.result.Skipped[obstacle]++
+			}
+			counted[id] = true
+		}
+		after = page.upTo
+		maps.DeleteFunc(counted, func(id int64, _ bool) bool { return id <= after })
+		j.reportProgress()
+	}
+}
+
+func (j *returnJob) returnIDs(ctx context.Context) error {
+	page := returnPage{upTo: int64(j.result.Position)}
+	for _, id := range j.req.IDs {
+		page.ids = append(page.ids, int64(id))
+	}
+	plan, err := j.plan(ctx, page)
+	if err != nil {
+		return err
+	}
+	returned, skipped, err := j.returnPage(ctx, page, plan)
+	if err != nil {
+		return err
+	}
+	j.result.Failed = map[eventstore.MessageID]ReturnObstacle{}
+	for _, id := range page.ids {
+		if !returned[id] {
+			j.result.Failed[eventstore.MessageID(id)] = cmp.Or(skipped[id], ReturnObstacle{Reason: "not_found"})
+		}
+	}
+	for _, obstacle := range j.result.Failed {
+		j.result.Skipped[obstacle]++
+	}
+	j.reportProgress()
+	return nil
+}
+
+func (j *returnJob) reportProgress() {
+	if j.req.Progress != nil {
+		j.req.Progress(j.result)
+	}
+}
+
+// returnPage carries out the plan of a page. While some of its messages are busy, it plans the page again. Going on
+// instead would let later messages of their FIFO keys overtake them.
+func (j *returnJob) returnPage(
+	ctx context.Context, page returnPage, plan []plannedReturn,
+) (returned map[int64]bool, skipped map[int64]ReturnObstacle, err error) {
+	returned = map[int64]bool{}
+	for pause := core.BusyBackoff.Min; ; {
+		var bySource map[string][]plannedReturn
+		bySource, skipped = j.sort(plan)
+		busy := false
+		for _, source := range slices.Sorted(maps.Keys(bySource)) {
+			if err := j.returnTo(ctx, source, bySource[source], returned); err != nil {
+				return nil, nil, err
+			}
+			for _, m := range bySource[source] {
+				if !returned[m.ID] {
+					skipped[m.ID] = ReturnObstacle{Reason: "busy", Source: source}
+					busy = true
+				}
+			}
+		}
+		if !busy {
+			j.busySince = time.Time{}
+			return returned, skipped, nil
+		}
+		j.busySince = cmp.Or(j.busySince, time.Now())
+		if again, err := j.broker.awaitRetry(ctx, j.busySince, &pause); err != nil || !again {
+			return returned, skipped, err
+		}
+		if plan, err = j.plan(ctx, page); err != nil {
+			return nil, nil, err
+		}
+	}
+}
+
+// plannedReturn is a row of leat_core.plan_return.
+type plannedReturn struct {
+	ID       int64
+	Run      pgtype.TID
+	SourceID eventstore.ChannelID
+	Source   string
+	Parent   int64
+	Reason   string
+	Obstacle string
+	PageEnd  int64
+}
+
+const holdQueueSQL = `-- commands.holdQueue
+select (leat_core.hold_queue($1)).id`
+
+const planReturnSQL = `-- commands.planReturn
+select p.id, p.run, coalesce(p.source_id, 0), coalesce(p.source, ''), coalesce(p.parent, 0), coalesce(p.reason, ''),
+    coalesce(p.obstacle, ''), coalesce(p.page_end, 0)
+from leat_core.plan_return($1, $2, $3, $4, $5) p`
+
+func (j *returnJob) plan(ctx context.Context, page returnPage) (plan []plannedReturn, err error) {
+	if err := j.broker.checkRunning(ctx); err != nil {
+		return nil, err
+	}
+	read := func(rows pgx.Rows) (err error) {
+		plan, err = pgx.CollectRows(rows, pgx.RowToStructByPos[plannedReturn])
+		return err
+	}
+	err = stmt.Run(ctx, j.broker.env.DB, stmt.NoRow(holdQueueSQL, j.queue.ID),
+		stmt.Statement{SQL: planReturnSQL, Args: []any{j.queue.ID, page.ids, page.after, page.upTo, page.size}, Read: read})
+	return plan, err
+}
+
+// sort divides the selected messages of a plan into those that can return and the others.
+func (j *returnJob) sort(plan []plannedReturn) (bySource map[string][]plannedReturn, skipped map[int64]ReturnObstacle) {
+	bySource = map[string][]plannedReturn{}
+	skipped = map[int64]ReturnObstacle{}
+	for _, m := range plan {
+		switch {
+		case !j.req.Filter.matches(&m), m.Obstacle == "expired": // the sweeper is about to remove it
+		case m.Source != "" && !j.permits(m.Source):
+			skipped[m.ID] = ReturnObstacle{Reason: "forbidden"}
+		case m.Obstacle != "":
+			skipped[m.ID] = ReturnObstacle{Reason: m.Obstacle, Source: m.Source}
+		default:
+			bySource[m.Source] = append(bySource[m.Source], m)
+		}
+	}
+	return bySource, skipped
+}
+
+func (j *returnJob) permits(source string) bool {
+	if _, asked := j.permitted[source]; !asked {
+		j.permitted[source] = j.req.Permits == nil || j.req.Permits(source)
+	}
+	return j.permitted[source]
+}
+
+const returnMessagesSQL = `-- commands.returnMessages
+select r.returned, r.circuit_open, pg_sequence_last_value('leat.position_seq')
+from leat_core.return_messages($1, $2, nullif($3, ''), $4, $5, $6) r`
+
+// returnTo returns messages to their source in one transaction, and adds to returned those that were not busy.
+func (j *returnJob) returnTo(ctx context.Context, source string, messages []plannedReturn, returned map[int64]bool) error {
+	var (
+		ids, parents, done []int64
+		runs               []pgtype.TID
+		circuitOpen        int64
+	)
+	for _, m := range messages {
+		ids = append(ids, m.ID)
+		parents = append(parents, m.Parent)
+		runs = append(runs, m.Run)
+	}
+	args := []any{j.queue.ID, messages[0].SourceID, j.req.Actor, ids, slices.Compact(runs), parents}
+	if err := stmt.QueryRow(ctx, j.broker.env.DB, returnMessagesSQL, args, &done, &circuitOpen, &j.result.Position); err != nil {
+		return err
+	}
+	for _, id := range done {
+		returned[id] = true
+		j.result.Returned[source]++
+	}
+	j.result.CircuitOpen += circuitOpen
+	// The transaction itself wakes the source's consumers. Those of the error queue may have skipped the runs that it locked.
+	j.broker.env.Notifier.Committed(j.queue.ID)
+	return nil
+}
