@@ -7,7 +7,7 @@ language sql immutable as $$
     select array_positions(array_fill(true, array[size]), true)
 $$;
 
--- Builds a parcel without a due time, expiry or priority. Its run size (messages per queue row) keeps rows below
+-- Builds a parcel without a due time, expiry or priority. Its run size (messages per run) keeps runs below
 -- PostgreSQL's 2 kB compression threshold. In a queue with key_concurrency, its runs never mix routing keys.
 create function leat_core.parcel(
     channel integer, mode text, key_concurrency integer, keys text[], ids bigint[],
