@@ -69,10 +69,23 @@ func TestClosedPipe_Long(t *testing.T) {
 		require.Equal(t, "1\n1\n1\n", broker.Leat("consume", mode, "-n", "3", "--field", "attempt"))
 	}
 
-	// With --exec, SIGPIPE ends leat before the command has failed for every message.
+	// With --exec, only the command meets the closed pipe. It may die of SIGPIPE, or report an error of its own.
 	broker.Exits(exitOK, "1\n2\n3\n", "publish", "standard", "--lines")
+	for _, command := range []string{"exec cat", "cat; echo", "trap '' PIPE; cat"} {
+		for _, concurrency := range []string{"1", "3"} {
+			running := startPiped(t, pipe, nil, broker.Args("consume", "standard", "-n", "3", "--exec", command, "--concurrency", concurrency))
+			require.EqualError(t, running.Wait(), "exit status 141", command)
+			require.Contains(t, running.Stderr.(*strings.Builder).String(), "stays in the queue")
+			require.EqualValues(t, 3, clitest.Value[api.Channel](broker, "channel", "show", "standard").Counts.Ready, command)
+		}
+	}
+
+	// If stderr is the same pipe, SIGPIPE ends leat, but only after it has released the messages.
 	running := startPiped(t, pipe, pipe, broker.Args("consume", "standard", "-n", "3", "--exec", "cat"))
 	require.Error(t, running.Wait())
 	require.Equal(t, syscall.SIGPIPE, running.ProcessState.Sys().(syscall.WaitStatus).Signal())
-	require.LessOrEqual(t, clitest.Value[api.Channel](broker, "channel", "show", "standard").Counts.Dead, int64(1))
+	require.EqualValues(t, 3, clitest.Value[api.Channel](broker, "channel", "show", "standard").Counts.Ready)
+
+	// A command that prints nothing needs no reader.
+	require.NoError(t, startPiped(t, pipe, nil, broker.Args("consume", "standard", "-n", "3", "--exec", "true")).Wait())
 }

@@ -47,7 +47,8 @@ func consumeCommand(c *cli) *cobra.Command {
 			"gets the message as its cause.\n" +
 			"If the connection is lost, leat says so on stderr and connects again.\n\n" +
 			"A pipe can lose messages: they are acked once they are printed, even if its reader, such as head, never\n" +
-			"uses them. Use --count to take only some messages, or --exec to ack each one after it was processed.",
+			"uses them. Use --count to take only some messages, or --exec to ack each one after it was processed.\n" +
+			"If that command fails once the pipe is closed, leat releases the message, and exits with 141.",
 	}
 	var f consumeFlags
 	flags := cmd.Flags()
@@ -120,7 +121,7 @@ type consumer struct {
 }
 
 func consume(c *call, f consumeFlags) error {
-	if f.execCommand == "" { // with --exec, outliving a closed pipe would let the command fail for every message of the queue
+	if f.execCommand == "" { // with --exec, only the command writes to stdout
 		defer catchSIGPIPE()()
 	}
 	n := &connectionNotices{to: c.cmd.ErrOrStderr()}
@@ -166,6 +167,9 @@ func consume(c *call, f consumeFlags) error {
 	}
 	if failed != nil {
 		err = failed
+	}
+	if failed != nil && f.execCommand != "" { // only after the release, because stderr may be the same pipe
+		e.printNote("%v", failed)
 	}
 	return followExitError(c.ctx(), err, f.maxMessages > 0 && e.finishedCount >= f.maxMessages)
 }
@@ -279,6 +283,10 @@ func (e *consumer) runExecCommand(ctx context.Context, d api.Delivery) error {
 	err = stderr.finish(failure)
 	if exit, ok := errors.AsType[*exec.ExitError](err); ok && e.snooze > 0 && exit.ExitCode() == exitTempFail {
 		return client.Snooze(e.snooze)
+	}
+	// Commands report a closed pipe in many ways, so any failure may be due to it, and would recur for every message.
+	if err != nil && hasLostReader(cmd.Stdout) {
+		return &printFailedError{fmt.Errorf("message %d stays in the queue: write the command's output: %w (%w)", d.MessageID, syscall.EPIPE, failure)}
 	}
 	if err != nil {
 		e.printNote("message %d: %v", d.MessageID, failure)
