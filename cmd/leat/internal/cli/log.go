@@ -2,6 +2,7 @@ package cli
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -11,12 +12,14 @@ import (
 	"strings"
 	"syscall"
 
+	jsonv2 "github.com/go-json-experiment/json"
 	"github.com/spf13/cobra"
 
 	"leat/api"
 	"leat/api/client"
 	"leat/eventstore"
 	"leat/eventstore/literal"
+	"leat/eventstore/wire"
 )
 
 // logFlags select events of the log.
@@ -153,13 +156,12 @@ func readLog(c *call, filter client.EventsFilter, lines bool) (err error) {
 	}
 	defer func() { c.reportIncomplete(notes...) }()
 	printed := &lineCounter{Writer: c.out}
-	if lines {
-		n := &connectionNotices{to: c.cmd.ErrOrStderr()}
-		last, err = c.broker.CopyEvents(c.ctx(), printed, filter, client.CopyConfig{
-			OnLost:    n.reportDisconnected,
-			OnResumed: func(from eventstore.Position) { n.reportConnected(fmt.Sprintf("at position %d", from)) },
-		})
-	} else {
+	switch {
+	case lines:
+		last, err = c.copyEvents(printed, filter)
+	case filter.Follow:
+		last, printed.lines, err = c.followEvents(filter)
+	default:
 		last, printed.lines, err = c.printEvents(filter)
 	}
 	if err == nil && filter.Limit > 0 && printed.lines >= filter.Limit && !filter.Follow {
@@ -179,6 +181,46 @@ func readLog(c *call, filter client.EventsFilter, lines bool) (err error) {
 		next = fmt.Sprint("go on with --to ", last-1)
 	}
 	return withInterruptionNote(fmt.Errorf("read the log (%s): %w", next, err), pluralize(printed.lines, "event")+" printed", next)
+}
+
+// copyEvents writes the selected events as NDJSON. If it follows the log, it reconnects, and says so.
+func (c *call) copyEvents(to io.Writer, filter client.EventsFilter) (last eventstore.Position, err error) {
+	n := &connectionNotices{to: c.cmd.ErrOrStderr()}
+	return c.broker.CopyEvents(c.ctx(), to, filter, client.CopyConfig{
+		OnLost:    n.reportDisconnected,
+		OnResumed: func(from eventstore.Position) { n.reportConnected(fmt.Sprintf("at position %d", from)) },
+	})
+}
+
+// followEvents is like printEvents, but it reconnects.
+func (c *call) followEvents(filter client.EventsFilter) (last eventstore.Position, count int, err error) {
+	formatter := &eventFormatter{print: c.printEvent}
+	_, err = c.copyEvents(formatter, filter)
+	return formatter.last, formatter.count, cmp.Or(formatter.failure, err)
+}
+
+// eventFormatter takes whole lines of NDJSON, and prints their events in another format.
+type eventFormatter struct {
+	print   func(*api.Event) error
+	last    eventstore.Position // of the last printed event
+	count   int
+	failure error // why an event could not be printed
+}
+
+func (f *eventFormatter) Write(text []byte) (written int, err error) {
+	for line := range bytes.Lines(text) {
+		var e api.Event
+		if err := jsonv2.Unmarshal(line, &e, wire.Any); err != nil {
+			return written, err
+		}
+		if f.failure = f.print(&e); f.failure != nil {
+			return written, f.failure
+		}
+		f.last = e.Position
+		f.count++
+		written += len(line)
+	}
+	return written, nil
 }
 
 // lineCounter counts the lines that it writes.

@@ -99,3 +99,32 @@ func TestTailReconnects(t *testing.T) {
 	require.Equal(t, exitInterrupted, tailing.Interrupt())
 	require.Equal(t, 2, strings.Count(tailing.Output(), "\n"))
 }
+
+// leat log --follow prints each event once, in every format, across a stop and a crash of the broker.
+func TestLogReconnects(t *testing.T) {
+	t.Parallel()
+	_, database := dbtest.NewURL(t)
+	broker := serveProcess(t, "--database-url", database)
+	broker.Leat("channel", "declare", "orders")
+	followers := map[string]*process{}
+	for _, format := range []string{"--output=json", "--output=table", "--output=csv", "--field=kind"} {
+		followers[format] = broker.Go("log", "--follow", "--kind", "published", format)
+	}
+	publish := func(total int) {
+		broker.Leat("publish", "orders", "1")
+		for format, follower := range followers {
+			require.Eventually(t, func() bool { return follower.Ended() || strings.Count(follower.Output(), "published") >= total }, timeout, time.Millisecond)
+			require.Equal(t, total, strings.Count(follower.Output(), "published"), "%s: %s", format, follower.Log())
+		}
+	}
+	publish(1)
+	for i, signal := range []syscall.Signal{syscall.SIGTERM, syscall.SIGKILL} {
+		broker.Stop(signal)
+		broker = serveProcess(t, "--database-url", database, "--listen", strings.TrimPrefix(broker.URL, "http://"))
+		publish(2 + i)
+	}
+	for format, follower := range followers {
+		require.Equal(t, exitInterrupted, follower.Interrupt(), format)
+		require.Equal(t, 2, strings.Count(follower.Log(), "connected again"), format)
+	}
+}
