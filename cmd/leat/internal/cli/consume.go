@@ -159,7 +159,9 @@ func consume(c *call, f consumeFlags) error {
 			<-ctx.Done()
 			return client.ErrRelease
 		}
-		e.finishMessage()
+		if !f.noAck { // printWithoutAck has counted its message already
+			e.finishMessage()
+		}
 		return err
 	})
 	if e.blockedByHeldKeys.Load() {

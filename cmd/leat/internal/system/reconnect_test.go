@@ -128,3 +128,20 @@ func TestLogReconnects(t *testing.T) {
 		require.Equal(t, 2, strings.Count(follower.Log(), "connected again"), format)
 	}
 }
+
+// A crash of the broker takes back the message that consume --no-ack holds, which must not count as a further one.
+func TestConsumeWithoutAckReconnects(t *testing.T) {
+	t.Parallel()
+	_, database := dbtest.NewURL(t)
+	broker := serveProcess(t, "--database-url", database)
+	broker.Leat("channel", "declare", "orders")
+	broker.Leat("publish", "orders", "1")
+	consuming := broker.Go("consume", "orders", "--no-ack", "--count", "2")
+	require.Eventually(t, func() bool { return consuming.Output() != "" }, timeout, time.Millisecond)
+
+	broker.Stop(syscall.SIGKILL)
+	again := serveProcess(t, "--database-url", database, "--listen", strings.TrimPrefix(broker.URL, "http://"))
+	again.Leat("publish", "orders", "2")
+	require.Equal(t, exitOK, consuming.Wait())
+	require.Equal(t, 2, strings.Count(consuming.Output(), "\n"))
+}
