@@ -43,13 +43,13 @@ func TestExpiredMessageIsDeadLettered(t *testing.T) {
 	require.Equal(t, []string{"1"}, texts(t, pool, `select count(*)::text from leat.dead_letters`))
 }
 
-// endTTL ends the time to live of all messages.
+// endTTL ends the time to live of all messages that would expire within a day.
 func endTTL(t *testing.T, pool *pgxpool.Pool) {
 	t.Helper()
 	exec(t, pool, `
 		set session_replication_role = replica;
-		update leat.events set expires_at = now() where expires_at > now();
-		update leat.queue_runs set expires_at = now() where expires_at > now();
+		update leat.events set expires_at = now() where expires_at between now() and now() + '1 day';
+		update leat.queue_runs set expires_at = now() where expires_at between now() and now() + '1 day';
 		reset session_replication_role`)
 }
 

@@ -46,6 +46,7 @@ func (b bench) picture(m *queries.Moment, watch []eventstore.MessageID) picture 
 	for i := range p.Channels {
 		p.Channels[i].OldestReadyAge, p.Channels[i].OldestInFlightAge = 0, 0
 		p.Channels[i].Consumers = nil
+		p.Channels[i].Full = nil // documented as absent in the past
 		if name := p.Channels[i].Name; p.Channels[i].Kind == "queue" {
 			p.Messages[name], _, err = b.Messages(ctx, name, queries.MessagesFilter{Limit: queries.MaxLimit, Payload: queries.WholePayload, AsOf: m})
 			require.NoError(b.t, err)

@@ -124,7 +124,7 @@ func TestG6TraceOfALongJob_Long(t *testing.T) {
 	broker.Leat("pause", "orders")
 	broker.Leat("nack", "orders", receipt, "--action", "deadLetter", "--reason", "no such codec")
 
-	require.Regexp(t, `^MESSAGE.*\n.* published .*\n.* delivered .*\n.* lease extended 250 times, until .*\n.* queue paused .*\n.* dead-lettered .*no such codec\n$`,
+	require.Regexp(t, `^MESSAGE.*\n.* published[ ,].*\n.* delivered .*\n.* lease extended 250 times, until .*\n.* queue paused .*\n.* dead-lettered .*no such codec\n$`,
 		broker.Leat("trace", id))
 	family := clitest.Value[api.Lineage](broker, "trace", id)
 	require.Len(t, family.Messages[0].Events, 254)
