@@ -273,7 +273,7 @@ test-full: wal2json ## run all tiers with long random runs and the race detector
 	$(RACE_TEST) -short=false -count=1 -p=1 -timeout=1h $(TESTFLAGS) $(or $(PKG),./...)
 
 .PHONY: test-hostile
-test-hostile: wal2json ## run the guarantee tests without superuser, on aged databases with unusual settings and a publication for all tables
+test-hostile: wal2json ## run the guarantee tests without superuser, on aged databases with unusual settings, and with a limit and a TTL on every queue
 	@LEAT_TEST_HOSTILE=1 LEAT_TEST_AGED=$(PARTITIONS) $(RACE_TEST) -run 'G[1-9]' $(TESTFLAGS) $(or $(PKG),$(call having,Test\w*G[1-9]))
 
 .PHONY: torture

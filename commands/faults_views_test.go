@@ -16,6 +16,7 @@ import (
 // takes several transactions to move them into the queue.
 func TestG4UnplacedIsNotOvertaken(t *testing.T) {
 	t.Parallel()
+	dbtest.NoHostileLimit(t) // a publish ends during a rebuild
 	b := setup(t)
 	b.stop() // stop the background sweeper, so that the test controls all sweeps
 	b.Broker = commands.New(commands.Config{Pool: b.pool})
@@ -78,6 +79,7 @@ func TestG3NoReceiptTwiceAfterCrash_System(t *testing.T) {
 // to a standard queue that overlaps this move is still stored correctly.
 func TestG1PlacedWhileOthersCome(t *testing.T) {
 	t.Parallel()
+	dbtest.NoHostileLimit(t) // a publish ends during a rebuild
 	b := setup(t)
 	b.declare("q", commands.Standard, commands.PolicyPatch{})
 	exec(t, b.pool, `select leat_core.lose_views()`)

@@ -53,6 +53,7 @@ func TestTransactionTakesBoundedLocks_Long(t *testing.T) {
 // The lock of a whole queue and the lock of a key exclude each other, so positions stay in commit order.
 func TestG2LockOfAllKeys_Long(t *testing.T) {
 	t.Parallel()
+	dbtest.NoHostileLimit(t) // two open transactions publish to one queue
 	pool := fanoutToFIFO(t, 3)
 	const wide = `select leat.publish_batch('all', ` + manyKeys + `)`
 	waits := func(sql string) bool {

@@ -131,6 +131,7 @@ func TestG7CallerLeavesBeforeTheStandbyResponds_System(t *testing.T) {
 // them again.
 func TestG2PartlyStored_System(t *testing.T) {
 	t.Parallel()
+	dbtest.NoHostileLimit(t) // two open transactions publish to one queue
 	server := dbtest.Cluster(t, map[string]string{"fsync": "off"})
 	b := wired(t, server.URL())
 	b.declare("f", commands.FIFO, commands.PolicyPatch{})

@@ -119,6 +119,7 @@ func TestVerifyFindsADifference(t *testing.T) {
 // rebuild, whether it committed before or after the rebuild.
 func TestG2PublishWhileViewsAreLost(t *testing.T) {
 	t.Parallel()
+	dbtest.NoHostileLimit(t) // a publish ends during a rebuild
 	ctx := context.Background()
 	pool := dbtest.Borrow(t)
 	views := projections.New(pool, slog.New(slog.DiscardHandler))

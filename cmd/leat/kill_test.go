@@ -10,6 +10,7 @@ import (
 	"leat/api"
 	"leat/cmd/leat/internal/clitest"
 	"leat/eventstore"
+	"leat/migrations/dbtest"
 )
 
 // G2: the broker and PostgreSQL are killed while a delivery is in flight. After the next
@@ -19,6 +20,7 @@ func TestG2KillEverything(t *testing.T) {
 	data := clitest.DataFolder(t)
 	broker := clitest.ServeProgram(t, "--data", data)
 	require.Len(t, regexp.MustCompile(`started PostgreSQL|PostgreSQL started`).FindAllString(broker.Log(), -1), 1)
+	dbtest.HostileQueues(t, clitest.Value[api.Status](broker, "status").DatabaseURL)
 	broker.Leat("channel", "declare", "orders", "--base-delay", "0s", "--max-delay", "0s")
 	broker.Exits(exitOK, "{\"payload\":1}\n{\"payload\":2}\n{\"payload\":3}\n{\"payload\":4}\n", "publish", "orders", "--ndjson")
 	taken := clitest.Value[api.PollResult](broker, "poll", "orders", "-n", "2", "--lease", "1h").Deliveries

@@ -59,6 +59,7 @@ func Cluster(t testing.TB, settings map[string]string) *pgserver.Server {
 		defer pool.Close()
 		MakeHostile(t, pool)
 	}
+	HostileQueues(t, server.URL())
 	return server
 }
 

@@ -246,6 +246,7 @@ func (e *environment) cloneDatabase(t testing.TB, template string) *pgxpool.Pool
 		}))
 		pool.Reset()
 	}
+	HostileQueues(t, URL(pool))
 	return pool
 }
 

@@ -14,8 +14,8 @@ import (
 	"leat/eventstore/pgsession"
 )
 
-// HostileEnv names the environment variable that, if not empty, applies MakeHostile to every test database. Those on the
-// shared server then also behave as a hosted one: their owner is no superuser, and RefuseFunctions applies.
+// HostileEnv names the environment variable that, if not empty, applies MakeHostile and HostileQueues to every test database.
+// Those on the shared server then also behave as a hosted one: their owner is no superuser, and RefuseFunctions applies.
 const HostileEnv = "LEAT_TEST_HOSTILE"
 
 // HostileSettings are defaults that a server may have for another application, and that Leat must not inherit.
