@@ -32,7 +32,9 @@ type effectNode struct {
 	historyEnd         eventstore.Position // after this position, the message can have no events except republishes
 	evicted            bool                // a full queue has evicted it
 	deadLettered       bool                // it left its queue as a dead letter, without a user's action
-	recoveredByUser    bool                // a user has redriven or corrected it
+	recoveredByUser    bool                // a user has redriven or corrected it, or has returned its copy
+	returned           bool                // a user has returned it from an error queue
+	onlyForReturn      bool                // it is a copy in an error queue that is not on the way, and is followed only in case it is returned
 	activeAfterCutoff  bool                // the message was copied, or caused another, after the reconciliation's cutoff
 	withdrawn          bool                // it expired, or a user cancelled or purged it
 	delivered          bool                // a consumer got it; read only for withdrawn messages in the target channel
@@ -76,6 +78,7 @@ type stateChange struct {
 	position      eventstore.Position
 	kind          eventstore.Kind
 	reason        string                // why the event's messages were purged or copied
+	isReturn      bool                  // it has returned its messages from an error queue
 	copyPositions []eventstore.Position // positions of the events that created the messages' copies or correction
 }
 
@@ -96,6 +99,7 @@ func stateChangeOf(e *record.Event) stateChange {
 		c.reason = d.Cause
 		c.copyPositions = d.To
 	case eventstore.MessageRedriven:
+		c.isReturn = record.MarksReturn(e.Data)
 		if id := record.CorrectionIDOf(e.Data); id != 0 {
 			c.reason = record.CauseCorrection
 			c.copyPositions = []eventstore.Position{eventstore.Position(id)}
@@ -118,6 +122,7 @@ func (n *effectNode) apply(c *stateChange, judged eventstore.Position) {
 		return
 	}
 	n.recoveredByUser = n.recoveredByUser || c.reason == "redrive" || c.reason == record.CauseCorrection
+	n.returned = n.returned || c.isReturn
 	if c.position <= n.statePosition || c.kind == eventstore.MessageRouted && (!n.channel.isExchange || c.reason == record.CauseRepublish) {
 		return
 	}
@@ -135,6 +140,9 @@ func (n *effectNode) apply(c *stateChange, judged eventstore.Position) {
 	default:
 	}
 }
+
+// wasForwarded reports whether the message's own queue has moved it to its dead-letter target, and nobody has returned it.
+func (n *effectNode) wasForwarded() bool { return n.state == record.Redriven && !n.recoveredByUser }
 
 // An exemption is a legitimate reason why a message has caused nothing in the target channel, such as having expired. It
 // keeps the message from being reported as missing. If several apply, the highest rank wins.
@@ -177,7 +185,7 @@ func (n *effectNode) ownExemptionRank() exemptionRank {
 		return noExemption
 	case n.state == record.Deleted, n.state == record.Purged && !n.evicted && !n.deadLettered:
 		return exemptCancelled
-	case n.state == record.Dead, n.deadLettered, n.state == record.Redriven && !n.recoveredByUser:
+	case n.state == record.Dead, n.deadLettered, n.wasForwarded():
 		return exemptDead
 	case n.state == record.Expired:
 		return exemptExpired
@@ -191,6 +199,9 @@ func (n *effectNode) ownExemptionRank() exemptionRank {
 // recordOwnExemption runs once all of a message's events are applied. It records whether the message's own state explains why it
 // has caused nothing in the target channel. If the caller may not see its channel, the reason is reported as undecided.
 func (n *effectNode) recordOwnExemption(hidden bool) {
+	if n.onlyForReturn {
+		return
+	}
 	if n.channel.deleted && (n.state == stateWaiting || n.state == record.Dead || n.state == record.Streamed) {
 		n.state = record.Deleted
 	}

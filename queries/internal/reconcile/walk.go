@@ -130,7 +130,11 @@ func (w *effectWalk) expand(ctx context.Context, generation []*effectNode) error
 	if err != nil || w.truncated {
 		return err
 	}
-	return w.addEffects(ctx, generation)
+	onTheWay := slices.DeleteFunc(slices.Clone(generation), func(n *effectNode) bool { return n.onlyForReturn })
+	if len(onTheWay) == 0 {
+		return nil
+	}
+	return w.addEffects(ctx, onTheWay)
 }
 
 // applyStateChanges reads the messages' events and updates their states. It returns the positions of the events that copied
@@ -279,6 +283,9 @@ func (w *effectWalk) readCausalPairs(ctx context.Context, generation []*effectNo
 
 // addChild adds a child to its parent.
 func (w *effectWalk) addChild(ctx context.Context, parent *effectNode, m *arrival) error {
+	if isReturned := parent.returned && w.deadLetterCopies[m.position]; parent.onlyForReturn && !isReturned {
+		return nil
+	}
 	c, err := w.tierAt(m.position).channelOf(ctx, m)
 	var child *effectNode
 	switch {
@@ -293,6 +300,11 @@ func (w *effectWalk) addChild(ctx context.Context, parent *effectNode, m *arriva
 			w.add(child)
 		}
 		w.edges = append(w.edges, effectEdge{parent, child, m.parent == 0})
+	case parent.wasForwarded() && w.deadLetterCopies[m.position]:
+		child = new(effectNodeOf(m, c))
+		child.onlyForReturn = true
+		w.add(child)
+		w.edges = append(w.edges, effectEdge{parent, child, false})
 	}
 	if child != nil && m.parent != 0 {
 		child.isChecked = c.name == w.Source && m.position <= w.cursor.To && w.inPeriod(time.UnixMicro(m.atMicros))
@@ -307,6 +319,9 @@ func (w *effectWalk) addChild(ctx context.Context, parent *effectNode, m *arriva
 func (w *effectWalk) propagateResults() {
 	for _, e := range w.edges {
 		w.noteRun(e.child)
+		if e.child.returned && !e.isCausal { // the failed message is judged by what happened after the return
+			e.parent.recoveredByUser = true
+		}
 	}
 	for i := range w.targetEdges {
 		w.noteRun(&w.targetEdges[i].effectNode)

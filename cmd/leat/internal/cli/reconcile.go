@@ -33,8 +33,8 @@ func reconcileCommand(c *cli) *cobra.Command {
 			"    is checked. If that run is outside the period, its differences are listed under the recalled message.\n" +
 			"  - A last run without an effect is not missing if an earlier run has an effect with a dedup ID.\n" +
 			"  - A recall's copy of a queue's message in another queue is no new run: its effects add to those of the message.\n" +
-			"  - A dead letter that was recovered, redriven or corrected is judged by what happened next. If a copy or a\n" +
-			"    correction comes back to the source, that message is checked too.\n" +
+			"  - A dead letter that was recovered, redriven, corrected or returned is judged by what happened next. If a copy\n" +
+			"    or a correction comes back to the source, that message is checked too.\n" +
 			"  - Erased messages keep their causes, so they count as before. They have lost their keys and headers, so no\n" +
 			"    filter selects them by those.\n" +
 			"  - Each copy of a publish descends from the published message, also along a chain of links. So to check links,\n" +
