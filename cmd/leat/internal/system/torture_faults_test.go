@@ -201,19 +201,19 @@ func (t *torture) holdTransaction(r *rand.Rand) {
 	p.bySQL(t.Context(), "orders", 2*aWhile(r))
 }
 
-const burstsDuringRebuilds = "bursts of publishes during a rebuild"
-
 // rebuild rebuilds the views. That takes only a moment in a log as short as a round's, so it stalls the rebuild, and
-// publishes meanwhile.
+// publishes meanwhile. Other faults may interrupt that, so it tries until it succeeds.
 func (t *torture) rebuild(r *rand.Rand) {
-	for range 10 {
+	for began := time.Now(); t.Context().Err() == nil; pauseFor(t.Context(), aWhile(r)/4) {
 		err := t.stalledRebuild(r)
 		if err == nil {
-			t.count(burstsDuringRebuilds, 1)
 			return
 		}
 		t.note("no stalled rebuild: " + err.Error())
-		pauseFor(t.Context(), aWhile(r)/2)
+		if time.Since(began) > 2*timeout {
+			t.violation(0, "a rebuild is refused for ever: %v", err)
+			return
+		}
 	}
 }
 
