@@ -60,3 +60,26 @@ func TestOrphanedSessionsAreKilled_System(t *testing.T) {
 	require.NoError(t, other.Stop(t.Context()))
 	start(t, config(otherDir))
 }
+
+// While a main process works in the folder, the sessions may be its own. So they stay, and the error says how to find them.
+func TestSessionsInDoubtAreSpared_System(t *testing.T) {
+	t.Parallel()
+	dir := tempDir(t)
+	pgdata := filepath.Join(dir, "pgdata")
+	s := start(t, config(dir))
+	program := filepath.Join(dir, "postgres")
+	writeProgram(t, program, []byte("#!/bin/sh\nread -r line\n"))
+	main := exec.CommandContext(t.Context(), program)
+	main.Dir = pgdata
+	input, err := main.StdinPipe()
+	require.NoError(t, err)
+	require.NoError(t, main.Start())
+
+	session := orphanSession(t, s)
+	require.ErrorContains(t, s.Restart(t.Context()), "lsof "+strconv.Quote(pgdata))
+
+	require.NoError(t, input.Close())
+	require.Error(t, main.Wait())
+	require.Contains(t, pgserver.OrphanedSessionsIn(pgdata), session)
+	require.NoError(t, s.Restart(t.Context()))
+}
