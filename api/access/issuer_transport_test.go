@@ -30,5 +30,6 @@ func TestIssuerConnectionsAreUsedOnce(t *testing.T) {
 		require.NoError(t, response.Body.Close())
 		require.Equal(t, 2, response.ProtoMajor)
 	}
-	require.NotEqual(t, (<-requests).RemoteAddr, (<-requests).RemoteAddr)
+	first, second := <-requests, <-requests
+	require.NotEqual(t, first.RemoteAddr, second.RemoteAddr)
 }

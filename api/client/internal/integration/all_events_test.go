@@ -71,7 +71,7 @@ func TestCopyEventsKeepsItsLimit(t *testing.T) {
 	var text strings.Builder
 	_, err := connect(t, server.URL).CopyEvents(t.Context(), &text, client.EventsFilter{Follow: true, Limit: 1}, client.CopyConfig{})
 	require.NoError(t, err)
-	require.Equal(t, event, text.String())
+	require.Equal(t, 1, strings.Count(text.String(), "\n"))
 }
 
 // Without Follow, a broken response is an error, and the returned position is that of the

@@ -194,14 +194,14 @@ func (c *call) copyEvents(to io.Writer, filter client.EventsFilter) (last events
 
 // followEvents is like printEvents, but it reconnects.
 func (c *call) followEvents(filter client.EventsFilter) (last eventstore.Position, count int, err error) {
-	formatter := &eventFormatter{print: c.printEvent}
+	formatter := &eventFormatter{show: c.printEvent}
 	_, err = c.copyEvents(formatter, filter)
 	return formatter.last, formatter.count, cmp.Or(formatter.failure, err)
 }
 
 // eventFormatter takes whole lines of NDJSON, and prints their events in another format.
 type eventFormatter struct {
-	print   func(*api.Event) error
+	show    func(*api.Event) error
 	last    eventstore.Position // of the last printed event
 	count   int
 	failure error // why an event could not be printed
@@ -213,7 +213,7 @@ func (f *eventFormatter) Write(text []byte) (written int, err error) {
 		if err := jsonv2.Unmarshal(line, &e, wire.Any); err != nil {
 			return written, err
 		}
-		if f.failure = f.print(&e); f.failure != nil {
+		if f.failure = f.show(&e); f.failure != nil {
 			return written, f.failure
 		}
 		f.last = e.Position
