@@ -45,7 +45,7 @@ func (r *onwardRoute) mayTake(key string) bool {
 // keysByChannel has the routing keys with which a message can arrive in each channel.
 type keysByChannel map[eventstore.ChannelID][]string
 
-// Routes tells a retry loop from an error queue. The zero value has no routes.
+// Routes tells a retry loop from an error queue.
 type Routes struct {
 	bySource map[eventstore.ChannelID][]onwardRoute
 	reached  map[Waypoint]keysByChannel // cached, because many queues may share a dead-letter exchange
@@ -95,9 +95,6 @@ func scanOnwardRoute(row pgx.CollectableRow) (r onwardRoute, err error) {
 
 // MayReach reports whether a message can get from start to a queue by itself.
 func (o Routes) MayReach(start Waypoint, queue eventstore.ChannelID, name string) bool {
-	if o.reached == nil {
-		return start.Channel == queue
-	}
 	if o.reached[start] == nil {
 		o.reached[start] = o.walk(start)
 	}

@@ -118,9 +118,10 @@ func (f *family) completeDeparture(ctx context.Context, r *lineageNode) error {
 	})
 }
 
-// arrivalIn returns the first message on the way from r that is in a queue, or nil.
-func (m moves) arrivalIn(queue eventstore.ChannelID, r *lineageNode) *lineageNode {
-	if r.creation.ChannelID == queue {
+// arrivalIn returns the first message on the way from r that is in a queue, or nil. It compares names, because an archive has no
+// channel IDs.
+func (m moves) arrivalIn(queue string, r *lineageNode) *lineageNode {
+	if r.Channel == queue {
 		return r
 	}
 	for _, c := range m[r.ID] {

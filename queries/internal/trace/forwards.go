@@ -110,7 +110,8 @@ func (j *forwardJudge) leftDelayQueue(r *lineageNode) bool {
 	return r.departure.hasExpired() && !slices.Contains(j.workQueues, r.creation.ChannelID)
 }
 
-// judge returns nil if the copies are unknown, for example after retention.
+// judge returns nil if it cannot tell: retention has dropped the copies, or the message has expired in a queue that only the
+// archive knows.
 func (j *forwardJudge) judge(r *lineageNode) *Forwarded {
 	copies := j.moves[r.ID]
 	if len(copies) == 0 {
@@ -121,7 +122,7 @@ func (j *forwardJudge) judge(r *lineageNode) *Forwarded {
 	for _, c := range copies {
 		to = append(to, c.Channel)
 		all = append(all, c.ID)
-		if back := j.moves.arrivalIn(r.creation.ChannelID, c); back != nil && back.Cause == record.CauseRedrive {
+		if back := j.moves.arrivalIn(r.Channel, c); back != nil && back.Cause == record.CauseRedrive {
 			returned = append(returned, c.ID)
 		} else if j.loops(r, c) {
 			looping = append(looping, c.ID)
@@ -133,6 +134,8 @@ func (j *forwardJudge) judge(r *lineageNode) *Forwarded {
 	case len(returned) > 0:
 		f.Outcome = ForwardReturned
 		f.carriers = append(returned, looping...)
+	case r.departure.hasExpired() && r.creation.ChannelID == 0:
+		return nil
 	case j.leftDelayQueue(r):
 		f.Outcome = ForwardDelayed
 		f.carriers = all
@@ -150,7 +153,8 @@ func (j *forwardJudge) loops(r, c *lineageNode) bool {
 		start.Key = c.RoutingKey
 	}
 	leadsTo := func(home record.Creation) bool {
-		return j.moves.arrivalIn(home.ChannelID, c) != nil || j.routes.MayReach(start, home.ChannelID, home.Channel)
+		inCatalog := start.Channel != 0 && home.ChannelID != 0
+		return j.moves.arrivalIn(home.Channel, c) != nil || inCatalog && j.routes.MayReach(start, home.ChannelID, home.Channel)
 	}
 	parent, waited := j.parents[r.ParentID]
 	return leadsTo(r.creation) || waited && r.departure.hasExpired() && leadsTo(parent)
