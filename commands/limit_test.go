@@ -424,3 +424,27 @@ func TestKeyConcurrency(t *testing.T) {
 	require.Equal(t, keys*each+3-len(first), done)
 	b.verify()
 }
+
+// The periodic merge of a queue's size has no position of its own, so others can draw positions while it runs. Its row has to count
+// all the same, and so has one that an earlier release left below its bound.
+func TestMergedSizeStillCounts(t *testing.T) {
+	t.Parallel()
+	b := setupOwn(t)
+	b.declare("q", commands.Standard, limit(2))
+	b.publishTexts("q", "", "1", "2")
+	views := projections.New(b.pool, slog.New(slog.DiscardHandler))
+	exec(t, b.pool, `select setval('leat.position_seq', last_value + 1000) from leat.position_seq;
+		alter function leat_core.settled_position rename to settled_position_when_idle;
+		create function leat_core.settled_position() returns bigint language sql as $$
+			select nextval('leat.position_seq');
+			select leat_core.settled_position_when_idle()
+		$$`)
+	require.NoError(t, views.MendSizes(ctx))
+	require.Equal(t, eventstore.QueueFull, b.tryPublish("q", "", 1))
+
+	exec(t, b.pool, `update leat.queue_sizes set position = since - 1`)
+	b.ack("q", b.receive("q", 1)...)
+	require.NoError(t, views.MendSizes(ctx))
+	require.Empty(t, b.tryPublish("q", "", 1))
+	require.Equal(t, eventstore.QueueFull, b.tryPublish("q", "", 1))
+}

@@ -40,13 +40,13 @@ from (
     select e.channel_id from limited l, leat_core.rare_events('{channel.altered}', l.ids, $1) e where $1 is not null and l.ids <> '{}'
 ) q`
 	// lockQueuesToMergeSQL tries to take the append lock of each queue with several rows in leat.queue_sizes, and returns the
-	// queues that it locked. This keeps publishers out, so the next statement sees all rows to merge.
+	// queues that it locked, with their lowest position. This keeps publishers out, so the next statement sees all rows to merge.
 	lockQueuesToMergeSQL = `-- projections.lockQueuesToMerge
-select s.channel_id
-from (select s.channel_id from leat.queue_sizes s group by 1 having count(*) > 1 offset 0) s
+select array_agg(s.channel_id), array_agg(s.lowest)
+from (select s.channel_id, min(s.position) as lowest from leat.queue_sizes s group by 1 having count(*) > 1 offset 0) s
 where leat_core.try_append_lock(leat_core.append_lock(s.channel_id, ''))`
 	mergeSizesSQL = `-- projections.mergeSizes
-select leat_core.merge_sizes($1)`
+select leat_core.merge_sizes($1, $2)`
 )
 
 // MendSizes corrects the recorded sizes of queues with a limit, and merges each queue's delta rows in leat.queue_sizes,
@@ -70,11 +70,14 @@ func (v *Views) MendSizes(ctx context.Context) error {
 		if _, err := tx.Exec(ctx, recountSizesSQL, after); err != nil {
 			return err
 		}
-		rows, _ := tx.Query(ctx, lockQueuesToMergeSQL)
-		queues, err := pgx.CollectRows(rows, pgx.RowTo[int32])
-		if err == nil && len(queues) > 0 {
-			_, err = tx.Exec(ctx, mergeSizesSQL, queues)
+		var (
+			queues []int32
+			lowest []int64
+		)
+		if err := tx.QueryRow(ctx, lockQueuesToMergeSQL).Scan(&queues, &lowest); err != nil || len(queues) == 0 {
+			return err
 		}
+		_, err := tx.Exec(ctx, mergeSizesSQL, queues, lowest)
 		return err
 	})
 	if err != nil || !alone {

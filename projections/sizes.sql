@@ -19,17 +19,20 @@ $$;
 
 -- Merges the rows of each queue into one, and returns the sizes in the order of the queues. The caller has taken their append
 -- locks in an earlier statement. A transaction with an old snapshot sees a deleted row, and gets a serialization failure.
-create function leat_core.merge_sizes(queues integer[], out messages bigint[], out bytes bigint[])
+--
+-- A caller that has read all rows passes the lowest position of each queue. That also finds a row below its bound, which releases
+-- before 1.13.0 could leave behind.
+create function leat_core.merge_sizes(queues integer[], lowest bigint[] default null, out messages bigint[], out bytes bigint[])
 language plpgsql
 set plan_cache_mode = force_generic_plan
 set enable_seqscan = off
 set enable_bitmapscan = off as $$
 declare
-    last_assigned bigint := pg_sequence_last_value('leat.position_seq');
-    bounds        bigint[] := array(select coalesce((select b.since from leat_core.size_bound(q) b), 0) from unnest(queues) q);
-    settled       bigint;
+    bounds  bigint[] := array(
+        select least(lowest[n], coalesce((select b.since from leat_core.size_bound(queues[n]) b), 0)) from generate_subscripts(queues, 1) n);
+    settled bigint;
 begin
-    if last_assigned - 200 > any (bounds) and current_setting('transaction_isolation') = 'read committed' then
+    if pg_sequence_last_value('leat.position_seq') - 200 > any (bounds) and current_setting('transaction_isolation') = 'read committed' then
         settled := leat_core.settled_position(); -- read this position first, so that the next statement sees all rows below it
     end if;
     with old as (
@@ -47,9 +50,9 @@ begin
             select queues[n], null, null, n from generate_subscripts(queues, 1) n
         ) t
         group by t.channel_id
-    ), merged as (
+    ), merged as ( -- its position is read last, so that it is not below its own bound
         insert into leat.queue_sizes (channel_id, position, since, messages, bytes)
-        select t.channel_id, last_assigned, coalesce(settled, bounds[t.n]), t.messages, t.bytes from totals t
+        select t.channel_id, pg_sequence_last_value('leat.position_seq'), coalesce(settled, bounds[t.n]), t.messages, t.bytes from totals t
     )
     select array_agg(t.messages), array_agg(t.bytes) into messages, bytes from (select * from totals order by n) t;
 end
