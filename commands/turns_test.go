@@ -193,7 +193,8 @@ func TestNoKeyWaitsForThreeRounds_Long(t *testing.T) {
 	b.verify()
 }
 
-// Polls that find only a full key do not read the backlog that it has got during the round.
+// Polls that find only a full key read neither the backlog that it has got during the round, nor what polls for other
+// keys have got since.
 func TestFullKeyCostsNothing_Cost(t *testing.T) { // not parallel: it counts what the database reads
 	pool := dbtest.New(t)
 	exec(t, pool, `select leat_core.declare_channel('q', 'queue', 'standard', '{"key_concurrency": 1}', 'test');
@@ -201,6 +202,12 @@ func TestFullKeyCostsNothing_Cost(t *testing.T) { // not parallel: it counts wha
 		select leat.publish('q', 'x', 'a'), leat.poll('q', 1, '1 hour')`)
 	requireFlatAfter(t, pool, 1000, func(n int) {
 		exec(t, pool, `select count(leat.publish('q', 'x', 'z')) from generate_series(1, $1)`, n)
+		exec(t, pool, `vacuum analyze leat.queue_runs`)
+	}, "", `select leat.poll('q', 10)`)
+	requireFlatAfter(t, pool, 200, func(n int) {
+		for range n {
+			exec(t, pool, `select leat.publish('q', 'x', 'b'); select leat.ack('q', array(select receipt from leat.poll('q', 1, routing_keys => '{b}')))`)
+		}
 		exec(t, pool, `vacuum analyze leat.queue_runs`)
 	}, "", `select leat.poll('q', 10)`)
 }

@@ -11,7 +11,8 @@
 -- Returns the picks, and the routing key and the data for their events. The arguments from_ids and leased are the lower bounds
 -- of the scans, from leat_core.floor_of.
 --
--- A claim that names its routing keys takes no part in the rounds. It serves the key with the oldest message first.
+-- A claim that names its routing keys takes no part in the rounds. It locks all of them that have room, and serves the key with
+-- the oldest message first.
 create function leat_core.pick_round_robin(
     channel leat.channels, now_ timestamptz, wants integer[], routing_keys text[], from_ids bigint[], leased bigint, grain integer,
     out picks leat.pick[], out last_key text, out data jsonb
@@ -70,10 +71,12 @@ create function leat_core.take_turns(
 language plpgsql as $$
 declare
     new_round  bigint := pg_sequence_last_value('leat.position_seq');
-    previous   record := leat_core.last_turn(channel.id, lowest, new_round);
+    in_flight  jsonb := (                      -- by key; only where it leaves less room than the claim needs
+        select jsonb_object_agg(f.routing_key, f.messages) from leat_core.in_flight(channel.id, now_, leased) f
+        where f.messages > channel.key_concurrency - need);
+    previous   record := leat_core.last_turn(channel, lowest, new_round, in_flight);
     -- For a short queue, avoid the index by key and its dead entries.
     short      record := leat_core.short_line(channel, from_ids, previous.key, previous.round);
-    in_flight  jsonb;                          -- by key; only where it leaves less room than the claim needs
     locks_left integer := need;
     visited    integer := 0;                   -- keys of a short queue
     key        text := previous.key;
@@ -88,9 +91,6 @@ declare
     picked     record;
 begin
     picks := '{}';
-    select jsonb_object_agg(f.routing_key, f.messages) into in_flight
-    from leat_core.in_flight(channel.id, now_, leased) f
-    where f.messages > channel.key_concurrency - need;
     -- A second pass is rare: it takes another claim that has just used a key's room.
     while need > 0 and locks_left > 0 and not exhausted loop
         keys := '{}';
@@ -104,7 +104,7 @@ begin
                 head := leat_core.key_after(channel.id, key, lowest);
                 key := head.key;
                 -- A full key needs no search, which polls that deliver nothing would repeat.
-                if not wrapped and head.first_id > previous.round and coalesce((in_flight -> key)::integer, 0) < channel.key_concurrency then
+                if not wrapped and head.first_id > previous.round and leat_core.key_room(channel, in_flight, key) > 0 then
                     passed_new := true;
                     key := leat_core.key_from(channel.id, key, lowest, previous.round);
                 end if;
@@ -116,7 +116,7 @@ begin
             exhausted := key is null or short.keys is null and wrapped and not passed_new and key > previous.key;
             exit when exhausted;
 
-            room := least(channel.key_concurrency - coalesce((in_flight -> key)::integer, 0), need);
+            room := least(leat_core.key_room(channel, in_flight, key), need);
             continue when room <= 0 or wrapped and key = any (closing);
             continue when not leat_core.try_turn_lock(channel.id, key);
             locks_left := locks_left - 1;
@@ -139,12 +139,17 @@ begin
 end
 $$;
 
--- Returns the last key that a queue has served, and the start of that round. If the event has none, the round starts at the
--- newest position. The search reaches back at least to the first ready message, which a slow queue of a busy broker needs.
-create function leat_core.last_turn(queue integer, lowest bigint, newest bigint, out key text, out round bigint)
-language plpgsql as $$
-begin
-    select e.routing_key, coalesce((e.data -> 'round')::bigint, newest) into key, round
+-- Returns how many more messages a key may have in flight. The planner inlines this function and the next.
+create function leat_core.key_room(channel leat.channels, in_flight jsonb, key text) returns integer
+language sql immutable as $$
+    select channel.key_concurrency - coalesce((in_flight -> key)::integer, 0)
+$$;
+
+-- Returns a queue's recent deliveries, newest first. They reach back at least to its first ready message, which a slow queue of a
+-- busy broker needs. If an event has no round, that starts at the newest position.
+create function leat_core.recent_turns(queue integer, lowest bigint, newest bigint) returns table (key text, round bigint, filtered boolean)
+language sql stable as $$
+    select e.routing_key, coalesce((e.data -> 'round')::bigint, newest), (e.data ? 'filtered') is true
     from (
         select e.kind, e.routing_key, e.data
         from leat_core.active_events() e
@@ -152,8 +157,29 @@ begin
         order by e.position desc
         limit 1000000
     ) e
-    where e.kind = 'message.delivered' and (e.data ? 'filtered') is not true
-    limit 1;
+    where e.kind = 'message.delivered'
+$$;
+
+-- Returns the last key that has had its turn, and the start of that round. Claims that name their keys may have delivered a lot
+-- since. It reads past those only if some key has room, because polls that deliver nothing would do so again and again.
+create function leat_core.last_turn(channel leat.channels, lowest bigint, newest bigint, in_flight jsonb, out key text, out round bigint)
+language plpgsql as $$
+declare
+    filtered boolean;
+begin
+    select t.key, t.round, t.filtered into key, round, filtered from leat_core.recent_turns(channel.id, lowest, newest) t limit 1;
+    if filtered is not true then
+        return;
+    end if;
+    key := null;
+    loop
+        key := (leat_core.key_after(channel.id, key, lowest)).key;
+        if key is null then
+            return;
+        end if;
+        exit when leat_core.key_room(channel, in_flight, key) > 0;
+    end loop;
+    select t.key, t.round into key, round from leat_core.recent_turns(channel.id, lowest, newest) t where not t.filtered limit 1;
 end
 $$;
 
