@@ -61,6 +61,8 @@ type RecoverResult struct {
 	Position    domain.Position `json:"position" doc:"position of the log; a query with this minPosition sees the change"`
 
 	Warning string `json:"warning,omitempty" doc:"with ids: present if a recovered message overtakes earlier dead letters of its key, which its circuit may still deliver"`
+
+	ErrorQueues []string `json:"errorQueues,omitempty" nullable:"false" doc:"only if nothing was recovered: the queues to which this queue has moved its dead letters, and where they still wait; without those that the user may not see"`
 }
 
 // CorrectRequest replaces a dead letter with a corrected message. Omitted fields keep the dead letter's values.

@@ -86,11 +86,11 @@ type StoredMessage struct {
 
 	CausedBy []domain.MessageID `json:"causedBy,omitempty" nullable:"false" doc:"messages that caused this one, or the origin of this copy"`
 
-	ForwardedFrom *Forwarding `json:"forwardedFrom,omitempty" doc:"only in the lists of a queue's messages and dead letters, without asOf: where and why it died, if a queue has forwarded it as a dead letter. The user needs the right read or recover on that queue"`
-
 	EndedAt *time.Time `json:"endedAt,omitempty" doc:"only from a search with full or ended: when the message ended. If it was a dead letter then, it also has its reason, detail, errorClass and diedAt"`
 	EndedBy string     `json:"endedBy,omitempty" doc:"with endedAt: the actor that ended it"`
 	History []Event    `json:"history,omitempty" nullable:"false" doc:"only from a search with full: the message's events in order, without what they say about other messages"`
+
+	ForwardedFrom *Forwarding `json:"forwardedFrom,omitempty" doc:"absent with asOf, and in a search: where and why it died, if a queue has forwarded it as a dead letter. The user needs the right read or recover on that queue"`
 }
 
 // Forwarding describes the dead letter of which a message is the forwarded copy.
@@ -113,4 +113,6 @@ type MessagePage struct {
 type DeadLetterPage struct {
 	DeadLetters []StoredMessage `json:"deadLetters" nullable:"false"`
 	NextCursor  string          `json:"nextCursor,omitempty" doc:"absent on the last page"`
+
+	ErrorQueues []string `json:"errorQueues,omitempty" nullable:"false" doc:"only if the list is empty, without asOf: the queues to which this queue has moved its dead letters, and where they still wait; without those that the user may not see"`
 }

@@ -30,7 +30,7 @@ type Statistics struct {
 	LeaseExpired  int64     `json:"leaseExpired"`
 	Released      int64     `json:"released"`
 	DeadLettered  int64     `json:"deadLettered"`
-	Recovered     int64     `json:"recovered"`
+	Recovered     int64     `json:"recovered" doc:"dead letters that were recovered or redriven, and messages that have returned from this error queue"`
 	Expired       int64     `json:"expired"`
 	Purged        int64     `json:"purged" doc:"includes the messages that a queue had when it was deleted"`
 	Discarded     int64     `json:"discarded"`

@@ -31,11 +31,11 @@ select f.id,
        coalesce(f.cause ->> 'detail', ''),
        coalesce(f.cause ->> 'errorClass', ''),
        f.died_at
-from leat_core.forwards($1, $2) f`
+from leat_core.forwards((select c.id from leat.channels c where c.name = $1 and c.deleted_at is null), $2) f`
 
 // fillForwardings sets ForwardedFrom in a page of a queue's messages, which are in the order of their IDs. Each forwarded
 // copy has the header leat-deaths, so most queues need no search of the log.
-func fillForwardings(ctx context.Context, tx pgx.Tx, queue eventstore.ChannelID, page []*Message) error {
+func fillForwardings(ctx context.Context, tx stmt.Querier, queue string, page ...*Message) error {
 	var ids []int64
 	byID := map[eventstore.MessageID]*Message{}
 	for _, m := range page {

@@ -72,7 +72,7 @@ const (
 //	Headers     json.RawMessage
 //	CausedBy    []eventstore.MessageID // a copy has the causes of its origin
 //	Cancelled   bool                   // purged: it was cancelled, by ID or by routing key
-//	ForwardedFrom *Forwarding // set only in a list of a queue's current messages
+//	ForwardedFrom *Forwarding // nil in the past and in a search
 //	End     *Event  // the event with which it ended; set only by Find, with Full or Ended
 //	History []Event // set only by Find, with Full
 type Message = record.Message
@@ -332,7 +332,7 @@ func (q *Queries) currentMessages(
 		for i := range rows {
 			messages[i] = &rows[i].row
 		}
-		if err := fillForwardings(ctx, tx, id, messages); err != nil {
+		if err := fillForwardings(ctx, tx, queue, messages...); err != nil {
 			return err
 		}
 		return fillDeadKinds(ctx, tx, queue, messages...)

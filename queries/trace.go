@@ -18,7 +18,12 @@ func (q *Queries) Message(ctx context.Context, id eventstore.MessageID) (m Messa
 		return err
 	})
 	if err == nil {
-		err = q.log.ReadCurrentState(func(db *history.Database) error { return fillDeadKinds(ctx, db.Pool, m.Channel, &m) })
+		err = q.log.ReadCurrentState(func(db *history.Database) error {
+			if err := fillForwardings(ctx, db.Pool, m.Channel, &m); err != nil {
+				return err
+			}
+			return fillDeadKinds(ctx, db.Pool, m.Channel, &m)
+		})
 	}
 	return m, stmt.Wrap(err, "look at message %d", id)
 }

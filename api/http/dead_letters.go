@@ -163,7 +163,13 @@ func (s *server) listDeadLetters(c *call) error {
 	if err != nil {
 		return err
 	}
-	return c.respond(http.StatusOK, api.DeadLetterPage{DeadLetters: s.queuedMessages(c, messages, filter.Payload > 0), NextCursor: c.cursorWithLogID(next)})
+	page := api.DeadLetterPage{DeadLetters: s.queuedMessages(c, messages, filter.Payload > 0), NextCursor: c.cursorWithLogID(next)}
+	if len(messages) == 0 && filter.Cursor == "" && filter.AsOf == nil {
+		if page.ErrorQueues, err = s.visibleErrorQueues(c); err != nil {
+			return err
+		}
+	}
+	return c.respond(http.StatusOK, page)
 }
 
 const progressResponseDoc = "If Accept asks for NDJSON: a line with the results so far after each step. The last line is the response."
@@ -196,9 +202,15 @@ func (s *server) recoverDeadLetters(c *call) error {
 		}
 		req.To = *wire.To
 	}
-	return runWithProgress(c, recoverResultOf, func(progress func(commands.DeadLettersResult)) (commands.DeadLettersResult, error) {
+	var errorQueues []string
+	resultOf := func(r commands.DeadLettersResult) api.RecoverResult { return recoverResultOf(r, errorQueues) }
+	return runWithProgress(c, resultOf, func(progress func(commands.DeadLettersResult)) (commands.DeadLettersResult, error) {
 		req.Progress = progress
-		return s.Commands.Recover(c.ctx(), req)
+		result, err := s.Commands.Recover(c.ctx(), req)
+		if err == nil && result.Done == 0 {
+			errorQueues, err = s.visibleErrorQueues(c)
+		}
+		return result, err
 	})
 }
 
@@ -354,10 +366,10 @@ func runWithProgress[R, T any](c *call, wire func(R) T, run func(progress func(R
 	return err
 }
 
-func recoverResultOf(r commands.DeadLettersResult) api.RecoverResult {
+func recoverResultOf(r commands.DeadLettersResult, errorQueues []string) api.RecoverResult {
 	return api.RecoverResult{
 		Recovered: r.Done, CircuitOpen: r.CircuitOpen, Remaining: r.Remaining, Failed: failedMessages(r.Failed), Position: r.Position,
-		Warning: r.Warning,
+		Warning: r.Warning, ErrorQueues: errorQueues,
 	}
 }
 

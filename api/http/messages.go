@@ -188,7 +188,9 @@ func (s *server) getMessage(c *call) error {
 	if err := s.authorizeAndAuditRead(c, id, m.Channel); err != nil {
 		return err
 	}
-	return c.respond(http.StatusOK, storedMessage(&m, withPayload))
+	stored := storedMessage(&m, withPayload)
+	stored.ForwardedFrom = s.visibleForwarding(c, m.ForwardedFrom)
+	return c.respond(http.StatusOK, stored)
 }
 
 // authorizeAndAuditRead checks that the caller may read the channels of a message, and records the read in the log for those that
@@ -254,16 +256,11 @@ func (v *queryValues) payloadLimit() int {
 	}
 }
 
-// queuedMessages is storedMessages for the list of a queue. It says where a forwarded message has died, if the caller may
-// see the dead letters of that queue.
+// queuedMessages is storedMessages for the list of a queue, which also says where forwarded messages have died.
 func (s *server) queuedMessages(c *call, messages []queries.Message, withPayload bool) []api.StoredMessage {
 	list := storedMessages(messages, withPayload)
 	for i := range messages {
-		if f := messages[i].ForwardedFrom; f != nil && s.hasRight(c, access.Recover|access.Read, f.Channel) {
-			list[i].ForwardedFrom = &api.Forwarding{
-				Channel: f.Channel, MessageID: f.MessageID, Reason: f.Reason, Detail: f.Detail, ErrorClass: f.ErrorClass, DiedAt: f.DiedAt.UTC(),
-			}
-		}
+		list[i].ForwardedFrom = s.visibleForwarding(c, messages[i].ForwardedFrom)
 	}
 	return list
 }

@@ -7,8 +7,10 @@ import (
 	"slices"
 
 	"leat/api"
+	"leat/api/access"
 	"leat/api/internal/entry"
 	"leat/commands"
+	"leat/queries"
 )
 
 var returnDeadLettersDoc = operation{
@@ -86,4 +88,18 @@ var returnObstacleDetails = map[string]string{
 
 func returnObstacleOf(o commands.ReturnObstacle) api.ReturnObstacle {
 	return api.ReturnObstacle{Reason: o.Reason, Channel: o.Source, Detail: returnObstacleDetails[o.Reason]}
+}
+
+// visibleErrorQueues explains why the queue of the request has no dead letters, as far as the caller may know.
+func (s *server) visibleErrorQueues(c *call) ([]string, error) {
+	names, err := s.Queries.ErrorQueues(c.ctx(), []string{c.nameParam()})
+	return slices.DeleteFunc(names, func(name string) bool { return !s.hasRight(c, access.OnChannel, name) }), err
+}
+
+// visibleForwarding says where a forwarded message has died, if the caller may see the dead letters of that queue.
+func (s *server) visibleForwarding(c *call, f *queries.Forwarding) *api.Forwarding {
+	if f == nil || !s.hasRight(c, access.Recover|access.Read, f.Channel) {
+		return nil
+	}
+	return &api.Forwarding{Channel: f.Channel, MessageID: f.MessageID, Reason: f.Reason, Detail: f.Detail, ErrorClass: f.ErrorClass, DiedAt: f.DiedAt.UTC()}
 }

@@ -67,7 +67,7 @@ func forwardingQueues(s *State) (found []finding) {
 		if p := s.Progress[b.Queue]; p.Forwarded > 0 {
 			detail := fmt.Sprintf("queue %s has forwarded %s to its dead-letter target in the last %s, and acked %d",
 				b.Queue, pluralize(p.Forwarded, "failed message"), formatDuration(Recent), p.Acked)
-			fix := shellCommand("failures", b.Queue) + " -- fix the cause, then deal with the messages in the error queue"
+			fix := shellCommand("failures", b.Queue) + " -- fix the cause, then send them back from the error queue with leat dead-letters return"
 			found = append(found, finding{queueLabels(&b), float64(p.Forwarded), detail, fix})
 		}
 	}

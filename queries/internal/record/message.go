@@ -67,7 +67,7 @@ type Message struct {
 	CausedBy    []eventstore.MessageID // a copy has the causes of its origin
 	Cancelled   bool                   // purged: it was cancelled, by ID or by routing key
 
-	ForwardedFrom *Forwarding // set only in a list of a queue's current messages
+	ForwardedFrom *Forwarding // nil in the past and in a search
 
 	End     *Event  // the event with which it ended; set only by Find, with Full or Ended
 	History []Event // set only by Find, with Full

@@ -654,6 +654,8 @@ class DeadLetterGroups(TypedDict):
 
 class DeadLetterPage(TypedDict):
     deadLetters: list[StoredMessage]
+    errorQueues: NotRequired[list[str]]
+    """only if the list is empty, without asOf: the queues to which this queue has moved its dead letters, and where they still wait; without those that the user may not see"""
     nextCursor: NotRequired[str]
     """absent on the last page"""
 
@@ -2379,6 +2381,8 @@ class RecoverRequest(TypedDict):
 class RecoverResult(TypedDict):
     circuitOpen: int
     """with filter or all: dead letters that stay because the circuit of their key is not closed"""
+    errorQueues: NotRequired[list[str]]
+    """only if nothing was recovered: the queues to which this queue has moved its dead letters, and where they still wait; without those that the user may not see"""
     failed: list[FailedMessage]
     """with ids: messages that stay as they were, and why"""
     position: int
@@ -2944,6 +2948,7 @@ Statistics = TypedDict(
         "published": "int",
         # includes the messages that a queue had when it was deleted
         "purged": "int",
+        # dead letters that were recovered or redriven, and messages that have returned from this error queue
         "recovered": "int",
         # those of recovered that have moved to another channel
         "redriven": "NotRequired[int]",
@@ -3067,7 +3072,7 @@ class StoredMessage(TypedDict):
     expiresAt: NotRequired[str]
     """when its TTL ends. A dead letter keeps it only with the reason circuit_open, and expires if it returns later"""
     forwardedFrom: NotRequired[Forwarding]
-    """only in the lists of a queue's messages and dead letters, without asOf: where and why it died, if a queue has forwarded it as a dead letter. The user needs the right read or recover on that queue"""
+    """absent with asOf, and in a search: where and why it died, if a queue has forwarded it as a dead letter. The user needs the right read or recover on that queue"""
     headers: NotRequired[Any]
     history: NotRequired[list[Event]]
     """only from a search with full: the message's events in order, without what they say about other messages"""

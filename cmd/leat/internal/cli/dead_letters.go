@@ -158,6 +158,9 @@ func deadLettersListCommand(c *cli) *cobra.Command {
 		return showPages(c, filter.Cursor, read, func(t *table, found api.DeadLetterPage) {
 			deadLettersTable(t, found.DeadLetters)
 			addNextPageHint(t, found.NextCursor)
+			for _, errorQueue := range found.ErrorQueues {
+				c.printNote("%s", returnAdvice(c.args[0], errorQueue))
+			}
 		})
 	})
 	return cmd
@@ -324,6 +327,9 @@ func deadLettersRecoverCommand(c *cli) *cobra.Command {
 				t.row(circuitAdvice(c.args[0], flagIfSet(cmd, "key", &choice.routingKey), *to == ""))
 			}
 			failedMessageRows(t, result.Failed)
+			for _, errorQueue := range result.ErrorQueues {
+				t.row(returnAdvice(c.args[0], errorQueue))
+			}
 		})
 		return errorIfAnyFailed(err, result.Failed)
 	})

@@ -88,12 +88,28 @@ func (c *call) peekQueue(filter client.MessagesFilter) error {
 		return found, found.NextCursor, err
 	}
 	return showPages(c, filter.Cursor, read, func(t *table, found api.MessagePage) {
-		t.startList("messages", "MESSAGE", "KEY", "PRIORITY", "STATE", "ATTEMPTS", "WHEN", "PAYLOAD")
-		for _, m := range found.Messages {
-			t.row(m.MessageID, terminalSafe(m.RoutingKey), m.Priority, m.State, m.Attempts, stateTimeText(m), payloadPreview(m.Content))
-		}
+		queuedMessagesTable(t, found.Messages)
 		addNextPageHint(t, found.NextCursor)
 	})
+}
+
+// queuedMessagesTable lists messages of a queue. If some are forwarded dead letters, it also says where and why they died.
+func queuedMessagesTable(t *table, messages []api.StoredMessage) {
+	forwarded := slices.ContainsFunc(messages, func(m api.StoredMessage) bool { return m.ForwardedFrom != nil })
+	columns := []any{"MESSAGE", "KEY", "PRIORITY", "STATE", "ATTEMPTS", "WHEN", "PAYLOAD"}
+	if forwarded {
+		columns = append(columns, "DIED IN", "REASON")
+	}
+	t.startList("messages", columns...)
+	for _, m := range messages {
+		cells := []any{m.MessageID, terminalSafe(m.RoutingKey), m.Priority, m.State, m.Attempts, stateTimeText(m), payloadPreview(m.Content)}
+		if f := m.ForwardedFrom; f != nil {
+			cells = append(cells, f.Channel, briefReason(f.Reason, f.Detail, f.ErrorClass))
+		} else if forwarded {
+			cells = append(cells, emptyCell, emptyCell)
+		}
+		t.row(cells...)
+	}
 }
 
 // peekStream shows the messages of a stream.

@@ -8,7 +8,9 @@ import (
 	"github.com/spf13/cobra"
 
 	"leat/api"
+	"leat/api/client"
 	"leat/eventstore"
+	"leat/eventstore/literal"
 )
 
 func deadLettersReturnCommand(c *cli) *cobra.Command {
@@ -56,9 +58,12 @@ func (c *call) returnMessages(request api.ReturnRequest) error {
 	err = c.show(result, func(t *table) {
 		if result.Returned+result.Remaining == 0 {
 			t.row("0 returned: " + c.whyNothingToReturn(request.Filter != nil))
-			return
+		} else {
+			returnResultRows(t, &result)
 		}
-		returnResultRows(t, &result)
+		if result.Returned == 0 {
+			c.adviseErrorQueues(t)
+		}
 	})
 	if err == nil && len(result.Failed) > 0 {
 		return errSomeUnchanged
@@ -104,4 +109,18 @@ func (c *call) whyNothingToReturn(filtered bool) string {
 		return "no message matches; see " + shellCommand("leat peek", c.args[0])
 	}
 	return "the queue is empty"
+}
+
+// adviseErrorQueues helps a user who has named the queue in which messages failed, instead of its error queue. A failure only
+// leaves the advice out.
+func (c *call) adviseErrorQueues(t *table) {
+	page, _ := c.broker.DeadLetters(c.ctx(), c.args[0], client.DeadLettersFilter{MessagesFilter: client.MessagesFilter{Limit: 1, NoPayload: true}})
+	for _, errorQueue := range page.ErrorQueues {
+		t.row(returnAdvice(c.args[0], errorQueue))
+	}
+}
+
+func returnAdvice(queue, errorQueue string) string {
+	return fmt.Sprintf("%s moves its dead letters to the error queue %s; to send them back: %s",
+		queue, errorQueue, literal.ShellCommand("leat dead-letters return", []string{errorQueue}, "--from", queue))
 }

@@ -430,6 +430,9 @@ func messageTable(t *table, m api.StoredMessage) {
 		t.row("died at", m.DiedAt)
 		t.row("reason", reasonText(m.Reason, m.Detail, m.ErrorClass))
 	}
+	if f := m.ForwardedFrom; f != nil {
+		t.row("forwarded from", fmt.Sprintf("%s, message %d: %s", f.Channel, f.MessageID, reasonText(f.Reason, f.Detail, f.ErrorClass)))
+	}
 	if m.DeadKind != "" {
 		t.row("kind", m.DeadKind)
 	}

@@ -1,0 +1,63 @@
+package httpapi_test
+
+import (
+	"fmt"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"leat/api"
+)
+
+// A return needs the right recover on both queues, and no response names a queue that the caller's rights hide.
+func TestReturnKeepsToTheRights(t *testing.T) {
+	t.Parallel()
+	s := setupUsers(t)
+	s.apply(forwardingQueues)
+	s.rejected("payments")
+	s.rejected("crashes")
+	const path = "/v1/queues/errors/dead-letters/return"
+
+	payer := s.user("payer", "application", may("payments", "recover"))
+	payer.must(403, "POST", path, `{"all":true}`)
+	require.NotContains(t, string(payer.must(200, "GET", "/v1/queues/payments/dead-letters", "").body), `"errors"`)
+	require.NotContains(t, string(payer.must(200, "POST", "/v1/queues/payments/dead-letters/recover", `{"all":true}`).body), `"errors"`)
+
+	clerk := s.user("clerk", "application", may("errors", "recover", "read"), may("payments", "recover"))
+	require.Equal(t, []string{"errors"}, read[api.DeadLetterPage](clerk.must(200, "GET", "/v1/queues/payments/dead-letters", "")).ErrorQueues)
+	listed := read[api.MessagePage](clerk.must(200, "GET", "/v1/queues/errors/messages", "")).Messages
+	from := listed[0].ForwardedFrom
+	require.Equal(t, []string{"payments", "rejected", "no account", "Ledger"}, []string{from.Channel, from.Reason, from.Detail, from.ErrorClass})
+	require.Nil(t, listed[1].ForwardedFrom)
+	require.Nil(t, read[api.StoredMessage](clerk.must(200, "GET", fmt.Sprint("/v1/messages/", listed[1].MessageID), "")).ForwardedFrom)
+
+	clerk.must(403, "POST", path, `{"filter":{"from":"crashes"}}`)
+	response := clerk.must(200, "POST", path, fmt.Sprintf(`{"ids":[%d,%d]}`, listed[0].MessageID, listed[1].MessageID))
+	require.NotContains(t, string(response.body), "crashes")
+	result := read[api.ReturnResult](response)
+	require.Equal(t, []api.ReturnedToQueue{{Channel: "payments", Returned: 1}}, result.Queues)
+	require.Equal(t, []any{int64(1), "forbidden", listed[1].MessageID}, []any{result.Remaining, result.Skipped[0].Reason, result.Failed[0].ID})
+}
+
+// The doctor names an error queue for as long as failures wait in it. A retry loop is none.
+func TestDoctorNamesErrorQueues(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	s.apply(forwardingQueues)
+	s.rejected("loops")
+	s.rejected("keeps")
+	s.awaitProjections() // a delay queue is known by its statistics
+	doctor := func() string { return string(s.must(200, "GET", "/v1/doctor", "").body) }
+	require.NotContains(t, doctor(), "dead-letters return")
+	require.Empty(t, read[api.DeadLetterPage](s.must(200, "GET", "/v1/queues/loops/dead-letters", "")).ErrorQueues)
+
+	s.rejected("payments")
+	require.Contains(t, doctor(), "leat dead-letters return errors --all")
+	s.must(200, "POST", "/v1/queues/errors/dead-letters/return", `{"all":true}`)
+	require.NotContains(t, doctor(), "error queue errors")
+
+	// In the statistics, the returned message has left as a redrive, and was never a dead letter of the error queue.
+	s.awaitProjections()
+	stats := read[api.StatisticsList](s.must(200, "GET", "/v1/stats?channel=errors", "")).Statistics[0]
+	require.Equal(t, []int64{2, 1, 1, 0, 0}, []int64{stats.Copied, stats.Redriven, stats.Waiting, stats.Dead, stats.DeadLettered})
+}
