@@ -20,28 +20,20 @@ func (b broker) direct(d commands.Delivery) (same bool) {
 }
 
 // deliverDirectly repeats a publish until the publishing transaction itself delivers the messages. That may take
-// several tries, since the consumer may not be waiting yet. A FIFO queue with a limit, as make test-hostile has them, always
-// delivers by a claim, which then has to keep the same guarantees.
+// several tries, since the consumer may not be waiting yet.
 func (b broker) deliverDirectly(c *commands.Consumer, channel string, messages ...commands.Message) []commands.Delivery {
 	b.t.Helper()
 	for deadline := time.Now().Add(timeout); time.Now().Before(deadline); {
 		nothing(b.t, c)
 		b.publish(channel, messages...)
 		got := next(b.t, c)
-		if b.direct(got[0]) || b.isLimitedFIFO(got[0].Channel) {
+		if b.direct(got[0]) {
 			return got
 		}
 		b.ack(got[0].Channel, got...)
 	}
 	require.Fail(b.t, "every delivery took a claim")
 	return nil
-}
-
-func (b broker) isLimitedFIFO(queue string) (limited bool) {
-	b.t.Helper()
-	require.NoError(b.t, b.pool.QueryRow(ctx, `select c.mode = 'fifo' and c.limit_messages + c.limit_bytes > 0 from leat_core.live_channel($1) c`,
-		queue).Scan(&limited))
-	return limited
 }
 
 func TestDirectDeliveryEqualsAClaim_Long(t *testing.T) {
