@@ -31,9 +31,10 @@ const crowdExchange = "crowd-exchange"
 
 // What the summary says about the shared statements.
 const (
-	sharedQueueWrites  = "shared writes to queues"
-	sharedStreamWrites = "shared writes to streams"
-	sharedClaims       = "shared claims"
+	sharedQueueWrites   = "shared writes to queues"
+	sharedStreamWrites  = "shared writes to streams"
+	sharedLimitedWrites = "shared writes to queues with a limit"
+	sharedClaims        = "shared claims"
 )
 
 func crowdNames(kind string, n int) (names []string) {
@@ -116,24 +117,30 @@ func (t *torture) inBursts(ctx context.Context, worker string, channels []string
 // time. The deliveries of a claim have the same command ID, which a crash resets to 0, so some go uncounted.
 const sharedStatementsSQL = `
 with crowd as (
-    select e.xmin::text as transaction, e.cmin::text as command, e.at, e.kind, e.channel_id, c.mode
+    select e.xmin::text as transaction, e.cmin::text as command, e.at, e.kind, e.channel_id, c.mode,
+        c.limit_messages + c.limit_bytes > 0 as limited
     from leat.events e
     join leat.channels c on c.id = e.channel_id and c.name like 'crowd-%' and c.kind <> 'exchange'
 ), writes as (
-    select mode from crowd where kind = 'message.published' group by transaction, at, mode having count(distinct channel_id) > 1
+    select bool_or(mode = 'standard' and not limited) as queues, bool_or(mode = 'stream') as streams, bool_or(limited) as limited
+    from crowd
+    where kind = 'message.published'
+    group by transaction, at
+    having count(distinct channel_id) > 1
 ), claims as (
     select from crowd
     where kind = 'message.delivered' and command <> '0' and transaction not in (select transaction from crowd where kind = 'message.published')
     group by transaction, command
     having count(distinct channel_id) > 1
 )
-select count(*) filter (where mode = 'standard'), count(*) filter (where mode = 'stream'), (select count(*) from claims) from writes`
+select count(*) filter (where queues), count(*) filter (where streams), count(*) filter (where limited), (select count(*) from claims) from writes`
 
 func (t *torture) countSharedStatements() {
 	t.Helper()
-	var queueWrites, streamWrites, claims int
-	require.NoError(t, t.pool.QueryRow(t.Context(), sharedStatementsSQL).Scan(&queueWrites, &streamWrites, &claims))
+	var queueWrites, streamWrites, limitedWrites, claims int
+	require.NoError(t, t.pool.QueryRow(t.Context(), sharedStatementsSQL).Scan(&queueWrites, &streamWrites, &limitedWrites, &claims))
 	t.count(sharedQueueWrites, queueWrites)
 	t.count(sharedStreamWrites, streamWrites)
+	t.count(sharedLimitedWrites, limitedWrites)
 	t.count(sharedClaims, claims)
 }

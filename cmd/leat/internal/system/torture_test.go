@@ -135,7 +135,7 @@ func TestTorture(t *testing.T) {
 		seed++
 	}
 	if *tortureStack == "" { // a short round on another stack may have too few bursts
-		for _, what := range []string{sharedQueueWrites, sharedStreamWrites, sharedClaims, duplicatePublishes} {
+		for _, what := range []string{sharedQueueWrites, sharedStreamWrites, sharedLimitedWrites, sharedClaims, duplicatePublishes} {
 			require.Positive(t, tortureTotals.counts[what], what)
 		}
 	}
