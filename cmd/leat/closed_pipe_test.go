@@ -81,11 +81,18 @@ func TestClosedPipe_Long(t *testing.T) {
 	}
 
 	// If stderr is the same pipe, SIGPIPE ends leat, but only after it has released the messages.
-	running := startPiped(t, pipe, pipe, broker.Args("consume", "standard", "-n", "3", "--exec", "cat"))
-	require.Error(t, running.Wait())
-	require.Equal(t, syscall.SIGPIPE, running.ProcessState.Sys().(syscall.WaitStatus).Signal())
-	require.EqualValues(t, 3, clitest.Value[api.Channel](broker, "channel", "show", "standard").Counts.Ready)
+	readyAfterSIGPIPE := func(command string) int64 {
+		running := startPiped(t, pipe, pipe, broker.Args("consume", "standard", "-n", "3", "--exec", command))
+		require.Error(t, running.Wait(), command)
+		require.Equal(t, syscall.SIGPIPE, running.ProcessState.Sys().(syscall.WaitStatus).Signal(), command)
+		counts := clitest.Value[api.Channel](broker, "channel", "show", "standard").Counts
+		require.Zero(t, counts.Dead+counts.InFlight, command)
+		return counts.Ready
+	}
+	require.EqualValues(t, 3, readyAfterSIGPIPE("cat"))
+	require.EqualValues(t, 3, readyAfterSIGPIPE("trap '' PIPE; cat"), "it complains on stderr")
+	require.EqualValues(t, 2, readyAfterSIGPIPE("echo working >&2"), "it succeeds, so its message is acked")
 
 	// A command that prints nothing needs no reader.
-	require.NoError(t, startPiped(t, pipe, nil, broker.Args("consume", "standard", "-n", "3", "--exec", "true")).Wait())
+	require.NoError(t, startPiped(t, pipe, nil, broker.Args("consume", "standard", "-n", "2", "--exec", "true")).Wait())
 }

@@ -118,12 +118,12 @@ type consumer struct {
 
 	mu                          sync.Mutex
 	startedCount, finishedCount int
+	outputFailure               error // why nothing more can be printed
 }
 
 func consume(c *call, f consumeFlags) error {
-	if f.execCommand == "" { // with --exec, only the command writes to stdout
-		defer catchSIGPIPE()()
-	}
+	restoreSIGPIPE := catchSIGPIPE()
+	defer restoreSIGPIPE()
 	n := &connectionNotices{to: c.cmd.ErrOrStderr()}
 	f.FailFast = true
 	f.OnLost = n.reportDisconnected
@@ -144,7 +144,6 @@ func consume(c *call, f consumeFlags) error {
 	case f.execCommand != "":
 		handle = e.runExecCommand
 	}
-	var failed error
 	err := c.broker.Consume(ctx, c.args[0], f.ConsumeConfig, func(handling context.Context, d api.Delivery) error {
 		if !e.tryStartMessage() {
 			<-ctx.Done()
@@ -152,10 +151,7 @@ func consume(c *call, f consumeFlags) error {
 		}
 		err := handle(handling, d)
 		if write, ok := errors.AsType[*printFailedError](err); ok {
-			e.mu.Lock()
-			failed = write
-			e.mu.Unlock()
-			enough()
+			e.stopForOutput(write)
 			<-ctx.Done()
 			return client.ErrRelease
 		}
@@ -167,11 +163,12 @@ func consume(c *call, f consumeFlags) error {
 	if e.blockedByHeldKeys.Load() {
 		return fmt.Errorf("a FIFO queue delivers the next message of a key only after an ack; to see all messages, run: %s", shellCommand("leat peek", c.args[0]))
 	}
-	if failed != nil {
-		err = failed
+	if e.outputFailure != nil {
+		err = e.outputFailure
 	}
-	if failed != nil && f.execCommand != "" { // only after the release, because stderr may be the same pipe
-		e.printNote("%v", failed)
+	if e.outputFailure != nil && f.execCommand != "" {
+		restoreSIGPIPE() // all messages are settled, so a closed stderr may end leat now
+		e.printNote("%v", e.outputFailure)
 	}
 	return followExitError(c.ctx(), err, f.maxMessages > 0 && e.finishedCount >= f.maxMessages)
 }
@@ -191,6 +188,14 @@ func (e *consumer) finishMessage() {
 	if e.finishedCount == e.maxMessages {
 		e.stop()
 	}
+}
+
+// stopForOutput ends the command in good order, because its output cannot be written.
+func (e *consumer) stopForOutput(failure *printFailedError) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	e.outputFailure = failure
+	e.stop()
 }
 
 // printFailedError says that a message could not be printed, so it must not be acked or committed.
@@ -283,6 +288,9 @@ func (e *consumer) runExecCommand(ctx context.Context, d api.Delivery) error {
 	cmd.WaitDelay = 10 * time.Second
 	failure := runWithInput(cmd, d.Bytes())
 	err = stderr.finish(failure)
+	if stderr.lostReader.Load() { // the command has not noticed that, so its result counts
+		e.stopForOutput(&printFailedError{fmt.Errorf("write the command's stderr: %w", syscall.EPIPE)})
+	}
 	if exit, ok := errors.AsType[*exec.ExitError](err); ok && e.snooze > 0 && exit.ExitCode() == exitTempFail {
 		return client.Snooze(e.snooze)
 	}

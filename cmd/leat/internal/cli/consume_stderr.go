@@ -1,11 +1,14 @@
 package cli
 
 import (
+	"errors"
 	"fmt"
 	"io"
 	"os"
 	"strings"
 	"sync"
+	"sync/atomic"
+	"syscall"
 	"time"
 )
 
@@ -22,6 +25,8 @@ type stderrTail struct {
 	pipe   *os.File // the write end, given to the command
 	to     io.Writer
 	copied chan struct{}
+
+	lostReader atomic.Bool // to is a closed pipe
 
 	mu        sync.Mutex
 	lastBytes []byte
@@ -46,8 +51,10 @@ func (t *stderrTail) Write(p []byte) (int, error) {
 	t.lastBytes = append(t.lastBytes, p...)
 	t.lastBytes = t.lastBytes[max(0, len(t.lastBytes)-stderrTailBytes):]
 	t.mu.Unlock()
-	_, _ = t.to.Write(p) // the command must not fail because nobody reads leat's stderr
-	return len(p), nil
+	if _, err := t.to.Write(p); errors.Is(err, syscall.EPIPE) {
+		t.lostReader.Store(true)
+	}
+	return len(p), nil // the command must not fail because nobody reads leat's stderr
 }
 
 // finish adds the end of stderr to the error of the command, which has ended.
