@@ -133,7 +133,7 @@ func (j *forwardJudge) judge(r *lineageNode) *Forwarded {
 	switch {
 	case len(returned) > 0:
 		f.Outcome = ForwardReturned
-		f.carriers = append(returned, looping...)
+		f.carriers = slices.Concat(returned, looping)
 	case r.departure.hasExpired() && r.creation.ChannelID == 0:
 		return nil
 	case j.leftDelayQueue(r):
