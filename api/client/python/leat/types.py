@@ -2199,7 +2199,7 @@ class PurgeResult(TypedDict):
 
 class Rates(TypedDict):
     in: float
-    """messages per second that were published or copied to the channel, since the start of the previous minute"""
+    """messages per second that were published or copied to the channel, since the start of the previous minute; an exchange counts only those that were published to it directly"""
     out: NotRequired[float]
     """messages per second that consumers have acked in the same time; only for a queue"""
 
