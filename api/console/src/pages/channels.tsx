@@ -93,7 +93,8 @@ function Legend({ of: channels }: { of: Schemas['Channel'][] }) {
       )}
       <p class="quiet">
         Consumers are those that are connected, not those that poll. In and Out are messages per second, on average since the
-        start of the previous minute. Out counts acks, so only queues have it.
+        start of the previous minute. Out counts acks, so only queues have it. An exchange counts only what is published to it
+        directly.
         {unknown.some(({ name }) => !may('read', name)) && ' You see the rates only of channels that you may read.'}
       </p>
     </>

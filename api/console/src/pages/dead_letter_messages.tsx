@@ -2,12 +2,13 @@ import type { UseQueryResult } from '@tanstack/preact-query'
 import type { ComponentChildren, VNode } from 'preact'
 import { useState } from 'preact/hooks'
 import { useSearchParams } from 'wouter-preact'
-import { call, type Input, Refusal, type Schemas } from '../api'
+import { call, type Input, type Refusal, type Schemas } from '../api'
 import { count, many } from '../format'
 import { useGet } from '../live'
 import { someChannel, useRights } from '../rights'
-import { ChannelInput, Command, Field } from '../ui/command'
+import { ChannelInput, Command, Field, interruption } from '../ui/command'
 import { Download } from '../ui/download'
+import { ErrorQueues } from '../ui/forwarded'
 import { useAwaited } from '../ui/outdated'
 import { Note, Response, Section } from '../ui/page'
 import { Beginning, Content } from '../ui/payload'
@@ -71,7 +72,7 @@ export function Messages({ queue, chosen, counted }: Selection) {
       }
     >
       <Response of={page}>
-        {({ deadLetters, nextCursor }) => (
+        {({ deadLetters, nextCursor, errorQueues }) => (
           <>
             <Table
               stacked
@@ -80,7 +81,11 @@ export function Messages({ queue, chosen, counted }: Selection) {
                 ...(selects ? [box('Select all on this page', deadLetters)] : []),
                 ...['Message', 'Routing key', 'Failed', '#Attempts', ...(why ? ['Reason'] : []), 'Payload'],
               ]}
-              empty="There are none now."
+              empty={
+                <>
+                  There are none now. <ErrorQueues names={errorQueues} />
+                </>
+              }
             >
               {deadLetters.map((letter) => (
                 <Row
@@ -142,6 +147,8 @@ function Row({ of, why, select }: { of: DeadLetter; why: boolean; select?: VNode
 }
 
 type Picked = Selection & { picked: DeadLetter[]; done: () => void; label?: string; over?: boolean }
+
+const asBefore = 'dead letters as before'
 
 /** Sends dead letters back to their queue, or to another channel. */
 export function Recover({
@@ -207,7 +214,7 @@ export function Recover({
             expired,
           )
         } catch (fault) {
-          throw early(fault as Refusal, signal, `${many(recovered + more, 'dead letter')} were recovered`)
+          throw interruption(fault as Refusal, signal, `${many(recovered + more, 'dead letter')} were recovered`, asBefore)
         }
       }}
     >
@@ -281,7 +288,7 @@ export function Purge({ queue, chosen, counted, picked, done, label, over }: Pic
             result,
           )
         } catch (fault) {
-          throw early(fault as Refusal, signal, `${many(purged, 'dead letter')} were purged`)
+          throw interruption(fault as Refusal, signal, `${many(purged, 'dead letter')} were purged`, asBefore)
         }
       }}
     >
@@ -304,18 +311,6 @@ function Progress({ done, all }: { done: number; all?: number }) {
     <>
       <progress value={done} max={all} aria-label="Progress" /> {count(done)} {all && `of ${count(all)}`}
     </>
-  )
-}
-
-/** The error of an interrupted command, with its progress so far. */
-function early(fault: Refusal, signal: AbortSignal, done: string): Refusal {
-  if (!signal.aborted && fault.status !== 0) {
-    return fault
-  }
-  return new Refusal(
-    0,
-    'ended_early',
-    `${signal.aborted ? 'You stopped the command' : 'The broker went away'}. Before, ${done}, and perhaps those of one more step. All others are dead letters as before: try again to go on.`,
   )
 }
 

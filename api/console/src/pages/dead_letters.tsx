@@ -104,6 +104,8 @@ function Filters({ chosen, by }: { chosen: Chosen; by?: string }) {
   )
 }
 
+const none = 'There are no dead letters. Failed messages that were moved to an error queue are listed on its page.'
+
 function Groups({ of, chosen, byClass }: { of: Schemas['DeadLetterGroups']; chosen: Chosen; byClass: boolean }) {
   const [only] = of.groups
   if (only && of.groups.length === 1 && chosen.channel && chosen.reason) {
@@ -119,7 +121,7 @@ function Groups({ of, chosen, byClass }: { of: Schemas['DeadLetterGroups']; chos
         stacked
         label="Groups of dead letters"
         head={[...(keys ? ['Routing key'] : []), 'Reason', 'Queue', '#Messages', 'Latest']}
-        empty={Object.keys(chosen).length > 0 ? 'There are no such dead letters now.' : 'There are no dead letters.'}
+        empty={Object.keys(chosen).length > 0 ? 'There are no such dead letters now.' : none}
       >
         {of.groups.map((group) => {
           const { channel, reason, detail = '', errorClass = '', routingKey } = group

@@ -10,9 +10,10 @@ import { Gaps } from '../ui/gaps'
 import { Loading, Note, Omitted, Page, Refused, Response, Section } from '../ui/page'
 import { Content } from '../ui/payload'
 import { Facts } from '../ui/table'
-import { Ago, ChannelLink, channelPath, deadKinds, gist, MessageLink, State, Trace } from '../ui/value'
+import { Ago, ChannelLink, channelPath, deadKinds, gist, leftByReturn, MessageLink, State, Trace } from '../ui/value'
 import { Commands } from './message_commands'
 import { MessageFlow } from './message_flow'
+import { Arrival, Forward, Return } from './message_forwarded'
 import { Life, useHistory } from './message_history'
 import { ProofFile } from './message_proof'
 
@@ -47,13 +48,25 @@ function Story({ of: message }: { of: Message }) {
   const own = members.find((m) => m.messageId === id)
   const { events, complete, error } = useHistory(message, own, alone)
   const origin = members.find((m) => m.messageId === message.originMessageId && m !== own)?.events ?? events
+  const parent = members.find((m) => m.messageId === own?.parentMessageId)
+  const failed = state === 'dead' || own?.forwarded?.outcome === 'failed'
   return (
-    <Page title={`Message ${id}`} about={<State of={state} cancelled={message.cancelled} />} actions={<Commands of={message} />}>
+    <Page
+      title={`Message ${id}`}
+      about={<State of={state} cancelled={message.cancelled} moved={own} />}
+      actions={<Commands of={message} member={own} parent={parent} />}
+    >
       {family.error && !alone && <Refused error={family.error} />}
       {events.length > 0 && (
-        <Note kind={state === 'dead' ? 'warn' : state === 'acked' ? 'good' : 'plain'}>
-          <Now of={message} events={complete ? events : []} copies={members.filter((m) => m.parentMessageId === id)} />{' '}
+        <Note kind={failed ? 'warn' : state === 'acked' ? 'good' : 'plain'}>
+          <Now
+            of={message}
+            member={own}
+            events={complete ? events : []}
+            copies={members.filter((m) => m.parentMessageId === id)}
+          />{' '}
           <Erased events={origin} />
+          {own && <Arrival of={own} parent={parent} />}
         </Note>
       )}
       {family.data?.pointFailures?.map(({ messageId, channel, point, error }) => (
@@ -64,11 +77,11 @@ function Story({ of: message }: { of: Message }) {
       ))}
       <Gaps of={family.data?.missing}>Its history and lineage lack what happened there.</Gaps>
       <Omitted of={family.data?.omitted} />
-      {state === 'dead' && <Trace of={message.detail} />}
+      <Trace of={state === 'dead' ? message.detail : own?.forwarded?.error} />
       <MessageFlow of={message} />
       <div class="beside">
         <Section title="History">
-          <Life of={events} parent={own?.parentMessageId} />
+          <Life of={events} member={own} />
           {error ? <Refused error={error} /> : !complete && !family.error && <Loading />}
           {members.length > 1 && <h3>Lineage</h3>}
           {members.length > 1 && <Family of={members} here={id} />}
@@ -94,7 +107,7 @@ function causeOf({ state, diedAt }: Message, events: Event[]): Event | undefined
 }
 
 /** Says in a sentence where the message is now, and why. events is its whole history, or empty. */
-function Now({ of, events, copies }: { of: Message; events: Event[]; copies: Member[] }) {
+function Now({ of, member, events, copies }: { of: Message; member?: Member; events: Event[]; copies: Member[] }) {
   const last = causeOf(of, events)
   const who = last?.actor && last.actor !== 'leat' ? last.actor : undefined
   const ago = last && <Ago at={last.at} />
@@ -146,6 +159,13 @@ function Now({ of, events, copies }: { of: Message; events: Event[]; copies: Mem
         </>
       )
     case 'redriven':
+      if (member?.forwarded) {
+        const made = copies.filter((m) => m.cause === 'deadLetter' && member.forwarded?.to?.includes(m.channel))
+        return <Forward of={member.forwarded} queue={of.channel} at={last?.at} copies={made} />
+      }
+      if (member?.returned && leftByReturn(member)) {
+        return <Return of={member.returned} as={copy} />
+      }
       if (correction) {
         return (
           <>
@@ -284,8 +304,8 @@ function Family({ of: members, here }: { of: Member[]; here: number }) {
           <Link href={`/messages/${m.messageId}`} aria-current={m.messageId === here ? 'page' : undefined}>
             <span class="name">{m.channel}</span>
           </Link>{' '}
-          {m.state && <State of={m.state} cancelled={m.events.some(cancels)} />}{' '}
-          <small>{causes[m.cause ?? ''] ?? 'origin'}</small>
+          {m.state && <State of={m.state} cancelled={m.events.some(cancels)} moved={m} />}{' '}
+          <small>{m.cause === 'redrive' && m.returned ? 'returned here' : (causes[m.cause ?? ''] ?? 'origin')}</small>
           {m.nextCopies && (
             <>
               {' '}

@@ -4,18 +4,23 @@ import { moment } from '../format'
 import { useRights } from '../rights'
 import { Command, Field } from '../ui/command'
 import { Note } from '../ui/page'
+import { hasWaited } from '../ui/value'
 import { Purge, Recover } from './dead_letter_messages'
 import { Correct } from './message_correct'
 import { Restore } from './restore'
+import { ReturnOne } from './return'
 
 type Message = Schemas['StoredMessage']
+type Member = Schemas['LineageMessage']
 
-/** What can be done with a message in its present state. */
-export function Commands({ of }: { of: Message }) {
+/** What can be done with a message in its present state. member is its entry in the lineage, and parent that of its source. */
+export function Commands({ of, member, parent }: { of: Message; member?: Member; parent?: Member }) {
   // Remember earlier states, so that a command's dialog stays mounted to show the result after the state changes.
   const states = useRef(new Set<string>()).current.add(of.state)
   const { channel, routingKey } = of
   const waits = of.state === 'delayed' || of.state === 'ready'
+  // If the user may not read the source, only the broker knows whether the message can return.
+  const inErrorQueue = member?.cause === 'deadLetter' && (!parent || (!!parent.forwarded && !hasWaited(parent.forwarded)))
   const letter = {
     over: of.state !== 'dead',
     queue: channel,
@@ -33,6 +38,7 @@ export function Commands({ of }: { of: Message }) {
           <Purge label="Purge" {...letter} />
         </>
       )}
+      <ReturnOne of={of} source={parent?.channel} over={!inErrorQueue || of.state !== 'ready'} />
       <Restore
         label="Restore"
         over={!['purged', 'expired', 'discarded'].includes(of.state)}

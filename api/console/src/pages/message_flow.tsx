@@ -5,10 +5,11 @@ import { Link } from 'wouter-preact'
 import { call, type Refusal, type Schemas } from '../api'
 import { count, many, moment, span } from '../format'
 import { write } from '../json'
+import { Destination, WhyForwarded } from '../ui/forwarded'
 import { Gaps } from '../ui/gaps'
 import { lazy } from '../ui/lazy'
 import { Loading, Note, Omitted, Refused, Section } from '../ui/page'
-import { MessageLink, State, Why } from '../ui/value'
+import { hasWaited, MessageLink, State, Why } from '../ui/value'
 import { beginOf, endOf, type Step, stepsOf, unfinished } from './message_flow_steps'
 
 const FlowGraph = lazy(() => import('./message_flow_graph'))
@@ -135,6 +136,29 @@ function timesOf({ message: { deliveredAt, attempts }, begin, taken, end }: Step
   return [waited, handled, attempts > 1 && `${count(attempts)} attempts`].filter(Boolean).join(', ')
 }
 
+/** Says why a message has failed and where it went, or who has returned it. */
+function Fate({ of: { reason, forwarded, returned, via } }: { of: Schemas['FlowMessage'] }) {
+  return (
+    <>
+      {returned && via === 'redrive' && (
+        <div>
+          returned{returned.by && ` by ${returned.by}`} from {returned.from ?? 'an error queue'}
+        </div>
+      )}
+      {forwarded && !hasWaited(forwarded) ? (
+        <>
+          <WhyForwarded of={forwarded} />
+          <div>
+            forwarded to <Destination of={forwarded} />
+          </div>
+        </>
+      ) : (
+        reason && !forwarded && <Why of={{ reason }} />
+      )}
+    </>
+  )
+}
+
 /** Says what a message is, and who has sent it. */
 function About({ of: { type, preview, erased, routingKey, publisher } }: { of: Schemas['FlowMessage'] }) {
   const parts = [erased ? 'erased' : type, routingKey && `key ${routingKey}`, publisher && `by ${publisher}`]
@@ -159,14 +183,14 @@ function Timeline({ of: steps, here }: { of: Step[]; here: number }) {
     <div class="timeline">
       <ol ref={list} aria-label="Timeline">
         {steps.map((step) => {
-          const { messageId, channel, state, cancelled, reason, publishedAt } = step.message
+          const { messageId, channel, state, cancelled, publishedAt } = step.message
           return (
             <li key={messageId} class={step.mark}>
               <span>
                 <Link href={`/messages/${messageId}`} class="name" aria-current={messageId === here ? 'page' : undefined}>
                   {channel}
                 </Link>{' '}
-                {state && <State of={state} cancelled={cancelled} />} <small>#{messageId}</small>
+                {state && <State of={state} cancelled={cancelled} moved={step.message} />} <small>#{messageId}</small>
               </span>
               <span class="track" title={`Message ${messageId}, from ${moment(publishedAt)}`}>
                 <span style={{ width: share(step.begin - first) }} />
@@ -175,7 +199,7 @@ function Timeline({ of: steps, here }: { of: Step[]; here: number }) {
               </span>
               <small>
                 {step.mark === 'slow' && <strong>slowest: </strong>}
-                {timesOf(step)} {reason && <Why of={{ reason }} />}
+                {timesOf(step)} <Fate of={step.message} />
               </small>
               <About of={step.message} />
             </li>

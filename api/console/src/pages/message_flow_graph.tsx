@@ -35,7 +35,7 @@ export default function FlowGraph({ of: steps, here }: { of: Step[]; here: numbe
             <path {...places.arrow(String(from), String(to))} />
           </g>
         ))}
-        {steps.map(({ message: { messageId: id, channel, state, cancelled }, mark }) => (
+        {steps.map(({ message, message: { messageId: id, channel, state, cancelled }, mark }) => (
           <foreignObject key={id} x={at(id).x - width / 2} y={at(id).y - height / 2} width={width} height={height}>
             <Link
               href={`/messages/${id}`}
@@ -45,7 +45,7 @@ export default function FlowGraph({ of: steps, here }: { of: Step[]; here: numbe
             >
               <span class="name">{channel}</span>
               <small>
-                {state && <State of={state} cancelled={cancelled} />}
+                {state && <State of={state} cancelled={cancelled} moved={message} />}
                 {mark === 'slow' && ', slowest'}
               </small>
             </Link>

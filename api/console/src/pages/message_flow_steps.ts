@@ -22,11 +22,12 @@ export const beginOf = (steps: Step[]) => Math.min(...steps.map((s) => s.begin))
  */
 export function stepsOf(messages: Schemas['FlowMessage'][], now: number, partial: boolean): Step[] {
   const steps = messages.map((message): Step => {
-    const { state = '', publishedAt, deliveredAt, settledAt } = message
+    const { state = '', publishedAt, deliveredAt, settledAt, forwarded } = message
     const begin = Date.parse(publishedAt)
     const end = Math.max(begin, unfinished.includes(state) ? now : Date.parse(settledAt ?? publishedAt))
     const taken = deliveredAt ? Math.min(Date.parse(deliveredAt), end) : end
-    return { message, begin, taken, end, mark: failures.includes(state) ? 'failed' : undefined }
+    const failed = failures.includes(state) || forwarded?.outcome === 'failed'
+    return { message, begin, taken, end, mark: failed ? 'failed' : undefined }
   })
   const [longest] = steps.toSorted((a, b) => lengthOf(b) - lengthOf(a))
   if (!partial && longest && lengthOf(longest) >= Math.max(1000, (endOf(steps) - beginOf(steps)) / 2)) {

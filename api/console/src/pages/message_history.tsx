@@ -5,7 +5,10 @@ import { count, many, moment } from '../format'
 import { write } from '../json'
 import { queries } from '../live'
 import { colourOf, dataOf, type Event, Happened } from '../ui/event'
-import { MessageLink, Stack } from '../ui/value'
+import { Destination } from '../ui/forwarded'
+import { ChannelLink, MessageLink, Stack } from '../ui/value'
+
+type Member = Schemas['LineageMessage']
 
 interface Rest {
   /** The events of the full pages, which do not change any more, and the cursor after them. */
@@ -31,7 +34,7 @@ async function readRest(id: number, { read, cursor }: Omit<Rest, 'last'>, signal
  * Returns the events of a message, and whether these are all. A lineage has only the first events of its members, so this
  * reads the others. Without a member, it reads all of them if alone is set.
  */
-export function useHistory(message: Schemas['StoredMessage'], member: Schemas['LineageMessage'] | undefined, alone: boolean) {
+export function useHistory(message: Schemas['StoredMessage'], member: Member | undefined, alone: boolean) {
   const cursor = member?.nextEvents
   const enabled = alone || cursor !== undefined
   const queryKey = ['history', message.messageId, cursor]
@@ -63,15 +66,17 @@ interface Step {
   times: number
 }
 
-function stepsOf(events: Event[]): Step[] {
+/** The event that copies a message for a redrive or a forward is left out, because the event after it reports that. */
+function stepsOf(events: Event[], forwarded: boolean): Step[] {
   const steps: Step[] = []
+  const forward = forwarded ? events.findLast((event) => dataOf(event).cause === 'dead_letter') : undefined
   for (const event of events) {
     const last = steps.at(-1)
     if (event.kind === 'message.extended' && last?.event.kind === event.kind && last.event.actor === event.actor) {
       last.event = event
       last.times++
-    } else if (dataOf(event).cause !== 'redrive') {
-      steps.push({ event, times: 1 }) // a redrive's copy event is left out, because the event after it reports the redrive
+    } else if (dataOf(event).cause !== 'redrive' && event !== forward) {
+      steps.push({ event, times: 1 })
     }
   }
   return steps
@@ -85,31 +90,53 @@ function secondsHeld(steps: Step[], index: number): number | undefined {
   return end && (Date.parse(end.event.at) - Date.parse(at)) / 1000
 }
 
+/** Says where a copy has come from. */
+function Source({ of: { parentMessageId: parent, cause, returned } }: { of: Member }) {
+  return (
+    <>
+      {parent && (
+        <>
+          {' '}
+          from <MessageLink id={parent} />
+        </>
+      )}
+      {cause === 'redrive' && returned && (
+        <>
+          , returned{returned.by && ` by ${returned.by}`} from{' '}
+          {returned.from ? <ChannelLink name={returned.from} /> : 'an error queue'}
+        </>
+      )}
+    </>
+  )
+}
+
 const edge = 25 // number of steps shown at each end of a long history
 
 /** What happened to the message, in order. A long history leaves out its middle, until somebody asks for it. */
-export function Life({ of, parent }: { of: Event[]; parent?: number }) {
+export function Life({ of, member }: { of: Event[]; member?: Member }) {
   const [head, setHead] = useState(edge)
-  const steps = stepsOf(of)
+  const steps = stepsOf(of, !!member?.forwarded)
   const hidden = steps.length - head - edge
   const lastFailure = of.findLast((event) => dataOf(event).stack)
   const line = ({ event, times }: Step, i: number) => {
     const at = moment(event.at)
     const before = steps[i - 1]
     const sameDay = before && (hidden <= 1 || i !== head + hidden) && moment(before.event.at).slice(0, 10) === at.slice(0, 10)
+    const forwarded = event.kind === 'message.redriven' ? member?.forwarded : undefined
     return (
-      <li key={event.position} style={{ '--colour': `var(--${colourOf(event)})` }}>
+      <li key={event.position} style={{ '--colour': `var(--${forwarded?.outcome === 'failed' ? 'dead' : colourOf(event)})` }}>
         <time class="quiet" dateTime={event.at} title={event.at}>
           {sameDay ? at.slice(11) : at}
         </time>
         <span>
-          <Happened of={event} times={times} took={secondsHeld(steps, i)} />
-          {event.kind === 'message.copied' && parent && (
+          {forwarded ? (
             <>
-              {' '}
-              from <MessageLink id={parent} />
+              forwarded by the queue, to <Destination of={forwarded} />
             </>
+          ) : (
+            <Happened of={event} times={times} took={secondsHeld(steps, i)} />
           )}
+          {event.kind === 'message.copied' && member && <Source of={member} />}
           <Stack of={dataOf(event).stack} open={event === lastFailure} />
         </span>
       </li>

@@ -3,16 +3,19 @@ import type { Schemas } from '../api'
 import { count } from '../format'
 import { useGet } from '../live'
 import { Filter, Filters } from '../ui/filters'
+import { ErrorQueues } from '../ui/forwarded'
 import { Response } from '../ui/page'
 import { useTime } from '../ui/past'
 import { Beginning } from '../ui/payload'
 import { Pages, Table } from '../ui/table'
-import { Ago, DeadKind, KeyName, MessageLink, State, Why } from '../ui/value'
+import { Ago, ChannelLink, DeadKind, KeyName, MessageLink, State, Why } from '../ui/value'
+import { ReturnAll } from './return'
 
 const states = { ready: 'Ready', delayed: 'Delayed', inFlight: 'In flight', dead: 'Dead letters' } as const
 
 /** A paginated list of a queue's messages. Browsing does not consume them. */
-export default function QueueMessages({ channel: { name, counts } }: { channel: Schemas['Channel'] }) {
+export default function QueueMessages({ channel }: { channel: Schemas['Channel'] }) {
+  const { name, counts } = channel
   const [query] = useSearchParams()
   const { asOf } = useTime()
   const state = (Object.keys(states) as (keyof typeof states)[]).find((s) => s === query.get('state'))
@@ -20,6 +23,8 @@ export default function QueueMessages({ channel: { name, counts } }: { channel: 
   // Omit an empty key, because the API would filter on the empty routing key.
   const filter = { asOf, state, routingKey: query.get('key') || undefined, cursor, limit: 50, payloadLimit: 300 }
   const page = useGet('/v1/queues/{name}/messages', { path: { name }, query: filter }, { every: asOf || cursor ? 0 : 5 })
+  // A return takes no routing key, so beside that filter it would do more than the list suggests.
+  const returnable = !filter.routingKey && page.data?.messages.some((message) => message.forwardedFrom)
   return (
     <>
       <Filters>
@@ -33,13 +38,21 @@ export default function QueueMessages({ channel: { name, counts } }: { channel: 
         </Filter>
         <Filter name="key" type="search" label="Routing key" />
       </Filters>
+      <div class="actions">
+        <ReturnAll of={channel} over={!returnable} />
+      </div>
       <Response of={page}>
         {({ messages, nextCursor }) => (
           <>
             <Table
               label={`Messages of ${name}`}
               head={['Message', 'Routing key', 'State', 'Details', ...(asOf ? ['Now'] : []), 'Published', '#Attempts', 'Payload']}
-              empty={state || query.get('key') ? 'The queue has no such message.' : `The queue ${asOf ? 'was' : 'is'} empty.`}
+              empty={
+                <>
+                  {state || query.get('key') ? 'The queue has no such message.' : `The queue ${asOf ? 'was' : 'is'} empty.`}{' '}
+                  {state === 'dead' && !asOf && <MovedDeadLetters of={name} />}
+                </>
+              }
             >
               {messages.map((message) => (
                 <tr key={message.messageId}>
@@ -80,9 +93,15 @@ export default function QueueMessages({ channel: { name, counts } }: { channel: 
   )
 }
 
-/** Who has a message, what it waits for, or why it died. */
+/** Names the error queues, which only the list of dead letters knows. */
+function MovedDeadLetters({ of: name }: { of: string }) {
+  const page = useGet('/v1/queues/{name}/dead-letters', { path: { name }, query: { limit: 1, payload: false } }, { every: 10 })
+  return <ErrorQueues names={page.data?.errorQueues} />
+}
+
+/** Who has a message, what it waits for, why it died, or where it failed before it was forwarded here. */
 function Details({ of }: { of: Schemas['StoredMessage'] }) {
-  const { owner, leaseUntil, dueAt, reason } = of
+  const { owner, leaseUntil, dueAt, reason, forwardedFrom } = of
   return (
     <>
       {leaseUntil && (
@@ -97,6 +116,20 @@ function Details({ of }: { of: Schemas['StoredMessage'] }) {
       )}
       {reason && <Why of={of} />}
       <DeadKind of={of} />
+      {forwardedFrom && <FailedIn of={forwardedFrom} />}
+    </>
+  )
+}
+
+/** An expiry is not called a failure, because a delay queue forwards its messages in this way. */
+function FailedIn({ of }: { of: Schemas['Forwarding'] }) {
+  const expired = of.reason === 'expired'
+  return (
+    <>
+      <div>
+        <span class="quiet">{expired ? 'expired' : 'failed'} in</span> <ChannelLink name={of.channel} />
+      </div>
+      {!expired && <Why of={of} />}
     </>
   )
 }

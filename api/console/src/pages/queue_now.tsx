@@ -6,6 +6,7 @@ import { useGet } from '../live'
 import { useRights } from '../rights'
 import { Chart, overTime } from '../ui/chart'
 import { Command, Field, withWarning } from '../ui/command'
+import { errorQueueOf } from '../ui/forwarded'
 import { Note, Response, Section } from '../ui/page'
 import { SpanChoice, useTime } from '../ui/past'
 import { Pause } from '../ui/pause'
@@ -13,6 +14,7 @@ import { Table } from '../ui/table'
 import { Ago, Card, channelPath, KeyName, MessageLink, UndoLink, Why } from '../ui/value'
 import { Circuits } from './circuits'
 import { Consumers } from './queue_consumers'
+import { ReturnIfErrorQueue } from './return'
 
 /** A queue's depth and activity, now or at a past point in time. */
 export default function QueueNow({ channel }: { channel: Schemas['Channel'] }) {
@@ -47,6 +49,7 @@ export default function QueueNow({ channel }: { channel: Schemas['Channel'] }) {
                 ? 'The queue delivers messages again, at all brokers.'
                 : 'The queue takes messages and delivers none, at all brokers, until somebody resumes it. Consumers stay connected, and can settle what they have. Messages still expire.'}
             </Pause>
+            <ReturnIfErrorQueue of={channel} />
             <RetryNow of={channel} />
             <CancelKey queue={channel.name} />
             <Purge of={channel} />
@@ -79,11 +82,16 @@ function Numbers({ of: { name, counts, policy } }: { of: Schemas['Channel'] }) {
     return null
   }
   const limit = policy?.limit
+  const errorQueue = errorQueueOf(policy)
   const parts: [string, 'ready' | 'delayed' | 'inFlight' | 'dead', string?][] = [
     ['Ready', 'ready', counts.ready > 0 ? `oldest: ${span(counts.oldestReadySeconds)}` : undefined],
     ['Delayed', 'delayed', counts.retrying > 0 ? `of these, ${brief(counts.retrying)} retrying` : undefined],
     ['In flight', 'inFlight', counts.inFlight > 0 ? `longest: ${span(counts.oldestInFlightSeconds)}` : undefined],
-    ['Dead letters', 'dead', counts.openCircuits > 0 ? many(counts.openCircuits, 'open circuit') : undefined],
+    [
+      'Dead letters',
+      'dead',
+      counts.openCircuits > 0 ? many(counts.openCircuits, 'open circuit') : errorQueue && `forwarded to ${errorQueue}`,
+    ],
   ]
   return (
     <div class="cards">

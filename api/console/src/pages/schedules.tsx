@@ -1,10 +1,11 @@
-import { useSearchParams } from 'wouter-preact'
-import { call, type Schemas } from '../api'
+import { Link, useSearchParams } from 'wouter-preact'
+import { address, call, type Schemas } from '../api'
 import { moment } from '../format'
 import { useGet } from '../live'
 import { useRights } from '../rights'
 import { Command, withWarning } from '../ui/command'
 import { Filter, Filters } from '../ui/filters'
+import { Destination } from '../ui/forwarded'
 import { Note, Page, Response } from '../ui/page'
 import { Pause } from '../ui/pause'
 import { Content } from '../ui/payload'
@@ -61,7 +62,7 @@ export function Schedules({ channel, search = '' }: { channel?: string; search?:
 
 function Row({ of }: { of: Schedule }) {
   const may = useRights()
-  const { schedule, cron, zone, channel, next, lastRun, failure, overlap, paused, skippedSince, skippedFor } = of
+  const { schedule, cron, zone, channel, next, lastRun, failure, overlap, paused, skippedSince, skippedFor, heldMessageId } = of
   const ranAt = lastRun?.at ?? of.dueAt
   return (
     <tr>
@@ -85,6 +86,12 @@ function Row({ of }: { of: Schedule }) {
         {skippedSince && skippedFor && (
           <div>
             Runs skipped since {moment(skippedSince)}: message <MessageLink id={skippedFor} /> was unfinished
+          </div>
+        )}
+        {heldMessageId && (
+          <div>
+            A <Link href={address('/dead-letters', { query: { by: 'circuits' } })}>circuit</Link> holds the unfinished run,
+            message <MessageLink id={heldMessageId} />
           </div>
         )}
         {lastRun && <Outcome of={lastRun} />}
@@ -116,14 +123,20 @@ const outcomes: Record<Run['outcome'], [text: string, colour: string]> = {
   routed: ['routed to channels that you may not read', 'gone'],
 }
 
-function Outcome({ of: { outcome, messageId, channel, error } }: { of: Run }) {
+function Outcome({ of: { outcome, messageId, channel, error, forwarded } }: { of: Run }) {
   const [text, colour] = outcomes[outcome]
+  const errorQueue = outcome === 'dead' && forwarded
   return (
     <>
-      <div class={`state ${colour}`}>{text}</div>
+      <div class={`state ${colour}`}>{errorQueue ? 'failed' : text}</div>
       {error && <Why of={{ detail: error }} />}
       <div class="quiet">
         message <MessageLink id={messageId} /> in {channel}
+        {errorQueue && (
+          <>
+            , forwarded to <Destination of={errorQueue} />
+          </>
+        )}
       </div>
     </>
   )

@@ -39,6 +39,18 @@ export function withWarning(result: ComponentChildren, warning: string | undefin
   )
 }
 
+/** Adds the progress so far to the error of a command that was interrupted. rest says where the other messages are. */
+export function interruption(fault: Refusal, signal: AbortSignal, done: string, rest: string): Refusal {
+  if (!signal.aborted && fault.status !== 0) {
+    return fault
+  }
+  return new Refusal(
+    0,
+    'ended_early',
+    `${signal.aborted ? 'You stopped the command' : 'The broker went away'}. Before, ${done}, and perhaps those of one more step. All others are ${rest}: try again to go on.`,
+  )
+}
+
 /** A button that previews its command, runs it and shows the result. It is unavailable in point-in-time views. */
 export function Command({ label, title = label, allowed, danger, disabled, over, stoppable, children, run }: CommandProps) {
   const [query] = useSearchParams()

@@ -22,6 +22,8 @@ interface Data {
   /** The dead letter that a published message replaces, and the message that replaces a redriven one. */
   corrects?: number
   correction?: number
+  /** Whether a redrive has returned messages from an error queue. */
+  returned?: boolean
 }
 
 export const dataOf = (event?: Event) => (event?.data ?? {}) as Data
@@ -42,11 +44,11 @@ const kinds: Record<string, [what: string, by: string, colour: string]> = {
   'message.purged': ['removed', 'by', 'gone'],
   'message.discarded': ['discarded', 'by', 'gone'],
   'message.recovered': ['recovered', 'by', 'ready'],
-  'message.redriven': ['redriven', 'by', 'done'],
+  'message.redriven': ['redriven', 'by', 'gone'],
   'message.erased': ['erased', 'by', 'gone'],
   // Labels for events that copy a message, keyed by why it was copied.
   link: ['copied along links', '', 'done'],
-  dead_letter: ['copied to the dead-letter channel', '', 'done'],
+  dead_letter: ['copied to the dead-letter channel', '', 'gone'],
   redrive: ['copied to another channel', 'by', 'done'],
   republish: ['republished', 'by', 'ready'],
 }
@@ -67,6 +69,9 @@ function kindOf(event: Event): (typeof kinds)[string] {
   }
   if (data.correction) {
     return ['corrected', 'by', 'done']
+  }
+  if (data.returned) {
+    return ['returned', 'by', 'ready']
   }
   const name = event.kind === 'message.routed' ? (data.cause ?? 'link') : event.kind
   return kinds[name] ?? [event.kind.replace(/[._]/g, ' '), 'by', 'gone']
@@ -112,7 +117,8 @@ export function Happened({ of: event, took, times: repeats = 1 }: { of: Event; t
           , as message <MessageLink id={correction} />
         </>
       ) : (
-        event.kind === 'message.redriven' && (
+        event.kind === 'message.redriven' &&
+        to !== undefined && (
           <>
             , to <ChannelLink name={String(to)} />
           </>

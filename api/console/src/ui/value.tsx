@@ -97,16 +97,40 @@ const states: Record<string, [string, string]> = {
   acked: ['acked', 'done'],
   streamed: ['in the stream', 'ready'],
   routed: ['routed', 'done'],
-  redriven: ['redriven', 'done'],
+  redriven: ['redriven', 'gone'],
   // Circuit states.
   open: ['open', 'dead'],
   halfOpen: ['half-open', 'flight'],
   closing: ['closing', 'done'],
 }
 
+const forwards: Record<Schemas['Forwarded']['outcome'], [string, string]> = {
+  failed: ['failed', 'dead'],
+  returned: ['failed, returned', 'gone'],
+  retrying: ['failed, retried', 'flight'],
+  delayed: ['passed on', 'gone'],
+}
+
+/** Reports whether a message was forwarded because its wait was over, in a delay queue or in that of a retry loop. */
+export const hasWaited = ({ outcome, reason }: Schemas['Forwarded']): boolean =>
+  outcome === 'delayed' || (outcome === 'retrying' && reason === 'expired')
+
+/** What a lineage or a flow adds to the state redriven, which does not say who has moved the message, or why. */
+type Moved = Pick<Schemas['LineageMessage'], 'forwarded' | 'returned' | 'cause'> & Pick<Schemas['FlowMessage'], 'via'>
+
+/** Reports whether a return has removed a message from an error queue. The message that it has created is marked too. */
+export const leftByReturn = (moved?: Moved): boolean => !!moved?.returned && (moved.cause ?? moved.via) === 'deadLetter'
+
+function wordsOf(state: string, moved?: Moved): [text: string, colour: string] {
+  if (moved?.forwarded) {
+    return forwards[hasWaited(moved.forwarded) ? 'delayed' : moved.forwarded.outcome]
+  }
+  return leftByReturn(moved) ? ['returned', 'gone'] : (states[state] ?? [state, 'gone'])
+}
+
 /** The state of a message or a circuit, in words and in its colour. */
-export function State({ of, cancelled }: { of: string; cancelled?: boolean }) {
-  const [text, kind] = states[of] ?? [of, 'gone']
+export function State({ of, cancelled, moved }: { of: string; cancelled?: boolean; moved?: Moved }) {
+  const [text, kind] = wordsOf(of, moved)
   return <span class={`state ${kind}`}>{cancelled ? 'cancelled' : text}</span>
 }
 

@@ -1,0 +1,137 @@
+import { useState } from 'preact/hooks'
+import { Link } from 'wouter-preact'
+import { address, call, type Refusal, type Schemas } from '../api'
+import { count, many } from '../format'
+import { useGet } from '../live'
+import { useRights } from '../rights'
+import { ChannelInput, Command, Field, interruption } from '../ui/command'
+import { Note } from '../ui/page'
+import { Table } from '../ui/table'
+import { ChannelLink } from '../ui/value'
+
+type Result = Schemas['ReturnResult']
+
+/** Returns one message of an error queue to the queue in which it failed. That is unknown if the user may not read it. */
+export function ReturnOne({ of, source, over }: { of: Schemas['StoredMessage']; source?: string; over: boolean }) {
+  const may = useRights()
+  const { channel: name, messageId } = of
+  return (
+    <Command
+      allowed={may('recover', name) && (!source || may('recover', source))}
+      over={over}
+      label="Return"
+      title={`Return message ${messageId}`}
+      run={async () =>
+        resultOf(await call('post', '/v1/queues/{name}/dead-letters/return', { path: { name }, body: { ids: [messageId] } }))
+      }
+    >
+      <p>
+        The message leaves {name}, and goes back to {source ?? 'the queue in which it failed'}. No other channel gets a copy. Its
+        attempts start afresh, so fix the cause first.
+      </p>
+    </Command>
+  )
+}
+
+/** Returns the ready messages of an error queue, each to the queue in which it failed. */
+export function ReturnAll({ of: { name, counts }, over }: { of: Schemas['Channel']; over: boolean }) {
+  const may = useRights()
+  const [from, setFrom] = useState('')
+  const ready = counts?.ready ?? 0
+  return (
+    <Command
+      allowed={may('recover', name)}
+      over={over}
+      label="Return all"
+      title={`Return the messages of ${name}`}
+      disabled={ready === 0}
+      stoppable
+      run={async (progress, signal) => {
+        let returned = 0
+        const step = (soFar: Result) => {
+          returned = soFar.returned
+          progress(`${many(returned, 'message')} so far`)
+        }
+        const body = from ? { filter: { from } } : { all: true }
+        try {
+          return resultOf(await call('post', '/v1/queues/{name}/dead-letters/return', { path: { name }, body }, { signal, step }))
+        } catch (fault) {
+          throw interruption(
+            fault as Refusal,
+            signal,
+            `${many(returned, 'message was', 'messages were')} returned`,
+            `still in ${name}`,
+          )
+        }
+      }}
+    >
+      <p>
+        {name} has <strong>{many(ready, 'ready message')}</strong> now.{' '}
+        {from ? `Those that failed in ${from} go back there.` : 'Each goes back to the queue in which it failed.'} No other
+        channel gets a copy. Their attempts start afresh, so fix the cause first.
+      </p>
+      <p>A message that cannot return stays, and the result says why.</p>
+      <Field name="Only those that failed in" hint="Leave it empty to return the messages of all queues.">
+        <ChannelInput value={from} kind="queue" onInput={setFrom} />
+      </Field>
+    </Command>
+  )
+}
+
+/**
+ * Offers the return on the first page of a queue, if its next messages have failed elsewhere. Expired ones are no sign of
+ * that, because a delay queue forwards them too. An audited queue is not searched, because the log would record a read.
+ */
+export function ReturnIfErrorQueue({ of: channel }: { of: Schemas['Channel'] }) {
+  const may = useRights()
+  const { name, mode, policy, counts } = channel
+  const enabled = mode !== 'fifo' && !policy?.audited && !!counts?.ready && may('recover', name) && may('read', name)
+  const query = { state: 'ready', limit: 20, payload: false } as const
+  const next = useGet('/v1/queues/{name}/messages', { path: { name }, query }, { every: 30, enabled }).data?.messages
+  const failed = next?.some(({ forwardedFrom }) => forwardedFrom && forwardedFrom.reason !== 'expired')
+  return <ReturnAll of={channel} over={!enabled || !failed} />
+}
+
+/** Where the messages went, and why the others stay. */
+function resultOf({ returned, circuitOpen, remaining, queues = [], skipped = [] }: Result) {
+  return (
+    <Note kind={returned === 0 || remaining + circuitOpen > 0 ? 'warn' : 'good'}>
+      <p>
+        {returned === 0 ? 'No message' : many(returned, 'message')} returned
+        {queues.map(({ channel, returned }, i) => (
+          <span key={channel}>
+            {queues.length > 1 && `${i === 0 ? ':' : ','} ${count(returned)}`} to <ChannelLink name={channel} />
+          </span>
+        ))}
+        .
+      </p>
+      {circuitOpen > 0 && (
+        <p>
+          Of these, {many(circuitOpen, 'is held as a dead letter', 'are held as dead letters')}, behind an{' '}
+          <Link href={address('/dead-letters', { query: { by: 'circuits' } })}>open circuit</Link>.
+        </p>
+      )}
+      {skipped.length > 0 && (
+        <Table stacked label="Messages that stay" head={['#Staying', 'Failed in', 'Why']} empty="">
+          {skipped.map(({ reason, channel, messages, detail }) => (
+            <tr key={`${reason} ${channel}`}>
+              <td data-label="Staying" class="number">
+                {count(messages)}
+              </td>
+              <td data-label="Failed in" class="double">
+                {channel && reason === 'kept' ? (
+                  <Link href={address('/dead-letters', { query: { channel } })} class="name">
+                    {channel}
+                  </Link>
+                ) : (
+                  channel && <span class="name">{channel}</span>
+                )}
+              </td>
+              <td class="whole">{detail}</td>
+            </tr>
+          ))}
+        </Table>
+      )}
+    </Note>
+  )
+}
