@@ -20,6 +20,7 @@ set plan_cache_mode = force_custom_plan as $$
 declare
     low  bigint := (select min(places[w]) from unnest(wanted) w) + least(distance, 0);
     high bigint := (select max(places[w]) from unnest(wanted) w) + greatest(distance, 0);
+    ids  int8multirange := (select range_agg(int8range(messages[w], messages[w], '[]')) from unnest(wanted) w);
 begin
     return query
     with searches as materialized (
@@ -37,9 +38,9 @@ begin
             offset 0
         ) e
     ), named as (
-        select e.position, e.at, e.data, unnest(e.message_ids) as message from events e
+        select e.position, e.at, e.data, i.id as message from events e, lateral (select unnest(e.message_ids)) i (id) where ids @> i.id
         union all
-        select e.position, e.at, e.data, generate_series(lower(r), upper(r) - 1) from events e, unnest(e.message_ranges) r
+        select e.position, e.at, e.data, generate_series(lower(r), upper(r) - 1) from events e, unnest(e.message_ranges * ids) r
     ), pairs as materialized ( -- a full join prevents a nested loop plan
         select s.n, s.span, m.position, m.at, m.data from searches s full join named m on m.message = s.message
     )
@@ -79,7 +80,7 @@ begin
     ) e
     cross join lateral unnest(a.ids, a.parents) m (id, parent);
     missing := leat_core.series(coalesce(cardinality(copies), 0));
-    foreach distance in array '{64, 4096, 262144, 10000000}'::bigint[] loop
+    foreach distance in array '{64, 512, 4096, 32768, 262144, 10000000}'::bigint[] loop
         exit when missing = '{}';
         settled := '{}';
         for death in select * from leat_core.mentions_near('message.dead_lettered', sources, parents, places, missing, -distance) loop
