@@ -52,7 +52,7 @@ func HostileQueues(t testing.TB, url string) {
 		return
 	}
 	limit := hostileLimit
-	if _, exempt := withoutLimit.Load(topLevelName(t)); exempt {
+	if _, exempt := withoutLimit.Load(topLevelName(t.Name())); exempt {
 		limit = "{}"
 	}
 	_, err = pool.Exec(t.Context(), fmt.Sprintf(newChannelSQL, limit, hostileTTL)+";"+redirectDeclarationsSQL)
@@ -64,9 +64,12 @@ var withoutLimit sync.Map
 
 // NoHostileLimit exempts a test from the limit of HostileQueues. Call it before the test gets its database. It is only for tests
 // that need two open transactions on one queue, or a publish that ends during a rebuild: with a limit, those wait.
-func NoHostileLimit(t testing.TB) { withoutLimit.Store(topLevelName(t), true) }
+func NoHostileLimit(t testing.TB) {
+	t.Helper()
+	withoutLimit.Store(topLevelName(t.Name()), true)
+}
 
-func topLevelName(t testing.TB) string {
-	name, _, _ := strings.Cut(t.Name(), "/")
+func topLevelName(test string) string {
+	name, _, _ := strings.Cut(test, "/")
 	return name
 }
