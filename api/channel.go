@@ -29,9 +29,9 @@ type Channel struct {
 
 // Rates is the recent throughput of a channel, in messages per second. It is the average since the start of the previous minute.
 type Rates struct {
-	In float64 `json:"in" doc:"messages per second that were published or copied to the channel, since the start of the previous minute; an exchange counts only those that were published to it directly"`
-	// Out is nil for an exchange or a stream, because the statistics do not count what is routed or read.
-	Out *float64 `json:"out,omitempty" doc:"messages per second that consumers have acked in the same time; only for a queue"`
+	Incoming float64 `json:"incoming" doc:"messages per second that were published or copied to the channel, since the start of the previous minute; an exchange counts only those that were published to it directly"`
+	// Outgoing is nil for an exchange or a stream, because the statistics do not count what is routed or read.
+	Outgoing *float64 `json:"outgoing,omitempty" doc:"messages per second that consumers have acked in the same time; only for a queue"`
 }
 
 // StreamStatus says which messages a stream keeps.

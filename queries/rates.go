@@ -11,9 +11,9 @@ import (
 
 // Rates is the recent throughput of a channel, in messages per second.
 type Rates struct {
-	Channel string
-	In      float64  // published or copied
-	Out     *float64 // acked; nil unless the channel is a queue
+	Channel  string
+	Incoming float64  // published or copied
+	Outgoing *float64 // acked; nil unless the channel is a queue
 }
 
 // The period ends at the first event that the statistics lack, so that their lag does not look like a drop in traffic.

@@ -42,14 +42,14 @@ func TestChannelRates(t *testing.T) {
 	list, err := broker.ChannelPage(t.Context(), client.ChannelsFilter{Rates: true})
 	require.NoError(t, err)
 	rates := ratesByName(list)
-	seconds := 3 / rates["events"].In
+	seconds := 3 / rates["events"].Incoming
 	require.InDelta(t, 90, seconds, 30.001, "the period is the previous minute and this one")
-	require.InDelta(t, 4, rates["orders"].In*seconds, 0.001)
-	require.InDelta(t, 1, *rates["orders"].Out*seconds, 0.001, "a delivery without an ack does not count")
-	require.InDelta(t, 1, rates["trail"].In*seconds, 0.001, "older minutes do not count")
-	require.Nil(t, rates["events"].Out)
-	require.Nil(t, rates["trail"].Out)
-	require.Equal(t, &api.Rates{Out: new(0.0)}, rates["idle"])
+	require.InDelta(t, 4, rates["orders"].Incoming*seconds, 0.001)
+	require.InDelta(t, 1, *rates["orders"].Outgoing*seconds, 0.001, "a delivery without an ack does not count")
+	require.InDelta(t, 1, rates["trail"].Incoming*seconds, 0.001, "older minutes do not count")
+	require.Nil(t, rates["events"].Outgoing)
+	require.Nil(t, rates["trail"].Outgoing)
+	require.Equal(t, &api.Rates{Outgoing: new(0.0)}, rates["idle"])
 	require.NotContains(t, string(s.must(200, "GET", "/v1/channels?limit=9", "").body), `"rates"`)
 }
 
@@ -60,7 +60,7 @@ func TestChannelRatesNeedTheRightToRead(t *testing.T) {
 		admin.declare(name, `{}`)
 	}
 	shop := admin.user("shop", "application", may("orders", "read"), may("mails", "publish"))
-	require.Equal(t, map[string]*api.Rates{"orders": {Out: new(0.0)}, "mails": nil},
+	require.Equal(t, map[string]*api.Rates{"orders": {Outgoing: new(0.0)}, "mails": nil},
 		ratesByName(read[api.ChannelList](shop.must(200, "GET", "/v1/channels?rates=true", ""))))
 	require.Equal(t, map[string]*api.Rates{"mails": nil},
 		ratesByName(read[api.ChannelList](shop.must(200, "GET", "/v1/channels?rates=true&search=mails", ""))))

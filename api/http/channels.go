@@ -97,7 +97,7 @@ func (s *server) readableRates(c *call, channels []queries.ChannelStatus) (map[s
 	}
 	rates := make(map[string]*api.Rates, len(found))
 	for _, r := range found {
-		rates[r.Channel] = &api.Rates{In: r.In, Out: r.Out}
+		rates[r.Channel] = &api.Rates{Incoming: r.Incoming, Outgoing: r.Outgoing}
 	}
 	return rates, nil
 }

@@ -2198,9 +2198,9 @@ class PurgeResult(TypedDict):
 
 
 class Rates(TypedDict):
-    in: float
+    incoming: float
     """messages per second that were published or copied to the channel, since the start of the previous minute; an exchange counts only those that were published to it directly"""
-    out: NotRequired[float]
+    outgoing: NotRequired[float]
     """messages per second that consumers have acked in the same time; only for a queue"""
 
 

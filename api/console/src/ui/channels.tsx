@@ -48,10 +48,10 @@ export function ChannelTable({ label, of, empty }: { label: string; of: Schemas[
               {counts?.consumers !== undefined && brief(counts.consumers)}
             </td>
             <td data-label="In/s" class="number">
-              {rates && rate(rates.in)}
+              {rates && rate(rates.incoming)}
             </td>
             <td data-label="Out/s" class="number">
-              {rates?.out !== undefined && rate(rates.out)}
+              {rates?.outgoing !== undefined && rate(rates.outgoing)}
             </td>
           </tr>
         )
