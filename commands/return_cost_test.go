@@ -24,7 +24,7 @@ func TestReturnCostsWhatItReturns_Cost(t *testing.T) { // not parallel: it count
 		exec(t, pool, `truncate middle;
 			insert into middle
 			select r.channel_id, r.first_id from leat.queue_runs r where r.state = 0 order by r.first_id desc offset 2999 limit 1`)
-		exec(t, pool, `vacuum analyze`)
+		exec(t, pool, `analyze`) // no vacuum: the index of dead letters still has those that have moved
 	}, "",
 		`select count(*) from middle m, leat_core.plan_return(m.queue, null, m.id - 1, 1e15::bigint, 1000)`,
 		`select count(*) from middle m, leat_core.plan_return(m.queue, array[m.id], 0, 1e15::bigint, 0)`,

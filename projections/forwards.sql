@@ -101,8 +101,8 @@ $$;
 -- Returns the indexes of those forwards that removed their dead letter from its queue. The arguments are columns of
 -- leat_core.forwards. The queue's policy cannot tell this, because it may have changed since.
 --
--- Nothing in the log says that a dead letter was kept. So unless it is still there, the search for its removal goes on
--- until the events are 10 seconds younger than the forward, like the search for the end of a message's history.
+-- Nothing in the log says that a dead letter was kept. So unless a short look into its queue finds it, the search for its
+-- removal goes on until the events are 10 seconds younger than the forward, like the search for the end of a message's history.
 create function leat_core.moving_forwards(sources integer[], parents bigint[], places bigint[], deaths timestamptz[], out moved integer[])
 language plpgsql stable set search_path = '' set enable_seqscan = off set enable_bitmapscan = off set jit = off as $$
 declare
@@ -118,6 +118,7 @@ begin
             select parents[n] = any (r.ids)
             from leat.queue_runs r
             where r.channel_id = sources[n] and r.state = $DEAD and r.first_id <= parents[n]
+              and r.first_id > parents[n] - leat_core.mixed_width() -- until a vacuum, the index has all dead letters that have left
             order by r.first_id desc
             limit 1) is not true);
     while unknown <> '{}' loop
