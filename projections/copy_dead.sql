@@ -9,7 +9,8 @@
 --   {"queue": "work", "reason": "rejected", "count": 3, "to": <where the last copy went>,
 --    "at": <the first time>, "keys": [<routing key then>], "from": <where that copy had gone; null: it was no dead letter>}
 --
--- In AMQP queues, a repeated death also has lastFrom, which is like from for the last time.
+-- In AMQP queues, a repeated death also has lastFrom, which is like from for the last time. A return to such a queue
+-- undoes the newest to (return.sql), which is null if the message had not died before.
 -- A death in a quorum queue has "quorum": true.
 create function leat_core.copy_dead(
     channel    leat.channels,

@@ -118,7 +118,8 @@ $$;
 -- others, and circuit_open counts those of them that have become dead letters behind an open circuit.
 --
 -- The key and the headers are those of the dead letter, because the forward may have replaced its routing keys. Only the
--- history of deaths is taken from the copy.
+-- history of deaths is taken from the copy. AMQP consumers get that history's last target as the message's exchange, so
+-- for an AMQP queue it is set back as well.
 create function leat_core.return_messages(
     queue integer, source integer, actor text, message_ids bigint[], runs tid[], parents bigint[],
     out returned     bigint[],
@@ -128,6 +129,7 @@ language plpgsql set search_path = '' set enable_seqscan = off set enable_bitmap
 #variable_conflict use_variable
 declare
     channel leat.channels := leat_core.hold_queue(queue);
+    target  leat.channels := (select c from leat.channels c where c.id = source);
     now_    timestamptz := clock_timestamp();
     copies  record;
     w       leat.written;
@@ -157,7 +159,9 @@ begin
     into copies
     from (
         select j.id, j.origin, coalesce(j.key, '') as key, p.priority,
-            case when j.deaths is null then j.headers else coalesce(j.headers, '{}') || jsonb_build_object('leat-deaths', j.deaths) end as headers
+            case when j.deaths is null then j.headers else coalesce(j.headers, '{}') || jsonb_build_object('leat-deaths',
+                case when target.amqp is null then j.deaths else jsonb_set(j.deaths, '{0,to}', coalesce(j.headers #> '{leat-deaths,0,to}', 'null')) end)
+            end as headers
         from joined j
         cross join lateral leat_core.uncapped_priority(j.rank, channel.max_priority, j.origin) p
         where j.id is not null and j.parent is not null
@@ -176,7 +180,7 @@ begin
         return;
     end if;
     perform leat_core.move_runs(now_, 'message.redriven', queue, actor, leat_core.split_runs(runs, stored),
-        data => jsonb_build_object('to', (select c.name from leat.channels c where c.id = source), 'returned', true));
+        data => jsonb_build_object('to', target.name, 'returned', true));
     circuit_open := coalesce(cardinality(array_positions(w.dead, true)), 0);
 end
 $$;

@@ -177,6 +177,42 @@ func TestRetryByDeadLetters(t *testing.T) {
 	require.Equal(t, "rejected", d.Headers["x-first-death-reason"])
 }
 
+// A message that returns from an error queue names the exchange and the key with which it had reached its queue.
+func TestReturnFromErrorQueue(t *testing.T) {
+	t.Parallel()
+	b := start(t)
+	ch := b.channel(t)
+	declare(t, ch, "failed", nil)
+	declare(t, ch, "work", rabbit.Table{"x-dead-letter-exchange": "failures", "x-dead-letter-routing-key": "error"})
+	for exchange, queue := range map[string]string{"failures": "failed", "orders": "work"} {
+		require.NoError(t, ch.ExchangeDeclare(exchange, "fanout", true, false, false, false, nil))
+		require.NoError(t, ch.QueueBind(queue, "", exchange, false, nil))
+	}
+	declare(t, ch, "before", rabbit.Table{"x-dead-letter-exchange": "orders"})
+	work := consume(t, ch, "work")
+	failTwice := func(key string) {
+		t.Helper()
+		d := next(t, work)
+		for count := 1; count <= 2; count++ {
+			require.NoError(t, d.Reject(false))
+			require.Eventually(t, func() bool {
+				result, err := b.Return(t.Context(), "failed", api.ReturnRequest{All: true}, nil)
+				return err == nil && result.Returned == 1
+			}, time.Minute, 5*time.Millisecond)
+			d = next(t, work)
+			death := d.Headers["x-death"].([]any)[0].(rabbit.Table)
+			require.Equal(t, []any{"orders", key, "orders", "orders", int64(count)},
+				[]any{d.Exchange, d.RoutingKey, d.Headers["x-last-death-exchange"], death["exchange"], death["count"]})
+		}
+		require.NoError(t, d.Ack(false))
+	}
+	publish(t, ch, "orders", "order.made", texts("published")...)
+	failTwice("order.made")
+	publish(t, ch, "", "before", texts("dead-lettered")...)
+	require.NoError(t, next(t, consume(t, ch, "before")).Reject(false))
+	failTwice("before")
+}
+
 func TestRefusals(t *testing.T) {
 	t.Parallel()
 	b := start(t)

@@ -43,8 +43,9 @@ func (c *connection) addXDeathHeaders(p *codec.Properties, headers codec.Table, 
 		list[i] = first
 	}
 	last, _ := deaths[0].(codec.Table)
-	to, _ := last.Get("to").(string)
-	m.exchange = c.sourceExchangeName(to, m.source.queueChannelName)
+	if to, forwarded := last.Get("to").(string); forwarded { // otherwise it has returned from an error queue
+		m.exchange = c.sourceExchangeName(to, m.source.queueChannelName)
+	}
 	newest, _ := list[0].(codec.Table)
 	p.Headers.Set("x-death", list) // as in RabbitMQ 4, replace any x-death that the publisher sent
 	for _, name := range []string{"exchange", "queue", "reason"} {
