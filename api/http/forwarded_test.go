@@ -96,6 +96,29 @@ func TestARetryLoopIsNoFailure(t *testing.T) {
 	s.awaited(id, "finished", "") // the log still shows that it came back
 }
 
+// An AMQP binding to a fanout or headers exchange has a key, which routing ignores. pika uses the queue's name by default.
+func TestARetryLoopThroughALinkThatIgnoresItsKey(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	s.apply(`
+channels:
+  fanout: {kind: exchange, type: fanout}
+  headers: {kind: exchange, type: headers}
+  wait: {policy: {deadLetterTo: fanout, deadLetterKey: again, deadLetterKeep: false, deadLetterExpired: true, messageTtl: 1h}}
+  loops: {policy: {deadLetterTo: wait, deadLetterKeep: false}}
+links:
+  - {source: fanout, target: headers}
+  - {source: headers, target: loops, match: {headers: {kind: mail}}}
+`)
+	_, err := s.pool.Exec(t.Context(), `update leat.links set pattern = 'ignored'`) // only AMQP can declare such a key
+	require.NoError(t, err)
+	id := s.publish("loops", `{"payload":1,"headers":{"kind":"mail"}}`)
+	s.settleNext("loops", 1, "nack", rejection)
+	s.awaited(id, "pending", "in wait waits for a consumer")
+	s.passOn("wait")
+	s.awaited(id, "pending", "in loops waits for a consumer")
+}
+
 func TestAnExpiryIsAFailureExceptInADelayQueue(t *testing.T) {
 	t.Parallel()
 	s := setup(t)

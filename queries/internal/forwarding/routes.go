@@ -85,9 +85,10 @@ func scanOnwardRoute(row pgx.CollectableRow) (r onwardRoute, err error) {
 	if err := row.Scan(&r.source, &r.target, &match, &pattern, &r.newKey); err != nil {
 		return r, err
 	}
-	if match == "topic" && strings.ContainsAny(pattern, "*#") {
+	switch {
+	case match == "topic" && strings.ContainsAny(pattern, "*#"):
 		r.pattern, _ = eventstore.ParsePattern(pattern) // one that it refuses counts as taking all keys
-	} else {
+	case match == "topic", match == "exact": // other links may have the key of an AMQP binding, but routing ignores it
 		r.onlyKey = pattern
 	}
 	return r, nil
