@@ -130,6 +130,11 @@ func (c *actorCheck) deadLetters() {
 	second := dead()
 	c.records("message.redriven", "POST /v1/queues/failing/dead-letters/"+first+"/correct", `{"payload":2}`)
 	c.records("message.recovered", "POST /v1/queues/failing/dead-letters/recover", `{"ids":[`+second+`]}`)
+
+	c.declare("errors", `{}`)
+	c.must(200, "PATCH", "/v1/channels/failing", `{"policy":{"deadLetterTo":"errors","deadLetterKeep":false}}`)
+	dead()
+	c.records("message.redriven", "POST /v1/queues/errors/dead-letters/return", `{"all":true}`)
 }
 
 func (c *actorCheck) circuits() {

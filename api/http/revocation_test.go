@@ -86,6 +86,7 @@ func TestLongCommandsEndWithTheirUsersAccess(t *testing.T) {
 	for path, body := range map[string]string{
 		"/v1/republishes":                        `{"source":"orders","target":"orders"}`,
 		"/v1/queues/orders/dead-letters/recover": `{"all":true}`,
+		"/v1/queues/orders/dead-letters/return":  `{"all":true}`,
 		"/v1/queues/orders/dead-letters/purge":   `{"all":true}`,
 		"/v1/queues/orders/purge":                `{}`,
 		"/v1/erase":                              `{"routingKey":"ann"}`,
