@@ -67,7 +67,7 @@ set plan_cache_mode = force_generic_plan as $$
 #variable_conflict use_column
 declare
     channel leat.channels := (select c from leat.channels c where c.id = queue);
-    now_    timestamptz := clock_timestamp();
+    now_    timestamptz := statement_timestamp();
     wanted  int8multirange := (select range_agg(int8range(i, i, '[]')) from unnest(message_ids) i where i <= upto);
     runs    tid[];
     last    bigint;
