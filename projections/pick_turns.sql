@@ -50,7 +50,9 @@ begin
                 except
                 select f.routing_key from leat_core.in_flight(channel.id, now_, leased) f where f.messages >= channel.key_concurrency
             ) k (key));
-        keys := array(select k.key from unnest(keys) k (key) where leat_core.try_turn_lock(channel.id, k.key));
+        keys := array(
+            select k.key from unnest(keys) k (key)
+            where pg_try_advisory_xact_lock(leat_core.lock_class('turn'), leat_core.append_lock(channel.id, k.key)));
         select p.picks, p.last_key into picks, last_key from leat_core.pick_from_keys(channel, now_, need, keys, true, ranks, from_ids, leased) p;
         data := '{"filtered": true}';
     end if;
@@ -78,7 +80,10 @@ declare
     -- For a short queue, avoid the index by key and its dead entries.
     short      record := leat_core.short_line(channel, from_ids, previous.key, previous.round);
     locks_left integer := need;
-    visited    integer := 0;                   -- keys of a short queue
+    page       record;                         -- the next keys of a longer queue
+    paged      integer := 0;                   -- their number
+    visited    integer := 0;                   -- the place in the page, or in the keys of a short queue
+    jumped     boolean := false;               -- the next page begins at key, which belongs to the current round
     key        text := previous.key;
     wrapped    boolean := previous.key is null; -- the search has reached the new round
     passed_new boolean := wrapped;             -- the current round has left out a key
@@ -86,8 +91,8 @@ declare
     closing    text[] := '{}';                 -- the locked keys of the current round
     keys       text[];
     supply     integer;                        -- the messages that these keys are expected to give
+    size       integer;
     room       integer;
-    head       record;
     picked     record;
 begin
     picks := '{}';
@@ -99,14 +104,26 @@ begin
             if short.keys is not null then
                 visited := visited + 1;
                 key := short.keys[visited];
+                size := short.sizes[visited];
                 wrapped := visited > short.closing;
             else
-                head := leat_core.key_after(channel.id, key, lowest);
-                key := head.key;
-                -- A full key needs no search, which polls that deliver nothing would repeat.
-                if not wrapped and head.first_id > previous.round and leat_core.key_room(channel, in_flight, key) > 0 then
+                if visited >= paged then
+                    page := leat_core.next_keys(channel.id, key, jumped, lowest, least(need - supply, greatest(channel.key_concurrency, 8)));
+                    paged := coalesce(cardinality(page.keys), 0);
+                    visited := 0;
+                end if;
+                visited := visited + 1;
+                key := page.keys[visited];
+                size := page.sizes[visited];
+                if jumped then
+                    jumped := false;
+                -- A full key needs no search for older messages, which polls that deliver nothing would repeat.
+                elsif not wrapped and page.first_ids[visited] > previous.round and leat_core.key_room(channel, in_flight, key) > 0 then
                     passed_new := true;
-                    key := leat_core.key_from(channel.id, key, lowest, previous.round);
+                    continue when visited < paged;
+                    key := leat_core.older_key(channel.id, key, lowest, previous.round);
+                    jumped := key is not null;
+                    continue when jumped;
                 end if;
                 if key is null and not wrapped then
                     wrapped := true;
@@ -118,16 +135,13 @@ begin
 
             room := least(leat_core.key_room(channel, in_flight, key), need);
             continue when room <= 0 or wrapped and key = any (closing);
-            continue when not leat_core.try_turn_lock(channel.id, key);
+            continue when not pg_try_advisory_xact_lock(leat_core.lock_class('turn'), leat_core.append_lock(channel.id, key));
             locks_left := locks_left - 1;
             keys := keys || key;
             if not wrapped then
                 closing := closing || key;
             end if;
-            supply := supply + least(room, case
-                when room = 1 then 1
-                when short.keys is not null then short.sizes[visited]
-                else leat_core.count_key(channel.id, key, lowest, room) end);
+            supply := supply + least(room, size);
         end loop;
         exit when keys = '{}';
         picked := leat_core.pick_from_keys(channel, now_, need, keys, false, ranks, from_ids, leased);
@@ -173,7 +187,7 @@ begin
     end if;
     key := null;
     loop
-        key := (leat_core.key_after(channel.id, key, lowest)).key;
+        key := (leat_core.next_keys(channel.id, key, false, lowest, 1)).keys[1];
         if key is null then
             return;
         end if;
@@ -206,25 +220,40 @@ begin
 end
 $$;
 
--- Returns a queue's next key with ready messages, and the id of the one that it would deliver first. If the argument after is null, it
--- returns the first key.
-create function leat_core.key_after(queue integer, after text, lowest bigint, out key text, out first_id bigint)
+-- Returns the keys of a queue's next few ready runs, with the first id and the number of messages of each. They follow the key
+-- start, or with inclusive they begin at it. If start is null, they begin at the first key. A key whose runs go on is left for
+-- the next call, unless it is the only one.
+create function leat_core.next_keys(
+    queue integer, start text, inclusive boolean, lowest bigint, most_runs integer, out keys text[], out first_ids bigint[], out sizes integer[]
+)
 language plpgsql as $$
+declare
+    start_key  text := coalesce(start, '');
+    start_rank smallint := case when inclusive or start is null then -32767 else 32767 end;
+    runs       integer;
 begin
-    if after is null then
-        key := leat_core.key_from(queue, '', lowest, 9223372036854775807);
-        return;
+    select array_agg(k.key), array_agg(k.first_id), array_agg(k.size), sum(k.runs) into keys, first_ids, sizes, runs
+    from (
+        select r.routing_key as key, min(r.first_id) as first_id, sum(cardinality(r.ids)) as size, count(*) as runs
+        from (
+            select r.routing_key, r.first_id, r.ids from leat.queue_runs r
+            where r.channel_id = queue and r.state <= $DELAYED and (r.state = $DELAYED and not r.fifo)::integer = 0
+              and (r.routing_key, r.rank) > (start_key, start_rank) and r.first_id >= lowest
+            order by r.routing_key, r.rank
+            limit most_runs
+        ) r
+        group by r.routing_key
+        order by r.routing_key
+    ) k;
+    if runs = most_runs and cardinality(keys) > 1 then
+        keys := trim_array(keys, 1);
     end if;
-    select r.routing_key, r.first_id into key, first_id from leat.queue_runs r
-    where r.channel_id = queue and r.state <= $DELAYED and (r.state = $DELAYED and not r.fifo)::integer = 0 and r.routing_key > after and r.first_id >= lowest
-    order by r.routing_key
-    limit 1;
 end
 $$;
 
 -- Returns the first key, from the given one on, that has a ready message with an id up to highest. The index alone decides which
 -- newer messages it passes, and the next round passes none of them again.
-create function leat_core.key_from(queue integer, first_key text, lowest bigint, highest bigint, out key text)
+create function leat_core.older_key(queue integer, first_key text, lowest bigint, highest bigint, out key text)
 language plpgsql as $$
 begin
     select r.routing_key into key from leat.queue_runs r
@@ -233,26 +262,6 @@ begin
     order by r.routing_key
     limit 1;
 end
-$$;
-
--- Counts the ready messages of a key, but reads no more runs than most.
-create function leat_core.count_key(queue integer, key text, lowest bigint, most integer, out messages integer)
-language plpgsql as $$
-begin
-    select coalesce(sum(cardinality(r.ids)), 0) into messages
-    from (
-        select r.ids from leat.queue_runs r
-        where r.channel_id = queue and r.state <= $DELAYED and (r.state = $DELAYED and not r.fifo)::integer = 0 and r.routing_key = key and r.first_id >= lowest
-        order by r.rank, r.first_id
-        limit most
-    ) r;
-end
-$$;
-
--- Tries to lock a key for a claim. The planner inlines this function.
-create function leat_core.try_turn_lock(queue integer, key text) returns boolean
-language sql as $$
-    select pg_try_advisory_xact_lock(leat_core.lock_class('turn'), leat_core.append_lock(queue, key))
 $$;
 
 -- Picks as many messages from each of the locked keys as it has room for, until the need is met, and returns the need that is left.
