@@ -47,7 +47,7 @@ var workloads = append([]workload{
 	{"drain-100", "drain by 100, 8 consumers", bench.Config{Subcommand: bench.Consume, Workers: 8, BatchSize: 100, MessageCount: 25_000}},
 	{"drain-keys", "drain by 100 with 200 keys", bench.Config{Subcommand: bench.Consume, Workers: 8, BatchSize: 100, MessageCount: 25_000, KeyCount: 200}},
 	{"mixed", "8 producers and 8 consumers", bench.Config{Subcommand: bench.Both, Workers: 8, BatchSize: 1, PushConsumers: true, Prefetch: 100}},
-	{manyQueues, "100 queues with a limit and a TTL, 256 producers", bench.Config{Subcommand: bench.Both, Workers: 256, BatchSize: 1, PushConsumers: true, Prefetch: 100}},
+	{manyQueues, "100 queues with a limit and a TTL", bench.Config{Subcommand: bench.Both, Workers: 256, BatchSize: 1, PushConsumers: true, Prefetch: 100}},
 	{"steady", "200 messages/s", bench.Config{Subcommand: bench.Latency, Workers: 8, BatchSize: 1, PushConsumers: true, Prefetch: 100, Rate: 200}},
 	{"lone", "a lone publish, poll and ack", bench.Config{Subcommand: bench.Publish, Workers: 1, BatchSize: 1}},
 	{"lone-carried", "a lone publish and poll with ack", bench.Config{Subcommand: bench.Publish, Workers: 1, BatchSize: 1}},
