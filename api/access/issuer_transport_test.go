@@ -1,4 +1,4 @@
-package access //nolint:testpackage // the transport is not exported
+package access
 
 import (
 	"net/http"
