@@ -199,11 +199,13 @@ func TestReturnIntoFIFOQueue(t *testing.T) {
 	defer func() { _ = open.Rollback(ctx) }()
 	_, err = open.Exec(ctx, `select leat.publish('q', '0'::text, routing_key => 'a')`)
 	require.NoError(t, err)
+	committed := make(chan error, 1)
 	commit := func(string) bool { // the job asks just before its first attempt
-		time.AfterFunc(50*time.Millisecond, func() { assert.NoError(t, open.Commit(ctx)) })
+		time.AfterFunc(50*time.Millisecond, func() { committed <- open.Commit(ctx) })
 		return true
 	}
 	result := b.giveBack(commands.ReturnRequest{Permits: commit})
+	require.NoError(t, <-committed)
 	require.Equal(t, map[string]int64{"q": 3}, result.Returned)
 	require.EqualValues(t, 1, result.CircuitOpen)
 	require.Equal(t, "dead:1 ready:3", b.states("q"))
