@@ -160,6 +160,9 @@ test('a retry loop and a delay queue are no failure', async ({ page, broker }) =
     await go()
     await expect(page.getByRole('button', { name: 'Return' })).toHaveCount(0)
   }
+  await page.goto('/channels/delay.work?tab=messages')
+  await expect(page.getByRole('table')).toContainText('expired in delay.wait')
+  await expect(page.getByRole('button', { name: 'Return' })).toHaveCount(0)
 })
 
 test('a user who may not read the error queue sees the failure, but not where it went', async ({ page, own: broker }) => {

@@ -9,7 +9,7 @@ import { useTime } from '../ui/past'
 import { Beginning } from '../ui/payload'
 import { Pages, Table } from '../ui/table'
 import { Ago, ChannelLink, DeadKind, KeyName, MessageLink, State, Why } from '../ui/value'
-import { ReturnAll } from './return'
+import { failedElsewhere, ReturnAll } from './return'
 
 const states = { ready: 'Ready', delayed: 'Delayed', inFlight: 'In flight', dead: 'Dead letters' } as const
 
@@ -24,7 +24,7 @@ export default function QueueMessages({ channel }: { channel: Schemas['Channel']
   const filter = { asOf, state, routingKey: query.get('key') || undefined, cursor, limit: 50, payloadLimit: 300 }
   const page = useGet('/v1/queues/{name}/messages', { path: { name }, query: filter }, { every: asOf || cursor ? 0 : 5 })
   // A return takes no routing key, so beside that filter it would do more than the list suggests.
-  const returnable = !filter.routingKey && page.data?.messages.some((message) => message.forwardedFrom)
+  const returnable = !filter.routingKey && page.data?.messages.some(failedElsewhere)
   return (
     <>
       <Filters>

@@ -11,6 +11,11 @@ import { ChannelLink } from '../ui/value'
 
 type Result = Schemas['ReturnResult']
 
+/** Tells whether a message came here after a failure. An expiry does not count, because a delay queue forwards in this way. */
+export function failedElsewhere({ forwardedFrom }: Schemas['StoredMessage']): boolean {
+  return forwardedFrom !== undefined && forwardedFrom.reason !== 'expired'
+}
+
 /** Returns one message of an error queue to the queue in which it failed. That is unknown if the user may not read it. */
 export function ReturnOne({ of, source, over }: { of: Schemas['StoredMessage']; source?: string; over: boolean }) {
   const may = useRights()
@@ -79,8 +84,8 @@ export function ReturnAll({ of: { name, counts }, over }: { of: Schemas['Channel
 }
 
 /**
- * Offers the return on the first page of a queue, if its next messages have failed elsewhere. Expired ones are no sign of
- * that, because a delay queue forwards them too. An audited queue is not searched, because the log would record a read.
+ * Offers the return on the first page of a queue, if its next messages have failed elsewhere. An audited queue is not
+ * searched, because the log would record a read.
  */
 export function ReturnIfErrorQueue({ of: channel }: { of: Schemas['Channel'] }) {
   const may = useRights()
@@ -88,7 +93,7 @@ export function ReturnIfErrorQueue({ of: channel }: { of: Schemas['Channel'] }) 
   const enabled = mode !== 'fifo' && !policy?.audited && !!counts?.ready && may('recover', name) && may('read', name)
   const query = { state: 'ready', limit: 20, payload: false } as const
   const next = useGet('/v1/queues/{name}/messages', { path: { name }, query }, { every: 30, enabled }).data?.messages
-  const failed = next?.some(({ forwardedFrom }) => forwardedFrom && forwardedFrom.reason !== 'expired')
+  const failed = next?.some(failedElsewhere)
   return <ReturnAll of={channel} over={!enabled || !failed} />
 }
 
