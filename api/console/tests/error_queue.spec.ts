@@ -71,7 +71,7 @@ test('an error queue lists where its messages failed, and returns them', async (
 
   await page.setViewportSize(laptop)
   await page.goto('/channels/all.billing')
-  await expect(page.getByText('forwarded to all.errors')).toBeVisible()
+  await expect(page.getByText('new ones go to all.errors')).toBeVisible()
   await page.goto('/channels/all.billing?tab=messages&state=dead')
   await expect(page.getByText('has forwarded failed messages to all.errors')).toBeVisible()
   await page.goto('/dead-letters?channel=all.billing')

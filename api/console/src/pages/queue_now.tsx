@@ -90,7 +90,7 @@ function Numbers({ of: { name, counts, policy } }: { of: Schemas['Channel'] }) {
     [
       'Dead letters',
       'dead',
-      counts.openCircuits > 0 ? many(counts.openCircuits, 'open circuit') : errorQueue && `forwarded to ${errorQueue}`,
+      counts.openCircuits > 0 ? many(counts.openCircuits, 'open circuit') : errorQueue && `new ones go to ${errorQueue}`,
     ],
   ]
   return (
