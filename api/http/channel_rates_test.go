@@ -70,6 +70,7 @@ func TestChannelRatesOfStaleStatistics(t *testing.T) {
 	t.Parallel()
 	s := setup(t)
 	s.declare("orders", `{}`)
+	s.awaitProjections() // the broker registers its projections after it has started
 	s.must(200, "POST", "/v1/projections/statistics/stop", "")
 	s.publish("orders", `{"payload":1}`)
 	_, err := s.pool.Exec(t.Context(), `set local session_replication_role = replica; update leat.events set at = at - interval '2 minutes'`)
