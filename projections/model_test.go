@@ -471,7 +471,7 @@ func (m *model) settle(t *rapid.T, what string) {
 		m.exec(t, `select leat.extend($1, $2, '2 hours')`, queue, receipts)
 	case "expire":
 		m.exec(t, `select leat.extend($1, $2, '1 microsecond')`, queue, receipts)
-		m.exec(t, `select leat.sweep(null)`)
+		m.sweep(t) // it handles TTLs before leases, so these messages may return to a circuit that it has just opened
 		swept = true
 	default:
 		m.exec(t, `select leat.nack($1, $2, $3, '0 s')`, queue, receipts, what)
