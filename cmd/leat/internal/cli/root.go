@@ -62,9 +62,15 @@ func Root() *cobra.Command { return rootCommand(&cli{}) }
 
 const rootHelp = `An event-sourced message broker on PostgreSQL.
 
-  leat serve                                # start a broker, with an embedded PostgreSQL
-  leat channel declare orders               # in another terminal: create a queue
-  leat publish orders '{"order": 4711}'     # send a message; leat consume orders receives it`
+Start a broker, with an embedded PostgreSQL:
+
+  leat serve
+
+In another terminal, create a queue, send a message, and receive it:
+
+  leat channel declare orders
+  leat publish orders '{"order": 4711}'
+  leat consume orders`
 
 func rootCommand(c *cli) *cobra.Command {
 	cmd := &cobra.Command{

@@ -25,7 +25,7 @@ func ackCommand(c *cli) *cobra.Command {
 		Short: "Acknowledge messages as processed",
 		Long:  "Acknowledge messages as processed." + receiptsHelp,
 		Example: `  leat ack orders 8:3
-  leat ack orders 3                      # take it from the consumer that has it now
+  leat ack orders 3
   leat poll orders -n 10 --field receipt | leat ack orders -`,
 		RunE: c.withReceipts(func(c *call, receipts []string) (api.SettleResult, error) {
 			return c.broker.Ack(c.ctx(), c.args[0], receipts...)
@@ -74,10 +74,11 @@ func releaseCommand(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "release <queue> <receipt>...",
 		Short: "Release messages without counting the attempt",
-		Long:  "Release messages without counting the attempt. --consumer takes the place of the receipts." + receiptsHelp,
+		Long: "Release messages without counting the attempt. --consumer takes the place of the receipts, and releases all that\n" +
+			"this consumer has." + receiptsHelp,
 		Example: `  leat release orders 8:3
-  leat release orders 8:3 --delay 10m         # snooze it
-  leat release orders --consumer worker-7     # all that it has, for the other consumers`,
+  leat release orders 8:3 --delay 10m
+  leat release orders --consumer worker-7`,
 	}
 	var whose api.RelieveRequest
 	cmd.Flags().StringVar(&whose.Consumer, "consumer", "", "release all messages of this consumer, as leat consumers names it; needs the right recover")
