@@ -5,17 +5,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
-	"time"
 
 	"leat/eventstore"
 	"leat/eventstore/archive/internal/erase"
-	"leat/eventstore/archive/internal/eventdata"
 	"leat/eventstore/archive/internal/index"
 	"leat/eventstore/archive/internal/layout"
 	"leat/eventstore/archive/internal/storage"
 	"leat/eventstore/archive/internal/writer"
-	"leat/eventstore/wire"
 )
 
 // Manifest lists the files of an archive, in the order of the log.
@@ -127,7 +123,7 @@ func archiveLogWhile(ctx context.Context, m *layout.Manifest, from Source, dir s
 func AddIndexes(ctx context.Context, location string, progress func(done, end eventstore.Position)) (all Manifest, added int, err error) {
 	err = (&ownerGuard{mustExist: true}).withLockedArchive(ctx, location, func(dir storage.Store, m *layout.Manifest) error {
 		var damage layout.DamageList
-		added, err = m.AddIndexes(ctx, dir, &damage, progress)
+		added, err = m.AddIndexes(ctx, dir, (*index.Keys).ListsKinds, &damage, progress)
 		all = manifestOf(m)
 		return cmp.Or(err, damage.Err())
 	})
@@ -143,74 +139,6 @@ func Open(dir string) (Manifest, error) {
 	}
 	m, err := layout.Open(store)
 	return manifestOf(&m), err
-}
-
-// Read visits the events from position first to position last, each with its line. 0 means no bound. Read checks the
-// digest of a file before it visits the events of the file. It stops at a damaged file with ArchiveDamaged, whose field
-// First says where to continue.
-func Read(location string, first, last eventstore.Position, visit func(e *wire.Event, line []byte) (more bool, err error)) error {
-	return Scan(location, first, last, time.Time{}, time.Time{}, "", visit)
-}
-
-// Scan is like Read, but skips the files that have no event from since (inclusive) to until (exclusive), or none with the
-// routing key. Zero values select all. The caller still has to check each event, and skipped files are not checked for damage.
-func Scan(
-	location string, first, last eventstore.Position, since, until time.Time, key string, visit func(e *wire.Event, line []byte) (more bool, err error),
-) error {
-	ctx := context.Background()
-	dir, m, damage, err := layout.OpenDamaged(ctx, location)
-	if err != nil {
-		return err
-	}
-	if begin := m.Files[0].From; first > 0 && first < begin {
-		return fmt.Errorf("the archive begins at position %d", begin)
-	}
-	for _, f := range m.Files {
-		if f.To < first || (last > 0 && f.From > last) || !mayMatch(dir, &f, since, until, key) {
-			continue
-		}
-		if err := damage.Absorb(ctx, f.Verify(dir)); err != nil {
-			return err
-		} else if found := damage.Of(&f); found != nil {
-			e := layout.ErrDamaged(found)
-			e.First = f.To + 1
-			return e
-		}
-		err := f.Each(dir, func(e *wire.Event, line []byte) error {
-			if e.Position < first || (last > 0 && e.Position > last) {
-				return nil
-			}
-			e.Kind = eventdata.CurrentKind(e)
-			more, err := visit(e, line)
-			if err == nil && !more {
-				return layout.ErrStop
-			}
-			return err
-		})
-		if errors.Is(err, layout.ErrStop) {
-			return nil
-		} else if err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// mayMatch reports whether a file may have an event of a period and a routing key.
-func mayMatch(dir storage.Store, f *layout.File, since, until time.Time, key string) bool {
-	may := index.MayMatch(since, until, key)
-	summary := f.ReadSummary()
-	switch {
-	case summary == nil:
-		return true
-	case !may(summary):
-		return false
-	case key == "" || len(summary.Terms) > 0 || !summary.Detailed():
-		return true
-	}
-	// The file has too many keys for a filter in the manifest, but its index has one for each block.
-	x, err := f.ReadIndex(dir)
-	return err != nil || x == nil || slices.ContainsFunc(x.Blocks, func(b index.Block) bool { return may(&b.Keys) })
 }
 
 // ErrUnavailable marks the errors of a request to a bucket, apart from a missing file.
@@ -241,7 +169,7 @@ func Repair(ctx context.Context, from Source, location string) (all Manifest, re
 		if err != nil {
 			return err
 		}
-		if repaired, err = m.AddIndexes(ctx, dir, lost, func(_, _ eventstore.Position) {}); err != nil {
+		if repaired, err = m.AddIndexes(ctx, dir, (*index.Keys).Detailed, lost, func(_, _ eventstore.Position) {}); err != nil {
 			return err
 		}
 		for i, name := range names {

@@ -8,7 +8,7 @@
 //   - An archive refuses events of another log, and of a log that was changed (TestArchiveOfAnotherLog).
 //   - If a table lacks a column for a part of an event, writing it fails (TestParquetOfWhatItDoesNotKnow).
 //   - Damage is reported before any event of the file is read, for NDJSON with the last good position. A damaged
-//     table is never given to the Parquet library (TestG8ArchiveDamagedAnywhere).
+//     table is never given to the Parquet library (TestG8ArchiveDamagedAnywhere). Whoever reads only some blocks checks only those.
 //   - A manifest that fits a changed file does not hide the change: the numbers of events must agree, and Verify
 //     compares the digest in the log (TestG8ArchiveCutWithItsManifest, TestVerifyArchive).
 //   - An erasure replaces a file at once, and the log gets the new digest (TestEraseArchive).
@@ -64,8 +64,9 @@
 //
 //   - When the manifest of a continuous archive passes 256 KiB, its entries move to immutable files manifest-*.json. It
 //     lists these under parts with their digests, and has the format leat-archive-2.
-//   - An index holds positions, message IDs, times, channel names, checksums and the filters. A filter can confirm a guess
-//     of a key, so an erasure replaces the index together with its file.
+//   - An index holds positions, message IDs, times, kinds, channel names, checksums and the filters. A filter can confirm a
+//     guess of a key, so an erasure replaces the index together with its file.
+//   - The index of an earlier release lists no kinds, so a search by kind reads its whole file (TestSearchByKind).
 //   - An index is a file with the further extension .index, and a short summary under index in the manifest. The summary has a
 //     filter too, unless the file has more than 2,048 keys and causes. Both are bound to the file's SHA-256, and a reader
 //     ignores them if they are stale or damaged. Each block is checked before it is decoded.
@@ -104,5 +105,5 @@
 //	logrows, verify      events as rows of the log; checking an archive offline
 //	restore              filling a database, with a gap for each damaged file
 //
-// Then read owner.go, reader.go, eraser.go, follower.go and follower_check.go, which put these together.
+// Then read scan.go, owner.go, reader.go, eraser.go, follower.go and follower_check.go, which put these together.
 package archive

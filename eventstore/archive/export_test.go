@@ -93,27 +93,38 @@ func (d Downloads) Follow(ctx context.Context, from ErasingSource, location stri
 // RewriteIndexes converts an archive's indexes to the format of release 1.3.0. If forge is true, it instead tampers
 // with them by clearing their Bloom filters.
 func RewriteIndexes(ctx context.Context, location string, forge bool) error {
+	edit := (*index.Index).ForgetDetails
+	if forge {
+		edit = func(x *index.Index) { x.Blocks[0].Terms = index.NewFilter(nil, index.BlockFilterBits, 0) }
+	}
+	return EditIndexes(ctx, location, edit, edit)
+}
+
+// EditIndexes changes the index of each file, and its summary in the manifest, and gives both valid checksums. nil changes nothing.
+func EditIndexes(ctx context.Context, location string, inFile, inManifest func(*index.Index)) error {
 	dir, err := storage.At(ctx, location)
 	if err != nil {
 		return err
 	}
 	m, err := layout.ReadManifest(dir)
-	for i := 0; err == nil && i < len(m.Files); i++ {
-		f := &m.Files[i]
-		var x *index.Index
-		if x, err = f.ReadIndex(dir); err != nil {
-			return err
-		}
-		if forge {
-			x.Blocks[0].Terms = index.NewFilter(nil, index.BlockFilterBits, 0)
-		} else {
-			x.ForgetDetails()
-		}
-		f.Index = base64.StdEncoding.EncodeToString(f.Bind(x.Summary()))
-		err = os.WriteFile(dir.Path(f.IndexName()), f.Bind(x), 0o600)
-	}
 	if err != nil {
 		return err
+	}
+	for i := range m.Files {
+		f := &m.Files[i]
+		var edited [2]*index.Index
+		for n, edit := range []func(*index.Index){inFile, inManifest} {
+			if edited[n], err = f.ReadIndex(dir); err != nil {
+				return err
+			}
+			if edit != nil {
+				edit(edited[n])
+			}
+		}
+		f.Index = base64.StdEncoding.EncodeToString(f.Bind(edited[1].Summary()))
+		if err := os.WriteFile(dir.Path(f.IndexName()), f.Bind(edited[0]), 0o600); err != nil {
+			return err
+		}
 	}
 	return m.Save(dir)
 }

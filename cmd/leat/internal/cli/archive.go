@@ -35,7 +35,7 @@ func archiveCommand(c *cli) *cobra.Command {
 	}
 	to := cmd.Flags().String("to", "", "directory of the archive, or s3://bucket/prefix")
 	name := cmd.Flags().String("format", "", "format of the new files: ndjson or parquet (default: the format of the archive's last file, or ndjson in a new archive)")
-	index := cmd.Flags().Bool("index", false, "only add the indexes that files of earlier releases lack; needs no broker")
+	index := cmd.Flags().Bool("index", false, "only add or update the indexes of files that earlier releases have written; needs no broker")
 	repair := cmd.Flags().Bool("repair", false, "read all files, and write the damaged ones again if the log still has their events")
 	takeover := cmd.Flags().Bool("takeover", false, "only declare that the broker's restored database replaces its original, and takes over its mirrors and archives; with --to, take over just that archive")
 	cmd.RunE = c.withBroker(func(c *call) error {
@@ -134,11 +134,14 @@ func readArchive(c *call, dir string, f client.EventsFilter, lines bool) error {
 		return left != 0, err
 	}
 	var damage []error
-	key := *cmp.Or(f.RoutingKey, new(""))
-	err := archive.Scan(dir, f.From, f.To, f.Since, f.Until, key, visit)
+	wanted := archive.Filter{
+		From: f.From, To: f.To, Since: f.Since, Until: f.Until, Kinds: f.Kinds, MessageID: f.MessageID, RoutingKey: *cmp.Or(f.RoutingKey, new("")),
+	}
+	err := archive.Search(c.ctx(), dir, wanted, visit)
 	for e := new(eventstore.Error); errors.As(err, &e) && e.Code == eventstore.ArchiveDamaged; { // go on after a damaged file
 		damage = append(damage, err)
-		err = archive.Scan(dir, e.First, f.To, f.Since, f.Until, key, visit)
+		wanted.From = e.First
+		err = archive.Search(c.ctx(), dir, wanted, visit)
 	}
 	if err = errors.Join(append(damage, err)...); err == nil && left == f.Limit && !c.machineReadable {
 		c.reportEmpty("events")

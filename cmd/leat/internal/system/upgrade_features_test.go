@@ -119,7 +119,18 @@ func TestArchiveOfOldAndNewPrograms(t *testing.T) {
 		broker.Publishf("people", `{"payload":"Ada","routingKey":"key-of-ada"}`)
 		broker.Leat("archive", "--to", dir)
 		broker.Publishf("people", `{"payload":"Bob","routingKey":"key-of-bob"},{"payload":"Cy","routingKey":"key-of-cy"}`)
+		broker.Sendf("PUT /v1/channels/places", `{"kind":"stream"}`)
 		releasedBroker{broker, program}.cli("archive", "--to", dir)
+
+		// The indexes of releases before 1.14.0 list no kinds.
+		ofKind := func(kind string) string { return broker.Leat("log", "--archive", dir, "--kind", kind, "-o", "json") }
+		declarations := ofKind("channel.declared")
+		require.Regexp(t, `(?s)"channel":"people".*"channel":"places"`, declarations)
+		broker.Leat("archive", "--to", dir, "--index")
+		require.Equal(t, declarations, ofKind("channel.declared"))
+		broker.Publishf("places", `{"payload":"Rome"}`)
+		releasedBroker{broker, program}.cli("archive", "--to", dir)
+		require.Contains(t, ofKind("message.published"), "Rome")
 
 		for _, key := range []string{"key-of-ada", "key-of-bob"} {
 			broker.Leat("erase", "--key", key, "--archive", dir, "--yes")
@@ -127,6 +138,8 @@ func TestArchiveOfOldAndNewPrograms(t *testing.T) {
 		archived := broker.Leat("log", "--archive", dir, "-o", "json")
 		require.NotRegexp(t, `"Ada"|"Bob"|key-of-ada|key-of-bob`, archived)
 		require.Contains(t, archived, "key-of-cy")
+		require.Equal(t, declarations, ofKind("channel.declared"))
+		require.Regexp(t, `(?s)message\.erased.*message\.erased`, ofKind("message.erased"))
 		offline(t, exitOK, "verify", "--archive", dir)
 		restored, _ := restoreArchive(t, dir)
 		verifyRestored(t, restored)

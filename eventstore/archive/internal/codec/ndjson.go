@@ -182,6 +182,8 @@ func (r *ndjsonReader) Next() (*wire.Event, error) {
 	return nil, r.lines.Err()
 }
 
+func (r *ndjsonReader) Line() []byte { return r.lines.Bytes() }
+
 func (r *ndjsonReader) Close() {
 	if r.decompressor != nil && r.decompressor.Reset(nil) == nil {
 		decompressors.Put(r.decompressor)

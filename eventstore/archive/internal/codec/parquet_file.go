@@ -299,6 +299,7 @@ type rowGroupReader struct {
 	rows               parquet.Rows
 	rowCount, rowsRead int64
 	buffer, unread     []parquet.Row
+	last               *wire.Event
 }
 
 func (r *rowGroupReader) SkipTo(n int64) error {
@@ -310,7 +311,7 @@ func (r *rowGroupReader) SkipTo(n int64) error {
 	return recoverPanic(func() error { return r.rows.SeekToRow(n) })
 }
 
-func (r *rowGroupReader) Next() (*wire.Event, error) {
+func (r *rowGroupReader) Next() (_ *wire.Event, err error) {
 	if r.rowsRead == r.rowCount {
 		return nil, nil
 	}
@@ -324,7 +325,10 @@ func (r *rowGroupReader) Next() (*wire.Event, error) {
 	row := r.unread[0].Clone()
 	r.unread = r.unread[1:]
 	r.rowsRead++
-	return eventOf(row)
+	r.last, err = eventOf(row)
+	return r.last, err
 }
+
+func (r *rowGroupReader) Line() []byte { return bytes.TrimSuffix(r.last.AppendLine(nil), []byte("\n")) }
 
 func (r *rowGroupReader) Close() { _ = recoverPanic(r.rows.Close) } // the error is irrelevant for an in-memory reader

@@ -8,6 +8,7 @@ import (
 	"maps"
 	"math/bits"
 	"slices"
+	"strings"
 	"time"
 
 	"leat/eventstore"
@@ -30,6 +31,11 @@ type Index struct {
 // Detailed reports whether the index has the optional lookup fields (see the details type), which indexes from older
 // releases lack.
 func (x *Index) Detailed() bool { return len(x.Blocks) == 0 || x.Blocks[0].Detailed() }
+
+// ListsKinds reports whether the index says which kinds of events each block has.
+func (x *Index) ListsKinds() bool {
+	return slices.ContainsFunc(x.Blocks, func(b Block) bool { return b.ListsKinds() })
+}
 
 // Block is a sequence of consecutive events within a chunk.
 type Block struct {
@@ -114,6 +120,10 @@ type Details struct {
 	Topics   uint   `json:"topics,omitzero"`   // bit set of the event categories that matter to erasures (erasure.Traces.Topics)
 	Erasures bool   `json:"erasures,omitzero"` // there is a message.erased event
 	Blanks   bool   `json:"blanks,omitzero"`   // there is an erased message or schedule
+
+	// Kinds are the sorted kinds of the events. Releases before 1.14.0 leave them out of an index that they write, and
+	// ignore them in one that they read or verify. So they need no version of their own.
+	Kinds []eventstore.Kind `json:"kinds,omitempty"`
 }
 
 // detailsVersion is the version of the optional index fields in the details struct. Increment it whenever their
@@ -140,6 +150,29 @@ func (k *Keys) MayDeriveFrom(ids []eventstore.MessageID) bool {
 // MayFork reports whether the events may fork one of the streams in the middle of a message.
 func (k *Keys) MayFork(streams []int64) bool {
 	return len(k.Settings) > 0 && (!k.Detailed() || HasAny(k.Forks, streams...))
+}
+
+// ListsKinds reports whether lookups can rely on Kinds.
+func (k *Keys) ListsKinds() bool { return k.Detailed() && len(k.Kinds) > 0 }
+
+// MayHaveKind reports whether the events may include one of some kinds. An empty list matches anything.
+func (k *Keys) MayHaveKind(kinds []eventstore.Kind) bool {
+	return len(kinds) == 0 || slices.ContainsFunc(kinds, k.mayHaveKind)
+}
+
+func (k *Keys) mayHaveKind(kind eventstore.Kind) bool {
+	switch {
+	case k.ListsKinds():
+		return slices.Contains(k.Kinds, kind)
+	case kind == eventstore.CatalogSnapshot:
+		return HasAny(k.Settings, ChannelKey(""))
+	case kind == eventstore.MessageErased:
+		return k.MayErase()
+	case strings.HasPrefix(string(kind), "channel."):
+		return len(k.Settings) > 0
+	default:
+		return true
+	}
 }
 
 // MayErase reports whether the events may include a message.erased event.
@@ -211,6 +244,7 @@ func (d *Details) addDetails(e *wire.Event, terms map[Term]bool) {
 	t := erasure.TracesOf(e)
 	d.Version = detailsVersion
 	d.Topics |= t.Topics
+	d.addKind(eventstore.Kind(eventdata.CurrentKind(e)))
 	d.Erasures = d.Erasures || e.Kind == string(eventstore.MessageErased)
 	d.Blanks = d.Blanks || eventdata.IsBlank(e)
 	for _, key := range t.Keys {
@@ -230,6 +264,12 @@ func (d *Details) addDetails(e *wire.Event, terms map[Term]bool) {
 	}
 }
 
+func (d *Details) addKind(kind eventstore.Kind) {
+	if i, found := slices.BinarySearch(d.Kinds, kind); !found {
+		d.Kinds = slices.Insert(d.Kinds, i, kind)
+	}
+}
+
 func (k *Keys) addTimes(earliest, latest int64) {
 	k.Earliest, k.Latest = min(cmp.Or(k.Earliest, earliest), earliest), max(k.Latest, latest)
 }
@@ -245,6 +285,9 @@ func (k *Keys) merge(other *Keys) {
 	k.Erasures = k.Erasures || other.Erasures
 	k.Blanks = k.Blanks || other.Blanks
 	k.addTimes(other.Earliest, other.Latest)
+	for _, kind := range other.Kinds {
+		k.addKind(kind)
+	}
 	more := other.spanSets()
 	for i, set := range k.spanSets() {
 		*set = append(*set, *more[i]...)
@@ -388,12 +431,20 @@ func MayArrive(channels []string, key *string) func(*Keys) bool {
 	}
 }
 
-// MayMatch returns an index filter for the files and blocks that may have an event of any kind in a period and with a
+// MayMatch returns an index filter for the files and blocks that may have an event in a period, of some kinds and with a
 // routing key. Zero values match anything; the empty key is not indexed.
-func MayMatch(since, until time.Time, key string) func(*Keys) bool {
+func MayMatch(since, until time.Time, kinds []eventstore.Kind, key string) func(*Keys) bool {
 	terms := KeyTerms(key)
 	return func(k *Keys) bool {
-		return k.Latest >= since.UnixMicro() && (until.IsZero() || time.UnixMicro(k.Earliest).Before(until)) && (key == "" || k.MayHaveTerm(terms))
+		inPeriod := k.Latest >= since.UnixMicro() && (until.IsZero() || time.UnixMicro(k.Earliest).Before(until))
+		return inPeriod && k.MayHaveKind(kinds) && (key == "" || k.MayHaveTerm(terms))
+	}
+}
+
+// ForgetKinds reduces the index to the fields that release 1.13.0 wrote.
+func (x *Index) ForgetKinds() {
+	for i := range x.Blocks {
+		x.Blocks[i].Kinds = nil
 	}
 }
 

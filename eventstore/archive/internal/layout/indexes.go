@@ -149,19 +149,22 @@ func (f *File) indexChecksum(packed []byte) []byte {
 	return sum[:checksumBytes]
 }
 
-// AddIndexes is AddIndexes for a locked archive. It adds the files that it cannot read to a list.
-func (m *Manifest) AddIndexes(ctx context.Context, dir storage.Store, damage *DamageList, progress func(done, end eventstore.Position)) (added int, err error) {
+// AddIndexes is AddIndexes for a locked archive. It replaces the indexes and summaries that lack the fields which
+// suffices asks for, and adds the files that it cannot read to a list.
+func (m *Manifest) AddIndexes(
+	ctx context.Context, dir storage.Store, suffices func(*index.Keys) bool, damage *DamageList, progress func(done, end eventstore.Position),
+) (added int, err error) {
 	for i := range m.Files {
 		f := &m.Files[i]
 		x, err := f.ReadIndex(dir)
 		switch summary := f.ReadSummary(); {
 		case err != nil || ctx.Err() != nil:
 			return added, cmp.Or(err, ctx.Err())
-		case x == nil || !x.Detailed():
+		case x == nil || len(x.Blocks) > 0 && !suffices(&x.Blocks[0].Keys):
 			if err = f.WithVerified(dir, func(file io.ReaderAt) error { return f.writeIndex(dir, file) }); err == nil {
 				added++
 			}
-		case summary == nil || summary.Detailed() != x.Summary().Detailed(): // an older release dropped the summary from the manifest, or a run was interrupted
+		case summary == nil || suffices(summary) != suffices(x.Summary()): // an older release dropped the summary from the manifest, or a run was interrupted
 			f.Index = base64.StdEncoding.EncodeToString(f.Bind(x.Summary()))
 			added++
 		}

@@ -220,11 +220,11 @@ func (r *Reader) snapshotForManifest(ctx context.Context, m *layout.Manifest) *S
 	files := make([]*indexedFile, len(m.Files))
 	for i := range m.Files {
 		f := &m.Files[i]
-		if i < len(r.files) && r.files[i].Name == f.Name && r.files[i].SHA256 == f.SHA256 {
+		if i < len(r.files) && r.files[i].Name == f.Name && r.files[i].SHA256 == f.SHA256 && r.files[i].Index == f.Index {
 			files[i] = r.files[i]
 			continue
 		}
-		if i < len(r.files) { // the file was replaced, so drop cached events, which may hold erased data
+		if i < len(r.files) { // the file or its index was replaced, so drop cached events, which may hold erased data
 			r.evictEvents()
 		}
 		files[i] = &indexedFile{File: *f}

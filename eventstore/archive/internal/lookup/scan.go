@@ -1,8 +1,6 @@
 package lookup
 
 import (
-	"slices"
-	"strings"
 	"time"
 
 	"leat/eventstore"
@@ -15,14 +13,7 @@ import (
 func (s *Snapshot) Scan(
 	low, high eventstore.Position, backwards bool, since, until time.Time, kinds []eventstore.Kind, key string, visit func(*wire.Event) (more bool, err error),
 ) error {
-	mayMatch := index.MayMatch(since, until, key)
-	onlySettings := len(kinds) > 0 && !slices.ContainsFunc(kinds, func(k eventstore.Kind) bool { return !strings.HasPrefix(string(k), "channel.") })
-	onlySnapshots := slices.Equal(kinds, []eventstore.Kind{eventstore.CatalogSnapshot})
-	may := func(k *index.Keys) bool {
-		return mayMatch(k) && (!onlySettings || len(k.Settings) > 0) &&
-			(!onlySnapshots || index.HasAny(k.Settings, index.ChannelKey("")))
-	}
-	return Each(s, Search{Low: low, High: high, backwards: backwards, May: may}, visit)
+	return Each(s, Search{Low: low, High: high, backwards: backwards, May: index.MayMatch(since, until, kinds, key)}, visit)
 }
 
 // FirstAt returns the time of the first event from the position First on, or zero if there is none.

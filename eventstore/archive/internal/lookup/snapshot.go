@@ -1,7 +1,6 @@
 package lookup
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -160,7 +159,7 @@ func (s *Snapshot) loadIndex(f *indexedFile) (*index.Index, error) {
 	if s.reader.cachedIndexBlocks.Load() > maxCachedBlocks {
 		s.reader.evictIndexes(s.files)
 	}
-	if known := f.summary.Load(); known == nil || !known.Detailed() {
+	if known := f.summary.Load(); known == nil || !known.Detailed() || !known.ListsKinds() && x.ListsKinds() {
 		f.summary.Store(x.Summary()) // stored first, so that any reader that sees the index also sees a summary
 	}
 	f.index.Store(x)
@@ -228,42 +227,21 @@ func (s *Snapshot) readChunk(f *indexedFile, x *index.Index, n int) (codec.Piece
 	if data, found := s.reader.chunks.get(Fragment{f, n}); found {
 		return data, nil
 	}
-	c := &x.Chunks[n]
 	tail, found := s.reader.chunks.get(Fragment{f, -1})
 	if !found {
-		data, err := s.readRange(f, x.Tail, f.Size-x.Tail)
-		if err != nil {
+		s.dir.bytesRead.Add(f.Size - x.Tail)
+		var err error
+		if tail, err = f.ReadTail(s.dir, x); err != nil {
 			return nil, err
 		}
-		tail = codec.Pieces{x.Tail: data}
-		s.reader.chunks.put(Fragment{f, -1}, tail, len(data), maxCachedChunkBytes)
+		s.reader.chunks.put(Fragment{f, -1}, tail, int(f.Size-x.Tail), maxCachedChunkBytes)
 	}
-	body, err := s.readRange(f, c.Offset, c.Size)
+	s.dir.bytesRead.Add(x.Chunks[n].Size)
+	data, err := f.ReadChunk(s.dir, x, n, tail)
 	if err != nil {
 		return nil, err
 	}
-	if sum, err := layout.ChunkSum(tail[x.Tail], bytes.NewReader(body)); err != nil || !bytes.Equal(sum, c.Sum) {
-		return nil, fmt.Errorf("%s %w", s.dir.Path(f.Name), layout.ErrDigest)
-	}
-	data := codec.Pieces{c.Offset: body, x.Tail: tail[x.Tail]}
-	s.reader.chunks.put(Fragment{f, n}, data, len(body), maxCachedChunkBytes)
-	return data, nil
-}
-
-func (s *Snapshot) readRange(f *indexedFile, offset, size int64) ([]byte, error) {
-	file, err := s.dir.Open(f.Name, f.Size)
-	if err != nil {
-		return nil, err
-	}
-	defer file.Close()
-	if file.Size() != f.Size {
-		return nil, fmt.Errorf("%s %w", s.dir.Path(f.Name), layout.ErrDigest)
-	}
-	data := make([]byte, size)
-	s.dir.bytesRead.Add(size)
-	if _, err := io.ReadFull(io.NewSectionReader(file, offset, size), data); err != nil {
-		return nil, fmt.Errorf("read %s: %w", s.dir.Path(f.Name), err)
-	}
+	s.reader.chunks.put(Fragment{f, n}, data, int(x.Chunks[n].Size), maxCachedChunkBytes)
 	return data, nil
 }
 
@@ -275,7 +253,7 @@ func Unapplied(s *Snapshot) (map[eventstore.MessageID]bool, error) {
 	for _, id := range s.pendingErasureIDs {
 		erased[id] = true
 	}
-	err := Each(s, Search{Low: s.Erased + 1, High: s.Last, May: func(k *index.Keys) bool { return len(k.Named) > 0 }}, func(e *wire.Event) (bool, error) {
+	err := Each(s, Search{Low: s.Erased + 1, High: s.Last, May: func(k *index.Keys) bool { return len(k.Named) > 0 && k.MayErase() }}, func(e *wire.Event) (bool, error) {
 		if e.Kind == string(eventstore.MessageErased) {
 			for _, id := range e.Messages {
 				erased[id] = true

@@ -355,6 +355,12 @@ func Index(f *layout.File, dir storage.Store) (indexed bool, err error) {
 			stored.ForgetDetails()
 			built.ForgetDetails()
 		}
+		if summary != nil && !summary.ListsKinds() {
+			whole.Kinds = nil
+		}
+		if stored != nil && !stored.ListsKinds() {
+			built.ForgetKinds()
+		}
 		if stored != nil && !same(stored, built) || summary != nil && !same(summary, whole) {
 			return fmt.Errorf("the index of %s was changed, so erasures and traces can miss events: delete %s, and run leat archive --index", f.Name, f.IndexName())
 		}
