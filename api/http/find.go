@@ -17,7 +17,7 @@ import (
 
 var findMessagesDoc = operation{
 	id: "findMessages", summary: "Find messages by any text, or by their routing key, dedupId, headers or payload, the newest first", readOnly: true,
-	description: "A search by routingKey or dedupId uses an index, and covers the whole log, but the older archive only with since or from. Any other scans the log from its end, where a million messages take some seconds.",
+	description: "A search by routingKey or dedupId uses an index, and covers the whole log, but the older archive only with since or from. The archive has no index of dedupIds, so such a search scans its period there. Any other scans the log from its end, where a million messages take some seconds.",
 	bodies:      jsonBody[api.FindRequest](),
 	responses: []responseSpec{
 		jsonResponse[api.Found](http.StatusOK, "The messages, with their present state."),

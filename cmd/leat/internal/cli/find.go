@@ -20,7 +20,8 @@ func findCommand(c *cli) *cobra.Command {
 		Short: "Find messages by any text, or by their payload, headers, dedupId or routing key",
 		Long: "Find messages, the newest first, and show what became of them. The messages were published to the channels, or\n" +
 			"copied there; the argument is a pattern, such as orders.#, where * is one word and # any number of words.\n" +
-			"A search by --key or --dedup-id uses an index, and covers the whole log. Any other scans the log, and goes\n" +
+			"A search by --key or --dedup-id covers the whole log, and uses an index in PostgreSQL. In an archive, --key\n" +
+			"reads the index of each file, and --dedup-id reads the whole period. Any other search scans the log, and goes\n" +
 			"back a day unless you give --since or --from.\n\n" +
 			"--text ignores case, and also matches inside longer words: eve@example.org finds steve@example.org. To export or\n" +
 			"erase one person's messages, use --payload, --header or --key, which compare whole values.\n\n" +
