@@ -110,6 +110,12 @@ func (c *contract) check(method, path string, r reply) {
 // its schema.
 func TestContract(t *testing.T) {
 	t.Parallel()
+	callAllRoutes(t, func(_ *contract, _, _, body string) string { return body })
+}
+
+// callAllRoutes calls each route, with the bodies that rewrite returns, and checks the responses.
+func callAllRoutes(t *testing.T, rewrite func(c *contract, method, path, body string) string) {
+	t.Helper()
 	s := setup(t)
 	c := loadContract(t, s)
 
@@ -124,7 +130,7 @@ func TestContract(t *testing.T) {
 
 	call := func(status int, method, path, body string, headers ...header) reply {
 		t.Helper()
-		r := s.must(status, method, path, body, headers...)
+		r := s.must(status, method, path, rewrite(c, method, path, body), headers...)
 		c.check(method, path, r)
 		return r
 	}

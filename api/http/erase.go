@@ -42,7 +42,7 @@ func (s *server) erase(c *call) error {
 	}
 	req := commands.EraseRequest{
 		IDs: wire.MessageIDs, Channel: *cmp.Or(wire.Channel, new("")), RoutingKey: wire.RoutingKey, WithoutKey: wire.WithoutKey,
-		Headers: wire.Headers, Actor: c.actor, Reason: wire.Reason, DryRun: wire.DryRun, From: wire.From,
+		Headers: nilIfJSONNull(wire.Headers), Actor: c.actor, Reason: wire.Reason, DryRun: wire.DryRun, From: wire.From,
 		WithEffects: wire.WithEffects, FindEffects: s.Queries.Effects,
 	}
 	for _, m := range wire.Archived {

@@ -113,7 +113,7 @@ const (
 // The content type stays "" for the default, JSON.
 func Payload(payload json.RawMessage, payloadBase64 []byte, contentType string) ([]byte, string, error) {
 	var field, rule string
-	switch {
+	switch payload = unlessPlaceholder(payload, payloadBase64); {
 	case payload != nil && payloadBase64 != nil:
 		if sameJSON(payload, payloadBase64) { // a client that forwards a received message may send both fields
 			return payloadBase64, contentType, nil
@@ -127,6 +127,15 @@ func Payload(payload json.RawMessage, payloadBase64 []byte, contentType string) 
 		field, rule = "payload", "is missing: give payload for JSON, or payloadBase64 for any bytes"
 	}
 	return nil, "", &domain.Error{Code: domain.InvalidField, Field: field, Message: rule, Index: -1}
+}
+
+// unlessPlaceholder returns nil for a payload of null beside other bytes in payloadBase64. Many encoders write null for a
+// field that is not set.
+func unlessPlaceholder(payload json.RawMessage, payloadBase64 []byte) json.RawMessage {
+	if string(payload) == "null" && payloadBase64 != nil && !sameJSON(payload, payloadBase64) {
+		return nil
+	}
+	return payload
 }
 
 // sameJSON reports whether two texts are the same JSON, even if one has been through a parser that has only floats.

@@ -99,6 +99,7 @@ func formatJSONBNumber(token string) string {
 
 // Settings returns all settings of the schedule. JSON that differs only in its formatting is equal.
 func (s ScheduleSpec) Settings() Settings {
+	s.Payload = unlessPlaceholder(s.Payload, s.PayloadBase64)
 	if s.PayloadBase64 != nil && sameJSON(s.Payload, s.PayloadBase64) { // both are set if copied from an API response; only the exact bytes are stored
 		s.Payload = nil
 		s.ContentType = cmp.Or(s.ContentType, ContentJSON)

@@ -11,6 +11,7 @@ import (
 
 	"leat/eventstore"
 	"leat/eventstore/literal"
+	"leat/eventstore/spec"
 	"leat/eventstore/wire"
 )
 
@@ -21,7 +22,12 @@ var (
 
 	// A message has no list of strings and no policy, so its strings need not pay for requestUnmarshalers.
 	messageOptions      = optionsWith()
-	requestUnmarshalers = json.JoinUnmarshalers(json.UnmarshalFromFunc(rejectNullItem[string]), policyUnmarshalers)
+	requestUnmarshalers = json.JoinUnmarshalers(
+		json.UnmarshalFromFunc(rejectNullItem[string]),
+		json.UnmarshalFromFunc(keepDefaultIfNull[int]),
+		json.UnmarshalFromFunc(keepDefaultIfNull[spec.Duration]),
+		policyUnmarshalers,
+	)
 )
 
 func optionsWith(more ...*json.Unmarshalers) json.Options {
@@ -90,6 +96,14 @@ func rejectNullItem[T any](from *jsontext.Decoder, _ *T) error {
 		return errNull
 	}
 	return errors.ErrUnsupported // makes the library fall back to its default decoding
+}
+
+// keepDefaultIfNull leaves a field with null as the caller has set it. The library would replace that default with zero.
+func keepDefaultIfNull[T any](from *jsontext.Decoder, _ *T) error {
+	if from.PeekKind() != jsontext.KindNull {
+		return errors.ErrUnsupported
+	}
+	return from.SkipValue()
 }
 
 // unmarshalMessageID is an unmarshal hook for message ids. It limits the length of id lists even where other list limits are
