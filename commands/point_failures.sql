@@ -82,7 +82,10 @@ begin
     if (place >= now_.next_offset and leat_core.first_matching_offset(p, now_.partition, now_.next_offset, least(place, start.end_offset),
         case when leat_core.is_group(p) then p.key_pattern else '' end, omit_erased => true) = place) is not true
     then
-        raise exception 'Point % of stream % is at offset %, not %: only its next message can fail or be skipped.', p.name, stream, now_.next_offset, place
+        raise exception 'Point % of stream % is at offset %, not %: only its next message can fail or be skipped.%', p.name, stream, now_.next_offset, place,
+            case when place > now_.next_offset and held is null then
+                ' If a later message kills a projector''s process, run the projector with batches of one until the point has reached that message.'
+            else '' end
             using errcode = 'LE037', detail = start.epoch || ':' || now_.next_offset;
     end if;
     perform leat_core.find_start(stream, 'offset', place + 1); -- checks that the message exists

@@ -141,7 +141,7 @@ func TestPointOfAGroup(t *testing.T) {
 	require.Equal(t, "parked", fail(of(0, 0)).Outcome)
 	s.must(200, "PATCH", pointP, `{"parkIn":""}`)
 	require.Equal(t, "stopped", fail(`"offset":3`).Outcome)
-	s.must(409, "POST", pointP+"/skip", `{"offset":5}`)
+	require.Contains(t, s.must(409, "POST", pointP+"/skip", `{"offset":5}`).problem().Detail, "run the projector with batches of one")
 	require.Empty(t, read[api.Point](s.must(200, "POST", pointP+"/skip", `{"offset":3,"reason":"known bad"}`)).Paused)
 	s.requireRestored("update leat.points set generation = 1")
 	require.Equal(t, []string{"parked", "committed", "skipped"}, []string{outcome(0), outcome(1), outcome(3)})
