@@ -15,18 +15,22 @@ import (
 // flowPollTimeout is the long-poll timeout of WaitForFlow, chosen to stay below the timeouts of proxies.
 const flowPollTimeout = 20 * time.Second
 
-// FlowError says that a flow (a message and all that it has caused) has failed, or did not finish in time. Only the
-// latter matches context.DeadlineExceeded.
+// FlowError says that a flow (a message and all that it has caused) has failed, is too large to judge, or did not finish in time.
+// Only the last matches context.DeadlineExceeded.
 type FlowError struct {
 	Flow api.Flow // Flow.Unfinished lists the failed or pending messages, with their errors
 }
 
 // Error names the message that has failed or is pending.
 func (e *FlowError) Error() string {
-	if e.Flow.Outcome == api.FlowPending {
-		return "the flow of message " + e.Flow.MessageID.String() + " did not finish in time. " + e.Flow.Summary
+	verdict := "is not known to be finished"
+	switch {
+	case e.Flow.Outcome == api.FlowPending:
+		verdict = "did not finish in time"
+	case slices.ContainsFunc(e.Flow.Unfinished, func(step api.FlowStep) bool { return step.Status == api.FlowFailed }):
+		verdict = "has failed"
 	}
-	return "the flow of message " + e.Flow.MessageID.String() + " has failed. " + e.Flow.Summary
+	return "the flow of message " + e.Flow.MessageID.String() + " " + verdict + ". " + e.Flow.Summary
 }
 
 // Is reports whether the target is context.DeadlineExceeded, and the wait has timed out.

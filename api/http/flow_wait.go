@@ -92,7 +92,7 @@ func (s *server) setFlowOutcome(c *call, progress queries.FlowProgress, flow *ap
 		flow.Summary = foreign + "has failed."
 	case progress.TooLarge:
 		flow.Outcome = api.FlowFailed
-		flow.Summary = "The flow is too large to follow to all its ends: wait for some of its later messages."
+		flow.Summary = "The flow is too large to judge, although no failure was found in it: wait for some of its later messages."
 	case pending >= 0:
 		flow.Outcome = api.FlowPending
 		flow.Summary = stepSummary(flow.Unfinished[pending])

@@ -37,6 +37,8 @@ async def await_flow(client: Transport, id: int, timeout: float, ignore_points: 
         if flow["outcome"] == "finished":
             return await complete(client, flow, "descendants")
         if flow["outcome"] == "failed":
-            raise Error("flow_failed", f"The flow of message {id} has failed. {flow['summary']}")
+            names_a_failure = any(step["status"] == "failed" for step in flow.get("unfinished", []))
+            verdict = "has failed" if names_a_failure else "is not known to be finished"
+            raise Error("flow_failed", f"The flow of message {id} {verdict}. {flow['summary']}")
         if time.monotonic() >= deadline:
             raise Error("timeout", f"The flow of message {id} did not finish in {timeout:g} s. {flow['summary']}")

@@ -68,7 +68,16 @@ def test_waiting_for_a_flow(broker: Broker, name: str) -> None:
         [late] = client.call("POST", "/v1/queues/{name}/poll", {"wait": "30s"}, name=name)["deliveries"]
         nack = {"receipts": [late["receipt"]], "action": "deadLetter", "reason": "no address"}
         client.call("POST", "/v1/queues/{name}/nack", nack, name=name)
-        with pytest.raises(leat.Error, match=r"flow_failed: .* no address"):
+        with pytest.raises(leat.Error, match=r"flow_failed: .* has failed.* no address"):
+            client.wait_for_flow(order)
+
+
+def test_a_flow_that_is_too_large_has_not_failed(broker: Broker, name: str) -> None:
+    with leat.Client(broker.url) as client:
+        client.declare(name, kind="stream")
+        order = client.publish(name, "order")["messageId"]
+        client.call("POST", "/v1/channels/{name}/messages", {"messages": [{"payload": 1, "causedBy": [order]}] * 10_000}, name=name)
+        with pytest.raises(leat.Error, match=r"flow_failed: .* is not known to be finished. The flow is too large to judge"):
             client.wait_for_flow(order)
 
 

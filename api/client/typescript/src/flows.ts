@@ -52,7 +52,8 @@ export async function awaitFlow(client: Transport, id: number, options: WaitForF
       return complete(client, flow, scope, signal)
     }
     if (flow.outcome === 'failed') {
-      throw new LeatError('flow_failed', `The flow of message ${id} has failed. ${flow.summary}`)
+      const verdict = flow.unfinished?.some((step) => step.status === 'failed') ? 'has failed' : 'is not known to be finished'
+      throw new LeatError('flow_failed', `The flow of message ${id} ${verdict}. ${flow.summary}`)
     }
     if (performance.now() >= deadline) {
       throw new LeatError('timeout', `The flow of message ${id} did not finish in ${timeout} ms. ${flow.summary}`)

@@ -193,7 +193,14 @@ test('waiting for a flow covers the points of its streams', async () => {
   const poison = await leat.publish('awaited', 2)
   await leat.call('patch', '/v1/streams/{name}/points/{point}', { path, body: { maxAttempts: 1 } })
   await leat.call('post', '/v1/streams/{name}/points/{point}/fail', { path, body: { offset: 1, reason: 'not a number' } })
-  await assert.rejects(leat.waitForFlow(poison), { code: 'flow_failed', message: /not a number/ })
+  await assert.rejects(leat.waitForFlow(poison), { code: 'flow_failed', message: /has failed.*not a number/ })
+  const large = (await leat.publish('awaited', 3)).messageId ?? 0
+  const messages = Array.from({ length: 10_000 }, () => ({ payload: 1, causedBy: [large] }))
+  await leat.call('post', '/v1/channels/{name}/messages', { path: { name: 'awaited' }, body: { messages } })
+  await assert.rejects(leat.waitForFlow(large, { ignorePoints: true }), {
+    code: 'flow_failed',
+    message: /is not known to be finished. The flow is too large to judge/,
+  })
 })
 
 test('the time that a token takes does not count', async (t) => {
