@@ -173,7 +173,7 @@ begin
                 ) d
                 where d.alone and d.queue in (channel.name, entry.name))));
         if stuck <> '{}' and entry.id <> channel.id then
-            stuck := array(select unnest(stuck) except select leat_core.returned_runs(channel, stuck));
+            stuck := array(select unnest(stuck) except select leat_core.runs_from_error_queue(channel, stuck));
         end if;
         if stuck <> '{}' then
             last.dead_letter_to := null;

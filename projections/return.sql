@@ -186,7 +186,7 @@ end
 $$;
 
 -- Returns those runs of a queue whose messages an operator has sent back to it after it had forwarded them.
-create function leat_core.returned_runs(channel leat.channels, runs tid[]) returns setof tid
+create function leat_core.runs_from_error_queue(channel leat.channels, runs tid[]) returns setof tid
 language plpgsql as $$ -- runs under its callers' settings
 begin
     return query

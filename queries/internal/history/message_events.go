@@ -225,7 +225,7 @@ cross join lateral (
 
 // DeadLetterPositions returns the position at which each message was dead-lettered, or Infinity. A dead letter's history ends there, so
 // later events need not be searched. This is only an optimization: during a rebuild of the queue views, and on a
-// replica, it returns never for all messages.
+// replica, it returns Infinity for all messages.
 func (db *Database) DeadLetterPositions(ctx context.Context, messages []record.Creation) ([]eventstore.Position, error) {
 	ids, channels, list := record.MessageParameters(messages)
 	for i := range list {
