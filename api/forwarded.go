@@ -5,7 +5,7 @@ import "time"
 // Forwarded describes a dead letter that its queue has moved to its dead-letter target, instead of keeping it. The state of
 // such a message is redriven, although nobody has recovered it.
 type Forwarded struct {
-	Outcome string   `json:"outcome" enum:"failed,returned,retrying,delayed" doc:"failed: it went to an error queue, and has failed whatever becomes of the copy; returned: an operator has sent it back since, so the returned message decides; retrying: it went into a retry loop; delayed: a delay queue has passed it on"`
+	Outcome string   `json:"outcome" enum:"failed,returned,retrying,delayed" doc:"failed: it went to an error queue, and has failed whatever becomes of the copy; returned: an operator has sent it back since, so the returned message decides; retrying: it went into a retry loop, or into a delay queue in which it expires; delayed: a delay queue has passed it on"`
 	Reason  string   `json:"reason" doc:"why the message became a dead letter"`
 	Error   string   `json:"error,omitempty" doc:"the error class and text that its last consumer gave"`
 	To      []string `json:"to,omitempty" nullable:"false" doc:"the queues and streams that got a copy, without those that the user may not read"`

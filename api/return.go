@@ -35,7 +35,7 @@ type ReturnedToQueue struct {
 
 // ReturnObstacle says why a message has not returned.
 type ReturnObstacle struct {
-	Reason  string `json:"reason" enum:"not_dead_letter,forbidden,source_gone,kept,in_flight,delayed,dead,busy,not_found"`
+	Reason  string `json:"reason" enum:"not_dead_letter,forbidden,source_gone,kept,delay_queue,in_flight,delayed,dead,busy,not_found"`
 	Channel string `json:"channel,omitempty" doc:"the queue in which it failed; absent if there is none, or if the user lacks the right recover on it"`
 	Detail  string `json:"detail" doc:"the reason in words"`
 }

@@ -28,6 +28,9 @@ type ReturnRequest struct {
 	All    bool
 	// Permits reports whether messages may return to a queue. Default: to any.
 	Permits func(queue string) bool
+	// MayDelay reports whether a queue may be a delay queue. What has expired in one is healthy work, so it returns only if IDs,
+	// Filter.From or Filter.Reason selects it. Default: none may.
+	MayDelay func(queue string) (bool, error)
 	// Progress gets the result so far after each page; its maps change afterwards. Default: none.
 	Progress func(ReturnResult)
 }
@@ -54,6 +57,7 @@ type ReturnObstacle struct {
 	//   - forbidden: Permits has refused its source;
 	//   - source_gone: its source was deleted;
 	//   - kept: its source has kept the dead letter, so a return would run the message twice;
+	//   - delay_queue: it has expired in a queue for which MayDelay holds, and the request has not asked for that;
 	//   - in_flight, delayed or dead: it is not ready in the error queue;
 	//   - busy: another transaction holds it, or its FIFO key;
 	//   - not_found: the error queue has no message with its ID.
@@ -79,7 +83,7 @@ func (b Broker) Return(ctx context.Context, req ReturnRequest) (ReturnResult, er
 	if err := req.check(); err != nil {
 		return ReturnResult{}, err
 	}
-	job := returnJob{broker: b, req: req, permitted: map[string]bool{}}
+	job := returnJob{broker: b, req: req, permitted: map[string]bool{}, delays: map[string]bool{}}
 	err = job.run(ctx)
 	if core.IsGone(err) && len(job.result.Returned) == 0 {
 		b.env.Channels.Forget(req.Queue)
@@ -120,6 +124,7 @@ type returnJob struct {
 	queue     core.Channel
 	result    ReturnResult
 	permitted map[string]bool // what Permits has said
+	delays    map[string]bool // what MayDelay has said
 	busySince time.Time       // since when each attempt has met a lock; zero if the last one met none
 }
 
@@ -287,7 +292,32 @@ func (j *returnJob) plan(ctx context.Context, page returnPage) (plan []plannedRe
 	}
 	err = stmt.Run(ctx, j.broker.env.DB, stmt.NoRow(holdQueueSQL, j.queue.ID),
 		stmt.Statement{SQL: planReturnSQL, Args: []any{j.queue.ID, page.ids, page.after, page.upTo, page.size}, Read: read})
-	return plan, err
+	if err != nil {
+		return nil, err
+	}
+	return plan, j.spareDelayedWork(plan)
+}
+
+// spareDelayedWork gives an obstacle to the messages whose delay has ended, unless the request asks for them. Back in their delay queue they
+// would lack their own TTL, and so wait for ever, or be deleted with that queue.
+func (j *returnJob) spareDelayedWork(plan []plannedReturn) (err error) {
+	if f := j.req.Filter; j.req.MayDelay == nil || j.req.IDs != nil || f != nil && (f.From != "" || f.Reason != "") {
+		return nil
+	}
+	for i, m := range plan {
+		if m.Reason != "expired" || m.Obstacle != "" {
+			continue
+		}
+		if _, asked := j.delays[m.Source]; !asked {
+			if j.delays[m.Source], err = j.req.MayDelay(m.Source); err != nil {
+				return err
+			}
+		}
+		if j.delays[m.Source] {
+			plan[i].Obstacle = "delay_queue"
+		}
+	}
+	return nil
 }
 
 // sort divides the selected messages of a plan into those that can return and the others.
@@ -319,6 +349,10 @@ const returnMessagesSQL = `-- commands.returnMessages
 select r.returned, r.circuit_open, pg_sequence_last_value('leat.position_seq')
 from leat_core.return_messages($1, $2, nullif($3, ''), $4, $5, $6) r`
 
+// recordReturnSQL keeps a queue with deleteAfter from being deleted right after it has got messages back. The return holds its lock.
+const recordReturnSQL = `-- commands.recordReturn
+select leat_core.record_use(array[$1::integer], '0')`
+
 // returnTo returns messages to their source in one transaction, and adds to returned those that were not busy.
 func (j *returnJob) returnTo(ctx context.Context, source string, messages []plannedReturn, returned map[int64]bool) error {
 	var (
@@ -332,7 +366,9 @@ func (j *returnJob) returnTo(ctx context.Context, source string, messages []plan
 		runs = append(runs, m.Run)
 	}
 	args := []any{j.queue.ID, messages[0].SourceID, j.req.Actor, ids, slices.Compact(runs), parents}
-	if err := stmt.QueryRow(ctx, j.broker.env.DB, returnMessagesSQL, args, &done, &circuitOpen, &j.result.Position); err != nil {
+	err := stmt.Run(ctx, j.broker.env.DB, stmt.OneRow(returnMessagesSQL, args, &done, &circuitOpen, &j.result.Position),
+		stmt.NoRow(recordReturnSQL, messages[0].SourceID))
+	if err != nil {
 		return err
 	}
 	for _, id := range done {

@@ -290,3 +290,14 @@ func TestReturnRefusals(t *testing.T) {
 	const largest = eventstore.MessageID(1<<63 - 1)
 	require.Equal(t, "not_found", b.giveBack(commands.ReturnRequest{IDs: []eventstore.MessageID{largest}}).Failed[largest].Reason)
 }
+
+func TestReturnIsAUseOfItsTarget(t *testing.T) {
+	t.Parallel()
+	b := withErrorQueue(t, 0, "q")
+	b.makeDead("q", "k", "1")
+	b.setPolicy("q", commands.PolicyPatch{DeleteAfter: new(time.Hour)})
+	exec(t, b.pool, `delete from leat.queue_uses`)
+	b.giveBack(commands.ReturnRequest{})
+	require.Equal(t, []string{"q"}, texts(t, b.pool,
+		`select distinct c.name::text from leat.queue_uses u join leat.channels c on c.id = u.channel_id where u.used_until > now()`))
+}

@@ -2,7 +2,10 @@
 -- other channels, and those whose events have left the log. The result is in no order. bytes is null for a copy.
 -- A null channel stands for all, and only then does failed say whether the parent was a dead letter. routed is the
 -- position of the message.routed event that made a copy.
-create function leat_core.arrivals(channel integer, ids bigint[])
+--
+-- Below the log's begin, the search for a copy's event soon gives up, because retention may have dropped it. retained says that it
+-- cannot have: the messages are in a queue, or are ancestors of such messages.
+create function leat_core.arrivals(channel integer, ids bigint[], retained boolean default false)
 returns table (id bigint, origin bigint, key text, headers jsonb, priority smallint, "position" bigint, at timestamptz, bytes integer,
     channel_id integer, parent bigint, failed boolean, routed bigint)
 language plpgsql stable rows 1000 set search_path = '' set enable_seqscan = off set enable_bitmapscan = off set jit = off
@@ -36,7 +39,7 @@ begin
         order by 1);
 
     -- A copy's event follows its id, nearly always closely. So search further only for the copies that are still missing.
-    foreach search_distance in array '{64, 4096, 262144, 10000000}'::bigint[] loop
+    foreach search_distance in array '{64, 4096, 16384, 65536, 262144, 1048576, 10000000}'::bigint[] loop
         exit when copies = '{}';
         batches := array(
             select e
@@ -63,7 +66,7 @@ begin
         where copies[width_bucket(i.id, copies)] = i.id;
         copies := array(
             select c.id from unnest(copies) c (id)
-            where search_distance < 4096 or c.id >= coalesce((select b.first_position from leat.log_begin b), 1) -- stop searching for dropped messages
+            where retained or search_distance < 4096 or c.id >= coalesce((select b.first_position from leat.log_begin b), 1)
             except
             select unnest(e.message_ids) from unnest(batches) e
             order by 1);

@@ -50,7 +50,8 @@ $$;
 
 -- Returns those messages of a queue that another queue has forwarded to it. The ids must be ascending. source is that
 -- queue, parent is its dead letter, routed is the position of the forward, and cause is the data of message.dead_lettered.
-create function leat_core.forwards(queue integer, ids bigint[])
+-- queued says that the messages are still in the queue. Otherwise it may miss some that are older than the log's retention.
+create function leat_core.forwards(queue integer, ids bigint[], queued boolean)
 returns table (id bigint, source integer, parent bigint, routed bigint, died_at timestamptz, cause jsonb)
 language plpgsql stable strict set search_path = '' set enable_seqscan = off set enable_bitmapscan = off set jit = off as $$
 #variable_conflict use_column
@@ -67,7 +68,7 @@ begin
     select array_agg(m.id), array_agg(e.channel_id), array_agg(m.parent), array_agg(a.routed) into copies, sources, parents, places
     from (
         select a.routed, array_agg(a.id) as ids, array_agg(a.parent) as parents
-        from leat_core.arrivals(queue, forwards.ids) a
+        from leat_core.arrivals(queue, forwards.ids, retained => queued) a
         where a.routed is not null
         group by a.routed
     ) a

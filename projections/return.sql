@@ -94,7 +94,7 @@ begin
         cross join lateral unnest(r.ids) i (id)
         where r.ctid = any (runs) and (wanted is null or wanted @> i.id)
     ), forwards as materialized (
-        select f.*, row_number() over () as n from leat_core.forwards(queue, array(select m.id from messages m order by 1)) f
+        select f.*, row_number() over () as n from leat_core.forwards(queue, array(select m.id from messages m order by 1), queued => true) f
     ), moved as materialized (
         select unnest(leat_core.moving_forwards(array_agg(f.source order by f.n), array_agg(f.parent order by f.n),
             array_agg(f.routed order by f.n), array_agg(f.died_at order by f.n))) as n
@@ -152,7 +152,7 @@ begin
             where r.ctid = any (runs)
         ) m
         full join unnest(message_ids, parents) p (id, parent) on p.id = m.id
-        full join leat_core.arrivals(source, array(select distinct unnest(parents) order by 1)) a on a.id = p.parent
+        full join leat_core.arrivals(source, array(select distinct unnest(parents) order by 1), retained => true) a on a.id = p.parent
     )
     select array_agg(m.id) as ids, array_agg(m.origin) as origins, array_agg(m.key) as keys, array_agg(m.headers) as headers,
         array_agg(m.priority) as priorities
@@ -194,7 +194,8 @@ begin
         select r.ctid as tid, r.first_id from leat.queue_runs r where r.ctid = any (runs) and r.headers #>> '{leat-deaths,0,queue}' = channel.name
     ), arrived as materialized ( -- a full join prevents a nested loop plan
         select array_agg(b.tid) as runs, a.routed
-        from back b full join leat_core.arrivals(channel.id, array(select b.first_id from back b order by 1)) a on a.id = b.first_id
+        from back b
+        full join leat_core.arrivals(channel.id, array(select b.first_id from back b order by 1), retained => true) a on a.id = b.first_id
         group by a.routed
     )
     select unnest(a.runs) from arrived a where (select e.data ->> 'cause' from leat_core.event(a.routed) e) = 'redrive';

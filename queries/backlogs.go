@@ -140,7 +140,7 @@ select c.name,
        coalesce(x.id, 0),
        greatest(clock_timestamp() - x.since, interval '0')
 from (
-    select c.*, ` + forwarding.IsDelayQueueSQL + ` as delays, not c.dead_letter_keep and ` + forwarding.HasTargetSQL + ` as forwards_dead
+    select c.*, ` + forwarding.OnlyForwardsSQL + ` as delays, not c.dead_letter_keep and ` + forwarding.HasTargetSQL + ` as forwards_dead
     from leat.channels c
     where c.kind = 'queue' and c.deleted_at is null
 ) c

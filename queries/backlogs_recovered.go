@@ -97,7 +97,7 @@ select array_agg(r.id order by r.id) filter (where r.waits and r.due_at is null)
 from (
     select unnest(r.ids) as id,
            r.due_at,
-           r.expires_at is null or (select c.expected_wait > '0' or not ` + forwarding.IsDelayQueueSQL + ` from leat.channels c where c.id = $1) as waits
+           r.expires_at is null or (select c.expected_wait > '0' or not ` + forwarding.OnlyForwardsSQL + ` from leat.channels c where c.id = $1) as waits
     from leat.queue_runs r
     where r.channel_id = $1 and r.state <= ` + stmt.Delayed + `
     limit $2::integer + 1

@@ -9,42 +9,68 @@ import (
 	"leat/queries/internal/stmt"
 )
 
-// errorQueuesSQL follows the links from the queues' dead-letter targets, and looks into each queue that it reaches. Routes
-// alone cannot tell which of these get the dead letters, because that depends on their keys and headers.
-const errorQueuesSQL = `-- queries.ErrorQueues
-with recursive sources as materialized (
-    select c.name::text as name, c.dead_letter_to
-    from unnest($1::text[]) n (name)
-    cross join lateral (select * from leat.channels c where c.name = n.name and c.deleted_at is null offset 0) c
-    where not c.dead_letter_keep and c.dead_letter_to is not null and not ` + forwarding.IsDelayQueueSQL + `
-), reached (id) as (
-    select s.dead_letter_to from sources s
-    union
-    select l.target_id from reached r cross join lateral (select l.target_id from leat.links l where l.source_id = r.id offset 0) l
-)
-select c.name
-from reached t
-cross join lateral (select * from leat.channels c where c.id = t.id and c.kind = 'queue' offset 0) c
-where not ` + forwarding.IsDelayQueueSQL + ` and (
-    select bool_or(m.source in (select s.name from sources s)) or count(*) = $2 and count(m.source) > 0
-    from (
-        select nullif(r.headers #>> '{leat-deaths,0,queue}', c.name) as source
-        from leat.queue_runs r
-        where r.channel_id = c.id and r.state <= ` + stmt.Delayed + `
-        limit $2
-    ) m)
-order by c.name`
-
-// errorQueueSample is how many rows of a queue ErrorQueues reads.
-const errorQueueSample = 1000
-
 // ErrorQueues returns the names of the queues in which messages wait that one of the given queues has moved there as dead
 // letters. It leaves out retry loops and delay queues. It reads only a part of each queue, so it may also name a long one that
 // has only the dead letters of other queues.
 func (q *Queries) ErrorQueues(ctx context.Context, queues []string) (names []string, err error) {
+	if len(queues) == 0 {
+		return nil, nil
+	}
 	err = q.readViews(ctx, func(tx pgx.Tx) error {
-		names, err = stmt.Collect(ctx, tx, pgx.RowTo[string], errorQueuesSQL, queues, errorQueueSample)
+		found, err := forwarding.FindErrorQueues(ctx, tx, queues, nil)
+		for _, queue := range found {
+			names = append(names, queue.Name)
+		}
 		return err
 	})
 	return names, stmt.Wrap(err, "find the error queues")
+}
+
+// ErrorQueue is a queue in which messages wait that have failed in other queues, and that those have not kept.
+//
+// Fields:
+//
+//	Name     string
+//	Messages int64 // all its ready and delayed messages
+//	// These are empty unless a consumer has failed some of the messages. An expiry may be the end of a delay after all.
+//	FailedIn []string // the queues in which consumers have failed them
+//	Fix      string   // a command that returns such messages, and no others
+type ErrorQueue = forwarding.ErrorQueue
+
+const errorQueueSizesSQL = `-- queries.errorQueueSizes
+select (
+    select coalesce(sum(cardinality(r.ids)), 0)
+    from leat.queue_runs r
+    where r.channel_id = (select c.id from leat.channels c where c.name = n.name and c.deleted_at is null) and r.state <= ` + stmt.Delayed + `)
+from unnest($1::text[]) with ordinality n (name, i)
+order by n.i`
+
+// ErrorQueueBacklogs describes the error queues that ErrorQueues names for a queue, and that queue itself if it is one. If queue is "", it
+// describes all error queues. They are in the order of their names.
+func (q *Queries) ErrorQueueBacklogs(ctx context.Context, queue string) (found []ErrorQueue, err error) {
+	var only []string
+	if queue != "" {
+		only = []string{queue}
+	}
+	err = q.readViews(ctx, func(tx pgx.Tx) error {
+		if found, err = forwarding.FindErrorQueues(ctx, tx, only, only); err != nil || len(found) == 0 {
+			return err
+		}
+		names := make([]string, len(found))
+		for i := range found {
+			names[i] = found[i].Name
+		}
+		counts, err := stmt.Collect(ctx, tx, pgx.RowTo[int64], errorQueueSizesSQL, names)
+		for i, n := range counts {
+			found[i].Messages = n
+		}
+		return err
+	})
+	return found, stmt.Wrap(err, "find the error queues")
+}
+
+// MayDelay reports whether a queue is a delay queue, or too new to tell. An expiry in such a queue is no failure.
+func (q *Queries) MayDelay(ctx context.Context, queue string) (bool, error) {
+	may, err := forwarding.MayDelay(ctx, q.pool, queue)
+	return may, stmt.Wrap(err, "find out whether %s is a delay queue", queue)
 }

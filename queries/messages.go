@@ -332,10 +332,10 @@ func (q *Queries) currentMessages(
 		for i := range rows {
 			messages[i] = &rows[i].row
 		}
-		if err := fillForwardings(ctx, tx, queue, messages...); err != nil {
+		if err := fillDeadKinds(ctx, tx, queue, messages...); err != nil {
 			return err
 		}
-		return fillDeadKinds(ctx, tx, queue, messages...)
+		return fillForwardings(ctx, tx, queue, messages...)
 	})
 	return rows, err
 }

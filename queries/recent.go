@@ -38,7 +38,7 @@ with statistics as materialized (
     select c.id,
            c.name,
            coalesce((select d.waiting from leat.queue_depths d where d.generation = s.generation and d.channel_id = c.id), 0) as waiting,
-           ` + forwarding.IsDelayQueueSQL + ` as delays
+           ` + forwarding.OnlyForwardsSQL + ` as delays
     from statistics s
     cross join leat.channels c
     where c.kind = 'queue' and c.deleted_at is null

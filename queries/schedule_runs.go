@@ -11,7 +11,6 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"leat/eventstore"
-	"leat/queries/internal/forwarding"
 	"leat/queries/internal/record"
 	"leat/queries/internal/stmt"
 )
@@ -116,12 +115,12 @@ func (q *Queries) readRunOutcome(ctx context.Context, id eventstore.MessageID) (
 		return outcome, err
 	}
 	ended := map[eventstore.MessageID]bool{} // the dead-letter copies of these do not count: they stay, even if the message succeeds later
-	returned := map[eventstore.MessageID]bool{}
+	forwarded := map[eventstore.MessageID]bool{}
 	ignored := map[eventstore.MessageID]bool{}
 	for _, m := range family.Members {
-		ignored[m.ID] = ignored[m.ParentID] || m.Cause == CauseDeadLetter && ended[m.ParentID] || m.SideCopy && returned[m.ParentID]
-		returned[m.ID] = m.Forwarded != nil && m.Forwarded.Outcome == ForwardReturned // then the returned message decides
-		if ignored[m.ID] || returned[m.ID] {
+		ignored[m.ID] = ignored[m.ParentID] || m.Cause == CauseDeadLetter && ended[m.ParentID] || m.SideCopy && forwarded[m.ParentID]
+		forwarded[m.ID] = m.Forwarded != nil
+		if ignored[m.ID] {
 			continue
 		}
 		if m.State == "" { // a lineage does not tell the state after a long history
@@ -145,38 +144,37 @@ func (q *Queries) readRunOutcome(ctx context.Context, id eventstore.MessageID) (
 		switch m.State {
 		case Ready, Delayed, InFlight, Dead:
 			outcome.provisional = true
-		case Redriven: // it may be returned, or the statistics may learn of a new delay queue
-			outcome.provisional = outcome.provisional || state == Expired || state == Dead
+		case Redriven: // it may be returned, or its queue may turn out to be no delay queue
+			outcome.provisional = outcome.provisional || state != Redriven
 		}
 	}
 	return outcome, nil
 }
 
-// stateInRun returns what the state of a message means for its run. A dead letter, kept or forwarded, is Expired if that is why it
-// died, Routed if a delay queue has passed it on, and otherwise Dead.
+// stateInRun returns what the state of a message means for its run. A dead letter, kept or forwarded, is Routed if its copy is on
+// its way, and otherwise Expired if that is why it died, or else Dead.
 func (q *Queries) stateInRun(ctx context.Context, family *Lineage, m *Member) (State, error) {
 	hasCopy := func(causes ...string) bool {
 		return slices.ContainsFunc(family.Members, func(c Member) bool { return c.ParentID == m.ID && slices.Contains(causes, c.Cause) })
 	}
-	if m.State != Dead && m.State != Redriven || hasCopy("redrive", CauseCorrection) { // an operator's copy decides
+	if m.State != Dead && m.State != Redriven || hasCopy(record.CauseRedrive, CauseCorrection) { // an operator's copy decides
 		return m.State, nil
+	}
+	if m.Forwarded != nil && m.Forwarded.Outcome != ForwardFailed {
+		return Routed, nil
 	}
 	reason, err := q.reasonOfDeath(ctx, m)
 	if err != nil || reason != "expired" {
 		return Dead, err
 	}
-	if !hasCopy(CauseDeadLetter) {
+	if m.Forwarded != nil || !hasCopy(CauseDeadLetter) {
 		return Expired, nil
 	}
-	delays, err := valuesByChannel[bool](ctx, q, delaysSQL, m.Channel)
-	if delays[m.Channel] {
-		return Routed, nil
+	if delays, err := q.MayDelay(ctx, m.Channel); err != nil || delays { // a delay queue may keep what it has passed on
+		return Routed, err
 	}
-	return Expired, stmt.Wrap(err, "find out whether %s is a delay queue", m.Channel)
+	return Expired, nil
 }
-
-const delaysSQL = `-- queries.delays
-select c.name, ` + forwarding.IsDelayQueueSQL + ` from leat.channels c where c.name = $1 and c.deleted_at is null`
 
 // reasonOfDeath returns why a message was last dead-lettered.
 func (q *Queries) reasonOfDeath(ctx context.Context, m *Member) (reason string, err error) {

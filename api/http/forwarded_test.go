@@ -164,3 +164,57 @@ func TestLastRunThatItsQueueHasForwarded(t *testing.T) {
 func (s site) lastRun(schedule string) *api.ScheduleRun {
 	return read[api.Schedule](s.must(200, "GET", "/v1/schedules/"+schedule, "")).LastRun
 }
+
+// A queue that forwards its expired messages looks like a delay queue until its first ack, unless it has an expectedWait.
+func TestExpectedWaitMarksAWorkQueue(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	s.declare("errors", `{}`)
+	s.declare("reports", `{"policy":{"deadLetterTo":"errors","deadLetterKeep":false,"deadLetterExpired":true,"messageTtl":"1h","expectedWait":"1h"}}`)
+	s.must(201, "PUT", "/v1/schedules/nightly", `{"cron":"0 0 29 2 *","payload":1,"channel":"reports"}`)
+	s.must(201, "POST", "/v1/schedules/nightly/run", "")
+	s.passOn("reports")
+	require.Equal(t, "failed", s.forwardedFrom("errors").Outcome)
+	s.settleNext("errors", 1, "ack", "")
+	require.Equal(t, "dead", s.lastRun("nightly").Outcome)
+	require.Contains(t, findingsOf(s.overview("").Alerts), "LeatScheduleExpired reports")
+}
+
+// Like queues that are declared over AMQP, each of these forwards what expires. Only pause and kept have a TTL.
+const retryTiers = `
+channels:
+  errors: {}
+  second: {policy: {deadLetterTo: errors, deadLetterKeep: false, deadLetterExpired: true}}
+  pause: {policy: {deadLetterTo: second, deadLetterKeep: false, deadLetterExpired: true, messageTtl: 1h}}
+  first: {policy: {deadLetterTo: pause, deadLetterKeep: false, deadLetterExpired: true}}
+  direct: {policy: {deadLetterTo: second, deadLetterKeep: false, deadLetterExpired: true}}
+  kept: {policy: {deadLetterTo: errors, deadLetterKeep: false, deadLetterExpired: true, messageTtl: 1h, expectedWait: 1h}}
+  strict: {policy: {deadLetterTo: kept, deadLetterKeep: false, deadLetterExpired: true}}
+`
+
+func TestRetryTiersAreNoFailure(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	s.apply(retryTiers)
+	id := s.rejected("first")
+	s.awaited(id, "pending", "in pause waits for a consumer")
+	require.Equal(t, "retrying", s.forwardedFrom("pause").Outcome)
+	s.passOn("pause")
+	require.Equal(t, "retrying", s.forwarded(id).Outcome)
+	require.Equal(t, "delayed", s.forwardedFrom("second").Outcome)
+	s.settleNext("second", 1, "ack", "")
+	s.awaited(id, "finished", "")
+
+	s.awaited(s.rejected("direct"), "failed", "was moved to second")
+	s.awaited(s.rejected("strict"), "failed", "was moved to kept")
+
+	// The statistics may not know of this ack yet, but the copy will never expire.
+	id = s.rejected("first")
+	s.settleNext("pause", 1, "ack", "")
+	s.awaited(id, "failed", "was moved to pause")
+}
+
+// forwardedFrom says where the first message of a queue came from.
+func (s site) forwardedFrom(queue string) *api.Forwarding {
+	return read[api.MessagePage](s.must(200, "GET", "/v1/queues/"+queue+"/messages", "")).Messages[0].ForwardedFrom
+}

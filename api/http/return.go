@@ -47,6 +47,7 @@ func (s *server) returnDeadLetters(c *call) error {
 	req.Permits = func(source string) bool { // a lacking right is no denial of the request, but a lost one ends it
 		return s.hasRight(c, entry.Return.Target(), source) && s.authorizeEntry(c, entry.Return, req.Queue, source) == nil
 	}
+	req.MayDelay = func(source string) (bool, error) { return s.Queries.MayDelay(c.ctx(), source) }
 	return runWithProgress(c, returnResultOf, func(progress func(commands.ReturnResult)) (commands.ReturnResult, error) {
 		req.Progress = progress
 		return s.Commands.Return(c.ctx(), req)
@@ -78,7 +79,8 @@ var returnObstacleDetails = map[string]string{
 	"not_dead_letter": "No queue has forwarded the message as a dead letter.",
 	"forbidden":       "The user lacks the right recover on the queue in which the message failed.",
 	"source_gone":     "The queue in which the message failed was deleted.",
-	"kept":            "Its queue has kept the dead letter, so a return would run the message twice. Use recover on that queue, unless that was done already.",
+	"kept":            "Its queue has kept the dead letter, so a return would run the message twice. Use recover on that queue, unless that was done already. If the dead letter has been removed since, use republish.",
+	"delay_queue":     "The message has expired in a delay queue, or in a queue that is too new to tell, so it may not have failed. To send it back anyway, select it by that queue, by the reason expired, or by its ID.",
 	"in_flight":       "A consumer of the error queue has the message.",
 	"delayed":         "The message is delayed in the error queue.",
 	"dead":            "The message is a dead letter of the error queue itself. Recover it there first.",
@@ -101,5 +103,7 @@ func (s *server) visibleForwarding(c *call, f *queries.Forwarding) *api.Forwardi
 	if f == nil || !s.hasRight(c, access.Recover|access.Read, f.Channel) {
 		return nil
 	}
-	return &api.Forwarding{Channel: f.Channel, MessageID: f.MessageID, Reason: f.Reason, Detail: f.Detail, ErrorClass: f.ErrorClass, DiedAt: f.DiedAt.UTC()}
+	return &api.Forwarding{
+		Channel: f.Channel, MessageID: f.MessageID, Reason: f.Reason, Detail: f.Detail, ErrorClass: f.ErrorClass, DiedAt: f.DiedAt.UTC(), Outcome: f.Outcome,
+	}
 }

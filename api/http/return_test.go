@@ -2,6 +2,7 @@ package httpapi_test
 
 import (
 	"fmt"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -60,4 +61,62 @@ func TestDoctorNamesErrorQueues(t *testing.T) {
 	s.awaitProjections()
 	stats := read[api.StatisticsList](s.must(200, "GET", "/v1/stats?channel=errors", "")).Statistics[0]
 	require.Equal(t, []int64{2, 1, 1, 0, 0}, []int64{stats.Copied, stats.Redriven, stats.Waiting, stats.Dead, stats.DeadLettered})
+}
+
+// One ack makes a work queue of a delay queue, or of the waiting queue of a retry loop. What they pass on is healthy work all the same.
+func TestDoctorAdvisesNoReturnOfHealthyWork(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	s.apply(forwardingQueues)
+	s.declare("delay", `{"policy":{"deadLetterTo":"errors","deadLetterKeep":false,"deadLetterExpired":true,"messageTtl":"1h"}}`)
+	for _, queue := range []string{"wait", "delay"} {
+		s.publish(queue, `{"payload":1}`)
+		s.settleNext(queue, 1, "ack", "")
+	}
+	s.awaitProjections()
+	doctor := func() string { return string(s.must(200, "GET", "/v1/doctor", "").body) }
+	s.rejected("loops")
+	require.NotContains(t, doctor(), "dead-letters return")
+	s.passOn("wait")
+	require.Equal(t, "retrying", s.forwardedFrom("loops").Outcome)
+	s.publish("delay", `{"payload":1}`)
+	s.passOn("delay")
+	require.NotContains(t, doctor(), "dead-letters return")
+
+	s.rejected("payments")
+	require.Contains(t, doctor(), "leat dead-letters return errors --reason rejected")
+}
+
+func TestFirstRejectionNamesItsErrorQueue(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	s.apply(forwardingQueues)
+	s.rejected("expires")
+	s.awaitProjections()
+	require.Equal(t, []string{"errors"}, read[api.DeadLetterPage](s.must(200, "GET", "/v1/queues/expires/dead-letters", "")).ErrorQueues)
+}
+
+func TestReturnSparesDelayedWork(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	s.apply(retryTiers)
+	giveBack := func(queue, body string) api.ReturnResult {
+		return read[api.ReturnResult](s.must(200, "POST", "/v1/queues/"+queue+"/dead-letters/return", body))
+	}
+	for _, selection := range []string{`{"filter":{"from":"pause"}}`, `{"filter":{"reason":"expired"}}`, `{"ids":[ID]}`} {
+		if s.ready("pause") == 0 {
+			s.publish("pause", `{"payload":1}`)
+		}
+		s.passOn("pause")
+		spared := giveBack("second", `{"all":true}`)
+		require.Zero(t, spared.Returned)
+		require.Equal(t, []string{"delay_queue", "pause"}, []string{spared.Skipped[0].Reason, spared.Skipped[0].Channel})
+		id := read[api.MessagePage](s.must(200, "GET", "/v1/queues/second/messages", "")).Messages[0].MessageID
+		require.EqualValues(t, 1, giveBack("second", strings.Replace(selection, "ID", id.String(), 1)).Returned, selection)
+		s.awaitProjections() // the first round has found the queue unknown to the statistics
+	}
+
+	s.publish("kept", `{"payload":1}`)
+	s.passOn("kept")
+	require.EqualValues(t, 1, giveBack("errors", `{"all":true}`).Returned, "an expiry in a work queue")
 }

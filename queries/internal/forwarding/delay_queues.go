@@ -1,14 +1,9 @@
-// Package forwarding tells why a queue moves its dead letters to another channel: to retry them, to pass them on after a delay,
-// or because they have failed. Alerts, flows and schedules share these rules.
-//
-// A retry loop is recognized by its routes (routes.go), and a delay queue by its policy and statistics (delay_queues.go).
 package forwarding
 
 import (
 	"context"
 
 	"github.com/jackc/pgx/v5"
-	"github.com/jackc/pgx/v5/pgxpool"
 
 	"leat/eventstore"
 	"leat/queries/internal/stmt"
@@ -17,18 +12,46 @@ import (
 // HasTargetSQL reports whether the queue c sends its dead letters to a fixed channel, or to the queue that their key names.
 const HasTargetSQL = `(c.dead_letter_to is not null or leat_core.dead_letters_by_key(c))`
 
+// forwardsExpiredSQL reports whether the queue c forwards its messages when they expire.
+const forwardsExpiredSQL = `(c.dead_letter_expired and ` + HasTargetSQL + `)`
+
 // neverAckedSQL reports whether no message of the queue c was ever acked. It is null if the statistics do not know the queue yet.
 const neverAckedSQL = `(
     select t.acked = 0 from leat.channel_totals t where t.generation = ` + stmt.LiveStatisticsSQL + ` and t.channel_id = c.id)`
 
-// IsDelayQueueSQL reports whether the queue c only serves to delay messages: it forwards them when they expire, and none was ever acked.
-// A queue that the statistics do not know yet may have acked some.
-const IsDelayQueueSQL = `(c.dead_letter_expired and ` + HasTargetSQL + ` and coalesce(` + neverAckedSQL + `, false))`
+// OnlyForwardsSQL reports whether the queue c forwards its messages when they expire, and none was ever acked. The alerts about expiry
+// spare such a queue. Unlike the other rules, they do so also if it has an expectedWait, and not before the statistics know it.
+const OnlyForwardsSQL = `(` + forwardsExpiredSQL + ` and coalesce(` + neverAckedSQL + `, false))`
 
-const workQueuesSQL = `-- queries.workQueues
-select c.id from unnest($1::integer[]) c (id) where not ` + neverAckedSQL
+// isWorkQueueSQL reports whether the queue c is certainly no delay queue, whatever its policy was when a message expired.
+const isWorkQueueSQL = `(c.expected_wait > '0' or coalesce(not ` + neverAckedSQL + `, false))`
 
-// WorkQueues returns those of the queues that are certainly no delay queues, whatever their policy was when a message expired.
-func WorkQueues(ctx context.Context, pool *pgxpool.Pool, queues []eventstore.ChannelID) ([]eventstore.ChannelID, error) {
-	return stmt.WithGenericPlan(ctx, pool, pgx.RowTo[eventstore.ChannelID], workQueuesSQL, stmt.Int32s(queues))
+// queueRole has what tells a delay queue from a work queue. The zero value is that of an unknown queue.
+type queueRole struct {
+	ID              eventstore.ChannelID
+	IsWorkQueue     bool
+	ForwardsExpired bool
+}
+
+const queueRolesSQL = `-- queries.queueRoles
+select c.id, ` + isWorkQueueSQL + `, ` + forwardsExpiredSQL + `
+from leat.channels c
+where c.id = any ($1::integer[])`
+
+func readRoles(ctx context.Context, db stmt.Batcher, queues []eventstore.ChannelID) (map[eventstore.ChannelID]queueRole, error) {
+	list, err := stmt.WithGenericPlan(ctx, db, pgx.RowToStructByPos[queueRole], queueRolesSQL, stmt.Int32s(queues))
+	roles := make(map[eventstore.ChannelID]queueRole, len(list))
+	for _, role := range list {
+		roles[role.ID] = role
+	}
+	return roles, err
+}
+
+const workQueueSQL = `-- queries.workQueue
+select c.id from leat.channels c where c.name = $1 and c.deleted_at is null and ` + isWorkQueueSQL
+
+// MayDelay reports whether an expiry in a queue may be the end of a delay, and so no failure.
+func MayDelay(ctx context.Context, db stmt.Batcher, queue string) (bool, error) {
+	found, err := stmt.WithGenericPlan(ctx, db, pgx.RowTo[eventstore.ChannelID], workQueueSQL, queue)
+	return len(found) == 0, err
 }

@@ -8,7 +8,6 @@ import (
 	"strings"
 
 	"github.com/jackc/pgx/v5"
-	"github.com/jackc/pgx/v5/pgxpool"
 
 	"leat/eventstore"
 	"leat/queries/internal/stmt"
@@ -59,7 +58,7 @@ const routesOfChannelSQL = `(
     union all
     select coalesce(c.dead_letter_to, 0), 'all', '', coalesce(c.dead_letter_key, '')
     from leat.channels c
-    where c.id = r.id and c.deleted_at is null and c.dead_letter_expired and c.message_ttl > '0' and ` + HasTargetSQL + `
+    where c.id = r.id and c.deleted_at is null and c.message_ttl > '0' and ` + forwardsExpiredSQL + `
     offset 0)`
 
 const onwardRoutesSQL = `-- queries.onwardRoutes
@@ -71,8 +70,8 @@ with recursive reached (id) as (
 select r.id, o.target, o.match, o.pattern, o.new_key from reached r cross join lateral ` + routesOfChannelSQL + ` o`
 
 // ReadRoutes returns all routes that a message can take from the given channels.
-func ReadRoutes(ctx context.Context, pool *pgxpool.Pool, from []eventstore.ChannelID) (Routes, error) {
-	list, err := stmt.WithGenericPlan(ctx, pool, scanOnwardRoute, onwardRoutesSQL, stmt.Int32s(from))
+func ReadRoutes(ctx context.Context, db stmt.Batcher, from []eventstore.ChannelID) (Routes, error) {
+	list, err := stmt.WithGenericPlan(ctx, db, scanOnwardRoute, onwardRoutesSQL, stmt.Int32s(from))
 	routes := Routes{bySource: map[eventstore.ChannelID][]onwardRoute{}, reached: map[Waypoint]keysByChannel{}}
 	for _, r := range list {
 		routes.bySource[r.source] = append(routes.bySource[r.source], r)

@@ -81,7 +81,16 @@ type Forwarding struct {
 	Detail     string // reason that the last consumer gave
 	ErrorClass string // error class that the last consumer gave
 	DiedAt     time.Time
+	Outcome    string // ForwardFailed, ForwardRetrying or ForwardDelayed; "" once the copy has left its queue
 }
+
+// IsQueued reports whether the message is in a queue, also as a dead letter.
+func IsQueued(m *Message) bool {
+	return m.State == Ready || m.State == Delayed || m.State == InFlight || m.State == Dead
+}
+
+// WaitsWithTTL reports whether the message will expire unless a consumer settles it.
+func WaitsWithTTL(m *Message) bool { return m.ExpiresAt != nil && IsQueued(m) && m.State != Dead }
 
 // InitialMessage returns a message's initial state, without its content.
 func InitialMessage(b *Creation) Message {

@@ -12,10 +12,10 @@ import (
 
 // What it means that a queue has moved a dead letter to its dead-letter target.
 const (
-	ForwardFailed   = "failed"   // it went to an error queue, and has failed whatever becomes of the copy
-	ForwardReturned = "returned" // an operator has sent it back to its queue since, so the returned message decides
-	ForwardRetrying = "retrying" // it went into a retry loop
-	ForwardDelayed  = "delayed"  // a delay queue has passed it on
+	ForwardFailed   = forwarding.Failed   // it went to an error queue, and has failed whatever becomes of the copy
+	ForwardReturned = "returned"          // an operator has returned it from there since, so the returned message decides
+	ForwardRetrying = forwarding.Retrying // it went into a retry loop, or into a delay queue in which it expires
+	ForwardDelayed  = forwarding.Delayed  // a delay queue has passed it on
 )
 
 // Forwarded describes a dead letter that its queue has moved to its dead-letter target, instead of keeping it.
@@ -44,7 +44,7 @@ func (f *family) judgeForwards(ctx context.Context, members []*lineageNode) erro
 		return err
 	}
 	judge := forwardJudge{moves: moves}
-	if err := judge.readQueues(ctx, f.view, forwarded); err != nil {
+	if err := judge.readRules(ctx, f.view, forwarded); err != nil {
 		return err
 	}
 	for _, r := range forwarded {
@@ -54,30 +54,22 @@ func (f *family) judgeForwards(ctx context.Context, members []*lineageNode) erro
 }
 
 // forwardJudge has what decides the meaning of forwards. The log shows whether a message has come back. Whether it will is
-// known only from the current routes, of which an archive alone has none.
+// known only from the current rules, of which an archive alone has none.
 type forwardJudge struct {
-	moves      moves
-	routes     forwarding.Routes
-	workQueues []eventstore.ChannelID                   // of the queues in which one of the messages has expired
-	parents    map[eventstore.MessageID]record.Creation // of the dead-letter copies that have expired in a work queue
+	moves   moves
+	rules   forwarding.Rules
+	parents map[eventstore.MessageID]record.Creation // of the dead-letter copies that have expired
 }
 
-func (j *forwardJudge) readQueues(ctx context.Context, v *history.View, forwarded []*lineageNode) error {
-	var targets, expiredIn []eventstore.ChannelID
+func (j *forwardJudge) readRules(ctx context.Context, v *history.View, forwarded []*lineageNode) error {
+	var forwards []forwarding.Forward
 	for _, r := range forwarded {
 		for _, c := range j.moves[r.ID] {
-			targets = append(targets, c.creation.ChannelID)
-		}
-		if r.departure.hasExpired() {
-			expiredIn = append(expiredIn, r.creation.ChannelID)
+			forwards = append(forwards, j.forward(r, c))
 		}
 	}
 	err := v.ReadCurrentState(func(db *history.Database) (err error) {
-		if j.routes, err = forwarding.ReadRoutes(ctx, db.Pool, targets); err != nil || len(expiredIn) == 0 {
-			return err
-		}
-		slices.Sort(expiredIn)
-		j.workQueues, err = forwarding.WorkQueues(ctx, db.Pool, slices.Compact(expiredIn))
+		j.rules, err = forwarding.ReadRules(ctx, db.Pool, forwards)
 		return err
 	})
 	if err != nil {
@@ -86,12 +78,11 @@ func (j *forwardJudge) readQueues(ctx context.Context, v *history.View, forwarde
 	return j.readParents(ctx, v, forwarded)
 }
 
-// readParents finds out where the messages came from that may have been waiting in a retry loop. Its queue counts as a work
-// queue once somebody has acked a single message there.
+// readParents finds out where the messages came from that may have been waiting in a retry loop.
 func (j *forwardJudge) readParents(ctx context.Context, v *history.View, forwarded []*lineageNode) error {
 	var ids []eventstore.MessageID
 	for _, r := range forwarded {
-		if r.Cause == record.CauseDeadLetter && r.departure.hasExpired() && !j.leftDelayQueue(r) {
+		if r.Cause == record.CauseDeadLetter && r.departure.hasExpired() {
 			ids = append(ids, r.ParentID)
 		}
 	}
@@ -106,56 +97,53 @@ func (j *forwardJudge) readParents(ctx context.Context, v *history.View, forward
 	return err
 }
 
-func (j *forwardJudge) leftDelayQueue(r *lineageNode) bool {
-	return r.departure.hasExpired() && !slices.Contains(j.workQueues, r.creation.ChannelID)
+// forward describes the copy c of the dead letter r.
+func (j *forwardJudge) forward(r, c *lineageNode) forwarding.Forward {
+	queueOf := func(b record.Creation) forwarding.Queue { return forwarding.Queue{ID: b.ChannelID, Name: b.Channel} }
+	f := forwarding.Forward{
+		From: queueOf(r.creation), To: queueOf(c.creation), Earlier: queueOf(j.parents[r.ParentID]), Reason: r.departure.reason,
+		Expires:    record.WaitsWithTTL(&c.currentState) && !c.creation.Deleted,
+		PassedOn:   c.departure.isForward() && c.departure.hasExpired(),
+		HasReached: func(queue string) bool { return j.moves.arrivalIn(queue, c) != nil },
+	}
+	if c.RoutingKey != r.RoutingKey {
+		f.Key = c.RoutingKey
+	}
+	return f
 }
 
 // judge returns nil if it cannot tell: retention has dropped the copies, or the message has expired in a queue that only the
 // archive knows.
 func (j *forwardJudge) judge(r *lineageNode) *Forwarded {
-	copies := j.moves[r.ID]
-	if len(copies) == 0 {
-		return nil
-	}
 	var to []string
-	var all, returned, looping []eventstore.MessageID
-	for _, c := range copies {
+	copies := map[string][]eventstore.MessageID{} // by their outcome
+	for _, c := range j.moves[r.ID] {
 		to = append(to, c.Channel)
-		all = append(all, c.ID)
-		if back := j.moves.arrivalIn(r.Channel, c); back != nil && back.Cause == record.CauseRedrive {
-			returned = append(returned, c.ID)
-		} else if j.loops(r, c) {
-			looping = append(looping, c.ID)
-		}
+		outcome := j.outcomeOf(r, c)
+		copies[outcome] = append(copies[outcome], c.ID)
 	}
 	slices.Sort(to)
 	f := &Forwarded{Outcome: ForwardFailed, Reason: r.departure.reason, Error: r.departure.consumerError, To: slices.Compact(to)}
 	switch {
-	case len(returned) > 0:
+	case len(copies[ForwardReturned]) > 0:
 		f.Outcome = ForwardReturned
-		f.carriers = slices.Concat(returned, looping)
-	case r.departure.hasExpired() && r.creation.ChannelID == 0:
+		f.carriers = slices.Concat(copies[ForwardReturned], copies[ForwardRetrying])
+	case len(copies) == 0, r.departure.hasExpired() && r.creation.ChannelID == 0:
 		return nil
-	case j.leftDelayQueue(r):
+	case len(copies[ForwardDelayed]) > 0:
 		f.Outcome = ForwardDelayed
-		f.carriers = all
-	case len(looping) > 0:
+		f.carriers = copies[ForwardDelayed]
+	case len(copies[ForwardRetrying]) > 0:
 		f.Outcome = ForwardRetrying
-		f.carriers = looping
+		f.carriers = copies[ForwardRetrying]
 	}
 	return f
 }
 
-// loops reports whether the copy c of the dead letter r has come back without anybody's help, or may still do so.
-func (j *forwardJudge) loops(r, c *lineageNode) bool {
-	start := forwarding.Waypoint{Channel: c.creation.ChannelID}
-	if c.RoutingKey != r.RoutingKey { // otherwise the key counts as unknown, because an AMQP message may have further ones
-		start.Key = c.RoutingKey
+// outcomeOf returns what the copy c means for the dead letter r.
+func (j *forwardJudge) outcomeOf(r, c *lineageNode) string {
+	if back := j.moves.arrivalIn(r.Channel, c); back != nil && back.Cause == record.CauseRedrive {
+		return ForwardReturned
 	}
-	leadsTo := func(home record.Creation) bool {
-		inCatalog := start.Channel != 0 && home.ChannelID != 0
-		return j.moves.arrivalIn(home.Channel, c) != nil || inCatalog && j.routes.MayReach(start, home.ChannelID, home.Channel)
-	}
-	parent, waited := j.parents[r.ParentID]
-	return leadsTo(r.creation) || waited && r.departure.hasExpired() && leadsTo(parent)
+	return j.rules.Judge(new(j.forward(r, c)))
 }

@@ -922,7 +922,7 @@ class FailedReturn(TypedDict):
     detail: str
     """the reason in words"""
     id: int
-    reason: Literal["not_dead_letter", "forbidden", "source_gone", "kept", "in_flight", "delayed", "dead", "busy", "not_found"]
+    reason: Literal["not_dead_letter", "forbidden", "source_gone", "kept", "delay_queue", "in_flight", "delayed", "dead", "busy", "not_found"]
 
 
 class Failure(TypedDict):
@@ -1098,7 +1098,7 @@ class Forwarded(TypedDict):
     error: NotRequired[str]
     """the error class and text that its last consumer gave"""
     outcome: Literal["failed", "returned", "retrying", "delayed"]
-    """failed: it went to an error queue, and has failed whatever becomes of the copy; returned: an operator has sent it back since, so the returned message decides; retrying: it went into a retry loop; delayed: a delay queue has passed it on"""
+    """failed: it went to an error queue, and has failed whatever becomes of the copy; returned: an operator has sent it back since, so the returned message decides; retrying: it went into a retry loop, or into a delay queue in which it expires; delayed: a delay queue has passed it on"""
     reason: str
     """why the message became a dead letter"""
     to: NotRequired[list[str]]
@@ -1115,6 +1115,8 @@ class Forwarding(TypedDict):
     """the error class that its last consumer gave"""
     messageId: int
     """its id in that queue"""
+    outcome: NotRequired[Literal["failed", "retrying", "delayed"]]
+    """only while the copy is in its queue. failed: this is an error queue for it; retrying: it is in a retry loop, or waits in a delay queue; delayed: a delay queue has passed it on"""
     reason: str
     """why it became a dead letter"""
 
@@ -2918,7 +2920,7 @@ class SkippedReturns(TypedDict):
     detail: str
     """the reason in words"""
     messages: int
-    reason: Literal["not_dead_letter", "forbidden", "source_gone", "kept", "in_flight", "delayed", "dead", "busy", "not_found"]
+    reason: Literal["not_dead_letter", "forbidden", "source_gone", "kept", "delay_queue", "in_flight", "delayed", "dead", "busy", "not_found"]
 
 Statistics = TypedDict(
     "Statistics",

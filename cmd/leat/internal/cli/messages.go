@@ -14,6 +14,7 @@ import (
 	"leat/api"
 	"leat/api/client"
 	"leat/eventstore"
+	"leat/queries"
 )
 
 // pageFlags select messages of a queue.
@@ -93,9 +94,9 @@ func (c *call) peekQueue(filter client.MessagesFilter) error {
 	})
 }
 
-// queuedMessagesTable lists messages of a queue. If some are forwarded dead letters, it also says where and why they died.
+// queuedMessagesTable lists messages of a queue. If some have failed in another queue, it also says where and why they died.
 func queuedMessagesTable(t *table, messages []api.StoredMessage) {
-	forwarded := slices.ContainsFunc(messages, func(m api.StoredMessage) bool { return m.ForwardedFrom != nil })
+	forwarded := slices.ContainsFunc(messages, failedElsewhere)
 	columns := []any{"MESSAGE", "KEY", "PRIORITY", "STATE", "ATTEMPTS", "WHEN", "PAYLOAD"}
 	if forwarded {
 		columns = append(columns, "DIED IN", "REASON")
@@ -103,13 +104,19 @@ func queuedMessagesTable(t *table, messages []api.StoredMessage) {
 	t.startList("messages", columns...)
 	for _, m := range messages {
 		cells := []any{m.MessageID, terminalSafe(m.RoutingKey), m.Priority, m.State, m.Attempts, stateTimeText(m), payloadPreview(m.Content)}
-		if f := m.ForwardedFrom; f != nil {
+		if f := m.ForwardedFrom; failedElsewhere(m) {
 			cells = append(cells, f.Channel, briefReason(f.Reason, f.Detail, f.ErrorClass))
 		} else if forwarded {
 			cells = append(cells, emptyCell, emptyCell)
 		}
 		t.row(cells...)
 	}
+}
+
+// failedElsewhere reports whether a queue has forwarded a message for another reason than the end of a wait.
+func failedElsewhere(m api.StoredMessage) bool {
+	f := m.ForwardedFrom
+	return f != nil && f.Outcome != queries.ForwardDelayed && (f.Outcome != queries.ForwardRetrying || f.Reason != "expired")
 }
 
 // peekStream shows the messages of a stream.
