@@ -86,7 +86,7 @@
 //
 // # Files
 //
-//   - publishing: write*.sql, routes.sql, dedup.sql, limits.sql, sizes.sql, place.sql
+//   - publishing: write*.sql, routes.sql, dedup.sql, limits.sql, evict.sql, sizes.sql, place.sql
 //   - delivery: claim*.sql, pick_*.sql, floors.sql, count.sql, leases.sql
 //   - settlement and other changes: settle.sql, runs.sql, lanes.sql, alter_message.sql, sweep.sql, erase.sql, cancel.sql, mixed_runs.sql
 //   - failures: fail.sql, retry_now.sql, processing_timeout.sql, dead_letters.sql, copy_dead.sql, forwards.sql, return.sql
