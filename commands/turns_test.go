@@ -211,3 +211,55 @@ func TestFullKeyCostsNothing_Cost(t *testing.T) { // not parallel: it counts wha
 		exec(t, pool, `vacuum analyze leat.queue_runs`)
 	}, "", `select leat.poll('q', 10)`)
 }
+
+// A poll passes any number of keys that have nothing to give, and does not keep a lock for each.
+func TestKeysWithNothingToGivePassTheirTurn(t *testing.T) {
+	t.Parallel()
+	const blocked = `routing_key between 'doc-00002' and 'doc-00300' and routing_key <> 'doc-00150'`
+	for name, block := range map[string]func(broker){
+		"expired": func(b broker) { exec(t, b.pool, `update leat.queue_runs set expires_at = now() where `+blocked) },
+		"locked":  func(b broker) { b.keepOpen(`select from leat.queue_runs where ` + blocked + ` for update`) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			b := setup(t)
+			b.declare("q", commands.Standard, commands.PolicyPatch{KeyConcurrency: new(1)})
+			b.publishDocuments(1, 302)
+			b.publishDocuments(301, 1)
+			block(b)
+			require.Equal(t, []string{document(1), document(150)}, []string{b.serveNext(), b.serveNext()})
+
+			claim := b.keepOpen(`select`)
+			var keys []string
+			require.NoError(t, claim.QueryRow(ctx, `select array_agg(routing_key) from leat.poll('q', 3)`).Scan(&keys))
+			require.Equal(t, []string{document(301), document(302)}, keys, "each key stays within its limit")
+			var locks int
+			require.NoError(t, claim.QueryRow(ctx, `select count(*) from pg_locks where pid = pg_backend_pid() and locktype = 'advisory'`).Scan(&locks))
+			require.Less(t, locks, 10)
+		})
+	}
+}
+
+// An open transaction that replaces the job of one key holds up only that key, also in a queue that is read without the index by key.
+func TestOpenReplaceHoldsUpOnlyItsKey(t *testing.T) {
+	t.Parallel()
+	b := setup(t)
+	b.declare("q", commands.Standard, commands.PolicyPatch{KeyConcurrency: new(1)})
+	b.publishDocuments(1, 3)
+	exec(t, b.pool, `select leat_core.raise_floor(leat_core.live_channel('q'))`)
+	replace := b.keepOpen(`select leat.cancel('q', $1), leat.publish('q', 'x', $1)`, document(1))
+	require.Equal(t, []string{document(2), document(3)}, []string{b.serveNext(), b.serveNext()})
+	require.NoError(t, replace.Commit(ctx))
+	require.Equal(t, document(1), b.serveNext())
+}
+
+// A poll that names a key passes expired batches of several keys.
+func TestFilteredPollPassesExpiredBatches(t *testing.T) {
+	t.Parallel()
+	b := setup(t)
+	b.declare("q", commands.Standard, commands.PolicyPatch{})
+	b.publishDocuments(1, 2)
+	exec(t, b.pool, `update leat.queue_runs set expires_at = now()`)
+	b.publishDocuments(1, 2)
+	require.Len(t, texts(t, b.pool, `select receipt from leat.poll('q', 1, routing_keys => array[$1])`, document(1)), 1)
+}

@@ -1,9 +1,10 @@
--- Prepares a standard queue for a claim by routing key, by splitting the first mixed runs that contain one of the keys.
+-- Prepares a standard queue for a claim by routing key, by splitting the first unexpired mixed runs that contain one of the keys.
 -- If others is true, it also splits a page of the remaining mixed runs, so that a backlog of them is not searched
 -- repeatedly. A transaction that may stay open should not lock those.
 create function leat_core.unmix_ready(channel leat.channels, routing_keys text[], from_ids bigint[], wants integer[], others boolean) returns void
 language plpgsql as $$ -- runs under its callers' settings
 declare
+    now_    timestamptz := clock_timestamp();
     any_key boolean;
 begin
     if others and routing_keys is not null then -- serialize the splitting of rows, or a poll could skip the first message of its key
@@ -19,6 +20,7 @@ begin
                 from leat.queue_runs r
                 where r.channel_id = channel.id and r.state <= $DELAYED and (r.state = $DELAYED and not r.fifo)::integer = 0 and r.routing_key is null
                   and r.rank = k.rank and r.first_id >= coalesce(from_ids[k.rank + 1], 0) and (any_key or r.keys && routing_keys)
+                  and (r.expires_at <= now_) is not true
                 order by r.routing_key, r.first_id
                 for update skip locked
             ) m

@@ -1,12 +1,13 @@
 -- Picks from a standard queue that limits the messages in flight for each routing key (keyConcurrency).
 --
 -- The keys take turns, in rounds. A round passes the keys in their sort order, and serves those that have a message from before
--- its start. So it ends even if new keys keep arriving ahead of it, and a key with room gets its turn in this round or the next.
--- Each message.delivered event records the round's start and the last key served, and the next claim at any broker continues
--- from there.
+-- its start. So it ends even if new keys keep arriving ahead of it, and a key that is below its limit gets its turn in this round
+-- or the next. Each message.delivered event records the round's start and the last key served, and the next claim at any broker
+-- continues from there.
 --
 -- A claim locks the keys that it serves, and counts their messages in flight in a later statement. It skips keys that
--- another claim holds. These functions run under the settings of leat_core.claim.
+-- another claim holds, and keys that have nothing to give, because their messages have expired or another transaction has locked
+-- them. These functions run under the settings of leat_core.claim.
 
 -- Returns the picks, and the routing key and the data for their events. The arguments from_ids and leased are the lower bounds
 -- of the scans, from leat_core.floor_of.
@@ -66,6 +67,20 @@ $$;
 -- of the round that the last key belongs to.
 --
 -- It locks only as many keys as it expects to serve, because a concurrent claim passes the locked ones, and they would miss their turn.
+-- If these keys give too little, it makes another pass from where it has stopped, until it has seen all keys.
+--
+-- For example, the current round began at position 100, and b had the last turn. A claim wants five messages, and each key has one:
+--
+--   key   message   current round                                 new round (wrapped)
+--   a     110       -                                             served second
+--   b     120       -                                             served third
+--   c     130       too new, so passed_new is set                 served fourth
+--   d     140       never read: the search jumps on to e          served fifth
+--   e     90        served first, and listed in closing           -
+--
+-- The search begins after b. c has arrived during the round, so leat_core.older_key looks for the next key that has not, and finds e.
+-- jumped makes the next page begin at e itself, and not after it. No key follows e, so wrapped is set, and a new round begins
+-- at a. That round could end at b, where the search began, but passed_new says that keys after b still wait for a turn.
 create function leat_core.take_turns(
     channel leat.channels, now_ timestamptz, need integer, ranks integer[], lowest bigint, from_ids bigint[], leased bigint,
     out picks leat.pick[], out last_key text, out round bigint
@@ -76,10 +91,10 @@ declare
     in_flight  jsonb := (                      -- by key; only where it leaves less room than the claim needs
         select jsonb_object_agg(f.routing_key, f.messages) from leat_core.in_flight(channel.id, now_, leased) f
         where f.messages > channel.key_concurrency - need);
-    previous   record := leat_core.last_turn(channel, lowest, new_round, in_flight);
+    previous   record := leat_core.last_turn(channel, now_, lowest, new_round, in_flight);
     -- For a short queue, avoid the index by key and its dead entries.
     short      record := leat_core.short_line(channel, from_ids, previous.key, previous.round);
-    locks_left integer := need;
+    first_pass boolean := true;
     page       record;                         -- the next keys of a longer queue
     paged      integer := 0;                   -- their number
     visited    integer := 0;                   -- the place in the page, or in the keys of a short queue
@@ -96,11 +111,10 @@ declare
     picked     record;
 begin
     picks := '{}';
-    -- A second pass is rare: it takes another claim that has just used a key's room.
-    while need > 0 and locks_left > 0 and not exhausted loop
+    while need > 0 and not exhausted loop
         keys := '{}';
         supply := 0;
-        while supply < need and locks_left > 0 loop
+        while supply < need loop
             if short.keys is not null then
                 visited := visited + 1;
                 key := short.keys[visited];
@@ -108,7 +122,11 @@ begin
                 wrapped := visited > short.closing;
             else
                 if visited >= paged then
-                    page := leat_core.next_keys(channel.id, key, jumped, lowest, least(need - supply, greatest(channel.key_concurrency, 8)));
+                    if first_pass then
+                        page := leat_core.next_keys(channel.id, now_, key, jumped, lowest, least(need - supply, greatest(channel.key_concurrency, 8)));
+                    else
+                        page := leat_core.next_free_key(channel.id, now_, key, jumped, lowest);
+                    end if;
                     paged := coalesce(cardinality(page.keys), 0);
                     visited := 0;
                 end if;
@@ -121,7 +139,7 @@ begin
                 elsif not wrapped and page.first_ids[visited] > previous.round and leat_core.key_room(channel, in_flight, key) > 0 then
                     passed_new := true;
                     continue when visited < paged;
-                    key := leat_core.older_key(channel.id, key, lowest, previous.round);
+                    key := leat_core.older_key(channel.id, now_, key, lowest, previous.round);
                     jumped := key is not null;
                     continue when jumped;
                 end if;
@@ -136,7 +154,6 @@ begin
             room := least(leat_core.key_room(channel, in_flight, key), need);
             continue when room <= 0 or wrapped and key = any (closing);
             continue when not pg_try_advisory_xact_lock(leat_core.lock_class('turn'), leat_core.append_lock(channel.id, key));
-            locks_left := locks_left - 1;
             keys := keys || key;
             if not wrapped then
                 closing := closing || key;
@@ -148,6 +165,7 @@ begin
         picks := picks || picked.picks;
         need := picked.need;
         last_key := coalesce(picked.last_key, last_key);
+        first_pass := false;
     end loop;
     round := case when last_key = any (closing) then previous.round else new_round end;
 end
@@ -176,7 +194,7 @@ $$;
 
 -- Returns the last key that has had its turn, and the start of that round. Claims that name their keys may have delivered a lot
 -- since. It reads past those only if some key has room, because polls that deliver nothing would do so again and again.
-create function leat_core.last_turn(channel leat.channels, lowest bigint, newest bigint, in_flight jsonb, out key text, out round bigint)
+create function leat_core.last_turn(channel leat.channels, now_ timestamptz, lowest bigint, newest bigint, in_flight jsonb, out key text, out round bigint)
 language plpgsql as $$
 declare
     filtered boolean;
@@ -187,7 +205,7 @@ begin
     end if;
     key := null;
     loop
-        key := (leat_core.next_keys(channel.id, key, false, lowest, 1)).keys[1];
+        key := (leat_core.next_keys(channel.id, now_, key, false, lowest, 1)).keys[1];
         if key is null then
             return;
         end if;
@@ -220,11 +238,12 @@ begin
 end
 $$;
 
--- Returns the keys of a queue's next few ready runs, with the first id and the number of messages of each. They follow the key
--- start, or with inclusive they begin at it. If start is null, they begin at the first key. A key whose runs go on is left for
--- the next call, unless it is the only one.
+-- Returns the keys of a queue's next few ready, unexpired runs, with the first id and the number of messages of each. They follow
+-- the key start, or with inclusive they begin at it. If start is null, they begin at the first key. A key whose runs go on is left
+-- for the next call, unless it is the only one.
 create function leat_core.next_keys(
-    queue integer, start text, inclusive boolean, lowest bigint, most_runs integer, out keys text[], out first_ids bigint[], out sizes integer[]
+    queue integer, now_ timestamptz, start text, inclusive boolean, lowest bigint, most_runs integer,
+    out keys text[], out first_ids bigint[], out sizes integer[]
 )
 language plpgsql as $$
 declare
@@ -238,7 +257,7 @@ begin
         from (
             select r.routing_key, r.first_id, r.ids from leat.queue_runs r
             where r.channel_id = queue and r.state <= $DELAYED and (r.state = $DELAYED and not r.fifo)::integer = 0
-              and (r.routing_key, r.rank) > (start_key, start_rank) and r.first_id >= lowest
+              and (r.routing_key, r.rank) > (start_key, start_rank) and r.first_id >= lowest and (r.expires_at <= now_) is not true
             order by r.routing_key, r.rank
             limit most_runs
         ) r
@@ -251,14 +270,38 @@ begin
 end
 $$;
 
+-- Is like leat_core.next_keys for one run, but also passes the runs that other transactions have locked. A claim cannot release the
+-- lock of a key, so trying such keys one by one could fill PostgreSQL's lock table. The function releases its row lock at once,
+-- because the key may turn out to be full, or held by another claim.
+create function leat_core.next_free_key(
+    queue integer, now_ timestamptz, start text, inclusive boolean, lowest bigint, out keys text[], out first_ids bigint[], out sizes integer[]
+)
+language plpgsql as $$
+declare
+    start_key  text := coalesce(start, '');
+    start_rank smallint := case when inclusive or start is null then -32767 else 32767 end;
+begin
+    select array[r.routing_key], array[r.first_id], array[cardinality(r.ids)] into keys, first_ids, sizes
+    from leat.queue_runs r
+    where r.channel_id = queue and r.state <= $DELAYED and (r.state = $DELAYED and not r.fifo)::integer = 0
+      and (r.routing_key, r.rank) > (start_key, start_rank) and r.first_id >= lowest and (r.expires_at <= now_) is not true
+    order by r.routing_key, r.rank
+    limit 1
+    for update skip locked;
+    raise exception 'rolled back' using errcode = 'LE000';
+exception
+    when sqlstate 'LE000' then null;
+end
+$$;
+
 -- Returns the first key, from the given one on, that has a ready message with an id up to highest. The index alone decides which
 -- newer messages it passes, and the next round passes none of them again.
-create function leat_core.older_key(queue integer, first_key text, lowest bigint, highest bigint, out key text)
+create function leat_core.older_key(queue integer, now_ timestamptz, first_key text, lowest bigint, highest bigint, out key text)
 language plpgsql as $$
 begin
     select r.routing_key into key from leat.queue_runs r
     where r.channel_id = queue and r.state <= $DELAYED and (r.state = $DELAYED and not r.fifo)::integer = 0 and r.routing_key >= first_key
-      and r.first_id between lowest and highest
+      and r.first_id between lowest and highest and (r.expires_at <= now_) is not true
     order by r.routing_key
     limit 1;
 end
