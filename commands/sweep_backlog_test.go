@@ -2,6 +2,7 @@ package commands_test
 
 import (
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -71,4 +72,69 @@ func TestOverdueTimersCatchUp_Long(t *testing.T) {
 			require.Zero(t, counted(t, b.pool, `select count(*) from `+c.left))
 		})
 	}
+}
+
+// However many messages die together, one sweep handles only about a page of them, and ends the timers of other queues too.
+func TestSweepIsBoundedByMessages(t *testing.T) {
+	t.Parallel()
+	const (
+		messages = 1600
+		expire   = `update leat.queue_runs set expires_at = now() - interval '1 s' where state = 0`
+	)
+	forwarding := commands.PolicyPatch{DeadLetterExpired: new(true), DeadLetterTo: new("errors"), MaxDeliveries: new(1)}
+	for name, c := range map[string]struct{ mode, overdue string }{
+		"TTLs":      {commands.Standard, expire},
+		"FIFO TTLs": {commands.FIFO, expire},
+		"last attempts": {commands.Standard, `select leat.poll('q', 1000) from generate_series(1, 2);
+			update leat.queue_runs set due_at = now() - interval '1 s'`},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			b := setup(t)
+			b.declare("errors", commands.Standard, commands.PolicyPatch{})
+			b.declare("neighbour", c.mode, commands.PolicyPatch{})
+			b.declare("q", c.mode, forwarding)
+			exec(t, b.pool, `select leat.publish_batch('q', array_agg('x'::text), array_agg((n / 100)::text))
+				from generate_series(0, $1 - 1) n group by n / 800`, messages)
+			exec(t, b.pool, c.overdue)
+			b.publishTexts("neighbour", "k", "x")
+			exec(t, b.pool, `update leat.queue_runs set expires_at = now() where channel_id = (leat_core.live_channel('neighbour')).id`)
+
+			forwarded := func() int { return counted(t, b.pool, `select count(*) from leat.queue_messages where channel = 'errors'`) }
+			require.Equal(t, []string{"true"}, texts(t, b.pool, `select more::text from leat.sweep(null)`))
+			require.LessOrEqual(t, forwarded(), 1200)
+			require.Empty(t, b.states("neighbour"))
+			b.sweepUntilPause()
+			require.Equal(t, messages, forwarded())
+		})
+	}
+}
+
+// An expiry that opens a circuit also moves the messages that wait behind it, so they count towards the page.
+func TestSweepIsBoundedByHeldMessages_Long(t *testing.T) {
+	t.Parallel()
+	b := setup(t)
+	b.declare("q", commands.FIFO, commands.PolicyPatch{DeadLetterExpired: new(true)})
+	for range 3 {
+		fillSingly(t, b.pool, "q", 1000, false)
+	}
+	exec(t, b.pool, `update leat.queue_runs set expires_at = now() where first_id in (select min(first_id) from leat.queue_runs group by routing_key)`)
+	const dead = `select count(*) from leat.queue_messages where state = 'dead'`
+	exec(t, b.pool, `select leat.sweep(null)`)
+	require.LessOrEqual(t, counted(t, b.pool, dead), 1300)
+	b.sweepUntilPause()
+	require.Equal(t, 3000, counted(t, b.pool, dead))
+}
+
+// The retention of dead letters has one page for all queues.
+func TestSweepOfDeadLettersIsBounded(t *testing.T) {
+	t.Parallel()
+	b := setup(t)
+	for _, queue := range []string{"a", "b"} {
+		b.declare(queue, commands.Standard, commands.PolicyPatch{DeadLetterRetention: new(time.Hour)})
+		b.makeDead(queue, "k", numbered(40)...)
+	}
+	const sweep = `select leat_core.sweep_dead(now() + interval '2 hours', '-infinity', 2)`
+	require.GreaterOrEqual(t, counted(t, b.pool, sweep), 2, "a full page asks for another sweep")
+	require.Equal(t, 40, counted(t, b.pool, `select count(*) from leat.queue_messages`))
 }

@@ -259,6 +259,7 @@ begin
             circuit := case when leat_core.try_probe(circuit, now_) then leat_core.circuit_of(todo.channel_id, todo.routing_key) end;
             if circuit.state <> 'closing' then
                 n := n + 1;
+                moved := moved + coalesce(cardinality(circuit.admitted), 0);
                 changed := changed || circuit.channel_id;
             end if;
         end if;

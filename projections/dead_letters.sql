@@ -268,36 +268,40 @@ begin
 end
 $$;
 
--- Purges dead letters that are older than the retention of their queue, at most one page of runs for each queue.
--- Returns the greatest number of runs that were purged from one queue. low is the lower bound of the scan, like since
--- in leat.sweep.
+-- Purges dead letters that are older than the retention of their queue, until it has done a page of work
+-- (leat_core.run_work), and returns how much that was. low is the lower bound of the scan, like since in leat.sweep.
 create function leat_core.sweep_dead(now_ timestamptz, low timestamptz, page integer) returns integer
 language plpgsql set search_path = '' set enable_seqscan = off set enable_bitmapscan = off as $$
 declare
     channel record;
+    run     record;
     tids    tid[];
-    most    integer := 0;
+    work    integer := 0;
 begin
     for channel in
         select c.id, now_ - c.dead_letter_retention as kept_from, low - c.dead_letter_retention as looked_from
         from leat.channels c
         where c.deleted_at is null and c.dead_letter_retention > '0'
     loop
-        select array_agg(d.tid) into tids
-        from (
-            select r.ctid as tid
+        tids := null;
+        for run in
+            select r.ctid as tid, cardinality(r.ids) as size
             from leat.queue_runs r
             where r.channel_id = channel.id and r.state = $DEAD and r.died_at < channel.kept_from
               and r.died_at >= channel.looked_from and not (r.fifo and leat_core.is_held(r))
             order by r.died_at
             limit page
             for update skip locked
-        ) d;
+        loop
+            tids := tids || run.tid;
+            work := work + leat_core.run_work(run.size);
+            exit when work >= page;
+        end loop;
         if tids is not null then
             perform leat_core.move_runs(now_, 'message.purged', channel.id, 'leat', tids, data => '{"reason": "retention"}');
-            most := greatest(most, cardinality(tids));
         end if;
+        exit when work >= page;
     end loop;
-    return most;
+    return work;
 end
 $$;

@@ -184,7 +184,7 @@ $$;
 -- Ends leases that are over, which counts as a failed attempt. Removes waiting messages after their time to live. fifo
 -- chooses between FIFO queues and standard queues. If one page had both, FIFO runs whose keys other transactions have
 -- locked could fill the page, and standard runs would wait. changed has the channels of the runs. backlog is the earliest
--- due time of a full page, unless all its runs were blocked.
+-- due time of a page that was full, or too much work for one sweep, unless all its runs were blocked.
 create function leat_core.sweep_runs(
     now_ timestamptz, low timestamptz, expired_by timestamptz, page integer, fifo boolean, out backlog timestamptz, out changed integer[]
 )
@@ -193,6 +193,8 @@ declare
     due     record;
     shut    integer[];
     lanes   record; -- the channels and FIFO keys that this function has locked in leat.lanes
+    free    tid[];  -- the runs that nothing blocks
+    taken   tid[];
     overdue record;
     channel leat.channels;
 begin
@@ -239,11 +241,16 @@ begin
     else
         select due.channels, due.keys into lanes;
     end if;
+    free := array(
+        select r.ctid
+        from leat.queue_runs r
+        where r.ctid = any (due.runs) and r.channel_id <> all (shut)
+          and (not r.fifo or (r.channel_id, r.routing_key) in (select u.c, u.k from unnest(lanes.channels, lanes.keys) u (c, k))));
+    taken := leat_core.take_page(free, page);
     for overdue in
         select r.channel_id, r.state = $IN_FLIGHT as leased, array_agg(r.ctid) as runs
         from leat.queue_runs r
-        where r.ctid = any (due.runs) and r.channel_id <> all (shut)
-          and (not r.fifo or (r.channel_id, r.routing_key) in (select u.c, u.k from unnest(lanes.channels, lanes.keys) u (c, k)))
+        where r.ctid = any (taken)
         group by 1, 2
         order by 1, 2
     loop
@@ -255,10 +262,52 @@ begin
         end if;
         changed := changed || channel.id;
     end loop;
-    if cardinality(due.runs) >= page and changed <> '{}' then
+    if cardinality(taken) < cardinality(free) or cardinality(due.runs) >= page and changed <> '{}' then
         backlog := due.oldest;
     end if;
 end
+$$;
+
+-- Chooses as many of the runs whose lease or time to live has ended as make a page of work, because all other timers wait meanwhile.
+-- The queues take turns, each with its oldest runs first, so a queue with a few runs does not wait for one with many.
+create function leat_core.take_page(runs tid[], page integer, out taken tid[])
+language plpgsql as $$ -- runs under its callers' settings
+declare
+    run  record;
+    work bigint := 0;
+begin
+    taken := '{}';
+    for run in
+        select r.tid, r.channel_id, r.routing_key, r.size, r.dies,
+            r.dies and r.has_circuit and row_number() over (partition by r.channel_id, r.routing_key, r.dies order by r.due, r.first_id) = 1 as trips
+        from (
+            select r.ctid as tid, r.channel_id, r.routing_key, r.first_id, r.state = $IN_FLIGHT as leased, cardinality(r.ids) as size,
+                case when r.state = $IN_FLIGHT then r.due_at else r.expires_at end as due, r.fifo and c.circuit as has_circuit,
+                case when r.state = $IN_FLIGHT then r.deliveries >= nullif(c.max_deliveries, 0) or 'ProcessingTimeout' = any (c.non_retryable)
+                    else c.dead_letter_expired end as dies
+            from leat.queue_runs r
+            cross join lateral (select * from leat.channels c where c.id = r.channel_id offset 0) c
+            where r.ctid = any (runs)
+        ) r
+        order by sum(r.size) over (partition by r.channel_id, r.leased order by r.due, r.first_id) - r.size, r.due
+    loop
+        exit when work >= page;
+        taken := taken || run.tid;
+        work := work + case when run.dies then run.size else leat_core.run_work(run.size) end;
+        if run.trips then -- opening a circuit takes several statements, and holds all waiting messages of the key
+            work := work + 10 + (
+                select coalesce(sum(leat_core.run_work(w.size)), 0)
+                from (select l.size from leat_core.lane_runs(run.channel_id, run.routing_key, 0) l limit page) w);
+        end if;
+    end loop;
+end
+$$;
+
+-- Returns what it counts towards a page to move a run as a whole. The unit is a message that becomes a dead letter, which gets a row
+-- of its own, and perhaps a copy. Other messages are only listed in an event, and counted in the queue's size.
+create function leat_core.run_work(size integer) returns integer
+language sql immutable as $$
+    select (size + 19) / 20
 $$;
 
 -- Returns those of the given queues whose dead-letter channel is being deleted. It does not wait for the deletion,
