@@ -178,6 +178,32 @@ func TestHeldQueueIsBusy(t *testing.T) {
 		order by c.id`))
 }
 
+// A publish that has found its queue busy retries apart from the batches of other channels.
+func TestHeldQueueRetriesApart(t *testing.T) {
+	t.Parallel()
+	b := setup(t)
+	b.declare("q", commands.Standard, limit(2))
+	holder := b.keepOpen(`select leat.publish('q', 'x'::text)`)
+	published := make(chan eventstore.Code, 1)
+	go func() { published <- b.tryPublish("q", "", 1) }()
+	attempts := map[string]bool{}
+	awaitAttempts := func(n int) {
+		require.Eventually(t, func() bool {
+			for _, tx := range texts(t, b.pool, `select l.virtualtransaction from pg_locks l join pg_database d on d.oid = l.database
+				where d.datname = current_database() and l.locktype = 'advisory' and not l.granted`) {
+				attempts[tx] = true
+			}
+			return len(attempts) >= n
+		}, timeout/4, 10*time.Millisecond, "attempt %d", n)
+	}
+	awaitAttempts(1)
+	_, release := b.HoldPublishes()
+	defer release()
+	awaitAttempts(3)
+	require.NoError(t, holder.Commit(ctx))
+	require.Empty(t, <-published)
+}
+
 // A refused message does not use up its dedup id. Otherwise a later try would be a duplicate of a message that
 // was never stored.
 func TestRefusedDedupID(t *testing.T) {

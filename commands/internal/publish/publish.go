@@ -214,6 +214,7 @@ func (pub *Publisher) publish(ctx context.Context, p *submission, wait time.Dura
 		delay     = blockedBackoff.Min
 		refreshed = false
 		held      = false
+		retry     = false
 	)
 	for len(p.pendingIndexes) > 0 {
 		routes, err := pub.route(ctx, p)
@@ -221,7 +222,7 @@ func (pub *Publisher) publish(ctx context.Context, p *submission, wait time.Dura
 			return p.fail(stmt.NotExecuted(err))
 		}
 		job := &publishJob{submission: p, routes: routes}
-		switch err := pub.coalescerFor(job, held).Submit(ctx, job); {
+		switch err := pub.coalescerFor(job, held, retry).Submit(ctx, job); {
 		case errors.Is(err, &eventstore.Error{Code: eventstore.Busy}):
 			held = true
 		case err != nil:
@@ -254,16 +255,19 @@ func (pub *Publisher) publish(ctx context.Context, p *submission, wait time.Dura
 			return p.fail(err)
 		}
 		delay = blockedBackoff.Next(delay)
+		retry = true
 	}
 	return p.result()
 }
 
 // coalescerFor picks the coalescer for a publish, by the kind of its channel. held means that a lock blocked an
-// earlier attempt.
-func (pub *Publisher) coalescerFor(p *publishJob, held bool) *batch.Coalescer[*publishJob] {
+// earlier attempt, and retry that one has left messages pending.
+func (pub *Publisher) coalescerFor(p *publishJob, held, retry bool) *batch.Coalescer[*publishJob] {
 	switch {
 	case held: // a separate batch, so that other publishes do not wait for the lock
 		return pub.blockedCoalescer
+	case retry && p.channel.Limited: // an open transaction may hold the queue, so do not make its neighbours wait again
+		return pub.busyCoalescer
 	case isSerial(p.channel):
 		return pub.shardedCoalescers[int(p.channel.ID)%len(pub.shardedCoalescers)]
 	case p.channel.FIFO || p.channel.Linked && (p.table == nil || p.table.Ordered):

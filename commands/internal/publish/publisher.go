@@ -28,6 +28,7 @@ type Publisher struct {
 	standardCoalescer  *batch.Coalescer[*publishJob]   // publishes to standard queues
 	fifoCoalescer      *batch.Coalescer[*publishJob]   // publishes to FIFO queues, and to exchanges
 	shardedCoalescers  []*batch.Coalescer[*publishJob] // for streams and size-limited queues; a channel always uses the same one
+	busyCoalescer      *batch.Coalescer[*publishJob]   // retries of publishes that found their size-limited queue busy
 	blockedCoalescer   *batch.Coalescer[*publishJob]   // publishes that were blocked by a lock
 	durableAppendSlots chan struct{}                   // limits concurrent AppendDurable calls, so that other commands still get connections
 }
@@ -44,6 +45,7 @@ func New(env *core.Env, d catalog.Declarations, consumers *deliver.Deliverer, wa
 	for range shardedCoalescerCount {
 		pub.shardedCoalescers = append(pub.shardedCoalescers, pub.newCoalescer(fifoParallelism, batch.MaxItems, StreamLockTimeout))
 	}
+	pub.busyCoalescer = pub.newCoalescer(fifoParallelism, batch.MaxItems, StreamLockTimeout)
 	pub.blockedCoalescer = pub.newCoalescer(blockedParallelism, 1, 0)
 	pub.blockedCoalescer.Channel = nil // light channels would share a batch, in which one lock blocks them all
 	return pub
