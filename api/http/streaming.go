@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"leat/api"
+	"leat/api/internal/chunked"
 	"leat/eventstore"
 )
 
@@ -28,6 +29,9 @@ func (s *server) streamSubscription(c *call, f messageFraming, request eventstor
 	}()
 	if ctx.Err() != nil {
 		return context.Cause(ctx)
+	}
+	if request.Point != "" {
+		request = withWindowOfOneBatch(request)
 	}
 	subscription, err := s.Streams.Subscribe(ctx, request)
 	if err != nil {
@@ -51,6 +55,11 @@ func (s *server) streamSubscription(c *call, f messageFraming, request eventstor
 
 	w := chunkWriter{call: c, controller: control, writeTimeout: s.Stuck}
 	err = w.writeAndFlush(ctx, f.begin(nil, at, s.LogID))
+	if request.Point != "" {
+		extend := func() { _ = chunked.Extend(ctx, c.w, s.Stuck) } // the write reports a broken connection
+		w.reader = &pointReader{Subscription: subscription, queries: s.Queries, timeout: s.Stuck, extend: extend, held: at.Leases}
+		subscription = w.reader
+	}
 	for err == nil {
 		err = w.writeNextBatch(ctx, f, subscription, s.Heartbeat)
 	}
@@ -68,7 +77,7 @@ func (s *server) streamSubscription(c *call, f messageFraming, request eventstor
 }
 
 // finalWriteTimeout is the timeout for writing the final error of a streaming response.
-const finalWriteTimeout = 2 * time.Second
+const finalWriteTimeout = chunked.FinalTimeout
 
 // contextCauseOr returns why the context ended, or err if the context has not ended.
 func contextCauseOr(ctx context.Context, err error) error {
@@ -83,15 +92,16 @@ type chunkWriter struct {
 	call         *call
 	controller   *http.ResponseController
 	writeTimeout time.Duration
+	reader       *pointReader // nil unless the response is a subscription with a point
 	buffer       []byte
 	messagesSent int64
 	writeFailed  bool
 }
 
-// chunkBytes is the approximate size of a response chunk in bytes.
+// chunkBytes is the size in bytes from which a response or a buffer counts as large.
 const chunkBytes = 256 << 10
 
-// minReadBytesPerSecond is the minimum throughput, in bytes per second, at which a client must read large chunks.
+// minReadBytesPerSecond is the minimum throughput, in bytes per second, at which a client must read a large response.
 const minReadBytesPerSecond = 64 << 10
 
 // writeNextBatch writes the next messages of a subscription, or a heartbeat.
@@ -105,12 +115,13 @@ func (w *chunkWriter) writeNextBatch(ctx context.Context, f messageFraming, from
 		out = f.heartbeatOrAssignment(out, &batch)
 	}
 	for i, m := range batch.Messages {
-		var lease eventstore.Lease
-		if batch.Leases != nil {
-			lease = batch.Leases[i]
+		lease := leaseOf(&batch, i)
+		if w.reader != nil && w.reader.hasLost(lease) {
+			continue
 		}
-		if out = f.message(out, m, lease); len(out) >= chunkBytes {
-			if err := w.writeWithDeadline(ctx, out); err != nil {
+		w.messagesSent++
+		if out = f.message(out, m, lease); len(out) >= chunked.Bytes {
+			if err := w.write(ctx, out, false); err != nil {
 				return err
 			}
 			out = out[:0]
@@ -119,7 +130,6 @@ func (w *chunkWriter) writeNextBatch(ctx context.Context, f messageFraming, from
 	if err := w.writeAndFlush(ctx, out); err != nil {
 		return err
 	}
-	w.messagesSent += int64(len(batch.Messages))
 	w.buffer = out
 	if cap(out) > 2*chunkBytes || len(batch.Messages) == 0 {
 		w.buffer = nil // an idle subscriber needs no memory for a buffer
@@ -129,25 +139,20 @@ func (w *chunkWriter) writeNextBatch(ctx context.Context, f messageFraming, from
 
 // writeAndFlush writes and flushes a chunk.
 func (w *chunkWriter) writeAndFlush(ctx context.Context, data []byte) error {
-	if err := w.writeWithDeadline(ctx, data); err != nil {
-		return err
-	}
-	if err := w.controller.Flush(); err != nil {
-		w.writeFailed = true
-		return err
-	}
-	return nil
+	return w.write(ctx, data, true)
 }
 
-func (w *chunkWriter) writeWithDeadline(ctx context.Context, data []byte) error {
-	timeout := w.writeTimeout + time.Duration(len(data)/minReadBytesPerSecond)*time.Second
-	err := w.controller.SetWriteDeadline(time.Now().Add(timeout))
-	// If the response is being shut down, restore the short write deadline, which the call above may have overwritten.
-	if err == nil && ctx.Err() != nil {
-		err = w.controller.SetWriteDeadline(time.Now().Add(finalWriteTimeout))
+func (w *chunkWriter) write(ctx context.Context, data []byte, flush bool) (err error) {
+	send := func() error {
+		if err := chunked.Write(ctx, w.call.w, data, w.writeTimeout); err != nil || !flush {
+			return err
+		}
+		return w.controller.Flush()
 	}
-	if err == nil {
-		_, err = w.call.w.Write(data)
+	if w.reader != nil {
+		err = w.reader.during(ctx, send)
+	} else {
+		err = send()
 	}
 	w.writeFailed = err != nil
 	return err

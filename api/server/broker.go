@@ -20,6 +20,7 @@ import (
 	"leat/api/amqp"
 	httpapi "leat/api/http"
 	"leat/api/internal/budget"
+	"leat/api/internal/chunked"
 	"leat/api/mirrors"
 	"leat/commands"
 	"leat/eventstore"
@@ -186,6 +187,7 @@ func (b *broker) newServer(handler http.Handler) *http.Server {
 		ReadHeaderTimeout: 10 * time.Second,
 		MaxHeaderBytes:    128 << 10,
 		IdleTimeout:       2 * time.Minute,
+		ConnContext:       chunked.WithConn,
 		ErrorLog:          slog.NewLogLogger(b.logger.Handler(), slog.LevelDebug),
 	}
 }
