@@ -182,7 +182,7 @@ func (b Broker) DeclareDurable(ctx context.Context, actor string, spec DurableSp
 	return b.publisher.DeclareDurable(ctx, actor, spec)
 }
 
-// AppendDurable appends messages, and records the request's sequence numbers in the same transaction. It waits for
+// AppendDurable appends up to 100,000 messages, and records the request's sequence numbers in the same transaction. It waits for
 // other transactions and fails as [Broker.Publish] does. It can also fail with stream_closed, sequence_conflict, or
 // producer_refused for an old epoch; the returned state then has the details.
 func (b Broker) AppendDurable(ctx context.Context, a DurableAppend) (DurableState, error) {

@@ -5,6 +5,7 @@ import (
 	"regexp"
 	"strconv"
 
+	"leat/api/internal/strict"
 	"leat/commands"
 	"leat/eventstore"
 	"leat/queries"
@@ -32,16 +33,16 @@ func (s *Server) append(w http.ResponseWriter, r *Request) error {
 			return eventstore.NewError(eventstore.ChannelConflict, "The stream has the content type %s, not %s.", state.ContentType, given)
 		}
 	}
-	if request.Messages, err = messagesOf(r.Body, state.ContentType); err != nil {
+	if request.Messages, err = messagesOf(r, state.ContentType); err != nil {
 		return err
 	}
 	if len(request.Messages) == 0 && (!request.Close || len(r.Body) > 0) {
 		return invalidFieldError("", "The request has no messages. Only a request with %s: true may be empty.", headerClosed)
 	}
-	if !request.Close && request.Producer == "" && request.StreamSeq == "" {
+	if !request.Close && request.Producer == "" && request.StreamSeq == "" && len(request.Messages) <= strict.MaxMessages {
 		return s.publish(w, r, &state, request.Messages)
 	}
-	return s.appendWithSeqOrClose(w, r, &state, request)
+	return s.appendInOwnTransaction(w, r, &state, request)
 }
 
 // publish appends messages through Leat's ordinary publish command.
@@ -62,8 +63,9 @@ func (s *Server) publish(w http.ResponseWriter, r *Request, state *queries.Durab
 	return nil
 }
 
-// appendWithSeqOrClose handles an append with a sequence number, which prevents duplicates, or one that closes the stream.
-func (s *Server) appendWithSeqOrClose(w http.ResponseWriter, r *Request, state *queries.DurableStream, request commands.DurableAppend) error {
+// appendInOwnTransaction handles an append that an ordinary publish cannot: one with a sequence number, which prevents
+// duplicates, one that closes the stream, or one with too many messages.
+func (s *Server) appendInOwnTransaction(w http.ResponseWriter, r *Request, state *queries.DurableStream, request commands.DurableAppend) error {
 	done, err := s.config.Commands.AppendDurable(r.Context(), request)
 	header := w.Header()
 	switch {

@@ -32,7 +32,7 @@ func (s *Server) create(w http.ResponseWriter, r *Request) error {
 		if spec.Stream.ContentType == "" {
 			spec.Stream.ContentType = defaultContentType
 		}
-		if spec.Messages, err = messagesOf(r.Body, spec.Stream.ContentType); err != nil {
+		if spec.Messages, err = messagesOf(r, spec.Stream.ContentType); err != nil {
 			return err
 		}
 		spec.Messages = append(spec.initialMessages, spec.Messages...)

@@ -3,7 +3,7 @@
 //
 //	PUT     create.go  creates a stream, optionally as a fork of another (fork.go)
 //	POST    append.go  appends messages, or closes a stream
-//	GET     read.go    reads messages; live=long-poll and live=sse wait for new ones (live.go, events.go)
+//	GET     read.go    reads messages (catch_up.go); live=long-poll and live=sse wait for new ones (live.go, events.go)
 //	HEAD    read.go    returns the end offset
 //	DELETE  server.go  deletes a stream
 //

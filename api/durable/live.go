@@ -1,7 +1,6 @@
 package durable
 
 import (
-	"cmp"
 	"context"
 	"math/rand/v2"
 	"net/http"
@@ -9,6 +8,7 @@ import (
 	"time"
 
 	"leat/api"
+	"leat/api/internal/chunked"
 	"leat/eventstore"
 	"leat/queries"
 )
@@ -104,7 +104,8 @@ func (s *Server) serveSSE(w http.ResponseWriter, r *Request, state *queries.Dura
 		case !first:
 			out = append(out[:0], ": heartbeat\n\n"...)
 		}
-		if s.writeAndFlush(ctx, w, out) != nil || closed {
+		// A slow client gets its last event whole, even if the response's time ends meanwhile.
+		if s.writeAndFlush(r.Context(), w, out) != nil || closed || ctx.Err() != nil {
 			return nil
 		}
 		next := batch.Next
@@ -126,18 +127,10 @@ func nextCacheCursor(given string) string {
 	return strconv.FormatInt(n, 10)
 }
 
-// minReadBytesPerSecond is the minimum read throughput of a client, in bytes per second.
-const minReadBytesPerSecond = 64 << 10
-
 // writeAndFlush writes and flushes part of a response.
 func (s *Server) writeAndFlush(ctx context.Context, w http.ResponseWriter, data []byte) error {
-	to := http.NewResponseController(w)
-	timeout := s.config.Stuck + time.Duration(len(data)/minReadBytesPerSecond)*time.Second
-	if err := to.SetWriteDeadline(time.Now().Add(timeout)); err != nil || ctx.Err() != nil {
-		return cmp.Or(err, ctx.Err())
-	}
-	if _, err := w.Write(data); err != nil {
+	if err := chunked.Write(ctx, w, data, s.config.Stuck); err != nil {
 		return err
 	}
-	return to.Flush()
+	return http.NewResponseController(w).Flush()
 }

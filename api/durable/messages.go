@@ -2,82 +2,118 @@ package durable
 
 import (
 	"bytes"
+	"context"
 	"encoding/json"
 	"unicode/utf8"
 
 	"github.com/go-json-experiment/json/jsontext"
 
 	"leat/api"
+	"leat/api/internal/budget"
 	"leat/api/internal/strict"
 	"leat/commands"
 	"leat/eventstore"
 	"leat/eventstore/literal"
 )
 
-// messagesOf returns the messages of a body. A stream of JSON has one for each element of an array, and all other
-// streams have one for each request.
-func messagesOf(body []byte, contentType string) ([]commands.Message, error) {
-	if len(body) == 0 {
+// maxMessages limits the messages of a request, and of a response. It is higher than in Leat's own API, because the
+// protocol's clients form batches by bytes alone.
+const maxMessages = 100_000
+
+// messagesOf returns the messages of a request's body. A stream of JSON has one for each element of an array, and all
+// other streams have one for each request.
+func messagesOf(r *Request, contentType string) ([]commands.Message, error) {
+	if len(r.Body) == 0 {
 		return nil, nil
 	}
 	if !isJSON(contentType) {
-		return []commands.Message{{Payload: body, ContentType: contentType}}, nil
+		return []commands.Message{{Payload: r.Body, ContentType: contentType}}, nil
 	}
 	refusal := invalidFieldError("", "The body must be JSON, because the stream has the content type %s.", contentType)
-	body = bytes.Trim(literal.Text(body), " \t\r\n")
-	elements := []json.RawMessage{body}
-	if bytes.HasPrefix(body, []byte("[")) {
-		var ok bool
-		if elements, ok = elementsOf(body); len(elements) > strict.MaxMessages {
-			return nil, strict.ErrTooManyMessages
-		} else if !ok {
-			return nil, refusal
-		}
+	body := bytes.Trim(literal.Text(r.Body), " \t\r\n")
+	count := 0
+	switch valid := eachElement(body, func([]byte) { count++ }); {
+	case count > maxMessages:
+		return nil, eventstore.NewError(eventstore.BatchTooLarge, "The request holds more than %d messages. Send several requests.", maxMessages)
+	case !valid:
+		return nil, refusal
 	}
-	messages := make([]commands.Message, len(elements))
-	for i, element := range elements {
-		if api.NewContent(element, api.ContentJSON, nil).Payload == nil {
+	if err := reserveMemory(r.Context(), count); err != nil {
+		return nil, err
+	}
+	messages := make([]commands.Message, 0, count)
+	eachElement(body, func(element []byte) {
+		messages = append(messages, commands.Message{Payload: element, ContentType: contentType})
+	})
+	for i := range messages {
+		if api.NewContent(messages[i].Payload, api.ContentJSON, nil).Payload == nil {
 			return nil, refusal
 		}
-		messages[i] = commands.Message{Payload: element, ContentType: contentType}
 	}
 	return messages, nil
 }
 
-// elementsOf splits a JSON array into its elements without copying. It stops after strict.MaxMessages+1 elements,
-// enough to show that there are too many.
-func elementsOf(array []byte) (elements []json.RawMessage, ok bool) {
-	from := jsontext.NewDecoder(bytes.NewReader(array), strict.Any)
+// reserveMemory charges messages to the input budget. Appends that are larger than a publish take turns, because the
+// protocol's JavaScript producer sends five at once, and gives up at the first 503.
+func reserveMemory(ctx context.Context, messages int) error {
+	account := budget.AccountOf(ctx)
+	size := budget.Message * int64(messages)
+	switch {
+	case account == nil:
+		return nil
+	case messages > strict.MaxMessages:
+		return account.TakeInTurn(ctx, size)
+	default:
+		return account.Take(size)
+	}
+}
+
+// eachElement passes the elements of a JSON array to visit without copying, and any other body as one element. It
+// reports whether an array is well-formed. It stops after maxMessages+1 elements, enough to show that there are too many.
+func eachElement(body []byte, visit func(element []byte)) (valid bool) {
+	if !bytes.HasPrefix(body, []byte("[")) {
+		visit(body)
+		return true
+	}
+	from := jsontext.NewDecoder(bytes.NewBuffer(body), strict.Any) // the decoder reads a Buffer in place
 	_, err := from.ReadToken()
-	for err == nil && from.PeekKind() != jsontext.KindEndArray && len(elements) <= strict.MaxMessages {
+	for n := 0; err == nil && from.PeekKind() != jsontext.KindEndArray && n <= maxMessages; n++ {
 		var value jsontext.Value
 		if value, err = from.ReadValue(); err == nil {
 			end := int(from.InputOffset())
-			elements = append(elements, array[end-len(value):end])
+			visit(body[end-len(value) : end])
 		}
 	}
 	if err == nil {
 		_, err = from.ReadToken()
 	}
-	return elements, err == nil && int(from.InputOffset()) == len(array)
+	return err == nil && int(from.InputOffset()) == len(body)
 }
 
 // bodyOf encodes messages as a response body: a JSON array, or their concatenated bytes.
 func bodyOf(messages []*eventstore.StreamMessage, contentType string) (b []byte) {
-	if !isJSON(contentType) {
-		for _, m := range messages {
-			b = append(b, m.Payload...)
-		}
-		return b
+	inArray := isJSON(contentType)
+	if inArray {
+		b = append(b, '[')
 	}
-	b = append(b, '[')
 	for i, m := range messages {
-		if i > 0 {
-			b = append(b, ',')
-		}
-		b = append(b, payloadAsJSON(m)...)
+		b = appendPayload(b, m, inArray, i == 0)
 	}
-	return append(b, ']')
+	if inArray {
+		b = append(b, ']')
+	}
+	return b
+}
+
+// appendPayload appends a message to a response body, as an element of a JSON array or as plain bytes.
+func appendPayload(b []byte, m *eventstore.StreamMessage, inArray, isFirst bool) []byte {
+	if !inArray {
+		return append(b, m.Payload...)
+	}
+	if !isFirst {
+		b = append(b, ',')
+	}
+	return append(b, payloadAsJSON(m)...)
 }
 
 // payloadAsJSON returns a message as JSON. Other clients may have published non-JSON payloads: text becomes a string, binary

@@ -1,7 +1,6 @@
 package durable
 
 import (
-	"bytes"
 	"fmt"
 	"net/http"
 	"regexp"
@@ -71,17 +70,18 @@ func (s *Server) servePage(w http.ResponseWriter, r *Request, state *queries.Dur
 		s.writeBody(w, r, bodyOf(nil, state.ContentType))
 		return nil
 	}
-	page, err := s.config.Queries.StreamMessages(r.Context(), r.Name, queries.StreamFilter{Start: start, Limit: queries.MaxLimit})
-	if err != nil {
+	page := catchUp{server: s, stream: r.Name, isJSON: isJSON(state.ContentType)}
+	defer page.release()
+	if err := page.read(r.Context(), start); err != nil {
 		return err
 	}
-	if page.Epoch != state.Epoch() {
+	if page.epoch != state.Epoch() {
 		return eventstore.NewError(eventstore.Busy, "The stream %q was declared again a moment ago.", r.Name)
 	}
-	whole := page.Next == page.End
+	whole := page.next == page.end
 	closed := whole && state.Closed
 	header := w.Header()
-	s.setOffsetHeaders(header, state, page.Next, closed)
+	s.setOffsetHeaders(header, state, page.next, closed)
 	header.Set("Cache-Control", "private, no-cache") // there may be more at the same offset later
 	if whole {
 		header.Set(headerUpToDate, trueValue)
@@ -89,12 +89,12 @@ func (s *Server) servePage(w http.ResponseWriter, r *Request, state *queries.Dur
 	if !whole || closed {
 		header.Set("Cache-Control", "private, max-age=60, stale-while-revalidate=300")
 	}
-	tag := `"` + s.formatOffset(state.Place(page.Next-eventstore.Offset(len(page.Messages)))) + ":" + s.formatOffset(state.Place(page.Next))
+	tag := `"` + s.formatOffset(state.Place(page.first)) + ":" + s.formatOffset(state.Place(page.next))
 	if closed {
 		tag += ":c"
 	}
-	if n := countErased(page.Messages); n > 0 { // change the ETag, so that caches drop erased payloads
-		tag += ":e" + strconv.Itoa(n)
+	if page.erased > 0 { // change the ETag, so that caches drop erased payloads
+		tag += ":e" + strconv.Itoa(page.erased)
 	}
 	tag += `"`
 	header.Set("ETag", tag)
@@ -102,17 +102,10 @@ func (s *Server) servePage(w http.ResponseWriter, r *Request, state *queries.Dur
 		w.WriteHeader(http.StatusNotModified)
 		return nil
 	}
-	s.writeBody(w, r, bodyOf(page.Messages, state.ContentType))
+	header.Set("Content-Length", strconv.Itoa(page.contentLength()))
+	w.WriteHeader(http.StatusOK)
+	_ = page.writeBody(r.Context(), w) // too late for a status: net/http breaks the connection of a short body
 	return nil
-}
-
-func countErased(messages []*eventstore.StreamMessage) (n int) {
-	for _, m := range messages {
-		if len(m.Payload) == 0 && bytes.Contains(m.Headers, []byte(`"leat-erased"`)) {
-			n++
-		}
-	}
-	return n
 }
 
 // writeBody writes a whole response body. It ignores errors, which mean that the client has disconnected.

@@ -9,6 +9,8 @@ import (
 	"strings"
 	"time"
 
+	"golang.org/x/sync/semaphore"
+
 	"leat/api"
 	"leat/commands"
 	"leat/eventstore"
@@ -61,12 +63,15 @@ type Config struct {
 }
 
 // Server serves the Durable Streams protocol.
-type Server struct{ config Config }
+type Server struct {
+	config    Config
+	keptParts *semaphore.Weighted // the bytes that catch-up responses keep in memory
+}
 
 // New makes a Server.
 func New(config Config) *Server {
 	config.Stuck = cmp.Or(config.Stuck, time.Minute)
-	return &Server{config}
+	return &Server{config, semaphore.NewWeighted(maxKeptBytes)}
 }
 
 // Request is a request for a stream. Its body has been read.

@@ -1,16 +1,13 @@
 package httpapi
 
 import (
-	"bytes"
 	"net/http"
 	"time"
 
-	"leat/api"
 	"leat/api/access"
 	"leat/api/durable"
 	"leat/api/internal/budget"
 	"leat/api/internal/entry"
-	"leat/api/internal/strict"
 )
 
 // durableRoutes returns the routes of the Durable Streams protocol, which has its own specification. They are not in
@@ -45,17 +42,13 @@ func (s *server) serveDurable(c *call) error {
 			return err
 		}
 	}
-	if api.IsJSON(c.r.Header.Get("Content-Type")) { // each JSON array element becomes a message, so reserve memory for each
-		if err := c.memoryAccount.Take(budget.Message * int64(min(bytes.Count(request.Body, []byte{','}), strict.MaxMessages))); err != nil {
-			return err
-		}
-	}
 	if c.r.Method == put {
 		if err := s.authorizeInitialContent(c, len(request.Body) > 0); err != nil {
 			return err
 		}
 	}
 	if c.r.Method != get { // writes run to completion during shutdown
+		request.Request = c.r.WithContext(budget.WithAccount(c.r.Context(), &c.memoryAccount))
 		return s.durable.Serve(c.w, request)
 	}
 	control := http.NewResponseController(c.w)

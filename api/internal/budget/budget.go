@@ -1,7 +1,7 @@
 // Package budget bounds the memory of input that the broker has begun to read and not yet stored.
 //
 // A broker has one Pool. Each HTTP request, WebSocket frame and AMQP connection has an Account, which is charged before
-// memory is allocated. A charge is one atomic operation and never waits, so accounts cannot deadlock.
+// memory is allocated. A charge is one atomic operation and never waits for room, so accounts cannot deadlock.
 //
 // The more an account holds, the earlier it is refused: bulk input may fill three quarters of the pool, medium input
 // all of it, and small input a reserve on top. So ordinary clients continue while large ones are held back.
@@ -11,9 +11,12 @@
 package budget
 
 import (
+	"context"
 	"io"
 	"sync/atomic"
 	"time"
+
+	"golang.org/x/sync/semaphore"
 
 	"leat/eventstore"
 	"leat/eventstore/priority"
@@ -37,6 +40,7 @@ type Pool struct {
 	size      int64
 	used      atomic.Int64
 	publishes *waitingPublishes
+	turns     *semaphore.Weighted // the bytes of the charges that TakeInTurn has let through
 }
 
 // New returns a pool of size bytes, or of Default for 0.
@@ -44,7 +48,9 @@ func New(size int64) *Pool {
 	if size == 0 {
 		size = Default
 	}
-	return &Pool{size: size, publishes: &waitingPublishes{channels: map[string]*channelLoad{}}}
+	p := &Pool{size: size, publishes: &waitingPublishes{channels: map[string]*channelLoad{}}}
+	p.turns = semaphore.NewWeighted(p.Share())
+	return p
 }
 
 // Used returns the number of bytes currently reserved in the pool.
@@ -66,6 +72,7 @@ type Account struct {
 	pool      *Pool
 	class     priority.Class
 	heldBytes int64
+	turnBytes int64        // taken from the pool's turns
 	inReserve bool         // a charge would have been refused without the reserve of the class
 	channel   *channelLoad // where the account is counted as a waiting publish; nil if it is none
 }
@@ -88,6 +95,18 @@ func (a *Account) Take(n int64) error { return a.take(n, a.heldBytes+n > a.pool.
 // TakeBulk reserves n bytes like Take, but under the pool's stricter limit for bulk input. It is for input that the
 // client may leave open indefinitely.
 func (a *Account) TakeBulk(n int64) error { return a.take(n, true) }
+
+// TakeInTurn is Take for a client that sends several large requests at once, and does not repeat a refused one. It first waits
+// until such charges together fit into the pool's Share, so that they do not refuse each other. An account may call it
+// once before it is closed.
+func (a *Account) TakeInTurn(ctx context.Context, n int64) error {
+	turn := min(n, a.pool.Share())
+	if err := a.pool.turns.Acquire(ctx, turn); err != nil {
+		return err
+	}
+	a.turnBytes = turn
+	return a.Take(n)
+}
 
 func (a *Account) take(n int64, bulk bool) error {
 	ordinary := a.pool.ceiling(a.heldBytes+n, bulk)
@@ -145,6 +164,10 @@ func (a *Account) Release(n int64) {
 // Close returns all that the account holds to the pool. The account can be reused.
 func (a *Account) Close() {
 	a.Release(a.heldBytes)
+	if a.turnBytes > 0 {
+		a.pool.turns.Release(a.turnBytes)
+		a.turnBytes = 0
+	}
 	if a.channel != nil {
 		a.endPublish()
 	}

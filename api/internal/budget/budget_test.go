@@ -2,7 +2,10 @@ package budget_test
 
 import (
 	"bytes"
+	"context"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -39,6 +42,26 @@ func TestAcceptedWorkHasAReserve(t *testing.T) {
 	require.Zero(t, fill(priority.CarriesAcks, budget.Small+1))
 	require.EqualValues(t, 8<<20, fill(priority.CarriesAcks, budget.Small))
 	require.EqualValues(t, 8<<20, fill(priority.Settlement, 1<<20))
+}
+
+func TestLargeChargesTakeTurns(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		pool := budget.New(64 << 20)
+		first, second := pool.Account(), pool.Account()
+		require.NoError(t, first.TakeInTurn(t.Context(), 50<<20))
+		taken := make(chan error, 1)
+		go func() { taken <- second.TakeInTurn(t.Context(), 50<<20) }()
+		synctest.Wait()
+		require.Empty(t, taken, "Take would have refused it")
+		require.NoError(t, new(pool.Account()).Take(1<<20), "others do not wait")
+
+		impatient, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		require.ErrorIs(t, new(pool.Account()).TakeInTurn(impatient, 1<<20), context.DeadlineExceeded)
+		first.Close()
+		require.NoError(t, <-taken)
+	})
 }
 
 func TestPublishesAreCountedApartFromTheirBytes(t *testing.T) {

@@ -11,6 +11,7 @@ const (
 	MaxHeaders      = 32 << 10 // bytes of one message's headers
 	MaxRequestBytes = 16 << 20 // bytes of all messages of a request
 	MaxMessages     = 10_000   // messages of a request
+	MaxDurable      = 100_000  // messages of a request of Durable Streams
 	MaxReceipts     = 10_000   // receipts of a request
 	MaxFork         = 100_000  // messages that a stream fork may copy; other declarations wait during the copy
 	MaxPoll         = 1000     // messages of one poll

@@ -198,7 +198,7 @@ func (pub *Publisher) publishToLockedStream(ctx context.Context, tx pgx.Tx, stre
 	if ch, err := pub.env.Channels.Find(ctx, tx, req.Channel); err == nil && ch.ID != stream {
 		pub.env.Channels.Forget(req.Channel) // the stream was recreated
 	}
-	if job.submission, err = pub.preparePublish(ctx, tx, req); err != nil {
+	if job.submission, err = pub.prepareUpTo(ctx, tx, req, check.MaxDurable); err != nil {
 		return job, err
 	}
 	defer pub.rateLimitRefunder(job.submission, req.Actor)(nil)

@@ -116,7 +116,12 @@ func (pub *Publisher) PublishTx(ctx context.Context, tx pgx.Tx, req PublishReque
 
 // preparePublish checks a request and looks up its channel.
 func (pub *Publisher) preparePublish(ctx context.Context, db stmt.Querier, req PublishRequest) (*submission, error) {
-	if err := pub.checkBatch(req); err != nil {
+	return pub.prepareUpTo(ctx, db, req, check.MaxMessages)
+}
+
+// prepareUpTo is preparePublish with another limit on the number of messages.
+func (pub *Publisher) prepareUpTo(ctx context.Context, db stmt.Querier, req PublishRequest, maxMessages int) (*submission, error) {
+	if err := pub.checkBatch(req, maxMessages); err != nil {
 		return nil, err
 	}
 	ch, err := pub.env.Channels.Find(ctx, db, req.Channel)
@@ -174,13 +179,13 @@ func ClockFor(ctx context.Context, db stmt.Querier, messages []Message) (now tim
 }
 
 // checkBatch checks the request as a whole.
-func (pub *Publisher) checkBatch(req PublishRequest) error {
+func (pub *Publisher) checkBatch(req PublishRequest, maxMessages int) error {
 	switch n := len(req.Messages); {
 	case n == 0 && len(req.ExpectedVersions) == 0:
 		return eventstore.NewError(eventstore.BatchEmpty, "The request holds no messages.")
-	case n > check.MaxMessages:
+	case n > maxMessages:
 		return eventstore.NewError(eventstore.BatchTooLarge,
-			"The request holds %d messages; at most %d fit into one. Send several requests.", n, check.MaxMessages)
+			"The request holds %d messages; at most %d fit into one. Send several requests.", n, maxMessages)
 	}
 	bytes, expansion := 0, 0
 	for i := range req.Messages {

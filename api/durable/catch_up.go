@@ -1,0 +1,168 @@
+package durable
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"net/http"
+
+	"leat/api/internal/chunked"
+	"leat/eventstore"
+	"leat/queries"
+)
+
+const (
+	// maxResponseBytes is the size from which the response to a catch-up read gets no further message.
+	maxResponseBytes = 8 << 20
+	// partBytes is the size from which a part of that response gets no further message.
+	partBytes = 256 << 10
+	// maxKeptBytes limits the parts that all responses together keep in memory, besides the first part of each.
+	maxKeptBytes = 32 << 20
+)
+
+// catchUp is the response to a read that does not wait. It has as much of the stream as the limits allow, because the
+// protocol's JavaScript client asks only once if it is not to follow the stream.
+//
+// The headers say where the body ends, so all of it is read before any is sent. The parts for which the server has no
+// memory left are read again when their turn comes. So many readers neither wait for each other, nor get less.
+type catchUp struct {
+	server *Server
+	stream string
+	isJSON bool
+
+	epoch       eventstore.Position
+	first, next eventstore.Offset // the response has the messages from first, up to but not including next
+	end         eventstore.Offset // of the stream, when the read began
+	erased      int               // number of erased messages
+	size        int               // of all parts, in bytes
+	parts       []part
+	keptBytes   int64 // taken from the server's allowance
+}
+
+// part is a range of the messages of a response.
+type part struct {
+	first, next eventstore.Offset
+	size        int
+	body        []byte // nil if it was not kept
+}
+
+// read reads the stream from start, until the response is full. The caller must call release, also after an error.
+func (c *catchUp) read(ctx context.Context, start eventstore.Start) error {
+	page, err := c.server.config.Queries.StreamMessages(ctx, c.stream, queries.StreamFilter{Start: start, Limit: queries.MaxLimit})
+	if err != nil {
+		return err
+	}
+	c.epoch = page.Epoch
+	c.first = page.Next - eventstore.Offset(len(page.Messages))
+	c.next = c.first
+	c.end = page.End
+	last := min(c.end, c.first+maxMessages)
+	for messages := page.Messages; c.next < last && c.size < maxResponseBytes; {
+		if len(messages) == 0 {
+			if messages, err = c.readPage(ctx, c.next, last); err != nil {
+				return err
+			}
+		}
+		messages = c.addPart(messages)
+	}
+	return nil
+}
+
+// readPage returns at least one of the messages from first, up to but not including next.
+func (c *catchUp) readPage(ctx context.Context, first, next eventstore.Offset) ([]*eventstore.StreamMessage, error) {
+	page, err := c.server.config.Queries.StreamMessages(ctx, c.stream, queries.StreamFilter{
+		Start: eventstore.Start{Kind: eventstore.StartOffset, Offset: first, Epoch: c.epoch}, Limit: int(min(next-first, queries.MaxLimit)),
+	})
+	if err == nil && len(page.Messages) == 0 {
+		err = eventstore.NewError(eventstore.Busy, "The stream %q has lost messages a moment ago.", c.stream)
+	}
+	return page.Messages, err
+}
+
+// addPart makes a part of the first messages, and returns the others.
+func (c *catchUp) addPart(messages []*eventstore.StreamMessage) []*eventstore.StreamMessage {
+	p := part{first: c.next, body: []byte{}}
+	for ; len(messages) > 0 && len(p.body) < min(partBytes, maxResponseBytes-c.size); messages = messages[1:] {
+		m := messages[0]
+		p.body = appendPayload(p.body, m, c.isJSON, m.Offset == c.first)
+		if len(m.Payload) == 0 && bytes.Contains(m.Headers, []byte(`"leat-erased"`)) {
+			c.erased++
+		}
+		c.next++
+	}
+	p.next = c.next
+	p.size = len(p.body)
+	c.size += p.size
+	if len(c.parts) > 0 && !c.keep(p.body) {
+		p.body = nil
+	}
+	c.parts = append(c.parts, p)
+	return messages
+}
+
+// keep reports whether the server's allowance has room for a body, and takes it if so.
+func (c *catchUp) keep(body []byte) bool {
+	if !c.server.keptParts.TryAcquire(int64(cap(body))) {
+		return false
+	}
+	c.keptBytes += int64(cap(body))
+	return true
+}
+
+// release returns the memory of the response to the server's allowance.
+func (c *catchUp) release() { c.server.keptParts.Release(c.keptBytes) }
+
+// brackets returns the bytes before and after the parts.
+func (c *catchUp) brackets() (before, after []byte) {
+	if c.isJSON {
+		return []byte("["), []byte("]")
+	}
+	return nil, nil
+}
+
+// contentLength returns the size of the body in bytes.
+func (c *catchUp) contentLength() int {
+	before, after := c.brackets()
+	return len(before) + c.size + len(after)
+}
+
+// writeBody sends the body. After an error it is shorter than its Content-Length, so the client gets an error too.
+func (c *catchUp) writeBody(ctx context.Context, w http.ResponseWriter) (err error) {
+	before, after := c.brackets()
+	if err := chunked.Write(ctx, w, before, c.server.config.Stuck); err != nil {
+		return err
+	}
+	for i, p := range c.parts {
+		c.parts[i].body = nil
+		if p.body == nil {
+			if p.body, err = c.readAgain(ctx, p); err != nil {
+				return err
+			}
+		}
+		if err := chunked.Write(ctx, w, p.body, c.server.config.Stuck); err != nil {
+			return err
+		}
+	}
+	return c.server.writeAndFlush(ctx, w, after)
+}
+
+var errPartChanged = errors.New("a message was erased during the response")
+
+// readAgain returns the body of a part that was not kept.
+func (c *catchUp) readAgain(ctx context.Context, p part) ([]byte, error) {
+	body := make([]byte, 0, p.size)
+	for next := p.first; next < p.next; {
+		messages, err := c.readPage(ctx, next, p.next)
+		if err != nil {
+			return nil, err
+		}
+		for _, m := range messages {
+			body = appendPayload(body, m, c.isJSON, m.Offset == c.first)
+		}
+		next += eventstore.Offset(len(messages))
+	}
+	if len(body) != p.size {
+		return nil, errPartChanged
+	}
+	return body, nil
+}
