@@ -27,6 +27,15 @@ type DeadLetterGroups struct {
 	Complete bool              `json:"complete" doc:"false: there are so many dead letters that only some of them were counted"`
 
 	Omitted []Omission `json:"omitted,omitempty" nullable:"false" doc:"what the response leaves out, apart from further pages"`
+
+	ErrorQueues []ErrorQueue `json:"errorQueues,omitempty" nullable:"false" doc:"the error queues in which failures wait, which the groups do not count; with channel, that queue and those that have its failures. Other filters do not apply. Absent with like"`
+}
+
+// ErrorQueue is a queue in which messages wait that other queues have moved there after a failure.
+type ErrorQueue struct {
+	Queue    string `json:"queue"`
+	Messages int64  `json:"messages" doc:"all its ready and delayed messages"`
+	Fix      string `json:"fix,omitempty" doc:"a command of leat that returns the messages that consumers have failed; absent if they have only expired or overflowed"`
 }
 
 // DeadLetterGroup is the dead letters of a queue that died for the same reason.

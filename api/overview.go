@@ -28,6 +28,8 @@ type Overview struct {
 	Managed  []string `json:"managed,omitempty" nullable:"false" doc:"the channels with a finding or with dead letters that the last applied configuration lists; applying it again resets settings that were changed by hand"`
 
 	PausedSchedules []string `json:"pausedSchedules,omitempty" nullable:"false" doc:"the names of all paused schedules"`
+
+	ErrorQueues []ErrorQueue `json:"errorQueues,omitempty" nullable:"false" doc:"all queues in which messages wait that consumers have failed in other queues, unless those expect LeatFailuresForwarded"`
 }
 
 // Alert is an alert rule whose condition holds.

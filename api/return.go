@@ -1,19 +1,32 @@
 package api
 
-import "leat/eventstore/domain"
+import (
+	"time"
 
-// ReturnRequest selects the messages of an error queue that go back to the queues in which they failed. Exactly one of IDs,
-// Filter and All is set.
+	"leat/eventstore/domain"
+)
+
+// ReturnRequest selects the messages of an error queue that go back to the queues in which they failed, or to the queue To.
+// Exactly one of IDs, Filter and All is set.
 type ReturnRequest struct {
 	IDs    []domain.MessageID `json:"ids,omitempty" nullable:"false" minItems:"1" maxItems:"1000" doc:"their ids in the error queue"`
 	Filter *ReturnFilter      `json:"filter,omitempty"`
 	All    bool               `json:"all,omitempty"`
+
+	To *string `json:"to,omitempty" doc:"another queue that gets the messages, also those that no queue has forwarded; default: each goes to the queue in which it failed"`
 }
 
 // ReturnFilter selects the messages that match all of its fields.
 type ReturnFilter struct {
 	From   *string `json:"from,omitempty" doc:"the queue in which they failed"`
 	Reason *string `json:"reason,omitempty" enum:"rejected,non_retryable,retries_exhausted,expired,circuit_open,queue_full" doc:"why they failed there"`
+
+	RoutingKey *string    `json:"routingKey,omitempty" maxLength:"255" doc:"the routing key that they had before deadLetterKey"`
+	WithoutKey bool       `json:"withoutKey,omitempty" doc:"instead of routingKey: messages that had no routing key"`
+	Detail     *string    `json:"detail,omitempty" maxLength:"1024" doc:"reason that the last consumer gave, or the detail of a group; \"\": it gave none"`
+	ErrorClass *string    `json:"errorClass,omitempty" maxLength:"1024" doc:"error class that the last consumer gave; \"\": it gave none"`
+	DiedAfter  *time.Time `json:"diedAfter,omitempty" doc:"messages that failed at this time or later; for one that no queue has forwarded, its arrival counts"`
+	DiedBefore *time.Time `json:"diedBefore,omitempty" doc:"messages that failed before this time"`
 }
 
 // ReturnResult is the response to a return.

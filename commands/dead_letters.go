@@ -360,18 +360,23 @@ func (f *DeadLettersFilter) check(all *check.Faults, removes bool) {
 		all.Invalid(-1, "filter", "is empty: to select all dead letters, use all")
 	}
 	f.RoutingKey = all.KeySelector("filter.", f.RoutingKey, f.WithoutKey, removes)
-	if f.Reason != "" && !eventstore.IsDeathReason(f.Reason) {
-		all.Invalid(-1, "filter.reason", "must be one of %s", strings.Join(eventstore.DeathReasons(), ", "))
-	}
-	for field, text := range map[string]*string{"filter.detail": f.Detail, "filter.errorClass": f.ErrorClass} {
-		if text != nil {
-			all.Text(-1, field, *text, check.MaxReason)
-		}
-	}
+	checkCause(all, f.Reason, f.Detail, f.ErrorClass)
 	if f.FromID < 0 {
 		all.Invalid(-1, "filter.fromId", "must be greater than 0")
 	}
 	if f.ToID < 0 {
 		all.Invalid(-1, "filter.toId", "must be greater than 0")
+	}
+}
+
+// checkCause checks the fields by which a filter selects the cause of a death.
+func checkCause(all *check.Faults, reason string, detail, errorClass *string) {
+	if reason != "" && !eventstore.IsDeathReason(reason) {
+		all.Invalid(-1, "filter.reason", "must be one of %s", strings.Join(eventstore.DeathReasons(), ", "))
+	}
+	for field, text := range map[string]*string{"filter.detail": detail, "filter.errorClass": errorClass} {
+		if text != nil {
+			all.Text(-1, field, *text, check.MaxReason)
+		}
 	}
 }

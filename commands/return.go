@@ -6,10 +6,8 @@ import (
 	"maps"
 	"math"
 	"slices"
-	"strings"
 	"time"
 
-	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgtype"
 
 	"leat/commands/internal/check"
@@ -26,7 +24,10 @@ type ReturnRequest struct {
 	IDs    []eventstore.MessageID
 	Filter *ReturnFilter
 	All    bool
-	// Permits reports whether messages may return to a queue. Default: to any.
+	// To is another queue that gets the messages, also those that no queue has forwarded. Default: each goes to its source.
+	To string
+	// Permits reports whether messages may return to a queue. With To, it reports whether the caller may know about that queue's
+	// dead letters. Default: true for any queue.
 	Permits func(queue string) bool
 	// MayDelay reports whether a queue may be a delay queue. What has expired in one is healthy work, so it returns only if IDs,
 	// Filter.From or Filter.Reason selects it. Default: none may.
@@ -35,10 +36,17 @@ type ReturnRequest struct {
 	Progress func(ReturnResult)
 }
 
-// ReturnFilter selects the messages that match each field that is set.
+// ReturnFilter selects the messages that match each field that is set. The fields describe the dead letter that was forwarded. Any other
+// message has no source, reason, detail or error class, and the time of its arrival counts as that of its death.
 type ReturnFilter struct {
-	From   string // the queue in which they failed
-	Reason string // why they failed, one of eventstore.DeathReasons
+	From       string  // the queue in which they failed
+	Reason     string  // why they failed, one of eventstore.DeathReasons
+	RoutingKey *string // the key that they had before deadLetterKey; nil is any
+	WithoutKey bool    // selects those that had no routing key; excludes RoutingKey
+	Detail     *string // reason that the last consumer gave, or "" for none; nil is any
+	ErrorClass *string // error class that the last consumer gave, or "" for none; nil is any
+	DiedAfter  time.Time
+	DiedBefore time.Time
 }
 
 // ReturnResult says what Return did with the selected messages.
@@ -72,6 +80,9 @@ const returnPageSize = 2000
 // are new messages with the same origins, headers and priorities, and with the routing keys that they had before
 // deadLetterKey. They follow no links. Limits and circuits treat them like messages that Recover sends to another channel.
 //
+// With To, it moves the selected ready messages of any standard queue to that queue instead. A message whose source has kept
+// the dead letter stays in either case.
+//
 // Many messages take several transactions. After an error, or when the context has ended, call Return again for the rest.
 // Messages that fail again meanwhile stay in the error queue.
 func (b Broker) Return(ctx context.Context, req ReturnRequest) (ReturnResult, error) {
@@ -83,10 +94,11 @@ func (b Broker) Return(ctx context.Context, req ReturnRequest) (ReturnResult, er
 	if err := req.check(); err != nil {
 		return ReturnResult{}, err
 	}
-	job := returnJob{broker: b, req: req, permitted: map[string]bool{}, delays: map[string]bool{}}
+	job := returnJob{broker: b, req: req, filter: *cmp.Or(req.Filter, &ReturnFilter{}), permitted: map[string]bool{}, delays: map[string]bool{}}
 	err = job.run(ctx)
 	if core.IsGone(err) && len(job.result.Returned) == 0 {
 		b.env.Channels.Forget(req.Queue)
+		b.env.Channels.Forget(req.To)
 		err = job.run(ctx)
 	}
 	return job.result, err
@@ -98,30 +110,38 @@ func (r *ReturnRequest) check() error {
 	if err := checkSelection(&f, r.IDs, r.Filter != nil, r.All); err != nil {
 		return err
 	}
-	if r.Filter == nil {
-		return f.Err()
+	if r.To != "" {
+		f.Name("to", r.To)
+		if r.To == r.Queue {
+			f.Invalid(-1, "to", "must be another queue than the one that has the messages")
+		}
 	}
-	if *r.Filter == (ReturnFilter{}) {
-		f.Invalid(-1, "filter", "is empty: to select all messages, use all")
-	}
-	if r.Filter.From != "" {
-		f.Name("filter.from", r.Filter.From)
-	}
-	if r.Filter.Reason != "" && !eventstore.IsDeathReason(r.Filter.Reason) {
-		f.Invalid(-1, "filter.reason", "must be one of %s", strings.Join(eventstore.DeathReasons(), ", "))
+	if r.Filter != nil {
+		r.Filter = new(*r.Filter) // copy, to leave the caller's filter unchanged
+		r.Filter.check(&f)
 	}
 	return f.Err()
 }
 
-func (f *ReturnFilter) matches(m *plannedReturn) bool {
-	return f == nil || (f.From == "" || f.From == m.Source) && (f.Reason == "" || f.Reason == m.Reason)
+// check also normalizes WithoutKey to an empty RoutingKey.
+func (f *ReturnFilter) check(all *check.Faults) {
+	if *f == (ReturnFilter{}) {
+		all.Invalid(-1, "filter", "is empty: to select all messages, use all")
+	}
+	if f.From != "" {
+		all.Name("filter.from", f.From)
+	}
+	f.RoutingKey = all.KeySelector("filter.", f.RoutingKey, f.WithoutKey, false)
+	checkCause(all, f.Reason, f.Detail, f.ErrorClass)
 }
 
 // returnJob is the state of a running Return.
 type returnJob struct {
 	broker    Broker
 	req       ReturnRequest
+	filter    ReturnFilter // the zero value if the request has none
 	queue     core.Channel
+	target    core.Channel // only with To
 	result    ReturnResult
 	permitted map[string]bool // what Permits has said
 	delays    map[string]bool // what MayDelay has said
@@ -164,8 +184,11 @@ func (j *returnJob) findQueues(ctx context.Context) (err error) {
 		refusal.Subcode = domain.SubcodeWrongKind
 		return refusal
 	}
-	if j.req.Filter != nil && j.req.Filter.From != "" {
-		_, err = env.Channels.FindQueue(ctx, env.DB, j.req.Filter.From)
+	switch {
+	case j.req.To != "": // then the source may have been deleted
+		j.target, err = env.Channels.FindQueue(ctx, env.DB, j.req.To)
+	case j.filter.From != "":
+		_, err = env.Channels.FindQueue(ctx, env.DB, j.filter.From)
 	}
 	return err
 }
@@ -234,16 +257,16 @@ func (j *returnJob) returnPage(
 ) (returned map[int64]bool, skipped map[int64]ReturnObstacle, err error) {
 	returned = map[int64]bool{}
 	for pause := core.BusyBackoff.Min; ; {
-		var bySource map[string][]plannedReturn
-		bySource, skipped = j.sort(plan)
+		var byTarget map[string][]plannedReturn
+		byTarget, skipped = j.sort(plan)
 		busy := false
-		for _, source := range slices.Sorted(maps.Keys(bySource)) {
-			if err := j.returnTo(ctx, source, bySource[source], returned); err != nil {
+		for _, target := range slices.Sorted(maps.Keys(byTarget)) {
+			if err := j.returnTo(ctx, target, byTarget[target], returned); err != nil {
 				return nil, nil, err
 			}
-			for _, m := range bySource[source] {
+			for _, m := range byTarget[target] {
 				if !returned[m.ID] {
-					skipped[m.ID] = ReturnObstacle{Reason: "busy", Source: source}
+					skipped[m.ID] = j.obstacle("busy", m.Source)
 					busy = true
 				}
 			}
@@ -262,121 +285,40 @@ func (j *returnJob) returnPage(
 	}
 }
 
-// plannedReturn is a row of leat_core.plan_return.
-type plannedReturn struct {
-	ID       int64
-	Run      pgtype.TID
-	SourceID eventstore.ChannelID
-	Source   string
-	Parent   int64
-	Reason   string
-	Obstacle string
-	PageEnd  int64
-}
-
-const holdQueueSQL = `-- commands.holdQueue
-select (leat_core.hold_queue($1)).id`
-
-const planReturnSQL = `-- commands.planReturn
-select p.id, p.run, coalesce(p.source_id, 0), coalesce(p.source, ''), coalesce(p.parent, 0), coalesce(p.reason, ''),
-    coalesce(p.obstacle, ''), coalesce(p.page_end, 0)
-from leat_core.plan_return($1, $2, $3, $4, $5) p`
-
-func (j *returnJob) plan(ctx context.Context, page returnPage) (plan []plannedReturn, err error) {
-	if err := j.broker.checkRunning(ctx); err != nil {
-		return nil, err
-	}
-	read := func(rows pgx.Rows) (err error) {
-		plan, err = pgx.CollectRows(rows, pgx.RowToStructByPos[plannedReturn])
-		return err
-	}
-	err = stmt.Run(ctx, j.broker.env.DB, stmt.NoRow(holdQueueSQL, j.queue.ID),
-		stmt.Statement{SQL: planReturnSQL, Args: []any{j.queue.ID, page.ids, page.after, page.upTo, page.size}, Read: read})
-	if err != nil {
-		return nil, err
-	}
-	return plan, j.spareDelayedWork(plan)
-}
-
-// spareDelayedWork gives an obstacle to the messages whose delay has ended, unless the request asks for them. Back in their delay queue they
-// would lack their own TTL, and so wait for ever, or be deleted with that queue.
-func (j *returnJob) spareDelayedWork(plan []plannedReturn) (err error) {
-	if f := j.req.Filter; j.req.MayDelay == nil || j.req.IDs != nil || f != nil && (f.From != "" || f.Reason != "") {
-		return nil
-	}
-	for i, m := range plan {
-		if m.Reason != "expired" || m.Obstacle != "" {
-			continue
-		}
-		if _, asked := j.delays[m.Source]; !asked {
-			if j.delays[m.Source], err = j.req.MayDelay(m.Source); err != nil {
-				return err
-			}
-		}
-		if j.delays[m.Source] {
-			plan[i].Obstacle = "delay_queue"
-		}
-	}
-	return nil
-}
-
-// sort divides the selected messages of a plan into those that can return and the others.
-func (j *returnJob) sort(plan []plannedReturn) (bySource map[string][]plannedReturn, skipped map[int64]ReturnObstacle) {
-	bySource = map[string][]plannedReturn{}
-	skipped = map[int64]ReturnObstacle{}
-	for _, m := range plan {
-		switch {
-		case !j.req.Filter.matches(&m), m.Obstacle == "expired": // the sweeper is about to remove it
-		case m.Source != "" && !j.permits(m.Source):
-			skipped[m.ID] = ReturnObstacle{Reason: "forbidden"}
-		case m.Obstacle != "":
-			skipped[m.ID] = ReturnObstacle{Reason: m.Obstacle, Source: m.Source}
-		default:
-			bySource[m.Source] = append(bySource[m.Source], m)
-		}
-	}
-	return bySource, skipped
-}
-
-func (j *returnJob) permits(source string) bool {
-	if _, asked := j.permitted[source]; !asked {
-		j.permitted[source] = j.req.Permits == nil || j.req.Permits(source)
-	}
-	return j.permitted[source]
-}
-
 const returnMessagesSQL = `-- commands.returnMessages
 select r.returned, r.circuit_open, pg_sequence_last_value('leat.position_seq')
-from leat_core.return_messages($1, $2, nullif($3, ''), $4, $5, $6) r`
+from leat_core.return_messages($1, $2, nullif($3, ''), $4, $5, $6, moving => $7) r`
 
 // recordReturnSQL keeps a queue with deleteAfter from being deleted right after it has got messages back. The return holds its lock.
 const recordReturnSQL = `-- commands.recordReturn
 select leat_core.record_use(array[$1::integer], '0')`
 
-// returnTo returns messages to their source in one transaction, and adds to returned those that were not busy.
-func (j *returnJob) returnTo(ctx context.Context, source string, messages []plannedReturn, returned map[int64]bool) error {
+// returnTo returns messages to a queue in one transaction, and adds to returned those that were not busy.
+func (j *returnJob) returnTo(ctx context.Context, target string, messages []plannedReturn, returned map[int64]bool) error {
 	var (
-		ids, parents, done []int64
-		runs               []pgtype.TID
-		circuitOpen        int64
+		ids, done   []int64
+		parents     []pgtype.Int8
+		runs        []pgtype.TID
+		circuitOpen int64
 	)
 	for _, m := range messages {
 		ids = append(ids, m.ID)
 		parents = append(parents, m.Parent)
 		runs = append(runs, m.Run)
 	}
-	args := []any{j.queue.ID, messages[0].SourceID, j.req.Actor, ids, slices.Compact(runs), parents}
+	targetID := cmp.Or(j.target.ID, messages[0].SourceID)
+	args := []any{j.queue.ID, targetID, j.req.Actor, ids, slices.Compact(runs), parents, j.req.To != ""}
 	err := stmt.Run(ctx, j.broker.env.DB, stmt.OneRow(returnMessagesSQL, args, &done, &circuitOpen, &j.result.Position),
-		stmt.NoRow(recordReturnSQL, messages[0].SourceID))
+		stmt.NoRow(recordReturnSQL, targetID))
 	if err != nil {
 		return err
 	}
 	for _, id := range done {
 		returned[id] = true
-		j.result.Returned[source]++
+		j.result.Returned[target]++
 	}
 	j.result.CircuitOpen += circuitOpen
-	// The transaction itself wakes the source's consumers. Those of the error queue may have skipped the runs that it locked.
+	// The transaction itself wakes the target's consumers. Those of the error queue may have skipped the runs that it locked.
 	j.broker.env.Notifier.Committed(j.queue.ID)
 	return nil
 }

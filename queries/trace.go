@@ -264,7 +264,7 @@ const (
 //	To      []string // the queues and streams that got a copy, sorted
 type Forwarded = trace.Forwarded
 
-// Returned describes an operator's return of a message from an error queue to the queue in which it had failed.
+// Returned describes an operator's return of a message from an error queue, to the queue in which it had failed or to a named one.
 //
 // Fields:
 //

@@ -184,6 +184,8 @@ func TestMessagesEnterOnlyByRight_Long(t *testing.T) {
 			}
 			calls(`POST /v1/queues/team.own.errors/dead-letters/return {"all":true}`)(u)
 		}},
+		{"move", calls("PUT /v1/channels/team.own.p", "POST /v1/channels/team.own.p/messages "+one,
+			`POST /v1/queues/team.own.p/dead-letters/return {"all":true,"to":"payouts"}`)},
 		{"republish", calls(`POST /v1/republishes {"source":"team.orders","target":"payouts"}`)},
 		{"recall", func(u tenant) {
 			finishOrders()

@@ -84,8 +84,8 @@ func (c *Client) Recover(
 	return result, err
 }
 
-// Return moves messages of an error queue back to the queues that forwarded them as dead letters. The result counts those
-// that cannot return, with their reasons. If progress is not nil, Return calls it after each step with the counts so far.
+// Return moves messages of an error queue back to the queues that forwarded them as dead letters, or to the queue r.To. The
+// result counts those that cannot return, with their reasons. If progress is not nil, Return calls it after each step with the counts so far.
 func (c *Client) Return(ctx context.Context, errorQueue string, r api.ReturnRequest, progress func(api.ReturnResult)) (api.ReturnResult, error) {
 	return callWithProgress(ctx, c, deadLettersRequest(errorQueue, "return", r), progress)
 }

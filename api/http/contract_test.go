@@ -174,6 +174,7 @@ func callAllRoutes(t *testing.T, rewrite func(c *contract, method, path, body st
 	call(200, "GET", "/v1/queues/errors/messages", "")
 	call(200, "POST", "/v1/queues/errors/dead-letters/return", `{"ids":[`+id+`]}`)
 	call(200, "POST", "/v1/queues/errors/dead-letters/return", `{"filter":{"from":"moving","reason":"rejected"}}`)
+	call(200, "POST", "/v1/queues/errors/dead-letters/return", `{"filter":{"detail":"","diedAfter":"2020-01-01T00:00:00Z"},"to":"moving"}`)
 	call(422, "POST", "/v1/queues/errors/dead-letters/return", `{"filter":{"from":""}}`)
 	call(201, "PUT", "/v1/channels/wrong", `{}`)
 	call(201, "POST", "/v1/channels/wrong/messages", `{"messages":[{"payload":1}]}`)

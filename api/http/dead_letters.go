@@ -103,9 +103,16 @@ func (s *server) groupDeadLetters(c *call) (err error) {
 	}
 	if like != "" {
 		groups.Messages -= unlisted
-	} else if unlisted > 0 {
+		return c.respond(http.StatusOK, groups)
+	}
+	if unlisted > 0 {
 		groups.Omitted = []api.Omission{omittedByLimit(len(found.Groups))}
 	}
+	errorQueues, err := s.Queries.ErrorQueueBacklogs(c.ctx(), filter.Queue)
+	if err != nil {
+		return err
+	}
+	groups.ErrorQueues = s.errorQueuesOf(c, errorQueues)
 	return c.respond(http.StatusOK, groups)
 }
 

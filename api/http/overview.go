@@ -39,7 +39,11 @@ func (s *server) getOverview(c *call) error {
 	if state.Rebuilding != nil {
 		return state.Rebuilding
 	}
-	overview := api.Overview{At: state.Status.Now.UTC()}
+	errorQueues, err := state.UnexpectedErrorQueues(c.ctx(), s.Queries)
+	if err != nil {
+		return err
+	}
+	overview := api.Overview{At: state.Status.Now.UTC(), ErrorQueues: s.errorQueuesOf(c, errorQueues)}
 	if s.hasRight(c, access.Read, "") {
 		state.Tasks = s.Tasks.List()
 		if state.Disk, err = s.Disk(c.ctx()); err != nil {

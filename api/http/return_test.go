@@ -120,3 +120,51 @@ func TestReturnSparesDelayedWork(t *testing.T) {
 	s.passOn("kept")
 	require.EqualValues(t, 1, giveBack("errors", `{"all":true}`).Returned, "an expiry in a work queue")
 }
+
+// A move needs the rights of a redrive, and none on the queue in which the message failed.
+func TestMoveKeepsToTheRights(t *testing.T) {
+	t.Parallel()
+	s := setupUsers(t)
+	s.apply(forwardingQueues)
+	s.rejected("payments")
+	s.rejected("keeps")
+	const path, body = "/v1/queues/errors/dead-letters/return", `{"all":true,"to":"crashes"}`
+	s.user("payer", "application", may("errors", "recover"), may("crashes", "recover")).must(403, "POST", path, body)
+	s.user("reader", "application", may("errors", "read"), may("crashes", "publish")).must(403, "POST", path, body)
+
+	clerk := s.user("clerk", "application", may("errors", "recover"), may("crashes", "publish"))
+	clerk.must(422, "POST", path, `{"all":true,"to":""}`)
+	response := clerk.must(200, "POST", path, body)
+	require.NotContains(t, string(response.body), "keeps")
+	result := read[api.ReturnResult](response)
+	require.Equal(t, []api.ReturnedToQueue{{Channel: "crashes", Returned: 1}}, result.Queues)
+	require.Equal(t, "kept", result.Skipped[0].Reason)
+	require.Empty(t, s.overview("").ErrorQueues, "the moved message still has the header of its failure")
+}
+
+func TestCountsAndOverviewNameErrorQueues(t *testing.T) {
+	t.Parallel()
+	s := setupUsers(t)
+	s.apply(forwardingQueues)
+	counted := func(s site, query string) []api.ErrorQueue {
+		return read[api.DeadLetterGroups](s.must(200, "GET", "/v1/dead-letters"+query, "")).ErrorQueues
+	}
+	s.rejected("loops")
+	require.Empty(t, counted(s, ""))
+	s.rejected("payments")
+	s.rejected("payments")
+	want := []api.ErrorQueue{{Queue: "errors", Messages: 2, Fix: "leat dead-letters return errors --all"}}
+	for _, query := range []string{"", "?channel=errors", "?channel=payments"} {
+		require.Equal(t, want, counted(s, query), query)
+	}
+	require.Empty(t, counted(s, "?channel=crashes"))
+	require.Equal(t, want, s.overview("").ErrorQueues)
+
+	payer := s.user("payer", "application", may("payments", "read"))
+	require.Empty(t, counted(payer, ""))
+	require.Empty(t, read[api.Overview](payer.must(200, "GET", "/v1/overview", "")).ErrorQueues)
+
+	s.must(200, "PATCH", "/v1/channels/payments", `{"policy":{"expectedAlerts":["LeatFailuresForwarded"]}}`)
+	require.Empty(t, s.overview("").ErrorQueues)
+	require.Equal(t, want, counted(s, ""))
+}

@@ -124,3 +124,56 @@ func TestReconcileJudgesAReturnedMessageByWhatFollows(t *testing.T) {
 		require.EqualValues(t, 1, reconcile(direct).Matched)
 	}
 }
+
+func TestAfterAMoveTheMovedMessageDecides(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	s.apply(twoErrorQueues)
+	s.declare("billing-2", `{}`)
+	s.must(201, "PUT", "/v1/schedules/bill", `{"cron":"0 0 29 2 *","payload":1,"channel":"billing"}`)
+	id := read[api.Published](s.must(201, "POST", "/v1/schedules/bill/run", "")).MessageID
+	s.settleNext("billing", 1, "nack", rejection)
+	s.settleNext("audit", 1, "ack", "")
+	reconcile := func(direct bool) api.Reconciliation {
+		return read[api.Reconciliation](s.must(200, "POST", "/v1/reconcile",
+			fmt.Sprintf(`{"source":"billing","target":"invoices","from":%d,"to":%[1]d,"direct":%t}`, id, direct)))
+	}
+
+	s.must(200, "POST", "/v1/queues/errors/dead-letters/return", `{"all":true,"to":"billing-2"}`)
+	require.Equal(t, "returned", s.forwarded(id).Outcome)
+	s.awaited(id, "pending", "in billing-2 waits for a consumer")
+	require.Equal(t, "waiting", s.lastRun("bill").Outcome)
+	moved := s.poll("billing-2", 1)[0]
+	returned := s.flow(moved.MessageID, "scope=descendants").Messages[0].Returned
+	require.Equal(t, []string{"errors", "billing-2"}, []string{returned.From, returned.To})
+	for _, direct := range []bool{false, true} {
+		require.Equal(t, []api.ReconciledApart{{Reason: "underWay", Channel: "billing-2", Messages: 1}}, reconcile(direct).Apart)
+	}
+
+	s.must(200, "POST", "/v1/queues/billing-2/ack", `{"receipts":`+receipts(moved)+`}`)
+	s.awaited(id, "finished", "")
+	require.Equal(t, "acked", s.lastRun("bill").Outcome)
+	for _, direct := range []bool{false, true} {
+		require.Len(t, reconcile(direct).Missing, 1)
+	}
+	s.effect("invoices", moved.MessageID)
+	for _, direct := range []bool{false, true} {
+		require.EqualValues(t, 1, reconcile(direct).Matched)
+	}
+}
+
+// A framework has published the failure itself, so its move is no more than a redrive.
+func TestMoveOfAPublishedMessage(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	s.apply(twoErrorQueues)
+	id := s.publish("errors", `{"payload":1}`)
+	s.must(200, "POST", "/v1/queues/errors/dead-letters/return", `{"all":true,"to":"billing"}`)
+	s.awaited(id, "pending", "in billing waits for a consumer")
+	for _, m := range read[api.Lineage](s.must(200, "GET", fmt.Sprintf("/v1/messages/%d/lineage", id), "")).Messages {
+		require.Nil(t, m.Returned)
+		require.Nil(t, m.Forwarded)
+	}
+	s.settleNext("billing", 1, "ack", "")
+	s.awaited(id, "finished", "")
+}

@@ -26,7 +26,7 @@ var (
 	DeadLetter = Way{[]access.Right{access.Configure}, access.Configure}
 	// Park chooses the queue in which a replication point parks messages.
 	Park = Way{[]access.Right{access.Consume}, access.Publish}
-	// Redrive sends dead letters, or their corrections, to a channel.
+	// Redrive sends dead letters, their corrections, or the messages of an error queue to a channel that the request names.
 	Redrive = Way{[]access.Right{access.Recover}, access.Publish}
 	// Return sends the messages of an error queue back to the queues that forwarded them. The copies follow no link.
 	Return = Way{[]access.Right{access.Recover}, access.Recover}

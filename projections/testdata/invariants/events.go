@@ -31,7 +31,7 @@ type Data struct {
 	Reason, By, Cause string
 	Admitted, Kept    bool
 	RenewTTL          bool
-	Returned          bool
+	Returned, Moved   bool
 	Cycle             any
 	Corrects, From    int64
 	Parents           []int64

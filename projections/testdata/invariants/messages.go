@@ -221,14 +221,23 @@ func (c *Checker) changed(q *queue, id int64, e *Event) {
 
 // returned checks rule 14.
 func (c *Checker) returned(m *message, e *Event) {
-	dead := m.forwardOf
-	if dead == nil {
+	c.require(!m.expiredAt(e.At), 2, "returned after its expiry", m)
+	home := m.key
+	if dead := m.forwardOf; dead != nil {
+		c.require(dead.state == gone && dead.last.Transaction == m.forwardedIn, 14, "returned, although its queue had kept the dead letter", m)
+		home = dead.key
+	} else if !e.Data.Moved {
 		c.require(false, 14, "a message that was no dead letter was returned", m)
 		return
 	}
-	c.require(dead.state == gone && dead.last.Transaction == m.forwardedIn, 14, "returned, although its queue had kept the dead letter", m)
-	c.require(len(m.redriven) == 1 && m.redriven[0].key == dead.key, 14, "not returned once, to the queue and key where it died", m)
-	c.require(!m.expiredAt(e.At), 2, "returned after its expiry", m)
+	if len(m.redriven) != 1 {
+		c.require(false, 14, "not returned once", m)
+		return
+	}
+	to := m.redriven[0].key
+	c.require(to.name == home.name, 14, "returned with another key", m)
+	c.require(to.queue == home.queue || e.Data.Moved, 14, "not returned to the queue where it died", m)
+	c.require(to.queue != m.key.queue || !e.Data.Moved, 14, "moved to its own queue", m)
 }
 
 // removedByLeat checks rule 12.

@@ -34,6 +34,7 @@ type effectNode struct {
 	deadLettered       bool                // it left its queue as a dead letter, without a user's action
 	recoveredByUser    bool                // a user has redriven or corrected it, or has returned its copy
 	returned           bool                // a user has returned it from an error queue
+	moved              bool                // that return went to a queue that the user has named
 	onlyForReturn      bool                // it is a copy in an error queue that is not on the way, and is followed only in case it is returned
 	activeAfterCutoff  bool                // the message was copied, or caused another, after the reconciliation's cutoff
 	withdrawn          bool                // it expired, or a user cancelled or purged it
@@ -79,6 +80,7 @@ type stateChange struct {
 	kind          eventstore.Kind
 	reason        string                // why the event's messages were purged or copied
 	isReturn      bool                  // it has returned its messages from an error queue
+	isMove        bool                  // to a named queue
 	copyPositions []eventstore.Position // positions of the events that created the messages' copies or correction
 }
 
@@ -99,7 +101,7 @@ func stateChangeOf(e *record.Event) stateChange {
 		c.reason = d.Cause
 		c.copyPositions = d.To
 	case eventstore.MessageRedriven:
-		c.isReturn = record.MarksReturn(e.Data)
+		c.isReturn, c.isMove = record.ReturnMarks(e.Data)
 		if id := record.CorrectionIDOf(e.Data); id != 0 {
 			c.reason = record.CauseCorrection
 			c.copyPositions = []eventstore.Position{eventstore.Position(id)}
@@ -123,6 +125,7 @@ func (n *effectNode) apply(c *stateChange, judged eventstore.Position) {
 	}
 	n.recoveredByUser = n.recoveredByUser || c.reason == "redrive" || c.reason == record.CauseCorrection
 	n.returned = n.returned || c.isReturn
+	n.moved = n.moved || c.isMove
 	if c.position <= n.statePosition || c.kind == eventstore.MessageRouted && (!n.channel.isExchange || c.reason == record.CauseRepublish) {
 		return
 	}

@@ -283,9 +283,11 @@ func (w *effectWalk) readCausalPairs(ctx context.Context, generation []*effectNo
 
 // addChild adds a child to its parent.
 func (w *effectWalk) addChild(ctx context.Context, parent *effectNode, m *arrival) error {
-	if isReturned := parent.returned && w.deadLetterCopies[m.position]; parent.onlyForReturn && !isReturned {
+	isReturned := parent.returned && w.deadLetterCopies[m.position]
+	if parent.onlyForReturn && !isReturned {
 		return nil
 	}
+	isMoved := isReturned && parent.moved // it stands in for its parent, so it is on the way wherever it is
 	c, err := w.tierAt(m.position).channelOf(ctx, m)
 	var child *effectNode
 	switch {
@@ -294,7 +296,7 @@ func (w *effectWalk) addChild(ctx context.Context, parent *effectNode, m *arriva
 	case c.name == w.Target:
 		w.targetEdges = appendDoubling(w.targetEdges, targetEdge{effectNodeOf(m, c), parent, m.atMicros, m.parent == 0})
 		child = &w.targetEdges[len(w.targetEdges)-1].effectNode
-	case w.Via == nil || slices.Contains(w.Via, c.name) || m.parent != 0 && (c.name == w.Source || parent.isUpstream):
+	case isMoved || w.Via == nil || slices.Contains(w.Via, c.name) || m.parent != 0 && (c.name == w.Source || parent.isUpstream):
 		if child = w.nodes[m.id]; child == nil {
 			child = new(effectNodeOf(m, c))
 			w.add(child)
@@ -319,7 +321,7 @@ func (w *effectWalk) addChild(ctx context.Context, parent *effectNode, m *arriva
 func (w *effectWalk) propagateResults() {
 	for _, e := range w.edges {
 		w.noteRun(e.child)
-		if e.child.returned && !e.isCausal { // the failed message is judged by what happened after the return
+		if e.child.returned && e.child.cameFromDeadLetter { // the failed message is judged by what happened after the return
 			e.parent.recoveredByUser = true
 		}
 	}

@@ -187,12 +187,15 @@ func FailureOf(data json.RawMessage) (reason, detail, class string) {
 	return d.Reason, d.Detail, d.ErrorClass
 }
 
-// MarksReturn reads from the data of a message.redriven event whether it records a return from an error queue.
-func MarksReturn(data json.RawMessage) bool {
+// ReturnMarks reads from the data of a message.redriven event whether it records a return from an error queue, and whether that was a
+// move: a return to a queue that the operator has named.
+func ReturnMarks(data json.RawMessage) (isReturn, isMove bool) {
 	var d struct {
 		Returned bool `json:"returned"`
+		Moved    bool `json:"moved"`
 	}
-	return json.Unmarshal(data, &d) == nil && d.Returned
+	_ = json.Unmarshal(data, &d) // data in an unexpected format counts as absent
+	return d.Returned, d.Moved
 }
 
 // CorrectionIDOf reads from the data of a message.redriven event which message replaces the dead letter. Without one, it is 0.

@@ -17,6 +17,7 @@ type departure struct {
 	cause    string              // of these copies: dead_letter or redrive
 	routed   eventstore.Position // the event that has made them
 	isReturn bool
+	isMove   bool // it is a return to a named queue
 	actor    string
 	at       time.Time
 
@@ -36,7 +37,7 @@ func (d *departure) applyEvent(e *eventstore.Event) {
 		}
 	case eventstore.MessageRedriven:
 		d.left = d.routed != 0 && record.CorrectionIDOf(e.Data) == 0
-		d.isReturn = record.MarksReturn(e.Data)
+		d.isReturn, d.isMove = record.ReturnMarks(e.Data)
 		d.actor = e.Actor
 		d.at = e.At
 	default:
@@ -130,4 +131,9 @@ func (m moves) arrivalIn(queue string, r *lineageNode) *lineageNode {
 		}
 	}
 	return nil
+}
+
+// leadsToMove reports whether an operator has moved r, or a message on the way from r, to a named queue.
+func (m moves) leadsToMove(r *lineageNode) bool {
+	return r.departure.isMove || slices.ContainsFunc(m[r.ID], m.leadsToMove)
 }

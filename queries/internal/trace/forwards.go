@@ -145,5 +145,9 @@ func (j *forwardJudge) outcomeOf(r, c *lineageNode) string {
 	if back := j.moves.arrivalIn(r.Channel, c); back != nil && back.Cause == record.CauseRedrive {
 		return ForwardReturned
 	}
-	return j.rules.Judge(new(j.forward(r, c)))
+	outcome := j.rules.Judge(new(j.forward(r, c)))
+	if outcome == ForwardFailed && j.moves.leadsToMove(c) {
+		return ForwardReturned
+	}
+	return outcome
 }

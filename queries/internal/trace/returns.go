@@ -9,20 +9,21 @@ import (
 	"leat/queries/internal/record"
 )
 
-// Returned describes an operator's return of a message from an error queue to the queue in which it had failed.
+// Returned describes an operator's return of a message from an error queue, to the queue in which it had failed or to a named one.
 type Returned struct {
 	By       string
 	At       time.Time
 	From, To string
 }
 
-// describeReturns sets Returned for those of the given members that a return has removed or created.
+// describeReturns sets Returned for those of the given members that a return has removed or created. The move of a message
+// that no queue has forwarded shows as a redrive.
 func (f *family) describeReturns(ctx context.Context, members []*lineageNode) error {
 	parents, err := f.readRedrivenParents(ctx, members)
 	if err != nil {
 		return err
 	}
-	left := slices.DeleteFunc(slices.Concat(members, parents), func(r *lineageNode) bool { return !r.departure.isReturn })
+	left := slices.DeleteFunc(slices.Concat(members, parents), func(r *lineageNode) bool { return !r.departure.isReturn || r.Cause != record.CauseDeadLetter })
 	moves, err := f.readMoves(ctx, left)
 	if err != nil {
 		return err

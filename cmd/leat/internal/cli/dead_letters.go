@@ -1,12 +1,11 @@
 package cli
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
-	"time"
 
-	"github.com/schollz/progressbar/v3"
 	"github.com/spf13/cobra"
 
 	"leat/api"
@@ -99,12 +98,14 @@ func deadLettersCountCommand(c *cli) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return c.show(found, func(t *table) {
+		err = c.show(found, func(t *table) {
 			deadLetterGroupRows(t, &found)
 			if len(like) > 0 && len(found.Groups) > 0 {
 				groupCommandRows(t, &found.Groups[0])
 			}
 		})
+		c.noteErrorQueues(found.ErrorQueues)
+		return err
 	})
 	return cmd
 }
@@ -155,13 +156,17 @@ func deadLettersListCommand(c *cli) *cobra.Command {
 			found, err := c.broker.DeadLetters(c.ctx(), c.args[0], dead.toFilter(cmd, filter))
 			return found, found.NextCursor, err
 		}
-		return showPages(c, filter.Cursor, read, func(t *table, found api.DeadLetterPage) {
+		var shown *api.DeadLetterPage // as a table
+		explain := filter.Cursor == "" && !cmd.Flags().Changed("as-of")
+		err = showPages(c, filter.Cursor, read, func(t *table, found api.DeadLetterPage) {
 			deadLettersTable(t, found.DeadLetters)
 			addNextPageHint(t, found.NextCursor)
-			for _, errorQueue := range found.ErrorQueues {
-				c.printNote("%s", returnAdvice(c.args[0], errorQueue))
-			}
+			shown = &found
 		})
+		if explain && shown != nil && len(shown.DeadLetters) == 0 {
+			c.explainEmptyList(shown.ErrorQueues)
+		}
+		return err
 	})
 	return cmd
 }
@@ -222,57 +227,6 @@ func (m *messageIDsFlag) Set(text string) error {
 // Type is the name of the value in --help.
 func (m *messageIDsFlag) Type() string { return "message-id" }
 
-// deadLetterSelectionFlags select the dead letters for a command: by id, by a filter, or all.
-type deadLetterSelectionFlags struct {
-	deadLetterFlags
-	routingKey             string
-	ids                    messageIDsFlag
-	all, withoutRoutingKey bool
-}
-
-func addDeadLetterSelectionFlags(cmd *cobra.Command) *deadLetterSelectionFlags {
-	f := &deadLetterSelectionFlags{}
-	flags := cmd.Flags()
-	flags.Var(&f.ids, "id", "id of a dead letter (repeatable, comma-separated)")
-	flags.StringVarP(&f.routingKey, "key", "k", "", "only dead letters with this routing key")
-	flags.BoolVar(&f.all, "all", false, "all dead letters of the queue")
-	flags.BoolVar(&f.withoutRoutingKey, "without-key", false, "only dead letters that have no routing key")
-	f.register(cmd)
-	rejectRepeatedFlags(cmd, "key", "detail", "error-class")
-	rejectRepeatedOrEmpty(cmd, "reason", "before", "after")
-	return f
-}
-
-// toSelection returns the dead letters that the flags select. Exactly one method must be used: ids, filter flags, or --all.
-func (f *deadLetterSelectionFlags) toSelection(cmd *cobra.Command) (ids []eventstore.MessageID, filter *api.DeadLettersFilter, err error) {
-	filtered := f.withoutRoutingKey
-	for _, name := range []string{"key", "reason", "detail", "error-class", "before", "after"} {
-		filtered = filtered || cmd.Flags().Changed(name)
-	}
-	if !exactlyOne(len(f.ids) > 0, filtered, f.all) {
-		return nil, nil, usageErrorf(cmd, "say which dead letters: by --id, by --key, --without-key, --reason, --detail, --error-class, --before and --after, or --all")
-	}
-	if filtered {
-		filter = &api.DeadLettersFilter{
-			RoutingKey: flagIfSet(cmd, "key", &f.routingKey), Reason: flagIfSet(cmd, "reason", &f.reason), Detail: flagIfSet(cmd, "detail", &f.consumerReason),
-			ErrorClass: flagIfSet(cmd, "error-class", &f.errorClass), DiedAfter: nilIfZero(f.after.Time), DiedBefore: nilIfZero(f.before.Time), WithoutKey: f.withoutRoutingKey,
-		}
-	}
-	return f.ids, filter, nil
-}
-
-func exactlyOne(conditions ...bool) bool {
-	first := slices.Index(conditions, true)
-	return first >= 0 && !slices.Contains(conditions[first+1:], true)
-}
-
-func nilIfZero(t time.Time) *time.Time {
-	if t.IsZero() {
-		return nil
-	}
-	return &t
-}
-
 const someRefusedExitHelp = "\nExit code 5: some of the ids were refused; the command has processed the others."
 
 func deadLettersRecoverCommand(c *cli) *cobra.Command {
@@ -299,17 +253,9 @@ func deadLettersRecoverCommand(c *cli) *cobra.Command {
 		if *ttl < 0 {
 			return usageErrorf(cmd, "--ttl must not be negative")
 		}
-		progress, done := showCounter("recover", progressbar.OptionShowIts())
-		shown := int64(0)
-		result, err := c.broker.Recover(c.ctx(), c.args[0],
-			api.RecoverRequest{IDs: ids, Filter: filter, All: choice.all, TTL: api.Duration(*ttl), To: flagIfSet(cmd, "to", to)},
-			func(r api.RecoverResult) {
-				progress(int(r.Recovered - shown))
-				shown = r.Recovered
-			})
-		done()
+		result, err := c.recoverDeadLetters(api.RecoverRequest{IDs: ids, Filter: filter, All: choice.all, TTL: api.Duration(*ttl), To: flagIfSet(cmd, "to", to)})
 		if err != nil {
-			return withProcessedCount(err, shown, "recovered")
+			return err
 		}
 		err = c.show(result, func(t *table) {
 			text := fmt.Sprintf("%d recovered", result.Recovered)
@@ -319,7 +265,7 @@ func deadLettersRecoverCommand(c *cli) *cobra.Command {
 			if others := result.Remaining - result.CircuitOpen; others > 0 {
 				text += fmt.Sprintf(", %d left", others)
 			}
-			if result.Recovered+result.Remaining+result.CircuitOpen == 0 && len(ids) == 0 {
+			if result.Recovered+result.Remaining+result.CircuitOpen == 0 && ids == nil {
 				text += ": " + c.whyNoDeadLetter()
 			}
 			t.row(text)
@@ -334,6 +280,28 @@ func deadLettersRecoverCommand(c *cli) *cobra.Command {
 		return errorIfAnyFailed(err, result.Failed)
 	})
 	return cmd
+}
+
+func (c *call) recoverDeadLetters(request api.RecoverRequest) (api.RecoverResult, error) {
+	total := api.RecoverResult{Failed: []api.FailedMessage{}}
+	err := batchedCommand[api.RecoverResult]{
+		name: "recover", pastTense: "recovered",
+		send: func(ids []eventstore.MessageID, progress func(api.RecoverResult)) (api.RecoverResult, error) {
+			request.IDs = ids
+			return c.broker.Recover(c.ctx(), c.args[0], request, progress)
+		},
+		done: func(r api.RecoverResult) int64 { return r.Recovered },
+		add: func(total *api.RecoverResult, r api.RecoverResult) {
+			r.Recovered += total.Recovered
+			r.Failed = append(total.Failed, r.Failed...)
+			r.Warning = cmp.Or(total.Warning, r.Warning)
+			if r.Recovered > 0 {
+				r.ErrorQueues = nil
+			}
+			*total = r
+		},
+	}.run(request.IDs, &total)
+	return total, err
 }
 
 // circuitAdvice explains that open circuits block the recovery of dead letters, and how to proceed. key is nil if it is
@@ -365,27 +333,20 @@ func deadLettersPurgeCommand(c *cli) *cobra.Command {
 			return err
 		}
 		request := api.PurgeDeadLettersRequest{IDs: ids, Filter: filter, All: choice.all}
-		if !*yes {
+		if selectsNothing := ids != nil && len(ids) == 0; !*yes && !selectsNothing {
 			if err := c.confirmDeadLetterPurge(&request); err != nil {
 				return err
 			}
 		}
-		progress, done := showCounter("purge", progressbar.OptionShowIts())
-		shown := int64(0)
-		result, err := c.broker.PurgeDeadLetters(c.ctx(), c.args[0], request,
-			func(r api.PurgeDeadLettersResult) {
-				progress(int(r.Purged - shown))
-				shown = r.Purged
-			})
-		done()
+		result, err := c.purgeDeadLetters(request)
 		if err != nil {
-			return withProcessedCount(err, shown, "removed")
+			return err
 		}
 		err = c.show(result, func(t *table) {
 			text := fmt.Sprintf("%d removed", result.Purged)
 			if result.Remaining > 0 {
 				text += fmt.Sprintf(", %d left because other transactions hold them: run the command again", result.Remaining)
-			} else if result.Purged == 0 && len(ids) == 0 {
+			} else if result.Purged == 0 && ids == nil {
 				text += ": " + c.whyNoDeadLetter()
 			}
 			t.row(text)
@@ -394,6 +355,24 @@ func deadLettersPurgeCommand(c *cli) *cobra.Command {
 		return errorIfAnyFailed(err, result.Failed)
 	})
 	return cmd
+}
+
+func (c *call) purgeDeadLetters(request api.PurgeDeadLettersRequest) (api.PurgeDeadLettersResult, error) {
+	total := api.PurgeDeadLettersResult{Failed: []api.FailedMessage{}}
+	err := batchedCommand[api.PurgeDeadLettersResult]{
+		name: "purge", pastTense: "removed",
+		send: func(ids []eventstore.MessageID, progress func(api.PurgeDeadLettersResult)) (api.PurgeDeadLettersResult, error) {
+			request.IDs = ids
+			return c.broker.PurgeDeadLetters(c.ctx(), c.args[0], request, progress)
+		},
+		done: func(r api.PurgeDeadLettersResult) int64 { return r.Purged },
+		add: func(total *api.PurgeDeadLettersResult, r api.PurgeDeadLettersResult) {
+			r.Purged += total.Purged
+			r.Failed = append(total.Failed, r.Failed...)
+			*total = r
+		},
+	}.run(request.IDs, &total)
+	return total, err
 }
 
 // withProcessedCount wraps err with the number of messages that were processed before the failure or interruption.

@@ -13,6 +13,7 @@ import (
 
 	"leat/api"
 	"leat/cmd/leat/internal/clitest"
+	"leat/commands"
 	"leat/migrations/dbtest"
 )
 
@@ -130,4 +131,43 @@ func TestCorrectWarnsOfMistypedJSON(t *testing.T) {
 			require.Empty(t, got.Errs, name)
 		}
 	}
+}
+
+// --id takes more ids than one request does, and the command has one result.
+func TestDeadLettersByListOfIDs_Long(t *testing.T) {
+	t.Parallel()
+	pool, database := dbtest.BorrowURL(t)
+	broker := clitest.Serve(t, "--database-url", database)
+	const n = commands.MaxMessageIDs + 1
+	export := func(args ...string) string {
+		path := filepath.Join(t.TempDir(), "export.csv")
+		require.NoError(t, os.WriteFile(path, []byte(broker.Leat(append(args, "-o", "csv")...)), 0o600))
+		return "@" + path
+	}
+	rejectAll := func() {
+		for range 2 {
+			_, err := pool.Exec(t.Context(), `select leat.nack('orders', array(select receipt from leat.poll('orders', 600)), 'deadLetter')`)
+			require.NoError(t, err)
+		}
+	}
+	broker.Leat("channel", "declare", "failed")
+	broker.Leat("channel", "declare", "orders")
+	_, err := pool.Exec(t.Context(), `select leat.publish('orders', i::text) from generate_series(1, $1) i`, n)
+	require.NoError(t, err)
+
+	empty := filepath.Join(t.TempDir(), "empty")
+	require.NoError(t, os.WriteFile(empty, nil, 0o600))
+	rejectAll()
+	require.Equal(t, "0 recovered\n", broker.Leat("dead-letters", "recover", "orders", "--id", "@"+empty))
+	require.Equal(t, "0 removed\n", broker.Leat("dead-letters", "purge", "orders", "--id", "@"+empty))
+	require.EqualValues(t, n, clitest.Value[api.RecoverResult](broker, "dead-letters", "recover", "orders", "--id", export("dead-letters", "list", "orders")).Recovered)
+
+	broker.Leat("channel", "alter", "orders", "--dead-letter-to", "failed", "--dead-letter-keep=false")
+	rejectAll()
+	result := broker.Exits(exitRefused, "", "dead-letters", "return", "failed", "--id", export("peek", "failed"), "--id", "1")
+	require.Regexp(t, `^1001 returned, 1 left\n1001 to orders\nmessage 1 left \(not_found\).*\n$`, result.Out)
+
+	broker.Leat("channel", "alter", "orders", "--dead-letter-keep")
+	rejectAll()
+	require.Equal(t, "1001 removed\n", broker.Leat("dead-letters", "purge", "orders", "--yes", "--id", export("dead-letters", "list", "orders")))
 }

@@ -39,10 +39,16 @@ func readIDs(cmd *cobra.Command, values []string) ([]eventstore.MessageID, error
 		}
 		all = append(all, ids...)
 	}
-	if len(all) > maxRepublishIDs {
-		return nil, usageErrorf(cmd, "--id has %d ids, and a republish takes at most %d: split the list", len(all), maxRepublishIDs)
-	}
 	return all, nil
+}
+
+// readRepublishIDs is readIDs for a republish, which is a single request.
+func readRepublishIDs(cmd *cobra.Command, values []string) ([]eventstore.MessageID, error) {
+	ids, err := readIDs(cmd, values)
+	if len(ids) > maxRepublishIDs {
+		return nil, usageErrorf(cmd, "--id has %d ids, and a republish takes at most %d: split the list", len(ids), maxRepublishIDs)
+	}
+	return ids, err
 }
 
 func readIDFile(in io.Reader, path string) ([]eventstore.MessageID, error) {

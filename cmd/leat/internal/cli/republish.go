@@ -120,7 +120,7 @@ func (f *republishFlags) request(cmd *cobra.Command, source, target string) (api
 	if f.limit > 0 && !f.dryRun {
 		return api.RepublishRequest{}, usageErrorf(cmd, "--limit only shortens the list of a --dry-run")
 	}
-	ids, err := readIDs(cmd, f.ids)
+	ids, err := readRepublishIDs(cmd, f.ids)
 	return api.RepublishRequest{
 		Source: source, Target: target, From: eventstore.Position(f.fromPosition), To: eventstore.Position(f.toPosition),
 		FromOffset: (*eventstore.Offset)(flagIfSet(cmd, "from-offset", &f.fromOffset)),

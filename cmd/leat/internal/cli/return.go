@@ -2,13 +2,12 @@ package cli
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 
-	"github.com/schollz/progressbar/v3"
 	"github.com/spf13/cobra"
 
 	"leat/api"
-	"leat/api/client"
 	"leat/eventstore"
 	"leat/eventstore/literal"
 )
@@ -18,48 +17,85 @@ func deadLettersReturnCommand(c *cli) *cobra.Command {
 		Use:   "return <error-queue>",
 		Short: "Return the messages of an error queue to the queues in which they failed",
 		Long: "Return the ready messages of an error queue to the queues that forwarded them as dead letters. Each goes\n" +
-			"only to the queue in which it last failed, with the routing key that it had there. What cannot return stays,\n" +
-			"and is counted with its reason. If you interrupt the command, you can run it again." + someRefusedExitHelp,
+			"only to the queue in which it last failed, with the routing key that it had there. The filters select by\n" +
+			"that key and that failure. With --to, the messages go to that queue instead, also those that no queue has\n" +
+			"forwarded. What cannot return stays, and is counted with its reason. If you interrupt the command, you can\n" +
+			"run it again." + someRefusedExitHelp,
 		Example: "  leat dead-letters return failed --id 4711\n" +
-			"  leat dead-letters return failed --from billing --reason retries_exhausted\n" +
-			"  leat dead-letters return failed --all",
+			"  leat dead-letters return failed --from billing --error-class Timeout --after 2h\n" +
+			"  leat dead-letters return failed --all\n" +
+			"  leat dead-letters return billing_error --all --to billing",
 	}
+	choice := addDeadLetterSelectionFlags(cmd)
 	flags := cmd.Flags()
-	var ids messageIDsFlag
-	flags.Var(&ids, "id", "id of a message in the error queue (repeatable, comma-separated)")
+	flags.Lookup("all").Usage = "all messages of the error queue"
 	from := flags.String("from", "", "only messages that failed in this queue")
-	reason := flags.String("reason", "", "only messages that failed for this reason: "+strings.Join(eventstore.DeathReasons(), ", "))
-	all := flags.Bool("all", false, "all messages of the error queue")
-	rejectRepeatedOrEmpty(cmd, "from", "reason")
+	to := flags.String("to", "", "move them to this queue, instead of the one in which they failed")
+	rejectRepeatedOrEmpty(cmd, "from", "to")
 	cmd.RunE = c.withBroker(func(c *call) error {
-		request := api.ReturnRequest{IDs: ids, All: *all}
-		if *from != "" || *reason != "" {
-			request.Filter = &api.ReturnFilter{From: flagIfSet(cmd, "from", from), Reason: flagIfSet(cmd, "reason", reason)}
+		ids, f, err := choice.toSelection(cmd)
+		if err != nil {
+			return err
 		}
-		if !exactlyOne(len(ids) > 0, request.Filter != nil, *all) {
-			return usageErrorf(cmd, "say which messages: by --id, by --from and --reason, or --all")
+		request := api.ReturnRequest{IDs: ids, All: choice.all, To: flagIfSet(cmd, "to", to)}
+		if f != nil {
+			request.Filter = &api.ReturnFilter{
+				From: flagIfSet(cmd, "from", from), Reason: f.Reason, RoutingKey: f.RoutingKey, WithoutKey: f.WithoutKey,
+				Detail: f.Detail, ErrorClass: f.ErrorClass, DiedAfter: f.DiedAfter, DiedBefore: f.DiedBefore,
+			}
 		}
-		return c.returnMessages(request)
+		result, err := c.returnMessages(request)
+		if err != nil {
+			return err
+		}
+		return c.showReturn(&request, &result)
 	})
 	return cmd
 }
 
-func (c *call) returnMessages(request api.ReturnRequest) error {
-	progress, done := showCounter("return", progressbar.OptionShowIts())
-	shown := int64(0)
-	result, err := c.broker.Return(c.ctx(), c.args[0], request, func(r api.ReturnResult) {
-		progress(int(r.Returned - shown))
-		shown = r.Returned
-	})
-	done()
-	if err != nil {
-		return withProcessedCount(err, shown, "returned")
+func (c *call) returnMessages(request api.ReturnRequest) (api.ReturnResult, error) {
+	total := api.ReturnResult{Queues: []api.ReturnedToQueue{}, Skipped: []api.SkippedReturns{}, Failed: []api.FailedReturn{}}
+	err := batchedCommand[api.ReturnResult]{
+		name: "return", pastTense: "returned",
+		send: func(ids []eventstore.MessageID, progress func(api.ReturnResult)) (api.ReturnResult, error) {
+			request.IDs = ids
+			return c.broker.Return(c.ctx(), c.args[0], request, progress)
+		},
+		done: func(r api.ReturnResult) int64 { return r.Returned },
+		add:  addReturnResult,
+	}.run(request.IDs, &total)
+	return total, err
+}
+
+func addReturnResult(total *api.ReturnResult, r api.ReturnResult) {
+	total.Returned += r.Returned
+	total.CircuitOpen += r.CircuitOpen
+	total.Remaining += r.Remaining
+	total.Failed = append(total.Failed, r.Failed...)
+	total.Position = r.Position
+	for _, q := range r.Queues {
+		i, known := slices.BinarySearchFunc(total.Queues, q, func(a, b api.ReturnedToQueue) int { return strings.Compare(a.Channel, b.Channel) })
+		if !known {
+			total.Queues = slices.Insert(total.Queues, i, api.ReturnedToQueue{Channel: q.Channel})
+		}
+		total.Queues[i].Returned += q.Returned
 	}
-	err = c.show(result, func(t *table) {
-		if result.Returned+result.Remaining == 0 {
+	for _, s := range r.Skipped {
+		if i := slices.IndexFunc(total.Skipped, func(known api.SkippedReturns) bool { return known.ReturnObstacle == s.ReturnObstacle }); i >= 0 {
+			total.Skipped[i].Messages += s.Messages
+		} else {
+			total.Skipped = append(total.Skipped, s)
+		}
+	}
+}
+
+func (c *call) showReturn(request *api.ReturnRequest, result *api.ReturnResult) error {
+	err := c.show(*result, func(t *table) {
+		if result.Returned+result.Remaining == 0 && request.IDs == nil {
 			t.row("0 returned: " + c.whyNothingToReturn(request.Filter != nil))
 		} else {
-			returnResultRows(t, &result)
+			returnResultRows(t, result)
+			returnAdviceRows(t, result.Skipped)
 		}
 		if result.Returned == 0 {
 			c.adviseErrorQueues(t)
@@ -90,9 +126,21 @@ func returnResultRows(t *table, result *api.ReturnResult) {
 		if len(result.Failed) == 0 {
 			t.row(fmt.Sprintf("%d left%s", s.Messages, returnObstacleText(s.ReturnObstacle)))
 		}
-		if s.Reason == "kept" {
-			t.row("see " + shellCommand("leat dead-letters list", s.Channel) + ", and then leat dead-letters recover")
+	}
+}
+
+// returnAdviceRows names the commands that reach the messages that have stayed.
+func returnAdviceRows(t *table, skipped []api.SkippedReturns) {
+	needTarget := false
+	for _, s := range skipped {
+		needTarget = needTarget || s.Reason == "not_dead_letter" || s.Reason == "source_gone"
+		if s.Reason == "kept" && s.Channel != "" {
+			t.row("see " + shellCommand("leat dead-letters list", s.Channel) + ", and then leat dead-letters recover; for a dead letter that has been removed since: " +
+				literal.ShellCommand("leat republish start", []string{s.Channel, s.Channel}, "--skip-links", "--id", "ID"))
 		}
+	}
+	if needTarget {
+		t.row("to move messages that have no queue to return to, add --to QUEUE")
 	}
 }
 
@@ -109,18 +157,4 @@ func (c *call) whyNothingToReturn(filtered bool) string {
 		return "no message matches; see " + shellCommand("leat peek", c.args[0])
 	}
 	return "the queue is empty"
-}
-
-// adviseErrorQueues helps a user who has named the queue in which messages failed, instead of its error queue. A failure only
-// leaves the advice out.
-func (c *call) adviseErrorQueues(t *table) {
-	page, _ := c.broker.DeadLetters(c.ctx(), c.args[0], client.DeadLettersFilter{MessagesFilter: client.MessagesFilter{Limit: 1, NoPayload: true}})
-	for _, errorQueue := range page.ErrorQueues {
-		t.row(returnAdvice(c.args[0], errorQueue))
-	}
-}
-
-func returnAdvice(queue, errorQueue string) string {
-	return fmt.Sprintf("%s moves its dead letters to the error queue %s; to send them back: %s",
-		queue, errorQueue, literal.ShellCommand("leat dead-letters return", []string{errorQueue}, "--from", queue))
 }

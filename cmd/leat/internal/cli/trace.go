@@ -345,7 +345,7 @@ func routeCauseText(m api.LineageMessage, e api.Event) string {
 		return "copied to the dead-letter channel of its queue"
 	case "redrive":
 		if m.Returned != nil && m.Cause != "redrive" {
-			return "copied to the queue in which it had failed"
+			return "copied to the queue to which it was returned"
 		}
 		return "copied to the channel of its recovery"
 	case "republish":
