@@ -75,7 +75,7 @@ test('an error queue lists where its messages failed, and returns them', async (
   await page.goto('/channels/all.billing?tab=messages&state=dead')
   await expect(page.getByText('has forwarded failed messages to all.errors')).toBeVisible()
   await page.goto('/dead-letters?channel=all.billing')
-  await page.locator('main').getByRole('link', { name: 'all.errors' }).click()
+  await page.locator('main .empty').getByRole('link', { name: 'all.errors' }).click()
   await expect(page.getByRole('table').getByRole('row')).toHaveText([
     /Details/,
     /failed in all.billing.*card declined/,
@@ -176,4 +176,49 @@ test('a user who may not read the error queue sees the failure, but not where it
   await page.getByRole('button', { name: 'Log in', exact: true }).click()
   await expect(summaryOf(page)).toContainText(/no such mailbox.*forwarded it to an error queue/)
   await expect(page.locator('main')).not.toContainText(/secret|undefined/)
+})
+
+test('the overview and the dead letters name an error queue, and advise no consumer', async ({ page, own: broker }) => {
+  await declare(broker, { errors: {}, mails: movesTo('errors') })
+  await failIn(broker, 'mails', 'no such mailbox')
+  await failIn(broker, 'mails', 'no such mailbox')
+  const row = page.getByRole('table', { name: /Channels in trouble/ }).getByRole('row', { name: /^errors/ })
+  await page.goto(broker.url)
+  await expect(row).toContainText('Error queue with 2 messages')
+
+  await page.goto(`${broker.url}/dead-letters`)
+  const listed = page.getByRole('table', { name: /failed elsewhere/ })
+  await expect(listed.getByRole('cell')).toHaveText(['errors', '2'])
+  await expectAccessible(page)
+  await listed.getByRole('link').click()
+  await expect(page.getByRole('table')).toContainText('no such mailbox')
+
+  await broker.age('3 hours')
+  await page.goto(broker.url)
+  await expect(row.getByRole('button', { name: 'Mark as expected' })).toBeVisible()
+  await expect(row).toContainText('Error queue with 2 messages')
+  await row.getByRole('link', { name: 'Review failures' }).click()
+  await expect(page.getByRole('button', { name: 'Return all' })).toBeVisible()
+  await page.goto(`${broker.url}/channels/errors`)
+  await expect(page.getByText('An error queue needs no consumer')).toBeVisible()
+})
+
+test('messages that a framework has published move to a named queue', async ({ page, broker }) => {
+  await declare(broker, { 'move.errors': {}, 'move.work': {} })
+  const [id] = await broker.publish('move.errors', { payload: 1 }, { payload: 2 }, { payload: 3 })
+  const dialog = page.getByRole('dialog')
+  const move = async (name: string) => {
+    await page.getByRole('button', { name, exact: true }).click()
+    await dialog.getByLabel('Target queue').fill('move.work')
+    await dialog.getByRole('button', { name, exact: true }).click()
+  }
+  await page.goto(`/messages/${id}`)
+  await move('Move')
+  await expect(dialog).toContainText('1 message moved to move.work.')
+
+  await page.goto('/channels/move.errors?tab=messages')
+  await move('Move all')
+  await expect(dialog).toContainText('2 messages moved to move.work.')
+  await expectAccessible(page)
+  expect([await readyIn(broker, 'move.errors'), await readyIn(broker, 'move.work')]).toEqual([0, 3])
 })

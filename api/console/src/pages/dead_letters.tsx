@@ -2,7 +2,8 @@ import { Link, Redirect, useSearchParams } from 'wouter-preact'
 import { address, type Schemas } from '../api'
 import { count, moment } from '../format'
 import { useGet } from '../live'
-import { Page, Response, Tabs } from '../ui/page'
+import { messagesPath } from '../ui/forwarded'
+import { Page, Response, Section, Tabs } from '../ui/page'
 import { Past } from '../ui/past'
 import { Facts, Table } from '../ui/table'
 import { Ago, ChannelLink, KeyName, Trace, Why } from '../ui/value'
@@ -66,6 +67,7 @@ function DeadLetters() {
       {!asOf && !circuits && (
         <Response of={groups}>{(data) => <Groups of={data} chosen={chosen} byClass={by === 'errorClass'} />}</Response>
       )}
+      {!asOf && !circuits && <InErrorQueues of={groups.data?.errorQueues} />}
       {channel && !circuits && <Messages key={query.toString()} queue={channel} chosen={chosen} counted={input} />}
       {(channel || circuits) && <Circuits channel={channel} routingKey={routingKey} />}
     </Page>
@@ -104,7 +106,27 @@ function Filters({ chosen, by }: { chosen: Chosen; by?: string }) {
   )
 }
 
-const none = 'There are no dead letters. Failed messages that were moved to an error queue are listed on its page.'
+/** The failures that their queues have not kept as dead letters. */
+function InErrorQueues({ of = [] }: { of?: Schemas['ErrorQueue'][] }) {
+  return of.length === 0 ? null : (
+    <Section title="Error queues">
+      <Table stacked label="Queues with messages that have failed elsewhere" head={['Queue', '#Messages']} empty="">
+        {of.map(({ queue, messages }) => (
+          <tr key={queue}>
+            <td class="lead">
+              <Link href={messagesPath(queue)} class="name">
+                {queue}
+              </Link>
+            </td>
+            <td data-label="Messages" class="number">
+              {count(messages)}
+            </td>
+          </tr>
+        ))}
+      </Table>
+    </Section>
+  )
+}
 
 function Groups({ of, chosen, byClass }: { of: Schemas['DeadLetterGroups']; chosen: Chosen; byClass: boolean }) {
   const [only] = of.groups
@@ -121,7 +143,7 @@ function Groups({ of, chosen, byClass }: { of: Schemas['DeadLetterGroups']; chos
         stacked
         label="Groups of dead letters"
         head={[...(keys ? ['Routing key'] : []), 'Reason', 'Queue', '#Messages', 'Latest']}
-        empty={Object.keys(chosen).length > 0 ? 'There are no such dead letters now.' : none}
+        empty={Object.keys(chosen).length > 0 ? 'There are no such dead letters now.' : 'There are no dead letters.'}
       >
         {of.groups.map((group) => {
           const { channel, reason, detail = '', errorClass = '', routingKey } = group

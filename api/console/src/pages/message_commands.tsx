@@ -4,11 +4,10 @@ import { moment } from '../format'
 import { useRights } from '../rights'
 import { Command, Field } from '../ui/command'
 import { Note } from '../ui/page'
-import { hasWaited } from '../ui/value'
 import { Purge, Recover } from './dead_letter_messages'
 import { Correct } from './message_correct'
 import { Restore } from './restore'
-import { ReturnOne } from './return'
+import { MoveOne, ReturnOne } from './return'
 
 type Message = Schemas['StoredMessage']
 type Member = Schemas['LineageMessage']
@@ -20,7 +19,8 @@ export function Commands({ of, member, parent }: { of: Message; member?: Member;
   const { channel, routingKey } = of
   const waits = of.state === 'delayed' || of.state === 'ready'
   // If the user may not read the source, only the broker knows whether the message can return.
-  const inErrorQueue = member?.cause === 'deadLetter' && (!parent || (!!parent.forwarded && !hasWaited(parent.forwarded)))
+  const inErrorQueue =
+    member?.cause === 'deadLetter' && (!parent || ['failed', 'returned'].includes(parent.forwarded?.outcome ?? ''))
   const letter = {
     over: of.state !== 'dead',
     queue: channel,
@@ -39,6 +39,7 @@ export function Commands({ of, member, parent }: { of: Message; member?: Member;
         </>
       )}
       <ReturnOne of={of} source={parent?.channel} over={!inErrorQueue || of.state !== 'ready'} />
+      <MoveOne of={of} />
       <Restore
         label="Restore"
         over={!['purged', 'expired', 'discarded'].includes(of.state)}

@@ -53,7 +53,7 @@ export function Return({ of: { by, at, from, to }, as }: { of: Schemas['Returned
   return (
     <>
       {by ?? 'Somebody'} returned it from {from ? <ChannelLink name={from} /> : 'an error queue'} to{' '}
-      {to ? <ChannelLink name={to} /> : 'the queue in which it had failed'} <Ago at={at} />
+      {to ? <ChannelLink name={to} /> : 'another queue'} <Ago at={at} />
       {as && (
         <>
           , as message <MessageLink id={as.messageId} />

@@ -3,6 +3,7 @@
 import { address, type Schemas } from '../api'
 import { many, span } from '../format'
 import { droppingKinds } from '../ui/event'
+import { messagesPath } from '../ui/forwarded'
 import { channelPath, gist, pointPath } from '../ui/value'
 
 type Labels = Record<string, string | undefined>
@@ -116,7 +117,18 @@ const paused: Wording = {
   path: channelPath,
 }
 
-function wordingOf(alert: string, queue?: Schemas['Backlog']): Wording {
+/** A consumer would not help an error queue: what it acks can no longer be returned. */
+const asErrorQueue = ({ messages }: Schemas['ErrorQueue']): Wording => ({
+  problem: () => `Error queue with ${many(messages, 'message')}`,
+  action: 'Review failures',
+  path: messagesPath,
+})
+
+function wordingOf(alert: string, queue?: Schemas['Backlog'], errorQueue?: Schemas['ErrorQueue']): Wording {
+  const unattended = alert === 'LeatNoConsumers' || (alert === 'LeatMessagesWait' && !queue?.paused && !queue?.consumers)
+  if (errorQueue && unattended) {
+    return asErrorQueue(errorQueue)
+  }
   if (alert === 'LeatMessagesWait' && queue?.throttled) {
     return throttled
   }
@@ -139,6 +151,7 @@ export const ofChannel = (finding: Schemas['Finding']) => channelOf(finding) !==
 
 export interface Problem {
   channel: string
+  /** Empty for an error queue that raises none. */
   alert: string
   text: string
   /** All findings of the channel, one in each line. */
@@ -158,8 +171,9 @@ export interface Problem {
 const unknownAge = 3600
 
 /** Returns the first problem of each channel, which often explains its others. */
-function firstProblems(alerts: Schemas['Alert'][], backlogs: Schemas['Backlog'][] = []): Map<string, Problem> {
-  const queues = new Map(backlogs.map((b) => [b.queue, b]))
+function firstProblems(alerts: Schemas['Alert'][], of: Schemas['Overview']): Map<string, Problem> {
+  const queues = new Map(of.alertBacklogs?.map((b) => [b.queue, b]))
+  const errorQueues = new Map(of.errorQueues?.map((e) => [e.queue, e]))
   const rank = ({ name }: Schemas['Alert']) => Object.keys(wordings).indexOf(name)
   const problems = new Map<string, Problem>()
   for (const { name, notice = false, findings } of alerts.toSorted((a, b) => rank(a) - rank(b))) {
@@ -173,7 +187,7 @@ function firstProblems(alerts: Schemas['Alert'][], backlogs: Schemas['Backlog'][
         continue
       }
       const queue = queues.get(channel)
-      const { problem, action, path } = wordingOf(name, queue)
+      const { problem, action, path } = wordingOf(name, queue, errorQueues.get(channel))
       const text = problem(value, labels, detail, queue)
       const laggingPoint = ['LeatNoReaders', 'LeatStreamLag'].includes(name) ? labels.point : undefined
       problems.set(channel, {
@@ -211,7 +225,8 @@ export interface Problems {
 }
 
 export function problemsOf(of: Schemas['Overview']): Problems {
-  const troubled = firstProblems(of.alerts, of.alertBacklogs)
+  const troubled = firstProblems(of.alerts, of)
+  const expected = firstProblems(of.expected ?? [], of)
   const excused = expecting(of, 'LeatDeadLetters')
   // The alert about dead letters ends after ten minutes, but they still wait for somebody's decision.
   for (const { queue: channel, dead } of of.deadLetterBacklogs ?? []) {
@@ -222,9 +237,28 @@ export function problemsOf(of: Schemas['Overview']): Problems {
       troubled.set(channel, { channel, alert: 'LeatDeadLetters', text, detail: text, notice: true, firingSeconds, ...step })
     }
   }
+  // So do the failures in an error queue.
+  for (const errorQueue of of.errorQueues ?? []) {
+    const channel = errorQueue.queue
+    if (!troubled.has(channel) && !expected.has(channel)) {
+      const { problem, action, path } = asErrorQueue(errorQueue)
+      const text = problem(0, {}, '')
+      const firingSeconds = Number.MAX_SAFE_INTEGER
+      troubled.set(channel, {
+        channel,
+        alert: '',
+        text,
+        detail: text,
+        notice: true,
+        firingSeconds,
+        action,
+        path: path(channel, {}),
+      })
+    }
+  }
   return {
     troubled: [...troubled.values()].sort((a, b) => Number(a.notice) - Number(b.notice) || a.firingSeconds - b.firingSeconds),
-    expected: [...firstProblems(of.expected ?? [], of.alertBacklogs).values()]
+    expected: [...expected.values()]
       .filter(({ channel }) => !troubled.has(channel))
       .sort((a, b) => a.channel.localeCompare(b.channel)),
   }

@@ -39,7 +39,7 @@ export function Trouble({ of, problems }: Props) {
                 <Link class="button" href={problem.path}>
                   {problem.action}
                 </Link>
-                <MarkExpected problem={problem} managed={of.managed?.includes(problem.channel) ?? false} />
+                {problem.alert && <MarkExpected problem={problem} managed={of.managed?.includes(problem.channel) ?? false} />}
               </div>
             </td>
           </tr>
@@ -88,8 +88,9 @@ function Cells({
   problem: Problem
   colour: string
 }) {
-  const named = ({ queue }: Schemas['Backlog']) => queue === channel
+  const named = ({ queue }: { queue: string }) => queue === channel
   const queue = of.alertBacklogs?.find(named) ?? of.deadLetterBacklogs?.find(named)
+  const errorQueue = of.errorQueues?.find(named)
   const lags = of.alertLags?.filter((lag) => lag.stream === channel) ?? [] // the most lagging first
   const point = lags.find((lag) => lag.point === laggingPoint) ?? lags[0]
   return (
@@ -103,7 +104,7 @@ function Cells({
         </div>
       </td>
       <td data-label="Waiting" class="number">
-        <Figure of={queue ? queue.ready + queue.delayed : (point?.lag ?? 0)} />
+        <Figure of={queue ? queue.ready + queue.delayed : (errorQueue?.messages ?? point?.lag ?? 0)} />
       </td>
       <td data-label="Dead letters" class="number">
         <Figure of={queue?.dead ?? 0} />

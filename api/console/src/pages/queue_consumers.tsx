@@ -14,6 +14,9 @@ type Consumer = Schemas['ConsumerActivity']
 const most = 1000 // consumers that are fetched
 const recent = 20 // consumers that are listed even if they are gone
 
+const needsOne = 'Start the program that consumes this queue, or check its log.'
+const needsNone = 'An error queue needs no consumer, and a message that is acked here can no longer be returned.'
+
 /**
  * Chooses the rows of the table. At first, whoever has held a message longest is on top. After that rows keep their
  * places, so that no other consumer's button moves under the pointer.
@@ -30,7 +33,7 @@ function useRows(consumers: Consumer[] = []): Consumer[] {
 }
 
 /** Who takes the messages of a queue, and what each holds. */
-export function Consumers({ of: channel }: { of: string }) {
+export function Consumers({ of: channel, holdsFailures }: { of: string; holdsFailures: boolean }) {
   const may = useRights()
 
   const consumers = useGet('/v1/consumers', { query: { channel, limit: most } }, { every: 5 })
@@ -55,7 +58,7 @@ export function Consumers({ of: channel }: { of: string }) {
                 '#Failed',
                 '',
               ]}
-              empty="Nobody is connected, or has taken a message. Start the program that consumes this queue, or check its log."
+              empty={`Nobody is connected, or has taken a message. ${holdsFailures ? needsNone : needsOne}`}
             >
               {rows.map((c) => (
                 <tr key={c.consumer}>

@@ -8,8 +8,8 @@ import { Response } from '../ui/page'
 import { useTime } from '../ui/past'
 import { Beginning } from '../ui/payload'
 import { Pages, Table } from '../ui/table'
-import { Ago, ChannelLink, DeadKind, KeyName, MessageLink, State, Why } from '../ui/value'
-import { failedElsewhere, ReturnAll } from './return'
+import { Ago, ChannelLink, DeadKind, hasWaited, KeyName, MessageLink, State, Why } from '../ui/value'
+import { failedElsewhere, MoveAll, ReturnAll } from './return'
 
 const states = { ready: 'Ready', delayed: 'Delayed', inFlight: 'In flight', dead: 'Dead letters' } as const
 
@@ -23,7 +23,7 @@ export default function QueueMessages({ channel }: { channel: Schemas['Channel']
   // Omit an empty key, because the API would filter on the empty routing key.
   const filter = { asOf, state, routingKey: query.get('key') || undefined, cursor, limit: 50, payloadLimit: 300 }
   const page = useGet('/v1/queues/{name}/messages', { path: { name }, query: filter }, { every: asOf || cursor ? 0 : 5 })
-  // A return takes no routing key, so beside that filter it would do more than the list suggests.
+  // These commands take the whole queue, so beside a filter they would do more than the list suggests.
   const returnable = !filter.routingKey && page.data?.messages.some(failedElsewhere)
   return (
     <>
@@ -40,6 +40,7 @@ export default function QueueMessages({ channel }: { channel: Schemas['Channel']
       </Filters>
       <div class="actions">
         <ReturnAll of={channel} over={!returnable} />
+        <MoveAll of={channel} over={!!filter.routingKey || (!!state && state !== 'ready')} />
       </div>
       <Response of={page}>
         {({ messages, nextCursor }) => (
@@ -121,15 +122,14 @@ function Details({ of }: { of: Schemas['StoredMessage'] }) {
   )
 }
 
-/** An expiry is not called a failure, because a delay queue forwards its messages in this way. */
 function FailedIn({ of }: { of: Schemas['Forwarding'] }) {
-  const expired = of.reason === 'expired'
+  const waited = hasWaited(of)
   return (
     <>
       <div>
-        <span class="quiet">{expired ? 'expired' : 'failed'} in</span> <ChannelLink name={of.channel} />
+        <span class="quiet">{waited ? 'expired' : 'failed'} in</span> <ChannelLink name={of.channel} />
       </div>
-      {!expired && <Why of={of} />}
+      {!waited && <Why of={of} />}
     </>
   )
 }

@@ -14,13 +14,14 @@ import { Table } from '../ui/table'
 import { Ago, Card, channelPath, KeyName, MessageLink, UndoLink, Why } from '../ui/value'
 import { Circuits } from './circuits'
 import { Consumers } from './queue_consumers'
-import { ReturnIfErrorQueue } from './return'
+import { ReturnAll, useHoldsFailures } from './return'
 
 /** A queue's depth and activity, now or at a past point in time. */
 export default function QueueNow({ channel }: { channel: Schemas['Channel'] }) {
   const may = useRights()
   const { asOf } = useTime()
   const { name, mode, policy } = channel
+  const holdsFailures = useHoldsFailures(channel)
   return (
     <>
       {policy?.paused && (
@@ -49,7 +50,7 @@ export default function QueueNow({ channel }: { channel: Schemas['Channel'] }) {
                 ? 'The queue delivers messages again, at all brokers.'
                 : 'The queue takes messages and delivers none, at all brokers, until somebody resumes it. Consumers stay connected, and can settle what they have. Messages still expire.'}
             </Pause>
-            <ReturnIfErrorQueue of={channel} />
+            <ReturnAll of={channel} over={!holdsFailures} />
             <RetryNow of={channel} />
             <CancelKey queue={channel.name} />
             <Purge of={channel} />
@@ -67,7 +68,7 @@ export default function QueueNow({ channel }: { channel: Schemas['Channel'] }) {
         </Note>
       ) : (
         <>
-          <Consumers of={name} />
+          <Consumers of={name} holdsFailures={holdsFailures} />
           <Failures of={name} />
         </>
       )}

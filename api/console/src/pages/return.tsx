@@ -3,7 +3,7 @@ import { Link } from 'wouter-preact'
 import { address, call, type Refusal, type Schemas } from '../api'
 import { count, many } from '../format'
 import { useGet } from '../live'
-import { useRights } from '../rights'
+import { someChannel, useRights } from '../rights'
 import { ChannelInput, Command, Field, interruption } from '../ui/command'
 import { Note } from '../ui/page'
 import { Table } from '../ui/table'
@@ -11,9 +11,31 @@ import { ChannelLink } from '../ui/value'
 
 type Result = Schemas['ReturnResult']
 
-/** Tells whether a message came here after a failure. An expiry does not count, because a delay queue forwards in this way. */
-export function failedElsewhere({ forwardedFrom }: Schemas['StoredMessage']): boolean {
-  return forwardedFrom !== undefined && forwardedFrom.reason !== 'expired'
+/** Tells whether a message came here after a failure, and not in a retry loop or from a delay queue. */
+export const failedElsewhere = ({ forwardedFrom }: Schemas['StoredMessage']): boolean => forwardedFrom?.outcome === 'failed'
+
+/** Tells whether the next messages of a queue have failed elsewhere. An audited queue is not searched, because the log would record a read. */
+export function useHoldsFailures({ name, mode, policy, counts }: Schemas['Channel']): boolean {
+  const may = useRights()
+  const enabled = mode !== 'fifo' && !policy?.audited && !!counts?.ready && may('read', name)
+  const query = { state: 'ready', limit: 20, payload: false } as const
+  const next = useGet('/v1/queues/{name}/messages', { path: { name }, query }, { every: 30, enabled }).data?.messages
+  return enabled && !!next?.some(failedElsewhere)
+}
+
+/** Runs a return that may take many steps. With to, it is a move. */
+async function returnMany(name: string, body: Schemas['ReturnRequest'], progress: (text: string) => void, signal: AbortSignal) {
+  const verb = body.to ? 'moved' : 'returned'
+  let returned = 0
+  const step = (soFar: Result) => {
+    returned = soFar.returned
+    progress(`${many(returned, 'message')} so far`)
+  }
+  try {
+    return resultOf(await call('post', '/v1/queues/{name}/dead-letters/return', { path: { name }, body }, { signal, step }), verb)
+  } catch (fault) {
+    throw interruption(fault as Refusal, signal, `${many(returned, 'message was', 'messages were')} ${verb}`, `still in ${name}`)
+  }
 }
 
 /** Returns one message of an error queue to the queue in which it failed. That is unknown if the user may not read it. */
@@ -51,24 +73,7 @@ export function ReturnAll({ of: { name, counts }, over }: { of: Schemas['Channel
       title={`Return the messages of ${name}`}
       disabled={ready === 0}
       stoppable
-      run={async (progress, signal) => {
-        let returned = 0
-        const step = (soFar: Result) => {
-          returned = soFar.returned
-          progress(`${many(returned, 'message')} so far`)
-        }
-        const body = from ? { filter: { from } } : { all: true }
-        try {
-          return resultOf(await call('post', '/v1/queues/{name}/dead-letters/return', { path: { name }, body }, { signal, step }))
-        } catch (fault) {
-          throw interruption(
-            fault as Refusal,
-            signal,
-            `${many(returned, 'message was', 'messages were')} returned`,
-            `still in ${name}`,
-          )
-        }
-      }}
+      run={(progress, signal) => returnMany(name, from ? { filter: { from } } : { all: true }, progress, signal)}
     >
       <p>
         {name} has <strong>{many(ready, 'ready message')}</strong> now.{' '}
@@ -83,26 +88,64 @@ export function ReturnAll({ of: { name, counts }, over }: { of: Schemas['Channel
   )
 }
 
-/**
- * Offers the return on the first page of a queue, if its next messages have failed elsewhere. An audited queue is not
- * searched, because the log would record a read.
- */
-export function ReturnIfErrorQueue({ of: channel }: { of: Schemas['Channel'] }) {
+/** Moves one ready message of a standard queue to another queue, whether or not a queue has forwarded it. */
+export function MoveOne({ of: { channel: name, messageId, state } }: { of: Schemas['StoredMessage'] }) {
   const may = useRights()
-  const { name, mode, policy, counts } = channel
-  const enabled = mode !== 'fifo' && !policy?.audited && !!counts?.ready && may('recover', name) && may('read', name)
-  const query = { state: 'ready', limit: 20, payload: false } as const
-  const next = useGet('/v1/queues/{name}/messages', { path: { name }, query }, { every: 30, enabled }).data?.messages
-  const failed = next?.some(failedElsewhere)
-  return <ReturnAll of={channel} over={!enabled || !failed} />
+  const [to, setTo] = useState('')
+  const allowed = may('recover', name) && may('publish', someChannel)
+  const queue = useGet('/v1/channels/{name}', { path: { name } }, { enabled: allowed && state === 'ready' }).data
+  return (
+    <Command
+      allowed={allowed}
+      over={state !== 'ready' || queue?.mode !== 'standard'}
+      label="Move"
+      title={`Move message ${messageId}`}
+      run={(progress, signal) => returnMany(name, { ids: [messageId], to }, progress, signal)}
+    >
+      <p>The message leaves {name}, and becomes a new message of the target queue. No other channel gets a copy.</p>
+      <Target value={to} onInput={setTo} />
+    </Command>
+  )
+}
+
+/** Moves all ready messages of a standard queue to another queue. */
+export function MoveAll({ of: { name, mode, counts }, over }: { of: Schemas['Channel']; over: boolean }) {
+  const may = useRights()
+  const [to, setTo] = useState('')
+  const ready = counts?.ready ?? 0
+  return (
+    <Command
+      allowed={may('recover', name) && may('publish', someChannel)}
+      over={over || mode !== 'standard' || ready === 0}
+      label="Move all"
+      title={`Move the messages of ${name}`}
+      stoppable
+      run={(progress, signal) => returnMany(name, { all: true, to }, progress, signal)}
+    >
+      <p>
+        {name} has <strong>{many(ready, 'ready message')}</strong> now. Each becomes a new message of the target queue, whether or
+        not it has failed. No other channel gets a copy.
+      </p>
+      <p>A message stays if the queue in which it failed has kept the dead letter.</p>
+      <Target value={to} onInput={setTo} />
+    </Command>
+  )
+}
+
+function Target(input: { value: string; onInput: (name: string) => void }) {
+  return (
+    <Field name="Target queue">
+      <ChannelInput {...input} kind="queue" required />
+    </Field>
+  )
 }
 
 /** Where the messages went, and why the others stay. */
-function resultOf({ returned, circuitOpen, remaining, queues = [], skipped = [] }: Result) {
+function resultOf({ returned, circuitOpen, remaining, queues = [], skipped = [] }: Result, verb = 'returned') {
   return (
     <Note kind={returned === 0 || remaining + circuitOpen > 0 ? 'warn' : 'good'}>
       <p>
-        {returned === 0 ? 'No message' : many(returned, 'message')} returned
+        {returned === 0 ? 'No message' : many(returned, 'message')} {verb}
         {queues.map(({ channel, returned }, i) => (
           <span key={channel}>
             {queues.length > 1 && `${i === 0 ? ':' : ','} ${count(returned)}`} to <ChannelLink name={channel} />
@@ -136,6 +179,9 @@ function resultOf({ returned, circuitOpen, remaining, queues = [], skipped = [] 
             </tr>
           ))}
         </Table>
+      )}
+      {skipped.some(({ reason }) => reason === 'not_dead_letter' || reason === 'source_gone') && (
+        <p>To name a target queue, use Move on a message's page, or Move all in the list of messages.</p>
       )}
     </Note>
   )

@@ -23,6 +23,9 @@ export function WhyForwarded({ of: { error, reason } }: { of: Forwarded }) {
 export const errorQueueOf = (policy?: Schemas['Policy']): string | undefined =>
   (policy && !policy.deadLetterKeep && policy.deadLetterTo) || undefined
 
+/** The list of a queue's messages, where those of an error queue say why they have failed. */
+export const messagesPath = (queue: string) => address(channelPath(queue), { query: { tab: 'messages' } })
+
 /** Says where the dead letters of a queue wait that it has not kept. It belongs beside an empty list of them. */
 export function ErrorQueues({ names = [] }: { names?: string[] }) {
   return names.length === 0 ? null : (
@@ -31,7 +34,7 @@ export function ErrorQueues({ names = [] }: { names?: string[] }) {
       {names.map((name, i) => (
         <span key={name}>
           {i > 0 && ', '}
-          <Link href={address(channelPath(name), { query: { tab: 'messages' } })} class="name">
+          <Link href={messagesPath(name)} class="name">
             {name}
           </Link>
         </span>

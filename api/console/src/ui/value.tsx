@@ -112,7 +112,7 @@ const forwards: Record<Schemas['Forwarded']['outcome'], [string, string]> = {
 }
 
 /** Reports whether a message was forwarded because its wait was over, in a delay queue or in that of a retry loop. */
-export const hasWaited = ({ outcome, reason }: Schemas['Forwarded']): boolean =>
+export const hasWaited = ({ outcome, reason }: Schemas['Forwarded' | 'Forwarding']): boolean =>
   outcome === 'delayed' || (outcome === 'retrying' && reason === 'expired')
 
 /** What a lineage or a flow adds to the state redriven, which does not say who has moved the message, or why. */
