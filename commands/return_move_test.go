@@ -76,7 +76,7 @@ func TestMoveChecksItsTarget(t *testing.T) {
 	t.Parallel()
 	b := withErrorQueue(t, 0, "new")
 	b.publishTexts("failed", "k", "1")
-	exec(t, b.pool, `select leat_core.declare_channel('stream', 'stream', 'standard', '{}', 'test')`)
+	exec(t, b.pool, `select leat_core.declare_channel('stream', 'stream', 'stream', '{}', 'test')`)
 	for target, code := range map[string]eventstore.Code{
 		"failed": eventstore.InvalidField, "nowhere": eventstore.ChannelNotFound, "stream": eventstore.NoQueue("stream", "stream").Code,
 	} {
@@ -86,7 +86,7 @@ func TestMoveChecksItsTarget(t *testing.T) {
 
 	// The broker has not noticed yet that the target was recreated.
 	b.giveBack(commands.ReturnRequest{To: "new", Filter: &commands.ReturnFilter{From: "new"}})
-	exec(t, b.pool, `select leat.delete_channel('new'); select leat_core.declare_channel('new', 'queue', 'standard', '{}', 'test')`)
+	exec(t, b.pool, `select leat_core.delete_channel('new', true, 'test'); select leat_core.declare_channel('new', 'queue', 'standard', '{}', 'test')`)
 	require.Equal(t, map[string]int64{"new": 1}, b.giveBack(commands.ReturnRequest{To: "new"}).Returned)
 }
 

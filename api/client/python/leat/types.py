@@ -644,6 +644,8 @@ class DeadLetterGroup(TypedDict):
 class DeadLetterGroups(TypedDict):
     complete: bool
     """false: there are so many dead letters that only some of them were counted"""
+    errorQueues: NotRequired[list[ErrorQueue]]
+    """the error queues in which failures wait, which the groups do not count; with channel, that queue and those that have its failures. Other filters do not apply. Absent with like"""
     groups: list[DeadLetterGroup]
     """the largest group first"""
     messages: int
@@ -840,6 +842,14 @@ class ErrorFrame(TypedDict):
     """offset of the ack or commit that was refused"""
     problem: Problem
     type: Literal["error"]
+
+
+class ErrorQueue(TypedDict):
+    fix: NotRequired[str]
+    """a command of leat that returns the messages that consumers have failed; absent if they have only expired or overflowed"""
+    messages: int
+    """all its ready and delayed messages"""
+    queue: str
 
 
 class Event(TypedDict):
@@ -1098,7 +1108,7 @@ class Forwarded(TypedDict):
     error: NotRequired[str]
     """the error class and text that its last consumer gave"""
     outcome: Literal["failed", "returned", "retrying", "delayed"]
-    """failed: it went to an error queue, and has failed whatever becomes of the copy; returned: an operator has sent it back since, so the returned message decides; retrying: it went into a retry loop, or into a delay queue in which it expires; delayed: a delay queue has passed it on"""
+    """failed: it went to an error queue, and has failed whatever becomes of the copy; returned: an operator has returned it from there since, so the returned message decides; retrying: it went into a retry loop, or into a delay queue in which it expires; delayed: a delay queue has passed it on"""
     reason: str
     """why the message became a dead letter"""
     to: NotRequired[list[str]]
@@ -1648,6 +1658,8 @@ class Overview(TypedDict):
     deadLetterBacklogs: NotRequired[list[Backlog]]
     """up to 10 queues with dead letters of any age, the most first"""
     delayed: int
+    errorQueues: NotRequired[list[ErrorQueue]]
+    """all queues in which messages wait that consumers have failed in other queues, unless those expect LeatFailuresForwarded"""
     expected: NotRequired[list[Alert]]
     """findings that raise no alert, because expectedAlerts or expectedWait declares them normal"""
     inFlight: int
@@ -2658,10 +2670,22 @@ class RetryPatch(TypedDict):
 ReturnFilter = TypedDict(
     "ReturnFilter",
     {
+        # reason that the last consumer gave, or the detail of a group; "": it gave none
+        "detail": "NotRequired[str]",
+        # messages that failed at this time or later; for one that no queue has forwarded, its arrival counts
+        "diedAfter": "NotRequired[str]",
+        # messages that failed before this time
+        "diedBefore": "NotRequired[str]",
+        # error class that the last consumer gave; "": it gave none
+        "errorClass": "NotRequired[str]",
         # the queue in which they failed
         "from": "NotRequired[str]",
         # why they failed there
         "reason": "NotRequired[Literal[\"rejected\", \"non_retryable\", \"retries_exhausted\", \"expired\", \"circuit_open\", \"queue_full\"]]",
+        # the routing key that they had before deadLetterKey
+        "routingKey": "NotRequired[str]",
+        # instead of routingKey: messages that had no routing key
+        "withoutKey": "NotRequired[bool]",
     },
 )
 
@@ -2671,6 +2695,8 @@ class ReturnRequest(TypedDict):
     filter: NotRequired[ReturnFilter]
     ids: NotRequired[list[int]]
     """their ids in the error queue"""
+    to: NotRequired[str]
+    """another queue that gets the messages, also those that no queue has forwarded; default: each goes to the queue in which it failed"""
 
 
 class ReturnResult(TypedDict):
@@ -2696,7 +2722,7 @@ Returned = TypedDict(
         "by": "NotRequired[str]",
         # the error queue; absent if the user may not read it
         "from": "NotRequired[str]",
-        # the queue in which it had failed; absent if the user may not read it
+        # the queue that has got it; absent if the user may not read it
         "to": "NotRequired[str]",
     },
 )
