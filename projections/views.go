@@ -13,6 +13,7 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"leat/eventstore"
+	"leat/eventstore/progress"
 	"leat/eventstore/supervise"
 	"leat/projections/async"
 )
@@ -72,6 +73,7 @@ limit $2`
 // Verify compares every read model with the log, and returns at most limit differences. With
 // fromCheckpoint it compares only the queues, and reads the log from the last checkpoint on.
 func (v *Views) Verify(ctx context.Context, fromCheckpoint bool, limit int) ([]Difference, error) {
+	reportStep(ctx, "comparing the queues with the log")
 	rows, err := v.pool.Query(ctx, verifySQL, fromCheckpoint, limit)
 	if err != nil {
 		return nil, fmt.Errorf("verify queue views: %w", err)
@@ -83,10 +85,12 @@ func (v *Views) Verify(ctx context.Context, fromCheckpoint bool, limit int) ([]D
 	if fromCheckpoint || len(differences) == limit {
 		return differences, nil
 	}
+	reportStep(ctx, "comparing the view snapshots with the log")
 	snapshots, err := v.verifySnapshots(ctx, limit-len(differences))
 	if differences = append(differences, snapshots...); err != nil || len(differences) == limit {
 		return differences, err
 	}
+	reportStep(ctx, "comparing the statistics with the log")
 	counts, err := async.Verify(ctx, v.pool, limit)
 	for _, d := range counts[:min(len(counts), limit-len(differences))] {
 		differences = append(differences, Difference{ChannelID: d.Channel, Log: d.Log, View: d.View})
@@ -94,12 +98,16 @@ func (v *Views) Verify(ctx context.Context, fromCheckpoint bool, limit int) ([]D
 	if err != nil {
 		return nil, err
 	}
+	reportStep(ctx, "comparing the key index with the log")
 	spans, err := v.keyIndexMismatches(ctx, limit-len(differences))
 	for _, s := range spans {
 		differences = append(differences, Difference{Log: s.Log, View: s.View})
 	}
 	return differences, err
 }
+
+// reportStep reports a step whose progress is not known, because its statements cannot tell.
+func reportStep(ctx context.Context, name string) { progress.Report(ctx, progress.Step{Name: name}) }
 
 const (
 	countStreamMismatchesSQL = `-- projections.countStreamMismatches
@@ -194,6 +202,7 @@ func (v *Views) RebuildAs(ctx context.Context, wait time.Duration, actor string)
 
 func (v *Views) rebuild(ctx context.Context, wait time.Duration, record func(pgx.Tx) error) (int64, error) {
 	wait = cmp.Or(wait, defaultRebuildWait)
+	reportStep(ctx, "checking the catalog and the checkpoint")
 	if err := v.repairCatalog(ctx, wait); err != nil {
 		return 0, fmt.Errorf("restore the catalog: %w", err)
 	}
@@ -211,19 +220,23 @@ func (v *Views) rebuild(ctx context.Context, wait time.Duration, record func(pgx
 	} else if err := pgx.BeginFunc(ctx, v.pool, record); err != nil {
 		return 0, fmt.Errorf("record the rebuild: %w", err)
 	}
+	reportStep(ctx, "rebuilding the queues")
 	messages, err := v.refillLostViews(ctx)
 	if err != nil {
 		return 0, err
 	}
+	reportStep(ctx, "checking the streams and the dedup IDs")
 	if err := v.repairStreams(ctx, wait); err != nil {
 		return 0, fmt.Errorf("restore streams: %w", err)
 	}
 	if _, err := v.pool.Exec(ctx, restoreDedupSQL); err != nil {
 		return 0, fmt.Errorf("restore dedup ids: %w", err)
 	}
+	reportStep(ctx, "checking the view snapshots")
 	if err := v.repairSnapshots(ctx); err != nil {
 		return 0, fmt.Errorf("repair view snapshots: %w", err)
 	}
+	reportStep(ctx, "checking the key index and the statistics")
 	if err := v.repairKeyIndex(ctx); err != nil {
 		return 0, err
 	}

@@ -9,6 +9,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"leat/eventstore"
+	"leat/eventstore/progress"
 	"leat/queries/internal/record"
 	"leat/queries/internal/request"
 	"leat/queries/internal/stmt"
@@ -22,6 +23,7 @@ type LogReader struct {
 	channels            []eventstore.ChannelID
 	eventsLeft          int                   // how many more events the reader may return
 	remaining           Range                 // positions that are still to be read
+	mostRemaining       int64                 // the greatest size that remaining has had, against which progress is measured
 	endPosition         eventstore.Position   // end of the log when ReadLog was called; readable once earlier transactions have ended
 	mayAwaitOpenTx      bool                  // open transactions may hold some events back
 	scanWindow          Range                 // the range of log positions that one filtered query scans
@@ -152,6 +154,7 @@ func (r *LogReader) Extend(ctx context.Context, settled eventstore.Position) err
 // Next reads the next events, and calls visit for each. An event is valid until visit
 // returns. There may be no event, because each call reads only a bounded part of the log.
 func (r *LogReader) Next(ctx context.Context, visit func(*record.Event)) error {
+	r.reportProgress(ctx)
 	low := r.remaining.Low
 	inOrder := func(e *record.Event) {
 		r.emitRestoreEvent(e.Position, visit)
@@ -164,6 +167,12 @@ func (r *LogReader) Next(ctx context.Context, visit func(*record.Event)) error {
 	}
 	r.emitRestoreEvent(r.remaining.Low, visit)
 	return stmt.Wrap(err, "read the log")
+}
+
+func (r *LogReader) reportProgress(ctx context.Context) {
+	left := max(0, int64(r.remaining.High-r.remaining.Low)+1)
+	r.mostRemaining = max(r.mostRemaining, left)
+	progress.Report(ctx, progress.Step{Name: "reading the log", Done: r.mostRemaining - left, Total: r.mostRemaining})
 }
 
 // readMore reads the next events, first waiting for open transactions if necessary. The low argument is the position at

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"leat/eventstore"
+	"leat/eventstore/progress"
 	"leat/eventstore/spec"
 	"leat/queries/internal/history"
 	"leat/queries/internal/record"
@@ -178,6 +179,7 @@ func (f *FindFilter) stepContext(ctx context.Context, v *history.View) context.C
 func searchInSteps(ctx context.Context, log *history.Log, f FindFilter, found *Found, progress func(Found)) error {
 	// Look further beyond the limit with each step, in case most events with a key are not messages.
 	for lookAhead := 1; found.Searched > found.From && len(found.Messages) < f.Limit && found.bytes < maxFoundBytes; lookAhead = min(4*lookAhead, maxFindCandidates) {
+		found.reportProgress(ctx)
 		var step Found
 		var omitted []spec.Omission
 		err := log.Read(ctx, func(v *history.View) (err error) {
@@ -201,6 +203,10 @@ func searchInSteps(ctx context.Context, log *history.Log, f FindFilter, found *F
 		f.BeforeID = step.BeforeID
 	}
 	return nil
+}
+
+func (f *Found) reportProgress(ctx context.Context) {
+	progress.Report(ctx, progress.Step{Name: "searching", Done: int64(f.To + 1 - f.Searched), Total: int64(f.To + 1 - f.From)})
 }
 
 // continueSearch continues a search, and returns the next step's results. It asks for lookAhead more hits than it needs.
