@@ -22,8 +22,10 @@ import (
 	"github.com/go-json-experiment/json"
 
 	"leat/api"
+	"leat/api/internal/heartbeat"
 	"leat/eventstore/domain"
 	"leat/eventstore/literal"
+	"leat/eventstore/progress"
 	"leat/eventstore/wire"
 )
 
@@ -54,6 +56,9 @@ type Options struct {
 }
 
 // Client calls one server. Goroutines may use it concurrently.
+//
+// A call that takes long, such as Verify, gets a heartbeat from the broker every 5 s, so that no proxy cuts it off. To show
+// its progress, pass a context of [progress.With].
 type Client struct {
 	baseURL             *url.URL
 	options             Options
@@ -226,10 +231,12 @@ func (c *Client) send(ctx context.Context, r request) (*http.Response, error) {
 	}
 	if r.watch != nil {
 		r.watch.watchRequest(req)
+	} else {
+		req.Header.Set(heartbeat.Header, "true") // a watch would take heartbeats for progress
 	}
-	response, err := c.httpClient().Do(req)
+	response, err := c.do(req)
 	if r.method == http.MethodGet && ctx.Err() == nil && isConnectionBroken(err) {
-		response, err = c.httpClient().Do(req) // net/http repeats a read by itself only on an idle HTTP/1 connection
+		response, err = c.do(req) // net/http repeats a read by itself only on an idle HTTP/1 connection
 	}
 	if err != nil {
 		return nil, fmt.Errorf("call %s: %w", r.methodAndPath(), err)
@@ -243,6 +250,19 @@ func (c *Client) send(ctx context.Context, r request) (*http.Response, error) {
 	if response.StatusCode >= http.StatusMultipleChoices && response.StatusCode != r.extraSuccessStatus {
 		defer drainBody(response)
 		return nil, decodeErrorResponse(response)
+	}
+	return response, nil
+}
+
+// do sends a request, and returns its response without the heartbeats, which it reports to the request's context.
+func (c *Client) do(req *http.Request) (*http.Response, error) {
+	response, err := c.httpClient().Do(req)
+	if err != nil {
+		return nil, err
+	}
+	if err := heartbeat.Unwrap(response, func(step progress.Step) { progress.Report(req.Context(), step) }); err != nil {
+		// Without heartbeats, Do would have failed, so the error gets the same type.
+		return nil, &url.Error{Op: req.Method[:1] + strings.ToLower(req.Method[1:]), URL: req.URL.Redacted(), Err: err}
 	}
 	return response, nil
 }

@@ -36,6 +36,7 @@ func (c *call) readBody(limit int64) ([]byte, error) {
 	case err == nil:
 		// Clear the deadline, because net/http keeps reading in the background to detect a client disconnect.
 		_ = http.NewResponseController(c.w).SetReadDeadline(time.Time{})
+		c.startHeartbeats()
 		return data, nil
 	case errors.Is(err, budget.ErrExhausted):
 		c.discardBody()

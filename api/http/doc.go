@@ -17,6 +17,8 @@
 //   - A subscription as NDJSON or Server-Sent Events says why it ends (TestSubscribeNDJSON,
 //     TestSubscribeSSE, TestSubscribeEndsAtStop). A client that does not read its subscription
 //     delays no other client (TestUnreadLinesDelayNobody).
+//   - A slow request gets heartbeats if its client accepts them, and then the response that it would have got without
+//     them (TestHeartbeats). Handlers know nothing of this: heartbeats.go puts a writer below them.
 //   - A client that follows the log gets each event once and in order, and no event above an open
 //     append (TestFollowEvents). It is told when the broker stops (TestFollowEndsWithTheBroker).
 //     A slow client holds no snapshot.

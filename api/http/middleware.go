@@ -12,14 +12,19 @@ import (
 	"time"
 
 	"leat/api"
+	"leat/api/internal/heartbeat"
 	"leat/eventstore"
 )
 
-// requestInfo holds the access log fields of a request. The request's context carries it.
+// requestInfo holds the access log fields of a request, and what the middleware shares with its handler. The request's context
+// carries it.
 type requestInfo struct {
 	id          string
 	highTraffic bool   // a high-traffic route, logged at debug level
 	user        string // "" without credentials
+
+	recorder   *responseRecorder
+	heartbeats *heartbeat.Writer // nil if the response has none
 
 	// The matched route, which unlike the request has bounded cardinality. Both are "" if no route matches.
 	method, route string
@@ -52,6 +57,7 @@ func (s *server) middleware(next http.Handler) http.Handler {
 		}
 		r = r.WithContext(context.WithValue(r.Context(), requestInfoKey{}, info))
 		recorder := &responseRecorder{ResponseWriter: w}
+		info.recorder = recorder
 		defer s.recoverAndLogRequest(recorder, r, started)
 		if err := s.checkHostAndCSRF(r); err != nil {
 			s.respondWithError(&call{w: recorder, r: r}, err)
@@ -63,6 +69,10 @@ func (s *server) middleware(next http.Handler) http.Handler {
 
 // recoverAndLogRequest logs the request, and sends an error response if the handler panicked.
 func (s *server) recoverAndLogRequest(w *responseRecorder, r *http.Request, started time.Time) {
+	info := requestInfoOf(r)
+	if info.heartbeats != nil {
+		defer info.heartbeats.Stop() // an aborted response must not get its end
+	}
 	fault := recover()
 	if fault == http.ErrAbortHandler { //nolint:errorlint // net/http compares so too
 		panic(fault)
@@ -79,7 +89,9 @@ func (s *server) recoverAndLogRequest(w *responseRecorder, r *http.Request, star
 			(&call{w: w, r: r}).write(p.Status, api.ContentProblem, data)
 		}
 	}
-	info := requestInfoOf(r)
+	if info.heartbeats != nil {
+		info.heartbeats.End()
+	}
 	if !w.hijacked && info.endReason == "" {
 		s.metrics.observeRequest(info, w.status, time.Since(started))
 	}

@@ -63,7 +63,7 @@ type Config struct {
 	Metrics     *prometheus.Registry       // the server registers its metrics here; default: a new registry
 	Hosts       []string                   // host names of the broker, besides localhost and IP addresses; see ParseHosts
 	Origins     Origins                    // sites whose pages may subscribe and consume; default: the broker's own host
-	Heartbeat   time.Duration              // time without messages until a subscriber gets a heartbeat; default 15 s
+	Heartbeat   time.Duration              // longest silence of a subscription, or of a request that accepts heartbeats; default 15 s
 	Stuck       time.Duration              // timeout for a client that stops reading or sending; default 60 s
 	Logger      *slog.Logger               // default slog.Default()
 	LogID       eventstore.LogID           // which every response names; default: none
@@ -212,6 +212,7 @@ func consoleMiddleware() gin.HandlerFunc {
 
 // handle makes a handler for gin from a route.
 func (s *server) handle(r route) gin.HandlerFunc {
+	sendsHeartbeats := r.sendsHeartbeats()
 	return func(c *gin.Context) {
 		info := requestInfoOf(c.Request)
 		info.highTraffic = r.op.highTraffic
@@ -221,6 +222,9 @@ func (s *server) handle(r route) gin.HandlerFunc {
 		defer call.memoryAccount.Close()
 		call.extendReadDeadline()
 		call.applySkipDamagedHeader()
+		if sendsHeartbeats {
+			s.offerHeartbeats(call)
+		}
 		if r.allowsCrossOriginRead() {
 			s.setCORSHeaders(c.Writer, c.Request)
 		}
