@@ -33,6 +33,7 @@ func (c *cli) withBrokerOrArchive(cmd *cobra.Command, do func(c *call) error) fu
 		if err != nil {
 			return err
 		}
+		defer showStatusLine(cmd)()
 		pipes := &pipeListener{conns: make(chan net.Conn), closed: make(chan struct{})}
 		server := &http.Server{Handler: httpapi.OfArchive(reader, slog.New(slog.DiscardHandler)), ReadHeaderTimeout: time.Minute}
 		go func() { _ = server.Serve(pipes) }() // server.Close stops it

@@ -121,6 +121,7 @@ func (c *cli) withBroker(do func(c *call) error) func(*cobra.Command, []string) 
 			return err
 		}
 		defer broker.Close()
+		defer showStatusLine(cmd)()
 		call := &call{printer: c.printer(cmd), cmd: cmd, args: args, broker: broker, connFingerprint: c.connFingerprint}
 		call.broker = broker.OnWarning(call.warn)
 		if err := call.resolveRelativeTimes(); err != nil {

@@ -13,7 +13,7 @@ import (
 
 // showSpinner shows a spinner on a terminal.
 func showSpinner(what string) (done func()) {
-	_, done = showCounter(what)
+	_, done = showCounter(what, progressbar.OptionSetRenderBlankState(true)) // otherwise it would wait for a first count
 	return done
 }
 
@@ -62,7 +62,7 @@ func pollProgress(ctx context.Context, what string, look func(context.Context) (
 func barOptions(what string) []progressbar.Option {
 	return []progressbar.Option{
 		progressbar.OptionSetDescription(what),
-		progressbar.OptionSetWriter(os.Stderr),
+		progressbar.OptionSetWriter(barWriter{}),
 		progressbar.OptionSetElapsedTime(true),
 		progressbar.OptionClearOnFinish(),
 	}

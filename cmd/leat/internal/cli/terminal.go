@@ -34,6 +34,7 @@ func (e *terminalEscaper) Write(p []byte) (int, error) {
 	if slices.ContainsFunc(text, func(c byte) bool { return c > '~' || c < ' ' && c != '\n' }) {
 		text = e.escape(text)
 	}
+	terminalStatus.makeWayFor(text)
 	if _, err := e.to.Write(text); err != nil {
 		return 0, err
 	}

@@ -114,9 +114,7 @@ func checkpointMismatchError(ctx context.Context, k databaseMaintainer, t trustA
 }
 
 func verifyViews(ctx context.Context, k databaseMaintainer, p printer, fromCheckpoint bool, limit int) error {
-	done := showSpinner("verifying")
 	result, err := k.Verify(ctx, fromCheckpoint, limit)
-	done()
 	if err != nil {
 		return err
 	}

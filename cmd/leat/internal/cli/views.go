@@ -126,6 +126,7 @@ func (c *cli) runWithDatabaseMaintainer(cmd *cobra.Command, do func(ctx context.
 			return err
 		}
 		defer k.Close()
+		defer showStatusLine(cmd)()
 		return do(cmd.Context(), k, c.printer(cmd))
 	}
 }
