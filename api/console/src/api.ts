@@ -1,5 +1,6 @@
 // Calls of the HTTP API, with the types of /openapi.json (npm run types).
 
+import { fetchPatiently } from './heartbeats'
 import { parse, write } from './json'
 import type { components, paths } from './openapi'
 
@@ -92,7 +93,7 @@ export async function callForText<M extends Method, P extends PathOf<M>>(
   let response: Response
   let text: string
   try {
-    response = await fetch(address(path, input as object), {
+    response = await fetchPatiently(address(path, input as object), {
       method: method.toUpperCase(),
       signal: options.signal,
       headers: {
@@ -146,6 +147,7 @@ async function lastLine<T>(response: Response, step: (soFar: T) => void): Promis
     rest = lines.pop() as string
     for (last of lines) {
       if (last.startsWith(interruptedPrefix)) {
+        reader?.cancel().catch(() => {}) // the broker may have broken the connection already
         return last
       }
       step(parse(last) as T)

@@ -10,6 +10,7 @@ import { Session, someChannel, useRights } from './rights'
 import { lazy } from './ui/lazy'
 import { LogLabel } from './ui/log_label'
 import { Loading, Page, Refused } from './ui/page'
+import { Working } from './ui/working'
 
 /** The pages by route, each loaded lazily. */
 const pages = {
@@ -141,6 +142,7 @@ function Shell({ session }: { session: Schemas['Session'] }) {
             </Route>
           </Switch>
         </Suspense>
+        <Working />
       </main>
     </>
   )

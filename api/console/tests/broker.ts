@@ -136,7 +136,7 @@ let portsTaken = 0
  * Returns a port that stays free while a broker starts or restarts. So it is below the ports that the system hands to any
  * program that asks for one, and in a block of 20 that depends on this worker's process.
  */
-async function freePort(): Promise<number> {
+export async function freePort(): Promise<number> {
   for (;;) {
     const port = 10_000 + (((process.pid % 250) * 20 + portsTaken++) % 5000)
     const free = await new Promise((resolve) => {

@@ -22,10 +22,11 @@ test('the log, a search and dead letters are saved whole, or not at all', async 
     const plain = window.fetch
     window.fetch = async (...request) => {
       const response = await plain(...request)
-      const cut = new TransformStream({ flush: (to) => to.error(new TypeError('network error')) })
-      return response.headers.get('Content-Type')?.startsWith('text/csv')
-        ? new Response(response.body?.pipeThrough(cut))
-        : response
+      if (!new Headers(request[1]?.headers).get('Accept')?.startsWith('text/csv')) {
+        return response
+      }
+      // All rows arrive, and the proxy ends its response properly. Only the broker's last frame is missing.
+      return new Response((await response.text()).replace(/.*\n$/, ''), response)
     }
   })
   await button.click()

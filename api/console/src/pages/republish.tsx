@@ -99,9 +99,9 @@ function Plan({ of: body, times }: { of: Schemas['RepublishRequest']; times: num
               allowed={may('recover', body.source)}
               label={body.again ? 'Start the recall' : 'Start the republish'}
               over={shown.messages === 0}
-              run={async () => {
-                const done = await call('post', '/v1/republishes', { body: { ...body, to: shown.to } }) // not what came after the preview
-                return resultOf(done)
+              run={async (progress) => {
+                const previewed = { ...body, to: shown.to } // not what came after the preview
+                return resultOf(await call('post', '/v1/republishes', { body: previewed }, countIn(progress)))
               }}
             >
               <Confirmation of={shown} renewing={plan.isFetching || plan.isError} />
@@ -145,6 +145,11 @@ function leftOut({ target, waiting, superseded, recalled, skipRecalled, gone, un
     [unroutable, 'no link matches'],
   ]
   return reasons.flatMap(([n, reason]) => (n ? `${count(n)} left out: ${reason}.` : []))
+}
+
+/** The options of a call that shows how many messages it has republished so far. */
+function countIn(progress: (text: string) => void) {
+  return { step: (soFar: Schemas['Republish']) => progress(`${many(soFar.messages, 'message')} republished so far…`) }
 }
 
 function resultOf(done: Schemas['Republish']): ComponentChildren {
@@ -282,9 +287,9 @@ function List() {
                       allowed={may('recover', r.source) && (r.source === r.target || may('publish', r.target))}
                       label="Resume"
                       title={`Resume the republish of ${r.source}`}
-                      run={async () => {
-                        const done = await call('post', '/v1/republishes/{id}/resume', { path: { id: r.id as number } })
-                        return resultOf(done)
+                      run={async (progress) => {
+                        const path = { id: r.id as number }
+                        return resultOf(await call('post', '/v1/republishes/{id}/resume', { path }, countIn(progress)))
                       }}
                     >
                       <p>

@@ -1,6 +1,7 @@
 import { useEffect, useRef, useState } from 'preact/hooks'
 import { address, knownLog } from '../api'
 import { bytes } from '../format'
+import { fetchPatiently } from '../heartbeats'
 
 /** Hands a file to the browser's downloads. */
 export function save(name: string, content: Blob) {
@@ -24,7 +25,7 @@ async function fetchTable(
   signal: AbortSignal,
   progress: (size: number) => void,
 ): Promise<Blob> {
-  const response = await fetch(address(route, input), {
+  const response = await fetchPatiently(address(route, input), {
     signal,
     method: input.body ? 'POST' : 'GET',
     body: JSON.stringify(input.body),
