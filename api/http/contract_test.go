@@ -128,9 +128,9 @@ func callAllRoutes(t *testing.T, rewrite func(c *contract, method, path, body st
 	slices.Sort(routes)
 	require.Equal(t, routes, c.operations())
 
-	call := func(status int, method, path, body string, headers ...header) reply {
+	call := func(status int, method, path, body string) reply {
 		t.Helper()
-		r := s.must(status, method, path, rewrite(c, method, path, body), headers...)
+		r := s.must(status, method, path, rewrite(c, method, path, body))
 		c.check(method, path, r)
 		return r
 	}
