@@ -139,7 +139,7 @@ func LogOf(state domain.LogState, seal *Seal) Log {
 	log := Log{Begin: state.Begin, Seal: seal, Partitions: make([]LogPartition, len(state.Partitions))}
 	for i, p := range state.Partitions {
 		log.Partitions[i] = LogPartition{
-			Name: p.Name, From: p.Low, To: p.High - 1, Events: p.Events, Bytes: p.Bytes, FirstAt: p.FirstAt, LastAt: p.LastAt,
+			Name: p.Name, From: p.Low, To: p.High - 1, Events: p.Events, Bytes: p.Bytes, FirstAt: utcOrNil(p.FirstAt), LastAt: utcOrNil(p.LastAt),
 			Settled: p.Settled, Sealed: p.Sealed, Archived: p.Archived, Pins: make([]LogPin, len(p.Pins)),
 		}
 		for j, pin := range p.Pins {
@@ -147,6 +147,13 @@ func LogOf(state domain.LogState, seal *Seal) Log {
 		}
 	}
 	return log
+}
+
+func utcOrNil(at *time.Time) *time.Time {
+	if at == nil {
+		return nil
+	}
+	return new(at.UTC())
 }
 
 // Proof is cryptographic evidence that the events of a message and its copies are in the log.
