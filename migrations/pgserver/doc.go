@@ -5,8 +5,9 @@
 //
 //   - A folder has one owner. A second Start on the folder fails with a *LockedError that names
 //     the owner (TestSecondOwnerRefused_System).
-//   - No server stays behind. If this process is killed, the kernel asks the server to shut
-//     down (TestParentKilled_System, on Linux).
+//   - No server stays behind. If this process is killed, the server is asked to shut down: on
+//     Linux by the kernel, and elsewhere by a shell that watches this process
+//     (TestParentKilled_System).
 //   - A folder of another major version is never changed (TestOtherMajor_System).
 //   - If initdb is interrupted, no incomplete cluster remains: it works in a temporary folder,
 //     which is renamed at the end.

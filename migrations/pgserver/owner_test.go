@@ -24,7 +24,7 @@ import (
 
 // helperEnv names an environment variable. If it is set to a folder, the test binary starts and owns a server in that
 // folder.
-const helperEnv = "LEAT_PGSERVER_HELPER"
+const helperEnv = "LEAT_TEST_PGSERVER_HELPER"
 
 // helper prints the server's pid and URL, and waits for the end of its input.
 func helper(dir string) int {
@@ -87,9 +87,6 @@ func startHelper(t *testing.T, program, dir string, cred *syscall.Credential) (c
 
 func TestParentKilled_System(t *testing.T) {
 	t.Parallel()
-	if runtime.GOOS != "linux" {
-		t.Skip("only Linux tells children of their parent's death")
-	}
 	dir := tempDir(t)
 	cmd, _, pid, address := startHelper(t, os.Args[0], dir, nil)
 	keepWord(t, address)

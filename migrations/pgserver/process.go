@@ -63,7 +63,12 @@ func (p *process) run(started chan<- error, out, in *os.File, log *slog.Logger) 
 		defer close(logged)
 		p.logTail.forwardToLogger(out, log)
 	}()
+	endWatch, err := watchParent(p.cmd)
+	if err != nil {
+		log.Warn("PostgreSQL will keep running if this process is killed", "error", err)
+	}
 	p.err = p.cmd.Wait()
+	endWatch()
 	// Wait at most a second for the rest of the server's log, because its children may outlive it and keep the pipe
 	// open.
 	select {

@@ -13,6 +13,9 @@ import (
 // dieWithParent makes the kernel ask the child to shut down when this process dies.
 func dieWithParent(cmd *exec.Cmd) { cmd.SysProcAttr.Pdeathsig = sigFastShutdown }
 
+// watchParent has nothing to do, because dieWithParent is enough.
+func watchParent(*exec.Cmd) (end func(), err error) { return func() {}, nil }
+
 // isPostgresInDir reports whether a process is a PostgreSQL server that works in a folder.
 func isPostgresInDir(pid int, folder string) bool {
 	proc := filepath.Join("/proc", strconv.Itoa(pid))
