@@ -1,5 +1,6 @@
 import { execFileSync } from 'node:child_process'
 import { defineConfig } from '@playwright/test'
+import '../client/typescript/src/tests/environment'
 
 // The browser of the system, so that nothing is downloaded. The headless shell needs half the CPU of the others.
 const browser = ['chromium-headless-shell', 'chromium', 'chromium-browser', 'google-chrome'].flatMap((name) => {

@@ -23,6 +23,7 @@ import (
 	"go.uber.org/goleak"
 
 	"leat/migrations/pgserver"
+	_ "leat/migrations/testenv" // keeps the developer's own settings out of the tests
 )
 
 // URLEnv names the environment variable with the URL of a server for the tests.

@@ -24,7 +24,7 @@
 // _Cost: make test skips them, and make test-cost runs them. Only those that also check a guarantee or a rule stay in make test.
 //
 // If LEAT_TEST_DATABASE_URL is set, tests use the server with this URL. Its role must be a
-// superuser.
+// superuser. Leat's own tests ignore PGPASSWORD and the other variables of libpq (see package testenv).
 //
 // Other slow tests have a name that ends in _Long, and run with make test LONG=1.
 //

@@ -23,6 +23,7 @@ import (
 
 	"leat/api/client"
 	"leat/api/client/leattest"
+	_ "leat/migrations/testenv" // keeps the developer's own settings out of the tests
 )
 
 // Main runs the tests and examples of a package, and returns the exit code. It then stops the sandbox, if an example has

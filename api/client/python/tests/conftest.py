@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import random
+import re
 import shutil
 import socket
 import subprocess
@@ -17,6 +18,17 @@ from urllib.request import urlopen
 import pytest
 
 LEAT = Path(__file__).parents[4] / "bin" / "leat"
+OWN_SETTING = re.compile(r"PG|PSQL|AWS_|OTEL_|LEAT_|(https?|all|no)_proxy$", re.IGNORECASE)
+TEST_SETTING = re.compile(r"LEAT_(TEST_.*|POSTGRES_BIN|CLIENTS|FAULTS)")
+
+
+def pytest_configure() -> None:
+    """Keeps the developer's own settings out of the tests, and out of the brokers that they start."""
+    for name in list(os.environ):
+        if OWN_SETTING.match(name) and not TEST_SETTING.fullmatch(name):
+            del os.environ[name]
+    for name in "LEAT_CONTEXT_FILE", "PSQLRC", "AWS_CONFIG_FILE", "AWS_SHARED_CREDENTIALS_FILE":
+        os.environ[name] = os.devnull
 
 
 class Broker:

@@ -18,7 +18,6 @@ import (
 
 	"leat/api/server"
 	"leat/migrations/dbtest"
-	"leat/migrations/pgserver"
 )
 
 // Timeout is the timeout for waits in tests, long enough for a loaded machine.
@@ -32,18 +31,7 @@ var runCLI RunFunc
 // Main runs the tests of a binary, as dbtest.Main does, and returns its exit code. Call it from TestMain with cli.Run.
 func Main(m *testing.M, cli RunFunc) int {
 	runCLI = cli
-	// A developer's own settings must not reach the tests.
-	for _, entry := range os.Environ() {
-		name, _, _ := strings.Cut(entry, "=")
-		if strings.HasPrefix(name, "LEAT_") && name != pgserver.BinEnv && !isTestEnvVar(name) || name == binaryPathEnvVar {
-			_ = os.Unsetenv(name) // it fails only for an invalid name
-		}
-	}
-	// Isolate the developer's saved contexts too. The null device holds none and stores none.
-	if err := os.Setenv("LEAT_CONTEXT_FILE", os.DevNull); err != nil {
-		fmt.Fprintln(os.Stderr, "clitest:", err)
-		return 1
-	}
+	_ = os.Unsetenv(binaryPathEnvVar) // it fails only for an invalid name
 	code := dbtest.Main(m, server.Functions()...)
 	if err := removeBinary(); err != nil {
 		fmt.Fprintln(os.Stderr, "clitest:", err)

@@ -31,7 +31,7 @@ var arrows = map[string][]string{
 var queryLayers = []string{"stmt", "request", "record", "history", "forwarding", "trace", "search", "reconcile", "revisions", "align"}
 
 // leaves are packages that know nothing of the domain, so that every folder may import them.
-var leaves = []string{"eventstore/supervise", "eventstore/pgsession", "eventstore/safefile"}
+var leaves = []string{"eventstore/supervise", "eventstore/pgsession", "eventstore/safefile", "migrations/testenv"}
 
 // homes restricts third-party packages to certain parts of this module, by prefix. The parts are named by folder,
 // independent of the module's name.
@@ -61,7 +61,7 @@ var homes = map[string][]string{
 	"github.com/rabbitmq/":                   {},
 	"pgregory.net/rapid":                     {},
 	"github.com/santhosh-tekuri/jsonschema/": {},
-	"testing":                                {"migrations/dbtest", "api/internal/servertest", "migrations/fuzztest", "cmd/leat/internal/clitest", "api/client/leattest", "api/internal/exampletest"},
+	"testing":                                {"migrations/dbtest", "api/internal/servertest", "migrations/fuzztest", "migrations/testenv", "cmd/leat/internal/clitest", "api/client/leattest", "api/internal/exampletest"},
 }
 
 // goPackage is what go list says of a package.

@@ -1,4 +1,5 @@
 // All tests in one process, because they share a broker.
+import './environment.js'
 import './publish.js'
 import './consume.js'
 import './subscribe.js'

@@ -1,0 +1,3 @@
+package mirrors
+
+import _ "leat/migrations/testenv" // keeps the developer's own settings out of the tests
