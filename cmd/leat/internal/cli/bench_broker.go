@@ -48,6 +48,7 @@ func (c *cli) startBroker(ctx context.Context, tempDir string) (stop func() erro
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("make data folder: %w", err), listener.Close())
 	}
+	ignoreLibpqVariables()
 	// After an interruption, the broker runs on until the channel is deleted.
 	serving, end := context.WithCancel(context.WithoutCancel(ctx))
 	ended := make(chan error, 1)

@@ -53,6 +53,16 @@ func readEnvironment(cmd *cobra.Command) (err error) {
 	return err
 }
 
+// ignoreLibpqVariables removes libpq's variables from the environment, before a command starts an embedded PostgreSQL. They are meant
+// for other servers, and some of them, such as PGSERVICE and PGOPTIONS, would keep leat from using its own.
+func ignoreLibpqVariables() {
+	for _, entry := range os.Environ() {
+		if name, _, _ := strings.Cut(entry, "="); strings.HasPrefix(name, "PG") {
+			_ = os.Unsetenv(name) // it fails only for an invalid name
+		}
+	}
+}
+
 // unknownVariables lists the LEAT_ variables that leat does not use, each with the most
 // similar known name. They may be typing errors. But they are not refused, because
 // Kubernetes sets LEAT_PORT and others for a service with the name leat.

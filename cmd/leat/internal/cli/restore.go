@@ -68,6 +68,9 @@ func restoreCommand(c *cli) *cobra.Command {
 		if err := checkRestoreFlags(cmd, &config); err != nil {
 			return err
 		}
+		if config.DatabaseURL == "" {
+			ignoreLibpqVariables()
+		}
 		progress, done := stepProgress(cmd)
 		from.Until = until.position
 		from.UntilTime = until.Time

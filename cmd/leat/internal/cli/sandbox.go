@@ -42,6 +42,7 @@ func sandboxCommand(c *cli) *cobra.Command {
 		config.Logger = newLogger(c.logOutput, slog.LevelWarn)
 		config.Version = version
 		config.Serving = func(url string) { fmt.Fprintln(cmd.OutOrStdout(), url) }
+		ignoreLibpqVariables()
 		return sandbox.Run(ctx, config)
 	}
 	return cmd

@@ -96,6 +96,9 @@ func serveCommand(c *cli) *cobra.Command {
 		config.Logger = newLogger(c.logOutput, level)
 		config.Version = version
 		config.Serving = systemdNotifier(config.Logger)
+		if config.DatabaseURL == "" {
+			ignoreLibpqVariables()
+		}
 		return server.Run(cmd.Context(), config)
 	}
 	return cmd

@@ -43,6 +43,15 @@ func TestOneBrokerPerFolder(t *testing.T) {
 
 // socketFolder returns the socket folder in the database URL of a private PostgreSQL. psql
 // needs no password there.
+// The user's settings for other PostgreSQL servers do not apply to the embedded one.
+func TestEmbeddedServerIgnoresLibpqVariables(t *testing.T) {
+	t.Parallel()
+	variables := clitest.Environ("PGSERVICE=other", "PGOPTIONS=-c default_transaction_read_only=on", "PGTARGETSESSIONATTRS=standby", "PGCHANNELBINDING=require")
+	broker := clitest.Start(t, clitest.Program(t), variables, clitest.ServeArgs("--data", clitest.DataFolder(t))...)
+	broker.URL, _ = broker.AwaitLine("leat is serving")["url"].(string)
+	broker.Leat("channel", "declare", "orders")
+}
+
 func socketFolder(t *testing.T, status api.Status) string {
 	t.Helper()
 	address, err := url.Parse(status.DatabaseURL)
