@@ -114,6 +114,8 @@ func findBinaries(ctx context.Context, explicit, pgdata string, major int) (bina
 	var unsuitable error = missing
 	if len(found) > 0 {
 		unsuitable = &VersionError{Dir: pgdata, Major: major, Found: found}
+	} else if explicit == "" {
+		unsuitable = withUnpackedServer(missing)
 	}
 	switch {
 	case len(broken.reasons) == 0:
