@@ -10,7 +10,6 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"syscall"
 )
 
 // Content writes the content of a new file.
@@ -82,9 +81,13 @@ func MkdirAll(path string, mode fs.FileMode) error {
 	return err
 }
 
-// SyncDir makes the names in a directory durable. Like PostgreSQL, it skips a directory that this user may not read.
+// Scratch creates a temporary file that disappears when it is closed, even if the process is killed. dir and prefix are those of
+// os.CreateTemp.
+func Scratch(dir, prefix string) (*os.File, error) { return createScratch(dir, prefix) }
+
+// SyncDir makes the names in a directory durable. Like PostgreSQL, it skips a directory that this user may not open.
 func SyncDir(path string) error {
-	dir, err := os.Open(path)
+	dir, err := openDirToSync(path)
 	if errors.Is(err, fs.ErrPermission) {
 		return nil
 	} else if err != nil {
@@ -104,7 +107,7 @@ func syncAfter(err error, path string) error {
 // syncAndClose accepts what cannot be synced: pipes, terminals, and the directories of some network file systems.
 func syncAndClose(file *os.File) error {
 	err := file.Sync()
-	if errors.Is(err, syscall.EINVAL) || errors.Is(err, errors.ErrUnsupported) {
+	if isUnsyncable(err) {
 		err = nil
 	}
 	return errors.Join(err, file.Close())

@@ -8,18 +8,18 @@ import (
 )
 
 // Windows has neither the signals nor the users that this package needs. This file only lets
-// programs that import the package compile there. The leat program does not: run it in WSL.
+// programs that import the package compile there.
 
 const sigStop = syscall.SIGKILL
 
+var errWindows = errors.New("an embedded PostgreSQL server is not supported on Windows: use WSL")
+
 type osUser struct{ name string }
 
-func serverOSUser(string) (osUser, error) {
-	return osUser{}, errors.New("an embedded PostgreSQL server is not supported on Windows: use WSL")
-}
+func serverOSUser(string) (osUser, error) { return osUser{}, errWindows }
 
 func (osUser) chown(string) error { return nil }
 
 func (osUser) setCommandUser(*exec.Cmd) {}
 
-func flock(*os.File) error { return nil }
+func flock(*os.File) error { return errWindows }

@@ -276,15 +276,15 @@ func messageEnvironment(d api.Delivery) []string {
 // time to finish is over.
 func (e *consumer) runExecCommand(ctx context.Context, d api.Delivery) error {
 	cmd := exec.CommandContext(ctx, "sh", "-c", e.execCommand)
+	if err := useOwnProcessGroup(cmd); err != nil {
+		return err
+	}
 	cmd.Env = append(append(os.Environ(), messageEnvironment(d)...), e.causeEnvironment(d))
 	stderr, err := newStderrTail(unwrapEscaper(e.cmd.ErrOrStderr()))
 	if err != nil {
 		return fmt.Errorf("run command: %w", err)
 	}
 	cmd.Stdout, cmd.Stderr = unwrapEscaper(e.out), stderr.pipe
-	// Ctrl-C in a terminal must only reach leat, so that the command can finish.
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
-	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGTERM) }
 	cmd.WaitDelay = 10 * time.Second
 	failure := runWithInput(cmd, d.Bytes())
 	err = stderr.finish(failure)

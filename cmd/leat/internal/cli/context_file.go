@@ -9,7 +9,6 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"syscall"
 
 	"leat/eventstore/literal"
 	"leat/eventstore/safefile"
@@ -61,7 +60,7 @@ func readContexts(path string) (contextFile, error) {
 	if data = literal.Text(data); strings.TrimSpace(string(data)) == "" {
 		return f, nil
 	}
-	if info.Mode().Perm()&0o077 != 0 {
+	if othersHaveAccess(info) {
 		return f, fmt.Errorf("other users have access to the credentials in %s: run %s", path, shellCommand("chmod 600", path))
 	}
 	if err := json.Unmarshal(data, &f); err != nil {
@@ -88,7 +87,7 @@ func (f *contextFile) get(name string) (savedContext, error) {
 	}
 }
 
-// changeContexts replaces the file atomically. A lock on its directory makes concurrent commands take turns.
+// changeContexts replaces the file atomically. A lock makes concurrent commands take turns.
 func changeContexts(change func(f *contextFile) error) error {
 	path := contextPath()
 	if path == "" {
@@ -103,12 +102,11 @@ func changeContexts(change func(f *contextFile) error) error {
 	if err := safefile.MkdirAll(filepath.Dir(path), 0o700); err != nil {
 		return fmt.Errorf("save the contexts: %w", err)
 	}
-	dir, err := os.Open(filepath.Dir(path))
+	lock, err := lockForReplacing(path)
 	if err != nil {
 		return fmt.Errorf("save the contexts: %w", err)
 	}
-	defer dir.Close()
-	_ = syscall.Flock(int(dir.Fd()), syscall.LOCK_EX) // NFS cannot lock a directory; the file stays whole without the lock
+	defer lock.Close()
 	f, err := readContexts(path)
 	if err != nil {
 		return err

@@ -10,7 +10,6 @@ import (
 	"path"
 	"slices"
 	"strings"
-	"syscall"
 
 	jsonv2 "github.com/go-json-experiment/json"
 	"github.com/spf13/cobra"
@@ -168,7 +167,7 @@ func readLog(c *call, filter client.EventsFilter, lines bool) (err error) {
 		notes = append(notes, c.eventsBeyond(filter, last)...)
 	}
 	switch {
-	case errors.Is(err, syscall.EPIPE), errors.Is(err, io.ErrClosedPipe):
+	case isBrokenPipe(err), errors.Is(err, io.ErrClosedPipe):
 		return nil // the reader of the output has closed it
 	case err == nil && last == 0 && !c.machineReadable && c.ctx().Err() == nil:
 		c.reportEmpty("events")

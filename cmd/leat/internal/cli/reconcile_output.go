@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"leat/api"
+	"leat/eventstore/safefile"
 )
 
 // reconcileOutput prints a reconciliation without holding its lists of differences in memory. Table and --field output
@@ -154,10 +155,9 @@ func (s *spool) write(text []byte) (err error) {
 		return nil
 	}
 	if s.file == nil {
-		if s.file, err = os.CreateTemp("", "leat-reconcile-"); err != nil {
+		if s.file, err = safefile.Scratch("", "leat-reconcile-"); err != nil {
 			return err
 		}
-		_ = os.Remove(s.file.Name()) // unlink now, so that a kill leaves no file; if that fails, close removes it
 	}
 	n, err := s.file.Write(s.buffered)
 	s.size += int64(n)
@@ -175,6 +175,5 @@ func (s *spool) reader() io.Reader {
 func (s *spool) close() {
 	if s.file != nil {
 		_ = s.file.Close()
-		_ = os.Remove(s.file.Name())
 	}
 }

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
-	"syscall"
 	"time"
 	"unicode/utf8"
 
@@ -147,7 +146,7 @@ func (c *call) warnIfTrimmed(stream, from string) {
 func followExitError(ctx context.Context, err error, complete bool) error {
 	_, unprinted := errors.AsType[*printFailedError](err) // the connection to the broker can fail with EPIPE too
 	switch {
-	case unprinted && errors.Is(err, syscall.EPIPE):
+	case unprinted && isBrokenPipe(err):
 		return errClosedPipe
 	case errors.Is(err, io.ErrClosedPipe):
 		return nil // the caller of Run has closed its own io.Pipe

@@ -65,6 +65,7 @@ func (c *cli) installUsageChecks(cmd *cobra.Command) {
 	if cmd.Args == nil {
 		cmd.Args = args
 	}
+	cmd.Args = cobra.MatchAll(checkSystem, cmd.Args)
 	for _, below := range cmd.Commands() {
 		c.installUsageChecks(below)
 	}

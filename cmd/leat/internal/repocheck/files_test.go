@@ -18,6 +18,8 @@ var unsyncedFiles = map[string]string{
 	"cmd/leat/internal/clitest/":  "for tests",
 	"migrations/dbtest/":          "for tests",
 	"migrations/pgserver/lock.go": "a lock ends with its process",
+
+	"cmd/leat/internal/cli/system_windows.go": "a lock ends with its process",
 }
 
 // A call that creates or renames a file belongs in package safefile. Scratch files, whose directory is left to the system, are exempt.

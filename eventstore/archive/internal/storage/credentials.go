@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
+	"runtime"
 	"strings"
 	"time"
 
@@ -68,7 +69,11 @@ func (p *processProvider) Retrieve() (credentials.Value, error) {
 }
 
 func (p *processProvider) RetrieveWithCredContext(*credentials.CredContext) (credentials.Value, error) {
-	words, err := shlex.Split(p.command)
+	line := p.command
+	if runtime.GOOS == "windows" { // there, a backslash separates folders, and escapes nothing
+		line = strings.ReplaceAll(line, `\`, `\\`)
+	}
+	words, err := shlex.Split(line)
 	if _, notProgram := exec.LookPath(p.command); notProgram == nil { // the INI parser removes quotes around a whole value
 		words = []string{p.command}
 	} else if err != nil || len(words) == 0 {

@@ -7,8 +7,11 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"path/filepath"
 	"regexp"
 	"strings"
+
+	"leat/eventstore/safefile"
 )
 
 // Store is a flat set of named files. A missing file is reported as fs.ErrNotExist.
@@ -72,10 +75,12 @@ func At(ctx context.Context, location string) (Store, error) {
 	switch {
 	case parts == nil && strings.HasPrefix(strings.ToLower(location), "s3:"): // a mistyped S3 URL would otherwise be taken for a local directory
 		return nil, errors.New("a bucket is written s3://bucket/prefix, with two slashes; begin the path of a directory with ./")
-	case parts == nil:
+	case parts == nil, filepath.VolumeName(location) != "": // C://archive is a path on Windows
 		return dirStore(location), nil
 	case strings.EqualFold(parts[1], "s3"):
 		return newS3Store(ctx, parts[2])
+	case strings.EqualFold(parts[1], "file") && filepath.VolumeName(strings.TrimPrefix(parts[2], "/")) != "": // file:///C:/archive
+		return dirStore(strings.TrimPrefix(parts[2], "/")), nil
 	case strings.EqualFold(parts[1], "file") && strings.HasPrefix(parts[2], "/"):
 		return dirStore(parts[2]), nil
 	}
@@ -121,15 +126,12 @@ func withTempFile(use func(*os.File) error) error {
 
 // newTempFile returns a temporary file without a name, so that a killed process leaves no messages on the disk.
 func newTempFile() (*os.File, error) {
-	file, err := os.CreateTemp("", "leat-archive-*")
+	file, err := safefile.Scratch("", "leat-archive-")
 	if home, _ := os.UserHomeDir(); err != nil && home != "" { // a container may have no other writable place
-		file, err = os.CreateTemp(home, "leat-archive-*")
+		file, err = safefile.Scratch(home, "leat-archive-")
 	}
 	if err != nil {
 		return nil, fmt.Errorf("make a temporary file (TMPDIR says where): %w", err)
-	}
-	if err := os.Remove(file.Name()); err != nil {
-		return nil, errors.Join(err, file.Close())
 	}
 	return file, nil
 }
