@@ -187,14 +187,7 @@ tools: ## install the programs that some tests skip without; with CI=true they f
 .PHONY: rename
 rename: ## name the module, as in: make rename MODULE=github.com/owner/leat
 	@test -n '$(MODULE)' || { echo 'make rename needs MODULE=github.com/owner/leat' >&2; exit 1; }
-	@# Only import declarations change: other strings, such as the session name "leat/4", are not paths.
-	@old=$$(go list -m) && path="s#\"$$old/#\"$(MODULE)/#" && \
-	grep -rlIF --null $(addprefix --exclude-dir=,.git bin data node_modules) "\"$$old/" . | \
-		xargs -0 sed -i -e "/^import ($$/,/^)$$/$$path" -e "/^import [^(]/$$path" && \
-	sed -i "s#-replace $$old=#-replace $(MODULE)=#" docs/guides/clients.md && \
-	sed -i "s#module-path: $$old\$$#module-path: $(MODULE)#" .golangci.yml && \
-	sed -i -E "s#^(replace |require |\t)$$old( =>| v0)#\1$(MODULE)\2#" $(MODULES:=/go.mod) && \
-	go mod edit -module '$(MODULE)'
+	@bash .ci/rename '$(MODULE)' $(MODULES)
 
 .PHONY: release
 release: ## build the archives and client packages in bin/release; CLIENTS=no omits the packages
@@ -232,7 +225,7 @@ test-upgrade: postgres ## run the system tests that upgrade from each release; R
 .PHONY: compat
 compat: postgres build ## check that programs for the releases still work: make compat GATES='go sql'
 	@go test -C .ci/gates -vet=off .
-	@python=$$(.ci/python) && "$$python" .ci/gates/gates.py $(GATES)
+	@. .ci/environment && python=$$(.ci/python) && "$$python" .ci/gates/gates.py $(GATES)
 
 ##@ Console, clients and examples
 

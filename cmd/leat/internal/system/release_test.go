@@ -1,7 +1,6 @@
 package system
 
 import (
-	"crypto/sha256"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -44,10 +43,10 @@ func TestRelease(t *testing.T) {
 	t.Parallel()
 	platform := runtime.GOOS + "-" + runtime.GOARCH
 	archive := "bin/release/leat-v1.2-" + platform + ".tar.gz"
-	var releases []string
+	var releases, checksums []string
 	for _, mask := range []string{"022", "077"} {
 		dir := t.TempDir()
-		for _, name := range []string{"Makefile", ".ci/goflags", ".ci/notices", ".ci/release", "LICENSE", "README.md", "docs/systemd/leat.service", "docs/examples/.gitignore"} {
+		for _, name := range []string{"Makefile", ".ci/goflags", ".ci/make_zip.py", ".ci/notices", ".ci/release", "LICENSE", "README.md", "docs/systemd/leat.service", "docs/examples/.gitignore"} {
 			text, err := os.ReadFile(filepath.Join("../../../..", name))
 			require.NoError(t, err)
 			writeBelow(t, dir, name, string(text))
@@ -55,13 +54,15 @@ func TestRelease(t *testing.T) {
 		for name, text := range smallProgram {
 			writeBelow(t, dir, name, text)
 		}
-		clitest.RunIn(t, dir, "sh", "-c", "umask "+mask+" && make release VERSION=v1.2 PLATFORMS="+runtime.GOOS+"/"+runtime.GOARCH+" POSTGRES= CLIENTS=no")
+		clitest.RunIn(t, dir, "sh", "-c", "umask "+mask+" && make release VERSION=v1.2 PLATFORMS='windows/amd64 "+runtime.GOOS+"/"+runtime.GOARCH+"' POSTGRES= CLIENTS=no")
 		clitest.RunIn(t, filepath.Join(dir, "bin/release"), "sha256sum", "--check", "SHA256SUMS")
 		made, err := os.ReadFile(filepath.Join(dir, archive))
 		require.NoError(t, err)
 		releases = append(releases, string(made))
+		checksums = append(checksums, clitest.ReadFile(t, filepath.Join(dir, "bin/release/SHA256SUMS")))
 	}
-	require.Equal(t, sha256.Sum256([]byte(releases[0])), sha256.Sum256([]byte(releases[1])))
+	require.Equal(t, checksums[0], checksums[1])
+	require.Contains(t, checksums[0], "leat-v1.2-windows-amd64.zip")
 
 	page, err := os.ReadFile("../../../../docs/operations/install.md")
 	require.NoError(t, err)
