@@ -1,4 +1,4 @@
-// Command windows checks that packages compile for Windows: windows DIR PATTERN...
+// Command typecheck checks that packages compile for another system: typecheck GOOS/GOARCH DIR PATTERN...
 //
 // It type-checks them and their dependencies from source, which takes a fraction of the time of a cross-compilation.
 package main
@@ -6,20 +6,22 @@ package main
 import (
 	"log"
 	"os"
+	"strings"
 
 	"golang.org/x/tools/go/packages"
 )
 
 func main() {
+	system, architecture, _ := strings.Cut(os.Args[1], "/")
 	list, err := packages.Load(&packages.Config{
-		Dir:  os.Args[1],
-		Env:  append(os.Environ(), "GOOS=windows", "GOARCH=amd64", "CGO_ENABLED=0"),
+		Dir:  os.Args[2],
+		Env:  append(os.Environ(), "GOOS="+system, "GOARCH="+architecture, "CGO_ENABLED=0"),
 		Mode: packages.NeedName | packages.NeedImports | packages.NeedDeps | packages.NeedSyntax | packages.NeedTypes,
-	}, os.Args[2:]...)
+	}, os.Args[3:]...)
 	if err != nil {
 		log.Fatal(err)
 	}
 	if packages.PrintErrors(list) > 0 || len(list) == 0 {
-		log.Fatal("the packages do not compile for Windows")
+		log.Fatal("the packages do not compile for ", os.Args[1])
 	}
 }
