@@ -13,6 +13,10 @@ type Checker struct {
 	Violations []Violation
 	Seen       map[string]int // events by kind, and by kind and reason, so that a test can tell what it has exercised
 
+	// Concurrent says that transactions overlap. The log then does not show how many messages a publish has seen, or which of them a
+	// claim had locked, so the test has to check the limits of queues itself.
+	Concurrent bool
+
 	position   int64
 	queues     map[int]*queue
 	keys       []*key
@@ -160,6 +164,9 @@ func (c *Checker) take(e *Event) {
 
 // checkLimits runs at the end of a transaction, since a publish may overfill a queue before it evicts.
 func (c *Checker) checkLimits() {
+	if c.Concurrent {
+		return
+	}
 	for _, q := range c.queues {
 		messages, bytes := c.visibleSize(q)
 		full := q.Limit.Messages > 0 && messages > q.Limit.Messages || q.Limit.Bytes > 0 && bytes > q.Limit.Bytes

@@ -168,7 +168,7 @@ func (t *torture) check() {
 		torture: t, messages: map[int64]*logged{}, lanes: map[string][]int64{}, fates: map[string]fate{}, recorded: map[string]bool{},
 		heads: map[string]int64{},
 	}
-	checkedElsewhere := []string{scratchPrefix, "aged-", pairPrefix, repairPrefix}
+	checkedElsewhere := []string{scratchPrefix, "aged-", pairPrefix, repairPrefix, overloadPrefix}
 	for event, err := range c.StreamEvents(context.WithoutCancel(t.Context()), client.EventsFilter{}) {
 		require.NoError(t, err)
 		if !slices.ContainsFunc(checkedElsewhere, func(prefix string) bool { return strings.HasPrefix(event.Channel, prefix) }) {
@@ -179,6 +179,7 @@ func (t *torture) check() {
 	l.deliveriesOnRecord()
 	l.transactionsAreAtomic()
 	checker := invariants.New(0)
+	checker.Concurrent = true
 	require.NoError(t, checker.Read(t.Context(), t.pool))
 	for _, v := range checker.Violations {
 		t.violation(0, "%s", v)

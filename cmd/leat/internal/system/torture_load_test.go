@@ -425,7 +425,7 @@ func (t *torture) recover(ctx context.Context, queue string, r *rand.Rand) {
 
 // drained waits until the consumers have settled every message. Until then, publishes that their clients abandoned may
 // still be in progress.
-func (t *torture) drained() {
+func (t *torture) drained(queues []string) {
 	t.Helper()
 	now := time.Now()
 	require.Eventually(t, func() bool {
@@ -433,7 +433,7 @@ func (t *torture) drained() {
 		err := t.pool.QueryRow(t.Context(), `select exists (select from pg_stat_activity where xact_start < $1 and backend_type = 'client backend')`, now).Scan(&open)
 		return err == nil && !open
 	}, timeout, 50*time.Millisecond, "a transaction stays open")
-	for _, queue := range append([]string{"jobs", "orders"}, crowdQueues...) {
+	for _, queue := range queues {
 		var counts string
 		require.Eventually(t, func() bool {
 			c, err := bounded(t.Context(), func(ctx context.Context) (api.Channel, error) { return t.clients[0].Channel(ctx, queue) })

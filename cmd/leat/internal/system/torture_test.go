@@ -44,8 +44,8 @@ var (
 // declares, binds and deletes, torture_log_test.go follows the log, torture_faults_test.go injects the faults, and
 // torture_check_test.go checks all responses against the log. Every fourth round adds a second database
 // (torture_databases_test.go). torture_repairs_test.go has an operator who repairs a consumer group,
-// torture_crowd_test.go a load on many channels, torture_settings_test.go the settings of the queues, torture_patroni_test.go
-// the rounds on Patroni, and torture_hosts_test.go those on several hosts.
+// torture_crowd_test.go a load on many channels, torture_settings_test.go the settings of the queues, torture_overload_test.go
+// queues whose limit or TTL is reached, torture_patroni_test.go the rounds on Patroni, and torture_hosts_test.go those on several hosts.
 type torture struct {
 	*testing.T
 	seed     uint64
@@ -135,7 +135,7 @@ func TestTorture(t *testing.T) {
 		seed++
 	}
 	if *tortureStack == "" { // a short round on another stack may have too few bursts
-		for _, what := range []string{sharedQueueWrites, sharedStreamWrites, sharedLimitedWrites, sharedClaims, duplicatePublishes} {
+		for _, what := range []string{sharedQueueWrites, sharedStreamWrites, sharedLimitedWrites, sharedClaims, duplicatePublishes, evictedMessages, expiredMessages} {
 			require.Positive(t, tortureTotals.counts[what], what)
 		}
 	}
@@ -214,6 +214,7 @@ func (t *torture) run(faults func()) {
 	churn := t.startChurn(publishing, &publishers)
 	entities := t.startEntities(publishing, &publishers)
 	t.startCrowd(publishing, reading, &publishers, &readers)
+	overload := t.startOverload(reading, &readers)
 	t.publishers(publishing, &publishers)
 	publishers.Go(func() { t.erase(publishing) })
 	t.consumers(reading, &readers)
@@ -226,11 +227,13 @@ func (t *torture) run(faults func()) {
 	publishers.Wait()
 	close(t.calm)
 	t.ready()
-	t.drained()
+	overload.finish()
+	queues := slices.Concat([]string{"jobs", "orders"}, crowdQueues, overload.names())
+	t.drained(queues)
 	repairs.finish()
 	tail.finish()
 	group.finish()
-	t.drained() // check that no message has arrived since the queues were first drained
+	t.drained(queues) // check that no message has arrived since the queues were first drained
 	log.finish()
 	stopReading()
 	readers.Wait()
@@ -241,6 +244,7 @@ func (t *torture) run(faults func()) {
 	log.check()
 	churn.check()
 	entities.check()
+	overload.check()
 	t.countSharedStatements()
 	t.count("rounds", 1)
 }
