@@ -110,6 +110,17 @@ func TestSweepIsBoundedByMessages(t *testing.T) {
 	}
 }
 
+// A TTL that has just ended does not wait for the pages of another queue.
+func TestRecentExpiryPassesABacklog(t *testing.T) {
+	t.Parallel()
+	b := fillOverdue(t, commands.Standard, `update leat.queue_runs set expires_at = now()`)
+	b.declare("neighbour", commands.Standard, commands.PolicyPatch{})
+	b.publishTexts("neighbour", "k", "x")
+	exec(t, b.pool, `update leat.queue_runs set expires_at = clock_timestamp() where expires_at is null; select leat.sweep(null)`)
+	require.Empty(t, b.states("neighbour"))
+	require.NotEmpty(t, b.states("q"))
+}
+
 // An expiry that opens a circuit also moves the messages that wait behind it, so they count towards the page.
 func TestSweepIsBoundedByHeldMessages_Long(t *testing.T) {
 	t.Parallel()

@@ -191,6 +191,7 @@ create function leat_core.sweep_runs(
 language plpgsql as $$ -- runs under its callers' settings
 declare
     due     record;
+    others  record;
     shut    integer[];
     lanes   record; -- the channels and FIFO keys that this function has locked in leat.lanes
     free    tid[];  -- the runs that nothing blocks
@@ -201,30 +202,16 @@ begin
     changed := '{}';
     -- This function locks runs before lanes, the reverse of the usual lock order. It therefore never waits for a lane,
     -- so a transaction that holds one and needs its runs is blocked only briefly.
-    with leased as materialized (
-        select r.ctid as tid, r.channel_id, r.routing_key, r.due_at
-        from leat.queue_runs r
-        where (r.state = $IN_FLIGHT or (r.state = $DELAYED and not r.fifo)) and r.state = $IN_FLIGHT and r.due_at >= low and r.due_at <= expired_by
-          and r.fifo = sweep_runs.fifo
-          -- Skip leases that ran out after a slow commit began: the consumer may not have the messages yet (see
-          -- leat_core.restart_leases).
-          and coalesce(r.due_at < (select min(s.began) from leat.slow_commits s where s.channel_id = r.channel_id and s.until > now_), true)
-        order by r.due_at
-        limit page
-        for update skip locked
-    ), mortal as materialized (
-        select r.ctid as tid, r.channel_id, r.routing_key, r.expires_at
-        from leat.queue_runs r
-        where r.expires_at is not null and r.state <= $DELAYED and r.expires_at >= low and r.expires_at <= now_
-          and r.fifo = sweep_runs.fifo
-        order by r.expires_at
-        limit page
-        for update skip locked
-    )
-    select array_agg(d.tid) as runs, array_agg(d.channel_id) as channels, array_agg(d.routing_key) as keys, min(d.due_at) as oldest into due
-    from (select * from leased union all select * from mortal) d;
+    due := leat_core.lock_overdue(now_, low, expired_by, page, fifo, '{}');
     if due.runs is null then
         return;
+    elsif due.full_at is not null then
+        -- Add what has just come due in other queues. Looking further back would read the whole backlog in each sweep.
+        others := leat_core.lock_overdue(now_, greatest(due.full_at + interval '1 microsecond', now_ - interval '1 s'), expired_by, page, fifo,
+            array(select distinct unnest(due.channels)));
+        due.runs := due.runs || others.runs;
+        due.channels := due.channels || others.channels;
+        due.keys := due.keys || others.keys;
     end if;
     shut := leat_core.queues_losing_target(due.channels);
     if fifo then
@@ -265,6 +252,41 @@ begin
     if cardinality(taken) < cardinality(free) or cardinality(due.runs) >= page and changed <> '{}' then
         backlog := due.oldest;
     end if;
+end
+$$;
+
+-- Locks a page each of the runs whose lease and whose time to live has ended, oldest first, apart from those of some queues. It
+-- returns the queue and the key of each. full_at is the last due time of a full page, or null.
+create function leat_core.lock_overdue(
+    now_ timestamptz, low timestamptz, expired_by timestamptz, page integer, fifo boolean, other_than integer[],
+    out runs tid[], out channels integer[], out keys text[], out oldest timestamptz, out full_at timestamptz
+)
+language plpgsql as $$ -- runs under its callers' settings
+begin
+    with leased as materialized (
+        select r.ctid as tid, r.channel_id, r.routing_key, r.due_at
+        from leat.queue_runs r
+        where (r.state = $IN_FLIGHT or (r.state = $DELAYED and not r.fifo)) and r.state = $IN_FLIGHT and r.due_at >= low and r.due_at <= expired_by
+          and r.fifo = lock_overdue.fifo and r.channel_id <> all (other_than)
+          -- Skip leases that ran out after a slow commit began: the consumer may not have the messages yet (see
+          -- leat_core.restart_leases).
+          and coalesce(r.due_at < (select min(s.began) from leat.slow_commits s where s.channel_id = r.channel_id and s.until > now_), true)
+        order by r.due_at
+        limit page
+        for update skip locked
+    ), mortal as materialized (
+        select r.ctid as tid, r.channel_id, r.routing_key, r.expires_at
+        from leat.queue_runs r
+        where r.expires_at is not null and r.state <= $DELAYED and r.expires_at >= low and r.expires_at <= now_
+          and r.fifo = lock_overdue.fifo and r.channel_id <> all (other_than)
+        order by r.expires_at
+        limit page
+        for update skip locked
+    )
+    select array_agg(d.tid), array_agg(d.channel_id), array_agg(d.routing_key), min(d.due_at),
+        least((select max(l.due_at) from leased l having count(*) >= page), (select max(m.expires_at) from mortal m having count(*) >= page))
+    into runs, channels, keys, oldest, full_at
+    from (select * from leased union all select * from mortal) d;
 end
 $$;
 
