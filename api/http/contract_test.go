@@ -104,7 +104,11 @@ func (c *contract) check(method, path string, r reply) {
 	value, err := jsonschema.UnmarshalJSON(bytes.NewReader(r.body))
 	require.NoError(c.t, err)
 	require.NoError(c.t, schema.Validate(value), "%s %s: %s", method, path, r.body)
+	require.NotRegexp(c.t, zonedTime, string(r.body), "%s %s has a time that is not in UTC", method, path)
 }
+
+// zonedTime matches a field whose time is not in UTC. CI runs in another zone.
+var zonedTime = regexp.MustCompile(`"\w+":"\d{4}-\d\d-\d\dT[\d:.]+[+-](0[1-9]|1\d):\d\d"`)
 
 // The document contains exactly the existing routes, and the response of each route matches
 // its schema.
