@@ -14,7 +14,7 @@ import (
 // The OTLP exporters use HTTP/2 if a collector offers it, and then keep using a connection that has gone silent. Pings would
 // need an HTTP client of our own, with which the exporters ignore the variables for certificates and timeouts.
 
-// httpSpanExporter leaves a silent connection.
+// httpSpanExporter closes a silent connection.
 type httpSpanExporter struct{ trace.SpanExporter }
 
 // ExportSpans implements trace.SpanExporter.
@@ -22,7 +22,7 @@ func (e httpSpanExporter) ExportSpans(ctx context.Context, spans []trace.ReadOnl
 	return closeIfUnanswered(ctx, func(ctx context.Context) error { return e.SpanExporter.ExportSpans(ctx, spans) })
 }
 
-// httpMetricExporter leaves a silent connection.
+// httpMetricExporter closes a silent connection.
 type httpMetricExporter struct{ metric.Exporter }
 
 // Export implements metric.Exporter.
