@@ -3,6 +3,7 @@ package wire
 import (
 	"bytes"
 	stdjson "encoding/json"
+	"slices"
 	"sync"
 
 	"github.com/go-json-experiment/json"
@@ -25,9 +26,17 @@ func Append(b []byte, v any) ([]byte, error) {
 		return nil, err
 	}
 	text := e.text.Bytes()
+	size := len(text)
+	for _, r := range e.raws {
+		size += len(r.value) + typicalEventBytes*len(r.events)
+	}
+	b = slices.Grow(b, size)
 	begin := 0
 	for _, r := range e.raws {
 		b = append(append(b, text[begin:r.placeholderOffset]...), r.value...)
+		if len(r.value) == 0 {
+			b = appendEvents(b, r.events)
+		}
 		begin = r.placeholderOffset + len("null")
 	}
 	return append(b, text[begin:]...), nil
@@ -43,7 +52,7 @@ func MustAppend(b []byte, v any) []byte {
 }
 
 // encoder writes null in place of each raw value, and replaces the nulls at the end. The JSON
-// library would drop the white space in raw values.
+// library would drop the white space in raw values. Lists of events take the same way, because appendEvents is faster.
 type encoder struct {
 	text    bytes.Buffer
 	raws    []rawValue
@@ -53,7 +62,11 @@ type encoder struct {
 type rawValue struct {
 	placeholderOffset int // byte offset of the raw value's null placeholder in the output
 	value             []byte
+	events            []Event // if there is no value
 }
+
+// typicalEventBytes sizes the output, so that it rarely has to grow.
+const typicalEventBytes = 256
 
 // maxPooledBufferBytes is the capacity of the largest buffer that returns to the pool.
 const maxPooledBufferBytes = 512 << 10
@@ -63,15 +76,20 @@ var encoders = sync.Pool{New: func() any {
 	raw := func(to *jsontext.Encoder, value stdjson.RawMessage) error {
 		err := to.WriteToken(jsontext.Null)
 		if len(value) > 0 {
-			e.raws = append(e.raws, rawValue{int(to.OutputOffset()) - len("null"), value})
+			e.raws = append(e.raws, rawValue{placeholderOffset: int(to.OutputOffset()) - len("null"), value: value})
 		}
+		return err
+	}
+	events := func(to *jsontext.Encoder, list []Event) error {
+		err := to.WriteToken(jsontext.Null)
+		e.raws = append(e.raws, rawValue{placeholderOffset: int(to.OutputOffset()) - len("null"), events: list})
 		return err
 	}
 	e.options = json.JoinOptions(
 		jsontext.AllowInvalidUTF8(true), // invalid UTF-8 is written as U+FFFD instead of causing an error
 		jsonv1.OmitEmptyWithLegacySemantics(true),
 		json.Deterministic(true),
-		json.WithMarshalers(json.JoinMarshalers(json.MarshalToFunc(raw), json.MarshalToFunc(marshalNumber))),
+		json.WithMarshalers(json.JoinMarshalers(json.MarshalToFunc(raw), json.MarshalToFunc(events), json.MarshalToFunc(marshalNumber))),
 	)
 	return e
 }}

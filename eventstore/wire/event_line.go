@@ -11,14 +11,29 @@ import (
 
 // AppendLine appends the event as one line. A payload that contains line breaks is written in
 // base64.
-//
-// The JSON is that of Append, whose reflection would take a large part of the time of an export.
 func (e Event) AppendLine(b []byte) []byte {
 	if bytes.IndexByte(e.Payload, '\n') >= 0 || bytes.IndexByte(e.Payload, '\r') >= 0 {
 		payload := []byte(e.Payload)
 		e.Payload = nil
 		e.PayloadBase64 = &payload
 	}
+	return append(e.appendJSON(b), '\n')
+}
+
+// appendEvents appends a list of events as a JSON array.
+func appendEvents(b []byte, events []Event) []byte {
+	b = append(b, '[')
+	for i := range events {
+		if i > 0 {
+			b = append(b, ',')
+		}
+		b = events[i].appendJSON(b)
+	}
+	return append(b, ']')
+}
+
+// appendJSON writes what Append finds by reflection, which would take a large part of the time of an export.
+func (e *Event) appendJSON(b []byte) []byte {
 	b = appendNumber(b, `{"position":`, &e.Position)
 	b = appendTime(b, `,"at":`, &e.At)
 	b = appendText(b, `,"kind":`, &e.Kind)
@@ -42,7 +57,7 @@ func (e Event) AppendLine(b []byte) []byte {
 	b = appendText(b, `,"contentType":`, unlessZero(&e.ContentType))
 	b = appendRaw(b, `,"headers":`, e.Headers)
 	b = appendRaw(b, `,"data":`, e.Data)
-	return append(b, "}\n"...)
+	return append(b, '}')
 }
 
 func unlessZero[T comparable](value *T) *T {

@@ -52,3 +52,24 @@ func TestLineIsTheEventsJSON(t *testing.T) {
 		require.Equal(t, string(wire.MustAppend(nil, &e))+"\n", string(e.AppendLine(nil)))
 	})
 }
+
+func TestListIsTheEventsJSON(t *testing.T) {
+	t.Parallel()
+	type reflected wire.Event
+	type lists[T any] struct {
+		Always   []T `json:"always"`
+		Optional []T `json:"optional,omitempty"`
+	}
+	rapid.Check(t, func(t *rapid.T) {
+		var events []wire.Event
+		fill(t, reflect.ValueOf(&events).Elem())
+		var same []reflected
+		for i := range events {
+			if rapid.Bool().Draw(t, "line break") {
+				events[i].Payload = []byte("[\n]")
+			}
+			same = append(same, reflected(events[i]))
+		}
+		require.Equal(t, string(wire.MustAppend(nil, lists[reflected]{same, same})), string(wire.MustAppend(nil, lists[wire.Event]{events, events})))
+	})
+}
