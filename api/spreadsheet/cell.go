@@ -18,25 +18,26 @@ import (
 // maxDigits is how many digits of a number spreadsheet programs keep.
 const maxDigits = 15
 
-// appendCell appends a value. Lists and maps are written as JSON.
+// appendCell appends the value that a pointer refers to, or nothing for nil. Lists and maps are written as JSON.
 func (w *Writer) appendCell(row []byte, value any) ([]byte, error) {
 	switch v := value.(type) {
 	case nil:
 		return row, nil
-	case string:
-		return appendText(row, v), nil
-	case time.Time: // of a fixed width, so that it also sorts as text
+	case *string:
+		return appendText(row, *v), nil
+	case *time.Time: // of a fixed width, so that it also sorts as text
 		return v.UTC().AppendFormat(row, "2006-01-02T15:04:05.000000Z"), nil
-	case int, int64, domain.Position, domain.MessageID, domain.Offset: // most numbers need no JSON encoder
-		if longer := strconv.AppendInt(row, reflect.ValueOf(v).Int(), 10); len(longer)-len(row) <= maxDigits {
+	case *int, *int64, *domain.Position, *domain.MessageID, *domain.Offset: // most numbers need no JSON encoder
+		if longer := strconv.AppendInt(row, reflect.ValueOf(v).Elem().Int(), 10); len(longer)-len(row) <= maxDigits {
 			return longer, nil
 		}
-	case json.RawMessage:
-		if bytes.HasPrefix(v, []byte("{")) {
-			return appendText(row, string(v)), nil
+	case *json.RawMessage:
+		if bytes.HasPrefix(*v, []byte("{")) {
+			return appendQuoted(append(row, '"'), *v), nil
 		}
 	}
-	data, err := api.Marshal(value)
+	data, err := api.Append(w.json[:0], value)
+	w.json = data
 	var text string
 	switch {
 	case err != nil, string(data) == "null":
@@ -44,7 +45,9 @@ func (w *Writer) appendCell(row []byte, value any) ([]byte, error) {
 	case data[0] == '"':
 		err = json.Unmarshal(data, &text)
 		return appendText(row, text), err
-	case data[0] == '[', data[0] == '{', len(data) > maxDigits && !bytes.ContainsRune(data, '.'):
+	case data[0] == '[', data[0] == '{':
+		return appendQuoted(append(row, '"'), data), nil
+	case len(data) > maxDigits && !bytes.ContainsRune(data, '.'):
 		return appendText(row, string(data)), nil
 	case w.separator == ';': // in these regions, 1.5 is a date
 		return append(row, bytes.ReplaceAll(data, []byte("."), []byte(","))...), nil
@@ -78,13 +81,23 @@ func appendText(row []byte, text string) []byte {
 	if mayBeInterpreted(text) && interpreted.MatchString(text) && !plainNumber.MatchString(text) {
 		row = append(row, '\'')
 	}
-	for _, c := range []byte(text) {
-		if c == '"' {
-			row = append(row, '"')
+	return appendQuoted(row, text)
+}
+
+// appendQuoted appends the text of a cell whose quote is open, and closes that.
+func appendQuoted[Text ~string | ~[]byte](row []byte, text Text) []byte {
+	n := len(row)
+	row = slices.Grow(row, 2*len(text)+1)[:n+2*len(text)+1]
+	for i := range len(text) {
+		row[n] = text[i]
+		n++
+		if text[i] == '"' {
+			row[n] = '"'
+			n++
 		}
-		row = append(row, c)
 	}
-	return append(row, '"')
+	row[n] = '"'
+	return row[:n+1]
 }
 
 // mayBeInterpreted spares most cells the slow pattern: JSON, and words that begin like no month and no truth value.
@@ -98,5 +111,10 @@ func mayBeInterpreted(text string) bool {
 
 // isText reports whether a cell can hold a payload as it is.
 func isText(payload []byte) bool {
-	return utf8.Valid(payload) && !slices.ContainsFunc(payload, func(c byte) bool { return c < ' ' && c != '\t' && c != '\n' && c != '\r' })
+	for _, c := range payload {
+		if c < ' ' && c != '\t' && c != '\n' && c != '\r' {
+			return false
+		}
+	}
+	return utf8.Valid(payload)
 }

@@ -25,6 +25,7 @@ type Writer struct {
 	columns   []column // nil until the header is written
 	notes     []string
 	buffer    []byte // reused by each call of Write
+	json      []byte // reused for each cell that holds JSON
 }
 
 // NewWriter returns a Writer. It writes nothing before the first call of Write.
@@ -122,14 +123,20 @@ func columnsOf(t reflect.Type, prefix string, index []int) (columns []column) {
 	return columns
 }
 
-// valueIn returns the column's value in a row, or nil for an empty cell.
-func (c column) valueIn(row reflect.Value) any {
-	v, absent := row.FieldByIndexErr(c.index)
-	if absent != nil || v.IsZero() && (c.optional || v.Kind() == reflect.Pointer) {
+// valueIn returns a pointer to the column's value in a row, or nil for an empty cell. A pointer needs no allocation.
+func (c *column) valueIn(row reflect.Value) any {
+	v := row
+	for _, i := range c.index {
+		if v = reflect.Indirect(v); !v.IsValid() {
+			return nil
+		}
+		v = v.Field(i)
+	}
+	if (c.optional || v.Kind() == reflect.Pointer) && v.IsZero() {
 		return nil
 	}
-	value := reflect.Indirect(v).Interface()
-	content, isPayload := value.(api.Content)
+	value := reflect.Indirect(v).Addr().Interface()
+	content, isPayload := value.(*api.Content)
 	if !isPayload {
 		return value
 	}
@@ -139,8 +146,8 @@ func (c column) valueIn(row reflect.Value) any {
 	case isText(payload) == encoded:
 		return nil
 	case encoded:
-		return payload
+		return new(payload)
 	default:
-		return string(payload)
+		return new(string(payload))
 	}
 }
