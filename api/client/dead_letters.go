@@ -2,6 +2,7 @@ package client
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -11,10 +12,12 @@ import (
 	"net/url"
 	"time"
 
-	jsonv1 "github.com/go-json-experiment/json/v1"
+	jsonv2 "github.com/go-json-experiment/json"
+	"github.com/go-json-experiment/json/jsontext"
 
 	"leat/api"
 	"leat/eventstore/domain"
+	"leat/eventstore/wire"
 )
 
 // DeadLettersFilter selects dead letters of a queue. The zero value selects the first page
@@ -137,24 +140,23 @@ func callWithProgress[T any](ctx context.Context, c *Client, r request, progress
 		return result, err
 	}
 	defer drainBody(response)
-	decoder := jsonv1.NewDecoder(response.Body) // like encoding/json, but faster for the long lines of an export
+	decoder := jsontext.NewDecoder(response.Body, wire.Any) // faster than encoding/json for the long lines of an export
 	for {
 		var (
-			line jsonv1.RawMessage
 			step T
 			last struct{ Error *api.Problem }
 		)
-		err := decoder.Decode(&line)
-		if errors.Is(err, io.EOF) {
+		line, err := decoder.ReadValue()
+		switch {
+		case errors.Is(err, io.EOF):
 			return result, nil
-		} else if err != nil {
-			err = interruptionOr(io.MultiReader(decoder.Buffered(), response.Body), err)
-		}
-		if c.onDamagedData != nil && jsonv1.Unmarshal(line, &last) == nil && last.Error != nil {
+		case err != nil:
+			err = interruptionOr(io.MultiReader(bytes.NewReader(decoder.UnreadBuffer()), response.Body), unwrapReadError(err))
+		case c.onDamagedData != nil && bytes.HasPrefix(line, []byte(`{"error":`)) && json.Unmarshal(line, &last) == nil && last.Error != nil:
 			(*c.onDamagedData)(last.Error)
 			continue
-		}
-		if err == nil && jsonv1.Unmarshal(line, &step) != nil {
+		case jsonv2.Unmarshal(line, &step, wire.Any) != nil:
+			step = *new(T)
 			err = json.Unmarshal(line, &step) // for its error type
 		}
 		if err != nil {
@@ -164,3 +166,6 @@ func callWithProgress[T any](ctx context.Context, c *Client, r request, progress
 		progress(step)
 	}
 }
+
+// unwrapReadError returns the failure of a connection without the decoder's wrapping, as encoding/json does.
+func unwrapReadError(err error) error { return cmp.Or(errors.Unwrap(err), err) }
