@@ -37,10 +37,17 @@ func (s *server) hideUnreadableMessages(c *call, family *queries.Lineage) {
 // visibleEvents removes the events of channels that the caller may not read. It also clears the data of redrive events
 // whose target is such a channel.
 func (s *server) visibleEvents(c *call, events []queries.Event) []queries.Event {
-	events = slices.DeleteFunc(slices.Clone(events), func(e queries.Event) bool { return !s.hasRight(c, access.Read, e.Channel) })
-	for i, e := range events {
+	unreadable := func(e queries.Event) bool { return !s.hasRight(c, access.Read, e.Channel) }
+	if !slices.ContainsFunc(events, func(e queries.Event) bool { return e.Kind == eventstore.MessageRedriven || unreadable(e) }) {
+		return events
+	}
+	events = slices.DeleteFunc(slices.Clone(events), unreadable)
+	for i := range events {
+		if events[i].Kind != eventstore.MessageRedriven {
+			continue
+		}
 		var data struct{ To string }
-		if e.Kind == eventstore.MessageRedriven && json.Unmarshal(e.Data, &data) == nil && !s.hasRight(c, access.Read, data.To) {
+		if json.Unmarshal(events[i].Data, &data) == nil && !s.hasRight(c, access.Read, data.To) {
 			events[i].Data = nil
 		}
 	}
