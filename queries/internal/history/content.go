@@ -1,6 +1,7 @@
 package history
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"encoding/json"
@@ -71,8 +72,15 @@ func setContent(m *record.Message, origin, own *record.Event) {
 	m.PublishedAt = origin.At
 	m.Payload = origin.Payload
 	m.ContentType = *cmp.Or(origin.ContentType, new(wire.ContentJSON))
-	m.Headers = record.MergeObjects(origin.Headers, own.Headers)
-	m.CausedBy = record.ArrivalDataOf(origin).CausedBy
+	var added json.RawMessage
+	if own.Position != origin.Position {
+		added = own.Headers
+	}
+	m.Headers = record.MergeObjects(origin.Headers, added)
+	m.CausedBy = nil
+	if bytes.Contains(origin.Data, []byte(`"causedBy"`)) { // spares most messages of an export the parsing
+		m.CausedBy = record.ArrivalDataOf(origin).CausedBy
+	}
 }
 
 // Excerpt is the part of a message's content that a flow needs.

@@ -72,6 +72,15 @@ func (db *Database) gaps(ctx context.Context, low, high eventstore.Position) (ga
 	return gaps, stmt.Wrap(err, "look for gaps in the log")
 }
 
+// IsComplete reports whether the database has all events of a range: neither retention nor a gap has taken any.
+func (db *Database) IsComplete(ctx context.Context, r Range) (bool, error) {
+	if begin, err := db.Begin(ctx); err != nil || r.Low < begin {
+		return false, err
+	}
+	gaps, err := db.gaps(ctx, r.Low, r.High)
+	return len(gaps) == 0, err
+}
+
 const gapsAreRestoredSQL = `-- queries.gapsAreRestored
 select coalesce(bool_and(g.restored is not null), false) from leat_core.gaps() g`
 

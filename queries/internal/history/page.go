@@ -22,8 +22,9 @@ type Arrival struct {
 // PageRequest asks for the content and the histories of messages.
 type PageRequest struct {
 	Messages    []Arrival
-	Consecutive bool // their channels got no other messages between them
-	MaxBytes    int  // limits the payloads, and separately the histories
+	Channels    []eventstore.ChannelID // the messages are in these; nil if they may be in any
+	Consecutive bool                   // their channels got no other messages between them
+	MaxBytes    int                    // limits the payloads, and separately the histories
 }
 
 // Page is a view that has loaded some messages together, so that replaying them reads nothing more. Their events are reduced
@@ -66,8 +67,7 @@ var errPageTooLarge = errors.New("the histories are too large for one page")
 // LoadPage loads as many of the first messages as fit into MaxBytes. The page covers at least one.
 func (v *View) LoadPage(ctx context.Context, r PageRequest) (*Page, error) {
 	for len(r.Messages) >= minPageMessages {
-		l := pageLoader{view: v, PageRequest: r, events: map[eventstore.Position]*record.Event{}}
-		if page, err := l.load(ctx); !errors.Is(err, errPageTooLarge) {
+		if page, err := newPageLoader(v, r).load(ctx); !errors.Is(err, errPageTooLarge) {
 			return page, err
 		}
 		r.Messages = r.Messages[:len(r.Messages)/2]

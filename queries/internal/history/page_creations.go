@@ -15,9 +15,9 @@ import (
 
 // loadCreations returns the requested messages in their order, except those that are unknown or are being erased.
 func (l *pageLoader) loadCreations(ctx context.Context) (list []*loadedMessage, err error) {
-	found := map[eventstore.MessageID]record.Creation{}
+	found := make(map[eventstore.MessageID]record.Creation, len(l.Messages))
 	if l.view.db != nil {
-		if found, err = l.creationsAtPositions(ctx); err != nil {
+		if err := l.readCreations(ctx, found); err != nil {
 			return nil, err
 		}
 	}
@@ -31,55 +31,105 @@ func (l *pageLoader) loadCreations(ctx context.Context) (list []*loadedMessage, 
 			absent = append(absent, m.ID)
 		}
 	}
-	others, err := l.view.archivedCreations(ctx, absent)
+	archived, err := l.view.archivedCreations(ctx, absent)
 	if err != nil {
 		return nil, err
 	}
-	for ids := range slices.Chunk(unlocated, maxSearchesPerStatement) {
-		more, err := l.view.Creations(ctx, ids)
-		if err != nil {
-			return nil, err
-		}
-		others = append(others, more...)
-	}
-	for _, b := range others {
+	for _, b := range archived {
 		found[b.ID] = b
 	}
+	if err := l.searchCreations(ctx, unlocated, found); err != nil {
+		return nil, err
+	}
+	loaded := make([]loadedMessage, len(l.Messages))
 	for i, m := range l.Messages {
 		if b, known := found[m.ID]; known && (l.view.archived == nil || !l.view.archived.IsErased(b.Origin)) {
-			list = append(list, &loadedMessage{Creation: b, index: i})
+			loaded[i] = loadedMessage{Creation: b, index: i}
+			list = append(list, &loaded[i])
 		}
 		delete(found, m.ID) // a request may repeat a message
 	}
 	return list, nil
 }
 
-// creationsAtPositions returns the creations that the database has at the requested positions. Unlike View.Creations, it
+// readCreations adds the creations that the database has in a sweep, or at the requested positions. Unlike View.Creations, it
 // neither searches for each copy, nor opens a closed partition for each message.
-func (l *pageLoader) creationsAtPositions(ctx context.Context) (map[eventstore.MessageID]record.Creation, error) {
-	var positions []eventstore.Position
-	wanted := map[eventstore.MessageID]bool{}
-	for _, m := range l.Messages {
-		positions = append(positions, cmp.Or(m.Position, eventstore.Position(m.ID))) // these are equal, except for a copy
-		wanted[m.ID] = true
+func (l *pageLoader) readCreations(ctx context.Context, found map[eventstore.MessageID]record.Creation) error {
+	if err := l.sweep(ctx, found); err != nil {
+		return err
 	}
-	found := map[eventstore.MessageID]record.Creation{}
-	err := l.view.db.eachEventAt(ctx, positions, func(e *record.Event) error {
-		for _, b := range record.CreationsOf(e, new(record.ArrivalDataOf(e))) {
-			if wanted[b.ID] {
-				b.ChannelID = e.ChannelID
-				found[b.ID] = b
-			}
+	var positions []eventstore.Position
+	for _, m := range l.Messages {
+		_, known := found[m.ID]
+		_, swept := l.swept[m.ID]
+		if !known && (m.Position > 0 || !swept) {
+			positions = append(positions, cmp.Or(m.Position, eventstore.Position(m.ID))) // these are equal, except for a copy
 		}
-		return l.keep(e)
-	})
+	}
+	return l.readCreationsAt(ctx, positions, found)
+}
+
+// readCreationsAt adds the requested messages that the events at some positions have created, and completes all that were found.
+func (l *pageLoader) readCreationsAt(ctx context.Context, positions []eventstore.Position, found map[eventstore.MessageID]record.Creation) error {
+	err := l.readEventsAt(ctx, positions, func(row *record.Event) { l.addCreations(found, row) })
 	if err != nil || len(found) == 0 {
-		return found, err
+		return err
 	}
 	if err := l.view.db.removeForgotten(ctx, found); err != nil {
-		return nil, err
+		return err
 	}
-	return found, l.view.db.fillChannelStates(ctx, found)
+	return l.view.db.fillChannelStates(ctx, found)
+}
+
+// addCreations adds the requested messages that an event has created, given its row.
+func (l *pageLoader) addCreations(found map[eventstore.MessageID]record.Creation, row *record.Event) {
+	if row.Kind != eventstore.MessagePublished && row.Kind != eventstore.MessageCopied { // kinds: arrives
+		return
+	}
+	e := *row
+	e.DueAt, e.ExpiresAt, e.Offset = copyOf(e.DueAt), copyOf(e.ExpiresAt), copyOf(e.Offset) // the creations outlive the row
+	for _, b := range record.CreationsOf(&e, new(record.ArrivalDataOf(row))) {
+		if l.requested[b.ID] {
+			b.ChannelID = e.ChannelID
+			found[b.ID] = b
+		}
+	}
+}
+
+func copyOf[T any](p *T) *T {
+	if p == nil {
+		return nil
+	}
+	return new(*p)
+}
+
+// searchCreations searches for the creation of each message. The event of a large batch of copies lies far after their IDs, but
+// once it is found for some of them, it also has the others.
+func (l *pageLoader) searchCreations(ctx context.Context, ids []eventstore.MessageID, found map[eventstore.MessageID]record.Creation) error {
+	for len(ids) > 0 {
+		n := min(len(ids), maxSearchesPerStatement)
+		list, err := l.view.Creations(ctx, ids[:n])
+		if err != nil {
+			return err
+		}
+		batches := map[eventstore.Position]bool{}
+		for _, b := range list {
+			found[b.ID] = b
+			if !b.Archived {
+				batches[b.Position] = true
+			}
+		}
+		if ids = ids[n:]; len(ids) == 0 || len(batches) == 0 || len(batches) > n/minPageMessages {
+			continue
+		}
+		others := map[eventstore.MessageID]record.Creation{}
+		if err := l.readCreationsAt(ctx, slices.Collect(maps.Keys(batches)), others); err != nil {
+			return err
+		}
+		maps.Copy(found, others)
+		ids = slices.DeleteFunc(ids, func(id eventstore.MessageID) bool { return found[id].ID == id })
+	}
+	return nil
 }
 
 const forgottenSQL = `-- queries.forgotten

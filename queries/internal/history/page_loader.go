@@ -17,9 +17,31 @@ import (
 // pageLoader is one attempt to load a page. It takes each part of a message from the same place as the view would.
 type pageLoader struct {
 	PageRequest
-	view   *View
-	events map[eventstore.Position]*record.Event // from the database
-	bytes  int                                   // of the histories so far
+	view  *View
+	row   eventScanner
+	bytes int // of the histories so far
+
+	// What it has read from the database:
+	events  map[eventstore.Position]*record.Event
+	origins map[eventstore.MessageID]*record.Event   // with their content
+	swept   map[eventstore.MessageID][]*record.Event // for each message that a sweep has passed, the events there that list it
+
+	requested map[eventstore.MessageID]bool
+}
+
+func newPageLoader(v *View, r PageRequest) *pageLoader {
+	n := len(r.Messages)
+	l := &pageLoader{
+		PageRequest: r, view: v,
+		events:    make(map[eventstore.Position]*record.Event, 3*n), // most messages arrive, are delivered and are acked
+		origins:   make(map[eventstore.MessageID]*record.Event, n),
+		swept:     make(map[eventstore.MessageID][]*record.Event, n),
+		requested: make(map[eventstore.MessageID]bool, n),
+	}
+	for _, m := range r.Messages {
+		l.requested[m.ID] = true
+	}
+	return l
 }
 
 func (l *pageLoader) load(ctx context.Context) (*Page, error) {
@@ -27,7 +49,7 @@ func (l *pageLoader) load(ctx context.Context) (*Page, error) {
 	if err != nil {
 		return nil, err
 	}
-	page := &Page{View: l.view, messages: map[eventstore.MessageID]*loadedMessage{}}
+	page := &Page{View: l.view, messages: make(map[eventstore.MessageID]*loadedMessage, len(list))}
 	if page.Covered, err = l.loadOrigins(ctx, list); err != nil {
 		return nil, err
 	}
@@ -60,36 +82,47 @@ func (l *pageLoader) reserve(bytes int) error {
 // eventsLeft returns how many more events the histories have room for.
 func (l *pageLoader) eventsLeft() int { return (l.MaxBytes - l.bytes) / record.DecodedEventBytes }
 
-// keep stores an event from the database.
-func (l *pageLoader) keep(e *record.Event) error {
-	*e = record.OwnPartOf(*e)
+// keep stores a copy of the row that was just read, unless the loader has that event already. It counts the event's memory,
+// which the next call of reserve checks.
+func (l *pageLoader) keep(row *record.Event) *record.Event {
+	if e := l.events[row.Position]; e != nil {
+		return e
+	}
+	own := record.OwnPartOf(*row)
+	e := new(record.CloneEvent(&own))
 	l.events[e.Position] = e
-	return l.reserve(record.VariableSizeBytes(e))
+	l.bytes += record.VariableSizeBytes(e)
+	return e
 }
 
+const (
+	selectWithoutPayloadSQL = `select ` + record.ColumnsBeforePayload + `null::bytea` + record.ColumnsAfterPayload
+	joinChannelNameSQL      = `
+left join lateral (select c.name from leat.channels c where c.id = e.channel_id offset 0) c on true`
+)
+
 const eventsAtSQL = `-- queries.eventsAt
-select ` + record.ColumnsBeforePayload + `null::bytea` + record.ColumnsAfterPayload + `
-from leat_core.closed_events($1) e
-left join lateral (select c.name from leat.channels c where c.id = e.channel_id offset 0) c on true
+` + selectWithoutPayloadSQL + `
+from leat_core.closed_events($1) e` + joinChannelNameSQL + `
 where e.position is not null`
 
-// eachEventAt visits the events at some positions, once each and without their payloads. It holds a connection meanwhile.
-func (db *Database) eachEventAt(ctx context.Context, positions []eventstore.Position, visit func(*record.Event) error) error {
+// readEventsAt keeps the events at some positions, and visits their rows while it holds a connection.
+func (l *pageLoader) readEventsAt(ctx context.Context, positions []eventstore.Position, visit func(row *record.Event)) error {
 	if len(positions) == 0 {
 		return nil
 	}
 	slices.Sort(positions)
-	return stmt.EachWithGenericPlan(ctx, db.Pool, record.ScanEvent, visit, eventsAtSQL, stmt.Int64s(slices.Compact(positions)))
+	return stmt.ScanWithGenericPlan(ctx, l.view.db.Pool, l.row.scanTargets(), func() error {
+		row := l.row.event()
+		l.keep(row)
+		visit(row)
+		return l.reserve(0)
+	}, eventsAtSQL, stmt.Int64s(slices.Compact(positions)))
 }
 
 // originsSQL reads the content of events, until their payloads have reached $2 bytes.
 const originsSQL = `-- queries.origins
-select e.position,
-       e.at,
-       e.payload,
-       e.content_type,
-       e.headers,
-       e.data
+select ` + originColumnsSQL + `
 from (
     select e.*, sum(octet_length(e.payload)) over (order by e.ordinality rows between unbounded preceding and 1 preceding) as before
     from leat_core.closed_events($1) with ordinality e
@@ -97,39 +130,49 @@ from (
 ) e
 where coalesce(e.before, 0) < $2`
 
+const originColumnsSQL = `e.position,
+       e.at,
+       e.payload,
+       e.content_type,
+       e.headers,
+       e.data`
+
 func scanOrigin(row pgx.CollectableRow) (e record.Event, err error) {
-	err = row.Scan(&e.Position, &e.At, &e.Payload, &e.ContentType, (*[]byte)(&e.Headers), (*[]byte)(&e.Data))
+	err = row.Scan((*int64)(&e.Position), &e.At, &e.Payload, &e.ContentType, (*[]byte)(&e.Headers), (*[]byte)(&e.Data))
 	return e, err
 }
 
-func (l *pageLoader) originsInDatabase(ctx context.Context, list []*loadedMessage) (map[eventstore.MessageID]*record.Event, error) {
+// readOrigins reads the content that the sweep has not found. It may stop once that has MaxBytes.
+func (l *pageLoader) readOrigins(ctx context.Context, list []*loadedMessage) error {
 	var ids []eventstore.MessageID
 	for _, m := range list {
-		if !m.Archived {
+		if !m.Archived && l.origins[m.Origin] == nil {
 			ids = append(ids, m.Origin)
 		}
 	}
-	origins := map[eventstore.MessageID]*record.Event{}
-	if len(ids) == 0 {
-		return origins, nil
-	}
-	err := stmt.EachWithGenericPlan(ctx, l.view.db.Pool, scanOrigin, func(e *record.Event) error {
-		origins[eventstore.MessageID(e.Position)] = e
+	add := func(e *record.Event) error {
+		l.origins[eventstore.MessageID(e.Position)] = e
 		return nil
-	}, originsSQL, stmt.Int64s(ids), l.MaxBytes)
-	return origins, err
+	}
+	if err := l.sweepOrigins(ctx, ids, add); err != nil {
+		return err
+	}
+	ids = slices.DeleteFunc(ids, func(id eventstore.MessageID) bool { return l.origins[id] != nil })
+	if len(ids) == 0 {
+		return nil
+	}
+	return stmt.EachWithGenericPlan(ctx, l.view.db.Pool, scanOrigin, add, originsSQL, stmt.Int64s(ids), l.MaxBytes)
 }
 
 // loadOrigins loads content until it has MaxBytes, and returns how many of the requested messages that covers.
 func (l *pageLoader) loadOrigins(ctx context.Context, list []*loadedMessage) (covered int, err error) {
-	origins, err := l.originsInDatabase(ctx, list)
-	if err != nil {
+	if err := l.readOrigins(ctx, list); err != nil {
 		return 0, err
 	}
 	bytes := 0
 	for _, m := range list {
 		if !m.Archived {
-			m.origin = origins[m.Origin]
+			m.origin = l.origins[m.Origin]
 		}
 		if m.origin == nil && l.view.isOld(m.Origin) {
 			a, err := l.view.OpenArchive()
@@ -165,7 +208,7 @@ func (l *pageLoader) loadHistories(ctx context.Context, list []*loadedMessage) e
 		unread = append(unread, m.positions...)
 	}
 	unread = slices.DeleteFunc(unread, func(p eventstore.Position) bool { return l.events[p] != nil })
-	if err := v.db.eachEventAt(ctx, unread, l.keep); err != nil {
+	if err := l.readEventsAt(ctx, unread, func(*record.Event) {}); err != nil {
 		return err
 	}
 	var keptDeadLetters []*loadedMessage

@@ -1,8 +1,8 @@
 package history
 
 import (
-	"cmp"
 	"context"
+	"iter"
 	"slices"
 	"time"
 
@@ -13,14 +13,10 @@ import (
 	"leat/queries/internal/stmt"
 )
 
-const (
-	// promptDistance is how many positions after a message its end is first looked for. That suffices without a backlog.
-	promptDistance = 1024
-	// promptInterval is safely below the time after which scanNearbyEventsSQL gives up on a message that seems to have ended.
-	promptInterval = 5 * time.Second
-)
+// promptInterval is safely below the time after which scanNearbyEventsSQL gives up on a message that seems to have ended.
+const promptInterval = 5 * time.Second
 
-// neighbor follows one message through a scan of its channel, to tell where the search in message_events.go would stop.
+// neighbor follows one message through a sweep or a scan of its channel, to tell where the search in message_events.go would stop.
 type neighbor struct {
 	*loadedMessage
 	complete  bool                // it has ended among the nearby events, so only republishes can follow
@@ -80,30 +76,13 @@ func (l *pageLoader) restart(n *neighbor) error {
 	return l.addPosition(n.loadedMessage, n.Position)
 }
 
-// scanNeighbors finds the events of messages of one channel, which are sorted by ID. It returns those for which it cannot.
-func (l *pageLoader) scanNeighbors(ctx context.Context, list []*loadedMessage) (irregular []*loadedMessage, err error) {
-	all := make([]*neighbor, len(list))
-	for i, m := range list {
-		all[i] = &neighbor{loadedMessage: m}
+// addEvent adds the next event that lists a message to its history, unless that is decided.
+func (l *pageLoader) addEvent(n *neighbor, e *record.Event) error {
+	if n.isDecided() || e.ChannelID != n.ChannelID {
+		return nil
 	}
-	if err := l.scanFromStart(ctx, all, promptDistance, noPositions); err != nil {
-		return nil, err
-	}
-	if waiting := slices.DeleteFunc(slices.Clone(all), (*neighbor).isDecided); len(waiting) > 0 {
-		if err := l.scanToEnd(ctx, waiting); err != nil {
-			return nil, err
-		}
-	}
-	if err := l.addRepublishes(ctx, all); err != nil {
-		return nil, err
-	}
-	for _, n := range all {
-		if n.irregular {
-			l.clearPositions(n.loadedMessage)
-			irregular = append(irregular, n.loadedMessage)
-		}
-	}
-	return irregular, nil
+	n.follow(e)
+	return l.addPosition(n.loadedMessage, e.Position)
 }
 
 // latePartitionsSQL lists the closed partitions after a message that have late events of its channel, and then the range
@@ -118,7 +97,8 @@ select coalesce(max(c.high), 1), $3
 from leat.closed_partitions c
 order by 1`
 
-// scanToEnd reads all that can still change in one statement, so that a busy consumer leaves no hole in a history. Like
+// scanToEnd finds the events of messages of one channel, which are sorted by ID. It starts over, and reads all that can still
+// change in one statement, so that a busy consumer leaves no hole in a history. Like
 // leat_core.closed_late, it opens closed partitions one at a time, and only one after the messages have left their queue.
 func (l *pageLoader) scanToEnd(ctx context.Context, list []*neighbor) error {
 	parts, err := stmt.Collect(ctx, l.view.db.Pool, pgx.RowToStructByPos[Range], latePartitionsSQL, list[0].ChannelID, list[0].ID, Infinity-1)
@@ -126,7 +106,13 @@ func (l *pageLoader) scanToEnd(ctx context.Context, list []*neighbor) error {
 		return err
 	}
 	closed, active := parts[:len(parts)-1], parts[len(parts)-1]
-	if err := l.scanFromStart(ctx, list, lateEventDistance, active); err != nil {
+	for _, n := range list {
+		if err := l.restart(n); err != nil {
+			return err
+		}
+	}
+	nearby := Range{eventstore.Position(list[0].ID), eventstore.Position(list[len(list)-1].ID) + lateEventDistance}
+	if err := l.scan(ctx, list, nearby, active); err != nil {
 		return err
 	}
 	list = slices.DeleteFunc(list, (*neighbor).isDecided)
@@ -144,39 +130,11 @@ func (l *pageLoader) scanToEnd(ctx context.Context, list []*neighbor) error {
 
 var noPositions = Range{1, 0}
 
-// scanFromStart scans from the first message up to a distance after the last, and the late events in a range.
-func (l *pageLoader) scanFromStart(ctx context.Context, list []*neighbor, distance eventstore.Position, late Range) error {
-	for _, n := range list {
-		if err := l.restart(n); err != nil {
-			return err
-		}
-	}
-	nearby := Range{eventstore.Position(list[0].ID), eventstore.Position(list[len(list)-1].ID) + distance}
-	return l.scan(ctx, list, nearby, late)
-}
-
-const listingColumnsSQL = `b.position,
-       b.at,
-       b.kind::text,
-       b.message_ids,
-       case
-           when b.message_ranges is not null
-           then array(select unnest(array[lower(r), upper(r) - 1]) from unnest(b.message_ranges) r)
-       end`
-
-// scanListing reads listingColumnsSQL.
-func scanListing(row pgx.CollectableRow) (e record.Event, err error) {
-	var ends []eventstore.MessageID
-	err = row.Scan(&e.Position, &e.At, &e.Kind, &e.MessageIDs, &ends)
-	e.MessageRanges = record.RangesOf(ends)
-	return e, err
-}
-
-// neighborEventsSQL finds the events of channel $1 that may list a message from $2 to $3. It reads the positions $4 to $5 by
+// neighborEventsSQL finds the events of channel $1 that may list one of the messages $8, from $2 to $3. It reads the positions $4 to $5 by
 // the index events_batches, and $6 to $7 by events_late. The planner removes the branches of an empty range.
 const neighborEventsSQL = `-- queries.neighborEvents
-select ` + listingColumnsSQL + `
-from (
+` + selectWithoutPayloadSQL + `
+from (select * from (
     select b.*
     from leat_core.events_in($4, $5::bigint + 1) b
     where $4 <= $5
@@ -195,8 +153,10 @@ from (
     select b.*` + fromLateEventsSQL + ` = -1
 ) b
 where ($2 <= any (b.message_ids) and $3 >= any (b.message_ids) or b.message_ranges && int8range($2, $3, '[]'))
+  and (cardinality(b.message_ids) <> 1 or b.message_ranges is not null or b.message_ids[1] + 0 = any ($8::bigint[]))
   and ` + isOrdinaryEventSQL + `
-order by b.position + 0 -- a plain column would tempt the planner to scan the primary key`
+) e` + joinChannelNameSQL + `
+order by e.position + 0 -- a plain column would tempt the planner to scan the primary key`
 
 const fromLateEventsSQL = `
         from leat_core.events_in($6, $7::bigint + 1) b
@@ -207,53 +167,74 @@ const fromLateEventsSQL = `
 
 // scan adds the events in two ranges to the messages that they list.
 func (l *pageLoader) scan(ctx context.Context, list []*neighbor, nearby, late Range) error {
-	first, last := list[0], list[len(list)-1]
-	late.Low = max(late.Low, eventstore.Position(last.ID)+lateEventDistance+1) // scanFromStart reads earlier ones as nearby events
-	return stmt.EachWithCustomPlan(ctx, l.view.db.Pool, scanListing, func(e *record.Event) error {
-		for _, n := range listedBy(e, list) {
-			if n.isDecided() {
-				continue
-			}
-			n.follow(e)
-			if err := l.addPosition(n.loadedMessage, e.Position); err != nil {
+	ids := idsOf(list)
+	first, last := ids[0], ids[len(ids)-1]
+	late.Low = max(late.Low, eventstore.Position(last)+lateEventDistance+1) // the earlier ones are nearby events
+	return stmt.ScanWithCustomPlan(ctx, l.view.db.Pool, l.row.scanTargets(), func() error {
+		row := l.row.event()
+		for i := range listedBy(row, ids) {
+			if err := l.addEvent(list[i], l.keep(row)); err != nil {
 				return err
 			}
 		}
 		return nil
-	}, neighborEventsSQL, first.ChannelID, first.ID, last.ID, nearby.Low, nearby.High, late.Low, late.High)
+	}, neighborEventsSQL, list[0].ChannelID, first, last, nearby.Low, nearby.High, late.Low, late.High, stmt.Int64s(ids))
 }
 
 const neighborRepublishesSQL = `-- queries.neighborRepublishes
-select ` + listingColumnsSQL + `
-from leat_core.rare_events('{message.routed}', array[$1::integer], $2) b
-where b.data ->> 'cause' = 'republish'
-  and $2 <= any (b.message_ids)
-  and $3 >= any (b.message_ids)`
+` + selectWithoutPayloadSQL + `
+from leat_core.rare_events('{message.routed}', $1::integer[], $2) e` + joinChannelNameSQL + `
+where e.data ->> 'cause' = 'republish'
+  and $2 <= any (e.message_ids)
+  and $3 >= any (e.message_ids)`
 
+// addRepublishes adds the events that have published some sorted messages again.
 func (l *pageLoader) addRepublishes(ctx context.Context, list []*neighbor) error {
-	first, last := list[0], list[len(list)-1]
-	return stmt.EachWithGenericPlan(ctx, l.view.db.Pool, scanListing, func(e *record.Event) error {
-		for _, n := range listedBy(e, list) {
-			if err := l.addPosition(n.loadedMessage, e.Position); err != nil {
+	if len(list) == 0 {
+		return nil
+	}
+	ids := idsOf(list)
+	channels := make([]eventstore.ChannelID, len(list))
+	for i, n := range list {
+		channels[i] = n.ChannelID
+	}
+	slices.Sort(channels)
+	return stmt.ScanWithGenericPlan(ctx, l.view.db.Pool, l.row.scanTargets(), func() error {
+		row := l.row.event()
+		for i := range listedBy(row, ids) {
+			if row.ChannelID != list[i].ChannelID {
+				continue
+			}
+			if err := l.addPosition(list[i].loadedMessage, l.keep(row).Position); err != nil {
 				return err
 			}
 		}
 		return nil
-	}, neighborRepublishesSQL, first.ChannelID, first.ID, last.ID)
+	}, neighborRepublishesSQL, stmt.Int32s(slices.Compact(channels)), ids[0], ids[len(ids)-1])
 }
 
-// listedBy returns those of some sorted messages that an event lists.
-func listedBy(e *record.Event, list []*neighbor) (listed []*neighbor) {
-	compareID := func(n *neighbor, id eventstore.MessageID) int { return cmp.Compare(n.ID, id) }
-	for _, id := range e.MessageIDs {
-		if i, found := slices.BinarySearchFunc(list, id, compareID); found {
-			listed = append(listed, list[i])
+func idsOf(list []*neighbor) []eventstore.MessageID {
+	ids := make([]eventstore.MessageID, len(list))
+	for i, n := range list {
+		ids[i] = n.ID
+	}
+	return ids
+}
+
+// listedBy yields the indexes of those sorted IDs that an event lists.
+func listedBy(e *record.Event, ids []eventstore.MessageID) iter.Seq[int] {
+	return func(yield func(int) bool) {
+		for _, id := range e.MessageIDs {
+			if i, found := slices.BinarySearch(ids, id); found && !yield(i) {
+				return
+			}
+		}
+		for _, r := range e.MessageRanges {
+			for i, _ := slices.BinarySearch(ids, r.First); i < len(ids) && ids[i] <= r.Last; i++ {
+				if !yield(i) {
+					return
+				}
+			}
 		}
 	}
-	for _, r := range e.MessageRanges {
-		first, _ := slices.BinarySearchFunc(list, r.First, compareID)
-		end, _ := slices.BinarySearchFunc(list, r.Last+1, compareID)
-		listed = append(listed, list[first:end]...)
-	}
-	return listed
 }

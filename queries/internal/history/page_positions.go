@@ -13,27 +13,36 @@ import (
 )
 
 const (
-	// minNeighbors is the number of messages from which one scan of their channel is cheaper than a search for each.
+	// minNeighbors is the number of messages from which one scan is cheaper than a search for each.
 	minNeighbors = 16
-	// maxNeighborDistance is the number of positions that a scan passes for the cost of one message's search.
-	maxNeighborDistance = 64
 	// maxSearchesPerStatement keeps statements short, although the search for each message may pass a backlog.
 	maxSearchesPerStatement = 50
 )
 
-// findPositions finds the events that the database has of each message.
+// findPositions finds the events that the database has of each message. It takes them from the sweep if the message has ended
+// there, or else from a scan of its channel. What these cannot tell is left to a search for each message.
 func (l *pageLoader) findPositions(ctx context.Context, list []*loadedMessage) error {
+	all := make([]*neighbor, len(list))
+	for i, m := range list {
+		all[i] = &neighbor{loadedMessage: m}
+	}
+	slices.SortFunc(all, func(a, b *neighbor) int { return cmp.Compare(a.ID, b.ID) })
+	open, err := l.followSweep(all)
+	if err != nil {
+		return err
+	}
+	if err := l.scanChannels(ctx, open); err != nil {
+		return err
+	}
 	var scattered []*loadedMessage
-	for _, group := range l.groupNeighbors(list) {
-		if len(group) < minNeighbors {
-			scattered = append(scattered, group...)
-			continue
+	for _, n := range all {
+		if n.irregular {
+			l.clearPositions(n.loadedMessage)
+			scattered = append(scattered, n.loadedMessage)
 		}
-		irregular, err := l.scanNeighbors(ctx, group)
-		if err != nil {
-			return err
-		}
-		scattered = append(scattered, irregular...)
+	}
+	if err := l.addRepublishes(ctx, slices.DeleteFunc(all, func(n *neighbor) bool { return n.irregular })); err != nil {
+		return err
 	}
 	for part := range slices.Chunk(scattered, maxSearchesPerStatement) {
 		if err := l.searchEach(ctx, part); err != nil {
@@ -43,23 +52,47 @@ func (l *pageLoader) findPositions(ctx context.Context, list []*loadedMessage) e
 	return nil
 }
 
-// groupNeighbors groups the messages that lie close together in one channel. Each group is sorted by ID.
-func (l *pageLoader) groupNeighbors(list []*loadedMessage) (groups [][]*loadedMessage) {
-	distance := eventstore.MessageID(maxNeighborDistance)
-	if l.Consecutive { // the positions between them are mostly those of other channels, which a scan skips
-		distance = lateEventDistance
-	}
-	list = slices.SortedFunc(slices.Values(list), func(a, b *loadedMessage) int {
-		return cmp.Or(cmp.Compare(a.ChannelID, b.ChannelID), cmp.Compare(a.ID, b.ID))
-	})
-	first := 0
-	for i, m := range list {
-		if next := i + 1; next == len(list) || list[next].ChannelID != m.ChannelID || list[next].ID-m.ID > distance {
-			groups = append(groups, list[first:next])
-			first = next
+// followSweep follows messages through the events of the sweep, and returns those for which a scan of their channel may be cheaper
+// than a search.
+func (l *pageLoader) followSweep(list []*neighbor) (open []*neighbor, err error) {
+	for _, n := range list {
+		if err := l.restart(n); err != nil {
+			return nil, err
+		}
+		events, swept := l.swept[n.ID]
+		for _, e := range events {
+			if err := l.addEvent(n, e); err != nil {
+				return nil, err
+			}
+		}
+		// Between consecutive messages lie mostly the events of other channels, which a scan skips.
+		n.irregular = n.irregular || !swept && !l.Consecutive
+		if !n.isDecided() {
+			open = append(open, n)
 		}
 	}
-	return groups
+	return open, nil
+}
+
+// scanChannels scans a channel wherever enough of some sorted messages lie in it, and marks the others as irregular.
+func (l *pageLoader) scanChannels(ctx context.Context, list []*neighbor) error {
+	slices.SortStableFunc(list, func(a, b *neighbor) int { return cmp.Compare(a.ChannelID, b.ChannelID) })
+	first := 0
+	for i, n := range list {
+		if next := i + 1; next < len(list) && list[next].ChannelID == n.ChannelID && list[next].ID-n.ID <= lateEventDistance {
+			continue
+		}
+		group := list[first : i+1]
+		first = i + 1
+		if len(group) < minNeighbors {
+			for _, n := range group {
+				n.irregular = true
+			}
+		} else if err := l.scanToEnd(ctx, slices.Clone(group)); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // historyPositionsSQL is the search of familyEventsSQL, without its limits for each message.

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"time"
 
+	jsonv2 "github.com/go-json-experiment/json"
 	"github.com/jackc/pgx/v5"
 
 	"leat/eventstore"
@@ -73,9 +74,11 @@ type ArrivalData struct {
 
 // ArrivalDataOf parses the data of an event, which may be nil.
 func ArrivalDataOf(e *Event) (d ArrivalData) {
-	if e != nil && len(e.Data) > 0 {
-		_ = json.Unmarshal(e.Data, &d) // data in an unexpected format counts as absent
+	if e == nil || len(e.Data) == 0 || jsonv2.Unmarshal(e.Data, &d) == nil {
+		return d
 	}
+	d = ArrivalData{}
+	_ = json.Unmarshal(e.Data, &d) // slower, but it goes on after a member in an unexpected format, which then counts as absent
 	return d
 }
 

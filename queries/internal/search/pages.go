@@ -28,7 +28,7 @@ func (p *hitPages) pageOf(ctx context.Context, i, messages, bytes int) (*history
 	if p.page != nil { // if few messages have fit, the next ones are probably large too
 		messages = min(messages, 2*p.page.Covered)
 	}
-	r := history.PageRequest{Consecutive: p.filter.All, MaxBytes: bytes}
+	r := history.PageRequest{Channels: p.filter.Channels, Consecutive: p.filter.All, MaxBytes: bytes}
 	for _, h := range p.hits[i:min(i+messages, len(p.hits))] {
 		m := history.Arrival{ID: h.id}
 		if p.filter.selectsArrivals() {
