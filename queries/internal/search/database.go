@@ -17,6 +17,13 @@ import (
 
 // liveHits searches the database. It matches a copy whose origin has moved to the archive by the archived content.
 func liveHits(ctx context.Context, v *history.View, db *history.Database, f *FindFilter, all history.Range, limit int) ([]searchHit, eventstore.Position, error) {
+	if f.All {
+		if l, err := listArrivals(ctx, db, f, all, limit); err != nil {
+			return nil, 0, err
+		} else if l != nil {
+			return l.hits, l.low, nil
+		}
+	}
 	p, err := nextSearchRange(ctx, db, f, all, limit)
 	if err != nil {
 		return nil, 0, err
@@ -61,6 +68,29 @@ from (
 ) w
 where w.after < $4`
 
+// countedWindowStartSQL is like findWindowStartSQL, for a search that reads no payloads.
+const countedWindowStartSQL = `-- queries.countedWindow
+select coalesce((
+    select e.position
+    from leat.events e
+    where e.position between $1 and $2
+    order by e.position desc
+    offset $3::integer - 1
+    limit 1), $1)`
+
+// nextWindow returns the newest part of a position range that one statement may scan.
+func nextWindow(ctx context.Context, db *history.Database, f *FindFilter, all history.Range) (part history.Range, err error) {
+	if part, err = db.LimitPartitionSpan(ctx, all, true); err != nil {
+		return part, err
+	}
+	if !f.selectsContent() {
+		err = db.Pool.QueryRow(ctx, countedWindowStartSQL, pgx.QueryExecModeCacheDescribe, part.Low, part.High, f.window).Scan(&part.Low)
+		return part, err
+	}
+	err = db.Pool.QueryRow(ctx, findWindowStartSQL, pgx.QueryExecModeCacheDescribe, part.Low, part.High, f.window, maxFindBytes).Scan(&part.Low)
+	return part, err
+}
+
 // maxIndexedChannels is the number of channels up to which looking each up in the key index is cheaper than a scan.
 const maxIndexedChannels = 100
 
@@ -68,6 +98,9 @@ const maxIndexedChannels = 100
 func nextSearchRange(ctx context.Context, db *history.Database, f *FindFilter, all history.Range, limit int) (p history.SearchRange, err error) {
 	p.Range = all
 	if s := f.toKeyIndexQuery(); s.HasKeyOrDedupID() || f.All && len(f.Channels) > 0 && len(f.Channels) <= maxIndexedChannels {
+		if f.All { // the index lists all events of a channel, and most messages have three
+			limit *= 3
+		}
 		if f.All || f.DedupID != "" || f.Text != "" || len(f.Content.Headers)+len(f.Content.Payload) > 0 { // these conditions may reject many index hits
 			limit = max(limit, maxFindCandidates)
 		}
@@ -75,10 +108,7 @@ func nextSearchRange(ctx context.Context, db *history.Database, f *FindFilter, a
 			return p, err
 		}
 	}
-	if p.Range, err = db.LimitPartitionSpan(ctx, p.Range, true); err != nil {
-		return p, err
-	}
-	err = db.Pool.QueryRow(ctx, findWindowStartSQL, pgx.QueryExecModeCacheDescribe, p.Low, p.High, maxFindEvents, maxFindBytes).Scan(&p.Low)
+	p.Range, err = nextWindow(ctx, db, f, p.Range)
 	return p, err
 }
 

@@ -10,7 +10,6 @@ import (
 	"leat/queries/internal/history"
 	"leat/queries/internal/record"
 	"leat/queries/internal/request"
-	"leat/queries/internal/stmt"
 	"leat/queries/internal/trace"
 )
 
@@ -58,22 +57,30 @@ func foundMessage(ctx context.Context, page *history.Page, f *FindFilter, id eve
 		return trace.ReplayMessage(ctx, page, id, nil, nil)
 	}
 	var events []record.Event
-	var previous, last record.Event // the last two that changed the state
+	if f.Full {
+		events = make([]record.Event, 0, 3) // most messages arrive, are delivered and are acked
+	}
+	var last record.Event   // the last one that changed the state
+	var death *record.Event // the one before that, if it dead-lettered the message
 	m, err := trace.ReplayMessage(ctx, page, id, nil, func(e record.Event) {
 		e = record.OwnPartOf(e)
 		if f.Full {
 			events = append(events, e)
 		}
 		if _, moves := record.Transitions[e.Kind]; moves {
-			previous, last = last, e
+			death = nil
+			if last.Kind == eventstore.MessageDeadLettered {
+				death = new(last)
+			}
+			last = e
 		}
 	})
 	m.History = events
 	if _, ended := endingKind(m.State); ended {
 		m.End = &last
-		if previous.Kind == eventstore.MessageDeadLettered && m.State != record.Dead {
-			m.DiedAt = &previous.At
-			m.Reason, m.Detail, m.ErrorClass = record.FailureOf(previous.Data)
+		if death != nil && m.State != record.Dead {
+			m.DiedAt = &death.At
+			m.Reason, m.Detail, m.ErrorClass = record.FailureOf(death.Data)
 		} else if m.State == record.Discarded {
 			_, m.Detail, m.ErrorClass = record.FailureOf(last.Data)
 		}
@@ -81,49 +88,19 @@ func foundMessage(ctx context.Context, page *history.Page, f *FindFilter, id eve
 	return m, err
 }
 
-// appendEndings appends a hit for each message of an event, the newest first.
-func (f *FindFilter) appendEndings(hits []searchHit, e *record.Event) []searchHit {
-	ids := slices.Clone(e.MessageIDs)
-	for _, r := range e.MessageRanges {
-		for id := r.First; id <= r.Last; id++ {
-			ids = append(ids, id)
-		}
-	}
-	slices.Sort(ids)
-	for _, id := range slices.Backward(ids) {
-		if h := (searchHit{position: e.Position, id: id}); !f.alreadyReturned(h) {
-			hits = append(hits, h)
-		}
-	}
-	return hits
-}
-
-const findEndingsSQL = `-- queries.findEndings
-select ` + record.EventColumns + `
-from leat.events e
-join leat.channels c on c.id = e.channel_id
-where e.position between $1 and $2
-  and e.kind = $3::text::leat.event_kind
-  and ($4::timestamptz is null or e.at >= $4)
-  and ($5::timestamptz is null or e.at < $5)
-  and ($6::integer[] is null or e.channel_id = any ($6))
-order by e.position desc
-limit $7`
-
 func liveEndings(ctx context.Context, db *history.Database, f *FindFilter, all history.Range, limit int) (hits []searchHit, low eventstore.Position, err error) {
-	p, err := nextSearchRange(ctx, db, f, all, limit)
+	kind, _ := endingKind(f.Ended)
+	kinds := []eventstore.Kind{kind}
+	part, events, err := denseListing(ctx, db, f, kinds, all, limit)
+	if err == nil && events == 0 {
+		part, err = nextWindow(ctx, db, f, all)
+		events = maxFindCandidates
+	}
 	if err != nil {
 		return nil, 0, err
 	}
-	kind, _ := endingKind(f.Ended)
-	events, err := stmt.WithCustomPlan(ctx, db.Pool, record.ScanEvent, findEndingsSQL,
-		p.Low, p.High, string(kind), stmt.OptionalTime(f.Since), stmt.OptionalTime(f.Until), stmt.Int32s(f.Channels), maxFindCandidates)
-	for i := range events {
-		if hits = f.appendEndings(hits, &events[i]); len(hits) >= limit || i+1 == maxFindCandidates {
-			return hits, events[i].Position, err
-		}
-	}
-	return hits, p.Low, err
+	l, err := listMessages(ctx, db, f, kinds, part, events, limit)
+	return l.hits, l.low, err
 }
 
 func archivedEndings(ctx context.Context, a *history.Archive, f *FindFilter, all history.Range, limit int) (hits []searchHit, low eventstore.Position, err error) {
@@ -137,7 +114,7 @@ func archivedEndings(ctx context.Context, a *history.Archive, f *FindFilter, all
 	low = all.Low
 	err = a.Files.Scan(all.Low, all.High, true, f.Since, f.Until, endings.Kinds, "", func(w *wire.Event) (bool, error) {
 		if e := record.FromWire(w); history.FilterMatches(&endings, e) && (m.channels == nil || slices.Contains(m.channels, e.Channel)) {
-			hits = f.appendEndings(hits, e)
+			hits = f.appendListed(hits, e.Position, e.MessageIDs, e.MessageRanges)
 		}
 		scanned++
 		if scanned < maxFindEvents && len(hits) < limit {

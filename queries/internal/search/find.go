@@ -24,6 +24,7 @@ import (
 
 // How much of the log one statement searches. This bounds the age of its snapshot.
 const (
+	minFindEvents     = 4096
 	maxFindEvents     = 50_000
 	maxFindCandidates = 256      // candidate events from the key index
 	maxFindBytes      = 64 << 20 // maximum payload bytes that one statement searches
@@ -51,6 +52,7 @@ type FindFilter struct {
 	All         bool         // select all messages of the channels and the period; it excludes other conditions
 
 	endedSince     time.Time
+	window         int  // how many events the next step may scan
 	withoutArchive bool // a step has left out what only the archive has, so later ones do not wait for it again
 }
 
@@ -182,6 +184,7 @@ func searchInSteps(ctx context.Context, log *history.Log, f FindFilter, found *F
 		found.reportProgress(ctx)
 		var step Found
 		var omitted []spec.Omission
+		f.window = f.windowAfter(found)
 		err := log.Read(ctx, func(v *history.View) (err error) {
 			step, err = continueSearch(f.stepContext(ctx, v), v, &f, *found, lookAhead)
 			omitted = v.Omitted()
@@ -209,6 +212,16 @@ func (f *Found) reportProgress(ctx context.Context) {
 	progress.Report(ctx, progress.Step{Name: "searching", Done: int64(f.To + 1 - f.Searched), Total: int64(f.To + 1 - f.From)})
 }
 
+// windowAfter returns how many events the next step scans. An export wastes the hits beyond its limit, because the next page
+// finds them again. So it scans only as far as the rate of hits so far suggests.
+func (f *FindFilter) windowAfter(found *Found) int {
+	if !f.Full || !f.selectsContent() || f.Limit <= maxFindCandidates {
+		return maxFindEvents
+	}
+	positionsPerHit := int(found.To+1-found.Searched) / (len(found.Messages) + 1)
+	return min(max((f.Limit-len(found.Messages))*(min(positionsPerHit, maxFindEvents)+1), minFindEvents), maxFindEvents)
+}
+
 // continueSearch continues a search, and returns the next step's results. It asks for lookAhead more hits than it needs.
 func continueSearch(ctx context.Context, v *history.View, f *FindFilter, before Found, lookAhead int) (step Found, err error) {
 	limit := f.Limit - len(before.Messages)
@@ -221,7 +234,7 @@ func continueSearch(ctx context.Context, v *history.View, f *FindFilter, before 
 		return step, err
 	}
 	step = before
-	step.Messages = nil
+	step.Messages = slices.Grow([]record.Message(nil), min(limit, len(hits)))
 	step.Searched = low
 	step.BeforeID = 0
 	pages := hitPages{view: v, filter: f, hits: hits[:min(examined, len(hits))]}
