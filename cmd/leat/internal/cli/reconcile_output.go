@@ -5,13 +5,11 @@ import (
 	"cmp"
 	"fmt"
 	"io"
-	"os"
 	"reflect"
 	"slices"
 	"time"
 
 	"leat/api"
-	"leat/eventstore/safefile"
 )
 
 // reconcileOutput prints a reconciliation without holding its lists of differences in memory. Table and --field output
@@ -135,45 +133,5 @@ func (o *reconcileOutput) end(total *reconcileTotal) error {
 func (o *reconcileOutput) close() {
 	for i := range o.spools {
 		o.spools[i].close()
-	}
-}
-
-// maxSpoolMemoryBytes is how many bytes a spool holds before it moves them to a temporary file.
-const maxSpoolMemoryBytes = 1 << 20
-
-// spool is a buffer that spills to a temporary file.
-type spool struct {
-	file     *os.File
-	size     int64  // bytes written to the file
-	buffered []byte // buffered bytes that follow the file's content
-}
-
-func (s *spool) empty() bool { return s.size == 0 && len(s.buffered) == 0 }
-
-func (s *spool) write(text []byte) (err error) {
-	if s.buffered = append(s.buffered, text...); len(s.buffered) < maxSpoolMemoryBytes {
-		return nil
-	}
-	if s.file == nil {
-		if s.file, err = safefile.Scratch("", "leat-reconcile-"); err != nil {
-			return err
-		}
-	}
-	n, err := s.file.Write(s.buffered)
-	s.size += int64(n)
-	s.buffered = s.buffered[:0]
-	return err
-}
-
-func (s *spool) reader() io.Reader {
-	if s.file == nil {
-		return bytes.NewReader(s.buffered)
-	}
-	return io.MultiReader(io.NewSectionReader(s.file, 0, s.size), bytes.NewReader(s.buffered))
-}
-
-func (s *spool) close() {
-	if s.file != nil {
-		_ = s.file.Close()
 	}
 }
