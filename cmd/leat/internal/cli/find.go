@@ -3,7 +3,6 @@ package cli
 import (
 	"cmp"
 	"fmt"
-	"io"
 	"math"
 	"slices"
 	"strings"
@@ -119,46 +118,47 @@ func (c *call) findPages(request api.FindRequest, visit func(api.Found) error) (
 
 // find shows each message as soon as it is found, because a search may take long.
 func (c *call) find(request api.FindRequest) error {
+	out, err := c.foundOutput(&request)
+	if err != nil {
+		return err
+	}
+	defer out.lines.close()
 	show, hide := showProgressBar("searching")
-	var kept []api.StoredMessage // JSON is one object
-	var last api.Found
-	found, count, err := c.findPages(request, func(f api.Found) (err error) {
+	var (
+		last   api.Found // the last step in the output
+		failed error     // of the output
+	)
+	found, count, err := c.findPages(request, func(f api.Found) error {
 		hide()
-		last = f
-		switch {
-		case c.csv != nil:
-			err = c.show(f.Messages, nil)
-		case c.machineReadable:
-			kept = append(kept, f.Messages...)
-		default:
-			for i := 0; err == nil && i < len(f.Messages); i++ {
-				_, err = io.WriteString(c.out, foundMessageText(f.Messages[i]))
-			}
+		if failed == nil {
+			failed = out.writeStep(f.Messages)
+			last = f
 		}
 		if !f.Complete {
 			show(int64(f.To-f.Searched), int64(f.To-f.From))
 		}
-		return err
+		return failed
 	})
 	hide()
-	if err != nil && last.Searched > 0 && kept == nil {
-		return withInterruptionNote(err, searchedRangeText(last))
-	} else if err != nil {
-		return withInterruptionNote(err, "the search is incomplete", "run the command again, or with a shorter --since")
+	if err == nil {
+		failed = out.end(found)
 	}
-	found.Messages = kept
-	if c.machineReadable {
-		err = c.show(found, nil)
-	} else {
-		err = c.show(found, func(t *table) {
-			t.row(searchedRangeText(found))
-			missingRows(t, found.Missing, "their messages cannot be found")
-		})
+	switch {
+	case isBrokenPipe(failed): // only Unix ends the process by a signal
+		return errClosedPipe
+	case err == nil && failed == nil && count == 0:
+		return errNoMessageFound
+	case err == nil:
+		return failed
 	}
-	if err == nil && count == 0 {
-		err = errNoMessageFound
+	advice := out.howToGoOn(&last)
+	switch {
+	case advice == nil || failed != nil:
+		advice = []string{"the search is incomplete", "run the command again, or with a shorter --since"}
+	case c.ctx().Err() == nil: // such as a restart of the broker
+		c.reportIncomplete(advice...)
 	}
-	return err
+	return withInterruptionNote(err, advice...)
 }
 
 // missingRows names the gaps of the log that may have changed a result.
