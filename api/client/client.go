@@ -48,6 +48,10 @@ type Options struct {
 	// up an attempt after 45 s without progress, and a redirect that would change the method of a request is an error.
 	// If your own transport uses HTTP/2, set its HTTP2.SendPingTimeout, or other calls keep using a connection that has gone silent.
 	HTTP *http.Client
+	// Heartbeats asks for the heartbeats of long calls even if the transport has a ResponseHeaderTimeout, or is not an
+	// *http.Transport. Such a transport gets none by default, because it would notice them: the headers of a slow or streamed
+	// response then arrive within 5 s and have status 200, and the real status is in the body. Other transports always get them.
+	Heartbeats bool
 	// MaxConnections limits the idle connections that the default HTTP client keeps. Default: 256.
 	MaxConnections int
 	// NoAutoCause disables automatic causes: messages published with a handler's context no longer name the handled
@@ -58,7 +62,7 @@ type Options struct {
 // Client calls one server. Goroutines may use it concurrently.
 //
 // A call that takes long, such as Verify, gets a heartbeat from the broker every 5 s, so that no proxy cuts it off. To show
-// its progress, pass a context of [progress.With].
+// its progress, pass a context of [progress.With]. With a transport of your own, see Options.Heartbeats.
 type Client struct {
 	baseURL             *url.URL
 	options             Options
@@ -231,7 +235,7 @@ func (c *Client) send(ctx context.Context, r request) (*http.Response, error) {
 	}
 	if r.watch != nil {
 		r.watch.watchRequest(req)
-	} else {
+	} else if c.acceptsHeartbeats() {
 		req.Header.Set(heartbeat.Header, "true") // a watch would take heartbeats for progress
 	}
 	response, err := c.do(req)
@@ -252,6 +256,17 @@ func (c *Client) send(ctx context.Context, r request) (*http.Response, error) {
 		return nil, decodeErrorResponse(response)
 	}
 	return response, nil
+}
+
+// acceptsHeartbeats reports whether requests ask for heartbeats. Unless the program allows it, they do not if its transport
+// relies on real responses, for example to retry after a 503, or to give up on a broker that does not respond.
+func (c *Client) acceptsHeartbeats() bool {
+	transport := c.http.Transport
+	if transport == nil {
+		transport = http.DefaultTransport
+	}
+	plain, isPlain := transport.(*http.Transport)
+	return c.options.Heartbeats || isPlain && plain.ResponseHeaderTimeout == 0
 }
 
 // do sends a request, and returns its response without the heartbeats, which it reports to the request's context.

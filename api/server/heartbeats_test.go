@@ -144,6 +144,56 @@ func TestClientWithoutHeartbeatsWaitsForTheStatus(t *testing.T) {
 	plain.Wait()
 }
 
+// statusRecorder is a program's own transport, such as one that retries or counts by status.
+type statusRecorder struct{ status int }
+
+func (s *statusRecorder) RoundTrip(r *http.Request) (*http.Response, error) {
+	response, err := http.DefaultTransport.RoundTrip(r)
+	if err == nil {
+		s.status = response.StatusCode
+	}
+	return response, err
+}
+
+func TestOwnTransportsGetRealResponses(t *testing.T) {
+	t.Parallel()
+	b := newSlowLog(t)
+	lookUp := func(ctx context.Context, options client.Options) error {
+		leat, err := client.New(b.url, options)
+		if err != nil {
+			return err
+		}
+		defer leat.Close()
+		_, err = leat.Channel(ctx, "unknown")
+		return err
+	}
+	notFound := func(err error) {
+		problem := new(api.Problem)
+		if assert.ErrorAs(t, err, &problem) {
+			assert.Equal(t, eventstore.ChannelNotFound, problem.Code)
+		}
+	}
+	release := b.lock("leat.channels")
+	var (
+		byDefault, onRequest statusRecorder
+		waiting              sync.WaitGroup
+	)
+	waiting.Go(func() { notFound(lookUp(t.Context(), client.Options{HTTP: &http.Client{Transport: &byDefault}})) })
+	eventually(t, b.admin, "exists (select from pg_stat_activity where datname = current_database() and wait_event_type = 'Lock')")
+
+	impatient := &http.Client{Transport: &http.Transport{ResponseHeaderTimeout: 50 * time.Millisecond}}
+	err := lookUp(b.atThirdHeartbeat("", release), client.Options{HTTP: impatient})
+	assert.ErrorContains(t, err, "timeout awaiting response headers")
+
+	notFound(lookUp(b.atThirdHeartbeat("", release), client.Options{HTTP: &http.Client{Transport: &onRequest}, Heartbeats: true}))
+	waiting.Wait()
+	require.Equal(t, http.StatusNotFound, byDefault.status)
+	require.Equal(t, http.StatusOK, onRequest.status)
+
+	// A client without a transport of its own cannot tell, so it gets heartbeats.
+	notFound(lookUp(b.atThirdHeartbeat("", b.lock("leat.channels")), client.Options{HTTP: &http.Client{Timeout: time.Minute}}))
+}
+
 func TestCutAfterHeartbeatsIsAnError(t *testing.T) {
 	t.Parallel()
 	b := newSlowLog(t)
