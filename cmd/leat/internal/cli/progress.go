@@ -9,6 +9,8 @@ import (
 
 	"github.com/schollz/progressbar/v3"
 	"golang.org/x/term"
+
+	"leat/eventstore/progress"
 )
 
 // showSpinner shows a spinner on a terminal.
@@ -34,7 +36,8 @@ func pollProgress(ctx context.Context, what string, look func(context.Context) (
 	if !term.IsTerminal(int(os.Stderr.Fd())) {
 		return func() {}
 	}
-	ctx, stop := context.WithCancel(ctx)
+	// The heartbeats of a slow look must not replace those of the command's own request in the status line.
+	ctx, stop := context.WithCancel(progress.With(ctx, func(progress.Step) {}))
 	var drawing sync.WaitGroup
 	drawing.Go(func() {
 		bar := progressbar.NewOptions64(1, append(barOptions(what), progressbar.OptionSetPredictTime(true))...)
