@@ -2,6 +2,7 @@ package archive_test
 
 import (
 	"bytes"
+	"context"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -14,6 +15,7 @@ import (
 	"leat/eventstore"
 	"leat/eventstore/archive"
 	"leat/eventstore/archive/internal/index"
+	"leat/eventstore/progress"
 	"leat/eventstore/wire"
 )
 
@@ -198,4 +200,20 @@ func TestSearchReportsADamagedBlock(t *testing.T) {
 		require.Equal(t, eventstore.ArchiveDamaged, damage.Code)
 		require.Equal(t, file.To+1, damage.First)
 	}
+}
+
+func TestSearchReportsProgressAndStops(t *testing.T) {
+	t.Parallel()
+	_, dir, _ := archiveWithRareEvents(t, archive.NDJSON)
+	var steps []progress.Step
+	ctx, cancel := context.WithCancel(progress.With(t.Context(), func(s progress.Step) { steps = append(steps, s) }))
+	search := func(kind eventstore.Kind) error {
+		return archive.Search(ctx, dir, archive.Filter{Kinds: []eventstore.Kind{kind}}, func(*wire.Event, []byte) (bool, error) { return true, nil })
+	}
+	require.NoError(t, search(eventstore.LogDropped))
+	require.Empty(t, steps, "no file has such events")
+	require.NoError(t, search("user.created"))
+	require.Equal(t, []progress.Step{{Name: "reading the archive", Total: 1}}, steps)
+	cancel()
+	require.ErrorIs(t, search("user.created"), context.Canceled)
 }

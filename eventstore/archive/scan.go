@@ -12,6 +12,7 @@ import (
 	"leat/eventstore/archive/internal/index"
 	"leat/eventstore/archive/internal/layout"
 	"leat/eventstore/archive/internal/storage"
+	"leat/eventstore/progress"
 	"leat/eventstore/wire"
 )
 
@@ -41,7 +42,7 @@ type Filter struct {
 
 // Search is like Scan, but can also look for some kinds of events, or for those of a message. If few blocks of a file may have
 // them, it reads and checks only those blocks, so it may visit some events of a file before it meets damage there. The caller
-// still has to check each event, except for its position.
+// still has to check each event, except for its position. Search reports each file that it opens to [progress.With].
 func Search(ctx context.Context, location string, f Filter, visit func(e *wire.Event, line []byte) (more bool, err error)) error {
 	dir, m, damage, err := layout.OpenDamaged(ctx, location)
 	if err != nil {
@@ -51,8 +52,13 @@ func Search(ctx context.Context, location string, f Filter, visit func(e *wire.E
 		return fmt.Errorf("the archive begins at position %d", begin)
 	}
 	s := &search{Filter: f, dir: dir, damage: damage, visit: visit, mayMatch: index.MayMatch(f.Since, f.Until, f.Kinds, f.RoutingKey)}
-	for i := range m.Files {
-		if err := s.readFile(ctx, &m.Files[i]); errors.Is(err, layout.ErrStop) {
+	files := slices.DeleteFunc(slices.Clone(m.Files), func(file layout.File) bool { return !s.mayBeIn(&file) })
+	for i := range files {
+		if err := ctx.Err(); err != nil {
+			return err
+		}
+		progress.Report(ctx, progress.Step{Name: "reading the archive", Done: int64(i), Total: int64(len(files))})
+		if err := s.readFile(ctx, &files[i]); errors.Is(err, layout.ErrStop) {
 			return nil
 		} else if err != nil {
 			return err
@@ -81,14 +87,17 @@ func (s *search) may(k *index.Keys) bool {
 // readsBlocks reports whether the search may read parts of files.
 func (s *search) readsBlocks() bool { return len(s.Kinds) > 0 || s.MessageID != 0 }
 
-func (s *search) readFile(ctx context.Context, f *layout.File) error {
+// mayBeIn reports whether the manifest's entry of a file allows that it has wanted events.
+func (s *search) mayBeIn(f *layout.File) bool {
 	if !s.overlaps(f.From, f.To) {
-		return nil
+		return false
 	}
 	summary := f.ReadSummary()
-	if summary != nil && !s.may(summary) {
-		return nil
-	}
+	return summary == nil || s.may(summary)
+}
+
+func (s *search) readFile(ctx context.Context, f *layout.File) error {
+	summary := f.ReadSummary()
 	// A file with many keys has no filter in the manifest, but its index has one for each block.
 	keyNeedsIndex := s.RoutingKey != "" && summary != nil && summary.Detailed() && len(summary.Terms) == 0
 	if !s.readsBlocks() && !keyNeedsIndex {
