@@ -240,6 +240,19 @@ func TestKeysWithNothingToGivePassTheirTurn(t *testing.T) {
 	}
 }
 
+// A poll that has met a locked key locks no rows of the full keys behind it. Each such lock would use up a transaction ID.
+func TestPollLocksNoRowsOfFullKeys(t *testing.T) {
+	t.Parallel()
+	b := setup(t)
+	b.declare("q", commands.Standard, commands.PolicyPatch{KeyConcurrency: new(1)})
+	b.publishDocuments(1, 60)
+	require.Len(t, texts(t, b.pool, `select receipt from leat.poll('q', 60)`), 60)
+	b.publishDocuments(0, 62)
+	b.keepOpen(`select leat.cancel('q', $1)`, document(0))
+	require.Equal(t, document(61), b.serveNext())
+	require.Zero(t, counted(t, b.pool, `select count(*) from leat.queue_runs where state = 0 and routing_key > 'doc-00001' and xmax <> '0'`))
+}
+
 // An open transaction that replaces the job of one key holds up only that key, also in a queue that is read without the index by key.
 func TestOpenReplaceHoldsUpOnlyItsKey(t *testing.T) {
 	t.Parallel()

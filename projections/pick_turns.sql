@@ -125,7 +125,7 @@ begin
                     if first_pass then
                         page := leat_core.next_keys(channel.id, now_, key, jumped, lowest, least(need - supply, greatest(channel.key_concurrency, 8)));
                     else
-                        page := leat_core.next_free_key(channel.id, now_, key, jumped, lowest);
+                        page := leat_core.next_free_key(channel, now_, key, jumped, lowest, in_flight);
                     end if;
                     paged := coalesce(cardinality(page.keys), 0);
                     visited := 0;
@@ -272,19 +272,21 @@ $$;
 
 -- Is like leat_core.next_keys for one run, but also passes the runs that other transactions have locked. A claim cannot release the
 -- lock of a key, so trying such keys one by one could fill PostgreSQL's lock table. The function releases its row lock at once,
--- because the key may turn out to be full, or held by another claim.
+-- because the key may turn out to be held by another claim. That uses up a transaction ID, so it does not start at a full key.
 create function leat_core.next_free_key(
-    queue integer, now_ timestamptz, start text, inclusive boolean, lowest bigint, out keys text[], out first_ids bigint[], out sizes integer[]
+    channel leat.channels, now_ timestamptz, start text, inclusive boolean, lowest bigint, in_flight jsonb,
+    out keys text[], out first_ids bigint[], out sizes integer[]
 )
 language plpgsql as $$
-declare
-    start_key  text := coalesce(start, '');
-    start_rank smallint := case when inclusive or start is null then -32767 else 32767 end;
 begin
+    select n.* into keys, first_ids, sizes from leat_core.next_keys(channel.id, now_, start, inclusive, lowest, 1) n;
+    if keys is null or leat_core.key_room(channel, in_flight, keys[1]) <= 0 then
+        return;
+    end if;
     select array[r.routing_key], array[r.first_id], array[cardinality(r.ids)] into keys, first_ids, sizes
     from leat.queue_runs r
-    where r.channel_id = queue and r.state <= $DELAYED and (r.state = $DELAYED and not r.fifo)::integer = 0
-      and (r.routing_key, r.rank) > (start_key, start_rank) and r.first_id >= lowest and (r.expires_at <= now_) is not true
+    where r.channel_id = channel.id and r.state <= $DELAYED and (r.state = $DELAYED and not r.fifo)::integer = 0
+      and r.routing_key >= next_free_key.keys[1] and r.first_id >= lowest and (r.expires_at <= now_) is not true
     order by r.routing_key, r.rank
     limit 1
     for update skip locked;
