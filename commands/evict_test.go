@@ -104,6 +104,28 @@ func TestEvictionByBytesGoesByAge(t *testing.T) {
 	b.verify()
 }
 
+// Each scan from a floor reads the rows that have become ready since. Without a consumer, only evictions can raise it.
+func TestEvictionRaisesTheFloorPastEndedDelays(t *testing.T) {
+	t.Parallel()
+	for _, overflow := range []string{commands.DropOldest, commands.DeadLetterOldest} {
+		t.Run(overflow, func(t *testing.T) {
+			t.Parallel()
+			b := setup(t)
+			b.declare("q", commands.Standard, commands.PolicyPatch{Limit: commands.LimitPatch{Messages: new(int64(300)), Overflow: &overflow}})
+			exec(t, b.pool, `select leat_core.raise_floor(leat_core.live_channel('q'))`)
+			exec(t, b.pool, `select leat.publish_batch('q', array_agg('x'::text), deliver_ats => array_agg(now() + interval '1 hour' + n * interval '1 ms'))
+				from generate_series(1, 300) n`)
+			exec(t, b.pool, `update leat.queue_runs set due_at = now()`)
+			b.sweepUntilPause()
+			const returns = `select (leat_core.floor_of((leat_core.live_channel('q')).id)).returns`
+			require.Equal(t, 300, counted(t, b.pool, returns))
+			b.publishTexts("q", "", "1", "2")
+			b.publishTexts("q", "", "3")
+			require.Zero(t, counted(t, b.pool, returns))
+		})
+	}
+}
+
 // While an old snapshot keeps the rows of evicted messages, a publish to the full queue reads none of those from long ago.
 func TestEvictionsCostNothingUnderAnOldSnapshot_Cost(t *testing.T) { // not parallel: it counts what the database reads
 	pool := dbtest.New(t)
