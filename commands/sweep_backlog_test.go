@@ -121,6 +121,26 @@ func TestRecentExpiryPassesABacklog(t *testing.T) {
 	require.NotEmpty(t, b.states("q"))
 }
 
+// After a mass expiry in a FIFO queue, a poll gets the messages that are left, and does not keep the sweeper from the expired ones.
+func TestFIFOPollLeavesAMassExpiryToTheSweeper(t *testing.T) {
+	t.Parallel()
+	b := setup(t)
+	b.declare("q", commands.FIFO, commands.PolicyPatch{})
+	b.publishDocuments(1, 400)
+	exec(t, b.pool, `update leat.queue_runs set expires_at = now() where routing_key not in ('doc-00001', 'doc-00300', 'doc-00400')`)
+	b.publishDocuments(101, 1) // behind the last message that the poll expires itself
+
+	claim := b.keepOpen(`select`)
+	var keys []string
+	require.NoError(t, claim.QueryRow(ctx, `select array_agg(routing_key order by routing_key) from leat.poll('q', 10)`).Scan(&keys))
+	require.Equal(t, []string{document(1), document(101), document(300), document(400)}, keys)
+	exec(t, b.pool, `select leat.sweep(null)`)
+	require.Less(t, counted(t, b.pool, `select count(*) from leat.queue_runs where expires_at is not null`), 120)
+	require.NoError(t, claim.Commit(ctx))
+	b.sweepUntilPause()
+	require.Equal(t, "in_flight:4", b.states("q"))
+}
+
 // An expiry that opens a circuit also moves the messages that wait behind it, so they count towards the page.
 func TestSweepIsBoundedByHeldMessages_Long(t *testing.T) {
 	t.Parallel()

@@ -4,7 +4,8 @@
 -- request.
 --
 -- If the first message of a key has expired, it is dropped or dead-lettered before the following ones are picked. If a
--- later message has expired, only those before it are picked.
+-- later message has expired, only those before it are picked. After a mass expiry, a claim does that for only a few keys. It passes
+-- the others without locking them, because the sweeper needs their lanes.
 --
 -- suspect_probes lists the probes of keys whose previous probe has failed, or is null.
 create function leat_core.pick_fifo(
@@ -48,6 +49,7 @@ declare
         ) l
         where l.state = $LANE_READY or (l.state = $LANE_WAITING and l.due_at <= now_);
     source          refcursor;
+    passing         boolean := false; -- the source leaves out the keys whose first message has expired
     lane            record;
     run             leat.lane_run;
     keys            text[];   -- the FIFO keys locked in this iteration
@@ -83,6 +85,17 @@ begin
         source := every;
     end if;
     while total > 0 loop
+        if budget = 0 and expired_keys is null and routing_keys is null and not passing then
+            passing := true;
+            close source;
+            open source for
+                select l.ctid as tid, l.routing_key, l.head_id, largest_request::bigint as estimated
+                from leat.lanes l
+                where l.channel_id = queue and l.state = $LANE_READY and l.head_id >= from_id and (l.ctid = any (served)) is not true
+                  and (select r.expires_at <= now_ from leat_core.lane_runs(queue, l.routing_key, l.head_id) r limit 1) is not true
+                order by l.head_id
+                for update skip locked;
+        end if;
         keys := expired_keys;
         heads := behind;
         tids := null;
