@@ -4,6 +4,7 @@ package system
 
 import (
 	"slices"
+	"sort"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -44,6 +45,20 @@ func (e overloadEvent) evicts() bool { return e.Reason == "queue_full" }
 
 func (e overloadEvent) expires() bool { return e.Kind == "message.expired" }
 
+const sealsSQL = `select position, (data ->> 'to')::bigint from leat.events where kind = 'log.sealed' order by position`
+
+// logSeal proves that all events up to To had committed when its own position was assigned.
+type logSeal struct{ Position, To int64 }
+
+// sealedBefore returns how far the log was sealed when a position was assigned.
+func sealedBefore(seals []logSeal, position int64) int64 {
+	n := sort.Search(len(seals), func(i int) bool { return seals[i].Position >= position })
+	if n == 0 {
+		return 0
+	}
+	return seals[n-1].To
+}
+
 // timeline has the events of a message, beginning with its publish.
 type timeline []overloadEvent
 
@@ -54,6 +69,10 @@ type timeline []overloadEvent
 //  2. While messages are ready, unexpired and within their keys' limits, a worker that keeps polling gets one.
 func (o *overload) check() {
 	o.Helper()
+	rows, err := o.pool.Query(o.Context(), sealsSQL)
+	require.NoError(o, err)
+	seals, err := pgx.CollectRows(rows, pgx.RowToStructByPos[logSeal])
+	require.NoError(o, err)
 	for _, q := range o.queues {
 		rows, err := o.pool.Query(o.Context(), overloadEventsSQL, q.name)
 		require.NoError(o, err)
@@ -65,7 +84,7 @@ func (o *overload) check() {
 			byPayload[timelines[e.ID][0].Payload] = timelines[e.ID]
 		}
 		o.checkEndings(q, byPayload)
-		o.checkEvictions(q, events, timelines)
+		o.checkEvictions(q, events, timelines, seals)
 		if !q.blocks { // there, a batch may wait behind earlier ones of its key
 			o.checkDroughts(q, byPayload)
 		}
@@ -91,7 +110,7 @@ func (o *overload) checkEndings(q *overloadedQueue, timelines map[string]timelin
 	}
 }
 
-func (o *overload) checkEvictions(q *overloadedQueue, events []overloadEvent, timelines map[int64]timeline) {
+func (o *overload) checkEvictions(q *overloadedQueue, events []overloadEvent, timelines map[int64]timeline, seals []logSeal) {
 	o.Helper()
 	var arrivals []overloadEvent
 	for _, e := range events {
@@ -101,9 +120,10 @@ func (o *overload) checkEvictions(q *overloadedQueue, events []overloadEvent, ti
 		if !e.evicts() {
 			continue
 		}
-		others := 0
+		published := arrivals[len(arrivals)-1].Position
+		others, sealed := 0, sealedBefore(seals, published)
 		for _, other := range slices.Backward(arrivals) {
-			if waits, delayed := timelines[other.ID].mayWaitAt(e, arrivals[len(arrivals)-1].Position); waits && (other.ID > e.ID || delayed) {
+			if waits, delayed := timelines[other.ID].mayWaitAt(e, published, sealed); waits && (other.ID > e.ID || delayed) {
 				others++
 			}
 			if others == q.limit {
@@ -118,12 +138,12 @@ func (o *overload) checkEvictions(q *overloadedQueue, events []overloadEvent, ti
 
 // mayWaitAt reports whether a publish, at the position published, may have seen the message waiting when it made this eviction, and
 // whether as a delayed one. The log does not say when a claim or a sweep has committed, so a doubt counts as yes. Evictions do not
-// overlap, and an ack proves that its delivery has committed.
-func (l timeline) mayWaitAt(eviction overloadEvent, published int64) (waits, delayed bool) {
+// overlap, an ack proves that its delivery has committed, and a seal proves that for an expiry.
+func (l timeline) mayWaitAt(eviction overloadEvent, published, sealed int64) (waits, delayed bool) {
 	for _, e := range l {
 		switch {
 		case e.Position > eviction.Position:
-		case e.evicts(), e.Kind == "message.acked" && e.Position < published, e.expires() && eviction.At.Sub(e.At) > 2*callWithin:
+		case e.evicts(), e.Kind == "message.acked" && e.Position < published, e.expires() && e.Position <= sealed:
 			return false, false
 		case e.Kind != "message.delivered":
 			delayed = delayed || e.Delays

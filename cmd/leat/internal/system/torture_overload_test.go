@@ -187,7 +187,8 @@ func (o *overload) work(ctx, publishing context.Context, q *overloadedQueue) {
 			f = retried
 		}
 		began := time.Now()
-		if got, err := o.take(ctx, q.name, most, f, r); got > 0 || err != nil {
+		// A large poll that has timed out may still be running, and hide any number of messages from the next ones.
+		if got, err := o.take(ctx, q.name, most, f, r); got > 0 || err != nil || most > 1 {
 			empty = nil
 			continue
 		}
