@@ -92,15 +92,17 @@ func restoreCommand(c *cli) *cobra.Command {
 		} else if err != nil {
 			return withInterruptionNote(err, "the restore is incomplete", "run the command again, which starts it over")
 		}
-		return c.printer(cmd).show(result, func(t *table) {
-			t.row(fmt.Sprintf("Restored positions %d to %d, as of %s. Streams have the new epoch %d.",
-				result.From, result.To, result.At.Format(timeLayout), result.Epoch))
-			for _, note := range result.Notes {
-				t.row(terminalSafe(note))
-			}
-		})
+		return c.printer(cmd).show(result, func(t *table) { addRestoredRows(t, result) })
 	}
 	return cmd
+}
+
+func addRestoredRows(t *table, result archive.Restored) {
+	t.row(fmt.Sprintf("Restored positions %d to %d, as of %s. Streams have the new epoch %d.",
+		result.From, result.To, result.At.Format(timeLayout), result.Epoch))
+	for _, note := range result.Notes {
+		t.row(terminalSafe(note))
+	}
 }
 
 // restoreProgress is the last progress that the restore of an archive has reported.
