@@ -100,7 +100,9 @@ func TestSweepIsBoundedByMessages(t *testing.T) {
 			b.publishTexts("neighbour", "k", "x")
 			exec(t, b.pool, `update leat.queue_runs set expires_at = now() where channel_id = (leat_core.live_channel('neighbour')).id`)
 
-			forwarded := func() int { return counted(t, b.pool, `select count(*) from leat.queue_messages where channel = 'errors'`) }
+			forwarded := func() int {
+				return counted(t, b.pool, `select count(*) from leat.queue_messages where channel = 'errors'`)
+			}
 			require.Equal(t, []string{"true"}, texts(t, b.pool, `select more::text from leat.sweep(null)`))
 			require.LessOrEqual(t, forwarded(), 1200)
 			require.Empty(t, b.states("neighbour"))
