@@ -273,9 +273,7 @@ func deadLettersRecoverCommand(c *cli) *cobra.Command {
 				t.row(circuitAdvice(c.args[0], flagIfSet(cmd, "key", &choice.routingKey), *to == ""))
 			}
 			failedMessageRows(t, result.Failed)
-			for _, errorQueue := range result.ErrorQueues {
-				t.row(returnAdvice(c.args[0], errorQueue))
-			}
+			c.forwardedToRows(t, result.ErrorQueues)
 		})
 		return errorIfAnyFailed(err, result.Failed)
 	})

@@ -23,33 +23,53 @@ func (c *call) noteErrorQueues(found []api.ErrorQueue) {
 	}
 }
 
-// explainEmptyList says where the failures are if the queue in the first argument has forwarded them to the given queues, or is an error
-// queue itself. A failed request only leaves a part of that out.
-func (c *call) explainEmptyList(forwardedTo []string) {
-	for _, errorQueue := range forwardedTo {
-		c.printNote("%s", returnAdvice(c.args[0], errorQueue))
-	}
+// fetchErrorQueuesForHint describes the error queues of the queue in the first argument, and that queue if it is one. A failed request only
+// leaves them out, as a broker before 1.14.0 does.
+func (c *call) fetchErrorQueuesForHint() []api.ErrorQueue {
 	filter := client.DeadLetterGroupsFilter{Queue: c.args[0]}
 	filter.Limit = 1
 	found, _ := c.broker.DeadLetterGroups(c.ctx(), filter)
-	for i, queue := range found.ErrorQueues {
+	return found.ErrorQueues
+}
+
+// explainEmptyList says where the failures are if the queue in the first argument has forwarded them to the given queues, or is an error
+// queue itself.
+func (c *call) explainEmptyList(forwardedTo []string) {
+	found := c.fetchErrorQueuesForHint()
+	for _, errorQueue := range forwardedTo {
+		c.printNote("%s", returnAdvice(c.args[0], errorQueue, found))
+	}
+	for i, queue := range found {
 		if slices.Contains(forwardedTo, queue.Queue) {
-			found.ErrorQueues[i].Fix = "" // it would also return the failures of other queues
+			found[i].Fix = "" // it would also return the failures of other queues
 		}
 	}
-	c.noteErrorQueues(found.ErrorQueues)
+	c.noteErrorQueues(found)
 }
 
 // adviseErrorQueues helps a user who has named the queue in which messages failed, instead of its error queue. A failure only
 // leaves the advice out.
 func (c *call) adviseErrorQueues(t *table) {
 	page, _ := c.broker.DeadLetters(c.ctx(), c.args[0], client.DeadLettersFilter{MessagesFilter: client.MessagesFilter{Limit: 1, NoPayload: true}})
-	for _, errorQueue := range page.ErrorQueues {
-		t.row(returnAdvice(c.args[0], errorQueue))
+	c.forwardedToRows(t, page.ErrorQueues)
+}
+
+// forwardedToRows says what to do about the messages that the queue in the first argument has forwarded to the given queues.
+func (c *call) forwardedToRows(t *table, forwardedTo []string) {
+	if len(forwardedTo) == 0 {
+		return
+	}
+	found := c.fetchErrorQueuesForHint()
+	for _, errorQueue := range forwardedTo {
+		t.row(returnAdvice(c.args[0], errorQueue, found))
 	}
 }
 
-func returnAdvice(queue, errorQueue string) string {
+// returnAdvice advises no return if the broker advises none. After one ack in a delay queue, its healthy work looks like failures that have expired.
+func returnAdvice(queue, errorQueue string, found []api.ErrorQueue) string {
+	if slices.ContainsFunc(found, func(q api.ErrorQueue) bool { return q.Queue == errorQueue && q.Fix == "" }) {
+		return fmt.Sprintf("%s has moved messages to %s because they expired or overflowed", queue, errorQueue)
+	}
 	return fmt.Sprintf("%s moves its dead letters to the error queue %s; to send them back: %s",
 		queue, errorQueue, literal.ShellCommand("leat dead-letters return", []string{errorQueue}, "--from", queue))
 }
