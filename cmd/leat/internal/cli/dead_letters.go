@@ -257,6 +257,7 @@ func deadLettersRecoverCommand(c *cli) *cobra.Command {
 		if err != nil {
 			return err
 		}
+		foundNone := result.Recovered+result.Remaining+result.CircuitOpen == 0 && ids == nil
 		err = c.show(result, func(t *table) {
 			text := fmt.Sprintf("%d recovered", result.Recovered)
 			if result.CircuitOpen > 0 {
@@ -265,7 +266,7 @@ func deadLettersRecoverCommand(c *cli) *cobra.Command {
 			if others := result.Remaining - result.CircuitOpen; others > 0 {
 				text += fmt.Sprintf(", %d left", others)
 			}
-			if result.Recovered+result.Remaining+result.CircuitOpen == 0 && ids == nil {
+			if foundNone {
 				text += ": " + c.whyNoDeadLetter()
 			}
 			t.row(text)
@@ -275,6 +276,9 @@ func deadLettersRecoverCommand(c *cli) *cobra.Command {
 			failedMessageRows(t, result.Failed)
 			c.forwardedToRows(t, result.ErrorQueues)
 		})
+		if foundNone && len(result.ErrorQueues) == 0 && !c.machineReadable { // the queue may be an error queue itself
+			c.noteErrorQueues(c.fetchErrorQueuesForHint())
+		}
 		return errorIfAnyFailed(err, result.Failed)
 	})
 	return cmd
