@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -95,7 +96,7 @@ func (c *call) showReturn(request *api.ReturnRequest, result *api.ReturnResult) 
 			t.row("0 returned: " + c.whyNothingToReturn(request.Filter != nil))
 		} else {
 			returnResultRows(t, result)
-			returnAdviceRows(t, result.Skipped)
+			returnAdviceRows(t, result.Skipped, request.To)
 		}
 		if result.Returned == 0 {
 			c.adviseErrorQueues(t)
@@ -129,14 +130,15 @@ func returnResultRows(t *table, result *api.ReturnResult) {
 	}
 }
 
-// returnAdviceRows names the commands that reach the messages that have stayed.
-func returnAdviceRows(t *table, skipped []api.SkippedReturns) {
+// returnAdviceRows names the commands that reach the messages that have stayed. to is the target that the user has named, if any.
+func returnAdviceRows(t *table, skipped []api.SkippedReturns, to *string) {
 	needTarget := false
 	for _, s := range skipped {
 		needTarget = needTarget || s.Reason == "not_dead_letter" || s.Reason == "source_gone"
 		if s.Reason == "kept" && s.Channel != "" {
-			t.row("see " + shellCommand("leat dead-letters list", s.Channel) + ", and then leat dead-letters recover; for a dead letter that has been removed since: " +
-				literal.ShellCommand("leat republish start", []string{s.Channel, s.Channel}, "--skip-links", "--id", "ID"))
+			republish := literal.ShellCommand("leat republish start", []string{s.Channel, *cmp.Or(to, &s.Channel)}, "--skip-links", "--id", "ID")
+			t.row("see " + shellCommand("leat dead-letters list", s.Channel) + ", and then leat dead-letters recover")
+			t.row("for a dead letter that has been removed since: " + republish + `, with the ID that leat message shows under "forwarded from"`)
 		}
 	}
 	if needTarget {
