@@ -101,10 +101,12 @@ func parseIDList(text string) (ids []eventstore.MessageID, err error) {
 	return ids, nil
 }
 
+var numberPattern = regexp.MustCompile(`\b\d+\b`)
+
 // keepIDColumn reduces the lines of a table to their ids, if its first line has the heading of exactly one column of ids.
 func keepIDColumn(lines []string) error {
 	at := strings.IndexAny(lines[0], ",;\t|")
-	if at < 0 || len(lines) == 1 {
+	if at < 0 || len(lines) == 1 && numberPattern.MatchString(lines[0]) { // one line without a number may be a table without rows
 		return nil
 	}
 	var text strings.Builder
@@ -158,7 +160,7 @@ func parseJSONIDs(text string) (ids []eventstore.MessageID, err error) {
 			if id, found := value["messageId"]; found {
 				return add(id)
 			}
-			return errors.New("a JSON object has no messageId; from leat reconcile, take --field missing.messageId")
+			return errors.New("a JSON object has no messageId; from a list, take --field messageId, and from leat reconcile, --field missing.messageId")
 		}
 		id, err := eventstore.ParseMessageID(fmt.Sprint(value))
 		ids = append(ids, id)

@@ -22,10 +22,13 @@ func TestIDFiles(t *testing.T) {
 		require.NoError(t, err, "%q", text)
 		require.Equal(t, []eventstore.MessageID{12, 345}, ids, "%q", text)
 	}
+	none, err := readIDFile(strings.NewReader("\uFEFFmessageId,payloadBase64\r\n"), "-")
+	require.NoError(t, err, "the export of an empty list")
+	require.Empty(t, none)
 	for text, want := range map[string]string{
 		"12\n1,345\n": "line 2", "12,500\n13,600\n": "line 1", "id,messageId\n1,12": "line 1", "id,amount\n12,1,500": "line 2", "12\n1.2E+07": "line 2", "0": "message id", "[12": "EOF", "[null]": "message id",
 		"\uFEFFdifference,messageId\nmissing,12\nrepeated,345\n": "row 3: the message is repeated", "messageId;Difference\n12;late\n": "row 2: the message is late",
-		`{"missing":[]}`: "--field missing.messageId", "12\t500\n13\t600\n": "line 1", "12\u00a0345": "message id",
+		`{"missing":[]}`: "--field missing.messageId", "12\t500\n13\t600\n": "line 1", "12\u00a0345": "message id", "id,12\n": "message id",
 	} {
 		_, err := readIDFile(strings.NewReader(text), "-")
 		require.ErrorContains(t, err, want, "%q", text)
