@@ -180,7 +180,8 @@ func (j *returnJob) findQueues(ctx context.Context) (err error) {
 	}
 	if j.queue.FIFO {
 		refusal := eventstore.NewError(eventstore.InvalidField,
-			"%s is a FIFO queue, so no dead letters are forwarded to it. Name the error queue, or recover this queue's own dead letters.", j.req.Queue)
+			"%s is a FIFO queue, and only the messages of a standard queue can be returned or moved. Name the error queue, or recover this queue's own dead letters.",
+			j.req.Queue)
 		refusal.Subcode = domain.SubcodeWrongKind
 		return refusal
 	}
