@@ -204,6 +204,8 @@ func (t *torture) holdTransaction(r *rand.Rand) {
 // rebuild rebuilds the views. That takes only a moment in a log as short as a round's, so it stalls the rebuild, and
 // publishes meanwhile. Other faults may interrupt that, so it tries until it succeeds.
 func (t *torture) rebuild(r *rand.Rand) {
+	t.rebuilds.Add(1)
+	defer t.rebuilds.Add(-1)
 	for began := time.Now(); t.Context().Err() == nil; pauseFor(t.Context(), aWhile(r)/4) {
 		err := t.stalledRebuild(r)
 		if err == nil {

@@ -235,6 +235,10 @@ func (o *overload) cleanUp(ctx context.Context) {
 func (o *overload) holdMessages(ctx context.Context) {
 	const hold = 300 * time.Millisecond
 	for n := 0; ctx.Err() == nil; n++ {
+		o.pause(ctx, hold/2)
+		if o.rebuilds.Load() > 0 { // a rebuild needs a moment without such a transaction, which a slow machine would never have
+			continue
+		}
 		q := o.queues[n%len(o.queues)]
 		sql := `select leat.cancel($1, (select min(routing_key) from leat.queue_messages where channel = $1 and state = 'ready'))`
 		if q.limit > 0 { // a cancellation would keep the publisher out
@@ -250,6 +254,5 @@ func (o *overload) holdMessages(ctx context.Context) {
 			}
 			return nil, tx.Rollback(ctx)
 		})
-		o.pause(ctx, hold/2)
 	}
 }
