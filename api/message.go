@@ -102,7 +102,7 @@ type Forwarding struct {
 	ErrorClass string           `json:"errorClass,omitempty" doc:"the error class that its last consumer gave"`
 	DiedAt     time.Time        `json:"diedAt"`
 
-	Outcome string `json:"outcome,omitempty" enum:"failed,retrying,delayed" doc:"only while the copy is in its queue. failed: this is an error queue for it; retrying: it is in a retry loop, or waits in a delay queue; delayed: a delay queue has passed it on"`
+	Outcome string `json:"outcome,omitempty" csv:"-" enum:"failed,retrying,delayed" doc:"only while the copy is in its queue. failed: this is an error queue for it; retrying: it is in a retry loop, or waits in a delay queue; delayed: a delay queue has passed it on"`
 }
 
 // MessagePage is a page of messages.

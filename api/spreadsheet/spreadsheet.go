@@ -99,7 +99,7 @@ type column struct {
 	optional bool // JSON leaves out its zero value
 }
 
-// columnsOf returns the fields of a struct under their JSON names, such as counts.ready.
+// columnsOf returns the fields of a struct under their JSON names, such as counts.ready. It leaves out those with the tag csv:"-".
 func columnsOf(t reflect.Type, prefix string, index []int) (columns []column) {
 	for f := range t.Fields() {
 		name, options, _ := strings.Cut(f.Tag.Get("json"), ",")
@@ -109,7 +109,7 @@ func columnsOf(t reflect.Type, prefix string, index []int) (columns []column) {
 			inner = inner.Elem()
 		}
 		switch {
-		case name == "-", !f.IsExported() && !f.Anonymous:
+		case name == "-", f.Tag.Get("csv") == "-", !f.IsExported() && !f.Anonymous:
 		case t == reflect.TypeFor[api.Content]() && strings.HasPrefix(name, "payload"):
 			columns = append(columns, column{name: prefix + name, index: index}) // each depends on both fields
 		case inner.Kind() != reflect.Struct, inner.Implements(reflect.TypeFor[json.Marshaler]()):

@@ -36,7 +36,8 @@ func TestTextStaysText(t *testing.T) {
 func TestTable(t *testing.T) {
 	t.Parallel()
 	type counts struct {
-		Ready int `json:"ready"`
+		Ready  int `json:"ready"`
+		Hidden int `json:"hidden" csv:"-"`
 	}
 	type row struct {
 		ID     int64      `json:"id"`
