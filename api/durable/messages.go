@@ -62,7 +62,7 @@ func reserveMemory(ctx context.Context, messages int) error {
 	case account == nil:
 		return nil
 	case messages > strict.MaxMessages:
-		return account.TakeInTurn(ctx, size)
+		return budget.TakeInTurn(ctx, account, size)
 	default:
 		return account.Take(size)
 	}

@@ -98,8 +98,8 @@ func (a *Account) TakeBulk(n int64) error { return a.take(n, true) }
 
 // TakeInTurn is Take for a client that sends several large requests at once, and does not repeat a refused one. It first waits
 // until such charges together fit into the pool's Share, so that they do not refuse each other. An account may call it
-// once before it is closed.
-func (a *Account) TakeInTurn(ctx context.Context, n int64) error {
+// once before it is closed. It is no method, because those of Account are visible to users.
+func TakeInTurn(ctx context.Context, a *Account, n int64) error {
 	turn := min(n, a.pool.Share())
 	if err := a.pool.turns.Acquire(ctx, turn); err != nil {
 		return err
