@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"maps"
 	"slices"
 	"strings"
@@ -171,7 +172,7 @@ func (p Part) Inspect(ctx context.Context, dir storage.Store) (damage, err error
 // storage is inaccessible or the context has ended.
 func classifyReadError(ctx context.Context, failure error) (damage, err error) {
 	errno, failed := errors.AsType[syscall.Errno](failure)
-	if ctx.Err() != nil || errors.Is(failure, storage.ErrUnavailable) || failed && errno != syscall.ENOENT && errno != syscall.EIO {
+	if ctx.Err() != nil || errors.Is(failure, storage.ErrUnavailable) || failed && !errors.Is(errno, fs.ErrNotExist) && errno != syscall.EIO {
 		return nil, cmp.Or(ctx.Err(), failure)
 	}
 	return failure, nil
