@@ -37,8 +37,6 @@ import (
 //
 //	// AppendLine appends the event as one line. A payload that contains line breaks is written in
 //	// base64.
-//	//
-//	// The JSON is that of Append, whose reflection would take a large part of the time of an export.
 //	AppendLine(b []byte) []byte
 type Event = wire.Event
 
