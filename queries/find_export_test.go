@@ -141,6 +141,24 @@ func TestExportBehindAnExchange_Cost(t *testing.T) { // not parallel: it counts 
 	}
 }
 
+// The search for a message that has not ended passes all later events of its queue. A few such messages share one pass.
+func TestExportOfUnfinishedMessages_Cost(t *testing.T) {
+	m := setupOn(t, dbtest.New(t)).newMeter()
+	b := setupOn(t, m.pool)
+	b.declare("q", commands.ChannelSpec{})
+	b.exec(`do $$ declare receipts text[]; begin for i in 1..900 loop
+		perform leat.publish('q', '{}');
+		receipts := array(select receipt from leat.poll('q', 1, interval '1 hour'));
+		perform leat.ack('q', receipts) where i > 12;
+		commit;
+	end loop; end $$`)
+	b.exec(`vacuum analyze leat.events`)
+	logBlocks := number(t, m.pool, `select pg_total_relation_size(tableoid) / 8192 from leat.events limit 1`)
+	_, blocks := m.measure(t, func() { require.Len(t, b.export(queries.FindFilter{All: true}, queries.MaxLimit), 900) })
+	t.Logf("%d blocks; the log has %d", blocks, logBlocks)
+	require.Less(t, blocks, 8*logBlocks, "a search for each would pass the log 12 times")
+}
+
 // The event of a large batch of copies lies too far after their IDs for a sweep. It is searched for once, and not for each copy.
 func TestPageOfCopiesFromALargeBatch_Cost(t *testing.T) {
 	m := setup(t).newMeter()

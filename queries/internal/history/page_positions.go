@@ -15,6 +15,8 @@ import (
 const (
 	// minNeighbors is the number of messages from which one scan is cheaper than a search for each.
 	minNeighbors = 16
+	// minLateNeighbors is that number for messages that have not ended within a sweep, whose searches have further to go.
+	minLateNeighbors = 3
 	// maxSearchesPerStatement keeps statements short, although the search for each message may pass a backlog.
 	maxSearchesPerStatement = 50
 )
@@ -84,7 +86,11 @@ func (l *pageLoader) scanChannels(ctx context.Context, list []*neighbor) error {
 		}
 		group := list[first : i+1]
 		first = i + 1
-		if len(group) < minNeighbors {
+		enough := minNeighbors
+		if _, swept := l.swept[n.ID]; swept {
+			enough = minLateNeighbors
+		}
+		if len(group) < enough {
 			for _, n := range group {
 				n.irregular = true
 			}
