@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"math"
+	"runtime"
 	"slices"
 	"strings"
 
@@ -116,6 +117,10 @@ func (c *call) findPages(request api.FindRequest, visit func(api.Found) error) (
 	}
 }
 
+// exportBallastBytes is the size of an allocation that is never used. Without it, the garbage collector would run
+// more than once for each page.
+const exportBallastBytes = 12 << 20
+
 // find shows each message as soon as it is found, because a search may take long.
 func (c *call) find(request api.FindRequest) error {
 	out, err := c.foundOutput(&request)
@@ -123,6 +128,7 @@ func (c *call) find(request api.FindRequest) error {
 		return err
 	}
 	defer out.lines.close()
+	defer runtime.KeepAlive(make([]byte, exportBallastBytes))
 	show, hide := showProgressBar("searching")
 	var (
 		last   api.Found // the last step in the output

@@ -18,7 +18,7 @@ type foundOutput struct {
 	selectsMessages bool  // --field names something in each message
 	lines           spool // of that field; held back, because nothing in them would show that an error has cut them short
 	kept            []api.StoredMessage
-	text            []byte // reused for each step
+	text            []byte // reused for each part
 	written         int    // messages
 }
 
@@ -36,8 +36,25 @@ func (c *call) foundOutput(request *api.FindRequest) (*foundOutput, error) {
 	return o, err
 }
 
+// maxPartBytes is the size of payloads after which their text is written, so that it does not double the memory of a page.
+const maxPartBytes = 64 << 10
+
 // writeStep writes or keeps the messages of a step.
-func (o *foundOutput) writeStep(messages []api.StoredMessage) (err error) {
+func (o *foundOutput) writeStep(messages []api.StoredMessage) error {
+	first, size := 0, 0
+	for i := range messages {
+		if size += len(messages[i].Bytes()); size < maxPartBytes {
+			continue
+		}
+		if err := o.writePart(messages[first : i+1]); err != nil {
+			return err
+		}
+		first, size = i+1, 0
+	}
+	return o.writePart(messages[first:])
+}
+
+func (o *foundOutput) writePart(messages []api.StoredMessage) (err error) {
 	switch {
 	case o.csv != nil:
 		return o.show(messages, nil)
