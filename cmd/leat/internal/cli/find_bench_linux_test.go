@@ -67,7 +67,9 @@ func BenchmarkExport(b *testing.B) {
 					require.Zero(b, Run(b.Context(), strings.Fields(args+" --from 1 --url "+broker.URL), strings.NewReader(""), to, os.Stderr))
 				}
 			}
-			console := func(to io.Writer) { postForCSV(b, to, broker.URL+"/v1/find", `{"channels":"billing","all":true,"from":1}`) }
+			console := func(to io.Writer) {
+				postForCSV(b, to, broker.URL+"/v1/find", `{"channels":"billing","all":true,"from":1}`)
+			}
 			yardstick, _ := cpuOfExport(b, pool, leat("log"))
 			for _, c := range []struct {
 				name        string
