@@ -129,8 +129,5 @@ func nextCacheCursor(given string) string {
 
 // writeAndFlush writes and flushes part of a response.
 func (s *Server) writeAndFlush(ctx context.Context, w http.ResponseWriter, data []byte) error {
-	if err := chunked.Write(ctx, w, data, s.config.Stuck); err != nil {
-		return err
-	}
-	return http.NewResponseController(w).Flush()
+	return chunked.WriteAndFlush(ctx, w, data, s.config.Stuck)
 }

@@ -8,7 +8,6 @@ import (
 	"leat/api"
 	"leat/api/access"
 	"leat/api/durable"
-	"leat/api/internal/chunked"
 	"leat/eventstore"
 )
 
@@ -95,7 +94,6 @@ func (s *server) recordDenial(c *call, r route, err error) {
 // streamingContext returns the context for a streaming response. At shutdown, or when the caller's access is revoked, the
 // context is cancelled and hurry is called.
 func (s *server) streamingContext(c *call, hurry func()) (context.Context, func()) {
-	chunked.LimitUnsent(c.r)
 	held, end := s.Access.Hold(c.ctx(), c.identity, c.requiredRight, c.channel)
 	hurried := make(chan struct{})
 	stop := context.AfterFunc(held, func() {

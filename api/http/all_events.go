@@ -59,7 +59,7 @@ func (s *server) streamAllEvents(c *call, f eventFraming, filter queries.EventsF
 	if c.r.Method == http.MethodHead {
 		return nil
 	}
-	w := chunkWriter{call: c, controller: control, writeTimeout: s.Stuck}
+	w := chunkWriter{call: c, writeTimeout: s.Stuck}
 	err = w.writeAndFlush(ctx, nil)
 	if err == nil {
 		r := &eventStreamer{LogReader: log, framing: f, logHead: s.Head, follow: filter.Follow, omitPayloads: filter.WithoutPayload, heartbeatInterval: s.Heartbeat}

@@ -37,8 +37,9 @@ func (c *call) newCSVWriter(to io.Writer) *spreadsheet.Writer {
 // streamCSV sends a table page by page. An error in the first page gets its status. A later one ends the table with a
 // note, and breaks the connection, so that neither a person nor a program mistakes the file for a complete one.
 func (s *server) streamCSV(c *call, nextPage func(context.Context, *spreadsheet.Writer) (more bool, err error)) error {
-	w := chunkWriter{call: c, controller: http.NewResponseController(c.w), writeTimeout: s.Stuck}
-	ctx, release := s.streamingContext(c, func() { _ = w.controller.SetWriteDeadline(time.Now().Add(finalWriteTimeout)) })
+	w := chunkWriter{call: c, writeTimeout: s.Stuck}
+	control := http.NewResponseController(c.w)
+	ctx, release := s.streamingContext(c, func() { _ = control.SetWriteDeadline(time.Now().Add(finalWriteTimeout)) })
 	defer release()
 	var text bytes.Buffer
 	table := c.newCSVWriter(&text)

@@ -39,6 +39,9 @@ func (s *server) streamSubscription(c *call, f messageFraming, request eventstor
 	}
 	defer subscription.Close()
 	at := subscription.Subscribed()
+	if at.PartitionCount > 1 { // another member may get the buffered messages too
+		chunked.LimitUnsent(ctx)
+	}
 	header := c.w.Header()
 	header.Set("Content-Type", f.contentType())
 	header.Set("Cache-Control", "no-store")
@@ -53,7 +56,7 @@ func (s *server) streamSubscription(c *call, f messageFraming, request eventstor
 	}
 	c.w.WriteHeader(http.StatusOK)
 
-	w := chunkWriter{call: c, controller: control, writeTimeout: s.Stuck}
+	w := chunkWriter{call: c, writeTimeout: s.Stuck}
 	err = w.writeAndFlush(ctx, f.begin(nil, at, s.LogID))
 	if request.Point != "" {
 		extend := func() { _ = chunked.Extend(ctx, c.w, s.Stuck) } // the write reports a broken connection
@@ -90,7 +93,6 @@ func contextCauseOr(ctx context.Context, err error) error {
 // chunkWriter writes a streaming response in chunks, each with its own deadline.
 type chunkWriter struct {
 	call         *call
-	controller   *http.ResponseController
 	writeTimeout time.Duration
 	reader       *pointReader // nil unless the response is a subscription with a point
 	buffer       []byte
@@ -144,10 +146,10 @@ func (w *chunkWriter) writeAndFlush(ctx context.Context, data []byte) error {
 
 func (w *chunkWriter) write(ctx context.Context, data []byte, flush bool) (err error) {
 	send := func() error {
-		if err := chunked.Write(ctx, w.call.w, data, w.writeTimeout); err != nil || !flush {
-			return err
+		if flush {
+			return chunked.WriteAndFlush(ctx, w.call.w, data, w.writeTimeout)
 		}
-		return w.controller.Flush()
+		return chunked.Write(ctx, w.call.w, data, w.writeTimeout)
 	}
 	if w.reader != nil {
 		err = w.reader.during(ctx, send)

@@ -16,6 +16,7 @@ import (
 
 	"leat/api"
 	httpapi "leat/api/http"
+	"leat/api/internal/chunked"
 	"leat/api/internal/streamfake"
 	"leat/eventstore"
 )
@@ -37,7 +38,9 @@ func setupFake(t *testing.T, config httpapi.Config) faked {
 		config.Logger = slog.New(slog.DiscardHandler)
 	}
 	handler := httpapi.New(config)
-	server := httptest.NewServer(handler)
+	server := httptest.NewUnstartedServer(handler)
+	server.Config.ConnContext = chunked.WithConn
+	server.Start()
 	t.Cleanup(func() {
 		ctx, cancel := context.WithTimeout(context.Background(), timeout)
 		defer cancel()

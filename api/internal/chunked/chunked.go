@@ -9,7 +9,7 @@ import (
 )
 
 const (
-	// Bytes is the approximate size of a chunk. A client has to take one within each timeout.
+	// Bytes is the approximate size of a chunk.
 	Bytes = 64 << 10
 	// FinalTimeout is the time that is left to write once the response has been told to end.
 	FinalTimeout = 2 * time.Second
@@ -17,6 +17,20 @@ const (
 
 // Write writes data in chunks, each with its own timeout. Once ctx has ended, all the rest has FinalTimeout.
 func Write(ctx context.Context, w http.ResponseWriter, data []byte, timeout time.Duration) error {
+	defer extendWhileDraining(ctx, w, timeout)()
+	return writeChunks(ctx, w, data, timeout)
+}
+
+// WriteAndFlush is Write, and then sends what w has buffered.
+func WriteAndFlush(ctx context.Context, w http.ResponseWriter, data []byte, timeout time.Duration) error {
+	defer extendWhileDraining(ctx, w, timeout)()
+	if err := writeChunks(ctx, w, data, timeout); err != nil {
+		return err
+	}
+	return http.NewResponseController(w).Flush()
+}
+
+func writeChunks(ctx context.Context, w http.ResponseWriter, data []byte, timeout time.Duration) error {
 	for {
 		size := len(data)
 		if size >= 2*Bytes && ctx.Err() == nil {

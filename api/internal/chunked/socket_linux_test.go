@@ -13,7 +13,7 @@ import (
 	"leat/api/internal/chunked"
 )
 
-// The client takes a sixth of a default send buffer within each timeout, which without the limit would wake no writer.
+// The client takes a sixth of a default send buffer within each timeout, which wakes no writer.
 func TestSlowClientMakesProgress_Long(t *testing.T) {
 	t.Parallel()
 	const (
@@ -24,7 +24,6 @@ func TestSlowClientMakesProgress_Long(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			server := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-				chunked.LimitUnsent(r)
 				assert.NoError(t, chunked.Write(r.Context(), w, make([]byte, size), timeout))
 			}))
 			server.Config.ConnContext = chunked.WithConn
