@@ -97,7 +97,7 @@ def python(names: list[str], work: Path) -> dict[str, str]:
         if Path(name).name.startswith("test_"):  # the client is not installed, so pytest has to be told of its plugin
             commands[f"pytest {name}"] = f"PYTHONPATH=_try {interpreter} -B -m pytest -p leat.pytest_plugin {name}"
         elif Path(name).name.startswith("http_"):  # -I -S leaves only the standard library
-            commands[f"python {name}"] = f"{interpreter} -I -S -Bu {name}"
+            commands[f"python3 {name}"] = f"{interpreter} -I -S -Bu {name}"
         elif "import pika" not in (work / name).read_text():
             commands[f"python {name}"] = f"{interpreter} -Bu {name}"
         elif os.path.isdir("/usr/lib/python3/dist-packages/pika"):  # .ci/amqp installs Debian's package

@@ -23,7 +23,7 @@ from pages import ROOT, Failure, Page, Step
 TIMEOUT = 120  # seconds allowed for a code block to run, or for a broker to start
 PORTS = "8080", "8443", "8444", "9099", "5672", "4222", "9092"  # ports used by the examples
 MAKE = re.compile(r"^make (run|build|test\S*|torture)\b.*\n", re.M)
-PROGRAM = re.compile(r"(?:go run|go test -v|python|pytest|node) _try/[\w-]+\.\w+")
+PROGRAM = re.compile(r"(?:go run|go test -v|python3?|pytest|node) _try/[\w-]+\.\w+")
 
 
 def wait_until(condition: Callable[[], bool]) -> None:
