@@ -1,5 +1,5 @@
 // Package durable serves streams to clients of Durable Streams, an open protocol over HTTP
-// (github.com/durable-streams/durable-streams). docs/guides/durable-streams.md explains how it maps to Leat.
+// (github.com/durable-streams/durable-streams). docs/reference/http.md explains how it maps to Leat.
 //
 //	PUT     create.go  creates a stream, optionally as a fork of another (fork.go)
 //	POST    append.go  appends messages, or closes a stream
