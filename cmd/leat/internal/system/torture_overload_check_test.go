@@ -155,7 +155,7 @@ func (l timeline) mayWaitAt(eviction overloadEvent, published, sealed int64) (wa
 }
 
 // mostLockedBatches is how many batches of a queue may be locked without a trace in the log: by an open transaction of the test,
-// by an eviction in a frozen session, and by the claims of polls that have failed.
+// by an eviction in a frozen session, and by polls and acks that have timed out.
 const mostLockedBatches = 8
 
 func (o *overload) checkDroughts(q *overloadedQueue, timelines map[string]timeline) {
@@ -163,8 +163,11 @@ func (o *overload) checkDroughts(q *overloadedQueue, timelines map[string]timeli
 	for _, drought := range q.droughts {
 		var ready []int64
 		for _, batch := range q.confirmed {
-			notReady := func(payload string) bool { return !timelines[payload].isUntouchedUntil(drought.ended) }
-			if batch.at.Before(drought.began) && !slices.ContainsFunc(batch.payloads, notReady) {
+			isReady := func(payload string) bool { return timelines[payload].isUntouchedUntil(drought.ended) }
+			mayHoldKey := func(payload string) bool {
+				return !isReady(payload) && !timelines[payload].hasEndedBefore(drought.began)
+			}
+			if batch.at.Before(drought.began) && slices.ContainsFunc(batch.payloads, isReady) && !slices.ContainsFunc(batch.payloads, mayHoldKey) {
 				ready = append(ready, timelines[batch.payloads[0]][0].ID)
 			}
 		}
@@ -174,6 +177,11 @@ func (o *overload) checkDroughts(q *overloadedQueue, timelines map[string]timeli
 			return
 		}
 	}
+}
+
+// hasEndedBefore reports whether the message had left its queue by this time, as all have when the round is over.
+func (l timeline) hasEndedBefore(began time.Time) bool {
+	return l != nil && l[len(l)-1].At.Before(began)
 }
 
 // isUntouchedUntil reports whether the message was ready from its publish until this time.

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -24,6 +25,8 @@ const (
 	overloadTTL = 2 * time.Second
 	// payloadBytes is the size of each payload, so that a limit in bytes is one in messages too.
 	payloadBytes = 10
+
+	pollsInDrought = 3
 )
 
 // overload is a load on queues whose limit or TTL is reached all the time, because each has one worker that cannot keep up.
@@ -48,6 +51,10 @@ type overloadedQueue struct {
 	forwards bool // its evicted and expired messages move to the error queue
 	blocks   bool // an expiry opens its key's circuit, which an operator closes
 
+	holding sync.Mutex // one transaction at a time locks its messages
+	polls   atomic.Int64
+	lastKey atomic.Pointer[string] // that the worker has got
+
 	confirmed []confirmedBatch
 	droughts  []period // in each, the worker polled several times, and got nothing
 }
@@ -64,7 +71,7 @@ func overloadedQueues() []*overloadedQueue {
 	return []*overloadedQueue{
 		{name: "latest", limit: 1, overflow: "dropOldest"},
 		{name: "buffer", limit: 4, overflow: "deadLetterOldest", forwards: true},
-		{name: "bytes", limit: 40, inBytes: true, overflow: "dropOldest", keyed: true},
+		{name: "bytes", limit: 60, inBytes: true, overflow: "dropOldest", keyed: true},
 		{name: "both", limit: 60, overflow: "dropOldest", expires: true, keyed: true, forwards: true},
 		{name: "expiring", expires: true, forwards: true},
 		{name: "turns", expires: true, keyed: true},
@@ -120,9 +127,21 @@ func (t *torture) startOverload(reading context.Context, readers *sync.WaitGroup
 }
 
 // finish lets the load go on for a while without faults, while the other queues drain. The faults of a short round may leave the
-// brokers too little time to fill a queue.
+// brokers too little time to fill a queue, or to meet a locked key.
 func (o *overload) finish() {
+	var holders sync.WaitGroup
+	for _, q := range o.queues {
+		if q.keyed {
+			holders.Go(func() {
+				for range 3 {
+					pauseFor(o.Context(), overloadTTL/4)
+					o.hold(q)
+				}
+			})
+		}
+	}
 	pauseFor(o.Context(), 2*overloadTTL)
+	holders.Wait()
 	o.stop()
 	o.publishers.Wait()
 }
@@ -173,7 +192,6 @@ func (o *overload) publish(ctx context.Context, q *overloadedQueue) {
 
 // work polls for one message at a time until the publishers stop, and retries a tenth of them.
 func (o *overload) work(ctx, publishing context.Context, q *overloadedQueue) {
-	const pollsInDrought = 3
 	r := o.random("work " + q.name)
 	var empty []time.Time // when the polls since the last message began
 	for ctx.Err() == nil {
@@ -187,8 +205,13 @@ func (o *overload) work(ctx, publishing context.Context, q *overloadedQueue) {
 			f = retried
 		}
 		began := time.Now()
+		got, err := o.take(ctx, q.name, most, f, r)
+		q.polls.Add(1)
+		if len(got) > 0 {
+			q.lastKey.Store(&got[0].RoutingKey)
+		}
 		// A large poll that has timed out may still be running, and hide any number of messages from the next ones.
-		if got, err := o.take(ctx, q.name, most, f, r); got > 0 || err != nil || most > 1 {
+		if len(got) > 0 || err != nil || most > 1 {
 			empty = nil
 			continue
 		}
@@ -199,7 +222,7 @@ func (o *overload) work(ctx, publishing context.Context, q *overloadedQueue) {
 }
 
 // take polls without waiting, and settles what it gets. If that fails, the lease expires.
-func (o *overload) take(ctx context.Context, queue string, most int, f fate, r *rand.Rand) (got int, err error) {
+func (o *overload) take(ctx context.Context, queue string, most int, f fate, r *rand.Rand) ([]api.Delivery, error) {
 	c := o.any(r)
 	deliveries, err := bounded(ctx, func(ctx context.Context) ([]api.Delivery, error) {
 		return c.Poll(ctx, queue, api.PollRequest{Max: most})
@@ -214,7 +237,7 @@ func (o *overload) take(ctx context.Context, queue string, most int, f fate, r *
 	if err != nil && ctx.Err() == nil {
 		o.refused(err)
 	}
-	return len(deliveries), err
+	return deliveries, err
 }
 
 // cleanUp consumes the error queue, and closes the circuits that expiries have opened.
@@ -230,29 +253,48 @@ func (o *overload) cleanUp(ctx context.Context) {
 	}
 }
 
-// holdMessages locks the first messages of one queue after another for a moment, as an application's open transaction does.
-// It rolls back, so the log shows nothing of it.
+// holdMessages locks messages of one queue after another.
 func (o *overload) holdMessages(ctx context.Context) {
-	const hold = 300 * time.Millisecond
 	for n := 0; ctx.Err() == nil; n++ {
-		o.pause(ctx, hold/2)
-		if o.rebuilds.Load() > 0 { // a rebuild needs a moment without such a transaction, which a slow machine would never have
-			continue
+		if o.rebuilds.Load() == 0 { // a rebuild needs a moment without such a transaction, which a slow machine would never have
+			o.hold(o.queues[n%len(o.queues)])
 		}
-		q := o.queues[n%len(o.queues)]
-		sql := `select leat.cancel($1, (select min(routing_key) from leat.queue_messages where channel = $1 and state = 'ready'))`
-		if q.limit > 0 { // a cancellation would keep the publisher out
-			sql = `select leat.poll($1, 1)`
-		}
-		_, _ = bounded(o.Context(), func(ctx context.Context) (any, error) { // a fault may end the transaction early
-			tx, err := o.pool.BeginTx(ctx, pgx.TxOptions{IsoLevel: pgx.ReadCommitted})
-			if err != nil {
-				return nil, err
-			}
-			if _, err := tx.Exec(ctx, sql, q.name); err == nil {
-				pauseFor(ctx, hold)
-			}
-			return nil, tx.Rollback(ctx)
-		})
+		o.pause(ctx, 150*time.Millisecond)
 	}
+}
+
+// cancelNextKeysSQL locks the messages of the three keys that follow a key, or of the first three.
+const cancelNextKeysSQL = `
+select leat.cancel($1, k.routing_key)
+from (
+    select routing_key from leat.queue_messages where channel = $1 and state = 'ready'
+    group by routing_key
+    order by routing_key <= $2, routing_key
+    limit 3
+) k`
+
+// hold locks the messages that a queue would deliver next, as an application's open transaction does, until the worker has
+// had the polls to run into them. It rolls back, so the log shows nothing of it.
+func (o *overload) hold(q *overloadedQueue) {
+	q.holding.Lock()
+	defer q.holding.Unlock()
+	sql, args := cancelNextKeysSQL, []any{q.name, nil}
+	if q.keyed {
+		args[1] = q.lastKey.Load()
+	} else if q.limit > 0 { // a cancellation would keep the publisher out
+		sql, args = `select leat.poll($1, 1)`, args[:1]
+	}
+	_, _ = bounded(o.Context(), func(ctx context.Context) (any, error) { // a fault may end the transaction early
+		tx, err := o.pool.BeginTx(ctx, pgx.TxOptions{IsoLevel: pgx.ReadCommitted})
+		if err != nil {
+			return nil, err
+		}
+		if _, err := tx.Exec(ctx, sql, args...); err == nil {
+			enough, began := q.polls.Load()+2*pollsInDrought, time.Now()
+			for q.polls.Load() < enough && time.Since(began) < overloadTTL {
+				pauseFor(ctx, 20*time.Millisecond)
+			}
+		}
+		return nil, tx.Rollback(ctx)
+	})
 }
