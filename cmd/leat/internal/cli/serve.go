@@ -96,7 +96,7 @@ func serveCommand(c *cli) *cobra.Command {
 		config.Logger = newLogger(c.logOutput, level)
 		config.Version = version
 		config.Serving = systemdNotifier(config.Logger)
-		if config.DatabaseURL == "" {
+		if config.DatabaseURL == "" && config.ReplicaURL == "" { // a replica may need PGPASSFILE
 			ignoreLibpqVariables()
 		}
 		return server.Run(cmd.Context(), config)
