@@ -62,15 +62,12 @@ func Root() *cobra.Command { return rootCommand(&cli{}) }
 
 const rootHelp = `An event-sourced message broker on PostgreSQL.
 
-Start a broker, with an embedded PostgreSQL:
-
   leat serve
-
-In another terminal, create a queue, send a message, and receive it:
-
   leat channel declare orders
   leat publish orders '{"order": 4711}'
-  leat consume orders`
+
+The first command starts a broker, with an embedded PostgreSQL. In another terminal, the others create a queue and
+send a message, which leat consume orders receives.`
 
 func rootCommand(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
