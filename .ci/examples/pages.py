@@ -7,7 +7,7 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[2]
 BLOCK = re.compile(r"^```(?P<info>[^\n]*)\n(?P<text>.*?)^```$|^<!-- smoke: (?P<hidden>[^\n]*) -->$", re.M | re.S)
 FILE_NAME = re.compile(r"(?:#|//) (_try/[\w-]+\.(?:go|py|mts|yml))\n")
-NUMBER = r"-?\d(?:[\d.,:]|-\d|T\d)*(?:Z|[nµm]?s\b)?"  # also matches a receipt, a time or a duration
+NUMBER = r"-?\d(?:[\d.,:]|-\d|T\d)*(?:Z|\+\d\d:\d\d|[nµm]?s\b)?"  # also matches a receipt, a time or a duration
 OPTION = re.compile(r"prometheus|until-output|exit=\d+")
 
 
