@@ -22,8 +22,8 @@ var (
 	fileVariables = []string{"LEAT_CONTEXT_FILE", "PSQLRC", "AWS_CONFIG_FILE", "AWS_SHARED_CREDENTIALS_FILE"}
 )
 
-// localHosts are the names under which tests reach their own servers.
-const localHosts = "localhost,127.0.0.1,127.0.0.0/8,::1,.localhost,.test,.example,.invalid"
+// localHosts are the names under which tests reach their own servers. The torture's network namespaces are in 10.77.0.0/24.
+const localHosts = "localhost,127.0.0.1,127.0.0.0/8,::1,0.0.0.0,::,10.77.0.0/24,.localhost,.test,.example,.invalid"
 
 func init() {
 	if !isTestOfLeat() {
