@@ -21,7 +21,7 @@ var auditAnswers = map[string]string{
 	"What do we hold on [this customer]":                           `(?s)ann@example.org.*ann@example.org`,
 	"Who erased data, and why?":                                    `asked`,
 	"Who discarded which dead letters, and why had they failed?":   `bob`,
-	"The same, if they were [forwarded to a dead-letter queue]":    `bob`,
+	"The same, if they were [forwarded to an error queue]":         `bob`,
 	"Who retried or corrected this message?":                       `(?s)circuit.*bob`,
 	"What did Bob do?":                                             `message.purged`,
 	"Who had which rights when March ended?":                       `carol.*payroll`,
