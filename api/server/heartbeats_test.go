@@ -5,6 +5,7 @@ import (
 	"io"
 	"net/http"
 	"net/http/httptest"
+	"regexp"
 	"strings"
 	"sync"
 	"testing"
@@ -85,8 +86,11 @@ func (b slowLog) do(ctx context.Context, request, accept string, heartbeats bool
 	}
 	data, err := io.ReadAll(response.Body)
 	require.NoError(b.t, err, request)
-	return response.StatusCode, response.Header.Get("Content-Type"), string(data)
+	return response.StatusCode, response.Header.Get("Content-Type"), blankLine.ReplaceAllString(string(data), "")
 }
+
+// blankLine is the heartbeat of NDJSON itself, which a slow response has with or without frames.
+var blankLine = regexp.MustCompile(`(?m)^\n`)
 
 // Each request waits for a lock that only its heartbeats release.
 func TestHeartbeats(t *testing.T) {
