@@ -76,7 +76,7 @@ def tested_in(package: str) -> set[str]:
     (['api/client', 'api/client/internal/integration'], {'api/client/internal/integration'})
     >>> sorted(tested_in("commands/internal/deliver"))
     ['commands', 'commands/internal/deliver']
-    >>> "eventstore" in tested_in("eventstore/safefile")
+    >>> "eventstore" in tested_in("eventstore/domain")
     True
     """
     integration = {f"{home}/internal/integration" for home in (package, folder(package))}
