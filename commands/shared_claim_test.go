@@ -146,7 +146,7 @@ func claimsOf(queueIDs []int, want int) []claimGroup {
 
 func TestSharedClaimRaisesFloorsUnderAnOldSnapshot(t *testing.T) {
 	t.Parallel()
-	b := setup(t)
+	b := setupOwn(t)
 	queueIDs := b.declareMany("c", "standard", 3)
 	opened(t, b.pool, `set transaction isolation level repeatable read; select from leat.channels`)
 	b.publishTexts("c0", "", "early")
