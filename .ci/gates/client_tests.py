@@ -193,6 +193,7 @@ def clients(old: Version, new: Version) -> Iterator[str]:
     shutil.rmtree(COPY, ignore_errors=True)
     (COPY / "bin").mkdir(parents=True)
     (COPY / "bin/leat").symlink_to(new.binary)
+    (COPY / "docs").symlink_to(old.source / "docs")  # some tests run the recipes of the manual
     overlay, environment = go_overlay(old, texts), {}
     skipped = "|".join(map(re.escape, sorted(left_out))).replace("\\ ", " ") or "none"
     if typescript or DRIVER / "main.go" in needed:
