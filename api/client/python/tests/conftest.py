@@ -18,6 +18,7 @@ from urllib.request import urlopen
 import pytest
 
 LEAT = Path(__file__).parents[4] / "bin" / "leat"
+
 OWN_SETTING = re.compile(r"PG|PSQL|AWS_|OTEL_|LEAT_|(https?|all|no)_proxy$", re.IGNORECASE)
 TEST_SETTING = re.compile(r"LEAT_(TEST_.*|POSTGRES_BIN|CLIENTS|FAULTS)")
 
