@@ -159,15 +159,15 @@ test('a payload appears and is copied as it was stored', async ({ page, context,
   const payload = String.raw`{"price":19.90, "2":2.0,"1":[1E3,-0,12345678901234567890,{}],
     "price":"M\u00fcller \"x\" \\","payload":{"headers":1.50}}`
   await context.grantPermissions(['clipboard-read', 'clipboard-write'])
-  await broker.api('PUT', '/v1/channels/exact', { kind: 'stream' })
-  const published = await broker.leat('publish', 'exact', payload, '--headers', '{"rate":0.10}')
+  await broker.api('PUT', '/v1/channels/verbatim', { kind: 'stream' })
+  const published = await broker.leat('publish', 'verbatim', payload, '--headers', '{"rate":0.10}')
   const id = /message (\d+)/.exec(published)?.[1]
   const [figure, headers] = ['Payload', 'Headers'].map((name) =>
     page.getByRole('figure').filter({ hasText: `${name}: JSON` }),
   ) as [Locator, Locator]
-  for (const address of [`/messages/${id}`, `/log?event=${id}`, '/channels/exact']) {
+  for (const address of [`/messages/${id}`, `/log?event=${id}`, '/channels/verbatim']) {
     await page.goto(address)
-    if (address === '/channels/exact') {
+    if (address === '/channels/verbatim') {
       await page.getByRole('button', { name: '{"price":19.90, "2":2.0,' }).click()
       await expect(headers).toContainText('"rate": 0.10')
     }
