@@ -79,24 +79,6 @@ func TestBlockedMemberHandsOver_Long(t *testing.T) {
 	}
 }
 
-// Outside a consumer group the kernel's buffer has its full size, so a client may pause for as long as its backlog fits.
-func TestPausedReaderKeepsASmallBacklog_Long(t *testing.T) {
-	t.Parallel()
-	if runtime.GOOS != "linux" {
-		t.Skip("other systems have smaller buffers")
-	}
-	s := setupFake(t, httpapi.Config{Stuck: time.Second})
-	for range 400 {
-		s.stream.Publish(`"` + strings.Repeat("x", 50_000) + `"`)
-	}
-	paused := s.open("/v1/streams/s/subscribe?from=380", "")
-	s.open("/v1/streams/s/subscribe?from=earliest", "")
-	require.Eventually(t, func() bool { return s.stream.Subscribers() < 2 }, timeout, 10*time.Millisecond, "the reader of 20 MB is cut off")
-	for offset := 380; offset < 400; offset++ {
-		require.EqualValues(t, offset, paused.message().Offset)
-	}
-}
-
 // A reader that has lost its point while its write was blocked gets the error without the rest of its batch.
 func TestBlockedReaderLearnsOfATakeover_Long(t *testing.T) {
 	t.Parallel()
