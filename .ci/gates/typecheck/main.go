@@ -22,6 +22,6 @@ func main() {
 		log.Fatal(err)
 	}
 	if packages.PrintErrors(list) > 0 || len(list) == 0 {
-		log.Fatal("the packages do not compile for ", os.Args[1])
+		log.Fatal("the packages do not compile for that system")
 	}
 }
