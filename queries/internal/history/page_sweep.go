@@ -80,7 +80,8 @@ func (l *pageLoader) sweepRun(ctx context.Context, run []eventstore.MessageID, f
 		row := l.row.event()
 		var e *record.Event
 		for i := range listedBy(row, run) {
-			if room--; room < 0 {
+			room--
+			if room < 0 {
 				return errPageTooLarge
 			}
 			if e == nil {

@@ -92,7 +92,8 @@ func listMessages(
 			l.firstOrigin = min(cmp.Or(l.firstOrigin, id), id)
 		}
 		l.hits = f.appendListed(l.hits, eventstore.Position(position), ids, record.RangesOf(ends))
-		if read++; read == events || len(l.hits) >= limit {
+		read++
+		if read == events || len(l.hits) >= limit {
 			l.low = eventstore.Position(position)
 		}
 		return nil
