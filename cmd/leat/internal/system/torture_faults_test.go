@@ -4,14 +4,12 @@ package system
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"math/rand/v2"
 	"os"
 	"slices"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -229,17 +227,17 @@ func (t *torture) stalledRebuild(r *rand.Rand) error {
 		if _, err := tx.Exec(ctx, `select pg_advisory_xact_lock(leat_core.lock_class('views'), 1)`); err != nil {
 			return err
 		}
-		var ended atomic.Bool
+		ended := make(chan error, 1)
 		c := t.any(r)
 		running.Go(func() {
 			result, err := within(t.Context(), 2*callWithin, func(ctx context.Context) (api.RebuildResult, error) { return c.Rebuild(ctx, callWithin/2) })
 			t.note(fmt.Sprintf("rebuilt %d messages, error: %v", result.Messages, err))
-			ended.Store(true)
+			ended <- err
 		})
 		// Ask in another session: a transaction that has read the table would keep the rebuild from emptying it.
 		for alive := true; alive; pauseFor(ctx, 20*time.Millisecond) {
-			if ended.Load() {
-				return errors.New("the rebuild has ended early")
+			if len(ended) > 0 {
+				return fmt.Errorf("the rebuild has ended early: %w", <-ended)
 			}
 			if err := t.pool.QueryRow(ctx, `select exists (select from leat.views_alive)`).Scan(&alive); err != nil {
 				return err
