@@ -56,7 +56,7 @@ func (t *torture) startEntities(ctx context.Context, running *sync.WaitGroup) *e
 	r := t.random("erase entities")
 	running.Go(func() {
 		for ; ctx.Err() == nil; t.pause(ctx, 300*time.Millisecond) {
-			if !t.erasuresPaused.Load() {
+			if t.mayErase() {
 				e.erase(ctx, r)
 			}
 		}

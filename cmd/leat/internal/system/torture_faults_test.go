@@ -202,8 +202,8 @@ func (t *torture) holdTransaction(r *rand.Rand) {
 // rebuild rebuilds the views. That takes only a moment in a log as short as a round's, so it stalls the rebuild, and
 // publishes meanwhile. Other faults may interrupt that, so it tries until it succeeds.
 func (t *torture) rebuild(r *rand.Rand) {
-	t.rebuilds.Add(1)
-	defer t.rebuilds.Add(-1)
+	t.waitingRebuilds.Add(1)
+	defer t.waitingRebuilds.Add(-1)
 	for began := time.Now(); t.Context().Err() == nil; pauseFor(t.Context(), aWhile(r)/4) {
 		err := t.stalledRebuild(r)
 		if err == nil {
@@ -216,6 +216,10 @@ func (t *torture) rebuild(r *rand.Rand) {
 		}
 	}
 }
+
+// mayHoldViews reports whether the load may begin a long transaction on the views, such as an erasure. A rebuild is refused
+// while one is open, and on a slow machine they would follow one another without a gap.
+func (t *torture) mayHoldViews() bool { return t.waitingRebuilds.Load() == 0 }
 
 // stalledRebuild holds the lock under which the emptied views are filled again.
 func (t *torture) stalledRebuild(r *rand.Rand) error {
@@ -243,6 +247,9 @@ func (t *torture) stalledRebuild(r *rand.Rand) error {
 				return err
 			}
 		}
+		// The views are empty now, and long transactions have to meet that too.
+		t.waitingRebuilds.Add(-1)
+		defer t.waitingRebuilds.Add(1)
 		t.startBurst(r, &running)
 		pauseFor(ctx, 500*time.Millisecond+aWhile(r)/4)
 		return nil

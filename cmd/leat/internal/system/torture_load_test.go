@@ -201,11 +201,14 @@ func (t *torture) refused(err error) (certain bool) {
 	return !problem.Uncertain
 }
 
+// mayErase reports whether the load may begin an erasure.
+func (t *torture) mayErase() bool { return !t.erasuresPaused.Load() && t.mayHoldViews() }
+
 // erase erases messages, wherever they are.
 func (t *torture) erase(ctx context.Context) {
 	r := t.random("erase")
 	for ctx.Err() == nil {
-		if !t.erasuresPaused.Load() {
+		if t.mayErase() {
 			t.eraseAll(t.responses.erasable(), r)
 		}
 		t.pause(ctx, time.Duration(r.Int64N(int64(500*time.Millisecond))))

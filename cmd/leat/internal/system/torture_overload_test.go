@@ -256,7 +256,7 @@ func (o *overload) cleanUp(ctx context.Context) {
 // holdMessages locks messages of one queue after another.
 func (o *overload) holdMessages(ctx context.Context) {
 	for n := 0; ctx.Err() == nil; n++ {
-		if o.rebuilds.Load() == 0 { // a rebuild needs a moment without such a transaction, which a slow machine would never have
+		if o.mayHoldViews() {
 			o.hold(o.queues[n%len(o.queues)])
 		}
 		o.pause(ctx, 150*time.Millisecond)

@@ -62,8 +62,8 @@ type torture struct {
 	responses responses
 	calm      chan struct{} // closed when the faults are over: consumers ack everything from then on
 
-	erasuresPaused atomic.Bool  // the load begins no new erasure
-	rebuilds       atomic.Int32 // faults that are trying to rebuild the views
+	erasuresPaused  atomic.Bool  // the load begins no new erasure
+	waitingRebuilds atomic.Int32 // faults that are trying to empty the views
 
 	mu     sync.Mutex
 	faults []string // injected so far, in order
