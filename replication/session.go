@@ -87,6 +87,10 @@ func (s *walSession) startReplication(ctx context.Context, config *pgsession.Con
 	}
 	asking, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
+	restoreUserTimeout, err := borrowUserTimeout(asking, s.conn, s.snapshotConn.PgConn())
+	if err != nil {
+		return fmt.Errorf("set tcp_user_timeout: %w", err)
+	}
 	if err := checkSameServer(asking, s.conn, s.snapshotConn.PgConn()); err != nil {
 		return err
 	}
@@ -102,6 +106,9 @@ func (s *walSession) startReplication(ctx context.Context, config *pgsession.Con
 	}
 	starting, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
+	if err := restoreUserTimeout(starting); err != nil {
+		return fmt.Errorf("restore tcp_user_timeout: %w", err)
+	}
 	err = pglogrepl.StartReplication(starting, s.conn, s.slotName, 0, pglogrepl.StartReplicationOptions{
 		Mode: pglogrepl.LogicalReplication, PluginArgs: s.decoder.options(),
 	})

@@ -51,7 +51,7 @@ func (c *Config) serverTCPStatements(way sessionMode) string {
 	chosen := settings{}
 	if way == sessionDedicated {
 		// Linux also applies the user timeout to a live peer that does not read, as the WAL tail does while it is held up.
-		// wal_sender_timeout ends the session of a vanished one.
+		// wal_sender_timeout ends the session of a vanished one. Until the replication starts, the tail sets a user timeout itself.
 		chosen["tcp_user_timeout"] = "0"
 	}
 	maps.Copy(chosen, c.serverTCP)
