@@ -55,7 +55,9 @@ type hostFault struct {
 // A short round has only the first shortHostFaults of these.
 var hostFaults = []hostFault{
 	{"A broker's host vanishes", func(h *onHosts, broker *brokerHost, _ *probes) string {
+		resume := h.stallSlotCreation(broker)
 		h.network.partition(broker.address, subnet)
+		resume()
 		broker.process.Stop(syscall.SIGKILL)
 		broker.process = nil
 		return broker.address
@@ -224,6 +226,23 @@ func (h *onHosts) survive(f hostFault, probeName string, broker, other *brokerHo
 	if _, ended := h.await(time.Now(), h.noSessionIsLeft("")); !ended {
 		h.violation(0, "%s: PostgreSQL keeps sessions that their client has closed", f.name)
 	}
+}
+
+// stallSlotCreation makes a broker create a new replication slot, which waits for an open transaction until resume is called.
+// PostgreSQL then sends a response on a connection that wal_sender_timeout does not cover yet.
+func (h *onHosts) stallSlotCreation(broker *brokerHost) (resume func()) {
+	h.Helper()
+	tx, err := h.pool.Begin(h.Context())
+	require.NoError(h, err)
+	_, err = tx.Exec(h.Context(), `set local idle_in_transaction_session_timeout = 0; select pg_current_xact_id()`)
+	require.NoError(h, err)
+	const walSenders = `from pg_stat_activity where backend_type = 'walsender' and client_addr = $1`
+	_, err = h.pool.Exec(h.Context(), `select pg_terminate_backend(pid, 5000) `+walSenders, broker.address)
+	require.NoError(h, err)
+	if _, waits := h.await(time.Now(), h.holds(`exists (select `+walSenders+` and wait_event = 'transactionid')`, broker.address)); !waits {
+		h.violation(0, "%s creates no new replication slot", broker.name)
+	}
+	return func() { require.NoError(h, tx.Rollback(h.Context())) }
 }
 
 // applicationKeepAlives are the server settings of the manual's production checklist. Only the application's session gets them,
