@@ -3,7 +3,9 @@
 package system
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"os"
@@ -223,6 +225,12 @@ func (t *torture) mayHoldViews() bool { return t.waitingRebuilds.Load() == 0 }
 
 // stalledRebuild holds the lock under which the emptied views are filled again.
 func (t *torture) stalledRebuild(r *rand.Rand) error {
+	emptied := false
+	defer func() {
+		if emptied { // the caller may have to try again
+			t.waitingRebuilds.Add(1)
+		}
+	}()
 	var running sync.WaitGroup
 	defer running.Wait()
 	ctx, cancel := context.WithTimeout(t.Context(), 2*callWithin)
@@ -241,15 +249,15 @@ func (t *torture) stalledRebuild(r *rand.Rand) error {
 		// Ask in another session: a transaction that has read the table would keep the rebuild from emptying it.
 		for alive := true; alive; pauseFor(ctx, 20*time.Millisecond) {
 			if len(ended) > 0 {
-				return fmt.Errorf("the rebuild has ended early: %w", <-ended)
+				return fmt.Errorf("the rebuild has ended early: %w", cmp.Or(<-ended, errors.New("it has succeeded")))
 			}
 			if err := t.pool.QueryRow(ctx, `select exists (select from leat.views_alive)`).Scan(&alive); err != nil {
 				return err
 			}
 		}
-		// The views are empty now, and long transactions have to meet that too.
+		// Long transactions have to meet the empty views too, and their refilling.
+		emptied = true
 		t.waitingRebuilds.Add(-1)
-		defer t.waitingRebuilds.Add(1)
 		t.startBurst(r, &running)
 		pauseFor(ctx, 500*time.Millisecond+aWhile(r)/4)
 		return nil
