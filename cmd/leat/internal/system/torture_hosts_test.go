@@ -207,9 +207,9 @@ func (h *onHosts) survive(f hostFault, probeName string, broker, other *brokerHo
 	p := h.startProbes(probeName)
 	defer p.stop()
 
-	// The fault hits the erasures that are under way. New ones would keep the archiver busy, and its time would measure their cost.
-	h.erasuresPaused.Store(true)
 	lost := f.do(h, broker, p)
+	// The fault has hit the erasures that are under way. New ones would keep the archiver busy, and its time would measure their cost.
+	h.erasuresPaused.Store(true)
 	h.network.serveAt(other.host)
 	p.awaitRecovery(f.name, lost)
 	h.erasuresPaused.Store(false)
@@ -234,6 +234,7 @@ func (h *onHosts) stallSlotCreation(broker *brokerHost) (resume func()) {
 	h.Helper()
 	tx, err := h.pool.Begin(h.Context())
 	require.NoError(h, err)
+	h.Cleanup(func() { _ = tx.Rollback(h.Context()) }) // after a failure, the pool would wait for it
 	_, err = tx.Exec(h.Context(), `set local idle_in_transaction_session_timeout = 0; select pg_current_xact_id()`)
 	require.NoError(h, err)
 	const walSenders = `from pg_stat_activity where backend_type = 'walsender' and client_addr = $1`
