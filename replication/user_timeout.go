@@ -15,7 +15,7 @@ select current_setting('tcp_user_timeout')`
 //
 // A replication connection normally has none, because wal_sender_timeout ends its session if the broker's host vanishes. But that
 // applies only once the replication has started. Before, PostgreSQL would retransmit a response for a quarter of an hour, while
-// the slot retains WAL.
+// the slot retains WAL. That can still happen to the response to restore, if the host vanishes within that one round trip.
 func borrowUserTimeout(ctx context.Context, conn, ordinary *pgconn.PgConn) (restore func(context.Context) error, err error) {
 	own, err := userTimeout(ctx, conn)
 	if err != nil {
