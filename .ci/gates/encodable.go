@@ -57,3 +57,10 @@ func isEncodableKey(t types.Type) bool {
 func hasMethod(t types.Type, name string) bool {
 	return types.NewMethodSet(t).Lookup(nil, name) != nil
 }
+
+func isType(object types.Object) bool {
+	_, is := object.(*types.TypeName)
+	return is
+}
+
+func plainName(object types.Object) string { return noise.ReplaceAllString(object.Name(), "") }

@@ -37,14 +37,6 @@ def go(old: Version, new: Version) -> Iterable[str]:
     return lines(go_gate(), "compare", old.go(), new.go())
 
 
-def exports(old: Version, new: Version) -> Iterator[str]:
-    """Requires exports.txt to list exactly the Go names that the next release adds, and will then have to keep."""
-    added = set(lines(go_gate(), "names", new.go())) - set(lines(go_gate(), "names", old.go()))
-    listed = {line for line in (HERE / "exports.txt").read_text().splitlines() if line and not line.startswith("#")}
-    yield from (f"{name}: new; unexport it, or add it to .ci/gates/exports.txt" for name in added - listed)
-    yield from (f"{name}: not new; remove it from .ci/gates/exports.txt" for name in listed - added)
-
-
 def names(document: Any) -> Iterator[str]:
     """Yields what oasdiff does not see: error codes, and the schemas of WebSocket frames and generated clients."""
     in_each_operation = document["paths"]["/livez"]["get"]["responses"]["default"]["description"]  # up to 1.6.0
@@ -155,7 +147,6 @@ def examples(old: Version, new: Version) -> Iterator[str]:
 
 GATES: dict[str, Callable[[Version, Version], Iterable[str]]] = {
     "go": go,
-    "exports": exports,
     "openapi": openapi,
     "generated": generated,
     "cli": cli,

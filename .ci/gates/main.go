@@ -2,7 +2,6 @@
 //
 //	gates store DIR       prints the API of the module in DIR, as the compiler's export data
 //	gates compare OLD NEW prints the incompatible changes between two such files
-//	gates names FILE      prints the names in such a file that programs can use
 //
 // apidiff compares one package at a time. It reports a type that moved behind an alias as a break, and does
 // not look inside it. So each module is first merged into a single package.
@@ -34,10 +33,8 @@ func main() {
 		err = store(os.Stdout, args[1])
 	case len(args) == 3 && args[0] == "compare":
 		err = compare(os.Stdout, args[1], args[2])
-	case len(args) == 2 && args[0] == "names":
-		err = names(os.Stdout, args[1])
 	default:
-		err = errors.New("usage: gates store DIR, gates compare OLD NEW, or gates names FILE")
+		err = errors.New("usage: gates store DIR, or gates compare OLD NEW")
 	}
 	if err != nil {
 		log.Fatal(err)

@@ -73,25 +73,6 @@ func TestMovesAndAliases(t *testing.T) {
 	}
 }
 
-func TestNames(t *testing.T) {
-	t.Parallel()
-	api := module{
-		a: `type Broker = c.Broker; type Pool struct{ c.Base; size int }; func Stats() []*c.Counters { return nil }; func hidden() c.Unused { return c.Unused{} }
-			var Limits struct{ Size int }`,
-		b: "type Log interface{ Read() entry; close() }; type entry struct{ Text string }",
-		c: broker + "type Base struct{ ID int }; func (Base) Close() {}; type Counters struct{ Polls int; Next *Counters }; type Unused struct{ Field int }",
-	}
-	var report strings.Builder
-	if err := names(&report, api.stored(t)); err != nil {
-		t.Fatal(err)
-	}
-	const want = "a.Broker a.Broker.Name a.Broker.Poll a.Limits a.Limits.Size a.Pool a.Pool.Base a.Pool.Close a.Pool.ID a.Stats " +
-		"b.Log b.Log.Read b.Used b.entry.Text internal/c.Base.Close internal/c.Base.ID internal/c.Counters.Next internal/c.Counters.Polls"
-	if got := strings.Join(strings.Fields(report.String()), " "); got != want {
-		t.Errorf("the names are\n%s, want\n%s", got, want)
-	}
-}
-
 // stored returns a file with the module's API.
 func (m module) stored(t *testing.T) string {
 	t.Helper()
