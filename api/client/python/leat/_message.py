@@ -47,7 +47,7 @@ class Message(Generic[Payload]):
     stream: str = field(default="", compare=False)
     """in a subscription: the name of the stream"""
     log: str = field(default="", compare=False)
-    """the ID of the log to which id and offset belong; "" if the broker is older than 1.5.0"""
+    """the ID of the log to which id and offset belong"""
 
     @property
     def version(self) -> int:

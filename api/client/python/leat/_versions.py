@@ -135,7 +135,7 @@ class EventStore(Transport):
             headers. Without any, the call only checks the versions.
         :param expected_version: 0 for a new key.
         :param expected_basis: of the History with that version. Payloads are then also refused if an erasure or a
-            restore has changed that history. It needs a broker of 1.6.0.
+            restore has changed that history.
         :param expected_versions: of other keys that must be unchanged.
         :param dedup_id: names the call, so that it can be repeated after an uncertain error. Default: a new id.
             Without one ("") appending is faster, but a lost response is an error.

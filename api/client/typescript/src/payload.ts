@@ -15,7 +15,7 @@ export type Received<Wire, T> = Omit<Wire, 'payload' | 'payloadBase64' | 'routin
   /** The routing key. */
   key: string
   headers: Record<string, unknown>
-  /** The ID of the log to which the message's id and offset belong. Absent if the broker is older than 1.5.0. */
+  /** The ID of the log to which the message's id and offset belong. */
   log?: string
 }
 

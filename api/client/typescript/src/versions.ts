@@ -32,7 +32,7 @@ export interface AppendOptions extends ContentOptions, CauseOptions, TimeLimitOp
   expectedVersion: number
   /**
    * The basis of the history with that version. Payloads are then also refused if an erasure or a restore has changed that
-   * history. It needs a broker of 1.6.0.
+   * history.
    */
   expectedBasis?: string
   /** Versions of other keys that must be unchanged. */

@@ -131,7 +131,7 @@ func (s unawareOfDrops) Events(ctx context.Context, kind eventstore.Kind, from e
 	return s.Log.Events(ctx, kind, from)
 }
 
-// This follows the repair that the upgrade notes describe.
+// This follows the repair that docs/reference/earlier-data.md describes.
 func TestEraseRemovesTheKeyOfAnErasedMessage_Long(t *testing.T) {
 	t.Parallel()
 	for name, closed := range map[string]bool{"continued archive": false, "closed archive": true} {

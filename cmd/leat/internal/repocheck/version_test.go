@@ -1,9 +1,7 @@
 package repocheck
 
 import (
-	"cmp"
 	"regexp"
-	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -31,7 +29,7 @@ func TestVersionCopies(t *testing.T) {
 	}
 }
 
-// The changelog and the manual's table list the releases of .ci/releases, and then cmd/leat/VERSION.
+// cmd/leat/VERSION follows the releases of .ci/releases. The changelog has a section for it, and one for the last release.
 func TestVersionHistory(t *testing.T) {
 	t.Parallel()
 	releases := findIn(t, ".ci/releases", releaseLine)
@@ -41,46 +39,27 @@ func TestVersionHistory(t *testing.T) {
 	}
 	versions = append(versions, nextVersion(t))
 	for i, version := range versions {
-		require.Equal(t, "v"+version, semver.Canonical("v"+version), "not a semantic version")
+		require.Equal(t, "v"+version, semver.Canonical("v"+version), "a version has three numbers")
 		require.True(t, i == 0 || semver.Compare("v"+versions[i-1], "v"+version) < 0, "the versions must grow: %s", versions)
 	}
 
 	sections := findIn(t, "CHANGELOG.md", `(?m)^## (.*)`)
-	slices.Reverse(sections)
-	require.Len(t, sections, len(versions), "CHANGELOG.md")
-	var previous time.Time
-	for i, release := range releases {
-		version, day, _ := strings.Cut(sections[i][1], " - ")
-		assert.Equal(t, release[1], version, "CHANGELOG.md")
-		date, err := time.Parse(time.DateOnly, day)
-		require.NoError(t, err, "CHANGELOG.md: a release's heading is VERSION - YYYY-MM-DD")
-		assert.False(t, date.Before(previous), "CHANGELOG.md: %s is dated before its predecessor", version)
-		previous = date
-	}
-	assert.Equal(t, nextVersion(t)+" (unreleased)", sections[len(releases)][1], "CHANGELOG.md")
-
-	rows := findIn(t, "docs/compatibility.md", "(?m)^\\| (\\S+) \\| (?:`([0-9a-f]{7,})`|unreleased) \\|$")
-	require.Len(t, rows, len(versions), "docs/compatibility.md")
-	for i, release := range releases {
-		assert.Equal(t, release[1], rows[i][1], "docs/compatibility.md")
-		assert.Regexp(t, "^"+cmp.Or(rows[i][2], "unreleased"), release[2], "docs/compatibility.md")
-	}
-	assert.Equal(t, []string{nextVersion(t), ""}, rows[len(releases)][1:], "docs/compatibility.md")
+	require.Len(t, sections, 2, "CHANGELOG.md has only the next release and the last one")
+	assert.Equal(t, nextVersion(t)+" (unreleased)", sections[0][1], "CHANGELOG.md")
+	version, day, _ := strings.Cut(sections[1][1], " - ")
+	assert.Equal(t, releases[len(releases)-1][1], version, "CHANGELOG.md")
+	_, err := time.Parse(time.DateOnly, day)
+	assert.NoError(t, err, "CHANGELOG.md: a release's heading is VERSION - YYYY-MM-DD")
 }
 
-// Documentation and source files refer to releases by version, not by commit hash. The only exception is the table in
-// docs/compatibility.md.
+// Documentation and source files refer to releases by version, not by commit hash.
 func TestVersionsReplaceCommits(t *testing.T) {
 	t.Parallel()
 	releases := findIn(t, ".ci/releases", releaseLine)
 	for _, texts := range []map[string]string{documentation(t), clitest.ReadFiles(t, sources(t))} {
 		for path, text := range texts {
 			for _, release := range releases {
-				allowed := 0
-				if strings.HasSuffix(path, "/docs/compatibility.md") {
-					allowed = 1
-				}
-				assert.Equal(t, allowed, strings.Count(text, release[2][:7]), "%s must call %s %s", path, release[2][:7], release[1])
+				assert.Zero(t, strings.Count(text, release[2][:7]), "%s must call %s %s", path, release[2][:7], release[1])
 			}
 		}
 	}
