@@ -46,6 +46,10 @@ func (b Broker) OpenCircuit(ctx context.Context, req CircuitRequest) (CircuitRes
 // CloseCircuit closes a circuit by hand. With recoverDead, the dead letters of the key wait
 // in the queue again, in order and before new messages. Otherwise they stay dead. The error
 // is busy if an open transaction holds the key.
+//
+// In a queue with DeadLetterExpired, held messages that are past their TTL become skipped dead
+// letters instead of returning, so that they do not open the circuit again. A probe that a worker
+// has released or snoozed is no dead letter: it waits in the queue, and can expire like any message.
 func (b Broker) CloseCircuit(ctx context.Context, req CircuitRequest, recoverDead bool) (CircuitResult, error) {
 	return b.setCircuit(ctx, req, "closed", recoverDead)
 }
