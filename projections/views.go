@@ -172,8 +172,8 @@ from leat.queue_runs r`
 
 // Rebuild empties the live views and fills them from the log. It returns the number of
 // their messages. It restores the other read models where they differ from the log.
-// Polls and settlements wait meanwhile. If the process is killed, a broker finishes
-// the rebuild (Keep).
+// Polls and settlements can fail with views_rebuilding meanwhile. If the process is killed,
+// a broker finishes the rebuild (Keep).
 //
 // First, Rebuild waits for open transactions that have used the views. No other transaction
 // waits during that time. After wait, which is 5 seconds by default, the error names the

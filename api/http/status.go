@@ -161,7 +161,7 @@ func Verified(found []projections.Difference) api.VerifyResult {
 }
 
 var rebuildViewsDoc = operation{
-	id: "rebuildProjections", summary: "Rebuild the queue views from the log; polls and settlements wait meanwhile",
+	id: "rebuildProjections", summary: "Rebuild the queue views from the log; polls and settlements can fail with views_rebuilding meanwhile",
 	description: "The rebuild begins when no open transaction uses the views. Until then, other requests continue.",
 	bodies:      optionalJSONBody[struct{}](),
 	query: []parameter{
