@@ -37,6 +37,9 @@ const planRecallSQL = `-- commands.planRecall
 select p.place, p.id, p.first_run, coalesce(p.verdict, ''), p.waits_in
 from leat_core.plan_recall($1::text::leat.republishes, $2) p`
 
+// planRecall decides which of the selected messages are copied. Of several runs of a message through its queue, that is only the
+// last, also if the message has come back from an error queue in between. Failures from different queues that share an error queue
+// are different messages. If the copies can reach only streams, a recall that does not mark them copies every selected run.
 func (r *republisher) planRecall(ctx context.Context) error {
 	if !r.state.isRecall || r.state.Finished {
 		return nil

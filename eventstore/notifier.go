@@ -70,6 +70,11 @@ type NotifierConfig struct {
 // The messages may come from this broker, from another broker, or from a SQL caller. It
 // also tells the other brokers of this broker's commits. Without Run it knows this broker
 // only.
+//
+// If the server allows prepared transactions, a SQL caller notifies from a deferred trigger (leat_core.notify). Consumers
+// then learn of its messages only by their regular checks if it runs SET CONSTRAINTS after the call, or has
+// session_replication_role = replica. If a function makes all constraints immediate after the call, that sends the
+// notification, and the transaction cannot be prepared.
 type Notifier struct {
 	config NotifierConfig
 

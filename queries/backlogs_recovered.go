@@ -15,6 +15,7 @@ import (
 )
 
 // A run does not say that it was recovered, so that comes from the log. Beyond these limits, a wait counts from the publish.
+// It may also do so after a week, which is as far as recoveringQueuesSQL reads the statistics.
 const (
 	maxRecoveredBacklog = 100_000 // ready and delayed messages of a queue
 	maxRecoveryLookups  = 20      // messages of a queue whose history is read

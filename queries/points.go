@@ -125,6 +125,9 @@ join leat.points p on p.channel_id = s.channel_id and p.name = $2`
 // PointOutcome returns what a replication point has done with the message at an offset: committed, parked (set aside)
 // or skipped. The outcome is pending until the point has finished all of its messages up to that offset in the
 // message's partition.
+//
+// In a consumer group, the partition of a message is unknown once it is erased or has left the log. The message is then
+// skipped if any partition has skipped its offset, by a reset or by an operator's commit.
 func (q *Queries) PointOutcome(ctx context.Context, stream, name string, offset eventstore.Offset) (string, error) {
 	missing := eventstore.NewError(eventstore.PointNotFound, "Stream %.300q has no point %.300q.", stream, name)
 	if request.CheckText("stream", stream) != nil || request.CheckText("point", name) != nil {

@@ -11,7 +11,8 @@ import (
 // version that retention removed. The spent argument holds (version, highest) pairs from leat.spent_versions. If the
 // two differ, a database restore lost the range (version, highest]; if they are equal, everything up to that version
 // was erased. The lost argument has the versions whose messages are missing from the log. They get the cause retention,
-// because that is the one at which every client refuses to update an entity.
+// because that is the one at which every client refuses to update an entity. An erased version that could have been inside
+// a gap of the log is reported as lost too: for example version 3, if version 2 is before the gap and version 4 after it.
 func (p *KeyPage) explainGaps(f KeyFilter, trimmed int64, spent [][]int64, lost []int64) {
 	known := []domain.KeyGap{{From: 1, To: trimmed, Cause: domain.GapRetention}}
 	for _, version := range lost {

@@ -93,7 +93,7 @@ func isQuorum(queue commands.Declared) bool {
 
 // addDeliveryCount adds the x-delivery-count header of RabbitMQ's quorum queues, which counts earlier deliveries. On
 // the first delivery of a dead-lettered message, it is instead the number of times the message was rejected in quorum
-// queues.
+// queues. RabbitMQ also counts the channels that closed while they held it.
 func addDeliveryCount(p *codec.Properties, headers codec.Table, m *outgoingMessage) {
 	count := int64(m.attempt - 1)
 	if count <= 0 {

@@ -45,7 +45,8 @@ func (ch *channel) commit() error {
 }
 
 // settleCommitted frees the prefetch slots of a committed transaction and applies its rejections. As in RabbitMQ,
-// requeues come before dead-lettering.
+// requeues come before dead-lettering. If the transaction has also published to the queue of a requeued message, a consumer
+// with room for both can get them in either order, whereas RabbitMQ delivers the new one first.
 func (ch *channel) settleCommitted(list []txSettlement) {
 	var dead []settlement
 	ch.mu.Lock()

@@ -28,7 +28,16 @@ const lastAttemptsWarning = "last attempts keep failing, each in a call of its o
 
 // retryBatches sizes the batches of retries: small while a poison message is likely, so that it does not use up the attempts of
 // the others, and full during an outage, so that a backlog takes few calls. See "When a batch fails" in
-// docs/reference/client-contract.md.
+// docs/reference/client-contract.md. All three clients follow these rules:
+//
+//   - Batches of retries begin at one message, and double with each success. After a call has failed as a whole, they begin at one
+//     again. A BatchError counts as a success. A snooze or a release changes nothing.
+//   - If outageAfter calls with one message fail without a success between them, that is an outage. Retries then alternate between
+//     one message and a full batch, and stay in full batches once a call succeeds. A batch of several messages that fails right after a
+//     success ends the outage.
+//   - If a message has failed alone, and another call has succeeded since, it is probably poison. From poisonFromAttempt on, its
+//     failures are no sign of an outage, and the next retry comes alone.
+//   - During an outage, failed probes are batched like retries, up to mostSharedFailures times in a row.
 type retryBatches struct {
 	maxBatch   int
 	alwaysFull bool

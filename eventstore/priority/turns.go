@@ -32,7 +32,8 @@ type Turns struct {
 	limits map[Class]semaphores
 }
 
-// NewTurns returns the turns for a pool of the given size.
+// NewTurns returns the turns for a pool of the given size. In a pool of fewer than six, lists wait behind searches and exports.
+// In a pool of two, all of these also wait for a running verification.
 func NewTurns(poolSize int) *Turns {
 	limitOf := func(class Class) chan struct{} { return make(chan struct{}, class.connections(poolSize)) }
 	scans := limitOf(Scan)

@@ -30,6 +30,8 @@
 // In a serializable transaction, an inbox never reads its table. A read would take a predicate lock on a page into which all
 // handlers insert, and so make them fail each other. An insert takes none, so the inbox finds out whether a row exists by
 // inserting it in a savepoint that it rolls back. It remembers no rows, because it may meet another database at any time.
+// If the application passes a transaction or a Python adapter of its own, the first concurrent messages of a new consumer can
+// still fail once with 40001, and are retried.
 //
 // # Offset rows
 //

@@ -17,7 +17,9 @@ type appliedConfig struct {
 	Unlisted []itemKey `json:"unlisted,omitempty"`
 	// Files lists the digests of the applied files. The last one is in effect.
 	Files []string `json:"files"`
-	// PrunedFilters holds the points with a filter that were pruned, and not listed since. leat_core.declare_point reads it.
+	// PrunedFilters holds the points with a filter that were pruned, and not listed since. leat_core.declare_point reads it,
+	// so that a running reader whose subscription recreates the point gets the same filter. A program that creates the point
+	// explicitly has to name the filter itself. A filter is forgotten when the point gets another, or its stream is pruned.
 	PrunedFilters []spec.PointSettings `json:"prunedFilters,omitempty"`
 }
 

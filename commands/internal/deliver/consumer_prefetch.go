@@ -9,6 +9,9 @@ import (
 	"leat/eventstore"
 )
 
+// Only this broker knows which deliveries are prefetched. If it crashes, those that have waited longer than the processing
+// timeout get the error class ProcessingTimeout too, and so become dead letters if the queue does not retry that class.
+
 // maxPrefetchedBytes is the size of prefetched messages at which deliveries pause. Messages in handlers do not count.
 const maxPrefetchedBytes = 16 << 20
 

@@ -2,7 +2,8 @@
 // use, even if that has gone silent. With HTTP/1, the next request gets a new one.
 //
 // Only a dispatcher can choose the protocol, and Node.js has no API to get one. So this module takes the global dispatcher from
-// where undici keeps it, and changes nothing if anything is not as expected.
+// where undici keeps it, and changes nothing if anything is not as expected. So the client stays on HTTP/2 behind a wrapper of
+// fetch that copies its options, with a global agent that has its own connect, and after undici's install().
 
 type Dispatch = (options: object, handler: object) => boolean
 

@@ -188,7 +188,8 @@ func (c *call) republish(hasBeginning bool, run func(progress func(api.Republish
 	}
 	c.reportGonePeriod("log", republish.GoneUntil)
 	isRecall := republish.AckedBy != "" || republish.Again || republish.SkipRecalled
-	// Once retention has run, a period without a beginning always lacks a part. That is no failure.
+	// Once retention has run, a period without a beginning always lacks a part. That is no failure. While the
+	// log still begins at position 1, retention has dropped nothing, so what is missing is a gap, and that is one.
 	isIncomplete := republish.GoneUntil != nil && (hasBeginning || republish.From == 1)
 	if err == nil && republish.ID != 0 && (republish.Gone > 0 || isRecall && isIncomplete) {
 		return errSomeUnchanged
