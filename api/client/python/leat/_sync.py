@@ -65,10 +65,8 @@ def reading(
 class Client:
     """Calls a broker without asyncio. It has the methods of AsyncClient.
 
-    Requests run on the caller's thread. Threads and greenlets may share a client: what they publish at the same time
-    shares a request, except that the main thread sends its own. A forked child may use it too, and gets its own
-    connections. Only consumers and subscriptions start threads: one for their connections, and others for their
-    handlers.
+    Create one for the whole program: threads, greenlets and forked children may share it. Requests run on the
+    caller's thread.
     """
 
     def __init__(

@@ -16,7 +16,8 @@ import (
 	"leat/api/client"
 )
 
-// The crowd is a load on so many channels at once that a broker uses its shared statements.
+// The crowd is a load on so many channels at once that a broker uses its shared statements. The summary counts those
+// statements, and a run on a single PostgreSQL fails if it finds none.
 var (
 	crowdPlainQueues   = crowdNames("queue", 6)
 	crowdLimitedQueues = crowdNames("limited", 3) // have a limit, and other settings that the seed chooses

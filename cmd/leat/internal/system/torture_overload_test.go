@@ -30,7 +30,8 @@ const (
 )
 
 // overload is a load on queues whose limit or TTL is reached all the time, because each has one worker that cannot keep up.
-// torture_overload_check_test.go has its rules.
+// Some are FIFO queues, and some have keyConcurrency or an error queue. SQL transactions keep locking the messages that are
+// next, for a few polls each. torture_overload_check_test.go has its rules.
 type overload struct {
 	*torture
 	queues []*overloadedQueue

@@ -37,6 +37,9 @@ const (
 
 // repairs is a consumer group on a stream of its own, and an operator who repairs its point. Each repair happens while
 // a handler is running and more messages wait behind it. torture_repairs_check_test.go checks the handlers' records.
+//
+// The operator pauses the point, skips a message, resets the point, changes its filter, or stops a member. It does so at random
+// during the faults, and once more for each repair after them. Finally, it stops a queue's worker during a long job.
 type repairs struct {
 	*torture
 	r     *rand.Rand // the operator's

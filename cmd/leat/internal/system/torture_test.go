@@ -41,10 +41,12 @@ var (
 //	clients ─▶ a proxy for each broker ─▶ brokers ─▶ a proxy ─▶ PostgreSQL
 //
 // torture_load_test.go publishes and consumes, torture_streams_test.go reads the stream, torture_topology_test.go
-// declares, binds and deletes, torture_log_test.go follows the log, torture_faults_test.go injects the faults, and
-// torture_check_test.go checks all responses against the log. Every fourth round adds a second database
-// (torture_databases_test.go). torture_repairs_test.go has an operator who repairs a consumer group,
-// torture_crowd_test.go a load on many channels, torture_settings_test.go the settings of the queues, torture_overload_test.go
+// declares, binds and deletes, torture_entities_test.go updates entities, torture_log_test.go follows the log,
+// torture_faults_test.go injects the faults, and torture_check_test.go checks all responses against the log. Every
+// fourth round adds a second database (torture_databases_test.go).
+//
+// torture_repairs_test.go has an operator who repairs a consumer group, torture_crowd_test.go a load on many channels,
+// torture_settings_test.go the settings of the queues, torture_overload_test.go
 // queues whose limit or TTL is reached, torture_patroni_test.go the rounds on Patroni, and torture_hosts_test.go those on several hosts.
 type torture struct {
 	*testing.T
