@@ -46,8 +46,8 @@ var (
 // fourth round adds a second database (torture_databases_test.go).
 //
 // torture_repairs_test.go has an operator who repairs a consumer group, torture_crowd_test.go a load on many channels,
-// torture_settings_test.go the settings of the queues, torture_overload_test.go
-// queues whose limit or TTL is reached, torture_patroni_test.go the rounds on Patroni, and torture_hosts_test.go those on several hosts.
+// torture_settings_test.go the settings of the queues, torture_overload_test.go queues whose limit or TTL is reached,
+// torture_patroni_test.go the rounds on Patroni, and torture_hosts_test.go those on several hosts.
 type torture struct {
 	*testing.T
 	seed     uint64
