@@ -2,16 +2,6 @@
 -- reason says why the messages have just died; null: a user sends them. Then the messages that have a
 -- copy leave the queue, unless they have just died and the queue keeps such messages. ids and size tell
 -- which messages have left. unroutable has the messages that no link takes to a queue or a stream.
---
--- The header leat-deaths of a copy has the history of its deaths, the last one first. It has one element
--- for each queue and reason, so it stays small however often a message goes round:
---
---   {"queue": "work", "reason": "rejected", "count": 3, "to": <where the last copy went>,
---    "at": <the first time>, "keys": [<routing key then>], "from": <where that copy had gone; null: it was no dead letter>}
---
--- In AMQP queues, a repeated death also has lastFrom, which is like from for the last time. A return to such a queue
--- undoes the newest to (return.sql), which is null if the message had not died before.
--- A death in a quorum queue has "quorum": true.
 create function leat_core.copy_dead(
     channel    leat.channels,
     now_       timestamptz,
@@ -28,15 +18,51 @@ language plpgsql as $$ -- runs under its callers' settings
 #variable_conflict use_variable
 declare
     dead leat.arrival[];
-    kind jsonb := jsonb_build_object('queue', channel.name, 'reason', reason);
 begin
     if reason is null and entry.id = channel.id then
         raise exception 'to must be another channel than the queue: leave it out to recover into the queue' using errcode = 'LE003', column = 'to';
     end if;
+    dead := leat_core.dead_copies(channel, now_, actor, entry, runs, reason, expires_at);
+    -- leat_core.write_copies returns a row for each copy, and one for each busy message. A message
+    -- without a row has no route.
+    select coalesce(range_agg(int8range(d.parent_id, d.parent_id, '[]')) filter (where i.status = 'stored'), '{}'),
+        coalesce(range_agg(int8range(d.parent_id, d.parent_id, '[]')) filter (where i.status is null), '{}')
+    into ids, unroutable
+    from unnest(dead) d
+    left join leat_core.write_copies(dead, case when reason is null then 'redrive' else 'dead_letter' end, reason is not null) i on i.n = d.n;
+    if ids = '{}' or (reason is not null and channel.dead_letter_keep) then
+        ids := '{}';
+        size := 0;
+    else
+        size := (leat_core.move_runs(now_, 'message.redriven', channel.id, actor, leat_core.split_runs(runs, ids),
+            data => jsonb_build_object('to', entry.name))).size;
+    end if;
+end
+$$;
+
+-- Returns the copies that leat_core.copy_dead writes, in the order of their dead letters.
+--
+-- The header leat-deaths of a copy has the history of its deaths, the last one first. It has one element
+-- for each queue and reason, so it stays small however often a message goes round:
+--
+--   {"queue": "work", "reason": "rejected", "count": 3, "to": <where the last copy went>,
+--    "at": <the first time>, "keys": [<routing key then>], "from": <where that copy had gone; null: it was no dead letter>}
+--
+-- In AMQP queues, a repeated death also has lastFrom, which is like from for the last time. A return to such a queue
+-- undoes the newest to (return.sql), which is null if the message had not died before.
+-- A death in a quorum queue has "quorum": true.
+create function leat_core.dead_copies(
+    channel leat.channels, now_ timestamptz, actor text, entry leat.channels, runs tid[], reason text, expires_at timestamptz
+) returns leat.arrival[]
+language plpgsql as $$ -- runs under its callers' settings
+#variable_conflict use_variable
+declare
+    kind jsonb := jsonb_build_object('queue', channel.name, 'reason', reason);
+begin
     if leat_core.amqp_argument(channel.amqp, 'x-dead-letter-routing-key') = '' then
         channel.dead_letter_key := coalesce(channel.dead_letter_key, '');
     end if;
-    dead := array(
+    return array(
         select row(m.n, m.n, entry.id, entry.mode, null, null, channel.id, m.id, coalesce(m.origin, m.id), null, expires_at, m.priority,
             m.routing_key, null, null, actor, m.headers)::leat.arrival
         from (
@@ -73,20 +99,6 @@ begin
             where r.ctid = any (runs)
         ) m
         order by m.n);
-    -- leat_core.write_copies returns a row for each copy, and one for each busy message. A message
-    -- without a row has no route.
-    select coalesce(range_agg(int8range(d.parent_id, d.parent_id, '[]')) filter (where i.status = 'stored'), '{}'),
-        coalesce(range_agg(int8range(d.parent_id, d.parent_id, '[]')) filter (where i.status is null), '{}')
-    into ids, unroutable
-    from unnest(dead) d
-    left join leat_core.write_copies(dead, case when reason is null then 'redrive' else 'dead_letter' end, reason is not null) i on i.n = d.n;
-    if ids = '{}' or (reason is not null and channel.dead_letter_keep) then
-        ids := '{}';
-        size := 0;
-    else
-        size := (leat_core.move_runs(now_, 'message.redriven', channel.id, actor, leat_core.split_runs(runs, ids),
-            data => jsonb_build_object('to', entry.name))).size;
-    end if;
 end
 $$;
 

@@ -11,8 +11,6 @@ declare
     channel     leat.channels;
     dead_before bigint := leat_core.claim_dead_entries();
     excess      record;
-    returns     bigint;
-    done        text;
 begin
     select c.* into channel from leat.channels c where c.id = queue and c.overflow <> 'reject';
     if not found then
@@ -22,18 +20,15 @@ begin
             return;
         end if;
     end if;
-    loop
-        excess := leat_core.lock_excess(channel, before);
-        returns := coalesce(excess.returns, returns);
-        exit when excess.runs = '{}';
+    excess := leat_core.lock_excess(channel, before);
+    if excess.runs <> '{}' then
         if channel.overflow = 'dropOldest' and channel.dead_letter_to is null and not leat_core.dead_letters_by_key(channel) then
             perform leat_core.move_runs(now_, 'message.purged', queue, 'leat', excess.runs, data => '{"reason": "queue_full"}');
-            exit;
+        else
+            perform leat_core.dead_letter_evicted(channel, now_, excess.runs);
         end if;
-        -- Look again afterwards, because a link may lead the copies back into this queue.
-        done := leat_core.dead_letter_runs(channel, now_, 'leat', 'queue_full', null, excess.runs);
-    end loop;
-    if leat_core.floor_is_behind(dead_before, returns) then
+    end if;
+    if leat_core.floor_is_behind(dead_before, excess.returns) then
         perform leat_core.raise_floor(channel);
     end if;
 end

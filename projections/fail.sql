@@ -139,9 +139,7 @@ $$;
 -- messages, unless data says that they are skipped. If the queue has a dead-letter channel, that channel gets copies. These
 -- never reach a FIFO queue or a non-AMQP stream, because declarations reject such routes.
 --
--- Dead letters may cycle forever, for example between a work queue and a retry queue. But if no consumer has rejected
--- or failed a message since it was last here, and no operator has returned it, the cycle is purely automatic, and the
--- message is not copied again.
+-- A message that expires or is evicted gets no copy if that would send it round in a cycle (cycles.sql).
 create function leat_core.dead_letter_runs(channel leat.channels, now_ timestamptz, actor text, reason text, data jsonb, runs tid[]) returns void
 language plpgsql as $$ -- runs under its callers' settings
 declare
@@ -163,18 +161,8 @@ begin
     data := coalesce(data, '{}') || jsonb_build_object('reason', reason);
     select c.* into entry from leat.channels c where c.id = channel.dead_letter_to;
     if entry.id is not null and reason in ('expired', 'queue_full') then
-        stuck := array(
-            select r.ctid
-            from leat.queue_runs r
-            where r.ctid = any (runs) and (entry.id = channel.id or exists (
-                select from (
-                    select d.death ->> 'queue' as queue, bool_and(d.death ->> 'reason' in ('expired', 'queue_full')) over (order by d.n) as alone
-                    from jsonb_array_elements(r.headers -> 'leat-deaths') with ordinality d (death, n)
-                ) d
-                where d.alone and d.queue in (channel.name, entry.name))));
-        if stuck <> '{}' and entry.id <> channel.id then
-            stuck := array(select unnest(stuck) except select leat_core.runs_from_error_queue(channel, stuck));
-        end if;
+        runs := leat_core.unmix_runs(runs);
+        stuck := leat_core.cyclic_runs(channel, entry, reason, runs);
         if stuck <> '{}' then
             last.dead_letter_to := null;
             perform leat_core.dead_letter_runs(last, now_, actor, reason, data || '{"cycle": true}', stuck);

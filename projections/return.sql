@@ -212,20 +212,3 @@ begin
     circuit_open := coalesce(cardinality(array_positions(w.dead, true)), 0);
 end
 $$;
-
--- Returns those runs of a queue whose messages an operator has sent back to it after it had forwarded them.
-create function leat_core.runs_from_error_queue(channel leat.channels, runs tid[]) returns setof tid
-language plpgsql as $$ -- runs under its callers' settings
-begin
-    return query
-    with back as materialized (
-        select r.ctid as tid, r.first_id from leat.queue_runs r where r.ctid = any (runs) and r.headers #>> '{leat-deaths,0,queue}' = channel.name
-    ), arrived as materialized ( -- a full join prevents a nested loop plan
-        select array_agg(b.tid) as runs, a.routed
-        from back b
-        full join leat_core.arrivals(channel.id, array(select b.first_id from back b order by 1), retained => true) a on a.id = b.first_id
-        group by a.routed
-    )
-    select unnest(a.runs) from arrived a where (select e.data ->> 'cause' from leat_core.event(a.routed) e) = 'redrive';
-end
-$$;
