@@ -3,6 +3,7 @@ package commands
 import (
 	"context"
 	"errors"
+	"fmt"
 	"sync"
 	"time"
 
@@ -102,8 +103,9 @@ func (b Broker) deleteIdleChannels(ctx context.Context) (pause time.Duration, er
 	}
 	var errs []error
 	for _, queue := range queues {
-		_, err := b.deleteUnused(ctx, "leat", queue, true)
-		errs = append(errs, err)
+		if _, err := b.deleteUnused(ctx, "leat", queue, true); err != nil {
+			errs = append(errs, fmt.Errorf("channel %s: %w", queue, err))
+		}
 	}
 	if err := errors.Join(errs...); err != nil {
 		return idleDeletionRetryDelay, err

@@ -36,6 +36,8 @@ type Sweeper struct {
 	alarm     *core.Alarm
 	grace     outageGrace
 	scanRange sweepRange
+
+	failingSweeps, failingTrims eventstore.FailingChannels
 }
 
 // Run sweeps until the context ends. While the database is unavailable, it tries again.
@@ -53,7 +55,7 @@ func (s *Sweeper) Run(ctx context.Context) error {
 }
 
 const trimStreamsSQL = `-- commands.trimStreams
-select leat_core.trim_streams($1::integer)`
+select leat_core.trim_streams($1::integer, $2)`
 
 var trimStreamsTask = supervise.DeclareWork("streams", `exists (
     select from leat.channels c
@@ -61,12 +63,18 @@ var trimStreamsTask = supervise.DeclareWork("streams", `exists (
 
 // trimStreams removes messages that exceed the retention of their streams, a page at a time.
 func (s *Sweeper) trimStreams(ctx context.Context) (pause time.Duration, err error) {
-	ctx, cancel := context.WithTimeout(ctx, core.BatchTimeout)
-	defer cancel()
 	var more bool
-	err = stmt.QueryRow(ctx, s.Pool, trimStreamsSQL, []any{trimPageSize}, &more)
+	trim := func(ctx context.Context, scope eventstore.Scope) error {
+		ctx, cancel := context.WithTimeout(ctx, core.BatchTimeout)
+		defer cancel()
+		var full bool
+		err := stmt.QueryRow(ctx, s.Pool, trimStreamsSQL, []any{trimPageSize, scope}, &full)
+		more = more || full
+		return err
+	}
+	err = s.failingTrims.Check(ctx, s.Pool, trim(ctx, s.failingTrims.Others()), trim)
 	if more {
-		return 0, nil
+		return 0, err
 	}
 	return trimInterval, err
 }
@@ -80,11 +88,12 @@ select s.channels, coalesce(s.next_due - clock_timestamp(), interval '1 hour'), 
     array(
         select u.id from unnest((select $3::integer[])) u (id)
         where (select c.message_ttl > '0' and c.message_ttl < $2 from leat.channels c where c.id = u.id))
-from leat_core.sweep($1, $2, $4) s`
+from leat_core.sweep($1, $2, $4, $5) s`
 
 // sweepCall has the bounds and the result of a call of leat_core.sweep. Its times are by the database's clock.
 type sweepCall struct {
 	since, expiredBy time.Time // zero: no bound
+	scope            eventstore.Scope
 
 	channels     []eventstore.ChannelID
 	untilDue     pgtype.Interval
@@ -98,28 +107,44 @@ type sweepCall struct {
 // sweep processes one batch of due messages, expired leases and expired messages, and returns the delay before the next
 // sweep.
 func (s *Sweeper) sweep(ctx context.Context) (pause time.Duration, err error) {
+	start := time.Now()
+	c := sweepCall{since: s.scanRange.next(start), expiredBy: s.grace.beginSweep(start), scope: s.failingSweeps.Others()}
+	pause = sweepInterval
+	if err = s.call(ctx, &c); err == nil {
+		s.scanRange.record(start, &c)
+		s.grace.recordSuccess(time.Now(), c.ended)
+		pause = s.pauseAfter(start, &c)
+	}
+	return pause, s.failingSweeps.Check(ctx, s.Pool, err, func(ctx context.Context, scope eventstore.Scope) error {
+		return s.call(ctx, &sweepCall{expiredBy: c.expiredBy, scope: scope})
+	})
+}
+
+// call makes a call of leat_core.sweep, and wakes the consumers for which it has messages.
+func (s *Sweeper) call(ctx context.Context, c *sweepCall) error {
 	ctx, cancel := context.WithTimeout(ctx, core.BatchTimeout)
 	defer cancel()
-	start := time.Now()
-	c := sweepCall{since: s.scanRange.next(start), expiredBy: s.grace.beginSweep(start)}
 	unknown, learn := s.alarm.Unknown()
-	err = stmt.QueryRow(ctx, s.Pool, sweepSQL, []any{stmt.Time(c.since), sweepInterval, unknown, stmt.Time(c.expiredBy)},
+	err := stmt.QueryRow(ctx, s.Pool, sweepSQL, []any{stmt.Time(c.since), sweepInterval, unknown, stmt.Time(c.expiredBy), c.scope},
 		&c.channels, &c.untilDue, &c.more, &c.wasted, &c.backlog, &c.began, &c.ended, &c.shortTTL)
 	if err != nil {
-		return sweepInterval, err
+		return err
 	}
 	learn(c.shortTTL)
-	s.scanRange.record(start, &c)
-	s.grace.recordSuccess(time.Now(), c.ended)
 	if len(c.channels) > 0 && s.Wake != nil {
 		s.Wake(c.channels...)
 	}
+	return nil
+}
+
+// pauseAfter returns the delay after a successful sweep that began at start.
+func (s *Sweeper) pauseAfter(start time.Time, c *sweepCall) time.Duration {
 	switch {
 	case c.more, s.scanRange.resumesNext:
-		return 0, nil
+		return 0
 	case s.grace.isActive(start), c.untilDue.Days > 0 || c.untilDue.Months > 0:
-		return sweepInterval, nil
+		return sweepInterval
 	default:
-		return min(max(time.Duration(c.untilDue.Microseconds)*time.Microsecond, minSweepInterval), sweepInterval), nil
+		return min(max(time.Duration(c.untilDue.Microseconds)*time.Microsecond, minSweepInterval), sweepInterval)
 	}
 }

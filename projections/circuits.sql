@@ -227,7 +227,7 @@ $$;
 
 -- Does the deferred work on circuits: starts a probe where the cool-down is over, closes circuits that are ready to
 -- close, and dead-letters messages that were published while their circuit was opening. n counts the changed circuits.
-create function leat_core.sweep_circuits(now_ timestamptz, page integer, out n integer, out changed integer[])
+create function leat_core.sweep_circuits(now_ timestamptz, page integer, scope int4multirange, out n integer, out changed integer[])
 language plpgsql as $$ -- runs under its callers' settings
 declare
     todo    record;
@@ -239,10 +239,10 @@ begin
     changed := '{}';
     for todo in
         select c.channel_id, c.routing_key from leat.circuits c
-        where c.state = 'open' and c.probe_at is not null and c.probe_at <= now_
+        where c.state = 'open' and c.probe_at is not null and c.probe_at <= now_ and leat_core.in_scope(c.channel_id, scope)
         union
         select c.channel_id, c.routing_key from leat.circuits c
-        where c.state = 'closing' or c.late_arrivals
+        where (c.state = 'closing' or c.late_arrivals) and leat_core.in_scope(c.channel_id, scope)
         order by 1, 2
     loop
         exit when n >= page or moved > leat_core.timed_page(); -- keeps the transaction short

@@ -270,7 +270,7 @@ $$;
 
 -- Purges dead letters that are older than the retention of their queue, until it has done a page of work
 -- (leat_core.run_work), and returns how much that was. low is the lower bound of the scan, like since in leat.sweep.
-create function leat_core.sweep_dead(now_ timestamptz, low timestamptz, page integer) returns integer
+create function leat_core.sweep_dead(now_ timestamptz, low timestamptz, page integer, scope int4multirange default null) returns integer
 language plpgsql set search_path = '' set enable_seqscan = off set enable_bitmapscan = off as $$
 declare
     channel record;
@@ -281,7 +281,7 @@ begin
     for channel in
         select c.id, now_ - c.dead_letter_retention as kept_from, low - c.dead_letter_retention as looked_from
         from leat.channels c
-        where c.deleted_at is null and c.dead_letter_retention > '0'
+        where c.deleted_at is null and c.dead_letter_retention > '0' and leat_core.in_scope(c.id, scope)
     loop
         tids := null;
         for run in

@@ -35,7 +35,7 @@ $$;
 
 -- Checks the next page of keys of one queue in leat.lane_checks, and repairs their lanes. Returns that queue, or null if
 -- another transaction is in the way, so that a later sweep has to try again.
-create function leat_core.mend_lanes(now_ timestamptz, page integer) returns integer
+create function leat_core.mend_lanes(now_ timestamptz, page integer, scope int4multirange default null) returns integer
 language plpgsql as $$ -- runs under its callers' settings
 declare
     todo    leat.lane_checks;
@@ -43,7 +43,7 @@ declare
     broken  text[];
     waiting bigint[]; -- the first waiting message of each broken key
 begin
-    select t.* into todo from leat.lane_checks t order by t.channel_id limit 1 for update skip locked;
+    select t.* into todo from leat.lane_checks t where leat_core.in_scope(t.channel_id, scope) order by t.channel_id limit 1 for update skip locked;
     if not found or not pg_try_advisory_xact_lock_shared(leat_core.lock_class('channel'), todo.channel_id) then
         return null;
     end if;

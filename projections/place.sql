@@ -180,7 +180,7 @@ $$;
 -- key in order. Returns how many runs it has moved. If another transaction holds the append lock of a key, all runs of
 -- this key stay until the next call. Only one transaction at a time does this work, and the others leave the work to
 -- it. If the delay of a message is over, the next sweep makes the message ready.
-create function leat_core.place_unplaced() returns integer
+create function leat_core.place_unplaced(scope int4multirange default null) returns integer
 language plpgsql set search_path = '' as $$
 declare
     waiting record;
@@ -192,7 +192,7 @@ begin
         return 0;
     end if;
     with gone as (
-        delete from leat.unplaced u where not u.fifo returning u.*
+        delete from leat.unplaced u where not u.fifo and leat_core.in_scope(u.channel_id, scope) returning u.*
     ), moved as (
         insert into leat.queue_runs (channel_id, fifo, first_id, state, rank, routing_key, due_at, expires_at, ids, origins,
             headers, delivery, cause, died_at, keys, returned)
@@ -207,7 +207,7 @@ begin
         select u.ctid as tid, u.*, c.id is not null as alive
         from leat.unplaced u
         left join leat.channels c on c.id = u.channel_id and c.deleted_at is null
-        where u.fifo -- standard queues were handled above; any newer rows of theirs wait for the next call
+        where u.fifo and leat_core.in_scope(u.channel_id, scope) -- standard queues were handled above; any newer rows of theirs wait for the next call
         order by u.first_id
         for update of u
     loop

@@ -22,6 +22,8 @@ type recountProgress struct {
 	// value, which takes effect after a recount that started once all transactions writing positions up to lastAssignedPosition had
 	// ended.
 	recountedTo, nextRecountedTo, lastAssignedPosition eventstore.Position
+
+	failing eventstore.FailingChannels
 }
 
 const (
@@ -33,7 +35,7 @@ from leat.position_seq s`
 with limited as materialized (
     select array(select c.id from leat.channels c where c.limit_messages + c.limit_bytes > 0 and c.deleted_at is null) as ids
 )
-select leat_core.mend_sizes(q.id)
+select leat_core.mend_sizes(q.id, $2)
 from (
     select null::integer as id where $1::bigint is null
     union
@@ -43,7 +45,7 @@ from (
 	// queues that it locked, with their lowest position. This keeps publishers out, so the next statement sees all rows to merge.
 	lockQueuesToMergeSQL = `-- projections.lockQueuesToMerge
 select array_agg(s.channel_id), array_agg(s.lowest)
-from (select s.channel_id, min(s.position) as lowest from leat.queue_sizes s group by 1 having count(*) > 1 offset 0) s
+from (select s.channel_id, min(s.position) as lowest from leat.queue_sizes s where leat_core.in_scope(s.channel_id, $1) group by 1 having count(*) > 1 offset 0) s
 where leat_core.try_append_lock(leat_core.append_lock(s.channel_id, ''))`
 	mergeSizesSQL = `-- projections.mergeSizes
 select leat_core.merge_sizes($1, $2)`
@@ -55,41 +57,51 @@ func (v *Views) MendSizes(ctx context.Context) error {
 	c := &v.recountProgress
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	var (
-		alone          bool
-		settled, drawn eventstore.Position
-		after          = &c.recountedTo
-	)
+	after := &c.recountedTo
 	if time.Since(c.lastFullRecount) > recountInterval {
 		after = nil
 	}
-	err := pgx.BeginFunc(ctx, v.pool, func(tx pgx.Tx) error {
-		if err := tx.QueryRow(ctx, lockSizesSQL).Scan(&alone, &settled, &drawn); err != nil || !alone {
+	r, err := v.recount(ctx, after, c.failing.Others())
+	if err == nil && r.alone {
+		if after == nil {
+			c.lastFullRecount = time.Now()
+		}
+		if r.settled >= c.lastAssignedPosition {
+			c.recountedTo = c.nextRecountedTo
+			c.nextRecountedTo = r.settled
+			c.lastAssignedPosition = r.drawn
+		}
+	}
+	return c.failing.Check(ctx, v.pool, err, func(ctx context.Context, scope eventstore.Scope) error {
+		_, err := v.recount(ctx, nil, scope)
+		return err
+	})
+}
+
+// recountStart is the state in which a recount began.
+type recountStart struct {
+	alone          bool // false: another broker was recounting, so this one did nothing
+	settled, drawn eventstore.Position
+}
+
+// recount mends and merges the sizes of the queues in a scope. Unless after is nil, it mends only those whose policy has changed since.
+func (v *Views) recount(ctx context.Context, after *eventstore.Position, scope eventstore.Scope) (r recountStart, err error) {
+	err = pgx.BeginFunc(ctx, v.pool, func(tx pgx.Tx) error {
+		if err := tx.QueryRow(ctx, lockSizesSQL).Scan(&r.alone, &r.settled, &r.drawn); err != nil || !r.alone {
 			return err
 		}
-		if _, err := tx.Exec(ctx, recountSizesSQL, after); err != nil {
+		if _, err := tx.Exec(ctx, recountSizesSQL, after, scope); err != nil {
 			return err
 		}
 		var (
 			queues []int32
 			lowest []int64
 		)
-		if err := tx.QueryRow(ctx, lockQueuesToMergeSQL).Scan(&queues, &lowest); err != nil || len(queues) == 0 {
+		if err := tx.QueryRow(ctx, lockQueuesToMergeSQL, scope).Scan(&queues, &lowest); err != nil || len(queues) == 0 {
 			return err
 		}
 		_, err := tx.Exec(ctx, mergeSizesSQL, queues, lowest)
 		return err
 	})
-	if err != nil || !alone {
-		return err
-	}
-	if after == nil {
-		c.lastFullRecount = time.Now()
-	}
-	if settled >= c.lastAssignedPosition {
-		c.recountedTo = c.nextRecountedTo
-		c.nextRecountedTo = settled
-		c.lastAssignedPosition = drawn
-	}
-	return nil
+	return r, err
 }

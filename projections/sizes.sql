@@ -137,7 +137,7 @@ $$;
 -- Corrects the recorded sizes of queues with a limit, as needed after a rebuild or when a queue gets a limit. Requests
 -- in progress at that moment may not have seen the limit and go uncounted, so brokers call this again later (sizes.go).
 -- Calls must not overlap, or the same correction would be applied twice.
-create function leat_core.mend_sizes(queue integer default null) returns void
+create function leat_core.mend_sizes(queue integer default null, scope int4multirange default null) returns void
 language plpgsql as $$ -- runs under its callers' settings
 begin
     perform leat_core.fence();
@@ -145,6 +145,6 @@ begin
     select w.channel_id, s.last_value, w.messages - coalesce(w.noted_messages, 0), w.bytes - coalesce(w.noted_bytes, 0)
     from leat_core.wrong_sizes() w
     cross join leat.position_seq s
-    where queue is null or w.channel_id = queue;
+    where (queue is null or w.channel_id = queue) and leat_core.in_scope(w.channel_id, scope);
 end
 $$;

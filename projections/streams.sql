@@ -228,7 +228,7 @@ $$;
 -- Trims streams to their retention, at most page messages in all. Keeps what a mirror still needs.
 -- Returns true if the page was full, so that there may be more to trim. Skips streams that another transaction trims, so any
 -- number of brokers may call this function. The log keeps the messages.
-create function leat_core.trim_streams(page integer) returns boolean
+create function leat_core.trim_streams(page integer, scope int4multirange default null) returns boolean
 language plpgsql set search_path = '' set enable_seqscan = off set enable_bitmapscan = off as $$
 declare
     now_       timestamptz := clock_timestamp();
@@ -249,7 +249,7 @@ begin
         join leat.stream_ends h on h.channel_id = s.channel_id
         cross join lateral (select min(m.next) as next from leat.mirrors m where m.channel_id = s.channel_id) m
         where c.deleted_at is null and (c.retention_messages > 0 or c.retention_bytes > 0 or c.retention_age > '0') -- matches the partial index channels_trimmed
-          and least(h.next_offset, m.next) > s.first_offset
+          and least(h.next_offset, m.next) > s.first_offset and leat_core.in_scope(c.id, scope)
           and ((c.retention_messages > 0 and h.next_offset - s.first_offset > c.retention_messages)
             or (c.retention_bytes > 0 and h.bytes - s.first_bytes > c.retention_bytes)
             -- A first message from the future, dated by a clock that was ahead, must not keep those after it.

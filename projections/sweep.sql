@@ -6,10 +6,13 @@
 -- no bound.
 --
 -- Leases that expired after expired_by are left for a later sweep, so that brokers can restart them after an outage.
+--
+-- scope limits the sweep to some channels, so that one whose work fails does not stop the others (leat_core.in_scope).
 create function leat_core.sweep(
     since timestamptz,
     ahead interval,
     expired_by timestamptz default null,
+    scope int4multirange default null,
     out channels integer[],      -- channels with messages that have become deliverable
     out next_due timestamptz,    -- the next time at which something is due; null: nothing waits
     out more     boolean,        -- a page was full, or a circuit or a lane check has taken a step: call again
@@ -35,35 +38,39 @@ begin
     perform leat_core.need_views();
     channels := '{}';
     more := false;
-    if exists (select from leat.unplaced) and leat_core.place_unplaced() > 0 then
+    if exists (select from leat.unplaced) and leat_core.place_unplaced(scope) > 0 then
         channels := array(select c.id from leat.channels c where c.deleted_at is null);
     end if;
 
     -- Most sweeps find nothing due, and one lookup costs less than starting all the steps.
-    next_due := leat_core.next_due(low, high, now_);
+    next_due := leat_core.next_due(low, high, now_, scope);
     if next_due <= now_ then
         select sweep.channels || w.channels, w.more, w.backlog into channels, more, backlog
-        from leat_core.sweep_due(now_, low, least(expired_by, now_), page) w;
+        from leat_core.sweep_due(now_, low, least(expired_by, now_), page, scope) w;
     end if;
 
     if exists (select from leat.lane_checks) then
-        mended := leat_core.mend_lanes(now_, page);
+        mended := leat_core.mend_lanes(now_, page, scope);
         channels := array_remove(channels || mended, null);
         more := more or mended is not null;
     end if;
 
-    n := leat_core.sweep_dead(now_, low, page);
+    n := leat_core.sweep_dead(now_, low, page, scope);
     if n >= page then
-        backlog := least(backlog, leat_core.next_dead_purge(low), now_);
+        backlog := least(backlog, leat_core.next_dead_purge(low, scope), now_);
     end if;
     if next_due <= now_ or n > 0 then
-        next_due := leat_core.next_due(low, high, now_ + interval '100 ms');
+        next_due := leat_core.next_due(low, high, now_ + interval '100 ms', scope);
     end if;
 
     with gone as (
         delete from leat.dedup d
         where d.ctid = any (array(
-            select x.ctid from leat.dedup x where x.expires_at between low and now_ order by x.expires_at limit 10 * page for update skip locked))
+            select x.ctid from leat.dedup x
+            where x.expires_at between low and now_ and leat_core.in_scope(x.channel_id, scope)
+            order by x.expires_at
+            limit 10 * page
+            for update skip locked))
         returning d.expires_at
     )
     select min(g.expires_at) into oldest from gone g having count(*) >= 10 * page;
@@ -89,24 +96,29 @@ comment on function leat.sweep is 'Does what is due: delayed messages become rea
 
 -- Returns the earliest time between low and high at which the sweeper (leat_core.sweep_due) has work, or null. Work
 -- without a due time counts as due at retry_at. Every kind of work must be covered here, or sweeps will skip it.
-create function leat_core.next_due(low timestamptz, high timestamptz, retry_at timestamptz) returns timestamptz
+create function leat_core.next_due(low timestamptz, high timestamptz, retry_at timestamptz, scope int4multirange) returns timestamptz
 language plpgsql as $$ -- runs under its callers' settings
 begin
     return least(
         (select r.due_at from leat.queue_runs r
-         where (r.state = $IN_FLIGHT or (r.state = $DELAYED and not r.fifo)) and r.due_at between low and high order by r.due_at limit 1),
-        (select l.due_at from leat.lanes l where l.due_at between low and high order by l.due_at limit 1),
+         where (r.state = $IN_FLIGHT or (r.state = $DELAYED and not r.fifo)) and r.due_at between low and high
+           and leat_core.in_scope(r.channel_id, scope)
+         order by r.due_at limit 1),
+        (select l.due_at from leat.lanes l where l.due_at between low and high and leat_core.in_scope(l.channel_id, scope) order by l.due_at limit 1),
         (select r.expires_at from leat.queue_runs r
-         where r.expires_at is not null and r.state <= $DELAYED and r.expires_at between low and high order by r.expires_at limit 1),
-        (select c.probe_at from leat.circuits c where c.state = 'open' and c.probe_at is not null order by c.probe_at limit 1),
+         where r.expires_at is not null and r.state <= $DELAYED and r.expires_at between low and high and leat_core.in_scope(r.channel_id, scope)
+         order by r.expires_at limit 1),
+        (select c.probe_at from leat.circuits c
+         where c.state = 'open' and c.probe_at is not null and leat_core.in_scope(c.channel_id, scope)
+         order by c.probe_at limit 1),
         -- Sweep again at retry_at if a circuit has work left, which may be blocked by the row lock or append lock of
         -- its FIFO key.
-        (select retry_at from leat.circuits c where c.state = 'closing' or c.late_arrivals limit 1));
+        (select retry_at from leat.circuits c where (c.state = 'closing' or c.late_arrivals) and leat_core.in_scope(c.channel_id, scope) limit 1));
 end
 $$;
 
 -- Returns the earliest time, from low on, at which the retention of a dead letter ends (see leat_core.sweep_dead), or null.
-create function leat_core.next_dead_purge(low timestamptz) returns timestamptz
+create function leat_core.next_dead_purge(low timestamptz, scope int4multirange) returns timestamptz
 language sql as $$ -- runs under its callers' settings
     select min(d.died_at + c.dead_letter_retention)
     from leat.channels c
@@ -116,13 +128,14 @@ language sql as $$ -- runs under its callers' settings
         order by r.died_at
         limit 1
     ) d
-    where c.deleted_at is null and c.dead_letter_retention > '0'
+    where c.deleted_at is null and c.dead_letter_retention > '0' and leat_core.in_scope(c.id, scope)
 $$;
 
 -- Handles a page each of the delays, lanes, leases, times to live and circuits that are due. backlog is the earliest due time
 -- in any full page, and more says that the circuits need another sweep.
 create function leat_core.sweep_due(
-    now_ timestamptz, low timestamptz, expired_by timestamptz, page integer, out channels integer[], out more boolean, out backlog timestamptz
+    now_ timestamptz, low timestamptz, expired_by timestamptz, page integer, scope int4multirange,
+    out channels integer[], out more boolean, out backlog timestamptz
 )
 language plpgsql as $$ -- runs under its callers' settings
 declare
@@ -134,6 +147,7 @@ begin
     with due as (
         select r.ctid as tid, r.due_at from leat.queue_runs r
         where (r.state = $IN_FLIGHT or (r.state = $DELAYED and not r.fifo)) and r.state = $DELAYED and r.due_at >= low and r.due_at <= now_
+          and leat_core.in_scope(r.channel_id, scope)
         order by r.due_at
         limit page
         for update skip locked
@@ -149,7 +163,7 @@ begin
 
     with due as (
         select l.ctid as tid, l.state, l.due_at from leat.lanes l
-        where l.due_at >= low and l.due_at <= now_
+        where l.due_at >= low and l.due_at <= now_ and leat_core.in_scope(l.channel_id, scope)
         order by l.due_at
         limit page
         for update skip locked
@@ -165,15 +179,15 @@ begin
     channels := channels || coalesce(changed, '{}');
     backlog := least(backlog, oldest);
 
-    select w.backlog, w.changed into oldest, changed from leat_core.sweep_runs(now_, low, expired_by, page, false) w;
+    select w.backlog, w.changed into oldest, changed from leat_core.sweep_runs(now_, low, expired_by, page, false, scope) w;
     channels := channels || changed;
     backlog := least(backlog, oldest);
 
-    select w.backlog, w.changed into oldest, changed from leat_core.sweep_runs(now_, low, expired_by, page, true) w;
+    select w.backlog, w.changed into oldest, changed from leat_core.sweep_runs(now_, low, expired_by, page, true, scope) w;
     channels := channels || changed;
     backlog := least(backlog, oldest);
 
-    select w.n, w.changed into n, changed from leat_core.sweep_circuits(now_, page) w;
+    select w.n, w.changed into n, changed from leat_core.sweep_circuits(now_, page, scope) w;
     channels := channels || coalesce(changed, '{}');
     -- Sweep again if any circuit was handled: it may need another step, or have had so many messages that other
     -- circuits were skipped.
@@ -186,7 +200,8 @@ $$;
 -- locked could fill the page, and standard runs would wait. changed has the channels of the runs. backlog is the earliest
 -- due time of a page that was full, or too much work for one sweep, unless all its runs were blocked.
 create function leat_core.sweep_runs(
-    now_ timestamptz, low timestamptz, expired_by timestamptz, page integer, fifo boolean, out backlog timestamptz, out changed integer[]
+    now_ timestamptz, low timestamptz, expired_by timestamptz, page integer, fifo boolean, scope int4multirange,
+    out backlog timestamptz, out changed integer[]
 )
 language plpgsql as $$ -- runs under its callers' settings
 declare
@@ -202,13 +217,13 @@ begin
     changed := '{}';
     -- This function locks runs before lanes, the reverse of the usual lock order. It therefore never waits for a lane,
     -- so a transaction that holds one and needs its runs is blocked only briefly.
-    due := leat_core.lock_overdue(now_, low, expired_by, page, fifo, '{}');
+    due := leat_core.lock_overdue(now_, low, expired_by, page, fifo, scope);
     if due.runs is null then
         return;
     elsif due.full_at is not null then
         -- Add what has just come due in other queues. Looking further back would read the whole backlog in each sweep.
         others := leat_core.lock_overdue(now_, greatest(due.full_at + interval '1 microsecond', now_ - interval '1 s'), expired_by, page, fifo,
-            array(select distinct unnest(due.channels)));
+            coalesce(scope, '{(,)}') - (select range_agg(int4range(u.id, u.id, '[]')) from unnest(due.channels) u (id)));
         due.runs := due.runs || others.runs;
         due.channels := due.channels || others.channels;
         due.keys := due.keys || others.keys;
@@ -255,10 +270,10 @@ begin
 end
 $$;
 
--- Locks a page each of the runs whose lease and whose time to live has ended, oldest first, apart from those of some queues. It
+-- Locks a page each of the runs whose lease and whose time to live has ended, oldest first, in the queues of the scope. It
 -- returns the queue and the key of each. full_at is the last due time of a full page, or null.
 create function leat_core.lock_overdue(
-    now_ timestamptz, low timestamptz, expired_by timestamptz, page integer, fifo boolean, other_than integer[],
+    now_ timestamptz, low timestamptz, expired_by timestamptz, page integer, fifo boolean, scope int4multirange,
     out runs tid[], out channels integer[], out keys text[], out oldest timestamptz, out full_at timestamptz
 )
 language plpgsql as $$ -- runs under its callers' settings
@@ -267,7 +282,7 @@ begin
         select r.ctid as tid, r.channel_id, r.routing_key, r.due_at
         from leat.queue_runs r
         where (r.state = $IN_FLIGHT or (r.state = $DELAYED and not r.fifo)) and r.state = $IN_FLIGHT and r.due_at >= low and r.due_at <= expired_by
-          and r.fifo = lock_overdue.fifo and r.channel_id <> all (other_than)
+          and r.fifo = lock_overdue.fifo and leat_core.in_scope(r.channel_id, scope)
           -- Skip leases that ran out after a slow commit began: the consumer may not have the messages yet (see
           -- leat_core.restart_leases).
           and coalesce(r.due_at < (select min(s.began) from leat.slow_commits s where s.channel_id = r.channel_id and s.until > now_), true)
@@ -278,7 +293,7 @@ begin
         select r.ctid as tid, r.channel_id, r.routing_key, r.expires_at
         from leat.queue_runs r
         where r.expires_at is not null and r.state <= $DELAYED and r.expires_at >= low and r.expires_at <= now_
-          and r.fifo = lock_overdue.fifo and r.channel_id <> all (other_than)
+          and r.fifo = lock_overdue.fifo and leat_core.in_scope(r.channel_id, scope)
         order by r.expires_at
         limit page
         for update skip locked

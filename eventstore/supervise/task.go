@@ -3,6 +3,7 @@ package supervise
 import (
 	"cmp"
 	"context"
+	"errors"
 	"log/slog"
 	"slices"
 	"sync"
@@ -14,6 +15,9 @@ const (
 	changedErrorLogInterval = 2 * time.Second
 	sameErrorLogInterval    = 5 * time.Minute
 )
+
+// ErrPartial marks the error of a step that has done the rest of its work. It is reported, but delays no later step.
+var ErrPartial = errors.New("it works, except")
 
 // Task is a named piece of background work. It is not safe for concurrent use.
 type Task struct {
@@ -59,6 +63,9 @@ func (t *Task) Repeat(ctx context.Context, step func(context.Context) (pause tim
 			return
 		}
 		t.Report(err)
+		if errors.Is(err, ErrPartial) {
+			err = nil
+		}
 		if err == nil || time.Since(began) > t.Backoff.Max {
 			backoff = 0
 		}

@@ -35,6 +35,25 @@ func TestFailingTaskLogsItsCurrentError(t *testing.T) {
 	})
 }
 
+func TestPartialFailureDelaysNoStep(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		var log strings.Builder
+		wake := make(chan struct{}, 1)
+		wake <- struct{}{}
+		task := supervise.Task{Name: "sweep", Logger: slog.New(slog.NewTextHandler(&log, nil)), Wake: wake}
+		ctx, stop := context.WithTimeout(t.Context(), time.Second)
+		defer stop()
+		steps := 0
+		task.Repeat(ctx, func(context.Context) (time.Duration, error) {
+			steps++
+			return time.Minute, supervise.ErrPartial
+		})
+		require.Equal(t, 2, steps)
+		require.Contains(t, log.String(), supervise.ErrPartial.Error())
+	})
+}
+
 func TestRestartBacksOff(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
