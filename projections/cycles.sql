@@ -36,6 +36,8 @@ declare
 begin
     if entry.id = any (evicting) or cardinality(evicting) > max_nesting then
         return runs;
+    elsif not leat_core.may_lead_back(entry.id, evicting, runs) then
+        return '{}';
     end if;
     select array_agg(c.tid) filter (where c.closed), array_agg(c.tid) filter (where c.revisits and not c.closed) into closed, revisiting
     from (
@@ -52,6 +54,26 @@ begin
         revisiting := array(select unnest(revisiting) except select leat_core.redriven_runs(channel.id, revisiting));
     end if;
     return coalesce(closed || revisiting, '{}');
+end
+$$;
+
+-- Reports whether links, whatever they match, lead from the channel entry to one of some queues, or to a queue in which the runs have
+-- died. Mostly none does, which spares routing their messages twice.
+create function leat_core.may_lead_back(entry integer, queues integer[], runs tid[]) returns boolean
+language plpgsql as $$ -- runs under its callers' settings
+begin
+    return exists (
+        with recursive upstream (id) as (
+            select unnest(queues)
+            union
+            select (select c.id from leat.channels c where c.name = d.name and c.deleted_at is null)
+            from (select distinct unnest(leat_core.unattended_deaths(r.headers)) as name from leat.queue_runs r where r.ctid = any (runs)) d
+            union
+            select l.source_id
+            from upstream u
+            cross join lateral (select l.source_id from leat.links l where l.target_id = u.id offset 0) l
+        )
+        select from upstream u where u.id = entry);
 end
 $$;
 
