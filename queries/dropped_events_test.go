@@ -173,7 +173,7 @@ func TestGapInStream(t *testing.T) {
 	require.EqualValues(t, 1, number(t, pool, `select count(*) from leat.events where kind = 'stream.trimmed'`))
 }
 
-func number(t *testing.T, pool *pgxpool.Pool, sql string) (n int64) {
+func number(t testing.TB, pool *pgxpool.Pool, sql string) (n int64) {
 	t.Helper()
 	require.NoError(t, pool.QueryRow(t.Context(), sql).Scan(&n), sql)
 	return n

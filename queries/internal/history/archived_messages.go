@@ -1,7 +1,6 @@
 package history
 
 import (
-	"cmp"
 	"context"
 	"slices"
 
@@ -127,8 +126,7 @@ func (a *Archive) completeHistory(
 			events = append(events, *e)
 		}
 	}
-	slices.SortFunc(events, func(a, b record.Event) int { return cmp.Compare(a.Position, b.Position) })
-	return slices.CompactFunc(events, func(a, b record.Event) bool { return a.Position == b.Position }), nil
+	return sortedOnce(events), nil
 }
 
 func (a *Archive) history(ctx context.Context, b *record.Creation, after request.Cursor, limit int) ([]record.Event, error) {

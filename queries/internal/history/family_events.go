@@ -1,7 +1,9 @@
 package history
 
 import (
+	"cmp"
 	"context"
+	"slices"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -74,7 +76,21 @@ func (db *Database) familyEvents(ctx context.Context, list []record.Creation, li
 		return nil, err
 	}
 	args = append(args, max(minScanEventsPerMessage, maxCopyScanEvents/len(list)), limit)
-	return stmt.WithGenericPlan(ctx, db.Pool, scanFamilyEvent, familyEventsSQL, args...)
+	rows, err := stmt.WithGenericPlan(ctx, db.Pool, scanFamilyEvent, familyEventsSQL, args...)
+	if err != nil || len(rows) == 0 {
+		return nil, err
+	}
+	parked, err := db.parkingEvents(ctx, list)
+	for n := range list {
+		for _, e := range parked[list[n].ID] {
+			rows = append(rows, FamilyEvent{Event: withOnlyLineageFields(&e), MessageOrdinal: n + 1, Now: rows[0].Now})
+		}
+	}
+	compare := func(a, b FamilyEvent) int {
+		return cmp.Or(cmp.Compare(a.MessageOrdinal, b.MessageOrdinal), cmp.Compare(a.Position, b.Position))
+	}
+	slices.SortStableFunc(rows, compare)
+	return slices.CompactFunc(rows, func(a, b FamilyEvent) bool { return compare(a, b) == 0 }), err
 }
 
 // searchArguments returns what scanNearbyEventsSQL needs of each message, as the arrays id, channel, unsettled and death.
@@ -105,8 +121,7 @@ func (a *Archive) familyEvents(ctx context.Context, list []record.Creation, limi
 	return rows, err
 }
 
-// withOnlyLineageFields returns a copy of an archived event with only the fields that a lineage needs, as familyEventsSQL does for the
-// live log.
+// withOnlyLineageFields returns a copy of an event with only the fields that a lineage needs, as familyEventsSQL does.
 func withOnlyLineageFields(e *record.Event) record.Event {
 	b := eventstore.Event{
 		Position: e.Position, At: e.At, Kind: e.Kind, Delivery: e.Delivery, DueAt: e.DueAt, ExpiresAt: e.ExpiresAt, Priority: e.Priority, Actor: e.Actor,

@@ -1,8 +1,10 @@
 package history
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"slices"
 
 	"github.com/jackc/pgx/v5"
 
@@ -24,14 +26,15 @@ const lateEventDistance = 16384
 // next event that lists the message's ID. It takes only as many steps as the outer query needs, and stops at the
 // message's final event. While the message waits, each unrelated event costs one index entry and one list of IDs.
 //
-// A message that consumers never settle (m.unsettled) is listed only by events of its own transaction. Each step
+// For a message that consumers never settle (m.unsettled), it looks only for the events of its own transaction. Each step
 // examines at most m.most events, unless that is null. A step that hits this limit without a match is marked as cut.
 //
 // A seemingly final event may be followed by another in the same transaction: dead-lettering after an expiry, or a copy
 // to another channel after dead-lettering. These have almost the same timestamp, so the scan stops at the first clearly
 // later event.
 //
-// Republish events can occur at any time, so this query skips them, and republishEventsSQL finds them.
+// Republish events can occur at any time, so this query skips them, and republishEventsSQL finds them. So can the
+// parking of a stream's message, which parkingEvents finds.
 //
 // The scan for many messages has to stop at the same events; see neighbor.follow.
 const scanNearbyEventsSQL = `
@@ -198,7 +201,24 @@ func (db *Database) history(ctx context.Context, b *record.Creation, after reque
 	if err != nil {
 		return nil, err
 	}
-	return stmt.WithGenericPlan(ctx, db.Pool, record.ScanEvent, historySQL, b.ID, deaths[0], after, b.ChannelID, b.InExchangeOrStream(), limit)
+	events, err := stmt.WithGenericPlan(ctx, db.Pool, record.ScanEvent, historySQL, b.ID, deaths[0], after, b.ChannelID, b.InExchangeOrStream(), limit)
+	if err != nil {
+		return nil, err
+	}
+	parked, err := db.parkingEvents(ctx, []record.Creation{*b})
+	for _, e := range parked[b.ID] {
+		if e.Position > eventstore.Position(after) {
+			events = append(events, e)
+		}
+	}
+	events = sortedOnce(events)
+	return events[:min(limit, len(events))], err
+}
+
+// sortedOnce sorts events by position, and removes those that several searches have found.
+func sortedOnce(events []record.Event) []record.Event {
+	slices.SortFunc(events, func(a, b record.Event) int { return cmp.Compare(a.Position, b.Position) })
+	return slices.CompactFunc(events, func(a, b record.Event) bool { return a.Position == b.Position })
 }
 
 // deadLetterPositionsSQL finds the position of the event that dead-lettered each message, which is stored in its run. The

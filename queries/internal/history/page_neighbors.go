@@ -19,7 +19,7 @@ const promptInterval = 5 * time.Second
 // neighbor follows one message through a sweep or a scan of its channel, to tell where the search in message_events.go would stop.
 type neighbor struct {
 	*loadedMessage
-	complete  bool                // it has ended among the nearby events, so only republishes can follow
+	complete  bool                // it has ended among the nearby events, so only republishes and parkings can follow
 	irregular bool                // the scan cannot tell, so the message needs a search of its own
 	leftAt    eventstore.Position // where it left its queue, or 0
 	restingAt time.Time           // the time of an event that may have been its end

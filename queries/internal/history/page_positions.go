@@ -51,6 +51,22 @@ func (l *pageLoader) findPositions(ctx context.Context, list []*loadedMessage) e
 			return err
 		}
 	}
+	return l.addParkings(ctx, list)
+}
+
+// addParkings adds the events with which replication points have parked the messages.
+func (l *pageLoader) addParkings(ctx context.Context, list []*loadedMessage) error {
+	parked, err := l.view.db.parkingEvents(ctx, creationsOf(list))
+	if err != nil {
+		return err
+	}
+	for _, m := range list {
+		for _, e := range parked[m.ID] {
+			if err := l.addPosition(m, l.keep(&e).Position); err != nil {
+				return err
+			}
+		}
+	}
 	return nil
 }
 
