@@ -289,6 +289,21 @@ test('a point is made single-active, and split', async ({ page, broker }) => {
   await expect(page.getByRole('table', { name: 'Partitions' }).getByText('nobody')).toHaveCount(4)
 })
 
+test('the page of a message in a linked stream leads to its parked copy', async ({ page, broker }) => {
+  await stream(broker, 'scans')
+  await broker.api('PUT', '/v1/channels/scans.hooks', {})
+  await broker.api('PUT', '/v1/channels/scans.parked', {})
+  await broker.api('PUT', '/v1/links', { source: 'scans', target: 'scans.hooks' })
+  const [scan] = await publish(broker, 'scans', 0, 1)
+  const path = '/v1/streams/scans/points/tracking'
+  await broker.api('PUT', path, { from: 'earliest' })
+  await broker.api('PATCH', path, { maxAttempts: 1, parkIn: 'scans.parked' })
+  await broker.api('POST', `${path}/fail`, { offset: 0, reason: 'no such date' })
+  await page.goto(`/messages/${scan}`)
+  await expect(page.getByText('parked by a replication point')).toBeVisible()
+  await expect(page.getByRole('list', { name: 'Lineage' }).getByRole('link')).toHaveText(['scans', 'scans.hooks', 'scans.parked'])
+})
+
 test('a point shows its filter, and skips the message at which it has stopped', async ({ page, broker }) => {
   await stream(broker, 'stops')
   await publish(broker, 'stops', 0, 3)

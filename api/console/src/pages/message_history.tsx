@@ -116,6 +116,7 @@ const edge = 25 // number of steps shown at each end of a long history
 export function Life({ of, member }: { of: Event[]; member?: Member }) {
   const [head, setHead] = useState(edge)
   const steps = stepsOf(of, !!member?.forwarded)
+  const inStream = member?.state === 'streamed' || member?.state === 'trimmed'
   const hidden = steps.length - head - edge
   const lastFailure = of.findLast((event) => dataOf(event).stack)
   const line = ({ event, times }: Step, i: number) => {
@@ -123,6 +124,7 @@ export function Life({ of, member }: { of: Event[]; member?: Member }) {
     const before = steps[i - 1]
     const sameDay = before && (hidden <= 1 || i !== head + hidden) && moment(before.event.at).slice(0, 10) === at.slice(0, 10)
     const forwarded = event.kind === 'message.redriven' ? member?.forwarded : undefined
+    const parked = inStream && dataOf(event).cause === 'dead_letter'
     return (
       <li key={event.position} style={{ '--colour': `var(--${forwarded?.outcome === 'failed' ? 'dead' : colourOf(event)})` }}>
         <time class="quiet" dateTime={event.at} title={event.at}>
@@ -133,6 +135,8 @@ export function Life({ of, member }: { of: Event[]; member?: Member }) {
             <>
               forwarded by the queue, to <Destination of={forwarded} />
             </>
+          ) : parked ? (
+            'parked by a replication point'
           ) : (
             <Happened of={event} times={times} took={secondsHeld(steps, i)} />
           )}

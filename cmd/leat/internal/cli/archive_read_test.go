@@ -23,7 +23,7 @@ import (
 )
 
 // tellStory adds a varied history to the test broker's log: a pause, retries, a dead-letter channel, a redrive, a
-// circuit, a stream, a republish, a reused channel name, and an erasure.
+// circuit, a stream, a parked copy, a republish, a reused channel name, and an erasure.
 func (a *audited) tellStory() {
 	a.T.Helper()
 	a.Leat("channel", "declare", "graves")
@@ -50,6 +50,9 @@ func (a *audited) tellStory() {
 	a.Publishf("graves", `{"payload":"invoice","causedBy":[%s,%s]}`, a.eve, a.correction)
 	a.Leat("erase", "--key", "cem", "--yes")
 	a.Leat("republish", "start", "news", "keyed", "--key", "eu.#")
+	a.Leat("point", "create", "news", "digest", "--from", "earliest")
+	a.Leat("point", "alter", "news", "digest", "--max-attempts", "1", "--park-in", "graves")
+	a.Leat("point", "fail", "news", "digest", "0")
 }
 
 // messageIDs returns the ids of all messages in the log.
@@ -163,6 +166,7 @@ func TestBrokerContinuesIntoItsArchive_Long(t *testing.T) {
 	a.closePartition()
 	a.Leat("resume", "orders")
 	a.Leat("republish", "start", "mails", "graves")
+	a.Leat("point", "fail", "news", "digest", "1")
 	a.Leat("ack", "orders", a.LeaseOne("orders").Receipt)
 	a.Sendf("POST /v1/queues/orders/dead-letters/recover", `{"all":true,"to":"graves"}`)
 	for _, queue := range []string{"graves", "orders"} {

@@ -342,6 +342,9 @@ func routeCauseText(m api.LineageMessage, e api.Event) string {
 	data, _ := dataOf(e)
 	switch data.Cause {
 	case "dead_letter":
+		if m.State == "streamed" || m.State == "trimmed" {
+			return "parked by a replication point"
+		}
 		return "copied to the dead-letter channel of its queue"
 	case "redrive":
 		if m.Returned != nil && m.Cause != "redrive" {

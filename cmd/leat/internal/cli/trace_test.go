@@ -92,6 +92,12 @@ func checkTrace(t *testing.T, p *clitest.Process) {
 	require.Contains(t, p.Leat("trace", receipt, "-n", "1"), "leat trace")
 }
 
+func TestParkingIsDescribed(t *testing.T) {
+	t.Parallel()
+	routed := api.Event{Kind: string(eventstore.MessageRouted), Data: json.RawMessage(`{"cause":"dead_letter"}`)}
+	require.Equal(t, "parked by a replication point", describeEvent(api.LineageMessage{State: "streamed"}, routed))
+}
+
 func TestAboutRanges(t *testing.T) {
 	t.Parallel()
 	e := api.Event{Channel: "q", Ranges: [][2]eventstore.MessageID{{1, 100}, {205, 300}}, Data: json.RawMessage(`{"reason":"circuit_open"}`)}
