@@ -68,3 +68,52 @@ begin
     end loop;
 end
 $$;
+
+-- Returns the closed partitions after a position that may have a message.routed event of a message with the given ID, or with a
+-- lower one. Such an event is followed by its copies, which can already lie in the next partition. In a compacted partition,
+-- it may have outlived them.
+create function leat_core.routing_partitions(after bigint, message bigint)
+returns table (low bigint, high bigint, rare leat.event_kind[], late integer[])
+language sql stable as $$
+    select c.low, c.high, c.rare, c.late
+    from (select c.*, lead(c.origin, 1, 0::bigint) over (order by c.high) as next_origin from leat.closed_partitions c where c.high > after) c
+    where least(c.origin, c.next_origin) <= message or c.low < (select b.first_position from leat.log_begin b)
+$$;
+
+-- Returns the events that may have published messages of some channels again, in any order. The IDs of the messages
+-- range from first_id to last_id. The planner inlines this function, like those in lookup.sql.
+create function leat_core.republish_events(channels integer[], first_id bigint, last_id bigint) returns setof leat.events
+language sql stable as $$
+    select *
+    from (
+        select * from leat_core.closed_republishes(channels, first_id, last_id, leat_core.active_from())
+        where leat_core.active_from() > 1 and first_id < leat_core.active_from()
+        union all
+        select * from leat_core.active_events() e
+        where e.kind = 'message.routed' and e.channel_id = any (channels) and e.position - first_id > 0 and leat_core.is_rare(e.kind, e.data)
+    ) e
+    where first_id <= any (e.message_ids) and last_id >= any (e.message_ids)
+$$;
+
+create function leat_core.closed_republishes(channels integer[], first_id bigint, last_id bigint, active bigint) returns setof leat.events
+language plpgsql stable rows 10 set search_path = '' set enable_seqscan = off set enable_bitmapscan = off set jit = off
+set plan_cache_mode = force_custom_plan as $$
+declare
+    part record;
+begin
+    for part in
+        select c.low, c.high from leat_core.routing_partitions(first_id, last_id) c where c.high <= active and 'message.routed' = any (c.rare)
+        union all
+        select u.low, u.high from leat_core.unlisted_range(active) u
+    loop
+        begin
+            return query
+            select * from leat_core.events_in(part.low, part.high) e
+            where e.kind = 'message.routed' and e.channel_id = any (channels) and e.position - first_id > 0 and leat_core.is_rare(e.kind, e.data);
+            raise sqlstate 'LE000';
+        exception
+            when sqlstate 'LE000' then null;
+        end;
+    end loop;
+end
+$$;

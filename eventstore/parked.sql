@@ -19,7 +19,7 @@ declare
     event      leat.events;
 begin
     for part in
-        select c.low, c.high from leat.closed_partitions c where c.high > nearby_end and stream = any (c.late) and c.origin <= last_id
+        select c.low, c.high from leat_core.routing_partitions(nearby_end, last_id) c where stream = any (c.late)
         union all
         select coalesce(max(c.high), 1), 9223372036854775807 from leat.closed_partitions c
     loop

@@ -105,6 +105,13 @@ func TestG6Parked_Long(t *testing.T) {
 		parkAgain()
 	}
 	b.closePartitions()
+
+	// A partition ends between the event that parks a message and the one that has its copy.
+	b.exec(`select setval('leat.position_seq', min(high) - 3), leat.make_partitions() from leat.partitions where high > leat_core.settled_position()`)
+	b.exec(`select leat.fail_point('scans', 'tracking', 4, 'no such date')`)
+	straddling := number(t, b.pool, `select e.message_ids[1] from leat.events e join leat.partitions p on p.low = e.position where e.origin_ids is not null`)
+	b.closePartitions()
+	b.requireParked(scans[4], eventstore.MessageID(straddling))
 	parkAgain()
 
 	// Retention keeps the events of messages in use, but not those of the points.
@@ -138,13 +145,13 @@ func TestG6Parked(t *testing.T) {
 // The trace of a message in a linked stream does not read the events of the later ones. If the points fail too often for
 // that, it reads only those nearby.
 func TestG6Parked_Cost(t *testing.T) { // not parallel: it counts what the database reads
-	b := setupOn(t, dbtest.New(t))
+	m := setupOn(t, dbtest.New(t)).newMeter()
+	b := setupOn(t, m.pool)
 	b.parkingStream("scans", "tracking")
 	b.declare("hooks", commands.ChannelSpec{})
 	b.exec(`select leat.declare_link('scans', 'hooks')`)
 	first := b.publish("scans", numbered(3)...)
 	b.ack("hooks", b.poll("hooks", 3)) // the search for a waiting copy's events has a cost of its own
-	m := b.newMeter()
 	published := len(first)
 	grow := func(messages, parkings int) {
 		for range messages / 100 {
@@ -183,4 +190,34 @@ func TestG6Parked_Cost(t *testing.T) { // not parallel: it counts what the datab
 	}
 	grow(1000, 1000)
 	dbtest.RequireFlat(t, "a message among many failures", amongFailures, cost(first[1], 3))
+}
+
+// A trace does not open the later partitions for the younger messages that were parked or republished there.
+func TestG6LaterPartitions_Cost(t *testing.T) { // not parallel: it counts what the database reads
+	m := setupOn(t, dbtest.New(t)).newMeter()
+	b := setupOn(t, m.pool)
+	b.parkingStream("scans", "tracking")
+	b.declare("hooks", commands.ChannelSpec{})
+	b.exec(`select leat.declare_link('scans', 'hooks')`)
+	var scans []eventstore.MessageID
+	blocksAfter := func(partitions int) int64 {
+		for range partitions {
+			scans = append(scans, b.publish("scans", numbered(1)...)...)
+			newest := scans[len(scans)-1]
+			b.exec(`select setval('leat.position_seq', last_value + 20000) from leat.position_seq`)
+			b.park("scans", "tracking", len(scans)-1)
+			b.copies("republish", "scans", "", []original{{id: newest, origin: newest}}, "hooks")
+			b.ack("parked", b.poll("parked", 1))
+			b.closePartitions()
+		}
+		read := func() {
+			h, _, err := m.History(t.Context(), scans[0], queries.HistoryFilter{})
+			require.NoError(t, err)
+			require.Len(t, h.Events, 4)
+		}
+		read() // the first run also plans
+		_, blocks := m.measure(t, read)
+		return blocks
+	}
+	require.InDelta(t, blocksAfter(3), blocksAfter(27), 26, "less than a block for each added message")
 }

@@ -27,6 +27,8 @@
 // end (TestHistoryStopsAtTheEnd_Cost). An index finds later events (TestHistoryOfWhatIsLate), so the cost grows neither
 // with the log nor with the time that the message has waited. A stream's message has no end, because a replication point can park it
 // at any time. The events of the stream's points tell whether those positions have to be read for that (TestG6Parked_Cost).
+// The search for republishes reads all those of the channel, except in closed partitions that have only copies of younger
+// messages (TestG6LaterPartitions_Cost).
 //
 // A [Page] loads many messages with a few statements, and gives the same results (TestPagesEqualSingleMessages). Neighbors in
 // a channel share one scan of its events, and others are searched as above (TestExport_Cost).

@@ -135,9 +135,8 @@ const isLateEventSQL = `
 // republishEventsSQL finds the events that published m again, on the index events_rare.
 const republishEventsSQL = `
     select r.position, false as cut
-    from leat_core.rare_events('{message.routed}', array[m.channel], m.id) r
-    where r.data ->> 'cause' = 'republish'
-      and m.id = any (r.message_ids)`
+    from leat_core.republish_events(array[m.channel], m.id, m.id) r
+    where m.id = any (r.message_ids)`
 
 // erasureEventSQL finds the event that erased message m. That event may be anywhere in the log, but the message's leat-erased
 // header has its position.

@@ -183,10 +183,7 @@ func (l *pageLoader) scan(ctx context.Context, list []*neighbor, nearby, late Ra
 
 const neighborRepublishesSQL = `-- queries.neighborRepublishes
 ` + selectWithoutPayloadSQL + `
-from leat_core.rare_events('{message.routed}', $1::integer[], $2) e` + joinChannelNameSQL + `
-where e.data ->> 'cause' = 'republish'
-  and $2 <= any (e.message_ids)
-  and $3 >= any (e.message_ids)`
+from leat_core.republish_events($1::integer[], $2::bigint, $3::bigint) e` + joinChannelNameSQL
 
 // addRepublishes adds the events that have published some sorted messages again.
 func (l *pageLoader) addRepublishes(ctx context.Context, list []*neighbor) error {
