@@ -50,9 +50,17 @@ func (a *audited) tellStory() {
 	a.Publishf("graves", `{"payload":"invoice","causedBy":[%s,%s]}`, a.eve, a.correction)
 	a.Leat("erase", "--key", "cem", "--yes")
 	a.Leat("republish", "start", "news", "keyed", "--key", "eu.#")
-	a.Leat("point", "create", "news", "digest", "--from", "earliest")
+	a.parkNews("0")
+}
+
+// parkNews parks the message at an offset. It deletes the point afterwards, because a trace also shows the current state of
+// points, which an archive does not have.
+func (a *audited) parkNews(offset string) {
+	a.T.Helper()
+	a.Leat("point", "create", "news", "digest", "--from", offset)
 	a.Leat("point", "alter", "news", "digest", "--max-attempts", "1", "--park-in", "graves")
-	a.Leat("point", "fail", "news", "digest", "0")
+	a.Leat("point", "fail", "news", "digest", offset)
+	a.Leat("point", "delete", "news", "digest")
 }
 
 // messageIDs returns the ids of all messages in the log.
@@ -166,7 +174,7 @@ func TestBrokerContinuesIntoItsArchive_Long(t *testing.T) {
 	a.closePartition()
 	a.Leat("resume", "orders")
 	a.Leat("republish", "start", "mails", "graves")
-	a.Leat("point", "fail", "news", "digest", "1")
+	a.parkNews("1")
 	a.Leat("ack", "orders", a.LeaseOne("orders").Receipt)
 	a.Sendf("POST /v1/queues/orders/dead-letters/recover", `{"all":true,"to":"graves"}`)
 	for _, queue := range []string{"graves", "orders"} {
