@@ -61,7 +61,7 @@ type Options struct {
 
 // Client calls one server. Goroutines may use it concurrently.
 //
-// A call that takes long, such as Verify, gets a heartbeat from the broker every 5 s, so that no proxy cuts it off. To show
+// A call that takes long, such as Verify, gets a heartbeat from the broker every 5 s, so that no proxy takes it for idle. To show
 // its progress, pass a context of [progress.With]. With a transport of your own, see Options.Heartbeats.
 type Client struct {
 	baseURL             *url.URL
@@ -198,7 +198,7 @@ func call[T any](ctx context.Context, c *Client, r request) (T, error) {
 		return reply, nil
 	}
 	if err := decodeResponse(response, &reply); err != nil {
-		return reply, fmt.Errorf("read response of %s: %w", r.methodAndPath(), err)
+		return reply, fmt.Errorf("read response of %s: %w", r.methodAndPath(), withoutDecoderWrapping(err))
 	}
 	c.reportWarnings(r, &reply)
 	setMessageLogIDs(&reply, domain.LogID(response.Header.Get(api.LogHeader)))
@@ -271,14 +271,16 @@ func (c *Client) acceptsHeartbeats() bool {
 
 // do sends a request, and returns its response without the heartbeats, which it reports to the request's context.
 func (c *Client) do(req *http.Request) (*http.Response, error) {
+	cuts := cutOffExplainer{req, time.Now()}
 	response, err := c.httpClient().Do(req)
 	if err != nil {
-		return nil, err
+		return nil, cuts.explainMissingResponse(err)
 	}
 	if err := heartbeat.Unwrap(response, func(step progress.Step) { progress.Report(req.Context(), step) }); err != nil {
 		// Without heartbeats, Do would have failed, so the error gets the same type.
-		return nil, &url.Error{Op: req.Method[:1] + strings.ToLower(req.Method[1:]), URL: req.URL.Redacted(), Err: err}
+		return nil, &url.Error{Op: req.Method[:1] + strings.ToLower(req.Method[1:]), URL: req.URL.Redacted(), Err: cuts.explain(err)}
 	}
+	response.Body = explainedBody{response.Body, cuts}
 	return response, nil
 }
 
@@ -391,7 +393,10 @@ func decodeErrorResponse(response *http.Response) error {
 		moved.User = nil // a relative location inherits the name and password of the request's URL
 		detail += ": the new address is " + moved.String()
 	}
-	if response.StatusCode == http.StatusRequestEntityTooLarge {
+	switch response.StatusCode {
+	case http.StatusGatewayTimeout:
+		detail += ": the request takes longer than a proxy in front of the broker allows; raise that timeout"
+	case http.StatusRequestEntityTooLarge:
 		detail += ": the request exceeds the size limit of a proxy in front of the broker; " +
 			"raise that limit (client_max_body_size in nginx), or send less at once"
 	}

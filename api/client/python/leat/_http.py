@@ -14,10 +14,11 @@ from urllib.parse import SplitResult, unquote_to_bytes, urljoin, urlsplit
 from leat._errors import Error, refusal
 
 CONNECT_TIMEOUT = 10.0
-PROXY_LIMIT = (
-    ": the request exceeds the size limit of a proxy in front of the broker; "
-    "raise that limit (client_max_body_size in nginx), or send less at once"
-)
+PROXY_LIMITS = {
+    413: ": the request exceeds the size limit of a proxy in front of the broker; "
+    "raise that limit (client_max_body_size in nginx), or send less at once",
+    504: ": the request takes longer than a proxy in front of the broker allows; raise that timeout",
+}
 
 
 class Route:
@@ -91,6 +92,15 @@ def connection_lost(cause: BaseException | None) -> Error:
     return Error("connection_lost", str(cause) or type(cause).__name__, retryable=True, uncertain=True)
 
 
+def cut_off(cause: BaseException | None) -> Error:
+    """Returns the error for a connection that the other side has ended before the response was complete."""
+    detail = (
+        f"the response was cut off ({str(cause) or type(cause).__name__}): "
+        "the broker may have stopped, or a proxy may limit the time of a whole response"
+    )
+    return Error("connection_lost", detail, retryable=True, uncertain=True)
+
+
 def error_of(url: str, response: Response) -> Error:
     """Returns the broker's refusal, or else the error for a response that a proxy gave in its place."""
     if response.headers.get("Content-Type", "").lower().startswith("application/problem+json"):
@@ -98,7 +108,7 @@ def error_of(url: str, response: Response) -> Error:
             problem = json.loads(response.body)
             if "type" not in problem or problem["type"].startswith("urn:leat:problem:"):
                 return refusal(problem, retry_after(response))
-    return unexpected(url, response, PROXY_LIMIT if response.status == 413 else "")
+    return unexpected(url, response, PROXY_LIMITS.get(response.status, ""))
 
 
 def unexpected(url: str, response: Response, more: str = "") -> Error:

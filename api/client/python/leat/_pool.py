@@ -27,6 +27,7 @@ from leat._http import (
     Stale,
     basic_credentials,
     connection_lost,
+    cut_off,
     origin,
     unreachable,
 )
@@ -134,7 +135,10 @@ class Connection(http.client.HTTPConnection):
         except BROKEN as error:
             raise Stale from error
         with response:
-            return Response(response.status, response.reason, response.headers, response.read())
+            try:
+                return Response(response.status, response.reason, response.headers, response.read())
+            except (*BROKEN, http.client.IncompleteRead) as error:
+                raise cut_off(error) from error
 
     def response_to(self, request: Request) -> http.client.HTTPResponse:
         if request.deadline == math.inf:

@@ -22,6 +22,7 @@ from leat._http import (
     Route,
     Stale,
     connection_lost,
+    cut_off,
     error_of,
     unexpected,
     unreachable,
@@ -69,7 +70,12 @@ class Sessions:
                     raise
                 raise Stale from error
             async with response:
-                return await read(response)
+                try:
+                    return await read(response)
+                except (aiohttp.ClientPayloadError, aiohttp.ClientOSError, ConnectionError) as error:
+                    if session.closed:
+                        raise
+                    raise cut_off(error) from error
 
     async def open(self, url: str, headers: Mapping[str, str]) -> Socket:
         with network_errors():

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from urllib.parse import quote, urlencode
 
 from leat._errors import Error, Expired
-from leat._http import Request, Response, Route, Stale, connection_lost, redirected, unexpected
+from leat._http import Request, Response, Route, Stale, cut_off, redirected, unexpected
 from leat._payload import dumps, parse
 from leat._threads import in_thread
 from leat._values import jsonable
@@ -153,7 +153,7 @@ class Transport:
             return await self._exchange(request, fresh)
         except Stale as stale:
             if fresh or request.method not in ("GET", "HEAD"):
-                raise connection_lost(stale.__cause__) from stale.__cause__
+                raise cut_off(stale.__cause__) from stale.__cause__
         return await self._respond(request, fresh=True)
 
     async def _open(self, path: str, parameters: Mapping[str, Any]) -> Socket:

@@ -160,6 +160,17 @@ def a_read_is_repeated_on_a_new_connection(s: Stage) -> None:
     assert calls(s, network, "get", "get") == ["", ""]
 
 
+def a_proxy_that_limits_responses_is_named(s: Stage) -> None:
+    s.declare()
+    silent, cutting, impatient = s.network(), s.network(), s.network()
+    silent.loses_response = lambda _: True
+    cutting.respond = lambda _: response(200, b'{"name":"orders"}', "Content-Type: application/json")[:-5]
+    impatient.respond = lambda _: response(504)
+    for network in silent, cutting:
+        assert "a proxy may limit the time of a whole response" in calls(s, network, "get")[0]
+    assert "takes longer than a proxy in front of the broker allows" in calls(s, impatient, "get")[0]
+
+
 def a_redirect_never_changes_the_method(s: Stage) -> None:
     def redirecting(*statuses: int) -> Network:
         """Responds to each request with the next status."""
@@ -207,6 +218,7 @@ SCENARIOS = [
     a_wrong_url_ends_a_reader_at_once,
     only_a_reader_that_has_connected_waits_for_its_token,
     a_read_is_repeated_on_a_new_connection,
+    a_proxy_that_limits_responses_is_named,
     a_redirect_never_changes_the_method,
     a_proxy_from_the_environment_is_used,
 ]

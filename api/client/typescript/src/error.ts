@@ -83,6 +83,9 @@ function explanation(response: Response, url: string): string {
     const advice = 'raise that limit (client_max_body_size in nginx), or send less at once'
     return `: the request exceeds the size limit of a proxy in front of the broker; ${advice}`
   }
+  if (response.status === 504) {
+    return ': the request takes longer than a proxy in front of the broker allows; raise that timeout'
+  }
   const target = targetOf(response, url)
   return target ? `: the new address is ${target}` : response.ok ? ', but not as a broker does' : ''
 }
@@ -126,13 +129,21 @@ export function reasonCode(error: unknown): string {
   return String(cause?.code ?? '')
 }
 
-/** Returns the error for a request that got no response. */
-export function noResponse(error: unknown): LeatError {
+/** Matches the reasonCode of a connection that the other side has closed. */
+export const endedByPeer = /^(ECONNRESET|EPIPE|UND_ERR_SOCKET)$/
+
+/** Returns the error for a request that got no response, or only its beginning. */
+export function noResponse(error: unknown, begun: boolean): LeatError {
   const { cause = error, message } = error as Error
   const { message: reason } = cause as Error
   const code = reasonCode(error)
   const never = neverConnected.test(code)
-  return new LeatError(never ? 'unreachable' : 'connection_lost', reason || code || message, {
+  let detail = reason || code || message
+  // A browser gives no code. It reports a network failure as a TypeError, unlike a timeout.
+  if (endedByPeer.test(code) || (begun && error instanceof TypeError && code !== 'UND_ERR_BODY_TIMEOUT')) {
+    detail = `the response was cut off (${detail}): the broker may have stopped, or a proxy may limit the time of a whole response`
+  }
+  return new LeatError(never ? 'unreachable' : 'connection_lost', detail, {
     retryable: true,
     uncertain: !never,
     cause: error,

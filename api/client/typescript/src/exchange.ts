@@ -1,13 +1,12 @@
 // One HTTP request, across redirects and stale connections.
 
-import { LeatError, reasonCode, targetOf } from './error.js'
+import { endedByPeer, LeatError, reasonCode, targetOf } from './error.js'
 import { overHttp1 } from './http1.js'
 
 /** dispatcher is an option of fetch in Node.js. */
 type Init = RequestInit & { method: string; headers: Record<string, string>; dispatcher?: object }
 
 const mostRedirects = 20 // as in fetch
-const closed = /^(ECONNRESET|EPIPE|UND_ERR_SOCKET)$/
 
 /** An estimate of the idle connections in the pool of fetch: each response leaves one, and each request takes one. */
 let idle = 0
@@ -33,7 +32,7 @@ async function read(url: string, init: Init): Promise<Response> {
     try {
       return await attempt(url, init)
     } catch (error) {
-      if (init.signal?.aborted || !closed.test(reasonCode(error)) || left === 0) {
+      if (init.signal?.aborted || !endedByPeer.test(reasonCode(error)) || left === 0) {
         throw error
       }
     }

@@ -80,7 +80,7 @@ export class Transport {
     const { name, dispatcher, bigints } = this.options
     token ??= await this.token()
     let url = this.base
-    let response: Response
+    let response: Response | undefined
     let text: string
     try {
       url = this.address(path, input)
@@ -98,7 +98,7 @@ export class Transport {
       text = await response.text()
     } catch (error) {
       const aborted = options.signal?.aborted && options.signal.reason?.name !== 'TimeoutError'
-      throw aborted || error instanceof LeatError ? error : noResponse(error)
+      throw aborted || error instanceof LeatError ? error : noResponse(error, !!response)
     }
     const type = response.headers.get('Content-Type') ?? ''
     const log = response.headers.get('Leat-Log') ?? undefined

@@ -168,5 +168,5 @@ func TestLongRequestsFailThroughTheProxy(t *testing.T) {
 
 	p.broker.Stop(syscall.SIGKILL)
 	require.Equal(t, exitFailed, cut.Wait())
-	require.Contains(t, cut.Log(), "unexpected EOF")
+	require.Contains(t, cut.Log(), "the broker may have stopped")
 }
