@@ -105,9 +105,84 @@ type CopyConfig struct {
 }
 
 // CopyEvents writes all selected events as NDJSON. It writes only complete lines, and returns the position of the last
-// one. With Follow, it reconnects after a lost connection, and continues after this position.
+// one. After a lost connection, it reconnects and continues after this position. With Follow, it keeps trying. Without, it
+// gives up if a response breaks off before it has brought an event, or if no broker responds within a few attempts.
 func (c *Client) CopyEvents(ctx context.Context, w io.Writer, f EventsFilter, config CopyConfig) (last domain.Position, err error) {
 	copied := &eventCopier{to: w}
+	if f.Follow {
+		err = c.followEvents(ctx, copied, f, config)
+	} else {
+		err = c.copyExistingEvents(ctx, copied, f)
+	}
+	return copied.lastPosition, err
+}
+
+// copyExistingEvents is CopyEvents without Follow.
+func (c *Client) copyExistingEvents(ctx context.Context, copied *eventCopier, f EventsFilter) error {
+	response, err := c.requestEvents(ctx, f)
+	if err != nil {
+		return err
+	}
+	c = c.withLogID(domain.LogID(response.Header.Get(api.LogHeader))) // another database must not take over the position
+	f.OnOmitted = nil                                                 // the first response has named all omissions
+	for {
+		cut := copied.copyBody(response.Body)
+		_ = response.Body.Close()
+		if ctx.Err() != nil || copied.copiedLines == 0 || !isInterruption(cut) {
+			return cut
+		}
+		if !copied.skipCopied(&f) {
+			return nil
+		}
+		if response, err = c.requestRemainingEvents(ctx, &f, cut); err != nil {
+			return err
+		}
+	}
+}
+
+// isInterruption reports whether a response has ended early for a reason that the next request need not meet.
+func isInterruption(err error) bool {
+	_, broke := errors.AsType[*brokenResponseError](err)
+	return broke || hasErrorCode(err, domain.ShuttingDown)
+}
+
+// resumeAttempts is how often CopyEvents without Follow asks for the rest. Its backoffs add up to about three seconds.
+const resumeAttempts = 6
+
+// requestRemainingEvents requests the events that a response lacks. If it reaches no broker, it returns cut, which is how that
+// response has ended.
+func (c *Client) requestRemainingEvents(ctx context.Context, f *EventsFilter, cut error) (*http.Response, error) {
+	var wait backoff
+	for range resumeAttempts {
+		if !supervise.Sleep(ctx, wait.next()) {
+			return nil, ctx.Err()
+		}
+		c.limitToExistingEvents(ctx, f)
+		response, err := c.requestEvents(ctx, *f)
+		if err == nil || ctx.Err() != nil || !canResume(err, true) {
+			return response, err
+		}
+	}
+	return nil, cut
+}
+
+// limitToExistingEvents gives a filter an end, if it has none. Each request reads up to the end that the log has by then, so
+// a reader that is slower than the publishers would never finish.
+func (c *Client) limitToExistingEvents(ctx context.Context, f *EventsFilter) {
+	if f.To > 0 {
+		return
+	}
+	newest := *f
+	newest.Backwards = true
+	newest.Limit = 1
+	// An empty page means that few new events match. After an error, the next request says what is wrong.
+	if page, err := c.Events(ctx, newest); err == nil && len(page.Events) > 0 {
+		f.To = page.Events[0].Position
+	}
+}
+
+// followEvents is CopyEvents with Follow.
+func (c *Client) followEvents(ctx context.Context, copied *eventCopier, f EventsFilter, config CopyConfig) error {
 	var (
 		wait    backoff
 		history connectionHistory
@@ -123,26 +198,18 @@ func (c *Client) CopyEvents(ctx context.Context, w io.Writer, f EventsFilter, co
 			err = copied.copyBody(response.Body)
 			_ = response.Body.Close()
 		}
-		if copied.lastPosition > 0 {
-			f.From = copied.lastPosition + 1
-			f.Cursor = ""
+		if err == nil || ctx.Err() != nil || copied.writeFailed || !canResume(err, resumed) && !history.mayPass(err) {
+			return err
 		}
-		if err == nil || !f.Follow || ctx.Err() != nil || copied.writeFailed || !canResume(err, resumed) && !history.mayPass(err) {
-			return copied.lastPosition, err
-		}
-		if f.Limit > 0 {
-			f.Limit -= copied.copiedLines
-			copied.copiedLines = 0
-			if f.Limit <= 0 { // only the end of the response was lost, and a limit of 0 would ask for all events
-				return copied.lastPosition, nil
-			}
+		if !copied.skipCopied(&f) {
+			return nil
 		}
 		d := wait.next()
 		if config.OnLost != nil {
 			config.OnLost(err, d)
 		}
 		if !supervise.Sleep(ctx, d) {
-			return copied.lastPosition, ctx.Err()
+			return ctx.Err()
 		}
 	}
 }
@@ -169,8 +236,30 @@ type eventCopier struct {
 	to           io.Writer
 	buffer       []byte
 	lastPosition domain.Position // position of the last event copied
-	copiedLines  int
-	writeFailed  bool // the writer has failed
+	copiedLines  int             // since the last call of skipCopied
+	writeFailed  bool            // the writer has failed
+}
+
+// skipCopied narrows a filter to the events that are still to be copied. It returns false if there can be none, because only
+// the end of the response was lost. The filter could not say so: a Limit or To of 0 asks for all events.
+func (l *eventCopier) skipCopied(f *EventsFilter) (more bool) {
+	lines := l.copiedLines
+	l.copiedLines = 0
+	if lines == 0 {
+		return true
+	}
+	f.Cursor = ""
+	if f.Limit > 0 {
+		if f.Limit -= lines; f.Limit <= 0 {
+			return false
+		}
+	}
+	if f.Backwards {
+		f.To = l.lastPosition - 1
+		return f.To >= max(f.From, 1)
+	}
+	f.From = l.lastPosition + 1
+	return f.To == 0 || f.From <= f.To
 }
 
 // copyBody copies a whole response body.

@@ -2,12 +2,15 @@ package integration_test
 
 import (
 	"context"
+	"io"
 	"net/http"
 	"net/http/httptest"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"leat/api"
@@ -74,22 +77,45 @@ func TestCopyEventsKeepsItsLimit(t *testing.T) {
 	require.Equal(t, 1, strings.Count(text.String(), "\n"))
 }
 
-// Without Follow, a broken response is an error, and the returned position is that of the
-// last line.
+// Without Follow, a broken response that has brought no event is an error, and the returned position is that of the last line.
 func TestCopyEventsBreaksOff(t *testing.T) {
 	t.Parallel()
-	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-		_, _ = w.Write([]byte(`{"position":3,"at":""}` + "\n" + `{"position":4,`))
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if !r.URL.Query().Has("from") {
+			_, _ = w.Write([]byte(`{"position":3,"at":""}` + "\n"))
+		}
+		_, _ = w.Write([]byte(`{"position":4,`))
+		_ = http.NewResponseController(w).Flush()
+		panic(http.ErrAbortHandler)
 	}))
 	t.Cleanup(server.Close)
-	c, err := client.New(server.URL, client.Options{})
-	require.NoError(t, err)
-	t.Cleanup(c.Close)
 	var text strings.Builder
-	last, err := c.CopyEvents(t.Context(), &text, client.EventsFilter{}, client.CopyConfig{})
-	require.ErrorContains(t, err, "unexpected EOF")
+	last, err := connect(t, server.URL).CopyEvents(t.Context(), &text, client.EventsFilter{}, client.CopyConfig{})
+	require.ErrorIs(t, err, io.ErrUnexpectedEOF)
+	require.ErrorContains(t, err, "a proxy may limit")
 	require.EqualValues(t, 3, last)
 	require.True(t, strings.HasSuffix(text.String(), "}\n") && strings.Count(text.String(), "\n") == 1)
+}
+
+// A copy goes on after a restart, but not in another database, whose positions mean something else.
+func TestCopyEventsStaysInItsLog(t *testing.T) {
+	t.Parallel()
+	var requests atomic.Int32
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		switch requests.Add(1) {
+		case 1:
+			w.Header().Set(api.LogHeader, "first")
+			_, _ = w.Write([]byte(`{"position":3,"at":""}` + "\n" + `{"error":{"status":503,"code":"shutting_down","detail":"stops"}}` + "\n"))
+		case 2:
+			w.WriteHeader(http.StatusBadGateway)
+		default:
+			assert.Equal(t, "first", r.Header.Get(api.LogHeader))
+			w.WriteHeader(http.StatusConflict)
+		}
+	}))
+	t.Cleanup(server.Close)
+	_, err := connect(t, server.URL).CopyEvents(t.Context(), io.Discard, client.EventsFilter{To: 9}, client.CopyConfig{})
+	require.ErrorContains(t, err, "409")
 }
 
 // With a real broker, CopyEvents writes the existing events and then new ones, until its

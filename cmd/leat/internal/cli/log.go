@@ -41,8 +41,8 @@ func logCommand(c *cli) *cobra.Command {
 		Long: "Print the events of the log up to the settled position, as NDJSON: one event in each line, with the\n" +
 			"fields of the HTTP API. With -o table, the output is human-readable. What retention has dropped is read\n" +
 			"from the broker's archive, if --since or --from reaches back to it.\n\n" +
-			"With --follow, the command then prints new events until you interrupt it. If the connection is lost,\n" +
-			"leat says so on stderr and connects again. If reading fails, the error says how to continue.",
+			"If the connection is lost, the command connects again, and goes on after its last event. If reading\n" +
+			"fails, the error says how to continue. With --follow, it prints new events until you interrupt it.",
 		Example: `  leat log --channel orders --since 1h
   leat log --channel orders --follow
   leat log --kind message.dead_lettered --kind message.purged --reverse -n 20 -o table`,
@@ -155,12 +155,9 @@ func readLog(c *call, filter client.EventsFilter, lines bool) (err error) {
 	}
 	defer func() { c.reportIncomplete(notes...) }()
 	printed := &lineCounter{Writer: c.out}
-	switch {
-	case lines:
+	if lines {
 		last, err = c.copyEvents(printed, filter)
-	case filter.Follow:
-		last, printed.lines, err = c.followEvents(filter)
-	default:
+	} else {
 		last, printed.lines, err = c.printEvents(filter)
 	}
 	if err == nil && filter.Limit > 0 && printed.lines >= filter.Limit && !filter.Follow {
@@ -182,7 +179,7 @@ func readLog(c *call, filter client.EventsFilter, lines bool) (err error) {
 	return withInterruptionNote(fmt.Errorf("read the log (%s): %w", next, err), pluralize(printed.lines, "event")+" printed", next)
 }
 
-// copyEvents writes the selected events as NDJSON. If it follows the log, it reconnects, and says so.
+// copyEvents writes the selected events as NDJSON, also across lost connections. If it follows the log, it reports those.
 func (c *call) copyEvents(to io.Writer, filter client.EventsFilter) (last eventstore.Position, err error) {
 	n := &connectionNotices{to: c.cmd.ErrOrStderr()}
 	return c.broker.CopyEvents(c.ctx(), to, filter, client.CopyConfig{
@@ -191,8 +188,8 @@ func (c *call) copyEvents(to io.Writer, filter client.EventsFilter) (last events
 	})
 }
 
-// followEvents is like printEvents, but it reconnects.
-func (c *call) followEvents(filter client.EventsFilter) (last eventstore.Position, count int, err error) {
+// printEvents is copyEvents for the other formats.
+func (c *call) printEvents(filter client.EventsFilter) (last eventstore.Position, count int, err error) {
 	formatter := &eventFormatter{show: c.printEvent}
 	_, err = c.copyEvents(formatter, filter)
 	return formatter.last, formatter.count, cmp.Or(formatter.failure, err)
@@ -249,21 +246,6 @@ func (c *call) eventsBeyond(f client.EventsFilter, last eventstore.Position) []s
 		return nil
 	}
 	return []string{"stopped at the --limit: " + next + " reads on"}
-}
-
-// printEvents writes each event as one line of text.
-func (c *call) printEvents(filter client.EventsFilter) (last eventstore.Position, count int, err error) {
-	for e, err := range c.broker.StreamEvents(c.ctx(), filter) {
-		if err != nil {
-			return last, count, err
-		}
-		if err := c.printEvent(&e); err != nil {
-			return last, count, err
-		}
-		last = e.Position
-		count++
-	}
-	return last, count, nil
 }
 
 func (c *call) printEvent(e *api.Event) error {
