@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"unicode/utf8"
 
 	"github.com/spf13/cobra"
 
@@ -21,6 +22,17 @@ type fieldSelection struct {
 	cmd         *cobra.Command
 	name        string       // the field name as the user typed it
 	resultTypes []resultType // what the command may print
+	// keepsBinaryExact leaves out the line feed after a binary payload that is the command's whole output.
+	keepsBinaryExact bool
+}
+
+// countFlagByCommand has the commands that print their messages as they come, each with the flag that limits their number.
+var countFlagByCommand = map[string]string{"consume": "count", "tail": "count", "log": "limit", "find": "limit"}
+
+// printsOneResult reports whether a command's first result is known to be its last.
+func printsOneResult(cmd *cobra.Command) bool {
+	flag, streams := countFlagByCommand[canonicalCommandPath(cmd)]
+	return !streams || cmd.Flags().Lookup(flag).Value.String() == "1"
 }
 
 // selectField refuses a field that no result of the command has. It runs before the command, so nothing has changed yet.
@@ -29,6 +41,7 @@ func selectField(cmd *cobra.Command, name string) (*fieldSelection, error) {
 	if len(s.resultTypes) == 0 {
 		return nil, usageErrorf(cmd, "the output of %s has no fields: leave out --field", cmd.CommandPath())
 	}
+	s.keepsBinaryExact = printsOneResult(cmd) && !isTerminal(cmd.OutOrStdout())
 	var first error
 	for _, r := range s.resultTypes {
 		_, err := s.path(r.goType)
@@ -138,12 +151,31 @@ func (s *fieldSelection) append(text []byte, result any) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	return appendValues(text, whole, path, false)
+	lines := fieldLines{text: text}
+	if err := lines.addValues(whole, path, false); err != nil {
+		return nil, err
+	}
+	if s.keepsBinaryExact && lines.count == 1 && lines.hasBinary {
+		return lines.text[:len(lines.text)-1], nil
+	}
+	return lines.text, nil
 }
 
-// appendValues follows a path through JSON, and through every item of the arrays on its way. An absent value is an empty
+// fieldLines collects the values of a field.
+type fieldLines struct {
+	text      []byte
+	count     int
+	hasBinary bool // a value is a binary payload
+}
+
+func (l *fieldLines) add(value []byte) {
+	l.text = append(append(l.text, value...), '\n')
+	l.count++
+}
+
+// addValues follows a path through JSON, and through every item of the arrays on its way. An absent value is an empty
 // line, so that the lines of two fields of a list correspond.
-func appendValues(text []byte, value json.RawMessage, path []string, inPayload bool) (_ []byte, err error) {
+func (l *fieldLines) addValues(value json.RawMessage, path []string, inPayload bool) error {
 	var (
 		items  []json.RawMessage
 		object map[string]json.RawMessage
@@ -152,28 +184,50 @@ func appendValues(text []byte, value json.RawMessage, path []string, inPayload b
 	switch value = bytes.TrimSpace(value); {
 	case bytes.HasPrefix(value, []byte("[")) && json.Unmarshal(value, &items) == nil:
 		for _, item := range items {
-			if text, err = appendValues(text, item, path, inPayload); err != nil {
-				return nil, err
+			if err := l.addValues(item, path, inPayload); err != nil {
+				return err
 			}
 		}
-		return text, nil
 	case len(path) == 0 && json.Unmarshal(value, &str) == nil: // a string or null
-		return append(append(text, str...), '\n'), nil
+		l.add([]byte(str))
 	case len(path) == 0:
-		return append(append(text, value...), '\n'), nil
+		l.add(value)
 	case !bytes.HasPrefix(value, []byte("{")): // only objects have fields
-		return append(text, '\n'), nil
+		l.add(nil)
 	case json.Unmarshal(value, &object) == nil && path[0] == "payload" && !inPayload:
-		payload, err := payloadOf(object)
-		if err != nil || len(path) == 1 {
-			return append(append(text, payload...), '\n'), err
+		return l.addPayload(object, path[1:])
+	default:
+		if dotted, ok := object[strings.Join(path, ".")]; ok { // the key itself may contain dots, like the header trace.id
+			return l.addValues(dotted, nil, inPayload)
 		}
-		return appendValues(text, payload, path[1:], true)
+		return l.addValues(object[path[0]], path[1:], inPayload || path[0] == "headers")
 	}
-	if dotted, ok := object[strings.Join(path, ".")]; ok { // the key itself may contain dots, like the header trace.id
-		return appendValues(text, dotted, nil, inPayload)
+	return nil
+}
+
+// addPayload adds the payload of a message, or the values at a path in it.
+func (l *fieldLines) addPayload(message map[string]json.RawMessage, path []string) error {
+	payload, err := payloadOf(message)
+	if err != nil {
+		return err
 	}
-	return appendValues(text, object[path[0]], path[1:], inPayload || path[0] == "headers")
+	if len(path) > 0 {
+		return l.addValues(payload, path, true)
+	}
+	var contentType string
+	_ = json.Unmarshal(message["contentType"], &contentType) // without one, the payload is JSON
+	l.hasBinary = l.hasBinary || isBinary(payload, contentType)
+	l.add(payload)
+	return nil
+}
+
+// isBinary reports whether a payload is neither JSON nor text. The type text/plain does not settle that, because leat publish
+// guesses it for any UTF-8, which short Protobuf messages often are.
+func isBinary(payload []byte, contentType string) bool {
+	if !api.IsJSON(contentType) && !strings.HasPrefix(strings.ToLower(contentType), "text/") {
+		return true
+	}
+	return !utf8.Valid(payload) || slices.ContainsFunc(payload, func(c byte) bool { return c < ' ' && c != '\t' && c != '\n' && c != '\r' })
 }
 
 // payloadOf returns the bytes of a message, whichever of its two fields has them.

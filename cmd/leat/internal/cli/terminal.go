@@ -70,10 +70,15 @@ func unwrapEscaper(w io.Writer) io.Writer {
 
 // rawUnlessTerminal returns a writer that keeps every byte, unless w is a terminal.
 func rawUnlessTerminal(w io.Writer) io.Writer {
-	if file, ok := unwrapEscaper(w).(*os.File); ok && term.IsTerminal(int(file.Fd())) {
+	if isTerminal(w) {
 		return w
 	}
 	return unwrapEscaper(w)
+}
+
+func isTerminal(w io.Writer) bool {
+	file, ok := unwrapEscaper(w).(*os.File)
+	return ok && term.IsTerminal(int(file.Fd()))
 }
 
 // shellCommand returns a command line that can be pasted into a shell.
