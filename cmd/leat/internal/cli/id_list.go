@@ -29,10 +29,12 @@ func readIDs(cmd *cobra.Command, values []string) ([]eventstore.MessageID, error
 		if strings.TrimSpace(value) == "" {
 			return nil, usageErrorf(cmd, "--id must not be empty")
 		}
-		ids, err := parseIDList(value)
+		ids, err := parseIDList(value, " ") // in an argument, a comma is the documented separator
 		path, marked := strings.CutPrefix(value, "@")
 		if _, absent := os.Stat(path); err != nil && (marked || path == "-" || absent == nil) {
 			ids, err = readIDFile(cmd.InOrStdin(), path)
+		} else if err != nil && strings.ContainsFunc(value, unicode.IsLetter) {
+			err = fmt.Errorf("%w, and there is no such file", err)
 		}
 		if err != nil {
 			return nil, usageErrorf(cmd, "--id %.100s: %v", value, err)
@@ -64,15 +66,15 @@ func readIDFile(in io.Reader, path string) ([]eventstore.MessageID, error) {
 	if err != nil {
 		return nil, err
 	}
-	return parseIDList(string(text))
+	return parseIDList(string(text), ", ")
 }
 
 // idHeadingPattern matches the heading that a spreadsheet or psql puts above a column of ids.
 var idHeadingPattern = regexp.MustCompile(`(?i)^(message|(message[ _-]?)?ids?)$`)
 
-// parseIDList parses ids that are separated by spaces or lines, a table with a heading, or JSON. Commas, semicolons and tabs separate ids only
-// in a list of one line. In several lines they would be columns or thousands separators, whose parts are no ids.
-func parseIDList(text string) (ids []eventstore.MessageID, err error) {
+// parseIDList parses a single line of ids, lines with one id each, a table with a heading, or JSON. Several lines with several
+// numbers are refused, because those could be columns or the digit groups of one number. For thousandsSeparators, see splitIDLine.
+func parseIDList(text, thousandsSeparators string) (ids []eventstore.MessageID, err error) {
 	if start := strings.TrimSpace(text); strings.HasPrefix(start, "[") || strings.HasPrefix(start, "{") {
 		return parseJSONIDs(text)
 	}
@@ -84,19 +86,51 @@ func parseIDList(text string) (ids []eventstore.MessageID, err error) {
 		return nil, err
 	}
 	for n, line := range lines {
-		line = strings.TrimFunc(line, func(r rune) bool { return unicode.IsSpace(r) || strings.ContainsRune(`,;"'`, r) })
-		if strings.HasPrefix(line, "#") || ids == nil && strings.ContainsAny(text, "\r\n") && idHeadingPattern.MatchString(line) {
+		cell := trimCell(line)
+		if cell == "" || strings.HasPrefix(cell, "#") || ids == nil && strings.ContainsAny(text, "\r\n") && idHeadingPattern.MatchString(cell) {
 			continue
 		}
-		for word := range strings.FieldsFuncSeq(line, func(r rune) bool { return r == ' ' || len(lines) == 1 && strings.ContainsRune(",;\t", r) }) {
-			id, err := eventstore.ParseMessageID(strings.Trim(word, `"'`))
-			if err != nil && len(lines) > 1 {
-				return nil, fmt.Errorf("line %d: %w; write one id on each line", n+1, err)
-			} else if err != nil {
-				return nil, err
-			}
-			ids = append(ids, id)
+		if len(lines) == 1 {
+			return splitIDLine(line, thousandsSeparators)
 		}
+		id, err := eventstore.ParseMessageID(cell)
+		if err != nil {
+			return nil, fmt.Errorf("line %d: %w; %s", n+1, err, oneIDPerLine)
+		}
+		ids = append(ids, id)
+	}
+	return ids, nil
+}
+
+const oneIDPerLine = "write one id on each line, without thousands separators"
+
+func trimCell(cell string) string {
+	return strings.TrimFunc(cell, func(r rune) bool { return unicode.IsSpace(r) || strings.ContainsRune(`,;"'`, r) })
+}
+
+// cellPattern matches the cells of a line. What is in quotes is one cell, as in CSV.
+var cellPattern = regexp.MustCompile(`"[^"]*"|'[^']*'|[^ ,;\t]+`)
+
+// splitIDLine parses ids that are separated by spaces, commas, semicolons or tabs. It refuses those that would also be a
+// single number, if one of the characters in thousandsSeparators groups its digits.
+func splitIDLine(line, thousandsSeparators string) (ids []eventstore.MessageID, err error) {
+	for separator := range strings.SplitSeq(thousandsSeparators, "") {
+		grouped := regexp.MustCompile(`^\d{1,3}(` + separator + `\d{3})+$`)
+		for _, numbers := range regexp.MustCompile(`\d+(`+separator+`\d+)+`).FindAllString(line, -1) {
+			if grouped.MatchString(numbers) {
+				return nil, fmt.Errorf("%.40q could be one id or several; %s", numbers, oneIDPerLine)
+			}
+		}
+	}
+	for _, cell := range cellPattern.FindAllString(line, -1) {
+		if cell = trimCell(cell); cell == "" {
+			continue
+		}
+		id, err := eventstore.ParseMessageID(cell)
+		if err != nil {
+			return nil, err
+		}
+		ids = append(ids, id)
 	}
 	return ids, nil
 }

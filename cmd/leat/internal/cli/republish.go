@@ -79,7 +79,7 @@ func republishStartCommand(c *cli) *cobra.Command {
 	flags.Var(&f.until, "until", "only messages from before this time, or longer ago")
 	flags.StringVarP(&f.routingKey, "key", "k", "", "pattern of routing keys: words with dots between them, where * is one word and # is any number of words")
 	flags.StringVar(&f.ackedBy, "acked-by", "", "only messages that this user or client has acked, where * is any text; times and positions are then those of the acks")
-	flags.StringArrayVar(&f.ids, "id", nil, "only these messages: ids separated by commas, @FILE with one on each line, or - for stdin (repeatable)")
+	flags.StringArrayVar(&f.ids, "id", nil, "only these messages: ids separated by commas, a file with one on each line, or - for stdin (repeatable)")
 	flags.BoolVar(&f.reprocess, "again", false, "mark the copies, so that inboxes process them once more")
 	flags.BoolVar(&f.skipRecalled, "skip-recalled", false, "leave out the messages that an earlier recall with --again has run again")
 	flags.BoolVar(&f.skipLinks, "skip-links", false, "keep the copies in the target, so that they follow none of its links")
