@@ -225,7 +225,7 @@ func (f *publishFlags) warnOfInvalidJSON(c *call, payload []byte) {
 	}
 	c.warnOfJSONFault(text)
 	if guessed {
-		c.printNote(`it is stored as text; in a shell, put JSON in single quotes, as in '{"order": 1}'; for text, give --content-type text/plain`)
+		c.printNote("it is stored as text; " + jsonArgumentAdvice + "; for text, give --content-type text/plain")
 	}
 }
 

@@ -15,6 +15,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
+// jsonArgumentAdvice says how to get JSON past the shell.
+const jsonArgumentAdvice = `in a shell, put JSON in single quotes, as in '{"order": 1}'`
+
 // checkSystem refuses a command that this system cannot run. Here it can run all.
 func checkSystem(*cobra.Command, []string) error { return nil }
 

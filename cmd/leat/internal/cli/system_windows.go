@@ -12,6 +12,10 @@ import (
 	"golang.org/x/sys/windows"
 )
 
+// jsonArgumentAdvice says how to get JSON past the shell. Single quotes do not help: cmd passes them on, and PowerShell before 7.3
+// drops the double quotes between them.
+const jsonArgumentAdvice = "cmd and PowerShell can drop the quotes in an argument, so pass JSON with --file"
+
 // flagsThatNeedUnix lists the commands that cannot run on Windows, each with the flag that makes it so. "" stands for the whole
 // command. They need the signals, the process groups or the file locks of Unix.
 var flagsThatNeedUnix = map[string]string{"serve": "", "sandbox": "", "archive": "to", "erase": "archive", "restore": "data", "consume": "exec"}
