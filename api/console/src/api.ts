@@ -1,6 +1,6 @@
 // Calls of the HTTP API, with the types of /openapi.json (npm run types).
 
-import { fetchPatiently } from './heartbeats'
+import { asCutOff, CutOff, fetchPatiently } from './heartbeats'
 import { parse, write } from './json'
 import type { components, paths } from './openapi'
 
@@ -106,12 +106,12 @@ export async function callForText<M extends Method, P extends PathOf<M>>(
       body: body === undefined ? undefined : write(body),
     })
     knownLog ??= response.headers.get('Leat-Log') ?? undefined
-    text = response.ok && options.step ? await lastLine(response, options.step) : await response.text()
+    text = response.ok && options.step ? await lastLine(response, options.step) : await response.text().catch(asCutOff)
   } catch (error) {
     if (options.signal?.aborted) {
       throw error
     }
-    throw new Refusal(0, 'unreachable', 'The broker is not responding.')
+    throw new Refusal(0, 'unreachable', error instanceof CutOff ? error.message : 'The broker is not responding.')
   }
   const interrupted = !!options.step && text.startsWith(interruptedPrefix)
   if (response.ok && !interrupted) {
@@ -127,6 +127,9 @@ export async function callForText<M extends Method, P extends PathOf<M>>(
   let detail = problem?.detail ?? `The broker responded with status ${response.status}.`
   if (status === 413 && !problem?.detail) {
     detail = 'The request exceeds the size limit of a proxy in front of the broker, such as client_max_body_size in nginx.'
+  }
+  if (status === 504 && !problem?.detail) {
+    detail = 'The request takes longer than a proxy in front of the broker allows.'
   }
   // Only a login sends credentials. Other requests rely on the session's cookie, so the broker's advice about headers does not apply.
   if (status === 401 && !options.headers?.Authorization) {

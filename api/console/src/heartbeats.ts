@@ -1,4 +1,4 @@
-// The broker sends a slow response inside another one, as frames with heartbeats among them, so that no proxy cuts it off.
+// The broker sends a slow response inside another one, as frames with heartbeats among them, so that no proxy takes it for idle.
 // docs/reference/http.md specifies the format, under "Long requests".
 
 export interface Heartbeat {
@@ -32,7 +32,19 @@ function tellWatchers() {
   }
 }
 
-/** Does the same as fetch, but lets the broker send heartbeats. A response that was cut fails with a TypeError, as in fetch. */
+/** A response has begun, but has not come to its end. */
+export class CutOff extends Error {
+  constructor() {
+    super('The response was cut off. The broker may have stopped, or a proxy may limit the time of a whole response.')
+  }
+}
+
+/** Rethrows the error of reading a body. A network failure is a TypeError, into which text() and blob() also turn a CutOff. */
+export function asCutOff(error: unknown): never {
+  throw error instanceof TypeError ? new CutOff() : error
+}
+
+/** Does the same as fetch, but lets the broker send heartbeats. A slow or streamed response that was cut fails with a CutOff. */
 export async function fetchPatiently(
   address: string,
   request: RequestInit & { headers: Record<string, string> },
@@ -120,9 +132,9 @@ class Bytes {
 
   private async fill(): Promise<void> {
     while (this.unread.length === 0) {
-      const { done, value } = await this.from.read()
+      const { done, value } = await this.from.read().catch(asCutOff)
       if (done) {
-        throw new TypeError('The response has ended early.')
+        throw new CutOff()
       }
       this.unread = value
     }

@@ -30,5 +30,5 @@ test('the log, a search and dead letters are saved whole, or not at all', async 
     }
   })
   await button.click()
-  await expect(page.getByRole('alert')).toHaveText('Nothing was saved. The download broke off.')
+  await expect(page.getByRole('alert')).toHaveText(/^Nothing was saved. The response was cut off.* a proxy may limit/)
 })

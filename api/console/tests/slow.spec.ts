@@ -46,3 +46,12 @@ test('a slow download passes nginx, and keeps its error', async ({ page, own }) 
     await expect(working).toBeHidden()
   })
 })
+
+test('a response that is cut off names a proxy as a possible cause', async ({ page }) => {
+  const heartbeat = '{"type":"heartbeat"}\n'
+  for (const body of [heartbeat, `${heartbeat}{"type":"response","status":200,"headers":{}}\n`]) {
+    await page.route('**/v1/find*', (route) => route.fulfill({ contentType: 'application/vnd.leat.frames', body }))
+    await page.goto('/find?text=parcel')
+    await expect(page.getByRole('alert')).toContainText('a proxy may limit the time of a whole response')
+  }
+})

@@ -1,7 +1,7 @@
 import { useEffect, useRef, useState } from 'preact/hooks'
 import { address, knownLog } from '../api'
 import { bytes } from '../format'
-import { fetchPatiently } from '../heartbeats'
+import { asCutOff, fetchPatiently } from '../heartbeats'
 
 /** Hands a file to the browser's downloads. */
 export function save(name: string, content: Blob) {
@@ -48,7 +48,7 @@ async function fetchTable(
       to.enqueue(chunk)
     },
   })
-  return new Response(response.body?.pipeThrough(counter), { headers: { 'Content-Type': 'text/csv' } }).blob()
+  return new Response(response.body?.pipeThrough(counter), { headers: { 'Content-Type': 'text/csv' } }).blob().catch(asCutOff)
 }
 
 /** A button that saves a whole list for a spreadsheet. */
