@@ -5,6 +5,7 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"fmt"
+	"io"
 	"net/http"
 	"os/exec"
 	"strings"
@@ -169,4 +170,33 @@ func TestLongRequestsFailThroughTheProxy(t *testing.T) {
 	p.broker.Stop(syscall.SIGKILL)
 	require.Equal(t, exitFailed, cut.Wait())
 	require.Contains(t, cut.Log(), "the broker may have stopped")
+}
+
+// Both nginx and the broker would give up on this reader after a minute, if nginx had its default timeout and buffer.
+func TestSlowReaderPassesTheProxy(t *testing.T) {
+	t.Parallel()
+	const (
+		messages       = 2000 // 16 MB, which is more than the buffers on the way hold
+		bytesPerSecond = 15_000
+		slowSeconds    = 80
+	)
+	p := newProxied(t)
+	p.broker.Exits(exitOK, strings.Repeat(`"`+strings.Repeat("x", 8000)+`"`+"\n", messages), "publish", "orders", "--lines")
+	request, err := http.NewRequestWithContext(t.Context(), http.MethodGet, p.url+"/v1/events?kind=message.published", nil)
+	require.NoError(t, err)
+	request.Header.Set("Accept", "application/x-ndjson")
+	response, err := p.http.Do(request)
+	require.NoError(t, err)
+	defer func() { _ = response.Body.Close() }()
+
+	var events strings.Builder
+	began := time.Now()
+	for second := range slowSeconds {
+		<-time.After(time.Until(began.Add(time.Duration(second) * time.Second))) // after a delay, the reader catches up
+		_, err := io.CopyN(&events, response.Body, bytesPerSecond)
+		require.NoError(t, err)
+	}
+	_, err = io.Copy(&events, response.Body)
+	require.NoError(t, err)
+	require.Equal(t, 1+messages, strings.Count(events.String(), `"kind":"message.published"`))
 }
