@@ -87,7 +87,7 @@ func parseIDList(text, thousandsSeparators string) (ids []eventstore.MessageID, 
 	}
 	for n, line := range lines {
 		cell := trimCell(line)
-		if cell == "" || strings.HasPrefix(cell, "#") || ids == nil && strings.ContainsAny(text, "\r\n") && idHeadingPattern.MatchString(cell) {
+		if cell == "" || isComment(cell) || ids == nil && strings.ContainsAny(text, "\r\n") && idHeadingPattern.MatchString(cell) {
 			continue
 		}
 		if len(lines) == 1 {
@@ -106,6 +106,13 @@ const oneIDPerLine = "write one id on each line, without thousands separators"
 
 func trimCell(cell string) string {
 	return strings.TrimFunc(cell, func(r rune) bool { return unicode.IsSpace(r) || strings.ContainsRune(`,;"'`, r) })
+}
+
+// errorCellPattern matches what a spreadsheet has in place of a value after a failed formula, such as #N/A or #REF!.
+var errorCellPattern = regexp.MustCompile(`^#\p{Lu}[\p{Lu}/0]*[!?]?$`)
+
+func isComment(line string) bool {
+	return strings.HasPrefix(line, "#") && !errorCellPattern.MatchString(line)
 }
 
 // cellPattern matches the cells of a line. What is in quotes is one cell, as in CSV.

@@ -33,6 +33,7 @@ func TestIDFiles(t *testing.T) {
 		"\"1,204\"\r\n": "one id or several", "1,204": "one id or several", "1 204\n": "one id or several", "7;1,204,500": "one id or several",
 		"1 204,1 205": "one id or several", `"1,20,400"`: "message id", "'12 5'": "message id", "1'204": "message id", "1.204": "message id",
 		"1 204\n1 205\n": "line 1", "12 5000\n13 6000\n": "line 1", "id,note\n1 204,a\n": "line 2", "id\n\"1,204\"\n": "line 2",
+		"12\n#N/A\n": "line 2", "id,note\n#REF!,a\n": "line 2",
 	} {
 		_, err := readIDFile(strings.NewReader(text), "-")
 		require.ErrorContains(t, err, want, "%q", text)
