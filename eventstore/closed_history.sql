@@ -96,24 +96,15 @@ language sql stable as $$
 $$;
 
 create function leat_core.closed_republishes(channels integer[], first_id bigint, last_id bigint, active bigint) returns setof leat.events
-language plpgsql stable rows 10 set search_path = '' set enable_seqscan = off set enable_bitmapscan = off set jit = off
-set plan_cache_mode = force_custom_plan as $$
-declare
-    part record;
+language plpgsql stable rows 10 set search_path = '' set jit = off set plan_cache_mode = force_generic_plan as $$
 begin
-    for part in
+    return query
+    select e.*
+    from (
         select c.low, c.high from leat_core.routing_partitions(first_id, last_id) c where c.high <= active and 'message.routed' = any (c.rare)
         union all
         select u.low, u.high from leat_core.unlisted_range(active) u
-    loop
-        begin
-            return query
-            select * from leat_core.events_in(part.low, part.high) e
-            where e.kind = 'message.routed' and e.channel_id = any (channels) and e.position - first_id > 0 and leat_core.is_rare(e.kind, e.data);
-            raise sqlstate 'LE000';
-        exception
-            when sqlstate 'LE000' then null;
-        end;
-    end loop;
+    ) p
+    cross join lateral leat_core.closed_rare('{message.routed}', channels, greatest(first_id, p.low - 1), p.high) e;
 end
 $$;
