@@ -10,16 +10,18 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"leat/api"
 	"leat/api/client"
 	"leat/eventstore"
 	"leat/eventstore/literal"
 	"leat/eventstore/spec"
 )
 
-// channelKindByArgument maps the arguments (as named in Use) and flags that take a channel to the required kind of channel.
+// channelKindByArgument maps the arguments (as named in Use) and flags that take a channel to the required kind of channel. A flag with
+// its command takes precedence.
 var channelKindByArgument = map[string]string{
 	"channel": "", "channels": "", "source": "", "target": "", "queue": "queue", "stream": "stream", "to": "", "dead-letter-to": "", "park-in": "queue",
-	"via": "",
+	"via": "", "error-queue": "queue", "dead-letters return --from": "queue", "dead-letters return --to": "queue",
 }
 
 // fileArguments lists the arguments (as named in Use) and flags that take a path. So do all flags that end in -file.
@@ -54,7 +56,7 @@ func enumFlagChoices() map[string][]string {
 		"log-level":             words("debug info warn error"),
 		"mirror declare --to":   words("nats:// nats+tls:// kafka:// kafka+tls://"),
 	}
-	for _, verb := range words("count list recover purge") {
+	for _, verb := range words("count list recover return purge") {
 		values["dead-letters "+verb+" --reason"] = eventstore.DeathReasons()
 	}
 	for _, field := range spec.PolicyFields() {
@@ -84,6 +86,8 @@ func (c *cli) completeFlag(cmd *cobra.Command, args []string, flag *pflag.Flag) 
 	switch {
 	case slices.Contains(fileArguments, ofCommand):
 		return nil, cobra.ShellCompDirectiveDefault
+	case channelKindByArgument[ofCommand] != "":
+		return c.completeName(cmd, args, ofCommand)
 	case flag.Name == "field":
 		return fieldNames(cmd), cobra.ShellCompDirectiveNoFileComp
 	case strings.HasPrefix(flag.Value.Type(), "int"): // no completion for numbers, such as --from and --to of leat log
@@ -157,8 +161,16 @@ func nameListerFor(name string, args []string) nameLister {
 	switch {
 	case isChannel:
 		return channelNames(kind)
-	case name == "actor":
-		return userNames
+	case name == "actor", name == "user":
+		return namesOf((*client.Client).Users, func(u api.User) string { return u.Name })
+	case name == "schedule":
+		return namesOf((*client.Client).Schedules, func(s api.Schedule) string { return s.Schedule })
+	case name == "relay":
+		return namesOf((*client.Client).Relays, func(r api.Relay) string { return r.Relay })
+	case name == "mirror":
+		return namesOf((*client.Client).Mirrors, func(m api.Mirror) string { return m.Mirror })
+	case name == "projection":
+		return projectionNames
 	case len(args) == 0:
 		return nil
 	case name == "point":
@@ -182,10 +194,21 @@ func channelNames(kind string) nameLister {
 	}
 }
 
-func userNames(ctx context.Context, broker *client.Client) (names []string, _ error) {
-	users, err := broker.Users(ctx)
-	for _, user := range users {
-		names = append(names, user.Name)
+// namesOf lists the names of what a method of the client returns.
+func namesOf[T any](list func(*client.Client, context.Context) ([]T, error), name func(T) string) nameLister {
+	return func(ctx context.Context, broker *client.Client) (names []string, _ error) {
+		items, err := list(broker, ctx)
+		for _, item := range items {
+			names = append(names, name(item))
+		}
+		return names, err
+	}
+}
+
+func projectionNames(ctx context.Context, broker *client.Client) (names []string, _ error) {
+	list, err := broker.Projections(ctx)
+	for i := range list.Projections {
+		names = append(names, list.Projections[i].Name)
 	}
 	return names, err
 }

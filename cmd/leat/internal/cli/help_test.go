@@ -4,11 +4,14 @@ import (
 	"fmt"
 	"net/http"
 	"net/http/httptest"
+	"regexp"
+	"slices"
 	"strings"
 	"testing"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"leat/api"
@@ -46,6 +49,7 @@ func TestCompletion(t *testing.T) {
 	require.Contains(t, completions(t, "log --kind"), "\nmessage.acked\n")
 	require.Contains(t, completions(t, "trace 1 --scope"), "\nancestors\n")
 	require.Contains(t, completions(t, "dlq list q --reason"), "retries_exhausted\n")
+	require.Contains(t, completions(t, "dlq return q --reason"), "retries_exhausted\n")
 	require.Contains(t, completions(t, "poll q --field"), "\nreceipt\n")
 }
 
@@ -56,6 +60,7 @@ func TestCompletionAsksTheBroker(t *testing.T) {
 			{"consumer":"billing"},{"consumer":""},{"consumer":"a\n:0"}]}`,
 		"/v1/streams/s/points": `{"points":[{"point":"revenue"}]}`,
 		"/v1/users":            `{"users":[{"name":"ann"}]}`,
+		"/v1/schedules":        `{"schedules":[{"schedule":"nightly"}]}`,
 	}
 	broker := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Content-Type", "application/json")
@@ -68,6 +73,8 @@ func TestCompletionAsksTheBroker(t *testing.T) {
 		"disconnect q web --address": "10.0.0.7:5123\n[::1]:80\n:4\n",
 		"tail s --point":             "revenue\n:4\n",
 		"log --actor":                "ann\n:4\n",
+		"user show":                  "ann\n:4\n",
+		"schedule run":               "nightly\n:4\n",
 		"tail other --point":         ":1\n",
 	} {
 		require.Equal(t, want, completions(t, "--url "+broker.URL+" "+words), words)
@@ -77,6 +84,40 @@ func TestCompletionAsksTheBroker(t *testing.T) {
 func completions(t *testing.T, words string) string {
 	t.Helper()
 	return command(t.Context(), "", append(strings.Fields("__complete "+words), "")...).Out
+}
+
+// A shell completes each argument, unless it is listed here, and each flag whose help says that it takes a channel.
+func TestEverythingIsCompleted(t *testing.T) {
+	t.Parallel()
+	freeForm := strings.Fields("offset receipt message-id payload|- routing-key key name id link republish-id")
+	takesChannel := regexp.MustCompile(`^(\w+ )?(channel|queue|stream|exchange) (that|to which|for|of)\b|\bthis (channel|queue|stream|exchange)\b`)
+	broker := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Content-Type", "application/json")
+		fmt.Fprint(w, `{"channels":[{"name":"some-queue","kind":"queue"},{"name":"some-stream","kind":"stream"}],"users":[{"name":"some"}],
+			"points":[{"point":"some"}],"consumers":[{"consumer":"some"}],"schedules":[{"schedule":"some"}],"relays":[{"relay":"some"}],
+			"mirrors":[{"mirror":"some"}],"projections":[{"name":"some"}]}`)
+	}))
+	defer broker.Close()
+	var visit func(cmd *cobra.Command)
+	visit = func(cmd *cobra.Command) {
+		for _, below := range cmd.Commands() {
+			visit(below)
+		}
+		words := "--url " + broker.URL + strings.TrimPrefix(cmd.CommandPath(), "leat")
+		cmd.LocalFlags().VisitAll(func(flag *pflag.Flag) {
+			if strings.HasPrefix(flag.Value.Type(), "string") && takesChannel.MatchString(flag.Usage) {
+				assert.Contains(t, completions(t, words+" --"+flag.Name), "some-", "%s --%s: %s", cmd.CommandPath(), flag.Name, flag.Usage)
+			}
+		})
+		for _, argument := range strings.Fields(cmd.Use)[1:] {
+			name := strings.Trim(argument, "<>[].")
+			if !cmd.HasSubCommands() && name != "context" && !slices.Contains(freeForm, name) { // contexts come from the user's own file
+				assert.Regexp(t, "^some|^:0\n", completions(t, words), "%s: %s", cmd.CommandPath(), argument)
+			}
+			words += " x"
+		}
+	}
+	visit(Root())
 }
 
 // The values that a shell offers belong to flags that exist.
